@@ -235,8 +235,8 @@ func (f *bootstrapper) receiveJoin(from uint64, payload []byte) error {
 // admit has the meta group take in a server that asks to join, and answers it.
 func (f *bootstrapper) admit(m *joinRequest) {
 	from := m.Server.ID
-	if m.Server.Format = 0; f.c.Understands(meta.Format) && !f.c.lacks(from, meta.Format) {
-		m.Server.Format = meta.Format // Otherwise it says so itself, when all servers know of it.
+	if m.Server.Format = 0; f.c.Understands(meta.FormatBase) && !f.c.lacks(from, meta.FormatBase) {
+		m.Server.Format = max(meta.FormatBase, f.c.formatOf(from)) // Otherwise it says so itself, when all servers know of it.
 	}
 	command := meta.Encode(meta.KindJoinServer, &meta.JoinServer{Server: *m.Server, Lost: m.Lost})
 	f.c.ProposeMeta(command, WaiterFunc(func(result any, err error) {

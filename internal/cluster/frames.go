@@ -19,7 +19,7 @@ func (h peerHandler) Hello() json.RawMessage {
 	g := greeting{
 		Cluster: h.c.identity().cluster, Seeds: h.c.seeds(), Route: h.c.advertised(), Tags: h.c.opts.Route.Tags,
 		MessagesOnly: h.c.opts.MessagesOnly, Liveness: !h.c.opts.MessagesOnly, Commands: true, Compares: true,
-		Standings: !h.c.opts.MessagesOnly, MetaFormat: meta.Format, Notices: true,
+		Standings: !h.c.opts.MessagesOnly, MetaFormat: meta.FormatBase, MetaLatest: meta.Format, Notices: true,
 	}
 	if m := h.c.Meta(); m != nil {
 		g.Former = m.FormerIDs()

@@ -52,10 +52,10 @@ func (c *Cluster) Understands(format int) bool {
 // formatFor is how long a new cluster may need to record what its servers understand.
 const formatFor = 3 * time.Second
 
-// AwaitFormat waits until the meta group has recorded that all servers understand what this one does, if that is so. A cluster that was founded a moment
+// AwaitFormat waits until the meta group has recorded what all servers understand. A cluster that was founded a moment
 // ago would refuse requests that need it.
 func (c *Cluster) AwaitFormat(ctx context.Context) {
-	for end := time.Now().Add(formatFor); !c.Understands(meta.Format) && c.agreeOnMeta() && time.Now().Before(end); {
+	for end := time.Now().Add(formatFor); !c.Understands(meta.FormatBase) && c.agreeOnMeta() && time.Now().Before(end); {
 		select {
 		case <-time.After(5 * time.Millisecond):
 		case <-ctx.Done():

@@ -47,3 +47,14 @@ func testJoinKeepsTheFormat(t *testing.T) {
 		t.Error("the cluster has fallen back to an earlier format")
 	}
 }
+
+// Servers of format 5 record formats, redirect plans and compare the meta group only if all others greet with exactly 5.
+func TestGreetingSuitsFormat5(t *testing.T) {
+	var g greeting
+	if err := json.Unmarshal(peerHandler{New(Options{Route: &Route{}})}.Hello(), &g); err != nil {
+		t.Fatal(err)
+	}
+	if g.MetaFormat != 5 || g.format() != meta.Format {
+		t.Errorf("it greets with %d, and is taken for %d", g.MetaFormat, g.format())
+	}
+}

@@ -50,6 +50,8 @@ type greeting struct {
 	Standings bool `json:"standings,omitempty"`
 	// MetaFormat is the format that its meta machine writes, see meta.Format; 0: it does not know the command to compare.
 	MetaFormat int `json:"meta_format,omitempty"`
+	// MetaLatest is its format if that is above meta.FormatBase. MetaFormat stays there, since servers of that format test it for equality.
+	MetaLatest int `json:"meta_latest,omitempty"`
 	// Notices is set by servers that tell whom their routes lead to; see package bootstrap. The others found a cluster only
 	// with servers that have the same Seeds.
 	Notices bool `json:"notices,omitempty"`
@@ -295,12 +297,12 @@ func (p *peers) PeerLinks() []PeerLink {
 	return all
 }
 
-// agreeOnMeta reports whether the meta machines of all servers were of this one's format when they were last heard of.
+// agreeOnMeta reports whether the meta machines of all servers had reached meta.FormatBase when they were last heard of.
 func (p *peers) agreeOnMeta() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return !slices.ContainsFunc(p.host.Meta().Servers(), func(s *meta.Server) bool {
-		return s.ID != p.host.id.server && p.extra[s.ID].MetaFormat != meta.Format
+		return s.ID != p.host.id.server && p.extra[s.ID].MetaFormat != meta.FormatBase
 	})
 }
 
@@ -309,8 +311,18 @@ func (p *peers) lacks(server uint64, format int) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	g, ok := p.extra[server]
-	return ok && g.MetaFormat < format
+	return ok && g.format() < format
 }
+
+// formatOf is what a server understood when it was last heard of, or 0.
+func (p *peers) formatOf(server uint64) int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	g := p.extra[server]
+	return g.format()
+}
+
+func (g *greeting) format() int { return max(g.MetaFormat, g.MetaLatest) }
 
 // met gives the greetings of the servers with streams that can be reached now.
 func (p *peers) met() map[uint64]greeting {

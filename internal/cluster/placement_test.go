@@ -18,7 +18,7 @@ func testEarlierVersionPutBack(t *testing.T) {
 	eventually(t, "all to say what they understand", func() bool { return s.Understands(meta.Format) })
 	s.peers.mu.Lock()
 	g := s.peers.extra[other]
-	g.MetaFormat = meta.FormatBatches - 1
+	g.MetaFormat, g.MetaLatest = meta.FormatBatches-1, 0
 	s.peers.extra[other] = g
 	s.peers.mu.Unlock()
 	if s.Understands(meta.FormatBatches) || !s.Understands(meta.FormatBatches-1) {

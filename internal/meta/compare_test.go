@@ -63,7 +63,7 @@ func TestFormatNamesTheRecords(t *testing.T) {
 	if r := m.Stream(Key{"A", "S"}); r.Plan == nil || r.Config.Description != "changed" || r.Config.Storage != api.FileStorage {
 		t.Fatalf("%+v", r)
 	}
-	if got := string(rune('0'+Format)) + " " + digest(t, m.engine.Freeze()); got != want {
+	if got := string(rune('0'+FormatBase)) + " " + digest(t, m.engine.Freeze()); got != want {
 		t.Errorf("the records of format %s, want %s", got, want)
 	}
 }

@@ -90,14 +90,18 @@ type Machine struct {
 }
 
 // Format is raised with each change after which the same commands leave other records; a new field of what a command
-// carries is one, for older servers drop it. Only servers that have the same one compare what they hold: the others
-// differ rightly.
+// carries is one, for older servers drop it. See also FormatBase.
 //
 //	3  plans can be redirected
 //	4  servers say what they understand; streams have atomic batches and counters
 //	5  streams have schedules and fast batches, copy from other accounts and domains, and judge messages that are only traced; plans can be
 //	   cancelled by request
-const Format = 5
+//	6  commands about servers are conditional
+const Format = 6
+
+// FormatBase is the format from which on machines leave the same records, and so are compared: what later formats add is used only
+// when all servers are recorded to understand it.
+const FormatBase = 5
 
 // The formats from which on all servers know a feature of streams.
 const (
@@ -108,6 +112,7 @@ const (
 	FormatCancel    = 5 // see CancelPlan
 	FormatTrials    = 5 // of messages that are not to be stored
 	FormatCreated   = 5 // see consumer.Create
+	FormatPrior     = 6 // see JoinServer
 )
 
 // FormatOf is what all servers have to understand before a stream may have the configuration.

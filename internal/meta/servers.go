@@ -37,6 +37,9 @@ type JoinServer struct {
 	Server Server `json:"server"`
 	// Lost is the member that the server was if it has lost what it held as that: it gets another id.
 	Lost uint64 `json:"lost,omitempty"`
+	// Prior makes the command conditional: it changes nothing unless Machine.Prior still gives this record. Commands can be delayed
+	// and repeated, and must not undo what was decided since they were made.
+	Prior *Server `json:"prior,omitempty"`
 }
 
 // RemoveServer declares a server gone for good.
@@ -73,11 +76,45 @@ func (m *Machine) AllServers() []*Server {
 	return all
 }
 
+// Prior is the record that a JoinServer for s would supersede: its own, else that of the last server with its name, else an empty one.
+func (m *Machine) Prior(s *Server) *Server {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.prior(s)
+}
+
+func (m *Machine) prior(s *Server) *Server {
+	if own := m.mu.servers[s.ID]; own != nil {
+		return own
+	}
+	last := &Server{}
+	for _, other := range m.mu.servers { // order: the highest member id
+		if other.Name == s.Name && other.Member > last.Member {
+			last = other
+		}
+	}
+	return last
+}
+
+// outdated reports whether the condition of a command fails. A server that ignores conditions may have joined since the command
+// was made; then all ignore them.
+func (m *Machine) outdated(c *JoinServer) bool {
+	for _, s := range m.mu.servers { // order: any
+		if !s.Removed && s.Format < FormatPrior {
+			return false
+		}
+	}
+	return c.Prior != nil && !sameServer(c.Prior, m.prior(&c.Server))
+}
+
 func (m *Machine) join(tx storage.Tx, c *JoinServer) *Result {
 	s := c.Server
 	if old := m.mu.servers[s.ID]; old != nil {
 		if old.Removed {
 			return &Result{Err: api.ErrServerNotMember}
+		}
+		if m.outdated(c) {
+			return &Result{Server: old}
 		}
 		s.Member, s.Joined = old.Member, old.Joined
 		if c.Lost != 0 && c.Lost == old.Member {
@@ -87,6 +124,9 @@ func (m *Machine) join(tx storage.Tx, c *JoinServer) *Result {
 			m.putServer(tx, &s)
 		}
 		return &Result{Server: m.mu.servers[s.ID]}
+	}
+	if m.outdated(c) {
+		return &Result{Err: api.ErrUnavailable} // If the server lives, it asks again.
 	}
 	for _, old := range m.mu.servers { // order: at most one has the name
 		if old.Name == s.Name && !old.Removed {
