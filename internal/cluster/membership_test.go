@@ -436,3 +436,32 @@ func testMembersWithoutPlanAreThoseDecided(t *testing.T) {
 	c.putAnywhere(1, "KV_b", "$KV.b.k", "w")
 	c.settled("KV_b", 3)
 }
+
+// A leader stalls with a put in flight, and goes on only when another one has had it removed. The put is answered.
+func TestRemovedReplicaAnswersItsLastPut(t *testing.T) {
+	synctest.Test(t, testRemovedReplicaAnswersItsLastPut)
+}
+
+func testRemovedReplicaAnswersItsLastPut(t *testing.T) {
+	c := newTrio(t, 4)
+	out, lead := outsider(t, c)
+	s := known(t, lead)
+	answer, resume := make(chan error, 1), make(chan struct{})
+	s.Publish(&stream.Proposal{Subject: "$KV.b.k", Data: []byte("v")}, WaiterFunc(func(_ any, err error) { answer <- err }))
+	synctest.Wait()
+	s.shard.Call(func() { <-resume })
+	func() {
+		defer close(resume)
+		insist(t, "the move", func(done func(error)) { known(t, out).RemovePeer(out.PeerName(lead.ServerID()), nil, done) })
+		eventually(t, "the replica is to go", func() bool {
+			_, stays := s.Assignment().On(lead.ServerID())
+			return !stays
+		})
+		if synctest.Wait(); len(answer) > 0 {
+			t.Fatal("the put is not in flight")
+		}
+	}()
+	if err := <-answer; err != nil {
+		t.Error(err)
+	}
+}

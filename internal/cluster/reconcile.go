@@ -283,14 +283,7 @@ func (rc *reconciler) dropLocal(s *Stream) error {
 	if l == nil {
 		return nil
 	}
-	closed := make(chan struct{})
-	s.shard.Call(func() {
-		if r := s.rep.Load(); r != nil {
-			s.shard.Close(r)
-		}
-		close(closed)
-	})
-	<-closed
+	closeRemoved(s)
 	s.rep.Store(nil)
 	rc.c.log.Submit([]wal.Update{{Group: s.id, Remove: true}}, func(error) {})
 	// Readers let go before it is closed.
@@ -309,6 +302,27 @@ func (rc *reconciler) dropLocal(s *Stream) error {
 		return fmt.Errorf("remove its storage: %w", err)
 	}
 	return nil
+}
+
+// decideFor is how long a replica that was removed may wait for its disk, to answer the last commands that it proposed.
+const decideFor = 2 * time.Second
+
+// closeRemoved stops the Raft member of a replica that was removed.
+func closeRemoved(s *Stream) {
+	for end := time.Now().Add(decideFor); ; time.Sleep(time.Millisecond) {
+		closed := make(chan bool, 1)
+		s.shard.Call(func() {
+			r := s.rep.Load()
+			waits := r != nil && r.Deciding() && !s.gone.Load() && time.Now().Before(end)
+			if r != nil && !waits {
+				s.shard.Close(r)
+			}
+			closed <- !waits
+		})
+		if <-closed {
+			return
+		}
+	}
 }
 
 func (rc *reconciler) shardOf(group wal.GroupID) *replica.Shard {

@@ -64,9 +64,14 @@ func (f *flights) noteAppended(entries []*pb.Entry) {
 	}
 }
 
-// refuseUpTo tells those whose packs had a place in the log up to an index what became of them. They were not executed there.
-func (f *flights) refuseUpTo(index uint64, err error) {
-	f.refuse(err, func(p *pack) bool { return p.index != 0 && p.index <= index })
+// refuseSkipped gives up on the packs whose places in the log a snapshot covers: what was committed there did not come by here.
+func (f *flights) refuseSkipped(index uint64) {
+	f.refuse(ErrUnknown, func(p *pack) bool { return p.index != 0 && p.index <= index })
+}
+
+// refuseLost ends the packs that an applied entry shows to be lost: another entry has their place, or their term is over.
+func (f *flights) refuseLost(index, term uint64) {
+	f.refuse(ErrUnavailable, func(p *pack) bool { return p.index != 0 && (p.index <= index || p.term < term) })
 }
 
 // refuseOld gives up on packs that neither committed nor were replaced.

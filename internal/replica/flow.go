@@ -116,6 +116,18 @@ func (f *flow) sendNews(p *memberFlow, out *turnOutput) {
 	p.news = nil
 }
 
+// announceTerm tells the members that have not answered this leader yet that its first entry is committed. Raft would wait for their
+// answers, and a former leader that is removed before would never learn what became of its last commands.
+func (f *flow) announceTerm(first Entry) {
+	r := f.r
+	for _, m := range r.listMembers() {
+		if m.ID != r.cfg.ID && m.Match == 0 {
+			news := &pb.Message{Type: pb.MsgApp.Enum(), From: &r.cfg.ID, To: &m.ID, Term: &first.Term, Index: &first.Index, LogTerm: &first.Term, Commit: &first.Index}
+			r.shard.out.messages = append(r.shard.out.messages, Outgoing{From: r, Message: news})
+		}
+	}
+}
+
 func (f *flow) to(member uint64) *memberFlow {
 	for i := range f.members {
 		if f.members[i].member == member {

@@ -50,11 +50,9 @@ func (r *Replica) proposePacks(now int64) {
 		r.flights.add(p, now, r.ticks)
 		m.Entries = append(m.Entries, &pb.Entry{Data: p.data})
 	}
-	err := r.raft.Step(m)
-	if err != nil {
-		r.giveBack(packs) // Dropped by Raft: definite.
-	} else if returning {
-		r.intake.letOn()
+	// What is returning was taken in a term that is over, even if this replica leads again. What Raft drops is not in the log.
+	if returning || r.raft.Step(m) != nil {
+		r.giveBack(packs)
 	}
 	for _, p := range packs {
 		p.release() // Raft has its own copy.
@@ -92,6 +90,12 @@ func (r *Replica) giveBack(packs []*pack) {
 
 // Queued is how many packs of commands wait to be proposed.
 func (r *Replica) Queued() int { return r.intake.len() }
+
+// Deciding reports whether commands are in flight and the replica has work left that may tell their outcomes. That work waits for
+// nothing but the local disk. Owner only.
+func (r *Replica) Deciding() bool {
+	return len(r.flights.packs) > 0 && (r.appends > 0 || r.raft.HasReady())
+}
 
 // full reports whether packs have to wait. What makes room again is a finished write or an apply:
 // both come through the shard, which looks at held then.

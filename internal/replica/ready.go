@@ -141,7 +141,7 @@ func (r *Replica) applyCommitted(out *turnOutput) {
 	if len(r.applies) == 0 {
 		r.applies = nil
 	}
-	r.flights.refuseUpTo(r.applied, ErrUnavailable) // Other entries were committed in their places.
+	r.flights.refuseLost(r.applied, r.appliedTerm)
 }
 
 // apply executes one committed entry and answers those who wait for it.
@@ -169,6 +169,9 @@ func (r *Replica) apply(e *pb.Entry) error {
 	}
 	if err != nil {
 		return fmt.Errorf("apply log entry %d of %s: %w", at.Index, r.cfg.Name, err)
+	}
+	if at.Term != r.appliedTerm && at.Term == r.term {
+		r.flow.announceTerm(at)
 	}
 	p := r.flights.of(e)
 	r.applied, r.appliedTerm = at.Index, at.Term

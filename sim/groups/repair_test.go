@@ -31,7 +31,7 @@ func TestSimSuspects(t *testing.T) {
 	var sum repairing
 	all := chosen()
 	if *seedFlag == 0 {
-		all = append(all, 173) // A tail is dropped, which is rare.
+		all = append(all, 45) // A tail is dropped, which is rare.
 	}
 	for _, seed := range all {
 		w := newWorldOf(t, seed, "", 3+seed/2%2)
