@@ -4,7 +4,7 @@ SHELL       := bash
 GOLANGCI    := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 COMPAT_WITH ?= bin/cleat server
 SERVERS     ?= 1
-FROM        ?= 16b0840
+FROM        ?= 9ce7946
 FUZZTIME    ?= 30s
 export CYCLES MIB KEYS BUCKETS SHORT
 

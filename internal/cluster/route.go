@@ -9,6 +9,7 @@ import (
 )
 
 func newRouter(p *peers, reg *registry) *remote.Router {
+	p.Tell(remote.Fences, true)
 	return remote.NewRouter(requestLane{p}, func(id uint64) *remote.Route {
 		if g := reg.group(wal.GroupID(id)); g != nil {
 			return g.route
@@ -40,7 +41,7 @@ func (g routed) Status() remote.Status {
 	s := remote.Status{Gone: g.stream != nil && g.stream.Gone()}
 	if r := g.rep.Load(); r != nil {
 		st := r.Status()
-		s.Replica, s.Member, s.Leads = true, len(st.Conf.GetVoters()) > 0, st.Leading
+		s.Replica, s.Member, s.Leads, s.Term = true, len(st.Conf.GetVoters()) > 0, st.Leading, st.Term
 		if st.Leader != 0 && !st.CutOff {
 			s.Leader = g.server(st.Leader)
 		}
@@ -55,7 +56,7 @@ func (g routed) Servers() (all []uint64) {
 	return all
 }
 
-func (g routed) Propose(p stream.Proposal, w replica.Waiter) error {
+func (g routed) Propose(term uint64, p stream.Proposal, w replica.Waiter) error {
 	r := g.rep.Load()
 	switch {
 	case r == nil, g.stream != nil && g.stream.unconfigured():
@@ -63,5 +64,5 @@ func (g routed) Propose(p stream.Proposal, w replica.Waiter) error {
 	case !g.c.upkeep.hasRoom(g.group, r, &p):
 		return ErrNoSpace
 	}
-	return r.ProposeFunc(0, p.Len(), p.AppendTo, w)
+	return r.ProposeFunc(term, p.Len(), p.AppendTo, w)
 }

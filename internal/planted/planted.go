@@ -42,6 +42,7 @@ const (
 	OwnClock
 	UnknownRefused
 	SentTwice
+	TermNotNamed
 	MemoryReborn
 	LossForgotten
 	IdentityAlone
@@ -89,6 +90,7 @@ var table = [end]struct {
 	OwnClock:       {"own-clock", "commands bear the time of the server that executes them, by which entries expire", "clusters", 60},
 	UnknownRefused: {"unknown-refused", "a command whose outcome is not known is refused, as if it had certainly not been done", "clusters", 60},
 	SentTwice:      {"sent-twice", "a command is sent to the leader again when the connection broke before the answer came", "clusters", 60},
+	TermNotNamed:   {"term-not-named", "a command that the network has held up is proposed in a later term, behind later ones of its client", "clusters pipelines", 20},
 	MemoryReborn:   {"memory-reborn", "a replica kept in memory begins anew after a restart, as the member that it was", "clusters majorities", 60},
 	LossForgotten:  {"loss-forgotten", "a replica that lost what it had acknowledged takes part again after the next restart", "repair", 10},
 	IdentityAlone:  {"identity-alone", "the copies of the files that say who a server is are not looked at", "clusters marks", 10},

@@ -9,30 +9,49 @@ import (
 
 	"github.com/cleatkv/cleat/internal/fields"
 	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cleatkv/cleat/internal/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
 var le = binary.LittleEndian
 
-// commandHead precedes a forwarded command. life and epoch place it in the sender's order, see sentEpoch.
-//
-//	command: | id 8 | group 8 | life 8 | epoch 8 | unreached 8 | command |
-//	outcome: | id 8 | status 1 | result, or leader 8 after errNoLeader |
-type commandHead struct{ id, group, life, epoch, unreached uint64 }
+// Fences is the name in the greeting of a server that knows kindFenced.
+const Fences = "fences"
 
-const commandHeadBytes = 40
+// anyTerm is the term of a command from or for a server that does not.
+const anyTerm = 0
+
+// commandHead precedes a forwarded command, and places it in the sender's order: see epochs.go. What is in brackets is only in a
+// command of kindFenced, and in its outcome.
+//
+//	command: | id 8 | group 8 | life 8 | epoch 8 | unreached 8 | [term 8 | order 8] | command |
+//	outcome: | id 8 | status 1 | result, or after errNoLeader: leader 8 | [term 8] |
+type commandHead struct{ id, group, life, epoch, unreached, term, order uint64 }
+
+func (h *commandHead) kind() peer.Kind {
+	if h.term == anyTerm {
+		return kindCommand
+	}
+	return kindFenced
+}
 
 func (h *commandHead) appendTo(b []byte) []byte {
 	for _, n := range [...]uint64{h.id, h.group, h.life, h.epoch, h.unreached} {
 		b = le.AppendUint64(b, n)
 	}
-	return b
+	if h.term == anyTerm {
+		return b
+	}
+	return le.AppendUint64(le.AppendUint64(b, h.term), h.order)
 }
 
-func decodeCommand(payload []byte) (h commandHead, command []byte, err error) {
+func decodeCommand(kind peer.Kind, payload []byte) (h commandHead, command []byte, err error) {
 	d := fields.Reader{B: payload}
-	h = commandHead{d.Uint64(), d.Uint64(), d.Uint64(), d.Uint64(), d.Uint64()}
+	h = commandHead{id: d.Uint64(), group: d.Uint64(), life: d.Uint64(), epoch: d.Uint64(), unreached: d.Uint64()}
+	if kind == kindFenced {
+		h.term, h.order = d.Uint64(), d.Uint64()
+	}
 	if len(d.B) == 0 {
 		return h, nil, ErrMalformed
 	}
@@ -51,19 +70,31 @@ func errorOf(status byte) error {
 	return statuses[status]
 }
 
-func appendOutcome(b []byte, id uint64, result any, err error, leader uint64) []byte {
+func (h *commandHead) appendOutcome(b []byte, result any, err error, l leadership) []byte {
 	status := slices.IndexFunc(statuses, func(e error) bool { return errors.Is(err, e) })
 	if status < 0 {
 		status = statusUnknown
 	}
-	b = append(le.AppendUint64(b, id), byte(status))
+	b = append(le.AppendUint64(b, h.id), byte(status))
 	switch {
 	case err == nil:
 		return appendResult(b, result)
 	case errors.Is(err, errNoLeader):
-		return le.AppendUint64(b, leader)
+		if b = le.AppendUint64(b, l.server); h.term != anyTerm {
+			b = le.AppendUint64(b, l.term)
+		}
 	}
 	return b
+}
+
+func decodeLeadership(body []byte) (leadership, error) {
+	switch len(body) {
+	case 8:
+		return leadership{server: le.Uint64(body)}, nil
+	case 16:
+		return leadership{le.Uint64(body), le.Uint64(body[8:])}, nil
+	}
+	return leadership{}, ErrMalformed
 }
 
 // appendResult encodes a result of either machine.

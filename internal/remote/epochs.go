@@ -11,27 +11,33 @@ import (
 // A server that refuses answers at once; from one that is stopped or cut off nothing comes.
 const drainFor = 250 * time.Millisecond
 
-// epochMin is how long an epoch must have lasted for the next to begin at once, and not at the next tick. Servers may refer to
-// each other until they learn who leads.
+// epochMin is how long an epoch must have lasted for the next to begin at once, and not at the next tick, unless that is for a
+// later term. Servers may refer to each other until they learn who leads.
 const epochMin = 25 * time.Millisecond
+
+// The commands of a client are stored in the order in which it sent them, even if it does not wait for answers, and however long
+// the network holds some of them up. Three rules see to that:
+//
+//   - A command names a term whose leader is elected already, and is proposed in no other. So no command that is sent later can
+//     be committed before it by the leader of another term.
+//   - Within a term the leader takes the commands of a sender in ascending order of epoch and order, see receivedEpochs.
+//   - A command that comes back is not sent again if a later one may be stored, see sentEpoch.floor.
 
 // sentEpoch tracks the commands of one group that are in flight to another server.
 //
-// The commands of a client are stored in the order in which it sent them, even if it does not wait for answers. Within an epoch
-// all go to one server, which proposes a prefix of them: once it has refused one it refuses the rest, see receivedEpochs. The next
-// epoch begins with those that came back, when the outcomes of all others are known. If that takes too long the epoch is
-// abandoned, and what comes back of it is refused, since later commands may be stored by then.
+// Epochs keep the rules from costing refusals. Within one all commands go the same way, and once one is sent back so are the rest.
+// The next epoch begins with those, when the outcomes of all others are known. If that takes too long the epoch is abandoned.
 type sentEpoch struct {
 	count atomic.Int32 // commands of this epoch in flight; changed under the lock
 
 	sync.Mutex
-	to    uint64 // the server of this epoch
+	way   way
 	epoch uint64 // 0 before the first
 	began time.Time
 	ended bool      // it takes no more commands
 	since time.Time // the next epoch has waited for this one to drain; zero if it does not
 	last  int64     // order of the last command sent
-	floor int64     // commands up to this order are overtaken
+	floor int64     // order of the last command that may be stored: earlier ones are overtaken
 }
 
 // idle reports whether nothing is in flight.
@@ -55,7 +61,7 @@ func (e *sentEpoch) free(now time.Time) bool {
 	if now.Sub(e.since) < drainFor {
 		return false
 	}
-	e.floor, e.ended = e.last, true
+	e.floor, e.ended = max(e.floor, e.last), true
 	e.count.Store(0)
 	return true
 }
@@ -70,13 +76,13 @@ func (e *sentEpoch) overtaken(order int64) bool {
 	return order <= e.floor
 }
 
-// add counts a command for a server, in a new epoch if need be, or reports that it has to wait. The caller holds the lock.
-func (e *sentEpoch) add(to uint64, now time.Time) bool {
-	if e.epoch == 0 || e.ended || e.to != to {
+// add counts a command, in a new epoch if need be, or reports that it has to wait. The caller holds the lock.
+func (e *sentEpoch) add(w way, now time.Time) bool {
+	if e.epoch == 0 || e.ended || e.way != w {
 		if !e.free(now) {
 			return false
 		}
-		e.to, e.epoch, e.began, e.ended = to, e.epoch+1, now, false
+		e.way, e.epoch, e.began, e.ended = w, e.epoch+1, now, false
 		e.count.Store(0)
 	}
 	e.since = time.Time{}
@@ -91,13 +97,15 @@ func (e *sentEpoch) current(epoch uint64) bool {
 	return e.epoch == epoch && e.count.Load() > 0
 }
 
-// done notes an outcome. over: the rest of the epoch will come back, or is lost. It reports whether it was the last.
-func (e *sentEpoch) done(epoch uint64, over bool) (last bool) {
+// done notes an outcome, and reports whether it was the last. stored is the order of the command if it may be stored, else 0.
+// over: the rest of the epoch will come back, or is lost.
+func (e *sentEpoch) done(epoch uint64, stored int64, over bool) (last bool) {
 	e.Lock()
 	defer e.Unlock()
 	if e.epoch != epoch || e.count.Load() == 0 {
 		return false
 	}
+	e.floor = max(e.floor, stored)
 	if over {
 		e.ended = true
 		if e.since.IsZero() {
@@ -107,45 +115,61 @@ func (e *sentEpoch) done(epoch uint64, over bool) (last bool) {
 	return e.count.Add(-1) == 0
 }
 
-// lasted reports whether the epoch is older than epochMin.
-func (e *sentEpoch) lasted(now time.Time) bool {
+// due reports whether an epoch for a term may begin at once, see epochMin.
+func (e *sentEpoch) due(term uint64, now time.Time) bool {
 	e.Lock()
 	defer e.Unlock()
-	return now.Sub(e.began) > epochMin
+	return term > e.way.term || now.Sub(e.began) > epochMin
 }
 
-// receivedEpochs has, for one group, the newest epoch of each server that forwards commands here.
+// receivedEpochs has, for one group, how far each process that forwards commands here has come.
 type receivedEpochs struct {
 	sync.Mutex
-	of map[uint64]receivedEpoch // by server
+	of map[uint64]*receivedEpoch // by life
 }
 
-// receivedEpoch is the last epoch that a server sent commands of.
+// receivedEpoch is the last epoch that a process sent commands of.
 type receivedEpoch struct {
-	life, epoch uint64 // life names the process
-	shut        bool   // one was refused
+	from         uint64 // the server that its first command came from
+	term         uint64 // the highest that it has named
+	epoch, order uint64
+	shut         bool // one was sent back
 }
 
 // admit reports whether a command may be proposed. The caller holds the lock.
-func (e *receivedEpochs) admit(from, life, epoch uint64) bool {
-	was, ok := e.of[from]
-	if ok && was.life == life && epoch <= was.epoch {
-		return epoch == was.epoch && !was.shut
+func (e *receivedEpochs) admit(from uint64, h *commandHead, g Group) bool {
+	was := e.of[h.life]
+	switch {
+	case was == nil:
+		was = e.begin(from, h.life, g.Status().Term)
+	case h.epoch < was.epoch, h.epoch == was.epoch && (was.shut || h.order < was.order):
+		return false
 	}
-	if e.of == nil {
-		e.of = make(map[uint64]receivedEpoch)
-	}
-	e.of[from] = receivedEpoch{life: life, epoch: epoch}
+	was.term, was.epoch, was.order, was.shut = max(was.term, h.term), h.epoch, h.order, false
 	return true
 }
 
+// begin adds a process. It forgets those whose terms are over, and the one before it on its server if that named no terms.
+func (e *receivedEpochs) begin(from, life, term uint64) *receivedEpoch {
+	if e.of == nil {
+		e.of = make(map[uint64]*receivedEpoch)
+	}
+	maps.DeleteFunc(e.of, func(_ uint64, o *receivedEpoch) bool {
+		if o.term == anyTerm {
+			return o.from == from
+		}
+		return o.term < term
+	})
+	e.of[life] = &receivedEpoch{from: from}
+	return e.of[life]
+}
+
 // shut has all further commands of the epoch refused.
-func (e *receivedEpochs) shut(from, life, epoch uint64) {
+func (e *receivedEpochs) shut(life, epoch uint64) {
 	e.Lock()
 	defer e.Unlock()
-	if was := e.of[from]; was.life == life && was.epoch == epoch {
+	if was := e.of[life]; was != nil && was.epoch == epoch {
 		was.shut = true
-		e.of[from] = was
 	}
 }
 

@@ -2,6 +2,7 @@ package remote
 
 import (
 	"cmp"
+	"container/heap"
 	"errors"
 	"slices"
 	"sync"
@@ -12,9 +13,10 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Bounds on the commands that wait for the leader of one group.
+// Bounds on the commands that wait for the leader of one group. They have to hold what clients send, without waiting for
+// answers, in the round trip that it takes to learn who leads.
 const (
-	queueMax      = 4096
+	queueMax      = 128 << 10
 	queueBytesMax = 64 << 20
 )
 
@@ -34,7 +36,7 @@ type proposalQueue struct {
 	orders atomic.Int64 // the last order that was given out
 
 	sync.Mutex
-	commands []command // by order
+	commands commandHeap
 	bytes    int
 	closed   bool
 }
@@ -45,6 +47,25 @@ type command struct {
 	waiter replica.Waiter
 	until  time.Time // it is refused if no leader has taken it by then
 	order  int64     // among those of its group on this server; 0 until it is queued or forwarded
+}
+
+// commandHeap has the command of the lowest order first. A sorted list is such a heap.
+type commandHeap []*command
+
+func (h *commandHeap) Len() int           { return len(*h) }
+func (h *commandHeap) Less(i, j int) bool { return (*h)[i].order < (*h)[j].order }
+func (h *commandHeap) Swap(i, j int)      { (*h)[i], (*h)[j] = (*h)[j], (*h)[i] }
+func (h *commandHeap) Push(c any)         { *h = append(*h, c.(*command)) }
+
+func (h *commandHeap) Pop() any {
+	last := len(*h) - 1
+	c := (*h)[last]
+	*h = slices.Delete(*h, last, last+1)
+	return c
+}
+
+func (h *commandHeap) sort() {
+	slices.SortFunc(*h, func(a, b *command) int { return cmp.Compare(a.order, b.order) })
 }
 
 // held copies a proposal that has to wait.
@@ -71,14 +92,11 @@ func (q *proposalQueue) propose(p stream.Proposal, w replica.Waiter) {
 	}
 }
 
-// keep puts a command that was not proposed where it belongs among those that wait.
+// keep puts a new command behind those that wait.
 func (q *proposalQueue) keep(c command) {
 	q.Lock()
-	if c.order == 0 {
-		c.order = q.orders.Add(1)
-	}
-	at, _ := slices.BinarySearchFunc(q.commands, c.order, func(c command, order int64) int { return cmp.Compare(c.order, order) })
-	err := q.insert(at, c)
+	c.order = q.orders.Add(1)
+	err := q.insert(c)
 	q.Unlock()
 	if err != nil {
 		c.waiter.Done(nil, err)
@@ -86,11 +104,11 @@ func (q *proposalQueue) keep(c command) {
 }
 
 // insert puts a command among the others, if there is room. The caller holds the lock.
-func (q *proposalQueue) insert(at int, c command) error {
+func (q *proposalQueue) insert(c command) error {
 	if err := q.room(len(q.commands), c.Len()); err != nil {
 		return err
 	}
-	q.commands = slices.Insert(q.commands, at, c)
+	heap.Push(&q.commands, &c)
 	q.bytes += c.Len()
 	q.counted()
 	return nil
@@ -110,7 +128,7 @@ func (q *proposalQueue) room(count, bytes int) error {
 // putBack puts commands that the local replica gives back before all others, which came later. Where there is no room
 // for all it is the last of them that are refused.
 func (q *proposalQueue) putBack(commands []command) {
-	var first []command
+	var first commandHeap
 	var refused []refusal
 	q.Lock()
 	for _, c := range commands {
@@ -118,9 +136,10 @@ func (q *proposalQueue) putBack(commands []command) {
 			refused = append(refused, refusal{c.waiter, err})
 			continue
 		}
-		first = append(first, c)
+		first = append(first, &c)
 		q.bytes += c.Len()
 	}
+	q.commands.sort()
 	q.commands = append(first, q.commands...)
 	for i := range q.commands { // Any command still at another server is of an abandoned epoch.
 		q.commands[i].order = q.orders.Add(1)
@@ -149,18 +168,19 @@ func (q *proposalQueue) flush() {
 	}
 	var refused []refusal
 	q.Lock()
-	n := 0
-	for _, c := range q.commands {
-		err := q.offer(c)
+	for len(q.commands) > 0 {
+		c := q.commands[0]
+		err := q.offer(*c)
 		if errors.Is(err, errNoLeader) {
 			break
 		}
 		if err != nil {
 			refused = append(refused, refusal{c.waiter, err})
 		}
-		n++
+		heap.Pop(&q.commands)
+		q.bytes -= c.Len()
 	}
-	q.drop(n)
+	q.counted()
 	q.Unlock()
 	refuseAll(refused)
 }
@@ -168,53 +188,40 @@ func (q *proposalQueue) flush() {
 // counted notes how many there are. The caller holds the lock.
 func (q *proposalQueue) counted() {
 	n := int32(len(q.commands))
+	if n == 0 {
+		q.commands = nil
+	}
 	if was := q.count.Swap(n); (was == 0) != (n == 0) {
 		q.waits(n > 0)
 	}
 }
 
-// drop forgets the first n commands. The caller holds the lock.
-func (q *proposalQueue) drop(n int) {
-	for _, c := range q.commands[:n] {
-		q.bytes -= c.Len()
-	}
-	clear(q.commands[:n])
-	if q.commands = q.commands[n:]; len(q.commands) == 0 {
-		q.commands = nil
-	}
-	q.counted()
-}
-
 // expire refuses what has waited too long.
 func (q *proposalQueue) expire(now time.Time) {
-	if q.count.Load() == 0 {
-		return
-	}
-	var old []command
-	q.Lock()
-	q.commands = slices.DeleteFunc(q.commands, func(c command) bool {
-		late := c.until.Before(now)
-		if late {
-			old = append(old, c)
-			q.bytes -= c.Len()
-		}
-		return late
-	})
-	q.counted()
-	q.Unlock()
-	for _, c := range old {
-		c.waiter.Done(nil, replica.ErrUnavailable)
-	}
+	q.refuse(func(c *command) bool { return c.until.Before(now) })
 }
 
 // close refuses everything that waits, and that still comes.
 func (q *proposalQueue) close() {
 	q.Lock()
 	q.closed = true
-	all := slices.Clone(q.commands)
-	q.drop(len(all))
 	q.Unlock()
-	for _, c := range all {
-		c.waiter.Done(nil, replica.ErrUnavailable)
-	}
+	q.refuse(func(*command) bool { return true })
+}
+
+func (q *proposalQueue) refuse(which func(*command) bool) {
+	var refused []refusal
+	q.Lock()
+	q.commands.sort()
+	q.commands = slices.DeleteFunc(q.commands, func(c *command) bool {
+		goes := which(c)
+		if goes {
+			refused = append(refused, refusal{c.waiter, replica.ErrUnavailable})
+			q.bytes -= c.Len()
+		}
+		return goes
+	})
+	q.counted()
+	q.Unlock()
+	refuseAll(refused)
 }

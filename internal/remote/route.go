@@ -14,9 +14,9 @@ type Group interface {
 	Status() Status
 	Servers() []uint64 // that have a replica, or are to get one
 
-	// Propose offers a command to the local replica, like replica.Replica.Propose. Without one it returns replica.ErrNotLeader.
+	// Propose offers a command to the local replica, like replica.Replica.ProposeIn. Without one it returns replica.ErrNotLeader.
 	// It is called under the locks that keep commands in order, so it must not wait for Route.Requeue.
-	Propose(stream.Proposal, replica.Waiter) error
+	Propose(term uint64, p stream.Proposal, w replica.Waiter) error
 }
 
 // Status is what this server knows of a group at first hand.
@@ -25,7 +25,28 @@ type Status struct {
 	Member  bool   // and it knows the voters
 	Leads   bool   // and it leads
 	Leader  uint64 // the server that leads according to it, or 0
+	Term    uint64 // that it is in
 	Gone    bool   // the group was deleted
+}
+
+// leadership is a server and the term for which it was elected. Either is 0 if it is not known.
+type leadership struct{ server, term uint64 }
+
+func (st Status) leadership() leadership {
+	if st.Leader == 0 {
+		return leadership{}
+	}
+	return leadership{st.Leader, st.Term}
+}
+
+// firstTerm is named while no term is known. It is right for a new group, and safe for any, since no leader comes before it.
+const firstTerm = replica.GenesisTerm + 1
+
+// way is where commands are sent.
+type way struct {
+	to        uint64
+	unreached uint64 // if it is not 0 this is the leader, and the other server is asked to pass the commands on
+	term      uint64
 }
 
 // Route is the way to the leader of one group.
@@ -38,7 +59,7 @@ type Route struct {
 	sent     sentEpoch
 	received receivedEpochs
 
-	hint atomic.Uint64 // the leader according to another server
+	hint atomic.Pointer[leadership] // the leader according to another server
 
 	// While no leader is known the members are asked in turn. Requests move on each time. Commands have to stay in order, and move
 	// on only when a member has said that it knows no leader either.
@@ -48,6 +69,7 @@ type Route struct {
 // NewRoute makes the route of a group.
 func (r *Router) NewRoute(id uint64, g Group) *Route {
 	rt := &Route{router: r, id: id, group: g}
+	rt.hint.Store(&leadership{})
 	rt.queue.offer, rt.queue.waits = rt.offer, func(waits bool) { r.setWaiting(rt, waits) }
 	return rt
 }
@@ -95,7 +117,7 @@ func (rt *Route) offer(c command) error {
 		return replica.ErrUnavailable
 	}
 	if free {
-		switch err := rt.group.Propose(c.Proposal, c.waiter); {
+		switch err := rt.group.Propose(anyTerm, c.Proposal, c.waiter); {
 		case errors.Is(err, replica.ErrReturning):
 			return errNoLeader // Earlier commands are about to be queued.
 		case !errors.Is(err, replica.ErrNotLeader):
@@ -103,28 +125,32 @@ func (rt *Route) offer(c command) error {
 		}
 		st = rt.group.Status()
 	}
-	net := rt.router.net
-	to, unreached := rt.leader(st), uint64(0)
-	if !st.Replica && (to == 0 || !net.Responsive(to)) {
+	net, l := rt.router.net, rt.leader(st)
+	w := way{to: l.server, term: max(l.term, firstTerm)}
+	if !st.Replica && (w.to == 0 || !net.Responsive(w.to)) {
 		// The hint may name a leader that is gone, or one that only this server cannot reach.
-		if other := rt.memberAfter(rt.unaware.Load()); other != 0 && other != to {
-			to, unreached = other, to
+		if other := rt.memberAfter(rt.unaware.Load()); other != 0 && other != w.to {
+			w.to, w.unreached = other, w.to
 		}
 	}
-	if to == 0 || to == net.Self() {
+	if w.to == 0 || w.to == net.Self() {
 		return errNoLeader
 	}
-	return rt.forward(to, unreached, c)
+	return rt.forward(w, c)
 }
 
 // Leader is the server that leads as far as is known here, or 0.
-func (rt *Route) Leader() uint64 { return rt.leader(rt.group.Status()) }
+func (rt *Route) Leader() uint64 { return rt.leader(rt.group.Status()).server }
 
-func (rt *Route) leader(st Status) uint64 {
-	if st.Leader != 0 || st.Member { // A member knows better than a hint.
-		return st.Leader
+func (rt *Route) leader(st Status) leadership {
+	own, hint := st.leadership(), *rt.hint.Load()
+	switch {
+	case own.server == hint.server: // The local replica may have missed that it was elected again.
+		return leadership{own.server, max(own.term, hint.term)}
+	case own.server != 0, st.Member: // A member knows better than a hint.
+		return own
 	}
-	return rt.hint.Load()
+	return hint
 }
 
 // LeaderHere is the leader according to the local replica, or 0. Other servers get no more than this: two that passed on hints
@@ -133,13 +159,17 @@ func (rt *Route) LeaderHere() uint64 { return rt.group.Status().Leader }
 
 // LeaderHint notes who leads according to another server.
 func (rt *Route) LeaderHint(server uint64) {
-	if server != 0 && server != rt.router.net.Self() {
-		rt.hint.Store(server)
+	if server != 0 && server != rt.router.net.Self() && server != rt.hint.Load().server {
+		rt.hint.Store(&leadership{server: server})
 	}
 }
 
 // NotLeading notes that a server does not lead.
-func (rt *Route) NotLeading(server uint64) { rt.hint.CompareAndSwap(server, 0) }
+func (rt *Route) NotLeading(server uint64) {
+	if hint := rt.hint.Load(); hint.server == server {
+		rt.hint.CompareAndSwap(hint, &leadership{})
+	}
+}
 
 // remoteLeader is the leader if that is another server, and whether it responds.
 func (rt *Route) remoteLeader() (server uint64, responsive bool) {

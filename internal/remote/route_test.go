@@ -25,6 +25,7 @@ type world struct {
 	t        *testing.T
 	nodes    [6]*node
 	frames   []frame
+	term     uint64
 	log      string // the commands that leaders took, a letter each
 	outcomes map[rune]error
 }
@@ -44,16 +45,23 @@ type node struct {
 	fails   error  // the outcome of what it proposes
 	cutFrom uint64 // a server that it cannot reach
 	paused  bool   // frames for it stay in the network
+	earlier bool   // it is of a version that names no terms
 	queued  []frame
 }
 
-func (n *node) Self() uint64                        { return n.self }
-func (n *node) Reachable(s uint64) bool             { return s != n.cutFrom }
-func (n *node) Responsive(s uint64) bool            { return n.Reachable(s) }
-func (n *node) Told(uint64, string) json.RawMessage { return json.RawMessage("true") }
-func (n *node) Flush(uint64)                        { n.w.frames, n.queued = append(n.w.frames, n.queued...), nil }
-func (n *node) Status() Status                      { return n.status }
-func (n *node) Servers() []uint64                   { return []uint64{1, 2, 3} }
+func (n *node) Self() uint64             { return n.self }
+func (n *node) Reachable(s uint64) bool  { return s != n.cutFrom }
+func (n *node) Responsive(s uint64) bool { return n.Reachable(s) }
+func (n *node) Flush(uint64)             { n.w.frames, n.queued = append(n.w.frames, n.queued...), nil }
+func (n *node) Status() Status           { return n.status }
+func (n *node) Servers() []uint64        { return []uint64{1, 2, 3} }
+
+func (n *node) Told(s uint64, name string) json.RawMessage {
+	if name == Fences && (n.earlier || n.w.nodes[s].earlier) {
+		return nil
+	}
+	return json.RawMessage("true")
+}
 
 func (n *node) Reply(to uint64, kind peer.Kind, head, body []byte) {
 	n.queued = append(n.queued, frame{n.self, to, kind, slices.Concat(head, body)})
@@ -68,8 +76,8 @@ func (n *node) Ask(to uint64, kind peer.Kind, head, body []byte) error {
 	return nil
 }
 
-func (n *node) Propose(p stream.Proposal, w replica.Waiter) error {
-	if !n.status.Leads || errors.Is(n.fails, errNoLeader) {
+func (n *node) Propose(term uint64, p stream.Proposal, w replica.Waiter) error {
+	if !n.status.Leads || term != anyTerm && term != n.status.Term || errors.Is(n.fails, errNoLeader) {
 		return replica.ErrNotLeader
 	}
 	n.w.log += string(p.AppendTo(nil))
@@ -84,7 +92,7 @@ func inWorld(t *testing.T, test func(w *world)) {
 }
 
 func newWorld(t *testing.T) *world {
-	w := &world{t: t, outcomes: make(map[rune]error)}
+	w := &world{t: t, term: replica.GenesisTerm, outcomes: make(map[rune]error)}
 	for i := range w.nodes {
 		w.nodes[i] = &node{w: w, self: uint64(i)}
 		w.nodes[i].start()
@@ -94,8 +102,9 @@ func newWorld(t *testing.T) *world {
 }
 
 func (w *world) elect(leader uint64) {
+	w.term++
 	for _, n := range w.nodes[1:4] {
-		n.status = Status{Replica: true, Member: true, Leads: n.self == leader, Leader: leader}
+		n.status = Status{Replica: true, Member: true, Leads: n.self == leader, Leader: leader, Term: w.term}
 		n.LeaderChanged()
 	}
 }
@@ -121,17 +130,23 @@ func (w *world) waiter(c rune) replica.Waiter {
 // step delivers one frame, if there is any.
 func (w *world) step() bool {
 	i := slices.IndexFunc(w.frames, func(f frame) bool { return !w.nodes[f.to].paused })
-	if i < 0 {
-		return false
+	if i >= 0 {
+		w.deliver(i)
 	}
+	return i >= 0
+}
+
+func (w *world) deliver(i int) {
 	f := w.frames[i]
+	if f.kind == kindFenced && w.nodes[f.to].earlier {
+		w.t.Fatalf("server %d does not know the frame %v", f.to, f)
+	}
 	w.frames = slices.Delete(w.frames, i, i+1)
 	r := w.nodes[f.to].router
 	if ok, err := r.Receive(f.from, f.kind, f.payload); !ok || err != nil {
 		w.t.Fatalf("frame %v: %t, %v", f, ok, err)
 	}
 	r.Flush()
-	return true
 }
 
 func (w *world) run(d time.Duration) {
@@ -317,6 +332,7 @@ func TestCommandFrames(t *testing.T) {
 	} {
 		inWorld(t, func(w *world) {
 			w.nodes[2].router.last, w.nodes[2].router.life, w.nodes[1].fails = 4, 9, err
+			w.nodes[1].earlier = true
 			w.propose(2, "a")
 			w.expectFrame("9: 0500000000000000 0700000000000000 0900000000000000 0100000000000000 0000000000000000 61")
 			w.expectFrame("2: 0500000000000000" + outcome)
@@ -325,4 +341,71 @@ func TestCommandFrames(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A server without a replica learns the term from the first answer, and goes on at once.
+func TestFencedFrames(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.nodes[4].router.last, w.nodes[4].router.life = 4, 9
+		w.elect(1)
+		w.propose(4, "a")
+		w.expectFrame("55: 0500000000000000 0700000000000000 0900000000000000 0100000000000000 0000000000000000 0200000000000000 0100000000000000 61")
+		w.expectFrame("2: 0500000000000000 04 0100000000000000 0300000000000000")
+		w.expectFrame("55: 0600000000000000 0700000000000000 0900000000000000 0200000000000000 0000000000000000 0300000000000000 0100000000000000 61")
+		w.step()
+		w.expect("a", "a", nil)
+	})
+}
+
+// Whichever of sender, member and leader are of an earlier version, commands get there, straight or passed on.
+func TestMixedVersions(t *testing.T) {
+	for mix := range 16 {
+		inWorld(t, func(w *world) {
+			w.nodes[1].earlier, w.nodes[2].earlier, w.nodes[4].earlier = mix&1 != 0, mix&2 != 0, mix&4 != 0
+			w.nodes[4].cutFrom = uint64(mix >> 3)
+			w.elect(1)
+			w.propose(4, "ab")
+			w.run(time.Second)
+			w.expect("ab", "ab", nil)
+		})
+	}
+}
+
+// The sender's term is wrong: its replica has missed an election, or a group in memory has begun anew.
+func TestSenderLearnsTheTerm(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.nodes[1].status.Term = 9
+		w.propose(2, "a")
+		w.propose(4, "b")
+		w.run(time.Second)
+		w.nodes[1].status.Term = firstTerm
+		w.propose(4, "c")
+		w.run(time.Second)
+		w.expect("abc", "abc", nil)
+	})
+}
+
+// A burst that meets a change of leader comes back whole, while more arrives.
+func TestBurstAcrossAChangeOfLeader(t *testing.T) {
+	inWorld(t, func(w *world) {
+		stored := 0
+		burst := func() {
+			for range 3000 {
+				w.nodes[4].Route.Propose(stream.Proposal{Encoded: []byte("a")}, waiterFunc(func(_ any, err error) {
+					if err == nil {
+						stored++
+					}
+				}))
+			}
+		}
+		w.elect(2)
+		burst()
+		for w.nodes[4].queue.count.Load() == 0 && w.step() {
+		}
+		for burst(); w.step(); {
+		}
+		if stored != 6000 {
+			t.Errorf("%d of 6000 are stored", stored)
+		}
+	})
 }

@@ -35,6 +35,7 @@ const (
 	KindTry      = peer.KindFirst + 52 // a direct get that may be returned
 	KindReturned = peer.KindFirst + 53 // a direct get that the sender cannot answer
 	kindPass     = peer.KindFirst + 54 // a request to pass on to the leader, which the sender cannot reach
+	kindFenced   = peer.KindFirst + 55 // a command for the leader of one term
 )
 
 var (
@@ -99,7 +100,7 @@ type pending struct {
 	call     call
 }
 
-// call is a *forwarded or an asked. The goroutine that takes it from the table ends it.
+// call is a *forwarded, a relayed or an asked. The goroutine that takes it from the table ends it.
 type call interface {
 	answered(from uint64, body []byte) error
 	lost(to uint64)
@@ -142,8 +143,8 @@ func (r *Router) tick(now time.Time) {
 // Receive handles a frame, whose payload it may keep; ok is false for a kind that is not the router's. Flush must follow.
 func (r *Router) Receive(from uint64, kind peer.Kind, payload []byte) (ok bool, err error) {
 	switch kind {
-	case kindCommand:
-		return true, r.receiveCommand(from, payload)
+	case kindCommand, kindFenced:
+		return true, r.receiveCommand(from, kind, payload)
 	case kindRequest, kindPass:
 		if r.requests != nil {
 			return true, r.requests.receive(from, payload, kind == kindPass)

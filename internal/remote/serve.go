@@ -7,11 +7,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// served waits for the outcome of another server's command, and sends it there. Done returns it to the pool.
+// served waits for the outcome of another server's command, and sends it there. That returns it to the pool.
 type served struct {
 	commandHead
 	router *Router
@@ -23,8 +24,8 @@ type served struct {
 
 var servedPool = sync.Pool{New: func() any { return new(served) }}
 
-func (r *Router) receiveCommand(from uint64, payload []byte) error {
-	h, command, err := decodeCommand(payload)
+func (r *Router) receiveCommand(from uint64, kind peer.Kind, payload []byte) error {
+	h, command, err := decodeCommand(kind, payload)
 	if err != nil {
 		return err
 	}
@@ -50,7 +51,7 @@ func (s *served) propose(p stream.Proposal) error {
 	// Held until the command is queued: otherwise an earlier one could go back and shut the epoch in between, and be overtaken.
 	rt.received.Lock()
 	defer rt.received.Unlock()
-	if !rt.received.admit(s.from, s.life, s.epoch) || s.router.unrouted.isShut(epoch) {
+	if !rt.received.admit(s.from, &s.commandHead, rt.group) || s.router.unrouted.isShut(epoch) {
 		return errNoLeader
 	}
 	if s.unreached != 0 {
@@ -58,30 +59,56 @@ func (s *served) propose(p stream.Proposal) error {
 		case st.Leads:
 		case st.Leader != s.unreached:
 			return errNoLeader // The sender may be able to reach that one.
-		default:
+		case s.term != anyTerm && s.router.fences(s.unreached):
+			return s.relay(p)
+		default: // One of the two is of an earlier version: the command goes on as one of this server's.
 			s.passed = true
 			rt.Propose(p, s)
 			return nil
 		}
 	}
-	return rt.group.Propose(p, s)
+	return rt.group.Propose(s.term, p, s)
+}
+
+// relay sends the command to the leader under its sender's name, so that the leader can keep that one's order whichever way its
+// commands take.
+func (s *served) relay(p stream.Proposal) error {
+	h := s.commandHead
+	h.unreached = 0
+	if s.router.ask(pending{to: s.unreached, deadline: time.Now().Add(AskFor), call: relayed{s}}, h.kind(), h.appendTo(nil), p.Encoded) != nil {
+		return errNoLeader
+	}
+	return nil
+}
+
+// relayed waits for the leader's answer, and hands it to the sender unchanged.
+type relayed struct{ *served }
+
+func (r relayed) lost(uint64) { r.Done(nil, replica.ErrUnknown) }
+
+func (r relayed) answered(_ uint64, body []byte) error {
+	r.reply(append(le.AppendUint64(r.frame[:0], r.id), body...))
+	return nil
 }
 
 // Done queues the outcome; Router.Flush sends it.
 func (s *served) Done(result any, err error) {
-	var leader uint64
+	var leader leadership
 	switch rt := s.route; {
 	case err == nil || rt == nil:
 	case errors.Is(err, errNoLeader):
-		rt.received.shut(s.from, s.life, s.epoch)
-		leader = rt.LeaderHere()
+		rt.received.shut(s.life, s.epoch)
+		leader = rt.group.Status().leadership()
 	case errors.Is(err, replica.ErrUnknown) && rt.group.Status().Gone:
 		err = ErrGone
 	}
-	s.frame = appendOutcome(s.frame[:0], s.id, result, err, leader)
-	s.router.net.Reply(s.from, kindOutcome, s.frame, nil)
+	s.reply(s.appendOutcome(s.frame[:0], result, err, leader))
+}
+
+func (s *served) reply(outcome []byte) {
+	s.router.net.Reply(s.from, kindOutcome, outcome, nil)
 	s.router.unsent.add(s.from)
-	if *s = (served{frame: s.frame}); cap(s.frame) <= pooledBytesMax {
+	if *s = (served{frame: outcome}); cap(s.frame) <= pooledBytesMax {
 		servedPool.Put(s)
 	}
 }

@@ -32,7 +32,7 @@ type interrupted struct {
 	during func(replica.Waiter)
 }
 
-func (g interrupted) Propose(_ stream.Proposal, w replica.Waiter) error {
+func (g interrupted) Propose(_ uint64, _ stream.Proposal, w replica.Waiter) error {
 	g.during(w)
 	return nil
 }
@@ -58,7 +58,7 @@ func TestNothingOvertakesACommandThatGoesBack(t *testing.T) {
 		case <-time.After(50 * time.Millisecond):
 		}
 	}}
-	if err := leader.router.receiveCommand(2, w.frames[0].payload); err != nil {
+	if err := leader.router.receiveCommand(2, kindFenced, w.frames[0].payload); err != nil {
 		t.Fatal(err)
 	}
 	<-back

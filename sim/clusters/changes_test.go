@@ -39,10 +39,7 @@ func (a *actor) scale() {
 func (a *actor) move() {
 	b, h := a.w.buckets[a.random.IntN(len(a.w.buckets))], a.host()
 	if a.random.IntN(3) == 0 {
-		a.strike(b, func() error {
-			_, err := a.host().call("STREAM.LEADER.STEPDOWN."+kv.StreamName(b.Name), map[string]any{"placement": map[string]any{"preferred": h.name}})
-			return err
-		}, h.name+" is to lead "+b.Name)
+		a.strike(b, func() error { return a.host().handOver(b, h) }, h.name+" is to lead "+b.Name)
 		return
 	}
 	a.strike(b, func() error {

@@ -52,6 +52,11 @@ func (h *host) request(subject, header string, data []byte) (*message, error) {
 	if l == nil {
 		return nil, fmt.Errorf("%w: %s is down", errRefused, h.name)
 	}
+	return l.send(subject, header, data)()
+}
+
+// send publishes a request. The function that it returns waits for the first answer, and must be called.
+func (l *life) send(subject, header string, data []byte) (wait func() (*message, error)) {
 	answer := make(chan *message, 1)
 	inbox, stop := l.listen(func(m *broker.Msg) {
 		select {
@@ -59,17 +64,20 @@ func (h *host) request(subject, header string, data []byte) (*message, error) {
 		default:
 		}
 	})
-	defer stop()
-	if !l.publish(subject, inbox, header, data) {
-		return nil, fmt.Errorf("%w: no responders", errRefused)
-	}
-	late := time.NewTimer(patience)
-	defer late.Stop()
-	select {
-	case m := <-answer:
-		return m, nil
-	case <-late.C:
-		return nil, errUnknown
+	heard := l.publish(subject, inbox, header, data)
+	return func() (*message, error) {
+		defer stop()
+		if !heard {
+			return nil, fmt.Errorf("%w: no responders", errRefused)
+		}
+		late := time.NewTimer(patience)
+		defer late.Stop()
+		select {
+		case m := <-answer:
+			return m, nil
+		case <-late.C:
+			return nil, errUnknown
+		}
 	}
 }
 

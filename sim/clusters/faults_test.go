@@ -43,6 +43,7 @@ var actors = map[string]func(*actor){
 	"learners":   (*actor).teach,
 	"comebacks":  (*actor).comeBack,
 	"swarms":     (*actor).swarm,
+	"pipelines":  (*actor).pipeline,
 	"orphans":    (*actor).orphan,
 	"rests":      (*actor).rest,
 	"marks":      (*actor).spoilIdentity,

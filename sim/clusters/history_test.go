@@ -64,6 +64,7 @@ type op struct {
 	view       []had // of a read of several keys, what it found
 	batch      []*op // those that happen together with this write, and itself; nil: none do
 	nth        int   // its place among them
+	after      *op   // the write that its client sent before it, without waiting for the answer
 	from, to   time.Time
 
 	least int    // the place that was known when it began
@@ -180,6 +181,9 @@ func (h *history) judge(last uint64) (*judge, error) {
 		return nil, err
 	}
 	if err := j.sweep(); err != nil {
+		return nil, err
+	}
+	if err := j.inOrder(); err != nil {
 		return nil, err
 	}
 	if h.worked.again != nil {
