@@ -64,8 +64,7 @@ const (
 	statesMax      = 16 // states that wait for the repairer
 	labelBytes     = 16
 
-	// A state that Raft found it does not need is asked for by nobody.
-	tokenFor = 30 * time.Second
+	installPoll = 10 * time.Millisecond // see await
 
 	awaitedFor = 5 * time.Minute // without an offer
 
@@ -268,7 +267,7 @@ func check(label []byte, state io.Reader, trailer []byte) error {
 	if m.GetType() != pb.MsgSnap || want == nil || len(rest) > 0 {
 		return errors.New("no snapshot message")
 	}
-	// Raft would ignore it, and for tokenFor it would count among the few states that its sender sends at a time.
+	// Raft would ignore it, and its sender would take it for installed.
 	if conf := want.GetConfState(); !slices.Contains(slices.Concat(conf.GetVoters(), conf.GetVotersOutgoing(), conf.GetLearners()), m.GetTo()) {
 		return fmt.Errorf("replica %d was no member any more when the state was made", m.GetTo())
 	}
@@ -320,26 +319,33 @@ func (s *snapshots) take(a *transfer.Arrival) {
 	s.host.wg.Go(func() { s.await(g, r, a) })
 }
 
-// await lets go of a state that Raft did not ask for. While another one is being installed it may yet.
+// await releases a state as soon as Raft has ignored it, since it holds one of its sender's slots. While another one is being
+// installed Raft may still ask for it.
 func (s *snapshots) await(g *group, r *replica.Replica, a *transfer.Arrival) {
-	for waits := true; waits; {
+	installing := make(chan bool, 1)
+	for s.unclaimed(a.Path) {
+		g.shard.Call(func() { installing <- r.Installing() }) // Queued behind the message.
 		select {
 		case <-s.host.ctx.Done():
 			return
-		case <-time.After(tokenFor):
+		case wait := <-installing:
+			if !wait && s.redeem(a.Path) != nil {
+				a.Done(nil)
+				return
+			}
 		}
-		seen := make(chan bool, 1)
-		// Behind the message, where the replica's owner is: it has seen the message then.
-		g.shard.Call(func() { seen <- r.Installing() })
 		select {
 		case <-s.host.ctx.Done():
 			return
-		case waits = <-seen:
+		case <-time.After(installPoll):
 		}
 	}
-	if s.redeem(a.Path) != nil {
-		a.Done(nil)
-	}
+}
+
+func (s *snapshots) unclaimed(token string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.tokens[token] != nil
 }
 
 func (s *snapshots) redeem(token string) *transfer.Arrival {

@@ -318,3 +318,22 @@ func TestStateWithoutItsReceiverIsRefused(t *testing.T) {
 		}
 	})
 }
+
+// A state that Raft has no use for does not hold one of its sender's few slots.
+func TestIgnoredStateIsReleased(t *testing.T) {
+	for name, termsAgo := range map[string]uint64{"nothing new": 0, "of an earlier term": 1} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := newTrio(t, 3)
+			create(t, c.servers[0], bucket("b", 3, api.FileStorage))
+			c.settled("KV_b", 3)
+			lead := c.leaderOf("KV_b")
+			s, to := c.servers[lead].Stream("$G", "KV_b"), (lead+1)%3
+			r, began := s.rep.Load(), time.Now()
+			m := &pb.Message{Type: pb.MsgSnap.Enum(), From: new(r.ID()), To: new(c.memberOf(to, "KV_b")), Term: new(r.Status().Term - termsAgo)}
+			_, err := s.c.snapshots.transmit(s.group, r, c.servers[to].id.server, m, func() error { return nil })
+			if took := time.Since(began); err != nil || took > 100*time.Millisecond {
+				t.Errorf("ended after %s: %v", took, err)
+			}
+		})
+	}
+}

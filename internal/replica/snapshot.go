@@ -45,7 +45,7 @@ func (r *Replica) installed(m *pb.Message, err error, out *turnOutput) {
 }
 
 // Installing reports whether a snapshot is on its way into the machine, or may be about to be: Raft has something that was not looked at yet. Owner only.
-func (r *Replica) Installing() bool { return r.installing || r.failed == nil && r.raft.HasReady() }
+func (r *Replica) Installing() bool { return r.failed == nil && (r.installing || r.raft.HasReady()) }
 
 // ReportSnapshot tells Raft how the sending of a snapshot to a member ended. It must be called once
 // for each MsgSnap that was handed to Env.Send, or the member is never sent anything again. Owner
