@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -134,47 +133,47 @@ func (c *Cluster) FindStream(account, name string, done func(*Stream, error)) {
 	})
 }
 
-// handOverPause is how long a leader may need, after its election, to know who could follow it.
+// handOverPause lies between two tries: a leader that was just elected does not know yet who could follow it.
 const handOverPause = 50 * time.Millisecond
 
 // HandOver gives away the lead of every group that this server leads and another could, so that
 // nobody waits for an election when it goes. It returns when others lead, or cannot, or ctx is done.
 func (c *Cluster) HandOver(ctx context.Context) {
-	groups := c.groups()
-	for {
-		groups = slices.DeleteFunc(groups, func(g *group) bool { return !g.leads() })
-		var waiting sync.WaitGroup
-		var known []*group
-		for _, g := range groups {
-			if len(g.status().Members) > 0 {
-				known = append(known, g)
-				waiting.Add(1)
-				transferLead(g, "", func(error) { waiting.Done() }) // It stays where nobody can follow.
-			}
-		}
-		done := make(chan struct{})
-		c.wg.Go(func() {
-			waiting.Wait()
-			close(done)
-		})
-		select {
-		case <-done:
-		case <-ctx.Done():
-			return
-		}
-		// Those just elected do not know their members yet; a group of one never will.
-		groups = slices.DeleteFunc(groups, func(g *group) bool {
-			return slices.Contains(known, g) || len(g.status().Conf.GetVoters()) == 1
-		})
+	type outcome struct {
+		g   *group
+		err error
+	}
+	handed := make(map[*group]bool) // Once each: servers that stop together would pass the lead back and forth.
+	for pause := time.Duration(0); c.ctx.Err() == nil; pause = handOverPause {
+		groups := slices.DeleteFunc(c.groups(), func(g *group) bool { return handed[g] || !canHandOver(g) })
 		if len(groups) == 0 {
 			return
 		}
 		select {
-		case <-time.After(handOverPause):
+		case <-time.After(pause):
 		case <-ctx.Done():
 			return
 		}
+		outcomes := make(chan outcome, len(groups))
+		for _, g := range groups {
+			transferLead(g, "", func(err error) { outcomes <- outcome{g, err} })
+		}
+		for range groups {
+			select {
+			case o := <-outcomes:
+				handed[o.g] = o.err == nil
+			case <-ctx.Done():
+				return
+			}
+		}
 	}
+}
+
+// canHandOver reports whether the local replica was elected, though it may not serve yet, and another voter can be reached.
+func canHandOver(g *group) bool {
+	st := g.status()
+	return st.Stopped == nil && g.server(st.Leader) == g.c.id.server &&
+		slices.ContainsFunc(st.Conf.GetVoters(), func(id uint64) bool { return g.c.reachable(g.server(id)) })
 }
 
 // StepDownMeta is Stream.StepDown for the meta group.

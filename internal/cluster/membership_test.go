@@ -465,3 +465,22 @@ func testRemovedReplicaAnswersItsLastPut(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// A successor that stands still does not leave the lead with a server that is about to go.
+func TestDrainTriesAnotherSuccessor(t *testing.T) {
+	for next := 1; next <= 2; next++ { // One of them is the first choice.
+		runInBubble(t, fmt.Sprint(next), func(t *testing.T) {
+			c := newTrio(t, 3)
+			create(t, c.servers[0], bucket("b", 3, api.FileStorage))
+			c.settled("KV_b", 3)
+			lead := c.leaderOf("KV_b")
+			time.Sleep(500 * time.Millisecond) // The leader has heard of both.
+			c.servers[(lead+next)%3].Stream("$G", "KV_b").shard.Call(func() { time.Sleep(8 * time.Second) })
+			ctx, cancel := context.WithTimeout(t.Context(), 6*time.Second)
+			defer cancel()
+			if c.servers[lead].HandOver(ctx); c.servers[lead].Stream("$G", "KV_b").leads() {
+				t.Error("it leads still")
+			}
+		})
+	}
+}
