@@ -69,7 +69,7 @@ func (r *clusterRun) removeServer(ctx context.Context, name string, force, lose 
 	if err := r.confirm(ctx, force, question, "nothing was done"); err != nil {
 		return err
 	}
-	if err := r.cluster.change(ctx, jetstream.DefaultAPIPrefix+"SERVER.REMOVE", api.ServerRemoveRequest{Peer: name}); err != nil {
+	if err := r.cluster.change(ctx, jetstream.DefaultAPIPrefix+"SERVER.REMOVE", v.removal(name)); err != nil {
 		return systemOnly(err)
 	}
 	if r.out.Structured() {
@@ -77,6 +77,20 @@ func (r *clusterRun) removeServer(ctx context.Context, name string, force, lose 
 	}
 	r.out.Printf("Server %s does not belong to cluster %s any more\n", name, v.Name)
 	return nil
+}
+
+// removal names a server by its id too: by the time the question is answered, or the request arrives, a successor may have its name.
+func (v *clusterView) removal(name string) api.ServerRemoveRequest {
+	req := api.ServerRemoveRequest{Peer: name}
+	if name == v.Meta.Leader {
+		req.PeerID = v.Meta.leaderID
+	}
+	for _, p := range v.Meta.Others {
+		if p.Name == name {
+			req.PeerID = p.Peer
+		}
+	}
+	return req
 }
 
 // losses are what would be lost with a server.

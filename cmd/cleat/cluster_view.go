@@ -37,6 +37,8 @@ type metaView struct {
 	Size   int
 	Quorum int
 	Others []*api.PeerInfo // as the leader sees them
+
+	leaderID string
 }
 
 // serverView is one server. Stats are known of those only that answer, and to the system account.
@@ -173,7 +175,7 @@ func (v *clusterView) addMeta(held []answerOf[monitor.Jsz]) {
 		if m == nil || v.Meta != nil && m.Leader != h.Server.Name {
 			continue
 		}
-		v.Meta = &metaView{Leader: m.Leader, Size: m.Size, Quorum: m.Size/2 + 1, Others: allButLeader(m.Replicas, m.Leader, h.Server.Name)}
+		v.Meta = &metaView{Leader: m.Leader, leaderID: m.Peer, Size: m.Size, Quorum: m.Size/2 + 1, Others: allButLeader(m.Replicas, m.Leader, h.Server.Name)}
 		if m.Leader == h.Server.Name {
 			break
 		}
