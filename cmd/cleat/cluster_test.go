@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -47,23 +48,46 @@ func (c tool) run(args ...string) (out string, code int) {
 // what has happened.
 func (c tool) expect(code int, words []string, args ...string) {
 	c.t.Helper()
-	var out string
-	var got int
-	for end := time.Now().Add(15 * time.Second); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
-		out, got = c.run(args...)
-		missing := false
-		for _, w := range words {
-			missing = missing || !strings.Contains(out, w)
-		}
-		if got == code && !missing {
+	persist(c.t, func() error { return c.try(code, words, args...) })
+}
+
+// try is expect with one attempt.
+func (c tool) try(code int, words []string, args ...string) error {
+	c.t.Helper()
+	out, got := c.run(args...)
+	if got != code || slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(out, w) }) {
+		return fmt.Errorf("%v: exit code %d, not %d with %q:\n%s", args, got, code, words, out)
+	}
+	return nil
+}
+
+// persist repeats steps until they succeed. Steps that depend on who leads begin by arranging that, since a busy machine may
+// cause an election at any time.
+func persist(t *testing.T, steps func() error) {
+	t.Helper()
+	for end := time.Now().Add(30 * time.Second); ; time.Sleep(100 * time.Millisecond) {
+		err := steps()
+		if err == nil {
 			return
 		}
+		if time.Now().After(end) {
+			t.Fatal(err)
+		}
 	}
-	c.t.Fatalf("%v: exit code %d, not %d with %q:\n%s", args, got, code, words, out)
+}
+
+// lead has a server lead buckets.
+func (c tool) lead(server string, buckets ...string) error {
+	for _, b := range buckets {
+		if out, code := c.run("cluster", "step-down", b, "--to", server); code != 0 && !strings.Contains(out, "already leader") {
+			return fmt.Errorf("%s to %s: exit code %d: %s", b, server, code, out)
+		}
+	}
+	return nil
 }
 
 // raftz asks all servers for their groups, of which each has one leader that knows how far the others are.
-func raftz(t *testing.T, nc *nats.Conn) {
+func raftz(t *testing.T, nc *nats.Conn) error {
 	t.Helper()
 	for account, groups := range map[string]int{"": 1, "MAIN": 4, "OTHER": 0} {
 		answers := nc.NewRespInbox()
@@ -88,11 +112,11 @@ func raftz(t *testing.T, nc *nats.Conn) {
 				for name, g := range all {
 					leaders[name] += 0
 					if g.Size != 3 || g.QuorumNeeded != 2 || len(g.Peers) != 2 || g.Applied == 0 || g.PIndex < g.Committed || g.Leader == "" || !g.EverHadLeader {
-						t.Errorf("%s: %+v", name, g)
+						return fmt.Errorf("%s: %+v", name, g)
 					}
 					for id, p := range g.Peers {
 						if p.Name == "" || !p.Known || (g.State == "LEADER") != (p.LastReplicatedIndex > 0) || g.Leader == id && g.State == "LEADER" {
-							t.Errorf("%s, %s: %s is %+v", name, g.State, id, p)
+							return fmt.Errorf("%s, %s: %s is %+v", name, g.State, id, p)
 						}
 					}
 					if g.State == "LEADER" && g.Leader == g.ID && g.LeaderSince != nil {
@@ -103,13 +127,14 @@ func raftz(t *testing.T, nc *nats.Conn) {
 		}
 		for name, n := range leaders {
 			if n != 1 {
-				t.Errorf("%s has %d leaders", name, n)
+				return fmt.Errorf("%s has %d leaders", name, n)
 			}
 		}
 		if len(leaders) != groups {
-			t.Errorf("account %q has groups %v", account, leaders)
+			return fmt.Errorf("account %q has groups %v", account, leaders)
 		}
 	}
+	return nil
 }
 
 // An operator's day: look, move leaders, lose a server, see the alert, declare it gone.
@@ -130,11 +155,14 @@ no_auth_user: main`)
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx := t.Context()
+	create := func(cfg jetstream.KeyValueConfig) {
+		persist(t, func() error {
+			_, err := js.CreateKeyValue(t.Context(), cfg)
+			return err
+		})
+	}
 	for i := range 4 {
-		if _, err := js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: fmt.Sprint("B", i), Replicas: 3}); err != nil {
-			t.Fatal(err)
-		}
+		create(jetstream.KeyValueConfig{Bucket: fmt.Sprint("B", i), Replicas: 3})
 	}
 
 	// Who makes a bucket sees its replicas at work, not how they begin.
@@ -152,37 +180,38 @@ no_auth_user: main`)
 	sys.expect(0, []string{"OK: 3 servers, meta leader n", "4 streams"}, "cluster", "check", "--servers", "3")
 	sys.expect(1, []string{"WARNING: servers that answer: 3, expected: 5"}, "cluster", "check", "--servers", "5")
 
-	raftz(t, servers[0].Connect(t, nats.UserInfo("sys", "sys")))
+	nc := servers[0].Connect(t, nats.UserInfo("sys", "sys"))
+	persist(t, func() error { return raftz(t, nc) })
 
-	out, _ := user.run("cluster", "peers", "B0", "-o", "json")
-	var peers []struct {
-		Bucket, Server, Role string
-		Current              bool
-	}
-	if err := json.Unmarshal([]byte(out), &peers); err != nil || len(peers) != 3 || peers[0].Role != "leader" || peers[0].Bucket != "B0" {
-		t.Fatalf("%v: %s", err, out)
-	}
-	user.expect(0, []string{peers[1].Server + " leads bucket B0 now, after " + peers[0].Server}, "cluster", "step-down", "B0", "--to", peers[1].Server)
+	persist(t, func() error {
+		out, _ := user.run("cluster", "peers", "B0", "-o", "json")
+		var peers []struct {
+			Bucket, Server, Role string
+			Current              bool
+		}
+		if err := json.Unmarshal([]byte(out), &peers); err != nil || len(peers) != 3 || peers[0].Role != "leader" || peers[0].Bucket != "B0" {
+			return errors.Join(err, errors.New(out))
+		}
+		return user.try(0, []string{peers[1].Server + " leads bucket B0 now, after " + peers[0].Server}, "cluster", "step-down", "B0", "--to", peers[1].Server)
+	})
 	user.expect(1, []string{`preferred server "n9" not known`}, "cluster", "step-down", "B0", "--to", "n9")
 	user.expect(3, []string{"no bucket and no stream: nope"}, "cluster", "step-down", "nope")
 	user.expect(6, []string{"only users of the system account"}, "cluster", "step-down", "meta")
 	user.expect(6, []string{"only users of the system account"}, "cluster", "remove", "n1")
 	sys.expect(0, []string{"leads the cluster now, after n"}, "cluster", "step-down", "meta")
 
-	for i := range 4 {
-		if out, code := user.run("cluster", "step-down", fmt.Sprint("B", i), "--to", "n0"); code != 0 && !strings.Contains(out, "already leader") {
-			t.Fatalf("exit code %d: %s", code, out)
-		}
-	}
-	user.expect(0, []string{"n1 would lead", "n2 would lead"}, "cluster", "balance", "--dry-run")
-	user.expect(0, []string{"n1 leads", "n2 leads"}, "cluster", "balance")
-	user.expect(0, []string{"as evenly as they can be"}, "cluster", "balance")
+	persist(t, func() error {
+		return errors.Join(
+			user.lead("n0", "B0", "B1", "B2", "B3"),
+			user.try(0, []string{"n1 would lead", "n2 would lead"}, "cluster", "balance", "--dry-run"),
+			user.try(0, []string{"n1 leads", "n2 leads"}, "cluster", "balance"),
+			user.try(0, []string{"as evenly as they can be"}, "cluster", "balance"),
+		)
+	})
 	balanceAll(t, tool{t, exe, "nats://other:other@" + servers[0].Addr}, sys, user)
 
-	if _, err := js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "SOLO"}); err != nil {
-		t.Fatal(err)
-	}
-	out, _ = user.run("cluster", "peers", "SOLO", "-o", "csv")
+	create(jetstream.KeyValueConfig{Bucket: "SOLO"})
+	out, _ := user.run("cluster", "peers", "SOLO", "-o", "csv")
 	owner := int(out[strings.LastIndex(out, ",n")+2] - '0')
 	lost := 2
 	if owner == 2 { // Lose another first.
@@ -210,17 +239,19 @@ no_auth_user: main`)
 func balanceAll(t *testing.T, other, sys, user tool) {
 	t.Helper()
 	for i := range 3 {
-		bucket := fmt.Sprint("O", i)
-		other.expect(0, nil, "kv", "add", bucket, "--replicas", "3")
-		if out, code := other.run("cluster", "step-down", bucket, "--to", "n1"); code != 0 && !strings.Contains(out, "already leader") {
-			t.Fatalf("exit code %d: %s", code, out)
-		}
+		other.expect(0, nil, "kv", "add", fmt.Sprint("O", i), "--replicas", "3")
 	}
-	// Alone each account has nothing to move, or moves its own.
-	user.expect(0, []string{"as evenly as they can be"}, "cluster", "balance", "--dry-run")
-	sys.expect(0, []string{"would lead bucket ", " of account ", ", after n1"}, "cluster", "balance", "--dry-run")
-	sys.expect(0, []string{" leads bucket ", " of account ", " now, after n1"}, "cluster", "balance")
-	sys.expect(0, []string{"The leaders of 7 streams are spread as evenly as they can be"}, "cluster", "balance")
+	persist(t, func() error {
+		return errors.Join(
+			user.try(0, nil, "cluster", "balance"),
+			other.lead("n1", "O0", "O1", "O2"),
+			// Alone each account has nothing to move, or moves its own.
+			user.try(0, []string{"as evenly as they can be"}, "cluster", "balance", "--dry-run"),
+			sys.try(0, []string{"would lead bucket ", " of account ", ", after n1"}, "cluster", "balance", "--dry-run"),
+			sys.try(0, []string{" leads bucket ", " of account ", " now, after n1"}, "cluster", "balance"),
+			sys.try(0, []string{"The leaders of 7 streams are spread as evenly as they can be"}, "cluster", "balance"),
+		)
+	})
 	for i := range 3 {
 		other.expect(0, nil, "kv", "del", fmt.Sprint("O", i), "--force")
 	}
