@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -15,6 +16,7 @@ import (
 	"github.com/cleatkv/cleat/internal/meta"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/wal"
+	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 // termsAlone is how many terms goAlone skips.
@@ -47,7 +49,7 @@ func (c *trio) goAlone(server int, stream string) {
 		t.Fatal(err)
 	}
 	// Its log ends in a term that the others cannot have at that index. Were the two the same by chance, Raft would go on behind
-	// it, and the comparison of digests could find the replica first.
+	// it: see TestForkBehindEqualPositions.
 	u.Hard.Term += termsAlone
 	u.Hard.Commit++
 	u.Entries = append(u.Entries, wal.Entry{Index: u.Hard.Commit, Term: u.Hard.Term})
@@ -442,4 +444,72 @@ func testStandingsHoldForEver(t *testing.T) {
 	}
 	write(20)
 	said.hold("others of the same name")
+}
+
+// fork has one server apply a put with another value than the others, at the same index and term. Raft sees nothing amiss.
+func (c *trio) fork(server, entriesBehind int) {
+	t := c.t
+	t.Helper()
+	id := c.servers[server].Stream("$G", "KV_b").id
+	c.putAnywhere(0, "KV_b", "$KV.b.forked", "of the majority")
+	for range entriesBehind {
+		c.putAnywhere(0, "KV_b", "$KV.b.k", "v")
+	}
+	c.settled("KV_b", 3)
+	c.fs[server] = c.fs[server].(*vfs.MemFS).CrashClone(vfs.CrashCloneCfg{}) // Before a checkpoint: the log is applied again.
+	c.closeAll()
+	r := &recovery{c: New(Options{FS: c.fs[server], Dir: "data", Logger: logger(t)}), report: &Recovery{}}
+	defer r.c.Close()
+	if err := r.open(); err != nil {
+		t.Fatal(err)
+	}
+	if err := r.c.openFiles(r.c.id); err != nil {
+		t.Fatal(err)
+	}
+	st, _ := r.c.log.State(id)
+	entries, err := r.c.log.Entries(nil, id, st.First, st.Last+1, 1<<20)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for i := range entries {
+		entries[i].Data = bytes.ReplaceAll(entries[i].Data, []byte("majority"), []byte("minority"))
+		entries[i].Hash = 0
+	}
+	begin := &wal.Position{Index: replica.GenesisIndex, Term: replica.GenesisTerm}
+	if err := writeLog(r.c.log, wal.Update{Group: id, Reset: begin, Entries: entries, Hard: &st.Hard}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// A replica with another history is stopped and kept, not replaced, whichever check finds it.
+func TestForkBehindEqualPositions(t *testing.T) {
+	for name, tc := range map[string]struct {
+		every         time.Duration
+		entriesBehind int // standings cover the last 64
+	}{"standings": {time.Hour, 0}, "digests": {time.Second, 100}, "both": {time.Second, 0}} {
+		for server := range 3 { // One of them leads.
+			runInBubble(t, fmt.Sprint(name, server), func(t *testing.T) {
+				c := prepareTrio(t, 3)
+				c.fs[server] = vfs.NewCrashableMem()
+				c.startAll()
+				create(t, c.servers[0], bucket("b", 3, api.FileStorage))
+				before := c.settled("KV_b", 3)
+				c.fork(server, tc.entriesBehind)
+				c.more = func(o *Options) { o.CheckEvery = tc.every }
+				c.startAll()
+				other := (server + 1) % 3
+				c.stoppedApart(server, "KV_b", other, (server+2)%3)
+				c.putAnywhere(other, "KV_b", "$KV.b.k", "later")
+				time.Sleep(10 * time.Second)
+				if now := c.servers[other].Stream("$G", "KV_b").Assignment(); now.Epoch != before.Epoch || !c.marked(server, divergedMarking) {
+					t.Errorf("the replica was not kept: %+v", now)
+				}
+				for _, r := range c.servers[c.leaderOf("KV_b")].Stream("$G", "KV_b").Info().Others { // For cleat cluster check.
+					if (r.Apart != 0) != (r.Server == c.servers[server].id.server) {
+						t.Errorf("the leader reports %+v", r)
+					}
+				}
+			})
+		}
+	}
 }

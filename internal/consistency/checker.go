@@ -30,7 +30,8 @@ type Checker struct {
 	servers Servers
 	log     *wal.Log
 	jobs    chan *checkJob
-	trusted atomic.Bool // see Open
+	asked   chan *Member // whose leaders want their history
+	trusted atomic.Bool  // see Open
 
 	// Run owns these.
 	exchanged time.Time // when standings were last sent
@@ -52,7 +53,10 @@ type Member struct {
 // New makes a checker without groups.
 func New(o Options) *Checker {
 	o.Every = cmp.Or(o.Every, checkEvery)
-	return &Checker{opts: o, servers: o.Servers, jobs: make(chan *checkJob, checkQueue), members: make(map[wal.GroupID]*Member)}
+	return &Checker{
+		opts: o, servers: o.Servers, members: make(map[wal.GroupID]*Member),
+		jobs: make(chan *checkJob, checkQueue), asked: make(chan *Member, checkQueue),
+	}
 }
 
 // Open comes before the first Add. trusted says that an operator has made this server's member of the meta group the reference.
@@ -95,6 +99,8 @@ func (c *Checker) Run(ctx context.Context) {
 			return
 		case <-ticker.C:
 			c.tick(time.Now())
+		case g := <-c.asked:
+			c.tellHistory(g)
 		}
 	}
 }
@@ -110,7 +116,9 @@ func (c *Checker) tick(now time.Time) {
 	c.exchange(now, all)
 }
 
-func (c *Checker) serverName() string { return c.servers.PeerName(c.servers.ServerID()) }
+func (g *Member) serverName(member uint64) string {
+	return g.checker.servers.PeerName(g.server(member))
+}
 
 func (g *Member) isMeta() bool { return g.Assignment() == nil }
 

@@ -23,7 +23,8 @@ import (
 // and then. The leader has a command applied that makes all hold on to their state at that place of the
 // log; each makes the digest of it in the background and tells the leader. Who differs from a majority is
 // lost, and replaced as any lost replica (see package repair); if there is no majority nobody can tell who is
-// right, and the group stops (see divergence.go). The meta group is compared as streams are.
+// right, and the group stops (see divergence.go). The meta group is compared as streams are. Before any verdict the logs are
+// compared too, for a replica with a history of its own must not be replaced (see forks.go).
 //
 //	leader: Compare in the log -> all: freeze, digest -> report -> leader: judge -> verdict
 const (
@@ -50,9 +51,16 @@ type checkReport struct {
 	Took   time.Duration `json:"took,omitempty"`
 	Chosen bool          `json:"chosen,omitempty"` // somebody has chosen this one to be right, see divergence.go
 
+	// See forks.go.
+	HasHistory  bool     `json:"has_history,omitempty"`  // the member tells it on request; earlier versions do not
+	WantHistory bool     `json:"want_history,omitempty"` // this is that request
+	History     *history `json:"history,omitempty"`
+	ForkAt      uint64   `json:"fork_at,omitempty"` // a notice: Member has another history than the receiver at this log entry
+
 	// Of a verdict: the member is to stop, and why; it is lost if it alone is at fault.
-	Why  string `json:"why,omitempty"`
-	Lost bool   `json:"lost,omitempty"`
+	Why   string `json:"why,omitempty"`
+	Lost  bool   `json:"lost,omitempty"`
+	Apart bool   `json:"apart,omitempty"` // the histories differ
 }
 
 // checking is the state of the digest check of one group. Run owns what mu does not guard.
@@ -201,7 +209,10 @@ func (c *Checker) work(ctx context.Context, job *checkJob) {
 		}
 		return
 	}
-	mine := checkReport{Group: uint64(g.id), Member: job.member, Index: d.At.Index, Sum: hex.EncodeToString(d.Sum[:]), Took: time.Since(began), Chosen: c.trusts(g)}
+	mine := checkReport{
+		Group: uint64(g.id), Member: job.member, Index: d.At.Index, Sum: hex.EncodeToString(d.Sum[:]), Took: time.Since(began),
+		Chosen: c.trusts(g), HasHistory: true,
+	}
 	g.checking.mu.Lock()
 	g.checking.mine = mine
 	g.checking.mu.Unlock()
@@ -236,11 +247,17 @@ func (c *Checker) heard(from uint64, m *checkReport) {
 	if g == nil {
 		return
 	}
-	if m.Why != "" {
+	switch {
+	case m.Why != "":
 		c.obey(g, from, m)
-		return
-	}
-	if g.server(m.Member) == from {
+	case m.ForkAt != 0:
+		g.noteFork(m.Member, m.ForkAt)
+	case m.WantHistory:
+		select {
+		case c.asked <- g:
+		default: // The next comparison asks again.
+		}
+	case g.server(m.Member) == from:
 		c.judge(g, m)
 	}
 }
@@ -272,14 +289,28 @@ func (c *Checker) judge(g *Member, m *checkReport) {
 		g.checking.mu.Unlock()
 		c.served(g)
 	}
+	if len(lost) == 0 && !undecided {
+		return
+	}
+	histories, complete := c.histories(g, m.Index, sums)
+	if !complete {
+		return
+	}
 	if undecided {
-		c.stopAll(g, m.Index, sums)
+		c.stopAll(g, m.Index, sums, histories)
 	}
 	for _, id := range lost {
-		c.tell(g.server(id), &checkReport{
+		v := &checkReport{
 			Group: m.Group, Member: id, Index: m.Index, Sum: sums[id], Lost: true,
 			Why: fmt.Sprintf("what it holds at log entry %d is not what %s", m.Index, unlikeWhom),
-		})
+		}
+		if p := forkOf(id, histories); p.index != 0 {
+			g.amendVerdict(v, &p)
+			for _, other := range p.from {
+				c.tell(g.server(other), &checkReport{Group: m.Group, Member: id, ForkAt: p.index})
+			}
+		}
+		c.tell(g.server(id), v)
 	}
 }
 
@@ -354,10 +385,13 @@ func (c *Checker) obey(g *Member, from uint64, m *checkReport) {
 	if r == nil || r.ID() != m.Member || mine.Member != m.Member || mine.Index != m.Index || mine.Sum != m.Sum || g.Leader() != from {
 		return
 	}
+	if p := g.knownFork(m.Member); m.Lost && p.index != 0 { // A leader of an earlier version compares no histories.
+		g.amendVerdict(m, &p)
+	}
 	var err error = Undecided{errors.New(m.Why)}
 	if m.Lost {
 		err = fmt.Errorf("%w: %s", replica.ErrLost, m.Why)
-	} else if !g.inMemory() { // A restart takes away what differs in memory.
+	} else if m.Apart || !g.inMemory() { // A restart takes away what differs in memory, but not the log.
 		g.Diverged(m.Member, err)
 	}
 	g.Call(func() { r.Fail(err) })

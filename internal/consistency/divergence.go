@@ -65,7 +65,7 @@ func unlike(sums map[uint64]string, chosen uint64, members int) []uint64 {
 }
 
 // stopAll stops a group of which nobody can tell what it holds.
-func (c *Checker) stopAll(g *Member, index uint64, sums map[uint64]string) {
+func (c *Checker) stopAll(g *Member, index uint64, sums map[uint64]string, histories map[uint64]*history) {
 	var who []string
 	var members []uint64
 	for id := range sums { // order: sorted below
@@ -77,6 +77,12 @@ func (c *Checker) stopAll(g *Member, index uint64, sums map[uint64]string) {
 	}
 	why := fmt.Sprintf("the replicas of %s differ at log entry %d, and no majority of them agrees: %s. It is stopped on all servers, since nobody can tell which is right: see \"Replicas that differ\" in docs/recovery.md",
 		g.Name(), index, strings.Join(who, ", "))
+	apart := false
+	for _, id := range members {
+		if p := forkOf(id, histories); p.index != 0 {
+			why, apart = g.undecidableText(id, &p), true
+		}
+	}
 	c.opts.Logger.Error(why)
 	self := uint64(0)
 	for _, id := range members {
@@ -84,9 +90,9 @@ func (c *Checker) stopAll(g *Member, index uint64, sums map[uint64]string) {
 			self = id // Last: who leads tells the others first.
 			continue
 		}
-		c.tell(g.server(id), &checkReport{Group: uint64(g.id), Member: id, Index: index, Sum: sums[id], Why: why})
+		c.tell(g.server(id), &checkReport{Group: uint64(g.id), Member: id, Index: index, Sum: sums[id], Why: why, Apart: apart})
 	}
 	if self != 0 {
-		c.tell(c.servers.ServerID(), &checkReport{Group: uint64(g.id), Member: self, Index: index, Sum: sums[self], Why: why})
+		c.tell(c.servers.ServerID(), &checkReport{Group: uint64(g.id), Member: self, Index: index, Sum: sums[self], Why: why, Apart: apart})
 	}
 }

@@ -3,5 +3,6 @@
 // (standing.go, histories.go).
 //
 // It promises to give up a replica only if a majority, or an operator, contradicts it. Where no majority agrees it stops all of
-// them (divergence.go). What becomes of a stopped replica is left to package repair.
+// them (divergence.go). A replica of a stream that either check finds to have another history is stopped and kept (forks.go).
+// What becomes of a stopped replica is left to package repair.
 package consistency

@@ -24,7 +24,7 @@ import (
 //	no majority can be with this member  -> it stops, and keeps what it has until somebody has looked at it:
 //	                                        what it has acknowledged meanwhile may be nowhere else
 //	there can be no majority at all      -> all stop, as those that differ without a majority do, see divergence.go
-//	they have the same log entries later -> what they hold is compared, see digests.go
+//	they have the same log entries later -> what they hold is compared, and decides: see forks.go
 //	else it is not known yet             -> health says so
 const (
 	standingEvery  = 5 * time.Second
@@ -45,9 +45,10 @@ type standings struct {
 	mu struct {
 		sync.Mutex
 		heard  map[uint64]*Standing // by member
+		own    *Standing            // for other goroutines than Run
 		news   bool                 // some were heard since the last look
 		parted error                // why it is not known yet whether this member may go on
-		apart  map[uint64]uint64    // from whom it has parted, and at which log entry; replaced as a whole
+		apart  map[uint64]uint64    // by member, where a leader found its history to differ from this one
 	}
 }
 
@@ -124,10 +125,8 @@ func (g *Member) stand(now time.Time) bool {
 	if old == nil || !old.says(own) {
 		s.own, s.since = own, now
 	}
-	apart := maps.Clone(own.Differs)
-	maps.DeleteFunc(apart, func(id, at uint64) bool { return s.equal[id] > at })
 	s.mu.Lock()
-	s.mu.apart = apart
+	s.mu.own = own
 	s.mu.Unlock()
 	g.judgeParting(r, own, heard)
 	return true
@@ -239,7 +238,7 @@ func (c *Checker) ReceiveStandings(from uint64, payload []byte) error {
 
 // judgeParting looks whether the local member has parted from others, and does what follows.
 func (g *Member) judgeParting(r *replica.Replica, own *Standing, heard map[uint64]*Standing) {
-	members, names := g.standingMembers()
+	members := g.standingMembers()
 	all := map[uint64]*Standing{own.Member: own}
 	for id, other := range heard { // order: a map again
 		if slices.Contains(members, id) && other.Epoch == own.Epoch {
@@ -251,23 +250,22 @@ func (g *Member) judgeParting(r *replica.Replica, own *Standing, heard map[uint6
 		g.setParted(nil, "")
 		return
 	}
-	what := g.describe(&p, names)
+	what := g.describe(own.Member, &p)
 	switch {
 	case !g.settled():
 		g.setParted(nil, what+". Its replicas are being changed just now: it is looked at again after that") // Who belongs to it is being decided.
+	case p.outvoted && g.isMeta():
+		g.stopParted(r, fmt.Errorf("%w: %s", replica.ErrLost, what))
+	case p.outvoted:
+		g.stopParted(r, errors.New(g.outvotedText(own.Member, &p)))
+	case p.undecidable:
+		g.stopParted(r, errors.New(g.undecidableText(own.Member, &p)))
 	case p.index != 0 && g.metAgain(own, &p, all):
-		line := what + ". Behind that they are together again: what they hold is compared, and who differs from a majority is replaced"
+		line := what + ". Behind that they are together again: what they hold is compared, and who differs from a majority is stopped"
 		if line != g.standings.said {
 			g.checking.next = time.Now()
 		}
 		g.setParted(nil, line)
-	case p.outvoted && g.isMeta():
-		g.stopParted(r, fmt.Errorf("%w: %s", replica.ErrLost, what))
-	case p.outvoted:
-		g.stopParted(r, fmt.Errorf("%s. A majority of the replicas goes on without the one on this server %q, which is stopped and keeps what it has: writes that it acknowledged may be nowhere else. See %q in docs/recovery.md",
-			what, g.checker.serverName(), partedTitle))
-	case p.undecidable:
-		g.stopParted(r, fmt.Errorf("%s, and no majority of them agrees. It is stopped on all servers, since nobody can tell which is right: see %q in docs/recovery.md", what, partedTitle))
 	case p.right:
 		g.setParted(nil, what+". A majority agrees with this server, and goes on")
 	default:
@@ -285,29 +283,37 @@ func (g *Member) metAgain(own *Standing, p *parting, all map[uint64]*Standing) b
 // partedTitle is the section of docs/recovery.md about it.
 const partedTitle = "Replicas that went on apart"
 
-// standingMembers lists the members by which it is judged, and their servers' names. Whom the local member itself takes for
+// standingMembers lists the members by which it is judged. Whom the local member itself takes for
 // members does not count: it may be what it is wrong about.
-func (g *Member) standingMembers() (ids []uint64, names map[uint64]string) {
-	names = make(map[uint64]string)
+func (g *Member) standingMembers() (ids []uint64) {
 	for _, m := range g.Seats() {
 		ids = append(ids, m.ID)
-		names[m.ID] = g.checker.servers.PeerName(m.Server)
 	}
-	return ids, names
+	return ids
 }
 
-// describe says for people what has parted from what.
-func (g *Member) describe(p *parting, names map[uint64]string) string {
+func (g *Member) outvotedText(member uint64, p *parting) string {
+	return fmt.Sprintf("%s. A majority of the replicas goes on without the one on this server %q, which is stopped and keeps what it has: writes that it acknowledged may be nowhere else. See %q in docs/recovery.md",
+		g.describe(member, p), g.serverName(member), partedTitle)
+}
+
+func (g *Member) undecidableText(member uint64, p *parting) string {
+	return fmt.Sprintf("%s, and no majority of them agrees. It is stopped on all servers, since nobody can tell which is right: see %q in docs/recovery.md",
+		g.describe(member, p), partedTitle)
+}
+
+// describe says for people from whom a member has parted.
+func (g *Member) describe(member uint64, p *parting) string {
 	var others []string
 	for _, id := range p.from {
-		others = append(others, fmt.Sprintf("%q", names[id]))
+		others = append(others, fmt.Sprintf("%q", g.serverName(id)))
 	}
 	slices.Sort(others)
 	if p.index == 0 {
-		return fmt.Sprintf("%s has several leaders in term %d: server %q and %s", g.Name(), p.term, g.checker.serverName(), strings.Join(others, " and "))
+		return fmt.Sprintf("%s has several leaders in term %d: server %q and %s", g.Name(), p.term, g.serverName(member), strings.Join(others, " and "))
 	}
 	return fmt.Sprintf("the replicas of %s went on apart: the one on server %q has another history at log entry %d than the one on %s",
-		g.Name(), g.checker.serverName(), p.index, strings.Join(others, " and on "))
+		g.Name(), g.serverName(member), p.index, strings.Join(others, " and on "))
 }
 
 // setParted notes what health is to say, and logs a line unless it was the last one.
@@ -348,6 +354,9 @@ func (c *Checker) ApartFrom(id wal.GroupID, member uint64) uint64 {
 	}
 	g.standings.mu.Lock()
 	defer g.standings.mu.Unlock()
+	if own := g.standings.mu.own; own != nil && own.Differs[member] != 0 {
+		return own.Differs[member]
+	}
 	return g.standings.mu.apart[member]
 }
 

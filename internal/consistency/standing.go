@@ -41,6 +41,14 @@ type parting struct {
 	verdict
 }
 
+// add notes a member whose history differs at a log entry, unless that is 0.
+func (p *parting) add(member, index uint64) {
+	if index != 0 {
+		p.from = append(p.from, member)
+		p.index = min(cmp.Or(p.index, index), index)
+	}
+}
+
 // verdict is what differences between members mean for one of them. Without any of these it is not known yet who is right.
 //
 // Only differences count, for only they are certain. That two logs have the same entry somewhere says little about what is
@@ -71,10 +79,7 @@ func findParting(self uint64, members []uint64, all map[uint64]*Standing) (p par
 		return p
 	}
 	for _, id := range members {
-		if at := differAt(own, all[id]); at != 0 {
-			p.from = append(p.from, id)
-			p.index = min(cmp.Or(p.index, at), at)
-		}
+		p.add(id, differAt(own, all[id]))
 	}
 	if len(p.from) > 0 {
 		p.verdict = judge(self, voters, func(a, b uint64) bool { return differAt(all[a], all[b]) != 0 })
