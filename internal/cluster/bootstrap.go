@@ -18,16 +18,20 @@ import (
 )
 
 // bootstrapper turns a blank server into a member of a cluster, exactly once. Who founds the cluster, and what is said on the way,
-// is decided by package bootstrap; here is the loop around its machine, and how a blank server joins.
+// is decided by package bootstrap; here is the loop around its machine. How a blank server joins is in join.go.
 type bootstrapper struct {
 	c      *Cluster
-	adrift error // why this server does not know who it was, see recall.go; nil if it does
+	adrift error  // why this server does not know who it was, see recall.go; nil if it does
+	runID  uint64 // of this process, see joinRequest
+
+	removal sync.Once
 
 	mu        sync.Mutex
 	machine   *bootstrap.Machine // nil before run
 	accepted  *genesis           // what this server has durably accepted
 	committed *genesis
 	joined    *joinAnswer
+	replaces  uint64        // see joinRequest
 	failed    error         // what was accepted could not be written
 	intro     []meta.Server // whom a join answer named, until the meta group's state arrives
 	waiting   waitLog
@@ -36,26 +40,12 @@ type bootstrapper struct {
 // genesis is a cluster about to be.
 type genesis = bootstrap.Genesis
 
-// joinRequest and joinAnswer are a blank server's way in.
-type joinRequest struct {
-	Server *meta.Server `json:"server,omitempty"` // who wants to join
-	Lost   uint64       `json:"lost,omitempty"`   // the member that it was, and must not be any more
-	Answer *joinAnswer  `json:"answer,omitempty"`
-}
-
-type joinAnswer struct {
-	Cluster uint64        `json:"cluster"`
-	Member  uint64        `json:"member"`
-	Servers []meta.Server `json:"servers"`
-	Err     string        `json:"err,omitempty"`
-}
-
 const (
 	genesisFile   = "genesis"
 	bootstrapStep = 200 * time.Millisecond
 )
 
-func newBootstrapper(c *Cluster) *bootstrapper { return &bootstrapper{c: c} }
+func newBootstrapper(c *Cluster) *bootstrapper { return &bootstrapper{c: c, runID: randomID()} }
 
 // load reads what was accepted in an earlier life.
 func (f *bootstrapper) load() (err error) {
@@ -126,8 +116,7 @@ func (f *bootstrapper) do(e bootstrap.Effects, step bool) {
 		f.c.transport.Reconnect(id)
 	}
 	if e.Join != 0 {
-		self := f.c.self()
-		f.tell(e.Join, kindJoin, joinRequest{Server: &self})
+		f.ask(e.Join, 0)
 	}
 	if e.Founded != nil {
 		f.committed = e.Founded
@@ -194,66 +183,6 @@ func (f *bootstrapper) receive(from uint64, payload []byte) error {
 		f.do(f.machine.Receive(from, &m), false)
 	}
 	return nil
-}
-
-// receiveJoin handles a request to join, or the answer to ours.
-func (f *bootstrapper) receiveJoin(from uint64, payload []byte) error {
-	var m joinRequest
-	if err := json.Unmarshal(payload, &m); err != nil {
-		return fmt.Errorf("malformed join request: %w", err)
-	}
-	if a := m.Answer; a != nil {
-		f.mu.Lock()
-		defer f.mu.Unlock()
-		if a.Err != "" {
-			f.waiting.answer = a.Err
-			return nil
-		}
-		f.joined, f.intro = a, a.Servers
-		return nil
-	}
-	if m.Server == nil || m.Server.ID != from || f.c.Meta() == nil {
-		return nil
-	}
-	if f.c.metaGroup.leader() == 0 {
-		f.tell(from, kindJoin, joinRequest{Answer: &joinAnswer{Err: ErrUnavailable.Error()}}) // It asks again.
-		return nil
-	}
-	// A request that waited for the leader could be executed when its server has lost its disk once more and has joined with that
-	// name: it would take the place of the one that lives. So the waiting is done first, in a read.
-	f.c.ReadMeta(func(err error) {
-		namesake := func(s *meta.Server) bool { return s.Name == m.Server.Name && f.c.isUp(s.ID) }
-		if err != nil {
-			f.tell(from, kindJoin, joinRequest{Answer: &joinAnswer{Err: err.Error()}})
-		} else if f.c.isUp(from) || !slices.ContainsFunc(f.c.Meta().Servers(), namesake) {
-			f.admit(&m)
-		}
-	})
-	return nil
-}
-
-// admit has the meta group take in a server that asks to join, and answers it.
-func (f *bootstrapper) admit(m *joinRequest) {
-	from := m.Server.ID
-	if m.Server.Format = 0; f.c.Understands(meta.FormatBase) && !f.c.lacks(from, meta.FormatBase) {
-		m.Server.Format = max(meta.FormatBase, f.c.formatOf(from)) // Otherwise it says so itself, when all servers know of it.
-	}
-	command := meta.Encode(meta.KindJoinServer, &meta.JoinServer{Server: *m.Server, Lost: m.Lost})
-	f.c.ProposeMeta(command, WaiterFunc(func(result any, err error) {
-		a := &joinAnswer{Cluster: f.c.identity().cluster}
-		switch r, _ := result.(*meta.Result); {
-		case err != nil:
-			a.Err = err.Error()
-		case r.Err != nil:
-			a.Err = r.Err.Error()
-		default:
-			a.Member = r.Server.Member
-			for _, s := range f.c.Meta().Servers() {
-				a.Servers = append(a.Servers, *s)
-			}
-		}
-		f.tell(from, kindJoin, joinRequest{Answer: a})
-	}))
 }
 
 // introduced lists the meta group's members as a join answer named them: the way to answer the

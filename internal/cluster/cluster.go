@@ -182,6 +182,7 @@ func (c *Cluster) run() {
 	c.wg.Go(c.reconciler.learnIssued)
 	if c.Clustered() {
 		c.wg.Go(func() { c.checker.Run(c.ctx) })
+		c.wg.Go(c.bootstrapper.awaitState)
 		c.wg.Go(c.placer.planLoop)
 		c.wg.Go(c.livenessLoop)
 		c.wg.Go(c.elections.run)

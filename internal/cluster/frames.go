@@ -51,7 +51,7 @@ func (h peerHandler) Greet(from peer.Hello) error {
 	}
 	if m := h.c.Meta(); m != nil {
 		if s := m.Server(from.Server); s != nil && s.Removed {
-			return fmt.Errorf("server %q (id %016x) was removed from the cluster", from.Name, from.Server)
+			return removedError(from.Name, from.Server)
 		}
 	}
 	h.c.locate(&from, &g)
@@ -65,6 +65,9 @@ func (h peerHandler) Refused(by peer.Hello) {
 	var g greeting
 	if err := json.Unmarshal(by.Extra, &g); err == nil {
 		h.c.checkGivenUp(by.Name, &g)
+	}
+	if by.Refused == removedError(h.c.opts.Name, h.c.ServerID()).Error() {
+		h.c.bootstrapper.removed()
 	}
 }
 

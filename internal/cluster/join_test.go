@@ -2,11 +2,14 @@ package cluster
 
 import (
 	"encoding/json"
+	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 // A server asks to join, loses its disk, and joins under the same name before the first request is dealt with.
@@ -56,5 +59,78 @@ func TestGreetingSuitsFormat5(t *testing.T) {
 	}
 	if g.MetaFormat != 5 || g.format() != meta.Format {
 		t.Errorf("it greets with %d, and is taken for %d", g.MetaFormat, g.format())
+	}
+}
+
+// A server has lost its disk twice, and the request of the life in between is overtaken by that of the last one.
+func TestOvertakenJoinDisplacesNobody(t *testing.T) {
+	for name, gap := range map[string]time.Duration{"both wait for one read": 0, "after the successor has joined": time.Second} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := newTrio(t, 3)
+			c.formatRecorded()
+			via, first := c.servers[0], c.servers[2].id.server
+			c.servers[2].Close()
+			time.Sleep(5 * time.Second) // It may have led.
+			const last, between = 7, 8
+			for _, id := range []uint64{last, between} {
+				via.peers.mu.Lock()
+				via.peers.extra[id] = via.peers.extra[first]
+				via.peers.mu.Unlock()
+				request := fmt.Appendf(nil, `{"server": {"id": %d, "name": "n2"}, "run": 1, "replaces": %d}`, id, first)
+				if err := via.bootstrapper.receiveJoin(id, request); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(gap)
+			}
+			time.Sleep(time.Second)
+			if s := via.Meta().Server(last); s == nil || s.Removed {
+				t.Errorf("the last one is %+v", s)
+			}
+		})
+	}
+}
+
+// An answer to an earlier process may name a member that the server has been since, and must not be again.
+func TestJoinAnswerToEarlierProcessIsIgnored(t *testing.T) {
+	f := New(Options{}).bootstrapper
+	if err := f.receiveJoin(1, []byte(`{"run": 1, "answer": {"cluster": 1, "member": 5}}`)); err != nil || f.joined != nil {
+		t.Errorf("joined as %+v, %v", f.joined, err)
+	}
+}
+
+// Nobody sends the meta group's state to a removed server, so it cannot read there that it was removed.
+func TestServerRemovedBeforeItHasTheState(t *testing.T) {
+	for name, down := range map[string]bool{"connected": false, "down": true} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := newTrio(t, 3)
+			disk, address, stopped := &spoiler{FS: vfs.NewMem()}, c.newAddress(), make(chan error, 3)
+			disk.left.Store(1000)
+			boot := func() *Cluster {
+				return start(t, Options{FS: disk, Name: "n3", Route: c.route(address, c.routes...), OnFatal: func(err error) { stopped <- err }})
+			}
+			s := boot()
+			eventually(t, "it is admitted", func() bool { return !s.identity().blank() })
+			if time.Sleep(5 * time.Second); down {
+				s.Close()
+			}
+			insist(t, "it is removed", func(done func(error)) { c.servers[0].RemoveServer(s.id.server, done) })
+			if time.Sleep(time.Second); down {
+				s = boot()
+			}
+			eventually(t, "it stops", func() bool { return len(stopped) > 0 })
+			if err := <-stopped; !strings.Contains(err.Error(), "was removed") {
+				t.Error(err)
+			}
+			s.Close()
+			disk.left.Store(0)
+			for range 2 {
+				s = boot()
+				eventually(t, "it takes part", func() bool { return s.MetaHealthy() == nil })
+				s.Close()
+			}
+			if n := len(c.servers[0].Meta().AllServers()); n != 5 {
+				t.Errorf("%d servers were members, want 5", n)
+			}
+		})
 	}
 }

@@ -18,6 +18,7 @@ const (
 	snapshotDir = "incoming"
 	damagedDir  = "damaged" // health records, and the files of damaged replicas
 	ballastDir  = room.BallastDir
+	removedMark = "removed" // see bootstrapper.removed
 
 	// During a recovery.
 	recoveryMark = "recovery"

@@ -78,7 +78,7 @@ func (pl *placer) introduce() {
 		return
 	}
 	if pl.registry.metaGroup.leader() != 0 {
-		pl.registry.ProposeMeta(meta.Encode(meta.KindJoinServer, &meta.JoinServer{Server: self}), WaiterFunc(func(any, error) {}))
+		pl.registry.ProposeMeta(pl.peers.joinCommand(meta.JoinServer{Server: self, Prior: known}), WaiterFunc(func(any, error) {}))
 	}
 }
 

@@ -33,6 +33,12 @@ const adviceSingle = "restore the file from a backup of this directory. If there
 // whoAmI finds out which server this is.
 func (f *bootstrapper) whoAmI() (err error) {
 	o := f.c.opts
+	if o.Route != nil {
+		if _, err := o.FS.Stat(filepath.Join(o.Dir, removedMark)); err == nil { // If it cannot be seen, the others say it again.
+			f.c.id, f.adrift = identity{server: randomID()}, errRemovedEarly
+			return nil
+		}
+	}
 	f.c.id, err = loadIdentity(o.FS, o.Dir, f.c.warn)
 	if !errors.Is(err, errIdentityLost) {
 		return err
@@ -58,7 +64,7 @@ func (f *bootstrapper) whoAmI() (err error) {
 // is put aside they show that something is left to be. doubt is why the disk could not say it of some of them.
 func belongings(fsys vfs.FS, dir string) (names []string, doubt, err error) {
 	for _, name := range []string{
-		walDir, walFresh, walOld, metaDir, streamsDir, rocksDir, damagedDir, snapshotDir, copiesDir, genesisFile, identityFile,
+		walDir, walFresh, walOld, metaDir, streamsDir, rocksDir, damagedDir, snapshotDir, copiesDir, genesisFile, identityFile, removedMark,
 	} {
 		path := filepath.Join(dir, name)
 		info, err := fsys.Stat(path)
@@ -203,7 +209,7 @@ func Owns(name string) bool {
 	}
 	switch strings.TrimSuffix(name, ".new") {
 	case identityFile, genesisFile, copiesDir, "watchers", recoveryMark, walDir, walOld, metaDir, streamsDir, rocksDir, damagedDir, snapshotDir,
-		ballastDir, "repair", "lock":
+		ballastDir, removedMark, "repair", "lock":
 		return true
 	}
 	return false

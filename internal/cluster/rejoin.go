@@ -49,17 +49,10 @@ func (f *bootstrapper) askForSeat() *joinAnswer {
 		case answer == nil:
 		case lost == 0:
 			lost = answer.Member
-		case answer.Member != lost: // Else it is a late answer to the question before.
+		case answer.Member > lost: // Else it is a late answer to the question before.
 			return answer
 		}
-		self, asked := f.c.self(), false
-		for id, g := range f.c.met() { // order: all are asked, the answers are the same
-			if g.Cluster != 0 {
-				f.tell(id, kindJoin, joinRequest{Server: &self, Lost: lost})
-				asked = true
-			}
-		}
-		if !asked {
+		if !f.askAll(lost) {
 			f.say("no other server of the cluster answers yet: a majority of them has to admit this one")
 		}
 		select {

@@ -39,8 +39,8 @@ func TestCompareHoldsTheState(t *testing.T) {
 	}
 }
 
-// Servers that run different versions compare what they hold only if Format says that they may. So if this fails,
-// and older servers leave other records after the same commands, raise Format with the digest.
+// Servers that run different versions compare what they hold only if FormatBase says that they may. So if this fails,
+// and older servers leave other records after the same commands, make the change depend on a new Format.
 func TestFormatNamesTheRecords(t *testing.T) {
 	const want = "5 871045624b4c7e5053694c7124f896f4465c6afc144e4a21b7b57c82e8e115dc"
 	m := open(t, memory.NewStore(), "m")

@@ -47,6 +47,7 @@ var actors = map[string]func(*actor){
 	"orphans":    (*actor).orphan,
 	"rests":      (*actor).rest,
 	"marks":      (*actor).spoilIdentity,
+	"namesakes":  (*actor).loseDisks,
 }
 
 // harm lets things go wrong for a while.

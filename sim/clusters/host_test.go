@@ -280,7 +280,7 @@ func (l *life) publish(subject, reply, header string, data []byte) bool {
 		h = []byte("NATS/1.0\r\n" + header + "\r\n\r\n")
 	}
 	account := p.account
-	if strings.HasPrefix(subject, "$JS.API.SERVER.") {
+	if strings.HasPrefix(subject, "$JS.API.SERVER.") || strings.HasPrefix(subject, "$JS.API.META.") {
 		account = p.system
 	}
 	var out broker.Batch
