@@ -46,8 +46,8 @@ func (pl *placer) heal(now time.Time) {
 	for _, s := range m.Streams("") {
 		switch {
 		case s.GivenUp:
-		case s.Plan != nil && m.Stranded(s, 0, pl.peers.isUp) != nil:
-			// With one more replica to remove, too few would be left whose reports make it begin anew; see strandedWatch.
+		case s.Plan != nil && !pl.peers.Understands(meta.FormatRefound) && m.Stranded(s, 0, pl.peers.isUp) != nil:
+			// With one more replica to remove, too few would be left whose reports make it begin anew; see lookByCount.
 		case s.Plan != nil:
 			moving++
 			if move := neverComes(s, away); move != 0 && pl.peers.agreeOnMeta() {

@@ -52,7 +52,7 @@ func (rp *repairer) tendLogOnly(s *Stream, j *repairJob) {
 	s.shard.Call(r.Compact)
 	if !j.rebuilding {
 		rp.askForState(s, j, r)
-		if stateIsGone(s, j.id) {
+		if stateIsGone(s, j.id) && rp.opener.isCurrent() && !rp.peers.Understands(meta.FormatRefound) { // Otherwise strandedWatch sees to it.
 			rp.lose(s, j.id, errStateGone)
 		}
 	}

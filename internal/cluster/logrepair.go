@@ -62,14 +62,21 @@ func (rp *repairer) receive(from uint64, payload []byte) error {
 	switch {
 	case g == nil || g.stream == nil || g.server(f.Member) != from:
 	case f.Answer || f.Remains != nil:
-		select {
-		case rp.answers <- &f:
-		default: // Asked again soon.
-		}
+		rp.queue(&f)
+	case f.Poll != nil:
+		answerPoll(g, &f, func(answer *repairFrame) { answer.send(rp.peers, from) })
 	default:
 		rp.answer(g, from, &f)
 	}
 	return nil
+}
+
+// queue hands an answer to the reconciler.
+func (rp *repairer) queue(f *repairFrame) {
+	select {
+	case rp.answers <- f:
+	default: // Asked again soon.
+	}
 }
 
 // answer replies to a suspect, lost or log-only replica of another server.
@@ -180,13 +187,21 @@ func (rp *repairer) finishRepair(s *Stream, j *repairJob) {
 // replace asks the meta group for another replica in place of this one, repeatedly until the assignment changes.
 func (rp *repairer) replace(s *Stream, j *repairJob) {
 	a := s.Assignment()
+	inMemory := storeOf(&a.Config) == storeMemory
 	switch {
 	case rp.job(s) != j, time.Since(j.requested) < lostAgain:
 	case j.state == repair.Suspect && time.Since(j.since) < repairFor:
-	case storeOf(&a.Config) != storeMemory && time.Since(j.led) > lostAgain: // It takes a majority.
+	case !inMemory && time.Since(j.led) > lostAgain: // It takes a majority.
+	case inMemory && !rp.opener.isCurrent(): // What the servers understand is not known yet.
+	case inMemory && j.state == repair.Suspect: // Once it is reported it counts as gone, so its log must not be repaired any more.
+		rp.lose(s, j.id, fmt.Errorf("%w: its log was not repaired in time: %v", replica.ErrLost, s.health.get().Cause))
 	default:
+		kind := meta.KindReplicaLost
+		if inMemory && rp.peers.Understands(meta.FormatRefound) {
+			kind = meta.KindMemoryLost
+		}
 		j.requested = time.Now()
-		rp.registry.ProposeMeta(meta.Encode(meta.KindReplicaLost, &meta.ReplicaLost{
+		rp.registry.ProposeMeta(meta.Encode(kind, &meta.ReplicaLost{
 			Account: a.Account, Name: a.Config.Name, Group: a.Group, Replica: j.id,
 		}), WaiterFunc(func(any, error) {}))
 	}

@@ -125,12 +125,7 @@ func (pl *placer) stepTowards(s *Stream, p *planProgress, a *meta.Stream) {
 	if r == nil || !r.Status().Leading || s.gone.Load() {
 		return
 	}
-	var voters []uint64
-	for _, m := range a.Members() {
-		if a.Plan == nil || !slices.Contains(a.Plan.Remove, m.ID) {
-			voters = append(voters, m.ID)
-		}
-	}
+	voters := a.Target()
 	if a.Plan == nil {
 		pl.change(s.group, r, voters, nil)
 		return

@@ -47,10 +47,10 @@ func newSurveyor(h *host, p *peers) *surveyor {
 	return &surveyor{host: h, peers: p, after: cmp.Or(h.opts.quorumLossAfter, quorumLossAfter), surveys: make(map[wal.GroupID]*survey)}
 }
 
-// look surveys a stream that has been without a leader for a while. led is when a quarantined replica last heard of one.
+// look surveys a stream on disk that has been without a leader for a while. led is when a quarantined replica last heard of one.
 func (sv *surveyor) look(s *Stream, led time.Time) {
 	a, st := s.Assignment(), s.status()
-	if st.Leader != 0 && !st.CutOff || time.Since(led) < sv.after || len(a.Members()) == 1 || s.hasNoReplica() || storeOf(&a.Config) == storeMemory || a.GivenUp {
+	if st.Leader != 0 && !st.CutOff || time.Since(led) < sv.after || len(a.Members()) == 1 || s.hasNoReplica() || a.GivenUp {
 		sv.forget(s)
 		return
 	}

@@ -231,6 +231,13 @@ func (rc *reconciler) openEngine(s *Stream, l *local) (err error) {
 		}
 		if len(a.Members()) == 1 {
 			begin = genesisEntry([]uint64{l.id}) // Those with whom it began, or from whom it had all, are members no more.
+			if a.Founded(l.id) && len(a.Genesis) > 1 {
+				// A log that begins at the genesis would be replayed on the founders' membership, once there are other members again.
+				u := replica.Genesis(s.id)
+				begin.Index++
+				u.Reset.Index, u.Hard.Commit = begin.Index, begin.Index
+				rc.c.log.Submit([]wal.Update{u}, func(error) {})
+			}
 		}
 	}
 	store, err := rc.c.stores.get(l.kind)
@@ -353,6 +360,9 @@ func (rc *reconciler) learnIssued() {
 		}
 	}
 }
+
+// isCurrent reports whether this server knows all that the meta group had decided when it was started.
+func (rc *reconciler) isCurrent() bool { return rc.current.Load() }
 
 // isNew reports whether an id was issued after this server was started: then whatever the log has lost
 // cannot have been of it.

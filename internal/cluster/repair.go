@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/meta"
 	"github.com/cleatkv/cleat/internal/repair"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/room"
@@ -40,6 +41,7 @@ type repairer struct {
 
 // opener is what the repairer needs of the reconciler.
 type opener interface {
+	isCurrent() bool
 	reopen(*Stream) error
 	openEngine(*Stream, *local) error
 }
@@ -65,11 +67,13 @@ type repairJob struct {
 }
 
 func newRepairer(h *host, p *peers, reg *registry, st *stores, sn *snapshots, ledger *room.Ledger, o opener) *repairer {
-	return &repairer{
+	rp := &repairer{
 		host: h, peers: p, registry: reg, stores: st, snapshots: sn, ledger: ledger, opener: o,
-		surveyor: newSurveyor(h, p), stranded: newStrandedWatch(p, reg), jobs: make(map[wal.GroupID]*repairJob),
+		surveyor: newSurveyor(h, p), jobs: make(map[wal.GroupID]*repairJob),
 		answers: make(chan *repairFrame, answersMax), rebuilt: make(chan *rebuiltState),
 	}
+	rp.stranded = newStrandedWatch(p, reg, rp.queue)
+	return rp
 }
 
 // job gives the job for the present state of a replica, nil if it is sound.
@@ -165,12 +169,14 @@ func (rp *repairer) removed(s *Stream, how repair.Kind) {
 }
 
 // staysVoter reports whether all that a replica lost is its state. One in memory is replaced instead, which lets the meta
-// group count how many are gone; unless it is one of two, where the other is no majority to replace it.
+// group count how many are gone; unless the number of voters may be even: half of them have all data, and are no majority to replace the rest.
 func (rp *repairer) staysVoter(s *Stream, err error) bool {
 	var log *wal.DamageError
 	var engine *storage.CorruptError
+	a := s.Assignment()
+	even := len(a.Replicas) == 2 || rp.peers.Understands(meta.FormatRefound) && (len(a.Replicas)%2 == 0 || len(a.Target())%2 == 0)
 	st, ok := rp.host.log.State(s.id)
-	return ok && st.Damage == nil && (storeOf(s.Config()) != storeMemory || len(s.Assignment().Replicas) == 2) &&
+	return ok && st.Damage == nil && (storeOf(s.Config()) != storeMemory || even) &&
 		!errors.Is(err, replica.ErrLost) && !errors.As(err, &log) &&
 		(errors.Is(err, replica.ErrStateLost) || errors.As(err, &engine))
 }

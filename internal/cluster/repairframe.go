@@ -20,6 +20,8 @@ type repairFrame struct {
 
 	// Remains is what the member has, of a group that nobody leads; see quorumloss.go.
 	Remains *replica.Remains `json:"remains,omitempty"`
+	// Poll asks for the view of a member of a stream in memory, or gives it; see stranded.go.
+	Poll *pollFrame `json:"poll,omitempty"`
 
 	Answer  bool        `json:"answer,omitempty"`
 	Sending bool        `json:"sending,omitempty"` // the state

@@ -1,86 +1,194 @@
 package cluster
 
 import (
+	"fmt"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
 const (
 	strandedAfter = 5 * time.Second // without a leader: time for several elections
-	answerFor     = 2 * time.Second // how long a member's answer that it does not lead counts
+	answerFor     = 2 * time.Second // how long a member's answer counts
 )
 
-// strandedWatch lets a stream in memory begin anew if most of its replicas are gone for good, see meta.Machine.Stranded. The meta group
-// does not know how far a plan has come, so the members ask each other first: all that are left have to answer for strandedAfter that
-// they do not lead. It runs on the reconciler's goroutine.
+// strandedWatch lets a stream in memory begin anew if its group can never have a quorum again. The meta group knows which members are
+// lost, and only the members know which of them vote. So each member without a leader polls all, and meta.Stream.Outlook judges.
+// It runs on the reconciler's goroutine.
 type strandedWatch struct {
 	peers    *peers
 	registry *registry
-	polls    map[wal.GroupID]*leaderPoll
+	hearOwn  func(*repairFrame) // queues the answer of the local replica for hear
+	polls    map[wal.GroupID]*poll
 }
 
-// leaderPoll is what the members of one epoch of a stream have answered.
-type leaderPoll struct {
-	epoch    uint64
-	since    time.Time            // all answer, and none leads
-	answered map[uint64]time.Time // by server
+// poll is what the members of one epoch of a stream have answered.
+type poll struct {
+	epoch   uint64
+	began   time.Time
+	answers map[uint64]pollAnswer // by Raft id
+	latest  uint64                // the greatest index in them
+	since   time.Time             // the group has looked stranded, at that index
 }
 
-func newStrandedWatch(p *peers, reg *registry) *strandedWatch {
-	return &strandedWatch{peers: p, registry: reg, polls: make(map[wal.GroupID]*leaderPoll)}
+type pollAnswer struct {
+	view *replica.View // nil from a server that was not asked for it, see lookByCount
+	at   time.Time
 }
 
-// look takes the next step for a stream.
+// pollFrame is the part of a repairFrame that carries views.
+type pollFrame struct {
+	Epoch uint64       `json:"epoch"` // of the asker's assignment
+	View  replica.View `json:"view"`  // in a question, the latest that the asker knows
+}
+
+func newStrandedWatch(p *peers, reg *registry, hearOwn func(*repairFrame)) *strandedWatch {
+	return &strandedWatch{peers: p, registry: reg, hearOwn: hearOwn, polls: make(map[wal.GroupID]*poll)}
+}
+
+// look takes the next step for a stream in memory.
 func (w *strandedWatch) look(s *Stream, now time.Time) {
-	a, m := s.Assignment(), w.registry.host.Meta()
+	a, st := s.Assignment(), s.status()
 	self, member := a.On(w.peers.ServerID())
-	var lost uint64
-	if h := s.health.get(); h.State.NeedsLog() {
-		lost = h.Replica
-	}
-	if st := s.status(); !member || a.Plan == nil || st.Leading && !st.CutOff || m.Stranded(a, lost, w.peers.isUp) == nil {
+	if !member || len(a.Members()) == 1 && !st.LogOnly || st.Leader != 0 && !st.CutOff {
 		w.forget(s)
 		return
 	}
 	p := w.polls[s.id]
 	if p == nil || p.epoch != a.Epoch {
-		p = &leaderPoll{epoch: a.Epoch, since: now, answered: make(map[uint64]time.Time)}
+		p = &poll{epoch: a.Epoch, began: now, since: now, answers: make(map[uint64]pollAnswer)}
 		w.polls[s.id] = p
 	}
-	question := repairFrame{Group: a.Group, Member: self.ID}
-	for _, r := range a.Members() {
-		if r.Server == self.Server || m.Departed(r.Server, w.peers.isUp) {
-			continue
+	question := &repairFrame{Group: a.Group, Member: self.ID}
+	if !w.peers.Understands(meta.FormatRefound) {
+		w.lookByCount(s, p, question, now)
+		return
+	}
+	census, asked := w.census(a, p, now)
+	latest, outlook := census.Latest(), a.Outlook(census)
+	if outlook == meta.Viable || latest.Index != p.latest {
+		p.since, p.latest = now, latest.Index
+	}
+	if outlook == meta.Dead || now.Sub(p.since) >= strandedAfter {
+		w.refound(s, a)
+	}
+	question.Poll = &pollFrame{Epoch: a.Epoch, View: latest}
+	var silent []string
+	for _, r := range asked {
+		if r == self {
+			answerPoll(s.group, question, w.hearOwn)
+		} else {
+			question.send(w.peers, r.Server)
 		}
-		question.send(w.peers, r.Server)
-		if now.Sub(p.answered[r.Server]) > answerFor {
-			p.since = now
+		if outlook == meta.Viable && !w.peers.isUp(r.Server) && now.Sub(p.began) >= strandedAfter {
+			silent = append(silent, fmt.Sprintf("%q", w.peers.PeerName(r.Server)))
 		}
 	}
-	if now.Sub(p.since) >= strandedAfter {
-		w.restart(s.key, a, lost)
+	w.explain(s, silent)
+}
+
+// census gives the answers that count now, and the members that are not gone for good.
+func (w *strandedWatch) census(a *meta.Stream, p *poll, now time.Time) (c *meta.Census, left []meta.Replica) {
+	c = &meta.Census{Views: make(map[uint64]replica.View)}
+	for _, r := range a.Members() {
+		switch answer := p.answers[r.ID]; {
+		case slices.Contains(a.Lost, r.ID):
+			continue
+		case w.registry.host.Meta().Departed(r.Server, w.peers.isUp):
+			c.Departed = append(c.Departed, r.ID)
+			continue
+		case answer.view != nil && now.Sub(answer.at) <= answerFor:
+			c.Views[r.ID] = *answer.view
+		}
+		left = append(left, r)
+	}
+	return c, left
+}
+
+// refound proposes that the stream begin anew. The meta group refuses if the assignment is outdated.
+func (w *strandedWatch) refound(s *Stream, a *meta.Stream) {
+	command := meta.Encode(meta.KindRefound, &meta.Refound{Account: a.Account, Name: a.Config.Name, Group: a.Group, Epoch: a.Epoch})
+	w.registry.ProposeMeta(command, metaOutcome(func(err error) {
+		if err == nil {
+			w.registry.host.opts.Logger.Warn(s.name() + ": it is kept in memory and has lost its quorum for good, so it begins anew, empty")
+		}
+	}))
+}
+
+// explain tells the operator for which servers the stream waits.
+func (w *strandedWatch) explain(s *Stream, silent []string) {
+	if len(silent) == 0 {
+		s.leaderless.Store(nil)
+		return
+	}
+	text := "nobody leads it, and these servers, which may still have it in memory, do not answer: " + strings.Join(silent, ", ") +
+		`. Start them, or remove them with "cleat cluster remove"; if no quorum is left then, it begins anew, empty`
+	if was := s.leaderless.Swap(&text); was == nil || *was != text {
+		w.registry.host.opts.Logger.Error(s.name() + ": " + text)
 	}
 }
 
-// hear takes a frame from another member.
+// answerPoll replies with the view of the local replica, if it has one. Any goroutine may call it; reply must not block.
+func answerPoll(g *group, question *repairFrame, reply func(*repairFrame)) {
+	r := g.rep.Load()
+	if r == nil {
+		return
+	}
+	g.shard.Call(func() {
+		if v, ok := g.shard.ExchangeView(r, question.Member, question.Poll.View); ok {
+			reply(&repairFrame{Group: question.Group, Member: r.ID(), Answer: true, Poll: &pollFrame{Epoch: question.Poll.Epoch, View: v}})
+		}
+	})
+}
+
+// hear takes a frame from a member.
 func (w *strandedWatch) hear(s *Stream, f *repairFrame) {
 	switch p := w.polls[s.id]; {
 	case p == nil || !f.Answer:
 	case f.Leads:
 		w.forget(s)
-	default:
-		p.answered[s.server(f.Member)] = time.Now()
+	case f.Poll != nil && f.Poll.Epoch == p.epoch:
+		p.answers[f.Member] = pollAnswer{&f.Poll.View, time.Now()}
+	case !w.peers.Understands(meta.FormatRefound):
+		p.answers[f.Member] = pollAnswer{at: time.Now()}
 	}
 }
 
-func (w *strandedWatch) forget(s *Stream) { delete(w.polls, s.id) }
+func (w *strandedWatch) forget(s *Stream) {
+	delete(w.polls, s.id)
+	s.leaderless.Store(nil)
+}
 
-// restart proposes that the stream begin anew, unless the assignment is outdated.
-func (w *strandedWatch) restart(k meta.Key, a *meta.Stream, lost uint64) {
+// lookByCount is look for a cluster with servers of earlier releases, which report no views; see meta.Machine.Stranded. All members
+// that are left have to answer for strandedAfter that they do not lead.
+func (w *strandedWatch) lookByCount(s *Stream, p *poll, question *repairFrame, now time.Time) {
+	a, m := s.Assignment(), w.registry.host.Meta()
+	var lost uint64
+	if h := s.health.get(); h.State.NeedsLog() {
+		lost = h.Replica
+	}
+	if a.Plan == nil || m.Stranded(a, lost, w.peers.isUp) == nil {
+		w.forget(s)
+		return
+	}
+	for _, r := range a.Members() {
+		if on, _ := a.On(r.Server); on != r || r.ID == question.Member || m.Departed(r.Server, w.peers.isUp) {
+			continue
+		}
+		question.send(w.peers, r.Server)
+		if now.Sub(p.answers[r.ID].at) > answerFor {
+			p.since = now
+		}
+	}
+	if now.Sub(p.since) < strandedAfter {
+		return
+	}
 	w.registry.ReadMeta(func(err error) {
-		if m := w.registry.host.Meta(); err == nil && m.Stream(k) == a {
+		if m := w.registry.host.Meta(); err == nil && m.Stream(s.key) == a {
 			for _, report := range m.Stranded(a, lost, w.peers.isUp) {
 				w.registry.ProposeMeta(meta.Encode(meta.KindReplicaLost, report), WaiterFunc(func(any, error) {}))
 			}

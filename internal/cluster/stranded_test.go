@@ -1,7 +1,9 @@
 package cluster
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,11 +13,32 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
+// inBothFormats runs a test on five servers, and again on five that take each other for an earlier release.
+func inBothFormats(t *testing.T, test func(*testing.T, *trio)) {
+	for _, format := range []int{meta.Format, meta.FormatBase} {
+		runInBubble(t, fmt.Sprint("format ", format), func(t *testing.T) {
+			c := newTrio(t, 5)
+			c.formatRecorded()
+			for _, s := range c.servers {
+				s.peers.mu.Lock()
+				for id, g := range s.peers.extra {
+					g.MetaLatest = format
+					s.peers.extra[id] = g
+				}
+				s.peers.mu.Unlock()
+			}
+			test(t, c)
+			if got := c.servers[0].Understands(meta.Format); got != (format == meta.Format) {
+				t.Errorf("all understand the latest format: %v", got)
+			}
+		})
+	}
+}
+
 // loseTwoInMove moves one of the three replicas of a bucket in memory, removes its old server, and loses a second replica. The plan
 // cannot end, since it also waits for a server that is down. It returns the server of the third replica, and the group.
-func loseTwoInMove(t *testing.T, promoted bool) (c *trio, stays int, group uint64) {
+func loseTwoInMove(t *testing.T, c *trio, promoted bool) (stays int, group uint64) {
 	t.Helper()
-	c = newTrio(t, 5)
 	create(t, c.servers[0], bucket("m", 3, api.MemoryStorage))
 	c.putAnywhere(0, "KV_m", "$KV.m.k", "v")
 	a := c.settled("KV_m", 3)
@@ -43,7 +66,7 @@ func loseTwoInMove(t *testing.T, promoted bool) (c *trio, stays int, group uint6
 		decide(meta.KindRemoveServer, &meta.RemoveServer{ID: s.id.server}, func() bool { return via.Meta().Server(s.id.server).Removed })
 	}
 	decide(meta.KindReplicaLost, &meta.ReplicaLost{Account: "$G", Name: "KV_m", Group: a.Group, Replica: a.Replicas[1].ID}, func() bool { return true })
-	return c, home(0), a.Group
+	return home(0), a.Group
 }
 
 // swapVoter promotes a learner in the place of a voter, and waits until the servers know.
@@ -69,11 +92,11 @@ func swapVoter(t *testing.T, name string, out, in uint64, servers ...*Cluster) {
 }
 
 func TestAddedVoterKeepsBucketInMemory(t *testing.T) {
-	synctest.Test(t, testAddedVoterKeepsBucketInMemory)
+	inBothFormats(t, testAddedVoterKeepsBucketInMemory)
 }
 
-func testAddedVoterKeepsBucketInMemory(t *testing.T) {
-	c, stays, group := loseTwoInMove(t, true)
+func testAddedVoterKeepsBucketInMemory(t *testing.T, c *trio) {
+	stays, group := loseTwoInMove(t, c, true)
 	time.Sleep(strandedAfter + 4*repairEvery)
 	if waitStream(t, c.servers[stays], "KV_m").Assignment().Group != group {
 		t.Fatal("it was emptied while two of its three voters were running")
@@ -82,11 +105,11 @@ func testAddedVoterKeepsBucketInMemory(t *testing.T) {
 }
 
 func TestAddedLearnerDoesNotHoldUpStrandedBucket(t *testing.T) {
-	synctest.Test(t, testAddedLearnerDoesNotHoldUpStrandedBucket)
+	inBothFormats(t, testAddedLearnerDoesNotHoldUpStrandedBucket)
 }
 
-func testAddedLearnerDoesNotHoldUpStrandedBucket(t *testing.T) {
-	c, stays, group := loseTwoInMove(t, false)
+func testAddedLearnerDoesNotHoldUpStrandedBucket(t *testing.T, c *trio) {
+	stays, group := loseTwoInMove(t, c, false)
 	eventually(t, "it begins anew", func() bool {
 		s := c.servers[stays].Stream("$G", "KV_m")
 		return s != nil && s.Assignment().Group != group
@@ -96,14 +119,12 @@ func testAddedLearnerDoesNotHoldUpStrandedBucket(t *testing.T) {
 
 // The plan that replaces the first of two removed servers must not take in the second while the members make sure that none leads.
 func TestBucketInMemoryBeginsAnewOnSpareServers(t *testing.T) {
-	synctest.Test(t, testBucketInMemoryBeginsAnewOnSpareServers)
+	inBothFormats(t, testBucketInMemoryBeginsAnewOnSpareServers)
 }
 
-func testBucketInMemoryBeginsAnewOnSpareServers(t *testing.T) {
-	c := newTrio(t, 5)
+func testBucketInMemoryBeginsAnewOnSpareServers(t *testing.T, c *trio) {
 	create(t, c.servers[0], bucket("m", 3, api.MemoryStorage))
 	a := c.settled("KV_m", 3)
-	c.formatRecorded()
 	home := func(r meta.Replica) int {
 		return slices.IndexFunc(c.servers, func(s *Cluster) bool { return s.id.server == r.Server })
 	}
@@ -122,4 +143,171 @@ func testBucketInMemoryBeginsAnewOnSpareServers(t *testing.T) {
 		return s != nil && s.Assignment().Group != a.Group
 	})
 	c.putAnywhere(home(a.Replicas[0]), "KV_m", "$KV.m.k", "w")
+}
+
+// change is a bucket in memory on five servers, with a plan whose steps the test takes: it also adds two replicas on servers that
+// were removed, for which the leader waits.
+type change struct {
+	*trio
+	was     *meta.Stream
+	members []meta.Replica // three from before the plan, then those that it adds
+}
+
+// newChange plans to add two replicas, and to remove the given members.
+func newChange(t *testing.T, remove ...int) *change {
+	t.Helper()
+	c := &change{trio: newTrio(t, 5)}
+	c.formatRecorded()
+	create(t, c.servers[0], bucket("m", 3, api.MemoryStorage))
+	c.compactLogs("KV_m", "$KV.m.k")
+	c.was = c.settled("KV_m", 3)
+	plan := &meta.ChangeReplicas{Account: "$G", Name: "KV_m", Group: c.was.Group, Add: c.servers[0].placer.free(c.was, 0)}
+	for _, i := range remove {
+		plan.Remove = append(plan.Remove, c.was.Replicas[i].ID)
+	}
+	for _, id := range []uint64{1, 2} {
+		c.decide(meta.KindJoinServer, &meta.JoinServer{Server: meta.Server{ID: id, Name: fmt.Sprint("gone", id)}})
+		c.decide(meta.KindRemoveServer, &meta.RemoveServer{ID: id})
+		plan.Add = append(plan.Add, id)
+	}
+	c.members = c.decide(meta.KindChangeReplicas, plan).Stream.Members()
+	time.Sleep(3 * time.Second) // The learners catch up.
+	return c
+}
+
+func (c *change) decide(kind meta.Kind, command any) *meta.Result {
+	c.t.Helper()
+	r, err := call(c.t, func(done func(any, error)) { c.servers[0].ProposeMeta(meta.Encode(kind, command), WaiterFunc(done)) })
+	if err != nil || r.(*meta.Result).Err != nil {
+		c.t.Fatal(r, err)
+	}
+	return r.(*meta.Result)
+}
+
+func (c *change) home(member int) int {
+	return slices.IndexFunc(c.servers, func(s *Cluster) bool { return s.id.server == c.members[member].Server })
+}
+
+// promote makes both learners voters.
+func (c *change) promote() {
+	c.t.Helper()
+	s, cc := c.servers[c.leaderOf("KV_m")].Stream("$G", "KV_m"), &pb.ConfChangeV2{}
+	for _, r := range c.members[3:5] {
+		cc.Changes = append(cc.Changes, &pb.ConfChangeSingle{Type: pb.ConfChangeAddNode.Enum(), NodeId: &r.ID})
+	}
+	s.shard.Call(func() { s.rep.Load().ProposeConf(cc) })
+	time.Sleep(time.Second)
+	if conf := s.status().Conf; len(conf.GetVoters()) != 5 || len(conf.GetVotersOutgoing()) > 0 {
+		c.t.Fatal(conf)
+	}
+}
+
+// restart lets members lose their memory at one time.
+func (c *change) restart(members ...int) {
+	for _, m := range members {
+		c.servers[c.home(m)].Close()
+	}
+	for _, m := range members {
+		c.start(c.home(m))
+	}
+}
+
+// emptied waits for what the servers make of it, and reports whether the bucket has begun anew.
+func (c *change) emptied(at int) bool {
+	time.Sleep(3 * strandedAfter)
+	return c.servers[c.home(at)].Stream("$G", "KV_m").Assignment().Group != c.was.Group
+}
+
+func TestLossesInChangeOfBucketInMemory(t *testing.T) {
+	for _, tc := range []struct {
+		name               string
+		remove, lost, down []int
+		promoted, emptied  bool
+	}{
+		{name: "two of three voters", lost: []int{1, 2}, emptied: true},
+		{name: "two voters that were leaving", remove: []int{1, 2}, lost: []int{1, 2}, emptied: true},
+		{name: "a voter and two learners", lost: []int{2, 3, 4}},
+		{name: "two of five voters", promoted: true, lost: []int{1, 2}},
+		{name: "three of five voters, two of them new", promoted: true, lost: []int{2, 3, 4}, emptied: true},
+		{name: "three of five voters, and one is down", promoted: true, lost: []int{2, 3, 4}, down: []int{1}, emptied: true},
+	} {
+		runInBubble(t, tc.name, func(t *testing.T) {
+			c := newChange(t, tc.remove...)
+			if tc.promoted {
+				c.promote()
+			}
+			for _, m := range tc.down {
+				c.servers[c.home(m)].Close()
+			}
+			c.restart(tc.lost...)
+			if got := c.emptied(0); got != tc.emptied {
+				t.Fatalf("emptied: %v", got)
+			}
+			if r := c.putAnywhere(c.home(0), "KV_m", "$KV.m.k", "w"); (r.Seq < 1100) != tc.emptied {
+				t.Errorf("it goes on at revision %d", r.Seq)
+			}
+		})
+	}
+}
+
+// Two of five voters are lost, and a third is down. For all that the others know it still has its memory.
+func TestBucketInMemoryNamesServerThatItWaitsFor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newChange(t)
+		c.promote()
+		via, down := c.servers[c.home(0)], c.servers[c.home(2)]
+		down.Close()
+		c.restart(3, 4)
+		if c.emptied(0) {
+			t.Fatal("it was emptied while a quorum may have been left")
+		}
+		why := fmt.Sprint(via.Stream("$G", "KV_m").Healthy())
+		if !strings.Contains(why, `"`+down.opts.Name+`"`) || !strings.Contains(why, "cleat cluster remove") {
+			t.Errorf("health: %s", why)
+		}
+		via.RemoveServer(down.id.server, func(error) {})
+		if !c.emptied(0) {
+			t.Fatal("it waits for a server that was removed")
+		}
+		c.putAnywhere(c.home(0), "KV_m", "$KV.m.k", "w")
+	})
+}
+
+// A founder that began again as the only replica has a log that does not follow from the founders' membership.
+func TestSoleFounderInMemoryDoesNotRecallOtherFounders(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &change{trio: newTrio(t, 3)}
+		create(t, c.servers[0], bucket("m", 3, api.MemoryStorage))
+		c.settled("KV_m", 3)
+		for _, n := range []int{1, 3} {
+			if _, err := call(t, func(done func(*Stream, error)) {
+				c.servers[0].UpdateStream("$G", bucket("m", n, api.MemoryStorage), noLimits, done)
+			}); err != nil {
+				t.Fatal(err)
+			}
+			c.members = c.settled("KV_m", n).Replicas
+			c.restart(0)
+			time.Sleep(10 * time.Second)
+			if conf := c.servers[c.home(0)].Stream("$G", "KV_m").status().Conf; len(conf.GetVoters()) != n {
+				t.Fatalf("with %d replicas it acts by %v", n, conf)
+			}
+		}
+	})
+}
+
+// Half of the replicas are no majority to replace the others, and have every acknowledged write.
+func TestFourReplicasInMemorySurviveTwoRestarts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &change{trio: newTrio(t, 5)}
+		c.formatRecorded()
+		create(t, c.servers[0], bucket("m", 4, api.MemoryStorage))
+		c.compactLogs("KV_m", "$KV.m.k")
+		c.was = c.settled("KV_m", 4)
+		c.members = c.was.Replicas
+		c.restart(0, 1)
+		if c.emptied(2) {
+			t.Fatal("it was emptied")
+		}
+		c.read(c.home(0), "KV_m", "$KV.m.k", "1099")
+	})
 }

@@ -19,8 +19,11 @@ func (rp *repairer) tend() {
 			rp.advance(s, j)
 			led = j.led
 		}
-		rp.surveyor.look(s, led)
-		rp.stranded.look(s, time.Now())
+		if storeOf(s.Config()) == storeMemory {
+			rp.stranded.look(s, time.Now())
+		} else {
+			rp.surveyor.look(s, led)
+		}
 	}
 }
 

@@ -26,6 +26,8 @@ const (
 	KindCancelPlan     Kind = 10
 	KindCompare        Kind = 11 // changes nothing: all members hold on to the state, for it to be compared
 	KindReform         Kind = 12
+	KindMemoryLost     Kind = 13 // a ReplicaLost that never empties the stream, see memoryLost
+	KindRefound        Kind = 14
 )
 
 // Compare asks for the state of all members to be compared, see Machine.TakeFrozen.

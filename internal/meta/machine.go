@@ -96,7 +96,7 @@ type Machine struct {
 //	4  servers say what they understand; streams have atomic batches and counters
 //	5  streams have schedules and fast batches, copy from other accounts and domains, and judge messages that are only traced; plans can be
 //	   cancelled by request
-//	6  commands about servers are conditional
+//	6  commands about servers are conditional; the members of a stream in memory decide when it begins anew
 const Format = 6
 
 // FormatBase is the format from which on machines leave the same records, and so are compared: what later formats add is used only
@@ -113,6 +113,7 @@ const (
 	FormatTrials    = 5 // of messages that are not to be stored
 	FormatCreated   = 5 // see consumer.Create
 	FormatPrior     = 6 // see JoinServer
+	FormatRefound   = 6 // see Refound, KindMemoryLost and Plan.Earlier
 )
 
 // FormatOf is what all servers have to understand before a stream may have the configuration.
@@ -331,6 +332,10 @@ func (m *Machine) execute(tx storage.Tx, command []byte) (*Result, error) {
 		return decodeAnd(body, func(c *CancelPlan) *Result { return m.cancelPlan(tx, c) })
 	case KindReplicaLost:
 		return decodeAnd(body, func(c *ReplicaLost) *Result { return m.replicaLost(tx, c) })
+	case KindMemoryLost:
+		return decodeAnd(body, func(c *ReplicaLost) *Result { return m.memoryLost(tx, c) })
+	case KindRefound:
+		return decodeAnd(body, func(c *Refound) *Result { return m.refoundStranded(tx, c) })
 	case KindCompare:
 		m.freeze = true
 		return &Result{}, nil
@@ -353,11 +358,12 @@ func decodeAnd[C any](body []byte, f func(*C) *Result) (*Result, error) {
 
 // put stores a stream; the caller holds the lock.
 func (m *Machine) put(tx storage.Tx, s *Stream) {
+	k := Key{s.Account, s.Config.Name}
+	m.recordEarlier(m.mu.streams[k], s)
 	b, err := json.Marshal(s)
 	if err != nil {
 		panic(fmt.Sprintf("meta: encode stream: %v", err)) // Our own type, always encodable.
 	}
-	k := Key{s.Account, s.Config.Name}
 	tx.SetAux(auxKey(k), b)
 	m.replace(m.mu.streams[k], s)
 	m.mu.index.replace(m.mu.streams[k], s)

@@ -18,6 +18,11 @@ type Plan struct {
 	// Absent is set where nobody asked for it: a server has been out of reach for long. If it comes back
 	// in time, the plan is cancelled.
 	Absent bool `json:"absent,omitempty"`
+
+	// Earlier are the targets of the plans that this one has replaced: the group may have reached any of them. FirstAdded is the
+	// lowest Raft id that they added. Both are kept for streams in memory only, see Outlook.
+	Earlier    [][]uint64 `json:"earlier,omitempty"`
+	FirstAdded uint64     `json:"first_added,omitempty"`
 }
 
 // ChangeReplicas asks for a plan: replicas on the servers of Add, and those of Remove away.
@@ -59,6 +64,13 @@ func (s *Stream) Members() []Replica {
 		return s.Replicas
 	}
 	return append(slices.Clone(s.Replicas), s.Plan.Add...)
+}
+
+// Target lists the Raft ids of the voters that the group is to end with.
+func (s *Stream) Target() []uint64 { return ids(without(s.Members(), s.leaving)) }
+
+func (s *Stream) leaving(r Replica) bool {
+	return s.Plan != nil && slices.Contains(s.Plan.Remove, r.ID)
 }
 
 // Moving reports whether replicas are on their way to other servers, and could stay where they are.
@@ -178,7 +190,8 @@ func (m *Machine) planDone(tx storage.Tx, c *PlanDone) *Result {
 }
 
 // replicaLost gives a server another replica in the place of one that lost what it held. If that is so for
-// a majority and the stream is kept in memory, nobody can say any more what it held: it begins again, empty.
+// a majority and the stream is kept in memory, nobody can say any more what it held: it begins again, empty. That count
+// is wrong while the voters change, so from FormatRefound on such streams use memoryLost.
 func (m *Machine) replicaLost(tx storage.Tx, c *ReplicaLost) *Result {
 	old := m.mu.streams[Key{c.Account, c.Name}]
 	if old == nil || old.Group != c.Group {
@@ -189,7 +202,6 @@ func (m *Machine) replicaLost(tx storage.Tx, c *ReplicaLost) *Result {
 		return &Result{Stream: old} // Told before.
 	}
 	s := *old
-	server := old.Members()[i].Server
 	if slices.ContainsFunc(old.Replicas, func(r Replica) bool { return r.ID == c.Replica }) {
 		s.Lost = append(slices.Clone(old.Lost), c.Replica)
 	}
@@ -201,27 +213,31 @@ func (m *Machine) replicaLost(tx storage.Tx, c *ReplicaLost) *Result {
 	if len(old.Members()) == 1 {
 		return &Result{Err: api.ErrPeerRemap} // There is nobody to have it from.
 	}
-	var adding []Replica
-	var remove []uint64
-	if old.Plan != nil {
-		adding, remove = slices.Clone(old.Plan.Add), slices.Clone(old.Plan.Remove)
-	}
-	fresh := Replica{ID: m.issue(tx), Server: server}
-	if j := slices.IndexFunc(adding, func(r Replica) bool { return r.ID == c.Replica }); j >= 0 {
-		adding[j] = fresh
-	} else {
-		adding, remove = append(adding, fresh), append(remove, c.Replica)
-	}
-	s.Epoch = old.Epoch + 1
-	s.Plan = &Plan{Epoch: s.Epoch, Add: adding, Remove: remove}
+	m.planSuccessor(tx, &s, old.Members()[i])
 	m.put(tx, &s)
 	return &Result{Stream: &s}
+}
+
+// planSuccessor gives s a plan in which a new replica on the same server takes the place of a lost one, unless that was to leave.
+func (m *Machine) planSuccessor(tx storage.Tx, s *Stream, lost Replica) {
+	p := &Plan{Epoch: s.Epoch + 1}
+	if s.Plan != nil {
+		p.Add, p.Remove = slices.Clone(s.Plan.Add), slices.Clone(s.Plan.Remove)
+	}
+	switch i := slices.Index(p.Add, lost); {
+	case s.leaving(lost):
+	case i >= 0:
+		p.Add[i].ID = m.issue(tx)
+	default:
+		p.Add, p.Remove = append(p.Add, Replica{ID: m.issue(tx), Server: lost.Server}), append(p.Remove, lost.ID)
+	}
+	s.Epoch, s.Plan = p.Epoch, p
 }
 
 // refound lets a stream begin again, empty, in a group of its own, with replicas on the servers that are to have
 // them.
 func (m *Machine) refound(tx storage.Tx, s *Stream) {
-	stay := slices.DeleteFunc(s.Members(), func(r Replica) bool { return s.Plan != nil && slices.Contains(s.Plan.Remove, r.ID) })
+	stay := without(s.Members(), s.leaving)
 	s.Group, s.Plan, s.Lost, s.Genesis = m.issue(tx), nil, nil, nil
 	s.Replicas = nil
 	for _, r := range stay {

@@ -4,9 +4,76 @@ import (
 	"slices"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// Stranded returns the commands that let a stream in memory begin anew, if a majority of its replicas is gone for good. lost is a
+// Refound lets a stream in memory begin anew, empty: in that epoch its group can never have a quorum again, see Outlook.
+type Refound struct {
+	Account string `json:"account"`
+	Name    string `json:"name"`
+	Group   uint64 `json:"group"`
+	Epoch   uint64 `json:"epoch"`
+}
+
+// memoryLost records the loss of any member of a stream in memory, also of one that is leaving and may vote still.
+func (m *Machine) memoryLost(tx storage.Tx, c *ReplicaLost) *Result {
+	old := m.mu.streams[Key{c.Account, c.Name}]
+	if old == nil || old.Group != c.Group {
+		return &Result{Err: api.ErrStreamNotFound}
+	}
+	if old.gone(c.Replica) {
+		return &Result{Stream: old} // Told before.
+	}
+	s, members := *old, old.Members()
+	m.planSuccessor(tx, &s, members[slices.Index(ids(members), c.Replica)])
+	if !s.gone(c.Replica) { // One that was being added has left the plan.
+		s.Lost = append(slices.Clone(old.Lost), c.Replica)
+	}
+	m.put(tx, &s)
+	return &Result{Stream: &s}
+}
+
+// refoundStranded leaves removed servers out of the new group, which might have no quorum with them. The missing replicas are
+// added as they are whenever there are too few.
+func (m *Machine) refoundStranded(tx storage.Tx, c *Refound) *Result {
+	old := m.mu.streams[Key{c.Account, c.Name}]
+	if old == nil || old.Group != c.Group || old.Epoch != c.Epoch || old.Config.Storage != api.MemoryStorage {
+		return &Result{Err: api.ErrStreamNotFound}
+	}
+	present := without(old.Members(), func(r Replica) bool {
+		server := m.mu.servers[r.Server]
+		return server != nil && server.Removed
+	})
+	if len(present) == 0 {
+		return &Result{Err: api.ErrPeerRemap}
+	}
+	s := *old
+	if s.Replicas, s.Plan = without(present, old.leaving), nil; len(s.Replicas) == 0 {
+		s.Replicas = present[:1]
+	}
+	m.refound(tx, &s)
+	m.put(tx, &s)
+	return &Result{Stream: &s}
+}
+
+// recordEarlier notes in the plan of s what the plan of old has asked for. While a server would drop those fields, all do.
+func (m *Machine) recordEarlier(old, s *Stream) {
+	if old == nil || old.Plan == nil || s.Plan == nil || s.Config.Storage != api.MemoryStorage {
+		return
+	}
+	p := *s.Plan
+	p.Earlier, p.FirstAdded = s.earlier(old), old.Plan.firstAdded()
+	for _, server := range m.mu.servers { // order: any one decides
+		if !server.Removed && server.Format < FormatRefound {
+			p.Earlier, p.FirstAdded = nil, 0
+		}
+	}
+	s.Plan = &p
+}
+
+// Stranded stands in for Outlook and Refound until all servers understand FormatRefound.
+//
+// It returns the commands that let a stream in memory begin anew, if a majority of its replicas is gone for good. lost is a
 // replica that the caller knows to be lost, or 0. s must be current. up reports whether a server is connected: a removed one
 // serves its groups until its connections end, so their replicas can still be moved with all that they hold.
 //
@@ -26,14 +93,13 @@ func (m *Machine) Stranded(s *Stream, lost uint64, up func(server uint64) bool) 
 	dead := func(r Replica) bool {
 		return r.ID == lost || slices.Contains(s.Lost, r.ID) || m.Departed(r.Server, up)
 	}
-	leaving := func(r Replica) bool { return s.Plan != nil && slices.Contains(s.Plan.Remove, r.ID) }
 	if 2*len(without(s.Replicas, dead)) >= len(s.Replicas) {
 		return nil
 	}
-	if next := without(s.Members(), leaving); 2*len(without(next, removed)) <= len(next) {
+	if next := without(s.Members(), s.leaving); 2*len(without(next, removed)) <= len(next) {
 		return nil // The new group would have no quorum either.
 	}
-	for _, r := range without(s.Replicas, leaving) {
+	for _, r := range without(s.Replicas, s.leaving) {
 		reports = append(reports, &ReplicaLost{Account: s.Account, Name: s.Config.Name, Group: s.Group, Replica: r.ID})
 	}
 	if len(s.Lost)+len(reports) <= len(s.Replicas)/2 {

@@ -169,17 +169,7 @@ func (a *actor) strike(b *bucket, change func() error, what string) {
 	a.w.note("%s", what)
 	done := make(chan error, 1)
 	go func() { done <- change() }()
-	was := make([]stage, len(a.w.hosts))
-	a.w.advanced(b, was)
-	for range 3000 {
-		if steps == 0 {
-			break
-		}
-		time.Sleep(time.Millisecond)
-		if a.w.advanced(b, was) {
-			steps--
-		}
-	}
+	a.w.awaitSteps(b, steps)
 	if !harmless {
 		h := a.host()
 		if lead := a.w.leader(b); lead != nil && a.random.IntN(3) > 0 {
@@ -199,6 +189,21 @@ func (a *actor) strike(b *bucket, change func() error, what string) {
 	}
 	if err := <-done; err != nil && !errors.Is(err, errRefused) && !errors.Is(err, errUnknown) {
 		a.w.violated(fmt.Errorf("%s: %w", what, err))
+	}
+}
+
+// awaitSteps waits until a change of a bucket's members has taken so many steps, for three seconds at most.
+func (w *world) awaitSteps(b *bucket, steps int) {
+	was := make([]stage, len(w.hosts))
+	w.advanced(b, was)
+	for range 3000 {
+		if steps == 0 {
+			break
+		}
+		time.Sleep(time.Millisecond)
+		if w.advanced(b, was) {
+			steps--
+		}
 	}
 }
 

@@ -39,6 +39,7 @@ var actors = map[string]func(*actor){
 	"restarts":  (*actor).roll,
 
 	"majorities": (*actor).changeMajority,
+	"strandings": (*actor).strand,
 	"amnesia":    (*actor).forget,
 	"learners":   (*actor).teach,
 	"comebacks":  (*actor).comeBack,

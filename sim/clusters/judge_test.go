@@ -4,16 +4,13 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/kv"
-	"github.com/cleatkv/cleat/internal/meta"
 )
 
 // judge asks everybody after the last fault, and holds all that was said against the promises.
@@ -23,9 +20,6 @@ func (w *world) judge() {
 			c := &client{w: w, home: h, name: fmt.Sprint("last", i+1), random: rand.New(rand.NewPCG(w.seed, 200+uint64(i)))}
 			if !w.within(healTime, b.Name+" answers at "+h.name, func() error {
 				err := c.usable(b)
-				if err != nil && w.lostInMove(b) {
-					return nil
-				}
 				if err != nil {
 					err = fmt.Errorf("%w; its members: %s; of the meta group: %s", err, w.membership(b), w.metaMembers())
 				}
@@ -46,45 +40,6 @@ func (w *world) judge() {
 		}
 	}
 	w.within(healTime, "all replicas are there and hold the same", w.equal)
-}
-
-// lostInMove reports whether a bucket in memory has lost most of its voters for good in the midst of a move, where the meta group
-// cannot count them. That is more than a group tolerates, and it may stay stopped. Otherwise it has to begin anew.
-func (w *world) lostInMove(b *bucket) bool {
-	if !b.excused.Load() {
-		return false
-	}
-	var survivors []*cluster.Stream
-	running := map[uint64]bool{}
-	for _, h := range w.hosts {
-		p, s := h.open(), h.stream(b)
-		if p == nil || s == nil {
-			return false
-		}
-		if st, ok := s.ReplicaStatus(); ok && st.Stopped == nil {
-			on, _ := s.Assignment().On(p.cluster.ServerID())
-			running[on.ID], survivors = true, append(survivors, s)
-		}
-	}
-	return slices.ContainsFunc(survivors, func(s *cluster.Stream) bool {
-		st, _ := s.ReplicaStatus()
-		a, voters := s.Assignment(), st.Conf.GetVoters()
-		if a.Plan == nil {
-			return false
-		}
-		var gone, promoted, leaving int
-		for _, id := range voters {
-			if !running[id] {
-				gone++
-			}
-			if !slices.ContainsFunc(a.Replicas, func(r meta.Replica) bool { return r.ID == id }) {
-				promoted++
-			} else if slices.Contains(a.Plan.Remove, id) && !slices.Contains(a.Lost, id) {
-				leaving++
-			}
-		}
-		return gone > len(voters)/2 && (promoted > 0 || leaving > len(voters)/2)
-	})
 }
 
 // usable writes a key and reads it.
@@ -245,9 +200,6 @@ func (w *world) equal() error {
 			return err
 		}
 		for _, b := range w.buckets {
-			if w.lostInMove(b) {
-				continue
-			}
 			s := p.cluster.Stream("$G", kv.StreamName(b.Name))
 			if s == nil {
 				return fmt.Errorf("%s does not know %s", h.name, b.Name)

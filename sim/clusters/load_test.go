@@ -45,31 +45,6 @@ func (b *bucket) enter() bool {
 
 func (b *bucket) leave() { b.users.Add(-1) }
 
-// forget is told that a server is about to lose its memory.
-func (w *world) forget(h *host) {
-	for _, b := range w.buckets {
-		if b.Engine != "memory" {
-			continue
-		}
-		members, whole := 0, 0
-		for _, other := range w.hosts {
-			p := other.open()
-			if p == nil {
-				continue
-			}
-			if s := p.cluster.Stream("$G", kv.StreamName(b.Name)); s != nil {
-				members = max(members, len(s.Servers()))
-				if st := p.state(s); st != nil && !st.Lacking && st.Status.Stopped == nil && other != h {
-					whole++
-				}
-			}
-		}
-		if whole <= members/2 && !b.excused.Swap(true) {
-			w.note("%s may lose what it holds: %d of %d replicas are left", b.Name, whole, members)
-		}
-	}
-}
-
 // kinds are the buckets that there are.
 var kinds = []struct {
 	name, engine string

@@ -49,7 +49,7 @@ var failed = []uint64{
 	1000053, // a server that had lost all segments of its log began a new one, and voted twice
 	1000063, // a bucket in memory with one replica lost and one on a removed server never answered again
 	1100106, // a removal that was replayed after a restart took the log of a later replica
-	1000510, // a bucket in memory lost two of three voters during a move, see lostInMove
+	1000510, // a bucket in memory lost two of three voters during a move, and stayed stopped
 	1000875, // the simulator asked a server for its meta state while it was rejoining
 	2001635, // the judge missed a value that expired during its last read
 	3000145, // the late request to join of a server that had lost its disk displaced its successor

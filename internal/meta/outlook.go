@@ -1,0 +1,131 @@
+package meta
+
+import (
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/replica"
+)
+
+// Outlook says whether the group of a stream in memory can have a quorum again.
+//
+// Invariant: a group is given up only if no membership that may be in force has a quorum among the members that are not gone for good.
+type Outlook uint8
+
+// The outlooks, from the best to the worst.
+const (
+	// Viable: it has a leader, or may get one.
+	Viable Outlook = iota
+	// Stalled: no quorum is left of the latest membership that a member has applied. That is final once the messages of lost
+	// members have arrived, which may commit another one.
+	Stalled
+	// Dead: no quorum is left of any membership that the group can have reached.
+	Dead
+)
+
+// Census is what is known of the members of a group.
+type Census struct {
+	// Views are the members' answers, by Raft id. They must have been asked for after the assignment was read, so that each
+	// loss that it records precedes each answer. A member without an answer counts as intact.
+	Views map[uint64]replica.View
+	// Departed are the members on servers that were removed, and are not connected any more.
+	Departed []uint64
+}
+
+// Latest is the view of the member that has come furthest; among equals, of one that has the state.
+func (c *Census) Latest() (latest replica.View) {
+	for _, v := range c.Views { // order: views with a state at one position have one membership
+		if v.Index > latest.Index || v.Index == latest.Index && v.HasState() {
+			latest = v
+		}
+	}
+	return latest
+}
+
+// Outlook judges the stream's group.
+func (s *Stream) Outlook(c *Census) Outlook {
+	var holders []uint64 // may have a log; a member gets a vote only when it has one
+	complete := true     // no member can know of a later membership than Latest
+	latest := c.Latest()
+	for _, r := range s.Members() {
+		v, answered := c.Views[r.ID]
+		switch {
+		case s.gone(r.ID) || slices.Contains(c.Departed, r.ID):
+		case !s.gone(v.Leader):
+			return Viable
+		case !answered, v.Index > 0 && !v.HasState() && latest.HasState(): // The latter gets the state, and applies its log then.
+			holders, complete = append(holders, r.ID), false
+		case v.Index > 0:
+			holders = append(holders, r.ID)
+		}
+	}
+	// If the latest view has no state it has no voters: all members that could lead lack a committed entry.
+	switch {
+	case majority(latest.Voters, holders) && (len(latest.Outgoing) == 0 || majority(latest.Outgoing, holders)):
+		return Viable
+	case !s.mayHaveQuorum(latest, slices.Concat(holders, c.Departed)):
+		return Dead
+	case complete || !s.mayHaveQuorum(latest, holders):
+		return Stalled
+	}
+	return Viable
+}
+
+// mayHaveQuorum reports whether the holders are a quorum of a membership that the group may have, given that it has come as far
+// as a view. A joint membership needs a majority of its incoming voters, so only those are looked at.
+func (s *Stream) mayHaveQuorum(latest replica.View, holders []uint64) bool {
+	before := ids(s.Replicas)
+	if s.Plan == nil {
+		return majority(before, holders)
+	}
+	first := s.Plan.firstAdded()
+	added := func(id uint64) bool { return first != 0 && id >= first }
+	if passed := len(latest.Outgoing) == 0 && slices.ContainsFunc(latest.Voters, added); !passed && majority(before, holders) {
+		return true
+	}
+	return slices.ContainsFunc(append([][]uint64{s.Target()}, s.Plan.Earlier...), func(voters []uint64) bool {
+		// A leader that is to leave may vote beside them until it has handed over; see replica.Status.Towards.
+		n := common(voters, holders)
+		return 2*n > len(voters) || 2*n == len(voters) && len(holders) > n
+	})
+}
+
+// earlier gives Plan.Earlier for a plan that replaces the one of old. It leaves out voters that have a majority only if the new
+// target has one, so that repeated losses do not make the list grow.
+func (s *Stream) earlier(old *Stream) [][]uint64 {
+	target := s.Target()
+	return slices.DeleteFunc(append(slices.Clone(old.Plan.Earlier), old.Target()), func(voters []uint64) bool {
+		left := slices.DeleteFunc(slices.Clone(voters), s.gone)
+		return len(voters) == len(target) && common(left, target) == len(left)
+	})
+}
+
+// firstAdded is the lowest Raft id that this plan or one that it has replaced adds, or 0. Ids are issued in ascending order.
+func (p *Plan) firstAdded() uint64 {
+	if p.FirstAdded != 0 || len(p.Add) == 0 {
+		return p.FirstAdded
+	}
+	return slices.Min(ids(p.Add))
+}
+
+// gone reports whether a Raft id is that of a lost member, or of none.
+func (s *Stream) gone(id uint64) bool {
+	return slices.Contains(s.Lost, id) || !slices.Contains(ids(s.Members()), id)
+}
+
+func majority(voters, holders []uint64) bool { return 2*common(voters, holders) > len(voters) }
+
+func common(a, b []uint64) (n int) {
+	for _, id := range a {
+		if slices.Contains(b, id) {
+			n++
+		}
+	}
+	return n
+}
+
+func ids(replicas []Replica) (all []uint64) {
+	for _, r := range replicas {
+		all = append(all, r.ID)
+	}
+	return all
+}

@@ -1,0 +1,42 @@
+package replica
+
+import (
+	"github.com/cleatkv/cleat/internal/wal"
+)
+
+// View is the membership by which a member acts. That of a joining member which has received nothing is at index 0.
+type View struct {
+	// Index and Term name a committed entry: the last one applied, or the one behind which the log of a log-only member begins.
+	Index uint64 `json:"index,omitempty"`
+	Term  uint64 `json:"term,omitempty"`
+
+	Voters   []uint64 `json:"voters,omitempty"`
+	Outgoing []uint64 `json:"outgoing,omitempty"` // of a joint membership
+	Leader   uint64   `json:"leader,omitempty"`   // the member itself, or one that it has heard lately
+}
+
+// HasState reports whether the member has a state, without which it cannot lead.
+func (v View) HasState() bool { return len(v.Voters) > 0 }
+
+// ExchangeView takes the view of another member, and gives that of r. ok is false if r has stopped, or has committed entries left to
+// apply. Without a leader nobody else spreads the commit index, and members would go on acting by different memberships. Owner only.
+func (s *Shard) ExchangeView(r *Replica, from uint64, other View) (v View, ok bool) {
+	if s.replicas[r.cfg.Group] != r || r.failed != nil || r.installing {
+		return v, false
+	}
+	if r.lead == r.cfg.ID || !r.Status().CutOff {
+		v.Leader = r.lead
+	}
+	if r.cfg.LogOnly {
+		st, ok := r.cfg.Log.State(r.cfg.Group)
+		v.Index, v.Term = st.Snapshot.Index, st.Snapshot.Term
+		return v, ok
+	}
+	// A learner has no election timeout, and never forgets a leader by itself.
+	if v.Leader == 0 && from != r.cfg.ID && other.Index > r.applied && r.raft.ForgetLeader() == nil {
+		r.learnCommitted(from, wal.Position{Index: other.Index, Term: other.Term})
+		s.mark(r)
+	}
+	v.Index, v.Term, v.Voters, v.Outgoing = r.applied, r.appliedTerm, r.conf.GetVoters(), r.conf.GetVotersOutgoing()
+	return v, v.Leader == r.cfg.ID || r.raft.BasicStatus().GetCommit() <= r.applied
+}
