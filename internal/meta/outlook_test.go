@@ -2,6 +2,7 @@ package meta
 
 import (
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -61,7 +62,7 @@ func (g *modelGroup) lead(random *rand.Rand) {
 	s := g.stream()
 	able, target := slices.DeleteFunc(slices.Clone(g.now.Voters), g.lacks), s.Target()
 	leader := able[random.IntN(len(able))]
-	if common(able, target) == 0 {
+	if !slices.Contains(target, leader) && (common(able, target) == 0 || random.IntN(2) == 0) { // No voter that stays has caught up.
 		target = append(target, leader)
 	}
 	switch {
@@ -115,6 +116,21 @@ func (g *modelGroup) census(answers func() bool) *Census {
 	return c
 }
 
+// bareQuorum is the assignment after all members are lost that a quorum can do without.
+func (g *modelGroup) bareQuorum(random *rand.Rand) *Stream {
+	s, rest := *g.stream(), &modelGroup{views: maps.Clone(g.views)}
+	s.Lost = nil
+	for _, i := range random.Perm(len(s.Members())) {
+		id := s.Members()[i].ID
+		if delete(rest.views, id); rest.hasQuorum(g.now) {
+			s.Lost = append(s.Lost, id)
+		} else {
+			rest.views[id] = g.views[id]
+		}
+	}
+	return &s
+}
+
 // Whoever is silent, a group that has a quorum is never given up. One that has none is, once all members answer.
 func TestOutlookSeeds(t *testing.T) {
 	seen := map[Outlook]int{}
@@ -128,6 +144,8 @@ func TestOutlookSeeds(t *testing.T) {
 			switch alive, got := g.hasQuorum(g.now), s.Outlook(some); {
 			case alive && (got == Dead || got == Stalled && known):
 				t.Fatalf("seed %d: gives up %+v on %+v: %+v, plan %+v", seed, g.now, some, s, s.Plan)
+			case alive && g.bareQuorum(random).Outlook(&Census{}) != Viable:
+				t.Fatalf("seed %d: gives up a silent quorum of %+v: %+v, plan %+v", seed, g.now, s, s.Plan)
 			case !alive && known && s.Outlook(all) == Viable:
 				t.Fatalf("seed %d: waits for %+v on %+v: %+v, plan %+v", seed, g.now, all, s, s.Plan)
 			default:

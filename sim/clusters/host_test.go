@@ -65,6 +65,9 @@ func (w *world) newHost(i int, routes []string) *host {
 	if few := w.draw() % 3; few > 0 { // On a small disk the log has small segments, which come and go.
 		h.logKept, h.room = []uint64{0, 10, 100}[few], 32<<20
 	}
+	if strings.Contains(*only, "strandings") {
+		h.logKept = 10 // With its whole log a founder in memory loses nothing by a restart.
+	}
 	var err error
 	if h.flags, err = config.ParseFlags("cleat", []string{
 		"-n", h.name, "-a", h.address, "-m", "0", "-sd", "/data", "-cluster_name", "C",

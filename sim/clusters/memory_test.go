@@ -3,6 +3,7 @@ package clusters
 import (
 	"fmt"
 	"slices"
+	"testing"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -11,16 +12,27 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
+// With these seeds a bucket in memory stayed stopped while the meta group only counted its losses.
+func TestStrandings(t *testing.T) {
+	defer func(faults string, n int, d time.Duration) { *only, *servers, *span = faults, n, d }(*only, *servers, *span)
+	*only, *servers, *span = "strandings", 5, time.Minute
+	for _, seed := range []uint64{5000602, 5000603, 5000604} {
+		simulate(t, seed)
+	}
+}
+
 // strand changes the replicas of the bucket in memory, perhaps again before that is done, and restarts several servers at one of the steps.
 func (a *actor) strand() {
 	b := a.w.buckets[slices.IndexFunc(a.w.buckets, func(b *bucket) bool { return b.Engine == "memory" })]
 	for range 1 + a.random.IntN(2) {
 		a.replan(b)
-		a.w.awaitSteps(b, a.random.IntN(12))
+		a.w.awaitSteps(b, a.random.IntN(8))
 	}
-	some := a.random.Perm(len(a.w.hosts))[:1+a.random.IntN(len(a.w.hosts)/2+1)]
+	some := a.random.Perm(len(a.w.hosts))[:len(a.w.hosts)/2+a.random.IntN(2)]
 	a.w.note("%d servers lose their memory at %s", len(some), a.w.membership(b))
+	group, kept := a.w.groupOf(b), true
 	for _, i := range some {
+		kept = kept && a.w.keepsQuorum(b, a.w.hosts[i])
 		a.w.note("kill %s", a.w.hosts[i].name)
 		a.w.hosts[i].kill()
 	}
@@ -28,7 +40,26 @@ func (a *actor) strand() {
 		a.pause(2 * time.Second)
 		a.w.hosts[i].start()
 	}
-	a.pause(10 * time.Second)
+	if *only != a.name {
+		a.pause(10 * time.Second)
+		return
+	}
+	// Without other faults each round is judged: the next one might set a stopped bucket going.
+	c := &client{w: a.w, home: a.host(), name: fmt.Sprint(a.name, time.Since(a.w.begun).Milliseconds()), random: a.random} // Values must be unique.
+	time.Sleep(2 * time.Second)
+	if a.w.within(healTime, b.Name+" answers after restarts", func() error { return c.usable(b) }) && kept && a.w.groupOf(b) != group {
+		a.w.violated(fmt.Errorf("%s was emptied though it had a quorum", b.Name))
+	}
+}
+
+// groupOf is the latest group of a bucket that a server knows.
+func (w *world) groupOf(b *bucket) (group uint64) {
+	for _, h := range w.hosts {
+		if s := h.stream(b); s != nil {
+			group = max(group, s.Assignment().Group)
+		}
+	}
+	return group
 }
 
 // replan asks for some change of a bucket's replicas. It may be refused.
