@@ -25,6 +25,7 @@ type joinRequest struct {
 	Server   *meta.Server `json:"server,omitempty"`   // who wants to join
 	Lost     uint64       `json:"lost,omitempty"`     // the member that it was, and must not be any more
 	Replaces uint64       `json:"replaces,omitempty"` // the last server with its name, as an answer has told
+	Removed  bool         `json:"removed,omitempty"`  // under an earlier id: another server may have taken its place
 	// Run identifies the process that asks, and is repeated in the answer. Earlier versions set neither it nor Replaces.
 	Run    uint64      `json:"run,omitempty"`
 	Answer *joinAnswer `json:"answer,omitempty"`
@@ -41,7 +42,7 @@ type joinAnswer struct {
 // ask sends a request to join. The caller holds the lock.
 func (f *bootstrapper) ask(server, lost uint64) {
 	self := f.c.self()
-	f.tell(server, kindJoin, joinRequest{Server: &self, Lost: lost, Replaces: f.replaces, Run: f.runID})
+	f.tell(server, kindJoin, joinRequest{Server: &self, Lost: lost, Replaces: f.replaces, Removed: errors.Is(f.adrift, errRemovedEarly), Run: f.runID})
 }
 
 // askAll asks all servers that can be reached, and reports whether a member is among them.
@@ -92,6 +93,8 @@ func (f *bootstrapper) consider(m *joinRequest) {
 		f.welcome(m, prior) // A repetition.
 	case known, prior.ID == 0:
 		f.admit(m, prior)
+	case m.Removed && !prior.Removed && m.Server.Route != prior.Route:
+		f.answer(m, &joinAnswer{Err: fmt.Sprintf("the server at %s has taken the place of this one: turn this one off, or give it another server_name", prior.Route)})
 	case m.Run != 0 && m.Replaces != prior.ID:
 		f.answer(m, &joinAnswer{Replaces: prior.ID})
 	case f.c.isUp(m.Server.ID) || !f.c.isUp(prior.ID): // The only guard against a late request of an earlier version.
@@ -195,7 +198,7 @@ func (f *bootstrapper) removed() {
 	f.mu.Lock() // Several members may say it at once.
 	defer f.mu.Unlock()
 	err := durable.Replace(f.c.opts.FS, filepath.Join(f.c.opts.Dir, removedMark), ".new", nil)
-	f.c.onFatal(errors.Join(fmt.Errorf("this server stops, since %w. Started again, it joins as a new server", errRemovedEarly), err))
+	f.c.onFatal(errors.Join(fmt.Errorf("this server stops, since %w. Started again, it joins as a new server if its name is free", errRemovedEarly), err))
 }
 
 // holdsNothing reports whether this server is known to have neither the meta group's state nor a replica.

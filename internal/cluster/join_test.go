@@ -134,3 +134,28 @@ func TestServerRemovedBeforeItHasTheState(t *testing.T) {
 		})
 	}
 }
+
+// A server is replaced before it has the state, and its service manager starts it again and again.
+func TestReplacedServerLeavesItsSuccessorAlone(t *testing.T) {
+	synctest.Test(t, testReplacedServerLeavesItsSuccessorAlone)
+}
+
+func testReplacedServerLeavesItsSuccessorAlone(t *testing.T) {
+	c := newTrio(t, 3)
+	c.formatRecorded()
+	disk, address := &spoiler{FS: vfs.NewMem()}, c.newAddress()
+	run := func() {
+		s := start(t, Options{FS: disk, Name: "n3", Route: c.route(address, c.routes...), OnFatal: func(error) {}})
+		time.Sleep(10 * time.Second)
+		s.Close()
+	}
+	disk.left.Store(1000)
+	run()
+	successor := start(t, Options{Name: "n3", Route: c.route(c.newAddress(), c.routes...)})
+	eventually(t, "the successor takes part", func() bool { return successor.MetaHealthy() == nil })
+	run()
+	run()
+	if c.servers[0].Meta().Server(successor.id.server).Removed {
+		t.Error("the successor was displaced")
+	}
+}

@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -76,7 +77,7 @@ func (m *Machine) AllServers() []*Server {
 	return all
 }
 
-// Prior is the record that a JoinServer for s would supersede: its own, else that of the last server with its name, else an empty one.
+// Prior is the record that a JoinServer for s would supersede: its own, else that of the server that has or last had its name, else an empty one.
 func (m *Machine) Prior(s *Server) *Server {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -87,13 +88,13 @@ func (m *Machine) prior(s *Server) *Server {
 	if own := m.mu.servers[s.ID]; own != nil {
 		return own
 	}
-	last := &Server{}
-	for _, other := range m.mu.servers { // order: the highest member id
-		if other.Name == s.Name && other.Member > last.Member {
+	var last *Server
+	for _, other := range m.mu.servers { // order: one that is not removed, then the highest member id
+		if other.Name == s.Name && (last == nil || last.Removed && !other.Removed || last.Removed == other.Removed && other.Member > last.Member) {
 			last = other
 		}
 	}
-	return last
+	return cmp.Or(last, &Server{})
 }
 
 // outdated reports whether the condition of a command fails. A server that ignores conditions may have joined since the command

@@ -37,3 +37,15 @@ func TestDelayedJoinChangesNothing(t *testing.T) {
 		t.Errorf("refused, where a member of an earlier format accepts it: %v", r.Err)
 	}
 }
+
+// A server was renamed to the name of a later one, which had been removed.
+func TestPriorIsTheServerThatWouldBeDisplaced(t *testing.T) {
+	m := open(t, memory.NewStore(), "m")
+	do(t, m, KindJoinServer, &JoinServer{Server: Server{ID: 1, Name: "a"}})
+	do(t, m, KindJoinServer, &JoinServer{Server: Server{ID: 2, Name: "b"}})
+	do(t, m, KindRemoveServer, &RemoveServer{ID: 2})
+	do(t, m, KindJoinServer, &JoinServer{Server: Server{ID: 1, Name: "b"}})
+	if prior := m.Prior(&Server{ID: 3, Name: "b"}); prior.ID != 1 {
+		t.Errorf("it is %+v", prior)
+	}
+}
