@@ -133,6 +133,9 @@ func (c *Cluster) FindStream(account, name string, done func(*Stream, error)) {
 	})
 }
 
+// HandOverTimeout is how long HandOver should be given: enough for a second successor, if the first does not take over.
+const HandOverTimeout = handOverFor + time.Second
+
 // handOverPause lies between two tries: a leader that was just elected does not know yet who could follow it.
 const handOverPause = 50 * time.Millisecond
 

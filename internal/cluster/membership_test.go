@@ -476,7 +476,7 @@ func TestDrainTriesAnotherSuccessor(t *testing.T) {
 			lead := c.leaderOf("KV_b")
 			time.Sleep(500 * time.Millisecond) // The leader has heard of both.
 			c.servers[(lead+next)%3].Stream("$G", "KV_b").shard.Call(func() { time.Sleep(8 * time.Second) })
-			ctx, cancel := context.WithTimeout(t.Context(), 6*time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), HandOverTimeout)
 			defer cancel()
 			if c.servers[lead].HandOver(ctx); c.servers[lead].Stream("$G", "KV_b").leads() {
 				t.Error("it leads still")

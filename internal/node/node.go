@@ -50,10 +50,6 @@ import (
 // managers and container runtimes kill after ten seconds or more.
 const stopTimeout = 5 * time.Second
 
-// handOverTimeout is how long it may take to let others lead. A group that has no leader for a moment
-// costs its clients no more than that anyway.
-const handOverTimeout = 2 * time.Second
-
 // Options say which server it is to be.
 type Options struct {
 	Flags   *config.Flags  // to read the configuration again
@@ -396,7 +392,7 @@ func (n *node) handOver(ctx context.Context) {
 	if n.streams == nil || !n.cluster.Clustered() {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, handOverTimeout)
+	ctx, cancel := context.WithTimeout(ctx, cluster.HandOverTimeout)
 	defer cancel()
 	n.cluster.HandOver(ctx)
 }
