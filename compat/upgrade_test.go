@@ -35,6 +35,11 @@ func TestRollingUpgrade(t *testing.T) {
 	_, err = js.CreateKeyValue(testContext(t), jetstream.KeyValueConfig{Bucket: "GROWS", Replicas: 1, History: 3})
 	must(t, err)
 
+	memory, err := js.CreateKeyValue(testContext(t), jetstream.KeyValueConfig{Bucket: "MEMORY", Replicas: 3, Storage: jetstream.MemoryStorage})
+	must(t, err)
+	_, err = memory.Put(testContext(t), "k", nil)
+	must(t, err)
+
 	before, err := js.AccountInfo(testContext(t)) // The old servers may have the features of the new ones already.
 	must(t, err)
 
@@ -56,6 +61,9 @@ func TestRollingUpgrade(t *testing.T) {
 		s.Command = command
 		must(t, s.Start())
 		whole(t, servers, "KV_ROLL")
+		whole(t, servers, "KV_MEMORY")
+		_, err = memory.Update(testContext(t), "k", nil, uint64(i+1)) // Its replica was replaced, and nothing lost.
+		must(t, err)
 
 		// What changes while both are there, asked of an old server and of a new one.
 		for j, at := range []*process.Server{servers[2], servers[0]} {
@@ -92,6 +100,10 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 	for _, s := range servers {
 		js := jetStreamOf(t, s)
+		eventually(t, "the bucket in memory begins anew", func() bool {
+			_, err := js.Publish(testContext(t), "$KV.MEMORY.k", nil)
+			return err == nil
+		})
 		for key, value := range kept {
 			bucket, key, _ := strings.Cut(key, "/")
 			eventually(t, bucket+" answers", func() bool {
