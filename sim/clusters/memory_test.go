@@ -65,7 +65,8 @@ func (w *world) groupOf(b *bucket) (group uint64) {
 // replan asks for some change of a bucket's replicas. It may be refused.
 func (a *actor) replan(b *bucket) {
 	config := b.StreamConfig()
-	what, request, body := "", "STREAM.UPDATE.", any(&config)
+	var what string
+	request, body := "STREAM.UPDATE.", any(&config)
 	switch n := a.random.IntN(4); {
 	case n == 0 && len(a.w.hosts) > 3:
 		name := a.host().name
