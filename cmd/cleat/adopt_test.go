@@ -272,11 +272,24 @@ func adoptUnderLoad(t *testing.T, servers int, start func() *process) {
 			t.Fatal(err)
 		}
 	}
-	batch, err := worker.Fetch(4) // In one request, so that none is a redelivery.
-	if err != nil {
-		t.Fatal(err)
+	var taken []jetstream.Msg
+	// In a cluster of nats-server a request may find nobody while the consumer is new.
+	for end := time.Now().Add(startTimeout); len(taken) == 0 && time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+		batch, err := worker.Fetch(4) // In one request, so that none is a redelivery.
+		if err != nil {
+			t.Fatal(err)
+		}
+		for m := range batch.Messages() {
+			taken = append(taken, m)
+		}
+		if err := batch.Error(); err != nil {
+			t.Log(err)
+		}
 	}
-	for m := range batch.Messages() {
+	if len(taken) != 4 {
+		t.Fatalf("nats-server has delivered %d of 4 messages", len(taken))
+	}
+	for _, m := range taken {
 		if string(m.Data()) == "1" { // It is left unacknowledged.
 			continue
 		}
