@@ -98,13 +98,31 @@ func neverComes(s *meta.Stream, away func(server uint64) bool) uint64 {
 	return 0
 }
 
-// redirect has a plan put a replica on another server than the one that is gone, as soon as there is one.
+// redirect has a plan put a replica on another server than the one that is gone, as soon as there is one. If none is free, a server
+// that the stream was to leave will do: it would not become free before the plan has ended.
 func (pl *placer) redirect(s *meta.Stream, member uint64) {
-	if to := pl.replacement(s, 0); to != 0 {
-		pl.registry.ProposeMeta(meta.Encode(meta.KindChangeReplicas, &meta.ChangeReplicas{
-			Account: s.Account, Name: s.Config.Name, Group: s.Group, Add: []uint64{to}, Remove: []uint64{member}, Instead: s.Plan.Epoch,
-		}), metaOutcome(func(error) {}))
+	c := &meta.ChangeReplicas{Account: s.Account, Name: s.Config.Name, Group: s.Group, Remove: []uint64{member}, Instead: s.Plan.Epoch}
+	switch to, leaving := pl.replacement(s, 0), pl.mayStay(s); {
+	case to != 0:
+		c.Add = []uint64{to}
+	case leaving.ID == 0 || !pl.peers.Understands(meta.FormatStay):
+		return
+	case slices.Contains(s.Lost, leaving.ID):
+		c.Add = []uint64{leaving.Server}
+	default:
+		c.Stay = leaving.ID
 	}
+	pl.registry.ProposeMeta(meta.Encode(meta.KindChangeReplicas, c), metaOutcome(func(error) {}))
+}
+
+// mayStay finds a replica that the plan removes from a server which suits the stream, if there is one.
+func (pl *placer) mayStay(s *meta.Stream) meta.Replica {
+	for _, server := range pl.candidates(&s.Config, nil) {
+		if r, ok := s.On(server); ok && slices.Contains(s.Plan.Remove, r.ID) {
+			return r
+		}
+	}
+	return meta.Replica{}
 }
 
 // missing is how many replicas a stream has too few, as it has when its cluster was recovered from one

@@ -484,3 +484,32 @@ func TestDrainTriesAnotherSuccessor(t *testing.T) {
 		})
 	}
 }
+
+// The server that a replica moves to is removed, and there is no other: the one that it was to leave keeps it, or gets a new one if
+// it has lost it meanwhile.
+func TestMoveWithoutDestinationEnds(t *testing.T) {
+	for name, kind := range map[string]api.StorageKind{"kept": api.FileStorage, "lost": api.MemoryStorage} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := newTrio(t, 4)
+			c.formatRecorded()
+			out, lead := outsiderOf(t, c, bucket("b", 3, kind))
+			c.compactLogs("KV_b", "$KV.b.k")
+			from := slices.IndexFunc(c.servers, func(s *Cluster) bool { return s != out && s != lead })
+			s := known(t, lead)
+			before := s.Assignment()
+			was, _ := before.On(c.servers[from].ServerID())
+			out.Close()
+			time.Sleep(5 * time.Second) // It may have led the meta group.
+			insist(t, "the move", func(done func(error)) { lead.placer.moveReplica(before, was.ID, out.ServerID(), false, done) })
+			c.servers[from].Close()
+			c.start(from)
+			time.Sleep(10 * time.Second)
+			insist(t, "the removal", func(done func(error)) { lead.RemoveServer(out.ServerID(), done) })
+			eventually(t, "the plan ends", func() bool { return s.Assignment().Plan == nil })
+			after := s.Assignment()
+			if is, ok := after.On(was.Server); !ok || len(after.Replicas) != 3 || (is == was) != (kind == api.FileStorage) {
+				t.Errorf("the replicas were %v, and are %v", before.Replicas, after.Replicas)
+			}
+		})
+	}
+}

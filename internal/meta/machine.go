@@ -96,7 +96,7 @@ type Machine struct {
 //	4  servers say what they understand; streams have atomic batches and counters
 //	5  streams have schedules and fast batches, copy from other accounts and domains, and judge messages that are only traced; plans can be
 //	   cancelled by request
-//	6  commands about servers are conditional; the members of a stream in memory decide when it begins anew
+//	6  commands about servers are conditional; the members of a stream in memory decide when it begins anew; a redirected plan can keep a replica
 const Format = 6
 
 // FormatBase is the format from which on machines leave the same records, and so are compared: what later formats add is used only
@@ -114,6 +114,7 @@ const (
 	FormatCreated   = 5 // see consumer.Create
 	FormatPrior     = 6 // see JoinServer
 	FormatRefound   = 6 // see Refound, KindMemoryLost and Plan.Earlier
+	FormatStay      = 6 // see ChangeReplicas
 )
 
 // FormatOf is what all servers have to understand before a stream may have the configuration.

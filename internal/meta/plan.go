@@ -37,6 +37,8 @@ type ChangeReplicas struct {
 	// Instead is the epoch of a plan that cannot be carried out, as a server that is to get a replica by it is gone: the
 	// changes come on top of those of that plan. Only members of Format 3 execute it, so it is not proposed before all are.
 	Instead uint64 `json:"instead,omitempty"`
+	// Stay is the raft id of a replica that this other plan removes, and that is to stay after all.
+	Stay uint64 `json:"stay,omitempty"`
 }
 
 // CancelPlan says that the servers whose absence is the reason for a plan are back, with what they hold; or that somebody does not want a
@@ -117,6 +119,7 @@ func (m *Machine) changeReplicas(tx storage.Tx, c *ChangeReplicas) *Result {
 	switch {
 	case old.Plan != nil && c.Instead == old.Plan.Epoch:
 		adding, remove = old.Plan.Add, slices.Concat(old.Plan.Remove, c.Remove)
+		remove = slices.DeleteFunc(remove, func(id uint64) bool { return id == c.Stay })
 	case old.Plan != nil || c.Instead != 0:
 		return &Result{Err: api.ErrMoveInProgress}
 	}

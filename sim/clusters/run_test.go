@@ -53,6 +53,7 @@ var failed = []uint64{
 	1000875, // the simulator asked a server for its meta state while it was rejoining
 	2001635, // the judge missed a value that expired during its last read
 	3000145, // the late request to join of a server that had lost its disk displaced its successor
+	7000231, // a plan waited for a free server, and the only one had a replica that the plan was to remove
 }
 
 func TestFailedSeeds(t *testing.T) {
