@@ -165,6 +165,10 @@ func newChange(t *testing.T, remove ...int) *change {
 	for _, i := range remove {
 		plan.Remove = append(plan.Remove, c.was.Replicas[i].ID)
 	}
+	// No server suits it from now on. Otherwise those that it is to leave would stand in for the removed ones.
+	config := c.was.Config
+	config.Placement = &api.Placement{Tags: []string{"nowhere"}}
+	c.decide(meta.KindUpdateStream, &meta.UpdateStream{Account: "$G", Config: config})
 	for _, id := range []uint64{1, 2} {
 		c.decide(meta.KindJoinServer, &meta.JoinServer{Server: meta.Server{ID: id, Name: fmt.Sprint("gone", id)}})
 		c.decide(meta.KindRemoveServer, &meta.RemoveServer{ID: id})
