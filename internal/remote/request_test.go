@@ -103,6 +103,8 @@ func TestRequestLeavesAFormerLeader(t *testing.T) {
 		for range 5 {
 			for w.step() {
 			}
+			synctest.Wait()
+			w.nodes[4].router.requests.Kick() // Hands the frames over to its goroutine, for the race detector.
 			pause(3 * RetryGap)
 		}
 		if *outcome != "Asb" {
