@@ -32,7 +32,11 @@ func TestLoad(t *testing.T) {
 			} else if len(c.Misuses) > 0 {
 				ours = clean(strings.Join(c.Misuses, "\n"))
 			}
-			theirs := reference(file, ours)
+			expected := ours
+			if _, recorded, ok := strings.Cut(d.Expected, "\nreference: "); ok {
+				expected = clean(recorded)
+			}
+			theirs := reference(file, expected)
 
 			var out strings.Builder
 			fmt.Fprintln(&out, ours)
@@ -54,26 +58,22 @@ func TestLoad(t *testing.T) {
 	})
 }
 
-// reference returns what nats-server -t says of a file. It reads blocks in random order and stops
-// somewhere, so this is the first in the alphabet of all that it says, or ours if that is among it.
-func reference(file, ours string) string {
-	best := ""
-	for range 30 {
-		said := "ok"
-		o := new(server.Options)
-		if err := o.ProcessConfigFile(file); err != nil {
+// reference returns what nats-server -t says of a file. It reads a block in the order of a Go map, so
+// it has several answers to some files, and gives the rarer ones once in eight times. It is asked
+// until it gives the expected one, or so often that chance cannot be why it does not.
+func reference(file, expected string) (said string) {
+	for range 1000 {
+		said = "ok"
+		if err := new(server.Options).ProcessConfigFile(file); err != nil {
 			lines := strings.Split(strings.TrimSpace(err.Error()), "\n")
 			slices.Sort(lines)
 			said = strings.ReplaceAll(strings.Join(lines, "\n"), filepath.Dir(file)+"/", "")
 		}
-		if said == ours {
-			return said
-		}
-		if best == "" || said < best {
-			best = said
+		if said == expected {
+			break
 		}
 	}
-	return best
+	return said
 }
 
 func show(out *strings.Builder, c *Config, parts []string) {
