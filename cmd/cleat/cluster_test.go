@@ -165,14 +165,21 @@ no_auth_user: main`)
 		create(jetstream.KeyValueConfig{Bucket: fmt.Sprint("B", i), Replicas: 3})
 	}
 
-	// Who makes a bucket sees its replicas at work, not how they begin.
-	for i, args := range [][]string{{"kv", "add", "FRESH", "--replicas", "3"}, {"kv", "info", "FRESH"}} {
-		out, code := user.run(args...)
-		if code != 0 || strings.Count(out, ", current, seen ") != 2 {
-			t.Errorf("%d: exit code %d: %s", i, code, out)
+	// Who makes a bucket sees its replicas at work, not how they begin, unless they take longer than the second that the tool waits.
+	persist(t, func() error {
+		defer user.expect(0, nil, "kv", "del", "FRESH", "--force")
+		begun := time.Now()
+		for _, args := range [][]string{{"kv", "add", "FRESH", "--replicas", "3"}, {"kv", "info", "FRESH"}} {
+			if out, code := user.run(args...); code != 0 || strings.Count(out, ", current, seen ") != 2 {
+				err := fmt.Errorf("%v: exit code %d: %s", args, code, out)
+				if time.Since(begun) < time.Second {
+					t.Fatal(err)
+				}
+				return err
+			}
 		}
-	}
-	user.expect(0, nil, "kv", "del", "FRESH", "--force")
+		return nil
+	})
 
 	sys.expect(0, []string{"Cluster C", "n0", "n1", "n2", config.Version, "meta leader", "3 servers of 3 online", "4 streams", "No problems"}, "cluster", "status")
 	user.expect(0, []string{"Cluster C", "n0", "n1", "n2", config.Version, "Seen from account MAIN"}, "cluster", "status")

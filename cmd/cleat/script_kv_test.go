@@ -7,6 +7,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -18,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/creack/pty"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/rogpeppe/go-internal/testscript"
@@ -37,6 +39,8 @@ func TestMain(m *testing.M) {
 //	server stop                    kill it
 //	exits CODE program [arg...]    run a program, require its exit code; files out and err then hold what
 //	                               it wrote, with what differs from run to run masked
+//	types FILE CODE program [arg...]       run a program at a terminal on which the file is typed, require its
+//	                               exit code; file screen then holds what the terminal showed
 //	follow start BUCKET program [arg...]   start a program and wait until it watches the bucket
 //	follow wait N                  wait until it wrote N lines
 //	follow until N                 wait until it wrote N lines, interrupt it, require exit code 130; file
@@ -59,6 +63,7 @@ func TestScripts(t *testing.T) {
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"server": cmdServer,
 			"exits":  cmdExits,
+			"types":  cmdTypes,
 			"follow": cmdFollow,
 		},
 	})
@@ -158,6 +163,26 @@ func cmdExits(ts *testscript.TestScript, neg bool, args []string) {
 	requireCode(ts, err, args[0])
 	writeMasked(ts, "out", ts.ReadFile("stdout"))
 	writeMasked(ts, "err", ts.ReadFile("stderr"))
+}
+
+// cmdTypes stands in for testscript's ttyin and ttyout, which close the terminal before they have read all that it shows.
+func cmdTypes(ts *testscript.TestScript, neg bool, args []string) {
+	if neg || len(args) < 3 {
+		ts.Fatalf("usage: types FILE CODE program [arg...]")
+	}
+	cmd := exec.Command(args[2], args[3:]...)
+	cmd.Dir, cmd.Stdout, cmd.Stderr = ts.MkAbs("."), ts.Stdout(), ts.Stderr()
+	for _, name := range []string{"HOME", "XDG_CONFIG_HOME", "TZ", "NATS_URL", "NATS_CONTEXT"} {
+		cmd.Env = append(cmd.Env, name+"="+ts.Getenv(name))
+	}
+	terminal, err := pty.Start(cmd)
+	ts.Check(err)
+	defer terminal.Close()
+	// Both fail once the program has ended; the read only after the last output.
+	_, _ = terminal.WriteString(ts.ReadFile(args[0]) + "\x04")
+	screen, _ := io.ReadAll(terminal)
+	requireCode(ts, cmd.Wait(), args[1])
+	ts.Check(os.WriteFile(ts.MkAbs("screen"), screen, 0o600))
 }
 
 func requireCode(ts *testscript.TestScript, err error, want string) {

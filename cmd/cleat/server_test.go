@@ -23,6 +23,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"github.com/cleatkv/cleat/internal/config"
+	"github.com/cleatkv/cleat/internal/monitor"
 	"github.com/cleatkv/cleat/internal/node"
 	"github.com/cleatkv/cleat/test/port"
 )
@@ -528,7 +529,14 @@ func TestServerCluster(t *testing.T) {
 	}
 	servers[stopped].signal(syscall.SIGTERM)
 	servers[stopped].exits(0)
-	if next := servers[(stopped+1)%3]; !leading(next) && !leading(servers[(stopped+2)%3]) {
+	elected := func(i int) bool { // It may not serve yet: that takes a commit, which the other has not waited for.
+		var jsz monitor.Jsz
+		if _, body := servers[i].get("/jsz?streams=1"); json.Unmarshal([]byte(body), &jsz) != nil {
+			t.Fatal(body)
+		}
+		return jsz.Accounts[0].Streams[0].Cluster.Leader == fmt.Sprint("n", i)
+	}
+	if next := servers[(stopped+1)%3]; !elected((stopped+1)%3) && !elected((stopped+2)%3) {
 		t.Errorf("nobody leads the stream after its leader has gone:\n%s\n%s", next.log, servers[stopped].log)
 	}
 	servers[stopped] = start(stopped)
