@@ -243,8 +243,7 @@ func (r *Replica) tick() {
 	r.quiescence.considerQuiescing()
 	r.raft.Tick()
 	r.candidate.campaignFirst()
-	r.candidate.forgetRemovedLeader()
-	r.candidate.leaveIfCutOff()
+	r.candidate.leaveIfRemoved()
 	r.candidate.considerTransfer()
 	r.membersDue = !soleVoter(r.conf, r.cfg.ID) || len(r.conf.GetLearners()) > 0
 	r.reads.retryReads()
