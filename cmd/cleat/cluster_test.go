@@ -172,7 +172,7 @@ no_auth_user: main`)
 		for _, args := range [][]string{{"kv", "add", "FRESH", "--replicas", "3"}, {"kv", "info", "FRESH"}} {
 			if out, code := user.run(args...); code != 0 || strings.Count(out, ", current, seen ") != 2 {
 				err := fmt.Errorf("%v: exit code %d: %s", args, code, out)
-				if time.Since(begun) < time.Second {
+				if code != 0 || time.Since(begun) < time.Second {
 					t.Fatal(err)
 				}
 				return err
