@@ -25,7 +25,7 @@ deps: ## Install what the tests need: JavaScript packages, and as root on Debian
 	scripts/deps.sh
 
 check: build ## A few minutes: the server and the tool without clusters, and the Go client.
-	go run ./test/run -tags invariants ./cmd/... $$(go list ./internal/... | grep -v internal/cluster)
+	go run ./test/run -tags invariants ./cmd/... $$(go list ./internal/... | grep -v 'internal/cluster$$')
 	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run ./compat -run 'TestPutGet|TestWatch|TestCreate|TestUpdate'
 
 test: build deps ## Everything: vet, all Go tests with assertions on, and the Go, JavaScript and C clients.

@@ -128,7 +128,7 @@ func TestBackupForeign(t *testing.T) {
 		{"nats-2.15.tar.s2", "CONFIG", 9, 13, "app.name", "demo"},
 	} {
 		dir, stream := t.TempDir(), "KV_"+tt.bucket
-		data, err := os.ReadFile(filepath.Join("..", "internal", "backup", "testdata", tt.file))
+		data, err := os.ReadFile(filepath.Join("..", "internal", "jetstream", "backup", "testdata", tt.file))
 		must(t, err)
 		must(t, os.WriteFile(filepath.Join(dir, "stream.tar.s2"), data, 0o600))
 		meta := fmt.Sprintf(`{"config":{`+config+`},"state":{`+state+`}}`, stream, tt.bucket, replicas(), tt.messages, tt.last)

@@ -13,8 +13,8 @@ import (
 // keeps the time.Time, whose monotonic part does not step when a clock is set: what waits until a number is reached may
 // wait for hours after a step back.
 var wallClocks = map[string]string{
-	"cluster/host.go":   "the leader's stamp, expiry, and the age of stamps; the machine lets none go back in a stream",
-	"delivery/clock.go": "the clock that does not step",
+	"cluster/host.go":             "the leader's stamp, expiry, and the age of stamps; the machine lets none go back in a stream",
+	"jetstream/delivery/clock.go": "the clock that does not step",
 }
 
 var wallClock = regexp.MustCompile(`(time\.Now\(\)|\bnow)(\.Add\(.*\))?\.UnixNano\(\)|(Since|Until|Sub|After|Before)\(time\.Unix`)

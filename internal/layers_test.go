@@ -23,51 +23,51 @@ const policy = `
 	# Names and bytes.
 	subject < api < kv;
 	subject < auth, config;
-	msgtrace < broker;
-	fields < storage, wal, peer;
-	durable < storage, wal, peer, transfer, disk;
+	broker/msgtrace < broker;
+	fields < storage, wal, cluster/peer;
+	sys/durable < storage, wal, cluster/peer, cluster/transfer, sys/disk;
 
 	# Storage. ENGINES stands for the three engines.
 	subject < storage < storage/search < storage/index < ENGINES;
-	ENGINES, disk, sim/simfs < storage/storagetest;
+	ENGINES, sys/disk, sim/simfs < storage/storagetest;
 
 	# The machine: syncs and sockets.
-	aio < disk;
-	rawio < peer, server;
-	transfer < cluster;
-	disk, descriptors < node;
+	sys/aio < sys/disk;
+	sys/rawio < cluster/peer, server;
+	cluster/transfer < cluster;
+	sys/disk, sys/descriptors < node;
 
 	# State and replication. replica declares what a machine is; stream and meta are machines.
 	wal < replica;
-	durable < repair < cluster;
-	stream, meta < consistency < cluster;
-	api, storage < consumer;
-	consumer, replica < stream;
-	stream, kv < room < cluster;
-	api, storage, replica < meta < bootstrap;
-	replica, peer, stream, meta, bootstrap, ENGINES, kv < cluster;
+	sys/durable < cluster/repair < cluster;
+	stream, cluster/meta < cluster/consistency < cluster;
+	api, storage < stream/consumer;
+	stream/consumer, replica < stream;
+	stream, kv < cluster/quota < cluster;
+	api, storage, replica < cluster/meta < cluster/bootstrap;
+	replica, cluster/peer, stream, cluster/meta, cluster/bootstrap, ENGINES, kv < cluster;
 
 	# The front end.
-	wire, auth < broker < callout;
-	api, storage < backup;
-	peer, stream, meta < remote < cluster;
-	broker < advisory;
-	cluster, advisory < delivery;
-	broker, cluster < mirror;
-	backup, delivery, mirror < jetstream;
-	broker, cluster < routes;
-	broker < operator;
+	wire, auth < broker < auth/callout;
+	api, storage < jetstream/backup;
+	cluster/peer, stream, cluster/meta < cluster/forward < cluster;
+	broker < jetstream/advisory;
+	cluster, jetstream/advisory < jetstream/delivery;
+	broker, cluster < jetstream/mirror;
+	jetstream/backup, jetstream/delivery, jetstream/mirror < jetstream;
+	broker, cluster < broker/routes;
+	broker < auth/operator;
 	config, jetstream < server < monitor;
-	monitor < system;
-	broker, kv < leaf;
-	operator, routes, system, callout, revocation, leaf < node;
-	kv, monitor < console;
+	monitor < monitor/system;
+	broker, kv < broker/leaf;
+	auth/operator, broker/routes, monitor/system, auth/callout, auth/revocation, broker/leaf < node;
+	kv, monitor < monitor/console;
 
 	# Tools.
-	wal, stream, ENGINES < inspect;
+	wal, stream, ENGINES < cli/inspect;
 	kv, config < cli;
-	backup, kv < adopt;
-	console, inspect, cli, adopt, node < cmd/cleat;
+	jetstream/backup, kv < cli/adopt;
+	monitor/console, cli/inspect, cli, cli/adopt, node < cmd/cleat;
 `
 
 var groups = map[string][]string{

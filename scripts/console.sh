@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Builds the page of the web console, internal/console/dist, if its source has changed. The result is committed, so that "go
+# Builds the page of the web console, internal/monitor/console/dist, if its source has changed. The result is committed, so that "go
 # install" and machines without Node.js need nothing of this.
 #
 #   scripts/console.sh          build it
 #   scripts/console.sh --check  build it elsewhere, and fail if that differs from what is committed
 set -euo pipefail
-cd "$(dirname "$0")/../internal/console"
+cd "$(dirname "$0")/../internal/monitor/console"
 export LC_ALL=C
 
 # What the page is made of, in one sum.
@@ -27,7 +27,7 @@ if [ "${1:-}" = --check ]; then
   trap 'rm -rf "$out"' EXIT
   (cd web && npm run --silent build -- --outDir "$out" --logLevel error)
   diff -r -x source.sha256 dist "$out" >/dev/null || {
-    echo "console: internal/console/dist is not what its source makes: run make build, and commit it" >&2
+    echo "console: internal/monitor/console/dist is not what its source makes: run make build, and commit it" >&2
     exit 1
   }
   exit 0

@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 if ! command -v npm >/dev/null; then
   echo "deps: npm is missing: the JavaScript clients and the web console will be skipped; install Node.js 20 or later"
 else
-  for dir in compat/js internal/console/web; do
+  for dir in compat/js internal/monitor/console/web; do
     # The stamp holds the lock file that was installed: nothing to do while it is the same.
     if ! cmp -s $dir/package-lock.json $dir/node_modules/.cleat-lock; then
       (cd $dir && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error)

@@ -22,7 +22,7 @@ case "$suite" in
   planted)
     plant=(go test "${overlay[@]}" -tags planted,replay -run TestPlanted)
     status=0
-    [ $# -gt 0 ] || "${plant[@]}" ./sim/groups ./internal/repair || status=$?
+    [ $# -gt 0 ] || "${plant[@]}" ./sim/groups ./internal/cluster/repair || status=$?
     "${plant[@]}" ./sim/clusters "$@"
     exit $status
     ;;

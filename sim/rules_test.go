@@ -21,9 +21,10 @@ import (
 )
 
 // machines are the packages that are values in, values out: nothing in them may depend on when or
-// where they run. Packages below them (engines) are meant as well, but for suites of tests.
+// where they run. Packages below them (the engines, stream/consumer) are included, except test suites.
 var machines = []string{
-	"invariant", "subject", "wire", "api", "kv", "storage", "wal", "stream", "consumer", "meta", "bootstrap", "replica", "repair",
+	"invariant", "subject", "wire", "api", "kv", "storage", "wal", "stream", "replica",
+	"cluster/meta", "cluster/bootstrap", "cluster/repair",
 }
 
 // loops are the files of machine packages that hold a loop rather than a machine: what is
@@ -391,9 +392,13 @@ func listExports(t *testing.T) *exportData {
 // machine returns which of the machines the package is, or lies below; "" if none.
 func machine(path string) string {
 	name, ours := strings.CutPrefix(path, "github.com/cleatkv/cleat/internal/")
-	first, _, _ := strings.Cut(name, "/")
-	if !ours || !slices.Contains(machines, first) || strings.HasSuffix(name, "test") {
+	if !ours || strings.HasSuffix(name, "test") {
 		return ""
 	}
-	return first
+	for _, m := range machines {
+		if name == m || strings.HasPrefix(name, m+"/") {
+			return m
+		}
+	}
+	return ""
 }

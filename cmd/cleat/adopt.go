@@ -14,8 +14,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/spf13/cobra"
 
-	"github.com/cleatkv/cleat/internal/adopt"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/adopt"
 	"github.com/cleatkv/cleat/internal/config"
 )
 

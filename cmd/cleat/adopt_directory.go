@@ -17,8 +17,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/adopt"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/adopt"
 )
 
 // errRoutePort is for a server whose route port was free when it was chosen, and taken by the time it started.

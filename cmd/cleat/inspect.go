@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/disk"
-	"github.com/cleatkv/cleat/internal/inspect"
+	"github.com/cleatkv/cleat/internal/cli/inspect"
+	"github.com/cleatkv/cleat/internal/sys/disk"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 

@@ -5,7 +5,7 @@ import (
 	"os"
 	"strings"
 
-	"github.com/cleatkv/cleat/internal/console"
+	"github.com/cleatkv/cleat/internal/monitor/console"
 	"github.com/cleatkv/cleat/internal/node"
 )
 

@@ -11,8 +11,8 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/config"
-	"github.com/cleatkv/cleat/internal/disk"
 	"github.com/cleatkv/cleat/internal/node"
+	"github.com/cleatkv/cleat/internal/sys/disk"
 )
 
 // keyFlags say where the key of an encrypted data directory is. None takes the key itself: other users of the machine see

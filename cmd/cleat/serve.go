@@ -6,10 +6,10 @@ import (
 	"os"
 	"runtime"
 
-	"github.com/cleatkv/cleat/internal/aio"
 	"github.com/cleatkv/cleat/internal/config"
-	"github.com/cleatkv/cleat/internal/console"
+	"github.com/cleatkv/cleat/internal/monitor/console"
 	"github.com/cleatkv/cleat/internal/node"
+	"github.com/cleatkv/cleat/internal/sys/aio"
 )
 
 // serve runs a server until a signal ends it.

@@ -8,7 +8,7 @@ import (
 	"unsafe"
 
 	"github.com/cleatkv/cleat/internal/auth"
-	"github.com/cleatkv/cleat/internal/msgtrace"
+	"github.com/cleatkv/cleat/internal/broker/msgtrace"
 	"github.com/cleatkv/cleat/internal/subject"
 	"github.com/cleatkv/cleat/internal/wire"
 )

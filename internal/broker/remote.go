@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/cleatkv/cleat/internal/msgtrace"
+	"github.com/cleatkv/cleat/internal/broker/msgtrace"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 

@@ -3,7 +3,7 @@ package broker
 import (
 	"sync/atomic"
 
-	"github.com/cleatkv/cleat/internal/msgtrace"
+	"github.com/cleatkv/cleat/internal/broker/msgtrace"
 )
 
 // Msg is a message on its way to an internal subscription. It is valid during the callback only.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/cleatkv/cleat/internal/peer"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 )
 
 // ownHost is the address of this server that others have reached it at, or that it has called them from: what it tells others when it

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/remote"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
 // CreateStream creates a stream, or finds the one that has this configuration already. done is
@@ -199,9 +199,9 @@ func (c *Cluster) RemoveServer(server uint64, done func(error)) {
 }
 
 // ServeRequests lets API requests pass between this server and the others. It must be called before Start.
-func (c *Cluster) ServeRequests(serve remote.Server) *remote.Requests {
-	r := remote.NewRequests(c.router, serve)
-	c.Tell(remote.PassesOn, true)
+func (c *Cluster) ServeRequests(serve forward.Server) *forward.Requests {
+	r := forward.NewRequests(c.router, serve)
+	c.Tell(forward.PassesOn, true)
 	c.WatchPeers(func(uint64, string, bool) { r.Kick() })
 	return r
 }

@@ -3,7 +3,7 @@ package cluster
 import (
 	"time"
 
-	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
 // readyFor bounds how long a decision of the meta group may take to become true before its outcome

@@ -12,9 +12,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/consistency"
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/remote"
+	"github.com/cleatkv/cleat/internal/cluster/consistency"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/wal"
@@ -34,7 +34,7 @@ type Cluster struct {
 	checker      *consistency.Checker
 	elections    *elections
 	snapshots    *snapshots
-	router       *remote.Router
+	router       *forward.Router
 	stores       *stores
 
 	lock       io.Closer

@@ -1,9 +1,9 @@
 package cluster
 
 import (
-	"github.com/cleatkv/cleat/internal/consistency"
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/peer"
+	"github.com/cleatkv/cleat/internal/cluster/consistency"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 )
 

@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/cleatkv/cleat/internal/durable"
 	"github.com/cleatkv/cleat/internal/planted"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/peer"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 	pb "go.etcd.io/raft/v3/raftpb"
 )

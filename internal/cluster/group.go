@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/remote"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/wal"
 )
@@ -17,7 +17,7 @@ import (
 type group struct {
 	c     *Cluster
 	id    wal.GroupID
-	route *remote.Route
+	route *forward.Route
 
 	shard *replica.Shard
 	rep   atomic.Pointer[replica.Replica]

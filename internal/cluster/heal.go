@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/replica"
 )
 

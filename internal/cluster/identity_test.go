@@ -13,8 +13,8 @@ import (
 	"testing/synctest"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/durable"
-	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cleatkv/cleat/internal/wal"
 	"github.com/cleatkv/cleat/sim/simfs"
 	"github.com/cockroachdb/pebble/v2/vfs"

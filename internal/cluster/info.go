@@ -8,10 +8,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/consistency"
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/remote"
-	"github.com/cleatkv/cleat/internal/repair"
+	"github.com/cleatkv/cleat/internal/cluster/consistency"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
@@ -124,7 +124,7 @@ func (g *group) member(m meta.Replica, leader uint64, st *replica.Status) Replic
 func (s *Stream) Servers() []uint64 { return routed{s.group}.Servers() }
 
 // Route is the way to the stream's leader and its other replicas.
-func (s *Stream) Route() *remote.Route { return s.route }
+func (s *Stream) Route() *forward.Route { return s.route }
 
 // Reachable reports whether a server other than this one can be reached.
 func (p *peers) Reachable(server uint64) bool { return p.reachable(server) }

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 

@@ -5,7 +5,7 @@ import (
 	"io"
 	"io/fs"
 
-	"github.com/cleatkv/cleat/internal/room"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
@@ -17,7 +17,7 @@ const (
 	rocksDir    = "rocksdb"
 	snapshotDir = "incoming"
 	damagedDir  = "damaged" // health records, and the files of damaged replicas
-	ballastDir  = room.BallastDir
+	ballastDir  = quota.BallastDir
 	removedMark = "removed" // see bootstrapper.removed
 
 	// During a recovery.

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/peer"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 )
 

@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/quota"
+	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/planted"
-	"github.com/cleatkv/cleat/internal/repair"
 	"github.com/cleatkv/cleat/internal/replica"
-	"github.com/cleatkv/cleat/internal/room"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -28,14 +28,14 @@ const (
 // upkeep keeps what this server holds durable, compact, and within the room that there is.
 type upkeep struct {
 	c     *Cluster
-	room  *room.Ledger
+	room  *quota.Ledger
 	stall diskStall
 	timed timed
 }
 
 func newUpkeep(c *Cluster) *upkeep {
 	o := &c.opts
-	return &upkeep{c: c, room: room.NewLedger(room.Options{FS: o.FS, Dir: o.Dir, Stores: usage{c}, Limits: o.Allowance, Logger: o.Logger})}
+	return &upkeep{c: c, room: quota.NewLedger(quota.Options{FS: o.FS, Dir: o.Dir, Stores: usage{c}, Limits: o.Allowance, Logger: o.Logger})}
 }
 
 // maintainLoop makes engines durable, truncates their logs and reclaims space: one engine at a

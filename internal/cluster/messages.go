@@ -3,7 +3,7 @@ package cluster
 import (
 	"net"
 
-	"github.com/cleatkv/cleat/internal/peer"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 )
 
 // A server without streams is in the cluster for the messages of its clients alone. It meets the

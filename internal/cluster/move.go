@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
 // What operators ask for: replicas that leave a server, one or all, and a move that is not wanted any more.

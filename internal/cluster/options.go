@@ -8,7 +8,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/remote"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -18,8 +18,8 @@ var (
 	ErrUnavailable = replica.ErrUnavailable
 	ErrUnknown     = replica.ErrUnknown
 	ErrOverloaded  = replica.ErrOverloaded
-	ErrNoSpace     = remote.ErrNoSpace
-	ErrGone        = remote.ErrGone
+	ErrNoSpace     = forward.ErrNoSpace
+	ErrGone        = forward.ErrGone
 )
 
 // Waiter hears the outcome of one command; see replica.Waiter.

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
 // placer decides on which servers replicas are and which of them leads, and changes the membership of groups to match.

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
 // A server on which an earlier version was put back gets no replica of what that does not know, and nothing new is made that it would not know.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/repair"
+	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/wal"
 )

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/durable"
-	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cleatkv/cleat/internal/wal"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )

@@ -9,12 +9,12 @@ import (
 	"io/fs"
 	"path/filepath"
 
-	"github.com/cleatkv/cleat/internal/durable"
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/repair"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 

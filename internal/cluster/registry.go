@@ -3,7 +3,7 @@ package cluster
 import (
 	"sync"
 
-	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/wal"
 )

@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/durable"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 )
 
 // seated waits until a server is a voter of the meta group under another id than before, and the old id is

@@ -11,7 +11,7 @@ import (
 	"weak"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/storage/filelog"
 	"github.com/cleatkv/cleat/internal/storage/memory"
 	"github.com/cleatkv/cleat/sim/simfs"

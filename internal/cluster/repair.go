@@ -7,10 +7,10 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/repair"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
+	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
-	"github.com/cleatkv/cleat/internal/room"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/wal"
 )
@@ -28,7 +28,7 @@ type repairer struct {
 	registry  *registry
 	stores    *stores
 	snapshots *snapshots
-	ledger    *room.Ledger
+	ledger    *quota.Ledger
 	opener    opener
 
 	surveyor *surveyor
@@ -66,7 +66,7 @@ type repairJob struct {
 	sign       time.Time // when it was first asked, or last reported that it is sending
 }
 
-func newRepairer(h *host, p *peers, reg *registry, st *stores, sn *snapshots, ledger *room.Ledger, o opener) *repairer {
+func newRepairer(h *host, p *peers, reg *registry, st *stores, sn *snapshots, ledger *quota.Ledger, o opener) *repairer {
 	rp := &repairer{
 		host: h, peers: p, registry: reg, stores: st, snapshots: sn, ledger: ledger, opener: o,
 		surveyor: newSurveyor(h, p), jobs: make(map[wal.GroupID]*repairJob),

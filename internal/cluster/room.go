@@ -4,17 +4,17 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/replica"
-	"github.com/cleatkv/cleat/internal/room"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// usage is this server's log and engines as room.Stores.
+// usage is this server's log and engines as quota.Stores.
 type usage struct{ c *Cluster }
 
 func (u usage) LogFull() bool { return u.c.log.NoSpace() }
 
-func (u usage) Held() (held room.Bytes) {
+func (u usage) Held() (held quota.Bytes) {
 	for _, s := range u.c.Streams() {
 		switch m := s.Machine(); {
 		case m == nil:

@@ -1,16 +1,16 @@
 package cluster
 
 import (
-	"github.com/cleatkv/cleat/internal/peer"
-	"github.com/cleatkv/cleat/internal/remote"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-func newRouter(p *peers, reg *registry) *remote.Router {
-	p.Tell(remote.Fences, true)
-	return remote.NewRouter(requestLane{p}, func(id uint64) *remote.Route {
+func newRouter(p *peers, reg *registry) *forward.Router {
+	p.Tell(forward.Fences, true)
+	return forward.NewRouter(requestLane{p}, func(id uint64) *forward.Route {
 		if g := reg.group(wal.GroupID(id)); g != nil {
 			return g.route
 		}
@@ -18,7 +18,7 @@ func newRouter(p *peers, reg *registry) *remote.Router {
 	})
 }
 
-// requestLane is the transport as a remote.Network.
+// requestLane is the transport as a forward.Network.
 type requestLane struct{ *peers }
 
 func (l requestLane) Self() uint64                  { return l.ServerID() }
@@ -34,11 +34,11 @@ func (l requestLane) Reply(to uint64, kind peer.Kind, head, body []byte) {
 	_ = l.transport.Queue(to, peer.LaneRequests, kind, func(b []byte) []byte { return append(append(b, head...), body...) })
 }
 
-// routed is a group as a remote.Group.
+// routed is a group as a forward.Group.
 type routed struct{ *group }
 
-func (g routed) Status() remote.Status {
-	s := remote.Status{Gone: g.stream != nil && g.stream.Gone()}
+func (g routed) Status() forward.Status {
+	s := forward.Status{Gone: g.stream != nil && g.stream.Gone()}
 	if r := g.rep.Load(); r != nil {
 		st := r.Status()
 		s.Replica, s.Member, s.Leads, s.Term = true, len(st.Conf.GetVoters()) > 0, st.Leading, st.Term

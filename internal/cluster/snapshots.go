@@ -12,11 +12,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/peer"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
+	"github.com/cleatkv/cleat/internal/cluster/transfer"
 	"github.com/cleatkv/cleat/internal/replica"
-	"github.com/cleatkv/cleat/internal/room"
 	"github.com/cleatkv/cleat/internal/storage"
-	"github.com/cleatkv/cleat/internal/transfer"
 	"github.com/cleatkv/cleat/internal/wal"
 	pb "go.etcd.io/raft/v3/raftpb"
 )
@@ -29,7 +29,7 @@ type snapshots struct {
 	host      *host
 	peers     *peers
 	registry  *registry
-	ledger    *room.Ledger
+	ledger    *quota.Ledger
 	transfers *transfer.Transfers
 
 	forLogOnly chan *arrivedState // states that bypass Raft; the repairer takes them
@@ -72,7 +72,7 @@ const (
 	snapRetryMax = 30 * time.Second
 )
 
-func newSnapshots(h *host, p *peers, reg *registry, ledger *room.Ledger) *snapshots {
+func newSnapshots(h *host, p *peers, reg *registry, ledger *quota.Ledger) *snapshots {
 	s := &snapshots{
 		host: h, peers: p, registry: reg, ledger: ledger, forLogOnly: make(chan *arrivedState, statesMax),
 		tokens: make(map[string]*transfer.Arrival),

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/peer"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/sim/simfs"
 	"github.com/cockroachdb/pebble/v2/vfs"

@@ -7,13 +7,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/durable"
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/repair"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/filelog"
 	"github.com/cleatkv/cleat/internal/storage/lsm"
 	"github.com/cleatkv/cleat/internal/storage/memory"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cleatkv/cleat/internal/wal"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )

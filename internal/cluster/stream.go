@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/remote"
-	"github.com/cleatkv/cleat/internal/repair"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -122,7 +122,7 @@ func (s *Stream) Publish(p *stream.Proposal, w Waiter) {
 // command. The waiter is always called, with ErrUnavailable if the term was over before.
 func (s *Stream) ProposeIn(term uint64, command []byte, w Waiter) {
 	r := s.rep.Load()
-	if r == nil || s.gone.Load() || r.ProposeIn(term, command, remote.InTerm{Waiter: w}) != nil {
+	if r == nil || s.gone.Load() || r.ProposeIn(term, command, forward.InTerm{Waiter: w}) != nil {
 		w.Done(nil, ErrUnavailable)
 	}
 }

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/consistency"
-	"github.com/cleatkv/cleat/internal/repair"
+	"github.com/cleatkv/cleat/internal/cluster/consistency"
+	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
 )
 

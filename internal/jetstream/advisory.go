@@ -4,8 +4,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/advisory"
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/jetstream/advisory"
 )
 
 // Advisories about streams, servers and calls of the API. See package advisory.

@@ -6,9 +6,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/advisory"
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/jetstream/advisory"
 )
 
 // announcer publishes the advisories that no single request causes: about leaders, quorums and the server as a whole. It

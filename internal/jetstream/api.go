@@ -10,10 +10,10 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/jetstream/mirror"
 	"github.com/cleatkv/cleat/internal/kv"
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/mirror"
-	"github.com/cleatkv/cleat/internal/remote"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
@@ -58,8 +58,8 @@ type call struct {
 	route   *route
 	tokens  []string // of the subject, behind apiPrefix
 	reply   string
-	by      client        // who asks, and is not another server
-	via     *remote.Asker // the server that sent the request here, which gets the reply; nil for a client of ours
+	by      client         // who asks, and is not another server
+	via     *forward.Asker // the server that sent the request here, which gets the reply; nil for a client of ours
 	body    []byte
 	head    []byte // header of the reply, unless it is a refusal
 	telling bool   // the reply is to tell which stream it is about, see consumerCall.identify

@@ -2,8 +2,8 @@ package jetstream
 
 import (
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/remote"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
 func accountRoutes() []route {
@@ -25,7 +25,7 @@ func (c *call) accountInfo() {
 		return
 	}
 	c.readMeta(func(m *meta.Machine) {
-		c.account.gatherFrom(c.svc.cluster.PeerIDs(), apiPrefix+"INFO", nil, func(parts []remote.Outcome) {
+		c.account.gatherFrom(c.svc.cluster.PeerIDs(), apiPrefix+"INFO", nil, func(parts []forward.Outcome) {
 			t := c.account.usage(m, c.limits)
 			addUsage(&t, parts)
 			c.accountUses(t)
@@ -34,7 +34,7 @@ func (c *call) accountInfo() {
 }
 
 // addUsage adds what other servers have reported.
-func addUsage(t *api.AccountTier, parts []remote.Outcome) {
+func addUsage(t *api.AccountTier, parts []forward.Outcome) {
 	for _, o := range parts {
 		var r api.AccountInfoResponse
 		if api.DecodeLenient(o.Body, &r) == nil {

@@ -5,8 +5,8 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/delivery"
-	"github.com/cleatkv/cleat/internal/remote"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 )
 
 // clusterCall is a request about who leads and who takes part.
@@ -115,7 +115,7 @@ func (c clusterCall) metaStepDown() {
 	}
 	cl, far := c.svc.cluster, c.svc.remote
 	begun := time.Now()
-	far.Retry(begun.Add(remote.HoldFor), func() { c.refuse(api.ErrUnavailable) }, func() bool {
+	far.Retry(begun.Add(forward.HoldFor), func() { c.refuse(api.ErrUnavailable) }, func() bool {
 		lead := cl.MetaLeader()
 		switch {
 		case lead == 0:
@@ -125,11 +125,11 @@ func (c clusterCall) metaStepDown() {
 		case c.via != nil:
 			far.Refer(*c.via, lead)
 		default:
-			far.Ask(lead, c.account.broker.Name(), c.subject(), c.body, remote.AskFor, func(o remote.Outcome) {
+			far.Ask(lead, c.account.broker.Name(), c.subject(), c.body, forward.AskFor, func(o forward.Outcome) {
 				switch o.Verdict {
-				case remote.Answered:
+				case forward.Answered:
 					c.relay(o)
-				case remote.NotHere, remote.Unsent:
+				case forward.NotHere, forward.Unsent:
 					c.refuse(api.ErrUnavailable)
 				}
 			})

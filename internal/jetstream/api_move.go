@@ -7,9 +7,9 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/delivery"
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/remote"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 )
 
 // moveRoutes are the requests of operators about where streams are. Those about servers and whole accounts are for the system account alone.
@@ -117,7 +117,7 @@ func (c clusterCall) moved(cs *cluster.Stream, err error) {
 		c.failed(err)
 		return
 	}
-	streamCall(c).inform(cs, infoSubject, remote.HoldFor, func(info *api.StreamInfo) {
+	streamCall(c).inform(cs, infoSubject, forward.HoldFor, func(info *api.StreamInfo) {
 		c.respond(&api.StreamInfoResponse{Header: c.header(), StreamInfo: info})
 	})
 }

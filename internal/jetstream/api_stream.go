@@ -7,8 +7,8 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/remote"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
@@ -124,7 +124,7 @@ func (c streamCall) configured(cs *cluster.Stream, created bool, err error) {
 	if h := c.svc.of(cs); h != nil {
 		h.updated() // Who hears of the stream shall find it.
 	}
-	c.inform(cs, settledSubject, remote.HoldFor, func(info *api.StreamInfo) {
+	c.inform(cs, settledSubject, forward.HoldFor, func(info *api.StreamInfo) {
 		c.respond(&api.StreamCreateResponse{Header: c.header(), StreamInfo: info, DidCreate: created})
 	})
 }

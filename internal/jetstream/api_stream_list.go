@@ -4,8 +4,8 @@ import (
 	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/remote"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
 // names lists the names of streams.
@@ -36,7 +36,7 @@ func (c streamCall) listAll() {
 				continue
 			}
 			left.Add(1)
-			c.inform(cs, infoSubject, remote.LookFor, func(info *api.StreamInfo) {
+			c.inform(cs, infoSubject, forward.LookFor, func(info *api.StreamInfo) {
 				info.Config = cs.Config().Stamped("", 0)
 				infos[i] = info
 				finish()

@@ -8,7 +8,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/remote"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
 )
 
 // clusterInfo reports who leads a stream and, where that is here, how far the others are.
@@ -96,7 +96,7 @@ func (c streamCall) inform(cs *cluster.Stream, subject string, within time.Durat
 		here()
 		return
 	}
-	answered := func(o remote.Outcome) {
+	answered := func(o forward.Outcome) {
 		var r api.StreamInfoResponse
 		if o.Refused || api.DecodeLenient(o.Body, &r) != nil || r.StreamInfo == nil {
 			here()
@@ -106,7 +106,7 @@ func (c streamCall) inform(cs *cluster.Stream, subject string, within time.Durat
 		r.Config, r.Created = cs.Config().Stamped(c.svc.opts.Version, c.svc.Level()), time.Unix(0, cs.Assignment().Created).UTC()
 		done(r.StreamInfo)
 	}
-	c.svc.remote.Do(&remote.Request{
+	c.svc.remote.Do(&forward.Request{
 		Route: cs.Route(), Account: cs.Account(), Subject: subject + cs.Name(), Reads: true, Until: time.Now().Add(within),
 		Here: func() bool { return leadsHere(cs) }, Run: here, Gone: here, Answered: answered, Failed: here,
 	})
@@ -125,7 +125,7 @@ func (c streamCall) informHere(cs *cluster.Stream, done func(*api.StreamInfo)) {
 
 // countFar counts the consumers of a stream that other servers deliver for.
 func (c streamCall) countFar(cs *cluster.Stream, done func(int)) {
-	c.gather(cs, apiPrefix+"CONSUMER.NAMES."+cs.Name(), nil, func(all []remote.Outcome) {
+	c.gather(cs, apiPrefix+"CONSUMER.NAMES."+cs.Name(), nil, func(all []forward.Outcome) {
 		n := 0
 		for _, o := range all {
 			var r api.ConsumerNamesResponse

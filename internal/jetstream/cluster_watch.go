@@ -4,9 +4,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/advisory"
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/jetstream/advisory"
 )
 
 // Advisories about who leads. Each is published by the server that knows: the new leader of its election, a

@@ -6,9 +6,9 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/consumer"
-	"github.com/cleatkv/cleat/internal/delivery"
+	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
 // consumerCall is a request about consumers.

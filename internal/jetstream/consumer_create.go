@@ -8,10 +8,10 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/consumer"
-	"github.com/cleatkv/cleat/internal/delivery"
-	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
 // create answers the CONSUMER.CREATE family:

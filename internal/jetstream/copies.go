@@ -6,7 +6,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/mirror"
+	"github.com/cleatkv/cleat/internal/jetstream/mirror"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 

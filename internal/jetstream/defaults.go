@@ -4,7 +4,7 @@ import (
 	"maps"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
 // Defaults are the choices for streams that make none themselves, by metadata that clients written

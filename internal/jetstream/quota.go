@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/remote"
-	"github.com/cleatkv/cleat/internal/room"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
 )
 
 // How often the streams of an account with limits are counted: if it has written through this server, and in any case.
@@ -25,22 +25,22 @@ type quotas struct {
 	group  sync.WaitGroup
 
 	mu  sync.Mutex
-	all map[string]*room.Budget
+	all map[string]*quota.Budget
 }
 
 func newQuotas(s *Service) *quotas {
-	q := &quotas{svc: s, all: make(map[string]*room.Budget)}
+	q := &quotas{svc: s, all: make(map[string]*quota.Budget)}
 	q.ctx, q.cancel = context.WithCancel(context.Background())
 	return q
 }
 
 // of gives the quota of an account.
-func (q *quotas) of(account string) *room.Budget {
+func (q *quotas) of(account string) *quota.Budget {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	one := q.all[account]
 	if one == nil {
-		one = room.NewBudget()
+		one = quota.NewBudget()
 		q.all[account] = one
 	}
 	return one
@@ -79,18 +79,18 @@ func (q *quotas) run() {
 }
 
 // count brings the budget of an account up to date.
-func (q *quotas) count(name string, budget *room.Budget) {
-	var limits room.Bytes
+func (q *quotas) count(name string, budget *quota.Budget) {
+	var limits quota.Bytes
 	limits.Memory, limits.File = q.svc.opts.Quota(name)
-	budget.Recount(limits, func(report func(room.Bytes)) {
+	budget.Recount(limits, func(report func(quota.Bytes)) {
 		m, a := q.svc.cluster.Meta(), q.svc.accountOf(name)
 		if m == nil || a == nil {
 			return
 		}
-		a.gatherFrom(q.svc.cluster.PeerIDs(), apiPrefix+"INFO", nil, func(parts []remote.Outcome) {
+		a.gatherFrom(q.svc.cluster.PeerIDs(), apiPrefix+"INFO", nil, func(parts []forward.Outcome) {
 			t := a.usage(m, api.AccountLimits{})
 			addUsage(&t, parts)
-			report(room.Bytes{Memory: int64(t.Memory), File: int64(t.Storage)})
+			report(quota.Bytes{Memory: int64(t.Memory), File: int64(t.Storage)})
 		})
 	})
 }

@@ -7,13 +7,13 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/remote"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // serveFor answers a request that another server sent here because this one may be able to. What it
 // cannot answer itself it refers back. It returns false for a request that it does not know.
-func (s *Service) serveFor(by remote.Asker, name, subj string, body []byte) bool {
+func (s *Service) serveFor(by forward.Asker, name, subj string, body []byte) bool {
 	a := s.accountOf(name)
 	if a == nil {
 		return false
@@ -46,7 +46,7 @@ func (c *call) refer(cs *cluster.Stream) {
 }
 
 // relay publishes the reply that another server gave, or sends it to the one that asked.
-func (c *call) relay(o remote.Outcome) {
+func (c *call) relay(o forward.Outcome) {
 	if c.via != nil {
 		c.refused = o.Refused
 		c.respondFar(o.Body)
@@ -96,11 +96,11 @@ func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
 	case c.via != nil && !(c.via.Pass && cs.Machine() != nil):
 		c.refer(cs)
 	default:
-		until := time.Now().Add(remote.HoldFor)
+		until := time.Now().Add(forward.HoldFor)
 		if c.route.reads {
-			until = until.Add(remote.SecondTry)
+			until = until.Add(forward.SecondTry)
 		}
-		c.svc.remote.Do(&remote.Request{
+		c.svc.remote.Do(&forward.Request{
 			Route: cs.Route(), Account: cs.Account(), Subject: c.subject(), Body: c.body, Reads: c.route.reads, Until: until,
 			Here: here, Run: fn, Gone: c.again, Answered: c.relay, Failed: func() { c.refuse(api.ErrUnavailable) },
 		})
@@ -120,7 +120,7 @@ func (s *Service) leaving(cs *cluster.Stream) bool {
 
 // afterLeaving handles the request from the start once the replica here is gone: then it finds another server.
 func (c *call) afterLeaving(cs *cluster.Stream) {
-	c.svc.remote.Retry(time.Now().Add(remote.HoldFor), func() { c.refuse(api.ErrUnavailable) }, func() bool {
+	c.svc.remote.Retry(time.Now().Add(forward.HoldFor), func() { c.refuse(api.ErrUnavailable) }, func() bool {
 		if cs.Machine() != nil && c.svc.leaving(cs) {
 			return false
 		}
@@ -130,12 +130,12 @@ func (c *call) afterLeaving(cs *cluster.Stream) {
 }
 
 // gather asks all other servers with a replica and calls done with the replies that are no refusals.
-func (c *call) gather(cs *cluster.Stream, subj string, body []byte, done func([]remote.Outcome)) {
+func (c *call) gather(cs *cluster.Stream, subj string, body []byte, done func([]forward.Outcome)) {
 	c.account.gatherFrom(cs.Servers(), subj, body, done)
 }
 
-// gatherFrom asks those of the servers that can be reached, see remote.Requests.
-func (a *account) gatherFrom(all []uint64, subj string, body []byte, done func([]remote.Outcome)) {
+// gatherFrom asks those of the servers that can be reached, see forward.Requests.
+func (a *account) gatherFrom(all []uint64, subj string, body []byte, done func([]forward.Outcome)) {
 	if a.svc.remote == nil {
 		done(nil)
 		return

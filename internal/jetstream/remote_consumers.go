@@ -7,9 +7,9 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/consumer"
-	"github.com/cleatkv/cleat/internal/delivery"
-	"github.com/cleatkv/cleat/internal/remote"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/jetstream/delivery"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
 // Where a consumer lives: a replicated one with the stream's leader; any other where it was created,
@@ -24,7 +24,7 @@ func (c consumerCall) withConsumer(cs *cluster.Stream, fn func(*delivery.Consume
 		fn(one)
 		return
 	}
-	s := &search{c: c.call, cs: cs, found: fn, missing: missing, until: time.Now().Add(remote.HoldFor)}
+	s := &search{c: c.call, cs: cs, found: fn, missing: missing, until: time.Now().Add(forward.HoldFor)}
 	switch {
 	case c.svc.remote == nil:
 		s.settle(func() { missing() })
@@ -137,23 +137,23 @@ func (s *search) next() {
 	}
 	to := s.servers[0]
 	s.servers = s.servers[1:]
-	within := remote.AskFor
+	within := forward.AskFor
 	if s.c.route.reads {
-		within = remote.LookFor
+		within = forward.LookFor
 	}
 	s.c.svc.remote.Ask(to, s.cs.Account(), s.c.subject(), s.c.body, within, s.heard)
 }
 
-func (s *search) heard(o remote.Outcome) {
+func (s *search) heard(o forward.Outcome) {
 	switch {
-	case o.Verdict == remote.Answered:
+	case o.Verdict == forward.Answered:
 		s.c.relay(o)
 		return
-	case o.Verdict == remote.Lost && !s.c.route.reads:
+	case o.Verdict == forward.Lost && !s.c.route.reads:
 		return // It may have been done.
-	case o.Verdict == remote.NotHere && o.Leader == o.From:
+	case o.Verdict == forward.NotHere && o.Leader == o.From:
 		s.denied = true
-	case o.Verdict == remote.NotHere:
+	case o.Verdict == forward.NotHere:
 		s.cs.Route().LeaderHint(o.Leader)
 	}
 	s.next()
@@ -161,7 +161,7 @@ func (s *search) heard(o remote.Outcome) {
 
 // wait begins another round later.
 func (s *search) wait() {
-	again := time.Now().Add(remote.RetryGap)
+	again := time.Now().Add(forward.RetryGap)
 	s.c.svc.remote.Retry(s.until, func() { s.c.refuse(api.ErrUnavailable) }, func() bool {
 		return time.Now().After(again) && s.round()
 	})
@@ -228,16 +228,16 @@ func (c consumerCall) afterFollowing(cs *cluster.Stream, fn func()) {
 // unlessRemote calls fn unless another server has a consumer of that name, which then gets the
 // request.
 func (c consumerCall) unlessRemote(cs *cluster.Stream, name string, fn func()) {
-	c.gather(cs, apiPrefix+"CONSUMER.INFO."+cs.Name()+"."+name, nil, func(all []remote.Outcome) {
+	c.gather(cs, apiPrefix+"CONSUMER.INFO."+cs.Name()+"."+name, nil, func(all []forward.Outcome) {
 		if len(all) == 0 {
 			fn()
 			return
 		}
-		c.svc.remote.Ask(all[0].From, cs.Account(), c.subject(), c.body, remote.AskFor, func(o remote.Outcome) {
+		c.svc.remote.Ask(all[0].From, cs.Account(), c.subject(), c.body, forward.AskFor, func(o forward.Outcome) {
 			switch o.Verdict {
-			case remote.Answered:
+			case forward.Answered:
 				c.relay(o)
-			case remote.NotHere, remote.Unsent:
+			case forward.NotHere, forward.Unsent:
 				fn() // It has gone meanwhile.
 			}
 		})
@@ -257,7 +257,7 @@ func (c consumerCall) consumersEverywhere(cs *cluster.Stream, done func(infos []
 		done(infos, nil)
 		return
 	}
-	c.gather(cs, apiPrefix+"CONSUMER.LIST."+cs.Name(), nil, func(all []remote.Outcome) {
+	c.gather(cs, apiPrefix+"CONSUMER.LIST."+cs.Name(), nil, func(all []forward.Outcome) {
 		for _, o := range all {
 			var r api.ConsumerListResponse
 			if api.DecodeLenient(o.Body, &r) == nil {

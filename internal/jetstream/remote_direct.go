@@ -7,9 +7,9 @@ import (
 
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/fields"
-	"github.com/cleatkv/cleat/internal/peer"
-	"github.com/cleatkv/cleat/internal/remote"
 )
 
 // returnsDirect is the name under which servers announce that they return direct gets which they cannot answer.
@@ -35,9 +35,9 @@ type directForwarder struct{ svc *Service }
 
 func newDirectForwarder(s *Service) *directForwarder {
 	f := &directForwarder{s}
-	s.cluster.Handle(remote.KindDirect, f.receive)
-	s.cluster.Handle(remote.KindTry, f.receiveTry)
-	s.cluster.Handle(remote.KindReturned, f.receiveReturned)
+	s.cluster.Handle(forward.KindDirect, f.receive)
+	s.cluster.Handle(forward.KindTry, f.receiveTry)
+	s.cluster.Handle(forward.KindReturned, f.receiveReturned)
 	s.cluster.Tell(returnsDirect, true)
 	return f
 }
@@ -50,16 +50,16 @@ func newDirectForwarder(s *Service) *directForwarder {
 //	returned: | attempt | direct |
 func (f *directForwarder) forward(cs *cluster.Stream, m *broker.Msg, a attempt) bool {
 	to := cs.Route().NearestBut(a.last)
-	kind := remote.KindDirect
+	kind := forward.KindDirect
 	if f.svc.cluster.Told(to, returnsDirect) != nil {
-		kind = remote.KindTry
+		kind = forward.KindTry
 	}
 	reply, reach := broker.SplitAddress(m.Reply)
 	if reach != broker.ReachAll && f.svc.cluster.Told(to, broker.KnowsAddresses) != nil {
 		reply = m.Reply
 	}
 	return to != 0 && nil == f.svc.cluster.AskPeer(to, peer.LaneRequests, kind, func(b []byte) []byte {
-		if kind == remote.KindTry {
+		if kind == forward.KindTry {
 			b = a.appendTo(b)
 		}
 		for _, s := range []string{cs.Account(), cs.Name(), m.Subject, reply, string(m.Header)} {
@@ -98,11 +98,11 @@ func (f *directForwarder) receive(_ uint64, payload []byte) error {
 // receiveTry answers a direct get or, if that is not possible here, returns it.
 func (f *directForwarder) receiveTry(from uint64, payload []byte) error {
 	if len(payload) < attemptBytes {
-		return remote.ErrMalformed
+		return forward.ErrMalformed
 	}
 	return f.answer(payload[attemptBytes:], func() {
 		// If it cannot be sent, the answer is lost like any other.
-		_ = f.svc.cluster.SendPeer(from, peer.LaneRequests, remote.KindReturned, func(b []byte) []byte { return append(b, payload...) })
+		_ = f.svc.cluster.SendPeer(from, peer.LaneRequests, forward.KindReturned, func(b []byte) []byte { return append(b, payload...) })
 	})
 }
 
@@ -111,7 +111,7 @@ func (f *directForwarder) receiveTry(from uint64, payload []byte) error {
 func (f *directForwarder) answer(payload []byte, failed func()) error {
 	d, ok := f.open(payload)
 	if !ok {
-		return remote.ErrMalformed
+		return forward.ErrMalformed
 	}
 	cs := f.svc.cluster.Stream(d.account, d.stream)
 	if failed != nil && (cs == nil || cs.Machine() == nil) {
@@ -131,12 +131,12 @@ func (f *directForwarder) answer(payload []byte, failed func()) error {
 // an election, and it begins again in a moment, as long as the client waits.
 func (f *directForwarder) receiveReturned(from uint64, payload []byte) error {
 	if len(payload) < attemptBytes {
-		return remote.ErrMalformed
+		return forward.ErrMalformed
 	}
 	a := attempt{begun: time.Unix(0, int64(binary.LittleEndian.Uint64(payload))), tried: payload[8] + 1, last: from}
 	d, ok := f.open(payload[attemptBytes:])
 	if !ok {
-		return remote.ErrMalformed
+		return forward.ErrMalformed
 	}
 	cs := f.svc.cluster.Stream(d.account, d.stream)
 	if cs == nil {
@@ -146,7 +146,7 @@ func (f *directForwarder) receiveReturned(from uint64, payload []byte) error {
 	cs.Route().NotLeading(from)
 	var not time.Time // before
 	if int(a.tried) >= len(cs.Servers()) {
-		a.tried, a.last, not = 0, 0, time.Now().Add(remote.RetryGap)
+		a.tried, a.last, not = 0, 0, time.Now().Add(forward.RetryGap)
 	}
 	f.svc.remote.Retry(a.begun.Add(returnFor), d.refuse, func() bool {
 		return !time.Now().Before(not) && f.forward(cs, &d.m, a)

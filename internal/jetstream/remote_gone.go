@@ -6,13 +6,13 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/remote"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
 // untilGone calls done when a stream that was deleted is gone from enough servers that no other can
 // read from it or write to it: a majority, or all if they were being changed. Servers that do not
-// answer are not waited for longer than remote.HoldFor, for they may never come back. If they are a majority of the stream's, they
+// answer are not waited for longer than forward.HoldFor, for they may never come back. If they are a majority of the stream's, they
 // serve it to their own clients until they hear of the delete.
 func (c streamCall) untilGone(was *meta.Stream, done func()) {
 	members := was.Members()
@@ -47,7 +47,7 @@ func (c streamCall) untilGone(was *meta.Stream, done func()) {
 			done()
 		}
 	}
-	until := time.Now().Add(remote.HoldFor)
+	until := time.Now().Add(forward.HoldFor)
 	for _, id := range others {
 		c.awaitGone(was, id, until, heard)
 	}
@@ -60,12 +60,12 @@ func (c streamCall) awaitGone(was *meta.Stream, id uint64, until time.Time, hear
 			return false
 		}
 		group := strconv.AppendUint(nil, was.Group, 10)
-		c.svc.remote.Ask(id, was.Account, goneSubject+was.Config.Name, group, max(time.Until(until), remote.RetryGap), func(o remote.Outcome) {
-			if (o.Verdict == remote.Unsent || o.Verdict == remote.Lost) && time.Now().Before(until) {
-				time.AfterFunc(remote.RetryGap, func() { c.awaitGone(was, id, until, heard) })
+		c.svc.remote.Ask(id, was.Account, goneSubject+was.Config.Name, group, max(time.Until(until), forward.RetryGap), func(o forward.Outcome) {
+			if (o.Verdict == forward.Unsent || o.Verdict == forward.Lost) && time.Now().Before(until) {
+				time.AfterFunc(forward.RetryGap, func() { c.awaitGone(was, id, until, heard) })
 				return
 			}
-			heard(o.Verdict == remote.Answered && !o.Refused)
+			heard(o.Verdict == forward.Answered && !o.Refused)
 		})
 		return true
 	})

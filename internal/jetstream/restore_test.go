@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/backup"
+	"github.com/cleatkv/cleat/internal/jetstream/backup"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 

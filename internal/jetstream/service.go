@@ -21,14 +21,14 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/advisory"
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/delivery"
-	"github.com/cleatkv/cleat/internal/mirror"
-	"github.com/cleatkv/cleat/internal/remote"
-	"github.com/cleatkv/cleat/internal/room"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
+	"github.com/cleatkv/cleat/internal/jetstream/advisory"
+	"github.com/cleatkv/cleat/internal/jetstream/delivery"
+	"github.com/cleatkv/cleat/internal/jetstream/mirror"
 )
 
 // Options say whom the service works for and within which bounds.
@@ -72,10 +72,10 @@ const consumersDefault = 1000
 type Service struct {
 	opts        Options
 	log         *slog.Logger
-	cluster     *cluster.Cluster // set by Attach or Start, before the first request
-	remote      *remote.Requests // to and from the other servers; nil if there are none
-	forwarder   *directForwarder // nil if there are no other servers
-	watcher     *groupWatcher    // nil if there are no other servers
+	cluster     *cluster.Cluster  // set by Attach or Start, before the first request
+	remote      *forward.Requests // to and from the other servers; nil if there are none
+	forwarder   *directForwarder  // nil if there are no other servers
+	watcher     *groupWatcher     // nil if there are no other servers
 	replies     replies
 	jobs        *jobs
 	delivery    *delivery.Service // of the consumers
@@ -113,8 +113,8 @@ type hosted struct {
 	svc     *Service
 	stream  *cluster.Stream
 	account *broker.Account
-	quota   *room.Budget // of the account
-	bucket  bool         // its messages are keys, which are counted
+	quota   *quota.Budget // of the account
+	bucket  bool          // its messages are keys, which are counted
 	parts   []part
 
 	consumers *delivery.Set  // one of the parts

@@ -3,7 +3,7 @@ package jetstream
 import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/meta"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
 // formatOfLevel is what all servers have to understand before the cluster has api.Level.

@@ -6,8 +6,8 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/meta"
-	"github.com/cleatkv/cleat/internal/msgtrace"
+	"github.com/cleatkv/cleat/internal/broker/msgtrace"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 

@@ -9,9 +9,9 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/auth/operator"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/config"
-	"github.com/cleatkv/cleat/internal/operator"
 	"github.com/cleatkv/cleat/internal/server"
 )
 

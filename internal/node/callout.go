@@ -5,7 +5,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"github.com/cleatkv/cleat/internal/auth"
-	"github.com/cleatkv/cleat/internal/callout"
+	"github.com/cleatkv/cleat/internal/auth/callout"
 	"github.com/cleatkv/cleat/internal/config"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/config"
-	"github.com/cleatkv/cleat/internal/disk"
+	"github.com/cleatkv/cleat/internal/sys/disk"
 )
 
 // Keys are those that a configuration has for the data directory.

@@ -9,9 +9,9 @@ import (
 
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/broker/leaf"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/kv"
-	"github.com/cleatkv/cleat/internal/leaf"
 	"github.com/cleatkv/cleat/internal/monitor"
 )
 

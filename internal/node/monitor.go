@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/auth/operator"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/monitor"
-	"github.com/cleatkv/cleat/internal/operator"
 	"github.com/cleatkv/cleat/internal/server"
 )
 

@@ -34,16 +34,16 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/cleatkv/cleat/internal/auth/callout"
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/callout"
+	"github.com/cleatkv/cleat/internal/broker/routes"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/config"
-	"github.com/cleatkv/cleat/internal/descriptors"
 	"github.com/cleatkv/cleat/internal/jetstream"
 	"github.com/cleatkv/cleat/internal/monitor"
-	"github.com/cleatkv/cleat/internal/routes"
+	"github.com/cleatkv/cleat/internal/monitor/system"
 	"github.com/cleatkv/cleat/internal/server"
-	"github.com/cleatkv/cleat/internal/system"
+	"github.com/cleatkv/cleat/internal/sys/descriptors"
 )
 
 // stopTimeout is how long clients and requests under way may take when the server stops. Service

@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker/routes"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/jetstream"
-	"github.com/cleatkv/cleat/internal/routes"
 )
 
 // makeStreams makes what serves streams, and what connects this server to others. Nothing is opened

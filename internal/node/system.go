@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/system"
+	"github.com/cleatkv/cleat/internal/monitor/system"
 )
 
 // reloadTimeout is how long a request to read the configuration again may wait for its turn.

@@ -6,8 +6,8 @@ import (
 	"log/slog"
 	"net"
 
+	"github.com/cleatkv/cleat/internal/auth/revocation"
 	"github.com/cleatkv/cleat/internal/config"
-	"github.com/cleatkv/cleat/internal/revocation"
 	"github.com/cleatkv/cleat/internal/server"
 )
 

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/rawio"
+	"github.com/cleatkv/cleat/internal/sys/rawio"
 )
 
 const (

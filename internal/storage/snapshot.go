@@ -7,8 +7,8 @@ import (
 	"hash/crc32"
 	"io"
 
-	"github.com/cleatkv/cleat/internal/durable"
 	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 )
 
 // A snapshot stream carries the whole state of a stream replica from one engine to another, of

@@ -3,7 +3,7 @@ package storage
 import (
 	"fmt"
 
-	"github.com/cleatkv/cleat/internal/durable"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 )
 
 // ReadError explains why a file could not be read. What a disk does not give back is as lost as what it gives back wrong,

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/consumer"
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
 // Auxiliary records of a stream. Package consumer keeps its own below "consumer/".

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/consumer"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
 // A stream with interest retention keeps a message until every consumer that is to get it has

@@ -11,11 +11,11 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/consumer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/filelog"
 	"github.com/cleatkv/cleat/internal/storage/lsm"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
 	"github.com/cleatkv/cleat/sim/simfs"
 )
 

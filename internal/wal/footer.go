@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/cleatkv/cleat/internal/durable"
 	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 

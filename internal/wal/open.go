@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cleatkv/cleat/internal/durable"
 	"github.com/cleatkv/cleat/internal/planted"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 )
 
 // open reads the directory, judges it, and makes the writer ready.

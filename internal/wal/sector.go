@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 
-	"github.com/cleatkv/cleat/internal/durable"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 )
 
 // A sector is 508 bytes of data and a 4-byte stamp:

@@ -10,7 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatkv/cleat/internal/disk"
+	"github.com/cleatkv/cleat/internal/sys/disk"
 )
 
 // testLog opens a stepped log with small segments.

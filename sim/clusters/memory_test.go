@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/kv"
-	"github.com/cleatkv/cleat/internal/meta"
 	"github.com/cleatkv/cleat/internal/replica"
 )
 

@@ -14,7 +14,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatkv/cleat/internal/disk"
+	"github.com/cleatkv/cleat/internal/sys/disk"
 	"github.com/cleatkv/cleat/sim/simfs"
 )
 

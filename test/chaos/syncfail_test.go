@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/aio"
+	"github.com/cleatkv/cleat/internal/sys/aio"
 )
 
 var syncFailures = flag.Int("syncfailures", 5, "how many servers meet a sync that fails")

@@ -8,9 +8,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatkv/cleat/internal/durable"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/index"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 )
 
 // An index file holds the index as of some checkpoint and then what each later checkpoint changed,

@@ -7,9 +7,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/cleatkv/cleat/internal/durable"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/index"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 )
 
 // open brings the engine to the state of its last checkpoint, or makes a new one.

@@ -7,9 +7,9 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/cleatkv/cleat/internal/durable"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/index"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 )
 
 // History tells how many messages of each subject the stream keeps, by one of its auxiliary records; 0: all.

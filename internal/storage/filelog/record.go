@@ -4,10 +4,10 @@ import (
 	"encoding/binary"
 	"math/bits"
 
-	"github.com/cleatkv/cleat/internal/durable"
 	"github.com/cleatkv/cleat/internal/fields"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/index"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/klauspost/compress/s2"
 )
 

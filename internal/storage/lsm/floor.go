@@ -12,8 +12,8 @@ import (
 	"github.com/cockroachdb/errors/oserror"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatkv/cleat/internal/durable"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 )
 
 // floor is a file beside the database's own, which says how far engines are on disk at least.

@@ -3,7 +3,7 @@ package lsm
 import (
 	"strings"
 
-	"github.com/cleatkv/cleat/internal/durable"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 

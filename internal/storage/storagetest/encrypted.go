@@ -3,8 +3,8 @@ package storagetest
 import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/cleatkv/cleat/internal/disk"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/sys/disk"
 )
 
 // Encrypted is the same kind of engine in an encrypted data directory. Damage may go unnoticed there, as long as every

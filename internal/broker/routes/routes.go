@@ -1,0 +1,431 @@
+// Package routes joins the brokers of a cluster's servers: what clients subscribe to on one server
+// is known to the others, and a message that somebody there wants is carried over, once a server.
+//
+// It owns the book of remote interest and the frames that keep it true. It promises that the book
+// about a server is empty while that server cannot be reached, and equal to what it announced once
+// it answers again. Core messages are delivered at most once; what does not fit into a full queue
+// is dropped and counted. It leaves matching to the broker and connections to package peer.
+package routes
+
+import (
+	"encoding/binary"
+	"errors"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/broker/msgtrace"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/fields"
+)
+
+// Kinds of frames; see the functions that build them.
+const (
+	kindAsk      = cluster.KindOthers + iota // send me all your interest
+	kindInterest                             // changes of interest, or all of it
+	kindMessage
+	kindURLs // where clients reach the sender
+	kindLeafMessage
+	kindLeafURLs // where leaf nodes reach the sender
+	kindTraced   // kindMessage, of which the sender and who gets it make events
+)
+
+// Routes is the joint between one broker and the peers of its server.
+type Routes struct {
+	broker  *broker.Broker
+	cluster *cluster.Cluster
+	dropped atomic.Uint64
+
+	// mu is held while announcements are queued, so that peers hear of them in order.
+	mu              sync.Mutex
+	local           map[interest]bool // what clients here subscribe to
+	far             map[uint64]*far
+	clients, leaves addresses
+}
+
+// interest is what clients subscribe to, or what is wanted at the far end of a leaf connection, in a cluster of that name.
+type interest struct{ account, subject, queue, cluster string }
+
+// addresses are where others than servers of the cluster reach it. They are under r.mu.
+type addresses struct {
+	kind  peer.Kind
+	own   []string
+	known map[uint64][]string // of the other servers
+	heard func([]string)      // is called when known changes
+}
+
+// far is one other server.
+type far struct {
+	r      *Routes
+	server uint64
+	synced bool // it has the full interest, and gets changes; under r.mu
+
+	mu   sync.Mutex
+	subs map[interest]*broker.Sub // what it has told us
+}
+
+// New registers with the cluster; it must be called before the cluster starts.
+func New(b *broker.Broker, c *cluster.Cluster) *Routes {
+	r := &Routes{broker: b, cluster: c, local: make(map[interest]bool), far: make(map[uint64]*far)}
+	r.clients = addresses{kind: kindURLs, known: make(map[uint64][]string)}
+	r.leaves = addresses{kind: kindLeafURLs, known: make(map[uint64][]string)}
+	c.Handle(kindAsk, func(from uint64, _ []byte) error { r.tellAll(from); return nil })
+	c.Handle(kindInterest, r.learn)
+	c.Handle(kindMessage, r.deliver)
+	c.Handle(kindURLs, func(from uint64, b []byte) error { return r.learnURLs(&r.clients, from, b) })
+	c.Handle(kindLeafMessage, r.deliverFromLeaf)
+	c.Handle(kindLeafURLs, func(from uint64, b []byte) error { return r.learnURLs(&r.leaves, from, b) })
+	c.Handle(kindTraced, r.deliverTraced)
+	c.Tell(traces, true)
+	c.Tell(broker.KnowsAddresses, true)
+	c.Tell(knowsLeaves, true)
+	c.WatchPeers(r.peerChanged)
+	b.WatchAccounts(func(a *broker.Account) {
+		name := a.Name()
+		a.WatchLocal(func(subject, queue string, on bool) {
+			r.changed(interest{account: name, subject: subject, queue: queue}, on)
+		})
+		a.WatchLeaves(func(subject, queue, cluster string, on bool) { r.changed(interest{name, subject, queue, cluster}, on) })
+	})
+	return r
+}
+
+// Dropped is the number of messages that did not fit into the queue to another server.
+func (r *Routes) Dropped() uint64 { return r.dropped.Load() }
+
+// peerChanged runs when a server becomes reachable or ceases to be.
+func (r *Routes) peerChanged(server uint64, _ string, up bool) {
+	if up {
+		// Ask, since what it had told was forgotten when it went; and tell, since it may have asked
+		// before there was a way back to it.
+		r.send(server, kindAsk, func(b []byte) []byte { return b })
+		r.tellAll(server)
+		return
+	}
+	r.mu.Lock()
+	f := r.far[server]
+	delete(r.far, server)
+	delete(r.clients.known, server)
+	delete(r.leaves.known, server)
+	r.mu.Unlock()
+	if f != nil {
+		f.forget()
+	}
+	r.tellURLs(&r.clients)
+	r.tellURLs(&r.leaves)
+}
+
+// Advertise says where clients reach this server, and has heard called with where they reach the
+// others, now and whenever that changes.
+func (r *Routes) Advertise(urls []string, heard func([]string)) { r.advertise(&r.clients, urls, heard) }
+
+// AdvertiseLeaves is the same for leaf nodes.
+func (r *Routes) AdvertiseLeaves(urls []string, heard func([]string)) {
+	r.advertise(&r.leaves, urls, heard)
+}
+
+func (r *Routes) advertise(a *addresses, urls []string, heard func([]string)) {
+	r.mu.Lock()
+	a.own, a.heard = urls, heard
+	for _, f := range r.far { // order: each server is notified independently
+		r.sendURLs(a, f.server)
+	}
+	r.mu.Unlock()
+	r.tellURLs(a)
+}
+
+func (r *Routes) sendURLs(a *addresses, server uint64) {
+	if a.kind == kindLeafURLs && !r.knowsLeaves(server) {
+		return
+	}
+	// A server that cannot be notified now asks when it is reachable again.
+	r.send(server, a.kind, func(b []byte) []byte { return appendStrings(b, a.own...) })
+}
+
+func (r *Routes) learnURLs(a *addresses, from uint64, payload []byte) error {
+	var urls []string
+	for len(payload) > 0 {
+		var s [1]string
+		var ok bool
+		if payload, ok = takeStrings(payload, s[:]); !ok {
+			return errMalformed
+		}
+		urls = append(urls, s[0])
+	}
+	r.mu.Lock()
+	a.known[from] = urls
+	r.mu.Unlock()
+	r.tellURLs(a)
+	return nil
+}
+
+func (r *Routes) tellURLs(a *addresses) {
+	r.mu.Lock()
+	heard := a.heard
+	var all []string
+	for _, urls := range a.known { // order: sorted below
+		all = append(all, urls...)
+	}
+	r.mu.Unlock()
+	if heard != nil {
+		slices.Sort(all)
+		heard(all)
+	}
+}
+
+// changed notes interest of this server's clients and tells those who know the rest.
+func (r *Routes) changed(i interest, on bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if on {
+		r.local[i] = true
+	} else {
+		delete(r.local, i)
+	}
+	for _, f := range r.far { // order: each server is notified independently
+		if !f.synced || i.cluster != "" && !r.knowsLeaves(f.server) {
+			continue
+		}
+		// One that cannot be notified asks for everything when it is reachable again; while its
+		// queue is full it is out of step, so it is sent everything at the next change.
+		if !r.send(f.server, kindInterest, func(b []byte) []byte { return appendInterest(b, i, on) }) {
+			f.synced = false
+			r.tellAllLocked(f)
+		}
+	}
+}
+
+// tellAll answers a server that asks for everything.
+func (r *Routes) tellAll(server uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.tellAllLocked(r.farLocked(server))
+	r.sendURLs(&r.clients, server)
+	r.sendURLs(&r.leaves, server)
+}
+
+func (r *Routes) tellAllLocked(f *far) {
+	leaves := r.knowsLeaves(f.server)
+	f.synced = r.send(f.server, kindInterest, func(b []byte) []byte {
+		b = append(b, opReset)
+		for i := range r.local { // order: a set
+			if i.cluster == "" || leaves {
+				b = appendInterest(b, i, true)
+			}
+		}
+		return b
+	})
+}
+
+func (r *Routes) farLocked(server uint64) *far {
+	f := r.far[server]
+	if f == nil {
+		f = &far{r: r, server: server, subs: make(map[interest]*broker.Sub)}
+		r.far[server] = f
+	}
+	return f
+}
+
+func (r *Routes) send(server uint64, kind peer.Kind, build func([]byte) []byte) bool {
+	return r.cluster.SendPeer(server, peer.LaneRequests, kind, build) == nil
+}
+
+// Changes of interest stand one after another: an operation, and for all but a reset the lengths
+// and bytes of account, subject and queue, and for those of leaves of the cluster that wants the messages.
+const (
+	opReset = iota
+	opOn
+	opOff
+	opLeafOn
+	opLeafOff
+)
+
+func appendInterest(b []byte, i interest, on bool) []byte {
+	op := byte(opOff)
+	if on {
+		op = opOn
+	}
+	if i.cluster != "" {
+		return appendStrings(append(b, op+opLeafOn-opOn), i.account, i.subject, i.queue, i.cluster)
+	}
+	b = append(b, op)
+	return appendStrings(b, i.account, i.subject, i.queue)
+}
+
+var errMalformed = errors.New("routes: malformed frame")
+
+// learn takes what another server announces.
+func (r *Routes) learn(from uint64, payload []byte) error {
+	r.mu.Lock()
+	f := r.farLocked(from)
+	r.mu.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for len(payload) > 0 {
+		op := payload[0]
+		payload = payload[1:]
+		if op == opReset {
+			f.forgetLocked()
+			continue
+		}
+		var s [4]string
+		names := s[:3]
+		if op >= opLeafOn {
+			names, op = s[:], op-opLeafOn+opOn
+		}
+		var ok bool
+		if payload, ok = takeStrings(payload, names); !ok {
+			return errMalformed
+		}
+		i := interest{s[0], s[1], s[2], s[3]}
+		switch {
+		case op == opOn && f.subs[i] == nil && i.cluster != "":
+			f.subs[i] = r.broker.Account(i.account).SubscribeRemoteLeaf(i.subject, i.queue, f, i.cluster)
+		case op == opOn && f.subs[i] == nil:
+			f.subs[i] = r.broker.Account(i.account).SubscribeRemote(i.subject, i.queue, f)
+		case op == opOff && f.subs[i] != nil:
+			f.subs[i].Close()
+			delete(f.subs, i)
+		}
+	}
+	return nil
+}
+
+func (f *far) forget() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.forgetLocked()
+}
+
+func (f *far) forgetLocked() {
+	for i, s := range f.subs { // order: all are closed
+		s.Close()
+		delete(f.subs, i)
+	}
+}
+
+// Forward carries a message over. See broker.Remote.
+//
+//	| plain 1 | queues uvarint | account, to, subject, reply, queues..., header, data |
+func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, queues []string) {
+	to, reply := f.r.readable(f.server, to), f.r.readable(f.server, m.Reply)
+	kind, origin := kindMessage, m.Origin()
+	if m.Trace != nil {
+		kind = kindTraced
+	} else if origin != "" && f.r.knowsLeaves(f.server) {
+		kind = kindLeafMessage
+	}
+	ok := f.r.send(f.server, kind, func(b []byte) []byte {
+		if kind != kindMessage {
+			b = appendStrings(b, origin)
+		}
+		var p byte
+		if plain {
+			p = 1
+		}
+		b = binary.AppendUvarint(append(b, p), uint64(len(queues)))
+		b = appendStrings(b, a.Name(), to, m.Subject, reply)
+		b = appendStrings(b, queues...)
+		b = fields.AppendBytes(b, m.Header)
+		return append(b, m.Data...)
+	})
+	if !ok {
+		f.r.dropped.Add(1)
+	}
+}
+
+// knowsLeaves is the name under which servers tell each other that they know of leaf connections. Others are not told what is wanted
+// there: they would send messages back to where they came from.
+const knowsLeaves = "leaves"
+
+func (r *Routes) knowsLeaves(server uint64) bool { return r.cluster.Told(server, knowsLeaves) != nil }
+
+// traces is the name under which servers tell each other that they know kindTraced.
+const traces = "traces"
+
+// Peer names the server, and reports whether it makes events of messages that are traced. See broker.TracingRemote.
+func (f *far) Peer() (msgtrace.Peer, bool) {
+	return f.r.peer(f.server), f.r.cluster.Told(f.server, traces) != nil
+}
+
+func (r *Routes) peer(server uint64) msgtrace.Peer {
+	return msgtrace.Peer{Kind: msgtrace.Router, ID: server, Name: r.cluster.PeerName(server)}
+}
+
+// readable is an address as the server understands it.
+func (r *Routes) readable(server uint64, address string) string {
+	if subj, reach := broker.SplitAddress(address); reach != broker.ReachAll && r.cluster.Told(server, broker.KnowsAddresses) == nil {
+		return subj
+	}
+	return address
+}
+
+// deliver gives a message that was carried over to this server's subscribers.
+func (r *Routes) deliver(_ uint64, payload []byte) error { return r.deliverFrom("", nil, payload) }
+
+// deliverFromLeaf does it for one that came over a leaf connection: the name of the cluster at the far end stands before it.
+func (r *Routes) deliverFromLeaf(_ uint64, payload []byte) error {
+	var cluster [1]string
+	payload, ok := takeStrings(payload, cluster[:])
+	if !ok {
+		return errMalformed
+	}
+	return r.deliverFrom(cluster[0], nil, payload)
+}
+
+// deliverTraced does it for a traced message. It begins as one that came over a leaf connection, with an empty name if it did not.
+func (r *Routes) deliverTraced(from uint64, payload []byte) error {
+	var cluster [1]string
+	payload, ok := takeStrings(payload, cluster[:])
+	if !ok {
+		return errMalformed
+	}
+	peer := r.peer(from)
+	return r.deliverFrom(cluster[0], &peer, payload)
+}
+
+func (r *Routes) deliverFrom(cluster string, tracer *msgtrace.Peer, payload []byte) error {
+	d := fields.Reader{B: payload}
+	plain, queues := d.Byte() == 1, d.Uvarint()
+	if queues > uint64(len(payload)) {
+		return errMalformed
+	}
+	s := make([]string, 4+queues)
+	for i := range s {
+		s[i] = string(d.Bytes())
+	}
+	header := d.Bytes()
+	if d.Bad {
+		return errMalformed
+	}
+	data := d.B
+	if len(header) == 0 {
+		header = nil
+	}
+	var out broker.Batch
+	if a := r.broker.Account(s[0]); tracer != nil {
+		a.DeliverTraced(&out, *tracer, cluster, s[1], s[2], s[3], header, data, plain, s[4:])
+	} else {
+		a.DeliverFrom(&out, cluster, s[1], s[2], s[3], header, data, plain, s[4:])
+	}
+	out.Flush()
+	return nil
+}
+
+func appendStrings(b []byte, all ...string) []byte {
+	for _, s := range all {
+		b = fields.AppendBytes(b, s)
+	}
+	return b
+}
+
+// takeStrings fills dst and returns what follows.
+func takeStrings(b []byte, dst []string) (rest []byte, ok bool) {
+	d := fields.Reader{B: b}
+	for i := range dst {
+		dst[i] = string(d.Bytes())
+	}
+	return d.B, !d.Bad
+}

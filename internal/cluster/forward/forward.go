@@ -1,0 +1,123 @@
+package forward
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/planted"
+	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// forwarded is a command in flight to another server. Its bytes are kept, since that server may turn out not to lead.
+type forwarded struct {
+	command
+	route *Route
+	epoch uint64
+	frame []byte
+}
+
+// forwardedPool has those that came to a result, with buffers of at most pooledBytesMax.
+var forwardedPool = sync.Pool{New: func() any { return new(forwarded) }}
+
+const pooledBytesMax = 64 << 10
+
+// forward sends a command to another server.
+func (rt *Route) forward(w way, c command) error {
+	now := time.Now()
+	rt.sent.Lock() // Frames enter the connection in the order of their commands.
+	defer rt.sent.Unlock()
+	if !rt.sent.add(w, now) {
+		return errNoLeader
+	}
+	if c.order == 0 {
+		c.order, c.until = rt.queue.orders.Add(1), now.Add(HoldFor)
+	}
+	if c.order <= rt.sent.floor {
+		rt.sent.count.Add(-1)
+		return replica.ErrUnavailable
+	}
+	f := forwardedPool.Get().(*forwarded)
+	h := commandHead{group: rt.id, life: rt.router.life, epoch: rt.sent.epoch, unreached: w.unreached}
+	if rt.router.fences(w.to) && !planted.TermNotNamed.On() {
+		h.term, h.order = w.term, uint64(c.order)
+	}
+	f.frame = c.AppendTo(h.appendTo(f.frame[:0]))
+	c.Proposal = stream.Proposal{Encoded: f.frame[len(f.frame)-c.Len():]}
+	f.command, f.route, f.epoch = c, rt, h.epoch
+	err := rt.router.ask(pending{to: w.to, deadline: now.Add(AskFor), call: f}, h.kind(), f.frame, nil)
+	if err == nil {
+		rt.sent.last = c.order
+		return nil
+	}
+	rt.sent.count.Add(-1)
+	if errors.Is(err, peer.ErrFull) {
+		return replica.ErrOverloaded
+	}
+	return errNoLeader
+}
+
+func (r *Router) fences(server uint64) bool { return r.net.Told(server, Fences) != nil }
+
+func (f *forwarded) answered(from uint64, body []byte) error {
+	rt, w := f.route, f.waiter
+	var result any
+	err := errorOf(body[0])
+	switch body = body[1:]; {
+	case err == nil:
+		if result, err = decodeResult(rt.id, body); err != nil {
+			return fmt.Errorf("outcome of a command for group %d: %w", rt.id, err)
+		}
+	case errors.Is(err, errNoLeader):
+		l, err := decodeLeadership(body)
+		if err == nil {
+			f.redirect(from, l)
+		}
+		return err
+	}
+	var stored int64
+	if err == nil || errors.Is(err, replica.ErrUnknown) {
+		stored = f.order
+	}
+	if rt.sent.done(f.epoch, stored, false) { // It takes the lock, so forward has finished with f.
+		rt.queue.flush()
+	}
+	if *f = (forwarded{frame: f.frame}); cap(f.frame) <= pooledBytesMax {
+		forwardedPool.Put(f)
+	}
+	w.Done(result, err)
+	return nil
+}
+
+// redirect notes who leads and queues the command, which was definitely not proposed, for another attempt.
+func (f *forwarded) redirect(from uint64, l leadership) {
+	rt, now := f.route, time.Now()
+	rt.hint.Store(&l)
+	if l.server == 0 {
+		rt.unaware.Store(from)
+	}
+	rt.queue.Lock()               // An epoch is abandoned under this lock.
+	err := replica.ErrUnavailable // Later commands have overtaken it, or its time is up.
+	if rt.sent.current(f.epoch) && now.Before(f.until) {
+		err = rt.queue.insert(f.command)
+	}
+	rt.queue.Unlock()
+	if rt.sent.done(f.epoch, 0, true) && l.server != 0 && rt.sent.due(rt.leader(rt.group.Status()).term, now) {
+		rt.queue.flush()
+	}
+	if err != nil {
+		f.waiter.Done(nil, err)
+	}
+}
+
+func (f *forwarded) lost(uint64) {
+	f.route.sent.done(f.epoch, f.order, true)
+	if planted.SentTwice.On() {
+		f.route.queue.keep(f.command)
+		return
+	}
+	f.waiter.Done(nil, replica.ErrUnknown)
+}

@@ -1,0 +1,114 @@
+package forward
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/replica"
+)
+
+// A server that was started a moment ago may be asked before the others can send their answers to it. A read is
+// asked for again then, soon enough for the client to have the answer.
+func TestReadsAreAskedForAgain(t *testing.T) {
+	now := time.Now()
+	q := &Request{Reads: true, Until: now.Add(HoldFor + SecondTry)}
+	first := q.patience(now)
+	second := q.patience(now.Add(first))
+	const client = 5 * time.Second
+	if first < time.Second || first > 2*time.Second || second < HoldFor || first+second > client {
+		t.Errorf("asked for %s, then for %s", first, second)
+	}
+	if late := q.patience(q.Until); late != LookFor {
+		t.Errorf("asked for %s at the end", late)
+	}
+	if w := (&Request{Until: now.Add(HoldFor)}).patience(now); w != AskFor {
+		t.Errorf("a change is asked for %s", w)
+	}
+}
+
+// ask has server 4 send a request, which only the leader answers, and returns what has become of it so far.
+func (w *world) ask(reads bool) *string {
+	for _, n := range w.nodes {
+		w.t.Cleanup(NewRequests(n.router, func(by Asker, account, subject string, body []byte) bool {
+			if n.status.Leads {
+				n.router.requests.Answer(by, true, []byte(account+subject+string(body)))
+			} else {
+				n.router.requests.Refer(by, n.LeaderHere())
+			}
+			return true
+		}).Close)
+	}
+	n, outcome := w.nodes[4], new(string)
+	n.router.last = 0
+	n.router.requests.Do(&Request{
+		Route: n.Route, Account: "A", Subject: "s", Body: []byte("b"), Reads: reads, Until: time.Now().Add(HoldFor),
+		Here: func() bool { return false }, Answered: func(o Outcome) { *outcome += string(o.Body) }, Failed: func() { *outcome += "failed" },
+	})
+	return outcome
+}
+
+// pause lets retries run.
+func pause(d time.Duration) {
+	synctest.Wait()
+	time.Sleep(d)
+	synctest.Wait()
+}
+
+// The frames are those of released servers.
+func TestRequestFollowsAReferral(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.elect(3)
+		outcome := w.ask(false)
+		w.expectFrame("48: 0100000000000000 0141 0173 62")
+		w.expectFrame("49: 0100000000000000 01 0300000000000000")
+		pause(3 * RetryGap)
+		w.step()
+		w.expectFrame("49: 0200000000000000 00 01 417362")
+		if *outcome != "Asb" {
+			t.Errorf("outcome %q", *outcome)
+		}
+	})
+}
+
+func TestOnlyReadsAreRepeatedWhenLost(t *testing.T) {
+	for reads, want := range map[bool]int{true: 2, false: 1} {
+		inWorld(t, func(w *world) {
+			outcome := w.ask(reads)
+			w.nodes[4].router.Lost(1)
+			if pause(2 * HoldFor); len(w.frames) != want || *outcome != "" {
+				t.Errorf("a read: %t; sent %d times, outcome %q", reads, len(w.frames), *outcome)
+			}
+		})
+	}
+}
+
+func TestMalformedAnswerEndsTheCall(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.propose(2, "a")
+		if _, err := w.nodes[2].router.Receive(1, kindOutcome, append(w.frames[0].payload[:8], 0)); err == nil {
+			t.Error("an outcome without its result is accepted")
+		}
+		w.expect("", "a", replica.ErrUnknown)
+	})
+}
+
+// The server that led has given up its replica, and cannot say who leads now.
+func TestRequestLeavesAFormerLeader(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.elect(3)
+		w.nodes[1].status = Status{}
+		w.nodes[4].LeaderHint(1)
+		outcome := w.ask(false)
+		for range 5 {
+			for w.step() {
+			}
+			synctest.Wait()
+			w.nodes[4].router.requests.Kick() // Hands the frames over to its goroutine, for the race detector.
+			pause(3 * RetryGap)
+		}
+		if *outcome != "Asb" {
+			t.Errorf("outcome %q", *outcome)
+		}
+	})
+}

@@ -1,0 +1,393 @@
+package peer
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/sys/rawio"
+)
+
+// target is an address that we dial for as long as it is wanted. Which server answers there is
+// learned from its greeting.
+type target struct {
+	address string
+	cancel  context.CancelFunc
+	server  atomic.Uint64            // who answered last, 0 if nobody did
+	met     map[uint64]bool          // all who did; under the transport's lock
+	hurry   [laneCount]chan struct{} // ends the wait before the next try
+
+	stranger *stranger // who answered last, if it was none of us, and
+	refusal  string    // why nobody there was a peer the last time; both under the transport's lock
+}
+
+// link is the set of outgoing connections to one server.
+type link struct {
+	server uint64
+	lanes  [laneCount]*outbox
+	mu     sync.Mutex
+	alive  int                           // lanes that are connected
+	end    [laneCount]context.CancelFunc // of the connections
+}
+
+// some reports whether any lane is connected.
+func (l *link) some() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.alive > 0
+}
+
+func (l *link) hangUp() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, end := range l.end {
+		if end != nil {
+			end()
+		}
+	}
+}
+
+func (l *link) up() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.alive == int(laneCount)
+}
+
+// Dial keeps connections to the address from now on. Calling it again for the same address changes
+// nothing.
+func (t *Transport) Dial(address string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.mu.targets[address] != nil || t.ctx.Err() != nil {
+		return
+	}
+	ctx, cancel := context.WithCancel(t.ctx)
+	tg := &target{address: address, cancel: cancel, met: make(map[uint64]bool)}
+	for lane := range tg.hurry {
+		tg.hurry[lane] = make(chan struct{}, 1)
+	}
+	t.mu.targets[address] = tg
+	for lane := range laneCount {
+		t.wg.Go(func() { t.keep(ctx, tg, lane) })
+	}
+}
+
+// Targets tells for each address that is dialled which servers answer there: none, one, or several if a name or a load
+// balancer leads now to this and now to that one. This server's own id stands behind addresses that lead back to it; if
+// others have answered there too, they count also when they are gone, and a server that has lost its disk does not.
+func (t *Transport) Targets() map[string][]uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	all := make(map[string][]uint64, len(t.mu.targets))
+	for address, tg := range t.mu.targets { // order: a map again
+		ids := []uint64{}
+		for id := range tg.met { // order: sorted below
+			l := t.mu.links[id]
+			if tg.met[t.opts.Server] || id == tg.server.Load() || l != nil && l.some() {
+				ids = append(ids, id)
+			}
+		}
+		slices.Sort(ids)
+		all[address] = ids
+	}
+	return all
+}
+
+// answered notes who answers at an address.
+func (t *Transport) answered(tg *target, server uint64) {
+	tg.server.Store(server)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	tg.met[server], tg.stranger, tg.refusal = true, nil, ""
+}
+
+// Reconnect ends the connections with a server, in both directions. Both sides greet each other again.
+func (t *Transport) Reconnect(server uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for c, id := range t.mu.inbound { // order: all are closed
+		if id == server {
+			c.Close()
+		}
+	}
+	if l := t.mu.links[server]; l != nil {
+		l.hangUp()
+	}
+}
+
+// Forget ends the connections to the address.
+func (t *Transport) Forget(address string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if tg := t.mu.targets[address]; tg != nil {
+		tg.cancel()
+		delete(t.mu.targets, address)
+	}
+}
+
+// An address that led back to this server is tried some times more, in case that it leads to others too.
+const (
+	selfMax   = 6
+	selfAgain = redialMax / 4
+)
+
+// keep connects one lane to one address again and again.
+func (t *Transport) keep(ctx context.Context, tg *target, lane Lane) {
+	wait, selves := redialMin, 0
+	for ctx.Err() == nil {
+		began := time.Now()
+		err := t.connect(ctx, tg, lane)
+		if errors.Is(err, errSelf) {
+			t.answered(tg, t.opts.Server)
+			if selves++; selves == selfMax {
+				return
+			}
+			wait = selfAgain
+		}
+		if id := tg.server.Load(); id != 0 && lane == LaneRaft && errors.Is(err, syscall.ECONNREFUSED) {
+			t.handler.Down(id, true)
+		}
+		if time.Since(began) > redialMax {
+			wait = redialMin
+		}
+		if _, ok := errors.AsType[*stranger](err); ok {
+			wait = strangerAgain
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(wait):
+			wait = min(2*wait, redialMax)
+		case <-tg.hurry[lane]:
+			wait = redialMin
+		}
+	}
+}
+
+// greeted records that a server has connected to this one: it is there, so a dialer that waits before it tries it
+// again need not. Until this one is connected too it can not answer.
+func (t *Transport) greeted(server uint64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, tg := range t.mu.targets { // order: each is notified independently
+		if id := tg.server.Load(); id != 0 && id != server {
+			continue
+		}
+		for _, hurry := range tg.hurry {
+			select {
+			case hurry <- struct{}{}:
+			default:
+			}
+		}
+	}
+}
+
+// connect makes one connection and drives it until it ends.
+func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
+	conn, err := t.opts.Dial(ctx, tg.address)
+	if err != nil {
+		t.mu.Lock()
+		tg.refusal = ""
+		t.mu.Unlock()
+		return err
+	}
+	defer conn.Close()
+	raw := conn // What is around it below is made while somebody else may close it.
+	stop := context.AfterFunc(ctx, func() { raw.Close() })
+	defer stop()
+	if plain := rawio.Wrap(conn); plain != nil {
+		conn = plain
+	}
+	if t.opts.TLS != nil {
+		cfg := t.opts.TLS().Clone()
+		if cfg.ServerName == "" {
+			cfg.ServerName, _, _ = net.SplitHostPort(tg.address)
+		}
+		conn = tls.Client(conn, cfg)
+	}
+	conn.SetDeadline(time.Now().Add(helloTimeout))
+	if err := writeHello(conn, t.hello(lane)); err != nil {
+		if strangerBehindTLS(err) {
+			s := t.ask(ctx, tg.address)
+			t.meet(tg, s)
+			return s
+		}
+		return err
+	}
+	r := newReader(conn)
+	h, err := r.hello()
+	if s, ok := errors.AsType[*stranger](err); ok {
+		t.meet(tg, s)
+	}
+	if err != nil {
+		return err
+	}
+	h.locate(raw)
+	if h.Server == t.opts.Server {
+		return errSelf
+	}
+	if h.Refused != "" {
+		t.warn(fmt.Sprintf("server %q at %s refused this server: %s", h.Name, tg.address, h.Refused))
+		t.mu.Lock()
+		tg.refusal = fmt.Sprintf("server %q answers there, and refuses this one: %s", h.Name, h.Refused)
+		t.mu.Unlock()
+		t.handler.Refused(h)
+		return errors.New(h.Refused)
+	}
+	if h.Lane != lane || h.Cluster != t.opts.Cluster {
+		return fmt.Errorf("%s answered as cluster %q", tg.address, h.Cluster)
+	}
+	if lane == LaneRaft {
+		if err := t.handler.Greet(h); err != nil {
+			return err
+		}
+	}
+	t.answered(tg, h.Server)
+	l := t.linkTo(h.Server)
+	return t.drive(ctx, conn, r, l, lane)
+}
+
+func (t *Transport) linkTo(server uint64) *link {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	l := t.mu.links[server]
+	if l == nil {
+		l = &link{server: server}
+		for i := range l.lanes {
+			l.lanes[i] = newOutbox(laneBytesMax[i])
+		}
+		t.mu.links[server] = l
+	}
+	return l
+}
+
+// drive writes what waits in the lane's outbox, and pings, until the connection fails. The peer
+// answers pings on the same connection: one that is silent for long is as good as gone.
+func (t *Transport) drive(ctx context.Context, conn net.Conn, r *reader, l *link, lane Lane) error {
+	o := l.lanes[lane]
+	conn.SetDeadline(time.Time{}) // That of the greeting.
+	ctx, end := context.WithCancel(ctx)
+	defer end()
+	if !t.claim(conn, l, lane, end) {
+		// Two addresses lead to the same server: one connection is enough while it lives.
+		select {
+		case <-ctx.Done():
+		case <-time.After(redialMax):
+		}
+		return errors.New("connected already")
+	}
+	defer t.release(l, lane)
+	silent := make(chan error, 1)
+	t.wg.Go(func() {
+		for {
+			conn.SetReadDeadline(time.Now().Add(silenceMax))
+			if _, _, err := r.frame(); err != nil {
+				silent <- err
+				return
+			}
+		}
+	})
+	defer conn.Close()
+	ping := time.NewTicker(pingEvery)
+	defer ping.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case err := <-silent:
+			return err
+		case <-ping.C:
+			_ = o.append(kindPing, func(b []byte) []byte { return b })
+		case <-o.wake:
+			// A goroutine that is about to send more does so first.
+			runtime.Gosched()
+			o.offer()
+		}
+		if err := o.write(conn); err != nil {
+			return err
+		}
+	}
+}
+
+// claim makes the outbox take frames for this connection, unless another one has it.
+func (t *Transport) claim(conn net.Conn, l *link, lane Lane, end context.CancelFunc) bool {
+	if !l.lanes[lane].begin(conn) {
+		return false
+	}
+	l.mu.Lock()
+	l.end[lane] = end
+	l.alive++
+	up := l.alive == int(laneCount)
+	l.mu.Unlock()
+	if up {
+		t.handler.Up(l.server)
+	}
+	return true
+}
+
+func (t *Transport) release(l *link, lane Lane) {
+	l.lanes[lane].end()
+	l.mu.Lock()
+	l.end[lane] = nil
+	was := l.alive == int(laneCount)
+	l.alive--
+	l.mu.Unlock()
+	if was && t.ctx.Err() == nil {
+		t.handler.Down(l.server, false)
+	}
+}
+
+// reader reads frames from a connection.
+type reader struct{ r *bufio.Reader }
+
+// newReader starts with a small buffer: a connection that this server dialled or refused brings only a greeting and pongs.
+func newReader(conn net.Conn) *reader { return &reader{bufio.NewReader(conn)} }
+
+// enlarge prepares for traffic. Once the small buffer is drained, reads bypass it.
+func (r *reader) enlarge() { r.r = bufio.NewReaderSize(r.r, 64<<10) }
+
+func (r *reader) frame() (Kind, []byte, error) { return readFrame(r.r, frameBytesMax) }
+
+// ready reports whether the next frame is here already, so that reading it does not wait.
+func (r *reader) ready() bool {
+	n := r.r.Buffered()
+	if n < frameHeader {
+		return false
+	}
+	h, err := r.r.Peek(frameHeader)
+	return err == nil && uint64(n) >= frameHeader+uint64(binary.LittleEndian.Uint32(h))
+}
+
+func (r *reader) hello() (h Hello, err error) {
+	if s := r.stranger(); s != nil {
+		return h, s
+	}
+	// Before its greeting a peer is unauthenticated: nothing large is read from it.
+	kind, payload, err := readFrame(r.r, helloBytesMax)
+	if err != nil {
+		return h, err
+	}
+	if kind != kindHello {
+		return h, errors.New("the first frame is no greeting")
+	}
+	return h, json.Unmarshal(payload, &h)
+}
+
+func writeHello(conn net.Conn, h Hello) error {
+	b, err := json.Marshal(h)
+	if err != nil {
+		return err
+	}
+	_, err = conn.Write(appendFrame(nil, kindHello, func(dst []byte) []byte { return append(dst, b...) }))
+	return err
+}

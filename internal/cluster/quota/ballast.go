@@ -1,0 +1,122 @@
+package quota
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/sys/durable"
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// BallastDir is the directory of the ballast files, in the data directory.
+const BallastDir = "reserve"
+
+// The ledger keeps space free, but other programs on the same disk do not. With none left, not even deleted data can be
+// reclaimed: a checkpoint writes before it removes. So ballast files hold some of the space. They are removed a few at a time
+// when a write needs it, and created again when there is room.
+const (
+	ballastShare = 8 // the files take at most an eighth of the disk: on a small one the log needs a piece, and a checkpoint more
+	ballastMax   = 64 << 20
+	ballastPiece = 1 << 20     // one file; each count adds at most one
+	ballastTimes = 4           // steps in which they are removed
+	ballastAt    = 512 << 10   // they go when less than this is free beyond the backlog
+	ballastEvery = time.Second // between two steps, so that the freed space is used first
+	ballastDelay = time.Minute // from the start to the first file, on a large disk
+	ballastLarge = 1 << 30
+)
+
+// ballast is those files.
+type ballast struct {
+	fs  vfs.FS
+	dir string
+
+	pieces atomic.Int64
+	began  time.Time // of growing
+
+	// files is held while they are created or removed, which may take as long as the disk likes. Nobody waits for it.
+	files sync.Mutex
+	given time.Time // when some were given up last; under files
+}
+
+// open counts what is held from an earlier life.
+func (b *ballast) open(fsys vfs.FS, dir string, now time.Time) error {
+	b.fs, b.dir = fsys, filepath.Join(dir, BallastDir)
+	b.began = now
+	for ; ; b.pieces.Add(1) {
+		if _, err := b.fs.Stat(b.piece(b.pieces.Load())); errors.Is(err, fs.ErrNotExist) {
+			return nil
+		} else if err != nil {
+			return fmt.Errorf("look at the ballast: %w", err)
+		}
+	}
+}
+
+func (b *ballast) piece(n int64) string { return filepath.Join(b.dir, fmt.Sprintf("%02d", n)) }
+
+// pieces is how many there are to be.
+func pieces(diskBytes int64) int64 { return min(diskBytes/ballastShare, ballastMax) / ballastPiece }
+
+// bytes is what is held.
+func (b *ballast) bytes() int64 { return b.pieces.Load() * ballastPiece }
+
+// grow takes another piece, if it is time to.
+func (b *ballast) grow(diskBytes int64, now time.Time) error {
+	if b.pieces.Load() >= pieces(diskBytes) || diskBytes >= ballastLarge && now.Sub(b.began) < ballastDelay || !b.files.TryLock() {
+		return nil
+	}
+	defer b.files.Unlock()
+	err := durable.MakeDir(b.fs, b.dir)
+	if err == nil {
+		err = b.write(b.piece(b.pieces.Load()))
+	}
+	if err != nil {
+		return fmt.Errorf("write a ballast file: %w", err)
+	}
+	b.pieces.Add(1)
+	return nil
+}
+
+func (b *ballast) write(path string) error {
+	f, err := b.fs.Create(path, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(make([]byte, ballastPiece))
+	if err == nil {
+		err = f.Sync()
+	}
+	if err = errors.Join(err, f.Close()); err != nil {
+		_ = b.fs.Remove(path) // It is not counted.
+	}
+	return err
+}
+
+// giveUp removes some of the files, the last first, and returns how many bytes that frees; none while another one is
+// being made.
+func (b *ballast) giveUp(diskBytes int64, now time.Time) (freed int64, err error) {
+	if !b.files.TryLock() {
+		return 0, nil
+	}
+	defer b.files.Unlock()
+	if now.Sub(b.given) < ballastEvery {
+		return 0, nil
+	}
+	b.given = now
+	for range max(1, pieces(diskBytes)/ballastTimes) {
+		last := b.pieces.Load() - 1
+		if last < 0 {
+			break
+		}
+		if err := b.fs.Remove(b.piece(last)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return freed, fmt.Errorf("give up a part of the ballast: %w", err)
+		}
+		b.pieces.Store(last)
+		freed += ballastPiece
+	}
+	return freed, nil
+}

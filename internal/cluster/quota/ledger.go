@@ -1,0 +1,194 @@
+package quota
+
+import (
+	"fmt"
+	"log/slog"
+	"math"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// A disk that is quite full cannot even take what makes room: a delete has to be logged, and a file is removed only after a
+// checkpoint. So messages are refused while there is still space for checkpoints, compaction and the log's next segment: a fifth
+// of a small disk, at most 256 MiB, plus what waits in memory to be written.
+const (
+	keptFreeShare = 5
+	keptFreeMax   = 256 << 20
+
+	// With this much free space beyond the dirty bytes, an older count of them will do.
+	roomyBytes = 4 << 30
+)
+
+// Stores are the log and the engines of a server.
+type Stores interface {
+	Held() Bytes    // by the streams
+	Dirty() int64   // bytes of streams that wait in memory to be written
+	Backlog() int64 // bytes that the next checkpoints write; above 0 if one would free space
+	LogFull() bool  // the log waits for space
+}
+
+// Options say what a ledger accounts for.
+type Options struct {
+	FS     vfs.FS
+	Dir    string
+	Stores Stores
+	Limits func() (memory, file int64) // on what the streams hold, below 0 for none; may be nil
+	Logger *slog.Logger
+}
+
+// Ledger is the account of one server's room. One goroutine calls Count; any may call the other methods.
+type Ledger struct {
+	opts    Options
+	limits  *Budget
+	reached bool // a limit, at the last count
+
+	disk    balance
+	full    atomic.Bool // at the last count
+	tight   atomic.Bool
+	size    atomic.Int64
+	dirty   atomic.Int64
+	low     chan struct{}
+	ballast ballast
+}
+
+// NewLedger makes a ledger that admits everything until it is counted.
+func NewLedger(o Options) *Ledger {
+	l := &Ledger{opts: o, limits: NewBudget(), low: make(chan struct{}, 1)}
+	l.disk.Store(unlimited)
+	return l
+}
+
+// Open finds the ballast files of an earlier run. It comes before Count and Relieve.
+func (l *Ledger) Open(now time.Time) error { return l.ballast.open(l.opts.FS, l.opts.Dir, now) }
+
+// Admit charges a write that this server leads, and reports whether it may be proposed.
+func (l *Ledger) Admit(storage api.StorageKind, p *stream.Proposal) bool {
+	if !p.Stores() {
+		return true
+	}
+	n := int64(p.Len())
+	return l.takeDisk(n) && !l.opts.Stores.LogFull() && l.limits.take(storage, n) || onlyMarkers(p)
+}
+
+// Bars reports whether a follower should refuse a write rather than forward it, because its own room has run out. It charges nothing.
+func (l *Ledger) Bars(storage api.StorageKind, p *stream.Proposal) bool {
+	return (l.Full() || l.opts.Stores.LogFull() || l.limits.of(storage).Load() <= 0) && p.Stores() && !onlyMarkers(p)
+}
+
+// takeDisk charges a command twice, for the log and for the engine, and what they put around it.
+func (l *Ledger) takeDisk(n int64) bool {
+	if l.disk.take(2*n + 2<<10) {
+		return true
+	}
+	if !l.full.Load() {
+		select {
+		case l.low <- struct{}{}:
+		default:
+		}
+	}
+	return false
+}
+
+// Low signals that a count is due early: charges are estimates, and it may find room again.
+func (l *Ledger) Low() <-chan struct{} { return l.low }
+
+// Free is how many more bytes of messages the disk takes; ok is false if the file system does not say.
+func (l *Ledger) Free() (bytes int64, ok bool) {
+	n := l.disk.Load()
+	return max(0, n), n != unlimited
+}
+
+// Full reports whether the disk has no room for messages.
+func (l *Ledger) Full() bool { return l.disk.Load() < 0 }
+
+// Tight reports whether the disk is full or nearly so, and space should be reclaimed without delay.
+func (l *Ledger) Tight() bool { return l.tight.Load() || l.Full() || l.opts.Stores.LogFull() }
+
+// DiskBytes is the size of the whole disk, 0 if unknown.
+func (l *Ledger) DiskBytes() int64 { return l.size.Load() }
+
+// Count sets the balances right. Unless thorough, it skips what takes a visit to every stream and can hardly matter.
+func (l *Ledger) Count(now time.Time, thorough bool) error {
+	if l.opts.Limits != nil && (thorough || l.reached || l.limits.Drawn()) {
+		l.countHeld()
+	}
+	return l.countDisk(now, thorough)
+}
+
+func (l *Ledger) countHeld() {
+	var limits, held Bytes
+	limits.Memory, limits.File = l.opts.Limits()
+	l.limits.Recount(limits, func(report func(Bytes)) {
+		held = l.opts.Stores.Held()
+		report(held)
+	})
+	was := l.reached
+	l.reached = limits.Memory >= 0 && held.Memory >= limits.Memory || limits.File >= 0 && held.File >= limits.File
+	switch {
+	case l.reached && !was:
+		l.opts.Logger.Warn(fmt.Sprintf("Streams hold all that this server may hold (max_mem %d, max_file %d; left %d and %d bytes): messages are refused until something is removed or the limit is raised",
+			limits.Memory, limits.File, max(0, l.limits.memory.Load()), max(0, l.limits.file.Load())))
+	case was && !l.reached:
+		l.opts.Logger.Info("Streams hold less again than this server may hold")
+	}
+}
+
+func (l *Ledger) countDisk(now time.Time, thorough bool) (err error) {
+	free, size, ok := l.usage()
+	if !ok {
+		l.disk.Store(unlimited) // The log notices when the disk is full.
+		return nil
+	}
+	l.size.Store(size)
+	if thorough || !l.roomy(free) {
+		l.dirty.Store(l.opts.Stores.Dirty())
+	}
+	kept := min(size/keptFreeShare, keptFreeMax) + l.dirty.Load()
+	room := free - kept
+	if room > kept {
+		err = l.ballast.grow(size, now)
+	}
+	l.disk.Store(room)
+	l.tight.Store(room < kept)
+	switch full := room < 0; {
+	case l.full.Swap(full) == full:
+	case full:
+		l.opts.Logger.Error(fmt.Sprintf("Disk of %s is nearly full (%d MiB free): messages are refused until there is room; reads, deletes and purges go on", l.opts.Dir, free>>20))
+	default:
+		l.opts.Logger.Info(fmt.Sprintf("Disk of %s has room again (%d MiB free)", l.opts.Dir, free>>20))
+	}
+	return err
+}
+
+// Relieve removes some ballast if something has to be written and there is no space for it. The goroutine that writes
+// checkpoints must not be the caller: it may be the one that waits.
+func (l *Ledger) Relieve(now time.Time) error {
+	if l.ballast.bytes() == 0 {
+		return nil
+	}
+	free, size, ok := l.usage()
+	if !ok || l.roomy(free) {
+		return nil
+	}
+	if backlog := l.opts.Stores.Backlog(); backlog <= 0 && !l.opts.Stores.LogFull() || free >= backlog+ballastAt {
+		return nil
+	}
+	freed, err := l.ballast.giveUp(size, now)
+	if freed > 0 {
+		l.opts.Logger.Warn(fmt.Sprintf("Disk of %s has only %d KiB free: %d MiB held in its directory %q are given up, so that what is deleted can be given back",
+			l.opts.Dir, free>>10, freed>>20, BallastDir))
+	}
+	return err
+}
+
+func (l *Ledger) usage() (free, size int64, ok bool) {
+	du, err := l.opts.FS.GetDiskUsage(l.opts.Dir)
+	return int64(min(du.AvailBytes, math.MaxInt64)), int64(min(du.TotalBytes, math.MaxInt64)), err == nil
+}
+
+func (l *Ledger) roomy(free int64) bool { return free >= roomyBytes+l.dirty.Load() }

@@ -1,0 +1,201 @@
+package delivery
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/planted"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
+)
+
+// CreateLocal creates or updates an ephemeral consumer, which only this server knows of. accountMax is the account's limit, see
+// full. Nothing is delivered before answer has returned.
+func (s *Set) CreateLocal(source *stream.Stream, q *api.ConsumerCreateRequest, accountMax int, answer func(*api.ConsumerInfo, *api.Error)) {
+	s.await(q.Config.Name)
+	defer s.answered(q.Config.Name)
+	answer(s.createLocal(source, q, accountMax))
+}
+
+func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, accountMax int) (*api.ConsumerInfo, *api.Error) {
+	now := s.sched.clock.now()
+	cfg := q.Config
+	old := s.Get(cfg.Name)
+	same := func() bool {
+		was := old.Config()
+		return consumer.SameConfig(&was, &cfg)
+	}
+	if err := consumer.CheckAction(q.Action, old != nil, same); err != nil {
+		return nil, err
+	}
+	if old != nil {
+		return s.updateLocal(old, &cfg)
+	}
+	if _, ok := source.Consumers().Get(cfg.Name); ok {
+		return nil, api.ErrConsumerNameInUse
+	}
+	if s.full(accountMax) {
+		return nil, api.ErrMaximumConsumers
+	}
+	c, info := s.beginLocal(source, now, func(r storage.Reader) consumer.Spec {
+		spec := consumer.Spec{Config: cfg, Start: consumer.StartOf(r, &cfg)}
+		if consumer.HoldsFirst(&cfg) {
+			spec.First = source.Freeze()
+		}
+		return spec
+	}, &cfg)
+	if c == nil {
+		if s.Get(cfg.Name) == nil {
+			return nil, api.ErrUnavailable // The stream, or the server, is about to go, or can not be read.
+		}
+		return nil, api.ErrConsumerNameInUse
+	}
+	s.svc.revival.began(c, &cfg, false)
+	s.adviseAction(c.name, "CREATED", "create")
+	return info, nil
+}
+
+// beginLocal makes an ephemeral consumer of a configuration, and of what the spec says beside it.
+func (s *Set) beginLocal(source *stream.Stream, now int64, spec func(storage.Reader) consumer.Spec, cfg *api.ConsumerConfig) (*Consumer, *api.ConsumerInfo) {
+	c := &Consumer{set: s, source: source, name: cfg.Name, created: now, watches: cfg.DeliverSubject != "" && cfg.AckPolicy == api.AckNone}
+	var info *api.ConsumerInfo
+	if !s.begin(c, cfg, func(r storage.Reader) *consumer.Consumer {
+		what := spec(r)
+		what.Stream, what.Name, what.Created = s.group.Name(), cfg.Name, now
+		m := consumer.New(r, what, nil, now)
+		m.Bind(&consumer.Turn{Interest: s.interest, Now: now})
+		info = m.Info(now)
+		return m
+	}) {
+		return nil, nil
+	}
+	return c, info
+}
+
+// revive makes a consumer again that another server had, unless its name is taken meanwhile. See revival.
+func (s *Set) revive(source *stream.Stream, w *watch) {
+	spec := func(r storage.Reader) consumer.Spec {
+		if planted.WatchSkips.On() {
+			w.Delivered.Stream = r.State().LastSeq
+		}
+		return consumer.Spec{Config: w.Config, Start: w.Start, Delivered: w.Delivered}
+	}
+	if c, _ := s.beginLocal(source, s.sched.clock.now(), spec, &w.Config); c != nil {
+		s.svc.revival.began(c, &w.Config, true)
+		c.wake()
+	}
+}
+
+func (s *Set) updateLocal(c *Consumer, cfg *api.ConsumerConfig) (*api.ConsumerInfo, *api.Error) {
+	if err := c.checkUpdate(cfg); err != nil {
+		return nil, err
+	}
+	if c.replicated {
+		return nil, api.ErrConsumerNameInUse
+	}
+	c.update(cfg)
+	if c.source.Err() != nil {
+		return nil, api.ErrUnavailable
+	}
+	return c.Info(), nil
+}
+
+// checkUpdate refuses what can not change, and to turn away from a subscriber that is there.
+func (c *Consumer) checkUpdate(cfg *api.ConsumerConfig) *api.Error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	old := c.machine.Config()
+	if err := consumer.CheckUpdate(old, cfg); err != nil {
+		return err
+	}
+	if old.DeliverSubject != cfg.DeliverSubject && c.set.interest(old.DeliverAddress(), old.DeliverGroup) {
+		return api.ErrConsumerNameInUse
+	}
+	return nil
+}
+
+// full reports whether the stream has as many consumers as it may: by the tighter of its own limit and the account's, or
+// else by the server's.
+func (s *Set) full(accountMax int) bool {
+	limit := s.group.Config().MaxConsumers
+	if limit <= 0 || accountMax > 0 && accountMax < limit {
+		limit = accountMax
+	}
+	name := "the stream's or account's limit"
+	if limit <= 0 {
+		limit, name = s.svc.opts.Consumers, "jetstream { limits { default_max_consumers } }"
+	}
+	if limit <= 0 || s.Len() < limit {
+		return false
+	}
+	now := s.sched.clock.now()
+	if told := s.toldFull.Load(); now-told > int64(time.Minute) && s.toldFull.CompareAndSwap(told, now) {
+		s.svc.opts.Logger.Warn(fmt.Sprintf("Stream %s > %s has %d consumers, as many as it may by %s: new ones are refused", s.group.Account(), s.group.Name(), limit, name))
+	}
+	return true
+}
+
+// ErrLeaderElsewhere says that the log has created a consumer, and that another server leads now and delivers for it.
+var ErrLeaderElsewhere = errors.New("delivery: another server leads the stream")
+
+// CreateReplicated creates or updates a replicated consumer. The stream's log decides; what is known here only, such as who
+// listens, is checked before. Nothing is delivered before answer has returned.
+func (s *Set) CreateReplicated(q *api.ConsumerCreateRequest, accountMax int, answer func(*Consumer, error)) {
+	name := q.Config.Name
+	c := s.Get(name)
+	existed := c != nil
+	switch {
+	case existed && !c.replicated:
+		answer(nil, api.ErrConsumerNameInUse)
+		return
+	case existed && q.Action != api.ActionCreate:
+		if err := c.checkUpdate(&q.Config); err != nil {
+			answer(nil, err)
+			return
+		}
+	case !existed && q.Action != api.ActionUpdate && s.full(accountMax):
+		answer(nil, api.ErrMaximumConsumers)
+		return
+	}
+	command := s.svc.CreateCommand(&consumer.Create{Config: q.Config, Action: q.Action, Fresh: !existed})
+	s.await(name)
+	s.group.Propose(command, cluster.WaiterFunc(func(result any, err error) {
+		s.sched.do(func(*worker) {
+			defer s.answered(name)
+			answer(s.created(name, existed, result, err))
+		})
+	}))
+}
+
+// created finds the consumer once the log has decided.
+func (s *Set) created(name string, existed bool, result any, err error) (*Consumer, error) {
+	if err != nil {
+		return nil, err
+	}
+	if r := result.(*stream.Result); r.Err != nil {
+		return nil, r.Err
+	}
+	s.follow()
+	c := s.Get(name)
+	switch {
+	case c != nil:
+	case s.group.Gone():
+		return nil, api.ErrStreamNotFound
+	case s.group.IsLeader():
+		return nil, api.ErrConsumerNotFound // It was deleted at once.
+	default:
+		return nil, ErrLeaderElsewhere
+	}
+	if !existed {
+		s.adviseAction(name, "CREATED", "create")
+	} else if c.Config().Sourcing {
+		if _, err := c.Reset(0); err != nil { // The copy wants what it has not acknowledged, from the start.
+			return nil, err
+		}
+	}
+	return c, nil
+}

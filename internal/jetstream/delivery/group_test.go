@@ -1,0 +1,164 @@
+package delivery
+
+import (
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/jetstream/advisory"
+	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/storage/memory"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
+)
+
+// group is a replicated group of one, with a machine and without a log: what is proposed takes effect on a goroutine that owns the
+// machine, as it does in a replica. It is the Host of its consumers, too.
+type group struct {
+	t       testing.TB
+	account *broker.Account
+	service *Service
+	set     *Set
+	config  api.StreamConfig
+	machine *stream.Stream
+	index   uint64
+	turns   chan func() // of the owner
+}
+
+// bucket runs the consumers of an empty bucket.
+func bucket(t testing.TB) *group {
+	b := broker.New()
+	g := &group{t: t, account: b.Account("$G"), turns: make(chan func(), 1<<16)}
+	g.service = New(Options{
+		Logger: slog.New(slog.DiscardHandler), Advisories: &advisory.Publisher{Broker: b}, Understands: func(int) bool { return true },
+		CheckLevel: func(*broker.Msg) *api.Error { return nil },
+	})
+	var refused *api.Error
+	g.config, refused = (api.StreamConfig{Name: "KV_b", Subjects: []string{"$KV.b.>"}, MaxMsgsPerSubject: 1}).Normalize(false)
+	if refused != nil {
+		t.Fatal(refused)
+	}
+	var err error
+	if g.machine, err = stream.Open(memory.New(), replica.Entry{Index: 1, Term: 1}); err != nil {
+		t.Fatal(err)
+	}
+	g.index = 1
+	g.set = g.service.Open(g, g.account, g)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		for turn := range g.turns {
+			turn()
+		}
+	}()
+	t.Cleanup(func() {
+		g.set.Stop()
+		g.service.Close()
+		close(g.turns)
+		<-done
+	})
+	g.apply(stream.EncodeConfigure(&stream.Configure{Config: g.config, Revision: 1, Created: 1}))
+	return g
+}
+
+// entry has commands take effect together, as one log entry.
+func (g *group) entry(commands [][]byte, heard func(results []any)) {
+	g.turns <- func() {
+		g.index++
+		results, err := g.machine.Apply(replica.Entry{Index: g.index, Term: 1}, time.Now().UnixNano(), commands)
+		if err != nil {
+			g.t.Errorf("entry %d: %v", g.index, err)
+			return
+		}
+		g.set.Applied()
+		heard(results)
+	}
+}
+
+// apply waits until commands have taken effect, together.
+func (g *group) apply(commands ...[]byte) {
+	g.t.Helper()
+	done := make(chan []any)
+	g.entry(commands, func(results []any) { done <- results })
+	for _, r := range <-done {
+		if refused := r.(*stream.Result).Err; refused != nil {
+			g.t.Fatal(refused)
+		}
+	}
+}
+
+func (g *group) put(key string) { g.apply(stream.AppendPublish(nil, "$KV.b."+key, nil, []byte("v"))) }
+
+func (g *group) Account() string           { return g.account.Name() }
+func (g *group) Name() string              { return g.config.Name }
+func (g *group) Config() *api.StreamConfig { return &g.config }
+func (g *group) Machine() *stream.Stream   { return g.machine }
+func (g *group) Gone() bool                { return false }
+func (g *group) Servers() []uint64         { return []uint64{1} }
+func (g *group) Leader() uint64            { return 1 }
+func (g *group) IsLeader() bool            { return true }
+func (g *group) Term() uint64              { return 1 }
+func (g *group) ReadIndex(done func(error)) {
+	done(nil) // Who proposes hears of it once it has taken effect.
+}
+
+func (g *group) Propose(command []byte, w cluster.Waiter) {
+	g.entry([][]byte{append([]byte(nil), command...)}, func(results []any) { w.Done(results[0], nil) })
+}
+
+func (g *group) ProposeIn(_ uint64, command []byte, w cluster.Waiter) { g.Propose(command, w) }
+
+func (g *group) ClusterOf(bool, int64) *api.ClusterInfo { return nil }
+func (g *group) Elected(string)                         {}
+
+// durable makes a replicated consumer of the bucket.
+func (g *group) durable(name string) *Consumer {
+	g.t.Helper()
+	q := &api.ConsumerCreateRequest{Config: api.ConsumerConfig{Name: name, Durable: name, AckPolicy: api.AckExplicit, AckWait: time.Minute}}
+	consumer.Normalize(&q.Config, &g.config)
+	made := make(chan *Consumer)
+	g.set.CreateReplicated(q, 0, func(c *Consumer, err error) {
+		if err != nil {
+			g.t.Error(err)
+		}
+		made <- c
+	})
+	c := <-made
+	if c == nil {
+		g.t.FailNow()
+	}
+	return c
+}
+
+// sent is what a client gets.
+type sent struct{ reply, header, data string }
+
+func (g *group) listen(subject string) <-chan sent {
+	ch := make(chan sent, 1<<10)
+	g.account.Subscribe(subject, "", func(m *broker.Msg) { ch <- sent{m.Reply, string(m.Header), string(m.Data)} })
+	return ch
+}
+
+// pull asks a consumer for a message, and gives the subject for its acknowledgement up to the time: how often it was delivered, its
+// sequence, and the number of the delivery.
+func (g *group) pull(name string, ch <-chan sent) (reply string, count, seq, number int) {
+	g.t.Helper()
+	for g.account.Publish(nil, "$JS.API.CONSUMER.MSG.NEXT.KV_b."+name, "P", nil, []byte(`{"batch":1,"expires":5000000000}`)) == 0 {
+		time.Sleep(time.Millisecond) // It is being replaced.
+	}
+	select {
+	case m := <-ch:
+		if _, err := fmt.Sscanf(strings.ReplaceAll(m.reply, ".", " "), "$JS ACK KV_b "+name+" %d %d %d", &count, &seq, &number); err != nil {
+			g.t.Fatalf("%+v: %v", m, err)
+		}
+		return m.reply, count, seq, number
+	case <-time.After(10 * time.Second):
+		g.t.Fatal("nothing came")
+		panic("unreachable")
+	}
+}

@@ -1,0 +1,189 @@
+package mirror
+
+import (
+	"bytes"
+	"errors"
+	"strconv"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// inflow is what the consumer of an origin has sent and the copy does not hold yet. It finds out whether something is
+// missing by the consumer's own count of its deliveries, and keeps messages until they are settled, so that a copier that
+// begins again finds them here.
+type inflow struct {
+	named bool // the consumer is not recreated each time: it may send again what was sent, and somebody may reset it
+
+	count  uint64 // deliveries of the consumer so far
+	newest uint64 // sequence of the newest message that came, wanted or not; 0: none did
+	base   uint64 // everything up to it is settled
+	end    uint64 // everything up to it has come
+	msgs   []storage.Message
+	bytes  int
+	behind uint64 // messages that were still to come after the newest one
+
+	flow   []flowRequest
+	asked  string // the request that the consumer says it waits for, and was answered
+	stalls int    // how often it has said so
+	broken error  // nothing more may be taken: something is missing, or the consumer has gone
+}
+
+// flowRequest is answered once the copy holds everything that came before it.
+type flowRequest struct {
+	reply      string
+	seq, count uint64
+}
+
+var (
+	errInflowGap   = errors.New("messages of the origin were lost on the way")
+	errInflowEnded = errors.New("the origin's consumer has ended")
+	errInflowFull  = errors.New("the origin sends more than was agreed")
+)
+
+// inflowBytesMax bounds what is kept. Flow control ensures that less comes.
+const inflowBytesMax = 128 << 20
+
+// stallsMax is how often a consumer may say that it waits for an answer that it was given: then answers do not reach it.
+const stallsMax = 3
+
+// flowPrefix begins the subjects on which consumers wait for answers.
+const flowPrefix = "$JS.FC."
+
+func isFlow(subj string) bool {
+	return strings.HasPrefix(subj, flowPrefix) && subject.ValidLiteral(subj)
+}
+
+// begin makes it ready for a consumer that starts behind a sequence.
+func (f *inflow) begin(after uint64, named bool) { *f = inflow{named: named, base: after, end: after} }
+
+// starts takes what the answer to the consumer's creation says: there is nothing up to a sequence, and whether the
+// consumer outlives the connection.
+func (f *inflow) starts(after uint64, named bool) {
+	f.named = named
+	if f.count == 0 && after > f.end {
+		f.end = after
+	}
+}
+
+// take takes what came to the consumer's deliver subject.
+func (f *inflow) take(subj, reply string, header, data []byte) {
+	if f.broken != nil {
+		return
+	}
+	if status, ok := bytes.CutPrefix(header, []byte("NATS/1.0 ")); ok && len(data) == 0 {
+		if bytes.HasPrefix(status, []byte("100 ")) {
+			f.control(reply, header)
+		} else {
+			f.broken = errInflowEnded
+		}
+		return
+	}
+	s, ok := consumer.ParseSent(reply)
+	switch {
+	case !ok:
+		return // Somebody else's.
+	case s.Seq == f.count+1:
+	case s.Seq == 1 && f.named: // It was reset.
+	case s.Seq <= f.count && f.named: // Sent before it was reset.
+		return
+	default:
+		f.broken = errInflowGap
+		return
+	}
+	f.count, f.newest, f.behind = s.Seq, s.StreamSeq, s.Pending
+	f.asked, f.stalls = "", 0
+	if s.StreamSeq <= f.end {
+		return // The copy has it.
+	}
+	f.end = s.StreamSeq
+	if f.bytes += len(header) + len(data); f.bytes > inflowBytesMax {
+		f.broken = errInflowFull
+		return
+	}
+	f.msgs = append(f.msgs, storage.Message{
+		Seq: s.StreamSeq, Time: s.Time, Subject: subj, Header: bytes.Clone(header), Data: bytes.Clone(data),
+	})
+}
+
+// control takes a request for flow control or a heartbeat. The server of the origin may have us answer to a consumer, and nobody else.
+func (f *inflow) control(reply string, header []byte) {
+	if reply != "" {
+		if waits, _ := broker.SplitAddress(reply); isFlow(waits) {
+			f.flow = append(f.flow, flowRequest{reply: waits, seq: f.newest, count: f.count})
+		}
+		return
+	}
+	count, _ := strconv.ParseUint(string(stream.HeaderValue(header, "Nats-Last-Consumer")), 10, 64)
+	if count != f.count && count != 0 {
+		if !f.named || count > f.count {
+			f.broken = errInflowGap
+		}
+		return
+	}
+	waits := string(stream.HeaderValue(header, "Nats-Consumer-Stalled"))
+	if !isFlow(waits) {
+		f.asked, f.stalls = "", 0
+		if last, err := strconv.ParseUint(string(stream.HeaderValue(header, "Nats-Last-Stream")), 10, 64); err == nil && !f.named {
+			f.end = max(f.end, last)
+		}
+		return
+	}
+	for _, q := range f.flow {
+		if q.reply == waits {
+			return // It will be answered.
+		}
+	}
+	if waits != f.asked {
+		f.asked, f.stalls = waits, 0
+	}
+	if f.stalls++; f.stalls > stallsMax {
+		f.broken = api.ErrSourceConsumerStalled
+		return
+	}
+	f.flow = append(f.flow, flowRequest{reply: waits, seq: f.newest, count: f.count})
+}
+
+// page gives what there is from a sequence on, see original.
+func (f *inflow) page(from uint64) (msgs []storage.Message, through uint64) {
+	size := 0
+	for _, m := range f.msgs {
+		if m.Seq < from {
+			continue
+		}
+		if len(msgs) == pageMsgsMax || size >= pageBytesMax {
+			return msgs, through
+		}
+		msgs = append(msgs, m)
+		size += len(m.Header) + len(m.Data)
+		through = m.Seq
+	}
+	return msgs, max(f.end, from-1)
+}
+
+// settled forgets what the copy holds, and gives the flow control requests to be answered now.
+func (f *inflow) settled(through uint64) (answer []flowRequest) {
+	n := 0
+	for n < len(f.msgs) && f.msgs[n].Seq <= through {
+		f.bytes -= len(f.msgs[n].Header) + len(f.msgs[n].Data)
+		f.msgs[n] = storage.Message{}
+		n++
+	}
+	f.msgs = f.msgs[n:]
+	if len(f.msgs) == 0 {
+		f.msgs = nil
+	}
+	f.base = max(f.base, min(through, f.end))
+	for len(f.flow) > 0 && f.flow[0].seq <= through {
+		answer, f.flow = append(answer, f.flow[0]), f.flow[1:]
+	}
+	return answer
+}
+
+// lag is how many messages the copy does not hold yet.
+func (f *inflow) lag() uint64 { return f.behind + uint64(len(f.msgs)) }

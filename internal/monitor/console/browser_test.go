@@ -1,0 +1,154 @@
+package console_test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/test/process"
+)
+
+// users of the servers. The reader may look at one bucket and change nothing; the writer may change one branch.
+const users = `
+accounts {
+  APP {
+    jetstream: enabled
+    users: [
+      { user: ada, password: pw-ada }
+      { user: bob, password: pw-bob }
+      { user: writer, password: pw-writer, permissions: { publish: ["$SYS.REQ.USER.INFO", "$JS.>", "$KV.notes.team.>"] } }
+      { user: reader, password: pw-reader, permissions: {
+          publish: ["$SYS.REQ.USER.INFO", "$JS.API.STREAM.LIST", "$JS.API.STREAM.INFO.KV_shop", "$JS.API.DIRECT.GET.KV_shop", "$JS.API.DIRECT.GET.KV_shop.>",
+            "$JS.API.CONSUMER.*.KV_shop.>", "$JS.API.CONSUMER.CREATE.KV_shop", "$JS.FC.>"]
+          subscribe: "_INBOX.>" } }
+    ]
+  }
+  $SYS { users: [{ user: sys, password: pw-sys }] }
+}
+`
+
+const manyKeys = 1_000_000
+
+// TestInBrowser uses the console as people do, in Chromium, with a cluster of three processes.
+func TestInBrowser(t *testing.T) {
+	node, err := exec.LookPath("node")
+	if err != nil {
+		needs(t, "node", "install Node.js 20 or later")
+	}
+	if _, err := os.Stat("web/node_modules/playwright-core"); err != nil {
+		needs(t, "internal/monitor/console/web/node_modules", "run: make deps")
+	}
+	browser := findBrowser()
+	if browser == "" {
+		needs(t, "Chromium", "on Debian: apt-get install chromium")
+	}
+	servers := process.NewCluster(t, 3, users)
+
+	ctx, cancel := context.WithTimeout(context.Background(), 7*time.Minute)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, node, "--test", "--test-reporter=spec", "web/test/console.test.js")
+	control := httptest.NewServer(control(servers))
+	defer control.Close()
+	cmd.Env = append(os.Environ(), "CONSOLE_BROWSER="+browser, "CONSOLE_CONTROL="+control.URL, fmt.Sprint("CONSOLE_KEYS=", manyKeys), "CONSOLE_WAYS="+ways(t))
+	for i, s := range servers {
+		cmd.Env = append(cmd.Env, fmt.Sprintf("CONSOLE_%d=http://%s/console/", i, s.HTTP))
+	}
+	var out bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &out, &out
+	if err := cmd.Run(); err != nil {
+		t.Fatalf("%v\n%s", err, out.Bytes())
+	}
+	t.Logf("%s", out.Bytes())
+}
+
+func needs(t *testing.T, missing, install string) {
+	t.Helper()
+	if os.Getenv("CI") == "true" {
+		t.Fatalf("%s is missing; %s", missing, install)
+	}
+	t.Skipf("SKIPPED: %s is missing; %s", missing, install)
+}
+
+func findBrowser() string {
+	for _, name := range []string{os.Getenv("CHROMIUM"), "chromium", "chromium-browser", "google-chrome"} {
+		if path, err := exec.LookPath(name); name != "" && err == nil {
+			return path
+		}
+	}
+	return ""
+}
+
+// control lets the test in the browser do what its people can not: stop and start servers, and write the many keys.
+func control(servers []*process.Server) http.Handler {
+	var one sync.Mutex // A server belongs to one goroutine at a time.
+	do := func(f func(s *process.Server) error) http.HandlerFunc {
+		return func(w http.ResponseWriter, r *http.Request) {
+			one.Lock()
+			defer one.Unlock()
+			i, err := strconv.Atoi(r.URL.Query().Get("server"))
+			if err == nil {
+				err = f(servers[i])
+			}
+			if err != nil {
+				http.Error(w, err.Error(), http.StatusInternalServerError)
+			}
+		}
+	}
+	mux := http.NewServeMux()
+	mux.HandleFunc("/kill", do(func(s *process.Server) error { s.Kill(); return nil }))
+	mux.HandleFunc("/start", do((*process.Server).Start))
+	filled := make(chan error, 1)
+	mux.HandleFunc("/fill", do(func(s *process.Server) error {
+		go func() { filled <- fill(s.URL()) }()
+		return nil
+	}))
+	mux.HandleFunc("/filled", func(w http.ResponseWriter, _ *http.Request) {
+		if err := <-filled; err != nil {
+			http.Error(w, err.Error(), http.StatusInternalServerError)
+		}
+	})
+	return mux
+}
+
+// fill makes a bucket with more keys than a page could hold.
+func fill(url string) error {
+	nc, err := nats.Connect(url, nats.UserInfo("ada", "pw-ada"))
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	const pending = 10_000
+	js, err := jetstream.New(nc, jetstream.WithPublishAsyncMaxPending(2*pending))
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
+	defer cancel()
+	if _, err := js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "many", Storage: jetstream.MemoryStorage}); err != nil {
+		return err
+	}
+	for i := range manyKeys {
+		if _, err := js.PublishAsync(fmt.Sprintf("$KV.many.users.r%02d.u%07d", i%50, i), []byte(strconv.Itoa(i))); err != nil {
+			return err
+		}
+		if i%pending == pending-1 {
+			select {
+			case <-js.PublishAsyncComplete():
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,39 @@
+package disk
+
+import (
+	"errors"
+	"io/fs"
+	"runtime"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatkv/cleat/internal/sys/aio"
+)
+
+// writable is a file of the machine whose syncs do not hold up a server that runs on one processor.
+type writable struct {
+	vfs.File
+	name string
+}
+
+// Sync implements vfs.File.
+func (f *writable) Sync() error { return f.sync(false, f.File.Sync) }
+
+// SyncData implements vfs.File.
+func (f *writable) SyncData() error { return f.sync(true, f.File.SyncData) }
+
+func (f *writable) sync(dataOnly bool, plain func() error) error {
+	if runtime.GOMAXPROCS(0) > 1 {
+		return plain()
+	}
+	switch err := syncAsync(f.Fd(), dataOnly); {
+	case errors.Is(err, aio.ErrRefused):
+		return plain()
+	case err != nil:
+		return &fs.PathError{Op: "sync", Path: f.name, Err: err}
+	}
+	return nil
+}
+
+// syncAsync is a variable for tests.
+var syncAsync = aio.Sync
