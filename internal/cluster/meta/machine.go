@@ -89,48 +89,6 @@ type Machine struct {
 	frozen storage.Held
 }
 
-// Format is raised with each change after which the same commands leave other records; a new field of what a command
-// carries is one, for older servers drop it. See also FormatBase.
-//
-//	3  plans can be redirected
-//	4  servers say what they understand; streams have atomic batches and counters
-//	5  streams have schedules and fast batches, copy from other accounts and domains, and judge messages that are only traced; plans can be
-//	   cancelled by request
-//	6  commands about servers are conditional; the members of a stream in memory decide when it begins anew; a redirected plan can keep a replica
-const Format = 6
-
-// FormatBase is the format from which on machines leave the same records, and so are compared: what later formats add is used only
-// when all servers are recorded to understand it.
-const FormatBase = 5
-
-// The formats from which on all servers know a feature of streams.
-const (
-	FormatBatches   = 4 // atomic batches, counters
-	FormatSchedules = 5
-	FormatExternal  = 5 // origins in other accounts and domains, named consumers for them, sums of counters
-	FormatFast      = 5 // fast batches
-	FormatCancel    = 5 // see CancelPlan
-	FormatTrials    = 5 // of messages that are not to be stored
-	FormatCreated   = 5 // see consumer.Create
-	FormatPrior     = 6 // see JoinServer
-	FormatRefound   = 6 // see Refound, KindMemoryLost and Plan.Earlier
-	FormatStay      = 6 // see ChangeReplicas
-)
-
-// FormatOf is what all servers have to understand before a stream may have the configuration.
-func FormatOf(cfg *api.StreamConfig) int {
-	elsewhere := func(o *api.StreamSource) bool { return !o.Here() }
-	switch {
-	case cfg.AllowMsgSchedules, cfg.AllowBatchPublish:
-		return FormatSchedules
-	case slices.ContainsFunc(cfg.Origins(), elsewhere), cfg.AllowMsgCounter && len(cfg.Sources) > 0:
-		return FormatExternal
-	case cfg.AllowAtomicPublish, cfg.AllowMsgCounter:
-		return FormatBatches
-	}
-	return 0
-}
-
 // New opens the machine on what the engine holds. If the engine is new and genesis has a position,
 // that is recorded with the first servers; a member that joins later has no genesis and waits for
 // a snapshot.
