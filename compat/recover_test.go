@@ -57,7 +57,7 @@ func TestPromiseClusterRecover(t *testing.T) {
 		s.Kill()
 	}
 	out, err = recoverFrom(t, left)
-	if err == nil || !strings.Contains(out, "Server n2 could go on alone, without n0, n1") || !strings.Contains(out, "nothing was changed") {
+	if err == nil || !strings.Contains(out, "Server n2 can be recovered as a one-server cluster, without n0, n1") || !strings.Contains(out, "nothing was changed") {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	out, err = recoverFrom(t, left, "--i-accept-loss")

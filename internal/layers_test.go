@@ -66,8 +66,10 @@ const policy = `
 	# Tools.
 	wal, stream, ENGINES < cli/inspect;
 	kv, config < cli;
-	jetstream/backup, kv < cli/adopt;
-	monitor/console, cli/inspect, cli, cli/adopt, node < cmd/cleat;
+	cli, jetstream/backup < cli/kvclient < cli/adopt;
+	cli/kvclient, monitor < cli/clusterview;
+	config, sys/escape < node/logging, cli;
+	monitor/console, cli/inspect, cli/adopt, cli/clusterview, node, node/logging < cmd/cleat;
 `
 
 var groups = map[string][]string{

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/adopt"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/config"
 )
 
@@ -217,8 +218,8 @@ func (k *adoptCommand) move(do func(context.Context, *adoption) error) func(*cob
 			return cli.Usagef("--from and --server are the same server, %s", r.Conn.ConnectedUrlRedacted())
 		}
 		a := &adoption{clientRun: r, k: k, old: old, wanted: args}
-		a.oldSide = &adopt.Side{Conn: old.Conn, Prefix: connection{old}.apiPrefix(), Timeout: r.Timeout}
-		a.newSide = &adopt.Side{Conn: r.Conn, Prefix: r.apiPrefix(), Timeout: r.Timeout}
+		a.oldSide = &adopt.Side{Conn: old.Conn, Prefix: kvclient.Client{Session: old}.APIPrefix(), Timeout: r.Timeout}
+		a.newSide = &adopt.Side{Conn: r.Conn, Prefix: r.APIPrefix(), Timeout: r.Timeout}
 		if stored != nil {
 			if err := stored.settle(ctx, a.oldSide, args); err != nil {
 				return err

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
 // connectionFlags adds the connection flags to root, so that they may stand before or after a
@@ -44,7 +45,7 @@ func (k *client) addOutputFlag(cmd *cobra.Command) {
 
 // clientRun is one run of a command: its connection, its output, its user.
 type clientRun struct {
-	connection
+	kvclient.Client
 	out   *cli.Printer
 	style cli.Style
 	ask   *cli.Prompter
@@ -61,10 +62,10 @@ func (k *client) run(do func(ctx context.Context, r *clientRun, args []string) e
 		}
 		defer session.Close()
 		r := &clientRun{
-			connection: connection{session},
-			out:        cli.NewPrinter(os.Stdout, k.format),
-			style:      cli.StyleFor(os.Stdout, session.Colors),
-			ask:        &cli.Prompter{In: os.Stdin, Out: os.Stdout, Context: session.Context},
+			Client: kvclient.Client{Session: session},
+			out:    cli.NewPrinter(os.Stdout, k.format),
+			style:  cli.StyleFor(os.Stdout, session.Colors),
+			ask:    &cli.Prompter{In: os.Stdin, Out: os.Stdout, Context: session.Context},
 		}
 		err = do(ctx, r, args)
 		if flushErr := r.out.Flush(); err == nil {

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/clusterview"
 	"github.com/cleatkv/cleat/internal/cluster"
 )
 
@@ -19,23 +20,23 @@ func (k *clusterCommand) recoverCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:         "recover --from DIRECTORY [--i-accept-loss]",
 		Annotations: offline,
-		Short:       "Go on from one server when most are lost for good",
-		Long: `Makes the server of a data directory a cluster of its own, with all that it has: for when the majority of the servers
-is lost for good and there is no other way. While a majority can be brought back, bring it back instead.
+		Short:       "Rebuild a cluster from one server after permanent loss of quorum",
+		Long: `Turns the server in a data directory into a new one-server cluster that keeps its data. Use it only as a last resort,
+when a majority of the servers is permanently lost. If you can restore a majority, do that instead.
 
-What only the lost servers had is lost: writes that they acknowledged without this one, and buckets and streams that
-have no replica here. Without --i-accept-loss the command only says what there is, and changes nothing.
+Data that existed only on the lost servers is lost: writes acknowledged without this server, and buckets and streams
+with no replica here. Without --i-accept-loss, the command reports what would be kept and changes nothing.
 
-The server has to be stopped, and so have all others: whatever is left of them is of the old cluster, which must not
-serve any more. A server of the old cluster that meets the new one is refused, and stops. New servers with empty
-directories join as ever, and buckets get as many replicas as they had.`,
+Stop this server and all others first, because the old cluster must not serve clients again. A server of the old
+cluster that contacts the new one is refused and stops. New servers with empty data directories join as usual, and
+buckets regain their configured number of replicas.`,
 		Example: `  cleat cluster recover --from /var/lib/cleat
   cleat cluster recover --from /var/lib/cleat --i-accept-loss`,
 		Args: cobra.NoArgs,
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if from == "" {
-			return cli.Usagef("--from is missing: the data directory of the server that is left")
+			return cli.Usagef("--from is required: give the data directory of the surviving server")
 		}
 		dir, err := filepath.Abs(from)
 		if err != nil {
@@ -59,49 +60,48 @@ directories join as ever, and buckets get as many replicas as they had.`,
 		return errors.Join(err, out.Flush(), accepted(accept))
 	}
 	key.add(cmd)
-	cmd.Flags().StringVar(&from, "from", "", "data `DIRECTORY` (store_dir) of the server that is left")
-	cmd.Flags().BoolVar(&accept, "i-accept-loss", false, "do it, and give up for good what only the other servers had")
+	cmd.Flags().StringVar(&from, "from", "", "data `DIRECTORY` (store_dir) of the surviving server")
+	cmd.Flags().BoolVar(&accept, "i-accept-loss", false, "recover, and permanently discard the data that only the other servers had")
 	return cmd
 }
 
-// accepted is the error of a command that was not told to do anything: a script that has forgotten the flag
-// must not go on as if it were done.
+// accepted fails a dry run, so that a script that omits the flag does not continue as if recovery had happened.
 func accepted(accept bool) error {
 	if accept {
 		return nil
 	}
 	return &cli.Error{Code: cli.ExitConflict, Err: errors.New("nothing was changed"), Hints: []string{
-		"keep a copy of the directory, and stop whatever is left of the other servers",
-		"to go on from this server, and give up what is lost: --i-accept-loss"}}
+		"back up the directory and stop any remaining servers",
+		"to recover from this server and accept the loss, add --i-accept-loss"}}
 }
 
-// printRecovery writes for people what a server goes on with.
+// printRecovery prints the outcome of a recovery as text.
 func printRecovery(out *cli.Printer, r *cluster.Recovery) {
 	switch {
 	case r.Server == "":
-		out.Printf("An interrupted recovery was ended: cluster %s, which was %s\n", r.Cluster, r.Former)
+		out.Printf("Completed an interrupted recovery: cluster %s (was %s)\n", r.Cluster, r.Former)
 		return
 	case r.Cluster == "":
-		out.Printf("Server %s could go on alone, without %s\n", r.Server, strings.Join(r.Removed, ", "))
+		out.Printf("Server %s can be recovered as a one-server cluster, without %s\n", r.Server, strings.Join(r.Removed, ", "))
 	default:
-		out.Printf("Server %s goes on alone, without %s, as cluster %s, which was %s\n", r.Server, strings.Join(r.Removed, ", "), r.Cluster, r.Former)
+		out.Printf("Server %s was recovered without %s, as cluster %s (was %s)\n", r.Server, strings.Join(r.Removed, ", "), r.Cluster, r.Former)
 	}
 	for i := range r.Streams {
 		s := &r.Streams[i]
-		what := title(s.Stream)
+		what := clusterview.Title(s.Stream)
 		if s.Account != "$G" {
 			what += " of account " + s.Account
 		}
 		switch s.Outcome {
 		case cluster.OutcomeKept:
-			out.Printf("  %s: kept, %s, last sequence %d\n", what, plural(int(s.Messages), "message"), s.LastSeq)
+			out.Printf("  %s: kept, %s, last sequence %d\n", what, cli.Plural(int(s.Messages), "message"), s.LastSeq)
 		case cluster.OutcomeEmpty:
-			out.Printf("  %s: starts empty, since it is kept in memory\n", what)
+			out.Printf("  %s: starts empty, because it uses memory storage\n", what)
 		default:
 			out.Printf("  %s: LOST: %s\n", what, s.Why)
 		}
 	}
 	if r.Cluster != "" {
-		out.Printf("Start the server. Others join it with empty data directories; those of the old cluster are refused.\n")
+		out.Printf("Start the server. New servers join with empty data directories; servers of the old cluster are refused.\n")
 	}
 }

@@ -182,10 +182,10 @@ no_auth_user: main`)
 	})
 
 	sys.expect(0, []string{"Cluster C", "n0", "n1", "n2", config.Version, "meta leader", "3 servers of 3 online", "4 streams", "No problems"}, "cluster", "status")
-	user.expect(0, []string{"Cluster C", "n0", "n1", "n2", config.Version, "Seen from account MAIN"}, "cluster", "status")
+	user.expect(0, []string{"Cluster C", "n0", "n1", "n2", config.Version, "Showing account MAIN"}, "cluster", "status")
 	user.expect(0, []string{"OK: 3 servers, 4 streams"}, "cluster", "check")
 	sys.expect(0, []string{"OK: 3 servers, meta leader n", "4 streams"}, "cluster", "check", "--servers", "3")
-	sys.expect(1, []string{"WARNING: servers that answer: 3, expected: 5"}, "cluster", "check", "--servers", "5")
+	sys.expect(1, []string{"WARNING: 3 servers online, expected 5"}, "cluster", "check", "--servers", "5")
 
 	nc := servers[0].Connect(t, nats.UserInfo("sys", "sys"))
 	persist(t, func() error { return raftz(t, nc) })
@@ -199,20 +199,20 @@ no_auth_user: main`)
 		if err := json.Unmarshal([]byte(out), &peers); err != nil || len(peers) != 3 || peers[0].Role != "leader" || peers[0].Bucket != "B0" {
 			return errors.Join(err, errors.New(out))
 		}
-		return user.try(0, []string{peers[1].Server + " leads bucket B0 now, after " + peers[0].Server}, "cluster", "step-down", "B0", "--to", peers[1].Server)
+		return user.try(0, []string{peers[1].Server + " now leads bucket B0 (was " + peers[0].Server}, "cluster", "step-down", "B0", "--to", peers[1].Server)
 	})
 	user.expect(1, []string{`preferred server "n9" not known`}, "cluster", "step-down", "B0", "--to", "n9")
-	user.expect(3, []string{"no bucket and no stream: nope"}, "cluster", "step-down", "nope")
-	user.expect(6, []string{"only users of the system account"}, "cluster", "step-down", "meta")
-	user.expect(6, []string{"only users of the system account"}, "cluster", "remove", "n1")
-	sys.expect(0, []string{"leads the cluster now, after n"}, "cluster", "step-down", "meta")
+	user.expect(3, []string{"bucket or stream not found: nope"}, "cluster", "step-down", "nope")
+	user.expect(6, []string{"requires a user of the system account"}, "cluster", "step-down", "meta")
+	user.expect(6, []string{"requires a user of the system account"}, "cluster", "remove", "n1")
+	sys.expect(0, []string{"now leads the meta group (was n"}, "cluster", "step-down", "meta")
 
 	persist(t, func() error {
 		return errors.Join(
 			user.lead("n0", "B0", "B1", "B2", "B3"),
 			user.try(0, []string{"n1 would lead", "n2 would lead"}, "cluster", "balance", "--dry-run"),
-			user.try(0, []string{"n1 leads", "n2 leads"}, "cluster", "balance"),
-			user.try(0, []string{"as evenly as they can be"}, "cluster", "balance"),
+			user.try(0, []string{"n1 now leads", "n2 now leads"}, "cluster", "balance"),
+			user.try(0, []string{"already balanced"}, "cluster", "balance"),
 		)
 	})
 	balanceAll(t, tool{t, exe, "nats://other:other@" + servers[0].Addr}, sys, user)
@@ -226,12 +226,12 @@ no_auth_user: main`)
 	}
 	name := fmt.Sprint("n", lost)
 	servers[lost].Kill()
-	sys.expect(1, []string{"WARNING: server " + name + " does not answer, and with it 4 replicas"}, "cluster", "check")
+	sys.expect(1, []string{"WARNING: server " + name + " is unreachable (4 replicas offline)"}, "cluster", "check")
 	user.expect(0, []string{"OFFLINE, seen", "warning: server " + name}, "cluster", "status")
 	sys.expect(4, []string{"is still needed", "bucket SOLO of account MAIN has its only replica there"}, "cluster", "remove", fmt.Sprint("n", owner))
 	sys.expect(2, []string{"without a terminal"}, "cluster", "remove", name)
-	sys.expect(3, []string{"no server of the cluster is called n9"}, "cluster", "remove", "n9")
-	sys.expect(0, []string{"Server " + name + " does not belong to cluster C any more"}, "cluster", "remove", name, "--force")
+	sys.expect(3, []string{"the cluster has no server named n9"}, "cluster", "remove", "n9")
+	sys.expect(0, []string{"Server " + name + " was removed from cluster C"}, "cluster", "remove", name, "--force")
 	sys.expect(0, []string{"2 servers of 2 online"}, "cluster", "status")
 
 	// Without a majority nothing works, and a server that still answers says so.
@@ -253,10 +253,10 @@ func balanceAll(t *testing.T, other, sys, user tool) {
 			user.try(0, nil, "cluster", "balance"),
 			other.lead("n1", "O0", "O1", "O2"),
 			// Alone each account has nothing to move, or moves its own.
-			user.try(0, []string{"as evenly as they can be"}, "cluster", "balance", "--dry-run"),
-			sys.try(0, []string{"would lead bucket ", " of account ", ", after n1"}, "cluster", "balance", "--dry-run"),
-			sys.try(0, []string{" leads bucket ", " of account ", " now, after n1"}, "cluster", "balance"),
-			sys.try(0, []string{"The leaders of 7 streams are spread as evenly as they can be"}, "cluster", "balance"),
+			user.try(0, []string{"already balanced"}, "cluster", "balance", "--dry-run"),
+			sys.try(0, []string{"would lead bucket ", " of account ", "(currently n1)"}, "cluster", "balance", "--dry-run"),
+			sys.try(0, []string{" leads bucket ", " of account ", "(was n1)"}, "cluster", "balance"),
+			sys.try(0, []string{"The leaders of 7 streams are already balanced"}, "cluster", "balance"),
 		)
 	})
 	for i := range 3 {

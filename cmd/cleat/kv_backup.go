@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
@@ -77,7 +78,7 @@ type backupInfo struct {
 
 func (r *clientRun) backup(ctx context.Context, bucket, dir string) (err error) {
 	if _, err := r.JS.KeyValue(ctx, bucket); err != nil {
-		return explain(err, bucket, "")
+		return kvclient.Explain(err, bucket, "")
 	}
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return &cli.Error{Code: cli.ExitUsage, Err: err, Hints: []string{"a backup goes into a directory that is not there yet"}}
@@ -94,7 +95,7 @@ func (r *clientRun) backup(ctx context.Context, bucket, dir string) (err error) 
 	defer f.Close()
 	info, size, err := r.receiveBackup(ctx, kv.StreamName(bucket), f)
 	if err != nil {
-		return explain(err, bucket, "")
+		return kvclient.Explain(err, bucket, "")
 	}
 	meta, err := json.MarshalIndent(info, "", "  ")
 	if err != nil {
@@ -111,7 +112,7 @@ func (r *clientRun) backup(ctx context.Context, bucket, dir string) (err error) 
 }
 
 // receiveBackup asks for a backup and writes it to w.
-func (c connection) receiveBackup(ctx context.Context, stream string, w io.Writer) (info *backupInfo, size int64, err error) {
+func (c *clientRun) receiveBackup(ctx context.Context, stream string, w io.Writer) (info *backupInfo, size int64, err error) {
 	inbox := nats.NewInbox()
 	sub, err := c.Conn.SubscribeSync(inbox)
 	if err != nil {
@@ -126,7 +127,7 @@ func (c connection) receiveBackup(ctx context.Context, stream string, w io.Write
 		return nil, 0, err
 	}
 	info = new(backupInfo)
-	if err := c.streamRequest(ctx, "STREAM.SNAPSHOT."+stream, request, info); err != nil {
+	if err := c.Request(ctx, "STREAM.SNAPSHOT."+stream, request, info); err != nil {
 		return nil, 0, err
 	}
 	for {
@@ -152,7 +153,7 @@ func (c connection) receiveBackup(ctx context.Context, stream string, w io.Write
 	}
 }
 
-func (c connection) nextChunk(ctx context.Context, sub *nats.Subscription) (*nats.Msg, error) {
+func (c *clientRun) nextChunk(ctx context.Context, sub *nats.Subscription) (*nats.Msg, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	return sub.NextMsgWithContext(ctx)
@@ -182,11 +183,11 @@ func (r *clientRun) restore(ctx context.Context, dir string) error {
 	}
 	defer f.Close()
 	if err := r.sendBackup(ctx, what.Config.Name, meta, f); err != nil {
-		return explain(err, bucket, "")
+		return kvclient.Explain(err, bucket, "")
 	}
 	kv, err := r.JS.KeyValue(ctx, bucket)
 	if err != nil {
-		return explain(err, bucket, "")
+		return kvclient.Explain(err, bucket, "")
 	}
 	return r.showStatus(ctx, kv)
 }
@@ -203,11 +204,11 @@ func openArchive(dir string) (*os.File, error) {
 }
 
 // sendBackup sends a backup piece by piece, each when the server has taken the one before.
-func (c connection) sendBackup(ctx context.Context, stream string, meta []byte, archive io.Reader) error {
+func (c *clientRun) sendBackup(ctx context.Context, stream string, meta []byte, archive io.Reader) error {
 	var to struct {
 		Subject string `json:"deliver_subject"`
 	}
-	if err := c.streamRequest(ctx, "STREAM.RESTORE."+stream, meta, &to); err != nil {
+	if err := c.Request(ctx, "STREAM.RESTORE."+stream, meta, &to); err != nil {
 		return err
 	}
 	chunk := make([]byte, backupChunk)
@@ -223,7 +224,7 @@ func (c connection) sendBackup(ctx context.Context, stream string, meta []byte, 
 		case err != nil:
 			return err
 		case n == 0 || len(m.Data) > 0: // The last one, or a refusal.
-			return decodeAnswer(m.Data, new(struct{}))
+			return kvclient.DecodeReply(m.Data, new(struct{}))
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
 // bucketFlags are the configuration flags of add and edit.
@@ -146,7 +147,7 @@ func (k *kvCommand) addCommand() *cobra.Command {
 				return r.explainExists(ctx, cfg)
 			}
 			if err != nil {
-				return explain(err, args[0], "")
+				return kvclient.Explain(err, args[0], "")
 			}
 			r.settle(ctx, kv)
 			return r.showStatus(ctx, kv)
@@ -224,7 +225,7 @@ func (k *kvCommand) editCommand() *cobra.Command {
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			kv, err := r.JS.KeyValue(ctx, args[0])
 			if err != nil {
-				return explain(err, args[0], "")
+				return kvclient.Explain(err, args[0], "")
 			}
 			info, err := streamInfo(ctx, kv)
 			if err != nil {
@@ -232,7 +233,7 @@ func (k *kvCommand) editCommand() *cobra.Command {
 			}
 			kv, err = r.JS.UpdateKeyValue(ctx, b.edited(args[0], &info.Config))
 			if err != nil {
-				return explain(err, args[0], "")
+				return kvclient.Explain(err, args[0], "")
 			}
 			return r.showStatus(ctx, kv)
 		}),
@@ -293,7 +294,7 @@ func (r *clientRun) deleteBucket(ctx context.Context, bucket string, force bool)
 		return err
 	}
 	if err := r.JS.DeleteKeyValue(ctx, bucket); err != nil {
-		return explain(err, bucket, "")
+		return kvclient.Explain(err, bucket, "")
 	}
 	if r.out.Structured() {
 		return r.out.Object(deletedRecord{bucket, true})
@@ -320,7 +321,7 @@ func (k *kvCommand) compactCommand() *cobra.Command {
 func (r *clientRun) compact(ctx context.Context, bucket string, force bool) error {
 	kv, err := r.JS.KeyValue(ctx, bucket)
 	if err != nil {
-		return explain(err, bucket, "")
+		return kvclient.Explain(err, bucket, "")
 	}
 	before, err := streamInfo(ctx, kv)
 	if err != nil {
@@ -331,7 +332,7 @@ func (r *clientRun) compact(ctx context.Context, bucket string, force bool) erro
 		return err
 	}
 	if err := kv.PurgeDeletes(ctx); err != nil {
-		return explain(err, bucket, "")
+		return kvclient.Explain(err, bucket, "")
 	}
 	if !r.out.Structured() {
 		return nil

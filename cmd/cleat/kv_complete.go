@@ -3,12 +3,12 @@ package main
 import (
 	"context"
 	"io"
-	"slices"
 	"strings"
 	"time"
 
-	"github.com/nats-io/nats.go/jetstream"
 	"github.com/spf13/cobra"
+
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
 // A completion asks the server, with the connection flags already on the command line. It must be
@@ -28,8 +28,8 @@ func (k *client) completeBucket(cmd *cobra.Command, args []string, prefix string
 
 // completeBuckets completes the name of a bucket.
 func (k *client) completeBuckets(_ *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
-	return k.complete(prefix, func(ctx context.Context, c connection) []string {
-		names, _ := c.bucketNames(ctx)
+	return k.complete(prefix, func(ctx context.Context, c kvclient.Client) []string {
+		names, _ := c.BucketNames(ctx)
 		return names
 	})
 }
@@ -45,15 +45,15 @@ func (k *kvCommand) completeKey(cmd *cobra.Command, args []string, prefix string
 	case 0:
 		return k.completeBuckets(cmd, args, prefix)
 	case 1:
-		return k.complete(prefix, func(ctx context.Context, c connection) []string {
-			return c.keysWithPrefix(ctx, args[0], prefix)
+		return k.complete(prefix, func(ctx context.Context, c kvclient.Client) []string {
+			return c.KeysWithPrefix(ctx, args[0], prefix, completionsMax)
 		})
 	default:
 		return nil, cobra.ShellCompDirectiveNoFileComp
 	}
 }
 
-func (k *client) complete(prefix string, list func(context.Context, connection) []string) ([]string, cobra.ShellCompDirective) {
+func (k *client) complete(prefix string, list func(context.Context, kvclient.Client) []string) ([]string, cobra.ShellCompDirective) {
 	ctx, cancel := context.WithTimeout(context.Background(), completionTimeout)
 	defer cancel()
 	k.options.Timeout = completionTimeout
@@ -63,40 +63,10 @@ func (k *client) complete(prefix string, list func(context.Context, connection) 
 	}
 	defer session.Close()
 	var matches []string
-	for _, name := range list(ctx, connection{session}) {
+	for _, name := range list(ctx, kvclient.Client{Session: session}) {
 		if strings.HasPrefix(name, prefix) {
 			matches = append(matches, name)
 		}
 	}
 	return matches, cobra.ShellCompDirectiveNoFileComp
-}
-
-// keysWithPrefix is the first keys found that start with prefix, sorted. The server is asked only for
-// those under the tokens that are complete.
-func (c connection) keysWithPrefix(ctx context.Context, bucket, prefix string) []string {
-	kv, err := c.JS.KeyValue(ctx, bucket)
-	if err != nil {
-		return nil
-	}
-	filter := ">"
-	if i := strings.LastIndexByte(prefix, '.'); i >= 0 {
-		filter = prefix[:i+1] + ">"
-	}
-	w, err := kv.Watch(ctx, filter, jetstream.IgnoreDeletes(), jetstream.MetaOnly())
-	if err != nil {
-		return nil
-	}
-	var keys []string
-	// Some completions are better than none: an error shows with the command itself.
-	_ = c.initial(ctx, w, func(e jetstream.KeyValueEntry) error {
-		if strings.HasPrefix(e.Key(), prefix) {
-			keys = append(keys, e.Key())
-		}
-		if len(keys) == completionsMax {
-			return io.EOF // Enough.
-		}
-		return nil
-	})
-	slices.Sort(keys)
-	return keys
 }

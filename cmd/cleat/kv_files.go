@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
@@ -28,7 +29,7 @@ const writersMax = 32
 func entriesOf(ctx context.Context, r *clientRun, bucket, pattern string, markers bool) (map[string]jetstream.KeyValueEntry, error) {
 	b, err := r.JS.KeyValue(ctx, bucket)
 	if err != nil {
-		return nil, explain(err, bucket, pattern)
+		return nil, kvclient.Explain(err, bucket, pattern)
 	}
 	var opts []jetstream.WatchOpt
 	if !markers {
@@ -36,14 +37,14 @@ func entriesOf(ctx context.Context, r *clientRun, bucket, pattern string, marker
 	}
 	w, err := b.Watch(ctx, pattern, opts...)
 	if err != nil {
-		return nil, explain(err, bucket, pattern)
+		return nil, kvclient.Explain(err, bucket, pattern)
 	}
 	found := make(map[string]jetstream.KeyValueEntry)
-	err = r.initial(ctx, w, func(e jetstream.KeyValueEntry) error {
+	err = r.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
 		found[e.Key()] = e
 		return nil
 	})
-	return found, explain(err, bucket, pattern)
+	return found, kvclient.Explain(err, bucket, pattern)
 }
 
 // patternOf is the optional argument i: a key, or a pattern of keys.
@@ -95,7 +96,7 @@ The file is one mapping from keys to values. A value that is no text is written 
 			if err := os.WriteFile(file, b.Bytes(), 0o600); err != nil { // There may be secrets in it.
 				return err
 			}
-			fmt.Fprintf(os.Stderr, "%s of %s written to %s\n", plural(len(entries), "key"), args[0], file)
+			fmt.Fprintf(os.Stderr, "%s of %s written to %s\n", cli.Plural(len(entries), "key"), args[0], file)
 			return nil
 		}),
 	}
@@ -238,7 +239,7 @@ Each key is changed only if it is still as it was then. What somebody else has c
 			if dry || len(changes) == 0 {
 				return reportImport(r, args[0], changes, nil)
 			}
-			if err := r.confirm(ctx, force, fmt.Sprintf("Change %s of bucket %s?", plural(len(changes), "key"), args[0]), "Skipping import"); err != nil {
+			if err := r.confirm(ctx, force, fmt.Sprintf("Change %s of bucket %s?", cli.Plural(len(changes), "key"), args[0]), "Skipping import"); err != nil {
 				return err
 			}
 			results, err := makeChanges(ctx, r, args[0], changes)
@@ -273,7 +274,7 @@ type changeResult struct {
 func makeChanges(ctx context.Context, r *clientRun, bucket string, changes []keyChange) ([]changeResult, error) {
 	b, err := r.JS.KeyValue(ctx, bucket)
 	if err != nil {
-		return nil, explain(err, bucket, "")
+		return nil, kvclient.Explain(err, bucket, "")
 	}
 	results := make([]changeResult, len(changes))
 	next := make(chan int)
@@ -308,7 +309,7 @@ func reportImport(r *clientRun, bucket string, changes []keyChange, results []ch
 			if cli.IsWrongSequence(err) {
 				text = "changed by somebody else meanwhile"
 			} else if first == nil {
-				first = explain(err, bucket, c.key)
+				first = kvclient.Explain(err, bucket, c.key)
 			}
 			records[i].Error = &text
 			failed = append(failed, c.key+": "+text)
@@ -332,7 +333,7 @@ func reportImport(r *clientRun, bucket string, changes []keyChange, results []ch
 	if more := len(failed) - len(shown); more > 0 {
 		shown = append(shown[:len(shown):len(shown)], fmt.Sprintf("and %d more: -o json lists all", more))
 	}
-	return &cli.Error{Code: code, Err: fmt.Errorf("%d of %s not changed", len(failed), plural(len(changes), "key")),
+	return &cli.Error{Code: code, Err: fmt.Errorf("%d of %s not changed", len(failed), cli.Plural(len(changes), "key")),
 		Hints: append(shown, "import again to see what is left to do")}
 }
 
@@ -477,5 +478,5 @@ func sizeOf(s *sideOf) string {
 	if s == nil {
 		return "none"
 	}
-	return plural(s.Length, "byte")
+	return cli.Plural(s.Length, "byte")
 }

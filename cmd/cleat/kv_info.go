@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
 func (k *kvCommand) infoCommand() *cobra.Command {
@@ -34,7 +35,7 @@ func (k *kvCommand) infoCommand() *cobra.Command {
 			}
 			kv, err := r.JS.KeyValue(ctx, args[0])
 			if err != nil {
-				return explain(err, args[0], "")
+				return kvclient.Explain(err, args[0], "")
 			}
 			return r.showStatus(ctx, kv)
 		}),
@@ -42,9 +43,9 @@ func (k *kvCommand) infoCommand() *cobra.Command {
 }
 
 func (r *clientRun) selectBucket(ctx context.Context) (string, error) {
-	names, err := r.bucketNames(ctx)
+	names, err := r.BucketNames(ctx)
 	if err != nil {
-		return "", explain(err, "", "")
+		return "", kvclient.Explain(err, "", "")
 	}
 	if len(names) == 0 {
 		return "", &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("no KV buckets found"),
@@ -57,7 +58,7 @@ func (r *clientRun) selectBucket(ctx context.Context) (string, error) {
 func streamInfo(ctx context.Context, kv jetstream.KeyValue) (*jetstream.StreamInfo, error) {
 	status, err := kv.Status(ctx)
 	if err != nil {
-		return nil, explain(err, kv.Bucket(), "")
+		return nil, kvclient.Explain(err, kv.Bucket(), "")
 	}
 	s, ok := status.(*jetstream.KeyValueBucketStatus)
 	if !ok {

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
@@ -50,18 +51,18 @@ func (r moment) get(ctx context.Context, keys []string) error {
 	bucket, revision := r.bucket, r.revision
 	for _, key := range keys {
 		if !kv.ValidKey(key) {
-			return explain(jetstream.ErrInvalidKey, bucket, key)
+			return kvclient.Explain(jetstream.ErrInvalidKey, bucket, key)
 		}
 	}
 	if _, err := r.JS.KeyValue(ctx, bucket); err != nil {
-		return explain(err, bucket, "")
+		return kvclient.Explain(err, bucket, "")
 	}
 	all, err := r.lastOf(ctx, keys)
 	if err == nil && revision > 0 {
 		err = r.checkWhole(ctx)
 	}
 	if err != nil {
-		return explain(err, bucket, "")
+		return kvclient.Explain(err, bucket, "")
 	}
 	found, missing := make([]jetstream.KeyValueEntry, 0, len(keys)), []string(nil)
 	for _, key := range keys { // In the order in which they were asked for.
@@ -107,7 +108,7 @@ func (r moment) lastOf(ctx context.Context, keys []string) (map[string]*storedEn
 		return nil, err
 	}
 	defer func() { _ = answers.Unsubscribe() }() // The connection ends soon.
-	if err := r.Conn.PublishRequest(r.apiPrefix()+"DIRECT.GET."+kv.StreamName(r.bucket), inbox, body); err != nil {
+	if err := r.Conn.PublishRequest(r.APIPrefix()+"DIRECT.GET."+kv.StreamName(r.bucket), inbox, body); err != nil {
 		return nil, err
 	}
 	all := make(map[string]*storedEntry)
@@ -158,7 +159,7 @@ func (r moment) keys(ctx context.Context, filter string, opts ...jetstream.Watch
 		return nil, err
 	}
 	last := make(map[string]jetstream.KeyValueEntry)
-	err = r.initial(ctx, w, func(e jetstream.KeyValueEntry) error {
+	err = r.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
 		switch {
 		case e.Revision() > r.revision:
 		case e.Operation() == jetstream.KeyValuePut:

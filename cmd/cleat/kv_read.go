@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
@@ -58,14 +59,14 @@ With --revision, one key is shown as that revision wrote it; several are shown a
 func (r *clientRun) get(ctx context.Context, bucket, key string, revision uint64) (jetstream.KeyValueEntry, error) {
 	kv, err := r.JS.KeyValue(ctx, bucket)
 	if err != nil {
-		return nil, explain(err, bucket, key)
+		return nil, kvclient.Explain(err, bucket, key)
 	}
 	if revision == 0 {
 		e, err := kv.Get(ctx, key)
-		return e, explain(err, bucket, key)
+		return e, kvclient.Explain(err, bucket, key)
 	}
 	e, err := kv.GetRevision(ctx, key, revision)
-	return e, explainRevision(err, bucket, key, revision)
+	return e, kvclient.ExplainRevision(err, bucket, key, revision)
 }
 
 func (r *clientRun) showEntry(e jetstream.KeyValueEntry) {
@@ -90,7 +91,7 @@ func (k *kvCommand) historyCommand() *cobra.Command {
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			kv, err := r.JS.KeyValue(ctx, args[0])
 			if err != nil {
-				return explain(err, args[0], args[1])
+				return kvclient.Explain(err, args[0], args[1])
 			}
 			return r.showHistory(ctx, kv, args[0], args[1])
 		}),
@@ -104,7 +105,7 @@ func (r *clientRun) entries(ctx context.Context, kv jetstream.KeyValue, key stri
 		return nil, err
 	}
 	var all []jetstream.KeyValueEntry
-	err = r.initial(ctx, w, func(e jetstream.KeyValueEntry) error {
+	err = r.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
 		all = append(all, e)
 		return nil
 	})
@@ -117,7 +118,7 @@ func (r *clientRun) entries(ctx context.Context, kv jetstream.KeyValue, key stri
 func (r *clientRun) showHistory(ctx context.Context, kv jetstream.KeyValue, bucket, key string) error {
 	history, err := r.entries(ctx, kv, key)
 	if err != nil {
-		return explain(err, bucket, key)
+		return kvclient.Explain(err, bucket, key)
 	}
 	if r.out.Structured() {
 		records := make([]entryRecord, len(history))
@@ -177,11 +178,11 @@ func (k *kvCommand) watchCommand() *cobra.Command {
 func (r *clientRun) watch(ctx context.Context, bucket, key string, opts []jetstream.WatchOpt) error {
 	kv, err := r.JS.KeyValue(ctx, bucket)
 	if err != nil {
-		return explain(err, bucket, key)
+		return kvclient.Explain(err, bucket, key)
 	}
 	w, err := kv.Watch(ctx, key, opts...)
 	if err != nil {
-		return explain(err, bucket, key)
+		return kvclient.Explain(err, bucket, key)
 	}
 	defer w.Stop()
 	show := r.showEvent
@@ -259,7 +260,7 @@ func (k *kvCommand) lsCommand() *cobra.Command {
 func (r *clientRun) listKeys(ctx context.Context, bucket, filter string, f lsFlags) error {
 	kv, err := r.JS.KeyValue(ctx, bucket)
 	if err != nil {
-		return explain(err, bucket, filter)
+		return kvclient.Explain(err, bucket, filter)
 	}
 	opts := []jetstream.WatchOpt{jetstream.IgnoreDeletes()}
 	if !f.verbose || !f.values {
@@ -268,19 +269,19 @@ func (r *clientRun) listKeys(ctx context.Context, bucket, filter string, f lsFla
 	if f.revision > 0 {
 		all, err := moment{r, bucket, f.revision}.keys(ctx, filter, opts[1:]...)
 		if err != nil {
-			return explain(err, bucket, filter)
+			return kvclient.Explain(err, bucket, filter)
 		}
 		return r.showList(bucket, project(all, newKeyRecord), f)
 	}
 	w, err := kv.Watch(ctx, filter, opts...)
 	if err != nil {
-		return explain(err, bucket, filter)
+		return kvclient.Explain(err, bucket, filter)
 	}
 	// Only the plain list is written as it arrives: the others need all of it, to sort or to align.
 	stream := !f.sort && !f.verbose && !r.out.Structured()
 	var found []keyRecord
 	streamed := false
-	err = r.initial(ctx, w, func(e jetstream.KeyValueEntry) error {
+	err = r.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
 		if stream {
 			streamed = true
 			r.out.Printf("%s\n", e.Key())
@@ -290,7 +291,7 @@ func (r *clientRun) listKeys(ctx context.Context, bucket, filter string, f lsFla
 		return nil
 	})
 	if err != nil {
-		return explain(err, bucket, filter)
+		return kvclient.Explain(err, bucket, filter)
 	}
 	if streamed {
 		return nil
@@ -359,7 +360,7 @@ func (r *clientRun) listBuckets(ctx context.Context, f lsFlags) error {
 		}
 	}
 	if err := lister.Err(); err != nil {
-		return explain(err, "", "")
+		return kvclient.Explain(err, "", "")
 	}
 	slices.SortStableFunc(found, func(a, b bucketRecord) int {
 		if !f.sort && !f.names && a.Bytes != b.Bytes {

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
 // branch is a part of a tree of keys: what begins with the same tokens.
@@ -65,7 +66,7 @@ func newTreeCommand(k *kvCommand) *cobra.Command {
 			}
 			r.out.Printf("%s\n", args[0])
 			showTree(r.out, root, "", depth, 1)
-			r.out.Printf("\n%s\n", plural(len(keys), "key"))
+			r.out.Printf("\n%s\n", cli.Plural(len(keys), "key"))
 			return nil
 		}),
 	}
@@ -77,21 +78,21 @@ func newTreeCommand(k *kvCommand) *cobra.Command {
 func keysOf(ctx context.Context, r *clientRun, bucket, pattern string) ([]string, error) {
 	b, err := r.JS.KeyValue(ctx, bucket)
 	if err != nil {
-		return nil, explain(err, bucket, pattern)
+		return nil, kvclient.Explain(err, bucket, pattern)
 	}
 	w, err := b.Watch(ctx, pattern, jetstream.IgnoreDeletes(), jetstream.MetaOnly())
 	if err != nil {
-		return nil, explain(err, bucket, pattern)
+		return nil, kvclient.Explain(err, bucket, pattern)
 	}
 	var keys []string
-	err = r.initial(ctx, w, func(e jetstream.KeyValueEntry) error {
+	err = r.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
 		keys = append(keys, e.Key())
 		return nil
 	})
 	// A dot comes after some of the characters that keys may have, and has to come before them.
 	dots := strings.NewReplacer(".", "\x00")
 	slices.SortFunc(keys, func(a, b string) int { return strings.Compare(dots.Replace(a), dots.Replace(b)) })
-	return keys, explain(err, bucket, pattern)
+	return keys, kvclient.Explain(err, bucket, pattern)
 }
 
 func treeRecords(all []branchRecord, b *branch, path string, depth, level int) []branchRecord {

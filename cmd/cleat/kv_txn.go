@@ -18,6 +18,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
@@ -171,11 +172,11 @@ func parseStep(text string) (s txnStep, err error) {
 func transact(ctx context.Context, r *clientRun, bucket string, steps []txnStep) error {
 	store, err := r.JS.KeyValue(ctx, bucket)
 	if err != nil {
-		return explain(err, bucket, "")
+		return kvclient.Explain(err, bucket, "")
 	}
 	origin, err := allowTransactions(ctx, r, bucket)
 	if err != nil {
-		return explain(err, bucket, "")
+		return kvclient.Explain(err, bucket, "")
 	}
 	if origin != "" { // As put does, too.
 		return transact(ctx, r, origin, steps)
@@ -184,7 +185,7 @@ func transact(ctx context.Context, r *clientRun, bucket string, steps []txnStep)
 		if s := &steps[i]; s.op == "create" { // A key that was deleted is new, too: its marker is what has to be there still.
 			revision := uint64(0)
 			if e, err := newest(ctx, store, s.key); err != nil {
-				return explain(err, bucket, s.key)
+				return kvclient.Explain(err, bucket, s.key)
 			} else if e != nil && e.Operation() != jetstream.KeyValuePut {
 				revision = e.Revision()
 			}
@@ -198,10 +199,10 @@ func transact(ctx context.Context, r *clientRun, bucket string, steps []txnStep)
 	case tooLarge(err):
 		longest := slices.MaxFunc(steps, func(a, b txnStep) int { return len(a.value) - len(b.value) })
 		return &cli.Error{Code: cli.ExitCode(err), Err: fmt.Errorf("nothing was changed: %w", err), Hints: []string{
-			fmt.Sprintf("line %d: key %s has the largest value, of %s; some 150 more are for the transaction", longest.line, longest.key, plural(len(longest.value), "byte")),
+			fmt.Sprintf("line %d: key %s has the largest value, of %s; some 150 more are for the transaction", longest.line, longest.key, cli.Plural(len(longest.value), "byte")),
 			"see what the bucket allows: cleat kv info " + bucket}}
 	case err != nil:
-		return explain(err, bucket, "")
+		return kvclient.Explain(err, bucket, "")
 	}
 	if r.out.Structured() {
 		return r.out.Object(ack)
@@ -292,7 +293,7 @@ func sendBatch(ctx context.Context, r *clientRun, bucket string, steps []txnStep
 			Seq   uint64 `json:"seq"`
 			Count uint64 `json:"count"`
 		}
-		if err := decodeAnswer(answer.Data, &ack); err != nil {
+		if err := kvclient.DecodeReply(answer.Data, &ack); err != nil {
 			return nil, err
 		}
 		return &txnRecord{bucket, ack.Seq, ack.Count}, nil

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
 // valueSource is where the value of a write comes from: the argument, or with "-" standard input, or
@@ -56,7 +57,7 @@ func (r *clientRun) write(ctx context.Context, bucket, key string, v *valueSourc
 	store func(jetstream.KeyValue, []byte) (uint64, error)) error {
 	kv, err := r.JS.KeyValue(ctx, bucket)
 	if err != nil {
-		return explain(err, bucket, key)
+		return kvclient.Explain(err, bucket, key)
 	}
 	value, echo, err := v.read(ctx, arg)
 	if err != nil {
@@ -64,7 +65,7 @@ func (r *clientRun) write(ctx context.Context, bucket, key string, v *valueSourc
 	}
 	revision, err := store(kv, value)
 	if err != nil {
-		return explain(err, bucket, key)
+		return kvclient.Explain(err, bucket, key)
 	}
 	if r.out.Structured() {
 		return r.out.Object(writeRecord{bucket, key, &revision, "PUT"})
@@ -229,18 +230,18 @@ func (k *kvCommand) revertCommand() *cobra.Command {
 func (r *clientRun) revert(ctx context.Context, bucket, key string, revision uint64, force bool) error {
 	kv, err := r.JS.KeyValue(ctx, bucket)
 	if err != nil {
-		return explain(err, bucket, key)
+		return kvclient.Explain(err, bucket, key)
 	}
 	history, err := r.entries(ctx, kv, key)
 	if err != nil {
-		return explain(err, bucket, key)
+		return kvclient.Explain(err, bucket, key)
 	}
 	if len(history) <= 1 {
 		return errors.New("cannot revert key in a bucket where history=1")
 	}
 	old, err := kv.GetRevision(ctx, key, revision)
 	if err != nil {
-		return explainRevision(err, bucket, key, revision)
+		return kvclient.ExplainRevision(err, bucket, key, revision)
 	}
 	if !force {
 		r.out.Printf("Revision: %d\n\n%s\n\n", old.Revision(), cli.Abbreviate(cli.Display(old.Value())))
@@ -249,7 +250,7 @@ func (r *clientRun) revert(ctx context.Context, bucket, key string, revision uin
 		return err
 	}
 	if _, err := kv.Update(ctx, key, old.Value(), history[len(history)-1].Revision()); err != nil {
-		return explain(err, bucket, key)
+		return kvclient.Explain(err, bucket, key)
 	}
 	return r.showHistory(ctx, kv, bucket, key)
 }
@@ -259,13 +260,13 @@ func (r *clientRun) mark(ctx context.Context, bucket, key string, force bool, op
 	write func(jetstream.KeyValue) error) error {
 	kv, err := r.JS.KeyValue(ctx, bucket)
 	if err != nil {
-		return explain(err, bucket, key)
+		return kvclient.Explain(err, bucket, key)
 	}
 	if err := r.confirm(ctx, force, fmt.Sprintf(question, bucket, key), skipped); err != nil {
 		return err
 	}
 	if err := write(kv); err != nil {
-		return explain(err, bucket, key)
+		return kvclient.Explain(err, bucket, key)
 	}
 	if r.out.Structured() {
 		return r.out.Object(writeRecord{bucket, key, nil, op})

@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/monitor/console"
 	"github.com/cleatkv/cleat/internal/node"
+	"github.com/cleatkv/cleat/internal/node/logging"
 	"github.com/cleatkv/cleat/internal/sys/aio"
 )
 
@@ -17,7 +18,7 @@ func serve(f *config.Flags, c *config.Config) error {
 	if runtime.GOOS == "windows" {
 		return errors.New("on Windows there are the commands for clients alone: run the server on Linux or macOS, or in WSL")
 	}
-	log, err := newLogger(c.Log)
+	log, err := logging.New(c.Log)
 	if err != nil {
 		return err
 	}
@@ -35,14 +36,14 @@ func serve(f *config.Flags, c *config.Config) error {
 	o := node.Options{
 		Flags: f, Config: c, Signals: signals,
 		Console: console.Pages(),
-		Log:     node.Log{Logger: log.Logger, SetLevel: log.setLevel, Reopen: log.Reopen},
+		Log:     node.Log{Logger: log.Logger, SetLevel: log.SetLevel, Reopen: log.Reopen},
 	}
 	if c.LoopbackOnly {
 		o.Ready = func(p node.Ports) { invite(func(s string) { log.Info(s) }, p, c.Monitor.Console != config.ConsoleOff) }
 	}
 	err = node.Run(context.Background(), o)
 	if err != nil {
-		log.Log(context.Background(), levelFatal, err.Error())
+		log.Log(context.Background(), logging.LevelFatal, err.Error())
 	}
 	return errors.Join(err, log.Close())
 }

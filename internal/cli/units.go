@@ -220,3 +220,11 @@ func Encoded(value []byte) (text, encoding string) {
 	}
 	return base64.StdEncoding.EncodeToString(value), "base64"
 }
+
+// Plural formats a count with its noun: "1 key", "1,200 keys".
+func Plural(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return Comma(n) + " " + noun + "s"
+}

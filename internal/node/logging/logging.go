@@ -1,8 +1,12 @@
-package main
+// Package logging writes the server log to standard error, a rotating file or syslog, as nats-server's text lines or
+// as JSON objects. An entry is a fixed message with fields; every format shows the fields and redacts passwords in URLs.
+// Control characters are escaped, so an entry is always one line.
+package logging
 
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"io"
 	"log/slog"
 	"os"
@@ -14,18 +18,19 @@ import (
 	"golang.org/x/term"
 
 	"github.com/cleatkv/cleat/internal/config"
+	"github.com/cleatkv/cleat/internal/sys/escape"
 )
 
 // Levels beside slog's own, named as in nats-server's log.
 const (
 	levelTrace = slog.LevelDebug - 4
-	levelFatal = slog.LevelError + 4
+	LevelFatal = slog.LevelError + 4
 )
 
 // levelTag is how a level is written in a line, and in which colour on a terminal.
 func levelTag(l slog.Level) (tag, color string) {
 	switch {
-	case l >= levelFatal:
+	case l >= LevelFatal:
 		return "FTL", "31"
 	case l >= slog.LevelError:
 		return "ERR", "31"
@@ -39,18 +44,17 @@ func levelTag(l slog.Level) (tag, color string) {
 	return "TRC", "33"
 }
 
-// logger is where the server's log goes. What goes there and how it looks can change while it is
-// in use, when the configuration is read again.
-type logger struct {
+// Logger is the server log. Its level can change while it is in use, when the configuration is reloaded.
+type Logger struct {
 	*slog.Logger
 	level slog.LevelVar
 	out   io.WriteCloser // what Reopen and Close act upon; nil for standard error
 }
 
-// newLogger opens the log the configuration asks for.
-func newLogger(c config.Log) (*logger, error) {
-	l := new(logger)
-	l.setLevel(c)
+// New opens the log the configuration asks for.
+func New(c config.Log) (*Logger, error) {
+	l := new(Logger)
+	l.SetLevel(c)
 	var h slog.Handler
 	switch {
 	case c.Syslog || c.RemoteSyslog != "":
@@ -72,8 +76,8 @@ func newLogger(c config.Log) (*logger, error) {
 	return l, nil
 }
 
-// setLevel follows the configuration's debug and trace.
-func (l *logger) setLevel(c config.Log) {
+// SetLevel follows the configuration's debug and trace.
+func (l *Logger) SetLevel(c config.Log) {
 	switch {
 	case c.Trace:
 		l.level.Set(levelTrace)
@@ -85,7 +89,7 @@ func (l *logger) setLevel(c config.Log) {
 }
 
 // Reopen opens the log file again, after log rotation has moved it.
-func (l *logger) Reopen() error {
+func (l *Logger) Reopen() error {
 	if f, ok := l.out.(*logFile); ok {
 		return f.Reopen()
 	}
@@ -93,7 +97,7 @@ func (l *logger) Reopen() error {
 }
 
 // Close ends the log.
-func (l *logger) Close() error {
+func (l *Logger) Close() error {
 	if l.out == nil {
 		return nil
 	}
@@ -103,7 +107,7 @@ func (l *logger) Close() error {
 // newHandler writes lines or JSON objects to w.
 func newHandler(w io.Writer, c config.Log, level slog.Leveler, color bool) slog.Handler {
 	if c.Format == config.LogFormatJSON {
-		return slog.NewJSONHandler(w, &slog.HandlerOptions{Level: level, ReplaceAttr: forJSON})
+		return slog.NewJSONHandler(jsonEscaper{w}, &slog.HandlerOptions{Level: level, ReplaceAttr: forJSON})
 	}
 	return &lineHandler{
 		w: w, mu: new(sync.Mutex), level: level, color: color, time: c.Time, utc: c.TimeUTC,
@@ -111,21 +115,30 @@ func newHandler(w io.Writer, c config.Log, level slog.Leveler, color bool) slog.
 	}
 }
 
-// forJSON names our two levels, which slog would write as sums, and hides passwords.
-func forJSON(groups []string, a slog.Attr) slog.Attr {
-	switch v := a.Value.Any().(type) {
-	case string:
-		a.Value = slog.StringValue(config.Redact(v))
-	case error:
-		a.Value = slog.StringValue(config.Redact(v.Error()))
+// jsonEscaper escapes the control characters that slog leaves raw in JSON strings. slog writes one entry per call.
+type jsonEscaper struct{ w io.Writer }
+
+func (e jsonEscaper) Write(entry []byte) (int, error) {
+	if _, err := io.WriteString(e.w, escape.JSON(string(entry))); err != nil {
+		return 0, err
 	}
-	if l, ok := a.Value.Any().(slog.Level); ok && a.Key == slog.LevelKey && len(groups) == 0 {
-		switch l {
+	return len(entry), nil
+}
+
+// forJSON names the trace and fatal levels, which slog would write as offsets, and redacts passwords.
+func forJSON(_ []string, a slog.Attr) slog.Attr {
+	switch v := a.Value.Any().(type) {
+	case slog.Level:
+		switch v {
 		case levelTrace:
 			a.Value = slog.StringValue("TRACE")
-		case levelFatal:
+		case LevelFatal:
 			a.Value = slog.StringValue("FATAL")
 		}
+	case time.Time, time.Duration: // Encoded by slog: RFC 3339 and nanoseconds.
+	case string, error, fmt.Stringer:
+		// Sprint shows identifiers and addresses as the text format does, and tolerates nil receivers.
+		a.Value = slog.StringValue(config.Redact(fmt.Sprint(v)))
 	}
 	return a
 }
@@ -197,7 +210,8 @@ func (h *lineHandler) WithGroup(name string) slog.Handler {
 	return &own
 }
 
-// appendText appends a message and its attributes.
+// appendText appends a message and its fields. Every text entry passes through here, so no caller has to escape
+// client-supplied text to keep it from forging a line or controlling a terminal.
 func appendText(line []byte, text string, with []byte, prefix string, attrs func(func(slog.Attr) bool)) []byte {
 	start := len(line)
 	line = append(line, text...)
@@ -206,10 +220,11 @@ func appendText(line []byte, text string, with []byte, prefix string, attrs func
 		line = appendAttr(line, prefix, a)
 		return true
 	})
-	if bytes.Contains(line[start:], []byte("://")) {
-		line = append(line[:start], config.Redact(string(line[start:]))...)
+	entry := string(line[start:])
+	if strings.Contains(entry, "://") {
+		entry = config.Redact(entry)
 	}
-	return line
+	return append(line[:start], escape.Line(entry)...)
 }
 
 // appendAttr appends " key=value", the value in quotes if it would not read as one word.
@@ -229,7 +244,7 @@ func appendAttr(line []byte, prefix string, a slog.Attr) []byte {
 	}
 	line = append(append(append(append(line, ' '), prefix...), a.Key...), '=')
 	s := v.String()
-	if s == "" || strings.ContainsAny(s, " \t\r\n\"=") {
+	if s == "" || strings.ContainsAny(s, " \"=") || escape.Line(s) != s {
 		return strconv.AppendQuote(line, s)
 	}
 	return append(line, s...)

@@ -1,9 +1,10 @@
-package main
+package logging
 
 import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -30,7 +31,7 @@ func TestLogLines(t *testing.T) {
 		{func() { log.Error("text", slog.Group("g", "a", 1)) }, `[ERR] text g.a=1`},
 		{func() { log.Debug("text") }, `[DBG] text`},
 		{func() { log.Log(t.Context(), levelTrace, "text") }, `[TRC] text`},
-		{func() { log.Log(t.Context(), levelFatal, "text") }, `[FTL] text`},
+		{func() { log.Log(t.Context(), LevelFatal, "text") }, `[FTL] text`},
 		{func() { log.With("w", 2).WithGroup("g").Info("text", "a", 1) }, `[INF] text w=2 g.a=1`},
 	} {
 		buf.Reset()
@@ -68,7 +69,7 @@ func TestLogForms(t *testing.T) {
 func TestLogFile(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "cleat.log")
-	l, err := newLogger(config.Log{File: path, FileSizeLimit: 100, FileMaxNum: 2})
+	l, err := New(config.Log{File: path, FileSizeLimit: 100, FileMaxNum: 2})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -109,6 +110,41 @@ func TestLogHidesPasswords(t *testing.T) {
 		l.Info("route nats://u:secret@a:1 is gone", "err", errors.New("dial nats://u:se/secret@b:2"), "to", "nats://secret@c:3")
 		if s := b.String(); strings.Contains(s, "secret") || !strings.Contains(s, "@a:1") || !strings.Contains(s, "@b:2") || !strings.Contains(s, "@c:3") {
 			t.Errorf("%s: %s", format, s)
+		}
+	}
+}
+
+// Client-supplied text cannot forge a line or control a terminal, wherever it appears in an entry.
+func TestLogEscapesControlCharacters(t *testing.T) {
+	const evil = "a\x1b[2J\u009b\u202e\r\n[1] [INF] forged"
+	for _, format := range []string{config.LogFormatNATS, config.LogFormatJSON} {
+		var b bytes.Buffer
+		l := slog.New(newHandler(&b, config.Log{Format: format}, slog.LevelInfo, false))
+		l.With("with", evil).WithGroup(evil).Info(evil, evil, evil, "error", errors.New(evil), "list", []string{evil})
+		if line := strings.TrimSuffix(b.String(), "\n"); strings.ContainsAny(line, "\x1b\u009b\u202e\r\n") {
+			t.Errorf("%s: %q", format, line)
+		}
+		var entry struct{ Msg, With string }
+		if format == config.LogFormatJSON && (json.Unmarshal(b.Bytes(), &entry) != nil || entry.Msg != evil || entry.With != evil) {
+			t.Errorf("JSON does not decode to the original text: %s", b.String())
+		}
+	}
+}
+
+type serverID struct{ n int }
+
+func (id serverID) String() string { return fmt.Sprint("id", id.n) }
+
+func TestLogShowsFields(t *testing.T) {
+	for format, want := range map[string]string{
+		config.LogFormatNATS: `Replica stopped stream=KV_a server=id7 error="disk full" index=3`,
+		config.LogFormatJSON: `"msg":"Replica stopped","stream":"KV_a","server":"id7","error":"disk full","index":3}`,
+	} {
+		var b bytes.Buffer
+		l := slog.New(newHandler(&b, config.Log{Format: format}, slog.LevelInfo, false))
+		l.With("stream", "KV_a").Warn("Replica stopped", "server", serverID{7}, "error", errors.New("disk full"), "index", 3)
+		if !strings.HasSuffix(b.String(), want+"\n") {
+			t.Errorf("got %s, want it to end in %s", b.String(), want)
 		}
 	}
 }

@@ -1,6 +1,6 @@
 //go:build unix
 
-package main
+package logging
 
 import (
 	"bytes"
@@ -43,7 +43,7 @@ func (h *syslogHandler) Enabled(_ context.Context, l slog.Level) bool { return l
 func (h *syslogHandler) Handle(_ context.Context, r slog.Record) error {
 	text := string(appendText(nil, r.Message, h.attrs, h.prefix, r.Attrs))
 	switch {
-	case r.Level >= levelFatal:
+	case r.Level >= LevelFatal:
 		return h.out.Crit(text)
 	case r.Level >= slog.LevelError:
 		return h.out.Err(text)

@@ -1,4 +1,4 @@
-package main
+package kvclient
 
 import (
 	"errors"
@@ -12,9 +12,9 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 )
 
-// explain says of an error what it concerns and what to do about it. The words of the client library
+// Explain says of an error what it concerns and what to do about it. The words of the client library
 // stay in the text, for scripts look for them.
-func explain(err error, bucket, key string) error {
+func Explain(err error, bucket, key string) error {
 	advise := func(code int, text string, hints ...string) error {
 		return &cli.Error{Code: code, Err: errors.New(text), Hints: hints}
 	}
@@ -99,12 +99,12 @@ func conflict(err error, bucket, key string) error {
 		fmt.Sprintf("replace what is there now: cleat kv update %s %s VALUE %s", bucket, key, revision)}}
 }
 
-// explainRevision is explain for a read of one revision: what is missing then is the revision.
-func explainRevision(err error, bucket, key string, revision uint64) error {
+// ExplainRevision is Explain for a read of one revision: what is missing then is the revision.
+func ExplainRevision(err error, bucket, key string, revision uint64) error {
 	if errors.Is(err, jetstream.ErrKeyNotFound) || errors.Is(err, jetstream.ErrKeyDeleted) {
 		return &cli.Error{Code: cli.ExitNotFound,
 			Err:   fmt.Errorf("key not found: %s > %s at revision %d", bucket, key, revision),
 			Hints: []string{fmt.Sprintf("see what is kept: cleat kv history %s %s", bucket, key)}}
 	}
-	return explain(err, bucket, key)
+	return Explain(err, bucket, key)
 }

@@ -1,0 +1,260 @@
+package clusterview
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/monitor"
+	"github.com/cleatkv/cleat/internal/server"
+)
+
+// quiet is how long to wait for another reply when the number of servers is unknown.
+const quiet = 300 * time.Millisecond
+
+// reply is one server's reply to a monitoring request.
+type reply[T any] struct {
+	Server server.ServerInfo `json:"server"`
+	Data   T                 `json:"data"`
+	Error  *struct {
+		Description string `json:"description"`
+	} `json:"error"`
+}
+
+// askServers sends a request to all servers and returns the replies that arrive in time. expect is the number of
+// servers, or 0 if it is unknown.
+func askServers[T any](ctx context.Context, c Client, subject, body string, expect int) ([]reply[T], error) {
+	inbox := c.Conn.NewRespInbox()
+	sub, err := c.Conn.SubscribeSync(inbox)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = sub.Unsubscribe() }() // The connection ends soon.
+	if err := c.Conn.PublishRequest(subject, inbox, []byte(body)); err != nil {
+		return nil, err
+	}
+	var all []reply[T]
+	deadline := time.Now().Add(c.Timeout)
+	for expect == 0 || len(all) < expect {
+		wait := time.Until(deadline)
+		if len(all) > 0 && expect == 0 {
+			wait = min(wait, quiet)
+		} else if len(all) > 0 {
+			wait = min(wait, time.Second) // A server that just failed must not cost the whole timeout.
+		}
+		next, cancel := context.WithTimeout(ctx, wait)
+		m, err := sub.NextMsgWithContext(next)
+		cancel()
+		switch {
+		case ctx.Err() != nil:
+			return nil, ctx.Err()
+		case err != nil && len(all) > 0:
+			return all, nil
+		case err != nil:
+			return nil, err
+		}
+		var a reply[T]
+		if err := json.Unmarshal(m.Data, &a); err != nil {
+			return nil, fmt.Errorf("cannot decode the reply to %s: %w", subject, err)
+		}
+		if a.Error == nil {
+			all = append(all, a)
+		}
+	}
+	return all, nil
+}
+
+// Fetch builds a View of the whole cluster for a system user, and of the user's own account otherwise.
+func (c Client) Fetch(ctx context.Context) (*View, error) {
+	v := &View{System: true}
+	servers, err := askServers[monitor.Varz](ctx, c, "$SYS.REQ.SERVER.PING.VARZ", "", 0)
+	if errors.Is(err, nats.ErrNoResponders) {
+		v.System = false
+		err = v.fetchAccount(ctx, c)
+	} else if err == nil {
+		err = v.fetchSystem(ctx, c, servers)
+	}
+	if err != nil {
+		return nil, kvclient.Explain(err, "", "")
+	}
+	v.count()
+	return v, nil
+}
+
+// fetchSystem fills the view of the system account.
+func (v *View) fetchSystem(ctx context.Context, c Client, servers []reply[monitor.Varz]) error {
+	for _, s := range servers {
+		d := &s.Data
+		version := cmp.Or(d.Metadata[monitor.MetadataVersion], d.Version)
+		v.Servers = append(v.Servers, &Server{
+			Name: s.Server.Name, Online: true, Version: version, Stats: true,
+			Uptime: d.Uptime, Memory: d.Mem, CPU: d.CPU, Connections: d.Connections,
+		})
+		v.Name = s.Server.Cluster
+	}
+	healthy, err := askServers[monitor.Healthz](ctx, c, "$SYS.REQ.SERVER.PING.HEALTHZ", "", len(servers))
+	if err != nil {
+		return err
+	}
+	for _, h := range healthy {
+		if s := v.Server(h.Server.Name); s != nil && h.Data.Status != "ok" {
+			s.Unhealthy = cmp.Or(h.Data.Error, h.Data.Status)
+		}
+	}
+	held, err := askServers[monitor.Jsz](ctx, c, "$SYS.REQ.SERVER.PING.JSZ", `{"streams":true,"config":true,"lost":true}`, len(servers))
+	if err != nil {
+		return err
+	}
+	v.addMeta(held)
+	v.addStreams(held)
+	return nil
+}
+
+// addMeta records the meta group as its leader reports it, or as any server does if there is no leader.
+func (v *View) addMeta(held []reply[monitor.Jsz]) {
+	for _, h := range held {
+		m := h.Data.Meta
+		if m == nil || v.Meta != nil && m.Leader != h.Server.Name {
+			continue
+		}
+		v.Meta = &Meta{Leader: m.Leader, leaderID: m.Peer, Size: m.Size, Quorum: m.Size/2 + 1, Others: allButLeader(m.Replicas, m.Leader, h.Server.Name)}
+		if m.Leader == h.Server.Name {
+			break
+		}
+	}
+	if v.Meta == nil {
+		return
+	}
+	if s := v.Server(v.Meta.Leader); s == nil {
+		v.Meta.Leader = "" // The leader is down and its peers have not noticed yet.
+	}
+	v.addUnreachable(v.Meta.Others)
+}
+
+// allButLeader lists the members other than the leader. A follower's report includes the leader and omits the follower.
+func allButLeader(peers []*api.PeerInfo, leader, reporter string) []*api.PeerInfo {
+	if leader == "" || leader == reporter {
+		return peers
+	}
+	named := func(name string) func(*api.PeerInfo) bool {
+		return func(p *api.PeerInfo) bool { return p.Name == name }
+	}
+	peers = slices.DeleteFunc(slices.Clone(peers), named(leader))
+	if !slices.ContainsFunc(peers, named(reporter)) {
+		peers = append(peers, &api.PeerInfo{Name: reporter})
+	}
+	return peers
+}
+
+// addUnreachable adds the servers that their peers report but that did not reply.
+func (v *View) addUnreachable(peers []*api.PeerInfo) {
+	for _, p := range peers {
+		if p.Name != "" && v.Server(p.Name) == nil {
+			v.Servers = append(v.Servers, &Server{Name: p.Name, Silent: p.Active})
+		}
+	}
+}
+
+// addStreams records each stream as its leader reports it, or as any replica does if there is no leader.
+func (v *View) addStreams(held []reply[monitor.Jsz]) {
+	type key struct{ account, stream string }
+	found := make(map[key]*Group)
+	for _, h := range held {
+		for _, a := range h.Data.Accounts {
+			for _, s := range a.Streams {
+				k, c := key{a.Name, s.Name}, s.Cluster
+				if c == nil || found[k] != nil && c.Leader != h.Server.Name {
+					continue
+				}
+				g := &Group{Account: a.Name, Stream: s.Name, Leader: c.Leader, Replicas: 1, Members: allButLeader(c.Replicas, c.Leader, h.Server.Name)}
+				if s.Config != nil {
+					g.Replicas = max(1, s.Config.Replicas)
+				}
+				found[k] = g
+			}
+		}
+	}
+	for _, h := range held {
+		for _, s := range h.Data.Lost {
+			if k := (key{s.Account, s.Name}); found[k] == nil {
+				g := &Group{Account: s.Account, Stream: s.Name, Replicas: s.Replicas}
+				for _, name := range s.Servers {
+					g.Members = append(g.Members, &api.PeerInfo{Name: name, Offline: true})
+				}
+				found[k] = g
+			}
+		}
+	}
+	for _, g := range found { // order: sorted by count
+		if v.Server(g.Leader) == nil {
+			g.Leader = ""
+		}
+		v.Groups = append(v.Groups, g)
+	}
+}
+
+// fetchAccount fills the view of one account from the server pings and the stream list.
+func (v *View) fetchAccount(ctx context.Context, c Client) error {
+	servers, err := askServers[monitor.Connz](ctx, c, "$SYS.REQ.SERVER.PING.CONNZ", `{"limit":1,"auth":true}`, 0)
+	if err != nil {
+		return err
+	}
+	for _, s := range servers {
+		version := cmp.Or(s.Server.Metadata[monitor.MetadataVersion], s.Server.Version)
+		v.Servers = append(v.Servers, &Server{Name: s.Server.Name, Online: true, Version: version})
+		v.Name = s.Server.Cluster
+	}
+	var who reply[struct {
+		Account string `json:"account"`
+	}]
+	if m, err := c.Conn.RequestWithContext(ctx, "$SYS.REQ.USER.INFO", nil); err == nil && json.Unmarshal(m.Data, &who) == nil {
+		v.Account = who.Data.Account
+	}
+	list := c.JS.ListStreams(ctx)
+	for s := range list.Info() {
+		g := &Group{Account: v.Account, Stream: s.Config.Name, Replicas: max(1, s.Config.Replicas)}
+		if placed := s.Cluster; placed != nil {
+			g.Leader = placed.Leader
+			for _, p := range placed.Replicas {
+				g.Members = append(g.Members, &api.PeerInfo{Name: p.Name, Current: p.Current, Offline: p.Offline, Active: p.Active, Lag: p.Lag})
+			}
+			v.addUnreachable(g.Members)
+			c.addDivergence(ctx, g)
+		}
+		if v.Name == "" && len(v.Servers) == 1 {
+			g.Leader = v.Servers[0].Name // A standalone server reports no leader.
+		}
+		v.Groups = append(v.Groups, g)
+	}
+	return list.Err()
+}
+
+// addDivergence marks the members that diverged. nats.go drops that field, so it needs a raw request.
+func (c Client) addDivergence(ctx context.Context, g *Group) {
+	if !slices.ContainsFunc(g.Members, func(m *api.PeerInfo) bool { return !m.Current && !m.Offline }) {
+		return
+	}
+	var info struct {
+		Cluster struct {
+			Replicas []api.PeerInfo `json:"replicas"`
+		} `json:"cluster"`
+	}
+	if err := c.Request(ctx, "STREAM.INFO."+g.Stream, nil, &info); err != nil {
+		return // The rest of the view is still valid.
+	}
+	for _, p := range info.Cluster.Replicas {
+		for _, m := range g.Members {
+			if m.Name == p.Name {
+				m.Apart = p.Apart
+			}
+		}
+	}
+}

@@ -1,0 +1,130 @@
+package clusterview
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/cli"
+)
+
+// Severities of a problem. They are also the exit codes of `cleat cluster check`.
+const (
+	OK       = 0
+	Warning  = 1 // available, but another failure may cause an outage
+	Critical = 2 // part of the cluster is unavailable
+)
+
+// LevelNames holds the name of each severity.
+var LevelNames = []string{"ok", "warning", "critical"}
+
+// Problem is one finding of a cluster check.
+type Problem struct {
+	Level    string `json:"level"`
+	Text     string `json:"text"`
+	Severity int    `json:"-"` // Level as a number
+}
+
+// Expectations are the operator's thresholds for a check.
+type Expectations struct {
+	Servers int    // expected number of online servers; 0 accepts any
+	Lag     uint64 // tolerated replica lag, in log entries
+}
+
+// LagMax is the default replica lag, in log entries, above which a check warns.
+const LagMax = 1000
+
+// Problems returns everything that is wrong with the cluster.
+func (v *View) Problems(want Expectations) []Problem {
+	var all []Problem
+	add := func(level int, format string, args ...any) {
+		all = append(all, Problem{LevelNames[level], fmt.Sprintf(format, args...), level})
+	}
+	if m := v.Meta; m != nil && m.Leader == "" {
+		add(Critical, "the cluster has no meta leader: buckets and streams cannot be created or changed")
+	}
+	offline := v.offlineReplicas()
+	for _, name := range slices.Sorted(maps.Keys(offline)) {
+		if v.Server(name) == nil {
+			add(Warning, "server %s is no longer a member but is still assigned %s", name, cli.Plural(offline[name], "replica"))
+		}
+	}
+	online := 0
+	for _, s := range v.Servers {
+		switch {
+		case !s.Online && offline[s.Name] > 0:
+			add(Warning, "server %s is unreachable (%s offline)", s.Name, cli.Plural(offline[s.Name], "replica"))
+			continue
+		case !s.Online:
+			add(Warning, "server %s is unreachable", s.Name)
+			continue
+		case s.Unhealthy != "":
+			add(Critical, "server %s is not healthy: %s", s.Name, s.Unhealthy)
+		}
+		online++
+	}
+	if want.Servers > 0 && online != want.Servers {
+		add(Warning, "%s online, expected %d", cli.Plural(online, "server"), want.Servers)
+	}
+	for _, g := range v.Groups {
+		v.checkGroup(g, want, add)
+	}
+	return all
+}
+
+// offlineReplicas counts the offline replicas per server, so that they are reported once, with their server.
+func (v *View) offlineReplicas() map[string]int {
+	n := make(map[string]int)
+	for _, g := range v.Groups {
+		for _, m := range g.Members {
+			if m.Offline {
+				n[m.Name]++
+			}
+		}
+	}
+	return n
+}
+
+// checkGroup reports the problems of one group.
+func (v *View) checkGroup(g *Group, want Expectations, add func(level int, format string, args ...any)) {
+	name := Title(g.Stream)
+	if v.System && g.Account != "$G" {
+		name += " of account " + g.Account
+	}
+	if v.Name == "" {
+		return // A standalone server leads all of its streams.
+	}
+	online, quorum := v.online(g)
+	switch {
+	case online < quorum:
+		add(Critical, "%s has %d of %d replicas and needs %d: it cannot accept writes", name, online, g.Replicas, quorum)
+		return
+	case g.Leader == "":
+		add(Critical, "%s has no leader: it cannot accept writes", name)
+		return
+	}
+	if have := len(g.Members) + 1; have < g.Replicas {
+		add(Warning, "%s has %d replicas instead of %d", name, have, g.Replicas)
+	}
+	for _, m := range g.Members {
+		switch {
+		case m.Apart != 0:
+			add(Critical, "%s: the replica on %s diverged from the replica on %s at log entry %d (split brain); see docs/recovery.md",
+				name, m.Name, g.Leader, m.Apart)
+		case m.Offline: // Reported with its server.
+		case m.Lag > want.Lag:
+			add(Warning, "%s: the replica on %s is %d log entries behind", name, m.Name, m.Lag)
+		case !m.Current:
+			add(Warning, "%s: the replica on %s is not current", name, m.Name)
+		}
+	}
+}
+
+// WorstLevel returns the highest severity among problems.
+func WorstLevel(problems []Problem) int {
+	worst := OK
+	for _, p := range problems {
+		worst = max(worst, p.Severity)
+	}
+	return worst
+}

@@ -1,0 +1,85 @@
+package clusterview
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+)
+
+// CheckRemoval returns an error if the server cannot be removed, or if that would lose data and acceptLoss is false.
+func (v *View) CheckRemoval(name string, acceptLoss bool) error {
+	switch {
+	case !v.System:
+		return notSystem()
+	case v.Meta == nil:
+		return errors.New("this server is standalone, so there is no cluster to remove it from")
+	case v.Server(name) == nil:
+		e := &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("the cluster has no server named %s", name)}
+		for _, s := range v.Servers {
+			e.Hints = append(e.Hints, s.Name)
+		}
+		return e
+	}
+	if losses := v.losses(name); len(losses) > 0 && !acceptLoss {
+		return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("server %s is still needed", name), Hints: append(losses,
+			"move or delete these first, or force the removal with --accept-data-loss")}
+	}
+	return nil
+}
+
+// Remove permanently removes a server of v from the cluster.
+func (c Client) Remove(ctx context.Context, v *View, name string) error {
+	return systemOnly(c.change(ctx, jetstream.DefaultAPIPrefix+"SERVER.REMOVE", v.removal(name)))
+}
+
+// removal identifies the server by id as well as by name, because a replacement may have taken the name by the time the
+// request arrives.
+func (v *View) removal(name string) api.ServerRemoveRequest {
+	req := api.ServerRemoveRequest{Peer: name}
+	if name == v.Meta.Leader {
+		req.PeerID = v.Meta.leaderID
+	}
+	for _, p := range v.Meta.Others {
+		if p.Name == name {
+			req.PeerID = p.Peer
+		}
+	}
+	return req
+}
+
+// losses lists the data and quorums that removing a server would lose.
+func (v *View) losses(name string) []string {
+	var all []string
+	if others := v.OnlineServers(); v.Meta.Leader == "" {
+		all = append(all, "the cluster has no meta leader, so its membership cannot change")
+	} else if s := v.Server(name); s.Online && others-1 < (v.Meta.Size-1)/2+1 {
+		all = append(all, fmt.Sprintf("%s would remain online, but the quorum is %d", cli.Plural(others-1, "server"), (v.Meta.Size-1)/2+1))
+	}
+	for _, g := range v.Groups {
+		on := g.Leader == name || slices.ContainsFunc(g.Members, func(m *api.PeerInfo) bool { return m.Name == name })
+		if !on {
+			continue
+		}
+		what := Title(g.Stream)
+		if g.Account != "$G" {
+			what += " of account " + g.Account
+		}
+		online, quorum := v.online(g)
+		if s := v.Server(name); s.Online {
+			online--
+		}
+		switch {
+		case g.Replicas == 1:
+			all = append(all, what+" has its only replica there")
+		case online < quorum:
+			all = append(all, fmt.Sprintf("%s would have %d of %d replicas online, but the quorum is %d", what, online, g.Replicas, quorum))
+		}
+	}
+	return all
+}

@@ -1,0 +1,163 @@
+// Package clusterview holds the logic behind the cluster commands. It assembles a View of a cluster from the
+// monitoring replies of its servers, finds the problems in it, and requests leadership and membership changes.
+// It never prints or prompts.
+package clusterview
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
+)
+
+// View is the state of a cluster as one user sees it at one moment.
+type View struct {
+	Name    string
+	System  bool   // true for the system account; otherwise the view covers one account
+	Account string // that account
+	Meta    *Meta
+	Servers []*Server // by name
+	Groups  []*Group  // by account and name
+}
+
+// Meta is the meta group, which records the streams and their placement. Only the system account sees it.
+type Meta struct {
+	Leader string // "" if there is none
+	Size   int
+	Quorum int
+	Others []*api.PeerInfo // as the leader sees them
+
+	leaderID string
+}
+
+// Server is one server. Statistics are available only for reachable servers, and only to the system account.
+type Server struct {
+	Name        string
+	Online      bool
+	Silent      time.Duration // since it was last seen, if known
+	Version     string
+	Stats       bool
+	Uptime      string
+	Memory      int64
+	CPU         float64
+	Connections int
+	Unhealthy   string // the error of its health check, or ""
+
+	Streams int    // streams with a replica on this server
+	Leaders int    // streams that it leads
+	Behind  int    // its replicas that are not current
+	Lag     uint64 // the largest lag among its replicas
+}
+
+// Group is a stream and its replicas.
+type Group struct {
+	Account  string
+	Stream   string
+	Leader   string // "" if there is none
+	Replicas int    // as configured
+	Members  []*api.PeerInfo
+}
+
+// Server returns a server by name, nil if there is none.
+func (v *View) Server(name string) *Server {
+	i := slices.IndexFunc(v.Servers, func(s *Server) bool { return s.Name == name })
+	if i < 0 {
+		return nil
+	}
+	return v.Servers[i]
+}
+
+// count sorts the servers and groups, and computes the per-server totals.
+func (v *View) count() {
+	slices.SortFunc(v.Servers, func(a, b *Server) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(v.Groups, func(a, b *Group) int {
+		return cmp.Or(cmp.Compare(a.Account, b.Account), cmp.Compare(a.Stream, b.Stream))
+	})
+	for _, g := range v.Groups {
+		if s := v.Server(g.Leader); s != nil {
+			s.Leaders++
+			s.Streams++
+		}
+		for _, m := range g.Members {
+			s := v.Server(m.Name)
+			if s == nil {
+				continue
+			}
+			s.Streams++
+			s.Lag = max(s.Lag, m.Lag)
+			if g.Leader != "" && !m.Current {
+				s.Behind++
+			}
+		}
+	}
+}
+
+// online returns the number of reachable members of a group and the group's quorum.
+func (v *View) online(g *Group) (online, quorum int) {
+	members := map[string]bool{}
+	if g.Leader != "" {
+		members[g.Leader] = true
+	}
+	for _, m := range g.Members {
+		members[m.Name] = members[m.Name] || !m.Offline
+	}
+	for up := range maps.Values(members) { // order: counted
+		if up {
+			online++
+		}
+	}
+	return online, max(len(members), g.Replicas)/2 + 1
+}
+
+// OnlineServers returns the number of servers that replied.
+func (v *View) OnlineServers() (n int) {
+	for _, s := range v.Servers {
+		if s.Online {
+			n++
+		}
+	}
+	return n
+}
+
+// Summary describes the cluster in one line.
+func (v *View) Summary() string {
+	parts := []string{cli.Plural(v.OnlineServers(), "server")}
+	if v.Meta != nil && v.Meta.Leader != "" {
+		parts = append(parts, "meta leader "+v.Meta.Leader)
+	}
+	return strings.Join(append(parts, cli.Plural(len(v.Groups), "stream")), ", ")
+}
+
+// State describes the state of a server for the status table.
+func (v *View) State(s *Server) string {
+	switch {
+	case !s.Online && s.Silent > 0:
+		return "OFFLINE, seen " + cli.Age(s.Silent) + " ago"
+	case !s.Online:
+		return "OFFLINE"
+	case s.Unhealthy != "":
+		return "unhealthy"
+	case v.Meta != nil && v.Meta.Leader == s.Name:
+		return "online, meta leader"
+	}
+	return "online"
+}
+
+// Title returns "bucket NAME" for the stream of a bucket, and "stream NAME" for any other.
+func Title(stream string) string {
+	if bucket, ok := kv.BucketName(stream); ok {
+		return "bucket " + bucket
+	}
+	return "stream " + stream
+}
+
+// BucketOf returns the name of the bucket that a stream stores, or "".
+func BucketOf(stream string) string {
+	bucket, _ := kv.BucketName(stream)
+	return bucket
+}

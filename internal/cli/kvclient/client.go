@@ -1,0 +1,129 @@
+// Package kvclient holds the logic behind the kv commands: JetStream API requests, bulk reads and writes,
+// transactions, backups, and the translation of errors into advice. It never prints or prompts.
+package kvclient
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
+)
+
+// Client makes the requests that commands and shell completion share. It never prints or prompts.
+type Client struct{ *cli.Session }
+
+// APIPrefix is what subjects of the JetStream API begin with for this user.
+func (c Client) APIPrefix() string {
+	o := c.JS.Options()
+	switch {
+	case o.Domain != "":
+		return "$JS." + o.Domain + ".API."
+	case o.APIPrefix != "":
+		return strings.TrimSuffix(o.APIPrefix, ".") + "."
+	}
+	return jetstream.DefaultAPIPrefix
+}
+
+// Request sends a request to the JetStream API and decodes the answer.
+func (c Client) Request(ctx context.Context, subject string, body []byte, into any) error {
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+	defer cancel()
+	m, err := c.Conn.RequestWithContext(ctx, c.APIPrefix()+subject, body)
+	if err != nil {
+		return err
+	}
+	return DecodeReply(m.Data, into)
+}
+
+// DecodeReply decodes an answer of the API; one that is a refusal is an error.
+func DecodeReply(b []byte, into any) error {
+	var refused struct {
+		Error *jetstream.APIError `json:"error"`
+	}
+	if err := json.Unmarshal(b, &refused); err != nil {
+		return fmt.Errorf("the server's answer makes no sense: %w", err)
+	}
+	if refused.Error != nil {
+		return refused.Error
+	}
+	return json.Unmarshal(b, into)
+}
+
+// BucketNames lists the buckets, sorted by name.
+func (c Client) BucketNames(ctx context.Context) ([]string, error) {
+	var names []string
+	lister := c.JS.StreamNames(ctx)
+	for stream := range lister.Name() {
+		if name, ok := kv.BucketName(stream); ok {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names, lister.Err()
+}
+
+// ReadInitial calls fn with what a watcher holds at its start, then stops it. A server that falls silent
+// for longer than the time-out is an error, not a wait without end.
+func (c Client) ReadInitial(ctx context.Context, w jetstream.KeyWatcher, fn func(jetstream.KeyValueEntry) error) error {
+	defer w.Stop()
+	silence := time.NewTimer(c.Timeout)
+	defer silence.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-silence.C:
+			return context.DeadlineExceeded
+		case e, ok := <-w.Updates():
+			switch {
+			case !ok:
+				return errors.New("the server ended the watch")
+			case e == nil:
+				return nil
+			}
+			if err := fn(e); err != nil {
+				return err
+			}
+			silence.Reset(c.Timeout)
+		}
+	}
+}
+
+// KeysWithPrefix is the first keys found that start with prefix, sorted. The server is asked only for
+// those under the tokens that are complete.
+func (c Client) KeysWithPrefix(ctx context.Context, bucket, prefix string, limit int) []string {
+	kv, err := c.JS.KeyValue(ctx, bucket)
+	if err != nil {
+		return nil
+	}
+	filter := ">"
+	if i := strings.LastIndexByte(prefix, '.'); i >= 0 {
+		filter = prefix[:i+1] + ">"
+	}
+	w, err := kv.Watch(ctx, filter, jetstream.IgnoreDeletes(), jetstream.MetaOnly())
+	if err != nil {
+		return nil
+	}
+	var keys []string
+	// Some completions are better than none: an error shows with the command itself.
+	_ = c.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
+		if strings.HasPrefix(e.Key(), prefix) {
+			keys = append(keys, e.Key())
+		}
+		if len(keys) == limit {
+			return io.EOF // Enough.
+		}
+		return nil
+	})
+	slices.Sort(keys)
+	return keys
+}
