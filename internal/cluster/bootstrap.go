@@ -107,7 +107,7 @@ func (f *bootstrapper) do(e bootstrap.Effects, step bool) {
 		return
 	}
 	for _, m := range e.Send {
-		f.tell(m.To, kindGenesis, m.Message)
+		f.tell(m.To, peer.KindGenesis, m.Message)
 	}
 	for _, address := range e.Dial {
 		f.c.transport.Dial(address)
@@ -173,7 +173,7 @@ func (f *bootstrapper) receive(from uint64, payload []byte) error {
 	}
 	if cluster := f.c.identity().cluster; cluster != 0 {
 		if a := bootstrap.Answer(cluster, &m); a != nil && (a.Step != bootstrap.StepNotice || f.c.sendsNotices(from)) {
-			f.tell(from, kindGenesis, a)
+			f.tell(from, peer.KindGenesis, a)
 		}
 		return nil
 	}

@@ -43,11 +43,11 @@ func (v groupView) Assignment() *meta.Stream {
 type checkedServers struct{ *peers }
 
 func (p checkedServers) SendReport(server uint64, b []byte) {
-	p.sendBytes(server, peer.LaneRequests, kindCompare, b)
+	p.sendBytes(server, peer.LaneRequests, peer.KindCompare, b)
 }
 
 func (p checkedServers) SendStandings(server uint64, b []byte) {
-	p.sendBytes(server, peer.LaneRequests, kindStanding, b)
+	p.sendBytes(server, peer.LaneRequests, peer.KindStanding, b)
 }
 
 func (p checkedServers) Peer(server uint64) consistency.Peer {

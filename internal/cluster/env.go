@@ -83,7 +83,7 @@ func (e env) Send(messages []replica.Outgoing) {
 	for _, to := range order {
 		for rest := frames[to]; len(rest) > 0; {
 			// What cannot be sent is lost, which Raft expects of a network.
-			err := e.c.transport.Queue(to, peer.LaneRaft, kindRaft, func(b []byte) []byte {
+			err := e.c.transport.Queue(to, peer.LaneRaft, peer.KindRaft, func(b []byte) []byte {
 				for start := len(b); len(rest) > 0 && len(b)-start < raftFrameBytes; rest = rest[1:] {
 					b = peer.AppendMessage(b, uint64(rest[0].From.Group()), rest[0].Message)
 				}

@@ -74,22 +74,22 @@ func (h peerHandler) Refused(by peer.Hello) {
 // Frame dispatches what arrives.
 func (h peerHandler) Frame(from uint64, kind peer.Kind, payload []byte) error {
 	switch c := h.c; kind {
-	case kindRaft:
+	case peer.KindRaft:
 		return h.receiveRaft(from, payload)
-	case kindGenesis:
+	case peer.KindGenesis:
 		return c.bootstrapper.receive(from, payload)
-	case kindJoin:
+	case peer.KindJoin:
 		return c.bootstrapper.receiveJoin(from, payload)
-	case kindCompare:
+	case peer.KindCompare:
 		return c.checker.ReceiveReport(from, payload)
-	case kindSnapshot:
+	case peer.KindSnapshot:
 		return c.snapshots.transfers.Receive(from, payload)
-	case kindAlive:
+	case peer.KindAlive:
 		c.heardAlive(from)
 		return nil
-	case kindStanding:
+	case peer.KindStanding:
 		return c.checker.ReceiveStandings(from, payload)
-	case kindRepair:
+	case peer.KindRepair:
 		return c.repairer.receive(from, payload)
 	}
 	if ok, err := h.c.router.Receive(from, kind, payload); ok {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cleatkv/cleat/internal/wal"
 )
@@ -42,7 +43,7 @@ type joinAnswer struct {
 // ask sends a request to join. The caller holds the lock.
 func (f *bootstrapper) ask(server, lost uint64) {
 	self := f.c.self()
-	f.tell(server, kindJoin, joinRequest{Server: &self, Lost: lost, Replaces: f.replaces, Removed: errors.Is(f.adrift, errRemovedEarly), Run: f.runID})
+	f.tell(server, peer.KindJoin, joinRequest{Server: &self, Lost: lost, Replaces: f.replaces, Removed: errors.Is(f.adrift, errRemovedEarly), Run: f.runID})
 }
 
 // askAll asks all servers that can be reached, and reports whether a member is among them.
@@ -137,7 +138,7 @@ func (f *bootstrapper) welcome(m *joinRequest, as *meta.Server) {
 }
 
 func (f *bootstrapper) answer(m *joinRequest, a *joinAnswer) {
-	f.tell(m.Server.ID, kindJoin, joinRequest{Run: m.Run, Answer: a})
+	f.tell(m.Server.ID, peer.KindJoin, joinRequest{Run: m.Run, Answer: a})
 }
 
 // answered takes the answer to a request of this process.

@@ -12,24 +12,6 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// Kinds of frames between servers. The values are part of the protocol between servers. Kinds from
-// KindOthers on are given out by other packages: through Handle, or in package remote.
-const (
-	kindRaft     = peer.KindFirst + iota // Raft messages, one after another
-	_                                    // no longer used
-	_                                    // see package remote
-	kindGenesis                          // see bootstrapper
-	kindJoin                             // see bootstrapper
-	kindSnapshot                         // see snapshots.go
-	kindCompare                          // see package consistency
-	kindAlive                            // see liveness.go
-	kindRepair                           // see repairFrame
-	_                                    // see package remote
-	kindStanding                         // see package consistency
-
-	KindOthers = peer.KindFirst + 32
-)
-
 // greeting is what servers of a cluster tell each other beyond their names.
 type greeting struct {
 	Cluster uint64   `json:"cluster"` // id; 0: blank

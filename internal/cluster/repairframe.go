@@ -37,5 +37,5 @@ func (f *repairFrame) send(p *peers, server uint64) {
 	if err != nil {
 		panic(fmt.Sprintf("cluster: encode %T: %v", f, err)) // Our own type, always encodable.
 	}
-	p.sendBytes(server, peer.LaneBulk, kindRepair, b)
+	p.sendBytes(server, peer.LaneBulk, peer.KindRepair, b)
 }

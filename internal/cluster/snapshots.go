@@ -87,7 +87,7 @@ func newSnapshots(h *host, p *peers, reg *registry, ledger *quota.Ledger) *snaps
 }
 
 func (s *snapshots) post(server uint64, frame []byte) error {
-	err := s.peers.send(server, peer.LaneBulk, kindSnapshot, func(b []byte) []byte { return append(b, frame...) })
+	err := s.peers.send(server, peer.LaneBulk, peer.KindSnapshot, func(b []byte) []byte { return append(b, frame...) })
 	if errors.Is(err, peer.ErrFull) {
 		return transfer.ErrFull
 	}

@@ -35,9 +35,9 @@ type directForwarder struct{ svc *Service }
 
 func newDirectForwarder(s *Service) *directForwarder {
 	f := &directForwarder{s}
-	s.cluster.Handle(forward.KindDirect, f.receive)
-	s.cluster.Handle(forward.KindTry, f.receiveTry)
-	s.cluster.Handle(forward.KindReturned, f.receiveReturned)
+	s.cluster.Handle(peer.KindDirect, f.receive)
+	s.cluster.Handle(peer.KindTry, f.receiveTry)
+	s.cluster.Handle(peer.KindReturned, f.receiveReturned)
 	s.cluster.Tell(returnsDirect, true)
 	return f
 }
@@ -50,16 +50,16 @@ func newDirectForwarder(s *Service) *directForwarder {
 //	returned: | attempt | direct |
 func (f *directForwarder) forward(cs *cluster.Stream, m *broker.Msg, a attempt) bool {
 	to := cs.Route().NearestBut(a.last)
-	kind := forward.KindDirect
+	kind := peer.KindDirect
 	if f.svc.cluster.Told(to, returnsDirect) != nil {
-		kind = forward.KindTry
+		kind = peer.KindTry
 	}
 	reply, reach := broker.SplitAddress(m.Reply)
 	if reach != broker.ReachAll && f.svc.cluster.Told(to, broker.KnowsAddresses) != nil {
 		reply = m.Reply
 	}
 	return to != 0 && nil == f.svc.cluster.AskPeer(to, peer.LaneRequests, kind, func(b []byte) []byte {
-		if kind == forward.KindTry {
+		if kind == peer.KindTry {
 			b = a.appendTo(b)
 		}
 		for _, s := range []string{cs.Account(), cs.Name(), m.Subject, reply, string(m.Header)} {
@@ -102,7 +102,7 @@ func (f *directForwarder) receiveTry(from uint64, payload []byte) error {
 	}
 	return f.answer(payload[attemptBytes:], func() {
 		// If it cannot be sent, the answer is lost like any other.
-		_ = f.svc.cluster.SendPeer(from, peer.LaneRequests, forward.KindReturned, func(b []byte) []byte { return append(b, payload...) })
+		_ = f.svc.cluster.SendPeer(from, peer.LaneRequests, peer.KindReturned, func(b []byte) []byte { return append(b, payload...) })
 	})
 }
 

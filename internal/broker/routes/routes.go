@@ -21,17 +21,6 @@ import (
 	"github.com/cleatkv/cleat/internal/fields"
 )
 
-// Kinds of frames; see the functions that build them.
-const (
-	kindAsk      = cluster.KindOthers + iota // send me all your interest
-	kindInterest                             // changes of interest, or all of it
-	kindMessage
-	kindURLs // where clients reach the sender
-	kindLeafMessage
-	kindLeafURLs // where leaf nodes reach the sender
-	kindTraced   // kindMessage, of which the sender and who gets it make events
-)
-
 // Routes is the joint between one broker and the peers of its server.
 type Routes struct {
 	broker  *broker.Broker
@@ -69,15 +58,15 @@ type far struct {
 // New registers with the cluster; it must be called before the cluster starts.
 func New(b *broker.Broker, c *cluster.Cluster) *Routes {
 	r := &Routes{broker: b, cluster: c, local: make(map[interest]bool), far: make(map[uint64]*far)}
-	r.clients = addresses{kind: kindURLs, known: make(map[uint64][]string)}
-	r.leaves = addresses{kind: kindLeafURLs, known: make(map[uint64][]string)}
-	c.Handle(kindAsk, func(from uint64, _ []byte) error { r.tellAll(from); return nil })
-	c.Handle(kindInterest, r.learn)
-	c.Handle(kindMessage, r.deliver)
-	c.Handle(kindURLs, func(from uint64, b []byte) error { return r.learnURLs(&r.clients, from, b) })
-	c.Handle(kindLeafMessage, r.deliverFromLeaf)
-	c.Handle(kindLeafURLs, func(from uint64, b []byte) error { return r.learnURLs(&r.leaves, from, b) })
-	c.Handle(kindTraced, r.deliverTraced)
+	r.clients = addresses{kind: peer.KindClientURLs, known: make(map[uint64][]string)}
+	r.leaves = addresses{kind: peer.KindLeafURLs, known: make(map[uint64][]string)}
+	c.Handle(peer.KindAskInterest, func(from uint64, _ []byte) error { r.tellAll(from); return nil })
+	c.Handle(peer.KindInterest, r.learn)
+	c.Handle(peer.KindMessage, r.deliver)
+	c.Handle(peer.KindClientURLs, func(from uint64, b []byte) error { return r.learnURLs(&r.clients, from, b) })
+	c.Handle(peer.KindLeafMessage, r.deliverFromLeaf)
+	c.Handle(peer.KindLeafURLs, func(from uint64, b []byte) error { return r.learnURLs(&r.leaves, from, b) })
+	c.Handle(peer.KindTraced, r.deliverTraced)
 	c.Tell(traces, true)
 	c.Tell(broker.KnowsAddresses, true)
 	c.Tell(knowsLeaves, true)
@@ -100,7 +89,7 @@ func (r *Routes) peerChanged(server uint64, _ string, up bool) {
 	if up {
 		// Ask, since what it had told was forgotten when it went; and tell, since it may have asked
 		// before there was a way back to it.
-		r.send(server, kindAsk, func(b []byte) []byte { return b })
+		r.send(server, peer.KindAskInterest, func(b []byte) []byte { return b })
 		r.tellAll(server)
 		return
 	}
@@ -137,7 +126,7 @@ func (r *Routes) advertise(a *addresses, urls []string, heard func([]string)) {
 }
 
 func (r *Routes) sendURLs(a *addresses, server uint64) {
-	if a.kind == kindLeafURLs && !r.knowsLeaves(server) {
+	if a.kind == peer.KindLeafURLs && !r.knowsLeaves(server) {
 		return
 	}
 	// A server that cannot be notified now asks when it is reachable again.
@@ -190,7 +179,7 @@ func (r *Routes) changed(i interest, on bool) {
 		}
 		// One that cannot be notified asks for everything when it is reachable again; while its
 		// queue is full it is out of step, so it is sent everything at the next change.
-		if !r.send(f.server, kindInterest, func(b []byte) []byte { return appendInterest(b, i, on) }) {
+		if !r.send(f.server, peer.KindInterest, func(b []byte) []byte { return appendInterest(b, i, on) }) {
 			f.synced = false
 			r.tellAllLocked(f)
 		}
@@ -208,7 +197,7 @@ func (r *Routes) tellAll(server uint64) {
 
 func (r *Routes) tellAllLocked(f *far) {
 	leaves := r.knowsLeaves(f.server)
-	f.synced = r.send(f.server, kindInterest, func(b []byte) []byte {
+	f.synced = r.send(f.server, peer.KindInterest, func(b []byte) []byte {
 		b = append(b, opReset)
 		for i := range r.local { // order: a set
 			if i.cluster == "" || leaves {
@@ -311,14 +300,14 @@ func (f *far) forgetLocked() {
 //	| plain 1 | queues uvarint | account, to, subject, reply, queues..., header, data |
 func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, queues []string) {
 	to, reply := f.r.readable(f.server, to), f.r.readable(f.server, m.Reply)
-	kind, origin := kindMessage, m.Origin()
+	kind, origin := peer.KindMessage, m.Origin()
 	if m.Trace != nil {
-		kind = kindTraced
+		kind = peer.KindTraced
 	} else if origin != "" && f.r.knowsLeaves(f.server) {
-		kind = kindLeafMessage
+		kind = peer.KindLeafMessage
 	}
 	ok := f.r.send(f.server, kind, func(b []byte) []byte {
-		if kind != kindMessage {
+		if kind != peer.KindMessage {
 			b = appendStrings(b, origin)
 		}
 		var p byte
@@ -342,7 +331,7 @@ const knowsLeaves = "leaves"
 
 func (r *Routes) knowsLeaves(server uint64) bool { return r.cluster.Told(server, knowsLeaves) != nil }
 
-// traces is the name under which servers tell each other that they know kindTraced.
+// traces is the name under which servers tell each other that they know peer.KindTraced.
 const traces = "traces"
 
 // Peer names the server, and reports whether it makes events of messages that are traced. See broker.TracingRemote.

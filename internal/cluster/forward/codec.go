@@ -16,14 +16,14 @@ import (
 
 var le = binary.LittleEndian
 
-// Fences is the name in the greeting of a server that knows kindFenced.
+// Fences is the name in the greeting of a server that knows peer.KindFenced.
 const Fences = "fences"
 
 // anyTerm is the term of a command from or for a server that does not.
 const anyTerm = 0
 
 // commandHead precedes a forwarded command, and places it in the sender's order: see epochs.go. What is in brackets is only in a
-// command of kindFenced, and in its outcome.
+// command of peer.KindFenced, and in its outcome.
 //
 //	command: | id 8 | group 8 | life 8 | epoch 8 | unreached 8 | [term 8 | order 8] | command |
 //	outcome: | id 8 | status 1 | result, or after errNoLeader: leader 8 | [term 8] |
@@ -31,9 +31,9 @@ type commandHead struct{ id, group, life, epoch, unreached, term, order uint64 }
 
 func (h *commandHead) kind() peer.Kind {
 	if h.term == anyTerm {
-		return kindCommand
+		return peer.KindCommand
 	}
-	return kindFenced
+	return peer.KindFenced
 }
 
 func (h *commandHead) appendTo(b []byte) []byte {
@@ -49,7 +49,7 @@ func (h *commandHead) appendTo(b []byte) []byte {
 func decodeCommand(kind peer.Kind, payload []byte) (h commandHead, command []byte, err error) {
 	d := fields.Reader{B: payload}
 	h = commandHead{id: d.Uint64(), group: d.Uint64(), life: d.Uint64(), epoch: d.Uint64(), unreached: d.Uint64()}
-	if kind == kindFenced {
+	if kind == peer.KindFenced {
 		h.term, h.order = d.Uint64(), d.Uint64()
 	}
 	if len(d.B) == 0 {

@@ -2,6 +2,8 @@ package forward
 
 import (
 	"time"
+
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 )
 
 // Request is a request about a stream that is answered here as soon as it can be, or else by another server.
@@ -42,9 +44,9 @@ func (q *Request) try() bool {
 	if to == 0 {
 		return false
 	}
-	kind := kindRequest
+	kind := peer.KindRequest
 	if leader, responsive := q.Route.remoteLeader(); leader != 0 && !responsive && q.Route.router.net.Told(to, PassesOn) != nil {
-		kind = kindPass
+		kind = peer.KindPass
 	}
 	q.requests.send(kind, to, q.Account, q.Subject, q.Body, q.patience(time.Now()), q.heard)
 	return true

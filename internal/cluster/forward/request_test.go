@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
@@ -86,7 +87,7 @@ func TestOnlyReadsAreRepeatedWhenLost(t *testing.T) {
 func TestMalformedAnswerEndsTheCall(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.propose(2, "a")
-		if _, err := w.nodes[2].router.Receive(1, kindOutcome, append(w.frames[0].payload[:8], 0)); err == nil {
+		if _, err := w.nodes[2].router.Receive(1, peer.KindOutcome, append(w.frames[0].payload[:8], 0)); err == nil {
 			t.Error("an outcome without its result is accepted")
 		}
 		w.expect("", "a", replica.ErrUnknown)

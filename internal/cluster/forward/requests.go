@@ -151,7 +151,7 @@ func (r *Requests) retryAll(now time.Time) {
 //
 //	request: | id 8 | length-prefixed account, subject | body |
 func (r *Requests) Ask(to uint64, account, subject string, body []byte, within time.Duration, done func(Outcome)) {
-	r.send(kindRequest, to, account, subject, body, within, done)
+	r.send(peer.KindRequest, to, account, subject, body, within, done)
 }
 
 // PassesOn is the name in the greeting of a server that passes requests on to a leader.
@@ -260,6 +260,6 @@ func (r *Requests) Refer(to Asker, leader uint64) {
 }
 
 func (r *Requests) answer(to Asker, body []byte, verdict ...byte) {
-	r.router.net.Reply(to.Server, kindAnswer, append(le.AppendUint64(make([]byte, 0, 10), to.id), verdict...), body)
+	r.router.net.Reply(to.Server, peer.KindAnswer, append(le.AppendUint64(make([]byte, 0, 10), to.id), verdict...), body)
 	r.router.net.Flush(to.Server)
 }

@@ -138,7 +138,7 @@ func (w *world) step() bool {
 
 func (w *world) deliver(i int) {
 	f := w.frames[i]
-	if f.kind == kindFenced && w.nodes[f.to].earlier {
+	if f.kind == peer.KindFenced && w.nodes[f.to].earlier {
 		w.t.Fatalf("server %d does not know the frame %v", f.to, f)
 	}
 	w.frames = slices.Delete(w.frames, i, i+1)

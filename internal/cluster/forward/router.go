@@ -23,21 +23,6 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 )
 
-// Kinds of frames. The values are part of the protocol between servers; each layout is described where it is written.
-const (
-	kindOutcome = peer.KindFirst + 2 // of a command
-	kindCommand = peer.KindFirst + 9 // for the leader of a group
-
-	kindRequest  = peer.KindFirst + 48 // an API request
-	kindAnswer   = peer.KindFirst + 49 // to one
-	KindDirect   = peer.KindFirst + 50 // a direct get for a server with a replica
-	KindWatchers = peer.KindFirst + 51 // the watchers that the sender delivers to
-	KindTry      = peer.KindFirst + 52 // a direct get that may be returned
-	KindReturned = peer.KindFirst + 53 // a direct get that the sender cannot answer
-	kindPass     = peer.KindFirst + 54 // a request to pass on to the leader, which the sender cannot reach
-	kindFenced   = peer.KindFirst + 55 // a command for the leader of one term
-)
-
 var (
 	// ErrMalformed is a frame that cannot be decoded.
 	ErrMalformed = errors.New("remote: malformed frame")
@@ -143,13 +128,13 @@ func (r *Router) tick(now time.Time) {
 // Receive handles a frame, whose payload it may keep; ok is false for a kind that is not the router's. Flush must follow.
 func (r *Router) Receive(from uint64, kind peer.Kind, payload []byte) (ok bool, err error) {
 	switch kind {
-	case kindCommand, kindFenced:
+	case peer.KindCommand, peer.KindFenced:
 		return true, r.receiveCommand(from, kind, payload)
-	case kindRequest, kindPass:
+	case peer.KindRequest, peer.KindPass:
 		if r.requests != nil {
-			return true, r.requests.receive(from, payload, kind == kindPass)
+			return true, r.requests.receive(from, payload, kind == peer.KindPass)
 		}
-	case kindOutcome, kindAnswer:
+	case peer.KindOutcome, peer.KindAnswer:
 		if len(payload) < 9 {
 			return true, ErrMalformed
 		}

@@ -106,7 +106,7 @@ func (s *served) Done(result any, err error) {
 }
 
 func (s *served) reply(outcome []byte) {
-	s.router.net.Reply(s.from, kindOutcome, outcome, nil)
+	s.router.net.Reply(s.from, peer.KindOutcome, outcome, nil)
 	s.router.unsent.add(s.from)
 	if *s = (served{frame: outcome}); cap(s.frame) <= pooledBytesMax {
 		servedPool.Put(s)

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -58,7 +59,7 @@ func TestNothingOvertakesACommandThatGoesBack(t *testing.T) {
 		case <-time.After(50 * time.Millisecond):
 		}
 	}}
-	if err := leader.router.receiveCommand(2, kindFenced, w.frames[0].payload); err != nil {
+	if err := leader.router.receiveCommand(2, peer.KindFenced, w.frames[0].payload); err != nil {
 		t.Fatal(err)
 	}
 	<-back

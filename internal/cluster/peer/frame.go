@@ -21,9 +21,6 @@ const (
 	frameBytesMax = 80 << 20 // the largest payload a client may send, with room for what we add
 )
 
-// Kind tells frames apart. The values are part of the protocol between servers.
-type Kind uint8
-
 var errFrame = errors.New("peer: damaged frame")
 
 // appendFrame encodes one frame. build appends the payload.

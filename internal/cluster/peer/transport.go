@@ -48,10 +48,6 @@ const (
 	pingEvery      = time.Second
 	silenceMax     = 5 * time.Second
 	writeTimeout   = 10 * time.Second
-	kindHello      = Kind(1)
-	kindPing       = Kind(2)
-	kindPong       = Kind(3)
-	KindFirst      = Kind(16) // the first kind that is the handler's
 	helloBytesMax  = 64 << 10
 	protocolNumber = 1
 )

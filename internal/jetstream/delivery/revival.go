@@ -7,7 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
@@ -110,7 +110,7 @@ func newRevival(s *Service, c *cluster.Cluster) *revival {
 
 // attach has the servers of a cluster tell each other. It must be called before the cluster is started.
 func (r *revival) attach() {
-	r.cluster.Handle(forward.KindWatchers, r.receive)
+	r.cluster.Handle(peer.KindWatchers, r.receive)
 	r.cluster.WatchPeers(r.peerChanged)
 }
 

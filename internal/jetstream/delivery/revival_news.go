@@ -46,7 +46,7 @@ func (r *revival) send(news *watchNews, to []uint64) {
 		return // Configurations have come as JSON.
 	}
 	for _, id := range to {
-		_ = r.cluster.SendPeer(id, peer.LaneRequests, forward.KindWatchers, func(frame []byte) []byte { return append(frame, b...) })
+		_ = r.cluster.SendPeer(id, peer.LaneRequests, peer.KindWatchers, func(frame []byte) []byte { return append(frame, b...) })
 	}
 }
 
