@@ -25,8 +25,21 @@ func (c *candidate) PeerGone(member uint64) {
 		return
 	}
 	if err := c.r.raft.ForgetLeader(); err == nil {
+		c.r.lead = c.r.raft.BasicStatus().Lead // At once, or a tick in this turn would call the campaign off.
 		c.campaignAt = c.r.ticks + 1 + campaignStagger*c.rank(member)
 		c.r.shard.mark(c.r)
+	}
+}
+
+// forgetRemovedLeader spares the group a timeout after its leader has committed its own removal: Raft has it step down in silence.
+// A membership from before the leader's term says nothing of that, since the leader may have joined later.
+func (c *candidate) forgetRemovedLeader() {
+	r := c.r
+	if r.cfg.LogOnly || slices.Contains(r.conf.GetVoters(), r.lead) || len(r.conf.GetVotersOutgoing()) > 0 {
+		return
+	}
+	if r.appliedTerm == r.raft.BasicStatus().GetTerm() {
+		c.PeerGone(r.lead)
 	}
 }
 
@@ -109,10 +122,10 @@ func (c *candidate) campaignInstead(m *pb.Message) {
 	}
 }
 
-// leaveIfRemoved is for a leader that hears of no majority any more, but may still be heard: as long as it
+// leaveIfCutOff is for a leader that hears of no majority any more, but may still be heard: as long as it
 // is, nobody else campaigns. It asks one member after the other to. Raft itself would make it step
 // down only when it has looked twice, and let the others wait for a timeout after that.
-func (c *candidate) leaveIfRemoved() {
+func (c *candidate) leaveIfCutOff() {
 	if c.r.lead != c.r.cfg.ID || c.r.ticks-c.heardLead <= electionTicks || c.r.ticks%heartbeatTicks != 0 {
 		return
 	}

@@ -53,6 +53,16 @@ func (r *Replica) KeepConf() {
 	r.shard.mark(r)
 }
 
+// awaitsRemoval reports whether a leader's log may hold the entry that removes it. No leader begins such a change, but one can be
+// elected in the midst of it. It steps down at that entry and hears of nothing after it, so it must propose no command there.
+func awaitsRemoval(r *Replica) bool {
+	if slices.Contains(r.conf.GetVoters(), r.cfg.ID) {
+		return false
+	}
+	last, err := r.log.LastIndex()
+	return err != nil || last > r.applied || r.appends > 0 || r.raft.HasReady()
+}
+
 // A member that was removed may be the only one that knows it, and have the longest log: its leader sent it the last
 // entries and died before it had written them itself. That leader comes back to the membership before, in which it needs
 // the other's vote, does not get it, and nobody else may campaign. So who does not vote any more answers a candidate with

@@ -104,7 +104,7 @@ func (r *Replica) Deciding() bool {
 // several wake-ups, however much it carries: under load this decides how many writes a server
 // bears. A replica that does not lead holds nothing up: Raft gives it back at once.
 func (r *Replica) full() bool {
-	return r.lead == r.cfg.ID && r.flights.round() || r.appends >= appendsMax || r.flights.bytes >= flightBytesMax
+	return r.lead == r.cfg.ID && (r.flights.round() || awaitsRemoval(r)) || r.appends >= appendsMax || r.flights.bytes >= flightBytesMax
 }
 
 // ReadIndex calls done(nil) once the local machine shows every write that was acknowledged

@@ -243,7 +243,8 @@ func (r *Replica) tick() {
 	r.quiescence.considerQuiescing()
 	r.raft.Tick()
 	r.candidate.campaignFirst()
-	r.candidate.leaveIfRemoved()
+	r.candidate.forgetRemovedLeader()
+	r.candidate.leaveIfCutOff()
 	r.candidate.considerTransfer()
 	r.membersDue = !soleVoter(r.conf, r.cfg.ID) || len(r.conf.GetLearners()) > 0
 	r.reads.retryReads()
