@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
@@ -15,13 +16,19 @@ type candidate struct {
 	led        bool   // some leader was seen since the replica was opened
 	slowTicks  int    // how much this leader's disk holds the others up, see considerTransfer
 	transfers  uint64 // how often it has tried to hand over for that
+
+	// Raft does not campaign while a committed membership change is unapplied. deferred is the MsgTimeoutNow or MsgHup
+	// that resumeCampaign repeats, in deferredTerm only.
+	deferred     *pb.Message
+	deferredTerm uint64
 }
 
 // PeerGone records that the process of a member is certainly gone. If it led, the group need not
 // wait for a timeout: a quorum of followers that forgets its leader elects another one in one
 // round trip. Owner only.
 func (c *candidate) PeerGone(member uint64) {
-	if c.r.failed != nil || c.r.lead != member || c.r.lead == 0 {
+	// Raft is asked because r.lead is as of the last turn, and a successor may have been heard in this one.
+	if c.r.failed != nil || member == 0 || c.r.raft.BasicStatus().Lead != member {
 		return
 	}
 	if err := c.r.raft.ForgetLeader(); err == nil {
@@ -41,6 +48,43 @@ func (c *candidate) forgetRemovedLeader() {
 	if r.appliedTerm == r.raft.BasicStatus().GetTerm() {
 		c.PeerGone(r.lead)
 	}
+}
+
+// deferCampaign keeps a request to campaign that Raft may have dropped because of an unapplied membership change.
+func (c *candidate) deferCampaign(m *pb.Message) {
+	b := c.r.raft.BasicStatus()
+	stale := m.GetType() == pb.MsgTimeoutNow && m.GetTerm() != b.GetTerm()
+	if b.RaftState == raft.StateFollower && b.Applied < b.GetCommit() && !stale && !c.r.cfg.LogOnly {
+		c.deferred, c.deferredTerm = m, b.GetTerm()
+	}
+}
+
+// resumeCampaign repeats the deferred request once all committed entries are applied. To Raft it is a delayed message.
+func (c *candidate) resumeCampaign() {
+	if c.deferred == nil || c.r.failed != nil {
+		return
+	}
+	b := c.r.raft.BasicStatus()
+	if b.GetTerm() == c.deferredTerm && b.Applied < b.GetCommit() {
+		return
+	}
+	m := c.deferred
+	c.deferred = nil
+	switch {
+	case b.GetTerm() != c.deferredTerm || b.RaftState != raft.StateFollower:
+	case m.GetType() == pb.MsgTimeoutNow:
+		c.r.step(m)
+	case b.Lead == 0:
+		c.campaign()
+	}
+}
+
+// campaign starts an election now, or as soon as Raft allows it.
+func (c *candidate) campaign() {
+	if err := c.r.raft.Campaign(); err != nil {
+		c.r.cfg.Logger.Debug("campaign: "+err.Error(), "group", c.r.cfg.Name)
+	}
+	c.deferCampaign(&pb.Message{Type: pb.MsgHup.Enum()})
 }
 
 // campaignStagger is by how many ticks the members campaign one after another when their leader died:
@@ -76,9 +120,7 @@ func (c *candidate) Campaign() {
 	if !c.r.Status().Early || c.r.failed != nil || c.led || c.r.lead != 0 || !slices.Contains(c.r.conf.GetVoters(), c.r.cfg.ID) {
 		return
 	}
-	if err := c.r.raft.Campaign(); err != nil {
-		c.r.cfg.Logger.Debug("campaign: "+err.Error(), "group", c.r.cfg.Name)
-	}
+	c.campaign()
 	c.r.shard.mark(c.r)
 }
 
@@ -97,9 +139,7 @@ func (c *candidate) campaignFirst() {
 	if due && !c.led && c.r.ticks < 2*electionTicks { // The others may not have been there yet.
 		c.campaignAt = c.r.ticks + campaignStagger*uint64(len(c.r.conf.GetVoters()))
 	}
-	if err := c.r.raft.Campaign(); err != nil {
-		c.r.cfg.Logger.Debug("campaign: "+err.Error(), "group", c.r.cfg.Name)
-	}
+	c.campaign()
 }
 
 // campaignInstead campaigns instead of a member that wants to and cannot be elected, since it lacks entries that this one
@@ -117,9 +157,7 @@ func (c *candidate) campaignInstead(m *pb.Message) {
 	if err != nil || m.GetLogTerm() > term || m.GetLogTerm() == term && m.GetIndex() >= last {
 		return
 	}
-	if err := c.r.raft.Campaign(); err != nil {
-		c.r.cfg.Logger.Debug("campaign: "+err.Error(), "group", c.r.cfg.Name)
-	}
+	c.campaign()
 }
 
 // leaveIfCutOff is for a leader that hears of no majority any more, but may still be heard: as long as it

@@ -82,10 +82,11 @@ func (r *Replica) ProposeConf(cc *pb.ConfChangeV2) error {
 	return err
 }
 
-// Transfer asks the leader to hand over to another member. Owner only.
+// Transfer asks the leader to hand over to another voter. An outgoing voter is ignored, because it would step down
+// again. Owner only.
 func (r *Replica) Transfer(to uint64) {
 	defer r.rescue()
-	if r.failed == nil && r.lead == r.cfg.ID {
+	if r.failed == nil && r.lead == r.cfg.ID && slices.Contains(r.conf.GetVoters(), to) {
 		r.raft.TransferLeader(to)
 		r.shard.mark(r)
 	}

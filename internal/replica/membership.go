@@ -7,6 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/wal"
+	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
@@ -32,6 +33,12 @@ func (r *Replica) noteConf() {
 		last = r.applied
 	}
 	r.confAt = wal.Position{Index: last, Term: r.raft.BasicStatus().GetTerm()}
+}
+
+// removed reports whether this member has applied the change that removes it. A joining member has no membership yet.
+func removed(c *pb.ConfState, id uint64) bool {
+	return len(c.GetVoters()) > 0 && !slices.Contains(c.GetVoters(), id) && !slices.Contains(c.GetVotersOutgoing(), id) &&
+		!slices.Contains(c.GetLearners(), id)
 }
 
 // confKept reports whether an entry is committed that this leader has proposed since the membership in force is that.
@@ -108,5 +115,8 @@ func (r *Replica) learnCommitted(from uint64, at wal.Position) {
 	beat := &pb.Message{Type: pb.MsgHeartbeat.Enum(), From: &from, To: &r.cfg.ID, Term: new(b.GetTerm()), Commit: new(at.Index)}
 	if err := errors.Join(r.raft.Step(beat), r.raft.ForgetLeader()); err != nil {
 		r.cfg.Logger.Debug("learn what is committed: "+err.Error(), "group", r.cfg.Name)
+	}
+	if b.RaftState != raft.StateFollower {
+		r.candidate.campaign() // The heartbeat has ended a campaign, for which others may have deposed their leader.
 	}
 }

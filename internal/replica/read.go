@@ -56,7 +56,7 @@ func (q *readQueue) addRead(done func(error)) {
 		done(ErrStopped)
 		return
 	}
-	if q.r.cfg.LogOnly {
+	if q.r.cfg.LogOnly || removed(q.r.conf, q.r.cfg.ID) {
 		done(ErrUnavailable)
 		return
 	}

@@ -142,6 +142,7 @@ func (r *Replica) applyCommitted(out *turnOutput) {
 		r.applies = nil
 	}
 	r.flights.refuseLost(r.applied, r.appliedTerm)
+	r.candidate.resumeCampaign()
 }
 
 // apply executes one committed entry and answers those who wait for it.
@@ -195,6 +196,9 @@ func (r *Replica) applyConf(e *pb.Entry, at Entry) error {
 	}
 	r.setConf(r.raft.ApplyConfChange(cc))
 	r.noteConf()
+	if removed(r.conf, r.cfg.ID) {
+		r.reads.failAll(ErrUnavailable) // No leader sends this member entries any more.
+	}
 	if !planted.ChangeNotStored.On() {
 		at.Conf = r.confBytes
 	}

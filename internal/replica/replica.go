@@ -269,6 +269,9 @@ func (r *Replica) step(m *pb.Message) {
 	if err := r.raft.Step(m); err != nil && err != raft.ErrProposalDropped && err != raft.ErrStepPeerNotFound {
 		r.cfg.Logger.Debug("raft refused a message", "group", r.cfg.Name, "type", m.GetType().String(), "err", err)
 	}
+	if m.GetType() == pb.MsgTimeoutNow {
+		r.candidate.deferCampaign(m)
+	}
 }
 
 // Fail stops the replica because of something that its owner has seen of the machine. Owner only (use

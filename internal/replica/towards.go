@@ -20,7 +20,7 @@ const caughtUp = 256
 // Towards gives the next step of a leader with this status and id. It is decided from what is, so that it may be
 // repeated by the next leader:
 //
-//	add the new members as learners -> they catch up -> one joint change: promote and remove -> keep the change
+//	add the new members as learners -> they catch up -> one joint change: promote, demote and remove -> keep the change
 //
 // Members that are not able do not become voters, nor are they handed the lead.
 func (st *Status) Towards(self uint64, voters, learners []uint64, able func(member uint64) bool) ConfStep {
@@ -57,8 +57,12 @@ func (st *Status) Towards(self uint64, voters, learners []uint64, able func(memb
 		add(pb.ConfChangeAddNode, id)
 	}
 	for _, id := range append(slices.Clone(conf.GetVoters()), conf.GetLearners()...) {
-		if !slices.Contains(voters, id) && !slices.Contains(learners, id) {
+		switch {
+		case slices.Contains(voters, id):
+		case !slices.Contains(learners, id):
 			add(pb.ConfChangeRemoveNode, id)
+		case slices.Contains(conf.GetVoters(), id):
+			add(pb.ConfChangeAddLearnerNode, id)
 		}
 	}
 	if !st.survives(voters) {
