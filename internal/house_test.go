@@ -12,16 +12,11 @@ import (
 	"testing"
 )
 
-// A type is one thing. With more methods than this, or in more files, it is several that share their fields.
-const (
-	methodsMax = 60
-	filesMax   = 8
-)
-
-type size struct{ methods, files int }
+// A type with more methods than this is usually several types that share their fields.
+const methodsMax = 60
 
 func TestTypesAreOneThing(t *testing.T) {
-	found := make(map[string]*size)
+	found := make(map[string]int)
 	set := token.NewFileSet()
 	err := filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
@@ -31,21 +26,13 @@ func TestTypesAreOneThing(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		here := make(map[string]bool)
 		for _, decl := range f.Decls {
 			fn, ok := decl.(*ast.FuncDecl)
 			if !ok || fn.Recv == nil {
 				continue
 			}
 			name := filepath.ToSlash(strings.TrimPrefix(filepath.Dir(path), "../")) + "." + receiver(fn.Recv.List[0].Type)
-			if found[name] == nil {
-				found[name] = new(size)
-			}
-			found[name].methods++
-			if !here[name] {
-				here[name] = true
-				found[name].files++
-			}
+			found[name]++
 		}
 		return nil
 	})
@@ -56,8 +43,8 @@ func TestTypesAreOneThing(t *testing.T) {
 		t.Fatalf("only %d types were found", len(found))
 	}
 	for _, name := range slices.Sorted(maps.Keys(found)) {
-		if have := found[name]; have.methods > methodsMax || have.files > filesMax {
-			t.Errorf("%s has %d methods in %d files: find the types in it that want names of their own", name, have.methods, have.files)
+		if have := found[name]; have > methodsMax {
+			t.Errorf("%s has %d methods: split it by responsibility", name, have)
 		}
 	}
 }

@@ -187,6 +187,8 @@ func (c *Cluster) run() {
 		c.wg.Go(c.livenessLoop)
 		c.wg.Go(c.elections.run)
 		c.elections.add(groupView{c.metaGroup})
+	} else {
+		c.recordOwnFormat()
 	}
 	c.reconciler.wake()
 	close(c.formed)

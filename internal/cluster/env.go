@@ -12,7 +12,7 @@ import (
 // env is what the shards need of the world.
 type env struct{ c *Cluster }
 
-func (e env) Now() int64 { return e.c.opts.WallClock() }
+func (e env) Now() int64 { return e.c.clock.now() }
 
 // Applied is called for each replica that executed something in a turn.
 func (e env) Applied(r *replica.Replica) {

@@ -21,6 +21,10 @@ func (h peerHandler) Hello() json.RawMessage {
 		MessagesOnly: h.c.opts.MessagesOnly, Liveness: !h.c.opts.MessagesOnly, Commands: true, Compares: true,
 		Standings: !h.c.opts.MessagesOnly, MetaFormat: meta.FormatBase, MetaLatest: meta.Format, Notices: true,
 	}
+	g.Clock = h.c.opts.WallClock()
+	if h.c.opts.HoldFormat {
+		g.MetaLatest, g.MetaHeld = meta.FormatHeld, meta.Format
+	}
 	if m := h.c.Meta(); m != nil {
 		g.Former = m.FormerIDs()
 	}
@@ -55,6 +59,7 @@ func (h peerHandler) Greet(from peer.Hello) error {
 		}
 	}
 	h.c.locate(&from, &g)
+	h.c.clock.meet(from.Server, g.Clock)
 	h.c.peers.note(from, g)
 	h.c.meet(g)
 	return nil
@@ -85,6 +90,7 @@ func (h peerHandler) Frame(from uint64, kind peer.Kind, payload []byte) error {
 	case peer.KindSnapshot:
 		return c.snapshots.transfers.Receive(from, payload)
 	case peer.KindAlive:
+		c.clock.receiveSample(from, payload)
 		c.heardAlive(from)
 		return nil
 	case peer.KindStanding:

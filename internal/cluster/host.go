@@ -25,6 +25,7 @@ type host struct {
 	log     *wal.Log
 	shards  []*replica.Shard // shards[0] is the meta group's alone
 	records *repair.Records
+	clock   *clusterClock
 
 	metaMachine atomic.Pointer[meta.Machine]
 
@@ -40,6 +41,7 @@ func newHost(o Options) *host {
 		o.WallClock = func() int64 { return time.Now().UnixNano() }
 	}
 	h := &host{opts: o, formed: make(chan struct{}), records: repair.NewRecords(o.FS, filepath.Join(o.Dir, damagedDir))}
+	h.clock = newClusterClock(&o)
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	return h
 }

@@ -42,13 +42,6 @@ const currentLag = 64
 // Info describes the stream's group.
 func (s *Stream) Info() GroupInfo { return s.info() }
 
-// Understands reports whether all servers know what came with a format of the meta group, as that has recorded: a server that is away is
-// counted, too. One that was replaced by an earlier version since then says so when it is met.
-func (p *peers) Understands(format int) bool {
-	m := p.host.Meta()
-	return m != nil && (!p.Clustered() || !slices.ContainsFunc(m.Servers(), func(s *meta.Server) bool { return s.Format < format || p.lacks(s.ID, format) }))
-}
-
 // formatFor is how long a new cluster may need to record what its servers understand.
 const formatFor = 3 * time.Second
 

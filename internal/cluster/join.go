@@ -107,7 +107,7 @@ func (f *bootstrapper) consider(m *joinRequest) {
 func (f *bootstrapper) admit(m *joinRequest, prior *meta.Server) {
 	s := *m.Server
 	if s.Format = 0; f.c.Understands(meta.FormatBase) && !f.c.lacks(s.ID, meta.FormatBase) {
-		s.Format = max(meta.FormatBase, f.c.formatOf(s.ID)) // Otherwise it says so itself, when all servers know of it.
+		s.Format = f.c.formatToAdmit(s.ID) // Otherwise it says so itself, when all servers know of it.
 	}
 	f.c.ProposeMeta(f.c.joinCommand(meta.JoinServer{Server: s, Lost: m.Lost, Prior: prior}), WaiterFunc(func(result any, err error) {
 		switch r, _ := result.(*meta.Result); {

@@ -32,7 +32,7 @@ func (p *peers) livenessLoop() {
 		}
 		for _, server := range p.livenessFor() {
 			// What cannot be sent is missed, as it should be.
-			_ = p.transport.Queue(server, peer.LaneRaft, peer.KindAlive, func(b []byte) []byte { return b })
+			_ = p.transport.Queue(server, peer.LaneRaft, peer.KindAlive, p.host.clock.appendSample)
 			p.transport.Flush(server, peer.LaneRaft)
 		}
 	}

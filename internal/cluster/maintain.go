@@ -162,7 +162,8 @@ func (u *upkeep) tickLoop() {
 		now := time.Now()
 		u.checkStall(now)
 		u.c.report("the disk", u.room.Relieve(now))
-		u.timed.expire(u.c.opts.WallClock())
+		u.c.clock.tick()
+		u.timed.tick()
 		env{u.c}.TurnEnd()
 	}
 }

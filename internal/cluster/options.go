@@ -10,6 +10,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
@@ -75,6 +76,12 @@ type Options struct {
 
 	// WallClock is the time by which commands are stamped, in Unix nanoseconds; nil: the machine's.
 	WallClock func() int64
+
+	// HoldFormat keeps this server from raising the cluster's format, so that a rollback stays possible.
+	HoldFormat bool
+
+	// Republish publishes the copies of expiry markers that a stream's configuration asks for. It must not block.
+	Republish func(*Stream, []*stream.Republished)
 
 	// CheckEvery is how often the replicas of a stream are compared; 0: every ten minutes, below 0: never.
 	CheckEvery time.Duration

@@ -34,6 +34,11 @@ type greeting struct {
 	MetaFormat int `json:"meta_format,omitempty"`
 	// MetaLatest is its format if that is above meta.FormatBase. MetaFormat stays there, since servers of that format test it for equality.
 	MetaLatest int `json:"meta_latest,omitempty"`
+	// MetaHeld is the format that it supports while it holds an earlier one. MetaLatest is then meta.FormatHeld, because
+	// released servers record that field for a server that joins.
+	MetaHeld int `json:"meta_held,omitempty"`
+	// Clock is its wall time in Unix nanoseconds; see clusterClock.
+	Clock int64 `json:"clock,omitempty"`
 	// Notices is set by servers that tell whom their routes lead to; see package bootstrap. The others found a cluster only
 	// with servers that have the same Seeds.
 	Notices bool `json:"notices,omitempty"`
@@ -296,15 +301,7 @@ func (p *peers) lacks(server uint64, format int) bool {
 	return ok && g.format() < format
 }
 
-// formatOf is what a server understood when it was last heard of, or 0.
-func (p *peers) formatOf(server uint64) int {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	g := p.extra[server]
-	return g.format()
-}
-
-func (g *greeting) format() int { return max(g.MetaFormat, g.MetaLatest) }
+func (g *greeting) format() int { return max(g.MetaFormat, g.MetaLatest, g.MetaHeld) }
 
 // met gives the greetings of the servers with streams that can be reached now.
 func (p *peers) met() map[uint64]greeting {

@@ -72,7 +72,7 @@ func (pl *placer) introduce() {
 		self.Format = known.Format
 	}
 	if pl.peers.agreeOnMeta() {
-		self.Format = meta.Format
+		self.Format = pl.peers.offeredFormat()
 	}
 	if known == nil || known.Removed || known.Name == self.Name && known.Route == self.Route && known.Format == self.Format && slices.Equal(known.Tags, self.Tags) {
 		return

@@ -261,7 +261,7 @@ func (rc *reconciler) openReplica(s *Stream) error {
 		return nil
 	}
 	s.awaits.set(time.Now())
-	err := s.start(replica.Config{ID: l.id, Machine: l.machine, First: len(a.Genesis) > 0 && a.Genesis[0] == l.id, Clock: s.clock.of(l.machine)})
+	err := s.start(replica.Config{ID: l.id, Machine: l.machine, First: len(a.Genesis) > 0 && a.Genesis[0] == l.id, Clock: s.logTime})
 	rc.c.repairer.opened(s, l.id, err)
 	if err != nil {
 		return err

@@ -59,7 +59,7 @@ func (g routed) Servers() (all []uint64) {
 func (g routed) Propose(term uint64, p stream.Proposal, w replica.Waiter) error {
 	r := g.rep.Load()
 	switch {
-	case r == nil, g.stream != nil && g.stream.unconfigured():
+	case r == nil, g.stream != nil && (g.stream.unconfigured() || !g.c.clock.settled()):
 		return replica.ErrNotLeader
 	case !g.c.upkeep.hasRoom(g.group, r, &p):
 		return ErrNoSpace

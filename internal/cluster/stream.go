@@ -31,7 +31,7 @@ type Stream struct {
 	maint sync.Mutex
 
 	configuring atomic.Bool // a change of configuration is on its way through the log
-	expiring    atomic.Bool // an expiry command is
+	expiry      expiry
 	offered     atomic.Bool // a configuration was proposed here
 	clock       logClock
 	isTimed     atomic.Bool // it is among those that have a deadline
@@ -125,17 +125,6 @@ func (s *Stream) ProposeIn(term uint64, command []byte, w Waiter) {
 	if r == nil || s.gone.Load() || r.ProposeIn(term, command, forward.InTerm{Waiter: w}) != nil {
 		w.Done(nil, ErrUnavailable)
 	}
-}
-
-// ReadIndex calls done(nil) once the local machine shows every write acknowledged before the call.
-// Without a local replica it calls done(ErrNoReplica).
-func (s *Stream) ReadIndex(done func(error)) {
-	r := s.rep.Load()
-	if r == nil || r.LogOnly() {
-		done(ErrNoReplica)
-		return
-	}
-	r.ReadIndex(done)
 }
 
 // ErrNoReplica says that this server has no replica of the stream to read from.

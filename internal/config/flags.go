@@ -30,7 +30,10 @@ type Flags struct {
 	AsNATS bool
 	// IgnoreForeign lets a server begin on a directory that has data of nats-server and none of its own.
 	IgnoreForeign bool
-	Args          []string // what is left
+	// HoldFormat keeps the cluster at its current format until the upgrade is finalized. It is not a setting of the
+	// file, because the release that one may roll back to would reject it.
+	HoldFormat bool
+	Args       []string // what is left
 
 	// overrides change what the file said, in the order of the command line. They cannot be applied
 	// before the file is read.
@@ -57,6 +60,12 @@ func ParseFlags(name string, args []string) (*Flags, error) {
 	f := new(Flags)
 	fs := flag.NewFlagSet(name, flag.ContinueOnError)
 	fs.SetOutput(io.Discard) // The caller prints the error, and the usage if asked for.
+	if s := os.Getenv(envHoldFormat); s != "" {
+		var err error
+		if f.HoldFormat, err = strconv.ParseBool(s); err != nil {
+			return nil, fmt.Errorf("environment %s should be a boolean, got %q", envHoldFormat, s)
+		}
+	}
 	f.declare(fs)
 	err := fs.Parse(args)
 	if errors.Is(err, flag.ErrHelp) {
@@ -119,6 +128,7 @@ func (f *Flags) declare(fs *flag.FlagSet) {
 	direct(fs.BoolVar, &f.HelpTLS, "help_tls")
 	direct(fs.BoolVar, &f.Strict, "strict-config", "strict_config")
 	direct(fs.BoolVar, &f.IgnoreForeign, "ignore-nats-server-data", "ignore_nats_server_data")
+	direct(fs.BoolVar, &f.HoldFormat, "hold-format", "hold_format")
 	direct(fs.StringVar, &f.auth.user, "user")
 	direct(fs.StringVar, &f.auth.password, "pass")
 	direct(fs.StringVar, &f.auth.token, "auth")
@@ -276,6 +286,7 @@ const (
 	envTransfers  = "CLEAT_TRANSFER_RATE"
 	envLogFormat  = "CLEAT_LOG_FORMAT"
 	envConsole    = "CLEAT_CONSOLE"
+	envHoldFormat = "CLEAT_HOLD_FORMAT"
 )
 
 // apply changes what the file said to what the environment and the command line say.

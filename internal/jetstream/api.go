@@ -47,7 +47,7 @@ func (r *route) stream() int {
 // here: they have subscriptions of their own, so that a request to one there is not finds no
 // responders.
 func routes() []route {
-	return slices.Concat(accountRoutes(), streamRoutes(), consumerRoutes(), clusterRoutes(), moveRoutes())
+	return slices.Concat(accountRoutes(), streamRoutes(), consumerRoutes(), clusterRoutes(), moveRoutes(), upgradeRoutes())
 }
 
 // call is one request. What it holds may be kept.

@@ -33,6 +33,7 @@ type get struct {
 	source *stream.Stream
 	err    error // of the read index
 	stale  bool  // none is needed
+	retry  bool  // the key was due, and the log has decided on its expiry since
 
 	// met is set by the publisher when it leaves and by the read index when it arrives. The second of them owns the get.
 	met atomic.Bool
@@ -74,6 +75,10 @@ func (d *direct) read(m *broker.Msg, q query) {
 	case d.cutOff():
 		g.refuse()
 		return
+	case q.request == nil:
+		if d.h.stream.ReadWrites(g.onIndex); !g.met.Swap(true) {
+			return
+		}
 	default:
 		if d.h.stream.ReadIndex(g.onIndex); !g.met.Swap(true) {
 			return
@@ -107,7 +112,6 @@ func (g *get) refuse() {
 
 // finish reads and answers.
 func (g *get) finish(out *broker.Batch) {
-	defer g.release()
 	g.out = out
 	switch s := g.d.h.stream.Machine(); {
 	case s == nil, !g.stale && s != g.source, g.err != nil && g.d.h.svc.leaving(g.d.h.stream):
@@ -116,6 +120,15 @@ func (g *get) finish(out *broker.Batch) {
 		g.unavailable()
 	case g.request == nil:
 		msg, ok, err := s.Last(g.last)
+		if ok && !g.retry && g.d.h.stream.Expired(s, &msg) {
+			if !g.stale {
+				g.retry = true
+				g.met.Store(true) // The callback owns the get.
+				g.d.h.stream.ExpireKey(g.last, g.onIndex)
+				return
+			}
+			ok = false
+		}
 		g.one(&msg, ok, err, g.noHeaders)
 	case len(g.request.MultiLast) > 0:
 		g.multiLast(s, g.request)
@@ -125,6 +138,7 @@ func (g *get) finish(out *broker.Batch) {
 		msg, ok, err := lookup(s, g.request)
 		g.one(&msg, ok, err, g.noHeaders)
 	}
+	g.release()
 }
 
 // passOn sends the get to another server, since the replica here has gone.

@@ -24,7 +24,10 @@ type schedules struct {
 	underway atomic.Int64 // commands that were proposed
 }
 
-const schedulesAtOnce = 256
+const (
+	schedulesAtOnce = 256
+	scheduleWaitMax = 5 * time.Second
+)
 
 func newSchedules(h *hosted) part {
 	s := &schedules{h: h}
@@ -44,7 +47,8 @@ func (s *schedules) look() {
 		return
 	}
 	if _, next := m.DueSchedules(0, 0); next != 0 {
-		s.timer.Set(next)
+		// Schedules are due in log time. The wait is bounded because the wall clock may step meanwhile.
+		s.timer.Set(s.h.svc.delivery.Now() + min(max(next-s.h.stream.LogTime(), 0), int64(scheduleWaitMax)))
 	}
 }
 
@@ -60,7 +64,7 @@ func (s *schedules) run() {
 	if m == nil || !s.mayRun() {
 		return
 	}
-	now := s.h.svc.delivery.Now()
+	now, offset := s.h.stream.LogTime(), s.h.stream.LogOffset()
 	all, _ := m.DueSchedules(now, schedulesAtOnce)
 	s.underway.Add(int64(len(all)))
 	for _, one := range all {
@@ -71,7 +75,7 @@ func (s *schedules) run() {
 			continue
 		}
 		if ok {
-			c.Next, c.Fire = nextOf(msg.Header, one.At, now), one.At != 0
+			c.Next, c.Fire = nextInLogTime(msg.Header, one.At, now, offset), one.At != 0
 		}
 		s.h.stream.Propose(stream.EncodeScheduled(c), cluster.WaiterFunc(s.proposed))
 	}
@@ -91,6 +95,17 @@ func (s *schedules) proposed(result any, err error) {
 	if s.underway.Add(-1) == 0 {
 		s.timer.Set(s.h.svc.delivery.Now() + int64(again))
 	}
+}
+
+// nextInLogTime is nextOf for a stream whose log time is ahead of the wall clock, by which patterns are written.
+func nextInLogTime(header []byte, at, now int64, offset time.Duration) int64 {
+	if at != 0 {
+		at = max(at-int64(offset), 1)
+	}
+	if next := nextOf(header, at, now-int64(offset)); next != 0 {
+		return later(next, offset)
+	}
+	return 0
 }
 
 // nextOf is when a schedule is due, for the first time if at is 0, else after that; 0 if never again. What was missed, as while no server

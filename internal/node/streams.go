@@ -37,7 +37,7 @@ func (n *node) makeStreams() error {
 			js := &n.cfg.Load().JetStream
 			return js.MaxMemory, js.MaxFile
 		},
-		OnFatal: n.fail,
+		OnFatal: n.fail, HoldFormat: n.flags.HoldFormat,
 	}
 	if c.JetStream.Enabled {
 		var err error
@@ -46,7 +46,7 @@ func (n *node) makeStreams() error {
 		}
 		o.FS, o.Dir = n.data.fs, n.data.path
 		n.streams = jetstream.New(n.streamOptions(c))
-		o.Hooks = n.streams
+		o.Hooks, o.Republish = n.streams, n.streams.Republish
 	}
 	n.cluster = cluster.New(o)
 	if route != nil {

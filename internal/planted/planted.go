@@ -40,6 +40,7 @@ const (
 	LearnerCounts
 
 	OwnClock
+	OwnClockTrusted
 	UnknownRefused
 	SentTwice
 	TermNotNamed
@@ -87,14 +88,15 @@ var table = [end]struct {
 	ReadNotApplied:    {"read-not-applied", "a read is answered before the replica has executed the log up to the read index", "clusters", 60},
 	LearnerCounts:     {"learner-counts", "a leader and a learner are a majority for reads", "clusters learners", 60},
 
-	OwnClock:       {"own-clock", "commands bear the time of the server that executes them, by which entries expire", "clusters", 60},
-	UnknownRefused: {"unknown-refused", "a command whose outcome is not known is refused, as if it had certainly not been done", "clusters", 60},
-	SentTwice:      {"sent-twice", "a command is sent to the leader again when the connection broke before the answer came", "clusters", 60},
-	TermNotNamed:   {"term-not-named", "a command that the network has held up is proposed in a later term, behind later ones of its client", "clusters pipelines", 20},
-	MemoryReborn:   {"memory-reborn", "a replica kept in memory begins anew after a restart, as the member that it was", "clusters majorities", 60},
-	LossForgotten:  {"loss-forgotten", "a replica that lost what it had acknowledged takes part again after the next restart", "repair", 10},
-	IdentityAlone:  {"identity-alone", "the copies of the files that say who a server is are not looked at", "clusters marks", 10},
-	RoutesNeedSelf: {"routes-need-self", "a server whose routes name only the other servers founds no cluster with them", "clusters", 20},
+	OwnClock:        {"own-clock", "commands bear the time of the server that executes them, by which entries expire", "clusters", 60},
+	OwnClockTrusted: {"own-clock-trusted", "a server stamps commands with its own clock although the majority disagrees", "clusters excursions", 10},
+	UnknownRefused:  {"unknown-refused", "a command whose outcome is not known is refused, as if it had certainly not been done", "clusters", 60},
+	SentTwice:       {"sent-twice", "a command is sent to the leader again when the connection broke before the answer came", "clusters", 60},
+	TermNotNamed:    {"term-not-named", "a command that the network has held up is proposed in a later term, behind later ones of its client", "clusters pipelines", 20},
+	MemoryReborn:    {"memory-reborn", "a replica kept in memory begins anew after a restart, as the member that it was", "clusters majorities", 60},
+	LossForgotten:   {"loss-forgotten", "a replica that lost what it had acknowledged takes part again after the next restart", "repair", 10},
+	IdentityAlone:   {"identity-alone", "the copies of the files that say who a server is are not looked at", "clusters marks", 10},
+	RoutesNeedSelf:  {"routes-need-self", "a server whose routes name only the other servers founds no cluster with them", "clusters", 20},
 
 	PositionAhead:    {"position-ahead", "a checkpoint names a position whose effects it does not have", "clusters", 60},
 	BlocksUnsynced:   {"blocks-unsynced", "a checkpoint names blocks of messages that are not synced", "clusters", 60},

@@ -62,6 +62,11 @@ func applyBatch(a *apply, parts []publishParts, r *Result) error {
 		r.Err = api.ErrAtomicDisabled
 		return nil
 	}
+	for _, p := range parts {
+		if err := a.expireForWrite(p, r); err != nil || r.Err != nil {
+			return err
+		}
+	}
 	all := make([]publish, len(parts))
 	a.ahead = ahead{subjects: make(map[string]uint64), ids: make(map[string]bool)}
 	defer func() { a.ahead = ahead{} }()

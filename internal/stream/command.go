@@ -25,6 +25,9 @@ const (
 	KindFast          Kind = 16 // store several messages, each for itself; as KindBatch
 	KindTrial         Kind = 20 // judge a message and change nothing; as KindBatch
 	KindBatch         Kind = 14 // store several messages, all or none; only where all servers know it, see api.StreamConfig.AllowAtomicPublish
+
+	KindLogTime      Kind = 30 // record the offset between log time and the wall clock
+	KindExpireNewest Kind = 31 // remove the newest messages of a key that have expired as of the stamp
 )
 
 // Delete removes one message; with Erase its bytes are overwritten too.

@@ -43,6 +43,7 @@ func applyFast(a *apply, b []byte, r *Result) error {
 		if err := a.take(&publish{publishParts: m, batched: true}, &one); err != nil {
 			return err
 		}
+		r.Republish = append(r.Republish, one.Republish...) // A refused message may have expired its key.
 		if one.Err != nil {
 			r.Refused = append(r.Refused, Refused{uint64(i), one.Err})
 			if b[0] == 0 {
@@ -55,7 +56,6 @@ func applyFast(a *apply, b []byte, r *Result) error {
 		}
 		stored = stored || !one.Duplicate
 		r.Duplicate = !stored
-		r.Republish = append(r.Republish, one.Republish...)
 	}
 	return nil
 }

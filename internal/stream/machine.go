@@ -36,6 +36,7 @@ type Stream struct {
 
 	settings  atomic.Pointer[settings]
 	deadline  atomic.Int64 // see NextDeadline; 0 if there is none
+	logTime   atomic.Pointer[LogTime]
 	consumers consumer.Registry
 	schedules schedules
 
@@ -100,6 +101,11 @@ func (s *Stream) load() error {
 		return err
 	}
 	s.deadline.Store(deadline)
+	logTime, err := loadLogTime(s.engine)
+	if err != nil {
+		return err
+	}
+	s.logTime.Store(logTime)
 	if err := s.consumers.Load(s.engine); err != nil {
 		return err
 	}
@@ -158,7 +164,7 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	if locked {
 		defer s.mu.Unlock()
 	}
-	a := &apply{s: s, tx: tx, stamp: stamp, set: s.settings.Load()}
+	a := &apply{s: s, tx: tx, stamp: stamp, set: s.settings.Load(), logTime: s.logTime.Load()}
 	s.events = s.events[:0]
 	results := make([]any, len(commands))
 	values := make([]Result, len(commands))
@@ -187,6 +193,9 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 		return nil, fmt.Errorf("stream: commit entry %d: %w", at.Index, err)
 	}
 	s.deadline.Store(deadline)
+	if a.logTime != s.logTime.Load() {
+		s.logTime.Store(a.logTime)
+	}
 	for _, c := range a.planned {
 		s.schedules.set(c)
 	}
@@ -247,6 +256,8 @@ type apply struct {
 	tx    storage.Tx
 	stamp int64
 	set   *settings // current within the change; nil before the first configuration
+
+	logTime *LogTime // current within the change
 
 	ahead   ahead      // of the batch in progress
 	planned []Schedule // what has changed of schedules, in order
@@ -313,6 +324,12 @@ func (a *apply) execute(command []byte, r *Result) error {
 		return a.configure(c, r)
 	case KindExpire:
 		return a.expire(r)
+	case KindExpireNewest:
+		var err error
+		r.Purged, err = a.expireNewest(string(body), r)
+		return err
+	case KindLogTime:
+		return a.recordLogTime(body)
 	case KindCompare:
 		a.freeze = true
 		return nil

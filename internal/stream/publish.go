@@ -41,6 +41,9 @@ func (a *apply) publish(parts publishParts, r *Result) error {
 }
 
 func (a *apply) take(p *publish, r *Result) error {
+	if err := a.expireForWrite(p.publishParts, r); err != nil || r.Err != nil {
+		return err
+	}
 	if ok, err := a.admit(p, r); err != nil || !ok {
 		return err
 	}

@@ -254,6 +254,11 @@ func applyScheduled(a *apply, c *Scheduled, r *Result) error {
 	}
 	what := m
 	if source := HeaderValue(m.Header, HdrScheduleSource); len(source) > 0 {
+		if a.overdue() {
+			if _, err := a.expireNewest(string(source), r); err != nil {
+				return err
+			}
+		}
 		if state, ok := a.tx.Subject(string(source)); ok && state.Msgs > 0 {
 			if what, err = a.tx.Load(state.Last); err != nil {
 				return fmt.Errorf("stream: load message %d: %w", state.Last, err)

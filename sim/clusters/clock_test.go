@@ -8,15 +8,22 @@ import (
 // clock is a wall clock, which may be wrong: it has an offset, runs too fast or too slow, and is set now and then.
 type clock struct {
 	mu     sync.Mutex
-	from   time.Time // since when it runs like this
-	shown  int64     // what it showed then, in Unix nanoseconds
-	faster float64   // by how much it runs faster than time
+	from   time.Time     // since when it runs like this
+	shown  int64         // what it showed then, in Unix nanoseconds
+	faster float64       // by how much it runs faster than time
+	ahead  time.Duration // added until the server restarts
 }
 
 func (c *clock) now() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.read()
+	return c.read() + int64(c.ahead)
+}
+
+func (c *clock) setUntilRestart(ahead time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.ahead = ahead
 }
 
 func (c *clock) read() int64 {

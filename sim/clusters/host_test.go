@@ -111,6 +111,7 @@ func (h *host) start() {
 
 // begin is start for who has the turn.
 func (h *host) begin() {
+	h.clock.setUntilRestart(0)
 	h.disk.SetCapacity(h.room)
 	ctx, stop := context.WithCancel(context.Background())
 	l := &life{

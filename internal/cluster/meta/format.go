@@ -43,6 +43,23 @@ const (
 	FormatConsumers    = 7 // consumers follow nats-server after purges and filter changes
 )
 
+// FormatHeld is the format of release 89e7a00, the oldest at which a server can hold the cluster.
+const FormatHeld = 6
+
+// Protection is a safeguard that is inactive until the cluster reaches its format.
+type Protection struct {
+	Format int
+	Name   string
+}
+
+// Protections are listed by "cleat cluster upgrade status" while they are inactive.
+var Protections = []Protection{
+	{FormatIncarnations, "stream ids that keep a restored disk from serving another stream's data"},
+	{FormatMembership, "quorum checks on server removal that are decided by the meta group"},
+	{FormatLogTime, "TTLs that survive a clock correction and a failover, and compare-and-swap that never sees an expired key"},
+	{FormatAdmission, "limits that hold for concurrent requests"},
+}
+
 // FormatOf is what all servers have to understand before a stream may have the configuration.
 func FormatOf(cfg *api.StreamConfig) int {
 	elsewhere := func(o *api.StreamSource) bool { return !o.Here() }

@@ -1,0 +1,31 @@
+package api
+
+// UpgradeStatus describes the format of a cluster's commands and files.
+type UpgradeStatus struct {
+	Format   int            `json:"format"` // in effect; 0 if a server is too old to report one
+	Latest   int            `json:"latest"` // that the answering server supports
+	Servers  []ServerFormat `json:"servers"`
+	Inactive []string       `json:"inactive"` // protections that wait for a later format
+}
+
+// ServerFormat is one server in an UpgradeStatus.
+type ServerFormat struct {
+	Name      string `json:"name"`
+	Online    bool   `json:"online"`
+	Recorded  int    `json:"recorded,omitempty"`  // in the meta group; absent if none is
+	Supported int    `json:"supported,omitempty"` // by its build; absent if unknown
+	Held      bool   `json:"held"`                // it was started with -hold_format
+}
+
+// UpgradeResponse answers CLEAT.UPGRADE.STATUS and CLEAT.UPGRADE.FINALIZE.
+type UpgradeResponse struct {
+	Header
+	UpgradeStatus
+}
+
+// UpgradeRefusal is the error of an upgrade that cannot be finalized.
+func UpgradeRefusal(reason string) *Error {
+	refusal := *ErrBadRequest
+	refusal.Description = reason
+	return &refusal
+}

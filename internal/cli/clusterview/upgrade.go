@@ -1,0 +1,51 @@
+package clusterview
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+)
+
+// UpgradeStatus returns the cluster's format and each server's.
+func (c Client) UpgradeStatus(ctx context.Context) (*api.UpgradeStatus, error) {
+	status, err := c.upgrade(ctx, "STATUS")
+	if errors.Is(err, nats.ErrNoResponders) {
+		return nil, &cli.Error{Code: cli.ExitConflict, Err: errors.New("this server does not report its format"),
+			Hints: []string{"connect to a server that is already upgraded"}}
+	}
+	return status, kvclient.Explain(err, "", "")
+}
+
+// FinalizeUpgrade raises a held format and returns the new status.
+func (c Client) FinalizeUpgrade(ctx context.Context) (*api.UpgradeStatus, error) {
+	status, err := c.upgrade(ctx, "FINALIZE")
+	return status, systemOnly(err)
+}
+
+func (c Client) upgrade(ctx context.Context, verb string) (*api.UpgradeStatus, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+	defer cancel()
+	m, err := c.Conn.RequestWithContext(ctx, c.APIPrefix()+"CLEAT.UPGRADE."+verb, nil)
+	if err != nil {
+		return nil, err
+	}
+	var reply struct {
+		api.UpgradeStatus
+		Error *api.Error `json:"error"`
+	}
+	if err := json.Unmarshal(m.Data, &reply); err != nil {
+		return nil, fmt.Errorf("cannot decode the server's reply: %w", err)
+	}
+	if reply.Error != nil {
+		return nil, &cli.Error{Code: cli.ExitConflict, Err: errors.New(reply.Error.Description),
+			Hints: []string{"check the servers: cleat cluster status"}}
+	}
+	return &reply.UpgradeStatus, nil
+}

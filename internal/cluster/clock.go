@@ -1,0 +1,181 @@
+package cluster
+
+import (
+	"encoding/binary"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/planted"
+)
+
+const (
+	// clockTolerance is how far this server's wall clock may be from the majority's and still be used.
+	clockTolerance = 500 * time.Millisecond
+	// clockWindow is how long a sample of a peer's clock competes with newer ones; see peerClock.
+	clockWindow = 2 * time.Second
+	// clockMemory is how long the clock of an unreachable peer keeps its vote.
+	clockMemory = 10 * time.Minute
+	// clockAloneAfter is how long a starting server waits for a peer before it trusts its own clock.
+	clockAloneAfter = 3 * time.Second
+	// clockWarnAfter is how long a disagreement lasts before it is reported.
+	clockWarnAfter = 3 * clockWindow
+)
+
+// clusterClock is the wall time that the majority of servers agrees on (ADR 23). It is the local wall clock while that
+// is close to the median of all clocks, and the median otherwise. Peers' clocks are extrapolated with the local
+// monotonic clock, so a step of the local wall clock is outvoted immediately.
+//
+// A clock is represented by its base: its wall time minus the local monotonic time.
+type clusterClock struct {
+	wall   func() int64
+	epoch  time.Time
+	logger *slog.Logger
+
+	median   atomic.Pointer[int64] // base of the majority's clock; nil without peers
+	compared atomic.Bool           // a peer was met, or there is none to wait for
+	skew     atomic.Int64          // see Cluster.ClockSkew
+
+	mu        sync.Mutex
+	peers     map[uint64]*peerClock
+	confirmed bool          // two clocks have agreed on the median
+	offSince  time.Duration // monotonic time since which the local clock disagrees; 0 if it agrees
+}
+
+// peerClock estimates a peer's base. A delay on the way only makes a sample look older, so the estimate is the highest
+// sample of the current and the previous window.
+type peerClock struct {
+	current, previous int64
+	windowAt, heardAt time.Duration
+}
+
+func newClusterClock(o *Options) *clusterClock {
+	c := &clusterClock{wall: o.WallClock, epoch: time.Now(), logger: o.Logger, peers: make(map[uint64]*peerClock)}
+	c.compared.Store(o.Route == nil)
+	return c
+}
+
+// now is the agreed wall time in Unix nanoseconds.
+func (c *clusterClock) now() int64 {
+	wall, median := c.wall(), c.median.Load()
+	if median == nil || planted.OwnClockTrusted.On() {
+		return wall
+	}
+	if agreed := *median + int64(time.Since(c.epoch)); !near(wall, agreed) {
+		return agreed
+	}
+	return wall
+}
+
+// settled reports whether now may be used for stamps. A server that has just started may have a wrong clock and no
+// peer to compare it with.
+func (c *clusterClock) settled() bool {
+	return c.compared.Load() || time.Since(c.epoch) > clockAloneAfter
+}
+
+// appendSample appends the local wall time to a liveness frame. Released servers ignore it.
+func (c *clusterClock) appendSample(b []byte) []byte { return binary.AppendVarint(b, c.wall()) }
+
+// receiveSample reads what appendSample wrote. Released servers send nothing.
+func (c *clusterClock) receiveSample(server uint64, payload []byte) {
+	if wall, n := binary.Varint(payload); n > 0 {
+		c.observe(server, wall)
+	}
+}
+
+// meet takes the wall time from a peer's handshake, 0 if it has none. Samples from its last connection are dropped,
+// because it may have restarted with another clock.
+func (c *clusterClock) meet(server uint64, wall int64) {
+	c.mu.Lock()
+	delete(c.peers, server)
+	c.mu.Unlock()
+	if wall != 0 {
+		c.observe(server, wall)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.vote()
+	c.compared.Store(true)
+}
+
+func (c *clusterClock) observe(server uint64, wall int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	at := time.Since(c.epoch)
+	base := wall - int64(at)
+	p := c.peers[server]
+	switch {
+	case p == nil:
+		p = &peerClock{current: base, previous: base, windowAt: at}
+		c.peers[server] = p
+	case at-p.windowAt >= clockWindow:
+		p.current, p.previous, p.windowAt = base, p.current, at
+	default:
+		p.current = max(p.current, base)
+	}
+	p.heardAt = at
+}
+
+// vote recomputes the median. The caller holds mu.
+func (c *clusterClock) vote() {
+	at := time.Since(c.epoch)
+	bases := []int64{c.wall() - int64(at)}
+	for server, p := range c.peers { // order: sorted below
+		if at-p.heardAt > clockMemory {
+			delete(c.peers, server)
+			continue
+		}
+		bases = append(bases, max(p.current, p.previous))
+	}
+	if len(bases) == 1 {
+		c.median.Store(nil)
+		return
+	}
+	slices.Sort(bases)
+	// A tie goes to the clock that has not stepped. Without a history it goes to the earlier one, which expires nothing
+	// too soon.
+	median, upper := bases[(len(bases)-1)/2], bases[len(bases)/2]
+	if last := c.median.Load(); last != nil && c.confirmed && distance(upper, *last) < distance(median, *last) {
+		median = upper
+	}
+	agreeing := 0
+	for _, b := range bases {
+		if near(b, median) {
+			agreeing++
+		}
+	}
+	c.confirmed = c.confirmed || agreeing > 1
+	c.median.Store(&median)
+}
+
+// tick recomputes the median and reports a lasting disagreement, and its end.
+func (c *clusterClock) tick() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.vote()
+	at, median := time.Since(c.epoch), c.median.Load()
+	own := c.wall() - int64(at)
+	switch {
+	case median == nil || near(own, *median):
+		c.offSince = 0
+		if c.skew.Swap(0) != 0 {
+			c.logger.Info("Wall clock agrees with the cluster again")
+		}
+	case c.offSince == 0:
+		c.offSince = at
+	case at-c.offSince > clockWarnAfter:
+		if skew := own - *median; c.skew.Swap(skew) == 0 {
+			c.logger.Warn("Wall clock disagrees with the majority of servers; using the majority's time. Check time synchronization",
+				"skew", time.Duration(skew).Round(time.Millisecond))
+		}
+	}
+}
+
+// ClockSkew is how far this server's wall clock is ahead of the majority's, or 0 while they agree.
+func (c *Cluster) ClockSkew() time.Duration { return time.Duration(c.clock.skew.Load()) }
+
+func near(a, b int64) bool { return distance(a, b) <= int64(clockTolerance) }
+
+func distance(a, b int64) int64 { return max(a-b, b-a) }

@@ -1,0 +1,147 @@
+package cluster
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+)
+
+// The cluster's format is the lowest one in the servers' meta records. Each server raises its own record when it is
+// upgraded, unless it holds the format (ADR 24). Finalizing raises the records on their behalf.
+
+// Understands reports whether the meta group records that all servers, unreachable ones included, understand a format.
+// A server that was downgraded since then says so in its handshake.
+func (p *peers) Understands(format int) bool {
+	m := p.host.Meta()
+	switch {
+	case m == nil:
+		return false
+	case !p.Clustered():
+		return format <= p.offeredFormat()
+	}
+	return !slices.ContainsFunc(m.Servers(), func(s *meta.Server) bool { return s.Format < format || p.lacks(s.ID, format) })
+}
+
+// offeredFormat is the format that this server wants in its record.
+func (p *peers) offeredFormat() int {
+	if !p.host.opts.HoldFormat {
+		return meta.Format
+	}
+	if m := p.host.Meta(); m != nil {
+		if own := m.Server(p.host.id.server); own != nil && own.Format > meta.FormatHeld && !p.anyLacks(own.Format) {
+			return own.Format
+		}
+	}
+	return meta.FormatHeld
+}
+
+// anyLacks reports whether some server runs a build without the format. A record above it is then not in effect yet,
+// and a server that is restarted with the hold can still lower its own.
+func (p *peers) anyLacks(format int) bool {
+	return slices.ContainsFunc(p.host.Meta().Servers(), func(s *meta.Server) bool { return p.lacks(s.ID, format) })
+}
+
+// formatToAdmit is the format for the record of a joining server. One that holds the format still gets the cluster's,
+// so that replacing a server never turns protections off.
+func (p *peers) formatToAdmit(server uint64) int {
+	g := p.greetingOf(server)
+	format := max(meta.FormatBase, g.MetaLatest)
+	for format < g.format() && p.Understands(format+1) {
+		format++
+	}
+	return format
+}
+
+func (p *peers) greetingOf(server uint64) greeting {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.extra[server]
+}
+
+// recordOwnFormat makes a single server remember that it has used a format, so that a later hold does not lower it.
+func (c *Cluster) recordOwnFormat() {
+	own := c.Meta().Server(c.id.server)
+	if format := c.offeredFormat(); own != nil && own.Format < format && format > meta.FormatHeld {
+		c.proposeFormat(own, format, func(error) {}) // If it fails, the next start tries again.
+	}
+}
+
+func (c *Cluster) proposeFormat(known *meta.Server, format int, done func(error)) {
+	raised := *known
+	raised.Format = format
+	c.ProposeMeta(c.joinCommand(meta.JoinServer{Server: raised, Prior: known}), WaiterFunc(func(result any, err error) {
+		switch r, _ := result.(*meta.Result); {
+		case err != nil:
+			done(err)
+		case r.Err != nil:
+			done(r.Err)
+		case r.Server.Format < format: // The record changed in the meantime.
+			done(ErrUnavailable)
+		default:
+			done(nil)
+		}
+	}))
+}
+
+// UpgradeStatus describes the cluster's format and what keeps it from rising.
+func (c *Cluster) UpgradeStatus() api.UpgradeStatus {
+	status := api.UpgradeStatus{Latest: meta.Format, Inactive: []string{}}
+	for status.Format = meta.Format; status.Format > 0 && !c.Understands(status.Format); {
+		status.Format--
+	}
+	for _, s := range c.Meta().Servers() {
+		one := api.ServerFormat{Name: s.Name, Recorded: s.Format, Online: c.isUp(s.ID)}
+		if s.ID == c.id.server {
+			one.Name, one.Supported, one.Held = c.opts.Name, meta.Format, c.opts.HoldFormat
+		} else {
+			g := c.greetingOf(s.ID)
+			one.Supported, one.Held = g.format(), g.MetaHeld != 0
+		}
+		status.Servers = append(status.Servers, one)
+	}
+	for _, p := range meta.Protections {
+		if p.Format > status.Format {
+			status.Inactive = append(status.Inactive, p.Name)
+		}
+	}
+	return status
+}
+
+// FinalizeUpgrade raises the format to this build's although servers hold it, which ends any rollback. Every server must
+// be reachable and run a build that has the format. It is safe to repeat after a failure.
+func (c *Cluster) FinalizeUpgrade(done func(error)) {
+	var blockers []string
+	status := c.UpgradeStatus()
+	for _, s := range status.Servers {
+		switch {
+		case status.Format == meta.Format:
+		case !s.Online:
+			blockers = append(blockers, s.Name+" is unreachable")
+		case s.Supported < meta.Format:
+			blockers = append(blockers, s.Name+" runs an older build")
+		}
+	}
+	if len(blockers) > 0 {
+		done(api.UpgradeRefusal(fmt.Sprintf("cannot finalize format %d: %s", meta.Format, strings.Join(blockers, ", "))))
+		return
+	}
+	c.raiseFormats(c.Meta().Servers(), done)
+}
+
+func (c *Cluster) raiseFormats(servers []*meta.Server, done func(error)) {
+	servers = slices.DeleteFunc(servers, func(s *meta.Server) bool { return s.Format >= meta.Format })
+	if len(servers) == 0 {
+		c.ReadMeta(done) // The next status from this server must show the result.
+		return
+	}
+	c.proposeFormat(servers[0], meta.Format, func(err error) {
+		if err != nil || c.ctx.Err() != nil {
+			done(ErrUnavailable)
+			return
+		}
+		c.wg.Go(func() { c.raiseFormats(servers[1:], done) })
+	})
+}

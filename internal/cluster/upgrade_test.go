@@ -1,0 +1,72 @@
+package cluster
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+func TestHeldFormat(t *testing.T) {
+	runInBubble(t, "cluster", func(t *testing.T) {
+		c := prepareTrio(t, 3)
+		c.more = func(o *Options) { o.HoldFormat = true }
+		c.startAll()
+		expect := func(when string, format int) {
+			t.Helper()
+			time.Sleep(5 * time.Second)
+			for _, s := range c.servers {
+				if status := s.UpgradeStatus(); status.Format != format || (len(status.Inactive) == 0) != (format == meta.Format) {
+					t.Fatalf("%s: %s reports %+v, want format %d", when, s.ServerName(), status, format)
+				}
+			}
+		}
+		stop := func(i int) {
+			if err := c.servers[i].Close(); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(5 * time.Second)
+		}
+		replaceAll := func() {
+			for i := range c.servers {
+				stop(i)
+				c.fs[i] = vfs.NewMem()
+				c.start(i)
+				c.formed(i)
+				time.Sleep(10 * time.Second)
+			}
+		}
+		expect("after the start", meta.FormatHeld)
+		replaceAll()
+		expect("after all servers were replaced", meta.FormatHeld)
+
+		stop(2)
+		refused := make(chan error, 1)
+		c.servers[0].FinalizeUpgrade(func(err error) { refused <- err })
+		if err := <-refused; err == nil || !strings.Contains(err.Error(), "n2 is unreachable") {
+			t.Errorf("finalizing without n2: %v", err)
+		}
+		c.start(2)
+		expect("after a refusal", meta.FormatHeld)
+
+		insist(t, "finalize", c.servers[0].FinalizeUpgrade)
+		expect("after finalizing", meta.Format)
+		replaceAll()
+		expect("after replacing servers that still have the flag", meta.Format)
+	})
+	runInBubble(t, "single server", func(t *testing.T) {
+		fs := vfs.NewMem()
+		for _, run := range []struct{ hold, raised bool }{{true, false}, {true, false}, {false, true}, {true, true}} {
+			s := start(t, Options{FS: fs, Name: "solo", HoldFormat: run.hold})
+			time.Sleep(time.Second)
+			if s.Understands(meta.Format) != run.raised || !s.Understands(meta.FormatHeld) {
+				t.Errorf("%+v: the format is %d", run, s.UpgradeStatus().Format)
+			}
+			if err := s.Close(); err != nil {
+				t.Fatal(err)
+			}
+		}
+	})
+}

@@ -1,0 +1,253 @@
+package stream
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// ExpireMax bounds the messages that one command expires, so that a large backlog does not block the shard. A result
+// with this many purged messages means that more may be due.
+const ExpireMax = 8192
+
+// ageHead is the oldest message that the stream's max age applies to. Everything before it never
+// expires by age. It is found again whenever that message is gone; seq 0 means not known.
+type ageHead struct {
+	seq  uint64
+	time int64
+}
+
+// NextDeadline is the time (Unix nanoseconds) from which an Expire command has something to do; ok
+// is false if there is none. Any goroutine may call it.
+func (s *Stream) NextDeadline() (at int64, ok bool) {
+	at = s.deadline.Load()
+	return at, at != 0
+}
+
+// nextDeadline finds it in the state that r shows.
+func (s *Stream) nextDeadline(r storage.Reader, set *settings) (int64, error) {
+	var at int64
+	if _, expires, ok := r.NextExpiry(); ok {
+		at = expires
+	}
+	if set == nil || set.Config.MaxAge <= 0 {
+		return at, nil
+	}
+	head, ok, err := s.oldestAging(r)
+	if ok {
+		if aged := head.time + int64(set.Config.MaxAge); at == 0 || aged < at {
+			at = aged
+		}
+	}
+	return at, err
+}
+
+// oldestAging finds the oldest message that can expire by age.
+func (s *Stream) oldestAging(r storage.Reader) (head ageHead, ok bool, err error) {
+	st := r.State()
+	if st.Msgs == 0 {
+		return ageHead{}, false, nil
+	}
+	from := max(s.ageHead.seq, st.FirstSeq)
+	for {
+		seq, _, ok := r.NextSeq(nil, from)
+		if !ok {
+			return ageHead{}, false, r.Err()
+		}
+		if seq == s.ageHead.seq {
+			return s.ageHead, true, nil
+		}
+		m, err := r.Load(seq)
+		if err != nil {
+			return ageHead{}, false, fmt.Errorf("stream: find the oldest message: load message %d: %w", seq, err)
+		}
+		if m.Expires != storage.NeverExpires {
+			s.ageHead = ageHead{seq, m.Time}
+			return s.ageHead, true, nil
+		}
+		from = seq + 1
+	}
+}
+
+// setExpiry gives a new message its expiry.
+func (a *apply) setExpiry(msg *storage.Message, ttl messageTTL) {
+	switch {
+	case ttl.never:
+		msg.Expires = storage.NeverExpires
+	case ttl.after > 0:
+		c := &a.set.Config
+		if marker := c.SubjectDeleteMarkerTTL; ttl.after < marker && c.MaxMsgsPerSubject != 1 {
+			// The marker must not outlive messages that came before it.
+			ttl.after = marker
+			msg.Header = setHeader(msg.Header, hdrTTL, fmt.Sprint(int64(marker/time.Second)))
+		}
+		msg.Expires = msg.Time + int64(ttl.after)
+	}
+}
+
+// expire removes what has expired as of the command's stamp, leaving delete markers where the
+// configuration wants them.
+func (a *apply) expire(r *Result) error {
+	if a.set == nil {
+		return nil
+	}
+	now := a.stamp
+	for n := 0; n < ExpireMax; n++ {
+		seq, ok, err := a.nextExpired(now)
+		if !ok || err != nil {
+			return err
+		}
+		if err := a.expireOne(seq, r); err != nil {
+			return err
+		}
+		r.Purged++
+	}
+	return nil
+}
+
+// ExpiresAt is the log time at which a message expires, or 0 if it never does. Any goroutine may call it.
+func (s *Stream) ExpiresAt(m *storage.Message) int64 { return s.settings.Load().expiresAt(m) }
+
+func (set *settings) expiresAt(m *storage.Message) int64 {
+	if set == nil || m.Expires == storage.NeverExpires {
+		return 0
+	}
+	if aged := m.Time + int64(set.Config.MaxAge); set.Config.MaxAge > 0 && (m.Expires == 0 || aged < m.Expires) {
+		return aged
+	}
+	return m.Expires
+}
+
+// EncodeExpireNewest returns the command that expires one key ahead of the backlog; see expireNewest. It may be
+// proposed only when all servers understand meta.FormatLogTime.
+func EncodeExpireNewest(filter string) []byte {
+	return append([]byte{byte(KindExpireNewest)}, filter...)
+}
+
+// expireNewest removes the newest message that matches the filter for as long as that one is due, and returns how many
+// it removed. Unless that is ExpireMax, the newest match is then live.
+func (a *apply) expireNewest(filter string, r *Result) (n uint64, err error) {
+	if a.set == nil || a.set.Config.Restoring() || !subject.Valid(filter) {
+		return 0, nil
+	}
+	for ; n < ExpireMax; n++ {
+		seq, ok := a.tx.LastSeq(filter, 0)
+		if !ok {
+			break
+		}
+		m, err := a.tx.Load(seq)
+		if err != nil {
+			return n, fmt.Errorf("stream: load message %d: %w", seq, err)
+		}
+		if at := a.set.expiresAt(&m); at == 0 || at > a.stamp {
+			break
+		}
+		if err := a.expireOne(seq, r); err != nil {
+			return n, err
+		}
+	}
+	return n, nil
+}
+
+// overdue reports whether commands must expire the keys that they depend on, because expiry lags behind log time.
+// Logs from before the first LogTime command replay without that.
+func (a *apply) overdue() bool {
+	at := a.s.deadline.Load()
+	return at != 0 && at <= a.stamp && a.logTime != nil && a.set != nil
+}
+
+// expireForWrite expires the key that decides the outcome of a publish, so that a compare-and-swap or a counter never
+// sees an expired value. It sets r.Err if the backlog is too large to tell.
+func (a *apply) expireForWrite(parts publishParts, r *Result) error {
+	if !a.overdue() {
+		return nil
+	}
+	p := publish{publishParts: parts, marks: new(marks)}
+	a.prepare(&p)
+	var keys []string
+	if len(p.marks.expectedSubject) > 0 {
+		keys = append(keys, string(p.marks.expectedSubject))
+	}
+	if c := &a.set.Config; len(p.marks.expectedSubjSeq) > 0 || c.AllowMsgCounter || c.DiscardNewPerSubject {
+		keys = append(keys, p.name)
+	}
+	for _, key := range keys {
+		n, err := a.expireNewest(key, r)
+		if err != nil {
+			return err
+		}
+		if n == ExpireMax {
+			r.Err = api.ErrUnavailable
+		}
+	}
+	return nil
+}
+
+// nextExpired finds a message that is due.
+func (a *apply) nextExpired(now int64) (seq uint64, ok bool, err error) {
+	if seq, at, ok := a.tx.NextExpiry(); ok && at <= now {
+		return seq, true, nil
+	}
+	if a.set.Config.MaxAge <= 0 {
+		return 0, false, nil
+	}
+	head, ok, err := a.s.oldestAging(a.tx)
+	return head.seq, ok && head.time+int64(a.set.Config.MaxAge) <= now, err
+}
+
+func (a *apply) expireOne(seq uint64, r *Result) error {
+	_, subj, ok := a.tx.NextSeq(nil, seq)
+	if !ok {
+		return errors.Join(a.tx.Err(), fmt.Errorf("stream: message %d is to expire but is not there", seq))
+	}
+	marked := false
+	if a.set.Config.SubjectDeleteMarkerTTL > 0 {
+		if s, ok := a.tx.Subject(subj); ok && s.Last == seq {
+			m, err := a.tx.Load(seq)
+			if err != nil {
+				return fmt.Errorf("stream: load message %d: %w", seq, err)
+			}
+			marked = needsMarker(m.Header)
+		}
+	}
+	if err := a.remove(seq, subj); err != nil {
+		return err
+	}
+	if marked {
+		return a.storeMarker(subj, r)
+	}
+	return nil
+}
+
+// needsMarker reports whether a message with that header leaves a marker when it expires. Markers and purges do not.
+func needsMarker(header []byte) bool {
+	return HeaderValue(header, hdrMarkerReason) == nil &&
+		!bytes.Equal(HeaderValue(header, hdrKVOperation), []byte("PURGE"))
+}
+
+// storeMarker stores a message that says that the last message of the subject expired. It expires
+// in turn, without another marker. Its republished copy is added to r.
+func (a *apply) storeMarker(subj string, r *Result) error {
+	ttl := a.set.Config.SubjectDeleteMarkerTTL
+	header := HeaderLine +
+		hdrMarkerReason + ": MaxAge\r\n" +
+		hdrTTL + ": " + ttl.String() + "\r\n" +
+		hdrRollup + ": sub\r\n\r\n"
+	p := &publish{
+		publishParts: publishParts{header: []byte(header)},
+		name:         subj,
+		marks:        &marks{},
+		ttl:          messageTTL{after: ttl},
+		rollup:       rollupSubject,
+	}
+	p.prior, _ = a.tx.Subject(subj)
+	var stored Result
+	err := a.store(p, &stored)
+	r.Republish = append(r.Republish, stored.Republish...)
+	return err
+}
