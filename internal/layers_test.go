@@ -47,6 +47,8 @@ const policy = `
 	api, storage, replica < cluster/meta < cluster/bootstrap;
 	replica, cluster/peer, stream, cluster/meta, cluster/bootstrap, ENGINES, kv < cluster;
 
+	api < cluster/placement < cluster, cli/clusterview;
+
 	# The front end.
 	wire, auth < broker < auth/callout;
 	api, storage < jetstream/backup;

@@ -17,7 +17,7 @@ type peerHandler struct{ c *Cluster }
 // Hello greets.
 func (h peerHandler) Hello() json.RawMessage {
 	g := greeting{
-		Cluster: h.c.identity().cluster, Seeds: h.c.seeds(), Route: h.c.advertised(), Tags: h.c.opts.Route.Tags,
+		Cluster: h.c.identity().cluster, Seeds: h.c.seeds(), Route: h.c.advertised(), Tags: h.c.tags(),
 		MessagesOnly: h.c.opts.MessagesOnly, Liveness: !h.c.opts.MessagesOnly, Commands: true, Compares: true,
 		Standings: !h.c.opts.MessagesOnly, MetaFormat: meta.FormatBase, MetaLatest: meta.Format, Notices: true,
 	}
@@ -54,7 +54,7 @@ func (h peerHandler) Greet(from peer.Hello) error {
 			g.Seeds, h.c.seeds())
 	}
 	if m := h.c.Meta(); m != nil {
-		if s := m.Server(from.Server); s != nil && s.Removed {
+		if s := m.Server(from.Server); s != nil && s.Removed && !h.c.placer.readmits(s) {
 			return removedError(from.Name, from.Server)
 		}
 	}

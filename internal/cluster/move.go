@@ -104,6 +104,31 @@ func (s *Stream) RemovePeer(server string, tags []string, done func(error)) {
 	s.c.placer.moveReplica(a, a.Replicas[i].ID, to, false, done)
 }
 
+// MoveReplica moves the stream's replica from one server to another, which must satisfy the placement rules. done is
+// called when the move is decided; it then proceeds in the background.
+func (s *Stream) MoveReplica(from, to uint64, done func(error)) {
+	a := s.c.Meta().Stream(s.key)
+	if a == nil {
+		done(api.ErrStreamNotFound)
+		return
+	}
+	switch r, ok := a.On(from); {
+	case !ok:
+		done(api.ErrPeerNotMember)
+	case a.Plan != nil:
+		done(api.ErrMoveInProgress)
+	case !slices.Contains(s.c.placer.replacements(a, from), to):
+		refusal := *api.ErrPeerRemap
+		refusal.Description += fmt.Sprintf(": server %s is offline, already has a replica, or does not satisfy the placement rules", s.c.PeerName(to))
+		done(&refusal)
+	default:
+		s.c.placer.moveReplica(a, r.ID, to, false, done)
+	}
+}
+
+// UniqueTag returns the prefix of the server tags that name zones, or "".
+func (c *Cluster) UniqueTag() string { return c.placer.rules(nil).UniqueTag }
+
 // CancelMove lets replicas that are on their way to other servers stay where they are. done is called when that is decided.
 func (s *Stream) CancelMove(done func(error)) {
 	s.c.ReadMeta(func(err error) {

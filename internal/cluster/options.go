@@ -108,6 +108,7 @@ type Route struct {
 	User, Password string
 	TLS            func() *tls.Config // see peer.Options
 	Tags           []string
+	UniqueTag      string // prefix of the tags that name zones; see placement.Rules
 
 	// The network, see peer.Options; nil: TCP.
 	ListenOn func(address string) (net.Listener, error)

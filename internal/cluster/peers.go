@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
@@ -52,6 +53,7 @@ type peers struct {
 	transport *peer.Transport // nil: this server has none
 	ownHost   ownHost
 	newcomers newcomers
+	retagged  atomic.Pointer[[]string] // replaces Route.Tags, see SetTags
 
 	mu       sync.Mutex
 	greeted  map[uint64]peer.Hello
@@ -322,9 +324,19 @@ func (p *peers) met() map[uint64]greeting {
 func (p *peers) self() meta.Server {
 	s := meta.Server{ID: p.host.id.server, Name: p.host.opts.Name}
 	if p.host.opts.Route != nil {
-		s.Route, s.Tags = p.advertised(), p.host.opts.Route.Tags
+		s.Route, s.Tags = p.advertised(), p.tags()
 	}
 	return s
+}
+
+// SetTags replaces this server's tags. The plan loop records them in the meta group.
+func (p *peers) SetTags(tags []string) { p.retagged.Store(&tags) }
+
+func (p *peers) tags() []string {
+	if tags := p.retagged.Load(); tags != nil {
+		return *tags
+	}
+	return p.host.opts.Route.Tags
 }
 
 // seeds lists the configured routes, sorted and each once.

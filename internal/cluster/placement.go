@@ -8,6 +8,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/placement"
 )
 
 // placer decides on which servers replicas are and which of them leads, and changes the membership of groups to match.
@@ -18,14 +19,46 @@ type placer struct {
 
 	plansChanged atomic.Bool // a stream was given a plan
 	healer       healer      // the plan loop's
+	absence      absence
+	removing     chan struct{} // holds a token while a removal is checked and proposed
 }
 
 func newPlacer(h *host, p *peers, reg *registry) *placer {
-	return &placer{host: h, peers: p, registry: reg}
+	return &placer{host: h, peers: p, registry: reg, removing: make(chan struct{}, 1)}
 }
 
-// place chooses the servers for a new stream: those that can be reached and carry the wanted tags,
-// the least loaded first. The first of them will lead.
+// rules returns the placement rules of a stream, or with nil those of the cluster.
+func (pl *placer) rules(cfg *api.StreamConfig) (r placement.Rules) {
+	if route := pl.host.opts.Route; route != nil {
+		r.UniqueTag = route.UniqueTag
+	}
+	if cfg != nil && cfg.Placement != nil {
+		r.Tags = cfg.Placement.Tags
+	}
+	return r
+}
+
+// describe returns what placement needs to know of some servers, in the same order.
+func (pl *placer) describe(ids ...uint64) []placement.Server {
+	all := make([]placement.Server, len(ids))
+	for i, id := range ids {
+		if s := pl.host.Meta().Server(id); s != nil {
+			all[i] = placement.Server{Tags: s.Tags, Online: !s.Removed && pl.peers.isUp(id)}
+		}
+	}
+	return all
+}
+
+// pick returns the servers at the indexes.
+func pick(servers []uint64, indexes []int) (picked []uint64) {
+	for _, i := range indexes {
+		picked = append(picked, servers[i])
+	}
+	return picked
+}
+
+// place chooses the servers of a new stream. The first of them will lead. Offline servers are used only if the live ones
+// do not suffice, and only for a minority of the replicas; they create their replicas when they return.
 func (pl *placer) place(cfg *api.StreamConfig, not []uint64) ([]uint64, error) {
 	if !pl.peers.Clustered() {
 		if cfg.Replicas > 1 {
@@ -33,42 +66,35 @@ func (pl *placer) place(cfg *api.StreamConfig, not []uint64) ([]uint64, error) {
 		}
 		return []uint64{pl.host.id.server}, nil
 	}
-	fit := pl.candidates(cfg, not)
-	if len(fit) < max(1, cfg.Replicas) {
+	n, all := max(1, cfg.Replicas), pl.eligible(cfg, not)
+	servers := pl.describe(all...)
+	order := pl.rules(cfg).Pick(servers, nil)
+	if len(order) < n || !servers[order[n/2]].Online { // Online servers come first.
 		return nil, pl.noPeers(cfg)
 	}
-	return fit[:max(1, cfg.Replicas)], nil
+	return pick(all, order[:n]), nil
 }
 
-// candidates sorts the servers that can be reached by what they carry already.
-func (pl *placer) candidates(cfg *api.StreamConfig, not []uint64) []uint64 {
+// eligible lists the servers that may get a replica of a stream, zones aside, the least loaded first.
+func (pl *placer) eligible(cfg *api.StreamConfig, not []uint64) (fit []uint64) {
 	m := pl.host.Meta()
 	if m == nil || pl.elsewhere(cfg.Placement) {
 		return nil
 	}
-	load := m.Load()
-	var fit []uint64
+	load, rules := m.Load(), pl.rules(cfg)
 	for _, s := range m.Servers() {
-		if slices.Contains(not, s.ID) || !carries(s, cfg) || s.ID != pl.host.id.server && !pl.peers.reachable(s.ID) {
-			continue
+		// A server with an earlier version than the stream needs would apply its commands differently.
+		if !slices.Contains(not, s.ID) && rules.Accepts(s.Tags) && !pl.peers.lacks(s.ID, meta.FormatOf(cfg)) {
+			fit = append(fit, s.ID)
 		}
-		if pl.peers.lacks(s.ID, meta.FormatOf(cfg)) {
-			continue // It joined after the stream was made, with an earlier version, and would judge the stream's commands otherwise.
-		}
-		fit = append(fit, s.ID)
 	}
 	slices.SortStableFunc(fit, func(a, b uint64) int { return load[a] - load[b] })
 	return fit
 }
 
-// carries reports whether a server has all tags that the placement asks for, in whatever case they are
-// written.
-func carries(s *meta.Server, cfg *api.StreamConfig) bool {
-	return cfg.Placement == nil || !slices.ContainsFunc(cfg.Placement.Tags, func(tag string) bool { return !hasTag(s, tag) })
-}
-
-func hasTag(s *meta.Server, tag string) bool {
-	return slices.ContainsFunc(s.Tags, func(t string) bool { return strings.EqualFold(t, tag) })
+// candidates is eligible without the servers that are offline.
+func (pl *placer) candidates(cfg *api.StreamConfig, not []uint64) []uint64 {
+	return slices.DeleteFunc(pl.eligible(cfg, not), func(id uint64) bool { return !pl.peers.isUp(id) })
 }
 
 // elsewhere reports whether the placement asks for another cluster than this one.
@@ -78,33 +104,27 @@ func (pl *placer) elsewhere(p *api.Placement) bool {
 
 // noPeers is the refusal of a placement for which there are too few servers. It says why some do not qualify.
 func (pl *placer) noPeers(cfg *api.StreamConfig) *api.Error {
-	text := "no suitable peers for placement"
-	m := pl.host.Meta()
-	if m == nil || pl.elsewhere(cfg.Placement) {
-		return api.ErrNoPeers.With(text)
-	}
-	servers := m.Servers()
-	if slices.ContainsFunc(servers, func(s *meta.Server) bool {
-		return carries(s, cfg) && s.ID != pl.host.id.server && !pl.peers.reachable(s.ID)
-	}) {
-		text += ", peer offline"
-	}
-	var lacking []string
-	if cfg.Placement != nil {
-		for _, tag := range cfg.Placement.Tags {
-			if slices.ContainsFunc(servers, func(s *meta.Server) bool { return !hasTag(s, tag) }) {
-				lacking = append(lacking, "'"+tag+"'")
-			}
+	text := []string{"no suitable peers for placement"}
+	if m := pl.host.Meta(); m != nil && !pl.elsewhere(cfg.Placement) {
+		var all []uint64
+		for _, s := range m.Servers() {
+			all = append(all, s.ID)
 		}
+		text = append(text, pl.rules(cfg).Obstacles(pl.describe(all...), cfg.Replicas)...)
 	}
-	if len(lacking) > 0 {
-		text += ", tags not matched [" + strings.Join(lacking, ", ") + "]"
-	}
-	return api.ErrNoPeers.With(text)
+	return api.ErrNoPeers.With(strings.Join(text, ", "))
 }
 
-// misplaced lists the replicas of a stream that are to leave their servers, which do not carry the tags that
-// the placement asks for: all if it has changed, else those that are leaving already.
+// rearrange fills in the replicas that an update of a stream removes, and the servers that may get new ones.
+func (pl *placer) rearrange(u *meta.UpdateStream, a *meta.Stream) {
+	if u.Leave = pl.misplaced(a, &u.Config); len(u.Leave) == 0 {
+		u.Leave = pl.surplus(a, &u.Config, u.Keep)
+	}
+	u.Servers = pl.additions(a, &u.Config, func(r meta.Replica) bool { return !slices.Contains(u.Leave, r.ID) })
+}
+
+// misplaced lists the replicas of a stream whose servers do not match its placement tags: all of them if the placement
+// has changed, otherwise those that are leaving already.
 func (pl *placer) misplaced(a *meta.Stream, cfg *api.StreamConfig) (ids []uint64) {
 	m := pl.host.Meta()
 	if m == nil || cfg.Placement == nil {
@@ -112,7 +132,7 @@ func (pl *placer) misplaced(a *meta.Stream, cfg *api.StreamConfig) (ids []uint64
 	}
 	changed := !reflect.DeepEqual(a.Config.Placement, cfg.Placement)
 	for _, r := range a.Members() {
-		if s := m.Server(r.Server); s == nil || carries(s, cfg) {
+		if s := m.Server(r.Server); s == nil || pl.rules(cfg).Matches(s.Tags) {
 			continue
 		}
 		if changed || a.Plan != nil && slices.Contains(a.Plan.Remove, r.ID) {
@@ -122,21 +142,71 @@ func (pl *placer) misplaced(a *meta.Stream, cfg *api.StreamConfig) (ids []uint64
 	return ids
 }
 
-// replacement picks a server for a replica that has to leave another one, 0 if none will do.
+// surplus lists the replicas that a stream drops when it is scaled down. It keeps the leader, and then live replicas in
+// as many zones as possible.
+func (pl *placer) surplus(a *meta.Stream, cfg *api.StreamConfig, leader uint64) (ids []uint64) {
+	members := slices.DeleteFunc(slices.Clone(a.Members()), func(r meta.Replica) bool { return slices.Contains(a.Lost, r.ID) })
+	if cfg.Replicas >= a.Config.Replicas || cfg.Replicas >= len(members) {
+		return nil
+	}
+	target := a.Target()
+	rank := func(r meta.Replica) int {
+		switch {
+		case r.ID == leader:
+			return 0
+		case !slices.Contains(target, r.ID), placement.HasTag(pl.describe(r.Server)[0].Tags, placement.ExcludeTag):
+			return 2
+		}
+		return 1
+	}
+	slices.SortStableFunc(members, func(a, b meta.Replica) int { return rank(a) - rank(b) })
+	var servers []uint64
+	for _, r := range members {
+		servers = append(servers, r.Server)
+	}
+	for _, i := range pl.rules(cfg).Rank(pl.describe(servers...))[max(1, cfg.Replicas):] {
+		ids = append(ids, members[i].ID)
+	}
+	return ids
+}
+
+// occupied lists the servers with a replica of the stream, and those of them whose zone is taken by one that stays.
+func (pl *placer) occupied(a *meta.Stream, stays func(meta.Replica) bool) (all, staying []uint64) {
+	for _, r := range a.Members() {
+		all = append(all, r.Server)
+		if s := pl.host.Meta().Server(r.Server); s != nil && !s.Removed && stays(r) && !slices.Contains(staying, r.Server) {
+			staying = append(staying, r.Server)
+		}
+	}
+	return all, staying
+}
+
+// additions lists live servers that may get further replicas of a stream, best first. Any prefix satisfies the rules.
+func (pl *placer) additions(a *meta.Stream, cfg *api.StreamConfig, stays func(meta.Replica) bool) []uint64 {
+	all, staying := pl.occupied(a, stays)
+	free := pl.candidates(cfg, all)
+	return pick(free, pl.rules(cfg).Pick(pl.describe(free...), pl.describe(staying...)))
+}
+
+// free is additions for a stream that keeps its configuration, and all replicas but the one on the server from.
+func (pl *placer) free(a *meta.Stream, from uint64) []uint64 {
+	return pl.additions(a, &a.Config, func(r meta.Replica) bool { return r.Server != from })
+}
+
+// replacements lists the live servers that may take over the replica on the server from, best first.
+func (pl *placer) replacements(a *meta.Stream, from uint64) []uint64 {
+	target := a.Target()
+	all, staying := pl.occupied(a, func(r meta.Replica) bool { return r.Server != from && slices.Contains(target, r.ID) })
+	free := pl.candidates(&a.Config, all)
+	return pick(free, pl.rules(&a.Config).Replacements(pl.describe(free...), pl.describe(staying...), pl.describe(from)[0]))
+}
+
+// replacement returns the best of replacements, or 0.
 func (pl *placer) replacement(a *meta.Stream, from uint64) uint64 {
-	if fit := pl.free(a, from); len(fit) > 0 {
+	if fit := pl.replacements(a, from); len(fit) > 0 {
 		return fit[0]
 	}
 	return 0
-}
-
-// free lists the servers that could take one more replica of a stream, best first; not the one with id from.
-func (pl *placer) free(a *meta.Stream, from uint64) []uint64 {
-	not := []uint64{from}
-	for _, m := range a.Members() {
-		not = append(not, m.Server)
-	}
-	return pl.candidates(&a.Config, not)
 }
 
 // moveReplica has a replica made on another server in the place of one; absent means that the

@@ -30,7 +30,7 @@ func (pl *placer) planLoop() {
 		}
 		now := time.Now()
 		pl.introduce()
-		pl.planMeta()
+		pl.planMeta(now)
 		if round%healRounds == 0 {
 			pl.peers.callBack()
 			pl.heal(now)
@@ -154,36 +154,6 @@ func (pl *placer) reportPlan(p *planProgress, kind meta.Kind, what any) {
 		p.reported = time.Now()
 		pl.registry.ProposeMeta(meta.Encode(kind, what), WaiterFunc(func(any, error) {}))
 	}
-}
-
-// planMeta makes the meta group's members match its servers: at most five vote, the others learn.
-func (pl *placer) planMeta() {
-	r := pl.registry.metaGroup.rep.Load()
-	st := r.Status()
-	if !st.Leading {
-		return
-	}
-	var voters, learners []uint64
-	servers := pl.host.Meta().Servers()
-	// Who votes already keeps voting.
-	slices.SortStableFunc(servers, func(a, b *meta.Server) int {
-		return vote(&st, b.Member) - vote(&st, a.Member)
-	})
-	for _, s := range servers {
-		if len(voters) < meta.VotersMax {
-			voters = append(voters, s.Member)
-		} else {
-			learners = append(learners, s.Member)
-		}
-	}
-	pl.change(pl.registry.metaGroup, r, voters, learners)
-}
-
-func vote(st *replica.Status, member uint64) int {
-	if slices.Contains(st.Conf.GetVoters(), member) {
-		return 1
-	}
-	return 0
 }
 
 // change takes one step towards the wanted membership and reports whether it is reached, for good.

@@ -38,6 +38,9 @@ type Recovery struct {
 	Former  string            `json:"former"`  // of the old one
 	Removed []string          `json:"removed"` // names of the servers that are given up
 	Streams []RecoveredStream `json:"streams"`
+
+	// WasRemoved is set if the server had been removed from the old cluster. It lacks all writes since then.
+	WasRemoved bool `json:"was_removed,omitempty"`
 }
 
 // RecoveredStream is what there is of one stream.
@@ -183,13 +186,10 @@ func (r *recovery) forceMeta(e storage.Engine, end func(replica.Entry) error) (u
 // checkServers reports whether there are others to go on without.
 func (r *recovery) checkServers() error {
 	self := r.machine.Server(r.c.id.server)
-	switch {
-	case self == nil:
+	if self == nil {
 		return errors.New("the server had not received the state of its cluster yet: there is nothing to recover")
-	case self.Removed:
-		return fmt.Errorf("server %q was removed from its cluster: what it has is not the latest", self.Name)
 	}
-	r.report.Server = self.Name
+	r.report.Server, r.report.WasRemoved = self.Name, self.Removed
 	for _, s := range r.machine.Servers() {
 		if s != self {
 			r.report.Removed = append(r.report.Removed, s.Name)

@@ -27,6 +27,8 @@ func moveRoutes() []route {
 		{subject: "ACCOUNT.PURGE.*", kind: "account_purge_response", handle: func(c *call) { clusterCall{c}.accountPurge() }, decides: true, system: true},
 		{subject: "SERVER.REMOVE", kind: "meta_server_remove_response", handle: func(c *call) { clusterCall{c}.serverRemove() }, system: true},
 		{subject: "SERVER.EVACUATE", kind: "meta_server_evacuate_response", handle: func(c *call) { clusterCall{c}.serverEvacuate() }, system: true},
+		{subject: api.LayoutSubject, kind: "cleat_layout_response", handle: func(c *call) { clusterCall{c}.layout() }, reads: true, also: true},
+		{subject: api.ReplicaMoveSubject + ".*.*", kind: "cleat_replica_move_response", handle: func(c *call) { clusterCall{c}.replicaMove() }, decides: true, also: true},
 		{subject: "META.RESCUE", kind: "meta_rescue_response", handle: func(c *call) { clusterCall{c}.rescue() }, system: true},
 	}
 }
@@ -184,52 +186,6 @@ func (c clusterCall) accountPurge() {
 			})
 		}
 		c.respond(&api.AccountPurgeResponse{Header: c.header(), Initiated: true})
-	})
-}
-
-// member calls fn with the server that the request names by its name, or else its id.
-func (c clusterCall) member(fn func(*meta.Server)) {
-	if !c.clustered() {
-		return
-	}
-	if api.EmptyRequest(c.body) {
-		c.refuse(api.ErrBadRequest)
-		return
-	}
-	var req api.ServerRemoveRequest
-	if !c.decode(&req) {
-		return
-	}
-	c.readMeta(func(m *meta.Machine) {
-		servers := m.Servers()
-		i := slices.IndexFunc(servers, func(s *meta.Server) bool {
-			return req.PeerID != "" && PeerID(s.ID) == req.PeerID || req.PeerID == "" && s.Name == req.Peer
-		})
-		if i < 0 {
-			c.refuse(api.ErrServerNotMember)
-			return
-		}
-		fn(servers[i])
-	})
-}
-
-// serverRemove declares a server gone.
-func (c clusterCall) serverRemove() {
-	c.member(func(s *meta.Server) {
-		c.svc.cluster.RemoveServer(s.ID, func(err error) {
-			if err == nil {
-				c.adviseRemoved(s.Name, s.ID)
-			}
-			c.changed(err)
-		})
-	})
-}
-
-// serverEvacuate has all streams leave a server, which stays a member.
-func (c clusterCall) serverEvacuate() {
-	c.member(func(s *meta.Server) {
-		c.svc.cluster.Evacuate(s.ID)
-		c.success()
 	})
 }
 

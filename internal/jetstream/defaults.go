@@ -12,6 +12,9 @@ import (
 type Defaults struct {
 	RocksDB    bool // file storage is kept by the rocksdb engine
 	StaleReads bool // reads do not ask the leader
+
+	// MinReplicas is the lowest replica count of a stream in a cluster. Requests for fewer are raised to it.
+	MinReplicas int
 }
 
 // complete adds to a configuration what it leaves to the server: for a stream that exists what it
@@ -25,10 +28,15 @@ func (c streamCall) complete(cfg *api.StreamConfig) {
 	if c.svc.opts.Defaults.StaleReads {
 		chosen[api.MetadataReads] = api.ReadsStale
 	}
+	existing := 0 // replicas
 	if m := c.svc.cluster.Meta(); m != nil {
 		if s := m.Stream(meta.Key{Account: c.account.broker.Name(), Name: cfg.Name}); s != nil {
-			chosen = s.Config.Metadata
+			chosen, existing = s.Config.Metadata, s.Config.Replicas
 		}
+	}
+	// A stream that is older than the minimum keeps its count until a request changes it.
+	if c.svc.opts.Clustered && cfg.Replicas != existing {
+		cfg.Replicas = max(cfg.Replicas, c.svc.opts.Defaults.MinReplicas)
 	}
 	for _, key := range []string{api.MetadataStorage, api.MetadataReads} {
 		if _, said := cfg.Metadata[key]; said || chosen[key] == "" {

@@ -50,6 +50,9 @@ func (n *node) reload() error {
 	n.complain(next)
 	n.log.SetLevel(next.Log)
 	n.configure(next)
+	if n.cluster != nil {
+		n.cluster.SetTags(next.ServerTags)
+	}
 	unused = n.certificates.Swap(certs)
 	n.leaf.Reload(leaves)
 	n.accounts.replaceOperator(op, certs)

@@ -203,6 +203,7 @@ func routeOptions(c *config.Config) *cluster.Route {
 	r := &cluster.Route{
 		Cluster: c.Cluster.Name, Listen: net.JoinHostPort(c.Cluster.Host, strconv.Itoa(c.Cluster.Port)),
 		Advertise: c.Cluster.Advertise, User: c.Cluster.User, Password: c.Cluster.Password, Tags: c.ServerTags,
+		UniqueTag: c.JetStream.UniqueTag,
 	}
 	for _, u := range c.Cluster.Routes {
 		r.Seeds = append(r.Seeds, routeAddress(u))

@@ -48,6 +48,8 @@ const (
 	LossForgotten
 	IdentityAlone
 	RoutesNeedSelf
+	RemovedCounts
+	ZoneIgnored
 
 	PositionAhead
 	BlocksUnsynced
@@ -97,6 +99,8 @@ var table = [end]struct {
 	LossForgotten:   {"loss-forgotten", "a replica that lost what it had acknowledged takes part again after the next restart", "repair", 10},
 	IdentityAlone:   {"identity-alone", "the copies of the files that say who a server is are not looked at", "clusters marks", 10},
 	RoutesNeedSelf:  {"routes-need-self", "a server whose routes name only the other servers founds no cluster with them", "clusters", 20},
+	RemovedCounts:   {"removed-counts", "the guard of a removal counts the replicas of servers that were removed before", "clusters shrinks", 30},
+	ZoneIgnored:     {"zone-ignored", "a replica is moved or replaced without regard to the zones of the others", "clusters shrinks moves", 30},
 
 	PositionAhead:    {"position-ahead", "a checkpoint names a position whose effects it does not have", "clusters", 60},
 	BlocksUnsynced:   {"blocks-unsynced", "a checkpoint names blocks of messages that are not synced", "clusters", 60},

@@ -62,8 +62,13 @@ func (m *Machine) loadFormer() (err error) {
 // that it is lost.
 func (m *Machine) recover(tx storage.Tx, c *Recover) *Result {
 	self := m.mu.servers[c.Server]
-	if self == nil || self.Removed {
+	if self == nil {
 		return &Result{Err: api.ErrServerNotMember}
+	}
+	if self.Removed { // It was removed from the cluster that ends here.
+		member := *self
+		member.Removed, self = false, &member
+		m.putServer(tx, self)
 	}
 	for _, s := range m.mu.servers { // order: each alone
 		if s != self && !s.Removed {

@@ -43,11 +43,6 @@ type JoinServer struct {
 	Prior *Server `json:"prior,omitempty"`
 }
 
-// RemoveServer declares a server gone for good.
-type RemoveServer struct {
-	ID uint64 `json:"id"`
-}
-
 // Server returns a server by id, or nil.
 func (m *Machine) Server(id uint64) *Server {
 	m.mu.RLock()
@@ -143,17 +138,6 @@ func (m *Machine) join(tx storage.Tx, c *JoinServer) *Result {
 
 func sameServer(a, b *Server) bool {
 	return a.Member == b.Member && a.Name == b.Name && a.Route == b.Route && a.Format == b.Format && slices.Equal(a.Tags, b.Tags)
-}
-
-func (m *Machine) removeServer(tx storage.Tx, c *RemoveServer) *Result {
-	old := m.mu.servers[c.ID]
-	if old == nil {
-		return &Result{Err: api.ErrServerNotMember}
-	}
-	gone := *old
-	gone.Removed = true
-	m.putServer(tx, &gone)
-	return &Result{Server: &gone}
 }
 
 // putServer stores a server; the caller holds the lock.

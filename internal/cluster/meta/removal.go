@@ -1,0 +1,148 @@
+package meta
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/planted"
+	"github.com/cleatkv/cleat/internal/storage"
+)
+
+// RemoveServer removes a server from the cluster. Repeating it changes nothing.
+type RemoveServer struct {
+	ID uint64 `json:"id"`
+	// Guard makes the removal conditional. It is checked in log order, so that two removals that are each safe cannot
+	// both pass if they are unsafe together. It requires FormatMembership.
+	Guard *RemovalGuard `json:"guard,omitempty"`
+}
+
+// RemovalGuard holds the facts that a removal is checked against and that the state machine does not know.
+type RemovalGuard struct {
+	Live       []uint64 `json:"live"`                  // servers that the proposer can reach, including itself
+	AcceptLoss bool     `json:"accept_loss,omitempty"` // streams may lose their quorum; the meta group never may
+}
+
+// CheckRemoval returns the refusal that a guarded removal would get now, or nil.
+func (m *Machine) CheckRemoval(server uint64, g *RemovalGuard) *api.Error {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.checkRemoval(server, g)
+}
+
+func (m *Machine) removeServer(tx storage.Tx, c *RemoveServer) *Result {
+	if err := m.checkRemoval(c.ID, c.Guard); err != nil {
+		return &Result{Err: err}
+	}
+	gone := *m.mu.servers[c.ID]
+	gone.Removed = true
+	m.putServer(tx, &gone)
+	return &Result{Server: &gone}
+}
+
+// dependentsShown bounds the streams that a refusal names.
+const dependentsShown = 5
+
+func (m *Machine) checkRemoval(server uint64, g *RemovalGuard) *api.Error {
+	target := m.mu.servers[server]
+	if target == nil {
+		return api.ErrServerNotMember
+	}
+	if g == nil || target.Removed {
+		return nil
+	}
+	live := func(id uint64) bool { return slices.Contains(g.Live, id) }
+	others, online := 0, 0
+	for _, s := range m.mu.servers { // order: counted
+		if s != target && !s.Removed {
+			others++
+			if live(s.ID) {
+				online++
+			}
+		}
+	}
+	refuse := func(format string, args ...any) *api.Error {
+		err := *api.ErrPeerRemap
+		err.Description += fmt.Sprintf(": server %s is still needed: ", target.Name) + fmt.Sprintf(format, args...)
+		return &err
+	}
+	switch quorum := min(others, VotersMax)/2 + 1; {
+	case others == 0:
+		return refuse("it is the last server of the cluster")
+	case live(server) && online < quorum:
+		return refuse("the meta group would have %d of %d servers online, but the quorum is %d; start or remove the offline servers first", online, others, quorum)
+	case g.AcceptLoss:
+		return nil
+	}
+	var names []string
+	dependents := m.dependents(server, live)
+	for _, s := range dependents[:min(len(dependents), dependentsShown)] {
+		names = append(names, s.Account+" > "+s.Config.Name)
+	}
+	if more := len(dependents) - len(names); more > 0 {
+		names = append(names, fmt.Sprintf("and %d more", more))
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return refuse("these streams have no quorum without it: %s. Wait until their replicas are rebuilt, move them, or force the removal: cleat cluster remove %s --accept-data-loss",
+		strings.Join(names, ", "), target.Name)
+}
+
+// Dependents returns the streams that have a replica on the server and no quorum without it, sorted. Replicas count
+// toward a quorum if they are intact and their server is live and not removed.
+func (m *Machine) Dependents(server uint64, live func(server uint64) bool) []*Stream {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.dependents(server, live)
+}
+
+func (m *Machine) dependents(server uint64, live func(server uint64) bool) (all []*Stream) {
+	remains := func(id uint64) bool {
+		s := m.mu.servers[id]
+		return id != server && s != nil && (!s.Removed && live(id) || s.Removed && planted.RemovedCounts.On())
+	}
+	for _, s := range m.mu.streams { // order: sorted below
+		if !s.GivenUp && s.dependsOn(server, remains) {
+			all = append(all, s)
+		}
+	}
+	slices.SortFunc(all, func(a, b *Stream) int {
+		return Key{a.Account, a.Config.Name}.compare(Key{b.Account, b.Config.Name})
+	})
+	return all
+}
+
+// dependsOn checks every membership that the group may have, because only its leader knows how far a plan has come.
+func (s *Stream) dependsOn(server uint64, remains func(server uint64) bool) bool {
+	var here, others []uint64
+	for _, r := range s.Members() {
+		switch {
+		case slices.Contains(s.Lost, r.ID):
+		case r.Server == server:
+			here = append(here, r.ID)
+		case remains(r.Server):
+			others = append(others, r.ID)
+		}
+	}
+	before, after := ids(s.Replicas), s.Target()
+	switch inBefore, inAfter := common(before, here) > 0, common(after, here) > 0; {
+	case len(here) == 0:
+		return false
+	case inBefore || inAfter:
+		return inBefore && !majority(before, others) || inAfter && !majority(after, others)
+	}
+	// A canceled or replaced plan added the replica. It may be a voter of a membership that is not recorded any more.
+	return len(before) < 3 || len(others)+len(here) < len(s.Members())
+}
+
+// ServerOf returns the server of a member, or 0.
+func (s *Stream) ServerOf(member uint64) uint64 {
+	for _, r := range s.Members() {
+		if r.ID == member {
+			return r.Server
+		}
+	}
+	return 0
+}

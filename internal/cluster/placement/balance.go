@@ -1,0 +1,173 @@
+package placement
+
+import (
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/api"
+)
+
+// Move takes one replica of a stream to another server.
+type Move struct {
+	Stream   *api.LayoutStream
+	From, To *api.LayoutServer
+	Bytes    uint64
+	Reason   string // one of the constants below
+}
+
+// The reasons for a move.
+const (
+	ReasonTags = "tags" // the server's tags do not allow the replica
+	ReasonZone = "zone" // the replica shares its zone with another one, or has none
+	ReasonLoad = "load"
+)
+
+// Differences in size below both bounds are not worth a move, and would make every run find new ones.
+const (
+	noiseBytes    = 256 << 10
+	noiseFraction = 0.1 // of the larger server's bytes
+)
+
+// balancer is the state of one plan.
+type balancer struct {
+	Layout
+	streams                []movable
+	count, bytes           []float64 // by server
+	countTotal, bytesTotal float64
+	moves                  []Move
+}
+
+// movable is a stream whose replicas may be moved.
+type movable struct {
+	*api.LayoutStream
+	size    uint64
+	holders []int
+	allowed [][]int // destinations, for each holder
+}
+
+// Balance plans moves that first repair broken placement rules and then even out replica count and bytes over the live
+// servers. The moves must be made in order. Streams that are moving or degraded are left alone.
+//
+// Each move for load lowers the sum of the squared shares that the servers have of all replicas and of all bytes, so
+// the plan ends, and a second plan made after it is empty.
+func (l Layout) Balance(size func(*api.LayoutStream) uint64) []Move {
+	b := &balancer{Layout: l, count: make([]float64, len(l.Servers)), bytes: make([]float64, len(l.Servers)), bytesTotal: 4 * noiseBytes}
+	for i := range l.Streams {
+		b.add(&l.Streams[i], size(&l.Streams[i]))
+	}
+	for i := range b.streams {
+		for b.repair(&b.streams[i]) {
+		}
+	}
+	for b.even() {
+	}
+	return b.moves
+}
+
+func (b *balancer) add(s *api.LayoutStream, size uint64) {
+	m := movable{LayoutStream: s, size: size, holders: b.holders(s)}
+	for _, server := range m.holders {
+		b.count[server]++
+		b.bytes[server] += float64(size)
+		b.countTotal++
+		b.bytesTotal += float64(size)
+	}
+	if !s.Moving && len(b.liveAmong(m.holders)) == len(s.Servers) {
+		b.findDestinations(&m)
+		b.streams = append(b.streams, m)
+	}
+}
+
+// findDestinations lists where each replica may go without crowding a zone more than its own is.
+func (b *balancer) findDestinations(m *movable) {
+	m.allowed = m.allowed[:0]
+	r := b.rules(m.LayoutStream)
+	for _, from := range m.holders {
+		all := b.destinations(r, m.holders, from)
+		if r.Accepts(b.Servers[from].Tags) {
+			all = slices.DeleteFunc(all, func(to int) bool { return b.crowding(m, from, to) > b.crowding(m, from, from) })
+		}
+		m.allowed = append(m.allowed, all)
+	}
+}
+
+// crowding counts the other replicas that the one on from would share a zone with, if it were on server at.
+func (b *balancer) crowding(m *movable, from, at int) (n int) {
+	r := b.rules(m.LayoutStream)
+	zone := r.Zone(b.Servers[at].Tags)
+	if zone == "" && r.Strict() {
+		return len(m.holders)
+	}
+	for _, other := range m.holders {
+		if other != from && r.Zone(b.Servers[other].Tags) == zone {
+			n++
+		}
+	}
+	return n
+}
+
+// repair moves one replica that breaks a rule to the emptiest server where it does not, and reports whether it did.
+func (b *balancer) repair(m *movable) bool {
+	for i, from := range m.holders {
+		reason, allowed := ReasonTags, m.allowed[i]
+		if b.rules(m.LayoutStream).Accepts(b.Servers[from].Tags) {
+			reason = ReasonZone
+			allowed = slices.DeleteFunc(slices.Clone(allowed), func(to int) bool { return b.crowding(m, from, to) == b.crowding(m, from, from) })
+		}
+		best := -1
+		for _, to := range allowed {
+			if best < 0 || b.crowding(m, from, to) <= b.crowding(m, from, best) && b.gain(m, from, to) > b.gain(m, from, best) {
+				best = to
+			}
+		}
+		if best >= 0 {
+			b.move(m, i, best, reason)
+			return true
+		}
+	}
+	return false
+}
+
+// even makes the move with the largest gain, and reports whether there was one.
+func (b *balancer) even() bool {
+	var best *movable
+	var replica, dest int
+	gain := 0.0
+	for s := range b.streams {
+		m := &b.streams[s]
+		for i, from := range m.holders {
+			for _, to := range m.allowed[i] {
+				if g := b.gain(m, from, to); g > gain && b.worthwhile(m, from, to) {
+					best, replica, dest, gain = m, i, to, g
+				}
+			}
+		}
+	}
+	if best != nil {
+		b.move(best, replica, dest, ReasonLoad)
+	}
+	return best != nil
+}
+
+// gain is half of the amount by which a move lowers the sum of squared shares.
+func (b *balancer) gain(m *movable, from, to int) float64 {
+	size := float64(m.size)
+	return (b.count[from]-b.count[to]-1)/(b.countTotal*b.countTotal) + size*(b.bytes[from]-b.bytes[to]-size)/(b.bytesTotal*b.bytesTotal)
+}
+
+// worthwhile reports whether a move evens out the counts, or narrows a gap in bytes that is more than noise.
+func (b *balancer) worthwhile(m *movable, from, to int) bool {
+	gap, size := b.bytes[from]-b.bytes[to], float64(m.size)
+	narrowed := 2 * min(size, gap-size)
+	return b.count[from]-b.count[to] > 1 || gap > max(noiseBytes, noiseFraction*b.bytes[from]) && narrowed > gap/100
+}
+
+func (b *balancer) move(m *movable, replica, to int, reason string) {
+	from := m.holders[replica]
+	b.moves = append(b.moves, Move{Stream: m.LayoutStream, From: &b.Servers[from], To: &b.Servers[to], Bytes: m.size, Reason: reason})
+	b.count[from]--
+	b.count[to]++
+	b.bytes[from] -= float64(m.size)
+	b.bytes[to] += float64(m.size)
+	m.holders[replica] = to
+	b.findDestinations(m)
+}

@@ -1,0 +1,176 @@
+package cluster
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+)
+
+// A removal has three steps, see docs/adr/0021-membership-and-placement.md:
+//
+//	the guarded command marks the server removed -> the meta leader takes its vote -> an entry commits after that change
+//
+// The caller is answered after the third. The server's replicas are then rebuilt in the background from the quorums that
+// the guard has checked.
+const (
+	removalTimeout = 8 * time.Second // below forward.AskFor
+	removalPoll    = 10 * time.Millisecond
+)
+
+// CheckRemoval returns the refusal that a removal would get, judged by this server's copy of the meta group.
+func (c *Cluster) CheckRemoval(server uint64, force bool) *api.Error {
+	return c.Meta().CheckRemoval(server, c.placer.guard(force))
+}
+
+// Removing reports whether a removed server still has a vote in the meta group.
+func (c *Cluster) Removing(s *meta.Server) bool { return s.Removed && c.placer.votes(s.Member) }
+
+// ambiguousFor is how long after a replacement a request that gives only the name may have been meant for the predecessor.
+const ambiguousFor = time.Minute
+
+// JustReplaced reports whether a live server has recently taken over the name of another one.
+func (c *Cluster) JustReplaced(s *meta.Server) bool {
+	predecessor := func(old *meta.Server) bool { return old.Removed && old.ID != s.ID && old.Name == s.Name }
+	age := time.Duration(c.opts.WallClock() - s.Joined)
+	return age.Abs() < ambiguousFor && c.isUp(s.ID) && slices.ContainsFunc(c.Meta().AllServers(), predecessor)
+}
+
+// Remove removes a server. Unless force is set, it refuses if a stream would lose its quorum. done gets nil once the
+// server may be turned off, an *api.Error or ErrUnavailable if nothing was changed, and ErrUnknown otherwise.
+func (c *Cluster) Remove(server uint64, force bool, done func(error)) {
+	if c.Meta() == nil || c.ctx.Err() != nil {
+		done(ErrUnavailable)
+		return
+	}
+	c.wg.Go(func() {
+		end := time.Now().Add(removalTimeout)
+		err := c.placer.markRemoved(server, force)
+		if err == nil {
+			c.opts.Logger.Info("Removing server", "server", c.PeerName(server), "forced", force)
+			err = c.placer.awaitUnseated(server, end)
+		}
+		done(err)
+	})
+}
+
+func (pl *placer) guard(force bool) *meta.RemovalGuard {
+	g := &meta.RemovalGuard{AcceptLoss: force}
+	for _, s := range pl.host.Meta().Servers() {
+		if pl.live(s.ID) {
+			g.Live = append(g.Live, s.ID)
+		}
+	}
+	return g
+}
+
+// live reports whether a server is this one, or is connected and responding.
+func (pl *placer) live(server uint64) bool {
+	return server == pl.host.id.server || pl.peers.responsive(server)
+}
+
+// markRemoved commits the removal. Below FormatMembership the guard cannot travel in the command, so it is checked here,
+// one removal at a time.
+func (pl *placer) markRemoved(server uint64, force bool) error {
+	select {
+	case pl.removing <- struct{}{}:
+		defer func() { <-pl.removing }()
+	case <-pl.host.ctx.Done():
+		return ErrUnavailable
+	}
+	if pl.wait(pl.registry.ReadMeta) != nil {
+		return ErrUnavailable
+	}
+	command := &meta.RemoveServer{ID: server, Guard: pl.guard(force)}
+	if err := pl.host.Meta().CheckRemoval(server, command.Guard); err != nil {
+		return err
+	}
+	if !pl.peers.Understands(meta.FormatMembership) {
+		command.Guard = nil
+	}
+	return pl.propose(command)
+}
+
+// awaitUnseated waits until no restart can bring back a membership in which the server votes. Repeating the command
+// commits an entry after the change, which is what makes a change durable; see replica.Status.ConfKept.
+func (pl *placer) awaitUnseated(server uint64, end time.Time) error {
+	unseated := func() bool {
+		s := pl.host.Meta().Server(server)
+		return s != nil && s.Removed && !pl.votes(s.Member)
+	}
+	for time.Now().Before(end) {
+		if unseated() && pl.propose(&meta.RemoveServer{ID: server}) == nil && unseated() {
+			return nil
+		}
+		select {
+		case <-time.After(removalPoll):
+		case <-pl.host.ctx.Done():
+			return ErrUnknown
+		}
+	}
+	return ErrUnknown
+}
+
+func (pl *placer) votes(member uint64) bool {
+	conf := pl.registry.metaGroup.status().Conf
+	return slices.Contains(conf.GetVoters(), member) || slices.Contains(conf.GetVotersOutgoing(), member)
+}
+
+func (pl *placer) propose(c *meta.RemoveServer) error {
+	return pl.wait(func(done func(error)) {
+		pl.registry.ProposeMeta(meta.Encode(meta.KindRemoveServer, c), metaOutcome(done))
+	})
+}
+
+// wait starts an asynchronous call and returns its outcome, or ErrUnknown if this server stops first.
+func (pl *placer) wait(call func(done func(error))) error {
+	outcome := make(chan error, 1)
+	call(func(err error) { outcome <- err })
+	select {
+	case err := <-outcome:
+		return err
+	case <-pl.host.ctx.Done():
+		return errors.Join(ErrUnknown, pl.host.ctx.Err())
+	}
+}
+
+// dependents lists the streams that have no quorum without a removed server. It is empty for a server that was replaced
+// by one with its name, because two servers with one name must never be connected.
+func (pl *placer) dependents(s *meta.Server) []*meta.Stream {
+	m := pl.host.Meta()
+	if slices.ContainsFunc(m.Servers(), func(other *meta.Server) bool { return other.Name == s.Name }) {
+		return nil
+	}
+	absent := pl.absence.servers(time.Now())
+	return m.Dependents(s.ID, func(server uint64) bool { return !absent[server] })
+}
+
+// readmits reports whether a removed server may connect again: a stream on disk needs it for a quorum, and can then be
+// moved off it. A stream in memory does not count, because it starts again empty once the server has disconnected.
+func (pl *placer) readmits(s *meta.Server) bool {
+	return slices.ContainsFunc(pl.dependents(s), func(a *meta.Stream) bool { return a.Config.Storage != api.MemoryStorage })
+}
+
+// abdicate transfers the leadership of streams away from this server once it is removed. It no longer hears of the plans
+// that replace its replicas, and only a leader carries them out.
+func (pl *placer) abdicate() {
+	m := pl.host.Meta()
+	if self := m.Server(pl.host.id.server); self == nil || !self.Removed {
+		return
+	}
+	for _, s := range pl.registry.Streams() {
+		r := s.rep.Load()
+		if r == nil || !r.Status().Leading {
+			continue
+		}
+		st := r.Status()
+		for _, id := range st.Conf.GetVoters() {
+			if to := m.Server(s.server(id)); to != nil && !to.Removed && pl.live(to.ID) && st.CaughtUp(id) && !s.stateless.has(id) {
+				s.shard.Call(func() { r.Transfer(id) })
+				break
+			}
+		}
+	}
+}

@@ -1,0 +1,101 @@
+package cluster
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/placement"
+	"github.com/cleatkv/cleat/internal/replica"
+)
+
+// absentAfter is how long a server may be unresponsive before a learner takes its vote in the meta group. It is short
+// and independent of Options.ReplaceAfter, because moving a vote copies no data.
+const absentAfter = 3 * time.Second
+
+// absence tracks since when servers have been unresponsive. The plan loop updates it.
+type absence struct {
+	mu    sync.Mutex
+	since map[uint64]time.Time
+}
+
+func (a *absence) update(all []*meta.Server, live func(server uint64) bool, now time.Time) {
+	since := make(map[uint64]time.Time)
+	for _, s := range all {
+		if !live(s.ID) {
+			since[s.ID] = now
+		}
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for id, t := range a.since { // order: each is copied alone
+		if _, still := since[id]; still {
+			since[id] = t
+		}
+	}
+	a.since = since
+}
+
+// servers returns the servers that have been unresponsive for absentAfter.
+func (a *absence) servers(now time.Time) map[uint64]bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	absent := make(map[uint64]bool)
+	for id, t := range a.since { // order: a map again
+		absent[id] = now.Sub(t) >= absentAfter
+	}
+	return absent
+}
+
+// planMeta takes one step toward the membership that the meta group should have, if this server leads it.
+func (pl *placer) planMeta(now time.Time) {
+	m, g := pl.host.Meta(), pl.registry.metaGroup
+	pl.absence.update(m.Servers(), pl.live, now)
+	pl.abdicate()
+	r := g.rep.Load()
+	st := r.Status()
+	if !st.Leading {
+		return
+	}
+	voters := pl.chooseVoters(&st, pl.absence.servers(now))
+	if len(voters) == 0 {
+		voters = []uint64{r.ID()} // This server is removed, and no successor has caught up yet.
+	}
+	var learners []uint64
+	for _, s := range m.AllServers() {
+		// A removed server follows the meta group only while streams have to be moved off it. Otherwise it hears of no
+		// further change, so it keeps its replicas, which "cluster recover" can use.
+		if !slices.Contains(voters, s.Member) && (!s.Removed || pl.peers.isUp(s.ID) && len(pl.dependents(s)) > 0) {
+			learners = append(learners, s.Member)
+		}
+	}
+	pl.change(g, r, voters, learners)
+}
+
+// chooseVoters returns up to meta.VotersMax members: live servers first, spread over the zones. Among equals the leader
+// and then the present voters stay, so the choice is stable. A learner is considered only once it has caught up, because
+// a change waits for all whom it promotes.
+func (pl *placer) chooseVoters(st *replica.Status, absent map[uint64]bool) (voters []uint64) {
+	seniority := func(s *meta.Server) int {
+		switch {
+		case s.Member == st.Leader:
+			return 0
+		case slices.Contains(st.Conf.GetVoters(), s.Member):
+			return 1
+		}
+		return 2
+	}
+	servers := slices.DeleteFunc(pl.host.Meta().Servers(), func(s *meta.Server) bool {
+		return seniority(s) == 2 && (!pl.live(s.ID) || !st.CaughtUp(s.Member))
+	})
+	slices.SortStableFunc(servers, func(a, b *meta.Server) int { return seniority(a) - seniority(b) })
+	seats := make([]placement.Server, len(servers))
+	for i, s := range servers {
+		seats[i] = placement.Server{Tags: s.Tags, Online: !absent[s.ID]}
+	}
+	for _, i := range pl.rules(nil).Rank(seats)[:min(len(seats), meta.VotersMax)] {
+		voters = append(voters, servers[i].Member)
+	}
+	return voters
+}

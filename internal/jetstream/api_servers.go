@@ -1,0 +1,161 @@
+package jetstream
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+)
+
+// member calls fn with the server that the request names by its id, or else by its name. A server whose removal is still
+// in progress counts, so that a repeated request waits for the same outcome.
+func (c clusterCall) member(fn func(*meta.Server, *api.RemovalRequest)) {
+	if !c.clustered() {
+		return
+	}
+	if api.EmptyRequest(c.body) {
+		c.refuse(api.ErrBadRequest)
+		return
+	}
+	var req api.RemovalRequest
+	if !c.decode(&req) {
+		return
+	}
+	c.readMeta(func(m *meta.Machine) {
+		servers := slices.Concat(m.Servers(), slices.DeleteFunc(m.AllServers(), func(s *meta.Server) bool { return !c.svc.cluster.Removing(s) }))
+		i := slices.IndexFunc(servers, func(s *meta.Server) bool {
+			return req.PeerID != "" && PeerID(s.ID) == req.PeerID || req.PeerID == "" && s.Name == req.Peer
+		})
+		if i < 0 {
+			c.refuse(api.ErrServerNotMember)
+			return
+		}
+		fn(servers[i], &req)
+	})
+}
+
+// serverRemove removes a server from the cluster, and answers once the server may be turned off.
+func (c clusterCall) serverRemove() {
+	c.member(func(s *meta.Server, req *api.RemovalRequest) {
+		cl := c.svc.cluster
+		if req.PeerID == "" && cl.JustReplaced(s) {
+			refusal := *api.ErrPeerRemap
+			refusal.Description += fmt.Sprintf(`: the name %s is ambiguous, because this server has just replaced another one; to remove it, send "peer_id": %q`, s.Name, PeerID(s.ID))
+			c.refuse(&refusal)
+			return
+		}
+		if err := cl.CheckRemoval(s.ID, req.AcceptDataLoss); err != nil {
+			c.refuse(err)
+			return
+		}
+		req.PeerID = PeerID(s.ID)
+		if s.ID == cl.ServerID() && c.delegateRemoval(req) {
+			return
+		}
+		cl.Remove(s.ID, req.AcceptDataLoss, func(err error) {
+			if err == nil {
+				c.adviseRemoved(s.Name, s.ID)
+			}
+			c.changed(err)
+		})
+	})
+}
+
+// delegateRemoval has another server remove this one, which may not hear how its own removal ends. It reports whether it
+// took care of the request.
+func (c clusterCall) delegateRemoval(req *api.RemovalRequest) bool {
+	cl := c.svc.cluster
+	if c.via != nil || req.AcceptDataLoss && !cl.Understands(meta.FormatMembership) { // Earlier versions reject the field.
+		return false
+	}
+	to := cl.MetaLeader()
+	for _, s := range cl.Meta().Servers() {
+		if !cl.Reachable(to) {
+			to = s.ID
+		}
+	}
+	body, err := json.Marshal(req)
+	if err != nil || !cl.Reachable(to) {
+		return false
+	}
+	c.svc.remote.Ask(to, c.account.broker.Name(), c.subject(), body, forward.AskFor, func(o forward.Outcome) {
+		switch o.Verdict {
+		case forward.Answered:
+			c.relay(o)
+		case forward.NotHere, forward.Unsent:
+			c.refuse(api.ErrUnavailable)
+		}
+	})
+	return true
+}
+
+// serverEvacuate has all streams leave a server, which stays a member.
+func (c clusterCall) serverEvacuate() {
+	c.member(func(s *meta.Server, _ *api.RemovalRequest) {
+		c.svc.cluster.Evacuate(s.ID)
+		c.success()
+	})
+}
+
+// layout describes the servers and where the streams are: all streams for the system account, otherwise the account's.
+func (c clusterCall) layout() {
+	if !c.clustered() || !c.empty() {
+		return
+	}
+	cl, account := c.svc.cluster, c.account.broker.Name()
+	if c.account.broker == c.account.broker.Broker().System() {
+		account = ""
+	}
+	c.readMeta(func(m *meta.Machine) {
+		l := &api.Layout{UniqueTag: cl.UniqueTag(), Streams: []api.LayoutStream{}}
+		assigned := make(map[uint64]bool)
+		for _, a := range m.Streams(account) {
+			if a.GivenUp {
+				continue
+			}
+			s := api.LayoutStream{Account: a.Account, Name: a.Config.Name, Moving: a.Plan != nil}
+			if p := a.Config.Placement; p != nil {
+				s.Tags = p.Tags
+			}
+			for _, r := range a.Replicas {
+				s.Servers, assigned[r.Server] = append(s.Servers, PeerID(r.Server)), true
+			}
+			l.Streams = append(l.Streams, s)
+		}
+		for _, s := range m.AllServers() {
+			if !s.Removed || assigned[s.ID] {
+				online := s.ID == cl.ServerID() || cl.Reachable(s.ID)
+				l.Servers = append(l.Servers, api.LayoutServer{ID: PeerID(s.ID), Name: s.Name, Tags: s.Tags, Online: online, Removed: s.Removed})
+			}
+		}
+		c.respond(&api.LayoutResponse{Header: c.header(), Layout: l})
+	})
+}
+
+// replicaMove moves one replica of a stream to a given server.
+func (c clusterCall) replicaMove() {
+	var req api.ReplicaMoveRequest
+	if !c.decode(&req) {
+		return
+	}
+	c.anyStream(func(cs *cluster.Stream) {
+		var from, to uint64
+		for _, s := range c.svc.cluster.Meta().Servers() {
+			if PeerID(s.ID) == req.From {
+				from = s.ID
+			}
+			if PeerID(s.ID) == req.To {
+				to = s.ID
+			}
+		}
+		if from == 0 || to == 0 {
+			c.refuse(api.ErrServerNotMember)
+			return
+		}
+		cs.MoveReplica(from, to, c.changed)
+	})
+}
