@@ -14,9 +14,17 @@ import (
 // CreateStream creates a stream, or finds the one that has this configuration already. done is
 // called once the stream serves; err may be an *api.Error (refused) or one of this package's.
 func (c *Cluster) CreateStream(account string, cfg *api.StreamConfig, l meta.Limits, done func(s *Stream, created bool, err error)) {
-	servers, err := c.placer.place(cfg, nil)
+	l, full, refused := c.reserve(account, cfg, l)
+	if refused != nil {
+		done(nil, false, refused)
+		return
+	}
+	servers, err := c.placer.place(cfg, full.ids())
+	if err != nil && len(full) > 0 && c.Stream(account, cfg.Name) != nil {
+		servers, err = c.placer.place(cfg, nil) // It exists, so nothing will be placed.
+	}
 	if err != nil {
-		done(nil, false, err)
+		done(nil, false, full.explain(err))
 		return
 	}
 	command := meta.Encode(meta.KindCreateStream, &meta.CreateStream{Account: account, Config: *cfg, Limits: l, Servers: servers})
@@ -29,7 +37,12 @@ func (c *Cluster) UpdateStream(account string, cfg *api.StreamConfig, l meta.Lim
 		done(nil, api.ErrReplicasNotSupported)
 		return
 	}
-	u := &meta.UpdateStream{Account: account, Config: *cfg, Limits: l, Servers: c.placer.candidates(cfg, nil)}
+	l, full, refused := c.reserve(account, cfg, l)
+	if refused != nil {
+		done(nil, refused)
+		return
+	}
+	u := &meta.UpdateStream{Account: account, Config: *cfg, Limits: l, Servers: c.placer.candidates(cfg, full.ids())}
 	if s := c.Stream(account, cfg.Name); s != nil && c.Clustered() {
 		a := s.Assignment()
 		if c.placer.elsewhere(cfg.Placement) && !c.placer.elsewhere(a.Config.Placement) {
@@ -39,7 +52,7 @@ func (c *Cluster) UpdateStream(account string, cfg *api.StreamConfig, l meta.Lim
 		u.Keep, u.Leave = s.leaderMember(), c.placer.misplaced(a, cfg)
 	}
 	command := meta.Encode(meta.KindUpdateStream, u)
-	c.change(command, func(s *Stream, _ *meta.Result, err error) { done(s, err) })
+	c.change(command, func(s *Stream, _ *meta.Result, err error) { done(s, full.explain(err)) })
 }
 
 // change proposes a command that leaves a stream behind, and waits until that serves.

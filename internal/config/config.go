@@ -287,6 +287,7 @@ type JetStreamLimits struct {
 	MaxAckPending       int
 	MaxRequestBatch     int
 	DefaultMaxConsumers int
+	MaxHAAssets         int // replicated streams on each server
 	DuplicateWindow     time.Duration
 }
 

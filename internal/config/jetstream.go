@@ -147,7 +147,7 @@ func (r jetstreamReader) limits(v value) {
 	lim := &r.js.Limits
 	r.block(v, fields{
 		"max_ack_pending":       integer(r.reader, &lim.MaxAckPending, -1, math.MaxInt32),
-		"max_ha_assets":         r.ignore("the number of replicas is not limited"),
+		"max_ha_assets":         integer(r.reader, &lim.MaxHAAssets, -1, math.MaxInt32),
 		"max_request_batch":     integer(r.reader, &lim.MaxRequestBatch, -1, math.MaxInt32),
 		"default_max_consumers": integer(r.reader, &lim.DefaultMaxConsumers, -1, math.MaxInt32),
 		"duplicate_window":      r.textDuration(&lim.DuplicateWindow),

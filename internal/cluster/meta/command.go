@@ -74,6 +74,9 @@ type Limits struct {
 	StreamStore  int64 `json:"stream_store,omitempty"`
 	StreamMemory int64 `json:"stream_memory,omitempty"`
 	BytesNeeded  bool  `json:"bytes_needed,omitempty"` // every stream must have max_bytes
+
+	// Reserve replaces the first three from FormatAdmission on.
+	Reserve *Reservations `json:"reserve,omitempty"`
 }
 
 // Result is what applying one command gave.

@@ -11,17 +11,19 @@ import (
 type index struct {
 	accounts map[string]*accountIndex // those that have streams
 	load     map[uint64]int           // see Machine.Load
+	servers  map[uint64]tiers         // the streams with a replica on each server
 	newest   *Stream                  // by Created; nil if it has to be searched for
 }
 
 type accountIndex struct {
 	streams  int
 	reserved map[api.StorageKind]int64 // sums of MaxBytes
-	subjects subject.Trie[string]      // names of streams
+	tiers    tiers
+	subjects subject.Trie[string] // names of streams
 }
 
 func newIndex() index {
-	return index{accounts: make(map[string]*accountIndex), load: make(map[uint64]int)}
+	return index{accounts: make(map[string]*accountIndex), load: make(map[uint64]int), servers: make(map[uint64]tiers)}
 }
 
 // replace takes one version of a stream for another. Either may be nil.
@@ -45,10 +47,11 @@ func (x *index) replace(old, now *Stream) {
 func (x *index) count(s *Stream, sign int) {
 	a := x.accounts[s.Account]
 	if a == nil {
-		a = &accountIndex{reserved: make(map[api.StorageKind]int64)}
+		a = &accountIndex{reserved: make(map[api.StorageKind]int64), tiers: make(tiers)}
 		x.accounts[s.Account] = a
 	}
 	a.reserved[s.Config.Storage] += int64(sign) * max(0, s.Config.MaxBytes)
+	a.tiers.add(&s.Config, sign)
 	for _, pattern := range s.Config.Subjects {
 		if sign > 0 {
 			a.subjects.Insert(pattern, "", s.Config.Name)
@@ -60,6 +63,10 @@ func (x *index) count(s *Stream, sign int) {
 		delete(x.accounts, s.Account)
 	}
 	for i, r := range s.Members() {
+		if x.servers[r.Server] == nil {
+			x.servers[r.Server] = make(tiers)
+		}
+		x.servers[r.Server].add(&s.Config, sign)
 		x.load[r.Server] += sign
 		if i == 0 {
 			x.load[r.Server] += sign

@@ -19,6 +19,11 @@ func (m *Machine) create(tx storage.Tx, c *CreateStream) *Result {
 	if err := m.fits(c.Account, &c.Config, c.Limits); err != nil {
 		return &Result{Err: err}
 	}
+	for _, server := range c.Servers {
+		if err := m.checkServer(server, nil, &c.Config, c.Limits.Reserve); err != nil {
+			return &Result{Err: err}
+		}
+	}
 	s := &Stream{Account: c.Account, Group: m.issue(tx), Revision: 1, Created: m.time(), Config: c.Config}
 	for _, server := range c.Servers {
 		r := Replica{ID: m.issue(tx), Server: server}
@@ -43,6 +48,9 @@ func (m *Machine) update(tx storage.Tx, c *UpdateStream) *Result {
 		return &Result{Err: err}
 	}
 	if err := m.fits(c.Account, &c.Config, c.Limits); err != nil {
+		return &Result{Err: err}
+	}
+	if err := m.checkServers(old, c); err != nil {
 		return &Result{Err: err}
 	}
 	s := *old
@@ -143,7 +151,7 @@ func (m *Machine) fits(account string, c *api.StreamConfig, l Limits) *api.Error
 	case total > 0 && c.MaxBytes > 0 && reserved+c.MaxBytes > total:
 		return full
 	}
-	return nil
+	return m.checkAccount(account, c, l.Reserve)
 }
 
 // checkOrigins checks a configuration against the streams that it copies from, as far as they exist.

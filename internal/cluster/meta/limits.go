@@ -1,0 +1,172 @@
+package meta
+
+import (
+	"math/big"
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/api"
+)
+
+// Reservations are the limits that are checked with replicas, tiers and servers taken into account. A negative amount
+// is no limit, and zero allows nothing. Members of FormatAdmission check them when they apply the command.
+type Reservations struct {
+	// Tiered says that the account's limits are those for streams with as many replicas as this one. They apply to one
+	// copy of each such stream. Otherwise they apply to every replica of all streams.
+	Tiered  bool  `json:"tiered,omitempty"`
+	Streams int   `json:"streams,omitempty"` // zero or less: no limit
+	Account int64 `json:"account"`           // bytes in the stream's kind of storage
+
+	Server   int64 `json:"server"`              // bytes in that storage on each server
+	HAAssets int   `json:"ha_assets,omitempty"` // replicated streams on each server; zero or less: no limit
+}
+
+// usage sums up streams. The sums are exact, because max_bytes may be as large as an int64.
+type usage struct {
+	streams  int
+	reserved [2]big.Int // max_bytes by api.StorageKind
+}
+
+func (u *usage) add(c *api.StreamConfig, sign int) {
+	u.streams += sign
+	sum := &u.reserved[c.Storage]
+	sum.Add(sum, big.NewInt(int64(sign)*max(0, c.MaxBytes)))
+}
+
+// tiers is usage by number of replicas.
+type tiers map[int]*usage
+
+func (t tiers) add(c *api.StreamConfig, sign int) {
+	n := max(1, c.Replicas)
+	if t[n] == nil {
+		t[n] = new(usage)
+	}
+	if t[n].add(c, sign); t[n].streams == 0 {
+		delete(t, n)
+	}
+}
+
+// total sums up the streams other than old, each with the weight of its number of replicas. A weight of 0 leaves a
+// stream out.
+func (t tiers) total(old *api.StreamConfig, storage api.StorageKind, weight func(replicas int) int) (streams int, reserved *big.Int) {
+	reserved = new(big.Int)
+	for n, u := range t { // order: a sum
+		if w := weight(n); w > 0 {
+			streams += u.streams
+			reserved.Add(reserved, times(&u.reserved[storage], w))
+		}
+	}
+	if old != nil && weight(max(1, old.Replicas)) > 0 {
+		streams--
+		if old.Storage == storage {
+			reserved.Sub(reserved, times(big.NewInt(max(0, old.MaxBytes)), weight(max(1, old.Replicas))))
+		}
+	}
+	return streams, reserved
+}
+
+func times(n *big.Int, by int) *big.Int { return new(big.Int).Mul(n, big.NewInt(int64(by))) }
+
+// exceeds reports whether copies of so many bytes do not fit beside the reserved ones.
+func exceeds(limit int64, reserved *big.Int, bytes int64, copies int) bool {
+	return limit >= 0 && new(big.Int).Add(reserved, times(big.NewInt(bytes), copies)).Cmp(big.NewInt(limit)) > 0
+}
+
+func errNoRoom(c *api.StreamConfig) *api.Error {
+	if c.Storage == api.MemoryStorage {
+		return api.ErrMemoryResourcesExceeded
+	}
+	return api.ErrStorageResourcesExceeded
+}
+
+// CheckAccount reports whether the account's limits allow a configuration, as of the local state. It is for a proposer
+// whose command cannot carry the reservations yet.
+func (m *Machine) CheckAccount(account string, c *api.StreamConfig, r *Reservations) *api.Error {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return m.checkAccount(account, c, r)
+}
+
+// checkAccount refuses a configuration that exceeds the account's limits. An update that asks for no more than the stream
+// has passes, so that a stream above a limit can still be changed. The caller holds the lock.
+func (m *Machine) checkAccount(account string, c *api.StreamConfig, r *Reservations) *api.Error {
+	if r == nil {
+		return nil
+	}
+	replicas := max(1, c.Replicas)
+	weight := func(n int) int {
+		switch {
+		case !r.Tiered:
+			return n
+		case n == replicas:
+			return 1
+		}
+		return 0
+	}
+	var old *api.StreamConfig
+	if s := m.mu.streams[Key{account, c.Name}]; s != nil {
+		old = &s.Config
+	}
+	var all tiers
+	if a := m.mu.index.accounts[account]; a != nil {
+		all = a.tiers
+	}
+	streams, reserved := all.total(old, c.Storage, weight)
+	joins := old == nil || weight(max(1, old.Replicas)) == 0
+	grows := joins || c.MaxBytes > 0 && times(big.NewInt(c.MaxBytes), weight(replicas)).Cmp(times(big.NewInt(old.MaxBytes), weight(max(1, old.Replicas)))) > 0
+	switch {
+	case joins && r.Streams > 0 && streams >= r.Streams:
+		return api.ErrMaximumStreamsLimit
+	case grows && exceeds(r.Account, reserved, max(1, c.MaxBytes), weight(replicas)): // A stream without max_bytes needs one byte.
+		return errNoRoom(c)
+	}
+	return nil
+}
+
+// FullServers lists the servers that cannot take a replica of a stream with the configuration, each with the reason.
+func (m *Machine) FullServers(account string, c *api.StreamConfig, r *Reservations) map[uint64]*api.Error {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	full := make(map[uint64]*api.Error)
+	for id := range m.mu.servers { // order: each is independent
+		if err := m.checkServer(id, m.mu.streams[Key{account, c.Name}], c, r); err != nil {
+			full[id] = err
+		}
+	}
+	return full
+}
+
+// checkServers refuses an update for which a server of the stream has no room. It drops the candidates for further
+// replicas that have none.
+func (m *Machine) checkServers(s *Stream, c *UpdateStream) *api.Error {
+	check := func(server uint64) *api.Error { return m.checkServer(server, s, &c.Config, c.Limits.Reserve) }
+	for _, member := range s.Members() {
+		if err := check(member.Server); err != nil && !slices.Contains(c.Leave, member.ID) {
+			return err
+		}
+	}
+	c.Servers = slices.DeleteFunc(c.Servers, func(server uint64) bool { return check(server) != nil })
+	return nil
+}
+
+// checkServer refuses a replica for which a server has no room. was is the stream before the change, or nil.
+func (m *Machine) checkServer(server uint64, was *Stream, c *api.StreamConfig, r *Reservations) *api.Error {
+	if r == nil {
+		return nil
+	}
+	var old *api.StreamConfig
+	if was != nil {
+		if _, ok := was.On(server); ok {
+			old = &was.Config
+		}
+	}
+	all := m.mu.index.servers[server]
+	_, reserved := all.total(old, c.Storage, func(int) int { return 1 })
+	replicated, _ := all.total(old, c.Storage, func(n int) int { return min(n-1, 1) })
+	switch {
+	case old == nil && r.Server == 0, c.MaxBytes > 0 && (old == nil || c.MaxBytes > old.MaxBytes) && exceeds(r.Server, reserved, c.MaxBytes, 1):
+		return errNoRoom(c)
+	case r.HAAssets > 0 && c.Replicas > 1 && (old == nil || old.Replicas <= 1) && replicated >= r.HAAssets:
+		return api.ErrInsufficientResources
+	}
+	return nil
+}

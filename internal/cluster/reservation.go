@@ -1,0 +1,56 @@
+package cluster
+
+import (
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+)
+
+// reserve prepares the limits of a command that creates or updates a stream. It returns them as the command may carry
+// them, and the servers that have no room for the stream. Until all servers understand reservations, they are checked
+// here only, where concurrent requests can overtake each other.
+func (c *Cluster) reserve(account string, cfg *api.StreamConfig, l meta.Limits) (_ meta.Limits, full fullServers, refused *api.Error) {
+	m, r := c.Meta(), l.Reserve
+	if m == nil || r == nil {
+		l.Reserve = nil
+		return l, nil, nil
+	}
+	if r.Server >= 0 || r.HAAssets > 0 {
+		full = m.FullServers(account, cfg, r)
+	}
+	if c.Understands(meta.FormatAdmission) {
+		return meta.Limits{StreamStore: l.StreamStore, StreamMemory: l.StreamMemory, BytesNeeded: l.BytesNeeded, Reserve: r}, full, nil
+	}
+	l.Reserve = nil
+	if s := m.Stream(meta.Key{Account: account, Name: cfg.Name}); s != nil {
+		for _, member := range s.Members() {
+			if err := full[member.Server]; err != nil {
+				return l, full, err
+			}
+		}
+	} else if err := full[c.id.server]; err != nil && !c.Clustered() {
+		return l, full, err
+	}
+	return l, full, m.CheckAccount(account, cfg, r)
+}
+
+// fullServers says for each server without room which limit it has reached.
+type fullServers map[uint64]*api.Error
+
+func (f fullServers) ids() []uint64 { return slices.Sorted(maps.Keys(f)) }
+
+// explain adds to a failed placement why the full servers were left out.
+func (f fullServers) explain(err error) error {
+	refused, ok := AsAPIError(err)
+	if !ok || !errors.Is(refused, api.ErrNoPeers) || len(f) == 0 {
+		return err
+	}
+	reason := ", insufficient storage"
+	if errors.Is(f[f.ids()[0]], api.ErrInsufficientResources) {
+		reason = ", miscellaneous issue (max_ha_assets is reached)"
+	}
+	return api.ErrNoPeers.With(refused.Description + reason)
+}
