@@ -24,6 +24,7 @@ const (
 	KindScheduled     Kind = 15 // say what is next for a schedule, and publish its message if it is due; as KindBatch
 	KindFast          Kind = 16 // store several messages, each for itself; as KindBatch
 	KindTrial         Kind = 20 // judge a message and change nothing; as KindBatch
+	KindMirroredBatch Kind = 27 // store several messages of the mirror's origin, all or none; needs meta.FormatConsumers
 	KindBatch         Kind = 14 // store several messages, all or none; only where all servers know it, see api.StreamConfig.AllowAtomicPublish
 
 	KindLogTime      Kind = 30 // record the offset between log time and the wall clock

@@ -347,6 +347,8 @@ func (a *apply) execute(command []byte, r *Result) error {
 			return err
 		}
 		return a.mirrored(m, r)
+	case KindMirroredBatch:
+		return applyMirroredBatch(a, body, r)
 	case KindRestored:
 		m, err := decodeMirrored(body)
 		if err != nil {

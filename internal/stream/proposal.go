@@ -71,6 +71,13 @@ func messagesOf(command []byte) ([]publishParts, error) {
 		if c, err := decodeCopied(body); err == nil {
 			return []publishParts{c.publishParts}, nil
 		}
+	case KindMirroredBatch:
+		members, err := decodeMirroredBatch(body)
+		all := make([]publishParts, len(members))
+		for i, m := range members {
+			all[i] = m.publishParts
+		}
+		return all, err
 	case KindMirrored, KindRestored:
 		if m, err := decodeMirrored(body); err == nil {
 			return []publishParts{m.publishParts}, nil

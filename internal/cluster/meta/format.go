@@ -58,6 +58,7 @@ var Protections = []Protection{
 	{FormatMembership, "quorum checks on server removal that are decided by the meta group"},
 	{FormatLogTime, "TTLs that survive a clock correction and a failover, and compare-and-swap that never sees an expired key"},
 	{FormatAdmission, "limits that hold for concurrent requests"},
+	{FormatConsumers, "atomic transactions on mirrors, and interest streams that keep a message after its last delivery attempt"},
 }
 
 // FormatOf is what all servers have to understand before a stream may have the configuration.

@@ -8,6 +8,8 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -35,15 +37,18 @@ type copier struct {
 	wake   chan struct{}
 	done   chan struct{}
 
-	far    atomic.Pointer[farOrigin] // what is read while the origin has no replica here
-	pushed *pushedOrigin             // what is read of an origin that only its API reaches; nil for others
+	far    atomic.Pointer[farOrigin]    // what is read while the origin has no replica here
+	pushed atomic.Pointer[pushedOrigin] // set while the origin is read through a consumer
+	pruner *pruner                      // nil unless a bucket mirrors a bucket
 
 	// Of the goroutine.
-	origin  *Stream // followed
-	group   uint64  // of the origin
-	aligned bool    // prev and next are known
-	prev    uint64  // the last message proposed
-	next    uint64  // where to look on in the origin
+	origin  *Stream   // followed
+	group   uint64    // of the origin
+	aligned bool      // prev and next are known
+	prev    uint64    // the last message proposed
+	next    uint64    // where to look on in the origin
+	current uint64    // where the origin ended when the copier last had read all of it
+	units   assembler // of a mirror
 	buf     []byte
 
 	mu struct {
@@ -65,7 +70,12 @@ type mapping struct {
 func newCopier(to *Stream, source *api.StreamSource, mirror bool) *copier {
 	c := &copier{to: to, source: source, key: source.Key(), mirror: mirror, wake: make(chan struct{}, 1), done: make(chan struct{})}
 	if !source.Here() {
-		c.pushed = &pushedOrigin{c: c}
+		c.pushed.Store(&pushedOrigin{c: c, wake: c.wake})
+	}
+	c.units.emit = c.proposeUnit
+	_, fromBucket := kv.BucketName(source.Name)
+	if _, bucket := kv.BucketName(to.stream.Name()); mirror && bucket && fromBucket && source.Consumer == nil {
+		c.pruner = &pruner{c: c, wake: make(chan struct{}, 1)}
 	}
 	for i, filter := range source.Filters() {
 		m := mapping{filter: filter}
@@ -77,9 +87,12 @@ func newCopier(to *Stream, source *api.StreamSource, mirror bool) *copier {
 	return c
 }
 
-func (c *copier) kick() {
+func (c *copier) kick() { signal(c.wake) }
+
+// signal wakes the goroutine that waits on a channel with a buffer of one.
+func signal(wake chan<- struct{}) {
 	select {
-	case c.wake <- struct{}{}:
+	case wake <- struct{}{}:
 	default:
 	}
 }
@@ -92,6 +105,11 @@ func (c *copier) run() {
 		return
 	}
 	defer c.leave()
+	if c.pruner != nil {
+		var pruning sync.WaitGroup
+		pruning.Go(c.pruner.run)
+		defer pruning.Wait()
+	}
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -119,8 +137,8 @@ func (c *copier) run() {
 // leave ends what the origin has for the copier.
 func (c *copier) leave() {
 	c.follow(nil)
-	if c.pushed != nil {
-		c.pushed.close(!c.to.wants(c.key))
+	if o := c.pushed.Load(); o != nil {
+		o.close(!c.to.wants(c.key))
 	}
 }
 
@@ -156,24 +174,81 @@ func (c *copier) turn() (time.Duration, *api.Error) {
 	if failed != nil {
 		return copyRetry, unreadable(failed)
 	}
-	if c.quiet() {
-		from.settled(c.next - 1)
-	}
+	c.settle(from)
 	for c.hasRoom() {
-		msgs, through, err := from.page(c.source.Filters(), c.next)
+		pg, err := from.page(c.source.Filters(), c.next)
 		if err != nil {
 			return copyRetry, unreadable(err)
 		}
-		c.report(nil) // Now: the next page may be long in coming.
-		for i := range msgs {
-			c.take(&msgs[i])
-		}
-		c.pass(through)
-		if len(msgs) == 0 {
+		c.report(nil) // The next page may take long.
+		c.takePage(&pg)
+		if len(pg.msgs) == 0 {
+			c.settle(from) // Held messages have no proposal whose outcome would start another turn.
 			return from.idle(), nil
 		}
 	}
 	return copyHeartbeat, nil
+}
+
+// settle reports the copy's position to the origin and the pruner, unless proposals are in flight.
+func (c *copier) settle(from original) {
+	if !c.quiet() {
+		return
+	}
+	stored := c.next - 1
+	if len(c.units.held) > 0 {
+		stored = c.units.held[0].Seq - 1
+	}
+	from.settled(stored, c.next-1)
+	if o := c.pushed.Load(); o != nil && o.durable {
+		c.pruner.cancel() // Such an origin removes messages once they are copied.
+	} else {
+		c.pruner.caughtUp(c.group, c.current)
+	}
+}
+
+// takePage copies the messages of a page.
+func (c *copier) takePage(pg *page) {
+	now := time.Now()
+	for i := range pg.msgs {
+		m := &pg.msgs[i]
+		if m.Seq > c.next {
+			c.skipped(m.Seq - 1)
+		}
+		switch before := c.next - 1; {
+		case !c.wants(m):
+		case !c.mirror:
+			c.proposeCopy(m)
+		default:
+			if c.units.add(m, now) {
+				c.current = before
+			}
+			if m.Seq == pg.newest && c.units.reachedNewest() {
+				c.current = m.Seq
+			}
+		}
+		c.next = m.Seq + 1
+	}
+	switch {
+	case pg.current:
+		c.units.current(pg.through)
+		c.current = pg.through
+	case pg.blocked:
+		c.units.unblock()
+	default:
+		c.units.expire(now)
+	}
+	if len(c.units.held) == 0 {
+		c.pass(pg.through)
+	}
+}
+
+// skipped notes that the origin no longer has the messages from next through a sequence. One may have been a delete marker
+// for a key that the mirror holds.
+func (c *copier) skipped(through uint64) {
+	if c.next > 1 {
+		c.pruner.sawGap(through)
+	}
 }
 
 // unreadable is the error shown for an origin that cannot be read.
@@ -188,13 +263,27 @@ func unreadable(err error) *api.Error {
 // find gives the group of the origin and what to read of it; known is the one that has been copied. If the origin is
 // here, it wakes the copier.
 func (c *copier) find(known uint64) (uint64, original, *api.Error) {
-	if c.pushed != nil {
-		return c.pushed.group(known), c.pushed, nil
+	o := c.pushed.Load()
+	if !c.source.Here() {
+		return o.group(known), o, nil
 	}
 	cs := c.to.svc.cluster.Stream(c.to.stream.Account(), c.source.Name)
+	if o != nil && (!needsConsumer(cs) || cs != o.local) {
+		o.close(cs == o.local) // The consumer of a deleted origin went with it.
+		o = nil
+		c.pushed.Store(nil)
+	}
 	if cs == nil {
 		c.follow(nil)
 		return 0, nil, api.ErrStreamNotFound
+	}
+	if needsConsumer(cs) {
+		if o == nil {
+			o = &pushedOrigin{c: c, wake: c.wake, local: cs}
+			c.pushed.Store(o)
+		}
+		c.follow(nil)
+		return cs.Assignment().Group, o, nil
 	}
 	c.follow(c.to.svc.of(cs))
 	from, err := c.originOf(cs)
@@ -258,6 +347,11 @@ func (c *copier) align(target *stream.Stream, from original) error {
 			c.next = max(c.next, at)
 		}
 	}
+	c.units.reset(seq)
+	c.current = 0
+	if st := target.State(); st.Msgs > 0 && st.Msgs < st.LastSeq {
+		c.skipped(st.LastSeq) // Gaps are not recorded, so an earlier copier may have left one unchecked.
+	}
 	c.aligned = true
 	return nil
 }
@@ -294,27 +388,34 @@ func (c *copier) hasRoom() bool {
 	return !c.mu.astray && c.mu.messages < copiesMax && c.mu.bytes < copyBytesMax
 }
 
-// propose offers a message to the stream's leader.
-func (c *copier) propose(m *storage.Message) {
-	if c.mirror {
-		c.buf = stream.AppendMirrored(c.buf[:0], &stream.Mirrored{
-			Origin: c.group, Prev: c.prev, Seq: m.Seq, Time: m.Time, Subject: c.subject(m), Header: m.Header, Data: m.Data,
-		})
-	} else {
-		c.buf = stream.AppendCopied(c.buf[:0], &stream.Copied{
-			Source: c.key, Origin: c.group, Prev: c.prev, Seq: m.Seq,
-			Subject: c.subject(m), Header: stream.HeaderOfCopy(m, c.key), Data: m.Data,
-		})
-	}
+// proposeCopy proposes a message of a source.
+func (c *copier) proposeCopy(m *storage.Message) {
+	c.buf = stream.AppendCopied(c.buf[:0], &stream.Copied{
+		Source: c.key, Origin: c.group, Prev: c.prev, Seq: m.Seq,
+		Subject: c.subject(m), Header: stream.HeaderOfCopy(m, c.key), Data: m.Data,
+	})
 	c.offer(m.Seq)
 }
 
-// take copies a message, if it is to be copied.
-func (c *copier) take(m *storage.Message) {
-	if c.wants(m) {
-		c.propose(m)
+// proposeUnit proposes messages that readers of a mirror must see together. Until all servers know the command for that,
+// they are proposed one by one.
+func (c *copier) proposeUnit(msgs []storage.Message) {
+	mirrored := func(m *storage.Message) *stream.Mirrored {
+		return &stream.Mirrored{Origin: c.group, Prev: c.prev, Seq: m.Seq, Time: m.Time, Subject: c.subject(m), Header: m.Header, Data: m.Data}
 	}
-	c.next = m.Seq + 1
+	if len(msgs) == 1 || !c.to.svc.cluster.Understands(meta.FormatConsumers) {
+		for i := range msgs {
+			c.buf = stream.AppendMirrored(c.buf[:0], mirrored(&msgs[i]))
+			c.offer(msgs[i].Seq)
+		}
+		return
+	}
+	c.buf = c.buf[:0]
+	for i := range msgs {
+		c.buf = stream.AppendMirroredMember(c.buf, mirrored(&msgs[i]))
+		c.prev = msgs[i].Seq
+	}
+	c.offer(c.prev)
 }
 
 // pass goes on behind a sequence up to which there is nothing more to copy. A mirror does so too.
@@ -322,6 +423,7 @@ func (c *copier) pass(through uint64) {
 	if through < c.next {
 		return
 	}
+	c.skipped(through)
 	c.next = through + 1
 	if c.mirror {
 		c.buf = stream.AppendMirrored(c.buf[:0], &stream.Mirrored{Origin: c.group, Prev: c.prev, Seq: through})
@@ -397,8 +499,20 @@ func (c *copier) describe(i *api.StreamSourceInfo) {
 	if !active.IsZero() {
 		i.Active = time.Since(active)
 	}
-	if c.pushed != nil {
-		i.Lag, i.Active = c.pushed.lag()
+	c.describeLag(i)
+	comparing, err := c.pruner.status()
+	if comparing {
+		i.Lag = max(i.Lag, 1) // A missed delete is a change that the mirror lacks.
+	}
+	if err != nil && i.Error == nil {
+		i.Error = api.ErrMirrorConsumerSetup.With("check for deleted keys: " + err.Error())
+	}
+}
+
+// describeLag reports how many messages the copy lacks.
+func (c *copier) describeLag(i *api.StreamSourceInfo) {
+	if o := c.pushed.Load(); o != nil {
+		i.Lag, i.Active = o.lag()
 		return
 	}
 	if far := c.far.Load(); far != nil {

@@ -3,6 +3,7 @@ package mirror
 import (
 	"bytes"
 	"errors"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -27,14 +28,21 @@ type inflow struct {
 	msgs   []storage.Message
 	bytes  int
 	behind uint64 // messages that were still to come after the newest one
+	tail   uint64 // newest message that had none after it
+	idle   bool   // a heartbeat confirmed that the origin has nothing after end
+
+	answered   flowRequest // the previous answer, with the position that it acknowledged
+	answeredAt uint64      // deliveries before its request
+	repeats    int         // consecutive answers that changed nothing
 
 	flow   []flowRequest
 	asked  string // the request that the consumer says it waits for, and was answered
 	stalls int    // how often it has said so
+	probed bool   // a probe has made the round trip since the first answer to asked
 	broken error  // nothing more may be taken: something is missing, or the consumer has gone
 }
 
-// flowRequest is answered once the copy holds everything that came before it.
+// flowRequest is answered once the copier has taken everything that came before it.
 type flowRequest struct {
 	reply      string
 	seq, count uint64
@@ -49,7 +57,8 @@ var (
 // inflowBytesMax bounds what is kept. Flow control ensures that less comes.
 const inflowBytesMax = 128 << 20
 
-// stallsMax is how often a consumer may say that it waits for an answer that it was given: then answers do not reach it.
+// stallsMax is how often a consumer may report that it waits for an answer that was sent. Beyond that, either the answers do
+// not reach it, or the reports are old ones that queued on a slow link. A probe tells which.
 const stallsMax = 3
 
 // flowPrefix begins the subjects on which consumers wait for answers.
@@ -97,11 +106,13 @@ func (f *inflow) take(subj, reply string, header, data []byte) {
 		return
 	}
 	f.count, f.newest, f.behind = s.Seq, s.StreamSeq, s.Pending
-	f.asked, f.stalls = "", 0
+	f.asked, f.stalls, f.idle = "", 0, false
 	if s.StreamSeq <= f.end {
 		return // The copy has it.
 	}
-	f.end = s.StreamSeq
+	if f.end = s.StreamSeq; s.Pending == 0 {
+		f.tail = f.end
+	}
 	if f.bytes += len(header) + len(data); f.bytes > inflowBytesMax {
 		f.broken = errInflowFull
 		return
@@ -132,6 +143,9 @@ func (f *inflow) control(reply string, header []byte) {
 		if last, err := strconv.ParseUint(string(stream.HeaderValue(header, "Nats-Last-Stream")), 10, 64); err == nil && !f.named {
 			f.end = max(f.end, last)
 		}
+		if f.idle = count == f.count && (!f.named || f.behind == 0); f.idle {
+			f.behind = 0 // The origin may have removed the messages that were pending.
+		}
 		return
 	}
 	for _, q := range f.flow {
@@ -140,36 +154,46 @@ func (f *inflow) control(reply string, header []byte) {
 		}
 	}
 	if waits != f.asked {
-		f.asked, f.stalls = waits, 0
+		f.asked, f.stalls, f.probed = waits, 0, false
 	}
-	if f.stalls++; f.stalls > stallsMax {
+	if f.stalls++; f.stalls > stallsMax && f.probed {
 		f.broken = api.ErrSourceConsumerStalled
 		return
 	}
 	f.flow = append(f.flow, flowRequest{reply: waits, seq: f.newest, count: f.count})
 }
 
-// page gives what there is from a sequence on, see original.
-func (f *inflow) page(from uint64) (msgs []storage.Message, through uint64) {
+// needsProbe reports whether the consumer keeps waiting for an answer, and no probe has shown that it had time to receive it.
+func (f *inflow) needsProbe() bool { return f.stalls > 1 && !f.probed }
+
+// probeReturned records the reply to a probe. Reports of a stall are current from now on.
+func (f *inflow) probeReturned() { f.probed, f.stalls = true, 0 }
+
+// page returns the messages from a sequence on; see original.
+func (f *inflow) page(from uint64) page {
+	first, _ := slices.BinarySearchFunc(f.msgs, from, bySeq)
+	pg := page{newest: f.tail}
 	size := 0
-	for _, m := range f.msgs {
-		if m.Seq < from {
-			continue
+	for _, m := range f.msgs[first:] {
+		if len(pg.msgs) == pageMsgsMax || size >= pageBytesMax {
+			return pg
 		}
-		if len(msgs) == pageMsgsMax || size >= pageBytesMax {
-			return msgs, through
-		}
-		msgs = append(msgs, m)
+		pg.msgs = append(pg.msgs, m)
 		size += len(m.Header) + len(m.Data)
-		through = m.Seq
+		pg.through = m.Seq
 	}
-	return msgs, max(f.end, from-1)
+	pg.through, pg.current = max(f.end, from-1), f.idle
+	if pg.blocked = f.repeats >= 2; pg.blocked {
+		f.repeats = 0
+	}
+	return pg
 }
 
-// settled forgets what the copy holds, and gives the flow control requests to be answered now.
-func (f *inflow) settled(through uint64) (answer []flowRequest) {
+// settled drops the stored messages, and returns the answers to the flow control requests up to read. A transaction can be
+// larger than the window, so answers do not wait until it is stored. They acknowledge only stored messages.
+func (f *inflow) settled(stored, read uint64) (answers []flowRequest) {
 	n := 0
-	for n < len(f.msgs) && f.msgs[n].Seq <= through {
+	for n < len(f.msgs) && f.msgs[n].Seq <= stored {
 		f.bytes -= len(f.msgs[n].Header) + len(f.msgs[n].Data)
 		f.msgs[n] = storage.Message{}
 		n++
@@ -178,11 +202,24 @@ func (f *inflow) settled(through uint64) (answer []flowRequest) {
 	if len(f.msgs) == 0 {
 		f.msgs = nil
 	}
-	f.base = max(f.base, min(through, f.end))
-	for len(f.flow) > 0 && f.flow[0].seq <= through {
-		answer, f.flow = append(answer, f.flow[0]), f.flow[1:]
+	f.base = max(f.base, min(stored, f.end))
+	for ; len(f.flow) > 0 && f.flow[0].seq <= read; f.flow = f.flow[1:] {
+		q := f.flow[0]
+		if q.seq > stored {
+			held, _ := slices.BinarySearchFunc(f.msgs, q.seq+1, bySeq)
+			q.seq, q.count = stored, q.count-min(uint64(held), q.count)
+		}
+		switch {
+		case q.reply == f.answered.reply:
+		case f.named && q.seq == f.answered.seq && f.flow[0].count == f.answeredAt:
+			f.repeats++
+		default:
+			f.repeats = 0
+		}
+		f.answered, f.answeredAt = q, f.flow[0].count
+		answers = append(answers, q)
 	}
-	return answer
+	return answers
 }
 
 // lag is how many messages the copy does not hold yet.

@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"sync/atomic"
@@ -13,17 +14,27 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// original is what a copier reads: the replica of the origin on its server, or else one on another.
+// original is the origin as a copier reads it: a local replica, a replica on another server, or a consumer.
 type original interface {
-	// page gives the messages that match the filters, from a sequence on, as many as a page holds.
-	// There are no others up to through, which is at least the sequence before from.
-	page(filters []string, from uint64) (msgs []storage.Message, through uint64, err error)
+	// page returns the next messages that match the filters, starting at a sequence.
+	page(filters []string, from uint64) (page, error)
 	seqAtTime(t time.Time) (uint64, error)
 	// idle is how long to wait after an empty page.
 	idle() time.Duration
-	// settled says that the copy holds everything up to a sequence.
-	settled(through uint64)
+	// settled reports that the copy has stored everything up to stored, and holds the rest up to read in memory.
+	settled(stored, read uint64)
 }
+
+// page is a run of the origin's messages.
+type page struct {
+	msgs    []storage.Message
+	through uint64 // there are no other messages up to this sequence; at least the one before the requested start
+	current bool   // the origin had nothing after through, and no transaction in progress
+	newest  uint64 // the origin had nothing after this message when it sent it; 0 if there is no such message
+	blocked bool   // the origin sends no more until further messages are acknowledged
+}
+
+func bySeq(m storage.Message, seq uint64) int { return cmp.Compare(m.Seq, seq) }
 
 // A page ends with the message that reaches one of these.
 const (
@@ -32,28 +43,42 @@ const (
 )
 
 // nearOrigin is a replica here, which wakes the copier.
-type nearOrigin struct{ *stream.Stream }
+type nearOrigin struct {
+	*stream.Stream
+	keysOnly bool // messages have only their sequence
+}
 
-func (o nearOrigin) page(filters []string, from uint64) (msgs []storage.Message, through uint64, err error) {
-	last := o.State().LastSeq // Before the look: what comes later is for the next page.
-	for size := 0; len(msgs) < pageMsgsMax && size < pageBytesMax; {
-		m, ok, err := o.NextOf(filters, from)
+func (o nearOrigin) page(filters []string, from uint64) (pg page, err error) {
+	last := o.State().LastSeq // Read first, because later messages belong to the next page.
+	for size := 0; len(pg.msgs) < pageMsgsMax && size < pageBytesMax; {
+		m, ok, err := o.next(filters, from)
 		if err != nil {
-			return nil, 0, err
+			return page{}, err
 		}
 		if !ok {
-			return msgs, max(last, from-1), nil
+			// A replica that is behind the copy knows nothing about the origin's end.
+			pg.through, pg.current = max(last, from-1), last >= from-1 || len(pg.msgs) > 0
+			return pg, nil
 		}
-		msgs = append(msgs, m)
+		pg.msgs = append(pg.msgs, m)
 		size += len(m.Header) + len(m.Data)
 		from = m.Seq + 1
 	}
-	return msgs, from - 1, nil
+	pg.through = from - 1
+	return pg, nil
+}
+
+func (o nearOrigin) next(filters []string, from uint64) (m storage.Message, ok bool, err error) {
+	if !o.keysOnly {
+		return o.NextOf(filters, from)
+	}
+	err = o.View(func(r storage.Reader) { m.Seq, _, ok = r.NextSeq(filters, from) })
+	return m, ok, err
 }
 
 func (o nearOrigin) seqAtTime(t time.Time) (uint64, error) { return o.SeqAtTime(t) }
 func (o nearOrigin) idle() time.Duration                   { return copyHeartbeat }
-func (o nearOrigin) settled(uint64)                        {}
+func (o nearOrigin) settled(_, _ uint64)                   {}
 
 // farOrigin is a stream without a replica here: the pages come from a server that has one, which
 // waits a moment for there to be something to send.
@@ -62,6 +87,8 @@ type farOrigin struct {
 	stream  *cluster.Stream
 	done    chan struct{} // of the copier
 	pending atomic.Uint64 // messages behind the newest page, as of then
+
+	keysOnly bool // see nearOrigin
 }
 
 var errOriginSilent = errors.New("no server with a replica of the origin answers")
@@ -78,6 +105,8 @@ type PageRequest struct {
 	Filters []string   `json:"filters,omitempty"`
 	From    uint64     `json:"from,omitempty"`
 	Time    *time.Time `json:"time,omitempty"`
+
+	KeysOnly bool `json:"keys_only,omitempty"` // a hint: the sequences are enough
 }
 
 // PageResponse is the answer.
@@ -85,19 +114,20 @@ type PageResponse struct {
 	Messages []*api.StoredMessage `json:"messages,omitempty"`
 	Through  uint64               `json:"through"` // or the sequence at that time
 	Pending  uint64               `json:"pending"`
+	Current  bool                 `json:"current,omitempty"` // see page; older servers leave it out
 }
 
-func (o *farOrigin) page(filters []string, from uint64) ([]storage.Message, uint64, error) {
-	r, err := o.ask(&PageRequest{Filters: filters, From: from})
+func (o *farOrigin) page(filters []string, from uint64) (page, error) {
+	r, err := o.ask(&PageRequest{Filters: filters, From: from, KeysOnly: o.keysOnly})
 	if err != nil {
-		return nil, 0, err
+		return page{}, err
 	}
 	o.pending.Store(r.Pending)
-	var msgs []storage.Message
+	pg := page{through: r.Through, current: r.Current || r.Pending == 0 && r.Through >= from}
 	for _, m := range r.Messages {
-		msgs = append(msgs, storage.Message{Seq: m.Seq, Time: m.Time.UnixNano(), Subject: m.Subject, Header: m.Header, Data: m.Data})
+		pg.msgs = append(pg.msgs, storage.Message{Seq: m.Seq, Time: m.Time.UnixNano(), Subject: m.Subject, Header: m.Header, Data: m.Data})
 	}
-	return msgs, r.Through, nil
+	return pg, nil
 }
 
 func (o *farOrigin) seqAtTime(t time.Time) (uint64, error) {
@@ -106,7 +136,7 @@ func (o *farOrigin) seqAtTime(t time.Time) (uint64, error) {
 }
 
 func (o *farOrigin) idle() time.Duration { return 0 } // The other server has waited.
-func (o *farOrigin) settled(uint64)      {}
+func (o *farOrigin) settled(_, _ uint64) {}
 
 // ask sends a request to a server with a replica and waits for the answer.
 func (o *farOrigin) ask(q *PageRequest) (r PageResponse, err error) {
@@ -146,18 +176,19 @@ func (q *PageRequest) Ready(m *stream.Stream) bool {
 // Answer reads from a replica what another server asks for.
 func (q *PageRequest) Answer(m *stream.Stream) (*PageResponse, error) {
 	var r PageResponse
-	var msgs []storage.Message
+	var pg page
 	var err error
-	from := nearOrigin{m}
+	from := nearOrigin{Stream: m, keysOnly: q.KeysOnly}
 	if q.Time != nil {
 		r.Through, err = from.seqAtTime(*q.Time)
-	} else if msgs, r.Through, err = from.page(q.Filters, q.From); err == nil {
+	} else if pg, err = from.page(q.Filters, q.From); err == nil {
+		r.Through, r.Current = pg.through, pg.current
 		r.Pending, err = from.CountOf(q.Filters, r.Through+1)
 	}
 	if err != nil {
 		return nil, err
 	}
-	for _, m := range msgs {
+	for _, m := range pg.msgs {
 		r.Messages = append(r.Messages, &api.StoredMessage{Subject: m.Subject, Seq: m.Seq, Header: m.Header, Data: m.Data, Time: time.Unix(0, m.Time).UTC()})
 	}
 	return &r, nil
@@ -167,7 +198,7 @@ func (q *PageRequest) Answer(m *stream.Stream) (*PageResponse, error) {
 func (c *copier) originOf(cs *cluster.Stream) (original, *api.Error) {
 	if m := cs.Machine(); m != nil {
 		c.far.Store(nil)
-		return nearOrigin{m}, nil
+		return nearOrigin{Stream: m}, nil
 	}
 	if c.to.svc.requests == nil {
 		return nil, api.ErrUnavailable // It is not open yet.

@@ -12,17 +12,20 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// pushedOrigin is a stream that only its API reaches: one of another account or domain, perhaps on a server of another
-// kind. A consumer there sends what the stream has, from where the copy ends, to a subject here. With anything missing,
-// or after silence, another consumer begins where the copy ends then.
+// pushedOrigin reads an origin through a push consumer: a stream of another account or domain, possibly on nats-server, or an
+// interest stream. If a message is lost, or a probe shows that the consumer is gone, a new consumer starts where the copy ends.
 type pushedOrigin struct {
-	c *copier
+	c        *copier
+	wake     chan struct{}   // signals the goroutine that reads
+	local    *cluster.Stream // the origin, if it is an interest stream of the same account
+	keysOnly bool            // the consumer omits the values
 
-	// Of the copier's goroutine.
+	// Owned by the goroutine that reads.
 	open     bool
 	began    bool          // a consumer was made since the last page
 	recorded uint64        // the origin that the copy is of, as its stream says
@@ -35,6 +38,12 @@ type pushedOrigin struct {
 	pause    time.Duration // between the last two attempts
 	retry    time.Time     // not before
 
+	info     string    // subject of the consumer's info
+	request  string    // subject on which it was created or reset
+	probe    *probe    // in flight, or nil
+	probedAt time.Time // mu.heard when a probe for silence began; zero for one about flow control
+	backoff  int       // doubles the tolerated silence; counts replacements after silence since the copy was last current
+
 	mu struct {
 		sync.Mutex
 		inflow inflow
@@ -44,8 +53,11 @@ type pushedOrigin struct {
 
 const (
 	pushBeat    = time.Second      // between heartbeats of a consumer
-	pushSilence = 3 * time.Second  // after which it is given up
-	pushAnswer  = 5 * time.Second  // for its creation
+	pushSilence = 3 * time.Second  // before a probe
+	pushAnswer  = 5 * time.Second  // before a probe, while waiting for a reply
+	pushGiveUp  = 10 * time.Minute // before a consumer is replaced although no probe has shown a loss
+	backoffMax  = 7
+	keysAway    = 2 * time.Second  // pushAway of a consumer that lists keys
 	pushAway    = 10 * time.Second // after which the other server forgets it
 	pushPause   = 5 * time.Second  // between attempts, at most
 )
@@ -84,15 +96,17 @@ func identityOf(header []byte) (id uint64) {
 // HdrIdentity tells in the answer to the creation of a copy's consumer which stream it is of.
 const HdrIdentity = "Nats-Stream-Identity"
 
-func (o *pushedOrigin) page(_ []string, from uint64) ([]storage.Message, uint64, error) {
+func (o *pushedOrigin) page(_ []string, from uint64) (page, error) {
 	began, err := o.ensure(from, nil)
 	if began || err != nil {
-		return nil, from - 1, err // Whose consumer it is has to be looked at first.
+		return page{through: from - 1}, err // The caller checks the origin's identity first.
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	msgs, through := o.mu.inflow.page(from)
-	return msgs, through, nil
+	if o.mu.inflow.idle {
+		o.backoff = 0
+	}
+	return o.mu.inflow.page(from), nil
 }
 
 func (o *pushedOrigin) seqAtTime(t time.Time) (uint64, error) {
@@ -108,13 +122,13 @@ func (o *pushedOrigin) idle() time.Duration {
 	return copyHeartbeat
 }
 
-func (o *pushedOrigin) settled(through uint64) {
+func (o *pushedOrigin) settled(stored, read uint64) {
 	o.mu.Lock()
-	answer := o.mu.inflow.settled(through)
+	answer := o.mu.inflow.settled(stored, read)
 	o.mu.Unlock()
 	for _, q := range answer {
 		var h []byte
-		if q.seq > 0 {
+		if q.seq > 0 && q.count > 0 {
 			h = stream.AppendUintLine([]byte(stream.HeaderLine), "Nats-Last-Consumer", q.count)
 			h = append(stream.AppendUintLine(h, "Nats-Last-Stream", q.seq), "\r\n"...)
 		}
@@ -138,16 +152,17 @@ func (o *pushedOrigin) ensure(from uint64, at *time.Time) (began bool, err error
 	if o.open {
 		o.mu.Lock()
 		broken, behind := o.mu.inflow.broken, o.mu.inflow.base
-		if broken == nil && time.Since(o.mu.heard) > pushSilence {
-			broken = errors.New("the origin has fallen silent")
-		}
 		o.mu.Unlock()
+		if broken == nil {
+			broken = o.checkAlive()
+		}
 		if broken == nil && at == nil && from > behind {
 			return false, nil
 		}
 		o.end()
 		if broken != nil {
-			o.c.to.svc.opts.Logger.Debug(fmt.Sprintf("copy %s > %s of %s: %v", o.c.to.stream.Account(), o.c.to.stream.Name(), o.c.source.Name, broken))
+			o.c.to.svc.opts.Logger.Debug("Replacing the consumer of a copy",
+				"account", o.c.to.stream.Account(), "stream", o.c.to.stream.Name(), "origin", o.c.source.Name, "error", broken)
 		}
 		if errors.Is(broken, api.ErrSourceConsumerStalled) {
 			return false, o.fail(broken)
@@ -164,6 +179,54 @@ func (o *pushedOrigin) ensure(from uint64, at *time.Time) (began bool, err error
 	return true, nil
 }
 
+var errConsumerLost = errors.New("the origin's consumer stopped sending")
+
+// checkAlive probes a consumer that is silent or stalled, and returns an error if it has to be replaced.
+func (o *pushedOrigin) checkAlive() error {
+	o.mu.Lock()
+	heard, stalled := o.mu.heard, o.mu.inflow.needsProbe()
+	o.mu.Unlock()
+	silence := time.Since(heard)
+	silent := silence > pushSilence<<o.backoff
+	var about time.Time
+	if silent {
+		about = heard
+	}
+	if !silent && !stalled || !about.Equal(o.probedAt) {
+		o.endProbe()
+	}
+	if !silent && !stalled {
+		return nil
+	}
+	if o.probe == nil {
+		o.probe, o.probedAt = newProbe(o.c.to.account, o.info, o.request, func() { signal(o.wake) }), about
+	}
+	result := o.probe.poll()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	switch {
+	case result == probeUnreachable:
+		return errConsumerLost
+	case !silent:
+		if result != probePending {
+			o.mu.inflow.probeReturned()
+		}
+	case !o.mu.heard.Equal(heard): // Data arrived ahead of the reply.
+	case result == probeAnswered, silence > pushGiveUp<<o.backoff:
+		// Between clusters the reply can take another link and overtake the data, so the next consumer gets more time.
+		if o.mu.inflow.count == 0 {
+			o.backoff = min(o.backoff+1, backoffMax)
+		}
+		return errConsumerLost
+	}
+	return nil
+}
+
+func (o *pushedOrigin) endProbe() {
+	o.probe.close()
+	o.probe = nil
+}
+
 // fail puts the next attempt off.
 func (o *pushedOrigin) fail(err error) error {
 	o.pause = min(max(2*o.pause, copyRetry), pushPause)
@@ -177,6 +240,7 @@ func (o *pushedOrigin) end() {
 		s.Close()
 	}
 	o.subs, o.open = nil, false
+	o.endProbe()
 }
 
 // listen has everything that comes to a subject taken as sent by the consumer.
@@ -186,7 +250,7 @@ func (o *pushedOrigin) listen(subj string) {
 		o.mu.inflow.take(m.Bears, m.Reply, m.Header, m.Data)
 		o.mu.heard = time.Now()
 		o.mu.Unlock()
-		o.c.kick()
+		signal(o.wake)
 	}))
 }
 
@@ -211,14 +275,10 @@ func (o *pushedOrigin) begin(from uint64, at *time.Time) error {
 	o.mu.inflow.begin(max(from, 1)-1, named)
 	o.mu.Unlock()
 	if named {
-		subj = "CONSUMER.RESET." + o.c.source.Name + "." + o.c.source.Consumer.Name
+		subj = o.c.source.API() + ".CONSUMER.RESET." + o.c.source.Name + "." + o.c.source.Consumer.Name
 	} else {
 		cfg := o.config(from, at)
-		subj = "CONSUMER.CREATE." + o.c.source.Name
-		if cfg.FilterSubject != "" {
-			subj += "." + cfg.Name + "." + cfg.FilterSubject
-		}
-		body, _ = json.Marshal(&api.ConsumerCreateRequest{Stream: o.c.source.Name, Config: *cfg}) // Our own type, always encodable.
+		subj, body = o.creation(cfg, api.ActionCreateOrUpdate)
 		o.listen(cfg.DeliverSubject)
 	}
 	header, r, err := o.ask(subj, body)
@@ -237,6 +297,10 @@ func (o *pushedOrigin) begin(from uint64, at *time.Time) error {
 		return errors.New("the answer to the creation of a consumer is none")
 	}
 	o.identity = identityOf(header)
+	o.request, o.info = subj, ""
+	if subject.ValidLiteral(r.Name) && !strings.Contains(r.Name, ".") {
+		o.info = o.c.source.API() + ".CONSUMER.INFO." + o.c.source.Name + "." + r.Name
+	}
 	o.durable = r.Config.Durable != ""
 	if named && r.Config.AckPolicy != api.AckFlowControl.String() {
 		if o.c.mirror {
@@ -256,6 +320,16 @@ func (o *pushedOrigin) begin(from uint64, at *time.Time) error {
 		o.listen(o.c.source.Consumer.DeliverSubject)
 	}
 	return nil
+}
+
+// creation returns the request that creates a consumer.
+func (o *pushedOrigin) creation(cfg *api.ConsumerConfig, action api.ConsumerAction) (subj string, body []byte) {
+	subj = o.c.source.API() + ".CONSUMER.CREATE." + o.c.source.Name
+	if cfg.FilterSubject != "" {
+		subj += "." + cfg.Name + "." + cfg.FilterSubject
+	}
+	body, _ = json.Marshal(&api.ConsumerCreateRequest{Stream: o.c.source.Name, Config: *cfg, Action: action}) // Always encodable.
+	return subj, body
 }
 
 func (o *pushedOrigin) starts(after, pending uint64) {
@@ -285,6 +359,9 @@ func (o *pushedOrigin) config(from uint64, at *time.Time) *api.ConsumerConfig {
 	if d := o.c.to.svc.opts.Domain; d != "" {
 		cfg.Metadata[label+"domain"] = d
 	}
+	if o.keysOnly {
+		cfg.Name, cfg.HeadersOnly, cfg.InactiveThreshold = cfg.Name+"_keys", true, keysAway
+	}
 	if o.plain {
 		cfg.Name, cfg.Sourcing = cfg.Name+"_"+rand.Text()[:8], false
 	}
@@ -312,7 +389,7 @@ func (o *pushedOrigin) stableName() string {
 	return api.ShortHash(strings.Join([]string{cs.Name(), cs.Account(), o.c.to.svc.opts.Domain, o.c.key}, " "))
 }
 
-// ask sends a request to the origin's API and waits for the answer.
+// ask sends a request to the origin's API and waits for the reply, until a probe shows that none will come.
 func (o *pushedOrigin) ask(subj string, body []byte) (header []byte, r *consumerAnswer, err error) {
 	type reply struct{ header, data []byte }
 	heard := make(chan reply, 1)
@@ -324,7 +401,6 @@ func (o *pushedOrigin) ask(subj string, body []byte) (header []byte, r *consumer
 		}
 	})
 	defer sub.Close()
-	subj = o.c.source.API() + "." + subj
 	var h []byte
 	if !o.plain {
 		h = stream.AppendLine([]byte(stream.HeaderLine), api.RequiredLevelHeader, strconv.Itoa(api.LevelOfConsumers))
@@ -336,20 +412,35 @@ func (o *pushedOrigin) ask(subj string, body []byte) (header []byte, r *consumer
 	if a.Publish(nil, a.Resolve(subj), inbox, h, body) == 0 {
 		return nil, nil, fmt.Errorf("nobody answers requests to %s", subj)
 	}
-	select {
-	case <-o.c.done:
-		return nil, nil, errOriginSilent
-	case <-time.After(pushAnswer):
-		return nil, nil, fmt.Errorf("no answer to a request to %s", subj)
-	case m := <-heard:
-		if len(m.data) == 0 {
-			return nil, nil, fmt.Errorf("nobody answers requests to %s", subj)
+	defer o.endProbe()
+	timer := time.NewTimer(pushAnswer)
+	defer timer.Stop()
+	for begun := time.Now(); ; {
+		select {
+		case <-o.c.done:
+			return nil, nil, errOriginSilent
+		case m := <-heard:
+			if len(m.data) == 0 {
+				return nil, nil, fmt.Errorf("nobody answers requests to %s", subj)
+			}
+			r = new(consumerAnswer)
+			if err := json.Unmarshal(m.data, r); err != nil {
+				return nil, nil, fmt.Errorf("the answer to a request to %s: %w", subj, err)
+			}
+			return m.header, r, nil
+		case <-timer.C:
 		}
-		r = new(consumerAnswer)
-		if err := json.Unmarshal(m.data, r); err != nil {
-			return nil, nil, fmt.Errorf("the answer to a request to %s: %w", subj, err)
+		late := fmt.Errorf("no answer to a request to %s", subj)
+		if o.probe == nil {
+			o.probe = newProbe(a, "", subj, func() {})
 		}
-		return m.header, r, nil
+		if (o.probe.poll() != probePending || time.Since(begun) > pushGiveUp) && len(heard) == 0 {
+			return nil, nil, late
+		}
+		if !o.keysOnly {
+			o.c.report(unreadable(late))
+		}
+		timer.Reset(copyRetry)
 	}
 }
 

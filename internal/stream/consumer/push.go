@@ -2,6 +2,7 @@ package consumer
 
 import (
 	"strconv"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 )
@@ -11,6 +12,16 @@ import (
 const (
 	flowWindowMin = 2 << 20
 	flowWindowMax = 32 << 20
+)
+
+// A mirror or source often reads over a slow link that it shares with clients and other copies. Its window follows the delay
+// of the flow control answers instead, so that it fills the link without building a queue on it.
+const (
+	pacedWindowMin = 8 << 10
+	pacedWindowMax = 8 << 20
+	pacedBaseMax   = int64(time.Second)            // the longest round trip that is attributed to distance
+	pacedGrowBelow = int64(250 * time.Millisecond) // of queueing delay
+	pacedHalveFrom = int64(750 * time.Millisecond)
 )
 
 // flow is the flow control of a push consumer.
@@ -24,6 +35,10 @@ type flow struct {
 	asked       int    // what of outstanding the open request covers
 	token       uint64 // of the open request, or of the last one
 	reply       string // subject the client is to answer on; empty if no request is open
+
+	paced   bool
+	askedAt int64 // when the open request was sent
+	base    int64 // shortest round trip so far; 0 before the first
 }
 
 func newFlow() flow { return flow{window: flowWindowMin} }
@@ -31,18 +46,31 @@ func newFlow() flow { return flow{window: flowWindowMin} }
 func (f *flow) stalled() bool { return f.outstanding > f.window }
 
 // answered takes the answer to the open request.
-func (f *flow) answered() {
+func (f *flow) answered(now int64) {
+	limited := f.stalled()
 	f.outstanding -= f.asked
 	f.asked = 0
 	f.reply = ""
-	f.window = min(2*f.window, flowWindowMax)
+	if !f.paced {
+		f.window = min(2*f.window, flowWindowMax)
+		return
+	}
+	roundTrip := max(now-f.askedAt, 1)
+	f.base = min(earlier(f.base, roundTrip), pacedBaseMax)
+	switch queued := roundTrip - f.base; {
+	case queued >= pacedHalveFrom:
+		f.window = max(f.window/2, pacedWindowMin)
+	case queued < pacedGrowBelow && limited: // A window that was not used up says nothing about the link.
+		f.window = min(2*f.window, pacedWindowMax)
+	}
 }
 
-// renew restarts flow control. What answers the requests of before answers none of those to come.
+// renew restarts flow control. Answers to earlier requests do not count for later ones.
 func (f *flow) renew() {
-	token := f.token
-	*f = newFlow()
-	f.token = token
+	*f = flow{window: flowWindowMin, token: f.token, paced: f.paced}
+	if f.paced {
+		f.window = pacedWindowMin
+	}
 }
 
 // FlowReply takes a client's answer to a flow control request. Answers to requests other than the
@@ -56,8 +84,8 @@ func (c *Consumer) FlowReply(subject string, processed uint64, now int64) (wake 
 	if c.cfg.AckPolicy == api.AckFlowControl && processed > 0 {
 		c.acks.Ack(min(processed, c.acks.Delivered().Stream), now)
 	}
-	c.flow.answered()
-	return held
+	c.flow.answered(now)
+	return held || c.flow.stalled()
 }
 
 // bind notices whether the deliver subject has interest.
@@ -68,6 +96,9 @@ func (c *Consumer) bind(t *Turn) {
 	}
 	c.bound = has
 	if has {
+		if !c.flow.paced && (c.cfg.Direct || c.cfg.Sourcing || c.cfg.AckPolicy == api.AckFlowControl) {
+			c.flow.paced, c.flow.window = true, pacedWindowMin
+		}
 		c.putOffHeartbeat(t.Now)
 		return
 	}
@@ -78,6 +109,9 @@ func (c *Consumer) bind(t *Turn) {
 
 // servePush delivers while the client keeps up and there is something to deliver.
 func (c *Consumer) servePush(t *Turn) {
+	if c.flow.stalled() {
+		c.askFlow(t) // The last answer did not cover enough: the window shrank, or a message exceeds it.
+	}
 	for t.room() && !c.flow.stalled() {
 		d, ok := c.peek(t)
 		if !ok {
@@ -102,7 +136,7 @@ func (c *Consumer) askFlow(t *Turn) {
 	}
 	f.token++
 	f.reply = "$JS.FC." + c.stream + "." + c.name + "." + strconv.FormatUint(f.token, 36)
-	f.asked = f.outstanding
+	f.asked, f.askedAt = f.outstanding, t.Now
 	t.Out = append(t.Out, Out{
 		To: c.deliverTo, Queue: c.cfg.DeliverGroup, Subject: c.deliverTo, Reply: f.reply,
 		Header: []byte("NATS/1.0 100 FlowControl Request\r\n\r\n"),

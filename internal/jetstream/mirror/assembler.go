@@ -1,0 +1,170 @@
+package mirror
+
+import (
+	"bytes"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// Bounds on the messages that an assembler holds while it waits for the origin's newest message. A single transaction is
+// held regardless of them.
+const (
+	heldBytesMax = 8 << 20
+	heldMsgsMax  = 20_000
+	heldFor      = 10 * time.Second // after this, release up to the last complete transaction
+	heldForMax   = 30 * time.Second // after this, release up to the last transaction boundary
+)
+
+// assembler groups the origin's messages into the units that a mirror applies atomically.
+//
+// A transaction is one unit. That is not enough for a mirror that lags: later writes may have replaced some keys of a
+// transaction, so the origin no longer has those members. The mirror sees this as a gap in the sequences. A transaction
+// next to a gap is therefore held, with all later messages, until the origin has nothing newer. By then the messages
+// include every replacement.
+type assembler struct {
+	emit func([]storage.Message) // must not keep the slice
+
+	held     []storage.Message
+	bytes    int
+	since    time.Time // when the oldest held message arrived
+	boundary int       // held[:boundary] does not end inside a transaction
+	complete int       // held[:complete] ends with a transaction that has all of its members
+
+	last   uint64 // newest sequence seen
+	gap    bool   // a sequence was missing since the mirror was last current
+	torn   bool   // the held messages are inconsistent until the mirror is current
+	newest bool   // the origin had nothing after last, but last may not end its transaction
+
+	open   transaction // of last, unless last committed it
+	intact bool        // open has had all of its members so far
+}
+
+// transaction identifies an atomic batch. Clients may reuse ids, so the position is part of the identity.
+type transaction struct {
+	id    string
+	after uint64 // the sequence before the first member
+}
+
+// transactionOf returns the transaction of a message, or the zero value, and whether the message commits it.
+func transactionOf(m *storage.Message) (t transaction, commits bool) {
+	if !bytes.Contains(m.Header, []byte(stream.HdrBatchID)) {
+		return t, false
+	}
+	id := stream.HeaderValue(m.Header, stream.HdrBatchID)
+	n, err := strconv.ParseUint(string(stream.HeaderValue(m.Header, stream.HdrBatchSequence)), 10, 64)
+	if len(id) == 0 || err != nil || n > m.Seq {
+		return t, false
+	}
+	return transaction{string(id), m.Seq - n}, len(stream.HeaderValue(m.Header, stream.HdrBatchCommit)) > 0
+}
+
+// reset drops the held messages and continues after a sequence. Earlier gaps are unknown, so it assumes one.
+func (a *assembler) reset(after uint64) { *a = assembler{emit: a.emit, last: after, gap: after > 0} }
+
+// add takes the next message. It reports whether that proves that the mirror was current at the previous one.
+func (a *assembler) add(m *storage.Message, now time.Time) (wasCurrent bool) {
+	t, commits := transactionOf(m)
+	member, follows := t != transaction{}, m.Seq == a.last+1
+	if a.open != t && a.open != (transaction{}) {
+		// The previous transaction has no commit header: it ended with "eob", or its last member is gone.
+		if wasCurrent = a.newest; wasCurrent {
+			a.current(a.last)
+		} else {
+			a.torn = a.torn || !follows
+			a.closeUnit(a.intact && follows)
+		}
+	}
+	if a.open == t {
+		a.intact = a.intact && follows
+	} else {
+		a.intact = m.Seq == t.after+1
+	}
+	a.last, a.newest, a.open = m.Seq, false, t
+	a.gap = a.gap || !follows
+	a.torn = a.torn || member && a.gap
+	if len(a.held) == 0 {
+		a.since = now
+	}
+	a.held = append(a.held, *m)
+	a.bytes += len(m.Header) + len(m.Data)
+	if !member || commits {
+		a.closeUnit(member && a.intact)
+	}
+	return wasCurrent
+}
+
+// closeUnit marks a transaction boundary after the held messages.
+func (a *assembler) closeUnit(complete bool) {
+	a.open, a.boundary = transaction{}, len(a.held)
+	if complete {
+		a.complete = len(a.held)
+	}
+	switch full := a.bytes >= heldBytesMax || len(a.held) >= heldMsgsMax; {
+	case !a.torn:
+		a.release(a.boundary)
+	case full && a.complete > 0:
+		a.release(a.complete)
+	case full:
+		a.release(a.boundary)
+	}
+}
+
+// reachedNewest records that the origin had nothing after the last message, and reports whether the mirror is current. A
+// nats-server origin stores a transaction message by message, so an uncommitted member proves nothing yet.
+func (a *assembler) reachedNewest() bool {
+	if a.open != (transaction{}) {
+		a.newest = true
+		return false
+	}
+	a.current(a.last)
+	return true
+}
+
+// current releases all messages, because the origin has no others up to its last sequence.
+func (a *assembler) current(through uint64) {
+	a.release(len(a.held))
+	a.last = max(a.last, through)
+	a.open, a.gap, a.torn, a.newest = transaction{}, false, false, false
+}
+
+// expire releases messages that were held for too long, so that a mirror that never catches up still makes progress.
+func (a *assembler) expire(now time.Time) {
+	switch age := now.Sub(a.since); {
+	case age >= heldFor && a.complete > 0:
+		a.release(a.complete)
+	case age >= heldForMax && a.boundary > 0:
+		a.release(a.boundary)
+	default:
+		return
+	}
+	a.since = now
+}
+
+// unblock releases messages for an origin that sends no more until some are acknowledged.
+func (a *assembler) unblock() {
+	if a.boundary > 0 {
+		a.release(a.boundary)
+	} else {
+		a.release(len(a.held))
+	}
+}
+
+// release emits the first n held messages as one unit.
+func (a *assembler) release(n int) {
+	if n == 0 {
+		return
+	}
+	a.emit(a.held[:n])
+	for i := range n {
+		a.bytes -= len(a.held[i].Header) + len(a.held[i].Data)
+	}
+	a.held = slices.Delete(a.held, 0, n)
+	if len(a.held) == 0 && cap(a.held) > pageMsgsMax {
+		a.held = nil
+	}
+	a.boundary, a.complete = max(a.boundary-n, 0), max(a.complete-n, 0)
+}

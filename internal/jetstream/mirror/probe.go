@@ -1,0 +1,80 @@
+package mirror
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/broker"
+)
+
+// A clock cannot tell a slow link from a lost consumer: one large value takes minutes at 256 kbit/s, and so does the
+// backlog of other mirrors. Replacing the consumer after a fixed time would queue the same data again. A copier that
+// hears nothing therefore sends a probe. Links deliver in order, so the reply arrives after everything that the origin sent
+// earlier, and only silence up to the reply proves a loss.
+
+const probeEvery = 5 * time.Second
+
+// probeResult is the state of a probe.
+type probeResult int32
+
+const (
+	probePending     probeResult = iota // no reply yet: the link is slow or the origin is down
+	probeAnswered                       // the origin replied, and did not confirm the consumer
+	probeConfirmed                      // the consumer exists and has a subscriber
+	probeUnreachable                    // no server subscribes to the origin's API
+)
+
+// probe is a request to the origin's API that changes nothing. It is repeated until one reply arrives.
+type probe struct {
+	account *broker.Account
+	info    string // subject of the consumer's info; "" after the first attempt
+	fence   string // subject that the copier is known to have access to
+	inbox   string
+	sub     *broker.Sub
+	next    time.Time
+	result  atomic.Int32
+}
+
+func newProbe(a *broker.Account, info, fence string, wake func()) *probe {
+	p := &probe{account: a, info: info, fence: fence, inbox: "$JSC.R." + rand.Text()}
+	p.sub = a.SubscribeWide(p.inbox, "", func(m *broker.Msg) {
+		var reply struct {
+			Bound bool `json:"push_bound"`
+		}
+		result := probeAnswered
+		if json.Unmarshal(m.Data, &reply) == nil && reply.Bound {
+			result = probeConfirmed
+		}
+		p.result.CompareAndSwap(int32(probePending), int32(result))
+		wake()
+	})
+	return p
+}
+
+// poll sends the next request if one is due, and returns the result so far.
+func (p *probe) poll() probeResult {
+	if result := probeResult(p.result.Load()); result != probePending || time.Now().Before(p.next) {
+		return result
+	}
+	p.next = time.Now().Add(probeEvery)
+	info := p.info
+	p.info = ""
+	// An export may cover only the creation of consumers. A malformed request on that subject gets a short error reply.
+	if (info == "" || !p.send(info, nil)) && !p.send(p.fence, []byte(`{"probe"`)) {
+		return probeUnreachable
+	}
+	return probeResult(p.result.Load())
+}
+
+func (p *probe) send(subj string, body []byte) bool {
+	return p.account.Publish(nil, p.account.Resolve(subj), p.inbox, nil, body) > 0
+}
+
+// close releases the probe, which may be nil.
+func (p *probe) close() {
+	if p != nil {
+		p.sub.Close()
+	}
+}

@@ -1,0 +1,310 @@
+package mirror
+
+import (
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+const (
+	pruneKeysMax = 100_000          // removed per comparison
+	prunePause   = 3 * time.Second  // between comparisons, at least
+	pruneDuty    = 20               // the pause is also at least this many times the duration of the last listing
+	pruneRecheck = 15 * time.Second // before the second comparison
+	pruneRetry   = time.Minute      // between failed comparisons, at most
+	pruneIdleMax = 15 * time.Second // for a replica of the origin to reach the mirror's position
+)
+
+// pruner removes the keys from a bucket's mirror that its origin no longer has.
+//
+// A delete normally reaches a mirror as a marker. If the origin compacted the marker first, the mirror sees only a gap in
+// the sequences. After a gap the pruner lists the origin's sequences, without values. A key whose newest revision is not
+// among them was either deleted or overwritten. The pruner waits until the mirror is current, which copies any overwrite,
+// and removes the keys that are still at that revision.
+//
+// It compares twice, because an origin that is itself a mirror may not have pruned yet.
+type pruner struct {
+	c    *copier
+	wake chan struct{}
+
+	mu struct {
+		sync.Mutex
+		gap     uint64 // newest missing sequence that no comparison has covered; 0 if there is none
+		origin  uint64 // group of the origin
+		current uint64 // the mirror held all of the origin's messages when the origin ended at this sequence
+		busy    bool   // the first comparison for a gap is due or running
+		resting bool   // in the pause between comparisons
+		err     error  // of the last comparison
+	}
+}
+
+// staleKey is a key whose newest revision in the mirror is missing at the origin.
+type staleKey struct {
+	subject string
+	seq     uint64
+}
+
+var errOriginBehind = errors.New("the origin's replica is behind the mirror")
+
+// sawGap schedules a comparison, because the origin no longer had the given sequence. The receiver may be nil.
+func (p *pruner) sawGap(seq uint64) {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.gap = max(p.mu.gap, seq)
+}
+
+// cancel drops a scheduled comparison.
+func (p *pruner) cancel() {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.gap = 0
+}
+
+// caughtUp reports that the mirror has applied everything that the origin had when it ended at a sequence.
+func (p *pruner) caughtUp(origin, seq uint64) {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	wake := seq != p.mu.current && (p.mu.gap != 0 && !p.mu.resting || p.mu.busy) || p.mu.current == 0
+	p.mu.origin, p.mu.current = origin, seq
+	p.mu.Unlock()
+	if wake {
+		signal(p.wake)
+	}
+}
+
+// status reports whether the mirror may hold deleted keys that are being looked for, and why the last comparison failed.
+func (p *pruner) status() (comparing bool, err error) {
+	if p == nil {
+		return false, nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.busy || p.mu.gap != 0 && !p.mu.resting, p.mu.err
+}
+
+// run compares after gaps until the copier is closed.
+func (p *pruner) run() {
+	var recheck time.Time // zero if none is due
+	var retry time.Duration
+	for {
+		p.mu.Lock()
+		gap, origin, limit := p.mu.gap, p.mu.origin, p.mu.current
+		first := gap != 0 && gap <= limit
+		if first {
+			p.mu.gap, p.mu.busy = 0, true
+		}
+		p.mu.Unlock()
+		if !first && (recheck.IsZero() || time.Now().Before(recheck)) {
+			if !p.wait(p.wake, copyHeartbeat) {
+				return
+			}
+			continue
+		}
+		listed, more, err := p.compare(origin, limit)
+		pause := max(prunePause, pruneDuty*listed)
+		recheck = time.Time{}
+		if first {
+			recheck = time.Now().Add(pruneRecheck)
+		}
+		if err == nil {
+			retry = 0
+		} else {
+			retry = min(max(2*retry, prunePause), pruneRetry)
+			pause = retry
+		}
+		if err != nil || more {
+			p.sawGap(limit)
+		}
+		p.mu.Lock()
+		p.mu.busy, p.mu.resting, p.mu.err = false, true, err
+		p.mu.Unlock()
+		if !p.wait(nil, pause) {
+			return
+		}
+		p.mu.Lock()
+		p.mu.resting = false
+		p.mu.Unlock()
+	}
+}
+
+// wait returns after a signal or a duration. It returns false if the copier is closed.
+func (p *pruner) wait(signal <-chan struct{}, d time.Duration) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-p.c.done:
+		return false
+	case <-signal:
+	case <-timer.C:
+	}
+	return true
+}
+
+// compare removes the stale keys up to a sequence. It returns how long the listing took, and whether keys may be left.
+func (p *pruner) compare(origin, limit uint64) (listed time.Duration, more bool, err error) {
+	target := p.c.to.stream.Machine()
+	if target == nil {
+		return 0, false, cluster.ErrUnavailable
+	}
+	begun := time.Now()
+	stale, through, err := p.list(target, origin, limit)
+	listed = time.Since(begun)
+	if err != nil || len(stale) == 0 {
+		return listed, false, err
+	}
+	for !p.isCurrent(through) {
+		if !p.wait(p.wake, copyHeartbeat) {
+			return listed, false, errOriginSilent
+		}
+	}
+	return listed, len(stale) >= pruneKeysMax, p.remove(target, stale)
+}
+
+func (p *pruner) isCurrent(seq uint64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.current >= seq
+}
+
+// list reads the origin's sequences to their end, which it returns with the stale keys up to limit.
+func (p *pruner) list(target *stream.Stream, origin, limit uint64) (stale []staleKey, through uint64, err error) {
+	st := target.State()
+	if st.Msgs == 0 {
+		return nil, 0, nil
+	}
+	from, group, closeOrigin, err := p.open(origin)
+	if err != nil {
+		return nil, 0, err
+	}
+	defer closeOrigin()
+	filters := p.c.source.Filters()
+	for next, moved := st.FirstSeq, time.Now(); ; {
+		pg, err := from.page(filters, next)
+		if err != nil {
+			return nil, 0, err
+		}
+		if group() != origin {
+			return nil, 0, stream.ErrOriginReplaced
+		}
+		if stale, err = appendStale(stale, target, pg.msgs, next, min(pg.through, limit)); err != nil {
+			return nil, 0, err
+		}
+		switch {
+		case pg.through >= limit && (pg.current || pg.newest == pg.through):
+			return stale, pg.through, nil
+		case pg.through >= next:
+			next, moved = pg.through+1, time.Now()
+		case (pg.current || p.c.source.Here()) && time.Since(moved) > pruneIdleMax:
+			return nil, 0, errOriginBehind
+		}
+		from.settled(next-1, next-1)
+		var idle time.Duration
+		if len(pg.msgs) == 0 {
+			idle = from.idle()
+		}
+		if !p.wait(p.wake, idle) {
+			return nil, 0, errOriginSilent
+		}
+	}
+}
+
+// open returns a reader of the origin's sequences, and a function that tells which stream of that name it reads.
+func (p *pruner) open(origin uint64) (from original, group func() uint64, closeOrigin func(), err error) {
+	c := p.c
+	if !c.source.Here() {
+		o := &pushedOrigin{c: c, wake: p.wake, keysOnly: true, recorded: origin}
+		return o, func() uint64 { return o.group(origin) }, func() { o.close(true) }, nil
+	}
+	cs := c.to.svc.cluster.Stream(c.to.stream.Account(), c.source.Name)
+	switch {
+	case cs == nil:
+		return nil, nil, nil, errOriginSilent
+	case cs.Machine() != nil:
+		from = nearOrigin{Stream: cs.Machine(), keysOnly: true}
+	case c.to.svc.requests == nil:
+		return nil, nil, nil, cluster.ErrUnavailable
+	default:
+		from = &farOrigin{svc: c.to.svc, stream: cs, done: c.done, keysOnly: true}
+	}
+	return from, func() uint64 { return cs.Assignment().Group }, func() {}, nil
+}
+
+// appendStale appends the keys whose newest revision is in [from, through] and is not among the origin's messages.
+func appendStale(stale []staleKey, target *stream.Stream, origin []storage.Message, from, through uint64) ([]staleKey, error) {
+	for from <= through && len(stale) < pruneKeysMax {
+		err := target.View(func(r storage.Reader) {
+			for range pageMsgsMax { // A view delays writes, so each one is short.
+				seq, subj, ok := r.NextSeq(nil, from)
+				if !ok || seq > through {
+					from = through + 1
+					return
+				}
+				from = seq + 1
+				if _, kept := slices.BinarySearchFunc(origin, seq, bySeq); kept || subject.HasWildcard(subj) {
+					continue
+				}
+				if s, _ := r.Subject(subj); s.Last == seq {
+					stale = append(stale, staleKey{subj, seq})
+				}
+			}
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return stale, nil
+}
+
+// remove purges the keys that have no newer revision.
+func (p *pruner) remove(target *stream.Stream, stale []staleKey) error {
+	removed := 0
+	for keys := range slices.Chunk(stale, copiesMax) {
+		if err := target.View(func(r storage.Reader) {
+			keys = slices.DeleteFunc(keys, func(k staleKey) bool {
+				s, _ := r.Subject(k.subject)
+				return s.Last != k.seq
+			})
+		}); err != nil {
+			return err
+		}
+		outcomes := make(chan error, len(keys))
+		for _, k := range keys {
+			purge := stream.EncodePurge(&stream.Purge{Filter: k.subject, Seq: k.seq + 1})
+			p.c.to.stream.Propose(purge, cluster.WaiterFunc(func(result any, err error) {
+				if r, ok := result.(*stream.Result); err == nil && ok && r.Err != nil {
+					err = r.Err
+				}
+				outcomes <- err
+			}))
+		}
+		for range keys {
+			select {
+			case <-p.c.done:
+				return errOriginSilent
+			case err := <-outcomes:
+				if err != nil {
+					return err
+				}
+			}
+		}
+		removed += len(keys)
+	}
+	if cs := p.c.to.stream; removed > 0 {
+		p.c.to.svc.opts.Logger.Info("Removed keys from a mirror that its origin no longer has", "account", cs.Account(), "stream", cs.Name(), "keys", removed)
+	}
+	return nil
+}

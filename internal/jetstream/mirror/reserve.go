@@ -1,0 +1,75 @@
+package mirror
+
+import (
+	"crypto/rand"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster"
+)
+
+// reserveFor bounds the delay that Reserve adds to a reply.
+const reserveFor = 2 * time.Second
+
+// needsConsumer reports whether copies of an origin in the same account need a consumer. An interest stream stores a message
+// only while a consumer wants it, so reading its replica would find nothing.
+func needsConsumer(origin *cluster.Stream) bool {
+	return origin != nil && origin.Config().Retention == api.InterestRetention
+}
+
+// Reserve creates the consumers through which a newly configured stream copies from interest streams of its account, or
+// through which others copy from it, and then calls done. The copiers would create them too, but only after the client has
+// its reply, and the messages published in between would be dropped. Failures are left to the copiers, which retry and
+// report them.
+func (s *Service) Reserve(cs *cluster.Stream, done func()) {
+	copies := []*cluster.Stream{cs}
+	if needsConsumer(cs) {
+		for _, other := range s.cluster.Meta().Streams(cs.Account()) {
+			if name := other.Config.Name; name != cs.Name() && len(other.Config.Origins()) > 0 {
+				copies = append(copies, s.cluster.Stream(cs.Account(), name))
+			}
+		}
+	}
+	var origins []*pushedOrigin
+	for _, copied := range copies {
+		to := s.of(copied)
+		if to == nil {
+			continue
+		}
+		cfg := copied.Config()
+		for _, source := range cfg.Origins() {
+			if source.Here() && (copied == cs || source.Name == cs.Name()) && needsConsumer(s.cluster.Stream(cs.Account(), source.Name)) {
+				origins = append(origins, &pushedOrigin{c: newCopier(to, source, cfg.Mirror != nil)})
+			}
+		}
+	}
+	if len(origins) == 0 {
+		done()
+		return
+	}
+	go func() { // It ends after reserveFor at the latest.
+		var all sync.WaitGroup
+		for _, o := range origins {
+			all.Go(o.reserve)
+		}
+		all.Wait()
+		done()
+	}()
+}
+
+// reserve creates the consumer unless it exists, without subscribing to it.
+func (o *pushedOrigin) reserve() {
+	source, a := o.c.source, o.c.to.account
+	subj, body := o.creation(o.config(source.OptStartSeq, source.OptStartTime), api.ActionCreate)
+	inbox, replied := "$JSC.R."+rand.Text(), make(chan struct{}, 1)
+	defer a.SubscribeWide(inbox, "", func(*broker.Msg) { signal(replied) }).Close()
+	if a.Publish(nil, subj, inbox, nil, body) == 0 {
+		return
+	}
+	select {
+	case <-replied:
+	case <-time.After(reserveFor):
+	}
+}
