@@ -153,6 +153,19 @@ type StreamListResponse struct {
 	Streams []*StreamInfo     `json:"streams"`
 	Missing []string          `json:"missing,omitempty"`
 	Offline map[string]string `json:"offline,omitempty"`
+
+	// Unavailable is cleat's extension. It describes the streams in Missing.
+	Unavailable []UnavailableStream `json:"unavailable,omitempty"`
+}
+
+// UnavailableStream is what the meta group knows about a stream whose state no server can report.
+type UnavailableStream struct {
+	Name        string       `json:"name"`
+	Description string       `json:"description,omitempty"`
+	Created     time.Time    `json:"created"`
+	Replicas    int          `json:"num_replicas"`
+	Cluster     *ClusterInfo `json:"cluster,omitempty"`
+	Lost        string       `json:"lost,omitempty"` // if it is lost for good: why, and what to do
 }
 
 // MsgGetRequest is the body of STREAM.MSG.GET and DIRECT.GET.

@@ -74,29 +74,17 @@ func unlocated(address string) bool {
 	return host == "" || err == nil && a.IsUnspecified()
 }
 
-// callBack handles servers that have called this member of a cluster, and that meta does not know. They wait for an answer: one that this
-// server has no connection to gets one, to where it says that it is; and one of an earlier version looks only when it is greeted whether
-// there is a cluster to join. If it belongs to the cluster, it is this server that does not know much yet: its own routes may
-// lead to one member alone, and another one leads and has the state for it.
-func (p *peers) callBack() {
+// regreet reconnects to uninitialized servers of an earlier release, because those look for a cluster to join only
+// during a handshake.
+func (p *peers) regreet() {
 	p.mu.Lock()
-	var call []string
 	var greet []uint64
 	for id, g := range p.extra { // order: each is handled alone
-		switch {
-		case g.MessagesOnly || p.host.Meta().Server(id) != nil:
-		case !p.up[id]:
-			call = append(call, g.Route)
-		case g.Cluster == 0 && !g.Notices:
+		if !g.MessagesOnly && p.up[id] && g.Cluster == 0 && !g.Notices && p.host.Meta().Server(id) == nil {
 			greet = append(greet, id)
 		}
 	}
 	p.mu.Unlock()
-	for _, address := range call {
-		if address != "" && !unlocated(address) {
-			p.transport.Dial(address)
-		}
-	}
 	for _, id := range greet {
 		p.transport.Reconnect(id)
 	}

@@ -61,7 +61,7 @@ func (h peerHandler) Greet(from peer.Hello) error {
 	h.c.locate(&from, &g)
 	h.c.clock.meet(from.Server, g.Clock)
 	h.c.peers.note(from, g)
-	h.c.meet(g)
+	h.c.addresses.note(from.Server, &g)
 	return nil
 }
 

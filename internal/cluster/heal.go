@@ -14,6 +14,9 @@ import (
 const (
 	// movesMax bounds how many streams are brought to other servers at a time.
 	movesMax = 8
+	// moveSlotFor is how long one move counts against movesMax. A move can be stuck for reasons that the meta leader
+	// cannot see, such as a damaged source or a full destination. Package transfer bounds the transfers themselves.
+	moveSlotFor = time.Minute
 	// A lead goes back when the server it belongs to has been back, and this one has led, for this long; one
 	// at a time.
 	balanceAfter = time.Minute
@@ -25,6 +28,35 @@ const (
 type healer struct {
 	absent   map[uint64]time.Time // since when
 	balanced time.Time            // when the last lead was given back
+	moves    map[planID]time.Time // when each plan was first seen
+	backlog  bool                 // streams wait for a free move slot
+}
+
+// planID identifies one plan of one group.
+type planID struct{ group, epoch uint64 }
+
+// canMove reports whether a stream has a reachable quorum, without which its membership cannot change.
+func canMove(s *meta.Stream, up func(server uint64) bool) bool {
+	reachable := 0
+	for _, r := range s.Replicas {
+		if up(r.Server) && !slices.Contains(s.Lost, r.ID) {
+			reachable++
+		}
+	}
+	return 2*reachable > len(s.Replicas)
+}
+
+// holdsSlot reports whether a stream's plan counts against movesMax: only while it can make progress, so that stuck
+// plans never stop the healing of other streams. It adds the plan to seen.
+func (h *healer) holdsSlot(s *meta.Stream, up func(server uint64) bool, seen map[planID]time.Time, now time.Time) bool {
+	id := planID{s.Group, s.Plan.Epoch}
+	began, ok := h.moves[id]
+	if !ok {
+		began = now
+	}
+	seen[id] = began
+	waits := func(r meta.Replica) bool { return !up(r.Server) && !slices.Contains(s.Plan.Remove, r.ID) }
+	return now.Sub(began) < moveSlotFor && canMove(s, up) && !slices.ContainsFunc(s.Plan.Add, waits)
 }
 
 // heal moves replicas off servers that were removed, or have been out of reach for too long, where this
@@ -32,7 +64,7 @@ type healer struct {
 // for the next server that joins.
 func (pl *placer) heal(now time.Time) {
 	if !pl.registry.metaGroup.leads() {
-		pl.healer.absent = nil
+		pl.healer.absent, pl.healer.moves, pl.healer.backlog = nil, nil, false
 		return
 	}
 	m := pl.host.Meta()
@@ -41,7 +73,7 @@ func (pl *placer) heal(now time.Time) {
 		server := m.Server(id)
 		return server != nil && server.Removed || gone[id]
 	}
-	moving := 0
+	moving, moves := 0, make(map[planID]time.Time)
 	var due []*meta.Stream
 	for _, s := range m.Streams("") {
 		switch {
@@ -49,16 +81,21 @@ func (pl *placer) heal(now time.Time) {
 		case s.Plan != nil && !pl.peers.Understands(meta.FormatRefound) && m.Stranded(s, 0, pl.peers.isUp) != nil:
 			// With one more replica to remove, too few would be left whose reports make it begin anew; see lookByCount.
 		case s.Plan != nil:
-			moving++
-			if move := neverComes(s, away); move != 0 && pl.peers.agreeOnMeta() {
-				pl.redirect(s, move)
+			if pl.healer.holdsSlot(s, pl.peers.isUp, moves, now) {
+				moving++
 			}
+			if member := neverComes(s, away); member != 0 && pl.peers.agreeOnMeta() {
+				pl.redirect(s, member)
+			}
+		case storeOf(&s.Config) != storeMemory && !canMove(s, pl.peers.isUp): // One in memory needs the plan to restart empty.
 		case replicaToMove(m, s, gone) != 0 || missing(s) > 0:
 			due = append(due, s)
 		}
 	}
+	pl.healer.moves, pl.healer.backlog = moves, false
 	for _, s := range due {
 		if moving >= movesMax {
+			pl.healer.backlog = true
 			return
 		}
 		if pl.healStream(s, replicaToMove(m, s, gone)) {
@@ -71,7 +108,7 @@ func (pl *placer) heal(now time.Time) {
 // either, and stop when one of them does. It reports whether there is room for it. The next round looks again.
 func (pl *placer) healStream(s *meta.Stream, move uint64) bool {
 	if move != 0 {
-		to := pl.replacement(s, 0)
+		to := pl.replacement(s, s.ServerOf(move))
 		if to != 0 {
 			pl.moveReplica(s, move, to, pl.isAbsent(s, move), func(error) {})
 		}
@@ -102,7 +139,7 @@ func neverComes(s *meta.Stream, away func(server uint64) bool) uint64 {
 // that the stream was to leave will do: it would not become free before the plan has ended.
 func (pl *placer) redirect(s *meta.Stream, member uint64) {
 	c := &meta.ChangeReplicas{Account: s.Account, Name: s.Config.Name, Group: s.Group, Remove: []uint64{member}, Instead: s.Plan.Epoch}
-	switch to, leaving := pl.replacement(s, 0), pl.mayStay(s); {
+	switch to, leaving := pl.replacement(s, s.ServerOf(member)), pl.mayStay(s); {
 	case to != 0:
 		c.Add = []uint64{to}
 	case leaving.ID == 0 || !pl.peers.Understands(meta.FormatStay):
@@ -216,7 +253,7 @@ func (pl *placer) rightful(s *Stream, r *replica.Replica, now time.Time, after t
 	}
 	st := r.Status()
 	i := slices.IndexFunc(st.Members, func(m replica.Member) bool { return m.ID == first.ID })
-	if i < 0 || st.Members[i].Learner || !st.CaughtUp(first.ID) || s.stateless.has(first.ID) {
+	if i < 0 || st.Members[i].Learner || !st.CaughtUp(first.ID) || s.stateless.has(first.ID) || pl.peers.full.has(first.Server) {
 		return 0
 	}
 	return first.ID

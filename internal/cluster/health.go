@@ -25,6 +25,9 @@ type health struct {
 
 	mu     sync.Mutex // held across the actions of a transition
 	logged bool       // that an action fails
+
+	catchUp catchUp
+	loss    lossReport
 }
 
 var sound repair.Health

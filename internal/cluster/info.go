@@ -208,18 +208,17 @@ func (c *Cluster) MetaHealthy() error {
 	return nil
 }
 
-// Opening is an error as long as a server that was just started has streams which Streams does not list yet.
+// Opening returns an error until a server that has just started has opened all streams and holds its seat in the meta group.
 func (c *Cluster) Opening() error {
-	if c.reconciler.caughtUp.Load() {
-		return nil
+	if !c.reconciler.caughtUp.Load() {
+		if all, open := len(c.Meta().Streams("")), len(c.Streams()); open < all {
+			return fmt.Errorf("the server is starting, and has opened %d of %d streams", open, all)
+		}
 	}
-	if all, open := len(c.Meta().Streams("")), len(c.Streams()); open < all {
-		return fmt.Errorf("the server is starting, and has opened %d of %d streams", open, all)
-	}
-	return nil
+	return metaSeatOwed(c)
 }
 
-// Healthy reports whether a write would commit now: nil, or why not.
+// Healthy returns nil if writes would commit and this server has all the replicas that it owes. It ignores lost streams.
 func (c *Cluster) Healthy() error {
 	if err := c.MetaHealthy(); err != nil {
 		return err
@@ -228,17 +227,20 @@ func (c *Cluster) Healthy() error {
 		return err
 	}
 	for _, s := range c.Streams() {
-		if err := s.Healthy(); err != nil {
+		if err := s.Healthy(); err != nil && s.Loss() == nil {
 			return fmt.Errorf("stream %s > %s: %w", s.key.Account, s.key.Name, err)
 		}
 	}
 	return nil
 }
 
-// Healthy reports whether a write to the stream would commit now: nil, or why not.
+// Healthy returns nil if this server owes the stream no replica, or has one that votes, is caught up and has a leader.
 func (s *Stream) Healthy() error {
+	if loss := s.Loss(); loss != nil && s.leaderless.Load() == nil {
+		return fmt.Errorf("it is lost: %w", loss)
+	}
 	if s.hasNoReplica() {
-		return nil
+		return replicaOwed(s)
 	}
 	h := s.health.get()
 	if err, ok := errors.AsType[consistency.Undecided](h.Cause); ok {
@@ -266,9 +268,11 @@ func (s *Stream) Healthy() error {
 	case st.CutOff:
 		return errors.New("no word from the leader")
 	case st.Applied < replica.GenesisIndex:
-		return s.c.snapshots.awaited(s.group, r.ID(), time.Now())
+		if err := s.c.snapshots.awaited(s.group, r.ID(), time.Now()); err != nil {
+			return err
+		}
 	}
-	return nil
+	return voteOwed(s, r)
 }
 
 // Lags reports whether the local replica may be missing what was acknowledged a while ago, and cannot catch up now.

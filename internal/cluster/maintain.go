@@ -161,6 +161,7 @@ func (u *upkeep) tickLoop() {
 		}
 		now := time.Now()
 		u.checkStall(now)
+		checkFullDisk(u.c, now)
 		u.c.report("the disk", u.room.Relieve(now))
 		u.c.clock.tick()
 		u.timed.tick()

@@ -31,6 +31,7 @@ func (p *peers) listen(h peer.Handler) (err error) {
 	for _, address := range p.seeds() {
 		p.transport.Dial(address)
 	}
+	p.host.wg.Go(p.addresses.run)
 	return nil
 }
 
@@ -40,18 +41,6 @@ func (p *peers) RouteAddr() net.Addr {
 		return nil
 	}
 	return p.transport.Addr()
-}
-
-// meet connects to a server that has greeted us. Servers with streams find each other by what the
-// meta group knows; for those without, and to them, this is the only way besides the routes.
-func (p *peers) meet(g greeting) {
-	if !g.MessagesOnly && !p.host.opts.MessagesOnly {
-		return
-	}
-	if _, _, err := net.SplitHostPort(g.Route); err != nil || p.transport == nil || unlocated(g.Route) {
-		return
-	}
-	p.transport.Dial(g.Route)
 }
 
 // messagesOnly reports whether a server that was met is one without streams.

@@ -53,6 +53,8 @@ type peers struct {
 	transport *peer.Transport // nil: this server has none
 	ownHost   ownHost
 	newcomers newcomers
+	addresses *addressBook
+	full      *fullDisks
 	retagged  atomic.Pointer[[]string] // replaces Route.Tags, see SetTags
 
 	mu       sync.Mutex
@@ -67,12 +69,14 @@ type peers struct {
 }
 
 func newPeers(h *host) *peers {
-	return &peers{
+	p := &peers{
 		host:    h,
 		greeted: make(map[uint64]peer.Hello), extra: make(map[uint64]greeting), up: make(map[uint64]bool),
 		since: make(map[uint64]time.Time), alive: make(map[uint64]time.Time),
 		handlers: make(map[peer.Kind]func(uint64, []byte) error), others: make(map[string]json.RawMessage),
 	}
+	p.addresses, p.full = newAddressBook(p), newFullDisks(p)
+	return p
 }
 
 // ServerID is this server's id.

@@ -32,9 +32,11 @@ func (pl *placer) planLoop() {
 		pl.introduce()
 		pl.planMeta(now)
 		if round%healRounds == 0 {
-			pl.peers.callBack()
-			pl.heal(now)
+			pl.peers.regreet()
 			pl.balance(now)
+		}
+		if round%healRounds == 0 || pl.healer.backlog {
+			pl.heal(now)
 		}
 		if pl.plansChanged.Swap(false) || round%healRounds == 0 {
 			moving = pl.findMoving(moving)
@@ -56,13 +58,8 @@ func (pl *placer) findMoving(before map[*Stream]*planProgress) map[*Stream]*plan
 	return moving
 }
 
-// introduce dials the servers that meta knows, and corrects what meta knows of this one.
+// introduce keeps this server's record in the meta group up to date.
 func (pl *placer) introduce() {
-	for _, s := range pl.host.Meta().Servers() {
-		if s.ID != pl.host.id.server && s.Route != "" {
-			pl.peers.transport.Dial(s.Route)
-		}
-	}
 	self := pl.peers.self()
 	known := pl.host.Meta().Server(self.ID)
 	if known != nil && unlocated(self.Route) {

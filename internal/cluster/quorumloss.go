@@ -97,7 +97,17 @@ func (sv *surveyor) diagnose(s *Stream, v *survey) (why, text string) {
 			}
 		}
 	}
-	return sv.explain(s, v.fresh())
+	all := v.fresh()
+	for _, r := range s.Assignment().Replicas {
+		if sv.departed(r.Server) {
+			all = append(all, replica.Remains{Member: r.ID, Lost: true})
+		}
+	}
+	return sv.explain(s, all)
+}
+
+func (sv *surveyor) departed(server uint64) bool {
+	return sv.host.Meta().Departed(server, sv.peers.isUp)
 }
 
 // lostBefore are the members that this server has lost and that have a vote still: another one is to take their seat,
@@ -172,10 +182,10 @@ func (v *survey) fresh() (all []replica.Remains) {
 	return all
 }
 
-// silent names the servers with a replica that cannot be reached.
+// silent names the unreachable servers with a replica. A removed or replaced server is left out, because it cannot be started.
 func (sv *surveyor) silent(s *Stream) (all []string) {
 	for _, r := range s.Assignment().Replicas {
-		if r.Server != sv.host.id.server && !sv.peers.reachable(r.Server) {
+		if !sv.peers.isUp(r.Server) && !sv.departed(r.Server) {
 			all = append(all, fmt.Sprintf("%q", sv.peers.PeerName(r.Server)))
 		}
 	}

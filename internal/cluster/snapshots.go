@@ -244,9 +244,8 @@ func (s *snapshots) admit(_ uint64, label []byte) error {
 	return s.room()
 }
 
-// awaited says how far the first state of the local replica is on its way, as an error, since without it the
-// replica is none. Where nobody has offered one for long it says nothing any more: what keeps it away is elsewhere, and
-// a rolling restart that waits for this server would wait for ever.
+// awaited returns an error that describes the progress of the local replica's first snapshot. It returns nil if no
+// snapshot has been offered for a long time, because the cause is then elsewhere; voteOwed still applies.
 func (s *snapshots) awaited(g *group, member uint64, now time.Time) error {
 	if size, ok := s.transfers.Incoming(label(g.id, member)); ok {
 		return fmt.Errorf("its replica here is receiving the state from another server, %d bytes of it so far", size)

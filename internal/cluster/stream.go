@@ -175,7 +175,7 @@ func (s *Stream) serves(revision uint64) bool {
 	if m == nil {
 		return s.hasNoReplica() || s.health.state() != repair.Sound
 	}
-	return s.leader() != 0 && m.ConfigRevision() >= revision
+	return s.leader() != 0 && m.ConfigRevision() >= revision || s.Loss() != nil // Nobody should wait for a lost stream.
 }
 
 // hasNoReplica reports whether this server is not meant to have a replica.

@@ -19,9 +19,15 @@ func (rp *repairer) tend() {
 			rp.advance(s, j)
 			led = j.led
 		}
-		if storeOf(s.Config()) == storeMemory {
+		s.health.catchUp.review(s.rep.Load())
+		loss := s.Loss()
+		s.health.loss.update(s, loss, time.Now())
+		switch {
+		case storeOf(s.Config()) == storeMemory:
 			rp.stranded.look(s, time.Now())
-		} else {
+		case loss != nil && len(loss.Survivors) < 2: // There are no copies to compare.
+			rp.surveyor.forget(s)
+		default:
 			rp.surveyor.look(s, led)
 		}
 	}

@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -49,7 +50,26 @@ func (c streamCall) create() {
 		if err == nil && created {
 			c.adviseAction(cs.Name(), streamCreated)
 		}
-		c.configured(cs, created || !c.svc.opts.Clustered, err)
+		if err == nil && !created && c.svc.opts.Clustered {
+			c.exists(cs)
+			return
+		}
+		c.configured(cs, true, err)
+	})
+}
+
+// exists answers a creation of a stream that has the requested configuration already. If no server can report its state
+// the request fails, because the stream must not look new and empty.
+func (c streamCall) exists(cs *cluster.Stream) {
+	if h := c.svc.of(cs); h != nil {
+		h.updated() // The client must find the stream on this server.
+	}
+	c.lookUp(cs, settledSubject, forward.HoldFor, func(info *api.StreamInfo, known bool) {
+		if !known {
+			c.refuse(cmp.Or(refusalOfLost(cs), api.ErrUnavailable))
+			return
+		}
+		c.respond(&api.StreamCreateResponse{Header: c.header(), StreamInfo: info})
 	})
 }
 
@@ -76,6 +96,10 @@ func (c streamCall) config() (*api.StreamConfig, bool) {
 	}
 	cfg, err := c.checkConfig(&req)
 	if err != nil {
+		c.refuse(err)
+		return nil, false
+	}
+	if err := refusalOfLost(c.svc.cluster.Stream(c.account.broker.Name(), cfg.Name)); err != nil {
 		c.refuse(err)
 		return nil, false
 	}

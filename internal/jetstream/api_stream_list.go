@@ -2,8 +2,10 @@ package jetstream
 
 import (
 	"sync/atomic"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
@@ -19,7 +21,8 @@ func (c streamCall) names() {
 	})
 }
 
-// listAll describes streams. Those whose leader does not answer in time are listed as missing.
+// listAll describes streams. A stream is listed as missing if its leader does not answer in time and this server has no
+// replica to describe it from.
 func (c streamCall) listAll() {
 	c.list(api.ListPage, func(page api.Page, streams []*meta.Stream) {
 		infos := make([]*api.StreamInfo, len(streams))
@@ -32,13 +35,15 @@ func (c streamCall) listAll() {
 		}
 		for i, ms := range streams {
 			cs := c.svc.cluster.Stream(ms.Account, ms.Config.Name)
-			if cs == nil {
+			if cs == nil || cs.Loss() != nil {
 				continue
 			}
 			left.Add(1)
-			c.inform(cs, infoSubject, forward.LookFor, func(info *api.StreamInfo) {
-				info.Config = cs.Config().Stamped("", 0)
-				infos[i] = info
+			c.lookUp(cs, infoSubject, forward.LookFor, func(info *api.StreamInfo, known bool) {
+				if known {
+					info.Config = cs.Config().Stamped("", 0)
+					infos[i] = info
+				}
 				finish()
 			})
 		}
@@ -50,12 +55,40 @@ func (c streamCall) listed(page api.Page, streams []*meta.Stream, infos []*api.S
 	resp := &api.StreamListResponse{Header: c.header(), Page: page, Streams: make([]*api.StreamInfo, 0, len(streams))}
 	for i, info := range infos {
 		if info == nil {
-			resp.Missing = append(resp.Missing, streams[i].Config.Name)
+			c.listMissing(resp, streams[i])
 		} else {
 			resp.Streams = append(resp.Streams, info)
 		}
 	}
 	c.respond(resp)
+}
+
+// listMissing adds a stream whose state is unknown, which must not be shown as empty.
+func (c streamCall) listMissing(resp *api.StreamListResponse, ms *meta.Stream) {
+	name := ms.Config.Name
+	u := api.UnavailableStream{Name: name, Description: ms.Config.Description, Created: time.Unix(0, ms.Created).UTC(), Replicas: max(1, ms.Config.Replicas)}
+	if cs := c.svc.cluster.Stream(ms.Account, name); cs != nil {
+		u.Cluster = c.svc.clusterInfo(cs)
+		if loss := cs.Loss(); loss != nil {
+			u.Lost = loss.Error()
+			if resp.Offline == nil {
+				resp.Offline = make(map[string]string)
+			}
+			resp.Offline[name] = "lost: " + u.Lost
+		}
+	}
+	resp.Missing, resp.Unavailable = append(resp.Missing, name), append(resp.Unavailable, u)
+}
+
+// refusalOfLost returns the error for a request to a stream that is lost for good, and nil for any other stream.
+func refusalOfLost(cs *cluster.Stream) *api.Error {
+	if cs == nil {
+		return nil
+	}
+	if loss := cs.Loss(); loss != nil {
+		return api.ErrStreamOfflineReason.With("it is lost: " + loss.Error())
+	}
+	return nil
 }
 
 // list finds a page of the account's streams, by name, that a request asks for.

@@ -88,9 +88,14 @@ const (
 	settledSubject = apiPrefix + "STREAM.SETTLED."
 )
 
-// inform gives done what the stream's leader answers to one of these; if there is none, what is known
-// here.
+// inform is lookUp for callers that have just changed the stream, and must reply even if its state is unknown.
 func (c streamCall) inform(cs *cluster.Stream, subject string, within time.Duration, done func(*api.StreamInfo)) {
+	c.lookUp(cs, subject, within, func(info *api.StreamInfo, _ bool) { done(info) })
+}
+
+// lookUp passes the leader's reply to one of these requests to done. Without a leader it passes this server's view, and
+// known is false if that has no state.
+func (c streamCall) lookUp(cs *cluster.Stream, subject string, within time.Duration, done func(info *api.StreamInfo, known bool)) {
 	here := func() { c.later(func() { c.informHere(cs, done) }) }
 	if c.svc.remote == nil {
 		here()
@@ -104,7 +109,7 @@ func (c streamCall) inform(cs *cluster.Stream, subject string, within time.Durat
 		}
 		// The configuration is the one that was decided; the leader may be about to hear of it.
 		r.Config, r.Created = cs.Config().Stamped(c.svc.opts.Version, c.svc.Level()), time.Unix(0, cs.Assignment().Created).UTC()
-		done(r.StreamInfo)
+		done(r.StreamInfo, true)
 	}
 	c.svc.remote.Do(&forward.Request{
 		Route: cs.Route(), Account: cs.Account(), Subject: subject + cs.Name(), Reads: true, Until: time.Now().Add(within),
@@ -112,14 +117,15 @@ func (c streamCall) inform(cs *cluster.Stream, subject string, within time.Durat
 	})
 }
 
-func (c streamCall) informHere(cs *cluster.Stream, done func(*api.StreamInfo)) {
+func (c streamCall) informHere(cs *cluster.Stream, done func(info *api.StreamInfo, known bool)) {
+	known := cs.Readable()
 	info := c.describe(cs)
 	if c.svc.opts.Clustered {
 		info.Cluster = c.svc.clusterInfo(cs)
 	}
 	c.countFar(cs, func(n int) {
 		info.State.Consumers += n
-		done(info)
+		done(info, known)
 	})
 }
 

@@ -65,9 +65,9 @@ func (c *call) atLeader(cs *cluster.Stream, fn func()) {
 	c.where(cs, func() bool { return leadsHere(cs) }, fn)
 }
 
-// atReplica calls fn if there is a replica here, and otherwise has the request answered where one is.
+// atReplica calls fn if the local replica is readable, and otherwise forwards the request to a server with one.
 func (c *call) atReplica(cs *cluster.Stream, fn func()) {
-	c.where(cs, func() bool { return cs.Machine() != nil }, fn)
+	c.where(cs, func() bool { return cs.Readable() }, fn)
 }
 
 // leadsHere reports whether this server leads the stream and works under the newest configuration it
@@ -96,6 +96,10 @@ func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
 	case c.via != nil && !(c.via.Pass && cs.Machine() != nil):
 		c.refer(cs)
 	default:
+		if err := refusalOfLost(cs); err != nil {
+			c.refuse(err)
+			return
+		}
 		until := time.Now().Add(forward.HoldFor)
 		if c.route.reads {
 			until = until.Add(forward.SecondTry)

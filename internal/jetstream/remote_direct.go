@@ -114,7 +114,7 @@ func (f *directForwarder) answer(payload []byte, failed func()) error {
 		return forward.ErrMalformed
 	}
 	cs := f.svc.cluster.Stream(d.account, d.stream)
-	if failed != nil && (cs == nil || cs.Machine() == nil) {
+	if failed != nil && (cs == nil || !cs.Readable()) {
 		failed()
 		return nil
 	}
@@ -165,13 +165,13 @@ func (d *directFrame) refuse() {
 	out.Flush()
 }
 
-// orForward is fn where there is a replica to read from. Where there is none, or none that is up to date, the
-// request goes to a server that has one.
+// orForward calls fn if the local replica is readable. If there is none, or it is stopped, empty or lagging, the request
+// goes to another server with a replica.
 func (d *direct) orForward(fn func(*broker.Msg)) func(*broker.Msg) {
 	return func(m *broker.Msg) {
 		cs, far := d.h.stream, d.h.svc.forwarder
 		switch {
-		case cs.Machine() != nil:
+		case cs.Readable(), far == nil && cs.Machine() != nil:
 			if far == nil || !cs.Lags() || d.mayBeStale(m) || !far.forward(cs, m, attempt{begun: time.Now()}) {
 				fn(m)
 			}
@@ -185,7 +185,7 @@ func (d *direct) orForward(fn func(*broker.Msg)) func(*broker.Msg) {
 // serve answers a direct get that another server sent here, and reports whether it can.
 func (f *directForwarder) serve(cs *cluster.Stream, m *broker.Msg, failed func()) bool {
 	h := f.svc.of(cs)
-	if h == nil || cs.Machine() == nil {
+	if h == nil || !cs.Readable() {
 		return false
 	}
 	for _, p := range h.parts {

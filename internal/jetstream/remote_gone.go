@@ -22,7 +22,7 @@ func (c streamCall) untilGone(was *meta.Stream, done func()) {
 	}
 	var others []uint64
 	for _, r := range members {
-		if r.Server == c.svc.cluster.ServerID() {
+		if cl := c.svc.cluster; r.Server == cl.ServerID() || cl.Meta().Departed(r.Server, cl.Reachable) {
 			need--
 		} else {
 			others = append(others, r.Server)

@@ -16,6 +16,7 @@ const jszLimit = 1024
 // Jsz is /jsz: streams and consumers.
 type Jsz struct {
 	JetStreamStats
+	StorageWarnings
 	ID              string           `json:"server_id"`
 	Now             time.Time        `json:"now"`
 	Disabled        bool             `json:"disabled,omitempty"`
@@ -163,6 +164,7 @@ func (m *Monitor) Jsz(q JszQuery) *Jsz {
 		d := js.MetaDigest()
 		out.Meta.Digest = &d
 	}
+	out.StorageWarnings = js.Warnings()
 	if q.Lost {
 		out.Lost = js.Lost()
 	}

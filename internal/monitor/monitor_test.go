@@ -114,6 +114,8 @@ func (*sample) Streams() []Stream {
 	}}
 }
 
+func (*sample) Warnings() StorageWarnings { return StorageWarnings{} }
+
 func (*sample) Lost() []LostStream {
 	return []LostStream{{Account: "A", Name: "gone", Replicas: 1, Servers: []string{"n9"}}}
 }

@@ -147,8 +147,9 @@ type JetStream interface {
 	Requests(account string) (total, errors uint64)
 	// Streams returns those with a replica on this server.
 	Streams() []Stream
-	// Lost returns the streams of which this server reaches no replica.
+	// Lost returns the streams that are lost for good, and those of which this server reaches no replica.
 	Lost() []LostStream
+	Warnings() StorageWarnings
 	// Groups returns the Raft groups of an account's streams that have a member here, by name; of the account ""
 	// that of the meta group.
 	Groups(account string) map[string]RaftzGroup
@@ -205,6 +206,15 @@ type LostStream struct {
 	Name     string   `json:"name"`
 	Replicas int      `json:"num_replicas"`
 	Servers  []string `json:"servers"`
+	// Permanent is set if the stream is lost for good. It says why, and what to do.
+	Permanent string `json:"permanent,omitempty"`
+}
+
+// StorageWarnings are conditions that need an operator but do not fail the health check.
+type StorageWarnings struct {
+	DiskFull bool `json:"disk_full,omitempty"`
+	// Unconfigured lists, by account, the stored streams of accounts that are not configured or have JetStream disabled.
+	Unconfigured map[string][]string `json:"unconfigured_accounts,omitempty"`
 }
 
 // ReplicaDigest says what a replica holds, by a checksum: equal on replicas that have applied the same.

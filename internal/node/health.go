@@ -40,7 +40,9 @@ func (h nodeHealth) Check(q monitor.HealthQuery) []monitor.HealthProblem {
 	}
 	var problems []monitor.HealthProblem
 	for _, s := range n.cluster.Streams() {
-		problems = append(problems, streamProblem(s)...)
+		if s.Loss() == nil { // Waiting would not bring it back, so it must not fail a readiness probe.
+			problems = append(problems, streamProblem(s)...)
+		}
 	}
 	return problems
 }
@@ -63,7 +65,9 @@ func (h nodeHealth) named(q monitor.HealthQuery) []monitor.HealthProblem {
 			continue
 		}
 		found = true
-		problems = append(problems, streamProblem(s)...)
+		if q.Stream != "" || s.Loss() == nil {
+			problems = append(problems, streamProblem(s)...)
+		}
 		if q.Consumer != "" && !h.hasConsumer(s, q.Consumer) {
 			return missing(monitor.HealthConsumer, "JetStream consumer %q not found for stream %q on account %q",
 				q.Consumer, q.Stream, q.Account)

@@ -69,7 +69,7 @@ func (n *node) sources() monitor.Sources {
 		src.Routes = func() []monitor.Route { return routeStats(n.cluster) }
 	}
 	if n.streams != nil {
-		src.JetStream = streamStats{n.cluster, n.streams, cfg}
+		src.JetStream = streamStats{n.cluster, n.streams, cfg, &n.unconfigured}
 		src.Raft = n.cluster.Stats
 		src.Operations = n.streams.Operations
 	}

@@ -17,6 +17,8 @@ type streamStats struct {
 	cluster *cluster.Cluster
 	streams *jetstream.Service
 	cfg     func() *config.Config
+
+	unconfigured *unconfiguredAccounts
 }
 
 func (f streamStats) Usage() monitor.Usage {
@@ -95,12 +97,19 @@ func replicaDigest(d cluster.Digest, err error) monitor.ReplicaDigest {
 
 func (f streamStats) Lost() []monitor.LostStream {
 	m := f.cluster.Meta()
-	if m == nil || !f.cluster.Clustered() {
+	if m == nil {
 		return nil
 	}
 	var out []monitor.LostStream
 	for _, s := range m.Streams("") {
 		lost := monitor.LostStream{Account: s.Account, Name: s.Config.Name, Replicas: max(1, s.Config.Replicas)}
+		if known := f.cluster.Stream(s.Account, s.Config.Name); known != nil {
+			if loss := known.Loss(); loss != nil {
+				lost.Servers, lost.Permanent = loss.Gone, loss.Error()
+				out = append(out, lost)
+				continue
+			}
+		}
 		for _, r := range s.Members() {
 			if r.Server == f.cluster.ServerID() || f.cluster.Reachable(r.Server) {
 				lost.Servers = nil
@@ -113,6 +122,11 @@ func (f streamStats) Lost() []monitor.LostStream {
 		}
 	}
 	return out
+}
+
+// Warnings implements monitor.JetStream.
+func (f streamStats) Warnings() monitor.StorageWarnings {
+	return monitor.StorageWarnings{DiskFull: f.cluster.DiskFull(), Unconfigured: f.unconfigured.get()}
 }
 
 func (f streamStats) Streams() []monitor.Stream {

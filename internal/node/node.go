@@ -119,6 +119,8 @@ type node struct {
 	reloads  chan chan error // requests to read the configuration again
 	ports    Ports
 
+	unconfigured unconfiguredAccounts
+
 	leaving bool           // lame duck mode has begun; of wait alone
 	stops   []func() error // how to stop what has started, in the order of starting
 }
@@ -162,6 +164,7 @@ func (n *node) run(ctx context.Context) (err error) {
 		n.startMonitor, // First of all listeners: it tells how far the start has come.
 		n.startProfile,
 		n.startStreams,
+		n.watchUnconfigured,
 		func() error { return n.leaf.start() },
 		n.startWebSocket, // Late: a client that can connect must find everything.
 		n.startClients,   // Stops first of all, for the clients that came by WebSocket too.

@@ -48,6 +48,7 @@ const (
 	LossForgotten
 	IdentityAlone
 	RoutesNeedSelf
+	HealthyTooEarly
 	RemovedCounts
 	ZoneIgnored
 
@@ -101,6 +102,7 @@ var table = [end]struct {
 	RoutesNeedSelf:  {"routes-need-self", "a server whose routes name only the other servers founds no cluster with them", "clusters", 20},
 	RemovedCounts:   {"removed-counts", "the guard of a removal counts the replicas of servers that were removed before", "clusters shrinks", 30},
 	ZoneIgnored:     {"zone-ignored", "a replica is moved or replaced without regard to the zones of the others", "clusters shrinks moves", 30},
+	HealthyTooEarly: {"healthy-too-early", "a server with an empty disk reports healthy before its replicas are rebuilt", "clusters operator", 20},
 
 	PositionAhead:    {"position-ahead", "a checkpoint names a position whose effects it does not have", "clusters", 60},
 	BlocksUnsynced:   {"blocks-unsynced", "a checkpoint names blocks of messages that are not synced", "clusters", 60},

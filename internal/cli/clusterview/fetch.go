@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -115,7 +116,18 @@ func (v *View) fetchSystem(ctx context.Context, c Client, servers []reply[monito
 	}
 	v.addMeta(held)
 	v.addStreams(held)
+	v.addWarnings(held)
 	return nil
+}
+
+func (v *View) addWarnings(held []reply[monitor.Jsz]) {
+	v.Unconfigured = make(map[string][]string)
+	for _, h := range held {
+		maps.Copy(v.Unconfigured, h.Data.Unconfigured)
+		if s := v.Server(h.Server.Name); s != nil {
+			s.DiskFull = h.Data.DiskFull
+		}
+	}
 }
 
 // addMeta records the meta group as its leader reports it, or as any server does if there is no leader.
@@ -170,7 +182,7 @@ func (v *View) addStreams(held []reply[monitor.Jsz]) {
 	for _, h := range held {
 		for _, a := range h.Data.Accounts {
 			for _, s := range a.Streams {
-				k, c := key{a.Name, s.Name}, s.Cluster
+				k, c := key{cmp.Or(a.ID, a.Name), s.Name}, s.Cluster
 				if c == nil || found[k] != nil && c.Leader != h.Server.Name {
 					continue
 				}
@@ -184,13 +196,15 @@ func (v *View) addStreams(held []reply[monitor.Jsz]) {
 	}
 	for _, h := range held {
 		for _, s := range h.Data.Lost {
-			if k := (key{s.Account, s.Name}); found[k] == nil {
+			k := key{s.Account, s.Name}
+			if found[k] == nil {
 				g := &Group{Account: s.Account, Stream: s.Name, Replicas: s.Replicas}
 				for _, name := range s.Servers {
 					g.Members = append(g.Members, &api.PeerInfo{Name: name, Offline: true})
 				}
 				found[k] = g
 			}
+			found[k].Lost = cmp.Or(found[k].Lost, s.Permanent)
 		}
 	}
 	for _, g := range found { // order: sorted by count
@@ -218,43 +232,37 @@ func (v *View) fetchAccount(ctx context.Context, c Client) error {
 	if m, err := c.Conn.RequestWithContext(ctx, "$SYS.REQ.USER.INFO", nil); err == nil && json.Unmarshal(m.Data, &who) == nil {
 		v.Account = who.Data.Account
 	}
-	list := c.JS.ListStreams(ctx)
-	for s := range list.Info() {
-		g := &Group{Account: v.Account, Stream: s.Config.Name, Replicas: max(1, s.Config.Replicas)}
-		if placed := s.Cluster; placed != nil {
-			g.Leader = placed.Leader
-			for _, p := range placed.Replicas {
-				g.Members = append(g.Members, &api.PeerInfo{Name: p.Name, Current: p.Current, Offline: p.Offline, Active: p.Active, Lag: p.Lag})
-			}
-			v.addUnreachable(g.Members)
-			c.addDivergence(ctx, g)
-		}
-		if v.Name == "" && len(v.Servers) == 1 {
-			g.Leader = v.Servers[0].Name // A standalone server reports no leader.
-		}
-		v.Groups = append(v.Groups, g)
+	streams, unavailable, err := kvclient.ListStreams[struct {
+		Config struct {
+			Name     string `json:"name"`
+			Replicas int    `json:"num_replicas"`
+		} `json:"config"`
+		Cluster *api.ClusterInfo `json:"cluster"`
+	}](ctx, c.Client)
+	for _, s := range streams {
+		v.addListed(&Group{Stream: s.Config.Name, Replicas: s.Config.Replicas}, s.Cluster)
 	}
-	return list.Err()
+	for _, s := range unavailable {
+		v.addListed(&Group{Stream: s.Name, Replicas: s.Replicas, Lost: s.Lost, Unavailable: true}, s.Cluster)
+	}
+	return err
 }
 
-// addDivergence marks the members that diverged. nats.go drops that field, so it needs a raw request.
-func (c Client) addDivergence(ctx context.Context, g *Group) {
-	if !slices.ContainsFunc(g.Members, func(m *api.PeerInfo) bool { return !m.Current && !m.Offline }) {
-		return
+// addListed adds a stream from the account's stream list.
+func (v *View) addListed(g *Group, placed *api.ClusterInfo) {
+	g.Account, g.Replicas = v.Account, max(1, g.Replicas)
+	if placed != nil {
+		g.Leader, g.Members = placed.Leader, placed.Replicas
 	}
-	var info struct {
-		Cluster struct {
-			Replicas []api.PeerInfo `json:"replicas"`
-		} `json:"cluster"`
+	if g.Unavailable && g.Leader != "" { // The server that was asked remembers a leader that did not answer.
+		s := v.Server(g.Leader)
+		g.Leader, g.Members = "", append(g.Members, &api.PeerInfo{Name: g.Leader, Offline: s == nil || !s.Online})
 	}
-	if err := c.Request(ctx, "STREAM.INFO."+g.Stream, nil, &info); err != nil {
-		return // The rest of the view is still valid.
+	if g.Lost == "" {
+		v.addUnreachable(g.Members)
 	}
-	for _, p := range info.Cluster.Replicas {
-		for _, m := range g.Members {
-			if m.Name == p.Name {
-				m.Apart = p.Apart
-			}
-		}
+	if v.Name == "" && len(v.Servers) == 1 && !g.Unavailable {
+		g.Leader = v.Servers[0].Name // A standalone server reports no leader.
 	}
+	v.Groups = append(v.Groups, g)
 }

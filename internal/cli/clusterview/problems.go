@@ -60,6 +60,8 @@ func (v *View) Problems(want Expectations) []Problem {
 			continue
 		case s.Unhealthy != "":
 			add(Critical, "server %s is not healthy: %s", s.Name, s.Unhealthy)
+		case s.DiskFull:
+			add(Warning, "the disk of server %s is full: free some space or delete keys", s.Name)
 		}
 		online++
 	}
@@ -69,6 +71,12 @@ func (v *View) Problems(want Expectations) []Problem {
 	for _, g := range v.Groups {
 		v.checkGroup(g, want, add)
 	}
+	for _, account := range slices.Sorted(maps.Keys(v.Unconfigured)) {
+		for _, stream := range v.Unconfigured[account] {
+			add(Warning, "%s is stored but unreachable because account %s is not configured or has JetStream disabled; configure the account again to use or delete it",
+				Title(stream), account)
+		}
+	}
 	return all
 }
 
@@ -77,7 +85,7 @@ func (v *View) offlineReplicas() map[string]int {
 	n := make(map[string]int)
 	for _, g := range v.Groups {
 		for _, m := range g.Members {
-			if m.Offline {
+			if m.Offline && g.Lost == "" {
 				n[m.Name]++
 			}
 		}
@@ -91,7 +99,14 @@ func (v *View) checkGroup(g *Group, want Expectations, add func(level int, forma
 	if v.System && g.Account != "$G" {
 		name += " of account " + g.Account
 	}
-	if v.Name == "" {
+	switch {
+	case g.Lost != "":
+		add(Critical, "%s is lost: %s", name, g.Lost)
+		return
+	case v.Name == "" && g.Unavailable:
+		add(Critical, "%s is unavailable; see the server log", name)
+		return
+	case v.Name == "":
 		return // A standalone server leads all of its streams.
 	}
 	online, quorum := v.online(g)
@@ -111,7 +126,10 @@ func (v *View) checkGroup(g *Group, want Expectations, add func(level int, forma
 		case m.Apart != 0:
 			add(Critical, "%s: the replica on %s diverged from the replica on %s at log entry %d (split brain); see docs/recovery.md",
 				name, m.Name, g.Leader, m.Apart)
-		case m.Offline: // Reported with its server.
+		case m.Offline: // Reported with its server, unless a replacement answers under that name.
+			if s := v.Server(m.Name); s != nil && s.Online {
+				add(Warning, "%s: the replica on %s is offline or has not been rebuilt yet", name, m.Name)
+			}
 		case m.Lag > want.Lag:
 			add(Warning, "%s: the replica on %s is %d log entries behind", name, m.Name, m.Lag)
 		case !m.Current:

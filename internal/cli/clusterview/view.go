@@ -23,6 +23,9 @@ type View struct {
 	Meta    *Meta
 	Servers []*Server // by name
 	Groups  []*Group  // by account and name
+
+	// Unconfigured lists, by account, the stored streams of accounts that some server does not have configured.
+	Unconfigured map[string][]string
 }
 
 // Meta is the meta group, which records the streams and their placement. Only the system account sees it.
@@ -47,6 +50,7 @@ type Server struct {
 	CPU         float64
 	Connections int
 	Unhealthy   string // the error of its health check, or ""
+	DiskFull    bool
 
 	Streams int    // streams with a replica on this server
 	Leaders int    // streams that it leads
@@ -61,6 +65,9 @@ type Group struct {
 	Leader   string // "" if there is none
 	Replicas int    // as configured
 	Members  []*api.PeerInfo
+	Lost     string // if it is lost for good: why, and what to do
+
+	Unavailable bool // the stream list has no state for it
 }
 
 // Server returns a server by name, nil if there is none.
@@ -79,6 +86,9 @@ func (v *View) count() {
 		return cmp.Or(cmp.Compare(a.Account, b.Account), cmp.Compare(a.Stream, b.Stream))
 	})
 	for _, g := range v.Groups {
+		if g.Lost != "" {
+			continue
+		}
 		if s := v.Server(g.Leader); s != nil {
 			s.Leaders++
 			s.Streams++

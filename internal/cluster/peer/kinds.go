@@ -28,6 +28,7 @@ const (
 	KindRepair   Kind = 24 // a question of a damaged replica, or its answer
 	KindStanding Kind = 26 // log position reports, see package consistency
 	KindRoutes   Kind = 40 // the addresses of the servers that the sender is connected to
+	KindDiskFull Kind = 41 // the sender's disk is full; no payload
 )
 
 // Frames of package routes, which carries core NATS traffic.

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"runtime"
 	"slices"
 	"sync"
@@ -26,19 +27,28 @@ type target struct {
 	cancel  context.CancelFunc
 	server  atomic.Uint64            // who answered last, 0 if nobody did
 	met     map[uint64]bool          // all who did; under the transport's lock
+	lanes   atomic.Int32             // connections to it that carry a lane
 	hurry   [laneCount]chan struct{} // ends the wait before the next try
 
 	stranger *stranger // who answered last, if it was none of us, and
 	refusal  string    // why nobody there was a peer the last time; both under the transport's lock
 }
 
-// link is the set of outgoing connections to one server.
+// link is the set of outgoing connections to one server. Several addresses may lead to that server, and whether it is
+// up is a property of the link, never of an address.
 type link struct {
 	server uint64
 	lanes  [laneCount]*outbox
-	mu     sync.Mutex
-	alive  int                           // lanes that are connected
-	end    [laneCount]context.CancelFunc // of the connections
+
+	// events is held across a change of state and the call that reports it, so that the handler sees Up and Down in
+	// order when one address takes over from another.
+	events sync.Mutex
+	freed  [laneCount]chan struct{} // closed when the lane's connection ends; guarded by events
+
+	mu    sync.Mutex
+	alive int                           // lanes that are connected
+	end   [laneCount]context.CancelFunc // of the connections
+	via   *target                       // the address that carries the Raft lane, or carried it last
 }
 
 // some reports whether any lane is connected.
@@ -126,20 +136,34 @@ func (t *Transport) Reconnect(server uint64) {
 	}
 }
 
-// Forget ends the connections to the address.
-func (t *Transport) Forget(address string) {
+// DialOnly dials the addresses and stops dialing all others. An address that carries a connection stays until that ends.
+func (t *Transport) DialOnly(addresses []string) {
+	for _, address := range addresses {
+		t.Dial(address)
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if tg := t.mu.targets[address]; tg != nil {
-		tg.cancel()
-		delete(t.mu.targets, address)
+	for address, tg := range t.mu.targets { // order: each is handled alone
+		if tg.lanes.Load() == 0 && !slices.Contains(addresses, address) {
+			tg.cancel()
+			delete(t.mu.targets, address)
+		}
 	}
 }
 
-// An address that led back to this server is tried some times more, in case that it leads to others too.
+// Calling reports whether a server has a connection to this one.
+func (t *Transport) Calling(server uint64) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.mu.answers[server] > 0
+}
+
+// An address that led back to this server is tried several more times, because it may lead to other servers too. After
+// that only a host name is retried, slowly: its DNS record may be stale or still incomplete.
 const (
-	selfMax   = 6
-	selfAgain = redialMax / 4
+	selfMax       = 6
+	selfAgain     = redialMax / 4
+	selfNameAgain = 5 * time.Second
 )
 
 // keep connects one lane to one address again and again.
@@ -150,13 +174,16 @@ func (t *Transport) keep(ctx context.Context, tg *target, lane Lane) {
 		err := t.connect(ctx, tg, lane)
 		if errors.Is(err, errSelf) {
 			t.answered(tg, t.opts.Server)
-			if selves++; selves == selfMax {
-				return
-			}
 			wait = selfAgain
+			if selves++; selves >= selfMax {
+				if _, err := netip.ParseAddrPort(tg.address); err == nil {
+					return
+				}
+				wait = selfNameAgain
+			}
 		}
-		if id := tg.server.Load(); id != 0 && lane == LaneRaft && errors.Is(err, syscall.ECONNREFUSED) {
-			t.handler.Down(id, true)
+		if lane == LaneRaft && errors.Is(err, syscall.ECONNREFUSED) {
+			t.refused(tg)
 		}
 		if time.Since(began) > redialMax {
 			wait = redialMin
@@ -171,6 +198,25 @@ func (t *Transport) keep(ctx context.Context, tg *target, lane Lane) {
 		case <-tg.hurry[lane]:
 			wait = redialMin
 		}
+	}
+}
+
+// refused reports a server as dead if the address at which it was last connected refuses connections. A refusal at
+// any other address says nothing about the server, which may have moved.
+func (t *Transport) refused(tg *target) {
+	t.mu.Lock()
+	l := t.mu.links[tg.server.Load()]
+	t.mu.Unlock()
+	if l == nil {
+		return
+	}
+	l.events.Lock()
+	defer l.events.Unlock()
+	l.mu.Lock()
+	dead := l.via == tg && l.end[LaneRaft] == nil
+	l.mu.Unlock()
+	if dead {
+		t.handler.Down(l.server, true)
 	}
 }
 
@@ -254,7 +300,7 @@ func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 	}
 	t.answered(tg, h.Server)
 	l := t.linkTo(h.Server)
-	return t.drive(ctx, conn, r, l, lane)
+	return t.drive(ctx, tg, conn, r, l, lane)
 }
 
 func (t *Transport) linkTo(server uint64) *link {
@@ -273,20 +319,21 @@ func (t *Transport) linkTo(server uint64) *link {
 
 // drive writes what waits in the lane's outbox, and pings, until the connection fails. The peer
 // answers pings on the same connection: one that is silent for long is as good as gone.
-func (t *Transport) drive(ctx context.Context, conn net.Conn, r *reader, l *link, lane Lane) error {
+func (t *Transport) drive(ctx context.Context, tg *target, conn net.Conn, r *reader, l *link, lane Lane) error {
 	o := l.lanes[lane]
 	conn.SetDeadline(time.Time{}) // That of the greeting.
 	ctx, end := context.WithCancel(ctx)
 	defer end()
-	if !t.claim(conn, l, lane, end) {
+	if freed, ok := t.claim(tg, conn, l, lane, end); !ok {
 		// Two addresses lead to the same server: one connection is enough while it lives.
 		select {
 		case <-ctx.Done():
+		case <-freed:
 		case <-time.After(redialMax):
 		}
 		return errors.New("connected already")
 	}
-	defer t.release(l, lane)
+	defer t.release(tg, l, lane)
 	silent := make(chan error, 1)
 	t.wg.Go(func() {
 		for {
@@ -319,24 +366,36 @@ func (t *Transport) drive(ctx context.Context, conn net.Conn, r *reader, l *link
 	}
 }
 
-// claim makes the outbox take frames for this connection, unless another one has it.
-func (t *Transport) claim(conn net.Conn, l *link, lane Lane, end context.CancelFunc) bool {
+// claim makes the outbox take frames for this connection. If another connection has the lane, claim returns a channel
+// that is closed when that one ends.
+func (t *Transport) claim(tg *target, conn net.Conn, l *link, lane Lane, end context.CancelFunc) (freed <-chan struct{}, ok bool) {
+	l.events.Lock()
+	defer l.events.Unlock()
 	if !l.lanes[lane].begin(conn) {
-		return false
+		return l.freed[lane], false
 	}
+	tg.lanes.Add(1)
+	l.freed[lane] = make(chan struct{})
 	l.mu.Lock()
 	l.end[lane] = end
+	if lane == LaneRaft {
+		l.via = tg
+	}
 	l.alive++
 	up := l.alive == int(laneCount)
 	l.mu.Unlock()
 	if up {
 		t.handler.Up(l.server)
 	}
-	return true
+	return nil, true
 }
 
-func (t *Transport) release(l *link, lane Lane) {
+func (t *Transport) release(tg *target, l *link, lane Lane) {
+	l.events.Lock()
+	defer l.events.Unlock()
 	l.lanes[lane].end()
+	tg.lanes.Add(-1)
+	close(l.freed[lane])
 	l.mu.Lock()
 	l.end[lane] = nil
 	was := l.alive == int(laneCount)

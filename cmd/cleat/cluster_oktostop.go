@@ -1,0 +1,76 @@
+package main
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/clusterview"
+)
+
+func (k *clusterCommand) okToStopCommand() *cobra.Command {
+	var forGood bool
+	cmd := &cobra.Command{
+		Use:   "ok-to-stop <server>",
+		Short: "Check that a server can stop without losing a quorum",
+		Long: `Exits with 0 only if the meta group and every replicated bucket and stream keep a caught-up quorum without the server,
+and with 4 otherwise. It changes nothing, and requires a user of the system account.
+
+Buckets with one replica on the server are listed, because they are offline while it is stopped. Use --for-good before
+you discard the server's disk: those buckets then fail the check too.`,
+		Example: `  cleat cluster ok-to-stop n2 && systemctl restart cleat
+  cleat cluster ok-to-stop n2 --for-good`,
+		Args:              cli.Args("<server>"),
+		ValidArgsFunction: k.completeServer,
+		RunE: k.run(func(ctx context.Context, r *clusterRun, args []string) error {
+			return r.okToStop(ctx, args[0], forGood)
+		}),
+	}
+	cmd.Flags().BoolVar(&forGood, "for-good", false, "the server's data will be discarded: also fail if it has the only replica of a bucket")
+	return cmd
+}
+
+func (r *clusterRun) okToStop(ctx context.Context, server string, forGood bool) error {
+	v, err := r.cluster.Fetch(ctx)
+	if err != nil {
+		return err
+	}
+	report, err := v.OKToStop(server, forGood)
+	if err != nil {
+		return err
+	}
+	if !r.out.Structured() {
+		r.showStopReport(report, forGood)
+	} else if err := r.out.Object(report); err != nil {
+		return err
+	}
+	if !report.OK {
+		return &cli.Error{Code: cli.ExitConflict}
+	}
+	return nil
+}
+
+func (r *clusterRun) showStopReport(report *clusterview.StopReport, forGood bool) {
+	if report.OK {
+		r.out.Printf("OK: server %s can be stopped\n", report.Server)
+	} else {
+		r.out.Printf("UNSAFE: do not stop server %s\n", report.Server)
+	}
+	for _, text := range report.Blockers[:min(len(report.Blockers), problemsShown)] {
+		r.out.Printf("  %s\n", text)
+	}
+	if more := len(report.Blockers) - problemsShown; more > 0 {
+		r.out.Printf("  and %d more; -o json lists all\n", more)
+	}
+	outcome := "go offline"
+	if forGood {
+		outcome = "be lost"
+	}
+	for _, name := range report.Offline {
+		r.out.Printf("  %s has its only replica there and would %s\n", name, outcome)
+	}
+	if forGood && len(report.Offline) > 0 {
+		r.out.Printf("Add replicas first: cleat kv edit BUCKET --replicas 3\n")
+	}
+}

@@ -1,0 +1,129 @@
+package clusterview
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+)
+
+// metaVotersMax is the most servers that vote in the meta group. The others are learners.
+const metaVotersMax = 5
+
+// StopReport says what would happen if a server stopped now.
+type StopReport struct {
+	Server string `json:"server"`
+	OK     bool   `json:"ok"`
+	// Blockers are the replicated groups that would not keep a caught-up quorum.
+	Blockers []string `json:"blockers"`
+	// Offline are the streams whose only replica is on the server.
+	Offline []StreamName `json:"offline"`
+}
+
+// StreamName identifies a stream across accounts.
+type StreamName struct {
+	Account string  `json:"account"`
+	Stream  string  `json:"stream"`
+	Bucket  *string `json:"bucket"` // null unless the stream is a bucket
+}
+
+func (n StreamName) String() string {
+	if n.Account == "$G" {
+		return Title(n.Stream)
+	}
+	return Title(n.Stream) + " of account " + n.Account
+}
+
+func (g *Group) name() StreamName {
+	n := StreamName{Account: g.Account, Stream: g.Stream}
+	if bucket := BucketOf(g.Stream); bucket != "" {
+		n.Bucket = &bucket
+	}
+	return n
+}
+
+// OKToStop reports whether every replicated group keeps a caught-up quorum without the server. With forGood, a stream
+// whose only replica is on the server is a reason to refuse too. Streams that are lost already are ignored.
+//
+// It uses only what released servers report, so it works during a rolling upgrade.
+func (v *View) OKToStop(name string, forGood bool) (*StopReport, error) {
+	if !v.System {
+		return nil, notSystem()
+	}
+	if v.Server(name) == nil {
+		e := &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("the cluster has no server named %s", name)}
+		for _, s := range v.Servers {
+			e.Hints = append(e.Hints, s.Name)
+		}
+		return nil, e
+	}
+	if v.Name != "" && v.Meta == nil {
+		return nil, errors.New("no server with JetStream replied, so the state of the cluster is unknown")
+	}
+	r := &StopReport{Server: name, Blockers: []string{}, Offline: []StreamName{}}
+	if m := v.Meta; m != nil {
+		if why := v.quorumWithout(name, m.Leader, m.Others, min(m.Size, metaVotersMax), true); why != "" {
+			r.Blockers = append(r.Blockers, "the meta group "+why)
+		}
+	}
+	for _, g := range v.Groups {
+		switch {
+		case g.Lost != "":
+		case v.Name == "", g.Replicas == 1 && g.on(name):
+			r.Offline = append(r.Offline, g.name())
+		case g.Replicas > 1:
+			if why := v.quorumWithout(name, g.Leader, g.Members, g.Replicas, false); why != "" {
+				r.Blockers = append(r.Blockers, g.name().String()+" "+why)
+			}
+		}
+	}
+	r.OK = len(r.Blockers) == 0 && (!forGood || len(r.Offline) == 0)
+	return r, nil
+}
+
+// on reports whether a server has a replica of the group.
+func (g *Group) on(server string) bool {
+	return g.Leader == server || slices.ContainsFunc(g.Members, func(m *api.PeerInfo) bool { return m.Name == server })
+}
+
+// quorumWithout explains why a group that should have so many voters has no caught-up quorum without a server, or
+// returns "". learners says that members beyond those voters are permanent learners, not a membership change.
+//
+// The reports do not say which members vote during a membership change, so the result must hold for the old and for
+// the new voters.
+func (v *View) quorumWithout(server, leader string, others []*api.PeerInfo, voters int, learners bool) string {
+	if leader == "" {
+		return "has no leader"
+	}
+	// A replaced server and its successor share a name, and count as one seat that is not current.
+	current := map[string]bool{leader: true}
+	for _, m := range others {
+		was, seen := current[m.Name]
+		s := v.Server(m.Name)
+		current[m.Name] = (was || !seen) && m.Current && !m.Offline && m.Apart == 0 && s != nil && s.Online
+	}
+	counts, member := current[server]
+	if !member {
+		return ""
+	}
+	left := 0
+	for name, ok := range current { // order: counted
+		if ok && name != server {
+			left++
+		}
+	}
+	seats := len(current)
+	need := seats/2 + 1
+	switch {
+	case learners:
+		need = voters/2 + 1
+	case counts && seats > voters:
+		need = max(need, seats-(voters-1)/2) // All missing members may be among the same voters.
+	}
+	if left >= need {
+		return ""
+	}
+	return fmt.Sprintf("would have %s and needs %d", cli.Plural(left, "caught-up replica"), need)
+}

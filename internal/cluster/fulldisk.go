@@ -1,0 +1,112 @@
+package cluster
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/replica"
+)
+
+const (
+	// reportsFullDisk is the handshake capability of servers that accept peer.KindDiskFull.
+	reportsFullDisk = "reports_full_disk"
+
+	// shedEvery is how long the disk must be full before leadership is transferred, and the interval between attempts.
+	shedEvery = 300 * time.Millisecond
+	// fullFor is how long a peer's report of a full disk is valid. The peer repeats it on every tick.
+	fullFor = time.Second
+)
+
+// fullDisks tracks which servers have no disk space for writes. Only the leader admits a write, so a server with a full
+// disk transfers the leadership of every group that has a majority with free space.
+type fullDisks struct {
+	local atomic.Bool
+	next  time.Time // of the next transfer attempt; owned by the tick loop
+
+	mu       sync.Mutex
+	reported map[uint64]time.Time
+}
+
+func newFullDisks(p *peers) *fullDisks {
+	f := &fullDisks{reported: make(map[uint64]time.Time)}
+	p.Tell(reportsFullDisk, true)
+	p.Handle(peer.KindDiskFull, func(from uint64, _ []byte) error {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.reported[from] = time.Now()
+		return nil
+	})
+	return f
+}
+
+// has reports whether a peer's disk is full. Released servers do not report it and are assumed to have space.
+func (f *fullDisks) has(server uint64) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return time.Since(f.reported[server]) < fullFor
+}
+
+// update records the state of the local disk and reports whether it is time to transfer leadership.
+func (f *fullDisks) update(full bool, now time.Time) (shed bool) {
+	if was := f.local.Swap(full); !full || !was {
+		f.next = now.Add(shedEvery)
+	}
+	if now.Before(f.next) {
+		return false
+	}
+	f.next = now.Add(shedEvery)
+	return true
+}
+
+// DiskFull reports whether this server's disk has no space for writes.
+func (c *Cluster) DiskFull() bool { return c.full.local.Load() }
+
+// checkFullDisk notifies the peers and transfers leadership to them while this server's disk is full.
+func checkFullDisk(c *Cluster, now time.Time) {
+	shed := c.full.update(c.upkeep.room.Full() || c.log.NoSpace(), now)
+	if !c.DiskFull() {
+		return
+	}
+	for _, server := range c.PeerIDs() {
+		if c.Told(server, reportsFullDisk) != nil {
+			c.sendBytes(server, peer.LaneRaft, peer.KindDiskFull, nil)
+		}
+	}
+	if shed {
+		shedLeadership(c)
+	}
+}
+
+func shedLeadership(c *Cluster) {
+	for _, g := range c.groups() {
+		r := g.rep.Load()
+		if r == nil {
+			continue
+		}
+		st := r.Status()
+		if st.Leader != r.ID() { // Not st.Leading: a leader that cannot write may never get that far.
+			continue
+		}
+		voters := slices.DeleteFunc(votersWithSpace(g, &st), func(id uint64) bool { return !st.CaughtUp(id) || g.stateless.has(id) })
+		if len(voters) > 0 {
+			to := voters[uint64(g.id)%uint64(len(voters))] // Spread the groups over the other servers.
+			g.shard.Call(func() { r.Transfer(to) })
+		}
+	}
+}
+
+// votersWithSpace returns the voters on other reachable servers with free space, or nil unless they are a majority.
+// Without such a majority writes must be refused, or they would use up the space that deletes need.
+func votersWithSpace(g *group, st *replica.Status) []uint64 {
+	voters := slices.DeleteFunc(slices.Clone(st.Conf.GetVoters()), func(id uint64) bool {
+		server := g.server(id)
+		return !g.c.reachable(server) || g.c.full.has(server)
+	})
+	if 2*len(voters) <= len(st.Conf.GetVoters()) {
+		return nil
+	}
+	return voters
+}

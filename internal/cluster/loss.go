@@ -1,0 +1,110 @@
+package cluster
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/kv"
+)
+
+// Loss describes a stream that cannot regain a quorum without an operator, because the servers that held its replicas
+// were removed or replaced. It is derived from the meta group's records and never stored, so it ends if such a server
+// returns with its data. See docs/adr/0022-health-and-lost-buckets.md.
+type Loss struct {
+	Stream    string
+	Gone      []string // the servers whose replicas are gone
+	Survivors []string // the servers that may still hold the data
+}
+
+// Error says what happened and what to do next.
+func (l *Loss) Error() string {
+	remove := "nats stream rm " + l.Stream
+	restore := "nats stream restore DIR"
+	if bucket, ok := kv.BucketName(l.Stream); ok {
+		remove, restore = "cleat kv del "+bucket+" --force", "cleat kv restore DIR"
+	}
+	next := fmt.Sprintf("delete it with %q, then restore a backup with %q", remove, restore)
+	switch {
+	case len(l.Survivors) > 0:
+		return fmt.Sprintf(`its quorum is gone because %s removed or replaced; recover the copy on %s with "cleat cluster recover" (%s), or %s`,
+			wereServers(l.Gone), quoteAll(l.Survivors), quorumLossHelp, next)
+	case len(l.Gone) == 0:
+		return "no server has its data; " + next
+	}
+	return fmt.Sprintf("no replica is left because %s removed or replaced; %s", wereServers(l.Gone), next)
+}
+
+func wereServers(names []string) string {
+	if len(names) == 1 {
+		return "server " + quoteAll(names) + " was"
+	}
+	return "servers " + quoteAll(names) + " were"
+}
+
+func quoteAll(names []string) string {
+	quoted := make([]string, len(names))
+	for i, name := range names {
+		quoted[i] = strconv.Quote(name)
+	}
+	return strings.Join(quoted, ", ")
+}
+
+// Loss returns nil unless the stream is lost for good.
+func (s *Stream) Loss() *Loss {
+	a, m := s.Assignment(), s.c.Meta()
+	if m == nil || !m.QuorumGone(a, s.c.isUp) || a.Plan != nil && s.outlivesPlan(a) {
+		return nil
+	}
+	l := &Loss{Stream: s.Name()}
+	for _, r := range a.Replicas {
+		if m.Departed(r.Server, s.c.isUp) {
+			l.Gone = append(l.Gone, s.c.PeerName(r.Server))
+		}
+	}
+	if !a.GivenUp {
+		for _, r := range m.Survivors(a, s.c.isUp) {
+			l.Survivors = append(l.Survivors, s.c.PeerName(r.Server))
+		}
+	}
+	return l
+}
+
+// outlivesPlan reports whether the group has evidently moved to its new replicas before the old ones were removed.
+func (s *Stream) outlivesPlan(a *meta.Stream) bool {
+	gone := func(server uint64) bool { return server == 0 || s.c.Meta().Departed(server, s.c.isUp) }
+	if !gone(s.leader()) {
+		return true
+	}
+	quorum := func(voters []uint64) bool {
+		left := slices.DeleteFunc(slices.Clone(voters), func(id uint64) bool { return slices.Contains(a.Lost, id) || gone(s.server(id)) })
+		return 2*len(left) > len(voters)
+	}
+	conf := s.status().Conf
+	return quorum(conf.GetVoters()) && (len(conf.GetVotersOutgoing()) == 0 || quorum(conf.GetVotersOutgoing()))
+}
+
+// lossReportAfter is how long a loss must last before it is logged. It covers a server that has not reached its peers
+// yet, and an election among new replicas.
+const lossReportAfter = time.Second
+
+// lossReport logs the loss of one stream once. It belongs to the reconciler's goroutine.
+type lossReport struct {
+	since  time.Time
+	logged bool
+}
+
+func (r *lossReport) update(s *Stream, l *Loss, now time.Time) {
+	switch {
+	case l == nil:
+		*r = lossReport{}
+	case r.since.IsZero():
+		r.since = now
+	case !r.logged && now.Sub(r.since) >= lossReportAfter:
+		r.logged = true
+		s.c.opts.Logger.Error("Stream is lost", "account", s.Account(), "stream", s.Name(), "error", l)
+	}
+}

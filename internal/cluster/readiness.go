@@ -1,0 +1,143 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/planted"
+	"github.com/cleatkv/cleat/internal/replica"
+)
+
+// A rolling restart or replacement moves to the next server as soon as this one is healthy. So this server is healthy
+// only when it again contributes everything that it, or the server that it replaces, contributed to fault tolerance.
+// See docs/adr/0022-health-and-lost-buckets.md.
+
+var (
+	errMetaBehind = errors.New("the server has not caught up with the meta group yet")
+	errMetaSeat   = errors.New("the server does not have its seat in the meta group yet")
+	errNotVoter   = errors.New("its replica here is being rebuilt and does not vote yet")
+	errCatchingUp = errors.New("its replica here is catching up with the leader")
+)
+
+// metaSeatOwed returns an error until this server knows the meta group's current state and holds its seat there.
+func metaSeatOwed(c *Cluster) error {
+	switch {
+	case !c.Clustered() || planted.HealthyTooEarly.On():
+		return nil
+	case !c.reconciler.caughtUp.Load():
+		return errMetaBehind
+	}
+	m, conf, self := c.Meta(), c.metaGroup.status().Conf, c.identity().member
+	joint := len(conf.GetVotersOutgoing()) > 0
+	switch {
+	case slices.Contains(conf.GetLearners(), self) && len(m.Servers()) > meta.VotersMax:
+	case !slices.Contains(conf.GetVoters(), self), joint && !slices.Contains(conf.GetVotersOutgoing(), self):
+		return errMetaSeat
+	}
+	for _, s := range m.AllServers() {
+		if s.Removed && s.Name == c.opts.Name && s.ID != c.id.server &&
+			(slices.Contains(conf.GetVoters(), s.Member) || slices.Contains(conf.GetVotersOutgoing(), s.Member)) {
+			return errMetaSeat
+		}
+	}
+	return nil
+}
+
+// replicaOwed returns an error if the stream lacks a replica that this server is responsible for, although none is
+// assigned to it yet. Only a few streams are healed at a time, so most of a replaced server's streams are in this state.
+//
+// A server is responsible for the replicas of its predecessor with the same name, wherever they are rebuilt. A
+// replacement with a new name is recognized as the server that joined last. The other servers stay healthy, because a
+// load balancer would otherwise drop all of them together.
+func replicaOwed(s *Stream) error {
+	a, m := s.Assignment(), s.c.Meta()
+	if planted.HealthyTooEarly.On() || !s.c.Clustered() {
+		return nil
+	}
+	short, from := missing(a), uint64(0)
+	for _, r := range a.Members() {
+		switch server := m.Server(r.Server); {
+		case server == nil || !server.Removed:
+		case server.Name != s.c.opts.Name:
+			if !s.c.isUp(r.Server) {
+				short, from = max(short, 1), r.Server
+			}
+		case a.Plan == nil && s.c.placer.replacement(a, r.Server) == 0:
+			return errors.New("the replica that this server held before it was replaced cannot be rebuilt: no server satisfies the stream's placement")
+		default:
+			return errors.New("the replica that this server held before it was replaced has not been rebuilt yet")
+		}
+	}
+	if short == 0 || slices.ContainsFunc(m.Servers(), func(o *meta.Server) bool { return o.Member > s.c.identity().member }) {
+		return nil
+	}
+	if free := s.c.placer.free(a, from); len(free) >= short && slices.Contains(free, s.c.id.server) {
+		return fmt.Errorf("it has fewer than %d replicas and has not been rebuilt yet", a.Config.Replicas)
+	}
+	return nil
+}
+
+// voteOwed returns an error until the local replica is a voter that has caught up with its leader.
+func voteOwed(s *Stream, r *replica.Replica) error {
+	a := s.Assignment()
+	adds := func(m meta.Replica) bool { return m.ID == r.ID() }
+	switch {
+	case planted.HealthyTooEarly.On():
+	case a.Plan != nil && slices.ContainsFunc(a.Plan.Add, adds):
+		return errNotVoter
+	case !r.Status().Leading && s.health.catchUp.done.Load() != r:
+		return errCatchingUp
+	}
+	return nil
+}
+
+// catchUp tracks whether a follower has caught up since it started or was last cut off. A follower cannot see its own
+// lag, because Raft caps its commit index at the end of its log, so it asks the leader for a read index.
+type catchUp struct {
+	done   atomic.Pointer[replica.Replica] // the replica that has caught up
+	asking atomic.Bool
+}
+
+// probe requests a read index unless the replica is known to have caught up. It does not block.
+func (c *catchUp) probe(r *replica.Replica) {
+	if r == nil || c.done.Load() == r {
+		return
+	}
+	switch st := r.Status(); {
+	case st.Leading:
+		c.done.Store(r)
+	case st.Leader == 0 || st.Leader == r.ID() || st.CutOff || st.LogOnly || st.Applied < replica.GenesisIndex:
+	case !c.asking.Swap(true):
+		r.ReadIndex(func(err error) {
+			if err == nil {
+				c.done.Store(r)
+			}
+			c.asking.Store(false)
+		})
+	}
+}
+
+// review is called periodically. It invalidates the result if the replica has lost its leader, and retries the probe.
+func (c *catchUp) review(r *replica.Replica) {
+	if r == nil {
+		c.done.Store(nil)
+		return
+	}
+	if st := r.Status(); st.Leader == 0 || st.CutOff {
+		c.done.Store(nil)
+	}
+	c.probe(r)
+}
+
+// Readable reports whether this server has a running replica with a state. Otherwise reads go to another server.
+func (s *Stream) Readable() bool {
+	r := s.rep.Load()
+	if r == nil || s.Machine() == nil {
+		return false
+	}
+	st := r.Status()
+	return st.Stopped == nil && !st.LogOnly && st.Applied >= replica.GenesisIndex
+}
