@@ -1,6 +1,9 @@
 package replica
 
-import "errors"
+import (
+	"errors"
+	"fmt"
+)
 
 var (
 	// ErrNotLeader: definite. This replica does not lead; nothing was proposed.
@@ -23,6 +26,12 @@ var (
 	// ErrLost: the replica has not, or no longer, what it had acknowledged or voted for: its log or
 	// its state begin later or end earlier than they must. Under its raft id it must never speak again.
 	ErrLost = errors.New("replica: it has lost what it held")
+
+	// ErrRolledBack is an ErrLost which proves that the whole disk is older than it should be.
+	ErrRolledBack = fmt.Errorf("%w: its disk was rolled back", ErrLost)
+
+	// ErrLeftBehind is an ErrLost of a member that cannot follow a leader which has a quorum without it.
+	ErrLeftBehind = fmt.Errorf("%w, and the group has continued without it", ErrLost)
 
 	// ErrStateLost: the log is whole, and the state that it goes on from is not there, or is not one that it goes
 	// on from. The replica may be opened log-only.

@@ -199,7 +199,7 @@ func (q *quiescence) wakeMembers() {
 
 // receive handles a message of another member.
 func (s *Shard) receive(r *Replica, m *pb.Message) {
-	if r.failed != nil {
+	if r.failed != nil || !r.guard.screen(m) {
 		return
 	}
 	from := m.GetFrom()

@@ -68,6 +68,19 @@ type Config struct {
 	// LogKept is how many log entries stay for members that are late, see compact.go; 0: keepEntries.
 	LogKept uint64
 
+	// RolledBack says that the disk was restored from a snapshot, so the member may have forgotten votes and
+	// acknowledgements. See rollback.go.
+	RolledBack bool
+
+	// Confirm reports whether the owner's authority agrees that these are the voters. A member that is rolled back, or
+	// is the sole voter, takes part in no election before it does, because its own membership may be outdated. It runs
+	// on the owner's goroutine. Nil confirms everything.
+	Confirm func(voters []uint64) bool
+
+	// MajorityWins decides who stops when a leader lacks an entry that a follower has committed: the follower if set,
+	// otherwise the leader.
+	MajorityWins bool
+
 	// Owner is whatever the opener wants to find again through Replica.Owner.
 	Owner any
 }
@@ -113,6 +126,7 @@ type Replica struct {
 	candidate  // its part in elections
 	retention  // of its log
 	flights    flights
+	guard      // against rolled-back disks
 
 	dirty       bool
 	failed      error
@@ -173,6 +187,8 @@ func (s *Shard) open(cfg Config) (_ *Replica, err error) {
 	hard := st.Hard
 	hard.Commit = max(hard.Commit, at.Index)
 	hard.Term = max(hard.Term, at.Term)
+	r.guard.r, r.guard.newTerm = r, hard.Term+1
+	r.guard.rolledBack.Store(cfg.RolledBack)
 	if planted.VoteForgotten.On() {
 		hard.Vote = 0
 	}
@@ -242,6 +258,7 @@ func (r *Replica) tick() {
 	r.ticks++
 	r.quiescence.considerQuiescing()
 	r.raft.Tick()
+	r.guard.tickGuard()
 	r.candidate.campaignFirst()
 	r.candidate.forgetRemovedLeader()
 	r.candidate.leaveIfCutOff()
@@ -259,7 +276,7 @@ func (r *Replica) step(m *pb.Message) {
 		return
 	}
 	defer r.rescue()
-	if r.cfg.LogOnly && !forLogOnly(m) {
+	if r.cfg.LogOnly && !forLogOnly(m) || r.guard.blocksCampaign(m) {
 		return
 	}
 	if err := r.amnesia(m); err != nil {
@@ -354,8 +371,7 @@ func (r *Replica) amnesia(m *pb.Message) error {
 	if ok && m.GetCommit() <= st.Last {
 		return nil
 	}
-	return fmt.Errorf("%w: it acknowledged log entries up to %d or more, and its log ends at %d; is the disk an older one?",
-		ErrLost, m.GetCommit(), st.Last)
+	return fmt.Errorf("%w: it acknowledged log entry %d, but its log ends at %d", ErrRolledBack, m.GetCommit(), st.Last)
 }
 
 // rescue stops the replica, and no other, if its log failed under Raft's hands. It is deferred by whatever

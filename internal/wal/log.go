@@ -5,6 +5,7 @@ import (
 	"io"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -38,6 +39,10 @@ type Options struct {
 	// OnError is called once, when a write or a sync failed: nothing is written any more and
 	// the server must stop. It must not block.
 	OnError func(error)
+
+	// CheckSynced, if set, is called by the writer after each sync, before anything is acknowledged. An error counts as
+	// a failed sync.
+	CheckSynced func(segment vfs.File) error
 
 	// Stepped leaves the writing to the owner's calls of Step, for simulation: no goroutine
 	// is started.
@@ -76,6 +81,8 @@ type Log struct {
 	w         writer
 	reclaimer reclaimer
 	scrubber  scrubber
+
+	batches atomic.Uint64 // see Batches
 
 	findings []Finding
 	doubt    *DamageError // of groups that are not known
@@ -271,6 +278,10 @@ func (l *Log) trimCache() {
 		q.evict, q.evicted = q.evict[:n], 0
 	}
 }
+
+// Batches is the sequence number of the last durable batch. It never decreases, across restarts too, unless the disk
+// loses synced data.
+func (l *Log) Batches() uint64 { return l.batches.Load() }
 
 // Err is the error that stopped the log, nil while it works.
 func (l *Log) Err() error {

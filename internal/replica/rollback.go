@@ -1,0 +1,242 @@
+package replica
+
+import (
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"sync/atomic"
+
+	"github.com/cleatkv/cleat/internal/wal"
+	pb "go.etcd.io/raft/v3/raftpb"
+)
+
+// Raft assumes that a disk never forgets. A disk that is restored from a snapshot forgets votes and acknowledged
+// entries, and looks intact. The guard stands in front of Raft and limits the harm; see docs/adr/0020-rollbacks.md.
+//
+// A member that is known to be rolled back (Config.RolledBack) neither votes nor follows. It leaves that state in one
+// of two ways:
+//
+//   - A leader keeps its quorum without the member. The member stops with ErrLeftBehind, and is replaced.
+//   - Every other voter sends a pre-vote, which shows its term and the end of its log. Whatever the member has forgotten
+//     is covered by the highest of them, so it may vote for a log that is at least as recent, in a term that none of them
+//     has used. This lets a group resume from its most complete log when most of its disks were restored.
+//
+// A rollback that nobody knows of can elect a leader that lacks committed entries. A follower never acknowledges such
+// a leader, and the leader stops when it is shown the proof.
+
+// leftBehindTicks is how long a leader must last to prove that it has a quorum: Raft deposes one without a quorum
+// within two election timeouts.
+const leftBehindTicks = 2*electionTicks + 2*heartbeatTicks
+
+// conflictContext begins the context of a conflict report; the log index follows. Earlier releases take the report for
+// a response to a heartbeat.
+const conflictContext = 'x'
+
+// guard is the state of these checks. The owner of the replica uses it, except for rolledBack.
+type guard struct {
+	r          *Replica
+	rolledBack atomic.Bool
+
+	// Of a rolled-back member: the voters whose pre-vote has arrived, the most recent of their logs, and the first term
+	// that neither they nor this member has used.
+	heard   []uint64
+	bestLog wal.Position
+	newTerm uint64
+
+	confirmed bool // see Config.Confirm
+	blocked   bool // a campaign was stopped by mayLead
+
+	conflict     wal.Position // the term of a leader that contradicts a committed entry, and the entry's index
+	ignoredTerm  uint64       // of the leader that is being ignored
+	ignoredSince uint64       // tick
+}
+
+// RolledBack reports whether the member still stands back because of Config.RolledBack. Any goroutine may call it.
+func (g *guard) RolledBack() bool { return g.rolledBack.Load() }
+
+// screen reports whether a message from another member may reach Raft.
+func (g *guard) screen(m *pb.Message) bool {
+	switch m.GetType() {
+	case pb.MsgAppResp:
+		return m.GetReject() || g.screenAck(m)
+	case pb.MsgHeartbeatResp:
+		c := m.GetContext()
+		if len(c) != 9 || c[0] != conflictContext {
+			return true
+		}
+		if g.leadsIn(m.GetTerm()) {
+			g.lacksCommitted(m.GetFrom(), binary.LittleEndian.Uint64(c[1:]))
+		}
+		return false
+	case pb.MsgPreVote, pb.MsgVote:
+		return !g.rolledBack.Load() || g.screenCandidate(m)
+	case pb.MsgApp, pb.MsgHeartbeat, pb.MsgSnap, pb.MsgTimeoutNow, pb.MsgReadIndexResp:
+		return g.screenLeader(m)
+	}
+	return true
+}
+
+func (g *guard) leadsIn(term uint64) bool { return g.r.lead == g.r.cfg.ID && g.r.term == term }
+
+// screenAck rejects an acknowledgement beyond the end of the leader's log. Raft would count it for entries that the
+// leader has yet to write, and commit them on one disk.
+func (g *guard) screenAck(m *pb.Message) bool {
+	if m.GetIndex() <= g.r.applied || !g.leadsIn(m.GetTerm()) {
+		return true
+	}
+	if st, _ := g.r.cfg.Log.State(g.r.cfg.Group); m.GetIndex() <= st.Last {
+		return true
+	}
+	g.lacksCommitted(m.GetFrom(), m.GetIndex())
+	return false
+}
+
+// lacksCommitted stops a leader that was shown to lack a committed entry.
+func (g *guard) lacksCommitted(witness, index uint64) {
+	if !g.r.cfg.MajorityWins {
+		g.r.fail(fmt.Errorf("%w: replica %d has committed log entry %d, which this leader lacks; a disk of the group was rolled back",
+			ErrLost, witness, index))
+	}
+}
+
+// screenLeader reports whether the member follows the sender of a leader's message.
+func (g *guard) screenLeader(m *pb.Message) bool {
+	if g.rolledBack.Load() && (m.GetTerm() < g.newTerm || !g.heardAllVoters()) {
+		g.outlast(m, "its disk was rolled back")
+		return false
+	}
+	if index := g.conflictWith(m); index != 0 {
+		if g.r.installing || g.r.appends > 0 {
+			return false // The log is behind Raft's view of it. The leader tries again.
+		}
+		if g.conflict.Term != m.GetTerm() {
+			g.r.cfg.Logger.Error("Leader lacks a committed log entry; a disk was rolled back",
+				"group", g.r.cfg.Name, "leader", m.GetFrom(), "term", m.GetTerm(), "index", index)
+		}
+		g.conflict = wal.Position{Index: index, Term: m.GetTerm()}
+	}
+	if g.conflict.Index == 0 || g.conflict.Term != m.GetTerm() {
+		return true
+	}
+	_ = g.r.raft.ForgetLeader() // It fails for no state of Raft.
+	g.r.shard.mark(g.r)
+	switch {
+	case g.r.cfg.MajorityWins:
+		g.outlast(m, fmt.Sprintf("the leader lacks its committed log entry %d", g.conflict.Index))
+	case soleVoter(g.r.conf, g.r.cfg.ID):
+		// This member has committed entries without the others, so it proves nothing against them.
+		g.confirmed = false
+	default:
+		report := &pb.Message{
+			Type: pb.MsgHeartbeatResp.Enum(), From: &g.r.cfg.ID, To: new(m.GetFrom()), Term: new(m.GetTerm()),
+			Context: binary.LittleEndian.AppendUint64([]byte{conflictContext}, g.conflict.Index),
+		}
+		g.r.shard.out.messages = append(g.r.shard.out.messages, Outgoing{From: g.r, Message: report})
+	}
+	return false
+}
+
+// conflictWith returns the index of a committed entry that an append of a current leader contradicts, or 0. Raft
+// compares nothing below its commit index, and would acknowledge the append.
+func (g *guard) conflictWith(m *pb.Message) uint64 {
+	if m.GetType() != pb.MsgApp {
+		return 0
+	}
+	st := g.r.status.Load()
+	if m.GetIndex() >= st.Committed || m.GetTerm() < g.r.raft.BasicStatus().GetTerm() {
+		return 0
+	}
+	// Logs that agree at an index agree before it, so the last entry that both have decides.
+	at := wal.Position{Index: m.GetIndex(), Term: m.GetLogTerm()}
+	if n := min(uint64(len(m.GetEntries())), st.Committed-at.Index); n > 0 {
+		at = wal.Position{Index: at.Index + n, Term: m.GetEntries()[n-1].GetTerm()}
+	}
+	log, _ := g.r.cfg.Log.State(g.r.cfg.Group)
+	if at.Index < log.Snapshot.Index && at.Term > log.Snapshot.Term { // Compacted, but terms never decrease.
+		return at.Index
+	}
+	if term, err := g.r.cfg.Log.Term(g.r.cfg.Group, at.Index); err == nil && term != at.Term {
+		return at.Index
+	}
+	return 0
+}
+
+// outlast notes a message of a leader that the member ignores, and stops the member once that leader has proved that
+// it has a quorum without it.
+func (g *guard) outlast(m *pb.Message, why string) {
+	if m.GetTerm() != g.ignoredTerm {
+		g.ignoredTerm, g.ignoredSince = m.GetTerm(), g.r.ticks
+	}
+	if g.r.ticks-g.ignoredSince > leftBehindTicks {
+		g.r.fail(fmt.Errorf("%w: %s", ErrLeftBehind, why))
+	}
+}
+
+// screenCandidate reports whether a rolled-back member may consider a request for its vote.
+func (g *guard) screenCandidate(m *pb.Message) bool {
+	log := wal.Position{Index: m.GetIndex(), Term: m.GetLogTerm()}
+	if m.GetType() == pb.MsgPreVote && !slices.Contains(g.heard, m.GetFrom()) {
+		g.heard, g.newTerm = append(g.heard, m.GetFrom()), max(g.newTerm, m.GetTerm())
+		if older(g.bestLog, log) {
+			g.bestLog = log
+		}
+	}
+	if g.heardAllVoters() && m.GetTerm() >= g.newTerm && !older(log, g.bestLog) {
+		return true
+	}
+	if m.GetType() == pb.MsgPreVote && m.GetTerm() <= g.r.term { // The candidate has to learn of the term.
+		refusal := &pb.Message{Type: pb.MsgPreVoteResp.Enum(), From: &g.r.cfg.ID, To: new(m.GetFrom()), Term: new(g.r.term), Reject: new(true)}
+		g.r.shard.out.messages = append(g.r.shard.out.messages, Outgoing{From: g.r, Message: refusal})
+	}
+	return false
+}
+
+// older is Raft's order of logs, by their last entries.
+func older(a, b wal.Position) bool { return a.Term < b.Term || a.Term == b.Term && a.Index < b.Index }
+
+// heardAllVoters reports whether the member is a voter of a confirmed membership, and knows the logs of all the others.
+func (g *guard) heardAllVoters() bool {
+	voters := slices.Concat(g.r.conf.GetVoters(), g.r.conf.GetVotersOutgoing())
+	unheard := func(id uint64) bool { return id != g.r.cfg.ID && !slices.Contains(g.heard, id) }
+	return slices.Contains(voters, g.r.cfg.ID) && !slices.ContainsFunc(voters, unheard) && g.isConfirmed()
+}
+
+func (g *guard) isConfirmed() bool {
+	return g.confirmed || g.r.cfg.Confirm == nil || g.r.cfg.Confirm(slices.Concat(g.r.conf.GetVoters(), g.r.conf.GetVotersOutgoing()))
+}
+
+// mayLead reports whether the member may go beyond a pre-vote.
+func (g *guard) mayLead() bool {
+	if !g.rolledBack.Load() {
+		return !soleVoter(g.r.conf, g.r.cfg.ID) || g.isConfirmed()
+	}
+	st, _ := g.r.cfg.Log.State(g.r.cfg.Group)
+	term, err := g.r.cfg.Log.Term(g.r.cfg.Group, st.Last)
+	return err == nil && g.heardAllVoters() && g.r.raft.BasicStatus().GetTerm()+1 >= g.newTerm &&
+		!older(wal.Position{Index: st.Last, Term: term}, g.bestLog)
+}
+
+// blocksCampaign reports whether a message is a granted pre-vote that must not count. Every campaign that no leader
+// has asked for needs one, even that of a sole voter.
+func (g *guard) blocksCampaign(m *pb.Message) bool {
+	if m.GetType() != pb.MsgPreVoteResp || m.GetReject() {
+		return false
+	}
+	g.blocked = !g.mayLead()
+	return g.blocked
+}
+
+// tickGuard resumes a blocked campaign, and ends the checks that have served their purpose.
+func (g *guard) tickGuard() {
+	if g.r.lead != 0 {
+		g.blocked = false
+		g.confirmed = g.confirmed || g.r.lead == g.r.cfg.ID || len(g.r.conf.GetVoters()) > 1
+	}
+	if g.blocked && g.mayLead() {
+		g.blocked, g.r.candidate.campaignAt = false, g.r.ticks
+	}
+	// An applied entry is durable here, and one of a new term comes after all entries that were ever committed.
+	if g.rolledBack.Load() && g.r.lead != 0 && g.r.appliedTerm >= g.newTerm {
+		g.rolledBack.Store(false)
+	}
+}
