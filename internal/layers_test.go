@@ -41,7 +41,8 @@ const policy = `
 	wal < replica;
 	sys/durable < cluster/repair < cluster;
 	stream, cluster/meta < cluster/consistency < cluster;
-	api, storage < stream/consumer;
+	storage < stream/changelog;
+	api, stream/changelog < stream/consumer;
 	stream/consumer, replica < stream;
 	stream, kv < cluster/quota < cluster;
 	api, storage, replica < cluster/meta < cluster/bootstrap;

@@ -62,6 +62,7 @@ type ConsumerInfo struct {
 	NumRedelivered int                  `json:"num_redelivered"`
 	NumWaiting     int                  `json:"num_waiting"`
 	NumPending     uint64               `json:"num_pending"`
+	NumSkips       uint64               `json:"num_skips,omitempty"` // times that a watcher may have missed changes
 	Cluster        *ClusterInfo         `json:"cluster,omitempty"`
 	PushBound      bool                 `json:"push_bound,omitempty"`
 	Paused         bool                 `json:"paused,omitempty"`

@@ -16,6 +16,8 @@ const (
 	MetadataStorage = "cleat.storage"
 	// MetadataReads set to ReadsStale gives up linearizable default reads.
 	MetadataReads = "cleat.reads"
+	// MetadataResume set to ResumeStrict refuses to resume a watch if changes may be missing.
+	MetadataResume = "cleat.resume"
 
 	// MetadataRestoring marks a stream that is being made of a backup. It has no subjects yet.
 	MetadataRestoring = "cleat.restoring"
@@ -30,6 +32,7 @@ const (
 
 	StorageRocksDB = "rocksdb"
 	ReadsStale     = "stale"
+	ResumeStrict   = "strict"
 )
 
 // Engine names the storage engine that the configuration asks for: "file", "memory" or "rocksdb".
@@ -45,6 +48,9 @@ func (c *StreamConfig) Compressed() bool { return c.Compression != NoCompression
 
 // StaleReads reports whether default reads may be served without asking for the read index.
 func (c *StreamConfig) StaleReads() bool { return c.Metadata[MetadataReads] == ReadsStale }
+
+// StrictResume reports whether a resume that cannot be complete is refused.
+func (c *StreamConfig) StrictResume() bool { return c.Metadata[MetadataResume] == ResumeStrict }
 
 // Restoring reports whether the stream takes in a backup.
 func (c *StreamConfig) Restoring() bool { return c.Metadata[MetadataRestoring] != "" }
@@ -92,6 +98,9 @@ func (c *StreamConfig) checkEngine(bool) *Error {
 	}
 	if v := c.Metadata[MetadataReads]; v != "" && v != ReadsStale {
 		return invalid("metadata %s can not be %q", MetadataReads, v)
+	}
+	if v := c.Metadata[MetadataResume]; v != "" && v != ResumeStrict {
+		return invalid("metadata %s must be %q or absent, not %q", MetadataResume, ResumeStrict, v)
 	}
 	return nil
 }

@@ -190,11 +190,12 @@ func (c consumerCall) whereCreated(cs *cluster.Stream, q *api.ConsumerCreateRequ
 // ordered reports whether a consumer is a watcher's, which the client names at random and replaces at
 // will. Not all clients ask for memory.
 func ordered(cfg *api.ConsumerConfig) bool {
-	return cfg.AckPolicy == api.AckNone && cfg.Replicas == 1 && (cfg.MemoryStorage || delivery.Revives(cfg))
+	return cfg.AckPolicy == api.AckNone && cfg.Replicas == 1 && (cfg.MemoryStorage || delivery.FailsOver(cfg))
 }
 
 // forLeader reports whether only the leader can create a consumer: its log has to know, there is no
-// replica here to read from, its name is that of a replicated one, or consumers have to be counted.
+// replica here to read from, its name is that of a replicated one, or it counts toward a limit of the stream or the
+// account. The server's own limit applies to each server separately.
 func (c consumerCall) forLeader(cs *cluster.Stream, q *api.ConsumerCreateRequest) bool {
 	m := cs.Machine()
 	if m == nil {
@@ -202,7 +203,7 @@ func (c consumerCall) forLeader(cs *cluster.Stream, q *api.ConsumerCreateRequest
 	}
 	cfg := q.Config
 	consumer.Normalize(&cfg, cs.Config())
-	if replicatedIn(&cfg, cs.Config()) || cs.Config().MaxConsumers > 0 || c.limits.MaxConsumers > 0 || c.svc.opts.Limits.MaxConsumers > 0 {
+	if replicatedIn(&cfg, cs.Config()) || cs.Config().MaxConsumers > 0 || c.limits.MaxConsumers > 0 {
 		return true
 	}
 	_, known := m.Consumers().Get(q.Config.Name)

@@ -4,6 +4,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 )
 
 // formatOfLevel is what all servers have to understand before the cluster has api.Level.
@@ -72,3 +73,9 @@ func (s *Service) MetaPeers() (others []*api.PeerInfo, leader string) {
 	}
 	return peerInfos(i.Others), leader
 }
+
+// WatchStats describes the change logs of this server and the skips of its watchers.
+type WatchStats = delivery.WatchStats
+
+// WatchStats returns the current figures.
+func (s *Service) WatchStats() WatchStats { return s.delivery.WatchStats() }

@@ -22,11 +22,13 @@ type Observer interface {
 	Replaced(r storage.Reader)
 }
 
-// Event is one message stored or removed.
+// Event is one message stored, removed from the engine, or withdrawn from the change log.
 type Event struct {
-	Seq     uint64
-	Subject string
-	Removed bool
+	Seq       uint64
+	Subject   string
+	Removed   bool
+	Withdrawn bool   // only on streams with a change log
+	PurgedBy  uint64 // of a withdrawn change; see changelog.Withdrawal
 }
 
 // observers is the set of registered observers, found by subject. Those with the same filters share one audience, so that the
@@ -37,6 +39,8 @@ type observers struct {
 	trie      subject.Trie[*audience]
 	match     subject.Result[*audience] // reused
 	touched   []*audience               // by the change in progress
+
+	changes recorder // feeds the change log, before any observer is called
 }
 
 // audience is the observers of one list of filters.
@@ -135,6 +139,7 @@ func (s *observers) remove(o Observer) {
 
 // tell delivers the events of one change.
 func (s *observers) tell(r storage.Reader, events []Event) {
+	events = s.changes.commit(r, events)
 	if len(s.all) == 0 {
 		return
 	}
@@ -144,6 +149,8 @@ func (s *observers) tell(r storage.Reader, events []Event) {
 			for _, a := range list {
 				if len(a.events) == 0 {
 					s.touched = append(s.touched, a)
+				} else if a.events[len(a.events)-1] == e {
+					continue // The subject matches several filters.
 				}
 				a.events = append(a.events, e)
 			}
@@ -163,6 +170,7 @@ func (s *observers) tell(r storage.Reader, events []Event) {
 
 // replaced tells all observers to recount.
 func (s *observers) replaced(r storage.Reader) {
+	s.changes.reset(r)
 	for o := range s.all { // order: each keeps its own count
 		o.Replaced(r)
 	}

@@ -303,12 +303,14 @@ func (a *apply) store(p *publish, r *Result) error {
 // put appends the message and removes those that it replaces.
 func (p *publish) put(a *apply, msg *storage.Message) (err error) {
 	a.s.events = append(a.s.events, Event{Seq: msg.Seq, Subject: p.name})
+	a.s.observers.changes.store(p, msg)
 	if tx, ok := a.tx.(storage.Overwriter); ok && p.prior.Msgs == 1 && p.rollup == rollupNone && a.set.Config.MaxMsgsPerSubject == 1 {
 		a.s.events = append(a.s.events, Event{Seq: p.prior.Last, Subject: p.name, Removed: true})
 		err = tx.Overwrite(*msg)
 	} else if err = a.tx.Append(*msg); err == nil {
 		err = a.makeRoom(p, msg.Seq)
 	}
+	a.s.observers.changes.stored()
 	if err != nil {
 		return fmt.Errorf("stream: store message %d: %w", msg.Seq, err)
 	}

@@ -16,9 +16,15 @@ func (a *apply) remove(seq uint64, subj string) error {
 		return fmt.Errorf("stream: remove message %d: %w", seq, err)
 	}
 	if ok {
-		a.s.events = append(a.s.events, Event{Seq: seq, Subject: subj, Removed: true})
+		a.removed(seq, subj)
 	}
 	return nil
+}
+
+// removed records a removal for the observers and the change log.
+func (a *apply) removed(seq uint64, subj string) {
+	a.s.events = append(a.s.events, Event{Seq: seq, Subject: subj, Removed: true})
+	a.s.observers.changes.remove(a.tx, seq, subj)
 }
 
 // removeSeqs removes messages of one subject.
@@ -158,7 +164,7 @@ func (a *apply) delete(d Delete, r *Result) error {
 		if _, err := a.tx.Erase(seq); err != nil {
 			return fmt.Errorf("stream: erase message %d: %w", seq, err)
 		}
-		a.s.events = append(a.s.events, Event{Seq: seq, Subject: subj, Removed: true})
+		a.removed(seq, subj)
 		return nil
 	}
 	return a.remove(seq, subj)
@@ -179,6 +185,8 @@ func (a *apply) purge(p Purge, r *Result) (err error) {
 	if r.Err != nil || p.Filter != "" && !subject.Valid(p.Filter) {
 		return nil
 	}
+	a.s.observers.changes.purge(a.tx, p.Filter)
+	defer a.s.observers.changes.purged()
 	if p.Most > 0 {
 		r.Purged, r.Rest, err = a.purgeSome(p)
 		return err

@@ -57,6 +57,7 @@ var Protections = []Protection{
 	{FormatIncarnations, "stream ids that keep a restored disk from serving another stream's data"},
 	{FormatMembership, "quorum checks on server removal that are decided by the meta group"},
 	{FormatLogTime, "TTLs that survive a clock correction and a failover, and compare-and-swap that never sees an expired key"},
+	{FormatChangeLog, "failover of pull watchers, and strict resumes of watches"},
 	{FormatAdmission, "limits that hold for concurrent requests"},
 	{FormatConsumers, "atomic transactions on mirrors, and interest streams that keep a message after its last delivery attempt"},
 }
@@ -65,6 +66,8 @@ var Protections = []Protection{
 func FormatOf(cfg *api.StreamConfig) int {
 	elsewhere := func(o *api.StreamSource) bool { return !o.Here() }
 	switch {
+	case cfg.StrictResume():
+		return FormatChangeLog
 	case cfg.AllowMsgSchedules, cfg.AllowBatchPublish:
 		return FormatSchedules
 	case slices.ContainsFunc(cfg.Origins(), elsewhere), cfg.AllowMsgCounter && len(cfg.Sources) > 0:

@@ -76,6 +76,7 @@ func (c *Consumer) onNext(m *broker.Msg) {
 		m.Respond([]byte("NATS/1.0 400 Bad Request - "+refused+"\r\n\r\n"), nil)
 		return
 	}
+	c.trackPull(&p, m.Origin() != "")
 	if m.Origin() != "" && !c.set.account.Interest(p.Reply, "") {
 		c.pullLater(p)
 		return

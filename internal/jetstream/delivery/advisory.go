@@ -17,6 +17,8 @@ type notice struct {
 	Action      string     `json:"action,omitempty"`
 	ConsumerSeq uint64     `json:"consumer_seq,omitempty"`
 	StreamSeq   uint64     `json:"stream_seq,omitempty"`
+	FirstSeq    uint64     `json:"first_seq,omitempty"`
+	LastSeq     uint64     `json:"last_seq,omitempty"`
 	Deliveries  int        `json:"deliveries,omitempty"`
 	Reason      string     `json:"reason,omitempty"`
 	Group       string     `json:"group,omitempty"`

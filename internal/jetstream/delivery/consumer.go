@@ -38,6 +38,7 @@ type Consumer struct {
 	subs    []*broker.Sub
 	flowSub *broker.Sub
 	unwatch func()
+	puller  puller
 
 	// The rest belongs to the worker that runs the consumer.
 	pause       time.Duration // how long it last waited for a slow client
@@ -65,9 +66,12 @@ func (c *Consumer) Changed(r storage.Reader, events []stream.Event) {
 	wake := false
 	c.mu.Lock()
 	for _, e := range events {
-		if e.Removed {
+		switch {
+		case e.Removed:
 			c.machine.Removed(r, e.Seq, e.Subject)
-		} else {
+		case e.Withdrawn:
+			c.machine.Withdrawn(e.Seq, e.PurgedBy)
+		default:
 			wake = c.machine.Stored(e.Seq)
 		}
 	}
@@ -113,7 +117,13 @@ func (c *Consumer) run(w *worker) (again bool) {
 	if did.askFlow {
 		c.listenForFlow()
 	}
+	if t.Gap != (consumer.Gap{}) {
+		c.set.reportSkip(&w.out, c.name, t.Gap)
+	}
 	c.send(&w.out, t)
+	if t.Messages() > 0 {
+		c.trackDelivery()
+	}
 	c.propose()
 	switch {
 	case t.Err != nil:

@@ -7,7 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/planted"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
@@ -41,9 +41,10 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 	if s.full(accountMax) {
 		return nil, api.ErrMaximumConsumers
 	}
-	c, info := s.beginLocal(source, now, func(r storage.Reader) consumer.Spec {
-		spec := consumer.Spec{Config: cfg, Start: consumer.StartOf(r, &cfg)}
-		if consumer.HoldsFirst(&cfg) {
+	log := s.changeLog(source)
+	var refused *api.Error
+	c, info := s.beginLocal(source, now, func(r storage.Reader) (spec consumer.Spec) {
+		if spec, refused = s.planStart(r, log, &cfg); refused == nil && consumer.HoldsFirst(&cfg) {
 			spec.First = source.Freeze()
 		}
 		return spec
@@ -54,7 +55,11 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 		}
 		return nil, api.ErrConsumerNameInUse
 	}
-	s.svc.revival.began(c, &cfg, false)
+	if refused != nil {
+		s.remove(c, "") // It is still held, so it has delivered nothing.
+		return nil, refused
+	}
+	s.svc.failover.created(c, &cfg)
 	s.adviseAction(c.name, "CREATED", "create")
 	return info, nil
 }
@@ -62,6 +67,7 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 // beginLocal makes an ephemeral consumer of a configuration, and of what the spec says beside it.
 func (s *Set) beginLocal(source *stream.Stream, now int64, spec func(storage.Reader) consumer.Spec, cfg *api.ConsumerConfig) (*Consumer, *api.ConsumerInfo) {
 	c := &Consumer{set: s, source: source, name: cfg.Name, created: now, watches: cfg.DeliverSubject != "" && cfg.AckPolicy == api.AckNone}
+	c.puller.failsOver = cfg.DeliverSubject == "" && FailsOver(cfg)
 	var info *api.ConsumerInfo
 	if !s.begin(c, cfg, func(r storage.Reader) *consumer.Consumer {
 		what := spec(r)
@@ -74,20 +80,6 @@ func (s *Set) beginLocal(source *stream.Stream, now int64, spec func(storage.Rea
 		return nil, nil
 	}
 	return c, info
-}
-
-// revive makes a consumer again that another server had, unless its name is taken meanwhile. See revival.
-func (s *Set) revive(source *stream.Stream, w *watch) {
-	spec := func(r storage.Reader) consumer.Spec {
-		if planted.WatchSkips.On() {
-			w.Delivered.Stream = r.State().LastSeq
-		}
-		return consumer.Spec{Config: w.Config, Start: w.Start, Delivered: w.Delivered}
-	}
-	if c, _ := s.beginLocal(source, s.sched.clock.now(), spec, &w.Config); c != nil {
-		s.svc.revival.began(c, &w.Config, true)
-		c.wake()
-	}
 }
 
 func (s *Set) updateLocal(c *Consumer, cfg *api.ConsumerConfig) (*api.ConsumerInfo, *api.Error) {
@@ -149,6 +141,9 @@ func (s *Set) CreateReplicated(q *api.ConsumerCreateRequest, accountMax int, ans
 	c := s.Get(name)
 	existed := c != nil
 	switch {
+	case consumer.FiltersCross(&q.Config) && !s.svc.opts.Understands(meta.FormatChangeLog):
+		answer(nil, api.ErrFiltersOverlap) // A leader of an earlier release would count some messages twice.
+		return
 	case existed && !c.replicated:
 		answer(nil, api.ErrConsumerNameInUse)
 		return

@@ -27,16 +27,19 @@ type group struct {
 	config  api.StreamConfig
 	machine *stream.Stream
 	index   uint64
-	turns   chan func() // of the owner
+	skew    time.Duration // added to the stamps of commands
+	turns   chan func()   // of the owner
 }
 
 // bucket runs the consumers of an empty bucket.
-func bucket(t testing.TB) *group {
+func bucket(t testing.TB) *group { return bucketWith(t, 0) }
+
+func bucketWith(t testing.TB, changeLogBytes int64) *group {
 	b := broker.New()
 	g := &group{t: t, account: b.Account("$G"), turns: make(chan func(), 1<<16)}
 	g.service = New(Options{
 		Logger: slog.New(slog.DiscardHandler), Advisories: &advisory.Publisher{Broker: b}, Understands: func(int) bool { return true },
-		CheckLevel: func(*broker.Msg) *api.Error { return nil },
+		CheckLevel: func(*broker.Msg) *api.Error { return nil }, ChangeLogBytes: changeLogBytes,
 	})
 	var refused *api.Error
 	g.config, refused = (api.StreamConfig{Name: "KV_b", Subjects: []string{"$KV.b.>"}, MaxMsgsPerSubject: 1}).Normalize(false)
@@ -70,7 +73,7 @@ func bucket(t testing.TB) *group {
 func (g *group) entry(commands [][]byte, heard func(results []any)) {
 	g.turns <- func() {
 		g.index++
-		results, err := g.machine.Apply(replica.Entry{Index: g.index, Term: 1}, time.Now().UnixNano(), commands)
+		results, err := g.machine.Apply(replica.Entry{Index: g.index, Term: 1}, time.Now().Add(g.skew).UnixNano(), commands)
 		if err != nil {
 			g.t.Errorf("entry %d: %v", g.index, err)
 			return

@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -18,6 +19,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/stream/changelog"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
@@ -28,6 +30,9 @@ type Options struct {
 	Domain     string       // "" for none
 	Consumers  int          // of a stream at most, where neither it nor its account has a limit; not above 0: any number
 	WallClock  func() int64 // in Unix nanoseconds; nil: the machine's
+
+	// ChangeLogBytes bounds the memory of all change logs; 0: changelog.DefaultBytes.
+	ChangeLogBytes int64
 
 	// CheckLevel refuses a message whose sender asks for more than the cluster can do.
 	CheckLevel func(*broker.Msg) *api.Error
@@ -63,9 +68,11 @@ type Host interface {
 
 // Service has the consumers of all streams.
 type Service struct {
-	opts    Options
-	sched   *scheduler
-	revival *revival // nil before the service is started
+	opts     Options
+	sched    *scheduler
+	failover *failover // nil before the service is started
+	budget   *changelog.Budget
+	skips    atomic.Uint64
 
 	mu   sync.RWMutex
 	sets map[Group]*Set
@@ -73,21 +80,21 @@ type Service struct {
 
 // New makes the service. Its workers run until Close.
 func New(o Options) *Service {
-	return &Service{opts: o, sched: newScheduler(runtime.GOMAXPROCS(0), o.WallClock), sets: make(map[Group]*Set)}
+	return &Service{opts: o, sched: newScheduler(runtime.GOMAXPROCS(0), o.WallClock), budget: newBudget(o.ChangeLogBytes), sets: make(map[Group]*Set)}
 }
 
 // Attach has the servers of a cluster tell each other of watchers. It must be called before the cluster is started.
 func (s *Service) Attach(c *cluster.Cluster) {
-	s.revival = newRevival(s, c)
-	s.revival.attach()
+	s.failover = newFailover(s, c)
+	s.failover.attach()
 }
 
 // Start begins to bring back the watchers that there were when the server stopped.
 func (s *Service) Start(c *cluster.Cluster) {
-	if s.revival == nil {
-		s.revival = newRevival(s, c)
+	if s.failover == nil {
+		s.failover = newFailover(s, c)
 	}
-	s.revival.start()
+	s.failover.start()
 }
 
 // Open runs the consumers of a stream, until the set is stopped.
@@ -96,6 +103,7 @@ func (s *Service) Open(g Group, a *broker.Account, h Host) *Set {
 	s.mu.Lock()
 	s.sets[g] = set
 	s.mu.Unlock()
+	set.trackReplica()
 	set.followSoon()
 	return set
 }
@@ -116,7 +124,7 @@ func (s *Service) forget(g Group) {
 // Drain tells those who wait for messages that the server goes. It is for the time before their
 // connections are closed; nothing is delivered to consumers afterwards.
 func (s *Service) Drain() {
-	s.revival.save(time.Now(), true)
+	s.failover.save(time.Now(), true)
 	s.mu.RLock()
 	var sets []*Set
 	for _, set := range s.sets { // order: each is independent
@@ -130,8 +138,8 @@ func (s *Service) Drain() {
 
 // Leave ends the talk with other servers, before the streams are stopped: they are not to take the watchers for ended.
 func (s *Service) Leave() {
-	if s.revival != nil {
-		s.revival.close()
+	if s.failover != nil {
+		s.failover.close()
 	}
 }
 

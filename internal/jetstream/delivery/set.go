@@ -46,6 +46,8 @@ type Set struct {
 		prompt      []runner
 	}
 
+	changes bucketLog
+
 	// recent shares what is loaded near the end of the stream: a message that a hundred
 	// watchers are waiting for is read once.
 	recent [recentMsgs]atomic.Pointer[storage.Message]
@@ -63,6 +65,7 @@ func newSet(s *Service, g Group, a *broker.Account, h Host) *Set {
 // Updated is called when the configuration may have changed. A local replica may have come or gone; who followed one that has
 // gone must look for another server.
 func (s *Set) Updated() {
+	s.trackReplica()
 	now := s.group.Machine()
 	for _, c := range s.List() {
 		if c.source != now {
@@ -80,6 +83,7 @@ func (s *Set) Stop() {
 	s.svc.forget(s.group)
 	had := s.List()
 	s.end(consumer.EndDeleted)
+	s.changes.close()
 	if s.group.Gone() {
 		for _, c := range had {
 			s.adviseAction(c.name, "DELETED", "delete")
@@ -139,6 +143,7 @@ func (s *Set) wakeLater(c *Consumer) {
 
 // Applied runs after a change of the stream, and before its writers are answered.
 func (s *Set) Applied() {
+	s.trackReplica()
 	s.wakes.Lock()
 	list := s.wakes.list
 	s.wakes.list, s.wakes.spare = s.wakes.spare, nil
@@ -228,7 +233,7 @@ func (s *Set) remove(c *Consumer, status string) {
 	if had {
 		var out broker.Batch
 		c.end(&out, status)
-		s.svc.revival.ended(c, status)
+		s.svc.failover.removed(c, status)
 		out.Flush()
 	}
 }

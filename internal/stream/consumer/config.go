@@ -261,11 +261,21 @@ func checkFilters(cfg *api.ConsumerConfig, _ *api.StreamConfig, _ Limits) *api.E
 			return api.ErrEmptyFilter
 		case !subject.Valid(f):
 			return api.ErrInvalidConfig.With("consumer filter subject is not a valid subject")
-		case overlap(cfg.FilterSubjects[:i], []string{f}):
-			return api.ErrFiltersOverlap
+		case slices.ContainsFunc(cfg.FilterSubjects[:i], func(g string) bool { return subject.Subset(f, g) || subject.Subset(g, f) }):
+			return api.ErrFiltersOverlap // A partial overlap is allowed; a message is delivered once.
 		}
 	}
 	return nil
+}
+
+// FiltersCross reports whether some subject matches more than one of the consumer's filters.
+func FiltersCross(cfg *api.ConsumerConfig) bool {
+	for i := range cfg.FilterSubjects {
+		if overlap(cfg.FilterSubjects[:i], cfg.FilterSubjects[i:i+1]) {
+			return true
+		}
+	}
+	return false
 }
 
 func checkStart(cfg *api.ConsumerConfig, _ *api.StreamConfig, _ Limits) *api.Error {

@@ -20,6 +20,8 @@ type Spec struct {
 	// First, if not nil, is what the stream holds now. The consumer delivers from it what there is to be
 	// delivered so far, and releases it: see first.
 	First storage.Frozen
+	// Window, if it has a log, makes the consumer a watcher that also receives superseded revisions.
+	Window Window
 }
 
 // Consumer is the machine of one consumer, on the server that delivers for it. It has no lock: its
@@ -79,7 +81,11 @@ func New(r storage.Reader, spec Spec, acks *Acks, now int64) *Consumer {
 		}
 	}
 	at := max(spec.Start.Seq, c.acks.Delivered().Stream+1)
-	c.source.cursor = newCursor(r, Filters(&c.cfg), at, spec.Start.Snap)
+	if spec.Window.Log != nil {
+		c.source.follow(r, &spec.Window, Cursor{filters: Filters(&c.cfg), next: max(at, 1), snap: spec.Start.Snap})
+	} else {
+		c.source.cursor = newCursor(r, Filters(&c.cfg), at, spec.Start.Snap)
+	}
 	if spec.First != nil {
 		if h, ok := spec.First.(storage.HeaderReader); ok && c.cfg.HeadersOnly {
 			h.HeadersOnly() // An update of the configuration lets go of it.
@@ -117,8 +123,13 @@ func Filters(cfg *api.ConsumerConfig) []string {
 func (c *Consumer) Name() string                { return c.name }
 func (c *Consumer) Config() *api.ConsumerConfig { return &c.cfg }
 
-// Progress is where the consumer began, and how far it has come.
-func (c *Consumer) Progress() (Start, Mark) { return c.start, c.acks.Delivered() }
+// Progress returns where the consumer started and its last delivery. Messages that it has passed over count as
+// delivered.
+func (c *Consumer) Progress() (Start, Mark) {
+	at := c.acks.Delivered()
+	at.Stream = max(at.Stream, c.source.position()-1)
+	return c.start, at
+}
 
 // Delivered reports whether a message has been delivered, or was passed.
 func (c *Consumer) Delivered(seq uint64) bool { return seq <= c.acks.Delivered().Stream }
@@ -130,13 +141,13 @@ func (c *Consumer) Pending() uint64   { return c.source.pending() }
 // Stored tells of a new message of the stream whose subject matches a filter, and returns whether
 // a turn would do something about it.
 func (c *Consumer) Stored(seq uint64) (wake bool) {
-	c.source.cursor.Stored(seq)
+	c.source.stored(seq)
 	return c.wanted()
 }
 
 // Removed tells of a message that is gone, see Cursor.Removed; Settle ends the change.
 func (c *Consumer) Removed(r storage.Reader, seq uint64, subject string) {
-	c.source.cursor.Removed(r, seq, subject)
+	c.source.removed(r, seq, subject)
 	if c.cfg.AckPolicy != api.AckNone {
 		c.acks.Forget(seq)
 	}
@@ -145,7 +156,7 @@ func (c *Consumer) Removed(r storage.Reader, seq uint64, subject string) {
 func (c *Consumer) Settle() { c.source.cursor.Settle() }
 
 // Recount recomputes everything that depends on the stream's messages.
-func (c *Consumer) Recount(r storage.Reader) { c.source.cursor.Recount(r) }
+func (c *Consumer) Recount(r storage.Reader) { c.source.replaced(r) }
 
 // wanted reports whether there is somebody to deliver to.
 func (c *Consumer) wanted() bool { return c.bound || c.pulls.len() > 0 }
@@ -160,11 +171,13 @@ func (c *Consumer) Run(t *Turn) (more bool) {
 		return false
 	}
 	more = c.run(t)
+	c.source.seekFeed(t.Reader) // The position must not leave the window before the next pending change does.
 	if err := c.source.readable(t); err != nil {
 		t.silence(err)
 		return false
 	}
 	c.source.settle(t.Reader, t.Now)
+	t.Gap = c.source.takeGap()
 	return more
 }
 
@@ -194,7 +207,7 @@ func (c *Consumer) run(t *Turn) (more bool) {
 	}
 	c.peeked = false
 	if t.room() {
-		c.source.cursor.SkipTo(t.Reader.State().LastSeq)
+		c.source.skipTo(t.Reader.State().LastSeq)
 		c.beat(t)
 		return false
 	}
@@ -371,8 +384,7 @@ func (c *Consumer) Pause(until *time.Time) { c.cfg.PauseUntil = until }
 func (c *Consumer) Update(r storage.Reader, cfg api.ConsumerConfig) {
 	c.cfg, c.deliverTo = cfg, cfg.DeliverAddress()
 	c.acks.setRule(ruleOf(&cfg))
-	c.source.thaw(r)
-	c.source.cursor.setFilters(r, Filters(&cfg))
+	c.source.setFilters(r, Filters(&cfg))
 	c.bound = false // The deliver subject may be another one; the next turn looks.
 	c.pulls.max = cfg.MaxWaiting
 }
@@ -402,8 +414,7 @@ func (c *Consumer) ResetPoint(r storage.Reader, seq uint64) (uint64, *api.Error)
 // Reset starts over at a stream sequence.
 func (c *Consumer) Reset(r storage.Reader, seq uint64) {
 	c.acks.Reset(seq)
-	c.source.release()
-	c.source.cursor = newCursor(r, c.source.cursor.filters, seq, c.start.Snap)
+	c.source.reset(r, seq, c.start.Snap)
 	c.flow.renew()
 }
 
@@ -421,6 +432,7 @@ func (c *Consumer) Info(now int64) *api.ConsumerInfo {
 		NumRedelivered: c.acks.Redelivered(),
 		NumWaiting:     c.pulls.len(),
 		NumPending:     c.source.pending(),
+		NumSkips:       c.source.skips(),
 		PushBound:      c.bound,
 		TimeStamp:      time.Unix(0, now).UTC(),
 		PriorityGroups: c.pins.describe(&c.cfg),

@@ -27,6 +27,7 @@ type Cursor struct {
 	filters []string
 	next    uint64 // next stream sequence to look at
 	snap    uint64 // see above; 0: no such part, or already past it
+	end     uint64 // messages from this sequence on belong to a feed; 0: no bound
 	pending uint64 // messages at or above next that are to be delivered
 
 	// hint is the sequence of the next message if that is already known, else 0. A consumer
@@ -206,7 +207,7 @@ func (c *Cursor) Stored(seq uint64) {
 // Removed tells that a message whose subject matches a filter is gone. r must show the stream
 // without it, and without whatever else is removed by the same change; Settle ends the change.
 func (c *Cursor) Removed(r storage.Reader, seq uint64, subject string) {
-	if seq < c.next {
+	if seq < c.next || c.end != 0 && seq >= c.end {
 		return
 	}
 	if c.hint == seq {
@@ -246,11 +247,19 @@ func (c *Cursor) Settle() {
 // Recount recomputes the number of pending messages, for when the stream was replaced as a whole.
 func (c *Cursor) Recount(r storage.Reader) {
 	c.hint, c.plan = 0, nil
-	st := r.State()
-	if st.LastSeq < c.next {
+	last := r.State().LastSeq
+	if last < c.next || c.end != 0 && c.end <= c.next {
 		c.pending = 0
 		return
 	}
+	c.count(r)
+	if c.end != 0 && c.end <= last {
+		c.pending -= min(c.pending, r.Count(c.filters, c.end, false))
+	}
+}
+
+// count computes pending without regard to end.
+func (c *Cursor) count(r storage.Reader) {
 	if c.snap == 0 || c.next > c.snap {
 		c.snap = 0
 		c.pending = r.Count(c.filters, c.next, false)

@@ -38,21 +38,96 @@ func HoldsFirst(cfg *api.ConsumerConfig) bool {
 	return cfg.DeliverPolicy != api.DeliverLastPerSubject || len(cfg.FilterSubjects) > 1 || subject.HasWildcard(cmp.Or(cfg.FilterSubject, ">"))
 }
 
-// source is where a consumer's messages come from: first what it holds, and then the stream as it is.
+// source yields a consumer's messages: the frozen initial view, then the engine, then a watcher's change log.
 type source struct {
-	first  *first // nil: everything that it held was delivered
+	first  *first // nil: there is no frozen view, or it has been delivered
 	cursor Cursor
+	feed   *feed // nil: the cursor serves everything
+}
+
+// stored reports a new message that matches a filter.
+func (s *source) stored(seq uint64) {
+	if s.feed != nil {
+		s.feed.stored(seq)
+	} else {
+		s.cursor.Stored(seq)
+	}
+}
+
+// removed reports that a matching message has left the engine.
+func (s *source) removed(r storage.Reader, seq uint64, subject string) {
+	before := s.cursor.pending
+	s.cursor.Removed(r, seq, subject)
+	if s.feed != nil && s.cursor.pending < before {
+		s.lose()
+	}
+}
+
+// replaced recounts after a snapshot, which also empties the change log.
+func (s *source) replaced(r storage.Reader) {
+	f, end := s.feed, r.State().LastSeq+1
+	if f == nil {
+		s.cursor.Recount(r)
+		return
+	}
+	if f.pending == 0 {
+		f.next = max(f.next, f.log.GapFrom())
+	}
+	from := f.next
+	if s.cursor.pending > 0 {
+		from = s.cursor.next
+	}
+	next := f.next
+	s.leaveWindow(r, !intact(r, from, end))
+	f.next = max(f.next, next)
+}
+
+// skipTo moves a source with nothing pending past last, the stream's last sequence.
+func (s *source) skipTo(last uint64) {
+	if f := s.feed; f == nil {
+		s.cursor.SkipTo(last)
+	} else if f.pending == 0 {
+		f.next = max(f.next, last+1)
+	}
+}
+
+// setFilters changes the filters for the messages from the current position on.
+func (s *source) setFilters(r storage.Reader, filters []string) {
+	s.thaw(r)
+	f := s.feed
+	if f == nil {
+		s.cursor.setFilters(r, filters)
+		return
+	}
+	if s.cursor.pending == 0 {
+		s.cursor.next = s.cursor.end
+		s.skipTo(r.State().LastSeq)
+	}
+	s.cursor.setFilters(r, filters)
+	f.selector.Filters = filters
+	s.countFeed(r)
+}
+
+// reset starts over at a sequence, with the messages that the engine has.
+func (s *source) reset(r storage.Reader, seq, snap uint64) {
+	s.release()
+	s.cursor = Cursor{filters: s.cursor.filters, next: max(seq, 1), snap: snap}
+	if f := s.feed; f != nil {
+		s.cursor.end = r.State().LastSeq + 1
+		f.next, f.pending, f.catchingUp = max(seq, s.cursor.end), 0, false
+	}
+	s.cursor.Recount(r)
 }
 
 // hold has the messages of held come first, and then what was stored since. It is called before anything is delivered.
 func (s *source) hold(held storage.Frozen, now int64) {
-	from, end := s.cursor.next, held.State().LastSeq+1
+	from, end := s.cursor.next, cmp.Or(s.cursor.end, held.State().LastSeq+1)
 	if from >= end || s.cursor.pending == 0 {
 		held.Release()
 		return
 	}
 	s.first = &first{held: held, cursor: s.cursor, expiry: now + int64(firstMax)}
-	s.cursor = Cursor{filters: s.cursor.filters, next: end}
+	s.cursor = Cursor{filters: s.cursor.filters, next: end, end: s.cursor.end}
 }
 
 // release lets go of what is held.
@@ -63,11 +138,19 @@ func (s *source) release() {
 	}
 }
 
-// thaw goes on with the stream as it is now.
+// thaw releases the frozen view and continues with the stream as it is now.
 func (s *source) thaw(r storage.Reader) {
-	if s.first != nil {
-		s.cursor = newCursor(r, s.cursor.filters, s.first.cursor.next, s.first.cursor.snap)
-		s.release()
+	if s.first == nil {
+		return
+	}
+	before := s.first.cursor.pending + s.cursor.pending
+	s.cursor = Cursor{filters: s.cursor.filters, next: s.first.cursor.next, snap: s.first.cursor.snap, end: s.cursor.end}
+	s.cursor.Recount(r)
+	s.release()
+	if s.feed != nil {
+		if s.feed.catchingUp = true; s.cursor.pending < before {
+			s.lose()
+		}
 	}
 }
 
@@ -84,27 +167,38 @@ func (s *source) settle(r storage.Reader, now int64) {
 
 // pending is the number of messages still to come, as things stand.
 func (s *source) pending() uint64 {
+	n := s.cursor.Pending()
 	if s.first != nil {
-		return s.first.cursor.Pending() + s.cursor.Pending()
+		n += s.first.cursor.Pending()
 	}
-	return s.cursor.Pending()
+	if s.feed != nil {
+		n += s.feed.pending
+	}
+	return n
 }
 
 // position is the next stream sequence to look at.
 func (s *source) position() uint64 {
-	if s.first != nil {
+	switch {
+	case s.first != nil:
 		return s.first.cursor.Position()
+	case s.feed != nil && s.cursor.Pending() == 0:
+		return s.feed.next
 	}
 	return s.cursor.Position()
 }
 
 // advance moves past a message that was found.
 func (s *source) advance(seq uint64) {
-	if s.first == nil || s.first.cursor.Pending() == 0 {
+	switch {
+	case s.first != nil && s.first.cursor.Pending() > 0:
+		s.first.cursor.Advance(seq)
+	case s.feed != nil && s.cursor.Pending() == 0:
+		s.feed.next = seq + 1
+		s.feed.pending--
+	default:
 		s.cursor.Advance(seq)
-		return
 	}
-	s.first.cursor.Advance(seq)
 }
 
 // readable tells what keeps the stream, or what is held of it, from being read.
@@ -122,6 +216,22 @@ func (s *source) find(t *Turn, into *storage.Message) bool {
 	if s.first != nil && s.first.find(t, into) {
 		return true
 	}
+	if s.findStored(t, into) {
+		return true
+	}
+	if s.feed == nil || t.Err != nil {
+		return false
+	}
+	if m, ok := s.seekFeed(t.Reader); ok {
+		*into = m
+		return true
+	}
+	t.ahead, t.behind = t.ahead[:0], 0 // The cursor may have taken over; the read-ahead may be from the frozen view.
+	return s.findStored(t, into)
+}
+
+// findStored loads the cursor's next message.
+func (s *source) findStored(t *Turn, into *storage.Message) bool {
 	for t.Err == nil && s.cursor.Pending() > 0 {
 		m := t.next(t.Reader, &s.cursor)
 		if m == nil {

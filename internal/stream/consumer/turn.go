@@ -18,6 +18,7 @@ type Turn struct {
 	BytesMax int   // stop after the message that makes it that many bytes
 
 	Out []Out // appended to
+	Gap Gap   // revisions that a watcher skips; it precedes Out
 	Err error // the stream could not be read: nothing may be concluded from what was not delivered
 
 	msgs  int
@@ -77,7 +78,7 @@ func (t *Turn) Reset(now int64) {
 	t.Out = t.Out[:0]
 	clear(t.ahead)
 	t.ahead, t.behind = t.ahead[:0], 0
-	t.Now, t.Err, t.msgs, t.bytes = now, nil, 0, 0
+	t.Now, t.Gap, t.Err, t.msgs, t.bytes = now, Gap{}, nil, 0, 0
 }
 
 func (t *Turn) load(r storage.Reader, seq uint64) (storage.Message, error) {

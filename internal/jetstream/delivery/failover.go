@@ -1,0 +1,437 @@
+package delivery
+
+import (
+	"encoding/json"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
+)
+
+// failover recreates the consumers of watchers after their server is lost.
+//
+// A watcher's consumer lives in the memory of one server. Its client would notice the loss only through missed
+// heartbeats, which takes some clients a minute. Each server therefore announces its watchers to the stream's other
+// replicas and saves them in a file for its own restart. When a server is lost, its watchers are recreated once their
+// clients are subscribed again: by the client's new server if that has a replica, otherwise by the stream's leader.
+// The leader may have started after the announcement, so the other servers pass lost watchers on to it.
+//
+// The announced position may be stale. If nothing was delivered since, the new consumer continues exactly where the
+// client is. Otherwise its first delivery has a consumer sequence that the client does not expect, so the client
+// discards it and resumes after the last revision that it has seen. Only ordered consumers (NATS ADR-17) behave this
+// way, and only they fail over. Pull watchers need more; see failover_pull.go.
+type failover struct {
+	svc       *Service
+	cluster   *cluster.Cluster
+	reachable func(server uint64) bool
+
+	mu        sync.Mutex
+	young     []*Consumer            // local watchers that are announced after announceAfter, oldest first
+	urgent    []*Consumer            // local watchers that are announced immediately
+	announced map[*Consumer]struct{} // local watchers that the peers know
+	ended     []endedWatcher         // not yet reported to the peers
+	syncTo    []uint64               // peers that need all local watchers
+	syncFrom  []uint64               // peers to ask for all of theirs
+	remote    map[watcherKey]*remoteWatcher
+	lost      int // entries of remote that have no server
+
+	dirty      bool // announced has changed since the file was written
+	finalSaved bool // the file is not written again
+	saveAt     time.Time
+
+	wake     chan struct{} // for run
+	wakeSave chan struct{} // for saveLoop
+	done     chan struct{}
+	group    sync.WaitGroup
+}
+
+// endedWatcher is a local watcher that no longer exists.
+type endedWatcher struct {
+	consumer *Consumer
+	lost     bool // this server cannot deliver to it any more, but its client is still there
+}
+
+type watcherKey struct{ account, stream, name string }
+
+// remoteWatcher is a watcher of another server, or of this server before it restarted.
+type remoteWatcher struct {
+	watcherState
+	server   uint64
+	lost     time.Time // zero while the server has it
+	passedTo uint64    // the leader that was notified of its loss
+	seen     time.Time // when the leader first saw its client on another server; owned by run
+}
+
+// watcherState is what is announced and saved of a watcher. Its JSON keys are part of the peer protocol and of the
+// watchers file, as are the field names of consumer.Start and consumer.Mark.
+type watcherState struct {
+	Config    api.ConsumerConfig `json:"Config"`
+	Start     consumer.Start     `json:"Start"`
+	Delivered consumer.Mark      `json:"Delivered"`
+	Pull      *pullClient        `json:"Pull,omitempty"` // requires meta.FormatChangeLog
+}
+
+// clientAddress returns the address that the watcher's client subscribes to.
+func (w *watcherState) clientAddress() string {
+	if w.Pull != nil {
+		return w.Pull.Reply
+	}
+	return w.Config.DeliverAddress()
+}
+
+func stateOf(c *Consumer) watcherState {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	w := watcherState{Config: *c.machine.Config(), Pull: c.puller.client}
+	w.Config.Name = c.name
+	w.Start, w.Delivered = c.machine.Progress()
+	return w
+}
+
+const (
+	// announceAfter avoids announcing key listings, which are watchers that end immediately.
+	announceAfter = 200 * time.Millisecond
+	// recreateAfter gives a server that only lost a connection time to announce its watchers again.
+	recreateAfter = 500 * time.Millisecond
+	// leaderDelay is how long the leader leaves a watcher to the client's own server.
+	leaderDelay = 400 * time.Millisecond
+	// forgetAfter is how long a client has to reconnect.
+	forgetAfter = 5 * time.Minute
+	checkEvery  = 200 * time.Millisecond
+
+	// The file is written at most once per saveEvery, and writing takes at most 1/saveShare of the time.
+	saveEvery = time.Second
+	saveShare = 50
+
+	watchersFile = "watchers"
+
+	remoteMax = 1 << 19 // remote watchers that are remembered
+)
+
+func newFailover(s *Service, c *cluster.Cluster) *failover {
+	return &failover{
+		svc: s, cluster: c, reachable: c.Reachable,
+		announced: make(map[*Consumer]struct{}), remote: make(map[watcherKey]*remoteWatcher),
+		wake: make(chan struct{}, 1), wakeSave: make(chan struct{}, 1), done: make(chan struct{}),
+	}
+}
+
+// attach registers with the peer transport. It must be called before the cluster is started.
+func (f *failover) attach() {
+	f.cluster.Handle(peer.KindWatchers, f.receive)
+	f.cluster.WatchPeers(f.peerChanged)
+}
+
+func (f *failover) start() {
+	f.load()
+	f.group.Go(f.run)
+	f.group.Go(f.saveLoop)
+}
+
+func (f *failover) close() {
+	close(f.done)
+	f.group.Wait()
+}
+
+// FailsOver reports whether a configuration is that of an ordered consumer, whose client resumes by itself when it
+// sees a gap.
+func FailsOver(cfg *api.ConsumerConfig) bool {
+	if cfg.AckPolicy != api.AckNone || cfg.Durable != "" {
+		return false
+	}
+	if cfg.DeliverSubject == "" {
+		return cfg.Replicas == 1 && cfg.MemoryStorage && cfg.PriorityPolicy == api.PriorityNone
+	}
+	return cfg.DeliverGroup == "" && cfg.MaxDeliver == 1 && cfg.FlowControl && cfg.IdleHeartbeat > 0
+}
+
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// created schedules the announcement of a new local push watcher; pull watchers are announced by their requests. f
+// is nil before the service is started.
+func (f *failover) created(c *Consumer, cfg *api.ConsumerConfig) {
+	if f == nil || !FailsOver(cfg) || cfg.DeliverSubject == "" {
+		return
+	}
+	switch cfg.DeliverPolicy {
+	case api.DeliverByStartSequence, api.DeliverByStartTime, api.DeliverNew: // Not a listing.
+		f.announceNow(c)
+	default:
+		f.mu.Lock()
+		f.young = append(f.young, c)
+		f.mu.Unlock()
+		signal(f.wake)
+	}
+}
+
+// announceNow announces the current state of a local watcher.
+func (f *failover) announceNow(c *Consumer) {
+	if f == nil {
+		return
+	}
+	f.mu.Lock()
+	f.urgent = append(f.urgent, c)
+	f.mu.Unlock()
+	signal(f.wake)
+}
+
+// removed reports the end of a local consumer to the peers that know it.
+func (f *failover) removed(c *Consumer, status string) {
+	if f == nil || status == consumer.EndShutdown {
+		return // It is lost with the server, and its client is still there.
+	}
+	lost := false
+	if status == consumer.EndLeader && !c.replicated {
+		w := stateOf(c)
+		lost = FailsOver(&w.Config) && w.clientAddress() != ""
+	}
+	f.mu.Lock()
+	_, announced := f.announced[c]
+	if announced {
+		delete(f.announced, c)
+		f.dirty = true
+	}
+	if announced || lost {
+		f.ended = append(f.ended, endedWatcher{c, lost})
+	}
+	f.mu.Unlock()
+	if announced || lost {
+		signal(f.wake)
+	}
+}
+
+func (f *failover) peerChanged(server uint64, _ string, up bool) {
+	if up {
+		f.mu.Lock()
+		f.syncTo, f.syncFrom = append(f.syncTo, server), append(f.syncFrom, server)
+		f.mu.Unlock()
+	} else {
+		f.peerLost(server)
+	}
+	signal(f.wake)
+}
+
+func (f *failover) peerLost(server uint64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, w := range f.remote { // order: each is independent
+		if w.server == server {
+			f.markLost(w)
+		}
+		if w.passedTo == server {
+			w.passedTo = 0 // It may restart without what it was sent.
+		}
+	}
+}
+
+// markLost, forget, remember and rememberLost keep f.lost in step with f.remote. f.mu is held.
+func (f *failover) markLost(w *remoteWatcher) {
+	if w.lost.IsZero() {
+		w.lost = time.Now()
+		f.lost++
+	}
+}
+
+func (f *failover) forget(k watcherKey) {
+	if w := f.remote[k]; w != nil && !w.lost.IsZero() {
+		f.lost--
+	}
+	delete(f.remote, k)
+}
+
+func (f *failover) remember(k watcherKey, w *remoteWatcher) {
+	f.forget(k)
+	if len(f.remote) < remoteMax {
+		f.remote[k] = w
+	}
+}
+
+func (f *failover) rememberLost(k watcherKey, w *remoteWatcher) {
+	f.remember(k, w)
+	if f.remote[k] == w {
+		f.markLost(w)
+	}
+}
+
+// run announces local watchers and recreates lost ones. It sleeps while there are neither.
+func (f *failover) run() {
+	ticker := time.NewTicker(checkEvery)
+	defer ticker.Stop()
+	var checked time.Time
+	for {
+		f.mu.Lock()
+		busy, dirty := len(f.young) > 0 || f.lost > 0, f.dirty && !f.finalSaved
+		f.mu.Unlock()
+		if dirty {
+			signal(f.wakeSave)
+		}
+		tick := ticker.C
+		if !busy {
+			tick = nil
+		}
+		select {
+		case <-f.done:
+			return
+		case <-f.wake:
+		case <-tick:
+		}
+		f.sendUpdates(f.svc.sched.clock.now())
+		// A check visits every remote watcher, and a fleet that reconnects wakes this loop once per watcher.
+		if now := time.Now(); now.Sub(checked) >= checkEvery/2 {
+			due := f.due(now)
+			for k, w := range due { // order: each is independent
+				f.recreate(k, w, now)
+			}
+			f.passToLeaders(due)
+			checked = time.Now()
+		}
+	}
+}
+
+// due returns the lost watchers that may be recreated now, and forgets those whose clients have not come back.
+func (f *failover) due(now time.Time) map[watcherKey]*remoteWatcher {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.lost == 0 {
+		return nil
+	}
+	due := make(map[watcherKey]*remoteWatcher)
+	for k, w := range f.remote { // order: each is independent
+		switch since := now.Sub(w.lost); {
+		case w.lost.IsZero() || since < recreateAfter:
+		case since > forgetAfter:
+			f.forget(k)
+		default:
+			due[k] = w
+		}
+	}
+	return due
+}
+
+// recreate takes over a lost watcher if its client is subscribed and this server is responsible for it.
+func (f *failover) recreate(k watcherKey, w *remoteWatcher, now time.Time) {
+	cs := f.cluster.Stream(k.account, k.stream)
+	if cs == nil {
+		return
+	}
+	set, source := f.svc.Of(cs), cs.Machine()
+	if set == nil || source == nil || !set.interest(w.clientAddress(), "") || !f.responsible(set, w, now) {
+		return
+	}
+	f.mu.Lock()
+	current := f.remote[k] == w
+	if current {
+		f.forget(k)
+	}
+	f.mu.Unlock()
+	if current {
+		set.takeOver(source, &w.watcherState)
+	}
+}
+
+// responsible reports whether this server is to recreate a watcher whose client is subscribed.
+func (f *failover) responsible(set *Set, w *remoteWatcher, now time.Time) bool {
+	leads := set.group.IsLeader()
+	if set.group.Config().MaxConsumers > 0 {
+		return leads // The leader counts them.
+	}
+	if subj, _ := broker.SplitAddress(w.clientAddress()); !set.account.Far(subj) {
+		// A leader of an earlier release would recreate it as well.
+		return leads || set.group.Leader() != 0 && f.svc.opts.Understands(meta.FormatChangeLog)
+	}
+	if !leads {
+		return false
+	}
+	if w.seen.IsZero() {
+		w.seen = now
+	}
+	// A pull watcher is announced because its client's server does not deliver to it.
+	return w.Pull != nil || now.Sub(w.seen) >= leaderDelay
+}
+
+// saveLoop writes the file. It is separate from run so that announcements never wait for the disk.
+func (f *failover) saveLoop() {
+	for {
+		select {
+		case <-f.done:
+			return
+		case <-f.wakeSave:
+		}
+		f.mu.Lock()
+		wait := time.Until(f.saveAt)
+		f.mu.Unlock()
+		select {
+		case <-f.done:
+			return
+		case <-time.After(wait):
+		}
+		f.save(time.Now(), false)
+	}
+}
+
+// save writes the announced watchers to the file if they have changed. final is set at shutdown.
+func (f *failover) save(now time.Time, final bool) {
+	f.mu.Lock()
+	if f.finalSaved || !f.dirty || now.Before(f.saveAt) && !final {
+		f.finalSaved = f.finalSaved || final
+		f.mu.Unlock()
+		return
+	}
+	f.dirty, f.finalSaved = false, final
+	announced := f.listAnnounced()
+	f.mu.Unlock()
+	var all []watcherUpdate
+	for _, c := range announced {
+		all = append(all, watcherUpdate{Account: c.set.group.Account(), Stream: c.set.group.Name(), Active: []watcherState{stateOf(c)}})
+	}
+	b, err := json.Marshal(all)
+	if err == nil {
+		err = f.cluster.Keep(watchersFile, b)
+	}
+	if err != nil {
+		f.svc.opts.Logger.Warn("Failed to save the watchers for the next start", "file", watchersFile, "error", err)
+	}
+	f.mu.Lock()
+	f.saveAt = now.Add(max(saveEvery, saveShare*time.Since(now)))
+	f.mu.Unlock()
+}
+
+// listAnnounced requires f.mu.
+func (f *failover) listAnnounced() (all []*Consumer) {
+	for c := range f.announced { // order: readers do not depend on it
+		all = append(all, c)
+	}
+	return all
+}
+
+// load marks the watchers that this server had before it restarted as lost.
+func (f *failover) load() {
+	var all []watcherUpdate
+	b, err := f.cluster.Kept(watchersFile)
+	if err == nil && b != nil {
+		err = json.Unmarshal(b, &all)
+	}
+	if err != nil {
+		f.svc.opts.Logger.Warn("Failed to read the saved watchers", "file", watchersFile, "error", err)
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, u := range all {
+		for _, w := range u.Active {
+			k := watcherKey{u.Account, u.Stream, w.Config.Name}
+			if f.remote[k] == nil { // No other server has taken it over.
+				f.rememberLost(k, &remoteWatcher{server: f.cluster.ServerID(), watcherState: w})
+			}
+		}
+	}
+}

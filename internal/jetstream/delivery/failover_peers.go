@@ -1,0 +1,195 @@
+package delivery
+
+import (
+	"encoding/json"
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
+)
+
+const updateMax = 64 // watchers in one frame
+
+// watcherUpdate is a peer frame about the watchers of one stream, and a record of the watchers file. Released servers
+// depend on its JSON keys.
+type watcherUpdate struct {
+	Account string         `json:"Account"`
+	Stream  string         `json:"Stream"`
+	Active  []watcherState `json:"Began,omitempty"`   // the sender delivers to these
+	Ended   []string       `json:"Ended,omitempty"`   // deleted or expired
+	Lost    []string       `json:"Lost,omitempty"`    // the sender can no longer deliver to these
+	Orphans []watcherState `json:"Orphans,omitempty"` // their server is lost; the receiver is to recreate them
+	Sync    bool           `json:"Ask,omitempty"`     // requests all of the receiver's watchers; names no stream
+}
+
+// sendUpdates announces new and ended watchers, and all watchers to the peers that have just connected.
+func (f *failover) sendUpdates(now int64) {
+	f.mu.Lock()
+	n := 0
+	for n < len(f.young) && f.young[n].created <= now-int64(announceAfter) {
+		n++
+	}
+	fresh := append(f.urgent, f.young[:n]...)
+	clear(f.young[:n])
+	f.urgent, f.young = nil, f.young[n:]
+	syncTo, syncFrom, ended := f.syncTo, f.syncFrom, f.ended
+	f.syncTo, f.syncFrom, f.ended = nil, nil, nil
+	var known []*Consumer
+	if len(syncTo) > 0 {
+		known = f.listAnnounced()
+	}
+	for _, c := range fresh {
+		if c.set.Get(c.name) == c {
+			f.announced[c] = struct{}{}
+			f.dirty = true
+		}
+	}
+	f.mu.Unlock()
+	if len(syncFrom) > 0 {
+		f.send(&watcherUpdate{Sync: true}, syncFrom)
+	}
+	f.announce(fresh, nil)
+	f.announce(known, syncTo)
+	for _, e := range ended {
+		u := watcherUpdate{Ended: []string{e.consumer.name}}
+		if e.lost { // The state is included for servers that got their replica after the announcement.
+			u = watcherUpdate{Lost: []string{e.consumer.name}, Orphans: []watcherState{stateOf(e.consumer)}}
+		}
+		f.sendFor(e.consumer.set.group, u, f.otherReplicas(e.consumer.set.group))
+	}
+}
+
+// announce sends the state of local watchers to the other replicas of their streams. A non-nil only restricts the
+// recipients.
+func (f *failover) announce(watchers []*Consumer, only []uint64) {
+	states := make(map[Group][]watcherState)
+	send := func(g Group) {
+		to := f.otherReplicas(g)
+		if only != nil {
+			to = slices.DeleteFunc(to, func(id uint64) bool { return !slices.Contains(only, id) })
+		}
+		f.sendFor(g, watcherUpdate{Active: states[g]}, to)
+		delete(states, g)
+	}
+	for _, c := range watchers {
+		g := c.set.group
+		if c.set.Get(c.name) != c {
+			continue // It has ended meanwhile.
+		}
+		if states[g] = append(states[g], stateOf(c)); len(states[g]) == updateMax {
+			send(g)
+		}
+	}
+	for g := range states { // order: frames of different streams
+		send(g)
+	}
+}
+
+func (f *failover) otherReplicas(g Group) []uint64 {
+	return slices.DeleteFunc(slices.Clone(g.Servers()), func(id uint64) bool { return id == f.cluster.ServerID() })
+}
+
+func (f *failover) sendFor(g Group, u watcherUpdate, to []uint64) {
+	u.Account, u.Stream = g.Account(), g.Name()
+	f.send(&u, to)
+}
+
+// send is best effort: an unreachable peer gets all watchers when it reconnects.
+func (f *failover) send(u *watcherUpdate, to []uint64) {
+	if len(to) == 0 {
+		return
+	}
+	b, err := json.Marshal(u)
+	if err != nil {
+		return // Configurations were decoded from JSON, so they encode.
+	}
+	for _, id := range to {
+		_ = f.cluster.SendPeer(id, peer.LaneRequests, peer.KindWatchers, func(frame []byte) []byte { return append(frame, b...) })
+	}
+}
+
+func (f *failover) receive(from uint64, payload []byte) error {
+	var u watcherUpdate
+	if json.Unmarshal(payload, &u) != nil {
+		return forward.ErrMalformed
+	}
+	f.apply(from, &u)
+	if len(u.Active) > 0 && !f.reachable(from) {
+		// A frame can arrive after its sender was reported lost. If the sender is only not connected yet, it
+		// announces its watchers again when it is.
+		f.peerLost(from)
+	}
+	signal(f.wake)
+	return nil
+}
+
+func (f *failover) apply(from uint64, u *watcherUpdate) {
+	key := func(name string) watcherKey { return watcherKey{u.Account, u.Stream, name} }
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if u.Sync {
+		f.syncTo = append(f.syncTo, from)
+	}
+	for _, w := range u.Active {
+		f.remember(key(w.Config.Name), &remoteWatcher{server: from, watcherState: w})
+	}
+	for _, w := range u.Orphans {
+		if k := key(w.Config.Name); f.remote[k] == nil {
+			f.rememberLost(k, &remoteWatcher{server: from, watcherState: w})
+		}
+	}
+	for _, name := range u.Ended {
+		if w := f.remote[key(name)]; w != nil && w.server == from {
+			f.forget(key(name))
+		}
+	}
+	for _, name := range u.Lost {
+		if w := f.remote[key(name)]; w != nil && w.server == from {
+			f.markLost(w)
+		}
+	}
+}
+
+// passToLeaders sends lost watchers to the leaders of their streams, which may not know them. Each leader gets each
+// watcher once.
+func (f *failover) passToLeaders(due map[watcherKey]*remoteWatcher) {
+	orphans := make(map[Group][]watcherState)
+	leaders := make(map[Group]uint64)
+	send := func(g Group) {
+		f.sendFor(g, watcherUpdate{Orphans: orphans[g]}, []uint64{leaders[g]})
+		delete(orphans, g)
+	}
+	for k, w := range due { // order: each is independent
+		cs := f.cluster.Stream(k.account, k.stream)
+		if cs == nil {
+			continue
+		}
+		leader, known := leaders[cs]
+		if !known {
+			if leader = cs.Leader(); leader == f.cluster.ServerID() || !f.reachable(leader) {
+				leader = 0
+			}
+			leaders[cs] = leader
+		}
+		if !f.markPassed(k, w, leader) {
+			continue
+		}
+		if orphans[cs] = append(orphans[cs], w.watcherState); len(orphans[cs]) == updateMax {
+			send(cs)
+		}
+	}
+	for g := range orphans { // order: frames of different streams
+		send(g)
+	}
+}
+
+// markPassed records that a lost watcher is sent to a leader. It returns false if there is no need to.
+func (f *failover) markPassed(k watcherKey, w *remoteWatcher, leader uint64) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if leader == 0 || w.passedTo == leader || f.remote[k] != w {
+		return false
+	}
+	w.passedTo = leader
+	return true
+}

@@ -1,0 +1,132 @@
+package delivery
+
+import (
+	"cmp"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/stream/changelog"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
+)
+
+// bucketLog is the change log of a bucket's local replica. Every replica records changes whether or not it has
+// watchers, because they may fail over to it.
+type bucketLog struct {
+	source atomic.Pointer[stream.Stream] // the replica that log belongs to
+	skips  atomic.Uint64
+
+	mu     sync.Mutex
+	log    *changelog.Log // nil if there is no replica or the stream is not a bucket
+	closed bool
+}
+
+// trackReplica opens the change log of a new local replica and closes that of the previous one.
+func (s *Set) trackReplica() {
+	b := &s.changes
+	if b.source.Load() == s.group.Machine() {
+		return
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	source := s.group.Machine()
+	if b.closed || b.source.Swap(source) == source {
+		return
+	}
+	b.drop()
+	if _, bucket := kv.BucketName(s.group.Name()); bucket && source != nil {
+		b.log = source.OpenChangeLog(s.svc.budget)
+	}
+}
+
+// changeLog returns the change log of a replica, or nil.
+func (s *Set) changeLog(source *stream.Stream) *changelog.Log {
+	s.trackReplica()
+	s.changes.mu.Lock()
+	defer s.changes.mu.Unlock()
+	if s.changes.source.Load() != source {
+		return nil
+	}
+	return s.changes.log
+}
+
+func (b *bucketLog) close() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.closed = true
+	b.drop()
+}
+
+func (b *bucketLog) drop() {
+	if b.log != nil {
+		b.log.Close()
+		b.log = nil
+	}
+}
+
+// planStart decides where a new unreplicated consumer starts in the state that r shows. On a stream with strict
+// resumes, the caller must not deliver if the resume is refused.
+func (s *Set) planStart(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) (spec consumer.Spec, refused *api.Error) {
+	spec = consumer.Spec{Config: *cfg, Start: consumer.StartOf(r, cfg)}
+	config := s.group.Config()
+	if !consumer.IsWatcher(cfg) || log == nil && !config.StrictResume() {
+		return spec, nil
+	}
+	spec.Window.Log = log
+	from := consumer.ResumePoint(r, log, cfg)
+	if from == 0 {
+		return spec, nil
+	}
+	from = max(from, config.FirstSeq)
+	spec.Window = consumer.PlanResume(r, log, cfg, from)
+	spec.Start.Seq = min(spec.Start.Seq, max(from, spec.Window.From))
+	if gap := spec.Window.Skipped; gap != (consumer.Gap{}) && config.StrictResume() {
+		refused = api.ErrInvalidPolicy.With(fmt.Sprintf(
+			"cannot resume at revision %d: changes before revision %d are no longer available and %s is %s; start a new watch",
+			gap.From, gap.Through+1, api.MetadataResume, api.ResumeStrict))
+	}
+	return spec, refused
+}
+
+// reportSkip counts a skip and publishes its advisory, ahead of the messages that follow the gap.
+func (s *Set) reportSkip(out *broker.Batch, name string, gap consumer.Gap) {
+	s.changes.skips.Add(1)
+	s.svc.skips.Add(1)
+	s.publishAdvisory(out, "SKIPPED", "consumer_skipped", &notice{Consumer: name, FirstSeq: gap.From, LastSeq: gap.Through})
+}
+
+// WatchStats describes the change logs of this server.
+type WatchStats struct {
+	Bytes, BytesMax int64
+	Skips           uint64 // since the server started, deleted buckets included
+	Buckets         []BucketSkips
+}
+
+// BucketSkips counts the skips of one bucket's watchers on this server.
+type BucketSkips struct {
+	Account, Bucket string
+	Skips           uint64
+}
+
+// WatchStats returns the current figures. Buckets lists those with a local replica, in no particular order.
+func (s *Service) WatchStats() WatchStats {
+	stats := WatchStats{Skips: s.skips.Load()}
+	stats.Bytes, stats.BytesMax = s.budget.Usage()
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	for g, set := range s.sets { // order: none is promised
+		if name, ok := kv.BucketName(g.Name()); ok && g.Machine() != nil && !g.Gone() {
+			stats.Buckets = append(stats.Buckets, BucketSkips{g.Account(), name, set.changes.skips.Load()})
+		}
+	}
+	return stats
+}
+
+func newBudget(bytes int64) *changelog.Budget {
+	return changelog.NewBudget(cmp.Or(bytes, changelog.DefaultBytes))
+}

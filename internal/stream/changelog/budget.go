@@ -1,0 +1,161 @@
+package changelog
+
+import (
+	"container/heap"
+	"slices"
+	"sync"
+)
+
+// DefaultBytes is the default memory bound for all change logs of a server.
+const DefaultBytes = 64 << 20
+
+const (
+	chunkBytesMin = 512
+	chunkBytesMax = 128 << 10
+	chunkOverhead = 128 // the chunk itself and its place in the list
+	orphanBytes   = 80  // one map entry and one list entry, without the subject
+)
+
+// Budget bounds the memory of all change logs of a server. It evicts from the largest log, so a busy bucket can use
+// what the others leave but cannot push a bucket below an equal share.
+type Budget struct {
+	limit int64
+
+	mu   sync.Mutex
+	used int64
+	logs logHeap
+}
+
+// NewBudget returns a budget of limit bytes.
+func NewBudget(limit int64) *Budget { return &Budget{limit: limit} }
+
+// Usage returns the bytes in use and the limit.
+func (b *Budget) Usage() (used, limit int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.used, b.limit
+}
+
+// NewLog returns an empty log for a bucket whose last revision is last.
+func (b *Budget) NewLog(last uint64) *Log {
+	l := &Log{budget: b, last: last}
+	l.chunks.Store(new([]*chunk))
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	heap.Push(&b.logs, l)
+	return l
+}
+
+// grow adds a chunk with room for a message of the given size and for others of the average size. Chunks are a
+// fraction of their log, so that a quiet bucket costs little and an eviction leaves most of the window. The chunk
+// may already be evicted when grow returns.
+func (b *Budget) grow(l *Log, size, average int) *chunk {
+	b.mu.Lock()
+	target := int(min(max(l.bytes/8, chunkBytesMin), chunkBytesMax))
+	b.mu.Unlock()
+	n := max(1, target/(average+entryBytes))
+	dataBytes := size + (n-1)*(average+average/16)
+	c := &chunk{from: l.last + 1, entries: make([]entry, 0, n), data: make([]byte, 0, dataBytes)}
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if l.index >= 0 {
+		chunks := append(*l.chunks.Load(), c)
+		l.chunks.Store(&chunks)
+		b.charge(l, c, int64(chunkOverhead+n*entryBytes+dataBytes))
+	}
+	return c
+}
+
+// addOrphan records the start of a chain, which is in chunk c.
+func (b *Budget) addOrphan(l *Log, c *chunk, subj string, seq uint64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if seq < l.Floor() {
+		return // Evicted meanwhile.
+	}
+	if l.orphans == nil {
+		l.orphans = make(map[string]uint64)
+	}
+	l.orphans[subj] = seq
+	l.orphanCount.Store(int64(len(l.orphans)))
+	c.orphans = append(c.orphans, subj)
+	b.charge(l, c, int64(orphanBytes+len(subj)))
+}
+
+// charge accounts for memory of a chunk and evicts until the limit holds. b.mu is held.
+func (b *Budget) charge(l *Log, c *chunk, bytes int64) {
+	c.bytes += bytes
+	b.account(l, bytes)
+	for b.used > b.limit {
+		b.evict(b.logs[0])
+	}
+}
+
+func (b *Budget) account(l *Log, bytes int64) {
+	l.bytes += bytes
+	b.used += bytes
+	heap.Fix(&b.logs, l.index)
+}
+
+// evict drops the oldest chunk of a log. b.mu is held.
+func (b *Budget) evict(l *Log) {
+	chunks := *l.chunks.Load()
+	oldest, rest := chunks[0], slices.Clone(chunks[1:]) // A shared array would keep the chunk alive.
+	l.chunks.Store(&rest)
+	for _, subj := range oldest.orphans {
+		if len(rest) == 0 || l.orphans[subj] < rest[0].from {
+			l.deleteOrphan(subj)
+		}
+	}
+	b.account(l, -oldest.bytes)
+}
+
+func (b *Budget) clear(l *Log) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.clearLocked(l)
+}
+
+func (b *Budget) clearLocked(l *Log) {
+	if l.index < 0 {
+		return
+	}
+	l.chunks.Store(new([]*chunk))
+	l.orphans = nil
+	l.orphanCount.Store(0)
+	b.account(l, -l.bytes)
+}
+
+func (b *Budget) remove(l *Log) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.clearLocked(l); l.index >= 0 {
+		heap.Remove(&b.logs, l.index)
+	}
+}
+
+// logHeap has the largest log first.
+type logHeap []*Log
+
+func (h logHeap) Len() int           { return len(h) }
+func (h logHeap) Less(i, j int) bool { return h[i].bytes > h[j].bytes }
+
+func (h logHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].index, h[j].index = i, j
+}
+
+func (h *logHeap) Push(x any) {
+	l := x.(*Log)
+	l.index = len(*h)
+	*h = append(*h, l)
+}
+
+func (h *logHeap) Pop() any {
+	last := len(*h) - 1
+	l := (*h)[last]
+	(*h)[last], l.index = nil, -1
+	*h = (*h)[:last]
+	return l
+}

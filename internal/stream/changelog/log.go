@@ -1,0 +1,290 @@
+// Package changelog keeps the recent changes of a bucket in memory, superseded revisions included, so that watchers
+// miss nothing on buckets with a short history.
+//
+// Every replica has its own Log. It is derived from applied commands and is not replicated state: no verdict depends on
+// it, and it starts empty after a restart or a snapshot. All logs of a server share one Budget, which evicts the oldest
+// changes of the largest log.
+//
+//	            Floor                      last revision
+//	|...........|##########################|
+//	engine only  window: every stored revision, whether or not the engine still has it
+//
+// A value that left the bucket without being replaced (it expired, or was erased or purged) is withdrawn together with
+// the values that it had superseded, so that no reader ends on a value that no longer exists. Delete markers stay
+// readable, even after compaction has removed them from the engine.
+package changelog
+
+import (
+	"sort"
+	"strings"
+	"sync/atomic"
+	"unsafe"
+
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// Kind classifies a change.
+type Kind uint8
+
+// The kinds of changes.
+const (
+	Value  Kind = iota
+	Delete      // a marker
+	Purge       // a marker that also erases the key's earlier values
+)
+
+// Log is the change log of one replica.
+//
+// The stream's lock orders access: methods that modify the log run under its write lock, the others under at least its
+// read lock. Eviction runs on behalf of other logs at any time, so it only replaces the list of chunks.
+type Log struct {
+	budget *Budget
+	chunks atomic.Pointer[[]*chunk] // oldest first; never nil
+
+	last    uint64 // every revision up to this one was appended, or precedes the log
+	gapFrom uint64 // first revision that the latest Reset passed over
+
+	// The entries of a key form a chain that starts at its newest revision in the engine. orphans has the start of
+	// the chain for keys that have left the engine while a marker is still readable.
+	orphans     map[string]uint64 // guarded by budget.mu
+	orphanCount atomic.Int64
+
+	bytes int64 // guarded by budget.mu
+	index int   // in the budget's heap, -1 once closed; guarded by budget.mu
+}
+
+// chunk is a run of consecutive changes and the unit of eviction. Its memory holds no pointers and is never reused,
+// so readers hand out slices of it without copying.
+type chunk struct {
+	from    uint64 // first revision that it covers
+	entries []entry
+	data    []byte
+
+	bytes   int64    // charged to the budget; guarded by budget.mu
+	orphans []string // keys whose orphaned chain starts here; guarded by budget.mu
+}
+
+// entry is one change. Its subject, header and value are adjacent in the chunk's data.
+type entry struct {
+	seq      uint64
+	prev     uint64 // previous revision of the key, 0 if there is none
+	purgedBy uint64 // revision of the purge marker that erased it, or 0
+	time     int64
+
+	offset, subjectLen, headerLen, dataLen uint32
+
+	marker    bool
+	withdrawn bool
+	swept     bool // no value is readable at or before it in its chain
+}
+
+const entryBytes = int(unsafe.Sizeof(entry{}))
+
+// Withdrawal reports that a change is no longer readable.
+type Withdrawal struct {
+	Seq      uint64
+	Subject  string
+	PurgedBy uint64 // see Selector.SawPurged
+}
+
+// Append records a stored message. prev is the newest revision of its subject in the engine before it, or 0.
+func (l *Log) Append(m *storage.Message, prev uint64, kind Kind) {
+	if prev == 0 {
+		prev = l.takeOrphan(m.Subject)
+	}
+	c := l.tail(len(m.Subject) + len(m.Header) + len(m.Data))
+	c.entries = append(c.entries, entry{
+		seq: m.Seq, prev: prev, time: m.Time, marker: kind != Value, offset: uint32(len(c.data)),
+		subjectLen: uint32(len(m.Subject)), headerLen: uint32(len(m.Header)), dataLen: uint32(len(m.Data)),
+	})
+	c.data = append(append(append(c.data, m.Subject...), m.Header...), m.Data...)
+	l.last = m.Seq
+	if kind == Purge {
+		for _, e := l.entry(prev); e != nil && e.purgedBy == 0; _, e = l.entry(e.prev) {
+			e.purgedBy = m.Seq
+		}
+	}
+}
+
+// tail returns a chunk with room for a message of the given size.
+func (l *Log) tail(size int) *chunk {
+	chunks := *l.chunks.Load()
+	average := size
+	if n := len(chunks); n > 0 {
+		c := chunks[n-1]
+		if len(c.entries) < cap(c.entries) && size <= cap(c.data)-len(c.data) {
+			return c
+		}
+		average = (len(c.data) + size) / (len(c.entries) + 1)
+	}
+	return l.budget.grow(l, size, average)
+}
+
+// Removal describes a message that left the engine without being superseded.
+type Removal struct {
+	Seq     uint64
+	Subject string
+	Oldest  bool // the engine has no older revision of the key
+	Only    bool // the engine has no revision of the key at all
+
+	// Newest is the newest revision of the key if a purge of exactly this key removes the message, else 0. If that is
+	// a marker, the purge is a compaction and withdraws nothing.
+	Newest uint64
+}
+
+// Remove withdraws a removed value and the values that it had superseded, and reports each of them.
+func (l *Log) Remove(r Removal, report func(Withdrawal)) {
+	c, e := l.entry(r.Seq)
+	if e == nil {
+		return
+	}
+	var markers bool
+	switch _, newest := l.entry(r.Newest); {
+	case newest != nil && newest.marker:
+		markers = true
+	case r.Oldest:
+		markers = l.sweep(r.Seq, r.Subject, report)
+	default:
+		e.withdraw(r.Subject, report) // The older revision in the engine is current again, so a marker goes too.
+	}
+	if r.Only && markers {
+		l.budget.addOrphan(l, c, strings.Clone(r.Subject), r.Seq)
+	}
+}
+
+// Erase withdraws the values of keys that match the filter and have already left the engine. It precedes a purge.
+func (l *Log) Erase(filter string, report func(Withdrawal)) {
+	for _, o := range l.orphansOf([]string{filter}) {
+		l.sweep(o.seq, o.subject, report)
+	}
+}
+
+// sweep withdraws the values of a chain and reports whether markers may remain in it.
+func (l *Log) sweep(seq uint64, subj string, report func(Withdrawal)) (markers bool) {
+	for _, e := l.entry(seq); e != nil; _, e = l.entry(e.prev) {
+		if e.swept {
+			return true
+		}
+		e.swept = true
+		if e.marker {
+			markers = true
+		} else {
+			e.withdraw(subj, report)
+		}
+	}
+	return markers
+}
+
+func (e *entry) withdraw(subj string, report func(Withdrawal)) {
+	if e.withdrawn {
+		return
+	}
+	e.withdrawn = true
+	w := Withdrawal{Seq: e.seq, Subject: subj}
+	if !e.marker {
+		w.PurgedBy = e.purgedBy
+	}
+	report(w)
+}
+
+// Reset empties the log because the state was replaced by one whose last revision is last.
+func (l *Log) Reset(last uint64) {
+	l.budget.clear(l)
+	l.gapFrom, l.last = l.last+1, last
+}
+
+// Close returns the log's memory to the budget. A closed log retains nothing.
+func (l *Log) Close() { l.budget.remove(l) }
+
+// entry finds a revision; it returns nil if the log does not have it.
+func (l *Log) entry(seq uint64) (*chunk, *entry) {
+	chunks := *l.chunks.Load()
+	if len(chunks) == 0 || seq < chunks[0].from {
+		return nil, nil
+	}
+	c := chunks[chunkOf(chunks, seq)]
+	if i := c.search(seq); i < len(c.entries) && c.entries[i].seq == seq {
+		return c, &c.entries[i]
+	}
+	return nil, nil
+}
+
+// chunkOf returns the index of the chunk that covers a revision at or above the floor.
+func chunkOf(chunks []*chunk, seq uint64) int {
+	if last := len(chunks) - 1; seq >= chunks[last].from {
+		return last
+	}
+	return sort.Search(len(chunks), func(i int) bool { return chunks[i].from > seq }) - 1
+}
+
+// search returns the index of the first entry at or above a revision. Only mirrors have gaps between revisions.
+func (c *chunk) search(seq uint64) int {
+	if i := seq - c.from; i < uint64(len(c.entries)) && c.entries[i].seq == seq {
+		return int(i)
+	}
+	return sort.Search(len(c.entries), func(i int) bool { return c.entries[i].seq >= seq })
+}
+
+func (c *chunk) subject(e *entry) string {
+	return unsafe.String(unsafe.SliceData(c.data[e.offset:]), e.subjectLen)
+}
+
+func (c *chunk) message(e *entry) storage.Message {
+	m := storage.Message{Seq: e.seq, Time: e.time, Subject: c.subject(e)}
+	header := e.offset + e.subjectLen
+	data := header + e.headerLen
+	if e.headerLen > 0 {
+		m.Header = c.data[header:data:data]
+	}
+	m.Data = c.data[data : data+e.dataLen : data+e.dataLen]
+	return m
+}
+
+// chain is the start of one key's entries.
+type chain struct {
+	subject string
+	seq     uint64
+}
+
+// orphansOf lists the orphaned chains that match a filter, in revision order.
+func (l *Log) orphansOf(filters []string) (found []chain) {
+	if l.orphanCount.Load() == 0 {
+		return nil
+	}
+	l.budget.mu.Lock()
+	defer l.budget.mu.Unlock()
+	if len(filters) == 1 && !subject.HasWildcard(filters[0]) {
+		if seq, ok := l.orphans[filters[0]]; ok {
+			found = append(found, chain{filters[0], seq})
+		}
+		return found
+	}
+	for subj, seq := range l.orphans { // order: sorted below
+		if matches(filters, subj) {
+			found = append(found, chain{subj, seq})
+		}
+	}
+	sort.Slice(found, func(i, j int) bool { return found[i].seq < found[j].seq })
+	return found
+}
+
+// takeOrphan returns the start of a key's orphaned chain, or 0, because the key is written again.
+func (l *Log) takeOrphan(subj string) uint64 {
+	if l.orphanCount.Load() == 0 {
+		return 0
+	}
+	l.budget.mu.Lock()
+	defer l.budget.mu.Unlock()
+	seq := l.orphans[subj]
+	l.deleteOrphan(subj)
+	return seq
+}
+
+// deleteOrphan requires budget.mu.
+func (l *Log) deleteOrphan(subj string) {
+	if delete(l.orphans, subj); len(l.orphans) == 0 {
+		l.orphans = nil // A map never shrinks.
+	}
+	l.orphanCount.Store(int64(len(l.orphans)))
+}

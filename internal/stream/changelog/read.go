@@ -1,0 +1,132 @@
+package changelog
+
+import (
+	"sort"
+
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// Selector chooses the changes that one watcher receives.
+type Selector struct {
+	Filters []string // empty: every subject
+	Since   uint64   // first revision stored after the watcher was created
+}
+
+// SawPurged reports whether the watcher may receive a value that the marker purgedBy erased (0: none did). Only
+// watchers that existed before the purge do, and the marker follows.
+func (s *Selector) SawPurged(purgedBy uint64) bool { return purgedBy == 0 || purgedBy >= s.Since }
+
+func (s *Selector) readable(e *entry) bool {
+	return !e.withdrawn && (e.marker || s.SawPurged(e.purgedBy))
+}
+
+func matches(filters []string, subj string) bool {
+	for _, f := range filters {
+		if subject.Match(f, subj) {
+			return true
+		}
+	}
+	return len(filters) == 0
+}
+
+// Floor returns the first revision of the window. It can rise at any time.
+func (l *Log) Floor() uint64 { return l.floor(*l.chunks.Load()) }
+
+func (l *Log) floor(chunks []*chunk) uint64 {
+	if len(chunks) == 0 {
+		return l.last + 1
+	}
+	return chunks[0].from
+}
+
+// GapFrom returns the first revision that the latest Reset passed over.
+func (l *Log) GapFrom() uint64 { return l.gapFrom }
+
+// scan calls fn for the selected changes at or above from until it returns false. It reports whether from is inside
+// the window.
+func (l *Log) scan(s *Selector, from uint64, fn func(*chunk, *entry) bool) (inside bool) {
+	chunks := *l.chunks.Load()
+	if from < l.floor(chunks) {
+		return false
+	}
+	if len(chunks) == 0 {
+		return true
+	}
+	first := chunkOf(chunks, from)
+	i := chunks[first].search(from)
+	for _, c := range chunks[first:] {
+		for ; i < len(c.entries); i++ {
+			if e := &c.entries[i]; s.readable(e) && matches(s.Filters, c.subject(e)) && !fn(c, e) {
+				return true
+			}
+		}
+		i = 0
+	}
+	return true
+}
+
+// Next returns the first selected change at or above from; its Seq is 0 if there is none. inside is false if from
+// precedes the window. The message's slices stay valid and must not be modified.
+func (l *Log) Next(s *Selector, from uint64) (m storage.Message, inside bool) {
+	inside = l.scan(s, from, func(c *chunk, e *entry) bool {
+		m = c.message(e)
+		return false
+	})
+	return m, inside
+}
+
+// chainsMax is the number of keys up to which Count follows their chains instead of scanning the window.
+const chainsMax = 1024
+
+// Count returns the number of selected changes at or above from, and the first one's revision. r is the engine.
+func (l *Log) Count(r storage.Reader, s *Selector, from uint64) (n, first uint64, inside bool) {
+	add := func(e *entry) {
+		if n++; first == 0 || e.seq < first {
+			first = e.seq
+		}
+	}
+	chains, few := l.chainsOf(r, s.Filters, from)
+	if !few {
+		inside = l.scan(s, from, func(_ *chunk, e *entry) bool {
+			add(e)
+			return true
+		})
+		return n, first, inside
+	}
+	for _, c := range chains {
+		for _, e := l.entry(c.seq); e != nil && e.seq >= from; _, e = l.entry(e.prev) {
+			if s.readable(e) {
+				add(e)
+			}
+		}
+	}
+	return n, first, from >= l.Floor()
+}
+
+// chainsOf lists the chains of the matching keys if following them is cheaper than a scan. After a failover, thousands
+// of watchers of quiet keys resume far back in the window of a busy bucket.
+func (l *Log) chainsOf(r storage.Reader, filters []string, from uint64) (chains []chain, few bool) {
+	if from+chainsMax > l.last || len(filters) == 0 {
+		return nil, false
+	}
+	chains = l.orphansOf(filters)
+	r.Subjects(filters, "", func(_ string, st storage.SubjectState) bool {
+		chains = append(chains, chain{seq: st.Last})
+		return len(chains) <= chainsMax
+	})
+	return chains, len(chains) <= chainsMax
+}
+
+// SeqAtTime returns the first revision stored at or after t, in Unix nanoseconds. inside is false if the window does
+// not reach back before t.
+func (l *Log) SeqAtTime(t int64) (seq uint64, inside bool) {
+	chunks := *l.chunks.Load()
+	i := sort.Search(len(chunks), func(i int) bool { return chunks[i].entries[0].time >= t })
+	if i == 0 {
+		return 0, false
+	}
+	entries := chunks[i-1].entries
+	before := sort.Search(len(entries), func(j int) bool { return entries[j].time >= t })
+	return entries[before-1].seq + 1, true
+}

@@ -1,0 +1,135 @@
+package stream
+
+import (
+	"sync/atomic"
+
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream/changelog"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// OpenChangeLog starts to record the stream's changes within a memory budget. The caller closes the log, and reads it
+// only in a View or an observer call.
+func (s *Stream) OpenChangeLog(b *changelog.Budget) *changelog.Log {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	log := b.NewLog(s.engine.State().LastSeq)
+	s.observers.changes.log.Store(log)
+	return log
+}
+
+// recorder collects the changes of the log entry being applied. They reach the change log when the entry commits,
+// because readers must see it whole or not at all. Everything but log belongs to the stream's owner.
+type recorder struct {
+	log atomic.Pointer[changelog.Log] // nil: nothing is recorded
+
+	staged []stagedChange
+	missed bool // a message of this entry was stored before there was a log
+
+	storing string // subject of the message being stored; its older revisions are superseded, not withdrawn
+	newest  uint64 // during the purge of one key; see changelog.Removal.Newest
+}
+
+// stagedChange is one of: a stored message, a removal, or the start of a purge.
+type stagedChange struct {
+	stored  storage.Message
+	prev    uint64
+	kind    changelog.Kind
+	removal changelog.Removal
+	purge   string // filter
+}
+
+// stagedKept bounds the memory that a recorder keeps between log entries.
+const stagedKept = 512
+
+// store stages a message. Until stored is called, removals of the same subject count as superseded.
+func (rec *recorder) store(p *publish, m *storage.Message) {
+	if rec.log.Load() == nil {
+		rec.missed = true
+		return
+	}
+	kind := changelog.Value
+	if m.Header != nil && isMarker(m.Header) {
+		kind = changelog.Delete
+		if p.rollup != rollupNone {
+			kind = changelog.Purge
+		}
+	}
+	rec.storing = m.Subject
+	rec.staged = append(rec.staged, stagedChange{stored: *m, prev: p.prior.Last, kind: kind})
+}
+
+func (rec *recorder) stored() { rec.storing = "" }
+
+func isMarker(header []byte) bool {
+	op := string(HeaderValue(header, hdrKVOperation))
+	return op == "DEL" || op == "PURGE" || HeaderValue(header, hdrMarkerReason) != nil
+}
+
+// remove stages a removal that r already shows.
+func (rec *recorder) remove(r storage.Reader, seq uint64, subj string) {
+	if log := rec.log.Load(); log == nil || subj == rec.storing || seq < log.Floor() {
+		return
+	}
+	left, ok := r.Subject(subj)
+	rec.staged = append(rec.staged, stagedChange{removal: changelog.Removal{
+		Seq: seq, Subject: subj, Oldest: !ok || left.First > seq, Only: !ok, Newest: rec.newest,
+	}})
+}
+
+// purge stages the start of a purge, which lasts until purged is called.
+func (rec *recorder) purge(r storage.Reader, filter string) {
+	if rec.log.Load() == nil {
+		return
+	}
+	if filter == "" {
+		filter = ">"
+	}
+	if !subject.HasWildcard(filter) {
+		st, _ := r.Subject(filter)
+		rec.newest = st.Last
+	}
+	rec.staged = append(rec.staged, stagedChange{purge: filter})
+}
+
+func (rec *recorder) purged() { rec.newest = 0 }
+
+// commit moves the staged changes into the log and appends an event for each withdrawn one. r shows the state after
+// the entry. The stream's write lock is held.
+func (rec *recorder) commit(r storage.Reader, events []Event) []Event {
+	log := rec.log.Load()
+	if rec.missed {
+		rec.reset(r) // A log that was opened during the entry starts after it.
+		return events
+	}
+	withdrawn := func(w changelog.Withdrawal) {
+		events = append(events, Event{Seq: w.Seq, Subject: w.Subject, Withdrawn: true, PurgedBy: w.PurgedBy})
+	}
+	for i := range rec.staged {
+		switch c := &rec.staged[i]; {
+		case c.stored.Seq != 0:
+			log.Append(&c.stored, c.prev, c.kind)
+		case c.purge != "":
+			log.Erase(c.purge, withdrawn)
+		default:
+			log.Remove(c.removal, withdrawn)
+		}
+	}
+	rec.discard()
+	return events
+}
+
+func (rec *recorder) discard() {
+	clear(rec.staged)
+	if rec.staged, rec.missed = rec.staged[:0], false; cap(rec.staged) > stagedKept {
+		rec.staged = nil
+	}
+}
+
+// reset empties the log after the state was replaced. The stream's write lock is held.
+func (rec *recorder) reset(r storage.Reader) {
+	rec.discard()
+	if log := rec.log.Load(); log != nil {
+		log.Reset(r.State().LastSeq)
+	}
+}

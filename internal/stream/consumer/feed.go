@@ -1,0 +1,217 @@
+package consumer
+
+import (
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/invariant"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream/changelog"
+)
+
+// feed is a watcher's position in its bucket's change log. The engine serves the revisions below the cursor's end:
+// the initial view, and any range that has left the window. The feed serves all later ones.
+//
+//	      cursor.next       cursor.end
+//	|.....|#################|+++++++++++++++++++>
+//	       engine: what is   change log: every
+//	       still stored      revision
+type feed struct {
+	log      *changelog.Log
+	selector changelog.Selector
+	next     uint64 // next revision to look at; may be stale while nothing is pending
+	pending  uint64 // selected changes at or above next
+
+	catchingUp bool   // the cursor stands in for the log, and no loss has been counted for it yet
+	skips      uint64 // times that the watcher may have missed changes
+	unreported Gap
+}
+
+// Gap is a range of revisions of which a watcher receives only those that are still stored. The zero Gap is empty.
+type Gap struct{ From, Through uint64 }
+
+// follow sets up the source of a watcher that starts at the position of a cursor, which need not be counted.
+func (s *source) follow(r storage.Reader, w *Window, start Cursor) {
+	s.cursor = start
+	end := r.State().LastSeq + 1
+	f := &feed{log: w.Log, selector: changelog.Selector{Filters: s.cursor.filters, Since: end}, catchingUp: w.From != 0}
+	if w.From != 0 {
+		end = min(end, w.From)
+	}
+	s.feed, f.next = f, max(end, s.cursor.next)
+	s.cursor.end, s.cursor.snap = end, min(s.cursor.snap, end-1)
+	s.cursor.Recount(r)
+	if w.Skipped != (Gap{}) {
+		f.skip(w.Skipped)
+	}
+	s.countFeed(r)
+}
+
+// countFeed recomputes the feed's pending count.
+func (s *source) countFeed(r storage.Reader) {
+	f := s.feed
+	n, first, inside := f.log.Count(r, &f.selector, f.next)
+	if !inside {
+		s.leaveWindow(r, !intact(r, f.next, r.State().LastSeq+1))
+		return
+	}
+	if f.pending = n; n > 0 {
+		f.next = first
+	}
+}
+
+func (f *feed) stored(seq uint64) {
+	if seq < f.next {
+		return // The watcher starts beyond the end of the stream.
+	}
+	if f.pending == 0 {
+		f.next = seq
+	}
+	f.pending++
+}
+
+// Withdrawn reports a change that matches a filter and has been withdrawn from the change log.
+func (c *Consumer) Withdrawn(seq, purgedBy uint64) {
+	if f := c.source.feed; f != nil && seq >= f.next && f.pending > 0 && f.selector.SawPurged(purgedBy) {
+		f.pending--
+	}
+}
+
+// seekFeed moves the feed to its next pending change and returns it. It returns false if there is none, or if the
+// watcher has fallen out of the window and the cursor has taken over.
+func (s *source) seekFeed(r storage.Reader) (m storage.Message, ok bool) {
+	f := s.feed
+	if f == nil || f.pending == 0 {
+		return m, false
+	}
+	m, inside := f.log.Next(&f.selector, f.next)
+	switch {
+	case !inside:
+		s.leaveWindow(r, r.Count(f.selector.Filters, f.next, false) < f.pending)
+		return m, false
+	case m.Seq == 0:
+		invariant.Assert(!invariant.Enabled, "consumer: %d changes pending, none at or above %d", f.pending, f.next)
+		f.pending = 0
+		return m, false
+	}
+	f.next = m.Seq
+	return m, true
+}
+
+// leaveWindow hands everything stored so far to the cursor, so that the watcher skips to the newest values and rejoins
+// the log at its end. lost says that the engine no longer has all of that range.
+func (s *source) leaveWindow(r storage.Reader, lost bool) {
+	f, end := s.feed, r.State().LastSeq+1
+	if s.cursor.pending == 0 {
+		s.cursor = Cursor{filters: s.cursor.filters, next: f.next}
+	}
+	s.cursor.end = end
+	s.cursor.Recount(r)
+	f.next, f.pending, f.catchingUp = end, 0, true
+	if lost {
+		s.lose()
+	}
+}
+
+// lose counts a skip, once for each time that the cursor stands in for the log.
+func (s *source) lose() {
+	if f := s.feed; f.catchingUp {
+		f.skip(Gap{s.cursor.next, s.cursor.end - 1})
+	}
+}
+
+func (f *feed) skip(g Gap) {
+	f.catchingUp = false
+	if f.unreported == (Gap{}) {
+		f.skips++
+		f.unreported = g
+		return
+	}
+	f.unreported = Gap{min(f.unreported.From, g.From), max(f.unreported.Through, g.Through)}
+}
+
+// takeGap returns the range skipped since the last call.
+func (s *source) takeGap() (g Gap) {
+	if s.feed != nil {
+		g, s.feed.unreported = s.feed.unreported, Gap{}
+	}
+	return g
+}
+
+func (s *source) skips() uint64 {
+	if s.feed == nil {
+		return 0
+	}
+	return s.feed.skips
+}
+
+// intact reports whether the engine still has every revision in [from, end).
+func intact(r storage.Reader, from, end uint64) bool {
+	switch st := r.State(); {
+	case from >= end:
+		return true
+	case from < st.FirstSeq || st.Msgs < end-from:
+		return false
+	case st.Msgs == st.LastSeq+1-st.FirstSeq:
+		return true
+	}
+	return r.Count(nil, from, false)-r.Count(nil, end, false) == end-from
+}
+
+// Window connects a watcher to the change log of its bucket.
+type Window struct {
+	Log     *changelog.Log // nil: the consumer reads the engine only
+	From    uint64         // of a resume: the first revision to read from the log; 0: the first one stored from now on
+	Skipped Gap            // of a resume: the range that may be incomplete
+}
+
+// IsWatcher reports whether an unreplicated consumer follows changes for a client. The consumers of mirrors and
+// sources do not: they copy what is stored.
+func IsWatcher(cfg *api.ConsumerConfig) bool {
+	return cfg.AckPolicy == api.AckNone && !cfg.Direct && !cfg.Sourcing
+}
+
+// ResumePoint returns the first revision that a consumer asks for, or 0 if its deliver policy is not a resume. log
+// may be nil.
+func ResumePoint(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) uint64 {
+	switch cfg.DeliverPolicy {
+	case api.DeliverByStartSequence:
+		return cfg.OptStartSeq
+	case api.DeliverByStartTime:
+		at := api.Nanos(*cfg.OptStartTime)
+		if log != nil {
+			if seq, inside := log.SeqAtTime(at); inside {
+				return seq
+			}
+		}
+		if st := r.State(); at > st.LastTime {
+			return st.LastSeq + 1
+		}
+		// Any revision after the last stored one that precedes the time may be wanted.
+		var before uint64
+		if seq := r.SeqAtTime(at); seq > 1 {
+			before, _ = r.LastSeq(">", seq-1)
+		}
+		return before + 1
+	}
+	return 0
+}
+
+// PlanResume plans the resume of a watcher at revision from. It is complete if every revision since then is in the log or
+// still in the engine. Outside the window the subjects of removed revisions are unknown, so any removal counts,
+// whatever the watcher's filters are. log may be nil.
+func PlanResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, from uint64) Window {
+	end := r.State().LastSeq + 1
+	w := Window{Log: log, From: end}
+	if log != nil {
+		w.From = max(from, log.Floor())
+	}
+	if intact(r, from, w.From) {
+		return w
+	}
+	if cfg.HeadersOnly {
+		// This may be an interrupted key listing. Clients end a listing by counting, so superseded revisions would
+		// cut it short.
+		w.From = end
+	}
+	w.Skipped = Gap{from, w.From - 1}
+	return w
+}
