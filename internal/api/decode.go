@@ -45,7 +45,7 @@ func Decode(body []byte, into any) *Error {
 		err = expectEnd(dec)
 	}
 	if err == nil {
-		return nil
+		return CheckTimes(into)
 	}
 	var syntax *json.SyntaxError
 	if errors.As(err, &syntax) {
@@ -73,7 +73,7 @@ func DecodeLenient(body []byte, into any) *Error {
 	if err := json.Unmarshal(body, into); err != nil {
 		return ErrInvalidJSON.With(err)
 	}
-	return nil
+	return CheckTimes(into)
 }
 
 // EmptyRequest reports whether a body is one: nothing, or an object without members.

@@ -212,7 +212,7 @@ func (s *StreamSource) checkSubjects(source, destination, overlap *Error) *Error
 			return source.With("invalid subject " + t.Source)
 		}
 		if t.Destination != "" {
-			switch _, err := subject.NewTransform(t.Source, t.Destination); {
+			switch err := subject.CheckTransform(t.Source, t.Destination); {
 			case errors.Is(err, subject.ErrInvalid):
 				return source.With(err)
 			case err != nil:

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 	"time"
 
@@ -22,6 +23,9 @@ const (
 	markerTTLMin        = time.Second
 	firstSeqMax         = 1 << 62 // There have to be sequences for messages behind it.
 )
+
+// SubjectBytesMax bounds a subject in a configuration or a stored message. A backup cannot hold a longer one.
+const SubjectBytesMax = 65535
 
 // DurationMax is the longest that anything is waited for. Who asks for more means for ever, and gets as good as that: the time that it would be would not
 // fit into a number of nanoseconds, and a date in the past be taken for it.
@@ -49,6 +53,7 @@ func (c StreamConfig) Normalize(pedantic bool) (StreamConfig, *Error) {
 	}
 	checks := []func(*StreamConfig, bool) *Error{
 		(*StreamConfig).checkTexts,
+		(*StreamConfig).checkSubjectSizes,
 		(*StreamConfig).normalizeReplicas,
 		(*StreamConfig).normalizeLimits,
 		(*StreamConfig).normalizeDuplicateWindow,
@@ -110,6 +115,36 @@ func (c *StreamConfig) checkTexts(bool) *Error {
 	}
 	if size > metadataBytesMax {
 		return invalid("stream metadata exceeds maximum size of %d bytes", metadataBytesMax)
+	}
+	return nil
+}
+
+// checkSubjectSizes bounds every subject, filter and transform of the configuration.
+func (c *StreamConfig) checkSubjectSizes(bool) *Error {
+	all := slices.Clone(c.Subjects)
+	if t := c.SubjectTransform; t != nil {
+		all = append(all, t.Source, t.Destination)
+	}
+	if r := c.Republish; r != nil {
+		all = append(all, r.Source, r.Destination)
+	}
+	for _, o := range c.Origins() {
+		if o == nil {
+			continue // checkSources refuses it.
+		}
+		all = append(all, o.FilterSubject)
+		for _, t := range o.SubjectTransforms {
+			all = append(all, t.Source, t.Destination)
+		}
+		if o.External != nil {
+			all = append(all, o.External.APIPrefix, o.External.DeliverPrefix)
+		}
+		if o.Consumer != nil {
+			all = append(all, o.Consumer.DeliverSubject)
+		}
+	}
+	if slices.ContainsFunc(all, func(s string) bool { return len(s) > SubjectBytesMax }) {
+		return invalid("subject is too long, maximum allowed is %d", SubjectBytesMax)
 	}
 	return nil
 }
@@ -344,7 +379,7 @@ func (c *StreamConfig) checkTransform(bool) *Error {
 	if t == nil || t.Source == "" && t.Destination == "" {
 		return nil
 	}
-	switch _, err := subject.NewTransform(t.Source, t.Destination); {
+	switch err := subject.CheckTransform(t.Source, t.Destination); {
 	case errors.Is(err, subject.ErrInvalid):
 		return ErrTransformSource.With(err)
 	case err != nil:
@@ -365,12 +400,25 @@ func (c *StreamConfig) normalizeRepublish(pedantic bool) *Error {
 		}
 		r.Source = subjectAll
 	}
+	if t := c.SubjectTransform; r.Source == subjectAll && r.Destination == subjectAll && t != nil && len(c.Subjects) == 1 && t.Source == c.Subjects[0] {
+		// Every message is stored under another subject, so republishing it unchanged is not a cycle.
+		if pedantic {
+			return ErrPedantic.With("implicit republish based on subject transform")
+		}
+		if compiled, err := subject.NewTransform(t.Source, t.Destination); err == nil {
+			r.Source = compiled.Range()
+			r.Destination = subject.Identity(r.Source)
+			if SubjectsOverlap([]string{r.Source}, c.Subjects) {
+				return invalid("stream configuration for republish destination forms a cycle")
+			}
+		}
+	}
 	for _, s := range c.Subjects {
 		if subject.Overlap(r.Destination, s) {
 			return invalid("stream configuration for republish destination forms a cycle")
 		}
 	}
-	if _, err := subject.NewTransform(r.Source, r.Destination); err != nil {
+	if err := subject.CheckTransform(r.Source, r.Destination); err != nil {
 		return invalid("stream configuration for republish with transform from '%s' to '%s' not valid", r.Source, r.Destination)
 	}
 	return nil

@@ -4,8 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"hash/fnv"
+	"math"
 	"strconv"
 	"strings"
+	"unicode"
 )
 
 // ErrInvalid says that a pattern is not a subject.
@@ -31,6 +33,7 @@ type part struct {
 	args  []int // wildcards the function reads, from 1
 	n     int   // number argument
 	delim string
+	many  bool // the function may yield several tokens
 }
 
 type function func(p *part, token func(wildcard int) string, salt uint64) string
@@ -57,6 +60,67 @@ func NewTransform(source, destination string) (*Transform, error) {
 		}
 	}
 	return t, t.compile(destination)
+}
+
+// substitutionsMax bounds the tokens of a destination that are computed. Each may copy the whole subject.
+const substitutionsMax = 256
+
+// CheckTransform validates a transform in a new configuration. It is stricter than NewTransform, which must keep
+// compiling every transform that a stream has stored.
+func CheckTransform(source, destination string) error {
+	t, err := NewTransform(source, destination)
+	if err != nil {
+		return err
+	}
+	substitutions := 0
+	for i := range t.parts {
+		p := &t.parts[i]
+		if p.fn != nil {
+			substitutions++
+		}
+		if p.n > math.MaxInt32 {
+			return fmt.Errorf("invalid mapping destination: function argument %d is larger than %d", p.n, math.MaxInt32)
+		}
+	}
+	if substitutions > substitutionsMax {
+		return fmt.Errorf("invalid mapping destination: more than %d wildcards and functions", substitutionsMax)
+	}
+	if strings.ContainsFunc(destination, func(r rune) bool { return r != ' ' && r != '\t' && r < 0x80 && unicode.IsSpace(r) }) {
+		return errors.New("invalid mapping destination: it contains a line break")
+	}
+	return nil
+}
+
+// Range returns a pattern that matches every subject that the transform can produce. It is derived from the compiled
+// transform, so it does not depend on how a wildcard was spelled.
+func (t *Transform) Range() string {
+	tokens := make([]string, 0, len(t.parts)+1)
+	for i := range t.parts {
+		switch p := &t.parts[i]; {
+		case p.many:
+			return strings.Join(append(tokens, tail), ".")
+		case p.fn != nil:
+			tokens = append(tokens, star)
+		default:
+			tokens = append(tokens, p.text)
+		}
+	}
+	if t.rest {
+		tokens = append(tokens, tail)
+	}
+	return strings.Join(tokens, ".")
+}
+
+// Identity returns the destination that maps each subject of the pattern to itself.
+func Identity(pattern string) string {
+	tokens, n := strings.Split(pattern, "."), 0
+	for i, tok := range tokens {
+		if tok == star {
+			n++
+			tokens[i] = "$" + strconv.Itoa(n)
+		}
+	}
+	return strings.Join(tokens, ".")
 }
 
 func (t *Transform) compile(destination string) error {
@@ -135,7 +199,8 @@ func (t *Transform) parseFunction(tok string) (part, error) {
 		return part{}, fmt.Errorf("unknown function in %s", tok)
 	}
 	args := strings.Split(strings.TrimSuffix(list, ")"), ",")
-	p := part{fn: f.fn}
+	name = strings.ToLower(strings.TrimSpace(name))
+	p := part{fn: f.fn, many: strings.HasPrefix(name, "split") || strings.HasPrefix(name, "slice")}
 	kinds := f.args
 	for i, arg := range args {
 		if i >= len(kinds) {
@@ -224,7 +289,13 @@ func partition(p *part, token func(int) string, _ uint64) string {
 	for _, w := range p.args {
 		h.Write([]byte(token(w)))
 	}
-	return strconv.Itoa(int(h.Sum32() % uint32(p.n)))
+	// Stored configurations may hold counts beyond 32 bits, see Check. They keep the truncated count that they were
+	// applied with; one that truncates to zero exceeds every hash.
+	sum := h.Sum32()
+	if n := uint32(p.n); n != 0 {
+		sum %= n
+	}
+	return strconv.FormatUint(uint64(sum), 10)
 }
 
 func random(p *part, token func(int) string, salt uint64) string {
