@@ -2,8 +2,11 @@ package broker
 
 import (
 	"crypto/rand"
+	"crypto/sha256"
+	"encoding/hex"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -76,7 +79,28 @@ type waiting struct {
 	since   time.Time
 }
 
-// expect makes up the subject for the answer to a request from another account.
+// FastBatchSuffix ends the reply subject of a message in a fast batch. The tokens before it are the stream's only
+// information about the batch, so they must survive an import:
+//
+//	PREFIX.BATCH.FLOW.GAPS.SEQUENCE.OPERATION.$FI
+const FastBatchSuffix = ".$FI"
+
+// splitFastReply splits a reply subject before its BATCH token. ok is false if it is not that of a fast batch.
+func splitFastReply(address string) (prefix, batch, tail string, ok bool) {
+	subj, _ := SplitAddress(address)
+	if !strings.HasSuffix(subj, FastBatchSuffix) {
+		return "", "", "", false
+	}
+	at := len(subj)
+	for range 6 {
+		if at = strings.LastIndexByte(subj[:at], '.'); at < 0 {
+			return "", "", "", false
+		}
+	}
+	return subj[:at], subject.Token(subj[at+1:], 1), subj[at:], true
+}
+
+// expect returns the subject for the answer to a request from another account.
 func (r *answers) expect(here, asker *Account, reply string, many bool) string {
 	r.mu.Lock()
 	first := r.prefix == ""
@@ -88,14 +112,21 @@ func (r *answers) expect(here, asker *Account, reply string, many bool) string {
 		r.prune()
 	}
 	r.last++
-	subj := r.prefix + strconv.FormatUint(r.last, 36)
+	id := strconv.FormatUint(r.last, 36)
+	inbox, batch, tail, fast := splitFastReply(reply)
+	if fast {
+		// Most messages of a batch get no answer and some get two, so they share one entry with the newest reply subject.
+		sum := sha256.Sum256([]byte(strings.Join([]string{r.prefix, asker.name, inbox, batch}, " ")))
+		id, many = hex.EncodeToString(sum[:sealSize]), true
+	}
+	subj := r.prefix + id
 	r.waiting[subj] = &waiting{account: asker, reply: reply, many: many, since: time.Now()}
 	prefix := r.prefix
 	r.mu.Unlock()
 	if first {
-		here.insert(&Sub{account: here, subject: prefix + "*", relay: r.answer, wide: true})
+		here.insert(&Sub{account: here, subject: prefix + ">", relay: r.answer, wide: true})
 	}
-	return subj
+	return subj + tail
 }
 
 // prune drops those that waited too long, and should there be none, any one. r.mu is held.
@@ -112,16 +143,24 @@ func (r *answers) prune() {
 	}
 }
 
+// answerKey returns the key in answers.waiting of a subject that expect returned.
+func answerKey(subj string) string {
+	if prefix, _, _, ok := splitFastReply(subj); ok {
+		return prefix
+	}
+	return subj
+}
+
 func (r *answers) forget(subj string) {
 	r.mu.Lock()
-	delete(r.waiting, subj)
+	delete(r.waiting, answerKey(subj))
 	r.mu.Unlock()
 }
 
 // answer passes an answer on to the account that waits for it.
 func (r *answers) answer(d *delivery) bool {
 	r.mu.Lock()
-	w := r.waiting[d.to]
+	w := r.waiting[answerKey(d.to)]
 	if w != nil && !w.many {
 		delete(r.waiting, d.to)
 	}
@@ -183,6 +222,8 @@ type imports struct {
 	mu      sync.Mutex
 	list    []*streamImport
 	shadows map[*Sub][]*Sub
+
+	services []*serviceImport // replaced as a whole; see Client.Imports
 }
 
 // shadow makes the shadows of a subscription. A shadow may have shadows in turn, but not in an

@@ -91,8 +91,15 @@ func (b *Broker) Share(all map[string]Sharing) error {
 			b.sharing.services[key] = im.subscribe()
 		}
 	}
+	imported := map[*Account][]*serviceImport{}
+	for key, im := range services { // order: they are only searched
+		imported[key.here] = append(imported[key.here], im)
+	}
 	for _, a := range b.Accounts() {
 		a.importStreams(streams[a])
+		a.imports.mu.Lock()
+		a.imports.services = imported[a]
+		a.imports.mu.Unlock()
 	}
 	return nil
 }

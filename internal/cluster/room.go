@@ -65,11 +65,15 @@ func (u *upkeep) checkpointBytes() int64 {
 
 // hasRoom asks the ledger. Only the leader charges a write, however many servers and attempts it passes.
 func (u *upkeep) hasRoom(g *group, r *replica.Replica, p *stream.Proposal) bool {
-	switch {
-	case g.stream == nil:
+	s := g.stream
+	if s == nil || !p.Stores() {
 		return true
-	case r.Status().Leading:
-		return u.room.Admit(g.stream.Config().Storage, p)
 	}
-	return !u.room.Bars(g.stream.Config().Storage, p)
+	var fits bool
+	if m := s.Machine(); m != nil && r.Status().Leading {
+		fits = u.room.Admit(s.Config().Storage, int64(p.Len())+m.Growth(p))
+	} else {
+		fits = !u.room.Bars(s.Config().Storage)
+	}
+	return fits || onlyMarkers(p) && s.deletes(p)
 }

@@ -1,6 +1,8 @@
 package jetstream
 
 import (
+	"math"
+
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
@@ -12,72 +14,96 @@ func accountRoutes() []route {
 	}}
 }
 
-// accountInfo answers INFO: what the account uses, and may use. What streams hold is reported by the servers
-// that lead them, and consumers by those that deliver for them; another server, which adds up what it
-// hears, gets the part of this one.
+// accountInfo answers INFO with the account's usage and limits. Each server reports the bytes of the streams that it
+// leads and the consumers that it delivers for. The server of the client adds up these parts.
 func (c *call) accountInfo() {
+	a := c.account
 	if c.via != nil {
 		if m := c.svc.cluster.Meta(); m == nil {
 			c.refuse(api.ErrUnavailable)
 		} else {
-			c.accountUses(c.account.usage(m, c.limits))
+			c.accountUses(a.usage(m, a.bytesLedHere))
 		}
 		return
 	}
 	c.readMeta(func(m *meta.Machine) {
-		c.account.gatherFrom(c.svc.cluster.PeerIDs(), apiPrefix+"INFO", nil, func(parts []forward.Outcome) {
-			t := c.account.usage(m, c.limits)
-			addUsage(&t, parts)
-			c.accountUses(t)
+		a.gatherFrom(c.svc.cluster.PeerIDs(), apiPrefix+"INFO", nil, func(parts []forward.Outcome) {
+			total := a.usage(m, a.bytesLedHere)
+			addUsage(total, parts)
+			c.accountUses(total)
 		})
 	})
 }
 
-// addUsage adds what other servers have reported.
-func addUsage(t *api.AccountTier, parts []forward.Outcome) {
+// addUsage adds the parts that other servers have reported.
+func addUsage(total *api.AccountInfoResponse, parts []forward.Outcome) {
+	add := func(t, part api.AccountTier) api.AccountTier {
+		t.Memory += part.Memory
+		t.Storage += part.Storage
+		t.Consumers += part.Consumers
+		return t
+	}
 	for _, o := range parts {
 		var r api.AccountInfoResponse
-		if api.DecodeLenient(o.Body, &r) == nil {
-			t.Memory += r.Memory
-			t.Storage += r.Storage
-			t.Consumers += r.Consumers
+		if api.DecodeLenient(o.Body, &r) != nil {
+			continue
+		}
+		total.AccountTier = add(total.AccountTier, r.AccountTier)
+		for name, t := range total.Tiers { // order: each is independent
+			total.Tiers[name] = add(t, r.Tiers[name])
 		}
 	}
 }
 
-func (c *call) accountUses(t api.AccountTier) {
-	a := c.account
-	c.respond(&api.AccountInfoResponse{
-		Header:      c.header(),
-		AccountTier: t,
-		Domain:      c.svc.opts.Domain,
-		API:         api.APIStats{Level: c.svc.Level(), Total: a.total.Load(), Errors: a.errors.Load()},
-	})
+func (c *call) accountUses(r *api.AccountInfoResponse) {
+	r.Header, r.Domain = c.header(), c.svc.opts.Domain
+	r.API = api.APIStats{Level: c.svc.Level(), Total: c.account.total.Load(), Errors: c.account.errors.Load()}
+	if r.Tiers == nil {
+		r.Limits = c.limits
+	}
+	c.respond(r)
 }
 
-// usage sums up the account's streams, with what those hold that this server leads and the consumers
-// that it delivers for.
-func (a *account) usage(m *meta.Machine, limits api.AccountLimits) api.AccountTier {
-	t := api.AccountTier{Limits: limits}
+func (a *account) bytesLedHere(ms *meta.Stream) uint64 {
+	if cs := a.svc.cluster.Stream(ms.Account, ms.Config.Name); cs != nil && cs.IsLeader() {
+		if local := cs.Machine(); local != nil {
+			return local.State().Bytes
+		}
+	}
+	return 0
+}
+
+// usage sums up the account's streams, in total and by tier if it has tiers. size returns the bytes of one replica that
+// this server reports. As in nats-server, they count once for each replica.
+func (a *account) usage(m *meta.Machine, size func(*meta.Stream) uint64) *api.AccountInfoResponse {
+	r := new(api.AccountInfoResponse)
+	if tiers := a.svc.tiers(a.broker.Name()); tiers != nil {
+		r.Tiers = make(map[string]api.AccountTier)
+		for replicas, l := range tiers { // order: a copy
+			r.Tiers[api.TierName(replicas)] = api.AccountTier{Limits: l}
+		}
+	}
 	for _, ms := range m.Streams(a.broker.Name()) {
-		t.Streams++
-		var bytes uint64
-		if cs := a.svc.cluster.Stream(ms.Account, ms.Config.Name); cs != nil {
-			if local := cs.Machine(); local != nil && cs.IsLeader() {
-				bytes = local.State().Bytes
-			}
-			if h := a.svc.of(cs); h != nil {
-				t.Consumers += h.consumers.Len()
-			}
+		bytes, consumers := size(ms)*uint64(max(1, ms.Config.Replicas)), 0
+		if h := a.svc.of(a.svc.cluster.Stream(ms.Account, ms.Config.Name)); h != nil {
+			consumers = h.consumers.Len()
 		}
-		reserved := uint64(max(0, ms.Config.MaxBytes))
-		if ms.Config.Storage == api.MemoryStorage {
-			t.Memory += bytes
-			t.ReservedMemory += reserved
-		} else {
-			t.Storage += bytes
-			t.ReservedStorage += reserved
+		r.AccountTier = withStream(r.AccountTier, &ms.Config, bytes, consumers)
+		if name := api.TierName(ms.Config.Replicas); r.Tiers != nil {
+			r.Tiers[name] = withStream(r.Tiers[name], &ms.Config, bytes, consumers)
 		}
 	}
+	return r
+}
+
+func withStream(t api.AccountTier, cfg *api.StreamConfig, bytes uint64, consumers int) api.AccountTier {
+	t.Streams++
+	t.Consumers += consumers
+	used, reserved := &t.Storage, &t.ReservedStorage
+	if cfg.Storage == api.MemoryStorage {
+		used, reserved = &t.Memory, &t.ReservedMemory
+	}
+	*used += bytes
+	*reserved = min(*reserved+uint64(max(0, cfg.MaxBytes)), math.MaxInt64)
 	return t
 }

@@ -1,7 +1,6 @@
 package jetstream
 
 import (
-	"bytes"
 	"cmp"
 	"strconv"
 	"sync"
@@ -101,6 +100,9 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 
 // hold takes the room that a message needs until its batch is complete.
 func (b *atomicBatches) hold(one *atomicBatch, m *broker.Msg) *api.Error {
+	if !b.h.stream.Fits(proposalOf(m), len(one.body)) {
+		return api.ErrAccountResourcesExceeded
+	}
 	n := int64(len(m.Subject) + len(m.Header) + len(m.Data))
 	one.held += n
 	if b.h.svc.batchBytes.Add(n) > batchesBytesMax {
@@ -174,12 +176,4 @@ func (b *atomicBatches) stop() {
 	for id := range b.all { // order: each is dropped alone
 		b.drop(id)
 	}
-}
-
-// batchOf is the id of the batch that a message says that it belongs to, or "". Most have no header at all.
-func batchOf(header []byte) string {
-	if len(header) == 0 || !bytes.Contains(header, []byte(stream.HdrBatchID)) {
-		return ""
-	}
-	return string(stream.HeaderValue(header, stream.HdrBatchID))
 }

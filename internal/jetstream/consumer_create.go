@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
@@ -44,6 +45,10 @@ func (c consumerCall) createAny(tokens []string, durable bool) {
 	}
 	cs, set := c.findConsumers(tokens[0])
 	if cs == nil {
+		return
+	}
+	if !c.useTier(cs.Config().Replicas) {
+		c.refuse(api.ErrNoLimits)
 		return
 	}
 	stayAsItIs(cs, set, &q)
@@ -128,10 +133,7 @@ func (c consumerCall) completeConsumer(cs *cluster.Stream, q *api.ConsumerCreate
 	}
 	asked := q.Config.MaxAckPending
 	consumer.Normalize(&q.Config, cfg)
-	limits := consumer.Limits{MaxAckPending: c.limits.MaxAckPending, MaxRequestBatch: c.svc.opts.Limits.MaxRequestBatch}
-	if l := c.svc.opts.Limits.MaxAckPending; l > 0 && (limits.MaxAckPending <= 0 || l < limits.MaxAckPending) {
-		limits.MaxAckPending = l
-	}
+	limits := c.limitsOfConsumers()
 	if l := limits.MaxAckPending; asked == 0 && l > 0 && q.Config.MaxAckPending > l {
 		q.Config.MaxAckPending = l // The default gives way to a limit.
 	}
@@ -139,6 +141,15 @@ func (c consumerCall) completeConsumer(cs *cluster.Stream, q *api.ConsumerCreate
 		return err
 	}
 	return c.checkQueueFlow(&q.Config, cfg)
+}
+
+// limitsOfConsumers returns the tighter of the server's and the account's limits.
+func (c consumerCall) limitsOfConsumers() consumer.Limits {
+	limits := consumer.Limits{MaxAckPending: c.limits.MaxAckPending, MaxRequestBatch: c.svc.opts.Limits.MaxRequestBatch}
+	if l := c.svc.opts.Limits.MaxAckPending; l > 0 && (limits.MaxAckPending <= 0 || l < limits.MaxAckPending) {
+		limits.MaxAckPending = l
+	}
+	return limits
 }
 
 // checkQueueFlow refuses acknowledgements by flow control on a work queue where some server would.
@@ -171,6 +182,9 @@ func checkCreateSubject(tokens []string, durable bool, cfg *api.ConsumerConfig) 
 	name := tokens[1]
 	if strings.ContainsAny(name, `/\`) {
 		return api.ErrConsumerNamePathSeparators
+	}
+	if !utf8.ValidString(name) { // JSON and metric labels cannot hold it.
+		return api.ErrInvalidConfig.With("consumer name is not valid UTF-8")
 	}
 	if cfg.Durable != "" && cfg.Durable != name {
 		return api.ErrDurableNameMismatch

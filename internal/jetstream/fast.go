@@ -10,7 +10,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
@@ -43,10 +42,18 @@ type fastMember struct {
 	op     int
 }
 
-const fastSuffix = ".$FI"
+// recordOverhead is the most that a message takes in a stream beyond its bytes in a batch.
+const recordOverhead = 34
+
+// isFast reports whether a reply address is that of a member of a fast batch.
+func isFast(reply string) bool {
+	subj, _ := broker.SplitAddress(reply)
+	return strings.HasSuffix(subj, broker.FastBatchSuffix)
+}
 
 func parseFast(reply string) (f fastMember, ok bool) {
-	t := strings.Split(strings.TrimSuffix(reply, fastSuffix), ".")
+	subj, _ := broker.SplitAddress(reply)
+	t := strings.Split(strings.TrimSuffix(subj, broker.FastBatchSuffix), ".")
 	if len(t) < 6 {
 		return f, false
 	}
@@ -243,7 +250,7 @@ func (b *fastBatches) member(one *fastBatch, f *fastMember, m *broker.Msg, why *
 		why = api.ErrTooManyRequests // It ignores flow control.
 	case why == nil && b.h.svc.batchBytes.Load()+int64(size) > batchesBytesMax:
 		why = api.ErrTooManyRequests
-	case why == nil && !b.h.quota.Admit(b.h.stream.Config().Storage, proposalOf(m, kv.OperationOf(m.Header))):
+	case why == nil && !b.h.stream.Fits(proposalOf(m), before+recordOverhead*len(one.waiting.numbers)):
 		why = api.ErrAccountResourcesExceeded
 	}
 	if why == nil {

@@ -1,10 +1,8 @@
 package jetstream
 
 import (
-	"bytes"
 	"errors"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,8 +21,7 @@ type ingest struct {
 	h    *hosted
 	subs []*broker.Sub
 
-	// transform is that of the stream, nil for none. It is applied with the message; here it only reports whether it
-	// makes a name of the subject.
+	// transform is the stream's, or nil. The state machine applies it; admission uses it to find the stored subject.
 	transform atomic.Pointer[subject.Transform]
 
 	batches atomicBatches
@@ -82,58 +79,30 @@ func (g *ingest) publish(m *broker.Msg) {
 			return
 		}
 	}
-	m, refused := checkFeatures(m, cfg)
-	if strings.HasSuffix(m.Reply, fastSuffix) {
-		if refused == nil {
-			refused = g.transformed(m.Subject)
-		}
+	m, header, refused := g.admit(m, cfg)
+	if isFast(m.Reply) {
 		g.fast.take(m, refused)
 		return
 	}
-	if refused != nil {
-		g.h.refuse(m, refused)
-		return
-	}
-	operation := kv.OperationOf(m.Header)
-	p := proposalOf(m, operation)
-	if refused = g.transformed(m.Subject); refused == nil && !g.h.quota.Admit(cfg.Storage, p) {
-		refused = api.ErrAccountResourcesExceeded
-	}
-	if id := batchOf(m.Header); id != "" && cfg.AllowAtomicPublish { // Otherwise the stream refuses it.
-		g.batches.take(m, id, refused)
+	if len(header.BatchID) > 0 && cfg.AllowAtomicPublish { // Otherwise the stream refuses it.
+		g.batches.take(m, string(header.BatchID), refused)
 		return
 	}
 	w := publishWaiters.Get().(*publishWaiter)
 	w.h, w.reply, w.trace = g.h, m.Reply, tracedMessageOf(m)
 	if g.h.bucket {
-		w.op, w.begun = writeOp(operation), sinceEpoch()
+		w.op, w.begun = writeOp(kv.OperationOf(m.Header)), sinceEpoch()
 	}
 	if refused != nil {
 		w.Done(nil, refused)
 		return
 	}
-	g.h.stream.Publish(p, w)
+	g.h.stream.Submit(proposalOf(m), w)
 }
 
 // proposalOf is the command that stores a message, whose bytes it shares.
-func proposalOf(m *broker.Msg, o kv.Operation) *stream.Proposal {
-	return &stream.Proposal{Subject: m.Subject, Header: m.Header, Data: m.Data, Removes: o != kv.Put}
-}
-
-// checkFeatures judges what asks for more than to be stored, and gives the message as it is to be stored. What this server does not
-// know is refused: its sender would take it for done.
-func checkFeatures(m *broker.Msg, cfg *api.StreamConfig) (*broker.Msg, *api.Error) {
-	if len(m.Header) == 0 || !bytes.Contains(m.Header, []byte("Nats-Schedule")) {
-		return m, nil
-	}
-	if err := checkScheduler(m); err != nil {
-		return m, err
-	}
-	if !cfg.AllowMsgSchedules && (stream.HeaderValue(m.Header, stream.HdrSchedule) != nil || stream.HeaderValue(m.Header, stream.HdrScheduleNext) != nil) {
-		return m, api.ErrSchedulesDisabled
-	}
-	own := *m // Other subscribers get it as it was sent.
-	return &own, checkSchedule(&own, cfg)
+func proposalOf(m *broker.Msg) *stream.Proposal {
+	return &stream.Proposal{Subject: m.Subject, Header: m.Header, Data: m.Data}
 }
 
 // refuse answers a publish that is not even proposed.
@@ -143,18 +112,6 @@ func (h *hosted) refuse(m *broker.Msg, why *api.Error) {
 		p := &api.PubAck{Stream: h.stream.Name(), Domain: h.svc.opts.Domain, Err: why}
 		m.Respond(nil, p.AppendJSON(nil))
 	}
-}
-
-// transformed refuses a subject of which the stream's transform makes no name.
-func (g *ingest) transformed(subj string) *api.Error {
-	t := g.transform.Load()
-	if t == nil {
-		return nil
-	}
-	if to, ok := t.Apply(subj, 0); ok && subject.HasEmptyToken(to) {
-		return api.ErrStoreFailed.With("the stream's transform makes an empty token of a part of " + subj)
-	}
-	return nil
 }
 
 // publishWaiter answers one publish.

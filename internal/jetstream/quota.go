@@ -8,42 +8,70 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 )
 
-// How often the streams of an account with limits are counted: if it has written through this server, and in any case.
+// An account with limits is counted every countEvery while it writes through this server, and sooner after a refusal.
 const (
 	countEvery    = 250 * time.Millisecond
-	countAllEvery = 64 // rounds
+	countPause    = 25 * time.Millisecond // between early counts
+	limitsEvery   = 4                     // rounds between looks at the limits, which a reload or a new JWT changes
+	countAllEvery = 16                    // rounds between counts of idle accounts
 )
 
-// quotas counts what the streams of each account hold in the whole cluster, for the account's budget on this server.
+// quotas counts what the streams of each account hold in the whole cluster, for the account's quota on this server.
 type quotas struct {
 	svc    *Service
 	ctx    context.Context
 	cancel context.CancelFunc
 	group  sync.WaitGroup
+	early  chan struct{}
 
 	mu  sync.Mutex
-	all map[string]*quota.Budget
+	all map[string]*quota.Account
 }
 
 func newQuotas(s *Service) *quotas {
-	q := &quotas{svc: s, all: make(map[string]*quota.Budget)}
+	q := &quotas{svc: s, early: make(chan struct{}, 1), all: make(map[string]*quota.Account)}
 	q.ctx, q.cancel = context.WithCancel(context.Background())
 	return q
 }
 
-// of gives the quota of an account.
-func (q *quotas) of(account string) *quota.Budget {
+// of returns the quota of an account, with its current limits.
+func (q *quotas) of(account string) *quota.Account {
 	q.mu.Lock()
-	defer q.mu.Unlock()
 	one := q.all[account]
 	if one == nil {
-		one = quota.NewBudget()
+		one = quota.NewAccount(q.wake)
 		q.all[account] = one
 	}
+	q.mu.Unlock()
+	one.SetLimits(q.limits(account))
 	return one
+}
+
+func (q *quotas) limits(account string) quota.Tiers {
+	opts := &q.svc.opts
+	if tiers := q.svc.tiers(account); tiers != nil {
+		all := make(quota.Tiers)
+		for replicas, l := range tiers { // order: a copy
+			all[replicas] = quota.Bytes{Memory: l.MaxMemory, File: l.MaxStorage}
+		}
+		return all
+	}
+	l := quota.Bytes{Memory: -1, File: -1}
+	if opts.Quota != nil {
+		l.Memory, l.File = opts.Quota(account)
+	}
+	return quota.Tiers{quota.AnyReplicas: l}
+}
+
+func (q *quotas) wake() {
+	select {
+	case q.early <- struct{}{}:
+	default:
+	}
 }
 
 func (q *quotas) start() {
@@ -60,37 +88,106 @@ func (q *quotas) close() {
 func (q *quotas) run() {
 	ticker := time.NewTicker(countEvery)
 	defer ticker.Stop()
-	for round := 0; ; round++ {
-		q.svc.announce.checkDisk()
-		q.mu.Lock()
-		all := maps.Clone(q.all)
-		q.mu.Unlock()
-		for name, one := range all { // order: each is independent
-			if one.Drawn() || round%countAllEvery == 0 {
-				q.count(name, one)
-			}
-		}
+	for round := 1; ; {
 		select {
 		case <-q.ctx.Done():
 			return
 		case <-ticker.C:
+			q.svc.announce.checkDisk()
+			q.countAll(round%limitsEvery == 0, round%countAllEvery == 0)
+			round++
+		case <-q.early:
+			q.countAll(false, false)
+			select {
+			case <-q.ctx.Done():
+			case <-time.After(countPause):
+			}
 		}
 	}
 }
 
-// count brings the budget of an account up to date.
-func (q *quotas) count(name string, budget *quota.Budget) {
-	var limits quota.Bytes
-	limits.Memory, limits.File = q.svc.opts.Quota(name)
-	budget.Recount(limits, func(report func(quota.Bytes)) {
-		m, a := q.svc.cluster.Meta(), q.svc.accountOf(name)
-		if m == nil || a == nil {
-			return
+// countAll counts the accounts with limits whose usage may have changed, and with idle set the others too.
+func (q *quotas) countAll(refreshLimits, idle bool) {
+	q.mu.Lock()
+	all := maps.Clone(q.all)
+	q.mu.Unlock()
+	for name, one := range all { // order: each is independent
+		if refreshLimits {
+			one.SetLimits(q.limits(name))
 		}
-		a.gatherFrom(q.svc.cluster.PeerIDs(), apiPrefix+"INFO", nil, func(parts []forward.Outcome) {
-			t := a.usage(m, api.AccountLimits{})
-			addUsage(&t, parts)
-			report(quota.Bytes{Memory: int64(t.Memory), File: int64(t.Storage)})
-		})
+		if one.Limited() && (idle || one.Stale()) {
+			q.count(name, one)
+		}
+	}
+}
+
+// count brings the usage of an account up to date.
+func (q *quotas) count(name string, one *quota.Account) {
+	m, a := q.svc.cluster.Meta(), q.svc.accountOf(name)
+	if m == nil || a == nil {
+		return
+	}
+	report := one.BeginCount()
+	// A stream without a leader is reported by nobody, so the local replica stands in for it.
+	total := a.usage(m, func(ms *meta.Stream) uint64 {
+		cs := q.svc.cluster.Stream(ms.Account, ms.Config.Name)
+		if cs == nil {
+			return 0
+		}
+		if bytes := cs.CountBytes(); cs.IsLeader() || cs.Leader() == 0 || !q.svc.cluster.Reachable(cs.Leader()) {
+			return bytes
+		}
+		return 0
 	})
+	a.gatherFrom(q.svc.cluster.PeerIDs(), apiPrefix+"INFO", nil, func(parts []forward.Outcome) {
+		addUsage(total, parts)
+		held := quota.Tiers{quota.AnyReplicas: {Memory: int64(total.Memory), File: int64(total.Storage)}}
+		for replicas := 1; replicas <= api.ReplicasMax; replicas++ {
+			t := total.Tiers[api.TierName(replicas)]
+			held[replicas] = quota.Bytes{Memory: int64(t.Memory) / int64(replicas), File: int64(t.Storage) / int64(replicas)}
+		}
+		report(held)
+	})
+}
+
+// tiers returns the limits of an account by number of replicas, or nil if they do not depend on it.
+func (s *Service) tiers(account string) map[int]api.AccountLimits {
+	if s.opts.Tiers == nil {
+		return nil
+	}
+	return s.opts.Tiers(account)
+}
+
+// useTier makes the limits of the call those for a stream with so many replicas. It reports whether there are any.
+func (c *call) useTier(replicas int) bool {
+	tiers := c.svc.tiers(c.account.broker.Name())
+	if tiers == nil {
+		return true
+	}
+	l, ok := tiers[max(1, replicas)]
+	c.limits = l
+	return ok
+}
+
+// streamLimits returns the limits that the meta group checks a configuration against. It follows useTier.
+func (c *call) streamLimits(cfg *api.StreamConfig) meta.Limits {
+	name, l := c.account.broker.Name(), &c.limits
+	own := c.svc.quotas.limits(name)
+	bytes, untiered := own[quota.AnyReplicas]
+	if !untiered {
+		bytes = own[max(1, cfg.Replicas)]
+	}
+	r := &meta.Reservations{Tiered: !untiered, Streams: l.MaxStreams, Account: bytes.File, Server: -1, HAAssets: c.svc.opts.Limits.MaxHAAssets}
+	server := quota.Bytes{Memory: -1, File: -1}
+	if c.svc.opts.Allowance != nil {
+		server.Memory, server.File = c.svc.opts.Allowance()
+	}
+	if r.Server = server.File; cfg.Storage == api.MemoryStorage {
+		r.Account, r.Server = bytes.Memory, server.Memory
+	}
+	limits := meta.Limits{StreamStore: l.StoreMaxStreamBytes, StreamMemory: l.MemoryMaxStreamBytes, BytesNeeded: l.MaxBytesRequired, Reserve: r}
+	if untiered {
+		limits.Streams, limits.StoreBytes, limits.MemoryBytes = l.MaxStreams, l.MaxStorage, l.MaxMemory
+	}
+	return limits
 }

@@ -2,6 +2,7 @@ package jetstream
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,6 +31,10 @@ const (
 	restorePieces     = 64
 	restoreStall      = 30 * time.Second
 )
+
+// restoredDeliveriesMax bounds the deliveries that are replayed for one consumer of a backup. A few bytes of an archive
+// can claim a thousand.
+const restoredDeliveriesMax = 4 << 20
 
 // streamRestore makes a stream of a backup that the client sends next. The stream exists from now on,
 // marked and without subjects (see api.StreamConfig.ForRestore), and is what it was once everything is
@@ -76,12 +81,12 @@ func (c *call) streamRestore() {
 	}
 	account := c.account.broker.Name()
 	if req.Part == nil {
-		c.svc.cluster.CreateStream(account, cfg.ForRestore(), c.metaLimits(), begin)
+		c.svc.cluster.CreateStream(account, cfg.ForRestore(), c.streamLimits(&cfg), begin)
 		return
 	}
 	c.svc.cluster.FindStream(account, cfg.Name, func(cs *cluster.Stream, err error) {
 		if cs == nil && err == nil {
-			c.svc.cluster.CreateStream(account, cfg.ForParts(), c.metaLimits(), begin)
+			c.svc.cluster.CreateStream(account, cfg.ForParts(), c.streamLimits(&cfg), begin)
 			return
 		}
 		begin(cs, err == nil && cs.Config().RestoringParts(), err)
@@ -175,7 +180,7 @@ func (r *restore) run() {
 		streamCall{r.answer(reply)}.configured(r.cs, false, nil)
 		return
 	}
-	c.svc.cluster.UpdateStream(c.account.broker.Name(), r.cfg, c.metaLimits(), func(cs *cluster.Stream, err error) {
+	c.svc.cluster.UpdateStream(c.account.broker.Name(), r.cfg, c.streamLimits(r.cfg), func(cs *cluster.Stream, err error) {
 		switch refused := refusal(err); {
 		case err == nil:
 			c.adviseAction(cs.Name(), streamCreated)
@@ -250,12 +255,15 @@ func (r *restore) consumer(bc *backup.Consumer) error {
 	q.Config.Name = q.Config.Durable
 	consumerCall{r.c}.confine(&q.Config)
 	consumer.Normalize(&q.Config, r.cfg)
-	refused := consumer.Check(&q.Config, r.cfg, consumer.Limits{})
+	refused := cmp.Or(api.CheckTimes(&q.Config), consumer.Check(&q.Config, r.cfg, consumerCall{r.c}.limitsOfConsumers()))
+	if max(bc.State.AckFloor.Stream, bc.State.Delivered.Stream) > stream.SeqMax {
+		refused = api.ErrBadRequest
+	}
 	if refused == nil {
 		refused = consumerCall{r.c}.checkQueueFlow(&q.Config, r.cfg)
 	}
 	if refused != nil {
-		return fmt.Errorf("consumer %s: %w", q.Config.Name, refused)
+		return fmt.Errorf("consumer %q: %w", q.Config.Name, refused)
 	}
 	done := bc.State.AckFloor.Stream
 	if q.Config.AckPolicy == api.AckNone {
@@ -277,7 +285,13 @@ func (r *restore) consumer(bc *backup.Consumer) error {
 	if err := r.wait(func() bool { return r.mu.messages == 0 }); err != nil {
 		return err
 	}
-	for _, journal := range consumer.Resume(outstanding(&bc.State), bc.State.Delivered.Stream) {
+	pending, deliveries := outstanding(&bc.State), 0
+	for _, u := range pending {
+		if deliveries += u.Count; deliveries > restoredDeliveriesMax {
+			return fmt.Errorf("consumer %q has more than %d unacknowledged deliveries", q.Config.Name, restoredDeliveriesMax)
+		}
+	}
+	for _, journal := range consumer.Resume(pending, bc.State.Delivered.Stream) {
 		command := append([]byte{byte(stream.KindConsumerState)}, consumer.EncodeState(q.Config.Name, created, journal)...)
 		if err := r.offer(command, anyRefusal); err != nil {
 			return err
@@ -325,9 +339,15 @@ func (r *restore) answer(reply string) *call {
 
 // Consumer implements backup.Visitor.
 func (r *restore) Consumer(bc *backup.Consumer) error {
-	if bc.Config.Durable != "" { // Others ended with their clients.
-		r.consumers = append(r.consumers, bc)
+	if bc.Config.Durable == "" { // It ended with its client.
+		return nil
 	}
+	for _, limit := range []int{r.cfg.MaxConsumers, r.c.limits.MaxConsumers} {
+		if limit > 0 && len(r.consumers) >= limit {
+			return api.ErrMaximumConsumers
+		}
+	}
+	r.consumers = append(r.consumers, bc)
 	return nil
 }
 

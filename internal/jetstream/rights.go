@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // A consumer delivers, a stream republishes and copies, long after the client that configured it has gone, and the server does it
@@ -18,28 +19,65 @@ import (
 // Who may use the whole of the API manages the streams of the account, and needs no right to publish to have messages
 // sent to other clients; a deny entry holds for him too.
 
-// client is the client that a request comes from, with what it may do.
+// client is the sender of a message or request, with its permissions. The zero value has all permissions.
 type client struct {
-	*broker.Client
-	rights *auth.Permissions
+	*broker.Client // nil if the server sent the message
+	rights         *auth.Permissions
+	in             *broker.Account // where the message arrived
+	domain         string
+
+	// relayed is set for a message that the server sent in a restricted account: a republished message, a delivery or a
+	// reply. A user chose its bytes, but only the right to its subject was checked, so it has no other permission.
+	relayed bool
 }
 
-// unbounded reports whether there is nothing to ask: the server itself, or a client without limits.
-func (c *client) unbounded() bool { return c.Client == nil || c.rights == nil }
+// senderOf returns the sender of a message.
+func (s *Service) senderOf(m *broker.Msg) client {
+	by := client{Client: m.Client, in: m.Account, domain: s.opts.Domain}
+	if m.Client != nil {
+		by.rights = m.Client.Permissions()
+	} else if s.opts.Restricted != nil {
+		by.relayed = s.opts.Restricted(m.Account.Name())
+	}
+	return by
+}
 
-// foreign reports whether the client is one of another account, which exports and imports judge.
-func (c *client) foreign(a *broker.Account) bool { return c.Account() != a }
+// foreign reports whether the client belongs to another account, so that exports and imports limit it.
+func (c *client) foreign() bool { return c.Client != nil && c.Account() != c.in }
+
+// canPublish reports whether the sender could itself publish to all subjects of a pattern. The pattern is resolved
+// already: it has no domain in it.
+func (c *client) canPublish(pattern string) bool {
+	switch {
+	case c.Client == nil:
+		return !c.relayed
+	case c.foreign():
+		return c.Imports(c.in, pattern)
+	case c.IsLeaf() && c.domain != "": // A leaf node reaches buckets and the API only by the domain's names.
+		name := "$JS." + c.domain + ".API." + strings.TrimPrefix(pattern, apiPrefix)
+		return (c.rights.CanPublish(name) || c.rights.CanPublish(pattern)) && !c.rights.DeniesPublish(name) && !c.rights.DeniesPublish(pattern)
+	}
+	return c.rights.CanPublish(pattern)
+}
 
 // manages reports whether the client may use the whole of the API.
-func (c *client) manages() bool { return c.rights.CanPublish(apiPrefix + ">") }
+func (c *client) manages() bool { return c.canPublish(apiPrefix + ">") }
 
 // reach is who may get what is sent to a subject that the client has named for the deliveries of a consumer, or for a
 // backup.
 func (c *client) reach(a *broker.Account, to, group string) broker.Reach {
+	c.in = a
 	switch {
-	case c.unbounded() || !c.foreign(a) && c.rights.CanPublish(to):
+	case c.relayed && a.Captures(to):
+		return broker.ReachClients
+	case c.foreign():
+		if c.rights == nil && !a.Captures(to) {
+			return broker.ReachAll
+		}
+		return broker.ReachClients
+	case c.rights.CanPublish(to):
 		return broker.ReachAll
-	case c.foreign(a), c.manages() && !c.rights.DeniesPublish(to):
+	case c.rights.CanPublish(apiPrefix+">") && !c.rights.DeniesPublish(to):
 		return broker.ReachClients
 	case group != "" && strings.HasPrefix(to, "_INBOX."):
 		return broker.ReachClients // Clients of several users share such a consumer, and who came first has made it.
@@ -47,42 +85,48 @@ func (c *client) reach(a *broker.Account, to, group string) broker.Reach {
 	return broker.ReachUser(c.User())
 }
 
-// mayRead reports whether the client may read all messages of an origin that match the filter, in any way there is. Of one that
-// only its API reaches, it has to be a consumer.
+// mayRead reports whether the client may read all messages of an origin that match the filter, in any way. An origin
+// that only its API reaches must be readable by a consumer.
 func (c *client) mayRead(o *api.StreamSource, filter string) bool {
 	name := o.Name
+	mayAsk := func(request string) bool { return c.canPublish(c.in.Resolve(o.API() + "." + request)) }
 	if o.Consumer != nil {
-		return c.rights.CanSubscribe(o.Consumer.DeliverSubject, "") && c.rights.CanPublish(o.API()+".CONSUMER.RESET."+name+"."+o.Consumer.Name)
+		return c.maySubscribe(o.Consumer.DeliverSubject) && mayAsk("CONSUMER.RESET."+name+"."+o.Consumer.Name)
 	}
-	if o.External != nil {
-		for _, s := range []string{name, name + ".*", name + ".*." + filter} {
-			if c.rights.CanPublish(o.API() + ".CONSUMER.CREATE." + s) {
-				return true
-			}
-		}
-		return false
+	requests := []string{"CONSUMER.CREATE." + name, "CONSUMER.CREATE." + name + ".*", "CONSUMER.CREATE." + name + ".*." + filter}
+	if o.External == nil {
+		requests = append(requests, "STREAM.MSG.GET."+name, "DIRECT.GET."+name, "DIRECT.GET."+name+"."+filter, "CONSUMER.DURABLE.CREATE."+name+".*")
 	}
-	for _, s := range []string{
-		"STREAM.MSG.GET." + name, "DIRECT.GET." + name, "DIRECT.GET." + name + "." + filter, "CONSUMER.CREATE." + name,
-		"CONSUMER.CREATE." + name + ".*", "CONSUMER.CREATE." + name + ".*." + filter, "CONSUMER.DURABLE.CREATE." + name + ".*",
-	} {
-		if c.rights.CanPublish(apiPrefix + s) {
-			return true
-		}
+	return slices.ContainsFunc(requests, mayAsk)
+}
+
+func (c *client) maySubscribe(subj string) bool {
+	if c.foreign() {
+		return c.manages()
 	}
-	return false
+	return c.rights.CanSubscribe(subj, "")
 }
 
 // maySend reports whether the client may have a stream republish to all subjects of the pattern.
-func (c *client) maySend(a *broker.Account, pattern string) bool {
-	return c.rights.CanPublish(pattern) || c.manages() && !c.rights.DeniesPublish(pattern) && !a.Acts(pattern)
+func (c *client) maySend(pattern string) bool {
+	return c.canPublish(pattern) || c.manages() && !c.denied(pattern) && !c.in.Acts(pattern)
 }
+
+// mayDeliver reports whether the client may have an origin deliver below a prefix. It needs no permission for subjects
+// that nothing captures, because the server reads the deliveries itself.
+func (c *client) mayDeliver(prefix string) bool {
+	pattern := prefix + ".>"
+	return c.canPublish(pattern) || !c.denied(pattern) && !c.in.Captures(pattern)
+}
+
+func (c *client) denied(pattern string) bool { return !c.foreign() && c.rights.DeniesPublish(pattern) }
 
 // mayConfigure refuses a configuration by which the client would read or write, through a stream, what it may not. What
 // the stream has already, somebody else has decided.
 func (c streamCall) mayConfigure(cfg *api.StreamConfig) *api.Error {
 	by, a := &c.by, c.account.broker
-	if by.unbounded() || by.foreign(a) {
+	by.in, by.domain = a, c.svc.opts.Domain
+	if by.rights == nil && !by.relayed && !by.foreign() {
 		return nil
 	}
 	old := new(api.StreamConfig)
@@ -90,27 +134,31 @@ func (c streamCall) mayConfigure(cfg *api.StreamConfig) *api.Error {
 		old = cs.Config()
 	}
 	refuse := func(format string, args ...any) *api.Error {
-		text := fmt.Sprintf(format, args...)
-		c.svc.log.Warn(fmt.Sprintf("Stream %s > %s refused: user %q %s", a.Name(), cfg.Name, by.User(), text))
+		text, user := fmt.Sprintf(format, args...), ""
+		if by.Client != nil {
+			user = by.User()
+		}
+		c.svc.log.Warn("Stream configuration refused", "account", a.Name(), "stream", cfg.Name, "user", user, "reason", "the user "+text)
 		return api.ErrInvalidConfig.With("permissions violation: the user " + text)
 	}
+	if by.relayed {
+		return refuse("is unknown, because the server relayed the request; send it from a client")
+	}
 	if r := cfg.Republish; r != nil && (old.Republish == nil || *old.Republish != *r) {
-		if to := destinations(r.Destination); !by.maySend(a, to) {
+		t, err := subject.NewTransform(r.Source, r.Destination)
+		if err != nil {
+			return api.ErrInvalidConfig.With(err)
+		}
+		if to := t.Range(); !by.maySend(to) {
 			return refuse("may not publish to %q, to which the stream would republish", to)
 		}
 	}
 	had := make(map[string]bool)
-	read := func(o *api.StreamSource) string { // What it takes to read an origin.
-		if o.Consumer != nil {
-			return o.Key() + " " + o.Consumer.DeliverSubject
-		}
-		return o.Key()
-	}
 	for _, o := range old.Origins() {
-		had[read(o)] = true
+		had[accessOf(o)] = true
 	}
 	for _, o := range cfg.Origins() {
-		if had[read(o)] {
+		if had[accessOf(o)] {
 			continue
 		}
 		for _, f := range o.Filters() {
@@ -118,32 +166,32 @@ func (c streamCall) mayConfigure(cfg *api.StreamConfig) *api.Error {
 				return refuse("may not read %q of stream %s, which the stream would copy", f, o.Name)
 			}
 		}
+		if e := o.External; e != nil && e.DeliverPrefix != "" && !by.mayDeliver(e.DeliverPrefix) {
+			return refuse("may not publish below %q, where stream %s would deliver", e.DeliverPrefix, o.Name)
+		}
 	}
 	for _, s := range old.Subjects {
 		had[s] = true
 	}
 	bucket, _ := kv.BucketName(cfg.Name)
 	for _, s := range cfg.Subjects {
-		if !had[s] && s != kv.Subject(bucket, ">") && by.rights.Filtered(s) {
+		if !had[s] && s != kv.Subject(bucket, ">") && !by.foreign() && by.rights.Filtered(s) {
 			return refuse("may not subscribe to all of %q, which the stream would store", s)
 		}
 	}
 	return nil
 }
 
-// destinations is a pattern that matches all that a transform's destination can become.
-func destinations(to string) string {
-	var tokens []string
-	for tok := range strings.SplitSeq(to, ".") {
-		switch {
-		case strings.HasPrefix(tok, "{{"): // It may become several tokens.
-			return strings.Join(append(tokens, ">"), ".")
-		case strings.HasPrefix(tok, "$") && strings.Trim(tok[1:], "0123456789") == "" && len(tok) > 1:
-			tok = "*"
-		}
-		tokens = append(tokens, tok)
+// accessOf identifies everything about an origin that permissions apply to.
+func accessOf(o *api.StreamSource) string {
+	key := o.Key()
+	if o.Consumer != nil {
+		key += " " + o.Consumer.DeliverSubject
 	}
-	return strings.Join(tokens, ".")
+	if o.External != nil {
+		key += " " + o.External.DeliverPrefix
+	}
+	return key
 }
 
 // confine notes in the configuration of a consumer who may get what it delivers. Whatever a client says of it itself

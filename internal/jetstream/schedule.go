@@ -2,7 +2,6 @@ package jetstream
 
 import (
 	"math"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -10,11 +9,10 @@ import (
 	"github.com/robfig/cron/v3"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 	"github.com/cleatkv/cleat/internal/stream"
-	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // schedules says, where the local replica leads, what is next for the schedules of a stream. See package stream.
@@ -67,6 +65,7 @@ func (s *schedules) run() {
 	now, offset := s.h.stream.LogTime(), s.h.stream.LogOffset()
 	all, _ := m.DueSchedules(now, schedulesAtOnce)
 	s.underway.Add(int64(len(all)))
+	bounded := s.h.svc.cluster.Understands(meta.FormatAdmission)
 	for _, one := range all {
 		c := &stream.Scheduled{Schedule: one}
 		msg, ok, err := m.Get(one.Seq)
@@ -76,6 +75,9 @@ func (s *schedules) run() {
 		}
 		if ok {
 			c.Next, c.Fire = nextInLogTime(msg.Header, one.At, now, offset), one.At != 0
+		}
+		if c.Fire && bounded {
+			c.BytesMax = m.ScheduledSize(one.Seq)
 		}
 		s.h.stream.Propose(stream.EncodeScheduled(c), cluster.WaiterFunc(s.proposed))
 	}
@@ -176,64 +178,4 @@ func parseSchedule(header []byte) (p pattern, refused *api.Error) {
 		return p, api.ErrSchedulePatternInvalid
 	}
 	return p, nil
-}
-
-// checkScheduler judges what a message says of the schedule that it belongs to: publishers say so only to end one.
-func checkScheduler(m *broker.Msg) *api.Error {
-	next, ends := stream.HeaderValue(m.Header, stream.HdrScheduleNext), string(stream.HeaderValue(m.Header, stream.HdrScheduler))
-	if len(next) == 0 && ends == "" {
-		return nil
-	}
-	if by := senderOf(m); string(next) != stream.SchedulePurge || ends == m.Subject || !subject.ValidLiteral(ends) || !by.mayPublish(m, ends) {
-		return api.ErrSchedulerInvalid
-	}
-	return nil
-}
-
-// senderOf is who has sent a message. What a schedule does later the server does in its own name, so its sender needs the right to it.
-func senderOf(m *broker.Msg) client {
-	by := client{Client: m.Client}
-	if m.Client != nil {
-		by.rights = m.Client.Permissions()
-	}
-	return by
-}
-
-// mayPublish reports whether the sender of a message could have sent it to another subject. Exports say of that nothing, but what it was sent to.
-func (c *client) mayPublish(m *broker.Msg, subj string) bool {
-	return c.Client == nil || !c.foreign(m.Account) && c.rights.CanPublish(subj)
-}
-
-// checkSchedule judges what a message says of schedules, and completes it: a schedule replaces the one that its subject had.
-func checkSchedule(m *broker.Msg, cfg *api.StreamConfig) *api.Error {
-	get := func(name string) string { return string(stream.HeaderValue(m.Header, name)) }
-	if get(stream.HdrSchedule) == "" {
-		return nil
-	}
-	stored := func(subj string) bool {
-		return subject.ValidLiteral(subj) && slices.ContainsFunc(cfg.Subjects, func(s string) bool { return subject.Match(s, subj) })
-	}
-	target, source := get(stream.HdrScheduleTarget), get(stream.HdrScheduleSource)
-	rollup, by := get(stream.HdrRollup), senderOf(m)
-	_, refused := parseSchedule(m.Header)
-	switch {
-	case refused != nil:
-		return refused
-	case get(stream.HdrScheduleTTL) != "" && !stream.ValidTTL(get(stream.HdrScheduleTTL)):
-		return api.ErrScheduleTTLInvalid
-	case get(stream.HdrScheduleTTL) != "" && !cfg.AllowMsgTTL:
-		return api.ErrTTLDisabled
-	case get(stream.HdrScheduleRollup) != "" && get(stream.HdrScheduleRollup) != "sub", rollup != "" && rollup != "sub":
-		return api.ErrScheduleRollupInvalid
-	case target == m.Subject || !stored(target) || !by.mayPublish(m, target):
-		return api.ErrScheduleTargetInvalid
-	case source != "" && (source == target || source == m.Subject || !stored(source)),
-		source != "" && !by.unbounded() && !by.rights.CanSubscribe(source, "") && !by.mayRead(&api.StreamSource{Name: cfg.Name}, source):
-		return api.ErrScheduleSourceInvalid
-	}
-	if rollup == "" {
-		h := stream.AppendLine(stream.AppendWithin(nil, m.Header), stream.HdrRollup, "sub")
-		m.Header = append(h, "\r\n"...)
-	}
-	return nil
 }

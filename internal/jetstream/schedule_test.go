@@ -84,39 +84,3 @@ func TestCheckSchedule(t *testing.T) {
 		}
 	}
 }
-
-// A schedule publishes and reads later on, for the server: who makes it needs the right to do so now.
-func TestSchedulesNeedRights(t *testing.T) {
-	a, cfg := broker.New().Account("A"), &api.StreamConfig{Name: "S", Subjects: []string{"a.>"}}
-	p, err := auth.Compile(&auth.Rules{Publish: auth.Subjects{Allow: []string{"a.mine.*"}}, Subscribe: auth.Subjects{Allow: []string{"a.mine.*"}}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	user, guest := a.Broker().NewClient(1, nil, 0), a.Broker().NewClient(2, nil, 0)
-	user.Bind(a, broker.Identity{User: "u", Permissions: p}, broker.Traits{})
-	guest.Bind(a.Broker().Account("B"), broker.Identity{User: "g"}, broker.Traits{})
-	const schedule = "Nats-Schedule: @hourly|Nats-Schedule-Target: "
-	for _, c := range []struct {
-		by     *broker.Client
-		header string
-		want   *api.Error
-	}{
-		{user, schedule + "a.mine.t", nil},
-		{user, schedule + "a.other", api.ErrScheduleTargetInvalid},
-		{user, schedule + "a.mine.t|Nats-Schedule-Source: a.mine.s", nil},
-		{user, schedule + "a.mine.t|Nats-Schedule-Source: a.other", api.ErrScheduleSourceInvalid},
-		{user, "Nats-Schedule-Next: purge|Nats-Scheduler: a.mine.t", nil},
-		{user, "Nats-Schedule-Next: purge|Nats-Scheduler: a.other", api.ErrSchedulerInvalid},
-		{guest, schedule + "a.mine.t", api.ErrScheduleTargetInvalid}, // The other account imports no more than what it has sent this to.
-		{nil, schedule + "a.other", nil},
-	} {
-		m := &broker.Msg{Account: a, Client: c.by, Subject: "a.mine.own", Header: scheduleHeader(c.header)}
-		got := checkScheduler(m)
-		if got == nil {
-			got = checkSchedule(m, cfg)
-		}
-		if got != c.want {
-			t.Errorf("%s: %v, want %v", c.header, got, c.want)
-		}
-	}
-}

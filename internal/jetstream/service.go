@@ -47,6 +47,16 @@ type Options struct {
 	// hold. It may change. nil: no account has any.
 	Quota func(account string) (memory, file int64)
 
+	// Tiers returns the limits of an account by number of replicas, or nil if they do not depend on it. They replace
+	// those of Account and Quota. Tiers may be nil.
+	Tiers func(account string) map[int]api.AccountLimits
+
+	// Allowance is how many bytes the streams of a server may reserve in each storage; below 0, or nil: no limit.
+	Allowance func() (memory, file int64)
+
+	// Restricted reports whether some senders have less than full permissions in an account, see client. nil: none has.
+	Restricted func(account string) bool
+
 	// Client describes a client of this server to those who listen for advisories, nil if it is gone. nil: none is.
 	Client func(id uint64) *api.ClientInfo
 
@@ -61,6 +71,7 @@ type Limits struct {
 	DuplicateWindow time.Duration
 	MaxAckPending   int
 	MaxRequestBatch int
+	MaxHAAssets     int // replicated streams on each server
 	MaxConsumers    int // of a stream, on each server, where neither it nor its account has a limit; 0: consumersDefault; below 0: none
 }
 
@@ -113,8 +124,8 @@ type hosted struct {
 	svc     *Service
 	stream  *cluster.Stream
 	account *broker.Account
-	quota   *quota.Budget // of the account
-	bucket  bool          // its messages are keys, which are counted
+	quota   *quota.Account // of the account
+	bucket  bool           // its messages are keys, which are counted
 	parts   []part
 
 	consumers *delivery.Set  // one of the parts
@@ -179,6 +190,7 @@ func (s *Service) Start(c *cluster.Cluster) {
 // Ready waits until every stream that exists serves. A server should wait for it, for a while, before
 // it listens to clients: until then a publish to a stream may find nobody who takes it.
 func (s *Service) Ready(ctx context.Context) error {
+	defer s.quotas.countAll(true, true) // The first write must not find an account empty.
 	wait := func(begin func(done func(error))) error {
 		c := make(chan error, 1)
 		begin(func(err error) { c <- err })
@@ -234,6 +246,7 @@ func (s *Service) Close() {
 // StreamStarted begins to serve a stream. See cluster.Hooks.
 func (s *Service) StreamStarted(cs *cluster.Stream) {
 	h := &hosted{svc: s, stream: cs, account: s.opts.Broker.Account(cs.Account()), quota: s.quotas.of(cs.Account()), bucket: isBucket(cs.Name())}
+	cs.SetQuota(h.quota)
 	for _, newPart := range s.makers {
 		h.parts = append(h.parts, newPart(h))
 	}
@@ -263,6 +276,7 @@ func (s *Service) StreamStopped(cs *cluster.Stream) {
 	s.mu.Unlock()
 	if h != nil {
 		h.stop()
+		h.quota.Invalidate()
 	}
 }
 

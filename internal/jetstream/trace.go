@@ -42,11 +42,11 @@ func (g *ingest) trace(m *broker.Msg) *broker.Msg {
 // servers understand the question, the message is judged by itself.
 func (g *ingest) try(m *broker.Msg) {
 	t := tracedMessageOf(m)
-	own, refused := checkFeatures(m, g.h.stream.Config())
+	own, header, refused := g.admit(m, g.h.stream.Config())
 	switch {
 	case refused != nil:
 		t.refused(g.h, refused)
-	case batchOf(own.Header) != "" || !g.h.svc.cluster.Understands(meta.FormatTrials):
+	case len(header.BatchID) > 0 || !g.h.svc.cluster.Understands(meta.FormatTrials):
 		t.done(g.h, nil, nil)
 	default:
 		g.h.stream.Propose(stream.EncodeTrial(own.Subject, own.Header, own.Data), &trialWaiter{g.h, t})

@@ -5,7 +5,6 @@ import (
 	"reflect"
 	"slices"
 	"sync/atomic"
-	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth"
@@ -164,31 +163,4 @@ func (m *operatorMode) trusted() *auth.Operator {
 		return nil
 	}
 	return m.trust
-}
-
-// claimedLimits is what an account's JWT says of JetStream. An account with limits by number of
-// replicas has those of one replica, or else of three: the two are not told apart here.
-func claimedLimits(a *operator.Account) (limits api.AccountLimits, ok bool) {
-	if a == nil || !a.Claims.Limits.IsJSEnabled() || a.Claims.Expires != 0 && a.Claims.Expires <= time.Now().Unix() {
-		return limits, false
-	}
-	l := a.Claims.Limits.JetStreamLimits
-	for _, tier := range []string{"R3", "R1"} {
-		if t, ok := a.Claims.Limits.JetStreamTieredLimits[tier]; ok {
-			l = t
-		}
-	}
-	return api.AccountLimits{
-		MaxMemory: l.MemoryStorage, MaxStorage: l.DiskStorage, MaxStreams: int(l.Streams), MaxConsumers: int(l.Consumer),
-		MaxAckPending: int(l.MaxAckPending), MemoryMaxStreamBytes: orUnlimited(l.MemoryMaxStreamBytes),
-		StoreMaxStreamBytes: orUnlimited(l.DiskMaxStreamBytes), MaxBytesRequired: l.MaxBytesRequired,
-	}, true
-}
-
-// orUnlimited reads the fields of a JWT in which 0 stands for no limit.
-func orUnlimited(n int64) int64 {
-	if n == 0 {
-		return -1
-	}
-	return n
 }

@@ -62,7 +62,13 @@ func (n *node) streamOptions(c *config.Config) jetstream.Options {
 	return jetstream.Options{
 		Broker: n.broker, Logger: n.log.Logger, Version: config.ProtocolVersion, Domain: c.JetStream.Domain,
 		Clustered: c.Cluster.Enabled(), WallClock: n.world.WallClock, Account: n.accounts.limits, Quota: n.accounts.quota, Client: n.describeClient,
+		Tiers: n.accounts.tiers, Restricted: n.accounts.restricted,
+		Allowance: func() (memory, file int64) {
+			js := &n.cfg.Load().JetStream
+			return js.MaxMemory, js.MaxFile
+		},
 		Limits: jetstream.Limits{
+			MaxHAAssets:     c.JetStream.Limits.MaxHAAssets,
 			DuplicateWindow: c.JetStream.Limits.DuplicateWindow,
 			MaxAckPending:   c.JetStream.Limits.MaxAckPending,
 			MaxRequestBatch: c.JetStream.Limits.MaxRequestBatch,

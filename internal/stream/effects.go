@@ -71,7 +71,7 @@ func (p *republisher) make(m *storage.Message, prior uint64) *Republished {
 		return nil
 	}
 	to, ok := p.transform.Apply(m.Subject, m.Seq)
-	if !ok {
+	if !ok || len(to) > api.SubjectBytesMax {
 		return nil
 	}
 	h := make([]byte, 0, len(m.Header)+len(m.Subject)+192)

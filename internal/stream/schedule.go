@@ -49,6 +49,11 @@ type Scheduled struct {
 	Schedule
 	Fire bool
 	Next int64 // 0: the schedule is over
+
+	// BytesMax is the size that was admitted for the message. If its source has grown since, nothing happens and the
+	// schedule stays due. With BytesMax the message also leaves a schedule on its target alone. It is 0 before
+	// meta.FormatAdmission.
+	BytesMax int64
 }
 
 // EncodeScheduled gives the bytes of the command.
@@ -57,6 +62,9 @@ func EncodeScheduled(c *Scheduled) []byte {
 	b = binary.AppendUvarint(b, c.Seq)
 	b = binary.AppendVarint(b, c.At)
 	b = binary.AppendVarint(b, c.Next)
+	if c.Fire && c.BytesMax > 0 {
+		return binary.AppendVarint(append(b, 2), c.BytesMax)
+	}
 	if c.Fire {
 		return append(b, 1)
 	}
@@ -78,6 +86,14 @@ func decodeScheduled(b []byte) (c Scheduled, err error) {
 			return c, errCommand
 		}
 		*t, b = v, b[n:]
+	}
+	if len(b) > 1 && b[0] == 2 {
+		size, n := binary.Varint(b[1:])
+		if n != len(b)-1 {
+			return c, errCommand
+		}
+		c.Fire, c.BytesMax = true, size
+		return c, nil
 	}
 	if len(b) != 1 || b[0] > 1 {
 		return c, errCommand
@@ -206,6 +222,9 @@ func checkEnds(a *apply, p *publish) *api.Error {
 	if !ok || state.Msgs == 0 {
 		return nil
 	}
+	if own := a.schedule(string(ends)).Seq; own != 0 && own < state.Last {
+		return nil // Another schedule has published to its subject.
+	}
 	if m, err := a.tx.Load(state.Last); err == nil && len(HeaderValue(m.Header, hdrSchedule)) == 0 {
 		return api.ErrSchedulerInvalid
 	}
@@ -226,8 +245,9 @@ func noteSchedule(a *apply, p *publish, seq uint64) error {
 	if ends == "" || string(HeaderValue(p.header, HdrScheduleNext)) != SchedulePurge || a.schedule(ends).Seq == 0 {
 		return nil // What a schedule published may be published again, with its header, when something else is on that subject.
 	}
+	own := a.schedule(ends).Seq // What other schedules have published to its subject since then stays.
 	setSchedule(a, Schedule{Subject: ends})
-	return a.removeSubjectBelow(ends, seq)
+	return a.removeSubjectBelow(ends, min(seq, own+1))
 }
 
 // applyScheduled publishes the message of a schedule that is due, and notes what is next.
@@ -269,6 +289,12 @@ func applyScheduled(a *apply, c *Scheduled, r *Result) error {
 		subject: HeaderValue(m.Header, HdrScheduleTarget), header: scheduledHeader(&m, &what, c.Next), data: what.Data,
 	}}
 	a.prepare(p)
+	if c.BytesMax > 0 && storage.RecordSize(len(p.name), len(p.header), len(p.data)) > uint64(c.BytesMax) {
+		if after = c.Schedule; c.Next != 0 {
+			setSchedule(a, after)
+		}
+		return nil
+	}
 	p.prior, _ = a.tx.Subject(p.name)
 	if r.Err = a.checkMessage(p); r.Err == nil {
 		if err := a.checkRoom(p, r); err != nil {
@@ -279,7 +305,14 @@ func applyScheduled(a *apply, c *Scheduled, r *Result) error {
 		after = Schedule{Subject: c.Subject, Seq: c.Seq, At: a.now() + int64(scheduleAgain)}
 		return nil
 	}
-	return a.store(p, r)
+	onTarget := a.schedule(p.name)
+	if err := a.store(p, r); err != nil {
+		return err
+	}
+	if c.BytesMax > 0 && onTarget.Seq != 0 && p.name != c.Subject {
+		setSchedule(a, onTarget) // Only a publisher's message cancels it.
+	}
+	return nil
 }
 
 // scheduledHeader is the header of a message that a schedule publishes: what the scheduled one says to its readers, and where it is from.

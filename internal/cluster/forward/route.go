@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -17,6 +18,9 @@ type Group interface {
 	// Propose offers a command to the local replica, like replica.Replica.ProposeIn. Without one it returns replica.ErrNotLeader.
 	// It is called under the locks that keep commands in order, so it must not wait for Route.Requeue.
 	Propose(term uint64, p stream.Proposal, w replica.Waiter) error
+
+	// Admit checks a command of another server before it is proposed. If settle is not nil, it gets the outcome.
+	Admit(p stream.Proposal) (settle func(result any, err error), refused *api.Error)
 }
 
 // Status is what this server knows of a group at first hand.

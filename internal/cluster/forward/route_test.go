@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -55,6 +56,8 @@ func (n *node) Responsive(s uint64) bool { return n.Reachable(s) }
 func (n *node) Flush(uint64)             { n.w.frames, n.queued = append(n.w.frames, n.queued...), nil }
 func (n *node) Status() Status           { return n.status }
 func (n *node) Servers() []uint64        { return []uint64{1, 2, 3} }
+
+func (n *node) Admit(stream.Proposal) (func(any, error), *api.Error) { return nil, nil }
 
 func (n *node) Told(s uint64, name string) json.RawMessage {
 	if name == Fences && (n.earlier || n.w.nodes[s].earlier) {

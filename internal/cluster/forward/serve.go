@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -20,6 +21,8 @@ type served struct {
 	from   uint64
 	passed bool // this server looks for the leader on the sender's behalf
 	frame  []byte
+
+	settle func(result any, err error) // see Group.Admit
 }
 
 var servedPool = sync.Pool{New: func() any { return new(served) }}
@@ -67,6 +70,10 @@ func (s *served) propose(p stream.Proposal) error {
 			return nil
 		}
 	}
+	var refused *api.Error
+	if s.settle, refused = rt.group.Admit(p); refused != nil {
+		return refused
+	}
 	return rt.group.Propose(s.term, p, s)
 }
 
@@ -93,6 +100,12 @@ func (r relayed) answered(_ uint64, body []byte) error {
 
 // Done queues the outcome; Router.Flush sends it.
 func (s *served) Done(result any, err error) {
+	if s.settle != nil {
+		s.settle(result, err)
+	}
+	if refused, ok := errors.AsType[*api.Error](err); ok { // Every version decodes a refusal in a result.
+		result, err = &stream.Result{Err: refused}, nil
+	}
 	var leader leadership
 	switch rt := s.route; {
 	case err == nil || rt == nil:

@@ -10,7 +10,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/stream"
 )
 
 // A disk that is quite full cannot even take what makes room: a delete has to be logged, and a file is removed only after a
@@ -44,7 +43,7 @@ type Options struct {
 // Ledger is the account of one server's room. One goroutine calls Count; any may call the other methods.
 type Ledger struct {
 	opts    Options
-	limits  *Budget
+	limits  *budget
 	reached bool // a limit, at the last count
 
 	disk    balance
@@ -58,7 +57,7 @@ type Ledger struct {
 
 // NewLedger makes a ledger that admits everything until it is counted.
 func NewLedger(o Options) *Ledger {
-	l := &Ledger{opts: o, limits: NewBudget(), low: make(chan struct{}, 1)}
+	l := &Ledger{opts: o, limits: newBudget(), low: make(chan struct{}, 1)}
 	l.disk.Store(unlimited)
 	return l
 }
@@ -66,18 +65,14 @@ func NewLedger(o Options) *Ledger {
 // Open finds the ballast files of an earlier run. It comes before Count and Relieve.
 func (l *Ledger) Open(now time.Time) error { return l.ballast.open(l.opts.FS, l.opts.Dir, now) }
 
-// Admit charges a write that this server leads, and reports whether it may be proposed.
-func (l *Ledger) Admit(storage api.StorageKind, p *stream.Proposal) bool {
-	if !p.Stores() {
-		return true
-	}
-	n := int64(p.Len())
-	return l.takeDisk(n) && !l.opts.Stores.LogFull() && l.limits.take(storage, n) || onlyMarkers(p)
+// Admit charges a write of so many bytes that this server leads, and reports whether there is room for it.
+func (l *Ledger) Admit(storage api.StorageKind, bytes int64) bool {
+	return l.takeDisk(bytes) && !l.opts.Stores.LogFull() && l.limits.take(storage, bytes)
 }
 
 // Bars reports whether a follower should refuse a write rather than forward it, because its own room has run out. It charges nothing.
-func (l *Ledger) Bars(storage api.StorageKind, p *stream.Proposal) bool {
-	return (l.Full() || l.opts.Stores.LogFull() || l.limits.of(storage).Load() <= 0) && p.Stores() && !onlyMarkers(p)
+func (l *Ledger) Bars(storage api.StorageKind) bool {
+	return l.Full() || l.opts.Stores.LogFull() || l.limits.of(storage).Load() <= 0
 }
 
 // takeDisk charges a command twice, for the log and for the engine, and what they put around it.

@@ -2,13 +2,10 @@ package quota
 
 import (
 	"log/slog"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/kv"
-	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/sim/simfs"
 )
 
@@ -37,74 +34,38 @@ func counted(t *testing.T, s *stores, maxFile int64) *Ledger {
 	return l
 }
 
-func put(bytes int) *stream.Proposal {
-	return &stream.Proposal{Subject: "k", Data: make([]byte, bytes)}
-}
-
-// Whichever bound is reached, the same commands pass.
-func TestOnlyRemovalsPassWithoutRoom(t *testing.T) {
-	quota := NewBudget()
-	quota.Recount(Bytes{}, func(report func(Bytes)) { report(Bytes{}) })
-	follower := counted(t, &stores{dirty: 9 << 20}, -1)
-	bounds := map[string]func(api.StorageKind, *stream.Proposal) bool{
-		"quota":    quota.Admit,
-		"max_file": counted(t, &stores{}, 100).Admit,
-		"disk":     counted(t, &stores{dirty: 9 << 20}, -1).Admit,
-		"log":      counted(t, &stores{logFull: true}, -1).Admit,
-		"follower": func(s api.StorageKind, p *stream.Proposal) bool { return !follower.Bars(s, p) },
-	}
-	del, value := kv.Delete.Header(), []byte("v")
-	marker := func(b []byte) []byte { return stream.AppendMember(b, "k", del, nil) }
-	for want, commands := range map[bool]map[string]stream.Proposal{
-		true: {
-			"delete":           {Subject: "k", Header: del, Removes: true},
-			"forwarded purge":  {Encoded: stream.AppendPublish(nil, "k", kv.Purge.Header(), nil)},
-			"batch of deletes": {Encoded: stream.EncodeBatch(marker(marker(nil)))},
-			"fast delete":      {Encoded: stream.EncodeFast(true, marker(nil))},
-			"copied delete":    {Encoded: stream.AppendCopied(nil, &stream.Copied{Seq: 1, Subject: "k", Header: del})},
-			"mirrored delete":  {Encoded: stream.AppendMirrored(nil, &stream.Mirrored{Seq: 1, Subject: "k", Header: del})},
-			"expiry":           {Encoded: stream.EncodeExpire()},
-		},
-		false: {
-			"put":                        *put(1),
-			"delete with a value":        {Subject: "k", Header: del, Data: value, Removes: true},
-			"huge delete":                {Subject: strings.Repeat("k", markerBytesMax), Header: del, Removes: true},
-			"value that quotes a delete": {Encoded: stream.AppendPublish(nil, "k", nil, del)},
-			"explicit put":               {Encoded: stream.AppendPublish(nil, "k", []byte("NATS/1.0\r\nKV-Operation: PUT\r\n\r\n"), nil)},
-			"put behind a delete":        {Encoded: stream.EncodeBatch(stream.AppendMember(marker(nil), "k", nil, value))},
-			"truncated":                  {Encoded: []byte{byte(stream.KindFast)}},
-		},
+func TestEachBoundRefuses(t *testing.T) {
+	for name, l := range map[string]*Ledger{
+		"max_file": counted(t, &stores{}, 100),
+		"disk":     counted(t, &stores{dirty: 9 << 20}, -1),
+		"log":      counted(t, &stores{logFull: true}, -1),
 	} {
-		for name, p := range commands {
-			for bound, admit := range bounds {
-				if got := admit(api.FileStorage, &p); got != want {
-					t.Errorf("%s, %s: admitted: %t", bound, name, got)
-				}
-			}
+		if !l.Bars(api.FileStorage) || l.Admit(api.FileStorage, 1) {
+			t.Errorf("%s: a write is admitted", name)
 		}
 	}
 }
 
 func TestWritesDuringACountStayCharged(t *testing.T) {
-	b, limits := NewBudget(), Bytes{Memory: -1, File: 1000}
+	b, limits := newBudget(), Bytes{Memory: -1, File: 1000}
 	b.Recount(limits, func(report func(Bytes)) { report(Bytes{}) })
 	b.Recount(limits, func(report func(Bytes)) {
-		if !b.Admit(api.FileStorage, put(600)) {
+		if !b.take(api.FileStorage, 600) {
 			t.Error("600 of 1000 bytes are refused")
 		}
 		report(Bytes{})
 	})
-	if !b.Drawn() || b.Admit(api.FileStorage, put(600)) {
+	if !b.Drawn() || b.take(api.FileStorage, 600) {
 		t.Error("the write is forgotten")
 	}
-	if !b.Admit(api.MemoryStorage, put(2000)) {
+	if !b.take(api.MemoryStorage, 2000) {
 		t.Error("the limit of files holds for memory")
 	}
 }
 
 func TestOverdrawnDiskAsksForACount(t *testing.T) {
 	l := counted(t, &stores{}, -1)
-	if l.Bars(api.FileStorage, put(3<<20)) || !l.Admit(api.FileStorage, put(3<<20)) || l.Admit(api.FileStorage, put(3<<20)) {
+	if l.Bars(api.FileStorage) || !l.Admit(api.FileStorage, 3<<20) || l.Admit(api.FileStorage, 3<<20) {
 		t.Fatal("not exactly one put of 3 MiB fits")
 	}
 	if len(l.Low()) != 1 || !l.Tight() {

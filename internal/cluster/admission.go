@@ -1,0 +1,185 @@
+package cluster
+
+import (
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// admission is the state of a stream's gate. Every command that stores messages passes Stream.admit, whoever produced
+// it: on the server that proposes it, and again on the leader if that is another server.
+type admission struct {
+	account atomic.Pointer[quota.Account]
+	counted atomic.Int64 // the size of the local replica that the account's usage includes
+	widest  atomic.Int64 // the longest increment of a counter so far
+
+	// hidden counts, by sequence, the markers that were admitted without room to hide a value. It stops a burst of
+	// deletes of one key, all of which would find the value still there.
+	hidden struct {
+		sync.Mutex
+		markers map[uint64]int
+		since   time.Time
+	}
+}
+
+const (
+	// markerHeaderMax bounds the header of a marker that is admitted without room. Those of a transaction fit.
+	markerHeaderMax = 256
+
+	hiddenMax = 4 // The account and the server each count a marker, and it may be retried.
+	hiddenFor = 5 * time.Second
+)
+
+// SetQuota names the account that the stream's writes are charged to.
+func (s *Stream) SetQuota(a *quota.Account) { s.admission.account.Store(a) }
+
+// admit validates a command and charges it to the account. If settle is not nil, it must get the outcome.
+func (s *Stream) admit(p *stream.Proposal) (settle func(result any, err error), refused *api.Error) {
+	if refused = p.Check(s.Config()); refused != nil {
+		return nil, refused
+	}
+	account := s.admission.account.Load()
+	if account == nil || !account.Limited() {
+		return nil, nil
+	}
+	w := s.writeOf(p)
+	charge, ok := account.Charge(w)
+	if !ok && w.Markers && s.deletes(p) {
+		w.Force = true
+		charge, ok = account.Charge(w)
+	}
+	if !ok {
+		return nil, api.ErrAccountResourcesExceeded
+	}
+	return func(result any, err error) { charge.Settle(s.grown(charge, result, err)) }, nil
+}
+
+// Submit is Publish for a command that has yet to be admitted.
+func (s *Stream) Submit(p *stream.Proposal, w Waiter) {
+	settle, refused := s.admit(p)
+	if refused != nil {
+		w.Done(nil, refused)
+		return
+	}
+	if settle != nil {
+		w = &settling{w, settle}
+	}
+	s.Publish(p, w)
+}
+
+// Fits reports whether the account has room for a message that joins a batch of the given size. It charges nothing:
+// the batch is admitted when it is proposed.
+func (s *Stream) Fits(p *stream.Proposal, batchBytes int) bool {
+	account := s.admission.account.Load()
+	if account == nil || !account.Limited() {
+		return true
+	}
+	w := s.writeOf(p)
+	w.Bytes += int64(batchBytes)
+	return w.Markers || account.Fits(w)
+}
+
+func (s *Stream) writeOf(p *stream.Proposal) quota.Write {
+	cfg := s.Config()
+	w := quota.Write{Storage: cfg.Storage, Replicas: cfg.Replicas, Bytes: p.Size(), Markers: onlyMarkers(p)}
+	m := s.Machine()
+	if m == nil {
+		return w // The leader adds the rest.
+	}
+	w.Bytes += m.Growth(p)
+	if cfg.AllowMsgCounter {
+		bytes, widest := m.CounterGrowth(p, s.admission.widest.Load())
+		s.admission.widest.Store(widest)
+		w.Bytes += bytes
+	}
+	return w
+}
+
+// grown returns by how much a command has changed the size of a replica.
+func (s *Stream) grown(c quota.Charge, result any, err error) int64 {
+	r, _ := result.(*stream.Result)
+	m := s.Machine()
+	switch {
+	case errors.Is(err, replica.ErrUnknown):
+		return c.Bytes()
+	case err != nil, r == nil, r.Far && (r.Err != nil || r.Duplicate):
+		return 0
+	case r.Far || m == nil:
+		return c.Bytes()
+	}
+	now := int64(m.State().Bytes) // It was applied here, so the messages that it replaced are credited.
+	return now - s.admission.counted.Swap(now)
+}
+
+// CountBytes returns the size of the local replica for a count of the account's usage, and 0 without a replica.
+// Writes are settled against that size from now on.
+func (s *Stream) CountBytes() uint64 {
+	var bytes uint64
+	if m := s.Machine(); m != nil {
+		bytes = m.State().Bytes
+	}
+	s.admission.counted.Store(int64(bytes))
+	return bytes
+}
+
+// onlyMarkers reports whether a command stores nothing but small delete and purge markers.
+func onlyMarkers(p *stream.Proposal) bool {
+	return p.EachMessage(func(m stream.Message) bool {
+		return len(m.Data) == 0 && len(m.Header) <= markerHeaderMax && kv.OperationOf(m.Header) != kv.Put
+	})
+}
+
+// deletes reports whether every marker of a command removes or hides a message. Such a command is admitted without
+// room, because the number of its markers is bounded by what is stored. Only the leader has the current state, so other
+// servers pass the command on.
+func (s *Stream) deletes(p *stream.Proposal) bool {
+	machine := s.Machine()
+	if machine == nil || !s.IsLeader() {
+		return true
+	}
+	return p.EachMessage(func(m stream.Message) bool {
+		if machine.Replaces(m) {
+			return true
+		}
+		last, ok := machine.Hides(m)
+		return ok && kv.OperationOf(last.Header) == kv.Put && s.admission.hide(last.Seq)
+	})
+}
+
+// hide counts a marker for the message of a sequence and reports whether it is one of the first.
+func (a *admission) hide(seq uint64) bool {
+	h := &a.hidden
+	h.Lock()
+	defer h.Unlock()
+	if now := time.Now(); now.Sub(h.since) > hiddenFor {
+		h.markers, h.since = make(map[uint64]int), now
+	}
+	h.markers[seq]++
+	return h.markers[seq] <= hiddenMax
+}
+
+// settling is a waiter that settles a charge first.
+type settling struct {
+	Waiter
+	settle func(result any, err error)
+}
+
+func (w *settling) Done(result any, err error) {
+	w.settle(result, err)
+	w.Waiter.Done(result, err)
+}
+
+// Admit implements forward.Group.
+func (g routed) Admit(p stream.Proposal) (settle func(result any, err error), refused *api.Error) {
+	if g.stream == nil || !g.leads() {
+		return nil, nil
+	}
+	return g.stream.admit(&p)
+}

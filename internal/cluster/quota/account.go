@@ -1,0 +1,188 @@
+package quota
+
+import (
+	"maps"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cleatkv/cleat/internal/api"
+)
+
+// Tiers holds an amount for each number of replicas. An account whose limits do not depend on that number has the
+// single tier AnyReplicas.
+type Tiers map[int]Bytes
+
+// AnyReplicas is the tier of an account without tiered limits. It counts the bytes of every replica, whereas the limit
+// of a numbered tier applies to one copy.
+const AnyReplicas = 0
+
+// graceBytes is how far delete markers may overdraw an account even if they remove nothing, so that deleting a missing
+// key does not fail at the limit.
+const graceBytes = 16 << 10
+
+// Account keeps the streams of one account within its limits. Its usage is the last count of the whole cluster, plus
+// the writes that this server has completed since that count began, plus those in flight. Servers that lead different
+// streams of the account learn of each other's writes only by the next count.
+type Account struct {
+	wake    func() // asks for a count; must not block
+	limited atomic.Bool
+	stale   atomic.Bool // usage may have changed since the last count began
+
+	mu      sync.Mutex
+	limits  Tiers
+	pools   map[poolKey]*pool
+	begun   uint64 // counts
+	settled uint64 // the newest count that has reported
+}
+
+type poolKey struct {
+	tier    int
+	storage api.StorageKind
+}
+
+// pool is the usage that one limit applies to.
+type pool struct {
+	base     int64 // the last count, less what written was when it began
+	written  int64 // net growth by all completed writes
+	inFlight int64
+}
+
+// NewAccount returns an account without limits. wake is called when a count is due early.
+func NewAccount(wake func()) *Account { return &Account{wake: wake, pools: make(map[poolKey]*pool)} }
+
+// SetLimits replaces the limits. A number of replicas without a tier may store nothing.
+func (a *Account) SetLimits(limits Tiers) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if maps.Equal(a.limits, limits) {
+		return
+	}
+	a.limits = limits
+	l, untiered := limits[AnyReplicas]
+	a.limited.Store(!untiered || l.Memory >= 0 || l.File >= 0)
+	a.stale.Store(true)
+}
+
+// Limited reports whether writes have to be charged.
+func (a *Account) Limited() bool { return a.limited.Load() }
+
+// Stale reports whether a count is due.
+func (a *Account) Stale() bool { return a.stale.Load() }
+
+// Invalidate asks for a count, because messages were removed in a way that no Charge has recorded.
+func (a *Account) Invalidate() {
+	if a.Limited() {
+		a.stale.Store(true)
+		a.wake()
+	}
+}
+
+// Write is a command to a stream.
+type Write struct {
+	Storage  api.StorageKind
+	Replicas int
+	Bytes    int64 // at most added to one replica
+	Markers  bool  // it stores only delete markers
+	Force    bool  // it is charged even if there is no room
+}
+
+// Charge is the reservation of a write that is in flight.
+type Charge struct {
+	account       *Account
+	pool          *pool
+	copies, bytes int64
+}
+
+// Fits reports whether there is room for a write. It charges nothing.
+func (a *Account) Fits(w Write) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	_, fits := a.quote(w)
+	return fits
+}
+
+// Charge reserves room for a write. If ok is true, the caller must settle the charge.
+func (a *Account) Charge(w Write) (c Charge, ok bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if c, ok = a.quote(w); ok {
+		c.pool.inFlight += c.copies * c.bytes
+	}
+	return c, ok
+}
+
+func (a *Account) quote(w Write) (c Charge, fits bool) {
+	key := poolKey{AnyReplicas, w.Storage}
+	c = Charge{account: a, copies: int64(max(w.Replicas, 1)), bytes: w.Bytes}
+	limits, untiered := a.limits[AnyReplicas]
+	if !untiered {
+		key.tier, c.copies = int(c.copies), 1
+		limits = a.limits[key.tier]
+	}
+	c.pool = a.pool(key)
+	limit, need := limits.of(w.Storage), c.pool.base+c.pool.written+c.pool.inFlight+c.copies*c.bytes
+	if w.Markers {
+		need -= graceBytes
+	}
+	if fits = w.Force || w.Bytes == 0 || limit < 0 || need <= limit; !fits {
+		a.Invalidate() // The usage is an upper estimate.
+	}
+	return c, fits
+}
+
+func (a *Account) pool(key poolKey) *pool {
+	p := a.pools[key]
+	if p == nil {
+		p = new(pool)
+		a.pools[key] = p
+	}
+	return p
+}
+
+// Bytes is what was reserved for one replica.
+func (c Charge) Bytes() int64 { return c.bytes }
+
+// Settle ends the reservation. grown is by how much one replica has grown; it may be negative.
+func (c Charge) Settle(grown int64) {
+	a := c.account
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	c.pool.inFlight -= c.copies * c.bytes
+	c.pool.written += c.copies * grown
+	a.stale.Store(true)
+}
+
+// BeginCount starts a count and returns the function that takes its result. A write that completes in between may be
+// counted twice until the next count, but is never missed.
+func (a *Account) BeginCount() (report func(held Tiers)) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.stale.Store(false)
+	a.begun++
+	number, before := a.begun, make(map[poolKey]int64, len(a.pools))
+	for key, p := range a.pools { // order: a copy
+		before[key] = p.written
+	}
+	return func(held Tiers) {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		if number < a.settled {
+			return
+		}
+		a.settled = number
+		for tier := range held { // order: a set
+			a.pool(poolKey{tier, api.MemoryStorage})
+			a.pool(poolKey{tier, api.FileStorage})
+		}
+		for key, p := range a.pools { // order: each is independent
+			p.base = held[key.tier].of(key.storage) - before[key]
+		}
+	}
+}
+
+func (b Bytes) of(storage api.StorageKind) int64 {
+	if storage == api.MemoryStorage {
+		return b.Memory
+	}
+	return b.File
+}

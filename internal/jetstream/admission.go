@@ -1,0 +1,115 @@
+package jetstream
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// admit parses a message that was published to the stream, and checks everything that it asks for against the stream's
+// configuration and the sender's permissions. Single messages, members of batches and traced messages all pass it. It
+// returns the message as it is to be proposed. Quotas follow in cluster.Stream.Publish, which also sees the messages that
+// have no sender.
+func (g *ingest) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h stream.Header, refused *api.Error) {
+	name, refused := g.storedName(m.Subject)
+	if len(m.Header) == 0 {
+		return m, h, refused
+	}
+	h = stream.ParseHeader(m.Header)
+	if refused == nil && (len(h.Rollup) > 0 || h.Schedule != nil) {
+		by := g.h.svc.senderOf(m)
+		if refused = g.checkSchedule(&by, m.Subject, &h, cfg); refused == nil && len(h.Rollup) > 0 {
+			refused = checkRollup(&by, m.Subject, name, h.RollsUpAll(), cfg)
+		}
+	}
+	if s := h.Schedule; s != nil && s.Pattern != "" && len(h.Rollup) == 0 { // A schedule replaces the one before it.
+		h.Block = append(stream.AppendLine(stream.AppendWithin(nil, h.Block), stream.HdrRollup, "sub"), "\r\n"...)
+	}
+	if len(h.Block) != len(m.Header) || &h.Block[0] != &m.Header[0] {
+		own := *m // Other subscribers get it as it was sent.
+		own.Header, m = h.Block, &own
+	}
+	return m, h, refused
+}
+
+// storedName returns the subject under which the stream stores a message.
+func (g *ingest) storedName(subj string) (string, *api.Error) {
+	name := subj
+	if t := g.transform.Load(); t != nil {
+		if to, ok := t.Apply(subj, 0); ok {
+			name = to
+		}
+		if subject.HasEmptyToken(name) {
+			return "", api.ErrStoreFailed.With("the stream's transform makes an empty token of a part of " + subj)
+		}
+	}
+	if len(name) > api.SubjectBytesMax {
+		return "", api.ErrStoreFailed.With(fmt.Sprintf("the stored subject would be longer than %d bytes", api.SubjectBytesMax))
+	}
+	return name, nil
+}
+
+// checkRollup refuses a rollup that would remove messages on subjects that the sender may not publish to. sent is the
+// subject of the message and name the one that it is stored under.
+func checkRollup(by *client, sent, name string, all bool, cfg *api.StreamConfig) *api.Error {
+	var removes []string
+	switch {
+	case !cfg.AllowRollup: // The stream refuses it.
+	case all, name != sent && subject.HasWildcard(name):
+		removes = cfg.Subjects
+	case subject.HasWildcard(name):
+		removes = []string{name}
+	}
+	for _, s := range removes {
+		if !by.canPublish(s) {
+			return api.ErrRollupFailed.With(fmt.Sprintf("rollup not permitted: it needs permission to publish to all of %q", s))
+		}
+	}
+	return nil
+}
+
+// checkSchedule validates the headers that create or cancel a schedule. The server runs a schedule in its own name, so
+// the sender needs the permissions for all that it will write and read.
+func (g *ingest) checkSchedule(by *client, subj string, h *stream.Header, cfg *api.StreamConfig) *api.Error {
+	s := h.Schedule
+	if s == nil {
+		return nil
+	}
+	if s.Next != "" || s.Scheduler != "" {
+		if s.Next != stream.SchedulePurge || s.Scheduler == subj || !subject.ValidLiteral(s.Scheduler) || cfg.AllowMsgSchedules && !by.canPublish(s.Scheduler) {
+			return api.ErrSchedulerInvalid
+		}
+	}
+	switch {
+	case !cfg.AllowMsgSchedules && s.Pattern+s.Next != "":
+		return api.ErrSchedulesDisabled
+	case s.Pattern == "":
+		return nil
+	}
+	stored := func(subj string) bool {
+		return subject.ValidLiteral(subj) && slices.ContainsFunc(cfg.Subjects, func(s string) bool { return subject.Match(s, subj) })
+	}
+	_, refused := parseSchedule(h.Block)
+	target, unstorable := g.storedName(s.Target)
+	switch {
+	case refused != nil:
+		return refused
+	case s.TTL != "" && !stream.ValidTTL(s.TTL):
+		return api.ErrScheduleTTLInvalid
+	case s.TTL != "" && !cfg.AllowMsgTTL:
+		return api.ErrTTLDisabled
+	case s.Rollup != "" && s.Rollup != "sub", len(h.Rollup) > 0 && string(h.Rollup) != "sub":
+		return api.ErrScheduleRollupInvalid
+	case s.Target == subj || !stored(s.Target) || unstorable != nil || !by.canPublish(s.Target):
+		return api.ErrScheduleTargetInvalid
+	case s.Source != "" && (s.Source == s.Target || s.Source == subj || !stored(s.Source) || !by.mayRead(&api.StreamSource{Name: cfg.Name}, s.Source)):
+		return api.ErrScheduleSourceInvalid
+	case s.Rollup != "":
+		return checkRollup(by, s.Target, target, false, cfg)
+	}
+	return nil
+}

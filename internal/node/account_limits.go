@@ -1,0 +1,79 @@
+package node
+
+import (
+	"slices"
+	"time"
+
+	"github.com/nats-io/jwt/v2"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/auth/operator"
+	"github.com/cleatkv/cleat/internal/config"
+)
+
+// claimedLimits returns the JetStream limits in an account's JWT. For an account with tiers, see accounts.tiers, they
+// are all unlimited.
+func claimedLimits(a *operator.Account) (limits api.AccountLimits, ok bool) {
+	if a == nil || !a.Claims.Limits.IsJSEnabled() || a.Claims.Expires != 0 && a.Claims.Expires <= time.Now().Unix() {
+		return limits, false
+	}
+	if isTiered(&a.Claims.Limits) {
+		return api.Unlimited, true
+	}
+	return limitsOfJWT(a.Claims.Limits.JetStreamLimits), true
+}
+
+func isTiered(l *jwt.OperatorLimits) bool {
+	return l.DiskStorage == 0 && l.MemoryStorage == 0 && len(l.JetStreamTieredLimits) > 0
+}
+
+// tiers returns the limits of an account by number of replicas, or nil if they do not depend on it.
+func (a *accounts) tiers(name string) map[int]api.AccountLimits {
+	op := a.operator.Load()
+	if op == nil {
+		return nil
+	}
+	account := op.accounts.Find(name)
+	if account == nil || !isTiered(&account.Claims.Limits) {
+		return nil
+	}
+	tiers := make(map[int]api.AccountLimits)
+	for replicas := 1; replicas <= api.ReplicasMax; replicas++ {
+		if l, ok := account.Claims.Limits.JetStreamTieredLimits[api.TierName(replicas)]; ok {
+			tiers[replicas] = limitsOfJWT(l)
+		}
+	}
+	return tiers
+}
+
+func limitsOfJWT(l jwt.JetStreamLimits) api.AccountLimits {
+	return api.AccountLimits{
+		MaxMemory: l.MemoryStorage, MaxStorage: l.DiskStorage, MaxStreams: int(l.Streams), MaxConsumers: int(l.Consumer),
+		MaxAckPending: int(l.MaxAckPending), MemoryMaxStreamBytes: orUnlimited(l.MemoryMaxStreamBytes),
+		StoreMaxStreamBytes: orUnlimited(l.DiskMaxStreamBytes), MaxBytesRequired: l.MaxBytesRequired,
+	}
+}
+
+// orUnlimited reads the fields of a JWT in which 0 stands for no limit.
+func orUnlimited(n int64) int64 {
+	if n == 0 {
+		return -1
+	}
+	return n
+}
+
+// restricted reports whether some sender of messages in an account may have less than full permissions there.
+func (a *accounts) restricted(name string) bool {
+	c := a.cfg()
+	if c.Operator != nil || c.Auth.Callout != nil {
+		return true
+	}
+	users := c.Auth.Users
+	if account := c.Account(name); account != nil {
+		if len(account.Exports)+len(account.Imports) > 0 {
+			return true
+		}
+		users = slices.Concat(users, account.Users)
+	}
+	return slices.ContainsFunc(users, func(u *config.User) bool { return u.Permissions != nil })
+}

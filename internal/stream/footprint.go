@@ -1,0 +1,136 @@
+package stream
+
+import (
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// Message is one message of a command. It aliases the command.
+type Message struct {
+	Subject      string
+	Header, Data []byte
+}
+
+// EachMessage calls fn with the messages that the command carries, until fn returns false. It reports whether the
+// command carries messages and fn accepted all of them.
+func (p *Proposal) EachMessage(fn func(Message) bool) bool {
+	if p.Encoded == nil {
+		return fn(Message{p.Subject, p.Header, p.Data})
+	}
+	all, err := messagesOf(p.Encoded)
+	for _, m := range all {
+		if len(m.subject) > 0 && !fn(Message{string(m.subject), m.header, m.data}) { // A gap has no subject.
+			return false
+		}
+	}
+	return err == nil
+}
+
+// Size returns the bytes that the messages of the command take in a stream, as they are. See also Stream.Growth.
+func (p *Proposal) Size() (bytes int64) {
+	if !p.Stores() || p.is(KindScheduled) || p.is(KindTrial) {
+		return 0
+	}
+	decoded := p.EachMessage(func(m Message) bool {
+		bytes += int64(storage.RecordSize(len(m.Subject), len(m.Header), len(m.Data)))
+		return true
+	})
+	if !decoded {
+		return int64(p.Len())
+	}
+	return bytes
+}
+
+func (p *Proposal) is(k Kind) bool { return len(p.Encoded) > 0 && Kind(p.Encoded[0]) == k }
+
+// Growth estimates the bytes that applying the command stores beyond those that it carries: the message of a schedule,
+// or longer subjects after the stream's transform. Any goroutine may call it.
+func (s *Stream) Growth(p *Proposal) (bytes int64) {
+	set := s.settings.Load()
+	switch {
+	case set == nil:
+	case p.is(KindScheduled):
+		if c, err := decodeScheduled(p.Encoded[1:]); err == nil && c.Fire {
+			if c.BytesMax > 0 {
+				return c.BytesMax
+			}
+			return s.ScheduledSize(c.Seq)
+		}
+	case set.transform != nil:
+		p.EachMessage(func(m Message) bool {
+			bytes += int64(max(0, len(set.transform.apply(m.Subject, 0))-len(m.Subject)))
+			return true
+		})
+	}
+	return bytes
+}
+
+// ScheduledSize returns an upper bound on the size of the message that a schedule would store now.
+func (s *Stream) ScheduledSize(seq uint64) int64 {
+	m, err := s.engine.Load(seq)
+	if err != nil {
+		return 0 // It is gone and stores nothing, or the replica is about to stop.
+	}
+	size := func(what *storage.Message) int64 {
+		const slack = 64                                                       // for the time of the next run
+		name := s.StoredName(string(HeaderValue(m.Header, HdrScheduleTarget))) // Random tokens vary in length.
+		return int64(storage.RecordSize(2*len(name), len(scheduledHeader(&m, what, 0)), len(what.Data))) + slack
+	}
+	if source := HeaderValue(m.Header, HdrScheduleSource); len(source) > 0 {
+		if last, ok := s.newest(string(source)); ok {
+			return max(size(&last), size(&m)) // The source may have expired by then.
+		}
+	}
+	return size(&m)
+}
+
+// CounterGrowth estimates the bytes of the totals that the increments of a command store. widest is the longest
+// increment among them; a total may be that long for the commands that follow.
+func (s *Stream) CounterGrowth(p *Proposal, inFlight int64) (bytes, widest int64) {
+	const wrapping = int64(len(`{"val":"-0"}`))
+	widest = inFlight
+	p.EachMessage(func(m Message) bool {
+		widest = max(widest, int64(len(HeaderValue(m.Header, hdrIncr))))
+		last, _ := s.newest(s.StoredName(m.Subject))
+		bytes += max(widest+wrapping, int64(len(last.Data))+1) + int64(len(HeaderValue(last.Header, hdrCounterSources)))
+		return true
+	})
+	return bytes, widest
+}
+
+// StoredName returns the subject under which a message would be stored.
+func (s *Stream) StoredName(subj string) string {
+	if set := s.settings.Load(); set != nil {
+		return set.transform.apply(subj, s.engine.State().LastSeq+1)
+	}
+	return subj
+}
+
+// Replaces reports whether storing a message would remove at least one other message, by a rollup or because the
+// stream keeps one message per subject.
+func (s *Stream) Replaces(m Message) bool {
+	cfg, h, name := s.Config(), ParseHeader(m.Header), s.StoredName(m.Subject)
+	switch rollup := cfg != nil && cfg.AllowRollup && len(h.Rollup) > 0; {
+	case rollup && h.RollsUpAll():
+		return s.engine.State().Msgs > 0
+	case rollup && subject.HasWildcard(name):
+		_, ok := s.engine.LastSeq(name, 0)
+		return ok
+	case rollup, cfg != nil && cfg.MaxMsgsPerSubject == 1:
+		state, _ := s.engine.Subject(name)
+		return state.Msgs > 0
+	}
+	return false
+}
+
+// Hides returns the newest message on the subject under which m would be stored.
+func (s *Stream) Hides(m Message) (storage.Message, bool) { return s.newest(s.StoredName(m.Subject)) }
+
+func (s *Stream) newest(name string) (storage.Message, bool) {
+	state, ok := s.engine.Subject(name)
+	if !ok || state.Msgs == 0 {
+		return storage.Message{}, false
+	}
+	m, err := s.engine.Load(state.Last)
+	return m, err == nil
+}

@@ -1,0 +1,125 @@
+package stream
+
+import (
+	"bytes"
+	"fmt"
+	"math"
+	"strings"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// Header is the header of a message that is about to be proposed. It is parsed by the code that the state machine
+// uses, from the bytes that the state machine gets, so authorization and execution cannot disagree.
+type Header struct {
+	Block []byte // the canonical block, which is to be proposed; nil if the message has none
+
+	Rollup  []byte
+	BatchID []byte
+
+	Schedule *ScheduleHeader // nil unless a header is about schedules
+}
+
+// ScheduleHeader holds the headers that create or cancel a schedule.
+type ScheduleHeader struct {
+	Pattern, Target, Source, TTL, Rollup string
+	Next, Scheduler                      string
+}
+
+// RollsUpAll reports whether the message replaces all messages of the stream.
+func (h *Header) RollsUpAll() bool { return bytes.EqualFold(h.Rollup, []byte("all")) }
+
+// ParseHeader parses a header block as a client sent it. The result may alias the block.
+func ParseHeader(block []byte) (h Header) {
+	if len(block) == 0 {
+		return h
+	}
+	h.Block = canonicalHeader(block)
+	var m marks
+	m.scan(h.Block)
+	h.Rollup, h.BatchID = m.rollup, m.batchID
+	if bytes.Contains(h.Block, []byte(hdrSchedule)) {
+		get := func(name string) string { return string(HeaderValue(h.Block, name)) }
+		h.Schedule = &ScheduleHeader{
+			Pattern: string(m.schedule), Target: get(HdrScheduleTarget), Source: get(HdrScheduleSource), TTL: get(HdrScheduleTTL),
+			Rollup: get(HdrScheduleRollup), Next: get(HdrScheduleNext), Scheduler: get(HdrScheduler),
+		}
+	}
+	return h
+}
+
+// canonicalHeader returns the block with HeaderLine as its first line and an empty line as its last. Later steps
+// replace the first line and append before the last, which would change the meaning of any other block.
+func canonicalHeader(block []byte) []byte {
+	const end = "\r\n\r\n"
+	if bytes.HasPrefix(block, []byte(HeaderLine)) && bytes.HasSuffix(block, []byte(end)) {
+		return block
+	}
+	_, lines, _ := bytes.Cut(block, []byte{'\n'})
+	return append(bytes.TrimRight(append([]byte(HeaderLine), lines...), "\r\n"), end...)
+}
+
+// Bounds on a message that arrives with its own sequence and time. They leave room for the sequences that follow it,
+// and for the longest TTL.
+const (
+	SeqMax  = 1<<62 + 1<<61
+	timeMax = math.MaxInt64 - int64(api.DurationMax+365*24*time.Hour)
+
+	payloadBytesMax = 64 << 20 // the largest max_payload
+)
+
+// Check validates the numbers and names of a command that carries a message from a backup or another stream. Unlike a
+// publish, such a message has not passed the protocol parser.
+func (p *Proposal) Check(cfg *api.StreamConfig) *api.Error {
+	if len(p.Encoded) == 0 {
+		return nil
+	}
+	var (
+		m   *mirroredParts
+		err error
+	)
+	kind := Kind(p.Encoded[0])
+	switch kind {
+	case KindMirrored, KindRestored:
+		m, err = decodeMirrored(p.Encoded[1:])
+	case KindCopied:
+		var c *copiedParts
+		if c, err = decodeCopied(p.Encoded[1:]); err == nil {
+			m = &mirroredParts{seq: c.seq, publishParts: c.publishParts}
+		}
+	default:
+		return nil
+	}
+	if err != nil {
+		return api.ErrStoreFailed.With(err)
+	}
+	if problem := m.problem(cfg, kind == KindRestored); problem != "" {
+		return api.ErrStoreFailed.With(fmt.Sprintf("message %d: %s", m.seq, problem))
+	}
+	return nil
+}
+
+// problem returns why the message cannot be stored, or "".
+func (m *mirroredParts) problem(cfg *api.StreamConfig, restored bool) string {
+	switch {
+	case m.seq > SeqMax:
+		return fmt.Sprintf("its sequence is larger than %d", uint64(SeqMax))
+	case m.time > timeMax:
+		return "its time is after " + time.Unix(0, timeMax).UTC().Format(time.DateOnly)
+	case len(m.subject) > api.SubjectBytesMax:
+		return fmt.Sprintf("its subject is longer than %d bytes", api.SubjectBytesMax)
+	case strings.ContainsAny(string(m.subject), " \t\r\n"): // It would end the subject in a protocol line.
+		return fmt.Sprintf("its subject %.100q contains white space", m.subject)
+	case !restored:
+		return ""
+	case len(m.header) > 2*headerBytesMax, len(m.header)+len(m.data) > payloadBytesMax: // The server adds to a header.
+		return fmt.Sprintf("it is too large (%d bytes of headers, %d bytes of data)", len(m.header), len(m.data))
+	}
+	s := ParseHeader(m.header).Schedule
+	if cfg.AllowMsgSchedules && s != nil && s.Pattern != "" && !subject.ValidLiteral(s.Target) {
+		return fmt.Sprintf("the target %.100q of its schedule is not a valid subject", s.Target)
+	}
+	return ""
+}
