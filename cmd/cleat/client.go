@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"io"
 	"os"
 	"os/signal"
 
@@ -12,16 +13,14 @@ import (
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
-// connectionFlags adds the connection flags to root, so that they may stand before or after a
+// addConnectionFlags adds the connection flags to root, so that they may stand before or after a
 // command's name.
-func connectionFlags(root *cobra.Command) *cli.Options {
-	options := new(cli.Options)
+func addConnectionFlags(root *cobra.Command, options *cli.Options) {
 	options.AddFlags(root.PersistentFlags())
 	register(root, "context", func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 		return cli.ContextNames(), cobra.ShellCompDirectiveDefault
 	})
 	register(root, "colors", cobra.FixedCompletions(cli.ColorSchemes(), cobra.ShellCompDirectiveNoFileComp))
-	return options
 }
 
 // register adds the completion of a flag's values.
@@ -35,12 +34,21 @@ func register(cmd *cobra.Command, flag string, complete cobra.CompletionFunc) {
 type client struct {
 	options *cli.Options
 	format  cli.Format
+	raw     bool
 }
 
 // addOutputFlag adds the choice of how results are written.
 func (k *client) addOutputFlag(cmd *cobra.Command) {
-	cmd.PersistentFlags().VarP(&k.format, "output", "o", "how to write results: table, json, jsonl, yaml or csv")
+	cmd.PersistentFlags().VarP(&k.format, "output", "o", "output format: table, json, jsonl, yaml or csv")
 	register(cmd, "output", cobra.FixedCompletions(cli.Formats(), cobra.ShellCompDirectiveNoFileComp))
+	cmd.PersistentFlags().BoolVar(&k.raw, "raw", false, "print values and CSV cells byte for byte, without escaping")
+}
+
+// printer returns a Printer on w that follows the output flags.
+func (k *client) printer(w io.Writer) *cli.Printer {
+	p := cli.NewPrinter(w, k.format)
+	p.Raw = k.raw
+	return p
 }
 
 // clientRun is one run of a command: its connection, its output, its user.
@@ -63,7 +71,7 @@ func (k *client) run(do func(ctx context.Context, r *clientRun, args []string) e
 		defer session.Close()
 		r := &clientRun{
 			Client: kvclient.Client{Session: session},
-			out:    cli.NewPrinter(os.Stdout, k.format),
+			out:    k.printer(os.Stdout),
 			style:  cli.StyleFor(os.Stdout, session.Colors),
 			ask:    &cli.Prompter{In: os.Stdin, Out: os.Stdout, Context: session.Context},
 		}

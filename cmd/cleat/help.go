@@ -27,7 +27,7 @@ Available Commands:{{range .Commands}}{{if (or .IsAvailableCommand (eq .Name "he
 Flags:
 {{.LocalFlags.FlagUsages | trimTrailingWhitespaces}}{{end}}{{if not (or (index .Annotations "offline") (and .HasParent (index .Parent.Annotations "offline")))}}
 
-Flags for the connection to a server, such as --server, --user and --context: cleat help connection{{end}}{{if .HasAvailableSubCommands}}
+For connection flags such as --server, --user and --context, see "cleat help connection".{{end}}{{if .HasAvailableSubCommands}}
 
 Use "{{.CommandPath}} [command] --help" for more information about a command.{{end}}
 `
@@ -36,9 +36,9 @@ Use "{{.CommandPath}} [command] --help" for more information about a command.{{e
 func newConnectionTopic(root *cobra.Command) *cobra.Command {
 	topic := &cobra.Command{Use: "connection", Short: "How to connect to a server"}
 	topic.SetHelpFunc(func(c *cobra.Command, _ []string) {
-		fmt.Fprintf(c.OutOrStdout(), `Every command that talks to a server takes these flags, before or after its name. A flag goes before its
-environment variable, and both before the context: the one that --context names, or the one that the nats tool has
-selected.
+		fmt.Fprintf(c.OutOrStdout(), `Every command that connects to a server accepts these flags, before or after its name. A flag overrides its
+environment variable, and both override the context. The context is the one that --context names, or else the one
+selected in the nats tool.
 
 %s`, root.PersistentFlags().FlagUsages())
 	})

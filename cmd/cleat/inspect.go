@@ -16,7 +16,7 @@ import (
 )
 
 // errDamage is the error of a command that found damage and has written what it is.
-var errDamage = errors.New("there is damage")
+var errDamage = errors.New("corrupt data found")
 
 // newInspectCommand is `cleat inspect`: looking at the files of a server that does not run.
 func newInspectCommand() *cobra.Command {
@@ -24,11 +24,11 @@ func newInspectCommand() *cobra.Command {
 	cmd := cli.Group(&cobra.Command{
 		Use:         "inspect",
 		Annotations: offline,
-		Short:       "Check the files of a server that does not run",
-		Long: `Reads every byte of a server's files, says what is in them and whether all of it is right. Nothing is changed,
-except by "repair" on request. The server has to be stopped.
+		Short:       "Check the files of a stopped server",
+		Long: `Reads all of a server's files, reports their contents and verifies their checksums. Stop the server first. Only
+"repair --discard-damaged" changes files.
 
-The exit code is 1 if there is damage.`,
+The exit code is 1 if any data is corrupt.`,
 	})
 	k.addOutputFlag(cmd)
 	k.key.add(cmd)
@@ -66,7 +66,7 @@ func (k *offlineClient) offline(do func(out *cli.Printer, at place) error) func(
 		if err != nil {
 			return err
 		}
-		out := cli.NewPrinter(cmd.OutOrStdout(), k.format)
+		out := k.printer(cmd.OutOrStdout())
 		err = do(out, at)
 		return errors.Join(err, out.Flush(), lock.Close())
 	}
@@ -78,14 +78,14 @@ func (k *offlineClient) inspectWAL() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "wal DIRECTORY",
 		Short: "Check the Raft log",
-		Long:  "Checks the Raft log in the directory of a server, or in the directory itself.",
+		Long:  "Checks the Raft log. DIRECTORY is a server's data directory or its log directory.",
 		Args:  cli.Args("DIRECTORY"),
 	}
 	cmd.RunE = k.offline(func(out *cli.Printer, at place) error {
 		dir := inspect.WALDir(at.fs, at.path)
 		switch {
 		case dump && out.Structured():
-			return cli.Usagef("--dump is text only")
+			return cli.Usagef("--dump supports only text output")
 		case dump:
 			var ids []wal.GroupID
 			for _, g := range groups {
@@ -102,8 +102,8 @@ func (k *offlineClient) inspectWAL() *cobra.Command {
 		ok, err := inspect.CheckWAL(out, at.fs, dir)
 		return damageIf(!ok && err == nil, err)
 	})
-	cmd.Flags().BoolVar(&dump, "dump", false, "list every batch instead, with what it did")
-	cmd.Flags().UintSliceVar(&groups, "group", nil, "with --dump: only these groups, by `NUMBER`")
+	cmd.Flags().BoolVar(&dump, "dump", false, "list every batch and its effects instead of checking the log")
+	cmd.Flags().UintSliceVar(&groups, "group", nil, "with --dump, show only the group with this `NUMBER`")
 	return cmd
 }
 
@@ -119,9 +119,9 @@ func (k *offlineClient) inspectEngine() *cobra.Command {
 	var files bool
 	cmd := &cobra.Command{
 		Use:   "engine DIRECTORY",
-		Short: "Check what streams and buckets are stored in",
-		Long: `Checks the storage of all streams in the directory of a server, or one of them: streams/NAME for one kept in
-files, rocksdb for those in the database.`,
+		Short: "Check the storage of buckets and streams",
+		Long: `Checks the storage of all streams in a server's data directory. To check less, name a subdirectory: streams/NAME
+for one stream with file storage, or rocksdb for all streams with rocksdb storage.`,
 		Args: cli.Args("DIRECTORY"),
 	}
 	cmd.RunE = k.offline(func(out *cli.Printer, at place) error {
@@ -140,7 +140,7 @@ files, rocksdb for those in the database.`,
 		}
 		return damageIf(damage, nil)
 	})
-	cmd.Flags().BoolVar(&files, "files", false, "list the files, too")
+	cmd.Flags().BoolVar(&files, "files", false, "also list the files")
 	return cmd
 }
 
@@ -169,18 +169,18 @@ func (k *offlineClient) inspectRepair() *cobra.Command {
 	var discard []string
 	cmd := &cobra.Command{
 		Use:   "repair DIRECTORY",
-		Short: "Say what can be done about damage, and do it where told to",
-		Long: `Says of every damaged replica in the directory of a server what it has lost and what can be done. Nothing is
-changed, but for replicas that are named with --discard-damaged: what can not be read of them is given up for good, so
-that the server serves the rest. That is possible where there is no other replica; otherwise the others have the data.
-Damaged files are put aside, in the directory "damaged".`,
+		Short: "List corrupt replicas and optionally discard their corrupt data",
+		Long: `Lists each corrupt replica in a server's data directory, the data it has lost, and how to recover it. Nothing changes
+unless you name a replica with --discard-damaged. That permanently discards its unreadable data, so that the server
+can serve the rest, and moves the corrupt files to the directory "damaged". It is allowed only for a stream with one
+replica, because other streams are rebuilt from their remaining replicas.`,
 		Example: `  cleat inspect repair /var/lib/cleat
   cleat inspect repair /var/lib/cleat --discard-damaged g101-r102`,
 		Args: cli.Args("DIRECTORY"),
 	}
 	cmd.RunE = k.offline(func(out *cli.Printer, at place) error {
 		if at.root == "" {
-			return fmt.Errorf("%s is not the directory of a server", at.path)
+			return fmt.Errorf("%s is not a server data directory", at.path)
 		}
 		repairs, err := inspect.Repairs(at.fs, at.root)
 		if err != nil {
@@ -197,11 +197,11 @@ Damaged files are put aside, in the directory "damaged".`,
 			}
 		}
 		if len(repairs) == 0 {
-			out.Printf("nothing is damaged\n")
+			out.Printf("no corrupt replicas\n")
 		}
 		return damageIf(left, err)
 	})
-	cmd.Flags().StringSliceVar(&discard, "discard-damaged", nil, "give up what is damaged of this `REPLICA`, by the name that the command shows")
+	cmd.Flags().StringSliceVar(&discard, "discard-damaged", nil, "permanently discard the corrupt data of this `REPLICA`, named as in the report")
 	return cmd
 }
 
@@ -210,7 +210,7 @@ func discardDamaged(at place, repairs []*inspect.Repair, names []string) error {
 	for _, name := range names {
 		i := slices.IndexFunc(repairs, func(r *inspect.Repair) bool { return r.Replica == name })
 		if i < 0 {
-			return cli.Usagef("--discard-damaged %s: no replica of that name is damaged", name)
+			return cli.Usagef("--discard-damaged %s: no corrupt replica has that name", name)
 		}
 		if err := repairs[i].Discard(at.fs, at.root); err != nil {
 			return err

@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/inspect"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -51,7 +52,7 @@ func stoppedServer(t *testing.T) (dir, block string) {
 // inspected runs `cleat inspect`.
 func inspected(args ...string) (string, error) {
 	var out bytes.Buffer
-	root := newRootCommand()
+	root := newRootCommand(new(cli.Options))
 	root.SetOut(&out)
 	root.SilenceErrors, root.SilenceUsage = true, true // cli.Main reports.
 	root.SetArgs(append([]string{"inspect"}, args...))
@@ -71,7 +72,7 @@ func TestInspect(t *testing.T) {
 		{[]string{"engine", dir}, "stream KV_b"},
 		{[]string{"engine", filepath.Dir(block), "--files"}, "block-00000001: "},
 		{[]string{"engine", dir, "-o", "csv"}, "name,kind,path,stream"},
-		{[]string{"repair", dir}, "nothing is damaged"},
+		{[]string{"repair", dir}, "no corrupt replicas"},
 	} {
 		if out, err := inspected(c.args...); err != nil || !strings.Contains(out, c.want) {
 			t.Errorf("%v: %v, %q is not in\n%s", c.args, err, c.want, out)

@@ -23,9 +23,9 @@ type keyFlags struct {
 
 func (k *keyFlags) add(cmd *cobra.Command) {
 	f := cmd.PersistentFlags()
-	f.StringVar(&k.config, "config", "", "of an encrypted directory: the server's configuration `FILE`, which has the key")
-	f.StringVar(&k.file, "key-file", "", "or a `FILE` with nothing but the key in it")
-	f.StringVar(&k.env, "key-env", "", "or the environment `VARIABLE` that has it")
+	f.StringVar(&k.config, "config", "", "read the encryption key from the server's configuration `FILE`")
+	f.StringVar(&k.file, "key-file", "", "read the encryption key from a `FILE` that contains only the key")
+	f.StringVar(&k.env, "key-env", "", "read the encryption key from an environment `VARIABLE`")
 }
 
 // disk returns the file system for a data directory.
@@ -34,10 +34,10 @@ func (k *keyFlags) disk(dir string) (vfs.FS, error) {
 	if err != nil {
 		return nil, err
 	}
-	keys.Report = func(text string) { fmt.Fprintln(os.Stderr, text) }
+	keys.Report = func(text string) { fmt.Fprintln(cli.Stderr, text) }
 	fs, err := disk.Open(disk.Private, dir, keys)
 	if errors.Is(err, disk.ErrKeyMissing) || errors.Is(err, disk.ErrKeyWrong) {
-		return nil, &cli.Error{Code: cli.ExitUsage, Err: err, Hints: []string{"name where the key is with --config, --key-file or --key-env"}}
+		return nil, &cli.Error{Code: cli.ExitUsage, Err: err, Hints: []string{"supply the encryption key with --config, --key-file or --key-env"}}
 	}
 	return fs, err
 }
@@ -50,7 +50,7 @@ func (k *keyFlags) keys() (disk.Keys, error) {
 		}
 	}
 	if given > 1 {
-		return disk.Keys{}, cli.Usagef("--config, --key-file and --key-env: one of them is enough")
+		return disk.Keys{}, cli.Usagef("use only one of --config, --key-file and --key-env")
 	}
 	keys := disk.Keys{Existing: true}
 	switch {
@@ -74,7 +74,7 @@ func (k *keyFlags) keys() (disk.Keys, error) {
 		return keys, nil
 	}
 	if keys.Key == "" {
-		return keys, fmt.Errorf("there is no key in %s", k.file+k.env)
+		return keys, fmt.Errorf("no encryption key in %s", k.file+k.env)
 	}
 	return keys, nil
 }

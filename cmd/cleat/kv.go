@@ -14,10 +14,10 @@ func newKVCommand(options *cli.Options) *cobra.Command {
 	k := &kvCommand{client{options: options, format: cli.Table}}
 	cmd := cli.Group(&cobra.Command{
 		Use:   "kv",
-		Short: "Work with Key-Value buckets and their keys",
-		Long: `Works with the Key-Value buckets of a cleat or NATS server.
+		Short: "Manage key-value buckets and their keys",
+		Long: `Manages the key-value buckets of a cleat or NATS server.
 
-A bucket holds keys, a key holds a value and, if the bucket keeps them, the values it had before.`,
+A bucket maps keys to values. It can also keep a history of each key's earlier values.`,
 		Example: `  cleat kv add CONFIG
   cleat kv put CONFIG greeting "hello world"
   cleat kv get CONFIG greeting --raw

@@ -46,28 +46,28 @@ func (b *bucketFlags) addFlags(fs *pflag.FlagSet) {
 	b.set = fs
 	fs.StringVar(&b.description, "description", "", "a description for the bucket")
 	fs.IntVar(&b.history, "history", 1, "how many historic values to keep per key, 1 to 64")
-	fs.Var(cli.NewDuration(&b.ttl, 0), "ttl", "how long to keep values for")
-	fs.Var(cli.NewDuration(&b.markerTTL, 0), "marker-ttl", "enables per-key TTLs and limit markers")
+	fs.Var(cli.NewDuration(&b.ttl, 0), "ttl", "how long values are kept before they expire")
+	fs.Var(cli.NewDuration(&b.markerTTL, 0), "marker-ttl", "enable per-key TTLs and limit markers")
 	fs.UintVar(&b.replicas, "replicas", 1, "how many replicas of the data to store")
 	fs.Var(cli.NewSize(&b.maxValueSize, math.MaxInt32), "max-value-size", "maximum size for any single value")
 	fs.Var(cli.NewSize(&b.maxBytes, math.MaxInt64), "max-bucket-size", "maximum size for the bucket")
 	fs.StringArrayVar(&b.tags, "tags", nil, "place the bucket on servers that have this `TAG`; may be repeated")
 	fs.StringVar(&b.cluster, "cluster", "", "place the bucket on a specific `CLUSTER`")
 	cli.Negatable(fs, &b.compress, "compress", false, "compress the bucket data")
-	fs.StringArrayVar(&b.metadata, "metadata", nil, "adds metadata, `KEY=VALUE`; may be repeated")
+	fs.StringArrayVar(&b.metadata, "metadata", nil, "add metadata as `KEY=VALUE`; may be repeated")
 	fs.StringVar(&b.republish.Source, "republish-source", "", "republish messages on `SUBJECT` to --republish-destination")
 	fs.StringVar(&b.republish.Destination, "republish-destination", "", "republish `SUBJECT` for messages in --republish-source")
 	fs.BoolVar(&b.republish.HeadersOnly, "republish-headers", false, "republish only message headers, no bodies")
-	fs.StringArrayVar(&b.sources, "source", nil, "source from a different `BUCKET`; may be repeated")
+	fs.StringArrayVar(&b.sources, "source", nil, "copy keys from another `BUCKET`; may be repeated")
 }
 
 // check is what can be said of the flags without a server.
 func (b *bucketFlags) check() error {
 	if b.set.Changed("history") && (b.history < 1 || b.history > jetstream.KeyValueMaxHistory) {
-		return cli.Usagef("invalid --history %d: it is 1 to %d", b.history, jetstream.KeyValueMaxHistory)
+		return cli.Usagef("invalid --history %d: use 1 to %d", b.history, jetstream.KeyValueMaxHistory)
 	}
 	if b.ttl < 0 || b.markerTTL < 0 {
-		return cli.Usagef("invalid --ttl or --marker-ttl: a time to live is not negative; 0 is forever")
+		return cli.Usagef("invalid --ttl or --marker-ttl: a TTL cannot be negative; 0 means no expiry")
 	}
 	if b.storage != "" && !slices.Contains(storages, b.storage) {
 		return cli.Usagef("unknown storage %q: use one of file, memory, rocksdb", b.storage)
@@ -137,7 +137,7 @@ func (k *kvCommand) addCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "add <bucket>",
 		Aliases:           []string{"new"},
-		Short:             "Adds a new KV Store Bucket",
+		Short:             "Create a bucket",
 		Args:              bucketArgs(b),
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
@@ -155,8 +155,8 @@ func (k *kvCommand) addCommand() *cobra.Command {
 	}
 	b.addFlags(cmd.Flags())
 	cmd.Flags().StringVar(&b.storage, "storage", "", "storage backend to use: file, memory or rocksdb")
-	cmd.Flags().StringVar(&b.mirror, "mirror", "", "creates a mirror of a different `BUCKET`")
-	cmd.Flags().StringVar(&b.mirrorDomain, "mirror-domain", "", "when mirroring find the bucket in a different `DOMAIN`")
+	cmd.Flags().StringVar(&b.mirror, "mirror", "", "create a mirror of another `BUCKET`")
+	cmd.Flags().StringVar(&b.mirrorDomain, "mirror-domain", "", "find the mirrored bucket in this JetStream `DOMAIN`")
 	register(cmd, "storage", cobra.FixedCompletions(storages[:3], cobra.ShellCompDirectiveNoFileComp))
 	register(cmd, "mirror", k.completeBuckets)
 	register(cmd, "source", k.completeBuckets)
@@ -182,7 +182,7 @@ func (r *clientRun) explainExists(ctx context.Context, want jetstream.KeyValueCo
 			e.Hints = differences(info.Config, want)
 		}
 	}
-	e.Hints = append(e.Hints, "see what it is: cleat kv info "+want.Bucket,
+	e.Hints = append(e.Hints, "show its configuration: cleat kv info "+want.Bucket,
 		"change it: cleat kv edit "+want.Bucket+" ...")
 	return e
 }
@@ -208,7 +208,7 @@ func differences(is jetstream.StreamConfig, want jetstream.KeyValueConfig) []str
 		{"compress", fmt.Sprint(is.Compression != jetstream.NoCompression), fmt.Sprint(want.Compression)},
 	} {
 		if d.is != d.want {
-			out = append(out, fmt.Sprintf("%s is %s there, %s was asked for", d.what, d.is, d.want))
+			out = append(out, fmt.Sprintf("%s is %s, but %s was requested", d.what, d.is, d.want))
 		}
 	}
 	return out
@@ -218,8 +218,8 @@ func (k *kvCommand) editCommand() *cobra.Command {
 	b := new(bucketFlags)
 	cmd := &cobra.Command{
 		Use:               "edit <bucket>",
-		Short:             "Edits an existing KV Store Bucket",
-		Long:              "Edits an existing bucket: changes what flags say and leaves the rest.",
+		Short:             "Change a bucket's configuration",
+		Long:              "Changes the settings of a bucket that the flags name. All other settings stay as they are.",
 		Args:              bucketArgs(b),
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
@@ -239,7 +239,7 @@ func (k *kvCommand) editCommand() *cobra.Command {
 		}),
 	}
 	b.addFlags(cmd.Flags())
-	cmd.Flags().BoolVar(&b.noMirror, "no-mirror", false, "removes mirror configuration from a bucket")
+	cmd.Flags().BoolVar(&b.noMirror, "no-mirror", false, "remove the bucket's mirror configuration")
 	register(cmd, "source", k.completeBuckets)
 	return cmd
 }
@@ -307,7 +307,7 @@ func (k *kvCommand) compactCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "compact <bucket>",
 		Short:             "Reclaim space used by deleted keys",
-		Long:              "Reclaims the space of deleted keys. Delete markers younger than 30 minutes stay, for watchers that are away.",
+		Long:              "Reclaims the space of deleted keys. Delete markers younger than 30 minutes are kept, so that disconnected watchers still see them.",
 		Args:              cli.Args("<bucket>"),
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {

@@ -10,42 +10,19 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
-	"sync"
+	"unicode/utf8"
 
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/rogpeppe/go-internal/diff"
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 )
-
-// writersMax is how many keys an import writes at a time: those that wait together share a sync.
-const writersMax = 32
-
-// entriesOf reads the last entries of the keys that match, by key; with markers those of deleted keys, too.
-func entriesOf(ctx context.Context, r *clientRun, bucket, pattern string, markers bool) (map[string]jetstream.KeyValueEntry, error) {
-	b, err := r.JS.KeyValue(ctx, bucket)
-	if err != nil {
-		return nil, kvclient.Explain(err, bucket, pattern)
-	}
-	var opts []jetstream.WatchOpt
-	if !markers {
-		opts = append(opts, jetstream.IgnoreDeletes())
-	}
-	w, err := b.Watch(ctx, pattern, opts...)
-	if err != nil {
-		return nil, kvclient.Explain(err, bucket, pattern)
-	}
-	found := make(map[string]jetstream.KeyValueEntry)
-	err = r.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
-		found[e.Key()] = e
-		return nil
-	})
-	return found, kvclient.Explain(err, bucket, pattern)
-}
 
 // patternOf is the optional argument i: a key, or a pattern of keys.
 func patternOf(args []string, i int) string {
@@ -55,119 +32,121 @@ func patternOf(args []string, i int) string {
 	return ">"
 }
 
-func valuesOf(entries map[string]jetstream.KeyValueEntry) cli.Keys {
-	keys := make(cli.Keys, len(entries))
-	for key, e := range entries { // order: into a map
-		if e.Operation() == jetstream.KeyValuePut {
-			keys[key] = e.Value()
-		}
-	}
-	return keys
-}
-
 func newExportCommand(k *kvCommand) *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
 		Use:   "export <bucket> [key]",
-		Short: "Writes keys and their values to a file, as YAML or JSON",
-		Long: `Writes keys and their last values to a file, as YAML, or with -o json as JSON. A key may hold wildcards: 'users.>'.
+		Short: "Export keys and their values as YAML or JSON",
+		Long: `Exports keys and their latest values as YAML, or as JSON with -o json. The key may contain wildcards: 'users.>'.
 
-The file is one mapping from keys to values. A value that is no text is written as {base64: ...}.`,
+The output is one mapping from keys to values, which import reads back. A binary value is written as {base64: ...}.`,
 		Example: `  cleat kv export CONFIG > config.yaml
   cleat kv export CONFIG 'app.>' --file app.json`,
 		Args:              cli.Args("<bucket> [key]"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			format, err := fileFormat(r.out.Format, file)
+			format, err := exportFormat(r.out.Format, file)
 			if err != nil {
 				return err
 			}
-			entries, err := entriesOf(ctx, r, args[0], patternOf(args, 1), false)
+			entries, err := r.Entries(ctx, args[0], patternOf(args, 1), false)
 			if err != nil {
 				return err
 			}
-			if file == "" {
-				return cli.WriteKeys(r.out, valuesOf(entries), format)
-			}
-			var b bytes.Buffer
-			if err := cli.WriteKeys(&b, valuesOf(entries), format); err != nil {
-				return err
-			}
-			if err := os.WriteFile(file, b.Bytes(), 0o600); err != nil { // There may be secrets in it.
-				return err
-			}
-			fmt.Fprintf(os.Stderr, "%s of %s written to %s\n", cli.Plural(len(entries), "key"), args[0], file)
-			return nil
+			return r.export(args[0], kvclient.Values(entries), format, file)
 		}),
 	}
-	cmd.Flags().StringVar(&file, "file", "", "write to `FILE`, as JSON if its name ends so")
+	cmd.Flags().StringVar(&file, "file", "", "write to `FILE`, as JSON if its name ends in .json")
 	return cmd
 }
 
-// fileFormat is that of a file to write.
-func fileFormat(f cli.Format, file string) (cli.Format, error) {
+// exportFormat chooses the format of an export from -o and the file name.
+func exportFormat(f cli.Format, file string) (keyfile.Format, error) {
 	switch {
-	case f == cli.Table && strings.EqualFold(filepath.Ext(file), ".json"):
-		return cli.JSON, nil
-	case f == cli.Table:
-		return cli.YAML, nil
-	case f == cli.JSON, f == cli.YAML:
-		return f, nil
+	case f == cli.JSON, f == cli.Table && strings.EqualFold(filepath.Ext(file), ".json"):
+		return keyfile.JSON, nil
+	case f == cli.YAML, f == cli.Table:
+		return keyfile.YAML, nil
 	}
-	return "", cli.Usagef("a file of keys is yaml or json, not %s", f)
+	return "", cli.Usagef("export writes yaml or json, not %s", f)
 }
 
-// readKeys reads a file of keys; "-" is standard input.
-func readKeys(ctx context.Context, file string) (cli.Keys, error) {
-	var data []byte
-	var err error
-	if file == "-" {
-		file = "standard input"
-		data, err = cli.ReadAll(ctx, os.Stdin)
-	} else {
-		data, err = os.ReadFile(file)
+// export writes keys to a file, or to standard output if file is "". It fails after writing if it had to omit keys.
+func (r *clientRun) export(bucket string, keys keyfile.Keys, format keyfile.Format, file string) error {
+	var omitted, nonstandard []string
+	for _, key := range slices.Sorted(maps.Keys(keys)) {
+		if !keyfile.Storable(key) {
+			omitted = append(omitted, strconv.Quote(key))
+			delete(keys, key)
+		} else if !kv.ValidKey(key) {
+			nonstandard = append(nonstandard, strconv.Quote(key))
+		}
 	}
+	data, err := keyfile.Marshal(keys, format)
+	if err != nil {
+		return err
+	}
+	if file == "" {
+		_, err = r.out.Write(data)
+	} else if err = os.WriteFile(file, data, 0o600); err == nil { // The values may be secrets.
+		fmt.Fprintf(cli.Stderr, "%s of %s written to %s\n", cli.Plural(len(keys), "key"), bucket, file)
+	}
+	if len(nonstandard) > 0 {
+		fmt.Fprintf(cli.Stderr, "cleat: warning: most clients reject these keys, so the export marks them as nonstandard: %s\n",
+			strings.Join(firstLines(nonstandard), ", "))
+	}
+	if err == nil && len(omitted) > 0 {
+		return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("the export omits %s that a file cannot hold", cli.Plural(len(omitted), "key")),
+			Hints: append(firstLines(omitted), "a backup includes every key: cleat kv backup "+bucket+" DIRECTORY")}
+	}
+	return err
+}
+
+// firstLines shortens a list for a message.
+func firstLines(lines []string) []string {
+	if more := len(lines) - problemsShown; more > 0 {
+		return append(lines[:problemsShown:problemsShown], fmt.Sprintf("and %d more", more))
+	}
+	return lines
+}
+
+// readInput reads a file, or standard input for "-".
+func readInput(ctx context.Context, file string) ([]byte, error) {
+	if file == "-" {
+		return cli.ReadAll(ctx, os.Stdin)
+	}
+	return os.ReadFile(file)
+}
+
+// fileFlags control how import and diff read a file.
+type fileFlags struct{ keyfile.Options }
+
+func (o *fileFlags) add(cmd *cobra.Command) {
+	cmd.Flags().Var(&o.Format, "format", "the file's format: "+strings.Join(keyfile.Formats(), ", ")+" (default: detected)")
+	cmd.Flags().BoolVar(&o.Flatten, "flatten", false, "store nested mappings and lists as dotted keys, such as db.hosts.0")
+	register(cmd, "format", cobra.FixedCompletions(keyfile.Formats(), cobra.ShellCompDirectiveNoFileComp))
+}
+
+// read parses a file of keys and reports the parts that a bucket cannot represent.
+func (o *fileFlags) read(ctx context.Context, file string) (keyfile.Keys, error) {
+	data, err := readInput(ctx, file)
 	if err != nil {
 		return nil, err
 	}
-	keys, err := cli.ReadKeys(data)
+	if o.Name = file; file == "-" {
+		o.Name, file = "", "standard input"
+	}
+	f, err := keyfile.Read(data, o.Options)
 	if err != nil {
 		return nil, &cli.Error{Code: cli.ExitUsage, Err: fmt.Errorf("%s: %w", file, err), Hints: []string{"nothing was changed"}}
 	}
-	return keys, nil
-}
-
-// keyChange is one key that an import changes.
-type keyChange struct {
-	key    string
-	before jetstream.KeyValueEntry // nil: there was none
-	after  []byte                  // nil: it is deleted
-}
-
-func (c *keyChange) there() bool {
-	return c.before != nil && c.before.Operation() == jetstream.KeyValuePut
-}
-
-func (c *keyChange) what() string {
-	switch {
-	case c.after == nil:
-		return "delete"
-	case c.there():
-		return "update"
+	if o.Format == "" && f.Format != keyfile.YAML && f.Format != keyfile.JSON {
+		fmt.Fprintf(cli.Stderr, "cleat: reading %s as --format %s\n", file, f.Format)
 	}
-	return "create"
-}
-
-// write makes the change if the key is still as it was when the change was planned.
-func (c *keyChange) write(ctx context.Context, b jetstream.KeyValue) (uint64, error) {
-	var revision uint64
-	if c.before != nil {
-		revision = c.before.Revision()
+	for _, note := range firstLines(f.Notes) {
+		fmt.Fprintf(cli.Stderr, "cleat: warning: %s: %s\n", file, note)
 	}
-	if c.after == nil {
-		return 0, b.Delete(ctx, c.key, jetstream.LastRevision(revision))
-	}
-	return b.Update(ctx, c.key, c.after, revision)
+	return f.Keys, nil
 }
 
 // changeRecord is one key that an import has changed, or would change.
@@ -176,43 +155,35 @@ type changeRecord struct {
 	Key      string  `json:"key"`
 	Change   string  `json:"change"`   // create, update or delete
 	Revision *uint64 `json:"revision"` // null if nothing was written, and for a deletion
-	Error    *string `json:"error"`    // why it was not made; null if it was, and of a dry run
-}
-
-// planImport compares a file with a bucket. What matches prune and is not in the file is deleted.
-func planImport(entries map[string]jetstream.KeyValueEntry, wanted cli.Keys, prune string) []keyChange {
-	var changes []keyChange
-	for key, value := range wanted { // order: sorted below
-		c := keyChange{key, entries[key], value}
-		if value == nil {
-			c.after = []byte{}
-		}
-		if !c.there() || !bytes.Equal(c.before.Value(), value) {
-			changes = append(changes, c)
-		}
-	}
-	for key, e := range entries { // order: sorted below
-		c := keyChange{key, e, nil}
-		if _, keep := wanted[key]; !keep && c.there() && prune != "" && kv.Matches(prune, key) {
-			changes = append(changes, c)
-		}
-	}
-	slices.SortFunc(changes, func(a, b keyChange) int { return strings.Compare(a.key, b.key) })
-	return changes
+	Error    *string `json:"error"`    // null if the change succeeded, and for a dry run
+	Before   *sideOf `json:"before"`   // null for a new key
+	After    *sideOf `json:"after"`    // null for a deletion
 }
 
 func newImportCommand(k *kvCommand) *cobra.Command {
 	var force, dry bool
 	var prune string
+	var input fileFlags
 	cmd := &cobra.Command{
 		Use:   "import <bucket> <file>",
-		Short: "Stores the keys of a file, after it has shown what changes",
-		Long: `Stores the keys of a file that export wrote, or somebody else: a mapping from keys to values, in YAML or JSON. The file - is standard
-input. It shows first what would change, and asks.
+		Short: "Import keys from a file, after a preview of the changes",
+		Long: `Imports keys from a file, or from standard input if the file is "-". It previews the changes and asks for confirmation.
 
-Each key is changed only if it is still as it was then. What somebody else has changed meanwhile stays, and is reported.`,
+The format is detected from the file's name and content; --format overrides it:
+
+  yaml, json   a mapping from keys to values, as export writes it; nested values need --flatten
+  toml         tables become dotted keys; arrays need --flatten
+  env          a .env file; variables are not expanded
+  properties   a Java .properties file; variables are not expanded
+  consul       the output of "consul kv export"
+  etcd         the output of "etcdctl get --prefix '' -w json"
+  configmap    the data and binaryData of Kubernetes ConfigMaps
+
+A file that is invalid or ambiguous is rejected with the line and the cause, and nothing changes. Each key is written
+with compare-and-swap: a key that another client changed after the preview is left alone and reported.`,
 		Example: `  cleat kv import CONFIG config.yaml
-  cleat kv import CONFIG config.yaml --prune 'app.>' --dry-run`,
+  cleat kv import CONFIG values.yaml --flatten --prune 'app.>' --dry-run
+  consul kv export | cleat kv import CONFIG - --force`,
 		Args: cli.Args("<bucket> <file>"),
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 			if len(args) > 0 {
@@ -222,17 +193,17 @@ Each key is changed only if it is still as it was then. What somebody else has c
 		},
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			if prune != "" && !kv.ValidPattern(prune) {
-				return cli.Usagef("invalid --prune %q: it is a key, or a pattern such as 'app.>'", prune)
+				return cli.Usagef("invalid --prune %q: use a key or a pattern such as 'app.>'", prune)
 			}
-			wanted, err := readKeys(ctx, args[1])
+			wanted, err := input.read(ctx, args[1])
 			if err != nil {
 				return err
 			}
-			entries, err := entriesOf(ctx, r, args[0], ">", true)
+			entries, err := r.Entries(ctx, args[0], ">", true)
 			if err != nil {
 				return err
 			}
-			changes := planImport(entries, wanted, prune)
+			changes := kvclient.PlanImport(entries, wanted, prune)
 			if !r.out.Structured() {
 				showPlan(r, changes, len(wanted))
 			}
@@ -242,79 +213,74 @@ Each key is changed only if it is still as it was then. What somebody else has c
 			if err := r.confirm(ctx, force, fmt.Sprintf("Change %s of bucket %s?", cli.Plural(len(changes), "key"), args[0]), "Skipping import"); err != nil {
 				return err
 			}
-			results, err := makeChanges(ctx, r, args[0], changes)
+			results, err := r.Apply(ctx, args[0], changes)
 			return errors.Join(err, reportImport(r, args[0], changes, results))
 		}),
 	}
+	input.add(cmd)
 	f := cmd.Flags()
 	f.BoolVarP(&force, "force", "f", false, "act without confirmation")
-	f.BoolVar(&dry, "dry-run", false, "show what would change, and change nothing")
+	f.BoolVar(&dry, "dry-run", false, "preview the changes without making them")
 	f.StringVar(&prune, "prune", "", "delete keys that match `KEY` and are not in the file")
 	return cmd
 }
 
-func showPlan(r *clientRun, changes []keyChange, wanted int) {
+func showPlan(r *clientRun, changes []kvclient.Change, wanted int) {
 	marks := map[string]string{"create": "+", "update": "~", "delete": "-"}
 	counts := make(map[string]int)
 	for _, c := range changes {
-		counts[c.what()]++
-		r.out.Printf("%s %s\n", marks[c.what()], c.key)
+		counts[c.Kind()]++
+		var values []string
+		if c.Exists() {
+			values = append(values, preview(c.Before.Value()))
+		}
+		if c.After != nil {
+			values = append(values, preview(c.After))
+		}
+		r.out.Printf("%s %s: %s\n", marks[c.Kind()], c.Key, strings.Join(values, " -> "))
 	}
 	r.out.Printf("%d new, %d changed, %d deleted, %d equal\n",
 		counts["create"], counts["update"], counts["delete"], wanted-counts["create"]-counts["update"])
 }
 
-// changeResult is what came of one change.
-type changeResult struct {
-	revision uint64
-	err      error
+// previewMax is the number of characters of a value that a preview shows.
+const previewMax = 120
+
+// preview quotes a value, so that whitespace and empty values are visible.
+func preview(value []byte) string {
+	switch {
+	case !utf8.Valid(value):
+		return "binary (" + cli.Plural(len(value), "byte") + ")"
+	case utf8.RuneCount(value) > previewMax:
+		return fmt.Sprintf("%.*q... (%s)", previewMax, value, cli.Plural(len(value), "byte"))
+	}
+	return strconv.Quote(string(value))
 }
 
-// makeChanges writes several keys at a time. The error is one that concerns all; those of single keys are in the results.
-func makeChanges(ctx context.Context, r *clientRun, bucket string, changes []keyChange) ([]changeResult, error) {
-	b, err := r.JS.KeyValue(ctx, bucket)
-	if err != nil {
-		return nil, kvclient.Explain(err, bucket, "")
-	}
-	results := make([]changeResult, len(changes))
-	next := make(chan int)
-	var writers sync.WaitGroup
-	for range min(writersMax, len(changes)) {
-		writers.Go(func() {
-			for i := range next {
-				results[i].revision, results[i].err = changes[i].write(ctx, b)
-			}
-		})
-	}
-	for i := range changes {
-		next <- i
-	}
-	close(next)
-	writers.Wait()
-	return results, nil
-}
-
-// reportImport says what came of an import; without results there was none.
-func reportImport(r *clientRun, bucket string, changes []keyChange, results []changeResult) error {
+// reportImport reports the outcome of an import, or only its plan if results is nil.
+func reportImport(r *clientRun, bucket string, changes []kvclient.Change, results []kvclient.ChangeResult) error {
 	records := make([]changeRecord, len(changes))
 	var failed []string
 	var first error
 	for i, c := range changes {
-		records[i] = changeRecord{Bucket: bucket, Key: c.key, Change: c.what()}
+		records[i] = changeRecord{Bucket: bucket, Key: c.Key, Change: c.Kind(), After: newSide(c.After, c.After != nil)}
+		if c.Exists() {
+			records[i].Before = newSide(c.Before.Value(), true)
+		}
 		if results == nil {
 			continue
 		}
-		if err := results[i].err; err != nil {
+		if err := results[i].Err; err != nil {
 			text := err.Error()
 			if cli.IsWrongSequence(err) {
-				text = "changed by somebody else meanwhile"
+				text = "changed by another client after the preview"
 			} else if first == nil {
-				first = kvclient.Explain(err, bucket, c.key)
+				first = kvclient.Explain(err, bucket, c.Key)
 			}
 			records[i].Error = &text
-			failed = append(failed, c.key+": "+text)
-		} else if results[i].revision > 0 {
-			records[i].Revision = &results[i].revision
+			failed = append(failed, c.Key+": "+text)
+		} else if results[i].Revision > 0 {
+			records[i].Revision = &results[i].Revision
 		}
 	}
 	if r.out.Structured() {
@@ -329,12 +295,8 @@ func reportImport(r *clientRun, bucket string, changes []keyChange, results []ch
 	if first != nil {
 		code = cli.ExitCode(first)
 	}
-	shown := failed[:min(len(failed), problemsShown)]
-	if more := len(failed) - len(shown); more > 0 {
-		shown = append(shown[:len(shown):len(shown)], fmt.Sprintf("and %d more: -o json lists all", more))
-	}
 	return &cli.Error{Code: code, Err: fmt.Errorf("%d of %s not changed", len(failed), cli.Plural(len(changes), "key")),
-		Hints: append(shown, "import again to see what is left to do")}
+		Hints: append(firstLines(failed), "run the import again to see the remaining changes")}
 }
 
 // diffRecord is one key that differs between two places. A side that does not have it is null.
@@ -362,11 +324,12 @@ func newSide(value []byte, there bool) *sideOf {
 func newDiffCommand(k *kvCommand) *cobra.Command {
 	var file, pattern string
 	var exitCode bool
+	var input fileFlags
 	cmd := &cobra.Command{
 		Use:   "diff <bucket> [other]",
-		Short: "Shows how a bucket differs from another one, or from a file",
-		Long: `Shows how a bucket differs from another bucket, or with --file from a file that export wrote: what would have to change in the
-bucket to make it the same.`,
+		Short: "Compare a bucket with another bucket or a file",
+		Long: `Shows the changes that would make a bucket equal to another bucket, or with --file to a file in any format that
+import reads.`,
 		Example: `  cleat kv diff STAGING PRODUCTION --key 'app.>'
   cleat kv diff CONFIG --file config.yaml --exit-code`,
 		Args: cli.Args("<bucket> [other]"),
@@ -378,42 +341,46 @@ bucket to make it the same.`,
 		},
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			if (len(args) == 2) == (file != "") {
-				return cli.Usagef("name another bucket, or a file with --file")
+				return cli.Usagef("compare with either another bucket or a --file")
 			}
-			entries, err := entriesOf(ctx, r, args[0], pattern, false)
+			if file == "" && (input.Format != "" || input.Flatten) {
+				return cli.Usagef("--format and --flatten require --file")
+			}
+			entries, err := r.Entries(ctx, args[0], pattern, false)
 			if err != nil {
 				return err
 			}
 			name := file
-			var after cli.Keys
+			var after keyfile.Keys
 			if file != "" {
-				after, err = readKeys(ctx, file)
+				after, err = input.read(ctx, file)
 				maps.DeleteFunc(after, func(key string, _ []byte) bool { return !kv.Matches(pattern, key) })
 			} else {
 				var others map[string]jetstream.KeyValueEntry
 				name = args[1]
-				others, err = entriesOf(ctx, r, name, pattern, false)
-				after = valuesOf(others)
+				others, err = r.Entries(ctx, name, pattern, false)
+				after = kvclient.Values(others)
 			}
 			if err != nil {
 				return err
 			}
-			n, err := showDiff(r.out, args[0], valuesOf(entries), name, after)
+			n, err := showDiff(r.out, args[0], kvclient.Values(entries), name, after)
 			if err == nil && n > 0 && exitCode {
 				err = &cli.Error{Code: cli.ExitGeneral}
 			}
 			return err
 		}),
 	}
+	input.add(cmd)
 	f := cmd.Flags()
 	f.StringVar(&file, "file", "", "compare with a `FILE` of keys, - for standard input")
-	f.StringVar(&pattern, "key", ">", "compare only `KEY`, which may have wildcards")
+	f.StringVar(&pattern, "key", ">", "compare only `KEY`, which may contain wildcards")
 	f.BoolVar(&exitCode, "exit-code", false, "exit with 1 if there is a difference")
 	return cmd
 }
 
 // showDiff writes what differs and returns how many keys do.
-func showDiff(out *cli.Printer, before string, a cli.Keys, after string, b cli.Keys) (int, error) {
+func showDiff(out *cli.Printer, before string, a keyfile.Keys, after string, b keyfile.Keys) (int, error) {
 	all := maps.Clone(a)
 	maps.Copy(all, b)
 	records := []diffRecord{}

@@ -21,8 +21,8 @@ func (k *kvCommand) infoCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:               "info [bucket]",
 		Aliases:           []string{"view", "status"},
-		Short:             "View the status of a KV store",
-		Long:              "Views the status of a bucket. Without a name, asks which one.",
+		Short:             "Show a bucket's configuration and state",
+		Long:              "Shows a bucket's configuration and state. Without a name, it prompts for a bucket.",
 		Args:              cli.Args("[bucket]"),
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {

@@ -46,7 +46,11 @@ func TestOriginsAndClusterText(t *testing.T) {
 	addOrigins(s, info)
 	addCluster(s, info.Cluster)
 	var b strings.Builder
-	s.Render(&b, cli.Style{})
+	p := cli.NewPrinter(&b, cli.Table)
+	s.Render(p, cli.Style{})
+	if err := p.Flush(); err != nil {
+		t.Fatal(err)
+	}
 	want := `Heading
 
 Mirror Information:

@@ -2,8 +2,8 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -20,27 +20,27 @@ import (
 
 func (k *kvCommand) getCommand() *cobra.Command {
 	var revision uint64
-	var raw bool
 	cmd := &cobra.Command{
 		Use:   "get <bucket> <key> [key...]",
-		Short: "Gets a value for a key",
-		Long: `Gets the value of a key, or of several keys as they were together at one moment.
+		Short: "Get the value of one or more keys",
+		Long: `Gets the value of a key, or the values of several keys from one consistent view.
 
-With --revision, one key is shown as that revision wrote it; several are shown as they were when the bucket was at that revision.`,
+With --revision and one key, it shows the value that this revision wrote. With several keys, it shows their values
+when the bucket was at this revision.`,
 		Args:              cli.Args("<bucket> <key> [key...]"),
 		ValidArgsFunction: k.completeKeys,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			switch {
-			case len(args) > 2 && raw:
-				return cli.Usagef("--raw is for one key: several would run into each other, use -o json")
+			case len(args) > 2 && k.raw && !r.out.Structured():
+				return cli.Usagef("--raw prints one value without a separator: for several keys, use -o json or -o csv")
 			case len(args) > 2:
-				return moment{r, args[0], revision}.get(ctx, args[1:])
+				return r.getSeveral(ctx, args[0], args[1:], revision)
 			}
 			e, err := r.get(ctx, args[0], args[1], revision)
 			switch {
 			case err != nil:
 				return err
-			case raw:
+			case k.raw:
 				_, err := r.out.Write(e.Value())
 				return err
 			case r.out.Structured():
@@ -50,9 +50,21 @@ With --revision, one key is shown as that revision wrote it; several are shown a
 			return nil
 		}),
 	}
-	cmd.Flags().Uint64Var(&revision, "revision", 0, "get this `REVISION`, not the last one")
-	cmd.Flags().BoolVar(&raw, "raw", false, "show only the value, byte for byte")
+	cmd.Flags().Uint64Var(&revision, "revision", 0, "get this `REVISION` instead of the latest")
+	cmd.Flags().BoolVar(&k.raw, "raw", false, "show only the value, byte for byte")
 	return cmd
+}
+
+// getSeveral shows several keys from one consistent view.
+func (r *clientRun) getSeveral(ctx context.Context, bucket string, keys []string, revision uint64) error {
+	found, err := kvclient.AsOf{Client: r.Client, Bucket: bucket, Revision: revision}.Get(ctx, keys)
+	if found != nil && r.out.Structured() {
+		return errors.Join(err, r.out.List(project(found, newEntryRecord)))
+	}
+	for _, e := range found {
+		r.showEntry(e)
+	}
+	return err
 }
 
 // get reads a key, at a revision if that is not 0.
@@ -78,14 +90,14 @@ func (r *clientRun) showEntry(e jetstream.KeyValueEntry) {
 	}
 	r.out.Printf("%s\n\n", shown)
 	if !cli.Printable(e.Value()) {
-		fmt.Fprintln(os.Stderr, "cleat: the value is not plain text and is shown in base64, use --raw for the bytes")
+		fmt.Fprintln(cli.Stderr, "cleat: the value is not plain text and is shown in base64, use --raw for the bytes")
 	}
 }
 
 func (k *kvCommand) historyCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:               "history <bucket> <key>",
-		Short:             "Shows the full history for a key",
+		Short:             "Show the history of a key",
 		Args:              cli.Args("<bucket> <key>"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
@@ -234,7 +246,7 @@ func (k *kvCommand) lsCommand() *cobra.Command {
 		Use:               "ls [bucket] [key]",
 		Aliases:           []string{"list"},
 		Short:             "List available buckets or the keys in a bucket",
-		Long:              "Lists available buckets, or the keys in a bucket. A key may hold wildcards: 'users.*', 'users.>'.",
+		Long:              "Lists available buckets, or the keys in a bucket. The key may contain wildcards: 'users.*', 'users.>'.",
 		Args:              cli.Args("[bucket] [key]"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
@@ -267,7 +279,7 @@ func (r *clientRun) listKeys(ctx context.Context, bucket, filter string, f lsFla
 		opts = append(opts, jetstream.MetaOnly())
 	}
 	if f.revision > 0 {
-		all, err := moment{r, bucket, f.revision}.keys(ctx, filter, opts[1:]...)
+		all, err := kvclient.AsOf{Client: r.Client, Bucket: bucket, Revision: f.revision}.Keys(ctx, filter, opts[1:]...)
 		if err != nil {
 			return kvclient.Explain(err, bucket, filter)
 		}

@@ -2,14 +2,11 @@ package main
 
 import (
 	"context"
-	"slices"
 	"strings"
 
-	"github.com/nats-io/nats.go/jetstream"
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
 // branch is a part of a tree of keys: what begins with the same tokens.
@@ -48,15 +45,15 @@ func newTreeCommand(k *kvCommand) *cobra.Command {
 	var depth int
 	cmd := &cobra.Command{
 		Use:               "tree <bucket> [key]",
-		Short:             "Shows the keys of a bucket as a tree along the dots",
-		Long:              "Shows the keys of a bucket as a tree along the dots. A key may hold wildcards: 'users.>'.",
+		Short:             "Show the keys of a bucket as a tree",
+		Long:              "Shows the keys of a bucket as a tree, split at the dots. The key may contain wildcards: 'users.>'.",
 		Args:              cli.Args("<bucket> [key]"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			if depth < 0 {
-				return cli.Usagef("invalid --depth %d: it is a number of levels, 0 for all", depth)
+				return cli.Usagef("invalid --depth %d: use a number of levels, or 0 for all", depth)
 			}
-			keys, err := keysOf(ctx, r, args[0], patternOf(args, 1))
+			keys, err := r.SortedKeys(ctx, args[0], patternOf(args, 1))
 			if err != nil {
 				return err
 			}
@@ -70,29 +67,8 @@ func newTreeCommand(k *kvCommand) *cobra.Command {
 			return nil
 		}),
 	}
-	cmd.Flags().IntVar(&depth, "depth", 0, "show `N` levels; those below are only counted")
+	cmd.Flags().IntVar(&depth, "depth", 0, "show `N` levels and only count the keys below them")
 	return cmd
-}
-
-// keysOf lists the keys that match, sorted by their tokens, as a tree has them.
-func keysOf(ctx context.Context, r *clientRun, bucket, pattern string) ([]string, error) {
-	b, err := r.JS.KeyValue(ctx, bucket)
-	if err != nil {
-		return nil, kvclient.Explain(err, bucket, pattern)
-	}
-	w, err := b.Watch(ctx, pattern, jetstream.IgnoreDeletes(), jetstream.MetaOnly())
-	if err != nil {
-		return nil, kvclient.Explain(err, bucket, pattern)
-	}
-	var keys []string
-	err = r.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
-		keys = append(keys, e.Key())
-		return nil
-	})
-	// A dot comes after some of the characters that keys may have, and has to come before them.
-	dots := strings.NewReplacer(".", "\x00")
-	slices.SortFunc(keys, func(a, b string) int { return strings.Compare(dots.Replace(a), dots.Replace(b)) })
-	return keys, kvclient.Explain(err, bucket, pattern)
 }
 
 func treeRecords(all []branchRecord, b *branch, path string, depth, level int) []branchRecord {

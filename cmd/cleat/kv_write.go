@@ -37,7 +37,7 @@ func (v *valueSource) read(ctx context.Context, arg *string) (value []byte, echo
 		return []byte(*arg), *arg, nil
 	case arg == nil && v.file == "" && cli.IsTerminal(os.Stdin):
 		e := cli.Usagef("required argument 'value' not provided")
-		e.Hints = []string{`give it as an argument ("" is the empty value), with --file, or - to type it`}
+		e.Hints = []string{`give it as an argument ("" is the empty value), use --file, or pass - to read standard input`}
 		return nil, "", e
 	}
 	value, err = cli.ReadAll(ctx, os.Stdin)
@@ -70,7 +70,7 @@ func (r *clientRun) write(ctx context.Context, bucket, key string, v *valueSourc
 	if r.out.Structured() {
 		return r.out.Object(writeRecord{bucket, key, &revision, "PUT"})
 	}
-	fmt.Fprintf(r.out, "%s\n", echo) // As it was given.
+	r.out.Printf("%s\n", echo)
 	return nil
 }
 
@@ -78,8 +78,8 @@ func (k *kvCommand) putCommand() *cobra.Command {
 	var v valueSource
 	cmd := &cobra.Command{
 		Use:   "put <bucket> <key> [value]",
-		Short: "Puts a value into a key",
-		Long: `Puts a value into a key.
+		Short: "Set the value of a key",
+		Long: `Sets the value of a key.
 
 Without a value, or with "-", the value is read from standard input.`,
 		Args:              cli.Args("<bucket> <key> [value]"),
@@ -100,7 +100,7 @@ func (k *kvCommand) createCommand() *cobra.Command {
 	var ttl time.Duration
 	cmd := &cobra.Command{
 		Use:               "create <bucket> <key> [value]",
-		Short:             "Puts a value into a key only if the key is new or its last operation was a delete",
+		Short:             "Set the value of a key only if the key does not exist or was deleted",
 		Args:              cli.Args("<bucket> <key> [value]"),
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
@@ -115,7 +115,7 @@ func (k *kvCommand) createCommand() *cobra.Command {
 		}),
 	}
 	v.addFlag(cmd.Flags())
-	cmd.Flags().Var(cli.NewDuration(&ttl, 0), "ttl", "how long the key lives; the bucket must have --marker-ttl")
+	cmd.Flags().Var(cli.NewDuration(&ttl, 0), "ttl", "the key's TTL; requires a bucket with --marker-ttl")
 	return cmd
 }
 
@@ -124,8 +124,8 @@ func (k *kvCommand) updateCommand() *cobra.Command {
 	const pattern = "<bucket> <key> <value> <revision>"
 	cmd := &cobra.Command{
 		Use:               "update " + pattern,
-		Short:             "Updates a key with a new value if the previous value matches the given revision",
-		Long:              "Updates a key with a new value if the previous value matches the given revision.\n\nWith --file there is no value argument.",
+		Short:             "Set the value of a key if it is at the given revision (compare-and-swap)",
+		Long:              "Sets the value of a key if the key is at the given revision (compare-and-swap).\n\nWith --file, omit the value argument.",
 		ValidArgsFunction: k.completeKey,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if v.file != "" {
@@ -156,7 +156,7 @@ func endingInRevision(pattern string) cobra.PositionalArgs {
 			return err
 		}
 		if _, err := parseRevision(args[len(args)-1]); err != nil {
-			return cli.Usagef("invalid revision %q: it is a whole number", args[len(args)-1])
+			return cli.Usagef("invalid revision %q: use a whole number", args[len(args)-1])
 		}
 		return nil
 	}
@@ -169,7 +169,7 @@ func (k *kvCommand) delCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "del <bucket> [key]",
 		Aliases:           []string{"rm", "delete"},
-		Short:             "Deletes a key or the entire bucket",
+		Short:             "Delete a key or an entire bucket",
 		Args:              cli.Args("<bucket> [key]"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
@@ -189,7 +189,7 @@ func (k *kvCommand) purgeCommand() *cobra.Command {
 	var ttl time.Duration
 	cmd := &cobra.Command{
 		Use:               "purge <bucket> <key>",
-		Short:             "Deletes a key from the bucket, clearing history before creating a delete marker",
+		Short:             "Delete a key and its history, leaving only a marker",
 		Args:              cli.Args("<bucket> <key>"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
@@ -202,7 +202,7 @@ func (k *kvCommand) purgeCommand() *cobra.Command {
 		}),
 	}
 	cmd.Flags().BoolVarP(&force, "force", "f", false, "act without confirmation")
-	cmd.Flags().Var(cli.NewDuration(&ttl, 0), "ttl", "how long the purge marker lives")
+	cmd.Flags().Var(cli.NewDuration(&ttl, 0), "ttl", "the TTL of the purge marker")
 	return cmd
 }
 
@@ -210,7 +210,7 @@ func (k *kvCommand) revertCommand() *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:               "revert <bucket> <key> <revision>",
-		Short:             "Reverts a value to a previous revision using put",
+		Short:             "Restore the value that a key had at an earlier revision",
 		Args:              endingInRevision("<bucket> <key> <revision>"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {

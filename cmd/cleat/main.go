@@ -32,14 +32,15 @@ func dispatch(args []string) int {
 	if exe == serverName {
 		return serverMain(exe, args)
 	}
-	root := newRootCommand()
+	options := new(cli.Options)
+	root := newRootCommand(options)
 	if wantsServer(root, args) {
 		return serverMain(exe, args)
 	}
 	if len(args) > 0 && args[0] == "server" {
 		return serverMain(exe, args[1:])
 	}
-	return cli.Main(root, cli.Shortcut(root, "kv", args))
+	return cli.Main(root, options, cli.Shortcut(root, "kv", args))
 }
 
 // programName is what messages begin with, whatever the file is called by the build.
@@ -66,17 +67,17 @@ func wantsServer(root *cobra.Command, args []string) bool {
 }
 
 // newRootCommand is the tree of commands.
-func newRootCommand() *cobra.Command {
+func newRootCommand(options *cli.Options) *cobra.Command {
 	root := cli.Group(&cobra.Command{
 		Use:   "cleat",
 		Short: "A strongly consistent Key/Value store that speaks the NATS protocol",
-		Example: `  cleat server                     a server for this machine; its data is in ./cleat-data
-  cleat kv add my_kv_store         a bucket, in another terminal
-  cleat dev                        a cluster of three, for trying things out`,
+		Example: `  cleat server                     start a local server, with its data in ./cleat-data
+  cleat kv add my_kv_store         create a bucket (in another terminal)
+  cleat dev                        start a local three-server cluster for development`,
 		Version: config.Version,
 	})
 	root.SetVersionTemplate(versionText("cleat") + "\n")
-	options := connectionFlags(root)
+	addConnectionFlags(root, options)
 	root.SetUsageTemplate(usageTemplate)
 	root.AddCommand(newConnectionTopic(root), newServerCommand(), newDevCommand(), newVersionCommand(), newKVCommand(options), newAdoptCommand(options), newClusterCommand(options), newInspectCommand())
 	return root
@@ -89,7 +90,7 @@ func newServerCommand() *cobra.Command {
 		Use:                "server [options]",
 		SuggestFor:         []string{"start", "run", "serve"},
 		Annotations:        offline,
-		Short:              "Run a server; it takes nats-server's options",
+		Short:              "Run a server (accepts nats-server's options)",
 		DisableFlagParsing: true,
 		Run:                func(*cobra.Command, []string) {},
 	}
@@ -127,11 +128,11 @@ func serverMain(exe string, args []string) int {
 	hideSecrets(os.Args)
 	if err != nil {
 		if exe == serverName { // Health checks of containers rely on all of it, the exit code too.
-			fmt.Fprintln(os.Stderr, config.Redact(err.Error()))
+			fmt.Fprintln(cli.Stderr, config.Redact(err.Error()))
 			fmt.Print(usageText(exe))
 			return 0
 		}
-		fmt.Fprintf(os.Stderr, "%s: %s\n  see cleat server --help\n", exe, config.Redact(err.Error()))
+		fmt.Fprintf(cli.Stderr, "%s: %s\n  see cleat server --help\n", exe, config.Redact(err.Error()))
 		return 2
 	}
 	if len(f.Args) > 0 {
@@ -180,9 +181,9 @@ func checked(exe string, c *config.Config) int {
 		return fail(exe, errors.New(strings.Join(c.Misuses, "\n")))
 	}
 	for _, w := range c.Warnings {
-		fmt.Fprintf(os.Stderr, "%s: warning: %s\n", exe, w)
+		fmt.Fprintf(cli.Stderr, "%s: warning: %s\n", exe, w)
 	}
-	fmt.Fprintf(os.Stderr, "%s: configuration file %s is valid (%s)\n", exe, c.File, c.Digest)
+	fmt.Fprintf(cli.Stderr, "%s: configuration file %s is valid (%s)\n", exe, c.File, c.Digest)
 	return 0
 }
 
@@ -191,6 +192,6 @@ func fail(exe string, err error) int {
 	if err == nil {
 		return 0
 	}
-	fmt.Fprintf(os.Stderr, "%s: %s\n", exe, config.Redact(err.Error()))
+	fmt.Fprintf(cli.Stderr, "%s: %s\n", exe, config.Redact(err.Error()))
 	return 1
 }

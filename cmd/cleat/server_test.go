@@ -22,6 +22,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nkeys"
 
+	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/monitor"
 	"github.com/cleatkv/cleat/internal/node"
@@ -782,7 +783,7 @@ func TestFaces(t *testing.T) {
 		"--timeout 5s kv ls": false, "-s nats://x kv get b k": false, "unknown": false,
 		"get b k": false, "-s nats://x get b k": false, "-s get": true,
 	} {
-		if got := wantsServer(newRootCommand(), strings.Fields(args)); got != want {
+		if got := wantsServer(newRootCommand(new(cli.Options)), strings.Fields(args)); got != want {
 			t.Errorf("cleat %s: server %v, want %v", args, got, want)
 		}
 	}

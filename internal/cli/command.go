@@ -13,9 +13,11 @@ import (
 	"github.com/cleatkv/cleat/internal/config"
 )
 
-// Main runs a command tree on arguments and returns the exit code. Errors are printed here and
-// nowhere else.
-func Main(root *cobra.Command, args []string) int {
+// Main runs a command tree and returns the exit code. Errors are printed here and nowhere else, so every command that
+// they suggest gets the connection in options.
+func Main(root *cobra.Command, options *Options, args []string) int {
+	root.SetOut(Escaping(root.OutOrStdout()))
+	root.SetErr(Stderr)
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		e := Usagef("%w", err)
@@ -27,7 +29,7 @@ func Main(root *cobra.Command, args []string) int {
 	})
 	root.SetArgs(NumericArgs(root, args))
 	if err := root.Execute(); err != nil {
-		return Report(root.ErrOrStderr(), err)
+		return options.Target().Report(root.ErrOrStderr(), err)
 	}
 	return ExitOK
 }
@@ -110,7 +112,7 @@ func Group(cmd *cobra.Command) *cobra.Command {
 			e.Hints = append(e.Hints, "did you mean "+s+"?")
 		}
 		if !cmd.HasParent() && slices.Contains(natsCommands, args[0]) {
-			e.Hints = append(e.Hints, "the nats tool has this command, and works with cleat: nats "+strings.Join(args, " "))
+			e.Hints = append(e.Hints, "the nats tool has this command and works with cleat: nats "+Words(args...))
 		}
 		e.Hints = append(e.Hints, "see "+cmd.CommandPath()+" --help")
 		return e

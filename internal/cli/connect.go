@@ -28,6 +28,7 @@ type Session struct {
 	URL     string // where it was asked to connect
 	Colors  string // color scheme, "" if none
 	Timeout time.Duration
+	Target  Target // for suggested commands
 
 	// denied is the last permission violation. The server reports it out of band, and the request it
 	// concerns simply times out; Explain puts the two together.
@@ -46,7 +47,9 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 		URL:     firstOf(settings.URL, nats.DefaultURL),
 		Colors:  settings.ColorScheme,
 		Timeout: o.Timeout,
+		Target:  o.target(settings, name),
 	}
+	log = Escaping(log)
 	opts, err := settings.natsOptions()
 	if err != nil {
 		return nil, err
@@ -94,7 +97,7 @@ func (s *Session) asyncError(_ *nats.Conn, _ *nats.Subscription, err error) {
 func (s *Session) Explain(err error) error {
 	if denied := s.denied.Load(); denied != nil && (ExitCode(err) == ExitUnavailable || isIncompleteBatch(err)) {
 		return &Error{Code: ExitAuth, Err: *denied, Hints: []string{
-			"connect as a user who may do this: --user, --creds, --nkey or --context"}}
+			"connect as a user with this permission: --user, --creds, --nkey or --context"}}
 	}
 	return err
 }
@@ -104,14 +107,14 @@ func connectError(err error, target string, asked bool) error {
 	switch {
 	case ExitCode(err) == ExitAuth:
 		e.Code = ExitAuth
-		e.Hints = []string{"say who you are: --user and --password, --token, --creds, --nkey or --context"}
+		e.Hints = []string{"authenticate with --user and --password, --token, --creds, --nkey or --context"}
 	case errors.As(err, new(*tls.CertificateVerificationError)):
-		e.Hints = []string{"name who vouches for the server: --tlsca FILE", "or reach it under a name that its certificate has"}
+		e.Hints = []string{"trust the server's certificate authority: --tlsca FILE", "or connect to a host name that its certificate lists"}
 	case asked:
-		e.Hints = []string{"is the server up, and is this its address?",
-			"start one on this machine: cleat server"}
+		e.Hints = []string{"check that the server is running and that this is its address",
+			"or start a local server: cleat server"}
 	default:
-		e.Hints = []string{"start a server: cleat server", "name another: --server URL or --context NAME"}
+		e.Hints = []string{"start a server: cleat server", "or connect to another one: --server URL or --context NAME"}
 	}
 	return e
 }

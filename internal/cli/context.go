@@ -113,7 +113,7 @@ func loadContext(name string) (Settings, string, error) {
 }
 
 func unknownContext(which, name string) error {
-	hint := "there are no contexts; name a server with --server URL"
+	hint := "no contexts exist; select a server with --server URL"
 	if names := ContextNames(); len(names) > 0 {
 		hint = "known contexts: " + strings.Join(names, ", ")
 	}

@@ -20,9 +20,9 @@ const (
 	ExitGeneral     = 1
 	ExitUsage       = 2
 	ExitNotFound    = 3 // no such bucket, key or revision
-	ExitConflict    = 4 // it exists already, or changed in the meantime
+	ExitConflict    = 4 // it already exists, or changed concurrently
 	ExitUnavailable = 5 // no server, no leader, or no answer in time: the outcome may be unknown
-	ExitAuth        = 6 // not who may do this
+	ExitAuth        = 6 // authentication failed or permission denied
 	ExitCancelled   = 7 // the user said no
 	ExitInterrupted = 130
 )
@@ -55,8 +55,9 @@ func Usagef(format string, args ...any) *Error {
 	return &Error{Code: ExitUsage, Err: fmt.Errorf(format, args...)}
 }
 
-// Report prints an error and its advice and returns the exit code.
-func Report(w io.Writer, err error) int {
+// Report prints an error and its hints, with the target added to the commands that they suggest, and returns the exit
+// code.
+func (t Target) Report(w io.Writer, err error) int {
 	code := ExitCode(err)
 	var e *Error
 	if !errors.As(err, &e) {
@@ -65,10 +66,12 @@ func Report(w io.Writer, err error) int {
 	if e.Err == nil {
 		return code
 	}
-	fmt.Fprintf(w, "cleat: error: %s\n", message(err))
-	for _, h := range e.Hints {
-		fmt.Fprintf(w, "  %s\n", Plain(h))
+	text := strings.Join(append([]string{"cleat: error: " + message(err)}, e.Hints...), "\n  ")
+	suggested := t.Suggest(text)
+	if note := t.SecretsNote(); note != "" && suggested != text {
+		suggested += "\n  " + note
 	}
+	fmt.Fprintln(Escaping(w), suggested)
 	return code
 }
 

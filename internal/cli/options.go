@@ -43,7 +43,7 @@ func (o *Options) AddFlags(fs *pflag.FlagSet) {
 		}
 		fs.StringVarP(dst, name, short, "", fmt.Sprintf(usage, "`"+value+"`"))
 	}
-	str(&o.URL, "server", "s", "URL", "NATS server %s, or several with commas")
+	str(&o.URL, "server", "s", "URL", "server %s, or a comma-separated list")
 	str(&o.User, "user", "", "USER", "%s name, or token when there is no password")
 	str(&o.Password, "password", "", "PASSWORD", "%s")
 	str(&o.Token, "token", "", "TOKEN", "%s")
@@ -62,12 +62,12 @@ func (o *Options) AddFlags(fs *pflag.FlagSet) {
 	str(&o.InboxPrefix, "inbox-prefix", "", "PREFIX", "%s of reply subjects")
 	str(&o.Context, "context", "", "NAME", "connection context: a %s, or a .json file")
 	str(&o.ColorScheme, "colors", "", "SCHEME", "color %s: "+strings.Join(ColorSchemes(), ", "))
-	fs.StringVar(&o.ConnectionName, "connection-name", "cleat CLI", "`NAME` of the connection, shown by the server")
-	fs.Var(NewDuration(&o.Timeout, 5*time.Second), "timeout", "how long to wait for an answer ($NATS_TIMEOUT)")
-	fs.BoolVar(&o.TLSFirst, "tlsfirst", false, "do the TLS handshake before the server's greeting")
+	fs.StringVar(&o.ConnectionName, "connection-name", "cleat CLI", "`NAME` of the connection, as the server reports it")
+	fs.Var(NewDuration(&o.Timeout, 5*time.Second), "timeout", "how long to wait for a reply ($NATS_TIMEOUT)")
+	fs.BoolVar(&o.TLSFirst, "tlsfirst", false, "start the TLS handshake before the server sends INFO")
 	fs.BoolVar(&o.TLSFirst, "tls-first", false, "same as --tlsfirst")
 	fs.BoolVar(&o.NoContext, "no-context", false, "ignore the selected context")
-	fs.BoolVar(&o.Trace, "trace", false, "show the requests made and their answers, on standard error")
+	fs.BoolVar(&o.Trace, "trace", false, "print API requests and replies to standard error")
 	for _, alias := range []string{"domain", "tls-first", "js-event-prefix"} {
 		fs.Lookup(alias).Hidden = true
 	}

@@ -192,12 +192,12 @@ func TestExitCodes(t *testing.T) {
 
 func TestReport(t *testing.T) {
 	var b strings.Builder
-	code := Report(&b, &Error{Code: 3, Err: errors.New("nats: key not found"), Hints: []string{"look"}})
+	code := Target{}.Report(&b, &Error{Code: 3, Err: errors.New("nats: key not found"), Hints: []string{"look"}})
 	if want := "cleat: error: key not found\n  look\n"; b.String() != want || code != 3 {
 		t.Errorf("%d %q, want %q", code, b.String(), want)
 	}
 	b.Reset()
-	if code := Report(&b, ErrCancelled); b.String() != "" || code != ExitCancelled {
+	if code := (Target{}).Report(&b, ErrCancelled); b.String() != "" || code != ExitCancelled {
 		t.Errorf("cancelled: %d %q", code, b.String())
 	}
 }

@@ -7,10 +7,13 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"os"
 	"reflect"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/cleatkv/cleat/internal/sys/escape"
 )
 
 // Format is how results are written.
@@ -45,25 +48,42 @@ func (f *Format) Set(s string) error {
 }
 
 // Printer writes results. A record is a struct with json tags, or a pointer to one; a list a slice of
-// them.
+// them. Unless Raw is set, nothing written through a Printer can control a terminal.
 type Printer struct {
 	Format Format
-	w      *bufio.Writer
+	Raw    bool // write text and CSV cells byte for byte
+
+	w        *bufio.Writer
+	terminal bool
 }
 
 // NewPrinter is a Printer on w. What it writes shows after Flush.
 func NewPrinter(w io.Writer, f Format) *Printer {
-	return &Printer{Format: f, w: bufio.NewWriter(w)}
+	if e, ok := w.(escaper); ok {
+		w = e.w // The Printer escapes by itself, and must be able to write colors and raw values.
+	}
+	file, ok := w.(*os.File)
+	return &Printer{Format: f, w: bufio.NewWriter(w), terminal: ok && IsTerminal(file)}
 }
 
 // Structured reports whether the format is one for programs.
 func (p *Printer) Structured() bool { return p.Format != Table }
 
-// Printf writes text for people. Texts and errors among args stay text: see Plain.
-func (p *Printer) Printf(format string, args ...any) { fmt.Fprintf(p.w, format, plain(args)...) }
+// Printf writes formatted text. Control characters are escaped, except in Colored arguments.
+func (p *Printer) Printf(format string, args ...any) {
+	if !p.Raw {
+		format, args = Plain(format), plainArgs(args)
+	}
+	fmt.Fprintf(p.w, format, args...)
+}
 
-// Write writes bytes as they are.
-func (p *Printer) Write(b []byte) (int, error) { return p.w.Write(b) }
+// Write writes text with its control characters escaped.
+func (p *Printer) Write(b []byte) (int, error) {
+	if p.Raw {
+		return p.w.Write(b)
+	}
+	return escaper{p.w}.Write(b)
+}
 
 // Flush makes what was written appear.
 func (p *Printer) Flush() error { return p.w.Flush() }
@@ -152,16 +172,32 @@ func (s *Stream) Write(record any) error {
 }
 
 func (s *Stream) csvLine(cells []string) {
+	for i := 0; i < len(cells) && !s.p.Raw; i++ {
+		// A file or pipe gets control characters unchanged, because CSV has no escapes that a reader could undo.
+		if cells[i] = neutralizeFormula(cells[i]); s.p.terminal {
+			cells[i] = Plain(cells[i])
+		}
+	}
 	w := csv.NewWriter(s.p.w)
 	_ = w.Write(cells) // A broken pipe ends the program anyway.
 	w.Flush()
 }
 
 func (p *Printer) json(v any, indent string) error {
-	enc := json.NewEncoder(p.w)
+	var b strings.Builder
+	enc := json.NewEncoder(&b)
 	enc.SetEscapeHTML(false)
 	enc.SetIndent("", indent)
 	if err := enc.Encode(v); err != nil {
+		return err
+	}
+	return p.writeEncoded(b.String())
+}
+
+// writeEncoded writes JSON or YAML. The control characters that the encoders leave raw become \u escapes, which decode
+// to the same values.
+func (p *Printer) writeEncoded(text string) error {
+	if _, err := p.w.WriteString(escape.JSON(text)); err != nil {
 		return err
 	}
 	return p.Flush()
@@ -179,7 +215,8 @@ func (p *Printer) yaml(v any) error {
 	if err != nil {
 		return err
 	}
-	enc := yaml.NewEncoder(p.w)
+	var b strings.Builder
+	enc := yaml.NewEncoder(&b)
 	enc.SetIndent(2)
 	if err := enc.Encode(node); err != nil {
 		return err
@@ -187,7 +224,7 @@ func (p *Printer) yaml(v any) error {
 	if err := enc.Close(); err != nil {
 		return err
 	}
-	return p.Flush()
+	return p.writeEncoded(b.String())
 }
 
 // yamlNode reads one JSON value as a YAML node. It goes by way of tokens because maps lose the order
@@ -203,6 +240,9 @@ func yamlNode(dec *json.Decoder) (*yaml.Node, error) {
 		if number, ok := tok.(json.Number); ok {
 			n.Kind, n.Value = yaml.ScalarNode, number.String()
 			return n, nil
+		}
+		if s, ok := tok.(string); ok && Plain(s) != s { // Only double-quoted strings can hold escapes.
+			return &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: s, Style: yaml.DoubleQuotedStyle}, nil
 		}
 		return n, n.Encode(tok)
 	}

@@ -2,52 +2,69 @@ package cli
 
 import (
 	"fmt"
+	"io"
+	"os"
+	"reflect"
+	"regexp"
 	"strings"
-	"unicode"
-	"unicode/utf8"
+
+	"github.com/cleatkv/cleat/internal/sys/escape"
 )
 
-// Plain is a text that others wrote as a terminal may show it: what would move the cursor, change colors or turn the direction of
-// the text around is written as its code. Line breaks and tabs stay.
-func Plain(s string) string {
-	if strings.IndexFunc(s, commands) < 0 {
-		return s
+// Stderr is standard error with control characters escaped. Progress messages and warnings go here.
+var Stderr = Escaping(os.Stderr)
+
+// Plain escapes the characters that a terminal would act on instead of showing. Line feeds and tabs stay.
+func Plain(s string) string { return escape.Text(s) }
+
+// Escaping returns a writer that applies Plain to everything written to w. Each write must end on a character boundary.
+func Escaping(w io.Writer) io.Writer { return escaper{w} }
+
+type escaper struct{ w io.Writer }
+
+func (e escaper) Write(b []byte) (int, error) {
+	if _, err := io.WriteString(e.w, Plain(string(b))); err != nil {
+		return 0, err
 	}
-	var b strings.Builder
-	for len(s) > 0 {
-		r, n := utf8.DecodeRuneInString(s)
-		switch {
-		case !commands(r) || r == utf8.RuneError && n > 1:
-			b.WriteString(s[:n])
-		case n == 1:
-			fmt.Fprintf(&b, `\x%02x`, s[0])
-		default:
-			fmt.Fprintf(&b, `\u%04x`, r)
-		}
-		s = s[n:]
-	}
-	return b.String()
+	return len(b), nil
 }
 
-// commands reports whether a terminal may obey a character instead of showing it. Bytes that are no text are among them.
-func commands(r rune) bool {
-	return unicode.IsControl(r) && r != '\n' && r != '\t' || unicode.Is(unicode.Bidi_Control, r) || r == utf8.RuneError
-}
-
-// plain is args with Plain applied to what is text. What is Colored stays.
-func plain(args []any) []any {
+// plainArgs makes formatting arguments escape their text, whatever their type. Only Colored text is exempt.
+func plainArgs(args []any) []any {
 	out := make([]any, len(args))
 	for i, a := range args {
-		switch a := a.(type) {
-		case string:
-			out[i] = Plain(a)
-		case []byte:
-			out[i] = Plain(string(a))
-		case error:
-			out[i] = Plain(a.Error())
-		default:
-			out[i] = a
+		if out[i] = a; mayHoldText(a) {
+			out[i] = plainArg{a}
 		}
 	}
 	return out
+}
+
+func mayHoldText(a any) bool {
+	switch a.(type) {
+	case Colored, nil:
+		return false
+	case fmt.Stringer, error:
+		return true
+	}
+	v := reflect.ValueOf(a)
+	return !v.CanInt() && !v.CanUint() && !v.CanFloat()
+}
+
+type plainArg struct{ value any }
+
+func (a plainArg) Format(f fmt.State, verb rune) {
+	fmt.Fprint(f, Plain(fmt.Sprintf(fmt.FormatString(f, verb), a.value)))
+}
+
+var signedNumber = regexp.MustCompile(`^[+-](\d+\.?\d*|\.\d+)([eE][+-]?\d+)?$`)
+
+// neutralizeFormula prefixes a cell that a spreadsheet would evaluate with an apostrophe, which marks it as text.
+// Spreadsheets may strip leading whitespace first. Numbers stay as they are.
+func neutralizeFormula(cell string) string {
+	text := strings.TrimSpace(cell)
+	if strings.IndexAny(cell, "\t\r") == 0 || strings.IndexAny(text, "=+-@") == 0 && !signedNumber.MatchString(text) {
+		return "'" + cell
+	}
+	return cell
 }

@@ -45,12 +45,12 @@ func (p *Prompter) Confirm(ctx context.Context, question string) error {
 	out := p.screen()
 	if out == nil {
 		e := Usagef("cannot ask for confirmation without a terminal")
-		e.Hints = []string{"to go ahead without being asked: --force"}
+		e.Hints = []string{"skip the confirmation with --force"}
 		return e
 	}
 	in := bufio.NewReader(p.In)
 	for {
-		fmt.Fprintf(out, "%s%s (y/N) ", p.prefix(), question)
+		fmt.Fprintf(Escaping(out), "%s%s (y/N) ", p.prefix(), question)
 		answer, err := readLine(ctx, in)
 		if err != nil {
 			return err
@@ -61,7 +61,7 @@ func (p *Prompter) Confirm(ctx context.Context, question string) error {
 		case "", "n", "no":
 			return ErrCancelled
 		}
-		fmt.Fprintf(out, "X Sorry, your reply was invalid: %q is not a valid answer, please try again.\n", answer)
+		fmt.Fprintf(Escaping(out), "X Sorry, your reply was invalid: %q is not a valid answer, please try again.\n", answer)
 	}
 }
 
@@ -72,11 +72,11 @@ func (p *Prompter) Select(ctx context.Context, question string, choices []string
 		return "", Usagef("cannot prompt for user input without a terminal")
 	}
 	for i, c := range choices {
-		fmt.Fprintf(out, "%4d  %s\n", i+1, c)
+		fmt.Fprintf(Escaping(out), "%4d  %s\n", i+1, c)
 	}
 	in := bufio.NewReader(p.In)
 	for {
-		fmt.Fprintf(out, "%s%s (1-%d or a name) ", p.prefix(), question, len(choices))
+		fmt.Fprintf(Escaping(out), "%s%s (1-%d or a name) ", p.prefix(), question, len(choices))
 		answer, err := readLine(ctx, in)
 		if err != nil {
 			return "", err
@@ -89,7 +89,7 @@ func (p *Prompter) Select(ctx context.Context, question string, choices []string
 				return c, nil
 			}
 		}
-		fmt.Fprintf(out, "X Sorry, your reply was invalid: %q is not one of them, please try again.\n", answer)
+		fmt.Fprintf(Escaping(out), "X Sorry, your reply was invalid: %q is not one of them, please try again.\n", answer)
 	}
 }
 

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"fmt"
-	"io"
 	"maps"
 	"os"
 	"slices"
@@ -12,6 +11,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/jedib0t/go-pretty/v6/text"
 	"golang.org/x/term"
+
+	"github.com/cleatkv/cleat/internal/sys/escape"
 )
 
 var schemeColors = map[string]text.Color{
@@ -81,13 +82,32 @@ func (s Style) NewTable(title string, headers ...any) table.Writer {
 type plainTable struct{ table.Writer }
 
 func (t plainTable) AppendRow(row table.Row, config ...table.RowConfig) {
-	t.Writer.AppendRow(plain(row), config...)
+	cells := slices.Clone(row)
+	for i, cell := range row {
+		if !mayHoldText(cell) {
+			continue
+		}
+		text := fmt.Sprint(cell)
+		if format := tableFormat(); format == "csv" || format == "tsv" {
+			text = neutralizeFormula(text)
+		}
+		cells[i] = Plain(text)
+	}
+	t.Writer.AppendRow(cells, config...)
 }
 
+func (t plainTable) AppendRows(rows []table.Row, config ...table.RowConfig) {
+	for _, row := range rows {
+		t.AppendRow(row, config...)
+	}
+}
+
+func tableFormat() string { return strings.ToLower(os.Getenv("NATS_TABLE_FORMAT")) }
+
 // Render draws a table, as $NATS_TABLE_FORMAT says (csv, tsv, md) or in a box.
-func Render(w io.Writer, t table.Writer) {
+func Render(p *Printer, t table.Writer) {
 	var s string
-	switch strings.ToLower(os.Getenv("NATS_TABLE_FORMAT")) {
+	switch tableFormat() {
 	case "md", "markdown":
 		s = t.RenderMarkdown()
 	case "csv":
@@ -97,7 +117,7 @@ func Render(w io.Writer, t table.Writer) {
 	default:
 		s = t.Render()
 	}
-	fmt.Fprintf(w, "%s\n\n", s)
+	p.Printf("%s\n\n", Colored(s)) // The cells are escaped already.
 }
 
 // Sections is a list of labels and values under titles, the labels aligned on their colons:
@@ -130,7 +150,7 @@ func (s *Sections) Add(label string, value any) {
 }
 
 // Render draws the list.
-func (s *Sections) Render(w io.Writer, style Style) {
+func (s *Sections) Render(p *Printer, style Style) {
 	longest := 0
 	for _, r := range s.rows {
 		longest = max(longest, utf8.RuneCountInString(r.label))
@@ -139,17 +159,17 @@ func (s *Sections) Render(w io.Writer, style Style) {
 	if c, ok := schemeColors[style.Scheme]; ok {
 		colon = style.Color(c, ":")
 	}
-	fmt.Fprintf(w, "%s\n\n", Plain(s.heading))
+	p.Printf("%s\n\n", s.heading)
 	for i, r := range s.rows {
 		if r.label == "" {
 			if i > 0 {
-				fmt.Fprintln(w)
+				p.Printf("\n")
 			}
-			fmt.Fprintf(w, "%s:\n\n", r.value)
+			p.Printf("%s:\n\n", r.value)
 			continue
 		}
 		pad := strings.Repeat(" ", longest-utf8.RuneCountInString(r.label)+2)
-		value := strings.ReplaceAll(Plain(r.value), "\n", "\n"+strings.Repeat(" ", longest+4)) // A second line is no label.
-		fmt.Fprintf(w, "%s%s%s %s\n", pad, Plain(r.label), colon, value)
+		value := strings.ReplaceAll(r.value, "\n", "\n"+strings.Repeat(" ", longest+4)) // A second line is no label.
+		p.Printf("%s%s%s %s\n", pad, escape.Line(r.label), colon, value)
 	}
 }

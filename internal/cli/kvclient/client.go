@@ -21,7 +21,7 @@ import (
 // Client makes the requests that commands and shell completion share. It never prints or prompts.
 type Client struct{ *cli.Session }
 
-// APIPrefix is what subjects of the JetStream API begin with for this user.
+// APIPrefix returns the prefix of this connection's JetStream API subjects, with its final dot.
 func (c Client) APIPrefix() string {
 	o := c.JS.Options()
 	switch {
@@ -31,6 +31,15 @@ func (c Client) APIPrefix() string {
 		return strings.TrimSuffix(o.APIPrefix, ".") + "."
 	}
 	return jetstream.DefaultAPIPrefix
+}
+
+// putSubject returns the subject on which a key is written. As in nats.go, it has a prefix only with a domain or a
+// custom API prefix.
+func (c Client) putSubject(bucket, key string) string {
+	if prefix := c.APIPrefix(); prefix != jetstream.DefaultAPIPrefix {
+		return prefix + kv.Subject(bucket, key)
+	}
+	return kv.Subject(bucket, key)
 }
 
 // Request sends a request to the JetStream API and decodes the answer.
@@ -44,13 +53,13 @@ func (c Client) Request(ctx context.Context, subject string, body []byte, into a
 	return DecodeReply(m.Data, into)
 }
 
-// DecodeReply decodes an answer of the API; one that is a refusal is an error.
+// DecodeReply decodes an API reply, or returns the error that it carries.
 func DecodeReply(b []byte, into any) error {
 	var refused struct {
 		Error *jetstream.APIError `json:"error"`
 	}
 	if err := json.Unmarshal(b, &refused); err != nil {
-		return fmt.Errorf("the server's answer makes no sense: %w", err)
+		return fmt.Errorf("cannot decode the server's reply: %w", err)
 	}
 	if refused.Error != nil {
 		return refused.Error
@@ -71,8 +80,8 @@ func (c Client) BucketNames(ctx context.Context) ([]string, error) {
 	return names, lister.Err()
 }
 
-// ReadInitial calls fn with what a watcher holds at its start, then stops it. A server that falls silent
-// for longer than the time-out is an error, not a wait without end.
+// ReadInitial calls fn for each of a watcher's initial values and then stops it. It fails if the server is silent for
+// longer than the timeout.
 func (c Client) ReadInitial(ctx context.Context, w jetstream.KeyWatcher, fn func(jetstream.KeyValueEntry) error) error {
 	defer w.Stop()
 	silence := time.NewTimer(c.Timeout)
@@ -98,8 +107,8 @@ func (c Client) ReadInitial(ctx context.Context, w jetstream.KeyWatcher, fn func
 	}
 }
 
-// KeysWithPrefix is the first keys found that start with prefix, sorted. The server is asked only for
-// those under the tokens that are complete.
+// KeysWithPrefix returns up to limit keys that start with prefix, sorted. It filters on the server by the complete
+// tokens of prefix.
 func (c Client) KeysWithPrefix(ctx context.Context, bucket, prefix string, limit int) []string {
 	kv, err := c.JS.KeyValue(ctx, bucket)
 	if err != nil {

@@ -1,0 +1,116 @@
+package keyfile
+
+import (
+	"regexp"
+	"strings"
+
+	"github.com/joho/godotenv"
+)
+
+var (
+	envKey          = regexp.MustCompile(`^[ \t]*(?:export[ \t]+)?([^\s=]+)[ \t]*=`)
+	envDoubleQuoted = regexp.MustCompile(`(?s)^"(?:[^"\\]|\\.)*"`)
+	envSingleQuoted = regexp.MustCompile(`^'[^']*'`)
+	envComment      = regexp.MustCompile(`[ \t]#.*`)
+	envEscape       = regexp.MustCompile(`(?s)\\.`)
+	envReference    = regexp.MustCompile(`\$\{\w+`)
+)
+
+// godotenv always expands variables, and it drops unknown backslashes and a final escaped quote. These masks hide the
+// characters concerned from it. They start with NUL, which Decode rejects, so they cannot occur in the input.
+const (
+	maskDollar    = "\x00d"
+	maskBackslash = "\x00b"
+	maskQuote     = "\x00q"
+)
+
+var unmask = strings.NewReplacer(maskDollar, "$", maskBackslash, `\`, maskQuote, `"`)
+
+// readEnv reads a .env file. It passes one statement at a time to the parser, which reports neither lines nor
+// duplicates.
+func (f *File) readEnv(text string) error {
+	lines := lineCounter{text: text}
+	for rest := text; rest != ""; {
+		line := lines.at(len(text) - len(rest))
+		current, after, _ := strings.Cut(rest, "\n")
+		if trimmed := strings.TrimSpace(current); trimmed == "" || trimmed[0] == '#' {
+			rest = after
+			continue
+		}
+		m := envKey.FindStringSubmatch(current)
+		if m == nil {
+			return errorAt(line, "expected KEY=VALUE")
+		}
+		key := m[1]
+		raw, after, problem := cutEnvValue(rest[len(m[0]):])
+		if problem != "" {
+			return errorAt(line, "the value of %s %s", key, problem)
+		}
+		parsed, err := godotenv.Unmarshal("KEY=" + maskEnvValue(raw) + "\n")
+		if err != nil {
+			return errorAt(line, "the value of %s is malformed: %w", key, err)
+		}
+		if envReference.MatchString(raw) && raw[0] != '\'' {
+			f.note(line, "the variable in the value of %s is not expanded", key)
+		}
+		if err := f.add(line, key, []byte(unmask.Replace(parsed["KEY"]))); err != nil {
+			return err
+		}
+		rest = after
+	}
+	return nil
+}
+
+// cutEnvValue splits the text after "=" into the value as written, without its comment, and the following lines.
+func cutEnvValue(text string) (raw, rest, problem string) {
+	start := strings.TrimLeft(text, " \t")
+	switch {
+	case strings.HasPrefix(start, `"`):
+		raw = envDoubleQuoted.FindString(start)
+	case strings.HasPrefix(start, `'`):
+		raw = envSingleQuoted.FindString(start)
+	default:
+		raw, rest, _ = strings.Cut(text, "\n")
+		raw = strings.Trim(envComment.ReplaceAllString(raw, ""), " \t")
+		if TypographicQuotes(raw) {
+			problem = `is in typographic quotes: use " or '`
+		}
+		return raw, rest, problem
+	}
+	if raw == "" {
+		return "", "", "has no closing quote"
+	}
+	tail, rest, _ := strings.Cut(start[len(raw):], "\n")
+	if tail = strings.TrimSpace(tail); tail != "" && tail[0] != '#' {
+		return "", "", "has text after its closing quote"
+	}
+	return raw, rest, ""
+}
+
+var typographicQuotes = regexp.MustCompile(`^[“„‘].*[”“’]$`)
+
+// TypographicQuotes reports whether a word processor has replaced the quotes around a value.
+func TypographicQuotes(value string) bool { return typographicQuotes.MatchString(value) }
+
+func maskEnvValue(raw string) string {
+	if !strings.HasPrefix(raw, `"`) {
+		return strings.NewReplacer("$", maskDollar, `\`, maskBackslash).Replace(raw)
+	}
+	raw = envEscape.ReplaceAllStringFunc(raw, func(sequence string) string {
+		switch c := sequence[1:]; c {
+		case "n", "r":
+			return sequence
+		case "t":
+			return "\t"
+		case `"`:
+			return maskQuote
+		case `\`:
+			return maskBackslash
+		case "$", "`":
+			return c
+		default: // As in a shell, the backslash is literal.
+			return maskBackslash + c
+		}
+	})
+	return strings.ReplaceAll(raw, "$", maskDollar)
+}

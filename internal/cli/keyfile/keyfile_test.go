@@ -1,0 +1,194 @@
+package keyfile
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cleatkv/cleat/internal/sys/escape"
+)
+
+// roundTrip checks that an export is safe to print and imports unchanged, with or without a file name.
+func roundTrip(t *testing.T, keys Keys) {
+	t.Helper()
+	for _, format := range []Format{YAML, JSON} {
+		data, err := Marshal(keys, format)
+		if err != nil || escape.Text(string(data)) != string(data) {
+			t.Fatalf("%s: %q, %v", format, data, err)
+		}
+		for _, o := range []Options{{}, {Name: "keys." + string(format)}, {Name: "keys.json"}, {Flatten: true}} {
+			if f, err := Read(data, o); err != nil {
+				t.Fatalf("%s, %+v: %v\n%s", format, o, err, data)
+			} else if !maps.EqualFunc(keys, f.Keys, bytes.Equal) {
+				t.Fatalf("%s, %+v: exported %q, imported %q", format, o, keys, f.Keys)
+			}
+		}
+	}
+}
+
+var trickyValues = []string{
+	"", " ", "5432", "007", "true", "null", "~", "a: b", "- x", "# no comment", "{}", "'", `"`, "\n", "\n\n", "a\nb", "a\nb\n", "a\nb\n\n", "  indented\nb", "a \nb",
+	"\ta\nb", "a\n\tb", "a\r\nb\r\n", "é\n中\n", "2026-01-02", "1e3", "0x10", "<b>&amp;</b>", "a\u2028b\nc", "\ufeffbom\nx", "...\n", "---\n", "!!int 3", "*a", "&a", "|", ">", "a\n ", "\x7f",
+	"<<", "=", "! x", "\u202e", "\ufffd", `\ud83d`, "🔧", "\x00\xff", strings.Repeat("long ", 100),
+}
+
+func TestRoundTrip(t *testing.T) {
+	names := []string{"a.b", "1", "on", "null", "a=b", "=", "-", "---", "/etc/x", "//x", "base64", "user:1", "é", "<<", "!x", "#x", "[a]", "{", "a*", strings.Repeat("k", 1100)}
+	for _, name := range names {
+		for _, value := range trickyValues {
+			roundTrip(t, Keys{name: []byte(value)})
+		}
+	}
+	roundTrip(t, Keys{})
+	roundTrip(t, Keys{"apiVersion": []byte("v1"), "kind": []byte("ConfigMap"), "data": {0}, "header": {0}, "kvs": {0}})
+	rng := rand.New(rand.NewPCG(1, 1))
+	for range 300 {
+		keys := Keys{}
+		for range 1 + rng.IntN(4) {
+			keys[names[rng.IntN(len(names))]] = []byte(trickyValues[rng.IntN(len(trickyValues))] + trickyValues[rng.IntN(len(trickyValues))])
+		}
+		roundTrip(t, keys)
+	}
+}
+
+func TestMarshalQuotesYAML11Booleans(t *testing.T) {
+	data, err := Marshal(Keys{"a": []byte("no"), "on": []byte("On")}, YAML)
+	if want := "a: \"no\"\n\"on\": \"On\"\n"; err != nil || string(data) != want {
+		t.Errorf("got %s, %v, want %s", data, err, want)
+	}
+}
+
+const configMap = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n"
+
+// Each case names the options (a file name, --flatten, or a format after "="), the text, and either the keys or the
+// start of the error.
+func TestRead(t *testing.T) {
+	for _, c := range []struct{ options, text, want string }{
+		{"", "port: 8080\nratio: 0.10\non: true\ntext: |\n  a\n  b\n---\n", `on="true" port="8080" ratio="0.10" text="a\nb\n"`},
+		{"", "logo: !!binary aGVsbG8=\nn: !!str 1", `logo="hello" n="1"`},
+		{"", "a: &x 1\nb: *x", `a="1" b="1"`},
+		{"", "\xff\xfea\x00:\x00 \x00\xe9\x00\r\x00\n\x00", `a="é"`},
+		{"", "a: 1\npassword: !Tr0ub4dor", "line 2: unsupported YAML tag !Tr0ub4dor"},
+		{"", "rule: !important notice", "line 1: unsupported YAML tag"},
+		{"", "é: 1\nrule: ! not this", "line 2: YAML reads ! as a tag"},
+		{"", "a: &more words", "line 1: &more is a YAML anchor"},
+		{"", "a: 1\nb: *star", "line 2: unknown anchor"},
+		{"", "color: #ff0000", "line 1: color has no value"},
+		{"", "blob: {base64: null}", "line 1: the value of blob is not a base64 string"},
+		{"", "a: {base64: '*'}", "line 1: the value of a is not valid base64"},
+		{"", "- a", "line 1: expected a mapping"},
+		{"", "a: 1\nb c: 2", `line 2: invalid key "b c"`},
+		{"", "user:1: x", `line 1: invalid key "user:1"`},
+		{"", "a: 1\na: 2", "line 2: duplicate key a, first defined on line 1"},
+		{"", "a: {b: c}", "line 1: the value of a is a mapping or a list: pass --flatten"},
+		{"", "a: [", "line 1: "},
+		{"", "a: 1\nb: b\xfcrger", "line 2: invalid text encoding"},
+		{"", "a:\n\tb: 1", "line 2: found character that cannot start any token: indent with spaces"},
+		{"", `a: "C:\dir"`, "line 1: found unknown escape character: double each backslash"},
+		{"", "a: b: c", "line 1: mapping values are not allowed in this context: quote"},
+		{"", "", "the file is empty"},
+		{"", "# nothing\n", "the file is empty"},
+		{"", "a: 1\n---\nb: 2", "line 3: the file has a second document"},
+
+		{"", "\ufeff" + `{"a\/b": "\ud83d\udd27 \\ud83d \"", "n": 1.50, "t": true}`, `a/b="🔧 \\ud83d \"" n="1.50" t="true"`},
+		{"a.yaml", "{a: 1}", `a="1"`},
+		{"=yaml", "{a: 1}", `a="1"`},
+		{"", "{\n\"a\": 1\n\"b\": 2}", "line 3: invalid JSON"},
+		{"", "{\"a\": 1 // one\n}", "line 1: invalid JSON"},
+		{"", `{"a": tru}`, "line 1: invalid JSON"},
+		{"a.json", "\"a\": 1,\n", "line 1: invalid JSON"},
+		{"", `{"a": "\ud83d"}`, `line 1: \ud83d is half of a UTF-16 surrogate pair`},
+		{"", `{"a": "x", "a": "y"}`, "line 1: duplicate key a"},
+		{"", "{\n\"a\": null}", "line 2: a has no value"},
+
+		{"--flatten", "db:\n  hosts: [a, {port: 1}]\n  key: {base64: AA==}\n  none: []", `db.hosts.0="a" db.hosts.1.port="1" db.key="\x00" (1 notes)`},
+		{"--flatten", "base: &b {x: 1, y: 2}\nprod: {<<: *b, y: 3}", `base.x="1" base.y="2" prod.x="1" prod.y="3"`},
+		{"--flatten", "{\"a\": {\"b\": 1},\n\"a.b\": 2}", "line 2: duplicate key a.b, first defined on line 1"},
+		{"--flatten", "a: &a {b: *a}", "line 1: the file is nested too deeply"},
+		{"--flatten", "a: &a {<<: *a}", "line 1: the file is nested too deeply"},
+
+		{"", `[{"key":"app/","flags":0,"value":""},{"key":"app/db","flags":7,"value":"aGk="},{"key":"e","flags":0,"value":""}]`, `app/db="hi" e="" (2 notes)`},
+		{"", "[\n" + `{"key":"a b","flags":0,"value":""}]`, `line 2: invalid key "a b"`},
+		{"=consul", `[{"Key":"a","Value":"aGk="}]`, "line 1: expected a Consul entry"},
+		{"", `{"header":{"cluster_id":14841639068965178418},"kvs":[{"key":"L2Ev Yg==","value":"AP8=","lease":7},{"key":"ZQ=="}],"count":2}`, `/a/b="\x00\xff" e="" (1 notes)`},
+		{"", `{"header":{"cluster_id":1},"kvs":[{"key":"YQ==","value":"YQ=="}],"more":true,"count":2}`, "line 1: the etcd output is incomplete"},
+		{"", `{"header":{"cluster_id":1},"kvs":[{"key":"YQ=="},{"key":"Yg=="}]}`, "line 1: the etcd output has no values"},
+		{"", `{"header":{"cluster_id":1},"count":2}`, "line 1: the etcd output has no keys"},
+		{"", configMap + "data:\n  app.conf: |\n    x\nbinaryData:\n  b: AP8=\n---\n" + configMap + "data: {c: '1'}", `app.conf="x\n" b="\x00\xff" c="1"`},
+		{"", `{"apiVersion":"v1","kind":"List","items":[{"kind":"ConfigMap","data":{"a":"1"}}]}`, `a="1"`},
+		{"", configMap + "data:\nport: 1", `line 5: unknown ConfigMap field "port"`},
+		{"", "apiVersion: v1\nkind: Secret\ndata: {a: YQ==}", `line 1: expected a Kubernetes ConfigMap, found kind "Secret"`},
+
+		{".env", "# c\nexport A=1 # one # two\r\nB = 'x\\' \nC=\nD= # none\nE=pa$SWORD#1\nF=\"${A}\\n\\\"q\\\"\"\n", `A="1" B="x\\" C="" D="" E="pa$SWORD#1" F="${A}\n\"q\"" (1 notes)`},
+		{".env.local", "KEY=\"one\ntwo\"\nDIR=\"C:\\data\\\\\"\nmy-key=a=b", `DIR="C:\\data\\" KEY="one\ntwo" my-key="a=b"`},
+		{"a.env", "A=\"1\n2\"\nB", "line 3: expected KEY=VALUE"},
+		{"a.env", "A=1\nA=2", "line 2: duplicate key A"},
+		{"a.env", "A='it's'", "line 1: the value of A has text after its closing quote"},
+		{"a.env", "A=\"x\nB=2", "line 1: the value of A has no closing quote"},
+		{"a.env", "# only a comment", "the file has no keys"},
+
+		{"a.properties", "! c\\\na.b : x \\\r\n   y\nc ${a.b} # d\ne=\\ud83d\\udd27\\u00e9\\\\\nf=caf\xe9\ng", `a.b="x y" c="${a.b} # d" e="🔧é\\" f="café" g=""`},
+		{"a.properties", "a=1\ndir=C:\\data", `line 2: unknown escape \d`},
+		{"a.properties", "a=1\nb=\\u12", "line 2: invalid unicode literal"},
+		{"a.properties", "a=1\n\na=2", "line 3: duplicate key a"},
+
+		{"a.toml", "v = 1.10\nn = 1_000\n[db]\nat = 1979-05-27T07:32:00Z\n'a.b' = {c = \"x\\ty\", d = true}", `db.a.b.c="x\ty" db.a.b.d="true" db.at="1979-05-27T07:32:00Z" n="1000" v="1.10"`},
+		{"a.toml --flatten", "p = [1, [2]]\n[[s]]\nn = 'a'\n[s.t]\nx = 1\n[[s]]\nn = 'b'", `p.0="1" p.1.0="2" s.0.n="a" s.0.t.x="1" s.1.n="b"`},
+		{"a.toml", "a = 1\np = [1]", "line 2: p is an array: pass --flatten"},
+		{"a.toml", "a = 1\nb = text", "line 2: invalid TOML"},
+		{"a.toml", "a = 1\n\na = 2", "line 3: invalid TOML"},
+
+		{"", "# c\n[db]\nhost = 'x'", `db.host="x"`},
+		{"", "title = \"x\"\n[db]\nport = 1", `db.port="1" title="x"`},
+		{"", "HOST=\"x y\"\nPORT=1", `HOST="x y" PORT="1"`},
+		{"", "db.host=x\ndb.port = 1", `db.host="x" db.port="1"`},
+		{"", "a=x\nb=\"y\"", "line 2: the meaning depends on the file's format"},
+		{"a.yaml =env", "a='1'", `a="1"`},
+	} {
+		var o Options
+		for word := range strings.FieldsSeq(c.options) {
+			if format, ok := strings.CutPrefix(word, "="); ok {
+				o.Format = Format(format)
+			} else if word == "--flatten" {
+				o.Flatten = true
+			} else {
+				o.Name = word
+			}
+		}
+		f, err := Read([]byte(c.text), o)
+		if err != nil {
+			if !strings.HasPrefix(err.Error(), c.want) {
+				t.Errorf("%s %q:\n got %v\nwant %s", c.options, c.text, err, c.want)
+			}
+			continue
+		}
+		var got []string
+		for _, key := range slices.Sorted(maps.Keys(f.Keys)) {
+			got = append(got, fmt.Sprintf("%s=%q", key, f.Keys[key]))
+		}
+		if len(f.Notes) > 0 {
+			got = append(got, fmt.Sprintf("(%d notes)", len(f.Notes)))
+		}
+		if all := strings.Join(got, " "); all != c.want {
+			t.Errorf("%s %q:\n got %s\nwant %s", c.options, c.text, all, c.want)
+		}
+	}
+}
+
+// FuzzRead checks that no input panics and that whatever is read can be exported and imported again.
+func FuzzRead(f *testing.F) {
+	for _, seed := range []string{"a: &x [1, {b: 2}]\nc: *x", `{"a": "b"}`, "A=\"x\\\"\"\nB='y'", "[a]\nb = [1, {c = 2}]", "a=b\\\n c", configMap + "data: {a: b}"} {
+		f.Add([]byte(seed))
+	}
+	f.Fuzz(func(t *testing.T, data []byte) {
+		for _, format := range append(Formats(), "") {
+			if file, err := Read(data, Options{Format: Format(format), Flatten: true}); err == nil {
+				roundTrip(t, file.Keys)
+			}
+		}
+	})
+}

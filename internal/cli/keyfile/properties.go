@@ -1,0 +1,64 @@
+package keyfile
+
+import (
+	"regexp"
+	"strings"
+
+	"github.com/magiconair/properties"
+)
+
+var (
+	// droppedBackslash matches an escape from which Java silently drops the backslash, as in C:\data.
+	droppedBackslash = regexp.MustCompile(`^\\[A-Za-eg-mo-qsv-z0-9]$`)
+	parserLine       = regexp.MustCompile(`^properties: Line \d+: `)
+)
+
+// readProperties reads a Java .properties file. It passes one logical line at a time to the parser, which reports
+// neither the lines of keys nor duplicates.
+func (f *File) readProperties(text string) error {
+	lines := strings.Split(text, "\n")
+	for i := 0; i < len(lines); i++ {
+		line, part := i+1, strings.TrimLeft(lines[i], " \t\f")
+		if part == "" || part[0] == '#' || part[0] == '!' {
+			continue
+		}
+		var statement strings.Builder
+		for (len(part)-len(strings.TrimRight(part, `\`)))%2 == 1 { // An odd number of backslashes continues the line.
+			statement.WriteString(part[:len(part)-1])
+			if part = ""; i+1 < len(lines) {
+				i++
+				part = strings.TrimLeft(lines[i], " \t\f")
+			}
+		}
+		if err := f.readProperty(line, statement.String()+part); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (f *File) readProperty(line int, statement string) error {
+	statement, err := JoinSurrogates(statement)
+	if err != nil {
+		return errorAt(line, "%w", err)
+	}
+	for _, sequence := range backslashEscape.FindAllString(statement, -1) {
+		if droppedBackslash.MatchString(sequence) {
+			return errorAt(line, `unknown escape %s: write a backslash as \\`, sequence)
+		}
+	}
+	if strings.IndexAny(statement, "=:") == 0 {
+		return InvalidKey(line, "")
+	}
+	loader := properties.Loader{Encoding: properties.UTF8, DisableExpansion: true}
+	p, err := loader.LoadBytes([]byte(statement))
+	if err != nil {
+		return errorAt(line, "%s", parserLine.ReplaceAllString(err.Error(), ""))
+	}
+	for key, value := range p.Map() { // order: there is one entry
+		if err := f.add(line, key, []byte(value)); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,104 @@
+package keyfile
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"regexp"
+	"strconv"
+	"strings"
+	"unicode/utf16"
+	"unicode/utf8"
+)
+
+var errEncoding = errors.New("invalid text encoding: save the file as UTF-8")
+
+// Decode returns the text of a file in UTF-8, or in UTF-16 with a byte order mark, which Windows PowerShell writes.
+// The text contains no NUL.
+func Decode(data []byte) (string, error) {
+	text := string(bytes.TrimPrefix(data, []byte("\ufeff")))
+	if bytes.HasPrefix(data, []byte{0xff, 0xfe}) {
+		text = fromUTF16(data[2:], binary.LittleEndian)
+	} else if bytes.HasPrefix(data, []byte{0xfe, 0xff}) {
+		text = fromUTF16(data[2:], binary.BigEndian)
+	}
+	n := 0
+	for line := range strings.Lines(text) {
+		if n++; !utf8.ValidString(line) || strings.ContainsRune(line, 0) {
+			return "", errorAt(n, "%w", errEncoding)
+		}
+	}
+	return text, nil
+}
+
+// fromUTF16 converts text to UTF-8. It ends the result with an invalid byte at the first malformed character, so that
+// Decode reports the line.
+func fromUTF16(data []byte, order binary.ByteOrder) string {
+	var text []byte
+	for ; len(data) >= 2; data = data[2:] {
+		r := rune(order.Uint16(data))
+		if utf16.IsSurrogate(r) {
+			if len(data) < 4 {
+				break
+			}
+			if r = utf16.DecodeRune(r, rune(order.Uint16(data[2:]))); r == utf8.RuneError {
+				break
+			}
+			data = data[2:]
+		}
+		text = utf8.AppendRune(text, r)
+	}
+	if len(data) > 0 {
+		text = append(text, 0xff)
+	}
+	return string(text)
+}
+
+func fromLatin1(data []byte) string {
+	runes := make([]rune, len(data))
+	for i, b := range data {
+		runes[i] = rune(b)
+	}
+	return string(runes)
+}
+
+// lineAt returns the 1-based line of a byte offset.
+func lineAt(text string, offset int) int {
+	return 1 + strings.Count(text[:max(0, min(offset, len(text)))], "\n")
+}
+
+// lineCounter is lineAt for increasing offsets, in linear total time.
+type lineCounter struct {
+	text             string
+	offset, newlines int
+}
+
+func (c *lineCounter) at(offset int) int {
+	if offset > c.offset {
+		c.newlines += strings.Count(c.text[c.offset:offset], "\n")
+		c.offset = offset
+	}
+	return 1 + c.newlines
+}
+
+// backslashEscape matches one escape sequence. A surrogate pair is group 1 and 2; an unpaired surrogate is group 3.
+var backslashEscape = regexp.MustCompile(`(?is)\\u(d[89ab][0-9a-f]{2})\\u(d[c-f][0-9a-f]{2})|\\u(d[89a-f][0-9a-f]{2})|\\.`)
+
+// JoinSurrogates replaces escaped UTF-16 surrogate pairs with their characters. It rejects an unpaired surrogate, which
+// parsers would silently turn into U+FFFD.
+func JoinSurrogates(s string) (string, error) {
+	var err error
+	s = backslashEscape.ReplaceAllStringFunc(s, func(sequence string) string {
+		m := backslashEscape.FindStringSubmatch(sequence)
+		if m[3] != "" {
+			err = errors.New(sequence + " is half of a UTF-16 surrogate pair")
+		}
+		if m[1] == "" {
+			return sequence
+		}
+		high, _ := strconv.ParseUint(m[1], 16, 16) // The pattern guarantees hexadecimal digits.
+		low, _ := strconv.ParseUint(m[2], 16, 16)
+		return string(utf16.DecodeRune(rune(high), rune(low)))
+	})
+	return s, err
+}

@@ -1,0 +1,110 @@
+package keyfile
+
+import (
+	"bytes"
+	"errors"
+	"strconv"
+	"strings"
+
+	"github.com/pelletier/go-toml/v2"
+	"github.com/pelletier/go-toml/v2/unstable"
+)
+
+func isTOML(text string) bool { return toml.Unmarshal([]byte(text), new(map[string]any)) == nil }
+
+// tomlReader walks the syntax tree of a TOML file, because decoding would lose the spelling of numbers and dates.
+type tomlReader struct {
+	*File
+	lines  lineCounter
+	line   int            // of the last key
+	arrays map[string]int // the number of tables so far in each array of tables
+}
+
+// readTOML reads a TOML file. Tables become dotted keys, as in TOML itself; arrays need --flatten.
+func (f *File) readTOML(text string) error {
+	var syntax *toml.DecodeError
+	if err := toml.Unmarshal([]byte(text), new(map[string]any)); errors.As(err, &syntax) {
+		line, _ := syntax.Position()
+		return errorAt(line, "invalid TOML: %s", strings.TrimPrefix(syntax.Error(), "toml: "))
+	} else if err != nil {
+		return err
+	}
+	r := tomlReader{File: f, lines: lineCounter{text: text}, arrays: map[string]int{}}
+	var p unstable.Parser
+	p.Reset([]byte(text))
+	for prefix := ""; p.NextExpression(); {
+		var err error
+		if e := p.Expression(); e.Kind == unstable.KeyValue {
+			err = r.keyValue(prefix, e)
+		} else {
+			prefix, err = r.table(e)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return p.Error()
+}
+
+func (r *tomlReader) keyParts(n *unstable.Node) (parts []string) {
+	for it := n.Key(); it.Next(); {
+		parts, r.line = append(parts, string(it.Node().Data)), r.lines.at(int(it.Node().Raw.Offset))
+	}
+	return parts
+}
+
+// table returns the key prefix of a table header. A header inside an array of tables refers to its latest element.
+func (r *tomlReader) table(header *unstable.Node) (prefix string, err error) {
+	parts := r.keyParts(header)
+	for i, part := range parts {
+		prefix += part + "."
+		if header.Kind == unstable.ArrayTable && i == len(parts)-1 {
+			if !r.flatten {
+				return "", r.needsFlatten(strings.Join(parts, "."))
+			}
+			r.arrays[prefix]++
+		}
+		if n := r.arrays[prefix]; n > 0 {
+			prefix += strconv.Itoa(n-1) + "."
+		}
+	}
+	return prefix, nil
+}
+
+func (r *tomlReader) needsFlatten(key string) error {
+	return errorAt(r.line, "%s is an array: pass --flatten to store its elements as %s.0, %s.1 and so on", key, key, key)
+}
+
+func (r *tomlReader) keyValue(prefix string, n *unstable.Node) error {
+	return r.value(prefix+strings.Join(r.keyParts(n), "."), n.Value())
+}
+
+func (r *tomlReader) value(key string, n *unstable.Node) error {
+	switch n.Kind {
+	case unstable.Integer, unstable.Float:
+		return r.add(r.line, key, bytes.ReplaceAll(n.Data, []byte("_"), nil))
+	case unstable.Array:
+		if !r.flatten {
+			return r.needsFlatten(key)
+		}
+	case unstable.InlineTable:
+	default:
+		return r.add(r.line, key, n.Data)
+	}
+	count := 0
+	for it := n.Children(); it.Next(); count++ {
+		var err error
+		if n.Kind == unstable.Array {
+			err = r.value(key+"."+strconv.Itoa(count), it.Node())
+		} else {
+			err = r.keyValue(key+".", it.Node())
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if count == 0 {
+		r.note(r.line, "%s is an empty table or array, so it has no keys", key)
+	}
+	return nil
+}

@@ -1,0 +1,220 @@
+package keyfile
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// parseTree parses YAML or JSON into at least one document. JSON uses the YAML node type too, because it keeps the
+// order of the keys, their lines and the spelling of numbers.
+func parseTree(text string, isJSON bool) ([]*yaml.Node, error) {
+	if isJSON {
+		root, err := parseJSON(text)
+		if err != nil {
+			return nil, err
+		}
+		return []*yaml.Node{root}, nil
+	}
+	var docs []*yaml.Node
+	for d := yaml.NewDecoder(strings.NewReader(text)); ; {
+		var doc yaml.Node
+		err := d.Decode(&doc)
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err != nil {
+			return nil, explainYAML(text, err)
+		}
+		if root := doc.Content[0]; root.Tag != "!!null" || root.Value != "" { // A trailing "---" is harmless.
+			docs = append(docs, root)
+		}
+	}
+	if len(docs) == 0 {
+		return nil, errEmpty
+	}
+	return docs, checkProperties(docs, strings.Split(text, "\n"))
+}
+
+func parseJSON(text string) (*yaml.Node, error) {
+	var syntax *json.SyntaxError
+	if err := json.Unmarshal([]byte(text), new(json.RawMessage)); errors.As(err, &syntax) {
+		return nil, errorAt(lineAt(text, int(syntax.Offset)-1), "invalid JSON: %w", err)
+	} else if err != nil {
+		return nil, err
+	}
+	d := json.NewDecoder(strings.NewReader(text))
+	d.UseNumber()
+	return jsonNode(d, &lineCounter{text: text})
+}
+
+func jsonNode(d *json.Decoder, lines *lineCounter) (*yaml.Node, error) {
+	start := d.InputOffset()
+	token, err := d.Token()
+	if err != nil {
+		return nil, err
+	}
+	n := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Line: lines.at(int(d.InputOffset()))}
+	switch t := token.(type) {
+	case nil:
+		n.Tag = "!!null"
+	case string:
+		if n.Value = t; strings.ContainsRune(t, '\ufffd') {
+			if _, err := JoinSurrogates(lines.text[start:d.InputOffset()]); err != nil {
+				return nil, errorAt(n.Line, "%w", err)
+			}
+		}
+	case json.Delim:
+		if n.Kind, n.Tag = yaml.SequenceNode, "!!seq"; t == '{' {
+			n.Kind, n.Tag = yaml.MappingNode, "!!map"
+		}
+		for d.More() {
+			child, err := jsonNode(d, lines)
+			if err != nil {
+				return nil, err
+			}
+			n.Content = append(n.Content, child)
+		}
+		_, err = d.Token() // The closing bracket.
+	default:
+		n.Value = fmt.Sprint(t)
+	}
+	return n, err
+}
+
+var (
+	yamlLine      = regexp.MustCompile(`^line \d+: `)
+	unknownAnchor = regexp.MustCompile(`unknown anchor '(.*)' referenced`)
+	controlByte   = regexp.MustCompile(`[\x01-\x08\x0b\x0c\x0e-\x1f\x7f\x{80}-\x{84}\x{86}-\x{9f}]`)
+)
+
+// explainYAML adds the line, where the parser omits it, and the fix for common mistakes.
+func explainYAML(text string, err error) error {
+	message := strings.TrimPrefix(err.Error(), "yaml: ")
+	if !yamlLine.MatchString(message) {
+		offset := 0
+		if m := unknownAnchor.FindStringSubmatch(message); m != nil {
+			offset = strings.Index(text, "*"+m[1])
+		} else if at := controlByte.FindStringIndex(text); at != nil {
+			offset = at[0]
+		}
+		message = fmt.Sprintf("line %d: %s", lineAt(text, offset), message)
+	}
+	for _, known := range []struct{ words, advice string }{
+		{"cannot start any token", "indent with spaces, not tabs, and quote values that start with @, % or `"},
+		{"unknown escape character", "double each backslash inside double quotes, or use single quotes"},
+		{"mapping values are not allowed", "quote a value that contains a colon and a space"},
+		{"unknown anchor", "quote a value that starts with *"},
+	} {
+		if strings.Contains(message, known.words) {
+			return errors.New(message + ": " + known.advice)
+		}
+	}
+	return errors.New(message)
+}
+
+// standardTags are the explicit YAML tags whose meaning is known.
+var standardTags = map[string]bool{
+	"!!str": true, "!!int": true, "!!float": true, "!!bool": true, "!!timestamp": true, "!!binary": true,
+	"!!null": true, "!!map": true, "!!seq": true, "!!merge": true,
+}
+
+// checkProperties rejects unknown tags and unused anchors on values. The parser strips both from the value, so
+// `password: !secret` or `text: &more words` would otherwise lose text.
+func checkProperties(docs []*yaml.Node, lines []string) error {
+	used := map[*yaml.Node]bool{}
+	var anchored []*yaml.Node
+	var check func(n *yaml.Node) error
+	check = func(n *yaml.Node) error {
+		if n.Style&yaml.TaggedStyle != 0 && !standardTags[n.Tag] {
+			return errorAt(n.Line, "unsupported YAML tag %s: quote a value that starts with !", n.Tag)
+		}
+		if n.Kind == yaml.ScalarNode && n.Style&yaml.TaggedStyle == 0 && startsWithTag(n, lines) {
+			return errorAt(n.Line, "YAML reads ! as a tag: quote a value that starts with !")
+		}
+		if used[n.Alias] = true; n.Kind == yaml.ScalarNode && n.Anchor != "" {
+			anchored = append(anchored, n)
+		}
+		for _, child := range n.Content {
+			if err := check(child); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	for _, doc := range docs {
+		if err := check(doc); err != nil {
+			return err
+		}
+	}
+	for _, n := range anchored {
+		if !used[n] {
+			return errorAt(n.Line, "&%s is a YAML anchor that nothing refers to: quote a value that starts with &", n.Anchor)
+		}
+	}
+	return nil
+}
+
+// startsWithTag detects the bare tag "!", which leaves no trace in the node.
+func startsWithTag(n *yaml.Node, lines []string) bool {
+	if n.Line < 1 || n.Line > len(lines) || !strings.Contains(lines[n.Line-1], "! ") {
+		return false
+	}
+	column := 0
+	for _, r := range lines[n.Line-1] {
+		if column++; column == n.Column {
+			return r == '!'
+		}
+	}
+	return false
+}
+
+// resolve follows an alias.
+func resolve(n *yaml.Node) *yaml.Node {
+	if n != nil && n.Kind == yaml.AliasNode {
+		return n.Alias
+	}
+	return n
+}
+
+// field returns the value of a key in a mapping, or nil if n is not a mapping or the value is absent or null.
+func field(n *yaml.Node, name string) *yaml.Node {
+	if n = resolve(n); n == nil || n.Kind != yaml.MappingNode {
+		return nil
+	}
+	for i := 0; i < len(n.Content); i += 2 {
+		if value := resolve(n.Content[i+1]); n.Content[i].Value == name && value.Tag != "!!null" {
+			return value
+		}
+	}
+	return nil
+}
+
+// textField returns a scalar field, or "".
+func textField(n *yaml.Node, name string) string {
+	if value := field(n, name); value != nil {
+		return value.Value
+	}
+	return ""
+}
+
+// decodeBase64 decodes a scalar and ignores the whitespace that wraps long values. A nil node is the empty value.
+func decodeBase64(n *yaml.Node, what string) ([]byte, error) {
+	if n == nil {
+		return nil, nil
+	}
+	if n.Kind != yaml.ScalarNode || n.Tag == "!!null" {
+		return nil, errorAt(n.Line, "%s is not a base64 string", what)
+	}
+	value, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(n.Value), ""))
+	if err != nil {
+		return nil, errorAt(n.Line, "%s is not valid base64: %w", what, err)
+	}
+	return value, nil
+}

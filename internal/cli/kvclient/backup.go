@@ -1,0 +1,235 @@
+package kvclient
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
+)
+
+// A backup is a directory of two files, as "nats stream backup" makes it and "nats stream restore" takes it.
+const (
+	backupMeta    = "backup.json"
+	backupArchive = "stream.tar.s2"
+	backupChunk   = 128 << 10
+	backupFinish  = 5 * time.Minute // how long the server may take to finish a restore
+)
+
+// BackupResult is a completed backup. Bytes is the size of the archive.
+type BackupResult struct {
+	Bucket    string `json:"bucket"`
+	Values    uint64 `json:"values"`
+	Bytes     int64  `json:"bytes"`
+	Directory string `json:"directory"`
+}
+
+// backupInfo is the content of backup.json, which the server sends before the archive.
+type backupInfo struct {
+	Config json.RawMessage       `json:"config"`
+	State  jetstream.StreamState `json:"state"`
+}
+
+// Backup writes a consistent backup of a bucket to the new directory dir. On failure it removes the directory.
+func (c Client) Backup(ctx context.Context, bucket, dir string) (_ *BackupResult, err error) {
+	if _, err := c.JS.KeyValue(ctx, bucket); err != nil {
+		return nil, Explain(err, bucket, "")
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		return nil, &cli.Error{Code: cli.ExitUsage, Err: err, Hints: []string{"give a new directory whose parent exists"}}
+	}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, os.RemoveAll(dir))
+		}
+	}()
+	var info *backupInfo
+	var size int64
+	err = writeSynced(filepath.Join(dir, backupArchive), func(w io.Writer) (err error) {
+		info, size, err = c.receiveBackup(ctx, kv.StreamName(bucket), w)
+		return Explain(err, bucket, "")
+	})
+	if err != nil {
+		return nil, err
+	}
+	err = writeSynced(filepath.Join(dir, backupMeta), func(w io.Writer) error {
+		enc := json.NewEncoder(w)
+		enc.SetIndent("", "  ")
+		return enc.Encode(info)
+	})
+	return &BackupResult{bucket, info.State.Msgs, size, dir}, err
+}
+
+// writeSynced creates a private file, fills it and fsyncs it.
+func writeSynced(path string, fill func(io.Writer) error) error {
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	if err = fill(f); err == nil {
+		err = f.Sync()
+	}
+	return errors.Join(err, f.Close())
+}
+
+// RestoreOptions override parts of the configuration in a backup, for a cluster that differs from the original one.
+type RestoreOptions struct {
+	Replicas  int                  // 0 keeps the backup's
+	Placement *jetstream.Placement // nil keeps the backup's; an empty one removes it
+}
+
+// Restore creates a bucket from the backup in dir and returns its name.
+func (c Client) Restore(ctx context.Context, dir string, o RestoreOptions) (bucket string, err error) {
+	name, request, err := restoreRequest(dir, o)
+	if err != nil {
+		return "", err
+	}
+	bucket, ok := kv.BucketName(name)
+	if !ok {
+		return "", &cli.Error{Code: cli.ExitUsage, Err: fmt.Errorf("%s is a backup of stream %q, which is not a bucket", dir, name),
+			Hints: []string{"restore it with the nats tool: nats stream restore " + cli.Words(dir)}}
+	}
+	f, err := openArchive(dir)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	err = c.sendBackup(ctx, name, request, f)
+	var refusal *jetstream.APIError
+	if errors.As(err, &refusal) && (refusal.ErrorCode == codeNotClustered || refusal.ErrorCode == codeNoPeers) {
+		return "", &cli.Error{Code: cli.ExitCode(err), Err: err, Hints: []string{
+			"the bucket needs more replicas, or other placement tags, than the servers offer",
+			"restore it with one replica on any server: cleat kv restore " + cli.Words(dir) + " --replicas 1 --no-placement"}}
+	}
+	return bucket, Explain(err, bucket, "")
+}
+
+// Error codes of a stream that cannot be placed.
+const (
+	codeNoPeers      jetstream.ErrorCode = 10005
+	codeNotClustered jetstream.ErrorCode = 10074
+)
+
+// restoreRequest reads the backup's description and applies the overrides. Unknown fields are preserved.
+func restoreRequest(dir string, o RestoreOptions) (stream string, request []byte, err error) {
+	path := filepath.Join(dir, backupMeta)
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return "", nil, &cli.Error{Code: cli.ExitUsage, Err: err, Hints: []string{"give a directory that cleat kv backup or nats stream backup created"}}
+	}
+	var meta, config map[string]any
+	d := json.NewDecoder(bytes.NewReader(data))
+	d.UseNumber() // Durations and sizes do not fit a float64.
+	if err := d.Decode(&meta); err != nil {
+		return "", nil, fmt.Errorf("%s: %w", path, err)
+	}
+	if config, _ = meta["config"].(map[string]any); config == nil {
+		return "", nil, fmt.Errorf("%s has no stream configuration", path)
+	}
+	if o.Replicas > 0 {
+		config["num_replicas"] = o.Replicas
+	}
+	if p := o.Placement; p != nil && p.Cluster == "" && len(p.Tags) == 0 {
+		delete(config, "placement")
+	} else if p != nil {
+		config["placement"] = p
+	}
+	stream, _ = config["name"].(string)
+	request, err = json.Marshal(meta)
+	return stream, request, err
+}
+
+// receiveBackup asks for a backup and writes it to w.
+func (c Client) receiveBackup(ctx context.Context, stream string, w io.Writer) (info *backupInfo, size int64, err error) {
+	inbox := c.Conn.NewInbox()
+	sub, err := c.Conn.SubscribeSync(inbox)
+	if err != nil {
+		return nil, 0, err
+	}
+	defer func() { _ = sub.Unsubscribe() }() // The connection ends soon.
+	if err := errors.Join(sub.SetPendingLimits(-1, -1), c.Conn.FlushTimeout(c.Timeout)); err != nil {
+		return nil, 0, err
+	}
+	request, err := json.Marshal(map[string]any{"deliver_subject": inbox, "chunk_size": backupChunk})
+	if err != nil {
+		return nil, 0, err
+	}
+	info = new(backupInfo)
+	if err := c.Request(ctx, "STREAM.SNAPSHOT."+stream, request, info); err != nil {
+		return nil, 0, err
+	}
+	for {
+		m, err := c.nextChunk(ctx, sub)
+		switch {
+		case err != nil:
+			return nil, 0, fmt.Errorf("the backup ended after %d bytes: %w", size, err)
+		case len(m.Data) == 0:
+			if status := m.Header.Get("Status"); status != "" && status != "204" {
+				return nil, 0, fmt.Errorf("the server aborted the backup: %s %s", status, m.Header.Get("Description"))
+			}
+			return info, size, nil
+		}
+		n, err := w.Write(m.Data)
+		if size += int64(n); err != nil {
+			return nil, 0, err
+		}
+		if m.Reply != "" {
+			if err := m.Respond(nil); err != nil {
+				return nil, 0, err
+			}
+		}
+	}
+}
+
+func (c Client) nextChunk(ctx context.Context, sub *nats.Subscription) (*nats.Msg, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+	defer cancel()
+	return sub.NextMsgWithContext(ctx)
+}
+
+// openArchive opens the archive, under the name that older or newer versions of the nats tool give it.
+func openArchive(dir string) (*os.File, error) {
+	f, err := os.Open(filepath.Join(dir, backupArchive))
+	if errors.Is(err, os.ErrNotExist) {
+		if other, e := os.Open(filepath.Join(dir, "stream.arc.s2")); e == nil {
+			return other, nil
+		}
+	}
+	return f, err
+}
+
+// sendBackup uploads an archive, waiting for the acknowledgement of each chunk.
+func (c Client) sendBackup(ctx context.Context, stream string, meta []byte, archive io.Reader) error {
+	var to struct {
+		Subject string `json:"deliver_subject"`
+	}
+	if err := c.Request(ctx, "STREAM.RESTORE."+stream, meta, &to); err != nil {
+		return err
+	}
+	chunk := make([]byte, backupChunk)
+	for {
+		n, err := io.ReadFull(archive, chunk)
+		if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+			return err
+		}
+		wait, stop := context.WithTimeout(ctx, backupFinish)
+		m, err := c.Conn.RequestWithContext(wait, to.Subject, chunk[:n])
+		stop()
+		switch {
+		case err != nil:
+			return err
+		case n == 0 || len(m.Data) > 0: // The final reply, or an error.
+			return DecodeReply(m.Data, new(struct{}))
+		}
+	}
+}

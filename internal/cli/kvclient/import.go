@@ -1,0 +1,172 @@
+package kvclient
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/cli/keyfile"
+	"github.com/cleatkv/cleat/internal/kv"
+)
+
+// writersMax is the number of concurrent writes of an import. Concurrent writes share an fsync.
+const writersMax = 32
+
+// Entries returns the latest entry of each key that matches pattern. With markers it includes deleted keys.
+func (c Client) Entries(ctx context.Context, bucket, pattern string, markers bool) (map[string]jetstream.KeyValueEntry, error) {
+	b, err := c.JS.KeyValue(ctx, bucket)
+	if err != nil {
+		return nil, Explain(err, bucket, pattern)
+	}
+	var opts []jetstream.WatchOpt
+	if !markers {
+		opts = append(opts, jetstream.IgnoreDeletes())
+	}
+	w, err := b.Watch(ctx, pattern, opts...)
+	if err != nil {
+		return nil, Explain(err, bucket, pattern)
+	}
+	found := make(map[string]jetstream.KeyValueEntry)
+	err = c.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
+		found[e.Key()] = e
+		return nil
+	})
+	return found, Explain(err, bucket, pattern)
+}
+
+// Values returns the values of the entries that are not delete markers.
+func Values(entries map[string]jetstream.KeyValueEntry) keyfile.Keys {
+	keys := make(keyfile.Keys, len(entries))
+	for key, e := range entries { // order: into a map
+		if e.Operation() == jetstream.KeyValuePut {
+			keys[key] = e.Value()
+		}
+	}
+	return keys
+}
+
+// Change is a planned change to one key.
+type Change struct {
+	Key    string
+	Before jetstream.KeyValueEntry // nil if the key never existed
+	After  []byte                  // nil to delete the key
+}
+
+// Exists reports whether the key currently has a value.
+func (c *Change) Exists() bool {
+	return c.Before != nil && c.Before.Operation() == jetstream.KeyValuePut
+}
+
+// Kind returns create, update or delete.
+func (c *Change) Kind() string {
+	switch {
+	case c.After == nil:
+		return "delete"
+	case c.Exists():
+		return "update"
+	}
+	return "create"
+}
+
+// PlanImport returns the changes that give a bucket the wanted keys. Keys that match prune and are not wanted are
+// deleted.
+func PlanImport(entries map[string]jetstream.KeyValueEntry, wanted keyfile.Keys, prune string) []Change {
+	var changes []Change
+	for key, value := range wanted { // order: sorted below
+		c := Change{key, entries[key], value}
+		if value == nil {
+			c.After = []byte{}
+		}
+		if !c.Exists() || !bytes.Equal(c.Before.Value(), value) {
+			changes = append(changes, c)
+		}
+	}
+	for key, e := range entries { // order: sorted below
+		c := Change{key, e, nil}
+		if _, keep := wanted[key]; !keep && c.Exists() && keyfile.Storable(key) && prune != "" && kv.Matches(prune, key) {
+			changes = append(changes, c)
+		}
+	}
+	slices.SortFunc(changes, func(a, b Change) int { return strings.Compare(a.Key, b.Key) })
+	return changes
+}
+
+// ChangeResult is the outcome of one Change.
+type ChangeResult struct {
+	Revision uint64
+	Err      error
+}
+
+// Apply writes the changes concurrently. Errors of individual keys are in the results.
+func (c Client) Apply(ctx context.Context, bucket string, changes []Change) ([]ChangeResult, error) {
+	b, err := c.JS.KeyValue(ctx, bucket)
+	if err != nil {
+		return nil, Explain(err, bucket, "")
+	}
+	results := make([]ChangeResult, len(changes))
+	next := make(chan int)
+	var writers sync.WaitGroup
+	for range min(writersMax, len(changes)) {
+		writers.Go(func() {
+			for i := range next {
+				results[i].Revision, results[i].Err = c.write(ctx, b, &changes[i])
+			}
+		})
+	}
+	for i := range changes {
+		next <- i
+	}
+	close(next)
+	writers.Wait()
+	return results, nil
+}
+
+// SortedKeys lists the keys that match pattern, sorted token by token.
+func (c Client) SortedKeys(ctx context.Context, bucket, pattern string) ([]string, error) {
+	b, err := c.JS.KeyValue(ctx, bucket)
+	if err != nil {
+		return nil, Explain(err, bucket, pattern)
+	}
+	w, err := b.Watch(ctx, pattern, jetstream.IgnoreDeletes(), jetstream.MetaOnly())
+	if err != nil {
+		return nil, Explain(err, bucket, pattern)
+	}
+	var keys []string
+	err = c.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
+		keys = append(keys, e.Key())
+		return nil
+	})
+	// A dot comes after some of the characters that keys may have, and has to come before them.
+	dots := strings.NewReplacer(".", "\x00")
+	slices.SortFunc(keys, func(a, b string) int { return strings.Compare(dots.Replace(a), dots.Replace(b)) })
+	return keys, Explain(err, bucket, pattern)
+}
+
+// write makes a change if the key still has the revision that it had when the change was planned.
+func (c Client) write(ctx context.Context, b jetstream.KeyValue, change *Change) (uint64, error) {
+	var revision uint64
+	if change.Before != nil {
+		revision = change.Before.Revision()
+	}
+	if kv.ValidKey(change.Key) {
+		if change.After == nil {
+			return 0, b.Delete(ctx, change.Key, jetstream.LastRevision(revision))
+		}
+		return b.Update(ctx, change.Key, change.After, revision)
+	}
+	// nats.go rejects this key, but another client wrote it and the server accepts it.
+	m := nats.NewMsg(c.putSubject(b.Bucket(), change.Key))
+	if m.Data = change.After; change.After == nil {
+		kv.Delete.SetHeaders(m.Header.Set)
+	}
+	ack, err := c.JS.PublishMsg(ctx, m, jetstream.WithExpectLastSequencePerSubject(revision))
+	if err != nil || change.After == nil {
+		return 0, err
+	}
+	return ack.Sequence, nil
+}

@@ -1,0 +1,189 @@
+package cli
+
+import (
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// Target is the connection that a command was given, in the form in which suggested commands repeat it. A suggestion
+// without it would run against whichever server is the default in the user's shell.
+type Target struct {
+	Flags   []string // connection flags and their values, which both cleat and the nats tool accept; never a secret
+	Secrets []string // the environment variables that must supply the secrets left out of Flags
+}
+
+// Target describes the connection that the flags, the environment and the context select.
+func (o *Options) Target() Target {
+	resolved, context, err := o.resolve()
+	if err != nil {
+		resolved.URL = o.URL
+	}
+	return o.target(resolved, context)
+}
+
+func (o *Options) target(resolved Settings, context string) Target {
+	if o.Context != "" && !o.NoContext {
+		context = o.Context // It may be a path.
+	}
+	var t Target
+	add := func(flag, value string) {
+		if value != "" {
+			t.Flags = append(t.Flags, "--"+flag, value)
+		}
+	}
+	secret := func(variable, value string) {
+		if value != "" && !slices.Contains(t.Secrets, variable) {
+			t.Secrets = append(t.Secrets, variable)
+		}
+	}
+	given := o.Settings
+	if given.User != "" && given.Password == "" { // A user without a password is a token.
+		given.User, given.Token = "", given.User
+	}
+	servers, userinfo := splitUserinfo(resolved.URL)
+	if given.URL == "" && userinfo != "" {
+		servers = "" // The context holds the credentials in its URL, so --server would discard them.
+	} else if user, password, ok := strings.Cut(userinfo, ":"); ok {
+		given.User, given.Password = unescapeUser(user), password
+	} else if userinfo != "" {
+		given.Token = userinfo
+	}
+	add("server", servers) // Also with a context, because $NATS_URL would override the context's URL.
+	add("context", context)
+	if o.NoContext {
+		t.Flags = append(t.Flags, "--no-context")
+	}
+	add("user", given.User)
+	secret("NATS_PASSWORD", given.Password)
+	secret("NATS_TOKEN", given.Token)
+	secret("NATS_JWT", given.UserJWT)
+	secret("NATS_SEED", given.UserSeed)
+	for _, file := range [][2]string{{"creds", given.Creds}, {"nkey", given.NKey}, {"tlscert", given.Cert}, {"tlskey", given.Key}, {"tlsca", given.CA}} {
+		if IsInlineSecret(file[1]) {
+			secret(envOf[file[0]], file[1])
+		} else {
+			add(file[0], file[1])
+		}
+	}
+	if given.TLSFirst {
+		t.Flags = append(t.Flags, "--tlsfirst")
+	}
+	if strings.Contains(given.SocksProxy, "@") {
+		secret("NATS_SOCKS_PROXY", given.SocksProxy)
+	} else {
+		add("socks-proxy", given.SocksProxy)
+	}
+	add("js-domain", given.JSDomain)
+	add("js-api-prefix", given.JSAPIPrefix)
+	add("inbox-prefix", given.InboxPrefix)
+	return t
+}
+
+// IsInlineSecret reports whether the value of a file flag such as --creds is the secret itself instead of a reference.
+func IsInlineSecret(ref string) bool {
+	scheme, _ := splitScheme(ref)
+	return scheme == "data" || strings.Contains(ref, "\n") || nkeySeed.MatchString(ref)
+}
+
+var (
+	nkeySeed = regexp.MustCompile(`^S[A-Z2-7]{57}$`)
+	urlStart = regexp.MustCompile(`(^|,\s*)[a-zA-Z][a-zA-Z0-9+.-]*://`)
+)
+
+// splitUserinfo removes the credentials from a list of URLs and returns the first that it found.
+func splitUserinfo(urls string) (stripped, userinfo string) {
+	stripped = replaceUserinfo(urls, func(found string) string {
+		userinfo = firstOf(userinfo, found)
+		return ""
+	})
+	return stripped, userinfo
+}
+
+// MaskURLs replaces the secrets in a list of URLs with the placeholders PASSWORD and TOKEN.
+func MaskURLs(urls string) string {
+	return replaceUserinfo(urls, func(found string) string {
+		if user, _, ok := strings.Cut(found, ":"); ok {
+			return user + ":PASSWORD@"
+		}
+		return "TOKEN@"
+	})
+}
+
+// replaceUserinfo replaces the credentials of each URL, including the "@". They extend to the last "@" before the next
+// URL, because passwords are often not percent-encoded.
+func replaceUserinfo(urls string, with func(userinfo string) string) string {
+	var b strings.Builder
+	copyAuthority := func(s string) {
+		if at := strings.LastIndexByte(s, '@'); at >= 0 {
+			s = with(s[:at]) + s[at+1:]
+		}
+		b.WriteString(s)
+	}
+	from := 0
+	for _, scheme := range urlStart.FindAllStringIndex(urls, -1) {
+		copyAuthority(urls[from:scheme[0]])
+		b.WriteString(urls[scheme[0]:scheme[1]])
+		from = scheme[1]
+	}
+	copyAuthority(urls[from:])
+	return b.String()
+}
+
+func unescapeUser(user string) string {
+	if unescaped, err := url.PathUnescape(user); err == nil {
+		return unescaped
+	}
+	return user
+}
+
+// Command returns a shell command line: the quoted words, followed by the connection flags.
+func (t Target) Command(words ...string) string { return Words(slices.Concat(words, t.Flags)...) }
+
+// suggestion matches a command that a message suggests: it follows a colon, a quote or "run", or starts a line, and
+// extends to the next punctuation mark outside single quotes.
+var suggestion = regexp.MustCompile("(?m)(^ *|: |[`\"(]|\\b[Rr]un )((?:cleat (?:kv|cluster|adopt)|nats) [a-z](?:'[^'\n]*'|\\\\'|,[^ \n]|[^,;()`\"'\n])*)")
+
+// offlineCommand matches suggestions that take no connection, or that name one already.
+var offlineCommand = regexp.MustCompile(`^(cleat cluster recover|nats (tool|server run))| --(help|server|context|no-context)\b`)
+
+// Suggest appends the connection flags to every cleat or nats command that text suggests. Report applies it to all
+// errors and hints; output that suggests a command calls it directly.
+func (t Target) Suggest(text string) string {
+	if len(t.Flags) == 0 {
+		return text
+	}
+	return suggestion.ReplaceAllStringFunc(text, func(match string) string {
+		m := suggestion.FindStringSubmatch(match)
+		if strings.HasSuffix(m[1], ": ") && strings.Contains(text, "usage: "+m[2]) || offlineCommand.MatchString(m[2]) {
+			return match
+		}
+		command := strings.TrimRight(m[2], " ")
+		if !strings.HasSuffix(command, "..") {
+			command = strings.TrimSuffix(command, ".") // The end of the sentence.
+		}
+		return m[1] + command + " " + Words(t.Flags...) + m[2][len(command):]
+	})
+}
+
+// SecretsNote tells the user how to supply the secrets that suggested commands leave out, or is "" if there are none.
+func (t Target) SecretsNote() string {
+	if len(t.Secrets) == 0 {
+		return ""
+	}
+	return "secrets are not shown: set $" + strings.Join(t.Secrets, " and $") + " before you run a suggested command"
+}
+
+var shellSafe = regexp.MustCompile(`^[\w@%+:,./-][\w@%+=:,./-]*$`)
+
+// Words joins arguments into a shell command line and quotes those that need it.
+func Words(words ...string) string {
+	quoted := make([]string, len(words))
+	for i, w := range words {
+		if quoted[i] = w; !shellSafe.MatchString(w) {
+			quoted[i] = "'" + strings.ReplaceAll(w, "'", `'\''`) + "'"
+		}
+	}
+	return strings.Join(quoted, " ")
+}
