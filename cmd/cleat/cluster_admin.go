@@ -60,16 +60,26 @@ func (r *clusterRun) showMoves(moves []clusterview.Transfer) error {
 }
 
 func (k *clusterCommand) balanceCommand() *cobra.Command {
-	var dry bool
+	var dry, replicas bool
 	cmd := &cobra.Command{
 		Use:   "balance",
-		Short: "Distribute leaders evenly across the servers",
+		Short: "Distribute leaders or replicas evenly across the servers",
 		Long: `Transfers leadership, one stream at a time, from servers that lead many buckets and streams to servers that lead
 few, until no transfer would improve the balance. A user of the system account balances all accounts together. Any
-other user balances their own account.`,
+other user balances their own account.
+
+With --replicas it moves replicas instead, one at a time: first those that break a placement rule (unique_tag, placement
+tags, the server tag !jetstream), then from fuller to emptier servers, by count and by bytes. A replica is removed only
+after its successor has caught up. It is safe to interrupt the command and to run it again.`,
 		Args: cli.Args(""),
-		RunE: k.run(func(ctx context.Context, r *clusterRun, _ []string) error { return r.balance(ctx, dry) }),
+		RunE: k.run(func(ctx context.Context, r *clusterRun, _ []string) error {
+			if replicas {
+				return r.balanceReplicas(ctx, dry)
+			}
+			return r.balance(ctx, dry)
+		}),
 	}
+	cmd.Flags().BoolVar(&replicas, "replicas", false, "move replicas onto new or emptier servers")
 	cmd.Flags().BoolVar(&dry, "dry-run", false, "show the plan without changing anything")
 	return cmd
 }

@@ -34,7 +34,10 @@ func (k *clusterCommand) checkCommand() *cobra.Command {
 		Use:   "check",
 		Short: "Check cluster health, with exit codes for monitoring systems",
 		Long: `Checks a cluster. The exit code is 0 if it is healthy, 1 if it is available but needs attention, and 2 if part of it
-is unavailable or no server is reachable. The first line of output is the status; the other lines list the problems.`,
+is unavailable or no server is reachable. The first line of output is the status; the other lines list the problems.
+
+Lines that start with "at risk" list the buckets and streams that the loss of one server or one zone would take down.
+They do not change the exit code.`,
 		Args: cli.Args(""),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			err := k.run(func(ctx context.Context, r *clusterRun, _ []string) error { return r.check(ctx, want) })(cmd, args)
@@ -57,9 +60,9 @@ func (r *clusterRun) check(ctx context.Context, want clusterview.Expectations) e
 		return err
 	}
 	problems := v.Problems(want)
-	code := clusterview.WorstLevel(problems)
+	code, risks := clusterview.WorstLevel(problems), r.cluster.Risks(ctx, v)
 	if r.out.Structured() {
-		if err := r.out.Object(clusterview.NewCheckRecord(problems)); err != nil {
+		if err := r.out.Object(clusterview.NewCheckRecord(problems, risks)); err != nil {
 			return err
 		}
 	} else {
@@ -73,6 +76,7 @@ func (r *clusterRun) check(ctx context.Context, want clusterview.Expectations) e
 			r.out.Printf("%s: %d problems\n", word, len(problems))
 			r.showProblems(problems)
 		}
+		r.showRisks(risks)
 	}
 	if code == clusterview.OK {
 		return nil

@@ -86,6 +86,9 @@ func printRecovery(out *cli.Printer, r *cluster.Recovery) {
 	default:
 		out.Printf("Server %s was recovered without %s, as cluster %s (was %s)\n", r.Server, strings.Join(r.Removed, ", "), r.Cluster, r.Former)
 	}
+	if r.WasRemoved {
+		out.Printf("  warning: this server had been removed from its cluster, so it lacks the writes since then\n")
+	}
 	for i := range r.Streams {
 		s := &r.Streams[i]
 		what := clusterview.Title(s.Stream)

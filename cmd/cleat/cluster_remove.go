@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"fmt"
+	"os"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -17,27 +19,30 @@ type removeRecord struct {
 
 func (k *clusterCommand) removeCommand() *cobra.Command {
 	var force, lose bool
+	var wait time.Duration
 	cmd := &cobra.Command{
 		Use:   "remove <server>",
 		Short: "Permanently remove a server from the cluster",
-		Long: `Permanently removes a server. Its replicas are rebuilt on other servers, where a server without a replica is
-available. A removed server cannot rejoin with its data; with an empty data directory it joins as a new server.
+		Long: `Permanently removes a server. When the command succeeds, the server may be turned off. Its replicas are rebuilt
+on other servers where the placement rules allow it, and the command waits for that for up to --wait. A removed server
+cannot rejoin with its data; with an empty data directory it joins as a new server.
 
-The removal is refused if the server holds the only copy of some data, or if a bucket would lose its quorum, unless
-you pass --accept-data-loss. Replacing a server needs no command: start one with the same name and an empty data
-directory.`,
+The cluster refuses the removal if the server holds the only copy of some data, or if a bucket would lose its quorum,
+unless you pass --accept-data-loss. Such buckets recover if the removed server is started again on its data directory.
+Replacing a server needs no command: start one with the same name and an empty data directory.`,
 		Args:              cli.Args("<server>"),
 		ValidArgsFunction: k.completeServer,
 		RunE: k.run(func(ctx context.Context, r *clusterRun, args []string) error {
-			return r.removeServer(ctx, args[0], force, lose)
+			return r.removeServer(ctx, args[0], force, lose, wait)
 		}),
 	}
 	cmd.Flags().BoolVarP(&force, "force", "f", false, "do not ask for confirmation")
 	cmd.Flags().BoolVar(&lose, "accept-data-loss", false, "remove the server even if that loses data or a quorum")
+	cmd.Flags().Var(cli.NewDuration(&wait, time.Minute), "wait", "wait this long for the replicas to be rebuilt on other servers")
 	return cmd
 }
 
-func (r *clusterRun) removeServer(ctx context.Context, name string, force, lose bool) error {
+func (r *clusterRun) removeServer(ctx context.Context, name string, force, lose bool, wait time.Duration) error {
 	v, err := r.cluster.Fetch(ctx)
 	if err != nil {
 		return err
@@ -52,12 +57,30 @@ func (r *clusterRun) removeServer(ctx context.Context, name string, force, lose 
 	if err := r.confirm(ctx, force, question, "Nothing was changed"); err != nil {
 		return err
 	}
-	if err := r.cluster.Remove(ctx, v, name); err != nil {
+	if err := r.cluster.Remove(ctx, v, name, lose); err != nil {
 		return err
+	}
+	left, err := r.cluster.AwaitDrain(ctx, v, name, wait, func(n int) {
+		if !r.out.Structured() {
+			fmt.Fprintf(os.Stderr, "Rebuilding %s of %s on other servers\n", cli.Plural(n, "replica"), name)
+		}
+	})
+	if left.Needed > 0 && left.Rebuilding > 0 {
+		return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("server %s was removed, but %s still need it for a quorum", name, cli.Plural(left.Needed, "stream")),
+			Hints: []string{"keep it running until its replicas have moved: cleat cluster peers"}}
 	}
 	if r.out.Structured() {
 		return r.out.Object(removeRecord{name, true})
 	}
 	r.out.Printf("Server %s was removed from cluster %s\n", name, v.Name)
+	switch {
+	case err != nil:
+		r.out.Printf("Its replicas are rebuilt in the background; follow that on another server: cleat cluster status\n")
+	case left.Rebuilding > 0:
+		r.out.Printf("Still rebuilding %s in the background: cleat cluster status\n", cli.Plural(left.Rebuilding, "replica"))
+	}
+	if left.Unplaced > 0 {
+		r.out.Printf("Cannot rebuild %s, for lack of a suitable server or a quorum: cleat cluster check\n", cli.Plural(left.Unplaced, "replica"))
+	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -20,15 +21,22 @@ func (c *Cluster) CreateStream(account string, cfg *api.StreamConfig, l meta.Lim
 		return
 	}
 	servers, err := c.placer.place(cfg, full.ids())
-	if err != nil && len(full) > 0 && c.Stream(account, cfg.Name) != nil {
-		servers, err = c.placer.place(cfg, nil) // It exists, so nothing will be placed.
+	if s := c.Stream(account, cfg.Name); err != nil && s != nil {
+		// It exists, so nothing will be placed, unless it is deleted meanwhile.
+		servers, err = sameServers(s.Assignment(), cfg)
 	}
 	if err != nil {
 		done(nil, false, full.explain(err))
 		return
 	}
 	command := meta.Encode(meta.KindCreateStream, &meta.CreateStream{Account: account, Config: *cfg, Limits: l, Servers: servers})
-	c.change(command, func(s *Stream, r *meta.Result, err error) { done(s, r != nil && r.Created, err) })
+	c.change(command, func(s *Stream, r *meta.Result, err error) {
+		created := r != nil && r.Created
+		if i := slices.IndexFunc(servers, func(id uint64) bool { return !c.isUp(id) }); created && i >= 0 {
+			c.opts.Logger.Warn("Created a degraded stream: a replica is on an offline server", "account", account, "stream", cfg.Name, "server", c.PeerName(servers[i]))
+		}
+		done(s, created, err)
+	})
 }
 
 // UpdateStream replaces a stream's configuration; otherwise as CreateStream.
@@ -42,17 +50,23 @@ func (c *Cluster) UpdateStream(account string, cfg *api.StreamConfig, l meta.Lim
 		done(nil, refused)
 		return
 	}
-	u := &meta.UpdateStream{Account: account, Config: *cfg, Limits: l, Servers: c.placer.candidates(cfg, full.ids())}
+	u := &meta.UpdateStream{Account: account, Config: *cfg, Limits: l, Servers: c.placer.additions(&meta.Stream{}, cfg, full.ids(), nil)}
 	if s := c.Stream(account, cfg.Name); s != nil && c.Clustered() {
-		a := s.Assignment()
+		a := cmp.Or(c.Meta().Stream(s.key), s.Assignment())
 		if c.placer.elsewhere(cfg.Placement) && !c.placer.elsewhere(a.Config.Placement) {
 			done(nil, c.placer.noPeers(cfg))
 			return
 		}
-		u.Keep, u.Leave = s.leaderMember(), c.placer.misplaced(a, cfg)
+		u.Keep = s.leaderMember()
+		c.placer.rearrange(u, a, full.ids())
 	}
 	command := meta.Encode(meta.KindUpdateStream, u)
-	c.change(command, func(s *Stream, _ *meta.Result, err error) { done(s, full.explain(err)) })
+	c.change(command, func(s *Stream, _ *meta.Result, err error) {
+		if errors.Is(err, api.ErrNoPeers) {
+			err = c.placer.noPeers(cfg) // The state machine does not know the reasons.
+		}
+		done(s, full.explain(err))
+	})
 }
 
 // change proposes a command that leaves a stream behind, and waits until that serves.
@@ -199,16 +213,6 @@ func (c *Cluster) StepDownMeta(preferred string, done func(error)) {
 		return
 	}
 	transferLead(c.metaGroup, preferred, done)
-}
-
-// RemoveServer declares a server gone for good. Its replicas move to others as far as there are any
-// that have none yet.
-func (c *Cluster) RemoveServer(server uint64, done func(error)) {
-	if c.Meta() == nil {
-		done(ErrUnavailable)
-		return
-	}
-	c.ProposeMeta(meta.Encode(meta.KindRemoveServer, &meta.RemoveServer{ID: server}), metaOutcome(done))
 }
 
 // ServeRequests lets API requests pass between this server and the others. It must be called before Start.

@@ -154,8 +154,9 @@ func (pl *placer) redirect(s *meta.Stream, member uint64) {
 
 // mayStay finds a replica that the plan removes from a server which suits the stream, if there is one.
 func (pl *placer) mayStay(s *meta.Stream) meta.Replica {
-	for _, server := range pl.candidates(&s.Config, nil) {
-		if r, ok := s.On(server); ok && slices.Contains(s.Plan.Remove, r.ID) {
+	for _, server := range pl.host.Meta().Servers() {
+		suits := pl.peers.isUp(server.ID) && pl.rules(&s.Config).Matches(server.Tags) // !jetstream only bars new replicas.
+		if r, ok := s.On(server.ID); ok && suits && slices.Contains(s.Plan.Remove, r.ID) {
 			return r
 		}
 	}

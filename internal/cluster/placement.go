@@ -75,6 +75,18 @@ func (pl *placer) place(cfg *api.StreamConfig, not []uint64) ([]uint64, error) {
 	return pick(all, order[:n]), nil
 }
 
+// sameServers stands in for place when a request repeats the creation of a, which must succeed even if the stream could
+// not be placed today.
+func sameServers(a *meta.Stream, cfg *api.StreamConfig) (servers []uint64, err error) {
+	if !api.ConfigEqual(&a.Config, cfg) {
+		return nil, api.ErrStreamNameExists
+	}
+	for _, r := range a.Replicas {
+		servers = append(servers, r.Server)
+	}
+	return servers, nil
+}
+
 // eligible lists the servers that may get a replica of a stream, zones aside, the least loaded first.
 func (pl *placer) eligible(cfg *api.StreamConfig, not []uint64) (fit []uint64) {
 	m := pl.host.Meta()
@@ -115,12 +127,13 @@ func (pl *placer) noPeers(cfg *api.StreamConfig) *api.Error {
 	return api.ErrNoPeers.With(strings.Join(text, ", "))
 }
 
-// rearrange fills in the replicas that an update of a stream removes, and the servers that may get new ones.
-func (pl *placer) rearrange(u *meta.UpdateStream, a *meta.Stream) {
+// rearrange fills in the replicas that an update of a stream removes, and the servers that may get new ones, other
+// than those in not.
+func (pl *placer) rearrange(u *meta.UpdateStream, a *meta.Stream, not []uint64) {
 	if u.Leave = pl.misplaced(a, &u.Config); len(u.Leave) == 0 {
 		u.Leave = pl.surplus(a, &u.Config, u.Keep)
 	}
-	u.Servers = pl.additions(a, &u.Config, func(r meta.Replica) bool { return !slices.Contains(u.Leave, r.ID) })
+	u.Servers = pl.additions(a, &u.Config, not, func(r meta.Replica) bool { return !slices.Contains(u.Leave, r.ID) })
 }
 
 // misplaced lists the replicas of a stream whose servers do not match its placement tags: all of them if the placement
@@ -182,15 +195,15 @@ func (pl *placer) occupied(a *meta.Stream, stays func(meta.Replica) bool) (all, 
 }
 
 // additions lists live servers that may get further replicas of a stream, best first. Any prefix satisfies the rules.
-func (pl *placer) additions(a *meta.Stream, cfg *api.StreamConfig, stays func(meta.Replica) bool) []uint64 {
+func (pl *placer) additions(a *meta.Stream, cfg *api.StreamConfig, not []uint64, stays func(meta.Replica) bool) []uint64 {
 	all, staying := pl.occupied(a, stays)
-	free := pl.candidates(cfg, all)
+	free := pl.candidates(cfg, append(all, not...))
 	return pick(free, pl.rules(cfg).Pick(pl.describe(free...), pl.describe(staying...)))
 }
 
 // free is additions for a stream that keeps its configuration, and all replicas but the one on the server from.
 func (pl *placer) free(a *meta.Stream, from uint64) []uint64 {
-	return pl.additions(a, &a.Config, func(r meta.Replica) bool { return r.Server != from })
+	return pl.additions(a, &a.Config, nil, func(r meta.Replica) bool { return r.Server != from })
 }
 
 // replacements lists the live servers that may take over the replica on the server from, best first.

@@ -186,7 +186,7 @@ func (v *View) addStreams(held []reply[monitor.Jsz]) {
 				if c == nil || found[k] != nil && c.Leader != h.Server.Name {
 					continue
 				}
-				g := &Group{Account: a.Name, Stream: s.Name, Leader: c.Leader, Replicas: 1, Members: allButLeader(c.Replicas, c.Leader, h.Server.Name)}
+				g := &Group{Account: a.Name, Stream: s.Name, Leader: c.Leader, Replicas: 1, Bytes: s.State.Bytes, Members: allButLeader(c.Replicas, c.Leader, h.Server.Name)}
 				if s.Config != nil {
 					g.Replicas = max(1, s.Config.Replicas)
 				}
@@ -238,9 +238,12 @@ func (v *View) fetchAccount(ctx context.Context, c Client) error {
 			Replicas int    `json:"num_replicas"`
 		} `json:"config"`
 		Cluster *api.ClusterInfo `json:"cluster"`
+		State   struct {
+			Bytes uint64 `json:"bytes"`
+		} `json:"state"`
 	}](ctx, c.Client)
 	for _, s := range streams {
-		v.addListed(&Group{Stream: s.Config.Name, Replicas: s.Config.Replicas}, s.Cluster)
+		v.addListed(&Group{Stream: s.Config.Name, Replicas: s.Config.Replicas, Bytes: s.State.Bytes}, s.Cluster)
 	}
 	for _, s := range unavailable {
 		v.addListed(&Group{Stream: s.Name, Replicas: s.Replicas, Lost: s.Lost, Unavailable: true}, s.Cluster)

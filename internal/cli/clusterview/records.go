@@ -150,9 +150,10 @@ func (p *PeerRecord) Seen() string {
 type CheckRecord struct {
 	Status   string    `json:"status"`
 	Problems []Problem `json:"problems"`
+	AtRisk   []Risk    `json:"at_risk"` // null if unknown; never changes the status
 }
 
 // NewCheckRecord summarizes the problems of a check.
-func NewCheckRecord(problems []Problem) CheckRecord {
-	return CheckRecord{LevelNames[WorstLevel(problems)], append([]Problem{}, problems...)}
+func NewCheckRecord(problems []Problem, risks []Risk) CheckRecord {
+	return CheckRecord{LevelNames[WorstLevel(problems)], append([]Problem{}, problems...), risks}
 }

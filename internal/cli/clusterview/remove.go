@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -12,7 +13,8 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 )
 
-// CheckRemoval returns an error if the server cannot be removed, or if that would lose data and acceptLoss is false.
+// CheckRemoval returns an error if the server cannot be removed, or if that would lose data and acceptLoss is false. The
+// server has the last word; this check comes before the confirmation prompt, and protects clusters of earlier versions.
 func (v *View) CheckRemoval(name string, acceptLoss bool) error {
 	switch {
 	case !v.System:
@@ -33,10 +35,26 @@ func (v *View) CheckRemoval(name string, acceptLoss bool) error {
 	return nil
 }
 
-// Remove permanently removes a server of v from the cluster.
-func (c Client) Remove(ctx context.Context, v *View, name string) error {
-	return systemOnly(c.change(ctx, jetstream.DefaultAPIPrefix+"SERVER.REMOVE", v.removal(name)))
+// Remove removes a server of v from the cluster. It returns once the server has lost its vote in the meta group.
+func (c Client) Remove(ctx context.Context, v *View, name string, acceptLoss bool) error {
+	const subject = jetstream.DefaultAPIPrefix + "SERVER.REMOVE"
+	// The first request is unforced, because earlier versions reject the field. They have no guard either.
+	req := api.RemovalRequest{ServerRemoveRequest: v.removal(name)}
+	err := c.change(ctx, subject, req)
+	if stillNeeded(err) && acceptLoss {
+		req.AcceptDataLoss = true
+		err = c.change(ctx, subject, req)
+	}
+	if stillNeeded(err) {
+		return &cli.Error{Code: cli.ExitConflict, Err: errors.New(strings.TrimPrefix(err.Error(), refusedRemoval))}
+	}
+	return systemOnly(err)
 }
+
+// refusedRemoval begins the description of a removal that the server's guard refuses.
+var refusedRemoval = api.ErrPeerRemap.Description + ": "
+
+func stillNeeded(err error) bool { return err != nil && strings.HasPrefix(err.Error(), refusedRemoval) }
 
 // removal identifies the server by id as well as by name, because a replacement may have taken the name by the time the
 // request arrives.

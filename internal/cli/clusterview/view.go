@@ -64,6 +64,7 @@ type Group struct {
 	Stream   string
 	Leader   string // "" if there is none
 	Replicas int    // as configured
+	Bytes    uint64 // of one replica
 	Members  []*api.PeerInfo
 	Lost     string // if it is lost for good: why, and what to do
 

@@ -1,0 +1,129 @@
+package clusterview
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cluster/placement"
+)
+
+// layoutPoll is the interval at which the layout is read while replicas move.
+const layoutPoll = 250 * time.Millisecond
+
+// layout asks where the replicas are.
+func (c Client) layout(ctx context.Context) (placement.Layout, error) {
+	var l api.Layout
+	err := c.Request(ctx, api.LayoutSubject, nil, &l)
+	if errors.Is(err, nats.ErrNoResponders) {
+		err = errors.New("this server's version does not report placement; upgrade it, or connect to an upgraded server")
+	}
+	return placement.NewLayout(&l), err
+}
+
+// pause waits for the next poll.
+func pause(ctx context.Context) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(layoutPoll):
+		return nil
+	}
+}
+
+// titleIn is Title with the account, where the view has several.
+func (v *View) titleIn(s *api.LayoutStream) string {
+	if v.System && s.Account != "$G" {
+		return Title(s.Name) + " of account " + s.Account
+	}
+	return Title(s.Name)
+}
+
+// bucketOrNil returns the name of the bucket that a stream is, or nil.
+func bucketOrNil(stream string) *string {
+	if b := BucketOf(stream); b != "" {
+		return &b
+	}
+	return nil
+}
+
+// Risk is a stream that the loss of one server or one zone would take down.
+type Risk struct {
+	Account  string   `json:"account"`
+	Stream   string   `json:"stream"`
+	Bucket   *string  `json:"bucket"` // null unless the stream is a bucket
+	Replicas int      `json:"replicas"`
+	Online   int      `json:"online"`
+	Servers  []string `json:"servers"` // the loss of any one of them suffices
+	Zones    []string `json:"zones"`   // likewise
+	Text     string   `json:"text"`
+}
+
+// riskTimeout keeps a health check quick when the meta group has no leader or the user may not ask.
+const riskTimeout = time.Second
+
+// Risks lists the streams that one server or one zone can take down. It returns nil if that is unknown, and for a
+// standalone server.
+func (c Client) Risks(ctx context.Context, v *View) []Risk {
+	if v.Name == "" {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, riskTimeout)
+	defer cancel()
+	l, err := c.layout(ctx)
+	if err != nil {
+		return nil
+	}
+	all := []Risk{}
+	for _, r := range l.Risks() {
+		s := r.Stream
+		state := cli.Plural(len(s.Servers), "replica")
+		if r.Live < len(s.Servers) {
+			state = fmt.Sprintf("degraded, %d of %d replicas online", r.Live, len(s.Servers))
+		}
+		var causes []string
+		for _, name := range r.Servers {
+			causes = append(causes, "server "+name)
+		}
+		for _, zone := range r.Zones {
+			causes = append(causes, "zone "+zone)
+		}
+		all = append(all, Risk{
+			Account: s.Account, Stream: s.Name, Bucket: bucketOrNil(s.Name), Replicas: len(s.Servers), Online: r.Live,
+			Servers: append([]string{}, r.Servers...), Zones: append([]string{}, r.Zones...),
+			Text: fmt.Sprintf("%s (%s) goes down with %s", v.titleIn(s), state, strings.Join(causes, " or ")),
+		})
+	}
+	return all
+}
+
+// AwaitDrain waits, for at most limit, until the replicas of a removed server are rebuilt wherever that is possible. It
+// returns what is left, and calls progress whenever the number of replicas in progress changes.
+func (c Client) AwaitDrain(ctx context.Context, v *View, name string, limit time.Duration, progress func(left int)) (placement.Drain, error) {
+	id, end, shown := v.removal(name).PeerID, time.Now().Add(limit), 0
+	for failures := 0; ; {
+		l, err := c.layout(ctx)
+		d := l.Drain(id)
+		switch {
+		case err != nil:
+			// One failure may be an election. A removed server, which the client may be connected to, never answers.
+			if failures++; failures > 1 {
+				return d, err
+			}
+		case d.Rebuilding == 0 || time.Now().After(end):
+			return d, nil
+		case d.Rebuilding != shown:
+			shown, failures = d.Rebuilding, 0
+			progress(shown)
+		}
+		if err := pause(ctx); err != nil {
+			return d, err
+		}
+	}
+}
