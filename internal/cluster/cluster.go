@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"path/filepath"
-	"runtime"
 	"sync"
 	"time"
 
@@ -42,9 +41,6 @@ type Cluster struct {
 	closed     sync.Once
 	closeErr   error
 }
-
-// shardCount leaves a processor to connections. More than 16 shards would wait for the one log.
-func shardCount() int { return min(max(runtime.GOMAXPROCS(0)-1, 1), 16) }
 
 // New prepares a cluster. Nothing is opened before Start, so that others may register with Handle,
 // Tell and WatchPeers.
@@ -127,9 +123,7 @@ func (c *Cluster) open(n *newcomer) (err error) {
 		return err
 	}
 	c.report("health records", c.records.Merge()) // Unmerged they mean the same.
-	for range 1 + shardCount() {
-		c.shards = append(c.shards, replica.NewShard(env{c}, c.log, o.Logger))
-	}
+	c.metaShard = replica.NewShard(env{c}, c.log, o.Logger)
 	var first []meta.Server
 	if n != nil {
 		first = n.first
@@ -172,9 +166,7 @@ func (c *Cluster) openFiles(id identity) (err error) {
 
 // run starts everything that works on what was opened.
 func (c *Cluster) run() {
-	for _, s := range c.shards {
-		c.wg.Go(func() { s.Run(c.ctx) })
-	}
+	c.wg.Go(func() { c.metaShard.Run(c.ctx) })
 	c.wg.Go(c.reconciler.reconcileLoop)
 	c.wg.Go(c.upkeep.maintainLoop)
 	c.wg.Go(c.upkeep.tickLoop)
@@ -226,8 +218,8 @@ func (c *Cluster) openMeta(id identity, first []meta.Server) (err error) {
 	if s := m.Server(id.server); s != nil && s.Member > id.member {
 		return c.bootstrapper.forgetSeat() // The one copy of the identity that was left is of an earlier time.
 	}
-	c.metaGroup = newGroup(c, gid, c.shards[0], nil)
-	r, err := c.shards[0].Open(replica.Config{
+	c.metaGroup = newGroup(c, gid, c.metaShard, nil)
+	r, err := c.metaShard.Open(replica.Config{
 		Group: gid, ID: id.member, Name: "meta", Log: c.log, Machine: m,
 		Incarnation: rand.Uint64(), Logger: c.opts.Logger, Owner: c.metaGroup, Again: c.metaGroup.route.Requeue,
 		Home:  c.metaGroup.server,

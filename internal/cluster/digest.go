@@ -19,16 +19,19 @@ type Digest struct {
 // what sending the whole stream would.
 func (s *Stream) Digest() (Digest, error) {
 	s.maint.Lock()
-	defer s.maint.Unlock()
 	l := s.local.Load()
 	if l == nil || l.closed {
+		s.maint.Unlock()
 		return Digest{}, ErrNoReplica
 	}
-	return digestOf(l.engine)
+	f := l.engine.Freeze()
+	s.maint.Unlock() // Checkpoints of all streams would wait for the read.
+	return digestOfFrozen(f)
 }
 
-func digestOf(e storage.Engine) (Digest, error) {
-	f := e.Freeze()
+func digestOf(e storage.Engine) (Digest, error) { return digestOfFrozen(e.Freeze()) }
+
+func digestOfFrozen(f storage.Frozen) (Digest, error) {
 	defer f.Release()
 	d, err := storage.DigestOf(f, func() error { return nil })
 	if err != nil {

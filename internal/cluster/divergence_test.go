@@ -189,7 +189,7 @@ func (c *trio) mark(server int, chosen, others string) {
 func driftMeta(t *testing.T, s *Cluster, what string) {
 	t.Helper()
 	done := make(chan error, 1)
-	s.shards[0].Call(func() {
+	s.metaShard.Call(func() {
 		tx := s.metaEngine.Begin()
 		tx.SetAux("drift", []byte(what))
 		done <- tx.Commit(s.metaEngine.Applied())

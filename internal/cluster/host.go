@@ -23,9 +23,11 @@ type host struct {
 	id      identity
 	idMu    sync.Mutex // over id.cluster, id.member and id.founder, which change once
 	log     *wal.Log
-	shards  []*replica.Shard // shards[0] is the meta group's alone
 	records *repair.Records
 	clock   *clusterClock
+
+	metaShard    *replica.Shard
+	streamShards streamShards
 
 	metaMachine atomic.Pointer[meta.Machine]
 
@@ -114,16 +116,6 @@ func (h *host) Name() string {
 		return ""
 	}
 	return h.opts.Route.Cluster
-}
-
-// openShards lists the shards, or none before this server belongs to a cluster.
-func (h *host) openShards() []*replica.Shard {
-	select {
-	case <-h.formed:
-		return h.shards
-	default:
-		return nil
-	}
 }
 
 // genesisEntry is the position at which a group with these first members begins.

@@ -8,26 +8,19 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// livenessLoop tells the other servers that this one lives. These messages stand for the heartbeats of all groups
-// that are quiesced (see replica.Shard), so there are none unless all shards go on: a shard that hangs leads nothing
-// any more.
+// livenessLoop tells the other servers that this one is alive. These messages replace the heartbeats of all quiesced
+// groups (see replica.Shard), so they stop when shards hang; see shardWatch.
 func (p *peers) livenessLoop() {
 	ticker := time.NewTicker(replica.LivenessTicks * replica.TickInterval)
 	defer ticker.Stop()
-	done := make([]uint64, len(p.host.shards)) // ticks of each shard at the last message
+	watch := make(shardWatch)
 	for {
 		select {
 		case <-p.host.ctx.Done():
 			return
 		case <-ticker.C:
 		}
-		lively := true
-		for i, s := range p.host.shards {
-			now := s.Ticks()
-			lively = lively && now != done[i]
-			done[i] = now
-		}
-		if !lively {
+		if !watch.lively(p.host) {
 			continue
 		}
 		for _, server := range p.livenessFor() {
@@ -57,14 +50,10 @@ func (p *peers) heardAlive(server uint64) {
 	p.mu.Lock()
 	p.alive[server] = time.Now()
 	p.mu.Unlock()
-	for _, s := range p.host.openShards() {
-		s.Alive(server)
-	}
+	p.host.eachShard(func(s *replica.Shard) { s.Alive(server) })
 }
 
 // lostServer is called when the connection to a server is lost, so that no group waits for a timeout.
 func (p *peers) lostServer(server uint64) {
-	for _, s := range p.host.openShards() {
-		s.Lost(server)
-	}
+	p.host.eachShard(func(s *replica.Shard) { s.Lost(server) })
 }

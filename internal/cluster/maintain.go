@@ -60,7 +60,7 @@ func (u *upkeep) maintainLoop() {
 		u.checkMeta()
 		if u.c.reconciler.hasCarriedOut() && u.due(u.c.metaEngine, &metaSince, now) {
 			u.c.report("meta", u.c.Meta().Checkpoint())
-			u.c.shards[0].Call(u.c.metaGroup.rep.Load().Compact)
+			u.c.metaShard.Call(u.c.metaGroup.rep.Load().Compact)
 		}
 		for _, s := range u.c.Streams() {
 			if u.c.ctx.Err() != nil {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"hash/fnv"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -129,7 +128,7 @@ func (rc *reconciler) reconcile(k meta.Key) error {
 // addStream makes a stream known on this server, with its local replica if it is to have one.
 func (rc *reconciler) addStream(a *meta.Stream) error {
 	s := &Stream{key: meta.Key{Account: a.Account, Name: a.Config.Name}}
-	s.group = newGroup(rc.c, wal.GroupID(a.Group), rc.shardOf(wal.GroupID(a.Group)), s)
+	s.group = newGroup(rc.c, wal.GroupID(a.Group), rc.c.shardOf(a.Account, wal.GroupID(a.Group)), s)
 	s.assign.Store(a)
 	err := rc.openLocal(s)
 	// Before the replica runs: what subscribes to the stream's subjects must not miss its start. And before the stream can be found here:
@@ -330,12 +329,6 @@ func closeRemoved(s *Stream) {
 			return
 		}
 	}
-}
-
-func (rc *reconciler) shardOf(group wal.GroupID) *replica.Shard {
-	h := fnv.New32a()
-	fmt.Fprint(h, group)
-	return rc.c.shards[1+int(h.Sum32())%(len(rc.c.shards)-1)]
 }
 
 // learnIssued finds out which ids were issued before this server was started: as of the first time that it

@@ -50,7 +50,7 @@ func testServerWithAmnesiaTakesANewSeat(t *testing.T) {
 	s := c.servers[1]
 	was := s.identity()
 	r := s.metaGroup.rep.Load()
-	s.shards[0].Call(func() { r.Fail(replica.ErrLost) })
+	s.metaShard.Call(func() { r.Fail(replica.ErrLost) })
 	if err := <-fatal; !isLoss(err) {
 		t.Fatal(err)
 	}

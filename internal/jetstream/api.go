@@ -278,7 +278,7 @@ func (c *call) broken(cs *cluster.Stream, err error) {
 
 // later runs fn on a worker. It may be called by any goroutine.
 func (c *call) later(fn func()) {
-	if !c.svc.jobs.do(func(*broker.Batch) { fn() }) {
+	if !c.svc.jobs.of(c.account.broker).requests.do(len(c.body), func(*broker.Batch) { fn() }) {
 		c.svc.announce.callDropped()
 		c.refuse(api.ErrTooManyRequests)
 	}

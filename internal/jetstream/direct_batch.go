@@ -9,11 +9,13 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 const (
 	batchBytesMax = 64 << 20 // of one answer, unless the request says otherwise
 	multiLastMax  = 1024     // subjects in one answer
+	wildcardsMax  = 1024     // filters with wildcards in one request, each of which may scan the stream
 
 	// A batch pauses when its client has this much unsent, longer each time, and gives up on one
 	// that takes too long in all.
@@ -82,7 +84,7 @@ func (s *sequence) keepsUp() bool {
 	}
 	s.pause = min(max(2*s.pause, batchPauseMin), batchPauseMax)
 	s.paused += s.pause
-	return s.d.h.svc.jobs.pause(s.pause) && s.paused < batchPausesMax && s.d.h.account.Interest(s.reply, "")
+	return s.d.h.svc.jobs.of(s.d.h.account).scans.pause(s.pause) && s.paused < batchPausesMax && s.d.h.account.Interest(s.reply, "")
 }
 
 // end says that the answer is complete.
@@ -142,6 +144,16 @@ func (s *sequence) load(m *stream.Stream, held storage.Frozen, seq uint64) (more
 
 // multiLast sends the newest message of every subject that matches, as of one moment.
 func (w *answer) multiLast(m *stream.Stream, req *api.MsgGetRequest) {
+	wildcards := 0
+	for _, filter := range req.MultiLast {
+		if subject.HasWildcard(filter) {
+			wildcards++
+		}
+	}
+	if wildcards > wildcardsMax {
+		w.status(statusTooMany)
+		return
+	}
 	upTo := req.UpToSeq
 	if req.UpToTime != nil {
 		var err error

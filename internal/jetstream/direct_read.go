@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // query is what a direct get asks for.
@@ -18,9 +19,17 @@ type query struct {
 	noHeaders bool
 }
 
-// many reports whether the answer is a series of messages, which is too much work for the publisher's goroutine.
+// many reports whether the answer is a series of messages.
 func (q *query) many() bool {
 	return q.request != nil && (len(q.request.MultiLast) > 0 || q.request.Batch > 0)
+}
+
+// scans reports whether the cost of the query grows with the stream.
+func (q *query) scans() bool {
+	if q.request == nil {
+		return subject.HasWildcard(q.last)
+	}
+	return q.many() || subject.HasWildcard(q.request.LastFor) || subject.HasWildcard(q.request.NextFor)
 }
 
 // get is one direct get from its arrival to its answer. Gets are pooled, with their callbacks, so that one allocates nothing.
@@ -84,7 +93,7 @@ func (d *direct) read(m *broker.Msg, q query) {
 			return
 		}
 	}
-	if q.many() {
+	if q.scans() {
 		g.enqueue()
 	} else {
 		g.finish(m.Out)
@@ -100,7 +109,12 @@ func (g *get) indexed(err error) {
 
 func (g *get) enqueue() {
 	g.out = nil // It belongs to the publisher.
-	if !g.d.h.svc.jobs.do(g.onWorker) {
+	jobs := g.d.h.svc.jobs.of(g.d.h.account)
+	queue := &jobs.gets
+	if g.scans() {
+		queue = &jobs.scans
+	}
+	if !queue.do(len(g.asked.Header)+len(g.asked.Data), g.onWorker) {
 		g.refuse()
 	}
 }

@@ -57,10 +57,13 @@ func New(src Sources, log *slog.Logger) *Monitor {
 	for _, p := range pages {
 		count := new(atomic.Uint64)
 		m.requests[p.path] = count
-		handler := m.handler(p, count)
-		m.mux.HandleFunc("GET "+base+p.path, handler)
+		handler := http.Handler(m.handler(p, count))
+		if p.path != "/healthz" { // A probe must never wait behind other requests.
+			handler = throttled(handler)
+		}
+		m.mux.Handle("GET "+base+p.path, handler)
 		if p.alias != "" {
-			m.mux.HandleFunc("GET "+base+p.alias, handler)
+			m.mux.Handle("GET "+base+p.alias, handler)
 		}
 	}
 	root := new(atomic.Uint64)
@@ -69,9 +72,9 @@ func New(src Sources, log *slog.Logger) *Monitor {
 		root.Add(1)
 		m.index(w, base, pages)
 	})
-	m.mux.HandleFunc("GET "+base+"/stacksz", m.stacks)
-	m.mux.Handle("GET "+base+"/metrics", metrics)
-	m.mux.Handle("GET "+base+"/debug/vars", expvar.Handler())
+	m.mux.Handle("GET "+base+"/stacksz", throttled(http.HandlerFunc(m.stacks)))
+	m.mux.Handle("GET "+base+"/metrics", throttled(metrics))
+	m.mux.Handle("GET "+base+"/debug/vars", throttled(expvar.Handler()))
 	return m
 }
 

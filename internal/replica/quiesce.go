@@ -81,8 +81,7 @@ func (s *Shard) Alive(server uint64) { s.push(event{kind: evAlive, server: serve
 // Lost tells the shard that another server may be gone, before its silence does. Any goroutine.
 func (s *Shard) Lost(server uint64) { s.push(event{kind: evLost, server: server}) }
 
-// Ticks is how many ticks the shard has done. A server says that it lives for as long as those of all its shards go
-// on. Any goroutine.
+// Ticks is how many ticks the shard has done. The server watches it to notice a shard that hangs. Any goroutine.
 func (s *Shard) Ticks() uint64 { return s.ticks.Load() }
 
 func (s *Shard) home(server uint64) *home {

@@ -102,29 +102,27 @@ var ErrTooMany = errors.New("stream: too many subjects match")
 // subject that matches a filter, and returns the bound that was used. The messages are in held, whatever
 // happens to them in the stream; unless there is an error the caller releases it.
 func (s *Stream) MultiLast(filters []string, upTo uint64, limit int) (held storage.Frozen, seqs []uint64, bound uint64, err error) {
-	failed := s.View(func(r storage.Reader) {
-		held = s.Freeze()
-		bound = r.State().LastSeq
-		if upTo != 0 && upTo < bound {
-			bound = upTo
-		}
-		r.Subjects(filters, "", func(subj string, st storage.SubjectState) bool {
-			if st.First > bound {
-				return true
-			}
-			last := st.Last
-			if last > bound {
-				last, _ = r.LastSeq(subj, bound)
-			}
-			if len(seqs) == limit {
-				err = ErrTooMany
-				return false
-			}
-			seqs = append(seqs, last)
+	held = s.Freeze() // Not a view: a long search would block writes.
+	bound = held.State().LastSeq
+	if upTo != 0 && upTo < bound {
+		bound = upTo
+	}
+	held.Subjects(filters, "", func(subj string, st storage.SubjectState) bool {
+		if st.First > bound {
 			return true
-		})
+		}
+		last := st.Last
+		if last > bound {
+			last, _ = held.LastSeq(subj, bound)
+		}
+		if len(seqs) == limit {
+			err = ErrTooMany
+			return false
+		}
+		seqs = append(seqs, last)
+		return true
 	})
-	if err = errors.Join(failed, held.Err(), err); err != nil {
+	if err = errors.Join(s.Err(), held.Err(), err); err != nil {
 		held.Release()
 		return nil, nil, 0, err
 	}
@@ -174,17 +172,20 @@ const deletedMax = 500_000
 
 // Describe is State with details; total is the number of subjects that match.
 func (s *Stream) Describe(d Details) (state api.StreamState, total int, err error) {
-	err = s.View(func(r storage.Reader) {
-		st := r.State()
-		state = stateOf(st)
-		if d.SubjectsFilter != "" {
-			state.Subjects, total = subjectsOf(r, d)
-		}
-		if d.Deleted {
-			state.Deleted = gaps(r, st)
-		}
-	})
-	return state, total, err
+	if d.SubjectsFilter == "" && !d.Deleted {
+		return s.State(), 0, s.Err()
+	}
+	held := s.Freeze() // Not a view: a long listing would block writes.
+	defer held.Release()
+	st := held.State()
+	state = stateOf(st)
+	if d.SubjectsFilter != "" {
+		state.Subjects, total = subjectsOf(held, d)
+	}
+	if d.Deleted {
+		state.Deleted = gaps(held, st)
+	}
+	return state, total, errors.Join(s.Err(), held.Err())
 }
 
 // subjectsOf lists the subjects of one page, and says how many match. How many that are is known without a look at each, which

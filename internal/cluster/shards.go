@@ -1,0 +1,128 @@
+package cluster
+
+import (
+	"fmt"
+	"hash/fnv"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/wal"
+)
+
+// Every shard ticks, also when it is idle, so their number is bounded.
+const (
+	// shardsMax is how many accounts get a shard of their own. Further accounts share those.
+	shardsMax = 128
+	// extraShardsUntil is the number of shards from which on an account gets only one.
+	extraShardsUntil = 48
+)
+
+// streamShards gives each account its own shards, on first use (ADR 29). An expensive command, or a long read that
+// holds a stream's lock, then blocks only the account's own streams, and the Go scheduler shares the processors.
+type streamShards struct {
+	all atomic.Pointer[[]*replica.Shard] // never modified, only replaced
+
+	mu        sync.Mutex
+	byAccount map[string][]*replica.Shard // by slot; nil until a group needs the slot
+}
+
+// shardsPerAccount leaves a processor to connections. More than 16 shards would wait for the one log.
+func shardsPerAccount() int { return min(max(runtime.GOMAXPROCS(0)-1, 1), 16) }
+
+func (ss *streamShards) list() []*replica.Shard {
+	if all := ss.all.Load(); all != nil {
+		return *all
+	}
+	return nil
+}
+
+// shardOf returns the shard for a group of an account, and starts it if it is new.
+func (c *Cluster) shardOf(account string, group wal.GroupID) *replica.Shard {
+	ss := &c.streamShards
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	slots := ss.byAccount[account]
+	if slots == nil {
+		slots = make([]*replica.Shard, shardsPerAccount())
+		if ss.byAccount == nil {
+			ss.byAccount = make(map[string][]*replica.Shard)
+		}
+		ss.byAccount[account] = slots
+	}
+	slot, all := slotOf(group, len(slots)), ss.list()
+	own := slices.IndexFunc(slots, func(s *replica.Shard) bool { return s != nil })
+	switch {
+	case slots[slot] != nil:
+	case own >= 0 && len(all) >= extraShardsUntil:
+		slots[slot] = slots[own]
+	case len(all) >= shardsMax:
+		slots[slot] = all[slotOf(account, len(all))]
+	default:
+		shard := replica.NewShard(env{c}, c.log, c.opts.Logger)
+		c.wg.Go(func() { shard.Run(c.ctx) })
+		all = append(slices.Clip(all), shard)
+		ss.all.Store(&all)
+		slots[slot] = shard
+	}
+	return slots[slot]
+}
+
+// slotOf hashes a key to one of n places.
+func slotOf(key any, n int) int {
+	h := fnv.New32a()
+	fmt.Fprint(h, key)
+	return int(h.Sum32() % uint32(n))
+}
+
+// eachShard calls f for the meta group's shard and all others; for none before this server belongs to a cluster.
+func (h *host) eachShard(f func(*replica.Shard)) {
+	select {
+	case <-h.formed:
+	default:
+		return
+	}
+	f(h.metaShard)
+	for _, s := range h.streamShards.list() {
+		f(s)
+	}
+}
+
+// hungAfter is for how many liveness rounds a shard may stand still while others continue. That is usually one
+// account's expensive command, which must not cause elections in the groups of other accounts.
+const hungAfter = 25
+
+// shardWatch decides whether this server may report that it is alive.
+type shardWatch map[*replica.Shard]*shardProgress
+
+type shardProgress struct {
+	ticks uint64
+	still int // rounds without a tick
+}
+
+// lively is called once per liveness round.
+func (w shardWatch) lively(h *host) bool {
+	streams := h.streamShards.list()
+	moving, hung := len(streams) == 0, false
+	for _, s := range streams {
+		still := w.observe(s)
+		moving, hung = moving || still == 0, hung || still > hungAfter
+	}
+	return w.observe(h.metaShard) == 0 && moving && !hung
+}
+
+func (w shardWatch) observe(s *replica.Shard) (still int) {
+	p := w[s]
+	switch now := s.Ticks(); {
+	case p == nil:
+		p = &shardProgress{ticks: now}
+		w[s] = p
+	case now == p.ticks:
+		p.still++
+	default:
+		*p = shardProgress{ticks: now}
+	}
+	return p.still
+}

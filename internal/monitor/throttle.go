@@ -1,0 +1,91 @@
+package monitor
+
+import (
+	"bytes"
+	"net/http"
+	"sync/atomic"
+	"time"
+)
+
+// The monitoring port needs no credentials, so the time that it may spend is bounded. Requests of one class run one at
+// a time and draw on a budget; when that is used up they wait, and when too many wait they get status 429.
+const (
+	throttleShare   = 10              // a class may work for one part in this many of the time
+	throttleBurst   = 5 * time.Second // of work that it may save up
+	throttleWaitMax = 15 * time.Second
+	throttleQueue   = 64
+)
+
+// throttle is the budget of one class of requests.
+type throttle struct {
+	turn    chan struct{} // held by the running request, which owns paidOff
+	waiting atomic.Int32
+	paidOff time.Time // when the work done so far is paid for
+}
+
+func newThrottle() *throttle { return &throttle{turn: make(chan struct{}, 1)} }
+
+// do runs work within the budget, and reports whether it did. Writing to the client is not part of the work, so that a
+// slow reader blocks nobody.
+func (t *throttle) do(r *http.Request, work func()) bool {
+	defer t.waiting.Add(-1)
+	if t.waiting.Add(1) > throttleQueue {
+		return false
+	}
+	giveUp := time.NewTimer(throttleWaitMax)
+	defer giveUp.Stop()
+	select {
+	case t.turn <- struct{}{}:
+		defer func() { <-t.turn }()
+	case <-giveUp.C:
+		return false
+	case <-r.Context().Done():
+		return false
+	}
+	if wait := time.Until(t.paidOff.Add(-throttleBurst * throttleShare)); wait > 0 {
+		select {
+		case <-time.After(wait):
+		case <-giveUp.C:
+			return false
+		case <-r.Context().Done():
+			return false
+		}
+	}
+	begun := time.Now()
+	work()
+	if t.paidOff.Before(begun) {
+		t.paidOff = begun
+	}
+	t.paidOff = t.paidOff.Add(time.Since(begun) * throttleShare)
+	return true
+}
+
+// throttled serves a handler within a budget of its own, and a request for digests within another, so that a flood of
+// one kind of request starves no other.
+func throttled(h http.Handler) http.Handler {
+	plain, digests := newThrottle(), newThrottle()
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		t := plain
+		if r.URL.Query().Has("digest") {
+			t = digests
+		}
+		reply := &bufferedReply{ResponseWriter: w, code: http.StatusOK}
+		if !t.do(r, func() { h.ServeHTTP(reply, r) }) {
+			w.Header().Set("Retry-After", "10")
+			http.Error(w, "too many expensive monitoring requests; try again later", http.StatusTooManyRequests)
+			return
+		}
+		w.WriteHeader(reply.code)
+		_, _ = w.Write(reply.body.Bytes()) // A client that has gone needs no answer.
+	})
+}
+
+// bufferedReply holds back the status and the body of a response.
+type bufferedReply struct {
+	http.ResponseWriter
+	code int
+	body bytes.Buffer
+}
+
+func (b *bufferedReply) WriteHeader(code int)        { b.code = code }
+func (b *bufferedReply) Write(p []byte) (int, error) { return b.body.Write(p) }
