@@ -33,7 +33,7 @@ func (r *clusterRun) balanceReplicas(ctx context.Context, dry bool) error {
 	case len(moves) == 0:
 		r.out.Printf("The replicas of %s are already balanced.\n", cli.Plural(len(v.Groups), "stream"))
 	case !dry:
-		r.out.Printf("Moved %s. To balance the leaders too, run: cleat cluster balance\n", cli.Plural(len(moves), "replica"))
+		r.out.Printf("Moved %s. To balance the leaders too, run: %s\n", cli.Plural(len(moves), "replica"), r.Target.Command("cleat", "cluster", "balance"))
 	}
 	return nil
 }

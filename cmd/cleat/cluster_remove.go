@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -62,7 +61,7 @@ func (r *clusterRun) removeServer(ctx context.Context, name string, force, lose 
 	}
 	left, err := r.cluster.AwaitDrain(ctx, v, name, wait, func(n int) {
 		if !r.out.Structured() {
-			fmt.Fprintf(os.Stderr, "Rebuilding %s of %s on other servers\n", cli.Plural(n, "replica"), name)
+			fmt.Fprintf(cli.Stderr, "Rebuilding %s of %s on other servers\n", cli.Plural(n, "replica"), name)
 		}
 	})
 	if left.Needed > 0 && left.Rebuilding > 0 {
@@ -75,12 +74,12 @@ func (r *clusterRun) removeServer(ctx context.Context, name string, force, lose 
 	r.out.Printf("Server %s was removed from cluster %s\n", name, v.Name)
 	switch {
 	case err != nil:
-		r.out.Printf("Its replicas are rebuilt in the background; follow that on another server: cleat cluster status\n")
+		r.out.Printf("Its replicas are rebuilt in the background; follow that on another server.\n")
 	case left.Rebuilding > 0:
-		r.out.Printf("Still rebuilding %s in the background: cleat cluster status\n", cli.Plural(left.Rebuilding, "replica"))
+		r.out.Printf("Still rebuilding %s in the background: %s\n", cli.Plural(left.Rebuilding, "replica"), r.Target.Command("cleat", "cluster", "status"))
 	}
 	if left.Unplaced > 0 {
-		r.out.Printf("Cannot rebuild %s, for lack of a suitable server or a quorum: cleat cluster check\n", cli.Plural(left.Unplaced, "replica"))
+		r.out.Printf("Cannot rebuild %s, for lack of a suitable server or a quorum: %s\n", cli.Plural(left.Unplaced, "replica"), r.Target.Command("cleat", "cluster", "check"))
 	}
 	return nil
 }

@@ -90,6 +90,9 @@ func (r clusterReader) compression(v value) {
 // finishCluster says what nats-server does not: servers without a port for each other are no cluster, whatever their routes
 // name. Each would take writes of its own.
 func (l *loader) finishCluster() {
+	if c := l.cfg; c.KV.MinReplicas > 1 && !c.Cluster.Enabled() {
+		l.warn(value{}, "kv.min_replicas has no effect on a standalone server, where every bucket has one replica")
+	}
 	if c := &l.cfg.Cluster; len(c.Routes) > 0 && !c.Enabled() {
 		l.warn(value{}, "cluster.routes names servers, and this one belongs to no cluster with them, since it listens for none: set cluster.port, for example to 6222")
 	}

@@ -383,6 +383,8 @@ type KV struct {
 	// StaleReads lets reads be answered by any replica at once, without asking the leader. They
 	// may then miss acknowledged writes.
 	StaleReads bool
+	// MinReplicas raises the replica count of buckets and streams that ask for fewer. 0 means no minimum.
+	MinReplicas int
 }
 
 // Values of KV.Storage.

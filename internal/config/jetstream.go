@@ -55,7 +55,7 @@ func (r jetstreamReader) fields() fields {
 		"max_file_store max_file":                           r.sizeNamed(&js.MaxFile, "max_file_store"),
 		"domain":                                            r.str(&js.Domain),
 		"limits":                                            r.limits,
-		"unique_tag":                                        r.uniqueTag,
+		"unique_tag":                                        r.str(&r.js.UniqueTag),
 		"key ek encryption_key":                             r.encryptionKey(&js.Encryption.Key),
 		"prev_key prev_ek prev_encryption_key":              r.encryptionKey(&js.Encryption.PreviousKey),
 		"cipher":                                            r.cipher,
@@ -133,11 +133,6 @@ func (r jetstreamReader) syncInterval(v value) {
 	if interval > 0 {
 		r.warn(v, "field %q is ignored in this server: every write is synced before it is acknowledged", v.key)
 	}
-}
-
-func (r jetstreamReader) uniqueTag(v value) {
-	r.str(&r.js.UniqueTag)(v)
-	r.ignore("replicas are placed without regard to tags")(v)
 }
 
 func (r jetstreamReader) limits(v value) {

@@ -172,6 +172,7 @@ func (l *loader) kv(v value) {
 	l.block(v, fields{
 		"storage":       l.oneOf(&c.KV.Storage, StorageFile, StorageRocksDB),
 		"stale_reads":   l.boolean(&c.KV.StaleReads),
+		"min_replicas":  integer(l.reader, &c.KV.MinReplicas, 1, replicasMax),
 		"replace_after": l.replaceAfter,
 		"transfer_rate": l.transferRate,
 		"log_format":    l.oneOf(&c.Log.Format, LogFormatNATS, LogFormatJSON),
@@ -182,6 +183,9 @@ func (l *loader) kv(v value) {
 		},
 	}, unknownField)
 }
+
+// replicasMax is the largest replica count of a stream.
+const replicasMax = 5
 
 // replaceAfter reads a duration, of which 0 stands for ever.
 func (l *loader) replaceAfter(v value) {
