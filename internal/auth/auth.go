@@ -45,6 +45,9 @@ type Options struct {
 	AccountDefaults map[string]*Rules // Permissions of users whom the service gives none.
 	Ask             Asker
 
+	// Listeners holds the options of the ports that differ from the client port.
+	Listeners map[Listener]ListenerOptions
+
 	Now func() time.Time // nil: time.Now.
 }
 
@@ -99,7 +102,12 @@ type Request struct {
 	Nonce             string               // What the signature must be over.
 	TLS               *tls.ConnectionState // nil on a plain connection.
 	Remote            netip.Addr
-	Type              string // Standard or WebSocket.
+	Type              string // Standard, WebSocket or LeafNode.
+	Listener          Listener
+
+	// PeerKey identifies a server across reconnects. Its earlier connections do not count against the account's limit,
+	// because the new one replaces them.
+	PeerKey string
 
 	// Further fields for a callout service.
 	Conn                uint64 // The number of the connection.
@@ -135,6 +143,7 @@ type proof struct {
 	secret string // What the configuration compared the presented secret with.
 	addr   netip.Addr
 	ctype  string
+	port   Listener
 
 	presented string // By callout in operator mode: the JWT that the client came with.
 }
@@ -151,6 +160,7 @@ const (
 	byDefault // NoAuthUser.
 	byJWT
 	byCallout // The JWT is the service's, the secret stands for the settings of the callout.
+	byAccount // An outbound connection; see localAccount.
 )
 
 // Authenticator judges connections by one set of Options. It does not change.
@@ -159,6 +169,13 @@ type Authenticator struct {
 	users map[string]*entry
 	keys  map[string]*entry
 	rest  *Permissions // Compiled Defaults.
+
+	listeners map[Listener]*Authenticator
+	timeout   time.Duration
+
+	// certUsers is set on a port without TLSMap if the client port has it. Users without a password then stand for
+	// certificates, so their name alone must not authenticate them.
+	certUsers bool
 }
 
 // entry is a user or nkey with what was prepared for it.
@@ -205,7 +222,10 @@ func New(opts Options) (*Authenticator, error) {
 	if n := opts.NoAuthUser; n != "" && opts.Operator == nil && a.users[n] == nil && a.keys[n] == nil {
 		return nil, fmt.Errorf("auth: no_auth_user %q is not a user", n)
 	}
-	return a, opts.Operator.validate()
+	if err := opts.Operator.validate(); err != nil {
+		return nil, err
+	}
+	return a, a.newListeners()
 }
 
 func (a *Authenticator) entry(name, secret, account string, rules *Rules, types []string) (*entry, error) {
@@ -238,8 +258,9 @@ func (a *Authenticator) NeedsNonce() bool {
 // decided; with them the identity says at most whose account the connection was meant for. It waits for the service
 // until r.Deadline.
 func (a *Authenticator) Authenticate(r *Request) (Identity, error) {
+	a = a.For(r.Listener)
 	if !a.Required() {
-		return a.identity(&entry{account: GlobalAccount, perms: a.rest}, proof{}), nil
+		return a.identity(&entry{account: GlobalAccount, perms: a.rest}, proof{port: r.Listener}), nil
 	}
 	var id Identity
 	var err error
@@ -259,12 +280,21 @@ func (a *Authenticator) Authenticate(r *Request) (Identity, error) {
 	if err != nil {
 		return Identity{Account: id.Account}, err
 	}
-	id.proof.ctype, id.proof.addr = r.Type, r.Remote
+	id.proof.ctype, id.proof.addr, id.proof.port = r.Type, r.Remote, r.Listener
 	return id, nil
 }
 
 func (a *Authenticator) find(r *Request) (id Identity, ok bool) {
 	o := &a.opts
+	mapped := o.TLSMap && len(a.users) > 0 && a.keys[r.NKey] == nil
+	if mapped || a.certUsers && r.bare() {
+		if e := a.certUser(r.TLS); e != nil {
+			return a.admit(e, proof{kind: byCert, name: e.name}, r.Type)
+		}
+	}
+	if mapped {
+		return id, false
+	}
 	if r.bare() && o.NoAuthUser != "" {
 		e := a.users[o.NoAuthUser]
 		if e == nil {
@@ -275,11 +305,6 @@ func (a *Authenticator) find(r *Request) (id Identity, ok bool) {
 		}
 	}
 	switch {
-	case o.TLSMap:
-		if e := a.certUser(r.TLS); e != nil {
-			return a.admit(e, proof{kind: byCert, name: e.name}, r.Type)
-		}
-		return id, false
 	case r.NKey != "":
 		e := a.keys[r.NKey]
 		if e == nil || !verifySignature(r.NKey, r.Sig, r.Nonce) {
@@ -295,6 +320,12 @@ func (a *Authenticator) find(r *Request) (id Identity, ok bool) {
 		return id, false
 	}
 	if e := a.users[r.User]; e != nil {
+		if a.certUsers && e.secret == "" {
+			if a.certUser(r.TLS) != e {
+				return id, false
+			}
+			return a.admit(e, proof{kind: byCert, name: e.name}, r.Type)
+		}
 		if !secretMatches(e.secret, r.Pass) {
 			return id, false
 		}
@@ -327,11 +358,16 @@ func (a *Authenticator) identity(e *entry, p proof) Identity {
 // perhaps with other permissions, if what it is based on is still configured with the same secret.
 func (a *Authenticator) Renew(old Identity) (Identity, bool) {
 	p := old.proof
-	if p.kind == byCallout {
+	a = a.For(p.port)
+	switch p.kind {
+	case byCallout:
 		return a.renewCallout(old)
+	case byAccount:
+		id, err := a.localAccount(p.name)
+		return id, err == nil
 	}
 	id, ok := a.renew(p)
-	id.proof.ctype, id.proof.addr = p.ctype, p.addr
+	id.proof.ctype, id.proof.addr, id.proof.port = p.ctype, p.addr, p.port
 	return id, ok && id.callout == nil // Somebody else is to decide now.
 }
 
@@ -353,18 +389,19 @@ func (a *Authenticator) renew(p proof) (id Identity, ok bool) {
 		return id, err == nil
 	case byPassword:
 		e = a.users[p.name]
-		ok = e != nil && e.secret == p.secret
+		// A name without a password is no longer sufficient once certificates select users.
+		ok = e != nil && e.secret == p.secret && !o.TLSMap && (e.secret != "" || !a.certUsers)
 	case byKey:
 		e = a.keys[p.name]
 		ok = e != nil
 	case byCert:
 		e = a.users[p.name]
-		ok = e != nil && o.TLSMap
+		ok = e != nil && (o.TLSMap || a.certUsers)
 	case byDefault:
 		if e = a.users[p.name]; e == nil {
 			e = a.keys[p.name]
 		}
-		ok = e != nil && o.NoAuthUser == p.name
+		ok = e != nil && o.NoAuthUser == p.name && (!o.TLSMap || len(a.users) == 0)
 	}
 	if !ok || o.Operator != nil {
 		return id, false

@@ -15,6 +15,9 @@ var (
 
 // Ended tells why Renew does not let an identity stand.
 func (a *Authenticator) Ended(id Identity) error {
+	if id.proof.kind == byAccount {
+		return ErrAccountExpired
+	}
 	if a.opts.Operator == nil || id.proof.kind != byJWT && id.proof.kind != byCallout {
 		return ErrViolation
 	}

@@ -42,19 +42,26 @@ func (m *Msg) Origin() string {
 // Gate is a Remote that does not let everything pass.
 type Gate interface {
 	Remote
-	Passes(a *Account, subj string) bool
+	Passes(Crossing) bool
 }
+
+// ClusterQueuePrefix starts the name of the queue group in which an edge cluster announces the subjects it serves.
+// Messages go to the oldest member of such a group instead of a random one, because they must stay in order.
+const ClusterQueuePrefix = "cleat:"
+
+// leafSerial numbers the subscriptions of leaf connections by age.
+var leafSerial atomic.Uint64
 
 // SubscribeLeaf makes a subscription that stands for interest at the far end of a leaf connection of this server.
 func (a *Account) SubscribeLeaf(subj, queue string, r Gate, b *Beyond) *Sub {
-	s := &Sub{account: a, subject: subj, queue: queue, remote: r, beyond: b, direct: true}
+	s := &Sub{account: a, subject: subj, queue: queue, remote: r, beyond: b, direct: true, serial: leafSerial.Add(1)}
 	a.insert(s)
 	return s
 }
 
 // SubscribeRemoteLeaf makes one for interest at the far end of a leaf connection that another server of the cluster has.
 func (a *Account) SubscribeRemoteLeaf(subj, queue string, r Remote, cluster string) *Sub {
-	s := &Sub{account: a, subject: subj, queue: queue, remote: r, beyond: &Beyond{Cluster: cluster}}
+	s := &Sub{account: a, subject: subj, queue: queue, remote: r, beyond: &Beyond{Cluster: cluster}, serial: leafSerial.Add(1)}
 	a.insert(s)
 	return s
 }
@@ -70,7 +77,7 @@ func (d *delivery) passes(s *Sub) bool {
 		return false // It came from there.
 	case from.beyond != nil && s.beyond != nil && from.beyond.Cluster == s.beyond.Cluster:
 		return false // It came from another server of that cluster, which has told the others.
-	case s.direct && (!d.msg.reach.includes(s) || !s.remote.(Gate).Passes(s.account, d.to)):
+	case s.direct && (!d.msg.reach.includes(s) || !s.remote.(Gate).Passes(d.crossing(s))):
 		return false // Else a request that nobody gets would seem to be taken.
 	}
 	fromHub := from.beyond != nil && from.beyond.Hub
@@ -88,6 +95,9 @@ type Arrival struct {
 	Queues  []string // Of each of these groups one member gets it, too.
 	Header  []byte
 	Data    []byte
+
+	Resolved     string // Account.Resolve of To, if the caller has computed it
+	PrivateReply bool   // Replace Reply by a subject that leads to the remote's user only.
 }
 
 // Arrive routes a message that came over the leaf connection r, whose client c is. What each server of a cluster would do
@@ -98,10 +108,16 @@ type Arrival struct {
 func (c *Client) Arrive(out *Batch, r Remote, b *Beyond, shared string, m *Arrival) (missed string) {
 	a := c.Account()
 	msg := Msg{Subject: m.Subject, Reply: m.Reply, Header: m.Header, Data: m.Data, origin: origin{r, b}}
-	if m.Reply != "" && c.Permissions() != nil {
+	switch {
+	case m.PrivateReply:
+		msg.Reply = a.HiddenReply(Address(m.Reply, ReachUser(b.User)))
+	case m.Reply != "" && c.Permissions() != nil:
 		msg.answerTo = Address(m.Reply, c.reachOfReply(m.Reply))
 	}
-	to := a.Resolve(m.To)
+	to := m.Resolved
+	if to == "" {
+		to = a.Resolve(m.To)
+	}
 	chosen := shared == "" || slices.Contains(m.Queues, shared)
 	if subject.HasEmptyToken(to) {
 		return ""

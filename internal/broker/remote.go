@@ -3,6 +3,7 @@ package broker
 import (
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/cleatkv/cleat/internal/broker/msgtrace"
@@ -158,16 +159,24 @@ func (c *copies) planOne(d *delivery, g string, members []*Sub) bool {
 	if len(members) == 0 {
 		return false
 	}
+	var chosen *Sub
+	ordered := strings.HasPrefix(g, ClusterQueuePrefix)
 	first := rand.IntN(len(members))
 	for i := range members {
 		s := members[(first+i)%len(members)]
-		if s.remote != nil && !s.closed.Load() && d.passes(s) {
-			far := c.to(s.remote)
-			far.queues = append(far.queues, g)
-			return true
+		if s.remote == nil || s.closed.Load() || chosen != nil && chosen.serial < s.serial || !d.passes(s) {
+			continue
+		}
+		if chosen = s; !ordered {
+			break
 		}
 	}
-	return false
+	if chosen == nil {
+		return false
+	}
+	far := c.to(chosen.remote)
+	far.queues = append(far.queues, g)
+	return true
 }
 
 // Interest of this server's own that others are to know.

@@ -49,6 +49,7 @@ type Sub struct {
 	beyond *Beyond // What is there, if a leaf connection leads there,
 	direct bool    // and that is this server's own.
 	wide   bool    // Other servers are to know of it, though it is no client's.
+	serial uint64  // Of a subscription with beyond; see ClusterQueuePrefix.
 	traces bool    // See SubscribeTraced.
 
 	client   *Client // Client subscriptions only, as all below.

@@ -298,7 +298,7 @@ func (c *Config) checkLeafNodes() error {
 			return fmt.Errorf("in non operator mode, `default_js_domain` references non existing account %q", name)
 		case strings.ContainsAny(domain, ".*> "):
 			return fmt.Errorf("default_js_domain contains account %q with invalid domain name %q", name, domain)
-		case a.JetStream != nil && c.JetStream.Enabled:
+		case domain != "" && a.JetStream != nil && c.JetStream.Enabled:
 			c.Warnings = append(c.Warnings, fmt.Sprintf("default_js_domain has no effect for account %q, which has JetStream in this server", name))
 		}
 	}

@@ -1,12 +1,15 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/netip"
 	"net/url"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/cleatkv/cleat/internal/config"
@@ -25,12 +28,13 @@ func offerConsole(m *monitor.Monitor, pages http.Handler, d *door) (stop func())
 	ctx, stop := context.WithCancel(context.Background())
 	m.Offer(consolePath, "Console", pages)
 	m.Handle(consoleSocket, d.handler(ctx))
+	access := consoleAccess(d.cfg(), d.front.AuthDemanded())
+	d.log.Info("The web console is on", "path", consolePath, "access", access)
 	return stop
 }
 
-// door decides who may come to the store through the monitoring port. Monitoring is often open to more people than the
-// store is, so nobody gets in there who could not be a client otherwise. Who comes in is a WebSocket client: the front end asks
-// who it is, and grants no more than elsewhere.
+// door guards the console's WebSocket. Monitoring is often reachable by more people than the client port, so the door
+// admits only requests that could also connect as clients. They then authenticate by the client port's rules.
 type door struct {
 	front *server.Server
 	cfg   func() *config.Config
@@ -49,12 +53,15 @@ func (d *door) handler(ctx context.Context) http.Handler {
 			http.Error(rw, why, http.StatusForbidden)
 			return
 		}
-		upgrade(ctx, &c.WebSocket, d.front, d.log).ServeHTTP(rw, r)
+		upgrade(ctx, &c.WebSocket, d.log, d.front.ServeConsole).ServeHTTP(rw, r)
 	})
 }
 
-// refusal is why a request may not become a connection, for the user of the page; "" if it may. guarded says that
-// clients have to authenticate.
+const openConsoleHint = "To open the console to everyone who can reach this port, " +
+	"set console: true in the kv block of the configuration, or use --console."
+
+// refusal returns why a request may not open the console's WebSocket, or "" if it may. guarded is set if clients must
+// authenticate.
 func refusal(c *config.Config, guarded bool, r *http.Request) string {
 	switch encrypted, certified := demands(c); {
 	case certified:
@@ -64,27 +71,70 @@ func refusal(c *config.Config, guarded bool, r *http.Request) string {
 	case !ownOrigin(c, guarded, r):
 		return "This page was not opened at an address of the server. Open it by IP address or as localhost, " +
 			"or add " + shownOrigin(r) + " to allowed_origins in the websocket block of the configuration."
-	case c.Monitor.Console != config.ConsoleOn && !near(r) && !guarded:
-		return "Clients of this server need no password, so the console is for its own machine only. " +
-			"To open it to all who reach this port set console: true in the kv block of the configuration, or --console."
-	case c.Monitor.Console != config.ConsoleOn && !near(r) && !covers(c.Host, r):
-		return "Clients can not connect to this address of the server, so the console is not open here. " +
-			"To open it set console: true in the kv block of the configuration, or --console."
+	case c.Monitor.Console == config.ConsoleOn:
+		return ""
+	case monitorIsWider(c):
+		return "Clients can connect only from the server's host, but monitoring is open to other hosts, so the console is closed. " +
+			openConsoleHint
+	case !guarded && (!near(r) || proxied(r) && !(allInterfaces(c.Host) && len(c.WebSocket.AllowedOrigins) > 0)):
+		return "Clients of this server need no password, so the console accepts only direct connections from the server's host. " +
+			openConsoleHint
+	case !allInterfaces(c.Host) && (proxied(r) || !near(r) && !covers(c.Host, r)):
+		return "Clients can not connect to this address of the server, so the console is not open here. " + openConsoleHint
 	}
 	return ""
 }
 
-// demands says how clients have to come: by what the websocket block says if there is such a listener, else as
-// all others.
+// consoleAccess describes for the log who can use the console. It follows the cases of refusal.
+func consoleAccess(c *config.Config, guarded bool) string {
+	encrypted, certified := demands(c)
+	credentials := "with a client's credentials"
+	if !guarded {
+		credentials = "without credentials"
+	}
+	switch {
+	case certified:
+		return "nobody, because clients must present a certificate"
+	case encrypted && c.Monitor.HTTPSPort == 0:
+		return "nobody, because clients must use TLS and there is no https_port"
+	case c.Monitor.Console == config.ConsoleOn:
+		return "anyone who can reach the monitoring port, " + credentials
+	case monitorIsWider(c):
+		return "nobody, because the client port is local and the monitoring port is not; set kv.console to open it"
+	case guarded && !loopback(c.Host):
+		return "anyone who can reach the monitoring port at the client port's address, " + credentials
+	}
+	return "connections from this host, " + credentials + "; set kv.console to false before exposing this port through a TCP proxy"
+}
+
+// demands reports whether the console needs TLS and whether it would need a client certificate. It applies the
+// stricter of the client port's and the WebSocket port's requirements. A websocket block with no_tls and without a port
+// can only mean the console, so it lifts the need for TLS, but not for a certificate.
 func demands(c *config.Config) (encrypted, certified bool) {
-	t, plainToo := c.TLS, c.AllowNonTLS
-	if c.WebSocket.Port != 0 || c.WebSocket.NoTLS {
-		t, plainToo = c.WebSocket.TLS, false
+	needsCertificate := func(t *config.TLS) bool { return t.Verify || t.VerifyAndMap || len(t.PinnedCerts) > 0 }
+	w := &c.WebSocket
+	if c.TLS != nil && !c.AllowNonTLS {
+		encrypted, certified = !w.NoTLS || w.Port != 0, needsCertificate(c.TLS)
 	}
-	if t == nil || plainToo {
-		return false, false
+	if w.Port != 0 && w.TLS != nil {
+		encrypted, certified = true, certified || needsCertificate(w.TLS)
 	}
-	return true, t.Verify || t.VerifyAndMap || len(t.PinnedCerts) > 0
+	return encrypted, certified
+}
+
+// monitorIsWider reports whether the client port is local while monitoring is exposed. A local request to such a port
+// may come from a sidecar or another TCP proxy, which leaves no trace that the caller cannot forge.
+func monitorIsWider(c *config.Config) bool {
+	return loopback(c.Host) && c.Monitor.Host != "" && !loopback(c.Monitor.Host)
+}
+
+func allInterfaces(host string) bool {
+	return host == "" || net.ParseIP(strings.Trim(host, "[]")).IsUnspecified()
+}
+
+func loopback(host string) bool {
+	host = strings.ToLower(strings.Trim(host, "[]"))
+	return host == "localhost" || strings.HasSuffix(host, ".localhost") || net.ParseIP(host).IsLoopback()
 }
 
 // ownOrigin reports whether the request comes from the server's own page, or from one that the configuration allows. Any site that a
@@ -120,10 +170,33 @@ func shownOrigin(r *http.Request) string {
 	return "its address"
 }
 
-// near reports whether a request comes from this machine, and was not passed on by a proxy there.
+// near reports whether a request comes from a loopback address and has no forwarding header.
 func near(r *http.Request) bool {
 	a, err := netip.ParseAddrPort(r.RemoteAddr)
-	return err == nil && a.Addr().Unmap().IsLoopback() && r.Header.Get("X-Forwarded-For") == "" && r.Header.Get("Forwarded") == ""
+	return err == nil && a.Addr().Unmap().IsLoopback() && !forwarded(r)
+}
+
+func forwarded(r *http.Request) bool {
+	return slices.ContainsFunc([]string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-Ip", "Via"},
+		func(name string) bool { return r.Header.Get(name) != "" })
+}
+
+// proxied reports whether a request came through a proxy on this host. A TCP proxy adds no header, but the request
+// still names the proxy's address as its host.
+func proxied(r *http.Request) bool {
+	local, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
+	remote, err := netip.ParseAddrPort(r.RemoteAddr)
+	if !ok || err != nil {
+		return true
+	}
+	if from := net.IP(remote.Addr().AsSlice()); !from.IsLoopback() && !from.Equal(local.IP) {
+		return false
+	}
+	named := url.URL{Host: r.Host}
+	port := cmp.Or(named.Port(), map[bool]string{false: "80", true: "443"}[r.TLS != nil])
+	host := named.Hostname()
+	sameHost := local.IP.Equal(net.ParseIP(host)) || local.IP.IsLoopback() && (loopback(host) || allInterfaces(host))
+	return forwarded(r) || !sameHost || port != strconv.Itoa(local.Port)
 }
 
 // covers reports whether a listener on host takes connections to the address that the request came to.

@@ -46,6 +46,17 @@ func TestConsoleDoor(t *testing.T) {
 		{name: "TLS if clients like", cfg: config.Config{Host: "0.0.0.0", TLS: closed, AllowNonTLS: true}},
 		{name: "TLS, but not for browsers", cfg: config.Config{Host: "0.0.0.0", TLS: closed, WebSocket: config.WebSocket{NoTLS: true}}},
 		{name: "TLS for browsers only", cfg: config.Config{Host: "0.0.0.0", WebSocket: config.WebSocket{Port: 9222, TLS: closed}}, refused: "have to use TLS"},
+		{name: "certificates, and a plain WebSocket port", cfg: config.Config{Host: "0.0.0.0", TLS: certified, WebSocket: config.WebSocket{Port: 9222, NoTLS: true}}, guarded: true, refused: "show a certificate"},
+		{name: "certificates, and no_tls for the console", cfg: config.Config{Host: "0.0.0.0", TLS: certified, WebSocket: config.WebSocket{NoTLS: true}}, refused: "show a certificate"},
+		{name: "certificates, and a TLS WebSocket port", cfg: config.Config{Host: "0.0.0.0", TLS: certified, WebSocket: config.WebSocket{Port: 9222, TLS: closed}}, tls: true, refused: "show a certificate"},
+		{name: "certificates, and console: true", cfg: config.Config{Host: "0.0.0.0", TLS: certified, Monitor: config.Monitor{Console: config.ConsoleOn}}, tls: true, refused: "show a certificate"},
+		{name: "TLS for clients, and a plain WebSocket port", cfg: config.Config{Host: "0.0.0.0", TLS: closed, WebSocket: config.WebSocket{Port: 9222, NoTLS: true}}, refused: "have to use TLS"},
+		{name: "TCP proxy on another address", cfg: config.Config{Host: "127.0.0.1"}, host: "10.0.0.1:8222", refused: "need no password"},
+		{name: "TCP proxy on another port", cfg: config.Config{Host: "127.0.0.1"}, host: "localhost:9000", refused: "need no password"},
+		{name: "TCP proxy to a local client port, with passwords", cfg: config.Config{Host: "127.0.0.1"}, guarded: true, host: "10.0.0.1:8222", refused: "not connect to this address"},
+		{name: "TCP proxy to a public client port, with passwords", cfg: config.Config{Host: "0.0.0.0"}, guarded: true, host: "10.0.0.1:9000"},
+		{name: "TCP proxy, opened", cfg: config.Config{Host: "127.0.0.1", Monitor: config.Monitor{Console: config.ConsoleOn}}, host: "10.0.0.1:9000"},
+		{name: "local clients, public monitoring", cfg: config.Config{Host: "127.0.0.1", Monitor: config.Monitor{Host: "0.0.0.0"}}, refused: "monitoring is open to other hosts"},
 		{name: "certificates", cfg: config.Config{Host: "0.0.0.0", TLS: certified}, tls: true, refused: "show a certificate"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

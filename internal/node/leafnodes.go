@@ -5,9 +5,9 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 
-	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/broker/leaf"
 	"github.com/cleatkv/cleat/internal/config"
@@ -21,26 +21,23 @@ type leafNodes struct {
 	*leaf.Service
 }
 
-// newLeafNodes makes what joins accounts with those of other clusters. clients judges leaf nodes for whom the configuration has no users.
-func newLeafNodes(n *node, c *config.Config, clients *auth.Authenticator) (*leafNodes, error) {
+// newLeafNodes returns the server's leaf node service. It is not started.
+func newLeafNodes(n *node, c *config.Config) *leafNodes {
 	l := &leafNodes{n: n}
-	o, err := l.options(c, clients)
-	if err == nil {
-		l.Service = leaf.New(o)
-	}
-	return l, err
+	l.Service = leaf.New(l.options(c))
+	return l
 }
 
 // options translates a configuration.
-func (ln *leafNodes) options(c *config.Config, clients *auth.Authenticator) (leaf.Options, error) {
+func (ln *leafNodes) options(c *config.Config) leaf.Options {
 	n, l := ln.n, &c.LeafNodes
 	o := leaf.Options{
-		Broker: n.broker, Logger: n.log.Logger, NextID: n.front.NextID,
+		Broker: n.broker, Sessions: n.front.Sessions(), Logger: n.log.Logger, NextID: n.front.NextID,
 		ServerID: n.front.ID(), ServerName: n.front.Name(), Version: config.ProtocolVersion, GitCommit: config.Commit,
 		Domain: c.JetStream.Domain, JetStream: c.JetStream.Enabled, NoHeaders: c.Limits.NoHeaderSupport,
 		PayloadMax: c.Limits.MaxPayload, PendingMax: int(c.Limits.MaxPending), WriteDeadline: c.Limits.WriteDeadline,
 		PingInterval: c.Limits.PingInterval, PingMax: c.Limits.PingMax,
-		Reconnect: l.Reconnect, Isolate: l.Isolate,
+		Reconnect: l.Reconnect, Isolate: l.Isolate, HasQuorum: ln.hasQuorum, APISharing: apiSharing(c),
 	}
 	if c.Cluster.Enabled() {
 		o.Cluster = c.Cluster.Name
@@ -60,32 +57,48 @@ func (ln *leafNodes) options(c *config.Config, clients *auth.Authenticator) (lea
 		}
 	}
 	if l.Port == 0 {
-		return o, nil
+		return o
 	}
 	o.Listen = &leaf.Listen{
-		Host: l.Host, Advertise: l.Advertise, NoAdvertise: l.NoAdvertise, AuthTimeout: l.AuthTimeout, Auth: clients,
+		Host: l.Host, Advertise: l.Advertise, NoAdvertise: l.NoAdvertise, AuthTimeout: l.AuthTimeout,
 		On: func() (net.Listener, error) {
 			return n.world.peersOn(net.JoinHostPort(l.Host, strconv.Itoa(max(l.Port, 0))))
 		},
 		TLS: leafTLS(l.TLS, func() *tls.Config { return n.certificates.Load().leafNodes }),
 	}
-	if len(l.Users) == 0 {
-		return o, nil
+	return o
+}
+
+// hasQuorum reports whether this server can reach a majority of the cluster's servers. It is true while the membership
+// is unknown.
+func (ln *leafNodes) hasQuorum() bool {
+	c := ln.n.cluster
+	if c == nil || c.Meta() == nil {
+		return true
 	}
-	a := auth.Options{Accounts: make(map[string]auth.Limits), TLSMap: l.TLS != nil && l.TLS.VerifyAndMap}
-	for _, account := range c.Accounts {
-		a.Accounts[account.Name] = limitsOf(account)
-	}
-	for _, u := range l.Users {
-		if u.NKey != "" {
-			a.NKeys = append(a.NKeys, auth.NKey{Public: u.NKey, Account: u.Account})
-		} else {
-			a.Users = append(a.Users, auth.User{Name: u.Name, Password: u.Password, Account: u.Account})
+	servers, peers := c.Meta().Servers(), c.PeerIDs()
+	reachable := 0
+	for _, s := range servers {
+		if s.ID == c.ServerID() || slices.Contains(peers, s.ID) {
+			reachable++
 		}
 	}
-	var err error
-	o.Listen.Auth, err = auth.New(a)
-	return o, err
+	return len(servers) == 0 || 2*reachable > len(servers)
+}
+
+// apiSharing returns the role of each account that default_js_domain maps to the empty domain.
+func apiSharing(c *config.Config) map[string]leaf.APISharing {
+	roles := make(map[string]leaf.APISharing)
+	for _, a := range c.Accounts {
+		switch domain, listed := c.LeafNodes.DefaultDomains[a.Name]; {
+		case !listed || domain != "":
+		case c.JetStream.Enabled && a.JetStream != nil:
+			roles[a.Name] = leaf.APIServe
+		default:
+			roles[a.Name] = leaf.APIForward
+		}
+	}
+	return roles
 }
 
 func leafTLS(t *config.TLS, now func() *tls.Config) *leaf.TLS {

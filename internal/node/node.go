@@ -251,9 +251,7 @@ func (n *node) makeFront() error {
 	if err := n.accounts.connect(c); err != nil {
 		return err
 	}
-	if n.leaf, err = newLeafNodes(n, c, o.Auth); err != nil {
-		return err
-	}
+	n.leaf = newLeafNodes(n, c)
 	n.banner(c)
 	return nil
 }

@@ -59,10 +59,11 @@ func authenticator(c *config.Config, op *auth.Operator, ask auth.Asker) (*auth.A
 	o := auth.Options{
 		Token: c.Auth.Token, Username: c.Auth.User, Password: c.Auth.Password,
 		NoAuthUser: c.NoAuthUser,
-		TLSMap:     c.TLS != nil && c.TLS.VerifyAndMap,
+		TLSMap:     mapsCertificates(c.TLS),
 		Accounts:   make(map[string]auth.Limits),
 		Operator:   op,
 		Ask:        ask,
+		Listeners:  listenerAuth(c),
 	}
 	delegate(&o, c)
 	for _, u := range c.AllUsers() {
@@ -83,6 +84,23 @@ func authenticator(c *config.Config, op *auth.Operator, ask auth.Asker) (*auth.A
 	}
 	return auth.New(o)
 }
+
+// listenerAuth returns how authentication on the WebSocket and leaf ports differs from the client port.
+func listenerAuth(c *config.Config) map[auth.Listener]auth.ListenerOptions {
+	w := &c.WebSocket
+	webSocket := auth.ListenerOptions{TLSMap: mapsCertificates(w.TLS)}
+	leaves := auth.ListenerOptions{TLSMap: mapsCertificates(c.LeafNodes.TLS)}
+	for _, u := range c.LeafNodes.Users {
+		if u.NKey != "" {
+			leaves.NKeys = append(leaves.NKeys, auth.NKey{Public: u.NKey, Account: u.Account})
+		} else {
+			leaves.Users = append(leaves.Users, auth.User{Name: u.Name, Password: u.Password, Account: u.Account})
+		}
+	}
+	return map[auth.Listener]auth.ListenerOptions{auth.WebSocketListener: webSocket, auth.LeafListener: leaves}
+}
+
+func mapsCertificates(t *config.TLS) bool { return t != nil && t.VerifyAndMap }
 
 // limitsOf are those of an account of the configuration.
 func limitsOf(a *config.Account) auth.Limits {

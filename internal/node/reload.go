@@ -37,10 +37,6 @@ func (n *node) reload() error {
 	if err != nil {
 		return err
 	}
-	leaves, err := n.leaf.options(next, o.Auth)
-	if err != nil {
-		return err
-	}
 	if err := n.accounts.connect(next); err != nil {
 		return err
 	}
@@ -54,7 +50,7 @@ func (n *node) reload() error {
 		n.cluster.SetTags(next.ServerTags)
 	}
 	unused = n.certificates.Swap(certs)
-	n.leaf.Reload(leaves)
+	n.leaf.Reload(n.leaf.options(next))
 	n.accounts.replaceOperator(op, certs)
 	n.log.Info(fmt.Sprintf("Reloaded server configuration (%s)", next.Digest))
 	return nil

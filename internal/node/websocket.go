@@ -58,7 +58,7 @@ func (n *node) startWebSocket() error {
 
 // openTo lets those in whose origin is allowed.
 func openTo(ctx context.Context, w *config.WebSocket, front *server.Server, log *slog.Logger) http.Handler {
-	up := upgrade(ctx, w, front, log)
+	up := upgrade(ctx, w, log, func(nc net.Conn) { front.Serve(nc, auth.WebSocket) })
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		if !allowedOrigin(w, r) {
 			http.Error(rw, "origin not allowed", http.StatusForbidden)
@@ -68,8 +68,8 @@ func openTo(ctx context.Context, w *config.WebSocket, front *server.Server, log 
 	})
 }
 
-// upgrade makes connections of requests and hands them to the front end. Whether they may come has been decided.
-func upgrade(ctx context.Context, w *config.WebSocket, front *server.Server, log *slog.Logger) http.Handler {
+// upgrade returns a handler that upgrades each request and passes the connection to serve. The caller checks the origin.
+func upgrade(ctx context.Context, w *config.WebSocket, log *slog.Logger, serve func(net.Conn)) http.Handler {
 	options := &websocket.AcceptOptions{
 		InsecureSkipVerify: true, // allowedOrigin has looked, by nats-server's rules.
 	}
@@ -82,14 +82,14 @@ func upgrade(ctx context.Context, w *config.WebSocket, front *server.Server, log
 		}
 		c, err := websocket.Accept(rw, r, options)
 		if err != nil {
-			log.Debug(fmt.Sprintf("websocket handshake failed: %v", err))
+			log.Debug("WebSocket handshake failed", "client", r.RemoteAddr, "error", err)
 			return
 		}
 		nc := websocket.NetConn(ctx, c, websocket.MessageBinary)
 		if r.TLS != nil {
 			nc = encrypted{nc, *r.TLS}
 		}
-		front.Serve(nc, auth.WebSocket)
+		serve(nc)
 	})
 }
 

@@ -17,17 +17,19 @@ import (
 
 // conn is one client connection.
 type conn struct {
-	srv    *Server
-	id     uint64
-	kind   string // A connection type of auth.
-	remote netip.AddrPort
-	sock   *socket
-	client *broker.Client
-	start  time.Time
-	nonce  string
+	srv      *Server
+	id       uint64
+	kind     string // A connection type of auth.
+	listener auth.Listener
+	remote   netip.AddrPort
+	sock     *socket
+	client   *broker.Client
+	start    time.Time
+	nonce    string
 
 	// Of the reader goroutine alone.
 	in      input
+	session *auth.Session
 	batch   broker.Batch
 	connect wire.ConnectOptions
 	opts    *Options // As of the present turn of the loop.
@@ -45,8 +47,9 @@ type conn struct {
 	mu struct {
 		sync.Mutex
 		identity  auth.Identity
-		connected bool // CONNECT was accepted.
-		async     bool // The first PONG was sent and the client understands INFO at any time.
+		traits    broker.Traits // from CONNECT
+		connected bool          // CONNECT was accepted.
+		async     bool          // The first PONG was sent and the client understands INFO at any time.
 		tls       *tlsInfo
 		reason    Reason
 		stop      time.Time // Set once closing.
@@ -54,6 +57,9 @@ type conn struct {
 
 	// ending is set once nothing more is read.
 	ending atomic.Bool
+
+	// evicted is set once the session is no longer valid.
+	evicted atomic.Bool
 
 	// leaving is set while the client goes to another server.
 	leaving atomic.Pointer[lateMessages]
@@ -126,6 +132,9 @@ func (c *conn) parse() (want int, ok bool) {
 	done := 0
 	var op wire.Op
 	for done < c.in.n {
+		if c.evicted.Load() {
+			return 0, false // Buffered operations must not outlive the session.
+		}
 		if !c.authed && c.in.buf[done]|0x20 != 'c' {
 			c.fail(errAuthorization, AuthenticationViolation)
 			return 0, false
@@ -298,6 +307,7 @@ func (c *conn) release() { c.released.Do(func() { close(c.drained) }) }
 // cleanup takes the connection out of the world, at the end of the reader goroutine.
 func (c *conn) cleanup() {
 	c.timers.stop()
+	c.session.Close()
 	if late := c.leaving.Load(); late != nil {
 		c.sock.nc.Close()
 		c.moved(late)

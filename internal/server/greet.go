@@ -25,7 +25,7 @@ var errPinned = errors.New("server: the client's certificate is not a pinned one
 // to be, and the client bound to its account if nobody needs to authenticate.
 func (c *conn) greet() bool {
 	o := c.opts
-	if o.Auth.NeedsNonce() {
+	if c.authenticator().NeedsNonce() {
 		c.nonce = newNonce()
 	}
 	t := c.security(o)
@@ -49,14 +49,10 @@ func (c *conn) greet() bool {
 			return false
 		}
 	}
-	if !o.Auth.Required() {
-		id, err := o.Auth.Authenticate(&auth.Request{Type: c.kind})
-		if err != nil {
-			c.fail(errAuthorization, AuthenticationViolation)
+	if !c.authenticator().Required() {
+		if !c.login(&auth.Request{}, broker.Traits{Echo: true}) {
 			return false
 		}
-		c.bind(c.srv.broker.Account(id.Account), id, broker.Traits{Echo: true})
-		c.authed = true
 		c.timers.startPings(o.PingInterval, c.pingDue) // Nothing else would end a connection that never speaks.
 	}
 	c.limitAuth()

@@ -25,7 +25,7 @@ func (c *conn) info(later bool) *wire.Info {
 		info.TLSRequired = !t.AllowPlain
 		info.TLSVerify = t.verify()
 	}
-	info.AuthRequired = o.Auth.Demanded()
+	info.AuthRequired = o.Auth.For(c.listener).Demanded()
 	if a := c.client.Account(); later && a != nil {
 		info.ConnectInfo = true
 		if own := c.ownPayload.Load(); own != 0 {

@@ -85,9 +85,7 @@ func (r Reason) limits() bool {
 var (
 	errAuthorization   = errors.New("Authorization Violation")
 	errAuthTimeout     = errors.New("Authentication Timeout")
-	errAuthExpired     = errors.New("User Authentication Expired")
 	errConnections     = errors.New("maximum connections exceeded")
-	errAccountConns    = errors.New("maximum account active connections exceeded")
 	errStale           = errors.New("Stale Connection")
 	errTLSRequired     = errors.New("Secure Connection - TLS Required")
 	errProtocolVersion = errors.New("invalid client protocol")

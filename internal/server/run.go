@@ -2,13 +2,8 @@ package server
 
 import (
 	"bytes"
-	"cmp"
-	"errors"
 	"math/rand/v2"
-	"time"
 
-	"github.com/cleatkv/cleat/internal/auth"
-	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/broker/msgtrace"
 	"github.com/cleatkv/cleat/internal/subject"
 	"github.com/cleatkv/cleat/internal/wire"
@@ -141,12 +136,8 @@ func (c *conn) connected(data []byte) bool {
 		return false
 	}
 	c.connect = o
-	judged := c.srv.judgements.Load()
 	if !c.authenticate() {
 		return false
-	}
-	if c.srv.judgements.Load() != judged { // The check of the others may not have seen this one.
-		c.renew(c.srv.options())
 	}
 	if o.Protocol < 0 || o.Protocol > 1 {
 		c.fail(errProtocolVersion, BadClientProtocolVersion)
@@ -164,71 +155,6 @@ func (c *conn) connected(data []byte) bool {
 	return true
 }
 
-// authenticate judges the credentials of CONNECT and binds the client to its account.
-func (c *conn) authenticate() bool {
-	o := &c.connect
-	a := c.opts.Auth
-	if !a.Required() && (o.Account != "" || o.NewAccount) {
-		c.fail(errAuthorization, AuthenticationViolation)
-		return false
-	}
-	r := &auth.Request{User: o.User, Pass: o.Pass, Token: o.Token, NKey: o.NKey, Sig: o.Sig, JWT: o.JWT,
-		Nonce: c.nonce, Remote: c.remote.Addr(), Type: c.kind,
-		Conn: c.id, Name: o.Name, Lang: o.Lang, Version: o.Version, Protocol: o.Protocol, Deadline: c.limitAuth()}
-	r.TLS = c.tlsState()
-	id, err := a.Authenticate(r)
-	o.Pass, o.Token, o.JWT = "", "", "" // Not needed any more, so not kept.
-	if err != nil {
-		c.notAdmitted(id.Account, err)
-		return false
-	}
-	if c.ending.Load() {
-		return false // A callout service took its time.
-	}
-	account := c.srv.broker.Account(id.Account)
-	if limit := id.Limits.Connections; limit != 0 && c.client.Account() != account && account.Clients() >= limit {
-		c.mu.Lock()
-		c.mu.identity = id
-		c.mu.Unlock()
-		c.fail(errAccountConns, MaxAccountConnectionsExceeded)
-		return false
-	}
-	c.bind(account, id, broker.Traits{Name: o.Name, Lang: o.Lang, Version: o.Version, Echo: o.Echo,
-		Headers: c.headers(), NoResponders: o.NoResponders && c.headers()})
-	c.authed = true
-	c.tell(true)
-	return true
-}
-
-// limitAuth starts the time that a client has to say who it is, and once more that of the decision. It returns until when.
-func (c *conn) limitAuth() time.Time {
-	at := time.Now().Add(c.opts.AuthTimeout)
-	if !c.authed {
-		c.timers.endAt(at, func() { c.fail(errAuthTimeout, AuthenticationTimeout) })
-	}
-	return at
-}
-
-// notAdmitted ends a connection that has not shown who it is.
-func (c *conn) notAdmitted(account string, err error) {
-	o := &c.connect
-	user := cmp.Or(o.NKey, o.User)
-	c.srv.log().Warn("Authentication failed", "client", c.String(), "user", user, "error", err)
-	if errors.Is(err, auth.ErrLate) {
-		c.fail(errAuthTimeout, AuthenticationTimeout) // Unlike a violation, it lets clients try again for ever.
-	} else {
-		c.fail(errAuthorization, AuthenticationViolation)
-	}
-	if c.srv.watchErr == nil {
-		return
-	}
-	c.srv.watchErr(account, err, func() ConnInfo {
-		info := c.describe(false)
-		info.Account, info.User, info.Name, info.Lang, info.Version = cmp.Or(account, auth.GlobalAccount), user, o.Name, o.Lang, o.Version
-		return info
-	})
-}
-
 // tell tells who watches that this connection has come or gone. Many an end was never a beginning.
 func (c *conn) tell(open bool) {
 	if c.srv.watch == nil || c.told == open {
@@ -236,27 +162,6 @@ func (c *conn) tell(open bool) {
 	}
 	c.told = open
 	c.srv.watch(c.client.Account().Name(), open, func() ConnInfo { return c.describe(false) })
-}
-
-// bind gives the client its account and rights, after CONNECT or when the configuration changed.
-func (c *conn) bind(account *broker.Account, id auth.Identity, traits broker.Traits) {
-	subs := id.Limits.Subscriptions
-	if limit := c.srv.options().SubscriptionsMax; limit > 0 && (subs == 0 || limit < subs) {
-		subs = limit
-	}
-	ended := c.client.Bind(account, broker.Identity{User: id.User, Permissions: id.Permissions, SubsMax: subs}, traits)
-	for _, s := range ended {
-		c.client.SendErr(nil, broker.DeniedSubscription(s.Subject(), s.Queue()).Error())
-		c.refused("Subscription Violation - Subject", s.Subject(), s.Queue())
-	}
-	c.ownPayload.Store(int64(id.Limits.Payload))
-	if subs != 0 && c.client.NumSubscriptions() > max(subs, 0) {
-		c.fail(broker.ErrTooManySubs, MaxSubscriptionsExceeded) // It had them before there was the limit.
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.mu.identity = id
-	c.timers.endAt(id.Expires, func() { c.fail(errAuthExpired, AuthenticationExpired) })
 }
 
 // pong answers a PING. After the first one that follows CONNECT, the client may be sent INFO at any

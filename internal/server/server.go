@@ -21,10 +21,11 @@ import (
 
 // Server is the client front end of one broker.
 type Server struct {
-	broker *broker.Broker
-	opts   atomic.Pointer[Options] // Replaced as a whole by Reload.
-	start  time.Time
-	lastID atomic.Uint64
+	broker   *broker.Broker
+	sessions *auth.Sessions
+	opts     atomic.Pointer[Options] // Replaced as a whole by Reload.
+	start    time.Time
+	lastID   atomic.Uint64
 
 	mu struct {
 		sync.Mutex
@@ -51,7 +52,6 @@ type Server struct {
 	slow, stale  atomic.Int64
 	gone         traffic // What connections that are gone have moved.
 	infoSequence atomic.Uint64
-	judgements   atomic.Uint64 // How often connections were judged again.
 }
 
 // ErrStopped tells that the server was shut down.
@@ -73,7 +73,7 @@ func New(o Options, b *broker.Broker) (*Server, error) {
 		}
 	}
 	def(&o.Name, o.ID)
-	s := &Server{broker: b, start: time.Now(), done: make(chan struct{})}
+	s := &Server{broker: b, sessions: auth.NewSessions(o.Auth), start: time.Now(), done: make(chan struct{})}
 	s.opts.Store(&o)
 	s.mu.conns = make(map[uint64]*conn)
 	s.mu.accounts = make(map[string]*AccountTotals)
@@ -107,6 +107,9 @@ func (s *Server) NextID() uint64 { return s.lastID.Add(1) }
 
 // AuthDemanded reports whether a client without credentials will be refused.
 func (s *Server) AuthDemanded() bool { return s.options().Auth.Demanded() }
+
+// Sessions returns the registry that authenticates this server's connections. Leaf connections use it too.
+func (s *Server) Sessions() *auth.Sessions { return s.sessions }
 
 // Broker is where the server's clients publish and subscribe.
 func (s *Server) Broker() *broker.Broker { return s.broker }
@@ -210,7 +213,19 @@ func (s *Server) accept(l net.Listener) {
 // connection type of auth: what speaks the protocol over something else than a socket may be
 // accepted elsewhere and handed in here.
 func (s *Server) Serve(nc net.Conn, kind string) {
+	listener := auth.ClientListener
+	if kind == auth.WebSocket {
+		listener = auth.WebSocketListener
+	}
+	s.serve(nc, kind, listener)
+}
+
+// ServeConsole is Serve for the console's WebSocket, which authenticates by the rules of the client port.
+func (s *Server) ServeConsole(nc net.Conn) { s.serve(nc, auth.WebSocket, auth.ClientListener) }
+
+func (s *Server) serve(nc net.Conn, kind string, listener auth.Listener) {
 	c := s.newConn(nc, kind)
+	c.listener = listener
 	s.mu.Lock()
 	if s.mu.stopped {
 		s.mu.Unlock()

@@ -172,8 +172,11 @@ func (s *Service) write(q *auth.Question, self jwt.ServerID, user string) (heade
 	c.ClientInformation = jwt.ClientInformation{
 		Host: q.Remote.String(), ID: q.Conn, User: q.User, Name: q.Name, Tags: q.Tags, NameTag: q.NameTag, Kind: "Client", Type: "nats",
 	}
-	if q.Type == auth.WebSocket {
+	switch q.Type {
+	case auth.WebSocket:
 		c.ClientInformation.Type = "websocket"
+	case auth.LeafNode:
+		c.ClientInformation.Kind, c.ClientInformation.Type = "Leafnode", ""
 	}
 	if q.Sig != "" {
 		c.ClientInformation.Nonce = q.Nonce

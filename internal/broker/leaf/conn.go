@@ -1,15 +1,16 @@
 package leaf
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"os"
+	"reflect"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,68 +20,149 @@ import (
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
-// conn is one leaf connection, of either end.
+// Error texts of the protocol. Other servers match on them.
+const (
+	errSameCluster = "remote leafnode has same cluster name"
+	errLoop        = "Loop detected"
+	errViolation   = "Authorization Violation"
+	errDuplicate   = "Duplicate Remote LeafNode Connection"
+	errWrongPort   = "attempted to connect to leaf node port"
+)
+
+// conn is one leaf connection, inbound or outbound.
 type conn struct {
 	svc    *Service
 	id     uint64
-	link   *link // what it was opened for; nil if the other end has connected
+	dialer *dialer // nil for an inbound connection
 	raw    net.Conn
-	sock   net.Conn // the same, or TLS above it
+	sock   net.Conn // raw, or TLS on top of it
 	client *broker.Client
-	start  time.Time
-	nonce  string
 
-	// Of the goroutine that reads.
-	buf  []byte
-	have int
-	out  broker.Batch
+	// ctx is canceled when the connection starts to close. No message is routed after that.
+	ctx    context.Context
+	cancel context.CancelFunc
 
-	// Set when the connection joins an account; they do not change.
-	beyond    *broker.Beyond
-	name      string // of the server at the other end
-	domain    string
-	peer      string // account at the other end
-	send, get filter
-	headers   bool
-	isolated  bool
-	shared    string
-	loop      string // see Service.loopSubject
-	cancel    func() // ends the following of interest here
+	// Owned by the reader goroutine.
+	buf          []byte
+	buffered     int
+	out          broker.Batch
+	session      *auth.Session
+	stopAnnounce func()
+	subsRefused  bool // the subscription limit has been reported
 
-	told  book
-	wants wants
+	// Set during the handshake and constant once established is true.
+	nonce         string
+	beyond        *broker.Beyond
+	remoteName    string
+	remoteDomain  string
+	remoteAccount string
+	peerKey       string // see auth.Request.PeerKey
+	perms         permissions
+	headers       bool
+	isolated      bool
+	loopSubject   string
+	entry         *entryElection // nil unless this server belongs to a cluster and the remote is its hub
+
+	established atomic.Bool
+	identity    atomic.Pointer[auth.Identity]
+	writing     atomic.Bool
+
+	announced  announcedInterest
+	remoteSubs remoteSubs
+	deferred   deferredQueue
+	pinger     pinger
 
 	inMsgs, inBytes atomic.Int64
-	alive           atomic.Bool // Something was read since the last PING.
-	late            atomic.Int64
 
 	mu struct {
 		sync.Mutex
-		identity auth.Identity
-		joined   bool
-		reason   string // why it ends; the first one stands
-		pinged   time.Time
-		pings    int // without an answer
-		rtt      time.Duration
-		timer    *time.Timer
-		version  string
+		closeReason string
 	}
 }
 
-func (s *Service) newConn(nc net.Conn, l *link) *conn {
+func (s *Service) newConn(nc net.Conn, d *dialer) *conn {
 	o := s.options()
-	c := &conn{svc: s, id: o.NextID(), link: l, raw: nc, sock: nc, start: time.Now()}
+	c := &conn{svc: s, id: o.NextID(), dialer: d, raw: nc, sock: nc}
+	c.ctx, c.cancel = context.WithCancel(s.ctx)
 	c.client = o.Broker.NewLeafClient(c.id, c, o.PendingMax)
+	c.pinger.conn = c
 	return c
 }
 
-func (c *conn) String() string { return fmt.Sprintf("%s - lid:%d", c.sock.RemoteAddr(), c.id) }
+func (c *conn) String() string { return fmt.Sprintf("%s - lid:%d", c.raw.RemoteAddr(), c.id) }
 
-// read returns the next operation.
-func (c *conn) read(op *wire.LeafOp, used int) (n int, err error) {
-	c.have = copy(c.buf, c.buf[used:c.have])
+func (c *conn) inbound() bool { return c.dialer == nil }
+
+func (c *conn) closing() bool { return c.ctx.Err() != nil }
+
+// log returns a logger with the fields of an established connection.
+func (c *conn) log() *slog.Logger {
+	return c.svc.log().With("leafnode", c.String(), "remote", c.remoteName, "account", c.client.Account().Name())
+}
+
+// establish binds the connection to its account.
+func (c *conn) establish() {
+	o, id := c.svc.options(), c.identity.Load()
+	a := c.svc.account(id.Account)
+	c.client.Bind(a, broker.Identity{User: id.User, Permissions: id.Permissions}, broker.Traits{Name: c.remoteName, Headers: c.headers})
+	a.HideReplies()
+	c.perms.setLocalSubjects(a == o.Broker.System(), o.APISharing[a.Name()])
+	c.loopSubject = c.svc.loopSubject(a.Name())
+	if c.beyond.Hub && o.Cluster != "" {
+		c.entry = newEntryElection(c)
+	}
+	c.established.Store(true)
+}
+
+// start announces the local interest and starts the connection's background work.
+func (c *conn) start(remoteHasJetStream bool) {
+	o := c.svc.options()
+	if c.entry != nil {
+		c.entry.start()
+	}
+	c.startAnnouncing()
+	c.pinger.start()
+	c.log().Info("Leafnode connection created", "domain", o.Domain, "remote_domain", c.remoteDomain)
+	if o.JetStream && remoteHasJetStream && o.Domain == c.remoteDomain && o.APISharing[c.client.Account().Name()] == APIPrivate {
+		c.log().Warn("Both ends of a leafnode connection have the same JetStream domain, so they are separate stores "+
+			"that cannot reach each other; give each its own jetstream.domain", "domain", o.Domain)
+	}
+}
+
+// Authorize implements auth.Conn. The remote learns its permissions only during the handshake, so it must reconnect
+// when they change.
+func (c *conn) Authorize(id auth.Identity) {
+	old := c.identity.Swap(&id)
+	switch limit := id.Limits.Subscriptions; {
+	case old == nil:
+	case !reflect.DeepEqual(old.Permissions.Rules(), id.Permissions.Rules()):
+		c.close("Permissions Changed")
+	case limit != 0 && c.remoteSubs.len() > max(limit, 0):
+		c.close("Maximum Subscriptions Exceeded")
+	}
+}
+
+// Evict implements auth.Conn.
+func (c *conn) Evict(reason error) { c.fail(reason.Error(), reason.Error()) }
+
+// payloadMax returns the lower of the server's and the identity's payload limit.
+func (c *conn) payloadMax() int {
+	limit := c.svc.options().PayloadMax
+	if id := c.identity.Load(); id != nil && id.Limits.Payload != 0 {
+		return min(limit, max(id.Limits.Payload, 0))
+	}
+	return limit
+}
+
+const (
+	bufferMin     = 32 << 10
+	idleBufferMax = 256 << 10
+)
+
+// readOp reads the next operation during the handshake. The caller must discard its n bytes afterwards.
+func (c *conn) readOp(op *wire.LeafOp) (n int, err error) {
 	for {
-		n, need, err := wire.NextLeaf(c.buf[:c.have], c.svc.options().PayloadMax, op)
+		n, need, err := wire.NextLeaf(c.buf[:c.buffered], c.payloadMax(), op)
 		if n > 0 || err != nil {
 			return n, err
 		}
@@ -90,191 +172,131 @@ func (c *conn) read(op *wire.LeafOp, used int) (n int, err error) {
 	}
 }
 
-const (
-	bufferMin = 32 << 10
-	bufferMax = 256 << 10 // What an idle connection holds on to.
-)
+// discard removes the first n bytes from the buffer.
+func (c *conn) discard(n int) { c.buffered = copy(c.buf, c.buf[n:c.buffered]) }
 
-// fill reads something more. The buffer grows as it fills, not by what is announced.
+// fill reads at least one byte. The buffer grows with the data received, so announcing a large message costs nothing.
 func (c *conn) fill(need int) error {
-	if c.have == len(c.buf) {
+	if c.buffered == len(c.buf) {
 		bigger := make([]byte, max(bufferMin, min(need, 4*len(c.buf)), len(c.buf)+1))
-		copy(bigger, c.buf[:c.have])
+		copy(bigger, c.buf[:c.buffered])
 		c.buf = bigger
 	}
-	n, err := c.sock.Read(c.buf[c.have:])
-	c.have += n
-	if n > 0 {
-		c.alive.Store(true)
-		return nil
+	n, err := c.sock.Read(c.buf[c.buffered:])
+	c.buffered += n
+	if n == 0 {
+		return err
 	}
-	return err
+	c.pinger.active.Store(true)
+	if c.writing.Load() && !c.closing() {
+		// The remote is alive, so a blocked write means a slow link. PendingMax still bounds the backlog.
+		_ = c.raw.SetWriteDeadline(time.Now().Add(c.svc.options().WriteDeadline))
+	}
+	return nil
 }
 
-// run reads operations until the connection ends. It has joined an account.
-func (c *conn) run() error {
+// readLoop handles operations until the established connection fails.
+func (c *conn) readLoop() error {
 	var op wire.LeafOp
-	for {
-		done := 0
-		for {
-			n, need, err := wire.NextLeaf(c.buf[done:c.have], c.svc.options().PayloadMax, &op)
-			if err != nil {
-				c.client.SendErr(nil, err.Error())
-				return err
-			}
-			if n == 0 {
-				c.out.Flush()
-				c.have = copy(c.buf, c.buf[done:c.have])
-				if c.have == 0 && len(c.buf) > bufferMax {
-					c.buf = make([]byte, bufferMin)
-				}
-				if err := c.fill(need); err != nil {
-					return err
-				}
-				done = 0
-				continue
-			}
-			if err := c.do(&op); err != nil {
+	for done := 0; ; {
+		n, need, err := wire.NextLeaf(c.buf[done:c.buffered], c.payloadMax(), &op)
+		if err != nil {
+			c.fail(err.Error(), err.Error())
+			return err
+		}
+		if n > 0 {
+			if err := c.handle(&op); err != nil {
 				return err
 			}
 			done += n
+			continue
+		}
+		c.out.Flush()
+		c.discard(done)
+		done = 0
+		if c.buffered > 0 {
+			c.pinger.keepAlive()
+		} else if len(c.buf) > idleBufferMax {
+			c.buf = make([]byte, bufferMin)
+		}
+		if err := c.fill(need); err != nil {
+			return err
 		}
 	}
 }
 
-// do does one operation.
-func (c *conn) do(op *wire.LeafOp) error {
+func (c *conn) handle(op *wire.LeafOp) error {
+	if c.closing() && op.Kind != wire.LeafErr {
+		return nil // Buffered input must not outlive the session or overtake a newer connection.
+	}
 	switch op.Kind {
 	case wire.LeafMsg:
-		c.message(op)
+		c.receive(op)
 	case wire.LeafSub:
-		return c.subscribe(op)
+		return c.subscribe(string(op.Subject), string(op.Queue))
 	case wire.LeafUnsub:
-		c.wants.drop(string(op.Subject), string(op.Queue))
+		c.remoteSubs.remove(interestKey{string(op.Subject), string(op.Queue)})
 	case wire.LeafPing:
 		c.client.Send(&c.out, wire.Pong)
 	case wire.LeafPong:
-		c.ponged()
+		c.pinger.pong()
 	case wire.LeafInfo:
-		c.informed(op.Data)
+		if !c.inbound() {
+			c.dialer.updateInfo(op.Data)
+		}
 	case wire.LeafErr:
-		return c.refused(string(op.Data))
+		if text := string(op.Data); !strings.Contains(text, broker.ErrTooManySubs.Error()) {
+			return c.remoteError(text)
+		}
+		c.log().Warn("The remote's subscription limit is reached; new subscriptions receive no messages from it")
 	}
 	return nil
 }
 
-// subscribe notes that the other end wants messages.
-func (c *conn) subscribe(op *wire.LeafOp) error {
-	subj, queue := string(op.Subject), string(op.Queue)
-	if subj == c.loop {
-		return c.looped()
+// remoteError records a fatal error that the remote sent.
+func (c *conn) remoteError(text string) error {
+	text = strings.Trim(text, "'")
+	if !c.inbound() {
+		c.dialer.backOff(retryDelayFor(text))
 	}
-	if !c.fixed().concerns(subj) || !exempt(subj) && !c.send.concerns(subj) {
-		c.svc.log().Debug("Leafnode is not permitted to subscribe to "+subj, "leafnode", c.String())
-		return nil
-	}
-	c.wants.add(subj, queue, func() *broker.Sub { return c.client.Account().SubscribeLeaf(subj, queue, c, c.beyond) })
-	return nil
+	err := fmt.Errorf("remote error: %s", text)
+	c.setCloseReason(err.Error())
+	return err
 }
 
-// message takes a message from the other end.
-func (c *conn) message(op *wire.LeafOp) {
-	c.inMsgs.Add(1)
-	c.inBytes.Add(int64(len(op.Header) + len(op.Data)))
-	m := broker.Arrival{To: string(op.Subject), Header: op.Header, Data: op.Data}
-	if !c.fixed().passes(m.To) || !exempt(m.To) && !c.get.passes(m.To) && !c.client.MayAnswer(m.To) {
-		c.svc.log().Debug("Leafnode is not permitted to publish to "+m.To, "leafnode", c.String())
-		return
-	}
-	m.Reply, m.Subject = wire.SplitDelivered(string(op.Reply))
-	m.Subject = cmp.Or(m.Subject, m.To)
-	for _, q := range op.Queues {
-		m.Queues = append(m.Queues, string(q))
-	}
-	if missed := c.client.Arrive(&c.out, c, c.beyond, c.shared, &m); missed != "" && m.Reply != "" {
-		c.later(missed, m)
-	}
+// sendNow sends a protocol line without waiting for a batch.
+func (c *conn) sendNow(line string) {
+	c.client.Send(nil, line)
+	c.client.Flush()
 }
 
-// later has a request that nobody took arrive again when somebody is there. The one who asks may know of a consumer from another server of
-// this cluster, and its news has not come here yet.
-func (c *conn) later(to string, m broker.Arrival) {
-	if c.late.Add(1) > lateMax {
-		c.late.Add(-1)
-		return
-	}
-	m.Header, m.Data = bytes.Clone(m.Header), bytes.Clone(m.Data)
-	c.svc.running.Go(func() {
-		defer c.late.Add(-1)
-		ctx, done := context.WithTimeout(c.svc.ctx, interestWait)
-		defer done()
-		there := func(has bool) {
-			if has {
-				done()
-			}
-		}
-		a := c.client.Account()
-		defer a.WatchInterest(to, "", there)()
-		there(a.Interest(to, ""))
-		if <-ctx.Done(); a.Interest(to, "") {
-			var out broker.Batch
-			c.client.Arrive(&out, c, c.beyond, c.shared, &m)
-			out.Flush()
-		}
-	})
-}
-
-const (
-	interestWait = 2 * time.Second // for news of interest from other servers of the cluster
-	lateMax      = 256             // requests that wait so
-)
-
-// fixed is what no configuration changes. See ownSubjects.
-func (c *conn) fixed() *filter {
-	if c.client.Account() == c.svc.options().Broker.System() {
-		return &systemSubjects
-	}
-	return &ownSubjects
-}
-
-// Passes implements broker.Gate.
-func (c *conn) Passes(_ *broker.Account, subj string) bool {
-	return c.fixed().passes(subj) && (exempt(subj) || c.send.passes(subj))
-}
-
-// Forward implements broker.Remote: the message goes to the other end.
-func (c *conn) Forward(a *broker.Account, to string, m *broker.Msg, _ bool, queues []string) {
-	subj, _ := broker.SplitAddress(to)
-	reply := a.HiddenReply(m.Reply)
-	if m.Subject != subj {
-		reply = wire.JoinDelivered(reply, m.Subject)
-	}
-	hdr := m.Header
-	if !c.headers {
-		hdr = nil
-	}
-	c.client.SendLeaf(m.Out, subj, reply, queues, hdr, m.Data)
-}
-
-// Offer, StartWriter, Abort and Flushed are what the broker's output asks of a connection.
-
-// Offer implements broker.Conn: a writer does it all.
+// Offer implements broker.Conn. It accepts nothing, because the writer goroutine does all writes.
 func (c *conn) Offer([]byte) (int, bool, error) { return 0, false, nil }
 
-// StartWriter implements broker.Conn. The reader goroutine is still counted when this one is added.
+// StartWriter implements broker.Conn. The reader goroutine is still running, so adding to the wait group is safe.
 func (c *conn) StartWriter() {
 	c.svc.running.Go(func() { c.client.Drain(c.write) })
 }
 
+// writeChunk is the amount that must be written within one write deadline, which is thus independent of message size.
+const writeChunk = 64 << 10
+
 func (c *conn) write(p []byte) error {
-	if len(p) == 0 {
-		return nil
+	c.writing.Store(true)
+	defer c.writing.Store(false)
+	for len(p) > 0 {
+		if err := c.sock.SetWriteDeadline(time.Now().Add(c.svc.options().WriteDeadline)); err != nil {
+			return err
+		}
+		n, err := c.sock.Write(p[:min(len(p), writeChunk)])
+		if err != nil {
+			return err
+		}
+		if p = p[n:]; len(p) > 0 && c.svc.ctx.Err() != nil {
+			return net.ErrClosed // Do not delay a shutdown for a slow link.
+		}
 	}
-	if err := c.sock.SetWriteDeadline(time.Now().Add(c.svc.options().WriteDeadline)); err != nil {
-		return err
-	}
-	_, err := c.sock.Write(p)
-	return err
+	return nil
 }
 
 // Abort implements broker.Conn.
@@ -283,12 +305,15 @@ func (c *conn) Abort(slow bool, err error) {
 	if slow || errors.Is(err, os.ErrDeadlineExceeded) {
 		reason = "Slow Consumer"
 	}
-	c.note(reason)
+	c.setCloseReason(reason)
 	c.raw.Close()
 }
 
-// Flushed implements broker.Conn: the last word was written. Closing now could take it back, so the other end is left to
-// close, for a while.
+// lingerTime is how long a closing connection waits for the remote to close its end.
+const lingerTime = 250 * time.Millisecond
+
+// Flushed implements broker.Conn. Closing a socket with unread input could discard the final error line, so the
+// connection is half-closed first.
 func (c *conn) Flushed() {
 	if half, ok := c.raw.(interface{ CloseWrite() error }); ok {
 		_ = half.CloseWrite()
@@ -296,148 +321,47 @@ func (c *conn) Flushed() {
 	_ = c.raw.SetReadDeadline(time.Now().Add(lingerTime))
 }
 
-const lingerTime = 250 * time.Millisecond
-
-func (c *conn) isJoined() bool {
+// setCloseReason marks the connection as closing and returns the first reason that was given.
+func (c *conn) setCloseReason(reason string) string {
+	c.cancel()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.joined
+	c.mu.closeReason = cmp.Or(c.mu.closeReason, reason)
+	return c.mu.closeReason
 }
 
-// note records why the connection ends; the first reason stands.
-func (c *conn) note(reason string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.mu.reason = cmp.Or(c.mu.reason, reason)
-}
-
-// end lets the output be written and closes then. It may be called from any goroutine.
-func (c *conn) end(reason string) {
-	c.note(reason)
+// close flushes the output and then closes the connection. Any goroutine may call it.
+func (c *conn) close(reason string) {
+	c.setCloseReason(reason)
 	c.client.Finish()
 }
 
-// fail ends the connection with a word to the other end.
-func (c *conn) fail(text, reason string) error {
+// fail sends an error line and closes the connection.
+func (c *conn) fail(text, reason string) {
 	c.client.SendErr(nil, text)
-	c.end(reason)
-	return errors.New(text)
+	c.close(reason)
 }
 
-// leave takes the connection out of the world, at the end of the reader goroutine.
-func (c *conn) leave(err error) {
+// cleanup releases the connection's resources. The reader goroutine calls it last.
+func (c *conn) cleanup(err error) {
 	reason := "Read Error"
 	if errors.Is(err, io.EOF) {
 		reason = "Client Closed"
 	}
-	c.note(reason)
-	c.mu.Lock()
-	if c.mu.timer != nil {
-		c.mu.timer.Stop()
+	reason = c.setCloseReason(reason)
+	c.out.Flush()
+	c.session.Close()
+	c.pinger.stop()
+	if c.stopAnnounce != nil {
+		c.stopAnnounce()
 	}
-	joined := c.mu.joined
-	reason = c.mu.reason
-	c.mu.Unlock()
-	if c.cancel != nil {
-		c.cancel()
-	}
-	c.wants.close()
+	c.remoteSubs.removeAll()
 	c.client.Close()
-	c.client.Finish() // Flushed or Abort follows, if there was none yet.
+	c.client.Finish() // Leads to Flushed or Abort, either of which ends the copy below.
 	_, _ = io.Copy(io.Discard, c.raw)
 	c.raw.Close()
-	c.svc.forget(c)
-	if joined {
-		c.svc.log().Info("Leafnode connection closed: "+reason, "leafnode", c.String(), "remote", c.name)
+	c.svc.remove(c)
+	if c.established.Load() {
+		c.log().Info("Leafnode connection closed", "reason", reason)
 	}
-}
-
-// ping asks the other end for a sign of life, and ends the connection if there was none.
-func (c *conn) ping() {
-	if !c.pinging() {
-		return
-	}
-	c.client.Send(nil, wire.Ping)
-	c.client.Flush()
-}
-
-func (c *conn) pinging() bool {
-	interval, most := c.pings()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.mu.reason != "" {
-		return false
-	}
-	if c.alive.Swap(false) {
-		c.mu.pings = 0
-	}
-	if c.mu.pings++; c.mu.pings > most {
-		c.mu.reason = "Stale Connection"
-		c.raw.Close()
-		return false
-	}
-	c.mu.pinged = time.Now()
-	c.mu.timer = time.AfterFunc(interval, c.ping)
-	return true
-}
-
-// pings is how often the other end is asked, and how often in vain. The end that would have to connect again finds out soon
-// that the way is gone: when it is back, nobody wants to wait for the system to notice.
-func (c *conn) pings() (interval time.Duration, most int) {
-	o := c.svc.options()
-	if c.link == nil {
-		return o.PingInterval, o.PingMax
-	}
-	return min(o.PingInterval, linkPing), linkPingMax
-}
-
-const (
-	linkPing    = 5 * time.Second
-	linkPingMax = 3
-)
-
-func (c *conn) ponged() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.mu.pings > 0 {
-		c.mu.rtt = max(time.Since(c.mu.pinged), 1)
-	}
-	c.mu.pings = 0
-}
-
-// secure puts TLS above the socket.
-func (c *conn) secure(t *TLS, as func(net.Conn, *tls.Config) *tls.Conn, config *tls.Config) error {
-	nc := c.sock
-	if c.have > 0 {
-		nc = &replay{Conn: nc, first: append([]byte(nil), c.buf[:c.have]...)}
-		c.have = 0
-	}
-	secure := as(nc, config)
-	timeout := tlsTimeoutDefault
-	if t != nil && t.Timeout > 0 {
-		timeout = t.Timeout
-	}
-	if err := nc.SetDeadline(time.Now().Add(timeout)); err != nil {
-		return err
-	}
-	if err := secure.Handshake(); err != nil {
-		return fmt.Errorf("TLS handshake: %w", err)
-	}
-	c.sock = secure
-	return nc.SetDeadline(time.Time{})
-}
-
-// replay is a connection from which some bytes were read too early.
-type replay struct {
-	net.Conn
-	first []byte
-}
-
-func (r *replay) Read(p []byte) (int, error) {
-	if len(r.first) > 0 {
-		n := copy(p, r.first)
-		r.first = r.first[n:]
-		return n, nil
-	}
-	return r.Conn.Read(p)
 }

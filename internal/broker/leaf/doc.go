@@ -1,15 +1,15 @@
-// Package leaf joins accounts of this server with accounts of servers that do not belong to its cluster: leaf nodes.
+// Package leaf implements leaf node connections, which join an account of this server with an account of a server
+// outside its cluster.
 //
-// One end connects, the other listens; one is the hub, the other a leaf of it, whichever side connected. Each tells the other
-// what its clients subscribe to and what it serves itself, and gets the messages for that. Requests to the JetStream of a
-// domain are such messages, too, so a client reaches the buckets of all domains through whichever server is near; what
-// has no domain in its name stays where it is.
+// One end is the hub and the other is the leaf, regardless of which one dialed. Each end announces its subscriptions
+// and receives the matching messages. Requests to a JetStream domain are ordinary messages, so a client reaches the
+// buckets of all domains through its local server. JetStream subjects without a domain stay local.
 //
-// It owns the listener, the connections to the servers in the configuration (which it opens again for as long as they are
-// wanted), what was announced over each connection, and the detection of loops. It promises that a message crosses a connection
-// once, and never goes back to the cluster that it came from. Which messages may go on to whom, and everything else within
-// the server, it leaves to the broker.
+// The package owns the listener, the connections to the configured remotes, the interest announced on each connection,
+// and loop detection. It guarantees that a message crosses a connection at most once, that it never returns to the
+// cluster it came from, and that one client's messages reach a stream in order (see entry.go and takeover.go).
+// Authentication belongs to auth.Sessions, and routing within the server belongs to the broker.
 //
-// A connection has one goroutine that reads. What is sent waits in the outbox of a broker.Client and is written by a goroutine
-// that ends when nothing is left.
+// Each connection has one reader goroutine. Output waits in the outbox of a broker.Client, and a writer goroutine runs
+// while the outbox is not empty.
 package leaf

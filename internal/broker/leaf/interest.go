@@ -1,6 +1,9 @@
 package leaf
 
 import (
+	"errors"
+	"fmt"
+	"slices"
 	"strings"
 	"sync"
 
@@ -8,116 +11,187 @@ import (
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
-// wants is what the other end wants, by subject and queue.
-type wants struct {
-	mu   sync.Mutex // Only the reader changes subs, so it may look without.
-	subs map[wanted]*broker.Sub
+type interestKey struct{ subject, queue string }
+
+// remoteSubs holds the subscriptions that represent the remote's interest. Only the reader goroutine changes it, so
+// that goroutine may read it without the lock.
+type remoteSubs struct {
+	mu   sync.Mutex
+	subs map[interestKey]*broker.Sub
 }
 
-func (w *wants) add(subj, queue string, subscribe func() *broker.Sub) {
-	key := wanted{subj, queue}
-	if w.subs[key] != nil {
-		return // Another weight.
+func (r *remoteSubs) add(key interestKey, s *broker.Sub) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.subs == nil {
+		r.subs = make(map[interestKey]*broker.Sub)
 	}
-	s := subscribe()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.subs == nil {
-		w.subs = make(map[wanted]*broker.Sub)
-	}
-	w.subs[key] = s
+	r.subs[key] = s
 }
 
-func (w *wants) drop(subj, queue string) {
-	key := wanted{subj, queue}
-	s := w.subs[key]
+func (r *remoteSubs) remove(key interestKey) {
+	s := r.subs[key]
 	if s == nil {
 		return
 	}
-	w.mu.Lock()
-	delete(w.subs, key)
-	w.mu.Unlock()
+	r.mu.Lock()
+	delete(r.subs, key)
+	r.mu.Unlock()
 	s.Close()
 }
 
-func (w *wants) close() {
-	for key := range w.subs { // order: all are closed
-		w.drop(key.subject, key.queue)
+func (r *remoteSubs) removeAll() {
+	for key := range r.subs { // order: all are removed
+		r.remove(key)
 	}
 }
 
-// book is what was announced to the other end: how many subscriptions here ask for the same.
-type book struct {
-	mu     sync.Mutex
-	counts map[wanted]int
-	begun  bool // The first interest was announced; what follows is sent at once.
+func (r *remoteSubs) len() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.subs)
 }
 
-type wanted struct{ subject, queue string }
+func (r *remoteSubs) subjects() (all []string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for key := range r.subs { // order: sorted below
+		all = append(all, key.subject)
+	}
+	slices.Sort(all)
+	return all
+}
 
-// follow begins to tell the other end what is wanted here.
-func (c *conn) follow() {
-	c.told.counts = make(map[wanted]int)
-	c.tell(wanted{subject: c.loop}, 1)
-	c.cancel = c.client.Account().Observe(func(i broker.Interest, on bool) {
-		queue, ok := c.concerns(&i)
-		if !ok {
-			return
+// subscribe registers interest of the remote.
+func (c *conn) subscribe(subj, queue string) error {
+	key := interestKey{subj, queue}
+	switch limit := c.identity.Load().Limits.Subscriptions; {
+	case subj == c.loopSubject:
+		return c.loopDetected()
+	case c.remoteSubs.subs[key] != nil: // Only the weight of a queue group has changed.
+	case !c.perms.maySubscribe(subj, queue):
+		c.log().Debug("Leafnode subscription denied", "subject", subj, "queue", queue)
+	case limit != 0 && c.remoteSubs.len() >= limit:
+		if !c.subsRefused {
+			c.subsRefused = true
+			c.log().Warn("Leafnode reached its subscription limit", "limit", max(limit, 0))
+			c.client.SendErr(&c.out, broker.ErrTooManySubs.Error())
 		}
-		by := 1
-		if !on {
-			by = -1
+	default:
+		if strings.HasPrefix(queue, broker.ClusterQueuePrefix) {
+			c.pinger.speedUp() // A dead entry would hide its successor.
 		}
-		c.tell(wanted{i.Subject, queue}, by)
+		c.remoteSubs.add(key, c.client.Account().SubscribeLeaf(subj, queue, c, c.beyond))
+	}
+	return nil
+}
+
+// loopDetected closes a connection on which this server's own interest came back.
+func (c *conn) loopDetected() error {
+	if !c.inbound() {
+		c.dialer.backOff(retryAfterLoop)
+	}
+	c.log().Error(errLoop + ": the remote is already reachable through another leafnode connection; remove one of the two")
+	c.fail(fmt.Sprintf("%s for leafnode account=%q. Delaying attempt to reconnect for %v",
+		errLoop, c.client.Account().Name(), retryAfterLoop), errLoop)
+	return errors.New(errLoop)
+}
+
+// announcedInterest counts the local subscriptions behind each announcement.
+type announcedInterest struct {
+	mu      sync.Mutex // held while sending, which keeps announcements in order
+	counts  map[interestKey]int
+	isEntry bool // the interest in the cluster's queue group is announced
+	live    bool // the initial interest has been sent, so each change is flushed
+}
+
+// startAnnouncing sends the current local interest to the remote, and every change from now on.
+func (c *conn) startAnnouncing() {
+	c.countInterest(interestKey{subject: c.loopSubject}, 1)
+	c.stopAnnounce = c.client.Account().Observe(func(i broker.Interest, on bool) {
+		queue, ok := c.announcedQueue(&i)
+		switch {
+		case ok && on:
+			c.countInterest(interestKey{i.Subject, queue}, 1)
+		case ok:
+			c.countInterest(interestKey{i.Subject, queue}, -1)
+		}
 	})
-	c.told.mu.Lock()
-	c.told.begun = true
-	c.told.mu.Unlock()
+	c.announced.mu.Lock()
+	c.announced.live = true
+	c.announced.mu.Unlock()
 	c.client.Flush()
 }
 
-// concerns reports whether the other end is to know of interest here, and in which queue group it is there.
-func (c *conn) concerns(i *broker.Interest) (queue string, ok bool) {
+// announcedQueue reports whether local interest is announced to the remote, and in which queue group.
+func (c *conn) announcedQueue(i *broker.Interest) (queue string, ok bool) {
 	switch {
-	case i.Via == broker.Remote(c):
-		return "", false
-	case i.Beyond != nil && i.Beyond.Cluster == c.beyond.Cluster:
-		return "", false // It is its own.
+	case i.Via == broker.Remote(c), i.Beyond != nil && i.Beyond.Cluster == c.beyond.Cluster:
+		return "", false // The interest came from the remote's cluster.
 	case strings.HasPrefix(i.Subject, loopPrefix):
 		return i.Queue, true
-	case c.isolated && i.Beyond != nil:
-		return "", false
-	case !c.fixed().concerns(i.Subject) || !exempt(i.Subject) && !c.get.concerns(i.Subject):
+	case c.isolated && i.Beyond != nil, !c.perms.mayAnnounce(i.Subject):
 		return "", false
 	case !c.beyond.Hub:
 		return i.Queue, true
 	}
-	// Every server of a cluster tells the hub of its own clients.
+	// Each server of an edge cluster announces only its own clients and leaves to the hub.
 	switch i.Whose {
 	case broker.OfPeer:
 		return "", false
 	case broker.OfLeaf:
 		return i.Queue, !i.Beyond.Hub
 	case broker.OfServer:
-		return c.shared, true
+		return c.clusterQueue(), true
 	}
 	return i.Queue, true
 }
 
-// tell counts interest and tells the other end if it is the first, or was the last.
-func (c *conn) tell(w wanted, by int) {
-	c.told.mu.Lock()
-	defer c.told.mu.Unlock()
-	was := c.told.counts[w]
-	c.told.counts[w] = was + by
+// clusterQueue returns the queue group for the subjects that this server's cluster serves, or "" if there is none.
+func (c *conn) clusterQueue() string {
+	if c.entry == nil {
+		return ""
+	}
+	return c.entry.queue
+}
+
+// countInterest updates a count and announces the first subscription and the removal of the last.
+func (c *conn) countInterest(key interestKey, delta int) {
+	a := &c.announced
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.counts == nil {
+		a.counts = make(map[interestKey]int)
+	}
+	old := a.counts[key]
+	a.counts[key] = old + delta
 	switch {
-	case was+by == 0:
-		delete(c.told.counts, w)
-	case was != 0:
+	case old+delta == 0:
+		delete(a.counts, key)
+	case old != 0:
 		return
 	}
-	c.client.Send(nil, string(wire.AppendLeafInterest(nil, w.subject, w.queue, by > 0)))
-	if c.told.begun {
+	if c.entry != nil && key.queue == c.entry.queue && !a.isEntry {
+		return
+	}
+	c.client.Send(nil, string(wire.AppendLeafInterest(nil, key.subject, key.queue, delta > 0)))
+	if a.live {
+		c.client.Flush()
+	}
+}
+
+// setEntry announces or withdraws the subjects that the cluster serves.
+func (c *conn) setEntry(on bool) {
+	a := &c.announced
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.isEntry = on
+	for key := range a.counts { // order: a set
+		if key.queue == c.entry.queue {
+			c.client.Send(nil, string(wire.AppendLeafInterest(nil, key.subject, key.queue, on)))
+		}
+	}
+	if a.live {
 		c.client.Flush()
 	}
 }

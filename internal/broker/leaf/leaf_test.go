@@ -17,7 +17,7 @@ import (
 	testport "github.com/cleatkv/cleat/test/port"
 )
 
-// end is one server with nothing but subjects and leaf connections.
+// end is a server that has only a broker and leaf connections.
 type end struct {
 	*Service
 	t    *testing.T
@@ -43,21 +43,31 @@ func (l *lines) has(text string) bool {
 	return strings.Contains(l.all.String(), text)
 }
 
-// open starts a server that listens, and connects to the others.
+func authenticator(t *testing.T, o auth.Options) *auth.Authenticator {
+	t.Helper()
+	a, err := auth.New(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return a
+}
+
+func sessions(t *testing.T, o auth.Options) *auth.Sessions {
+	t.Helper()
+	return auth.NewSessions(authenticator(t, o))
+}
+
+// open starts a server that listens for leaf nodes and dials the given hubs.
 func open(t *testing.T, name string, change func(*Options), to ...*end) *end {
 	t.Helper()
 	e := &end{t: t, name: name, log: new(lines)}
 	b := broker.New()
 	e.a = b.Account(broker.GlobalAccount)
-	anybody, err := auth.New(auth.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
 	var last atomic.Uint64
 	o := Options{
-		Broker: b, Logger: slog.New(slog.NewTextHandler(e.log, nil)), NextID: func() uint64 { return last.Add(1) },
+		Broker: b, Sessions: sessions(t, auth.Options{}), Logger: slog.New(slog.NewTextHandler(e.log, nil)), NextID: func() uint64 { return last.Add(1) },
 		ServerID: "ID" + name, ServerName: name, Reconnect: 20 * time.Millisecond,
-		Listen: &Listen{Host: "127.0.0.1", Auth: anybody, On: func() (net.Listener, error) { return net.Listen("tcp", "127.0.0.1:0") }},
+		Listen: &Listen{Host: "127.0.0.1", On: func() (net.Listener, error) { return net.Listen("tcp", "127.0.0.1:0") }},
 	}
 	for _, other := range to {
 		o.Remotes = append(o.Remotes, Remote{URLs: []*url.URL{other.url()}})
@@ -80,7 +90,7 @@ func open(t *testing.T, name string, change func(*Options), to ...*end) *end {
 
 func (e *end) url() *url.URL { return &url.URL{Scheme: "nats-leaf", Host: e.Addr().String()} }
 
-// inbox is a subscription as a client's, with what it got.
+// inbox is a subscription that records its messages. Other servers see it as a client's.
 type inbox struct {
 	sub *broker.Sub
 	mu  sync.Mutex
@@ -103,19 +113,19 @@ func (i *inbox) all() []string {
 	return slices.Clone(i.got)
 }
 
-// hears waits until a message to the subject would reach somebody.
-func (e *end) hears(subj string) {
+// awaitInterest waits until the subject has a subscriber.
+func (e *end) awaitInterest(subj string) {
 	e.t.Helper()
-	eventually(e.t, e.name+" hears of interest in "+subj, func() bool { return e.a.Interest(subj, "") })
+	eventually(e.t, e.name+" has interest in "+subj, func() bool { return e.a.Interest(subj, "") })
 }
 
-// hearsAll waits until e knows of all subscriptions that the other server has now. A new connection announces the existing ones in any
+// awaitAllInterest waits until e knows of all subscriptions that the other server has now. A new connection announces the existing ones in any
 // order and later ones in sequence: the first marker shows that it is up, the second that the announcement is complete.
-func (e *end) hearsAll(other *end) {
+func (e *end) awaitAllInterest(other *end) {
 	e.t.Helper()
 	for _, marker := range []string{"first.of." + other.name, "second.of." + other.name} {
 		other.subscribe(marker, "")
-		e.hears(marker)
+		e.awaitInterest(marker)
 	}
 }
 
@@ -123,12 +133,12 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for limit := time.Now().Add(10 * time.Second); !ok(); time.Sleep(2 * time.Millisecond) {
 		if time.Now().After(limit) {
-			t.Fatal("not in time: " + what)
+			t.Fatal("timed out waiting for: " + what)
 		}
 	}
 }
 
-// expect waits for these messages, and complains of others.
+// expect waits for exactly these messages.
 func (i *inbox) expect(t *testing.T, want ...string) {
 	t.Helper()
 	eventually(t, fmt.Sprint(want), func() bool { return len(i.all()) >= len(want) })
@@ -141,8 +151,8 @@ func TestMessagesBothWays(t *testing.T) {
 	hub := open(t, "hub", nil)
 	edge := open(t, "edge", nil, hub)
 	at, far := edge.subscribe("to.edge", ""), hub.subscribe("to.hub", "")
-	edge.hears("to.hub")
-	hub.hears("to.edge")
+	edge.awaitInterest("to.hub")
+	hub.awaitInterest("to.edge")
 	hub.a.Publish(nil, "to.edge", "answer.here", []byte("NATS/1.0\r\n\r\n"), []byte("hello"))
 	edge.a.Publish(nil, "to.hub", "", nil, []byte("hello, too"))
 	at.expect(t, "to.edge NATS/1.0\r\n\r\nhello answer.here")
@@ -152,12 +162,12 @@ func TestMessagesBothWays(t *testing.T) {
 	eventually(t, "no interest any more", func() bool { return !edge.a.Interest("to.hub", "") })
 }
 
-// A message goes to one member of a queue group, and those here come before those at the other end.
+// A message goes to one member of a queue group, and local members are preferred.
 func TestQueueGroups(t *testing.T) {
 	hub := open(t, "hub", nil)
 	edge := open(t, "edge", nil, hub)
 	far, other, tap := hub.subscribe("work", "q"), hub.subscribe("work", "q"), hub.subscribe("work", "")
-	edge.hearsAll(hub)
+	edge.awaitAllInterest(hub)
 	const n = 20
 	for i := range n {
 		edge.a.Publish(nil, "work", "", nil, []byte{byte('a' + i)})
@@ -175,32 +185,32 @@ func TestQueueGroups(t *testing.T) {
 	}
 }
 
-// What a consumer delivers bears the subject that it was stored with, at the other end, too.
+// A consumer delivery keeps its stored subject across the connection.
 func TestDeliveredSubject(t *testing.T) {
 	hub := open(t, "hub", nil)
 	edge := open(t, "edge", nil, hub)
 	i := edge.subscribe("_INBOX.w", "")
-	hub.hears("_INBOX.w")
+	hub.awaitInterest("_INBOX.w")
 	ack := "$JS.ACK.KV_b.c.1.5.5.1797723902919723856.0"
 	hub.a.Deliver(nil, "_INBOX.w", "", "$KV.b.k", ack, nil, []byte("v"))
 	i.expect(t, "$KV.b.k v "+ack)
 }
 
-// The API and the buckets without a domain are those of each end, whatever somebody subscribes to.
-func TestOwnSubjectsStay(t *testing.T) {
+// JetStream subjects without a domain stay local, even if the remote subscribes to them.
+func TestLocalSubjectsDoNotCross(t *testing.T) {
 	hub := open(t, "hub", nil)
 	edge := open(t, "edge", nil, hub)
 	all := hub.subscribe(">", "")
 	hub.subscribe("$KV.b.*", "")
-	edge.hears("x")
+	edge.awaitInterest("x")
 	for _, subj := range []string{"$KV.b.k", "$JS.API.INFO", "$OBJ.b.C.x", "$SYS.REQ.USER.INFO", "x"} {
 		edge.a.Publish(nil, subj, "", nil, nil)
 	}
 	all.expect(t, "x")
 }
 
-// Names that lead to other subjects are known at the other end, and mean there what they mean here.
-func TestNames(t *testing.T) {
+// Aliases are announced to the remote and resolved when a message arrives.
+func TestAliases(t *testing.T) {
 	hub := open(t, "hub", nil)
 	hub.a.Alias([]broker.Mapping{{Source: "$JS.hub.API.>", To: []broker.Destination{{Subject: "$JS.API.>", Weight: 100}}}})
 	edge := open(t, "edge", nil, hub)
@@ -211,9 +221,9 @@ func TestNames(t *testing.T) {
 		served.mu.Unlock()
 		m.Respond(nil, []byte("from the hub"))
 	})
-	edge.hears("$JS.hub.API.INFO")
+	edge.awaitInterest("$JS.hub.API.INFO")
 	answer := edge.subscribe("_INBOX.1", "")
-	hub.hears("_INBOX.1")
+	hub.awaitInterest("_INBOX.1")
 	edge.a.Publish(nil, "$JS.hub.API.INFO", "_INBOX.1", nil, nil)
 	answer.expect(t, "_INBOX.1 from the hub")
 	served.expect(t, "$JS.API.INFO")
@@ -222,15 +232,14 @@ func TestNames(t *testing.T) {
 	eventually(t, "the name is gone", func() bool { return !edge.a.Interest("$JS.hub.API.INFO", "") })
 }
 
-// Three servers in a row: the one in the middle passes on what the others want. A fourth connection that closes the circle is
-// found out, and the messages do not go round.
+// In a chain of three servers, the middle one propagates interest. A connection that closes a loop is detected.
 func TestLoop(t *testing.T) {
 	top := open(t, "top", nil)
 	middle := open(t, "middle", nil, top)
 	bottom := open(t, "bottom", nil, middle)
 	high, low := top.subscribe("news", ""), bottom.subscribe("news", "")
-	bottom.hearsAll(top)
-	top.hearsAll(bottom)
+	bottom.awaitAllInterest(top)
+	top.awaitAllInterest(bottom)
 	bottom.a.Publish(nil, "news", "", nil, []byte("1"))
 	high.expect(t, "news 1")
 	top.a.Publish(nil, "news", "", nil, []byte("2"))
@@ -243,8 +252,8 @@ func TestLoop(t *testing.T) {
 	eventually(t, "the loop is found", func() bool { return top.log.has(errLoop) || middle.log.has(errLoop) || bottom.log.has(errLoop) })
 }
 
-// The connection comes back by itself, with all that is wanted by then.
-func TestHubComesBack(t *testing.T) {
+// The leaf reconnects and announces its current interest.
+func TestReconnect(t *testing.T) {
 	at, err := testport.Address()
 	if err != nil {
 		t.Fatal(err)
@@ -253,24 +262,21 @@ func TestHubComesBack(t *testing.T) {
 	hub := open(t, "hub", listen)
 	edge := open(t, "edge", nil, hub)
 	edge.subscribe("a", "")
-	hub.hears("a")
+	hub.awaitInterest("a")
 	hub.Close()
-	eventually(t, "the edge notices", func() bool { return len(edge.connections("")) == 0 })
+	eventually(t, "the edge notices", func() bool { return len(edge.connections()) == 0 })
 	edge.subscribe("b", "")
 	again := open(t, "hub", listen)
-	again.hears("a")
-	again.hears("b")
+	again.awaitInterest("a")
+	again.awaitInterest("b")
 }
 
-// What a user of the hub may not do his server may not do either, and each end has lists of its own.
+// The permissions of the hub's user and the remote's deny lists both apply.
 func TestPermissions(t *testing.T) {
-	users, err := auth.New(auth.Options{Users: []auth.User{{Name: "u", Password: "p", Permissions: &auth.Rules{
+	users := sessions(t, auth.Options{Users: []auth.User{{Name: "u", Password: "p", Permissions: &auth.Rules{
 		Publish: auth.Subjects{Allow: []string{"up.>"}}, Subscribe: auth.Subjects{Deny: []string{"secret.>"}},
 	}}}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	hub := open(t, "hub", func(o *Options) { o.Listen.Auth = users })
+	hub := open(t, "hub", func(o *Options) { o.Sessions = users })
 	edge := open(t, "edge", func(o *Options) {
 		u := hub.url()
 		u.User = url.UserPassword("u", "p")
@@ -279,8 +285,8 @@ func TestPermissions(t *testing.T) {
 	atHub, atEdge := hub.subscribe("*", ""), edge.subscribe("*", "")
 	up := hub.subscribe("up.*", "")
 	secret := edge.subscribe("secret.*", "")
-	edge.hears("up.1")
-	hub.hearsAll(edge)
+	edge.awaitInterest("up.1")
+	hub.awaitAllInterest(edge)
 	for _, subj := range []string{"sideways", "up.private", "up.1"} {
 		edge.a.Publish(nil, subj, "", nil, nil)
 	}
@@ -300,18 +306,18 @@ func TestPermissions(t *testing.T) {
 	eventually(t, "a refusal", func() bool { return wrong.log.has(errViolation) })
 }
 
-// Who was configured away goes; who stays is not interrupted.
+// A reload closes removed remotes and does not interrupt the others.
 func TestReload(t *testing.T) {
 	one, two := open(t, "one", nil), open(t, "two", nil)
 	edge := open(t, "edge", nil, one)
 	edge.subscribe("a", "")
-	one.hears("a")
-	first := edge.connections("")[0]
+	one.awaitInterest("a")
+	first := edge.connections()[0]
 	o := *edge.options()
 	o.Remotes = append(slices.Clone(o.Remotes), Remote{URLs: []*url.URL{two.url()}})
 	edge.Reload(o)
-	two.hears("a")
-	if edge.connections("")[0] != first {
+	two.awaitInterest("a")
+	if edge.connections()[0] != first {
 		t.Error("the first connection was interrupted")
 	}
 	o.Remotes = o.Remotes[1:]
@@ -319,8 +325,7 @@ func TestReload(t *testing.T) {
 	eventually(t, "the first remote goes", func() bool { return !one.a.Interest("a", "") })
 }
 
-// The servers of a cluster at the edge each get from the hub what their clients want. What any of them could do, such as to
-// store a message, one does.
+// Each edge server receives the messages for its own clients, but only one stores a message or answers a request.
 func TestClusterAtTheEdge(t *testing.T) {
 	hub := open(t, "hub", nil)
 	var stored atomic.Int64
@@ -331,7 +336,7 @@ func TestClusterAtTheEdge(t *testing.T) {
 		edge.a.Subscribe("orders.*", "", func(*broker.Msg) { stored.Add(1) })
 		edge.a.Subscribe("$JS.API.INFO", "", func(*broker.Msg) { stored.Add(1) })
 		clients = append(clients, edge.subscribe("orders.*", ""))
-		hub.hearsAll(edge)
+		hub.awaitAllInterest(edge)
 	}
 	hub.a.Publish(nil, "orders.1", "", nil, nil)
 	hub.a.Publish(nil, "$JS.edge.API.INFO", "", nil, nil)
@@ -344,69 +349,66 @@ func TestClusterAtTheEdge(t *testing.T) {
 	}
 }
 
-// A request may come before the news that somebody serves it, if that is on another server of the cluster.
+// A request can arrive before this server learns of its subscriber on another server.
 func TestRequestBeforeInterest(t *testing.T) {
 	hub := open(t, "hub", nil)
 	edge := open(t, "edge", func(o *Options) { o.Cluster = "edge" }, hub)
 	edge.a.Alias([]broker.Mapping{{Source: "$JS.edge.API.>", To: []broker.Destination{{Subject: "$JS.API.>", Weight: 100}}}})
-	hub.hears("$JS.edge.API.NEXT")
+	hub.awaitInterest("$JS.edge.API.NEXT")
 	answer := hub.subscribe("_INBOX.1", "")
-	edge.hears("_INBOX.1")
+	edge.awaitInterest("_INBOX.1")
 	hub.a.Publish(nil, "$JS.edge.API.NEXT", "_INBOX.1", nil, []byte("x"))
-	eventually(t, "the request", func() bool { return edge.connections("")[0].inMsgs.Load() == 1 })
+	eventually(t, "the request", func() bool { return edge.connections()[0].inMsgs.Load() == 1 })
 	edge.a.SubscribeWide("$JS.API.NEXT", "", func(m *broker.Msg) { m.Respond(nil, m.Data) })
 	answer.expect(t, "_INBOX.1 x")
 }
 
-// A user who may not publish to a subject can not have another cluster do it, by naming it for the answer to a request.
-func TestAnswersForOneUser(t *testing.T) {
+// A user cannot reach a forbidden subject by naming it as the reply subject of a request to another cluster.
+func TestReplyRestrictedToUser(t *testing.T) {
 	hub := open(t, "hub", nil)
 	edge := open(t, "edge", nil, hub)
 	hub.a.SubscribeWide("ask", "", func(m *broker.Msg) { m.Respond(nil, []byte("answer")) })
-	edge.hears("ask")
-	other := edge.subscribe("orders.1", "") // No client, so not that user's.
-	hub.hearsAll(edge)
+	edge.awaitInterest("ask")
+	other := edge.subscribe("orders.1", "") // Not a connection of that user.
+	hub.awaitAllInterest(edge)
 	edge.a.Publish(nil, "ask", broker.Address("orders.1", broker.ReachUser("bob")), nil, nil)
 	edge.a.Publish(nil, "ask", "orders.1", nil, nil)
 	other.expect(t, "orders.1 answer")
 }
 
-// An account takes as many leaf nodes as its limit says, and one that comes back counts once.
-func TestLimit(t *testing.T) {
-	one, err := auth.New(auth.Options{Accounts: map[string]auth.Limits{auth.GlobalAccount: {LeafNodes: 1}}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	hub := open(t, "hub", func(o *Options) { o.Listen.Auth = one })
+// An account's limit on leaf nodes is enforced.
+func TestConnectionLimit(t *testing.T) {
+	one := sessions(t, auth.Options{Accounts: map[string]auth.Limits{auth.GlobalAccount: {LeafNodes: 1}}})
+	hub := open(t, "hub", func(o *Options) { o.Sessions = one })
 	first := open(t, "first", nil, hub)
 	first.subscribe("a", "")
-	hub.hears("a")
+	hub.awaitInterest("a")
 	second := open(t, "second", nil, hub)
-	eventually(t, "a refusal", func() bool { return second.log.has(errTooMany) })
+	eventually(t, "a refusal", func() bool { return second.log.has(auth.ErrTooManyConnections.Error()) })
 	namesake := open(t, "first", func(o *Options) { o.Cluster = "other" }, hub)
-	eventually(t, "a refusal of another server with that name", func() bool { return namesake.log.has(errTooMany) })
+	eventually(t, "a refusal of another server with that name", func() bool { return namesake.log.has(auth.ErrTooManyConnections.Error()) })
 }
 
-// A request that must not leave this server finds nobody, whatever they listen to at the other end.
-func TestNobodyTakesWhatStays(t *testing.T) {
+// A request that must stay local has no responder, even if the remote subscribes to everything.
+func TestLocalRequestHasNoResponder(t *testing.T) {
 	hub := open(t, "hub", nil)
 	edge := open(t, "edge", nil, hub)
 	hub.subscribe(">", "")
-	edge.hears("x")
+	edge.awaitInterest("x")
 	if n := edge.a.Publish(nil, "$JS.API.STREAM.INFO.none", "_INBOX.1", nil, nil); n != 0 {
 		t.Errorf("%d subscriptions took a request to the API of this server", n)
 	}
 }
 
-// When the server that it is connected to goes, a leaf is soon connected to another one of the hub's cluster.
-func TestNextServer(t *testing.T) {
+// When its hub server stops, a leaf connects to the next one without the reconnect delay.
+func TestHubFailover(t *testing.T) {
 	one, two := open(t, "one", nil), open(t, "two", nil)
 	edge := open(t, "edge", func(o *Options) {
 		o.Reconnect = time.Hour
 		o.Remotes = []Remote{{URLs: []*url.URL{one.url(), two.url()}, NoRandomize: true, DialTimeout: time.Minute, FirstInfo: time.Minute}}
 	})
 	edge.subscribe("a", "")
-	one.hears("a")
+	one.awaitInterest("a")
 	one.Close()
-	two.hears("a")
+	two.awaitInterest("a")
 }

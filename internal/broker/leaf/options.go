@@ -1,6 +1,7 @@
 package leaf
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"log/slog"
@@ -12,69 +13,122 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 )
 
-// Options are what leaf nodes need to know.
+// Options configure a Service.
 type Options struct {
-	Broker *broker.Broker
-	Logger *slog.Logger
-	NextID func() uint64 // numbers connections, together with those of clients
+	Broker   *broker.Broker
+	Sessions *auth.Sessions // shared with the client ports
+	Logger   *slog.Logger
+	NextID   func() uint64 // allocates connection IDs from the same sequence as for clients
 
 	ServerID, ServerName, Version, GitCommit string
 
-	Cluster   string // the name of this server's cluster; empty if it belongs to none
+	Cluster   string // name of this server's cluster; empty for a standalone server
 	Domain    string
 	JetStream bool
 	APILevel  int
 	NoHeaders bool
 
+	// HasQuorum reports whether this server can reach a majority of its cluster. nil means always.
+	HasQuorum func() bool
+
+	// APISharing lists the accounts whose JetStream subjects cross leaf connections without a domain.
+	APISharing map[string]APISharing
+
 	PayloadMax    int
-	PendingMax    int // bytes that may wait for one connection
+	PendingMax    int // limit of the unsent bytes per connection
 	WriteDeadline time.Duration
 	PingInterval  time.Duration
 	PingMax       int
 
-	Listen    *Listen // nil: no server can connect to this one
+	Listen    *Listen // nil: no inbound connections
 	Remotes   []Remote
-	Reconnect time.Duration // how long to wait before the next attempt
-	Isolate   bool          // leaves are not told of each other
+	Reconnect time.Duration // delay between rounds of connection attempts
+	Isolate   bool          // do not propagate interest between leaves
 
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 }
 
-// Listen is how other servers connect.
+// APISharing is an account's role when default_js_domain maps it to the empty domain.
+type APISharing uint8
+
+// The roles. An account with its own JetStream never sends requests, so two stores cannot answer the same one.
+const (
+	APIPrivate APISharing = iota // the default: requests do not cross
+	APIServe                     // the account has JetStream here and accepts requests
+	APIForward                   // the account has no JetStream here and forwards requests
+)
+
+// Listen configures the listener for inbound connections.
 type Listen struct {
 	On          func() (net.Listener, error)
 	Host        string // as configured
-	Advertise   string // host:port to tell others in place of the listener's own
+	Advertise   string // host:port to advertise instead of the listener's address
 	NoAdvertise bool
 	TLS         *TLS
 	AuthTimeout time.Duration
-	Auth        *auth.Authenticator
 }
 
-// TLS is how connections are encrypted.
+// TLS configures encryption.
 type TLS struct {
-	Config         func() *tls.Config // as of now
+	Config         func() *tls.Config // returns the current certificates
 	Timeout        time.Duration      // for the handshake
-	HandshakeFirst bool               // before the first INFO
-	Fallback       time.Duration      // if not 0: INFO is sent after all to one who has sent nothing for so long
+	HandshakeFirst bool               // the handshake precedes the first INFO
+	Fallback       time.Duration      // if not zero, send INFO first to a peer that stays silent this long
 }
 
-// Remote is a server, or a cluster of some, to connect to.
+// Remote is a server or cluster to connect to.
 type Remote struct {
 	URLs           []*url.URL
-	Account        string // of this server
-	Credentials    string // file with a JWT and the key for it
+	Account        string // local account
+	Credentials    string // path of a file with a user JWT and its seed
 	NKey           string // seed
-	TLS            *TLS   // nil: as the other end wants it
-	Hub            bool   // This server is the hub, and the other end the leaf.
+	TLS            *TLS   // nil: use TLS only if the remote or the URL requires it
+	Hub            bool   // this server is the hub although it dials
 	DenyImports    []string
 	DenyExports    []string
 	NoRandomize    bool
-	KeepURLs       bool // Addresses that the other end tells of are not used.
-	Isolate        bool // The other end is not told of other leaves, as long as this server is the hub,
-	AskIsolate     bool // nor this one by the other end.
+	KeepURLs       bool // ignore the addresses that the remote advertises
+	Isolate        bool // do not send the interest of other leaves to the remote
+	AskIsolate     bool // ask the remote to do the same
 	FirstInfo      time.Duration
 	DialTimeout    time.Duration
 	Disabled       bool
-	TLSFingerprint string // changes when the TLS configuration does
+	TLSFingerprint string // changes whenever the TLS configuration changes
 }
+
+// Defaults for options that are zero.
+const (
+	reconnectDefault    = time.Second
+	firstInfoDefault    = time.Second
+	dialTimeoutDefault  = time.Second
+	authTimeoutDefault  = 2 * time.Second
+	tlsTimeoutDefault   = 2 * time.Second
+	pingIntervalDefault = 2 * time.Minute
+)
+
+func (o Options) withDefaults() *Options {
+	o.Logger = cmp.Or(o.Logger, slog.Default())
+	o.Reconnect = cmp.Or(o.Reconnect, reconnectDefault)
+	o.PingInterval = cmp.Or(o.PingInterval, pingIntervalDefault)
+	o.PingMax = cmp.Or(o.PingMax, 2)
+	o.PayloadMax = cmp.Or(o.PayloadMax, 1<<20)
+	o.PendingMax = cmp.Or(o.PendingMax, 64<<20)
+	o.WriteDeadline = cmp.Or(o.WriteDeadline, 10*time.Second)
+	if o.Listen != nil {
+		l := *o.Listen
+		l.AuthTimeout = cmp.Or(l.AuthTimeout, authTimeoutDefault)
+		o.Listen = &l
+	}
+	if o.HasQuorum == nil {
+		o.HasQuorum = func() bool { return true }
+	}
+	if o.Dial == nil {
+		o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+			return new(net.Dialer).DialContext(ctx, "tcp", address)
+		}
+	}
+	return &o
+}
+
+// origin returns the name under which the other end records messages and interest from this server.
+func (o *Options) origin() string { return cmp.Or(o.Cluster, o.ServerName) }

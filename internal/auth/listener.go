@@ -1,0 +1,83 @@
+package auth
+
+import (
+	"fmt"
+	"time"
+)
+
+// Listener identifies the port on which a connection arrived.
+type Listener uint8
+
+// The listeners of a server. The console has no entry because it uses the client port's rules, so that it can never
+// admit a connection with weaker credentials.
+const (
+	ClientListener Listener = iota
+	WebSocketListener
+	LeafListener
+)
+
+// ListenerOptions override the server's authentication options on one port.
+type ListenerOptions struct {
+	TLSMap bool // The client certificate selects the user. Each port has its own setting.
+
+	// If any of these four is set, together they replace the server's.
+	Token, Username, Password, NoAuthUser string
+
+	// If either list is not empty, the port admits these users only.
+	Users []User
+	NKeys []NKey
+
+	Timeout time.Duration // to authenticate; zero means the caller's default
+}
+
+// newListeners builds the authenticator of each port that has its own options.
+func (a *Authenticator) newListeners() error {
+	a.listeners = make(map[Listener]*Authenticator)
+	for listener, l := range a.opts.Listeners { // order: independent entries
+		o := a.opts
+		switch {
+		case len(l.Users)+len(l.NKeys) > 0:
+			o = Options{Users: l.Users, NKeys: l.NKeys, Accounts: o.Accounts, Now: o.Now}
+		case l.Token != "" || l.Username != "" || l.NoAuthUser != "":
+			o.Token, o.Username, o.Password, o.NoAuthUser = l.Token, l.Username, l.Password, l.NoAuthUser
+		}
+		mappedElsewhere := o.TLSMap && !l.TLSMap
+		o.TLSMap, o.Listeners = l.TLSMap, nil
+		own, err := New(o)
+		if err != nil {
+			return err
+		}
+		own.certUsers, own.timeout = mappedElsewhere, l.Timeout
+		a.listeners[listener] = own
+	}
+	return nil
+}
+
+// For returns the authenticator of a port.
+func (a *Authenticator) For(l Listener) *Authenticator {
+	if own := a.listeners[l]; own != nil {
+		return own
+	}
+	return a
+}
+
+// Timeout returns how long a connection may take to authenticate, or zero if the port has no setting of its own.
+func (a *Authenticator) Timeout() time.Duration { return a.timeout }
+
+// localAccount returns the identity of a connection that this server opens on behalf of one of its accounts. The
+// identity has no user and is valid for as long as the account is.
+func (a *Authenticator) localAccount(name string) (Identity, error) {
+	id := Identity{Account: name, Limits: a.opts.Accounts[name], proof: proof{kind: byAccount, name: name}}
+	if a.opts.Operator != nil {
+		account := a.opts.Operator.claims(name, a.opts.Now())
+		if account == nil {
+			return Identity{}, fmt.Errorf("%w: account %s is unknown, expired or not trusted", ErrAccountExpired, name)
+		}
+		id.Limits = Limits{Subscriptions: bound(account.Limits.Subs), Payload: bound(account.Limits.Payload)}
+		if account.Expires != 0 {
+			id.Expires = time.Unix(account.Expires, 0)
+		}
+	}
+	id.Limits.LeafNodes = 0 // The limit counts inbound connections.
+	return id, nil
+}

@@ -1,0 +1,123 @@
+package leaf
+
+import (
+	"bytes"
+	"context"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/broker"
+)
+
+// A request to a domain can arrive before this server knows the stream or consumer, if another server of the cluster
+// has just created it. Such a message is deferred briefly instead of being dropped. Later messages to the same bucket
+// or subject wait behind it, so that deferring never reorders them.
+
+const (
+	deferTimeout = 2 * time.Second
+	deferredMax  = 256 // messages per connection; more are dropped
+)
+
+// deferredQueue holds a connection's deferred messages.
+type deferredQueue struct {
+	mu    sync.Mutex
+	lanes map[string][]deferredMsg // by orderKey; the first message stays in its lane while it is being routed
+	count int
+}
+
+type deferredMsg struct {
+	broker.Arrival
+	deadline time.Time
+}
+
+// orderKey returns a key that is equal for messages that must stay in order.
+func orderKey(subj string) string {
+	for _, prefix := range [...]string{"$KV.", "$OBJ."} {
+		if rest, ok := strings.CutPrefix(subj, prefix); ok {
+			bucket, _, _ := strings.Cut(rest, ".")
+			return subj[:len(prefix)+len(bucket)]
+		}
+	}
+	return subj
+}
+
+// routeOrDefer routes a message with a mapped subject, or defers it if it has no subscriber yet.
+func (c *conn) routeOrDefer(m *broker.Arrival) {
+	key := orderKey(m.Resolved)
+	if c.deferred.push(key, m, false) {
+		return
+	}
+	// Members of a transaction have no reply subject, but their commit needs them.
+	expected := m.Reply != "" || key != m.Resolved
+	if !c.route(&c.out, m) && expected && c.deferred.push(key, m, true) {
+		c.svc.running.Go(func() { c.drainLane(key) })
+	}
+}
+
+// push appends a copy of m to its lane, which is created if create is set. It reports whether the lane exists.
+func (q *deferredQueue) push(key string, m *broker.Arrival, create bool) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	lane, exists := q.lanes[key]
+	if !exists && !create || q.count >= deferredMax {
+		return exists
+	}
+	if q.lanes == nil {
+		q.lanes = make(map[string][]deferredMsg)
+	}
+	d := deferredMsg{*m, time.Now().Add(deferTimeout)}
+	d.Header, d.Data = bytes.Clone(m.Header), bytes.Clone(m.Data)
+	q.lanes[key] = append(lane, d)
+	q.count++
+	return true
+}
+
+func (q *deferredQueue) first(key string) deferredMsg {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.lanes[key][0]
+}
+
+// pop removes the first message of a lane and reports whether more follow.
+func (q *deferredQueue) pop(key string) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.count--
+	lane := q.lanes[key]
+	if len(lane) == 1 {
+		delete(q.lanes, key)
+		return false
+	}
+	lane[0] = deferredMsg{}
+	q.lanes[key] = lane[1:]
+	return true
+}
+
+// drainLane routes the messages of a lane in order, each as soon as it has a subscriber.
+func (c *conn) drainLane(key string) {
+	var out broker.Batch
+	for more := true; more; more = c.deferred.pop(key) {
+		m := c.deferred.first(key)
+		if c.awaitInterest(m.Resolved, m.deadline) {
+			c.route(&out, &m.Arrival)
+			out.Flush()
+		}
+	}
+}
+
+// awaitInterest reports whether the subject got a subscriber before the deadline, with the connection still open.
+func (c *conn) awaitInterest(subj string, deadline time.Time) bool {
+	ctx, done := context.WithDeadline(c.ctx, deadline)
+	defer done()
+	a := c.client.Account()
+	defer a.WatchInterest(subj, "", func(has bool) {
+		if has {
+			done()
+		}
+	})()
+	if !a.Interest(subj, "") {
+		<-ctx.Done()
+	}
+	return !c.closing() && a.Interest(subj, "")
+}

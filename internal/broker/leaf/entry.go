@@ -1,0 +1,208 @@
+package leaf
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/broker"
+)
+
+// Every server of an edge cluster has its own connection to the hub, and each could store a message or answer an API
+// request. If the hub spread one client's writes over several connections, they would overtake each other. The edge
+// servers therefore elect one connection per account and hub, the entry. Only the entry announces the subjects that
+// the cluster serves. See docs/adr/0027-order-across-leaf-connections.md.
+//
+// The election's state is a set of subscriptions in the system account. The cluster already replicates those, and
+// removes them when their server becomes unreachable:
+//
+//	$NRG.LEAF.ENTRY.<key>.candidate.<id>     the connection is up and its server has a quorum
+//	$NRG.LEAF.ENTRY.<key>.claim.<time>-<id>  the connection is the entry, or is draining
+//
+// If there is no claim, the lowest candidate makes one. If there are several, all but the oldest are withdrawn.
+
+const (
+	electionTick = time.Second
+
+	// vacancyDelay lets the last writes of a crashed entry reach their leaders before a successor starts.
+	vacancyDelay = 100 * time.Millisecond
+
+	// minorityDelay is how long a server without a quorum waits before it claims. If a majority exists, it claims first
+	// and the hub prefers its older interest. Otherwise the hub can still reach the streams that work without a quorum.
+	minorityDelay = 10 * time.Second
+
+	// entryLease is shorter than the time after which peers drop a silent server. A process that was paused for longer
+	// may have a successor, so it must discard its buffered input.
+	entryLease = 4 * time.Second
+)
+
+// entryElection runs the election for one connection.
+type entryElection struct {
+	conn    *conn
+	queue   string // the queue group in which the entry announces the cluster's subjects
+	prefix  string
+	id      string
+	started time.Time
+	changed chan struct{}
+
+	// leaseEnd is the time since started until which the connection is the entry, or zero if it is not.
+	leaseEnd atomic.Int64
+
+	// Owned by the election goroutine.
+	candidacy  *broker.Sub
+	claim      *broker.Sub
+	claimID    string
+	quorumLost time.Time // zero while the server has a quorum
+
+	mu         sync.Mutex
+	candidates map[string]bool
+	claims     map[string]bool
+	vacated    time.Time // when a claim last disappeared
+}
+
+func newEntryElection(c *conn) *entryElection {
+	o := c.svc.options()
+	return &entryElection{
+		conn: c, queue: broker.ClusterQueuePrefix + o.Cluster,
+		prefix:  internalPrefix + "ENTRY." + subjectToken(c.client.Account().Name(), c.beyond.Cluster, c.remoteAccount) + ".",
+		id:      fmt.Sprintf("%s-%d", o.ServerID, c.id),
+		started: time.Now(), changed: make(chan struct{}, 1),
+		candidates: make(map[string]bool), claims: make(map[string]bool),
+	}
+}
+
+// start takes part in the election until the connection closes. The first step is synchronous, so an unopposed
+// connection announces the cluster's subjects together with the rest of its interest.
+func (e *entryElection) start() {
+	c := e.conn
+	stopObserving := e.system().Observe(e.observe)
+	timer := time.NewTimer(e.step())
+	c.svc.running.Go(func() {
+		defer stopObserving()
+		defer timer.Stop()
+		for {
+			select {
+			case <-c.ctx.Done():
+				e.setCandidate(false)
+				e.resign()
+				return
+			case <-e.changed:
+			case <-timer.C:
+			}
+			timer.Reset(e.step())
+		}
+	})
+}
+
+func (e *entryElection) system() *broker.Account { return e.conn.svc.options().Broker.System() }
+
+// observe tracks the election's subscriptions. The broker calls it under a lock.
+func (e *entryElection) observe(i broker.Interest, on bool) {
+	rest, ok := strings.CutPrefix(i.Subject, e.prefix)
+	if !ok {
+		return
+	}
+	kind, id, _ := strings.Cut(rest, ".")
+	e.mu.Lock()
+	switch {
+	case kind == "candidate" && on:
+		e.candidates[id] = true
+	case kind == "candidate":
+		delete(e.candidates, id)
+	case kind == "claim" && on:
+		e.claims[id] = true
+	case kind == "claim":
+		delete(e.claims, id)
+		e.vacated = time.Now()
+	}
+	e.mu.Unlock()
+	select {
+	case e.changed <- struct{}{}:
+	default:
+	}
+}
+
+// step claims, renews or resigns the role, and returns the time until the next step.
+func (e *entryElection) step() time.Duration {
+	if e.claim != nil && !e.active() {
+		return electionTick // The lease has expired and the connection is closing.
+	}
+	switch quorum := e.conn.svc.options().HasQuorum(); {
+	case quorum:
+		e.quorumLost = time.Time{}
+	case e.quorumLost.IsZero():
+		e.quorumLost = time.Now()
+		e.resign()
+	}
+	e.setCandidate(e.quorumLost.IsZero() || time.Since(e.quorumLost) >= minorityDelay)
+
+	e.mu.Lock()
+	firstCandidate, oldestClaim := lowest(e.candidates), lowest(e.claims)
+	wait := vacancyDelay - time.Since(e.vacated)
+	e.mu.Unlock()
+	switch {
+	case e.claim != nil && oldestClaim != e.claimID:
+		e.resign()
+	case e.claim != nil:
+		e.renewLease()
+	case oldestClaim != "" || firstCandidate != e.id:
+	case wait > 0:
+		return wait
+	default:
+		// All servers compare the same strings, so clock skew affects only who wins.
+		e.claimID = fmt.Sprintf("%016x-%s", time.Now().UnixNano(), e.id)
+		e.claim = e.subscribe("claim." + e.claimID)
+		e.renewLease()
+		e.conn.setEntry(true)
+	}
+	return electionTick
+}
+
+func (e *entryElection) subscribe(suffix string) *broker.Sub {
+	return e.system().SubscribeWide(e.prefix+suffix, "", func(*broker.Msg) {})
+}
+
+func (e *entryElection) setCandidate(on bool) {
+	switch {
+	case on && e.candidacy == nil:
+		e.candidacy = e.subscribe("candidate." + e.id)
+	case !on && e.candidacy != nil:
+		e.candidacy.Close()
+		e.candidacy = nil
+	}
+}
+
+func (e *entryElection) renewLease() { e.leaseEnd.Store(int64(time.Since(e.started) + entryLease)) }
+
+// resign stops serving immediately, and withdraws the claim once the accepted writes have drained.
+func (e *entryElection) resign() {
+	if e.claim == nil {
+		return
+	}
+	e.leaseEnd.Store(0)
+	e.conn.setEntry(false)
+	time.AfterFunc(drainTime, e.claim.Close)
+	e.claim = nil
+}
+
+// active reports whether the connection is the entry. It closes a connection whose lease has expired.
+func (e *entryElection) active() bool {
+	end := time.Duration(e.leaseEnd.Load())
+	if end != 0 && time.Since(e.started) >= end {
+		e.conn.close("Server Stalled")
+		return false
+	}
+	return end != 0
+}
+
+// lowest returns the lowest member of a set, or "" if it is empty.
+func lowest(set map[string]bool) (first string) {
+	for id := range set { // order: the minimum does not depend on it
+		if first == "" || id < first {
+			first = id
+		}
+	}
+	return first
+}

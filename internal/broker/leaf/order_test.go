@@ -1,0 +1,137 @@
+package leaf
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"sync/atomic"
+	"testing"
+
+	"github.com/cleatkv/cleat/internal/broker"
+)
+
+// edgeCluster starts servers that share one broker, which stands in for the replication of interest in a cluster.
+func edgeCluster(t *testing.T, hub *end, change func(i int, o *Options)) (servers []*end, a *broker.Account) {
+	b := broker.New()
+	for i := range 3 {
+		servers = append(servers, open(t, fmt.Sprint("e", i), func(o *Options) {
+			o.Broker, o.Cluster = b, "edge"
+			if change != nil {
+				change(i, o)
+			}
+		}, hub))
+		eventually(t, "the edge connects", func() bool { return len(servers[i].established()) == 1 })
+	}
+	return servers, b.Account(broker.GlobalAccount)
+}
+
+// entries returns the indexes of the servers whose connection is the entry.
+func entries(servers []*end) (all []int) {
+	for i, s := range servers {
+		for _, c := range s.established() {
+			if c.entry.active() {
+				all = append(all, i)
+			}
+		}
+	}
+	return all
+}
+
+func publishNumbers(a *broker.Account, subj string, from, to int) (want []string) {
+	for n := from; n < to; n++ {
+		a.Publish(nil, subj, "", nil, []byte(strconv.Itoa(n)))
+		want = append(want, fmt.Sprint(subj, " ", n))
+	}
+	return want
+}
+
+// store subscribes as a stream does.
+func store(a *broker.Account, subj string) *inbox {
+	i := new(inbox)
+	i.sub = a.Subscribe(subj, "", func(m *broker.Msg) {
+		i.mu.Lock()
+		defer i.mu.Unlock()
+		i.got = append(i.got, fmt.Sprintf("%s %s", m.Subject, m.Data))
+	})
+	return i
+}
+
+// One connection carries all writes to an edge cluster, and another one takes over when it closes.
+func TestEntryFailover(t *testing.T) {
+	hub := open(t, "hub", nil)
+	servers, edge := edgeCluster(t, hub, nil)
+	stored := store(edge, "orders")
+	hub.awaitInterest("orders")
+	if got := entries(servers); !slices.Equal(got, []int{0}) {
+		t.Fatalf("entries: %v", got)
+	}
+	want := publishNumbers(hub.a, "orders", 0, 500)
+	stored.expect(t, want...)
+
+	servers[0].Close()
+	eventually(t, "a new entry", func() bool { return len(entries(servers)) == 1 && len(hub.established()) == 2 })
+	hub.awaitInterest("orders")
+	stored.expect(t, append(want, publishNumbers(hub.a, "orders", 500, 1000)...)...)
+}
+
+func TestEntryResignsWithoutQuorum(t *testing.T) {
+	hub := open(t, "hub", nil)
+	var isolated atomic.Bool
+	servers, _ := edgeCluster(t, hub, func(i int, o *Options) { o.HasQuorum = func() bool { return i != 0 || !isolated.Load() } })
+	eventually(t, "the first server is the entry", func() bool { return slices.Equal(entries(servers), []int{0}) })
+	isolated.Store(true)
+	eventually(t, "a server of the majority is the entry", func() bool { return slices.Equal(entries(servers), []int{1}) })
+}
+
+// Edge servers of earlier releases all announce the cluster's subjects. The hub must still use only one of them.
+func TestHubKeepsToOneMember(t *testing.T) {
+	hub := open(t, "hub", nil)
+	var members []*rawLeaf
+	for i := range 3 {
+		l := dialRaw(t, hub, fmt.Sprintf(`,"cluster":"edge","name":"e%d"`, i))
+		l.send("LS+ orders cleat:edge 1")
+		l.sync()
+		members = append(members, l)
+	}
+	publishNumbers(hub.a, "orders", 0, 50)
+	for i, want := range []int{50, 0, 0} {
+		if got := len(members[i].sync()); got != want {
+			t.Errorf("member %d got %d messages, want %d", i, got, want)
+		}
+	}
+}
+
+// A leaf that reconnects to another server of the hub ends its old connection before the new one is read.
+func TestTakeover(t *testing.T) {
+	b := broker.New()
+	inCluster := func(o *Options) { o.Broker, o.Cluster = b, "hub" }
+	one, two := open(t, "one", inCluster), open(t, "two", inCluster)
+	stored := store(b.Account(broker.GlobalAccount), "orders")
+	const process = `,"name":"edge","server_id":"E","remote_account":"$G"`
+	old := dialRaw(t, one, process)
+	next := dialRaw(t, two, process)
+	next.send("LMSG orders 3\r\nnew")
+	next.sync()
+	_, _ = fmt.Fprint(old.nc, "LMSG orders 3\r\nold\r\n") // The hub may have closed the socket already.
+	eventually(t, "the old connection is closed", func() bool { return len(one.connections()) == 0 })
+	stored.expect(t, "orders new")
+}
+
+// Writes that wait for a bucket to appear are not overtaken by later ones.
+func TestDeferredWritesStayInOrder(t *testing.T) {
+	hub := open(t, "hub", nil)
+	hub.a.Alias([]broker.Mapping{{Source: "$JS.hub.API.$KV.>", To: []broker.Destination{{Subject: "$KV.>", Weight: 100}}}})
+	l := dialRaw(t, hub, "")
+	var want []string
+	put := func(from, to int) {
+		for n := from; n < to; n++ {
+			l.send("LMSG $JS.hub.API.$KV.b.k%d inbox 1\r\nv", n)
+			want = append(want, fmt.Sprintf("$KV.b.k%d v", n))
+		}
+	}
+	put(0, 100)
+	l.sync()
+	stored := store(hub.a, "$KV.b.>")
+	put(100, 200)
+	stored.expect(t, want...)
+}

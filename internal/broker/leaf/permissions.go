@@ -1,0 +1,204 @@
+package leaf
+
+import (
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/subject"
+	"github.com/cleatkv/cleat/internal/wire"
+)
+
+// loopPrefix starts the subjects for loop detection. They carry interest only, never messages.
+const loopPrefix = "$LDS."
+
+// Subjects that do not cross a connection, whatever the permissions are. JetStream subjects without a domain belong to
+// the client's own cluster. Servers answer $SYS requests about themselves, and callout requests contain passwords.
+var (
+	localSubjects       = filter{deny: []string{"$JS.API.>", kv.AllBuckets, "$OBJ.>", "$SYS.>"}}
+	sharedAPISubjects   = filter{deny: []string{"$SYS.>"}}
+	systemLocalSubjects = filter{deny: []string{"$JS.API.>", kv.AllBuckets, "$OBJ.>", "$JSC.>", "$NRG.>", auth.CalloutSubject}}
+)
+
+// permissions decide which messages and subscriptions cross a connection.
+//
+// Operators do not list the reply subjects that servers generate (see broker.IsServerReply), so those cross without a
+// permission. That exemption covers only the replies to the remote's own requests and to deliveries it has received.
+type permissions struct {
+	send, receive           filter
+	localSend, localReceive *filter           // see localSubjects
+	user                    *auth.Permissions // of an inbound connection's user; nil if unrestricted or outbound
+
+	mu   sync.Mutex
+	acks map[string]struct{} // the consumers that have delivered to the remote, by ackKey
+}
+
+func (p *permissions) setLocalSubjects(system bool, sharing APISharing) {
+	switch {
+	case system:
+		p.localSend, p.localReceive = &systemLocalSubjects, &systemLocalSubjects
+	case sharing == APIForward:
+		p.localSend, p.localReceive = &sharedAPISubjects, &sharedAPISubjects
+	case sharing == APIServe:
+		p.localSend, p.localReceive = &localSubjects, &sharedAPISubjects
+	default:
+		p.localSend, p.localReceive = &localSubjects, &localSubjects
+	}
+}
+
+// maySubscribe reports whether the remote's subscription could match a message that may be sent to it.
+func (p *permissions) maySubscribe(pattern, queue string) bool {
+	if !p.localSend.overlaps(pattern) {
+		return false
+	}
+	if queue != "" && p.user.CanSubscribe(pattern, "") && !p.user.CanSubscribe(pattern, queue) &&
+		!strings.HasPrefix(queue, broker.ClusterQueuePrefix) {
+		return false // A rule names this queue group.
+	}
+	return strings.HasPrefix(pattern, loopPrefix) || broker.IsServerReply(pattern) || p.send.overlaps(pattern)
+}
+
+// mayAnnounce reports whether a local subscription could match a message that the remote may publish.
+func (p *permissions) mayAnnounce(pattern string) bool {
+	return p.localReceive.overlaps(pattern) && (broker.IsServerReply(pattern) || p.receive.overlaps(pattern))
+}
+
+// maySend reports whether a message may be sent to the remote.
+func (p *permissions) maySend(m broker.Crossing) bool {
+	switch {
+	case !p.localSend.allows(m.Subject):
+		return false
+	case !broker.IsServerReply(m.Subject):
+		return p.send.allows(m.Subject)
+	case strings.HasPrefix(m.Subject, broker.AckPrefix):
+		return m.RemoteReply || p.send.allows(m.Subject)
+	}
+	// A service reply may be meant for another account, so a wildcard subscription never receives one.
+	return m.RemoteReply && (p.user == nil || m.ForUser || p.send.allows(m.Subject))
+}
+
+// needsPrivateReply reports whether the answer to a request from the remote must be addressed to its user, because the
+// user has no permission for the reply subject. Subscribing to that subject would not prove that it is the user's own.
+func (p *permissions) needsPrivateReply(reply string) bool {
+	return p.user != nil && broker.IsServerReply(reply) && !strings.HasPrefix(reply, broker.AckPrefix) && !p.send.allows(reply)
+}
+
+// mayPublish reports whether the remote may publish to subj, which the account's mappings resolve to resolved.
+func (p *permissions) mayPublish(c *broker.Client, subj, resolved string) bool {
+	switch {
+	case !p.localReceive.allows(subj):
+		return false
+	case p.user == nil:
+		return broker.IsServerReply(subj) || p.receive.allows(subj)
+	case resolved != subj && p.user.DeniesPublish(resolved):
+		return false // A domain prefix or a mapping must not bypass a deny rule.
+	case p.user.CanPublish(subj):
+		return true
+	case strings.HasPrefix(subj, broker.AckPrefix):
+		return p.mayAck(subj)
+	case broker.IsServerReply(subj):
+		return c.Account().AwaitsReply(subj)
+	}
+	return c.MayAnswer(subj)
+}
+
+// ackGrantsMax bounds the consumers remembered per connection. If one is forgotten, its message is redelivered.
+const ackGrantsMax = 16 << 10
+
+// grantAck lets a restricted remote acknowledge the messages of a consumer that delivers to it. Without this check, it
+// could acknowledge or pull the messages of any consumer.
+func (p *permissions) grantAck(reply string) {
+	if p.user == nil || !strings.HasPrefix(reply, broker.AckPrefix) {
+		return
+	}
+	key := ackKey(reply)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if _, known := p.acks[key]; known {
+		return
+	}
+	if p.acks == nil {
+		p.acks = make(map[string]struct{})
+	}
+	for old := range p.acks { // order: any entry may be evicted
+		if len(p.acks) < ackGrantsMax {
+			break
+		}
+		delete(p.acks, old)
+	}
+	p.acks[strings.Clone(key)] = struct{}{}
+}
+
+func (p *permissions) mayAck(subj string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	_, granted := p.acks[ackKey(subj)]
+	return granted
+}
+
+// ackKey returns the part of an ack subject that names the consumer. It removes the five counters at the end.
+func ackKey(subj string) string {
+	for range 5 {
+		subj = subj[:max(strings.LastIndexByte(subj, '.'), 0)]
+	}
+	return subj
+}
+
+// filter selects the subjects that may cross in one direction.
+type filter struct {
+	allow []string // nil allows all
+	deny  []string
+}
+
+func filterFromWire(s *wire.LeafSubjects) filter {
+	if s == nil {
+		return filter{}
+	}
+	return filter{allow: s.Allow, deny: s.Deny}
+}
+
+// toWire returns the filter for INFO, or nil if it allows everything.
+func (f filter) toWire() *wire.LeafSubjects {
+	if f.allow == nil && f.deny == nil {
+		return nil
+	}
+	return &wire.LeafSubjects{Allow: f.allow, Deny: f.deny}
+}
+
+// withDeny returns a copy of the filter that also denies the given subjects.
+func (f filter) withDeny(deny []string) filter {
+	f.deny = slices.Concat(f.deny, deny)
+	return f
+}
+
+func (f filter) allows(subj string) bool {
+	match := func(pattern string) bool { return subject.Match(pattern, subj) }
+	return (f.allow == nil || slices.ContainsFunc(f.allow, match)) && !slices.ContainsFunc(f.deny, match)
+}
+
+// overlaps reports whether the filter allows any subject that matches the pattern.
+func (f filter) overlaps(pattern string) bool {
+	return (f.allow == nil || slices.ContainsFunc(f.allow, func(s string) bool { return subject.Overlap(s, pattern) })) &&
+		!slices.ContainsFunc(f.deny, func(s string) bool { return subject.Subset(pattern, s) })
+}
+
+// userFilters converts a user's permissions to filters.
+func userFilters(p *auth.Permissions) (publish, subscribe filter) {
+	r := p.Rules()
+	if r == nil {
+		return publish, subscribe
+	}
+	publish = filter{allow: r.Publish.Allow, deny: r.Publish.Deny}
+	if r.Responses != nil && publish.allow == nil {
+		publish.allow = []string{}
+	}
+	return publish, filter{allow: withoutQueueRules(r.Subscribe.Allow), deny: withoutQueueRules(r.Subscribe.Deny)}
+}
+
+// withoutQueueRules removes the entries of the form "subject queue".
+func withoutQueueRules(list []string) []string {
+	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return strings.Contains(s, " ") })
+}

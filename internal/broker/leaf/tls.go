@@ -1,0 +1,65 @@
+package leaf
+
+import (
+	"bytes"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"net/url"
+	"time"
+)
+
+// startTLS runs the TLS handshake. role is tls.Server or tls.Client, and t may be nil.
+func (c *conn) startTLS(t *TLS, role func(net.Conn, *tls.Config) *tls.Conn, config *tls.Config) error {
+	nc := c.sock
+	if c.buffered > 0 {
+		nc = &prefixedConn{Conn: nc, prefix: bytes.Clone(c.buf[:c.buffered])}
+		c.buffered = 0
+	}
+	timeout := tlsTimeoutDefault
+	if t != nil && t.Timeout > 0 {
+		timeout = t.Timeout
+	}
+	if err := nc.SetDeadline(time.Now().Add(timeout)); err != nil {
+		return err
+	}
+	secure := role(nc, config)
+	if err := secure.Handshake(); err != nil {
+		return fmt.Errorf("TLS handshake: %w", err)
+	}
+	c.sock = secure
+	return nc.SetDeadline(time.Time{})
+}
+
+// tlsConfig returns the client configuration for u. A discovered IP address is verified against a configured host name.
+func (r *Remote) tlsConfig(u *url.URL) *tls.Config {
+	c := new(tls.Config)
+	if r.TLS != nil {
+		c = r.TLS.Config().Clone()
+	}
+	c.ServerName = u.Hostname()
+	if net.ParseIP(c.ServerName) != nil {
+		for _, configured := range r.URLs {
+			if net.ParseIP(configured.Hostname()) == nil {
+				c.ServerName = configured.Hostname()
+				break
+			}
+		}
+	}
+	return c
+}
+
+// prefixedConn returns bytes that were already read before it reads from the connection.
+type prefixedConn struct {
+	net.Conn
+	prefix []byte
+}
+
+func (c *prefixedConn) Read(p []byte) (int, error) {
+	if len(c.prefix) > 0 {
+		n := copy(p, c.prefix)
+		c.prefix = c.prefix[n:]
+		return n, nil
+	}
+	return c.Conn.Read(p)
+}

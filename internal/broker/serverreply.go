@@ -1,0 +1,80 @@
+package broker
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// Prefixes of the reply subjects that servers generate, besides answerPrefix. Clients may not use them as replies.
+const (
+	AckPrefix     = "$JS.ACK."
+	gatewayPrefix = "_GR_." // from nats-server super-clusters
+)
+
+// serverReplyPrefix returns the reserved prefix of a subject, or "".
+func serverReplyPrefix(subj string) string {
+	for _, prefix := range [...]string{answerPrefix, AckPrefix, gatewayPrefix} {
+		if strings.HasPrefix(subj, prefix) {
+			return prefix
+		}
+	}
+	return ""
+}
+
+// IsServerReply reports whether a subject or pattern is a service reply or a JetStream ack subject.
+func IsServerReply(subj string) bool { return serverReplyPrefix(subj) != "" }
+
+// collectsReplies reports whether the subscription has the form that a server uses for its own replies: a reserved
+// prefix, then a literal token.
+func (s *Sub) collectsReplies() bool {
+	prefix := serverReplyPrefix(s.subject)
+	rest := s.subject[len(prefix):]
+	return prefix == gatewayPrefix || prefix != "" && rest != ">" && !strings.HasPrefix(rest, "*")
+}
+
+// AwaitsReply reports whether some server has subscribed to a reply subject as one of its own.
+func (a *Account) AwaitsReply(subj string) bool {
+	var r subject.Result[*Sub]
+	a.subs.Match(subj, &r)
+	return anySub(r.Plain, func(s *Sub) bool { return s.client == nil && s.collectsReplies() })
+}
+
+// ServedByLeaf reports whether a message on the subject would cross a leaf connection of this server.
+func (a *Account) ServedByLeaf(subj string) bool {
+	var r subject.Result[*Sub]
+	a.subs.Match(subj, &r)
+	for _, g := range r.Groups {
+		r.Plain = append(r.Plain, g.Members)
+	}
+	return anySub(r.Plain, func(s *Sub) bool { return s.direct && s.remote.(Gate).Passes(Crossing{Subject: subj}) })
+}
+
+func anySub(lists [][]*Sub, match func(*Sub) bool) bool {
+	return slices.ContainsFunc(lists, func(list []*Sub) bool { return slices.ContainsFunc(list, match) })
+}
+
+// Crossing describes a message that is about to cross a leaf connection.
+type Crossing struct {
+	Subject string
+
+	// RemoteReply is set for a server reply that the remote has subscribed to specifically, and that no server of this
+	// cluster is waiting for.
+	RemoteReply bool
+
+	// ForUser is set if the message is addressed to the remote's user only.
+	ForUser bool
+}
+
+// crossing describes the delivery to s, a subscription of a leaf connection.
+func (d *delivery) crossing(s *Sub) Crossing {
+	c := Crossing{Subject: d.to}
+	if IsServerReply(d.to) {
+		c.ForUser = d.msg.reach == ReachUser(s.beyond.User)
+		c.RemoteReply = s.collectsReplies() && !anySub(d.plain, func(other *Sub) bool {
+			return (other.wide || other.leads()) && other.collectsReplies()
+		})
+	}
+	return c
+}
