@@ -63,6 +63,9 @@ type Options struct {
 	Limits   Limits
 	Defaults Defaults
 
+	// ChangeLogBytes bounds the memory of the change logs that serve watchers; 0: the default.
+	ChangeLogBytes int64
+
 	WallClock func() int64 // in Unix nanoseconds; nil: the machine's
 }
 
@@ -75,8 +78,8 @@ type Limits struct {
 	MaxConsumers    int // of a stream, on each server, where neither it nor its account has a limit; 0: consumersDefault; below 0: none
 }
 
-// consumersDefault is the bound of nats-server, too. Each consumer costs memory, and anybody who may read can make some.
-const consumersDefault = 1000
+// consumersDefault leaves room for a fleet of watchers. There is a bound because every reader can create consumers.
+const consumersDefault = 100_000
 
 // Service is the front. It implements cluster.Hooks, so it is made before the cluster is opened;
 // requests are served from Start on.
@@ -157,7 +160,8 @@ func New(o Options) *Service {
 	s.advisories = &advisory.Publisher{Broker: o.Broker, Log: s.log}
 	s.delivery = delivery.New(delivery.Options{
 		Logger: s.log, Advisories: s.advisories, Domain: o.Domain, Consumers: o.Limits.MaxConsumers, WallClock: o.WallClock,
-		CheckLevel: s.checkLevel, Understands: func(format int) bool { return s.cluster.Understands(format) },
+		ChangeLogBytes: o.ChangeLogBytes,
+		CheckLevel:     s.checkLevel, Understands: func(format int) bool { return s.cluster.Understands(format) },
 	})
 	s.announce.svc = s
 	s.quotas = newQuotas(s)

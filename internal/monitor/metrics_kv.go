@@ -15,11 +15,22 @@ var (
 		[]string{"server_id", "op", "result"}, nil)
 	opSeconds = prometheus.NewDesc("kv_op_seconds", "Time of an operation on a key, from the request to its answer",
 		[]string{"server_id", "op"}, nil)
+
+	skipsTotal = prometheus.NewDesc("kv_watcher_skips_total", "Times that a watcher was outside the change window and may have missed changes",
+		[]string{"server_id"}, nil)
+	bucketSkipsTotal = prometheus.NewDesc("kv_bucket_watcher_skips_total", "Skips of the bucket's watchers on this server", bucketLabels, nil)
+	changeLogBytes   = prometheus.NewDesc("kv_change_log_bytes", "Memory used by the change logs of all buckets", []string{"server_id"}, nil)
+	changeLogLimit   = prometheus.NewDesc("kv_change_log_limit_bytes", "Memory that the change logs may use", []string{"server_id"}, nil)
 )
 
-func (operations) Describe(ch chan<- *prometheus.Desc) { ch <- opsTotal; ch <- opSeconds }
+func (operations) Describe(ch chan<- *prometheus.Desc) {
+	for _, d := range []*prometheus.Desc{opsTotal, opSeconds, skipsTotal, bucketSkipsTotal, changeLogBytes, changeLogLimit} {
+		ch <- d
+	}
+}
 
 func (o operations) Collect(ch chan<- prometheus.Metric) {
+	o.collectWatches(ch)
 	if o.m.src.Operations == nil {
 		return
 	}
@@ -29,6 +40,19 @@ func (o operations) Collect(ch chan<- prometheus.Metric) {
 			ch <- prometheus.MustNewConstMetric(opsTotal, prometheus.CounterValue, float64(n), id, op.Name, result)
 		}
 		ch <- prometheus.MustNewConstHistogram(opSeconds, op.Count(), op.Seconds, op.Within, id, op.Name)
+	}
+}
+
+func (o operations) collectWatches(ch chan<- prometheus.Metric) {
+	if o.m.src.Watches == nil {
+		return
+	}
+	id, s := o.m.src.ServerID, o.m.src.Watches()
+	ch <- prometheus.MustNewConstMetric(skipsTotal, prometheus.CounterValue, float64(s.Skips), id)
+	ch <- prometheus.MustNewConstMetric(changeLogBytes, prometheus.GaugeValue, float64(s.Bytes), id)
+	ch <- prometheus.MustNewConstMetric(changeLogLimit, prometheus.GaugeValue, float64(s.BytesMax), id)
+	for _, b := range s.Buckets {
+		ch <- prometheus.MustNewConstMetric(bucketSkipsTotal, prometheus.CounterValue, float64(b.Skips), id, b.Account, b.Bucket)
 	}
 }
 

@@ -28,6 +28,8 @@ type Sources struct {
 	Raft      func() cluster.Stats // nil without JetStream
 	// Operations are those on the keys of buckets; nil without JetStream.
 	Operations func() []jetstream.Operation
+	// Watches describes the change logs of buckets; nil without JetStream.
+	Watches func() jetstream.WatchStats
 }
 
 // Clients are the client connections.

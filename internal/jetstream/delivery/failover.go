@@ -65,6 +65,16 @@ type remoteWatcher struct {
 	lost     time.Time // zero while the server has it
 	passedTo uint64    // the leader that was notified of its loss
 	seen     time.Time // when the leader first saw its client on another server; owned by run
+	standby  *standby  // of a pull watcher
+}
+
+// state returns the announced state with the latest pull request that this server has seen. failover.mu is held.
+func (w *remoteWatcher) state() watcherState {
+	state := w.watcherState
+	if w.standby != nil {
+		state.Pull = w.standby.client.Load()
+	}
+	return state
 }
 
 // watcherState is what is announced and saved of a watcher. Its JSON keys are part of the peer protocol and of the
@@ -243,16 +253,26 @@ func (f *failover) markLost(w *remoteWatcher) {
 }
 
 func (f *failover) forget(k watcherKey) {
-	if w := f.remote[k]; w != nil && !w.lost.IsZero() {
+	w := f.remote[k]
+	if w == nil {
+		return
+	}
+	if !w.lost.IsZero() {
 		f.lost--
 	}
+	w.standby.close()
 	delete(f.remote, k)
 }
 
 func (f *failover) remember(k watcherKey, w *remoteWatcher) {
+	if old := f.remote[k]; old != nil && old.standby != nil && w.Pull != nil {
+		w.standby, old.standby = old.standby, nil
+		w.standby.client.Store(w.Pull)
+	}
 	f.forget(k)
 	if len(f.remote) < remoteMax {
 		f.remote[k] = w
+		f.ensureStandby(k, w)
 	}
 }
 
@@ -325,27 +345,32 @@ func (f *failover) recreate(k watcherKey, w *remoteWatcher, now time.Time) {
 		return
 	}
 	set, source := f.svc.Of(cs), cs.Machine()
-	if set == nil || source == nil || !set.interest(w.clientAddress(), "") || !f.responsible(set, w, now) {
-		return
-	}
 	f.mu.Lock()
 	current := f.remote[k] == w
 	if current {
-		f.forget(k)
+		f.ensureStandby(k, w) // After a restart the stream was not served yet.
 	}
+	state := w.state()
 	f.mu.Unlock()
-	if current {
-		set.takeOver(source, &w.watcherState)
+	client := state.clientAddress()
+	if !current || set == nil || source == nil || !set.interest(client, "") || !f.responsible(set, w, client, now) {
+		return
+	}
+	set.takeOver(source, &state)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.remote[k] == w {
+		f.forget(k)
 	}
 }
 
 // responsible reports whether this server is to recreate a watcher whose client is subscribed.
-func (f *failover) responsible(set *Set, w *remoteWatcher, now time.Time) bool {
+func (f *failover) responsible(set *Set, w *remoteWatcher, client string, now time.Time) bool {
 	leads := set.group.IsLeader()
 	if set.group.Config().MaxConsumers > 0 {
 		return leads // The leader counts them.
 	}
-	if subj, _ := broker.SplitAddress(w.clientAddress()); !set.account.Far(subj) {
+	if subj, _ := broker.SplitAddress(client); !set.account.Far(subj) {
 		// A leader of an earlier release would recreate it as well.
 		return leads || set.group.Leader() != 0 && f.svc.opts.Understands(meta.FormatChangeLog)
 	}
@@ -355,8 +380,7 @@ func (f *failover) responsible(set *Set, w *remoteWatcher, now time.Time) bool {
 	if w.seen.IsZero() {
 		w.seen = now
 	}
-	// A pull watcher is announced because its client's server does not deliver to it.
-	return w.Pull != nil || now.Sub(w.seen) >= leaderDelay
+	return now.Sub(w.seen) >= leaderDelay
 }
 
 // saveLoop writes the file. It is separate from run so that announcements never wait for the disk.

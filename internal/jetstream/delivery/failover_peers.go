@@ -174,13 +174,19 @@ func (f *failover) passToLeaders(due map[watcherKey]*remoteWatcher) {
 		if !f.markPassed(k, w, leader) {
 			continue
 		}
-		if orphans[cs] = append(orphans[cs], w.watcherState); len(orphans[cs]) == updateMax {
+		if orphans[cs] = append(orphans[cs], f.stateOf(w)); len(orphans[cs]) == updateMax {
 			send(cs)
 		}
 	}
 	for g := range orphans { // order: frames of different streams
 		send(g)
 	}
+}
+
+func (f *failover) stateOf(w *remoteWatcher) watcherState {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return w.state()
 }
 
 // markPassed records that a lost watcher is sent to a leader. It returns false if there is no need to.

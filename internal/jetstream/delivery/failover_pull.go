@@ -10,10 +10,12 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// The open pull request of a pull watcher is lost with its server. A client that was connected to that server
-// reconnects and resumes by itself. Any other client would keep waiting, so its reply subject is announced with the
-// watcher. The server that takes over ends the lost request as if it had expired, and the client pulls again without
-// reporting an error.
+// The open pull request of a pull watcher is lost with its server, so the request's reply subject is announced with
+// the watcher. The server that takes over ends the lost request as if it had expired, and the client pulls again.
+//
+// No step of this may surface as an error in the client, because programs such as kine restart their watch at an old
+// revision or exit. A client that reconnects pulls before its consumer is recreated, so every server that knows the
+// watcher absorbs such requests, which would otherwise fail with "no responders".
 
 // pullClient describes the pull requests of a watcher's client. It is immutable.
 type pullClient struct {
@@ -23,51 +25,78 @@ type pullClient struct {
 	MaxBytes int `json:"max_bytes,omitempty"`
 }
 
+// after returns the description that also covers request p. c may be nil.
+func (c *pullClient) after(p *consumer.Pull) pullClient {
+	next := pullClient{Reply: p.Reply, Batch: max(p.Batch, 1), MaxBytes: p.MaxBytes}
+	if c != nil && c.Reply == p.Reply {
+		next.Batch, next.MaxBytes = max(next.Batch, c.Batch), max(next.MaxBytes, c.MaxBytes)
+	}
+	return next
+}
+
 // puller tracks the client of a pull watcher.
 type puller struct {
-	failsOver bool // immutable
-
-	client      *pullClient // nil until a remote client pulls; guarded by Consumer.mu
-	announcedAt int64       // guarded by Consumer.mu
+	failsOver   bool        // immutable
 	undelivered atomic.Bool // it was announced before its first delivery
+
+	// The last announcement; guarded by Consumer.mu.
+	client      *pullClient // nil before the first one
+	announcedAt int64
+	deliveries  uint64
 }
 
 const (
-	// reannounceEvery limits the announcements of a watcher whose client keeps its reply subject.
+	// reannounceEvery limits the announcements of a watcher's progress.
 	reannounceEvery = time.Second
 	// interestDelay lets the subscription of a recreated consumer reach the client's server before the client pulls.
 	interestDelay = 50 * time.Millisecond
 )
 
-// trackPull announces a pull watcher whose client is connected to another server or to a leaf node.
+// trackPull announces a pull watcher at its first request, and again when its reply subject or position has changed.
 func (c *Consumer) trackPull(p *consumer.Pull, fromLeaf bool) {
 	if !c.puller.failsOver || p.NoWait {
 		return
 	}
-	if reply, _ := broker.SplitAddress(p.Reply); !fromLeaf && !c.set.account.Far(reply) {
-		return
-	}
 	now := c.set.sched.clock.now()
-	client := pullClient{Reply: p.Reply, Batch: max(p.Batch, 1), MaxBytes: p.MaxBytes}
 	c.mu.Lock()
-	old := c.puller.client
-	if old != nil && old.Reply == client.Reply {
-		client.Batch, client.MaxBytes = max(client.Batch, old.Batch), max(client.MaxBytes, old.MaxBytes)
-	}
-	current := old != nil && *old == client && now-c.puller.announcedAt < int64(reannounceEvery)
+	old, due := c.puller.client, now-c.puller.announcedAt >= int64(reannounceEvery)
+	_, delivered := c.machine.Progress()
+	progressed := delivered.Consumer != c.puller.deliveries
 	c.mu.Unlock()
-	if !current && c.set.svc.opts.Understands(meta.FormatChangeLog) {
+	client := old.after(p)
+	changed := old == nil || *old != client
+	if old != nil && changed && !due {
+		// A local client pulls again when it reconnects, so its reply subject need not be current.
+		reply, _ := broker.SplitAddress(p.Reply)
+		changed = fromLeaf || c.set.account.Far(reply)
+	}
+	if (changed || due && progressed) && c.set.svc.opts.Understands(meta.FormatChangeLog) {
 		c.announcePuller(&client, now)
 	}
 }
 
 func (c *Consumer) announcePuller(client *pullClient, now int64) {
 	c.mu.Lock()
-	c.puller.client, c.puller.announcedAt = client, now
 	_, delivered := c.machine.Progress()
+	c.puller.client, c.puller.announcedAt, c.puller.deliveries = client, now, delivered.Consumer
 	c.puller.undelivered.Store(delivered.Consumer == 0)
 	c.mu.Unlock()
 	c.set.svc.failover.announceNow(c)
+}
+
+// endStatus returns the status that ends the open pull requests of a consumer. It is empty if the client should keep
+// waiting, because another server will take over.
+func (c *Consumer) endStatus(status string) string {
+	if !c.puller.failsOver || status != consumer.EndShutdown && status != consumer.EndLeader {
+		return status
+	}
+	c.mu.Lock()
+	announced := c.puller.client != nil
+	c.mu.Unlock()
+	if announced && len(c.set.group.Servers()) > 1 {
+		return ""
+	}
+	return status
 }
 
 // trackDelivery announces the first delivery of a pull watcher, because takeOver treats a watcher without deliveries
@@ -86,4 +115,43 @@ func (c *Consumer) resumePulls(client *pullClient) {
 	status := fmt.Appendf(nil, "NATS/1.0 408 Request Timeout\r\nNats-Pending-Messages: %d\r\nNats-Pending-Bytes: %d\r\n\r\n",
 		client.Batch, client.MaxBytes)
 	sched.wakeAt(&job{fn: func(w *worker) { c.set.account.Publish(&w.out, client.Reply, "", status, nil) }}, sched.clock.in(interestDelay))
+}
+
+// standby absorbs the requests of this server's clients for a pull watcher that another server has, or had.
+type standby struct {
+	sub    *broker.Sub
+	client atomic.Pointer[pullClient] // newer than the announced one if a request has arrived since
+}
+
+// ensureStandby gives a remote pull watcher its standby once the stream is served here. f.mu is held.
+func (f *failover) ensureStandby(k watcherKey, w *remoteWatcher) {
+	if w.Pull == nil || w.standby != nil {
+		return
+	}
+	cs := f.cluster.Stream(k.account, k.stream)
+	if cs == nil {
+		return
+	}
+	set := f.svc.Of(cs)
+	if set == nil {
+		return
+	}
+	s := new(standby)
+	s.client.Store(w.Pull)
+	s.sub = set.account.Subscribe(nextPrefix+k.stream+"."+k.name, "", func(m *broker.Msg) {
+		if p, refused := parsePull(m.Data, m.Reply); m.Reply != "" && refused == "" {
+			client := s.client.Load().after(&p)
+			s.client.Store(&client)
+		}
+	})
+	w.standby = s
+}
+
+// nextPrefix starts the subject of a pull request.
+const nextPrefix = "$JS.API.CONSUMER.MSG.NEXT."
+
+func (s *standby) close() {
+	if s != nil {
+		s.sub.Close()
+	}
 }

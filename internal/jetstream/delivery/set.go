@@ -232,7 +232,7 @@ func (s *Set) remove(c *Consumer, status string) {
 	s.mu.Unlock()
 	if had {
 		var out broker.Batch
-		c.end(&out, status)
+		c.end(&out, c.endStatus(status))
 		s.svc.failover.removed(c, status)
 		out.Flush()
 	}
