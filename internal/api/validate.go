@@ -21,11 +21,13 @@ const (
 	duplicateWindowMin  = 100 * time.Millisecond
 	duplicateWindow     = 2 * time.Minute
 	markerTTLMin        = time.Second
-	firstSeqMax         = 1 << 62 // There have to be sequences for messages behind it.
 )
 
 // SubjectBytesMax bounds a subject in a configuration or a stored message. A backup cannot hold a longer one.
 const SubjectBytesMax = 65535
+
+// FirstSeqMax is the highest sequence that a client can move a stream to. It leaves room for later messages.
+const FirstSeqMax = 1 << 62
 
 // DurationMax is the longest that anything is waited for. Who asks for more means for ever, and gets as good as that: the time that it would be would not
 // fit into a number of nanoseconds, and a date in the past be taken for it.
@@ -190,8 +192,8 @@ func (c *StreamConfig) normalizeLimits(pedantic bool) *Error {
 	if c.MaxAge > 0 && c.MaxAge < maxAgeMin {
 		return invalid("max age needs to be >= %v", maxAgeMin)
 	}
-	if c.FirstSeq > firstSeqMax {
-		return invalid("first sequence needs to be <= %d", uint64(firstSeqMax))
+	if c.FirstSeq > FirstSeqMax {
+		return invalid("first sequence needs to be <= %d", uint64(FirstSeqMax))
 	}
 	if c.MaxAge > DurationMax || c.SubjectDeleteMarkerTTL > DurationMax {
 		if pedantic {

@@ -14,6 +14,7 @@ import (
 // here only, where concurrent requests can overtake each other.
 func (c *Cluster) reserve(account string, cfg *api.StreamConfig, l meta.Limits) (_ meta.Limits, full fullServers, refused *api.Error) {
 	m, r := c.Meta(), l.Reserve
+	l.Filtered = len(cfg.Origins()) > 0 && c.Understands(meta.FormatConsumers)
 	if m == nil || r == nil {
 		l.Reserve = nil
 		return l, nil, nil
@@ -22,7 +23,7 @@ func (c *Cluster) reserve(account string, cfg *api.StreamConfig, l meta.Limits) 
 		full = m.FullServers(account, cfg, r)
 	}
 	if c.Understands(meta.FormatAdmission) {
-		return meta.Limits{StreamStore: l.StreamStore, StreamMemory: l.StreamMemory, BytesNeeded: l.BytesNeeded, Reserve: r}, full, nil
+		return meta.Limits{StreamStore: l.StreamStore, StreamMemory: l.StreamMemory, BytesNeeded: l.BytesNeeded, Filtered: l.Filtered, Reserve: r}, full, nil
 	}
 	l.Reserve = nil
 	if s := m.Stream(meta.Key{Account: account, Name: cfg.Name}); s != nil {

@@ -140,7 +140,8 @@ func (s *Stream) configure() {
 	if !s.configuring.CompareAndSwap(false, true) {
 		return
 	}
-	command := stream.EncodeConfigure(&stream.Configure{Config: a.Config, Revision: a.Revision, Created: a.Created})
+	sweeps := a.Config.Retention == api.InterestRetention && s.c.Understands(meta.FormatConsumers)
+	command := stream.EncodeConfigure(&stream.Configure{Config: a.Config, Revision: a.Revision, Sweeps: sweeps, Created: a.Created})
 	err := r.Propose(command, WaiterFunc(func(result any, err error) {
 		s.configuring.Store(false)
 		if err != nil && !s.gone.Load() && s.c.ctx.Err() == nil {

@@ -79,11 +79,13 @@ func (c streamCall) update() {
 	if !ok {
 		return
 	}
-	c.svc.cluster.UpdateStream(c.account.broker.Name(), cfg, c.metaLimits(), func(cs *cluster.Stream, err error) {
-		if err == nil {
-			c.adviseAction(cs.Name(), streamUpdated)
-		}
-		c.configured(cs, false, err)
+	c.unlessConsumersExceed(cfg, func() {
+		c.svc.cluster.UpdateStream(c.account.broker.Name(), cfg, c.metaLimits(), func(cs *cluster.Stream, err error) {
+			if err == nil {
+				c.adviseAction(cs.Name(), streamUpdated)
+			}
+			c.configured(cs, false, err)
+		})
 	})
 }
 
@@ -125,6 +127,9 @@ func (c streamCall) checkConfig(req *api.StreamConfigRequest) (cfg api.StreamCon
 		if req.DuplicateWindow != 0 {
 			return cfg, api.ErrInvalidConfig.With(fmt.Sprintf("duplicates window can not be larger then server limit of %v", most))
 		}
+		if req.Pedantic {
+			return cfg, api.ErrPedantic.With("duplicate window limits are higher than current limits")
+		}
 		cfg.DuplicateWindow = most
 	}
 	if !c.followDirect(&cfg) && req.Pedantic {
@@ -149,7 +154,9 @@ func (c streamCall) configured(cs *cluster.Stream, created bool, err error) {
 		h.updated() // Who hears of the stream shall find it.
 	}
 	c.inform(cs, settledSubject, forward.HoldFor, func(info *api.StreamInfo) {
-		c.respond(&api.StreamCreateResponse{Header: c.header(), StreamInfo: info, DidCreate: created})
+		c.svc.mirror.Reserve(cs, func() {
+			c.respond(&api.StreamCreateResponse{Header: c.header(), StreamInfo: info, DidCreate: created})
+		})
 	})
 }
 
@@ -266,6 +273,7 @@ func (c streamCall) purge() {
 	p := &stream.Purge{Filter: req.Filter, Seq: req.Seq, Keep: req.Keep}
 	if req.Keep == 0 {
 		p.Most = purgeMost
+		p.Ahead = req.Seq > 1 && req.Seq <= api.FirstSeqMax && stream.FilterList(req.Filter) == nil && c.svc.cluster.Understands(meta.FormatConsumers)
 		if cs.Config().Engine() == api.StorageRocksDB {
 			p.Most = purgeMostRocks
 		}
@@ -319,5 +327,18 @@ func (c streamCall) msgDelete() {
 		return
 	}
 	command := stream.EncodeDelete(&stream.Delete{Seq: req.Seq, Erase: !req.NoErase})
-	c.propose(cs, command, func(*stream.Result) { c.success() })
+	cs.Propose(command, cluster.WaiterFunc(func(result any, err error) {
+		switch r, _ := result.(*stream.Result); {
+		case err != nil:
+			c.failedBy(cs, err)
+		case r.Err == nil:
+			c.success()
+		case r.Seq == 0:
+			c.refuse(r.Err)
+		case r.Seq > req.Seq:
+			c.refuse(api.ErrMessageDelete.With("no message found"))
+		default:
+			c.refuse(api.ErrMessageDelete.With("stream store EOF"))
+		}
+	}))
 }

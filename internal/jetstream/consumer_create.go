@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -41,6 +42,10 @@ func (c consumerCall) createAny(tokens []string, durable bool) {
 	}
 	if err := checkCreateSubject(tokens, durable, &q.Config); err != nil {
 		c.refuse(err)
+		return
+	}
+	if q.Config.Replicas > 1 && !c.svc.opts.Clustered {
+		c.refuse(api.ErrReplicasNotSupported)
 		return
 	}
 	cs, set := c.findConsumers(tokens[0])
@@ -131,6 +136,9 @@ func (c consumerCall) completeConsumer(cs *cluster.Stream, q *api.ConsumerCreate
 			return err
 		}
 	}
+	if err := c.inheritMaxBatch(cs, q); err != nil {
+		return err
+	}
 	asked := q.Config.MaxAckPending
 	consumer.Normalize(&q.Config, cfg)
 	limits := c.limitsOfConsumers()
@@ -216,6 +224,8 @@ func checkPedantic(cfg *api.ConsumerConfig, stream *api.StreamConfig) *api.Error
 		return api.ErrPedantic.With("inactive_threshold must be set if it's configured in stream limits")
 	case cfg.AckPolicy == api.AckFlowControl && cfg.DeliverSubject != "" && !cfg.FlowControl:
 		return api.ErrAckFlowControlRequiresFlowControl
+	case cfg.AckPolicy == api.AckFlowControl && cfg.DeliverSubject != "" && cfg.IdleHeartbeat != time.Second:
+		return api.ErrInvalidConfig.With("flow control ack policy heartbeat needs to be 1s")
 	}
 	for _, field := range []struct {
 		name  string

@@ -307,3 +307,32 @@ func TestMirrorConvergesAfterCompactedDelete(t *testing.T) {
 		})
 	}
 }
+
+func TestCopiesOfInterestStream(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startServer(t, nil)
+		s.create(`{"name":"EARLY","mirror":{"name":"O"}}`) // Before its origin.
+		s.create(`{"name":"O","subjects":["o"],"retention":"interest"}`)
+		s.ok("o", "v")
+		s.create(`{"name":"S","sources":[{"name":"O","opt_start_seq":2}]}`)
+		s.ok("o", "v")
+		s.await("EARLY", hasMsgs(2))
+		s.await("S", hasMsgs(1))
+		s.await("O", hasMsgs(0))
+		s.restart()
+		s.ok("o", "v")
+		s.await("EARLY", hasMsgs(3))
+		s.await("S", hasMsgs(2))
+		s.ok("$JS.API.STREAM.DELETE.S", "")
+		s.await("O", func(i *api.StreamInfo) bool { return i.State.Consumers == 1 })
+
+		// A change of retention switches between the consumer and the replica.
+		s.ok("$JS.API.STREAM.UPDATE.O", `{"name":"O","subjects":["o"]}`)
+		s.ok("o", "v")
+		s.await("O", func(i *api.StreamInfo) bool { return i.State.Consumers == 0 })
+		s.await("EARLY", hasMsgs(4))
+		s.ok("$JS.API.STREAM.UPDATE.O", `{"name":"O","subjects":["o"],"retention":"interest"}`)
+		s.ok("o", "v")
+		s.await("EARLY", func(i *api.StreamInfo) bool { return i.State.Msgs == 5 && i.Mirror.Error == nil })
+	})
+}

@@ -85,7 +85,11 @@ func decodeDelete(b []byte) (d Delete, err error) {
 // EncodePurge gives the bytes of the command.
 func EncodePurge(p *Purge) []byte {
 	if p.Most > 0 {
-		b := binary.AppendUvarint([]byte{byte(KindPurgeSome)}, p.Seq)
+		kind := KindPurgeSome
+		if p.Ahead {
+			kind = KindPurgeAhead
+		}
+		b := binary.AppendUvarint([]byte{byte(kind)}, p.Seq)
 		b = binary.AppendUvarint(b, p.Most)
 		return append(fields.AppendBytes(b, p.After), p.Filter...)
 	}

@@ -25,13 +25,15 @@ const (
 	KindFast          Kind = 16 // store several messages, each for itself; as KindBatch
 	KindTrial         Kind = 20 // judge a message and change nothing; as KindBatch
 	KindMirroredBatch Kind = 27 // store several messages of the mirror's origin, all or none; needs meta.FormatConsumers
+	KindPurgeAhead    Kind = 28 // as KindPurgeSome, with Purge.Ahead; needs meta.FormatConsumers
 	KindBatch         Kind = 14 // store several messages, all or none; only where all servers know it, see api.StreamConfig.AllowAtomicPublish
 
 	KindLogTime      Kind = 30 // record the offset between log time and the wall clock
 	KindExpireNewest Kind = 31 // remove the newest messages of a key that have expired as of the stamp
 )
 
-// Delete removes one message; with Erase its bytes are overwritten too.
+// Delete removes one message; with Erase its bytes are overwritten too. If Seq is outside the stream, the refusal has Result.Seq
+// set to the first sequence or to the next one, whichever is nearer.
 type Delete struct {
 	Seq   uint64
 	Erase bool
@@ -49,6 +51,7 @@ type Purge struct {
 	Keep   uint64
 	Most   uint64
 	After  string
+	Ahead  bool // with Most: if Seq is beyond the end of the stream, the next message gets it
 }
 
 // Configure makes Config the stream's configuration, unless the stream has one of this revision or
@@ -57,6 +60,10 @@ type Configure struct {
 	Config   api.StreamConfig `json:"config"`
 	Revision uint64           `json:"revision"`
 	Created  int64            `json:"created"`
+
+	// Sweeps is set for an interest stream from meta.FormatConsumers on. A change to interest retention then drops the messages
+	// that no consumer wants, and such a message still applies its rollup and advances the stream's last time.
+	Sweeps bool `json:"sweeps,omitempty"`
 }
 
 // Result is what applying one command gave.

@@ -203,6 +203,7 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 		s.settings.Store(a.set)
 	}
 	s.observers.tell(s.engine, s.events)
+	s.observers.purges.notify(s.engine, a.purges)
 	if a.freeze {
 		s.TakeFrozen().Release()
 		s.frozen = storage.Held{Frozen: s.engine.Freeze(), Stamp: stamp}
@@ -261,6 +262,7 @@ type apply struct {
 
 	ahead   ahead      // of the batch in progress
 	planned []Schedule // what has changed of schedules, in order
+	purges  []string   // the filters of the purges
 
 	freeze bool // hold on to the state behind the change
 }
@@ -310,11 +312,12 @@ func (a *apply) execute(command []byte, r *Result) error {
 			return err
 		}
 		return a.purge(p, r)
-	case KindPurgeSome:
+	case KindPurgeSome, KindPurgeAhead:
 		p, err := decodePurgeSome(body)
 		if err != nil {
 			return err
 		}
+		p.Ahead = kind == KindPurgeAhead
 		return a.purge(p, r)
 	case KindConfigure:
 		c, err := decodeConfigure(body)
@@ -416,12 +419,18 @@ func (a *apply) configure(c *Configure, r *Result) error {
 		return fmt.Errorf("stream: encode configuration: %w", err)
 	}
 	first := a.set == nil
+	sweep := !first && c.Sweeps && a.set.Config.Retention != api.InterestRetention && !a.set.Config.Restoring()
 	a.set = set
 	a.tx.SetAux(auxConfig, b)
 	a.s.ageHead = ageHead{}
 	if first && c.Config.FirstSeq > 1 && a.tx.State().LastSeq == 0 {
 		if err := a.tx.SkipTo(c.Config.FirstSeq - 1); err != nil {
 			return fmt.Errorf("stream: start at sequence %d: %w", c.Config.FirstSeq, err)
+		}
+	}
+	if sweep {
+		if err := a.removeSettled(); err != nil {
+			return err
 		}
 	}
 	return a.trim()

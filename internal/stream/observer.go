@@ -39,6 +39,7 @@ type observers struct {
 	trie      subject.Trie[*audience]
 	match     subject.Result[*audience] // reused
 	touched   []*audience               // by the change in progress
+	purges    purgeObservers
 
 	changes recorder // feeds the change log, before any observer is called
 }
@@ -102,6 +103,7 @@ func (s *observers) add(o Observer, filters []string) {
 		s.all, s.audiences = make(map[Observer]seat), make(map[string]*audience)
 	}
 	s.remove(o)
+	s.purges.add(o)
 	if len(filters) == 0 {
 		filters = []string{">"}
 	}
@@ -128,6 +130,7 @@ func (s *observers) remove(o Observer) {
 	s.all[a.members[last]] = at
 	a.members = slices.Delete(a.members, last, last+1)
 	delete(s.all, o)
+	delete(s.purges, o)
 	if last > 0 {
 		return
 	}

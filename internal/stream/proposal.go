@@ -35,7 +35,7 @@ func (p *Proposal) Stores() bool {
 		return true
 	}
 	switch Kind(p.Encoded[0]) {
-	case KindDelete, KindPurge, KindPurgeSome, KindExpire, KindConfigure, KindCompare, KindConsumer, KindConsumerGone, KindConsumerState:
+	case KindDelete, KindPurge, KindPurgeSome, KindPurgeAhead, KindExpire, KindConfigure, KindCompare, KindConsumer, KindConsumerGone, KindConsumerState:
 		return false
 	}
 	return true

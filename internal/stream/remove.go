@@ -158,6 +158,9 @@ func (a *apply) delete(d Delete, r *Result) error {
 	seq, subj, ok := a.tx.NextSeq(nil, d.Seq)
 	if !ok || seq != d.Seq { // Commit fails if it could not be determined.
 		r.Err = api.ErrSequenceNotFound.With(d.Seq)
+		if st := a.tx.State(); d.Seq < st.FirstSeq || d.Seq > st.LastSeq {
+			r.Seq = min(max(d.Seq, st.FirstSeq), st.LastSeq+1)
+		}
 		return nil
 	}
 	if d.Erase {
@@ -187,8 +190,12 @@ func (a *apply) purge(p Purge, r *Result) (err error) {
 	}
 	a.s.observers.changes.purge(a.tx, p.Filter)
 	defer a.s.observers.changes.purged()
+	a.purges = append(a.purges, p.Filter)
 	if p.Most > 0 {
 		r.Purged, r.Rest, err = a.purgeSome(p)
+		if err == nil && p.Ahead && r.Rest == nil && p.Seq > a.tx.State().LastSeq+1 && a.set.Config.Mirror == nil {
+			return a.skipTo(p.Seq - 1)
+		}
 		return err
 	}
 	r.Purged, err = a.purgeMatching(p)

@@ -185,10 +185,11 @@ func DecodeResult(b []byte) (*Result, error) {
 
 func takeRest(b []byte) (*Purge, []byte, error) {
 	command, b, err := takeBytes(b)
-	if err != nil || len(command) == 0 || Kind(command[0]) != KindPurgeSome {
+	if err != nil || len(command) == 0 || Kind(command[0]) != KindPurgeSome && Kind(command[0]) != KindPurgeAhead {
 		return nil, nil, errCommand
 	}
 	p, err := decodePurgeSome(command[1:])
+	p.Ahead = Kind(command[0]) == KindPurgeAhead
 	return &p, b, err
 }
 

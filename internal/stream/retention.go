@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -22,9 +23,13 @@ func (a *apply) consumerCommand(kind Kind, body []byte, r *Result) error {
 	consumers := &a.s.consumers
 	switch kind {
 	case KindConsumer:
+		narrows := a.set.Config.Retention == api.InterestRetention && consumers.Narrows(body)
 		e, refused := consumers.Create(a.tx, body, &a.set.Config, a.now())
-		if r.Err = refused; refused == nil {
-			r.Created = e.Created
+		if r.Err = refused; refused != nil {
+			return nil
+		}
+		if r.Created = e.Created; narrows {
+			return a.removeSettled()
 		}
 	case KindConsumerGone:
 		e, refused := consumers.Gone(a.tx, body)
@@ -86,10 +91,16 @@ func (a *apply) unwanted(subj string) bool {
 	return a.set.Config.Retention == api.InterestRetention && !a.s.consumers.Wants(subj)
 }
 
-// pass gives a message its sequence without storing it.
+// pass gives a message its sequence without keeping it.
 func (a *apply) pass(p *publish, r *Result, msg *storage.Message) error {
-	if err := a.tx.SkipTo(msg.Seq); err != nil {
-		return fmt.Errorf("stream: skip to sequence %d: %w", msg.Seq, err)
+	var err error
+	if a.set.Sweeps {
+		err = cmp.Or(p.put(a, &storage.Message{Seq: msg.Seq, Time: msg.Time, Subject: msg.Subject}), a.remove(msg.Seq, msg.Subject))
+	} else {
+		err = a.skipTo(msg.Seq)
+	}
+	if err != nil {
+		return err
 	}
 	a.rememberID(p.marks.msgID, msg)
 	r.Seq = msg.Seq

@@ -75,6 +75,9 @@ type Limits struct {
 	StreamMemory int64 `json:"stream_memory,omitempty"`
 	BytesNeeded  bool  `json:"bytes_needed,omitempty"` // every stream must have max_bytes
 
+	// Filtered lets streams copy from each other if their filters rule out a loop. It needs FormatConsumers.
+	Filtered bool `json:"filtered,omitempty"`
+
 	// Reserve replaces the first three from FormatAdmission on.
 	Reserve *Reservations `json:"reserve,omitempty"`
 }

@@ -130,7 +130,7 @@ func (m *Machine) remove(tx storage.Tx, c *DeleteStream) *Result {
 
 // fits checks a configuration against the account's other streams and limits.
 func (m *Machine) fits(account string, c *api.StreamConfig, l Limits) *api.Error {
-	if err := m.checkOrigins(account, c); err != nil {
+	if err := m.checkOrigins(account, c, l.Filtered); err != nil {
 		return err
 	}
 	others, reserved, overlap := m.others(account, c)
@@ -155,7 +155,7 @@ func (m *Machine) fits(account string, c *api.StreamConfig, l Limits) *api.Error
 }
 
 // checkOrigins checks a configuration against the streams that it copies from, as far as they exist.
-func (m *Machine) checkOrigins(account string, c *api.StreamConfig) *api.Error {
+func (m *Machine) checkOrigins(account string, c *api.StreamConfig, filtered bool) *api.Error {
 	for _, o := range c.Origins() {
 		origin := m.mu.streams[Key{account, o.Name}]
 		if origin == nil || o.External != nil || c.MaxMsgSize <= 0 || origin.Config.MaxMsgSize <= c.MaxMsgSize {
@@ -166,6 +166,9 @@ func (m *Machine) checkOrigins(account string, c *api.StreamConfig) *api.Error {
 		}
 		return api.ErrSourceMaxMessageSize
 	}
+	if filtered && m.loops(account, c) {
+		return api.ErrInvalidConfig.With("detected cycle")
+	}
 	// As clients know it: neither the stream itself nor an origin named earlier may come in by way of
 	// another origin.
 	into := map[string]bool{c.Name: true}
@@ -173,7 +176,7 @@ func (m *Machine) checkOrigins(account string, c *api.StreamConfig) *api.Error {
 		if o.External != nil {
 			continue // A stream of another account or domain may bear any name.
 		}
-		if o.Name == c.Name || m.reaches(account, o.Name, into, make(map[string]bool)) {
+		if o.Name == c.Name || m.reaches(account, o.Name, into, make(map[string]bool), filtered) {
 			return api.ErrInvalidConfig.With("detected cycle")
 		}
 		into[o.Name] = true
@@ -182,7 +185,7 @@ func (m *Machine) checkOrigins(account string, c *api.StreamConfig) *api.Error {
 }
 
 // reaches reports whether the named stream copies from one of the others, itself or through its origins.
-func (m *Machine) reaches(account, name string, others, seen map[string]bool) bool {
+func (m *Machine) reaches(account, name string, others, seen map[string]bool, filtered bool) bool {
 	s := m.mu.streams[Key{account, name}]
 	if s == nil || seen[name] {
 		return false
@@ -192,7 +195,10 @@ func (m *Machine) reaches(account, name string, others, seen map[string]bool) bo
 		if o.External != nil {
 			continue
 		}
-		if others[o.Name] || m.reaches(account, o.Name, others, seen) {
+		if filtered && others[o.Name] && !takesOwnSubjects(&s.Config, o) {
+			continue
+		}
+		if others[o.Name] || m.reaches(account, o.Name, others, seen, filtered) {
 			return true
 		}
 	}

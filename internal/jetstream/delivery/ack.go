@@ -139,7 +139,7 @@ func parsePull(body []byte, reply string) (p consumer.Pull, refused string) {
 	body = bytes.TrimSpace(body)
 	switch {
 	case len(body) == 0:
-		return consumer.Pull{Reply: reply, Batch: 1}, ""
+		return consumer.Pull{Reply: reply, Batch: 1, Plain: true}, ""
 	case body[0] == '{':
 		var r api.NextRequest
 		if err := api.DecodeLenient(body, &r); err != nil {
@@ -151,5 +151,5 @@ func parsePull(body []byte, reply string) (p consumer.Pull, refused string) {
 	if err != nil {
 		return p, err.Error()
 	}
-	return consumer.Pull{Reply: reply, Batch: max(n, 1)}, ""
+	return consumer.Pull{Reply: reply, Batch: max(n, 1), Plain: true}, ""
 }

@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
@@ -35,16 +36,21 @@ var advisoryNames = map[consumer.AdvisoryKind][2]string{
 	consumer.AdvisoryTerminated: {"MSG_TERMINATED", "terminated"},
 	consumer.AdvisoryPinned:     {"PINNED", "consumer_group_pinned"},
 	consumer.AdvisoryUnpinned:   {"UNPINNED", "consumer_group_unpinned"},
+	consumer.AdvisoryResumed:    {"PAUSE", "consumer_pause"},
 }
 
 // advise publishes an event that a machine reported.
 func (s *Set) advise(out *broker.Batch, name string, a *consumer.Advisory) {
 	names := advisoryNames[a.Kind]
-	s.publishAdvisory(out, names[0], names[1], &notice{
+	n := &notice{
 		Consumer:    name,
 		ConsumerSeq: a.ConsumerSeq, StreamSeq: a.StreamSeq, Deliveries: a.Count, Reason: a.Reason,
 		Group: a.Group, PinnedID: a.PinID,
-	})
+	}
+	if a.Kind == consumer.AdvisoryResumed {
+		n.Paused, n.PauseUntil = new(bool), a.PausedUntil
+	}
+	s.publishAdvisory(out, names[0], names[1], n)
 }
 
 // sample is an acknowledgement that somebody wants to hear of.
@@ -80,6 +86,14 @@ func (c *Consumer) sampleSubject() string {
 // adviseAction tells that a consumer was created or deleted.
 func (s *Set) adviseAction(name, token, action string) {
 	s.publishAdvisory(nil, token, "consumer_action", &notice{Consumer: name, Action: action})
+}
+
+// adviseCreated reports a new consumer, and its pause if it starts with one.
+func (s *Set) adviseCreated(cfg *api.ConsumerConfig) {
+	s.adviseAction(cfg.Name, "CREATED", "create")
+	if until := cfg.PauseUntil; until != nil && api.Nanos(*until) > s.sched.clock.now() {
+		s.advisePause(cfg.Name, until)
+	}
 }
 
 // advisePause tells that a consumer was paused, or resumed.

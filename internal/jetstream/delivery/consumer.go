@@ -68,11 +68,11 @@ func (c *Consumer) Changed(r storage.Reader, events []stream.Event) {
 	for _, e := range events {
 		switch {
 		case e.Removed:
-			c.machine.Removed(r, e.Seq, e.Subject)
+			wake = c.machine.Removed(r, e.Seq, e.Subject) || wake
 		case e.Withdrawn:
 			c.machine.Withdrawn(e.Seq, e.PurgedBy)
 		default:
-			wake = c.machine.Stored(e.Seq)
+			wake = c.machine.Stored(e.Seq) || wake
 		}
 	}
 	c.machine.Settle()
@@ -80,6 +80,21 @@ func (c *Consumer) Changed(r storage.Reader, events []stream.Event) {
 	if wake && c.state.Load() != taskQueued {
 		c.set.wakeLater(c)
 	}
+}
+
+// FollowsPurges implements stream.PurgeObserver. A watcher has no ack floor to move.
+func (c *Consumer) FollowsPurges() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.replicated || c.machine.Config().AckPolicy != api.AckNone
+}
+
+// Purged implements stream.PurgeObserver.
+func (c *Consumer) Purged(r storage.Reader, filter string) {
+	c.mu.Lock()
+	c.machine.Purged(r, filter)
+	c.mu.Unlock()
+	c.set.wakeLater(c)
 }
 
 // Replaced implements stream.Observer.
@@ -271,9 +286,11 @@ func (c *Consumer) subscribe() {
 	own := c.set.group.Name() + "." + c.name
 	var subs []*broker.Sub
 	var unwatch func()
-	if cfg.DeliverSubject == "" {
+	// A push consumer refuses pull requests. Watchers are too many to spend a subscription on that.
+	if cfg.DeliverSubject == "" || cfg.AckPolicy != api.AckNone || c.replicated {
 		subs = append(subs, a.SubscribeWide("$JS.API.CONSUMER.MSG.NEXT."+own, "", c.onNext))
-	} else {
+	}
+	if cfg.DeliverSubject != "" {
 		unwatch = a.WatchInterest(cfg.DeliverSubject, cfg.DeliverGroup, func(bool) { c.wake() })
 	}
 	if cfg.AckPolicy != api.AckNone {

@@ -60,7 +60,7 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 		return nil, refused
 	}
 	s.svc.failover.created(c, &cfg)
-	s.adviseAction(c.name, "CREATED", "create")
+	s.adviseCreated(&cfg)
 	return info, nil
 }
 
@@ -185,9 +185,9 @@ func (s *Set) created(name string, existed bool, result any, err error) (*Consum
 	default:
 		return nil, ErrLeaderElsewhere
 	}
-	if !existed {
-		s.adviseAction(name, "CREATED", "create")
-	} else if c.Config().Sourcing {
+	if cfg := c.Config(); !existed {
+		s.adviseCreated(&cfg)
+	} else if cfg.Sourcing {
 		if _, err := c.Reset(0); err != nil { // The copy wants what it has not acknowledged, from the start.
 			return nil, err
 		}

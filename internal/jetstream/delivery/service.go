@@ -151,6 +151,7 @@ func (s *Service) CreateCommand(cmd *consumer.Create) []byte {
 	if s.opts.Understands(meta.FormatCreated) {
 		cmd.Created = s.sched.clock.now()
 	}
+	cmd.Sweep = s.opts.Understands(meta.FormatConsumers)
 	cmd.Flow = cmd.Config.AckPolicy == api.AckFlowControl // Else it was refused before.
 	return append([]byte{byte(stream.KindConsumer)}, cmd.Encode()...)
 }

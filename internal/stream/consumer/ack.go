@@ -2,6 +2,7 @@ package consumer
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"strconv"
 	"strings"
@@ -24,11 +25,13 @@ const (
 
 // Ack is a parsed acknowledgement.
 type Ack struct {
-	Kind   AckKind
-	Seq    uint64 // stream sequence
-	Delay  time.Duration
-	Reason string
-	Next   []byte // body of the pull request behind +NXT
+	Kind        AckKind
+	Seq         uint64 // stream sequence
+	ConsumerSeq uint64 // of the delivery that it answers
+	Count       int    // deliveries up to that one
+	Delay       time.Duration
+	Reason      string
+	Next        []byte // body of the pull request behind +NXT
 }
 
 // ParseAck reads an acknowledgement from the subject and the body of a message. Both forms of the
@@ -47,6 +50,10 @@ func ParseAck(subject string, body []byte) (Ack, bool) {
 		return Ack{}, false
 	}
 	a := Ack{Kind: Acked, Seq: seq}
+	if len(tokens) > at+1 {
+		a.Count, _ = strconv.Atoi(tokens[at-1])
+		a.ConsumerSeq, _ = strconv.ParseUint(tokens[at+1], 10, 64)
+	}
 	word, rest, _ := bytes.Cut(bytes.TrimSpace(body), []byte(" "))
 	rest = bytes.TrimSpace(rest)
 	switch {
@@ -89,27 +96,31 @@ func nakDelay(b []byte) time.Duration {
 
 // Acknowledge takes an acknowledgement and returns whether a turn has something to do now.
 func (c *Consumer) Acknowledge(a Ack, t *Turn) (wake bool) {
-	full := c.acks.Full()
+	full, expiry := c.acks.Full(), c.expiry()
+	c.lastAsked = t.Now
+	advisory := Advisory{
+		StreamSeq: a.Seq, Reason: a.Reason,
+		ConsumerSeq: cmp.Or(a.ConsumerSeq, c.acks.consumerSeq(a.Seq)), Count: cmp.Or(a.Count, c.acks.Count(a.Seq)),
+	}
 	switch a.Kind {
 	case Acked, AckNext:
 		c.acks.Ack(a.Seq, t.Now)
 	case Naked:
-		count := c.acks.Count(a.Seq)
-		if count == 0 || !c.acks.Delay(a.Seq, t.Now+int64(a.Delay)) {
-			return false
+		c.sweep(t) // Before the delay: a message that is due now stays outstanding until a client asks, as in nats-server.
+		if c.acks.Delay(a.Seq, t.Now+int64(a.Delay)) {
+			advisory.Kind = AdvisoryNak
+			t.advise(advisory)
 		}
-		t.advise(Advisory{Kind: AdvisoryNak, StreamSeq: a.Seq, ConsumerSeq: c.acks.consumerSeq(a.Seq), Count: count})
 		return true
 	case Working:
 		c.acks.Progress(a.Seq, t.Now)
 	case Finished:
-		count, seq := c.acks.Count(a.Seq), c.acks.consumerSeq(a.Seq)
-		if count > 0 {
-			c.acks.Terminate(a.Seq, t.Now)
-			t.advise(Advisory{Kind: AdvisoryTerminated, StreamSeq: a.Seq, ConsumerSeq: seq, Count: count, Reason: a.Reason})
+		if c.acks.Terminate(a.Seq, t.Now) {
+			advisory.Kind = AdvisoryTerminated
+			t.advise(advisory)
 		}
 	}
-	return full && !c.acks.Full()
+	return full && !c.acks.Full() || c.expiry() < expiry
 }
 
 // SampleOf gives the percentage of acknowledgements like this one to sample, and when its message was sent last.

@@ -69,6 +69,10 @@ type Acks struct {
 	pending   btree.Map[uint64, unacked]
 	due       *btree.BTreeG[dueKey]
 	again     int // pending messages delivered more than once
+	exhausted btree.Set[uint64]
+
+	swept      int64       // the time of the last sweep; not replicated
+	mayExhaust func() bool // see Spec.MayExhaust
 
 	journaling bool
 	journal    []byte
@@ -114,10 +118,16 @@ func (a *Acks) takeOver(now int64) {
 func (a *Acks) Delivered() Mark { return a.delivered }
 func (a *Acks) Floor() Mark     { return a.floor }
 
-// Outstanding is the number of unacknowledged messages, Redelivered how many of them have been
-// delivered more than once.
+// Outstanding is the number of unacknowledged messages, Redelivered how many were delivered
+// more than once or are exhausted. It is 0 for a consumer that never redelivers.
 func (a *Acks) Outstanding() int { return a.pending.Len() }
-func (a *Acks) Redelivered() int { return a.again }
+
+func (a *Acks) Redelivered() int {
+	if a.rule.MaxDeliver == 1 {
+		return 0
+	}
+	return a.again + a.exhausted.Len()
+}
 
 // Full reports whether nothing new may be delivered until something is acknowledged.
 func (a *Acks) Full() bool {
@@ -143,10 +153,10 @@ func (a *Acks) Due(now int64, exceeded func(seq uint64, count int)) (seq uint64,
 			return 0, false
 		}
 		u, _ := a.pending.Get(k.seq)
-		if a.rule.MaxDeliver <= 0 || u.count < a.rule.MaxDeliver {
+		if !a.usedUp(u) {
 			return k.seq, true
 		}
-		a.do(op{kind: opGiveUp, seq: k.seq})
+		a.giveUp(k.seq)
 		exceeded(k.seq, u.count)
 	}
 	return 0, false
@@ -171,13 +181,14 @@ func (a *Acks) Ack(seq uint64, now int64) bool {
 		return false
 	case a.rule.Policy == api.AckAll || a.rule.Policy == api.AckFlowControl:
 		first, _, ok := a.pending.Min()
-		if !ok || first > seq {
+		spent, hasSpent := a.exhausted.Min()
+		if (!ok || first > seq) && (!hasSpent || spent > seq) {
 			return false
 		}
 		a.do(op{kind: opAckAll, seq: seq, at: now})
 		return true
 	}
-	if _, ok := a.pending.Get(seq); !ok {
+	if !a.tracks(seq) {
 		return false
 	}
 	a.do(op{kind: opAck, seq: seq, at: now})
@@ -201,7 +212,7 @@ func (a *Acks) Progress(seq uint64, now int64) bool {
 
 // Forget drops a message that is no longer in the stream.
 func (a *Acks) Forget(seq uint64) bool {
-	if _, ok := a.pending.Get(seq); !ok {
+	if !a.tracks(seq) {
 		return false
 	}
 	a.do(op{kind: opGiveUp, seq: seq})
@@ -210,7 +221,7 @@ func (a *Acks) Forget(seq uint64) bool {
 
 // Terminate settles a message that is never to be sent again, processed or not.
 func (a *Acks) Terminate(seq uint64, now int64) bool {
-	if _, ok := a.pending.Get(seq); !ok {
+	if !a.tracks(seq) {
 		return false
 	}
 	a.do(op{kind: opAck, seq: seq, at: now})
@@ -299,7 +310,7 @@ func (a *Acks) restore(seq uint64, u unacked) {
 // clone returns a copy that shares nothing that either changes.
 func (a *Acks) clone() *Acks {
 	c := *a
-	c.pending = *a.pending.Copy()
+	c.pending, c.exhausted = *a.pending.Copy(), *a.exhausted.Copy()
 	if a.due != nil {
 		c.due = a.due.Copy()
 	}
@@ -342,11 +353,17 @@ func (a *Acks) apply(o op) {
 	case opGiveUp:
 		a.settle(o.seq)
 		a.raiseFloor()
+	case opExhaust: // The floor waits for the next acknowledgement, as in nats-server.
+		if a.tracks(o.seq) {
+			a.settle(o.seq)
+			a.exhausted.Insert(o.seq)
+		}
 	case opSkip:
 		a.delivered.Stream = max(a.delivered.Stream, o.seq)
 		a.raiseFloor()
 	case opReset:
 		a.pending.Clear()
+		a.exhausted.Clear()
 		if a.due != nil {
 			a.due.Clear()
 		}
@@ -382,6 +399,7 @@ func (a *Acks) applyDeliver(seq uint64, at int64) {
 func (a *Acks) settle(seq uint64) {
 	u, ok := a.pending.Delete(seq)
 	if !ok {
+		a.exhausted.Delete(seq)
 		return
 	}
 	a.due.Delete(dueKey{u.due, seq})
@@ -401,6 +419,9 @@ func (a *Acks) settleThrough(seq uint64, at int64) {
 		}
 		a.floor.Consumer = max(a.floor.Consumer, u.consumer)
 		a.settle(first)
+	}
+	for first, ok := a.exhausted.Min(); ok && first <= seq; first, ok = a.exhausted.Min() {
+		a.exhausted.Delete(first)
 	}
 	a.floor.Stream = max(a.floor.Stream, seq)
 	a.floor.Active = at

@@ -253,14 +253,14 @@ func checkFilters(cfg *api.ConsumerConfig, _ *api.StreamConfig, _ Limits) *api.E
 		return api.ErrBothFilterForms
 	}
 	if cfg.FilterSubject != "" && !subject.Valid(cfg.FilterSubject) {
-		return api.ErrInvalidConfig.With("consumer filter subject is not a valid subject")
+		return api.ErrInvalidConfig.With("invalid subject")
 	}
 	for i, f := range cfg.FilterSubjects {
 		switch {
 		case f == "":
 			return api.ErrEmptyFilter
 		case !subject.Valid(f):
-			return api.ErrInvalidConfig.With("consumer filter subject is not a valid subject")
+			return api.ErrInvalidConfig.With("invalid subject")
 		case slices.ContainsFunc(cfg.FilterSubjects[:i], func(g string) bool { return subject.Subset(f, g) || subject.Subset(g, f) }):
 			return api.ErrFiltersOverlap // A partial overlap is allowed; a message is delivered once.
 		}

@@ -20,6 +20,8 @@ type Spec struct {
 	// First, if not nil, is what the stream holds now. The consumer delivers from it what there is to be
 	// delivered so far, and releases it: see first.
 	First storage.Frozen
+	// MayExhaust reports whether all servers can replay opExhaust. It matters only for a replicated consumer; nil means no.
+	MayExhaust func() bool
 	// Window, if it has a log, makes the consumer a watcher that also receives superseded revisions.
 	Window Window
 }
@@ -47,12 +49,16 @@ type Consumer struct {
 	ackPrefix string // of the reply subjects of messages
 	bound     bool   // the deliver subject has interest
 	unbound   int64  // since when it has not
-	lastAsked int64  // when a pull request was last there
+	lastAsked int64  // when a client last pulled or acknowledged
 	heartbeat int64  // when the next heartbeat of a push consumer is due, 0: none
 	notBefore int64  // nothing new is delivered before (rate limit, replay at original rate)
 	replay    uint64 // messages up to this sequence are replayed at their original rate
 	prevTime  int64  // when the message before was stored, for that
 	scratch   []byte
+
+	updated bool       // the configuration changed since the last turn, which counts as activity
+	pausing bool       // a pause was seen, so its end is reported
+	deleted []Advisory // about outstanding messages that were removed since the last turn
 
 	next   delivery // what peek has found
 	peeked bool
@@ -73,7 +79,9 @@ func New(r storage.Reader, spec Spec, acks *Acks, now int64) *Consumer {
 		unbound:   now, lastAsked: now,
 	}
 	if acks != nil {
+		acks.mayExhaust = spec.MayExhaust
 		acks.takeOver(now)
+		acks.forgetMissing(r)
 	} else {
 		c.acks = newAcks(ruleOf(&c.cfg), spec.Start.Seq)
 		if spec.Delivered != (Mark{}) {
@@ -92,7 +100,7 @@ func New(r storage.Reader, spec Spec, acks *Acks, now int64) *Consumer {
 		}
 		c.source.hold(spec.First, now)
 	}
-	c.flow = newFlow()
+	c.flow, c.pausing = newFlow(), c.paused(now)
 	c.pulls.max = c.cfg.MaxWaiting
 	if c.cfg.ReplayPolicy == api.ReplayOriginal {
 		c.replay = r.State().LastSeq
@@ -145,12 +153,19 @@ func (c *Consumer) Stored(seq uint64) (wake bool) {
 	return c.wanted()
 }
 
-// Removed tells of a message that is gone, see Cursor.Removed; Settle ends the change.
-func (c *Consumer) Removed(r storage.Reader, seq uint64, subject string) {
+// Removed reports a message that is gone, and returns whether a turn has something to do. See Cursor.Removed; Settle ends
+// the change.
+func (c *Consumer) Removed(r storage.Reader, seq uint64, subject string) (wake bool) {
 	c.source.removed(r, seq, subject)
-	if c.cfg.AckPolicy != api.AckNone {
-		c.acks.Forget(seq)
+	if c.cfg.AckPolicy == api.AckNone {
+		return false
 	}
+	if u, ok := c.acks.pending.Get(seq); ok {
+		c.deleted = append(c.deleted, Advisory{
+			Kind: AdvisoryTerminated, StreamSeq: seq, ConsumerSeq: u.consumer, Count: u.count, Reason: "Unacknowledged message was deleted",
+		})
+	}
+	return c.acks.Forget(seq)
 }
 
 func (c *Consumer) Settle() { c.source.cursor.Settle() }
@@ -184,7 +199,14 @@ func (c *Consumer) Run(t *Turn) (more bool) {
 func (c *Consumer) run(t *Turn) (more bool) {
 	c.peeked = false
 	c.source.settle(t.Reader, t.Now)
-	c.resume(t.Now)
+	c.resume(t)
+	c.sweep(t)
+	for _, a := range c.deleted {
+		t.advise(a)
+	}
+	if c.deleted = nil; c.updated {
+		c.updated, c.lastAsked, c.unbound = false, t.Now, t.Now
+	}
 	if c.IsPull() {
 		had := c.pulls.len() > 0
 		c.expirePulls(t)
@@ -212,6 +234,14 @@ func (c *Consumer) run(t *Turn) (more bool) {
 		return false
 	}
 	return true
+}
+
+// sweep gives up the messages whose last ack wait has ended. The inactive threshold counts from then.
+func (c *Consumer) sweep(t *Turn) {
+	c.acks.sweep(t.Now, func(seq uint64, count int) {
+		c.lastAsked = t.Now
+		t.advise(Advisory{Kind: AdvisoryMaxDeliver, StreamSeq: seq, Count: count})
+	})
 }
 
 // peek finds the message to send next: one to be sent again if any is due, else the next of the
@@ -316,13 +346,14 @@ func (c *Consumer) Deadline() int64 {
 	if d == 0 && c.IsPull() && c.cfg.InactiveThreshold > 0 {
 		d = c.lastAsked + int64(c.cfg.InactiveThreshold) // To see whether those who wait are still there.
 	}
+	// Times up to the last sweep are left out: what was due then waits for a client, not for a timer.
+	if c.wanted() || c.cfg.MaxDeliver > 0 {
+		d = earlier(d, c.acks.nextSweep())
+	}
 	if c.paused(0) {
 		d = earlier(d, api.Nanos(*c.cfg.PauseUntil))
-	} else if c.wanted() && !c.flow.stalled() {
-		d = earlier(d, c.acks.NextDue())
-		if c.source.pending() > 0 {
-			d = earlier(d, c.notBefore)
-		}
+	} else if c.wanted() && c.source.pending() > 0 && c.notBefore > c.acks.swept {
+		d = earlier(d, c.notBefore)
 	}
 	if f := c.source.first; f != nil {
 		d = earlier(d, f.expiry)
@@ -347,7 +378,7 @@ func (c *Consumer) expiry() int64 {
 		return 0
 	}
 	if c.IsPull() {
-		return c.lastAsked + int64(c.cfg.InactiveThreshold)
+		return max(c.lastAsked, c.acks.lastDue()) + int64(c.cfg.InactiveThreshold) // A worker is active until its ack wait ends.
 	}
 	return c.unbound + int64(c.cfg.InactiveThreshold)
 }
@@ -358,10 +389,15 @@ func (c *Consumer) paused(now int64) bool {
 }
 
 // resume ends a pause whose time is over.
-func (c *Consumer) resume(now int64) {
-	if c.cfg.PauseUntil != nil && !c.paused(now) {
-		c.cfg.PauseUntil = nil
+func (c *Consumer) resume(t *Turn) {
+	was := c.pausing
+	if c.pausing = c.paused(t.Now); c.pausing || c.cfg.PauseUntil == nil {
+		return
 	}
+	if was {
+		t.advise(Advisory{Kind: AdvisoryResumed, PausedUntil: c.cfg.PauseUntil})
+	}
+	c.cfg.PauseUntil = nil
 }
 
 // Bind looks whether the deliver subject has interest, without delivering anything yet.
@@ -382,8 +418,8 @@ func (c *Consumer) Pause(until *time.Time) { c.cfg.PauseUntil = until }
 
 // Update changes the configuration, which has been held against the present one.
 func (c *Consumer) Update(r storage.Reader, cfg api.ConsumerConfig) {
-	c.cfg, c.deliverTo = cfg, cfg.DeliverAddress()
-	c.acks.setRule(ruleOf(&cfg))
+	c.acks.changeRule(ruleOf(&cfg), cfg.DeliverSubject != c.cfg.DeliverSubject) // The old subscriber will not acknowledge.
+	c.cfg, c.deliverTo, c.updated = cfg, cfg.DeliverAddress(), true
 	c.source.setFilters(r, Filters(&cfg))
 	c.bound = false // The deliver subject may be another one; the next turn looks.
 	c.pulls.max = cfg.MaxWaiting

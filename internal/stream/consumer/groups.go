@@ -56,7 +56,7 @@ func (c *Consumer) groupRefusal(p *Pull) string {
 		return "400 Bad Request - Not a Pinned Client Priority consumer"
 	case p.Priority < 0 || p.Priority > 9:
 		return "400 Bad Request - Priority must be between 0 and 9"
-	case policy == api.PriorityNone:
+	case policy == api.PriorityNone, p.Plain:
 		return ""
 	case p.Group == "":
 		return "400 Bad Request - Priority Group missing"
@@ -91,7 +91,7 @@ func (c *Consumer) choose(t *Turn) *waiting {
 				continue
 			}
 		case api.PriorityPinnedClient:
-			switch c.pins.match(w, c, t) {
+			switch c.pins.match(w) {
 			case pinOther:
 				continue
 			case pinWrong:
@@ -123,20 +123,12 @@ const (
 	pinWrong                 // of a client that was pinned before
 )
 
-// match tells whose request it is. The first one that waits without a pin gets one.
-func (p *pins) match(w *waiting, c *Consumer, t *Turn) pinMatch {
-	one := p.of(w.Group)
+// match reports whose request it is. While no client is pinned, any request without a pin may be served.
+func (p *pins) match(w *waiting) pinMatch {
 	switch {
-	case one.id == "" && w.PinID == "":
-		p.issued++
-		one.id = newPin(c, p.issued)
-		one.since = t.Now
-		one.until = t.Now + int64(c.cfg.PriorityTimeout)
-		w.PinID = one.id
-		p.schedule()
-		t.advise(Advisory{Kind: AdvisoryPinned, Group: w.Group, PinID: one.id})
-		return pinOwn
-	case one.id == w.PinID:
+	case w.Plain && p.deadline != 0:
+		return pinOther
+	case w.Plain, p.of(w.Group).id == w.PinID:
 		return pinOwn
 	case w.PinID == "":
 		return pinOther
@@ -144,19 +136,27 @@ func (p *pins) match(w *waiting, c *Consumer, t *Turn) pinMatch {
 	return pinWrong
 }
 
-// newPin makes an id that no earlier pin of this consumer had.
-func newPin(c *Consumer, issued uint64) string {
-	h := fnv.New64a()
-	fmt.Fprintf(h, "%s %s %d %d", c.stream, c.name, c.created, issued)
-	return strconv.FormatUint(h.Sum64(), 36) + "-" + strconv.FormatUint(issued, 36)
+// claim returns the pin for a message that is about to be sent. It pins the client only now, because a client learns its pin
+// from a message.
+func (p *pins) claim(w *waiting, c *Consumer, t *Turn) string {
+	if c.cfg.PriorityPolicy != api.PriorityPinnedClient || w.Plain {
+		return ""
+	}
+	if one := p.of(w.Group); one.id == "" {
+		p.issued++
+		one.id, one.since, one.until = newPin(c, p.issued, t.Now), t.Now, t.Now+int64(c.cfg.PriorityTimeout)
+		w.PinID = one.id
+		p.schedule()
+		t.advise(Advisory{Kind: AdvisoryPinned, Group: w.Group, PinID: one.id})
+	}
+	return w.PinID
 }
 
-// pinOf is the pin that messages for a request bear.
-func (c *Consumer) pinOf(w *waiting) string {
-	if c.cfg.PriorityPolicy == api.PriorityPinnedClient {
-		return w.PinID
-	}
-	return ""
+// newPin returns an id that no earlier pin of this consumer had. The count restarts at a failover, so the time is part of it.
+func newPin(c *Consumer, issued uint64, now int64) string {
+	h := fnv.New64a()
+	fmt.Fprintf(h, "%s %s %d %d %d", c.stream, c.name, c.created, issued, now)
+	return strconv.FormatUint(h.Sum64(), 36) + "-" + strconv.FormatUint(issued, 36)
 }
 
 // expire lets go of clients that stayed away for too long.

@@ -99,7 +99,8 @@ func (w *world) runCommand(d *datadriven.TestData) string {
 		w.now += by
 		return ""
 	case "ack":
-		a, ok := ParseAck(fmt.Sprintf("$JS.ACK.S.c.1.%s.1.1.0", args["seq"]), []byte(d.Input))
+		seq, _ := strconv.ParseUint(args["seq"], 10, 64)
+		a, ok := ParseAck(fmt.Sprintf("$JS.ACK.S.c.%d.%s.1.1.0", w.c.acks.Count(seq), args["seq"]), []byte(d.Input))
 		if !ok {
 			return "malformed"
 		}
@@ -144,10 +145,14 @@ func (w *world) change(fn func()) {
 	w.s.commit(observers)
 }
 
-// consumerObserver drops the result of Stored.
+// consumerObserver drops the results of Stored and Removed.
 type consumerObserver struct{ *Consumer }
 
 func (o consumerObserver) Stored(seq uint64) { o.Consumer.Stored(seq) }
+
+func (o consumerObserver) Removed(r storage.Reader, seq uint64, subject string) {
+	o.Consumer.Removed(r, seq, subject)
+}
 
 func (w *world) pending() string {
 	if w.c == nil {

@@ -20,6 +20,7 @@ const (
 	opSkip    opKind = 6 // everything through seq was passed without a delivery
 	opReset   opKind = 7 // start over at seq
 	opBase    opKind = 8 // changes nothing: what follows goes on from where seq-1 deliveries had been made
+	opExhaust opKind = 9 // seq is out of deliveries, and stays unacknowledged; needs meta.FormatConsumers
 )
 
 // op is one change of Acks:
@@ -44,7 +45,7 @@ func (o op) append(b []byte) []byte {
 
 // nextOp decodes the first op of a journal and returns the rest.
 func nextOp(b []byte) (o op, rest []byte, err error) {
-	if len(b) == 0 || opKind(b[0]) < opDeliver || opKind(b[0]) > opBase {
+	if len(b) == 0 || opKind(b[0]) < opDeliver || opKind(b[0]) > opExhaust {
 		return o, nil, errOp
 	}
 	o.kind = opKind(b[0])

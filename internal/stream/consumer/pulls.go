@@ -18,6 +18,7 @@ type Pull struct {
 	IdleHeartbeat time.Duration
 
 	// Of priority groups.
+	Plain         bool // the request is only a number, so it cannot name a group
 	Group         string
 	MinPending    int64
 	MinAckPending int64
@@ -216,7 +217,7 @@ func (c *Consumer) servePulls(t *Turn) {
 			c.pulls.remove(w)
 			continue
 		}
-		size := c.send(d, w.Reply, "", c.pinOf(w), t)
+		size := c.send(d, w.Reply, "", c.pins.claim(w, c, t), t)
 		c.served(w, size, t)
 	}
 	if !t.room() || c.pulls.len() == 0 {

@@ -19,13 +19,15 @@ import (
 //	consumer/<name>               configuration, creation, start, as JSON
 //	consumer-at/<name>            delivered and floor: six uvarints and varints, see storeMarks
 //	consumer-out/<name>/<seq 8>   an outstanding message: consumer sequence, deliveries, due
+//	consumer-exhausted/<name>/<seq 8>   a message that is out of deliveries: one byte, 1
 //
 // One record for each outstanding message makes an acknowledgement cost the same however many
 // there are. Names have no slash in them.
 const (
-	recordEntry   = "consumer/"
-	recordMarks   = "consumer-at/"
-	recordUnacked = "consumer-out/"
+	recordEntry     = "consumer/"
+	recordMarks     = "consumer-at/"
+	recordUnacked   = "consumer-out/"
+	recordExhausted = "consumer-exhausted/"
 )
 
 var errRecord = errors.New("consumer: malformed record")
@@ -56,8 +58,8 @@ func (e *Entry) storeMarks(tx storage.Tx) {
 	tx.SetAux(recordMarks+e.Name(), b)
 }
 
-func (e *Entry) unackedKey(seq uint64) string {
-	b := append(make([]byte, 0, len(recordUnacked)+len(e.Name())+9), recordUnacked...)
+func (e *Entry) messageKey(prefix string, seq uint64) string {
+	b := append(make([]byte, 0, len(prefix)+len(e.Name())+9), prefix...)
 	b = append(b, e.Name()...)
 	b = append(b, '/')
 	return string(binary.BigEndian.AppendUint64(b, seq))
@@ -67,16 +69,22 @@ func (e *Entry) storeUnacked(tx storage.Tx, seq uint64, u unacked) {
 	b := binary.AppendUvarint(make([]byte, 0, 16), u.consumer)
 	b = binary.AppendUvarint(b, uint64(u.count))
 	b = binary.AppendVarint(b, u.due)
-	tx.SetAux(e.unackedKey(seq), b)
+	tx.SetAux(e.messageKey(recordUnacked, seq), b)
 }
 
-func (e *Entry) eraseUnacked(tx storage.Tx, seq uint64) { tx.DeleteAux(e.unackedKey(seq)) }
+// eraseMessage deletes the record of an outstanding or exhausted message.
+func (e *Entry) eraseMessage(tx storage.Tx, seq uint64) {
+	if _, ok := e.acks.pending.Get(seq); ok {
+		tx.DeleteAux(e.messageKey(recordUnacked, seq))
+	} else if e.acks.exhausted.Contains(seq) {
+		tx.DeleteAux(e.messageKey(recordExhausted, seq))
+	}
+}
 
 func (e *Entry) erase(tx storage.Tx) {
-	e.acks.pending.Scan(func(seq uint64, _ unacked) bool {
-		e.eraseUnacked(tx, seq)
-		return true
-	})
+	for _, seq := range e.acks.trackedThrough(never) {
+		e.eraseMessage(tx, seq)
+	}
 	tx.DeleteAux(recordMarks + e.Name())
 	tx.DeleteAux(recordEntry + e.Name())
 }
@@ -119,6 +127,16 @@ func loadEntry(r storage.Reader, value []byte) (*Entry, error) {
 			return false
 		}
 		e.acks.restore(binary.BigEndian.Uint64([]byte(seq)), entry)
+		return true
+	})
+	prefix = recordExhausted + e.Name() + "/"
+	r.AuxRange(prefix, func(key string, _ []byte) bool {
+		seq := strings.TrimPrefix(key, prefix)
+		if len(seq) != 8 {
+			d.Bad = true
+			return false
+		}
+		e.acks.exhausted.Insert(binary.BigEndian.Uint64([]byte(seq)))
 		return true
 	})
 	if d.Bad {

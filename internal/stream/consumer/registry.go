@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -98,6 +99,10 @@ type Create struct {
 	// Created is when it was asked for, by which it differs from one of its name that was deleted in the same entry of the log. It is 0, and
 	// the time of the entry counts, until all servers know of it.
 	Created int64 `json:"created,omitempty"`
+
+	// Sweep makes an interest stream drop the messages that no consumer wants after a change of filters. It needs
+	// meta.FormatConsumers.
+	Sweep bool `json:"sweep,omitempty"`
 }
 
 // Gone is the command that deletes a consumer. With Created it concerns that one only and not a
@@ -153,6 +158,22 @@ func (g *Registry) List() []*Entry {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
 	return g.entries.Values()
+}
+
+// Narrows reports whether a Create command asks for a sweep and changes the filters of an existing consumer.
+func (g *Registry) Narrows(body []byte) bool {
+	var cmd Create
+	if json.Unmarshal(body, &cmd) != nil || !cmd.Sweep {
+		return false
+	}
+	old, ok := g.Get(cmd.Config.Name)
+	return ok && !slices.Equal(Filters(&old.Config), Filters(&cmd.Config))
+}
+
+// Info describes a consumer as far as the log has been applied, for a server that does not deliver for it.
+func (g *Registry) Info(r storage.Reader, stream string, e *Entry, now int64) *api.ConsumerInfo {
+	spec := Spec{Stream: stream, Name: e.Name(), Config: e.Config, Created: e.Created, Start: e.Start}
+	return New(r, spec, g.Acks(e), now).Info(now)
 }
 
 // Create executes that command. An existing consumer with the same configuration is returned as
@@ -313,29 +334,28 @@ func (e *Entry) apply(tx storage.Tx, o op, settled func(uint64)) {
 			settled(o.seq)
 		}
 	case opAck, opGiveUp:
-		if _, ok := e.acks.pending.Get(o.seq); ok {
-			e.eraseUnacked(tx, o.seq)
-		}
+		e.eraseMessage(tx, o.seq)
 		e.acks.apply(o)
 		if o.kind == opAck {
 			settled(o.seq)
 		}
-	case opAckAll, opReset:
-		var gone []uint64
-		e.acks.pending.Scan(func(seq uint64, _ unacked) bool {
-			if o.kind == opAckAll && seq > o.seq {
-				return false
-			}
-			gone = append(gone, seq)
-			return true
-		})
-		e.acks.apply(o)
-		for _, seq := range gone {
-			e.eraseUnacked(tx, seq)
-			if o.kind == opAckAll {
-				settled(seq)
-			}
+	case opExhaust:
+		if e.acks.tracks(o.seq) {
+			e.eraseMessage(tx, o.seq)
+			tx.SetAux(e.messageKey(recordExhausted, o.seq), []byte{1})
 		}
+		e.acks.apply(o)
+	case opAckAll:
+		for _, seq := range e.acks.trackedThrough(o.seq) {
+			e.eraseMessage(tx, seq)
+			settled(seq)
+		}
+		e.acks.apply(o)
+	case opReset:
+		for _, seq := range e.acks.trackedThrough(never) {
+			e.eraseMessage(tx, seq)
+		}
+		e.acks.apply(o)
 	default:
 		e.acks.apply(o)
 	}
@@ -351,8 +371,7 @@ func (g *Registry) Wants(subj string) bool {
 	return false
 }
 
-// Settled reports whether every consumer that is to get the message has acknowledged it, or given it
-// up.
+// Settled reports whether every consumer that is to get the message has acknowledged it.
 func (g *Registry) Settled(seq uint64, subj string) bool {
 	for _, e := range g.List() {
 		if e.matches(subj) && !e.settled(seq) {
@@ -382,6 +401,5 @@ func (e *Entry) settled(seq uint64) bool {
 	if seq > e.acks.delivered.Stream {
 		return false
 	}
-	_, outstanding := e.acks.pending.Get(seq)
-	return !outstanding
+	return !e.acks.tracks(seq)
 }

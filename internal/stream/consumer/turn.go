@@ -3,6 +3,7 @@ package consumer
 import (
 	"errors"
 	"strconv"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/storage"
 )
@@ -55,6 +56,7 @@ const (
 	AdvisoryTerminated
 	AdvisoryPinned
 	AdvisoryUnpinned
+	AdvisoryResumed
 )
 
 // Advisory is an event worth publishing to operators.
@@ -66,6 +68,7 @@ type Advisory struct {
 	Reason      string // why it was terminated
 	Group       string
 	PinID       string
+	PausedUntil *time.Time // the end of the pause
 }
 
 // Messages and Bytes are what was delivered in this turn.

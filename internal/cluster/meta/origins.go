@@ -1,0 +1,51 @@
+package meta
+
+import (
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/api"
+)
+
+// loopStepsMax bounds the search for a loop. A graph that needs more steps is refused.
+const loopStepsMax = 100_000
+
+// loops reports whether a message of the stream could be copied back into it. Streams may copy from each other, as in an
+// active-active pair, if the filters on the way have no subject in common.
+func (m *Machine) loops(account string, c *api.StreamConfig) bool {
+	steps := 0
+	// path holds the streams so far, and filters those of each copy since the last one that changes subjects.
+	var search func(at *api.StreamConfig, path []string, filters [][]string) bool
+	search = func(at *api.StreamConfig, path []string, filters [][]string) bool {
+		for _, o := range at.Origins() {
+			if o.External != nil {
+				continue
+			}
+			if steps++; steps > loopStepsMax {
+				return true
+			}
+			after := filters
+			if at.SubjectTransform != nil || slices.ContainsFunc(o.SubjectTransforms, func(t api.SubjectTransform) bool { return t.Destination != "" }) {
+				after = nil
+			}
+			own := o.Filters()
+			if slices.ContainsFunc(after, func(other []string) bool { return !api.SubjectsOverlap(own, other) }) {
+				continue
+			}
+			if o.Name == c.Name {
+				return true
+			}
+			origin := m.mu.streams[Key{account, o.Name}]
+			if origin != nil && !slices.Contains(path, o.Name) &&
+				search(&origin.Config, append(slices.Clip(path), o.Name), append(slices.Clip(after), own)) {
+				return true
+			}
+		}
+		return false
+	}
+	return search(c, nil, nil)
+}
+
+// takesOwnSubjects reports whether a copy may bring in the subjects that the stream also takes from publishers.
+func takesOwnSubjects(c *api.StreamConfig, o *api.StreamSource) bool {
+	return o == c.Mirror || o.FilterSubject == "" && len(o.SubjectTransforms) == 0 || api.SubjectsOverlap(c.Subjects, o.Filters())
+}

@@ -1,0 +1,111 @@
+package consumer
+
+import (
+	"github.com/cleatkv/cleat/internal/storage"
+)
+
+// A message that has used up max_deliver is exhausted. It is not delivered again and does not count as outstanding. It was
+// not processed either, so an interest or work queue stream keeps it until it is acknowledged, terminated or removed.
+
+// giveUp ends the deliveries of an outstanding message.
+func (a *Acks) giveUp(seq uint64) {
+	kind := opExhaust
+	if a.journaling && (a.mayExhaust == nil || !a.mayExhaust()) {
+		kind = opGiveUp // Some server cannot replay opExhaust.
+	}
+	a.do(op{kind: kind, seq: seq})
+}
+
+func (a *Acks) usedUp(u unacked) bool { return a.rule.MaxDeliver > 0 && u.count >= a.rule.MaxDeliver }
+
+// tracks reports whether a message is outstanding or exhausted.
+func (a *Acks) tracks(seq uint64) bool {
+	_, outstanding := a.pending.Get(seq)
+	return outstanding || a.exhausted.Contains(seq)
+}
+
+// trackedThrough lists the outstanding and the exhausted messages up to a sequence.
+func (a *Acks) trackedThrough(last uint64) (seqs []uint64) {
+	add := func(seq uint64) bool {
+		if seq <= last {
+			seqs = append(seqs, seq)
+		}
+		return seq < last
+	}
+	a.pending.Scan(func(seq uint64, _ unacked) bool { return add(seq) })
+	a.exhausted.Scan(add)
+	return seqs
+}
+
+// sweep gives up the messages whose last ack wait has ended since the previous sweep, even if no client asks for messages.
+func (a *Acks) sweep(now int64, exceeded func(seq uint64, count int)) {
+	from := dueKey{at: a.swept + 1}
+	a.swept = now
+	if a.due == nil || a.rule.MaxDeliver <= 0 {
+		return
+	}
+	var ended []uint64
+	a.due.Ascend(from, func(k dueKey) bool {
+		if u, _ := a.pending.Get(k.seq); k.at <= now && a.usedUp(u) {
+			ended = append(ended, k.seq)
+		}
+		return k.at <= now
+	})
+	for _, seq := range ended {
+		count := a.Count(seq)
+		a.giveUp(seq)
+		exceeded(seq, count)
+	}
+}
+
+// nextSweep returns when the next ack wait ends that no sweep has seen, or 0.
+func (a *Acks) nextSweep() (at int64) {
+	if a.due != nil {
+		a.due.Ascend(dueKey{at: a.swept + 1}, func(k dueKey) bool {
+			if k.at != never {
+				at = k.at
+			}
+			return false
+		})
+	}
+	return at
+}
+
+// lastDue returns when the last ack wait ends, or 0.
+func (a *Acks) lastDue() int64 {
+	if a.due != nil {
+		if k, ok := a.due.Max(); ok && k.at != never {
+			return k.at
+		}
+	}
+	return 0
+}
+
+// changeRule applies a new rule to the outstanding messages too. With redeliver they are all due immediately.
+func (a *Acks) changeRule(rule AckRule, redeliver bool) {
+	var moved []dueKey
+	a.pending.Scan(func(seq uint64, u unacked) bool {
+		switch shift := rule.due(0, u.count) - a.rule.due(0, u.count); {
+		case u.due == never:
+		case redeliver:
+			moved = append(moved, dueKey{a.delivered.Active, seq})
+		case shift != 0:
+			moved = append(moved, dueKey{u.due + shift, seq})
+		}
+		return true
+	})
+	a.setRule(rule)
+	for _, k := range moved {
+		a.Delay(k.seq, k.at)
+		a.swept = 0
+	}
+}
+
+// forgetMissing drops the messages that were removed from the stream while no server delivered for the consumer.
+func (a *Acks) forgetMissing(r storage.Reader) {
+	for _, seq := range a.trackedThrough(never) {
+		if at, _, ok := r.NextSeq(nil, seq); (!ok || at != seq) && r.Err() == nil {
+			a.Forget(seq)
+		}
+	}
+}

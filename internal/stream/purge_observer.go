@@ -1,0 +1,32 @@
+package stream
+
+import "github.com/cleatkv/cleat/internal/storage"
+
+// PurgeObserver is an Observer that may also follow purges, including those that remove none of its messages.
+type PurgeObserver interface {
+	// FollowsPurges is called once, when the observer is registered.
+	FollowsPurges() bool
+	// Purged is called after Changed, under the same rules. An empty filter stands for the whole stream.
+	Purged(r storage.Reader, filter string)
+}
+
+// purgeObservers are kept apart from the other observers, so that the cost of a purge does not grow with the watchers.
+type purgeObservers map[Observer]PurgeObserver
+
+func (s *purgeObservers) add(o Observer) {
+	if p, ok := o.(PurgeObserver); ok && p.FollowsPurges() {
+		if *s == nil {
+			*s = make(purgeObservers)
+		}
+		(*s)[o] = p
+	}
+}
+
+// notify reports the purges of one change.
+func (s purgeObservers) notify(r storage.Reader, filters []string) {
+	for _, filter := range filters {
+		for _, p := range s { // order: each keeps its own position
+			p.Purged(r, filter)
+		}
+	}
+}
