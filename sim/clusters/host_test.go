@@ -156,6 +156,7 @@ func (l *life) opened(b *broker.Broker, c *cluster.Cluster) {
 	p := &parts{c, b.Account("$G"), b.System()}
 	p.account.SubscribeWide(l.inbox+">", "", l.answered)
 	p.system.SubscribeWide(l.inbox+">", "", l.answered)
+	p.account.Subscribe(skipAdvisories, "", l.host.w.noteSkip)
 	l.parts.Store(p)
 }
 

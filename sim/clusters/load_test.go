@@ -99,7 +99,7 @@ func (w *world) watch(h *host, random *rand.Rand) {
 			time.Sleep(time.Second)
 			continue
 		}
-		v := &watcher{w: w, home: h, b: b, h: b.history, name: fmt.Sprint("watcher", n)}
+		v := &watcher{w: w, home: h, b: b, h: b.history, name: fmt.Sprint("watcher", n, h.name), pulls: random.IntN(2) == 0}
 		b.history.mu.Lock()
 		b.history.watchers = append(b.history.watchers, v)
 		b.history.mu.Unlock()

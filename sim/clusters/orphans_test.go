@@ -14,11 +14,16 @@ import (
 func (a *actor) orphan() {
 	b := a.w.buckets[slices.IndexFunc(a.w.buckets, func(b *bucket) bool { return b.seldom })]
 	lead, home := a.w.leader(b), a.host()
+	for _, h := range a.w.hosts {
+		if s := h.stream(b); s != nil && s.Machine() == nil {
+			home = h // The leader delivers only to the clients of servers without a replica.
+		}
+	}
 	if lead == nil || lead == home || !b.enter() {
 		return
 	}
 	name := fmt.Sprintf("orphan%x", a.random.Uint32())
-	v := &watcher{w: a.w, home: home, b: b, h: b.history, name: name}
+	v := &watcher{w: a.w, home: home, b: b, h: b.history, name: name, pulls: a.random.IntN(2) == 0}
 	b.history.mu.Lock()
 	b.history.watchers = append(b.history.watchers, v)
 	b.history.mu.Unlock()

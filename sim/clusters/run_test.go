@@ -142,6 +142,7 @@ type world struct {
 	resting         atomic.Bool // clients stop
 	done            atomic.Bool // watchers, too
 	watching        sync.WaitGroup
+	watchers        sync.Map // *watcher by name
 
 	mu     sync.Mutex
 	random *rand.Rand

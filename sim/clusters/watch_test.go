@@ -3,46 +3,83 @@ package clusters
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
-// watcher follows a bucket as the official clients do: by an ordered consumer, which it makes anew behind what it has
-// when something is missing, or nothing comes for long.
+// watcher follows a bucket as the official clients do: with an ordered consumer, push or pull, which it recreates after
+// its last revision when it sees a gap or hears nothing for too long.
 type watcher struct {
-	w    *world
-	home *host
-	b    *bucket
-	h    *history // of the bucket that it began with
-	name string
+	w     *world
+	home  *host
+	b     *bucket
+	h     *history // of the bucket that it began with
+	name  string   // unique in the run
+	pulls bool
+	roams bool // it reconnects to another server when its own is down
 
-	begun int       // consumers that were made
-	first int       // how many entries are of the first one's view
-	whole bool      // all of that view has come
-	until time.Time // when the last of it came
-	high  uint64    // the revision that somebody knew when that view was made, at most
-	last  uint64
-	seen  []seen
+	begun  int       // consumers that were created
+	first  int       // how many entries belong to the first one's view
+	whole  bool      // all of that view has arrived
+	until  time.Time // when the last of it arrived
+	viewAt time.Time // the initial view was taken no later than this
+	last   uint64
+	seen   []seen       // guarded by h.mu
+	gaps   []gap        // that servers have reported; guarded by h.mu
+	alarms atomic.Int64 // errors that a client library would report: missed heartbeats, no responders, 409 statuses
 }
 
-// seen is an entry that a watcher was told of.
+// seen is an entry that a watcher received.
 type seen struct {
 	key string
 	rev uint64
+	at  time.Time
+}
+
+// gap is the body of a skip advisory.
+type gap struct {
+	Consumer string
+	First    uint64 `json:"first_seq"`
+	Last     uint64 `json:"last_seq"`
 }
 
 const (
 	heartbeat = 2 * time.Second
-	silence   = 3 * heartbeat // for so long a watcher waits
+	silence   = 3 * heartbeat // how long a watcher waits
+	pullBatch = 20
+
+	skipAdvisories = "$JS.EVENT.ADVISORY.CONSUMER.SKIPPED.>"
 )
+
+// noteSkip receives a skip advisory on the server that publishes it, so that no fault can lose it.
+func (w *world) noteSkip(m *broker.Msg) {
+	var g gap
+	if err := json.Unmarshal(m.Data, &g); err != nil {
+		w.violated(err)
+	}
+	w.note("%s skips %d to %d", g.Consumer, g.First, g.Last)
+	name, _, _ := strings.Cut(g.Consumer, "-")
+	if v, ok := w.watchers.Load(name); ok {
+		v := v.(*watcher)
+		v.h.mu.Lock()
+		defer v.h.mu.Unlock()
+		v.gaps = append(v.gaps, g)
+	}
+}
 
 // run watches until the run or the bucket ends.
 func (v *watcher) run() {
+	v.w.watchers.Store(v.name, v)
 	for !v.ended() {
+		if v.roams && v.home.open() == nil {
+			v.home = v.w.hosts[(slices.Index(v.w.hosts, v.home)+1)%len(v.w.hosts)]
+		}
 		if l := v.home.now(); l != nil && l.parts.Load() != nil {
 			v.follow(l)
 		}
@@ -52,7 +89,15 @@ func (v *watcher) run() {
 
 func (v *watcher) ended() bool { return v.w.done.Load() || v.w.over() || v.b.leaving.Load() }
 
-// follow makes a consumer and takes what it sends, until something is amiss.
+// subscription is the client's side of one consumer.
+type subscription struct {
+	l           *life
+	name, inbox string
+	next        uint64 // expected consumer sequence
+	asked       int    // messages that pull requests still wait for
+}
+
+// follow creates a consumer and takes what it sends, until something is amiss.
 func (v *watcher) follow(l *life) {
 	come := make(chan *message, 1<<13)
 	inbox, stop := l.subscribe(func(m *broker.Msg) {
@@ -62,37 +107,19 @@ func (v *watcher) follow(l *life) {
 		}
 	})
 	defer stop()
-	name := fmt.Sprint(v.name, "-", v.begun)
+	s := &subscription{l: l, name: fmt.Sprint(v.name, "-", v.begun), inbox: inbox, next: 1}
 	v.begun++
-	config := map[string]any{
-		"name": name, "deliver_subject": inbox, "filter_subject": kv.Subject(v.b.Name, ">"), "ack_policy": "none", "max_deliver": 1,
-		"flow_control": true, "idle_heartbeat": heartbeat, "mem_storage": true, "num_replicas": 1, "inactive_threshold": time.Minute,
-		"deliver_policy": "last_per_subject",
-	}
-	if v.last > 0 {
-		config["deliver_policy"], config["opt_start_seq"] = "by_start_sequence", v.last+1
-	}
-	m, err := v.home.call("CONSUMER.CREATE."+kv.StreamName(v.b.Name)+"."+name+"."+kv.Subject(v.b.Name, ">"),
-		map[string]any{"stream_name": kv.StreamName(v.b.Name), "config": config})
-	if err != nil {
-		v.w.note("%s at %s: %v", v.name, v.home.name, err)
+	if !v.create(s) {
 		return
 	}
-	if v.last == 0 {
-		var made struct {
-			Pending int `json:"num_pending"`
-		}
-		if json.Unmarshal(m.data, &made) == nil && made.Pending == 0 {
-			v.whole = true
-		}
-		v.high = v.h.known()
-	}
-	next := uint64(1) // sequence of the consumer
 	for look := 0 * time.Second; look < silence; look += heartbeat / 4 {
+		if !v.pull(s) {
+			return
+		}
 		select {
 		case m := <-come:
 			look = 0
-			if !v.take(l, m, &next) {
+			if !v.take(s, m) {
 				return
 			}
 		case <-time.After(heartbeat / 4):
@@ -101,30 +128,91 @@ func (v *watcher) follow(l *life) {
 			}
 		}
 	}
+	v.alarms.Add(1)
+}
+
+func (v *watcher) create(s *subscription) bool {
+	stream, filter := kv.StreamName(v.b.Name), kv.Subject(v.b.Name, ">")
+	config := map[string]any{
+		"name": s.name, "filter_subject": filter, "ack_policy": "none", "mem_storage": true, "num_replicas": 1,
+		"inactive_threshold": time.Minute, "deliver_policy": "last_per_subject",
+	}
+	if !v.pulls {
+		config["deliver_subject"], config["max_deliver"], config["flow_control"], config["idle_heartbeat"] = s.inbox, 1, true, heartbeat
+	}
+	if v.last > 0 {
+		config["deliver_policy"], config["opt_start_seq"] = "by_start_sequence", v.last+1
+	}
+	m, err := v.home.call("CONSUMER.CREATE."+stream+"."+s.name+"."+filter, map[string]any{"stream_name": stream, "config": config})
+	if err != nil {
+		v.w.note("%s at %s: %v", v.name, v.home.name, err)
+		return false
+	}
+	if v.last == 0 {
+		var made struct {
+			Pending int `json:"num_pending"`
+		}
+		if json.Unmarshal(m.data, &made) == nil && made.Pending == 0 {
+			v.whole = true
+		}
+		v.viewAt = time.Now()
+	}
+	return true
+}
+
+// pull tops up the requests of a pull watcher. It returns false if there are no responders.
+func (v *watcher) pull(s *subscription) bool {
+	if !v.pulls || s.asked > pullBatch/2 || s.l.over.Load() {
+		return true
+	}
+	request, _ := json.Marshal(map[string]any{"batch": pullBatch - s.asked, "expires": 5 * heartbeat, "idle_heartbeat": heartbeat})
+	s.asked = pullBatch
+	if !s.l.publish("$JS.API.CONSUMER.MSG.NEXT."+kv.StreamName(v.b.Name)+"."+s.name, s.inbox, "", request) {
+		v.alarms.Add(1)
+		return false
+	}
+	return true
+}
+
+// control handles a status message and reports whether the consumer is still usable.
+func (v *watcher) control(s *subscription, m *message) bool {
+	switch {
+	case strings.HasPrefix(m.status, "408"):
+		n, _ := strconv.Atoi(m.header["Nats-Pending-Messages"])
+		s.asked = max(0, s.asked-n)
+		return true
+	case !strings.HasPrefix(m.status, "100"):
+		v.alarms.Add(1)
+		return false
+	case v.pulls:
+		return true // Pull clients do not check the sequence in a heartbeat.
+	}
+	if m.reply != "" {
+		s.l.publish(m.reply, "", "", nil) // Flow control.
+	}
+	if to := m.header["Nats-Consumer-Stalled"]; to != "" {
+		s.l.publish(to, "", "", nil)
+	}
+	sent := m.header["Nats-Last-Consumer"]
+	return sent == "" || sent == strconv.FormatUint(s.next-1, 10)
 }
 
 // take handles a message and reports whether all is in order.
-func (v *watcher) take(l *life, m *message, next *uint64) bool {
-	if strings.HasPrefix(m.status, "100") {
-		if m.reply != "" {
-			l.publish(m.reply, "", "", nil) // Flow control.
-		}
-		if to := m.header["Nats-Consumer-Stalled"]; to != "" {
-			l.publish(to, "", "", nil)
-		}
-		sent := m.header["Nats-Last-Consumer"]
-		return sent == "" || sent == strconv.FormatUint(*next-1, 10)
+func (v *watcher) take(s *subscription, m *message) bool {
+	if m.status != "" {
+		return v.control(s, m)
 	}
 	// $JS.ACK.<stream>.<consumer>.<deliveries>.<stream sequence>.<consumer sequence>.<time>.<pending>
 	f := strings.Split(m.reply, ".")
 	if len(f) != 9 {
-		return m.status == "" // Else the server ends the consumer.
+		return true
 	}
 	rev, _ := strconv.ParseUint(f[5], 10, 64)
-	if f[6] != strconv.FormatUint(*next, 10) {
+	if f[6] != strconv.FormatUint(s.next, 10) {
 		return false
 	}
-	*next++
+	s.next++
+	s.asked--
 	key := strings.TrimPrefix(m.subject, kv.Subject(v.b.Name, ""))
 	e := entry{rev: rev, value: m.header["Sim-Write"], op: m.header["KV-Operation"]}
 	o := v.h.start(&op{who: v.name + "@" + v.home.name, key: key, old: true})
@@ -133,12 +221,12 @@ func (v *watcher) take(l *life, m *message, next *uint64) bool {
 		if v.b.excused.Load() {
 			return false
 		}
-		v.w.violated(broken([]*op{o}, "%s: a watcher that had revision %d is told of %d", v.b.Name, v.last, rev))
+		v.w.violated(broken([]*op{o}, "%s: a watcher that had revision %d receives %d", v.b.Name, v.last, rev))
 		return false
 	}
 	v.last = rev
 	v.h.mu.Lock()
-	v.seen = append(v.seen, seen{key, rev})
+	v.seen = append(v.seen, seen{key, rev, time.Now()})
 	if !v.whole && v.begun == 1 {
 		v.first++
 		v.whole = f[8] == "0"
@@ -148,10 +236,12 @@ func (v *watcher) take(l *life, m *message, next *uint64) bool {
 	return true
 }
 
-// complete holds what a watcher was told against what was written.
+// complete checks what a watcher received against what was written.
 func (j *judge) complete(v *watcher) error {
+	v.h.mu.Lock()
+	defer v.h.mu.Unlock()
 	got := map[uint64]bool{}
-	view := uint64(0) // the least revision at which the first values were one
+	view := uint64(0) // the least revision at which the initial values were consistent
 	for i, s := range v.seen {
 		got[s.rev] = true
 		if i < v.first {
@@ -160,26 +250,34 @@ func (j *judge) complete(v *watcher) error {
 	}
 	for _, s := range v.seen[:v.first] {
 		if n := j.overlooked(s.key, s.rev, view, v.until); n != nil && !got[n.rev] { // A key may change while its first value is on the way.
-			return broken([]*op{j.byRev[s.rev], n}, "%s: the first values of %s are of no one moment: they have revision %d, and %s as of %d", v.b.Name, v.name, view, s.key, s.rev)
+			return broken([]*op{j.byRev[s.rev], n}, "%s: the initial values of %s are inconsistent: they have revision %d, and %s as of %d", v.b.Name, v.name, view, s.key, s.rev)
 		}
 	}
-	for _, all := range j.byKey {
+	for _, key := range sorted(j.byKey) {
+		all := j.byKey[key]
 		for i, w := range all {
-			if w.rev > v.last || got[w.rev] {
+			after := slices.IndexFunc(v.seen, func(s seen) bool { return s.rev >= w.rev })
+			if after < 0 || got[w.rev] || j.mayMiss(v, w, all[i+1:], v.seen[after].at) {
 				continue
 			}
-			later := all[i+1:]
-			gone := len(later) >= j.h.keep || w.ttl > 0
-			for _, n := range later {
-				gone = gone || n.marker == "PURGE"
-			}
-			if len(later) > 0 && (w.rev <= v.high || !v.whole) {
-				gone = true // It may not have been the last of its key when the first values were taken.
-			}
-			if !gone {
-				return broken(append([]*op{w}, later...), "%s: %s was told of revision %d, and never of %d", v.b.Name, v.name, v.last, w.rev)
-			}
+			return broken(all[i:min(i+4, len(all))], "%s: %s received revision %d but not %d, and no skip was reported", v.b.Name, v.name, v.seen[after].rev, w.rev)
 		}
 	}
 	return nil
+}
+
+// mayMiss reports whether a watcher was allowed to miss write w, which it passed at the given time. later are the
+// following writes of the same key. The bucket's history excuses nothing unless a server has reported a skip.
+func (j *judge) mayMiss(v *watcher, w *op, later []*op, at time.Time) bool {
+	if len(later) > 0 && !w.from.After(v.viewAt) {
+		return true // It may have been superseded before the initial view.
+	}
+	purges := func(n *op) bool { return n.marker == "PURGE" && !n.from.After(at) }
+	expires := func(n *op) bool { return j.h.mayExpire(n, at) }
+	erased := expires(w) || slices.ContainsFunc(later, purges) || slices.ContainsFunc(later, expires) || slices.ContainsFunc(j.lost[w.key], expires)
+	skipped := slices.ContainsFunc(v.gaps, func(g gap) bool { return g.First <= w.rev && w.rev <= g.Last })
+	if skipped {
+		return erased || len(later) >= j.h.keep
+	}
+	return erased && w.marker == "" // Markers stay in the change log.
 }
