@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -68,7 +67,6 @@ const (
 type answers struct {
 	mu      sync.Mutex
 	prefix  string // Empty until the first request.
-	last    uint64
 	waiting map[string]*waiting
 }
 
@@ -111,8 +109,7 @@ func (r *answers) expect(here, asker *Account, reply string, many bool) string {
 	if len(r.waiting) >= answersMax {
 		r.prune()
 	}
-	r.last++
-	id := strconv.FormatUint(r.last, 36)
+	id := rand.Text() // Leaf nodes may answer without a permission, so the subject must not be guessable.
 	inbox, batch, tail, fast := splitFastReply(reply)
 	if fast {
 		// Most messages of a batch get no answer and some get two, so they share one entry with the newest reply subject.

@@ -21,7 +21,7 @@ func (p *peers) listen(h peer.Handler) (err error) {
 	o := p.host.opts
 	if p.transport, err = peer.Listen(peer.Options{
 		Cluster: o.Route.Cluster, Server: p.host.id.server, Name: o.Name, Listen: o.Route.Listen,
-		User: o.Route.User, Password: o.Route.Password, TLS: o.Route.TLS, Logger: o.Logger,
+		User: o.Route.User, Password: o.Route.Password, Login: o.Route.Login, TLS: o.Route.TLS, Logger: o.Logger,
 		ListenOn: o.Route.ListenOn, Dial: o.Route.Dial,
 	}, h); err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -106,6 +107,7 @@ type Route struct {
 	Advertise      string   // host:port that others are to use, "" for where they find this server
 	Seeds          []string // host:port of the configured routes, this server's own included
 	User, Password string
+	Login          peer.Login         // see peer.Options
 	TLS            func() *tls.Config // see peer.Options
 	Tags           []string
 	UniqueTag      string // prefix of the tags that name zones; see placement.Rules

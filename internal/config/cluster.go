@@ -28,7 +28,7 @@ func (r clusterReader) read(v value) {
 		"host net":                    r.str(&c.Host),
 		"authorization":               r.authorization,
 		"routes":                      r.routes,
-		"tls":                         r.tlsInto(&c.TLS),
+		"tls":                         tlsReader{reader: r.reader, routes: true}.into(&c.TLS),
 		"cluster_advertise advertise": r.str(&c.Advertise),
 		"no_advertise":                r.boolean(&c.NoAdvertise),
 		"connect_retries":             r.ignore(tuning),

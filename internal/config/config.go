@@ -24,6 +24,9 @@ type Config struct {
 	Warnings []string // known fields without effect in this server; to be logged at start
 	Misuses  []string // values nats-server warns about; to be logged at start, and -t refuses them
 
+	// SplitStore names the unimplemented settings that were meant to join JetStream across clusters. See SplitStoreWarning.
+	SplitStore []string
+
 	ServerName     string // "" asks the server to make one up
 	ServerTags     []string
 	ServerMetadata map[string]string
@@ -40,6 +43,9 @@ type Config struct {
 	OCSP        OCSP
 	Limits      Limits
 	WebSocket   WebSocket
+
+	// WebSocketAuth replaces the server's single user, token and no_auth_user on the WebSocket port, if it sets any.
+	WebSocketAuth WebSocketAuth
 
 	Auth          Auth
 	Accounts      []*Account // in order of name; contains the system account once configured
@@ -82,6 +88,7 @@ type TLS struct {
 	Certs                     []CertPair // in place of CertFile and KeyFile
 	Verify                    bool       // demand a certificate that CAFile signed
 	VerifyAndMap              bool       // and take the user from it
+	CheckKnownURLs            bool       // cluster only: a peer's certificate must name a host of the routes
 	Insecure                  bool       // as a client: do not verify the other side
 	Timeout                   time.Duration
 	MinVersion                uint16
@@ -371,6 +378,13 @@ type WebSocket struct {
 	Compression      bool
 	HandshakeTimeout time.Duration
 	Headers          map[string]string
+}
+
+// WebSocketAuth holds authorization and no_auth_user of the websocket block.
+type WebSocketAuth struct {
+	User, Password, Token string // the secrets may be bcrypt hashes
+	NoAuthUser            string
+	Timeout               time.Duration
 }
 
 // LameDuck is how a server leaves: after Grace it closes its connections, spread over Duration.

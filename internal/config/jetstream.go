@@ -61,7 +61,7 @@ func (r jetstreamReader) fields() fields {
 		"cipher":                                            r.cipher,
 		"tpm":                                               r.refuse("data would lie unencrypted on the disk; set a key instead"),
 		"strict":                                            r.ignore(tuning),
-		"extension_hint":                                    r.ignore(tuning),
+		"extension_hint":                                    r.extensionHint,
 		"max_outstanding_catchup":                           r.ignore(tuning),
 		"max_buffered_size":                                 r.ignore(tuning),
 		"max_buffered_msgs":                                 r.ignore(tuning),

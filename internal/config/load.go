@@ -98,6 +98,7 @@ func (l *loader) finish(f *Flags) (*Config, error) {
 	if err := l.err(); err != nil {
 		return nil, err
 	}
+	c.SplitStore = l.splitStores
 	c.setDefaults(f)
 	if err := c.check(); err != nil {
 		return nil, err

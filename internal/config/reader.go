@@ -127,6 +127,8 @@ type reader struct {
 	errs     []problem
 	misuses  []problem // accepted by nats-server with a warning; -t refuses them
 	warnings []problem // known, and without effect in this server
+
+	splitStores []string // see Config.SplitStore
 }
 
 // fail notes an error at v.

@@ -18,17 +18,22 @@ import (
 const handshakeFirstFallbackDefault = 50 * time.Millisecond
 
 // tlsReader reads what stands in a TLS block.
-type tlsReader struct{ *reader }
+type tlsReader struct {
+	*reader
+	routes bool // the block belongs to the cluster port
+}
 
 // tlsInto reads a TLS block. The files it names are opened once here, so that a bad one is found
 // before anything starts.
-func (r *reader) tlsInto(dst **TLS) func(value) {
+func (r *reader) tlsInto(dst **TLS) func(value) { return tlsReader{reader: r}.into(dst) }
+
+func (r tlsReader) into(dst **TLS) func(value) {
 	return func(v value) {
 		if !r.isBlock(v, "tls") {
 			return
 		}
 		before := len(r.errs)
-		t := tlsReader{r}.read(v)
+		t := r.read(v)
 		if len(r.errs) > before {
 			return
 		}
@@ -53,7 +58,7 @@ func (r tlsReader) read(v value) *TLS {
 		"insecure":                         r.flag(&t.Insecure),
 		"verify":                           r.flag(&t.Verify),
 		"verify_and_map":                   r.flag(&t.VerifyAndMap),
-		"verify_cert_and_check_known_urls": r.refuse("servers are not held against the URLs of routes"),
+		"verify_cert_and_check_known_urls": r.knownURLs(t),
 		"timeout":                          r.timeout(&t.Timeout, "tls"),
 		"min_version":                      r.version(&t.MinVersion),
 		"cipher_suites":                    func(v value) { insecureNames = r.cipherSuites(t, v) },
@@ -69,7 +74,7 @@ func (r tlsReader) read(v value) *TLS {
 		"ca_certs_match":                   r.refuse(windows),
 		"cert_match_skip_invalid":          r.refuse(windows),
 	}, "error parsing tls config, unknown field %q")
-	t.Verify = t.Verify || t.VerifyAndMap
+	t.Verify = t.Verify || t.VerifyAndMap || t.CheckKnownURLs
 	if len(t.Certs) > 0 && t.CertFile != "" {
 		r.fail(v, "error parsing tls config, cannot combine 'cert_file' option with 'certs' option")
 	}
@@ -78,6 +83,14 @@ func (r tlsReader) read(v value) *TLS {
 			strings.Join(insecureNames, ", "))
 	}
 	return t
+}
+
+// knownURLs reads verify_cert_and_check_known_urls, which is valid only where there are routes to compare with.
+func (r tlsReader) knownURLs(t *TLS) func(value) {
+	if r.routes {
+		return r.flag(&t.CheckKnownURLs)
+	}
+	return func(v value) { r.fail(v, "%s not supported in this context", v.key) }
 }
 
 func (r tlsReader) file(dst *string) func(value) {

@@ -27,7 +27,7 @@ func (l *loader) root(v value) {
 			"tls":                                    l.tlsInto(&c.TLS),
 			"ocsp":                                   l.ocsp(&c.OCSP),
 			"allow_non_tls":                          l.boolean(&c.AllowNonTLS),
-			"websocket ws":                           l.webSocket(&c.WebSocket),
+			"websocket ws":                           l.webSocket(&c.WebSocket, &c.WebSocketAuth),
 			"jetstream":                              l.jetstream,
 			"store_dir storedir":                     func(v value) { l.rootStoreDir = v },
 			"cluster":                                clusterReader{authReader{l.reader}, &c.Cluster}.read,
@@ -37,7 +37,7 @@ func (l *loader) root(v value) {
 			"lame_duck_grace_period":                 l.lameDuckGrace,
 			"pidfile pid_file":                       l.str(&c.PidFile),
 			"ports_file_dir":                         l.str(&c.PortsFileDir),
-			"prof_port":                              integer(l.reader, &c.ProfPort, 0, 65535),
+			"prof_port":                              l.port(&c.ProfPort),
 			"kv":                                     l.kv,
 		}), unknownField)
 }
@@ -129,7 +129,7 @@ func basePath(p string) string {
 func (l *loader) foreignFields() fields {
 	const tuning = "it works differently here and needs no such setting"
 	return fields{
-		"gateway":                                l.ignore("clusters are not joined into super-clusters"),
+		"gateway":                                l.gateway,
 		"mqtt":                                   l.ignore("MQTT is not spoken"),
 		"msg_trace":                              l.ignore("it is for accounts"),
 		"feature_flags":                          l.ignore("it has no such features"),

@@ -8,7 +8,7 @@ import (
 )
 
 // webSocket reads the listener for browsers.
-func (r *reader) webSocket(w *WebSocket) func(value) {
+func (r *reader) webSocket(w *WebSocket, a *WebSocketAuth) func(value) {
 	return func(v value) {
 		if _, ok := v.raw.(map[string]any); !ok {
 			r.fail(v, "Expected websocket to be a map, got %s", v)
@@ -26,15 +26,47 @@ func (r *reader) webSocket(w *WebSocket) func(value) {
 			"handshake_timeout":            r.duration(&w.HandshakeTimeout),
 			"compress compression":         r.boolean(&w.Compression),
 			"headers":                      r.strMap(&w.Headers),
-			"authorization authentication": r.refuse("clients here are the same as on the main listener"),
+			"authorization authentication": authReader{r}.webSocketAuth(a),
 			"jwt_cookie user_cookie pass_cookie token_cookie": r.ignore("credentials are not taken from cookies"),
-			"no_auth_user":  r.ignore("the main one counts here too"),
+			"no_auth_user":  r.str(&a.NoAuthUser),
 			"ping_interval": r.ignore("the main one counts here too"),
 		}, unknownField)
 	}
 }
 
-// checkWebSocket judges the listener, if there is one.
+// webSocketAuth reads the authorization block of the WebSocket port.
+func (r authReader) webSocketAuth(a *WebSocketAuth) func(value) {
+	return func(v value) {
+		if !r.isBlock(v, v.key) {
+			return
+		}
+		r.block(v, fields{
+			"user username": r.str(&a.User),
+			"pass password": r.str(&a.Password),
+			"token":         r.str(&a.Token),
+			"timeout":       r.authTimeout(&a.Timeout),
+		}, unknownField)
+		if a.Password != "" && a.User == "" {
+			r.fail(v, "websocket authorization has a password but no user")
+		}
+	}
+}
+
+// checkWebSocketAuth rejects credentials of the WebSocket port that conflict with the server's.
+func (c *Config) checkWebSocketAuth() error {
+	a := &c.WebSocketAuth
+	switch hasUsers := len(c.AllUsers()) > 0; {
+	case hasUsers && a.User != "":
+		return errors.New("websocket authentication username not compatible with presence of users/nkeys")
+	case hasUsers && a.Token != "":
+		return errors.New("websocket authentication token not compatible with presence of users/nkeys")
+	case c.Operator != nil && a.User+a.Token != "":
+		c.Warnings = append(c.Warnings, "the credentials in websocket.authorization have no effect in operator mode; clients need a user JWT")
+	}
+	return c.checkNoAuthUser(a.NoAuthUser)
+}
+
+// checkWebSocket validates the listener, if there is one.
 func (c *Config) checkWebSocket() error {
 	w := &c.WebSocket
 	if w.Port == 0 {
@@ -42,6 +74,9 @@ func (c *Config) checkWebSocket() error {
 	}
 	if w.TLS == nil && !w.NoTLS {
 		return errors.New("websocket requires TLS configuration")
+	}
+	if err := c.checkWebSocketAuth(); err != nil {
+		return err
 	}
 	for _, o := range w.AllowedOrigins {
 		u, err := url.ParseRequestURI(o)

@@ -108,6 +108,7 @@ func (a *account) dispatch(r *route, m *broker.Msg) {
 	if c.limits, enabled = a.limits(); !enabled && !r.system && !(r.also && a.broker == a.broker.Broker().System()) {
 		switch {
 		case a.broker.Imported(m.Subject): // The account that exports its API answers.
+		case a.broker.ServedByLeaf(m.Subject): // The hub answers, because default_js_domain is empty.
 		case a.broker.Imported(apiPrefix + "INFO"): // It does not export this part of it.
 			a.noResponders(m)
 		default:

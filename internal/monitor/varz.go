@@ -5,6 +5,7 @@ import (
 	"math"
 	"runtime"
 	"runtime/debug"
+	"strings"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/config"
@@ -163,6 +164,9 @@ const MetadataVersion = "cleat.version"
 // metadataDate is the name of the time of the commit that a server was built from.
 const metadataDate = "cleat.date"
 
+// MetadataSplitStore is the key for config.Config.SplitStore, separated by spaces. `cleat cluster check` reports it.
+const MetadataSplitStore = "cleat.split_store"
+
 // Metadata is what a server tells of itself: its version, and what its configuration says.
 func Metadata(c *config.Config) map[string]string {
 	m := map[string]string{MetadataVersion: config.Version}
@@ -170,6 +174,9 @@ func Metadata(c *config.Config) map[string]string {
 		m[metadataDate] = config.Date
 	}
 	maps.Copy(m, c.ServerMetadata)
+	if len(c.SplitStore) > 0 {
+		m[MetadataSplitStore] = strings.Join(c.SplitStore, " ")
+	}
 	return m
 }
 

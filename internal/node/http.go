@@ -45,6 +45,7 @@ func (n *node) startMonitor() error {
 	if scheme == "https" {
 		l = secureListener{l, func() *tls.Config { return n.certificates.Load().monitor }}
 	}
+	n.bound.monitor.set(l.Addr())
 	n.monitor.Serve(l)
 	n.onStop(func() error {
 		defer stopConsole() // The front end has closed the connections that came that way.
@@ -59,7 +60,7 @@ func (n *node) sources() monitor.Sources {
 	cfg := n.cfg.Load
 	src := monitor.Sources{
 		ServerID: n.front.ID(), ServerName: n.front.Name(), Start: n.start,
-		Config: cfg, Loaded: func() time.Time { return *n.loaded.Load() },
+		Config: n.reportedConfig, Loaded: func() time.Time { return *n.loaded.Load() },
 		Clients:  clientStats{n.front, cfg},
 		Accounts: accountStats{n.broker, n.front, cfg, n.accounts.signed},
 		Health:   nodeHealth{n},

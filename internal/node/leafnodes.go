@@ -115,6 +115,7 @@ func (ln *leafNodes) start() error {
 	}
 	ln.n.onStop(ln.Close)
 	if a := ln.Addr(); a != nil {
+		ln.n.bound.leaf.set(a)
 		ln.n.ports.LeafNodes = portURLs("nats-leaf", a)
 	}
 	return nil

@@ -118,6 +118,7 @@ type node struct {
 	leaf     *leafNodes
 	reloads  chan chan error // requests to read the configuration again
 	ports    Ports
+	bound    boundPorts
 
 	unconfigured unconfiguredAccounts
 

@@ -87,8 +87,13 @@ func authenticator(c *config.Config, op *auth.Operator, ask auth.Asker) (*auth.A
 
 // listenerAuth returns how authentication on the WebSocket and leaf ports differs from the client port.
 func listenerAuth(c *config.Config) map[auth.Listener]auth.ListenerOptions {
-	w := &c.WebSocket
-	webSocket := auth.ListenerOptions{TLSMap: mapsCertificates(w.TLS)}
+	var webSocket auth.ListenerOptions
+	if w := &c.WebSocketAuth; c.WebSocket.Port != 0 {
+		webSocket = auth.ListenerOptions{
+			TLSMap: mapsCertificates(c.WebSocket.TLS), Timeout: w.Timeout,
+			Username: w.User, Password: w.Password, Token: w.Token, NoAuthUser: w.NoAuthUser,
+		}
+	}
 	leaves := auth.ListenerOptions{TLSMap: mapsCertificates(c.LeafNodes.TLS)}
 	for _, u := range c.LeafNodes.Users {
 		if u.NKey != "" {

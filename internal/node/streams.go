@@ -93,6 +93,7 @@ func (n *node) describeClient(id uint64) *api.ClientInfo {
 func (n *node) advertise() error {
 	if n.cluster != nil && n.cluster.RouteAddr() != nil {
 		n.ports.Cluster = portURLs("nats", n.cluster.RouteAddr())
+		n.bound.cluster.set(n.cluster.RouteAddr())
 	}
 	if n.routes == nil || n.cfg.Load().Cluster.NoAdvertise {
 		return nil
@@ -207,8 +208,9 @@ func routeOptions(c *config.Config) *cluster.Route {
 		return nil
 	}
 	r := &cluster.Route{
-		Cluster: c.Cluster.Name, Listen: net.JoinHostPort(c.Cluster.Host, strconv.Itoa(c.Cluster.Port)),
-		Advertise: c.Cluster.Advertise, User: c.Cluster.User, Password: c.Cluster.Password, Tags: c.ServerTags,
+		Cluster: c.Cluster.Name, Listen: net.JoinHostPort(c.Cluster.Host, strconv.Itoa(max(c.Cluster.Port, 0))),
+		Advertise: c.Cluster.Advertise, User: c.Cluster.User, Password: c.Cluster.Password, Login: newRouteLogin(&c.Cluster),
+		Tags:      c.ServerTags,
 		UniqueTag: c.JetStream.UniqueTag,
 	}
 	for _, u := range c.Cluster.Routes {

@@ -51,7 +51,9 @@ func loadCertificates(c *config.Config, log *slog.Logger, revoked func(error)) (
 			return err
 		}},
 		{"cluster tls", c.Cluster.TLS, func(t *config.TLS) (err error) {
-			all.peers, err = all.both(t, revocation.Mode(c.OCSP.Mode), log)
+			if all.peers, err = all.both(t, revocation.Mode(c.OCSP.Mode), log); err == nil {
+				newRouteLogin(&c.Cluster).checkInbound(all.peers, log)
+			}
 			return err
 		}},
 		{"resolver_tls", resolverTLS(c), func(t *config.TLS) (err error) {

@@ -52,6 +52,7 @@ func (n *node) startWebSocket() error {
 		return err
 	})
 	n.log.Info(fmt.Sprintf("Listening for websocket clients on %s://%s", scheme, server.Shown(w.Host, l.Addr())))
+	n.bound.webSocket.set(l.Addr())
 	n.ports.WebSocket = portURLs(scheme, l.Addr())
 	return nil
 }

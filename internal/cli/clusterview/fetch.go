@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -96,7 +97,7 @@ func (v *View) fetchSystem(ctx context.Context, c Client, servers []reply[monito
 		d := &s.Data
 		version := cmp.Or(d.Metadata[monitor.MetadataVersion], d.Version)
 		v.Servers = append(v.Servers, &Server{
-			Name: s.Server.Name, Online: true, Version: version, Stats: true,
+			Name: s.Server.Name, Online: true, Version: version, Stats: true, SplitStore: strings.Fields(d.Metadata[monitor.MetadataSplitStore]),
 			Uptime: d.Uptime, Memory: d.Mem, CPU: d.CPU, Connections: d.Connections,
 		})
 		v.Name = s.Server.Cluster
@@ -223,7 +224,9 @@ func (v *View) fetchAccount(ctx context.Context, c Client) error {
 	}
 	for _, s := range servers {
 		version := cmp.Or(s.Server.Metadata[monitor.MetadataVersion], s.Server.Version)
-		v.Servers = append(v.Servers, &Server{Name: s.Server.Name, Online: true, Version: version})
+		v.Servers = append(v.Servers, &Server{
+			Name: s.Server.Name, Online: true, Version: version, SplitStore: strings.Fields(s.Server.Metadata[monitor.MetadataSplitStore]),
+		})
 		v.Name = s.Server.Cluster
 	}
 	var who reply[struct {

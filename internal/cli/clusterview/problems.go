@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/config"
 )
 
 // Severities of a problem. They are also the exit codes of `cleat cluster check`.
@@ -62,6 +63,9 @@ func (v *View) Problems(want Expectations) []Problem {
 			add(Critical, "server %s is not healthy: %s", s.Name, s.Unhealthy)
 		case s.DiskFull:
 			add(Warning, "the disk of server %s is full: free some space or delete keys", s.Name)
+		}
+		for _, setting := range s.SplitStore {
+			add(Warning, "server %s: %s", s.Name, config.SplitStoreWarning(setting))
 		}
 		online++
 	}

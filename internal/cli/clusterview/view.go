@@ -51,6 +51,7 @@ type Server struct {
 	Connections int
 	Unhealthy   string // the error of its health check, or ""
 	DiskFull    bool
+	SplitStore  []string // see config.Config.SplitStore
 
 	Streams int    // streams with a replica on this server
 	Leaders int    // streams that it leads

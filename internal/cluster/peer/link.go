@@ -262,7 +262,7 @@ func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 		conn = tls.Client(conn, cfg)
 	}
 	conn.SetDeadline(time.Now().Add(helloTimeout))
-	if err := writeHello(conn, t.hello(lane)); err != nil {
+	if err := writeHello(conn, t.helloTo(tg.address, lane)); err != nil {
 		if strangerBehindTLS(err) {
 			s := t.ask(ctx, tg.address)
 			t.meet(tg, s)

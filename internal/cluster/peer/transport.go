@@ -3,7 +3,6 @@ package peer
 import (
 	"cmp"
 	"context"
-	"crypto/subtle"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
@@ -55,15 +54,19 @@ const (
 // Hello is what two servers tell each other first. A server that does not fit is refused with a
 // reason that both sides log.
 type Hello struct {
-	Protocol int             `json:"protocol"`
-	Cluster  string          `json:"cluster"` // name in the configuration
-	Server   uint64          `json:"server"`  // id
-	Name     string          `json:"name"`
-	Lane     Lane            `json:"lane"`
-	User     string          `json:"user,omitempty"`
-	Password string          `json:"password,omitempty"`
-	Refused  string          `json:"refused,omitempty"` // in the answer: why not
-	Extra    json.RawMessage `json:"extra,omitempty"`   // the handler's
+	Protocol int    `json:"protocol"`
+	Cluster  string `json:"cluster"` // name in the configuration
+	Server   uint64 `json:"server"`  // id
+	Name     string `json:"name"`
+	Lane     Lane   `json:"lane"`
+	User     string `json:"user,omitempty"`
+	Password string `json:"password,omitempty"`
+	// URLUser and URLPassword come from the route URL. They are separate because earlier releases require User and
+	// Password to equal their own, even if those are empty or a hash.
+	URLUser     string          `json:"url_user,omitempty"`
+	URLPassword string          `json:"url_password,omitempty"`
+	Refused     string          `json:"refused,omitempty"` // in the answer: why not
+	Extra       json.RawMessage `json:"extra,omitempty"`   // the handler's
 
 	// Near and Far are the hosts of this server and of the other one as the connection has them, which are not told.
 	Near netip.Addr `json:"-"`
@@ -107,6 +110,7 @@ type Options struct {
 	Name           string
 	Listen         string // host:port
 	User, Password string
+	Login          Login // nil: a peer must present exactly User and Password
 	// TLS is asked at the beginning of each connection, so that certificates can be changed. Both sides present theirs. nil: plain.
 	TLS    func() *tls.Config
 	Logger *slog.Logger
@@ -374,8 +378,7 @@ func (t *Transport) judge(h Hello) error {
 		return fmt.Errorf("it speaks version %d between servers, this server %d", h.Protocol, protocolNumber)
 	case h.Cluster != t.opts.Cluster:
 		return fmt.Errorf("it belongs to cluster %q, this server to %q", h.Cluster, t.opts.Cluster)
-	case subtle.ConstantTimeCompare([]byte(h.User), []byte(t.opts.User)) != 1,
-		subtle.ConstantTimeCompare([]byte(h.Password), []byte(t.opts.Password)) != 1:
+	case !t.authenticates(h):
 		return errors.New("its route credentials are wrong")
 	case h.Lane >= laneCount:
 		return errors.New("unknown lane")

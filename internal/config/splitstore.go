@@ -1,0 +1,50 @@
+package config
+
+import "strings"
+
+// Settings with which nats-server joins several clusters into one JetStream. This server does not implement them, so
+// each cluster remains a separate store although the operator expects a single one.
+const (
+	settingGateway       = "gateway"
+	settingExtensionHint = "extension_hint"
+)
+
+const splitStoreRisk = "a bucket with the same name can exist in both, and both can grant the same lock"
+
+// SplitStoreWarning explains the consequence of a setting in Config.SplitStore.
+func SplitStoreWarning(setting string) string {
+	switch setting {
+	case settingGateway:
+		return "gateway is not implemented, so the clusters of a super-cluster stay two separate stores: " + splitStoreRisk +
+			". Join them with leafnodes and give each its own jetstream.domain"
+	case settingExtensionHint:
+		return "extension_hint: will_extend is not implemented, so this server and its hub stay two separate stores: " + splitStoreRisk +
+			". Give each its own jetstream.domain, or disable JetStream here and set default_js_domain"
+	}
+	return setting + " is not implemented, so the clusters that it should join stay separate stores"
+}
+
+// splitStore reports a setting that leaves separate stores.
+func (r *reader) splitStore(v value, setting string) {
+	r.splitStores = append(r.splitStores, setting)
+	r.warn(v, "%s", SplitStoreWarning(setting))
+}
+
+func (r *reader) gateway(v value) {
+	if v.raw != false {
+		r.splitStore(v, settingGateway)
+	}
+}
+
+// extensionHint accepts no_extend silently, because this server never extends another cluster.
+func (r *reader) extensionHint(v value) {
+	var hint string
+	r.str(&hint)(v)
+	switch strings.ToLower(hint) {
+	case "will_extend":
+		r.splitStore(v, settingExtensionHint)
+	case "no_extend", "":
+	default:
+		r.ignore("the value is neither will_extend nor no_extend")(v)
+	}
+}

@@ -1,0 +1,59 @@
+package node
+
+import (
+	"crypto/tls"
+	"log/slog"
+	"net/url"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/config"
+)
+
+// routeLogin implements peer.Login from the cluster block.
+type routeLogin struct {
+	auth.RoutePolicy
+	routes []*url.URL
+}
+
+func newRouteLogin(c *config.Cluster) *routeLogin {
+	l := &routeLogin{routes: c.Routes, RoutePolicy: auth.RoutePolicy{
+		User: c.User, Password: c.Password,
+		CheckHosts: c.TLS != nil && c.TLS.CheckKnownURLs, MapUser: mapsCertificates(c.TLS) && c.User != "",
+	}}
+	for _, u := range c.Routes {
+		l.KnownHosts = append(l.KnownHosts, u.Hostname())
+	}
+	return l
+}
+
+// Credentials returns the user and password in the route URL of an address. A discovered address gets those of the
+// first route that has any.
+func (l *routeLogin) Credentials(address string) (user, password string) {
+	var found *url.Userinfo
+	for _, u := range l.routes {
+		if u.User != nil && (found == nil || routeAddress(u) == address) {
+			found = u.User
+		}
+	}
+	password, _ = found.Password()
+	return found.Username(), password
+}
+
+// checkInbound makes t check the names in the certificates of inbound routes. Outbound routes verify the dialed host.
+func (l *routeLogin) checkInbound(t *tls.Config, log *slog.Logger) {
+	if !l.ChecksCertificate() {
+		return
+	}
+	var lastLogged atomic.Int64 // A refused server retries several times a second.
+	inbound := t.Clone()
+	alsoVerify(inbound, func(s tls.ConnectionState) error {
+		err := l.CheckCertificate(s.PeerCertificates)
+		if minute := time.Now().Unix() / 60; err != nil && lastLogged.Swap(minute) != minute {
+			log.Warn("Refused a route connection", "error", err)
+		}
+		return err
+	})
+	t.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return inbound, nil }
+}
