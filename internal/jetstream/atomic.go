@@ -17,8 +17,8 @@ const (
 	batchBodyMax     = 16 << 20
 	batchIDMax       = 64
 	batchesMax       = 50        // of one stream at a time
-	batchesServerMax = 1000      // of one server
-	batchesBytesMax  = 256 << 20 // of all messages of batches, atomic or fast, that wait on one server
+	batchesServerMax = 1000      // of one account on one server; see sharedPool
+	batchesBytesMax  = 256 << 20 // of their messages and those of fast batches
 	batchIdleFor     = 10 * time.Second
 )
 
@@ -104,10 +104,10 @@ func (b *atomicBatches) hold(one *atomicBatch, m *broker.Msg) *api.Error {
 		return api.ErrAccountResourcesExceeded
 	}
 	n := int64(len(m.Subject) + len(m.Header) + len(m.Data))
-	one.held += n
-	if b.h.svc.batchBytes.Add(n) > batchesBytesMax {
+	if !b.h.svc.shares.batchBytes.take(b.h.account.Name(), n) {
 		return api.ErrAtomicTooManyInflight
 	}
+	one.held += n
 	return nil
 }
 
@@ -123,8 +123,7 @@ func (b *atomicBatches) find(id string, number uint64) (*atomicBatch, *api.Error
 		return nil, api.ErrAtomicIncomplete
 	case len(b.all) >= batchesMax:
 		return nil, api.ErrAtomicTooManyInflight
-	case b.h.svc.batches.Add(1) > batchesServerMax:
-		b.h.svc.batches.Add(-1)
+	case !b.h.svc.shares.transactions.take(b.h.account.Name(), 1):
 		return nil, api.ErrAtomicTooManyInflight
 	}
 	one := &atomicBatch{}
@@ -164,8 +163,8 @@ func (b *atomicBatches) drop(id string) {
 	if one := b.all[id]; one != nil {
 		one.idle.Stop()
 		delete(b.all, id)
-		b.h.svc.batches.Add(-1)
-		b.h.svc.batchBytes.Add(-one.held)
+		b.h.svc.shares.transactions.add(b.h.account.Name(), -1)
+		b.h.svc.shares.batchBytes.add(b.h.account.Name(), -one.held)
 	}
 }
 

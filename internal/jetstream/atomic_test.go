@@ -60,18 +60,18 @@ func TestAtomicBatch(t *testing.T) {
 			t.Errorf("number %d: %s", n, got)
 		}
 	}
-	if n := s.service.batches.Load(); n != 0 {
+	if n := s.service.shares.transactions.inUse(); n != 0 {
 		t.Errorf("%d batches are still open", n)
 	}
 	// The bytes of open batches are bounded.
-	if n := s.service.batchBytes.Load(); n != 0 {
+	if n := s.service.shares.batchBytes.inUse(); n != 0 {
 		t.Errorf("%d bytes of batches are still held", n)
 	}
-	s.service.batchBytes.Store(batchesBytesMax)
+	s.service.shares.batchBytes.add("$G", batchesBytesMax)
 	if got := s.batched("large", "s.a")[0]; !strings.Contains(got, "10210") {
 		t.Errorf("a message for which there is no room: %q", got)
 	}
-	s.service.batchBytes.Store(0)
+	s.service.shares.batchBytes.add("$G", -batchesBytesMax)
 	// The number of open batches is bounded.
 	for i := range batchesMax + 1 {
 		got := s.batched(fmt.Sprint("open", i), "s.a")[0]

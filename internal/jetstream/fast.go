@@ -192,8 +192,7 @@ func (b *fastBatches) find(f *fastMember) (*fastBatch, *api.Error) {
 		return nil, api.ErrBatchIDUnknown
 	case len(b.all) >= fastMax:
 		return nil, api.ErrBatchTooManyInflight
-	case b.h.svc.fastBatches.Add(1) > fastServerMax:
-		b.h.svc.fastBatches.Add(-1)
+	case !b.h.svc.shares.fastBatches.take(b.h.account.Name(), 1):
 		return nil, api.ErrBatchTooManyInflight
 	}
 	if b.all == nil {
@@ -248,7 +247,7 @@ func (b *fastBatches) member(one *fastBatch, f *fastMember, m *broker.Msg, why *
 	switch {
 	case why == nil && before+size > fastBodyMax && before > 0:
 		why = api.ErrTooManyRequests // It ignores flow control.
-	case why == nil && b.h.svc.batchBytes.Load()+int64(size) > batchesBytesMax:
+	case why == nil && !b.h.svc.shares.batchBytes.fits(b.h.account.Name(), int64(size)):
 		why = api.ErrTooManyRequests
 	case why == nil && !b.h.stream.Fits(proposalOf(m), before+recordOverhead*len(one.waiting.numbers)):
 		why = api.ErrAccountResourcesExceeded
@@ -307,7 +306,7 @@ func (b *fastBatches) refused(one *fastBatch, number uint64, why *api.Error) {
 // hold counts what the server keeps of a batch until it is stored.
 func (b *fastBatches) hold(one *fastBatch, bytes int) {
 	one.held += int64(bytes)
-	b.h.svc.batchBytes.Add(int64(bytes))
+	b.h.svc.shares.batchBytes.add(b.h.account.Name(), int64(bytes))
 }
 
 // end lets a batch end with what has come.
@@ -454,8 +453,8 @@ func (b *fastBatches) drop(one *fastBatch) {
 	if b.all[one.id] == one {
 		one.idle.Stop()
 		delete(b.all, one.id)
-		b.h.svc.fastBatches.Add(-1)
-		b.h.svc.batchBytes.Add(-one.held)
+		b.h.svc.shares.fastBatches.add(b.h.account.Name(), -1)
+		b.h.svc.shares.batchBytes.add(b.h.account.Name(), -one.held)
 	}
 }
 

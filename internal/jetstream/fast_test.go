@@ -70,18 +70,18 @@ func TestFastBatch(t *testing.T) {
 			}
 		}
 	}
-	if n := s.service.fastBatches.Load(); n != 0 {
+	if n := s.service.shares.fastBatches.inUse(); n != 0 {
 		t.Errorf("%d batches are still open", n)
 	}
-	if n := s.service.batchBytes.Load(); n != 0 {
+	if n := s.service.shares.batchBytes.inUse(); n != 0 {
 		t.Errorf("%d bytes of batches are still held", n)
 	}
-	s.service.batchBytes.Store(batchesBytesMax)
+	s.service.shares.batchBytes.add("$G", batchesBytesMax)
 	s.fast("full.9.fail.1.2")
 	if got := s.told(1)[0]; !strings.Contains(got, "429") {
 		t.Errorf("a message for which there is no room: %s", got)
 	}
-	s.service.batchBytes.Store(0)
+	s.service.shares.batchBytes.add("$G", -batchesBytesMax)
 	if n := s.info("S").State.Msgs; n != 11 {
 		t.Errorf("%d messages are stored, want 11", n)
 	}

@@ -62,7 +62,7 @@ func (c *call) streamRestore() {
 	}
 	delete(cfg.Metadata, api.MetadataRestoring)
 	streamCall{c}.complete(&cfg)
-	id, ok := c.svc.backups.begin()
+	id, ok := c.svc.backups.begin(c.account.broker.Name())
 	if !ok {
 		c.refuse(api.ErrTooManyRequests)
 		return
@@ -77,7 +77,7 @@ func (c *call) streamRestore() {
 			go newRestore(c, cs, &cfg, &req, id).run()
 			return
 		}
-		c.svc.backups.end()
+		c.svc.backups.end(c.account.broker.Name())
 	}
 	account := c.account.broker.Name()
 	if req.Part == nil {
@@ -150,7 +150,7 @@ func newRestore(c *call, cs *cluster.Stream, cfg *api.StreamConfig, req *api.Str
 // run takes the archive in, piece by piece.
 func (r *restore) run() {
 	c := r.c
-	defer c.svc.backups.end()
+	defer c.svc.backups.end(c.account.broker.Name())
 	defer r.stop()
 	defer r.sub.Close()
 	c.respond(&api.StreamRestoreResponse{Header: c.header(), DeliverSubject: r.sub.Subject(), Part: r.part != nil})

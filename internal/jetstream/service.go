@@ -84,25 +84,23 @@ const consumersDefault = 100_000
 // Service is the front. It implements cluster.Hooks, so it is made before the cluster is opened;
 // requests are served from Start on.
 type Service struct {
-	opts        Options
-	log         *slog.Logger
-	cluster     *cluster.Cluster  // set by Attach or Start, before the first request
-	remote      *forward.Requests // to and from the other servers; nil if there are none
-	forwarder   *directForwarder  // nil if there are no other servers
-	watcher     *groupWatcher     // nil if there are no other servers
-	replies     replies
-	jobs        *jobs
-	delivery    *delivery.Service // of the consumers
-	advisories  *advisory.Publisher
-	makers      []func(*hosted) part
-	mirror      *mirror.Service // of the streams with origins
-	ops         operations
-	batches     atomic.Int64 // atomic ones that are not complete yet
-	batchBytes  atomic.Int64 // of their messages
-	fastBatches atomic.Int64
-	backups     *backups
-	quotas      *quotas
-	announce    announcer
+	opts       Options
+	log        *slog.Logger
+	cluster    *cluster.Cluster  // set by Attach or Start, before the first request
+	remote     *forward.Requests // to and from the other servers; nil if there are none
+	forwarder  *directForwarder  // nil if there are no other servers
+	watcher    *groupWatcher     // nil if there are no other servers
+	replies    replies
+	jobs       *jobs
+	delivery   *delivery.Service // of the consumers
+	advisories *advisory.Publisher
+	makers     []func(*hosted) part
+	mirror     *mirror.Service // of the streams with origins
+	ops        operations
+	shares     *shares
+	backups    *backups
+	quotas     *quotas
+	announce   announcer
 
 	mu       sync.RWMutex
 	hosted   map[*cluster.Stream]*hosted
@@ -156,6 +154,7 @@ func New(o Options) *Service {
 		accounts: make(map[string]*account),
 		jobs:     newJobs(),
 		backups:  newBackups(),
+		shares:   newShares(),
 	}
 	s.advisories = &advisory.Publisher{Broker: o.Broker, Log: s.log}
 	s.delivery = delivery.New(delivery.Options{

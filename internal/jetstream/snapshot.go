@@ -27,7 +27,7 @@ const (
 	windowBytes, windowBytesMin, windowBytesMax = 8 << 20, 1 << 10, 32 << 20
 	backupStall                                 = 10 * time.Second
 	subscribeWait, subscribePoll                = 500 * time.Millisecond, 2 * time.Millisecond
-	backupsMax                                  = 16 // sent and taken in at a time
+	backupsMax                                  = 16 // backups and restores of one account at a time; see sharedPool
 )
 
 // backups are the backups that are on their way out or in. Each has goroutines of its own; they end
@@ -37,34 +37,31 @@ type backups struct {
 	cancel context.CancelFunc
 	group  sync.WaitGroup
 	mu     sync.Mutex
-	n      int
+	slots  sharedPool
 	serial uint64 // of the next
 	ended  bool
 }
 
 func newBackups() *backups {
-	b := new(backups)
+	b := &backups{slots: sharedPool{limit: backupsMax, minimum: 1}}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	return b
 }
 
-// begin takes one of the places there are; id tells it from all others of this server's life.
-func (b *backups) begin() (id string, ok bool) {
+// begin takes one of the account's slots. The id is unique within this run of the server.
+func (b *backups) begin(account string) (id string, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.ended || b.n == backupsMax {
+	if b.ended || !b.slots.take(account, 1) {
 		return "", false
 	}
-	b.n++
 	b.serial++
 	b.group.Add(1)
 	return randomName() + strconv.FormatUint(b.serial, 36), true
 }
 
-func (b *backups) end() {
-	b.mu.Lock()
-	b.n--
-	b.mu.Unlock()
+func (b *backups) end(account string) {
+	b.slots.add(account, -1)
 	b.group.Done()
 }
 
@@ -98,7 +95,7 @@ func (c *call) streamSnapshot() {
 	}
 	c.atReplica(cs, func() {
 		c.read(cs, func(m *stream.Stream) {
-			id, ok := c.svc.backups.begin()
+			id, ok := c.svc.backups.begin(c.account.broker.Name())
 			if !ok {
 				c.refuse(api.ErrTooManyRequests)
 				return
@@ -109,7 +106,7 @@ func (c *call) streamSnapshot() {
 }
 
 func (c *call) sendSnapshot(cs *cluster.Stream, m *stream.Stream, req *api.StreamSnapshotRequest, id string) {
-	defer c.svc.backups.end()
+	defer c.svc.backups.end(c.account.broker.Name())
 	frozen := m.Freeze()
 	defer frozen.Release()
 	w := newChunks(c, cs.Name(), req, id)

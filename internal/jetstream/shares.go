@@ -1,0 +1,69 @@
+package jetstream
+
+import "sync"
+
+// sharedPool divides a server-wide resource between accounts (ADR 29). An account may hold at most as much as is still
+// free afterward, out of twice the limit. Alone it therefore gets the whole limit, the next one half of it, and so on.
+// Every account can always get the minimum, whatever the others hold.
+type sharedPool struct {
+	limit, minimum int64
+
+	mu    sync.Mutex
+	total int64
+	held  map[string]int64 // by account
+}
+
+// take reserves n for an account, if that is within its share.
+func (p *sharedPool) take(account string, n int64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.fitsLocked(account, n) {
+		return false
+	}
+	p.addLocked(account, n)
+	return true
+}
+
+// fits reports whether take would succeed.
+func (p *sharedPool) fits(account string, n int64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.fitsLocked(account, n)
+}
+
+// add changes what an account holds without a check. A negative n releases.
+func (p *sharedPool) add(account string, n int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.addLocked(account, n)
+}
+
+func (p *sharedPool) fitsLocked(account string, n int64) bool {
+	want := p.held[account] + n
+	return want <= p.minimum || want <= 2*p.limit-(p.total+n)
+}
+
+func (p *sharedPool) addLocked(account string, n int64) {
+	if p.held == nil {
+		p.held = make(map[string]int64)
+	}
+	p.total += n
+	if p.held[account] += n; p.held[account] == 0 {
+		delete(p.held, account)
+	}
+}
+
+// shares are the server-wide pools of batches.
+type shares struct {
+	transactions sharedPool // atomic batches that are not committed yet
+	fastBatches  sharedPool
+	batchBytes   sharedPool // of the messages of both
+}
+
+func newShares() *shares {
+	return &shares{
+		transactions: sharedPool{limit: batchesServerMax, minimum: 10},
+		fastBatches:  sharedPool{limit: fastServerMax, minimum: 10},
+		batchBytes:   sharedPool{limit: batchesBytesMax, minimum: 4 << 20},
+	}
+}
