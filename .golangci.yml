@@ -5,6 +5,7 @@ run:
   build-tags: [invariants, faults, planted, upgrade]
 
 issues:
+  new-from-rev: dbce215 # Older code gets no lint pass.
   max-issues-per-linter: 0
   max-same-issues: 0
 

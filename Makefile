@@ -4,7 +4,8 @@ SHELL       := bash
 GOLANGCI    := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 COMPAT_WITH ?= bin/cleat server
 SERVERS     ?= 1
-FROM        ?= 9ce7946
+FROM        ?= 89e7a00
+UPGRADE_TESTS ?= TestRollingUpgrade$(if $(filter 89e7a00,$(FROM)),|TestHeldUpgrade)
 FUZZTIME    ?= 30s
 export CYCLES MIB KEYS BUCKETS SHORT
 
@@ -44,9 +45,9 @@ fuzz: ## Each fuzz test for FUZZTIME.
 compat: build deps ## The official clients alone, with SERVERS servers; COMPAT_WITH=nats-server holds the suites against the reference.
 	CLEAT_COMPAT_SERVERS=$(SERVERS) CLEAT_COMPAT_SERVER="$(COMPAT_WITH)" go run ./test/run -count=1 ./compat
 
-upgrade: build ## Replace the servers of an earlier revision, FROM, by new ones, one after the other, under load.
+upgrade: build ## Rolling upgrade from the revision FROM under load; from 89e7a00 also a held upgrade and its rollback.
 	scripts/released.sh $(FROM) bin/cleat-released
-	CLEAT_COMPAT_SERVER="bin/cleat-released server" go test -tags upgrade -v -count=1 -timeout 15m ./compat -run TestRollingUpgrade -upgrade-to "$(CURDIR)/bin/cleat server"
+	CLEAT_COMPAT_SERVER="bin/cleat-released server" go test -tags upgrade -v -count=1 -timeout 15m ./compat -run "$(UPGRADE_TESTS)" -upgrade-to "$(CURDIR)/bin/cleat server"
 
 chaos: build ## Real servers, CYCLES faults, nothing lost: SUITE=cluster-kill, linearizable-mix and others; without SUITE, the list.
 	scripts/chaos.sh $(SUITE)

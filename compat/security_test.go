@@ -62,13 +62,16 @@ func TestSecurity(t *testing.T) {
 	}
 }
 
-// reference is nats-server, which nobody needs to have.
+// reference is the nats-server that CLEAT_REFERENCE names, or else the version in go.mod, built here.
 func reference(t *testing.T) string {
-	path, err := exec.LookPath(cmp.Or(os.Getenv("CLEAT_REFERENCE"), "nats-server"))
-	if err != nil {
-		t.Skip("there is no nats-server here to compare with; CLEAT_REFERENCE may name one")
+	if name := os.Getenv("CLEAT_REFERENCE"); name != "" {
+		path, err := exec.LookPath(name)
+		must(t, err)
+		return path
 	}
-	return path
+	command, err := process.Reference()
+	must(t, err)
+	return command[0]
 }
 
 // run makes the checks against one server; a nil command stands for the server under test.

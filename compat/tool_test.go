@@ -18,10 +18,11 @@ var sameForAll = regexp.MustCompile(`\d{4}-\d\d-\d\d[T ][\d:.]+(Z| ?[+-][\d:]+)?
 
 // The nats tool says the same of this server as of nats-server, and ends with the same status.
 func TestTool(t *testing.T) {
-	tool, err := exec.LookPath("nats")
-	if err != nil || len(fleet) > 1 { // It has servers of its own.
-		t.Skip("the nats tool is not here, or was compared before")
+	if len(fleet) > 1 {
+		t.Skip("this test starts its own servers and has run before")
 	}
+	tool, err := process.Tool()
+	must(t, err)
 	command := []string{reference(t)}
 	ours, err := process.OpenCommand(t.TempDir(), `mappings { "old.*": "s.$1" }`, nil)
 	must(t, err)

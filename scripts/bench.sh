@@ -12,6 +12,7 @@ case "${1:-}" in
   writes) go run ./test/tables -what writes -keys 200000 -systems file,rocksdb,memory,nats,nats-always ;; # what a put costs the disk, with strace
   pauses) go run ./test/tables -what pauses -keys 1200000 -systems file,rocksdb -realtime ;; # as root: how long puts and gets wait while the storage works
   growth) go run ./test/tables -what growth -keys "${KEYS:-1000000}" -systems file ;; # what a put costs beside many keys, buckets, connections, watchers
+  tenants) go run ./test/tenants -servers "${SERVERS:-1}" ;;                 # latency of a quiet account while another runs expensive requests
   syncs) scripts/groupcommit.sh bin/cleat server ;;                          # how many syncs a put costs, with strace
   idle)                                                                      # buckets at rest on three servers; 200 of them beside nats-server
     go run ./test/idle -buckets "${BUCKETS:-1000}"
