@@ -69,7 +69,9 @@ const policy = `
 	# Tools.
 	wal, stream, ENGINES < cli/inspect;
 	kv, config < cli;
-	cli, jetstream/backup < cli/kvclient < cli/adopt;
+	kv, sys/escape < cli/keyfile;
+	cli, cli/keyfile, jetstream/backup < cli/kvclient < cli/adopt;
+	sys/child < cli/adopt;
 	cli/kvclient, monitor < cli/clusterview;
 	config, sys/escape < node/logging, cli;
 	monitor/console, cli/inspect, cli/adopt, cli/clusterview, node, node/logging < cmd/cleat;

@@ -243,7 +243,7 @@ func (k *killing) run(sub string, args ...string) {
 		}
 		k.t.Logf("%s: %v\n%s", sub, err, out.String())
 		// A kill may come after the last step of the way back, which leaves nothing for the next try.
-		if err == nil || sub == "back" && try > 0 && strings.Contains(out.String(), "the way back has ended") {
+		if err == nil || sub == "back" && try > 0 && strings.Contains(out.String(), "nothing to roll back") {
 			return
 		}
 	}

@@ -100,7 +100,7 @@ func TestAdoptKinds(t *testing.T) {
 	}
 
 	out, err := adoptCLI(t, "back", k.old.URL(), k.new.URL(), "--force").CombinedOutput()
-	if err == nil || !strings.Contains(string(out), "7 of 8 streams went back") || !strings.Contains(string(out), "nats stream rm SOURCED") {
+	if err == nil || !strings.Contains(string(out), "7 of 8 streams were rolled back") || !strings.Contains(string(out), "nats stream rm SOURCED --server "+k.new.URL()) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	if err := k.to.DeleteStream(ctx, "SOURCED"); err != nil {
@@ -205,7 +205,7 @@ func TestAdoptBackMissing(t *testing.T) {
 	}
 	for _, names := range [][]string{nil, {"B"}, {"C", "KV_B"}} {
 		out, err := adoptCLI(t, "back", k.old.URL(), k.new.URL(), append([]string{"--force"}, names...)...).CombinedOutput()
-		if err == nil || !strings.Contains(string(out), "has taken over KV_B, and") || !strings.Contains(string(out), "nats stream backup KV_B") {
+		if err == nil || !strings.Contains(string(out), "no longer has KV_B") || !strings.Contains(string(out), "nats stream backup KV_B DIR --server "+k.new.URL()) {
 			t.Errorf("back %v: %v\n%s", names, err, out)
 		}
 	}

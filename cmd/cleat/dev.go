@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/sys/child"
 )
 
 const (
@@ -33,13 +34,12 @@ func newDevCommand() *cobra.Command {
 	var dir string
 	cmd := &cobra.Command{
 		Use:   "dev",
-		Short: "Run a cluster on this machine, for trying things out",
-		Long: `Runs a cluster of several servers on this machine until it is interrupted.
+		Short: "Run a local cluster for development",
+		Long: `Runs a cluster on this host until it is interrupted. It accepts only local connections.
 
-Each server is a process of its own, n1, n2 and so on, with its own directory below --dir that holds its
-configuration, its data and its log. The same command again starts the same cluster with its data; with
-more --servers, those that are new join it. Only this machine can connect. User and password of the system
-account, for "cleat cluster", are "sys".`,
+The servers n1, n2 and so on are separate processes. Each has a directory under --dir with its configuration, data
+and log. Running the command again restarts the same cluster with its data, and a higher --servers adds servers to
+it. For "cleat cluster", the system account has the user "sys" with the password "sys".`,
 		Example: `  cleat dev
   cleat dev --servers 5 --port 14222 --dir /tmp/five`,
 		Args:        cli.Args(""),
@@ -62,9 +62,9 @@ account, for "cleat cluster", are "sys".`,
 		},
 	}
 	f := cmd.Flags()
-	f.IntVar(&servers, "servers", 3, "number of servers `N`; by default as many as there were before")
-	f.IntVar(&port, "port", devClientPort, "first client `PORT`; the next free ones are taken")
-	f.StringVar(&dir, "dir", filepath.Join("cleat-data", "dev"), "`DIRECTORY` of the servers")
+	f.IntVar(&servers, "servers", 3, "run `N` servers; an existing cluster keeps its size by default")
+	f.IntVar(&port, "port", devClientPort, "first client `PORT`; the other servers use the next free ports")
+	f.StringVar(&dir, "dir", filepath.Join("cleat-data", "dev"), "`DIRECTORY` for the servers' files")
 	return cmd
 }
 
@@ -93,7 +93,7 @@ func (d *devCluster) run() error {
 	// Where the kernel ends children with their parent it goes by the thread that made them.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	ctx, stop := signal.NotifyContext(context.Background(), devSignals...)
+	ctx, stop := signal.NotifyContext(context.Background(), child.StopSignals...)
 	defer stop()
 	fmt.Fprintf(d.out, "Starting %d servers ...\n", len(d.servers))
 	err := d.start(ctx)
@@ -121,12 +121,12 @@ func (d *devCluster) start(ctx context.Context) error {
 				return cli.ErrInterrupted
 			case e := <-d.exits:
 				delete(d.running, e.server.name)
-				return fmt.Errorf("server %s ended before it was ready (%s); the end of its log:\n%s",
+				return fmt.Errorf("server %s exited before it was ready (%s); its log ends with:\n%s",
 					e.server.name, ended(e.err), logTail(e.server.log()))
 			case <-time.After(50 * time.Millisecond):
 			}
 			if time.Now().After(deadline) {
-				return fmt.Errorf("server %s is not ready after %s; the end of its log:\n%s", s.name, devReadyTimeout, logTail(s.log()))
+				return fmt.Errorf("server %s is not ready after %s; its log ends with:\n%s", s.name, devReadyTimeout, logTail(s.log()))
 			}
 		}
 	}
@@ -145,7 +145,7 @@ func (d *devCluster) launch(s *devServer) error {
 	defer log.Close() // The process has it.
 	cmd := exec.Command(exe, "server", "-c", s.config())
 	cmd.Stdout, cmd.Stderr = log, log
-	separate(cmd)
+	child.Detach(cmd)
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start server %s: %w", s.name, err)
 	}
@@ -177,17 +177,17 @@ func (d *devCluster) welcome() {
 		replicas = 3
 	}
 	if d.stranger {
-		fmt.Fprintf(d.out, "\nAnother server has port %d, which clients use by default: say which one you mean.\n", devClientPort)
+		fmt.Fprintf(d.out, "\nAnother server uses the default port %d, so clients must name this cluster explicitly.\n", devClientPort)
 	}
 	fmt.Fprintf(d.out, `
-Clients may connect to any of them, or to all. Try, in another terminal:
+Clients can connect to any of them. Try this in another terminal:
 
   export NATS_URL=%s
   %s kv add my_kv_store --replicas %d
   %[2]s kv put my_kv_store greeting "hello world"
   %[2]s cluster status --user %[4]s --password %[4]s
 
-Ctrl-C stops all of them. The data stays.
+Ctrl-C stops the servers and keeps their data.
 `, strings.Join(urls, ","), self(), replicas, devOperator)
 }
 
@@ -200,16 +200,16 @@ func (d *devCluster) wait(ctx context.Context) error {
 		case e := <-d.exits:
 			delete(d.running, e.server.name)
 			fmt.Fprintf(d.out, "\nServer %s has ended (%s). To start it again: %s server -c %s\n",
-				e.server.name, ended(e.err), self(), e.server.config())
+				e.server.name, ended(e.err), self(), cli.Words(e.server.config()))
 		}
 	}
-	return errors.New("no server is running any more")
+	return errors.New("all servers have exited")
 }
 
 // stop asks all servers to end, waits for them, and kills those that do not.
 func (d *devCluster) stop() error {
 	for _, cmd := range d.running { // order: all are asked
-		_ = askToEnd(cmd.Process) // One that has ended meanwhile is what is wanted.
+		_ = child.Terminate(cmd.Process) // One that has ended meanwhile is what is wanted.
 	}
 	late := time.After(devStopTimeout)
 	var errs []error
@@ -222,7 +222,7 @@ func (d *devCluster) stop() error {
 			}
 		case <-late:
 			for name, cmd := range d.running { // order: all are killed
-				errs = append(errs, fmt.Errorf("server %s did not end in %s and was killed", name, devStopTimeout))
+				errs = append(errs, fmt.Errorf("server %s did not stop within %s and was killed", name, devStopTimeout))
 				_ = cmd.Process.Kill()
 			}
 		}

@@ -56,17 +56,17 @@ func devLayout(dir string, count, base int) ([]*devServer, error) {
 	case count == 0:
 		count = 3
 	case count < len(servers):
-		e := cli.Usagef("the cluster in %s has %d servers, and %d of them cannot stand for all", dir, len(servers), count)
-		e.Hints = []string{fmt.Sprintf("start all of them: cleat dev --servers %d", len(servers)),
-			"begin another cluster: --dir DIRECTORY"}
+		e := cli.Usagef("the cluster in %s has %d servers and cannot shrink to %d", dir, len(servers), count)
+		e.Hints = []string{fmt.Sprintf("start all of them: cleat dev --servers %d --dir %s", len(servers), cli.Words(dir)),
+			"or create another cluster: --dir DIRECTORY"}
 		return nil, e
 	}
 	for _, s := range servers {
 		for _, port := range []int{s.client, s.route, s.http} {
 			if !portFree(port) {
 				return nil, &cli.Error{Code: cli.ExitUnavailable,
-					Err: fmt.Errorf("port %d, which server %s had before, is in use", port, s.name),
-					Hints: []string{"is this cluster running already? then stop it there first",
+					Err: fmt.Errorf("port %d of server %s is in use", port, s.name),
+					Hints: []string{"if this cluster is already running, stop it first",
 						"or change the port in " + s.config()}}
 			}
 		}

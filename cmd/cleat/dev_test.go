@@ -78,7 +78,7 @@ func TestDevCluster(t *testing.T) {
 	}
 	second := exec.Command(d.cmd.Path, "dev", "--dir", dir)
 	out, err = second.CombinedOutput()
-	if err == nil || !strings.Contains(string(out), "is this cluster running already?") {
+	if err == nil || !strings.Contains(string(out), "if this cluster is already running") {
 		t.Errorf("started twice: %v\n%s", err, out)
 	}
 	d.end(t)

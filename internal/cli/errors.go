@@ -68,7 +68,7 @@ func (t Target) Report(w io.Writer, err error) int {
 	}
 	text := strings.Join(append([]string{"cleat: error: " + message(err)}, e.Hints...), "\n  ")
 	suggested := t.Suggest(text)
-	if note := t.SecretsNote(); note != "" && suggested != text {
+	if note := t.SecretsNote(); note != "" && len(t.Flags) > 0 && strings.Contains(suggested, " "+Words(t.Flags...)) {
 		suggested += "\n  " + note
 	}
 	fmt.Fprintln(Escaping(w), suggested)

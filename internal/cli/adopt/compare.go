@@ -7,13 +7,12 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// compare holds the messages from first to last of both sides against each other, and returns how many are on both. One that is on
-// one side only may have been removed meanwhile: prune finds those. Times are compared with sameTimes.
+// compare compares the messages from first to last and returns how many exist on both sides. It skips a message that
+// only one side has, because it may have just been removed; prune handles those. Timestamps count only with sameTimes.
 func compare(ctx context.Context, name string, a, b *Side, first, last uint64, sameTimes bool) (equal uint64, err error) {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
@@ -38,13 +37,13 @@ func compare(ctx context.Context, name string, a, b *Side, first, last uint64, s
 			return nil
 		}
 		if what := difference(m, other, sameTimes); what != "" {
-			return &Unequal{name, m.Seq, what}
+			return &mismatchError{name, m.Seq, what}
 		}
 		equal++
 		return nil
 	})
 	stop()
-	for range theirs { // What is on its way ends with ctx.
+	for range theirs { // Drain the channel until the canceled reader closes it.
 	}
 	if read := <-failed; err == nil && read != nil && !errors.Is(read, context.Canceled) {
 		err = read
@@ -52,15 +51,15 @@ func compare(ctx context.Context, name string, a, b *Side, first, last uint64, s
 	return equal, err
 }
 
-// Unequal says that a message is another one on the two sides.
-type Unequal struct {
+// mismatchError reports a message that differs between the two sides.
+type mismatchError struct {
 	Stream string
 	Seq    uint64
 	What   string
 }
 
-func (u *Unequal) Error() string {
-	return fmt.Sprintf("message %d of stream %s has another %s on the new side", u.Seq, u.Stream, u.What)
+func (u *mismatchError) Error() string {
+	return fmt.Sprintf("message %d of stream %s has a different %s on the new side", u.Seq, u.Stream, u.What)
 }
 
 func difference(a, b *storage.Message, sameTimes bool) string {
@@ -77,12 +76,12 @@ func difference(a, b *storage.Message, sameTimes bool) string {
 	return ""
 }
 
-// readRange hands on the messages from first to last, by backup where they are many.
+// readRange passes the messages from first to last to use. It reads a large range from a backup.
 func (s *Side) readRange(ctx context.Context, name string, first, last uint64, use func(*storage.Message) error) error {
 	if last < first {
 		return nil
 	}
-	if last-first < farBehind {
+	if last-first < snapshotThreshold {
 		return s.messages(ctx, name, first, last, use)
 	}
 	return s.snapshot(ctx, name, visitor{message: func(m *storage.Message) error {
@@ -90,29 +89,27 @@ func (s *Side) readRange(ctx context.Context, name string, first, last uint64, u
 		case m.Seq < first:
 			return nil
 		case m.Seq > last:
-			return errEnough
+			return errStopReading
 		}
 		return use(m)
 	}})
 }
 
-// settle is how long a stream behind its fence must not have moved.
-const settle = 50 * time.Millisecond
-
-// sameHeader compares headers whose lines may have changed places, as clients send them.
+// sameHeader compares headers regardless of the order of their lines, which clients do not preserve.
 func sameHeader(a, b []byte) bool {
 	return slices.Equal(headerLines(a), headerLines(b))
 }
 
-// headerLines are the lines of a header, sorted, without those that were settled when it was stored.
+// headerLines returns the sorted lines of a header, without directives.
 func headerLines(b []byte) []string {
 	lines := strings.FieldsFunc(string(b), func(r rune) bool { return r == '\r' || r == '\n' })
-	lines = slices.DeleteFunc(lines, func(l string) bool { return settledHeader(l) || strings.HasPrefix(l, "NATS/1.0") })
+	lines = slices.DeleteFunc(lines, func(l string) bool { return directiveHeader(l) || strings.HasPrefix(l, "NATS/1.0") })
 	slices.Sort(lines)
 	return lines
 }
 
-// settledHeader reports whether a line asked for something when the message was stored: a precondition, or to be one of a batch.
-func settledHeader(line string) bool {
+// directiveHeader reports whether a header line only affected how the message was stored: a precondition or a batch
+// marker.
+func directiveHeader(line string) bool {
 	return strings.HasPrefix(line, "Nats-Expected-") || strings.HasPrefix(line, "Nats-Batch-")
 }

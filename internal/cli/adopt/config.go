@@ -10,18 +10,18 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// config is a stream's configuration as a server gave it, so that nothing is lost that this program does not know.
+// config is a stream's configuration as raw JSON fields, so that settings unknown to this program are preserved.
 type config map[string]json.RawMessage
 
-// Metadata keys by which streams remember where they are in a move.
+// Metadata keys that record a stream's progress.
 const (
-	// metaFenced is the configuration that a stream had before its fence.
+	// metaFenced holds the original configuration of a fenced stream.
 	metaFenced = "cleat.adopt.fenced"
-	// metaAdopted marks a stream that took over from one on another server, which can take over again.
+	// metaAdopted marks a switched stream that can be rolled back, and names the old server.
 	metaAdopted = "cleat.adopt.from"
-	// metaSwitched is the last sequence that the old stream had then.
+	// metaSwitched is the old stream's last sequence at the switch.
 	metaSwitched = "cleat.adopt.at"
-	// metaReturning is the last sequence that an old stream had before it was given what came since.
+	// metaReturning is the old stream's last sequence when the rollback began.
 	metaReturning = "cleat.adopt.returning"
 
 	serverMetadata = "_nats."
@@ -29,7 +29,7 @@ const (
 
 func (c config) get(name string, into any) {
 	if raw, ok := c[name]; ok {
-		_ = json.Unmarshal(raw, into) // What a server sent as another type stays unset.
+		_ = json.Unmarshal(raw, into) // A value of another type leaves into unset.
 	}
 }
 
@@ -47,7 +47,7 @@ func (c config) isMirror() bool { return c.has("mirror") }
 
 func (c config) hasSources() bool { return c.has("sources") }
 
-// has reports whether a setting is there and says something.
+// has reports whether a setting is present and not empty or false.
 func (c config) has(name string) bool {
 	switch string(c[name]) {
 	case "", "null", "false", "[]":
@@ -56,20 +56,20 @@ func (c config) has(name string) bool {
 	return true
 }
 
-// oneWay is why nothing that is written behind the switch can go back, "" if it can.
-func (c config) oneWay() string {
+// rollbackObstacle returns the reason why writes after the switch cannot be rolled back, or "".
+func (c config) rollbackObstacle() string {
 	switch {
 	case c.hasSources():
-		return "it copies from other streams, and nats-server takes no copies from clients"
+		return "it has sources, and nats-server does not accept sourced messages from clients"
 	case c.has("deny_purge") && !c.has("sealed"):
-		return "it denies purges, and so the old server cannot be rid of what is gone"
+		return "it denies purges, so removed messages cannot be removed on the old server"
 	case c.has("allow_msg_schedules"):
-		return "it publishes by schedule, on both servers"
+		return "it publishes scheduled messages on both servers"
 	}
 	return ""
 }
 
-// metadata is what users wrote there, and this program; not what servers add.
+// metadata returns the metadata without the entries that the server adds.
 func (c config) metadata() map[string]string {
 	m := make(map[string]string)
 	c.get("metadata", &m)
@@ -77,7 +77,7 @@ func (c config) metadata() map[string]string {
 	return m
 }
 
-// with is the configuration with another value in its metadata; "" removes it.
+// with returns a copy of the configuration with one metadata entry set. An empty value removes the entry.
 func (c config) with(key, value string) config {
 	c = maps.Clone(c)
 	m := c.metadata()
@@ -88,11 +88,11 @@ func (c config) with(key, value string) config {
 	return c
 }
 
-// fenceSubject is the only one that a stream takes messages on behind its fence. Nobody writes there but this program.
+// fenceSubject is the only subject of a fenced stream. Only this program publishes to it.
 func fenceSubject(name string) string { return "cleat_adopt." + name }
 
-// fenced is the configuration behind the fence: nothing comes in, and nothing leaves by itself, neither by age nor by
-// markers that would take sequences.
+// fenced returns the configuration of the fenced stream: it accepts no writes, expires nothing, and adds no delete
+// markers.
 func (c config) fenced() config {
 	f := maps.Clone(c).with(metaFenced, string(c.encode()))
 	f.set("subjects", []string{fenceSubject(c.name())})
@@ -103,19 +103,19 @@ func (c config) fenced() config {
 	return f
 }
 
-// before is the configuration that a fenced stream had; ok is false if it is not fenced.
-func (c config) before() (was config, ok bool, err error) {
+// unfenced returns the original configuration of a fenced stream. ok is false if the stream is not fenced.
+func (c config) unfenced() (was config, ok bool, err error) {
 	text := c.metadata()[metaFenced]
 	if text == "" {
 		return nil, false, nil
 	}
 	if err := json.Unmarshal([]byte(text), &was); err != nil {
-		return nil, false, fmt.Errorf("the metadata %s of stream %s makes no sense: %w", metaFenced, c.name(), err)
+		return nil, false, fmt.Errorf("invalid metadata %s in stream %s: %w", metaFenced, c.name(), err)
 	}
 	return was, true, nil
 }
 
-// encode leaves out what servers add to the metadata.
+// encode returns the configuration as JSON, without the metadata that the server adds.
 func (c config) encode() []byte {
 	own := maps.Clone(c)
 	if m := c.metadata(); len(m) > 0 {
@@ -130,10 +130,10 @@ func (c config) encode() []byte {
 	return b
 }
 
-// forTarget is the configuration that the stream gets on the new side, with that many replicas if it is not 0.
+// forTarget returns the configuration for the new side. A nonzero replicas overrides the replica count.
 func (c config) forTarget(replicas int) config {
 	t := maps.Clone(c)
-	delete(t, "placement") // Names of servers and clusters, and their tags, are the old side's.
+	delete(t, "placement") // It refers to the old side's cluster and tags.
 	t.set("metadata", c.metadata())
 	if replicas > 0 {
 		t.set("num_replicas", replicas)
@@ -141,7 +141,7 @@ func (c config) forTarget(replicas int) config {
 	return t
 }
 
-// check reports whether this version can have a stream of that configuration.
+// check returns an error if cleat does not support the configuration.
 func (c config) check() error {
 	var known api.StreamConfig
 	if err := api.Decode(c.forTarget(0).encode(), &known); err != nil {
@@ -152,13 +152,13 @@ func (c config) check() error {
 	case err == nil:
 		return nil
 	case errors.Is(err, api.ErrRequiredAPILevel):
-		return fmt.Errorf("it uses what cleat does not have: %s", strings.Join(c.beyond(), ", "))
+		return fmt.Errorf("it uses unsupported settings: %s", strings.Join(c.unsupported(), ", "))
 	}
 	return errors.New(err.Description)
 }
 
-// beyond names the settings that this version does not have.
-func (c config) beyond() (names []string) {
+// unsupported lists the settings that cleat does not support.
+func (c config) unsupported() (names []string) {
 	for _, name := range []string{"allow_msg_schedules", "allow_batched", "persist_mode"} {
 		if v := string(c[name]); v != "" && v != "false" && v != `""` && v != `"default"` {
 			names = append(names, name)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// What a server may have is distinguished from what cleat cannot take over.
+// Placement and server metadata are no obstacle to a migration, but an unknown setting is.
 func TestCheckConfig(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"name":"S","subjects":["s"],"placement":{"cluster":"OLD"},"metadata":{"_nats.ver":"2.15.2"}}`: "",

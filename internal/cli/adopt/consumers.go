@@ -10,7 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// consumerInfo is a consumer as a server describes it.
+// consumerInfo is the part of a consumer info reply that migration uses.
 type consumerInfo struct {
 	Name       string             `json:"name"`
 	Config     api.ConsumerConfig `json:"config"`
@@ -19,7 +19,7 @@ type consumerInfo struct {
 	AckPending int                `json:"num_ack_pending"`
 }
 
-// durables lists the durable consumers of a stream. The others end with their clients.
+// durables lists the durable consumers of a stream. Ephemeral consumers are not migrated.
 func (s *Side) durables(ctx context.Context, name string) (all []*consumerInfo, err error) {
 	for offset := 0; ; {
 		var page struct {
@@ -40,17 +40,17 @@ func (s *Side) durables(ctx context.Context, name string) (all []*consumerInfo, 
 	}
 }
 
-// held is by how much longer a consumer is paused while its stream is behind a fence, so that what its user asked for is not
-// forgotten.
-const held = 100 * 365 * 24 * time.Hour
+// fencePause is added to a consumer's pause deadline while its stream is fenced, which preserves a deadline set by the
+// user.
+const fencePause = 100 * 365 * 24 * time.Hour
 
-// isHeld reports whether a pause is one of a fence. Nobody else pauses for ten years.
-func isHeld(until *time.Time) bool { return until != nil && time.Until(*until) > held/10 }
+// pausedByFence reports whether a pause deadline is so distant that only a fence can have set it.
+func pausedByFence(until *time.Time) bool { return until != nil && time.Until(*until) > fencePause/10 }
 
-// pausedByUser is until when a consumer would be paused without a fence, nil if it would not.
+// pausedByUser returns the pause deadline that the user set, or nil.
 func pausedByUser(until *time.Time) *time.Time {
-	if isHeld(until) {
-		own := until.Add(-held)
+	if pausedByFence(until) {
+		own := until.Add(-fencePause)
 		until = &own
 	}
 	if until == nil || time.Until(*until) <= 0 {
@@ -59,8 +59,8 @@ func pausedByUser(until *time.Time) *time.Time {
 	return until
 }
 
-// pause has the durable consumers of a stream deliver nothing, or go on. Acknowledgements are still taken. Servers before 2.11
-// cannot do it: their workers may be given messages that they will be given again by the new side.
+// pause pauses or resumes delivery to the durable consumers of a stream; acknowledgements are still processed.
+// nats-server 2.10 cannot pause, so its workers may receive messages that the new side delivers again.
 func (s *Side) pause(ctx context.Context, name string, on bool) error {
 	if !canPause(s.Conn.ConnectedServerVersion()) {
 		return nil
@@ -70,15 +70,15 @@ func (s *Side) pause(ctx context.Context, name string, on bool) error {
 		return err
 	}
 	for _, c := range all {
-		if isHeld(c.Config.PauseUntil) == on {
+		if pausedByFence(c.Config.PauseUntil) == on {
 			continue
 		}
 		until, own := map[string]any{}, pausedByUser(c.Config.PauseUntil)
 		switch {
 		case on && own != nil:
-			until["pause_until"] = own.Add(held).UTC()
+			until["pause_until"] = own.Add(fencePause).UTC()
 		case on:
-			until["pause_until"] = time.Now().Add(held).UTC()
+			until["pause_until"] = time.Now().Add(fencePause).UTC()
 		case own != nil:
 			until["pause_until"] = own.UTC()
 		}
@@ -89,7 +89,8 @@ func (s *Side) pause(ctx context.Context, name string, on bool) error {
 	return nil
 }
 
-// consumers gives the durable consumers with what they have acknowledged. Where that was out of order only a backup tells.
+// consumers returns the durable consumers with their acknowledgement state. Out-of-order acknowledgements are visible
+// only in a backup.
 func (s *Side) consumers(ctx context.Context, name string) (all []*backup.Consumer, err error) {
 	list, err := s.durables(ctx, name)
 	if err != nil {
@@ -100,7 +101,7 @@ func (s *Side) consumers(ctx context.Context, name string) (all []*backup.Consum
 		above := c.Delivered.Stream - min(c.AckFloor.Stream, c.Delivered.Stream)
 		if c.AckPending > 0 && uint64(c.AckPending) != above {
 			if exact, err = s.consumerStates(ctx, name, len(list)); err != nil {
-				return nil, fmt.Errorf("read what the consumers of stream %s have acknowledged: %w", name, err)
+				return nil, fmt.Errorf("read the consumer states of stream %s: %w", name, err)
 			}
 			break
 		}
@@ -118,7 +119,7 @@ func (s *Side) consumers(ctx context.Context, name string) (all []*backup.Consum
 	return all, nil
 }
 
-// consumerStates reads them from a backup: up to its first message where they come first.
+// consumerStates reads the states of n consumers from a backup. It stops at the first message once it has all of them.
 func (s *Side) consumerStates(ctx context.Context, name string, n int) (map[string]backup.ConsumerState, error) {
 	states := make(map[string]backup.ConsumerState)
 	err := s.snapshot(ctx, name, visitor{
@@ -128,7 +129,7 @@ func (s *Side) consumerStates(ctx context.Context, name string, n int) (map[stri
 		},
 		message: func(*storage.Message) error {
 			if len(states) >= n {
-				return errEnough
+				return errStopReading
 			}
 			return nil
 		},

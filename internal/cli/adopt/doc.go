@@ -1,20 +1,20 @@
-// Package adopt moves streams from one NATS server, or cluster, to another while clients use them: from nats-server to
-// cleat, and back. It speaks the JetStream API to both sides and needs nothing else of them.
+// Package adopt migrates streams from nats-server to cleat while clients use them, and rolls a migration back. It uses
+// only the JetStream API of the two sides, each of which is a server or a cluster.
 //
-// What has been done so far stands in the streams themselves, so that a move can be gone on with after a break, from any
-// machine. A stream is in one of these states:
+// Progress is recorded in the streams' metadata, so an interrupted migration can resume from any host. A stream is in
+// one of these phases:
 //
-//	new         it is on the old side only
-//	following   the new side has a copy that takes no messages of clients, and is brought up to date again and again
-//	fenced      the old side takes no messages any more; the new one does not do so yet
-//	switched    the new side serves it; the old stream stays as it was, and can be brought up to date to take over again
-//	returned    the old side serves it again; the copy on the new side takes no messages
-//	finished    the new side serves it, and has forgotten where it came from
+//	new         it exists only on the old side
+//	following   the new side has a read-only copy, which is updated repeatedly
+//	fenced      the old side rejects writes, and the new side does not accept them yet
+//	switched    the new side serves it; the old stream is frozen and can be caught up for a rollback
+//	returned    it was rolled back: the old side serves it, and the copy on the new side rejects writes
+//	finished    the new side serves it, and rollback is no longer possible
 //
-// A fence is a change of the stream's subjects: writers hear that nobody takes their messages, which is a definite no. The
-// configuration that the stream had is kept in its metadata.
+// A fence replaces a stream's subjects, so writers get "no responders", which is a definite failure. The original
+// configuration is saved in the stream's metadata.
 //
-// Two streams are equal if they have the same last sequence, the same messages missing below it, and every message with
-// the same subject, time, header and data. That is looked at, message by message, before the new side serves a stream: for
-// most of them while clients still write to the old one, and for the rest behind the fence.
+// Two streams are equal if they have the same last sequence, the same gaps, and the same subject, timestamp, headers
+// and data in every message. Every message is compared before the new side serves a stream: most while clients still
+// write to the old side, and the rest after the fence.
 package adopt

@@ -7,26 +7,26 @@ import (
 	"time"
 )
 
-// settleWait is how long a cluster that was started again may get no further.
-const settleWait = time.Minute
+// readyWait is how long a restarted cluster may make no progress.
+const readyWait = time.Minute
 
-// Settle waits until the servers of a cluster that has just been started serve its streams, all or those wanted, and returns the names
-// of the servers that have each of those in files.
-func (s *Side) Settle(ctx context.Context, wanted []string) (servers map[string][]string, err error) {
+// awaitStreams waits until a restarted cluster serves the wanted streams, or all streams. It returns the servers of
+// each stream with file storage.
+func (s *Side) awaitStreams(ctx context.Context, wanted []string) (servers map[string][]string, err error) {
 	var names []string
-	err = s.until(ctx, func() error {
+	err = s.poll(ctx, func() error {
 		names, err = s.names(ctx)
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("its servers find no majority of those that it had: %w", err)
+		return nil, fmt.Errorf("its servers cannot form a quorum: %w", err)
 	}
 	servers = make(map[string][]string)
 	for _, name := range names {
-		if len(wanted) > 0 && !meant(name, wanted) {
+		if len(wanted) > 0 && !selected(name, wanted) {
 			continue
 		}
-		err := s.until(ctx, func() error {
+		err := s.poll(ctx, func() error {
 			all, inFiles, err := s.replicas(ctx, name)
 			if inFiles {
 				servers[name] = all
@@ -34,27 +34,27 @@ func (s *Side) Settle(ctx context.Context, wanted []string) (servers map[string]
 			return err
 		})
 		if err != nil {
-			return nil, fmt.Errorf("stream %s is not back: %w", name, err)
+			return nil, fmt.Errorf("stream %s is unavailable: %w", name, err)
 		}
 	}
 	return servers, nil
 }
 
-// until does something until it succeeds.
-func (s *Side) until(ctx context.Context, do func() error) error {
+// poll repeats do until it succeeds or readyWait has passed.
+func (s *Side) poll(ctx context.Context, do func() error) error {
 	for begun := time.Now(); ; {
 		err := do()
-		if err == nil || ctx.Err() != nil || time.Since(begun) > settleWait {
+		if err == nil || ctx.Err() != nil || time.Since(begun) > readyWait {
 			return errors.Join(err, ctx.Err())
 		}
 		select {
-		case <-time.After(settle):
+		case <-time.After(pollInterval):
 		case <-ctx.Done():
 		}
 	}
 }
 
-// replicas names the servers that have a stream, once most of them have the same of it.
+// replicas returns the servers of a stream. It fails unless a majority of them is current.
 func (s *Side) replicas(ctx context.Context, name string) (all []string, inFiles bool, err error) {
 	var i struct {
 		Config  config `json:"config"`
@@ -81,7 +81,7 @@ func (s *Side) replicas(ctx context.Context, name string) (all []string, inFiles
 		}
 	}
 	if 2*current <= len(all) {
-		return nil, false, fmt.Errorf("only %d of %d have it as %s has", current, len(all), i.Cluster.Leader)
+		return nil, false, fmt.Errorf("only %d of %d replicas are current with the leader %s", current, len(all), i.Cluster.Leader)
 	}
 	var storage string
 	i.Config.get("storage", &storage)

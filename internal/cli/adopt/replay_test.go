@@ -9,7 +9,7 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-// sideWith is a nats-server with a stream S that takes what a return publishes, and remembers ids for a window.
+// sideWith starts a nats-server whose stream S accepts replayed messages and has the given duplicate window.
 func sideWith(t *testing.T, window time.Duration) *Side {
 	t.Helper()
 	s, err := server.NewServer(&server.Options{DontListen: true, NoSigs: true, NoLog: true, JetStream: true, StoreDir: t.TempDir()})
@@ -26,7 +26,7 @@ func sideWith(t *testing.T, window time.Duration) *Side {
 	side, cfg := &Side{Conn: nc, Prefix: "$JS.API.", Timeout: 20 * time.Second}, config{}
 	cfg.set("name", "S")
 	cfg.set("storage", "memory")
-	cfg = cfg.inlet(0)
+	cfg = cfg.forReplay(0)
 	cfg.set("duplicate_window", window)
 	if err := side.request(t.Context(), "STREAM.CREATE.S", cfg, nil); err != nil {
 		t.Fatal(err)
@@ -34,9 +34,9 @@ func sideWith(t *testing.T, window time.Duration) *Side {
 	return side
 }
 
-// nats-server forgets ids by a timer, which is late on a busy machine. A longer window stands for that here.
+// nats-server expires ids on a timer, which runs late on a busy host. A longer window simulates that.
 func TestReplayOutwaitsRememberedID(t *testing.T) {
-	m := &Move{Name: "S", From: sideWith(t, 6*inletWindow), To: sideWith(t, inletWindow)}
+	m := &Move{Name: "S", From: sideWith(t, 6*replayWindow), To: sideWith(t, replayWindow)}
 	js, err := m.To.Conn.JetStream()
 	if err != nil {
 		t.Fatal(err)

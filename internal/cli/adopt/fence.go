@@ -1,0 +1,89 @@
+package adopt
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"time"
+
+	"github.com/nats-io/nats.go"
+)
+
+// fence makes a stream reject writes and pauses its durable consumers.
+func (s *Side) fence(ctx context.Context, name string) error {
+	i, err := s.info(ctx, name, false)
+	if err != nil {
+		return err
+	}
+	if i == nil {
+		return fmt.Errorf("stream %s does not exist", name)
+	}
+	_, fenced, err := i.Config.unfenced()
+	if err == nil && !fenced {
+		err = s.request(ctx, "STREAM.UPDATE."+name, i.Config.fenced(), nil)
+	}
+	if err != nil {
+		return err
+	}
+	return s.pause(ctx, name, true)
+}
+
+// unfence reverses fence. It resumes the consumers first, so that after an interruption paused consumers always have a
+// fence that shows the unfinished work.
+func (s *Side) unfence(ctx context.Context, name string) error {
+	i, err := s.info(ctx, name, false)
+	if err != nil || i == nil {
+		return err
+	}
+	was, fenced, err := i.Config.unfenced()
+	if err != nil || !fenced {
+		return err
+	}
+	if err := s.pause(ctx, name, false); err != nil {
+		return err
+	}
+	return s.request(ctx, "STREAM.UPDATE."+name, was, nil)
+}
+
+var wrongLast = regexp.MustCompile(`wrong last sequence: (\d+)`)
+
+// barrier returns the last sequence that a fenced stream has acknowledged or will acknowledge. It publishes a message
+// whose precondition always fails: messages are processed in order, so the rejection proves that all earlier ones are
+// decided.
+func (s *Side) barrier(ctx context.Context, name string) (last uint64, err error) {
+	ask := nats.NewMsg(fenceSubject(name))
+	ask.Header.Set(nats.ExpectedLastSeqHdr, strconv.FormatInt(1<<53, 10))
+	for range 2 { // The second probe follows messages that were between the server's queues during the first.
+		wait, stop := context.WithTimeout(ctx, s.Timeout)
+		m, err := s.Conn.RequestMsgWithContext(wait, ask)
+		stop()
+		if err != nil {
+			return 0, fmt.Errorf("ask stream %s for its last sequence: %w", name, err)
+		}
+		err = decode(m.Data, nil)
+		var rejection *apiError
+		if !errors.As(err, &rejection) {
+			return 0, fmt.Errorf("stream %s accepted a probe that it should have rejected: %v %s", name, err, m.Data)
+		}
+		if found := wrongLast.FindStringSubmatch(rejection.Description); found != nil {
+			if last, err = strconv.ParseUint(found[1], 10, 64); err != nil {
+				return 0, err
+			}
+		} else if i, err := s.info(ctx, name, false); err != nil { // The stream is full, which is checked first.
+			return 0, err
+		} else if i != nil {
+			last = i.State.LastSeq
+		}
+		select {
+		case <-time.After(pollInterval):
+		case <-ctx.Done():
+			return 0, ctx.Err()
+		}
+	}
+	return last, nil
+}
+
+// pollInterval is the pause between two checks of a stream that may still change.
+const pollInterval = 50 * time.Millisecond

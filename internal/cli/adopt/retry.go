@@ -1,0 +1,99 @@
+package adopt
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/cleatkv/cleat/internal/cli"
+)
+
+const (
+	// concurrency is the number of streams that are processed at a time.
+	concurrency = 4
+	// attemptsMax bounds the attempts of one step. An attempt may itself wait a minute or more for a server.
+	attemptsMax = 15
+)
+
+// Each runs step for several streams at a time, and retries it while a server is unavailable.
+func (m *Migration) Each(ctx context.Context, moves []*Move, step func(context.Context, *Move) error) error {
+	return m.each(ctx, moves, func(ctx context.Context, i int) error { return step(ctx, moves[i]) })
+}
+
+func (m *Migration) each(ctx context.Context, moves []*Move, step func(ctx context.Context, i int) error) error {
+	slots := make(chan struct{}, concurrency)
+	errs := make([]error, len(moves))
+	var group sync.WaitGroup
+	for i, move := range moves {
+		slots <- struct{}{}
+		group.Go(func() {
+			defer func() { <-slots }()
+			if err := m.retry(ctx, func(ctx context.Context) error { return step(ctx, i) }); err != nil {
+				errs[i] = fmt.Errorf("%s: %w", move.Name, err)
+			}
+		})
+	}
+	group.Wait()
+	return errors.Join(errs...)
+}
+
+// collect is Each for a step with a result. It returns the non-nil results of the steps that succeeded, in order.
+func collect[T any](ctx context.Context, m *Migration, moves []*Move, step func(*Move, context.Context) (*T, error)) ([]*T, error) {
+	results := make([]*T, len(moves))
+	err := m.each(ctx, moves, func(ctx context.Context, i int) error {
+		result, err := step(moves[i], ctx)
+		if err == nil {
+			results[i] = result
+		}
+		return err
+	})
+	return slices.DeleteFunc(results, func(r *T) bool { return r == nil }), err
+}
+
+// retry repeats step while a server is unavailable. Every step of a migration is idempotent.
+func (m *Migration) retry(ctx context.Context, step func(context.Context) error) error {
+	for attempt := 1; ; attempt++ {
+		err := m.whileConnected(ctx, step)
+		if known := m.Explain(err); known != err {
+			return known
+		}
+		if hasCode(err, codeNoCluster) {
+			return &cli.Error{Code: cli.ExitConflict, Err: err, Hints: []string{"a standalone server keeps one replica of each stream: --replicas 1"}}
+		}
+		err = m.newSession.Explain(err)
+		if err == nil || cli.ExitCode(err) != cli.ExitUnavailable && !temporary(err) || ctx.Err() != nil || attempt == attemptsMax {
+			return err
+		}
+		m.Log("%v; retrying", err)
+		select {
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// whileConnected runs step and cancels it if either connection is lost, because replies in flight will never arrive.
+func (m *Migration) whileConnected(ctx context.Context, step func(context.Context) error) error {
+	ctx, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	for name, s := range map[string]*Side{"new side": m.New, "old side": m.Old} { // order: irrelevant
+		lost := s.Conn.StatusChanged(nats.RECONNECTING, nats.CLOSED)
+		defer s.Conn.RemoveStatusListener(lost) // This closes the channel.
+		go func() {
+			if _, ok := <-lost; ok {
+				stop(fmt.Errorf("%s: %w", name, nats.ErrDisconnected))
+			}
+		}()
+	}
+	err := step(ctx)
+	if cause := context.Cause(ctx); err != nil && cause != nil {
+		return cause
+	}
+	return err
+}

@@ -1,0 +1,17 @@
+//go:build !unix
+
+package child
+
+import (
+	"os"
+	"os/exec"
+)
+
+// StopSignals are the signals on which a parent should stop its children and exit.
+var StopSignals = []os.Signal{os.Interrupt}
+
+// Detach does nothing on this platform.
+func Detach(*exec.Cmd) {}
+
+// Terminate kills a process, because this platform has no graceful signal. No acknowledged write is lost.
+func Terminate(p *os.Process) error { return p.Kill() }
