@@ -170,12 +170,13 @@ func (l *loader) kv(v value) {
 		return
 	}
 	l.block(v, fields{
-		"storage":       l.oneOf(&c.KV.Storage, StorageFile, StorageRocksDB),
-		"stale_reads":   l.boolean(&c.KV.StaleReads),
-		"min_replicas":  integer(l.reader, &c.KV.MinReplicas, 1, replicasMax),
-		"replace_after": l.replaceAfter,
-		"transfer_rate": l.transferRate,
-		"log_format":    l.oneOf(&c.Log.Format, LogFormatNATS, LogFormatJSON),
+		"storage":         l.oneOf(&c.KV.Storage, StorageFile, StorageRocksDB),
+		"stale_reads":     l.boolean(&c.KV.StaleReads),
+		"min_replicas":    integer(l.reader, &c.KV.MinReplicas, 1, replicasMax),
+		"change_log_size": l.changeLogSize,
+		"replace_after":   l.replaceAfter,
+		"transfer_rate":   l.transferRate,
+		"log_format":      l.oneOf(&c.Log.Format, LogFormatNATS, LogFormatJSON),
 		"console": func(v value) {
 			var on bool
 			l.boolean(&on)(v)
@@ -186,6 +187,18 @@ func (l *loader) kv(v value) {
 
 // replicasMax is the largest replica count of a stream.
 const replicasMax = 5
+
+// changeLogSize reads the memory bound of the change logs.
+func (l *loader) changeLogSize(v value) {
+	n, err := parseSize(v.raw)
+	switch {
+	case err != nil:
+		l.fail(v, "change_log_size %v", err)
+	case n < 64<<10:
+		l.fail(v, "change_log_size must be at least 64KB")
+	}
+	l.cfg.KV.ChangeLogSize = n
+}
 
 // replaceAfter reads a duration, of which 0 stands for ever.
 func (l *loader) replaceAfter(v value) {

@@ -73,6 +73,7 @@ func (n *node) sources() monitor.Sources {
 		src.JetStream = streamStats{n.cluster, n.streams, cfg, &n.unconfigured}
 		src.Raft = n.cluster.Stats
 		src.Operations = n.streams.Operations
+		src.Watches = n.streams.WatchStats
 	}
 	return src
 }

@@ -353,7 +353,7 @@ func (f *failover) recreate(k watcherKey, w *remoteWatcher, now time.Time) {
 	state := w.state()
 	f.mu.Unlock()
 	client := state.clientAddress()
-	if !current || set == nil || source == nil || !set.interest(client, "") || !f.responsible(set, w, client, now) {
+	if !current || set == nil || source == nil || !cs.Readable() || !set.interest(client, "") || !f.responsible(set, w, client, now) {
 		return
 	}
 	set.takeOver(source, &state)

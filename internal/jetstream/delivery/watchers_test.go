@@ -1,6 +1,7 @@
 package delivery
 
 import (
+	"bytes"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -103,7 +104,10 @@ func dropOf(filter string) []byte {
 const smallLog = 64 << 10
 
 func watchedBucket(t *testing.T, history int64, metadata map[string]string) *group {
-	g := bucketWith(t, smallLog)
+	return bucketWith(t, smallLog).configure(history, metadata)
+}
+
+func (g *group) configure(history int64, metadata map[string]string) *group {
 	g.config.MaxMsgsPerSubject, g.config.AllowRollup, g.config.AllowMsgTTL, g.config.Metadata = history, true, true, metadata
 	g.apply(stream.EncodeConfigure(&stream.Configure{Config: g.config, Revision: 2, Created: 1}))
 	return g
@@ -181,6 +185,70 @@ func TestWatcherOutsideWindowSkips(t *testing.T) {
 	}
 }
 
+// A snapshot replaces the changes in between, so a watcher skips only if some of them are gone.
+func TestSnapshotEmptiesWindow(t *testing.T) {
+	leader, follower := watchedBucket(t, 1, nil), watchedBucket(t, 1, nil)
+	w := follower.watch(api.ConsumerConfig{})
+	install := func() {
+		var snapshot bytes.Buffer
+		at, err := leader.machine.WriteSnapshot(&snapshot)
+		if err == nil {
+			err = follower.machine.InstallSnapshot(&snapshot)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		follower.index = at.Index
+	}
+	leader.apply(putOf("a"), putOf("b"))
+	install()
+	w.expect(0, 1, 2)
+	leader.apply(putOf("a"), putOf("a"))
+	install()
+	follower.apply(putOf("c"), putOf("c"))
+	w.expect(1, 4, 5, 6)
+}
+
+// A recreated watcher keeps its numbering only if its client cannot have missed or received anything unnoticed.
+func TestTakeOver(t *testing.T) {
+	for _, c := range []struct {
+		name            string
+		deliveries      uint64
+		evicted, strict bool
+		jumps           bool
+		skips           uint64
+		want            []uint64
+	}{
+		{name: "nothing delivered", want: []uint64{2, 3}},
+		{name: "position uncertain", deliveries: 1, jumps: true, want: []uint64{2, 3}},
+		{name: "outside the window", evicted: true, skips: 1, want: []uint64{3, 5}},
+		{name: "outside the window, strict", evicted: true, strict: true, jumps: true, want: []uint64{3, 5}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			g := watchedBucket(t, 1, map[bool]map[string]string{true: {api.MetadataResume: api.ResumeStrict}}[c.strict])
+			g.apply(putOf("a"), putOf("a"), putOf("a"))
+			if c.evicted {
+				g.flood()
+			}
+			cfg := api.ConsumerConfig{Name: "w", Replicas: 1, MemoryStorage: true, InactiveThreshold: time.Hour}
+			consumer.Normalize(&cfg, &g.config)
+			lost := g.listen("lost")
+			g.set.takeOver(g.machine, &watcherState{
+				Config: cfg, Start: consumer.Start{Seq: 1}, Delivered: consumer.Mark{Consumer: c.deliveries, Stream: 1},
+				Pull: &pullClient{Reply: "lost", Batch: 7},
+			})
+			if m := <-lost; !strings.Contains(m.header, "408") || !strings.Contains(m.header, "Messages: 7") {
+				t.Errorf("the lost request ends with %q", m.header)
+			}
+			w := &testWatcher{g, "w", g.listen("P.w")}
+			if jumped := w.info().Delivered.Consumer >= sequenceJump; jumped != c.jumps {
+				t.Errorf("the consumer sequence has jumped: %v", jumped)
+			}
+			w.expect(c.skips, c.want...)
+		})
+	}
+}
+
 func TestCrossingFilters(t *testing.T) {
 	g := watchedBucket(t, 1, nil)
 	g.apply(putOf("eu.price"), putOf("eu.name"), putOf("us.price"), putOf("us.name"))
@@ -197,7 +265,7 @@ func TestCrossingFilters(t *testing.T) {
 func TestWatchersAgainstModel(t *testing.T) {
 	for seed := range uint64(12) {
 		random := rand.New(rand.NewPCG(seed, 1))
-		g := watchedBucket(t, 1+int64(seed%3), nil)
+		g := bucketWith(t, []int64{smallLog, smallLog, smallLog, 64 << 20}[seed/3]).configure(1+int64(seed%3), nil)
 		type follower struct {
 			*testWatcher
 			prefix string
@@ -251,6 +319,9 @@ func TestWatchersAgainstModel(t *testing.T) {
 				t.Fatalf("seed %d: revisions do not ascend: %v", seed, f.got)
 			}
 			skipped, newer := f.info().NumSkips > 0, map[string]bool{}
+			if skipped && seed/3 == 3 {
+				t.Fatalf("seed %d: a skip although the window has everything", seed)
+			}
 			for seq := len(keyOf) - 1; seq >= int(f.since); seq-- {
 				key := keyOf[seq]
 				_, received := slices.BinarySearch(f.got, uint64(seq))
