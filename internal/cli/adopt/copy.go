@@ -164,6 +164,10 @@ func ignoreNotFound(err error) error {
 	if hasCode(err, codeMessageNotFound) || hasCode(err, codeNoSequence) {
 		return nil
 	}
+	// A sequence outside the stream shares its code with real failures.
+	if e, ok := errors.AsType[*apiError](err); ok && e.ErrCode == codeDeleteFailed && (e.Description == "no message found" || e.Description == "stream store EOF") {
+		return nil
+	}
 	return err
 }
 

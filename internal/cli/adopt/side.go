@@ -36,6 +36,7 @@ const (
 	codeMessageNotFound = 10037
 	codeWrongLast       = 10071
 	codeNoSequence      = 10043
+	codeDeleteFailed    = 10057
 	codeNoCluster       = 10074
 )
 
