@@ -76,7 +76,7 @@ func (r *clientRun) settle(ctx context.Context, kv jetstream.KeyValue) {
 	for end := time.Now().Add(settleTime); time.Now().Before(end) && ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
 		info, err := streamInfo(ctx, kv)
 		if err != nil || info.Cluster == nil || info.Cluster.Leader != "" &&
-			!slices.ContainsFunc(info.Cluster.Replicas, func(p *jetstream.PeerInfo) bool { return !p.Current }) {
+			!slices.ContainsFunc(info.Cluster.Replicas, func(p *jetstream.PeerInfo) bool { return !p.Current && !p.Offline }) {
 			return
 		}
 	}
@@ -193,8 +193,15 @@ func addCluster(s *cli.Sections, c *jetstream.ClusterInfo) {
 	s.Title("Cluster Information")
 	s.Add("Name", c.Name)
 	s.Add("Leader", c.Leader)
+	offline := 0
 	for _, p := range c.Replicas {
 		s.Add("Replica", replicaState(p))
+		if p.Offline {
+			offline++
+		}
+	}
+	if offline > 0 {
+		s.Add("Status", "degraded, "+cli.Plural(offline, "replica")+" offline")
 	}
 }
 

@@ -133,7 +133,19 @@ func (pl *placer) rearrange(u *meta.UpdateStream, a *meta.Stream, not []uint64) 
 	if u.Leave = pl.misplaced(a, &u.Config); len(u.Leave) == 0 {
 		u.Leave = pl.surplus(a, &u.Config, u.Keep)
 	}
+	if a.Plan != nil && u.Config.Replicas > a.Config.Replicas && pl.rules(&u.Config).Strict() {
+		// Scaling up keeps replicas that were about to leave. One that is being moved may share its successor's zone.
+		u.Leave = append(u.Leave, pl.superseded(a)...)
+	}
 	u.Servers = pl.additions(a, &u.Config, not, func(r meta.Replica) bool { return !slices.Contains(u.Leave, r.ID) })
+}
+
+// superseded lists the replicas that a plan removes from zones in which another one stays.
+func (pl *placer) superseded(a *meta.Stream) []uint64 {
+	zone := func(member uint64) string { return pl.rules(nil).Zone(pl.describe(a.ServerOf(member))[0].Tags) }
+	return slices.DeleteFunc(slices.Clone(a.Plan.Remove), func(id uint64) bool {
+		return !slices.ContainsFunc(a.Target(), func(stays uint64) bool { return zone(stays) == zone(id) })
+	})
 }
 
 // misplaced lists the replicas of a stream whose servers do not match its placement tags: all of them if the placement
@@ -225,7 +237,6 @@ func (pl *placer) replacement(a *meta.Stream, from uint64) uint64 {
 // moveReplica has a replica made on another server in the place of one; absent means that the
 // server of that one is out of reach.
 func (pl *placer) moveReplica(a *meta.Stream, member, to uint64, absent bool, done func(error)) {
-	pl.registry.ProposeMeta(meta.Encode(meta.KindChangeReplicas, &meta.ChangeReplicas{
-		Account: a.Account, Name: a.Config.Name, Group: a.Group, Add: []uint64{to}, Remove: []uint64{member}, Absent: absent,
-	}), metaOutcome(done))
+	c := &meta.ChangeReplicas{Account: a.Account, Name: a.Config.Name, Group: a.Group, Add: []uint64{to}, Remove: []uint64{member}, Absent: absent}
+	pl.registry.ProposeMeta(meta.Encode(meta.KindChangeReplicas, c), metaOutcome(done))
 }

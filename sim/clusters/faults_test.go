@@ -50,6 +50,7 @@ var actors = map[string]func(*actor){
 	"rests":      (*actor).rest,
 	"marks":      (*actor).spoilIdentity,
 	"namesakes":  (*actor).loseDisks,
+	"shrinks":    (*actor).shrink,
 }
 
 // harm lets things go wrong for a while.
@@ -85,6 +86,7 @@ func (w *world) harm(span time.Duration) {
 	}
 	time.Sleep(span)
 	all.Wait()
+	w.checkZones(names)
 }
 
 // randomOf gives the random numbers of something with a name.

@@ -25,7 +25,7 @@ var (
 	first    = flag.Uint64("first", 101, "the first seed")
 	seeds    = flag.Uint64("seeds", 24, "how many seeds to run")
 	enough   = flag.Duration("for", 0, "run seeds until so much time has passed, instead of so many")
-	servers  = flag.Int("servers", 0, "how many servers a cluster has; 0: three or five, as the seed says")
+	servers  = flag.Int("servers", 0, "how many servers a cluster has; 0: three, five or seven, as the seed says")
 	span     = flag.Duration("span", 20*time.Second, "for how long there are faults, in the time of the servers")
 	only     = flag.String("faults", "", "only these kinds of faults, in one word each; see actors")
 	trace    = flag.Bool("steps", false, "print what happens, and the logs of the servers")
@@ -157,10 +157,14 @@ func newWorld(seed uint64, n int) *world {
 	}
 	if n == 0 {
 		n = []int{3, 3, 5}[w.random.IntN(3)] // Five cost twice as much.
+		if seed%8 == 4 {
+			n = len(zones)
+		}
 	}
 	for i := range n {
 		w.hosts = append(w.hosts, w.newHost(i+1, w.routes(i+1, n)))
 	}
+	w.assignZones()
 	return w
 }
 
