@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/text"
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/spf13/cobra"
 
@@ -365,18 +367,26 @@ func (r *clientRun) showKeys(bucket string, found []keyRecord, f lsFlags) {
 // listBuckets lists the buckets, the smallest first, or sorted by name.
 func (r *clientRun) listBuckets(ctx context.Context, f lsFlags) error {
 	var found []bucketRecord
-	lister := r.JS.ListStreams(ctx)
-	for info := range lister.Info() {
+	streams, unavailable, err := kvclient.ListStreams[*jetstream.StreamInfo](ctx, r.Client)
+	if errors.Is(err, nats.ErrNoResponders) {
+		err = jetstream.ErrJetStreamNotEnabled
+	}
+	if err != nil {
+		return kvclient.Explain(err, "", "")
+	}
+	for _, info := range streams {
 		if name, ok := kv.BucketName(info.Config.Name); ok {
 			found = append(found, newBucketRecord(name, info))
 		}
 	}
-	if err := lister.Err(); err != nil {
-		return kvclient.Explain(err, "", "")
+	for _, s := range unavailable {
+		if name, ok := kv.BucketName(s.Name); ok {
+			found = append(found, newUnavailableRecord(name, &s))
+		}
 	}
 	slices.SortStableFunc(found, func(a, b bucketRecord) int {
-		if !f.sort && !f.names && a.Bytes != b.Bytes {
-			return int(min(1, max(-1, int64(a.Bytes-b.Bytes))))
+		if !f.sort && !f.names && a.size() != b.size() {
+			return cmp.Compare(a.size(), b.size())
 		}
 		return strings.Compare(a.Bucket, b.Bucket)
 	})
@@ -400,11 +410,20 @@ func (r *clientRun) listBuckets(ctx context.Context, f lsFlags) error {
 func (r *clientRun) showBuckets(found []bucketRecord) {
 	t := r.style.NewTable("Key-Value Buckets", "Bucket", "Description", "Created", "Size", "Values", "Last Update")
 	for _, b := range found {
-		age := "never"
+		created, size, values, age := "unknown", "unknown", "unknown", strings.ToUpper(b.State)
+		if b.Created != nil {
+			created = cli.Time(*b.Created)
+		}
+		if b.State == "" {
+			size, values, age = cli.Bytes(*b.Bytes), cli.Comma(*b.Values), "never"
+		}
 		if b.LastUpdate != nil {
 			age = cli.Age(time.Since(*b.LastUpdate))
 		}
-		t.AppendRow([]any{b.Bucket, b.Description, cli.Time(b.Created), cli.Bytes(b.Bytes), cli.Comma(b.Values), age})
+		t.AppendRow([]any{b.Bucket, b.Description, created, size, values, age})
 	}
 	cli.Render(r.out, t)
+	if slices.ContainsFunc(found, func(b bucketRecord) bool { return b.State != "" }) {
+		r.out.Printf("Some buckets are unavailable or lost. For the cause, run: cleat cluster check\n")
+	}
 }

@@ -97,10 +97,30 @@ func (k keyRecord) cell() string {
 type bucketRecord struct {
 	Bucket      string     `json:"bucket"`
 	Description string     `json:"description"`
-	Created     time.Time  `json:"created"`
-	Bytes       uint64     `json:"bytes"`
-	Values      uint64     `json:"values"`
-	LastUpdate  *time.Time `json:"last_update"` // null while nothing was written
+	Created     *time.Time `json:"created"`     // null if unknown
+	Bytes       *uint64    `json:"bytes"`       // null if unknown
+	Values      *uint64    `json:"values"`      // null if unknown
+	LastUpdate  *time.Time `json:"last_update"` // null if unknown, or while nothing was written
+
+	State string `json:"state,omitempty"` // why the size is unknown: "unavailable" or "lost"
+}
+
+func (b bucketRecord) size() uint64 {
+	if b.Bytes == nil {
+		return 0
+	}
+	return *b.Bytes
+}
+
+func newUnavailableRecord(name string, s *api.UnavailableStream) bucketRecord {
+	b := bucketRecord{Bucket: name, Description: s.Description, State: "unavailable"}
+	if !s.Created.IsZero() {
+		b.Created = new(s.Created.UTC())
+	}
+	if s.Lost != "" {
+		b.State = "lost"
+	}
+	return b
 }
 
 type bucketNameRecord struct {
@@ -108,8 +128,8 @@ type bucketNameRecord struct {
 }
 
 func newBucketRecord(name string, info *jetstream.StreamInfo) bucketRecord {
-	b := bucketRecord{Bucket: name, Description: info.Config.Description, Created: info.Created.UTC(),
-		Bytes: info.State.Bytes, Values: info.State.Msgs}
+	b := bucketRecord{Bucket: name, Description: info.Config.Description, Created: new(info.Created.UTC()),
+		Bytes: new(info.State.Bytes), Values: new(info.State.Msgs)}
 	if !info.State.LastTime.IsZero() {
 		last := info.State.LastTime.UTC()
 		b.LastUpdate = &last

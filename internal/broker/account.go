@@ -20,6 +20,7 @@ type Account struct {
 	names   struct{ mapped, aliases atomic.Pointer[[]mappingTo] } // See Map and Alias.
 
 	announcements announcements
+	services      announcements // See WatchServices.
 	observed      atomic.Bool
 	observers     observers
 	hidden        hiddenReplies
@@ -53,6 +54,7 @@ func (a *Account) Subscribe(subj, queue string, fn func(*Msg)) *Sub {
 func (a *Account) insert(s *Sub) {
 	a.subs.Insert(s.subject, s.queue, s)
 	a.announce(s, 1)
+	a.countService(s, 1)
 	a.observe(s, true)
 	a.interestChanged(s.subject)
 	if a.imports.any.Load() {
@@ -65,6 +67,7 @@ func (a *Account) remove(s *Sub) {
 		return
 	}
 	a.announce(s, -1)
+	a.countService(s, -1)
 	a.observe(s, false)
 	a.interestChanged(s.subject)
 	if a.imports.any.Load() {

@@ -104,10 +104,13 @@ func (h peerHandler) Frame(from uint64, kind peer.Kind, payload []byte) error {
 	h.c.peers.mu.Lock()
 	f := h.c.peers.handlers[kind]
 	h.c.peers.mu.Unlock()
-	if f == nil {
-		return fmt.Errorf("frame of unknown kind %d", kind)
+	switch {
+	case f != nil:
+		return f(from, payload)
+	case h.c.opts.MessagesOnly:
+		return nil // A frame about streams. Closing the connection would lose the clients' messages.
 	}
-	return f(from, payload)
+	return fmt.Errorf("frame of unknown kind %d", kind)
 }
 
 // TurnEnd sends what forwarded commands and their outcomes gave to send.

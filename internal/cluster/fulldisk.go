@@ -110,3 +110,9 @@ func votersWithSpace(g *group, st *replica.Status) []uint64 {
 	}
 	return voters
 }
+
+// othersHaveSpace reports whether a follower should forward a write although its own disk is full.
+func othersHaveSpace(g *group, r *replica.Replica) bool {
+	st := r.Status()
+	return g.c.DiskFull() && votersWithSpace(g, &st) != nil
+}

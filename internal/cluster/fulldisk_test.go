@@ -42,7 +42,9 @@ func TestFullLeaderTransfersLeadership(t *testing.T) {
 		if second == first || !c.servers[first].DiskFull() {
 			t.Fatal("the server with the full disk still leads")
 		}
-		c.putAnywhere(second, "KV_b", "$KV.b.k", "v")
+		for i := range c.servers {
+			c.putAnywhere(i, "KV_b", "$KV.b.k", "v")
+		}
 
 		// Without a majority that has space, writes are refused and leadership stays where it is.
 		disks[second].full.Store(true)

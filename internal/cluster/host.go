@@ -57,6 +57,9 @@ func (h *host) Done() <-chan struct{} { return h.ctx.Done() }
 // Meta gives read access to what the meta group has decided; nil before Formed.
 func (h *host) Meta() *meta.Machine { return h.metaMachine.Load() }
 
+// MessagesOnly reports whether this server has JetStream disabled.
+func (h *host) MessagesOnly() bool { return h.opts.MessagesOnly }
+
 // ServerName is the name of this server.
 func (h *host) ServerName() string { return h.opts.Name }
 

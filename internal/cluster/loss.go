@@ -105,6 +105,6 @@ func (r *lossReport) update(s *Stream, l *Loss, now time.Time) {
 		r.since = now
 	case !r.logged && now.Sub(r.since) >= lossReportAfter:
 		r.logged = true
-		s.c.opts.Logger.Error("Stream is lost", "account", s.Account(), "stream", s.Name(), "error", l)
+		s.c.opts.Logger.Error("Stream has lost its quorum for good", "account", s.Account(), "stream", s.Name(), "error", l)
 	}
 }

@@ -194,7 +194,7 @@ func TestLostStreamsBlockNothing(t *testing.T) {
 					t.Errorf("n%d: plan %+v, health %v", i, lost.Assignment().Plan, s.Healthy())
 				}
 			}
-			if n := log.count("KV_a0"); n != 1 || log.count("Stream is lost") != movesMax+1 {
+			if n := log.count("KV_a0"); n != 1 || log.count("lost its quorum for good") != movesMax+1 {
 				t.Errorf("the loss of one bucket is logged %d times", n)
 			}
 		})

@@ -73,7 +73,7 @@ func (u *upkeep) hasRoom(g *group, r *replica.Replica, p *stream.Proposal) bool 
 	if m := s.Machine(); m != nil && r.Status().Leading {
 		fits = u.room.Admit(s.Config().Storage, int64(p.Len())+m.Growth(p))
 	} else {
-		fits = !u.room.Bars(s.Config().Storage)
+		fits = !u.room.Bars(s.Config().Storage) || othersHaveSpace(g, r)
 	}
 	return fits || onlyMarkers(p) && s.deletes(p)
 }

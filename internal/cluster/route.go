@@ -25,6 +25,11 @@ func (l requestLane) Self() uint64                  { return l.ServerID() }
 func (l requestLane) Responsive(server uint64) bool { return l.responsive(server) }
 func (l requestLane) Flush(to uint64)               { l.transport.Flush(to, peer.LaneRequests) }
 
+// Reachable excludes servers without JetStream, which cannot answer requests.
+func (l requestLane) Reachable(server uint64) bool {
+	return l.reachable(server) && !l.messagesOnly(server)
+}
+
 func (l requestLane) Ask(to uint64, kind peer.Kind, head, body []byte) error {
 	return l.AskPeer(to, peer.LaneRequests, kind, func(b []byte) []byte { return append(append(b, head...), body...) })
 }

@@ -128,7 +128,7 @@ func (g *get) refuse() {
 func (g *get) finish(out *broker.Batch) {
 	g.out = out
 	switch s := g.d.h.stream.Machine(); {
-	case s == nil, !g.stale && s != g.source, g.err != nil && g.d.h.svc.leaving(g.d.h.stream):
+	case s == nil, !g.stale && s != g.source, g.err != nil && (g.d.h.svc.leaving(g.d.h.stream) || !g.d.h.stream.Readable()):
 		g.passOn()
 	case g.err != nil:
 		g.unavailable()
@@ -155,7 +155,7 @@ func (g *get) finish(out *broker.Batch) {
 	g.release()
 }
 
-// passOn sends the get to another server, since the replica here has gone.
+// passOn sends the get to another server, because the local replica is gone or has stopped.
 func (g *get) passOn() {
 	f := g.d.h.svc.forwarder
 	if g.d.failed != nil || f == nil || !f.forward(g.d.h.stream, &g.asked, attempt{begun: time.Now()}) {

@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"sync"
@@ -205,6 +206,9 @@ func refusalBy(cs *cluster.Stream, err error) *api.Error {
 	why := refusal(err)
 	if why == nil && cs.Gone() {
 		return api.ErrStreamNotFound
+	}
+	if why == api.ErrUnavailable {
+		return cmp.Or(refusalOfLost(cs), why)
 	}
 	return why
 }

@@ -25,6 +25,7 @@ import (
 type Routes struct {
 	broker  *broker.Broker
 	cluster *cluster.Cluster
+	gateway *gateway // nil on a server without JetStream
 	dropped atomic.Uint64
 
 	// mu is held while announcements are queued, so that peers hear of them in order.
@@ -71,6 +72,11 @@ func New(b *broker.Broker, c *cluster.Cluster) *Routes {
 	c.Tell(broker.KnowsAddresses, true)
 	c.Tell(knowsLeaves, true)
 	c.WatchPeers(r.peerChanged)
+	if c.MessagesOnly() {
+		startRelay(r)
+	} else {
+		r.gateway = newGateway(b, c)
+	}
 	b.WatchAccounts(func(a *broker.Account) {
 		name := a.Name()
 		a.WatchLocal(func(subject, queue string, on bool) {

@@ -134,6 +134,11 @@ func (r *Router) Receive(from uint64, kind peer.Kind, payload []byte) (ok bool, 
 		if r.requests != nil {
 			return true, r.requests.receive(from, payload, kind == peer.KindPass)
 		}
+		if len(payload) < 8 {
+			return true, ErrMalformed
+		}
+		(&Requests{router: r}).Refer(Asker{Server: from, id: le.Uint64(payload)}, 0) // Released servers ask every peer.
+		return true, nil
 	case peer.KindOutcome, peer.KindAnswer:
 		if len(payload) < 9 {
 			return true, ErrMalformed

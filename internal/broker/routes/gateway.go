@@ -1,0 +1,153 @@
+package routes
+
+import (
+	"encoding/json"
+	"strings"
+	"sync"
+
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/wire"
+)
+
+// A server without JetStream reaches streams through a gateway, which is any server with JetStream. Each gateway
+// announces the subjects of its services (see broker.Account.WatchServices). The relay on the other server subscribes to
+// those of one gateway and sends it the matching messages, with the sender's permissions. Replies and consumer
+// deliveries return as ordinary routed messages.
+//
+// A peer.KindServices frame is a sequence of operations. From a relay it is empty, and requests the full list.
+//
+//	| opReset | JSON of the aliases |    | opOn or opOff | account | subject |
+
+// Handshake capabilities.
+const (
+	isGateway = "gateway"
+	isRelay   = "relay"
+)
+
+// The JetStream API is relayed as one subject and never announced. In operator mode a gateway opens an account only when
+// it first hears of it, which may be by that very request.
+const (
+	apiPrefix   = "$JS.API."
+	apiSubjects = apiPrefix + ">"
+)
+
+type service struct {
+	account *broker.Account
+	subject string
+}
+
+// gateway serves the relays of a cluster.
+type gateway struct {
+	broker  *broker.Broker
+	cluster *cluster.Cluster
+	senders senderCache
+
+	// mu is held while announcements are queued, so that they arrive in order.
+	mu       sync.Mutex
+	aliases  []byte // JSON; nil until JetStream serves
+	services map[service]bool
+	relays   map[uint64]bool // true if the relay has the full list
+}
+
+func newGateway(b *broker.Broker, c *cluster.Cluster) *gateway {
+	g := &gateway{broker: b, cluster: c, services: make(map[service]bool), relays: make(map[uint64]bool)}
+	c.Tell(isGateway, true)
+	c.Handle(peer.KindServices, func(from uint64, _ []byte) error { g.peerChanged(from, true); return nil })
+	c.Handle(peer.KindRelayed, g.deliver)
+	c.WatchPeers(func(server uint64, _ string, up bool) { g.peerChanged(server, up) })
+	b.WatchAccounts(func(a *broker.Account) {
+		a.WatchServices(func(subject string, on bool) {
+			if !strings.HasPrefix(subject, apiPrefix) && !strings.HasPrefix(subject, "$SYS.") { // Every server answers $SYS itself.
+				g.changed(service{a, subject}, on)
+			}
+		})
+	})
+	return g
+}
+
+// OfferJetStream lets servers without JetStream use this server as their gateway. Call it once streams are served.
+func (r *Routes) OfferJetStream(aliases []broker.Mapping) error {
+	text, err := json.Marshal(aliases)
+	if err != nil {
+		return err
+	}
+	g := r.gateway
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.aliases = text
+	for server := range g.relays { // order: each server is notified independently
+		g.sendAll(server)
+	}
+	return nil
+}
+
+func (g *gateway) peerChanged(server uint64, up bool) {
+	relay := up && g.cluster.Told(server, isRelay) != nil
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if relay {
+		g.sendAll(server)
+	} else {
+		delete(g.relays, server)
+	}
+}
+
+func (g *gateway) changed(s service, on bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	op := byte(opOff)
+	if delete(g.services, s); on {
+		op, g.services[s] = opOn, true
+	}
+	for server, synced := range g.relays { // order: each server is notified independently
+		if !synced || !g.send(server, func(b []byte) []byte { return appendStrings(append(b, op), s.account.Name(), s.subject) }) {
+			g.sendAll(server)
+		}
+	}
+}
+
+// sendAll sends the full list. The caller holds the lock.
+func (g *gateway) sendAll(server uint64) {
+	g.relays[server] = g.aliases != nil && g.send(server, func(b []byte) []byte {
+		b = fields.AppendBytes(append(b, opReset), g.aliases)
+		for s := range g.services { // order: a set
+			b = appendStrings(append(b, opOn), s.account.Name(), s.subject)
+		}
+		return b
+	})
+}
+
+func (g *gateway) send(server uint64, build func([]byte) []byte) bool {
+	return g.cluster.SendPeer(server, peer.LaneRequests, peer.KindServices, build) == nil
+}
+
+// deliver passes a relayed message to the services that it was relayed for. See relay.forward for the layout.
+func (g *gateway) deliver(_ uint64, payload []byte) error {
+	d := fields.Reader{B: payload}
+	sender, account, subscribed := d.Bytes(), string(d.Bytes()), string(d.Bytes())
+	m := broker.Msg{Subject: string(d.Bytes()), Bears: string(d.Bytes()), Reply: string(d.Bytes())}
+	if header := d.Bytes(); len(header) > 0 {
+		m.Header = header
+	}
+	if m.Data = d.B; d.Bad {
+		return errMalformed
+	}
+	var err error
+	if m.Client, err = g.senders.client(g.broker, sender); err != nil {
+		return err
+	}
+	var out broker.Batch
+	defer out.Flush()
+	a := g.broker.Account(account)
+	taken := a.DeliverToServices(&out, &m, func(subject string) bool {
+		return subject == subscribed || subscribed == apiSubjects && strings.HasPrefix(subject, apiPrefix)
+	})
+	// The relay's subscription kept its own server from reporting that nobody responds.
+	if taken == 0 && m.Reply != "" && m.Client != nil && m.Client.Traits().NoResponders && !a.Interest(m.Subject, "") {
+		a.Publish(&out, m.Reply, "", wire.NoResponders(m.Subject), nil)
+	}
+	return nil
+}

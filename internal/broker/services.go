@@ -1,0 +1,63 @@
+package broker
+
+// A service is an internal subscription that is not announced to other servers, because every server with JetStream has
+// its own: the API and the subjects of streams. A server without JetStream relays matching messages to one server that
+// has them; see package routes.
+
+func (s *Sub) isService() bool { return s.fn != nil && s.queue == "" && !s.announced() }
+
+// WatchServices is WatchLocal for the subjects of services.
+func (a *Account) WatchServices(fn func(subj string, on bool)) (cancel func()) {
+	return a.services.watch(func(i interest, on bool) { fn(i.subject, on) })
+}
+
+// countService counts a subscription that was added (1) or removed (-1), if it is a service.
+func (a *Account) countService(s *Sub, by int) {
+	if !s.isService() {
+		return
+	}
+	n, key := &a.services, interest{subject: s.subject}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.counts == nil {
+		n.counts = make(map[interest]int)
+	}
+	was := n.counts[key]
+	if n.counts[key] = was + by; was+by == 0 {
+		delete(n.counts, key)
+	}
+	if was == 0 || was+by == 0 {
+		for _, fn := range n.watchers {
+			(*fn)(key, by > 0)
+		}
+	}
+}
+
+// NewStandIn returns a client that represents a connection of another server. It carries that connection's account and
+// permissions, has no output, and is not counted.
+func NewStandIn(a *Account, id Identity, t Traits, leaf bool) *Client {
+	c := &Client{leaf: leaf, gone: true}
+	c.state.Store(&state{account: a, identity: id, traits: t, own: ReachUser(id.User)})
+	return c
+}
+
+// DeliverToServices passes a message that an internal subscription of another server received to the matching services
+// whose subject is selected, and returns how many took it. Only the exported fields of m are used.
+func (a *Account) DeliverToServices(out *Batch, m *Msg, selected func(subj string) bool) (delivered int) {
+	f := out.push()
+	defer out.pop(f)
+	a.subs.Match(m.Subject, &f.found)
+	for _, list := range f.found.Plain {
+		for _, s := range list {
+			if s.isService() && !s.closed.Load() && selected(s.subject) {
+				f.msg = Msg{
+					Account: a, Client: m.Client, Subject: m.Subject, Bears: m.Bears, Reply: m.Reply, Header: m.Header, Data: m.Data, Out: out,
+					answerTo: m.Reply,
+				}
+				s.fn(&f.msg)
+				delivered++
+			}
+		}
+	}
+	return delivered
+}

@@ -1,0 +1,67 @@
+package clusterview
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/cleatkv/cleat/internal/api"
+)
+
+func TestOKToStop(t *testing.T) {
+	bucket := func(members ...*api.PeerInfo) func(*View) {
+		return func(v *View) { v.Groups[0].Members = members }
+	}
+	current := func(name string) *api.PeerInfo { return &api.PeerInfo{Name: name, Current: true} }
+	for name, c := range map[string]struct {
+		change  func(*View)
+		server  string
+		forGood bool
+		ok      bool
+		says    string
+	}{
+		"healthy":                  {func(*View) {}, "n1", true, true, "[] []"},
+		"one replica":              {func(*View) {}, "n3", false, true, "stream one of account A"},
+		"one replica for good":     {func(*View) {}, "n3", true, false, "stream one of account A"},
+		"lost already":             {func(v *View) { v.Groups[1].Lost = "gone" }, "n3", true, true, "[] []"},
+		"another lags":             {bucket(current("n2"), &api.PeerInfo{Name: "n3"}), "n2", false, false, "bucket b would have 1 caught-up replica and needs 2"},
+		"itself lags":              {bucket(&api.PeerInfo{Name: "n2"}, current("n3")), "n2", false, true, "[] []"},
+		"another did not answer":   {func(v *View) { v.Server("n3").Online = false }, "n2", false, false, "the meta group would have 1"},
+		"another is being rebuilt": {bucket(current("n2"), &api.PeerInfo{Name: "n3", Offline: true}, current("n3")), "n2", false, false, "bucket b"},
+		"itself is being rebuilt":  {bucket(&api.PeerInfo{Name: "n2", Offline: true}, current("n3"), &api.PeerInfo{Name: "n2"}), "n2", false, true, "[] []"},
+		"two replicas":             {func(v *View) { v.Groups[0].Replicas = 2; bucket(current("n2"))(v) }, "n2", false, false, "bucket b"},
+		"no leader":                {func(v *View) { v.Groups[0].Leader = "" }, "n2", false, false, "bucket b has no leader"},
+		"no meta leader":           {func(v *View) { v.Meta.Leader = "" }, "n2", false, false, "the meta group has no leader"},
+	} {
+		v := sampleView()
+		v.Meta.Others = []*api.PeerInfo{current("n2"), current("n3")}
+		c.change(v)
+		r, err := v.OKToStop(c.server, c.forGood)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if says := fmt.Sprint(r.Blockers, r.Offline); r.OK != c.ok || !strings.Contains(says, c.says) {
+			t.Errorf("%s: ok %v: %s", name, r.OK, says)
+		}
+	}
+	if _, err := sampleView().OKToStop("n9", false); err == nil {
+		t.Error("an unknown server is accepted")
+	}
+}
+
+func TestProblemsOfHealing(t *testing.T) {
+	for want, change := range map[string]func(*View){
+		"the replica on n3 is offline or has not been rebuilt": func(v *View) { v.Groups[0].Members[1] = &api.PeerInfo{Name: "n3", Offline: true} },
+		"stream one of account A is lost: why": func(v *View) {
+			*v.Groups[1] = Group{Account: "A", Stream: "one", Replicas: 1, Lost: "why", Members: []*api.PeerInfo{{Name: "n9", Offline: true}}}
+		},
+		"the disk of server n2 is full": func(v *View) { v.Servers[1].DiskFull = true },
+		"account OLD is not configured": func(v *View) { v.Unconfigured = map[string][]string{"OLD": {"KV_x"}} },
+	} {
+		v := sampleView()
+		change(v)
+		if got := v.Problems(Expectations{}); len(got) != 1 || !strings.Contains(got[0].Text, want) {
+			t.Errorf("want one problem with %q, got %v", want, got)
+		}
+	}
+}

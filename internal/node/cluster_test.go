@@ -1,0 +1,114 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/config"
+)
+
+// testCluster runs whole servers in a synctest bubble. Server i is named n<i> and has the address 10.0.0.<i>.
+type testCluster struct {
+	t     *testing.T
+	wires *network
+	disks map[int]vfs.FS
+	stops map[int]func()
+
+	mu  sync.Mutex
+	log strings.Builder
+}
+
+func newTestCluster(t *testing.T) *testCluster {
+	c := &testCluster{t: t, wires: &network{listeners: map[string]*listener{}}, disks: map[int]vfs.FS{}, stops: map[int]func(){}}
+	t.Cleanup(func() {
+		for i := range c.stops {
+			c.stop(i)
+		}
+		if t.Failed() {
+			t.Log(c.logged())
+		}
+	})
+	return c
+}
+
+func (c *testCluster) Write(b []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.log.Write(b)
+}
+
+func (c *testCluster) logged() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.log.String()
+}
+
+// start starts server i with routes to the given servers, and further configuration.
+func (c *testCluster) start(i int, more string, routes ...int) {
+	c.t.Helper()
+	var urls []string
+	for _, r := range routes {
+		urls = append(urls, fmt.Sprintf(`"nats://10.0.0.%d:6222"`, r))
+	}
+	path := filepath.Join(c.t.TempDir(), "server.conf")
+	text := fmt.Sprintf("server_name: n%d\nlisten: \"10.0.0.%[1]d:4222\"\nserver_tags: [n%[1]d]\ncluster { name: C, listen: \"10.0.0.%[1]d:6222\", routes: [%s] }\n%s\n",
+		i, strings.Join(urls, ", "), more)
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		c.t.Fatal(err)
+	}
+	flags, err := config.ParseFlags("cleat", []string{"-c", path})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	cfg, err := config.Load(flags)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	if c.disks[i] == nil {
+		c.disks[i] = vfs.NewMem()
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	ended := make(chan error, 1)
+	o := Options{
+		Flags: flags, Config: cfg, Log: Log{Logger: slog.New(slog.NewTextHandler(c, nil)).With("on", i)},
+		World: World{FS: c.disks[i], ListenOn: c.wires.Listen, Dial: c.wires.Dial},
+	}
+	go func() { ended <- Run(ctx, o) }()
+	c.stops[i] = func() {
+		cancel()
+		if err := <-ended; err != nil {
+			c.t.Errorf("n%d: %v", i, err)
+		}
+	}
+	time.Sleep(7 * time.Millisecond) // Otherwise the servers tick in lockstep and split their votes.
+}
+
+func (c *testCluster) stop(i int) {
+	c.stops[i]()
+	delete(c.stops, i)
+}
+
+func (c *testCluster) connect(i int, options ...nats.Option) (*nats.Conn, jetstream.JetStream) {
+	c.t.Helper()
+	nc, err := nats.Connect(fmt.Sprintf("nats://10.0.0.%d:4222", i), append(options, nats.SetCustomDialer(dialer{c.wires}), nats.NoReconnect())...)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	c.t.Cleanup(nc.Close)
+	js, err := jetstream.New(nc)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return nc, js
+}
