@@ -85,6 +85,7 @@ Cluster:
         --cluster_advertise <string> Address to tell other servers
         --replace_after <time>       Rebuild the replicas of a lost server after that (default: 10m; 0: never)
         --transfer_rate <size>       Bytes a second of replicas' states sent and received at most (default: 50M; 0: no bound)
+        --trust-local-data           Serve without the cluster's confirmation that the data is current (may be stale)
         --hold-format                Keep the current format so that a rollback stays possible (see "cleat cluster upgrade")
         --connect_retries <number>   How often to try servers that others told of
 

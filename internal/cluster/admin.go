@@ -29,7 +29,7 @@ func (c *Cluster) CreateStream(account string, cfg *api.StreamConfig, l meta.Lim
 		done(nil, false, full.explain(err))
 		return
 	}
-	command := meta.Encode(meta.KindCreateStream, &meta.CreateStream{Account: account, Config: *cfg, Limits: l, Servers: servers})
+	command := meta.Encode(meta.KindCreateStream, &meta.CreateStream{Account: account, Config: *cfg, Limits: l, Servers: servers, Seed: incarnationSeed(c.peers)})
 	c.change(command, func(s *Stream, r *meta.Result, err error) {
 		created := r != nil && r.Created
 		if i := slices.IndexFunc(servers, func(id uint64) bool { return !c.isUp(id) }); created && i >= 0 {
@@ -82,7 +82,7 @@ func (c *Cluster) change(command []byte, done func(*Stream, *meta.Result, error)
 			return
 		}
 		key := meta.Key{Account: r.Stream.Account, Name: r.Stream.Config.Name}
-		c.reconciler.await(key, &readyWait{group: r.Stream.Group, revision: r.Stream.Revision, done: func(s *Stream, err error) { done(s, r, err) }})
+		c.reconciler.await(key, &readyWait{group: r.Stream.Group, issued: r.Stream.IssuedAt(), revision: r.Stream.Revision, done: func(s *Stream, err error) { done(s, r, err) }})
 	}))
 }
 
@@ -150,7 +150,7 @@ func (c *Cluster) FindStream(account, name string, done func(*Stream, error)) {
 			done(nil, nil)
 			return
 		}
-		c.reconciler.await(k, &readyWait{group: s.Group, revision: s.Revision, done: func(found *Stream, err error) {
+		c.reconciler.await(k, &readyWait{group: s.Group, issued: s.IssuedAt(), revision: s.Revision, done: func(found *Stream, err error) {
 			if errors.Is(err, ErrGone) {
 				c.FindStream(account, name, done) // There may be another one by now.
 				return

@@ -13,6 +13,7 @@ const readyFor = 10 * time.Second
 // readyWait waits until a stream, which is that group, serves a revision, or is gone.
 type readyWait struct {
 	group    uint64
+	issued   uint64 // see meta.Stream.IssuedAt
 	revision uint64 // 0: until it is gone
 	until    time.Time
 	done     func(*Stream, error)
@@ -50,7 +51,7 @@ func (rc *reconciler) checkKey(k meta.Key) {
 		switch {
 		case w.fulfilled(s):
 			ready = append(ready, w)
-		case w.revision != 0 && w.group <= known && (decided == nil || decided.Group != w.group):
+		case w.revision != 0 && w.issued <= known && (decided == nil || decided.Group != w.group):
 			over = append(over, w)
 		default:
 			rest = append(rest, w)

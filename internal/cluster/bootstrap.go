@@ -24,7 +24,8 @@ type bootstrapper struct {
 	adrift error  // why this server does not know who it was, see recall.go; nil if it does
 	runID  uint64 // of this process, see joinRequest
 
-	removal sync.Once
+	removal        sync.Once
+	namesakeLogged instant
 
 	mu        sync.Mutex
 	machine   *bootstrap.Machine // nil before run
@@ -35,6 +36,8 @@ type bootstrapper struct {
 	failed    error         // what was accepted could not be written
 	intro     []meta.Server // whom a join answer named, until the meta group's state arrives
 	waiting   waitLog
+	nameInUse streak    // refusals because a live server has this one's name
+	holdUntil time.Time // see holderGrace
 }
 
 // genesis is a cluster about to be.

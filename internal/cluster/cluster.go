@@ -35,6 +35,9 @@ type Cluster struct {
 	snapshots    *snapshots
 	router       *forward.Router
 	stores       *stores
+	rollbacks    *rollbacks
+	witness      *witness
+	dirWatch     *dirWatch
 
 	lock       io.Closer
 	metaEngine storage.Engine
@@ -49,6 +52,7 @@ func New(o Options) *Cluster {
 	c := &Cluster{host: h, registry: newRegistry(h), peers: newPeers(h), stores: &stores{host: h}}
 	c.bootstrapper, c.reconciler, c.upkeep, c.router = newBootstrapper(c), newReconciler(c), newUpkeep(c), newRouter(c.peers, c.registry)
 	c.checker, c.elections, c.placer = newChecker(h, c.peers), newElections(h, c.peers), newPlacer(h, c.peers, c.registry)
+	c.rollbacks, c.witness, c.dirWatch = &rollbacks{c: c}, newWitness(c), &dirWatch{host: h}
 	c.snapshots = newSnapshots(h, c.peers, c.registry, c.upkeep.room)
 	c.repairer = newRepairer(h, c.peers, c.registry, c.stores, c.snapshots, c.upkeep.room, c.reconciler)
 	return c
@@ -88,6 +92,7 @@ func (c *Cluster) start() (err error) {
 	if o.Route == nil {
 		return c.bootstrapper.startSingle()
 	}
+	c.witness.load()
 	if err = c.listen(peerHandler{c}); err != nil {
 		return err
 	}
@@ -119,6 +124,9 @@ func (c *Cluster) open(n *newcomer) (err error) {
 	if err = c.openFiles(id); err != nil {
 		return err
 	}
+	if err = c.rollbacks.open(id); err != nil {
+		return err
+	}
 	if err = c.upkeep.room.Open(time.Now()); err != nil {
 		return err
 	}
@@ -148,8 +156,8 @@ func (c *Cluster) open(n *newcomer) (err error) {
 func (c *Cluster) openFiles(id identity) (err error) {
 	o := c.opts
 	c.log, err = wal.Open(wal.Options{
-		FS: o.FS, Dir: filepath.Join(o.Dir, walDir), ServerID: id.server, ClusterID: id.cluster, OnError: c.diskFailed,
-		Existing: !c.identity().blank(),
+		FS: o.FS, Dir: filepath.Join(o.Dir, walDir), ServerID: id.server, ClusterID: id.cluster, OnError: c.dirWatch.logFailed,
+		Existing: !c.identity().blank(), CheckSynced: c.dirWatch.checkSynced,
 	})
 	if err != nil {
 		return fmt.Errorf("open the log: %w", err)
@@ -170,6 +178,7 @@ func (c *Cluster) run() {
 	c.wg.Go(c.reconciler.reconcileLoop)
 	c.wg.Go(c.upkeep.maintainLoop)
 	c.wg.Go(c.upkeep.tickLoop)
+	c.wg.Go(c.dirWatch.run)
 	c.wg.Go(func() { c.router.Run(c.ctx) })
 	c.wg.Go(c.reconciler.learnIssued)
 	if c.Clustered() {
@@ -177,6 +186,7 @@ func (c *Cluster) run() {
 		c.wg.Go(c.bootstrapper.awaitState)
 		c.wg.Go(c.placer.planLoop)
 		c.wg.Go(c.livenessLoop)
+		c.wg.Go(c.witness.run)
 		c.wg.Go(c.elections.run)
 		c.elections.add(groupView{c.metaGroup})
 	} else {
@@ -219,12 +229,12 @@ func (c *Cluster) openMeta(id identity, first []meta.Server) (err error) {
 		return c.bootstrapper.forgetSeat() // The one copy of the identity that was left is of an earlier time.
 	}
 	c.metaGroup = newGroup(c, gid, c.metaShard, nil)
-	r, err := c.metaShard.Open(replica.Config{
+	r, err := c.metaShard.Open(c.rollbacks.guardMeta(replica.Config{
 		Group: gid, ID: id.member, Name: "meta", Log: c.log, Machine: m,
 		Incarnation: rand.Uint64(), Logger: c.opts.Logger, Owner: c.metaGroup, Again: c.metaGroup.route.Requeue,
 		Home:  c.metaGroup.server,
 		First: id.founder && id.member == 1, LogKept: c.opts.LogKept,
-	})
+	}))
 	if err != nil {
 		return err
 	}

@@ -199,6 +199,9 @@ func (c *Cluster) MetaHealthy() error {
 	if err := c.checker.Doubt(meta.MetaGroup); err != nil {
 		return err
 	}
+	if err := c.rollbacks.awaited(c.metaGroup, c.metaGroup.rep.Load()); err != nil {
+		return err
+	}
 	if c.MetaLeader() == 0 {
 		return errNoMetaLeader
 	}
@@ -255,6 +258,9 @@ func (s *Stream) Healthy() error {
 	r := s.rep.Load()
 	if r == nil {
 		return errors.New("not started yet")
+	}
+	if err := s.c.rollbacks.awaited(s.group, r); err != nil {
+		return err
 	}
 	switch st, doubt := r.Status(), s.c.checker.Doubt(s.id); {
 	case st.Stopped != nil:

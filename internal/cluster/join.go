@@ -38,7 +38,13 @@ type joinAnswer struct {
 	Servers  []meta.Server `json:"servers"`
 	Err      string        `json:"err,omitempty"`
 	Replaces uint64        `json:"replaces,omitempty"` // not admitted yet: ask again with this
+
+	NameInUse bool `json:"name_in_use,omitempty"` // with Err: a live server has the name
 }
+
+// holderGrace is how long a server that has found its name in use by a live one waits after that one was last seen.
+// It outlasts a restart of the holder.
+const holderGrace = 10 * time.Second
 
 // ask sends a request to join. The caller holds the lock.
 func (f *bootstrapper) ask(server, lost uint64) {
@@ -92,15 +98,29 @@ func (f *bootstrapper) consider(m *joinRequest) {
 		f.answer(m, &joinAnswer{Err: api.ErrServerNotMember.Error()})
 	case known && m.Lost != prior.Member && m.Server.Route == prior.Route:
 		f.welcome(m, prior) // A repetition.
+	case known && f.c.witness.contested(prior.ID):
+		f.answer(m, &joinAnswer{Err: "another process with this server id is connected to the cluster"})
 	case known, prior.ID == 0:
 		f.admit(m, prior)
 	case m.Removed && !prior.Removed && m.Server.Route != prior.Route:
 		f.answer(m, &joinAnswer{Err: fmt.Sprintf("the server at %s has taken the place of this one: turn this one off, or give it another server_name", prior.Route)})
+	case !prior.Removed && f.c.witness.answers(prior.ID):
+		f.refuseNamesake(m, prior)
 	case m.Run != 0 && m.Replaces != prior.ID:
 		f.answer(m, &joinAnswer{Replaces: prior.ID})
-	case f.c.isUp(m.Server.ID) || !f.c.isUp(prior.ID): // The only guard against a late request of an earlier version.
+	default:
 		f.admit(m, prior)
 	}
+}
+
+// refuseNamesake refuses a server that has the name of a live one. It keeps asking, so it takes over once that is gone.
+func (f *bootstrapper) refuseNamesake(m *joinRequest, holder *meta.Server) {
+	if last := f.namesakeLogged.get(); time.Since(last) > time.Minute {
+		f.namesakeLogged.set(time.Now())
+		f.c.opts.Logger.Warn("Refused a new server that has the name of a live one", "server", holder.Name, "address", m.Server.Route, "holder", holder.Route)
+	}
+	f.answer(m, &joinAnswer{NameInUse: true, Err: fmt.Sprintf(
+		"the name %q is in use by the live server at %s; stop that server to replace it, or give this one another server_name", holder.Name, holder.Route)})
 }
 
 // admit has the meta group take in a server that asks to join, and answers it.
@@ -151,6 +171,10 @@ func (f *bootstrapper) answered(from uint64, a *joinAnswer) {
 	switch {
 	case a.Err != "":
 		f.waiting.answer = a.Err
+		if a.NameInUse && f.nameInUse.extend(time.Now()) > staleLinkFor {
+			f.replaces, f.holdUntil = 0, time.Now().Add(holderGrace)
+		}
+	case a.Replaces != 0 && time.Now().Before(f.holdUntil):
 	case a.Replaces != 0:
 		f.replaces = a.Replaces
 		f.ask(from, 0)
@@ -177,9 +201,9 @@ func (f *bootstrapper) awaitState() {
 	}
 }
 
-// removedError refuses the greeting of a removed server. The text is part of the protocol: that server recognises it.
+// removedError refuses the handshake of a removed server. Earlier releases compare the text, so it must not change.
 func removedError(name string, id uint64) error {
-	return fmt.Errorf("server %q (id %016x) was removed from the cluster", name, id)
+	return &peer.Refusal{Code: peer.RefusedRemoved, Reason: fmt.Sprintf("server %q (id %016x) was removed from the cluster", name, id)}
 }
 
 var errRemovedEarly = errors.New("it was removed from the cluster, or replaced by a server with its name, before it held any data")

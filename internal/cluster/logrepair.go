@@ -191,6 +191,7 @@ func (rp *repairer) replace(s *Stream, j *repairJob) {
 	switch {
 	case rp.job(s) != j, time.Since(j.requested) < lostAgain:
 	case j.state == repair.Suspect && time.Since(j.since) < repairFor:
+	case s.c.rollbacks.pending.Load() != nil && !rp.opener.isCurrent(): // The successor would count as rolled back too.
 	case !inMemory && time.Since(j.led) > lostAgain: // It takes a majority.
 	case inMemory && !rp.opener.isCurrent(): // What the servers understand is not known yet.
 	case inMemory && j.state == repair.Suspect: // Once it is reported it counts as gone, so its log must not be repaired any more.

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -178,11 +179,16 @@ func (u *upkeep) checkMeta() {
 	if err == nil || !isLoss(err) || !u.c.Clustered() || u.c.fatal.Load() != nil {
 		return
 	}
+	u.c.rollbacks.suspect("the meta group", err)
 	if failed := u.c.records.Write(metaRecord, repair.Record{State: repair.Lost, Text: err.Error()}); failed != nil {
 		u.c.report("meta", fmt.Errorf("mark that this server's part of it is lost, which has to be before it stops: %w", failed))
 		return // Tried again: started without the mark it would speak as what it was.
 	}
-	u.c.onFatal(fmt.Errorf("this server has lost a part of what it held of the meta group, and must not go on as what it was: %w. Start it again: it joins as a new member and gets what it lacks from the others", err))
+	if errors.Is(err, replica.ErrLeftBehind) {
+		u.c.onFatal(fmt.Errorf("local meta group data is outdated: %w; %w", err, ErrRestart))
+		return
+	}
+	u.c.onFatal(fmt.Errorf("local meta group data is lost: %w; restart the server to rejoin and resync from its peers", err))
 }
 
 // checkEngine stops the replica if its engine has failed a read, and reports whether the engine is still in use. The repairer

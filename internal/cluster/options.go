@@ -78,6 +78,10 @@ type Options struct {
 	// WallClock is the time by which commands are stamped, in Unix nanoseconds; nil: the machine's.
 	WallClock func() int64
 
+	// TrustLocalData is the operator's override of the rollback protection: replicas vote and serve with what they have,
+	// and a sole voter does not wait for the meta group.
+	TrustLocalData bool
+
 	// HoldFormat keeps this server from raising the cluster's format, so that a rollback stays possible.
 	HoldFormat bool
 

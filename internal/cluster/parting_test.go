@@ -143,7 +143,7 @@ func TestTwoReplicasThatWentOnApart(t *testing.T) { synctest.Test(t, testTwoRepl
 func testTwoReplicasThatWentOnApart(t *testing.T) {
 	c := prepareTrio(t, 3)
 	c.more = func(o *Options) {
-		o.CheckEvery = 500 * time.Millisecond
+		o.CheckEvery, o.TrustLocalData = 500*time.Millisecond, true // Otherwise neither leads alone.
 		o.Route.Tags = []string{map[bool]string{true: "pair", false: "other"}[o.Name != "n2"]}
 	}
 	c.startAll()

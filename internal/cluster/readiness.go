@@ -139,5 +139,5 @@ func (s *Stream) Readable() bool {
 		return false
 	}
 	st := r.Status()
-	return st.Stopped == nil && !st.LogOnly && st.Applied >= replica.GenesisIndex
+	return st.Stopped == nil && !st.LogOnly && st.Applied >= replica.GenesisIndex && !r.RolledBack()
 }

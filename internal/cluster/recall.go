@@ -209,7 +209,7 @@ func Owns(name string) bool {
 	}
 	switch strings.TrimSuffix(name, ".new") {
 	case identityFile, genesisFile, copiesDir, "watchers", recoveryMark, walDir, walOld, metaDir, streamsDir, rocksDir, damagedDir, snapshotDir,
-		ballastDir, removedMark, "repair", "lock":
+		ballastDir, removedMark, timelineFile, seenFile, "repair", "lock":
 		return true
 	}
 	return false

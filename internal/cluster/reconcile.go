@@ -28,6 +28,7 @@ type reconciler struct {
 	recorded  bool          // and what the log had lost is in their records
 	postponed []meta.Key    // streams that wait for that, see isSole and openLocal
 	leftovers leftovers
+	swept     bool // see quarantineOrphans
 
 	waiting map[meta.Key][]*readyWait // for a stream to serve a revision, or to be gone; under registry.mu
 }
@@ -56,6 +57,8 @@ func (rc *reconciler) reconcileLoop() {
 			rc.c.repairer.tend()
 			rc.releaseEvidence()
 			rc.clearLeft()
+			rc.quarantineOrphans()
+			rc.c.rollbacks.tend()
 			continue
 		case answer := <-rc.c.repairer.answers:
 			rc.c.repairer.heard(answer)
@@ -239,6 +242,9 @@ func (rc *reconciler) openEngine(s *Stream, l *local) (err error) {
 			}
 		}
 	}
+	if err := rc.c.rollbacks.lost(s, l); err != nil {
+		return err
+	}
 	store, err := rc.c.stores.get(l.kind)
 	if err != nil {
 		return rc.c.stores.refusedBy(l, len(a.Members()), err)
@@ -249,8 +255,10 @@ func (rc *reconciler) openEngine(s *Stream, l *local) (err error) {
 	if err := rc.beginStreamLog(s, l, begin); err != nil {
 		return err
 	}
-	l.machine, err = stream.Open(l.engine, begin)
-	return err
+	if l.machine, err = stream.Open(l.engine, begin); err != nil {
+		return err
+	}
+	return l.machine.Expect(identityOf(a, l.id))
 }
 
 // openReplica starts the Raft member of the local machine, if there is one.

@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
@@ -133,8 +134,10 @@ func (rp *repairer) opened(s *Stream, id uint64, err error) {
 // failed classifies the error with which a replica has stopped, or did not open. The only replica of a stream is never quarantined:
 // no other has the data.
 func (rp *repairer) failed(s *Stream, id uint64, err error) {
+	s.c.rollbacks.suspect(s.name(), err)
 	kind := repair.LogLost
 	switch {
+	case errors.Is(err, stream.ErrForeignData), errors.Is(err, errSoleLost): // Even the only replica: it must never be served.
 	case !isLoss(err) || len(s.members()) == 1:
 		kind = repair.Stopped
 	case rp.staysVoter(s, err):

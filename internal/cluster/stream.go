@@ -141,7 +141,11 @@ func (s *Stream) configure() {
 		return
 	}
 	sweeps := a.Config.Retention == api.InterestRetention && s.c.Understands(meta.FormatConsumers)
-	command := stream.EncodeConfigure(&stream.Configure{Config: a.Config, Revision: a.Revision, Sweeps: sweeps, Created: a.Created})
+	next := &stream.Configure{Config: a.Config, Revision: a.Revision, Sweeps: sweeps, Created: a.Created}
+	if s.c.Understands(meta.FormatIncarnations) {
+		next.Incarnation = a.Incarnation()
+	}
+	command := stream.EncodeConfigure(next)
 	err := r.Propose(command, WaiterFunc(func(result any, err error) {
 		s.configuring.Store(false)
 		if err != nil && !s.gone.Load() && s.c.ctx.Err() == nil {
@@ -216,6 +220,7 @@ func (s *Stream) closeReplica() {
 func (s *Stream) start(cfg replica.Config) error {
 	cfg.Group, cfg.Name, cfg.Log, cfg.Logger, cfg.LogKept = s.id, s.key.Account+"/"+s.key.Name, s.c.log, s.c.opts.Logger, s.c.opts.LogKept
 	cfg.Incarnation, cfg.Owner, cfg.Again, cfg.Home = rand.Uint64(), s.group, s.route.Requeue, s.group.server
+	s.c.rollbacks.guardStream(s, &cfg)
 	opened := make(chan error, 1)
 	s.shard.Call(func() {
 		r, err := s.shard.Open(cfg)

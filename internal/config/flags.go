@@ -33,7 +33,11 @@ type Flags struct {
 	// HoldFormat keeps the cluster at its current format until the upgrade is finalized. It is not a setting of the
 	// file, because the release that one may roll back to would reject it.
 	HoldFormat bool
-	Args       []string // what is left
+
+	// TrustLocalData overrides the protection against rolled-back disks for one run. It is deliberately not a setting of
+	// the configuration file.
+	TrustLocalData bool
+	Args           []string // what is left
 
 	// overrides change what the file said, in the order of the command line. They cannot be applied
 	// before the file is read.
@@ -129,6 +133,7 @@ func (f *Flags) declare(fs *flag.FlagSet) {
 	direct(fs.BoolVar, &f.Strict, "strict-config", "strict_config")
 	direct(fs.BoolVar, &f.IgnoreForeign, "ignore-nats-server-data", "ignore_nats_server_data")
 	direct(fs.BoolVar, &f.HoldFormat, "hold-format", "hold_format")
+	direct(fs.BoolVar, &f.TrustLocalData, "trust-local-data", "trust_local_data")
 	direct(fs.StringVar, &f.auth.user, "user")
 	direct(fs.StringVar, &f.auth.password, "pass")
 	direct(fs.StringVar, &f.auth.token, "auth")

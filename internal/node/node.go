@@ -77,6 +77,9 @@ type World struct {
 	// that lives for a minute only has whole states sent, too.
 	LogKept uint64
 
+	// Supervised makes Run return cluster.ErrRestart instead of restarting the server itself.
+	Supervised bool
+
 	// Opened is called with the parts once clients can connect, for those who look inside; it must not block.
 	Opened func(*broker.Broker, *cluster.Cluster)
 }
@@ -139,13 +142,20 @@ func Run(ctx context.Context, o Options) error {
 	}
 	guard := descriptors.NewGuard(o.Log.Logger)
 	o.ListenOn, o.peersOn = guard.Clients(o.ListenOn), guard.Peers(o.ListenOn)
-	n := &node{
-		world: o.World, console: o.Console, flags: o.Flags, log: o.Log, start: time.Now(),
-		serving: make(chan struct{}), signals: o.Signals, ready: o.Ready, fatal: make(chan error, 1), left: make(chan struct{}),
-		reloads: make(chan chan error),
+	for {
+		n := &node{
+			world: o.World, console: o.Console, flags: o.Flags, log: o.Log, start: time.Now(),
+			serving: make(chan struct{}), signals: o.Signals, ready: o.Ready, fatal: make(chan error, 1), left: make(chan struct{}),
+			reloads: make(chan chan error),
+		}
+		n.configure(o.Config)
+		err := n.run(ctx)
+		if !errors.Is(err, cluster.ErrRestart) || o.Supervised || n.leaving || ctx.Err() != nil {
+			return err
+		}
+		n.log.Warn("Restarting the server", "reason", err.Error())
+		o.Config, o.Ready = n.cfg.Load(), nil
 	}
-	n.configure(o.Config)
-	return n.run(ctx)
 }
 
 func (n *node) configure(c *config.Config) {

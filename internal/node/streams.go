@@ -37,7 +37,7 @@ func (n *node) makeStreams() error {
 			js := &n.cfg.Load().JetStream
 			return js.MaxMemory, js.MaxFile
 		},
-		OnFatal: n.fail, HoldFormat: n.flags.HoldFormat,
+		OnFatal: n.fail, HoldFormat: n.flags.HoldFormat, TrustLocalData: n.flags.TrustLocalData,
 	}
 	if c.JetStream.Enabled {
 		var err error

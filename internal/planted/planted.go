@@ -48,6 +48,7 @@ const (
 	LossForgotten
 	IdentityAlone
 	RoutesNeedSelf
+	RollbackIgnored
 	HealthyTooEarly
 	RemovedCounts
 	ZoneIgnored
@@ -99,6 +100,7 @@ var table = [end]struct {
 	MemoryReborn:    {"memory-reborn", "a replica kept in memory begins anew after a restart, as the member that it was", "clusters majorities", 60},
 	LossForgotten:   {"loss-forgotten", "a replica that lost what it had acknowledged takes part again after the next restart", "repair", 10},
 	IdentityAlone:   {"identity-alone", "the copies of the files that say who a server is are not looked at", "clusters marks", 10},
+	RollbackIgnored: {"rollback-ignored", "a server whose disk was restored from a snapshot takes part as if it had forgotten nothing", "clusters rollbacks", 20},
 	RoutesNeedSelf:  {"routes-need-self", "a server whose routes name only the other servers founds no cluster with them", "clusters", 20},
 	RemovedCounts:   {"removed-counts", "the guard of a removal counts the replicas of servers that were removed before", "clusters shrinks", 30},
 	ZoneIgnored:     {"zone-ignored", "a replica is moved or replaced without regard to the zones of the others", "clusters shrinks moves", 30},

@@ -61,6 +61,8 @@ type Configure struct {
 	Revision uint64           `json:"revision"`
 	Created  int64            `json:"created"`
 
+	Incarnation uint64 `json:"incarnation,omitempty"` // see Identity
+
 	// Sweeps is set for an interest stream from meta.FormatConsumers on. A change to interest retention then drops the messages
 	// that no consumer wants, and such a message still applies its rollup and advances the stream's last time.
 	Sweeps bool `json:"sweeps,omitempty"`

@@ -29,6 +29,8 @@ type Stream struct {
 	engine  storage.Engine
 	inPlace storage.InPlacer // engine, if it can; nil otherwise
 
+	identity *Identity // see Expect; nil: any
+
 	// mu is held to write while a change becomes visible and observers hear of it, to read by
 	// views.
 	mu        sync.RWMutex
@@ -79,6 +81,9 @@ func (s *Stream) load() error {
 		c, err := decodeConfigure(b)
 		if err != nil {
 			return fmt.Errorf("stream: recorded configuration: %w", err)
+		}
+		if err := s.identity.check(c); err != nil {
+			return err
 		}
 		set, err := newSettings(c)
 		if err != nil {
@@ -405,6 +410,9 @@ func (s *Stream) InstallSnapshot(r io.Reader) error {
 
 // configure replaces the configuration and trims the stream to smaller limits.
 func (a *apply) configure(c *Configure, r *Result) error {
+	if err := a.s.identity.check(c); err != nil {
+		return err
+	}
 	if a.set != nil && c.Revision <= a.set.Revision {
 		return nil // Proposed twice; the first one counts.
 	}

@@ -9,7 +9,7 @@ import (
 // that has kept all it promised, has lost it by itself. It may get that back from others and nobody notice, until they
 // have lost it too.
 func (l *life) complains(line []byte) {
-	if l.over.Load() || l.doomed.Load() || l.host == l.host.w.unlucky.Load() {
+	if l.over.Load() || l.doomed.Load() || l.host.intruder || l.host == l.host.w.unlucky.Load() {
 		return
 	}
 	for _, fine := range []string{"nobody leads it", "KV_memory"} { // Others are away; what is in memory goes with the process.

@@ -12,7 +12,9 @@ import (
 // at any moment and whatever else goes wrong, and must not be lost. No bucket has its only replica then: see scale.
 
 // ruinous are the kinds of trouble that destroy what a disk holds.
-var ruinous = map[string]bool{"losses": true, "removals": true, "damage": true, "amnesia": true, "namesakes": true}
+var ruinous = map[string]bool{
+	"losses": true, "removals": true, "damage": true, "amnesia": true, "namesakes": true, "rollbacks": true, "clones": true, "intruders": true,
+}
 
 // loseDisk has a server come back with its name and an empty disk.
 func (a *actor) loseDisk() {

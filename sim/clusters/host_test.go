@@ -19,14 +19,15 @@ import (
 
 // host is a machine: a disk, a clock, and the server that runs on it now and then.
 type host struct {
-	w       *world
-	name    string // of the server
-	address string // in the network
-	flags   *config.Flags
-	config  *config.Config
-	clock   clock
-	logKept uint64 // log entries for servers that are late
-	room    int64  // on the disk; 0: there is always more
+	w        *world
+	name     string // of the server
+	address  string // in the network
+	flags    *config.Flags
+	config   *config.Config
+	clock    clock
+	intruder bool   // it claims the name of another host, see intrude
+	logKept  uint64 // log entries for servers that are late
+	room     int64  // on the disk; 0: there is always more
 
 	turn chan struct{} // has one element, which is held by who starts or ends the server
 	disk *simfs.FS     // of whoever has that
@@ -123,14 +124,14 @@ func (h *host) begin() {
 	h.mu.Unlock()
 	o := node.Options{
 		Flags: h.flags, Config: h.config, Log: node.Log{Logger: slog.New(slog.NewTextHandler(&prefixed{l}, &slog.HandlerOptions{Level: h.w.level}))},
-		World: node.World{FS: h.disk, WallClock: h.clock.now, ListenOn: l.port.Listen, Dial: l.port.Dial, Opened: l.opened, LogKept: h.logKept},
+		World: node.World{FS: h.disk, WallClock: h.clock.now, ListenOn: l.port.Listen, Dial: l.port.Dial, Opened: l.opened, Supervised: true, LogKept: h.logKept},
 	}
 	go func() {
 		err := node.Run(ctx, o)
 		close(l.ended)
 		switch {
 		case err == nil || l.over.Load():
-		case l.doomed.Load() || h == h.w.unlucky.Load():
+		case l.doomed.Load() || h == h.w.unlucky.Load() || h.intruder:
 			h.w.note("%s stops by itself: %v", h.name, err)
 			time.Sleep(time.Second)
 			h.again(l)

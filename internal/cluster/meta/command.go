@@ -40,6 +40,8 @@ type CreateStream struct {
 	Limits  Limits           `json:"limits"`
 	// Servers are the ids of the servers that are to hold a replica.
 	Servers []uint64 `json:"servers"`
+	// Seed is random, and makes the id of the stream's group random. It needs FormatIncarnations.
+	Seed uint64 `json:"seed,omitempty"`
 }
 
 // UpdateStream replaces the configuration of a stream.

@@ -241,7 +241,7 @@ func (m *Machine) planSuccessor(tx storage.Tx, s *Stream, lost Replica) {
 // them.
 func (m *Machine) refound(tx storage.Tx, s *Stream) {
 	stay := without(s.Members(), s.leaving)
-	s.Group, s.Plan, s.Lost, s.Genesis = m.issue(tx), nil, nil, nil
+	s.Group, s.Plan, s.Lost, s.Genesis = m.newGroup(tx, s.Incarnation()), nil, nil, nil
 	s.Replicas = nil
 	for _, r := range stay {
 		fresh := Replica{ID: m.issue(tx), Server: r.Server}

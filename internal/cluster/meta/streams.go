@@ -24,7 +24,7 @@ func (m *Machine) create(tx storage.Tx, c *CreateStream) *Result {
 			return &Result{Err: err}
 		}
 	}
-	s := &Stream{Account: c.Account, Group: m.issue(tx), Revision: 1, Created: m.time(), Config: c.Config}
+	s := &Stream{Account: c.Account, Group: m.newGroup(tx, c.Seed), Revision: 1, Created: m.time(), Config: c.Config}
 	for _, server := range c.Servers {
 		r := Replica{ID: m.issue(tx), Server: server}
 		s.Replicas = append(s.Replicas, r)

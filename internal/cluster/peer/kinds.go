@@ -27,6 +27,7 @@ const (
 	KindAlive    Kind = 23 // the sender's heartbeat
 	KindRepair   Kind = 24 // a question of a damaged replica, or its answer
 	KindStanding Kind = 26 // log position reports, see package consistency
+	KindProgress Kind = 27 // how far the sender has written its log, and whom it is connected to
 	KindRoutes   Kind = 40 // the addresses of the servers that the sender is connected to
 	KindDiskFull Kind = 41 // the sender's disk is full; no payload
 )

@@ -293,10 +293,8 @@ func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 	if h.Lane != lane || h.Cluster != t.opts.Cluster {
 		return fmt.Errorf("%s answered as cluster %q", tg.address, h.Cluster)
 	}
-	if lane == LaneRaft {
-		if err := t.handler.Greet(h); err != nil {
-			return err
-		}
+	if err := t.handler.Greet(h); err != nil { // On every lane: two processes may claim the id.
+		return err
 	}
 	t.answered(tg, h.Server)
 	l := t.linkTo(h.Server)

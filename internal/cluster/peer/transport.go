@@ -68,6 +68,8 @@ type Hello struct {
 	Refused     string          `json:"refused,omitempty"` // in the answer: why not
 	Extra       json.RawMessage `json:"extra,omitempty"`   // the handler's
 
+	RefusalCode RefusalCode `json:"refusal_code,omitempty"` // with Refused, if the reason is a Refusal
+
 	// Near and Far are the hosts of this server and of the other one as the connection has them, which are not told.
 	Near netip.Addr `json:"-"`
 	Far  netip.Addr `json:"-"`
@@ -300,6 +302,9 @@ func (t *Transport) serve(raw net.Conn) {
 	answer.User, answer.Password = "", "" // The caller has to know them.
 	if reason != nil {
 		answer.Refused = reason.Error()
+		if r, ok := errors.AsType[*Refusal](reason); ok {
+			answer.RefusalCode = r.Code
+		}
 		if !errors.Is(reason, errSelf) {
 			t.warn(fmt.Sprintf("refused server %q: %v", from.Name, reason))
 		}

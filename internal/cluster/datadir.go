@@ -1,0 +1,90 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// errDirGone means that the running server's files can no longer be found under its data directory.
+var errDirGone = errors.New("the data directory was deleted, moved or replaced")
+
+const (
+	dirCheckEvery  = 250 * time.Millisecond
+	linkCheckEvery = 2 * time.Millisecond // keeps the system call off most syncs of a busy log
+)
+
+// dirWatch stops a server whose data directory has vanished. Writes and syncs to open files still succeed then, but a
+// restart would find nothing of what was acknowledged.
+type dirWatch struct {
+	host *host
+	gone atomic.Bool
+
+	// The writer of the log owns these.
+	checked time.Time
+	counted bool // the file system counts links
+}
+
+// checkSynced runs between each sync of the log and its acknowledgements; see wal.Options.CheckSynced.
+func (d *dirWatch) checkSynced(segment vfs.File) error {
+	if now := time.Now(); now.Sub(d.checked) >= linkCheckEvery {
+		d.checked = now
+		linked := isLinked(segment)
+		if d.counted && !linked {
+			d.gone.Store(true)
+		}
+		d.counted = d.counted || linked
+	}
+	if d.gone.Load() {
+		return errDirGone
+	}
+	return nil
+}
+
+// logFailed stops the server because of an error of the log.
+func (d *dirWatch) logFailed(err error) {
+	if errors.Is(err, errDirGone) {
+		d.stop(filepath.Join(d.host.opts.Dir, walDir))
+		return
+	}
+	d.host.diskFailed(err)
+}
+
+// run checks the directories that the server cannot do without. It also catches a rename, which leaves files linked.
+func (d *dirWatch) run() {
+	ticker := time.NewTicker(dirCheckEvery)
+	defer ticker.Stop()
+	var logInode uint64
+	for {
+		for _, name := range []string{walDir, metaDir, streamsDir} {
+			path := filepath.Join(d.host.opts.Dir, name)
+			info, err := d.host.opts.FS.Stat(path)
+			replaced := false
+			if err == nil && name == walDir { // Its open files keep the number stable on every file system.
+				was := logInode
+				logInode = inodeOf(info)
+				replaced = was != 0 && was != logInode
+			}
+			if replaced || errors.Is(err, fs.ErrNotExist) {
+				d.stop(path)
+				return
+			}
+		}
+		select {
+		case <-d.host.ctx.Done():
+			return
+		case <-ticker.C:
+		}
+	}
+}
+
+func (d *dirWatch) stop(path string) {
+	d.gone.Store(true)
+	d.host.onFatal(fmt.Errorf("%w while the server was running (%s): no more writes are acknowledged; put the directory back or restore a backup, then start the server again",
+		errDirGone, path))
+}

@@ -1,0 +1,144 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/durable"
+	"github.com/cleatkv/cleat/internal/wal"
+)
+
+// incarnationSeed returns the random seed for the id of a new stream, or 0 while a server would ignore it.
+func incarnationSeed(p *peers) uint64 {
+	if !p.Understands(meta.FormatIncarnations) {
+		return 0
+	}
+	return randomID()
+}
+
+// identityOf is what the data of a replica has to match.
+func identityOf(a *meta.Stream, member uint64) stream.Identity {
+	id := stream.Identity{Name: a.Config.Name, Incarnation: a.Incarnation()}
+	if id.Incarnation != 0 || a.Founded(member) { // A later member gets its data from the group.
+		id.Created = a.Created
+	}
+	return id
+}
+
+// quarantineOrphans sets aside the data of groups that the meta group does not know, once after a start. Either the
+// meta group was rolled back to a time before their creation, or their deletion happened while this server had lost
+// its part of the meta group. The two cannot be told apart, so the data is kept.
+func (rc *reconciler) quarantineOrphans() {
+	c := rc.c
+	if rc.swept || !rc.caughtUp.Load() || len(rc.leftovers.all) > 0 || c.ctx.Err() != nil {
+		return
+	}
+	known := map[wal.GroupID]bool{meta.MetaGroup: true}
+	for _, a := range c.Meta().Streams("") {
+		known[wal.GroupID(a.Group)] = true
+	}
+	if c.Meta().HasChanges() { // A deletion is about to be carried out.
+		return
+	}
+	rc.swept = true
+	logs := slices.DeleteFunc(c.log.Groups(), func(g wal.GroupID) bool { return known[g] })
+	orphans, err := c.stores.replicasExcept(known, len(logs) > 0)
+	if err != nil {
+		c.opts.Logger.Warn("Cannot look for orphaned data", "error", err)
+		return
+	}
+	for _, o := range orphans {
+		if o.kind == storeRocks && !slices.Contains(logs, o.group) {
+			continue // It stays in the database, and was reported before.
+		}
+		name, err := c.stores.quarantine(o)
+		if err != nil {
+			logs = slices.DeleteFunc(logs, func(g wal.GroupID) bool { return g == o.group })
+			c.opts.Logger.Warn("Cannot quarantine orphaned data", "replica", o.name, "error", err)
+			continue
+		}
+		path := filepath.Join(c.opts.Dir, damagedDir, o.name)
+		if o.kind == storeRocks {
+			path = c.stores.storagePath(o.local)
+		}
+		c.opts.Logger.Warn("Quarantined data of a stream that the cluster does not know", "stream", name, "replica", o.name, "path", path)
+	}
+	for _, g := range logs {
+		c.log.Submit([]wal.Update{{Group: g, Remove: true}}, nil)
+	}
+}
+
+// orphan is the storage of a replica of an unknown group.
+type orphan struct {
+	*local
+	group wal.GroupID
+}
+
+// replicasExcept lists the stored replicas of all groups but the known ones. It opens the database only if asked to.
+func (st *stores) replicasExcept(known map[wal.GroupID]bool, database bool) (all []orphan, err error) {
+	kinds := []storeKind{storeFile}
+	if database {
+		if _, err := st.host.opts.FS.Stat(filepath.Join(st.host.opts.Dir, rocksDir)); err == nil {
+			kinds = append(kinds, storeRocks)
+		}
+	}
+	for _, kind := range kinds {
+		store, err := st.get(kind)
+		if err != nil {
+			return nil, err
+		}
+		names, err := store.Names()
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range names {
+			o := orphan{local: &local{kind: kind, name: name}}
+			if _, err := fmt.Sscanf(name, engineNameFormat, &o.group, &o.id); err == nil && !known[o.group] {
+				all = append(all, o)
+			}
+		}
+	}
+	return all, nil
+}
+
+// quarantine applies the orphan's log to its storage, so that the log is no longer needed, and moves the storage to
+// damagedDir. It returns the name of the stream, if the storage has one.
+func (st *stores) quarantine(o orphan) (name string, err error) {
+	if log, ok := st.host.log.State(o.group); ok && log.Last > 0 {
+		if name, err = st.applyLog(o, log.First); err != nil && !isLoss(err) {
+			return "", err
+		}
+	}
+	if err := durable.MakeDir(st.host.opts.FS, filepath.Join(st.host.opts.Dir, damagedDir)); err != nil {
+		return "", err
+	}
+	return name, st.keepAside(o.local)
+}
+
+func (st *stores) applyLog(o orphan, first uint64) (name string, err error) {
+	engine, err := st.byKind[o.kind].Open(o.name, storage.Options{})
+	if err != nil {
+		return "", err
+	}
+	defer func() { err = errors.Join(err, engine.Close()) }()
+	var begin replica.Entry
+	if first == replica.GenesisIndex+1 {
+		begin = genesisEntry([]uint64{o.id})
+	}
+	m, err := stream.Open(engine, begin)
+	if err != nil {
+		return "", err
+	}
+	_, err = replica.ForceSingle(st.host.log, o.group, o.id, m, m.ApplyConf)
+	m.TakeFrozen().Release()
+	if cfg := m.Config(); cfg != nil {
+		name = cfg.Name
+	}
+	return name, err
+}

@@ -1,0 +1,281 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/repair"
+	"github.com/cleatkv/cleat/internal/planted"
+	"github.com/cleatkv/cleat/internal/replica"
+)
+
+// ErrRestart marks a fatal error after which the server should be started again immediately, without an operator.
+var ErrRestart = errors.New("the server restarts to recover")
+
+// rollbacks detects that this server's disk was restored from a snapshot, and tracks the recovery. Evidence from any
+// group or peer affects every replica, because they share the disk. It is recorded in the timeline, and takes effect
+// when replicas are opened (see replica.Config.RolledBack), so a running server restarts.
+// See docs/adr/0020-rollbacks.md.
+type rollbacks struct {
+	c       *Cluster
+	pending atomic.Pointer[rollback] // timeline.Rollback, for readers that must not wait for the disk
+
+	mu       sync.Mutex // held while the timeline is written
+	timeline timeline
+	opened   bool                // the timeline and the log are open
+	early    map[uint64]progress // by peer: reminders that arrived before
+	start    uint64              // the last batch before this run
+	recorded bool                // this run is the last one in the timeline
+	stopping bool                // a rollback was found while replicas were running
+}
+
+// open loads the timeline. It runs after the log is opened and before anything is written to it.
+func (rb *rollbacks) open(id identity) (err error) {
+	c := rb.c
+	if !c.Clustered() {
+		return nil
+	}
+	rb.mu.Lock()
+	defer rb.mu.Unlock()
+	if rb.timeline, err = loadTimeline(c.opts.FS, c.opts.Dir, id); err != nil {
+		return err
+	}
+	rb.start = c.log.Batches()
+	for server, p := range rb.early { // order: any evidence will do
+		if cause := rb.check(server, p); cause != nil {
+			if err := rb.record(cause, p.Run); err != nil {
+				return err
+			}
+		}
+	}
+	rb.opened, rb.early = true, nil
+	if c.opts.TrustLocalData {
+		c.opts.Logger.Warn("Rollback protection is off; restart without --trust-local-data as soon as the cluster has recovered")
+		rb.timeline.Rollback = nil
+	}
+	rb.pending.Store(rb.timeline.Rollback)
+	if len(rb.timeline.Runs) > 0 {
+		rb.recordRun()
+	}
+	return nil
+}
+
+// recordRun adds this run to the timeline. If that fails, progress tries again. The caller holds the lock.
+func (rb *rollbacks) recordRun() {
+	err := rb.replace(rb.timeline.withRun(timelineRun{ID: randomID(), Start: rb.start}))
+	if rb.recorded = err == nil; err != nil {
+		rb.c.opts.Logger.Debug("Cannot record this run", "error", err)
+	}
+}
+
+// replace saves a new timeline. The caller holds the lock.
+func (rb *rollbacks) replace(t timeline) error {
+	if err := t.save(rb.c.opts.FS, rb.c.opts.Dir); err != nil {
+		return err
+	}
+	rb.timeline = t
+	rb.pending.Store(t.Rollback)
+	return nil
+}
+
+// progress is what this server reports to its peers; zero until the run is durable in the timeline.
+func (rb *rollbacks) progress() progress {
+	c := rb.c
+	enabled := c.Meta().Server(c.ServerID()) != nil && c.Understands(meta.FormatIncarnations)
+	rb.mu.Lock()
+	defer rb.mu.Unlock()
+	if enabled && !rb.recorded && !rb.stopping {
+		rb.recordRun()
+	}
+	if !rb.recorded {
+		return progress{}
+	}
+	t := &rb.timeline
+	return progress{Run: t.lastRun(), RunID: t.Runs[len(t.Runs)-1].ID, Batches: c.log.Batches()}
+}
+
+// remind handles the progress that a peer remembers of this server. It returns before any Raft message of that peer
+// is read.
+func (rb *rollbacks) remind(server uint64, p progress) {
+	rb.mu.Lock()
+	defer rb.mu.Unlock()
+	if !rb.opened {
+		if rb.early == nil {
+			rb.early = make(map[uint64]progress)
+		}
+		rb.early[server] = p
+	} else if cause := rb.check(server, p); cause != nil {
+		rb.stop(cause, p.Run)
+	}
+}
+
+// check returns the evidence of a rollback that a reminder holds, if any. The caller holds the lock.
+func (rb *rollbacks) check(server uint64, p progress) error {
+	end := rb.start
+	if rb.recorded {
+		end = rb.c.log.Batches()
+	}
+	if rb.timeline.covers(p, end) || planted.RollbackIgnored.On() {
+		return nil
+	}
+	return fmt.Errorf("server %q remembers writes of this server (run %d, log batch %d) that the data directory does not have",
+		rb.c.PeerName(server), p.Run, p.Batches)
+}
+
+// suspect handles the error with which a replica has stopped, which may be evidence of a rollback.
+func (rb *rollbacks) suspect(group string, stopped error) {
+	if errors.Is(stopped, replica.ErrRolledBack) && rb.c.Clustered() && !planted.RollbackIgnored.On() {
+		rb.mu.Lock()
+		defer rb.mu.Unlock()
+		rb.stop(fmt.Errorf("%s: %w", group, stopped), 0)
+	}
+}
+
+// record makes a rollback durable. The caller holds the lock.
+func (rb *rollbacks) record(cause error, run uint64) error {
+	c := rb.c
+	c.opts.Logger.Error("Data directory was rolled back", "dir", c.opts.Dir, "evidence", cause.Error())
+	r := &rollback{Cause: cause.Error(), Detected: c.opts.WallClock(), Member: c.identity().member}
+	if c.opts.TrustLocalData {
+		r = nil
+	}
+	rb.recorded = false
+	return rb.replace(rb.timeline.withRollback(r, run))
+}
+
+// stop records a rollback that was found while replicas run, and stops them. The caller holds the lock.
+func (rb *rollbacks) stop(cause error, run uint64) {
+	c := rb.c
+	if !c.opts.TrustLocalData {
+		rb.stopping = true
+		for _, g := range c.groups() {
+			if r := g.rep.Load(); r != nil {
+				g.shard.Call(func() { g.shard.Close(r) })
+			}
+		}
+	}
+	if err := rb.record(cause, run); err != nil {
+		c.onFatal(fmt.Errorf("the data directory was rolled back (%v), and recording that failed: %w", cause, err))
+	} else if rb.stopping {
+		c.onFatal(fmt.Errorf("the data directory was rolled back: %v; %w", cause, ErrRestart))
+	}
+}
+
+// guardMeta sets up the member of the meta group. If it diverges from the others they win, and its state is kept: the
+// streams that only it knew of are quarantined, which is better than a cluster that cannot change anything.
+func (rb *rollbacks) guardMeta(cfg replica.Config) replica.Config {
+	cfg.MajorityWins = true
+	if r := rb.pending.Load(); r != nil && r.Member == cfg.ID {
+		cfg.RolledBack = true
+		cfg.Confirm = func(voters []uint64) bool { return len(voters) > 1 } // The evidence came from another server.
+	}
+	return cfg
+}
+
+// guardStream sets up a member of a stream's group.
+func (rb *rollbacks) guardStream(s *Stream, cfg *replica.Config) {
+	c := rb.c
+	if !c.Clustered() || c.opts.TrustLocalData {
+		return
+	}
+	member, rolledBack := cfg.ID, rb.affects(cfg.ID)
+	cfg.RolledBack = rolledBack
+	cfg.Confirm = func(voters []uint64) bool {
+		return (c.reconciler.caughtUp.Load() || c.reconciler.isNew(member)) && confirms(s.Assignment(), voters, rolledBack)
+	}
+}
+
+// affects reports whether a replica of a stream has yet to recover from a rollback.
+func (rb *rollbacks) affects(member uint64) bool {
+	r := rb.pending.Load()
+	return r != nil && !rb.c.reconciler.isNew(member) && (len(r.Replicas) == 0 || slices.Contains(r.Replicas, member))
+}
+
+// confirms reports whether the voters that a replica knows of fit the current assignment.
+func confirms(a *meta.Stream, voters []uint64, rolledBack bool) bool {
+	unknown := func(id uint64) bool { return !slices.Contains(voters, id) }
+	if !slices.ContainsFunc(a.Replicas, func(r meta.Replica) bool { return unknown(r.ID) }) || !slices.ContainsFunc(a.Target(), unknown) {
+		return true
+	}
+	// The group may have reached the target of a plan that the current one has replaced.
+	return !rolledBack && a.Plan != nil && !a.Plan.Absent
+}
+
+// lost returns an error if a replica that is about to be opened cannot recover from the rollback.
+func (rb *rollbacks) lost(s *Stream, l *local) error {
+	a, r := s.Assignment(), rb.pending.Load()
+	if r == nil || !rb.affects(l.id) {
+		return nil
+	}
+	_, logged := rb.c.log.State(s.id)
+	switch sole := len(a.Members()) == 1; {
+	case l.kind == storeMemory && !sole: // Its log is all that it has, and the others have to count it as gone.
+		return fmt.Errorf("%w: its log was rolled back", replica.ErrLost)
+	case l.kind != storeMemory && sole && !logged && a.Created < r.Detected: // It would appear as empty.
+		return fmt.Errorf("%w: the disk was restored from a snapshot that is older than the stream, and %w", replica.ErrLost, errSoleLost)
+	}
+	return nil
+}
+
+var errSoleLost = errors.New("no other server has the data; delete the stream, and restore it from a backup")
+
+// tend updates the list of the replicas that have not recovered. It runs on the reconciler's goroutine.
+func (rb *rollbacks) tend() {
+	c, was := rb.c, rb.pending.Load()
+	if was == nil || !c.reconciler.caughtUp.Load() || c.metaGroup.rep.Load().RolledBack() {
+		return
+	}
+	now := &rollback{Cause: was.Cause, Detected: was.Detected}
+	var sole []*Stream
+	for _, s := range c.Streams() {
+		on, here := s.Assignment().On(c.ServerID())
+		switch r, h := s.rep.Load(), s.health.get(); {
+		case !here || !rb.affects(on.ID):
+		case h.State == repair.Lost && h.Established(): // Its record keeps it out.
+		case r == nil || r.RolledBack():
+			now.Replicas = append(now.Replicas, on.ID)
+		case len(s.members()) == 1 && storeOf(s.Config()) != storeMemory:
+			sole = append(sole, s)
+		}
+	}
+	if len(now.Replicas) == 0 {
+		now = nil
+	} else if len(now.Replicas) == len(was.Replicas) {
+		return
+	}
+	rb.mu.Lock()
+	defer rb.mu.Unlock()
+	if rb.stopping {
+		return
+	}
+	t := rb.timeline
+	t.Rollback = now
+	if err := rb.replace(t); err != nil {
+		c.opts.Logger.Debug("Cannot record the recovery from a rollback", "error", err)
+		return
+	}
+	for _, s := range sole {
+		c.opts.Logger.Warn("Only replica was rolled back; writes after the snapshot are lost", "account", s.Account(), "stream", s.Name())
+	}
+	if now == nil {
+		c.opts.Logger.Info("Recovered from the rollback", "duration", time.Duration(c.opts.WallClock()-was.Detected).Round(time.Millisecond))
+	}
+}
+
+// awaited explains why a replica without a leader stands back, or returns nil.
+func (rb *rollbacks) awaited(g *group, r *replica.Replica) error {
+	st := r.Status()
+	switch {
+	case st.Stopped != nil || st.Leader != 0:
+	case r.RolledBack():
+		return errors.New(`the data directory was rolled back, and the replica waits for the other members: see "Restore a disk snapshot" in docs/recovery.md`)
+	case g.stream != nil && len(st.Conf.GetVoters()) == 1 && rb.c.Clustered() && !rb.c.opts.TrustLocalData && !rb.c.reconciler.caughtUp.Load():
+		return errors.New("no leader: the only voter waits for the meta group to confirm it; if the other servers cannot be started, restart this one with --trust-local-data")
+	}
+	return nil
+}

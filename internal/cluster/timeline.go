@@ -1,0 +1,118 @@
+package cluster
+
+import (
+	"encoding/json"
+	"fmt"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// progress is how far a server has written its log. Servers report theirs to each other, and remind each other of it
+// in the handshake. A disk that never came that far has been rolled back.
+type progress struct {
+	Run     uint64 `json:"run"`     // counts the server's starts, from 1
+	RunID   uint64 `json:"run_id"`  // random, because a restored disk counts the same starts again
+	Batches uint64 `json:"batches"` // see wal.Log.Batches
+}
+
+func (p progress) after(o progress) bool {
+	return p.Run > o.Run || p.Run == o.Run && p.RunID == o.RunID && p.Batches > o.Batches
+}
+
+// timeline is the history of a data directory: at which batch of the log each run of the server began. A plain counter
+// would not do, because a restored server can write past the value that an absent peer remembers.
+type timeline struct {
+	Server  uint64 `json:"server"`
+	Cluster uint64 `json:"cluster"`
+
+	// Settled is the number of runs before Runs[0]. Reports about them are too old to check, or were acted on.
+	Settled uint64        `json:"settled"`
+	Runs    []timelineRun `json:"runs"`
+
+	Rollback *rollback `json:"rollback,omitempty"`
+}
+
+type timelineRun struct {
+	ID    uint64 `json:"id"`
+	Start uint64 `json:"start"` // the last batch before the run
+}
+
+// rollback is a detected rollback from which some replicas have not recovered yet.
+type rollback struct {
+	Cause    string `json:"cause"`
+	Detected int64  `json:"detected"` // Unix nanoseconds
+	Member   uint64 `json:"member"`   // the affected member of the meta group; 0 once it has recovered
+
+	// Replicas lists the Raft ids of the affected stream replicas. It is empty until the meta group has named the
+	// replicas of this server; until then all are affected.
+	Replicas []uint64 `json:"replicas,omitempty"`
+}
+
+const (
+	timelineFile = "timeline"
+	timelineRuns = 64 // kept
+)
+
+// covers reports whether the directory has come as far as p. end is the last batch of the last run.
+func (t *timeline) covers(p progress, end uint64) bool {
+	if p.Run <= t.Settled {
+		return true
+	}
+	i := p.Run - t.Settled - 1
+	if i >= uint64(len(t.Runs)) || t.Runs[i].ID != p.RunID {
+		return false
+	}
+	if i+1 < uint64(len(t.Runs)) {
+		end = t.Runs[i+1].Start
+	}
+	return p.Batches <= end
+}
+
+// lastRun is the number of the last run.
+func (t *timeline) lastRun() uint64 { return t.Settled + uint64(len(t.Runs)) }
+
+// withRun returns the timeline with one more run.
+func (t timeline) withRun(r timelineRun) timeline {
+	if t.Runs = append(t.Runs[:len(t.Runs):len(t.Runs)], r); len(t.Runs) > timelineRuns {
+		t.Settled, t.Runs = t.Settled+1, t.Runs[1:]
+	}
+	return t
+}
+
+// withRollback returns the timeline after a rollback that a report about run has revealed. It settles all runs up to
+// that one, so the same evidence does not count twice.
+func (t timeline) withRollback(r *rollback, run uint64) timeline {
+	t.Settled, t.Runs, t.Rollback = max(t.lastRun(), run), nil, r
+	return t
+}
+
+// loadTimeline reads the timeline of a directory. It is empty if both copies are missing, corrupt, or from before a
+// recovery; peers that remember a run then take the directory for rolled back, which is safe.
+func loadTimeline(fsys vfs.FS, dir string, id identity) (timeline, error) {
+	both, err := doubled{fsys, dir, timelineFile}.read()
+	if err != nil {
+		return timeline{}, fmt.Errorf("read the server's timeline: %w", err)
+	}
+	for _, v := range both { // The first copy is written first, so it is never the older one.
+		var t timeline
+		if v.err == nil && json.Unmarshal(v.text, &t) == nil && t.Server == id.server && t.Cluster == id.cluster {
+			return t, nil
+		}
+	}
+	return timeline{Server: id.server, Cluster: id.cluster}, nil
+}
+
+func (t *timeline) save(fsys vfs.FS, dir string) error {
+	if err := (doubled{fsys, dir, timelineFile}).write(append(encodeJSON(t), '\n')); err != nil {
+		return fmt.Errorf("write the server's timeline: %w", err)
+	}
+	return nil
+}
+
+func encodeJSON(v any) []byte {
+	b, err := json.Marshal(v)
+	if err != nil {
+		panic(fmt.Sprintf("cluster: encode %T: %v", v, err)) // Our own types, always encodable.
+	}
+	return b
+}

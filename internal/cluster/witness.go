@@ -1,0 +1,241 @@
+package cluster
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
+)
+
+// witness remembers what the other servers were like, so that an impostor can be told from the original: how far each
+// has written its log (against a restored disk), which process it is (against a cloned directory), and whom it is
+// connected to (against an empty server with the name of a live one).
+type witness struct {
+	c       *Cluster
+	process uint64 // random; identifies this process
+
+	mu        sync.Mutex
+	seen      map[uint64]progress // by server
+	changed   bool                // seen, since it was last stored
+	processes map[uint64]uint64   // by server
+	links     map[uint64]peerLinks
+	duplicate streak // refusals of this process as a duplicate
+
+	// run owns these.
+	unsynced bool // the synced copy of seen is outdated
+	synced   time.Time
+}
+
+// witnessGreeting is the witness's part of the handshake. A server that sends it accepts KindProgress frames.
+type witnessGreeting struct {
+	Process uint64              `json:"process"`
+	Seen    map[uint64]progress `json:"seen,omitempty"`
+}
+
+// progressFrame is the payload of a KindProgress frame.
+type progressFrame struct {
+	Progress  progress          `json:"progress"`
+	Connected map[uint64]uint64 `json:"connected"` // the process of each server; 0 for an earlier release
+}
+
+// peerLinks are the servers that a peer was connected to, and when it said so.
+type peerLinks struct {
+	servers map[uint64]uint64
+	at      time.Time
+}
+
+const (
+	witnessKey = "witness" // in the greeting
+	seenFile   = "peers"   // see store
+
+	syncSeenEvery = 5 * time.Second
+
+	progressEvery  = 200 * time.Millisecond // while it changes
+	progressRepeat = 5                      // rounds after which an unchanged frame is sent again
+	linksFor       = 3 * time.Second        // how long a peer's list of connections counts
+
+	// staleLinkFor is longer than the connections of a dead process can look alive.
+	staleLinkFor = 7 * time.Second
+)
+
+func newWitness(c *Cluster) *witness {
+	w := &witness{
+		c: c, process: randomID(),
+		seen: make(map[uint64]progress), processes: make(map[uint64]uint64), links: make(map[uint64]peerLinks),
+	}
+	c.Handle(peer.KindProgress, w.receive)
+	return w
+}
+
+// load reads what earlier runs have seen, before the first handshake. Losing it only loses evidence.
+func (w *witness) load() {
+	recent, _ := w.c.Kept(seenFile)
+	sealed, _ := readFile(w.c.opts.FS, filepath.Join(w.c.opts.Dir, copiesDir, seenFile))
+	synced, _ := unseal(sealed)
+	for _, text := range [][]byte{recent, synced} {
+		var seen map[uint64]progress
+		_ = json.Unmarshal(text, &seen)
+		for server, p := range seen { // order: each alone
+			if p.after(w.seen[server]) {
+				w.seen[server] = p
+			}
+		}
+	}
+	w.c.Tell(witnessKey, witnessGreeting{Process: w.process, Seen: w.seen})
+}
+
+// greet checks the handshake of a peer, and checks this server against what the peer remembers of it.
+func (w *witness) greet(from peer.Hello, g *greeting) error {
+	var told witnessGreeting
+	if w.c.opts.MessagesOnly || json.Unmarshal(g.Others[witnessKey], &told) != nil {
+		return nil // Earlier releases send none.
+	}
+	if err := w.admitProcess(from.Server, told.Process); err != nil {
+		return err
+	}
+	w.c.rollbacks.remind(from.Server, told.Seen[w.c.ServerID()])
+	return nil
+}
+
+// admitProcess lets one process at a time speak for a server.
+func (w *witness) admitProcess(server, process uint64) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch known := w.processes[server]; {
+	case known == process || known == 0:
+	case w.c.reachable(server):
+		return &peer.Refusal{Code: peer.RefusedDuplicate, Reason: fmt.Sprintf(
+			"another process with server id %016x is still connected; if that lasts, one of them runs on a cloned data directory", server)}
+	default:
+		w.c.transport.Reconnect(server) // Ends the remaining connections of the previous process.
+	}
+	w.processes[server] = process
+	return nil
+}
+
+// refusedAsDuplicate stops a server whose id is in use by a live process, unless it has been part of the cluster in
+// this run and still has peers: then the other process is the newcomer.
+func (w *witness) refusedAsDuplicate(by string) {
+	w.mu.Lock()
+	lasted := w.duplicate.extend(time.Now())
+	w.mu.Unlock()
+	if lasted > staleLinkFor && (!w.c.reconciler.isCurrent() || len(w.c.PeerIDs()) == 0) {
+		w.c.onFatal(fmt.Errorf("the data directory %s is a clone: server %q is connected to another running process with the same server id %016x; "+
+			"to add a server, start it with an empty data directory and its own server_name", w.c.opts.Dir, by, w.c.ServerID()))
+	}
+}
+
+// answers reports whether a server is this one, or answers the pings of this server or of a peer.
+func (w *witness) answers(server uint64) bool {
+	return w.c.isUp(server) || w.reported(server, func(uint64) bool { return true })
+}
+
+// contested reports whether a peer is connected to another process of a server than this one is.
+func (w *witness) contested(server uint64) bool {
+	return w.reported(server, func(process uint64) bool { return process != 0 && process != w.processes[server] })
+}
+
+// reported reports whether a peer is connected to a matching process of a server. match runs under the lock.
+func (w *witness) reported(server uint64, match func(process uint64) bool) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, l := range w.links { // order: any
+		if process, ok := l.servers[server]; ok && time.Since(l.at) < linksFor && match(process) {
+			return true
+		}
+	}
+	return false
+}
+
+func (w *witness) receive(from uint64, payload []byte) error {
+	var f progressFrame
+	if err := json.Unmarshal(payload, &f); err != nil {
+		return fmt.Errorf("malformed progress report: %w", err)
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.links[from] = peerLinks{f.Connected, time.Now()}
+	if f.Progress.after(w.seen[from]) {
+		w.seen[from], w.changed = f.Progress, true
+	}
+	return nil
+}
+
+// run reports this server's progress to its peers, and stores theirs.
+func (w *witness) run() {
+	defer w.store(0)
+	ticker := time.NewTicker(progressEvery)
+	defer ticker.Stop()
+	var sent []byte
+	for round := 0; ; round++ {
+		select {
+		case <-w.c.ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		up := w.c.PeerIDs()
+		f := progressFrame{Progress: w.c.rollbacks.progress(), Connected: make(map[uint64]uint64)}
+		w.mu.Lock()
+		for _, server := range up {
+			f.Connected[server] = w.processes[server]
+		}
+		w.mu.Unlock()
+		frame := encodeJSON(f)
+		if round%progressRepeat == 0 || !bytes.Equal(frame, sent) {
+			for _, server := range up {
+				if w.c.Told(server, witnessKey) != nil {
+					w.c.sendBytes(server, peer.LaneRaft, peer.KindProgress, frame)
+				}
+			}
+		}
+		sent = frame
+		w.store(syncSeenEvery)
+	}
+}
+
+// store puts the progress of the peers into the handshake and on disk. One copy is current, so that a snapshot of this
+// disk has it. The other is synced at most once per interval, so that a power cut leaves some of the evidence.
+func (w *witness) store(interval time.Duration) {
+	c, m := w.c, w.c.Meta()
+	w.mu.Lock()
+	seen, changed := maps.Clone(w.seen), w.changed
+	w.changed = false
+	w.mu.Unlock()
+	maps.DeleteFunc(seen, func(server uint64, _ progress) bool { // Its successor has its name, so it never returns.
+		s := m.Server(server)
+		return s != nil && s.Removed && m.Prior(&meta.Server{Name: s.Name}).ID != server
+	})
+	var err error
+	if changed {
+		c.Tell(witnessKey, witnessGreeting{Process: w.process, Seen: seen})
+		err, w.unsynced = c.Keep(seenFile, encodeJSON(seen)), true
+	}
+	if w.unsynced && err == nil && time.Since(w.synced) >= interval {
+		err = doubled{fs: c.opts.FS, name: seenFile}.put(filepath.Join(c.opts.Dir, copiesDir), encodeJSON(seen))
+		w.unsynced, w.synced = err != nil, time.Now()
+	}
+	if err != nil {
+		c.opts.Logger.Debug("Cannot store the progress of the peers", "error", err)
+	}
+}
+
+// streak is a series of refusals without a long gap.
+type streak struct{ first, last time.Time }
+
+// streakGap is longer than the pause between two attempts to connect or to join.
+const streakGap = 4 * time.Second
+
+// extend adds a refusal, and returns how long the series has lasted.
+func (s *streak) extend(now time.Time) time.Duration {
+	if now.Sub(s.last) > streakGap {
+		s.first = now
+	}
+	s.last = now
+	return now.Sub(s.first)
+}
