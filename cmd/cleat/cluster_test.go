@@ -44,14 +44,30 @@ func (c tool) run(args ...string) (out string, code int) {
 	return string(b), code
 }
 
-// expect runs a command until it ends with a code and says all of the words; a cluster needs a moment to see
-// what has happened.
+// expect runs a command once, and requires its exit code and all of the words in its output.
 func (c tool) expect(code int, words []string, args ...string) {
 	c.t.Helper()
-	persist(c.t, func() error { return c.try(code, words, args...) })
+	if err := c.try(code, words, args...); err != nil {
+		c.t.Fatal(err)
+	}
 }
 
-// try is expect with one attempt.
+// await polls a read-only command until it matches, because a cluster needs a moment to notice a change. A command that
+// changes something is never retried, so that an intermittent wrong answer fails the test.
+func (c tool) await(code int, words []string, args ...string) {
+	c.t.Helper()
+	if len(args) < 2 || !slices.Contains([]string{"check", "status", "peers", "ok-to-stop", "info", "ls", "get"}, args[1]) {
+		c.t.Fatalf("%v is not read-only: wait for its precondition, then use expect", args)
+	}
+	waitFor(c.t, func() error { return c.try(code, words, args...) })
+}
+
+// awaitHealthy waits until every group that the user sees has a leader and current replicas.
+func (c tool) awaitHealthy() {
+	c.t.Helper()
+	c.await(0, []string{"OK: "}, "cluster", "check")
+}
+
 func (c tool) try(code int, words []string, args ...string) error {
 	c.t.Helper()
 	out, got := c.run(args...)
@@ -61,12 +77,11 @@ func (c tool) try(code int, words []string, args ...string) error {
 	return nil
 }
 
-// persist repeats steps until they succeed. Steps that depend on who leads begin by arranging that, since a busy machine may
-// cause an election at any time.
-func persist(t *testing.T, steps func() error) {
+// waitFor polls a condition, which must have no side effects.
+func waitFor(t *testing.T, condition func() error) {
 	t.Helper()
 	for end := time.Now().Add(30 * time.Second); ; time.Sleep(100 * time.Millisecond) {
-		err := steps()
+		err := condition()
 		if err == nil {
 			return
 		}
@@ -76,14 +91,34 @@ func persist(t *testing.T, steps func() error) {
 	}
 }
 
-// lead has a server lead buckets.
-func (c tool) lead(server string, buckets ...string) error {
+// replica is a row of `cleat cluster peers`.
+type replica struct {
+	Bucket, Server, Role string
+	Current              bool
+}
+
+// replicas waits until a bucket has a leader and current replicas, and returns them with the leader first.
+func (c tool) replicas(bucket string) (all []replica) {
+	c.t.Helper()
+	waitFor(c.t, func() error {
+		out, _ := c.run("cluster", "peers", bucket, "-o", "json")
+		err := json.Unmarshal([]byte(out), &all)
+		if err != nil || len(all) == 0 || all[0].Role != "leader" || slices.ContainsFunc(all, func(r replica) bool { return !r.Current }) {
+			return errors.Join(err, errors.New(out))
+		}
+		return nil
+	})
+	return all
+}
+
+// lead makes a server the leader of buckets.
+func (c tool) lead(server string, buckets ...string) {
+	c.t.Helper()
 	for _, b := range buckets {
-		if out, code := c.run("cluster", "step-down", b, "--to", server); code != 0 && !strings.Contains(out, "already leader") {
-			return fmt.Errorf("%s to %s: exit code %d: %s", b, server, code, out)
+		if c.replicas(b)[0].Server != server {
+			c.expect(0, []string{server + " now leads bucket " + b}, "cluster", "step-down", b, "--to", server)
 		}
 	}
-	return nil
 }
 
 // raftz asks all servers for their groups, of which each has one leader that knows how far the others are.
@@ -156,31 +191,29 @@ no_auth_user: main`)
 		t.Fatal(err)
 	}
 	create := func(cfg jetstream.KeyValueConfig) {
-		persist(t, func() error {
-			_, err := js.CreateKeyValue(t.Context(), cfg)
-			return err
-		})
+		t.Helper()
+		if _, err := js.CreateKeyValue(t.Context(), cfg); err != nil {
+			t.Fatal(err)
+		}
 	}
+	sys.await(0, []string{"OK: 3 servers, meta leader"}, "cluster", "check", "--servers", "3")
 	for i := range 4 {
 		create(jetstream.KeyValueConfig{Bucket: fmt.Sprint("B", i), Replicas: 3})
 	}
 
-	// Who makes a bucket sees its replicas at work, not how they begin, unless they take longer than the second that the tool waits.
-	persist(t, func() error {
-		defer user.expect(0, nil, "kv", "del", "FRESH", "--force")
-		begun := time.Now()
-		for _, args := range [][]string{{"kv", "add", "FRESH", "--replicas", "3"}, {"kv", "info", "FRESH"}} {
-			if out, code := user.run(args...); code != 0 || strings.Count(out, ", current, seen ") != 2 {
-				err := fmt.Errorf("%v: exit code %d: %s", args, code, out)
-				if code != 0 || time.Since(begun) < time.Second {
-					t.Fatal(err)
-				}
-				return err
-			}
-		}
-		return nil
-	})
+	// `kv add` waits up to a second for the new replicas, so that they are not shown as outdated.
+	begun := time.Now()
+	if out, code := user.run("kv", "add", "FRESH", "--replicas", "3"); code != 0 ||
+		strings.Count(out, ", current, seen ") != 2 && time.Since(begun) < time.Second {
+		t.Fatalf("kv add: exit code %d: %s", code, out)
+	}
+	user.replicas("FRESH")
+	if out, code := user.run("kv", "info", "FRESH"); code != 0 || strings.Count(out, ", current, seen ") != 2 {
+		t.Fatalf("kv info: exit code %d: %s", code, out)
+	}
+	user.expect(0, nil, "kv", "del", "FRESH", "--force")
 
+	sys.await(0, []string{"OK: ", "4 streams"}, "cluster", "check")
 	sys.expect(0, []string{"Cluster C", "n0", "n1", "n2", config.Version, "meta leader", "3 servers of 3 online", "4 streams", "No problems"}, "cluster", "status")
 	user.expect(0, []string{"Cluster C", "n0", "n1", "n2", config.Version, "Showing account MAIN"}, "cluster", "status")
 	user.expect(0, []string{"OK: 3 servers, 4 streams"}, "cluster", "check")
@@ -188,55 +221,48 @@ no_auth_user: main`)
 	sys.expect(1, []string{"WARNING: 3 servers online, expected 5"}, "cluster", "check", "--servers", "5")
 
 	nc := servers[0].Connect(t, nats.UserInfo("sys", "sys"))
-	persist(t, func() error { return raftz(t, nc) })
+	waitFor(t, func() error { return raftz(t, nc) })
 
-	persist(t, func() error {
-		out, _ := user.run("cluster", "peers", "B0", "-o", "json")
-		var peers []struct {
-			Bucket, Server, Role string
-			Current              bool
-		}
-		if err := json.Unmarshal([]byte(out), &peers); err != nil || len(peers) != 3 || peers[0].Role != "leader" || peers[0].Bucket != "B0" {
-			return errors.Join(err, errors.New(out))
-		}
-		return user.try(0, []string{peers[1].Server + " now leads bucket B0 (was " + peers[0].Server}, "cluster", "step-down", "B0", "--to", peers[1].Server)
-	})
+	peers := user.replicas("B0")
+	if len(peers) != 3 || peers[0].Bucket != "B0" {
+		t.Fatalf("replicas of B0: %+v", peers)
+	}
+	user.expect(0, []string{peers[1].Server + " now leads bucket B0 (was " + peers[0].Server}, "cluster", "step-down", "B0", "--to", peers[1].Server)
+	user.awaitHealthy()
 	user.expect(1, []string{`preferred server "n9" not known`}, "cluster", "step-down", "B0", "--to", "n9")
 	user.expect(3, []string{"bucket or stream not found: nope"}, "cluster", "step-down", "nope")
 	user.expect(6, []string{"requires a user of the system account"}, "cluster", "step-down", "meta")
 	user.expect(6, []string{"requires a user of the system account"}, "cluster", "remove", "n1")
+	sys.awaitHealthy()
 	sys.expect(0, []string{"now leads the meta group (was n"}, "cluster", "step-down", "meta")
 
-	persist(t, func() error {
-		return errors.Join(
-			user.lead("n0", "B0", "B1", "B2", "B3"),
-			user.try(0, []string{"n1 would lead", "n2 would lead"}, "cluster", "balance", "--dry-run"),
-			user.try(0, []string{"n1 now leads", "n2 now leads"}, "cluster", "balance"),
-			user.try(0, []string{"already balanced"}, "cluster", "balance"),
-		)
-	})
+	user.lead("n0", "B0", "B1", "B2", "B3")
+	sys.awaitHealthy()
+	user.expect(0, []string{"n1 would lead", "n2 would lead"}, "cluster", "balance", "--dry-run")
+	user.expect(0, []string{"n1 now leads", "n2 now leads"}, "cluster", "balance")
+	user.awaitHealthy()
+	user.expect(0, []string{"already balanced"}, "cluster", "balance")
 	balanceAll(t, tool{t, exe, "nats://other:other@" + servers[0].Addr}, sys, user)
 
 	create(jetstream.KeyValueConfig{Bucket: "SOLO"})
-	out, _ := user.run("cluster", "peers", "SOLO", "-o", "csv")
-	owner := int(out[strings.LastIndex(out, ",n")+2] - '0')
+	owner := int(user.replicas("SOLO")[0].Server[1] - '0')
 	lost := 2
 	if owner == 2 { // Lose another first.
 		lost = 1
 	}
 	name := fmt.Sprint("n", lost)
 	servers[lost].Kill()
-	sys.expect(1, []string{"WARNING: server " + name + " is unreachable (4 replicas offline)"}, "cluster", "check")
-	user.expect(0, []string{"OFFLINE, seen", "warning: server " + name}, "cluster", "status")
+	sys.await(1, []string{"WARNING: server " + name + " is unreachable (4 replicas offline)"}, "cluster", "check")
+	user.await(0, []string{"OFFLINE, seen", "warning: server " + name}, "cluster", "status")
 	sys.expect(4, []string{"is still needed", "bucket SOLO of account MAIN has its only replica there"}, "cluster", "remove", fmt.Sprint("n", owner))
 	sys.expect(2, []string{"without a terminal"}, "cluster", "remove", name)
 	sys.expect(3, []string{"the cluster has no server named n9"}, "cluster", "remove", "n9")
 	sys.expect(0, []string{"Server " + name + " was removed from cluster C"}, "cluster", "remove", name, "--force")
-	sys.expect(0, []string{"2 servers of 2 online"}, "cluster", "status")
+	sys.await(0, []string{"2 servers of 2 online"}, "cluster", "status")
 
 	// Without a majority nothing works, and a server that still answers says so.
 	servers[3-lost].Kill()
-	sys.expect(2, []string{"CRITICAL", "no meta leader", "needs 2"}, "cluster", "check")
+	sys.await(2, []string{"CRITICAL", "no meta leader", "needs 2"}, "cluster", "check")
 	servers[0].Kill()
 	sys.expect(2, []string{"CRITICAL: cannot connect to nats://xxxxx@"}, "cluster", "check", "--timeout", "1s")
 }
@@ -248,17 +274,14 @@ func balanceAll(t *testing.T, other, sys, user tool) {
 	for i := range 3 {
 		other.expect(0, nil, "kv", "add", fmt.Sprint("O", i), "--replicas", "3")
 	}
-	persist(t, func() error {
-		return errors.Join(
-			user.try(0, nil, "cluster", "balance"),
-			other.lead("n1", "O0", "O1", "O2"),
-			// Alone each account has nothing to move, or moves its own.
-			user.try(0, []string{"already balanced"}, "cluster", "balance", "--dry-run"),
-			sys.try(0, []string{"would lead bucket ", " of account ", "(currently n1)"}, "cluster", "balance", "--dry-run"),
-			sys.try(0, []string{" leads bucket ", " of account ", "(was n1)"}, "cluster", "balance"),
-			sys.try(0, []string{"The leaders of 7 streams are already balanced"}, "cluster", "balance"),
-		)
-	})
+	other.lead("n1", "O0", "O1", "O2")
+	sys.awaitHealthy()
+	// The first account is balanced by itself; only the system account sees that n1 leads too many.
+	user.expect(0, []string{"already balanced"}, "cluster", "balance", "--dry-run")
+	sys.expect(0, []string{"would lead bucket ", " of account ", "(currently n1)"}, "cluster", "balance", "--dry-run")
+	sys.expect(0, []string{" leads bucket ", " of account ", "(was n1)"}, "cluster", "balance")
+	sys.await(0, []string{"OK: ", "7 streams"}, "cluster", "check")
+	sys.expect(0, []string{"The leaders of 7 streams are already balanced"}, "cluster", "balance")
 	for i := range 3 {
 		other.expect(0, nil, "kv", "del", fmt.Sprint("O", i), "--force")
 	}
