@@ -39,10 +39,15 @@ func (rp *repairer) detect(s *Stream) {
 	if l == nil || stopped == nil || errors.Is(stopped, replica.ErrStopped) || s.health.state() != repair.Sound {
 		return
 	}
-	if _, logged := errors.AsType[consistency.Undecided](stopped); !logged {
+	if p, ok := errors.AsType[*replica.PanicError](stopped); ok {
+		rp.host.opts.Logger.Error("Stream is out of service on this server because a command panicked; other streams continue",
+			"account", s.Account(), "stream", s.Name(), "error", stopped, "stack", p.Stack,
+			"advice", "its files are kept and a restart applies the command again; report this bug, then upgrade the server or delete the stream")
+	} else if _, logged := errors.AsType[consistency.Undecided](stopped); !logged {
 		rp.host.opts.Logger.Error(fmt.Sprintf("%s is out of service on this server, others go on: %v. %s", s.name(), stopped, rp.stores.advice(l, len(s.members()))))
 	}
 	rp.failed(s, l.id, stopped)
+	s.c.reconciler.checkKey(s.key) // The start of the server may be waiting for the stream.
 }
 
 func (rp *repairer) advance(s *Stream, j *repairJob) {

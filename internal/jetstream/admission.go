@@ -10,6 +10,9 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
+// incrementDigitsMax bounds Nats-Incr. Every later increment of the subject parses and stores a number of that length.
+const incrementDigitsMax = 1024
+
 // admit parses a message that was published to the stream, and checks everything that it asks for against the stream's
 // configuration and the sender's permissions. Single messages, members of batches and traced messages all pass it. It
 // returns the message as it is to be proposed. Quotas follow in cluster.Stream.Publish, which also sees the messages that
@@ -20,6 +23,9 @@ func (g *ingest) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h s
 		return m, h, refused
 	}
 	h = stream.ParseHeader(m.Header)
+	if refused == nil && len(h.Incr) > incrementDigitsMax {
+		refused = api.ErrCounterIncrementInvalid
+	}
 	if refused == nil && (len(h.Rollup) > 0 || h.Schedule != nil) {
 		by := g.h.svc.senderOf(m)
 		if refused = g.checkSchedule(&by, m.Subject, &h, cfg); refused == nil && len(h.Rollup) > 0 {

@@ -98,11 +98,8 @@ func (a *account) dispatch(r *route, m *broker.Msg) {
 		tokens:  strings.Split(strings.TrimPrefix(m.Subject, apiPrefix), "."),
 		reply:   m.Reply,
 		body:    bytes.Clone(m.Data),
-		by:      client{Client: m.Client},
+		by:      a.svc.senderOf(m),
 		telling: stream.HeaderValue(m.Header, mirror.HdrIdentity) != nil,
-	}
-	if m.Client != nil {
-		c.by.rights = m.Client.Permissions()
 	}
 	var enabled bool
 	if c.limits, enabled = a.limits(); !enabled && !r.system && !(r.also && a.broker == a.broker.Broker().System()) {
@@ -168,7 +165,9 @@ func (c *call) respond(body any) {
 	}
 	b, err := json.Marshal(body)
 	if err != nil {
-		panic(fmt.Sprintf("jetstream: encode %T: %v", body, err)) // Our own types, always encodable.
+		// Stored data may hold a value that JSON cannot, such as a time out of range. The outcome stays unknown.
+		c.svc.log.Error("Cannot encode an API reply", "account", c.account.broker.Name(), "subject", c.subject(), "error", err)
+		return
 	}
 	if c.via != nil {
 		c.respondFar(b)
@@ -322,19 +321,6 @@ func (c *call) readFailed(cs *cluster.Stream) {
 		c.afterLeaving(cs)
 	default:
 		c.refuse(api.ErrUnavailable) // A read has no effect: it is safe to say so, whatever happened.
-	}
-}
-
-// metaLimits are the account's limits as the meta group judges them.
-func (c *call) metaLimits() meta.Limits {
-	l := &c.limits
-	return meta.Limits{
-		Streams:      l.MaxStreams,
-		StoreBytes:   l.MaxStorage,
-		MemoryBytes:  l.MaxMemory,
-		StreamStore:  l.StoreMaxStreamBytes,
-		StreamMemory: l.MemoryMaxStreamBytes,
-		BytesNeeded:  l.MaxBytesRequired,
 	}
 }
 

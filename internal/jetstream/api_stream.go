@@ -46,7 +46,7 @@ func (c streamCall) create() {
 		c.refuse(err)
 		return
 	}
-	c.svc.cluster.CreateStream(c.account.broker.Name(), cfg, c.metaLimits(), func(cs *cluster.Stream, created bool, err error) {
+	c.svc.cluster.CreateStream(c.account.broker.Name(), cfg, c.streamLimits(cfg), func(cs *cluster.Stream, created bool, err error) {
 		if err == nil && created {
 			c.adviseAction(cs.Name(), streamCreated)
 		}
@@ -80,7 +80,7 @@ func (c streamCall) update() {
 		return
 	}
 	c.unlessConsumersExceed(cfg, func() {
-		c.svc.cluster.UpdateStream(c.account.broker.Name(), cfg, c.metaLimits(), func(cs *cluster.Stream, err error) {
+		c.svc.cluster.UpdateStream(c.account.broker.Name(), cfg, c.streamLimits(cfg), func(cs *cluster.Stream, err error) {
 			if err == nil {
 				c.adviseAction(cs.Name(), streamUpdated)
 			}
@@ -137,6 +137,9 @@ func (c streamCall) checkConfig(req *api.StreamConfigRequest) (cfg api.StreamCon
 	}
 	if cfg.Replicas > 1 && !c.svc.opts.Clustered {
 		return cfg, api.ErrReplicasNotSupported
+	}
+	if !c.useTier(cfg.Replicas) {
+		return cfg, api.ErrNoLimits
 	}
 	if f := meta.FormatOf(&cfg); f > 0 && !c.svc.cluster.Understands(f) {
 		return cfg, api.ErrRequiredAPILevel // A server of an earlier version would stop at the first of the new commands, or judge otherwise.

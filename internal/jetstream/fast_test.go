@@ -18,7 +18,7 @@ func (s *server) fast(what string) {
 	}
 	var out broker.Batch
 	defer out.Flush()
-	s.account.Publish(&out, "s.a", "_INBOX.f."+tokens+fastSuffix, h, []byte(tokens))
+	s.account.Publish(&out, "s.a", "_INBOX.f."+tokens+broker.FastBatchSuffix, h, []byte(tokens))
 }
 
 // told waits for the given number of answers.

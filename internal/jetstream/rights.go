@@ -66,7 +66,6 @@ func (c *client) manages() bool { return c.canPublish(apiPrefix + ">") }
 // reach is who may get what is sent to a subject that the client has named for the deliveries of a consumer, or for a
 // backup.
 func (c *client) reach(a *broker.Account, to, group string) broker.Reach {
-	c.in = a
 	switch {
 	case c.relayed && a.Captures(to):
 		return broker.ReachClients
@@ -125,7 +124,6 @@ func (c *client) denied(pattern string) bool { return !c.foreign() && c.rights.D
 // the stream has already, somebody else has decided.
 func (c streamCall) mayConfigure(cfg *api.StreamConfig) *api.Error {
 	by, a := &c.by, c.account.broker
-	by.in, by.domain = a, c.svc.opts.Domain
 	if by.rights == nil && !by.relayed && !by.foreign() {
 		return nil
 	}

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
 )
 
@@ -45,7 +44,8 @@ func TestNextOfSchedule(t *testing.T) {
 }
 
 func TestCheckSchedule(t *testing.T) {
-	cfg := &api.StreamConfig{Subjects: []string{"a.>"}, AllowMsgTTL: true}
+	cfg := &api.StreamConfig{Subjects: []string{"a.>"}, AllowMsgTTL: true, AllowMsgSchedules: true}
+	g := &ingest{h: &hosted{svc: new(Service)}}
 	const good = "Nats-Schedule: @hourly|Nats-Schedule-Target: a.t"
 	for _, c := range []struct {
 		header string
@@ -72,11 +72,7 @@ func TestCheckSchedule(t *testing.T) {
 	} {
 		m := &broker.Msg{Subject: "a.own", Header: scheduleHeader(c.header)}
 		code := uint16(0)
-		refused := checkScheduler(m)
-		if refused == nil {
-			refused = checkSchedule(m, cfg)
-		}
-		if refused != nil {
+		if _, _, refused := g.admit(m, cfg); refused != nil {
 			code = refused.ErrCode
 		}
 		if code != c.code {

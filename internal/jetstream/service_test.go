@@ -28,7 +28,8 @@ type server struct {
 	account *broker.Account
 	inbox   chan message
 	n       int
-	pause   time.Duration // between the start of the streams and that of the service
+	pause   time.Duration  // between the start of the streams and that of the service
+	prepare func(*Service) // called before each start
 }
 
 // message is what a client would get.
@@ -55,6 +56,9 @@ func startServerOn(t testing.TB, fs vfs.FS, change func(*Options)) *server {
 func (s *server) open() {
 	s.opts.Broker = broker.New()
 	s.service = New(s.opts)
+	if s.prepare != nil {
+		s.prepare(s.service)
+	}
 	s.cluster = cluster.New(cluster.Options{FS: s.fs, Dir: "data", Name: "S1", Hooks: s.service, Logger: s.service.log})
 	if err := s.cluster.Start(); err != nil {
 		s.t.Fatal(err)

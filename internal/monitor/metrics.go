@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unicode/utf8"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -67,8 +68,26 @@ func (c *described) Collect(ch chan<- prometheus.Metric) {
 		if strings.HasSuffix(name, "_total") {
 			kind = prometheus.CounterValue
 		}
-		ch <- prometheus.MustNewConstMetric(d.(*prometheus.Desc), kind, v, values...)
+		m, err := prometheus.NewConstMetric(d.(*prometheus.Desc), kind, v, values...)
+		if err != nil { // Label values come from users and configurations, and must be UTF-8.
+			m, err = prometheus.NewConstMetric(d.(*prometheus.Desc), kind, v, escapeLabels(values)...)
+		}
+		if err != nil {
+			m = prometheus.NewInvalidMetric(d.(*prometheus.Desc), err)
+		}
+		ch <- m
 	})
+}
+
+// escapeLabels quotes the values that are not valid UTF-8. Distinct values stay distinct.
+func escapeLabels(values []string) []string {
+	escaped := make([]string, len(values))
+	for i, v := range values {
+		if escaped[i] = v; !utf8.ValidString(v) {
+			escaped[i] = strconv.Quote(v)
+		}
+	}
+	return escaped
 }
 
 // collector makes the metrics of a monitor.

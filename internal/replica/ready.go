@@ -165,7 +165,7 @@ func (r *Replica) apply(e *pb.Entry) error {
 			if planted.OwnClock.On() {
 				h.stamp = r.shard.env.Now()
 			}
-			results, err = r.cfg.Machine.Apply(at, h.stamp, r.commands)
+			results, err = r.applyCommands(at, h.stamp)
 		}
 	}
 	if err != nil {

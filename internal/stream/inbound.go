@@ -18,6 +18,7 @@ type Header struct {
 
 	Rollup  []byte
 	BatchID []byte
+	Incr    []byte
 
 	Schedule *ScheduleHeader // nil unless a header is about schedules
 }
@@ -39,7 +40,7 @@ func ParseHeader(block []byte) (h Header) {
 	h.Block = canonicalHeader(block)
 	var m marks
 	m.scan(h.Block)
-	h.Rollup, h.BatchID = m.rollup, m.batchID
+	h.Rollup, h.BatchID, h.Incr = m.rollup, m.batchID, m.incr
 	if bytes.Contains(h.Block, []byte(hdrSchedule)) {
 		get := func(name string) string { return string(HeaderValue(h.Block, name)) }
 		h.Schedule = &ScheduleHeader{
@@ -77,26 +78,29 @@ func (p *Proposal) Check(cfg *api.StreamConfig) *api.Error {
 		return nil
 	}
 	var (
-		m   *mirroredParts
+		all []*mirroredParts
 		err error
 	)
-	kind := Kind(p.Encoded[0])
+	kind, body := Kind(p.Encoded[0]), p.Encoded[1:]
 	switch kind {
 	case KindMirrored, KindRestored:
-		m, err = decodeMirrored(p.Encoded[1:])
+		all = make([]*mirroredParts, 1)
+		all[0], err = decodeMirrored(body)
+	case KindMirroredBatch:
+		all, err = decodeMirroredBatch(body)
 	case KindCopied:
 		var c *copiedParts
-		if c, err = decodeCopied(p.Encoded[1:]); err == nil {
-			m = &mirroredParts{seq: c.seq, publishParts: c.publishParts}
+		if c, err = decodeCopied(body); err == nil {
+			all = []*mirroredParts{{seq: c.seq, publishParts: c.publishParts}}
 		}
-	default:
-		return nil
 	}
 	if err != nil {
 		return api.ErrStoreFailed.With(err)
 	}
-	if problem := m.problem(cfg, kind == KindRestored); problem != "" {
-		return api.ErrStoreFailed.With(fmt.Sprintf("message %d: %s", m.seq, problem))
+	for _, m := range all {
+		if problem := m.problem(cfg, kind == KindRestored); problem != "" {
+			return api.ErrStoreFailed.With(fmt.Sprintf("message %d: %s", m.seq, problem))
+		}
 	}
 	return nil
 }
@@ -112,6 +116,8 @@ func (m *mirroredParts) problem(cfg *api.StreamConfig, restored bool) string {
 		return fmt.Sprintf("its subject is longer than %d bytes", api.SubjectBytesMax)
 	case strings.ContainsAny(string(m.subject), " \t\r\n"): // It would end the subject in a protocol line.
 		return fmt.Sprintf("its subject %.100q contains white space", m.subject)
+	case cfg.AllowMsgCounter && len(m.data) > 2*headerBytesMax: // Each increment would parse the number.
+		return "it is too large for a counter"
 	case !restored:
 		return ""
 	case len(m.header) > 2*headerBytesMax, len(m.header)+len(m.data) > payloadBytesMax: // The server adds to a header.

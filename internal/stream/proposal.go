@@ -9,7 +9,6 @@ type Proposal struct {
 
 	Subject      string
 	Header, Data []byte
-	Removes      bool // the header deletes or purges a key
 }
 
 // Len is the length of the encoded command.
@@ -35,22 +34,9 @@ func (p *Proposal) Stores() bool {
 		return true
 	}
 	switch Kind(p.Encoded[0]) {
-	case KindDelete, KindPurge, KindPurgeSome, KindPurgeAhead, KindExpire, KindConfigure, KindCompare, KindConsumer, KindConsumerGone, KindConsumerState:
+	case KindDelete, KindPurge, KindPurgeSome, KindPurgeAhead, KindExpire, KindConfigure, KindCompare, KindConsumer, KindConsumerGone, KindConsumerState,
+		KindLogTime, KindExpireNewest:
 		return false
-	}
-	return true
-}
-
-// EveryMessage reports whether an encoded command carries messages, and all of them pass a test.
-func EveryMessage(command []byte, test func(header, data []byte) bool) bool {
-	all, err := messagesOf(command)
-	if err != nil {
-		return false
-	}
-	for _, m := range all {
-		if !test(m.header, m.data) {
-			return false
-		}
 	}
 	return true
 }

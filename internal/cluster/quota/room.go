@@ -60,7 +60,12 @@ func (b *budget) take(storage api.StorageKind, n int64) bool {
 	if !b.drawn.Load() { // A store for each write would bounce the cache line between processors.
 		b.drawn.Store(true)
 	}
-	return b.of(storage).take(n)
+	left := b.of(storage)
+	if left.take(n) {
+		return true
+	}
+	left.Add(n) // A large write that is refused again and again must not keep smaller ones out.
+	return false
 }
 
 func (b *budget) of(storage api.StorageKind) *balance {

@@ -14,7 +14,7 @@ import (
 )
 
 // CreateLocal creates or updates an ephemeral consumer, which only this server knows of. accountMax is the account's limit, see
-// full. Nothing is delivered before answer has returned.
+// reserve. Nothing is delivered before answer has returned.
 func (s *Set) CreateLocal(source *stream.Stream, q *api.ConsumerCreateRequest, accountMax int, answer func(*api.ConsumerInfo, *api.Error)) {
 	s.await(q.Config.Name)
 	defer s.answered(q.Config.Name)
@@ -38,9 +38,10 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 	if _, ok := source.Consumers().Get(cfg.Name); ok {
 		return nil, api.ErrConsumerNameInUse
 	}
-	if s.full(accountMax) {
+	if !s.reserve(cfg.Name, accountMax) {
 		return nil, api.ErrMaximumConsumers
 	}
+	defer s.unreserve(cfg.Name)
 	log := s.changeLog(source)
 	var refused *api.Error
 	c, info := s.beginLocal(source, now, func(r storage.Reader) (spec consumer.Spec) {
@@ -110,9 +111,9 @@ func (c *Consumer) checkUpdate(cfg *api.ConsumerConfig) *api.Error {
 	return nil
 }
 
-// full reports whether the stream has as many consumers as it may: by the tighter of its own limit and the account's, or
-// else by the server's.
-func (s *Set) full(accountMax int) bool {
+// reserve takes a place for a new consumer, and reports whether there is one: by the tighter of the stream's limit and
+// the account's, or else by the server's. The place counts until unreserve, so the limit holds for concurrent requests.
+func (s *Set) reserve(consumerName string, accountMax int) bool {
 	limit := s.group.Config().MaxConsumers
 	if limit <= 0 || accountMax > 0 && accountMax < limit {
 		limit = accountMax
@@ -121,14 +122,43 @@ func (s *Set) full(accountMax int) bool {
 	if limit <= 0 {
 		limit, name = s.svc.opts.Consumers, "jetstream { limits { default_max_consumers } }"
 	}
-	if limit <= 0 || s.Len() < limit {
-		return false
+	if s.takePlace(consumerName, limit) {
+		return true
 	}
 	now := s.sched.clock.now()
 	if told := s.toldFull.Load(); now-told > int64(time.Minute) && s.toldFull.CompareAndSwap(told, now) {
 		s.svc.opts.Logger.Warn(fmt.Sprintf("Stream %s > %s has %d consumers, as many as it may by %s: new ones are refused", s.group.Account(), s.group.Name(), limit, name))
 	}
+	return false
+}
+
+func (s *Set) takePlace(name string, limit int) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.reserved[name] == 0 && limit > 0 && len(s.all)+len(s.reserved) >= limit {
+		taken := len(s.all)
+		for other := range s.reserved { // order: a count
+			if s.all[other] == nil {
+				taken++
+			}
+		}
+		if taken >= limit {
+			return false
+		}
+	}
+	if s.reserved == nil {
+		s.reserved = make(map[string]int)
+	}
+	s.reserved[name]++
 	return true
+}
+
+func (s *Set) unreserve(name string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.reserved[name]--; s.reserved[name] == 0 {
+		delete(s.reserved, name)
+	}
 }
 
 // ErrLeaderElsewhere says that the log has created a consumer, and that another server leads now and delivers for it.
@@ -152,7 +182,9 @@ func (s *Set) CreateReplicated(q *api.ConsumerCreateRequest, accountMax int, ans
 			answer(nil, err)
 			return
 		}
-	case !existed && q.Action != api.ActionUpdate && s.full(accountMax):
+	}
+	adds := !existed && q.Action != api.ActionUpdate
+	if adds && !s.reserve(name, accountMax) {
 		answer(nil, api.ErrMaximumConsumers)
 		return
 	}
@@ -161,7 +193,11 @@ func (s *Set) CreateReplicated(q *api.ConsumerCreateRequest, accountMax int, ans
 	s.group.Propose(command, cluster.WaiterFunc(func(result any, err error) {
 		s.sched.do(func(*worker) {
 			defer s.answered(name)
-			answer(s.created(name, existed, result, err))
+			c, err := s.created(name, existed, result, err)
+			if adds {
+				s.unreserve(name)
+			}
+			answer(c, err)
 		})
 	}))
 }

@@ -32,6 +32,8 @@ type Set struct {
 	awaited map[string]int // names whose creation is under way and will be answered
 	closed  bool
 
+	reserved map[string]int // names whose creation has taken a place under the limit; under mu
+
 	following sync.Mutex     // held while consumers are made to agree with the registry
 	term      uint64         // in which the local replica leads, as far as consumers know; 0: it does not; under following
 	source    *stream.Stream // that they follow; under following

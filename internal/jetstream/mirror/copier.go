@@ -470,6 +470,9 @@ func (c *copier) heard(result any, err error, size int) {
 	switch {
 	case err != nil:
 		c.mu.astray = true
+		if refused, ok := errors.AsType[*api.Error](err); ok {
+			c.mu.refused = refused
+		}
 	case r.Err == nil:
 		c.mu.refused = nil
 	default:
