@@ -129,14 +129,17 @@ func (c streamCall) informHere(cs *cluster.Stream, done func(info *api.StreamInf
 	})
 }
 
+// countOnly asks for a page past the end of a list. The answer has only the total, from released servers too.
+var countOnly = []byte(`{"offset":2147483647}`)
+
 // countFar counts the consumers of a stream that other servers deliver for.
 func (c streamCall) countFar(cs *cluster.Stream, done func(int)) {
-	c.gather(cs, apiPrefix+"CONSUMER.NAMES."+cs.Name(), nil, func(all []forward.Outcome) {
+	c.gather(cs, apiPrefix+"CONSUMER.NAMES."+cs.Name(), countOnly, func(all []forward.Outcome) {
 		n := 0
 		for _, o := range all {
 			var r api.ConsumerNamesResponse
 			if api.DecodeLenient(o.Body, &r) == nil {
-				n += len(r.Consumers)
+				n += r.Total
 			}
 		}
 		done(n)

@@ -104,6 +104,14 @@ func (c consumerCall) listConsumers(p *api.Page, done func(infos []*api.Consumer
 	if cs == nil {
 		return
 	}
+	if set := c.svc.delivery.Of(cs); c.via != nil && set != nil {
+		// Every stream info counts the consumers of the other servers this way, and there may be a fleet of watchers.
+		if n := set.Len(); q.Offset >= n {
+			p.Offset, p.Total = n, n
+			done([]*api.ConsumerInfo{}, nil)
+			return
+		}
+	}
 	c.consumersEverywhere(cs, func(infos []*api.ConsumerInfo, missing []string) {
 		p.Offset, p.Total = q.Offset, len(infos)
 		if c.via != nil {

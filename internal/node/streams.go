@@ -74,7 +74,8 @@ func (n *node) streamOptions(c *config.Config) jetstream.Options {
 			MaxRequestBatch: c.JetStream.Limits.MaxRequestBatch,
 			MaxConsumers:    c.JetStream.Limits.DefaultMaxConsumers,
 		},
-		Defaults: jetstream.Defaults{RocksDB: c.KV.Storage == config.StorageRocksDB, StaleReads: c.KV.StaleReads, MinReplicas: c.KV.MinReplicas},
+		ChangeLogBytes: c.KV.ChangeLogSize,
+		Defaults:       jetstream.Defaults{RocksDB: c.KV.Storage == config.StorageRocksDB, StaleReads: c.KV.StaleReads, MinReplicas: c.KV.MinReplicas},
 	}
 }
 

@@ -63,6 +63,7 @@ const (
 	DedupForgotten
 	StateNotLoaded
 	WatchSkips
+	WatchCoalesces
 	AcksForgotten
 
 	end
@@ -116,6 +117,7 @@ var table = [end]struct {
 	DedupForgotten: {"dedup-forgotten", "ids of messages are forgotten with a restart, so that a repeated write is done twice", "clusters", 60},
 	StateNotLoaded: {"state-not-loaded", "a machine goes on with what it remembers of its old state when it was given another one", "clusters", 60},
 	WatchSkips:     {"watch-skips", "a watcher taken over from another server goes on behind what was written meanwhile", "clusters orphans", 150},
+	WatchCoalesces: {"watch-coalesces", "a watcher inside the change window misses revisions that were superseded before its turn", "clusters swarms", 10},
 	AcksForgotten:  {"acks-forgotten", "a consumer taken over from another server does not know what was acknowledged", "clusters", 60},
 }
 

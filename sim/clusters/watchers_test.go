@@ -108,5 +108,9 @@ func TestWatchersStayOnTheirServer(t *testing.T) {
 				t.Errorf("a watcher of %s is delivered to by another server: %+v, %v", h.name, m, err)
 			}
 		}
+		m, err := w.hosts[0].call("STREAM.INFO."+kv.StreamName(b.Name), nil)
+		if err != nil || !bytes.Contains(m.data, []byte(`"consumer_count":3300`)) {
+			t.Errorf("the stream's info does not count all watchers: %+v, %v", m, err)
+		}
 	})
 }

@@ -3,6 +3,7 @@ package consumer
 import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/invariant"
+	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 )
@@ -84,6 +85,9 @@ func (s *source) seekFeed(r storage.Reader) (m storage.Message, ok bool) {
 	}
 	m, inside := f.log.Next(&f.selector, f.next)
 	switch {
+	case planted.WatchCoalesces.On() && m.Seq != 0 && !newestBelow(r, m.Subject, m.Seq, r.State().LastSeq):
+		f.next, f.pending = m.Seq+1, f.pending-1
+		return s.seekFeed(r)
 	case !inside:
 		s.leaveWindow(r, r.Count(f.selector.Filters, f.next, false) < f.pending)
 		return m, false
