@@ -58,6 +58,9 @@ func (h peerHandler) Greet(from peer.Hello) error {
 			return removedError(from.Name, from.Server)
 		}
 	}
+	if err := h.c.witness.greet(from, &g); err != nil {
+		return err
+	}
 	h.c.locate(&from, &g)
 	h.c.clock.meet(from.Server, g.Clock)
 	h.c.peers.note(from, g)
@@ -71,8 +74,12 @@ func (h peerHandler) Refused(by peer.Hello) {
 	if err := json.Unmarshal(by.Extra, &g); err == nil {
 		h.c.checkGivenUp(by.Name, &g)
 	}
-	if by.Refused == removedError(h.c.opts.Name, h.c.ServerID()).Error() {
+	switch {
+	case by.RefusalCode == peer.RefusedRemoved,
+		by.RefusalCode == "" && by.Refused == removedError(h.c.opts.Name, h.c.ServerID()).Error(): // Earlier releases send no code.
 		h.c.bootstrapper.removed()
+	case by.RefusalCode == peer.RefusedDuplicate:
+		h.c.witness.refusedAsDuplicate(by.Name)
 	}
 }
 

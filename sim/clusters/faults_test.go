@@ -49,6 +49,9 @@ var actors = map[string]func(*actor){
 	"orphans":    (*actor).orphan,
 	"rests":      (*actor).rest,
 	"marks":      (*actor).spoilIdentity,
+	"rollbacks":  (*actor).rollBack,
+	"clones":     (*actor).clone,
+	"intruders":  (*actor).namesake,
 	"namesakes":  (*actor).loseDisks,
 	"shrinks":    (*actor).shrink,
 }

@@ -1,0 +1,362 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/sim/simfs"
+)
+
+// restorable is a cluster whose disks can be restored from snapshots. Like package node, it restarts a server that
+// asks for it.
+type restorable struct {
+	*trio
+	restart []atomic.Bool
+	options func(*Options)
+}
+
+func newRestorable(t *testing.T, n int, options func(*Options)) *restorable {
+	c := &restorable{trio: prepareTrio(t, n), restart: make([]atomic.Bool, n), options: options}
+	for i := range n {
+		c.fs[i] = simfs.New(uint64(i+1), simfs.Journal)
+	}
+	c.more = func(o *Options) {
+		i := slices.Index(c.fs, o.FS)
+		o.Route.Tags = []string{o.Name}
+		o.OnFatal = func(err error) {
+			if c.restart[i].Store(true); !errors.Is(err, ErrRestart) {
+				t.Errorf("n%d stops: %v", i, err)
+			}
+		}
+		if c.options != nil {
+			c.options(o)
+		}
+	}
+	c.startAll()
+	time.Sleep(time.Second) // The format and the runs are recorded.
+	return c
+}
+
+func (c *restorable) snapshot(server int) vfs.FS { return c.fs[server].(*simfs.FS).KillClone(1) }
+
+// restore stops a server and replaces its disk.
+func (c *restorable) restore(server int, snapshot vfs.FS) {
+	c.servers[server].Close()
+	c.fs[server] = snapshot
+}
+
+func (c *restorable) supervise() {
+	for i := range c.servers {
+		if c.restart[i].Swap(false) {
+			c.servers[i].Close()
+			c.start(i)
+		}
+	}
+}
+
+// during checks an invariant for a while.
+func (c *restorable) during(span time.Duration, check func()) {
+	for end := time.Now().Add(span); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		c.supervise()
+		check()
+	}
+}
+
+// recovered waits until all servers are healthy and done with their rollbacks, and checks an invariant meanwhile.
+func (c *restorable) recovered(check func()) {
+	c.t.Helper()
+	c.during(time.Second, check)
+	eventually(c.t, "all servers have recovered", func() bool {
+		c.during(100*time.Millisecond, check)
+		return !slices.ContainsFunc(c.servers, func(s *Cluster) bool { return s.Healthy() != nil || s.rollbacks.pending.Load() != nil })
+	})
+}
+
+// never returns a check that no server answers a linearizable read of a key with a value.
+func (c *restorable) never(name, value string) func() {
+	return func() {
+		for _, server := range c.servers {
+			if s := server.Stream("$G", "KV_"+name); s != nil && server.ctx.Err() == nil {
+				s.ReadIndex(func(err error) {
+					if m := s.Machine(); err == nil && m != nil {
+						if got, _, _ := m.Last("$KV." + name + ".k"); string(got.Data) == value {
+							c.t.Errorf("%s reads %q", server.opts.Name, value)
+						}
+					}
+				})
+			}
+		}
+	}
+}
+
+func (c *restorable) write(via int, name, value string) {
+	c.t.Helper()
+	c.putAnywhere(via, "KV_"+name, "$KV."+name+".k", value)
+	time.Sleep(2 * progressEvery)
+}
+
+func (c *restorable) wantValue(server int, name, want string) {
+	c.t.Helper()
+	if v, err := get(c.t, waitStream(c.t, c.servers[server], "KV_"+name), "$KV."+name+".k"); err != nil || v != want {
+		c.t.Errorf("n%d reads %q, %v from %s; want %q", server, v, err, name, want)
+	}
+}
+
+// bucketOn is a bucket with its only replica on one server.
+func bucketOn(name string, server int) *api.StreamConfig {
+	cfg := bucket(name, 1, api.FileStorage)
+	cfg.Placement = &api.Placement{Tags: []string{fmt.Sprint("n", server)}}
+	return cfg
+}
+
+func holdFormat(o *Options) { o.HoldFormat = true }
+
+// The snapshot shows the server as the only voter of a bucket that has since got three.
+func TestRestoredSoleVoter(t *testing.T) {
+	for name, options := range map[string]func(*Options){"peers remember": nil, "format held": holdFormat} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := newRestorable(t, 3, options)
+			a := create(t, c.servers[0], bucket("b", 1, api.FileStorage)).Assignment()
+			x := slices.IndexFunc(c.servers, func(s *Cluster) bool { return s.id.server == a.Replicas[0].Server })
+			y := (x + 1) % 3
+			create(t, c.servers[x], bucketOn("sole", x))
+			c.write(x, "b", "old")
+			c.write(x, "sole", "kept")
+			snapshot := c.snapshot(x)
+			insist(t, "three replicas", func(done func(error)) {
+				c.servers[y].UpdateStream("$G", bucket("b", 3, api.FileStorage), noLimits, func(_ *Stream, err error) { done(err) })
+			})
+			c.settled("KV_b", 3)
+			c.write(y, "b", "new")
+			c.restore(x, snapshot)
+			c.write(y, "b", "new")
+			c.start(x)
+			c.recovered(c.never("b", "old"))
+			c.settled("KV_b", 3)
+			c.wantValue(x, "b", "new")
+			c.wantValue(x, "sole", "kept")
+		})
+	}
+}
+
+// The only replica of a bucket is newer than the snapshot. The bucket must not reappear empty.
+func TestRestoredDiskLacksOnlyReplica(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newRestorable(t, 3, nil)
+		snapshot := c.snapshot(0)
+		create(t, c.servers[0], bucketOn("b", 0))
+		c.write(0, "b", "v")
+		c.restore(0, snapshot)
+		c.start(0)
+		c.during(10*time.Second, func() {})
+		if s := c.servers[0].Stream("$G", "KV_b"); s.Machine() != nil || !errors.Is(s.Healthy(), errSoleLost) {
+			t.Errorf("health: %v", s.Healthy())
+		}
+	})
+}
+
+func TestRestartedSoleVoterWaitsForTheMetaGroup(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newRestorable(t, 3, nil)
+		create(t, c.servers[0], bucketOn("b", 0))
+		c.write(0, "b", "v")
+		for _, s := range c.servers {
+			s.Close()
+		}
+		c.start(0)
+		c.during(5*time.Second, c.never("b", "v"))
+		if err := c.servers[0].Stream("$G", "KV_b").Healthy(); err == nil || !strings.Contains(err.Error(), "--trust-local-data") {
+			t.Errorf("health: %v", err)
+		}
+		c.servers[0].Close()
+		c.options = func(o *Options) { o.TrustLocalData = true }
+		c.start(0)
+		c.wantValue(0, "b", "v")
+	})
+}
+
+// laggardAndRestored leaves the last write to b on n0 alone: n2 was down, and n1 is restored. All servers are stopped.
+func laggardAndRestored(t *testing.T, options func(*Options)) *restorable {
+	c := newRestorable(t, 3, options)
+	create(t, c.servers[0], bucket("b", 3, api.FileStorage))
+	c.write(0, "b", "old")
+	snapshot := c.snapshot(1)
+	c.servers[2].Close()
+	for range 5 {
+		c.write(0, "b", "new")
+	}
+	c.servers[0].Close()
+	c.restore(1, snapshot)
+	return c
+}
+
+// Once n1 knows of its rollback, it must not elect the laggard while the complete replica is away.
+func TestRestoredDiskDoesNotElectLaggard(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := laggardAndRestored(t, nil)
+		c.start(0)
+		c.start(1)
+		c.during(2*time.Second, c.never("b", "old"))
+		c.servers[0].Close()
+		c.start(2)
+		c.during(10*time.Second, c.never("b", "old"))
+		c.start(0)
+		c.recovered(c.never("b", "old"))
+		for i := range c.servers {
+			c.wantValue(i, "b", "new")
+		}
+	})
+}
+
+// Nobody who knows of the rollback is up, so n1 and n2 continue from the old state. When n0 returns the bucket stops.
+func TestRestoredDiskWithLaggard(t *testing.T) {
+	for name, options := range map[string]func(*Options){"peers remember": nil, "format held": holdFormat} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := laggardAndRestored(t, options)
+			c.start(1)
+			c.start(2)
+			c.wantValue(1, "b", "old")
+			c.start(0)
+			c.during(time.Second, func() {})
+			c.during(25*time.Second, c.never("b", "old"))
+			complete := c.servers[0].Stream("$G", "KV_b")
+			if m, _, _ := complete.Machine().Last("$KV.b.k"); string(m.Data) != "new" || complete.status().Stopped != nil {
+				t.Errorf("the complete replica has %q, and stopped with %v", m.Data, complete.status().Stopped)
+			}
+			if err := complete.Healthy(); err == nil || !strings.Contains(err.Error(), `get its data from server "n0"`) {
+				t.Errorf("health: %v", err)
+			}
+			create(t, c.servers[0], bucket("other", 3, api.FileStorage))
+		})
+	}
+}
+
+// All disks are restored from snapshots that were taken one after another under load. The latest one wins.
+func TestAllDisksRestored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newRestorable(t, 3, nil)
+		names := []string{"a", "b", "c"}
+		for _, name := range names {
+			create(t, c.servers[0], bucket(name, 3, api.FileStorage))
+		}
+		var snapshots []vfs.FS
+		for i := range c.servers {
+			for _, name := range names {
+				c.write(i, name, fmt.Sprint("v", i))
+			}
+			snapshots = append(snapshots, c.snapshot(i))
+		}
+		for i, snapshot := range snapshots {
+			c.restore(i, snapshot)
+		}
+		for i := range c.servers {
+			c.start(i)
+		}
+		c.recovered(func() {
+			c.never("a", "v0")()
+			c.never("a", "v1")()
+		})
+		for i, name := range names {
+			c.wantValue(i, name, "v2")
+		}
+	})
+}
+
+// The meta group forgets a bucket whose only replica is on the one disk that was not restored.
+func TestRestoredMetaGroupLeaksNoData(t *testing.T) {
+	for name, options := range map[string]func(*Options){"random ids": nil, "format held": holdFormat} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := newRestorable(t, 3, options)
+			snapshots := []vfs.FS{nil, c.snapshot(1), c.snapshot(2)}
+			old := create(t, c.servers[0], bucketOn("b", 0)).Assignment()
+			engine := c.engineOn(0, "KV_b")
+			c.write(0, "b", "secret")
+			c.servers[0].Close()
+			for i := 1; i < 3; i++ {
+				c.restore(i, snapshots[i])
+			}
+			c.start(1)
+			c.start(2)
+			// The record is made while n0 is away, so that its data is not quarantined first.
+			insist(t, "create", func(done func(error)) {
+				s := c.servers[1]
+				command := &meta.CreateStream{Account: "$G", Config: old.Config, Servers: []uint64{old.Replicas[0].Server}, Seed: incarnationSeed(s.peers)}
+				s.ProposeMeta(meta.Encode(meta.KindCreateStream, command), metaOutcome(done))
+			})
+			c.start(0)
+			eventually(t, "n0 follows the meta group", func() bool {
+				c.supervise()
+				return c.servers[0].reconciler.caughtUp.Load()
+			})
+			c.during(3*time.Second, c.never("b", "secret"))
+			s := c.servers[0].Stream("$G", "KV_b")
+			if reused := s.Assignment().Group == old.Group; reused != (options != nil) {
+				t.Fatalf("group %d became %d", old.Group, s.Assignment().Group)
+			} else if reused {
+				if !errors.Is(s.Healthy(), stream.ErrForeignData) {
+					t.Errorf("health: %v", s.Healthy())
+				}
+				return
+			}
+			if r := c.putAnywhere(0, "KV_b", "$KV.b.k", "mine"); r.Seq != 1 {
+				t.Errorf("the new bucket begins at revision %d", r.Seq)
+			}
+			kept := slices.ContainsFunc(filesBelow(t, c.fs[0], "data/"+damagedDir+"/"+engine), func(path string) bool {
+				b, _ := readFile(c.fs[0], path)
+				return strings.Contains(string(b), "secret")
+			})
+			if !kept || len(c.servers[0].log.Groups()) != 2 {
+				t.Errorf("old data quarantined: %t; logs: %v", kept, c.servers[0].log.Groups())
+			}
+		})
+	}
+}
+
+// Whatever a timeline has reported it covers, and a copy covers nothing that was reported after it was taken, however
+// far it runs on.
+func TestTimelineCoversItsOwnPastOnly(t *testing.T) {
+	for seed := range uint64(200) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		advance := func(line *timeline, batches *uint64) progress {
+			if len(line.Runs) == 0 || random.IntN(3) == 0 {
+				*line = line.withRun(timelineRun{ID: random.Uint64(), Start: *batches})
+			}
+			*batches += 1 + random.Uint64N(5)
+			return progress{Run: line.lastRun(), RunID: line.Runs[len(line.Runs)-1].ID, Batches: *batches}
+		}
+		var original timeline
+		var end uint64
+		var before, after []progress
+		for range random.IntN(300) {
+			before = append(before, advance(&original, &end))
+		}
+		restored, restoredEnd := original.withRun(timelineRun{ID: random.Uint64(), Start: end}), end
+		for range 20 {
+			after = append(after, advance(&original, &end))
+			advance(&restored, &restoredEnd)
+		}
+		for _, p := range before {
+			if !original.covers(p, end) || !restored.covers(p, restoredEnd) {
+				t.Fatalf("seed %d: %+v counts as evidence", seed, p)
+			}
+		}
+		for _, p := range after {
+			settled := restored.withRollback(nil, p.Run)
+			if !original.covers(p, end) || restored.covers(p, restoredEnd) || !settled.covers(p, restoredEnd) {
+				t.Fatalf("seed %d: %+v is misjudged", seed, p)
+			}
+		}
+	}
+}
