@@ -83,6 +83,7 @@ Cluster:
         --cluster_name <name>        Name of the cluster
         --no_advertise               Do not tell clients about other servers
         --cluster_advertise <string> Address to tell other servers
+        --min_replicas <n>           Give new buckets and streams at least this many replicas (default: 1)
         --replace_after <time>       Rebuild the replicas of a lost server after that (default: 10m; 0: never)
         --transfer_rate <size>       Bytes a second of replicas' states sent and received at most (default: 50M; 0: no bound)
         --trust-local-data           Serve without the cluster's confirmation that the data is current (may be stale)

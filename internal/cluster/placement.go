@@ -238,5 +238,8 @@ func (pl *placer) replacement(a *meta.Stream, from uint64) uint64 {
 // server of that one is out of reach.
 func (pl *placer) moveReplica(a *meta.Stream, member, to uint64, absent bool, done func(error)) {
 	c := &meta.ChangeReplicas{Account: a.Account, Name: a.Config.Name, Group: a.Group, Add: []uint64{to}, Remove: []uint64{member}, Absent: absent}
+	if pl.rules(nil).UniqueTag != "" && pl.peers.Understands(meta.FormatMembership) {
+		c.IfEpoch = &a.Epoch // The choice of zone depends on the other replicas.
+	}
 	pl.registry.ProposeMeta(meta.Encode(meta.KindChangeReplicas, c), metaOutcome(done))
 }

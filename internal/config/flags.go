@@ -152,6 +152,7 @@ func (f *Flags) declare(fs *flag.FlagSet) {
 	override(f, fs, text, func(c *Config, s string) { c.JetStream.StoreDir = s }, "sd", "store_dir")
 	override(f, fs, word(StorageFile, StorageRocksDB), func(c *Config, s string) { c.KV.Storage = s }, "kv_storage")
 	override(f, fs, strconv.ParseBool, func(c *Config, on bool) { c.KV.StaleReads = on }, "stale_reads")
+	override(f, fs, asReplicas, func(c *Config, n int) { c.KV.MinReplicas = n }, "min_replicas")
 	override(f, fs, strconv.ParseBool, func(c *Config, on bool) { c.Monitor.Console = strconv.FormatBool(on) }, "console")
 	// Accepted since scripts have them; there is nothing to set.
 	override(f, fs, strconv.Atoi, func(*Config, int) {}, "max_traced_msg_len", "connect_retries")
@@ -287,6 +288,7 @@ func clusterListen(s string) (a clusterAddress, err error) {
 const (
 	envStorage    = "CLEAT_STORAGE"
 	envStaleReads = "CLEAT_STALE_READS"
+	envReplicas   = "CLEAT_MIN_REPLICAS"
 	envReplace    = "CLEAT_REPLACE_AFTER"
 	envTransfers  = "CLEAT_TRANSFER_RATE"
 	envLogFormat  = "CLEAT_LOG_FORMAT"
@@ -333,6 +335,11 @@ func (c *Config) applyEnv() (err error) {
 		}
 		c.Monitor.Console = strconv.FormatBool(on)
 	}
+	if s := os.Getenv(envReplicas); s != "" {
+		if c.KV.MinReplicas, err = asReplicas(s); err != nil {
+			return fmt.Errorf("environment %s %w", envReplicas, err)
+		}
+	}
 	if s := os.Getenv(envReplace); s != "" {
 		d, err := time.ParseDuration(s)
 		if err != nil {
@@ -351,6 +358,14 @@ func (c *Config) applyEnv() (err error) {
 		}
 	}
 	return nil
+}
+
+func asReplicas(s string) (int, error) {
+	n, err := strconv.Atoi(s)
+	if err != nil || n < 1 || n > replicasMax {
+		return 0, fmt.Errorf("should be a number from 1 to %d, got %q", replicasMax, s)
+	}
+	return n, nil
 }
 
 func (t *tlsFlags) apply(c *Config) error {

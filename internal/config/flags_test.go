@@ -62,6 +62,7 @@ func TestFlags(t *testing.T) {
 		{"-console=false", func(c *Config) bool { return c.Monitor.Console == ConsoleOff }},
 		{"-console", func(c *Config) bool { return c.Monitor.Console == ConsoleOn }},
 		{"-kv_storage rocksdb -stale_reads", func(c *Config) bool { return c.KV == KV{Storage: "rocksdb", StaleReads: true} }},
+		{"-min_replicas 3 -cluster nats://1.2.3.4:5", func(c *Config) bool { return c.KV.MinReplicas == 3 }},
 		{"-replace_after 90s -cluster nats://1.2.3.4:5", func(c *Config) bool { return c.Cluster.ReplaceAfter == 90*time.Second }},
 		{"-replace_after 0 -cluster nats://1.2.3.4:5", func(c *Config) bool { return c.Cluster.ReplaceAfter < 0 }},
 		{"-transfer_rate 7M -cluster nats://1.2.3.4:5", func(c *Config) bool { return c.Cluster.TransferRate == 7<<20 }},

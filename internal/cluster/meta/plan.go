@@ -39,6 +39,9 @@ type ChangeReplicas struct {
 	Instead uint64 `json:"instead,omitempty"`
 	// Stay is the raft id of a replica that this other plan removes, and that is to stay after all.
 	Stay uint64 `json:"stay,omitempty"`
+
+	// IfEpoch refuses the command if another plan was made since that epoch. It requires FormatMembership.
+	IfEpoch *uint64 `json:"if_epoch,omitempty"`
 }
 
 // CancelPlan says that the servers whose absence is the reason for a plan are back, with what they hold; or that somebody does not want a
@@ -120,8 +123,11 @@ func (m *Machine) changeReplicas(tx storage.Tx, c *ChangeReplicas) *Result {
 	case old.Plan != nil && c.Instead == old.Plan.Epoch:
 		adding, remove = old.Plan.Add, slices.Concat(old.Plan.Remove, c.Remove)
 		remove = slices.DeleteFunc(remove, func(id uint64) bool { return id == c.Stay })
-	case old.Plan != nil || c.Instead != 0:
+	case old.Plan != nil || c.Instead != 0 || c.IfEpoch != nil && *c.IfEpoch != old.Epoch:
 		return &Result{Err: api.ErrMoveInProgress}
+	}
+	if err := m.checkNotRemoved(c.Add); err != nil {
+		return &Result{Err: err}
 	}
 	s := *old
 	if err := m.plan(tx, &s, adding, c.Add, remove); err != nil {

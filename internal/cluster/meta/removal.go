@@ -137,6 +137,33 @@ func (s *Stream) dependsOn(server uint64, remains func(server uint64) bool) bool
 	return len(before) < 3 || len(others)+len(here) < len(s.Members())
 }
 
+// checkNotRemoved refuses to give a stream these servers if the removed ones among them would be needed for a quorum.
+// The proposer had not seen a removal yet, whose guard in turn did not see this command; the client may retry. Machines
+// below FormatMembership accept such commands, so the check starts when none is left.
+func (m *Machine) checkNotRemoved(servers []uint64) *api.Error {
+	removed := 0
+	for _, s := range m.mu.servers { // order: counted
+		switch {
+		case !s.Removed && s.Format < FormatMembership:
+			return nil
+		case s.Removed && slices.Contains(servers, s.ID):
+			removed++
+		}
+	}
+	if removed > 0 && 2*removed >= len(servers) {
+		return api.ErrUnavailable
+	}
+	return nil
+}
+
+// targetServers lists the servers of Target.
+func (s *Stream) targetServers() (servers []uint64) {
+	for _, r := range without(s.Members(), s.leaving) {
+		servers = append(servers, r.Server)
+	}
+	return servers
+}
+
 // ServerOf returns the server of a member, or 0.
 func (s *Stream) ServerOf(member uint64) uint64 {
 	for _, r := range s.Members() {

@@ -71,3 +71,42 @@ func TestRemovalGuard(t *testing.T) {
 		})
 	}
 }
+
+// Commands that were made before a removal, and are applied after it, do not make a stream depend on the removed server.
+func TestLateCommandsAvoidRemovedServers(t *testing.T) {
+	for format, refused := range map[int]bool{FormatMembership - 1: false, FormatMembership: true} {
+		m := open(t, memory.NewStore(), "m")
+		for id := range uint64(3) {
+			do(t, m, KindJoinServer, &JoinServer{Server: Server{ID: id + 1, Name: fmt.Sprint("n", id), Format: format}})
+		}
+		three := config("three")
+		three.Replicas = 3
+		wide := do(t, m, KindCreateStream, &CreateStream{Account: "A", Config: three, Servers: []uint64{1, 2, 3}}).Stream
+		one := do(t, m, KindCreateStream, &CreateStream{Account: "A", Config: config("one"), Servers: []uint64{2}}).Stream
+		do(t, m, KindRemoveServer, &RemoveServer{ID: 1})
+		for what, r := range map[string]*Result{
+			"create":     do(t, m, KindCreateStream, &CreateStream{Account: "A", Config: config("new"), Servers: []uint64{1}}),
+			"scale down": do(t, m, KindUpdateStream, &UpdateStream{Account: "A", Config: config("three"), Keep: wide.Replicas[0].ID}),
+			"move":       do(t, m, KindChangeReplicas, &ChangeReplicas{Account: "A", Name: "one", Group: one.Group, Add: []uint64{1}, Remove: one.Genesis}),
+		} {
+			if (r.Err != nil) != refused {
+				t.Errorf("format %d, %s: %v", format, what, r.Err)
+			}
+		}
+	}
+}
+
+func TestMoveFromOutdatedEpoch(t *testing.T) {
+	m := open(t, memory.NewStore(), "m")
+	s := do(t, m, KindCreateStream, &CreateStream{Account: "A", Config: config("S"), Servers: []uint64{1, 2, 3}}).Stream
+	move := func(replica int, to uint64) *Result {
+		return do(t, m, KindChangeReplicas, &ChangeReplicas{
+			Account: "A", Name: "S", Group: s.Group, Add: []uint64{to}, Remove: []uint64{s.Replicas[replica].ID}, IfEpoch: &s.Epoch,
+		})
+	}
+	first := move(0, 4)
+	do(t, m, KindPlanDone, &PlanDone{Account: "A", Name: "S", Group: s.Group, Epoch: first.Stream.Epoch})
+	if move(1, 5).Err == nil {
+		t.Error("a move that did not know of the previous one is accepted")
+	}
+}

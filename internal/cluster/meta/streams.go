@@ -19,6 +19,9 @@ func (m *Machine) create(tx storage.Tx, c *CreateStream) *Result {
 	if err := m.fits(c.Account, &c.Config, c.Limits); err != nil {
 		return &Result{Err: err}
 	}
+	if err := m.checkNotRemoved(c.Servers); err != nil {
+		return &Result{Err: err}
+	}
 	for _, server := range c.Servers {
 		if err := m.checkServer(server, nil, &c.Config, c.Limits.Reserve); err != nil {
 			return &Result{Err: err}
@@ -56,6 +59,9 @@ func (m *Machine) update(tx storage.Tx, c *UpdateStream) *Result {
 	s := *old
 	s.Config, s.Revision = c.Config, old.Revision+1
 	if err := m.scale(tx, &s, c); err != nil {
+		return &Result{Err: err}
+	}
+	if err := m.checkNotRemoved(s.targetServers()); err != nil && s.Epoch != old.Epoch {
 		return &Result{Err: err}
 	}
 	m.put(tx, &s)
