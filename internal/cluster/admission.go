@@ -61,19 +61,6 @@ func (s *Stream) admit(p *stream.Proposal) (settle func(result any, err error), 
 	return func(result any, err error) { charge.Settle(s.grown(charge, result, err)) }, nil
 }
 
-// Submit is Publish for a command that has yet to be admitted.
-func (s *Stream) Submit(p *stream.Proposal, w Waiter) {
-	settle, refused := s.admit(p)
-	if refused != nil {
-		w.Done(nil, refused)
-		return
-	}
-	if settle != nil {
-		w = &settling{w, settle}
-	}
-	s.Publish(p, w)
-}
-
 // Fits reports whether the account has room for a message that joins a batch of the given size. It charges nothing:
 // the batch is admitted when it is proposed.
 func (s *Stream) Fits(p *stream.Proposal, batchBytes int) bool {

@@ -26,8 +26,6 @@ type group struct {
 
 	stateless stateless
 
-	admission admission // of a stream
-
 	awaits instant // when the local replica was opened, or was last offered a state
 
 	// stream is nil for the meta group.

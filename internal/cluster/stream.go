@@ -27,6 +27,8 @@ type Stream struct {
 	// replica is shown to others.
 	local atomic.Pointer[local]
 
+	admission admission
+
 	// maint is held during background work on the engine.
 	maint sync.Mutex
 
@@ -115,6 +117,14 @@ func (s *Stream) Publish(p *stream.Proposal, w Waiter) {
 		w.Done(nil, ErrUnavailable)
 		return
 	}
+	settle, refused := s.admit(p)
+	if refused != nil {
+		w.Done(nil, refused)
+		return
+	}
+	if settle != nil {
+		w = &settling{w, settle}
+	}
 	s.route.Propose(*p, w)
 }
 
@@ -180,7 +190,8 @@ func (s *Stream) serves(revision uint64) bool {
 	if m == nil {
 		return s.hasNoReplica() || s.health.state() != repair.Sound
 	}
-	return s.leader() != 0 && m.ConfigRevision() >= revision || s.Loss() != nil // Nobody should wait for a lost stream.
+	return s.leader() != 0 && m.ConfigRevision() >= revision ||
+		s.Loss() != nil || s.health.state() == repair.Failed // Nobody should wait for a stream that is lost or has stopped.
 }
 
 // hasNoReplica reports whether this server is not meant to have a replica.

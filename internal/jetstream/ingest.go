@@ -98,7 +98,7 @@ func (g *ingest) publish(m *broker.Msg) {
 		w.Done(nil, refused)
 		return
 	}
-	g.h.stream.Submit(proposalOf(m), w)
+	g.h.stream.Publish(proposalOf(m), w)
 }
 
 // proposalOf is the command that stores a message, whose bytes it shares.

@@ -88,7 +88,13 @@ func (c *client) reach(a *broker.Account, to, group string) broker.Reach {
 // that only its API reaches must be readable by a consumer.
 func (c *client) mayRead(o *api.StreamSource, filter string) bool {
 	name := o.Name
-	mayAsk := func(request string) bool { return c.canPublish(c.in.Resolve(o.API() + "." + request)) }
+	mayAsk := func(request string) bool {
+		subj := o.API() + "." + request
+		if !o.Here() { // The copier sends the request, and the prefix may be an alias of the local API.
+			subj = c.in.Resolve(subj)
+		}
+		return c.canPublish(subj)
+	}
 	if o.Consumer != nil {
 		return c.maySubscribe(o.Consumer.DeliverSubject) && mayAsk("CONSUMER.RESET."+name+"."+o.Consumer.Name)
 	}

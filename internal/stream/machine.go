@@ -75,7 +75,8 @@ func Open(engine storage.Engine, genesis replica.Entry) (*Stream, error) {
 }
 
 // load derives everything that is kept in memory from the engine.
-func (s *Stream) load() error {
+func (s *Stream) load() (err error) {
+	defer replica.Contain(&err)
 	s.lastID, _ = s.engine.Aux(auxLastID)
 	if b, ok := s.engine.Aux(auxConfig); ok {
 		c, err := decodeConfigure(b)
@@ -169,6 +170,7 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	if locked {
 		defer s.mu.Unlock()
 	}
+	defer tx.Discard() // After a panic the engine must still close; see replica.PanicError.
 	a := &apply{s: s, tx: tx, stamp: stamp, set: s.settings.Load(), logTime: s.logTime.Load()}
 	s.events = s.events[:0]
 	results := make([]any, len(commands))
