@@ -11,14 +11,14 @@ import (
 // The advice of each step fits the state of the migration and names the server that it is meant for.
 func TestAdoptAdvice(t *testing.T) {
 	old, cleat := startNATS(t, 1), startProcess(t, t.TempDir()).ports.Nats[0]
-	from := strings.Replace(old, "nats://", "nats://admin:s3cr3t@", 1)
+	from := strings.Replace(old, "nats://", "nats://s3cr3t@", 1)
 	step := func(code int, args string, want ...string) {
 		t.Helper()
 		words := strings.Fields(args)
 		cmd := adoptCLI(t, words[0], from, cleat, words[1:]...)
 		out, _ := cmd.CombinedOutput()
 		if got := cmd.ProcessState.ExitCode(); got != code || strings.Contains(string(out), "s3cr3t") {
-			t.Fatalf("adopt %s: exit code %d, want %d and no password:\n%s", args, got, code, out)
+			t.Fatalf("adopt %s: exit code %d, want %d and no token:\n%s", args, got, code, out)
 		}
 		for _, text := range want {
 			if !strings.Contains(string(out), text) {
@@ -43,7 +43,7 @@ func TestAdoptAdvice(t *testing.T) {
 		}
 	}
 	flags := " --server " + cleat + " --no-context\n"
-	both := " --from " + strings.Replace(from, "s3cr3t", "PASSWORD", 1) + flags
+	both := " --from " + strings.Replace(from, "s3cr3t", "TOKEN", 1) + flags
 	step(0, "check", "2 of 2 streams can be migrated")
 	step(0, "switch A --force", "stale", `name "forgotten reader"`, "cleat adopt back A"+both, "cleat adopt finish A"+both)
 	step(0, "check", "1 of 1 streams can be migrated", "1 stream already migrated", "forgotten reader")

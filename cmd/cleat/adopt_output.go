@@ -224,7 +224,7 @@ func (a *adoptRun) showResults(ctx context.Context, results []*adopt.Result, fro
 			t.AppendRow([]any{r.Name, cli.Comma(r.Messages), cli.Comma(r.Last), cli.Comma(r.Compared), r.Consumers, cli.Age(r.Paused)})
 		}
 		cli.Render(a.out, t)
-		a.out.Printf("Both sides are equal. Move the clients now, to %s\n", to.Conn.ConnectedUrlRedacted())
+		a.out.Printf("Both sides are equal. Move the clients now, to %s\n", to.URL())
 	}
 	if err := a.out.Flush(); err != nil { // Writers are waiting, and listing the clients takes a moment.
 		return err

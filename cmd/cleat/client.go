@@ -75,6 +75,7 @@ func (k *client) run(do func(ctx context.Context, r *clientRun, args []string) e
 			style:  cli.StyleFor(os.Stdout, session.Colors),
 			ask:    &cli.Prompter{In: os.Stdin, Out: os.Stdout, Context: session.Context},
 		}
+		r.out.Target = session.Target
 		err = do(ctx, r, args)
 		if flushErr := r.out.Flush(); err == nil {
 			err = flushErr

@@ -21,7 +21,7 @@ func (r *clusterRun) showProblems(problems []clusterview.Problem) {
 	sorted := slices.Clone(problems)
 	slices.SortStableFunc(sorted, func(a, b clusterview.Problem) int { return b.Severity - a.Severity })
 	for _, p := range sorted[:min(len(sorted), problemsShown)] {
-		r.out.Printf("  %s: %s\n", p.Level, p.Text)
+		r.out.Printf("  %s: %s\n", p.Level, r.Target.Suggest(p.Text))
 	}
 	if more := len(sorted) - problemsShown; more > 0 {
 		r.out.Printf("  and %d more; -o json lists all\n", more)
@@ -71,7 +71,7 @@ func (r *clusterRun) check(ctx context.Context, want clusterview.Expectations) e
 		case 0:
 			r.out.Printf("OK: %s\n", v.Summary())
 		case 1:
-			r.out.Printf("%s: %s\n", word, problems[0].Text)
+			r.out.Printf("%s: %s\n", word, r.Target.Suggest(problems[0].Text))
 		default:
 			r.out.Printf("%s: %d problems\n", word, len(problems))
 			r.showProblems(problems)

@@ -51,7 +51,7 @@ buckets regain their configured number of replicas.`,
 		if err != nil {
 			return err
 		}
-		out := cli.NewPrinter(cmd.OutOrStdout(), k.format)
+		out := k.printer(cmd.OutOrStdout())
 		if out.Structured() {
 			err = out.Object(report)
 		} else {

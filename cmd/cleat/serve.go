@@ -16,7 +16,7 @@ import (
 // serve runs a server until a signal ends it.
 func serve(f *config.Flags, c *config.Config) error {
 	if runtime.GOOS == "windows" {
-		return errors.New("on Windows there are the commands for clients alone: run the server on Linux or macOS, or in WSL")
+		return errors.New("only the client commands are supported on Windows: run the server on Linux, macOS or WSL")
 	}
 	log, err := logging.New(c.Log)
 	if err != nil {
@@ -27,7 +27,7 @@ func serve(f *config.Flags, c *config.Config) error {
 	relaxMonitor()
 	if runtime.GOMAXPROCS(0) == 1 {
 		if err := aio.Check(); err != nil {
-			log.Warn("One processor, and requests wait while it syncs; set GOMAXPROCS=2: " + err.Error())
+			log.Warn("One processor without asynchronous fsync, so requests wait for the disk; set GOMAXPROCS=2", "error", err)
 		} else {
 			log.Info("One processor: syncs are asynchronous")
 		}

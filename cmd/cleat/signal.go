@@ -66,7 +66,7 @@ func choosePIDs(exe, who string) ([]int, error) {
 	if prefix != "" {
 		pid, err := strconv.Atoi(prefix)
 		if err != nil {
-			return nil, fmt.Errorf("invalid pid: %s: it is no process id, nor a file that holds one", prefix)
+			return nil, fmt.Errorf("invalid pid: %s: expected a process id or a pid file", prefix)
 		}
 		if !glob {
 			return []int{pid}, nil

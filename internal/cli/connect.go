@@ -66,7 +66,7 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 			}
 		}),
 		nats.ReconnectHandler(func(nc *nats.Conn) {
-			fmt.Fprintf(log, "cleat: reconnected to %s\n", nc.ConnectedUrlRedacted())
+			fmt.Fprintf(log, "cleat: reconnected to %s\n", StripURLs(nc.ConnectedUrl()))
 		}))
 	s.Conn, err = nats.Connect(s.URL, opts...)
 	dialer.connected()

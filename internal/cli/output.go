@@ -51,7 +51,8 @@ func (f *Format) Set(s string) error {
 // them. Unless Raw is set, nothing written through a Printer can control a terminal.
 type Printer struct {
 	Format Format
-	Raw    bool // write text and CSV cells byte for byte
+	Raw    bool   // write text and CSV cells byte for byte
+	Target Target // added to the commands that a format string suggests
 
 	w        *bufio.Writer
 	terminal bool
@@ -71,6 +72,9 @@ func (p *Printer) Structured() bool { return p.Format != Table }
 
 // Printf writes formatted text. Control characters are escaped, except in Colored arguments.
 func (p *Printer) Printf(format string, args ...any) {
+	if strings.Contains(format, "cleat ") { // Only the format is searched, because arguments may be user data.
+		format = p.Target.suggest(format, strings.ReplaceAll(Words(p.Target.Flags...), "%", "%%"))
+	}
 	if !p.Raw {
 		format, args = Plain(format), plainArgs(args)
 	}

@@ -101,6 +101,12 @@ func splitUserinfo(urls string) (stripped, userinfo string) {
 	return stripped, userinfo
 }
 
+// StripURLs removes the credentials from a list of URLs. Unlike url.Redacted, it also hides a token.
+func StripURLs(urls string) string {
+	stripped, _ := splitUserinfo(urls)
+	return stripped
+}
+
 // MaskURLs replaces the secrets in a list of URLs with the placeholders PASSWORD and TOKEN.
 func MaskURLs(urls string) string {
 	return replaceUserinfo(urls, func(found string) string {
@@ -149,8 +155,10 @@ var suggestion = regexp.MustCompile("(?m)(^ *|: |[`\"(]|\\b[Rr]un )((?:cleat (?:
 var offlineCommand = regexp.MustCompile(`^(cleat cluster recover|nats (tool|server run))| --(help|server|context|no-context)\b`)
 
 // Suggest appends the connection flags to every cleat or nats command that text suggests. Report applies it to all
-// errors and hints; output that suggests a command calls it directly.
-func (t Target) Suggest(text string) string {
+// errors and hints, and a Printer to its format strings.
+func (t Target) Suggest(text string) string { return t.suggest(text, Words(t.Flags...)) }
+
+func (t Target) suggest(text, flags string) string {
 	if len(t.Flags) == 0 {
 		return text
 	}
@@ -163,7 +171,7 @@ func (t Target) Suggest(text string) string {
 		if !strings.HasSuffix(command, "..") {
 			command = strings.TrimSuffix(command, ".") // The end of the sentence.
 		}
-		return m[1] + command + " " + Words(t.Flags...) + m[2][len(command):]
+		return m[1] + command + " " + flags + m[2][len(command):]
 	})
 }
 

@@ -75,3 +75,14 @@ func TestReportNamesMissingSecrets(t *testing.T) {
 		t.Errorf("got\n%swant\n%s", b.String(), want)
 	}
 }
+
+func TestPrinterSuggestsInFormatOnly(t *testing.T) {
+	var b strings.Builder
+	p := NewPrinter(&b, Table)
+	p.Target = Target{Flags: []string{"--user", "100%"}}
+	p.Printf("%s\nNext: cleat kv ls %s\n", "value: cleat kv ls", "B")
+	p.Flush()
+	if want := "value: cleat kv ls\nNext: cleat kv ls B --user 100%\n"; b.String() != want {
+		t.Errorf("got %q, want %q", b.String(), want)
+	}
+}

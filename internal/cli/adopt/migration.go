@@ -92,7 +92,7 @@ func Open(ctx context.Context, o Options, connection *cli.Options, to *cli.Sessi
 			Hints: []string{`upgrade it first, or move the buckets one at a time with the kv commands "backup" and "restore"`}}
 	}
 	if m.Old.Conn.ConnectedServerId() == to.Conn.ConnectedServerId() {
-		return nil, cli.Usagef("--from and --server are the same server, %s", to.Conn.ConnectedUrlRedacted())
+		return nil, cli.Usagef("--from and --server are the same server, %s", m.New.URL())
 	}
 	if m.offline != nil {
 		if err := m.offline.awaitCluster(ctx, m.Old, o.Streams); err != nil {

@@ -27,8 +27,11 @@ func (s *Side) Name() string {
 	if name := s.Conn.ConnectedServerName(); name != s.Conn.ConnectedServerId() {
 		return name
 	}
-	return s.Conn.ConnectedUrlRedacted()
+	return s.URL()
 }
+
+// URL returns the URL of the connected server, without credentials.
+func (s *Side) URL() string { return cli.StripURLs(s.Conn.ConnectedUrl()) }
 
 // JetStream API error codes.
 const (

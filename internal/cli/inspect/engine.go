@@ -87,7 +87,7 @@ func Engines(fs vfs.FS, path string) (engines []Engine, err error) {
 	}
 	engines, err = fileEngines(fs, path, kindOf(fs.PathBase(path)))
 	if err == nil && len(engines) == 0 {
-		err = fmt.Errorf("%s is neither the directory of a server nor that of an engine", path)
+		err = fmt.Errorf("%s is neither a server data directory nor a storage directory", path)
 	}
 	return engines, err
 }
@@ -193,7 +193,7 @@ func WriteEngine(w io.Writer, e *Engine, files bool) error {
 		what += ", stream " + e.Stream
 	}
 	if e.Name == "" {
-		what = "the whole of it"
+		what = "the entire database"
 	}
 	p.line("%s (%s): %s", e.Path, e.Kind, what)
 	if e.Name != "" {

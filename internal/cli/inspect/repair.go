@@ -67,7 +67,7 @@ func Repairs(fs vfs.FS, root string) ([]*Repair, error) {
 		}
 	}
 	if log.Doubt != nil {
-		repairs = append(repairs, &Repair{Replica: "log", Damage: []Damage{*log.Doubt}, Advice: "groups that are not listed may have been lost: restore the server's directory from a backup, or begin a new server"})
+		repairs = append(repairs, &Repair{Replica: "log", Damage: []Damage{*log.Doubt}, Advice: "groups that are not listed may have been lost: restore the server's directory from a backup, or start a new server"})
 	}
 	return repairs, nil
 }
@@ -87,18 +87,18 @@ func plan(e *Engine, g *Group) *Repair {
 	group := groupOf(e.Name)
 	switch {
 	case group == 0:
-		r.Advice = "not a stream's: restore the server's directory from a backup, or begin a new server"
+		r.Advice = "this replica does not belong to a stream: restore the server's directory from a backup, or start a new server"
 	case e.Voters > 1:
-		r.Advice = "the other replicas have the data: the server rebuilds this one by itself when it is started while a majority of them is up"
+		r.Advice = "the other replicas have the data: start the server while a majority of them is up, and it rebuilds this replica automatically"
 	case e.Voters == 0:
-		r.Advice = "what says which messages there are is damaged: restore the stream from a backup"
+		r.Advice = "the record of which messages exist is corrupt: restore the stream from a backup"
 	case e.Kind != "file" && len(e.Damage) > 0:
-		r.Advice = "parts of a database can not be discarded: restore the stream from a backup"
+		r.Advice = "rocksdb storage cannot be repaired: restore the stream from a backup"
 	case len(e.Damage) > 0 && len(e.Lost) == 0 && !e.readable():
-		r.Advice = "what says which messages there are is damaged: restore the stream from a backup"
+		r.Advice = "the record of which messages exist is corrupt: restore the stream from a backup"
 	default:
 		r.Can = true
-		r.Advice = fmt.Sprintf("restore the stream from a backup, or go on without what is lost: --discard-damaged %s", e.Name)
+		r.Advice = fmt.Sprintf("restore the stream from a backup, or continue without the lost data: --discard-damaged %s", e.Name)
 	}
 	return r
 }
@@ -111,14 +111,14 @@ func (e *Engine) lostOfIndex() (lost []string) {
 	x := e.rebuilt
 	switch n := e.Messages; {
 	case x.Exact:
-		lost = append(lost, "no message: the index can be rebuilt from them")
+		lost = append(lost, "no messages: the index can be rebuilt")
 	case n > x.Want:
-		lost = append(lost, fmt.Sprintf("that messages were removed: there were %d, and %d can be found, and it is no longer known which of them were removed", x.Want, n))
+		lost = append(lost, fmt.Sprintf("the record of deletions: the stream had %d messages but %d were found, so deleted messages may reappear", x.Want, n))
 	default:
-		lost = append(lost, fmt.Sprintf("messages: there were %d, and the %d that can be found are not all of them the same ones", x.Want, n))
+		lost = append(lost, fmt.Sprintf("messages: the stream had %d, and the %d that were found do not all match them", x.Want, n))
 	}
 	if !x.Records {
-		lost = append(lost, "perhaps what consumers have acknowledged, and which message ids were seen")
+		lost = append(lost, "possibly consumer acknowledgements and the message ids used for deduplication")
 	}
 	return lost
 }
@@ -137,7 +137,7 @@ func lostOfLog(e *Engine, g *Group) string {
 // Discard carries out a repair.
 func (r *Repair) Discard(fs vfs.FS, root string) error {
 	if !r.Can {
-		return fmt.Errorf("%s can not be repaired: %s", r.Replica, r.Advice)
+		return fmt.Errorf("%s cannot be repaired: %s", r.Replica, r.Advice)
 	}
 	if len(r.engine.Damage) > 0 {
 		if err := r.replaceEngine(fs, root); err != nil {
@@ -212,7 +212,7 @@ func (r *Repair) resetLog(fs vfs.FS, root string) error {
 		return err
 	}
 	at := wal.Position{Index: r.engine.Index, Term: r.engine.Term}
-	failed := errors.New("the log took nothing")
+	failed := errors.New("the log accepted no write")
 	l.Submit([]wal.Update{{
 		Group: wal.GroupID(r.log.Group),
 		Reset: &at,

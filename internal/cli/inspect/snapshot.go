@@ -66,7 +66,7 @@ func (s *Snapshot) read(r io.Reader) error {
 func WriteSnapshot(w io.Writer, s *Snapshot) error {
 	p := printer{w: w}
 	p.line("%s: up to log entry %d of term %d; last sequence %d; %d messages, %d bytes", s.Path, s.Index, s.Term, s.Last, s.Messages, s.Bytes)
-	p.line("  %d messages and %d records are right", s.Read, s.Records)
+	p.line("  %d messages and %d records are intact", s.Read, s.Records)
 	for _, d := range s.Damage {
 		p.line("  DAMAGED at offset %d: %s", d.Offset, d.Reason)
 	}

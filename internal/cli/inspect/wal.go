@@ -85,7 +85,7 @@ func CheckWAL(w io.Writer, fs vfs.FS, dir string) (ok bool, err error) {
 		g := &r.Groups[i]
 		log := fmt.Sprintf("log entries %d to %d", g.First, g.Last)
 		if g.First > g.Last {
-			log = fmt.Sprintf("no log entries behind %d", g.Last)
+			log = fmt.Sprintf("no log entries after %d", g.Last)
 		}
 		p.line("group %d: term %d, vote %d, commit %d, %s", g.Group, g.Hard.Term, g.Hard.Vote, g.Hard.Commit, log)
 		if g.Damage != nil {
@@ -123,7 +123,7 @@ func (p *printer) damage(d *wal.DamageError) {
 		p.line("  lost: log entries %d to %d of term %d", l.First, l.Last, l.Term)
 	}
 	if d.Unknown {
-		p.line("  what it held is unknown: this replica must be replaced; it is rebuilt from the others under a new id")
+		p.line("  its contents are unknown: this replica must be replaced; it is rebuilt from the others under a new id")
 	} else {
 		p.line("  the entries are known: the other replicas of the group can restore them")
 	}

@@ -71,7 +71,7 @@ func TestCheckWAL(t *testing.T) {
 	}
 	wantText(t, b.String(), `
 group 5: term 1, vote 3, commit 2, log entries 1 to 3
-group 6: term 0, vote 0, commit 0, no log entries behind 9
+group 6: term 0, vote 0, commit 0, no log entries after 9
 server 0000000000000001 of cluster 0000000000000002: 1 segments from 1, 4 batches, 2 groups, 0 of them damaged, 0 findings
 `)
 	f, err := fs.OpenReadWrite("wal/000000000001.wal", "test")
@@ -91,7 +91,7 @@ group 5: term 1, vote 3, commit 2, log entries 1 to 3
   damaged: 000000000001.wal at offset 1024: sector damaged
   lost: log entries 2 to 2 of term 1
   the entries are known: the other replicas of the group can restore them
-group 6: term 0, vote 0, commit 0, no log entries behind 9
+group 6: term 0, vote 0, commit 0, no log entries after 9
 server 0000000000000001 of cluster 0000000000000002: 1 segments from 1, 4 batches, 2 groups, 1 of them damaged, 1 findings
 `)
 	if _, err := CheckWAL(&b, fs, "/"); err == nil {

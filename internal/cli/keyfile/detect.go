@@ -88,7 +88,7 @@ func formatOfTree(docs []*yaml.Node, isJSON bool) Format {
 		return n != nil && n.Kind != yaml.ScalarNode && !isBinary(n)
 	}
 	switch {
-	case isJSON && root.Kind == yaml.SequenceNode && (len(root.Content) == 0 || field(root.Content[0], "key") != nil && field(root.Content[0], "flags") != nil):
+	case isJSON && root.Kind == yaml.SequenceNode && (len(root.Content) == 0 || field(root.Content[0], "key") != nil && hasField(root.Content[0], "flags")):
 		return Consul
 	case isJSON && (field(field(root, "header"), "cluster_id") != nil || nested("header") && nested("kvs")):
 		return Etcd

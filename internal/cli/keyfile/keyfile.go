@@ -8,6 +8,7 @@ package keyfile
 import (
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 
 	"github.com/cleatkv/cleat/internal/kv"
@@ -93,10 +94,29 @@ func Read(data []byte, o Options) (*File, error) {
 	if strings.TrimSpace(text) == "" {
 		return nil, errEmpty
 	}
+	read := parse
 	if o.Format == "" {
-		return detect(text, format, o.Flatten)
+		read = detect
 	}
-	return parse(text, format, o.Flatten)
+	f, err := read(text, format, o.Flatten)
+	if err != nil {
+		return nil, explainPaste(text, err)
+	}
+	return f, nil
+}
+
+var noBreakSpace = regexp.MustCompile(`(?m)^ *([^\s:=]+ *[:=] *)?\x{a0}`)
+
+// explainPaste adds the likely cause to an error if the text was pasted from a web page. Parsers report such text with
+// misleading messages, often on a later line.
+func explainPaste(text string, err error) error {
+	if strings.HasPrefix(strings.TrimSpace(text), "```") {
+		return errorAt(lineAt(text, strings.Index(text, "```")), "the file starts with a Markdown code fence: remove the ``` lines")
+	}
+	if at := noBreakSpace.FindStringIndex(text); at != nil {
+		return fmt.Errorf("%w; line %d has a no-break space (U+00A0) where a plain space belongs", err, lineAt(text, at[0]))
+	}
+	return err
 }
 
 var errEmpty = errors.New("the file is empty; to import no keys, write {}")

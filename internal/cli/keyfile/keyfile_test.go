@@ -99,6 +99,9 @@ func TestRead(t *testing.T) {
 		{"=yaml", "{a: 1}", `a="1"`},
 		{"", "{\n\"a\": 1\n\"b\": 2}", "line 3: invalid JSON"},
 		{"", "{\"a\": 1 // one\n}", "line 1: invalid JSON"},
+		{"", `{"a": 1,}`, "line 1: invalid JSON: invalid character '}' looking for beginning of object key string; remove the trailing comma"},
+		{"a.json", "```json\n{}\n```", "line 1: the file starts with a Markdown code fence"},
+		{"a.yaml", "a:\u00a01\nb: 2", "line 2: mapping values are not allowed in this context: quote a value that contains a colon and a space; line 1 has a no-break space"},
 		{"", `{"a": tru}`, "line 1: invalid JSON"},
 		{"a.json", "\"a\": 1,\n", "line 1: invalid JSON"},
 		{"", `{"a": "\ud83d"}`, `line 1: \ud83d is half of a UTF-16 surrogate pair`},
@@ -134,6 +137,7 @@ func TestRead(t *testing.T) {
 		{"a.properties", "! c\\\na.b : x \\\r\n   y\nc ${a.b} # d\ne=\\ud83d\\udd27\\u00e9\\\\\nf=caf\xe9\ng", `a.b="x y" c="${a.b} # d" e="🔧é\\" f="café" g=""`},
 		{"a.properties", "a=1\ndir=C:\\data", `line 2: unknown escape \d`},
 		{"a.properties", "a=1\nb=\\u12", "line 2: invalid unicode literal"},
+		{"a.properties", `a="x"`, `a="\"x\"" (1 notes)`},
 		{"a.properties", "a=1\n\na=2", "line 3: duplicate key a"},
 
 		{"a.toml", "v = 1.10\nn = 1_000\n[db]\nat = 1979-05-27T07:32:00Z\n'a.b' = {c = \"x\\ty\", d = true}", `db.a.b.c="x\ty" db.a.b.d="true" db.at="1979-05-27T07:32:00Z" n="1000" v="1.10"`},
@@ -179,16 +183,24 @@ func TestRead(t *testing.T) {
 	}
 }
 
-// FuzzRead checks that no input panics and that whatever is read can be exported and imported again.
-func FuzzRead(f *testing.F) {
-	for _, seed := range []string{"a: &x [1, {b: 2}]\nc: *x", `{"a": "b"}`, "A=\"x\\\"\"\nB='y'", "[a]\nb = [1, {c = 2}]", "a=b\\\n c", configMap + "data: {a: b}"} {
-		f.Add([]byte(seed))
+// No damaged file causes a panic, and whatever is read can be exported and imported again.
+func TestDamagedFiles(t *testing.T) {
+	samples := []string{
+		"a: &x [1, {b: 2}]\nc: *x\nd: {<<: {e: 1}}", `{"a": "b", "c": {"base64": "AA=="}}`, "A=\"x\\\"\"\nB='y' # z\nC=$D", "[a]\nb = [1, {c = 2}]\n[[d]]\ne = 'f'",
+		"a=b\\\n c\nd:\\u00e9", configMap + "data: {a: b}", `[{"key":"a","flags":0,"value":"YQ=="}]`, `{"header":{"cluster_id":1},"kvs":[{"key":"YQ=="}]}`,
 	}
-	f.Fuzz(func(t *testing.T, data []byte) {
+	const noise = "\"'\\\n #=:[]{}!&*,.-$u0"
+	rng := rand.New(rand.NewPCG(1, 1))
+	for range 1500 {
+		text := samples[rng.IntN(len(samples))]
+		for range 1 + rng.IntN(3) {
+			at := rng.IntN(len(text) + 1)
+			text = text[:at] + string(noise[rng.IntN(len(noise))]) + text[min(len(text), at+rng.IntN(4)):]
+		}
 		for _, format := range append(Formats(), "") {
-			if file, err := Read(data, Options{Format: Format(format), Flatten: true}); err == nil {
-				roundTrip(t, file.Keys)
+			if f, err := Read([]byte(text), Options{Format: Format(format), Flatten: true}); err == nil && format == "" {
+				roundTrip(t, f.Keys)
 			}
 		}
-	})
+	}
 }

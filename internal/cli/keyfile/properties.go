@@ -10,6 +10,7 @@ import (
 var (
 	// droppedBackslash matches an escape from which Java silently drops the backslash, as in C:\data.
 	droppedBackslash = regexp.MustCompile(`^\\[A-Za-eg-mo-qsv-z0-9]$`)
+	quoted           = regexp.MustCompile(`^("[^"]*"|'[^']*')$`)
 	parserLine       = regexp.MustCompile(`^properties: Line \d+: `)
 )
 
@@ -56,6 +57,9 @@ func (f *File) readProperty(line int, statement string) error {
 		return errorAt(line, "%s", parserLine.ReplaceAllString(err.Error(), ""))
 	}
 	for key, value := range p.Map() { // order: there is one entry
+		if quoted.MatchString(value) {
+			f.note(line, "the quotes around the value of %s are part of the value, as in Java", key)
+		}
 		if err := f.add(line, key, []byte(value)); err != nil {
 			return err
 		}

@@ -45,13 +45,27 @@ func parseTree(text string, isJSON bool) ([]*yaml.Node, error) {
 func parseJSON(text string) (*yaml.Node, error) {
 	var syntax *json.SyntaxError
 	if err := json.Unmarshal([]byte(text), new(json.RawMessage)); errors.As(err, &syntax) {
-		return nil, errorAt(lineAt(text, int(syntax.Offset)-1), "invalid JSON: %w", err)
+		at := max(0, int(syntax.Offset)-1)
+		return nil, errorAt(lineAt(text, at), "invalid JSON: %w%s", err, jsonAdvice(text[:at], text[at:]))
 	} else if err != nil {
 		return nil, err
 	}
 	d := json.NewDecoder(strings.NewReader(text))
 	d.UseNumber()
 	return jsonNode(d, &lineCounter{text: text})
+}
+
+// jsonAdvice names the common mistakes, given the text before and from the offending character.
+func jsonAdvice(before, rest string) string {
+	switch {
+	case strings.IndexAny(rest, "}]") == 0 && strings.HasSuffix(strings.TrimSpace(before), ","):
+		return "; remove the trailing comma before it"
+	case strings.IndexAny(rest, "/#") == 0:
+		return "; JSON has no comments"
+	case strings.HasPrefix(rest, "'"):
+		return "; JSON strings need double quotes"
+	}
+	return ""
 }
 
 func jsonNode(d *json.Decoder, lines *lineCounter) (*yaml.Node, error) {
