@@ -53,6 +53,7 @@ func (a *Account) Subscribe(subj, queue string, fn func(*Msg)) *Sub {
 // insert and remove keep the trie and tell the watches that look at the subject.
 func (a *Account) insert(s *Sub) {
 	a.subs.Insert(s.subject, s.queue, s)
+	a.broker.counters.inserts.Add(1)
 	a.announce(s, 1)
 	a.countService(s, 1)
 	a.observe(s, true)
@@ -66,6 +67,7 @@ func (a *Account) remove(s *Sub) {
 	if !a.subs.Remove(s.subject, s.queue, s) {
 		return
 	}
+	a.broker.counters.removes.Add(1)
 	a.announce(s, -1)
 	a.countService(s, -1)
 	a.observe(s, false)

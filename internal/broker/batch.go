@@ -19,6 +19,9 @@ type Batch struct {
 	frames  []*frame
 	depth   int
 	backlog int
+
+	lookups uint64 // since the last Flush, which keeps the shared counter off the path of each message
+	broker  *Broker
 }
 
 // frame is the scratch memory of one routing; internal subscriptions may publish in turn, so there
@@ -33,6 +36,10 @@ type frame struct {
 // Flush writes what the collected clients were sent to their sockets, in this goroutine and
 // without blocking. What a socket does not take is left to the writer of its connection.
 func (o *Batch) Flush() {
+	if o.lookups > 0 {
+		o.broker.counters.lookups.Add(o.lookups)
+		o.lookups = 0
+	}
 	o.backlog = 0
 	for i, c := range o.clients {
 		o.clients[i] = nil
@@ -68,6 +75,7 @@ func (o *Batch) route(a *Account, from *Client, to, queue string, m Msg, borrowe
 	}
 	f := o.push()
 	defer o.pop(f)
+	o.lookups, o.broker = o.lookups+1, a.broker
 	a.subs.Match(to, &f.found)
 	if f.found.Empty() {
 		return 0

@@ -31,6 +31,7 @@ type Broker struct {
 	watchers []func(*Account)                    // Under mu.
 	system   atomic.Pointer[Account]
 	tell     atomic.Pointer[func(*Account, *msgtrace.Trace)] // See WatchTraces.
+	counters counters
 
 	sharing struct {
 		sync.Mutex // Held for the whole of Share.

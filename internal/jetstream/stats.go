@@ -1,10 +1,15 @@
 package jetstream
 
 import (
+	"slices"
+
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
 // formatOfLevel is what all servers have to understand before the cluster has api.Level.
@@ -60,6 +65,53 @@ func (s *Service) NumConsumers(cs *cluster.Stream) int {
 		return h.consumers.Len()
 	}
 	return 0
+}
+
+// followed returns the replicated consumers of a stream for which this server does not deliver.
+func (s *Service) followed(cs *cluster.Stream) (*hosted, *stream.Stream, []*consumer.Entry) {
+	h, m := s.of(cs), cs.Machine()
+	if h == nil || m == nil {
+		return nil, nil, nil
+	}
+	return h, m, slices.DeleteFunc(m.Consumers().List(), func(e *consumer.Entry) bool { return h.consumers.Get(e.Name()) != nil })
+}
+
+// Followed describes the replicated consumers for which another server delivers, as far as the local replica has applied them.
+func (s *Service) Followed(cs *cluster.Stream) (all []api.ConsumerInfo) {
+	h, m, entries := s.followed(cs)
+	for _, e := range entries {
+		var info *api.ConsumerInfo
+		if m.View(func(r storage.Reader) { info = m.Consumers().Info(r, cs.Name(), e, s.delivery.Now()) }) == nil {
+			info.Cluster = h.ClusterOf(true, e.Created)
+			all = append(all, *info)
+		}
+	}
+	return all
+}
+
+// NumFollowed counts those consumers.
+func (s *Service) NumFollowed(cs *cluster.Stream) int {
+	_, _, entries := s.followed(cs)
+	return len(entries)
+}
+
+// DescribeCopies adds the progress of a stream's mirror or sources if this server copies for it.
+func (s *Service) DescribeCopies(cs *cluster.Stream, info *api.StreamInfo) {
+	if h := s.of(cs); h != nil && cs.IsLeader() {
+		h.copies.Describe(info)
+	}
+}
+
+// RequestsQueued returns the number of API requests that wait for a worker.
+func (s *Service) RequestsQueued() (n uint64) {
+	s.jobs.mu.RLock()
+	defer s.jobs.mu.RUnlock()
+	for _, a := range s.jobs.accounts { // order: a sum
+		a.requests.mu.Lock()
+		n += uint64(len(a.requests.queue) - a.requests.head)
+		a.requests.mu.Unlock()
+	}
+	return n
 }
 
 // Cluster reports who leads a stream and how far the others are.

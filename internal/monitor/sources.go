@@ -68,6 +68,13 @@ type Traffic struct {
 	SubscriptionInserts uint64
 	SubscriptionRemoves uint64
 	SubscriptionLookups uint64
+	Leaf                LeafTraffic
+}
+
+// LeafTraffic counts over all leaf connections, open and closed.
+type LeafTraffic struct {
+	InMsgs, InBytes, OutMsgs, OutBytes int64
+	SlowConsumers, StaleConnections    int64
 }
 
 // Conn is one client connection.
@@ -121,7 +128,7 @@ type Account struct {
 	TotalConnections int
 	Subscriptions    int
 	JetStream        bool
-	SentMsgs         int64 // to its clients
+	SentMsgs         int64 // to its clients and leaf nodes
 	SentBytes        int64
 	ReceivedMsgs     int64 // from them
 	ReceivedBytes    int64
@@ -198,6 +205,9 @@ type Stream struct {
 	// Consumers lists its consumers; it is called only when somebody asks.
 	Consumers    func() []api.ConsumerInfo
 	NumConsumers int
+	// Followed describes the replicated consumers that another server delivers for; NumFollowed counts them.
+	Followed    func() []api.ConsumerInfo
+	NumFollowed int
 	// Digest reads all that the replica holds; it is called only when somebody asks.
 	Digest func() ReplicaDigest
 }

@@ -221,18 +221,14 @@ func (m *Monitor) setTraffic(v *Varz) {
 	t := m.src.Clients.Traffic()
 	v.Connections, v.TotalConnections = t.Connections, t.TotalConnections
 	v.InClientMsgs, v.InClientBytes, v.OutClientMsgs, v.OutClientBytes = t.InMsgs, t.InBytes, t.OutMsgs, t.OutBytes
-	v.InMsgs, v.InBytes = t.InMsgs+t.RouteInMsgs, t.InBytes+t.RouteInBytes
-	v.OutMsgs, v.OutBytes = t.OutMsgs+t.RouteOutMsgs, t.OutBytes+t.RouteOutBytes
-	v.SlowConsumers, v.StaleConnections, v.StalledClients = t.SlowConsumers, t.StaleConnections, t.Stalls
-	v.SlowConsumerStat.Clients = uint64(t.SlowConsumers)
-	if t.StaleConnections > 0 {
-		v.StaleStat = &ByKind{Clients: uint64(t.StaleConnections)}
+	v.InMsgs, v.InBytes = t.InMsgs+t.RouteInMsgs+t.Leaf.InMsgs, t.InBytes+t.RouteInBytes+t.Leaf.InBytes
+	v.OutMsgs, v.OutBytes = t.OutMsgs+t.RouteOutMsgs+t.Leaf.OutMsgs, t.OutBytes+t.RouteOutBytes+t.Leaf.OutBytes
+	v.SlowConsumers, v.StaleConnections = t.SlowConsumers+t.Leaf.SlowConsumers, t.StaleConnections+t.Leaf.StaleConnections
+	v.SlowConsumerStat = ByKind{Clients: uint64(t.SlowConsumers), Leafs: uint64(t.Leaf.SlowConsumers)}
+	if v.StaleConnections > 0 {
+		v.StaleStat = &ByKind{Clients: uint64(t.StaleConnections), Leafs: uint64(t.Leaf.StaleConnections)}
 	}
-	v.Subscriptions = uint32(t.Subscriptions)
-	for _, l := range m.leaves() {
-		v.Leafnodes++
-		v.InMsgs, v.InBytes, v.OutMsgs, v.OutBytes = v.InMsgs+l.InMsgs, v.InBytes+l.InBytes, v.OutMsgs+l.OutMsgs, v.OutBytes+l.OutBytes
-	}
+	v.StalledClients, v.Subscriptions, v.Leafnodes = t.Stalls, uint32(t.Subscriptions), len(m.leaves())
 	if m.src.Routes != nil {
 		routes := m.src.Routes()
 		v.Routes, v.Remotes = len(routes), remotes(routes)

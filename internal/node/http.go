@@ -61,8 +61,8 @@ func (n *node) sources() monitor.Sources {
 	src := monitor.Sources{
 		ServerID: n.front.ID(), ServerName: n.front.Name(), Start: n.start,
 		Config: n.reportedConfig, Loaded: func() time.Time { return *n.loaded.Load() },
-		Clients:  clientStats{n.front, cfg},
-		Accounts: accountStats{n.broker, n.front, cfg, n.accounts.signed},
+		Clients:  clientStats{n.front, cfg, n},
+		Accounts: accountStats{n.broker, n.front, cfg, n.accounts.signed, n.leaf},
 		Health:   nodeHealth{n},
 		Leaves:   n.leaf.stats,
 	}

@@ -22,6 +22,7 @@ import (
 type clientStats struct {
 	front *server.Server
 	cfg   func() *config.Config
+	node  *node
 }
 
 func (f clientStats) Addresses() monitor.Addresses {
@@ -39,12 +40,25 @@ func (f clientStats) Addresses() monitor.Addresses {
 
 func (f clientStats) Traffic() monitor.Traffic {
 	t := f.front.Totals()
-	return monitor.Traffic{
+	out := monitor.Traffic{
 		Connections: t.Connections, TotalConnections: t.TotalConnections,
 		InMsgs: t.InMsgs, InBytes: t.InBytes, OutMsgs: t.OutMsgs, OutBytes: t.OutBytes,
 		SlowConsumers: t.SlowConsumers, StaleConnections: t.StaleConnections, Stalls: t.StalledClients,
 		Subscriptions: t.Subscriptions,
 	}
+	out.SubscriptionInserts, out.SubscriptionRemoves, out.SubscriptionLookups = f.node.broker.SubscriptionCounts()
+	for _, one := range f.node.leaf.Totals() { // order: a sum
+		l := &out.Leaf
+		l.InMsgs, l.InBytes, l.OutMsgs, l.OutBytes = l.InMsgs+one.InMsgs, l.InBytes+one.InBytes, l.OutMsgs+one.OutMsgs, l.OutBytes+one.OutBytes
+		l.SlowConsumers, l.StaleConnections = l.SlowConsumers+one.SlowConsumers, l.StaleConnections+one.StaleConnections
+	}
+	if f.node.routes != nil {
+		for _, one := range f.node.cluster.PeerTraffic() { // order: a sum
+			out.RouteInMsgs, out.RouteInBytes = out.RouteInMsgs+one.InFrames, out.RouteInBytes+one.InBytes
+			out.RouteOutMsgs, out.RouteOutBytes = out.RouteOutMsgs+one.OutFrames, out.RouteOutBytes+one.OutBytes
+		}
+	}
+	return out
 }
 
 func (f clientStats) Open() []monitor.Conn { return f.describe(f.front.Connections(false)) }
@@ -95,6 +109,7 @@ type accountStats struct {
 	front  *server.Server
 	cfg    func() *config.Config
 	signed func() *operator.Accounts // nil without operator mode
+	leaves *leafNodes
 }
 
 // Names are those of all accounts, also of those that nobody has used yet.
@@ -132,10 +147,10 @@ func (f accountStats) Account(name string) (monitor.Account, bool) {
 	} else if configured := c.Account(name); configured != nil {
 		out.JetStream = c.JetStream.Enabled && configured.JetStream != nil
 	}
-	t := f.front.AccountTotals(name)
-	out.Connections, out.TotalConnections, out.SlowConsumers = t.Connections, t.TotalConnections, t.SlowConsumers
-	out.SentMsgs, out.SentBytes = t.OutMsgs, t.OutBytes
-	out.ReceivedMsgs, out.ReceivedBytes = t.InMsgs, t.InBytes
+	t, l := f.front.AccountTotals(name), f.leaves.Totals()[name]
+	out.Connections, out.TotalConnections, out.SlowConsumers = t.Connections, t.TotalConnections, t.SlowConsumers+l.SlowConsumers
+	out.SentMsgs, out.SentBytes = t.OutMsgs+l.OutMsgs, t.OutBytes+l.OutBytes
+	out.ReceivedMsgs, out.ReceivedBytes = t.InMsgs+l.InMsgs, t.InBytes+l.InBytes
 	return out, true
 }
 
@@ -160,14 +175,16 @@ func (f accountStats) Shared(name string) monitor.Shared {
 }
 
 // routeStats shows the connections to other servers. They are kept by both sides, so each counts as
-// solicited here; a server that is silent is not among them, so each was active just now. What went
-// over them is not counted.
+// solicited here; a server that is silent is not among them, so each was active just now.
 func routeStats(c *cluster.Cluster) []monitor.Route {
 	var out []monitor.Route
+	traffic := c.PeerTraffic()
 	for _, l := range c.PeerLinks() {
+		t := traffic[l.Server]
 		r := monitor.Route{
 			ID: l.Server, RemoteID: fmt.Sprintf("%016x", l.Server), RemoteName: l.Name,
 			Solicited: true, Configured: l.Configured, Start: l.Since, LastActivity: time.Now(),
+			RTT: t.RTT, Pending: t.Pending, InMsgs: t.InFrames, InBytes: t.InBytes, OutMsgs: t.OutFrames, OutBytes: t.OutBytes,
 		}
 		if host, port, err := net.SplitHostPort(l.Route); err == nil {
 			r.IP = host

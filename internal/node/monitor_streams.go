@@ -25,6 +25,7 @@ func (f streamStats) Usage() monitor.Usage {
 	c := f.cfg()
 	u := monitor.Usage{MaxMemory: c.JetStream.MaxMemory, MaxStorage: c.JetStream.MaxFile}
 	u.APITotal, u.APIErrors = f.streams.Requests()
+	u.APIInflight = f.streams.RequestsQueued()
 	u.APILevel = f.streams.Level()
 	for _, a := range c.Accounts {
 		if a.JetStream != nil {
@@ -141,7 +142,9 @@ func (f streamStats) Streams() []monitor.Stream {
 			Cluster: f.streams.Cluster(s),
 		}
 		info.State.Consumers = f.streams.NumConsumers(s)
+		f.streams.DescribeCopies(s, &info)
 		out = append(out, monitor.Stream{
+			NumFollowed: f.streams.NumFollowed(s), Followed: func() []api.ConsumerInfo { return f.streams.Followed(s) },
 			Account: s.Account(), Info: info, Leader: s.IsLeader(), RaftGroup: info.Cluster.RaftGroup,
 			NumConsumers: info.State.Consumers,
 			Consumers:    func() []api.ConsumerInfo { return f.streams.Consumers(s) },

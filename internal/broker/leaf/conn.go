@@ -360,7 +360,7 @@ func (c *conn) cleanup(err error) {
 	c.client.Finish() // Leads to Flushed or Abort, either of which ends the copy below.
 	_, _ = io.Copy(io.Discard, c.raw)
 	c.raw.Close()
-	c.svc.remove(c)
+	c.svc.remove(c, reason)
 	if c.established.Load() {
 		c.log().Info("Leafnode connection closed", "reason", reason)
 	}

@@ -27,6 +27,7 @@ type Service struct {
 		listener     net.Listener
 		conns        map[uint64]*conn
 		dialers      map[string]*dialer // by Remote.key
+		closed       map[string]Totals  // of closed connections, by account
 		loopSubjects map[string]string  // by account
 		peerURLs     []string           // leaf listeners of the other servers in the cluster
 	}
@@ -38,6 +39,7 @@ func New(o Options) *Service {
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.mu.conns = make(map[uint64]*conn)
 	s.mu.dialers = make(map[string]*dialer)
+	s.mu.closed = make(map[string]Totals)
 	s.mu.loopSubjects = make(map[string]string)
 	s.opts.Store(o.withDefaults())
 	return s
@@ -96,10 +98,12 @@ func (s *Service) add(c *conn) bool {
 	return true
 }
 
-func (s *Service) remove(c *conn) {
+// remove unregisters a closed connection and keeps its counts.
+func (s *Service) remove(c *conn, reason string) {
 	s.mu.Lock()
+	defer s.mu.Unlock()
 	delete(s.mu.conns, c.id)
-	s.mu.Unlock()
+	addTotals(s.mu.closed, c, reason)
 }
 
 // connections returns all connections, oldest first.

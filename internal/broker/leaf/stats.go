@@ -1,7 +1,9 @@
 package leaf
 
 import (
+	"maps"
 	"net"
+	"slices"
 	"time"
 )
 
@@ -32,4 +34,39 @@ func (s *Service) Connections() (all []Info) {
 		all = append(all, i)
 	}
 	return all
+}
+
+// Totals are the counts of an account's connections, open and closed.
+type Totals struct {
+	InMsgs, InBytes, OutMsgs, OutBytes int64
+	SlowConsumers, StaleConnections    int64
+}
+
+// Totals returns the counts since the server started, by account.
+func (s *Service) Totals() map[string]Totals {
+	s.mu.Lock()
+	all, open := maps.Clone(s.mu.closed), slices.Collect(maps.Values(s.mu.conns))
+	s.mu.Unlock()
+	for _, c := range open {
+		addTotals(all, c, "")
+	}
+	return all
+}
+
+// addTotals adds the counts of a connection, and the reason if it is closed.
+func addTotals(all map[string]Totals, c *conn, reason string) {
+	if !c.established.Load() {
+		return
+	}
+	account := c.client.Account().Name()
+	t := all[account]
+	msgs, bytes, _ := c.client.Output()
+	t.InMsgs, t.InBytes, t.OutMsgs, t.OutBytes = t.InMsgs+c.inMsgs.Load(), t.InBytes+c.inBytes.Load(), t.OutMsgs+msgs, t.OutBytes+bytes
+	switch reason {
+	case "Slow Consumer":
+		t.SlowConsumers++
+	case "Stale Connection":
+		t.StaleConnections++
+	}
+	all[account] = t
 }

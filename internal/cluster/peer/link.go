@@ -39,6 +39,7 @@ type target struct {
 type link struct {
 	server uint64
 	lanes  [laneCount]*outbox
+	rtt    atomic.Int64 // see Traffic
 
 	// events is held across a change of state and the call that reports it, so that the handler sees Up and Down in
 	// order when one address takes over from another.
@@ -333,12 +334,16 @@ func (t *Transport) drive(ctx context.Context, tg *target, conn net.Conn, r *rea
 	}
 	defer t.release(tg, l, lane)
 	silent := make(chan error, 1)
+	var pinged atomic.Pointer[time.Time] // of the oldest ping without a reply
 	t.wg.Go(func() {
 		for {
 			conn.SetReadDeadline(time.Now().Add(silenceMax))
 			if _, _, err := r.frame(); err != nil {
 				silent <- err
 				return
+			}
+			if at := pinged.Swap(nil); at != nil && lane == LaneRaft {
+				l.rtt.Store(int64(time.Since(*at)))
 			}
 		}
 	})
@@ -352,6 +357,8 @@ func (t *Transport) drive(ctx context.Context, tg *target, conn net.Conn, r *rea
 		case err := <-silent:
 			return err
 		case <-ping.C:
+			now := time.Now()
+			pinged.CompareAndSwap(nil, &now)
 			_ = o.append(kindPing, func(b []byte) []byte { return b })
 		case <-o.wake:
 			// A goroutine that is about to send more does so first.

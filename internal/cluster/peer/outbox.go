@@ -24,6 +24,8 @@ type outbox struct {
 	writing bool        // somebody writes
 	epoch   uint64      // raised with each connection: a writer of an older one has no say
 	plain   *rawio.Conn // the connection, if it can be written without blocking
+
+	frames, bytes int64 // see Traffic
 }
 
 func newOutbox(bound int) *outbox { return &outbox{bound: bound, wake: make(chan struct{}, 1)} }
@@ -60,7 +62,11 @@ func (o *outbox) append(kind Kind, build func([]byte) []byte) error {
 	if len(o.buf) > o.bound {
 		return ErrFull
 	}
+	before := len(o.buf)
 	o.buf = appendFrame(o.buf, kind, build)
+	if kind != kindPing {
+		o.frames, o.bytes = o.frames+1, o.bytes+int64(len(o.buf)-before-frameHeader)
+	}
 	return nil
 }
 

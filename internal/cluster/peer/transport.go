@@ -125,6 +125,8 @@ type Options struct {
 // Transport owns the connections of this server to its peers: one outgoing connection for each lane
 // to each peer, and whatever peers open to us.
 type Transport struct {
+	received sync.Map // *inbound by server
+
 	opts    Options
 	handler Handler
 	ln      net.Listener
@@ -321,6 +323,7 @@ func (t *Transport) serve(raw net.Conn) {
 	}
 	t.greeted(from.Server)
 	c.enlarge()
+	in := t.inboundFrom(from.Server)
 	defer t.handler.TurnEnd()
 	for t.ctx.Err() == nil {
 		if !c.ready() {
@@ -337,6 +340,8 @@ func (t *Transport) serve(raw net.Conn) {
 				return
 			}
 		case kind >= KindFirst:
+			in.frames.Add(1)
+			in.bytes.Add(int64(len(payload)))
 			if err := t.handler.Frame(from.Server, kind, payload); err != nil {
 				t.opts.Logger.Error(fmt.Sprintf("connection from server %q ended: %v", from.Name, err))
 				return

@@ -1,0 +1,11 @@
+package broker
+
+import "sync/atomic"
+
+// counters count the use of the subscription tries of all accounts.
+type counters struct{ inserts, removes, lookups atomic.Uint64 }
+
+// SubscriptionCounts returns how many subscriptions were added and removed, and for how many messages they were looked up.
+func (b *Broker) SubscriptionCounts() (inserts, removes, lookups uint64) {
+	return b.counters.inserts.Load(), b.counters.removes.Load(), b.counters.lookups.Load()
+}
