@@ -12,6 +12,9 @@ func (l *life) complains(line []byte) {
 	if l.over.Load() || l.doomed.Load() || l.host.intruder || l.host == l.host.w.unlucky.Load() {
 		return
 	}
+	if l.host.w.done.Load() && bytes.Contains(line, []byte("Stream is lost")) {
+		return // A recovery from one server gives up the buckets that it has no replica of; see survive.
+	}
 	for _, fine := range []string{"nobody leads it", "KV_memory"} { // Others are away; what is in memory goes with the process.
 		if bytes.Contains(line, []byte(fine)) {
 			return

@@ -56,8 +56,8 @@ func TestRecoverLeavesOneServer(t *testing.T) {
 			t.Errorf("memory: %+v", s)
 		}
 	}
-	if r := do(t, m, KindRecover, &Recover{Cluster: 77, Server: 1}); r.Err == nil {
-		t.Error("a server that was removed goes on alone")
+	if r := do(t, m, KindRecover, &Recover{Cluster: 77, Server: 9}); r.Err == nil {
+		t.Error("recovered from a server that was never a member")
 	}
 	again, err := New(m.engine, m.Applied(), nil)
 	if err != nil {
@@ -67,5 +67,8 @@ func TestRecoverLeavesOneServer(t *testing.T) {
 		if f, ok := m.Former(77); !ok || f.Server != "c" || f.Time == 0 || !slices.Equal(m.FormerIDs(), []uint64{77}) {
 			t.Errorf("%s: former %+v %v", what, f, m.FormerIDs())
 		}
+	}
+	if r := do(t, m, KindRecover, &Recover{Cluster: 78, Server: 1}); r.Err != nil || len(m.Servers()) != 1 || m.Server(1).Removed {
+		t.Errorf("recovery from a removed server: %v, servers %v", r.Err, m.Servers())
 	}
 }
