@@ -112,6 +112,8 @@ type RaftGroup struct {
 
 // JszQuery chooses what /jsz shows. Consumers implies Streams, Streams implies Accounts.
 type JszQuery struct {
+	deliveredOnly bool // leave out the consumers that another server delivers for, so that sums over servers hold
+
 	Account          string `json:"account"`
 	Accounts         bool   `json:"accounts"`
 	Streams          bool   `json:"streams"`
@@ -170,8 +172,11 @@ func (m *Monitor) Jsz(q JszQuery) *Jsz {
 		out.Lost = js.Lost()
 	}
 	streams := js.Streams()
-	for _, s := range streams {
-		out.count(s)
+	for i := range streams {
+		if !q.deliveredOnly {
+			streams[i].includeFollowed()
+		}
+		out.count(streams[i])
 	}
 	details := m.accountDetails(streams, q)
 	out.Total = len(details)
@@ -195,6 +200,21 @@ func (m *Monitor) LeadsMeta() bool {
 	}
 	meta := m.src.JetStream.Meta()
 	return meta == nil || meta.Leader == m.src.ServerName
+}
+
+// includeFollowed adds the consumers that the replica only follows, as nats-server reports them on every replica.
+func (s *Stream) includeFollowed() {
+	if s.NumFollowed == 0 {
+		return
+	}
+	delivered, followed := s.Consumers, s.Followed
+	s.NumConsumers += s.NumFollowed
+	s.Info.State.Consumers += s.NumFollowed
+	s.Consumers = func() []api.ConsumerInfo {
+		all := append(delivered(), followed()...)
+		slices.SortFunc(all, func(a, b api.ConsumerInfo) int { return cmp.Compare(a.Name, b.Name) })
+		return all
+	}
 }
 
 // count adds one stream to the totals of this server.

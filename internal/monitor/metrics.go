@@ -191,7 +191,7 @@ func metricName(k string) string {
 
 // collectJetStream emits what /jsz shows of servers, accounts, streams and consumers.
 func (m collector) collectJetStream(out emit) {
-	j := m.Jsz(JszQuery{Accounts: true, Streams: true, Consumers: true, Config: true, Raft: true})
+	j := m.Jsz(JszQuery{deliveredOnly: true, Accounts: true, Streams: true, Consumers: true, Config: true, Raft: true})
 	server := m.serverValues(j)
 	gauge := func(name, help string, v float64) { out("jetstream_server_"+name, help, v, serverLabels, server) }
 	gauge("jetstream_disabled", "1 if JetStream is off", boolean(j.Disabled))
