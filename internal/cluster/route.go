@@ -71,3 +71,6 @@ func (g routed) Propose(term uint64, p stream.Proposal, w replica.Waiter) error 
 	}
 	return r.ProposeFunc(term, p.Len(), p.AppendTo, w)
 }
+
+// HoldsWrites reports whether this server has accepted writes that are still waiting for a leader.
+func (c *Cluster) HoldsWrites() bool { return c.router != nil && c.router.Holding() }

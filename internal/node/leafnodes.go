@@ -38,6 +38,7 @@ func (ln *leafNodes) options(c *config.Config) leaf.Options {
 		PayloadMax: c.Limits.MaxPayload, PendingMax: int(c.Limits.MaxPending), WriteDeadline: c.Limits.WriteDeadline,
 		PingInterval: c.Limits.PingInterval, PingMax: c.Limits.PingMax,
 		Reconnect: l.Reconnect, Isolate: l.Isolate, HasQuorum: ln.hasQuorum, APISharing: apiSharing(c),
+		HoldsWrites: func() bool { return n.cluster != nil && n.cluster.HoldsWrites() },
 	}
 	if c.Cluster.Enabled() {
 		o.Cluster = c.Cluster.Name

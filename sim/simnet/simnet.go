@@ -32,11 +32,14 @@ type Link struct {
 	Delay  time.Duration // of everything
 	Jitter time.Duration // of some of it
 	Loss   float64       // of writes that have to be sent again
+	Rate   int           // bytes per second, shared by all connections; 0 means unlimited
+
+	busyUntil time.Time // when the bytes written so far have been transmitted
 }
 
 // Heal makes a way as it is between machines of one place.
 func (l *Link) Heal() {
-	l.Cut, l.Loss, l.Delay, l.Jitter = false, 0, 100*time.Microsecond, 300*time.Microsecond
+	l.Cut, l.Loss, l.Delay, l.Jitter, l.Rate = false, 0, 100*time.Microsecond, 300*time.Microsecond, 0
 }
 
 const (
@@ -85,6 +88,18 @@ func (w *Network) Heal() {
 	for _, way := range ways {
 		w.Change(way[0], way[1], (*Link).Heal)
 	}
+}
+
+// transmit returns when n more bytes have left the sender at the link's rate.
+func (l *Link) transmit(now time.Time, n int) time.Time {
+	if l.Rate == 0 {
+		return now
+	}
+	if l.busyUntil.Before(now) {
+		l.busyUntil = now
+	}
+	l.busyUntil = l.busyUntil.Add(time.Duration(n) * time.Second / time.Duration(l.Rate))
+	return l.busyUntil
 }
 
 // late draws how long a write takes.
@@ -376,7 +391,7 @@ func (c *conn) Write(b []byte) (int, error) {
 			err = os.ErrDeadlineExceeded
 		case h.bytes < windowBytes:
 			if !h.void { // Else nobody is there to take it.
-				at := now.Add(h.link.late())
+				at := h.link.transmit(now, len(b)).Add(h.link.late())
 				if at.Before(h.last) {
 					at = h.last
 				}

@@ -183,7 +183,7 @@ func (e *entryElection) resign() {
 	}
 	e.leaseEnd.Store(0)
 	e.conn.setEntry(false)
-	time.AfterFunc(drainTime, e.claim.Close)
+	e.conn.svc.closeAfterDrain(e.claim)
 	e.claim = nil
 }
 

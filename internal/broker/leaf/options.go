@@ -31,6 +31,9 @@ type Options struct {
 	// HasQuorum reports whether this server can reach a majority of its cluster. nil means always.
 	HasQuorum func() bool
 
+	// HoldsWrites reports whether this server has accepted writes that are waiting for a leader. nil means never.
+	HoldsWrites func() bool
+
 	// APISharing lists the accounts whose JetStream subjects cross leaf connections without a domain.
 	APISharing map[string]APISharing
 
@@ -121,6 +124,9 @@ func (o Options) withDefaults() *Options {
 	}
 	if o.HasQuorum == nil {
 		o.HasQuorum = func() bool { return true }
+	}
+	if o.HoldsWrites == nil {
+		o.HoldsWrites = func() bool { return false }
 	}
 	if o.Dial == nil {
 		o.Dial = func(ctx context.Context, address string) (net.Conn, error) {

@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/broker"
 )
@@ -16,9 +17,7 @@ func edgeCluster(t *testing.T, hub *end, change func(i int, o *Options)) (server
 	for i := range 3 {
 		servers = append(servers, open(t, fmt.Sprint("e", i), func(o *Options) {
 			o.Broker, o.Cluster = b, "edge"
-			if change != nil {
-				change(i, o)
-			}
+			change(i, o)
 		}, hub))
 		eventually(t, "the edge connects", func() bool { return len(servers[i].established()) == 1 })
 	}
@@ -56,10 +55,12 @@ func store(a *broker.Account, subj string) *inbox {
 	return i
 }
 
-// One connection carries all writes to an edge cluster, and another one takes over when it closes.
+// One connection carries all writes to an edge cluster, and another one takes over when it has closed and drained.
 func TestEntryFailover(t *testing.T) {
 	hub := open(t, "hub", nil)
-	servers, edge := edgeCluster(t, hub, nil)
+	var holding atomic.Bool
+	holding.Store(true)
+	servers, edge := edgeCluster(t, hub, func(_ int, o *Options) { o.HoldsWrites = holding.Load })
 	stored := store(edge, "orders")
 	hub.awaitInterest("orders")
 	if got := entries(servers); !slices.Equal(got, []int{0}) {
@@ -68,7 +69,15 @@ func TestEntryFailover(t *testing.T) {
 	want := publishNumbers(hub.a, "orders", 0, 500)
 	stored.expect(t, want...)
 
-	servers[0].Close()
+	o := *servers[0].options()
+	o.Remotes = nil
+	servers[0].Reload(o)
+	eventually(t, "the entry's connection closes", func() bool { return len(servers[0].connections()) == 0 })
+	time.Sleep(2*drainTime + vacancyDelay)
+	if got := entries(servers); len(got) > 0 {
+		t.Errorf("entries while the previous one still holds writes: %v", got)
+	}
+	holding.Store(false)
 	eventually(t, "a new entry", func() bool { return len(entries(servers)) == 1 && len(hub.established()) == 2 })
 	hub.awaitInterest("orders")
 	stored.expect(t, append(want, publishNumbers(hub.a, "orders", 500, 1000)...)...)

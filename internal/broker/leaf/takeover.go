@@ -1,7 +1,6 @@
 package leaf
 
 import (
-	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
@@ -23,6 +22,9 @@ const (
 	// drainTime is how long a server keeps a connection's role after it stopped routing its messages, so that the writes
 	// it has accepted reach their leaders first.
 	drainTime = 250 * time.Millisecond
+
+	// drainMax bounds the extra time for writes that wait for a leader. The server has refused them by then.
+	drainMax = 3500 * time.Millisecond
 
 	// takeoverTimeout bounds the wait for a server that does not respond.
 	takeoverTimeout = 6 * time.Second
@@ -65,5 +67,25 @@ func (c *conn) takeOver(remoteID string) {
 		}
 	}
 	sub := system.SubscribeWide(subj, "", func(*broker.Msg) { c.fail(errDuplicate, errDuplicate) })
-	context.AfterFunc(c.ctx, func() { time.AfterFunc(drainTime, sub.Close) })
+	c.svc.running.Go(func() {
+		<-c.ctx.Done()
+		c.svc.closeAfterDrain(sub)
+	})
+}
+
+// closeAfterDrain closes the subscription that stands for a role once the writes accepted in that role are at their
+// leaders. It leaves the subscription open during a shutdown, so that peers drop it when this server disconnects.
+func (s *Service) closeAfterDrain(sub *broker.Sub) {
+	s.running.Go(func() {
+		for deadline := time.Now().Add(drainMax); ; {
+			held := s.options().HoldsWrites()
+			if !sleep(s.ctx, drainTime) {
+				return
+			}
+			if !held && !s.options().HoldsWrites() || time.Now().After(deadline) {
+				sub.Close()
+				return
+			}
+		}
+	})
 }
