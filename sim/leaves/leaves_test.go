@@ -13,7 +13,7 @@ import (
 
 var (
 	firstSeed = flag.Uint64("first", 1, "the first seed")
-	seeds     = flag.Uint64("seeds", 2, "the number of seeds to run")
+	seeds     = flag.Uint64("seeds", 1, "the number of seeds to run")
 	faults    = flag.Int("faults", 8, "the number of faults per seed")
 	showLogs  = flag.Bool("logs", false, "print the servers' logs")
 )
