@@ -198,6 +198,11 @@ func (n *node) serveStreams() {
 	if err := n.streams.Ready(ctx); err != nil {
 		n.log.Warn("Not all streams are served yet: " + err.Error())
 	}
+	if n.routes != nil {
+		if err := n.routes.OfferJetStream(n.streams.Aliases()); err != nil {
+			n.fail(err)
+		}
+	}
 }
 
 // readyTimeout is how long clients are kept waiting for streams that are stored here to be served.
