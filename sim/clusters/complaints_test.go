@@ -15,7 +15,10 @@ func (l *life) complains(line []byte) {
 	if l.host.w.done.Load() && bytes.Contains(line, []byte("Stream is lost")) {
 		return // A recovery from one server gives up the buckets that it has no replica of; see survive.
 	}
-	for _, fine := range []string{"nobody leads it", "KV_memory"} { // Others are away; what is in memory goes with the process.
+	if l.host.w.done.Load() && bytes.Contains(line, []byte("lost its quorum for good")) {
+		return // The cluster was recovered from one server, which did not have every bucket.
+	}
+	for _, fine := range []string{"nobody leads it", "KV_memory", "KV_" + singlePrefix} { // Others are away; what is in memory goes with the process.
 		if bytes.Contains(line, []byte(fine)) {
 			return
 		}

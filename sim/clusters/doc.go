@@ -9,5 +9,5 @@
 // The parts, from the bottom: package simnet is a network between hosts, host_test.go a machine with its disk and
 // the server on it, client_test.go somebody who uses a server, history_test.go what clients were told and the
 // judge of it, load_test.go what clients do, faults_test.go what goes wrong, changes_test.go what
-// operators change, run_test.go a run from its seed to its verdict.
+// operators change, operator_test.go routine maintenance gated on health checks, run_test.go a run from its seed to its verdict.
 package clusters

@@ -53,6 +53,7 @@ var actors = map[string]func(*actor){
 	"clones":     (*actor).clone,
 	"intruders":  (*actor).namesake,
 	"namesakes":  (*actor).loseDisks,
+	"operator":   (*actor).operate,
 	"shrinks":    (*actor).shrink,
 }
 
@@ -67,6 +68,7 @@ func (w *world) harm(span time.Duration) {
 			}
 		}
 	}
+	names = w.withOperator(names)
 	for _, b := range w.buckets {
 		b.history.clocks = !slices.Contains(names, "clocks")
 	}

@@ -115,6 +115,9 @@ func script(t *testing.T, seed uint64, n int, scenario func(*testing.T, *world))
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(seed, n)
 		defer w.end()
+		if *only == "operator" {
+			w.configureForOperator()
+		}
 		for _, h := range w.hosts {
 			h.start()
 		}
@@ -133,6 +136,7 @@ type world struct {
 	begun time.Time
 	wire  *simnet.Network
 	hosts []*host
+	names nameServer // see operator_test.go
 	level slog.Level
 	lives atomic.Int64
 
@@ -223,6 +227,9 @@ func (w *world) over() bool {
 
 // run is a run from the first start to the verdict.
 func (w *world) run() {
+	if w.operated() {
+		w.configureForOperator()
+	}
 	for _, h := range w.hosts {
 		h.start()
 	}

@@ -31,9 +31,34 @@ type reply[T any] struct {
 	} `json:"error"`
 }
 
-// askServers sends a request to all servers and returns the replies that arrive in time. expect is the number of
-// servers, or 0 if it is unknown.
-func askServers[T any](ctx context.Context, c Client, subject, body string, expect int) ([]reply[T], error) {
+// Ask sends a request to all servers and returns the replies that arrive in time. expect is the number of servers, or
+// 0 if it is unknown.
+type Ask func(subject, body string, expect int) ([][]byte, error)
+
+func (c Client) asker(ctx context.Context) Ask {
+	return func(subject, body string, expect int) ([][]byte, error) { return c.ask(ctx, subject, body, expect) }
+}
+
+// askServers decodes the replies to a request, and drops those that are errors.
+func askServers[T any](ask Ask, subject, body string, expect int) ([]reply[T], error) {
+	replies, err := ask(subject, body, expect)
+	if err != nil {
+		return nil, err
+	}
+	var all []reply[T]
+	for _, data := range replies {
+		var a reply[T]
+		if err := json.Unmarshal(data, &a); err != nil {
+			return nil, fmt.Errorf("cannot decode the reply to %s: %w", subject, err)
+		}
+		if a.Error == nil {
+			all = append(all, a)
+		}
+	}
+	return all, nil
+}
+
+func (c Client) ask(ctx context.Context, subject, body string, expect int) ([][]byte, error) {
 	inbox := c.Conn.NewRespInbox()
 	sub, err := c.Conn.SubscribeSync(inbox)
 	if err != nil {
@@ -43,7 +68,7 @@ func askServers[T any](ctx context.Context, c Client, subject, body string, expe
 	if err := c.Conn.PublishRequest(subject, inbox, []byte(body)); err != nil {
 		return nil, err
 	}
-	var all []reply[T]
+	var all [][]byte
 	deadline := time.Now().Add(c.Timeout)
 	for expect == 0 || len(all) < expect {
 		wait := time.Until(deadline)
@@ -63,36 +88,40 @@ func askServers[T any](ctx context.Context, c Client, subject, body string, expe
 		case err != nil:
 			return nil, err
 		}
-		var a reply[T]
-		if err := json.Unmarshal(m.Data, &a); err != nil {
-			return nil, fmt.Errorf("cannot decode the reply to %s: %w", subject, err)
-		}
-		if a.Error == nil {
-			all = append(all, a)
-		}
+		all = append(all, m.Data)
 	}
 	return all, nil
 }
 
 // Fetch builds a View of the whole cluster for a system user, and of the user's own account otherwise.
 func (c Client) Fetch(ctx context.Context) (*View, error) {
-	v := &View{System: true}
-	servers, err := askServers[monitor.Varz](ctx, c, "$SYS.REQ.SERVER.PING.VARZ", "", 0)
+	v, err := SystemView(c.asker(ctx))
 	if errors.Is(err, nats.ErrNoResponders) {
-		v.System = false
+		v = &View{}
 		err = v.fetchAccount(ctx, c)
-	} else if err == nil {
-		err = v.fetchSystem(ctx, c, servers)
+		v.count()
 	}
 	if err != nil {
 		return nil, kvclient.Explain(err, "", "")
+	}
+	return v, nil
+}
+
+// SystemView builds the View of the system account.
+func SystemView(ask Ask) (*View, error) {
+	servers, err := askServers[monitor.Varz](ask, "$SYS.REQ.SERVER.PING.VARZ", "", 0)
+	if err != nil {
+		return nil, err
+	}
+	v := &View{System: true}
+	if err := v.fetchSystem(ask, servers); err != nil {
+		return nil, err
 	}
 	v.count()
 	return v, nil
 }
 
-// fetchSystem fills the view of the system account.
-func (v *View) fetchSystem(ctx context.Context, c Client, servers []reply[monitor.Varz]) error {
+func (v *View) fetchSystem(ask Ask, servers []reply[monitor.Varz]) error {
 	for _, s := range servers {
 		d := &s.Data
 		version := cmp.Or(d.Metadata[monitor.MetadataVersion], d.Version)
@@ -102,7 +131,7 @@ func (v *View) fetchSystem(ctx context.Context, c Client, servers []reply[monito
 		})
 		v.Name = s.Server.Cluster
 	}
-	healthy, err := askServers[monitor.Healthz](ctx, c, "$SYS.REQ.SERVER.PING.HEALTHZ", "", len(servers))
+	healthy, err := askServers[monitor.Healthz](ask, "$SYS.REQ.SERVER.PING.HEALTHZ", "", len(servers))
 	if err != nil {
 		return err
 	}
@@ -111,7 +140,7 @@ func (v *View) fetchSystem(ctx context.Context, c Client, servers []reply[monito
 			s.Unhealthy = cmp.Or(h.Data.Error, h.Data.Status)
 		}
 	}
-	held, err := askServers[monitor.Jsz](ctx, c, "$SYS.REQ.SERVER.PING.JSZ", `{"streams":true,"config":true,"lost":true}`, len(servers))
+	held, err := askServers[monitor.Jsz](ask, "$SYS.REQ.SERVER.PING.JSZ", `{"streams":true,"config":true,"lost":true}`, len(servers))
 	if err != nil {
 		return err
 	}
@@ -218,7 +247,7 @@ func (v *View) addStreams(held []reply[monitor.Jsz]) {
 
 // fetchAccount fills the view of one account from the server pings and the stream list.
 func (v *View) fetchAccount(ctx context.Context, c Client) error {
-	servers, err := askServers[monitor.Connz](ctx, c, "$SYS.REQ.SERVER.PING.CONNZ", `{"limit":1,"auth":true}`, 0)
+	servers, err := askServers[monitor.Connz](c.asker(ctx), "$SYS.REQ.SERVER.PING.CONNZ", `{"limit":1,"auth":true}`, 0)
 	if err != nil {
 		return err
 	}
