@@ -3,7 +3,10 @@ package compat
 import (
 	"errors"
 	"fmt"
+	"path/filepath"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/nats-io/nats.go"
@@ -50,11 +53,11 @@ no_auth_user: b`)
 			} else if err != nil {
 				t.Fatal(err)
 			}
-			if stored += len(value); stored > 4<<20 { // Each server may let through what the last count has left.
+			if stored += len(value) * (1 + 2*(i%2)); stored > 4<<20 { // Each server may let through what the last count has left.
 				t.Fatalf("%d bytes are stored in an account that may hold %d", stored, 1<<20)
 			}
 		}
-		if stored < 1<<19 {
+		if stored < 1<<19 { // Each replica counts.
 			t.Errorf("full with %d bytes", stored)
 		}
 		return stored
@@ -91,4 +94,70 @@ no_auth_user: b`)
 		}
 		return true
 	})
+}
+
+// Writes that arrive at all servers at once, and consumers and streams that are created there at once, stay within the limits.
+func TestClusterLimitsHoldForConcurrentRequests(t *testing.T) {
+	servers := process.NewCluster(t, 3, `accounts { A { users: [{user: a, password: a}], jetstream { max_file: 3MB, max_consumers: 4 } } }
+no_auth_user: a`)
+	ctx, js := testContext(t), jetStream(t, servers[0])
+	_, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: "S", Replicas: 3})
+	must(t, err)
+	var conns []*nats.Conn
+	for _, s := range servers {
+		conns = append(conns, s.Connect(t))
+		_, err := jetStream(t, s).Stream(ctx, "S")
+		must(t, err)
+	}
+	// atOnce makes n requests on each server and returns how many succeeded.
+	atOnce := func(n int, request func(name string) (subject string, data []byte)) int {
+		var succeeded atomic.Int64
+		var all sync.WaitGroup
+		for i := range n * len(conns) {
+			all.Go(func() {
+				subject, data := request(fmt.Sprint("n", i))
+				if m, err := conns[i%len(conns)].Request(subject, data, wait); err != nil {
+					t.Error(subject, err)
+				} else if !strings.Contains(string(m.Data), `"err_code"`) {
+					succeeded.Add(1)
+				}
+			})
+		}
+		all.Wait()
+		return int(succeeded.Load())
+	}
+	stored := atOnce(60, func(string) (string, []byte) { return "S", make([]byte, 20<<10) })
+	if stored < 25 || stored > 51 {
+		t.Errorf("%d values of 20 KiB are stored on three replicas under a limit of 3 MiB", stored)
+	}
+	info, err := js.AccountInfo(ctx)
+	must(t, err)
+	equal(t, "bytes on all replicas", info.Store, uint64(3*stored*(20<<10+31)))
+	equal(t, "consumers", atOnce(10, func(name string) (string, []byte) {
+		return "$JS.API.CONSUMER.CREATE.S." + name, fmt.Appendf(nil, `{"stream_name":"S","config":{"durable_name":%q}}`, name)
+	}), 4)
+	equal(t, "streams that reserve 3 x 400 KB", atOnce(3, func(name string) (string, []byte) {
+		return "$JS.API.STREAM.CREATE." + name, fmt.Appendf(nil, `{"name":%q,"num_replicas":3,"max_bytes":400000}`, name)
+	}), 2)
+}
+
+func TestClusterMaxHAAssets(t *testing.T) {
+	servers := process.NewWrittenCluster(t, 3, func(i int, s *process.Server, routes []string) string {
+		return fmt.Sprintf("server_name: n%d\nlisten: %q\nhttp: %q\njetstream { store_dir: %q, max_file: 1MB, limits { max_ha_assets: 1 } }\n"+
+			"cluster { name: c, listen: %q, routes: [\"nats://%s\"] }\n", i, s.Addr, s.HTTP, filepath.Join(s.Dir, "data"), routes[i], strings.Join(routes, `", "nats://`))
+	})
+	ctx, js := testContext(t), jetStream(t, servers[0])
+	create := func(name string, replicas int, maxBytes int64) error {
+		_, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: name, Replicas: replicas, MaxBytes: maxBytes})
+		return err
+	}
+	must(t, create("A", 3, 0))
+	must(t, create("A", 3, 0))
+	wantCode(t, create("B", 3, 0), 10005)
+	for _, name := range []string{"B", "C", "D"} { // Each goes to a server that has not reserved its space yet.
+		must(t, create(name, 1, 600_000))
+	}
+	wantCode(t, create("E", 1, 600_000), 10005)
+	_, err := js.UpdateStream(ctx, jetstream.StreamConfig{Name: "B", Replicas: 3})
+	wantCode(t, err, 10023)
 }

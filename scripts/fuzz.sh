@@ -10,3 +10,6 @@ for package in $(go list ./internal/...); do
     go test -run '^$' -fuzz "^$fuzz\$" -fuzztime "$time" "$package"
   done
 done
+
+echo "fuzz: ./internal/jetstream TestFuzzAPI $time"
+go test ./internal/jetstream -run '^TestFuzzAPI$' -timeout 0 -api-fuzz-time "$time" -api-fuzz-seed "$(date +%s)"

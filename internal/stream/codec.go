@@ -22,7 +22,7 @@ import (
 //	Mirrored        see mirroredParts
 //	Restored        as Mirrored
 //	Batch           | length uvarint | as Publish | ... for each message
-//	Scheduled       | subject length uvarint | subject | seq uvarint | at varint | next varint | fire 1 |
+//	Scheduled       | subject length uvarint | subject | seq uvarint | at varint | next varint | fire 1 | if fire is 2: bytes max varint |
 //	Trial           | as Publish |
 //	PurgeSome       | seq uvarint | most uvarint | after length uvarint | after | filter ... |
 //

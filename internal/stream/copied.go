@@ -47,7 +47,12 @@ func (s *Stream) CopiedElsewhere(key string) (uint64, error) {
 		if err != nil {
 			return 0, err
 		}
-		if !ok || len(m.Header) == 0 {
+		if !ok { // Skip the whole gap, which may span 2^62 sequences.
+			before, found := s.engine.LastSeq(">", seq)
+			if !found {
+				return 0, s.engine.Err()
+			}
+			seq = before + 1
 			continue
 		}
 		var h marks
@@ -195,6 +200,16 @@ func HeaderOfCopy(m *storage.Message, key string) []byte {
 	}
 	h = fmt.Appendf(h, "%s: %s\r\n", hdrStreamSource, sourceValue(key, m))
 	return append(h, "\r\n"...)
+}
+
+// WithoutRollupAll returns a header without a rollup of all messages.
+func WithoutRollupAll(block []byte) []byte {
+	for {
+		if h := ParseHeader(block); !h.RollsUpAll() {
+			return block
+		}
+		block = WithoutHeader(block, hdrRollup)
+	}
 }
 
 // sourceValue puts the sequence behind the stream's name and the subject at the end.

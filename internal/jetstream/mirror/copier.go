@@ -390,9 +390,13 @@ func (c *copier) hasRoom() bool {
 
 // proposeCopy proposes a message of a source.
 func (c *copier) proposeCopy(m *storage.Message) {
+	header := stream.HeaderOfCopy(m, c.key)
+	if cfg := c.to.stream.Config(); len(cfg.Subjects)+len(cfg.Sources) > 1 {
+		header = stream.WithoutRollupAll(header) // Its sender had permissions for the origin only.
+	}
 	c.buf = stream.AppendCopied(c.buf[:0], &stream.Copied{
 		Source: c.key, Origin: c.group, Prev: c.prev, Seq: m.Seq,
-		Subject: c.subject(m), Header: stream.HeaderOfCopy(m, c.key), Data: m.Data,
+		Subject: c.subject(m), Header: header, Data: m.Data,
 	})
 	c.offer(m.Seq)
 }
