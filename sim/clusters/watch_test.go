@@ -57,19 +57,22 @@ const (
 	skipAdvisories = "$JS.EVENT.ADVISORY.CONSUMER.SKIPPED.>"
 )
 
-// noteSkip receives a skip advisory on the server that publishes it, so that no fault can lose it.
+// noteSkip receives a skip advisory on the server that publishes it, where no fault can lose it, and on the
+// watcher's server, because a server delivers to remote clients before it accepts subscriptions of its own.
 func (w *world) noteSkip(m *broker.Msg) {
 	var g gap
 	if err := json.Unmarshal(m.Data, &g); err != nil {
 		w.violated(err)
 	}
-	w.note("%s skips %d to %d", g.Consumer, g.First, g.Last)
 	name, _, _ := strings.Cut(g.Consumer, "-")
 	if v, ok := w.watchers.Load(name); ok {
 		v := v.(*watcher)
 		v.h.mu.Lock()
 		defer v.h.mu.Unlock()
-		v.gaps = append(v.gaps, g)
+		if !slices.Contains(v.gaps, g) {
+			w.note("%s skips %d to %d", g.Consumer, g.First, g.Last)
+			v.gaps = append(v.gaps, g)
+		}
 	}
 }
 
@@ -99,6 +102,7 @@ type subscription struct {
 
 // follow creates a consumer and takes what it sends, until something is amiss.
 func (v *watcher) follow(l *life) {
+	defer l.parts.Load().account.SubscribeWide(skipAdvisories, "", v.w.noteSkip).Close()
 	come := make(chan *message, 1<<13)
 	inbox, stop := l.subscribe(func(m *broker.Msg) {
 		select {
