@@ -36,12 +36,14 @@ accounts { $SYS { users: [{user: sys, password: sys}] } }
 		t.Fatal(err)
 	}
 	user, sys := tool{t, exe, servers[0].URL()}, tool{t, exe, "nats://sys:sys@" + servers[0].Addr}
+	sys.await(0, []string{"OK: 4 servers"}, "cluster", "check")
 	for _, b := range []string{"A", "B", "A"} {
 		user.expect(0, []string{`"replicas": 3`}, "kv", "add", b, "-o", "json")
 	}
 	user.expect(0, nil, "kv", "put", "A", "k", "value")
+	sys.awaitHealthy()
 	user.expect(0, []string{"already balanced"}, "cluster", "balance", "--replicas")
-	user.expect(0, []string{`"at_risk": []`}, "cluster", "check", "-o", "json")
+	user.await(0, []string{`"at_risk": []`}, "cluster", "check", "-o", "json")
 
 	path := filepath.Join(servers[3].Dir, "server.conf")
 	text, err := os.ReadFile(path)
@@ -54,8 +56,9 @@ accounts { $SYS { users: [{user: sys, password: sys}] } }
 	if err != nil {
 		t.Fatal(err)
 	}
-	user.expect(0, []string{"Would move a replica of bucket ", "from n2 to n3"}, "cluster", "balance", "--replicas", "--dry-run")
+	user.await(0, []string{"Would move a replica of bucket ", "from n2 to n3"}, "cluster", "balance", "--replicas", "--dry-run")
 	sys.expect(0, []string{"from n2 to n3", "Moved 1 replica."}, "cluster", "balance", "--replicas")
+	sys.awaitHealthy()
 	sys.expect(0, []string{"already balanced"}, "cluster", "balance", "--replicas", "--dry-run")
 
 	sys.expect(0, []string{"Server n2 was removed"}, "cluster", "remove", "n2", "--force")
@@ -75,6 +78,7 @@ accounts { $SYS { users: [{user: sys, password: sys}] } }
 
 	// A request by name that arrives after a replacement does not hit the successor.
 	servers[1].Kill()
+	sys.await(1, []string{"server n1 is unreachable"}, "cluster", "check")
 	user.expect(0, []string{"degraded, 1 replica offline"}, "kv", "add", "C")
 	if err := os.RemoveAll(filepath.Join(servers[1].Dir, "data")); err != nil {
 		t.Fatal(err)
@@ -82,7 +86,7 @@ accounts { $SYS { users: [{user: sys, password: sys}] } }
 	if err := servers[1].Start(); err != nil {
 		t.Fatal(err)
 	}
-	sys.expect(0, []string{"OK: 3 servers"}, "cluster", "check")
+	sys.await(0, []string{"OK: 3 servers"}, "cluster", "check")
 	if refusal := remove(0, "n1"); !strings.Contains(refusal, "ambiguous") {
 		t.Fatalf("the successor of n1: %q", refusal)
 	}
@@ -92,7 +96,7 @@ accounts { $SYS { users: [{user: sys, password: sys}] } }
 		t.Fatal(refusal)
 	}
 	servers[3].Kill()
-	sys.expect(1, []string{"at risk: bucket A (degraded, 2 of 3 replicas online) goes down with server n0 or server n1 or zone az:a"}, "cluster", "check")
+	sys.await(1, []string{"at risk: bucket A (degraded, 2 of 3 replicas online) goes down with server n0 or server n1 or zone az:a"}, "cluster", "check")
 	if refusal := remove(1, "n0"); !strings.Contains(refusal, "no quorum without it: $G > KV_A") {
 		t.Fatalf("n0: %q", refusal)
 	}

@@ -56,7 +56,8 @@ func (c tool) expect(code int, words []string, args ...string) {
 // changes something is never retried, so that an intermittent wrong answer fails the test.
 func (c tool) await(code int, words []string, args ...string) {
 	c.t.Helper()
-	if len(args) < 2 || !slices.Contains([]string{"check", "status", "peers", "ok-to-stop", "info", "ls", "get"}, args[1]) {
+	if len(args) < 2 || !slices.Contains([]string{"check", "status", "peers", "ok-to-stop", "info", "ls", "get"}, args[1]) &&
+		!slices.Contains(args, "--dry-run") {
 		c.t.Fatalf("%v is not read-only: wait for its precondition, then use expect", args)
 	}
 	waitFor(c.t, func() error { return c.try(code, words, args...) })

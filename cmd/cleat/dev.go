@@ -187,7 +187,7 @@ Clients can connect to any of them. Try this in another terminal:
   %[2]s kv put my_kv_store greeting "hello world"
   %[2]s cluster status --user %[4]s --password %[4]s
 
-Ctrl-C stops the servers and keeps their data.
+Ctrl-C stops all of them and keeps their data.
 `, strings.Join(urls, ","), self(), replicas, devOperator)
 }
 

@@ -28,72 +28,72 @@ Usage: EXE [options]
 Server:
     -a, --addr, --net <host>         Listen for clients on this address (default: 0.0.0.0; without a
                                      configuration file and without authentication: 127.0.0.1)
-    -p, --port <port>                Listen for clients on this port (default: 4222; -1: any free one)
+    -p, --port <port>                Listen for clients on this port (default: 4222; -1: any free port)
     -n, --name, --server_name <name> Name of this server
     -P, --pid <file>                 Write the process id to this file
     -m, --http_port <port>           Monitoring over HTTP (default without a configuration file: 8222)
     -ms, --https_port <port>         Monitoring over HTTPS
-        --console=<true|false>       Web console at /console/ of monitoring: for everybody who reaches the port, or
-                                     not at all
+        --console=<true|false>       Serve the web console at /console/ to everyone who can reach the monitoring
+                                     port (true), or disable it (false)
     -c, --config <file>              Configuration file
     -t                               Check the configuration and exit
     -sl, --signal <signal>[=<pid>]   Send a signal to a running server: ldm, stop, quit, term, reopen, reload.
-                                     <pid> is a process id, a pid file, or the beginning of an id and a star
-        --client_advertise <string>  Address to tell clients in place of the one listened on
+                                     <pid> is a process id, a pid file, or an id prefix followed by *
+        --client_advertise <string>  Address to advertise to clients instead of the listen address
         --ports_file_dir <dir>       Write the ports in use to a file in this directory
-        --strict-config              Refuse what would be accepted and ignored
-        --profile <port>             Go profiles over HTTP
+        --strict-config              Reject settings that would otherwise be ignored
+        --profile <port>             Serve Go profiles over HTTP
 
 Storage:
     -js, --jetstream                 Enable JetStream (default without a configuration file)
-    -sd, --store_dir <dir>           Keep data here (default: cleat-data)
-        --kv_storage <engine>        Engine of file storage: file (default) or rocksdb
-        --stale_reads                Answer reads on any replica at once; they may be stale
-        --ignore-nats-server-data    Begin without the streams of nats-server that are in the store_dir
+    -sd, --store_dir <dir>           Data directory (default: cleat-data)
+        --kv_storage <engine>        Engine for file storage: file (default) or rocksdb
+        --stale_reads                Serve reads from any replica without confirmation; they may be stale
+        --ignore-nats-server-data    Start even if the store_dir holds nats-server streams, and ignore them
 
 Log:
     -l, --log <file>                 Log to this file
-    -T, --logtime                    Write the time (default: true)
-        --logtime_utc                Write the time in UTC
+    -T, --logtime                    Add timestamps (default: true)
+        --logtime_utc                Use UTC for timestamps
     -s, --syslog                     Log to the system log
     -r, --remote_syslog <addr>       Log to a remote system log (udp://localhost:514)
-    -D, --debug                      Log more
-    -V, --trace                      Log the protocol
-    -VV                              Log the protocol, of the system account too
-    -DV, -DVV                        Both
-        --log_size_limit <bytes>     Begin a new file when this one is full
-        --max_traced_msg_len <bytes> Cut messages in the log
+    -D, --debug                      Enable debug messages
+    -V, --trace                      Trace the protocol
+    -VV                              Trace the protocol, including the system account
+    -DV, -DVV                        Enable debug messages and tracing
+        --log_size_limit <bytes>     Rotate the log file at this size
+        --max_traced_msg_len <bytes> Truncate traced messages to this length
         --log_format <format>        nats (default) or json
 
 Authentication:
-        --user <user>                User clients must be
-        --pass <password>            Password of that user
-        --auth <token>               Token clients must have
+        --user <user>                User name required of clients
+        --pass <password>            Password required of clients
+        --auth <token>               Token required of clients
 
 TLS:
-        --tls                        Use TLS, do not ask clients for certificates
-        --tlscert <file>             Certificate of the server
-        --tlskey <file>              Its key
-        --tlsverify                  Use TLS, ask clients for certificates
-        --tlscacert <file>           Who signed the certificates of clients
+        --tls                        Enable TLS without client certificates
+        --tlscert <file>             Server certificate
+        --tlskey <file>              Private key of the server certificate
+        --tlsverify                  Enable TLS and require client certificates
+        --tlscacert <file>           Certificate authority for client certificates
 
 Cluster:
         --routes <url>[,<url>...]    Servers to connect to
-        --cluster <url>              Listen for other servers here; --cluster_listen is the same
+        --cluster <url>              Listen for other servers on this URL (alias: --cluster_listen)
         --cluster_name <name>        Name of the cluster
-        --no_advertise               Do not tell clients about other servers
-        --cluster_advertise <string> Address to tell other servers
+        --no_advertise               Do not advertise other servers to clients
+        --cluster_advertise <string> Address to advertise to other servers
         --min_replicas <n>           Give new buckets and streams at least this many replicas (default: 1)
-        --replace_after <time>       Rebuild the replicas of a lost server after that (default: 10m; 0: never)
-        --transfer_rate <size>       Bytes a second of replicas' states sent and received at most (default: 50M; 0: no bound)
+        --replace_after <time>       Rebuild the replicas of a lost server after this time (default: 10m; 0: never)
+        --transfer_rate <size>       Limit snapshot transfers to this many bytes per second (default: 50M; 0: unlimited)
         --trust-local-data           Serve without the cluster's confirmation that the data is current (may be stale)
         --hold-format                Keep the current format so that a rollback stays possible (see "cleat cluster upgrade")
-        --connect_retries <number>   How often to try servers that others told of
+        --connect_retries <number>   Number of attempts to connect to a discovered server
 
 Help:
-    -h, --help                       Show this
+    -h, --help                       Show this help
     -v, --version                    Show the version
-        --help_tls                   Show how TLS is configured
+        --help_tls                   Show how to configure TLS
 `
 
 // tlsUsageText tells of the tls block and what it can choose from.
@@ -105,15 +105,15 @@ A tls block in the configuration file:
     tls {
       cert_file: "./server.pem"
       key_file:  "./server-key.pem"
-      ca_file:   "./ca.pem"      # who signed the certificates of clients
-      verify:    true            # clients must have one
+      ca_file:   "./ca.pem"      # certificate authority for client certificates
+      verify:    true            # require client certificates
       timeout:   2
       min_version: "1.3"
       cipher_suites: [ "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256" ]
       curve_preferences: [ "X25519" ]
     }
 
-Cipher suites for TLS 1.2 (those of TLS 1.3 can not be chosen):
+Cipher suites for TLS 1.2 (those of TLS 1.3 are not configurable):
 `)
 	for _, s := range tls.CipherSuites() {
 		if s.SupportedVersions[0] <= tls.VersionTLS12 {
