@@ -112,7 +112,7 @@ func (d *direct) subjectForm(m *broker.Msg) {
 // wholeForm serves DIRECT.GET.<stream>, whose body says what is wanted.
 func (d *direct) wholeForm(m *broker.Msg) {
 	w := &answer{d: d, out: m.Out, reply: m.Reply}
-	if len(bytes.TrimSpace(m.Data)) == 0 {
+	if len(bytes.TrimSpace(m.Data)) == 0 && d.h.svc.checkLevel(m) == nil {
 		w.status(statusEmpty)
 		return
 	}

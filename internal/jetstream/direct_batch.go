@@ -19,11 +19,12 @@ const (
 
 	// A batch pauses when its client has this much unsent, longer each time, and gives up on one
 	// that takes too long in all.
-	batchBacklogMax = 4 << 20
-	batchPauseMin   = 2 * time.Millisecond
-	batchPauseMax   = 256 * time.Millisecond
-	batchPausesMax  = 10 * time.Second
-	batchFlushed    = 64 // messages between flushes
+	batchBacklogMax   = 4 << 20
+	batchPauseMin     = 2 * time.Millisecond
+	batchPauseMax     = 256 * time.Millisecond
+	batchPausesMax    = 10 * time.Second
+	batchFlushed      = 64      // messages between flushes
+	batchFlushedBytes = 1 << 20 // bytes between flushes
 )
 
 // sequence sends a series of messages to one requester.
@@ -35,6 +36,7 @@ type sequence struct {
 	left    int    // messages that may still be sent
 	bytes   int    // bytes that may still be sent
 	sent    int
+	queued  int  // bytes since the last flush
 	failed  bool // and it was said
 
 	pause, paused time.Duration // the last one, and all together
@@ -69,14 +71,16 @@ func (s *sequence) send(msg *storage.Message) (more bool) {
 	s.left--
 	s.bytes -= size
 	s.sent++
+	s.queued += size
 	return s.left > 0 && s.bytes > 0 && s.keepsUp()
 }
 
 // keepsUp waits for a requester that is slow, and reports whether to go on.
 func (s *sequence) keepsUp() bool {
-	if s.sent%batchFlushed != 0 {
+	if s.sent%batchFlushed != 0 && s.queued < batchFlushedBytes {
 		return true
 	}
+	s.queued = 0
 	s.out.Flush()
 	if s.out.Backlog() <= batchBacklogMax {
 		s.pause = 0

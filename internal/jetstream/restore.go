@@ -44,6 +44,9 @@ func (c *call) streamRestore() {
 	if !c.decode(&req) {
 		return
 	}
+	if req.Config.Name == "" {
+		req.Config.Name = c.name()
+	}
 	cfg, err := streamCall{c}.checkConfig(&api.StreamConfigRequest{StreamConfig: req.Config})
 	if err == nil {
 		open := cfg

@@ -167,6 +167,9 @@ func (t *Transform) parsePart(tok string) (part, error) {
 	if strings.HasPrefix(tok, "{{") && strings.HasSuffix(tok, "}}") {
 		return t.parseFunction(tok)
 	}
+	if tok == "" {
+		return part{}, errors.New("invalid transform")
+	}
 	if tok == star || tok == ">" || !ValidToken(tok) {
 		return part{}, fmt.Errorf("invalid subject in %s", tok)
 	}
@@ -202,10 +205,10 @@ func (t *Transform) parseFunction(tok string) (part, error) {
 	name = strings.ToLower(strings.TrimSpace(name))
 	p := part{fn: f.fn, many: strings.HasPrefix(name, "split") || strings.HasPrefix(name, "slice")}
 	kinds := f.args
+	if len(args) > len(kinds) && !strings.HasSuffix(kinds, "*") {
+		return p, fmt.Errorf("too many arguments passed to the function in %s", tok)
+	}
 	for i, arg := range args {
-		if i >= len(kinds) {
-			return p, fmt.Errorf("too many arguments passed to the function in %s", tok)
-		}
 		if kinds[i] == 'd' {
 			p.delim = arg
 			continue

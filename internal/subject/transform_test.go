@@ -43,7 +43,7 @@ func TestTransformErrors(t *testing.T) {
 		{"*", "x.{{left(1,b)}}", "invalid mapping destination: function argument is invalid or in the wrong format in {{left(1,b)}}"},
 		{"A", "x.>", "invalid mapping destination: a full wildcard must end both subjects or none"},
 		{"A.>", "x", "invalid mapping destination: a full wildcard must end both subjects or none"},
-		{"A", "x..y", "invalid mapping destination: invalid subject in "},
+		{"A", "x..y", "invalid mapping destination: invalid transform"},
 		{"A.*", "x.*", "invalid mapping destination: invalid subject in *"},
 	} {
 		_, err := NewTransform(c.source, c.dest)

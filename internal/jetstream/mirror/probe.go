@@ -31,14 +31,16 @@ type probe struct {
 	account *broker.Account
 	info    string // subject of the consumer's info; "" after the first attempt
 	fence   string // subject that the copier is known to have access to
+	resets  bool   // fence is the subject that resets a named consumer
 	inbox   string
 	sub     *broker.Sub
 	next    time.Time
 	result  atomic.Int32
 }
 
-func newProbe(a *broker.Account, info, fence string, wake func()) *probe {
-	p := &probe{account: a, info: info, fence: fence, inbox: "$JSC.R." + rand.Text()}
+func newProbe(c *copier, info, fence string, wake func()) *probe {
+	a := c.to.account
+	p := &probe{account: a, info: info, fence: fence, resets: c.source.Consumer != nil, inbox: "$JSC.R." + rand.Text()}
 	p.sub = a.SubscribeWide(p.inbox, "", func(m *broker.Msg) {
 		var reply struct {
 			Bound bool `json:"push_bound"`
@@ -61,8 +63,12 @@ func (p *probe) poll() probeResult {
 	p.next = time.Now().Add(probeEvery)
 	info := p.info
 	p.info = ""
-	// An export may cover only the creation of consumers. A malformed request on that subject gets a short error reply.
-	if (info == "" || !p.send(info, nil)) && !p.send(p.fence, []byte(`{"probe"`)) {
+	// An export may cover only the creation of consumers. An invalid request on that subject gets a short error reply.
+	invalid := `{}` // It names no stream. nats-server would log a warning about malformed JSON.
+	if p.resets {
+		invalid = `{"probe"` // An empty request would reset the consumer.
+	}
+	if (info == "" || !p.send(info, nil)) && !p.send(p.fence, []byte(invalid)) {
 		return probeUnreachable
 	}
 	return probeResult(p.result.Load())

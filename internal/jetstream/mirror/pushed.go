@@ -199,7 +199,7 @@ func (o *pushedOrigin) checkAlive() error {
 		return nil
 	}
 	if o.probe == nil {
-		o.probe, o.probedAt = newProbe(o.c.to.account, o.info, o.request, func() { signal(o.wake) }), about
+		o.probe, o.probedAt = newProbe(o.c, o.info, o.request, func() { signal(o.wake) }), about
 	}
 	result := o.probe.poll()
 	o.mu.Lock()
@@ -432,7 +432,7 @@ func (o *pushedOrigin) ask(subj string, body []byte) (header []byte, r *consumer
 		}
 		late := fmt.Errorf("no answer to a request to %s", subj)
 		if o.probe == nil {
-			o.probe = newProbe(a, "", subj, func() {})
+			o.probe = newProbe(o.c, "", subj, func() {})
 		}
 		if (o.probe.poll() != probePending || time.Since(begun) > pushGiveUp) && len(heard) == 0 {
 			return nil, nil, late
