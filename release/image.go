@@ -42,9 +42,11 @@ func (r *release) image(platforms []platform, licences []byte) error {
 	if err != nil {
 		return err
 	}
-	name := map[string]string{"org.opencontainers.image.ref.name": r.version, "io.containerd.image.name": "docker.io/library/cleat:" + r.version}
-	if err := at.AppendIndex(index, layout.WithAnnotations(name)); err != nil {
-		return err
+	for _, tag := range []string{r.version, "latest"} { // The files in deploy/ name the second.
+		name := map[string]string{"org.opencontainers.image.ref.name": tag, "io.containerd.image.name": "docker.io/library/cleat:" + tag}
+		if err := at.AppendIndex(index, layout.WithAnnotations(name)); err != nil {
+			return err
+		}
 	}
 	written, err := at.ImageIndex()
 	if err != nil {

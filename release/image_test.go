@@ -3,6 +3,7 @@ package main
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 )
@@ -27,6 +28,11 @@ func TestImage(t *testing.T) {
 			t.Fatal(err)
 		}
 		made[i] = string(data)
+	}
+	for _, tag := range []string{"cleat:1.2.3", "cleat:latest"} {
+		if !strings.Contains(made[0], tag) {
+			t.Errorf("the image lacks the tag %s", tag)
+		}
 	}
 	if made[0] != made[1] {
 		t.Error("two images of one program differ")

@@ -33,5 +33,17 @@ for tool in curl openssl; do
   command -v "$tool" >/dev/null || debian "$tool" "the test of the guide will fail" "$tool"
 done
 [ -e /usr/include/nats/nats.h ] || debian "the NATS library for C" "its tests will be skipped" libnats-dev gcc libc6-dev
+# Only promtool is unpacked, because installing the package would start a Prometheus server.
+if ! command -v promtool >/dev/null; then
+  if [ "${CI:-}" = true ] && [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
+    apt-get update -qq
+    download=$(mktemp -d)
+    (cd "$download" && apt-get download -qq prometheus 2>/dev/null && dpkg-deb -x prometheus_*.deb .)
+    install "$download/usr/bin/promtool" /usr/local/bin/
+    rm -rf "$download"
+  else
+    echo "deps: promtool is missing: the test of the alert rules will be skipped; on Debian: apt-get install prometheus"
+  fi
+fi
 command -v chromium >/dev/null || command -v google-chrome >/dev/null ||
   debian Chromium "the tests of the web console will be skipped" chromium

@@ -30,7 +30,7 @@ func TestDashboardMetrics(t *testing.T) {
 	}
 	_, metrics := p.get("/metrics")
 	docs := filepath.Join("..", "..", "docs")
-	exprs := alertExprs(t, filepath.Join(docs, "monitoring.md"))
+	exprs := alertExprs(t, filepath.Join("..", "..", "deploy", "alerts.yml"))
 	dashboard := dashboardExprs(t, filepath.Join(docs, "grafana.json"))
 	if len(exprs) < 5 || len(dashboard) < 20 {
 		t.Fatalf("%d alerts and %d queries found", len(exprs), len(dashboard))
@@ -64,7 +64,7 @@ func alertExprs(t *testing.T, file string) (exprs []string) {
 		t.Fatal(err)
 	}
 	for line := range strings.Lines(string(b)) {
-		if _, expr, ok := strings.Cut(line, " expr: "); ok {
+		if _, expr, ok := strings.Cut(line, " expr: "); ok && !strings.Contains(expr, "up{") { // Prometheus makes that one.
 			exprs = append(exprs, strings.TrimSpace(expr))
 		}
 	}

@@ -151,7 +151,10 @@ func (c *Cluster) RaftStates(account string) (all []RaftState) {
 
 // Stats may be asked by any goroutine once the cluster was started.
 func (c *Cluster) Stats() Stats {
-	f := Stats{Log: c.log.Stats()}
+	f := Stats{Log: c.log.Stats(), ClockSkew: c.ClockSkew()}
+	if du, err := c.opts.FS.GetDiskUsage(c.opts.Dir); err == nil {
+		f.DiskSize, f.DiskFree = int64(du.TotalBytes), int64(du.AvailBytes)
+	}
 	for _, g := range c.groups() {
 		r := g.rep.Load()
 		if r == nil {

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"errors"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/wal"
 )
@@ -10,6 +11,9 @@ import (
 type Stats struct {
 	Log    wal.Stats
 	Groups []GroupStats // in order of their names
+
+	DiskSize, DiskFree int64         // of the data directory's file system, in bytes; DiskSize is 0 if unknown
+	ClockSkew          time.Duration // see Cluster.ClockSkew
 }
 
 // GroupStats are those of one group with a replica here.

@@ -123,6 +123,17 @@ func (m collector) collectRaft(out emit) {
 	log("written_bytes_total", "Bytes written to the log", float64(f.Log.Bytes))
 	log("sync_seconds_total", "Time of writing and syncing those batches", f.Log.Time.Seconds())
 
+	gauge := func(name, help string, v float64) { out(name, help, v, []string{"server_id"}, server) }
+	if f.DiskSize > 0 {
+		gauge("storage_disk_size_bytes", "Size of the data directory's file system", float64(f.DiskSize))
+		gauge("storage_disk_free_bytes", "Free space in the data directory's file system", float64(f.DiskFree))
+	}
+	gauge("cleat_clock_skew_seconds", "How far the wall clock is ahead of the majority's; 0 while they agree", f.ClockSkew.Seconds())
+	if js := m.src.JetStream; js != nil {
+		gauge("storage_disk_full", "1 if the server refuses new values because its disk is full", boolean(js.Warnings().DiskFull))
+		gauge("cleat_streams_lost", "Streams that are lost, or of which this server reaches no replica", float64(len(js.Lost())))
+	}
+
 	leading, quiesced, stopped := 0.0, 0.0, 0.0
 	for _, g := range f.Groups {
 		leading += boolean(g.Leading)

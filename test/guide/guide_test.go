@@ -5,6 +5,7 @@
 //
 //	```sh                     commands, typed one after the other; each has to succeed
 //	```sh & Server is ready   a command in a terminal of its own, which goes on, until it prints the words after each &
+//	```sh on n1 n2            commands for each of these machines; see machines_test.go
 //	```output                 what the commands before have printed, among other lines; "..." stands for anything
 //	```conf server.conf       a file of that name
 //
@@ -108,6 +109,8 @@ type reader struct {
 	shift   int
 	env     []string
 	printed string // by the last commands
+
+	machines map[string]string // root directories, by name
 }
 
 func newReader(t *testing.T) *reader {
@@ -115,7 +118,7 @@ func newReader(t *testing.T) *reader {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &reader{t: t, dir: t.TempDir()}
+	r := &reader{t: t, dir: t.TempDir(), machines: map[string]string{}}
 	if r.shift, err = port.Shift(usual...); err != nil {
 		t.Fatal(err)
 	}
@@ -179,7 +182,7 @@ func (r *reader) write(name, text string) {
 
 func (r *reader) follow(b block) {
 	r.t.Helper()
-	b.text = r.shifted(b.text)
+	b.text = onLoopback(r.shifted(b.text))
 	switch {
 	case b.language == "output":
 		if !printed(b.text, r.printed) {
@@ -187,6 +190,10 @@ func (r *reader) follow(b block) {
 		}
 	case b.language != "sh":
 		r.write(b.rest, b.text)
+	case strings.HasPrefix(b.rest, "on "):
+		for _, name := range strings.Fields(b.rest)[1:] {
+			r.runOn(name, b)
+		}
 	case strings.HasPrefix(b.rest, "&"):
 		r.begin(b, strings.Split(strings.TrimSpace(b.rest[1:]), " & "))
 	default:

@@ -1,0 +1,94 @@
+# Prometheus alerting rules for cleat. They expect the scrape job to be named "cleat"; see docs/alerts.md.
+groups:
+  - name: cleat
+    rules:
+      - alert: CleatServerDown
+        expr: up{job="cleat"} == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "cleat server {{ $labels.instance }} is unreachable"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatserverdown
+      - alert: CleatQuorumLost
+        expr: avg(up{job="cleat"}) <= 0.5
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Half or more of the cleat servers are unreachable
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatquorumlost
+      - alert: CleatNoTargets
+        expr: absent(up{job="cleat"})
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: Prometheus knows no cleat server
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatnotargets
+      - alert: CleatUnhealthy
+        expr: gnatsd_healthz_status == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "cleat server {{ $labels.instance }} fails its health check"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatunhealthy
+      - alert: CleatReplicaStopped
+        expr: raft_groups_stopped > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "A replica on {{ $labels.instance }} has stopped"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatreplicastopped
+      - alert: CleatBucketLost
+        expr: cleat_streams_lost > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} reports a bucket or stream without a reachable replica"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatbucketlost
+      - alert: CleatNoLeader
+        expr: sum by (op) (rate(kv_ops_total{result=~"unavailable|unknown"}[1m])) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.op }} operations fail because a bucket has no leader"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatnoleader
+      - alert: CleatDiskSpaceLow
+        expr: storage_disk_free_bytes / storage_disk_size_bytes < 0.15
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Less than 15 % of the disk of {{ $labels.instance }} is free"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatdiskspacelow
+      - alert: CleatDiskFull
+        expr: storage_disk_full == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatdiskfull
+      - alert: CleatSlowWrites
+        expr: histogram_quantile(0.99, sum by (le) (rate(kv_op_seconds_bucket{op="put"}[5m]))) > 0.25
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The p99 latency of puts is above 250 ms
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatslowwrites
+      - alert: CleatSlowDisk
+        expr: rate(storage_wal_sync_seconds_total[5m]) / rate(storage_wal_syncs_total[5m]) > 0.05
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "An fsync on {{ $labels.instance }} takes more than 50 ms on average"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatslowdisk
+      - alert: CleatReplicaBehind
+        expr: max by (group) (raft_group_applied_index) - on (group) group_right () raft_group_applied_index > 10000
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The replica of {{ $labels.group }} on {{ $labels.instance }} is more than 10,000 log entries behind"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatreplicabehind
+      - alert: CleatClockSkew
+        expr: abs(cleat_clock_skew_seconds) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.instance }} disagrees with the other servers"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatclockskew

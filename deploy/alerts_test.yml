@@ -1,0 +1,110 @@
+# promtool test rules deploy/alerts_test.yml: each scenario fires exactly the listed alerts.
+rule_files: [alerts.yml]
+evaluation_interval: 30s
+tests:
+  - name: a healthy cluster
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat",instance="a"}', values: '1x40' }
+      - { series: 'up{job="cleat",instance="b"}', values: '1x40' }
+      - { series: 'up{job="cleat",instance="c"}', values: '1x40' }
+      - { series: 'gnatsd_healthz_status{instance="a"}', values: '0x40' }
+      - { series: 'storage_disk_free_bytes{instance="a"}', values: '50x40' }
+      - { series: 'storage_disk_size_bytes{instance="a"}', values: '100x40' }
+      - { series: 'storage_disk_full{instance="a"}', values: '0x40' }
+      - { series: 'cleat_clock_skew_seconds{instance="a"}', values: '0x40' }
+      - { series: 'cleat_streams_lost{instance="a"}', values: '0x40' }
+      - { series: 'raft_groups_stopped{instance="a"}', values: '0x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []
+  - name: one server of three is down
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat",instance="a"}', values: '1 0x40' }
+      - { series: 'up{job="cleat",instance="b"}', values: '1x40' }
+      - { series: 'up{job="cleat",instance="c"}', values: '1x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatServerDown"}', value: 1 }
+  - name: all servers are down
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat",instance="a"}', values: '1 0x40' }
+      - { series: 'up{job="cleat",instance="b"}', values: '1 0x40' }
+      - { series: 'up{job="cleat",instance="c"}', values: '1 0x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatQuorumLost"}', value: 1 }
+          - { labels: '{alertname="CleatServerDown"}', value: 1 }
+  - name: service discovery finds no server
+    interval: 30s
+    input_series:
+      - { series: 'up{job="other"}', values: '1x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatNoTargets"}', value: 1 }
+  - name: a disk is full
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat"}', values: '1x40' }
+      - { series: 'storage_disk_free_bytes', values: '1x40' }
+      - { series: 'storage_disk_size_bytes', values: '100x40' }
+      - { series: 'storage_disk_full', values: '1x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatDiskFull"}', value: 1 }
+          - { labels: '{alertname="CleatDiskSpaceLow"}', value: 1 }
+  - name: a replica has stopped and a bucket is lost
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat"}', values: '1x40' }
+      - { series: 'gnatsd_healthz_status', values: '1x40' }
+      - { series: 'raft_groups_stopped', values: '1x40' }
+      - { series: 'cleat_streams_lost', values: '1x40' }
+      - { series: 'kv_ops_total{op="put",result="unavailable"}', values: '0+5x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatBucketLost"}', value: 1 }
+          - { labels: '{alertname="CleatNoLeader"}', value: 1 }
+          - { labels: '{alertname="CleatReplicaStopped"}', value: 1 }
+          - { labels: '{alertname="CleatUnhealthy"}', value: 1 }
+  - name: a disk is slow
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat"}', values: '1x40' }
+      - { series: 'storage_wal_sync_seconds_total', values: '0+10x40' }
+      - { series: 'storage_wal_syncs_total', values: '0+20x40' }
+      - { series: 'kv_op_seconds_bucket{op="put",le="0.1"}', values: '0x40' }
+      - { series: 'kv_op_seconds_bucket{op="put",le="1"}', values: '0+20x40' }
+      - { series: 'kv_op_seconds_bucket{op="put",le="+Inf"}', values: '0+20x40' }
+      - { series: 'raft_group_applied_index{group="g",instance="a"}', values: '50000x40' }
+      - { series: 'raft_group_applied_index{group="g",instance="b"}', values: '1x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatReplicaBehind"}', value: 1 }
+          - { labels: '{alertname="CleatSlowDisk"}', value: 1 }
+          - { labels: '{alertname="CleatSlowWrites"}', value: 1 }
+  - name: a clock is behind
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat"}', values: '1x40' }
+      - { series: 'cleat_clock_skew_seconds', values: '-30x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatClockSkew"}', value: 1 }
