@@ -36,7 +36,6 @@ const (
 
 	FormatIncarnations = 7 // streams have random ids; servers prove that their data is current
 	FormatMembership   = 7 // the meta group guards removals and places replicas by zone
-	FormatHealing      = 7 // servers without JetStream; streams that are lost for good
 	FormatLogTime      = 7 // log time is replicated, and reads advance it
 	FormatAdmission    = 7 // every stored message is checked against permissions and quotas
 	FormatChangeLog    = 7 // watchers are served from a log of recent changes
