@@ -103,8 +103,8 @@ var table = [end]struct {
 	IdentityAlone:   {"identity-alone", "the copies of the files that say who a server is are not looked at", "clusters marks", 10},
 	RollbackIgnored: {"rollback-ignored", "a server whose disk was restored from a snapshot takes part as if it had forgotten nothing", "clusters rollbacks", 20},
 	RoutesNeedSelf:  {"routes-need-self", "a server whose routes name only the other servers founds no cluster with them", "clusters", 20},
-	RemovedCounts:   {"removed-counts", "the guard of a removal counts the replicas of servers that were removed before", "clusters shrinks", 30},
-	ZoneIgnored:     {"zone-ignored", "a replica is moved or replaced without regard to the zones of the others", "clusters shrinks moves", 30},
+	RemovedCounts:   {"removed-counts", "the guard of a removal counts the replicas of servers that were removed before", "clusters shrinks", 60},
+	ZoneIgnored:     {"zone-ignored", "a replica is moved or replaced without regard to the zones of the others", "clusters moves", 150},
 	HealthyTooEarly: {"healthy-too-early", "a server with an empty disk reports healthy before its replicas are rebuilt", "clusters operator", 20},
 
 	PositionAhead:    {"position-ahead", "a checkpoint names a position whose effects it does not have", "clusters", 60},

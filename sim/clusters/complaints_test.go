@@ -12,9 +12,6 @@ func (l *life) complains(line []byte) {
 	if l.over.Load() || l.doomed.Load() || l.host.intruder || l.host == l.host.w.unlucky.Load() {
 		return
 	}
-	if l.host.w.done.Load() && bytes.Contains(line, []byte("Stream is lost")) {
-		return // A recovery from one server gives up the buckets that it has no replica of; see survive.
-	}
 	if l.host.w.done.Load() && bytes.Contains(line, []byte("lost its quorum for good")) {
 		return // The cluster was recovered from one server, which did not have every bucket.
 	}

@@ -76,12 +76,15 @@ func (r Rules) Pick(candidates, holders []Server) []int {
 // servers that stay. A stream that already shares a zone, because it is older than the rules, may keep sharing that
 // zone if no other is free: otherwise it could never be repaired.
 func (r Rules) Replacements(candidates, holders []Server, leaving Server) []int {
+	if planted.ZoneIgnored.On() {
+		holders = nil
+	}
 	strict, from := r.Strict(), r.Zone(leaving.Tags)
 	var free, same []int
 	for i, s := range candidates {
 		switch zone := r.Zone(s.Tags); {
 		case !r.Accepts(s.Tags):
-		case !strict, zone != "" && r.inZone(holders, zone) == 0, planted.ZoneIgnored.On():
+		case !strict, zone != "" && r.inZone(holders, zone) == 0:
 			free = append(free, i)
 		case zone == from:
 			same = append(same, i)
