@@ -171,6 +171,10 @@ func (f *bootstrapper) answered(from uint64, a *joinAnswer) {
 	switch {
 	case a.Err != "":
 		f.waiting.answer = a.Err
+		if a.NameInUse && time.Since(f.namesakeLogged.get()) > time.Minute {
+			f.namesakeLogged.set(time.Now())
+			f.c.opts.Logger.Warn("Cannot join the cluster; retrying", "error", a.Err)
+		}
 		if a.NameInUse && f.nameInUse.extend(time.Now()) > staleLinkFor {
 			f.replaces, f.holdUntil = 0, time.Now().Add(holderGrace)
 		}

@@ -3,6 +3,7 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/quota"
@@ -114,6 +115,9 @@ func (u *upkeep) maintain(s *Stream, now time.Time) (unfinished bool) {
 	if u.due(l.engine, &l.since, now) {
 		if err := l.machine.Checkpoint(); err != nil {
 			u.c.report(s.key.Account+" > "+s.key.Name, err)
+			if r := s.rep.Load(); r != nil && errors.Is(err, fs.ErrNotExist) { // A restart would not find the state.
+				s.shard.Call(func() { r.Fail(fmt.Errorf("%w: its files were deleted: %w", replica.ErrStateLost, err)) })
+			}
 			return true
 		}
 		if r := s.rep.Load(); r != nil {

@@ -107,10 +107,8 @@ func testReplicaThatWentOnApartIsStopped(t *testing.T) {
 	c.formed(0)
 	c.stoppedApart(0, "KV_b")
 	c.putAnywhere(1, "KV_b", "$KV.b.k", "later")
-	for _, s := range c.servers[1:] {
-		if err := s.Stream("$G", "KV_b").Healthy(); err != nil {
-			t.Errorf("%s: %v", s.opts.Name, err)
-		}
+	for _, s := range c.servers[1:] { // Its higher term has caused an election, after which followers catch up again.
+		eventually(t, s.opts.Name+" is healthy", func() bool { return s.Stream("$G", "KV_b").Healthy() == nil })
 	}
 	was := c.memberOf(0, "KV_b")
 

@@ -126,3 +126,27 @@ func TestVanishedDataDirectory(t *testing.T) {
 		})
 	}
 }
+
+// The files of one replica are deleted under a running server. It is rebuilt if there are others, and stops otherwise.
+func TestVanishedReplicaFiles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newRestorable(t, 3, nil)
+		create(t, c.servers[0], bucket("b", 3, api.FileStorage))
+		create(t, c.servers[0], bucketOn("sole", 0))
+		for _, name := range []string{"b", "sole"} {
+			c.write(0, name, "v")
+			if err := c.fs[0].RemoveAll("data/streams/" + c.engineOn(0, "KV_"+name)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		time.Sleep(checkpointAge + 5*time.Second)
+		sole := c.servers[0].Stream("$G", "KV_sole")
+		if _, err := put(t, sole, "$KV.sole.k", "w"); err == nil || sole.Healthy() == nil {
+			t.Errorf("put: %v; health: %v", err, sole.Healthy())
+		}
+		c.settled("KV_b", 3)
+		if files := filesBelow(t, c.fs[0], "data/streams/"+c.engineOn(0, "KV_b")); len(files) == 0 {
+			t.Error("the replica was not rebuilt")
+		}
+	})
+}

@@ -2,8 +2,10 @@ package clusters
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
+	"testing"
 	"time"
 
 	"github.com/cleatkv/cleat/sim/simfs"
@@ -39,6 +41,34 @@ func (a *actor) rollBack() {
 	a.pause(8 * time.Second)
 	a.join(rest)
 	a.pause(10 * time.Second)
+}
+
+// A restored server recovers without a service manager: it restarts within its process.
+func TestRestoredServerRestartsItself(t *testing.T) {
+	script(t, 1, 3, func(t *testing.T, w *world) {
+		h, a := w.hosts[0], &actor{w: w, random: w.randomOf("restore")}
+		w.unlucky.Store(h)
+		time.Sleep(2 * time.Second)
+		member := h.open().cluster.Meta().Server(h.open().cluster.ServerID()).Member
+		snapshot, server := a.witnessedSnapshot(h)
+		if snapshot == nil {
+			t.Fatal("the peers do not remember the server's progress")
+		}
+		h.restore(snapshot, server)
+		h.restarts = true
+		h.start()
+		process := h.now()
+		w.within(healTime, "it takes a new seat", func() error {
+			p := h.open()
+			if p == nil || w.hosts[1].open().cluster.Meta().Server(server).Member == member {
+				return errors.New("not yet")
+			}
+			return p.cluster.Healthy()
+		})
+		if h.now() != process {
+			t.Error("the process has ended")
+		}
+	})
 }
 
 // witnessedSnapshot copies the disk of a running host, and waits until every other server durably remembers a later

@@ -54,6 +54,7 @@ type Protection struct {
 // Protections are listed by "cleat cluster upgrade status" while they are inactive.
 var Protections = []Protection{
 	{FormatIncarnations, "stream ids that keep a restored disk from serving another stream's data"},
+	{FormatIncarnations, "detection of a restored disk in the handshake, before it votes"},
 	{FormatMembership, "quorum checks on server removal that are decided by the meta group"},
 	{FormatLogTime, "TTLs that survive a clock correction and a failover, and compare-and-swap that never sees an expired key"},
 	{FormatChangeLog, "failover of pull watchers, and strict resumes of watches"},
