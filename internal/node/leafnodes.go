@@ -70,12 +70,20 @@ func (ln *leafNodes) options(c *config.Config) leaf.Options {
 	return o
 }
 
-// hasQuorum reports whether this server can reach a majority of the cluster's servers. It is true while the membership
-// is unknown.
+// hasQuorum reports whether this server serves streams and can reach a majority of the cluster's servers. A server
+// without JetStream needs no quorum.
 func (ln *leafNodes) hasQuorum() bool {
 	c := ln.n.cluster
-	if c == nil || c.Meta() == nil {
+	if ln.n.streams == nil {
 		return true
+	}
+	select {
+	case <-c.Formed():
+	default:
+		return false
+	}
+	if c.Meta() == nil {
+		return false
 	}
 	servers, peers := c.Meta().Servers(), c.PeerIDs()
 	reachable := 0
@@ -84,7 +92,7 @@ func (ln *leafNodes) hasQuorum() bool {
 			reachable++
 		}
 	}
-	return len(servers) == 0 || 2*reachable > len(servers)
+	return 2*reachable > len(servers)
 }
 
 // apiSharing returns the role of each account that default_js_domain maps to the empty domain.

@@ -2,6 +2,7 @@ package leaf
 
 import (
 	"fmt"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -24,7 +25,7 @@ import (
 // If there is no claim, the lowest candidate makes one. If there are several, all but the oldest are withdrawn.
 
 const (
-	electionTick = time.Second
+	electionTick = 500 * time.Millisecond
 
 	// vacancyDelay lets the last writes of a crashed entry reach their leaders before a successor starts.
 	vacancyDelay = 100 * time.Millisecond
@@ -64,9 +65,11 @@ type entryElection struct {
 
 func newEntryElection(c *conn) *entryElection {
 	o := c.svc.options()
+	// Servers without JetStream hold a separate election, because they cannot announce the domain or the streams.
+	key := subjectToken(c.client.Account().Name(), c.beyond.Cluster, c.remoteAccount, strconv.FormatBool(o.JetStream))
 	return &entryElection{
 		conn: c, queue: broker.ClusterQueuePrefix + o.Cluster,
-		prefix:  internalPrefix + "ENTRY." + subjectToken(c.client.Account().Name(), c.beyond.Cluster, c.remoteAccount) + ".",
+		prefix:  internalPrefix + "ENTRY." + key + ".",
 		id:      fmt.Sprintf("%s-%d", o.ServerID, c.id),
 		started: time.Now(), changed: make(chan struct{}, 1),
 		candidates: make(map[string]bool), claims: make(map[string]bool),

@@ -28,7 +28,7 @@ type Options struct {
 	APILevel  int
 	NoHeaders bool
 
-	// HasQuorum reports whether this server can reach a majority of its cluster. nil means always.
+	// HasQuorum reports whether this server serves streams and can reach a majority of its cluster. nil means always.
 	HasQuorum func() bool
 
 	// HoldsWrites reports whether this server has accepted writes that are waiting for a leader. nil means never.

@@ -92,6 +92,12 @@ func TestEntryResignsWithoutQuorum(t *testing.T) {
 	eventually(t, "a server of the majority is the entry", func() bool { return slices.Equal(entries(servers), []int{1}) })
 }
 
+func TestEntryHasJetStream(t *testing.T) {
+	hub := open(t, "hub", nil)
+	servers, _ := edgeCluster(t, hub, func(i int, o *Options) { o.JetStream = i > 0 })
+	eventually(t, "a server with JetStream is an entry", func() bool { return slices.Equal(entries(servers), []int{0, 1}) })
+}
+
 // Edge servers of earlier releases all announce the cluster's subjects. The hub must still use only one of them.
 func TestHubKeepsToOneMember(t *testing.T) {
 	hub := open(t, "hub", nil)
