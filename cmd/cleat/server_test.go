@@ -741,7 +741,7 @@ func TestServerWords(t *testing.T) {
 		{"server -t -c " + marked, 0, "cleat: configuration file " + marked + " is valid (sha256:797533ebd0dfba7d34a0f9337ecf147e442871f48ddfd07ed751575a5737267e)\n"},
 		{"server -t -c " + wide, 1, "cleat: " + wide + ": the file is in UTF-16: save it as UTF-8\n"},
 		{"server -sl foo", 1, "cleat: unknown signal \"foo\"\n"},
-		{"server -sl reload=x", 1, "cleat: invalid pid: x: it is no process id, nor a file that holds one\n"},
+		{"server -sl reload=x", 1, "cleat: invalid pid: x: expected a process id or a pid file\n"},
 		{"server -sl reload=1=2", 1, "cleat: invalid signal parameters: [2]\n"},
 		{"server -sl reload=999999999", 1, "cleat: \nsignal \"reload\" 999999999: no such process\n"},
 		{"server -v", 0, versionText("cleat") + "\n"},
