@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
+	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
@@ -29,7 +30,11 @@ const (
 
 func newSchedules(h *hosted) part {
 	s := &schedules{h: h}
-	s.timer = h.svc.delivery.NewTimer(s.run)
+	s.timer = h.svc.delivery.NewTimer(func() {
+		if err := s.run(); err != nil {
+			h.svc.log.Error("Schedules of a stream have stopped on this server", "account", h.stream.Account(), "stream", h.stream.Name(), "error", err)
+		}
+	})
 	return s
 }
 
@@ -56,11 +61,13 @@ func (s *schedules) mayRun() bool {
 	return s.h.stream.IsLeader() && s.underway.Load() == 0 && !s.h.stream.Config().Restoring()
 }
 
-// run proposes what is next for the schedules that are due.
-func (s *schedules) run() {
+// run proposes what is next for the schedules that are due. It works on stored messages, so a panic would recur at every
+// start. It is returned instead, and leaves underway above zero, which stops this stream's schedules.
+func (s *schedules) run() (panicked error) {
+	defer replica.Contain(&panicked)
 	m := s.h.stream.Machine()
 	if m == nil || !s.mayRun() {
-		return
+		return nil
 	}
 	now, offset := s.h.stream.LogTime(), s.h.stream.LogOffset()
 	all, _ := m.DueSchedules(now, schedulesAtOnce)
@@ -84,6 +91,7 @@ func (s *schedules) run() {
 	if len(all) == 0 {
 		s.look()
 	}
+	return nil
 }
 
 func (s *schedules) proposed(result any, err error) {
@@ -117,7 +125,7 @@ func nextOf(header []byte, at, now int64) int64 {
 	switch {
 	case refused != nil:
 		return 0
-	case !p.once.IsZero():
+	case p.cron == nil && p.every == 0: // The zero time is a valid value of once.
 		if at != 0 {
 			return 0
 		}
@@ -128,7 +136,11 @@ func nextOf(header []byte, at, now int64) int64 {
 		}
 		return later(now, p.every)
 	}
-	return p.cron.Next(time.Unix(0, max(at, now)).In(p.zone)).UnixNano()
+	next := p.cron.Next(time.Unix(0, max(at, now)).In(p.zone))
+	if next.IsZero() {
+		return 0
+	}
+	return api.Nanos(next)
 }
 
 // later gives the last time that there is for those behind it.
