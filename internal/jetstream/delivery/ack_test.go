@@ -9,9 +9,8 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 )
 
-// Once it is not known whether the log has what a consumer did, nothing that it does counts, nor is confirmed,
-// until it went on from what the log has: or messages would be passed over, or come again after their
-// acknowledgement was confirmed.
+// After a journal batch with an unknown outcome, a consumer confirms nothing until it has restarted from the log.
+// Otherwise messages would be skipped, or redelivered after their acknowledgement was confirmed.
 func TestConsumerStopsAtUnknownOutcome(t *testing.T) {
 	g := bucket(t)
 	for _, key := range []string{"a", "b", "c", "d"} {
@@ -29,29 +28,29 @@ func TestConsumerStopsAtUnknownOutcome(t *testing.T) {
 		}
 	}
 	g.pull("d", ch)
-	for clean := false; !clean; time.Sleep(time.Millisecond) { // Until the log has it.
+	for clean := false; !clean; time.Sleep(time.Millisecond) { // Wait until the log has the delivery.
 		c.mu.Lock()
-		clean = !c.journal.underway && len(c.journal.next) == 0
+		clean = !c.journal.inFlight && len(c.journal.next) == 0
 		c.mu.Unlock()
 	}
 
-	// The next two are handed out by a piece of the journal of which nobody knows what became.
+	// The next two deliveries are in a batch whose outcome is unknown.
 	c.mu.Lock()
-	c.journal.underway = true
+	c.journal.inFlight = true
 	c.mu.Unlock()
 	second, _, _, _ := g.pull("d", ch)
 	g.pull("d", ch)
-	g.set.following.Lock() // The consumer is not replaced yet.
-	unlock := sync.OnceFunc(g.set.following.Unlock)
+	g.set.reconciling.Lock() // The consumer is not replaced yet.
+	unlock := sync.OnceFunc(g.set.reconciling.Unlock)
 	defer unlock()
 	c.mu.Lock()
 	c.journal.sent, c.journal.next = c.journal.next, nil
 	c.mu.Unlock()
-	c.proposed(nil, errors.New("who knows"))
+	c.proposed(nil, errors.New("outcome unknown"))
 	unconfirmed(second, "A.1")
 	unlock()
 
-	// The next leader does not know of their delivery.
+	// The restarted consumer does not know these deliveries.
 	for g.set.Get("d") == c || g.set.Get("d") == nil {
 		time.Sleep(time.Millisecond)
 	}
@@ -68,8 +67,8 @@ func TestConsumerStopsAtUnknownOutcome(t *testing.T) {
 	}
 }
 
-// A request from a leaf node may come before the news that somebody listens for the answers, since the two go different ways. It is
-// served as soon as that is known.
+// A pull request from a leaf node can arrive before the interest in its reply subject. It is served when the interest
+// arrives.
 func TestPullBeforeInterest(t *testing.T) {
 	g := bucket(t)
 	g.durable("d")
@@ -77,7 +76,7 @@ func TestPullBeforeInterest(t *testing.T) {
 	var out broker.Batch
 	if g.account.DeliverFrom(&out, "hub", "$JS.API.CONSUMER.MSG.NEXT.KV_b.d", "$JS.API.CONSUMER.MSG.NEXT.KV_b.d", "P.far", nil,
 		[]byte(`{"batch":1,"expires":5000000000}`), true, nil) == 0 {
-		t.Fatal("nobody takes pull requests")
+		t.Fatal("no subscriber for pull requests")
 	}
 	time.Sleep(20 * time.Millisecond)
 	select {
@@ -86,6 +85,6 @@ func TestPullBeforeInterest(t *testing.T) {
 			t.Errorf("got %+v", m)
 		}
 	case <-time.After(10 * time.Second):
-		t.Error("nothing came")
+		t.Error("no message arrived")
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// notice is the body of an advisory about a consumer; members that do not apply are left out.
-type notice struct {
+// consumerAdvisory is the body of an advisory about a consumer. Fields that do not apply are omitted.
+type consumerAdvisory struct {
 	advisory.Event
 	Stream      string     `json:"stream"`
 	Consumer    string     `json:"consumer"`
@@ -29,7 +29,7 @@ type notice struct {
 	Domain      string     `json:"domain,omitempty"`
 }
 
-// advisoryNames are the subject token and the type of what a machine reports.
+// advisoryNames maps the state machine's events to their subject token and advisory type.
 var advisoryNames = map[consumer.AdvisoryKind][2]string{
 	consumer.AdvisoryMaxDeliver: {"MAX_DELIVERIES", "max_deliver"},
 	consumer.AdvisoryNak:        {"MSG_NAKED", "nak"},
@@ -39,10 +39,10 @@ var advisoryNames = map[consumer.AdvisoryKind][2]string{
 	consumer.AdvisoryResumed:    {"PAUSE", "consumer_pause"},
 }
 
-// advise publishes an event that a machine reported.
+// advise publishes an event that the state machine has reported.
 func (s *Set) advise(out *broker.Batch, name string, a *consumer.Advisory) {
 	names := advisoryNames[a.Kind]
-	n := &notice{
+	n := &consumerAdvisory{
 		Consumer:    name,
 		ConsumerSeq: a.ConsumerSeq, StreamSeq: a.StreamSeq, Deliveries: a.Count, Reason: a.Reason,
 		Group: a.Group, PinnedID: a.PinID,
@@ -53,7 +53,7 @@ func (s *Set) advise(out *broker.Batch, name string, a *consumer.Advisory) {
 	s.publishAdvisory(out, names[0], names[1], n)
 }
 
-// sample is an acknowledgement that somebody wants to hear of.
+// sample is the metric event for one sampled acknowledgement.
 type sample struct {
 	advisory.Event
 	Stream      string `json:"stream"`
@@ -65,8 +65,7 @@ type sample struct {
 	Domain      string `json:"domain,omitempty"`
 }
 
-// sample tells how long a message took to be acknowledged, if the consumer's configuration asks for it and the lot falls on this one. It is
-// nil otherwise, as it is where nobody listens. The caller holds the lock.
+// sample returns the event for an acknowledgement, or nil if it is not sampled or there is no subscriber. c.mu is held.
 func (c *Consumer) sample(a *consumer.Ack, reply string, now int64) *sample {
 	delivered, rate := consumer.SampleOf(c.machine, a)
 	if rate == 0 || rand.IntN(100) >= rate || !c.set.account.Interest(c.sampleSubject(), "") {
@@ -83,9 +82,9 @@ func (c *Consumer) sampleSubject() string {
 	return "$JS.EVENT.METRIC.CONSUMER.ACK." + c.set.group.Name() + "." + c.name
 }
 
-// adviseAction tells that a consumer was created or deleted.
+// adviseAction reports that a consumer was created or deleted.
 func (s *Set) adviseAction(name, token, action string) {
-	s.publishAdvisory(nil, token, "consumer_action", &notice{Consumer: name, Action: action})
+	s.publishAdvisory(nil, token, "consumer_action", &consumerAdvisory{Consumer: name, Action: action})
 }
 
 // adviseCreated reports a new consumer, and its pause if it starts with one.
@@ -96,13 +95,13 @@ func (s *Set) adviseCreated(cfg *api.ConsumerConfig) {
 	}
 }
 
-// advisePause tells that a consumer was paused, or resumed.
+// advisePause reports that a consumer was paused or resumed.
 func (s *Set) advisePause(name string, until *time.Time) {
 	paused := until != nil
-	s.publishAdvisory(nil, "PAUSE", "consumer_pause", &notice{Consumer: name, Paused: &paused, PauseUntil: until})
+	s.publishAdvisory(nil, "PAUSE", "consumer_pause", &consumerAdvisory{Consumer: name, Paused: &paused, PauseUntil: until})
 }
 
-func (s *Set) publishAdvisory(out *broker.Batch, token, kind string, a *notice) {
+func (s *Set) publishAdvisory(out *broker.Batch, token, kind string, a *consumerAdvisory) {
 	subject := advisory.Prefix + "CONSUMER." + token + "." + s.group.Name() + "." + a.Consumer
 	if s.account.Interest(subject, "") {
 		a.Event, a.Stream, a.Domain = advisory.New(kind), s.group.Name(), s.svc.opts.Domain

@@ -5,38 +5,37 @@ import (
 	"time"
 )
 
-// clock is the time by which consumers work, in Unix nanoseconds. Their deadlines are points in time, some of which
-// other servers receive, so it follows the wall clock; but it never steps with it. After a step back of an
-// hour heartbeats would be missed, and redeliveries and paused consumers hang, for that hour; after one forward all
-// that waits for a client would have waited too long.
+// clock is the consumers' time in Unix nanoseconds. It follows the wall clock because some deadlines are sent to other
+// servers, but it never jumps. A jump backward would stall heartbeats, redeliveries and pauses, and a jump forward
+// would expire everything that waits for a client.
 //
-// It runs by the monotonic clock, and a little faster or slower than that until it shows the wall clock's time again.
+// It advances with the monotonic clock, slightly faster or slower until it matches the wall clock again.
 type clock struct {
-	// What it reads; nil: the clocks of the machine.
+	// The time sources; nil: the host's clocks.
 	wall      func() int64
 	monotonic func() time.Duration
 
 	mu struct {
 		sync.Mutex
-		begun     bool
+		started   bool
 		monotonic time.Duration // as last read
-		now       int64         // as last told
+		now       int64         // as last returned
 	}
 }
 
-// epoch is what the monotonic clock is measured from.
+// epoch is the origin of the monotonic clock.
 var epoch = time.Now()
 
-// clockSlew is by which part of the time that passed the clock may differ from that.
+// clockSlew limits the correction to 1/clockSlew of the elapsed time.
 const clockSlew = 10
 
-// now never goes back.
+// now returns the current time. It never goes backward.
 func (c *clock) now() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	wall, monotonic := c.both()
-	if !c.mu.begun {
-		c.mu.begun, c.mu.now = true, wall
+	wall, monotonic := c.read()
+	if !c.mu.started {
+		c.mu.started, c.mu.now = true, wall
 	} else {
 		passed := int64(monotonic - c.mu.monotonic)
 		behind := wall - (c.mu.now + passed)
@@ -46,10 +45,10 @@ func (c *clock) now() int64 {
 	return c.mu.now
 }
 
-// in is the time after a while.
+// in returns the time d from now.
 func (c *clock) in(d time.Duration) int64 { return c.now() + int64(d) }
 
-func (c *clock) both() (wall int64, monotonic time.Duration) {
+func (c *clock) read() (wall int64, monotonic time.Duration) {
 	now := time.Now()
 	wall, monotonic = now.UnixNano(), now.Sub(epoch)
 	if c.wall != nil {

@@ -1,64 +1,45 @@
 package delivery
 
 import (
-	"errors"
-	"fmt"
 	"strconv"
 	"sync"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// Consumer is a consumer that this server delivers for: its machine with a lock, a place in the run
-// queue, and subscriptions. It follows the stream as an observer.
+// Consumer runs one consumer on this server. It wraps the state machine with a lock, a scheduler task and
+// subscriptions, and observes the stream.
 //
-// Locks are taken in the order stream, consumer; nothing is sent while either is held.
+// The stream's lock is taken before the consumer's. Nothing is sent while either is held.
 type Consumer struct {
 	task
-	set     *Set
-	source  *stream.Stream // of the local replica, which the consumer follows
-	name    string
-	created int64
-	watches bool // it sends what is stored and expects nothing back, as the watchers of buckets do
+	set         *Set
+	source      *stream.Stream // the local replica
+	name        string
+	created     int64
+	pushWatcher bool // unreplicated push consumer without acknowledgements
 
-	replicated bool   // its state is, see journal
-	term       uint64 // of a replicated one: in which the local replica leads; it ends with that
+	replicated bool   // its progress is recorded in the stream's log; see journal
+	term       uint64 // of a replicated consumer: the leader's term, with which it ends
 
 	mu      sync.Mutex
 	machine *consumer.Consumer
 	closed  bool
-	held    bool // nothing is delivered before its creation is answered
+	held    bool // its create request has not been answered, so it must not deliver
 	journal journal
 	subs    []*broker.Sub
 	flowSub *broker.Sub
 	unwatch func()
 	puller  puller
 
-	// The rest belongs to the worker that runs the consumer.
+	// The remaining fields belong to the worker that runs the consumer.
 	pause       time.Duration // how long it last waited for a slow client
 	pausedUntil int64
-}
-
-// retryAfter is how long a journal waits that found no leader.
-const retryAfter = 200 * time.Millisecond
-
-// journal is what happened to a replicated consumer and is not in the stream's log yet. One piece
-// is under way at a time; what happens meanwhile gathers for the next.
-type journal struct {
-	next     []byte
-	replies  []string // to be answered once next is applied
-	sent     []byte
-	answers  []string // to be answered once sent is applied
-	underway bool
-	// broken: what became of a piece is not known, so that the machine may be ahead of the log by what is
-	// in no piece any more. Nothing may follow, and nothing be answered: the consumer is about to be replaced.
-	broken bool
 }
 
 // Changed implements stream.Observer.
@@ -105,7 +86,7 @@ func (c *Consumer) Replaced(r storage.Reader) {
 	c.set.wakeLater(c)
 }
 
-// release ends the time in which the consumer is held.
+// release lets a held consumer deliver.
 func (c *Consumer) release() {
 	c.mu.Lock()
 	c.held = false
@@ -115,7 +96,7 @@ func (c *Consumer) release() {
 
 func (c *Consumer) wake() { c.set.sched.wake(c) }
 
-// run is one turn: choose and load a batch of messages in one view of the stream, then send them.
+// run is one turn: it selects and loads a batch of messages in one view of the stream, then sends them.
 func (c *Consumer) run(w *worker) (again bool) {
 	now := c.set.sched.clock.now()
 	if now < c.pausedUntil {
@@ -126,10 +107,10 @@ func (c *Consumer) run(w *worker) (again bool) {
 	t.Reset(now)
 	t.Interest, t.Load = c.set.interest, c.set.load
 	w.consumer, w.result = c, turnResult{}
-	_ = c.source.View(w.view) // The consumer has asked already.
-	did := w.result
+	_ = c.source.View(w.view) // The turn reports read errors itself.
+	result := w.result
 	w.consumer, t.Reader = nil, nil
-	if did.askFlow {
+	if result.askFlow {
 		c.listenForFlow()
 	}
 	if t.Gap != (consumer.Gap{}) {
@@ -142,32 +123,33 @@ func (c *Consumer) run(w *worker) (again bool) {
 	c.propose()
 	switch {
 	case t.Err != nil:
-		c.set.svc.opts.Logger.Error(fmt.Sprintf("consumer %s > %s: %v", c.set.group.Name(), c.name, t.Err))
-		did.deadline = now + int64(time.Second)
-	case did.expired:
+		c.set.svc.opts.Logger.Error("Consumer cannot read its stream",
+			"account", c.set.group.Account(), "stream", c.set.group.Name(), "consumer", c.name, "error", t.Err)
+		result.deadline = now + int64(time.Second)
+	case result.expired:
 		c.set.expire(c)
 		return false
-	case did.more || t.Bytes() > turnBytesMax/4:
-		if c.slow(w, now) {
+	case result.more || t.Bytes() > turnBytesMax/4:
+		if c.backOff(w, now) {
 			return false
 		}
 	}
-	if did.deadline != 0 && !did.more {
-		c.set.sched.wakeAt(c, did.deadline)
+	if result.deadline != 0 && !result.more {
+		c.set.sched.wakeAt(c, result.deadline)
 	}
-	return did.more
+	return result.more
 }
 
-// turnResult is what came out of a consumer's turn besides messages.
+// turnResult is the outcome of a turn other than its messages.
 type turnResult struct {
 	more     bool  // the turn was full
-	expired  bool  // nobody has used the consumer for too long
+	expired  bool  // the inactive threshold has passed
 	askFlow  bool  // the first flow control request is among the messages
 	deadline int64 // when the next turn is due at the latest
 }
 
-// act lets the machine act. The stream does not change meanwhile.
-func (c *Consumer) act(t *consumer.Turn) (d turnResult) {
+// step runs the state machine. The stream does not change meanwhile.
+func (c *Consumer) step(t *consumer.Turn) (d turnResult) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed || c.held || c.journal.broken {
@@ -183,7 +165,7 @@ func (c *Consumer) act(t *consumer.Turn) (d turnResult) {
 	return d
 }
 
-// send delivers what a turn wants sent.
+// send publishes the output of a turn.
 func (c *Consumer) send(out *broker.Batch, t *consumer.Turn) {
 	a := c.set.account
 	for i := range t.Out {
@@ -195,8 +177,8 @@ func (c *Consumer) send(out *broker.Batch, t *consumer.Turn) {
 	}
 }
 
-// slow flushes and reports whether the consumer has to wait for a client that does not keep up.
-func (c *Consumer) slow(w *worker, now int64) bool {
+// backOff flushes the output and reports whether the consumer must wait for a slow client.
+func (c *Consumer) backOff(w *worker, now int64) bool {
 	w.out.Flush()
 	if w.out.Backlog() < backlogMax {
 		c.pause = 0
@@ -208,79 +190,7 @@ func (c *Consumer) slow(w *worker, now int64) bool {
 	return true
 }
 
-// collect moves what the machine has journaled into the journal. c.mu is held.
-func (c *Consumer) collect() {
-	if !c.replicated {
-		return
-	}
-	j := c.machine.TakeJournal()
-	if c.journal.next == nil {
-		c.journal.next = j
-	} else {
-		c.journal.next = append(c.journal.next, j...)
-	}
-}
-
-// propose puts the journal on its way through the stream's log, if there is something in it and
-// nothing under way. It is good in the term of this consumer only: the next leader begins from what the log has then, behind
-// which nothing of this consumer must come.
-func (c *Consumer) propose() {
-	if !c.replicated || c.set.group.Term() != c.term {
-		return
-	}
-	c.mu.Lock()
-	j := &c.journal
-	if c.closed || j.broken || j.underway || len(j.next) == 0 {
-		c.mu.Unlock()
-		return
-	}
-	j.sent, j.answers, j.next, j.replies = j.next, j.replies, nil, nil
-	j.underway = true
-	command := append([]byte{byte(stream.KindConsumerState)}, consumer.EncodeState(c.name, c.created, j.sent)...)
-	c.mu.Unlock()
-	c.set.group.ProposeIn(c.term, command, cluster.WaiterFunc(c.proposed))
-}
-
-// proposed hears what became of a piece of the journal. It runs on the replica's owner.
-func (c *Consumer) proposed(result any, err error) {
-	if r, ok := result.(*stream.Result); err == nil && ok && r.Err != nil {
-		err = r.Err // The log has gone on without this consumer.
-	}
-	c.mu.Lock()
-	j := &c.journal
-	sent, answers := j.sent, j.answers
-	j.sent, j.answers, j.underway = nil, nil, false
-	if errors.Is(err, cluster.ErrUnavailable) {
-		// Certainly not in the log: it goes first next time.
-		j.next = append(sent, j.next...)
-		j.replies = append(answers, j.replies...)
-		answers = nil
-	} else {
-		j.broken = err != nil
-	}
-	more := len(j.next) > 0
-	c.mu.Unlock()
-	switch {
-	case errors.Is(err, cluster.ErrUnavailable):
-		c.set.sched.wakeAt(c, c.set.sched.clock.in(retryAfter)) // Unless another leads by then.
-	case err != nil:
-		// The log may have it or not: only the log knows where the consumer is now.
-		c.set.sched.do(func(*worker) { c.set.restart() })
-	default:
-		if len(answers) > 0 {
-			c.set.sched.do(func(w *worker) {
-				for _, reply := range answers {
-					c.set.account.Publish(&w.out, reply, "", nil, nil)
-				}
-			})
-		}
-		if more {
-			c.propose()
-		}
-	}
-}
-
-// subscribe makes the subscriptions that the consumer needs.
+// subscribe creates the consumer's subscriptions and closes its previous ones.
 func (c *Consumer) subscribe() {
 	cfg, a := c.machine.Config(), c.set.account
 	own := c.set.group.Name() + "." + c.name
@@ -288,7 +198,7 @@ func (c *Consumer) subscribe() {
 	var unwatch func()
 	// A push consumer refuses pull requests. Watchers are too many to spend a subscription on that.
 	if cfg.DeliverSubject == "" || cfg.AckPolicy != api.AckNone || c.replicated {
-		subs = append(subs, a.SubscribeWide("$JS.API.CONSUMER.MSG.NEXT."+own, "", c.onNext))
+		subs = append(subs, a.SubscribeWide(nextPrefix+own, "", c.onNext))
 	}
 	if cfg.DeliverSubject != "" {
 		unwatch = a.WatchInterest(cfg.DeliverSubject, cfg.DeliverGroup, func(bool) { c.wake() })
@@ -321,7 +231,7 @@ func both(a, b func()) func() {
 	}
 }
 
-// listenForFlow subscribes to the answers to flow control requests. Most watchers never send one.
+// listenForFlow subscribes to flow control replies. Most watchers never need it, so it is done on demand.
 func (c *Consumer) listenForFlow() {
 	sub := c.set.account.SubscribeWide("$JS.FC."+c.set.group.Name()+"."+c.name+".*", "", c.onFlow)
 	c.mu.Lock()
@@ -359,7 +269,7 @@ func (c *Consumer) update(cfg *api.ConsumerConfig) {
 		c.machine.Update(r, *cfg)
 	})
 	if err != nil {
-		return // It says nothing any more, and its creator is notified.
+		return // The consumer falls silent, and the caller reports the stream's error.
 	}
 	c.mu.Lock()
 	closed := c.closed
@@ -372,7 +282,7 @@ func (c *Consumer) update(cfg *api.ConsumerConfig) {
 	c.wake()
 }
 
-// end closes the consumer and tells those who wait for messages why, if status is not empty.
+// end closes the consumer. A non-empty status is sent to its open pull requests.
 func (c *Consumer) end(out *broker.Batch, status string) {
 	c.source.Unobserve(c)
 	c.mu.Lock()
@@ -398,6 +308,6 @@ func (c *Consumer) end(out *broker.Batch, status string) {
 	if unwatch != nil {
 		unwatch()
 	}
-	c.set.sched.forget(c)
+	c.set.sched.cancelTimer(c)
 	c.send(out, &t)
 }

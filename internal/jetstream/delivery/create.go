@@ -2,7 +2,6 @@ package delivery
 
 import (
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -13,11 +12,11 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// CreateLocal creates or updates an ephemeral consumer, which only this server knows of. accountMax is the account's limit, see
-// reserve. Nothing is delivered before answer has returned.
+// CreateLocal creates or updates an unreplicated consumer, which lives in this server's memory. accountMax is the
+// account's consumer limit; see reserve. Nothing is delivered before answer has returned.
 func (s *Set) CreateLocal(source *stream.Stream, q *api.ConsumerCreateRequest, accountMax int, answer func(*api.ConsumerInfo, *api.Error)) {
-	s.await(q.Config.Name)
-	defer s.answered(q.Config.Name)
+	s.hold(q.Config.Name)
+	defer s.release(q.Config.Name)
 	answer(s.createLocal(source, q, accountMax))
 }
 
@@ -52,7 +51,7 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 	}, &cfg)
 	if c == nil {
 		if s.Get(cfg.Name) == nil {
-			return nil, api.ErrUnavailable // The stream, or the server, is about to go, or can not be read.
+			return nil, api.ErrUnavailable // The stream is stopping or cannot be read.
 		}
 		return nil, api.ErrConsumerNameInUse
 	}
@@ -65,9 +64,9 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 	return info, nil
 }
 
-// beginLocal makes an ephemeral consumer of a configuration, and of what the spec says beside it.
+// beginLocal creates an unreplicated consumer. spec runs while the stream cannot change.
 func (s *Set) beginLocal(source *stream.Stream, now int64, spec func(storage.Reader) consumer.Spec, cfg *api.ConsumerConfig) (*Consumer, *api.ConsumerInfo) {
-	c := &Consumer{set: s, source: source, name: cfg.Name, created: now, watches: cfg.DeliverSubject != "" && cfg.AckPolicy == api.AckNone}
+	c := &Consumer{set: s, source: source, name: cfg.Name, created: now, pushWatcher: cfg.DeliverSubject != "" && cfg.AckPolicy == api.AckNone}
 	c.puller.failsOver = cfg.DeliverSubject == "" && FailsOver(cfg)
 	var info *api.ConsumerInfo
 	if !s.begin(c, cfg, func(r storage.Reader) *consumer.Consumer {
@@ -97,7 +96,7 @@ func (s *Set) updateLocal(c *Consumer, cfg *api.ConsumerConfig) (*api.ConsumerIn
 	return c.Info(), nil
 }
 
-// checkUpdate refuses what can not change, and to turn away from a subscriber that is there.
+// checkUpdate refuses changes of immutable settings, and a new deliver subject while the old one has a subscriber.
 func (c *Consumer) checkUpdate(cfg *api.ConsumerConfig) *api.Error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -111,28 +110,29 @@ func (c *Consumer) checkUpdate(cfg *api.ConsumerConfig) *api.Error {
 	return nil
 }
 
-// reserve takes a place for a new consumer, and reports whether there is one: by the tighter of the stream's limit and
-// the account's, or else by the server's. The place counts until unreserve, so the limit holds for concurrent requests.
+// reserve takes a slot for a new consumer and reports whether one is free. The lower of the stream's and the account's
+// limit applies, or else the server's. The slot counts until unreserve, so the limit holds for concurrent requests.
 func (s *Set) reserve(consumerName string, accountMax int) bool {
 	limit := s.group.Config().MaxConsumers
 	if limit <= 0 || accountMax > 0 && accountMax < limit {
 		limit = accountMax
 	}
-	name := "the stream's or account's limit"
+	name := "max_consumers of the stream or account"
 	if limit <= 0 {
 		limit, name = s.svc.opts.Consumers, "jetstream { limits { default_max_consumers } }"
 	}
-	if s.takePlace(consumerName, limit) {
+	if s.takeSlot(consumerName, limit) {
 		return true
 	}
 	now := s.sched.clock.now()
-	if told := s.toldFull.Load(); now-told > int64(time.Minute) && s.toldFull.CompareAndSwap(told, now) {
-		s.svc.opts.Logger.Warn(fmt.Sprintf("Stream %s > %s has %d consumers, as many as it may by %s: new ones are refused", s.group.Account(), s.group.Name(), limit, name))
+	if last := s.limitLogged.Load(); now-last > int64(time.Minute) && s.limitLogged.CompareAndSwap(last, now) {
+		s.svc.opts.Logger.Warn("Consumer limit reached; new consumers are refused",
+			"account", s.group.Account(), "stream", s.group.Name(), "limit", limit, "setting", name)
 	}
 	return false
 }
 
-func (s *Set) takePlace(name string, limit int) bool {
+func (s *Set) takeSlot(name string, limit int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.reserved[name] == 0 && limit > 0 && len(s.all)+len(s.reserved) >= limit {
@@ -161,11 +161,11 @@ func (s *Set) unreserve(name string) {
 	}
 }
 
-// ErrLeaderElsewhere says that the log has created a consumer, and that another server leads now and delivers for it.
+// ErrLeaderElsewhere means that the consumer was created, but that another server now leads and delivers for it.
 var ErrLeaderElsewhere = errors.New("delivery: another server leads the stream")
 
-// CreateReplicated creates or updates a replicated consumer. The stream's log decides; what is known here only, such as who
-// listens, is checked before. Nothing is delivered before answer has returned.
+// CreateReplicated creates or updates a replicated consumer. The stream's log decides; conditions that only this server
+// knows, such as subscribers, are checked first. Nothing is delivered before answer has returned.
 func (s *Set) CreateReplicated(q *api.ConsumerCreateRequest, accountMax int, answer func(*Consumer, error)) {
 	name := q.Config.Name
 	c := s.Get(name)
@@ -189,10 +189,10 @@ func (s *Set) CreateReplicated(q *api.ConsumerCreateRequest, accountMax int, ans
 		return
 	}
 	command := s.svc.CreateCommand(&consumer.Create{Config: q.Config, Action: q.Action, Fresh: !existed})
-	s.await(name)
+	s.hold(name)
 	s.group.Propose(command, cluster.WaiterFunc(func(result any, err error) {
 		s.sched.do(func(*worker) {
-			defer s.answered(name)
+			defer s.release(name)
 			c, err := s.created(name, existed, result, err)
 			if adds {
 				s.unreserve(name)
@@ -202,7 +202,7 @@ func (s *Set) CreateReplicated(q *api.ConsumerCreateRequest, accountMax int, ans
 	}))
 }
 
-// created finds the consumer once the log has decided.
+// created returns the consumer after its create command has been applied.
 func (s *Set) created(name string, existed bool, result any, err error) (*Consumer, error) {
 	if err != nil {
 		return nil, err
@@ -210,21 +210,21 @@ func (s *Set) created(name string, existed bool, result any, err error) (*Consum
 	if r := result.(*stream.Result); r.Err != nil {
 		return nil, r.Err
 	}
-	s.follow()
+	s.reconcile()
 	c := s.Get(name)
 	switch {
 	case c != nil:
 	case s.group.Gone():
 		return nil, api.ErrStreamNotFound
 	case s.group.IsLeader():
-		return nil, api.ErrConsumerNotFound // It was deleted at once.
+		return nil, api.ErrConsumerNotFound // It was deleted immediately.
 	default:
 		return nil, ErrLeaderElsewhere
 	}
 	if cfg := c.Config(); !existed {
 		s.adviseCreated(&cfg)
 	} else if cfg.Sourcing {
-		if _, err := c.Reset(0); err != nil { // The copy wants what it has not acknowledged, from the start.
+		if _, err := c.Reset(0); err != nil { // The mirror or source needs its unacknowledged messages again.
 			return nil, err
 		}
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// group is a replicated group of one, with a machine and without a log: what is proposed takes effect on a goroutine that owns the
-// machine, as it does in a replica. It is the Host of its consumers, too.
+// group is a fake Raft group with one member and no log. As in a replica, proposals are applied on a goroutine that
+// owns the state machine. It also implements Host.
 type group struct {
 	t       testing.TB
 	account *broker.Account
@@ -28,7 +28,7 @@ type group struct {
 	machine *stream.Stream
 	index   uint64
 	skew    time.Duration // added to the stamps of commands
-	turns   chan func()   // of the owner
+	turns   chan func()   // run by the owning goroutine
 }
 
 // bucket runs the consumers of an empty bucket.
@@ -69,8 +69,8 @@ func bucketWith(t testing.TB, changeLogBytes int64) *group {
 	return g
 }
 
-// entry has commands take effect together, as one log entry.
-func (g *group) entry(commands [][]byte, heard func(results []any)) {
+// entry applies commands as one log entry.
+func (g *group) entry(commands [][]byte, done func(results []any)) {
 	g.turns <- func() {
 		g.index++
 		results, err := g.machine.Apply(replica.Entry{Index: g.index, Term: 1}, time.Now().Add(g.skew).UnixNano(), commands)
@@ -79,11 +79,11 @@ func (g *group) entry(commands [][]byte, heard func(results []any)) {
 			return
 		}
 		g.set.Applied()
-		heard(results)
+		done(results)
 	}
 }
 
-// apply waits until commands have taken effect, together.
+// apply applies commands as one log entry and waits for the results.
 func (g *group) apply(commands ...[]byte) {
 	g.t.Helper()
 	done := make(chan []any)
@@ -107,7 +107,7 @@ func (g *group) Leader() uint64            { return 1 }
 func (g *group) IsLeader() bool            { return true }
 func (g *group) Term() uint64              { return 1 }
 func (g *group) ReadIndex(done func(error)) {
-	done(nil) // Who proposes hears of it once it has taken effect.
+	done(nil) // A proposal is answered only after it is applied.
 }
 
 func (g *group) Propose(command []byte, w cluster.Waiter) {
@@ -119,7 +119,7 @@ func (g *group) ProposeIn(_ uint64, command []byte, w cluster.Waiter) { g.Propos
 func (g *group) ClusterOf(bool, int64) *api.ClusterInfo { return nil }
 func (g *group) Elected(string)                         {}
 
-// durable makes a replicated consumer of the bucket.
+// durable creates a replicated consumer.
 func (g *group) durable(name string) *Consumer {
 	g.t.Helper()
 	q := &api.ConsumerCreateRequest{Config: api.ConsumerConfig{Name: name, Durable: name, AckPolicy: api.AckExplicit, AckWait: time.Minute}}
@@ -138,7 +138,7 @@ func (g *group) durable(name string) *Consumer {
 	return c
 }
 
-// sent is what a client gets.
+// sent is a message that a client receives.
 type sent struct{ reply, header, data string }
 
 func (g *group) listen(subject string) <-chan sent {
@@ -147,8 +147,7 @@ func (g *group) listen(subject string) <-chan sent {
 	return ch
 }
 
-// pull asks a consumer for a message, and gives the subject for its acknowledgement up to the time: how often it was delivered, its
-// sequence, and the number of the delivery.
+// pull fetches one message and returns its reply subject, delivery count, stream sequence and consumer sequence.
 func (g *group) pull(name string, ch <-chan sent) (reply string, count, seq, number int) {
 	g.t.Helper()
 	for g.account.Publish(nil, "$JS.API.CONSUMER.MSG.NEXT.KV_b."+name, "P", nil, []byte(`{"batch":1,"expires":5000000000}`)) == 0 {
@@ -161,7 +160,7 @@ func (g *group) pull(name string, ch <-chan sent) (reply string, count, seq, num
 		}
 		return m.reply, count, seq, number
 	case <-time.After(10 * time.Second):
-		g.t.Fatal("nothing came")
+		g.t.Fatal("no message arrived")
 		panic("unreachable")
 	}
 }

@@ -11,30 +11,28 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// Delivery loops share a few workers. A consumer that has something to do stands in the run queue
-// once; a worker takes it, lets it do a bounded piece of work, flushes, and puts it back at the end
-// if there is more. A consumer that waits for something to be stored, acknowledged or asked for is
-// in no queue; one that waits for a time is in one heap with all the others. So an idle consumer
-// costs its state and nothing else.
+// Consumers share a few workers. A consumer with work is in the run queue once. A worker takes it, runs one bounded
+// turn, flushes, and requeues it if there is more. A consumer that waits for a message, an acknowledgement or a request
+// is in no queue, and one that waits for a time is in the timer heap. An idle consumer therefore costs only its state.
 
 const (
 	turnMsgsMax  = 256
 	turnBytesMax = 256 << 10
 	takeMax      = 16 // consumers a worker takes at a time and flushes together
 
-	// A consumer pauses while one of its clients has this much unsent.
+	// A consumer pauses while one of its clients has this many unsent bytes.
 	backlogMax = 4 << 20
 	pauseMin   = 2 * time.Millisecond
 	pauseMax   = 256 * time.Millisecond
 )
 
-// task is something the workers run. It is embedded in what implements runner.
+// task is the scheduling state that every runner embeds.
 type task struct {
 	state atomic.Uint32
-	timer timerSlot // under the scheduler's timer lock
+	timer timerSlot // guarded by the scheduler's timer lock
 }
 
-// States of a task. A wake-up while it runs makes it run once more.
+// The states of a task. A task that is woken while it runs runs once more.
 const (
 	taskIdle uint32 = iota
 	taskQueued
@@ -45,19 +43,19 @@ const (
 // runner is a task with its work.
 type runner interface {
 	base() *task
-	// run does a bounded piece of work and returns whether to be run again at once.
+	// run does a bounded amount of work and reports whether more is ready.
 	run(w *worker) (again bool)
 }
 
 func (t *task) base() *task { return t }
 
-// worker is the memory that the goroutines of the scheduler reuse.
+// worker holds the buffers that a scheduler goroutine reuses.
 type worker struct {
 	sched *scheduler
 	out   broker.Batch
 	turn  consumer.Turn
 
-	// What view works on; it is made once, since it runs for each message of each watcher.
+	// view runs a turn of consumer and stores its result. The closure is created once to avoid an allocation per turn.
 	view     func(storage.Reader)
 	consumer *Consumer
 	result   turnResult
@@ -68,18 +66,18 @@ func newWorker(s *scheduler) *worker {
 	w.turn.MsgsMax, w.turn.BytesMax = turnMsgsMax, turnBytesMax
 	w.view = func(r storage.Reader) {
 		w.turn.Reader = r
-		w.result = w.consumer.act(&w.turn)
+		w.result = w.consumer.step(&w.turn)
 	}
 	return w
 }
 
 // scheduler runs tasks until it is closed.
 type scheduler struct {
-	clock clock // of all times here, and of the consumers
+	clock clock // for timers and consumers
 
 	mu     sync.Mutex
 	ready  sync.Cond
-	queue  []runner // from head on
+	queue  []runner // valid from head on
 	head   int
 	idle   int
 	closed bool
@@ -87,7 +85,7 @@ type scheduler struct {
 	timers struct {
 		sync.Mutex
 		heap   timerHeap
-		armed  int64 // what the clock goroutine waits for, 0: nothing
+		armed  int64 // the time that runTimers waits for; 0: none
 		change chan struct{}
 	}
 	spare sync.Pool // of workers, for runNow
@@ -103,7 +101,7 @@ func newScheduler(workers int, wall func() int64) *scheduler {
 	for range workers {
 		s.group.Go(s.work)
 	}
-	s.group.Go(s.watchClock)
+	s.group.Go(s.runTimers)
 	return s
 }
 
@@ -131,7 +129,7 @@ func (s *scheduler) wake(r runner) {
 	}
 }
 
-// wakeAll wakes many tasks at the price of one lock.
+// wakeAll wakes many tasks with one lock acquisition.
 func (s *scheduler) wakeAll(list []runner) {
 	s.mu.Lock()
 	pushed := 0
@@ -148,8 +146,8 @@ func (s *scheduler) wakeAll(list []runner) {
 	}
 }
 
-// enqueue moves an idle task to the queue state; it returns false if it stands there already, or
-// runs and will run again.
+// enqueue marks an idle task as queued. It returns false if the task is already queued, or is running and will run
+// again.
 func (t *task) enqueue() bool {
 	for {
 		switch state := t.state.Load(); state {
@@ -176,7 +174,7 @@ func (s *scheduler) push(r runner) {
 	s.queue = append(s.queue, r)
 }
 
-// take waits for tasks and returns some, none once the scheduler is closed.
+// take waits for queued tasks and returns a batch of them, or nil once the scheduler is closed.
 func (s *scheduler) take(into []runner) []runner {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -220,7 +218,7 @@ func (s *scheduler) work() {
 	}
 }
 
-// do runs a task that was marked as running. It reports whether the task is to be put back into the queue, and marks it so.
+// do runs a task that is marked as running. If the task must run again, do marks it as queued and returns true.
 func (w *worker) do(r runner) (again bool) {
 	t := r.base()
 	if !r.run(w) && t.state.CompareAndSwap(taskRunning, taskIdle) {
@@ -230,7 +228,7 @@ func (w *worker) do(r runner) (again bool) {
 	return true
 }
 
-// runNow runs tasks on the caller's goroutine: those that have something to do now, and that no worker has.
+// runNow runs idle tasks on the caller's goroutine and wakes the others.
 func (s *scheduler) runNow(list []runner) {
 	w := s.spare.Get().(*worker)
 	var again []runner
@@ -260,14 +258,14 @@ func (s *scheduler) requeue(list []runner) {
 	s.mu.Unlock()
 }
 
-// A timerSlot is the place of a task in the heap.
+// timerSlot is the position of a task in the timer heap.
 type timerSlot struct {
 	at    int64 // by the scheduler's clock; 0: not in the heap
 	index int
 }
 
-// wakeAt makes the task run at a time or earlier. A task has one timer: a later time than the one
-// that is set is ignored, as the task sets its timer again each time it runs.
+// wakeAt makes the task run no later than the given time. A task has one timer, and the earlier time wins, because a
+// task sets its timer again whenever it runs.
 func (s *scheduler) wakeAt(r runner, at int64) {
 	s.timers.Lock()
 	defer s.timers.Unlock()
@@ -290,8 +288,8 @@ func (s *scheduler) wakeAt(r runner, at int64) {
 	}
 }
 
-// forget takes the task's timer away.
-func (s *scheduler) forget(r runner) {
+// cancelTimer cancels the task's timer.
+func (s *scheduler) cancelTimer(r runner) {
 	s.timers.Lock()
 	defer s.timers.Unlock()
 	if slot := &r.base().timer; slot.at != 0 {
@@ -300,8 +298,8 @@ func (s *scheduler) forget(r runner) {
 	}
 }
 
-// watchClock wakes the tasks whose time has come.
-func (s *scheduler) watchClock() {
+// runTimers wakes the tasks that are due.
+func (s *scheduler) runTimers() {
 	clock := time.NewTimer(time.Hour)
 	defer clock.Stop()
 	var due []runner
@@ -322,7 +320,7 @@ func (s *scheduler) watchClock() {
 	}
 }
 
-// expired takes the tasks that are due out of the heap and returns how long until the next one is.
+// expired removes the due tasks from the heap and returns them with the time until the next one.
 func (s *scheduler) expired(due []runner, now int64) ([]runner, time.Duration) {
 	s.timers.Lock()
 	defer s.timers.Unlock()
@@ -361,7 +359,7 @@ func (h *timerHeap) Pop() any {
 	return r
 }
 
-// job is a task that is run once: work that must not be done where it was asked for.
+// job is a task that runs once, for work that must not run on the caller's goroutine.
 type job struct {
 	task
 	fn func(w *worker)

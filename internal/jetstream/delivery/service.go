@@ -1,9 +1,9 @@
-// Package delivery runs the consumers that this server delivers for. It owns their machines, the workers that give each of them
-// its turn, the clock by which they work, and what other servers know of watchers, so that these are brought back when a server is lost.
+// Package delivery runs the consumers that this server delivers for. It owns their state machines, the workers that
+// give each one its turn, their clock, the change logs that serve watchers, and watcher failover.
 //
-// It promises that an acknowledgement is confirmed once the message will not be delivered again, that what a replicated
-// consumer does is in the stream's log or begins again from what the log has, and that a client hears of the creation of a consumer
-// before anything is delivered by it. Whether a consumer may be made, and on which server, others decide; so they do which requests reach it.
+// It guarantees that an acknowledgement is confirmed only when the message will not be delivered again, that a
+// replicated consumer's progress is in the stream's log or restarts from what the log has, and that a client receives
+// the reply to a create request before any delivery. Package jetstream validates requests and picks the server.
 package delivery
 
 import (
@@ -23,24 +23,24 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// Options say for whom consumers are run.
+// Options configure a Service.
 type Options struct {
 	Logger     *slog.Logger
 	Advisories *advisory.Publisher
 	Domain     string       // "" for none
-	Consumers  int          // of a stream at most, where neither it nor its account has a limit; not above 0: any number
-	WallClock  func() int64 // in Unix nanoseconds; nil: the machine's
+	Consumers  int          // per stream, if neither it nor its account has a limit; 0 or less: unlimited
+	WallClock  func() int64 // in Unix nanoseconds; nil: the host's clock
 
 	// ChangeLogBytes bounds the memory of all change logs; 0: changelog.DefaultBytes.
 	ChangeLogBytes int64
 
-	// CheckLevel refuses a message whose sender asks for more than the cluster can do.
+	// CheckLevel refuses a request that requires a higher API level than the cluster has.
 	CheckLevel func(*broker.Msg) *api.Error
 	// Understands reports whether all servers understand a format of package meta.
 	Understands func(format int) bool
 }
 
-// Group is the replicated group of a stream, as its consumers see it. See cluster.Stream.
+// Group is the Raft group of a stream. See cluster.Stream.
 type Group interface {
 	Account() string
 	Name() string
@@ -58,15 +58,15 @@ type Group interface {
 	ReadIndex(done func(error))
 }
 
-// Host is who serves the stream here, and knows the other servers.
+// Host serves the stream on this server and knows the cluster.
 type Host interface {
-	// ClusterOf is the cluster block in the description of a consumer that was created at a time, nil if there is none.
+	// ClusterOf returns the cluster block of a consumer's info, or nil if there is none.
 	ClusterOf(replicated bool, created int64) *api.ClusterInfo
-	// Elected hears that this server delivers for a durable consumer from now on.
+	// Elected is called when this server starts to deliver for a durable consumer.
 	Elected(consumer string)
 }
 
-// Service has the consumers of all streams.
+// Service runs the consumers of all streams.
 type Service struct {
 	opts     Options
 	sched    *scheduler
@@ -78,18 +78,18 @@ type Service struct {
 	sets map[Group]*Set
 }
 
-// New makes the service. Its workers run until Close.
+// New returns a Service. Its workers run until Close.
 func New(o Options) *Service {
 	return &Service{opts: o, sched: newScheduler(runtime.GOMAXPROCS(0), o.WallClock), budget: newBudget(o.ChangeLogBytes), sets: make(map[Group]*Set)}
 }
 
-// Attach has the servers of a cluster tell each other of watchers. It must be called before the cluster is started.
+// Attach enables the exchange of watchers with peers. It must be called before the cluster is started.
 func (s *Service) Attach(c *cluster.Cluster) {
 	s.failover = newFailover(s, c)
 	s.failover.attach()
 }
 
-// Start begins to bring back the watchers that there were when the server stopped.
+// Start begins watcher failover, including for the watchers that this server had when it stopped.
 func (s *Service) Start(c *cluster.Cluster) {
 	if s.failover == nil {
 		s.failover = newFailover(s, c)
@@ -97,18 +97,18 @@ func (s *Service) Start(c *cluster.Cluster) {
 	s.failover.start()
 }
 
-// Open runs the consumers of a stream, until the set is stopped.
+// Open runs the consumers of a stream until the returned Set is stopped.
 func (s *Service) Open(g Group, a *broker.Account, h Host) *Set {
 	set := newSet(s, g, a, h)
 	s.mu.Lock()
 	s.sets[g] = set
 	s.mu.Unlock()
 	set.trackReplica()
-	set.followSoon()
+	set.reconcileSoon()
 	return set
 }
 
-// Of returns the consumers of a stream, nil if it is not served here.
+// Of returns the consumers of a stream, or nil if it is not served here.
 func (s *Service) Of(g Group) *Set {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
@@ -121,8 +121,8 @@ func (s *Service) forget(g Group) {
 	s.mu.Unlock()
 }
 
-// Drain tells those who wait for messages that the server goes. It is for the time before their
-// connections are closed; nothing is delivered to consumers afterwards.
+// Drain ends all consumers because the server is shutting down. It must be called before client connections are closed,
+// so that open pull requests get a status.
 func (s *Service) Drain() {
 	s.failover.save(time.Now(), true)
 	s.mu.RLock()
@@ -136,34 +136,35 @@ func (s *Service) Drain() {
 	}
 }
 
-// Leave ends the talk with other servers, before the streams are stopped: they are not to take the watchers for ended.
+// Leave stops the exchange of watchers with peers. It must be called before the streams stop, or the peers would forget
+// the watchers instead of taking them over.
 func (s *Service) Leave() {
 	if s.failover != nil {
 		s.failover.close()
 	}
 }
 
-// Close ends the workers and waits for them.
+// Close stops the workers and waits for them.
 func (s *Service) Close() { s.sched.close() }
 
-// CreateCommand is the command that creates or updates a replicated consumer.
+// CreateCommand returns the command that creates or updates a replicated consumer.
 func (s *Service) CreateCommand(cmd *consumer.Create) []byte {
 	if s.opts.Understands(meta.FormatCreated) {
 		cmd.Created = s.sched.clock.now()
 	}
 	cmd.Sweep = s.opts.Understands(meta.FormatConsumers)
-	cmd.Flow = cmd.Config.AckPolicy == api.AckFlowControl // Else it was refused before.
+	cmd.Flow = cmd.Config.AckPolicy == api.AckFlowControl // Validation has refused it if a server lacks support.
 	return append([]byte{byte(stream.KindConsumer)}, cmd.Encode()...)
 }
 
-// Timer has the workers call a function at a time, one call after another.
+// Timer calls a function on a worker at a given time. Calls never overlap.
 type Timer struct {
 	task
 	sched *scheduler
 	fn    func()
 }
 
-// NewTimer makes a timer that is not set.
+// NewTimer returns a timer that is not set.
 func (s *Service) NewTimer(fn func()) *Timer { return &Timer{sched: s.sched, fn: fn} }
 
 func (t *Timer) run(*worker) bool {
@@ -171,11 +172,11 @@ func (t *Timer) run(*worker) bool {
 	return false
 }
 
-// Set has the function called at a time of the service's clock, or earlier if that was asked for before.
+// Set schedules a call for a time of the service's clock, unless an earlier one is scheduled.
 func (t *Timer) Set(at int64) { t.sched.wakeAt(t, at) }
 
-// Stop takes the time back.
-func (t *Timer) Stop() { t.sched.forget(t) }
+// Stop cancels the timer.
+func (t *Timer) Stop() { t.sched.cancelTimer(t) }
 
-// Now is the time by the clock of the consumers, in Unix nanoseconds. It does not step when the wall clock is set.
+// Now returns the consumers' time in Unix nanoseconds. It does not jump when the wall clock is set.
 func (s *Service) Now() int64 { return s.sched.clock.now() }

@@ -10,8 +10,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// The goroutine that owns a replica reads nothing from the disk for a watcher that lags.
-func TestWatcherThatLagsIsNotPrompt(t *testing.T) {
+// A lagging watcher does not run on the shard goroutine, where it could block on a disk read.
+func TestLaggingWatcherIsNotInline(t *testing.T) {
 	g := bucket(t)
 	q := &api.ConsumerCreateRequest{Config: api.ConsumerConfig{Name: "w", DeliverSubject: "D.w", AckPolicy: api.AckNone}}
 	consumer.Normalize(&q.Config, &g.config)
@@ -22,27 +22,27 @@ func TestWatcherThatLagsIsNotPrompt(t *testing.T) {
 	})
 	c := g.set.Get("w")
 	c.mu.Lock()
-	c.held = true // So that nothing is delivered.
+	c.held = true // Deliver nothing.
 	c.mu.Unlock()
-	prompt := func() bool {
+	inline := func() bool {
 		g.set.wakeLater(c)
 		g.set.wakes.Lock()
 		defer g.set.wakes.Unlock()
-		return len(g.set.wakes.prompt) > 0
+		return len(g.set.wakes.inline) > 0
 	}
-	if !prompt() {
-		t.Error("a watcher that has everything has to wait")
+	if !inline() {
+		t.Error("a current watcher does not run inline")
 	}
 	for i := range turnMsgsMax + 1 {
 		g.put(fmt.Sprint(i))
 	}
-	if prompt() {
-		t.Error("a watcher is prompt that is far behind")
+	if inline() {
+		t.Error("a lagging watcher runs inline")
 	}
 }
 
-// A consumer that is made in the same moment in which one of its name is deleted starts over.
-func TestConsumerRecreatedAtOnce(t *testing.T) {
+// A consumer that is deleted and recreated in one log entry starts over.
+func TestConsumerRecreatedInOneEntry(t *testing.T) {
 	g := bucket(t)
 	g.put("k")
 	old := g.durable("d")

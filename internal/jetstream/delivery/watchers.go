@@ -97,7 +97,7 @@ func (s *Set) planStart(r storage.Reader, log *changelog.Log, cfg *api.ConsumerC
 func (s *Set) reportSkip(out *broker.Batch, name string, gap consumer.Gap) {
 	s.changes.skips.Add(1)
 	s.svc.skips.Add(1)
-	s.publishAdvisory(out, "SKIPPED", "consumer_skipped", &notice{Consumer: name, FirstSeq: gap.From, LastSeq: gap.Through})
+	s.publishAdvisory(out, "SKIPPED", "consumer_skipped", &consumerAdvisory{Consumer: name, FirstSeq: gap.From, LastSeq: gap.Through})
 }
 
 // WatchStats describes the change logs of this server.

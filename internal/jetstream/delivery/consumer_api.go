@@ -11,12 +11,11 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// What clients ask of a consumer that is there.
-
-// Replicated reports whether the stream's log knows of the consumer. Any other lives in this server's memory.
+// Replicated reports whether the consumer is recorded in the stream's log rather than in this server's memory.
 func (c *Consumer) Replicated() bool { return c.replicated }
 
-// Err is why the stream can not be read, nil if it can. What a consumer says is worthless from then on.
+// Err returns the error that keeps the stream from being read, or nil. After an error the consumer's counts are
+// invalid.
 func (c *Consumer) Err() error { return c.source.Err() }
 
 // Config returns a copy of the consumer's configuration.
@@ -26,7 +25,7 @@ func (c *Consumer) Config() api.ConsumerConfig {
 	return *c.machine.Config()
 }
 
-// Info describes the consumer as of now. Its counts are worthless once the stream could not be read.
+// Info describes the consumer's current state. Its counts are invalid if Err is not nil.
 func (c *Consumer) Info() *api.ConsumerInfo {
 	where := c.set.host.ClusterOf(c.replicated, c.created)
 	c.mu.Lock()
@@ -34,15 +33,16 @@ func (c *Consumer) Info() *api.ConsumerInfo {
 	i := c.machine.Info(c.set.sched.clock.now())
 	i.Cluster = where
 	if where != nil && i.Config.Replicas == 1 {
-		where.Replicas = nil // What was asked for; that the log keeps more is our affair.
+		where.Replicas = nil // Report the requested count, although the log has more copies.
 	}
 	if cfg := &i.Config; cfg.DeliverSubject != "" {
-		i.PushBound = c.set.interest(cfg.DeliverAddress(), cfg.DeliverGroup) // Fresher than what the last turn saw.
+		i.PushBound = c.set.interest(cfg.DeliverAddress(), cfg.DeliverGroup) // More current than the last turn.
 	}
 	return i
 }
 
-// Pause stops the deliveries until a time, nil to resume them, and tells of it. Of a replicated consumer the log has to know before.
+// Pause suspends delivery until a time, or resumes it if that is nil, and publishes an advisory. For a replicated
+// consumer the caller commits the change first.
 func (c *Consumer) Pause(until *time.Time) {
 	c.mu.Lock()
 	c.machine.Pause(until)
@@ -51,9 +51,9 @@ func (c *Consumer) Pause(until *time.Time) {
 	c.set.advisePause(c.name, until)
 }
 
-// Reset starts the consumer over at a sequence, or just above its floor if that is 0.
+// Reset restarts the consumer at a sequence, or just above its ack floor if seq is 0.
 func (c *Consumer) Reset(seq uint64) (at uint64, err *api.Error) {
-	broken := c.source.View(func(r storage.Reader) {
+	readErr := c.source.View(func(r storage.Reader) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if at, err = c.machine.ResetPoint(r, seq); err == nil && r.Err() == nil {
@@ -61,7 +61,7 @@ func (c *Consumer) Reset(seq uint64) (at uint64, err *api.Error) {
 			c.collect()
 		}
 	})
-	if broken != nil {
+	if readErr != nil {
 		return at, err
 	}
 	c.propose()
@@ -69,7 +69,7 @@ func (c *Consumer) Reset(seq uint64) (at uint64, err *api.Error) {
 	return at, err
 }
 
-// Unpin lets another client of a priority group have its turn.
+// Unpin lets another client of a priority group be pinned.
 func (c *Consumer) Unpin(group string) {
 	t := consumer.Turn{Now: c.set.sched.clock.now()}
 	c.mu.Lock()
@@ -81,19 +81,19 @@ func (c *Consumer) Unpin(group string) {
 	c.wake()
 }
 
-// GoneCommand is the command that deletes a replicated consumer.
+// GoneCommand returns the command that deletes a replicated consumer.
 func (c *Consumer) GoneCommand() []byte {
 	cmd := consumer.Gone{Name: c.name, Created: c.created}
 	return append([]byte{byte(stream.KindConsumerGone)}, cmd.Encode()...)
 }
 
-// Delete ends the consumer, and tells of it. Of a replicated one the log has to know before.
+// Delete ends the consumer and publishes an advisory. For a replicated consumer the caller commits GoneCommand first.
 func (c *Consumer) Delete() {
 	c.set.remove(c, consumer.EndDeleted)
 	c.set.adviseAction(c.name, "DELETED", "delete")
 }
 
-// proposeGone deletes a replicated consumer that expired; if that fails it is tried again later.
+// proposeGone proposes the deletion of an expired replicated consumer.
 func (s *Set) proposeGone(c *Consumer) {
 	s.group.Propose(c.GoneCommand(), cluster.WaiterFunc(func(_ any, err error) {
 		if err == nil {

@@ -1,0 +1,103 @@
+package delivery
+
+import (
+	"bytes"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
+)
+
+// onNext handles a pull request.
+func (c *Consumer) onNext(m *broker.Msg) {
+	if m.Reply == "" {
+		return
+	}
+	if c.set.svc.opts.CheckLevel(m) != nil {
+		m.Respond([]byte("NATS/1.0 412 Required Api Level\r\n\r\n"), nil)
+		return
+	}
+	p, refused := parsePull(m.Data, m.Reply)
+	if refused != "" {
+		m.Respond([]byte("NATS/1.0 400 Bad Request - "+refused+"\r\n\r\n"), nil)
+		return
+	}
+	c.trackPull(&p, m.Origin() != "")
+	if m.Origin() != "" && !c.set.account.Interest(p.Reply, "") {
+		c.pullLater(p)
+		return
+	}
+	c.pull(p, m.Out)
+}
+
+// pullLater serves a pull request once its reply subject has interest. A request from a leaf node can overtake the
+// interest update, which may travel through another server of this cluster.
+func (c *Consumer) pullLater(p consumer.Pull) {
+	var once sync.Once
+	begin := func(has bool) {
+		if has {
+			once.Do(func() { c.set.sched.do(func(w *worker) { c.pull(p, &w.out) }) })
+		}
+	}
+	reply, _ := broker.SplitAddress(p.Reply)
+	cancel := c.set.account.WatchInterest(reply, "", begin)
+	begin(c.set.account.Interest(p.Reply, ""))
+	time.AfterFunc(interestWait, cancel)
+}
+
+// interestWait bounds the time that an interest update takes to reach all servers of a cluster.
+const interestWait = 2 * time.Second
+
+// pull serves a pull request, after a read index if its answer could otherwise be stale.
+func (c *Consumer) pull(p consumer.Pull, out *broker.Batch) {
+	if !p.NoWait && !c.replicated {
+		c.ask(p, out)
+		return
+	}
+	// "No messages" must account for all earlier writes, and a newer leader may have confirmed an acknowledgement of a
+	// message that must not be delivered again.
+	c.set.group.ReadIndex(func(err error) {
+		c.set.sched.do(func(w *worker) {
+			if err != nil || c.replicated && c.set.group.Term() != c.term {
+				c.set.account.Publish(&w.out, p.Reply, "", []byte("NATS/1.0 "+consumer.EndLeader+"\r\n\r\n"), nil)
+				return
+			}
+			c.ask(p, &w.out)
+		})
+	})
+}
+
+// ask passes a pull request to the state machine.
+func (c *Consumer) ask(p consumer.Pull, out *broker.Batch) {
+	t := consumer.Turn{Now: c.set.sched.clock.now(), Interest: c.set.interest}
+	c.mu.Lock()
+	if !c.closed && c.source.Err() == nil { // After a read error it could wrongly report no messages.
+		c.machine.Ask(p, &t)
+	}
+	c.mu.Unlock()
+	c.send(out, &t)
+	c.wake()
+}
+
+// parsePull parses the body of a pull request: empty, a number, or JSON. refused describes a malformed one.
+func parsePull(body []byte, reply string) (p consumer.Pull, refused string) {
+	body = bytes.TrimSpace(body)
+	switch {
+	case len(body) == 0:
+		return consumer.Pull{Reply: reply, Batch: 1, Plain: true}, ""
+	case body[0] == '{':
+		var r api.NextRequest
+		if err := api.DecodeLenient(body, &r); err != nil {
+			return p, err.Description
+		}
+		return consumer.PullOf(&r, reply), ""
+	}
+	n, err := strconv.Atoi(string(body))
+	if err != nil {
+		return p, err.Error()
+	}
+	return consumer.Pull{Reply: reply, Batch: max(n, 1), Plain: true}, ""
+}

@@ -1,0 +1,130 @@
+package delivery
+
+import (
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/planted"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
+)
+
+// reconcileSoon schedules a reconciliation. A leader first catches up with all earlier decisions. Any other replica
+// does not wait, because it may be cut off from the new leader.
+func (s *Set) reconcileSoon() {
+	if s.group.Machine() == nil {
+		return
+	}
+	reconcile := func() { s.sched.do(func(*worker) { s.reconcile() }) }
+	if !s.group.IsLeader() {
+		reconcile()
+		return
+	}
+	s.group.ReadIndex(func(err error) {
+		switch {
+		case err == nil:
+			reconcile()
+		case s.group.IsLeader():
+			s.sched.wakeAt(&job{fn: func(*worker) { s.reconcileSoon() }}, s.sched.clock.in(retryAfter))
+		}
+	})
+}
+
+// Follow calls done when the consumers reflect everything committed before the call, or with the error that prevents
+// this.
+func (s *Set) Follow(done func(error)) {
+	s.group.ReadIndex(func(err error) {
+		if err != nil {
+			done(err)
+			return
+		}
+		s.sched.do(func(*worker) {
+			s.reconcile()
+			done(nil)
+		})
+	})
+}
+
+// reconcile makes the replicated consumers match the registry: this server runs all of them if the local replica leads,
+// and none otherwise.
+func (s *Set) reconcile() {
+	s.reconciling.Lock()
+	defer s.reconciling.Unlock()
+	source := s.group.Machine()
+	if source == nil || s.group.Config().Restoring() {
+		return // The acknowledgements from the backup are not in the log yet.
+	}
+	term := s.group.Term()
+	registry := source.Consumers()
+	names, version, all := registry.ChangedSince(s.reconciled.Load())
+	if s.ahead.Swap(false) || term != s.term || source != s.source {
+		// Another server may have delivered meanwhile, so the consumers restart from the log.
+		s.endReplicated()
+		s.term, s.source, all = term, source, true
+	}
+	if all {
+		names = names[:0]
+		for _, c := range s.List() {
+			names = append(names, c.name)
+		}
+		for _, e := range registry.List() {
+			names = append(names, e.Name())
+		}
+	}
+	for _, name := range names {
+		s.reconcileOne(source, name)
+	}
+	s.reconciled.Store(version)
+}
+
+// endReplicated ends all replicated consumers. s.reconciling is held.
+func (s *Set) endReplicated() {
+	for _, c := range s.List() {
+		if c.replicated {
+			s.remove(c, consumer.EndLeader)
+		}
+	}
+}
+
+// reconcileOne makes one replicated consumer match the registry. s.reconciling is held.
+func (s *Set) reconcileOne(source *stream.Stream, name string) {
+	e, exists := source.Consumers().Get(name)
+	c := s.Get(name)
+	switch {
+	case c != nil && !c.replicated:
+	case c != nil && (!exists || e.Created != c.created):
+		s.remove(c, consumer.EndDeleted)
+		if exists {
+			s.startReplicated(source, e)
+		}
+	case c != nil:
+		c.update(&e.Config)
+		c.propose() // Retry a journal that found no leader.
+	case exists && s.term != 0:
+		s.startReplicated(source, e)
+	}
+}
+
+// restart discards the progress that is not in the log and restarts the replicated consumers from there.
+func (s *Set) restart() {
+	s.ahead.Store(true)
+	s.reconcileSoon()
+}
+
+// startReplicated starts to deliver for a replicated consumer.
+func (s *Set) startReplicated(source *stream.Stream, e *consumer.Entry) {
+	c := &Consumer{set: s, source: source, name: e.Name(), created: e.Created, replicated: true, term: s.term}
+	if !s.begin(c, &e.Config, func(r storage.Reader) *consumer.Consumer {
+		spec := consumer.Spec{Stream: s.group.Name(), Name: e.Name(), Config: e.Config, Created: e.Created, Start: e.Start}
+		spec.MayExhaust = func() bool { return s.svc.opts.Understands(meta.FormatConsumers) }
+		if planted.AcksForgotten.On() {
+			return consumer.New(r, spec, nil, s.sched.clock.now())
+		}
+		return consumer.New(r, spec, source.Consumers().Acks(e), s.sched.clock.now())
+	}) {
+		return
+	}
+	if e.Config.Durable != "" {
+		s.host.Elected(c.name)
+	}
+	c.wake()
+}
