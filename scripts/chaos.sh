@@ -25,6 +25,7 @@ cluster-state     | -run TestChaosSnapshotResume -mib $mib                      
 cluster-outsiders | -run TestChaosOutsiders -kills $cycles                                  | faults of five servers, each without a replica of some buckets
 cluster-scale     | -run TestChaosScale -kills $cycles -killwithin 15s                      | the number of replicas changes, and a server is killed on the way
 cluster-rebirth   | -run TestChaosRebirth -kills $cycles                                    | a bucket is deleted and created again while servers are away
+cluster-replace   | -run TestChaosRollingReplacement -replacements $cycles -buckets 200     | servers are replaced in turn, with empty disks and new addresses, gated on /healthz
 cluster-workers   | -run TestChaosWorkers -kills $cycles                                    | faults while workers share a durable consumer
 linearizable      | -run TestLinearizableWith|TestStaleReads -kills $cycles -ops 100000     | faults while it is checked what clients of three servers see
 linearizable-mix  | -run TestLinearizableMix -kills $cycles                                 | faults of up to all of five servers, on each engine, while clients do all that they can

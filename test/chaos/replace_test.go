@@ -1,0 +1,134 @@
+package chaos
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/test/port"
+	"github.com/cleatkv/cleat/test/process"
+)
+
+var (
+	replacements = flag.Int("replacements", 2, "how many servers a rolling replacement replaces")
+	bucketCount  = flag.Int("buckets", 12, "how many three-replica buckets it has")
+)
+
+// TestChaosRollingReplacement replaces one server after another with an empty disk and a new route address, under load.
+// It moves on the moment /healthz of the new server is green, and looks at nothing else. The running servers keep their
+// outdated routes.
+func TestChaosRollingReplacement(t *testing.T) {
+	var routes []string
+	configure := func(i int, s *process.Server) string {
+		return fmt.Sprintf("server_name: n%d\nlisten: %q\nhttp: %q\njetstream { store_dir: %q }\ncluster { name: C, listen: %q, routes: [\"nats://%s\"] }\n",
+			i, s.Addr, s.HTTP, filepath.Join(s.Dir, "data"), routes[i], strings.Join(routes, `", "nats://`))
+	}
+	servers := process.NewWrittenCluster(t, 3, func(i int, s *process.Server, first []string) string {
+		routes = first
+		return configure(i, s)
+	})
+	books := make([]*ledger, *bucketCount)
+	for _, s := range servers {
+		awaitHealthz(t, s)
+	}
+	for i := range books {
+		books[i] = newLedger(fmt.Sprint("b", i))
+		createBucket(t, servers[i%3], books[i].bucket, "file", 3)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var load sync.WaitGroup
+	defer load.Wait()
+	defer cancel()
+	for id := range 6 {
+		s := newSession(t, servers[id%3])
+		load.Go(func() { writeEverywhere(ctx, s, books, id) })
+	}
+	time.Sleep(time.Second)
+
+	var slowest time.Duration
+	for cycle := range *replacements {
+		i := cycle % 3
+		s, began := servers[i], time.Now()
+		s.Kill()
+		var err error
+		if routes[i], err = port.Address(); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.RemoveAll(filepath.Join(s.Dir, "data")); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(filepath.Join(s.Dir, "server.conf"), []byte(configure(i, s)), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		if err := s.Launch(); err != nil {
+			t.Fatal(err)
+		}
+		awaitHealthz(t, s)
+		slowest = max(slowest, time.Since(began))
+		t.Logf("replacement %d: n%d is healthy after %s", cycle+1, i, time.Since(began).Round(time.Millisecond))
+	}
+	cancel()
+	load.Wait()
+
+	acked, wrong := 0, 0
+	for i, book := range books {
+		stored, err := readStored(t, servers[i%3], book.bucket, 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		wrong += book.verifyAll(t, stored)
+		n := book.count()[acknowledged]
+		if acked += n; n == 0 {
+			t.Errorf("no write to %s was acknowledged: there was no load", book.bucket)
+		}
+	}
+	t.Logf("%d replacements, %d buckets: %d writes acknowledged, %d lost or wrong; slowest replacement %s",
+		*replacements, len(books), acked, wrong, slowest.Round(time.Millisecond))
+}
+
+// writeEverywhere writes to all buckets in turn until ctx is done.
+func writeEverywhere(ctx context.Context, s *session, books []*ledger, id int) {
+	for n := id * len(books) / 6; ctx.Err() == nil; n++ {
+		book, key, value := books[n%len(books)], fmt.Sprint("own.", id), fmt.Sprintf("%d-%d", id, n)
+		book.begin(value, write{key: key})
+		op, cancel := s.operation()
+		var revision uint64
+		ack, err := s.js.Publish(op, "$KV."+book.bucket+"."+key, []byte(value), jetstream.WithRetryAttempts(0))
+		cancel()
+		if err == nil {
+			revision = ack.Sequence
+		} else {
+			time.Sleep(10 * time.Millisecond)
+		}
+		book.end(value, judgeError(err), revision)
+	}
+}
+
+// awaitHealthz returns as soon as /healthz answers 200.
+func awaitHealthz(t *testing.T, s *process.Server) {
+	t.Helper()
+	client := http.Client{Timeout: 2 * time.Second}
+	var last any
+	for end := time.Now().Add(5 * time.Minute); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		reply, err := client.Get("http://" + s.HTTP + "/healthz")
+		if last = err; err != nil {
+			continue
+		}
+		text, _ := io.ReadAll(reply.Body) // Only for the failure message.
+		reply.Body.Close()
+		if last = string(text); reply.StatusCode == http.StatusOK {
+			return
+		}
+	}
+	t.Fatalf("%s does not become healthy: %v", s.Addr, last)
+}
