@@ -78,6 +78,7 @@ Cluster Information:
         Replica: n3, current, OFFLINE, seen 3.42s ago
         Replica: n4, outdated, seen 1m30s ago, 1 operation behind
         Replica: n5, outdated, not seen, 4,096 operations behind
+         Status: degraded, 1 replica offline
 `
 	if b.String() != want {
 		t.Errorf("got\n%s\nwant\n%s", b.String(), want)
