@@ -11,7 +11,7 @@ const loopStepsMax = 100_000
 
 // loops reports whether a message of the stream could be copied back into it. Streams may copy from each other, as in an
 // active-active pair, if the filters on the way have no subject in common.
-func (m *Machine) loops(account string, c *api.StreamConfig) bool {
+func loops(streams map[Key]*Stream, account string, c *api.StreamConfig) bool {
 	steps := 0
 	// path holds the streams so far, and filters those of each copy since the last one that changes subjects.
 	var search func(at *api.StreamConfig, path []string, filters [][]string) bool
@@ -34,7 +34,7 @@ func (m *Machine) loops(account string, c *api.StreamConfig) bool {
 			if o.Name == c.Name {
 				return true
 			}
-			origin := m.mu.streams[Key{account, o.Name}]
+			origin := streams[Key{account, o.Name}]
 			if origin != nil && !slices.Contains(path, o.Name) &&
 				search(&origin.Config, append(slices.Clip(path), o.Name), append(slices.Clip(after), own)) {
 				return true

@@ -172,7 +172,7 @@ func (m *Machine) checkOrigins(account string, c *api.StreamConfig, filtered boo
 		}
 		return api.ErrSourceMaxMessageSize
 	}
-	if filtered && m.loops(account, c) {
+	if filtered && loops(m.mu.streams, account, c) {
 		return api.ErrInvalidConfig.With("detected cycle")
 	}
 	// As clients know it: neither the stream itself nor an origin named earlier may come in by way of
