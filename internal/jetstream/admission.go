@@ -28,12 +28,13 @@ func (g *ingest) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h s
 	}
 	if refused == nil && (len(h.Rollup) > 0 || h.Schedule != nil) {
 		by := g.h.svc.senderOf(m)
-		if refused = g.checkSchedule(&by, m.Subject, &h, cfg); refused == nil && len(h.Rollup) > 0 {
+		refused = g.checkSchedule(&by, m.Subject, &h, cfg)
+		if s := h.Schedule; s != nil && s.Pattern != "" && len(h.Rollup) == 0 { // A schedule replaces the one before it.
+			h = stream.ParseHeader(append(stream.AppendLine(stream.AppendWithin(nil, h.Block), stream.HdrRollup, "sub"), "\r\n"...))
+		}
+		if refused == nil && len(h.Rollup) > 0 {
 			refused = checkRollup(&by, m.Subject, name, h.RollsUpAll(), cfg)
 		}
-	}
-	if s := h.Schedule; s != nil && s.Pattern != "" && len(h.Rollup) == 0 { // A schedule replaces the one before it.
-		h.Block = append(stream.AppendLine(stream.AppendWithin(nil, h.Block), stream.HdrRollup, "sub"), "\r\n"...)
 	}
 	if len(h.Block) != len(m.Header) || &h.Block[0] != &m.Header[0] {
 		own := *m // Other subscribers get it as it was sent.

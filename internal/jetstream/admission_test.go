@@ -119,6 +119,7 @@ func TestHeadersNeedPermissions(t *testing.T) {
 			{writer, "s.cart.x", block("Nats-Rollup:|Nats-Rollup: ALL"), api.ErrRollupFailed},
 			{part, "s.cart.x", block("Nats-Rollup: all"), api.ErrRollupFailed},
 			{part, "s.cart.>", block("Nats-Rollup: sub"), api.ErrRollupFailed}, // The import's * matches the token.
+			{part, "s.cart.>", block(plan + "s.cart.t"), api.ErrRollupFailed},  // A schedule rolls up its subject.
 			{part, "s.cart.x", block(plan + "s.price"), api.ErrScheduleTargetInvalid},
 			{limited, "s.cart.x", block("Nats-Rollup: all"), api.ErrRollupFailed},
 			{all, "s.cart.x", block("Nats-Rollup: all"), nil},

@@ -19,6 +19,9 @@ func accountRoutes() []route {
 func (c *call) accountInfo() {
 	a := c.account
 	if c.via != nil {
+		if string(c.body) == usageChanged {
+			c.svc.quotas.of(a.broker.Name()).Invalidate()
+		}
 		if m := c.svc.cluster.Meta(); m == nil {
 			c.refuse(api.ErrUnavailable)
 		} else {

@@ -20,6 +20,10 @@ const (
 	countAllEvery = 16                    // rounds between counts of idle accounts
 )
 
+// usageChanged is the body of the INFO request of a server that has written for the account. It makes the others count too.
+// Earlier versions ignore the body.
+const usageChanged = "changed"
+
 // quotas counts what the streams of each account hold in the whole cluster, for the account's quota on this server.
 type quotas struct {
 	svc    *Service
@@ -94,6 +98,9 @@ func (q *quotas) run() {
 			return
 		case <-ticker.C:
 			q.svc.announce.checkDisk()
+			if round%countAllEvery == 1 {
+				q.lookUpAccounts()
+			}
 			q.countAll(round%limitsEvery == 0, round%countAllEvery == 0)
 			round++
 		case <-q.early:
@@ -106,12 +113,22 @@ func (q *quotas) run() {
 	}
 }
 
+// lookUpAccounts has a resolver fetch the accounts that have streams here but no client. Options.Quota does not wait for that.
+func (q *quotas) lookUpAccounts() {
+	for name := range q.accounts() { // order: each is independent
+		q.svc.opts.Account(name)
+	}
+}
+
+func (q *quotas) accounts() map[string]*quota.Account {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return maps.Clone(q.all)
+}
+
 // countAll counts the accounts with limits whose usage may have changed, and with idle set the others too.
 func (q *quotas) countAll(refreshLimits, idle bool) {
-	q.mu.Lock()
-	all := maps.Clone(q.all)
-	q.mu.Unlock()
-	for name, one := range all { // order: each is independent
+	for name, one := range q.accounts() { // order: each is independent
 		if refreshLimits {
 			one.SetLimits(q.limits(name))
 		}
@@ -139,7 +156,11 @@ func (q *quotas) count(name string, one *quota.Account) {
 		}
 		return 0
 	})
-	a.gatherFrom(q.svc.cluster.PeerIDs(), apiPrefix+"INFO", nil, func(parts []forward.Outcome) {
+	var body []byte
+	if one.TakeWrote() {
+		body = []byte(usageChanged)
+	}
+	a.gatherFrom(q.svc.cluster.PeerIDs(), apiPrefix+"INFO", body, func(parts []forward.Outcome) {
 		addUsage(total, parts)
 		held := quota.Tiers{quota.AnyReplicas: {Memory: int64(total.Memory), File: int64(total.Storage)}}
 		for replicas := 1; replicas <= api.ReplicasMax; replicas++ {

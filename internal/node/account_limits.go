@@ -27,13 +27,13 @@ func isTiered(l *jwt.OperatorLimits) bool {
 	return l.DiskStorage == 0 && l.MemoryStorage == 0 && len(l.JetStreamTieredLimits) > 0
 }
 
-// tiers returns the limits of an account by number of replicas, or nil if they do not depend on it.
+// tiers returns the limits of an account by number of replicas, or nil if they do not depend on it. It does not block.
 func (a *accounts) tiers(name string) map[int]api.AccountLimits {
 	op := a.operator.Load()
 	if op == nil {
 		return nil
 	}
-	account := op.accounts.Find(name)
+	account := op.accounts.Known(name)
 	if account == nil || !isTiered(&account.Claims.Limits) {
 		return nil
 	}
@@ -68,7 +68,7 @@ func (a *accounts) restricted(name string) bool {
 	if c.Operator != nil || c.Auth.Callout != nil {
 		return true
 	}
-	users := c.Auth.Users
+	users := slices.Concat(c.Auth.Users, c.LeafNodes.Users)
 	if account := c.Account(name); account != nil {
 		if len(account.Exports)+len(account.Imports) > 0 {
 			return true

@@ -92,8 +92,12 @@ func (a *accounts) ownLimits(name string) (limits api.AccountLimits, ok bool) {
 	return limits, ok
 }
 
-// quota is how much the streams of an account may hold, if it has limits of its own.
+// quota is how much the streams of an account may hold, if it has limits of its own. It does not block, so an account
+// that has yet to be looked up has none.
 func (a *accounts) quota(name string) (memory, file int64) {
+	if op := a.operator.Load(); op != nil && op.accounts.Known(name) == nil {
+		return -1, -1
+	}
 	if limits, ok := a.ownLimits(name); ok {
 		return limits.MaxMemory, limits.MaxStorage
 	}

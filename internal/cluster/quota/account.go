@@ -27,6 +27,7 @@ type Account struct {
 	wake    func() // asks for a count; must not block
 	limited atomic.Bool
 	stale   atomic.Bool // usage may have changed since the last count began
+	wrote   atomic.Bool // see TakeWrote
 
 	mu      sync.Mutex
 	limits  Tiers
@@ -69,7 +70,10 @@ func (a *Account) Limited() bool { return a.limited.Load() }
 // Stale reports whether a count is due.
 func (a *Account) Stale() bool { return a.stale.Load() }
 
-// Invalidate asks for a count, because messages were removed in a way that no Charge has recorded.
+// TakeWrote reports whether a write has completed here since the last call, so that other servers should count too.
+func (a *Account) TakeWrote() bool { return a.wrote.Swap(false) }
+
+// Invalidate asks for a count, because the usage has changed in a way that no Charge has recorded.
 func (a *Account) Invalidate() {
 	if a.Limited() {
 		a.stale.Store(true)
@@ -149,6 +153,7 @@ func (c Charge) Settle(grown int64) {
 	defer a.mu.Unlock()
 	c.pool.inFlight -= c.copies * c.bytes
 	c.pool.written += c.copies * grown
+	a.wrote.Store(true)
 	a.stale.Store(true)
 }
 

@@ -2,6 +2,7 @@ package quota
 
 import (
 	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
