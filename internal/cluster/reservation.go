@@ -19,9 +19,7 @@ func (c *Cluster) reserve(account string, cfg *api.StreamConfig, l meta.Limits) 
 		l.Reserve = nil
 		return l, nil, nil
 	}
-	if r.Server >= 0 || r.HAAssets > 0 {
-		full = m.FullServers(account, cfg, r)
-	}
+	refused, full = m.CheckReservations(account, cfg, r)
 	if c.Understands(meta.FormatAdmission) {
 		return meta.Limits{StreamStore: l.StreamStore, StreamMemory: l.StreamMemory, BytesNeeded: l.BytesNeeded, Filtered: l.Filtered, Reserve: r}, full, nil
 	}
@@ -35,7 +33,7 @@ func (c *Cluster) reserve(account string, cfg *api.StreamConfig, l meta.Limits) 
 	} else if err := full[c.id.server]; err != nil && !c.Clustered() {
 		return l, full, err
 	}
-	return l, full, m.CheckAccount(account, cfg, r)
+	return l, full, refused
 }
 
 // fullServers says for each server without room which limit it has reached.

@@ -78,17 +78,23 @@ func errNoRoom(c *api.StreamConfig) *api.Error {
 	return api.ErrStorageResourcesExceeded
 }
 
-// CheckAccount reports whether the account's limits allow a configuration, as of the local state. It is for a proposer
-// whose command cannot carry the reservations yet.
-func (m *Machine) CheckAccount(account string, c *api.StreamConfig, r *Reservations) *api.Error {
+// CheckReservations checks a configuration against the local state, for a proposer. It returns the refusal by the
+// account's limits, if any, and the servers that cannot take a replica of the stream, each with the reason.
+func (m *Machine) CheckReservations(account string, c *api.StreamConfig, r *Reservations) (refused *api.Error, full map[uint64]*api.Error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.checkAccount(account, c, r)
+	was, full := m.mu.streams[Key{account, c.Name}], make(map[uint64]*api.Error)
+	for id := range m.mu.servers { // order: each is independent
+		if err := m.mu.index.checkServer(id, was, c, r); err != nil {
+			full[id] = err
+		}
+	}
+	return m.mu.index.checkAccount(account, was, c, r), full
 }
 
 // checkAccount refuses a configuration that exceeds the account's limits. An update that asks for no more than the stream
-// has passes, so that a stream above a limit can still be changed. The caller holds the lock.
-func (m *Machine) checkAccount(account string, c *api.StreamConfig, r *Reservations) *api.Error {
+// has passes, so that a stream above a limit can still be changed. was is the stream before the change, or nil.
+func (x *index) checkAccount(account string, was *Stream, c *api.StreamConfig, r *Reservations) *api.Error {
 	if r == nil {
 		return nil
 	}
@@ -103,11 +109,11 @@ func (m *Machine) checkAccount(account string, c *api.StreamConfig, r *Reservati
 		return 0
 	}
 	var old *api.StreamConfig
-	if s := m.mu.streams[Key{account, c.Name}]; s != nil {
-		old = &s.Config
+	if was != nil {
+		old = &was.Config
 	}
 	var all tiers
-	if a := m.mu.index.accounts[account]; a != nil {
+	if a := x.accounts[account]; a != nil {
 		all = a.tiers
 	}
 	streams, reserved := all.total(old, c.Storage, weight)
@@ -122,23 +128,10 @@ func (m *Machine) checkAccount(account string, c *api.StreamConfig, r *Reservati
 	return nil
 }
 
-// FullServers lists the servers that cannot take a replica of a stream with the configuration, each with the reason.
-func (m *Machine) FullServers(account string, c *api.StreamConfig, r *Reservations) map[uint64]*api.Error {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	full := make(map[uint64]*api.Error)
-	for id := range m.mu.servers { // order: each is independent
-		if err := m.checkServer(id, m.mu.streams[Key{account, c.Name}], c, r); err != nil {
-			full[id] = err
-		}
-	}
-	return full
-}
-
 // checkServers refuses an update for which a server of the stream has no room. It drops the candidates for further
 // replicas that have none.
-func (m *Machine) checkServers(s *Stream, c *UpdateStream) *api.Error {
-	check := func(server uint64) *api.Error { return m.checkServer(server, s, &c.Config, c.Limits.Reserve) }
+func (x *index) checkServers(s *Stream, c *UpdateStream) *api.Error {
+	check := func(server uint64) *api.Error { return x.checkServer(server, s, &c.Config, c.Limits.Reserve) }
 	for _, member := range s.Members() {
 		if err := check(member.Server); err != nil && !slices.Contains(c.Leave, member.ID) {
 			return err
@@ -149,7 +142,7 @@ func (m *Machine) checkServers(s *Stream, c *UpdateStream) *api.Error {
 }
 
 // checkServer refuses a replica for which a server has no room. was is the stream before the change, or nil.
-func (m *Machine) checkServer(server uint64, was *Stream, c *api.StreamConfig, r *Reservations) *api.Error {
+func (x *index) checkServer(server uint64, was *Stream, c *api.StreamConfig, r *Reservations) *api.Error {
 	if r == nil {
 		return nil
 	}
@@ -159,7 +152,7 @@ func (m *Machine) checkServer(server uint64, was *Stream, c *api.StreamConfig, r
 			old = &was.Config
 		}
 	}
-	all := m.mu.index.servers[server]
+	all := x.servers[server]
 	_, reserved := all.total(old, c.Storage, func(int) int { return 1 })
 	replicated, _ := all.total(old, c.Storage, func(n int) int { return min(n-1, 1) })
 	switch {

@@ -23,7 +23,7 @@ func (m *Machine) create(tx storage.Tx, c *CreateStream) *Result {
 		return &Result{Err: err}
 	}
 	for _, server := range c.Servers {
-		if err := m.checkServer(server, nil, &c.Config, c.Limits.Reserve); err != nil {
+		if err := m.mu.index.checkServer(server, nil, &c.Config, c.Limits.Reserve); err != nil {
 			return &Result{Err: err}
 		}
 	}
@@ -53,7 +53,7 @@ func (m *Machine) update(tx storage.Tx, c *UpdateStream) *Result {
 	if err := m.fits(c.Account, &c.Config, c.Limits); err != nil {
 		return &Result{Err: err}
 	}
-	if err := m.checkServers(old, c); err != nil {
+	if err := m.mu.index.checkServers(old, c); err != nil {
 		return &Result{Err: err}
 	}
 	s := *old
@@ -157,7 +157,7 @@ func (m *Machine) fits(account string, c *api.StreamConfig, l Limits) *api.Error
 	case total > 0 && c.MaxBytes > 0 && reserved+c.MaxBytes > total:
 		return full
 	}
-	return m.checkAccount(account, c, l.Reserve)
+	return m.mu.index.checkAccount(account, m.mu.streams[Key{account, c.Name}], c, l.Reserve)
 }
 
 // checkOrigins checks a configuration against the streams that it copies from, as far as they exist.
