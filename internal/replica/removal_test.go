@@ -179,3 +179,13 @@ func (g *team) serves(voters []uint64) bool {
 		return o.called == 1 && o.err == nil
 	})
 }
+
+// A learner that keeps up with a busy group counts as caught up, although the list of members is a tick old.
+func TestCaughtUpUnderLoad(t *testing.T) {
+	st := Status{Leader: 1, Committed: 5000, Members: []Member{
+		{ID: 1, Match: 4000, Active: true}, {ID: 2, Match: 3998, Active: true}, {ID: 3, Match: 3000, Active: true},
+	}}
+	if !st.CaughtUp(2) || st.CaughtUp(3) {
+		t.Errorf("caught up: %v and %v, want only the first", st.CaughtUp(2), st.CaughtUp(3))
+	}
+}

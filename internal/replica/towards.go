@@ -102,8 +102,16 @@ func (st *Status) survives(voters []uint64) bool {
 
 // CaughtUp reports whether a member has about all that its leader has.
 func (st *Status) CaughtUp(id uint64) bool {
+	// Members is up to a tick older than Committed, in which a busy group commits more than caughtUp entries. The leader's
+	// own entry has the same age as the member's.
+	head := st.Committed
+	for _, m := range st.Members {
+		if m.ID == st.Leader {
+			head = min(head, m.Match)
+		}
+	}
 	return slices.ContainsFunc(st.Members, func(m Member) bool {
-		return m.ID == id && m.Active && !m.Snap && m.Match > 0 && m.Match+caughtUp >= st.Committed
+		return m.ID == id && m.Active && !m.Snap && m.Match > 0 && m.Match+caughtUp >= head
 	})
 }
 
