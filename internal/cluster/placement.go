@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
@@ -19,6 +20,7 @@ type placer struct {
 
 	plansChanged atomic.Bool // a stream was given a plan
 	healer       healer      // the plan loop's
+	claimed      time.Time   // the plan loop's; see claimFromRemoved
 	absence      absence
 	removing     chan struct{} // holds a token while a removal is checked and proposed
 }

@@ -158,6 +158,7 @@ func (pl *placer) readmits(s *meta.Server) bool {
 func (pl *placer) abdicate() {
 	m := pl.host.Meta()
 	if self := m.Server(pl.host.id.server); self == nil || !self.Removed {
+		pl.claimFromRemoved()
 		return
 	}
 	for _, s := range pl.registry.Streams() {
@@ -171,6 +172,34 @@ func (pl *placer) abdicate() {
 				s.shard.Call(func() { r.Transfer(id) })
 				break
 			}
+		}
+	}
+}
+
+// claimEvery spaces the requests of claimFromRemoved, because a transfer that fails blocks writes until it times out.
+const claimEvery = 5 * time.Second
+
+// claimFromRemoved asks for the leadership of streams that are still led by a removed server, which happens if that
+// runs an earlier version or has not heard of its removal. Only the first live replica of each stream asks.
+func (pl *placer) claimFromRemoved() {
+	if time.Since(pl.claimed) < claimEvery {
+		return
+	}
+	m := pl.host.Meta()
+	removed := func(server uint64) bool { s := m.Server(server); return s != nil && s.Removed }
+	if !slices.ContainsFunc(pl.peers.PeerIDs(), removed) {
+		return
+	}
+	pl.claimed = time.Now()
+	for _, s := range pl.registry.Streams() {
+		r := s.rep.Load()
+		if r == nil || r.LogOnly() || !removed(s.server(r.Status().Leader)) {
+			continue
+		}
+		replicas := s.Assignment().Replicas
+		first := slices.IndexFunc(replicas, func(r meta.Replica) bool { return !removed(r.Server) && pl.live(r.Server) })
+		if first >= 0 && replicas[first].ID == r.ID() {
+			s.shard.Call(r.Claim)
 		}
 	}
 }

@@ -171,10 +171,12 @@ func newChange(t *testing.T, remove ...int) *change {
 	c.decide(meta.KindUpdateStream, &meta.UpdateStream{Account: "$G", Config: config})
 	for _, id := range []uint64{1, 2} {
 		c.decide(meta.KindJoinServer, &meta.JoinServer{Server: meta.Server{ID: id, Name: fmt.Sprint("gone", id)}})
-		c.decide(meta.KindRemoveServer, &meta.RemoveServer{ID: id})
 		plan.Add = append(plan.Add, id)
 	}
 	c.members = c.decide(meta.KindChangeReplicas, plan).Stream.Members()
+	for _, id := range []uint64{1, 2} {
+		c.decide(meta.KindRemoveServer, &meta.RemoveServer{ID: id})
+	}
 	time.Sleep(3 * time.Second) // The learners catch up.
 	return c
 }
