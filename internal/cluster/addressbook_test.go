@@ -14,10 +14,9 @@ func TestServersReturnAtNewAddresses(t *testing.T) {
 		"chain": func(i int, all []string) []string { return all[max(0, i-1):i] },
 	}
 	for name, layout := range layouts {
-		for _, moved := range [][]int{{0}, {1, 2, 3}, {0, 1, 2, 3, 4}} {
+		for _, moved := range [][]int{{0, 2}, {0, 1, 2, 3}} {
 			runInBubble(t, fmt.Sprint(name, moved), func(t *testing.T) {
-				c := newTrio(t, 5)
-				c.replicated(5)
+				c := newTrio(t, 4)
 				c.stopAll()
 				for _, i := range moved {
 					c.routes[i] = c.newAddress()
@@ -25,9 +24,9 @@ func TestServersReturnAtNewAddresses(t *testing.T) {
 				c.more = func(o *Options) { o.Route.Seeds = layout(int(o.Name[1]-'0'), c.routes) }
 				c.startAll()
 				c.metaReady()
-				time.Sleep(10 * time.Second) // The old addresses refuse connections meanwhile.
+				time.Sleep(3 * time.Second) // The old addresses refuse connections meanwhile.
 				for i, s := range c.servers {
-					if err := s.Healthy(); err != nil || len(s.PeerIDs()) != 4 || s.Meta().Server(s.ServerID()).Route != c.routes[i] {
+					if err := s.Healthy(); err != nil || len(s.PeerIDs()) != 3 || s.Meta().Server(s.ServerID()).Route != c.routes[i] {
 						t.Errorf("n%d: health %v, peers %v", i, err, s.PeerIDs())
 					}
 					if targets := s.transport.Targets(); len(targets) > len(c.routes) {

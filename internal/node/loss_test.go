@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"encoding/json"
 	"strings"
 	"testing"
@@ -14,9 +15,16 @@ import (
 	"github.com/cleatkv/cleat/internal/monitor"
 )
 
+// ask avoids nats.Conn.Request, whose pooled timers must not pass from one bubble to the next.
+func ask(t *testing.T, nc *nats.Conn, subject, body string) (*nats.Msg, error) {
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+	defer cancel()
+	return nc.RequestWithContext(ctx, subject, []byte(body))
+}
+
 func request[T any](t *testing.T, nc *nats.Conn, subject, body string) (reply T) {
 	t.Helper()
-	m, err := nc.Request(subject, []byte(body), 5*time.Second)
+	m, err := ask(t, nc, subject, body)
 	if err == nil {
 		err = json.Unmarshal(m.Data, &reply)
 	}

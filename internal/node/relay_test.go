@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
@@ -61,8 +62,9 @@ func TestServerWithoutJetStream(t *testing.T) {
 			if err := other.Publish("$KV.b.k", []byte("w")); err != nil {
 				t.Fatal(err)
 			}
+			soon, cancel := context.WithTimeout(ctx, time.Second)
 			for {
-				m, err := news.NextMsg(time.Second)
+				m, err := news.NextMsgWithContext(soon)
 				if err != nil {
 					t.Fatalf("no message from n%d: %v", i, err)
 				}
@@ -70,6 +72,7 @@ func TestServerWithoutJetStream(t *testing.T) {
 					break
 				}
 			}
+			cancel()
 			other.Close()
 		}
 		if err := news.Unsubscribe(); err != nil {
@@ -81,7 +84,7 @@ func TestServerWithoutJetStream(t *testing.T) {
 		}
 
 		for _, subject := range []string{"$KV.none.k", "$JS.API.DIRECT.GET.KV_none.$KV.none.k"} {
-			if _, err := nc.Request(subject, nil, time.Second); !errors.Is(err, nats.ErrNoResponders) {
+			if _, err := ask(t, nc, subject, ""); !errors.Is(err, nats.ErrNoResponders) {
 				t.Errorf("%s: %v", subject, err)
 			}
 		}

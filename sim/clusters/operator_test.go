@@ -278,9 +278,13 @@ func (o *operator) fillDisk() {
 	defer o.w.unlucky.Store(nil)
 	o.w.note("the disk of %s is full", h.name)
 	spare := int64(o.random.IntN(2)) << 16
+	// Pebble retries a failed flush without a pause, which would stop the fake clock. So writes fail only if it is unused.
+	pebble := slices.ContainsFunc(o.w.buckets, func(b *bucket) bool { return b.Engine == "rocksdb" })
 	for range 20 { // The program also takes whatever the server frees.
 		h.withDisk(func(disk *simfs.FS) {
-			if usage, err := disk.GetDiskUsage("/data"); err == nil {
+			if pebble {
+				disk.SetSqueezed(true)
+			} else if usage, err := disk.GetDiskUsage("/data"); err == nil {
 				disk.SetCapacity(int64(usage.UsedBytes) + spare)
 			}
 		})
@@ -292,7 +296,7 @@ func (o *operator) fillDisk() {
 	}
 	o.pause(5 * time.Second)
 	o.w.note("the disk of %s has space again", h.name)
-	h.withDisk(func(disk *simfs.FS) { disk.SetCapacity(h.room) })
+	h.withDisk(func(disk *simfs.FS) { disk.SetSqueezed(false); disk.SetCapacity(h.room) })
 	time.Sleep(2 * time.Second)
 	o.awaitHealthy(h)
 }

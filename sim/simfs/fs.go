@@ -59,6 +59,7 @@ type FS struct {
 		ops      int
 		used     int64 // pages
 		capacity int64 // pages, 0 is unlimited
+		squeezed bool  // see SetSqueezed
 		history  map[*node]map[int64][SectorSize]byte
 		hook     func(Op) error
 		names    Names
@@ -454,6 +455,13 @@ func (f *FS) PathJoin(elem ...string) string { return path.Join(elem...) }
 // PathDir implements vfs.FS.
 func (f *FS) PathDir(p string) string { return path.Dir(p) }
 
+// SetSqueezed makes the disk report no free space while writes still succeed, as a file system's reserve allows.
+func (f *FS) SetSqueezed(on bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.mu.squeezed = on
+}
+
 // GetDiskUsage implements vfs.FS.
 func (f *FS) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	f.mu.Lock()
@@ -461,6 +469,9 @@ func (f *FS) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	total := f.mu.capacity
 	if total == 0 {
 		total = 1 << 28 // 1 TiB
+	}
+	if f.mu.squeezed {
+		return vfs.DiskUsage{TotalBytes: uint64(total) * pageSize, UsedBytes: uint64(total) * pageSize}, nil
 	}
 	return vfs.DiskUsage{
 		AvailBytes: uint64(max(total-f.mu.used, 0)) * pageSize,
