@@ -166,7 +166,7 @@ func testAuthentication(t *testing.T, way string) {
 		p := newAccessPort(t, "TLS", "verify: true", accounts+"\nwebsocket { listen: \"127.0.0.1:-1\", no_tls: true }")
 		p.way, p.tls = way, false
 		check(p, login{user: "alice", password: "pw"}, unreachable)
-		if log := p.LogTail(50); !strings.Contains(log, "web console is on") || !strings.Contains(log, "nobody") {
+		if log := p.LogTail(50); !strings.Contains(log, "Web console enabled") || !strings.Contains(log, "nobody") {
 			t.Errorf("the log does not say who can use the console:\n%s", log)
 		}
 	}

@@ -27,9 +27,9 @@ func serve(f *config.Flags, c *config.Config) error {
 	relaxMonitor()
 	if runtime.GOMAXPROCS(0) == 1 {
 		if err := aio.Check(); err != nil {
-			log.Warn("One processor without asynchronous fsync, so requests wait for the disk; set GOMAXPROCS=2", "error", err)
+			log.Warn("Asynchronous fsync is unavailable on a single CPU, so requests wait for the disk; set GOMAXPROCS=2", "error", err)
 		} else {
-			log.Info("One processor: syncs are asynchronous")
+			log.Info("Running on a single CPU with asynchronous fsync")
 		}
 	}
 	defer boundMemory()()
@@ -39,7 +39,9 @@ func serve(f *config.Flags, c *config.Config) error {
 		Log:     node.Log{Logger: log.Logger, SetLevel: log.SetLevel, Reopen: log.Reopen},
 	}
 	if c.LoopbackOnly {
-		o.Ready = func(p node.Ports) { invite(func(s string) { log.Info(s) }, p, c.Monitor.Console != config.ConsoleOff) }
+		o.Ready = func(p node.Ports) {
+			invite(func(line string) { log.Info(line) }, p, c.Monitor.Console != config.ConsoleOff)
+		}
 	}
 	err = node.Run(context.Background(), o)
 	if err != nil {

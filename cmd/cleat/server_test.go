@@ -736,7 +736,7 @@ func TestServerWords(t *testing.T) {
 		{"server -c " + bad, 1, "cleat: " + bad + `:2:1: unknown field "foo"` + "\n"},
 		{"server foo", 1, "cleat: unrecognized command: \"foo\"\n"},
 		{"server --port abc", 2, "cleat: invalid value \"abc\" for flag -port: should be a number\n  see cleat server --help\n"},
-		{"-p 99999 -sd " + filepath.Join(dir, "none"), 1, "cleat: port 99999: use 1 to 65535, or -1 for any free one\n"},
+		{"-p 99999 -sd " + filepath.Join(dir, "none"), 1, "cleat: port 99999: use 1 to 65535, or -1 for any free port\n"},
 		{"server --prot 4222", 2, "cleat: flag provided but not defined: -prot, did you mean -port?\n  see cleat server --help\n"},
 		{"server -t -c " + marked, 0, "cleat: configuration file " + marked + " is valid (sha256:797533ebd0dfba7d34a0f9337ecf147e442871f48ddfd07ed751575a5737267e)\n"},
 		{"server -t -c " + wide, 1, "cleat: " + wide + ": the file is in UTF-16: save it as UTF-8\n"},

@@ -94,10 +94,10 @@ func (c *StreamConfig) checkEngine(bool) *Error {
 	case v == "" || v == c.Storage.String():
 	case v == StorageRocksDB && c.Storage == FileStorage:
 	default:
-		return invalid("metadata %s can not be %q with %s storage", MetadataStorage, v, c.Storage)
+		return invalid("metadata %s cannot be %q with %s storage", MetadataStorage, v, c.Storage)
 	}
 	if v := c.Metadata[MetadataReads]; v != "" && v != ReadsStale {
-		return invalid("metadata %s can not be %q", MetadataReads, v)
+		return invalid("metadata %s cannot be %q", MetadataReads, v)
 	}
 	if v := c.Metadata[MetadataResume]; v != "" && v != ResumeStrict {
 		return invalid("metadata %s must be %q or absent, not %q", MetadataResume, ResumeStrict, v)

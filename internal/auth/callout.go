@@ -72,7 +72,7 @@ func (c *Callout) validate() error {
 	case c.XKey != "" && !nkeys.IsValidPublicCurveKey(c.XKey):
 		return fmt.Errorf("auth: xkey %q of the authorization callout is not a public curve key", c.XKey)
 	case len(c.Exempt) == 0:
-		return errors.New("auth: an authorization callout without auth_users: its service could never connect")
+		return errors.New("auth: the authorization callout has no auth_users, so its service cannot connect")
 	}
 	return nil
 }
@@ -145,7 +145,7 @@ func (a *Authenticator) exempt(r *Request) bool {
 func (a *Authenticator) ask(c *Callout, r *Request, known Identity) (Identity, error) {
 	nobody := Identity{Account: c.Account}
 	if a.opts.Ask == nil {
-		return nobody, refuse("there is no way to ask the callout service")
+		return nobody, refuse("the callout service is unavailable")
 	}
 	asked := *r
 	q := &Question{Callout: c, Request: &asked}
@@ -170,9 +170,9 @@ func (a *Authenticator) ask(c *Callout, r *Request, known Identity) (Identity, e
 	case err != nil:
 		return nobody, err
 	case !answer.Sealed && !c.signs(answer.Signer, answer.Behalf):
-		return nobody, refuse("the callout service's answer is signed by %s, which may not", answer.Signer)
+		return nobody, refuse("the callout response is signed by %s, which is not an authorized issuer", answer.Signer)
 	case answer.Refusal != "":
-		return nobody, refuse("the callout service says: %s", answer.Refusal)
+		return nobody, refuse("the callout service refused the client: %s", answer.Refusal)
 	}
 	id, err := a.named(c, answer, r.Remote, r.Type)
 	if err != nil {
@@ -191,9 +191,9 @@ func (a *Authenticator) named(c *Callout, answer *Answer, addr netip.Addr, ctype
 	user, err := jwt.DecodeUserClaims(answer.User)
 	switch {
 	case err != nil:
-		return id, refuse("the callout service's user cannot be read: %v", err)
+		return id, refuse("cannot decode the user JWT in the callout response: %v", err)
 	case user.Subject != answer.Key:
-		return id, refuse("the callout service names the user %s, and was asked about %s", user.Subject, answer.Key)
+		return id, refuse("the callout response is for user %s, expected %s", user.Subject, answer.Key)
 	case a.opts.Operator == nil:
 		return a.placed(c, user, addr, ctype)
 	}
@@ -202,10 +202,10 @@ func (a *Authenticator) named(c *Callout, answer *Answer, addr netip.Addr, ctype
 		owner = user.IssuerAccount
 	}
 	if owner != c.Account && !slices.Contains(c.Accounts, owner) && !slices.Equal(c.Accounts, []string{jwt.AnyAccount}) {
-		return id, refuse("the callout service may not put users into account %s", owner)
+		return id, refuse("the callout service is not allowed to assign users to account %s", owner)
 	}
 	if id, err = a.judgeJWT(answer.User, nil, addr, ctype); err != nil {
-		return id, fmt.Errorf("%w, as the callout service names it", err)
+		return id, fmt.Errorf("%w (user issued by the callout service)", err)
 	}
 	id.User, id.callout = user.Name, nil
 	return id, nil
@@ -219,17 +219,17 @@ func (a *Authenticator) placed(c *Callout, user *jwt.UserClaims, addr netip.Addr
 	limits, known := a.opts.Accounts[user.Audience]
 	switch types := user.AllowedConnectionTypes; {
 	case user.Issuer != c.Issuer:
-		return id, refuse("the callout service's user is signed by %s, not by %s", user.Issuer, c.Issuer)
+		return id, refuse("the callout user is signed by %s, expected %s", user.Issuer, c.Issuer)
 	case user.IssuerAccount != "":
-		return id, refuse("the callout service's user has an issuer_account, which is for operator mode")
+		return id, refuse("the callout user has an issuer_account, which is valid only in operator mode")
 	case !known:
-		return id, refuse("the callout service puts its user into account %q (the audience), which does not exist", user.Audience)
+		return id, refuse("the callout user is assigned to account %q (the audience), which does not exist", user.Audience)
 	case !inForce(&user.ClaimsData, now), !inTime:
-		return id, refuse("the callout service's user has expired or may not connect at this time")
+		return id, refuse("the callout user has expired or is not allowed to connect at this time")
 	case !inSources(user.Src, addr):
-		return id, refuse("the callout service's user may not connect from %s", addr)
+		return id, refuse("the callout user is not allowed to connect from %s", addr)
 	case len(types) > 0 && !slices.Contains(types, ctype):
-		return id, refuse("the callout service's user may not connect by %s", ctype)
+		return id, refuse("the callout user is not allowed to use connection type %s", ctype)
 	}
 	rules := jwtRules(&user.Permissions)
 	if rules == nil {
@@ -237,7 +237,7 @@ func (a *Authenticator) placed(c *Callout, user *jwt.UserClaims, addr netip.Addr
 	}
 	perms, err := Compile(c.guard(rules, "", user.Audience))
 	if err != nil {
-		return id, refuse("the callout service's user has bad permissions: %v", err)
+		return id, refuse("the callout user has invalid permissions: %v", err)
 	}
 	if t := time.Unix(user.Expires, 0); user.Expires != 0 && (until.IsZero() || t.Before(until)) {
 		until = t

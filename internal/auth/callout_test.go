@@ -133,19 +133,19 @@ func TestCalloutDecides(t *testing.T) {
 		"user is signed by": func(_ *Question, key string) *Answer {
 			return &Answer{Signer: issuerID, User: userToken(t, stranger, key, func(c *jwt.UserClaims) { c.Audience = "A" })}
 		},
-		"was asked about": func(q *Question, key string) *Answer {
+		"response is for user": func(q *Question, key string) *Answer {
 			x := good(q, key)
 			_, x.Key = keyPair(t, nkeys.CreateUser)
 			return x
 		},
-		"not today":       func(*Question, string) *Answer { return &Answer{Signer: issuerID, Refusal: "not today"} },
-		"does not exist":  into("Z", nil),
-		"has expired":     into("A", func(c *jwt.UserClaims) { c.Expires = time.Now().Unix() - 1 }),
-		"connect from":    into("A", func(c *jwt.UserClaims) { c.Src.Add("10.0.0.0/8") }),
-		"connect by":      into("A", func(c *jwt.UserClaims) { c.AllowedConnectionTypes.Add(WebSocket) }),
-		"bad permissions": into("A", func(c *jwt.UserClaims) { c.Pub.Allow.Add("a..b") }),
-		"operator mode":   into("A", func(c *jwt.UserClaims) { c.IssuerAccount = issuerID }),
-		"cannot be read":  func(*Question, string) *Answer { return &Answer{Signer: issuerID, User: "x"} },
+		"not today":           func(*Question, string) *Answer { return &Answer{Signer: issuerID, Refusal: "not today"} },
+		"does not exist":      into("Z", nil),
+		"has expired":         into("A", func(c *jwt.UserClaims) { c.Expires = time.Now().Unix() - 1 }),
+		"connect from":        into("A", func(c *jwt.UserClaims) { c.Src.Add("10.0.0.0/8") }),
+		"connection type":     into("A", func(c *jwt.UserClaims) { c.AllowedConnectionTypes.Add(WebSocket) }),
+		"invalid permissions": into("A", func(c *jwt.UserClaims) { c.Pub.Allow.Add("a..b") }),
+		"operator mode":       into("A", func(c *jwt.UserClaims) { c.IssuerAccount = issuerID }),
+		"cannot decode":       func(*Question, string) *Answer { return &Answer{Signer: issuerID, User: "x"} },
 	} {
 		s.answer = answer
 		if id, err := a.Authenticate(&Request{User: "x"}); !errors.Is(err, ErrViolation) || !strings.Contains(err.Error(), name) || id.Account != "AUTH" {

@@ -68,7 +68,7 @@ func (a *Authenticator) byJWT(r *Request) (Identity, error) {
 		token = a.opts.Operator.Sentinel
 	}
 	if token == "" {
-		return Identity{}, refuse("a user's JWT is needed, and there is none that can be read")
+		return Identity{}, refuse("a user JWT is required, but the client sent no valid one")
 	}
 	return a.judgeJWT(token, r, r.Remote, r.Type)
 }
@@ -79,7 +79,7 @@ func (a *Authenticator) judgeJWT(token string, r *Request, addr netip.Addr, ctyp
 	now := a.opts.Now()
 	user, err := jwt.DecodeUserClaims(token)
 	if err != nil {
-		return id, refuse("the user's JWT cannot be read: %v", err)
+		return id, refuse("cannot decode the user JWT: %v", err)
 	}
 	against := func(format string, args ...any) (Identity, error) {
 		return Identity{}, refuse("user %s (%s): %s", user.Name, user.Subject, fmt.Sprintf(format, args...))
@@ -90,41 +90,41 @@ func (a *Authenticator) judgeJWT(token string, r *Request, addr netip.Addr, ctyp
 	}
 	switch {
 	case !nkeys.IsValidPublicUserKey(user.Subject):
-		return against("its subject is not the public key of a user")
+		return against("the JWT subject is not a user public key")
 	case !inForce(&user.ClaimsData, now):
-		return against("the JWT has expired, or is not in force yet")
+		return against("the JWT has expired or is not yet valid")
 	}
 	account := a.opts.Operator.claims(issuer, now)
 	switch {
 	case account == nil:
-		return Identity{}, fmt.Errorf("%w: %w: user %s: account %s is not known, not in force, not pinned, or not signed by the operator",
+		return Identity{}, fmt.Errorf("%w: %w: user %s: account %s is unknown, expired, not yet valid, not pinned, or not signed by the operator",
 			ErrViolation, ErrAccountExpired, user.Name, issuer)
 	case account.IsClaimRevoked(user):
 		return Identity{}, fmt.Errorf("%w: %w: user %s (%s) by account %s", ErrViolation, ErrRevoked, user.Name, user.Subject, account.Name)
 	case user.Issuer == account.Subject && !a.opts.Operator.mayIssue(account):
-		return against("signed by the key of account %s itself, where the operator demands a signing key", account.Name)
+		return against("signed by the identity key of account %s, but the operator requires a signing key", account.Name)
 	case user.Issuer != account.Subject && !a.signedByKey(account, user):
-		return against("signed by %s, which is no signing key of account %s, or whose scope does not allow what the JWT says", user.Issuer, account.Name)
+		return against("signed by %s, which is not a signing key of account %s, or whose scope does not permit the JWT's claims", user.Issuer, account.Name)
 	case user.BearerToken && account.Limits.DisallowBearer:
 		return against("account %s does not allow bearer tokens", account.Name)
 	case r != nil && !user.BearerToken && !verifySignature(user.Subject, r.Sig, r.Nonce):
-		return against("the client does not prove that it has the key")
+		return against("the nonce signature is missing or invalid")
 	case len(user.AllowedConnectionTypes) > 0 && !slices.Contains(user.AllowedConnectionTypes, ctype):
-		return against("connection type %s is not among allowed_connection_types", ctype)
+		return against("connection type %s is not in allowed_connection_types", ctype)
 	case !inSources(user.Src, addr):
-		return against("%s is not in the networks of src", addr)
+		return against("address %s is not in the allowed networks (src)", addr)
 	case user.ProxyRequired:
-		return against("proxy_required, and there are no trusted proxies here")
+		return against("the JWT sets proxy_required, but trusted proxies are not supported")
 	}
 	if err := sound(user); err != nil {
 		return against("%v", err)
 	}
 	until, ok := inHours(user.Times, user.Locale, now)
 	if !ok {
-		return against("this is outside of its times")
+		return against("the current time is outside the allowed connection times (times)")
 	}
 	if id, ok = a.jwtIdentity(token, user, account, until); !ok {
-		return against("its permissions cannot be read")
+		return against("the JWT has invalid permissions")
 	}
 	return id, nil
 }

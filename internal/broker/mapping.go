@@ -102,7 +102,7 @@ func compileMappings(all []Mapping) ([]mappingTo, error) {
 			sum += to[i].Weight
 			own = own || to[i].Subject == m.Source
 			if to[i].Weight < 0 || sum > 100 {
-				return nil, fmt.Errorf("broker: map %q: the weights of its destinations have to be 100 together, or less", m.Source)
+				return nil, fmt.Errorf("broker: map %q: the destination weights must total at most 100", m.Source)
 			}
 			c.to = append(c.to, weighted{t, sum})
 		}

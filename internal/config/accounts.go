@@ -128,11 +128,11 @@ func (r accountReader) export(v value) (e Export, ok bool) {
 		"stream":                 r.str(&stream),
 		"service":                r.str(&service),
 		"response response_type": r.responseType(&response),
-		"threshold response_threshold response_max_time response_time": r.ignore("answers are not timed"),
+		"threshold response_threshold response_max_time response_time": r.ignore("responses have no time limit"),
 		"accounts":               r.strs(&e.Accounts),
 		"account_token_position": integer(r.reader, &e.TokenPosition, 0, math.MaxInt32),
 		"allow_trace":            r.boolean(&e.AllowTrace),
-		"latency":                r.ignore("latency is not measured"),
+		"latency":                r.ignore("latency tracking is not supported"),
 	}, unknownField)
 	e.Service, e.Subject = service != "", stream+service
 	e.ResponseType = response
@@ -149,7 +149,7 @@ func (r accountReader) export(v value) (e Export, ok bool) {
 	case !validSubject(e.Subject):
 		r.fail(v, "subject %q is not a valid subject", e.Subject)
 	case e.TokenPosition > 0 && !isWildcardAt(e.Subject, e.TokenPosition):
-		r.fail(v, "account_token_position %d of the export %q is not a *, which is where the account's name has to be", e.TokenPosition, e.Subject)
+		r.fail(v, "account_token_position %d of export %q must point to a * token, which stands for the account name", e.TokenPosition, e.Subject)
 	default:
 		if e.Service && response == "" {
 			e.ResponseType = "Singleton"
@@ -206,7 +206,7 @@ func (r accountReader) imports(v value) (im Import, ok bool) {
 		"service":     source(true),
 		"to":          r.str(&im.To),
 		"prefix":      r.str(&im.Prefix),
-		"share":       r.ignore("who asks is not told"),
+		"share":       r.ignore("client information is not shared with the exporting account"),
 		"allow_trace": r.boolean(&im.AllowTrace),
 	}, unknownField)
 	switch {

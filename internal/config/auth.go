@@ -59,7 +59,7 @@ func (r authReader) read(v value) authorization {
 
 func (r authReader) proxyRequired(v value) {
 	if v.raw != false {
-		r.refuse("connections would not be bound to the trusted proxies")(v)
+		r.refuse("connections would not be restricted to the trusted proxies")(v)
 	}
 }
 

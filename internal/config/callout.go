@@ -57,7 +57,7 @@ func (l *loader) finishCallout() {
 		return
 	}
 	if c.Account(a.callout.Account) == nil {
-		l.misuse(a.at, "authorization callout account %q is not defined, so that nobody can answer in it", a.callout.Account)
+		l.misuse(a.at, "authorization callout account %q is not defined, so the callout service cannot respond", a.callout.Account)
 	}
 	for _, name := range a.callout.AllowedAccounts {
 		if c.Account(name) == nil {

@@ -19,8 +19,8 @@ func (r clusterReader) read(v value) {
 		return
 	}
 	c := r.c
-	const isolate = "all traffic between servers is replication and carries every account"
-	const tuning = "it works differently here and needs no such setting"
+	const isolate = "routes carry replication traffic for all accounts"
+	const tuning = "cleat does not need this tuning setting"
 	r.block(v, fields{
 		"name":                        r.name(&c.Name, "cluster name cannot contain spaces"),
 		"listen":                      r.listen(&c.Host, &c.Port),
@@ -40,7 +40,7 @@ func (r clusterReader) read(v value) {
 		"write_timeout":               r.ignore(tuning),
 		"compression":                 r.compression,
 		"accounts":                    r.ignore(isolate),
-		"permissions":                 r.refuse(isolate + ", so the filter would not hold"),
+		"permissions":                 r.refuse(isolate + ", so the filter cannot be enforced"),
 	}, unknownField)
 }
 
@@ -94,7 +94,7 @@ func (l *loader) finishCluster() {
 		l.warn(value{}, "kv.min_replicas has no effect on a standalone server, where every bucket has one replica")
 	}
 	if c := &l.cfg.Cluster; len(c.Routes) > 0 && !c.Enabled() {
-		l.warn(value{}, "cluster.routes names servers, and this one belongs to no cluster with them, since it listens for none: set cluster.port, for example to 6222")
+		l.warn(value{}, "cluster.routes is set, but this server is standalone because it has no cluster port: set cluster.port, for example to 6222")
 	}
 }
 
@@ -108,7 +108,7 @@ func checkAdvertise(field, s string) error {
 		}
 	}
 	if _, err := netip.ParseAddr(strings.Trim(host, "[]")); err != nil && strings.ContainsAny(host, ":/@ ") || host == "" && s != "" {
-		return fmt.Errorf("%s is %q, and has to be host:port or a host", field, RedactURL(s))
+		return fmt.Errorf("%s is %q, but must be host:port or a host", field, RedactURL(s))
 	}
 	return nil
 }

@@ -188,7 +188,7 @@ func TestEnvironment(t *testing.T) {
 		t.Errorf("the environment comes after the file: %+v %v", c.Cluster, err)
 	}
 	t.Setenv("CLEAT_TRANSFER_RATE", "3K")
-	if _, err = load(t, "port: 1"); err == nil || err.Error() != "environment CLEAT_TRANSFER_RATE should be at least 1M a second, or 0 for no bound" {
+	if _, err = load(t, "port: 1"); err == nil || err.Error() != "environment CLEAT_TRANSFER_RATE should be at least 1M per second, or 0 for no limit" {
 		t.Errorf("%v", err)
 	}
 	t.Setenv("CLEAT_TRANSFER_RATE", "")

@@ -46,7 +46,7 @@ type jetstreamReader struct {
 
 func (r jetstreamReader) fields() fields {
 	js := r.js
-	const tuning = "it works differently here and needs no such setting"
+	const tuning = "cleat does not need this tuning setting"
 	return fields{
 		"enabled enable":           r.boolean(&js.Enabled),
 		"store store_dir storedir": r.storeDir,
@@ -59,7 +59,7 @@ func (r jetstreamReader) fields() fields {
 		"key ek encryption_key":                             r.encryptionKey(&js.Encryption.Key),
 		"prev_key prev_ek prev_encryption_key":              r.encryptionKey(&js.Encryption.PreviousKey),
 		"cipher":                                            r.cipher,
-		"tpm":                                               r.refuse("data would lie unencrypted on the disk; set a key instead"),
+		"tpm":                                               r.refuse("data would be stored unencrypted; set a key instead"),
 		"strict":                                            r.ignore(tuning),
 		"extension_hint":                                    r.extensionHint,
 		"max_outstanding_catchup":                           r.ignore(tuning),
@@ -83,7 +83,7 @@ func (r jetstreamReader) encryptionKey(dst *string) func(value) {
 		case !ok:
 			r.fail(v, "field %q should be a string", v.key)
 		case s == "":
-			r.fail(v, "field %q is empty: data would lie unencrypted on the disk", v.key)
+			r.fail(v, "field %q is empty: data would be stored unencrypted", v.key)
 		}
 		*dst = s
 	}
@@ -146,7 +146,7 @@ func (r jetstreamReader) limits(v value) {
 		"max_request_batch":     integer(r.reader, &lim.MaxRequestBatch, -1, math.MaxInt32),
 		"default_max_consumers": integer(r.reader, &lim.DefaultMaxConsumers, -1, math.MaxInt32),
 		"duplicate_window":      r.textDuration(&lim.DuplicateWindow),
-		"batch":                 r.ignore("batches are bounded as by default"),
+		"batch":                 r.ignore("the default batch limits apply"),
 	}, unknownField)
 }
 
@@ -179,7 +179,7 @@ func (r accountReader) jetstream(v value) *AccountJetStream {
 			"mem_max_stream_bytes memory_max_stream_bytes":  r.parseable(&js.MemoryMaxStreamBytes),
 			"disk_max_stream_bytes store_max_stream_bytes":  r.parseable(&js.MaxStreamBytes),
 			"max_ack_pending":                               r.parseable(&js.MaxAckPending),
-			"cluster_traffic":                               r.ignore("replication has connections of its own"),
+			"cluster_traffic":                               r.ignore("replication uses dedicated connections"),
 		}, unknownField)
 	default:
 		r.fail(v, "Expected map, bool or string to define JetStream, got %s", v)

@@ -80,7 +80,7 @@ func (l leafReader) read(v value) {
 		return
 	}
 	n := l.n
-	const tuning = "it works differently here and needs no such setting"
+	const tuning = "cleat does not need this tuning setting"
 	l.block(v, fields{
 		"listen":        l.listen(&n.Host, &n.Port),
 		"port":          l.port(&n.Port),
@@ -95,7 +95,7 @@ func (l leafReader) read(v value) {
 		"isolate_leafnode_interest isolate": l.boolean(&n.Isolate),
 		"min_version minimum_version":       l.ignore("leaf nodes of all versions are accepted"),
 		"compression":                       l.compression,
-		"write_deadline":                    l.ignore("the main one counts here too"),
+		"write_deadline":                    l.ignore("the top-level setting applies"),
 		"write_timeout":                     l.ignore(tuning),
 	}, unknownField)
 }
@@ -105,7 +105,7 @@ func (l leafReader) compression(v value) {
 	case "off", "disabled", "accept", "not supported":
 		return
 	}
-	l.ignore("traffic of leaf nodes is not compressed")(v)
+	l.ignore("leaf node traffic is not compressed")(v)
 }
 
 // authorization reads who may connect as a leaf node.
@@ -127,7 +127,7 @@ func (l leafReader) authorization(v value) {
 	switch {
 	case one.Name == "" && one.NKey == "":
 		if one.Account != "" && len(n.Users) == 0 {
-			l.fail(v, "leafnode authorization has an account %q, and no user or nkey that would belong to it", one.Account)
+			l.fail(v, "leafnode authorization has an account %q, but no user or nkey for it", one.Account)
 		}
 	case len(n.Users) > 0 && one.Name != "":
 		l.fail(v, "can not have a single user/pass and a users array")
@@ -204,21 +204,21 @@ func (l leafReader) remote(v value) (*LeafRemote, bool) {
 		"dial_timeout":                      l.duration(&r.DialTimeout),
 		"disabled":                          l.boolean(&r.Disabled),
 		"compression":                       l.compression,
-		"ws_compress ws_compression websocket_compress websocket_compression ws_no_masking websocket_no_masking": l.ignore("leaf nodes are not connected by WebSocket"),
-		"jetstream_cluster_migrate js_cluster_migrate":                                                           l.ignore("buckets are led from this server whether the remote can be reached or not"),
+		"ws_compress ws_compression websocket_compress websocket_compression ws_no_masking websocket_no_masking": l.ignore("leaf node connections over WebSocket are not supported"),
+		"jetstream_cluster_migrate js_cluster_migrate":                                                           l.ignore("this server keeps its bucket leaderships when the remote is unreachable"),
 		"proxy": func(value) { proxy = true },
 	}, unknownField)
 	switch {
 	case len(l.errs) > before:
 		return nil, false
 	case webSocket:
-		l.warn(v, "a remote of leafnodes is ignored in this server: leaf nodes are not connected by WebSocket; use the port of the other server's block leafnodes")
+		l.warn(v, "a leafnodes remote is ignored in this server: leaf node connections over WebSocket are not supported; use the remote server's leafnodes port")
 		return nil, false
 	case proxy:
-		l.warn(v, "a remote of leafnodes is ignored in this server: it would be connected past its proxy")
+		l.warn(v, "a leafnodes remote is ignored in this server: proxies are not supported, and a direct connection would bypass the proxy")
 		return nil, false
 	case len(r.URLs) == 0:
-		l.fail(v, "a remote of leafnodes needs a url")
+		l.fail(v, "a leafnodes remote needs a url")
 		return nil, false
 	case r.NKey != "" && r.Credentials != "":
 		l.fail(v, "Remote leafnode can not have both creds and nkey defined")
@@ -287,7 +287,7 @@ func (c *Config) checkLeafNodes() error {
 		}
 		for _, r := range n.Remotes {
 			if !nkeys.IsValidPublicAccountKey(r.Account) {
-				return fmt.Errorf("operator mode requires account nkeys in remotes: give remote %v of leafnodes the public key of one as `account`", r)
+				return fmt.Errorf("operator mode requires account nkeys in remotes: set `account` of leafnodes remote %v to an account public key", r)
 			}
 		}
 		return nil

@@ -214,7 +214,7 @@ func (c *Config) check() error {
 func (c *Config) checkPorts() error {
 	for _, port := range []int{c.Port, c.Monitor.Port, c.Monitor.HTTPSPort, c.Cluster.Port, c.ProfPort} {
 		if port < PortRandom || port > 65535 {
-			return fmt.Errorf("port %d: use 1 to 65535, or -1 for any free one", port)
+			return fmt.Errorf("port %d: use 1 to 65535, or -1 for any free port", port)
 		}
 	}
 	return nil
@@ -279,7 +279,7 @@ func (c *Config) checkJetStream() error {
 		}
 	}
 	if js.Encryption.PreviousKey != "" && js.Encryption.Key == "" {
-		return errors.New("jetstream has a prev_key and no key: what is encrypted can not be made plain again; set the key as `key`")
+		return errors.New("jetstream has a prev_key but no key: encrypted data cannot be converted back to plaintext; set `key`")
 	}
 	if !js.Enabled || !c.Cluster.Enabled() {
 		return nil

@@ -55,7 +55,7 @@ func (r tlsReader) ocspPeer(v value) *OCSPPeer {
 			"allow_when_ca_unreachable":        r.boolean(&p.AllowUnreachable),
 		}, "error parsing tls peer config, unknown field %q")
 		if !verify {
-			r.warn(v, "field %q has no effect without \"verify: true\" in it: revoked certificates are accepted", v.key)
+			r.warn(v, "field %q has no effect without \"verify: true\": revoked certificates are accepted", v.key)
 		}
 	}
 	if !verify {

@@ -49,7 +49,7 @@ func (r tlsReader) read(v value) *TLS {
 	t := new(TLS)
 	var insecureNames []string
 	var allowInsecure bool
-	const windows = "certificate stores are a thing of Windows"
+	const windows = "the Windows certificate store is not supported"
 	r.block(v, fields{
 		"cert_file":                        r.file(&t.CertFile),
 		"key_file":                         r.file(&t.KeyFile),
@@ -65,7 +65,7 @@ func (r tlsReader) read(v value) *TLS {
 		"allow_insecure_cipher_suites":     r.flag(&allowInsecure),
 		"curve_preferences":                func(v value) { r.curves(t, v) },
 		"pinned_certs":                     func(v value) { r.pinnedCerts(t, v) },
-		"connection_rate_limit":            r.ignore("handshakes are not limited"),
+		"connection_rate_limit":            r.ignore("TLS handshakes are not rate-limited"),
 		"handshake_first first immediate":  func(v value) { r.handshakeFirst(t, v) },
 		"ocsp_peer":                        func(v value) { t.OCSPPeer = r.ocspPeer(v) },
 		"cert_store":                       r.refuse(windows),
@@ -311,11 +311,11 @@ func (t *TLS) common() (*tls.Config, *x509.CertPool, error) {
 // verifyPinned accepts the other side only if it has one of the pinned keys.
 func (t *TLS) verifyPinned(s tls.ConnectionState) error {
 	if len(s.PeerCertificates) == 0 {
-		return errors.New("no certificate, and only pinned ones are accepted")
+		return errors.New("the peer presented no certificate, but pinned_certs requires one")
 	}
 	sum := sha256.Sum256(s.PeerCertificates[0].RawSubjectPublicKeyInfo)
 	if !slices.Contains(t.PinnedCerts, hex.EncodeToString(sum[:])) {
-		return errors.New("the certificate is not a pinned one")
+		return errors.New("the certificate is not in pinned_certs")
 	}
 	return nil
 }

@@ -127,12 +127,12 @@ func basePath(p string) string {
 
 // foreignFields are those nats-server knows and this server does without.
 func (l *loader) foreignFields() fields {
-	const tuning = "it works differently here and needs no such setting"
+	const tuning = "cleat does not need this tuning setting"
 	return fields{
 		"gateway":                                l.gateway,
-		"mqtt":                                   l.ignore("MQTT is not spoken"),
-		"msg_trace":                              l.ignore("it is for accounts"),
-		"feature_flags":                          l.ignore("it has no such features"),
+		"mqtt":                                   l.ignore("MQTT is not supported"),
+		"msg_trace":                              l.ignore("set it in an account block"),
+		"feature_flags":                          l.ignore("cleat has no feature flags"),
 		"connect_error_reports":                  l.ignore(tuning),
 		"reconnect_error_reports":                l.ignore(tuning),
 		"max_closed_clients":                     l.ignore(tuning),
@@ -140,9 +140,9 @@ func (l *loader) foreignFields() fields {
 		"disable_sublist_cache no_sublist_cache": l.ignore(tuning),
 		"write_timeout":                          l.ignore(tuning),
 		"prof_block_rate":                        l.ignore(tuning),
-		"ocsp_cache":                             l.ignore("the status of certificates is kept in memory"),
+		"ocsp_cache":                             l.ignore("OCSP responses are cached in memory"),
 		"proxy_protocol":                         l.refuse("connections through a PROXY protocol balancer would not work"),
-		"proxies":                                l.refuse("connections would not be bound to the trusted proxies"),
+		"proxies":                                l.refuse("connections would not be restricted to the trusted proxies"),
 	}
 }
 
@@ -205,7 +205,7 @@ func (l *loader) replaceAfter(v value) {
 	d := &l.cfg.Cluster.ReplaceAfter
 	l.textDuration(d)(v)
 	if *d < 0 {
-		l.fail(v, "invalid replace_after, needs to be positive, or \"0s\" for never")
+		l.fail(v, "invalid replace_after: use a positive duration, or \"0s\" to disable replacement")
 	}
 	*d = never(*d)
 }
@@ -228,7 +228,7 @@ func asTransferRate(raw any) (int64, error) {
 	}
 	n, err := parseSize(raw)
 	if err == nil && n != 0 && n < transferRateMin {
-		err = errors.New("should be at least 1M a second, or 0 for no bound")
+		err = errors.New("should be at least 1M per second, or 0 for no limit")
 	}
 	return never(n), err
 }

@@ -18,7 +18,7 @@ func (r *reader) webSocket(w *WebSocket, a *WebSocketAuth) func(value) {
 			"listen":      r.listen(&w.Host, &w.Port),
 			"port":        r.port(&w.Port),
 			"host net":    r.str(&w.Host),
-			"advertise":   r.ignore("clients are not told of other addresses for websockets"),
+			"advertise":   r.ignore("websocket addresses are not advertised to clients"),
 			"no_tls":      r.boolean(&w.NoTLS),
 			"tls":         r.tlsInto(&w.TLS),
 			"same_origin": r.boolean(&w.SameOrigin),
@@ -27,9 +27,9 @@ func (r *reader) webSocket(w *WebSocket, a *WebSocketAuth) func(value) {
 			"compress compression":         r.boolean(&w.Compression),
 			"headers":                      r.strMap(&w.Headers),
 			"authorization authentication": authReader{r}.webSocketAuth(a),
-			"jwt_cookie user_cookie pass_cookie token_cookie": r.ignore("credentials are not taken from cookies"),
+			"jwt_cookie user_cookie pass_cookie token_cookie": r.ignore("cookie authentication is not supported"),
 			"no_auth_user":  r.str(&a.NoAuthUser),
-			"ping_interval": r.ignore("the main one counts here too"),
+			"ping_interval": r.ignore("the top-level setting applies"),
 		}, unknownField)
 	}
 }

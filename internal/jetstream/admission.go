@@ -51,7 +51,7 @@ func (g *ingest) storedName(subj string) (string, *api.Error) {
 			name = to
 		}
 		if subject.HasEmptyToken(name) {
-			return "", api.ErrStoreFailed.With("the stream's transform makes an empty token of a part of " + subj)
+			return "", api.ErrStoreFailed.With("the stream's subject transform produces an empty token for " + subj)
 		}
 	}
 	if len(name) > api.SubjectBytesMax {

@@ -3,7 +3,6 @@ package jetstream
 import (
 	"bytes"
 	"encoding/json"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -272,7 +271,7 @@ func (c *call) propose(cs *cluster.Stream, command []byte, done func(*stream.Res
 
 // broken answers a call whose stream could not be read: that is never taken for something not there.
 func (c *call) broken(cs *cluster.Stream, err error) {
-	c.svc.log.Error(fmt.Sprintf("read stream %s > %s: %v", cs.Account(), cs.Name(), err))
+	c.svc.log.Error("Failed to read a stream", "account", cs.Account(), "stream", cs.Name(), "error", err)
 	c.refuse(api.ErrStreamOffline)
 }
 

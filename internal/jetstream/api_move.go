@@ -94,7 +94,7 @@ func (c clusterCall) consumerPeerRemove() {
 			return
 		}
 		refusal := *api.ErrPeerRemap
-		refusal.Description += ": a consumer is on the servers of its stream: move that"
+		refusal.Description += ": consumers run on the servers of their stream; move the stream instead"
 		c.refuse(&refusal)
 	}, func() { c.refuse(api.ErrConsumerNotFound) })
 }
@@ -177,11 +177,11 @@ func (c clusterCall) accountPurge() {
 	}
 	c.readMeta(func(m *meta.Machine) {
 		all := m.Streams(name)
-		c.svc.log.Info("purge of account " + name + ": its streams are deleted")
+		c.svc.log.Info("Purging an account: deleting all its streams", "account", name, "streams", len(all))
 		for _, s := range all {
 			c.svc.cluster.DeleteStream(name, s.Config.Name, func(_ *meta.Stream, err error) {
 				if err != nil && !errors.Is(err, api.ErrStreamNotFound) {
-					c.svc.log.Error("purge of account " + name + ": stream " + s.Config.Name + ": " + err.Error())
+					c.svc.log.Error("Failed to delete a stream of a purged account", "account", name, "stream", s.Config.Name, "error", err)
 				}
 			})
 		}
@@ -191,5 +191,5 @@ func (c clusterCall) accountPurge() {
 
 // rescue refuses to let a minority decide: what the others had acknowledged could be lost, and nobody would know.
 func (c clusterCall) rescue() {
-	c.refuse(api.ErrRescueNotApplied.With("a minority never decides; to go on without the other servers for good, run: cleat cluster recover"))
+	c.refuse(api.ErrRescueNotApplied.With("a minority cannot elect a leader; if the other servers are permanently lost, run: cleat cluster recover"))
 }

@@ -193,7 +193,7 @@ func (w *answer) unavailable() {
 
 func (w *answer) broken(err error) {
 	h := w.d.h
-	h.svc.log.Error("read a message of stream " + h.stream.Account() + " > " + h.stream.Name() + ": " + err.Error())
+	h.svc.log.Error("Failed to read a message", "account", h.stream.Account(), "stream", h.stream.Name(), "error", err)
 	w.unavailable()
 }
 

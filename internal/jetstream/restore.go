@@ -57,7 +57,7 @@ func (c *call) streamRestore() {
 		err = streamCall{c}.mayConfigure(&cfg)
 	}
 	if err == nil && cfg.Mirror != nil {
-		err = api.ErrRestore.With("a mirror is not restored but created again: what it holds is its origin's")
+		err = api.ErrRestore.With("a mirror cannot be restored; create it again, and it will resync from its origin")
 	}
 	if err != nil {
 		c.refuse(err)
@@ -130,8 +130,8 @@ type piece struct {
 }
 
 var (
-	errRestoreStalled = errors.New("the client sent nothing for too long")
-	errRestoreFlood   = errors.New("the client does not wait for confirmations")
+	errRestoreStalled = errors.New("timed out waiting for data from the client")
+	errRestoreFlood   = errors.New("the client sent chunks without waiting for acknowledgements")
 )
 
 func newRestore(c *call, cs *cluster.Stream, cfg *api.StreamConfig, req *api.StreamRestoreRequest, id string) *restore {
@@ -242,7 +242,8 @@ func (r *restore) complete() error {
 		}
 	}
 	if r.nameless > 0 {
-		r.c.svc.log.Warn(fmt.Sprintf("Restore of stream %s > %s left out %d messages whose subjects have empty tokens", r.cs.Account(), r.cs.Name(), r.nameless))
+		r.c.svc.log.Warn("Restore skipped messages whose subjects have empty tokens",
+			"account", r.cs.Account(), "stream", r.cs.Name(), "messages", r.nameless)
 	}
 	for _, bc := range r.consumers {
 		if err := r.consumer(bc); err != nil {
@@ -318,7 +319,7 @@ func outstanding(s *backup.ConsumerState) (all []consumer.Unsettled) {
 func (r *restore) abandon(reply string, err error) {
 	c := r.c
 	r.fail(err)
-	c.svc.log.Warn(fmt.Sprintf("Restore of stream %s > %s failed: %v", r.cs.Account(), r.cs.Name(), err))
+	c.svc.log.Warn("Stream restore failed", "account", r.cs.Account(), "stream", r.cs.Name(), "error", err)
 	refuse := func() { r.answer(reply).refuse(api.ErrRestore.With(err)) }
 	if r.part != nil {
 		refuse()
@@ -461,7 +462,7 @@ func (r *restore) failure() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.mu.err == nil && r.ctx.Err() != nil {
-		return errors.New("the server is about to stop")
+		return errors.New("the server is shutting down")
 	}
 	return r.mu.err
 }

@@ -32,7 +32,7 @@ func newSchedules(h *hosted) part {
 	s := &schedules{h: h}
 	s.timer = h.svc.delivery.NewTimer(func() {
 		if err := s.run(); err != nil {
-			h.svc.log.Error("Schedules of a stream have stopped on this server", "account", h.stream.Account(), "stream", h.stream.Name(), "error", err)
+			h.svc.log.Error("Message schedules stopped on this server", "account", h.stream.Account(), "stream", h.stream.Name(), "error", err)
 		}
 	})
 	return s

@@ -123,7 +123,7 @@ func (c *call) sendSnapshot(cs *cluster.Stream, m *stream.Stream, req *api.Strea
 		err = w.finish()
 	}
 	if err != nil && c.svc.backups.ctx.Err() == nil {
-		c.svc.log.Warn(fmt.Sprintf("Backup of stream %s > %s ended early: %v", cs.Account(), cs.Name(), err))
+		c.svc.log.Warn("Stream backup ended early", "account", cs.Account(), "stream", cs.Name(), "error", err)
 	}
 	w.status(err)
 	done := &streamAdvisory{Start: &begun, End: now()}

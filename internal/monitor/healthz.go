@@ -50,7 +50,11 @@ func (m *Monitor) Healthz(q HealthzQuery) (*Healthz, int) {
 		return &Healthz{Status: "ok"}, http.StatusOK
 	}
 	first := problems[0]
-	m.log.Warn(fmt.Sprintf("Healthcheck failed: %q", first.Error))
+	var fields []any
+	if first.Stream != "" {
+		fields = []any{"account", first.Account, "stream", first.Stream}
+	}
+	m.log.Warn(fmt.Sprintf("Healthcheck failed: %q", first.Error), fields...)
 	code := first.Code
 	if code == 0 {
 		code = http.StatusServiceUnavailable

@@ -131,7 +131,7 @@ func (m collector) collectRaft(out emit) {
 	gauge("cleat_clock_skew_seconds", "How far the wall clock is ahead of the majority's; 0 while they agree", f.ClockSkew.Seconds())
 	if js := m.src.JetStream; js != nil {
 		gauge("storage_disk_full", "1 if the server refuses new values because its disk is full", boolean(js.Warnings().DiskFull))
-		gauge("cleat_streams_lost", "Streams that are lost, or of which this server reaches no replica", float64(len(js.Lost())))
+		gauge("cleat_streams_lost", "Streams that are lost, or have no replica reachable from this server", float64(len(js.Lost())))
 	}
 
 	leading, quiesced, stopped := 0.0, 0.0, 0.0
@@ -143,14 +143,14 @@ func (m collector) collectRaft(out emit) {
 			out("raft_group_"+name, help, v, groupLabels, []string{m.src.ServerID, g.Name})
 		}
 		group("leading", "1 if the group's leader is here", boolean(g.Leading))
-		group("stopped", "1 if the replica here stopped because it cannot be trusted", boolean(g.Stopped))
+		group("stopped", "1 if the local replica stopped because its data cannot be trusted", boolean(g.Stopped))
 		group("term", "Term of the group", float64(g.Term))
 		group("committed_index", "Last log entry that is known to be committed", float64(g.Committed))
-		group("applied_index", "Last log entry that the replica here has executed", float64(g.Applied))
+		group("applied_index", "Last log entry applied by the local replica", float64(g.Applied))
 	}
 	out("raft_groups", "Groups with a replica here", float64(len(f.Groups)), []string{"server_id"}, server)
 	out("raft_groups_leading", "Groups whose leader is here", leading, []string{"server_id"}, server)
-	out("raft_groups_resting", "Groups whose replica here is quiesced, as nobody uses them", quiesced, []string{"server_id"}, server)
+	out("raft_groups_resting", "Groups whose local replica is quiesced because they are idle", quiesced, []string{"server_id"}, server)
 	out("raft_groups_stopped", "Groups whose replica here stopped", stopped, []string{"server_id"}, server)
 }
 

@@ -11,7 +11,7 @@ import (
 type operations struct{ m *Monitor }
 
 var (
-	opsTotal = prometheus.NewDesc("kv_ops_total", "Operations on keys of buckets, by what came of them",
+	opsTotal = prometheus.NewDesc("kv_ops_total", "Key operations, by result",
 		[]string{"server_id", "op", "result"}, nil)
 	opSeconds = prometheus.NewDesc("kv_op_seconds", "Time of an operation on a key, from the request to its answer",
 		[]string{"server_id", "op"}, nil)

@@ -477,7 +477,7 @@ func TestMetrics(t *testing.T) {
 func TestClientOnTheMonitoringPort(t *testing.T) {
 	base := start(t, &sample{}, "")
 	_, err := nats.Connect(strings.Replace(base, "http:", "nats:", 1))
-	if err == nil || !strings.Contains(err.Error(), "This port is for monitoring") {
+	if err == nil || !strings.Contains(err.Error(), "This is the HTTP monitoring port") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -161,7 +161,7 @@ func (m *Monitor) Serve(l net.Listener) {
 	go func() {
 		defer close(m.done)
 		if err := m.http.Serve(strangers{l}); !errors.Is(err, http.ErrServerClosed) {
-			m.log.Error(fmt.Sprintf("Error serving the monitoring port: %v", err))
+			m.log.Error("Monitoring listener failed", "error", err)
 		}
 	}()
 }

@@ -11,7 +11,7 @@ import (
 const silence = time.Second
 
 // greeting is what such a client understands, and shows to its user.
-const greeting = "INFO {}\r\n-ERR 'This port is for monitoring, by HTTP: clients connect to another one, 4222 by default'\r\n"
+const greeting = "INFO {}\r\n-ERR 'This is the HTTP monitoring port; connect to the client port, 4222 by default'\r\n"
 
 // strangers is a listener for HTTP that tells NATS clients where they are.
 type strangers struct{ net.Listener }

@@ -29,7 +29,7 @@ func offerConsole(m *monitor.Monitor, pages http.Handler, d *door) (stop func())
 	m.Offer(consolePath, "Console", pages)
 	m.Handle(consoleSocket, d.handler(ctx))
 	access := consoleAccess(d.cfg(), d.front.AuthDemanded())
-	d.log.Info("The web console is on", "path", consolePath, "access", access)
+	d.log.Info("Web console enabled", "path", consolePath, "access", access)
 	return stop
 }
 
@@ -49,7 +49,7 @@ func (d *door) handler(ctx context.Context) http.Handler {
 			return
 		}
 		if why := refusal(c, d.front.AuthDemanded(), r); why != "" {
-			d.log.Debug("Refused a connection of the console", "client", r.RemoteAddr, "reason", why)
+			d.log.Debug("Refused a console connection", "client", r.RemoteAddr, "reason", why)
 			http.Error(rw, why, http.StatusForbidden)
 			return
 		}
@@ -65,11 +65,11 @@ const openConsoleHint = "To open the console to everyone who can reach this port
 func refusal(c *config.Config, guarded bool, r *http.Request) string {
 	switch encrypted, certified := demands(c); {
 	case certified:
-		return "Clients of this server have to show a certificate, which the monitoring port does not ask for."
+		return "This server requires client certificates, which the monitoring port does not request, so the console is closed."
 	case encrypted && r.TLS == nil:
-		return "Clients of this server have to use TLS. Give it an https_port, and open the console there."
+		return "This server requires TLS for clients. Set https_port and open the console on that port."
 	case !ownOrigin(c, guarded, r):
-		return "This page was not opened at an address of the server. Open it by IP address or as localhost, " +
+		return "This page was opened under a host name that the server does not recognize. Open it by IP address or as localhost, " +
 			"or add " + shownOrigin(r) + " to allowed_origins in the websocket block of the configuration."
 	case c.Monitor.Console == config.ConsoleOn:
 		return ""
@@ -80,7 +80,7 @@ func refusal(c *config.Config, guarded bool, r *http.Request) string {
 		return "Clients of this server need no password, so the console accepts only direct connections from the server's host. " +
 			openConsoleHint
 	case !allInterfaces(c.Host) && (proxied(r) || !near(r) && !covers(c.Host, r)):
-		return "Clients can not connect to this address of the server, so the console is not open here. " + openConsoleHint
+		return "The client port does not listen on this address, so the console is closed here. " + openConsoleHint
 	}
 	return ""
 }

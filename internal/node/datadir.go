@@ -46,7 +46,9 @@ func openDataDir(c *config.Config, world vfs.FS, ignoreForeign bool, log *slog.L
 		return nil, fmt.Errorf("store_dir: %w", err)
 	}
 	keys := Keys(c)
-	keys.Report = func(text string) { log.Warn(text) }
+	keys.Report = func(text string) {
+		log.Warn("Recovered from damage in the data directory; check the disk", "detail", text)
+	}
 	below := world
 	if below == nil {
 		below = disk.Private
@@ -60,12 +62,12 @@ func openDataDir(c *config.Config, world vfs.FS, ignoreForeign bool, log *slog.L
 	}
 	if world == nil {
 		if err := disk.MakePrivate(dir, cluster.Owns); err != nil {
-			log.Warn(fmt.Sprintf("Other users of this machine may be able to read the data: %v", err))
+			log.Warn("Failed to restrict the data directory; other users of this host may be able to read it", "dir", dir, "error", err)
 		}
 	}
 	if keys.Key != "" && len(keys.Key) < keyBytesMin {
-		log.Warn(fmt.Sprintf("The key of the data has %d characters: anyone who gets hold of the disk can find it by trying; "+
-			"a good one comes from \"openssl rand -hex 32\"", len(keys.Key)))
+		log.Warn("Encryption key is short enough to be guessed; generate one with `openssl rand -hex 32`",
+			"length", len(keys.Key))
 	}
 	return &dataDir{fs: fs, path: dir, cipher: keys.Cipher, log: log}, nil
 }
@@ -81,7 +83,7 @@ func (d *dataDir) encryptRest() (stop func() error) {
 	if e.Settled() {
 		return idle
 	}
-	d.log.Info("Files that are in plain, or under an earlier key, are being encrypted with the present key")
+	d.log.Info("Encrypting files that are in plaintext or use a previous key")
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {
@@ -89,11 +91,11 @@ func (d *dataDir) encryptRest() (stop func() error) {
 		for ctx.Err() == nil {
 			err := e.Rest(ctx, d.path, cluster.Owns)
 			if err == nil {
-				d.log.Info("All files are encrypted with the present key")
+				d.log.Info("All files are encrypted with the current key")
 				return
 			}
 			if ctx.Err() == nil {
-				d.log.Warn(fmt.Sprintf("Not all files are encrypted with the present key yet, another try follows in %v: %v", encryptAgain, err))
+				d.log.Warn("Failed to encrypt all files with the current key; retrying", "retry_in", encryptAgain, "error", err)
 			}
 			select {
 			case <-ctx.Done():

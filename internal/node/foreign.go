@@ -27,11 +27,11 @@ func checkForeign(fsys vfs.FS, dir string, ignore bool, log *slog.Logger) error 
 		return nil
 	}
 	if ignore || hasOwnData(fsys, dir) {
-		log.Warn(fmt.Sprintf("%s, which are not served here; to take them over: cleat adopt", found))
+		log.Warn("Ignoring nats-server streams in the data directory; to migrate them, use `cleat adopt`", "found", fmt.Sprint(found))
 		return nil
 	}
-	return fmt.Errorf("%s, and none of cleat: started here, all of them would seem to be empty. "+
-		"To take them over, start cleat on a directory of its own and run \"cleat adopt switch --from-dir %s\"; to begin without them: --ignore-nats-server-data", found, dir)
+	return fmt.Errorf("%s, but no cleat data; cleat cannot read these streams, so they would appear to be missing. "+
+		"To migrate them, start cleat on a separate directory and run \"cleat adopt switch --from-dir %s\"; to start without them, use --ignore-nats-server-data", found, dir)
 }
 
 func (d *foreignData) String() string {

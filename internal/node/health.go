@@ -19,7 +19,7 @@ func (h nodeHealth) Check(q monitor.HealthQuery) []monitor.HealthProblem {
 	case n.front.Addr() == nil:
 		return []monitor.HealthProblem{{
 			Code: http.StatusInternalServerError, Type: monitor.HealthConnection,
-			Error: "server does not yet listen for clients",
+			Error: "server is not yet listening for clients",
 		}}
 	case q.ServerOnly || n.streams == nil:
 		return nil

@@ -31,7 +31,7 @@ func (n *node) startMonitor() error {
 	}
 	l, err := n.listen(c.Monitor.Host, port)
 	if err != nil && c.Monitor.Optional {
-		n.log.Warn(fmt.Sprintf("No monitoring, since nobody asked for it and its usual port is taken: %v", err))
+		n.log.Warn("Monitoring is disabled because its default port is unavailable; choose a port with -m", "error", err)
 		return nil
 	}
 	if err != nil {
@@ -99,7 +99,7 @@ func (n *node) startProfile() error {
 	go func() {
 		defer close(done)
 		if err := s.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-			n.log.Error(fmt.Sprintf("Error serving the profiling port: %v", err))
+			n.log.Error("Profiling listener failed", "error", err)
 		}
 	}()
 	n.log.Info(fmt.Sprintf("profiling port: %d", listenPort(l.Addr())))

@@ -285,17 +285,17 @@ func (n *node) banner(c *config.Config) {
 	}
 	n.complain(c)
 	if c.LoopbackOnly {
-		n.log.Info("Without a configuration file and without authentication only this machine can connect; to open the server to all: -a 0.0.0.0")
+		n.log.Info("Accepting local connections only, because there is no configuration file and no authentication; to accept remote clients, use -a 0.0.0.0")
 	}
 	if !c.JetStream.Enabled {
-		n.log.Warn("JetStream is off, so there are no buckets; to turn it on: jetstream: enabled in the configuration file, or -js")
+		n.log.Warn("JetStream is disabled, so buckets are unavailable; to enable it, use -js or set jetstream: enabled in the configuration file")
 	}
 }
 
 // complain logs what a configuration says in vain or in a doubtful way.
 func (n *node) complain(c *config.Config) {
-	for _, w := range slices.Concat(c.Misuses, c.Warnings) {
-		n.log.Warn(w)
+	for _, warning := range slices.Concat(c.Misuses, c.Warnings) {
+		n.log.Warn(warning)
 	}
 }
 
@@ -308,7 +308,7 @@ func (n *node) startAccounts() error {
 // startClients opens the listener.
 func (n *node) startClients() error {
 	if err := n.front.Start(); errors.Is(err, syscall.EADDRINUSE) {
-		return fmt.Errorf("%w: is another server running? then stop it, or choose another port with -p", err)
+		return fmt.Errorf("%w: is another server running? Stop it, or choose another port with -p", err)
 	} else if err != nil {
 		return err
 	}
@@ -389,7 +389,7 @@ func (n *node) act(ctx context.Context, a action) (stop bool) {
 		}
 	case actReopen:
 		if err := n.log.Reopen(); err != nil {
-			n.log.Error(fmt.Sprintf("Failed to reopen the log file: %v", err))
+			n.log.Error("Failed to reopen the log file", "error", err)
 			return false
 		}
 		n.log.Info("File log re-opened")
@@ -421,7 +421,7 @@ func (n *node) leave(ctx context.Context) {
 		n.system.Leaving()
 		n.handOver(ctx)
 		if err := n.front.LameDuck(ctx); err != nil && !errors.Is(err, context.Canceled) {
-			n.log.Error(fmt.Sprintf("Error in lame duck mode: %v", err))
+			n.log.Error("Lame duck mode failed", "error", err)
 		}
 	}()
 	n.onStop(func() error { <-n.left; return nil })

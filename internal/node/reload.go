@@ -74,7 +74,7 @@ func unreloadable(old, next *config.Config) error {
 		{"websocket tls, if it is added or removed", old.WebSocket.TLS != nil, next.WebSocket.TLS != nil},
 		{"websocket", fixedWebSocket(old.WebSocket), fixedWebSocket(next.WebSocket)},
 		{"leafnodes tls, if it is added or removed", old.LeafNodes.TLS != nil, next.LeafNodes.TLS != nil},
-		{"the address of leafnodes", leafAddress(old), leafAddress(next)},
+		{"the leafnodes address", leafAddress(old), leafAddress(next)},
 		{"http", old.Monitor, next.Monitor},
 		{"prof_port", old.ProfPort, next.ProfPort},
 		{"system_account", old.SystemAccount, next.SystemAccount},

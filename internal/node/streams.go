@@ -139,7 +139,7 @@ func (n *node) startStreams() error {
 	select {
 	case <-n.serving:
 	case <-late:
-		n.log.Warn("The cluster has not formed yet; clients may connect, streams are not served")
+		n.log.Warn("The cluster has not formed yet; clients can connect, but streams are unavailable")
 	case err := <-n.fatal:
 		return err
 	}
@@ -196,7 +196,7 @@ func (n *node) serveStreams() {
 		}
 	}()
 	if err := n.streams.Ready(ctx); err != nil {
-		n.log.Warn("Not all streams are served yet: " + err.Error())
+		n.log.Warn("Not all streams are available yet", "error", err)
 	}
 	if n.routes != nil {
 		if err := n.routes.OfferJetStream(n.streams.Aliases()); err != nil {

@@ -146,7 +146,7 @@ func (all *certificates) both(t *config.TLS, mode revocation.Mode, log *slog.Log
 		alsoVerify(c, func(s tls.ConnectionState) error {
 			err := revocation.Stapled(s)
 			if err != nil {
-				log.Warn("Refused another server: " + err.Error())
+				log.Warn("Refused a server because its OCSP status is not good", "error", err)
 			}
 			return err
 		})

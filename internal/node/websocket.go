@@ -42,7 +42,7 @@ func (n *node) startWebSocket() error {
 	go func() {
 		defer close(done)
 		if err := s.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-			n.log.Error(fmt.Sprintf("Error serving the websocket port: %v", err))
+			n.log.Error("WebSocket listener failed", "error", err)
 		}
 	}()
 	n.onStop(func() error {

@@ -220,7 +220,7 @@ func (c *conn) fail(err error, reason Reason) {
 	if err != nil && !c.ending.Load() {
 		c.client.SendErr(nil, err.Error())
 		if reason.limits() {
-			c.srv.log().Warn("Disconnected: "+err.Error(), c.who()...)
+			c.srv.log().Warn("Disconnected a client", append(c.who(), "error", err)...)
 		}
 	}
 	c.end(reason)

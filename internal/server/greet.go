@@ -19,7 +19,7 @@ import (
 // tlsRecordHandshake is the first byte of a TLS connection.
 const tlsRecordHandshake = 0x16
 
-var errPinned = errors.New("server: the client's certificate is not a pinned one")
+var errPinned = errors.New("server: the client certificate is not in pinned_certs")
 
 // greet brings a new connection to where operations are read: INFO sent, TLS established if it is
 // to be, and the client bound to its account if nobody needs to authenticate.

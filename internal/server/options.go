@@ -96,7 +96,7 @@ func (t *TLS) verify() bool {
 	return t != nil && t.Config.ClientAuth >= tls.RequireAnyClientCert
 }
 
-var errNoTLSConfig = errors.New("server: TLS without a configuration")
+var errNoTLSConfig = errors.New("server: TLS is enabled but has no configuration")
 
 // withDefaults checks the options and fills in what is zero.
 func (o Options) withDefaults() (Options, error) {

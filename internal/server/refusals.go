@@ -61,16 +61,16 @@ func (c *conn) refused(what, subj, queue string) {
 	if !ok {
 		return
 	}
-	text := fmt.Sprintf("%s %q", what, subj)
+	violation := fmt.Sprintf("%s %q", what, subj)
 	if queue != "" {
-		text += fmt.Sprintf(", Queue: %q", queue)
+		violation += fmt.Sprintf(", Queue: %q", queue)
 	}
 	if strings.HasPrefix(subj, flowPrefix) {
-		text += "; its watch or consumer stalls until the user may publish to \"" + flowPrefix + ">\""
+		violation += "; its watch or consumer stalls until the user may publish to \"" + flowPrefix + ">\""
 	}
 	args := c.who()
 	if before > 0 {
 		args = append(args, "left_out", before)
 	}
-	c.srv.log().Warn(text, args...)
+	c.srv.log().Warn(violation, args...)
 }

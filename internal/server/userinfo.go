@@ -49,7 +49,7 @@ func (s *Server) serveUserInfo(a *broker.Account) {
 		}
 		b, err := json.Marshal(s.userInfo(m.Client))
 		if err != nil {
-			s.log().Error("User info cannot be written", "error", err)
+			s.log().Error("Failed to encode user info", "error", err)
 			return
 		}
 		m.Respond(nil, b)

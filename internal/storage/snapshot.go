@@ -188,10 +188,10 @@ func NewSnapshotReader(r io.Reader) (*SnapshotReader, error) {
 		return nil, err
 	}
 	if string(head[:len(snapshotMagic)]) != snapshotMagic {
-		return nil, sr.corrupt("no snapshot: wrong magic")
+		return nil, sr.corrupt("not a snapshot: invalid magic number")
 	}
 	if v := binary.LittleEndian.Uint32(head[len(snapshotMagic):]); v != snapshotVersion {
-		return nil, sr.corrupt(fmt.Sprintf("snapshot version %d is not known", v))
+		return nil, sr.corrupt(fmt.Sprintf("unknown snapshot version %d", v))
 	}
 	if err := sr.nextFrame(); err != nil {
 		return nil, err
@@ -208,7 +208,7 @@ func NewSnapshotReader(r io.Reader) (*SnapshotReader, error) {
 	sr.state.Msgs = d.Uvarint()
 	sr.state.Bytes = d.Uvarint()
 	if d.Bad || len(d.B) != 0 {
-		return nil, sr.corrupt("the state does not decode")
+		return nil, sr.corrupt("cannot decode the state")
 	}
 	if len(sr.state.Applied.Conf) == 0 {
 		sr.state.Applied.Conf = nil
@@ -256,10 +256,10 @@ func (sr *SnapshotReader) message() (SnapshotItem, error) {
 	}
 	m.Data = d.Bytes()
 	if d.Bad {
-		return SnapshotItem{}, sr.corrupt("a message does not decode")
+		return SnapshotItem{}, sr.corrupt("cannot decode a message")
 	}
 	if m.Seq <= sr.last.Seq || m.Seq > sr.state.LastSeq {
-		return SnapshotItem{}, sr.corrupt(fmt.Sprintf("sequence %d after %d, with %d the last", m.Seq, sr.last.Seq, sr.state.LastSeq))
+		return SnapshotItem{}, sr.corrupt(fmt.Sprintf("sequence %d is out of order (previous %d, last %d)", m.Seq, sr.last.Seq, sr.state.LastSeq))
 	}
 	if sr.msgs > 0 && m.Time <= sr.last.Time || m.Time > sr.state.LastTime {
 		return SnapshotItem{}, sr.corrupt(fmt.Sprintf("time of sequence %d is out of order", m.Seq))
@@ -275,7 +275,7 @@ func (sr *SnapshotReader) record() (SnapshotItem, error) {
 	d := fields.Reader{B: sr.frame}
 	it := SnapshotItem{Key: string(d.Bytes()), Value: d.Bytes()}
 	if d.Bad {
-		return SnapshotItem{}, sr.corrupt("an auxiliary record does not decode")
+		return SnapshotItem{}, sr.corrupt("cannot decode an auxiliary record")
 	}
 	if sr.aux > 0 && it.Key <= sr.key {
 		return SnapshotItem{}, sr.corrupt("auxiliary records are out of order")
@@ -290,10 +290,10 @@ func (sr *SnapshotReader) end() error {
 	d := fields.Reader{B: sr.frame}
 	msgs, aux := d.Uvarint(), d.Uvarint()
 	if d.Bad || len(d.B) != 0 || msgs != sr.msgs || aux != sr.aux {
-		return sr.corrupt("the end does not agree with what came before")
+		return sr.corrupt("the end frame does not match the preceding frames")
 	}
 	if sr.msgs != sr.state.Msgs || sr.bytes != sr.state.Bytes {
-		return sr.corrupt(fmt.Sprintf("%d messages of %d bytes where the state says %d of %d",
+		return sr.corrupt(fmt.Sprintf("found %d messages (%d bytes), but the state records %d (%d bytes)",
 			sr.msgs, sr.bytes, sr.state.Msgs, sr.state.Bytes))
 	}
 	sr.done = true
@@ -310,7 +310,7 @@ func (sr *SnapshotReader) nextFrame() error {
 	}
 	length := int(binary.LittleEndian.Uint32(head[1:]))
 	if length > snapshotFrameBytesMax {
-		return sr.corrupt(fmt.Sprintf("frame of %d bytes", length))
+		return sr.corrupt(fmt.Sprintf("invalid frame length %d", length))
 	}
 	buf := head
 	for rest := length + 4; rest > 0; {
@@ -339,7 +339,7 @@ func (sr *SnapshotReader) full(p []byte) error {
 	n, err := io.ReadFull(sr.r, p)
 	sr.read += int64(n)
 	if err == io.EOF || err == io.ErrUnexpectedEOF {
-		return sr.corrupt("the stream ends too early")
+		return sr.corrupt("the snapshot is truncated")
 	}
 	if err != nil {
 		return fmt.Errorf("storage: read snapshot at %d: %w", sr.read, err)

@@ -10,7 +10,7 @@ import (
 // so that is damage: if it were taken for an error that passes, nobody would rebuild the replica.
 func ReadError(path string, offset int64, err error) error {
 	if durable.Unreadable(err) {
-		return &CorruptError{Path: path, Offset: offset, Detail: "it cannot be read: " + err.Error(), Cause: err}
+		return &CorruptError{Path: path, Offset: offset, Detail: "read failed: " + err.Error(), Cause: err}
 	}
 	return fmt.Errorf("storage: read %s at %d: %w", path, offset, err)
 }

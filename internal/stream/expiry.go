@@ -203,7 +203,7 @@ func (a *apply) nextExpired(now int64) (seq uint64, ok bool, err error) {
 func (a *apply) expireOne(seq uint64, r *Result) error {
 	_, subj, ok := a.tx.NextSeq(nil, seq)
 	if !ok {
-		return errors.Join(a.tx.Err(), fmt.Errorf("stream: message %d is to expire but is not there", seq))
+		return errors.Join(a.tx.Err(), fmt.Errorf("stream: expiring message %d is missing", seq))
 	}
 	marked := false
 	if a.set.Config.SubjectDeleteMarkerTTL > 0 {

@@ -164,7 +164,7 @@ func (s *schedules) load(r storage.Reader) (err error) {
 				return true
 			}
 		}
-		err = fmt.Errorf("stream: malformed record of a schedule %q", key)
+		err = fmt.Errorf("stream: malformed schedule record %q", key)
 		return false
 	})
 	return err

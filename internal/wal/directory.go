@@ -105,9 +105,9 @@ func (d *directory) openSegment(number uint64) (*segment, error) {
 	case !ok || version == segmentVersion && h.number != number:
 		return nil, f.Close()
 	case version != segmentVersion:
-		err = fmt.Errorf("segment %s has format %d, this program reads %d", name, version, segmentVersion)
+		err = fmt.Errorf("segment %s has format %d, but this version supports format %d", name, version, segmentVersion)
 	case h.server != d.server || h.cluster != d.cluster:
-		err = fmt.Errorf("segment %s belongs to server %x of cluster %x, this is server %x of cluster %x",
+		err = fmt.Errorf("segment %s belongs to server %x of cluster %x, but this is server %x of cluster %x",
 			name, h.server, h.cluster, d.server, d.cluster)
 	}
 	if err != nil {
@@ -191,7 +191,7 @@ const missingMax = 1000
 func (d *directory) scan(number uint64, v visitor) error {
 	index, exists := readIndex(d.fs, d.path(indexName(number)), d.server, number)
 	if exists && index == nil {
-		v.report(Finding{indexName(number), 0, "index of a segment damaged"})
+		v.report(Finding{indexName(number), 0, "segment index damaged"})
 	}
 	s := d.segments[number]
 	if s == nil {
@@ -205,7 +205,7 @@ func (d *directory) scan(number uint64, v visitor) error {
 	sc := &scanner{f: s.f, stamp: s.stamp, seg: number, end: s.end() + 1}
 	for _, at := range []uint32{s.end(), 0} {
 		if sc.ensure(at, 1); sc.state(at) != sectorBody {
-			v.report(Finding{segmentName(number), int64(at) * sectorSize, "header damaged, the other copy is used"})
+			v.report(Finding{segmentName(number), int64(at) * sectorSize, "header damaged; using the other copy"})
 		}
 	}
 	sc.end = s.end()

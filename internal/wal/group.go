@@ -112,9 +112,9 @@ func (g *group) replaceFrom(index uint64) {
 	case index == g.last+1:
 		return
 	case index <= g.start.Index:
-		invariant.Assert(false, "group %d: entry %d is compacted, the log starts behind %d", g.id, index, g.start.Index)
+		invariant.Assert(false, "group %d: entry %d is compacted; the log starts after %d", g.id, index, g.start.Index)
 	case index > g.last:
-		invariant.Assert(false, "group %d: entry %d leaves a gap behind %d", g.id, index, g.last)
+		invariant.Assert(false, "group %d: entry %d leaves a gap after %d", g.id, index, g.last)
 	}
 	cached := g.last + 1 - uint64(len(g.tail))
 	if index <= cached {
@@ -136,7 +136,7 @@ func (g *group) replaceFrom(index uint64) {
 // compact moves the start of the log up to p.
 func (g *group) compact(p Position) {
 	if p.Index > g.last {
-		invariant.Assert(false, "group %d: compaction to %d behind the last entry %d", g.id, p.Index, g.last)
+		invariant.Assert(false, "group %d: compaction to %d is past the last entry %d", g.id, p.Index, g.last)
 	}
 	if term := g.termLocked(p.Index); term != 0 {
 		if p.Term != 0 && p.Term != term {
@@ -187,14 +187,14 @@ func (g *group) checkDamaged(u *Update) {
 	if u.Remove || u.Reset != nil {
 		return
 	}
-	invariant.Assert(g.doubt == nil, "group %d is damaged and takes a reset only: %v", g.id, g.doubt)
+	invariant.Assert(g.doubt == nil, "group %d is damaged and accepts only a reset: %v", g.id, g.doubt)
 	for _, r := range g.runs {
 		if r.lost == nil {
 			continue
 		}
 		repairs := len(u.Entries) > 0 && u.Entries[0].Index <= max(r.first, g.start.Index+1)
 		invariant.Assert(repairs || u.Compact.Index >= r.last || len(u.Entries) == 0 && u.Hard == nil,
-			"group %d is damaged and takes a repair only", g.id)
+			"group %d is damaged and accepts only a repair", g.id)
 	}
 }
 

@@ -26,7 +26,7 @@ func (l *Log) open() error {
 	}
 	for _, name := range d.temporary {
 		if err := l.o.FS.Remove(l.path(name)); err != nil {
-			return fmt.Errorf("wal: remove what a crash left: %w", err)
+			return fmt.Errorf("wal: remove files left by a crash: %w", err)
 		}
 	}
 	if l.o.Existing && len(d.numbers) == 0 {
@@ -133,7 +133,7 @@ func (l *Log) confirm(last *item) error {
 		return fmt.Errorf("wal: read the last batch in %s at %d: %w", name, last.at.offset(), err)
 	}
 	if _, err := s.f.WriteAt(b, last.at.offset()); err != nil {
-		return fmt.Errorf("wal: write the last batch again, in %s at %d: %w", name, last.at.offset(), err)
+		return fmt.Errorf("wal: rewrite the last batch in %s at %d: %w", name, last.at.offset(), err)
 	}
 	if err := s.f.SyncData(); err != nil {
 		return fmt.Errorf("wal: sync %s: %w", name, err)
@@ -149,11 +149,11 @@ func (l *Log) wipe(it *item) error {
 	zeros := make([]byte, min(int(it.sectors)*sectorSize, zeroChunk))
 	for at, end := it.at.offset(), it.next().offset(); at < end; at += int64(len(zeros)) {
 		if _, err := s.f.WriteAt(zeros[:min(int64(len(zeros)), end-at)], at); err != nil {
-			return fmt.Errorf("wal: cut %s at %d: %w", name, at, err)
+			return fmt.Errorf("wal: truncate %s at %d: %w", name, at, err)
 		}
 	}
 	if err := s.f.SyncData(); err != nil {
-		return fmt.Errorf("wal: cut %s: %w", name, err)
+		return fmt.Errorf("wal: truncate %s: %w", name, err)
 	}
 	return nil
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // ErrNoOwner is when a log does not tell whose it is, or tells two things.
-var ErrNoOwner = errors.New("wal: the log does not tell whose it is")
+var ErrNoOwner = errors.New("wal: cannot determine which server owns the log")
 
 // Owner tells which server of which cluster the log in dir belongs to, for who has lost all else that says so: each
 // segment has it twice, under a checksum. It changes nothing. If segments contradict each other nobody knows.
@@ -35,7 +35,7 @@ func Owner(fs vfs.FS, dir string) (server, cluster uint64, err error) {
 		case server == 0:
 			server, cluster = h.server, h.cluster
 		case h.server != server || h.cluster != cluster:
-			return 0, 0, fmt.Errorf("%w: %s is of server %016x of cluster %016x, others in %s of server %016x of cluster %016x",
+			return 0, 0, fmt.Errorf("%w: %s belongs to server %016x of cluster %016x, but other segments in %s belong to server %016x of cluster %016x",
 				ErrNoOwner, name, h.server, h.cluster, dir, server, cluster)
 		}
 	}

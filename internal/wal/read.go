@@ -190,7 +190,7 @@ func (d *diskReader) fill(number uint64, first, last uint32) error {
 	}
 	d.close()
 	if d.s = d.l.files.acquire(number); d.s == nil {
-		return &sectorError{place{number, first}, "segment is not there"}
+		return &sectorError{place{number, first}, "segment is missing"}
 	}
 	need := last + 1 - first
 	n := min(max(need, d.ahead), d.s.end()-first)

@@ -178,7 +178,7 @@ func (j *recovery) confirm(next *item) {
 		j.apply(last)
 		return
 	}
-	loss := j.blame(last, "batch differs from what its successor knows")
+	loss := j.blame(last, "batch does not match the record of it in the next batch")
 	if next.head.copySeq == last.head.seq {
 		j.applyLost(last.at.segment, last.head.seq, next.copied, loss)
 	} else {
@@ -192,9 +192,9 @@ func (j *recovery) harmless(it *item) {
 	case it.kind == itemGone:
 		// Reported already.
 	case it.bad > 0:
-		j.find(place{it.at.segment, it.firstBad}, "sector damaged where nothing was written")
+		j.find(place{it.at.segment, it.firstBad}, "unused sector damaged")
 	case it.kind == itemBroken || it.kind == itemHole && it.zero < it.sectors:
-		j.find(it.at, "remains of a batch that was cut")
+		j.find(it.at, "remnant of a truncated batch")
 	}
 }
 
@@ -276,7 +276,7 @@ func (j *recovery) blameBetween(seq uint64, next *item) *lostRun {
 		}
 	}
 	if worst == next {
-		return j.blame(next, "the batch before is missing")
+		return j.blame(next, "the previous batch is missing")
 	}
 	return j.blame(worst, "")
 }

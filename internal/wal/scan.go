@@ -114,7 +114,7 @@ func (s *scanner) next(at uint32) (*item, error) {
 	h := &it.head
 	n := sectorsFor(h.bytes())
 	if h.magic != batchMagic && h.magic != footerMagic || n > int(s.end-at) {
-		return nil, fmt.Errorf("segment %s at %d: no batch header under a good stamp: %w", segmentName(s.seg), it.at.offset(), ErrInconsistent)
+		return nil, fmt.Errorf("segment %s at %d: sector has a valid stamp but no batch header: %w", segmentName(s.seg), it.at.offset(), ErrInconsistent)
 	}
 	it.sectors = uint32(n)
 	s.ensure(at, it.sectors)
@@ -235,7 +235,7 @@ func (s *scanner) locate(it *item, prefix []byte, headAt int) error {
 			continue
 		}
 		if !headsOK {
-			it.runs[i] = []*run{r.lostRun(it.at, it.loss("the list of its log entries cannot be read"))}
+			it.runs[i] = []*run{r.lostRun(it.at, it.loss("cannot read the list of log entries"))}
 			continue
 		}
 		var err error
@@ -310,7 +310,7 @@ func (it *item) reason() string {
 	case it.bad > 0:
 		return "sector damaged"
 	case it.zero > 0:
-		return "sector lost, a write never reached the disk"
+		return "sector lost: a write never reached the disk"
 	}
 	return "batch is missing"
 }

@@ -107,12 +107,12 @@ func (b *scrubber) checkEdges(s *segment, sc *scanner, end uint32, out *Scrubbed
 	if end > s.end() {
 		edges = []uint32{s.end(), 0}
 		if it, exists := readIndex(b.l.o.FS, b.l.path(indexName(s.number)), b.l.o.ServerID, s.number); exists && it == nil && !b.l.allocator.released(s) {
-			out.Findings = append(out.Findings, Finding{indexName(s.number), 0, "index of a segment damaged"})
+			out.Findings = append(out.Findings, Finding{indexName(s.number), 0, "segment index damaged"})
 		}
 	}
 	for _, at := range edges {
 		if sc.ensure(at, 1); sc.state(at) != sectorBody {
-			out.Findings = append(out.Findings, Finding{segmentName(s.number), int64(at) * sectorSize, "header damaged, there is another copy"})
+			out.Findings = append(out.Findings, Finding{segmentName(s.number), int64(at) * sectorSize, "header damaged; another copy exists"})
 		}
 	}
 }
@@ -136,7 +136,7 @@ func (b *scrubber) checkItem(it *item, out *Scrubbed) {
 	// Zeros are what is left of a tail that was cut, as far as they harm nobody.
 	if !harmed && (it.kind != itemHole || it.zero < it.sectors) {
 		loss := it.loss("")
-		out.Findings = append(out.Findings, Finding{loss.file, loss.offset, loss.reason + ", where nothing is needed any more"})
+		out.Findings = append(out.Findings, Finding{loss.file, loss.offset, loss.reason + " (the affected data is no longer needed)"})
 	}
 }
 

@@ -64,7 +64,7 @@ func (j *recovery) behind(it *item) {
 		// A footer is written after the next segment got its first batch.
 		t.damaged = true
 		t.seq += 1 << 20
-		j.missing(t.seq, j.blame(it, "the batches behind a sealed segment are missing"))
+		j.missing(t.seq, j.blame(it, "the batches after a sealed segment are missing"))
 	case it.kind == itemHole && it.first == sectorZero && !durable:
 		// If a batch had been here and were lost without a trace, its first sector would
 		// show zeros too: that much is undecidable. Garbage further on proves nothing more.

@@ -19,7 +19,7 @@ var (
 	// ErrInconsistent says that bytes whose checksums are right say something impossible: a
 	// fault of this program or of the machine's memory, not of the disk. Nothing can be
 	// trusted any more; the owner stops the server.
-	ErrInconsistent = errors.New("wal: inconsistent under good checksums")
+	ErrInconsistent = errors.New("wal: data is inconsistent despite valid checksums")
 )
 
 // GroupID names a Raft group on this server's disk. Ids are issued by the meta machine and never
@@ -116,7 +116,7 @@ type LostRange struct {
 }
 
 func (e *DamageError) Error() string {
-	what := "what it held is unknown"
+	what := "the affected entries are unknown"
 	if !e.Unknown && len(e.Lost) > 0 {
 		what = fmt.Sprintf("log entries %d to %d are lost", e.Lost[0].First, e.Lost[len(e.Lost)-1].Last)
 	}

@@ -73,7 +73,7 @@ func DefaultConnect() ConnectOptions {
 }
 
 // ErrConnect tells that the JSON of a CONNECT could not be read.
-var ErrConnect = errors.New("the JSON of CONNECT cannot be read")
+var ErrConnect = errors.New("invalid JSON in CONNECT")
 
 // ParseConnect reads the JSON of CONNECT on top of what holds so far: the defaults, or what an
 // earlier CONNECT said.

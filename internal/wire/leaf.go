@@ -295,4 +295,4 @@ func SplitDelivered(joined string) (reply, subject string) {
 }
 
 // ErrNotLeaf tells that the JSON of a leaf connection could not be read.
-var ErrNotLeaf = errors.New("the JSON of a leaf connection cannot be read")
+var ErrNotLeaf = errors.New("invalid JSON on a leaf node connection")

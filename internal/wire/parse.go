@@ -12,7 +12,7 @@ var (
 	ErrUnknownOperation = errors.New("Unknown Protocol Operation")
 	ErrControlLine      = errors.New("maximum control line exceeded")
 	ErrPayload          = errors.New("Maximum Payload Violation")
-	ErrArguments        = errors.New("wrong arguments of a protocol operation")
+	ErrArguments        = errors.New("invalid arguments in a protocol operation")
 )
 
 // Kind says which operation an Op is.

@@ -74,7 +74,7 @@ func (s *Service) Ask(q *auth.Question) (*auth.Answer, error) {
 	case s.turns <- struct{}{}:
 		defer func() { <-s.turns }()
 	case <-late.C:
-		return nil, fmt.Errorf("%w: too many clients wait for the callout service", auth.ErrLate)
+		return nil, fmt.Errorf("%w: too many clients are waiting for the callout service", auth.ErrLate)
 	}
 	// The answer must be about a user that was made up for this question, and so is good for it alone.
 	user, err := nkeys.CreateUser()
@@ -88,7 +88,7 @@ func (s *Service) Ask(q *auth.Question) (*auth.Answer, error) {
 	self := s.self()
 	header, request, err := s.write(q, self, public)
 	if err != nil {
-		return nil, fmt.Errorf("%w: the callout service cannot be asked: %w", auth.ErrViolation, err)
+		return nil, fmt.Errorf("%w: cannot send the callout request: %w", auth.ErrViolation, err)
 	}
 	account := s.broker.Account(q.Account)
 	reply, answer := s.expect(account)
@@ -100,11 +100,11 @@ func (s *Service) Ask(q *auth.Question) (*auth.Answer, error) {
 	case data := <-answer:
 		a, err := s.read(q, self.ID, public, data)
 		if err != nil {
-			return nil, fmt.Errorf("%w: the callout service's answer: %w", auth.ErrViolation, err)
+			return nil, fmt.Errorf("%w: invalid callout response: %w", auth.ErrViolation, err)
 		}
 		return a, nil
 	case <-late.C:
-		return nil, fmt.Errorf("%w: the callout service has not answered", auth.ErrLate)
+		return nil, fmt.Errorf("%w: the callout service did not respond in time", auth.ErrLate)
 	}
 }
 
@@ -209,7 +209,7 @@ func (s *Service) read(q *auth.Question, self, user string, data []byte) (*auth.
 	if sealed {
 		var err error
 		if data, err = s.xkey.Open(data, q.XKey); err != nil {
-			return nil, fmt.Errorf("cannot be decrypted: %w", err)
+			return nil, fmt.Errorf("decryption failed: %w", err)
 		}
 	}
 	c, err := jwt.DecodeAuthorizationResponseClaims(string(data))
@@ -222,9 +222,9 @@ func (s *Service) read(q *auth.Question, self, user string, data []byte) (*auth.
 	case len(v.Issues) > 0:
 		return nil, v.Issues[0]
 	case c.Subject != user:
-		return nil, fmt.Errorf("is about user %s, not %s", c.Subject, user)
+		return nil, fmt.Errorf("it is for user %s, expected %s", c.Subject, user)
 	case c.Audience != self:
-		return nil, fmt.Errorf("is for server %s, not %s", c.Audience, self)
+		return nil, fmt.Errorf("it is for server %s, expected %s", c.Audience, self)
 	}
 	return &auth.Answer{Key: user, User: c.Jwt, Refusal: c.Error, Signer: c.Issuer, Behalf: c.IssuerAccount, Sealed: sealed}, nil
 }

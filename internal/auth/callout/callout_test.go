@@ -92,7 +92,7 @@ func TestAnswers(t *testing.T) {
 			old = d.sign(q.UserNkey, q.Server.ID, nil)
 			return old
 		}, ""},
-		{"replayed", func(*jwt.AuthorizationRequestClaims) []byte { return old }, "is about user"},
+		{"replayed", func(*jwt.AuthorizationRequestClaims) []byte { return old }, "is for user"},
 		{"other server", func(q *jwt.AuthorizationRequestClaims) []byte {
 			other, _ := nkeys.CreateServer()
 			id, _ := other.PublicKey()

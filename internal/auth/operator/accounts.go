@@ -83,8 +83,8 @@ type Accounts struct {
 }
 
 var (
-	errOlder   = errors.New("a newer JWT of this account is in force; reissue it and push that")
-	errDeleted = errors.New("the account was deleted since")
+	errOlder   = errors.New("a newer JWT of this account is in effect; reissue the JWT and push it again")
+	errDeleted = errors.New("the account was deleted after this JWT was issued")
 )
 
 // New reads what is kept. It fails if the directory cannot be used; JWTs that do not count are left out, and the log
@@ -116,7 +116,7 @@ func New(o Options) (*Accounts, error) {
 			err = s.accept(name, claims, &file{token: o.Preload[name], at: time.Unix(claims.IssuedAt, 0)}, false)
 		}
 		if err != nil && !errors.Is(err, errOlder) && !errors.Is(err, errDeleted) {
-			o.Logger.Error("An account in resolver_preload does not count: " + err.Error())
+			o.Logger.Error("Ignoring an invalid account in resolver_preload", "account", name, "error", err)
 		}
 	}
 	return s, nil
@@ -136,7 +136,7 @@ func (s *Accounts) load(name string) {
 		}
 	}
 	if err != nil {
-		s.o.Logger.Error("An account in the resolver's directory does not count: " + err.Error())
+		s.o.Logger.Error("Ignoring an invalid account in the resolver directory", "account", name, "error", err)
 	}
 }
 
@@ -200,7 +200,7 @@ func (s *Accounts) Names() []string {
 func (s *Accounts) adopt(name string) {
 	f, err := s.dir.read(name)
 	if err != nil {
-		s.o.Logger.Error(err.Error())
+		s.o.Logger.Error("Failed to read an account from the resolver directory", "account", name, "error", err)
 		return
 	}
 	if f == nil || f.deleted {
@@ -215,12 +215,12 @@ func (s *Accounts) adopt(name string) {
 		err = s.accept(name, claims, f, false)
 	}
 	if err != nil {
-		s.o.Logger.Error("A JWT that was put into the resolver's directory does not count: " + err.Error())
+		s.o.Logger.Error("Ignoring an invalid JWT that was added to the resolver directory", "account", name, "error", err)
 		if a := s.Known(name); a != nil {
 			err = s.dir.write(name, &file{token: a.Token, at: a.at}, false)
 		}
 		if err != nil {
-			s.o.Logger.Error(err.Error())
+			s.o.Logger.Error("Failed to update an account in the resolver directory", "account", name, "error", err)
 		}
 	}
 }
@@ -281,7 +281,7 @@ func (s *Accounts) keep(name string, claims *jwt.AccountClaims, f *file, pushed 
 		return false, fmt.Errorf("account %s: %w", label(claims), errDeleted)
 	case old == nil && s.dir != nil && s.o.Limit > 0 && n >= s.o.Limit:
 		if s.o.Kind == Full {
-			return false, fmt.Errorf("account %s: the resolver has %d accounts, which is its limit", label(claims), n)
+			return false, fmt.Errorf("account %s: the resolver has reached its limit of %d accounts; raise limit in the resolver block", label(claims), n)
 		}
 		s.evict()
 	}
@@ -323,7 +323,7 @@ func (s *Accounts) evict() {
 		return
 	}
 	if err := s.dir.forget(oldest); err != nil {
-		s.o.Logger.Error(err.Error())
+		s.o.Logger.Error("Failed to evict an account from the resolver cache", "account", oldest, "error", err)
 	}
 }
 
@@ -354,7 +354,7 @@ func (s *Accounts) tell(name string) {
 // Delete does what a signed request asks for, and tells how many accounts it was about.
 func (s *Accounts) Delete(request string) (n int, err error) {
 	if !s.o.AllowDelete || s.o.Kind != Full {
-		return 0, errors.New("delete must be enabled in server config: allow_delete in the resolver's block")
+		return 0, errors.New("delete must be enabled in server config: set allow_delete in the resolver block")
 	}
 	accounts, err := s.deletion(request)
 	if err != nil {
@@ -436,7 +436,7 @@ func (s *Accounts) merge(name string, f *file) error {
 	}
 	accounts, err := s.deletion(f.token)
 	if err != nil || !slices.Contains(accounts, name) {
-		return errors.Join(err, errors.New("a deletion that is not about this account"))
+		return errors.Join(err, errors.New("the delete request does not name this account"))
 	}
 	return s.remove(name, f)
 }

@@ -215,11 +215,11 @@ func TestRefused(t *testing.T) {
 	}
 	self := jwt.NewAccountClaims(key)
 	for name, token := range map[string]string{
-		"cannot be read":           "not a JWT",
-		"signed by":                stranger.account(key, "A", early, nil),
-		"validation errors":        op.account(key, "A", early, func(c *jwt.AccountClaims) { c.Exports.Add(&jwt.Export{Subject: "a..b", Type: jwt.Stream}) }),
-		"which is its limit":       op.account(key, "A", early, nil),
-		"no key of this server's ": stranger.encode(self, early),
+		"cannot decode":     "not a JWT",
+		"signed by":         stranger.account(key, "A", early, nil),
+		"validation errors": op.account(key, "A", early, func(c *jwt.AccountClaims) { c.Exports.Add(&jwt.Export{Subject: "a..b", Type: jwt.Stream}) }),
+		"reached its limit": op.account(key, "A", early, nil),
+		"not a trusted key": stranger.encode(self, early),
 	} {
 		if _, err := a.Put(token); err == nil || !strings.Contains(err.Error(), name) {
 			t.Errorf("want %q: %v", name, err)

@@ -30,7 +30,7 @@ type file struct {
 
 func openDirectory(path string) (*directory, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
-		return nil, fmt.Errorf("operator: directory of the resolver: %w", err)
+		return nil, fmt.Errorf("operator: resolver directory: %w", err)
 	}
 	return &directory{path}, nil
 }
@@ -59,7 +59,7 @@ func (d *directory) each(fn func(account string)) error {
 		return nil
 	})
 	if err != nil {
-		return fmt.Errorf("operator: list the accounts of the resolver: %w", err)
+		return fmt.Errorf("operator: list the resolver's accounts: %w", err)
 	}
 	return nil
 }
@@ -97,7 +97,7 @@ func (d *directory) read(account string) (*file, error) {
 			return nil, fmt.Errorf("operator: %w", err)
 		}
 		if i.Size() > tokenMax {
-			return nil, fmt.Errorf("operator: %s has %d bytes, which is too much for a JWT", f.path, i.Size())
+			return nil, fmt.Errorf("operator: %s is too large for a JWT (%d bytes)", f.path, i.Size())
 		}
 		b, err := os.ReadFile(f.path)
 		if err != nil {

@@ -18,13 +18,13 @@ func (s *Accounts) judge(name, token string) (*jwt.AccountClaims, error) {
 	c, err := jwt.DecodeAccountClaims(token) // Checks the signature by the issuer that it names.
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("account %s: the JWT cannot be read: %w", name, err)
+		return nil, fmt.Errorf("account %s: cannot decode the JWT: %w", name, err)
 	case name != "" && c.Subject != name:
-		return nil, fmt.Errorf("account %s: subject does not match jwt content, which is about %s", name, label(c))
+		return nil, fmt.Errorf("account %s: subject does not match jwt content, which is for %s", name, label(c))
 	case !nkeys.IsValidPublicAccountKey(c.Subject):
 		return nil, fmt.Errorf("%q is not the public key of an account", c.Subject)
 	case !slices.Contains(s.o.Keys, c.Issuer):
-		return nil, fmt.Errorf("account %s: signed by %s, which is no key of this server's operator (if it is the operator's own key, "+
+		return nil, fmt.Errorf("account %s: signed by %s, which is not a trusted key of this server's operator (if it is the operator's identity key: "+
 			"operator requires issuer to be a signing key)", label(c), c.Issuer)
 	}
 	var found jwt.ValidationResults
@@ -69,14 +69,14 @@ func label(c *jwt.AccountClaims) string {
 func (s *Accounts) remark(c *jwt.AccountClaims) {
 	var idle []string
 	if c.ClusterTraffic == jwt.ClusterTrafficOwner {
-		idle = append(idle, "cluster_traffic: servers replicate over connections of their own")
+		idle = append(idle, "cluster_traffic: replication uses dedicated connections")
 	}
 	for _, e := range c.Exports {
 		if e.Latency != nil {
-			idle = append(idle, fmt.Sprintf("service_latency of the export %q: latency is not measured", e.Subject))
+			idle = append(idle, fmt.Sprintf("service_latency of export %q: latency tracking is not supported", e.Subject))
 		}
 	}
 	if len(idle) > 0 {
-		s.o.Logger.Warn("Account " + label(c) + ": its JWT says what has no effect in this server, and may be left out: " + strings.Join(idle, "; "))
+		s.o.Logger.Warn("Account JWT has settings that this server ignores", "account", label(c), "settings", strings.Join(idle, "; "))
 	}
 }

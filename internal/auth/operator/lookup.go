@@ -92,7 +92,7 @@ func (s *Accounts) look(name string, known *Account) *Account {
 			err = s.accept(name, claims, &file{token: token, at: time.Now()}, false)
 		}
 		if err != nil && !errors.Is(err, errOlder) && !errors.Is(err, errDeleted) {
-			s.o.Logger.Error("A JWT that was looked up does not count: " + err.Error())
+			s.o.Logger.Error("Ignoring an invalid JWT from an account lookup", "account", name, "error", err)
 		}
 	}
 	if known == nil && s.Known(name) == nil {
@@ -160,7 +160,7 @@ func (a *accountServer) fetch(account string) (string, error) {
 	}
 	b, err := io.ReadAll(io.LimitReader(answer.Body, tokenMax+1))
 	if len(b) > tokenMax {
-		return "", fmt.Errorf("account server %s: the answer is too long for a JWT", redacted(a.url))
+		return "", fmt.Errorf("account server %s: the response is too large for a JWT", redacted(a.url))
 	}
 	return strings.TrimSpace(string(b)), err
 }

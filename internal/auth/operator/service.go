@@ -151,7 +151,7 @@ func (s *Service) later(do func(*request)) func(*broker.Msg) {
 		select {
 		case s.queue <- func() { do(r) }:
 		default:
-			s.respond(r, "", "", fmt.Errorf("too many requests are waiting"))
+			s.respond(r, "", "", fmt.Errorf("too many pending requests; try again later"))
 		}
 	}
 }
@@ -170,7 +170,7 @@ func (s *Service) work() {
 			do()
 		case <-compare.C:
 			if err := s.accounts.Rescan(); err != nil {
-				s.o.Logger.Error(err.Error())
+				s.o.Logger.Error("Failed to rescan the resolver directory", "error", err)
 			}
 			s.compare()
 			s.share() // Accounts that were not to be found may be now.
@@ -209,10 +209,10 @@ func (s *Service) respond(r *request, account, message string, err error) {
 		if message != "" {
 			err = fmt.Errorf("%s - %w", message, err)
 		}
-		s.o.Logger.Error("A request about accounts was refused: " + err.Error())
+		s.o.Logger.Error("Refused an account request", "account", account, "error", err)
 		a.Error = &failure{Account: account, Code: http.StatusInternalServerError, Description: err.Error()}
 	} else {
-		s.o.Logger.Debug("Accounts: " + strings.TrimSpace(message+" "+account))
+		s.o.Logger.Debug("Completed an account request", "account", account, "result", message)
 		a.Data = status{Account: account, Code: http.StatusOK, Message: message}
 	}
 	s.send(r.reply, a)
@@ -224,7 +224,7 @@ func (s *Service) send(reply string, a answer) {
 	}
 	b, err := json.Marshal(a)
 	if err != nil {
-		s.o.Logger.Error("An answer about accounts cannot be written: " + err.Error())
+		s.o.Logger.Error("Failed to encode the reply to an account request", "error", err)
 		return
 	}
 	s.system.Publish(nil, reply, "", nil, b)
@@ -390,7 +390,7 @@ func (s *Service) merge(text string) {
 			err = s.accounts.merge(part[0], &file{token: part[3], deleted: part[1] == "D", at: time.Unix(0, at)})
 		}
 		if err != nil {
-			s.o.Logger.Error("An account that another server has does not count here: " + err.Error())
+			s.o.Logger.Error("Ignoring an invalid account from another server", "account", part[0], "error", err)
 		}
 	}
 }
@@ -416,7 +416,7 @@ func (s *Service) rename(account string) {
 		return
 	}
 	if err := s.o.Broker.Account(account).Map(all); err != nil { // judge has looked.
-		s.o.Logger.Error("Mappings of account " + account + " stay as they were: " + err.Error())
+		s.o.Logger.Error("Failed to update account mappings; the previous mappings remain in effect", "account", account, "error", err)
 	}
 	s.o.Broker.Account(account).TraceTo(string(trace.Destination), cmp.Or(trace.Sampling, 100))
 }
@@ -430,12 +430,12 @@ func (s *Service) share() {
 	}
 	all, until, errs, unknown := s.accounts.Sharing()
 	if err := s.o.Broker.Share(all); err != nil {
-		s.o.Logger.Error("Exports and imports of accounts stay as they were: " + err.Error())
+		s.o.Logger.Error("Failed to update exports and imports; the previous ones remain in effect", "error", err)
 	}
 	missed := ""
 	for _, err := range errs {
 		if text := err.Error(); !strings.Contains(s.sharing.missed, text) {
-			s.o.Logger.Warn("Exports and imports: " + text)
+			s.o.Logger.Warn("Import is inactive", "error", text)
 		}
 		missed += err.Error() + "\n"
 	}

@@ -41,7 +41,7 @@ func (s *Accounts) Sharing() (all map[string]broker.Sharing, until time.Time, mi
 			var err error
 			im := imported(i)
 			if from := accounts[i.Account]; from == nil {
-				err = fmt.Errorf("account %s is not known here", i.Account)
+				err = fmt.Errorf("account %s is unknown to this server", i.Account)
 				unknown = append(unknown, i.Account)
 			} else if i.Token != "" {
 				var expires int64
@@ -55,7 +55,7 @@ func (s *Accounts) Sharing() (all map[string]broker.Sharing, until time.Time, mi
 				err = refused
 			}
 			if err != nil {
-				missed = append(missed, fmt.Errorf("account %s: the import of %s %q does not work: %w", label(a.Claims), i.Type, i.Subject, err))
+				missed = append(missed, fmt.Errorf("account %s: cannot import %s %q: %w", label(a.Claims), i.Type, i.Subject, err))
 				continue
 			}
 			imports = append(imports, im)
@@ -118,21 +118,21 @@ func imported(i *jwt.Import) broker.Import {
 func approved(from *Account, importer string, i *jwt.Import, now time.Time) (expires int64, err error) {
 	c, err := jwt.DecodeActivationClaims(i.Token) // That it is about this import was judged with the account's JWT.
 	if err != nil {
-		return 0, fmt.Errorf("its activation token cannot be read: %w", err)
+		return 0, fmt.Errorf("cannot decode the activation token: %w", err)
 	}
 	switch _, signs := from.Claims.SigningKeys[c.Issuer]; {
 	case c.Subject != importer:
-		return 0, errors.New("its activation token is for another account")
+		return 0, errors.New("the activation token is for another account")
 	case c.Issuer != i.Account && (c.IssuerAccount != i.Account || !signs):
-		return 0, errors.New("its activation token is not signed by the exporting account, or with a signing key that it has no more")
+		return 0, errors.New("the activation token is not signed by the exporting account or one of its current signing keys")
 	case c.Expires != 0 && c.Expires <= now.Unix():
-		return 0, fmt.Errorf("its activation token expired at %s; ask for another one", time.Unix(c.Expires, 0).UTC().Format(time.RFC3339))
+		return 0, fmt.Errorf("the activation token expired at %s; request a new one from the exporting account", time.Unix(c.Expires, 0).UTC().Format(time.RFC3339))
 	case c.NotBefore > now.Unix():
-		return c.NotBefore, errors.New("its activation token does not count yet")
+		return c.NotBefore, errors.New("the activation token is not yet valid")
 	}
 	for _, e := range from.Claims.Exports {
 		if e.Type == i.Type && c.ImportSubject.IsContainedIn(e.Subject) && e.IsClaimRevoked(c) {
-			return 0, errors.New("its activation token was revoked")
+			return 0, errors.New("the activation token was revoked")
 		}
 	}
 	return c.Expires, nil

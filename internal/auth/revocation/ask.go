@@ -72,7 +72,7 @@ func parse(raw []byte, cert, issuer *x509.Certificate) (*ocsp.Response, error) {
 	}
 	// The library has seen that the issuer signed the delegate's certificate, as it has signed those of all others.
 	if d := r.Certificate; d != nil && !d.Equal(issuer) && !slices.Contains(d.ExtKeyUsage, x509.ExtKeyUsageOCSPSigning) {
-		return nil, errors.New("who signed the answer may not do so")
+		return nil, errors.New("the signer of the OCSP response is not authorized to sign it")
 	}
 	return r, nil
 }
@@ -106,5 +106,5 @@ func statusText(r *ocsp.Response) string {
 	case ocsp.Revoked:
 		return "revoked since " + r.RevokedAt.UTC().Format(time.RFC3339)
 	}
-	return "unknown to its authority"
+	return "unknown to its certificate authority"
 }

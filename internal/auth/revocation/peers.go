@@ -50,13 +50,13 @@ func NewPeers(o PeersOptions) *Peers {
 // Verify refuses those whose certificate, or one of its issuers', is not good any more. Certificates that name nobody to ask
 // are good, and one way to a trusted authority on which all are is enough.
 func (p *Peers) Verify(s tls.ConnectionState) error {
-	err := errors.New("ocsp_peer: no certificate was shown and verified")
+	err := errors.New("ocsp_peer: the peer presented no verified certificate")
 	for _, chain := range s.VerifiedChains {
 		if err = p.chain(chain); err == nil {
 			return nil
 		}
 	}
-	p.o.Logger.Warn("Refused a certificate: " + err.Error())
+	p.o.Logger.Warn("Refused a certificate", "error", err)
 	return err
 }
 
@@ -70,7 +70,7 @@ func (p *Peers) chain(chain []*x509.Certificate) error {
 			return err
 		}
 		if err != nil {
-			p.o.Logger.Warn("Accepted, since ocsp_peer only warns: " + err.Error())
+			p.o.Logger.Warn("Accepted a certificate that failed the OCSP check, because ocsp_peer.warn_only is set", "error", err)
 		}
 	}
 	return nil
@@ -83,17 +83,17 @@ func (p *Peers) judge(cert, issuer *x509.Certificate) error {
 		defer cancel()
 		_, fresh, err := ask(ctx, p.o.Client, responders(cert), cert, issuer)
 		if err == nil && !current(fresh, p.o.Skew, p.o.Life) {
-			err = errors.New("the answer is out of date")
+			err = errors.New("the OCSP response is out of date")
 		}
 		switch {
 		case err == nil:
 			r = fresh
 			p.keep(cert, fresh)
 		case p.o.AllowUnreachable && (r == nil || r.Status != ocsp.Revoked):
-			p.o.Logger.Warn(fmt.Sprintf("Accepted certificate %q without its status: %v", cert.Subject, err))
+			p.o.Logger.Warn("Accepted a certificate without an OCSP status", "certificate", cert.Subject.String(), "error", err)
 			return nil
 		default:
-			return fmt.Errorf("the status of certificate %q is not to be had: %w", cert.Subject, err)
+			return fmt.Errorf("cannot get the OCSP status of certificate %q: %w", cert.Subject, err)
 		}
 	}
 	if r.Status == ocsp.Good || r.Status == ocsp.Unknown && p.o.UnknownIsGood {

@@ -136,7 +136,7 @@ func TestStapler(t *testing.T) {
 		}
 		a.down = true
 		time.Sleep(2 * time.Hour)
-		if err := meet(c, a); err == nil || !strings.Contains(err.Error(), "without its status") {
+		if err := meet(c, a); err == nil || !strings.Contains(err.Error(), "no stapled OCSP status") {
 			t.Errorf("nobody has told the status for hours: %v", err)
 		}
 		a.down = false
@@ -190,7 +190,7 @@ func TestStaplerNeeds(t *testing.T) {
 		urls  []string
 		roots *x509.CertPool
 		want  string
-	}{{nil, a.roots(), "names nobody"}, {named, other.roots(), "its issuer is needed"}} {
+	}{{nil, a.roots(), "names an OCSP responder"}, {named, other.roots(), "requires the issuer"}} {
 		s := NewStapler(StaplerOptions{Mode: Always, Logger: logTo(t), Client: &http.Client{Transport: a}})
 		cert := *a.issue(t, &x509.Certificate{OCSPServer: c.urls, ExtraExtensions: []pkix.Extension{must}})
 		_, err := s.Apply(&tls.Config{Certificates: []tls.Certificate{cert}}, c.roots)
@@ -232,7 +232,7 @@ func TestPeers(t *testing.T) {
 		}},
 		"answer of another client": {urls: named, set: func(a *authority, _ *PeersOptions) {
 			a.signer = a.issue(t, &x509.Certificate{ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
-		}, refused: "may not do so"},
+		}, refused: "not authorized"},
 	} {
 		a := newAuthority(t)
 		cert := a.issue(t, &x509.Certificate{OCSPServer: c.urls}).Leaf

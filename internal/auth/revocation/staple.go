@@ -105,12 +105,13 @@ func (s *Stapler) Apply(c *tls.Config, roots *x509.CertPool) (bool, error) {
 			case err == nil:
 				some = true
 			case s.o.Mode == Auto: // Nobody has asked for it: a certificate that was good enough before still is.
-				s.o.Logger.Error(fmt.Sprintf("Certificate %q demands that its status is stapled, which can not be done: %v", leaf.Subject, err))
+				s.o.Logger.Error("Certificate requires OCSP stapling, but stapling is not possible",
+					"certificate", leaf.Subject.String(), "error", err)
 			default:
 				return false, fmt.Errorf("certificate %q: %w", leaf.Subject, err)
 			}
 		} else if must {
-			s.o.Logger.Warn(fmt.Sprintf("Certificate %q demands that its status is stapled, and ocsp is off", leaf.Subject))
+			s.o.Logger.Warn("Certificate requires OCSP stapling, but ocsp is disabled", "certificate", leaf.Subject.String())
 		}
 		all = append(all, one)
 	}
@@ -147,7 +148,7 @@ func (s *Stapler) learn(cert *x509.Certificate, chain [][]byte, roots *x509.Cert
 		one.urls = responders(cert)
 	}
 	if len(one.urls) == 0 {
-		return nil, errors.New("it names nobody who could be asked for its status, and neither does ocsp")
+		return nil, errors.New("neither the certificate nor the ocsp block names an OCSP responder; set ocsp.url")
 	}
 	if err := s.refresh(one); err != nil {
 		return nil, err
@@ -168,10 +169,10 @@ func issuerOf(cert *x509.Certificate, chain [][]byte, roots *x509.CertPool) (*x5
 	}
 	chains, err := cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
 	if err != nil {
-		return nil, fmt.Errorf("its issuer is needed for ocsp, after it in cert_file or in ca_file: %w", err)
+		return nil, fmt.Errorf("ocsp requires the issuer certificate; append it to cert_file or add it to ca_file: %w", err)
 	}
 	if len(chains[0]) < 2 {
-		return nil, errors.New("it has signed itself, so that there is nobody to ask for its status")
+		return nil, errors.New("the certificate is self-signed, so it has no OCSP responder")
 	}
 	return chains[0][1], nil
 }
@@ -201,25 +202,26 @@ func (s *Stapler) refresh(one *staple) error {
 	defer cancel()
 	raw, r, err := ask(ctx, s.o.Client, one.urls, one.cert, one.issuer)
 	if err == nil && !current(r, skewDefault, lifeDefault) {
-		err = errors.New("the answer is out of date")
+		err = errors.New("the OCSP response is out of date")
 	}
 	if s.ctx.Err() != nil {
 		return nil
 	}
 	if err != nil {
-		s.o.Logger.Error(fmt.Sprintf("No status of certificate %q to staple, another try follows: %v", one.cert.Subject, err))
+		s.o.Logger.Error("Failed to fetch the OCSP status to staple; retrying", "certificate", one.cert.Subject.String(), "error", err)
 		return nil
 	}
 	before := one.last.Swap(&answer{raw, r})
 	if r.Status == ocsp.Good {
 		if before == nil || before.Status != ocsp.Good {
-			s.o.Logger.Info(fmt.Sprintf("Certificate %q is good; its status is stapled", one.cert.Subject))
+			s.o.Logger.Info("Stapling a good OCSP status", "certificate", one.cert.Subject.String())
 		}
 		return nil
 	}
 	err = fmt.Errorf("certificate %q is %s", one.cert.Subject, statusText(r))
 	if s.o.Mode == Auto {
-		s.o.Logger.Error(err.Error() + ", and clients are shown so")
+		s.o.Logger.Error("Stapling an OCSP status that clients may reject; replace the certificate",
+			"certificate", one.cert.Subject.String(), "status", statusText(r))
 		return nil
 	}
 	return err
@@ -255,18 +257,18 @@ func mustStaple(cert *x509.Certificate) bool {
 // Stapled refuses others that do not show, with their certificate, that it is good.
 func Stapled(s tls.ConnectionState) error {
 	if len(s.VerifiedChains) == 0 || len(s.VerifiedChains[0]) < 2 {
-		return errors.New("the certificate was not verified, so neither is its status")
+		return errors.New("cannot check the OCSP status of an unverified certificate")
 	}
 	cert := s.VerifiedChains[0][0]
 	if len(s.OCSPResponse) == 0 {
-		return fmt.Errorf("certificate %q comes without its status", cert.Subject)
+		return fmt.Errorf("certificate %q has no stapled OCSP status", cert.Subject)
 	}
 	r, err := parse(s.OCSPResponse, cert, s.VerifiedChains[0][1])
 	switch {
 	case err != nil:
-		return fmt.Errorf("the status of certificate %q: %w", cert.Subject, err)
+		return fmt.Errorf("invalid OCSP status of certificate %q: %w", cert.Subject, err)
 	case !current(r, skewDefault, lifeDefault):
-		return fmt.Errorf("the status of certificate %q is out of date", cert.Subject)
+		return fmt.Errorf("the OCSP status of certificate %q is out of date", cert.Subject)
 	case r.Status != ocsp.Good:
 		return fmt.Errorf("certificate %q is %s", cert.Subject, statusText(r))
 	}

@@ -50,7 +50,7 @@ type Publisher struct {
 func (p *Publisher) Publish(out *broker.Batch, a *broker.Account, subject string, body any) {
 	data, err := json.Marshal(body)
 	if err != nil {
-		p.Log.Error("advisory: " + err.Error())
+		p.Log.Error("Failed to encode an advisory", "subject", subject, "error", err)
 		return
 	}
 	a.Publish(out, subject, "", nil, data)

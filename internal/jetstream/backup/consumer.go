@@ -28,7 +28,7 @@ const (
 	consumerVersion = 2
 )
 
-var errConsumerState = errors.New("the state of a consumer makes no sense")
+var errConsumerState = errors.New("invalid consumer state")
 
 // tarConsumers gathers the consumers of a tar archive, whose files come one by one.
 type tarConsumers map[string]*Consumer
@@ -49,7 +49,7 @@ func (t tarConsumers) add(consumer, file string, r io.Reader) error {
 		return damaged("%v", early(err))
 	}
 	if len(b) > fileLenMax {
-		return damaged("%d bytes are too many for a consumer", len(b))
+		return damaged("consumer entry is too large (%d bytes)", len(b))
 	}
 	if file == "meta.inf" {
 		err = json.Unmarshal(b, &t[consumer].Config)
@@ -74,7 +74,7 @@ func (t tarConsumers) visit(v Visitor) error {
 
 func decodeConsumerState(b []byte) (s ConsumerState, err error) {
 	if len(b) < 2 || b[0] != consumerMagic || b[1] != consumerVersion {
-		return s, fmt.Errorf("%w: it does not begin as one of version %d", errConsumerState, consumerVersion)
+		return s, fmt.Errorf("%w: expected a version %d header", errConsumerState, consumerVersion)
 	}
 	in := bytes.NewReader(b[2:])
 	number := func() uint64 {

@@ -26,7 +26,7 @@ const (
 )
 
 // ErrArchive is what all errors of a damaged or unknown archive wrap.
-var ErrArchive = errors.New("not a whole backup of a stream")
+var ErrArchive = errors.New("incomplete or corrupt stream backup")
 
 func damaged(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrArchive, fmt.Sprintf(format, args...))
@@ -61,7 +61,7 @@ func read(in *bufio.Reader, stream string, v Visitor) error {
 	for consumers := 0; ; {
 		e, err := nextEntry(in)
 		if err != nil {
-			return damaged("behind message %d: %v", last, early(err))
+			return damaged("after message %d: %v", last, early(err))
 		}
 		switch {
 		case e.name == "" && e.seq == 0:
@@ -120,7 +120,7 @@ func early(err error) error {
 // atEnd makes sure that the compressed stream ends where the archive does, so that its checksums have been checked.
 func atEnd(in *bufio.Reader) error {
 	if _, err := in.ReadByte(); err != io.EOF {
-		return damaged("something follows its end (%v)", err)
+		return damaged("unexpected data after the end of the backup (%v)", err)
 	}
 	return nil
 }
@@ -160,7 +160,7 @@ func nextEntry(in *bufio.Reader) (*entry, error) {
 		}
 	}
 	if n[0] > nameLenMax || n[1] > entryLenMax || n[2] > entryLenMax || e.seq == 0 && n[2] > fileLenMax {
-		return nil, fmt.Errorf("an entry of %d, %d and %d bytes", n[0], n[1], n[2])
+		return nil, fmt.Errorf("entry is too large (lengths %d, %d and %d)", n[0], n[1], n[2])
 	}
 	e.release = large.hold(int(n[0] + n[1] + n[2]))
 	b, err := readBytes(in, int(n[0]+n[1]+n[2]))

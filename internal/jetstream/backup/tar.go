@@ -84,7 +84,7 @@ func readBlock(in *bufio.Reader, key string, last uint64, v Visitor) (uint64, er
 			return v.Message(m)
 		})
 		if err != nil && !done {
-			err = damaged("behind message %d: %v", last, early(err))
+			err = damaged("after message %d: %v", last, early(err))
 		}
 		if err != nil {
 			return 0, err
@@ -103,7 +103,7 @@ func readRecord(in io.Reader, sum hash.Hash64, use func(*storage.Message) error)
 	hasHeader := length&(1<<31) != 0
 	n := int(length &^ (1 << 31))
 	if n < recordFixed+hashLen || n > nameLenMax+2*entryLenMax {
-		return false, fmt.Errorf("a record of %d bytes", n)
+		return false, fmt.Errorf("invalid record length %d", n)
 	}
 	defer large.hold(n)()
 	rest, err := readBytes(in, n-recordFixed)
@@ -117,12 +117,12 @@ func readRecord(in io.Reader, sum hash.Hash64, use func(*storage.Message) error)
 	}
 	subjectLen := int(binary.LittleEndian.Uint16(fixed[20:]))
 	if subjectLen == 0 || subjectLen > len(body) {
-		return false, fmt.Errorf("a subject of %d bytes", subjectLen)
+		return false, fmt.Errorf("invalid subject length %d", subjectLen)
 	}
 	m.Subject, body = string(body[:subjectLen]), body[subjectLen:]
 	if hasHeader {
 		if len(body) < 4 || uint64(binary.LittleEndian.Uint32(body)) > uint64(len(body)-4) {
-			return false, errors.New("a header that goes beyond its record")
+			return false, errors.New("header extends past the end of its record")
 		}
 		end := 4 + binary.LittleEndian.Uint32(body)
 		m.Header, body = body[4:end:end], body[end:]

@@ -49,9 +49,9 @@ type flowRequest struct {
 }
 
 var (
-	errInflowGap   = errors.New("messages of the origin were lost on the way")
-	errInflowEnded = errors.New("the origin's consumer has ended")
-	errInflowFull  = errors.New("the origin sends more than was agreed")
+	errInflowGap   = errors.New("messages from the origin were lost in transit")
+	errInflowEnded = errors.New("the consumer on the origin has stopped")
+	errInflowFull  = errors.New("the origin exceeded the flow control limit")
 )
 
 // inflowBytesMax bounds what is kept. Flow control ensures that less comes.

@@ -91,7 +91,7 @@ type farOrigin struct {
 	keysOnly bool // see nearOrigin
 }
 
-var errOriginSilent = errors.New("no server with a replica of the origin answers")
+var errOriginSilent = errors.New("no replica of the origin is reachable")
 
 // PageWait is how long a server waits for there to be a page, and pageFor how long it is waited for.
 const (

@@ -161,7 +161,7 @@ func (o *pushedOrigin) ensure(from uint64, at *time.Time) (began bool, err error
 		}
 		o.end()
 		if broken != nil {
-			o.c.to.svc.opts.Logger.Debug("Replacing the consumer of a copy",
+			o.c.to.svc.opts.Logger.Debug("Replacing the consumer of a mirror or source",
 				"account", o.c.to.stream.Account(), "stream", o.c.to.stream.Name(), "origin", o.c.source.Name, "error", broken)
 		}
 		if errors.Is(broken, api.ErrSourceConsumerStalled) {
@@ -294,7 +294,7 @@ func (o *pushedOrigin) begin(from uint64, at *time.Time) error {
 		return e
 	}
 	if r.Config == nil {
-		return errors.New("the answer to the creation of a consumer is none")
+		return errors.New("the consumer create response has no configuration")
 	}
 	o.identity = identityOf(header)
 	o.request, o.info = subj, ""
@@ -310,7 +310,7 @@ func (o *pushedOrigin) begin(from uint64, at *time.Time) error {
 	}
 	if start := r.Delivered; !o.durable && start.Consumer == 0 {
 		if o.group(o.recorded) == o.recorded && start.Stream+1 < from {
-			return fmt.Errorf("the origin ends at message %d, and the copy has more: %d", start.Stream, from-1)
+			return fmt.Errorf("the origin ends at message %d, but messages up to %d were already copied", start.Stream, from-1)
 		}
 		o.starts(start.Stream, r.Pending)
 	} else {
@@ -410,7 +410,7 @@ func (o *pushedOrigin) ask(subj string, body []byte) (header []byte, r *consumer
 		h = append(h, "\r\n"...)
 	}
 	if a.Publish(nil, a.Resolve(subj), inbox, h, body) == 0 {
-		return nil, nil, fmt.Errorf("nobody answers requests to %s", subj)
+		return nil, nil, fmt.Errorf("no responders for %s", subj)
 	}
 	defer o.endProbe()
 	timer := time.NewTimer(pushAnswer)
@@ -421,16 +421,16 @@ func (o *pushedOrigin) ask(subj string, body []byte) (header []byte, r *consumer
 			return nil, nil, errOriginSilent
 		case m := <-heard:
 			if len(m.data) == 0 {
-				return nil, nil, fmt.Errorf("nobody answers requests to %s", subj)
+				return nil, nil, fmt.Errorf("no responders for %s", subj)
 			}
 			r = new(consumerAnswer)
 			if err := json.Unmarshal(m.data, r); err != nil {
-				return nil, nil, fmt.Errorf("the answer to a request to %s: %w", subj, err)
+				return nil, nil, fmt.Errorf("invalid response from %s: %w", subj, err)
 			}
 			return m.header, r, nil
 		case <-timer.C:
 		}
-		late := fmt.Errorf("no answer to a request to %s", subj)
+		late := fmt.Errorf("request to %s timed out", subj)
 		if o.probe == nil {
 			o.probe = newProbe(o.c, "", subj, func() {})
 		}

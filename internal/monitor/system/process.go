@@ -42,7 +42,7 @@ func (r *request) profilez() {
 	case q.Name == "":
 		result.Error = "Profile name not specified"
 	case q.Name == "cpu":
-		result.Error = "CPU profiles are not taken by request: set prof_port and use /debug/pprof/profile there"
+		result.Error = "CPU profiles are not available through this request: set prof_port and use /debug/pprof/profile on that port"
 	case p == nil:
 		result.Error = "Profile " + q.Name + " not found"
 	default:

@@ -107,7 +107,7 @@ func (s *Service) subscribe(a *broker.Account, subject string, answer func(*requ
 		select {
 		case s.queue <- func() { answer(r) }:
 		default:
-			r.refuse(503, "too many requests are waiting")
+			r.refuse(503, "too many pending requests; try again later")
 		}
 	})
 	s.mu.Lock()
@@ -122,7 +122,7 @@ func (s *Service) subscribe(a *broker.Account, subject string, answer func(*requ
 func (s *Service) publish(a *broker.Account, subject string, header []byte, message any) {
 	data, err := json.Marshal(message)
 	if err != nil {
-		s.opts.Logger.Error("A message of the system account cannot be written", "subject", subject, "error", err)
+		s.opts.Logger.Error("Failed to encode a system account message", "subject", subject, "error", err)
 		return
 	}
 	header, data = encode(header, data)

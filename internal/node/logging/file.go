@@ -56,7 +56,7 @@ func (l *logFile) Write(line []byte) (int, error) {
 	if l.limit > 0 && l.size > 0 && l.size+int64(len(line)) > l.limit {
 		if err := l.rotate(); err != nil {
 			// Better a log over its limit than none.
-			fmt.Fprintf(os.Stderr, "log file %s can not be rotated: %v\n", l.path, err)
+			fmt.Fprintf(os.Stderr, "cannot rotate log file %s: %v\n", l.path, err)
 			l.limit = 0
 		}
 	}

@@ -16,5 +16,5 @@ type syslogHandler struct {
 }
 
 func newSyslog(string) (io.WriteCloser, error) {
-	return nil, errors.New("there is no system log to write to on this system")
+	return nil, errors.New("syslog is not supported on this operating system")
 }

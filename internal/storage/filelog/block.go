@@ -13,7 +13,7 @@ import (
 )
 
 // errGone is returned when a block file was given up: the reader had an old view.
-var errGone = errors.New("storage: block was given up")
+var errGone = errors.New("storage: block file was removed")
 
 // block is a block file. Those of a view are there as long as one can read from the view, but for
 // the files of old views: see retain.
@@ -204,7 +204,7 @@ func (b *block) read(p []byte, offset int64) error {
 		case n == len(p):
 			return nil
 		case err == io.EOF:
-			return b.corrupt(offset, "the file ends too early")
+			return b.corrupt(offset, "the file is truncated")
 		}
 		return storage.ReadError(b.path(), offset, err)
 	})
@@ -235,7 +235,7 @@ func (b *block) scanWith(buf []byte, offset, end int64, fn func(offset uint32, r
 		}
 		n := int64(uint32(have[0]) | uint32(have[1])<<8 | uint32(have[2])<<16 | uint32(have[3])<<24)
 		if n < recordBytesMin || n > end-offset {
-			return offset, b.corrupt(offset, "the length of a record is wrong")
+			return offset, b.corrupt(offset, "invalid record length")
 		}
 		if n > int64(len(buf)) {
 			buf = append(make([]byte, 0, n), have...)[:n]
@@ -265,7 +265,7 @@ func (b *block) ahead(buf, have []byte, offset, end, n int64) ([]byte, error) {
 		return have, nil
 	}
 	if n > end-offset {
-		return nil, b.corrupt(offset, "a record ends behind the end")
+		return nil, b.corrupt(offset, "a record extends past the end of the block")
 	}
 	kept := copy(buf, have)
 	fill := min(int64(len(buf)), end-offset)

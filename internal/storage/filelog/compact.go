@@ -161,7 +161,7 @@ func (e *Engine) skipDead(c *compaction, unreadable error) error {
 	if next <= c.at {
 		return unreadable
 	}
-	e.report(fmt.Sprintf("%s at offset %d: what can not be read there was removed before, so nothing is lost, and compaction goes on at offset %d: %v",
+	e.report(fmt.Sprintf("%s at offset %d: compaction skipped unreadable data and resumed at offset %d; the data was already deleted, so nothing is lost: %v",
 		c.b.path(), c.at, next, unreadable))
 	c.at = next
 	return nil

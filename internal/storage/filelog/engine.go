@@ -194,9 +194,9 @@ func (b *block) message(rec []byte, en *index.Entry) (storage.Message, error) {
 	m, ok := decodeRecord(rec)
 	switch {
 	case !ok:
-		return storage.Message{}, b.corrupt(int64(en.Loc.Offset), "the record does not decode")
+		return storage.Message{}, b.corrupt(int64(en.Loc.Offset), "cannot decode the record")
 	case m.Seq != en.Seq || m.Subject != en.Subject || m.Time != en.Time || m.Expires != en.Expires:
-		return storage.Message{}, b.corrupt(int64(en.Loc.Offset), "the record is another message's")
+		return storage.Message{}, b.corrupt(int64(en.Loc.Offset), "the record belongs to another message")
 	}
 	return m, nil
 }

@@ -169,7 +169,7 @@ func (r *indexReader) header() error {
 		return err
 	}
 	if string(b) != string(appendIndexHeader(nil, r.number, r.engine)) {
-		return r.corrupt("the header is wrong")
+		return r.corrupt("invalid header")
 	}
 	return nil
 }
@@ -182,7 +182,7 @@ func (r *indexReader) frame() (kind byte, payload []byte, err error) {
 	}
 	n := int(binary.LittleEndian.Uint32(head[:]))
 	if n < frameOverhead || n > frameBytesMax {
-		return 0, nil, r.corrupt("the length of a frame is wrong")
+		return 0, nil, r.corrupt("invalid frame length")
 	}
 	r.buf = append(r.buf[:0], head[:]...)
 	for len(r.buf) < n { // Grown as bytes arrive: a damaged length claims nothing.
@@ -202,7 +202,7 @@ func (r *indexReader) full(b []byte) error {
 	n, err := io.ReadFull(r.r, b)
 	r.at += int64(n)
 	if err == io.EOF || err == io.ErrUnexpectedEOF {
-		return r.corrupt("the file ends too early")
+		return r.corrupt("the file is truncated")
 	}
 	if err != nil {
 		return storage.ReadError(r.path, r.at, err)

@@ -87,7 +87,7 @@ func (i *inspection) run() (err error) {
 		found += n
 	}
 	if i.idx != nil && len(i.out.Damage) == 0 && found != m.msgs {
-		i.noted(i.d.root, "%d messages are in the blocks, of %d", found, m.msgs)
+		i.noted(i.d.root, "the blocks contain %d of %d messages", found, m.msgs)
 	}
 	return i.leftovers()
 }
@@ -105,12 +105,12 @@ func (i *inspection) index() error {
 	}
 	idx, uses := l.Index()
 	if st := idx.State(); st.Msgs != i.m.msgs || st.Bytes != i.m.bytes {
-		i.noted(path, "%d messages of %d bytes, where the manifest says %d of %d", st.Msgs, st.Bytes, i.m.msgs, i.m.bytes)
+		i.noted(path, "found %d messages (%d bytes), but the manifest records %d (%d bytes)", st.Msgs, st.Bytes, i.m.msgs, i.m.bytes)
 		return nil
 	}
 	for _, mb := range i.m.blocks {
 		if uses[mb.number] != mb.live {
-			i.noted(path, "%d bytes live in block %d, where the manifest says %d", uses[mb.number], mb.number, mb.live)
+			i.noted(path, "found %d live bytes in block %d, but the manifest records %d", uses[mb.number], mb.number, mb.live)
 			return nil
 		}
 	}

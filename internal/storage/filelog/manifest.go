@@ -105,7 +105,7 @@ func decodeManifest(b []byte, engine uint32) (m *manifest, wrong string) {
 	n := len(b) - 4
 	switch {
 	case int(binary.LittleEndian.Uint32(b[12:])) != n-16:
-		return nil, "the length is wrong"
+		return nil, "invalid length"
 	case durable.Sum(b[:n]) != binary.LittleEndian.Uint32(b[n:]):
 		return nil, "checksum mismatch"
 	case binary.LittleEndian.Uint32(b[8:]) != manifestVersion:
@@ -113,7 +113,7 @@ func decodeManifest(b []byte, engine uint32) (m *manifest, wrong string) {
 	}
 	d := fields.Reader{B: b[16:n]}
 	if e := d.Take(4); e == nil || binary.LittleEndian.Uint32(e) != engine {
-		return nil, "the manifest is another engine's"
+		return nil, "the manifest belongs to another engine"
 	}
 	m = &manifest{}
 	if f := d.Take(1); f != nil {
@@ -139,7 +139,7 @@ func decodeManifest(b []byte, engine uint32) (m *manifest, wrong string) {
 		m.erasures = append(m.erasures, place{uint32(d.Uvarint()), uint32(d.Uvarint()), uint32(d.Uvarint())})
 	}
 	if d.Bad || len(d.B) != 0 {
-		return nil, "the payload does not decode"
+		return nil, "cannot decode the payload"
 	}
 	return m, ""
 }

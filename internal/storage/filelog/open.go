@@ -46,7 +46,7 @@ func (e *Engine) create() error {
 	}
 	for _, name := range names {
 		if !temporary(name) {
-			return &storage.CorruptError{Path: e.dir.path(manifestName), Detail: "the file is missing, while there is " + name}
+			return &storage.CorruptError{Path: e.dir.path(manifestName), Detail: "the file is missing, but the directory contains " + name}
 		}
 	}
 	// Here, not where the directory is made: an earlier try may have made it and got no further.
@@ -96,7 +96,7 @@ func (e *Engine) loadBlocks(m *manifest) error {
 			return fmt.Errorf("storage: stat %s: %w", b.path(), err)
 		}
 		if info.Size() < mb.size {
-			return b.corrupt(info.Size(), fmt.Sprintf("the file ends too early, before %d", mb.size))
+			return b.corrupt(info.Size(), fmt.Sprintf("the file is truncated: expected at least %d bytes", mb.size))
 		}
 		if err := b.checkHeader(); err != nil {
 			return err
@@ -132,18 +132,18 @@ func (e *Engine) loadIndex(m *manifest) error {
 	idx.SetLast(m.lastSeq, m.lastTime)
 	idx.SetApplied(m.applied)
 	if st := idx.State(); st.Msgs != m.msgs || st.Bytes != m.bytes {
-		return &storage.CorruptError{Path: path, Detail: fmt.Sprintf("%d messages of %d bytes, where the manifest says %d of %d",
+		return &storage.CorruptError{Path: path, Detail: fmt.Sprintf("found %d messages (%d bytes), but the manifest records %d (%d bytes)",
 			st.Msgs, st.Bytes, m.msgs, m.bytes)}
 	}
 	for _, b := range v.blocks {
 		if uses[b.number] != b.live {
-			return &storage.CorruptError{Path: path, Detail: fmt.Sprintf("%d bytes live in block %d, where the manifest says %d",
+			return &storage.CorruptError{Path: path, Detail: fmt.Sprintf("found %d live bytes in block %d, but the manifest records %d",
 				uses[b.number], b.number, b.live)}
 		}
 		delete(uses, b.number)
 	}
 	for number := range uses { // order: one is enough to report
-		return &storage.CorruptError{Path: path, Detail: fmt.Sprintf("messages in block %d, which the manifest does not name", number)}
+		return &storage.CorruptError{Path: path, Detail: fmt.Sprintf("found messages in block %d, which is not in the manifest", number)}
 	}
 	idx.Freeze()
 	v.Index = idx

@@ -61,7 +61,7 @@ func checkBlockHeader(b []byte, number, engine uint32) string {
 	case binary.LittleEndian.Uint32(b[8:]) != blockVersion:
 		return "unknown version"
 	}
-	return "the header is another block's"
+	return "the header belongs to another block"
 }
 
 // recordBytesMax bounds the encoded length of a message.
@@ -129,11 +129,11 @@ func checkRecord(rec []byte, number, offset uint32) string {
 	n := len(rec)
 	switch {
 	case n < recordBytesMin || binary.LittleEndian.Uint32(rec) != uint32(n):
-		return "the length is wrong"
+		return "invalid length"
 	case placed(durable.Sum(rec[:n-4]), number, int64(offset)) != binary.LittleEndian.Uint32(rec[n-4:]):
 		return "checksum mismatch"
 	case rec[4] > kindS2:
-		return "unknown kind of record"
+		return "unknown record kind"
 	}
 	return ""
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // ErrNoIndex says that it is no longer known which of the messages in the blocks are there by right.
-var ErrNoIndex = errors.New("storage: what says which messages are there is damaged")
+var ErrNoIndex = errors.New("storage: the message index is damaged")
 
 // Salvage makes, below another root, an engine of the same name with all that can be read of one that no
 // server has open, and tells what can not. The damaged one stays as it is; its index is rebuilt if need be.

@@ -38,7 +38,7 @@ func (s *scrubber) step(e *Engine, limit int64) (read int64, done bool, err erro
 	if err != nil {
 		e.renew = true
 		e.dirty.Add(commitBytes) // A checkpoint is due.
-		err = fmt.Errorf("%w; what it says is in memory, and is written anew", err)
+		err = fmt.Errorf("%w; the file will be rewritten from memory", err)
 	}
 	return read + n, done && err == nil, err
 }
@@ -87,7 +87,7 @@ func checkManifest(d *dir, last *manifest) error {
 	case m == nil:
 		return &storage.CorruptError{Path: d.path(manifestName), Detail: "the file is missing"}
 	case m.applied.Index != last.applied.Index || m.index != last.index || m.indexLen != last.indexLen:
-		return &storage.CorruptError{Path: d.path(manifestName), Detail: "it is not the one that was written last"}
+		return &storage.CorruptError{Path: d.path(manifestName), Detail: "the file is not the most recently written version"}
 	}
 	return nil
 }

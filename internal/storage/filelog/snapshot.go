@@ -164,7 +164,7 @@ func (e *Engine) Verify() error {
 		found += n
 	}
 	if msgs := v.State().Msgs; found != msgs {
-		return &storage.CorruptError{Path: e.dir.root, Detail: "some messages are not where the index says they are"}
+		return &storage.CorruptError{Path: e.dir.root, Detail: "some messages are not at their indexed locations"}
 	}
 	return nil
 }

@@ -94,7 +94,7 @@ func (c *Current[V]) Abandon(v V) {
 // Whole takes back what Abandon said: the current view has nothing to do with the one left then.
 func (c *Current[V]) Whole() { c.broken.Store(false) }
 
-var errBroken = errors.New("storage: a change was given up half way; open the bucket again, the log has all of it")
+var errBroken = errors.New("storage: an in-place update was interrupted; reopen the bucket to replay it from the log")
 
 // Err implements storage.Reader. What an answer is made of lies in memory, and reading that does
 // not fail.

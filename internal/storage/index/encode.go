@@ -199,7 +199,7 @@ func (x *Index) EncodeAuxKeys(keys []string, emit Emit) error {
 	return errors.Join(set.err, deleted.err)
 }
 
-var errFrame = errors.New("an index frame does not decode")
+var errFrame = errors.New("cannot decode an index frame")
 
 // decode applies one frame of a delta.
 func (x *Index) decode(kind byte, payload []byte) error {

@@ -40,7 +40,7 @@ func (e *ending) reason() error {
 // because ends the database and tells, the first time.
 func (e *ending) because(err error) {
 	e.once.Do(func() {
-		e.err = fmt.Errorf("storage: the database can not go on: %w", err)
+		e.err = fmt.Errorf("storage: fatal database error: %w", err)
 		close(e.came)
 		e.tell(e.err)
 	})

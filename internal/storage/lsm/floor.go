@@ -132,7 +132,7 @@ func (f *floor) check(d *database) error {
 		if want := f.mu.indexes[k]; st.applied.Index < want {
 			return &storage.CorruptError{
 				Path:   d.dir,
-				Detail: fmt.Sprintf("engine %d is at position %d, and was at %d: the database lost what it had", k, st.applied.Index, want),
+				Detail: fmt.Sprintf("engine %d is at position %d, but had reached %d: the database lost data", k, st.applied.Index, want),
 			}
 		}
 	}

@@ -29,7 +29,7 @@ func Inspect(fs vfs.FS, dir string, aux ...string) (engines []*storage.Inspectio
 	desc, err := pebble.Peek(dir, fs)
 	if err != nil || !desc.Exists {
 		if err == nil {
-			err = &storage.CorruptError{Path: dir, Detail: "there is no database"}
+			err = &storage.CorruptError{Path: dir, Detail: "the database is missing"}
 		}
 		return nil, damage, note(d.explainOpen(err))
 	}

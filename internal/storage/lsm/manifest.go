@@ -36,7 +36,7 @@ func (d *database) checkManifest(path string) error {
 			_, err = io.Copy(io.Discard, one)
 		}
 		if err != nil {
-			err = &storage.CorruptError{Path: path, Detail: fmt.Sprintf("the number of the last entry cannot be read: %v", err)}
+			err = &storage.CorruptError{Path: path, Detail: fmt.Sprintf("cannot read the number of the last entry: %v", err)}
 			break
 		}
 	}

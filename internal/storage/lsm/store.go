@@ -117,8 +117,8 @@ func OpenStore(fs vfs.FS, dir string, opts ...Option) (*Store, error) {
 	o := options{
 		cacheBytes:    160 << 20, // Memtables, two of them while one is flushed, take their part of it.
 		memTableBytes: 32 << 20,
-		fatal:         func(err error) { slog.Error(err.Error()) },
-		report:        func(text string) { slog.Error(text) },
+		fatal:         func(err error) { slog.Error("Storage database failed", "dir", dir, "error", err) },
+		report:        func(text string) { slog.Error("Storage background operation failed", "dir", dir, "error", text) },
 	}
 	for _, opt := range opts {
 		opt(&o)
@@ -156,7 +156,7 @@ func (d *database) check(o options) error {
 	}
 	if !desc.Exists {
 		if !d.floor.empty() {
-			return &storage.CorruptError{Path: d.dir, Detail: "there is no database, but there was one"}
+			return &storage.CorruptError{Path: d.dir, Detail: "the database existed before but is missing"}
 		}
 		return d.floor.save()
 	}
@@ -209,7 +209,7 @@ func (d *database) names() (map[string]keyed, error) {
 		value, err := v.point.ValueAndErr()
 		v.fail(err)
 		if len(value) != 8 {
-			v.damaged(v.point.Key(), "the number of an engine")
+			v.damaged(v.point.Key(), "an engine number")
 			break
 		}
 		names[string(v.point.Key()[9:])] = keyed(binary.BigEndian.Uint64(value))
@@ -389,7 +389,7 @@ func (d *database) durableState(k keyed) (*state, error) {
 		return nil, err
 	}
 	if !ok {
-		return nil, &storage.CorruptError{Path: d.dir, Detail: "the state of an engine does not decode"}
+		return nil, &storage.CorruptError{Path: d.dir, Detail: "cannot decode an engine's state"}
 	}
 	return st, nil
 }

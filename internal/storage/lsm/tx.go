@@ -107,7 +107,7 @@ func (t *writing) remember(subject string, seq uint64) {
 func (t *writing) forget(subject string, seq uint64) {
 	s, ok := t.Subject(subject)
 	if !ok {
-		t.fail(&storage.CorruptError{Path: t.db.dir, Detail: fmt.Sprintf("message %d has a subject that is not known: %s", seq, subject)})
+		t.fail(&storage.CorruptError{Path: t.db.dir, Detail: fmt.Sprintf("message %d has an unknown subject: %s", seq, subject)})
 		return
 	}
 	prefix := t.history(subject)

@@ -54,7 +54,7 @@ func (d *database) verifyTables(k keyed) error {
 	return nil
 }
 
-var errMissing = errors.New("storage: the table is not there")
+var errMissing = errors.New("storage: the table is missing")
 
 func (d *database) tablePath(number uint64) string {
 	return d.fs.PathJoin(d.dir, fmt.Sprintf("%06d.sst", number))
@@ -135,7 +135,7 @@ func (v *view) verify() {
 	if found.State != want.State || msgs != want.Msgs {
 		v.fail(&storage.CorruptError{
 			Path:   v.db.dir,
-			Detail: fmt.Sprintf("engine %d holds %+v with %d messages in subjects, where its summary says %+v", v.keyed, found.State, msgs, want.State),
+			Detail: fmt.Sprintf("engine %d holds %+v with %d messages in subjects, but its summary records %+v", v.keyed, found.State, msgs, want.State),
 		})
 	}
 }

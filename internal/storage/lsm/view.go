@@ -36,7 +36,7 @@ func (v *view) fail(err error) {
 }
 
 func (v *view) damaged(key []byte, what string) {
-	v.fail(&storage.CorruptError{Path: v.db.dir, Detail: fmt.Sprintf("%s does not decode: key %x", what, key)})
+	v.fail(&storage.CorruptError{Path: v.db.dir, Detail: fmt.Sprintf("cannot decode %s: key %x", what, key)})
 }
 
 // close ends the operation and returns the error it met.

@@ -46,7 +46,7 @@ func (s *Store) Open(name string, _ storage.Options) (storage.Engine, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.engines[name] != nil {
-		return nil, fmt.Errorf("storage: memory engine %s is open already", name)
+		return nil, fmt.Errorf("storage: memory engine %s is already open", name)
 	}
 	e := New()
 	e.onClose = func() { s.forget(name) }

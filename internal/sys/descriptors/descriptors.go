@@ -6,7 +6,6 @@
 package descriptors
 
 import (
-	"fmt"
 	"log/slog"
 	"net"
 	"sync"
@@ -83,8 +82,8 @@ func (g *Guard) refuses(c net.Conn, kept func(all uint64) uint64) bool {
 	defer g.mu.Unlock()
 	g.refused++
 	if now := time.Now(); now.Sub(g.said) >= sayEvery {
-		g.logger.Error(fmt.Sprintf("too many open files: %d connections were refused, the last from %s, to keep file descriptors for the data; this process may have %d (ulimit -n, or LimitNOFILE of its unit)",
-			g.refused, c.RemoteAddr(), all))
+		g.logger.Error("Refusing connections: too many open files; raise ulimit -n, or LimitNOFILE in the systemd unit",
+			"refused", g.refused, "client", c.RemoteAddr(), "limit", all)
 		g.said, g.refused = now, 0
 	}
 	return true

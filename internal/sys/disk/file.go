@@ -162,7 +162,7 @@ func (f *file) correct(p, raw []byte, aad *[8]byte, number int64) bool {
 			ok := f.open(p[:0:len(p)], raw, aad, number)
 			raw[i] ^= bit
 			if ok {
-				f.fs.ring.report(fmt.Sprintf("%s has a flipped bit at offset %d: what it holds is known all the same, but the disk may be failing", f.name, place(number)+int64(i)))
+				f.fs.ring.report(fmt.Sprintf("%s has a flipped bit at offset %d; the data was recovered, but the disk may be failing", f.name, place(number)+int64(i)))
 				return true
 			}
 		}
@@ -538,7 +538,7 @@ type handle struct {
 	writes bool
 }
 
-var errReadOnly = errors.New("the file is open for reading")
+var errReadOnly = errors.New("the file is open read-only")
 
 // Read implements vfs.File.
 func (h *handle) Read(p []byte) (int, error) {

@@ -31,9 +31,9 @@ type Keys struct {
 
 // The errors of a start with the wrong settings. Nothing was touched then, and nothing is damaged.
 var (
-	ErrKeyMissing = errors.New("the data is encrypted and there is no key: set the one that it was written with (key in the block jetstream)")
-	ErrKeyWrong   = errors.New("the data is encrypted with another key: set the one that it was written with; " +
-		"if the key is being changed, the new one as key and the one before as prev_key (in the block jetstream)")
+	ErrKeyMissing = errors.New("the data is encrypted, but no key is configured: set key in the jetstream block to the key that encrypted it")
+	ErrKeyWrong   = errors.New("the data is encrypted with another key: set key in the jetstream block to the key that encrypted it; " +
+		"to rotate keys, set key to the new key and prev_key to the old one")
 )
 
 // keyring is the file of a data directory that holds its data keys, sealed with the operator's key. It lies there twice,
@@ -91,7 +91,7 @@ func Open(disk vfs.FS, dir string, keys Keys) (vfs.FS, error) {
 			return nil, err
 		}
 		if encrypted {
-			return nil, fmt.Errorf("%s is encrypted and has lost its keys: restore the file %s from a copy of the directory", dir, disk.PathJoin(dir, keyringName))
+			return nil, fmt.Errorf("%s is encrypted, but its key file is missing: restore %s from a copy of the directory", dir, disk.PathJoin(dir, keyringName))
 		}
 		if keys.Key == "" || keys.Existing {
 			return disk, nil
@@ -119,15 +119,15 @@ func (r *keyring) read() (found []*keyringFile, damage, err error) {
 			continue
 		}
 		if err != nil {
-			return nil, nil, fmt.Errorf("read the keys: %w", err)
+			return nil, nil, fmt.Errorf("read the key file: %w", err)
 		}
 		k, err := decodeKeyring(b)
 		if err != nil {
-			damage = fmt.Errorf("%s is damaged (%w): restore it from a copy of the directory; without it nobody can read the data", path, err)
+			damage = fmt.Errorf("%s is damaged (%w): restore it from a copy of the directory; the data cannot be decrypted without it", path, err)
 			continue
 		}
 		if k.Format != keyringFormat {
-			return nil, nil, fmt.Errorf("%s has format %d, this program reads %d", path, k.Format, keyringFormat)
+			return nil, nil, fmt.Errorf("%s has format %d, but this version supports format %d", path, k.Format, keyringFormat)
 		}
 		found = append(found, k)
 	}
@@ -146,7 +146,7 @@ func readAll(disk vfs.FS, path string) ([]byte, error) {
 func decodeKeyring(b []byte) (*keyringFile, error) {
 	at := len(b) - len(fmt.Sprintf(keyringSum, 0))
 	if at < 0 || string(b[at:]) != fmt.Sprintf(keyringSum, durable.Sum(b[:at])) {
-		return nil, errors.New("its checksum is wrong")
+		return nil, errors.New("checksum mismatch")
 	}
 	k := &keyringFile{}
 	return k, json.Unmarshal(b[:at], k)
@@ -159,7 +159,7 @@ func (r *keyring) look() (started, encrypted bool, err error) {
 		return false, false, nil
 	}
 	if err != nil {
-		return false, false, fmt.Errorf("look at the data directory: %w", err)
+		return false, false, fmt.Errorf("inspect the data directory: %w", err)
 	}
 	for _, name := range names {
 		started = started || name != "lock"
@@ -234,7 +234,7 @@ func (r *keyring) use() error {
 		return nil
 	}
 	if err := r.save(); err != nil {
-		return fmt.Errorf("write the keys: %w", err)
+		return fmt.Errorf("write the key file: %w", err)
 	}
 	r.dirty = false
 	return nil
@@ -305,7 +305,7 @@ func (r *keyring) settle() error {
 	r.content.Keys = slices.Clone(r.content.Keys[len(r.content.Keys)-1:])
 	r.dirty = true
 	if err := r.save(); err != nil {
-		return fmt.Errorf("write the keys: %w", err)
+		return fmt.Errorf("write the key file: %w", err)
 	}
 	r.dirty = false
 	return nil
