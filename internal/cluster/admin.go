@@ -216,7 +216,7 @@ func (c *Cluster) StepDownMeta(preferred string, done func(error)) {
 }
 
 // ServeRequests lets API requests pass between this server and the others. It must be called before Start.
-func (c *Cluster) ServeRequests(serve forward.Server) *forward.Requests {
+func (c *Cluster) ServeRequests(serve forward.Handler) *forward.Requests {
 	r := forward.NewRequests(c.router, serve)
 	c.Tell(forward.PassesOn, true)
 	c.WatchPeers(func(uint64, string, bool) { r.Kick() })

@@ -46,7 +46,7 @@ func (p checkedServers) SendReport(server uint64, b []byte) {
 	p.sendBytes(server, peer.LaneRequests, peer.KindCompare, b)
 }
 
-func (p checkedServers) SendStandings(server uint64, b []byte) {
+func (p checkedServers) SendPositions(server uint64, b []byte) {
 	p.sendBytes(server, peer.LaneRequests, peer.KindStanding, b)
 }
 
@@ -57,5 +57,5 @@ func (p checkedServers) Peer(server uint64) consistency.Peer {
 		return consistency.Peer{}
 	}
 	g := p.extra[server]
-	return consistency.Peer{Since: p.since[server], ChecksStreams: g.Compares, ChecksMeta: g.MetaFormat == meta.FormatBase, Standings: g.Standings}
+	return consistency.Peer{Since: p.since[server], ChecksStreams: g.Compares, ChecksMeta: g.MetaFormat == meta.FormatBase, Positions: g.Standings}
 }

@@ -101,7 +101,7 @@ func (h peerHandler) Frame(from uint64, kind peer.Kind, payload []byte) error {
 		c.heardAlive(from)
 		return nil
 	case peer.KindStanding:
-		return c.checker.ReceiveStandings(from, payload)
+		return c.checker.ReceivePositions(from, payload)
 	case peer.KindRepair:
 		return c.repairer.receive(from, payload)
 	}

@@ -88,7 +88,7 @@ func (g *group) info() GroupInfo {
 
 // member describes a member, with what st knows of it.
 func (g *group) member(m meta.Replica, leader uint64, st *replica.Status) ReplicaInfo {
-	r := ReplicaInfo{Server: m.Server, Name: g.c.PeerName(m.Server), Apart: g.c.checker.ApartFrom(g.id, m.ID)}
+	r := ReplicaInfo{Server: m.Server, Name: g.c.PeerName(m.Server), Apart: g.c.checker.DivergedAt(g.id, m.ID)}
 	r.Offline = m.Server != g.c.id.server && !g.c.reachable(m.Server)
 	if m.Server == leader { // Which is heard of: of one that is not, nobody says that it leads.
 		r.Current = !r.Offline
@@ -199,7 +199,7 @@ func (c *Cluster) MetaHealthy() error {
 	if err := c.metaGroup.rep.Load().Status().Stopped; err != nil {
 		return fmt.Errorf("the meta group: %w", err)
 	}
-	if err := c.checker.Doubt(meta.MetaGroup); err != nil {
+	if err := c.checker.Unresolved(meta.MetaGroup); err != nil {
 		return err
 	}
 	if err := c.rollbacks.awaited(c.metaGroup, c.metaGroup.rep.Load()); err != nil {
@@ -265,7 +265,7 @@ func (s *Stream) Healthy() error {
 	if err := s.c.rollbacks.awaited(s.group, r); err != nil {
 		return err
 	}
-	switch st, doubt := r.Status(), s.c.checker.Doubt(s.id); {
+	switch st, doubt := r.Status(), s.c.checker.Unresolved(s.id); {
 	case st.Stopped != nil:
 		return st.Stopped
 	case doubt != nil:

@@ -74,7 +74,7 @@ func (c *trio) stoppedApart(server int, stream string, others ...int) {
 		return s != nil && s.rep.Load() != nil && s.rep.Load().Status().Stopped != nil
 	})
 	err := c.servers[server].Stream("$G", stream).Healthy()
-	wants := []string{"$G > " + stream, fmt.Sprintf("%q", fmt.Sprint("n", server)), "Replicas that went on apart"}
+	wants := []string{"$G > " + stream, fmt.Sprintf("%q", fmt.Sprint("n", server)), "Recover from split brain"}
 	for _, i := range others {
 		wants = append(wants, fmt.Sprintf("%q", fmt.Sprint("n", i)))
 	}
@@ -118,7 +118,7 @@ func testReplicaThatWentOnApartIsStopped(t *testing.T) {
 	c.formed(0)
 	eventually(t, "the stream is known", func() bool { return c.servers[0].Stream("$G", "KV_b") != nil })
 	saysParted := c.servers[0].Stream("$G", "KV_b").Healthy()
-	if saysParted == nil || !strings.Contains(saysParted.Error(), "Replicas that went on apart") {
+	if saysParted == nil || !strings.Contains(saysParted.Error(), "Recover from split brain") {
 		t.Errorf("after a restart: %v", saysParted)
 	}
 	c.servers[0].Close()
@@ -273,12 +273,12 @@ func (c *trio) passOn(stream string) {
 type sayings struct {
 	c    *trio
 	mu   sync.Mutex
-	all  map[string]*consistency.Standing
+	all  map[string]*consistency.Position
 	stop func()
 }
 
 func (c *trio) listen() *sayings {
-	s := &sayings{c: c, all: make(map[string]*consistency.Standing)}
+	s := &sayings{c: c, all: make(map[string]*consistency.Position)}
 	stopped, done := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(done)
@@ -306,7 +306,7 @@ func (s *sayings) collect() {
 			if m == nil {
 				continue // Deleted meanwhile.
 			}
-			heard := m.Heard()
+			heard := m.PeerPositions()
 			s.mu.Lock()
 			for _, said := range heard { // order: into a map
 				s.all[fmt.Sprintf("%+v", said)] = said
@@ -349,7 +349,7 @@ func (s *sayings) hold(after string) {
 	for _, server := range s.c.servers {
 		for _, g := range server.groups() {
 			for _, m := range g.members() {
-				if doubt, at := server.checker.Doubt(g.id), server.checker.ApartFrom(g.id, m.ID); doubt != nil || at != 0 {
+				if doubt, at := server.checker.Unresolved(g.id), server.checker.DivergedAt(g.id, m.ID); doubt != nil || at != 0 {
 					t.Errorf("after %s: %s on %s: %v, apart from %d at %d", after, g.name(), server.opts.Name, doubt, m.ID, at)
 				}
 			}

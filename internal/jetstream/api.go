@@ -57,8 +57,8 @@ type call struct {
 	route   *route
 	tokens  []string // of the subject, behind apiPrefix
 	reply   string
-	by      client         // who asks, and is not another server
-	via     *forward.Asker // the server that sent the request here, which gets the reply; nil for a client of ours
+	by      client          // who asks, and is not another server
+	via     *forward.Origin // the server that sent the request here, which gets the reply; nil for a client of ours
 	body    []byte
 	head    []byte // header of the reply, unless it is a refusal
 	telling bool   // the reply is to tell which stream it is about, see consumerCall.identify

@@ -115,7 +115,7 @@ func (c clusterCall) metaStepDown() {
 	}
 	cl, far := c.svc.cluster, c.svc.remote
 	begun := time.Now()
-	far.Retry(begun.Add(forward.HoldFor), func() { c.refuse(api.ErrUnavailable) }, func() bool {
+	far.Retry(begun.Add(forward.LeaderTimeout), func() { c.refuse(api.ErrUnavailable) }, func() bool {
 		lead := cl.MetaLeader()
 		switch {
 		case lead == 0:
@@ -125,7 +125,7 @@ func (c clusterCall) metaStepDown() {
 		case c.via != nil:
 			far.Refer(*c.via, lead)
 		default:
-			far.Ask(lead, c.account.broker.Name(), c.subject(), c.body, forward.AskFor, func(o forward.Outcome) {
+			far.Ask(lead, c.account.broker.Name(), c.subject(), c.body, forward.ReplyTimeout, func(o forward.Outcome) {
 				switch o.Verdict {
 				case forward.Answered:
 					c.relay(o)

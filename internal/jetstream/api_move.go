@@ -119,7 +119,7 @@ func (c clusterCall) moved(cs *cluster.Stream, err error) {
 		c.failed(err)
 		return
 	}
-	streamCall(c).inform(cs, infoSubject, forward.HoldFor, func(info *api.StreamInfo) {
+	streamCall(c).inform(cs, infoSubject, forward.LeaderTimeout, func(info *api.StreamInfo) {
 		c.respond(&api.StreamInfoResponse{Header: c.header(), StreamInfo: info})
 	})
 }

@@ -82,7 +82,7 @@ func (c clusterCall) delegateRemoval(req *api.RemovalRequest) bool {
 	if err != nil || !cl.Reachable(to) {
 		return false
 	}
-	c.svc.remote.Ask(to, c.account.broker.Name(), c.subject(), body, forward.AskFor, func(o forward.Outcome) {
+	c.svc.remote.Ask(to, c.account.broker.Name(), c.subject(), body, forward.ReplyTimeout, func(o forward.Outcome) {
 		switch o.Verdict {
 		case forward.Answered:
 			c.relay(o)

@@ -64,7 +64,7 @@ func (c streamCall) exists(cs *cluster.Stream) {
 	if h := c.svc.of(cs); h != nil {
 		h.updated() // The client must find the stream on this server.
 	}
-	c.lookUp(cs, settledSubject, forward.HoldFor, func(info *api.StreamInfo, known bool) {
+	c.lookUp(cs, settledSubject, forward.LeaderTimeout, func(info *api.StreamInfo, known bool) {
 		if !known {
 			c.refuse(cmp.Or(refusalOfLost(cs), api.ErrUnavailable))
 			return
@@ -156,7 +156,7 @@ func (c streamCall) configured(cs *cluster.Stream, created bool, err error) {
 	if h := c.svc.of(cs); h != nil {
 		h.updated() // Who hears of the stream shall find it.
 	}
-	c.inform(cs, settledSubject, forward.HoldFor, func(info *api.StreamInfo) {
+	c.inform(cs, settledSubject, forward.LeaderTimeout, func(info *api.StreamInfo) {
 		c.svc.mirror.Reserve(cs, func() {
 			c.respond(&api.StreamCreateResponse{Header: c.header(), StreamInfo: info, DidCreate: created})
 		})

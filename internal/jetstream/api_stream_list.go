@@ -39,7 +39,7 @@ func (c streamCall) listAll() {
 				continue
 			}
 			left.Add(1)
-			c.lookUp(cs, infoSubject, forward.LookFor, func(info *api.StreamInfo, known bool) {
+			c.lookUp(cs, infoSubject, forward.GatherTimeout, func(info *api.StreamInfo, known bool) {
 				if known {
 					info.Config = cs.Config().Stamped("", 0)
 					infos[i] = info

@@ -13,7 +13,7 @@ import (
 
 // serveFor answers a request that another server sent here because this one may be able to. What it
 // cannot answer itself it refers back. It returns false for a request that it does not know.
-func (s *Service) serveFor(by forward.Asker, name, subj string, body []byte) bool {
+func (s *Service) serveFor(by forward.Origin, name, subj string, body []byte) bool {
 	a := s.accountOf(name)
 	if a == nil {
 		return false
@@ -42,7 +42,7 @@ func (c *call) respondFar(body []byte) {
 
 // refer tells the server that asked that this one cannot answer, and who leads.
 func (c *call) refer(cs *cluster.Stream) {
-	c.svc.remote.Refer(*c.via, cs.Route().LeaderHere())
+	c.svc.remote.Refer(*c.via, cs.Route().LocalLeader())
 }
 
 // relay publishes the reply that another server gave, or sends it to the one that asked.
@@ -100,9 +100,9 @@ func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
 			c.refuse(err)
 			return
 		}
-		until := time.Now().Add(forward.HoldFor)
+		until := time.Now().Add(forward.LeaderTimeout)
 		if c.route.reads {
-			until = until.Add(forward.SecondTry)
+			until = until.Add(forward.ReadRetryAfter)
 		}
 		c.svc.remote.Do(&forward.Request{
 			Route: cs.Route(), Account: cs.Account(), Subject: c.subject(), Body: c.body, Reads: c.route.reads, Until: until,
@@ -124,7 +124,7 @@ func (s *Service) leaving(cs *cluster.Stream) bool {
 
 // afterLeaving handles the request from the start once the replica here is gone: then it finds another server.
 func (c *call) afterLeaving(cs *cluster.Stream) {
-	c.svc.remote.Retry(time.Now().Add(forward.HoldFor), func() { c.refuse(api.ErrUnavailable) }, func() bool {
+	c.svc.remote.Retry(time.Now().Add(forward.LeaderTimeout), func() { c.refuse(api.ErrUnavailable) }, func() bool {
 		if cs.Machine() != nil && c.svc.leaving(cs) {
 			return false
 		}

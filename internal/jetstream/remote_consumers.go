@@ -24,7 +24,7 @@ func (c consumerCall) withConsumer(cs *cluster.Stream, fn func(*delivery.Consume
 		fn(one)
 		return
 	}
-	s := &search{c: c.call, cs: cs, found: fn, missing: missing, until: time.Now().Add(forward.HoldFor)}
+	s := &search{c: c.call, cs: cs, found: fn, missing: missing, until: time.Now().Add(forward.LeaderTimeout)}
 	switch {
 	case c.svc.remote == nil:
 		s.settle(func() { missing() })
@@ -137,9 +137,9 @@ func (s *search) next() {
 	}
 	to := s.servers[0]
 	s.servers = s.servers[1:]
-	within := forward.AskFor
+	within := forward.ReplyTimeout
 	if s.c.route.reads {
-		within = forward.LookFor
+		within = forward.GatherTimeout
 	}
 	s.c.svc.remote.Ask(to, s.cs.Account(), s.c.subject(), s.c.body, within, s.heard)
 }
@@ -234,7 +234,7 @@ func (c consumerCall) unlessRemote(cs *cluster.Stream, name string, fn func()) {
 			fn()
 			return
 		}
-		c.svc.remote.Ask(all[0].From, cs.Account(), c.subject(), c.body, forward.AskFor, func(o forward.Outcome) {
+		c.svc.remote.Ask(all[0].From, cs.Account(), c.subject(), c.body, forward.ReplyTimeout, func(o forward.Outcome) {
 			switch o.Verdict {
 			case forward.Answered:
 				c.relay(o)

@@ -49,7 +49,7 @@ func newDirectForwarder(s *Service) *directForwarder {
 //	try:      | attempt | direct |
 //	returned: | attempt | direct |
 func (f *directForwarder) forward(cs *cluster.Stream, m *broker.Msg, a attempt) bool {
-	to := cs.Route().NearestBut(a.last)
+	to := cs.Route().NearestExcept(a.last)
 	kind := peer.KindDirect
 	if f.svc.cluster.Told(to, returnsDirect) != nil {
 		kind = peer.KindTry

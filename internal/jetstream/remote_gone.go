@@ -47,7 +47,7 @@ func (c streamCall) untilGone(was *meta.Stream, done func()) {
 			done()
 		}
 	}
-	until := time.Now().Add(forward.HoldFor)
+	until := time.Now().Add(forward.LeaderTimeout)
 	for _, id := range others {
 		c.awaitGone(was, id, until, heard)
 	}

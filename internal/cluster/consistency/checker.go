@@ -18,68 +18,69 @@ import (
 // Options configure a Checker.
 type Options struct {
 	Servers   Servers
-	Every     time.Duration // between two digests of a group; 0: ten minutes, below 0: no checks
-	WallClock func() int64  // by which commands are stamped
+	Every     time.Duration // interval between digests of a group; 0 means ten minutes, negative disables the checks
+	WallClock func() int64  // the clock that timestamps commands
 	Logger    *slog.Logger
-	EndTrust  func() error // removes the operator's choice, see Open
+	EndTrust  func() error // removes the operator's choice of a trusted replica; see Open
 }
 
 // Checker checks the groups of one server.
 type Checker struct {
-	opts    Options
-	servers Servers
-	log     *wal.Log
-	jobs    chan *checkJob
-	asked   chan *Member // whose leaders want their history
-	trusted atomic.Bool  // see Open
+	opts            Options
+	servers         Servers
+	log             *wal.Log
+	jobs            chan *checkJob
+	historyRequests chan *Member // members whose leaders have requested their history
+	trusted         atomic.Bool  // see Open
 
 	// Run owns these.
-	exchanged time.Time // when standings were last sent
-	retold    time.Time // when the unchanged ones were, too
+	exchanged time.Time // when positions were last sent
+	resent    time.Time // when unchanged positions were last sent too
 
 	mu      sync.RWMutex
 	members map[wal.GroupID]*Member
 }
 
-// Member is this server's part in the checks of one group.
+// Member holds this server's check state for one group.
 type Member struct {
 	Group
 	id        wal.GroupID
 	checker   *Checker
-	checking  checking
-	standings standings
+	digests   digestState
+	positions positions
 }
 
-// New makes a checker without groups.
+// New returns a checker with no groups.
 func New(o Options) *Checker {
 	o.Every = cmp.Or(o.Every, checkEvery)
 	return &Checker{
 		opts: o, servers: o.Servers, members: make(map[wal.GroupID]*Member),
-		jobs: make(chan *checkJob, checkQueue), asked: make(chan *Member, checkQueue),
+		jobs: make(chan *checkJob, checkQueue), historyRequests: make(chan *Member, checkQueue),
 	}
 }
 
-// Open comes before the first Add. trusted says that an operator has made this server's member of the meta group the reference.
+// Open must be called before the first Add. trusted means that an operator has chosen this server's meta group replica as
+// the reference.
 func (c *Checker) Open(log *wal.Log, trusted bool) {
 	c.log = log
 	c.trusted.Store(trusted)
 }
 
-// Add has a group checked.
+// Add starts checking a group.
 func (c *Checker) Add(id wal.GroupID, g Group) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.members[id] = &Member{Group: g, id: id, checker: c}
 }
 
-// Remove forgets a group.
+// Remove stops checking a group.
 func (c *Checker) Remove(id wal.GroupID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.members, id)
 }
 
-// Member finds a group that was added, or nil.
+// Member returns the state of an added group, or nil.
 func (c *Checker) Member(id wal.GroupID) *Member {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -99,13 +100,13 @@ func (c *Checker) Run(ctx context.Context) {
 			return
 		case <-ticker.C:
 			c.tick(time.Now())
-		case g := <-c.asked:
-			c.tellHistory(g)
+		case g := <-c.historyRequests:
+			c.sendHistory(g)
 		}
 	}
 }
 
-// tick begins the checks that are due.
+// tick starts the checks that are due.
 func (c *Checker) tick(now time.Time) {
 	c.mu.RLock()
 	all := slices.Collect(maps.Values(c.members)) // order: each is checked alone
@@ -120,13 +121,21 @@ func (g *Member) serverName(member uint64) string {
 	return g.checker.servers.PeerName(g.server(member))
 }
 
+// logger returns the checker's logger with fields that identify the group.
+func (g *Member) logger() *slog.Logger {
+	if a := g.Assignment(); a != nil {
+		return g.checker.opts.Logger.With("account", a.Account, "stream", a.Config.Name)
+	}
+	return g.checker.opts.Logger.With("group", "meta")
+}
+
 func (g *Member) isMeta() bool { return g.Assignment() == nil }
 
 func (g *Member) inMemory() bool {
 	return !g.isMeta() && g.Assignment().Config.Storage == api.MemoryStorage
 }
 
-// server finds where a member lives, or 0.
+// server returns the server that hosts a member, or 0.
 func (g *Member) server(member uint64) uint64 {
 	all := g.Members()
 	if i := slices.IndexFunc(all, func(m meta.Replica) bool { return m.ID == member }); i >= 0 {
@@ -135,7 +144,7 @@ func (g *Member) server(member uint64) uint64 {
 	return 0
 }
 
-// settled reports whether a group has several replicas, and is to keep them.
+// settled reports whether the group has several replicas and no membership change is planned.
 func (g *Member) settled() bool {
 	if g.isMeta() {
 		return len(g.Seats()) > 1
@@ -144,8 +153,8 @@ func (g *Member) settled() bool {
 	return a.Plan == nil && len(a.Replicas) > 1
 }
 
-// Epoch is since when the members have had the log that they have now. What one said in another epoch is of another log: the
-// only replica of a stream in memory begins another one, under the same id, whenever its server is started.
+// Epoch identifies the group's current log; reports from another epoch describe a different log. For example, the only
+// replica of an in-memory stream starts a new log under the same id whenever its server restarts.
 func (g *Member) Epoch() uint64 {
 	if g.isMeta() {
 		return 0

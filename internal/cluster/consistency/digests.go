@@ -18,108 +18,109 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// Replicas that have applied the same log hold the same, unless memory, a disk or this program is at
-// fault, and nothing else would ever notice: each would go on with what it has. So they are compared now
-// and then. The leader has a command applied that makes all hold on to their state at that place of the
-// log; each makes the digest of it in the background and tells the leader. Who differs from a majority is
-// lost, and replaced as any lost replica (see package repair); if there is no majority nobody can tell who is
-// right, and the group stops (see divergence.go). The meta group is compared as streams are. Before any verdict the logs are
-// compared too, for a replica with a history of its own must not be replaced (see forks.go).
+// Replicas that have applied the same log have the same state, unless memory, a disk or this program is faulty. Raft
+// would never notice such a fault, so the replicas are compared periodically. The leader commits a command that makes
+// every replica freeze its state at that log index. Each computes a digest in the background and reports it to the
+// leader.
 //
-//	leader: Compare in the log -> all: freeze, digest -> report -> leader: judge -> verdict
+// A replica that differs from the majority is marked lost and replaced (see package repair). Without a majority the
+// correct state is unknown, and the group stops (see divergence.go). The meta group is compared in the same way. The logs
+// are compared before any verdict, because a replica with a forked history must not be replaced (see forks.go).
+//
+//	leader: Compare in the log -> all: freeze, digest -> report -> leader: evaluate -> verdict
 const (
 	checkEvery = 10 * time.Minute
-	checkShare = 20 // a digest may take at most this part of the time
-	checkQueue = 8  // states held on to that wait for their digest
+	checkShare = 20 // digests may take at most 1/checkShare of the time
+	checkQueue = 8  // frozen states waiting for their digest
 	checkStale = time.Minute
-	checkPause = 3 // a digest pauses for this multiple of the time that it has worked
+	checkPause = 3 // a digest pauses for this multiple of the time it has worked
 )
 
-// checkJob is a state whose digest is to be made.
+// checkJob is a frozen state waiting for its digest.
 type checkJob struct {
 	g      *Member
 	member uint64
 	frozen storage.Frozen
 }
 
-// checkReport is what a member tells the leader, and what the leader tells a member.
+// checkReport is a member's digest report to the leader, or the leader's request or verdict to a member.
 type checkReport struct {
 	Group  uint64        `json:"group"`
 	Member uint64        `json:"member"`
 	Index  uint64        `json:"index"`
 	Sum    string        `json:"sum"`
 	Took   time.Duration `json:"took,omitempty"`
-	Chosen bool          `json:"chosen,omitempty"` // somebody has chosen this one to be right, see divergence.go
+	Chosen bool          `json:"chosen,omitempty"` // an operator has chosen this replica as the reference; see divergence.go
 
 	// See forks.go.
-	HasHistory  bool     `json:"has_history,omitempty"`  // the member tells it on request; earlier versions do not
-	WantHistory bool     `json:"want_history,omitempty"` // this is that request
+	HasHistory  bool     `json:"has_history,omitempty"`  // the member sends its history on request; earlier versions do not
+	WantHistory bool     `json:"want_history,omitempty"` // requests the history
 	History     *history `json:"history,omitempty"`
-	ForkAt      uint64   `json:"fork_at,omitempty"` // a notice: Member has another history than the receiver at this log entry
+	ForkAt      uint64   `json:"fork_at,omitempty"` // notice that Member's history differs from the receiver's at this index
 
-	// Of a verdict: the member is to stop, and why; it is lost if it alone is at fault.
-	Why   string `json:"why,omitempty"`
-	Lost  bool   `json:"lost,omitempty"`
-	Apart bool   `json:"apart,omitempty"` // the histories differ
+	// A verdict tells the member to stop, and why. Lost is set if only this member is faulty.
+	Why    string `json:"why,omitempty"`
+	Lost   bool   `json:"lost,omitempty"`
+	Forked bool   `json:"apart,omitempty"` // the histories differ
 }
 
-// checking is the state of the digest check of one group. Run owns what mu does not guard.
-type checking struct {
+// digestState is the state of one group's digest check. Run owns the fields that mu does not guard.
+type digestState struct {
 	next    time.Time
-	claimed time.Time // when the lead was last asked for
+	claimed time.Time // when leadership was last requested
 
 	mu      sync.Mutex
 	took    time.Duration          // the longest digest of the last comparison
-	equal   uint64                 // log entry at which all were found equal
-	mine    checkReport            // what this server reported last
-	reports map[uint64]checkReport // by member, where this server leads
+	equal   uint64                 // log index at which all replicas last matched
+	mine    checkReport            // this server's last report
+	reports map[uint64]checkReport // by member; only on the leader
 }
 
-// check has the replicas of a group compared where this server leads it, if it is time. Of one that
-// has not changed since they were found equal, nothing is read again: Scrub does that.
+// check starts a digest comparison if this server leads the group and one is due. It skips a group that has not changed
+// since the last match, because Scrub rereads idle data.
 func (g *Member) check(now time.Time) {
 	every, r := g.checker.opts.Every, g.Replica()
 	if r != nil && g.checker.trusts(g) {
 		every = g.claim(r)
 	}
 	if every <= 0 || r == nil || !r.Status().Leading || !g.settled() {
-		g.checking.next = time.Time{}
+		g.digests.next = time.Time{}
 		return
 	}
-	g.checking.mu.Lock()
-	took, equal := g.checking.took, g.checking.equal
-	g.checking.mu.Unlock()
+	g.digests.mu.Lock()
+	took, equal := g.digests.took, g.digests.equal
+	g.digests.mu.Unlock()
 	switch {
-	case g.checking.next.IsZero():
-		g.checking.next = now.Add(offset(g.id, every)) // Not all groups of a server at once.
+	case g.digests.next.IsZero():
+		g.digests.next = now.Add(offset(g.id, every)) // Stagger the groups of a server.
 		return
-	case now.Before(g.checking.next):
+	case now.Before(g.digests.next):
 		return
 	}
-	g.checking.next = now.Add(max(every, checkShare*took))
-	if r.Status().Applied == equal || !g.allCheck() {
+	g.digests.next = now.Add(max(every, checkShare*took))
+	if r.Status().Applied == equal || !g.allSupportDigests() {
 		return
 	}
 	command := meta.Encode(meta.KindCompare, &meta.Compare{})
 	if !g.isMeta() {
 		command = stream.EncodeCompare()
 	}
-	_ = r.Propose(command, unawaited{}) // The next time will do.
+	_ = r.Propose(command, ignoreResult{}) // On failure, the next interval retries.
 }
 
-type unawaited struct{}
+type ignoreResult struct{}
 
-func (unawaited) Done(any, error) {}
+func (ignoreResult) Done(any, error) {}
 
-// offset spreads the first comparisons of streams.
+// offset staggers the first comparisons of the groups.
 func offset(g wal.GroupID, every time.Duration) time.Duration {
 	h := fnv.New32a()
 	fmt.Fprint(h, g)
 	return every/2 + time.Duration(h.Sum32())%(every/2+1)
 }
 
-// allCheck reports whether the servers of all members can be reached, and know the command.
-func (g *Member) allCheck() bool {
+// allSupportDigests reports whether the servers of all members are reachable and support the Compare command.
+func (g *Member) allSupportDigests() bool {
 	return !slices.ContainsFunc(g.Seats(), func(m meta.Replica) bool {
 		other := g.checker.servers.Peer(m.Server)
 		knows := other.ChecksStreams
@@ -130,36 +131,35 @@ func (g *Member) allCheck() bool {
 	})
 }
 
-// EqualAt is the last log entry at which this server, as the leader, found all replicas equal.
+// EqualAt returns the last log index at which this server, as leader, found all replicas equal.
 func (g *Member) EqualAt() uint64 {
-	g.checking.mu.Lock()
-	defer g.checking.mu.Unlock()
-	return g.checking.equal
+	g.digests.mu.Lock()
+	defer g.digests.mu.Unlock()
+	return g.digests.equal
 }
 
-// Applied queues the state that a Compare command made the local machine hold on to. It runs on the
-// replica's owner.
+// Applied queues the state that a Compare command froze. It runs on the goroutine that owns the replica.
 func (c *Checker) Applied(r *replica.Replica) {
 	m, ok := r.Machine().(interface{ TakeFrozen() storage.Held })
 	if !ok {
-		return // It is log-only.
+		return // The replica is log-only.
 	}
 	f := m.TakeFrozen()
 	if f.Frozen == nil {
 		return
 	}
 	job := &checkJob{g: c.Member(r.Group()), member: r.ID(), frozen: f.Frozen}
-	if job.g != nil && time.Duration(c.opts.WallClock()-f.Stamp) < checkStale { // Else it comes from the log of an earlier life.
+	if job.g != nil && time.Duration(c.opts.WallClock()-f.Stamp) < checkStale { // A stale command is being replayed after a restart.
 		select {
 		case c.jobs <- job:
 			return
-		default: // Too much to do: this replica is left out this time.
+		default: // The queue is full; skip this replica this round.
 		}
 	}
 	f.Release()
 }
 
-// digestLoop makes digests until ctx is done.
+// digestLoop computes digests until ctx is done.
 func (c *Checker) digestLoop(ctx context.Context) {
 	defer c.Drain()
 	for {
@@ -167,12 +167,12 @@ func (c *Checker) digestLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case job := <-c.jobs:
-			c.work(ctx, job)
+			c.digest(ctx, job)
 		}
 	}
 }
 
-// Drain lets go of what waits. Call it when no replica runs any more.
+// Drain releases the queued states. Call it after all replicas have stopped.
 func (c *Checker) Drain() {
 	for {
 		select {
@@ -184,10 +184,10 @@ func (c *Checker) Drain() {
 	}
 }
 
-var errCheckStopped = errors.New("consistency: the comparison was given up")
+var errCheckStopped = errors.New("consistency: digest canceled")
 
-// work makes one digest, a little at a time, and tells the leader.
-func (c *Checker) work(ctx context.Context, job *checkJob) {
+// digest computes one digest, throttled, and reports it to the leader.
+func (c *Checker) digest(ctx context.Context, job *checkJob) {
 	g, began := job.g, time.Now()
 	last := began
 	d, err := storage.DigestOf(job.frozen, func() error {
@@ -204,8 +204,8 @@ func (c *Checker) work(ctx context.Context, job *checkJob) {
 	})
 	job.frozen.Release()
 	if err != nil {
-		if !errors.Is(err, errCheckStopped) { // Damage is found by those who look for it.
-			c.opts.Logger.Debug(fmt.Sprintf("compare %s: %v", g.Name(), err))
+		if !errors.Is(err, errCheckStopped) { // Scrubbing and reads report corruption.
+			g.logger().Debug("Failed to compute replica digest", "error", err)
 		}
 		return
 	}
@@ -213,16 +213,16 @@ func (c *Checker) work(ctx context.Context, job *checkJob) {
 		Group: uint64(g.id), Member: job.member, Index: d.At.Index, Sum: hex.EncodeToString(d.Sum[:]), Took: time.Since(began),
 		Chosen: c.trusts(g), HasHistory: true,
 	}
-	g.checking.mu.Lock()
-	g.checking.mine = mine
-	g.checking.mu.Unlock()
-	c.tell(g.Leader(), &mine)
+	g.digests.mu.Lock()
+	g.digests.mine = mine
+	g.digests.mu.Unlock()
+	c.send(g.Leader(), &mine)
 }
 
-// tell sends a report or a verdict to a server, which may be this one.
-func (c *Checker) tell(server uint64, m *checkReport) {
+// send sends a report or verdict to a server, which may be this one.
+func (c *Checker) send(server uint64, m *checkReport) {
 	if server == c.servers.ServerID() {
-		c.heard(server, m)
+		c.handleReport(server, m)
 		return
 	}
 	b, err := json.Marshal(m)
@@ -232,62 +232,62 @@ func (c *Checker) tell(server uint64, m *checkReport) {
 	c.servers.SendReport(server, b)
 }
 
-// ReceiveReport takes what another server has given to Servers.SendReport.
+// ReceiveReport handles a payload that another server passed to Servers.SendReport.
 func (c *Checker) ReceiveReport(from uint64, payload []byte) error {
 	m := &checkReport{}
 	if err := json.Unmarshal(payload, m); err != nil {
 		return err
 	}
-	c.heard(from, m)
+	c.handleReport(from, m)
 	return nil
 }
 
-func (c *Checker) heard(from uint64, m *checkReport) {
+func (c *Checker) handleReport(from uint64, m *checkReport) {
 	g := c.Member(wal.GroupID(m.Group))
 	if g == nil {
 		return
 	}
 	switch {
 	case m.Why != "":
-		c.obey(g, from, m)
+		c.applyVerdict(g, from, m)
 	case m.ForkAt != 0:
 		g.noteFork(m.Member, m.ForkAt)
 	case m.WantHistory:
 		select {
-		case c.asked <- g:
+		case c.historyRequests <- g:
 		default: // The next comparison asks again.
 		}
 	case g.server(m.Member) == from:
-		c.judge(g, m)
+		c.evaluate(g, m)
 	}
 }
 
-// judge takes a member's report, where the group is led.
-func (c *Checker) judge(g *Member, m *checkReport) {
+// evaluate handles a member's report on the leader, and sends verdicts once enough reports have arrived.
+func (c *Checker) evaluate(g *Member, m *checkReport) {
 	r := g.Replica()
 	if r == nil || !r.Status().Leading {
 		return
 	}
 	conf := r.Status().Conf
 	if len(conf.GetVotersOutgoing()) > 0 {
-		return // The next time.
+		return // A membership change is in progress; wait for the next comparison.
 	}
 	members := append(slices.Clone(conf.GetVoters()), conf.GetLearners()...)
 	sums, took, chosen := c.gather(g, m, members)
 	if sums == nil || chosen != 0 && chosen != r.ID() {
-		return // Of the past; or that is for the chosen one to judge, which is about to lead.
+		return // The report is stale, or the trusted replica is about to lead and will decide.
 	}
 	lost, undecided := minority(sums, conf.GetVoters())
-	unlikeWhom := "a majority of the replicas hold"
+	reference := "the majority of replicas"
 	if chosen != 0 {
-		lost, undecided = unlike(sums, chosen, len(members)), false
-		unlikeWhom = "the replica holds that was chosen to be right"
+		lost, undecided = firstDiffering(sums, chosen, len(members)), false
+		reference = "the replica that the operator chose"
 	}
 	if len(sums) == len(members) && len(lost) == 0 && !undecided {
-		g.checking.mu.Lock()
-		g.checking.took, g.checking.equal = took, m.Index
-		g.checking.mu.Unlock()
-		c.served(g)
+		g.digests.mu.Lock()
+		g.digests.took, g.digests.equal = took, m.Index
+		g.digests.mu.Unlock()
+		c.clearTrust(g)
 	}
 	if len(lost) == 0 && !undecided {
 		return
@@ -302,25 +302,25 @@ func (c *Checker) judge(g *Member, m *checkReport) {
 	for _, id := range lost {
 		v := &checkReport{
 			Group: m.Group, Member: id, Index: m.Index, Sum: sums[id], Lost: true,
-			Why: fmt.Sprintf("what it holds at log entry %d is not what %s", m.Index, unlikeWhom),
+			Why: fmt.Sprintf("the replica's state at log entry %d differs from %s", m.Index, reference),
 		}
 		if p := forkOf(id, histories); p.index != 0 {
 			g.amendVerdict(v, &p)
 			for _, other := range p.from {
-				c.tell(g.server(other), &checkReport{Group: m.Group, Member: id, ForkAt: p.index})
+				c.send(g.server(other), &checkReport{Group: m.Group, Member: id, ForkAt: p.index})
 			}
 		}
-		c.tell(g.server(id), v)
+		c.send(g.server(id), v)
 	}
 }
 
-// gather puts a report to the others of its log entry, and gives what these members hold there, as far as they
-// have told, the longest that it took, and which of them was chosen to be right. A report of the past gives nothing.
+// gather records a report. It returns the digests that members have reported for the same log index, the longest digest
+// time, and the member that an operator chose, if any. It returns nil for a stale report.
 func (c *Checker) gather(g *Member, m *checkReport, members []uint64) (sums map[uint64]string, took time.Duration, chosen uint64) {
-	g.checking.mu.Lock()
-	defer g.checking.mu.Unlock()
-	all := g.checking.reports
-	for _, old := range all { // order: all are of one index
+	g.digests.mu.Lock()
+	defer g.digests.mu.Unlock()
+	all := g.digests.reports
+	for _, old := range all { // order: all have the same index
 		if old.Index > m.Index {
 			return nil, 0, 0
 		}
@@ -331,11 +331,11 @@ func (c *Checker) gather(g *Member, m *checkReport, members []uint64) (sums map[
 	}
 	if all == nil {
 		all = make(map[uint64]checkReport)
-		g.checking.reports = all
+		g.digests.reports = all
 	}
 	all[m.Member] = *m
 	sums = make(map[uint64]string)
-	for id, other := range all { // order: a map again, and the longest
+	for id, other := range all { // order: builds a map and a maximum
 		if slices.Contains(members, id) {
 			sums[id] = other.Sum
 			took = max(took, other.Took)
@@ -347,26 +347,26 @@ func (c *Checker) gather(g *Member, m *checkReport, members []uint64) (sums map[
 	return sums, took, chosen
 }
 
-// minority returns the members that differ from a majority of the voters, and whether there can be none although
-// all voters have been heard. Members that do not vote have no say.
+// minority returns the members that differ from a majority of the voters. undecided is set if all voters have reported
+// and no majority agrees. Learners do not count toward a majority.
 func minority(sums map[uint64]string, voters []uint64) (lost []uint64, undecided bool) {
-	count, heard := make(map[string]int), 0
+	count, reported := make(map[string]int), 0
 	for _, id := range voters {
 		if sum, ok := sums[id]; ok {
 			count[sum]++
-			heard++
+			reported++
 		}
 	}
 	for right, n := range count { // order: at most one is a majority
 		if n > len(voters)/2 {
-			return others(sums, right), false
+			return differing(sums, right), false
 		}
 	}
-	return nil, heard == len(voters) && len(count) > 1
+	return nil, reported == len(voters) && len(count) > 1
 }
 
-// others lists the members that hold something else, in order.
-func others(sums map[uint64]string, right string) (ids []uint64) {
+// differing returns the sorted members whose digest is not right.
+func differing(sums map[uint64]string, right string) (ids []uint64) {
 	for id, sum := range sums { // order: sorted below
 		if sum != right {
 			ids = append(ids, id)
@@ -376,22 +376,22 @@ func others(sums map[uint64]string, right string) (ids []uint64) {
 	return ids
 }
 
-// obey stops the local replica if the verdict is about what it told.
-func (c *Checker) obey(g *Member, from uint64, m *checkReport) {
+// applyVerdict stops the local replica if the verdict comes from its leader and refers to its last report.
+func (c *Checker) applyVerdict(g *Member, from uint64, m *checkReport) {
 	r := g.Replica()
-	g.checking.mu.Lock()
-	mine := g.checking.mine
-	g.checking.mu.Unlock()
+	g.digests.mu.Lock()
+	mine := g.digests.mine
+	g.digests.mu.Unlock()
 	if r == nil || r.ID() != m.Member || mine.Member != m.Member || mine.Index != m.Index || mine.Sum != m.Sum || g.Leader() != from {
 		return
 	}
-	if p := g.knownFork(m.Member); m.Lost && p.index != 0 { // A leader of an earlier version compares no histories.
+	if p := g.knownFork(m.Member); m.Lost && p.index != 0 { // Leaders of earlier versions do not compare histories.
 		g.amendVerdict(m, &p)
 	}
 	var err error = Undecided{errors.New(m.Why)}
 	if m.Lost {
 		err = fmt.Errorf("%w: %s", replica.ErrLost, m.Why)
-	} else if m.Apart || !g.inMemory() { // A restart takes away what differs in memory, but not the log.
+	} else if m.Forked || !g.inMemory() { // A restart clears a differing in-memory state, but not a forked log.
 		g.Diverged(m.Member, err)
 	}
 	g.Call(func() { r.Fail(err) })

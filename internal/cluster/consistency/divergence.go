@@ -9,62 +9,61 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// Where replicas differ and no majority of them agrees, nobody here can tell which is right. The group stops on
-// all servers, and stays so when they are started again: each has a record that says why. Somebody has to choose a
-// replica.
+// When replicas differ and no majority agrees, the correct state is unknown. The group stops on all servers, and a record
+// on each keeps it stopped across restarts. An operator must choose a replica.
 //
-// Of a stream the record of the chosen one is removed, and those of the others are made records of log-only replicas (see
-// package repair): it is what they hold that is at fault, and not what they have acknowledged and voted for. A stream in
-// memory has no record, for nothing of it is there after a restart.
+// For a stream, the operator removes the chosen replica's record and turns the other records into those of log-only
+// replicas (see package repair): their state is faulty, but their acknowledgements and votes still count. An in-memory
+// stream has no record, because a restart clears its state.
 //
-//	differ, no majority -> .tie everywhere -> nothing at one, .blind at the others -> they get its state
+//	differ, no majority -> .tie everywhere -> nothing at one, .blind at the others -> they receive its snapshot
 //
-// Members of the meta group can not be log-only. There the record of the chosen one is renamed, and those of the others
-// are removed. The chosen one takes the lead, has all compared, and one after another that differs from it takes a
-// new seat, so that there is a majority to give it one at all times. When all are equal the choice has served.
+// Meta group members cannot be log-only, so the operator renames the chosen member's record and removes the others. The
+// chosen member takes leadership and starts comparisons. Differing members rejoin under new ids one at a time, so a
+// majority is always available to admit them. The choice is cleared when all members match.
 //
 //	differ, no majority -> .tie everywhere -> .trusted at one, nothing at the others -> one by one replaced -> equal
 
-const trustedEvery = time.Second // between two steps towards what was chosen
+const trustedEvery = time.Second // interval between steps while converging on the trusted replica
 
-// trusts reports whether somebody has chosen the replica of this server to be right.
+// trusts reports whether an operator has chosen this server's replica as the reference.
 func (c *Checker) trusts(g *Member) bool { return g.isMeta() && c.trusted.Load() }
 
-// served is for when all hold the same: nothing has to be chosen any more.
-func (c *Checker) served(g *Member) {
+// clearTrust removes the operator's choice once all replicas match.
+func (c *Checker) clearTrust(g *Member) {
 	if !c.trusts(g) {
 		return
 	}
 	c.trusted.Store(false)
 	if err := c.opts.EndTrust(); err != nil {
-		c.opts.Logger.Error(fmt.Sprintf("%s: remove the record that its replica here was chosen: %v", g.Name(), err))
+		g.logger().Error("Failed to remove the trusted replica record", "error", err)
 	}
-	c.opts.Logger.Info(fmt.Sprintf("all replicas of %s hold what the one chosen holds", g.Name()))
+	g.logger().Info("All replicas match the trusted replica")
 }
 
-// claim makes the chosen replica lead, and returns the interval between checks meanwhile.
+// claim requests leadership for the trusted replica, and returns the check interval to use meanwhile.
 func (g *Member) claim(r *replica.Replica) (every time.Duration) {
-	if !r.Status().Leading && time.Since(g.checking.claimed) >= trustedEvery {
-		g.checking.claimed = time.Now()
+	if !r.Status().Leading && time.Since(g.digests.claimed) >= trustedEvery {
+		g.digests.claimed = time.Now()
 		g.Call(r.Claim)
 	}
 	return trustedEvery
 }
 
-// unlike is the first member that holds something else than the chosen one, when all have been heard: one at a
-// time, since those that are being replaced do not vote.
-func unlike(sums map[uint64]string, chosen uint64, members int) []uint64 {
+// firstDiffering returns the first member that differs from the chosen one, once all have reported. Members are replaced
+// one at a time, because a member cannot vote while it is being replaced.
+func firstDiffering(sums map[uint64]string, chosen uint64, members int) []uint64 {
 	right, ok := sums[chosen]
 	if !ok || len(sums) < members {
 		return nil
 	}
-	if all := others(sums, right); len(all) > 0 {
+	if all := differing(sums, right); len(all) > 0 {
 		return all[:1]
 	}
 	return nil
 }
 
-// stopAll stops a group of which nobody can tell what it holds.
+// stopAll stops every replica of a group in which no majority agrees.
 func (c *Checker) stopAll(g *Member, index uint64, sums map[uint64]string, histories map[uint64]*history) {
 	var who []string
 	var members []uint64
@@ -75,24 +74,24 @@ func (c *Checker) stopAll(g *Member, index uint64, sums map[uint64]string, histo
 	for _, id := range members {
 		who = append(who, fmt.Sprintf("%q has %.12s", c.servers.PeerName(g.server(id)), sums[id]))
 	}
-	why := fmt.Sprintf("the replicas of %s differ at log entry %d, and no majority of them agrees: %s. It is stopped on all servers, since nobody can tell which is right: see \"Replicas that differ\" in docs/recovery.md",
+	why := fmt.Sprintf("the replicas of %s differ at log entry %d, and no majority agrees: %s. All replicas are stopped until an operator chooses one: see \"Replicas that differ\" in docs/recovery.md",
 		g.Name(), index, strings.Join(who, ", "))
-	apart := false
+	forked := false
 	for _, id := range members {
 		if p := forkOf(id, histories); p.index != 0 {
-			why, apart = g.undecidableText(id, &p), true
+			why, forked = g.undecidableText(id, &p), true
 		}
 	}
-	c.opts.Logger.Error(why)
+	g.logger().Error("Replicas differ and no majority agrees; stopping all of them", "error", why)
 	self := uint64(0)
 	for _, id := range members {
 		if g.server(id) == c.servers.ServerID() {
-			self = id // Last: who leads tells the others first.
+			self = id // The leader stops last, after it has notified the others.
 			continue
 		}
-		c.tell(g.server(id), &checkReport{Group: uint64(g.id), Member: id, Index: index, Sum: sums[id], Why: why, Apart: apart})
+		c.send(g.server(id), &checkReport{Group: uint64(g.id), Member: id, Index: index, Sum: sums[id], Why: why, Forked: forked})
 	}
 	if self != 0 {
-		c.tell(c.servers.ServerID(), &checkReport{Group: uint64(g.id), Member: self, Index: index, Sum: sums[self], Why: why, Apart: apart})
+		c.send(c.servers.ServerID(), &checkReport{Group: uint64(g.id), Member: self, Index: index, Sum: sums[self], Why: why, Forked: forked})
 	}
 }

@@ -1,8 +1,8 @@
-// Package consistency finds replicas that have diverged, which Raft itself never notices. It has two checks: the leader has all
-// members make a digest of their state at one log entry (digests.go), and all members exchange where their logs stand
-// (standing.go, histories.go).
+// Package consistency detects diverged replicas, which Raft itself never notices. It runs two checks: the leader has all
+// members compute a digest of their state at one log index (digests.go), and all members exchange their log positions
+// (position.go, exchange.go).
 //
-// It promises to give up a replica only if a majority, or an operator, contradicts it. Where no majority agrees it stops all of
-// them (divergence.go). A replica of a stream that either check finds to have another history is stopped and kept (forks.go).
-// What becomes of a stopped replica is left to package repair.
+// A replica is discarded only if a majority or an operator contradicts it. If no majority agrees, all replicas stop
+// (divergence.go). A stream replica with a forked history is stopped and its data is kept (forks.go). Package repair
+// handles stopped replicas.
 package consistency

@@ -8,36 +8,38 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// Digests differ when a state is damaged, and also after a fork: then the replica may hold acknowledged writes that no other has.
-// Standings cover only the last log entries, and may come later than the digests. So a leader that finds different digests
-// first asks all members for their histories, and gives a member that has another one the verdict that standings would give.
+// Digests differ when a state is corrupt, but also after a fork, and a forked replica may hold the only copy of
+// acknowledged writes. Position reports cover only the latest log entries and may arrive after the digests. So a leader
+// that sees different digests first requests every member's history, and gives a forked member the same verdict as the
+// position check would.
 
 // historyEntries bounds the log entries in a history.
 const historyEntries = 1 << 16
 
-// history is what a member knows of how it came to the state that it has reported.
+// history summarizes the log entries that led to a member's reported state.
 type history struct {
 	First   uint64            `json:"first"`             // log index of Sums[0]
-	Sums    []uint64          `json:"sums"`              // of each log entry that it still has
-	Differs map[uint64]uint64 `json:"differs,omitempty"` // as in Standing; it outlasts the entries
+	Sums    []uint64          `json:"sums"`              // one checksum per retained log entry
+	Differs map[uint64]uint64 `json:"differs,omitempty"` // as in Position; survives log compaction
 }
 
-// tellHistory repeats the local member's last report, with its history. It runs on Run's goroutine.
-func (c *Checker) tellHistory(g *Member) {
-	g.checking.mu.Lock()
-	mine := g.checking.mine
-	g.checking.mu.Unlock()
+// sendHistory resends the local member's last report with its history. It runs on Run's goroutine.
+func (c *Checker) sendHistory(g *Member) {
+	g.digests.mu.Lock()
+	mine := g.digests.mine
+	g.digests.mu.Unlock()
 	if r := g.Replica(); r == nil || r.ID() != mine.Member {
 		return
 	}
 	mine.History = readHistory(c.log, g.id, mine.Index)
-	if own := g.standings.own; own != nil && own.Member == mine.Member && own.Epoch == g.Epoch() {
+	if own := g.positions.own; own != nil && own.Member == mine.Member && own.Epoch == g.Epoch() {
 		mine.History.Differs = own.Differs
 	}
-	c.tell(g.Leader(), &mine)
+	c.send(g.Leader(), &mine)
 }
 
-// readHistory sums the log entries up to last, which must be applied. It begins behind those that cannot be read any more.
+// readHistory checksums the log entries up to last, which must be applied. The history starts after any unreadable
+// entries.
 func readHistory(log *wal.Log, id wal.GroupID, last uint64) *history {
 	st, _ := log.State(id)
 	h := &history{First: max(st.First, last-min(last, historyEntries-1))}
@@ -54,32 +56,32 @@ func readHistory(log *wal.Log, id wal.GroupID, last uint64) *history {
 	return h
 }
 
-// histories gives those of the members whose digests at a log entry are judged. If some are missing, it asks for them once.
+// histories returns the histories of the members that reported digests at index. It requests each missing history once.
 func (c *Checker) histories(g *Member, index uint64, sums map[uint64]string) (all map[uint64]*history, complete bool) {
 	all, complete = make(map[uint64]*history), true
 	var ask []uint64
-	g.checking.mu.Lock()
+	g.digests.mu.Lock()
 	for id := range sums { // order: each is handled alone
-		switch m := g.checking.reports[id]; {
-		case m.Index != index, m.WantHistory: // A later comparison has begun, or it was asked.
+		switch m := g.digests.reports[id]; {
+		case m.Index != index, m.WantHistory: // A later comparison has started, or the request is pending.
 			complete = false
 		case m.History != nil:
 			all[id] = m.History
 		case m.HasHistory:
 			m.WantHistory, complete = true, false
-			g.checking.reports[id] = m
+			g.digests.reports[id] = m
 			ask = append(ask, id)
 		}
 	}
-	g.checking.mu.Unlock()
+	g.digests.mu.Unlock()
 	for _, id := range ask {
-		c.tell(g.server(id), &checkReport{Group: uint64(g.id), WantHistory: true})
+		c.send(g.server(id), &checkReport{Group: uint64(g.id), WantHistory: true})
 	}
 	return all, complete
 }
 
-// forkOf finds the members that have another history than one.
-func forkOf(member uint64, all map[uint64]*history) (p parting) {
+// forkOf finds the members whose history differs from member's.
+func forkOf(member uint64, all map[uint64]*history) (p divergence) {
 	own := cmp.Or(all[member], &history{})
 	for _, id := range slices.Sorted(maps.Keys(all)) {
 		p.add(id, cmp.Or(own.differsAt(all[id]), own.Differs[id], all[id].Differs[member]))
@@ -87,7 +89,7 @@ func forkOf(member uint64, all map[uint64]*history) (p parting) {
 	return p
 }
 
-// differsAt is the first log entry that both have and that is not the same, or 0.
+// differsAt returns the first index that both histories cover and at which they differ, or 0.
 func (h *history) differsAt(o *history) uint64 {
 	end := min(h.First+uint64(len(h.Sums)), o.First+uint64(len(o.Sums)))
 	for i := max(h.First, o.First); i < end; i++ {
@@ -98,39 +100,39 @@ func (h *history) differsAt(o *history) uint64 {
 	return 0
 }
 
-// noteFork keeps a leader's finding for ApartFrom, so that the next leader reports it too.
+// noteFork records a leader's finding for DivergedAt, so that the next leader reports it too.
 func (g *Member) noteFork(member, index uint64) {
-	s := &g.standings.mu
+	s := &g.positions.mu
 	s.Lock()
 	defer s.Unlock()
-	if s.apart == nil {
-		s.apart = make(map[uint64]uint64)
+	if s.forks == nil {
+		s.forks = make(map[uint64]uint64)
 	}
-	s.apart[member] = index
+	s.forks[member] = index
 }
 
-// knownFork is what standings have shown so far of the local member.
-func (g *Member) knownFork(member uint64) (p parting) {
-	epoch, s := g.Epoch(), &g.standings.mu
+// knownFork returns the local member's divergence according to the position reports received so far.
+func (g *Member) knownFork(member uint64) (p divergence) {
+	epoch, s := g.Epoch(), &g.positions.mu
 	s.Lock()
 	defer s.Unlock()
 	if s.own == nil || s.own.Member != member || s.own.Epoch != epoch {
 		return p
 	}
-	for _, id := range slices.Sorted(maps.Keys(s.heard)) {
-		if other := s.heard[id]; other.Epoch == epoch {
+	for _, id := range slices.Sorted(maps.Keys(s.peers)) {
+		if other := s.peers[id]; other.Epoch == epoch {
 			p.add(id, differAt(s.own, other))
 		}
 	}
 	return p
 }
 
-// amendVerdict turns the verdict that a member is lost into that for one with another history. A member of the meta group takes a
-// new seat in both cases, and its state is kept.
-func (g *Member) amendVerdict(v *checkReport, p *parting) {
+// amendVerdict turns a "lost" verdict into a "forked history" verdict. For the meta group only the reason changes,
+// because its member rejoins under a new id and its state is kept in both cases.
+func (g *Member) amendVerdict(v *checkReport, p *divergence) {
 	if g.isMeta() {
 		v.Why = g.describe(v.Member, p)
 		return
 	}
-	v.Why, v.Lost, v.Apart = g.outvotedText(v.Member, p), false, true
+	v.Why, v.Lost, v.Forked = g.outvotedText(v.Member, p), false, true
 }

@@ -16,28 +16,28 @@ import (
 
 var le = binary.LittleEndian
 
-// Fences is the name in the greeting of a server that knows peer.KindFenced.
+// Fences is the handshake feature name of a server that supports peer.KindFenced.
 const Fences = "fences"
 
-// anyTerm is the term of a command from or for a server that does not.
+// anyTerm is the term of a command exchanged with a server that does not support fencing.
 const anyTerm = 0
 
-// commandHead precedes a forwarded command, and places it in the sender's order: see epochs.go. What is in brackets is only in a
-// command of peer.KindFenced, and in its outcome.
+// commandHeader precedes a forwarded command and gives its position in the sender's order (see epochs.go). Bracketed
+// fields appear only in peer.KindFenced commands and their outcomes.
 //
-//	command: | id 8 | group 8 | life 8 | epoch 8 | unreached 8 | [term 8 | order 8] | command |
+//	command: | id 8 | group 8 | incarnation 8 | epoch 8 | unreached 8 | [term 8 | order 8] | command |
 //	outcome: | id 8 | status 1 | result, or after errNoLeader: leader 8 | [term 8] |
-type commandHead struct{ id, group, life, epoch, unreached, term, order uint64 }
+type commandHeader struct{ id, group, incarnation, epoch, unreached, term, order uint64 }
 
-func (h *commandHead) kind() peer.Kind {
+func (h *commandHeader) kind() peer.Kind {
 	if h.term == anyTerm {
 		return peer.KindCommand
 	}
 	return peer.KindFenced
 }
 
-func (h *commandHead) appendTo(b []byte) []byte {
-	for _, n := range [...]uint64{h.id, h.group, h.life, h.epoch, h.unreached} {
+func (h *commandHeader) appendTo(b []byte) []byte {
+	for _, n := range [...]uint64{h.id, h.group, h.incarnation, h.epoch, h.unreached} {
 		b = le.AppendUint64(b, n)
 	}
 	if h.term == anyTerm {
@@ -46,9 +46,9 @@ func (h *commandHead) appendTo(b []byte) []byte {
 	return le.AppendUint64(le.AppendUint64(b, h.term), h.order)
 }
 
-func decodeCommand(kind peer.Kind, payload []byte) (h commandHead, command []byte, err error) {
+func decodeCommand(kind peer.Kind, payload []byte) (h commandHeader, command []byte, err error) {
 	d := fields.Reader{B: payload}
-	h = commandHead{id: d.Uint64(), group: d.Uint64(), life: d.Uint64(), epoch: d.Uint64(), unreached: d.Uint64()}
+	h = commandHeader{id: d.Uint64(), group: d.Uint64(), incarnation: d.Uint64(), epoch: d.Uint64(), unreached: d.Uint64()}
 	if kind == peer.KindFenced {
 		h.term, h.order = d.Uint64(), d.Uint64()
 	}
@@ -58,7 +58,7 @@ func decodeCommand(kind peer.Kind, payload []byte) (h commandHead, command []byt
 	return h, d.B, nil
 }
 
-// statuses are the outcomes, by their number in a frame. An error or a number that is not listed counts as unknown.
+// statuses maps the status byte of an outcome frame to its error. Unlisted errors and bytes mean an unknown outcome.
 var statuses = []error{0: nil, 1: replica.ErrUnavailable, statusUnknown: replica.ErrUnknown, 3: replica.ErrOverloaded, 4: errNoLeader, 5: ErrNoSpace, 6: ErrGone}
 
 const statusUnknown = 2
@@ -70,7 +70,7 @@ func errorOf(status byte) error {
 	return statuses[status]
 }
 
-func (h *commandHead) appendOutcome(b []byte, result any, err error, l leadership) []byte {
+func (h *commandHeader) appendOutcome(b []byte, result any, err error, l leadership) []byte {
 	status := slices.IndexFunc(statuses, func(e error) bool { return errors.Is(err, e) })
 	if status < 0 {
 		status = statusUnknown
@@ -97,14 +97,14 @@ func decodeLeadership(body []byte) (leadership, error) {
 	return leadership{}, ErrMalformed
 }
 
-// appendResult encodes a result of either machine.
+// appendResult encodes a result of the stream or meta state machine.
 func appendResult(b []byte, result any) []byte {
 	if r, ok := result.(*stream.Result); ok {
 		return stream.AppendResult(b, r)
 	}
 	j, err := json.Marshal(result)
 	if err != nil {
-		panic(fmt.Sprintf("remote: encode result %T: %v", result, err)) // Our own types, always encodable.
+		panic(fmt.Sprintf("forward: encode result %T: %v", result, err)) // Our own types, always encodable.
 	}
 	return append(b, j...)
 }

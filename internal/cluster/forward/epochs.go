@@ -7,58 +7,59 @@ import (
 	"time"
 )
 
-// drainFor is how long a group waits for the outcomes of what it sent to one server before it sends to another one.
-// A server that refuses answers at once; from one that is stopped or cut off nothing comes.
-const drainFor = 250 * time.Millisecond
+// drainTimeout is how long a group waits for outcomes from one server before it sends commands to another. A server that
+// refuses answers immediately, but a stopped or partitioned one never answers.
+const drainTimeout = 250 * time.Millisecond
 
-// epochMin is how long an epoch must have lasted for the next to begin at once, and not at the next tick, unless that is for a
-// later term. Servers may refer to each other until they learn who leads.
+// epochMin rate-limits redirects, because servers may refer to each other until they learn the leader. If an epoch was
+// shorter than this, the next one starts on the next tick, unless it is for a later term.
 const epochMin = 25 * time.Millisecond
 
-// The commands of a client are stored in the order in which it sent them, even if it does not wait for answers, and however long
-// the network holds some of them up. Three rules see to that:
+// A client's commands are stored in the order it sent them, even if it pipelines them and the network delays some. Three
+// rules guarantee this:
 //
-//   - A command names a term whose leader is elected already, and is proposed in no other. So no command that is sent later can
-//     be committed before it by the leader of another term.
-//   - Within a term the leader takes the commands of a sender in ascending order of epoch and order, see receivedEpochs.
-//   - A command that comes back is not sent again if a later one may be stored, see sentEpoch.floor.
+//   - A command names a term whose leader is already elected, and is proposed only in that term. The leader of another
+//     term therefore cannot commit a later command before it.
+//   - Within a term, the leader accepts a sender's commands only in ascending (epoch, order); see receivedEpochs.
+//   - A returned command is not resent if a later one may have been stored; see sentEpoch.floor.
 
 // sentEpoch tracks the commands of one group that are in flight to another server.
 //
-// Epochs keep the rules from costing refusals. Within one all commands go the same way, and once one is sent back so are the rest.
-// The next epoch begins with those, when the outcomes of all others are known. If that takes too long the epoch is abandoned.
+// Epochs keep the ordering rules from causing needless refusals. All commands of an epoch go to the same destination, and
+// once one is returned, so are all later ones. The returned commands start the next epoch when all other outcomes are
+// known. If that takes longer than drainTimeout, the epoch is abandoned.
 type sentEpoch struct {
 	count atomic.Int32 // commands of this epoch in flight; changed under the lock
 
 	sync.Mutex
-	way   way
-	epoch uint64 // 0 before the first
-	began time.Time
-	ended bool      // it takes no more commands
-	since time.Time // the next epoch has waited for this one to drain; zero if it does not
-	last  int64     // order of the last command sent
-	floor int64     // order of the last command that may be stored: earlier ones are overtaken
+	dest    destination
+	epoch   uint64 // 0 before the first epoch
+	started time.Time
+	ended   bool      // the epoch accepts no more commands
+	since   time.Time // when the next epoch started waiting for this one to drain; zero if none is waiting
+	last    int64     // order of the last command sent
+	floor   int64     // order of the last command that may be stored; earlier commands must not be resent
 }
 
 // idle reports whether nothing is in flight.
 func (e *sentEpoch) idle() bool { return e.count.Load() == 0 }
 
-// drained is free for a caller without the lock.
+// drained is like drainedLocked, but takes the lock.
 func (e *sentEpoch) drained() bool {
 	e.Lock()
 	defer e.Unlock()
-	return e.free(time.Now())
+	return e.drainedLocked(time.Now())
 }
 
-// free reports whether nothing is in flight. It abandons an epoch that was waited for too long. The caller holds the lock.
-func (e *sentEpoch) free(now time.Time) bool {
+// drainedLocked reports whether no commands are in flight. It abandons the epoch after drainTimeout.
+func (e *sentEpoch) drainedLocked(now time.Time) bool {
 	if e.count.Load() == 0 {
 		return true
 	}
 	if e.since.IsZero() {
 		e.since = now
 	}
-	if now.Sub(e.since) < drainFor {
+	if now.Sub(e.since) < drainTimeout {
 		return false
 	}
 	e.floor, e.ended = max(e.floor, e.last), true
@@ -66,7 +67,7 @@ func (e *sentEpoch) free(now time.Time) bool {
 	return true
 }
 
-// overtaken reports whether later commands may be stored already.
+// overtaken reports whether a command later than order may already be stored.
 func (e *sentEpoch) overtaken(order int64) bool {
 	if order == 0 {
 		return false
@@ -76,13 +77,14 @@ func (e *sentEpoch) overtaken(order int64) bool {
 	return order <= e.floor
 }
 
-// add counts a command, in a new epoch if need be, or reports that it has to wait. The caller holds the lock.
-func (e *sentEpoch) add(w way, now time.Time) bool {
-	if e.epoch == 0 || e.ended || e.way != w {
-		if !e.free(now) {
+// add counts a command as in flight, starting a new epoch if needed. It returns false if the command must wait for the
+// current epoch to drain. The caller holds the lock.
+func (e *sentEpoch) add(w destination, now time.Time) bool {
+	if e.epoch == 0 || e.ended || e.dest != w {
+		if !e.drainedLocked(now) {
 			return false
 		}
-		e.way, e.epoch, e.began, e.ended = w, e.epoch+1, now, false
+		e.dest, e.epoch, e.started, e.ended = w, e.epoch+1, now, false
 		e.count.Store(0)
 	}
 	e.since = time.Time{}
@@ -90,15 +92,15 @@ func (e *sentEpoch) add(w way, now time.Time) bool {
 	return true
 }
 
-// current reports whether what was sent in an epoch may still be sent again.
+// current reports whether commands sent in epoch may still be resent.
 func (e *sentEpoch) current(epoch uint64) bool {
 	e.Lock()
 	defer e.Unlock()
 	return e.epoch == epoch && e.count.Load() > 0
 }
 
-// done notes an outcome, and reports whether it was the last. stored is the order of the command if it may be stored, else 0.
-// over: the rest of the epoch will come back, or is lost.
+// done records an outcome and reports whether it was the last one of the epoch. stored is the command's order if it may
+// have been stored, otherwise 0. over means that the rest of the epoch will be returned or is lost.
 func (e *sentEpoch) done(epoch uint64, stored int64, over bool) (last bool) {
 	e.Lock()
 	defer e.Unlock()
@@ -115,87 +117,88 @@ func (e *sentEpoch) done(epoch uint64, stored int64, over bool) (last bool) {
 	return e.count.Add(-1) == 0
 }
 
-// due reports whether an epoch for a term may begin at once, see epochMin.
+// due reports whether an epoch for term may start immediately; see epochMin.
 func (e *sentEpoch) due(term uint64, now time.Time) bool {
 	e.Lock()
 	defer e.Unlock()
-	return term > e.way.term || now.Sub(e.began) > epochMin
+	return term > e.dest.term || now.Sub(e.started) > epochMin
 }
 
-// receivedEpochs has, for one group, how far each process that forwards commands here has come.
+// receivedEpochs tracks, for one group, the position of each process that forwards commands to this server.
 type receivedEpochs struct {
 	sync.Mutex
-	of map[uint64]*receivedEpoch // by life
+	bySender map[uint64]*receivedEpoch // by incarnation
 }
 
-// receivedEpoch is the last epoch that a process sent commands of.
+// receivedEpoch is the latest epoch received from one process.
 type receivedEpoch struct {
-	from         uint64 // the server that its first command came from
-	term         uint64 // the highest that it has named
+	from         uint64 // the server that delivered its first command
+	term         uint64 // the highest term it has named
 	epoch, order uint64
-	shut         bool // one was sent back
+	rejected     bool // a command of this epoch was returned
 }
 
 // admit reports whether a command may be proposed. The caller holds the lock.
-func (e *receivedEpochs) admit(from uint64, h *commandHead, g Group) bool {
-	was := e.of[h.life]
+func (e *receivedEpochs) admit(from uint64, h *commandHeader, g Group) bool {
+	was := e.bySender[h.incarnation]
 	switch {
 	case was == nil:
-		was = e.begin(from, h.life, g.Status().Term)
-	case h.epoch < was.epoch, h.epoch == was.epoch && (was.shut || h.order < was.order):
+		was = e.begin(from, h.incarnation, g.Status().Term)
+	case h.epoch < was.epoch, h.epoch == was.epoch && (was.rejected || h.order < was.order):
 		return false
 	}
-	was.term, was.epoch, was.order, was.shut = max(was.term, h.term), h.epoch, h.order, false
+	was.term, was.epoch, was.order, was.rejected = max(was.term, h.term), h.epoch, h.order, false
 	return true
 }
 
-// begin adds a process. It forgets those whose terms are over, and the one before it on its server if that named no terms.
-func (e *receivedEpochs) begin(from, life, term uint64) *receivedEpoch {
-	if e.of == nil {
-		e.of = make(map[uint64]*receivedEpoch)
+// begin starts tracking a process. It forgets processes whose terms have ended, and any earlier process of the same
+// server that did not name terms.
+func (e *receivedEpochs) begin(from, incarnation, term uint64) *receivedEpoch {
+	if e.bySender == nil {
+		e.bySender = make(map[uint64]*receivedEpoch)
 	}
-	maps.DeleteFunc(e.of, func(_ uint64, o *receivedEpoch) bool {
+	maps.DeleteFunc(e.bySender, func(_ uint64, o *receivedEpoch) bool {
 		if o.term == anyTerm {
 			return o.from == from
 		}
 		return o.term < term
 	})
-	e.of[life] = &receivedEpoch{from: from}
-	return e.of[life]
+	e.bySender[incarnation] = &receivedEpoch{from: from}
+	return e.bySender[incarnation]
 }
 
-// shut has all further commands of the epoch refused.
-func (e *receivedEpochs) shut(life, epoch uint64) {
+// reject refuses all further commands of the epoch.
+func (e *receivedEpochs) reject(incarnation, epoch uint64) {
 	e.Lock()
 	defer e.Unlock()
-	if was := e.of[life]; was != nil && was.epoch == epoch {
-		was.shut = true
+	if was := e.bySender[incarnation]; was != nil && was.epoch == epoch {
+		was.rejected = true
 	}
 }
 
-// unroutedEpochs are the epochs of which a command was refused because its group was unknown here. They stay shut when the group
-// becomes known. Since it may never, they are forgotten once the sender has given the refused command up.
+// unroutedEpochs holds the epochs in which a command was refused because its group was unknown on this server. They stay
+// rejected after the group appears. The group may never appear, so an entry expires once the sender has timed out.
 type unroutedEpochs struct {
-	some atomic.Bool // until is not empty: most commands need no lock
+	nonEmpty atomic.Bool // until is not empty; lets most commands skip the lock
 
 	sync.Mutex
 	until map[epochKey]time.Time
 }
 
-type epochKey struct{ from, life, group, epoch uint64 }
+type epochKey struct{ from, incarnation, group, epoch uint64 }
 
-func (u *unroutedEpochs) shut(k epochKey, now time.Time) {
+func (u *unroutedEpochs) reject(k epochKey, now time.Time) {
 	u.Lock()
 	defer u.Unlock()
 	if u.until == nil {
 		u.until = make(map[epochKey]time.Time)
 	}
-	u.until[k] = now.Add(AskFor)
-	u.some.Store(true)
+	u.until[k] = now.Add(ReplyTimeout)
+	u.nonEmpty.Store(true)
 }
 
-func (u *unroutedEpochs) isShut(k epochKey) bool {
-	if !u.some.Load() {
+func (u *unroutedEpochs) isRejected(k epochKey) bool {
+	if !u.nonEmpty.Load() {
 		return false
 	}
 	u.Lock()
@@ -208,5 +211,5 @@ func (u *unroutedEpochs) expire(now time.Time) {
 	u.Lock()
 	defer u.Unlock()
 	maps.DeleteFunc(u.until, func(_ epochKey, until time.Time) bool { return until.Before(now) })
-	u.some.Store(len(u.until) > 0)
+	u.nonEmpty.Store(len(u.until) > 0)
 }

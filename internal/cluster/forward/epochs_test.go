@@ -12,20 +12,20 @@ func TestReceivedEpochs(t *testing.T) {
 	const from, life = 1, 77
 	step := func(what string, life, epoch uint64, want bool) {
 		t.Helper()
-		if got := g.admit(from, &commandHead{life: life, epoch: epoch}, &node{}); got != want {
+		if got := g.admit(from, &commandHeader{incarnation: life, epoch: epoch}, &node{}); got != want {
 			t.Errorf("%s: admitted: %v", what, got)
 		}
 	}
 	step("the first epoch", life, 3, true)
 	step("more of it", life, 3, true)
-	g.shut(life, 3)
+	g.reject(life, 3)
 	step("behind one that was refused", life, 3, false)
 	step("the next epoch", life, 4, true)
 	step("late, from the one before", life, 3, false)
-	g.shut(life, 3)
+	g.reject(life, 3)
 	step("more of the next epoch", life, 4, true)
 	step("after a restart of the sender", life+1, 1, true)
-	if !g.admit(from+1, &commandHead{life: life + 2, epoch: 1}, &node{}) {
+	if !g.admit(from+1, &commandHeader{incarnation: life + 2, epoch: 1}, &node{}) {
 		t.Error("another server is refused")
 	}
 }
@@ -37,9 +37,9 @@ func TestReceivedEpochsAreForgotten(t *testing.T) {
 		named, term uint64
 		kept        int
 	}{{anyTerm, 2, 1}, {anyTerm, 2, 1}, {2, 2, 1}, {2, 2, 2}, {3, 3, 1}} {
-		e.admit(1, &commandHead{life: uint64(life), epoch: 1, term: c.named}, &node{status: Status{Term: c.term}})
-		if len(e.of) != c.kept {
-			t.Errorf("after process %d there are %d, want %d", life, len(e.of), c.kept)
+		e.admit(1, &commandHeader{incarnation: uint64(life), epoch: 1, term: c.named}, &node{status: Status{Term: c.term}})
+		if len(e.bySender) != c.kept {
+			t.Errorf("after process %d there are %d, want %d", life, len(e.bySender), c.kept)
 		}
 	}
 }
@@ -55,7 +55,7 @@ func testSentEpochKeepsOrder(t *testing.T) {
 		t.Helper()
 		a.Lock()
 		defer a.Unlock()
-		ok := a.add(way{to: to}, now)
+		ok := a.add(destination{to: to}, now)
 		if ok != want {
 			t.Fatalf("command %d may go to %d: %v", order, to, ok)
 		}
@@ -84,7 +84,7 @@ func testSentEpochKeepsOrder(t *testing.T) {
 	send(1, 2, true)
 	send(2, 3, false)
 	a.Lock()
-	a.since = a.since.Add(-2 * drainFor)
+	a.since = a.since.Add(-2 * drainTimeout)
 	a.Unlock()
 	third := send(2, 3, true)
 	if a.current(second) || a.done(second, 0, true) || !a.current(third) {

@@ -61,7 +61,7 @@ func TestOrderOnAnyNetwork(t *testing.T) {
 					w.disturb(random, w.nodes[sender])
 				}
 			}
-			w.run(AskFor + time.Second)
+			w.run(ReplyTimeout + time.Second)
 			if log := []byte(w.log); !slices.IsSorted(log) || len(slices.Compact(log)) < len(log) {
 				t.Errorf("seed %d: the log is %s", seed, w.log)
 			}

@@ -13,27 +13,29 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Bounds on the commands that wait for the leader of one group. They have to hold what clients send, without waiting for
-// answers, in the round trip that it takes to learn who leads.
+// Limits on the commands waiting for one group's leader. They must fit everything that clients pipeline during the round
+// trip needed to discover the leader.
 const (
 	queueMax      = 128 << 10
 	queueBytesMax = 64 << 20
 )
 
-// errNoLeader is definite: nobody takes the command right now. It does not leave this package.
-var errNoLeader = errors.New("remote: no leader is known")
+// errNoLeader means that the command was definitely not proposed because no leader is available. It never leaves this
+// package.
+var errNoLeader = errors.New("forward: no leader is known")
 
-// proposalQueue keeps the commands that arrive while a group has no leader: an election is short, and clients would only come
-// again. Nothing in it has been proposed, so a refusal is definite.
+// proposalQueue holds the commands that arrive while a group has no leader, because elections are short and clients would
+// only retry. No queued command has been proposed, so a refusal is definite.
 //
-// Commands leave in the order in which they came to this server. One that returns from a former leader goes before later ones.
+// Commands leave in arrival order. A command returned by a former leader precedes later ones.
 type proposalQueue struct {
-	// offer returns nil if the waiter will hear the outcome, errNoLeader if the command has to wait, or else a definite refusal.
-	offer func(command) error
-	waits func(bool) // called under the lock when the queue becomes empty, or ceases to be
+	// offer returns nil if the waiter will receive the outcome, errNoLeader if the command must wait, or a definite
+	// refusal.
+	offer      func(command) error
+	setWaiting func(bool) // called under the lock when the queue becomes empty or non-empty
 
-	count  atomic.Int32 // of commands, to be read without the lock
-	orders atomic.Int64 // the last order that was given out
+	count  atomic.Int32 // len(commands), readable without the lock
+	orders atomic.Int64 // the last order assigned
 
 	sync.Mutex
 	commands commandHeap
@@ -44,12 +46,12 @@ type proposalQueue struct {
 // command is a proposal and its waiter.
 type command struct {
 	stream.Proposal
-	waiter replica.Waiter
-	until  time.Time // it is refused if no leader has taken it by then
-	order  int64     // among those of its group on this server; 0 until it is queued or forwarded
+	waiter   replica.Waiter
+	deadline time.Time // refused if no leader has accepted it by then
+	order    int64     // position among the group's commands on this server; 0 until queued or forwarded
 }
 
-// commandHeap has the command of the lowest order first. A sorted list is such a heap.
+// commandHeap is a min-heap by order. A sorted slice is a valid heap.
 type commandHeap []*command
 
 func (h *commandHeap) Len() int           { return len(*h) }
@@ -68,13 +70,13 @@ func (h *commandHeap) sort() {
 	slices.SortFunc(*h, func(a, b *command) int { return cmp.Compare(a.order, b.order) })
 }
 
-// held copies a proposal that has to wait.
-func held(p stream.Proposal, w replica.Waiter) command {
-	return command{Proposal: stream.Proposal{Encoded: p.AppendTo(make([]byte, 0, p.Len()))}, waiter: w, until: time.Now().Add(HoldFor)}
+// queuedCommand copies a proposal so that it can be queued.
+func queuedCommand(p stream.Proposal, w replica.Waiter) command {
+	return command{Proposal: stream.Proposal{Encoded: p.AppendTo(make([]byte, 0, p.Len()))}, waiter: w, deadline: time.Now().Add(LeaderTimeout)}
 }
 
-// propose offers the command, or keeps it for the next leader. The lock is held across the offer: otherwise an earlier command
-// could come back after the queue was found empty, and be overtaken.
+// propose offers the command, or queues it for the next leader. It holds the lock across the offer; otherwise an earlier
+// command could be returned after the queue was found empty, and be overtaken.
 func (q *proposalQueue) propose(p stream.Proposal, w replica.Waiter) {
 	err := errNoLeader
 	q.Lock()
@@ -85,15 +87,15 @@ func (q *proposalQueue) propose(p stream.Proposal, w replica.Waiter) {
 	switch {
 	case err == nil:
 	case errors.Is(err, errNoLeader):
-		q.keep(held(p, w))
-		q.flush() // A leader may have come in between.
+		q.enqueue(queuedCommand(p, w))
+		q.flush() // A leader may have been elected meanwhile.
 	default:
 		w.Done(nil, err)
 	}
 }
 
-// keep puts a new command behind those that wait.
-func (q *proposalQueue) keep(c command) {
+// enqueue appends a new command.
+func (q *proposalQueue) enqueue(c command) {
 	q.Lock()
 	c.order = q.orders.Add(1)
 	err := q.insert(c)
@@ -103,19 +105,19 @@ func (q *proposalQueue) keep(c command) {
 	}
 }
 
-// insert puts a command among the others, if there is room. The caller holds the lock.
+// insert adds a command at its position in the order, if it fits. The caller holds the lock.
 func (q *proposalQueue) insert(c command) error {
-	if err := q.room(len(q.commands), c.Len()); err != nil {
+	if err := q.checkCapacity(len(q.commands), c.Len()); err != nil {
 		return err
 	}
 	heap.Push(&q.commands, &c)
 	q.bytes += c.Len()
-	q.counted()
+	q.updateCount()
 	return nil
 }
 
-// room reports why a command does not fit beside count others. The caller holds the lock.
-func (q *proposalQueue) room(count, bytes int) error {
+// checkCapacity returns an error if a command of the given size cannot join count others. The caller holds the lock.
+func (q *proposalQueue) checkCapacity(count, bytes int) error {
 	switch {
 	case q.closed:
 		return replica.ErrUnavailable
@@ -125,14 +127,14 @@ func (q *proposalQueue) room(count, bytes int) error {
 	return nil
 }
 
-// putBack puts commands that the local replica gives back before all others, which came later. Where there is no room
-// for all it is the last of them that are refused.
-func (q *proposalQueue) putBack(commands []command) {
+// requeue puts commands returned by the local replica at the front of the queue, because they arrived first. Commands
+// that do not fit are refused.
+func (q *proposalQueue) requeue(commands []command) {
 	var first commandHeap
 	var refused []refusal
 	q.Lock()
 	for _, c := range commands {
-		if err := q.room(len(first)+len(q.commands), c.Len()); err != nil {
+		if err := q.checkCapacity(len(first)+len(q.commands), c.Len()); err != nil {
 			refused = append(refused, refusal{c.waiter, err})
 			continue
 		}
@@ -141,10 +143,10 @@ func (q *proposalQueue) putBack(commands []command) {
 	}
 	q.commands.sort()
 	q.commands = append(first, q.commands...)
-	for i := range q.commands { // Any command still at another server is of an abandoned epoch.
+	for i := range q.commands { // Any command still in flight belongs to an abandoned epoch.
 		q.commands[i].order = q.orders.Add(1)
 	}
-	q.counted()
+	q.updateCount()
 	q.Unlock()
 	refuseAll(refused)
 }
@@ -161,7 +163,7 @@ func refuseAll(all []refusal) {
 	}
 }
 
-// flush proposes queued commands for as long as a leader takes them.
+// flush proposes queued commands for as long as a leader accepts them.
 func (q *proposalQueue) flush() {
 	if q.count.Load() == 0 {
 		return
@@ -180,28 +182,28 @@ func (q *proposalQueue) flush() {
 		heap.Pop(&q.commands)
 		q.bytes -= c.Len()
 	}
-	q.counted()
+	q.updateCount()
 	q.Unlock()
 	refuseAll(refused)
 }
 
-// counted notes how many there are. The caller holds the lock.
-func (q *proposalQueue) counted() {
+// updateCount publishes the queue length. The caller holds the lock.
+func (q *proposalQueue) updateCount() {
 	n := int32(len(q.commands))
 	if n == 0 {
 		q.commands = nil
 	}
 	if was := q.count.Swap(n); (was == 0) != (n == 0) {
-		q.waits(n > 0)
+		q.setWaiting(n > 0)
 	}
 }
 
-// expire refuses what has waited too long.
+// expire refuses the commands whose deadline has passed.
 func (q *proposalQueue) expire(now time.Time) {
-	q.refuse(func(c *command) bool { return c.until.Before(now) })
+	q.refuse(func(c *command) bool { return c.deadline.Before(now) })
 }
 
-// close refuses everything that waits, and that still comes.
+// close refuses all queued and future commands.
 func (q *proposalQueue) close() {
 	q.Lock()
 	q.closed = true
@@ -221,7 +223,7 @@ func (q *proposalQueue) refuse(which func(*command) bool) {
 		}
 		return goes
 	})
-	q.counted()
+	q.updateCount()
 	q.Unlock()
 	refuseAll(refused)
 }

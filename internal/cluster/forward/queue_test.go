@@ -13,7 +13,7 @@ func TestQueueIsBounded(t *testing.T) {
 	for name, c := range map[string]struct{ size, room int }{"many": {100, queueMax}, "large": {8 << 20, queueBytesMax / (8 << 20)}} {
 		t.Run(name, func(t *testing.T) {
 			leads := false
-			h := &proposalQueue{waits: func(bool) {}, offer: func(command) error {
+			h := &proposalQueue{setWaiting: func(bool) {}, offer: func(command) error {
 				if leads {
 					return nil
 				}
@@ -32,7 +32,7 @@ func TestQueueIsBounded(t *testing.T) {
 				clear(refused)
 			}
 			fill()
-			h.expire(time.Now().Add(2 * HoldFor))
+			h.expire(time.Now().Add(2 * LeaderTimeout))
 			if refused[replica.ErrUnavailable] != c.room {
 				t.Fatalf("refused: %v", refused)
 			}
@@ -53,11 +53,11 @@ func TestQueueIsBounded(t *testing.T) {
 
 // A command that found the queue empty must not be offered after an earlier one has come back into it.
 func TestNothingOvertakesAReturningCommand(t *testing.T) {
-	q := &proposalQueue{waits: func(bool) {}}
+	q := &proposalQueue{setWaiting: func(bool) {}}
 	back := make(chan struct{})
 	q.offer = func(command) error {
 		go func() {
-			q.keep(command{order: 1})
+			q.enqueue(command{order: 1})
 			close(back)
 		}()
 		select {

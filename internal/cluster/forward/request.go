@@ -6,31 +6,31 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 )
 
-// Request is a request about a stream that is answered here as soon as it can be, or else by another server.
+// Request is an API request about a stream. It is served locally when possible, and otherwise by another server.
 type Request struct {
 	Route   *Route
 	Account string
 	Subject string
 	Body    []byte
-	Reads   bool // it may be sent again when its outcome is unknown
+	Reads   bool // read-only, so it may be resent after an unknown outcome
 	Until   time.Time
 
-	Here     func() bool   // this server can answer it
-	Run      func()        // answer it here
-	Gone     func()        // the stream was deleted
-	Answered func(Outcome) // by another server
-	Failed   func()        // definitely not done; nothing is called when that is not certain
+	Here     func() bool   // reports whether this server can serve it
+	Run      func()        // serves it locally
+	Gone     func()        // called if the stream was deleted
+	Answered func(Outcome) // called with another server's reply
+	Failed   func()        // called if it definitely had no effect; nothing is called if the outcome is unknown
 
 	requests *Requests
 }
 
-// Do has a request answered, here or by another server.
+// Do serves a request locally or forwards it, retrying until its deadline.
 func (r *Requests) Do(q *Request) {
 	q.requests = r
 	r.Retry(q.Until, q.Failed, q.try)
 }
 
-// try gets the request on its way, if there is one.
+// try makes one attempt, and returns false if no server is available.
 func (q *Request) try() bool {
 	switch {
 	case q.Route.group.Status().Gone:
@@ -48,23 +48,23 @@ func (q *Request) try() bool {
 	if leader, responsive := q.Route.remoteLeader(); leader != 0 && !responsive && q.Route.router.net.Told(to, PassesOn) != nil {
 		kind = peer.KindPass
 	}
-	q.requests.send(kind, to, q.Account, q.Subject, q.Body, q.patience(time.Now()), q.heard)
+	q.requests.send(kind, to, q.Account, q.Subject, q.Body, q.timeout(time.Now()), q.handleOutcome)
 	return true
 }
 
-// patience is how long to wait for an answer. The first try of a read is short, to leave HoldFor for a second one.
-func (q *Request) patience(now time.Time) time.Duration {
+// timeout is how long to wait for a reply. A read's first attempt ends early, to leave LeaderTimeout for a second one.
+func (q *Request) timeout(now time.Time) time.Duration {
 	if !q.Reads {
-		return AskFor
+		return ReplyTimeout
 	}
-	left := max(q.Until.Sub(now), LookFor)
-	if left > HoldFor {
-		left -= HoldFor
+	left := max(q.Until.Sub(now), GatherTimeout)
+	if left > LeaderTimeout {
+		left -= LeaderTimeout
 	}
 	return left
 }
 
-func (q *Request) heard(o Outcome) {
+func (q *Request) handleOutcome(o Outcome) {
 	switch {
 	case o.Verdict == Answered:
 		q.Answered(o)
@@ -72,10 +72,10 @@ func (q *Request) heard(o Outcome) {
 	case o.Verdict == Lost && !q.Reads:
 		return
 	case o.Verdict == NotHere:
-		q.Route.NotLeading(o.From) // If it has given up its replica it names nobody, and never will.
+		q.Route.NotLeading(o.From) // A server that dropped its replica will never name a leader.
 		q.Route.LeaderHint(o.Leader)
 	}
-	// Not at once: the server that was asked needs a moment to learn who leads.
+	// Back off, because the server needs a moment to learn the leader.
 	again := time.Now().Add(RetryGap)
 	q.requests.Retry(q.Until, q.Failed, func() bool { return time.Now().After(again) && q.try() })
 }

@@ -13,17 +13,17 @@ import (
 // asked for again then, soon enough for the client to have the answer.
 func TestReadsAreAskedForAgain(t *testing.T) {
 	now := time.Now()
-	q := &Request{Reads: true, Until: now.Add(HoldFor + SecondTry)}
-	first := q.patience(now)
-	second := q.patience(now.Add(first))
+	q := &Request{Reads: true, Until: now.Add(LeaderTimeout + ReadRetryAfter)}
+	first := q.timeout(now)
+	second := q.timeout(now.Add(first))
 	const client = 5 * time.Second
-	if first < time.Second || first > 2*time.Second || second < HoldFor || first+second > client {
+	if first < time.Second || first > 2*time.Second || second < LeaderTimeout || first+second > client {
 		t.Errorf("asked for %s, then for %s", first, second)
 	}
-	if late := q.patience(q.Until); late != LookFor {
+	if late := q.timeout(q.Until); late != GatherTimeout {
 		t.Errorf("asked for %s at the end", late)
 	}
-	if w := (&Request{Until: now.Add(HoldFor)}).patience(now); w != AskFor {
+	if w := (&Request{Until: now.Add(LeaderTimeout)}).timeout(now); w != ReplyTimeout {
 		t.Errorf("a change is asked for %s", w)
 	}
 }
@@ -31,11 +31,11 @@ func TestReadsAreAskedForAgain(t *testing.T) {
 // ask has server 4 send a request, which only the leader answers, and returns what has become of it so far.
 func (w *world) ask(reads bool) *string {
 	for _, n := range w.nodes {
-		w.t.Cleanup(NewRequests(n.router, func(by Asker, account, subject string, body []byte) bool {
+		w.t.Cleanup(NewRequests(n.router, func(by Origin, account, subject string, body []byte) bool {
 			if n.status.Leads {
 				n.router.requests.Answer(by, true, []byte(account+subject+string(body)))
 			} else {
-				n.router.requests.Refer(by, n.LeaderHere())
+				n.router.requests.Refer(by, n.LocalLeader())
 			}
 			return true
 		}).Close)
@@ -43,7 +43,7 @@ func (w *world) ask(reads bool) *string {
 	n, outcome := w.nodes[4], new(string)
 	n.router.last = 0
 	n.router.requests.Do(&Request{
-		Route: n.Route, Account: "A", Subject: "s", Body: []byte("b"), Reads: reads, Until: time.Now().Add(HoldFor),
+		Route: n.Route, Account: "A", Subject: "s", Body: []byte("b"), Reads: reads, Until: time.Now().Add(LeaderTimeout),
 		Here: func() bool { return false }, Answered: func(o Outcome) { *outcome += string(o.Body) }, Failed: func() { *outcome += "failed" },
 	})
 	return outcome
@@ -77,7 +77,7 @@ func TestOnlyReadsAreRepeatedWhenLost(t *testing.T) {
 		inWorld(t, func(w *world) {
 			outcome := w.ask(reads)
 			w.nodes[4].router.Lost(1)
-			if pause(2 * HoldFor); len(w.frames) != want || *outcome != "" {
+			if pause(2 * LeaderTimeout); len(w.frames) != want || *outcome != "" {
 				t.Errorf("a read: %t; sent %d times, outcome %q", reads, len(w.frames), *outcome)
 			}
 		})

@@ -9,17 +9,17 @@ import (
 	"github.com/cleatkv/cleat/internal/fields"
 )
 
-// Verdict says what came of a request that was sent to another server.
+// Verdict classifies the outcome of a request sent to another server.
 type Verdict byte
 
 const (
 	Answered Verdict = iota // the body is the reply
-	NotHere                 // definite: nothing was done there; who leads follows, if known there
-	Unsent                  // definite: the server cannot be reached
-	Lost                    // nobody knows
+	NotHere                 // definite: that server did nothing; it names the leader if it knows one
+	Unsent                  // definite: the server is unreachable
+	Lost                    // the outcome is unknown
 )
 
-// Outcome is the verdict with what belongs to it.
+// Outcome is a verdict and its details.
 type Outcome struct {
 	Verdict Verdict
 	From    uint64
@@ -28,14 +28,14 @@ type Outcome struct {
 	Body    []byte // with Answered
 }
 
-// Requests sends API requests and their answers, and retries those that no server can answer yet. Retries run the handlers of
-// the API, so they have a goroutine of their own, where they cannot delay the router's deadlines.
+// Requests forwards API requests and replies, and retries requests that no server can serve yet. Retries run API
+// handlers, so they have their own goroutine and cannot delay the router's deadlines.
 type Requests struct {
 	router *Router
-	serve  Server
+	serve  Handler
 
 	mu      sync.Mutex
-	waiting []*waiting
+	retries []*pendingRetry
 	closed  bool
 
 	wake  chan struct{}
@@ -43,36 +43,36 @@ type Requests struct {
 	group sync.WaitGroup
 }
 
-// Server serves a request of another server's client: it ensures that Answer or Refer is called once. It returns false, and
-// does nothing, for a request that it does not know.
-type Server func(by Asker, account, subject string, body []byte) bool
+// Handler serves a request forwarded by another server, and must cause exactly one call of Answer or Refer. For an
+// unknown request it does nothing and returns false.
+type Handler func(by Origin, account, subject string, body []byte) bool
 
-// waiting is something that cannot be done yet, see Retry.
-type waiting struct {
+// pendingRetry is an operation waiting for its next attempt; see Retry.
+type pendingRetry struct {
 	until time.Time
 	try   func() bool
 	late  func()
 }
 
-// NewRequests lets a router carry API requests. It must be called before frames arrive.
-func NewRequests(router *Router, serve Server) *Requests {
+// NewRequests adds API request forwarding to a router. It must be called before frames arrive.
+func NewRequests(router *Router, serve Handler) *Requests {
 	r := &Requests{router: router, serve: serve, wake: make(chan struct{}, 1), done: make(chan struct{})}
 	router.requests = r
 	r.group.Go(r.run)
 	return r
 }
 
-// Close ends the waiting. Nobody hears of the requests that are under way.
+// Close stops retrying. Callbacks of in-flight requests are not called.
 func (r *Requests) Close() {
 	r.mu.Lock()
 	r.closed = true
-	r.waiting = nil
+	r.retries = nil
 	r.mu.Unlock()
 	close(r.done)
 	r.group.Wait()
 }
 
-// Kick has what waits tried again: something has changed.
+// Kick triggers an immediate retry of the pending operations, for example after a leader change.
 func (r *Requests) Kick() {
 	select {
 	case r.wake <- struct{}{}:
@@ -80,7 +80,7 @@ func (r *Requests) Kick() {
 	}
 }
 
-// run tries again what waits, and gives up on what is late. It sleeps while nothing waits.
+// run retries pending operations and expires overdue ones. It sleeps while there are none.
 func (r *Requests) run() {
 	ticker := time.NewTicker(RetryGap)
 	defer ticker.Stop()
@@ -102,22 +102,22 @@ func (r *Requests) run() {
 func (r *Requests) busy() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return len(r.waiting) > 0
+	return len(r.retries) > 0
 }
 
-// waitingMax bounds what waits for leaders.
-const waitingMax = 16384
+// retriesMax bounds the number of pending retries.
+const retriesMax = 16384
 
-// Retry tries, and if that fails tries again until a time; then it calls late. try reports whether it was taken care of; from then
-// on it is somebody else's.
+// Retry calls try until it returns true, which means that it has taken over the operation. If the deadline passes first,
+// or too many retries are pending, Retry calls late.
 func (r *Requests) Retry(until time.Time, late func(), try func() bool) {
 	if try() {
 		return
 	}
 	r.mu.Lock()
-	full := r.closed || len(r.waiting) >= waitingMax
+	full := r.closed || len(r.retries) >= retriesMax
 	if !full {
-		r.waiting = append(r.waiting, &waiting{until: until, try: try, late: late})
+		r.retries = append(r.retries, &pendingRetry{until: until, try: try, late: late})
 	}
 	r.mu.Unlock()
 	if full {
@@ -129,10 +129,10 @@ func (r *Requests) Retry(until time.Time, late func(), try func() bool) {
 
 func (r *Requests) retryAll(now time.Time) {
 	r.mu.Lock()
-	all := r.waiting
-	r.waiting = nil
+	all := r.retries
+	r.retries = nil
 	r.mu.Unlock()
-	rest := slices.DeleteFunc(all, func(w *waiting) bool {
+	rest := slices.DeleteFunc(all, func(w *pendingRetry) bool {
 		if w.try() {
 			return true
 		}
@@ -143,7 +143,7 @@ func (r *Requests) retryAll(now time.Time) {
 		return late
 	})
 	r.mu.Lock()
-	r.waiting = append(rest, r.waiting...)
+	r.retries = append(rest, r.retries...)
 	r.mu.Unlock()
 }
 
@@ -154,29 +154,29 @@ func (r *Requests) Ask(to uint64, account, subject string, body []byte, within t
 	r.send(peer.KindRequest, to, account, subject, body, within, done)
 }
 
-// PassesOn is the name in the greeting of a server that passes requests on to a leader.
+// PassesOn is the handshake feature name of a server that relays requests to the leader.
 const PassesOn = "passes_on"
 
 func (r *Requests) send(kind peer.Kind, to uint64, account, subject string, body []byte, within time.Duration, done func(Outcome)) {
 	head := fields.AppendBytes(fields.AppendBytes(make([]byte, 8, 16+len(account)+len(subject)), account), subject)
-	end := asked(func(o Outcome) {
+	end := requestCall(func(o Outcome) {
 		select {
 		case <-r.done:
 		default:
 			done(o)
 		}
 	})
-	if r.router.ask(pending{to: to, deadline: time.Now().Add(within), call: end}, kind, head, body) != nil {
+	if r.router.send(pending{to: to, deadline: time.Now().Add(within), call: end}, kind, head, body) != nil {
 		end(Outcome{Verdict: Unsent, From: to})
 	}
 }
 
-// asked waits for the outcome of a request.
-type asked func(Outcome)
+// requestCall receives the outcome of a request.
+type requestCall func(Outcome)
 
-func (done asked) lost(to uint64) { done(Outcome{Verdict: Lost, From: to}) }
+func (done requestCall) lost(to uint64) { done(Outcome{Verdict: Lost, From: to}) }
 
-func (done asked) answered(from uint64, body []byte) error {
+func (done requestCall) answered(from uint64, body []byte) error {
 	o := Outcome{Verdict: Verdict(body[0]), From: from}
 	switch body = body[1:]; {
 	case o.Verdict == Answered && len(body) > 0:
@@ -190,8 +190,8 @@ func (done asked) answered(from uint64, body []byte) error {
 	return nil
 }
 
-// Gather asks those of the servers that can be reached, and calls done with the replies that are no refusals. A server that does
-// not answer soon is left out.
+// Gather sends a request to each reachable server and calls done with the successful replies. It omits servers that do
+// not answer within GatherTimeout.
 func (r *Requests) Gather(all []uint64, account, subject string, body []byte, done func([]Outcome)) {
 	var servers []uint64
 	for _, id := range all {
@@ -207,7 +207,7 @@ func (r *Requests) Gather(all []uint64, account, subject string, body []byte, do
 	var got []Outcome
 	left := len(servers)
 	for _, id := range servers {
-		r.Ask(id, account, subject, body, LookFor, func(o Outcome) {
+		r.Ask(id, account, subject, body, GatherTimeout, func(o Outcome) {
 			mu.Lock()
 			if o.Verdict == Answered && !o.Refused {
 				got = append(got, o)
@@ -222,17 +222,17 @@ func (r *Requests) Gather(all []uint64, account, subject string, body []byte, do
 	}
 }
 
-// Asker is where the answer to a request from another server goes.
-type Asker struct {
+// Origin identifies a forwarded request and the server that awaits its reply.
+type Origin struct {
 	Server uint64
-	Pass   bool // it cannot reach the leader
+	Pass   bool // the sender cannot reach the leader, and asks this server to relay the request
 	id     uint64
 }
 
-// receive takes a request of another server's client.
+// receive handles a request forwarded by another server.
 func (r *Requests) receive(from uint64, payload []byte, pass bool) error {
 	d := fields.Reader{B: payload}
-	by := Asker{Server: from, Pass: pass, id: d.Uint64()}
+	by := Origin{Server: from, Pass: pass, id: d.Uint64()}
 	account, subject := string(d.Bytes()), string(d.Bytes())
 	if d.Bad {
 		return ErrMalformed
@@ -243,10 +243,10 @@ func (r *Requests) receive(from uint64, payload []byte, pass bool) error {
 	return nil
 }
 
-// Answer sends the reply to a request, and whether that is a refusal, to the server that asked.
+// Answer sends the reply to a forwarded request. refused marks an error reply.
 //
 //	answer: | id 8 | verdict 1 | leader 8, or refused 1 and body |
-func (r *Requests) Answer(to Asker, refused bool, body []byte) {
+func (r *Requests) Answer(to Origin, refused bool, body []byte) {
 	flag := byte(0)
 	if refused {
 		flag = 1
@@ -254,12 +254,12 @@ func (r *Requests) Answer(to Asker, refused bool, body []byte) {
 	r.answer(to, body, byte(Answered), flag)
 }
 
-// Refer tells the server that asked that this one cannot answer, and who leads, 0 if that is not known.
-func (r *Requests) Refer(to Asker, leader uint64) {
+// Refer replies that this server cannot serve the request, and names the leader (0 if unknown).
+func (r *Requests) Refer(to Origin, leader uint64) {
 	r.answer(to, le.AppendUint64(nil, leader), byte(NotHere))
 }
 
-func (r *Requests) answer(to Asker, body []byte, verdict ...byte) {
+func (r *Requests) answer(to Origin, body []byte, verdict ...byte) {
 	r.router.net.Reply(to.Server, peer.KindAnswer, append(le.AppendUint64(make([]byte, 0, 10), to.id), verdict...), body)
 	r.router.net.Flush(to.Server)
 }

@@ -10,26 +10,26 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Group is a replicated group as this server sees it.
+// Group is this server's view of a Raft group.
 type Group interface {
 	Status() Status
-	Servers() []uint64 // that have a replica, or are to get one
+	Servers() []uint64 // servers that have a replica or are planned to get one
 
 	// Propose offers a command to the local replica, like replica.Replica.ProposeIn. Without one it returns replica.ErrNotLeader.
 	// It is called under the locks that keep commands in order, so it must not wait for Route.Requeue.
 	Propose(term uint64, p stream.Proposal, w replica.Waiter) error
 
-	// Admit checks a command of another server before it is proposed. If settle is not nil, it gets the outcome.
+	// Admit validates a forwarded command before it is proposed. If settle is not nil, it is called with the outcome.
 	Admit(p stream.Proposal) (settle func(result any, err error), refused *api.Error)
 }
 
-// Status is what this server knows of a group at first hand.
+// Status is the local replica's knowledge of a group, without hints from other servers.
 type Status struct {
-	Replica bool   // there is one here
-	Member  bool   // and it knows the voters
-	Leads   bool   // and it leads
-	Leader  uint64 // the server that leads according to it, or 0
-	Term    uint64 // that it is in
+	Replica bool   // this server has a replica
+	Member  bool   // the replica knows the voters
+	Leads   bool   // the replica is the leader
+	Leader  uint64 // the leader's server according to the replica, or 0
+	Term    uint64 // the replica's term
 	Gone    bool   // the group was deleted
 }
 
@@ -43,17 +43,18 @@ func (st Status) leadership() leadership {
 	return leadership{st.Leader, st.Term}
 }
 
-// firstTerm is named while no term is known. It is right for a new group, and safe for any, since no leader comes before it.
+// firstTerm is used while no term is known. It is correct for a new group, and safe for any other because no leader has
+// an earlier term.
 const firstTerm = replica.GenesisTerm + 1
 
-// way is where commands are sent.
-type way struct {
+// destination is where commands are sent.
+type destination struct {
 	to        uint64
-	unreached uint64 // if it is not 0 this is the leader, and the other server is asked to pass the commands on
+	unreached uint64 // if not 0, the unreachable leader to which server to should relay the commands
 	term      uint64
 }
 
-// Route is the way to the leader of one group.
+// Route delivers commands and requests to the leader of one group.
 type Route struct {
 	router *Router
 	id     uint64
@@ -65,51 +66,52 @@ type Route struct {
 
 	hint atomic.Pointer[leadership] // the leader according to another server
 
-	// While no leader is known the members are asked in turn. Requests move on each time. Commands have to stay in order, and move
-	// on only when a member has said that it knows no leader either.
-	asked, unaware atomic.Uint64
+	// While no leader is known, the members are tried in turn. Requests advance on every attempt (lastAsked). Commands
+	// must stay in order, so they advance only when a member reports that it knows no leader either (lastLeaderless).
+	lastAsked, lastLeaderless atomic.Uint64
 }
 
-// NewRoute makes the route of a group.
+// NewRoute returns the route for a group.
 func (r *Router) NewRoute(id uint64, g Group) *Route {
 	rt := &Route{router: r, id: id, group: g}
 	rt.hint.Store(&leadership{})
-	rt.queue.offer, rt.queue.waits = rt.offer, func(waits bool) { r.setWaiting(rt, waits) }
+	rt.queue.offer, rt.queue.setWaiting = rt.offer, func(waits bool) { r.setWaiting(rt, waits) }
 	return rt
 }
 
-// Propose offers a command to the leader, here or on another server, now or as soon as there is one. It copies the command. The
-// waiter is always called, perhaps before Propose returns.
+// Propose offers a command to the local or remote leader, waiting for an election if needed. It copies the command. The
+// waiter is always called, possibly before Propose returns.
 func (rt *Route) Propose(p stream.Proposal, w replica.Waiter) { rt.queue.propose(p, w) }
 
 // LeaderChanged retries the commands that wait for a leader.
 func (rt *Route) LeaderChanged() { rt.queue.flush() }
 
-// Close refuses the commands that wait for a leader, now and later.
+// Close refuses the commands that are waiting for a leader, and any that would have to wait later.
 func (rt *Route) Close() { rt.queue.close() }
 
 // InTerm marks the waiter of a command that must not go to another leader.
 type InTerm struct{ replica.Waiter }
 
-// Requeue takes the commands that the local replica gives back, see replica.Config.Again. They wait for the next leader; those of
-// other servers return to their senders.
+// Requeue takes the commands that the local replica returns unproposed; see replica.Config.Requeue. Local commands wait
+// for the next leader, and forwarded ones return to their senders.
 func (rt *Route) Requeue(commands [][]byte, waiters []replica.Waiter) {
 	var own []command
 	for i, w := range waiters {
-		if s, ok := w.(*served); ok && !s.passed {
+		if s, ok := w.(*inbound); ok && !s.passed {
 			w.Done(nil, errNoLeader)
 		} else if _, ok := w.(InTerm); ok {
 			w.Done(nil, replica.ErrUnavailable)
 		} else {
-			own = append(own, held(stream.Proposal{Encoded: commands[i]}, w))
+			own = append(own, queuedCommand(stream.Proposal{Encoded: commands[i]}, w))
 		}
 	}
 	if len(own) > 0 {
-		rt.queue.putBack(own)
+		rt.queue.requeue(own)
 	}
 }
 
-// offer makes one attempt, see proposalQueue.offer. The local replica is asked only when nothing is in flight to another server.
+// offer makes one attempt; see proposalQueue.offer. To preserve order, it uses the local replica only when no command is
+// in flight to another server.
 func (rt *Route) offer(c command) error {
 	free := rt.sent.idle()
 	var st Status
@@ -130,10 +132,10 @@ func (rt *Route) offer(c command) error {
 		st = rt.group.Status()
 	}
 	net, l := rt.router.net, rt.leader(st)
-	w := way{to: l.server, term: max(l.term, firstTerm)}
+	w := destination{to: l.server, term: max(l.term, firstTerm)}
 	if !st.Replica && (w.to == 0 || !net.Responsive(w.to)) {
 		// The hint may name a leader that is gone, or one that only this server cannot reach.
-		if other := rt.memberAfter(rt.unaware.Load()); other != 0 && other != w.to {
+		if other := rt.memberAfter(rt.lastLeaderless.Load()); other != 0 && other != w.to {
 			w.to, w.unreached = other, w.to
 		}
 	}
@@ -143,13 +145,13 @@ func (rt *Route) offer(c command) error {
 	return rt.forward(w, c)
 }
 
-// Leader is the server that leads as far as is known here, or 0.
+// Leader returns the leader's server according to the local replica or a hint, or 0.
 func (rt *Route) Leader() uint64 { return rt.leader(rt.group.Status()).server }
 
 func (rt *Route) leader(st Status) leadership {
 	own, hint := st.leadership(), *rt.hint.Load()
 	switch {
-	case own.server == hint.server: // The local replica may have missed that it was elected again.
+	case own.server == hint.server: // The local replica may have missed the leader's reelection.
 		return leadership{own.server, max(own.term, hint.term)}
 	case own.server != 0, st.Member: // A member knows better than a hint.
 		return own
@@ -157,25 +159,25 @@ func (rt *Route) leader(st Status) leadership {
 	return hint
 }
 
-// LeaderHere is the leader according to the local replica, or 0. Other servers get no more than this: two that passed on hints
-// could send a third back and forth for ever.
-func (rt *Route) LeaderHere() uint64 { return rt.group.Status().Leader }
+// LocalLeader returns the leader according to the local replica, or 0. Only this is reported to other servers, because
+// two servers that repeated hints could redirect a third between them forever.
+func (rt *Route) LocalLeader() uint64 { return rt.group.Status().Leader }
 
-// LeaderHint notes who leads according to another server.
+// LeaderHint records the leader that another server has named.
 func (rt *Route) LeaderHint(server uint64) {
 	if server != 0 && server != rt.router.net.Self() && server != rt.hint.Load().server {
 		rt.hint.Store(&leadership{server: server})
 	}
 }
 
-// NotLeading notes that a server does not lead.
+// NotLeading drops the hint if it names server.
 func (rt *Route) NotLeading(server uint64) {
 	if hint := rt.hint.Load(); hint.server == server {
 		rt.hint.CompareAndSwap(hint, &leadership{})
 	}
 }
 
-// remoteLeader is the leader if that is another server, and whether it responds.
+// remoteLeader returns the leader, if it is another server, and whether it is responsive.
 func (rt *Route) remoteLeader() (server uint64, responsive bool) {
 	if to := rt.Leader(); to != 0 && to != rt.router.net.Self() {
 		return to, rt.router.net.Responsive(to)
@@ -183,19 +185,19 @@ func (rt *Route) remoteLeader() (server uint64, responsive bool) {
 	return 0, false
 }
 
-// Nearest is the server for a request that takes a replica: the leader if it responds, otherwise the reachable members in turn;
-// 0 if there is none but this one.
+// Nearest picks a server for a request that needs a replica: the leader if it is responsive, otherwise the reachable
+// members in turn. It returns 0 if no other server qualifies.
 func (rt *Route) Nearest() uint64 {
 	if to, ok := rt.remoteLeader(); ok {
 		return to
 	}
-	to := rt.memberAfter(rt.asked.Load())
-	rt.asked.Store(to)
+	to := rt.memberAfter(rt.lastAsked.Load())
+	rt.lastAsked.Store(to)
 	return to
 }
 
-// NearestBut is Nearest without a server that could not answer.
-func (rt *Route) NearestBut(not uint64) uint64 {
+// NearestExcept is like Nearest, but excludes a server that could not serve the request.
+func (rt *Route) NearestExcept(not uint64) uint64 {
 	to := rt.Nearest()
 	if not == 0 || to != not {
 		return to
@@ -206,8 +208,8 @@ func (rt *Route) NearestBut(not uint64) uint64 {
 	return to
 }
 
-// memberAfter picks the next member that responds, or else the next that is reachable. A member that is cut off from the others
-// does not know the leader, and must not be the only one to be asked.
+// memberAfter picks the next responsive member, or else the next reachable one. It rotates because a member that is
+// partitioned from the others does not know the leader.
 func (rt *Route) memberAfter(last uint64) uint64 {
 	net, servers := rt.router.net, rt.group.Servers()
 	first := 1 + slices.Index(servers, last)

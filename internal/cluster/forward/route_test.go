@@ -211,7 +211,7 @@ func TestOvertakenCommandsAreRefused(t *testing.T) {
 			w.propose(sender, "ab")
 			w.elect(2)
 			w.propose(sender, "c")
-			w.run(2 * drainFor)
+			w.run(2 * drainTimeout)
 			w.expect("c", "c", nil)
 			w.nodes[1].paused = false
 			w.run(time.Second)
@@ -224,7 +224,7 @@ func TestUnansweredCommandsAreUnknownAndNotRepeated(t *testing.T) {
 	for _, end := range []func(*world){
 		func(w *world) { w.nodes[2].router.Lost(1) },
 		func(w *world) { w.nodes[2].router.Close() },
-		func(w *world) { w.run(AskFor + time.Second) },
+		func(w *world) { w.run(ReplyTimeout + time.Second) },
 	} {
 		inWorld(t, func(w *world) {
 			w.nodes[2].paused = true
@@ -244,7 +244,7 @@ func TestCommandsWithoutLeaderAreRefused(t *testing.T) {
 		w.nodes[1].status.Leader, w.nodes[2].status.Leader = 2, 1
 		w.propose(3, "a")
 		w.propose(4, "b")
-		if w.run(HoldFor - tickEvery); len(w.outcomes) > 0 {
+		if w.run(LeaderTimeout - tickEvery); len(w.outcomes) > 0 {
 			t.Errorf("refused early: %v", w.outcomes)
 		}
 		w.run(3 * tickEvery)
@@ -334,7 +334,7 @@ func TestCommandFrames(t *testing.T) {
 		"04 0100000000000000": errNoLeader, "05": ErrNoSpace, "06": ErrGone,
 	} {
 		inWorld(t, func(w *world) {
-			w.nodes[2].router.last, w.nodes[2].router.life, w.nodes[1].fails = 4, 9, err
+			w.nodes[2].router.last, w.nodes[2].router.incarnation, w.nodes[1].fails = 4, 9, err
 			w.nodes[1].earlier = true
 			w.propose(2, "a")
 			w.expectFrame("9: 0500000000000000 0700000000000000 0900000000000000 0100000000000000 0000000000000000 61")
@@ -349,7 +349,7 @@ func TestCommandFrames(t *testing.T) {
 // A server without a replica learns the term from the first answer, and goes on at once.
 func TestFencedFrames(t *testing.T) {
 	inWorld(t, func(w *world) {
-		w.nodes[4].router.last, w.nodes[4].router.life = 4, 9
+		w.nodes[4].router.last, w.nodes[4].router.incarnation = 4, 9
 		w.elect(1)
 		w.propose(4, "a")
 		w.expectFrame("55: 0500000000000000 0700000000000000 0900000000000000 0100000000000000 0000000000000000 0200000000000000 0100000000000000 61")

@@ -1,13 +1,13 @@
-// Package forward is the one way to the server that can do it. It carries commands to the leader of their group, API requests to a
-// server that can answer them, and the outcomes back.
+// Package forward carries commands to the leader of their group, API requests to a server that can serve them, and the
+// outcomes back.
 //
-// The Router is one for a server, and knows what is in flight. A Route is one for a group: it knows who leads, and holds the
-// commands that wait for a leader. Requests sends API requests by the same router and routes.
+// Each server has one Router, which tracks everything in flight. Each group has one Route, which tracks the leader and
+// queues commands while there is none. Requests forwards API requests through the same router and routes.
 //
-// What it reports is true: done, definitely not done, or unknown. A write whose outcome is unknown is never sent again. A server
-// that gets something it cannot do says so at once, and names the leader if its own replica knows one; the waiting is done on the
-// server of the client. The commands of one server for one group, and so those of each client, are proposed in the order in which
-// they came.
+// An outcome is one of: done, definitely not done, or unknown. A write with an unknown outcome is never resent. A server
+// that cannot handle a command or request refuses it immediately, and names the leader if its own replica knows one; only
+// the client's server waits and retries. The commands of one server for one group, and therefore those of each client,
+// are proposed in arrival order.
 package forward
 
 import (
@@ -24,25 +24,26 @@ import (
 )
 
 var (
-	// ErrMalformed is a frame that cannot be decoded.
-	ErrMalformed = errors.New("remote: malformed frame")
+	// ErrMalformed is returned for a frame that cannot be decoded.
+	ErrMalformed = errors.New("forward: malformed frame")
 
-	// ErrNoSpace is definite: the disk has no room for more messages, or the streams of the server are at its limit.
+	// ErrNoSpace is a definite refusal: the disk is full, or the server's storage limit is reached.
 	ErrNoSpace = errors.New("cluster: no space left for more messages")
 
-	// ErrGone: the stream was deleted before the outcome was known, and with it any effect of the command.
+	// ErrGone means that the stream was deleted before the outcome was known, along with any effect of the command.
 	ErrGone = errors.New("cluster: the stream was deleted")
 )
 
-// How long the server of a client waits.
+// Timeouts on the client's server.
 const (
-	AskFor  = 10 * time.Second // for the answer of another server
-	HoldFor = 3 * time.Second  // for a leader, or another server that can answer
-	LookFor = time.Second      // for an answer that it can do without
+	ReplyTimeout  = 10 * time.Second // for another server's reply
+	LeaderTimeout = 3 * time.Second  // for a leader, or another server that can serve the request
+	GatherTimeout = time.Second      // for an optional reply
 
-	// SecondTry is when an unanswered read is sent again. Both tries end within the five seconds that most clients wait.
-	SecondTry = 1500 * time.Millisecond
-	// RetryGap is how long a server that could not answer is left alone.
+	// ReadRetryAfter is when an unanswered read is resent. Both attempts end within the five seconds that most clients
+	// wait.
+	ReadRetryAfter = 1500 * time.Millisecond
+	// RetryGap is the delay before retrying a server that could not serve a request.
 	RetryGap = 25 * time.Millisecond
 
 	tickEvery = 100 * time.Millisecond
@@ -52,27 +53,29 @@ const (
 type Network interface {
 	Self() uint64
 	Reachable(server uint64) bool
-	Responsive(server uint64) bool                   // reachable, and heard from lately
-	Told(server uint64, name string) json.RawMessage // in its greeting
+	Responsive(server uint64) bool                   // reachable, and has sent something recently
+	Told(server uint64, name string) json.RawMessage // the value of a feature in the server's handshake
 
-	// Ask sends a frame that wants an answer. After an error nothing was sent; peer.ErrFull means that too much is queued.
+	// Ask sends a frame that expects a reply. After an error nothing was sent; peer.ErrFull means that the send queue is
+	// full.
 	Ask(to uint64, kind peer.Kind, head, body []byte) error
-	// Reply queues a frame until Flush. If it is lost so is the connection, and the other side reports an unknown outcome.
+	// Reply queues a frame until Flush. A reply is lost only with its connection, so the peer then reports an unknown
+	// outcome.
 	Reply(to uint64, kind peer.Kind, head, body []byte)
 	Flush(to uint64)
 }
 
-// Router matches answers with the commands and requests that are in flight, and ends those that get none.
+// Router matches replies to in-flight commands and requests, and times out those that get none.
 type Router struct {
-	net      Network
-	find     func(group uint64) *Route // nil for a group that is unknown here
-	life     uint64                    // names this process
-	requests *Requests                 // nil on a server without streams
-	unsent   unflushed
-	unrouted unroutedEpochs
+	net         Network
+	find        func(group uint64) *Route // nil for a group that is unknown here
+	incarnation uint64                    // identifies this process
+	requests    *Requests                 // nil on a server without streams
+	unsent      unflushed
+	unrouted    unroutedEpochs
 
 	mu      sync.Mutex
-	last    uint64 // id; random at first, since an answer may be meant for this server before its restart
+	last    uint64 // last id; starts at random, because a reply may be addressed to this server's previous process
 	pending map[uint64]pending
 	due     time.Time       // no deadline in pending is earlier
 	waiting map[*Route]bool // routes with queued commands
@@ -85,15 +88,15 @@ type pending struct {
 	call     call
 }
 
-// call is a *forwarded, a relayed or an asked. The goroutine that takes it from the table ends it.
+// call is a *forwarded, a relayed or a requestCall. The goroutine that removes it from the pending table completes it.
 type call interface {
 	answered(from uint64, body []byte) error
 	lost(to uint64)
 }
 
-// NewRouter makes the router of a server.
+// NewRouter returns a server's router.
 func NewRouter(net Network, find func(group uint64) *Route) *Router {
-	return &Router{net: net, find: find, life: rand.Uint64(), last: rand.Uint64(), pending: make(map[uint64]pending), waiting: make(map[*Route]bool)}
+	return &Router{net: net, find: find, incarnation: rand.Uint64(), last: rand.Uint64(), pending: make(map[uint64]pending), waiting: make(map[*Route]bool)}
 }
 
 // Run retries queued commands and enforces deadlines until ctx is done.
@@ -125,7 +128,8 @@ func (r *Router) tick(now time.Time) {
 	r.Flush()
 }
 
-// Receive handles a frame, whose payload it may keep; ok is false for a kind that is not the router's. Flush must follow.
+// Receive handles a frame and may retain its payload. ok is false for a kind that the router does not handle. The caller
+// must call Flush afterwards.
 func (r *Router) Receive(from uint64, kind peer.Kind, payload []byte) (ok bool, err error) {
 	switch kind {
 	case peer.KindCommand, peer.KindFenced:
@@ -137,7 +141,7 @@ func (r *Router) Receive(from uint64, kind peer.Kind, payload []byte) (ok bool, 
 		if len(payload) < 8 {
 			return true, ErrMalformed
 		}
-		(&Requests{router: r}).Refer(Asker{Server: from, id: le.Uint64(payload)}, 0) // Released servers ask every peer.
+		(&Requests{router: r}).Refer(Origin{Server: from, id: le.Uint64(payload)}, 0) // Released servers ask every peer.
 		return true, nil
 	case peer.KindOutcome, peer.KindAnswer:
 		if len(payload) < 9 {
@@ -153,15 +157,15 @@ func (r *Router) Receive(from uint64, kind peer.Kind, payload []byte) (ok bool, 
 	return false, nil
 }
 
-// Lost reports unknown outcomes for what is in flight to a server whose connection broke.
+// Lost reports an unknown outcome for every call in flight to a server whose connection broke.
 func (r *Router) Lost(server uint64) { r.abandon(func(p pending) bool { return p.to == server }) }
 
-// Close does so for everything in flight.
+// Close reports an unknown outcome for every call in flight.
 func (r *Router) Close() { r.abandon(func(pending) bool { return true }) }
 
-// ask sends a frame, with a new id in the first eight bytes of its head. Either it returns an error and nothing was sent, or the
-// call will be ended.
-func (r *Router) ask(p pending, kind peer.Kind, head, body []byte) error {
+// send sends a frame with a new id in the first eight bytes of head. If it returns an error, nothing was sent; otherwise
+// the call will be completed.
+func (r *Router) send(p pending, kind peer.Kind, head, body []byte) error {
 	r.mu.Lock()
 	r.last++
 	id := r.last
@@ -188,7 +192,7 @@ func (r *Router) take(id uint64) call {
 func (r *Router) abandon(which func(pending) bool) {
 	var ended []pending
 	r.mu.Lock()
-	r.due = time.Now().Add(AskFor)
+	r.due = time.Now().Add(ReplyTimeout)
 	for id, p := range r.pending { // order: outcomes are independent
 		if which(p) {
 			ended = append(ended, p)
@@ -211,4 +215,11 @@ func (r *Router) setWaiting(rt *Route, waits bool) {
 	} else {
 		delete(r.waiting, rt)
 	}
+}
+
+// Holding reports whether any command is waiting for a leader. A command waits for at most LeaderTimeout.
+func (r *Router) Holding() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.waiting) > 0
 }

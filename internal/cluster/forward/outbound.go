@@ -12,7 +12,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// forwarded is a command in flight to another server. Its bytes are kept, since that server may turn out not to lead.
+// forwarded is a command in flight to another server. It keeps the encoded command for a retry, because that server may
+// not be the leader.
 type forwarded struct {
 	command
 	route *Route
@@ -20,13 +21,13 @@ type forwarded struct {
 	frame []byte
 }
 
-// forwardedPool has those that came to a result, with buffers of at most pooledBytesMax.
+// forwardedPool recycles completed commands whose buffers are at most pooledBytesMax.
 var forwardedPool = sync.Pool{New: func() any { return new(forwarded) }}
 
 const pooledBytesMax = 64 << 10
 
 // forward sends a command to another server.
-func (rt *Route) forward(w way, c command) error {
+func (rt *Route) forward(w destination, c command) error {
 	now := time.Now()
 	rt.sent.Lock() // Frames enter the connection in the order of their commands.
 	defer rt.sent.Unlock()
@@ -34,21 +35,21 @@ func (rt *Route) forward(w way, c command) error {
 		return errNoLeader
 	}
 	if c.order == 0 {
-		c.order, c.until = rt.queue.orders.Add(1), now.Add(HoldFor)
+		c.order, c.deadline = rt.queue.orders.Add(1), now.Add(LeaderTimeout)
 	}
 	if c.order <= rt.sent.floor {
 		rt.sent.count.Add(-1)
 		return replica.ErrUnavailable
 	}
 	f := forwardedPool.Get().(*forwarded)
-	h := commandHead{group: rt.id, life: rt.router.life, epoch: rt.sent.epoch, unreached: w.unreached}
-	if rt.router.fences(w.to) && !planted.TermNotNamed.On() {
+	h := commandHeader{group: rt.id, incarnation: rt.router.incarnation, epoch: rt.sent.epoch, unreached: w.unreached}
+	if rt.router.supportsFencing(w.to) && !planted.TermNotNamed.On() {
 		h.term, h.order = w.term, uint64(c.order)
 	}
 	f.frame = c.AppendTo(h.appendTo(f.frame[:0]))
 	c.Proposal = stream.Proposal{Encoded: f.frame[len(f.frame)-c.Len():]}
 	f.command, f.route, f.epoch = c, rt, h.epoch
-	err := rt.router.ask(pending{to: w.to, deadline: now.Add(AskFor), call: f}, h.kind(), f.frame, nil)
+	err := rt.router.send(pending{to: w.to, deadline: now.Add(ReplyTimeout), call: f}, h.kind(), f.frame, nil)
 	if err == nil {
 		rt.sent.last = c.order
 		return nil
@@ -60,7 +61,7 @@ func (rt *Route) forward(w way, c command) error {
 	return errNoLeader
 }
 
-func (r *Router) fences(server uint64) bool { return r.net.Told(server, Fences) != nil }
+func (r *Router) supportsFencing(server uint64) bool { return r.net.Told(server, Fences) != nil }
 
 func (f *forwarded) answered(from uint64, body []byte) error {
 	rt, w := f.route, f.waiter
@@ -82,7 +83,7 @@ func (f *forwarded) answered(from uint64, body []byte) error {
 	if err == nil || errors.Is(err, replica.ErrUnknown) {
 		stored = f.order
 	}
-	if rt.sent.done(f.epoch, stored, false) { // It takes the lock, so forward has finished with f.
+	if rt.sent.done(f.epoch, stored, false) { // done takes the lock, so forward has finished with f.
 		rt.queue.flush()
 	}
 	if *f = (forwarded{frame: f.frame}); cap(f.frame) <= pooledBytesMax {
@@ -92,16 +93,16 @@ func (f *forwarded) answered(from uint64, body []byte) error {
 	return nil
 }
 
-// redirect notes who leads and queues the command, which was definitely not proposed, for another attempt.
+// redirect records the leader hint and requeues the command, which was definitely not proposed.
 func (f *forwarded) redirect(from uint64, l leadership) {
 	rt, now := f.route, time.Now()
 	rt.hint.Store(&l)
 	if l.server == 0 {
-		rt.unaware.Store(from)
+		rt.lastLeaderless.Store(from)
 	}
 	rt.queue.Lock()               // An epoch is abandoned under this lock.
-	err := replica.ErrUnavailable // Later commands have overtaken it, or its time is up.
-	if rt.sent.current(f.epoch) && now.Before(f.until) {
+	err := replica.ErrUnavailable // It was overtaken or has timed out.
+	if rt.sent.current(f.epoch) && now.Before(f.deadline) {
 		err = rt.queue.insert(f.command)
 	}
 	rt.queue.Unlock()
@@ -116,7 +117,7 @@ func (f *forwarded) redirect(from uint64, l leadership) {
 func (f *forwarded) lost(uint64) {
 	f.route.sent.done(f.epoch, f.order, true)
 	if planted.SentTwice.On() {
-		f.route.queue.keep(f.command)
+		f.route.queue.enqueue(f.command)
 		return
 	}
 	f.waiter.Done(nil, replica.ErrUnknown)

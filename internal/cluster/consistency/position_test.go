@@ -8,8 +8,8 @@ import (
 )
 
 // What members say is put together to one verdict, whoever has heard of whom.
-func TestFindParting(t *testing.T) {
-	type s = Standing
+func TestFindDivergence(t *testing.T) {
+	type s = Position
 	m := func(pairs ...uint64) map[uint64]uint64 {
 		all := map[uint64]uint64{}
 		for i := 0; i < len(pairs); i += 2 {
@@ -94,12 +94,12 @@ func TestFindParting(t *testing.T) {
 		for id := range c.members {
 			members = append(members, uint64(id+1))
 		}
-		all := make(map[uint64]*Standing)
+		all := make(map[uint64]*Position)
 		for i := range c.said {
 			all[c.said[i].Member] = &c.said[i]
 		}
 		for _, self := range members {
-			p := findParting(self, members, all)
+			p := findDivergence(self, members, all)
 			got := ""
 			if len(p.from) > 0 {
 				got = fmt.Sprint(p.from)
@@ -135,11 +135,11 @@ func TestHealthyMajorityNeverStops(t *testing.T) {
 			histories[i] = random.IntN(3)
 		}
 		var members []uint64
-		all := make(map[uint64]*Standing)
+		all := make(map[uint64]*Position)
 		for i := range n {
 			members = append(members, uint64(i+1))
 			if random.IntN(4) > 0 {
-				all[uint64(i+1)] = &Standing{Member: uint64(i + 1), Differs: make(map[uint64]uint64)}
+				all[uint64(i+1)] = &Position{Member: uint64(i + 1), Differs: make(map[uint64]uint64)}
 			}
 		}
 		found := random.IntN(101)
@@ -152,7 +152,7 @@ func TestHealthyMajorityNeverStops(t *testing.T) {
 			}
 		}
 		for _, self := range members {
-			p := findParting(self, members, all)
+			p := findDivergence(self, members, all)
 			if histories[self-1] == 0 && (p.outvoted || p.undecidable) {
 				t.Fatalf("member %d stops: %+v, histories %v", self, p, histories)
 			}

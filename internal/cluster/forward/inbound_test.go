@@ -21,7 +21,7 @@ func TestOrderWhenTheGroupBecomesKnown(t *testing.T) {
 		r.find = known
 		w.run(time.Second)
 		w.expect("ab", "ab", nil)
-		if w.run(AskFor); len(r.unrouted.until) > 0 {
+		if w.run(ReplyTimeout); len(r.unrouted.until) > 0 {
 			t.Error("the refusal is never forgotten")
 		}
 	})

@@ -13,27 +13,27 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// served waits for the outcome of another server's command, and sends it there. That returns it to the pool.
-type served struct {
-	commandHead
+// inbound is the waiter of a command forwarded by another server. It sends the outcome back and then returns to its pool.
+type inbound struct {
+	commandHeader
 	router *Router
 	route  *Route // nil if the group is unknown here
 	from   uint64
-	passed bool // this server looks for the leader on the sender's behalf
+	passed bool // this server finds the leader on the sender's behalf
 	frame  []byte
 
 	settle func(result any, err error) // see Group.Admit
 }
 
-var servedPool = sync.Pool{New: func() any { return new(served) }}
+var inboundPool = sync.Pool{New: func() any { return new(inbound) }}
 
 func (r *Router) receiveCommand(from uint64, kind peer.Kind, payload []byte) error {
 	h, command, err := decodeCommand(kind, payload)
 	if err != nil {
 		return err
 	}
-	s := servedPool.Get().(*served)
-	s.commandHead, s.router, s.route, s.from = h, r, r.find(h.group), from
+	s := inboundPool.Get().(*inbound)
+	s.commandHeader, s.router, s.route, s.from = h, r, r.find(h.group), from
 	if err = s.propose(stream.Proposal{Encoded: command}); errors.Is(err, replica.ErrNotLeader) || errors.Is(err, replica.ErrReturning) {
 		err = errNoLeader
 	}
@@ -43,28 +43,29 @@ func (r *Router) receiveCommand(from uint64, kind peer.Kind, payload []byte) err
 	return nil
 }
 
-// propose offers the command to the local replica or, if the sender cannot reach the leader, passes it on.
-func (s *served) propose(p stream.Proposal) error {
+// propose offers the command to the local replica, or relays it if the sender cannot reach the leader.
+func (s *inbound) propose(p stream.Proposal) error {
 	rt := s.route
-	epoch := epochKey{s.from, s.life, s.group, s.epoch}
+	epoch := epochKey{s.from, s.incarnation, s.group, s.epoch}
 	if rt == nil {
-		s.router.unrouted.shut(epoch, time.Now())
+		s.router.unrouted.reject(epoch, time.Now())
 		return errNoLeader
 	}
-	// Held until the command is queued: otherwise an earlier one could go back and shut the epoch in between, and be overtaken.
+	// Hold the lock until the command is queued. Otherwise an earlier command could be returned meanwhile, rejecting the
+	// epoch, and this one would overtake it.
 	rt.received.Lock()
 	defer rt.received.Unlock()
-	if !rt.received.admit(s.from, &s.commandHead, rt.group) || s.router.unrouted.isShut(epoch) {
+	if !rt.received.admit(s.from, &s.commandHeader, rt.group) || s.router.unrouted.isRejected(epoch) {
 		return errNoLeader
 	}
 	if s.unreached != 0 {
 		switch st := rt.group.Status(); {
 		case st.Leads:
 		case st.Leader != s.unreached:
-			return errNoLeader // The sender may be able to reach that one.
-		case s.term != anyTerm && s.router.fences(s.unreached):
+			return errNoLeader // The sender may be able to reach the actual leader.
+		case s.term != anyTerm && s.router.supportsFencing(s.unreached):
 			return s.relay(p)
-		default: // One of the two is of an earlier version: the command goes on as one of this server's.
+		default: // The sender or the leader does not support fencing: forward the command as this server's own.
 			s.passed = true
 			rt.Propose(p, s)
 			return nil
@@ -77,19 +78,19 @@ func (s *served) propose(p stream.Proposal) error {
 	return rt.group.Propose(s.term, p, s)
 }
 
-// relay sends the command to the leader under its sender's name, so that the leader can keep that one's order whichever way its
-// commands take.
-func (s *served) relay(p stream.Proposal) error {
-	h := s.commandHead
+// relay sends the command to the leader with its original header, so that the leader can enforce the sender's order
+// whichever path its commands take.
+func (s *inbound) relay(p stream.Proposal) error {
+	h := s.commandHeader
 	h.unreached = 0
-	if s.router.ask(pending{to: s.unreached, deadline: time.Now().Add(AskFor), call: relayed{s}}, h.kind(), h.appendTo(nil), p.Encoded) != nil {
+	if s.router.send(pending{to: s.unreached, deadline: time.Now().Add(ReplyTimeout), call: relayed{s}}, h.kind(), h.appendTo(nil), p.Encoded) != nil {
 		return errNoLeader
 	}
 	return nil
 }
 
-// relayed waits for the leader's answer, and hands it to the sender unchanged.
-type relayed struct{ *served }
+// relayed waits for the leader's reply and passes it to the sender unchanged.
+type relayed struct{ *inbound }
 
 func (r relayed) lost(uint64) { r.Done(nil, replica.ErrUnknown) }
 
@@ -99,7 +100,7 @@ func (r relayed) answered(_ uint64, body []byte) error {
 }
 
 // Done queues the outcome; Router.Flush sends it.
-func (s *served) Done(result any, err error) {
+func (s *inbound) Done(result any, err error) {
 	if s.settle != nil {
 		s.settle(result, err)
 	}
@@ -110,7 +111,7 @@ func (s *served) Done(result any, err error) {
 	switch rt := s.route; {
 	case err == nil || rt == nil:
 	case errors.Is(err, errNoLeader):
-		rt.received.shut(s.life, s.epoch)
+		rt.received.reject(s.incarnation, s.epoch)
 		leader = rt.group.Status().leadership()
 	case errors.Is(err, replica.ErrUnknown) && rt.group.Status().Gone:
 		err = ErrGone
@@ -118,11 +119,11 @@ func (s *served) Done(result any, err error) {
 	s.reply(s.appendOutcome(s.frame[:0], result, err, leader))
 }
 
-func (s *served) reply(outcome []byte) {
+func (s *inbound) reply(outcome []byte) {
 	s.router.net.Reply(s.from, peer.KindOutcome, outcome, nil)
 	s.router.unsent.add(s.from)
-	if *s = (served{frame: outcome}); cap(s.frame) <= pooledBytesMax {
-		servedPool.Put(s)
+	if *s = (inbound{frame: outcome}); cap(s.frame) <= pooledBytesMax {
+		inboundPool.Put(s)
 	}
 }
 
@@ -142,7 +143,7 @@ type unflushed struct {
 	servers []uint64
 }
 
-// add follows the queueing of an outcome.
+// add must be called after the outcome is queued.
 func (u *unflushed) add(server uint64) {
 	if u.newest.Load() == server {
 		return
@@ -155,7 +156,7 @@ func (u *unflushed) add(server uint64) {
 	u.newest.Store(server)
 }
 
-// take moves the set to dst. It precedes the flush.
+// take moves the set to dst. It must be called before the flush.
 func (u *unflushed) take(dst []uint64) []uint64 {
 	if u.newest.Load() == 0 {
 		return dst
