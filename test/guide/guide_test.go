@@ -59,7 +59,7 @@ func TestGuide(t *testing.T) {
 			if strings.Contains(string(text), "\nnats-server ") {
 				r.installReference()
 			}
-			for _, b := range blocks {
+			for _, b := range r.withPython(blocks) {
 				r.follow(b)
 			}
 		})
