@@ -39,13 +39,13 @@ type wayIn struct {
 
 // Reasons why a guard does not apply.
 const (
-	noConnection = "The server acts for a user who is authenticated by one of the connections above when it asks. What it has set up stays when its credentials end."
-	onConnection = "It is sent over one of the connections above, which is authenticated and revoked as such."
+	noConnection = "The user was authenticated on one of the connections above when it configured this. The configuration outlives its credentials."
+	onConnection = "It arrives over one of the connections above, whose authentication and revocation apply."
 	noSubscriber = "Nothing is delivered to a subscriber. The right to read is a publish permission on the API, and is tested as such."
 	noStream     = "It creates no stream."
 	noConsumer   = "It creates no consumer."
 	noPayload    = "max_payload limits what a connection sends. This message was sent earlier, perhaps under another limit."
-	keptAsItWas  = "A backup is restored whole: a stream may hold messages from before its max_msg_size was lowered."
+	keptAsItWas  = "A backup is restored completely, because a stream may hold messages from before its max_msg_size was lowered."
 )
 
 // exemptions returns reasons by guard, from pairs of guard and reason.

@@ -45,7 +45,7 @@ func init() {
 			Derek:pw         connect    = refused
 			derek:pw         create b   = ok`,
 	}, setup{
-		name: "Several users, one of them for strangers",
+		name: "Several users, with no_auth_user",
 		config: `authorization {
 			default_permissions: { publish: "SANDBOX.*", subscribe: ["PUBLIC.>", "_INBOX.>"] }
 			users: [ {user: admin, password: pw, permissions: {publish: ">", subscribe: ">"}}, {user: guest, password: pw} ]
@@ -159,7 +159,7 @@ func init() {
 			forged   connect     = refused
 			shows    create b    = ok`,
 	}, setup{
-		name:    "TLS: users found in their certificates",
+		name:    "TLS: users mapped from certificates",
 		prepare: certificates,
 		config: `tls { cert_file: "{{DIR}}/server.pem", key_file: "{{DIR}}/server.key", ca_file: "{{DIR}}/ca.pem", verify_and_map: true }
 		authorization { users: [{ user: "app@example.com", permissions: { publish: ["ok", "$JS.API.INFO"], subscribe: "_INBOX.>" } }] }`,

@@ -40,7 +40,7 @@ func init() {
 			good      connect     = ok
 			demands   create b    = ok`,
 	}, setup{
-		name:    "TLS: the same, switched off",
+		name:    "TLS: OCSP stapling disabled",
 		prepare: withResponder,
 		config: `tls { ` + files + ` }
 		ocsp: false`,

@@ -86,7 +86,7 @@ func init() {
 			a:pw     put b k both      = ok
 			a:pw     get b k           = both`,
 	}, setup{
-		name:   "TLS between servers, with the status of certificates",
+		name:   "TLS between servers, with OCSP stapling",
 		attend: secondServerWithStatus,
 		config: `include "cluster.conf"`,
 		checks: `
