@@ -56,6 +56,9 @@ func (g routed) Status() forward.Status {
 
 func (g routed) Servers() (all []uint64) {
 	for _, m := range g.members() {
+		if local := g.rep.Load(); local != nil && local.ID() == m.ID && local.Removed() {
+			continue // The meta group records that a moment later; requests must go elsewhere already.
+		}
 		all = append(all, m.Server)
 	}
 	return all

@@ -41,6 +41,10 @@ func removed(c *pb.ConfState, id uint64) bool {
 		!slices.Contains(c.GetLearners(), id)
 }
 
+// Removed reports whether this member has applied its own removal since it was opened. Unlike Status it is already true
+// when the pending reads fail. Any goroutine.
+func (r *Replica) Removed() bool { return r.ousted.Load() }
+
 // confKept reports whether an entry is committed that this leader has proposed since the membership in force is that.
 // It has executed an entry of its term.
 func (r *Replica) confKept() bool {

@@ -205,7 +205,10 @@ func (r *Replica) applyConf(e *pb.Entry, at Entry) error {
 	return r.cfg.Machine.ApplyConf(at)
 }
 
-func (r *Replica) setConf(c *pb.ConfState) { r.conf, r.confBytes = c, EncodeConf(c) }
+func (r *Replica) setConf(c *pb.ConfState) {
+	r.conf, r.confBytes = c, EncodeConf(c)
+	r.ousted.Store(removed(c, r.cfg.ID))
+}
 
 func (r *Replica) noteLeader(s *raft.SoftState) {
 	changed := r.lead != s.Lead

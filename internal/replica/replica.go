@@ -117,6 +117,8 @@ type Replica struct {
 	// own term: then the machine holds every acknowledged write at every moment.
 	localReads atomic.Bool
 
+	ousted atomic.Bool // see Removed
+
 	intake intake
 
 	// The rest belongs to the owner.
