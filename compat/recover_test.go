@@ -83,7 +83,7 @@ func TestPromiseClusterRecover(t *testing.T) {
 	}
 	for i, s := range servers[:2] {
 		state, err := s.Wait(20 * time.Second)
-		if err != nil || state.ExitCode() != 1 || !strings.Contains(s.LogTail(20), "this server was given up") {
+		if err != nil || state.ExitCode() != 1 || !strings.Contains(s.LogTail(20), "this server was excluded by a recovery") {
 			t.Errorf("n%d of the old cluster: %v, %v", i, state, err)
 		}
 		must(t, os.RemoveAll(filepath.Join(s.Dir, "data")))
@@ -141,7 +141,7 @@ func TestPromiseClusterMendsLogs(t *testing.T) {
 		}
 	}
 	for i := 1; i < 3; i++ {
-		eventually(t, fmt.Sprintf("n%d mends its log", i), func() bool { return strings.Contains(servers[i].LogTail(200), "is whole again") })
+		eventually(t, fmt.Sprintf("n%d mends its log", i), func() bool { return strings.Contains(servers[i].LogTail(200), "Repaired replica log") })
 	}
 }
 

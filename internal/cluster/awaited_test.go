@@ -33,7 +33,7 @@ func testServerWithoutStateIsNotHealthy(t *testing.T) {
 		silent := 0
 		for i, s := range c.servers {
 			err := s.Healthy()
-			if err != nil && strings.Contains(err.Error(), "KV_b") && strings.Contains(err.Error(), "its replica here is receiving the state") {
+			if err != nil && strings.Contains(err.Error(), "KV_b") && strings.Contains(err.Error(), "the local replica is receiving a snapshot") {
 				said[i] = err.Error()
 			}
 			if said[i] == "" {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -123,29 +122,29 @@ func (f *bootstrapper) do(e bootstrap.Effects, step bool) {
 	}
 	if e.Founded != nil {
 		f.committed = e.Founded
-		f.c.opts.Logger.Info("This server has founded the cluster" + with(e.Founded, f.c.identity().server))
+		f.c.opts.Logger.Info("Bootstrapped the cluster", "peers", otherInitialMembers(e.Founded, f.c.identity().server))
 		return
 	}
 	if !step {
 		return
 	}
 	if line, due := f.waiting.next(e.Waiting); due {
-		f.c.opts.Logger.Warn("The cluster has not formed: " + line)
+		f.c.opts.Logger.Warn("The cluster has not formed", "reason", line)
 	}
 }
 
-// with names the other founders.
-func with(g *genesis, self uint64) string {
+// otherInitialMembers lists the other initial members for the log.
+func otherInitialMembers(g *genesis, self uint64) string {
 	var names []string
 	for _, s := range g.Servers {
 		if s.ID != self {
-			names = append(names, strconv.Quote(s.Name))
+			names = append(names, s.Name)
 		}
 	}
 	if len(names) == 0 {
-		return " alone, since no other server is named in cluster.routes; others join it when theirs name this one"
+		return "none; servers join if their cluster.routes list this server"
 	}
-	return " with " + strings.Join(names, ", ")
+	return strings.Join(names, ", ")
 }
 
 // accept makes a genesis this server's only one, or lets go of that if it is nil. The caller holds the lock, if anybody
@@ -214,7 +213,7 @@ func (f *bootstrapper) say(line string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if line, due := f.waiting.next(line); due {
-		f.c.opts.Logger.Warn(line)
+		f.c.opts.Logger.Warn("Waiting to rejoin the cluster", "reason", line)
 	}
 }
 
@@ -309,7 +308,7 @@ func (f *bootstrapper) become(id identity, first []meta.Server) error {
 	if err := f.c.open(&newcomer{id, first}); err != nil {
 		return err
 	}
-	f.c.opts.Logger.Debug(fmt.Sprintf("member %d of cluster %016x", id.member, id.cluster))
+	f.c.opts.Logger.Debug("Joined the meta group", "member", id.member, "cluster", fmt.Sprintf("%016x", id.cluster))
 	return nil
 }
 

@@ -163,7 +163,7 @@ func (c *Cluster) openFiles(id identity) (err error) {
 		return fmt.Errorf("open the log: %w", err)
 	}
 	for _, f := range c.log.Findings() {
-		o.Logger.Warn("log: " + f.String())
+		o.Logger.Warn("Found a problem in the write-ahead log", "error", f.String())
 	}
 	if c.stores.byKind, err = openStores(o.FS, o.Dir, c.warn); err != nil {
 		return err

@@ -18,11 +18,11 @@ import (
 // advice says what can be done for a stream with that many replicas, of which the one here is out of
 // service.
 func (st *stores) advice(l *local, replicas int) string {
-	check := fmt.Sprintf("To see what is wrong, stop the server and run \"cleat inspect engine %s\".", st.storagePath(l))
+	check := fmt.Sprintf("To diagnose the problem, stop the server and run \"cleat inspect engine %s\".", st.storagePath(l))
 	if replicas > 1 {
-		return check + " The other replicas have the data: while a majority of them is up, a damaged one is rebuilt automatically; what it held is kept in " + filepath.Join(st.host.opts.Dir, damagedDir) + "."
+		return check + " The other replicas have the data: a corrupt replica is rebuilt automatically while a majority is online, and its old data is kept in " + filepath.Join(st.host.opts.Dir, damagedDir) + "."
 	}
-	return check + " There is no other replica: restore the stream from a backup, or see with \"cleat inspect repair\" what is left of it."
+	return check + " There is no other replica: restore the stream from a backup, or salvage the remaining data with \"cleat inspect repair\"."
 }
 
 // storagePath is where the files of a local replica are.
@@ -39,7 +39,7 @@ func (st *stores) refusedBy(l *local, replicas int, err error) error {
 	if !errors.As(err, &corrupt) {
 		return fmt.Errorf("open its storage: %w", err)
 	}
-	return fmt.Errorf("out of service on this server, others go on: open its storage: %w. %s", err, st.advice(l, replicas))
+	return fmt.Errorf("out of service on this server (other streams continue): open its storage: %w. %s", err, st.advice(l, replicas))
 }
 
 // keepAside moves what a lost replica held out of the way, in place of removing it.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"path/filepath"
 	"slices"
 
@@ -39,7 +40,7 @@ func (v *version) String() string {
 		return v.path + " is missing"
 	}
 	if v.err == nil {
-		return v.path + " is of another cluster or server"
+		return v.path + " belongs to another cluster or server"
 	}
 	return fmt.Sprintf("%s is damaged: %v", v.path, v.err)
 }
@@ -100,7 +101,7 @@ func (d doubled) put(dir string, text []byte) error {
 
 // repair replaces what is not as the right text, and says so. A disk that does not take it now does not keep the server
 // from its work: the right one is there.
-func (d doubled) repair(right []byte, both [2]version, warn func(string)) {
+func (d doubled) repair(right []byte, both [2]version, log *slog.Logger) {
 	_, err := d.fs.Stat(filepath.Join(d.dir, copiesDir))
 	old := errors.Is(err, fs.ErrNotExist) // It was made before there were copies.
 	for i, v := range both {
@@ -108,15 +109,15 @@ func (d doubled) repair(right []byte, both [2]version, warn func(string)) {
 			continue
 		}
 		if err := d.put(d.places()[i], right); err != nil {
-			warn(fmt.Sprintf("%s is to be replaced by its copy, and cannot be: %v", v.path, err))
+			log.Warn("Failed to restore file from its copy", "file", v.path, "error", err)
 			continue
 		}
 		switch {
 		case old && v.missing():
 		case v.err == nil:
-			warn(fmt.Sprintf("%s was of an earlier time: it is as %s now", v.path, both[1-i].path))
+			log.Warn("Restored stale file from its copy", "file", v.path, "from", both[1-i].path)
 		default:
-			warn(fmt.Sprintf("%s: it is replaced by %s", v.String(), both[1-i].path))
+			log.Warn("Restored file from its copy", "file", v.path, "from", both[1-i].path, "error", v.String())
 		}
 	}
 }
@@ -129,10 +130,10 @@ func seal(text []byte) []byte {
 func unseal(sealed []byte) ([]byte, error) {
 	at := len(sealed) - len(fmt.Sprintf(sealFormat, 0))
 	if at < 0 {
-		return nil, fmt.Errorf("%d bytes are too few", len(sealed))
+		return nil, fmt.Errorf("truncated to %d bytes", len(sealed))
 	}
 	if text := sealed[:at:at]; bytes.Equal(seal(text), sealed) {
 		return text, nil
 	}
-	return nil, errors.New("its checksum is wrong")
+	return nil, errors.New("checksum mismatch")
 }

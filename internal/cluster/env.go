@@ -107,7 +107,7 @@ func (e env) Install(r *replica.Replica, token []byte, done func(error)) {
 	s := e.c.snapshots
 	a := s.redeem(string(token))
 	if a == nil {
-		done(errors.New("the received state is not here any more"))
+		done(errors.New("the received snapshot no longer exists"))
 		return
 	}
 	e.c.wg.Go(func() {

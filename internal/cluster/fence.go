@@ -16,7 +16,7 @@ func (p *peers) foreign(name string, g *greeting) error {
 	ours := p.host.identity().cluster
 	if m := p.host.Meta(); m != nil {
 		if f, ok := m.Former(g.Cluster); ok {
-			return fmt.Errorf("it belongs to cluster %016x, which ended when server %q was recovered alone at %s: stop it, move its data directory away, and start it again to have it join as a new server",
+			return fmt.Errorf("it belongs to cluster %016x, which was replaced when server %q was recovered alone at %s; to add it as a new server, stop it, move its data directory away and restart it",
 				g.Cluster, f.Server, time.Unix(0, f.Time).UTC().Format(time.RFC3339))
 		}
 	}
@@ -26,7 +26,7 @@ func (p *peers) foreign(name string, g *greeting) error {
 // checkGivenUp stops this server if it is of a cluster that goes on without it.
 func (p *peers) checkGivenUp(name string, g *greeting) {
 	if ours := p.host.identity().cluster; ours != 0 && slices.Contains(g.Former, ours) {
-		p.host.onFatal(fmt.Errorf("this server was given up: its cluster (id %016x) was recovered without it, and server %q belongs to what it is now (id %016x); to let this server join that as a new one, move its data directory %s away and start it again",
+		p.host.onFatal(fmt.Errorf("this server was excluded by a recovery: its cluster (id %016x) was recovered without it, and server %q belongs to the new cluster (id %016x); to join as a new server, move the data directory %s away and restart",
 			ours, name, g.Cluster, p.host.opts.Dir))
 	}
 }

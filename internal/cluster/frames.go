@@ -42,7 +42,7 @@ func (h peerHandler) Hello() json.RawMessage {
 func (h peerHandler) Greet(from peer.Hello) error {
 	var g greeting
 	if err := json.Unmarshal(from.Extra, &g); err != nil {
-		return fmt.Errorf("its greeting is malformed: %w", err)
+		return fmt.Errorf("malformed handshake: %w", err)
 	}
 	id := h.c.identity()
 	switch {
@@ -50,7 +50,7 @@ func (h peerHandler) Greet(from peer.Hello) error {
 		return h.c.foreign(from.Name, &g)
 	case g.MessagesOnly || h.c.opts.MessagesOnly: // They found nothing, so they need not agree.
 	case id.cluster == 0 && g.Cluster == 0 && !g.Notices && !slices.Equal(g.Seeds, h.c.seeds()):
-		return fmt.Errorf("neither server has data, and one is of an earlier version, which founds a cluster only with servers whose cluster.routes are written alike: it has %v, this server %v; write them alike, or start this version on all",
+		return fmt.Errorf("cannot bootstrap with a server of an earlier version unless cluster.routes is identical on both (peer: %v, this server: %v); make the lists identical, or run this version on all servers",
 			g.Seeds, h.c.seeds())
 	}
 	if m := h.c.Meta(); m != nil {
@@ -125,14 +125,14 @@ func (h peerHandler) TurnEnd() { env(h).TurnEnd() }
 
 // Up and Down record the change and notify the watchers.
 func (h peerHandler) Up(server uint64) {
-	h.c.opts.Logger.Info(fmt.Sprintf("connected to server %q", h.c.PeerName(server)))
+	h.c.opts.Logger.Info("Connected to server", "server", h.c.PeerName(server))
 	h.c.setUp(server, true)
 }
 
 // Down handles a lost connection.
 func (h peerHandler) Down(server uint64, refused bool) {
 	if h.c.setUp(server, false) {
-		h.c.opts.Logger.Warn(fmt.Sprintf("lost the connection to server %q", h.c.PeerName(server)))
+		h.c.opts.Logger.Warn("Lost connection to server", "server", h.c.PeerName(server))
 	}
 	h.c.router.Lost(server)
 	h.c.lostServer(server)

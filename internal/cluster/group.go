@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -121,4 +122,19 @@ func (g *group) seats() []meta.Replica {
 		all = append(all, meta.Replica{ID: s.Member, Server: s.ID})
 	}
 	return all
+}
+
+// logger returns the server's logger with fields that identify the group.
+func (g *group) logger() *slog.Logger {
+	if s := g.stream; s != nil {
+		return g.c.opts.Logger.With("account", s.key.Account, "stream", s.key.Name)
+	}
+	return g.c.opts.Logger.With("group", "meta")
+}
+
+// report logs a failed maintenance step of the group. It ignores a nil error.
+func (g *group) report(err error) {
+	if err != nil {
+		g.logger().Error("Maintenance failed", "error", err)
+	}
 }

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
@@ -232,7 +231,7 @@ func (pl *placer) balance(now time.Time) {
 		}
 		if to := pl.rightful(s, r, now, cmp.Or(pl.host.opts.balanceAfter, balanceAfter)); to != 0 {
 			pl.healer.balanced = now
-			pl.host.opts.Logger.Debug(fmt.Sprintf("stream %s > %s: giving the lead back to server %q", s.key.Account, s.key.Name, pl.peers.PeerName(s.server(to))))
+			s.logger().Debug("Transferring leadership to the preferred server", "server", pl.peers.PeerName(s.server(to)))
 			s.shard.Call(func() { r.Transfer(to) })
 			return
 		}

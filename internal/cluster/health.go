@@ -41,11 +41,11 @@ func (h *health) state() repair.State { return h.get().State }
 func explain(h *repair.Health) error {
 	switch h.State {
 	case repair.LogOnly:
-		return fmt.Errorf("the state of its replica here is lost; it votes, keeps the log, and gets the state from another server: %w", h.Cause)
+		return fmt.Errorf("the local replica lost its state; it still votes and keeps its log while it fetches a snapshot from another server: %w", h.Cause)
 	case repair.Suspect:
-		return fmt.Errorf("its replica here is quarantined until its log is repaired, or it is replaced: %w", h.Cause)
+		return fmt.Errorf("the local replica is quarantined until its log is repaired or it is replaced: %w", h.Cause)
 	case repair.Lost:
-		return fmt.Errorf("its replica here is lost, and being replaced: %w", h.Cause)
+		return fmt.Errorf("the local replica is lost and is being replaced: %w", h.Cause)
 	}
 	return h.Cause
 }
@@ -58,9 +58,9 @@ func recordedCause(records *repair.Records, name string) error {
 	case repair.LogOnly:
 		return fmt.Errorf("%w: found earlier: %s", replica.ErrStateLost, r.Text)
 	case repair.Diverged:
-		return consistency.Undecided{Why: fmt.Errorf("stopped since an earlier start, until %s is removed or renamed: %s", records.Path(name, r.State), r.Text)}
+		return consistency.Undecided{Why: fmt.Errorf("the replica stays stopped until %s is removed or renamed: %s", records.Path(name, r.State), r.Text)}
 	case repair.Frozen:
-		return errors.New("its replica here was frozen by an earlier release, after the group had lost its quorum")
+		return errors.New("the local replica was frozen by an earlier release after the group lost its quorum")
 	}
 	return nil
 }

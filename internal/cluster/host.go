@@ -80,16 +80,18 @@ func (h *host) onFatal(err error) {
 // diskFailed stops this server because of an error of the disk below its directory. What was acknowledged
 // was synced before, so a start finds it.
 func (h *host) diskFailed(err error) {
-	h.onFatal(fmt.Errorf("%w: the disk of %s can not be trusted any more; nothing acknowledged is lost: check the disk, then start the server again", err, h.opts.Dir))
+	h.onFatal(fmt.Errorf("%w: the disk of %s has failed; no acknowledged write is lost: check the disk, then restart the server", err, h.opts.Dir))
 }
 
+// report logs a failed maintenance step that concerns no single group. It ignores a nil error.
 func (h *host) report(what string, err error) {
 	if err != nil {
-		h.opts.Logger.Error(fmt.Sprintf("maintenance of %s: %v", what, err))
+		h.opts.Logger.Error("Maintenance failed", "target", what, "error", err)
 	}
 }
 
-func (h *host) warn(text string) { h.opts.Logger.Warn(text) }
+// warn logs a problem that a storage engine reports.
+func (h *host) warn(text string) { h.opts.Logger.Warn("Storage engine warning", "error", text) }
 
 // beginLog gives a group that has no log here one: from the genesis on for a first member, an empty
 // one for a member that waits for a snapshot.
@@ -100,7 +102,7 @@ func (h *host) beginLog(g wal.GroupID, e storage.Engine, begin replica.Entry, wh
 		return nil // Damage, if there is any, is the replica's to refuse.
 	case st.Damage != nil:
 		// The log may have held the group. A new log would forget its votes.
-		return fmt.Errorf("%s cannot begin a log: %w", what, st.Damage)
+		return fmt.Errorf("%s cannot create its log: %w", what, st.Damage)
 	}
 	if at := e.Applied(); at.Index > begin.Index {
 		return fmt.Errorf("%w: %s has data (up to log entry %d) but no log: files in %s are missing", replica.ErrLost, what, at.Index, filepath.Join(h.opts.Dir, walDir))

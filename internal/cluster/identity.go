@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"path/filepath"
 
 	"github.com/cleatkv/cleat/internal/sys/durable"
@@ -35,7 +36,7 @@ const (
 func identityIn(fsys vfs.FS, dir string) doubled { return doubled{fsys, dir, identityFile} }
 
 // errIdentityLost is when a directory has something in it, and neither copy of the identity says whose it is.
-var errIdentityLost = errors.New("it is not known any more which server this is")
+var errIdentityLost = errors.New("the server's identity is lost")
 
 // readIdentity finds out whose directory it is, from both places, and changes nothing. It fails with errIdentityLost if
 // neither tells, and there is fs.ErrNotExist in that if neither has ever been there, or both are gone.
@@ -91,16 +92,16 @@ func (id identity) follows(old identity) bool {
 
 func parseIdentity(text []byte) (id identity, err error) {
 	if _, err := fmt.Sscanf(string(text), identityFormat, &id.server, &id.cluster, &id.member, &id.founder); err != nil {
-		return id, fmt.Errorf("this version of the program does not know what it says: %w", err)
+		return id, fmt.Errorf("unsupported file format: %w", err)
 	}
 	return id, nil
 }
 
 // loadIdentity reads the identity, and repairs a damaged copy of it, or draws a blank one if the directory holds nothing yet.
-func loadIdentity(fsys vfs.FS, dir string, warn func(string)) (identity, error) {
+func loadIdentity(fsys vfs.FS, dir string, log *slog.Logger) (identity, error) {
 	id, both, err := readIdentity(fsys, dir)
 	if err == nil {
-		identityIn(fsys, dir).repair(id.text(), both, warn)
+		identityIn(fsys, dir).repair(id.text(), both, log)
 		return id, nil
 	}
 	if !errors.Is(err, fs.ErrNotExist) {
@@ -108,7 +109,7 @@ func loadIdentity(fsys vfs.FS, dir string, warn func(string)) (identity, error) 
 	}
 	has, doubt, err := belongings(fsys, dir)
 	if err != nil {
-		return id, fmt.Errorf("look for what the server holds: %w", err)
+		return id, fmt.Errorf("check for existing data: %w", err)
 	}
 	if len(has) > 0 {
 		err := fmt.Errorf("%w: there is %s, but no %s", errIdentityLost, filepath.Join(dir, has[0]), identityFile)
@@ -152,17 +153,17 @@ func randomID() uint64 {
 func lockDir(fsys vfs.FS, dir string) (io.Closer, error) {
 	const choose = "choose another directory with --store_dir"
 	if err := durable.MakeDir(fsys, dir); err != nil {
-		return nil, fmt.Errorf("the data directory %s cannot be created (%w): make it for this user, or "+choose, dir, err)
+		return nil, fmt.Errorf("the data directory %s cannot be created (%w): create it for this user, or "+choose, dir, err)
 	}
 	if i, err := fsys.Stat(dir); err == nil && !i.IsDir() {
 		return nil, fmt.Errorf("the data directory %s is a file: "+choose, dir)
 	}
 	lock, err := fsys.Lock(filepath.Join(dir, "lock"))
 	if failed := (*fs.PathError)(nil); errors.As(err, &failed) {
-		return nil, fmt.Errorf("the data directory %s cannot be written (%w): give it to this user, or "+choose, dir, err)
+		return nil, fmt.Errorf("the data directory %s cannot be written (%w): make this user its owner, or "+choose, dir, err)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("the data directory %s cannot be locked, most likely since another server uses it (%w): stop that one, or "+choose, dir, err)
+		return nil, fmt.Errorf("the data directory %s cannot be locked, probably because another server uses it (%w): stop that server, or "+choose, dir, err)
 	}
 	return lock, nil
 }

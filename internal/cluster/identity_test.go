@@ -44,7 +44,7 @@ func keptFiles(t *testing.T, fsys vfs.FS) []kept {
 	}
 	return []kept{
 		{identityFile, fmt.Sprint(testIdentity), func(fsys vfs.FS, warn func(string)) (string, error) {
-			id, err := loadIdentity(fsys, "data", warn)
+			id, err := loadIdentity(fsys, "data", slog.New(warner(warn)))
 			return fmt.Sprint(id), err
 		}},
 		{genesisFile, asJSON(t, g), func(fsys vfs.FS, warn func(string)) (string, error) {
@@ -63,7 +63,12 @@ type warner func(string)
 
 func (w warner) Enabled(context.Context, slog.Level) bool { return true }
 func (w warner) Handle(_ context.Context, r slog.Record) error {
-	w(r.Message)
+	line := r.Message
+	r.Attrs(func(a slog.Attr) bool {
+		line += " " + a.String()
+		return true
+	})
+	w(line)
 	return nil
 }
 func (w warner) WithAttrs([]slog.Attr) slog.Handler { return w }
@@ -119,7 +124,7 @@ func TestIdentityOutlivesDamageOfEachCopy(t *testing.T) {
 				if err != nil || got != k.right {
 					t.Fatalf("%s %s: %q, %v", path, what, got, err)
 				}
-				if len(said) != 1 || !strings.Contains(said[0], path) || !strings.Contains(said[0], "is replaced by") {
+				if len(said) != 1 || !strings.Contains(said[0], path) || !strings.Contains(said[0], "Restored file from its copy") {
 					t.Fatalf("%s %s: the log says %q", path, what, said)
 				}
 				both, err := (doubled{d, "data", k.name}).read()
@@ -191,7 +196,7 @@ func TestLaterIdentityCounts(t *testing.T) {
 				}
 			}
 			for range 2 { // The second time both are the same.
-				id, err := loadIdentity(fsys, "data", func(string) {})
+				id, err := loadIdentity(fsys, "data", slog.New(slog.DiscardHandler))
 				if id != c.right && err == nil || (err != nil) != (c.right == identity{}) || err != nil && !errors.Is(err, errIdentityLost) {
 					t.Errorf("%v and %v, log of %v: %v, %v", ids[0], ids[1], c.log, id, err)
 				}
@@ -230,7 +235,7 @@ func TestIdentityCrashAtEveryWrite(t *testing.T) {
 			}
 			for outcome := range simfs.Torn + 1 {
 				d := disk.CrashClone(outcome, uint64(step))
-				id, err := loadIdentity(d, "data", func(string) {})
+				id, err := loadIdentity(d, "data", slog.New(slog.DiscardHandler))
 				if err != nil || id != after && id != from && from.server != 0 {
 					t.Fatalf("crash at operation %d (%s): %v, %v", step, outcome, id, err)
 				}
@@ -272,7 +277,7 @@ func TestIdentityOfLaterVersionIsLeftAlone(t *testing.T) {
 	if err := identityIn(fsys, "data").write([]byte("cleat 2\nwho knows\n")); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := loadIdentity(fsys, "data", func(string) {}); err == nil || errors.Is(err, errIdentityLost) {
+	if _, err := loadIdentity(fsys, "data", slog.New(slog.DiscardHandler)); err == nil || errors.Is(err, errIdentityLost) {
 		t.Fatal(err)
 	}
 }
@@ -454,7 +459,7 @@ func TestPutAsideCrashAtEveryStep(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !done && len(left) > 0 {
-			if _, err := loadIdentity(d, "data", func(string) {}); !errors.Is(err, errIdentityLost) {
+			if _, err := loadIdentity(d, "data", slog.New(slog.DiscardHandler)); !errors.Is(err, errIdentityLost) {
 				t.Fatalf("step %d: %v is left, and it is %v", step, left, err)
 			}
 		}

@@ -275,7 +275,7 @@ func (s *Stream) Healthy() error {
 	case st.CutOff && st.Leading:
 		return errors.New("no quorum")
 	case st.CutOff:
-		return errors.New("no word from the leader")
+		return errors.New("no contact with the leader")
 	case st.Applied < replica.GenesisIndex:
 		if err := s.c.snapshots.awaited(s.group, r.ID(), time.Now()); err != nil {
 			return err

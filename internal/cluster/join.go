@@ -103,7 +103,7 @@ func (f *bootstrapper) consider(m *joinRequest) {
 	case known, prior.ID == 0:
 		f.admit(m, prior)
 	case m.Removed && !prior.Removed && m.Server.Route != prior.Route:
-		f.answer(m, &joinAnswer{Err: fmt.Sprintf("the server at %s has taken the place of this one: turn this one off, or give it another server_name", prior.Route)})
+		f.answer(m, &joinAnswer{Err: fmt.Sprintf("the server at %s has replaced this one; stop this server, or give it another server_name", prior.Route)})
 	case !prior.Removed && f.c.witness.answers(prior.ID):
 		f.refuseNamesake(m, prior)
 	case m.Run != 0 && m.Replaces != prior.ID:
@@ -220,14 +220,15 @@ func (f *bootstrapper) removed() {
 	}
 	if !f.holdsNothing() {
 		f.removal.Do(func() {
-			f.c.warn(fmt.Sprintf("this server was removed from the cluster. To let it join as a new one, move its data directory %s away and start it again", f.c.opts.Dir))
+			f.c.opts.Logger.Warn("This server was removed from the cluster; to rejoin as a new server, move its data directory away and restart",
+				"dir", f.c.opts.Dir)
 		})
 		return
 	}
 	f.mu.Lock() // Several members may say it at once.
 	defer f.mu.Unlock()
 	err := durable.Replace(f.c.opts.FS, filepath.Join(f.c.opts.Dir, removedMark), ".new", nil)
-	f.c.onFatal(errors.Join(fmt.Errorf("this server stops, since %w. Started again, it joins as a new server if its name is free", errRemovedEarly), err))
+	f.c.onFatal(errors.Join(fmt.Errorf("this server is stopping because %w; restart it to join as a new server, if its name is free", errRemovedEarly), err))
 }
 
 // holdsNothing reports whether this server is known to have neither the meta group's state nor a replica.

@@ -44,4 +44,4 @@ func readFile(fsys vfs.FS, path string) ([]byte, error) {
 }
 
 // errRecovering refuses a directory whose recovery has not ended.
-var errRecovering = errors.New(`a recovery of this directory was begun and did not end: run "cleat cluster recover" again`)
+var errRecovering = errors.New(`a recovery of this directory was interrupted: run "cleat cluster recover" again`)

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"fmt"
 	"slices"
 	"sync/atomic"
 
@@ -40,7 +39,7 @@ func (rc *reconciler) clearLeft() {
 	l.all = slices.DeleteFunc(l.all, func(was *meta.Stream) bool {
 		err := rc.clear(was)
 		if err != nil {
-			rc.c.opts.Logger.Debug(fmt.Sprintf("stream %s > %s: remove what is left of a replica: %v", was.Account, was.Config.Name, err))
+			rc.c.opts.Logger.Debug("Failed to delete a removed replica", "account", was.Account, "stream", was.Config.Name, "error", err)
 		}
 		return err == nil
 	})

@@ -58,7 +58,7 @@ func (rp *repairer) tendLogOnly(s *Stream, j *repairJob) {
 	}
 }
 
-var errStateGone = fmt.Errorf("%w: it is kept in memory, and no other replica has the state", replica.ErrLost)
+var errStateGone = fmt.Errorf("%w: the stream is stored in memory, and no other replica has its state", replica.ErrLost)
 
 // stateIsGone reports whether a stream is kept in memory and none of its other replicas has the state.
 func stateIsGone(s *Stream, self uint64) bool {
@@ -75,7 +75,8 @@ func (rp *repairer) startsOver(s *Stream, j *repairJob) bool {
 		return false
 	}
 	if rp.handle(s, repair.Event{Kind: repair.StateRebuilt, Replica: j.id}) == nil {
-		rp.resume(s, fmt.Sprintf("replica %d of this server rebuilds its state from its log, which is complete", j.id))
+		s.logger().Info("Rebuilding replica from its complete log", "replica", j.id)
+		rp.resume(s)
 	}
 	return true
 }
@@ -137,7 +138,7 @@ func (rp *repairer) sendState(g *group, r *replica.Replica, to, member uint64) b
 func (rp *repairer) rebuild(x *arrivedState) {
 	s, j := x.s, rp.job(x.s)
 	if j == nil || j.state != repair.LogOnly || j.id != x.r.ID() || s.gone.Load() || j.rebuilding || !s.health.get().Established() {
-		x.a.Done(errors.New("it is not wanted any more"))
+		x.a.Done(errors.New("the snapshot is no longer needed"))
 		return
 	}
 	store, err := rp.stores.get(storeOf(s.Config()))
@@ -158,7 +159,7 @@ func (rp *repairer) rebuild(x *arrivedState) {
 		case rp.rebuilt <- &rebuiltState{s: s, j: j, l: l, err: err}:
 		case <-rp.host.ctx.Done():
 			if l.engine != nil {
-				rp.host.report(s.name(), l.engine.Close())
+				s.report(l.engine.Close())
 			}
 		}
 	})
@@ -198,14 +199,15 @@ func (rp *repairer) regain(x *rebuiltState) {
 		}
 		if err == nil {
 			s.local.Store(x.l)
-			rp.resume(s, fmt.Sprintf("replica %d of this server has a state again, of log entry %d, and goes on from there", j.id, x.l.machine.Applied().Index))
+			s.logger().Info("Rebuilt replica from a snapshot", "replica", j.id, "index", x.l.machine.Applied().Index)
+			rp.resume(s)
 			return
 		}
 		j.sign = time.Time{}
-		rp.host.opts.Logger.Error(fmt.Sprintf("%s: replica %d of this server has no state yet: %v. It is tried again", s.name(), j.id, err))
+		s.logger().Error("Failed to rebuild replica from a snapshot; retrying", "replica", j.id, "error", err)
 	}
 	if x.l.engine != nil {
 		err = x.l.engine.Close()
 	}
-	rp.host.report(s.name(), errors.Join(err, rp.stores.dropStorage(x.l)))
+	s.report(errors.Join(err, rp.stores.dropStorage(x.l)))
 }

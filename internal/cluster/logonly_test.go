@@ -161,7 +161,7 @@ func testLogOnlyVotesAndDoesNotLead(t *testing.T) {
 	if s.ReadIndex(func(err error) { read <- err }); <-read == nil {
 		t.Error("a read was answered where there is no state")
 	}
-	if err := s.Healthy(); err == nil || !strings.Contains(err.Error(), "gets the state from another server") {
+	if err := s.Healthy(); err == nil || !strings.Contains(err.Error(), "fetches a snapshot from another server") {
 		t.Errorf("health: %v", err)
 	}
 

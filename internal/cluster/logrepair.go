@@ -56,7 +56,7 @@ func (rp *repairer) askMembers(s *Stream, j *repairJob) {
 func (rp *repairer) receive(from uint64, payload []byte) error {
 	var f repairFrame
 	if err := json.Unmarshal(payload, &f); err != nil {
-		return fmt.Errorf("malformed question for a lost replica: %w", err)
+		return fmt.Errorf("malformed repair frame: %w", err)
 	}
 	g := rp.registry.group(wal.GroupID(f.Group))
 	switch {
@@ -175,12 +175,13 @@ func (rp *repairer) finishRepair(s *Stream, j *repairJob) {
 		rp.lose(s, j.id, err)
 		return
 	}
-	how := "what was damaged came from the others, or is in the storage already"
-	if dropped > 0 {
-		how = fmt.Sprintf("the damaged log entry %d and those behind it are dropped: too few members had it for it to be committed", dropped)
-	}
 	if rp.handle(s, repair.Event{Kind: repair.EntriesFound, Replica: j.id}) == nil {
-		rp.resume(s, fmt.Sprintf("the log of replica %d is whole again: %s", j.id, how))
+		if dropped > 0 {
+			s.logger().Info("Repaired replica log by dropping a corrupt uncommitted entry and all later entries", "replica", j.id, "index", dropped)
+		} else {
+			s.logger().Info("Repaired replica log without losing entries", "replica", j.id)
+		}
+		rp.resume(s)
 	}
 }
 

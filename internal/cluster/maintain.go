@@ -61,7 +61,7 @@ func (u *upkeep) maintainLoop() {
 		u.c.reconciler.expireWaits(now)
 		u.checkMeta()
 		if u.c.reconciler.hasCarriedOut() && u.due(u.c.metaEngine, &metaSince, now) {
-			u.c.report("meta", u.c.Meta().Checkpoint())
+			u.c.metaGroup.report(u.c.Meta().Checkpoint())
 			u.c.metaShard.Call(u.c.metaGroup.rep.Load().Compact)
 		}
 		for _, s := range u.c.Streams() {
@@ -114,7 +114,7 @@ func (u *upkeep) maintain(s *Stream, now time.Time) (unfinished bool) {
 	defer func() { l.dirty = l.engine.Dirty() }()
 	if u.due(l.engine, &l.since, now) {
 		if err := l.machine.Checkpoint(); err != nil {
-			u.c.report(s.key.Account+" > "+s.key.Name, err)
+			s.report(err)
 			if r := s.rep.Load(); r != nil && errors.Is(err, fs.ErrNotExist) { // A restart would not find the state.
 				s.shard.Call(func() { r.Fail(fmt.Errorf("%w: its files were deleted: %w", replica.ErrStateLost, err)) })
 			}
@@ -132,11 +132,11 @@ func (u *upkeep) maintain(s *Stream, now time.Time) (unfinished bool) {
 	if u.tight() {
 		written = 0 // A little at a time: what compaction takes comes back with the next checkpoint.
 		if e, ok := l.engine.(storage.Squeezer); ok {
-			u.c.report(s.key.Account+" > "+s.key.Name, e.Squeeze())
+			s.report(e.Squeeze())
 		}
 	}
 	more, err := l.compact(written)
-	u.c.report(s.key.Account+" > "+s.key.Name, err)
+	s.report(err)
 	return more || l.engine.Dirty() > 0 || l.engine.Reclaimable() > 0
 }
 
@@ -144,11 +144,11 @@ func (u *upkeep) maintain(s *Stream, now time.Time) (unfinished bool) {
 func (u *upkeep) checkpointAll() {
 	for _, s := range u.c.Streams() {
 		if l := s.local.Load(); l != nil && !l.closed && l.engine.Dirty() > 0 {
-			u.c.report(s.key.Account+" > "+s.key.Name, l.machine.Checkpoint())
+			s.report(l.machine.Checkpoint())
 		}
 	}
 	if u.c.metaEngine.Dirty() > 0 && u.c.reconciler.hasCarriedOut() {
-		u.c.report("meta", u.c.Meta().Checkpoint())
+		u.c.metaGroup.report(u.c.Meta().Checkpoint())
 	}
 }
 
@@ -167,7 +167,7 @@ func (u *upkeep) tickLoop() {
 		now := time.Now()
 		u.checkStall(now)
 		checkFullDisk(u.c, now)
-		u.c.report("the disk", u.room.Relieve(now))
+		u.c.report("disk", u.room.Relieve(now))
 		u.c.clock.tick()
 		u.timed.tick()
 		env{u.c}.TurnEnd()
@@ -185,7 +185,7 @@ func (u *upkeep) checkMeta() {
 	}
 	u.c.rollbacks.suspect("the meta group", err)
 	if failed := u.c.records.Write(metaRecord, repair.Record{State: repair.Lost, Text: err.Error()}); failed != nil {
-		u.c.report("meta", fmt.Errorf("mark that this server's part of it is lost, which has to be before it stops: %w", failed))
+		u.c.metaGroup.report(fmt.Errorf("record the loss of local meta group data before stopping: %w", failed))
 		return // Tried again: started without the mark it would speak as what it was.
 	}
 	if errors.Is(err, replica.ErrLeftBehind) {

@@ -32,7 +32,7 @@ func (c *Cluster) Evacuate(server uint64) {
 	}
 	all := slices.DeleteFunc(c.Meta().Streams(""), func(a *meta.Stream) bool { return !on(a) })
 	name := c.PeerName(server)
-	c.opts.Logger.Info(fmt.Sprintf("evacuation of server %s: %d streams are to leave it", name, len(all)))
+	c.opts.Logger.Info("Evacuating server", "server", name, "streams", len(all))
 	c.wg.Go(func() {
 		left := 0
 		for _, a := range all {
@@ -49,13 +49,13 @@ func (c *Cluster) Evacuate(server uint64) {
 			case err := <-decided:
 				if err != nil {
 					left++
-					c.opts.Logger.Warn(fmt.Sprintf("evacuation of server %s: stream %s > %s stays: %v", name, a.Account, a.Config.Name, err))
+					c.opts.Logger.Warn("Cannot move stream off the evacuated server", "server", name, "account", a.Account, "stream", a.Config.Name, "error", err)
 				}
 			case <-c.ctx.Done():
 				return
 			}
 		}
-		c.opts.Logger.Info(fmt.Sprintf("evacuation of server %s: all but %d of %d streams have left it, or are about to", name, left, len(all)))
+		c.opts.Logger.Info("Finished scheduling the moves of an evacuation", "server", name, "streams", len(all), "failed", left)
 	})
 }
 
@@ -92,7 +92,7 @@ func (s *Stream) RemovePeer(server string, tags []string, done func(error)) {
 		// The place that is free is for the one that is lost. Taking a good one away first would leave the group with two
 		// members that depend on one server.
 		refusal := *api.ErrPeerRemap
-		refusal.Description += ": the replica of a server that was removed is replaced first"
+		refusal.Description += ": the replica of a removed server must be replaced first"
 		done(&refusal)
 		return
 	}

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -165,7 +164,7 @@ func (pl *placer) change(g *group, r *replica.Replica, voters, learners []uint64
 	case step.Propose != nil:
 		g.shard.Call(func() {
 			if err := r.ProposeConf(step.Propose); err != nil {
-				pl.host.opts.Logger.Debug(fmt.Sprintf("membership of group %d: %v", g.id, err))
+				g.logger().Debug("Failed to propose a membership change", "error", err)
 			}
 		})
 	}

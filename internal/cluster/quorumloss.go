@@ -68,7 +68,7 @@ func (sv *surveyor) look(s *Stream, led time.Time) {
 		s.leaderless.Store(nil)
 	} else if why != v.why {
 		s.leaderless.Store(&text)
-		sv.host.opts.Logger.Error(s.name() + ": " + text)
+		s.logger().Error("Stream has no leader", "error", text)
 	}
 	v.why = why
 }
@@ -81,7 +81,7 @@ func (sv *surveyor) forget(s *Stream) {
 // diagnose reports what this server has, and explains what all have reported.
 func (sv *surveyor) diagnose(s *Stream, v *survey) (why, text string) {
 	if silent := sv.silent(s); len(silent) > 0 {
-		why = "nobody leads it, and these servers with a replica do not answer: " + strings.Join(silent, ", ")
+		why = "no leader, and these servers with a replica do not answer: " + strings.Join(silent, ", ")
 		return why, why + ". Start them; if their data is gone, " + quorumLossHelp
 	}
 	here := sv.lostBefore(s)
@@ -138,16 +138,16 @@ func (sv *surveyor) remainsHere(s *Stream) *replica.Remains {
 			r.Commit = max(r.Commit, open.engine.Applied().Index)
 		}
 		if !r.Lost {
-			r.Waits = "no member has the entries that its log lost, and they may have been committed"
+			r.Waits = "its log lost entries that may have been committed, and no other member has them"
 		}
 		return r
 	case h.State == repair.Frozen && st.Damage != nil:
-		return &replica.Remains{Member: h.Replica, Waits: "its log was damaged after it had frozen"}
+		return &replica.Remains{Member: h.Replica, Waits: "its log was corrupted after it was frozen"}
 	case h.State == repair.Frozen:
 		f := frozenOf(h)
 		return &f.Remains
 	case h.State == repair.LogOnly:
-		return &replica.Remains{Member: h.Replica, Waits: "its state is lost, and has to come from an intact replica"}
+		return &replica.Remains{Member: h.Replica, Waits: "its state is lost and must be copied from an intact replica"}
 	}
 	r := s.rep.Load()
 	if r == nil {
@@ -209,7 +209,7 @@ func (sv *surveyor) explain(s *Stream, all []replica.Remains) (why, text string)
 		case r.Lost:
 			what = "lost"
 		case r.Waits != "":
-			what = "waits"
+			what = "waiting"
 		}
 		have = append(have, fmt.Sprintf("%d on %q: %s", r.Member, sv.peers.PeerName(s.server(r.Member)), what))
 	}
@@ -217,5 +217,5 @@ func (sv *surveyor) explain(s *Stream, all []replica.Remains) (why, text string)
 	if best != 0 {
 		advice = fmt.Sprintf(`get its data from server %q with "cleat cluster recover", or %s`, sv.peers.PeerName(s.server(best)), advice)
 	}
-	return why + advice, fmt.Sprintf("nobody leads it: %s (replicas: %s). If that lasts, %s: %s", why, strings.Join(have, "; "), advice, quorumLossHelp)
+	return why + advice, fmt.Sprintf("no leader: %s (replicas: %s). If this persists, %s: %s", why, strings.Join(have, "; "), advice, quorumLossHelp)
 }

@@ -17,9 +17,9 @@ import (
 
 var (
 	errMetaBehind = errors.New("the server has not caught up with the meta group yet")
-	errMetaSeat   = errors.New("the server does not have its seat in the meta group yet")
-	errNotVoter   = errors.New("its replica here is being rebuilt and does not vote yet")
-	errCatchingUp = errors.New("its replica here is catching up with the leader")
+	errMetaSeat   = errors.New("the server's meta group membership is not complete yet")
+	errNotVoter   = errors.New("the local replica is being rebuilt and does not vote yet")
+	errCatchingUp = errors.New("the local replica is catching up with the leader")
 )
 
 // metaSeatOwed returns an error until this server knows the meta group's current state and holds its seat there.

@@ -28,7 +28,7 @@ import (
 // Either way nothing of it is changed on the disk before a majority of the others has answered.
 
 // adviceSingle is for the operator of a single server that does not know any more who it is.
-const adviceSingle = "restore the file from a backup of this directory. If there is none, move the data directory away and start again: this server then begins empty, and what the old one held can be looked at with \"cleat inspect\""
+const adviceSingle = "restore the file from a backup of this directory. Without a backup, move the data directory away and restart: the server then starts empty, and you can read the old data with \"cleat inspect\""
 
 // whoAmI finds out which server this is.
 func (f *bootstrapper) whoAmI() (err error) {
@@ -39,7 +39,7 @@ func (f *bootstrapper) whoAmI() (err error) {
 			return nil
 		}
 	}
-	f.c.id, err = loadIdentity(o.FS, o.Dir, f.c.warn)
+	f.c.id, err = loadIdentity(o.FS, o.Dir, o.Logger)
 	if !errors.Is(err, errIdentityLost) {
 		return err
 	}
@@ -50,13 +50,14 @@ func (f *bootstrapper) whoAmI() (err error) {
 	switch {
 	case ownerErr == nil:
 		f.c.id = identity{server: server, cluster: cluster}
-		o.Logger.Error(fmt.Sprintf("%v. The log in %s says that it is server %016x of cluster %016x: it keeps the replicas of streams that it has", err, o.Dir, server, cluster))
+		o.Logger.Error("Recovered the server identity from the write-ahead log; stream replicas are kept",
+			"dir", o.Dir, "server_id", fmt.Sprintf("%016x", server), "cluster", fmt.Sprintf("%016x", cluster), "error", err)
 		return nil
 	case !errors.Is(ownerErr, wal.ErrNoOwner) && !durable.Unreadable(ownerErr):
 		return errors.Join(err, ownerErr)
 	}
 	f.c.id, f.adrift = identity{server: randomID()}, err
-	o.Logger.Error(fmt.Sprintf("%v, and the log does not say it either. This server waits for another server of its cluster to let it join as a new one; what it held is put aside then", err))
+	o.Logger.Error("Cannot recover the server identity; waiting to join as a new server, which will quarantine the existing data", "error", err)
 	return nil
 }
 
@@ -110,18 +111,18 @@ func (f *bootstrapper) putAllAside() error {
 		aside = fmt.Sprintf("%s-%d", first, n)
 	}
 	if err := durable.MakeDir(fsys, aside); err != nil {
-		return fmt.Errorf("make a directory for what this server held: %w", err)
+		return fmt.Errorf("create the quarantine directory: %w", err)
 	}
 	for _, name := range names {
 		if err := fsys.Rename(filepath.Join(dir, name), filepath.Join(aside, name)); err != nil {
-			return fmt.Errorf("put aside what this server held: %w", err)
+			return fmt.Errorf("quarantine the server's previous data: %w", err)
 		}
 		// In this order on the disk, too.
 		if err := errors.Join(durable.SyncDir(fsys, aside), durable.SyncDir(fsys, dir)); err != nil {
 			return err
 		}
 	}
-	f.c.opts.Logger.Warn(fmt.Sprintf("this server joins its cluster as a new one, since %v. What it held is kept in %s, until somebody removes it", f.adrift, aside))
+	f.c.opts.Logger.Warn("Joining the cluster as a new server; previous data is quarantined until an operator removes it", "dir", aside, "reason", f.adrift)
 	return nil
 }
 
@@ -140,7 +141,7 @@ func readGenesis(fsys vfs.FS, dir string, id identity) (g *genesis, both [2]vers
 		}
 		found := &genesis{}
 		if err := json.Unmarshal(v.text, found); err != nil {
-			return nil, both, fmt.Errorf("%s: this version of the program does not know what it says: %w", v.path, err)
+			return nil, both, fmt.Errorf("%s: unsupported file format: %w", v.path, err)
 		}
 		isOurs := slices.ContainsFunc(found.Servers, func(s meta.Server) bool { return s.ID == id.server })
 		if isOurs && (id.blank() || id.cluster == found.Cluster) && g == nil {
@@ -164,7 +165,7 @@ func (f *bootstrapper) loadGenesis() (*genesis, error) {
 		if err != nil {
 			return nil, err
 		}
-		d.repair(append(text, '\n'), both, f.c.warn)
+		d.repair(append(text, '\n'), both, f.c.opts.Logger)
 		return g, nil
 	}
 	for i, v := range both {
@@ -180,9 +181,9 @@ func (f *bootstrapper) loadGenesis() (*genesis, error) {
 			continue // The disk could not say so before.
 		}
 		if err = errors.Join(err, durable.SyncDir(d.fs, filepath.Dir(v.path)), durable.SyncDir(d.fs, filepath.Dir(aside))); err != nil {
-			return nil, fmt.Errorf("put a damaged file aside: %w", err)
+			return nil, fmt.Errorf("quarantine a corrupt file: %w", err)
 		}
-		f.c.warn(fmt.Sprintf("%s, and so is its copy: it is kept as %s", v.String(), aside))
+		f.c.opts.Logger.Warn("Quarantined a file that has no intact copy", "path", aside, "error", v.String())
 	}
 	return nil, nil
 }
@@ -198,8 +199,8 @@ func (f *bootstrapper) forgetSeat() error {
 
 // Losses of what this server held of the meta group.
 var (
-	errSeatForgotten = fmt.Errorf("%w: which member of the meta group it was is not known any more", replica.ErrLost)
-	errNoGenesis     = fmt.Errorf("%w: the meta group has no checkpoint yet, and who founded the cluster is not known any more", replica.ErrLost)
+	errSeatForgotten = fmt.Errorf("%w: the server's meta group member id is lost", replica.ErrLost)
+	errNoGenesis     = fmt.Errorf("%w: the meta group has no checkpoint yet, and the list of initial members is lost", replica.ErrLost)
 )
 
 // Owns reports whether a name in a data directory is that of something that servers, or the tools for them, keep there.

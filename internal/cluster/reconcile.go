@@ -85,7 +85,7 @@ func (rc *reconciler) reconcileLoop() {
 				return
 			}
 			if err := rc.reconcile(k); err != nil {
-				rc.c.opts.Logger.Error(fmt.Sprintf("stream %s > %s: %v", k.Account, k.Name, err))
+				rc.c.opts.Logger.Error("Failed to reconcile stream", "account", k.Account, "stream", k.Name, "error", err)
 			}
 			rc.checkKey(k)
 		}
@@ -399,7 +399,7 @@ func (rc *reconciler) beginStreamLog(s *Stream, l *local, begin replica.Entry) e
 		rc.c.log.Submit([]wal.Update{u}, func(error) {})
 		return nil
 	case empty && ok && st.First > begin.Index+1, empty && joins && ok:
-		return fmt.Errorf("%w: its storage %s is empty, and its log is not", replica.ErrStateLost, l.name)
+		return fmt.Errorf("%w: its storage %s is empty, but its log is not", replica.ErrStateLost, l.name)
 	}
 	err := rc.c.beginLog(s.id, l.engine, begin, "its storage "+l.name)
 	if err != nil && !isLoss(err) {

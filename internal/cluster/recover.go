@@ -113,7 +113,7 @@ func Recover(o Options, accept bool) (report *Recovery, err error) {
 func (r *recovery) open() (err error) {
 	c, o := r.c, r.c.opts
 	if _, _, err = readIdentity(o.FS, o.Dir); errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%s is not the directory of a server: %w", o.Dir, err)
+		return fmt.Errorf("%s is not a server data directory: %w", o.Dir, err)
 	}
 	if c.lock, err = o.FS.Lock(filepath.Join(o.Dir, "lock")); err != nil {
 		return fmt.Errorf("%s is in use: stop the server first (%w)", o.Dir, err)
@@ -196,7 +196,7 @@ func (r *recovery) checkServers() error {
 		}
 	}
 	if len(r.report.Removed) == 0 && r.mark.Cluster == 0 {
-		return fmt.Errorf("server %q is the only one of its cluster: there is nothing to recover; start it", self.Name)
+		return fmt.Errorf("server %q is the only member of its cluster, so there is nothing to recover; start it normally", self.Name)
 	}
 	return nil
 }
@@ -217,7 +217,7 @@ func (r *recovery) lookAt(a *meta.Stream) RecoveredStream {
 		found.Outcome = OutcomeEmpty
 		return found
 	case a.GivenUp:
-		found.Why = "it was given up earlier"
+		found.Why = "it was abandoned earlier"
 		return found
 	case !has:
 		found.Why = "the server has no replica of it"
@@ -278,7 +278,7 @@ func (r *recovery) do() error {
 		return err
 	}
 	if err := durable.Replace(o.FS, filepath.Join(o.Dir, recoveryMark), ".new", text); err != nil {
-		return fmt.Errorf("mark that the recovery has begun: %w", err)
+		return fmt.Errorf("record the start of the recovery: %w", err)
 	}
 	if err := r.forceAll(); err != nil {
 		return err
@@ -367,7 +367,7 @@ func (r *recovery) finish() error {
 	in := func(name string) string { return filepath.Join(o.Dir, name) }
 	if _, err := o.FS.Stat(in(walDir)); errors.Is(err, fs.ErrNotExist) {
 		if err := o.FS.Rename(in(walFresh), in(walDir)); err != nil {
-			return fmt.Errorf("put the new log in its place: %w", err)
+			return fmt.Errorf("install the new log: %w", err)
 		}
 	}
 	if err := durable.SyncDir(o.FS, o.Dir); err != nil {

@@ -121,7 +121,7 @@ func testForceRecoverFencesOldMajority(t *testing.T) {
 	for len(told) < 2 {
 		select {
 		case text := <-fatal:
-			if !strings.Contains(text, "this server was given up") {
+			if !strings.Contains(text, "this server was excluded by a recovery") {
 				t.Fatal(text)
 			}
 			told[text[:2]] = true
@@ -172,7 +172,7 @@ func testForceRecoverFencesOldMajority(t *testing.T) {
 	c.servers[2].Close()
 	start(t, Options{FS: old, Name: "n9", Route: c.route(c.newAddress(), c.routes...), OnFatal: func(err error) { fatal <- "n9: " + err.Error() }})
 	for text := range fatal {
-		if strings.HasPrefix(text, "n9: this server was given up") {
+		if strings.HasPrefix(text, "n9: this server was excluded by a recovery") {
 			break
 		}
 	}
@@ -194,7 +194,7 @@ func testRecoverOnlyLooks(t *testing.T) {
 	if _, err := Recover(Options{FS: c.fs[2], Dir: "data", Logger: logger(t)}, true); err == nil || !strings.Contains(err.Error(), "stop the server") {
 		t.Errorf("a server that runs: %v", err)
 	}
-	for what, want := range map[string]string{"nothing": "not the directory of a server", "alone": "is the only one of its cluster", "blank": "belongs to no cluster"} {
+	for what, want := range map[string]string{"nothing": "not a server data directory", "alone": "is the only member of its cluster", "blank": "belongs to no cluster"} {
 		fs := vfs.NewMem()
 		switch what {
 		case "alone":
@@ -252,7 +252,7 @@ func testRecoverCrashEveryStep(t *testing.T) {
 		disk.SetHook(nil)
 		disk = disk.CrashClone(simfs.Outcome(steps%4), uint64(steps))
 		c.fs[2] = disk
-		id, err := loadIdentity(disk, "data", func(string) {})
+		id, err := loadIdentity(disk, "data", slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}

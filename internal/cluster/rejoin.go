@@ -20,7 +20,7 @@ import (
 
 // rejoin becomes another member of the meta group, and starts this server then.
 func (f *bootstrapper) rejoin(lost error) {
-	f.c.opts.Logger.Error(fmt.Sprintf("this server has lost a part of what it held of the meta group: %v. It asks the other servers to be admitted as a new member", lost))
+	f.c.opts.Logger.Error("Local meta group data is lost; asking to rejoin as a new member", "error", lost)
 	err := f.c.records.Write(metaRecord, repair.Record{State: repair.Lost, Text: lost.Error()})
 	if err == nil {
 		var answer *joinAnswer
@@ -53,7 +53,7 @@ func (f *bootstrapper) askForSeat() *joinAnswer {
 			return answer
 		}
 		if !f.askAll(lost) {
-			f.say("no other server of the cluster answers yet: a majority of them has to admit this one")
+			f.say("no other server is reachable yet; a majority must admit this server")
 		}
 		select {
 		case <-ticker.C:
@@ -92,7 +92,7 @@ func (f *bootstrapper) takeSeat(answer *joinAnswer) error {
 	f.c.idMu.Lock()
 	f.c.id.member, f.c.id.founder = id.member, id.founder
 	f.c.idMu.Unlock()
-	f.c.opts.Logger.Info(fmt.Sprintf("this server is member %d of the meta group now; what it held of it before is kept in %s", id.member, aside))
+	f.c.opts.Logger.Info("Rejoined the meta group; previous data is quarantined", "member", id.member, "dir", aside)
 	f.c.run()
 	return nil
 }

@@ -91,16 +91,15 @@ func (rp *repairer) job(s *Stream) *repairJob {
 // openAgain retries to open a replica. Why that failed was logged the first time.
 func (rp *repairer) openAgain(s *Stream, j *repairJob) {
 	if j.retry.isDue(time.Now()) && rp.opener.reopen(s) == nil && s.health.state() == repair.Sound && s.rep.Load() != nil {
-		rp.host.opts.Logger.Info(s.name() + ": its replica here is open now")
+		s.logger().Info("Reopened replica")
 	}
 }
 
 // resume opens a replica that has become sound.
-func (rp *repairer) resume(s *Stream, news string) {
+func (rp *repairer) resume(s *Stream) {
 	delete(rp.jobs, s.id)
-	rp.host.opts.Logger.Info(s.name() + ": " + news)
 	if err := rp.opener.reopen(s); err != nil {
-		rp.host.opts.Logger.Error(fmt.Sprintf("%s: %v", s.name(), err))
+		s.logger().Error("Failed to reopen replica", "error", err)
 	}
 }
 
@@ -112,11 +111,11 @@ func (rp *repairer) restore(s *Stream, l *local) {
 	}
 	h := repair.Restore(l.id, r, recordedCause(rp.host.records, l.name))
 	s.health.now.Store(&h)
-	rp.host.opts.Logger.Error(fmt.Sprintf("%s: replica %d: %v", s.name(), l.id, explain(&h)))
+	s.logger().Error("Replica is unhealthy", "replica", l.id, "error", explain(&h))
 	switch st, _ := rp.host.log.State(s.id); {
 	case r.State != repair.Suspect:
 	case st.Damage == nil:
-		rp.lose(s, l.id, fmt.Errorf("%w: its log was found damaged, and does not look it any more", replica.ErrLost))
+		rp.lose(s, l.id, fmt.Errorf("%w: its log was found corrupt earlier, and the corruption can no longer be located", replica.ErrLost))
 	case st.Damage.Unknown:
 		rp.lose(s, l.id, st.Damage)
 	}
@@ -158,7 +157,7 @@ func (rp *repairer) diverged(g *group, member uint64, why error) {
 	if g.stream != nil {
 		_ = rp.handle(g.stream, repair.Event{Kind: repair.Differs, Replica: member, Cause: why}) // Retried by tend.
 	} else if err := rp.host.records.Write(metaRecord, repair.Record{State: repair.Diverged, Text: why.Error()}); err != nil {
-		rp.host.opts.Logger.Error(fmt.Sprintf("%s: record that its replicas differ: %v", g.name(), err))
+		g.logger().Error("Failed to record replica divergence", "error", err)
 	}
 }
 
@@ -204,10 +203,10 @@ func (rp *repairer) handle(s *Stream, e repair.Event) error {
 	})
 	s.health.now.Store(&h)
 	if h.State != was.State && (h.State == repair.LogOnly || h.State.NeedsLog()) {
-		rp.host.opts.Logger.Error(fmt.Sprintf("%s: replica %d: %v", s.name(), h.Replica, explain(&h)))
+		s.logger().Error("Replica is unhealthy", "replica", h.Replica, "error", explain(&h))
 	}
 	if err != nil && !s.health.logged {
-		rp.host.opts.Logger.Error(fmt.Sprintf("%s: update the files of replica %d: %v. It is tried again", s.name(), cmp.Or(h.Replica, was.Replica), err))
+		s.logger().Error("Failed to update replica files; retrying", "replica", cmp.Or(h.Replica, was.Replica), "error", err)
 	}
 	s.health.logged = err != nil
 	return err
@@ -220,7 +219,7 @@ func (rp *repairer) act(s *Stream, h *repair.Health, a repair.Action) error {
 		if err := rp.host.records.Write(l.name, h.Record); err != nil {
 			return err
 		}
-		rp.host.report(s.name(), rp.stores.keepSegment(l, h.Cause))
+		s.report(rp.stores.keepSegment(l, h.Cause))
 	case repair.RemoveRecord:
 		return rp.host.records.Remove(l.name)
 	case repair.StopMember:
@@ -232,7 +231,7 @@ func (rp *repairer) act(s *Stream, h *repair.Health, a repair.Action) error {
 		if err := rp.stores.keepAside(l); err != nil {
 			return err
 		}
-		rp.host.opts.Logger.Info(fmt.Sprintf("%s: what replica %d held is kept in %s until an operator removes it", s.name(), l.id, filepath.Join(rp.host.opts.Dir, damagedDir)))
+		s.logger().Info("Quarantined replica data until an operator removes it", "replica", l.id, "dir", filepath.Join(rp.host.opts.Dir, damagedDir))
 	case repair.DropStorage:
 		if j := rp.jobs[s.id]; j == nil || !j.rebuilding { // Otherwise regain drops it.
 			return rp.stores.dropStorage(l)
@@ -264,7 +263,7 @@ func (rp *repairer) forceNewGroup(s *Stream, l *local, reported uint64) (err err
 		return err
 	}
 	if now.LastIndex < reported {
-		return fmt.Errorf("%w: its log ends at %d, and it had reported %d", replica.ErrLost, now.LastIndex, reported)
+		return fmt.Errorf("%w: its log ends at index %d, but it had reported index %d", replica.ErrLost, now.LastIndex, reported)
 	}
 	u, err := replica.ForceSingle(rp.host.log, s.id, l.id, l.machine, l.machine.ApplyConf)
 	l.machine.TakeFrozen().Release() // The log may have had a consistency check.
@@ -283,6 +282,6 @@ func (rp *repairer) closeDamaged(s *Stream) {
 	s.local.Store(nil) // Readers let go before it is closed.
 	rp.host.opts.Hooks.StreamUpdated(s)
 	if err := s.closeEngine(l); err != nil {
-		rp.host.opts.Logger.Debug(fmt.Sprintf("stream %s > %s: close its damaged storage: %v", s.key.Account, s.key.Name, err))
+		s.logger().Debug("Failed to close corrupt storage", "error", err)
 	}
 }

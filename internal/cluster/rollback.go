@@ -273,7 +273,7 @@ func (rb *rollbacks) awaited(g *group, r *replica.Replica) error {
 	switch {
 	case st.Stopped != nil || st.Leader != 0:
 	case r.RolledBack():
-		return errors.New(`the data directory was rolled back, and the replica waits for the other members: see "Restore a disk snapshot" in docs/recovery.md`)
+		return errors.New(`the data directory was rolled back, and the replica waits for the other members: see "Restore a disk snapshot or VM snapshot" in docs/recovery.md`)
 	case g.stream != nil && len(st.Conf.GetVoters()) == 1 && rb.c.Clustered() && !rb.c.opts.TrustLocalData && !rb.c.reconciler.caughtUp.Load():
 		return errors.New("no leader: the only voter waits for the meta group to confirm it; if the other servers cannot be started, restart this one with --trust-local-data")
 	}

@@ -49,7 +49,7 @@ func (u *upkeep) countRoom(now time.Time, thorough bool) {
 	if u.c.log.NoSpace() {
 		u.c.log.LookForSpace()
 	}
-	u.c.report("the disk", u.room.Count(now, thorough))
+	u.c.report("disk", u.room.Count(now, thorough))
 }
 
 // tight reports whether space has to be reclaimed without delay.

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
@@ -71,26 +70,26 @@ func (u *upkeep) scrubStream(s *Stream, limit int64) (read int64, done bool) {
 	if l == nil || l.closed {
 		return 0, true
 	}
-	return u.scrubEngine(s.key.Account+" > "+s.key.Name, l.engine, limit)
+	return u.scrubEngine(s.group, l.engine, limit)
 }
 
 // scrubMeta does the same for the meta group. Damage stops its member, see checkMeta.
 func (u *upkeep) scrubMeta(limit int64) (read int64, done bool) {
-	read, done = u.scrubEngine("meta", u.c.metaEngine, limit)
+	read, done = u.scrubEngine(u.c.metaGroup, u.c.metaEngine, limit)
 	if err := u.c.metaEngine.Err(); err != nil {
 		u.c.metaGroup.shard.Call(func() { u.c.metaGroup.rep.Load().Fail(err) })
 	}
 	return read, done
 }
 
-func (u *upkeep) scrubEngine(what string, engine storage.Engine, limit int64) (read int64, done bool) {
+func (u *upkeep) scrubEngine(g *group, engine storage.Engine, limit int64) (read int64, done bool) {
 	e, ok := engine.(storage.Scrubber)
 	if !ok || engine.Err() != nil {
 		return 0, true
 	}
 	read, done, err := e.Scrub(limit)
 	if err != nil {
-		u.c.report(what, err)
+		g.report(err)
 	}
 	return read, done || err != nil
 }
@@ -99,7 +98,7 @@ func (u *upkeep) scrubEngine(what string, engine storage.Engine, limit int64) (r
 func (u *upkeep) scrubLog(limit int64) (read int64, done bool) {
 	out := u.c.log.Scrub(limit)
 	for _, f := range out.Findings {
-		u.c.warn("log: " + f.String())
+		u.c.opts.Logger.Warn("Found a problem in the write-ahead log", "error", f.String())
 	}
 	for _, d := range out.Damage {
 		u.logDamaged(d)
@@ -116,15 +115,15 @@ func (u *upkeep) logDamaged(d *wal.DamageError) {
 		r = g.rep.Load()
 	}
 	if r == nil {
-		u.c.warn(d.Error())
+		u.c.opts.Logger.Warn("Found corrupt log entries of a group that is not open", "error", d)
 		return
 	}
 	if err := g.checkpoint(); err != nil {
-		u.c.report(r.Name(), err)
+		g.report(err)
 	}
 	g.shard.Call(func() {
 		if r.Outlive(d) {
-			u.c.warn(fmt.Sprintf("%v; they are applied, so nothing is lost, and the log of %s begins behind them", d, r.Name()))
+			g.logger().Warn("Discarded corrupt log entries that were already applied; no data is lost", "error", d)
 		}
 	})
 }

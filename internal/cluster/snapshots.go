@@ -97,7 +97,7 @@ func (s *snapshots) post(server uint64, frame []byte) error {
 // room keeps what the log and the engines need to go on.
 func (s *snapshots) room() error {
 	if s.ledger.Full() {
-		return fmt.Errorf("server %q has no room for it on its disk", s.host.opts.Name)
+		return fmt.Errorf("server %q has too little disk space for the snapshot", s.host.opts.Name)
 	}
 	return nil
 }
@@ -111,7 +111,7 @@ func (s *snapshots) send(g *group, r *replica.Replica, to uint64, m *pb.Message)
 	}
 	wanted := func() error {
 		if st := r.Status(); st.Leader != r.ID() || st.Term != m.GetTerm() {
-			return errors.New("this server does not lead any more")
+			return errors.New("this server is no longer the leader")
 		}
 		return nil
 	}
@@ -124,8 +124,8 @@ func (s *snapshots) send(g *group, r *replica.Replica, to uint64, m *pb.Message)
 }
 
 var (
-	errStateUnderWay = errors.New("cluster: a state is on its way to that member")
-	errStateLater    = errors.New("cluster: a state cannot be sent now")
+	errStateUnderWay = errors.New("cluster: a snapshot is already being sent to that member")
+	errStateLater    = errors.New("cluster: a snapshot cannot be sent now")
 )
 
 // begin sends the group's state to a member in the background, for as long as it is wanted, behind a message that
@@ -146,13 +146,13 @@ func (s *snapshots) begin(g *group, r *replica.Replica, to uint64, m *pb.Message
 		sent, err := s.transmit(g, r, to, m, wanted)
 		s.ended(key, err)
 		done(err)
-		what := fmt.Sprintf("the state of %s to server %q", g.name(), s.peers.PeerName(to))
+		log := g.logger().With("server", s.peers.PeerName(to))
 		switch {
 		case err == nil:
-			s.host.opts.Logger.Info(fmt.Sprintf("sent %s: %d bytes in %s, %d bytes of them again since the connection was lost %d times",
-				what, sent.Bytes, time.Since(began).Round(time.Millisecond), sent.Again, sent.Broken))
+			log.Info("Sent snapshot", "bytes", sent.Bytes, "duration", time.Since(began).Round(time.Millisecond),
+				"resent_bytes", sent.Again, "reconnects", sent.Broken)
 		case s.host.ctx.Err() == nil:
-			s.host.opts.Logger.Warn(fmt.Sprintf("sending %s: %v", what, err))
+			log.Warn("Failed to send snapshot", "error", err)
 		}
 	})
 	return nil
@@ -248,10 +248,10 @@ func (s *snapshots) admit(_ uint64, label []byte) error {
 // snapshot has been offered for a long time, because the cause is then elsewhere; voteOwed still applies.
 func (s *snapshots) awaited(g *group, member uint64, now time.Time) error {
 	if size, ok := s.transfers.Incoming(label(g.id, member)); ok {
-		return fmt.Errorf("its replica here is receiving the state from another server, %d bytes of it so far", size)
+		return fmt.Errorf("the local replica is receiving a snapshot (%d bytes so far)", size)
 	}
 	if now.Sub(g.awaits.get()) < awaitedFor {
-		return errors.New("its replica here waits for the state from another server")
+		return errors.New("the local replica is waiting for a snapshot from another server")
 	}
 	return nil
 }
@@ -268,7 +268,7 @@ func check(label []byte, state io.Reader, trailer []byte) error {
 	}
 	// Raft would ignore it, and its sender would take it for installed.
 	if conf := want.GetConfState(); !slices.Contains(slices.Concat(conf.GetVoters(), conf.GetVotersOutgoing(), conf.GetLearners()), m.GetTo()) {
-		return fmt.Errorf("replica %d was no member any more when the state was made", m.GetTo())
+		return fmt.Errorf("replica %d was no longer a member when the snapshot was taken", m.GetTo())
 	}
 	sr, err := storage.NewSnapshotReader(state)
 	if err != nil {
@@ -276,7 +276,7 @@ func check(label []byte, state io.Reader, trailer []byte) error {
 	}
 	at := sr.State().Applied
 	if at.Index != want.GetIndex() || at.Term != want.GetTerm() {
-		return fmt.Errorf("the state is at %d/%d, announced was %d/%d", at.Term, at.Index, want.GetTerm(), want.GetIndex())
+		return fmt.Errorf("the snapshot is at %d/%d, but %d/%d was announced", at.Term, at.Index, want.GetTerm(), want.GetIndex())
 	}
 	if _, err := replica.DecodeConf(at.Conf); err != nil {
 		return err
@@ -299,14 +299,14 @@ func (s *snapshots) take(a *transfer.Arrival) {
 	}
 	_, m, _, err := peer.DecodeMessage(a.Trailer)
 	if err != nil || m.GetTo() != r.ID() || !g.c.isHome(g, r, m.GetFrom(), a.From) {
-		a.Done(errors.New("its message is for another replica, or of another one"))
+		a.Done(errors.New("the snapshot names the wrong sender or recipient"))
 		return
 	}
 	if r.LogOnly() {
 		select {
 		case s.forLogOnly <- &arrivedState{s: g.stream, r: r, at: m.GetSnapshot().GetMetadata(), a: a}:
 		default:
-			a.Done(errors.New("too many states wait on this server"))
+			a.Done(errors.New("too many snapshots are pending on this server"))
 		}
 		return
 	}

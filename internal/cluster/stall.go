@@ -29,14 +29,14 @@ func (u *upkeep) checkStall(now time.Time) {
 	switch {
 	case age > stallMax && u.stall.since.IsZero() && !u.c.log.NoSpace(): // Package room reports a full disk.
 		u.stall.since = now.Add(-age)
-		u.c.warn(fmt.Sprintf("Disk of %s has not finished a sync for %s: what this server leads goes to others that are a majority without it, and its replicas fall behind until the disk goes on",
-			u.c.opts.Dir, age.Round(time.Second)))
+		u.c.opts.Logger.Warn("Disk stall detected; transferring leadership where possible, and local replicas will lag until fsync completes",
+			"dir", u.c.opts.Dir, "duration", age.Round(time.Second))
 	case age <= stallMax && !u.stall.since.IsZero():
-		u.c.opts.Logger.Info(fmt.Sprintf("Disk of %s goes on after %s", u.c.opts.Dir, now.Sub(u.stall.since).Round(100*time.Millisecond)))
+		u.c.opts.Logger.Info("Disk stall ended", "dir", u.c.opts.Dir, "duration", now.Sub(u.stall.since).Round(100*time.Millisecond))
 		u.stall.since = time.Time{}
 	}
 }
 
 func (u *upkeep) stallText(age time.Duration) string {
-	return fmt.Sprintf("the disk of %s has not finished a sync for %s", u.c.opts.Dir, age.Round(time.Second))
+	return fmt.Sprintf("the disk of %s has not completed an fsync for %s", u.c.opts.Dir, age.Round(time.Second))
 }

@@ -56,7 +56,7 @@ func testLeaderWithStillDiskIsReplaced(t *testing.T) {
 	}
 	eventually(t, "it says so", func() bool {
 		err := c.servers[lead].Healthy()
-		return err != nil && strings.Contains(err.Error(), "the disk of data has not finished a sync")
+		return err != nil && strings.Contains(err.Error(), "the disk of data has not completed an fsync")
 	})
 	if !c.servers[lead].Stream("$G", "KV_b").Lags() {
 		t.Error("its replica does not lag")

@@ -67,7 +67,7 @@ func (st *stores) mayHaveSuccessor(g wal.GroupID, l *local) bool {
 	if !listed {
 		var err error
 		newest, err = st.newestReplicas(l.kind)
-		st.host.report("the list of replicas", err)
+		st.host.report("replica list", err)
 		st.newest[l.kind] = newest
 	}
 	return newest == nil || newest[g] > l.id
@@ -117,6 +117,6 @@ func (st *stores) putRocksAside(cause error) error {
 	if err := st.host.opts.FS.Rename(filepath.Join(st.host.opts.Dir, rocksDir), aside); err != nil {
 		return fmt.Errorf("%w; put it aside: %w", cause, err)
 	}
-	st.host.opts.Logger.Error(fmt.Sprintf("the database of rocksdb buckets is damaged: %v. It is kept in %s, and the replicas in it get their state from other servers", cause, aside))
+	st.host.opts.Logger.Error("Quarantined the corrupt rocksdb database; its replicas will be rebuilt from other servers", "dir", aside, "error", cause)
 	return errors.Join(durable.SyncDir(st.host.opts.FS, dir), durable.SyncDir(st.host.opts.FS, st.host.opts.Dir))
 }

@@ -114,7 +114,7 @@ func (w *strandedWatch) refound(s *Stream, a *meta.Stream) {
 	command := meta.Encode(meta.KindRefound, &meta.Refound{Account: a.Account, Name: a.Config.Name, Group: a.Group, Epoch: a.Epoch})
 	w.registry.ProposeMeta(command, metaOutcome(func(err error) {
 		if err == nil {
-			w.registry.host.opts.Logger.Warn(s.name() + ": it is kept in memory and has lost its quorum for good, so it begins anew, empty")
+			s.logger().Warn("In-memory stream has permanently lost its quorum and was reset to empty")
 		}
 	}))
 }
@@ -125,10 +125,10 @@ func (w *strandedWatch) explain(s *Stream, silent []string) {
 		s.leaderless.Store(nil)
 		return
 	}
-	text := "nobody leads it, and these servers, which may still have it in memory, do not answer: " + strings.Join(silent, ", ") +
-		`. Start them, or remove them with "cleat cluster remove"; if no quorum is left then, it begins anew, empty`
+	text := "no leader, and these servers, which may still hold the stream in memory, do not answer: " + strings.Join(silent, ", ") +
+		`. Start them, or remove them with "cleat cluster remove"; if that leaves no quorum, the stream is reset to empty`
 	if was := s.leaderless.Swap(&text); was == nil || *was != text {
-		w.registry.host.opts.Logger.Error(s.name() + ": " + text)
+		s.logger().Error("Stream has no leader", "error", text)
 	}
 }
 

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"sync"
 	"sync/atomic"
@@ -159,7 +158,7 @@ func (s *Stream) configure() {
 	err := r.Propose(command, WaiterFunc(func(result any, err error) {
 		s.configuring.Store(false)
 		if err != nil && !s.gone.Load() && s.c.ctx.Err() == nil {
-			s.c.opts.Logger.Warn(fmt.Sprintf("configure stream %s > %s: %v; trying again", s.key.Account, s.key.Name, err))
+			s.logger().Warn("Failed to configure stream; retrying", "error", err)
 		}
 		// A still newer revision may have come meanwhile; failures are repeated by the
 		// maintenance loop.

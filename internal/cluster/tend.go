@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/consistency"
@@ -44,7 +43,8 @@ func (rp *repairer) detect(s *Stream) {
 			"account", s.Account(), "stream", s.Name(), "error", stopped, "stack", p.Stack,
 			"advice", "its files are kept and a restart applies the command again; report this bug, then upgrade the server or delete the stream")
 	} else if _, logged := errors.AsType[consistency.Undecided](stopped); !logged {
-		rp.host.opts.Logger.Error(fmt.Sprintf("%s is out of service on this server, others go on: %v. %s", s.name(), stopped, rp.stores.advice(l, len(s.members()))))
+		s.logger().Error("Stream is out of service on this server; other streams continue",
+			"error", stopped, "advice", rp.stores.advice(l, len(s.members())))
 	}
 	rp.failed(s, l.id, stopped)
 	s.c.reconciler.checkKey(s.key) // The start of the server may be waiting for the stream.
@@ -69,7 +69,8 @@ func (rp *repairer) advance(s *Stream, j *repairJob) {
 	case j.state == repair.Frozen:
 		chosen := s.Assignment().Reformed > frozenOf(s.health.get()).Epoch
 		if chosen && j.retry.isDue(time.Now()) && rp.handle(s, repair.Event{Kind: repair.Chosen, Replica: j.id}) == nil {
-			rp.resume(s, fmt.Sprintf("replica %d of this server, which has every acknowledged write, is the only member now", j.id))
+			s.logger().Info("Replica has every acknowledged write and is now the only member", "replica", j.id)
+			rp.resume(s)
 		}
 	case j.state == repair.Failed && s.rep.Load() == nil && !isLoss(s.health.get().Cause):
 		rp.openAgain(s, j) // The disk may have been full.

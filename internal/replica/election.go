@@ -82,7 +82,7 @@ func (c *candidate) resumeCampaign() {
 // campaign starts an election now, or as soon as Raft allows it.
 func (c *candidate) campaign() {
 	if err := c.r.raft.Campaign(); err != nil {
-		c.r.cfg.Logger.Debug("campaign: "+err.Error(), "group", c.r.cfg.Name)
+		c.r.cfg.logger().Debug("Failed to campaign", "error", err)
 	}
 	c.deferCampaign(&pb.Message{Type: pb.MsgHup.Enum()})
 }

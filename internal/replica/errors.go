@@ -11,7 +11,7 @@ var (
 
 	// ErrReturning: definite. This replica has ceased to lead, or is about to, and gives back what came before;
 	// who keeps an order must not go elsewhere before it has.
-	ErrReturning = errors.New("replica: earlier commands are being given back")
+	ErrReturning = errors.New("replica: earlier commands are being requeued")
 
 	// ErrUnavailable: definite. The command was not executed and never will be: there was no
 	// leader, or another entry was committed in its place. Safe to try again.
@@ -25,7 +25,7 @@ var (
 
 	// ErrLost: the replica has not, or no longer, what it had acknowledged or voted for: its log or
 	// its state begin later or end earlier than they must. Under its raft id it must never speak again.
-	ErrLost = errors.New("replica: it has lost what it held")
+	ErrLost = errors.New("replica: local data is lost")
 
 	// ErrRolledBack is an ErrLost which proves that the whole disk is older than it should be.
 	ErrRolledBack = fmt.Errorf("%w: its disk was rolled back", ErrLost)

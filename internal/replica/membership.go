@@ -59,7 +59,7 @@ func (r *Replica) KeepConf() {
 	defer r.rescue()
 	m := &pb.Message{Type: pb.MsgProp.Enum(), From: &r.cfg.ID, To: &r.cfg.ID, Entries: []*pb.Entry{{}}}
 	if err := r.raft.Step(m); err != nil {
-		r.cfg.Logger.Debug("keep the membership: "+err.Error(), "group", r.cfg.Name)
+		r.cfg.logger().Debug("Failed to propose keeping the membership", "error", err)
 	}
 	r.shard.mark(r)
 }
@@ -118,7 +118,7 @@ func (r *Replica) learnCommitted(from uint64, at wal.Position) {
 	// Raft takes a commit index from leaders only: for a moment the other member is one.
 	beat := &pb.Message{Type: pb.MsgHeartbeat.Enum(), From: &from, To: &r.cfg.ID, Term: new(b.GetTerm()), Commit: new(at.Index)}
 	if err := errors.Join(r.raft.Step(beat), r.raft.ForgetLeader()); err != nil {
-		r.cfg.Logger.Debug("learn what is committed: "+err.Error(), "group", r.cfg.Name)
+		r.cfg.logger().Debug("Failed to advance the commit index", "error", err)
 	}
 	if b.RaftState != raft.StateFollower {
 		r.candidate.campaign() // The heartbeat has ended a campaign, for which others may have deposed their leader.

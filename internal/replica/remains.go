@@ -36,7 +36,7 @@ func RemainsOf(log *wal.Log, group wal.GroupID, id uint64, at Entry) (Remains, e
 	r := Remains{Member: id}
 	st, ok := log.State(group)
 	if !ok || st.Damage != nil {
-		return r, fmt.Errorf("%w: group %d has no whole log", ErrLost, group)
+		return r, fmt.Errorf("%w: group %d has no intact log", ErrLost, group)
 	}
 	conf, err := DecodeConf(at.Conf)
 	if err != nil {
@@ -67,7 +67,7 @@ func Diagnose(voters []uint64, all []Remains) (why string, best uint64) {
 	for _, id := range voters {
 		switch i := slices.IndexFunc(all, func(r Remains) bool { return r.Member == id }); {
 		case i < 0:
-			why = fmt.Sprintf("replica %d has not reported what it has", id)
+			why = fmt.Sprintf("replica %d has not reported its log position", id)
 		case all[i].Waits != "":
 			why = fmt.Sprintf("replica %d waits: %s", id, all[i].Waits)
 		case all[i].Lost:

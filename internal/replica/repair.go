@@ -48,7 +48,7 @@ type Ask struct {
 func NewLogRepair(log *wal.Log, group wal.GroupID, id uint64, at Entry) (*LogRepair, error) {
 	st, ok := log.State(group)
 	if !ok || st.Damage == nil || st.Damage.Unknown {
-		return nil, fmt.Errorf("%w: it is not known what its log has lost", ErrLost)
+		return nil, fmt.Errorf("%w: the extent of its log corruption is unknown", ErrLost)
 	}
 	if at.Index+1 < st.First {
 		return nil, fmt.Errorf("%w: the state ends at log entry %d and the log begins at %d", ErrLost, at.Index, st.First)
@@ -151,7 +151,7 @@ func (m *LogRepair) Update() (u wal.Update, dropped uint64, err error) {
 			fold = wal.FoldHash(fold, e.Hash)
 		}
 		if fold != l.Fold {
-			return u, 0, fmt.Errorf("%w: log entries %d to %d of others are not those that were lost", ErrLost, l.First, l.Last)
+			return u, 0, fmt.Errorf("%w: log entries %d to %d from other members do not match the lost entries", ErrLost, l.First, l.Last)
 		}
 	}
 	hard := m.hard

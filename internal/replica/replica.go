@@ -286,7 +286,7 @@ func (r *Replica) step(m *pb.Message) {
 		return
 	}
 	if err := r.raft.Step(m); err != nil && err != raft.ErrProposalDropped && err != raft.ErrStepPeerNotFound {
-		r.cfg.Logger.Debug("raft refused a message", "group", r.cfg.Name, "type", m.GetType().String(), "err", err)
+		r.cfg.logger().Debug("Raft refused a message", "type", m.GetType().String(), "error", err)
 	}
 	if m.GetType() == pb.MsgTimeoutNow {
 		r.candidate.deferCampaign(m)
@@ -303,7 +303,7 @@ func (r *Replica) fail(err error) {
 		return
 	}
 	r.failed = err
-	r.cfg.Logger.Error(fmt.Sprintf("%s stopped: %v", r.cfg.Name, err))
+	r.cfg.logger().Error("Replica stopped", "error", err)
 	r.close(err)
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"strings"
 )
 
 // raftLogger sends Raft's own lines to the server's log, most of them as debug lines.
@@ -13,7 +14,9 @@ type raftLogger struct {
 }
 
 func (r raftLogger) say(level slog.Level, text string) {
-	r.l.Log(context.Background(), level, "raft: "+r.name+": "+text)
+	if ctx := context.Background(); r.l.Enabled(ctx, level) {
+		groupLogger(r.l, r.name).Log(ctx, level, "Raft", "event", text)
+	}
 }
 
 func (r raftLogger) Debug(v ...any)              { r.say(slog.LevelDebug, fmt.Sprint(v...)) }
@@ -32,3 +35,13 @@ func (r raftLogger) Panic(v ...any) { panic("raft: " + r.name + ": " + fmt.Sprin
 func (r raftLogger) Panicf(f string, v ...any) {
 	panic("raft: " + r.name + ": " + fmt.Sprintf(f, v...))
 }
+
+// groupLogger adds fields that identify a group, whose name is "ACCOUNT/STREAM" for a stream.
+func groupLogger(l *slog.Logger, name string) *slog.Logger {
+	if i := strings.LastIndexByte(name, '/'); i >= 0 {
+		return l.With("account", name[:i], "stream", name[i+1:])
+	}
+	return l.With("group", name)
+}
+
+func (c *Config) logger() *slog.Logger { return groupLogger(c.Logger, c.Name) }

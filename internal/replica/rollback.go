@@ -110,8 +110,8 @@ func (g *guard) screenLeader(m *pb.Message) bool {
 			return false // The log is behind Raft's view of it. The leader tries again.
 		}
 		if g.conflict.Term != m.GetTerm() {
-			g.r.cfg.Logger.Error("Leader lacks a committed log entry; a disk was rolled back",
-				"group", g.r.cfg.Name, "leader", m.GetFrom(), "term", m.GetTerm(), "index", index)
+			g.r.cfg.logger().Error("Leader lacks a committed log entry; a disk was rolled back",
+				"leader", m.GetFrom(), "term", m.GetTerm(), "index", index)
 		}
 		g.conflict = wal.Position{Index: index, Term: m.GetTerm()}
 	}

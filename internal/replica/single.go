@@ -87,7 +87,7 @@ func replay(log *wal.Log, group wal.GroupID, m Machine, conf []byte, last uint64
 				}
 			}
 			if err != nil {
-				return 0, fmt.Errorf("execute log entry %d of group %d: %w", at.Index, group, err)
+				return 0, fmt.Errorf("apply log entry %d of group %d: %w", at.Index, group, err)
 			}
 			next, term = e.Index+1, e.Term
 		}

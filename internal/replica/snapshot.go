@@ -27,7 +27,7 @@ func (r *Replica) installed(m *pb.Message, err error, out *turnOutput) {
 		r.fail(fmt.Errorf("install snapshot of %s: %w", r.cfg.Name, err))
 		return
 	case at.Index != want.GetIndex() || at.Term != want.GetTerm():
-		r.fail(fmt.Errorf("install snapshot of %s: the state is at %d/%d, announced was %d/%d",
+		r.fail(fmt.Errorf("install snapshot of %s: the snapshot is at %d/%d, but %d/%d was announced",
 			r.cfg.Name, at.Term, at.Index, want.GetTerm(), want.GetIndex()))
 		return
 	}

@@ -15,7 +15,7 @@ func (l *life) complains(line []byte) {
 	if l.host.w.done.Load() && bytes.Contains(line, []byte("lost its quorum for good")) {
 		return // The cluster was recovered from one server, which did not have every bucket.
 	}
-	for _, fine := range []string{"nobody leads it", "KV_memory", "KV_" + singlePrefix} { // Others are away; what is in memory goes with the process.
+	for _, fine := range []string{"Stream has no leader", "KV_memory", "KV_" + singlePrefix} { // Others are away; what is in memory goes with the process.
 		if bytes.Contains(line, []byte(fine)) {
 			return
 		}

@@ -294,7 +294,7 @@ func TestChaosTwoStatesLost(t *testing.T) {
 	}
 	rebuilt := 0
 	for _, s := range f.servers {
-		rebuilt += strings.Count(s.LogTail(1<<20), "has a state again")
+		rebuilt += strings.Count(s.LogTail(1<<20), "Rebuilt replica from a snapshot")
 	}
 	t.Logf("%d states rebuilt from another server; slowest %s", rebuilt, slowest.Round(time.Millisecond))
 	if rebuilt == 0 {

@@ -139,7 +139,7 @@ func TestChaosGarbageTails(t *testing.T) {
 	for _, s := range f.servers {
 		f.must(s.Launch())
 	}
-	f.untilSaid("asks the other servers to be admitted", 0, 1)
+	f.untilSaid("asking to rejoin as a new member", 0, 1)
 	time.Sleep(10 * time.Second)
 	for i, s := range f.servers {
 		if f.served[i].Load() > int64(began.Sub(f.begun)) {

@@ -20,7 +20,7 @@ var stateMiB = flag.Int("mib", 20, "size of the state that a server is sent whic
 // What a break of the connection may cost: what was on its way.
 const lostAtOnce = 4 << 20
 
-var sentState = regexp.MustCompile(`sent the state of stream \S+ > KV_\S+ to server "n2": (\d+) bytes in (\S+), (\d+) bytes of them again since the connection was lost (\d+) times`)
+var sentState = regexp.MustCompile(`Sent snapshot account=\S+ stream=KV_\S+ server=n2 bytes=(\d+) duration=(\S+) resent_bytes=(\d+) reconnects=(\d+)`)
 
 // TestChaosSnapshotResume lets a server be away until the logs of the others do not reach back to it. It
 // is sent the whole state then, and the connections break on the way, twice, while clients write: what

@@ -134,21 +134,21 @@ func (m *Machine) judge() verdict {
 // unknown says what is missing to tell who the founders are, "" if nothing is.
 func (m *Machine) unknown(circle []meta.Server) string {
 	if shared := m.facts.Routes.Shared; len(shared) > 0 {
-		return fmt.Sprintf("the same address in cluster.routes leads to several servers (%s), so it does not say which servers are to found the cluster: name each server by an address of its own", strings.Join(shared, ", "))
+		return fmt.Sprintf("the same address in cluster.routes leads to several servers (%s), so the initial members are ambiguous: list each server under its own address", strings.Join(shared, ", "))
 	}
 	if missing := m.own.Missing; len(missing) > 0 {
-		return fmt.Sprintf("the cluster is founded when all servers in cluster.routes have answered; no answer yet from %s: start them, correct their addresses, or take out those that do not exist", strings.Join(missing, ", "))
+		return fmt.Sprintf("bootstrap requires all servers in cluster.routes; no answer yet from %s: start them, correct their addresses, or remove those that do not exist", strings.Join(missing, ", "))
 	}
 	for _, s := range circle {
 		v := m.view(s.ID)
 		switch {
 		case v == nil && m.peer(s.ID) != nil && m.peer(s.ID).Up:
-			return fmt.Sprintf("waiting to hear whom the routes of server %q lead to. If that lasts, it cannot reach this server at %s: set cluster.advertise to an address that all others can reach, or name this server in the cluster.routes of that one",
+			return fmt.Sprintf("waiting for server %q to report its routes. If this persists, it cannot reach this server at %s: set cluster.advertise to an address that all servers can reach, or add this server to that server's cluster.routes",
 				s.Name, m.self.Route)
 		case v == nil:
-			return fmt.Sprintf("server %q is named in the cluster.routes of others and cannot be reached from here at %s: name it in cluster.routes of this server too, or set cluster.advertise of that one to an address that all others can reach", s.Name, s.Route)
+			return fmt.Sprintf("server %q is listed in other servers' cluster.routes but is unreachable at %s: add it to this server's cluster.routes, or set its cluster.advertise to an address that all servers can reach", s.Name, s.Route)
 		case len(v.Missing) > 0:
-			return fmt.Sprintf("server %q has no answer yet from %s, named in its cluster.routes: start them, correct their addresses, or take out those that do not exist", s.Name, strings.Join(v.Missing, ", "))
+			return fmt.Sprintf("server %q has no answer yet from %s, listed in its cluster.routes: start them, correct their addresses, or remove those that do not exist", s.Name, strings.Join(v.Missing, ", "))
 		}
 	}
 	return ""
@@ -163,11 +163,11 @@ func (m *Machine) outsider(circle []meta.Server) string {
 		}
 		names = append(names, fmt.Sprintf("%q", s.Name))
 		if p := m.peer(s.ID); len(circle) == 2 && p.Early {
-			return fmt.Sprintf("server %s is the only one in cluster.routes, and is of an earlier version, which founds no cluster alone: start this version there, or name all servers in the routes of all", names[0])
+			return fmt.Sprintf("server %s is the only one in cluster.routes and runs an earlier version, which cannot bootstrap alone: upgrade it, or list all servers in every server's cluster.routes", names[0])
 		}
 	}
 	slices.Sort(names)
-	return fmt.Sprintf("this server joins the cluster that %s found, since their cluster.routes do not name it", strings.Join(names, ", "))
+	return fmt.Sprintf("this server will join after %s bootstrap the cluster, because their cluster.routes do not list it", strings.Join(names, ", "))
 }
 
 // lonely reports whether a server whose routes lead to nobody else founds a cluster alone, and if it never does, why.
@@ -178,10 +178,10 @@ func (m *Machine) lonely() (why string, ready bool) {
 	})
 	if i := slices.IndexFunc(m.facts.Peers, func(p Peer) bool { return !p.Up && !p.Early }); !named && i >= 0 {
 		p := &m.facts.Peers[i]
-		return fmt.Sprintf("cluster.routes names no server, and server %q, which has called, cannot be reached at %s: set cluster.advertise there to an address that all others can reach, or name it in cluster.routes of this server", p.Name, p.Route), false
+		return fmt.Sprintf("cluster.routes is empty, and server %q has connected but is unreachable at %s: set its cluster.advertise to an address that all servers can reach, or add it to this server's cluster.routes", p.Name, p.Route), false
 	}
 	if !named {
-		return "cluster.routes names no server, and no other server names this one: name all servers of the cluster in cluster.routes of each. If this server is to be a cluster of its own, name it there itself; if it is to be none, remove the block cluster", false
+		return "cluster.routes is empty, and no other server lists this one: list all servers in every server's cluster.routes. For a one-server cluster, list this server itself; for a standalone server, remove the cluster block", false
 	}
 	return "", m.steps >= loneSteps
 }

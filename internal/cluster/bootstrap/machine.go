@@ -171,7 +171,7 @@ func (m *Machine) begin(e *Effects) {
 		return
 	}
 	if m.facts.Adrift {
-		e.Waiting = "this server does not know any more which one it is, and founds nothing: it waits for a cluster to join"
+		e.Waiting = "this server has lost its identity, so it does not bootstrap; waiting for an existing cluster to join"
 		return
 	}
 	v := m.judge()
@@ -201,10 +201,10 @@ func (m *Machine) join(e *Effects) bool {
 	}
 	switch {
 	case slices.ContainsFunc(members, func(p Peer) bool { return p.Cluster != members[0].Cluster }):
-		e.Waiting = "this server has met the servers of several clusters of the same name and joins none: " + clusters(members) +
-			"; see to it that its cluster.routes, and those that name it, lead to one of them, and start it again"
+		e.Waiting = "this server found several clusters with the same name and joins none of them: " + clusters(members) +
+			"; make its cluster.routes, and the routes that list it, refer to a single cluster, then restart it"
 	case len(up) == 0:
-		e.Waiting = fmt.Sprintf("server %q belongs to a cluster and has called, but cannot be reached at %s: name it in cluster.routes, or set its cluster.advertise to an address that this server can reach",
+		e.Waiting = fmt.Sprintf("server %q belongs to a cluster and has connected, but is unreachable at %s: list it in cluster.routes, or set its cluster.advertise to an address that this server can reach",
 			members[0].Name, members[0].Route)
 	default:
 		p := up[m.steps%len(up)] // One of them may not know the cluster's leader.

@@ -284,9 +284,9 @@ func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 		return errSelf
 	}
 	if h.Refused != "" {
-		t.warn(fmt.Sprintf("server %q at %s refused this server: %s", h.Name, tg.address, h.Refused))
+		t.warn("Peer refused this server", "server", h.Name, "address", tg.address, "error", h.Refused)
 		t.mu.Lock()
-		tg.refusal = fmt.Sprintf("server %q answers there, and refuses this one: %s", h.Name, h.Refused)
+		tg.refusal = fmt.Sprintf("server %q at this address refuses the connection: %s", h.Name, h.Refused)
 		t.mu.Unlock()
 		t.handler.Refused(h)
 		return errors.New(h.Refused)
@@ -442,7 +442,7 @@ func (r *reader) hello() (h Hello, err error) {
 		return h, err
 	}
 	if kind != kindHello {
-		return h, errors.New("the first frame is no greeting")
+		return h, errors.New("the first frame is not a handshake")
 	}
 	return h, json.Unmarshal(payload, &h)
 }

@@ -23,7 +23,7 @@ type stranger struct {
 }
 
 func (s *stranger) Error() string {
-	text := "a server of nats-server"
+	text := "nats-server"
 	if s.Version != "" {
 		text += " " + s.Version
 	}
@@ -76,9 +76,10 @@ func (t *Transport) ask(ctx context.Context, address string) *stranger {
 // meet notes that a stranger answers at an address.
 func (t *Transport) meet(tg *target, s *stranger) {
 	t.mu.Lock()
-	tg.stranger, tg.refusal = s, fmt.Sprintf("%v answers there, which cannot be in one cluster with this server", s)
+	tg.stranger, tg.refusal = s, fmt.Sprintf("this address belongs to %v, which cannot cluster with cleat", s)
 	t.mu.Unlock()
-	t.warn(fmt.Sprintf("the route to %s leads to %v: it and this server cannot be in one cluster. Take it out of the routes, or run cleat there", tg.address, s))
+	t.warn("Route leads to nats-server, which cannot cluster with cleat; remove the route or run cleat there",
+		"address", tg.address, "server", s.Error())
 }
 
 // metBy says that a stranger has called, in the log and to him.
@@ -90,8 +91,9 @@ func (t *Transport) metBy(s *stranger, conn net.Conn) {
 		}
 	}
 	t.mu.Unlock()
-	t.warn(fmt.Sprintf("%v at %s has a route to this server: they cannot be in one cluster. Take this server out of its routes, or run cleat there", s, hostOf(conn.RemoteAddr())))
-	fmt.Fprintf(conn, "-ERR 'This is a server of cleat, %s, which cannot be in one cluster with nats-server'\r\n", strings.Map(printable, t.opts.Name))
+	t.warn("Refused a route from nats-server, which cannot cluster with cleat; remove this server from its routes or run cleat there",
+		"address", hostOf(conn.RemoteAddr()), "server", s.Error())
+	fmt.Fprintf(conn, "-ERR 'This is cleat server %s, which cannot cluster with nats-server'\r\n", strings.Map(printable, t.opts.Name))
 }
 
 func printable(r rune) rune {

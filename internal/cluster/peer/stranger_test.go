@@ -108,14 +108,14 @@ func TestTransportTellsNATSServersApart(t *testing.T) {
 				_, answer, _ = strings.Cut(answer, "-")
 				answer = "-" + answer
 			}
-			if err != nil || !strings.HasPrefix(answer, "-ERR 'This is a server of cleat, n1,") {
+			if err != nil || !strings.HasPrefix(answer, "-ERR 'This is cleat server n1,") {
 				t.Errorf("it is told %q, %v", answer, err)
 			}
 			who := "elder" // As it has said when it was called.
 			if secure != nil {
 				who = "nats-server"
 			}
-			eventually(t, "who has called is named", func() bool { return log.has("has a route to this server", "127.0.0.1", who) })
+			eventually(t, "who has called is named", func() bool { return log.has("Refused a route from nats-server", "127.0.0.1", who) })
 			if log.has("rpass") {
 				t.Error("the log has its password")
 			}

@@ -34,7 +34,7 @@ var laneBytesMax = [laneCount]int{32 << 20, 64 << 20, 8 << 20}
 // ErrFull is returned by Send when too much waits already, and ErrUnreachable when there is no
 // connection. Both are definite: nothing was sent.
 var (
-	ErrFull        = errors.New("peer: too much is waiting to be sent")
+	ErrFull        = errors.New("peer: the send queue is full")
 	ErrUnreachable = errors.New("peer: server cannot be reached")
 )
 
@@ -255,7 +255,7 @@ func (t *Transport) accept() {
 			if t.ctx.Err() != nil {
 				return
 			}
-			t.opts.Logger.Error("accept a connection from another server: " + err.Error())
+			t.opts.Logger.Error("Failed to accept a peer connection", "error", err)
 			select {
 			case <-t.ctx.Done():
 				return
@@ -294,7 +294,7 @@ func (t *Transport) serve(raw net.Conn) {
 	}
 	if err != nil {
 		if t.ctx.Err() == nil {
-			t.opts.Logger.Debug(fmt.Sprintf("no greeting from %s: %v", raw.RemoteAddr(), err))
+			t.opts.Logger.Debug("No handshake from peer", "address", raw.RemoteAddr().String(), "error", err)
 		}
 		return
 	}
@@ -308,7 +308,7 @@ func (t *Transport) serve(raw net.Conn) {
 			answer.RefusalCode = r.Code
 		}
 		if !errors.Is(reason, errSelf) {
-			t.warn(fmt.Sprintf("refused server %q: %v", from.Name, reason))
+			t.warn("Handshake failed; refused server", "server", from.Name, "error", reason)
 		}
 	}
 	if err := writeHello(conn, answer); err != nil || reason != nil {
@@ -343,7 +343,7 @@ func (t *Transport) serve(raw net.Conn) {
 			in.frames.Add(1)
 			in.bytes.Add(int64(len(payload)))
 			if err := t.handler.Frame(from.Server, kind, payload); err != nil {
-				t.opts.Logger.Error(fmt.Sprintf("connection from server %q ended: %v", from.Name, err))
+				t.opts.Logger.Error("Peer connection failed", "server", from.Name, "error", err)
 				return
 			}
 		}
@@ -362,8 +362,9 @@ func (t *Transport) canAnswer(server uint64, more int) {
 	}
 }
 
-// warn logs a line, the same one at most once a minute: who is refused comes again soon.
-func (t *Transport) warn(line string) {
+// warn logs identical entries at most once a minute, because a refused peer keeps reconnecting.
+func (t *Transport) warn(msg string, fields ...any) {
+	line := fmt.Sprintln(msg, fields)
 	now := time.Now()
 	t.mu.Lock()
 	due := now.Sub(t.mu.warned[line]) > time.Minute
@@ -377,7 +378,7 @@ func (t *Transport) warn(line string) {
 	}
 	t.mu.Unlock()
 	if due {
-		t.opts.Logger.Warn(line)
+		t.opts.Logger.Warn(msg, fields...)
 	}
 }
 
@@ -385,9 +386,9 @@ func (t *Transport) warn(line string) {
 func (t *Transport) judge(h Hello) error {
 	switch {
 	case h.Protocol != protocolNumber:
-		return fmt.Errorf("it speaks version %d between servers, this server %d", h.Protocol, protocolNumber)
+		return fmt.Errorf("it uses peer protocol version %d, but this server uses version %d", h.Protocol, protocolNumber)
 	case h.Cluster != t.opts.Cluster:
-		return fmt.Errorf("it belongs to cluster %q, this server to %q", h.Cluster, t.opts.Cluster)
+		return fmt.Errorf("it belongs to cluster %q, but this server belongs to %q", h.Cluster, t.opts.Cluster)
 	case !t.authenticates(h):
 		return errors.New("its route credentials are wrong")
 	case h.Lane >= laneCount:

@@ -1,7 +1,6 @@
 package quota
 
 import (
-	"fmt"
 	"log/slog"
 	"math"
 	"sync/atomic"
@@ -126,10 +125,11 @@ func (l *Ledger) countHeld() {
 	l.reached = limits.Memory >= 0 && held.Memory >= limits.Memory || limits.File >= 0 && held.File >= limits.File
 	switch {
 	case l.reached && !was:
-		l.opts.Logger.Warn(fmt.Sprintf("Streams hold all that this server may hold (max_mem %d, max_file %d; left %d and %d bytes): messages are refused until something is removed or the limit is raised",
-			limits.Memory, limits.File, max(0, l.limits.memory.Load()), max(0, l.limits.file.Load())))
+		l.opts.Logger.Warn("Storage limit reached; refusing writes until data is deleted or the limit is raised",
+			"max_mem", limits.Memory, "max_file", limits.File,
+			"mem_left", max(0, l.limits.memory.Load()), "file_left", max(0, l.limits.file.Load()))
 	case was && !l.reached:
-		l.opts.Logger.Info("Streams hold less again than this server may hold")
+		l.opts.Logger.Info("Storage usage is below the limit again")
 	}
 }
 
@@ -153,9 +153,9 @@ func (l *Ledger) countDisk(now time.Time, thorough bool) (err error) {
 	switch full := room < 0; {
 	case l.full.Swap(full) == full:
 	case full:
-		l.opts.Logger.Error(fmt.Sprintf("Disk of %s is nearly full (%d MiB free): messages are refused until there is room; reads, deletes and purges go on", l.opts.Dir, free>>20))
+		l.opts.Logger.Error("Disk is nearly full; refusing writes, but reads, deletes and purges continue", "dir", l.opts.Dir, "free_bytes", free)
 	default:
-		l.opts.Logger.Info(fmt.Sprintf("Disk of %s has room again (%d MiB free)", l.opts.Dir, free>>20))
+		l.opts.Logger.Info("Disk has free space again", "dir", l.opts.Dir, "free_bytes", free)
 	}
 	return err
 }
@@ -175,8 +175,8 @@ func (l *Ledger) Relieve(now time.Time) error {
 	}
 	freed, err := l.ballast.giveUp(size, now)
 	if freed > 0 {
-		l.opts.Logger.Warn(fmt.Sprintf("Disk of %s has only %d KiB free: %d MiB held in its directory %q are given up, so that what is deleted can be given back",
-			l.opts.Dir, free>>10, freed>>20, BallastDir))
+		l.opts.Logger.Warn("Released reserved disk space so that deleted data can be reclaimed",
+			"dir", l.opts.Dir, "reserve", BallastDir, "free_bytes", free, "released_bytes", freed)
 	}
 	return err
 }

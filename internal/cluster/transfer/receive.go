@@ -67,7 +67,7 @@ func (t *Transfers) open(k key, label []byte) (*incoming, error) {
 		}
 	}
 	if t.arriving >= arrivalsMax {
-		return nil, fmt.Errorf("%d states are on their way to it already", arrivalsMax)
+		return nil, fmt.Errorf("the server is already receiving %d snapshots", arrivalsMax)
 	}
 	t.incoming[k] = in
 	t.arriving++
@@ -241,16 +241,16 @@ func (in *incoming) check(f frame) error {
 	sum := sha256.New()
 	state := io.TeeReader(file, sum)
 	if err := in.t.opts.Check(in.label, state, f.rest); err != nil {
-		return fmt.Errorf("it cannot be used: %w", err)
+		return fmt.Errorf("the snapshot is unusable: %w", err)
 	}
 	rest, err := io.Copy(io.Discard, state)
 	switch {
 	case err != nil:
 		return err
 	case rest > 0:
-		return fmt.Errorf("it is damaged: %d bytes follow its end", rest)
+		return fmt.Errorf("the snapshot is corrupt: %d trailing bytes", rest)
 	case !bytes.Equal(sum.Sum(nil), f.sum):
-		return errors.New("it is damaged: its checksum is not that of what was sent")
+		return errors.New("the snapshot is corrupt: checksum mismatch")
 	}
 	return nil
 }

@@ -98,7 +98,7 @@ func (o *outgoing) hear(f frame) {
 	case stepResult:
 		o.news.result = true
 		if !f.ok {
-			o.news.err = fmt.Errorf("the receiver could not use it: %s", f.rest)
+			o.news.err = fmt.Errorf("the receiver rejected the snapshot: %s", f.rest)
 		}
 	}
 	o.mu.Unlock()
@@ -133,7 +133,7 @@ func (o *outgoing) run(ctx context.Context) error {
 			err = o.state.Wanted()
 		}
 		if err == nil && now.Sub(heard) > giveUp {
-			err = fmt.Errorf("nothing was heard from the receiver for %s", giveUp)
+			err = fmt.Errorf("the receiver has not responded for %s", giveUp)
 		}
 		if err != nil {
 			o.t.post(o.to, head(stepAbort, o.id))

@@ -26,7 +26,7 @@ type spool struct {
 	grown   chan struct{} // signalled when any of this changed
 }
 
-var errGivenUp = errors.New("the sending was given up")
+var errGivenUp = errors.New("the transfer was canceled")
 
 func newSpool(fs vfs.FS, path string) (*spool, error) {
 	p := &spool{fs: fs, path: path, sum: sha256.New(), grown: make(chan struct{}, 1)}

@@ -28,8 +28,8 @@ const (
 	inboxFrames = 4 * windowBytes / chunkBytes
 )
 
-// ErrFull is what Options.Post returns when there is no room for a frame now, but will be soon.
-var ErrFull = errors.New("transfer: no room for a frame")
+// ErrFull is what Options.Post returns when there is the send queue is full now, but will be soon.
+var ErrFull = errors.New("transfer: the send queue is full")
 
 // Options say what a server's transfers work with.
 type Options struct {
@@ -98,7 +98,7 @@ func pay(l *rate.Limiter, now time.Time, chunk int) time.Duration {
 // Prepare removes what transfers of an earlier life left behind.
 func (t *Transfers) Prepare() error {
 	if err := t.opts.FS.RemoveAll(t.opts.Dir); err != nil {
-		return fmt.Errorf("remove what is left of transfers in %s: %w", t.opts.Dir, err)
+		return fmt.Errorf("remove incomplete transfers in %s: %w", t.opts.Dir, err)
 	}
 	return t.opts.FS.MkdirAll(t.opts.Dir, 0o750)
 }

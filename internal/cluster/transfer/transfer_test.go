@@ -394,11 +394,11 @@ func TestUnsoundStatesAreRefused(t *testing.T) {
 		"damaged on the disk of the receiver": {func(w *world) {
 			w.fs[2] = &rotten{w.fs[2], 1 << 20}
 			w.open(2)
-		}, "its checksum is not that of what was sent"},
+		}, "checksum mismatch"},
 		"damaged on the disk of the sender": {func(w *world) {
 			w.fs[1] = &rotten{w.fs[1], 2 << 20}
 			w.open(1)
-		}, "its checksum is not that of what was sent"},
+		}, "checksum mismatch"},
 		"truncated": {func(w *world) {
 			w.lines[2].seen = func(f []byte) []byte {
 				if f[0] == stepEnd { // It claims to be whole before it is.
@@ -409,7 +409,7 @@ func TestUnsoundStatesAreRefused(t *testing.T) {
 				}
 				return f
 			}
-		}, "its checksum is not that of what was sent"},
+		}, "checksum mismatch"},
 		"not wanted":      {func(w *world) { w.refuse = errors.New("nobody asked") }, "nobody asked"},
 		"no room":         {func(w *world) { w.room = errors.New("the disk is full") }, "the disk is full"},
 		"no use":          {func(w *world) { w.use = errors.New("no use") }, "no use"},
@@ -482,7 +482,7 @@ func TestSendingEnds(t *testing.T) {
 		down   time.Duration
 		want   string
 	}{
-		"the receiver is gone":       {nil, nil, time.Hour, "nothing was heard"},
+		"the receiver is gone":       {nil, nil, time.Hour, "has not responded"},
 		"the state can not be made":  {errors.New("damaged block"), nil, 0, "damaged block"},
 		"another leader was elected": {nil, errors.New("not the leader"), 0, "not the leader"},
 	} {
