@@ -25,6 +25,7 @@ var variableMessages = map[string][]string{
 		`internal/node fmt.Sprintf("profiling port: `,
 		`internal/node fmt.Sprintf("Listening for websocket clients on `,
 		`internal/server "Listening for client connections on `,
+		`internal/cluster "Listening for route connections on `,
 		`internal/broker/leaf "Listening for leafnode connections on `,
 	},
 	"tools wait for the result of a signal or reload": {
@@ -42,12 +43,10 @@ var variableMessages = map[string][]string{
 		`internal/server violation`,
 		`cmd/cleat err.Error()`,
 	},
+	"a rate-limiting wrapper passes on its callers' fixed messages":                     {`internal/cluster/peer msg`},
 	"a configuration warning is the file:line diagnostic that `cleat server -t` prints": {`internal/node warning`},
 	"the quick start lines are commands to paste":                                       {`cmd/cleat line`},
 }
-
-// Directories whose log calls are not checked yet.
-var uncheckedLogs = []string{"internal/cluster", "internal/replica"}
 
 // loggerName matches the expressions that hold a logger: log, n.log, o.Logger, s.log(), slog, log.With(...).
 var loggerName = regexp.MustCompile(`(?i)log(ger)?(\(.*\))?$|\.With\(.*\)$`)
@@ -69,9 +68,6 @@ func TestLogMessagesAreFixed(t *testing.T) {
 			return err
 		}
 		rel := strings.TrimPrefix(filepath.ToSlash(path), "../")
-		if d.IsDir() && slices.Contains(uncheckedLogs, rel) {
-			return fs.SkipDir
-		}
 		if d.IsDir() || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
 			return nil
 		}
