@@ -6,22 +6,22 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// readyFor bounds how long a decision of the meta group may take to become true before its outcome
-// is reported as unknown.
-const readyFor = 10 * time.Second
+// readyTimeout bounds how long a meta group decision may take to become visible locally before its outcome is reported as
+// unknown.
+const readyTimeout = 10 * time.Second
 
-// readyWait waits until a stream, which is that group, serves a revision, or is gone.
+// readyWait waits until the stream with the given group id serves a revision, or is deleted.
 type readyWait struct {
 	group    uint64
 	issued   uint64 // see meta.Stream.IssuedAt
-	revision uint64 // 0: until it is gone
+	revision uint64 // 0 waits for the deletion
 	until    time.Time
 	done     func(*Stream, error)
 }
 
-// await registers w and looks at once whether it is fulfilled already.
+// await registers w and checks immediately whether it is already fulfilled.
 func (rc *reconciler) await(k meta.Key, w *readyWait) {
-	w.until = time.Now().Add(readyFor)
+	w.until = time.Now().Add(readyTimeout)
 	rc.c.registry.mu.Lock()
 	rc.waiting[k] = append(rc.waiting[k], w)
 	rc.c.registry.mu.Unlock()
@@ -29,8 +29,8 @@ func (rc *reconciler) await(k meta.Key, w *readyWait) {
 	rc.wake()
 }
 
-// checkReady finishes the waits that a change of s has fulfilled. It is on the path of every turn
-// that applied something, so it is cheap when nobody waits.
+// checkReady completes the waits that a change of s has fulfilled. It runs on every turn that applied entries, so it must
+// be cheap when there are no waits.
 func (rc *reconciler) checkReady(s *Stream) {
 	rc.c.registry.mu.RLock()
 	n := len(rc.waiting)
@@ -42,7 +42,7 @@ func (rc *reconciler) checkReady(s *Stream) {
 
 func (rc *reconciler) checkKey(k meta.Key) {
 	m := rc.c.Meta()
-	known := m.Issued() // Before the look at the stream: one that was issued by then, and is not there, was deleted.
+	known := m.Issued() // Read first: a stream that was issued by now and is missing below was deleted.
 	decided := m.Stream(k)
 	rc.c.registry.mu.Lock()
 	s := rc.c.streams[k]
@@ -83,7 +83,7 @@ func (rc *reconciler) setWaiting(k meta.Key, ws []*readyWait) {
 	}
 }
 
-// expireWaits gives up on decisions that do not come true: their outcome is decided, but not seen.
+// expireWaits fails overdue waits with ErrUnknown: the decision is committed, but has not taken effect here.
 func (rc *reconciler) expireWaits(now time.Time) {
 	var late []*readyWait
 	rc.c.registry.mu.Lock()

@@ -4,7 +4,7 @@ import (
 	"time"
 )
 
-// backoff spaces the retries of something that fails.
+// backoff schedules retries with exponentially growing delays.
 type backoff struct {
 	next time.Time
 	wait time.Duration
@@ -15,7 +15,7 @@ const (
 	backoffMax = 30 * time.Second
 )
 
-// isDue reports whether it is time, and puts off the next time.
+// isDue reports whether a retry is due, and if so schedules the next one.
 func (a *backoff) isDue(now time.Time) bool {
 	if now.Before(a.next) {
 		return false

@@ -118,7 +118,7 @@ func (f *bootstrapper) do(e bootstrap.Effects, step bool) {
 		f.c.transport.Reconnect(id)
 	}
 	if e.Join != 0 {
-		f.ask(e.Join, 0)
+		f.requestJoin(e.Join, 0)
 	}
 	if e.Founded != nil {
 		f.committed = e.Founded

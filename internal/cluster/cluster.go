@@ -218,7 +218,7 @@ func (c *Cluster) openMeta(id identity, first []meta.Server) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := c.beginLog(gid, c.metaEngine, begin, "the meta group"); err != nil {
+	if err := c.createLog(gid, c.metaEngine, begin, "the meta group"); err != nil {
 		return err
 	}
 	m, err := meta.New(c.metaEngine, begin, first)
@@ -231,7 +231,7 @@ func (c *Cluster) openMeta(id identity, first []meta.Server) (err error) {
 	c.metaGroup = newGroup(c, gid, c.metaShard, nil)
 	r, err := c.metaShard.Open(c.rollbacks.guardMeta(replica.Config{
 		Group: gid, ID: id.member, Name: "meta", Log: c.log, Machine: m,
-		Incarnation: rand.Uint64(), Logger: c.opts.Logger, Owner: c.metaGroup, Again: c.metaGroup.route.Requeue,
+		Incarnation: rand.Uint64(), Logger: c.opts.Logger, Owner: c.metaGroup, Requeue: c.metaGroup.route.Requeue,
 		Home:  c.metaGroup.server,
 		First: id.founder && id.member == 1, LogKept: c.opts.LogKept,
 	}))

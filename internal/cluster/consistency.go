@@ -14,7 +14,7 @@ func newChecker(h *host, p *peers) *consistency.Checker {
 	})
 }
 
-// groupView is a group as consistency.Group, and as electorate.
+// groupView adapts a group to consistency.Group and electorate.
 type groupView struct{ g *group }
 
 func (v groupView) Name() string            { return v.g.name() }
@@ -39,7 +39,7 @@ func (v groupView) Assignment() *meta.Stream {
 	return v.g.stream.Assignment()
 }
 
-// checkedServers are the peers as consistency.Servers.
+// checkedServers adapts peers to consistency.Servers.
 type checkedServers struct{ *peers }
 
 func (p checkedServers) SendReport(server uint64, b []byte) {

@@ -9,8 +9,8 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// elections has the groups that were just opened elect a leader as soon as a majority of their members can be reached. Raft alone
-// would wait for its timeouts: a tick is long, and the servers of a cluster that was started as a whole come one after another.
+// elections makes newly opened groups campaign as soon as a majority of their members is reachable. Waiting for Raft's
+// election timeout would delay startup, because the servers of a restarted cluster come up one after another.
 type elections struct {
 	host  *host
 	peers *peers
@@ -20,14 +20,14 @@ type elections struct {
 	due []*candidacy
 }
 
-// electorate is what elections needs of a group.
+// electorate is the view of a group that elections needs.
 type electorate interface {
 	Members() []meta.Replica
 	Replica() *replica.Replica // the local member, or nil
-	Call(func())               // runs a function on its owner
+	Call(func())               // runs a function on the goroutine that owns the replica
 }
 
-// candidacy is of one group, where the member on this server is the one to campaign.
+// candidacy tracks one group whose local member should campaign.
 type candidacy struct {
 	g     electorate
 	r     *replica.Replica
@@ -37,7 +37,7 @@ type candidacy struct {
 }
 
 const (
-	campaignFor      = 2 * time.Second // from then on Raft's timeouts do
+	campaignFor      = 2 * time.Second // afterwards, Raft's election timeout takes over
 	campaignPauseMin = 4 * time.Millisecond
 	campaignPauseMax = 128 * time.Millisecond
 )
@@ -46,7 +46,7 @@ func newElections(h *host, p *peers) *elections {
 	return &elections{host: h, peers: p, wake: make(chan struct{}, 1)}
 }
 
-// add is for a group whose local replica was opened.
+// add registers a group whose local replica was just opened.
 func (e *elections) add(g electorate) {
 	r := g.Replica()
 	if r == nil || !r.Status().Early || len(r.Status().Conf.GetVoters()) < 2 {
@@ -78,7 +78,7 @@ func (e *elections) run() {
 	}
 }
 
-// campaign has those campaign whose time it is, and reports whether there will be more to do.
+// campaign starts the campaigns that are due, and reports whether any candidacy remains.
 func (e *elections) campaign(now time.Time) (more bool) {
 	up := e.peers.PeerIDs()
 	e.mu.Lock()
@@ -97,7 +97,7 @@ func (e *elections) campaign(now time.Time) (more bool) {
 	return len(e.due) > 0
 }
 
-// canElect reports whether a majority of the voters is on servers that can be reached.
+// canElect reports whether a majority of the voters is reachable.
 func canElect(voters []uint64, members []meta.Replica, self uint64, up []uint64) bool {
 	n := 0
 	for _, m := range members {

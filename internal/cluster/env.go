@@ -9,12 +9,12 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// env is what the shards need of the world.
+// env implements replica.Env for the shards.
 type env struct{ c *Cluster }
 
 func (e env) Now() int64 { return e.c.clock.now() }
 
-// Applied is called for each replica that executed something in a turn.
+// Applied is called for each replica that applied entries in a turn.
 func (e env) Applied(r *replica.Replica) {
 	g := groupOf(r)
 	e.c.checker.Applied(r)
@@ -26,7 +26,7 @@ func (e env) Applied(r *replica.Replica) {
 	e.c.reconciler.wake()
 }
 
-// LeaderChanged is called when a replica begins or ceases to lead, or learns of another leader.
+// LeaderChanged is called when a replica gains or loses leadership, or learns of a new leader.
 func (e env) LeaderChanged(r *replica.Replica) {
 	g := groupOf(r)
 	g.since.set(time.Now())
@@ -41,25 +41,25 @@ func (e env) LeaderChanged(r *replica.Replica) {
 	}
 }
 
-// changed passes on to the owners that a stream may need them.
+// changed notifies maintenance, expiry and the reconciler that a stream has changed.
 func (e env) changed(s *Stream) {
-	if !s.touched.Load() { // A store for each write would move the cache line between processors.
+	if !s.touched.Load() { // Storing on every write would bounce the cache line between CPUs.
 		s.touched.Store(true)
 	}
 	e.c.upkeep.timed.note(s)
 	e.c.reconciler.checkReady(s)
 }
 
-// TurnEnd sends the answers that were gathered, to other servers and to clients.
+// TurnEnd flushes the buffered replies to other servers and to clients.
 func (e env) TurnEnd() {
 	e.c.router.Flush()
-	if e.c.opts.Hooks != nil { // A server without streams has none, but peers whose frames end turns.
+	if e.c.opts.Hooks != nil { // A server without JetStream has no hooks, but peer frames still end turns.
 		e.c.opts.Hooks.TurnEnd()
 	}
 }
 
-// Send hands Raft messages to the transport, those for one server together. The log's goroutine calls it too, so it must never
-// wait for the log.
+// Send passes Raft messages to the transport, batched by server. The log's goroutine also calls it, so it must never wait
+// for the log.
 func (e env) Send(messages []replica.Outgoing) {
 	if e.c.transport == nil {
 		return
@@ -83,7 +83,7 @@ func (e env) Send(messages []replica.Outgoing) {
 	}
 	for _, to := range order {
 		for rest := frames[to]; len(rest) > 0; {
-			// What cannot be sent is lost, which Raft expects of a network.
+			// Raft tolerates lost messages.
 			err := e.c.transport.Queue(to, peer.LaneRaft, peer.KindRaft, func(b []byte) []byte {
 				for start := len(b); len(rest) > 0 && len(b)-start < raftFrameBytes; rest = rest[1:] {
 					b = peer.AppendMessage(b, uint64(rest[0].From.Group()), rest[0].Message)
@@ -98,11 +98,11 @@ func (e env) Send(messages []replica.Outgoing) {
 	}
 }
 
-// raftFrameBytes is the size at which a frame of Raft messages takes no more of them: the bound of a
-// lane is looked at once a frame.
+// raftFrameBytes is the size at which a frame of Raft messages is closed, because a lane's limit is checked once per
+// frame.
 const raftFrameBytes = 4 << 20
 
-// Install puts a received state into the replica's machine, in the background.
+// Install installs a received snapshot into the replica's state machine, in the background.
 func (e env) Install(r *replica.Replica, token []byte, done func(error)) {
 	s := e.c.snapshots
 	a := s.redeem(string(token))

@@ -11,10 +11,10 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// peerHandler is the cluster as the transport sees it.
+// peerHandler receives the transport's callbacks for the cluster.
 type peerHandler struct{ c *Cluster }
 
-// Hello greets.
+// Hello returns this server's handshake data.
 func (h peerHandler) Hello() json.RawMessage {
 	g := greeting{
 		Cluster: h.c.identity().cluster, Seeds: h.c.seeds(), Route: h.c.advertised(), Tags: h.c.tags(),
@@ -38,7 +38,7 @@ func (h peerHandler) Hello() json.RawMessage {
 	return b
 }
 
-// Greet judges who greets.
+// Greet validates and records a peer's handshake.
 func (h peerHandler) Greet(from peer.Hello) error {
 	var g greeting
 	if err := json.Unmarshal(from.Extra, &g); err != nil {
@@ -48,7 +48,7 @@ func (h peerHandler) Greet(from peer.Hello) error {
 	switch {
 	case id.cluster != 0 && g.Cluster != 0 && id.cluster != g.Cluster:
 		return h.c.foreign(from.Name, &g)
-	case g.MessagesOnly || h.c.opts.MessagesOnly: // They found nothing, so they need not agree.
+	case g.MessagesOnly || h.c.opts.MessagesOnly: // Servers without JetStream do not bootstrap, so their routes need not match.
 	case id.cluster == 0 && g.Cluster == 0 && !g.Notices && !slices.Equal(g.Seeds, h.c.seeds()):
 		return fmt.Errorf("cannot bootstrap with a server of an earlier version unless cluster.routes is identical on both (peer: %v, this server: %v); make the lists identical, or run this version on all servers",
 			g.Seeds, h.c.seeds())
@@ -68,7 +68,7 @@ func (h peerHandler) Greet(from peer.Hello) error {
 	return nil
 }
 
-// Refused looks whether the other side knows something that this one does not.
+// Refused checks whether a peer's refusal means that this server was removed, excluded by a recovery, or cloned.
 func (h peerHandler) Refused(by peer.Hello) {
 	var g greeting
 	if err := json.Unmarshal(by.Extra, &g); err == nil {
@@ -83,7 +83,7 @@ func (h peerHandler) Refused(by peer.Hello) {
 	}
 }
 
-// Frame dispatches what arrives.
+// Frame dispatches an incoming frame.
 func (h peerHandler) Frame(from uint64, kind peer.Kind, payload []byte) error {
 	switch c := h.c; kind {
 	case peer.KindRaft:
@@ -98,7 +98,7 @@ func (h peerHandler) Frame(from uint64, kind peer.Kind, payload []byte) error {
 		return c.snapshots.transfers.Receive(from, payload)
 	case peer.KindAlive:
 		c.clock.receiveSample(from, payload)
-		c.heardAlive(from)
+		c.receiveLiveness(from)
 		return nil
 	case peer.KindStanding:
 		return c.checker.ReceivePositions(from, payload)
@@ -120,10 +120,10 @@ func (h peerHandler) Frame(from uint64, kind peer.Kind, payload []byte) error {
 	return fmt.Errorf("frame of unknown kind %d", kind)
 }
 
-// TurnEnd sends what forwarded commands and their outcomes gave to send.
+// TurnEnd flushes the output of forwarded commands and their outcomes.
 func (h peerHandler) TurnEnd() { env(h).TurnEnd() }
 
-// Up and Down record the change and notify the watchers.
+// Up handles a new connection.
 func (h peerHandler) Up(server uint64) {
 	h.c.opts.Logger.Info("Connected to server", "server", h.c.PeerName(server))
 	h.c.setUp(server, true)
@@ -141,8 +141,7 @@ func (h peerHandler) Down(server uint64, refused bool) {
 	}
 }
 
-// receiveRaft hands what a peer sent to the replicas that it is for: those of one shard together, as the peer's
-// shard sent them together.
+// receiveRaft delivers a peer's Raft messages to their replicas, batched by shard as they were sent.
 func (h peerHandler) receiveRaft(from uint64, payload []byte) error {
 	type batch struct {
 		shard    *replica.Shard
@@ -175,8 +174,8 @@ func (h peerHandler) receiveRaft(from uint64, payload []byte) error {
 	return nil
 }
 
-// peerGone is called when the process of a server is certainly dead: its groups need not wait for a
-// timeout to elect another leader.
+// peerGone is called when a server's process is known to be dead, so that the groups it led can elect a leader without
+// waiting for a timeout.
 func (h peerHandler) peerGone(server uint64) {
 	for _, g := range h.c.groups() {
 		r := g.rep.Load()

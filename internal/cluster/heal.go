@@ -78,7 +78,7 @@ func (pl *placer) heal(now time.Time) {
 		switch {
 		case s.GivenUp:
 		case s.Plan != nil && !pl.peers.Understands(meta.FormatRefound) && m.Stranded(s, 0, pl.peers.isUp) != nil:
-			// With one more replica to remove, too few would be left whose reports make it begin anew; see lookByCount.
+			// With one more replica to remove, too few would be left whose reports make it begin anew; see checkByCount.
 		case s.Plan != nil:
 			if pl.healer.holdsSlot(s, pl.peers.isUp, moves, now) {
 				moving++

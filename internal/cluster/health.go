@@ -16,7 +16,7 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// metaRecord names the record of this server's member of the meta group.
+// metaRecord is the name of the health record of the local meta group member.
 const metaRecord = "meta"
 
 // health holds the health of this server's replica of a stream. Any goroutine may read it; only the repairer changes it.
@@ -24,21 +24,21 @@ type health struct {
 	now atomic.Pointer[repair.Health]
 
 	mu     sync.Mutex // held across the actions of a transition
-	logged bool       // that an action fails
+	logged bool       // a failing action has been logged
 
 	catchUp catchUp
 	loss    lossReport
 }
 
-var sound repair.Health
+var healthy repair.Health
 
-// get gives a value that must not be modified.
-func (h *health) get() *repair.Health { return cmp.Or(h.now.Load(), &sound) }
+// get returns the current health, which must not be modified.
+func (h *health) get() *repair.Health { return cmp.Or(h.now.Load(), &healthy) }
 
 func (h *health) state() repair.State { return h.get().State }
 
-// explain says what is wrong with a replica, nil if it is sound.
-func explain(h *repair.Health) error {
+// healthError describes a replica's problem, or returns nil if it is healthy.
+func healthError(h *repair.Health) error {
 	switch h.State {
 	case repair.LogOnly:
 		return fmt.Errorf("the local replica lost its state; it still votes and keeps its log while it fetches a snapshot from another server: %w", h.Cause)
@@ -50,7 +50,7 @@ func explain(h *repair.Health) error {
 	return h.Cause
 }
 
-// recordedCause turns the record of a replica into the error that it stands for, nil if there is none.
+// recordedCause converts a replica's health record into an error, or returns nil if there is no record.
 func recordedCause(records *repair.Records, name string) error {
 	switch r := records.Get(name); r.State {
 	case repair.Lost, repair.Suspect:
@@ -65,27 +65,26 @@ func recordedCause(records *repair.Records, name string) error {
 	return nil
 }
 
-// isLoss reports whether an error says that a replica lost what it held, rather than that something else
-// does not work now.
+// isLoss reports whether err means that a replica lost data, rather than a transient failure.
 func isLoss(err error) bool {
 	var log *wal.DamageError
 	var engine *storage.CorruptError
 	return errors.Is(err, replica.ErrLost) || errors.Is(err, replica.ErrStateLost) || errors.As(err, &log) || errors.As(err, &engine)
 }
 
-// suspect reports whether all that a replica lost is entries of its log of which is known which.
-func suspect(err error) bool {
+// isRepairable reports whether err means that a replica lost only a known range of log entries.
+func isRepairable(err error) bool {
 	var d *wal.DamageError
 	return errors.As(err, &d) && !d.Unknown
 }
 
-// frozenRecord is the text of the record of a frozen replica.
+// frozenRecord is the content of a frozen replica's health record.
 type frozenRecord struct {
-	Epoch   uint64          `json:"epoch"` // of the assignment in which it froze
+	Epoch   uint64          `json:"epoch"` // of the assignment in which it was frozen
 	Remains replica.Remains `json:"remains"`
 }
 
-// frozenOf decodes it. With a malformed record a replica is never chosen.
+// frozenOf decodes the record of a frozen replica. A replica with a malformed record is never chosen.
 func frozenOf(h *repair.Health) (f frozenRecord) {
 	if err := json.Unmarshal([]byte(h.Text), &f); err != nil || f.Remains.Member != h.Replica {
 		return frozenRecord{math.MaxUint64, replica.Remains{Member: h.Replica, Waits: "it is frozen, and its record is malformed"}}

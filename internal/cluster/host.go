@@ -16,12 +16,12 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// host is what all owners share: who this server is, its log, what the meta group has decided, and its lifetime. It knows none
-// of them.
+// host holds the state that all components share: the server's identity, its log, the meta state machine and its
+// lifetime. It does not refer to any component.
 type host struct {
 	opts    Options
 	id      identity
-	idMu    sync.Mutex // over id.cluster, id.member and id.founder, which change once
+	idMu    sync.Mutex // guards id.cluster, id.member and id.founder, which change once
 	log     *wal.Log
 	records *repair.Records
 	clock   *clusterClock
@@ -48,13 +48,13 @@ func newHost(o Options) *host {
 	return h
 }
 
-// Formed is closed when this server belongs to a cluster and has opened its part.
+// Formed is closed when this server belongs to a cluster and has opened its local data.
 func (h *host) Formed() <-chan struct{} { return h.formed }
 
 // Done is closed when the cluster is being closed.
 func (h *host) Done() <-chan struct{} { return h.ctx.Done() }
 
-// Meta gives read access to what the meta group has decided; nil before Formed.
+// Meta returns the meta state machine for reading, or nil before Formed.
 func (h *host) Meta() *meta.Machine { return h.metaMachine.Load() }
 
 // MessagesOnly reports whether this server has JetStream disabled.
@@ -69,16 +69,16 @@ func (h *host) identity() identity {
 	return h.id
 }
 
-// onFatal is called when this server cannot go on: its log failed, or it cannot become what it is
-// meant to be. Nothing is acknowledged from then on; the owner of the cluster stops the process.
+// onFatal is called when this server cannot continue, for example because its log failed or it cannot join. No write is
+// acknowledged afterwards, and the owner of the Cluster stops the process.
 func (h *host) onFatal(err error) {
 	if h.fatal.CompareAndSwap(nil, &err) && h.opts.OnFatal != nil {
 		h.opts.OnFatal(err)
 	}
 }
 
-// diskFailed stops this server because of an error of the disk below its directory. What was acknowledged
-// was synced before, so a start finds it.
+// diskFailed stops this server after an I/O error in its data directory. Acknowledged writes were already fsynced, so
+// they survive the restart.
 func (h *host) diskFailed(err error) {
 	h.onFatal(fmt.Errorf("%w: the disk of %s has failed; no acknowledged write is lost: check the disk, then restart the server", err, h.opts.Dir))
 }
@@ -93,15 +93,15 @@ func (h *host) report(what string, err error) {
 // warn logs a problem that a storage engine reports.
 func (h *host) warn(text string) { h.opts.Logger.Warn("Storage engine warning", "error", text) }
 
-// beginLog gives a group that has no log here one: from the genesis on for a first member, an empty
-// one for a member that waits for a snapshot.
-func (h *host) beginLog(g wal.GroupID, e storage.Engine, begin replica.Entry, what string) error {
+// createLog creates a group's log if this server has none. An initial member's log starts at the genesis entry; that of a
+// joining member is empty until a snapshot arrives.
+func (h *host) createLog(g wal.GroupID, e storage.Engine, begin replica.Entry, what string) error {
 	st, ok := h.log.State(g)
 	switch {
 	case ok:
-		return nil // Damage, if there is any, is the replica's to refuse.
+		return nil // The replica detects any corruption when it opens.
 	case st.Damage != nil:
-		// The log may have held the group. A new log would forget its votes.
+		// The corrupt part may have held this group, and a new log would forget its votes.
 		return fmt.Errorf("%s cannot create its log: %w", what, st.Damage)
 	}
 	if at := e.Applied(); at.Index > begin.Index {
@@ -123,7 +123,7 @@ func (h *host) Name() string {
 	return h.opts.Route.Cluster
 }
 
-// genesisEntry is the position at which a group with these first members begins.
+// genesisEntry returns the position at which a group with these initial members starts.
 func genesisEntry(members []uint64) replica.Entry {
 	return replica.Entry{
 		Index: replica.GenesisIndex, Term: replica.GenesisTerm,
@@ -131,7 +131,7 @@ func genesisEntry(members []uint64) replica.Entry {
 	}
 }
 
-// writeLog waits until the updates, and all that were submitted before, are durable.
+// writeLog writes the updates and waits until they and all earlier ones are durable.
 func writeLog(log *wal.Log, updates ...wal.Update) error {
 	written := make(chan error, 1)
 	log.Submit(updates, func(err error) { written <- err })

@@ -256,7 +256,7 @@ func (s *Stream) Healthy() error {
 		return errors.New(*why)
 	}
 	if h.State != repair.Sound {
-		return explain(h)
+		return healthError(h)
 	}
 	r := s.rep.Load()
 	if r == nil {

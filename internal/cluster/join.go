@@ -15,19 +15,19 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// A server that joins takes the place of the one that had its name. Its request, and the command made of it, may be delayed until it
-// has lost its disk and has a successor of its own, which must not be displaced. So the request names the server that it replaces,
-// which cannot be a later one, and the command is conditional on that server's record.
+// A joining server replaces the previous server with the same name. Its request, or the resulting command, may be delayed
+// until it has itself lost its disk and been replaced, and must not displace that successor. The request therefore names
+// the server it replaces, and the command is conditional on that server's record.
 //
-//	ask -> "your name is that of X" -> ask to replace X -> JoinServer if X is still the last -> member id
+//	request -> "X has this name" -> request to replace X -> JoinServer if X is still the latest -> member id
 
-// joinRequest asks a member for admission, or carries its answer.
+// joinRequest asks a member for admission, or carries the member's answer.
 type joinRequest struct {
-	Server   *meta.Server `json:"server,omitempty"`   // who wants to join
-	Lost     uint64       `json:"lost,omitempty"`     // the member that it was, and must not be any more
-	Replaces uint64       `json:"replaces,omitempty"` // the last server with its name, as an answer has told
-	Removed  bool         `json:"removed,omitempty"`  // under an earlier id: another server may have taken its place
-	// Run identifies the process that asks, and is repeated in the answer. Earlier versions set neither it nor Replaces.
+	Server   *meta.Server `json:"server,omitempty"`   // the joining server
+	Lost     uint64       `json:"lost,omitempty"`     // its previous member id, which must not be reused
+	Replaces uint64       `json:"replaces,omitempty"` // the latest server with its name, from an earlier answer
+	Removed  bool         `json:"removed,omitempty"`  // it was removed under an earlier id, and may have been replaced
+	// Run identifies the requesting process, and is echoed in the answer. Earlier versions set neither Run nor Replaces.
 	Run    uint64      `json:"run,omitempty"`
 	Answer *joinAnswer `json:"answer,omitempty"`
 }
@@ -37,7 +37,7 @@ type joinAnswer struct {
 	Member   uint64        `json:"member"`
 	Servers  []meta.Server `json:"servers"`
 	Err      string        `json:"err,omitempty"`
-	Replaces uint64        `json:"replaces,omitempty"` // not admitted yet: ask again with this
+	Replaces uint64        `json:"replaces,omitempty"` // not admitted yet; repeat the request with this value
 
 	NameInUse bool `json:"name_in_use,omitempty"` // with Err: a live server has the name
 }
@@ -46,24 +46,24 @@ type joinAnswer struct {
 // It outlasts a restart of the holder.
 const holderGrace = 10 * time.Second
 
-// ask sends a request to join. The caller holds the lock.
-func (f *bootstrapper) ask(server, lost uint64) {
+// requestJoin sends a join request. The caller holds the lock.
+func (f *bootstrapper) requestJoin(server, lost uint64) {
 	self := f.c.self()
 	f.tell(server, peer.KindJoin, joinRequest{Server: &self, Lost: lost, Replaces: f.replaces, Removed: errors.Is(f.adrift, errRemovedEarly), Run: f.runID})
 }
 
-// askAll asks all servers that can be reached, and reports whether a member is among them.
-func (f *bootstrapper) askAll(lost uint64) (asked bool) {
+// requestJoinAll sends a join request to every reachable server, and reports whether any of them is a cluster member.
+func (f *bootstrapper) requestJoinAll(lost uint64) (asked bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for id, g := range f.c.met() { // order: all are asked, the answers are the same
-		f.ask(id, lost) // It may have become a member since its greeting.
+	for id, g := range f.c.met() { // order: every server gets the same request
+		f.requestJoin(id, lost) // It may have become a member since its handshake.
 		asked = asked || g.Cluster != 0
 	}
 	return asked
 }
 
-// receiveJoin handles a request to join, or the answer to ours.
+// receiveJoin handles a join request, or the answer to this server's request.
 func (f *bootstrapper) receiveJoin(from uint64, payload []byte) error {
 	var m joinRequest
 	if err := json.Unmarshal(payload, &m); err != nil {
@@ -72,32 +72,32 @@ func (f *bootstrapper) receiveJoin(from uint64, payload []byte) error {
 	switch {
 	case m.Answer != nil:
 		if m.Run == 0 || m.Run == f.runID {
-			f.answered(from, m.Answer)
+			f.handleJoinAnswer(from, m.Answer)
 		}
 	case m.Server == nil || m.Server.ID != from || f.c.Meta() == nil:
 	case f.c.metaGroup.leader() == 0:
-		f.answer(&m, &joinAnswer{Err: ErrUnavailable.Error()}) // It asks again.
+		f.answer(&m, &joinAnswer{Err: ErrUnavailable.Error()}) // The sender retries.
 	default:
 		f.c.ReadMeta(func(err error) {
 			if err != nil {
 				f.answer(&m, &joinAnswer{Err: err.Error()})
 				return
 			}
-			f.consider(&m)
+			f.validateJoin(&m)
 		})
 	}
 	return nil
 }
 
-// consider judges a request by the current state of the meta group.
-func (f *bootstrapper) consider(m *joinRequest) {
+// validateJoin checks a request against the current state of the meta group, and admits or refuses the server.
+func (f *bootstrapper) validateJoin(m *joinRequest) {
 	prior := f.c.Meta().Prior(m.Server)
 	known := prior.ID == m.Server.ID
 	switch {
 	case known && prior.Removed:
 		f.answer(m, &joinAnswer{Err: api.ErrServerNotMember.Error()})
 	case known && m.Lost != prior.Member && m.Server.Route == prior.Route:
-		f.welcome(m, prior) // A repetition.
+		f.welcome(m, prior) // A repeated request.
 	case known && f.c.witness.contested(prior.ID):
 		f.answer(m, &joinAnswer{Err: "another process with this server id is connected to the cluster"})
 	case known, prior.ID == 0:
@@ -123,11 +123,11 @@ func (f *bootstrapper) refuseNamesake(m *joinRequest, holder *meta.Server) {
 		"the name %q is in use by the live server at %s; stop that server to replace it, or give this one another server_name", holder.Name, holder.Route)})
 }
 
-// admit has the meta group take in a server that asks to join, and answers it.
+// admit proposes a joining server to the meta group and sends it the result.
 func (f *bootstrapper) admit(m *joinRequest, prior *meta.Server) {
 	s := *m.Server
 	if s.Format = 0; f.c.Understands(meta.FormatBase) && !f.c.lacks(s.ID, meta.FormatBase) {
-		s.Format = f.c.formatToAdmit(s.ID) // Otherwise it says so itself, when all servers know of it.
+		s.Format = f.c.formatToAdmit(s.ID) // Otherwise it reports its format itself, once all servers support that.
 	}
 	f.c.ProposeMeta(f.c.joinCommand(meta.JoinServer{Server: s, Lost: m.Lost, Prior: prior}), WaiterFunc(func(result any, err error) {
 		switch r, _ := result.(*meta.Result); {
@@ -141,7 +141,7 @@ func (f *bootstrapper) admit(m *joinRequest, prior *meta.Server) {
 	}))
 }
 
-// joinCommand encodes a command, without its condition while a server would ignore that.
+// joinCommand encodes a JoinServer command. It omits the condition while any server would ignore it.
 func (p *peers) joinCommand(c meta.JoinServer) []byte {
 	if !p.Understands(meta.FormatPrior) {
 		c.Prior = nil
@@ -161,8 +161,8 @@ func (f *bootstrapper) answer(m *joinRequest, a *joinAnswer) {
 	f.tell(m.Server.ID, peer.KindJoin, joinRequest{Run: m.Run, Answer: a})
 }
 
-// answered takes the answer to a request of this process.
-func (f *bootstrapper) answered(from uint64, a *joinAnswer) {
+// handleJoinAnswer handles the answer to this process's join request.
+func (f *bootstrapper) handleJoinAnswer(from uint64, a *joinAnswer) {
 	if a.Err == api.ErrServerNotMember.Error() {
 		f.removed()
 	}
@@ -181,7 +181,7 @@ func (f *bootstrapper) answered(from uint64, a *joinAnswer) {
 	case a.Replaces != 0 && time.Now().Before(f.holdUntil):
 	case a.Replaces != 0:
 		f.replaces = a.Replaces
-		f.ask(from, 0)
+		f.requestJoin(from, 0)
 	default:
 		f.joined, f.intro = a, a.Servers
 	}
@@ -189,8 +189,8 @@ func (f *bootstrapper) answered(from uint64, a *joinAnswer) {
 
 const awaitStateEvery = 2 * time.Second
 
-// awaitState repeats the request to join until the meta group's state is here. A server that is removed before that is sent
-// nothing, and would wait for ever.
+// awaitState repeats the join request until the meta group's snapshot arrives. A server that is removed before then
+// receives nothing and would otherwise wait forever.
 func (f *bootstrapper) awaitState() {
 	for {
 		select {
@@ -201,7 +201,7 @@ func (f *bootstrapper) awaitState() {
 		if f.c.Meta().Server(f.c.ServerID()) != nil {
 			return
 		}
-		f.askAll(0)
+		f.requestJoinAll(0)
 	}
 }
 
@@ -212,8 +212,9 @@ func removedError(name string, id uint64) error {
 
 var errRemovedEarly = errors.New("it was removed from the cluster, or replaced by a server with its name, before it held any data")
 
-// removed is called when a member says that this server was removed. If it holds nothing it is as good as an empty directory: it leaves
-// a mark and stops, since a process cannot change its id. What becomes of data is for an operator to decide.
+// removed is called when a member reports that this server was removed. A server without data is equivalent to an empty
+// directory: it writes a marker and stops, because a process cannot change its id. If it has data, an operator must
+// decide.
 func (f *bootstrapper) removed() {
 	if f.c.opts.MessagesOnly {
 		return
@@ -225,13 +226,13 @@ func (f *bootstrapper) removed() {
 		})
 		return
 	}
-	f.mu.Lock() // Several members may say it at once.
+	f.mu.Lock() // Several members may report it concurrently.
 	defer f.mu.Unlock()
 	err := durable.Replace(f.c.opts.FS, filepath.Join(f.c.opts.Dir, removedMark), ".new", nil)
 	f.c.onFatal(errors.Join(fmt.Errorf("this server is stopping because %w; restart it to join as a new server, if its name is free", errRemovedEarly), err))
 }
 
-// holdsNothing reports whether this server is known to have neither the meta group's state nor a replica.
+// holdsNothing reports whether this server is known to have neither meta group state nor a replica.
 func (f *bootstrapper) holdsNothing() bool {
 	m := f.c.Meta()
 	isStream := func(g wal.GroupID) bool { return g != meta.MetaGroup }

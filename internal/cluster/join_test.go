@@ -12,7 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// A server asks to join, loses its disk, and joins under the same name before the first request is dealt with.
+// A server requests to join, loses its disk, and joins under the same name before the first request is handled.
 func TestLateJoinDisplacesNoLivingServer(t *testing.T) {
 	synctest.Test(t, testLateJoinDisplacesNoLivingServer)
 }
@@ -38,7 +38,7 @@ func testLateJoinDisplacesNoLivingServer(t *testing.T) {
 	}
 }
 
-// Transactions, and all else that every server has to understand, go on while one joins.
+// Features that need every server's support, such as transactions, stay available while a server joins.
 func TestJoinKeepsTheFormat(t *testing.T) { synctest.Test(t, testJoinKeepsTheFormat) }
 
 func testJoinKeepsTheFormat(t *testing.T) {
@@ -51,7 +51,8 @@ func testJoinKeepsTheFormat(t *testing.T) {
 	}
 }
 
-// Servers of format 5 record formats, redirect plans and compare the meta group only if all others greet with exactly 5.
+// Format 5 servers record formats, redirect plans and compare the meta group only if every peer's handshake says exactly
+// 5.
 func TestGreetingSuitsFormat5(t *testing.T) {
 	var g greeting
 	if err := json.Unmarshal(peerHandler{New(Options{Route: &Route{}})}.Hello(), &g); err != nil {
@@ -62,7 +63,7 @@ func TestGreetingSuitsFormat5(t *testing.T) {
 	}
 }
 
-// A server has lost its disk twice, and the request of the life in between is overtaken by that of the last one.
+// A server loses its disk twice, and the request of its last incarnation overtakes that of the previous one.
 func TestOvertakenJoinDisplacesNobody(t *testing.T) {
 	for name, gap := range map[string]time.Duration{"both wait for one read": 0, "after the successor has joined": time.Second} {
 		runInBubble(t, name, func(t *testing.T) {
@@ -90,7 +91,7 @@ func TestOvertakenJoinDisplacesNobody(t *testing.T) {
 	}
 }
 
-// An answer to an earlier process may name a member that the server has been since, and must not be again.
+// An answer to an earlier process may name a member id that the server has used since, and must not reuse.
 func TestJoinAnswerToEarlierProcessIsIgnored(t *testing.T) {
 	f := New(Options{}).bootstrapper
 	if err := f.receiveJoin(1, []byte(`{"run": 1, "answer": {"cluster": 1, "member": 5}}`)); err != nil || f.joined != nil {
@@ -98,7 +99,7 @@ func TestJoinAnswerToEarlierProcessIsIgnored(t *testing.T) {
 	}
 }
 
-// Nobody sends the meta group's state to a removed server, so it cannot read there that it was removed.
+// A removed server receives no meta group snapshot, so it cannot learn of its removal from one.
 func TestServerRemovedBeforeItHasTheState(t *testing.T) {
 	for name, down := range map[string]bool{"connected": false, "down": true} {
 		runInBubble(t, name, func(t *testing.T) {
@@ -135,7 +136,7 @@ func TestServerRemovedBeforeItHasTheState(t *testing.T) {
 	}
 }
 
-// A server is replaced before it has the state, and its service manager starts it again and again.
+// A server is replaced before it receives the snapshot, and its service manager keeps restarting it.
 func TestReplacedServerLeavesItsSuccessorAlone(t *testing.T) {
 	synctest.Test(t, testReplacedServerLeavesItsSuccessorAlone)
 }

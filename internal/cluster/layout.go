@@ -9,24 +9,24 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// What a data directory has, besides the files of the server's identity. See docs/data-files.md.
+// Entries of a data directory, besides the identity files. See docs/data-files.md.
 const (
 	walDir      = "wal"
 	metaDir     = "meta"
 	streamsDir  = "streams"
 	rocksDir    = "rocksdb"
 	snapshotDir = "incoming"
-	damagedDir  = "damaged" // health records, and the files of damaged replicas
+	damagedDir  = "damaged" // health records and quarantined replicas
 	ballastDir  = quota.BallastDir
 	removedMark = "removed" // see bootstrapper.removed
 
-	// During a recovery.
+	// Present only during a recovery.
 	recoveryMark = "recovery"
 	walFresh     = "wal.new"
 	walOld       = "wal.old"
 )
 
-// removeFile removes a file that may be gone already.
+// removeFile removes a file if it exists.
 func removeFile(fsys vfs.FS, path string) error {
 	if err := fsys.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -43,5 +43,5 @@ func readFile(fsys vfs.FS, path string) ([]byte, error) {
 	return io.ReadAll(f)
 }
 
-// errRecovering refuses a directory whose recovery has not ended.
+// errRecovering is returned for a directory with an unfinished recovery.
 var errRecovering = errors.New(`a recovery of this directory was interrupted: run "cleat cluster recover" again`)

@@ -8,8 +8,8 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// livenessLoop tells the other servers that this one is alive. These messages replace the heartbeats of all quiesced
-// groups (see replica.Shard), so they stop when shards hang; see shardWatch.
+// livenessLoop sends liveness messages to the other servers. They replace the heartbeats of all quiesced groups (see
+// replica.Shard), so they stop when shards hang; see shardWatch.
 func (p *peers) livenessLoop() {
 	ticker := time.NewTicker(replica.LivenessTicks * replica.TickInterval)
 	defer ticker.Stop()
@@ -23,16 +23,16 @@ func (p *peers) livenessLoop() {
 		if !watch.lively(p.host) {
 			continue
 		}
-		for _, server := range p.livenessFor() {
-			// What cannot be sent is missed, as it should be.
+		for _, server := range p.livenessPeers() {
+			// A message that cannot be sent correctly counts as missed.
 			_ = p.transport.Queue(server, peer.LaneRaft, peer.KindAlive, p.host.clock.appendSample)
 			p.transport.Flush(server, peer.LaneRaft)
 		}
 	}
 }
 
-// livenessFor lists the servers that are to be told, sorted.
-func (p *peers) livenessFor() []uint64 {
+// livenessPeers returns the sorted servers that should receive liveness messages.
+func (p *peers) livenessPeers() []uint64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var all []uint64
@@ -45,8 +45,8 @@ func (p *peers) livenessFor() []uint64 {
 	return all
 }
 
-// heardAlive handles a liveness message.
-func (p *peers) heardAlive(server uint64) {
+// receiveLiveness handles a liveness message.
+func (p *peers) receiveLiveness(server uint64) {
 	p.mu.Lock()
 	p.alive[server] = time.Now()
 	p.mu.Unlock()

@@ -10,14 +10,14 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// storeKind tells the stores of a server apart.
+// storeKind identifies one of a server's stores.
 type storeKind uint8
 
 const (
-	storeMeta   storeKind = iota // the meta group, apart from all streams
+	storeMeta   storeKind = iota // the meta group, separate from all streams
 	storeFile                    // storage: file
 	storeMemory                  // storage: memory
-	storeRocks                   // storage: rocksdb, opened when the first stream asks for it
+	storeRocks                   // storage: rocksdb, opened on first use
 )
 
 // storeOf chooses the store for a stream's configuration.
@@ -31,16 +31,16 @@ func storeOf(cfg *api.StreamConfig) storeKind {
 	return storeFile
 }
 
-// local is what a server keeps for a replica of a stream.
+// local is the storage and state machine of a stream's local replica.
 type local struct {
 	id      uint64 // raft id
 	engine  storage.Engine
 	machine *stream.Stream
 	kind    storeKind
 	name    string    // of the engine
-	closed  bool      // under maint
-	dirty   int64     // of the engine, when it was last looked after; under maint
-	since   time.Time // the engine has been dirty; under maint
+	closed  bool      // guarded by maint
+	dirty   int64     // the engine's dirty bytes at the last maintenance; guarded by maint
+	since   time.Time // when the engine became dirty; guarded by maint
 }
 
 const engineNameFormat = "g%d-r%d" // group, raft id
@@ -51,13 +51,12 @@ func engineOptions(cfg *api.StreamConfig) storage.Options {
 	return storage.Options{Compress: cfg.Compression == api.S2Compression}
 }
 
-// compactStep is about what one call of Compact looks at.
+// compactStep is roughly how many bytes one call of Compact scans.
 const compactStep = 16 << 20
 
-// compact reclaims space, as fast as it may be wasted: what is written replaces at most as much, and to
-// get that back out of blocks that are half live takes looking at twice as much; twice that lets it
-// catch up. So the wasted space stays bounded whatever the load is, and a purge of very many messages
-// is worked off at leisure.
+// compact reclaims space in proportion to the bytes written. A write obsoletes at most its own size, reclaiming that from
+// half-live blocks scans twice as much, and doubling again lets compaction catch up. Wasted space therefore stays bounded
+// under any load, while a large purge is reclaimed gradually.
 func (l *local) compact(written int64) (more bool, err error) {
 	for steps := 1 + 4*written/compactStep; steps > 0; steps-- {
 		if more, err = l.engine.Compact(); err != nil || !more {

@@ -14,21 +14,21 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// A replica whose storage is damaged or gone, and whose log is whole, is log-only: it goes on to vote and to append
-// under its id (see replica.Config.LogOnly), and gets the state from another server. So a stream whose log is there
-// goes on although most of its replicas have a damaged storage, as long as one has a good one.
+// A replica with an intact log but corrupt or missing storage becomes log-only: it keeps voting and appending under its
+// id (see replica.Config.LogOnly) while it fetches a snapshot from another server. A stream therefore survives storage
+// corruption on most of its replicas, if the logs and one copy of the state are intact.
 //
-//	record, durably -> close it, put the storage aside -> open it log-only -> ask one member after another
-//	-> a state has come: into a new storage -> remove the record -> open it with that
+//	write the health record -> close and quarantine the storage -> open log-only -> ask each member in turn
+//	-> install the snapshot into new storage -> remove the record -> reopen
 //
-// As long as there is the record, whatever lies in the storage's place is not used: a crash makes it ask again.
+// While the record exists, the storage is ignored, so after a crash the replica requests a snapshot again.
 const (
-	stateSign = 5 * time.Second // if the member that was asked is silent this long, another is asked
+	sourceTimeout = 5 * time.Second // if the chosen member is silent this long, another is tried
 )
 
-// tendLogOnly takes what step a log-only replica needs next. The reconciler calls it now and then.
-func (rp *repairer) tendLogOnly(s *Stream, j *repairJob) {
-	if rp.startsOver(s, j) {
+// advanceLogOnly takes the next repair step for a log-only replica. The reconciler calls it periodically.
+func (rp *repairer) advanceLogOnly(s *Stream, j *repairJob) {
+	if rp.replayFromGenesis(s, j) {
 		return
 	}
 	r := s.rep.Load()
@@ -41,19 +41,19 @@ func (rp *repairer) tendLogOnly(s *Stream, j *repairJob) {
 	}
 	switch {
 	case err != nil && isLoss(err):
-		rp.lose(s, j.id, fmt.Errorf("%w: its log: %v; its state: %v", replica.ErrLost, err, s.health.get().Cause))
+		rp.markLost(s, j.id, fmt.Errorf("%w: its log: %v; its state: %v", replica.ErrLost, err, s.health.get().Cause))
 		return
 	case err != nil:
-		return // This server ends, or cannot write its log any more.
+		return // The server is shutting down or cannot write its log.
 	}
 	if rp.ledger.Tight() {
 		s.shard.Call(r.GiveUpKept)
 	}
 	s.shard.Call(r.Compact)
 	if !j.rebuilding {
-		rp.askForState(s, j, r)
-		if stateIsGone(s, j.id) && rp.opener.isCurrent() && !rp.peers.Understands(meta.FormatRefound) { // Otherwise strandedWatch sees to it.
-			rp.lose(s, j.id, errStateGone)
+		rp.requestSnapshot(s, j, r)
+		if stateIsGone(s, j.id) && rp.opener.isCurrent() && !rp.peers.Understands(meta.FormatRefound) { // Otherwise strandedWatch handles it.
+			rp.markLost(s, j.id, errStateGone)
 		}
 	}
 }
@@ -68,8 +68,9 @@ func stateIsGone(s *Stream, self uint64) bool {
 	})
 }
 
-// startsOver opens a replica whose log reaches back to the beginning of the group: that is all it needs.
-func (rp *repairer) startsOver(s *Stream, j *repairJob) bool {
+// replayFromGenesis reopens a replica whose log reaches back to the start of the group, because it needs no snapshot. It
+// reports whether that is the case.
+func (rp *repairer) replayFromGenesis(s *Stream, j *repairJob) bool {
 	st, ok := rp.host.log.State(s.id)
 	if !ok || st.Damage != nil || !s.Assignment().Founded(j.id) || st.First > replica.GenesisIndex+1 || j.rebuilding {
 		return false
@@ -81,14 +82,14 @@ func (rp *repairer) startsOver(s *Stream, j *repairJob) bool {
 	return true
 }
 
-// askForState tells all members that this one is log-only, and asks one of them for the state.
-func (rp *repairer) askForState(s *Stream, j *repairJob, r *replica.Replica) {
-	if time.Since(j.sign) > stateSign {
+// requestSnapshot notifies all members that this replica is log-only, and requests a snapshot from one of them.
+func (rp *repairer) requestSnapshot(s *Stream, j *repairJob, r *replica.Replica) {
+	if time.Since(j.sourceSeen) > sourceTimeout {
 		j.from = 0
-		if may := rp.withState(s); len(may) > 0 {
-			j.from, j.sign = may[j.asked%len(may)], time.Now()
+		if may := rp.snapshotSources(s); len(may) > 0 {
+			j.from, j.sourceSeen = may[j.asked%len(may)], time.Now()
 			if lead := s.leader(); j.asked == 0 && slices.Contains(may, lead) {
-				j.from = lead // It has the newest.
+				j.from = lead // The leader has the newest state.
 			}
 			j.asked++
 			s.shard.Call(func() {
@@ -105,8 +106,8 @@ func (rp *repairer) askForState(s *Stream, j *repairJob, r *replica.Replica) {
 	}
 }
 
-// withState lists the servers that may have a state of the stream and can be reached.
-func (rp *repairer) withState(s *Stream) (all []uint64) {
+// snapshotSources lists the reachable servers that may have the stream's state.
+func (rp *repairer) snapshotSources(s *Stream) (all []uint64) {
 	for _, m := range s.members() {
 		if m.Server != rp.host.id.server && rp.peers.reachable(m.Server) && !s.stateless.has(m.ID) {
 			all = append(all, m.Server)
@@ -115,9 +116,9 @@ func (rp *repairer) withState(s *Stream) (all []uint64) {
 	return all
 }
 
-// sendState begins to send the state of the replica here to a log-only one, and reports whether that is under way. Any
-// state will do that is good.
-func (rp *repairer) sendState(g *group, r *replica.Replica, to, member uint64) bool {
+// sendSnapshot starts sending the local replica's state to a log-only member, and reports whether a transfer is in
+// flight. Any intact state is acceptable, not only the leader's.
+func (rp *repairer) sendSnapshot(g *group, r *replica.Replica, to, member uint64) bool {
 	st := r.Status()
 	if r.LogOnly() || st.Stopped != nil || st.Applied < replica.GenesisIndex {
 		return false
@@ -134,7 +135,7 @@ func (rp *repairer) sendState(g *group, r *replica.Replica, to, member uint64) b
 	return err == nil || errors.Is(err, errStateUnderWay)
 }
 
-// rebuild puts a state into a new storage, in the background. The reconciler calls it.
+// rebuild installs a received snapshot into new storage, in the background. The reconciler calls it.
 func (rp *repairer) rebuild(x *arrivedState) {
 	s, j := x.s, rp.job(x.s)
 	if j == nil || j.state != repair.LogOnly || j.id != x.r.ID() || s.gone.Load() || j.rebuilding || !s.health.get().Established() {
@@ -147,13 +148,13 @@ func (rp *repairer) rebuild(x *arrivedState) {
 	}
 	if err != nil {
 		x.a.Done(err)
-		j.sign = time.Time{} // Somebody else may have a better one.
+		j.sourceSeen = time.Time{} // Another member may have a newer snapshot.
 		return
 	}
 	j.rebuilding = true
 	l := s.newLocal(j.id)
 	rp.host.wg.Go(func() {
-		err := rp.fill(s, l, store, x.a.Path)
+		err := rp.installSnapshot(s, l, store, x.a.Path)
 		x.a.Done(err)
 		select {
 		case rp.rebuilt <- &rebuiltState{s: s, j: j, l: l, err: err}:
@@ -165,8 +166,8 @@ func (rp *repairer) rebuild(x *arrivedState) {
 	})
 }
 
-// fill makes a storage of a state, durably.
-func (rp *repairer) fill(s *Stream, l *local, store storage.Store, path string) error {
+// installSnapshot creates durable storage from a snapshot file.
+func (rp *repairer) installSnapshot(s *Stream, l *local, store storage.Store, path string) error {
 	err := store.Drop(l.name)
 	if err != nil {
 		return err
@@ -185,13 +186,13 @@ func (rp *repairer) fill(s *Stream, l *local, store storage.Store, path string) 
 	return l.machine.InstallSnapshot(f)
 }
 
-// regain opens a replica that was log-only with the state that it has now. The reconciler calls it.
-func (rp *repairer) regain(x *rebuiltState) {
+// finishRebuild reopens a log-only replica with its rebuilt storage. The reconciler calls it.
+func (rp *repairer) finishRebuild(x *rebuiltState) {
 	s, j, err := x.s, x.j, x.err
 	if !s.gone.Load() && rp.job(s) == j {
 		j.rebuilding = false
 		if err == nil {
-			s.closeReplica() // So that its log stays as it is.
+			s.closeReplica() // Keeps the log from changing.
 			err = replica.Fits(rp.host.log, s.id, x.l.machine.Applied())
 		}
 		if err == nil {
@@ -203,7 +204,7 @@ func (rp *repairer) regain(x *rebuiltState) {
 			rp.resume(s)
 			return
 		}
-		j.sign = time.Time{}
+		j.sourceSeen = time.Time{}
 		s.logger().Error("Failed to rebuild replica from a snapshot; retrying", "replica", j.id, "error", err)
 	}
 	if x.l.engine != nil {

@@ -11,27 +11,27 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// A suspect or lost replica asks the other members what they have. A suspect's log is repaired if it can be (see replica.LogRepair).
-// Otherwise, once a member reports that it leads and so has a majority without this one, the meta group is asked for a
-// replacement: a replica with a new id, which begins empty. Until then the files stay in place, since they may be needed.
+// A suspect or lost replica queries the other members. A suspect's log is repaired if possible (see replica.LogRepair).
+// Otherwise, once another member reports that it leads, and so has a majority without this one, the meta group is asked
+// for a replacement: an empty replica with a new id. The files stay in place until then, because they may be needed.
 const (
-	repairFor = 3 * time.Second // log repair is tried this long before the replica is replaced
-	lostAgain = 5 * time.Second // between two requests for a replacement
+	repairFor    = 3 * time.Second // log repair is tried this long before the replica is replaced
+	replaceRetry = 5 * time.Second // interval between requests for a replacement
 )
 
-// beginRepair reads what is left of the log of a suspect.
+// beginRepair reads the intact part of a suspect replica's log.
 func (rp *repairer) beginRepair(s *Stream, j *repairJob) {
 	l := s.local.Load()
 	if l == nil {
-		rp.openAgain(s, j)
+		rp.retryOpen(s, j)
 		return
 	}
 	if st, ok := rp.host.log.State(s.id); !ok || st.Damage == nil {
-		return // It was found while the replica ran; a start will see what is damaged.
+		return // The corruption was found at run time; a restart will locate it.
 	}
 	m, err := replica.NewLogRepair(rp.host.log, s.id, l.id, l.machine.Applied())
 	if err != nil {
-		rp.lose(s, l.id, fmt.Errorf("%w: %w", replica.ErrLost, err))
+		rp.markLost(s, l.id, fmt.Errorf("%w: %w", replica.ErrLost, err))
 		return
 	}
 	j.log = m
@@ -52,7 +52,7 @@ func (rp *repairer) askMembers(s *Stream, j *repairJob) {
 	}
 }
 
-// receive takes a question, or an answer, which is the reconciler's.
+// receive handles a repair frame. It answers queries directly and queues answers for the reconciler.
 func (rp *repairer) receive(from uint64, payload []byte) error {
 	var f repairFrame
 	if err := json.Unmarshal(payload, &f); err != nil {
@@ -75,7 +75,7 @@ func (rp *repairer) receive(from uint64, payload []byte) error {
 func (rp *repairer) queue(f *repairFrame) {
 	select {
 	case rp.answers <- f:
-	default: // Asked again soon.
+	default: // The query is repeated soon.
 	}
 }
 
@@ -89,7 +89,7 @@ func (rp *repairer) answer(g *group, from uint64, f *repairFrame) {
 	if r != nil {
 		st := r.Status()
 		answer.Member, answer.Leads = r.ID(), st.Leading && !st.CutOff
-		answer.Sending = f.State && rp.sendState(g, r, from, f.Member)
+		answer.Sending = f.State && rp.sendSnapshot(g, r, from, f.Member)
 	} else if h := g.stream.health.get(); h.State.NeedsLog() {
 		answer.Member = h.Replica
 	}
@@ -111,7 +111,7 @@ func (rp *repairer) answer(g *group, from uint64, f *repairFrame) {
 		return
 	}
 	answer.Ask, answer.Lacks, answer.Conf = f.Ask, true, replica.EncodeConf(conf)
-	// What makes it true has to be durable.
+	// The log state behind this answer must be durable first.
 	rp.host.log.Submit(nil, func(err error) {
 		if err == nil {
 			answer.send(rp.peers, from)
@@ -119,24 +119,24 @@ func (rp *repairer) answer(g *group, from uint64, f *repairFrame) {
 	})
 }
 
-// heard takes an answer or a report.
-func (rp *repairer) heard(f *repairFrame) {
+// handleAnswer handles an answer or a log report.
+func (rp *repairer) handleAnswer(f *repairFrame) {
 	g := rp.registry.group(wal.GroupID(f.Group))
 	if g == nil || g.stream == nil {
 		return
 	}
 	s := g.stream
-	rp.stranded.hear(s, f)
+	rp.stranded.record(s, f)
 	switch j := rp.job(s); {
 	case f.Remains != nil:
 		if f.Remains.Member == f.Member {
-			rp.surveyor.hear(s, *f.Remains)
+			rp.diagnoser.record(s, *f.Remains)
 		}
 	case j == nil:
 	case j.state == repair.LogOnly && f.State && g.server(f.Member) == j.from:
-		j.sign = time.Now()
+		j.sourceSeen = time.Now()
 		if !f.Sending {
-			j.sign = time.Time{} // Another member is asked.
+			j.sourceSeen = time.Time{} // Try another member.
 		}
 	case j.state.NeedsLog():
 		if f.Leads {
@@ -164,7 +164,7 @@ func (rp *repairer) continueRepair(s *Stream, j *repairJob, f *repairFrame) {
 	}
 }
 
-// finishRepair ends the quarantine of a suspect if no entry is missing any more.
+// finishRepair ends a suspect replica's quarantine once no entry is missing.
 func (rp *repairer) finishRepair(s *Stream, j *repairJob) {
 	if _, more := j.log.Wants(); more {
 		return
@@ -172,7 +172,7 @@ func (rp *repairer) finishRepair(s *Stream, j *repairJob) {
 	u, dropped, err := j.log.Update()
 	j.log, j.repaired = nil, u
 	if err != nil {
-		rp.lose(s, j.id, err)
+		rp.markLost(s, j.id, err)
 		return
 	}
 	if rp.handle(s, repair.Event{Kind: repair.EntriesFound, Replica: j.id}) == nil {
@@ -185,18 +185,18 @@ func (rp *repairer) finishRepair(s *Stream, j *repairJob) {
 	}
 }
 
-// replace asks the meta group for another replica in place of this one, repeatedly until the assignment changes.
+// replace asks the meta group to replace this replica, repeatedly until the assignment changes.
 func (rp *repairer) replace(s *Stream, j *repairJob) {
 	a := s.Assignment()
 	inMemory := storeOf(&a.Config) == storeMemory
 	switch {
-	case rp.job(s) != j, time.Since(j.requested) < lostAgain:
+	case rp.job(s) != j, time.Since(j.requested) < replaceRetry:
 	case j.state == repair.Suspect && time.Since(j.since) < repairFor:
 	case s.c.rollbacks.pending.Load() != nil && !rp.opener.isCurrent(): // The successor would count as rolled back too.
-	case !inMemory && time.Since(j.led) > lostAgain: // It takes a majority.
-	case inMemory && !rp.opener.isCurrent(): // What the servers understand is not known yet.
-	case inMemory && j.state == repair.Suspect: // Once it is reported it counts as gone, so its log must not be repaired any more.
-		rp.lose(s, j.id, fmt.Errorf("%w: its log was not repaired in time: %v", replica.ErrLost, s.health.get().Cause))
+	case !inMemory && time.Since(j.led) > replaceRetry: // Replacement needs a majority.
+	case inMemory && !rp.opener.isCurrent(): // The cluster's format is not known yet.
+	case inMemory && j.state == repair.Suspect: // A reported replica counts as gone, so its log repair must stop first.
+		rp.markLost(s, j.id, fmt.Errorf("%w: its log was not repaired in time: %v", replica.ErrLost, s.health.get().Cause))
 	default:
 		kind := meta.KindReplicaLost
 		if inMemory && rp.peers.Understands(meta.FormatRefound) {

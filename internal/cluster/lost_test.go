@@ -143,7 +143,7 @@ func testQuarantineOutlastsRestart(t *testing.T) {
 		c.servers[other].Close()
 	}
 	full.Store(true)
-	c.servers[1].repairer.lose(s, was.ID, io.ErrUnexpectedEOF)
+	c.servers[1].repairer.markLost(s, was.ID, io.ErrUnexpectedEOF)
 	full.Store(false)
 	eventually(t, "a mark, now that there is room", func() bool { return c.marked(1, lostMarking) })
 	c.servers[1].Close()
@@ -250,7 +250,7 @@ func testOnlyReplicaDamagedSaysSo(t *testing.T) {
 		found := make(chan error, 1)
 		began := time.Now()
 		c.FindStream("$G", name, func(s *Stream, err error) { found <- err })
-		if err := <-found; err != nil || time.Since(began) > readyFor/2 {
+		if err := <-found; err != nil || time.Since(began) > readyTimeout/2 {
 			t.Errorf("%s: %v after %s", name, err, time.Since(began))
 		}
 	}

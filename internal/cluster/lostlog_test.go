@@ -44,10 +44,10 @@ func testReplayedRemovalLeavesLogAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	rc := newReconciler(c)
-	rc.leftovers.all = []*meta.Stream{{Group: group, Config: *bucket("b", 3, api.FileStorage), Replicas: []meta.Replica{{ID: 7, Server: c.id.server}}}}
+	rc.removed.all = []*meta.Stream{{Group: group, Config: *bucket("b", 3, api.FileStorage), Replicas: []meta.Replica{{ID: 7, Server: c.id.server}}}}
 	for _, caughtUp := range []bool{false, true} {
 		rc.caughtUp.Store(caughtUp)
-		rc.clearLeft()
+		rc.deleteRemoved()
 		if _, there := c.log.State(group); there == caughtUp {
 			t.Errorf("caught up: %t, the log is there: %t", caughtUp, there)
 		}

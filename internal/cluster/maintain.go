@@ -47,7 +47,7 @@ func (u *upkeep) maintainLoop() {
 	defer ticker.Stop()
 	var metaSince time.Time
 	var scrubbing scrubber
-	u.countRoom(time.Now(), true)
+	u.updateQuota(time.Now(), true)
 	for round := 0; ; round++ {
 		select {
 		case <-u.c.ctx.Done():
@@ -57,10 +57,10 @@ func (u *upkeep) maintainLoop() {
 		}
 		now := time.Now()
 		all := round%maintainAll == 0 || u.tight()
-		u.countRoom(now, all)
+		u.updateQuota(now, all)
 		u.c.reconciler.expireWaits(now)
 		u.checkMeta()
-		if u.c.reconciler.hasCarriedOut() && u.due(u.c.metaEngine, &metaSince, now) {
+		if u.c.reconciler.isReconciled() && u.due(u.c.metaEngine, &metaSince, now) {
 			u.c.metaGroup.report(u.c.Meta().Checkpoint())
 			u.c.metaShard.Call(u.c.metaGroup.rep.Load().Compact)
 		}
@@ -147,7 +147,7 @@ func (u *upkeep) checkpointAll() {
 			s.report(l.machine.Checkpoint())
 		}
 	}
-	if u.c.metaEngine.Dirty() > 0 && u.c.reconciler.hasCarriedOut() {
+	if u.c.metaEngine.Dirty() > 0 && u.c.reconciler.isReconciled() {
 		u.c.metaGroup.report(u.c.Meta().Checkpoint())
 	}
 }

@@ -9,10 +9,10 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// What operators ask for: replicas that leave a server, one or all, and a move that is not wanted any more.
+// This file implements operator-requested moves: moving one replica, evacuating a server, and canceling a move.
 
-// tagged is a stream as if its placement asked for more tags.
-func tagged(a *meta.Stream, tags []string) *meta.Stream {
+// withTags returns a copy of the assignment whose placement also requires tags.
+func withTags(a *meta.Stream, tags []string) *meta.Stream {
 	if len(tags) == 0 {
 		return a
 	}
@@ -25,7 +25,7 @@ func tagged(a *meta.Stream, tags []string) *meta.Stream {
 	return &more
 }
 
-// Evacuate has all replicas of streams leave a server, as far as others can take them, some at a time. It returns at once.
+// Evacuate moves every stream replica that can be placed elsewhere off a server, a few at a time. It returns immediately.
 func (c *Cluster) Evacuate(server uint64) {
 	on := func(a *meta.Stream) bool {
 		return a != nil && !a.GivenUp && slices.ContainsFunc(a.Replicas, func(r meta.Replica) bool { return r.Server == server })
@@ -59,7 +59,7 @@ func (c *Cluster) Evacuate(server uint64) {
 	})
 }
 
-// awaitMoves waits until fewer streams are brought to other servers than may be at a time. It reports whether this server goes on.
+// awaitMoves waits until fewer than movesMax streams are moving. It returns false if the server is shutting down.
 func (c *Cluster) awaitMoves() bool {
 	for {
 		moving := 0
@@ -79,8 +79,8 @@ func (c *Cluster) awaitMoves() bool {
 	}
 }
 
-// RemovePeer has a replica of the stream moved from a server to another one, which has all of the tags besides those of the stream's placement.
-// done is called when that is decided; it then happens by itself.
+// RemovePeer moves the stream's replica from a server to another that satisfies the stream's placement and has all the
+// given tags. done is called when the move is decided; it then proceeds in the background.
 func (s *Stream) RemovePeer(server string, tags []string, done func(error)) {
 	a := s.Assignment()
 	i := slices.IndexFunc(a.Replicas, func(r meta.Replica) bool { return s.c.PeerName(r.Server) == server })
@@ -89,14 +89,14 @@ func (s *Stream) RemovePeer(server string, tags []string, done func(error)) {
 		return
 	}
 	if lost := replicaToMove(s.c.Meta(), a, nil); lost != 0 && lost != a.Replicas[i].ID {
-		// The place that is free is for the one that is lost. Taking a good one away first would leave the group with two
-		// members that depend on one server.
+		// The lost replica must be replaced first. Moving a healthy one first would leave a two-member group that depends
+		// on a single server.
 		refusal := *api.ErrPeerRemap
 		refusal.Description += ": the replica of a removed server must be replaced first"
 		done(&refusal)
 		return
 	}
-	to := s.c.placer.replacement(tagged(a, tags), a.Replicas[i].Server)
+	to := s.c.placer.replacement(withTags(a, tags), a.Replicas[i].Server)
 	if to == 0 {
 		done(api.ErrPeerRemap)
 		return
@@ -129,11 +129,11 @@ func (s *Stream) MoveReplica(from, to uint64, done func(error)) {
 // UniqueTag returns the prefix of the server tags that name zones, or "".
 func (c *Cluster) UniqueTag() string { return c.placer.rules(nil).UniqueTag }
 
-// CancelMove lets replicas that are on their way to other servers stay where they are. done is called when that is decided.
+// CancelMove cancels a move in progress, leaving the replicas where they are. done is called when that is decided.
 func (s *Stream) CancelMove(done func(error)) {
 	s.c.ReadMeta(func(err error) {
 		a := s.Assignment()
-		if err == nil { // The move may have been decided a moment ago, by way of another server.
+		if err == nil { // The move may have just been decided through another server.
 			a = s.c.Meta().Stream(meta.Key{Account: a.Account, Name: a.Config.Name})
 		}
 		switch {

@@ -15,7 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Outcomes other than a result. See the packages replica and remote.
+// Errors that a command can end with instead of a result. See packages replica and forward.
 var (
 	ErrUnavailable = replica.ErrUnavailable
 	ErrUnknown     = replica.ErrUnknown
@@ -24,10 +24,10 @@ var (
 	ErrGone        = forward.ErrGone
 )
 
-// Waiter hears the outcome of one command; see replica.Waiter.
+// Waiter receives the outcome of one command; see replica.Waiter.
 type Waiter = replica.Waiter
 
-// WaiterFunc is a Waiter made of a function.
+// WaiterFunc adapts a function to Waiter.
 type WaiterFunc func(result any, err error)
 
 // Done calls the function.
@@ -35,47 +35,45 @@ func (f WaiterFunc) Done(result any, err error) { f(result, err) }
 
 // Hooks are called when something happens to a stream. None may block.
 type Hooks interface {
-	// StreamStarted, StreamUpdated and StreamStopped follow the meta group's decisions, in
-	// order for each stream. They run on the goroutine that reconciles.
+	// StreamStarted, StreamUpdated and StreamStopped follow the meta group's decisions, in order for each stream. They
+	// run on the reconciler's goroutine.
 	StreamStarted(*Stream)
 	StreamUpdated(*Stream)
 	StreamStopped(*Stream)
 
-	// LeaderChanged and Applied run on the goroutine that owns the stream's replica: the
-	// replica began or ceased to lead; something was applied.
+	// LeaderChanged and Applied run on the goroutine that owns the stream's replica, after a leadership change and after
+	// entries were applied.
 	LeaderChanged(*Stream)
 	Applied(*Stream)
 
-	// TurnEnd comes after a batch of waiters was answered: flush what they wrote.
+	// TurnEnd is called after a batch of waiters has completed, and should flush their output.
 	TurnEnd()
 }
 
-// Options say where a server keeps its data and who it is.
+// Options configure a server's identity, storage and cluster behavior.
 type Options struct {
 	FS     vfs.FS
-	Dir    string // data of this server and of no other
+	Dir    string // this server's exclusive data directory
 	Name   string // server name
 	Route  *Route // nil: a single server
 	Hooks  Hooks
 	Logger *slog.Logger
 
-	// MessagesOnly makes a server without streams: see startMessages. It needs a Route, and neither
-	// FS nor Dir nor Hooks.
+	// MessagesOnly runs a server without streams; see startMessages. It requires Route, and does not use FS, Dir or
+	// Hooks.
 	MessagesOnly bool
 
-	// ReplaceAfter is how long a server may be out of reach before its replicas are rebuilt on others;
-	// 0: for ever.
+	// ReplaceAfter is how long a server may be unreachable before its replicas are rebuilt elsewhere; 0 means never.
 	ReplaceAfter time.Duration
 
-	// TransferRate bounds the bytes a second of replicas' states that are sent to other servers, and those
-	// that are received; 0: no bound.
+	// TransferRate limits snapshot traffic in each direction, in bytes per second; 0 means unlimited.
 	TransferRate int64
 
-	// Allowance is how many bytes the streams of either storage may hold on this server, below 0: as many as there
-	// is room for. It may change. nil: no limit.
+	// Allowance returns this server's current limits on memory and file storage, in bytes. A negative limit or a nil
+	// function means unlimited.
 	Allowance func() (memory, file int64)
 
-	// WallClock is the time by which commands are stamped, in Unix nanoseconds; nil: the machine's.
+	// WallClock timestamps commands, in Unix nanoseconds; nil means the system clock.
 	WallClock func() int64
 
 	// TrustLocalData is the operator's override of the rollback protection: replicas vote and serve with what they have,
@@ -88,14 +86,14 @@ type Options struct {
 	// Republish publishes the copies of expiry markers that a stream's configuration asks for. It must not block.
 	Republish func(*Stream, []*stream.Republished)
 
-	// CheckEvery is how often the replicas of a stream are compared; 0: every ten minutes, below 0: never.
+	// CheckEvery is the interval between replica comparisons; 0 means ten minutes, and a negative value disables them.
 	CheckEvery time.Duration
 
-	// LogKept is how many log entries stay for replicas that are late, which else are sent a whole state; 0: as many
-	// as suit production.
+	// LogKept is how many log entries are retained for lagging replicas, which otherwise need a snapshot; 0 means the
+	// default.
 	LogKept uint64
 
-	balanceAfter    time.Duration // see balance; of tests
+	balanceAfter    time.Duration // see balance; for tests
 	quorumLossAfter time.Duration // see quorumloss.go; 0: quorumLossAfter
 	repairEvery     time.Duration // see repair.go; 0: repairEvery
 
@@ -104,11 +102,11 @@ type Options struct {
 	OnFatal func(error)
 }
 
-// Route says where a server meets the other servers of its cluster.
+// Route configures the connections to the other servers of the cluster.
 type Route struct {
 	Cluster        string   // the cluster's name
 	Listen         string   // host:port
-	Advertise      string   // host:port that others are to use, "" for where they find this server
+	Advertise      string   // host:port for other servers to dial; "" uses the address they observe
 	Seeds          []string // host:port of the configured routes, this server's own included
 	User, Password string
 	Login          peer.Login         // see peer.Options
@@ -121,8 +119,7 @@ type Route struct {
 	Dial     func(ctx context.Context, address string) (net.Conn, error)
 }
 
-// shownRoute is the address for other servers with the host as it was configured, 0.0.0.0 for all
-// interfaces.
+// shownRoute returns the route listener's address with the configured host, or 0.0.0.0 for all interfaces.
 func (o *Options) shownRoute(a net.Addr) string {
 	host, _, _ := net.SplitHostPort(o.Route.Listen)
 	_, port, _ := net.SplitHostPort(a.String())

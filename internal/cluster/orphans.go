@@ -36,7 +36,7 @@ func identityOf(a *meta.Stream, member uint64) stream.Identity {
 // its part of the meta group. The two cannot be told apart, so the data is kept.
 func (rc *reconciler) quarantineOrphans() {
 	c := rc.c
-	if rc.swept || !rc.caughtUp.Load() || len(rc.leftovers.all) > 0 || c.ctx.Err() != nil {
+	if rc.swept || !rc.caughtUp.Load() || len(rc.removed.all) > 0 || c.ctx.Err() != nil {
 		return
 	}
 	known := map[wal.GroupID]bool{meta.MetaGroup: true}

@@ -9,7 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// A server on which an earlier version was put back gets no replica of what that does not know, and nothing new is made that it would not know.
+// A rolled-back server gets no replica of a stream that its version does not support, and no such stream is created.
 func TestEarlierVersionPutBack(t *testing.T) { synctest.Test(t, testEarlierVersionPutBack) }
 
 func testEarlierVersionPutBack(t *testing.T) {

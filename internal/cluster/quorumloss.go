@@ -12,58 +12,59 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// The members of a stream that has no leader report to each other what they have, so that the log and the health check of each
-// server can say why, and from which server to recover. Forcing a new group is an operator's decision, see Recover.
+// The members of a leaderless stream exchange log reports, so that each server's log and health check can explain the
+// cause and name the server to recover from. Forcing a new group is an operator's decision; see Recover.
 const (
-	quorumLossAfter = 5 * time.Second // unless Options.quorumLossAfter says otherwise
-	surveyEvery     = 2 * time.Second // and quorumLossAfter at most
-	remainsFor      = 3 * surveyEvery // how long a report counts
+	quorumLossAfter = 5 * time.Second // default for Options.quorumLossAfter
+	surveyEvery     = 2 * time.Second // capped at quorumLossAfter
+	reportTTL       = 3 * surveyEvery // how long a report is valid
 )
 
 const quorumLossHelp = `see "A bucket has lost its quorum" in docs/recovery.md`
 
-// surveyor finds out why streams have no leader. It runs on the reconciler's goroutine.
-type surveyor struct {
+// quorumDiagnoser determines why streams have no leader. It runs on the reconciler's goroutine.
+type quorumDiagnoser struct {
 	host    *host
 	peers   *peers
 	after   time.Duration
 	surveys map[wal.GroupID]*survey // of the streams without a leader
 }
 
-// survey is what the members of one stream have reported.
+// survey holds the log reports of one stream's members.
 type survey struct {
-	since time.Time // the leader has been missing
-	sent  time.Time // when this server last reported
-	heard map[uint64]heardRemains
-	why   string // the diagnosis that was logged last
+	since   time.Time // when the leader was first missed
+	sent    time.Time // when this server last reported
+	reports map[uint64]receivedReport
+	why     string // the last diagnosis logged
 }
 
-type heardRemains struct {
+type receivedReport struct {
 	replica.Remains
 	at time.Time
 }
 
-func newSurveyor(h *host, p *peers) *surveyor {
-	return &surveyor{host: h, peers: p, after: cmp.Or(h.opts.quorumLossAfter, quorumLossAfter), surveys: make(map[wal.GroupID]*survey)}
+func newQuorumDiagnoser(h *host, p *peers) *quorumDiagnoser {
+	return &quorumDiagnoser{host: h, peers: p, after: cmp.Or(h.opts.quorumLossAfter, quorumLossAfter), surveys: make(map[wal.GroupID]*survey)}
 }
 
-// look surveys a stream on disk that has been without a leader for a while. led is when a quarantined replica last heard of one.
-func (sv *surveyor) look(s *Stream, led time.Time) {
+// check diagnoses a file-backed stream that has been leaderless for a while. led is when a quarantined replica last
+// learned of a leader.
+func (d *quorumDiagnoser) check(s *Stream, led time.Time) {
 	a, st := s.Assignment(), s.status()
-	if st.Leader != 0 && !st.CutOff || time.Since(led) < sv.after || len(a.Members()) == 1 || s.hasNoReplica() || a.GivenUp {
-		sv.forget(s)
+	if st.Leader != 0 && !st.CutOff || time.Since(led) < d.after || len(a.Members()) == 1 || s.hasNoReplica() || a.GivenUp {
+		d.forget(s)
 		return
 	}
-	v := sv.surveys[s.id]
+	v := d.surveys[s.id]
 	if v == nil {
-		v = &survey{since: time.Now(), heard: make(map[uint64]heardRemains)}
-		sv.surveys[s.id] = v
+		v = &survey{since: time.Now(), reports: make(map[uint64]receivedReport)}
+		d.surveys[s.id] = v
 	}
-	if time.Since(v.since) <= sv.after || time.Since(v.sent) < min(surveyEvery, sv.after) {
+	if time.Since(v.since) <= d.after || time.Since(v.sent) < min(surveyEvery, d.after) {
 		return
 	}
 	v.sent = time.Now()
-	why, text := sv.diagnose(s, v)
+	why, text := d.diagnose(s, v)
 	if why == "" {
 		s.leaderless.Store(nil)
 	} else if why != v.why {
@@ -73,65 +74,65 @@ func (sv *surveyor) look(s *Stream, led time.Time) {
 	v.why = why
 }
 
-func (sv *surveyor) forget(s *Stream) {
-	delete(sv.surveys, s.id)
+func (d *quorumDiagnoser) forget(s *Stream) {
+	delete(d.surveys, s.id)
 	s.leaderless.Store(nil)
 }
 
-// diagnose reports what this server has, and explains what all have reported.
-func (sv *surveyor) diagnose(s *Stream, v *survey) (why, text string) {
-	if silent := sv.silent(s); len(silent) > 0 {
+// diagnose sends this server's log reports, and explains the reports received so far.
+func (d *quorumDiagnoser) diagnose(s *Stream, v *survey) (why, text string) {
+	if silent := d.unreachable(s); len(silent) > 0 {
 		why = "no leader, and these servers with a replica do not answer: " + strings.Join(silent, ", ")
 		return why, why + ". Start them; if their data is gone, " + quorumLossHelp
 	}
-	here := sv.lostBefore(s)
-	if own := sv.remainsHere(s); own != nil {
+	here := d.lostLocalMembers(s)
+	if own := d.localReport(s); own != nil {
 		here = append(here, *own)
 	}
 	for _, r := range here {
-		sv.hear(s, r)
+		d.record(s, r)
 		f := repairFrame{Group: uint64(s.id), Member: r.Member, Remains: &r}
 		for _, m := range s.members() {
-			if m.Server != sv.host.id.server {
-				f.send(sv.peers, m.Server)
+			if m.Server != d.host.id.server {
+				f.send(d.peers, m.Server)
 			}
 		}
 	}
 	all := v.fresh()
 	for _, r := range s.Assignment().Replicas {
-		if sv.departed(r.Server) {
+		if d.departed(r.Server) {
 			all = append(all, replica.Remains{Member: r.ID, Lost: true})
 		}
 	}
-	return sv.explain(s, all)
+	return d.explain(s, all)
 }
 
-func (sv *surveyor) departed(server uint64) bool {
-	return sv.host.Meta().Departed(server, sv.peers.isUp)
+func (d *quorumDiagnoser) departed(server uint64) bool {
+	return d.host.Meta().Departed(server, d.peers.isUp)
 }
 
-// lostBefore are the members that this server has lost and that have a vote still: another one is to take their seat,
-// and nobody can give it that.
-func (sv *surveyor) lostBefore(s *Stream) (all []replica.Remains) {
+// lostLocalMembers returns reports for members that this server has lost but that are still voters, because their
+// replacement cannot be committed without a quorum.
+func (d *quorumDiagnoser) lostLocalMembers(s *Stream) (all []replica.Remains) {
 	a := s.Assignment()
-	self, _ := a.On(sv.host.id.server)
+	self, _ := a.On(d.host.id.server)
 	for _, r := range a.Replicas {
-		if r.Server != sv.host.id.server || r.ID == self.ID || !slices.Contains(a.Lost, r.ID) {
+		if r.Server != d.host.id.server || r.ID == self.ID || !slices.Contains(a.Lost, r.ID) {
 			continue
 		}
-		if sv.host.records.Get(engineName(s.id, r.ID)).State == repair.Lost {
+		if d.host.records.Get(engineName(s.id, r.ID)).State == repair.Lost {
 			all = append(all, replica.Remains{Member: r.ID, Lost: true})
 		}
 	}
 	return all
 }
 
-// remainsHere is what the replica here has, nil if that cannot be told.
-func (sv *surveyor) remainsHere(s *Stream) *replica.Remains {
-	st, _ := sv.host.log.State(s.id)
+// localReport returns the local replica's log report, or nil if it is unavailable.
+func (d *quorumDiagnoser) localReport(s *Stream) *replica.Remains {
+	st, _ := d.host.log.State(s.id)
 	switch h := s.health.get(); {
 	case !h.Established():
-		return nil // A report has to hold after a crash.
+		return nil // A report must remain true after a crash.
 	case h.State.NeedsLog():
 		r := &replica.Remains{Member: h.Replica, Lost: h.State == repair.Lost, Commit: st.Hard.Commit}
 		if open := s.local.Load(); open != nil && open.id == h.Replica {
@@ -153,28 +154,28 @@ func (sv *surveyor) remainsHere(s *Stream) *replica.Remains {
 	if r == nil {
 		return nil
 	}
-	told := make(chan *replica.Remains, 1)
+	result := make(chan *replica.Remains, 1)
 	s.shard.Call(func() {
 		remains, err := r.Remains()
 		if err != nil {
-			told <- nil
+			result <- nil
 			return
 		}
-		told <- &remains
+		result <- &remains
 	})
-	return <-told
+	return <-result
 }
 
-// hear takes the report of a member.
-func (sv *surveyor) hear(s *Stream, r replica.Remains) {
-	if v := sv.surveys[s.id]; v != nil {
-		v.heard[r.Member] = heardRemains{r, time.Now()}
+// record stores a member's report.
+func (d *quorumDiagnoser) record(s *Stream, r replica.Remains) {
+	if v := d.surveys[s.id]; v != nil {
+		v.reports[r.Member] = receivedReport{r, time.Now()}
 	}
 }
 
 func (v *survey) fresh() (all []replica.Remains) {
-	for _, h := range v.heard { // order: sorted below
-		if time.Since(h.at) < remainsFor {
+	for _, h := range v.reports { // order: sorted below
+		if time.Since(h.at) < reportTTL {
 			all = append(all, h.Remains)
 		}
 	}
@@ -182,18 +183,19 @@ func (v *survey) fresh() (all []replica.Remains) {
 	return all
 }
 
-// silent names the unreachable servers with a replica. A removed or replaced server is left out, because it cannot be started.
-func (sv *surveyor) silent(s *Stream) (all []string) {
+// unreachable names the unreachable servers with a replica. It omits removed and replaced servers, which cannot be
+// restarted.
+func (d *quorumDiagnoser) unreachable(s *Stream) (all []string) {
 	for _, r := range s.Assignment().Replicas {
-		if !sv.peers.isUp(r.Server) && !sv.departed(r.Server) {
-			all = append(all, fmt.Sprintf("%q", sv.peers.PeerName(r.Server)))
+		if !d.peers.isUp(r.Server) && !d.departed(r.Server) {
+			all = append(all, fmt.Sprintf("%q", d.peers.PeerName(r.Server)))
 		}
 	}
 	return all
 }
 
-// explain says why the stream has no leader, and in text also what its members have and what an operator can do.
-func (sv *surveyor) explain(s *Stream, all []replica.Remains) (why, text string) {
+// explain returns why the stream has no leader. text adds the members' reports and advice for the operator.
+func (d *quorumDiagnoser) explain(s *Stream, all []replica.Remains) (why, text string) {
 	var voters []uint64
 	for _, r := range s.Assignment().Replicas {
 		voters = append(voters, r.ID)
@@ -211,11 +213,11 @@ func (sv *surveyor) explain(s *Stream, all []replica.Remains) (why, text string)
 		case r.Waits != "":
 			what = "waiting"
 		}
-		have = append(have, fmt.Sprintf("%d on %q: %s", r.Member, sv.peers.PeerName(s.server(r.Member)), what))
+		have = append(have, fmt.Sprintf("%d on %q: %s", r.Member, d.peers.PeerName(s.server(r.Member)), what))
 	}
 	advice := "restore it from a backup"
 	if best != 0 {
-		advice = fmt.Sprintf(`get its data from server %q with "cleat cluster recover", or %s`, sv.peers.PeerName(s.server(best)), advice)
+		advice = fmt.Sprintf(`get its data from server %q with "cleat cluster recover", or %s`, d.peers.PeerName(s.server(best)), advice)
 	}
 	return why + advice, fmt.Sprintf("no leader: %s (replicas: %s). If this persists, %s: %s", why, strings.Join(have, "; "), advice, quorumLossHelp)
 }

@@ -27,7 +27,7 @@ type reconciler struct {
 	caughtUp  atomic.Bool   // and the streams here match that
 	recorded  bool          // and what the log had lost is in their records
 	postponed []meta.Key    // streams that wait for that, see isSole and openLocal
-	leftovers leftovers
+	removed   removedReplicas
 	swept     bool // see quarantineOrphans
 
 	waiting map[meta.Key][]*readyWait // for a stream to serve a revision, or to be gone; under registry.mu
@@ -54,28 +54,28 @@ func (rc *reconciler) reconcileLoop() {
 		case <-rc.c.ctx.Done():
 			return
 		case <-ticker.C:
-			rc.c.repairer.tend()
+			rc.c.repairer.tick()
 			rc.releaseEvidence()
-			rc.clearLeft()
+			rc.deleteRemoved()
 			rc.quarantineOrphans()
 			rc.c.rollbacks.tend()
 			continue
 		case answer := <-rc.c.repairer.answers:
-			rc.c.repairer.heard(answer)
+			rc.c.repairer.handleAnswer(answer)
 			continue
 		case x := <-rc.c.snapshots.forLogOnly:
 			rc.c.repairer.rebuild(x)
 			continue
 		case x := <-rc.c.repairer.rebuilt:
-			rc.c.repairer.regain(x)
+			rc.c.repairer.finishRebuild(x)
 			continue
 		case <-rc.kick:
 		}
 		if rc.heard.Swap(false) {
 			rc.current.Store(true)
 		}
-		current := rc.current.Load()   // Before the changes are taken, so that they are complete.
-		rc.leftovers.take(rc.c.Meta()) // First: what is open of them is dropped with the changes.
+		current := rc.current.Load() // Before the changes are taken, so that they are complete.
+		rc.removed.take(rc.c.Meta()) // First: what is open of them is dropped with the changes.
 		changes := rc.c.Meta().TakeChanges()
 		if current {
 			changes, rc.postponed = append(changes, rc.postponed...), nil
@@ -91,7 +91,7 @@ func (rc *reconciler) reconcileLoop() {
 		}
 		rc.caughtUp.Store(current)
 		rc.releaseEvidence()
-		rc.clearLeft()
+		rc.deleteRemoved()
 	}
 }
 
@@ -401,7 +401,7 @@ func (rc *reconciler) beginStreamLog(s *Stream, l *local, begin replica.Entry) e
 	case empty && ok && st.First > begin.Index+1, empty && joins && ok:
 		return fmt.Errorf("%w: its storage %s is empty, but its log is not", replica.ErrStateLost, l.name)
 	}
-	err := rc.c.beginLog(s.id, l.engine, begin, "its storage "+l.name)
+	err := rc.c.createLog(s.id, l.engine, begin, "its storage "+l.name)
 	if err != nil && !isLoss(err) {
 		err = fmt.Errorf("%w: %w", replica.ErrLost, err)
 	}

@@ -26,8 +26,8 @@ type undroppable struct{ storage.Store }
 
 func (undroppable) Drop(string) error { return syscall.EIO }
 
-// The storage of a removed replica stays behind, and after a restart the server sees the old assignment first. The test has
-// reconcilers of its own, so that it decides what they see when.
+// The storage of a removed replica remains, and after a restart the server sees the old assignment first. The test runs
+// its own reconcilers to control what they see when.
 func TestRemovedReplicaLeavesSuccessorsLogAlone(t *testing.T) {
 	for _, engine := range []string{"file", api.StorageRocksDB} {
 		runInBubble(t, engine, func(t *testing.T) {
@@ -76,7 +76,7 @@ func TestRemovedReplicaLeavesSuccessorsLogAlone(t *testing.T) {
 	}
 }
 
-// A log that has lost its segments shows that at each start, until all streams are known and their losses recorded.
+// A log with missing segments reports that at every start, until all streams are known and their losses recorded.
 func TestEvidenceStaysUntilLossesAreRecorded(t *testing.T) {
 	const lostGroup = 100
 	fs := vfs.NewMem()

@@ -8,10 +8,11 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// registry has the groups that this server knows of. Any goroutine may look them up; only the reconciler adds and removes streams.
+// registry holds the groups known to this server. Any goroutine may look them up; only the reconciler adds and removes
+// streams.
 type registry struct {
 	host      *host
-	metaGroup *group // set before host.Meta gives a machine
+	metaGroup *group // set before host.Meta returns a state machine
 
 	mu      sync.RWMutex
 	streams map[meta.Key]*Stream
@@ -38,7 +39,7 @@ func (reg *registry) unregister(s *Stream) {
 	delete(reg.byGroup, s.id)
 }
 
-// Stream finds a stream that this server knows of, or nil.
+// Stream returns a known stream, or nil.
 func (reg *registry) Stream(account, name string) *Stream {
 	reg.mu.RLock()
 	defer reg.mu.RUnlock()
@@ -48,7 +49,7 @@ func (reg *registry) Stream(account, name string) *Stream {
 	return nil
 }
 
-// Streams lists the streams that this server knows of, in no order.
+// Streams lists the known streams, in no particular order.
 func (reg *registry) Streams() []*Stream {
 	reg.mu.RLock()
 	defer reg.mu.RUnlock()
@@ -65,7 +66,7 @@ func (reg *registry) group(id wal.GroupID) *group {
 	return reg.byGroup[id]
 }
 
-// groups lists the groups that are known here, in no order.
+// groups lists the known groups, in no particular order.
 func (reg *registry) groups() []*group {
 	reg.mu.RLock()
 	defer reg.mu.RUnlock()
@@ -99,7 +100,7 @@ func (reg *registry) ReadMeta(done func(error)) {
 	r.ReadIndex(done)
 }
 
-// metaOutcome reports whether a command of the meta group was executed.
+// metaOutcome returns a waiter that passes a meta command's error or refusal to done.
 func metaOutcome(done func(error)) Waiter {
 	return WaiterFunc(func(result any, err error) {
 		if r, ok := result.(*meta.Result); err == nil && ok && r.Err != nil {

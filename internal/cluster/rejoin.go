@@ -52,7 +52,7 @@ func (f *bootstrapper) askForSeat() *joinAnswer {
 		case answer.Member > lost: // Else it is a late answer to the question before.
 			return answer
 		}
-		if !f.askAll(lost) {
+		if !f.requestJoinAll(lost) {
 			f.say("no other server is reachable yet; a majority must admit this server")
 		}
 		select {

@@ -16,7 +16,7 @@ import (
 // The caller is answered after the third. The server's replicas are then rebuilt in the background from the quorums that
 // the guard has checked.
 const (
-	removalTimeout = 8 * time.Second // below forward.AskFor
+	removalTimeout = 8 * time.Second // below forward.ReplyTimeout
 	removalPoll    = 10 * time.Millisecond
 )
 

@@ -18,7 +18,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// told hooks call functions when streams come and go.
+// told is a Hooks that calls functions when streams start and stop.
 type told struct {
 	deaf
 	started, stopped func(*Stream)
@@ -36,7 +36,7 @@ func (h told) StreamStopped(s *Stream) {
 	}
 }
 
-// onlyHas waits until nothing is left on a server of any stream but one.
+// onlyHas waits until a server has data of only one stream.
 func onlyHas(t *testing.T, c *Cluster, name string) {
 	t.Helper()
 	s := waitStream(t, c, name)
@@ -46,7 +46,8 @@ func onlyHas(t *testing.T, c *Cluster, name string) {
 	})
 }
 
-// The power goes when a deletion is decided and before it is carried out, and the next start knows of it before it comes to open the stream.
+// Power fails after a deletion is decided but before it is carried out, and the restarted server applies the deletion
+// before it opens the stream.
 func TestDeletedStreamLeavesNothingAfterCrash(t *testing.T) {
 	synctest.Test(t, testDeletedStreamLeavesNothingAfterCrash)
 }
@@ -96,7 +97,7 @@ func testDeletedStreamLeavesNothingAfterStop(t *testing.T) {
 	onlyHas(t, start(t, Options{FS: fs, Name: "solo"}), "KV_a")
 }
 
-// A disk that does not let go of a stream's files is no reason not to have another stream of that name. They are removed when that works.
+// Failing to delete a stream's files does not block a new stream of the same name. The deletion is retried.
 func TestStreamIsMadeAgainWhileTheOldOneCannotBeRemoved(t *testing.T) {
 	synctest.Test(t, testStreamIsMadeAgainWhileTheOldOneCannotBeRemoved)
 }
@@ -121,7 +122,7 @@ func testStreamIsMadeAgainWhileTheOldOneCannotBeRemoved(t *testing.T) {
 	onlyHas(t, c, "KV_b")
 }
 
-// A disk that was full, or did not answer, when a stream was to be opened is no reason never to open it.
+// Opening a stream is retried after the disk was full or unresponsive.
 func TestStreamIsOpenedWhenTheDiskLetsIt(t *testing.T) {
 	synctest.Test(t, testStreamIsOpenedWhenTheDiskLetsIt)
 }
@@ -146,7 +147,7 @@ func testStreamIsOpenedWhenTheDiskLetsIt(t *testing.T) {
 	}
 }
 
-// What a stream held in memory is given back when it is deleted, also right after it was written to.
+// Deleting a stream frees its memory, even right after a write.
 func TestDeletedStreamGivesMemoryBack(t *testing.T) {
 	synctest.Test(t, testDeletedStreamGivesMemoryBack)
 }
@@ -180,7 +181,7 @@ func testDeletedStreamGivesMemoryBack(t *testing.T) {
 	}
 }
 
-// Nor does anything of it stay in the books that are kept of groups.
+// Deleting a stream also removes it from all per-group bookkeeping.
 func TestDeletedStreamIsForgotten(t *testing.T) { synctest.Test(t, testDeletedStreamIsForgotten) }
 
 func testDeletedStreamIsForgotten(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/consistency"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
@@ -18,11 +19,11 @@ import (
 
 const (
 	repairEvery = 500 * time.Millisecond
-	answersMax  = 256 // answers that wait for the reconciler
+	answersMax  = 256 // answers queued for the reconciler
 )
 
-// repairer is the loop around package repair: it turns what happens to this server's replicas into events, and gets from other
-// servers what a repair needs. It runs on the reconciler's goroutine, except for receive and diverged.
+// repairer drives the state machine of package repair: it turns failures of local replicas into events, and fetches the
+// data for a repair from other servers. It runs on the reconciler's goroutine, except for receive and diverged.
 type repairer struct {
 	host      *host
 	peers     *peers
@@ -32,52 +33,52 @@ type repairer struct {
 	ledger    *quota.Ledger
 	opener    opener
 
-	surveyor *surveyor
-	stranded *strandedWatch
-	jobs     map[wal.GroupID]*repairJob
+	diagnoser *quorumDiagnoser
+	stranded  *strandedWatch
+	jobs      map[wal.GroupID]*repairJob
 
 	answers chan *repairFrame
 	rebuilt chan *rebuiltState
 }
 
-// opener is what the repairer needs of the reconciler.
+// opener is the repairer's view of the reconciler.
 type opener interface {
 	isCurrent() bool
 	reopen(*Stream) error
 	openEngine(*Stream, *local) error
 }
 
-// repairJob is the progress of one replica in one state. A restart begins it again.
+// repairJob tracks the progress of one replica in one health state. It is not persisted.
 type repairJob struct {
 	id    uint64 // Raft id
 	state repair.State
 	since time.Time
 	retry backoff
 
-	// Of a suspect or lost replica.
+	// For a suspect or lost replica.
 	log       *replica.LogRepair
-	repaired  wal.Update // its result
+	repaired  wal.Update // the result of the log repair
 	led       time.Time  // when another member last reported that it leads
-	requested time.Time  // when a replacement was last asked for
+	requested time.Time  // when a replacement was last requested
 
-	// Of a log-only replica.
-	rebuilding bool      // a state is being put into a new storage
-	asked      int       // how many members were asked for theirs
-	from       uint64    // the server of the last one
-	sign       time.Time // when it was first asked, or last reported that it is sending
+	// For a log-only replica.
+	rebuilding bool      // a snapshot is being installed
+	asked      int       // number of members asked for a snapshot
+	from       uint64    // the server asked most recently
+	sourceSeen time.Time // when that server was first asked, or last reported that it is sending
 }
 
 func newRepairer(h *host, p *peers, reg *registry, st *stores, sn *snapshots, ledger *quota.Ledger, o opener) *repairer {
 	rp := &repairer{
 		host: h, peers: p, registry: reg, stores: st, snapshots: sn, ledger: ledger, opener: o,
-		surveyor: newSurveyor(h, p), jobs: make(map[wal.GroupID]*repairJob),
+		diagnoser: newQuorumDiagnoser(h, p), jobs: make(map[wal.GroupID]*repairJob),
 		answers: make(chan *repairFrame, answersMax), rebuilt: make(chan *rebuiltState),
 	}
 	rp.stranded = newStrandedWatch(p, reg, rp.queue)
 	return rp
 }
 
-// job gives the job for the present state of a replica, nil if it is sound.
+// job returns the job for a replica's current state, or nil if the replica is healthy.
 func (rp *repairer) job(s *Stream) *repairJob {
 	switch h, j := s.health.get(), rp.jobs[s.id]; {
 	case h.State == repair.Sound:
@@ -88,14 +89,14 @@ func (rp *repairer) job(s *Stream) *repairJob {
 	return rp.jobs[s.id]
 }
 
-// openAgain retries to open a replica. Why that failed was logged the first time.
-func (rp *repairer) openAgain(s *Stream, j *repairJob) {
+// retryOpen retries opening a replica, with backoff. The error was logged on the first attempt.
+func (rp *repairer) retryOpen(s *Stream, j *repairJob) {
 	if j.retry.isDue(time.Now()) && rp.opener.reopen(s) == nil && s.health.state() == repair.Sound && s.rep.Load() != nil {
 		s.logger().Info("Reopened replica")
 	}
 }
 
-// resume opens a replica that has become sound.
+// resume reopens a replica that has become healthy.
 func (rp *repairer) resume(s *Stream) {
 	delete(rp.jobs, s.id)
 	if err := rp.opener.reopen(s); err != nil {
@@ -103,7 +104,7 @@ func (rp *repairer) resume(s *Stream) {
 	}
 }
 
-// restore takes up the record of a replica that is about to be opened, if it has one.
+// restore loads the health record, if any, of a replica that is about to be opened.
 func (rp *repairer) restore(s *Stream, l *local) {
 	r := rp.host.records.Get(l.name)
 	if r.State == repair.Sound || s.health.state() != repair.Sound {
@@ -111,17 +112,17 @@ func (rp *repairer) restore(s *Stream, l *local) {
 	}
 	h := repair.Restore(l.id, r, recordedCause(rp.host.records, l.name))
 	s.health.now.Store(&h)
-	s.logger().Error("Replica is unhealthy", "replica", l.id, "error", explain(&h))
+	s.logger().Error("Replica is unhealthy", "replica", l.id, "error", healthError(&h))
 	switch st, _ := rp.host.log.State(s.id); {
 	case r.State != repair.Suspect:
 	case st.Damage == nil:
-		rp.lose(s, l.id, fmt.Errorf("%w: its log was found corrupt earlier, and the corruption can no longer be located", replica.ErrLost))
+		rp.markLost(s, l.id, fmt.Errorf("%w: its log was found corrupt earlier, and the corruption can no longer be located", replica.ErrLost))
 	case st.Damage.Unknown:
-		rp.lose(s, l.id, st.Damage)
+		rp.markLost(s, l.id, st.Damage)
 	}
 }
 
-// opened takes the outcome of starting the Raft member.
+// opened handles the result of starting the Raft member.
 func (rp *repairer) opened(s *Stream, id uint64, err error) {
 	if err != nil {
 		rp.failed(s, id, err)
@@ -130,8 +131,8 @@ func (rp *repairer) opened(s *Stream, id uint64, err error) {
 	_ = rp.handle(s, repair.Event{Kind: repair.Opened, Replica: id}) // It has no actions.
 }
 
-// failed classifies the error with which a replica has stopped, or did not open. The only replica of a stream is never quarantined:
-// no other has the data.
+// failed classifies the error that stopped a replica or kept it from opening. A stream's only replica is never
+// quarantined, because no other has the data.
 func (rp *repairer) failed(s *Stream, id uint64, err error) {
 	s.c.rollbacks.suspect(s.name(), err)
 	kind := repair.LogLost
@@ -141,37 +142,38 @@ func (rp *repairer) failed(s *Stream, id uint64, err error) {
 		kind = repair.Stopped
 	case rp.staysVoter(s, err):
 		kind = repair.StateLost
-	case suspect(err):
+	case isRepairable(err):
 		kind = repair.EntriesLost
 	}
-	_ = rp.handle(s, repair.Event{Kind: kind, Replica: id, Cause: err}) // Retried by tend.
+	_ = rp.handle(s, repair.Event{Kind: kind, Replica: id, Cause: err}) // Retried by tick.
 }
 
-// lose gives a replica up.
-func (rp *repairer) lose(s *Stream, id uint64, cause error) {
-	_ = rp.handle(s, repair.Event{Kind: repair.LogLost, Replica: id, Cause: cause}) // Retried by tend.
+// markLost marks a replica as lost.
+func (rp *repairer) markLost(s *Stream, id uint64, cause error) {
+	_ = rp.handle(s, repair.Event{Kind: repair.LogLost, Replica: id, Cause: cause}) // Retried by tick.
 }
 
-// diverged records that the local member of a group has to stay stopped until an operator has chosen.
+// diverged records that a group's local member must stay stopped until an operator chooses a replica.
 func (rp *repairer) diverged(g *group, member uint64, why error) {
 	if g.stream != nil {
-		_ = rp.handle(g.stream, repair.Event{Kind: repair.Differs, Replica: member, Cause: why}) // Retried by tend.
+		_ = rp.handle(g.stream, repair.Event{Kind: repair.Differs, Replica: member, Cause: why}) // Retried by tick.
 	} else if err := rp.host.records.Write(metaRecord, repair.Record{State: repair.Diverged, Text: why.Error()}); err != nil {
 		g.logger().Error("Failed to record replica divergence", "error", err)
 	}
 }
 
-// removed ends what was wrong with a replica that was replaced, or whose stream was deleted.
+// removed clears the repair state of a replica that was replaced, or whose stream was deleted.
 func (rp *repairer) removed(s *Stream, how repair.Kind) {
 	if rp.handle(s, repair.Event{Kind: how, Replica: s.health.get().Replica}) == nil || how == repair.Deleted {
 		delete(rp.jobs, s.id)
-		rp.surveyor.forget(s)
+		rp.diagnoser.forget(s)
 		rp.stranded.forget(s)
 	}
 }
 
-// staysVoter reports whether all that a replica lost is its state. One in memory is replaced instead, which lets the meta
-// group count how many are gone; unless the number of voters may be even: half of them have all data, and are no majority to replace the rest.
+// staysVoter reports whether a replica lost only its state, and so keeps voting as a log-only member. An in-memory
+// replica is replaced instead, so that the meta group can count the losses. The exception is a possibly even number of
+// voters: half of them have all the data, but are not a majority that could replace the rest.
 func (rp *repairer) staysVoter(s *Stream, err error) bool {
 	var log *wal.DamageError
 	var engine *storage.CorruptError
@@ -183,7 +185,7 @@ func (rp *repairer) staysVoter(s *Stream, err error) bool {
 		(errors.Is(err, replica.ErrStateLost) || errors.As(err, &engine))
 }
 
-// rebuiltState is the outcome of putting a state into a new storage.
+// rebuiltState is the result of installing a snapshot into new storage.
 type rebuiltState struct {
 	s   *Stream
 	j   *repairJob
@@ -191,8 +193,8 @@ type rebuiltState struct {
 	err error
 }
 
-// handle gives an event to the machine of a replica and carries out its actions. It logs a change for the worse, and the first of a
-// series of failures.
+// handle passes an event to a replica's health state machine and performs the resulting actions. It logs each
+// deterioration, and the first of consecutive failures.
 func (rp *repairer) handle(s *Stream, e repair.Event) error {
 	s.health.mu.Lock()
 	defer s.health.mu.Unlock()
@@ -203,7 +205,7 @@ func (rp *repairer) handle(s *Stream, e repair.Event) error {
 	})
 	s.health.now.Store(&h)
 	if h.State != was.State && (h.State == repair.LogOnly || h.State.NeedsLog()) {
-		s.logger().Error("Replica is unhealthy", "replica", h.Replica, "error", explain(&h))
+		s.logger().Error("Replica is unhealthy", "replica", h.Replica, "error", healthError(&h))
 	}
 	if err != nil && !s.health.logged {
 		s.logger().Error("Failed to update replica files; retrying", "replica", cmp.Or(h.Replica, was.Replica), "error", err)
@@ -233,7 +235,7 @@ func (rp *repairer) act(s *Stream, h *repair.Health, a repair.Action) error {
 		}
 		s.logger().Info("Quarantined replica data until an operator removes it", "replica", l.id, "dir", filepath.Join(rp.host.opts.Dir, damagedDir))
 	case repair.DropStorage:
-		if j := rp.jobs[s.id]; j == nil || !j.rebuilding { // Otherwise regain drops it.
+		if j := rp.jobs[s.id]; j == nil || !j.rebuilding { // Otherwise finishRebuild drops it.
 			return rp.stores.dropStorage(l)
 		}
 	case repair.WriteEntries:
@@ -248,7 +250,7 @@ func (rp *repairer) act(s *Stream, h *repair.Health, a repair.Action) error {
 	return nil
 }
 
-// forceNewGroup makes a frozen replica the only member of its group. reported is where it said that its log ends.
+// forceNewGroup makes a frozen replica the only member of its group. reported is the last log index in its report.
 func (rp *repairer) forceNewGroup(s *Stream, l *local, reported uint64) (err error) {
 	defer func() {
 		if l.engine != nil {
@@ -266,22 +268,90 @@ func (rp *repairer) forceNewGroup(s *Stream, l *local, reported uint64) (err err
 		return fmt.Errorf("%w: its log ends at index %d, but it had reported index %d", replica.ErrLost, now.LastIndex, reported)
 	}
 	u, err := replica.ForceSingle(rp.host.log, s.id, l.id, l.machine, l.machine.ApplyConf)
-	l.machine.TakeFrozen().Release() // The log may have had a consistency check.
+	l.machine.TakeFrozen().Release() // The log may have contained a Compare command.
 	if err != nil {
 		return err
 	}
 	return writeLog(rp.host.log, u)
 }
 
-// closeDamaged closes the storage of a replica that ran until its storage was found damaged.
+// closeDamaged closes the storage of a replica that was found corrupt while running.
 func (rp *repairer) closeDamaged(s *Stream) {
 	l := s.local.Load()
 	if l == nil {
 		return
 	}
-	s.local.Store(nil) // Readers let go before it is closed.
+	s.local.Store(nil) // Readers must release it before it is closed.
 	rp.host.opts.Hooks.StreamUpdated(s)
 	if err := s.closeEngine(l); err != nil {
 		s.logger().Debug("Failed to close corrupt storage", "error", err)
+	}
+}
+
+// tick takes the next repair step for each replica. It is called every repairEvery.
+func (rp *repairer) tick() {
+	for _, s := range rp.registry.Streams() {
+		rp.detect(s)
+		var led time.Time
+		if j := rp.job(s); j != nil {
+			rp.advance(s, j)
+			led = j.led
+		}
+		s.health.catchUp.review(s.rep.Load())
+		loss := s.Loss()
+		s.health.loss.update(s, loss, time.Now())
+		switch {
+		case storeOf(s.Config()) == storeMemory:
+			rp.stranded.check(s, time.Now())
+		case loss != nil && len(loss.Survivors) < 2: // There are no copies to compare.
+			rp.diagnoser.forget(s)
+		default:
+			rp.diagnoser.check(s, led)
+		}
+	}
+}
+
+// detect starts handling a previously healthy replica that has stopped.
+func (rp *repairer) detect(s *Stream) {
+	l, stopped := s.local.Load(), s.status().Stopped
+	if l == nil || stopped == nil || errors.Is(stopped, replica.ErrStopped) || s.health.state() != repair.Sound {
+		return
+	}
+	if p, ok := errors.AsType[*replica.PanicError](stopped); ok {
+		rp.host.opts.Logger.Error("Stream is out of service on this server because a command panicked; other streams continue",
+			"account", s.Account(), "stream", s.Name(), "error", stopped, "stack", p.Stack,
+			"advice", "its files are kept and a restart applies the command again; report this bug, then upgrade the server or delete the stream")
+	} else if _, logged := errors.AsType[consistency.Undecided](stopped); !logged {
+		s.logger().Error("Stream is out of service on this server; other streams continue",
+			"error", stopped, "advice", rp.stores.advice(l, len(s.members())))
+	}
+	rp.failed(s, l.id, stopped)
+	s.c.reconciler.checkKey(s.key) // The start of the server may be waiting for the stream.
+}
+
+func (rp *repairer) advance(s *Stream, j *repairJob) {
+	if on, _ := s.Assignment().On(rp.host.id.server); on.ID != j.id {
+		rp.retryOpen(s, j) // It was replaced, but could not be removed at the time.
+		return
+	}
+	established := rp.handle(s, repair.Event{Kind: repair.Tick}) == nil
+	switch {
+	case j.state.NeedsLog():
+		if j.state == repair.Suspect && j.log == nil && established {
+			rp.beginRepair(s, j)
+		}
+		rp.askMembers(s, j)
+		rp.replace(s, j)
+	case !established:
+	case j.state == repair.LogOnly:
+		rp.advanceLogOnly(s, j)
+	case j.state == repair.Frozen:
+		chosen := s.Assignment().Reformed > frozenOf(s.health.get()).Epoch
+		if chosen && j.retry.isDue(time.Now()) && rp.handle(s, repair.Event{Kind: repair.Chosen, Replica: j.id}) == nil {
+			s.logger().Info("Replica has every acknowledged write and is now the only member", "replica", j.id)
+			rp.resume(s)
+		}
+	case j.state == repair.Failed && s.rep.Load() == nil && !isLoss(s.health.get().Cause):
+		rp.retryOpen(s, j) // The disk may have been full.
 	}
 }

@@ -9,29 +9,29 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// repairFrame asks on behalf of a lost replica, or answers.
+// repairFrame is a query from a replica under repair, or the answer to one.
 type repairFrame struct {
 	Group  uint64       `json:"group"`
-	Member uint64       `json:"member"` // who asks; in an answer, who answers
+	Member uint64       `json:"member"` // the sender
 	Ask    *replica.Ask `json:"ask,omitempty"`
 
-	LogOnly bool `json:"blind,omitempty"` // who asks is not lost, but has no state
-	State   bool `json:"state,omitempty"` // it wants that of who is asked; in an answer, it did
+	LogOnly bool `json:"blind,omitempty"` // the sender has its log but no state
+	State   bool `json:"state,omitempty"` // the sender requests a snapshot; echoed in the answer
 
-	// Remains is what the member has, of a group that nobody leads; see quorumloss.go.
+	// Remains is the member's log report for a leaderless group; see quorumloss.go.
 	Remains *replica.Remains `json:"remains,omitempty"`
-	// Poll asks for the view of a member of a stream in memory, or gives it; see stranded.go.
+	// Poll requests or returns a member's view of an in-memory stream; see stranded.go.
 	Poll *pollFrame `json:"poll,omitempty"`
 
 	Answer  bool        `json:"answer,omitempty"`
-	Sending bool        `json:"sending,omitempty"` // the state
-	Leads   bool        `json:"leads,omitempty"`   // with a majority
+	Sending bool        `json:"sending,omitempty"` // a snapshot is being sent
+	Leads   bool        `json:"leads,omitempty"`   // the sender leads and is in contact with a majority
 	Entries []wal.Entry `json:"entries,omitempty"`
-	Lacks   bool        `json:"lacks,omitempty"` // the first entry, for good
+	Lacks   bool        `json:"lacks,omitempty"` // the sender lacks the first requested entry, and will never accept it
 	Conf    []byte      `json:"conf,omitempty"`
 }
 
-// send queues the frame for a server. If it is lost, the question is repeated soon.
+// send queues the frame for a server. Queries are repeated, so a lost frame is harmless.
 func (f *repairFrame) send(p *peers, server uint64) {
 	b, err := json.Marshal(f)
 	if err != nil {

@@ -18,7 +18,7 @@ func newRouter(p *peers, reg *registry) *forward.Router {
 	})
 }
 
-// requestLane is the transport as a forward.Network.
+// requestLane adapts the transport to forward.Network.
 type requestLane struct{ *peers }
 
 func (l requestLane) Self() uint64                  { return l.ServerID() }
@@ -35,11 +35,11 @@ func (l requestLane) Ask(to uint64, kind peer.Kind, head, body []byte) error {
 }
 
 func (l requestLane) Reply(to uint64, kind peer.Kind, head, body []byte) {
-	// The asker reports an answer that does not come as unknown.
+	// The requester reports a missing reply as an unknown outcome.
 	_ = l.transport.Queue(to, peer.LaneRequests, kind, func(b []byte) []byte { return append(append(b, head...), body...) })
 }
 
-// routed is a group as a forward.Group.
+// routed adapts a group to forward.Group.
 type routed struct{ *group }
 
 func (g routed) Status() forward.Status {
@@ -69,7 +69,7 @@ func (g routed) Propose(term uint64, p stream.Proposal, w replica.Waiter) error 
 	switch {
 	case r == nil, g.stream != nil && (g.stream.unconfigured() || !g.c.clock.settled()):
 		return replica.ErrNotLeader
-	case !g.c.upkeep.hasRoom(g.group, r, &p):
+	case !g.c.upkeep.hasSpace(g.group, r, &p):
 		return ErrNoSpace
 	}
 	return r.ProposeFunc(term, p.Len(), p.AppendTo, w)

@@ -298,7 +298,7 @@ func (s *snapshots) take(a *transfer.Arrival) {
 		return
 	}
 	_, m, _, err := peer.DecodeMessage(a.Trailer)
-	if err != nil || m.GetTo() != r.ID() || !g.c.isHome(g, r, m.GetFrom(), a.From) {
+	if err != nil || m.GetTo() != r.ID() || !g.c.hostsMember(g, r, m.GetFrom(), a.From) {
 		a.Done(errors.New("the snapshot names the wrong sender or recipient"))
 		return
 	}

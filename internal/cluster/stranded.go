@@ -13,45 +13,45 @@ import (
 
 const (
 	strandedAfter = 5 * time.Second // without a leader: time for several elections
-	answerFor     = 2 * time.Second // how long a member's answer counts
+	answerTTL     = 2 * time.Second // how long a member's answer is valid
 )
 
-// strandedWatch lets a stream in memory begin anew if its group can never have a quorum again. The meta group knows which members are
-// lost, and only the members know which of them vote. So each member without a leader polls all, and meta.Stream.Outlook judges.
-// It runs on the reconciler's goroutine.
+// strandedWatch resets an in-memory stream whose group can never regain a quorum. The meta group knows which members are
+// lost, but only the members know which of them vote. So each leaderless member polls the others, and meta.Stream.Outlook
+// decides. It runs on the reconciler's goroutine.
 type strandedWatch struct {
-	peers    *peers
-	registry *registry
-	hearOwn  func(*repairFrame) // queues the answer of the local replica for hear
-	polls    map[wal.GroupID]*poll
+	peers      *peers
+	registry   *registry
+	queueLocal func(*repairFrame) // queues the local replica's answer for record
+	polls      map[wal.GroupID]*poll
 }
 
-// poll is what the members of one epoch of a stream have answered.
+// poll holds the members' answers for one epoch of a stream.
 type poll struct {
 	epoch   uint64
 	began   time.Time
 	answers map[uint64]pollAnswer // by Raft id
-	latest  uint64                // the greatest index in them
-	since   time.Time             // the group has looked stranded, at that index
+	latest  uint64                // the highest index among the answers
+	since   time.Time             // when the group first looked stranded at that index
 }
 
 type pollAnswer struct {
-	view *replica.View // nil from a server that was not asked for it, see lookByCount
+	view *replica.View // nil if the server was not asked for a view; see checkByCount
 	at   time.Time
 }
 
 // pollFrame is the part of a repairFrame that carries views.
 type pollFrame struct {
-	Epoch uint64       `json:"epoch"` // of the asker's assignment
-	View  replica.View `json:"view"`  // in a question, the latest that the asker knows
+	Epoch uint64       `json:"epoch"` // of the requester's assignment
+	View  replica.View `json:"view"`  // in a query, the latest view that the requester knows
 }
 
-func newStrandedWatch(p *peers, reg *registry, hearOwn func(*repairFrame)) *strandedWatch {
-	return &strandedWatch{peers: p, registry: reg, hearOwn: hearOwn, polls: make(map[wal.GroupID]*poll)}
+func newStrandedWatch(p *peers, reg *registry, queueLocal func(*repairFrame)) *strandedWatch {
+	return &strandedWatch{peers: p, registry: reg, queueLocal: queueLocal, polls: make(map[wal.GroupID]*poll)}
 }
 
-// look takes the next step for a stream in memory.
-func (w *strandedWatch) look(s *Stream, now time.Time) {
+// check takes the next step for an in-memory stream.
+func (w *strandedWatch) check(s *Stream, now time.Time) {
 	a, st := s.Assignment(), s.status()
 	self, member := a.On(w.peers.ServerID())
 	if !member || len(a.Members()) == 1 && !st.LogOnly || st.Leader != 0 && !st.CutOff {
@@ -65,7 +65,7 @@ func (w *strandedWatch) look(s *Stream, now time.Time) {
 	}
 	question := &repairFrame{Group: a.Group, Member: self.ID}
 	if !w.peers.Understands(meta.FormatRefound) {
-		w.lookByCount(s, p, question, now)
+		w.checkByCount(s, p, question, now)
 		return
 	}
 	census, asked := w.census(a, p, now)
@@ -74,24 +74,24 @@ func (w *strandedWatch) look(s *Stream, now time.Time) {
 		p.since, p.latest = now, latest.Index
 	}
 	if outlook == meta.Dead || now.Sub(p.since) >= strandedAfter {
-		w.refound(s, a)
+		w.reset(s, a)
 	}
 	question.Poll = &pollFrame{Epoch: a.Epoch, View: latest}
-	var silent []string
+	var unreachable []string
 	for _, r := range asked {
 		if r == self {
-			answerPoll(s.group, question, w.hearOwn)
+			answerPoll(s.group, question, w.queueLocal)
 		} else {
 			question.send(w.peers, r.Server)
 		}
 		if outlook == meta.Viable && !w.peers.isUp(r.Server) && now.Sub(p.began) >= strandedAfter {
-			silent = append(silent, fmt.Sprintf("%q", w.peers.PeerName(r.Server)))
+			unreachable = append(unreachable, fmt.Sprintf("%q", w.peers.PeerName(r.Server)))
 		}
 	}
-	w.explain(s, silent)
+	w.explain(s, unreachable)
 }
 
-// census gives the answers that count now, and the members that are not gone for good.
+// census returns the answers that are still valid, and the members that are not permanently gone.
 func (w *strandedWatch) census(a *meta.Stream, p *poll, now time.Time) (c *meta.Census, left []meta.Replica) {
 	c = &meta.Census{Views: make(map[uint64]replica.View)}
 	for _, r := range a.Members() {
@@ -101,7 +101,7 @@ func (w *strandedWatch) census(a *meta.Stream, p *poll, now time.Time) (c *meta.
 		case w.registry.host.Meta().Departed(r.Server, w.peers.isUp):
 			c.Departed = append(c.Departed, r.ID)
 			continue
-		case answer.view != nil && now.Sub(answer.at) <= answerFor:
+		case answer.view != nil && now.Sub(answer.at) <= answerTTL:
 			c.Views[r.ID] = *answer.view
 		}
 		left = append(left, r)
@@ -109,8 +109,8 @@ func (w *strandedWatch) census(a *meta.Stream, p *poll, now time.Time) (c *meta.
 	return c, left
 }
 
-// refound proposes that the stream begin anew. The meta group refuses if the assignment is outdated.
-func (w *strandedWatch) refound(s *Stream, a *meta.Stream) {
+// reset proposes recreating the stream empty. The meta group refuses if the assignment is outdated.
+func (w *strandedWatch) reset(s *Stream, a *meta.Stream) {
 	command := meta.Encode(meta.KindRefound, &meta.Refound{Account: a.Account, Name: a.Config.Name, Group: a.Group, Epoch: a.Epoch})
 	w.registry.ProposeMeta(command, metaOutcome(func(err error) {
 		if err == nil {
@@ -119,13 +119,13 @@ func (w *strandedWatch) refound(s *Stream, a *meta.Stream) {
 	}))
 }
 
-// explain tells the operator for which servers the stream waits.
-func (w *strandedWatch) explain(s *Stream, silent []string) {
-	if len(silent) == 0 {
+// explain reports to the operator which servers the stream is waiting for.
+func (w *strandedWatch) explain(s *Stream, unreachable []string) {
+	if len(unreachable) == 0 {
 		s.leaderless.Store(nil)
 		return
 	}
-	text := "no leader, and these servers, which may still hold the stream in memory, do not answer: " + strings.Join(silent, ", ") +
+	text := "no leader, and these servers, which may still hold the stream in memory, do not answer: " + strings.Join(unreachable, ", ") +
 		`. Start them, or remove them with "cleat cluster remove"; if that leaves no quorum, the stream is reset to empty`
 	if was := s.leaderless.Swap(&text); was == nil || *was != text {
 		s.logger().Error("Stream has no leader", "error", text)
@@ -145,8 +145,8 @@ func answerPoll(g *group, question *repairFrame, reply func(*repairFrame)) {
 	})
 }
 
-// hear takes a frame from a member.
-func (w *strandedWatch) hear(s *Stream, f *repairFrame) {
+// record handles a frame from a member.
+func (w *strandedWatch) record(s *Stream, f *repairFrame) {
 	switch p := w.polls[s.id]; {
 	case p == nil || !f.Answer:
 	case f.Leads:
@@ -163,9 +163,9 @@ func (w *strandedWatch) forget(s *Stream) {
 	s.leaderless.Store(nil)
 }
 
-// lookByCount is look for a cluster with servers of earlier releases, which report no views; see meta.Machine.Stranded. All members
-// that are left have to answer for strandedAfter that they do not lead.
-func (w *strandedWatch) lookByCount(s *Stream, p *poll, question *repairFrame, now time.Time) {
+// checkByCount replaces check while the cluster has servers of earlier releases, which report no views; see
+// meta.Machine.Stranded. Every remaining member must keep answering, for strandedAfter, that it does not lead.
+func (w *strandedWatch) checkByCount(s *Stream, p *poll, question *repairFrame, now time.Time) {
 	a, m := s.Assignment(), w.registry.host.Meta()
 	var lost uint64
 	if h := s.health.get(); h.State.NeedsLog() {
@@ -180,7 +180,7 @@ func (w *strandedWatch) lookByCount(s *Stream, p *poll, question *repairFrame, n
 			continue
 		}
 		question.send(w.peers, r.Server)
-		if now.Sub(p.answers[r.ID].at) > answerFor {
+		if now.Sub(p.answers[r.ID].at) > answerTTL {
 			p.since = now
 		}
 	}

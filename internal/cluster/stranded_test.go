@@ -13,7 +13,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// inBothFormats runs a test on five servers, and again on five that take each other for an earlier release.
+// inBothFormats runs a test on five servers, and again on five that treat each other as an earlier release.
 func inBothFormats(t *testing.T, test func(*testing.T, *trio)) {
 	for _, format := range []int{meta.Format, meta.FormatBase} {
 		runInBubble(t, fmt.Sprint("format ", format), func(t *testing.T) {
@@ -117,7 +117,8 @@ func testAddedLearnerDoesNotHoldUpStrandedBucket(t *testing.T, c *trio) {
 	c.putAnywhere(stays, "KV_m", "$KV.m.k", "w")
 }
 
-// The plan that replaces the first of two removed servers must not take in the second while the members make sure that none leads.
+// The plan that replaces the first of two removed servers must not absorb the second while the members confirm that there
+// is no leader.
 func TestBucketInMemoryBeginsAnewOnSpareServers(t *testing.T) {
 	inBothFormats(t, testBucketInMemoryBeginsAnewOnSpareServers)
 }
@@ -165,7 +166,7 @@ func newChange(t *testing.T, remove ...int) *change {
 	for _, i := range remove {
 		plan.Remove = append(plan.Remove, c.was.Replicas[i].ID)
 	}
-	// No server suits it from now on. Otherwise those that it is to leave would stand in for the removed ones.
+	// No server satisfies the placement from now on. Otherwise the servers being left would replace the removed ones.
 	config := c.was.Config
 	config.Placement = &api.Placement{Tags: []string{"nowhere"}}
 	c.decide(meta.KindUpdateStream, &meta.UpdateStream{Account: "$G", Config: config})
@@ -208,7 +209,7 @@ func (c *change) promote() {
 	}
 }
 
-// restart lets members lose their memory at one time.
+// restart makes members lose their memory simultaneously.
 func (c *change) restart(members ...int) {
 	for _, m := range members {
 		c.servers[c.home(m)].Close()
@@ -218,7 +219,7 @@ func (c *change) restart(members ...int) {
 	}
 }
 
-// emptied waits for what the servers make of it, and reports whether the bucket has begun anew.
+// emptied waits for the servers to decide, and reports whether the bucket was reset.
 func (c *change) emptied(at int) bool {
 	time.Sleep(3 * strandedAfter)
 	return c.servers[c.home(at)].Stream("$G", "KV_m").Assignment().Group != c.was.Group
@@ -256,7 +257,7 @@ func TestLossesInChangeOfBucketInMemory(t *testing.T) {
 	}
 }
 
-// Two of five voters are lost, and a third is down. For all that the others know it still has its memory.
+// Two of five voters are lost, and a third is down but may still have its data in memory.
 func TestBucketInMemoryNamesServerThatItWaitsFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newChange(t)
@@ -279,7 +280,7 @@ func TestBucketInMemoryNamesServerThatItWaitsFor(t *testing.T) {
 	})
 }
 
-// A founder that began again as the only replica has a log that does not follow from the founders' membership.
+// An initial member that restarted as the only replica has a log that does not derive from the initial membership.
 func TestSoleFounderInMemoryDoesNotRecallOtherFounders(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &change{trio: newTrio(t, 3)}
@@ -301,7 +302,7 @@ func TestSoleFounderInMemoryDoesNotRecallOtherFounders(t *testing.T) {
 	})
 }
 
-// Half of the replicas are no majority to replace the others, and have every acknowledged write.
+// Half of the replicas have every acknowledged write, but are not a majority that could replace the others.
 func TestFourReplicasInMemorySurviveTwoRestarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &change{trio: newTrio(t, 5)}

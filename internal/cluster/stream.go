@@ -40,7 +40,7 @@ type Stream struct {
 	unfinished  bool        // there was more to do then; the maintenance loop's
 
 	health     health                 // of the replica of this server
-	leaderless atomic.Pointer[string] // why there is no leader, once that has lasted; see surveyor
+	leaderless atomic.Pointer[string] // why there is no leader, once that has lasted; see quorumDiagnoser
 
 }
 
@@ -229,7 +229,7 @@ func (s *Stream) closeReplica() {
 // start opens the Raft member on its shard's goroutine and waits for that. cfg says which member, and on what machine.
 func (s *Stream) start(cfg replica.Config) error {
 	cfg.Group, cfg.Name, cfg.Log, cfg.Logger, cfg.LogKept = s.id, s.key.Account+"/"+s.key.Name, s.c.log, s.c.opts.Logger, s.c.opts.LogKept
-	cfg.Incarnation, cfg.Owner, cfg.Again, cfg.Home = rand.Uint64(), s.group, s.route.Requeue, s.group.server
+	cfg.Incarnation, cfg.Owner, cfg.Requeue, cfg.Home = rand.Uint64(), s.group, s.route.Requeue, s.group.server
 	s.c.rollbacks.guardStream(s, &cfg)
 	opened := make(chan error, 1)
 	s.shard.Call(func() {

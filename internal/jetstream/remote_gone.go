@@ -12,7 +12,7 @@ import (
 
 // untilGone calls done when a stream that was deleted is gone from enough servers that no other can
 // read from it or write to it: a majority, or all if they were being changed. Servers that do not
-// answer are not waited for longer than forward.HoldFor, for they may never come back. If they are a majority of the stream's, they
+// answer are not waited for longer than forward.LeaderTimeout, for they may never come back. If they are a majority of the stream's, they
 // serve it to their own clients until they hear of the delete.
 func (c streamCall) untilGone(was *meta.Stream, done func()) {
 	members := was.Members()

@@ -7,25 +7,26 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// confirmTurns is for how many calls of Shard.SendLate a heartbeat waits. The first may come at once.
+// confirmTurns is how many calls of Shard.SendLate a heartbeat is deferred for. The first call may come immediately.
 const confirmTurns = 2
 
-// confirmations keeps a leader from asking more members than it needs to confirm its reads.
+// confirmations lets a leader confirm reads with no more members than a quorum needs.
 //
-// Raft sends all members a heartbeat for each round of reads, and the answers of a majority end it. While many rounds follow one
-// another, only the members that answered in time for the last one get the next at once. The heartbeat for the others waits like
-// delayed entries, and is dropped if the round ends first. So if a member falls silent, another one takes its place a moment
-// later. The first round of each tick goes to all: that finds the quickest again, and tells the others that the leader lives.
+// Raft sends every member a heartbeat for each round of reads, and a majority of responses completes the round. When
+// rounds are frequent, only the members that answered the previous round in time get the next heartbeat immediately. The
+// others' heartbeats are deferred, and dropped if the round completes first, so a member that stops answering is replaced
+// a moment later. The first round of each tick goes to all members, which finds the fastest ones again and shows the rest
+// that the leader is alive.
 type confirmations struct {
-	reads    rate
-	asked    uint64      // the last round for the member, sent or not
-	answered bool        // that one
-	surplus  bool        // the last round ended without its answer
-	unasked  *pb.Message // the heartbeat that waits
-	waited   int         // calls of Shard.SendLate since then
+	reads             rate
+	asked             uint64      // the member's latest round, whether sent or deferred
+	answered          bool        // the member answered that round
+	surplus           bool        // the last round completed without its answer
+	deferredHeartbeat *pb.Message // the deferred heartbeat
+	waited            int         // calls of Shard.SendLate since it was deferred
 }
 
-// roundOf tells which round of reads a heartbeat, or the response to one, confirms; 0 if none.
+// roundOf returns the read round that a heartbeat or heartbeat response confirms, or 0.
 func roundOf(m *pb.Message) uint64 {
 	if c := m.GetContext(); len(c) == 8 {
 		return binary.LittleEndian.Uint64(c)
@@ -33,10 +34,10 @@ func roundOf(m *pb.Message) uint64 {
 	return 0
 }
 
-// spare keeps a heartbeat for later, and reports whether it did.
-func (f *flow) spare(p *memberFlow, m *pb.Message) bool {
+// deferHeartbeat defers a read heartbeat if the member is not needed for the quorum, and reports whether it did.
+func (f *flow) deferHeartbeat(p *memberFlow, m *pb.Message) bool {
 	round := roundOf(m)
-	if round == 0 || round == p.asked { // Raft sends it because of a tick.
+	if round == 0 || round == p.asked { // A periodic heartbeat.
 		return false
 	}
 	p.asked, p.answered = round, false
@@ -44,10 +45,10 @@ func (f *flow) spare(p *memberFlow, m *pb.Message) bool {
 	if !p.surplus || !p.reads.high() || p.reads.rounds == 1 {
 		return false
 	}
-	if p.unasked == nil {
+	if p.deferredHeartbeat == nil {
 		p.waited = 0
 	}
-	p.unasked = m
+	p.deferredHeartbeat = m
 	f.r.shard.late(f.r)
 	return true
 }
@@ -70,20 +71,21 @@ func (f *flow) noteConfirmation(m *pb.Message) {
 	}
 	for i := range f.members {
 		o := &f.members[i]
-		o.surplus, o.unasked = !o.answered, nil
+		o.surplus, o.deferredHeartbeat = !o.answered, nil
 	}
 }
 
-// askLate sends the heartbeat that waits, now or if it has waited long enough, and reports whether it waits on.
-func (f *flow) askLate(p *memberFlow, out *turnOutput, now bool) bool {
-	m := p.unasked
+// flushHeartbeat sends the deferred heartbeat if it has waited long enough or now is set. It reports whether the
+// heartbeat is still deferred.
+func (f *flow) flushHeartbeat(p *memberFlow, out *turnOutput, now bool) bool {
+	m := p.deferredHeartbeat
 	if m == nil {
 		return false
 	}
 	if p.waited++; p.waited < confirmTurns && !now {
 		return true
 	}
-	if p.unasked = nil; m.GetTerm() == f.r.term && f.r.failed == nil && !f.overasked(p) {
+	if p.deferredHeartbeat = nil; m.GetTerm() == f.r.term && f.r.failed == nil && !f.throttleHeartbeat(p) {
 		out.messages = append(out.messages, Outgoing{From: f.r, Message: m})
 	}
 	return false

@@ -6,7 +6,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// read reads on the leader, and tells whom that asked.
+// read performs a read on the leader, and returns the members that received a heartbeat for it.
 func (b *busyTrio) read() (o *outcome, asked []uint64) {
 	b.lose = func(m *pb.Message) bool {
 		if m.GetType() == pb.MsgHeartbeat && roundOf(m) != 0 {

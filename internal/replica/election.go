@@ -8,14 +8,14 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// candidate is this member's part in elections: when it campaigns without waiting for a timeout, and when it gives the lead away.
+// candidate decides when this member campaigns without waiting for a timeout, and when it transfers leadership.
 type candidate struct {
 	r          *Replica
-	heardLead  uint64 // tick at which the leader was last heard of, or began to lead
-	campaignAt uint64 // campaign at this tick; 0: do not
-	led        bool   // some leader was seen since the replica was opened
-	slowTicks  int    // how much this leader's disk holds the others up, see considerTransfer
-	transfers  uint64 // how often it has tried to hand over for that
+	heardLead  uint64 // tick of the last message from the leader, or at which this member became leader
+	campaignAt uint64 // campaign at this tick; 0 means never
+	led        bool   // a leader has been seen since the replica was opened
+	slowTicks  int    // how long this leader's disk has delayed the group; see considerTransfer
+	transfers  uint64 // leadership transfers attempted for that reason
 
 	// Raft does not campaign while a committed membership change is unapplied. deferred is the MsgTimeoutNow or MsgHup
 	// that resumeCampaign repeats, in deferredTerm only.
@@ -23,23 +23,23 @@ type candidate struct {
 	deferredTerm uint64
 }
 
-// PeerGone records that the process of a member is certainly gone. If it led, the group need not
-// wait for a timeout: a quorum of followers that forgets its leader elects another one in one
-// round trip. Owner only.
+// PeerGone records that a member's process is known to be dead. If it was the leader, the group need not wait for a
+// timeout: followers that forget their leader can elect another in one round trip. Owner only.
 func (c *candidate) PeerGone(member uint64) {
-	// Raft is asked because r.lead is as of the last turn, and a successor may have been heard in this one.
+	// Ask Raft, because r.lead is from the previous turn and a successor may have appeared in this one.
 	if c.r.failed != nil || member == 0 || c.r.raft.BasicStatus().Lead != member {
 		return
 	}
 	if err := c.r.raft.ForgetLeader(); err == nil {
-		c.r.lead = c.r.raft.BasicStatus().Lead // At once, or a tick in this turn would call the campaign off.
+		c.r.lead = c.r.raft.BasicStatus().Lead // Update now, or a tick in this turn would cancel the campaign.
 		c.campaignAt = c.r.ticks + 1 + campaignStagger*c.rank(member)
 		c.r.shard.mark(c.r)
 	}
 }
 
-// forgetRemovedLeader spares the group a timeout after its leader has committed its own removal: Raft has it step down in silence.
-// A membership from before the leader's term says nothing of that, since the leader may have joined later.
+// forgetRemovedLeader avoids an election timeout after the leader has committed its own removal, because Raft makes it
+// step down silently. A configuration from before the leader's term proves nothing, because the leader may have joined
+// later.
 func (c *candidate) forgetRemovedLeader() {
 	r := c.r
 	if r.cfg.LogOnly || slices.Contains(r.conf.GetVoters(), r.lead) || len(r.conf.GetVotersOutgoing()) > 0 {
@@ -87,16 +87,16 @@ func (c *candidate) campaign() {
 	c.deferCampaign(&pb.Message{Type: pb.MsgHup.Enum()})
 }
 
-// campaignStagger is by how many ticks the members campaign one after another when their leader died:
-// all at once they would split the votes, and wait for a timeout after all.
+// campaignStagger is the number of ticks between the members' campaigns after their leader died. Simultaneous campaigns
+// would split the vote and cost a timeout.
 const campaignStagger = 3
 
-// openedDelay is how long a member that was opened waits for a leader to be heard of before it campaigns, in
-// ticks. All members may have been restarted together, and then none would be heard of before an
-// election timeout. A leader that lives is not disturbed: its followers refuse the pre-vote.
+// openedDelay is how many ticks a newly opened member waits for a leader before it campaigns. If all members restarted
+// together, there would be no leader until the election timeout. A live leader is not disrupted, because its followers
+// reject the pre-vote.
 const openedDelay = 3
 
-// rank is the place of this member among the voters that remain without another one.
+// rank returns this member's position among the voters, excluding without.
 func (c *candidate) rank(without uint64) (n uint64) {
 	for _, id := range c.r.conf.GetVoters() {
 		if id != without && id < c.r.cfg.ID {
@@ -106,15 +106,14 @@ func (c *candidate) rank(without uint64) (n uint64) {
 	return n
 }
 
-// slot is when this member's turn to campaign comes, in ticks. The groups of a server begin with different
-// members, so that their leaders are spread.
+// slot returns this member's campaign delay in ticks. The order is rotated by group, to spread leaders across servers.
 func (c *candidate) slot() uint64 {
 	n := uint64(len(c.r.conf.GetVoters()))
 	return (c.rank(0) + uint64(c.r.cfg.Group)) % max(n, 1) * campaignStagger
 }
 
-// Campaign has an early member campaign now, if no leader has been seen yet: a tick is long. It may be called again and
-// again. A leader that lives is not disturbed: its followers refuse the pre-vote. Owner only.
+// Campaign makes an early member campaign without waiting for a tick, if it has not seen a leader yet. It may be called
+// repeatedly. A live leader is not disrupted, because its followers reject the pre-vote. Owner only.
 func (c *candidate) Campaign() {
 	defer c.r.rescue()
 	if !c.r.Status().Early || c.r.failed != nil || c.led || c.r.lead != 0 || !slices.Contains(c.r.conf.GetVoters(), c.r.cfg.ID) {
@@ -124,8 +123,8 @@ func (c *candidate) Campaign() {
 	c.r.shard.mark(c.r)
 }
 
-// campaignFirst lets the first member of a new group, one that was just opened, and one that saw its leader
-// die, campaign without waiting for a timeout.
+// campaignFirst campaigns without waiting for a timeout if this member is the first of a new group, was just opened, or
+// saw its leader die.
 func (c *candidate) campaignFirst() {
 	if c.r.lead != 0 {
 		c.campaignAt, c.led = 0, true
@@ -136,14 +135,14 @@ func (c *candidate) campaignFirst() {
 		return
 	}
 	c.campaignAt = 0
-	if due && !c.led && c.r.ticks < 2*electionTicks { // The others may not have been there yet.
+	if due && !c.led && c.r.ticks < 2*electionTicks { // The other members may not be open yet.
 		c.campaignAt = c.r.ticks + campaignStagger*uint64(len(c.r.conf.GetVoters()))
 	}
 	c.campaign()
 }
 
-// campaignInstead campaigns instead of a member that wants to and cannot be elected, since it lacks entries that this one
-// has: so the member that would be elected need not wait for its turn.
+// campaignInstead campaigns in response to a pre-vote from a member whose log is too short to win, so that an electable
+// member need not wait for its slot.
 func (c *candidate) campaignInstead(m *pb.Message) {
 	leaderless := c.r.lead == 0 || c.r.lead != c.r.cfg.ID && c.r.ticks-c.heardLead > electionTicks
 	if m.GetType() != pb.MsgPreVote || !leaderless || c.r.failed != nil || c.r.cfg.LogOnly || !slices.Contains(c.r.conf.GetVoters(), c.r.cfg.ID) {
@@ -160,9 +159,9 @@ func (c *candidate) campaignInstead(m *pb.Message) {
 	c.campaign()
 }
 
-// leaveIfCutOff is for a leader that hears of no majority any more, but may still be heard: as long as it
-// is, nobody else campaigns. It asks one member after the other to. Raft itself would make it step
-// down only when it has looked twice, and let the others wait for a timeout after that.
+// leaveIfCutOff handles a leader that no longer receives from a majority but may still reach it, which keeps the
+// followers from campaigning. It asks each member in turn to campaign. Raft alone would step down only after two quorum
+// checks, and the followers would then wait for another timeout.
 func (c *candidate) leaveIfCutOff() {
 	if c.r.lead != c.r.cfg.ID || c.r.ticks-c.heardLead <= electionTicks || c.r.ticks%heartbeatTicks != 0 {
 		return
@@ -171,7 +170,7 @@ func (c *candidate) leaveIfCutOff() {
 	if len(members) < 2 || c.r.heardOfMajority(members, electionTicks) {
 		return
 	}
-	// The one with the longest log first: only who has all that is committed is elected.
+	// Try the longest log first, because only a member with all committed entries can win.
 	slices.SortStableFunc(members, func(a, b Member) int { return cmp.Compare(b.Match, a.Match) })
 	members = slices.DeleteFunc(members, func(m Member) bool { return m.ID == c.r.cfg.ID || m.Learner })
 	if len(members) == 0 {

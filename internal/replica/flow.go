@@ -4,48 +4,46 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// heartbeatsMax is how many heartbeats a member may leave unanswered before it gets no more than one a
-// tick.
+// heartbeatsMax is how many heartbeats a member may leave unanswered before it is limited to one per tick.
 const heartbeatsMax = 16
 
-// memberFlow holds back some of what Raft wants sent to one member, which Raft has to stand: it takes what
-// does not arrive for lost, and sends it again.
+// memberFlow defers or drops some of Raft's messages to one member. This is safe because Raft treats them as lost and
+// resends.
 //
-// The news that entries are committed waits for the next entries, or a moment (see Shard.SendLate):
-// alone it would cost every member a wake-up and an answer for each write.
+// A commit update waits briefly for an append to carry it (see Shard.SendLate). Sent alone, it would cost every member a
+// wake-up and a response per write.
 //
-// A member that does not answer for a while is not sent the same again and again. Each round of reads
-// sends it a heartbeat, and Raft answers each response to one, if the member's log lags, with as many
-// entries as fit into a message. A member that was stopped for some seconds would answer thousands of
-// heartbeats at once, and be sent the same megabyte thousands of times.
+// An unresponsive member is not sent duplicates. Each read round sends it a heartbeat, and Raft answers each heartbeat
+// response from a lagging member with a full append. A member that was paused for a few seconds would answer thousands of
+// heartbeats together, and receive the same megabyte thousands of times.
 type memberFlow struct {
 	member uint64
 
-	news *pb.Message // an append without entries that waits
+	commitUpdate *pb.Message // a deferred append without entries
 	delayed
 	confirmations
 
-	heard         uint64 // tick of the last message of the member, 0 for none
+	heard         uint64 // tick of the member's last message; 0 if none
 	heartbeats    int    // heartbeats since then
 	heartbeatTick uint64 // of the last heartbeat
 
-	agreed   bool   // to the last offer to quiesce
-	repeated uint64 // tick of the shard at which it last did
+	agreed   bool   // the member accepted the last offer to quiesce
+	repeated uint64 // shard tick at which it last accepted
 
-	probe     uint64 // index before the entries that were sent last
+	probe     uint64 // index preceding the entries sent last
 	probeTerm uint64 // the term in which they were sent
 	probeTick uint64
 }
 
-// flow is what this member sends the others, and when.
+// flow controls which messages this member sends to the others, and when.
 type flow struct {
 	r       *Replica
 	members []memberFlow
-	waits   bool // some of them wait for news
+	waits   bool // some member has deferred messages
 }
 
-// heard records that a message of a member came in.
-func (f *flow) heard(member uint64) {
+// noteReceived records that a message from a member has arrived.
+func (f *flow) noteReceived(member uint64) {
 	p := f.to(member)
 	p.heard, p.heartbeats = f.r.ticks, 0
 	if member == f.r.lead {
@@ -53,12 +51,12 @@ func (f *flow) heard(member uint64) {
 	}
 }
 
-// holdBack reports whether a message that Raft wants sent is not to be sent now.
+// holdBack reports whether an outgoing Raft message is deferred or dropped.
 func (f *flow) holdBack(m *pb.Message) bool {
 	switch m.GetType() {
 	case pb.MsgHeartbeat:
 		p := f.to(m.GetTo())
-		if f.spare(p, m) || f.overasked(p) {
+		if f.deferHeartbeat(p, m) || f.throttleHeartbeat(p) {
 			return true
 		}
 		if f.r.quiescence.offering && len(m.GetContext()) == 0 {
@@ -67,7 +65,7 @@ func (f *flow) holdBack(m *pb.Message) bool {
 	case pb.MsgApp:
 		p := f.to(m.GetTo())
 		if len(m.GetEntries()) == 0 {
-			p.news = m
+			p.commitUpdate = m
 			f.r.shard.late(f.r)
 			return true
 		}
@@ -75,16 +73,16 @@ func (f *flow) holdBack(m *pb.Message) bool {
 			return true
 		}
 		p.probe, p.probeTerm, p.probeTick = m.GetIndex(), m.GetTerm(), f.r.ticks
-		p.news = nil // These entries bring it.
+		p.commitUpdate = nil // This append carries the commit index.
 		return f.delay(p, m)
 	case pb.MsgReadIndexResp:
-		f.sendNews(f.to(m.GetTo()), &f.r.shard.out) // The reader waits for what is committed.
+		f.flushMember(f.to(m.GetTo()), &f.r.shard.out) // The reader needs the commit update.
 	}
 	return false
 }
 
-// overasked reports whether the member has left too many heartbeats unanswered to get one more now. If not, it counts that one.
-func (f *flow) overasked(p *memberFlow) bool {
+// throttleHeartbeat counts a heartbeat, and reports whether it must be dropped because too many are unanswered.
+func (f *flow) throttleHeartbeat(p *memberFlow) bool {
 	if p.heartbeats++; p.heartbeats > heartbeatsMax && p.heartbeatTick == f.r.ticks {
 		return true
 	}
@@ -92,38 +90,38 @@ func (f *flow) overasked(p *memberFlow) bool {
 	return false
 }
 
-// sendLate sends what waits, but to members whose entries may wait a little longer, unless all is set. It tells
-// whether something is left.
+// sendLate flushes deferred messages. Unless all is set, it skips appends that may wait longer. It reports whether any
+// message is still deferred.
 func (f *flow) sendLate(out *turnOutput, all bool) (left bool) {
 	for i := range f.members {
 		p := &f.members[i]
-		left = f.askLate(p, out, all) || left
+		left = f.flushHeartbeat(p, out, all) || left
 		if p.turns++; len(p.behind) > 0 && p.turns < delayTurns && !all {
 			left = true
 			continue
 		}
-		f.sendNews(p, out)
+		f.flushMember(p, out)
 	}
 	return left
 }
 
-// sendNews sends a member all that waits for it.
-func (f *flow) sendNews(p *memberFlow, out *turnOutput) {
+// flushMember sends a member its deferred appends and commit update.
+func (f *flow) flushMember(p *memberFlow, out *turnOutput) {
 	f.sendDelayed(p, out)
-	if p.news != nil && p.news.GetTerm() == f.r.term && f.r.failed == nil {
-		out.messages = append(out.messages, Outgoing{From: f.r, Message: p.news})
+	if p.commitUpdate != nil && p.commitUpdate.GetTerm() == f.r.term && f.r.failed == nil {
+		out.messages = append(out.messages, Outgoing{From: f.r, Message: p.commitUpdate})
 	}
-	p.news = nil
+	p.commitUpdate = nil
 }
 
-// announceTerm tells the members that have not answered this leader yet that its first entry is committed. Raft would wait for their
-// answers, and a former leader that is removed before would never learn what became of its last commands.
+// announceTerm notifies the members that have not answered this leader yet that its first entry is committed. Raft would
+// wait for their responses, so a former leader that is removed first would never learn the outcome of its last commands.
 func (f *flow) announceTerm(first Entry) {
 	r := f.r
 	for _, m := range r.listMembers() {
 		if m.ID != r.cfg.ID && m.Match == 0 {
-			news := &pb.Message{Type: pb.MsgApp.Enum(), From: &r.cfg.ID, To: &m.ID, Term: &first.Term, Index: &first.Index, LogTerm: &first.Term, Commit: &first.Index}
-			r.shard.out.messages = append(r.shard.out.messages, Outgoing{From: r, Message: news})
+			update := &pb.Message{Type: pb.MsgApp.Enum(), From: &r.cfg.ID, To: &m.ID, Term: &first.Term, Index: &first.Index, LogTerm: &first.Term, Commit: &first.Index}
+			r.shard.out.messages = append(r.shard.out.messages, Outgoing{From: r, Message: update})
 		}
 	}
 }

@@ -6,7 +6,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// A bound on what peers may queue; beyond it Raft messages are dropped, which Raft tolerates.
+// inboxMessagesMax limits queued peer messages. Further messages are dropped, which Raft tolerates.
 const inboxMessagesMax = 64 << 10
 
 type eventKind uint8
@@ -27,21 +27,21 @@ type event struct {
 	r       *Replica
 	read    func(error)
 	message *pb.Message
-	write   uint64 // its number
+	write   uint64 // sequence number of the log write
 	writers []writer
 	err     error
 	call    func()
 	server  uint64
 }
 
-// inbox is where the events of all goroutines wait for a shard's next turn.
+// inbox queues events from all goroutines for a shard's next turn.
 type inbox struct {
 	wake chan struct{}
 
 	sync.Mutex
 	events   []event
-	messages int    // among them
-	due      bool   // the owner was woken for them
+	messages int    // number of evMessage events
+	due      bool   // the owner has been woken for these events
 	awaited  uint64 // log writes up to this number wake the owner, see writes.go
 	closed   bool
 }
@@ -58,7 +58,7 @@ func (in *inbox) add(ev event) bool {
 	return true
 }
 
-// receive queues the messages that there is room for.
+// receive queues as many messages as fit.
 func (in *inbox) receive(all []Incoming) {
 	in.Lock()
 	if in.closed {
@@ -77,7 +77,7 @@ func (in *inbox) await(write uint64) {
 	in.unlock(len(in.events) > 0)
 }
 
-// unlock releases the lock and, if a turn is needed, wakes the owner once for it.
+// unlock releases the lock and, if a turn is needed, wakes the owner unless it has already been woken.
 func (in *inbox) unlock(needed bool) {
 	wake := needed && !in.due
 	in.due = in.due || needed
@@ -90,7 +90,7 @@ func (in *inbox) unlock(needed bool) {
 	}
 }
 
-// take returns what waits; the next events go to spare.
+// take returns the queued events, and reuses spare for the next ones.
 func (in *inbox) take(spare []event) []event {
 	in.Lock()
 	defer in.Unlock()
@@ -99,7 +99,7 @@ func (in *inbox) take(spare []event) []event {
 	return events
 }
 
-// close returns the last events.
+// close closes the inbox and returns the remaining events.
 func (in *inbox) close() []event {
 	in.Lock()
 	in.closed = true

@@ -11,7 +11,7 @@ import (
 func (r *Replica) Propose(command []byte, w Waiter) error { return r.ProposeIn(0, command, w) }
 
 // ProposeIn offers a command that is good in one term only, in which this replica leads. If that is over before the
-// command is in the log, the command goes to Config.Again like others; it must not be offered again from there.
+// command is in the log, the command goes to Config.Requeue like others; it must not be offered again from there.
 // Term 0 stands for any.
 func (r *Replica) ProposeIn(term uint64, command []byte, w Waiter) error {
 	return r.ProposeFunc(term, len(command), func(b []byte) []byte { return append(b, command...) }, w)
@@ -19,7 +19,7 @@ func (r *Replica) ProposeIn(term uint64, command []byte, w Waiter) error {
 
 // ProposeFunc is ProposeIn for a command that encode appends straight to the log entry: exactly size bytes, under a lock.
 func (r *Replica) ProposeFunc(term uint64, size int, encode func([]byte) []byte, w Waiter) error {
-	wake, err := r.intake.add(&r.status, term, size, encode, w)
+	wake, err := r.pending.add(&r.status, term, size, encode, w)
 	if wake {
 		r.shard.push(event{kind: evProposals, r: r})
 	}
@@ -35,7 +35,7 @@ func (r *Replica) proposePacks(now int64) {
 	if r.held = r.lead == r.cfg.ID && r.full(); r.held {
 		return
 	}
-	packs, returning := r.intake.take()
+	packs, returning := r.pending.take()
 	if len(packs) == 0 {
 		return
 	}
@@ -47,25 +47,25 @@ func (r *Replica) proposePacks(now int64) {
 	}
 	m := &pb.Message{Type: pb.MsgProp.Enum(), From: &r.cfg.ID, To: &r.cfg.ID}
 	for _, p := range packs {
-		r.flights.add(p, now, r.ticks)
+		r.inflight.add(p, now, r.ticks)
 		m.Entries = append(m.Entries, &pb.Entry{Data: p.data})
 	}
 	// What is returning was taken in a term that is over, even if this replica leads again. What Raft drops is not in the log.
 	if returning || r.raft.Step(m) != nil {
-		r.giveBack(packs)
+		r.requeue(packs)
 	}
 	for _, p := range packs {
 		p.release() // Raft has its own copy.
 	}
 }
 
-// giveBack gives the commands of packs, which were not proposed, to Config.Again, with those that
+// requeue gives the commands of packs, which were not proposed, to Config.Requeue, with those that
 // came meanwhile.
-func (r *Replica) giveBack(packs []*pack) {
+func (r *Replica) requeue(packs []*pack) {
 	for _, p := range packs {
-		r.flights.land(p)
+		r.inflight.remove(p)
 	}
-	for _, p := range r.intake.takeBack() {
+	for _, p := range r.pending.takeAndBlock() {
 		p.seal(0, 0, 0) // So that it can be read.
 		packs = append(packs, p)
 	}
@@ -77,24 +77,24 @@ func (r *Replica) giveBack(packs []*pack) {
 		if _, commands, err = openPack(commands, p.data); err != nil || len(commands) != len(waiters) {
 			panic(fmt.Sprintf("replica: a pack of %d commands that was just made reads as %d: %v", len(waiters), len(commands), err))
 		}
-		if r.cfg.Again == nil {
+		if r.cfg.Requeue == nil {
 			p.refuse(ErrUnavailable)
 		}
 		p.waiters = nil
 	}
-	if r.cfg.Again != nil {
-		r.cfg.Again(commands, waiters)
+	if r.cfg.Requeue != nil {
+		r.cfg.Requeue(commands, waiters)
 	}
-	r.intake.letOn()
+	r.pending.unblock()
 }
 
 // Queued is how many packs of commands wait to be proposed.
-func (r *Replica) Queued() int { return r.intake.len() }
+func (r *Replica) Queued() int { return r.pending.len() }
 
 // Deciding reports whether commands are in flight and the replica has work left that may tell their outcomes. That work waits for
 // nothing but the local disk. Owner only.
 func (r *Replica) Deciding() bool {
-	return len(r.flights.packs) > 0 && (r.appends > 0 || r.raft.HasReady())
+	return len(r.inflight.batches) > 0 && (r.appends > 0 || r.raft.HasReady())
 }
 
 // full reports whether packs have to wait. What makes room again is a finished write or an apply:
@@ -104,7 +104,7 @@ func (r *Replica) Deciding() bool {
 // several wake-ups, however much it carries: under load this decides how many writes a server
 // bears. A replica that does not lead holds nothing up: Raft gives it back at once.
 func (r *Replica) full() bool {
-	return r.lead == r.cfg.ID && (r.flights.round() || awaitsRemoval(r)) || r.appends >= appendsMax || r.flights.bytes >= flightBytesMax
+	return r.lead == r.cfg.ID && (r.inflight.roundInFlight() || awaitsRemoval(r)) || r.appends >= appendsMax || r.inflight.bytes >= inflightBytesMax
 }
 
 // ReadIndex calls done(nil) once the local machine shows every write that was acknowledged

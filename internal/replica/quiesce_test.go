@@ -326,7 +326,7 @@ func TestSoleVoterTicksWhileItWrites(t *testing.T) {
 		t.Fatal("it ticks with nothing to do")
 	}
 	o := b.propose(r, "v")
-	for range flightTicksMax + 2*electionTicks {
+	for range inflightTicksMax + 2*electionTicks {
 		b.shard.Turn(true)
 	}
 	if !errors.Is(o.err, ErrUnknown) {

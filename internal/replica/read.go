@@ -125,7 +125,7 @@ func (q *readQueue) answerRead(m *pb.Message) bool {
 		Type: pb.MsgReadIndexResp.Enum(), From: &q.r.cfg.ID, To: new(m.GetFrom()), Term: new(b.GetTerm()),
 		Index: new(b.GetCommit()), Entries: m.GetEntries(),
 	}
-	q.r.flow.sendNews(q.r.flow.to(m.GetFrom()), &q.r.shard.out) // The reader waits for what is committed.
+	q.r.flow.flushMember(q.r.flow.to(m.GetFrom()), &q.r.shard.out) // The reader waits for what is committed.
 	q.r.shard.out.messages = append(q.r.shard.out.messages, Outgoing{From: q.r, Message: answer})
 	return true
 }

@@ -60,7 +60,7 @@ func (r *Replica) write(m *pb.Message, reset *wal.Position, out *turnOutput) {
 	for _, e := range m.GetEntries() {
 		u.Entries = append(u.Entries, fromRaft(e))
 	}
-	r.flights.noteAppended(m.GetEntries())
+	r.inflight.noteAppended(m.GetEntries())
 	// All three fields are set together, or none.
 	if m.Term != nil {
 		r.unwritten = &wal.HardState{Term: m.GetTerm(), Vote: m.GetVote(), Commit: m.GetCommit()}
@@ -141,7 +141,7 @@ func (r *Replica) applyCommitted(out *turnOutput) {
 	if len(r.applies) == 0 {
 		r.applies = nil
 	}
-	r.flights.refuseLost(r.applied, r.appliedTerm)
+	r.inflight.refuseLost(r.applied, r.appliedTerm)
 	r.candidate.resumeCampaign()
 }
 
@@ -174,12 +174,12 @@ func (r *Replica) apply(e *pb.Entry) error {
 	if at.Term != r.appliedTerm && at.Term == r.term {
 		r.flow.announceTerm(at)
 	}
-	p := r.flights.of(e)
+	p := r.inflight.find(e)
 	r.applied, r.appliedTerm = at.Index, at.Term
 	if p == nil {
 		return nil
 	}
-	r.flights.land(p)
+	r.inflight.remove(p)
 	for i, w := range p.waiters {
 		w.Done(results[i], nil)
 	}
@@ -255,7 +255,7 @@ func (r *Replica) publish() (leaderChanged bool) {
 		Members: members, CutOff: cutOff, Quiesced: r.quiescence.quiesced, LogOnly: r.cfg.LogOnly, Early: old.Early,
 	}
 	if old.Leading && !leading {
-		if r.intake.retire(&r.status, st) {
+		if r.pending.retire(&r.status, st) {
 			r.shard.push(event{kind: evProposals, r: r})
 		}
 	} else {

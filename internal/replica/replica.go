@@ -46,10 +46,10 @@ type Config struct {
 	// timeout, so that a new stream serves at once.
 	First bool
 
-	// Again is given commands that Raft did not take, as it does while the lead is handed over, in the order in which
+	// Requeue is given commands that Raft did not take, as it does while the lead is handed over, in the order in which
 	// they came: nothing was done, and the next leader may be asked. Until it returns Propose takes no others. It runs
 	// on the owner; the commands are valid during the call. Nil refuses such commands as unavailable.
-	Again func(commands [][]byte, waiters []Waiter)
+	Requeue func(commands [][]byte, waiters []Waiter)
 
 	// Home tells on which server a member lives, 0 if that is not known. With it the group is quiesced when nobody
 	// uses it, and relies on Shard.Beat; without it never. It is called on the owner's goroutine.
@@ -119,7 +119,7 @@ type Replica struct {
 
 	ousted atomic.Bool // see Removed
 
-	intake intake
+	pending pendingProposals
 
 	// The rest belongs to the owner.
 	flow       flow
@@ -127,7 +127,7 @@ type Replica struct {
 	quiescence quiescence
 	candidate  // its part in elections
 	retention  // of its log
-	flights    flights
+	inflight   inflight
 	guard      // against rolled-back disks
 
 	dirty       bool
@@ -142,7 +142,7 @@ type Replica struct {
 	term        uint64
 	lead        uint64
 	appends     int           // WAL writes submitted and not finished
-	held        bool          // intake is to be looked at once there is room
+	held        bool          // pending proposals are waiting for in-flight capacity
 	applies     []*pb.Message // MsgStorageApply of this turn
 	installing  bool          // a snapshot is on its way into the machine
 	behind      []*pb.Message // MsgStorageAppend that wait for it
@@ -183,7 +183,7 @@ func (s *Shard) open(cfg Config) (_ *Replica, err error) {
 		st.Snapshot = wal.Position{Index: at.Index, Term: at.Term}
 		cfg.Log.Submit([]wal.Update{{Group: cfg.Group, Reset: &st.Snapshot}}, func(error) {})
 	}
-	r := &Replica{cfg: cfg, shard: s, conf: conf, confBytes: at.Conf, applied: at.Index, appliedTerm: at.Term, flights: flights{incarnation: cfg.Incarnation, packs: make(map[uint64]*pack)}}
+	r := &Replica{cfg: cfg, shard: s, conf: conf, confBytes: at.Conf, applied: at.Index, appliedTerm: at.Term, inflight: inflight{incarnation: cfg.Incarnation, batches: make(map[uint64]*pack)}}
 	r.flow.r, r.reads.r, r.quiescence.r, r.candidate.r, r.retention.r = r, r, r, r, r
 	// The commit index is not synced by itself, so the machine may know of a later one.
 	hard := st.Hard
@@ -268,7 +268,7 @@ func (r *Replica) tick() {
 	r.membersDue = !soleVoter(r.conf, r.cfg.ID) || len(r.conf.GetLearners()) > 0
 	r.reads.retryReads()
 	if r.ticks%electionTicks == 0 {
-		r.flights.refuseOld(r.ticks)
+		r.inflight.refuseOld(r.ticks)
 	}
 }
 
@@ -312,10 +312,10 @@ func (r *Replica) fail(err error) {
 func (r *Replica) close(cause error) {
 	r.quiescence.wakeMembers()
 	r.localReads.Store(false)
-	for _, p := range r.intake.close(ErrUnavailable) {
+	for _, p := range r.pending.close(ErrUnavailable) {
 		p.refuse(ErrUnavailable)
 	}
-	r.flights.refuseAll(ErrUnknown)
+	r.inflight.refuseAll(ErrUnknown)
 	r.reads.failAll(ErrStopped)
 	st := r.Status()
 	st.Stopped, st.Leading, st.Leader = cause, false, 0

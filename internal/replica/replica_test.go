@@ -268,7 +268,7 @@ func TestProposalUnknownOnStepDown(t *testing.T) {
 	b.elect(r)
 	o := b.propose(r, "mine")
 	b.until("in the log", func() bool { st, _ := b.log.State(7); return st.Last >= GenesisIndex+2 })
-	for i := 0; i < 2*flightTicksMax && o.called == 0; i++ {
+	for i := 0; i < 2*inflightTicksMax && o.called == 0; i++ {
 		b.shard.Turn(true)
 	}
 	if !errors.Is(o.err, ErrUnknown) {
@@ -373,7 +373,7 @@ func TestProposalDuringTransferIsGivenBack(t *testing.T) {
 	var waiters []Waiter
 	r, err := b.shard.Open(Config{
 		Group: 7, ID: 1, Name: "test", Log: b.log, Machine: b.genesis(7, 1, 2, 3), Incarnation: 99, Logger: slog.New(slog.DiscardHandler),
-		Again: func(commands [][]byte, all []Waiter) {
+		Requeue: func(commands [][]byte, all []Waiter) {
 			for _, c := range commands {
 				back = append(back, string(c))
 			}

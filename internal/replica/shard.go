@@ -265,7 +265,7 @@ func (s *Shard) settle() {
 				s.touch(r)
 			}
 			if r.held && !r.full() {
-				if r.held = false; r.intake.resume() {
+				if r.held = false; r.pending.resume() {
 					s.push(event{kind: evProposals, r: r})
 				}
 			}

@@ -24,7 +24,7 @@ func newSlowBench(t *testing.T) *slowBench {
 	var err error
 	b.r, err = b.shard.Open(Config{
 		Group: 7, ID: 1, Name: "test", Log: b.log, Machine: b.genesis(7, 1, 2, 3), Incarnation: 99, Logger: slog.New(slog.DiscardHandler),
-		Again: func(commands [][]byte, _ []Waiter) {
+		Requeue: func(commands [][]byte, _ []Waiter) {
 			for _, c := range commands {
 				b.back = append(b.back, string(c))
 			}

@@ -4,22 +4,23 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// View is the membership by which a member acts. That of a joining member which has received nothing is at index 0.
+// View is the membership that a member is acting on. A joining member that has received nothing has a view at index 0.
 type View struct {
-	// Index and Term name a committed entry: the last one applied, or the one behind which the log of a log-only member begins.
+	// Index and Term identify a committed entry: the last one applied, or the one preceding a log-only member's log.
 	Index uint64 `json:"index,omitempty"`
 	Term  uint64 `json:"term,omitempty"`
 
 	Voters   []uint64 `json:"voters,omitempty"`
-	Outgoing []uint64 `json:"outgoing,omitempty"` // of a joint membership
-	Leader   uint64   `json:"leader,omitempty"`   // the member itself, or one that it has heard lately
+	Outgoing []uint64 `json:"outgoing,omitempty"` // outgoing voters of a joint configuration
+	Leader   uint64   `json:"leader,omitempty"`   // the member itself, or a leader it is in contact with
 }
 
 // HasState reports whether the member has a state, without which it cannot lead.
 func (v View) HasState() bool { return len(v.Voters) > 0 }
 
-// ExchangeView takes the view of another member, and gives that of r. ok is false if r has stopped, or has committed entries left to
-// apply. Without a leader nobody else spreads the commit index, and members would go on acting by different memberships. Owner only.
+// ExchangeView processes another member's view and returns r's. ok is false if r has stopped or has unapplied committed
+// entries. The exchange spreads the commit index while there is no leader; otherwise members would keep acting on
+// different memberships. Owner only.
 func (s *Shard) ExchangeView(r *Replica, from uint64, other View) (v View, ok bool) {
 	if s.replicas[r.cfg.Group] != r || r.failed != nil || r.installing {
 		return v, false

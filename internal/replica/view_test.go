@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// The leader is lost after it has told only member 3 that a change is committed.
+// The leader is lost after it has notified only member 3 that a change is committed.
 func TestViewSpreadsCommittedMembership(t *testing.T) {
 	b := newBench(t, vfs.NewMem())
 	r := b.open(7, 1, b.genesis(7, 1, 2, 3), 99)

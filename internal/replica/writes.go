@@ -4,24 +4,24 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// A finished log write seldom gives the shard anything to do, and waking it takes a thread out of its sleep. All that a follower
-// has to do is acknowledge, which the log's goroutine does for it. A leader can do nothing before another member has acknowledged
-// too. So the event waits in the inbox, in its place, for the next one or a tick, unless a replica needs it: see needsWrite.
+// A completed log write rarely gives the shard work, and waking the shard costs a thread wake-up. A follower only has to
+// acknowledge, which the log's goroutine does for it, and a leader cannot proceed until another member has acknowledged
+// too. So the event stays queued in order until the next event or tick, unless a replica needs it; see needsWrite.
 
-// writes counts the shard's submissions to the log, which finish in order. It belongs to the owner.
+// writes counts the shard's log submissions, which complete in order. Owner only.
 type writes struct {
 	begun, done uint64
 	awaited     uint64 // the owner's copy of inbox.awaited
-	progress    uint64 // tick at which one finished, or the first of those under way began
+	progress    uint64 // tick of the last completion, or of the first submission after an idle period
 }
 
-// writer is a replica that waits for a log write, with what Raft wants delivered afterwards.
+// writer is a replica waiting for a log write, with the responses that Raft wants delivered afterwards.
 type writer struct {
 	r         *Replica
 	responses []*pb.Message
 }
 
-// submit gives the log the updates that the turn has gathered.
+// submit passes the turn's updates to the log.
 func (s *Shard) submit() {
 	w, writers := &s.writes, s.out.writers
 	if w.begun == w.done {
@@ -38,7 +38,7 @@ func (s *Shard) submit() {
 	s.out.updates, s.out.writers = nil, nil
 }
 
-// acknowledge sends the responses that are for other members, and leaves the rest. It runs on the log's goroutine.
+// acknowledge sends the responses addressed to other members, and keeps the local ones. It runs on the log's goroutine.
 func (s *Shard) acknowledge(writers []writer) {
 	var out []Outgoing
 	for i := range writers {
@@ -58,7 +58,7 @@ func (s *Shard) acknowledge(writers []writer) {
 	}
 }
 
-// written tells the replicas that their updates are durable, or stops them all.
+// written notifies the replicas that their updates are durable, or stops the shard on an error.
 func (s *Shard) written(writers []writer, err error) {
 	s.writes.done++
 	s.writes.progress = s.ticks.Load()
@@ -75,7 +75,7 @@ func (s *Shard) written(writers []writer, err error) {
 	}
 }
 
-// awaitWrites has each write that is under way wake the shard, also one that has just finished.
+// awaitWrites makes every in-flight write wake the shard, including one that has just completed.
 func (s *Shard) awaitWrites() {
 	if w := &s.writes; w.awaited < w.begun {
 		w.awaited = w.begun
@@ -83,7 +83,7 @@ func (s *Shard) awaitWrites() {
 	}
 }
 
-// diskStalled tells for how many ticks no write of the shard has finished, though there are some under way.
+// diskStalled returns for how many ticks writes have been in flight without any completing.
 func (s *Shard) diskStalled() uint64 {
 	if s.writes.begun == s.writes.done {
 		return 0

@@ -53,8 +53,8 @@ func TestFinishedWriteWakesNobody(t *testing.T) {
 	g.pass(follower)
 	for leader.woken() {
 	}
-	if first.called != 1 || first.err != nil || second.called != 0 || !g.leader.flights.round() {
-		t.Errorf("first %+v, second %+v, proposed %v", *first, *second, g.leader.flights.round())
+	if first.called != 1 || first.err != nil || second.called != 0 || !g.leader.inflight.roundInFlight() {
+		t.Errorf("first %+v, second %+v, proposed %v", *first, *second, g.leader.inflight.roundInFlight())
 	}
 }
 

@@ -7,7 +7,7 @@ import (
 
 func TestMinority(t *testing.T) {
 	for _, c := range []struct {
-		sums   []string // of members 1, 2, ...; "" has not told
+		sums   []string // of members 1, 2, ...; "" if not reported
 		voters int
 		lost   []uint64
 		tie    bool
@@ -23,7 +23,7 @@ func TestMinority(t *testing.T) {
 		{[]string{"a", "a", "b", "b", ""}, 5, nil, false},
 		{[]string{"a", "b", "c", "a", "a"}, 5, []uint64{2, 3}, false},
 		{[]string{"a", "a", "b", "b", "c"}, 5, nil, true},
-		{[]string{"a", "a", "", "b"}, 3, []uint64{4}, false}, // Who does not vote is not asked who is right.
+		{[]string{"a", "a", "", "b"}, 3, []uint64{4}, false}, // A learner does not count toward the majority.
 		{[]string{"a", "b", "", "b"}, 3, nil, false},
 		{[]string{"a", "b", "c", "b"}, 3, nil, true},
 		{[]string{"a", "a", "a", "a"}, 3, nil, false},

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// What members say is put together to one verdict, whoever has heard of whom.
+// The members' reports yield consistent verdicts, whichever reports each has received.
 func TestFindDivergence(t *testing.T) {
 	type s = Position
 	m := func(pairs ...uint64) map[uint64]uint64 {
@@ -21,7 +21,7 @@ func TestFindDivergence(t *testing.T) {
 		name    string
 		members int
 		said    []s
-		want    map[uint64]string // by member, of those with which not all is well
+		want    map[uint64]string // by member; only those with a divergence
 	}{
 		{"all follow one", 3, []s{{Member: 1, Term: 5, Leader: 1}, {Member: 2, Term: 5, Leader: 1}, {Member: 3, Term: 5, Leader: 1}}, nil},
 		{"a leader of the past", 3, []s{{Member: 1, Term: 4, Leader: 1}, {Member: 2, Term: 5, Leader: 2}, {Member: 3, Term: 5, Leader: 2}}, nil},
@@ -52,8 +52,8 @@ func TestFindDivergence(t *testing.T) {
 			map[uint64]string{1: "[2 3] outvoted", 2: "[1] right", 3: "[1] right"},
 		},
 		{
-			// Two leaders of one term made 1 differ at 50, and another one has gone on since then. 3 was not looked at in
-			// time, and has the same entries as 1 behind that. 2 is well, and must not stop for it.
+			// Two leaders in one term made 1 differ at index 50, and a new leader has continued since. 3 was not compared
+			// in time, and matches 1 after that index. 2 is healthy and must not stop.
 			"equal behind a difference", 3, []s{{Member: 1, Differs: m(2, 50)}, {Member: 2}, {Member: 3}},
 			map[uint64]string{1: "[2]", 2: "[1]"},
 		},
@@ -123,8 +123,8 @@ func TestFindDivergence(t *testing.T) {
 	}
 }
 
-// As long as a majority of the members has one history none of them stops, whichever differences were found, and whoever has
-// heard of them. A member that was found different from all of that majority does.
+// If a majority shares one history, none of its members stops, whichever differences were found and reported. A member
+// known to differ from that entire majority does stop.
 func TestHealthyMajorityNeverStops(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	stopped := 0

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Within an epoch a group takes a first part of what a server sends, and nothing behind the first that it refused.
+// Within an epoch, a group accepts a prefix of a server's commands, and nothing after the first refusal.
 func TestReceivedEpochs(t *testing.T) {
 	var g receivedEpochs
 	const from, life = 1, 77
@@ -30,7 +30,7 @@ func TestReceivedEpochs(t *testing.T) {
 	}
 }
 
-// A process is remembered for as long as a late command of it could be proposed, and no longer.
+// A process is tracked only as long as one of its delayed commands could still be proposed.
 func TestReceivedEpochsAreForgotten(t *testing.T) {
 	var e receivedEpochs
 	for life, c := range []struct {
@@ -44,8 +44,8 @@ func TestReceivedEpochsAreForgotten(t *testing.T) {
 	}
 }
 
-// Commands go to another server when what was sent before is back, or has not come back for long. What comes back after
-// that is not sent again: commands that came behind it are elsewhere.
+// Commands switch to another server once the earlier ones have returned or timed out. A command that returns after the
+// timeout is not resent, because later ones have overtaken it.
 func TestSentEpochKeepsOrder(t *testing.T) { synctest.Test(t, testSentEpochKeepsOrder) }
 
 func testSentEpochKeepsOrder(t *testing.T) {
@@ -73,7 +73,7 @@ func testSentEpochKeepsOrder(t *testing.T) {
 	if !a.current(first) || a.done(first, 0, true) {
 		t.Error("one of two came back")
 	}
-	send(1, 3, false) // Also not to the same server: the second comes back, too.
+	send(1, 3, false) // Not even to the same server, because the second command will be returned too.
 	if !a.current(first) || !a.done(first, 0, true) || !a.drained() {
 		t.Error("both came back")
 	}

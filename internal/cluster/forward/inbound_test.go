@@ -27,7 +27,7 @@ func TestOrderWhenTheGroupBecomesKnown(t *testing.T) {
 	})
 }
 
-// interrupted is a group that calls a function in place of taking a command.
+// interrupted is a group that calls a function instead of proposing a command.
 type interrupted struct {
 	Group
 	during func(replica.Waiter)
@@ -38,8 +38,8 @@ func (g interrupted) Propose(_ uint64, _ stream.Proposal, w replica.Waiter) erro
 	return nil
 }
 
-// A command that was admitted must reach the replica before an earlier one has gone back to the sender. Afterwards the
-// replica may lead again, and would store it first.
+// An admitted command must reach the replica before an earlier one is returned to the sender. Otherwise the replica could
+// be reelected and store the later command first.
 func TestNothingOvertakesACommandThatGoesBack(t *testing.T) {
 	w := newWorld(t)
 	leader := w.nodes[1]

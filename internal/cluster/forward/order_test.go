@@ -11,7 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// The network holds "ab" up until "c", which was sent later, is stored.
+// The network delays "ab" until the later "c" is stored.
 func TestLateCommandsAreRefused(t *testing.T) {
 	for name, c := range map[string]struct {
 		sender                int
@@ -47,8 +47,8 @@ func TestLateCommandsAreRefused(t *testing.T) {
 	}
 }
 
-// Frames are delayed, reordered and lost while leaders change and links fail. Commands are stored in their order, none twice, and
-// each ends with an outcome that is true.
+// Frames are delayed, reordered and lost while leaders change and links fail. Commands must be stored in order and at
+// most once, and each must report a correct outcome.
 func TestOrderOnAnyNetwork(t *testing.T) {
 	stored := 0
 	for seed := uint64(1); seed <= 3000 && !t.Failed(); seed++ {
@@ -78,7 +78,7 @@ func TestOrderOnAnyNetwork(t *testing.T) {
 	}
 }
 
-// disturb lets one thing happen.
+// disturb injects one random event.
 func (w *world) disturb(random *rand.Rand, sender *node) {
 	member := w.nodes[1+random.IntN(3)]
 	switch draw := random.IntN(100); {

@@ -8,7 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// What waits for a leader is bounded in number and in bytes, and the room of what has gone is there again.
+// The queue is bounded by count and by bytes, and dequeued commands free their capacity.
 func TestQueueIsBounded(t *testing.T) {
 	for name, c := range map[string]struct{ size, room int }{"many": {100, queueMax}, "large": {8 << 20, queueBytesMax / (8 << 20)}} {
 		t.Run(name, func(t *testing.T) {
@@ -51,7 +51,7 @@ func TestQueueIsBounded(t *testing.T) {
 	}
 }
 
-// A command that found the queue empty must not be offered after an earlier one has come back into it.
+// A command that found the queue empty must not be offered after an earlier one has been requeued.
 func TestNothingOvertakesAReturningCommand(t *testing.T) {
 	q := &proposalQueue{setWaiting: func(bool) {}}
 	back := make(chan struct{})

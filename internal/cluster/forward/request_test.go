@@ -9,8 +9,8 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// A server that was started a moment ago may be asked before the others can send their answers to it. A read is
-// asked for again then, soon enough for the client to have the answer.
+// Just after a server starts, its peers may be unable to send it replies. A read is then retried before the client times
+// out.
 func TestReadsAreAskedForAgain(t *testing.T) {
 	now := time.Now()
 	q := &Request{Reads: true, Until: now.Add(LeaderTimeout + ReadRetryAfter)}
@@ -28,7 +28,7 @@ func TestReadsAreAskedForAgain(t *testing.T) {
 	}
 }
 
-// ask has server 4 send a request, which only the leader answers, and returns what has become of it so far.
+// ask sends a request from server 4 that only the leader can serve, and returns its outcome so far.
 func (w *world) ask(reads bool) *string {
 	for _, n := range w.nodes {
 		w.t.Cleanup(NewRequests(n.router, func(by Origin, account, subject string, body []byte) bool {
@@ -56,7 +56,7 @@ func pause(d time.Duration) {
 	synctest.Wait()
 }
 
-// The frames are those of released servers.
+// The frames match those of released servers.
 func TestRequestFollowsAReferral(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.elect(3)
@@ -94,7 +94,7 @@ func TestMalformedAnswerEndsTheCall(t *testing.T) {
 	})
 }
 
-// The server that led has given up its replica, and cannot say who leads now.
+// The former leader has dropped its replica, and cannot name the new leader.
 func TestRequestLeavesAFormerLeader(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.elect(3)

@@ -20,14 +20,14 @@ type waiterFunc func(any, error)
 
 func (f waiterFunc) Done(result any, err error) { f(result, err) }
 
-// world is one group with members on the servers 1 to 3, led by 1, and the servers 4 and 5 without a replica. Frames move when the
-// test says so.
+// world is one group with members on servers 1 to 3, led by 1; servers 4 and 5 have no replica. The test delivers frames
+// explicitly.
 type world struct {
 	t        *testing.T
 	nodes    [6]*node
 	frames   []frame
 	term     uint64
-	log      string // the commands that leaders took, a letter each
+	log      string // the commands that leaders accepted, one letter each
 	outcomes map[rune]error
 }
 
@@ -43,10 +43,10 @@ type node struct {
 	w       *world
 	self    uint64
 	status  Status
-	fails   error  // the outcome of what it proposes
+	fails   error  // the outcome of its proposals
 	cutFrom uint64 // a server that it cannot reach
 	paused  bool   // frames for it stay in the network
-	earlier bool   // it is of a version that names no terms
+	earlier bool   // runs a version without fencing
 	queued  []frame
 }
 
@@ -237,7 +237,7 @@ func TestUnansweredCommandsAreUnknownAndNotRepeated(t *testing.T) {
 	}
 }
 
-// Without a leader a command ends in time, whether it waits or servers send it back and forth.
+// Without a leader, a command times out whether it is queued or redirected between servers.
 func TestCommandsWithoutLeaderAreRefused(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.elect(0)
@@ -273,7 +273,7 @@ func TestMembersAreAskedInTurn(t *testing.T) {
 	})
 }
 
-// A member passes commands on to a leader that the sender cannot reach; if another one leads it names that.
+// A member relays commands to a leader that the sender cannot reach, or names the leader if it has changed.
 func TestCommandsPassThroughAnotherMember(t *testing.T) {
 	for _, leader := range []uint64{1, 3} {
 		inWorld(t, func(w *world) {
@@ -290,7 +290,7 @@ func TestCommandsPassThroughAnotherMember(t *testing.T) {
 	}
 }
 
-// What the replica gives back goes first, except for a command that was meant for its term alone.
+// Commands returned by the replica go first, except those restricted to the ended term.
 func TestRequeue(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.elect(0)
@@ -346,7 +346,7 @@ func TestCommandFrames(t *testing.T) {
 	}
 }
 
-// A server without a replica learns the term from the first answer, and goes on at once.
+// A server without a replica learns the term from the first reply, and retries immediately.
 func TestFencedFrames(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.nodes[4].router.last, w.nodes[4].router.incarnation = 4, 9
@@ -360,7 +360,7 @@ func TestFencedFrames(t *testing.T) {
 	})
 }
 
-// Whichever of sender, member and leader are of an earlier version, commands get there, straight or passed on.
+// Commands arrive, directly or relayed, whichever of sender, member and leader run an earlier version.
 func TestMixedVersions(t *testing.T) {
 	for mix := range 16 {
 		inWorld(t, func(w *world) {
@@ -374,7 +374,7 @@ func TestMixedVersions(t *testing.T) {
 	}
 }
 
-// The sender's term is wrong: its replica has missed an election, or a group in memory has begun anew.
+// The sender's term is wrong: its replica missed an election, or an in-memory group was reset.
 func TestSenderLearnsTheTerm(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.nodes[1].status.Term = 9
@@ -388,7 +388,7 @@ func TestSenderLearnsTheTerm(t *testing.T) {
 	})
 }
 
-// A burst that meets a change of leader comes back whole, while more arrives.
+// A burst that hits a leader change is returned completely, while more commands arrive.
 func TestBurstAcrossAChangeOfLeader(t *testing.T) {
 	inWorld(t, func(w *world) {
 		stored := 0

@@ -6,9 +6,9 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// Outlook says whether the group of a stream in memory can have a quorum again.
+// Outlook says whether an in-memory stream's group can regain a quorum.
 //
-// Invariant: a group is given up only if no membership that may be in force has a quorum among the members that are not gone for good.
+// Invariant: a group is reset only if no membership that may be in force has a quorum among the surviving members.
 type Outlook uint8
 
 // The outlooks, from the best to the worst.
@@ -31,7 +31,7 @@ type Census struct {
 	Departed []uint64
 }
 
-// Latest is the view of the member that has come furthest; among equals, of one that has the state.
+// Latest returns the most advanced view, preferring a member that has the state.
 func (c *Census) Latest() (latest replica.View) {
 	for _, v := range c.Views { // order: views with a state at one position have one membership
 		if v.Index > latest.Index || v.Index == latest.Index && v.HasState() {
@@ -41,7 +41,7 @@ func (c *Census) Latest() (latest replica.View) {
 	return latest
 }
 
-// Outlook judges the stream's group.
+// Outlook evaluates the stream's group.
 func (s *Stream) Outlook(c *Census) Outlook {
 	var holders []uint64 // may have a log; a member gets a vote only when it has one
 	complete := true     // no member can know of a later membership than Latest

@@ -7,7 +7,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// Refound lets a stream in memory begin anew, empty: in that epoch its group can never have a quorum again, see Outlook.
+// Refound resets an in-memory stream to empty, because its group can never regain a quorum in that epoch; see Outlook.
 type Refound struct {
 	Account string `json:"account"`
 	Name    string `json:"name"`
@@ -22,7 +22,7 @@ func (m *Machine) memoryLost(tx storage.Tx, c *ReplicaLost) *Result {
 		return &Result{Err: api.ErrStreamNotFound}
 	}
 	if old.gone(c.Replica) {
-		return &Result{Stream: old} // Told before.
+		return &Result{Stream: old} // Already reported.
 	}
 	s, members := *old, old.Members()
 	m.planSuccessor(tx, &s, members[slices.Index(ids(members), c.Replica)])

@@ -16,34 +16,34 @@ import (
 // BallastDir is the directory of the ballast files, in the data directory.
 const BallastDir = "reserve"
 
-// The ledger keeps space free, but other programs on the same disk do not. With none left, not even deleted data can be
-// reclaimed: a checkpoint writes before it removes. So ballast files hold some of the space. They are removed a few at a time
-// when a write needs it, and created again when there is room.
+// The ledger keeps space free, but other programs on the same disk may use it up. On a full disk even deleted data cannot
+// be reclaimed, because a checkpoint writes before it deletes. Ballast files therefore reserve some space. They are
+// released a few at a time when a write needs it, and recreated when space is available.
 const (
-	ballastShare = 8 // the files take at most an eighth of the disk: on a small one the log needs a piece, and a checkpoint more
+	ballastShare = 8 // the files take at most 1/8 of the disk, because the log and checkpoints also need space on a small one
 	ballastMax   = 64 << 20
 	ballastPiece = 1 << 20     // one file; each count adds at most one
 	ballastTimes = 4           // steps in which they are removed
-	ballastAt    = 512 << 10   // they go when less than this is free beyond the backlog
+	ballastAt    = 512 << 10   // they are released when less than this is free beyond the backlog
 	ballastEvery = time.Second // between two steps, so that the freed space is used first
 	ballastDelay = time.Minute // from the start to the first file, on a large disk
 	ballastLarge = 1 << 30
 )
 
-// ballast is those files.
+// ballast manages the ballast files.
 type ballast struct {
 	fs  vfs.FS
 	dir string
 
 	pieces atomic.Int64
-	began  time.Time // of growing
+	began  time.Time // when the ballast started to grow
 
-	// files is held while they are created or removed, which may take as long as the disk likes. Nobody waits for it.
+	// files is held while files are created or removed, which can block on the disk, so callers never wait for it.
 	files sync.Mutex
-	given time.Time // when some were given up last; under files
+	given time.Time // when files were last released; guarded by files
 }
 
-// open counts what is held from an earlier life.
+// open counts the ballast files of an earlier run.
 func (b *ballast) open(fsys vfs.FS, dir string, now time.Time) error {
 	b.fs, b.dir = fsys, filepath.Join(dir, BallastDir)
 	b.began = now
@@ -58,13 +58,13 @@ func (b *ballast) open(fsys vfs.FS, dir string, now time.Time) error {
 
 func (b *ballast) piece(n int64) string { return filepath.Join(b.dir, fmt.Sprintf("%02d", n)) }
 
-// pieces is how many there are to be.
+// pieces returns the target number of files.
 func pieces(diskBytes int64) int64 { return min(diskBytes/ballastShare, ballastMax) / ballastPiece }
 
-// bytes is what is held.
+// bytes returns the reserved space.
 func (b *ballast) bytes() int64 { return b.pieces.Load() * ballastPiece }
 
-// grow takes another piece, if it is time to.
+// grow adds one file if it is due.
 func (b *ballast) grow(diskBytes int64, now time.Time) error {
 	if b.pieces.Load() >= pieces(diskBytes) || diskBytes >= ballastLarge && now.Sub(b.began) < ballastDelay || !b.files.TryLock() {
 		return nil
@@ -96,8 +96,7 @@ func (b *ballast) write(path string) error {
 	return err
 }
 
-// giveUp removes some of the files, the last first, and returns how many bytes that frees; none while another one is
-// being made.
+// giveUp removes some files, newest first, and returns the bytes freed. It removes none while a file is being created.
 func (b *ballast) giveUp(diskBytes int64, now time.Time) (freed int64, err error) {
 	if !b.files.TryLock() {
 		return 0, nil

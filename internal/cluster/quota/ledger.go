@@ -11,39 +11,39 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// A disk that is quite full cannot even take what makes room: a delete has to be logged, and a file is removed only after a
-// checkpoint. So messages are refused while there is still space for checkpoints, compaction and the log's next segment: a fifth
-// of a small disk, at most 256 MiB, plus what waits in memory to be written.
+// A completely full disk cannot even free space: a delete must be logged, and a file is removed only after a checkpoint.
+// So writes are refused while there is still space for checkpoints, compaction and the next log segment: a fifth of a
+// small disk, at most 256 MiB, plus the dirty bytes in memory.
 const (
 	keptFreeShare = 5
 	keptFreeMax   = 256 << 20
 
-	// With this much free space beyond the dirty bytes, an older count of them will do.
+	// With this much free space beyond the dirty bytes, a stale count of them is good enough.
 	roomyBytes = 4 << 30
 )
 
 // Stores are the log and the engines of a server.
 type Stores interface {
-	Held() Bytes    // by the streams
-	Dirty() int64   // bytes of streams that wait in memory to be written
+	Held() Bytes    // bytes stored by the streams
+	Dirty() int64   // stream bytes in memory that are not yet written
 	Backlog() int64 // bytes that the next checkpoints write; above 0 if one would free space
 	LogFull() bool  // the log waits for space
 }
 
-// Options say what a ledger accounts for.
+// Options configure a ledger.
 type Options struct {
 	FS     vfs.FS
 	Dir    string
 	Stores Stores
-	Limits func() (memory, file int64) // on what the streams hold, below 0 for none; may be nil
+	Limits func() (memory, file int64) // limits on stored bytes, negative for none; may be nil
 	Logger *slog.Logger
 }
 
-// Ledger is the account of one server's room. One goroutine calls Count; any may call the other methods.
+// Ledger tracks a server's storage quota and free disk space. One goroutine calls Count; any may call the other methods.
 type Ledger struct {
 	opts    Options
 	limits  *budget
-	reached bool // a limit, at the last count
+	reached bool // a limit was reached at the last count
 
 	disk    balance
 	full    atomic.Bool // at the last count
@@ -64,17 +64,18 @@ func NewLedger(o Options) *Ledger {
 // Open finds the ballast files of an earlier run. It comes before Count and Relieve.
 func (l *Ledger) Open(now time.Time) error { return l.ballast.open(l.opts.FS, l.opts.Dir, now) }
 
-// Admit charges a write of so many bytes that this server leads, and reports whether there is room for it.
+// Admit charges a write that this server handles as leader, and reports whether it fits.
 func (l *Ledger) Admit(storage api.StorageKind, bytes int64) bool {
 	return l.takeDisk(bytes) && !l.opts.Stores.LogFull() && l.limits.take(storage, bytes)
 }
 
-// Bars reports whether a follower should refuse a write rather than forward it, because its own room has run out. It charges nothing.
+// Bars reports whether a follower should refuse a write rather than forward it, because it is out of space itself. It
+// charges nothing.
 func (l *Ledger) Bars(storage api.StorageKind) bool {
 	return l.Full() || l.opts.Stores.LogFull() || l.limits.of(storage).Load() <= 0
 }
 
-// takeDisk charges a command twice, for the log and for the engine, and what they put around it.
+// takeDisk charges a command twice, for the log and for the engine, plus their overhead.
 func (l *Ledger) takeDisk(n int64) bool {
 	if l.disk.take(2*n + 2<<10) {
 		return true
@@ -88,10 +89,10 @@ func (l *Ledger) takeDisk(n int64) bool {
 	return false
 }
 
-// Low signals that a count is due early: charges are estimates, and it may find room again.
+// Low signals that an early count is due, because charges are estimates and a count may find free space.
 func (l *Ledger) Low() <-chan struct{} { return l.low }
 
-// Free is how many more bytes of messages the disk takes; ok is false if the file system does not say.
+// Free returns how many more message bytes fit on the disk; ok is false if the file system does not report it.
 func (l *Ledger) Free() (bytes int64, ok bool) {
 	n := l.disk.Load()
 	return max(0, n), n != unlimited
@@ -106,7 +107,7 @@ func (l *Ledger) Tight() bool { return l.tight.Load() || l.Full() || l.opts.Stor
 // DiskBytes is the size of the whole disk, 0 if unknown.
 func (l *Ledger) DiskBytes() int64 { return l.size.Load() }
 
-// Count sets the balances right. Unless thorough, it skips what takes a visit to every stream and can hardly matter.
+// Count corrects the balances. Unless thorough is set, it skips scans of all streams that are unlikely to matter.
 func (l *Ledger) Count(now time.Time, thorough bool) error {
 	if l.opts.Limits != nil && (thorough || l.reached || l.limits.Drawn()) {
 		l.countHeld()
@@ -160,8 +161,8 @@ func (l *Ledger) countDisk(now time.Time, thorough bool) (err error) {
 	return err
 }
 
-// Relieve removes some ballast if something has to be written and there is no space for it. The goroutine that writes
-// checkpoints must not be the caller: it may be the one that waits.
+// Relieve releases some ballast if a pending write has no space. The checkpointing goroutine must not call it, because it
+// may be the one that is blocked.
 func (l *Ledger) Relieve(now time.Time) error {
 	if l.ballast.bytes() == 0 {
 		return nil

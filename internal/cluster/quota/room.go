@@ -1,4 +1,4 @@
-// Package quota decides whether there is room for a write. Three things bound it, under one rule:
+// Package quota decides whether there is space for a write. Three limits apply:
 //
 //	the quota of an account    an Account  charged by the proposing server and by the leader
 //	max_mem and max_file       the Ledger  charged by the leader
@@ -25,8 +25,8 @@ type balance struct{ atomic.Int64 }
 
 func (b *balance) take(n int64) bool { return b.Load() == unlimited || b.Add(-n) >= 0 }
 
-// settle sets the balance from a count that began when it stood at before. What was taken since may be missing from the count,
-// so it stays taken.
+// settle sets the balance from a count that started when the balance was before. Charges made since may be missing from
+// the count, so they are kept.
 func (b *balance) settle(limit, held, before int64) {
 	switch {
 	case limit < 0:
@@ -41,8 +41,7 @@ func (b *balance) settle(limit, held, before int64) {
 // Bytes is an amount for each kind of storage. As a limit, a negative amount means none.
 type Bytes struct{ Memory, File int64 }
 
-// budget keeps the streams of a server within max_mem and max_file. It goes by a count that is a moment old and by what
-// it has admitted since.
+// budget keeps a server's streams within max_mem and max_file, based on the last count and the writes admitted since.
 type budget struct {
 	memory, file balance
 	drawn        atomic.Bool // since the last count
@@ -64,7 +63,7 @@ func (b *budget) take(storage api.StorageKind, n int64) bool {
 	if left.take(n) {
 		return true
 	}
-	left.Add(n) // A large write that is refused again and again must not keep smaller ones out.
+	left.Add(n) // A large write that is refused repeatedly must not block smaller ones.
 	return false
 }
 
@@ -78,8 +77,8 @@ func (b *budget) of(storage api.StorageKind) *balance {
 // Drawn reports whether a write was charged since the last count began.
 func (b *budget) Drawn() bool { return b.drawn.Load() }
 
-// Recount sets the balances to the limits less what is held. count finds that out and may report it later; it is not called if
-// there are no limits.
+// Recount sets the balances to the limits minus the stored bytes. count measures those and may report asynchronously; it
+// is not called if there are no limits.
 func (b *budget) Recount(limits Bytes, count func(report func(held Bytes))) {
 	b.drawn.Store(false)
 	before := Bytes{b.memory.Load(), b.file.Load()}

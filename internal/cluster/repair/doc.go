@@ -1,5 +1,5 @@
-// Package repair decides what becomes of a replica that cannot take part in its group in full. Its health is one State, which
-// changes by one table of transitions and survives a restart as one Record.
+// Package repair decides how to handle a replica that cannot fully participate in its group. Its health is one State,
+// which changes according to one transition table and is persisted as one Record.
 //
 //	        +-> Failed    did not open, or has stopped    -> opened later
 //	        +-> LogOnly   has its log and not its state   -> gets a state; or Lost
@@ -8,8 +8,8 @@
 //	        +-> Diverged  differs from the others         -> an operator chooses
 //	            Frozen    left so by an earlier release   -> becomes the only member; or replaced
 //
-// It promises that from the moment a record is durable no crash, and no failed step, lets the replica run with what it has lost.
+// Once a record is durable, no crash or failed step lets the replica run as if it still had the data it lost.
 //
-// Health is a pure machine: it takes events and returns actions. Package cluster detects damage, talks to the other
-// servers and carries the actions out; package replica has the rules of log repair.
+// Health is a pure state machine that takes events and returns actions. Package cluster detects corruption, talks to the
+// other servers and performs the actions; package replica implements log repair.
 package repair

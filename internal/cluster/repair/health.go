@@ -20,7 +20,7 @@ func (s State) String() string {
 	return [...]string{"sound", "failed", "log-only", "suspect", "lost", "diverged", "frozen"}[s]
 }
 
-// NeedsLog reports whether the replica lacks a part of its log, and is replaced unless that comes back.
+// NeedsLog reports whether the replica lacks part of its log, and must be replaced unless that is recovered.
 func (s State) NeedsLog() bool { return s == Suspect || s == Lost }
 
 // MayRun reports whether the replica may be started as a full member.
@@ -32,20 +32,20 @@ func (s State) MayOpen() bool { return s.MayRun() || s == Suspect }
 // KeepsStorage reports whether the replica's storage is kept for inspection when the replica is removed.
 func (s State) KeepsStorage() bool { return s.NeedsLog() || s == Diverged || s == Frozen }
 
-// Kind says what has happened.
+// Kind identifies an event.
 type Kind uint8
 
 // The kinds of events.
 const (
-	Tick         Kind = iota // time has passed: an action that failed is due again
+	Tick         Kind = iota // time has passed, so a failed action is retried
 	ActionDone               // the action returned last has succeeded
-	ActionFailed             // it has not, and may have had a part of its effect
+	ActionFailed             // it failed, possibly after a partial effect
 
 	Opened       // the Raft member runs
 	Stopped      // it did not open, or has stopped, and other replicas cannot help
 	StateLost    // its storage is damaged or gone, its log is intact
 	EntriesLost  // its log lacks entries, and can name them
-	LogLost      // it is unknown what the replica has forgotten
+	LogLost      // the extent of the replica's loss is unknown
 	Differs      // it differs from others, and an operator has to choose
 	StateRebuilt // a new storage durably has a state that the log continues
 	EntriesFound // each missing entry has arrived, or is known to be uncommitted
@@ -58,7 +58,7 @@ const (
 type Event struct {
 	Kind    Kind
 	Replica uint64 // Raft id; not needed for Tick, ActionDone and ActionFailed
-	Cause   error  // of a change for the worse
+	Cause   error  // the reason for a deterioration
 }
 
 // Action is a step for the caller to take. Each may be repeated.
@@ -70,7 +70,7 @@ const (
 	WriteRecord          // store Health.Record
 	RemoveRecord         // from here on a restart trusts what it finds
 	StopMember           // stop the Raft member, if it runs
-	ClearStorage         // close the storage and empty its place, keeping the damaged files aside
+	ClearStorage         // close the storage and quarantine its files
 	KeepStorage          // move the storage aside
 	DropStorage          // delete the storage
 	WriteEntries         // write the result of log repair
@@ -88,8 +88,8 @@ var entry = map[State][]Action{
 	Frozen:   {WriteRecord},
 }
 
-// transition is a row of the table. The state changes at once, unless the actions remove the record: then it changes when all
-// of them have succeeded, and if one fails the old state is established again.
+// transition is a row of the table. The state changes immediately, unless the actions remove the record. In that case it
+// changes when all have succeeded, and a failure reestablishes the old state.
 type transition struct {
 	from []State
 	on   Kind
@@ -116,8 +116,8 @@ var transitions = []transition{
 	{[]State{Suspect}, EntriesFound, Sound, []Action{RemoveRecord, WriteEntries}},
 	{[]State{Frozen}, Chosen, Sound, []Action{ForceNewGroup, RemoveRecord}},
 
-	// After a restart the meta group may be seen as it was earlier. So a record stays unless the log is durably gone, and a
-	// replica whose record stays leaves the log alone: it may be its successor's by now.
+	// After a restart, the meta group may replay an earlier assignment. So a record is kept unless the log is durably
+	// deleted, and a replica whose record is kept leaves the log alone, because it may now belong to its successor.
 	{[]State{Failed}, Replaced, Sound, nil},
 	{[]State{Suspect, Lost, Diverged}, Replaced, Sound, []Action{KeepStorage}},
 	{[]State{LogOnly}, Replaced, Sound, []Action{StopMember, RemoveLog, DropStorage, SyncLog, RemoveRecord}},
@@ -129,24 +129,24 @@ var transitions = []transition{
 	{[]State{Diverged}, Deleted, Sound, []Action{RemoveLog, KeepStorage, SyncLog, RemoveRecord}},
 }
 
-// Health is the health of the replica that a server has of one group. The zero value is sound. It is a value: Step leaves its
-// receiver unchanged.
+// Health is the health of a server's replica of one group. The zero value is healthy. Step does not modify its receiver.
 type Health struct {
 	Record
 	Replica uint64 // Raft id; 0 when sound, and no action is left
 	Cause   error
 
 	recorded bool     // the record is known to be durable
-	todo     []Action // the first is under way, or has failed
+	todo     []Action // the first is in flight or has failed
 	leaving  bool     // the state ends with todo
 }
 
-// Restore gives the health of a replica whose record was found at a start. A Tick takes up what a crash has interrupted.
+// Restore returns the health of a replica whose record was found at startup. A Tick resumes any interrupted actions.
 func Restore(replica uint64, r Record, cause error) Health {
 	return Health{Record: r, Replica: replica, Cause: cause, recorded: true}.establish()
 }
 
-// Established reports whether all that the state calls for has been done. Only then may a repair begin, or other servers rely on it.
+// Established reports whether all entry actions of the state have completed. Only then may a repair start, or other
+// servers rely on the state.
 func (h Health) Established() bool { return len(h.todo) == 0 }
 
 // Step takes an event, and returns the new health and the next action. Unless that is None, the next event has to be its outcome.
@@ -160,7 +160,7 @@ func (h Health) Step(e Event) (Health, Action) {
 		return h.next()
 	case ActionFailed:
 		if h.State == Sound {
-			return Health{}, None // What is left of a removed replica must not hold up its successor.
+			return Health{}, None // The remnants of a removed replica must not block its successor.
 		}
 		return h.establish(), None
 	}
@@ -180,7 +180,7 @@ func (h Health) Step(e Event) (Health, Action) {
 	return h.next()
 }
 
-// Run takes an event and has do carry out the actions that follow, up to the first that fails.
+// Run handles an event and calls do for each resulting action, until one fails.
 func (h Health) Run(e Event, do func(Health, Action) error) (Health, error) {
 	h, a := h.Step(e)
 	for a != None {

@@ -16,10 +16,10 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Record is what a restart knows of the health of a replica. The zero value stands for none.
+// Record is the persisted health of a replica. The zero value means no record.
 type Record struct {
 	State State
-	Text  string // the cause, for people; of Frozen, JSON
+	Text  string // the cause, for operators; JSON for Frozen
 }
 
 // endings name the states in file names. Earlier releases look for exactly these, and operators rename them: they never change.
@@ -90,7 +90,7 @@ func (rs *Records) read(name string, s State) (Record, error) {
 		content, err = fmt.Appendf(nil, "the cause cannot be read: %v", err), nil
 	}
 	if s == Frozen && !json.Valid(content) {
-		s = Lost // What it has reported is unknown, but not that it must stay out.
+		s = Lost // Its report is unreadable, but it must still stay out of the group.
 	}
 	return Record{s, strings.TrimSpace(string(content))}, err
 }
@@ -120,7 +120,7 @@ func (rs *Records) Names(states ...State) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(rs.all)), func(name string) bool { return !slices.Contains(states, rs.all[name].State) })
 }
 
-// Write stores the record of a replica durably, in place of the one before. A lost replica stays lost.
+// Write durably replaces the record of a replica. A lost replica stays lost.
 func (rs *Records) Write(name string, r Record) error {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -184,7 +184,7 @@ func (rs *Records) Trusted(name string) bool {
 	return err == nil
 }
 
-// EndTrust ends that, durably.
+// EndTrust durably removes the operator's choice.
 func (rs *Records) EndTrust(name string) error { return rs.remove(name + trustedEnding) }
 
 // Path is the file that records a state of a replica.

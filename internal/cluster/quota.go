@@ -9,7 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// usage is this server's log and engines as quota.Stores.
+// usage adapts this server's log and engines to quota.Stores.
 type usage struct{ c *Cluster }
 
 func (u usage) LogFull() bool { return u.c.log.NoSpace() }
@@ -44,8 +44,8 @@ func (u usage) sum(of func(*local) int64) (bytes int64) {
 	return bytes
 }
 
-// countRoom brings the ledger up to date, and lets a log that waits for space try again.
-func (u *upkeep) countRoom(now time.Time, thorough bool) {
+// updateQuota updates the ledger, and lets a log that is waiting for disk space retry.
+func (u *upkeep) updateQuota(now time.Time, thorough bool) {
 	if u.c.log.NoSpace() {
 		u.c.log.LookForSpace()
 	}
@@ -55,7 +55,8 @@ func (u *upkeep) countRoom(now time.Time, thorough bool) {
 // tight reports whether space has to be reclaimed without delay.
 func (u *upkeep) tight() bool { return u.room.Tight() }
 
-// checkpointBytes is how many dirty bytes make a checkpoint due: fewer on a small disk, of which they and their log would take much.
+// checkpointBytes returns how many dirty bytes trigger a checkpoint. The threshold is lower on a small disk, where dirty
+// data and its log would take a large share.
 func (u *upkeep) checkpointBytes() int64 {
 	if size := u.room.DiskBytes(); size > 0 {
 		return min(checkpointBytes, max(size/32, 256<<10))
@@ -63,8 +64,8 @@ func (u *upkeep) checkpointBytes() int64 {
 	return checkpointBytes
 }
 
-// hasRoom asks the ledger. Only the leader charges a write, however many servers and attempts it passes.
-func (u *upkeep) hasRoom(g *group, r *replica.Replica, p *stream.Proposal) bool {
+// hasSpace checks a write against the ledger. Only the leader charges it, however often it is forwarded or retried.
+func (u *upkeep) hasSpace(g *group, r *replica.Replica, p *stream.Proposal) bool {
 	s := g.stream
 	if s == nil || !p.Stores() {
 		return true

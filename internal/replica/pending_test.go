@@ -8,15 +8,15 @@ import (
 
 func oneByte(b []byte) []byte { return append(b, 'c') }
 
-// lateWaiter is nobody.
+// lateWaiter ignores its outcome.
 type lateWaiter struct{}
 
 func (lateWaiter) Done(any, error) {}
 
-// A replica that has ceased to lead gives back what came before. Until it has, a later command has to wait, also while the replica is at it:
-// it would go to the next leader, and get there first.
-func TestNothingPassesWhatIsGivenBack(t *testing.T) {
-	var in intake
+// A deposed replica requeues its pending commands. Later commands must wait until it has finished, or they would reach
+// the next leader first.
+func TestNothingOvertakesRequeuedCommands(t *testing.T) {
+	var in pendingProposals
 	var status atomic.Pointer[Status]
 	status.Store(&Status{Leading: true})
 	add := func() error {
@@ -32,21 +32,21 @@ func TestNothingPassesWhatIsGivenBack(t *testing.T) {
 	if packs, returning := in.take(); len(packs) != 1 || !returning {
 		t.Fatalf("%d packs taken, to be given back: %t", len(packs), returning)
 	}
-	for _, step := range []func(){func() {}, func() { in.takeBack() }} {
+	for _, step := range []func(){func() {}, func() { in.takeAndBlock() }} {
 		step()
 		if err := add(); !errors.Is(err, ErrReturning) {
 			t.Errorf("while it is given back: %v", err)
 		}
 	}
-	in.letOn()
+	in.unblock()
 	if err := add(); !errors.Is(err, ErrNotLeader) {
 		t.Errorf("then: %v", err)
 	}
 }
 
-// One that stops before it has given back what came refuses that, and holds up nobody any more.
-func TestStoppedReplicaHoldsUpNobody(t *testing.T) {
-	var in intake
+// A replica that stops before requeueing refuses its pending commands, and no longer blocks later ones.
+func TestStoppedReplicaDoesNotBlockProposals(t *testing.T) {
+	var in pendingProposals
 	var status atomic.Pointer[Status]
 	status.Store(&Status{Leading: true})
 	if _, err := in.add(&status, 0, 1, oneByte, lateWaiter{}); err != nil {

@@ -18,19 +18,19 @@ func ledByOne(t *testing.T) *team {
 	return g
 }
 
-// depose has 2 elected in the place of 1.
+// depose elects member 2 in place of 1.
 func (g *team) depose() {
 	g.r[2].PeerGone(1)
 	g.r[3].PeerGone(1)
 	g.lead(2)
 }
 
-// A leader is deposed with a command in flight, and is removed before its successor has heard from it. It still learns what became
-// of the command.
+// A leader is deposed with a command in flight, and is removed before it has answered its successor. It still learns the
+// command's outcome.
 func TestRemovedLeaderLearnsItsOutcomes(t *testing.T) {
 	for name, c := range map[string]struct {
 		lose   func(*pb.Message) bool
-		behind int // entries before the command that nobody else has either
+		behind int // earlier entries that no other member has either
 		want   error
 	}{
 		"committed":                    {lose: func(m *pb.Message) bool { return m.GetTo() == 1 }},
@@ -58,7 +58,7 @@ func TestRemovedLeaderLearnsItsOutcomes(t *testing.T) {
 	}
 }
 
-// A command waits to be proposed while its replica ceases to lead, and is elected again before it has given the command back.
+// A replica loses leadership with a command pending, and is reelected before it has requeued the command.
 func TestNoCommandEntersALaterTerm(t *testing.T) {
 	g, o := ledByOne(t), &outcome{}
 	r := g.r[1]
@@ -67,7 +67,7 @@ func TestNoCommandEntersALaterTerm(t *testing.T) {
 		t.Fatal(err)
 	}
 	st.Leading = false
-	r.intake.retire(&r.status, &st)
+	r.pending.retire(&r.status, &st)
 	g.deliver(10)
 	if o.called != 1 || !errors.Is(o.err, ErrUnavailable) {
 		t.Errorf("the outcome is %+v", *o)

@@ -6,9 +6,9 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// admitRaft is the filter in front of Raft: only messages that members send each other, from the
-// server where that member lives, to the member that lives here, which it gives. Raft itself would take messages
-// of its own storage threads from anybody.
+// admitRaft filters incoming Raft messages and returns the local replica to deliver to, or nil. It accepts only
+// member-to-member message types, from the server that hosts the sender, addressed to the local member. Unfiltered, Raft
+// would accept its internal storage messages from any peer.
 func (p *peers) admitRaft(g *group, from uint64, m *pb.Message) *replica.Replica {
 	r := g.rep.Load()
 	if r == nil || m.GetTo() != r.ID() || raft.IsLocalMsgTarget(m.GetFrom()) {
@@ -24,20 +24,20 @@ func (p *peers) admitRaft(g *group, from uint64, m *pb.Message) *replica.Replica
 	default:
 		return nil
 	}
-	if !p.isHome(g, r, m.GetFrom(), from) {
+	if !p.hostsMember(g, r, m.GetFrom(), from) {
 		return nil
 	}
 	return r
 }
 
-// isHome reports whether a member lives on a server, as far as is known here.
-func (p *peers) isHome(g *group, r *replica.Replica, member, server uint64) bool {
+// hostsMember reports whether server hosts member, as far as this server knows.
+func (p *peers) hostsMember(g *group, r *replica.Replica, member, server uint64) bool {
 	home := g.server(member)
 	switch {
 	case home != 0:
 		return home == server
-	case g.stream == nil: // An admitted member is remembered, so that it can be answered.
+	case g.stream == nil: // An admitted member is remembered, so that replies can reach it.
 		return p.newcomers.admit(p.host.Meta(), member, server)
 	}
-	return len(r.Status().Conf.GetVoters()) == 0 // A replica that has just been made knows nobody yet.
+	return len(r.Status().Conf.GetVoters()) == 0 // A new replica does not know the members yet.
 }

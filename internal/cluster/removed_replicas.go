@@ -1,0 +1,87 @@
+package cluster
+
+import (
+	"slices"
+	"sync/atomic"
+
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/wal"
+)
+
+// removedReplicas tracks the local data of replicas that the meta group has removed. Most are open at that time and are
+// deleted immediately. But after a crash or an outage, a server may apply the removal before it opens the replica, and
+// deletion may fail on a faulty or full disk. Only data named by a removal is deleted, never data that is merely unknown.
+//
+// A meta group checkpoint waits until all of it is deleted, because after a crash only the log records the removals.
+type removedReplicas struct {
+	all   []*meta.Stream // assignments from before the removal; owned by the reconciler
+	begun uint64         // rounds started; owned by the reconciler and published in round
+	round atomic.Uint64
+	done  atomic.Uint64 // the last round whose deletions are all durable
+}
+
+// take starts a round with the removals decided since the previous one.
+func (l *removedReplicas) take(m *meta.Machine) {
+	l.begun++
+	l.round.Store(l.begun)
+	l.all = append(l.all, m.TakeLeft()...)
+}
+
+// deleteRemoved deletes the data of removed replicas and ends the round. Failed deletions are retried later.
+func (rc *reconciler) deleteRemoved() {
+	l := &rc.removed
+	if rc.c.ctx.Err() != nil || len(l.all) == 0 && l.done.Load() == l.begun {
+		return
+	}
+	if len(l.all) > 0 && !rc.caughtUp.Load() {
+		return // A removal replayed after a restart must not delete the log of a replica assigned since.
+	}
+	l.all = slices.DeleteFunc(l.all, func(was *meta.Stream) bool {
+		err := rc.deleteReplicas(was)
+		if err != nil {
+			rc.c.opts.Logger.Debug("Failed to delete a removed replica", "account", was.Account, "stream", was.Config.Name, "error", err)
+		}
+		return err == nil
+	})
+	if len(l.all) > 0 {
+		return
+	}
+	round := l.begun
+	rc.c.log.Submit(nil, func(err error) { // Completes after all earlier submissions.
+		if err == nil {
+			l.done.Store(round)
+		}
+	})
+}
+
+// isReconciled reports whether this server has carried out every meta group decision that it has applied.
+func (rc *reconciler) isReconciled() bool {
+	return !rc.c.Meta().HasChanges() && rc.removed.done.Load() == rc.removed.round.Load()
+}
+
+// deleteReplicas deletes the local data of the replicas in was that are no longer assigned.
+func (rc *reconciler) deleteReplicas(was *meta.Stream) error {
+	group := wal.GroupID(was.Group)
+	now := &meta.Stream{} // The locally reconciled assignment, which may lag the meta group.
+	if g := rc.c.group(group); g != nil {
+		now = g.stream.Assignment()
+	}
+	for _, r := range was.Members() {
+		if r.Server != rc.c.id.server || slices.Contains(now.Members(), r) {
+			continue
+		}
+		_, logged := rc.c.log.State(group)
+		if _, here := now.On(r.Server); logged && !here {
+			rc.c.log.Submit([]wal.Update{{Group: group, Remove: true}}, func(error) {})
+		}
+		l := &local{id: r.ID, kind: storeOf(&was.Config), name: engineName(group, r.ID)}
+		remove := rc.c.stores.dropStorage
+		if l.kind == storeFile && rc.c.records.Get(l.name).State.KeepsStorage() {
+			remove = rc.c.stores.keepAside
+		}
+		if err := remove(l); err != nil {
+			return err
+		}
+	}
+	return nil
+}

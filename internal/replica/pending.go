@@ -1,0 +1,113 @@
+package replica
+
+import (
+	"sync"
+	"sync/atomic"
+)
+
+const pendingBytesMax = 64 << 20 // commands waiting to be proposed
+
+// pendingProposals collects commands from all goroutines into batches, until the replica's owner proposes each batch as
+// one log entry.
+type pendingProposals struct {
+	sync.Mutex
+	batches   []*pack
+	bytes     int
+	usual     int  // commands in the last batch taken; a capacity hint for the next
+	queued    bool // the owner will check again without being woken
+	returning bool // the batches are about to be requeued, and no new command may overtake them
+	closed    error
+}
+
+// add queues a command if the replica is the leader (in term, unless term is 0), and reports whether the owner must be
+// woken.
+func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, size int, encode func([]byte) []byte, w Waiter) (wake bool, err error) {
+	in.Lock()
+	defer in.Unlock()
+	st := status.Load()
+	switch {
+	case in.returning:
+		return false, ErrReturning
+	case !st.Leading || st.CutOff || term != 0 && st.Term != term:
+		return false, ErrNotLeader // A leader that is cut off is about to step down.
+	case in.closed != nil:
+		return false, in.closed
+	case in.bytes+size > pendingBytesMax:
+		return false, ErrOverloaded
+	}
+	n := len(in.batches)
+	if n == 0 || in.batches[n-1].full(size) {
+		in.batches = append(in.batches, newPack(in.usual))
+		n++
+	}
+	in.batches[n-1].add(size, encode, w)
+	in.bytes += size
+	wake = !in.queued
+	in.queued = true
+	return wake, nil
+}
+
+// take returns the pending batches. If they must be requeued, new proposals fail with ErrReturning until unblock is
+// called. After a non-empty take, new commands do not wake the owner until resume, because they cannot be proposed before
+// that round ends.
+func (in *pendingProposals) take() (batches []*pack, returning bool) {
+	in.Lock()
+	defer in.Unlock()
+	if batches = in.batches; len(batches) > 0 {
+		in.usual = len(batches[0].waiters)
+	}
+	in.batches, in.bytes, in.queued = nil, 0, len(batches) > 0
+	in.returning = in.returning && len(batches) > 0
+	return batches, in.returning
+}
+
+// resume reports whether batches are pending. If not, the next command wakes the owner.
+func (in *pendingProposals) resume() bool {
+	in.Lock()
+	defer in.Unlock()
+	in.queued = len(in.batches) > 0
+	return in.queued
+}
+
+// takeAndBlock returns the batches queued after those being requeued, and blocks new proposals until unblock is called.
+func (in *pendingProposals) takeAndBlock() []*pack {
+	in.Lock()
+	defer in.Unlock()
+	batches := in.batches
+	in.batches, in.bytes, in.returning = nil, 0, true
+	return batches
+}
+
+func (in *pendingProposals) unblock() {
+	in.Lock()
+	defer in.Unlock()
+	in.returning = false
+}
+
+// retire publishes a status in which the replica is no longer the leader. It reports whether pending batches must be
+// requeued before later commands may go elsewhere.
+func (in *pendingProposals) retire(status *atomic.Pointer[Status], st *Status) (returning bool) {
+	in.Lock()
+	defer in.Unlock()
+	in.returning = len(in.batches) > 0
+	status.Store(st)
+	return in.returning
+}
+
+// close refuses all future commands and returns the pending batches.
+func (in *pendingProposals) close(err error) []*pack {
+	in.Lock()
+	defer in.Unlock()
+	if in.closed == nil {
+		in.closed = err
+	}
+	batches := in.batches
+	in.batches, in.bytes, in.returning = nil, 0, false // Earlier commands are refused, so later ones overtake nothing.
+	return batches
+}
+
+func (in *pendingProposals) len() int {
+	in.Lock()
+	defer in.Unlock()
+	return len(in.batches)
+}
