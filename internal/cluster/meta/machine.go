@@ -77,7 +77,7 @@ type Machine struct {
 		sync.RWMutex
 		streams map[Key]*Stream
 		index   index // of streams
-		servers map[uint64]*Server
+		servers serverTable
 		former  map[uint64]Former // by cluster id
 		changed []Key             // since the last TakeChanges, in log order
 		left    []*Stream         // see TakeLeft
@@ -104,7 +104,7 @@ func New(engine storage.Engine, genesis replica.Entry, first []Server) (*Machine
 		tx := engine.Begin()
 		tx.SetAux(auxNext, binary.LittleEndian.AppendUint64(nil, firstIssued))
 		for i := range first {
-			m.putServer(tx, &first[i])
+			m.mu.servers.put(tx, &first[i])
 		}
 		if err := tx.Commit(storage.Applied(genesis)); err != nil {
 			return nil, fmt.Errorf("meta: record genesis: %w", err)

@@ -126,7 +126,7 @@ func (m *Machine) changeReplicas(tx storage.Tx, c *ChangeReplicas) *Result {
 	case old.Plan != nil || c.Instead != 0 || c.IfEpoch != nil && *c.IfEpoch != old.Epoch:
 		return &Result{Err: api.ErrMoveInProgress}
 	}
-	if err := m.checkNotRemoved(c.Add); err != nil {
+	if err := m.mu.servers.checkNotRemoved(c.Add); err != nil {
 		return &Result{Err: err}
 	}
 	s := *old

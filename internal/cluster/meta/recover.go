@@ -68,13 +68,13 @@ func (m *Machine) recover(tx storage.Tx, c *Recover) *Result {
 	if self.Removed { // It was removed from the cluster that ends here.
 		member := *self
 		member.Removed, self = false, &member
-		m.putServer(tx, self)
+		m.mu.servers.put(tx, self)
 	}
 	for _, s := range m.mu.servers { // order: each alone
 		if s != self && !s.Removed {
 			gone := *s
 			gone.Removed = true
-			m.putServer(tx, &gone)
+			m.mu.servers.put(tx, &gone)
 		}
 	}
 	for _, k := range slices.SortedFunc(maps.Keys(m.mu.streams), Key.compare) {

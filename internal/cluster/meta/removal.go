@@ -28,24 +28,24 @@ type RemovalGuard struct {
 func (m *Machine) CheckRemoval(server uint64, g *RemovalGuard) *api.Error {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.checkRemoval(server, g)
+	return m.mu.servers.checkRemoval(m.mu.streams, server, g)
 }
 
 func (m *Machine) removeServer(tx storage.Tx, c *RemoveServer) *Result {
-	if err := m.checkRemoval(c.ID, c.Guard); err != nil {
+	if err := m.mu.servers.checkRemoval(m.mu.streams, c.ID, c.Guard); err != nil {
 		return &Result{Err: err}
 	}
 	gone := *m.mu.servers[c.ID]
 	gone.Removed = true
-	m.putServer(tx, &gone)
+	m.mu.servers.put(tx, &gone)
 	return &Result{Server: &gone}
 }
 
 // dependentsShown bounds the streams that a refusal names.
 const dependentsShown = 5
 
-func (m *Machine) checkRemoval(server uint64, g *RemovalGuard) *api.Error {
-	target := m.mu.servers[server]
+func (t serverTable) checkRemoval(streams map[Key]*Stream, server uint64, g *RemovalGuard) *api.Error {
+	target := t[server]
 	if target == nil {
 		return api.ErrServerNotMember
 	}
@@ -54,7 +54,7 @@ func (m *Machine) checkRemoval(server uint64, g *RemovalGuard) *api.Error {
 	}
 	live := func(id uint64) bool { return slices.Contains(g.Live, id) }
 	others, online := 0, 0
-	for _, s := range m.mu.servers { // order: counted
+	for _, s := range t { // order: counted
 		if s != target && !s.Removed {
 			others++
 			if live(s.ID) {
@@ -76,7 +76,7 @@ func (m *Machine) checkRemoval(server uint64, g *RemovalGuard) *api.Error {
 		return nil
 	}
 	var names []string
-	dependents := m.dependents(server, live)
+	dependents := t.dependents(streams, server, live)
 	for _, s := range dependents[:min(len(dependents), dependentsShown)] {
 		names = append(names, s.Account+" > "+s.Config.Name)
 	}
@@ -95,15 +95,15 @@ func (m *Machine) checkRemoval(server uint64, g *RemovalGuard) *api.Error {
 func (m *Machine) Dependents(server uint64, live func(server uint64) bool) []*Stream {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.dependents(server, live)
+	return m.mu.servers.dependents(m.mu.streams, server, live)
 }
 
-func (m *Machine) dependents(server uint64, live func(server uint64) bool) (all []*Stream) {
+func (t serverTable) dependents(streams map[Key]*Stream, server uint64, live func(server uint64) bool) (all []*Stream) {
 	remains := func(id uint64) bool {
-		s := m.mu.servers[id]
+		s := t[id]
 		return id != server && s != nil && (!s.Removed && live(id) || s.Removed && planted.RemovedCounts.On())
 	}
-	for _, s := range m.mu.streams { // order: sorted below
+	for _, s := range streams { // order: sorted below
 		if !s.GivenUp && s.dependsOn(server, remains) {
 			all = append(all, s)
 		}
@@ -140,9 +140,9 @@ func (s *Stream) dependsOn(server uint64, remains func(server uint64) bool) bool
 // checkNotRemoved refuses to give a stream these servers if the removed ones among them would be needed for a quorum.
 // The proposer had not seen a removal yet, whose guard in turn did not see this command; the client may retry. Machines
 // below FormatMembership accept such commands, so the check starts when none is left.
-func (m *Machine) checkNotRemoved(servers []uint64) *api.Error {
+func (t serverTable) checkNotRemoved(servers []uint64) *api.Error {
 	removed := 0
-	for _, s := range m.mu.servers { // order: counted
+	for _, s := range t { // order: counted
 		switch {
 		case !s.Removed && s.Format < FormatMembership:
 			return nil

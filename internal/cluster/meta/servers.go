@@ -32,6 +32,9 @@ type Server struct {
 	Removed bool `json:"removed,omitempty"`
 }
 
+// serverTable holds the records of all servers by id, and the rules for changing them. The machine's lock guards it.
+type serverTable map[uint64]*Server
+
 // JoinServer makes a server known, or updates its route and tags. A server with the name of a
 // known one and another id takes that one's place.
 type JoinServer struct {
@@ -76,15 +79,15 @@ func (m *Machine) AllServers() []*Server {
 func (m *Machine) Prior(s *Server) *Server {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
-	return m.prior(s)
+	return m.mu.servers.prior(s)
 }
 
-func (m *Machine) prior(s *Server) *Server {
-	if own := m.mu.servers[s.ID]; own != nil {
+func (t serverTable) prior(s *Server) *Server {
+	if own := t[s.ID]; own != nil {
 		return own
 	}
 	var last *Server
-	for _, other := range m.mu.servers { // order: one that is not removed, then the highest member id
+	for _, other := range t { // order: one that is not removed, then the highest member id
 		if other.Name == s.Name && (last == nil || last.Removed && !other.Removed || last.Removed == other.Removed && other.Member > last.Member) {
 			last = other
 		}
@@ -94,13 +97,13 @@ func (m *Machine) prior(s *Server) *Server {
 
 // outdated reports whether the condition of a command fails. A server that ignores conditions may have joined since the command
 // was made; then all ignore them.
-func (m *Machine) outdated(c *JoinServer) bool {
-	for _, s := range m.mu.servers { // order: any
+func (t serverTable) outdated(c *JoinServer) bool {
+	for _, s := range t { // order: any
 		if !s.Removed && s.Format < FormatPrior {
 			return false
 		}
 	}
-	return c.Prior != nil && !sameServer(c.Prior, m.prior(&c.Server))
+	return c.Prior != nil && !sameServer(c.Prior, t.prior(&c.Server))
 }
 
 func (m *Machine) join(tx storage.Tx, c *JoinServer) *Result {
@@ -109,7 +112,7 @@ func (m *Machine) join(tx storage.Tx, c *JoinServer) *Result {
 		if old.Removed {
 			return &Result{Err: api.ErrServerNotMember}
 		}
-		if m.outdated(c) {
+		if m.mu.servers.outdated(c) {
 			return &Result{Server: old}
 		}
 		s.Member, s.Joined = old.Member, old.Joined
@@ -117,22 +120,22 @@ func (m *Machine) join(tx storage.Tx, c *JoinServer) *Result {
 			s.Member = m.issue(tx)
 		}
 		if !sameServer(old, &s) {
-			m.putServer(tx, &s)
+			m.mu.servers.put(tx, &s)
 		}
 		return &Result{Server: m.mu.servers[s.ID]}
 	}
-	if m.outdated(c) {
+	if m.mu.servers.outdated(c) {
 		return &Result{Err: api.ErrUnavailable} // If the server lives, it asks again.
 	}
 	for _, old := range m.mu.servers { // order: at most one has the name
 		if old.Name == s.Name && !old.Removed {
 			gone := *old
 			gone.Removed = true
-			m.putServer(tx, &gone)
+			m.mu.servers.put(tx, &gone)
 		}
 	}
 	s.Member, s.Joined, s.Removed = m.issue(tx), m.time(), false
-	m.putServer(tx, &s)
+	m.mu.servers.put(tx, &s)
 	return &Result{Server: &s, Created: true}
 }
 
@@ -140,14 +143,14 @@ func sameServer(a, b *Server) bool {
 	return a.Member == b.Member && a.Name == b.Name && a.Route == b.Route && a.Format == b.Format && slices.Equal(a.Tags, b.Tags)
 }
 
-// putServer stores a server; the caller holds the lock.
-func (m *Machine) putServer(tx storage.Tx, s *Server) {
+// put stores a server.
+func (t serverTable) put(tx storage.Tx, s *Server) {
 	b, err := json.Marshal(s)
 	if err != nil {
 		panic(fmt.Sprintf("meta: encode server: %v", err)) // Our own type, always encodable.
 	}
 	tx.SetAux(fmt.Sprintf("%s%016x", auxServer, s.ID), b)
-	m.mu.servers[s.ID] = s
+	t[s.ID] = s
 }
 
 // VotersMax is how many servers vote in the meta group. The others are learners.

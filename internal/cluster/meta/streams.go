@@ -19,7 +19,7 @@ func (m *Machine) create(tx storage.Tx, c *CreateStream) *Result {
 	if err := m.fits(c.Account, &c.Config, c.Limits); err != nil {
 		return &Result{Err: err}
 	}
-	if err := m.checkNotRemoved(c.Servers); err != nil {
+	if err := m.mu.servers.checkNotRemoved(c.Servers); err != nil {
 		return &Result{Err: err}
 	}
 	for _, server := range c.Servers {
@@ -61,7 +61,7 @@ func (m *Machine) update(tx storage.Tx, c *UpdateStream) *Result {
 	if err := m.scale(tx, &s, c); err != nil {
 		return &Result{Err: err}
 	}
-	if err := m.checkNotRemoved(s.targetServers()); err != nil && s.Epoch != old.Epoch {
+	if err := m.mu.servers.checkNotRemoved(s.targetServers()); err != nil && s.Epoch != old.Epoch {
 		return &Result{Err: err}
 	}
 	m.put(tx, &s)
