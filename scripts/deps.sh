@@ -16,12 +16,8 @@ else
   done
 fi
 
-# The tutorial's Python example is optional, also in CI, because not every test machine can reach a Python package index.
-nats_py=2.15.0
-if [ ! -d "test/guide/site-packages/nats_py-$nats_py.dist-info" ]; then
-  python3 -m pip install --quiet --upgrade --retries 0 --target test/guide/site-packages "nats-py==$nats_py" 2>/dev/null ||
-    echo "deps: pip could not install nats-py $nats_py: the tutorial's Python example will not be tested"
-fi
+python3 -c 'import nats.js' 2>/dev/null ||
+  echo "deps: nats-py is missing: the tutorial's Python example will not be tested; install it with: pip install nats-py==2.15.0"
 
 # debian WHAT OUTCOME PACKAGE... installs packages in CI, and says elsewhere what is missing.
 debian() {

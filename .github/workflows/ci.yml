@@ -21,4 +21,5 @@ jobs:
         with:
           go-version-file: go.mod
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: apt-get update && apt-get install -y python3-pip && pip install --break-system-packages nats-py==2.15.0
       - run: bash .ci/run
