@@ -22,6 +22,7 @@ type Jsz struct {
 	Disabled        bool             `json:"disabled,omitempty"`
 	Config          JetStreamConfig  `json:"config"`
 	Limits          *JetStreamLimits `json:"limits,omitempty"`
+	Disk            *Disk            `json:"disk,omitempty"` // nil if unknown
 	Streams         int              `json:"streams"`
 	StreamsLeader   int              `json:"streams_leader,omitempty"`
 	Consumers       int              `json:"consumers"`
@@ -32,6 +33,12 @@ type Jsz struct {
 	Accounts        []*AccountDetail `json:"account_details,omitempty"`
 	Total           int              `json:"total"`
 	Lost            []LostStream     `json:"lost_streams,omitempty"` // only where they are asked for
+}
+
+// Disk describes the file system of the data directory, in bytes. Free is the space available to the server.
+type Disk struct {
+	Size int64 `json:"size"`
+	Free int64 `json:"free"`
 }
 
 // JetStreamConfig is JetStream as configured.
@@ -167,7 +174,7 @@ func (m *Monitor) Jsz(q JszQuery) *Jsz {
 		d := js.MetaDigest()
 		out.Meta.Digest = &d
 	}
-	out.StorageWarnings = js.Warnings()
+	out.StorageWarnings, out.Disk = js.Warnings(), m.disk()
 	if q.Lost {
 		out.Lost = js.Lost()
 	}
@@ -191,6 +198,16 @@ func (m *Monitor) Jsz(q JszQuery) *Jsz {
 		out.Accounts = window(details, q.Offset, limit)
 	}
 	return out
+}
+
+func (m *Monitor) disk() *Disk {
+	if m.src.Raft == nil {
+		return nil
+	}
+	if s := m.src.Raft(); s.DiskSize > 0 {
+		return &Disk{Size: s.DiskSize, Free: s.DiskFree}
+	}
+	return nil
 }
 
 // LeadsMeta reports whether this server leads the meta group, or is the only one.

@@ -34,8 +34,9 @@ accounts {
           subscribe: "_INBOX.>" } }
     ]
   }
-  $SYS { users: [{ user: sys, password: pw-sys }] }
+  OPS { users: [{ user: sys, password: pw-sys }] }
 }
+system_account: OPS
 `
 
 const manyKeys = 1_000_000

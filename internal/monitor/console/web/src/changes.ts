@@ -38,7 +38,7 @@ export async function make(b: Bucket, c: Change): Promise<void> {
     c.done = "made";
   } catch (err) {
     c.done = "failed";
-    c.problem = err instanceof Conflict ? "Changed by somebody else meanwhile: left as it is." : message(err);
+    c.problem = err instanceof Conflict ? "Skipped: the key changed after the preview." : message(err);
   }
 }
 
@@ -55,7 +55,7 @@ export async function makeAll(b: Bucket, changes: Change[], progress: (done: num
         const copy = copies.get(c);
         if (copy && failed.has(copy)) {
           c.done = "failed";
-          c.problem = "Kept, since its copy could not be written.";
+          c.problem = "Not deleted, because its copy could not be written.";
         } else {
           await make(b, c);
         }
@@ -77,7 +77,7 @@ export async function branch(b: Bucket, path: string): Promise<Entry[]> {
     return found.length <= changesMax;
   });
   if (found.length > changesMax) {
-    throw new Error(`There are more than ${changesMax} keys. Use the command line: cleat kv export and import.`);
+    throw new Error(`The console handles at most ${changesMax} keys at a time. Use cleat kv export and cleat kv import.`);
   }
   return found.sort((x, y) => (x.key < y.key ? -1 : 1));
 }

@@ -1,40 +1,89 @@
-// Files of keys, as `cleat kv export` writes and `cleat kv import` reads them: one mapping from keys to values, in JSON or YAML. A
-// value that is no text stands as {base64: ...}.
+// Key files, as `cleat kv export` writes and `cleat kv import` reads them: one mapping from keys to values, in JSON or YAML.
+// A binary value is written as {base64: ...}, and a key that most clients reject as {base64: ..., nonstandard_key: true}.
+import type { Document, Node, Scalar } from "yaml";
 import { decode, encode, fromBase64, toBase64 } from "./text";
 import type { Entry } from "./store";
 import { validKey } from "./store";
 
+type Yaml = typeof import("yaml");
+type Fail = (at: unknown, problem: string) => Error;
+
+function exported({ key, value }: Entry) {
+  if (!validKey.test(key)) return { base64: toBase64(value), nonstandard_key: true };
+  return decode(value) ?? { base64: toBase64(value) };
+}
+
 export async function print(entries: Entry[], format: "json" | "yaml"): Promise<string> {
-  const doc = Object.fromEntries(entries.map((e) => [e.key, decode(e.value) ?? { base64: toBase64(e.value) }]));
+  const doc = Object.fromEntries(entries.map((e) => [e.key, exported(e)]));
   if (format === "json") return JSON.stringify(doc, null, 2) + "\n";
   const { stringify } = await import("yaml");
   return entries.length ? stringify(doc, { lineWidth: 0 }) : "{}\n";
 }
 
+/** storable reports whether a client can publish the key as a literal subject. */
+function storable(key: string): boolean {
+  return !/[ \t\r\n\f\0]/.test(key) && key.split(".").every((token) => token !== "" && token !== "*" && token !== ">");
+}
+
+const tagPrefix = "tag:yaml.org,2002:";
+const standardTags = new Set(["str", "int", "float", "bool", "timestamp", "binary", "null", "map", "seq"].map((t) => tagPrefix + t));
+
+/** checkProperties rejects unknown tags and unused anchors. The parser strips both, so `password: !secret` would lose text. */
+function checkProperties(yaml: Yaml, doc: Document, fail: Fail): void {
+  const unused = new Set<Scalar>();
+  yaml.visit(doc, {
+    Node(_, node) {
+      if (yaml.isAlias(node)) {
+        const target = node.resolve(doc);
+        if (!target) throw fail(node, `unknown YAML anchor *${node.source}. Quote a value that starts with *.`);
+        if (yaml.isScalar(target)) unused.delete(target);
+      } else if (node.tag && !standardTags.has(node.tag)) {
+        throw fail(node, `unsupported YAML tag ${node.tag.replace(tagPrefix, "!!")}. Quote a value that starts with !.`);
+      } else if (node.anchor && yaml.isScalar(node)) {
+        unused.add(node);
+      }
+    },
+  });
+  for (const node of unused) throw fail(node, `&${node.anchor} is a YAML anchor that nothing refers to. Quote a value that starts with &.`);
+}
+
+function isNull(s: Scalar): boolean {
+  return s.tag ? s.tag === tagPrefix + "null" : s.type === "PLAIN" && /^(|~|null|Null|NULL)$/.test(s.source ?? "");
+}
+
 export async function parse(text: string): Promise<Map<string, Uint8Array>> {
-  const { isMap, isScalar, LineCounter, parseDocument } = await import("yaml"); // JSON is YAML, too.
-  const lines = new LineCounter();
-  const doc = parseDocument(text, { schema: "failsafe", lineCounter: lines, prettyErrors: true });
-  if (doc.errors[0]) throw new Error("The file can not be read: " + doc.errors[0].message.split("\n")[0]);
+  const yaml = await import("yaml"); // JSON is a subset of YAML.
+  const lines = new yaml.LineCounter();
+  const doc = yaml.parseDocument(text, { schema: "failsafe", resolveKnownTags: false, lineCounter: lines, prettyErrors: true });
+  const fail: Fail = (at, problem) => new Error(`Line ${lines.linePos((at as Node | null)?.range?.[0] ?? 0).line}: ${problem}`);
+  if (doc.errors[0]) throw new Error("Cannot parse the file: " + doc.errors[0].message.split("\n")[0]);
+  if (!yaml.isMap(doc.contents)) throw new Error("The file must contain a mapping from keys to values.");
+  checkProperties(yaml, doc, fail);
+
   const found = new Map<string, Uint8Array>();
-  if (doc.contents === null) return found;
-  if (!isMap(doc.contents)) throw new Error("The file has to hold a mapping from keys to values.");
-  for (const { key, value } of doc.contents.items) {
-    const name = isScalar(key) ? String(key.value) : "";
-    const line = isScalar(key) && key.range ? lines.linePos(key.range[0]).line : 0;
-    if (!validKey.test(name)) throw new Error(`Line ${line}: ${name || "this"} can not be a key.`);
-    if (isScalar(value) && !(value.type === "PLAIN" && /^(|~|null|Null|NULL)$/.test(value.source ?? ""))) {
-      found.set(name, encode(String(value.value)));
-      continue;
+  for (const { key, value: node } of doc.contents.items) {
+    const name = yaml.isScalar(key) ? String(key.value) : "";
+    const value = yaml.isAlias(node) ? node.resolve(doc) : node;
+    const marked = yaml.isMap(value) && value.items.length === 2 && value.get("nonstandard_key") === "true";
+    if (!(marked ? storable(name) : validKey.test(name))) {
+      throw fail(key, `invalid key "${name}". Use letters, digits and - / _ =, with single dots between them.`);
     }
-    const bytes = isMap(value) && value.items.length === 1 ? value.get("base64") : undefined;
-    if (typeof bytes !== "string") {
-      throw new Error(`Line ${line}: the value of ${name} is no text. Write it in quotes, or bytes as {base64: ...}.`);
+    let base64: unknown;
+    if (yaml.isScalar(value)) {
+      if (isNull(value)) throw fail(key, `${name} has no value. Write "" for an empty value, and quote null or ~.`);
+      if (value.tag !== tagPrefix + "binary") {
+        found.set(name, encode(String(value.value)));
+        continue;
+      }
+      base64 = value.value;
+    } else if (yaml.isMap(value) && (marked || value.items.length === 1)) {
+      base64 = value.get("base64");
     }
+    if (typeof base64 !== "string") throw fail(key, `the value of ${name} is not a string. Quote it, or write binary data as {base64: ...}.`);
     try {
-      found.set(name, fromBase64(bytes));
+      found.set(name, fromBase64(base64));
     } catch {
-      throw new Error(`Line ${line}: the value of ${name} is not valid base64.`);
+      throw fail(key, `the value of ${name} is not valid base64.`);
     }
   }
   return found;
@@ -53,7 +102,7 @@ export function save(name: string, data: Uint8Array | string): void {
 /** load returns the text of a file. File.text() would silently replace what is not UTF-8. */
 export async function load(file: File): Promise<string> {
   const text = decode(new Uint8Array(await file.arrayBuffer()));
-  if (text === null) throw new Error(`${file.name} can not be read as text. Save it as UTF-8.`);
+  if (text === null) throw new Error(`${file.name} is not UTF-8 text. Save it as UTF-8.`);
   return text.replace(/^\ufeff/, "");
 }
 

@@ -4,7 +4,7 @@ import type { NatsConnection } from "@nats-io/nats-core";
 import { signal } from "@preact/signals";
 import { type Credentials, connect, session } from "./session";
 import { count, plural } from "./format";
-import { listStreams } from "./store";
+import { type Listing, listStreams } from "./store";
 
 /** operator is a second connection, for who has one account for keys and another for servers. */
 export const operator = signal<NatsConnection | null>(null);
@@ -14,10 +14,11 @@ export interface Server {
   online: boolean;
   here?: boolean; // this page came from it
   stats?: { started: Date; cpu: number; memory: number; connections: number; messages: number; at: number };
-  disk?: { used: number; max: number };
-  replicas: number;
-  leads: number;
-  problem: string;
+  disk?: { size: number; free: number }; // of the data directory's file system
+  stored?: number; // bytes in streams on disk
+  replicas?: number;
+  leads?: number;
+  problem: string | null; // null: the server did not report its health
 }
 
 export interface Trouble {
@@ -37,7 +38,7 @@ interface Varz { server_name: string; start: string; cpu: number; mem: number; c
 interface Peer { name: string; current: boolean; offline?: boolean; lag?: number }
 interface Jsz {
   storage: number;
-  config: { max_storage: number };
+  disk?: { size: number; free: number };
   streams: number;
   streams_leader?: number;
   meta_cluster?: { leader?: string; replicas?: Peer[] };
@@ -48,7 +49,7 @@ export async function signInOperator(c: Credentials): Promise<void> {
   const nc = await connect(c, "cleat console, cluster");
   if ((await ask<Varz>(nc, "VARZ")).length === 0) {
     await nc.close();
-    throw new Error("This user is not in the system account. Of a cluster made by cleat dev it is sys, with the password sys.");
+    throw new Error("This user is not in the system account. In a cluster started by cleat dev, use sys with the password sys.");
   }
   operator.value = nc;
   void nc.closed().then(() => operator.value === nc && (operator.value = null));
@@ -78,7 +79,8 @@ async function here<T>(path: string): Promise<T> {
 function withStats(s: Server, v: Varz, j: Jsz | undefined): Server {
   s.stats = { started: new Date(v.start), cpu: v.cpu, memory: v.mem, connections: v.connections, messages: v.in_msgs + v.out_msgs, at: Date.now() };
   if (j) {
-    s.disk = { used: j.storage, max: j.config.max_storage };
+    s.disk = j.disk;
+    s.stored = j.storage;
     s.replicas = j.streams;
     s.leads = j.streams_leader ?? 0;
   }
@@ -90,12 +92,12 @@ function unhealthy(h: Healthz): string {
 }
 
 export async function look(): Promise<Fleet> {
-  const [varz, jsz, health, streams] = await Promise.all([
-    here<Varz>("varz"), here<Jsz>("jsz"), here<Healthz>("healthz"), session.value ? listStreams().catch(() => []) : [],
+  const [varz, jsz, health, listing] = await Promise.all([
+    here<Varz>("varz"), here<Jsz>("jsz"), here<Healthz>("healthz"), accountStreams(),
   ]);
   const servers = new Map<string, Server>();
   const server = (name: string) => {
-    const s = servers.get(name) ?? { name, online: true, replicas: 0, leads: 0, problem: "" };
+    const s = servers.get(name) ?? { name, online: true, problem: "" };
     servers.set(name, s);
     return s;
   };
@@ -105,17 +107,18 @@ export async function look(): Promise<Fleet> {
   for (const p of meta?.replicas ?? []) if (p.offline) server(p.name).online = false;
   else server(p.name);
 
-  const nc = operator.value ?? (session.value?.user?.account === "$SYS" ? session.value.nc : null);
+  const nc = operator.value ?? (session.value?.system ? session.value.nc : null);
   const [stats, stored, healthy] = nc ? await Promise.all([ask<Varz>(nc, "VARZ"), ask<Jsz>(nc, "JSZ"), ask<Healthz>(nc, "HEALTHZ")]) : [[], [], []];
   if (stats.length) {
     for (const s of servers.values()) s.online = false;
     for (const f of stats) {
       const s = withStats(server(f.name), f.data, stored.find((j) => j.name === f.name)?.data);
       s.online = true;
-      s.problem = unhealthy(healthy.find((h) => h.name === f.name)?.data ?? { status: "ok" });
+      const report = healthy.find((h) => h.name === f.name);
+      s.problem = report ? unhealthy(report.data) : null;
     }
   } else {
-    for (const s of streams) countReplicas(s, server);
+    for (const s of listing.streams) addMembers(s, server);
     withStats(server(varz.server_name), varz, jsz).problem = unhealthy(health);
   }
   return {
@@ -123,37 +126,46 @@ export async function look(): Promise<Fleet> {
     leader: meta ? meta.leader ?? "" : null,
     all: stats.length > 0,
     servers: [...servers.values()].sort((a, b) => (a.name < b.name ? -1 : 1)),
-    troubles: troubles([...servers.values()], meta, streams),
+    troubles: troubles([...servers.values()], meta, listing),
   };
 }
 
-function countReplicas(s: StreamInfo, server: (name: string) => Server): void {
-  if (s.cluster?.leader) {
-    server(s.cluster.leader).replicas++;
-    server(s.cluster.leader).leads++;
-  }
+/** accountStreams lists the streams of the signed-in account. The system account has none, and other users may lack the permission. */
+async function accountStreams(): Promise<Listing> {
+  const none = { streams: [], unavailable: [] };
+  return session.value && !session.value.system ? listStreams().catch(() => none) : none;
+}
+
+function describe(stream: string): string {
+  return stream.startsWith("KV_") ? `Bucket ${stream.slice(3)}` : `Stream ${stream}`;
+}
+
+/** addMembers adds the servers of a stream. Their replica counts stay unknown, because other accounts have streams too. */
+function addMembers(s: StreamInfo, server: (name: string) => Server): void {
+  if (s.cluster?.leader) server(s.cluster.leader);
   for (const r of s.cluster?.replicas ?? []) {
     const on = server(r.name);
-    on.replicas++;
     if (r.offline) on.online = false;
   }
 }
 
-function troubles(servers: Server[], meta: Jsz["meta_cluster"], streams: StreamInfo[]): Trouble[] {
+function troubles(servers: Server[], meta: Jsz["meta_cluster"], { streams, unavailable }: Listing): Trouble[] {
   const all: Trouble[] = [];
-  if (meta && !meta.leader) all.push({ bad: true, text: "The cluster has no leader: nothing can be created or changed, keys can." });
+  if (meta && !meta.leader) all.push({ bad: true, text: "There is no meta leader, so buckets cannot be created, updated or deleted. Keys are not affected." });
   for (const s of servers) {
-    if (!s.online) all.push({ bad: false, text: `Server ${s.name} does not answer${s.replicas ? `, and with it ${plural(s.replicas, "replica")}` : ""}.` });
-    else if (s.problem) all.push({ bad: true, text: `Server ${s.name} is not healthy: ${s.problem}` });
+    if (!s.online) all.push({ bad: false, text: `Server ${s.name} is unreachable.` });
+    else if (s.problem) all.push({ bad: true, text: `Server ${s.name} is unhealthy: ${s.problem}` });
+    else if (s.problem === null) all.push({ bad: false, text: `Server ${s.name} did not report its health.` });
   }
+  for (const name of unavailable) all.push({ bad: true, text: `${describe(name)} is unavailable.` });
   for (const s of streams) {
-    const name = s.config.name.startsWith("KV_") ? `Bucket ${s.config.name.slice(3)}` : `Stream ${s.config.name}`;
+    const name = describe(s.config.name);
     const replicas = s.cluster?.replicas ?? [];
-    if (replicas.length && !s.cluster?.leader) all.push({ bad: true, text: `${name} has no leader: it takes no writes.` });
+    if (replicas.length && !s.cluster?.leader) all.push({ bad: true, text: `${name} has no leader and cannot accept writes.` });
     for (const r of replicas) {
       if (!r.offline && !r.current) all.push({ bad: false, text: `${name}: the replica on ${r.name} is ${r.lag ? count(r.lag) + " log entries behind" : "catching up"}.` });
     }
-    if (replicas.length + 1 < s.config.num_replicas) all.push({ bad: false, text: `${name} has ${replicas.length + 1} replicas instead of ${s.config.num_replicas}.` });
+    if (replicas.length + 1 < s.config.num_replicas) all.push({ bad: false, text: `${name} has ${plural(replicas.length + 1, "replica")} instead of ${s.config.num_replicas}.` });
   }
   return all.sort((a, b) => Number(b.bad) - Number(a.bad));
 }

@@ -17,6 +17,8 @@ export class KeyList {
   /** version changes whenever something visible may have. */
   readonly version = signal(0);
   readonly error = signal<unknown>(null);
+  /** expected is the number of keys to load, once the server has reported it. */
+  expected: number | null = null;
   whole = false;
 
   private keys: string[] = []; // of a whole list: those that have a value, in order
@@ -39,6 +41,8 @@ export class KeyList {
       const first = await page(this.bucket, this.pattern, 0);
       if (this.closed) return;
       this.whole = first.total <= wholeMax;
+      this.expected = first.total;
+      this.changedView();
       if (!this.whole) {
         this.pages.set(0, first.keys);
         this.length.value = first.total;
@@ -85,6 +89,11 @@ export class KeyList {
     return this.whole ? this.keys : null;
   }
 
+  /** received is the number of keys that the initial load has delivered. */
+  received(): number {
+    return this.known.size;
+  }
+
   entry(key: string): Entry | undefined {
     return this.known.get(key);
   }
@@ -115,7 +124,7 @@ export class KeyList {
     if (before && before.revision >= e.revision) return;
     this.valued.delete(e.key);
     this.known.set(e.key, e);
-    if (this.length.value === null) return; // complete sorts all of them at once.
+    if (this.length.value === null) return this.changedView(); // Only the progress changes: complete sorts all keys together.
     if (this.fresh.size >= knownMax) this.fresh.clear();
     this.fresh.add(e.key);
     if (!this.whole) {

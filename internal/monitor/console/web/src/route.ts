@@ -50,7 +50,7 @@ export const unsaved = signal("");
 
 /** mayLeave asks before something is lost. */
 export function mayLeave(): boolean {
-  if (!unsaved.value || window.confirm(`${unsaved.value} is not saved. Leave it all the same?`)) {
+  if (!unsaved.value || window.confirm(`${unsaved.value} is not saved. Discard it?`)) {
     unsaved.value = "";
     return true;
   }

@@ -13,6 +13,7 @@ import {
 } from "@nats-io/nats-core";
 import { type JetStreamClient, type JetStreamManager, jetstreamManager } from "@nats-io/jetstream";
 import { loadSigner } from "./nkeys";
+import { go, route } from "./route";
 
 export type Credentials =
   | { kind: "none" }
@@ -40,6 +41,7 @@ export interface Session {
   jsm: JetStreamManager;
   name: string; // of the user, for people; "" for who did not sign in
   user: User | null | undefined; // what the server tells of them, or nothing; undefined until it answers
+  system: boolean; // the user is in the system account
 }
 
 export const session = signal<Session | null>(null);
@@ -49,6 +51,7 @@ export const online = signal(true);
 export const notice = signal<{ text: string; bad: boolean } | null>(null);
 
 let noticeTimer = 0;
+let systemAccount: string | undefined = "$SYS"; // the default, until /varz names it
 
 export function tell(text: string, bad = false): void {
   notice.value = { text, bad };
@@ -75,9 +78,9 @@ function authenticator(c: Credentials): Authenticator | undefined {
     case "token":
       return tokenAuthenticator(c.token);
     case "creds":
-      return signing(credsAuthenticator(bytes(c.text)), "This is no creds file: one has a JWT and a seed in it, each between lines of dashes.");
+      return signing(credsAuthenticator(bytes(c.text)), "Invalid creds file. It must contain a JWT and a seed, each between lines of dashes.");
     case "nkey":
-      return signing(nkeyAuthenticator(bytes(c.seed.trim())), "This is no seed, or it has a typing error: one begins with SU and has 58 characters.");
+      return signing(nkeyAuthenticator(bytes(c.seed.trim())), "Invalid seed. A user seed starts with SU and has 58 characters.");
     case "none":
       return undefined;
   }
@@ -107,12 +110,12 @@ export async function connect(c: Credentials, name: string): Promise<NatsConnect
 // A browser hides why it could not connect. The same address says it to a plain request.
 async function whyNot(err: unknown): Promise<string> {
   const text = message(err);
-  if (/authorization|authentication/i.test(text)) return "The server does not know this user, or the secret is wrong.";
+  if (/authorization|authentication/i.test(text)) return "Authentication failed. Check the credentials.";
   try {
     const r = await fetch(socket, { method: "POST" });
     if (r.status === 403 || r.status === 503) return (await r.text()).trim();
   } catch {
-    return "The server does not answer.";
+    return "The server is unreachable.";
   }
   return text || "The connection failed.";
 }
@@ -125,8 +128,9 @@ export async function enter(): Promise<void> {
   let problem = "";
   try {
     const r = await fetch("../varz"); // The page has it loaded already.
-    const { auth_required: required } = (await r.json()) as { auth_required?: boolean };
-    if (!required) await signIn({ kind: "none" });
+    const varz = (await r.json()) as { auth_required?: boolean; system_account?: string };
+    systemAccount = varz.system_account;
+    if (!varz.auth_required) await signIn({ kind: "none" });
   } catch (err) {
     problem = message(err);
   }
@@ -137,11 +141,14 @@ export async function signIn(c: Credentials): Promise<void> {
   const nc = await connect(c, "cleat console");
   const jsm = await jetstreamManager(nc, { checkAPI: false, timeout: 10_000 });
   const js = jsm.jetstream();
-  session.value = { nc, js, jsm, name: nameOf(c, null), user: undefined };
+  session.value = { nc, js, jsm, name: nameOf(c, null), user: undefined, system: false };
   online.value = true;
   // The views ask for what they show meanwhile.
   void whoAmI(nc).then((user) => {
-    if (session.value?.nc === nc) session.value = { ...session.value, name: nameOf(c, user), user };
+    if (session.value?.nc !== nc) return;
+    const system = user !== null && user.account === systemAccount;
+    session.value = { ...session.value, name: nameOf(c, user), user, system };
+    if (system && route.value.view === "buckets") go({ view: "cluster" }); // The system account has no buckets.
   });
   void follow(nc);
 }
@@ -176,7 +183,7 @@ async function follow(nc: NatsConnection): Promise<void> {
   const err = await nc.closed();
   if (session.value?.nc !== nc) return;
   session.value = null;
-  if (err) tell("The server ended the session: " + message(err), true);
+  if (err) tell("The server closed the connection: " + message(err), true);
 }
 
 export async function signOut(): Promise<void> {
@@ -222,11 +229,11 @@ export function message(err: unknown): string {
   }
   if (err instanceof Error) {
     if (/dynamically imported module|module script failed/i.test(err.message)) {
-      return "A part of the page can not be loaded. Reload it: the server may have been updated.";
+      return "Part of the console failed to load. Reload the page, because the server may have been upgraded.";
     }
     if (err.cause instanceof PermissionViolationError) return message(err.cause);
-    if (err.name === "TimeoutError") return "The server did not answer in time. What was asked may have happened.";
-    if (err.name === "NoRespondersError") return "Nobody answers: the cluster may have no leader, or you may not ask this.";
+    if (err.name === "TimeoutError") return "The request timed out. It may still have been applied.";
+    if (err.name === "NoRespondersError" || (err.cause as Error | undefined)?.name === "NoRespondersError") return "No responders. The cluster may have no leader, or this account may not have access.";
     return err.message;
   }
   return String(err);

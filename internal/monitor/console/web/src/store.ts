@@ -37,10 +37,37 @@ export function bucketOf(info: StreamInfo): Bucket | null {
   return { name, stream, prefix: `$KV.${origin ?? name}.`, info, mirror: origin !== undefined };
 }
 
-export async function listStreams(): Promise<StreamInfo[]> {
-  const all: StreamInfo[] = [];
-  for await (const s of now().jsm.streams.list()) all.push(s);
-  return all.sort((a, b) => compare(a.config.name, b.config.name));
+export interface Listing {
+  streams: StreamInfo[];
+  unavailable: string[]; // streams that exist but whose state the server could not get
+}
+
+interface ListPage {
+  total: number;
+  limit: number;
+  streams: StreamInfo[] | null;
+  missing?: string[];
+  error?: { description: string };
+}
+
+/** listStreams sends the requests itself, because the client's lister omits unavailable streams. */
+export async function listStreams(): Promise<Listing> {
+  const streams: StreamInfo[] = [];
+  const unavailable: string[] = [];
+  for (let offset = 0, total = 1; offset < total; ) {
+    const p = (await now().nc.request("$JS.API.STREAM.LIST", JSON.stringify({ offset }), { timeout: 10_000 })).json<ListPage>();
+    if (p.error) throw new Error(p.error.description);
+    streams.push(...(p.streams ?? []));
+    unavailable.push(...(p.missing ?? []));
+    offset += p.limit || Infinity;
+    total = p.total;
+  }
+  return { streams: streams.sort((a, b) => compare(a.config.name, b.config.name)), unavailable: unavailable.sort() };
+}
+
+/** keyCount includes delete markers. It is undefined if the server did not report it; an empty bucket omits the field. */
+export function keyCount({ info: { state } }: Bucket): number | undefined {
+  return state.num_subjects ?? (state.messages === 0 ? 0 : undefined);
 }
 
 export function compare(a: string, b: string): number {
@@ -51,7 +78,7 @@ export async function openBucket(name: string): Promise<Bucket> {
   try {
     return bucketOf(await now().jsm.streams.info("KV_" + name))!;
   } catch (err) {
-    if (err instanceof JetStreamApiError && err.code === 10059) throw new Error("There is no such bucket. Somebody may have deleted it.");
+    if (err instanceof JetStreamApiError && err.code === 10059) throw new Error("Bucket not found. It may have been deleted.");
     throw err;
   }
 }
@@ -169,7 +196,7 @@ async function publish(b: Bucket, key: string, value: Uint8Array, revision: numb
     return ack.seq;
   } catch (err) {
     if (err instanceof JetStreamApiError && (err.code === 10071 || err.code === 10164)) {
-      throw new Conflict(`Somebody has changed ${key} meanwhile.`);
+      throw new Conflict(`Another client changed ${key}.`);
     }
     throw err;
   }

@@ -113,13 +113,13 @@ export async function check(text: string, kind: Kind): Promise<string | null> {
     try {
       JSON.parse(text);
     } catch (err) {
-      return "Not valid JSON: " + (err as Error).message;
+      return "Invalid JSON: " + (err as Error).message;
     }
   }
   if (kind === "yaml") {
     const { parseAllDocuments } = await import("yaml");
     for (const d of parseAllDocuments(text)) {
-      if ("errors" in d && d.errors[0]) return "Not valid YAML: " + d.errors[0].message.split("\n")[0];
+      if ("errors" in d && d.errors[0]) return "Invalid YAML: " + d.errors[0].message.split("\n")[0];
     }
   }
   return null;

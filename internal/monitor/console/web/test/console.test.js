@@ -1,6 +1,7 @@
 // People at work in the console, each in a browser window of their own. browser_test.go starts the servers and this.
 import assert from "node:assert/strict";
-import { readFile } from "node:fs/promises";
+import { readFile, statfs } from "node:fs/promises";
+import { tmpdir } from "node:os";
 import { after, before, test } from "node:test";
 import { chromium } from "playwright-core";
 
@@ -73,7 +74,7 @@ async function write(page, text) {
 async function saveNew(page, key, text) {
   await button(page, "New key").click();
   await page.getByLabel("Key", { exact: true }).fill(key);
-  await button(page, "Write its value").click();
+  await button(page, "Next").click();
   await write(page, text);
   await button(page, "Review").click();
   await button(page, "Save").click();
@@ -105,7 +106,7 @@ step("the first view is there soon, and signing in takes the right password", as
   t.diagnostic(`first view after ${Math.round(await first.jsonValue())} ms`);
   await control("fill"); // Not earlier: it would take the processors from what is measured.
   await signIn(page, "ada", "wrong");
-  await see(page, "the secret is wrong");
+  await see(page, "Authentication failed");
   await signIn(page, "ada");
   await see(page, "Buckets");
   ada = page;
@@ -127,16 +128,16 @@ step("who has a token, a seed or a creds file gets in with it, and nobody else",
     };
     if (kind !== "Token") {
       await attempt("no secret");
-      await see(page, "This is no");
+      await see(page, /Invalid (seed|creds file)/);
     }
     await attempt(wrong);
-    await see(page, "the secret is wrong");
+    await see(page, "Authentication failed");
     await attempt(secret);
     await page.locator("header.bar").getByText(name, { exact: true }).waitFor();
     await button(page, "New bucket").click();
     await page.getByLabel("Name").fill("own");
     await button(page, "Create").click();
-    await see(page, "There is no key yet");
+    await see(page, "No keys yet");
     await page.context().close();
   }
 });
@@ -146,9 +147,9 @@ step("a bucket is made, and a key in it", async () => {
   await ada.getByLabel("Name").fill("shop");
   await ada.getByLabel("Description").fill("<b>the</b> shop");
   assert.equal(await ada.getByLabel("Replicas").inputValue(), "3");
-  await ada.getByLabel("Shortest TTL of a key").fill("1s");
+  await ada.getByLabel("Marker TTL").fill("1s");
   await button(ada, "Create").click();
-  await see(ada, "There is no key yet");
+  await see(ada, "No keys yet");
   await see(ada, "<b>the</b> shop");
   await saveNew(ada, "app.limits", '{"rate": 100}');
   await see(ada, "JSON");
@@ -157,7 +158,7 @@ step("a bucket is made, and a key in it", async () => {
 step("what is no JSON is said before it is saved", async () => {
   await button(ada, "Edit").click();
   await write(ada, '{"rate": }');
-  await see(ada, "Not valid JSON");
+  await see(ada, "Invalid JSON");
   await button(ada, "Cancel").click();
 });
 
@@ -180,14 +181,14 @@ step("of two who edit one key nobody overwrites the other unseen", async () => {
   await button(bob, "Save").click();
   await bob.locator("pre.value:not(.diff)", { hasText: "300" }).waitFor();
 
-  await see(ada, "Somebody else has changed this key");
+  await see(ada, "Another client changed this key");
   await button(ada, "Review").click();
   await button(ada, "Save").click();
-  await see(ada, "It was not saved");
-  await button(ada, "See their change").click();
+  await see(ada, "Not saved");
+  await button(ada, "Show their change").click();
   await ada.locator(".meanwhile .added", { hasText: "300" }).waitFor();
   assert.match(await bob.locator("pre.value").innerText(), /300/);
-  await button(ada, "Put mine on top").click();
+  await button(ada, "Overwrite").click();
   await ada.locator(".removed", { hasText: "300" }).last().waitFor();
   await button(ada, "Save").click();
   await bob.locator("pre.value", { hasText: "200" }).waitFor();
@@ -229,9 +230,9 @@ step("a key is written without a mouse, and its draft stays when somebody delete
   await openKey(bob, "by.hand");
   await button(bob, "Delete").click();
   await bob.getByRole("dialog").getByRole("button", { name: "Delete", exact: true }).click();
-  await see(page, "Somebody else has deleted this key");
+  await see(page, "Another client deleted this key");
   assert.match(await editor(page).innerText(), /a draft/);
-  await button(page, "Put mine on top").click();
+  await button(page, "Overwrite").click();
   await button(page, "Save").click();
   await bob.locator("pre.value", { hasText: "a draft" }).waitFor();
   await openKey(bob, "app.limits");
@@ -258,8 +259,8 @@ step("history has every revision, the difference of any two, and the way back", 
   await bob.locator(".history input[name=to]").nth(1).click();
   await bob.locator(".removed", { hasText: "100" }).waitFor();
   await bob.locator(".added", { hasText: "300" }).waitFor();
-  await button(bob, "Go back to it").last().click();
-  await bob.getByRole("dialog").getByRole("button", { name: "Go back" }).click();
+  await button(bob, "Restore").last().click();
+  await bob.getByRole("dialog").getByRole("button", { name: "Restore" }).click();
   await ada.locator("pre.value", { hasText: "100" }).waitFor();
 });
 
@@ -273,7 +274,7 @@ step("what users stored stays text", async () => {
 
 step("a branch is imported, renamed and exported, each time after a preview", async () => {
   await button(ada, "Import").click();
-  await ada.getByLabel("Or its text").fill("app.name: web shop\nteam.ada: 1\nteam.bob: 2\n");
+  await ada.getByLabel("Or paste its contents").fill("app.name: web shop\nteam.ada: 1\nteam.bob: 2\n");
   await button(ada, "Preview").click();
   await see(ada, "2 keys new");
   await see(ada, "1 key changed");
@@ -305,7 +306,7 @@ step("keys are found by wildcards, and by what is in them", async () => {
   await row(bob, "app.name").waitFor({ state: "detached" });
   await row(bob, "people.ada").waitFor();
   await field.fill("web sh");
-  await see(bob, "Nothing is found");
+  await see(bob, "No matches");
   await bob.getByLabel("in values").check();
   await row(bob, "app.name").waitFor();
   await field.fill("");
@@ -314,26 +315,26 @@ step("keys are found by wildcards, and by what is in them", async () => {
 step("a key with a time to live goes by itself", async () => {
   // The panel watches the key before it is written: its marker, too, is gone after a second.
   await bob.goto(`${CONSOLE_1}#/bucket/shop/soon.gone`);
-  await button(bob, "Write it").click();
+  await button(bob, "Create key").click();
   await write(bob, "x");
   await bob.getByLabel("TTL", { exact: true }).fill("1s");
   await button(bob, "Review").click();
   await button(bob, "Save").click();
-  await see(bob, "The key was deleted");
+  await see(bob, "Key deleted");
 });
 
 step("who may only read is offered nothing else", async () => {
   const page = await as("reader", "#/bucket/shop/app.name");
   await page.locator("pre.value", { hasText: "web shop" }).waitFor();
-  await see(page, "you may only read");
+  await see(page, "read-only");
   for (const name of ["New key", "Edit", "Delete", "Rename", "Import"]) assert.equal(await button(page, name).count(), 0, name);
   await button(page, "Settings").click();
   assert.ok(await page.getByLabel("Description").isDisabled());
-  for (const name of ["Save", "Delete the bucket …"]) assert.equal(await button(page, name).count(), 0, name);
+  for (const name of ["Save", "Delete bucket…"]) assert.equal(await button(page, name).count(), 0, name);
   await page.keyboard.press("Escape");
   await page.getByText("History", { exact: true }).click();
   await page.locator(".history tbody tr").nth(1).waitFor();
-  assert.equal(await button(page, "Go back to it").count(), 0);
+  assert.equal(await button(page, "Restore").count(), 0);
 });
 
 let notes;
@@ -342,7 +343,7 @@ step("a bucket's settings are changed, also to a TTL below its duplicate window"
   notes = await as("ada");
   await button(notes, "New bucket").click();
   await notes.getByLabel("Name").fill("notes");
-  await notes.getByLabel("Shortest TTL of a key").fill("1s");
+  await notes.getByLabel("Marker TTL").fill("1s");
   await button(notes, "Create").click();
   for (const ttl of ["30s", ""]) {
     await button(notes, "Settings").click();
@@ -381,14 +382,14 @@ step("a key keeps its TTL when it is duplicated, renamed and edited", async () =
   await notes.getByLabel("TTL", { exact: true }).fill("1h");
   await button(notes, "Review").click();
   await button(notes, "Save").click();
-  await see(notes, "lives until");
+  await see(notes, "expires at");
   for (const [verb, name] of [["Duplicate", "second"], ["Rename", "third"]]) {
     await button(notes, verb).click();
     await notes.getByLabel("New name").fill(name);
     await button(notes, "Preview").click();
     await button(notes.getByRole("dialog"), verb).click();
     await notes.locator("h2.key", { hasText: name }).waitFor();
-    await see(notes, "lives until");
+    await see(notes, "expires at");
   }
   await button(notes, "Edit").click();
   await write(notes, "changed");
@@ -396,7 +397,7 @@ step("a key keeps its TTL when it is duplicated, renamed and edited", async () =
   await button(notes, "Save").press("h"); // The shortcut for the history must not drop the draft.
   await button(notes, "Save").click();
   await notes.locator("pre.value:not(.diff)", { hasText: "changed" }).waitFor();
-  await see(notes, "lives until");
+  await see(notes, "expires at");
 });
 
 step("the list stays in place when a key is opened", async () => {
@@ -418,15 +419,15 @@ step("YAML is checked, binary is shown as bytes, and a change at its end is noti
   await saveNew(notes, "blob", "a: 1\nb: 2\n");
   await button(notes, "Edit").click();
   await write(notes, "a: [");
-  await see(notes, "Not valid YAML");
+  await see(notes, "Invalid YAML");
   await upload(notes, Buffer.alloc(70_000));
-  await see(notes, "New value from a file");
+  await see(notes, "Replace with a file");
   await button(notes, "Review").click();
   await button(notes, "Save").click();
   await notes.locator("pre.value:not(.diff)", { hasText: "000000 00 00" }).waitFor();
   await button(notes, "Edit").click();
   await upload(notes, Buffer.alloc(70_001));
-  await notes.getByText("The value is no text").waitFor({ state: "detached" });
+  await notes.getByText("The current value is binary").waitFor({ state: "detached" });
   await button(notes, "Review").click();
   await see(notes, "The values differ");
   await button(notes, "Save").click();
@@ -437,6 +438,30 @@ step("an import refuses a file that is not in UTF-8", async () => {
   await button(notes, "Import").click();
   await upload(notes, Buffer.from("name: café", "latin1"));
   await see(notes, "Save it as UTF-8");
+});
+
+step("an import refuses YAML that would lose text, and a nonstandard key survives export and import", async () => {
+  const preview = async (text) => {
+    await notes.getByLabel("Or paste its contents").fill(text);
+    await button(notes, "Preview").click();
+  };
+  for (const [text, problem] of [
+    ["a: 1\npassword: !secret x", "Line 2: unsupported YAML tag !secret"],
+    ["a: ! b", "Line 1: unsupported YAML tag !."],
+    ["a: &more words", "&more is a YAML anchor"],
+    ['"user:1": x', 'invalid key "user:1"'],
+    ['"user.*": {base64: eA==, nonstandard_key: true}', 'invalid key "user.*"'],
+  ]) {
+    await preview(text);
+    await see(notes, problem);
+  }
+  await preview('"user:1": {base64: eA==, nonstandard_key: true}\nbytes: !!binary aGk=\nport: &p !!int 080\nsame: *p');
+  await button(notes.getByRole("dialog"), "Import").click();
+  for (const [key, value] of [["user:1", "x"], ["bytes", "hi"], ["same", "080"]]) await row(notes, key).getByText(value, { exact: true }).waitFor();
+  await button(notes, "Export").click();
+  const download = notes.waitForEvent("download");
+  await button(notes.getByRole("dialog"), "Export").click();
+  assert.match(await readFile(await (await download).path(), "utf8"), /^user:1:\n  base64: eA==\n  nonstandard_key: true$/m);
   await notes.context().close();
 });
 
@@ -460,9 +485,16 @@ step("a million keys are no more trouble than ten", async (t) => {
   };
   const last = Number(CONSOLE_KEYS) - 1;
   await lap("first keys", async () => {
+    // The observer sees the progress however briefly it is shown.
+    await page.evaluate(() => {
+      const note = () => (window.progress = document.querySelector(".keys .loading")?.textContent ?? window.progress);
+      new MutationObserver(note).observe(document.body, { childList: true, subtree: true });
+    });
     await page.getByRole("link", { name: "many" }).click();
     await row(page, "users.r00.u0000000").getByText("0", { exact: true }).waitFor();
   });
+  assert.equal(await page.evaluate(() => window.progress), "Loading 1,000,000 keys…");
+  assert.deepEqual(await page.locator(".columns span").allTextContents(), ["Key", "Value", "Modified"]);
   await lap("last keys", async () => {
     await page.getByRole("listbox").focus();
     await page.keyboard.press("End");
@@ -486,43 +518,55 @@ step("a million keys are no more trouble than ten", async (t) => {
 step("streams show what waits", async () => {
   await ada.getByRole("link", { name: "Streams" }).click();
   await ada.getByRole("link", { name: "KV_shop" }).click();
-  await see(ada, "ends with its client");
+  await see(ada, "ephemeral");
+});
+
+const serverCells = (page, name) => page.locator(".scroll").getByRole("row").filter({ has: page.getByText(name, { exact: true }) }).locator("td:not(:first-child)").allTextContents();
+
+step("a system user lands on the cluster view, which shows each server's file system", async () => {
+  const page = await as("sys");
+  await page.locator(".disk meter").nth(2).waitFor();
+  const { blocks, bsize } = await statfs(tmpdir());
+  assert.equal(Number(await page.locator(".disk meter").first().getAttribute("max")), blocks * bsize);
+  await page.context().close();
 });
 
 step("the cluster view tells of a server that is gone, and the work goes on", async () => {
   await ada.getByRole("link", { name: "Cluster" }).click();
-  await see(ada, "All is well.");
-  await button(ada, "See all servers …").click();
+  await see(ada, /^Healthy\.$/);
+  assert.deepEqual(await serverCells(ada, "n1"), Array(8).fill("unknown")); // Only the system account sees other servers.
+  await button(ada, "Show all servers…").click();
   await signIn(ada.getByRole("dialog"), "sys");
-  await ada.getByText("Messages a second").waitFor();
+  await ada.getByText("Messages per second").waitFor();
   await control("kill", 2);
-  await see(ada, "Server n2 does not answer");
+  await see(ada, "Server n2 is unreachable");
+  assert.deepEqual(await serverCells(ada, "n2"), Array(8).fill("unknown"));
   await saveNew(bob, "after.loss", "still here");
   await control("start", 2);
-  await see(ada, "All is well.");
+  await see(ada, /^Healthy\.$/);
 });
 
 step("a page whose own server is killed goes on when it is back", async () => {
   const cluster = await as("ada", "#/cluster", CONSOLE_1);
-  await see(cluster, "All is well.");
+  await see(cluster, /^Healthy\.$/);
   await control("kill", 1);
-  await see(bob, "Connecting …");
-  await see(cluster, "The server of this page does not answer.");
+  await see(bob, "Reconnecting…");
+  await see(cluster, "Connection lost.");
   await ada.getByRole("link", { name: "Buckets" }).click();
   await ada.getByRole("link", { name: "shop", exact: true }).click();
   await saveNew(ada, "meanwhile", "written while it was away");
   await control("start", 1);
   await row(bob, "meanwhile").waitFor();
-  await see(cluster, "All is well.");
+  await see(cluster, /^Healthy\.$/);
 });
 
 step("a bucket is deleted by who writes its name", async () => {
   await button(ada, "Settings").click();
-  await button(ada, "Delete the bucket …").click();
-  assert.ok(await button(ada, "Delete the bucket").isDisabled());
-  await ada.getByLabel("To go on write shop").fill("shop");
-  await button(ada, "Delete the bucket").click();
-  await see(ada, "shop is deleted.");
+  await button(ada, "Delete bucket…").click();
+  assert.ok(await button(ada, "Delete bucket").isDisabled());
+  await ada.getByLabel("Type shop to confirm").fill("shop");
+  await button(ada, "Delete bucket").click();
+  await see(ada, "Deleted bucket shop.");
   await ada.getByRole("link", { name: "shop", exact: true }).waitFor({ state: "detached" });
 });
 

@@ -15,7 +15,7 @@ export function Value({ value, kind }: { value: Uint8Array; kind?: Kind }) {
     return (
       <>
         <pre class="value" tabIndex={0}>{hex(value)}</pre>
-        {value.length > 4096 && <p class="quiet">The first 4 KiB of {size(value.length)}. Download it to see all.</p>}
+        {value.length > 4096 && <p class="quiet">Showing the first 4 KiB of {size(value.length)}. Download the value to see the rest.</p>}
       </>
     );
   }
@@ -25,7 +25,7 @@ export function Value({ value, kind }: { value: Uint8Array; kind?: Kind }) {
       <pre class="value" tabIndex={0}>
         {shown.length > 50_000 ? shown : colour(shown, k).map((p, i) => (p.colour ? <i key={i} class={p.colour}>{p.text}</i> : p.text))}
       </pre>
-      {text.length > shownMax && <p class="quiet">The beginning of {size(value.length)}. Download it to see all.</p>}
+      {text.length > shownMax && <p class="quiet">Truncated. Download the value to see all {size(value.length)}.</p>}
     </>
   );
 }
@@ -55,8 +55,8 @@ export function Difference({ before, after }: { before: Uint8Array | null; after
   }, [a, b]);
   if (error) return <Problem error={error} />;
   if (!parts) return <pre class="value diff" />;
-  if (a === b && before && after && !same(before, after)) return <p>The values differ after their first 64 KiB, which is all that is shown here.</p>;
-  if (a === b) return <p class="quiet">There is no difference.</p>;
+  if (a === b && before && after && !same(before, after)) return <p>The values differ beyond the first 64 KiB, which is the limit of this comparison.</p>;
+  if (a === b) return <p class="quiet">The values are identical.</p>;
   return (
     <pre class="value diff" tabIndex={0}>
       {parts.map((p, i) => {
@@ -78,7 +78,7 @@ export function Difference({ before, after }: { before: Uint8Array | null; after
         if (lines.length <= head + tail + 1) return lines.map((l) => "  " + l + "\n").join("");
         return [
           lines.slice(0, head).map((l) => "  " + l + "\n").join(""),
-          <span key={i} class="folded">{`  ⋯ ${lines.length - head - tail} equal lines\n`}</span>,
+          <span key={i} class="folded">{`  ⋯ ${lines.length - head - tail} unchanged lines\n`}</span>,
           tail ? lines.slice(-tail).map((l) => "  " + l + "\n").join("") : "",
         ];
       })}

@@ -31,6 +31,21 @@ export function Empty({ title, children }: { title: string; children?: Component
   );
 }
 
+/** Unknown stands for a value that the server did not report. */
+export function Unknown() {
+  return <span class="quiet">unknown</span>;
+}
+
+/** Loading shows a progress bar, which is indeterminate until total is known. */
+export function Loading({ text, done, total }: { text: string; done?: number; total?: number | null }) {
+  return (
+    <div class="empty loading" role="status">
+      {total ? <progress aria-label={text} value={done} max={total} /> : <progress key="indeterminate" aria-label={text} />}
+      <p class="quiet">{text}</p>
+    </div>
+  );
+}
+
 /** Dialog is open while it is there. Escape and a click beside it close it. */
 export function Dialog(p: { title: string; wide?: boolean; onClose: () => void; children: ComponentChildren }) {
   const ref = useRef<HTMLDialogElement>(null);

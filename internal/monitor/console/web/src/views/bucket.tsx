@@ -5,11 +5,11 @@ import { KeyList } from "../keys";
 import { go, href, mayLeave } from "../route";
 import { Search } from "../search";
 import { session } from "../session";
-import { type Bucket, type Entry, mayWrite, openBucket } from "../store";
+import { type Bucket, type Entry, keyCount, mayWrite, openBucket } from "../store";
 import { decode, kindOf } from "../text";
 import { Tree, type TreeRow } from "../tree";
 import { List } from "../parts/list";
-import { Ago, Empty, Problem, useKeys, useLoad } from "../parts/ui";
+import { Ago, Empty, Loading, Problem, useKeys, useLoad } from "../parts/ui";
 import { BucketForm, DeleteBucket, lateOf, leaderOf, useTick } from "./buckets";
 import { EntryPanel, NewEntry } from "./entry";
 import { Export, Import, Move } from "./transfer";
@@ -22,9 +22,9 @@ export function BucketView({ name, selected }: { name: string; selected: string 
   const [changed, setChanged] = useState(0);
   const { value: bucket, error } = useLoad(() => openBucket(name), [name, changed, useTick(5_000)]);
   if (error && !bucket) {
-    return <main><Empty title={`${name} can not be opened`}><Problem error={error} /><p><a href={href({ view: "buckets" })}>All buckets</a></p></Empty></main>;
+    return <main><Empty title={`Cannot open ${name}`}><Problem error={error} /><p><a href={href({ view: "buckets" })}>All buckets</a></p></Empty></main>;
   }
-  if (!bucket) return <main aria-busy="true" />;
+  if (!bucket) return <main aria-busy="true"><Loading text={`Opening ${name}…`} /></main>;
   return <Opened bucket={bucket} selected={selected} onChanged={() => setChanged(changed + 1)} />;
 }
 
@@ -85,9 +85,9 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
         {c.description && <p class="description" title={c.description}>{c.description}</p>}
         <p class="about">
           <span>{size(bucket.info.state.bytes)}</span>
-          <span>{plural(c.max_msgs_per_subject, "revision")} kept</span>
-          <span>{c.num_replicas > 1 ? `${c.num_replicas} replicas, ${leaderOf(bucket)} leads` : `on ${leaderOf(bucket)}`}</span>
-          {!writable && session.value?.user !== undefined && <span class="mark same">{bucket.mirror ? "a mirror: read only" : "you may only read"}</span>}
+          <span>history {c.max_msgs_per_subject}</span>
+          <span>{c.num_replicas > 1 ? `${c.num_replicas} replicas, leader ${leaderOf(bucket)}` : `on ${leaderOf(bucket)}`}</span>
+          {!writable && session.value?.user !== undefined && <span class="mark same">{bucket.mirror ? "read-only mirror" : "read-only"}</span>}
           {late && <span class="bad">{late}</span>}
         </p>
         <div class="tools">
@@ -112,14 +112,16 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
           </div>
         </div>
         <Problem error={list.error.value} />
-        {search ? (
+        {total === null ? (
+          !list.error.value && <Progress list={list} bucket={bucket} />
+        ) : search ? (
           <Hits search={search} list={list} selected={selected} onOpen={openKey} />
         ) : total === 0 ? (
-          <Empty title={wild ? "No key matches" : "There is no key yet"}>
-            {wild ? <p>* stands for one part between dots, &gt; at the end for all that follow.</p> : writable && (
+          <Empty title={wild ? "No matching keys" : "No keys yet"}>
+            {wild ? <p>* matches one dot-separated token. A trailing &gt; matches one or more.</p> : writable && (
               <>
-                <p><button type="button" class="main" onClick={write}>Write the first one</button></p>
-                <p class="quiet">In a shell: <code>cleat kv put {bucket.name} greeting "hello world"</code></p>
+                <p><button type="button" class="main" onClick={write}>Create a key</button></p>
+                <p class="quiet">From the command line: <code>cleat kv put {bucket.name} greeting "hello world"</code></p>
               </>
             )}
           </Empty>
@@ -128,7 +130,7 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
         ) : (
           <Keys list={list} selected={selected} onOpen={openKey} />
         )}
-        <p class="foot" role="status">{total !== null && !search && plural(total, "key") + (list.whole ? "" : ", with those that were deleted and left a marker")}</p>
+        <p class="foot" role="status">{total !== null && !search && plural(total, "key") + (list.whole ? "" : ", including delete markers")}</p>
       </section>
       {beside && (
         <section class="panel">
@@ -165,6 +167,25 @@ function useDebounced<T>(value: T, ms: number): T {
   return late;
 }
 
+/** Progress counts the keys as they arrive. The first page of a large bucket is a single reply, so only its size is known. */
+function Progress({ list, bucket }: { list: KeyList; bucket: Bucket }) {
+  list.version.value;
+  const { expected } = list;
+  if (expected) return <Loading text={`Loaded ${count(list.received())} of ${plural(expected, "key")}…`} done={list.received()} total={expected} />;
+  const all = list.pattern === ">" && keyCount(bucket);
+  return <Loading text={all ? `Loading ${plural(all, "key")}…` : "Loading keys…"} />;
+}
+
+/** KeyTable is a List under the column headings of a key row. */
+function KeyTable(p: Parameters<typeof List>[0]) {
+  return (
+    <>
+      <div class="columns"><span>Key</span><span>Value</span><span class="when">Modified</span></div>
+      <List {...p} />
+    </>
+  );
+}
+
 function glance(e: Entry | undefined): string {
   if (!e || e.operation !== "PUT") return "";
   if (e.value.length === 0) return e.size ? size(e.size) : "empty";
@@ -198,7 +219,7 @@ function Keys({ list, selected, onOpen }: { list: KeyList; selected: string | nu
   const length = list.length.value ?? 0;
   const [marked, setMarked] = useMark(selected, (i) => list.at(i), (key) => list.find(key));
   return (
-    <List
+    <KeyTable
       length={length}
       row={rowHeight}
       label="Keys"
@@ -219,9 +240,9 @@ function Keys({ list, selected, onOpen }: { list: KeyList; selected: string | nu
     >
       {(i) => {
         const key = list.at(i);
-        return key === undefined ? <span class="key pending">…</span> : <Row name={key} list={list} />;
+        return key === undefined ? <span class="key quiet">Loading…</span> : <Row name={key} list={list} />;
       }}
-    </List>
+    </KeyTable>
   );
 }
 
@@ -233,24 +254,24 @@ function Hits({ search, list, selected, onOpen }: { search: Search; list: KeyLis
   return (
     <>
       <p class="about" role="status">
-        <span>{plural(search.hits.length, "hit")}{state === "full" && ": there are more, search for more of the text"}</span>
-        {state === "running" && <span>{count(seen)} looked at … <button type="button" class="plain" onClick={() => search.stop()}>Stop</button></span>}
+        <span>{plural(search.hits.length, "match", "matches")}{state === "full" && " shown; refine the search to see the rest"}</span>
+        {state === "running" && <span>Searched {plural(seen, "key")}… <button type="button" class="plain" onClick={() => search.stop()}>Stop</button></span>}
       </p>
       <Problem error={search.error.value} />
       {state === "done" && search.hits.length === 0 ? (
-        <Empty title="Nothing is found"><p>Text is looked for in the names of keys, and in their values if you say so. Wildcards match whole parts: users.*</p></Empty>
+        <Empty title="No matches"><p>The search covers key names, and values if "in values" is selected. Wildcards match whole tokens, as in users.*</p></Empty>
       ) : (
-        <List
+        <KeyTable
           length={search.hits.length}
           row={rowHeight}
-          label="Hits"
+          label="Matches"
           selected={marked}
           onSelect={setMarked}
           onOpen={(i) => onOpen(search.hits[i]!)}
           onView={(from, to) => list.want(search.hits.slice(from, to))}
         >
           {(i) => <Row name={search.hits[i]!} list={list} />}
-        </List>
+        </KeyTable>
       )}
     </>
   );
@@ -262,6 +283,7 @@ function Branches(p: { list: KeyList; tree: Tree; selected: string | null; onOpe
   tree.version.value;
   const rows = tree.rows();
   const [marked, setMarked] = useMark(p.selected, (i) => rows[i]?.node.path, (path) => rows.findIndex((r) => r.node.path === path));
+  if (rows.length === 0 && !tree.error.value) return <Loading text="Loading the tree…" />;
   const openRow = (r: TreeRow | undefined) => {
     if (!r || r.more) return;
     if (r.node.below) {
@@ -274,7 +296,7 @@ function Branches(p: { list: KeyList; tree: Tree; selected: string | null; onOpe
   return (
     <>
       <Problem error={tree.error.value} />
-      <List
+      <KeyTable
         length={rows.length}
         row={rowHeight}
         label="Keys as a tree"
@@ -293,7 +315,7 @@ function Branches(p: { list: KeyList; tree: Tree; selected: string | null; onOpe
       >
         {(i) => {
           const { node, depth, open, more } = rows[i]!;
-          if (more) return <span class="key quiet" style={{ paddingLeft: `${depth * 18 + 18}px` }}>and more: filter for {node.path ? node.path + ".>" : "them"}</span>;
+          if (more) return <span class="key quiet" style={{ paddingLeft: `${depth * 18 + 18}px` }}>More keys: {node.path ? `filter by ${node.path}.>` : "use a filter"}</span>;
           const entry = node.leaf ? list.entry(node.path) : undefined;
           return (
             <>
@@ -302,7 +324,7 @@ function Branches(p: { list: KeyList; tree: Tree; selected: string | null; onOpe
                 {node.name}
                 {node.below > 0 && <small>{count(node.below)}</small>}
                 {node.below > 0 && node.leaf && (
-                  <button type="button" class="plain small" onClick={(e) => { e.stopPropagation(); p.onOpen(node.path); }}>its value</button>
+                  <button type="button" class="plain small" onClick={(e) => { e.stopPropagation(); p.onOpen(node.path); }}>show value</button>
                 )}
               </span>
               <span class="glance">{glance(entry)}</span>
@@ -310,7 +332,7 @@ function Branches(p: { list: KeyList; tree: Tree; selected: string | null; onOpe
             </>
           );
         }}
-      </List>
+      </KeyTable>
     </>
   );
 }
@@ -322,7 +344,7 @@ function BranchPanel(p: { bucket: Bucket; path: string; writable: boolean; onOpe
         <h2 class="key">{p.path}.</h2>
         <button type="button" class="plain" aria-label="Close" onClick={p.onClose}>✕</button>
       </div>
-      <p class="quiet">All keys that begin with {p.path}. can be written to a file, read from one, duplicated or renamed at once.</p>
+      <p class="quiet">These actions apply to every key with the prefix "{p.path}.".</p>
       <div class="actions">
         <button type="button" onClick={() => p.onOpen({ what: "branchExport", path: p.path })}>Export</button>
         {p.writable && <button type="button" onClick={() => p.onOpen({ what: "branchImport", path: p.path })}>Import</button>}

@@ -1,10 +1,10 @@
 // All buckets, and the form that makes or changes one.
 import { useEffect, useRef, useState } from "preact/hooks";
-import { Ago, Dialog, Empty, Field, Problem, Submit, useAction, useKeys, useLoad } from "../parts/ui";
+import { Ago, Dialog, Empty, Field, Problem, Submit, Unknown, useAction, useKeys, useLoad } from "../parts/ui";
 import { count, duration, parseDuration, size, span } from "../format";
 import { go, href } from "../route";
 import { mayPublish, online, session, tell } from "../session";
-import { type Bucket, bucketOf, createBucket, deleteBucket, editBucket, listStreams, type Settings, settingsOf, validBucket } from "../store";
+import { type Bucket, bucketOf, createBucket, deleteBucket, editBucket, keyCount, listStreams, type Settings, settingsOf, validBucket } from "../store";
 
 const refreshEvery = 3_000;
 
@@ -24,13 +24,25 @@ export function leaderOf(b: Bucket): string {
 
 export function replicasOf(b: Bucket): string {
   const n = b.info.config.num_replicas;
-  return n > 1 ? `${n}, ${leaderOf(b)} leads` : `1, on ${leaderOf(b)}`;
+  return n > 1 ? `${n}, leader ${leaderOf(b)}` : `1, on ${leaderOf(b)}`;
 }
 
 /** lateOf names what is wrong with the replicas of a stream, in words; "" if nothing is. */
 export function lateOf(info: Bucket["info"]): string {
   const bad = (info.cluster?.replicas ?? []).filter((r) => r.offline || !r.current);
-  return bad.map((r) => (r.offline ? `${r.name} is offline` : `${r.name} is ${r.lag ? count(r.lag) + " behind" : "catching up"}`)).join(", ");
+  return bad.map((r) => (r.offline ? `${r.name} is offline` : `${r.name} is ${r.lag ? count(r.lag) + " entries behind" : "catching up"}`)).join(", ");
+}
+
+/** Unavailable is the table row of a bucket or stream whose state is unknown. */
+export function Unavailable({ name }: { name: string }) {
+  return <tr><td>{name}<small class="bad">unavailable</small></td><td colSpan={6}><Unknown /></td></tr>;
+}
+
+/** LastWrite is the time of a stream's last write. A stream that has been emptied may not report it. */
+export function LastWrite({ info: { state } }: { info: Bucket["info"] }) {
+  const at = new Date(state.last_ts);
+  if (at.getTime() > 0) return <Ago at={at} />;
+  return state.last_seq ? <Unknown /> : <>never</>;
 }
 
 export function Buckets({ onShown }: { onShown: () => void }) {
@@ -41,7 +53,9 @@ export function Buckets({ onShown }: { onShown: () => void }) {
   }, [value !== null]);
   const mayMake = mayPublish("$JS.API.STREAM.CREATE.KV_any");
   useKeys(mayMake ? { n: () => setMaking(true) } : {});
-  const buckets = value?.map(bucketOf).filter((b) => b !== null);
+  const buckets = value?.streams.map(bucketOf).filter((b) => b !== null);
+  const unavailable = value?.unavailable.filter((s) => s.startsWith("KV_")).map((s) => s.slice(3)) ?? [];
+  const total = (buckets?.length ?? 0) + unavailable.length;
   return (
     <main>
       <div class="head">
@@ -50,23 +64,25 @@ export function Buckets({ onShown }: { onShown: () => void }) {
       </div>
       <Problem error={error} />
       {error !== null && !buckets && <OpenByName />}
-      {buckets?.length === 0 && (
-        <Empty title="There is no bucket yet">
+      {buckets && total === 0 && (
+        <Empty title="No buckets yet">
           <p>A bucket holds keys and their values.</p>
-          {mayMake && <p><button type="button" class="main" onClick={() => setMaking(true)}>Create the first one</button></p>}
-          <p class="quiet">In a shell: <code>cleat kv add my_kv_store</code></p>
+          {mayMake && <p><button type="button" class="main" onClick={() => setMaking(true)}>Create a bucket</button></p>}
+          <p class="quiet">From the command line: <code>cleat kv add my_kv_store</code></p>
         </Empty>
       )}
-      {buckets && buckets.length > 0 && (
+      {buckets && total > 0 && (
         <div class="scroll">
           <table class="buckets">
             <thead>
-              <tr><th>Bucket</th><th class="number">Keys</th><th class="number">Size</th><th class="number wide">History</th><th class="wide">TTL</th><th class="wide">Replicas</th><th>Changed</th></tr>
+              <tr><th>Bucket</th><th class="number">Keys</th><th class="number">Size</th><th class="number wide">History</th><th class="wide">TTL</th><th class="wide">Replicas</th><th>Modified</th></tr>
             </thead>
             <tbody>
+              {unavailable.map((name) => <Unavailable key={name} name={name} />)}
               {buckets.map((b) => {
                 const c = b.info.config;
                 const late = lateOf(b.info);
+                const keys = keyCount(b);
                 return (
                   <tr key={b.name} onClick={() => go({ view: "bucket", bucket: b.name, key: null })}>
                     <td>
@@ -74,12 +90,12 @@ export function Buckets({ onShown }: { onShown: () => void }) {
                       {c.description && <small>{c.description}</small>}
                       {late && <small class="bad">{late}</small>}
                     </td>
-                    <td class="number" title="Keys that were deleted and left a marker count, too">{count(b.info.state.num_subjects ?? 0)}</td>
+                    <td class="number" title="Includes delete markers">{keys === undefined ? <Unknown /> : count(keys)}</td>
                     <td class="number">{size(b.info.state.bytes)}</td>
                     <td class="number wide">{c.max_msgs_per_subject}</td>
                     <td class="wide">{c.max_age ? span(c.max_age) : "none"}</td>
                     <td class="wide">{replicasOf(b)}</td>
-                    <td>{b.info.state.messages ? <Ago at={new Date(b.info.state.last_ts)} /> : "never"}</td>
+                    <td><LastWrite info={b.info} /></td>
                   </tr>
                 );
               })}
@@ -97,8 +113,8 @@ function OpenByName() {
   const [name, setName] = useState("");
   return (
     <form class="tools" onSubmit={(e) => { e.preventDefault(); if (name) go({ view: "bucket", bucket: name, key: null }); }}>
-      <input type="search" aria-label="Name of a bucket" placeholder="Name of a bucket" value={name} onInput={(e) => setName(e.currentTarget.value.trim())} />
-      <Submit busy={false} disabled={!name}>Open it</Submit>
+      <input type="search" aria-label="Bucket name" placeholder="Bucket name" value={name} onInput={(e) => setName(e.currentTarget.value.trim())} />
+      <Submit busy={false} disabled={!name}>Open</Submit>
     </form>
   );
 }
@@ -111,7 +127,7 @@ function bytesOf(text: string): number {
   const m = /^\s*(\d+)\s*([KMGT]?)(i?B)?\s*$/i.exec(text);
   if (!m) {
     if (text.trim() === "") return -1;
-    throw new Error(`${text} is no size: write a number, or one with K, M or G behind it.`);
+    throw new Error(`Invalid size "${text}". Enter a number of bytes, optionally followed by K, M or G.`);
   }
   return Number(m[1]) * units[m[2]!.toUpperCase()]!;
 }
@@ -124,7 +140,7 @@ function shownBytes(n: number): string {
 
 function nanosOf(text: string): number {
   const d = parseDuration(text);
-  if (d === null) throw new Error(`${text} is no time: write 90s, 15m, 24h or 7d.`);
+  if (d === null) throw new Error(`Invalid duration "${text}". Use a form such as 90s, 15m, 24h or 7d.`);
   return d;
 }
 
@@ -149,10 +165,10 @@ export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onD
         maxBytes: bytesOf(text("maxBytes")),
         maxValueSize: bytesOf(text("maxValueSize")),
       };
-      if (!validBucket.test(next.name)) throw new Error("The name of a bucket has letters, digits, _ and - only.");
+      if (!validBucket.test(next.name)) throw new Error("A bucket name can contain only letters, digits, _ and -.");
       if (bucket) {
         await editBucket(bucket, next);
-        tell(`The settings of ${next.name} have changed.`);
+        tell(`Updated bucket ${next.name}.`);
       } else {
         await createBucket(next);
         go({ view: "bucket", bucket: next.name, key: null });
@@ -161,38 +177,38 @@ export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onD
     });
   };
   return (
-    <Dialog title={bucket ? `Settings of ${bucket.name}` : "New bucket"} onClose={onClose}>
+    <Dialog title={bucket ? `Settings for ${bucket.name}` : "New bucket"} onClose={onClose}>
       <form ref={form} onSubmit={submit}>
         <fieldset disabled={fixed}>
           {!bucket && <Field label="Name"><input name="name" required autofocus spellcheck={false} placeholder="my_kv_store" /></Field>}
           <Field label="Description"><input name="description" defaultValue={s.description} /></Field>
           <div class="pair">
-            <Field label="Revisions kept of each key" hint="1 to 64"><input name="history" type="number" min={1} max={64} required defaultValue={String(s.history)} /></Field>
-            <Field label="Replicas" hint="Of 3, one may be lost">
+            <Field label="History" hint="Revisions kept per key, 1 to 64"><input name="history" type="number" min={1} max={64} required defaultValue={String(s.history)} /></Field>
+            <Field label="Replicas" hint="3 replicas tolerate one failure">
               <select name="replicas" defaultValue={String(s.replicas)}>{[1, 2, 3, 4, 5].map((n) => <option key={n} value={n} selected={n === s.replicas}>{n}</option>)}</select>
             </Field>
           </div>
           <div class="pair">
-            <Field label="TTL" hint="Values live so long: 90s, 15m, 24h, 7d; empty: for ever"><input name="ttl" defaultValue={s.ttl ? duration(s.ttl) : ""} /></Field>
-            <Field label="Shortest TTL of a key" hint="Lets keys have a TTL of their own; empty: none has"><input name="markerTTL" defaultValue={s.markerTTL ? duration(s.markerTTL) : ""} /></Field>
+            <Field label="TTL" hint="Such as 90s, 15m, 24h or 7d. Empty: no expiry"><input name="ttl" defaultValue={s.ttl ? duration(s.ttl) : ""} /></Field>
+            <Field label="Marker TTL" hint="Enables per-key TTLs and sets their minimum. Empty: disabled"><input name="markerTTL" defaultValue={s.markerTTL ? duration(s.markerTTL) : ""} /></Field>
           </div>
           <div class="pair">
-            <Field label="Size at most" hint="500M, 10G; empty: no limit"><input name="maxBytes" defaultValue={shownBytes(s.maxBytes)} /></Field>
-            <Field label="Largest value" hint="64K, 1M; empty: the server's limit"><input name="maxValueSize" defaultValue={shownBytes(s.maxValueSize)} /></Field>
+            <Field label="Max size" hint="Such as 500M or 10G. Empty: no limit"><input name="maxBytes" defaultValue={shownBytes(s.maxBytes)} /></Field>
+            <Field label="Max value size" hint="Such as 64K or 1M. Empty: the server's limit"><input name="maxValueSize" defaultValue={shownBytes(s.maxValueSize)} /></Field>
           </div>
           {!bucket && (
             <Field label="Storage">
               <select name="storage">
-                <option value="file">On disk, keys in memory too: the fastest</option>
-                <option value="rocksdb">On disk, for more keys than memory holds</option>
-                <option value="memory">In memory: a restart of all servers loses it</option>
+                <option value="file">File: values on disk, index in memory (fastest)</option>
+                <option value="rocksdb">RocksDB: for more keys than fit in memory</option>
+                <option value="memory">Memory: lost if a majority of its servers restart</option>
               </select>
             </Field>
           )}
         </fieldset>
         <Problem error={action.error} />
         <footer>
-          {onDelete && mayPublish(`$JS.API.STREAM.DELETE.${bucket!.stream}`) && <button type="button" class="danger left" onClick={onDelete}>Delete the bucket …</button>}
+          {onDelete && mayPublish(`$JS.API.STREAM.DELETE.${bucket!.stream}`) && <button type="button" class="danger left" onClick={onDelete}>Delete bucket…</button>}
           <button type="button" onClick={() => onClose()}>{fixed ? "Close" : "Cancel"}</button>
           {!fixed && <Submit busy={action.busy}>{bucket ? "Save" : "Create"}</Submit>}
         </footer>
@@ -215,17 +231,17 @@ export function DeleteBucket({ bucket, onClose }: { bucket: Bucket; onClose: () 
           e.preventDefault();
           void action.run(async () => {
             await deleteBucket(bucket);
-            tell(`${bucket.name} is deleted.`);
+            tell(`Deleted bucket ${bucket.name}.`);
             go({ view: "buckets" });
           });
         }}
       >
-        <p>All of its {count(bucket.info.state.num_subjects ?? 0)} keys and their history are gone then, on all servers. It can not be undone.</p>
-        <Field label={`To go on write ${bucket.name}`}><input autofocus autocomplete="off" spellcheck={false} value={typed} onInput={(e) => setTyped(e.currentTarget.value)} /></Field>
+        <p>This deletes all keys and their history on every server. It cannot be undone.</p>
+        <Field label={`Type ${bucket.name} to confirm`}><input autofocus autocomplete="off" spellcheck={false} value={typed} onInput={(e) => setTyped(e.currentTarget.value)} /></Field>
         <Problem error={action.error} />
         <footer>
           <button type="button" onClick={onClose}>Cancel</button>
-          <Submit busy={action.busy} class="danger" disabled={typed !== bucket.name}>Delete the bucket</Submit>
+          <Submit busy={action.busy} class="danger" disabled={typed !== bucket.name}>Delete bucket</Submit>
         </footer>
       </form>
     </Dialog>

@@ -8,7 +8,7 @@ import { Difference } from "../parts/text";
 import { Dialog, Empty, Problem, useAction } from "../parts/ui";
 
 const shownMax = 500;
-const words = { create: "new", update: "changed", delete: "deleted", same: "equal" } as const;
+const words = { create: "new", update: "changed", delete: "deleted", same: "unchanged" } as const;
 
 export function Changes(p: { bucket: Bucket; title: string; verb: string; changes: Change[]; onClose: (made: boolean) => void }) {
   const all = p.changes.filter((c) => kindOfChange(c) !== "same");
@@ -25,13 +25,13 @@ export function Changes(p: { bucket: Bucket; title: string; verb: string; change
       await makeAll(p.bucket, all, setDone);
       setState("made");
       if (all.every((c) => c.done === "made")) {
-        tell(plural(all.length, "change") + " made.");
+        tell(plural(all.length, "change") + " applied.");
         p.onClose(true);
       }
     });
   return (
     <Dialog title={p.title} wide onClose={() => p.onClose(state === "made")}>
-      {all.length === 0 && <Empty title="Nothing would change"><p>Every value is there already.</p></Empty>}
+      {all.length === 0 && <Empty title="No changes"><p>The bucket already has these values.</p></Empty>}
       {all.length > 0 && (
         <>
           <p class="counts">{counts.map(([k, n]) => <span key={k} class={k}>{plural(n, "key")} {words[k]}</span>)}</p>

@@ -1,9 +1,9 @@
 // The servers: who is there, who leads, what is wrong, how much is done and how quickly.
 import { useEffect, useRef, useState } from "preact/hooks";
 import { type Fleet, look, type Operations, operations, operator, quantile, type Server, signInOperator } from "../fleet";
-import { count, size } from "../format";
+import { count, plural, size } from "../format";
 import type { Chart, Line } from "../parts/chart";
-import { Ago, Dialog, Problem, useLoad } from "../parts/ui";
+import { Ago, Dialog, Problem, Unknown, useLoad } from "../parts/ui";
 import { useTick } from "./buckets";
 import { online } from "../session";
 import { SignInForm } from "./signin";
@@ -22,16 +22,16 @@ export function Cluster() {
     <main>
       <div class="head">
         <h1>{fleet.name ? `Cluster ${fleet.name}` : "Server"}</h1>
-        {!fleet.all && fleet.servers.length > 1 && <button type="button" onClick={() => setSigning(true)}>See all servers …</button>}
+        {!fleet.all && fleet.servers.length > 1 && <button type="button" onClick={() => setSigning(true)}>Show all servers…</button>}
       </div>
       <section class={`health ${bad ? "bad" : fleet.troubles.length ? "warn" : "good"}`} role="status">
         {lost ? (
-          <p><b>The server of this page does not answer.</b> The page goes on when it is back. What stands below was so before; another server has this page, too.</p>
+          <p><b>Connection lost.</b> The data below is stale. The console reconnects automatically, or you can open it on another server.</p>
         ) : fleet.troubles.length === 0 ? (
-          <p><b>All is well.</b> {fleet.leader !== null ? `${fleet.servers.length} servers answer, ${fleet.leader} leads the cluster.` : "The server answers."}</p>
+          <p><b>Healthy.</b> {fleet.leader !== null && `${plural(fleet.servers.length, "server")} online. The meta leader is ${fleet.leader}.`}</p>
         ) : (
           <>
-            <p><b>{bad ? "Something does not work." : "Everything works, but something needs attention."}</b></p>
+            <p><b>{bad ? "Unhealthy." : "Degraded."}</b></p>
             <ul>{fleet.troubles.slice(0, 20).map((t) => <li key={t.text}>{t.text}</li>)}</ul>
             {fleet.troubles.length > 20 && <p>and {fleet.troubles.length - 20} more: <code>cleat cluster check -o json</code></p>}
           </>
@@ -40,8 +40,8 @@ export function Cluster() {
       <Servers fleet={fleet} />
       <Charts fleet={fleet} tick={tick} />
       {signing && (
-        <Dialog title="See all servers" onClose={() => setSigning(false)}>
-          <p>Only users of the system account can see the other servers. This sign-in is used for nothing but this page.</p>
+        <Dialog title="Show all servers" onClose={() => setSigning(false)}>
+          <p>Statistics of the other servers require a system account user. These credentials are used only for this view.</p>
           <SignInForm label="Sign in" onSignIn={async (c) => { await signInOperator(c); setSigning(false); }} />
         </Dialog>
       )}
@@ -54,7 +54,7 @@ function Servers({ fleet }: { fleet: Fleet }) {
     <div class="scroll">
       <table>
         <thead>
-          <tr><th>Server</th><th class="number wide">Leads</th><th class="number">Replicas</th><th>Disk</th><th class="number wide">CPU</th><th class="number wide">Memory</th><th class="number wide">Clients</th><th class="wide">Up</th></tr>
+          <tr><th>Server</th><th class="number wide">Leaders</th><th class="number">Replicas</th><th class="number wide">Stored</th><th>Disk usage</th><th class="number wide">CPU</th><th class="number wide">Memory</th><th class="number wide">Clients</th><th class="wide">Uptime</th></tr>
         </thead>
         <tbody>{fleet.servers.map((s) => <ServerRow key={s.name} s={s} leader={fleet.leader} />)}</tbody>
       </table>
@@ -68,24 +68,30 @@ function ServerRow({ s, leader }: { s: Server; leader: string | null }) {
     <tr>
       <td>
         <span class={s.online && !s.problem ? "state good" : "state bad"}>{s.name}</span>
-        {s.name === leader && <small>leads the cluster</small>}
-        {s.here && <small>this page</small>}
-        {!s.online && <small class="bad">does not answer</small>}
+        {s.name === leader && <small>meta leader</small>}
+        {s.here && <small>serves this console</small>}
+        {!s.online && <small class="bad">unreachable</small>}
       </td>
-      <td class="number wide">{count(s.leads)}</td>
-      <td class="number">{count(s.replicas)}</td>
-      <td>{s.disk ? <Disk {...s.disk} /> : <span class="quiet">–</span>}</td>
-      <td class="number wide">{f ? `${Math.round(f.cpu)} %` : "–"}</td>
-      <td class="number wide">{f ? size(f.memory) : "–"}</td>
-      <td class="number wide">{f ? count(f.connections) : "–"}</td>
-      <td class="wide">{f ? <Ago at={f.started} /> : "–"}</td>
+      <td class="number wide">{known(s.leads, count)}</td>
+      <td class="number">{known(s.replicas, count)}</td>
+      <td class="number wide">{known(s.stored, size)}</td>
+      <td>{s.disk ? <Disk {...s.disk} /> : <Unknown />}</td>
+      <td class="number wide">{f ? `${Math.round(f.cpu)} %` : <Unknown />}</td>
+      <td class="number wide">{f ? size(f.memory) : <Unknown />}</td>
+      <td class="number wide">{f ? count(f.connections) : <Unknown />}</td>
+      <td class="wide">{f ? <Ago at={f.started} /> : <Unknown />}</td>
     </tr>
   );
 }
 
-function Disk({ used, max }: { used: number; max: number }) {
-  if (max <= 0) return <>{size(used)}</>;
-  return <span class="disk"><meter min={0} max={max} high={max * 0.85} value={used} />{size(used)} of {size(max)}</span>;
+function known(n: number | undefined, format: (n: number) => string) {
+  return n === undefined ? <Unknown /> : format(n);
+}
+
+/** Disk shows the whole file system, because other files take space from the server too. */
+function Disk({ size: max, free }: { size: number; free: number }) {
+  const used = max - free;
+  return <span class="disk" title={`${size(free)} free`}><meter min={0} max={max} high={max * 0.85} value={used} />{size(used)} of {size(max)}</span>;
 }
 
 interface Reading {
@@ -124,9 +130,9 @@ function Charts({ fleet, tick }: { fleet: Fleet; tick: number }) {
   const here = fleet.servers.find((s) => s.here)?.name;
   return (
     <div class="charts">
-      <Plot title={`Operations on keys a second, on ${here}`} unit="" times={times} lines={rates} empty="No key has been read or written here since the server was started." />
-      <Plot title={`Latency, 99th percentile, on ${here}`} unit=" ms" times={times} lines={latencies} empty="No key has been read or written here since the server was started." />
-      {fleet.all && <Plot title="Messages a second, in and out" unit="" times={times} lines={messages} />}
+      <Plot title={`Key operations per second on ${here}`} unit="" times={times} lines={rates} empty="No key operations since this server started." />
+      <Plot title={`p99 latency on ${here}`} unit=" ms" times={times} lines={latencies} empty="No key operations since this server started." />
+      {fleet.all && <Plot title="Messages per second, in and out" unit="" times={times} lines={messages} />}
       {fleet.all && <Plot title="CPU" unit=" %" times={times} lines={cpu} />}
     </div>
   );

@@ -59,7 +59,7 @@ export function EntryPanel({ bucket, name, onOpen }: { bucket: Bucket; name: str
                 type="button"
                 onClick={() => {
                   if (text === null) save(name, there.value);
-                  else void copy(text).then(() => tell("Copied."), () => tell("The browser does not let this page copy.", true));
+                  else void copy(text).then(() => tell("Copied."), () => tell("The browser denied access to the clipboard.", true));
                 }}
               >
                 {text === null ? "Download" : "Copy"}
@@ -88,9 +88,9 @@ export function EntryPanel({ bucket, name, onOpen }: { bucket: Bucket; name: str
               <Value value={there.value} />
             </>
           ) : (
-            <Empty title={entry ? "The key was deleted" : "There is no such key"}>
-              {entry && <p>That was <Since at={entry.created} />, as revision {entry.revision}. Its history may have the values before.</p>}
-              {writable && <p><button type="button" class="main" onClick={() => setTab("edit")}>{entry ? "Write it again" : "Write it"}</button></p>}
+            <Empty title={entry ? "Key deleted" : "Key not found"}>
+              {entry && <p>Deleted <Since at={entry.created} /> at revision {entry.revision}. The history may still have earlier values.</p>}
+              {writable && <p><button type="button" class="main" onClick={() => setTab("edit")}>{entry ? "Recreate key" : "Create key"}</button></p>}
             </Empty>
           )}
         </>
@@ -115,13 +115,13 @@ function ttlOf(entry: Entry | null): string {
 function ttlHeader(ttl: string): string {
   if (ttl === "never") return ttl;
   const lives = parseDuration(ttl);
-  if (lives === null) throw new Error(`${ttl} is no time: write 90s, 15m, 24h or 7d.`);
+  if (lives === null) throw new Error(`Invalid TTL "${ttl}". Use a form such as 90s, 15m, 24h or 7d.`);
   return lives ? `${Math.ceil(lives / 1e9)}s` : "";
 }
 
 function Expiry({ entry }: { entry: Entry }) {
   const lives = parseDuration(ttlOf(entry));
-  return lives ? <span>lives until {exact(new Date(entry.created.getTime() + lives / 1e6))}</span> : null;
+  return lives ? <span>expires at {exact(new Date(entry.created.getTime() + lives / 1e6))}</span> : null;
 }
 
 // The server lengthens a shorter time to live to that of markers.
@@ -181,7 +181,7 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
   const before = live(seen)?.value ?? null;
 
   const changed = () => {
-    if (editor.current) unsaved.value = editor.current.text() === (decode(initial) ?? "") ? "" : `Your change of ${p.name}`;
+    if (editor.current) unsaved.value = editor.current.text() === (decode(initial) ?? "") ? "" : `Your change to ${p.name}`;
     clearTimeout(timer.current);
     timer.current = window.setTimeout(async () => {
       if (editor.current) setWrong(await check(editor.current.text(), kind));
@@ -207,7 +207,7 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
       } catch (err) {
         if (!(err instanceof Conflict)) throw err;
         // The watch tells it as well, perhaps a moment later.
-        throw new Error("It was not saved: somebody else has changed the key since you opened it. See the difference above.");
+        throw new Error("Not saved: another client changed the key after you opened it. Review the change above.");
       }
       unsaved.value = "";
       tell(`Saved as revision ${own.current}.`);
@@ -226,12 +226,12 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
       {meanwhile && (
         <div class="meanwhile" role="alert">
           <p>
-            <b>{meanwhile.operation === "PUT" ? "Somebody else has changed this key" : "Somebody else has deleted this key"}</b> <Since at={meanwhile.created} />,
-            as revision {meanwhile.revision}. Nothing of it is overwritten unless you say so.
+            <b>{meanwhile.operation === "PUT" ? "Another client changed this key" : "Another client deleted this key"}</b> <Since at={meanwhile.created} />,
+            at revision {meanwhile.revision}. Saving fails until you overwrite that change or discard yours.
           </p>
           <div class="actions">
-            <button type="button" onClick={() => setTheirs(!theirs)}>{theirs ? "Hide their change" : "See their change"}</button>
-            <button type="button" onClick={() => { setSeen(meanwhile); setTheirs(false); setDraft(value()); action.clear(); }}>Put mine on top</button>
+            <button type="button" onClick={() => setTheirs(!theirs)}>{theirs ? "Hide their change" : "Show their change"}</button>
+            <button type="button" onClick={() => { setSeen(meanwhile); setTheirs(false); setDraft(value()); action.clear(); }}>Overwrite</button>
             <button
               type="button"
               onClick={() => {
@@ -244,7 +244,7 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
                 action.clear();
               }}
             >
-              Take theirs
+              Discard my change
             </button>
           </div>
           {theirs && <Difference before={before} after={live(meanwhile)?.value ?? null} />}
@@ -252,19 +252,19 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
       )}
       <div class={draft ? "compose hidden" : "compose"}>
         {binary || file ? (
-          <Field label="New value from a file" hint={file ? size(file.length) : "The value is no text"}>
+          <Field label="Replace with a file" hint={file ? size(file.length) : "The current value is binary"}>
             <input type="file" onChange={(e) => void e.currentTarget.files?.[0]?.arrayBuffer().then((b) => setFile(new Uint8Array(b)))} />
           </Field>
         ) : (
           <>
             <div class="tools">
-              <div class="choice" role="radiogroup" aria-label="Kind of text">
+              <div class="choice" role="radiogroup" aria-label="Syntax">
                 {kinds.map((k) => <label key={k}><input type="radio" name="kind" checked={k === kind} onChange={() => setKind(k)} />{nameOfKind[k]}</label>)}
               </div>
               {kind === "json" && (
                 <button type="button" disabled={wrong !== null} onClick={() => editor.current?.setText(indent(editor.current.text()))}>Indent</button>
               )}
-              <label class="file">From a file<input type="file" onChange={(e) => void e.currentTarget.files?.[0]?.arrayBuffer().then((b) => {
+              <label class="file">Load file<input type="file" onChange={(e) => void e.currentTarget.files?.[0]?.arrayBuffer().then((b) => {
                 const bytes = new Uint8Array(b);
                 const text = decode(bytes);
                 if (text === null) setFile(bytes);
@@ -275,19 +275,19 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
             <p class={wrong ? "check bad" : "check quiet"} role="status">{wrong ?? (kind === "text" ? "" : `Valid ${nameOfKind[kind]}`)}</p>
           </>
         )}
-        {p.bucket.info.config.allow_msg_ttl && <Field label="TTL" hint={`${shortest(p.bucket)} or more; empty: as long as the bucket says`}><input value={ttl} onInput={(e) => setTTL(e.currentTarget.value)} /></Field>}
+        {p.bucket.info.config.allow_msg_ttl && <Field label="TTL" hint={`At least ${shortest(p.bucket)}. Empty: the bucket's TTL`}><input value={ttl} onInput={(e) => setTTL(e.currentTarget.value)} /></Field>}
       </div>
       {draft && (
         <>
-          <h3>{before ? "This will change" : "This will be written"}</h3>
+          <h3>{before ? "Changes" : "New value"}</h3>
           <Difference before={before} after={draft} />
-          {ttl !== ttlOf(seen) && <p>{ttl ? `The TTL will be ${ttl}.` : "The key will have no TTL of its own."}</p>}
+          {ttl !== ttlOf(seen) && <p>{ttl ? `The TTL will be ${ttl}.` : "The per-key TTL will be removed."}</p>}
           {wrong && !file && <p class="problem">{wrong}</p>}
         </>
       )}
       <Problem error={action.error} />
       <footer>
-        <button type="button" onClick={() => (draft ? back() : p.onClose(false))}>{draft ? "Back to the text" : "Cancel"}</button>
+        <button type="button" onClick={() => (draft ? back() : p.onClose(false))}>{draft ? "Back to editor" : "Cancel"}</button>
         {draft ? (
           <button type="button" class="main" ref={focused} disabled={action.busy || (before !== null && same(before, draft) && ttl === ttlOf(seen))} onClick={store}>Save</button>
         ) : (
@@ -315,18 +315,18 @@ export function NewEntry({ bucket, below, onClose }: { bucket: Bucket; below: st
           onSubmit={(e) => {
             e.preventDefault();
             void action.run(async () => {
-              if (!validKey.test(key)) throw new Error("A key has letters, digits and - _ = / only, with dots between its parts.");
+              if (!validKey.test(key)) throw new Error("A key can contain only letters, digits and - _ = /, with single dots between them.");
               const marker = await get(bucket, key);
-              if (live(marker)) throw new Error(`${key} is there already.`);
+              if (live(marker)) throw new Error(`${key} already exists.`);
               setChosen({ key, marker });
             });
           }}
         >
-          <Field label="Key" hint="Dots make branches: app.limits.rate"><input ref={focused} spellcheck={false} value={key} onInput={(e) => setKey(e.currentTarget.value.trim())} /></Field>
+          <Field label="Key" hint="Dots form a hierarchy, as in app.limits.rate"><input ref={focused} spellcheck={false} value={key} onInput={(e) => setKey(e.currentTarget.value.trim())} /></Field>
           <Problem error={action.error} />
           <footer>
             <button type="button" onClick={() => onClose(null)}>Cancel</button>
-            <button type="submit" class="main" disabled={!key || action.busy}>Write its value</button>
+            <button type="submit" class="main" disabled={!key || action.busy}>Next</button>
           </footer>
         </form>
       )}
@@ -348,16 +348,16 @@ function History(p: { bucket: Bucket; name: string; latest: Entry | null; writab
   const [pair, setPair] = useState<{ from: number | null; to: number | null }>({ from: null, to: null });
   const [back, setBack] = useState<Change | null>(null);
   if (!value) return <Problem error={error} />;
-  if (value.length === 0) return <Empty title="Nothing is kept of this key" />;
+  if (value.length === 0) return <Empty title="No history for this key" />;
   const by = (revision: number | null) => value.find((e) => e.revision === revision);
   const to = by(pair.to) ?? value[0]!;
   const from = by(pair.from) ?? value[value.indexOf(to) + 1] ?? null;
-  const names = { PUT: "written", DEL: "deleted", PURGE: "deleted with its history" };
+  const names = { PUT: "put", DEL: "delete", PURGE: "purge" };
   return (
     <>
       <Problem error={error} />
       <table class="history">
-        <thead><tr><th>Revision</th><th>What</th><th>When</th><th class="number wide">Size</th><th>From</th><th>To</th><th /></tr></thead>
+        <thead><tr><th>Revision</th><th>Operation</th><th>Age</th><th class="number wide">Size</th><th>From</th><th>To</th><th /></tr></thead>
         <tbody>
           {value.map((e) => (
             <tr key={e.revision}>
@@ -369,7 +369,7 @@ function History(p: { bucket: Bucket; name: string; latest: Entry | null; writab
               <td><input type="radio" name="to" aria-label={`Compare to revision ${e.revision}`} checked={e === to} onChange={() => setPair({ from: from?.revision ?? null, to: e.revision })} /></td>
               <td>
                 {p.writable && e !== value[0] && e.operation === "PUT" && (
-                  <button type="button" class="plain" onClick={() => setBack({ key: p.name, before: value[0]!, after: e.value, ttl: e.ttl })}>Go back to it</button>
+                  <button type="button" class="plain" onClick={() => setBack({ key: p.name, before: value[0]!, after: e.value, ttl: e.ttl })}>Restore</button>
                 )}
               </td>
             </tr>
@@ -383,11 +383,11 @@ function History(p: { bucket: Bucket; name: string; latest: Entry | null; writab
         </>
       ) : (
         <>
-          <p class="quiet">{p.bucket.info.config.max_msgs_per_subject === 1 ? "This bucket keeps only the last value. Its settings say how many." : `The only one of ${plural(p.bucket.info.config.max_msgs_per_subject, "revision")} that are kept.`}</p>
+          <p class="quiet">{p.bucket.info.config.max_msgs_per_subject === 1 ? "This bucket keeps only the latest value. Increase History in its settings to keep more." : `There is no earlier revision. The bucket keeps up to ${plural(p.bucket.info.config.max_msgs_per_subject, "revision")} per key.`}</p>
           <Value value={to.value} />
         </>
       )}
-      {back && <Changes bucket={p.bucket} title="Go back" verb="Go back" changes={[back]} onClose={() => setBack(null)} />}
+      {back && <Changes bucket={p.bucket} title="Restore an earlier value" verb="Restore" changes={[back]} onClose={() => setBack(null)} />}
     </>
   );
 }

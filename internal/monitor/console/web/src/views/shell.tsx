@@ -14,8 +14,8 @@ const tabs: { title: string; to: Route; views: Route["view"][] }[] = [
 ];
 
 const keys: [string, string][] = [
-  ["/", "filter or search"], ["↑ ↓", "move in a list"], ["Enter", "open"], ["← →", "close or open a branch"], ["n", "new key, or new bucket"],
-  ["e", "edit the key"], ["h", "its history"], ["Ctrl+S", "review, then save"], ["Esc", "close"], ["1 2 3", "buckets, streams, cluster"], ["?", "this list"],
+  ["/", "filter or search"], ["↑ ↓", "move in a list"], ["Enter", "open"], ["← →", "collapse or expand a branch"], ["n", "new key or bucket"],
+  ["e", "edit the key"], ["h", "show the key's history"], ["Ctrl+S", "review, then save"], ["Esc", "close"], ["1 2 3", "buckets, streams, cluster"], ["?", "show shortcuts"],
 ];
 
 export function Shell() {
@@ -43,15 +43,15 @@ export function Shell() {
             <a key={t.title} href={href(t.to)} aria-current={t.views.includes(view) ? "page" : undefined}>{t.title}</a>
           ))}
         </nav>
-        <span class={online.value ? "state good" : "state bad"} role="status">{online.value ? s.nc.info?.server_name : "Connecting …"}</span>
+        <span class={online.value ? "state good" : "state bad"} role="status">{online.value ? s.nc.info?.server_name : "Reconnecting…"}</span>
         {s.user !== undefined && s.name && <span class="who" title={s.user ? `Account ${s.user.account_name ?? s.user.account}` : undefined}>{s.name}</span>}
-        <button type="button" class="plain" title="Keys (?)" aria-label="Keys" onClick={() => setHelp(true)}>?</button>
+        <button type="button" class="plain" title="Keyboard shortcuts (?)" aria-label="Keyboard shortcuts" onClick={() => setHelp(true)}>?</button>
         <button type="button" class="plain" onClick={() => void signOut()}>{s.name ? "Sign out" : "Sign in"}</button>
       </header>
       <View />
       {notice.value && <div class={notice.value.bad ? "notice bad" : "notice"} role="status" onClick={() => (notice.value = null)}>{notice.value.text}</div>}
       {help && (
-        <Dialog title="Keys" onClose={() => setHelp(false)}>
+        <Dialog title="Keyboard shortcuts" onClose={() => setHelp(false)}>
           <dl class="keys">{keys.map(([k, what]) => [<dt key={k}><kbd>{k}</kbd></dt>, <dd key={what}>{what}</dd>])}</dl>
         </Dialog>
       )}

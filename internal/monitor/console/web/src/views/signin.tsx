@@ -3,7 +3,7 @@ import type { Credentials } from "../session";
 import { Field, Problem, Submit, useAction } from "../parts/ui";
 
 const kinds: [Credentials["kind"], string][] = [
-  ["password", "Password"], ["creds", "Creds file"], ["token", "Token"], ["nkey", "NKey"], ["none", "Nothing"],
+  ["password", "Password"], ["creds", "Creds file"], ["token", "Token"], ["nkey", "NKey"], ["none", "None"],
 ];
 
 /** SignInForm asks for what clients authenticate with. It is cleared with the page, and stored nowhere. */
@@ -25,7 +25,7 @@ export function SignInForm(p: { label: string; onSignIn: (c: Credentials) => Pro
         case "nkey":
           return p.onSignIn({ kind, seed: text("seed") });
         case "creds":
-          if (!(file instanceof File) || file.size === 0) throw new Error("Choose the creds file that you got for this server.");
+          if (!(file instanceof File) || file.size === 0) throw new Error("Choose a creds file.");
           return p.onSignIn({ kind, text: await file.text() });
         case "none":
           return p.onSignIn({ kind });
@@ -34,7 +34,7 @@ export function SignInForm(p: { label: string; onSignIn: (c: Credentials) => Pro
   };
   return (
     <form onSubmit={submit}>
-      <div class="choice" role="radiogroup" aria-label="What you sign in with">
+      <div class="choice" role="radiogroup" aria-label="Authentication method">
         {kinds.map(([k, title]) => (
           <label key={k}>
             <input type="radio" name="kind" checked={k === kind} onChange={() => { setKind(k); action.clear(); }} />
@@ -50,9 +50,9 @@ export function SignInForm(p: { label: string; onSignIn: (c: Credentials) => Pro
           </>
         )}
         {kind === "token" && <Field label="Token"><input name="token" type="password" autocomplete="off" required /></Field>}
-        {kind === "nkey" && <Field label="Seed" hint="It begins with SU and stays in this page: it only signs."><input name="seed" type="password" autocomplete="off" required /></Field>}
-        {kind === "creds" && <Field label="File" hint="The server sees your JWT and a signature, not the key."><input name="file" type="file" accept=".creds,text/plain" /></Field>}
-        {kind === "none" && <p class="quiet">For servers that let everybody in.</p>}
+        {kind === "nkey" && <Field label="Seed" hint="Starts with SU. The seed never leaves the browser."><input name="seed" type="password" autocomplete="off" required /></Field>}
+        {kind === "creds" && <Field label="File" hint="The server receives the JWT and a signature, but not the private key."><input name="file" type="file" accept=".creds,text/plain" /></Field>}
+        {kind === "none" && <p class="quiet">For servers that do not require authentication.</p>}
       </div>
       <Problem error={action.error} />
       <Submit busy={action.busy}>{p.label}</Submit>
@@ -66,7 +66,7 @@ export function SignIn(p: { problem: string; onSignIn: (c: Credentials) => Promi
       <h1 class="logo">cleat</h1>
       {p.problem && <p class="problem" role="alert">{p.problem}</p>}
       <SignInForm label="Sign in" onSignIn={p.onSignIn} />
-      <p class="quiet">You can do here what this user may do. <a href="../">Monitoring</a> needs no user.</p>
+      <p class="quiet">The console uses this user's permissions. <a href="../">Monitoring</a> requires no sign-in.</p>
     </main>
   );
 }

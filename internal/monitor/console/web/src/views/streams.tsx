@@ -3,23 +3,25 @@ import type { ConsumerInfo } from "@nats-io/jetstream";
 import { count, plural, size, span } from "../format";
 import { go, href } from "../route";
 import { listStreams, now } from "../store";
-import { Ago, Empty, Problem, useLoad } from "../parts/ui";
-import { lateOf, useTick } from "./buckets";
+import { Empty, Problem, useLoad } from "../parts/ui";
+import { LastWrite, lateOf, Unavailable, useTick } from "./buckets";
 
 export function Streams({ selected }: { selected: string | null }) {
   const tick = useTick();
   const { value, error } = useLoad(listStreams, [tick]);
+  const total = value ? value.streams.length + value.unavailable.length : 0;
   return (
     <main>
       <div class="head"><h1>Streams</h1></div>
       <Problem error={error} />
-      {value?.length === 0 && <Empty title="There is no stream"><p>A bucket is one, too. Others are made by programs, or with <code>nats stream add</code>.</p></Empty>}
-      {value && value.length > 0 && (
+      {value && total === 0 && <Empty title="No streams yet"><p>Every bucket is a stream. Create other streams from a client, or with <code>nats stream add</code>.</p></Empty>}
+      {value && total > 0 && (
         <div class="scroll">
           <table>
             <thead><tr><th>Stream</th><th class="wide">Subjects</th><th class="number">Messages</th><th class="number wide">Size</th><th class="number">Consumers</th><th>Leader</th><th class="wide">Last message</th></tr></thead>
             <tbody>
-              {value.map((s) => {
+              {value.unavailable.map((name) => <Unavailable key={name} name={name} />)}
+              {value.streams.map((s) => {
                 const name = s.config.name;
                 const late = lateOf(s);
                 return [
@@ -30,7 +32,7 @@ export function Streams({ selected }: { selected: string | null }) {
                     <td class="number wide">{size(s.state.bytes)}</td>
                     <td class="number">{count(s.state.consumer_count)}</td>
                     <td>{s.cluster?.leader ?? "none"}{late && <small class="bad">{late}</small>}</td>
-                    <td class="wide">{s.state.messages ? <Ago at={new Date(s.state.last_ts)} /> : "never"}</td>
+                    <td class="wide"><LastWrite info={s} /></td>
                   </tr>,
                   name === selected && <tr key={name + "/"} class="inner"><td colSpan={7}><Consumers stream={name} tick={tick} /></td></tr>,
                 ];
@@ -52,19 +54,19 @@ async function consumersOf(stream: string): Promise<ConsumerInfo[]> {
 function Consumers({ stream, tick }: { stream: string; tick: number }) {
   const { value, error } = useLoad(() => consumersOf(stream), [stream, tick]);
   if (!value) return <Problem error={error} />;
-  if (value.length === 0) return <p class="quiet">No consumer reads this stream.</p>;
+  if (value.length === 0) return <p class="quiet">This stream has no consumers.</p>;
   return (
     <table>
-      <thead><tr><th>Consumer</th><th class="wide">Reads</th><th class="number">Waits for delivery</th><th class="number">Waits for an acknowledgement</th><th class="number wide">Delivered again</th><th class="wide">Acknowledged within</th></tr></thead>
+      <thead><tr><th>Consumer</th><th class="wide">Filter</th><th class="number">Pending</th><th class="number">Ack pending</th><th class="number wide">Redelivered</th><th class="wide">Ack wait</th></tr></thead>
       <tbody>
         {value.map((c) => (
           <tr key={c.name}>
-            <td>{c.config.durable_name ?? c.name}{!c.config.durable_name && <small>ends with its client</small>}</td>
+            <td>{c.config.durable_name ?? c.name}{!c.config.durable_name && <small>ephemeral</small>}</td>
             <td class="key wide">{c.config.filter_subject ?? c.config.filter_subjects?.join(", ") ?? "all"}</td>
             <td class="number">{count(c.num_pending)}</td>
             <td class="number">{count(c.num_ack_pending)}</td>
             <td class="number wide">{count(c.num_redelivered)}</td>
-            <td class="wide">{c.config.ack_policy === "none" ? "not acknowledged" : `${span(c.config.ack_wait ?? 0)}${c.num_waiting ? `, ${plural(c.num_waiting, "pull")} waiting` : ""}`}</td>
+            <td class="wide">{c.config.ack_policy === "none" ? "no acks" : `${c.config.ack_wait ? span(c.config.ack_wait) : "unknown"}${c.num_waiting ? `, ${plural(c.num_waiting, "pull")} waiting` : ""}`}</td>
           </tr>
         ))}
       </tbody>

@@ -29,7 +29,7 @@ export function Export(p: { bucket: Bucket; path: string; onClose: () => void })
             <label key={f}><input type="radio" name="format" checked={f === format} onChange={() => setFormat(f)} />{f.toUpperCase()}</label>
           ))}
         </div>
-        <p class="quiet">In a shell: <code>cleat kv export {p.bucket.name}{p.path && ` '${p.path}.>'`}</code></p>
+        <p class="quiet">From the command line: <code>cleat kv export {p.bucket.name}{p.path && ` '${p.path}.>'`}</code></p>
         <Problem error={action.error} />
         <footer><button type="button" onClick={p.onClose}>Cancel</button><Submit busy={action.busy}>Export</Submit></footer>
       </form>
@@ -39,7 +39,7 @@ export function Export(p: { bucket: Bucket; path: string; onClose: () => void })
 
 /** planned compares what a file says with what there is. */
 async function planned(b: Bucket, wanted: Map<string, Uint8Array>, path: string, prune: boolean): Promise<Change[]> {
-  if (wanted.size > changesMax) throw new Error(`The file has more than ${changesMax} keys. Use the command line: cleat kv import.`);
+  if (wanted.size > changesMax) throw new Error(`The file has more than ${changesMax} keys. Use cleat kv import.`);
   const before = new Map<string, Entry>();
   const keys = [...wanted.keys()];
   for (let i = 0; i < keys.length; i += 200) {
@@ -61,7 +61,7 @@ export function Import(p: { bucket: Bucket; path: string; onClose: () => void })
   const choose = (file?: File) => {
     if (file) void action.run(async () => setText(await load(file)));
   };
-  const where = p.path ? `below ${p.path}` : "in the bucket";
+  const where = p.path ? `under ${p.path}` : "in the bucket";
   return (
     <Dialog title={`Import into ${p.bucket.name}`} wide onClose={p.onClose}>
       <form
@@ -70,13 +70,13 @@ export function Import(p: { bucket: Bucket; path: string; onClose: () => void })
           void action.run(async () => setChanges(await planned(p.bucket, await parse(text), p.path, prune)));
         }}
       >
-        <Field label="File" hint="JSON or YAML: a mapping from keys to values, as an export writes it">
+        <Field label="File" hint="A JSON or YAML mapping from keys to values, in the export format">
           <input type="file" accept=".json,.yaml,.yml,application/json,text/yaml" onChange={(e) => choose(e.currentTarget.files?.[0])} />
         </Field>
-        <Field label="Or its text">
+        <Field label="Or paste its contents">
           <textarea rows={10} spellcheck={false} value={text} placeholder={"app.name: cleat\napp.port: 8080"} onInput={(e) => setText(e.currentTarget.value)} />
         </Field>
-        <label class="check"><input type="checkbox" checked={prune} onChange={(e) => setPrune(e.currentTarget.checked)} />Delete keys {where} that the file does not have</label>
+        <label class="check"><input type="checkbox" checked={prune} onChange={(e) => setPrune(e.currentTarget.checked)} />Delete keys {where} that are not in the file</label>
         <Problem error={action.error} />
         <footer><button type="button" onClick={p.onClose}>Cancel</button><Submit busy={action.busy} disabled={!text.trim()}>Preview</Submit></footer>
       </form>
@@ -99,16 +99,16 @@ export function Move(p: { bucket: Bucket; from: string; below: boolean; keep: bo
         onSubmit={(e) => {
           e.preventDefault();
           void action.run(async () => {
-            if (!validKey.test(to)) throw new Error("A key has letters, digits and - _ = / only, with dots between its parts.");
-            if (p.below && (to + ".").startsWith(p.from + ".")) throw new Error("A branch can not go into itself.");
+            if (!validKey.test(to)) throw new Error("A key can contain only letters, digits and - _ = /, with single dots between them.");
+            if (p.below && (to + ".").startsWith(p.from + ".")) throw new Error("The new name cannot be inside the same branch.");
             const all = await moved(p.bucket, p.from, to, p);
             const taken = all.filter((c) => c.after && live(c.before));
-            if (taken[0]) throw new Error(`${taken[0].key} is there already${taken.length > 1 ? `, and ${taken.length - 1} more` : ""}.`);
+            if (taken[0]) throw new Error(`${taken[0].key} already exists${taken.length > 1 ? ` (and ${taken.length - 1} more)` : ""}.`);
             setChanges(all);
           });
         }}
       >
-        <Field label="New name" hint={p.below ? "All keys below move with it, one after the other" : undefined}>
+        <Field label="New name" hint={p.below ? "Applies to every key in the branch, one key at a time (not atomically)" : undefined}>
           <input autofocus spellcheck={false} value={to} onInput={(e) => setTo(e.currentTarget.value.trim())} />
         </Field>
         <Problem error={action.error} />
