@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -8,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -160,4 +162,47 @@ func TestClusterMaxHAAssets(t *testing.T) {
 	wantCode(t, create("E", 1, 600_000), 10005)
 	_, err := js.UpdateStream(ctx, jetstream.StreamConfig{Name: "B", Replicas: 3})
 	wantCode(t, err, 10023)
+}
+
+// Neither more replicas nor the outage of the server that holds the data let an account exceed its quota.
+func TestClusterQuotaCountsNewAndOfflineReplicas(t *testing.T) {
+	servers := process.NewCluster(t, 3, `accounts { A { users: [{user: a, password: a}], jetstream { max_file: 1MB } } }
+no_auth_user: a`)
+	ctx, js := testContext(t), jetStream(t, servers[0])
+	st, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: "FULL"})
+	must(t, err)
+	value := make([]byte, 600_000)
+	_, err = js.Publish(ctx, "FULL", value)
+	must(t, err)
+	refused := func(err error, code jetstream.ErrorCode) bool {
+		e, ok := errors.AsType[*jetstream.APIError](err)
+		return ok && e.ErrorCode == code
+	}
+	var holder, other *process.Server
+	for _, s := range servers {
+		if _, err := jetStream(t, s).UpdateStream(ctx, jetstream.StreamConfig{Name: "FULL", Replicas: 3}); !refused(err, 10047) {
+			t.Fatalf("three replicas of 600 kB: %v", err)
+		}
+		if s.Connect(t).ConnectedServerName() == st.CachedInfo().Cluster.Leader {
+			holder = s
+		} else {
+			other = s
+		}
+	}
+	js = jetStream(t, other)
+	_, err = js.CreateStream(ctx, jetstream.StreamConfig{Name: "MORE", Replicas: 3, MaxMsgs: 1})
+	must(t, err)
+	full := func() bool {
+		short, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		_, err := js.Publish(short, "MORE", value[:200_000], jetstream.WithExpectLastSequence(99)) // It is never stored.
+		return refused(err, 10002)
+	}
+	eventually(t, "the account is full", full)
+	holder.Kill()
+	for end := time.Now().Add(time.Second); time.Now().Before(end); time.Sleep(50 * time.Millisecond) { // Each refusal starts a count.
+		if !full() {
+			t.Fatal("the offline stream is no longer counted")
+		}
+	}
 }

@@ -19,13 +19,18 @@ func accountRoutes() []route {
 func (c *call) accountInfo() {
 	a := c.account
 	if c.via != nil {
+		own := c.svc.quotas.of(a.broker.Name())
 		if string(c.body) == usageChanged {
-			c.svc.quotas.of(a.broker.Name()).Invalidate()
+			own.Invalidate()
 		}
 		if m := c.svc.cluster.Meta(); m == nil {
 			c.refuse(api.ErrUnavailable)
 		} else {
-			c.accountUses(a.usage(m, a.bytesLedHere))
+			part := usagePart{AccountInfoResponse: c.completeUsage(a.usage(m, a.bytesLedHere))}
+			if own.Limited() {
+				part.Unreplicated = a.unreplicatedHere(m)
+			}
+			c.respond(&part)
 		}
 		return
 	}
@@ -33,38 +38,67 @@ func (c *call) accountInfo() {
 		a.gatherFrom(c.svc.cluster.PeerIDs(), apiPrefix+"INFO", nil, func(parts []forward.Outcome) {
 			total := a.usage(m, a.bytesLedHere)
 			addUsage(total, parts)
-			c.accountUses(total)
+			c.respond(c.completeUsage(total))
 		})
 	})
 }
 
-// addUsage adds the parts that other servers have reported.
-func addUsage(total *api.AccountInfoResponse, parts []forward.Outcome) {
+// usagePart is a server's reply to another server's INFO request.
+type usagePart struct {
+	*api.AccountInfoResponse
+
+	// Unreplicated has the sizes of the streams that exist only on that server, by group. Earlier versions omit it.
+	Unreplicated map[uint64]uint64 `json:"cleat_unreplicated,omitempty"`
+}
+
+// addUsage adds the parts that other servers have reported, and returns their unreplicated streams by server.
+func addUsage(total *api.AccountInfoResponse, parts []forward.Outcome) map[uint64]map[uint64]uint64 {
+	unreplicated := make(map[uint64]map[uint64]uint64, len(parts))
+	for _, o := range parts {
+		part := usagePart{AccountInfoResponse: new(api.AccountInfoResponse)}
+		if api.DecodeLenient(o.Body, &part) == nil {
+			addPart(total, part.AccountInfoResponse)
+			unreplicated[o.From] = part.Unreplicated
+		}
+	}
+	return unreplicated
+}
+
+func addPart(total, part *api.AccountInfoResponse) {
 	add := func(t, part api.AccountTier) api.AccountTier {
 		t.Memory += part.Memory
 		t.Storage += part.Storage
 		t.Consumers += part.Consumers
 		return t
 	}
-	for _, o := range parts {
-		var r api.AccountInfoResponse
-		if api.DecodeLenient(o.Body, &r) != nil {
-			continue
-		}
-		total.AccountTier = add(total.AccountTier, r.AccountTier)
-		for name, t := range total.Tiers { // order: each is independent
-			total.Tiers[name] = add(t, r.Tiers[name])
-		}
+	total.AccountTier = add(total.AccountTier, part.AccountTier)
+	for name, t := range total.Tiers { // order: each is independent
+		total.Tiers[name] = add(t, part.Tiers[name])
 	}
 }
 
-func (c *call) accountUses(r *api.AccountInfoResponse) {
+// completeUsage adds the header, the API statistics and the limits.
+func (c *call) completeUsage(r *api.AccountInfoResponse) *api.AccountInfoResponse {
 	r.Header, r.Domain = c.header(), c.svc.opts.Domain
 	r.API = api.APIStats{Level: c.svc.Level(), Total: c.account.total.Load(), Errors: c.account.errors.Load()}
 	if r.Tiers == nil {
 		r.Limits = c.limits
 	}
-	c.respond(r)
+	return r
+}
+
+// unreplicatedHere returns the sizes, by group, of the account's streams whose only replica is on this server.
+func (a *account) unreplicatedHere(m *meta.Machine) map[uint64]uint64 {
+	sizes := make(map[uint64]uint64)
+	for _, ms := range m.Streams(a.broker.Name()) {
+		if len(ms.Replicas) != 1 {
+			continue
+		}
+		if bytes := a.bytesLedHere(ms); bytes > 0 {
+			sizes[ms.Group] = bytes
+		}
+	}
+	return sizes
 }
 
 func (a *account) bytesLedHere(ms *meta.Stream) uint64 {

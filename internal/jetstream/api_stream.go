@@ -79,14 +79,15 @@ func (c streamCall) update() {
 	if !ok {
 		return
 	}
-	c.unlessConsumersExceed(cfg, func() {
+	propose := func() {
 		c.svc.cluster.UpdateStream(c.account.broker.Name(), cfg, c.streamLimits(cfg), func(cs *cluster.Stream, err error) {
 			if err == nil {
 				c.adviseAction(cs.Name(), streamUpdated)
 			}
 			c.configured(cs, false, err)
 		})
-	})
+	}
+	c.unlessConsumersExceed(cfg, func() { c.unlessReplicasExceed(cfg, propose) })
 }
 
 // config reads the configuration in a request and completes it; what is wrong with it is

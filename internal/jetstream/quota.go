@@ -34,10 +34,15 @@ type quotas struct {
 
 	mu  sync.Mutex
 	all map[string]*quota.Account
+
+	// unreplicated holds each server's last report of its unreplicated streams: account, server, group, bytes. No
+	// other replica can report such a stream while its server is down.
+	unreplicated map[string]map[uint64]map[uint64]uint64
 }
 
 func newQuotas(s *Service) *quotas {
 	q := &quotas{svc: s, early: make(chan struct{}, 1), all: make(map[string]*quota.Account)}
+	q.unreplicated = make(map[string]map[uint64]map[uint64]uint64)
 	q.ctx, q.cancel = context.WithCancel(context.Background())
 	return q
 }
@@ -161,13 +166,57 @@ func (q *quotas) count(name string, one *quota.Account) {
 		body = []byte(usageChanged)
 	}
 	a.gatherFrom(q.svc.cluster.PeerIDs(), apiPrefix+"INFO", body, func(parts []forward.Outcome) {
-		addUsage(total, parts)
+		if absent := q.absent(name, addUsage(total, parts)); len(absent) > 0 {
+			addPart(total, a.usage(m, func(ms *meta.Stream) uint64 {
+				if len(ms.Replicas) != 1 {
+					return 0
+				}
+				return absent[ms.Replicas[0].Server][ms.Group]
+			}))
+		}
 		held := quota.Tiers{quota.AnyReplicas: {Memory: int64(total.Memory), File: int64(total.Storage)}}
 		for replicas := 1; replicas <= api.ReplicasMax; replicas++ {
 			t := total.Tiers[api.TierName(replicas)]
 			held[replicas] = quota.Bytes{Memory: int64(t.Memory) / int64(replicas), File: int64(t.Storage) / int64(replicas)}
 		}
 		report(held)
+	})
+}
+
+// absent records the unreplicated streams that servers have reported for an account. It returns the last reports of the
+// servers that did not reply this time.
+func (q *quotas) absent(account string, reported map[uint64]map[uint64]uint64) map[uint64]map[uint64]uint64 {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	absent := maps.Clone(q.unreplicated[account])
+	maps.DeleteFunc(absent, func(server uint64, sizes map[uint64]uint64) bool {
+		_, replied := reported[server]
+		return replied || len(sizes) == 0
+	})
+	maps.Copy(reported, absent)
+	q.unreplicated[account] = reported
+	return absent
+}
+
+// unlessReplicasExceed calls fn unless an update changes the number of replicas and the account has no room for that.
+// A stream whose size is unknown passes, because changing the replicas may be the way to repair it.
+func (c streamCall) unlessReplicasExceed(cfg *api.StreamConfig, fn func()) {
+	name := c.account.broker.Name()
+	cs, own := c.svc.cluster.Stream(name, cfg.Name), c.svc.quotas.of(name)
+	if cs == nil || !own.Limited() || cs.Config().Replicas == cfg.Replicas {
+		fn()
+		return
+	}
+	old := cs.Config()
+	c.lookUp(cs, infoSubject, forward.GatherTimeout, func(info *api.StreamInfo, known bool) {
+		switch {
+		case !known || own.FitsReplicas(old.Storage, int64(info.State.Bytes), old.Replicas, cfg.Replicas):
+			fn()
+		case old.Storage == api.MemoryStorage:
+			c.refuse(api.ErrMemoryResourcesExceeded)
+		default:
+			c.refuse(api.ErrStorageResourcesExceeded)
+		}
 	})
 }
 

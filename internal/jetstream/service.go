@@ -268,6 +268,7 @@ func (s *Service) StreamStarted(cs *cluster.Stream) {
 func (s *Service) StreamUpdated(cs *cluster.Stream) {
 	if h := s.of(cs); h != nil {
 		h.updated()
+		h.quota.Invalidate() // The number of replicas may have changed.
 	}
 }
 

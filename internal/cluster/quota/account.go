@@ -46,7 +46,12 @@ type pool struct {
 	base     int64 // the last count, less what written was when it began
 	written  int64 // net growth by all completed writes
 	inFlight int64
+	shared   int64 // written when the newest count began
 }
+
+// earlyShare is the fraction of the free space that a server may fill before it starts a count early. Other servers
+// learn of its writes from that count, so the counts become more frequent as the account nears its limit.
+const earlyShare = 8
 
 // NewAccount returns an account without limits. wake is called when a count is due early.
 func NewAccount(wake func()) *Account { return &Account{wake: wake, pools: make(map[poolKey]*pool)} }
@@ -95,12 +100,31 @@ type Charge struct {
 	account       *Account
 	pool          *pool
 	copies, bytes int64
+	limit         int64
 }
 
 // Fits reports whether there is room for a write. It charges nothing.
 func (a *Account) Fits(w Write) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	_, fits := a.quote(w)
+	return fits
+}
+
+// FitsReplicas reports whether there is room for a stream to change its number of replicas. bytes is the size of one.
+func (a *Account) FitsReplicas(storage api.StorageKind, bytes int64, from, to int) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	w := Write{Storage: storage, Replicas: to, Bytes: bytes} // The stream moves to another tier.
+	if l, untiered := a.limits[AnyReplicas]; untiered {
+		if to <= from {
+			return true
+		}
+		if limit := l.of(storage); limit >= 0 && bytes*int64(to) > limit { // The last count may lack its newest writes.
+			return false
+		}
+		w.Replicas = to - from
+	}
 	_, fits := a.quote(w)
 	return fits
 }
@@ -125,6 +149,7 @@ func (a *Account) quote(w Write) (c Charge, fits bool) {
 	}
 	c.pool = a.pool(key)
 	limit, need := limits.of(w.Storage), c.pool.base+c.pool.written+c.pool.inFlight+c.copies*c.bytes
+	c.limit = limit
 	if w.Markers {
 		need -= graceBytes
 	}
@@ -155,6 +180,9 @@ func (c Charge) Settle(grown int64) {
 	c.pool.written += c.copies * grown
 	a.wrote.Store(true)
 	a.stale.Store(true)
+	if p := c.pool; grown > 0 && c.limit >= 0 && p.written-p.shared > (c.limit-p.base-p.written)/earlyShare {
+		a.wake()
+	}
 }
 
 // BeginCount starts a count and returns the function that takes its result. A write that completes in between may be
@@ -166,7 +194,7 @@ func (a *Account) BeginCount() (report func(held Tiers)) {
 	a.begun++
 	number, before := a.begun, make(map[poolKey]int64, len(a.pools))
 	for key, p := range a.pools { // order: a copy
-		before[key] = p.written
+		before[key], p.shared = p.written, p.written
 	}
 	return func(held Tiers) {
 		a.mu.Lock()
