@@ -37,6 +37,10 @@ type atomicBatch struct {
 	members uint64
 	held    int64 // of batchesBytesMax
 	idle    *time.Timer
+
+	// failed is why a message without a reply subject was refused. The batch then holds no messages, and stays only to
+	// report the cause to the next message that has one, which is usually the commit.
+	failed *api.Error
 }
 
 // take takes a message that says that it belongs to a batch; why, if not nil, speaks against storing it.
@@ -77,9 +81,21 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 	if refused != nil {
 		return nil, refused, false
 	}
+	last := commit != "" || m.Reply != ""
+	if one.failed != nil {
+		if last {
+			b.drop(id)
+		}
+		return nil, one.failed, false
+	}
 	if refused = cmp.Or(one.admit(m, number, commit), b.h.svc.checkLevel(m)); refused == nil && commit != "eob" {
 		if refused = why; refused == nil {
 			refused = b.hold(one, m)
+		}
+		if refused != nil && !last {
+			b.h.svc.shares.batchBytes.add(b.h.account.Name(), -one.held)
+			one.failed, one.body, one.held = refused, nil, 0
+			return nil, refused, true
 		}
 	}
 	if refused != nil {
@@ -114,7 +130,10 @@ func (b *atomicBatches) hold(one *atomicBatch, m *broker.Msg) *api.Error {
 // find gives the batch that a message with a number belongs to; the first one begins it.
 func (b *atomicBatches) find(id string, number uint64) (*atomicBatch, *api.Error) {
 	if one := b.all[id]; one != nil {
-		return one, nil
+		if one.failed == nil || number != 1 {
+			return one, nil
+		}
+		b.drop(id) // The client starts over.
 	}
 	switch {
 	case number > batchMembersMax:
@@ -133,8 +152,9 @@ func (b *atomicBatches) find(id string, number uint64) (*atomicBatch, *api.Error
 		if late {
 			b.drop(id)
 		}
+		advise := late && one.failed == nil
 		b.mu.Unlock()
-		if late {
+		if advise {
 			b.h.adviseAbandoned(id, "timeout")
 		}
 	})

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -183,4 +184,25 @@ func TestConsumerLimitHoldsForConcurrentRequests(t *testing.T) {
 			}
 		}
 	})
+}
+
+// Clients ask for a reply only to the first and the last message of a batch, so the commit must report the cause.
+func TestCommitReportsFullAccount(t *testing.T) {
+	s := startServer(t, withQuota)
+	s.create(`{"name":"S","allow_atomic":true}`)
+	var out broker.Batch
+	for i := 1; i <= 10; i++ {
+		header := fmt.Appendf(nil, "NATS/1.0\r\nNats-Batch-Id: b\r\nNats-Batch-Sequence: %d\r\n\r\n", i)
+		s.account.Publish(&out, "S", "", header, make([]byte, testQuota/4))
+	}
+	out.Flush()
+	if m := s.request("S", "Nats-Batch-Id: b; Nats-Batch-Sequence: 11; Nats-Batch-Commit: 1", ""); !strings.Contains(m.data, "10002") {
+		t.Error(m.data)
+	}
+	if open, held := s.service.shares.transactions.inUse(), s.service.shares.batchBytes.inUse(); open != 0 || held != 0 {
+		t.Errorf("%d batches with %d bytes are still open", open, held)
+	}
+	if n := s.info("S").State.Msgs; n != 0 {
+		t.Errorf("%d messages are stored", n)
+	}
 }
