@@ -432,6 +432,40 @@ func TestLeafNodesWithPermissions(t *testing.T) {
 	})
 }
 
+// The hub cannot know the permissions of a client at the edge, so the edge checks headers that act on other keys.
+func TestLeafNodesPrefixWriter(t *testing.T) {
+	at := leafPort(t)
+	hub := leafServer(t, "hub", nil, fmt.Sprintf("listen: %q", at))
+	edge := leafServer(t, "edge", nil, fmt.Sprintf("remotes: [{url: \"nats-leaf://%s\"}]", at), `authorization { users: [{user: u, password: p,
+  permissions { publish: ["$JS.hub.API.$KV.b.cart.>", "$JS.hub.API.DIRECT.GET.KV_b.$KV.b.cart.>"], subscribe: "_INBOX.>" }}] }`)
+	_, err := jetStream(t, hub).CreateStream(testContext(t), jetstream.StreamConfig{
+		Name: "KV_b", Subjects: []string{"$KV.b.>"}, AllowRollup: true, AllowMsgSchedules: true})
+	must(t, err)
+	const key, later = "$JS.hub.API.$KV.b.cart.x", "@at 2200-01-01T00:00:00Z"
+	nc := edge.Connect(t, nats.UserInfo("u", "p"), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
+	var stored uint64
+	write := func(h nats.Header) error {
+		m, err := nc.RequestMsg(&nats.Msg{Subject: key, Header: h}, 10*time.Second)
+		if err == nil {
+			stored++
+			equal(t, fmt.Sprint("reply to ", h), string(m.Data), fmt.Sprintf(`{"stream":"KV_b","domain":"hub","seq":%d}`, stored))
+		}
+		return err
+	}
+	eventually(t, "the hub stores", func() bool { return write(nil) == nil })
+	for _, h := range []nats.Header{
+		{"Nats-Rollup": {"all"}},
+		{"Nats-Schedule": {later}, "Nats-Schedule-Target": {"$KV.b.price"}},
+		{"Nats-Schedule": {later}, "Nats-Schedule-Target": {"$KV.b.cart.y"}, "Nats-Schedule-Source": {"$KV.b.price"}},
+		{"Nats-Schedule-Next": {"purge"}, "Nats-Scheduler": {"$KV.b.price"}},
+	} {
+		must(t, nc.PublishMsg(&nats.Msg{Subject: key, Header: h}))
+		must(t, write(nil)) // The sequence shows that h was not stored.
+	}
+	must(t, write(nats.Header{"Nats-Rollup": {"sub"}}))
+	must(t, write(nats.Header{"Nats-Schedule": {later}, "Nats-Schedule-Target": {"$KV.b.cart.y"}, "Nats-Schedule-Source": {"$KV.b.cart.z"}}))
+}
+
 // Where an account has no JetStream its clients use that of another domain without naming it.
 func TestLeafNodesDefaultDomain(t *testing.T) {
 	bothEnds(t, func(t *testing.T, natsHub, natsEdge []string) {

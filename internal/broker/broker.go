@@ -15,6 +15,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker/msgtrace"
 )
 
@@ -32,6 +33,10 @@ type Broker struct {
 	system   atomic.Pointer[Account]
 	tell     atomic.Pointer[func(*Account, *msgtrace.Trace)] // See WatchTraces.
 	counters counters
+
+	// DeniedHeader, if set, reports whether a message's header asks for more than its sender's permissions allow. It is
+	// for checks that the receiver cannot make, and must be set before the first client connects.
+	DeniedHeader func(p *auth.Permissions, subj string, header []byte) bool
 
 	sharing struct {
 		sync.Mutex // Held for the whole of Share.

@@ -240,11 +240,17 @@ func (c *Client) Publish(out *Batch, t *msgtrace.Trace, subj, reply, hdr, data [
 	if t != nil && m.Subject != "" && m.Subject != view(subj) {
 		t.Mapped(strings.Clone(m.Subject))
 	}
-	if p := st.identity.Permissions; p != nil && !p.CanPublish(m.Subject) && !c.replies.allow(m.Subject) {
-		text := `Permissions Violation for Publish to "` + m.Subject + `"`
-		t.Refuse(text)
-		c.SendErr(out, text)
-		return false
+	if p := st.identity.Permissions; p != nil {
+		denied := !p.CanPublish(m.Subject) && !c.replies.allow(m.Subject)
+		if check := st.account.broker.DeniedHeader; !denied && check != nil && len(hdr) > 0 {
+			denied = check(p, m.Subject, hdr)
+		}
+		if denied {
+			text := `Permissions Violation for Publish to "` + m.Subject + `"`
+			t.Refuse(text)
+			c.SendErr(out, text)
+			return false
+		}
 	}
 	if out.route(st.account, c, m.Subject, "", m, true) == 0 && len(reply) > 0 && st.traits.NoResponders {
 		c.noResponders(out, st.account, m.Subject, m.Reply)

@@ -98,11 +98,16 @@ func (c *client) mayRead(o *api.StreamSource, filter string) bool {
 	if o.Consumer != nil {
 		return c.maySubscribe(o.Consumer.DeliverSubject) && mayAsk("CONSUMER.RESET."+name+"."+o.Consumer.Name)
 	}
+	return slices.ContainsFunc(readRequests(name, filter, o.External != nil), mayAsk)
+}
+
+// readRequests lists the API requests, without their prefix, each of which can read all messages that match a filter.
+func readRequests(name, filter string, ephemeralOnly bool) []string {
 	requests := []string{"CONSUMER.CREATE." + name, "CONSUMER.CREATE." + name + ".*", "CONSUMER.CREATE." + name + ".*." + filter}
-	if o.External == nil {
-		requests = append(requests, "STREAM.MSG.GET."+name, "DIRECT.GET."+name, "DIRECT.GET."+name+"."+filter, "CONSUMER.DURABLE.CREATE."+name+".*")
+	if ephemeralOnly {
+		return requests
 	}
-	return slices.ContainsFunc(requests, mayAsk)
+	return append(requests, "STREAM.MSG.GET."+name, "DIRECT.GET."+name, "DIRECT.GET."+name+"."+filter, "CONSUMER.DURABLE.CREATE."+name+".*")
 }
 
 func (c *client) maySubscribe(subj string) bool {

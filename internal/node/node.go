@@ -231,6 +231,7 @@ func (n *node) writePidFile() error {
 func (n *node) makeFront() error {
 	c := n.cfg.Load()
 	n.broker = broker.New()
+	n.broker.DeniedHeader = jetstream.DeniedInOtherDomain
 	if c.SystemAccount != "" {
 		n.broker.SetSystem(c.SystemAccount)
 	}

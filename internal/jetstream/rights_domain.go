@@ -1,0 +1,36 @@
+package jetstream
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// DeniedInOtherDomain reports whether the header of a write to another domain's bucket acts on keys that the sender may not
+// write or read. The bucket's server knows only the permissions of the leaf connection, so the sender's server has to check.
+// subj is resolved, so it names a domain only if that is not the local one.
+func DeniedInOtherDomain(p *auth.Permissions, subj string, header []byte) bool {
+	rest, ok := strings.CutPrefix(subj, "$JS.")
+	if !ok {
+		return false
+	}
+	domain, rest, _ := strings.Cut(rest, ".")
+	if rest, ok = strings.CutPrefix(rest, "API.$KV."); !ok {
+		return false
+	}
+	h := stream.ParseHeader(header)
+	if !h.RollsUpAll() && h.Schedule == nil {
+		return false
+	}
+	bucket, _, _ := strings.Cut(rest, ".")
+	may := func(there string) bool { return p.CanPublish("$JS." + domain + ".API." + there) }
+	if h.RollsUpAll() && !may(kv.Subject(bucket, ">")) {
+		return true
+	}
+	s := h.Schedule
+	return s != nil && (s.Target != "" && !may(s.Target) || s.Scheduler != "" && !may(s.Scheduler) ||
+		s.Source != "" && !slices.ContainsFunc(readRequests(kv.StreamName(bucket), s.Source, false), may))
+}
