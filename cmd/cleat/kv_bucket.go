@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/kv"
 )
 
 // bucketFlags are the configuration flags of add and edit.
@@ -150,6 +152,7 @@ func (k *kvCommand) addCommand() *cobra.Command {
 				return kvclient.Explain(err, args[0], "")
 			}
 			r.settle(ctx, kv)
+			r.warnOfOriginTTL(ctx, b)
 			return r.showStatus(ctx, kv)
 		}),
 	}
@@ -161,6 +164,30 @@ func (k *kvCommand) addCommand() *cobra.Command {
 	register(cmd, "mirror", k.completeBuckets)
 	register(cmd, "source", k.completeBuckets)
 	return cmd
+}
+
+// warnOfOriginTTL warns if a new mirror keeps keys longer than its origin. An expiry without a marker is not copied.
+func (r *clientRun) warnOfOriginTTL(ctx context.Context, b *bucketFlags) {
+	if b.mirror == "" {
+		return
+	}
+	js := r.JS
+	if b.mirrorDomain != "" {
+		var err error
+		if js, err = jetstream.NewWithDomain(js.Conn(), b.mirrorDomain); err != nil {
+			return
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, settleTime) // The origin may be offline, or denied to this user.
+	defer cancel()
+	origin, err := js.Stream(ctx, kv.StreamName(strings.TrimPrefix(b.mirror, kv.StreamName(""))))
+	if err != nil {
+		return
+	}
+	if c := origin.CachedInfo().Config; c.MaxAge > 0 && c.SubjectDeleteMarkerTTL == 0 && (b.ttl == 0 || b.ttl > c.MaxAge) {
+		fmt.Fprintf(cli.Stderr, "cleat: warning: the mirror will serve keys that have expired in %s; to prevent that, give it --ttl %v too\n",
+			b.mirror, c.MaxAge)
+	}
 }
 
 // bucketArgs checks the one argument and the flags of add and edit.
@@ -231,8 +258,7 @@ func (k *kvCommand) editCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			kv, err = r.JS.UpdateKeyValue(ctx, b.edited(args[0], &info.Config))
-			if err != nil {
+			if _, err = r.JS.UpdateStream(ctx, b.edited(args[0], &info.Config)); err != nil {
 				return kvclient.Explain(err, args[0], "")
 			}
 			return r.showStatus(ctx, kv)
@@ -244,35 +270,52 @@ func (k *kvCommand) editCommand() *cobra.Command {
 	return cmd
 }
 
-// edited is a bucket's present configuration with the changes the flags ask for.
-func (b *bucketFlags) edited(bucket string, is *jetstream.StreamConfig) jetstream.KeyValueConfig {
-	cfg := jetstream.KeyValueConfig{
-		Bucket: bucket, Description: is.Description, MaxValueSize: is.MaxMsgSize,
-		History: uint8(is.MaxMsgsPerSubject), TTL: is.MaxAge, MaxBytes: is.MaxBytes,
-		Storage: is.Storage, Replicas: is.Replicas, Placement: is.Placement, RePublish: is.RePublish,
-		Sources: append(is.Sources, b.streamSources()...), Mirror: is.Mirror,
-		Compression: is.Compression != jetstream.NoCompression, LimitMarkerTTL: is.SubjectDeleteMarkerTTL,
-		Metadata: is.Metadata,
+// duplicateWindow is the duplicate window that clients give a bucket with this TTL.
+func duplicateWindow(ttl time.Duration) time.Duration {
+	if ttl > 0 {
+		return min(ttl, 2*time.Minute)
 	}
+	return 2 * time.Minute
+}
+
+// edited is a bucket's present configuration with the changes the flags ask for. It edits the stream's configuration, because
+// a KeyValueConfig would reset every setting that it has no field for, such as transactions and the consumer limit.
+func (b *bucketFlags) edited(bucket string, is *jetstream.StreamConfig) jetstream.StreamConfig {
+	cfg := *is
 	change := func(flag string, do func()) {
 		if cli.Changed(b.set, flag) {
 			do()
 		}
 	}
 	change("description", func() { cfg.Description = b.description })
-	change("history", func() { cfg.History = uint8(b.history) })
-	change("ttl", func() { cfg.TTL = b.ttl })
-	change("marker-ttl", func() { cfg.LimitMarkerTTL = b.markerTTL })
+	change("history", func() { cfg.MaxMsgsPerSubject = int64(max(1, b.history)) })
+	change("ttl", func() {
+		cfg.MaxAge = b.ttl
+		if is.Duplicates == duplicateWindow(is.MaxAge) || b.ttl > 0 && is.Duplicates > b.ttl {
+			cfg.Duplicates = duplicateWindow(b.ttl)
+		}
+	})
+	change("marker-ttl", func() { cfg.SubjectDeleteMarkerTTL, cfg.AllowMsgTTL = b.markerTTL, b.markerTTL != 0 })
 	change("replicas", func() { cfg.Replicas = int(b.replicas) })
-	change("max-value-size", func() { cfg.MaxValueSize = int32(b.maxValueSize) })
-	change("max-bucket-size", func() { cfg.MaxBytes = b.maxBytes })
+	change("max-value-size", func() { cfg.MaxMsgSize = int32(cmp.Or(b.maxValueSize, -1)) })
+	change("max-bucket-size", func() { cfg.MaxBytes = cmp.Or(b.maxBytes, -1) })
 	change("tags", func() { cfg.Placement = b.placement() })
 	change("cluster", func() { cfg.Placement = b.placement() })
-	change("compress", func() { cfg.Compression = b.compress })
+	change("compress", func() {
+		if cfg.Compression = jetstream.NoCompression; b.compress {
+			cfg.Compression = jetstream.S2Compression
+		}
+	})
 	change("metadata", func() { cfg.Metadata = b.editedMetadata(is.Metadata) })
 	change("republish-destination", func() { cfg.RePublish = &b.republish })
-	if b.noMirror {
-		cfg.Mirror = nil
+	keys := kv.Subject(bucket, ">")
+	if b.noMirror && cfg.Mirror != nil {
+		cfg.Mirror, cfg.MirrorDirect, cfg.Subjects = nil, false, []string{keys}
+	}
+	for _, name := range b.sources {
+		origin := strings.TrimPrefix(name, kv.StreamName(""))
+		cfg.Sources = append(slices.Clip(cfg.Sources), &jetstream.StreamSource{Name: kv.StreamName(origin),
+			SubjectTransforms: []jetstream.SubjectTransformConfig{{Source: kv.Subject(origin, ">"), Destination: keys}}})
 	}
 	return cfg
 }

@@ -105,7 +105,7 @@ func TestInfoRecord(t *testing.T) {
 
 // An edit keeps what it is not told to change, and what is reserved in the metadata even if it is.
 func TestEditKeepsTheRest(t *testing.T) {
-	edit := func(args ...string) jetstream.KeyValueConfig {
+	edit := func(args ...string) jetstream.StreamConfig {
 		b := new(bucketFlags)
 		fs := pflag.NewFlagSet("edit", pflag.ContinueOnError)
 		b.addFlags(fs)
@@ -113,11 +113,13 @@ func TestEditKeepsTheRest(t *testing.T) {
 			t.Fatal(err)
 		}
 		is := farInfo().Config
+		is.AllowAtomicPublish, is.AllowMsgTTL, is.MaxConsumers, is.Duplicates = true, true, 5, time.Minute
 		return b.edited("B", &is)
 	}
 	c := edit()
 	if c.Mirror == nil || c.Placement.Cluster != "east" || c.Replicas != 5 || c.Metadata["team"] != "x" ||
-		len(c.Sources) != 2 || c.History != 1 || c.MaxBytes != -1 {
+		len(c.Sources) != 2 || c.MaxMsgsPerSubject != 1 || c.MaxBytes != -1 ||
+		!c.AllowAtomicPublish || !c.AllowMsgTTL || c.MaxConsumers != 5 || c.Duplicates != time.Minute {
 		t.Errorf("an edit without flags changes: %+v", c)
 	}
 	c = edit("--metadata", "a=b", "--replicas", "3", "--source", "S3", "--tags", "nvme")
@@ -126,5 +128,11 @@ func TestEditKeepsTheRest(t *testing.T) {
 	}
 	if c.Replicas != 3 || len(c.Sources) != 3 || c.Placement.Tags[0] != "nvme" {
 		t.Errorf("changes are not there: %+v", c)
+	}
+	if s := c.Sources[2]; s.Name != "KV_S3" || s.SubjectTransforms[0] != (jetstream.SubjectTransformConfig{Source: "$KV.S3.>", Destination: "$KV.B.>"}) {
+		t.Errorf("new source: %+v", s)
+	}
+	if c = edit("--ttl", "10s"); c.MaxAge != 10*time.Second || c.Duplicates != 10*time.Second {
+		t.Errorf("TTL %v with a duplicate window of %v", c.MaxAge, c.Duplicates)
 	}
 }
