@@ -79,9 +79,9 @@ func TestRefusedConfigs(t *testing.T) {
 		{`{"name":"A","mirror_direct":true}`, 10052, `stream has no mirror but does have mirror direct`},
 
 		// Ours alone: what is not built, and what is not known.
-		{`{"name":"A","metadata":{"cleat.storage":"tape"}}`, 10052, `metadata cleat.storage can not be "tape" with file storage`},
-		{`{"name":"A","storage":"memory","metadata":{"cleat.storage":"rocksdb"}}`, 10052, `metadata cleat.storage can not be "rocksdb" with memory storage`},
-		{`{"name":"A","metadata":{"cleat.reads":"fast"}}`, 10052, `metadata cleat.reads can not be "fast"`},
+		{`{"name":"A","metadata":{"cleat.storage":"tape"}}`, 10052, `metadata cleat.storage cannot be "tape" with file storage`},
+		{`{"name":"A","storage":"memory","metadata":{"cleat.storage":"rocksdb"}}`, 10052, `metadata cleat.storage cannot be "rocksdb" with memory storage`},
+		{`{"name":"A","metadata":{"cleat.reads":"fast"}}`, 10052, `metadata cleat.reads cannot be "fast"`},
 	} {
 		_, err := normalize(c.config)
 		if err == nil || err.ErrCode != c.code || err.Description != c.text {
