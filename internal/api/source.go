@@ -207,7 +207,8 @@ func (s *StreamSource) checkSubjects(source, destination, overlap *Error) *Error
 	if s.FilterSubject != "" && !subject.Valid(s.FilterSubject) {
 		return source.With("invalid subject " + s.FilterSubject)
 	}
-	for i, t := range s.SubjectTransforms {
+	var seen subject.Disjoint
+	for _, t := range s.SubjectTransforms {
 		if t.Source != "" && !subject.Valid(t.Source) {
 			return source.With("invalid subject " + t.Source)
 		}
@@ -219,10 +220,8 @@ func (s *StreamSource) checkSubjects(source, destination, overlap *Error) *Error
 				return destination.With(err)
 			}
 		}
-		for _, earlier := range s.SubjectTransforms[:i] {
-			if subject.Overlap(orAll(earlier.Source), orAll(t.Source)) {
-				return overlap
-			}
+		if seen.Add(orAll(t.Source)) >= 0 {
+			return overlap
 		}
 	}
 	return nil

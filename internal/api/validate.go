@@ -336,7 +336,8 @@ func (c *StreamConfig) normalizeSubjects(bool) *Error {
 		}
 		return nil
 	}
-	for i, s := range c.Subjects {
+	var seen subject.Disjoint
+	for _, s := range c.Subjects {
 		if !subject.Valid(s) {
 			return invalid("invalid subject")
 		}
@@ -348,10 +349,8 @@ func (c *StreamConfig) normalizeSubjects(bool) *Error {
 		if s == subjectAll && c.Replicas > 1 {
 			return invalid("capturing all subjects requires replicas of 1")
 		}
-		for _, earlier := range c.Subjects[:i] {
-			if subject.Overlap(earlier, s) {
-				return invalid("subject %q overlaps with %q", earlier, s)
-			}
+		if i := seen.Add(s); i >= 0 {
+			return invalid("subject %q overlaps with %q", c.Subjects[i], s)
 		}
 	}
 	return nil

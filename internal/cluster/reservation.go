@@ -19,6 +19,9 @@ func (c *Cluster) reserve(account string, cfg *api.StreamConfig, l meta.Limits) 
 		l.Reserve = nil
 		return l, nil, nil
 	}
+	if refused = m.CheckCost(account, cfg, l.Filtered); refused != nil {
+		return l, nil, refused
+	}
 	refused, full = m.CheckReservations(account, cfg, r)
 	if c.Understands(meta.FormatAdmission) {
 		return meta.Limits{StreamStore: l.StreamStore, StreamMemory: l.StreamMemory, BytesNeeded: l.BytesNeeded, Filtered: l.Filtered, Reserve: r}, full, nil

@@ -309,16 +309,22 @@ func (n *node[T]) holds() bool { return len(n.plain) > 0 || len(n.groups) > 0 }
 
 // Overlapping calls fn with every value whose pattern overlaps the given one, in no order,
 // under the read lock: fn must not call the trie.
-func (t *Trie[T]) Overlapping(pattern string, fn func(v T)) {
+func (t *Trie[T]) Overlapping(pattern string, fn func(v T)) { t.OverlappingWithin(nil, pattern, fn) }
+
+// OverlappingWithin is Overlapping that stops when the budget is exhausted.
+func (t *Trie[T]) OverlappingWithin(b *Budget, pattern string, fn func(v T)) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	t.root.overlapping(pattern, fn)
+	t.root.overlapping(b, pattern, fn)
 }
 
-func (l *level[T]) overlapping(pattern string, fn func(T)) {
+func (l *level[T]) overlapping(b *Budget, pattern string, fn func(T)) {
 	tok, rest, more := strings.Cut(pattern, ".")
+	if !b.Spend(1 + len(tok)/bytesPerStep) {
+		return
+	}
 	if tok == tail && !more {
-		l.each(fn)
+		l.each(b, fn)
 		return
 	}
 	if l.tail != nil {
@@ -330,12 +336,15 @@ func (l *level[T]) overlapping(pattern string, fn func(T)) {
 		case !more:
 			n.values(fn)
 		case n.next != nil:
-			n.next.overlapping(rest, fn)
+			n.next.overlapping(b, rest, fn)
 		}
 	}
 	step(l.star)
 	if tok != star {
 		step(l.literal[tok])
+		return
+	}
+	if !b.Spend(len(l.literal)) {
 		return
 	}
 	for _, n := range l.literal { // order: none is promised
@@ -347,17 +356,20 @@ func (l *level[T]) overlapping(pattern string, fn func(T)) {
 func (t *Trie[T]) Each(fn func(v T)) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	t.root.each(fn)
+	t.root.each(nil, fn)
 }
 
-func (l *level[T]) each(fn func(T)) {
+func (l *level[T]) each(b *Budget, fn func(T)) {
+	if !b.Spend(1 + len(l.literal)) {
+		return
+	}
 	visit := func(n *node[T]) {
 		if n == nil {
 			return
 		}
 		n.values(fn)
 		if n.next != nil {
-			n.next.each(fn)
+			n.next.each(b, fn)
 		}
 	}
 	visit(l.star)

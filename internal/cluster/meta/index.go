@@ -2,6 +2,7 @@ package meta
 
 import (
 	"maps"
+	"slices"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -88,7 +89,7 @@ func (x *index) newestOf(all map[Key]*Stream) *Stream {
 
 // others sums up the account's streams that have another name than c: their number, the bytes that they reserve in its kind of
 // storage, and whether they share a subject with it. The caller holds the lock.
-func (m *Machine) others(account string, c *api.StreamConfig) (streams int, reserved int64, overlap bool) {
+func (m *Machine) others(account string, c *api.StreamConfig, b *subject.Budget) (streams int, reserved int64, overlap bool) {
 	a := m.mu.index.accounts[account]
 	if a == nil {
 		return 0, 0, false
@@ -99,9 +100,12 @@ func (m *Machine) others(account string, c *api.StreamConfig) (streams int, rese
 		if own.Config.Storage == c.Storage {
 			reserved -= max(0, own.Config.MaxBytes)
 		}
+		if b != nil && slices.Equal(own.Config.Subjects, c.Subjects) {
+			return streams, reserved, false // They were checked, perhaps without a budget.
+		}
 	}
 	for _, pattern := range c.Subjects {
-		a.subjects.Overlapping(pattern, func(name string) { overlap = overlap || name != c.Name })
+		a.subjects.OverlappingWithin(b, pattern, func(name string) { overlap = overlap || name != c.Name })
 	}
 	return streams, reserved, overlap
 }

@@ -49,7 +49,7 @@ func compareWithScan(t *testing.T, m *Machine, account string, c *api.StreamConf
 		reserved, time int64
 		overlap        bool
 	}
-	got.streams, got.reserved, got.overlap = m.others(account, c)
+	got.streams, got.reserved, got.overlap = m.others(account, c, nil)
 	got.time, want.time = m.time(), m.stamp
 	excess := m.Load()
 	for _, s := range m.Streams("") {

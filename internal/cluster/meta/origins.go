@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // loopStepsMax bounds the search for a loop. A graph that needs more steps is refused.
@@ -11,12 +12,15 @@ const loopStepsMax = 100_000
 
 // loops reports whether a message of the stream could be copied back into it. Streams may copy from each other, as in an
 // active-active pair, if the filters on the way have no subject in common.
-func loops(streams map[Key]*Stream, account string, c *api.StreamConfig) bool {
+func loops(streams map[Key]*Stream, account string, c *api.StreamConfig, b *subject.Budget) bool {
 	steps := 0
 	// path holds the streams so far, and filters those of each copy since the last one that changes subjects.
 	var search func(at *api.StreamConfig, path []string, filters [][]string) bool
 	search = func(at *api.StreamConfig, path []string, filters [][]string) bool {
 		for _, o := range at.Origins() {
+			if !b.Spend(1 + len(o.SubjectTransforms) + len(path)) {
+				return true
+			}
 			if o.External != nil {
 				continue
 			}
@@ -28,7 +32,7 @@ func loops(streams map[Key]*Stream, account string, c *api.StreamConfig) bool {
 				after = nil
 			}
 			own := o.Filters()
-			if slices.ContainsFunc(after, func(other []string) bool { return !api.SubjectsOverlap(own, other) }) {
+			if slices.ContainsFunc(after, func(other []string) bool { return !b.AnyOverlap(own, other) }) {
 				continue
 			}
 			if o.Name == c.Name {
@@ -46,6 +50,6 @@ func loops(streams map[Key]*Stream, account string, c *api.StreamConfig) bool {
 }
 
 // takesOwnSubjects reports whether a copy may bring in the subjects that the stream also takes from publishers.
-func takesOwnSubjects(c *api.StreamConfig, o *api.StreamSource) bool {
-	return o == c.Mirror || o.FilterSubject == "" && len(o.SubjectTransforms) == 0 || api.SubjectsOverlap(c.Subjects, o.Filters())
+func takesOwnSubjects(c *api.StreamConfig, o *api.StreamSource, b *subject.Budget) bool {
+	return o == c.Mirror || o.FilterSubject == "" && len(o.SubjectTransforms) == 0 || b.AnyOverlap(c.Subjects, o.Filters())
 }

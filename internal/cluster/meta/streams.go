@@ -5,6 +5,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // create makes a stream, or finds that it exists with the same configuration already.
@@ -136,11 +137,18 @@ func (m *Machine) remove(tx storage.Tx, c *DeleteStream) *Result {
 
 // fits checks a configuration against the account's other streams and limits.
 func (m *Machine) fits(account string, c *api.StreamConfig, l Limits) *api.Error {
-	if err := m.checkOrigins(account, c, l.Filtered); err != nil {
-		return err
+	var budget *subject.Budget
+	if l.Reserve != nil { // Earlier commands must keep their verdicts.
+		budget = subject.NewBudget(checkStepsMax)
 	}
-	others, reserved, overlap := m.others(account, c)
-	if overlap {
+	err := m.checkOrigins(account, c, l.Filtered, budget)
+	others, reserved, overlap := m.others(account, c, budget)
+	switch {
+	case budget.Exhausted():
+		return errTooComplex
+	case err != nil:
+		return err
+	case overlap:
 		return api.ErrStreamSubjectOverlap
 	}
 	total, each, full := l.StoreBytes, l.StreamStore, api.ErrStorageResourcesExceeded
@@ -161,7 +169,7 @@ func (m *Machine) fits(account string, c *api.StreamConfig, l Limits) *api.Error
 }
 
 // checkOrigins checks a configuration against the streams that it copies from, as far as they exist.
-func (m *Machine) checkOrigins(account string, c *api.StreamConfig, filtered bool) *api.Error {
+func (m *Machine) checkOrigins(account string, c *api.StreamConfig, filtered bool, b *subject.Budget) *api.Error {
 	for _, o := range c.Origins() {
 		origin := m.mu.streams[Key{account, o.Name}]
 		if origin == nil || o.External != nil || c.MaxMsgSize <= 0 || origin.Config.MaxMsgSize <= c.MaxMsgSize {
@@ -172,7 +180,7 @@ func (m *Machine) checkOrigins(account string, c *api.StreamConfig, filtered boo
 		}
 		return api.ErrSourceMaxMessageSize
 	}
-	if filtered && loops(m.mu.streams, account, c) {
+	if filtered && loops(m.mu.streams, account, c, b) {
 		return api.ErrInvalidConfig.With("detected cycle")
 	}
 	// As clients know it: neither the stream itself nor an origin named earlier may come in by way of
@@ -182,7 +190,7 @@ func (m *Machine) checkOrigins(account string, c *api.StreamConfig, filtered boo
 		if o.External != nil {
 			continue // A stream of another account or domain may bear any name.
 		}
-		if o.Name == c.Name || m.reaches(account, o.Name, into, make(map[string]bool), filtered) {
+		if o.Name == c.Name || m.reaches(account, o.Name, into, make(map[string]bool), filtered, b) {
 			return api.ErrInvalidConfig.With("detected cycle")
 		}
 		into[o.Name] = true
@@ -191,20 +199,23 @@ func (m *Machine) checkOrigins(account string, c *api.StreamConfig, filtered boo
 }
 
 // reaches reports whether the named stream copies from one of the others, itself or through its origins.
-func (m *Machine) reaches(account, name string, others, seen map[string]bool, filtered bool) bool {
+func (m *Machine) reaches(account, name string, others, seen map[string]bool, filtered bool, b *subject.Budget) bool {
 	s := m.mu.streams[Key{account, name}]
 	if s == nil || seen[name] {
 		return false
 	}
 	seen[name] = true
 	for _, o := range s.Config.Origins() {
+		if !b.Spend(1 + len(o.SubjectTransforms)) {
+			return true
+		}
 		if o.External != nil {
 			continue
 		}
-		if filtered && others[o.Name] && !takesOwnSubjects(&s.Config, o) {
+		if filtered && others[o.Name] && !takesOwnSubjects(&s.Config, o, b) {
 			continue
 		}
-		if others[o.Name] || m.reaches(account, o.Name, others, seen, filtered) {
+		if others[o.Name] || m.reaches(account, o.Name, others, seen, filtered, b) {
 			return true
 		}
 	}
