@@ -67,7 +67,7 @@ func (pl *placer) heal(now time.Time) {
 		return
 	}
 	m := pl.host.Meta()
-	gone := pl.healer.gone(m.Servers(), pl.peers.isUp, pl.host.opts.ReplaceAfter, now)
+	gone := pl.healer.gone(unevacuated(m, pl.peers.isUp), pl.peers.isUp, pl.host.opts.ReplaceAfter, now)
 	away := func(id uint64) bool {
 		server := m.Server(id)
 		return server != nil && server.Removed || gone[id]
@@ -171,6 +171,22 @@ func (pl *placer) isAbsent(s *meta.Stream, member uint64) bool {
 	i := slices.IndexFunc(s.Replicas, func(r meta.Replica) bool { return r.ID == member })
 	server := pl.host.Meta().Server(s.Replicas[i].Server)
 	return server != nil && !server.Removed
+}
+
+// unevacuated returns the servers that are up or still have a replica. An unreachable server whose replicas were rebuilt
+// is a past failure, and says nothing about whether this server is cut off now.
+func unevacuated(m *meta.Machine, up func(server uint64) bool) []*meta.Server {
+	servers := slices.Clone(m.Servers())
+	if !slices.ContainsFunc(servers, func(s *meta.Server) bool { return !up(s.ID) }) {
+		return servers
+	}
+	used := make(map[uint64]bool)
+	for _, s := range m.Streams("") {
+		for _, r := range s.Members() {
+			used[r.Server] = true
+		}
+	}
+	return slices.DeleteFunc(servers, func(s *meta.Server) bool { return !up(s.ID) && !used[s.ID] })
 }
 
 // gone returns the servers that have been out of reach long enough for their replicas to be replaced. With

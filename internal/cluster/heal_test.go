@@ -276,3 +276,20 @@ func testReturningServerCancelsThePlan(t *testing.T) {
 		return false
 	})
 }
+
+// A dead server whose replicas were rebuilt must not count against the healing of the next failure.
+func TestHealingAfterSuccessiveFailures(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := prepareTrio(t, 5)
+		c.more = func(o *Options) { o.ReplaceAfter = 2 * time.Second }
+		c.startAll()
+		create(t, c.servers[0], bucket("b", 3, api.FileStorage))
+		for range 2 {
+			i := 1 + slices.IndexFunc(c.servers[1:], func(s *Cluster) bool { return on(c.servers[0], "KV_b", s.id.server) })
+			c.servers[i].Close()
+			eventually(t, "the replica is rebuilt elsewhere", func() bool {
+				return !on(c.servers[0], "KV_b", c.servers[i].id.server) && c.servers[0].Stream("$G", "KV_b").Assignment().Plan == nil
+			})
+		}
+	})
+}
