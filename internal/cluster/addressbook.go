@@ -111,6 +111,7 @@ func (b *addressBook) run() {
 		}
 		if h := b.peers.host; h.identity().blank() && !h.opts.MessagesOnly {
 			b.dialMessagesOnly() // Package bootstrap decides which other servers an uninitialized one dials.
+			b.share()            // An empty seed may be the only link between members, which need a leader to admit it.
 			continue
 		}
 		b.peers.transport.DialOnly(b.wanted(time.Now()))

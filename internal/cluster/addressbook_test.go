@@ -3,7 +3,10 @@ package cluster
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 // Servers restart at new addresses while the meta group has no leader, so its records cannot help them.
@@ -36,6 +39,25 @@ func TestServersReturnAtNewAddresses(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The seed is the only link between the others, and it cannot join before they have elected a leader.
+func TestEmptySeedIntroducesMovedServers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newTrio(t, 3)
+		c.stopAll()
+		c.fs[0] = vfs.NewMem()
+		for i := range c.routes {
+			c.routes[i] = c.newAddress()
+		}
+		c.more = func(o *Options) { o.Route.Seeds = c.routes[:1] }
+		for i := range c.servers {
+			c.start(i)
+		}
+		for i := range c.servers {
+			c.awaitHealthy(i)
+		}
+	})
 }
 
 // The others keep running, with the old address among their configured routes.
