@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/bootstrap"
@@ -23,7 +24,7 @@ type bootstrapper struct {
 	adrift error  // why this server does not know who it was, see recall.go; nil if it does
 	runID  uint64 // of this process, see joinRequest
 
-	removal        sync.Once
+	wasRemoved     atomic.Bool // a member has reported this server's removal
 	namesakeLogged instant
 
 	mu        sync.Mutex

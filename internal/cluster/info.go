@@ -206,6 +206,9 @@ func (c *Cluster) MetaHealthy() error {
 		return err
 	}
 	if c.MetaLeader() == 0 {
+		if self := c.Meta().Server(c.ServerID()); self != nil && self.Removed || c.bootstrapper.wasRemoved.Load() {
+			return fmt.Errorf("%w: this server was removed from the cluster; stop it, or restart it with an empty data directory", errNoMetaLeader)
+		}
 		return errNoMetaLeader
 	}
 	if c.Meta().Applied().Index < replica.GenesisIndex {

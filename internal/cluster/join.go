@@ -220,10 +220,10 @@ func (f *bootstrapper) removed() {
 		return
 	}
 	if !f.holdsNothing() {
-		f.removal.Do(func() {
+		if !f.wasRemoved.Swap(true) {
 			f.c.opts.Logger.Warn("This server was removed from the cluster; to rejoin as a new server, move its data directory away and restart",
 				"dir", f.c.opts.Dir)
-		})
+		}
 		return
 	}
 	f.mu.Lock() // Several members may report it concurrently.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
@@ -18,7 +19,12 @@ type Loss struct {
 	Stream    string
 	Gone      []string // the servers whose replicas are gone
 	Survivors []string // the servers that may still hold the data
+
+	cause error // why the only replica is lost, if that is the local one
 }
+
+// Unwrap returns the error of the local replica, if the loss is due to it.
+func (l *Loss) Unwrap() error { return l.cause }
 
 // Error says what happened and what to do next.
 func (l *Loss) Error() string {
@@ -56,6 +62,9 @@ func quoteAll(names []string) string {
 // Loss returns nil unless the stream is lost for good.
 func (s *Stream) Loss() *Loss {
 	a, m := s.Assignment(), s.c.Meta()
+	if s.soleReplicaLost(a) {
+		return &Loss{Stream: s.Name(), cause: s.health.get().Cause}
+	}
 	if m == nil || !m.QuorumGone(a, s.c.isUp) || a.Plan != nil && s.outlivesPlan(a) {
 		return nil
 	}
@@ -71,6 +80,13 @@ func (s *Stream) Loss() *Loss {
 		}
 	}
 	return l
+}
+
+// soleReplicaLost reports whether this server has the stream's only replica, and its disk never held the data, for
+// example because it was restored from an older snapshot. A corrupt sole replica is not in that state: it may be repairable.
+func (s *Stream) soleReplicaLost(a *meta.Stream) bool {
+	h := s.health.get()
+	return h.State == repair.Lost && len(a.Replicas) == 1 && a.Replicas[0].ID == h.Replica && a.Plan == nil && storeOf(&a.Config) != storeMemory
 }
 
 // outlivesPlan reports whether the group has evidently moved to its new replicas before the old ones were removed.

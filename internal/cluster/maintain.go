@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -179,7 +180,8 @@ var _ replica.Machine = (*stream.Stream)(nil)
 // checkMeta stops a server that has lost what it held of the meta group: all else that it has may be as
 // old. Started again it joins as a new member, see rejoin.
 func (u *upkeep) checkMeta() {
-	err := u.c.metaGroup.rep.Load().Status().Stopped
+	superseded := u.c.rollbacks.superseded()
+	err := cmp.Or(superseded, u.c.metaGroup.rep.Load().Status().Stopped)
 	if err == nil || !isLoss(err) || !u.c.Clustered() || u.c.fatal.Load() != nil {
 		return
 	}
@@ -188,7 +190,7 @@ func (u *upkeep) checkMeta() {
 		u.c.metaGroup.report(fmt.Errorf("record the loss of local meta group data before stopping: %w", failed))
 		return // Tried again: started without the mark it would speak as what it was.
 	}
-	if errors.Is(err, replica.ErrLeftBehind) {
+	if superseded != nil || errors.Is(err, replica.ErrLeftBehind) {
 		u.c.onFatal(fmt.Errorf("local meta group data is outdated: %w; %w", err, ErrRestart))
 		return
 	}

@@ -34,10 +34,11 @@ func (f *bootstrapper) rejoin(lost error) {
 	}
 }
 
-// askForSeat keeps asking the reachable servers; it returns nil when the server is closed. A server that does
-// not know which member it was learns that first: a new id is issued only to a request that names the lost member.
+// askForSeat keeps asking the reachable servers; it returns nil when the server is closed. A new id is issued
+// only to a request that names the lost member, so it asks for that first. The id on disk may be from a snapshot, and a
+// request with an outdated id would be answered with the current one, which may have voted.
 func (f *bootstrapper) askForSeat() *joinAnswer {
-	lost := f.c.identity().member
+	var lost uint64
 	ticker := time.NewTicker(bootstrapStep)
 	defer ticker.Stop()
 	for {

@@ -24,6 +24,7 @@ var ErrRestart = errors.New("the server restarts to recover")
 type rollbacks struct {
 	c       *Cluster
 	pending atomic.Pointer[rollback] // timeline.Rollback, for readers that must not wait for the disk
+	seat    atomic.Uint64            // a later meta group member id of this server than the one on disk; 0 if none is known
 
 	mu       sync.Mutex // held while the timeline is written
 	timeline timeline
@@ -134,6 +135,24 @@ func (rb *rollbacks) suspect(group string, stopped error) {
 		defer rb.mu.Unlock()
 		rb.stop(fmt.Errorf("%s: %w", group, stopped), 0)
 	}
+}
+
+// misaddressed notes the recipient of a Raft message that was dropped. Only this server can request a new member id in
+// the meta group, so a message for a later id proves that the disk is from before that request.
+func (rb *rollbacks) misaddressed(g *group, to uint64) {
+	if r := g.rep.Load(); g.stream == nil && r != nil && to > r.ID() {
+		rb.seat.Store(to)
+	}
+}
+
+// superseded returns an error if the meta group knows this server by a later member id. The local member then receives
+// no messages, so it cannot find out itself.
+func (rb *rollbacks) superseded() error {
+	seat := rb.seat.Load()
+	if seat == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: this server has since rejoined as member %d", replica.ErrRolledBack, seat)
 }
 
 // record makes a rollback durable. The caller holds the lock.

@@ -164,7 +164,41 @@ func TestRestoredDiskLacksOnlyReplica(t *testing.T) {
 		if s := c.servers[0].Stream("$G", "KV_b"); s.Machine() != nil || !errors.Is(s.Healthy(), errSoleLost) {
 			t.Errorf("health: %v", s.Healthy())
 		}
+		for range 2 { // Also after a restart, when only the health record is left.
+			c.recovered(func() {})
+			if c.servers[0].Stream("$G", "KV_b").Loss() == nil {
+				t.Error("the bucket is not reported as lost")
+			}
+			c.servers[0].Close()
+			c.start(0)
+		}
 	})
+}
+
+// Recovering from a rollback gives the server a new member id in the meta group, which the snapshot does not have.
+func TestSnapshotRestoredTwice(t *testing.T) {
+	for name, options := range map[string]func(*Options){"peers remember": nil, "format held": holdFormat} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := newRestorable(t, 3, options)
+			create(t, c.servers[1], bucket("b", 3, api.FileStorage))
+			c.write(1, "b", "old")
+			c.settled("KV_b", 3)
+			for i, snapshot := range []vfs.FS{c.snapshot(0), c.snapshot(0)} {
+				value := fmt.Sprint("new", i)
+				create(t, c.servers[1], bucket(value, 3, api.FileStorage))
+				c.write(1, "b", value)
+				before := c.servers[0].identity().member
+				c.restore(0, snapshot)
+				c.start(0)
+				c.recovered(c.never("b", "old"))
+				c.settled("KV_b", 3)
+				c.wantValue(0, "b", value)
+				if now := c.servers[0].identity().member; now <= before {
+					t.Fatalf("restore %d: the server is member %d, and was member %d", i, now, before)
+				}
+			}
+		})
+	}
 }
 
 func TestRestartedSoleVoterWaitsForTheMetaGroup(t *testing.T) {
