@@ -16,12 +16,21 @@ import (
 // problemsShown limits the problems in text output. Structured output lists all.
 const problemsShown = 20
 
+// suggest adds the connection to the commands in a problem's text. The system account has no access to buckets, so its
+// login is left out of commands that change one.
+func (r *clusterRun) suggest(v *clusterview.View, text string) string {
+	if v.System && (strings.Contains(text, "cleat kv ") || strings.Contains(text, "nats stream ")) {
+		return r.Target.WithoutLogin().Suggest(text)
+	}
+	return r.Target.Suggest(text)
+}
+
 // showProblems lists problems, the worst first.
-func (r *clusterRun) showProblems(problems []clusterview.Problem) {
+func (r *clusterRun) showProblems(v *clusterview.View, problems []clusterview.Problem) {
 	sorted := slices.Clone(problems)
 	slices.SortStableFunc(sorted, func(a, b clusterview.Problem) int { return b.Severity - a.Severity })
 	for _, p := range sorted[:min(len(sorted), problemsShown)] {
-		r.out.Printf("  %s: %s\n", p.Level, r.Target.Suggest(p.Text))
+		r.out.Printf("  %s: %s\n", p.Level, r.suggest(v, p.Text))
 	}
 	if more := len(sorted) - problemsShown; more > 0 {
 		r.out.Printf("  and %d more; -o json lists all\n", more)
@@ -71,10 +80,10 @@ func (r *clusterRun) check(ctx context.Context, want clusterview.Expectations) e
 		case 0:
 			r.out.Printf("OK: %s\n", v.Summary())
 		case 1:
-			r.out.Printf("%s: %s\n", word, r.Target.Suggest(problems[0].Text))
+			r.out.Printf("%s: %s\n", word, r.suggest(v, problems[0].Text))
 		default:
 			r.out.Printf("%s: %d problems\n", word, len(problems))
-			r.showProblems(problems)
+			r.showProblems(v, problems)
 		}
 		r.showRisks(risks)
 	}

@@ -71,6 +71,7 @@ func (r *clusterRun) showStopReport(report *clusterview.StopReport, forGood bool
 		r.out.Printf("  %s has its only replica there and would %s\n", name, outcome)
 	}
 	if forGood && len(report.Offline) > 0 {
-		r.out.Printf("Add replicas first: cleat kv edit BUCKET --replicas 3\n")
+		r.out.Printf("Add replicas first, as a user of the bucket's account: %s\n",
+			r.Target.WithoutLogin().Command("cleat", "kv", "edit", "BUCKET", "--replicas", "3"))
 	}
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/clusterview"
@@ -18,11 +19,16 @@ func (r *clusterRun) balanceReplicas(ctx context.Context, dry bool) error {
 	if dry {
 		verb = "Would move"
 	}
-	moves := []clusterview.ReplicaMove{}
+	moves, stuck := []clusterview.ReplicaMove{}, 0
 	err = r.cluster.BalanceReplicas(ctx, v, dry, func(m clusterview.ReplicaMove) {
 		if moves = append(moves, m); !r.out.Structured() {
 			r.out.Printf("%s a replica of %s from %s to %s (%s, reason: %s)\n", verb, m.Title(), m.From, m.To, cli.Bytes(m.Bytes), m.Reason)
 			_ = r.out.Flush() // The final flush reports a write error.
+		}
+	}, func(m clusterview.ReplicaMove) {
+		if stuck++; stuck <= problemsShown {
+			fmt.Fprintf(cli.Stderr, "Cannot move the replica of %s off %s: no other server satisfies its placement, or it is degraded or moving\n",
+				m.Title(), m.From)
 		}
 	})
 	switch {
@@ -30,6 +36,8 @@ func (r *clusterRun) balanceReplicas(ctx context.Context, dry bool) error {
 		return errors.Join(err, r.out.List(moves))
 	case err != nil:
 		return err
+	case stuck > 0:
+		r.out.Printf("%s %s. Left %s on servers whose tags do not allow them.\n", verb, cli.Plural(len(moves), "replica"), cli.Plural(stuck, "replica"))
 	case len(moves) == 0:
 		r.out.Printf("The replicas of %s are already balanced.\n", cli.Plural(len(v.Groups), "stream"))
 	case !dry:

@@ -61,7 +61,12 @@ accounts { $SYS { users: [{user: sys, password: sys}] } }
 	sys.awaitHealthy()
 	sys.expect(0, []string{"already balanced"}, "cluster", "balance", "--replicas", "--dry-run")
 
-	sys.expect(0, []string{"Server n2 was removed"}, "cluster", "remove", "n2", "--force")
+	// The tool is connected to the server that it removes, and has to follow the rebuild on another one.
+	viaN2 := tool{t, exe, "nats://sys:sys@" + servers[2].Addr}
+	if out, code := viaN2.run("cluster", "remove", "n2", "--force"); code != 0 || !strings.Contains(out, "Server n2 was removed") ||
+		strings.Contains(out, "in the background") {
+		t.Fatalf("remove n2: exit code %d\n%s", code, out)
+	}
 	servers[2].Kill()
 	if out, _ := user.run("cluster", "peers", "-o", "csv"); strings.Count(out, ",n3,") != 2 || strings.Contains(out, ",n2,") {
 		t.Errorf("the removal returned before the replicas had moved:\n%s", out)

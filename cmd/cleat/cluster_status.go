@@ -66,7 +66,7 @@ func (r *clusterRun) showStatusOf(v *clusterview.View) {
 		return
 	}
 	r.out.Printf("\nProblems:\n\n")
-	r.showProblems(problems)
+	r.showProblems(v, problems)
 }
 
 // metaName selects the meta group in place of a bucket. Use "KV_meta" for a bucket named meta.

@@ -81,6 +81,23 @@ func (o *Options) target(resolved Settings, context string) Target {
 	return t
 }
 
+// WithoutLogin returns the target for commands that another user has to run. It keeps only the flags that reach the server.
+func (t Target) WithoutLogin() Target {
+	var out Target
+	for i := 0; i < len(t.Flags); i++ {
+		switch t.Flags[i] {
+		case "--no-context", "--tlsfirst":
+			out.Flags = append(out.Flags, t.Flags[i])
+		case "--server", "--tlsca", "--socks-proxy", "--js-domain":
+			out.Flags = append(out.Flags, t.Flags[i:i+2]...)
+			i++
+		default:
+			i++
+		}
+	}
+	return out
+}
+
 // IsInlineSecret reports whether the value of a file flag such as --creds is the secret itself instead of a reference.
 func IsInlineSecret(ref string) bool {
 	scheme, _ := splitScheme(ref)

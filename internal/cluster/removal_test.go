@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -118,6 +119,9 @@ func TestRemovedServerKeepsItsData(t *testing.T) {
 		}
 		c.awaitHolders("b", 0, 1, 2)
 		time.Sleep(5 * time.Second)
+		if err := c.servers[3].Healthy(); !strings.Contains(fmt.Sprint(err), "was removed") {
+			t.Errorf("health of the removed server: %v", err)
+		}
 		c.closeAll()
 		if report := c.recoverFrom(3); !report.WasRemoved || report.outcome("KV_b") != OutcomeKept {
 			t.Fatalf("%+v", report)

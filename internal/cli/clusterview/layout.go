@@ -116,6 +116,9 @@ func (c Client) AwaitDrain(ctx context.Context, v *View, name string, limit time
 			if failures++; failures > 1 {
 				return d, err
 			}
+			if c.Conn.ConnectedServerName() == name && len(c.Conn.Servers()) > 1 {
+				_ = c.Conn.ForceReconnect() // If it fails, so does the next request.
+			}
 		case d.Rebuilding == 0 || time.Now().After(end):
 			return d, nil
 		case d.Rebuilding != shown:

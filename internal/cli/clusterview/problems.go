@@ -104,6 +104,9 @@ func (v *View) checkGroup(g *Group, want Expectations, add func(level int, forma
 		name += " of account " + g.Account
 	}
 	switch {
+	case g.Lost != "" && v.System:
+		add(Critical, "%s is lost: %s; these commands need a user of its account", name, g.Lost)
+		return
 	case g.Lost != "":
 		add(Critical, "%s is lost: %s", name, g.Lost)
 		return

@@ -30,7 +30,8 @@ func (m *ReplicaMove) Title() string { return m.title }
 
 // BalanceReplicas moves replicas, one at a time, until they satisfy the placement rules and are spread evenly by count
 // and bytes. It calls moved after each move, or with dryRun for each step of the plan.
-func (c Client) BalanceReplicas(ctx context.Context, v *View, dryRun bool, moved func(ReplicaMove)) error {
+// It then calls stuck for each replica that has to leave its server and cannot.
+func (c Client) BalanceReplicas(ctx context.Context, v *View, dryRun bool, moved, stuck func(ReplicaMove)) error {
 	if v.Name == "" {
 		return errors.New("this server is standalone, so there is no other server to move replicas to")
 	}
@@ -64,6 +65,9 @@ func (c Client) BalanceReplicas(ctx context.Context, v *View, dryRun bool, moved
 			}
 		}
 		moved(record)
+	}
+	for _, m := range l.Stuck(plan) {
+		stuck(ReplicaMove{From: m.From.Name, Reason: m.Reason, title: v.titleIn(m.Stream)})
 	}
 	return nil
 }

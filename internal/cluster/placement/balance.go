@@ -63,6 +63,22 @@ func (l Layout) Balance(size func(*api.LayoutStream) uint64) []Move {
 	return b.moves
 }
 
+// Stuck returns the replicas that remain on a server whose tags do not allow them after a plan is carried out. They are
+// moves without a destination.
+func (l Layout) Stuck(plan []Move) []Move {
+	var stuck []Move
+	for i := range l.Streams {
+		s := &l.Streams[i]
+		for _, holder := range l.holders(s) {
+			from := &l.Servers[holder]
+			if !l.rules(s).Accepts(from.Tags) && !slices.ContainsFunc(plan, func(m Move) bool { return m.Stream == s && m.From == from }) {
+				stuck = append(stuck, Move{Stream: s, From: from, Reason: ReasonTags})
+			}
+		}
+	}
+	return stuck
+}
+
 func (b *balancer) add(s *api.LayoutStream, size uint64) {
 	m := movable{LayoutStream: s, size: size, holders: b.holders(s)}
 	for _, server := range m.holders {
