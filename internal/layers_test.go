@@ -66,7 +66,11 @@ const policy = `
 	auth/operator, broker/routes, monitor/system, auth/callout, auth/revocation, broker/leaf < node;
 	kv, monitor < monitor/console;
 
+	kv < natskv < httpapi < node;
+
 	# Tools.
+	natskv < cli/kvclient;
+	cli, natskv, sys/child < cli/lock < cmd/cleat;
 	wal, stream, ENGINES < cli/inspect;
 	kv, config < cli;
 	kv, sys/escape < cli/keyfile;

@@ -64,7 +64,8 @@ type Config struct {
 	PidFile      string
 	PortsFileDir string
 
-	KV KV
+	KV      KV
+	HTTPAPI HTTPAPI
 }
 
 // Limits are the bounds and timers of client connections.

@@ -39,6 +39,9 @@ type Flags struct {
 	TrustLocalData bool
 	Args           []string // what is left
 
+	// Defaults replace the built-in ones for an embedded server. No flag sets them.
+	Defaults Defaults
+
 	// overrides change what the file said, in the order of the command line. They cannot be applied
 	// before the file is read.
 	overrides  []func(*Config)
@@ -47,6 +50,12 @@ type Flags struct {
 	tls        tlsFlags
 	auth       authFlags
 	invalid    error // of a value that package flag would show with the password in it
+}
+
+// Defaults are used where neither a flag nor the file gives a value. A zero field keeps the built-in default.
+type Defaults struct {
+	Host, StoreDir string
+	Port           int
 }
 
 // tlsFlags together make one TLS block.

@@ -115,6 +115,9 @@ func (l *loader) finish(f *Flags) (*Config, error) {
 // setDefaults fills in what nobody said.
 func (c *Config) setDefaults(f *Flags) {
 	alone := c.File == "" && !f.AsNATS // Somebody tries it out.
+	orDefault(&c.Host, f.Defaults.Host)
+	orDefault(&c.Port, f.Defaults.Port)
+	orDefault(&c.JetStream.StoreDir, f.Defaults.StoreDir)
 	if c.Host == "" {
 		c.Host = defaultHost
 		if alone && !c.AuthRequired() {
@@ -201,7 +204,7 @@ func (c *Config) check() error {
 	for _, check := range []func() error{
 		c.checkPorts, c.checkLimits, c.checkNames, c.checkSystemAccount,
 		func() error { return c.checkNoAuthUser(c.NoAuthUser) },
-		c.checkMonitor, c.checkJetStream, c.checkWebSocket, c.checkOCSP, c.checkLeafNodes,
+		c.checkMonitor, c.checkJetStream, c.checkWebSocket, c.checkOCSP, c.checkLeafNodes, c.checkHTTPAPI,
 	} {
 		if err := check(); err != nil {
 			return err

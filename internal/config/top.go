@@ -170,13 +170,15 @@ func (l *loader) kv(v value) {
 		return
 	}
 	l.block(v, fields{
-		"storage":         l.oneOf(&c.KV.Storage, StorageFile, StorageRocksDB),
-		"stale_reads":     l.boolean(&c.KV.StaleReads),
-		"min_replicas":    integer(l.reader, &c.KV.MinReplicas, 1, replicasMax),
-		"change_log_size": l.changeLogSize,
-		"replace_after":   l.replaceAfter,
-		"transfer_rate":   l.transferRate,
-		"log_format":      l.oneOf(&c.Log.Format, LogFormatNATS, LogFormatJSON),
+		"storage":              l.oneOf(&c.KV.Storage, StorageFile, StorageRocksDB),
+		"stale_reads":          l.boolean(&c.KV.StaleReads),
+		"min_replicas":         integer(l.reader, &c.KV.MinReplicas, 1, replicasMax),
+		"change_log_size":      l.changeLogSize,
+		"replace_after":        l.replaceAfter,
+		"transfer_rate":        l.transferRate,
+		"http":                 l.listen(&c.HTTPAPI.Host, &c.HTTPAPI.Port),
+		"http_allowed_origins": l.strs(&c.HTTPAPI.AllowedOrigins),
+		"log_format":           l.oneOf(&c.Log.Format, LogFormatNATS, LogFormatJSON),
 		"console": func(v value) {
 			var on bool
 			l.boolean(&on)(v)

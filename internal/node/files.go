@@ -39,6 +39,7 @@ type Ports struct {
 	Profile    []string `json:"profile,omitempty"`
 	WebSocket  []string `json:"websocket,omitempty"`
 	LeafNodes  []string `json:"leafnodes,omitempty"`
+	HTTPAPI    []string `json:"http_api,omitempty"`
 }
 
 // portsPath is where the ports stand, "" if nobody wants them.

@@ -179,6 +179,7 @@ func (n *node) run(ctx context.Context) (err error) {
 		func() error { return n.leaf.start() },
 		n.startWebSocket, // Late: a client that can connect must find everything.
 		n.startClients,   // Stops first of all, for the clients that came by WebSocket too.
+		n.startHTTPAPI,
 		n.advertise,
 		n.writePortsFile,
 	} {

@@ -80,6 +80,8 @@ func unreloadable(old, next *config.Config) error {
 		{"system_account", old.SystemAccount, next.SystemAccount},
 		{"pid_file", old.PidFile, next.PidFile},
 		{"ports_file_dir", old.PortsFileDir, next.PortsFileDir},
+		{"kv http", old.HTTPAPI, next.HTTPAPI},
+		{"tls, if it is added or removed while kv http is set", old.HTTPAPI.Port != 0 && old.TLS != nil, next.HTTPAPI.Port != 0 && next.TLS != nil},
 		{"kv", old.KV, next.KV},
 		{"log", fixedLog(old.Log), fixedLog(next.Log)},
 	} {

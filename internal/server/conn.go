@@ -21,6 +21,7 @@ type conn struct {
 	id       uint64
 	kind     string // A connection type of auth.
 	listener auth.Listener
+	relayed  bool // The socket is a pipe, and another listener has done any TLS handshake.
 	remote   netip.AddrPort
 	sock     *socket
 	client   *broker.Client

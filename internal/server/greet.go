@@ -62,7 +62,7 @@ func (c *conn) greet() bool {
 // security is how this connection is to be encrypted: nil for one that is none of ours to encrypt,
 // since it was encrypted, or not, below the WebSocket it comes through.
 func (c *conn) security(o *Options) *TLS {
-	if c.kind == auth.WebSocket {
+	if c.kind == auth.WebSocket || c.relayed {
 		return nil
 	}
 	return o.TLS
@@ -101,7 +101,7 @@ func (c *conn) handshake() bool {
 	c.sock.nc.SetDeadline(time.Now().Add(t.Timeout))
 	err := secure.Handshake()
 	if err == nil {
-		err = checkPinned(t, secure)
+		err = checkPinned(t, secure.ConnectionState())
 	}
 	if err != nil {
 		c.failTLS(err)
@@ -139,12 +139,12 @@ func (c *conn) failTLS(err error) {
 }
 
 // checkPinned holds the client's certificate against the pinned ones, if there are any.
-func checkPinned(t *TLS, secure *tls.Conn) error {
+func checkPinned(t *TLS, state tls.ConnectionState) error {
 	if len(t.Pinned) == 0 {
 		return nil
 	}
 	// Only the client's own certificate counts, not its issuers.
-	if certs := secure.ConnectionState().PeerCertificates; len(certs) > 0 {
+	if certs := state.PeerCertificates; len(certs) > 0 {
 		sum := sha256.Sum256(certs[0].RawSubjectPublicKeyInfo)
 		if t.Pinned[hex.EncodeToString(sum[:])] {
 			return nil

@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -223,13 +224,29 @@ func (s *Server) Serve(nc net.Conn, kind string) {
 // ServeConsole is Serve for the console's WebSocket, which authenticates by the rules of the client port.
 func (s *Server) ServeConsole(nc net.Conn) { s.serve(nc, auth.WebSocket, auth.ClientListener) }
 
+// ServeInProcess is Serve for a pipe from the HTTP API, which follows the rules of the client port. state describes the
+// TLS connection of the HTTP request, or is nil.
+func (s *Server) ServeInProcess(nc net.Conn, state *tls.ConnectionState) error {
+	if t := s.options().TLS; t != nil && (state == nil || checkPinned(t, *state) != nil) {
+		return errPinned
+	}
+	c := s.newConn(nc, auth.Standard)
+	c.listener, c.relayed = auth.ClientListener, true
+	s.runConn(c)
+	return nil
+}
+
 func (s *Server) serve(nc net.Conn, kind string, listener auth.Listener) {
 	c := s.newConn(nc, kind)
 	c.listener = listener
+	s.runConn(c)
+}
+
+func (s *Server) runConn(c *conn) {
 	s.mu.Lock()
 	if s.mu.stopped {
 		s.mu.Unlock()
-		nc.Close()
+		c.sock.nc.Close()
 		return
 	}
 	s.mu.conns[c.id] = c

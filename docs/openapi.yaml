@@ -1,0 +1,209 @@
+openapi: 3.0.3
+info:
+  title: cleat HTTP API
+  version: "1"
+  description: >
+    Gets, puts, deletes, lists and watches the keys of a bucket. Each request acts as a client with the request's
+    credentials. The server offers the API if its configuration has kv { http: "HOST:PORT" }.
+security: [{}, {basic: []}, {bearer: []}]
+paths:
+  /v1/kv/{bucket}:
+    parameters:
+      - $ref: "#/components/parameters/bucket"
+      - $ref: "#/components/parameters/inbox"
+    get:
+      operationId: listKeys
+      summary: List a page of keys in key order, or watch keys
+      parameters:
+        - {name: filter, in: query, description: A key or a pattern of keys., schema: {type: string, default: ">"}}
+        - {name: after, in: query, description: The next field of the previous page. Not for a watch., schema: {type: string}}
+        - {name: limit, in: query, description: The page size. Not for a watch., schema: {type: integer, minimum: 1, maximum: 10000, default: 1000}}
+        - $ref: "#/components/parameters/watch"
+        - $ref: "#/components/parameters/lastEventID"
+      responses:
+        "200":
+          description: A page from one consistent view, or the events of a watch.
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Page"}}
+            text/event-stream: {schema: {$ref: "#/components/schemas/Events"}}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "410": {$ref: "#/components/responses/Gone"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+  /v1/kv/{bucket}/{key}:
+    parameters:
+      - $ref: "#/components/parameters/bucket"
+      - name: key
+        in: path
+        required: true
+        description: Slashes may be literal or percent-encoded.
+        schema: {type: string, pattern: '^[-/_=a-zA-Z0-9]+(\.[-/_=a-zA-Z0-9]+)*$'}
+      - name: If-Match
+        in: header
+        description: One ETag, which the key must have, or * for any existing key.
+        schema: {type: string}
+      - name: If-None-Match
+        in: header
+        description: On a write, * requires that the key is new or deleted. On a get, one ETag yields 304 if it is current.
+        schema: {type: string}
+      - $ref: "#/components/parameters/inbox"
+    get:
+      operationId: getKey
+      summary: Get a value, or watch a key
+      parameters:
+        - $ref: "#/components/parameters/watch"
+        - $ref: "#/components/parameters/lastEventID"
+      responses:
+        "200":
+          description: The value, or the events of a watch, which have no ETag.
+          headers:
+            ETag: {$ref: "#/components/headers/ETag"}
+          content:
+            application/octet-stream: {schema: {type: string, format: binary}}
+            text/event-stream: {schema: {$ref: "#/components/schemas/Events"}}
+        "304":
+          description: The key is still at the revision in If-None-Match.
+          headers:
+            ETag: {$ref: "#/components/headers/ETag"}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "410": {$ref: "#/components/responses/Gone"}
+        "412": {$ref: "#/components/responses/Conflict"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+    put:
+      operationId: putKey
+      summary: Store a value
+      requestBody:
+        description: The value. The content type is ignored.
+        content:
+          application/octet-stream: {schema: {type: string, format: binary}}
+      responses:
+        "200": {$ref: "#/components/responses/Written"}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "412": {$ref: "#/components/responses/Conflict"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/Unknown"}
+        "507": {$ref: "#/components/responses/Full"}
+    delete:
+      operationId: deleteKey
+      summary: Write a delete marker, even if the key does not exist
+      responses:
+        "200": {$ref: "#/components/responses/Written"}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "404": {$ref: "#/components/responses/NotFound"}
+        "412": {$ref: "#/components/responses/Conflict"}
+        "413": {$ref: "#/components/responses/TooLarge"}
+        "503": {$ref: "#/components/responses/Unavailable"}
+        "504": {$ref: "#/components/responses/Unknown"}
+        "507": {$ref: "#/components/responses/Full"}
+components:
+  securitySchemes:
+    basic: {type: http, scheme: basic}
+    bearer: {type: http, scheme: bearer, description: "A token, or a bearer user JWT in operator mode."}
+  parameters:
+    bucket: {name: bucket, in: path, required: true, schema: {type: string, pattern: "^[-_a-zA-Z0-9]+$"}}
+    watch:
+      name: watch
+      in: query
+      description: Respond with server-sent events. Accepting text/event-stream has the same effect.
+      schema: {type: boolean, enum: [true]}
+    lastEventID:
+      name: Last-Event-ID
+      in: header
+      description: Resume a watch after this revision.
+      schema: {type: integer, format: int64, minimum: 0}
+    inbox:
+      name: Cleat-Inbox-Prefix
+      in: header
+      description: The inbox prefix of a user who may not subscribe to _INBOX.
+      schema: {type: string}
+  headers:
+    ETag: {description: The revision in double quotes., schema: {type: string, pattern: '^"[0-9]+"$'}}
+  responses:
+    Written:
+      description: The write is committed.
+      headers:
+        ETag: {$ref: "#/components/headers/ETag"}
+      content:
+        application/json: {schema: {$ref: "#/components/schemas/Key"}}
+    Invalid:
+      description: The bucket name, the key, a header or a parameter is invalid.
+      content:
+        application/json: {schema: {$ref: "#/components/schemas/Error"}}
+    Unauthorized:
+      description: The credentials are missing or wrong.
+      content:
+        application/json: {schema: {$ref: "#/components/schemas/Error"}}
+    Forbidden:
+      description: A permission is missing, or the origin is not allowed.
+      content:
+        application/json: {schema: {$ref: "#/components/schemas/Error"}}
+    NotFound:
+      description: The bucket or the key does not exist.
+      content:
+        application/json: {schema: {$ref: "#/components/schemas/Error"}}
+    Gone:
+      description: The watch cannot resume. Start a new one.
+      content:
+        application/json: {schema: {$ref: "#/components/schemas/Error"}}
+    Conflict:
+      description: The key is not in the expected state. Nothing changed.
+      content:
+        application/json: {schema: {$ref: "#/components/schemas/Error"}}
+    TooLarge:
+      description: The write exceeds the size limit of the bucket or the server.
+      content:
+        application/json: {schema: {$ref: "#/components/schemas/Error"}}
+    Unavailable:
+      description: The request did not happen. It is safe to retry.
+      content:
+        application/json: {schema: {$ref: "#/components/schemas/Error"}}
+    Unknown:
+      description: The write may have happened, or may still happen.
+      content:
+        application/json: {schema: {$ref: "#/components/schemas/Error"}}
+    Full:
+      description: The bucket, the account or the disk is full. Nothing changed.
+      content:
+        application/json: {schema: {$ref: "#/components/schemas/Error"}}
+  schemas:
+    Error:
+      type: object
+      required: [error]
+      properties:
+        error: {type: string, minLength: 1}
+    Key:
+      type: object
+      required: [key, revision]
+      properties:
+        key: {type: string}
+        revision: {type: integer, format: int64, minimum: 1}
+    Page:
+      type: object
+      required: [keys]
+      properties:
+        keys: {type: array, items: {$ref: "#/components/schemas/Key"}}
+        next: {type: string, description: The after parameter of the next page. The last page has none.}
+    Events:
+      type: string
+      description: Server-sent events. Each has a revision as its id and an Event as its data.
+    Event:
+      type: object
+      required: [key, revision, operation, created, encoding, value]
+      properties:
+        key: {type: string}
+        revision: {type: integer, format: int64, minimum: 1}
+        operation: {type: string, enum: [PUT, DELETE, PURGE]}
+        created: {type: string, format: date-time}
+        encoding: {type: string, enum: [text, base64]}
+        value: {type: string}

@@ -1,0 +1,233 @@
+// Package httpapi serves buckets over HTTP, as docs/openapi.yaml specifies.
+//
+// Each request opens its own in-process client connection with the request's credentials and sends the requests of
+// an ordinary client. The package therefore makes no decision about authentication, permissions or limits.
+package httpapi
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+const (
+	pathPrefix = "/v1/kv/"
+
+	// inboxHeader names the inbox prefix of a user who may not subscribe to _INBOX.
+	inboxHeader = "Cleat-Inbox-Prefix"
+
+	// transferTimeout bounds the reading of a request body and each write of a response.
+	transferTimeout = 30 * time.Second
+)
+
+// Handler is the HTTP API.
+type Handler struct {
+	// Dial returns a new client connection to the server, on behalf of the request's sender. An error refuses the sender.
+	Dial func(*http.Request) (net.Conn, error)
+	// AuthDemanded reports whether the server refuses clients without credentials.
+	AuthDemanded func() bool
+	// Operator reports whether Bearer credentials are user JWTs instead of tokens.
+	Operator func() bool
+
+	AllowedOrigins []string
+	Timeout        time.Duration   // for each request to the server
+	Stopping       context.Context // ends the watches
+}
+
+// call is one request with its connection.
+type call struct {
+	h      *Handler
+	w      http.ResponseWriter
+	r      *http.Request
+	ctx    context.Context // canceled with the cause if the server denies a permission
+	query  url.Values
+	key    string
+	bucket *natskv.Bucket
+}
+
+func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	header := w.Header()
+	header.Set("X-Content-Type-Options", "nosniff")
+	header.Set("Content-Security-Policy", "default-src 'none'; sandbox")
+	header.Set("Cache-Control", "no-store")
+	header.Set("Vary", "Origin")
+	// Both deadlines fail only on a closed connection.
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{})
+	if r.ContentLength != 0 {
+		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(transferTimeout))
+	}
+	if err := h.serve(w, r); err != nil {
+		writeError(w, err)
+	}
+}
+
+func (h *Handler) serve(w http.ResponseWriter, r *http.Request) error {
+	if err := h.checkOrigin(w, r); err != nil {
+		return err
+	}
+	// Keys may contain slashes in any position, so the path is not cleaned.
+	path, ok := strings.CutPrefix(r.URL.Path, pathPrefix)
+	bucket, key, _ := strings.Cut(path, "/")
+	if !ok || bucket == "" {
+		return failf(http.StatusNotFound, "unknown path: use %sBUCKET or %[1]sBUCKET/KEY", pathPrefix)
+	}
+	if !kv.ValidBucket(bucket) {
+		return failf(http.StatusBadRequest, "invalid bucket name %q: use letters, digits, - and _", bucket)
+	}
+	c := &call{h: h, w: w, r: r, key: key}
+	action, err := c.route()
+	if action == nil {
+		return err
+	}
+	ctx, deny := context.WithCancelCause(r.Context())
+	defer deny(nil)
+	c.ctx = ctx
+	js, err := h.connect(r, deny)
+	if err != nil {
+		return err
+	}
+	defer js.Conn().Close()
+	if c.bucket, err = natskv.Open(ctx, js, bucket); err == nil {
+		err = action()
+	}
+	if denied := context.Cause(ctx); err != nil && errors.Is(denied, nats.ErrPermissionViolation) {
+		return denied
+	}
+	return err
+}
+
+// route validates the request and returns its action. It returns neither an action nor an error if it has responded.
+func (c *call) route() (action func() error, err error) {
+	if c.query, err = url.ParseQuery(c.r.URL.RawQuery); err != nil {
+		return nil, failf(http.StatusBadRequest, "invalid query: %v", err)
+	}
+	allowed := "GET, HEAD, OPTIONS"
+	if c.key != "" {
+		allowed += ", PUT, DELETE"
+	}
+	watch := c.query.Has("watch") || strings.Contains(c.r.Header.Get("Accept"), eventStream)
+	var parameters []string
+	switch method := c.r.Method; {
+	case !slices.Contains(strings.Split(allowed, ", "), method):
+		c.w.Header().Set("Allow", allowed)
+		return nil, failf(http.StatusMethodNotAllowed, "method %s is not allowed here: use %s", method, allowed)
+	case method == http.MethodOptions:
+		c.w.Header().Set("Allow", allowed)
+		c.w.Header().Set("Access-Control-Allow-Methods", allowed)
+		c.w.Header().Set("Access-Control-Allow-Headers", "Authorization, Content-Type, If-Match, If-None-Match, Last-Event-ID, "+inboxHeader)
+		c.w.WriteHeader(http.StatusNoContent)
+		return nil, nil
+	case c.key != "" && !kv.ValidKey(c.key):
+		return nil, failf(http.StatusBadRequest, "invalid key %q: use letters, digits, - / _ = and single dots between them", c.key)
+	case method == http.MethodPut:
+		action = c.put
+	case method == http.MethodDelete:
+		action = c.delete
+	case watch && method == http.MethodGet && c.key != "":
+		action, parameters = c.watch, []string{"watch"}
+	case watch && method == http.MethodGet:
+		action, parameters = c.watch, []string{"watch", "filter"}
+	case c.key != "":
+		action = c.get
+	default:
+		action, parameters = c.list, []string{"filter", "after", "limit"}
+	}
+	for name, values := range c.query { // order: any offender will do
+		if !slices.Contains(parameters, name) || len(values) > 1 {
+			return nil, failf(http.StatusBadRequest, "unknown or repeated query parameter %q: this request accepts %q", name, parameters)
+		}
+	}
+	return action, nil
+}
+
+// checkOrigin refuses requests that a web page makes, unless its origin is allowed. The API serves no pages, so every
+// origin is foreign.
+func (h *Handler) checkOrigin(w http.ResponseWriter, r *http.Request) error {
+	const hint = "add it to http_allowed_origins in the kv block of the configuration"
+	origin, site := r.Header.Get("Origin"), r.Header.Get("Sec-Fetch-Site")
+	switch {
+	case slices.ContainsFunc(h.AllowedOrigins, func(allowed string) bool { return strings.EqualFold(allowed, origin) }):
+		w.Header().Set("Access-Control-Allow-Origin", origin)
+		w.Header().Set("Access-Control-Expose-Headers", "ETag")
+	case origin != "", site != "" && site != "none":
+		return failf(http.StatusForbidden, "cross-origin requests are refused; to allow an origin, "+hint)
+	case !h.AuthDemanded() && h.rebound(r):
+		return failf(http.StatusForbidden, "host name %q is not recognized; use localhost or an IP address, or "+hint, r.Host)
+	}
+	return nil
+}
+
+// rebound reports whether a request reached a loopback address under a name that anyone could point there. With DNS
+// rebinding, a page reads from such a name without sending an origin.
+func (h *Handler) rebound(r *http.Request) bool {
+	if local, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr); !ok || !local.IP.IsLoopback() || r.TLS != nil {
+		return false
+	}
+	host := strings.ToLower((&url.URL{Host: r.Host}).Hostname())
+	if _, err := netip.ParseAddr(host); err == nil || host == "" || host == "localhost" || strings.HasSuffix(host, ".localhost") {
+		return false
+	}
+	return !slices.ContainsFunc(h.AllowedOrigins, func(origin string) bool {
+		u, err := url.Parse(origin)
+		return err == nil && strings.EqualFold(u.Hostname(), host)
+	})
+}
+
+// connect logs in with the request's credentials. The server reports a permission violation out of band, to deny.
+func (h *Handler) connect(r *http.Request, deny func(error)) (jetstream.JetStream, error) {
+	options := []nats.Option{
+		nats.Name("HTTP API"), nats.NoReconnect(), nats.Timeout(h.Timeout), nats.SkipHostLookup(),
+		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
+			if errors.Is(err, nats.ErrPermissionViolation) {
+				deny(err)
+			}
+		}),
+	}
+	if prefix := r.Header.Get(inboxHeader); prefix != "" {
+		if !kv.ValidKey(prefix) {
+			return nil, failf(http.StatusBadRequest, "invalid %s %q: use a subject without wildcards", inboxHeader, prefix)
+		}
+		options = append(options, nats.CustomInboxPrefix(prefix))
+	}
+	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	token = strings.TrimSpace(token)
+	switch user, password, basic := r.BasicAuth(); {
+	case basic:
+		options = append(options, nats.UserInfo(user, password))
+	case scheme == "":
+	case !strings.EqualFold(scheme, "Bearer") || token == "":
+		return nil, failf(http.StatusUnauthorized, "invalid Authorization header: use Basic or Bearer credentials")
+	case h.Operator():
+		options = append(options, nats.UserJWT(func() (string, error) { return token, nil }, func([]byte) ([]byte, error) { return nil, nil }))
+	default:
+		options = append(options, nats.Token(token))
+	}
+	conn, err := h.Dial(r)
+	if err != nil {
+		return nil, failure{http.StatusForbidden, err}
+	}
+	p := newPipe(conn)
+	nc, err := nats.Connect("", append(options, nats.InProcessServer(p))...)
+	if err != nil {
+		_ = p.Close() // The library may have closed it.
+		return nil, fmt.Errorf("cannot log in: %w", err)
+	}
+	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(h.Timeout))
+	if err != nil {
+		nc.Close()
+	}
+	return js, err
+}

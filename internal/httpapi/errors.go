@@ -1,0 +1,84 @@
+package httpapi
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+// failure is an error with its HTTP status.
+type failure struct {
+	status int
+	error
+}
+
+func failf(status int, format string, args ...any) error {
+	return failure{status, fmt.Errorf(format, args...)}
+}
+
+// apiStatuses maps the API errors whose own status would mislead an HTTP client.
+var apiStatuses = map[jetstream.ErrorCode]int{
+	10002: http.StatusInsufficientStorage,   // the account's limit
+	10023: http.StatusInsufficientStorage,   // the server's disk or limit
+	10039: http.StatusForbidden,             // the account has no JetStream
+	10054: http.StatusRequestEntityTooLarge, // the bucket's maximum value size
+	10077: http.StatusInsufficientStorage,   // the bucket's maximum size
+	10094: http.StatusGone,                  // a strict resume would skip revisions
+}
+
+// statusOf classifies an error. The default is 503, so callers must mark a write with an unknown outcome themselves.
+func statusOf(err error) int {
+	var own failure
+	var api *jetstream.APIError
+	switch {
+	case errors.As(err, &own):
+		return own.status
+	case errors.Is(err, nats.ErrAuthorization), errors.Is(err, nats.ErrAuthExpired), errors.Is(err, nats.ErrAuthRevoked),
+		errors.Is(err, nats.ErrAccountAuthExpired):
+		return http.StatusUnauthorized
+	case errors.Is(err, nats.ErrPermissionViolation):
+		return http.StatusForbidden
+	case errors.Is(err, jetstream.ErrBucketNotFound), errors.Is(err, jetstream.ErrBadBucket), errors.Is(err, jetstream.ErrStreamNotFound):
+		return http.StatusNotFound
+	case errors.Is(err, nats.ErrMaxPayload):
+		return http.StatusRequestEntityTooLarge
+	case natskv.Conflict(err):
+		return http.StatusPreconditionFailed
+	case errors.As(err, &api) && apiStatuses[api.ErrorCode] != 0:
+		return apiStatuses[api.ErrorCode]
+	case api != nil && (api.Code == http.StatusBadRequest || api.Code == http.StatusForbidden):
+		return api.Code
+	}
+	return http.StatusServiceUnavailable
+}
+
+func writeError(w http.ResponseWriter, err error) {
+	status := statusOf(err)
+	switch status {
+	case http.StatusUnauthorized:
+		w.Header().Set("WWW-Authenticate", `Basic realm="cleat", charset="UTF-8"`)
+	case http.StatusServiceUnavailable:
+		w.Header().Set("Retry-After", "1")
+	}
+	writeJSON(w, status, map[string]string{"error": strings.ReplaceAll(err.Error(), "nats: ", "")})
+}
+
+func writeJSON(w http.ResponseWriter, status int, body any) {
+	w.Header().Set("Content-Type", "application/json")
+	limitWrite(w)
+	w.WriteHeader(status)
+	_ = json.NewEncoder(w).Encode(body) // The client has gone.
+}
+
+// limitWrite bounds the time that a client may take to accept the next write.
+func limitWrite(w http.ResponseWriter) {
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(transferTimeout)) // The write fails too.
+}

@@ -1,0 +1,107 @@
+package httpapi
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"strconv"
+	"time"
+	"unicode/utf8"
+
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+const (
+	eventStream = "text/event-stream"
+
+	// keepAlive is the interval of the comments that keep proxies from closing an idle watch.
+	keepAlive = 15 * time.Second
+)
+
+// event is the data of a server-sent event.
+type event struct {
+	Key       string    `json:"key"`
+	Revision  uint64    `json:"revision"`
+	Operation string    `json:"operation"`
+	Created   time.Time `json:"created"`
+	Encoding  string    `json:"encoding"`
+	Value     string    `json:"value"`
+}
+
+var operations = map[kv.Operation]string{kv.Put: "PUT", kv.Delete: "DELETE", kv.Purge: "PURGE"}
+
+func newEvent(e *natskv.Entry) event {
+	v := event{Key: e.Key, Revision: e.Revision, Operation: operations[e.Operation], Created: e.Created.UTC(), Encoding: "text"}
+	if e.Exists() {
+		if v.Value = string(e.Value); !utf8.Valid(e.Value) {
+			v.Encoding, v.Value = "base64", base64.StdEncoding.EncodeToString(e.Value)
+		}
+	}
+	return v
+}
+
+// watchOptions returns what the request watches, and from which revision.
+func (c *call) watchOptions() (o natskv.WatchOptions, err error) {
+	if text := c.query.Get("watch"); text != "" && text != "true" && text != "1" {
+		return o, failf(http.StatusBadRequest, "invalid watch %q: use watch=true, or omit it", text)
+	}
+	if text := c.r.Header.Get("Last-Event-ID"); text != "" {
+		last, err := strconv.ParseUint(text, 10, 64)
+		if err != nil || last == math.MaxUint64 {
+			return o, failf(http.StatusBadRequest, "invalid Last-Event-ID %q: use the id of an event", text)
+		}
+		if newest := c.bucket.Info.State.LastSeq; last > newest {
+			return o, failf(http.StatusGone, "cannot resume after revision %d, because the bucket is at revision %d: start a new watch", last, newest)
+		}
+		o.From = last + 1
+	}
+	o.Filter, err = c.filter()
+	return o, err
+}
+
+// watch streams entries as server-sent events. Any interruption ends the response, and the client resumes.
+func (c *call) watch() error {
+	o, err := c.watchOptions()
+	if err != nil {
+		return err
+	}
+	w, err := c.bucket.Watch(c.ctx, o)
+	if err != nil {
+		return err
+	}
+	defer w.Stop()
+	ctx, cancel := context.WithCancel(c.ctx)
+	defer cancel()
+	defer context.AfterFunc(c.h.Stopping, cancel)()
+	c.w.Header().Set("Content-Type", eventStream)
+	c.w.Header().Set("X-Accel-Buffering", "no")
+	for text := ": watching\n\n"; c.send(text); {
+		idle, stop := context.WithTimeout(ctx, keepAlive)
+		e, err := w.Next(idle)
+		stop()
+		switch {
+		case errors.Is(err, context.DeadlineExceeded):
+			text = ": keep-alive\n\n"
+		case err != nil:
+			return nil
+		case e == nil:
+			text = ": up to date\n\n"
+		default:
+			data, _ := json.Marshal(newEvent(e)) // An event always encodes.
+			text = fmt.Sprintf("id: %d\ndata: %s\n\n", e.Revision, data)
+		}
+	}
+	return nil
+}
+
+// send writes to the event stream and reports whether the client is still there.
+func (c *call) send(text string) bool {
+	limitWrite(c.w)
+	_, err := c.w.Write([]byte(text))
+	return err == nil && http.NewResponseController(c.w).Flush() == nil
+}

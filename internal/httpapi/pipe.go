@@ -1,0 +1,53 @@
+package httpapi
+
+import (
+	"net"
+	"slices"
+	"sync"
+)
+
+// queuedWrites covers a login, which is two writes, and the requests that follow it.
+const queuedWrites = 8
+
+// pipe gives an in-process connection a send buffer, as a socket has. Without one, a refused login deadlocks: the
+// server writes its error while the client is still writing.
+type pipe struct {
+	net.Conn
+	queue  chan []byte
+	closed chan struct{}
+	close  sync.Once
+	writer sync.WaitGroup
+}
+
+func newPipe(conn net.Conn) *pipe {
+	p := &pipe{Conn: conn, queue: make(chan []byte, queuedWrites), closed: make(chan struct{})}
+	p.writer.Go(func() {
+		for {
+			select {
+			case data := <-p.queue:
+				_, _ = conn.Write(data) // The reader sees the server's error, and then the end of the connection.
+			case <-p.closed:
+				return
+			}
+		}
+	})
+	return p
+}
+
+// InProcessConn implements nats.InProcessConnProvider.
+func (p *pipe) InProcessConn() (net.Conn, error) { return p, nil }
+
+func (p *pipe) Write(data []byte) (int, error) {
+	select {
+	case p.queue <- slices.Clone(data):
+		return len(data), nil
+	case <-p.closed:
+		return 0, net.ErrClosed
+	}
+}
+
+func (p *pipe) Close() error {
+	p.close.Do(func() { close(p.closed) })
+	defer p.writer.Wait()
+	return p.Conn.Close()
+}

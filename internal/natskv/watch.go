@@ -1,0 +1,203 @@
+package natskv
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/kv"
+)
+
+const (
+	heartbeat     = 2 * time.Second
+	silenceMax    = 3 * heartbeat
+	deleteTimeout = time.Second
+)
+
+// ErrInterrupted means that a watch may have missed entries. The caller can start a new one.
+var ErrInterrupted = errors.New("the watch was interrupted")
+
+// WatchOptions select the entries of a watch.
+type WatchOptions struct {
+	Filter   string // a key or a pattern of keys
+	From     uint64 // the first revision; 0 starts with the latest entry of each key
+	NoValues bool
+}
+
+// Watcher delivers entries in revision order. It belongs to one goroutine.
+type Watcher struct {
+	bucket   *Bucket
+	consumer string
+	sub      *nats.Subscription
+	messages chan *nats.Msg
+	status   chan nats.Status
+	stopped  chan struct{}
+
+	received uint64
+	initial  uint64 // the number of entries in the initial view
+	live     bool   // Next has reported the end of the initial view
+}
+
+// Watch starts a watch. ctx bounds only the start. The caller must stop the watcher.
+func (b *Bucket) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
+	if !kv.ValidPattern(o.Filter) {
+		return nil, jetstream.ErrInvalidKey
+	}
+	nc := b.Conn()
+	w := &Watcher{bucket: b, messages: make(chan *nats.Msg, 64), stopped: make(chan struct{})}
+	var err error
+	w.sub, err = nc.Subscribe(nc.NewInbox(), func(m *nats.Msg) {
+		select {
+		case w.messages <- m:
+		case <-w.stopped:
+		}
+	})
+	if err != nil {
+		return nil, err
+	}
+	w.status = nc.StatusChanged(nats.RECONNECTING, nats.CLOSED)
+	_ = w.sub.SetPendingLimits(-1, -1) // Flow control bounds the backlog. On a closed connection, the next call fails too.
+	cfg := jetstream.ConsumerConfig{
+		DeliverSubject: w.sub.Subject, FilterSubject: b.readPrefix + o.Filter, HeadersOnly: o.NoValues,
+		DeliverPolicy: jetstream.DeliverLastPerSubjectPolicy, AckPolicy: jetstream.AckNonePolicy, MaxDeliver: 1,
+		FlowControl: true, IdleHeartbeat: heartbeat, MemoryStorage: true, Replicas: 1,
+	}
+	if o.From > 0 {
+		cfg.DeliverPolicy, cfg.OptStartSeq = jetstream.DeliverByStartSequencePolicy, o.From
+	}
+	consumer, err := b.js.CreateOrUpdatePushConsumer(ctx, b.Info.Config.Name, cfg)
+	if err != nil {
+		w.Stop()
+		return nil, err
+	}
+	info := consumer.CachedInfo()
+	w.consumer, w.initial = info.Name, info.NumPending+info.Delivered.Consumer
+	return w, nil
+}
+
+// Next returns the next entry. It returns nil once, after the last entry of the initial view. Errors other than
+// that of ctx are final.
+func (w *Watcher) Next(ctx context.Context) (*Entry, error) {
+	if !w.live && w.received >= w.initial {
+		w.live = true
+		return nil, nil
+	}
+	silence := time.NewTimer(silenceMax)
+	defer silence.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-w.status:
+			return nil, fmt.Errorf("%w: the connection was lost", ErrInterrupted)
+		case <-silence.C:
+			return nil, fmt.Errorf("%w: the server sent nothing for %s", ErrInterrupted, silenceMax)
+		case m := <-w.messages:
+			if strings.HasPrefix(m.Reply, "$JS.ACK.") {
+				return w.entry(m)
+			}
+			if err := w.control(m); err != nil {
+				return nil, err
+			}
+			if w.live { // Heartbeats must not prolong an initial view that makes no progress.
+				silence.Reset(silenceMax)
+			}
+		}
+	}
+}
+
+func (w *Watcher) entry(m *nats.Msg) (*Entry, error) {
+	meta, err := m.Metadata()
+	if err != nil {
+		return nil, err
+	}
+	if w.received++; meta.Sequence.Consumer != w.received {
+		return nil, fmt.Errorf("%w: a message was lost", ErrInterrupted)
+	}
+	if meta.NumPending == 0 {
+		w.initial = w.received
+	}
+	return &Entry{Key: strings.TrimPrefix(m.Subject, w.bucket.readPrefix), Value: m.Data, Header: m.Header,
+		Revision: meta.Sequence.Stream, Created: meta.Timestamp, Operation: kv.OperationIn(m.Header.Get)}, nil
+}
+
+// control handles a heartbeat, a flow control request or another status message.
+func (w *Watcher) control(m *nats.Msg) error {
+	if status := m.Header.Get("Status"); status != "100" {
+		return fmt.Errorf("%w: %s %s", ErrInterrupted, status, m.Header.Get("Description"))
+	}
+	if sent := m.Header.Get("Nats-Last-Consumer"); sent != "" && sent != strconv.FormatUint(w.received, 10) {
+		return fmt.Errorf("%w: a message was lost", ErrInterrupted)
+	}
+	for _, subject := range []string{m.Reply, m.Header.Get("Nats-Consumer-Stalled")} {
+		if subject != "" {
+			return w.bucket.Conn().Publish(subject, nil)
+		}
+	}
+	return nil
+}
+
+// Stop ends the watch.
+func (w *Watcher) Stop() {
+	nc := w.bucket.Conn()
+	close(w.stopped)
+	nc.RemoveStatusListener(w.status)
+	// The server removes a consumer without a subscriber after a few seconds, so neither error matters.
+	_ = w.sub.Unsubscribe()
+	if w.consumer != "" && nc.IsConnected() {
+		ctx, cancel := context.WithTimeout(context.Background(), deleteTimeout)
+		defer cancel()
+		_ = w.bucket.js.DeleteConsumer(ctx, w.bucket.Info.Config.Name, w.consumer)
+	}
+}
+
+// Scan calls fn for the latest entry of each matching key, including markers, from one consistent view. If it fails,
+// the entries so far are not a consistent view.
+func (b *Bucket) Scan(ctx context.Context, o WatchOptions, fn func(*Entry)) error {
+	w, err := b.Watch(ctx, o)
+	if err != nil {
+		return err
+	}
+	defer w.Stop()
+	for {
+		e, err := w.Next(ctx)
+		if e == nil {
+			return err
+		}
+		fn(e)
+	}
+}
+
+// Follow watches until ctx is done or the connection is closed for good, and starts over with a new initial view
+// after every interruption. It calls fn with each result of Watcher.Next and with each failure to start.
+func (b *Bucket) Follow(ctx context.Context, o WatchOptions, fn func(*Entry, error)) {
+	const pauseMin, pauseMax = 100 * time.Millisecond, 2 * time.Second
+	for pause := pauseMin; !b.Conn().IsClosed(); pause = min(2*pause, pauseMax) {
+		w, err := b.Watch(ctx, o)
+		if err == nil {
+			for e := (*Entry)(nil); err == nil; {
+				if e, err = w.Next(ctx); err == nil {
+					pause = pauseMin
+					fn(e, nil)
+				}
+			}
+			w.Stop()
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		fn(nil, err)
+		b.Failover(err, false)
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(pause):
+		}
+	}
+}

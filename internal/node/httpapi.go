@@ -1,0 +1,87 @@
+package node
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/httpapi"
+	"github.com/cleatkv/cleat/internal/server"
+)
+
+// httpTimeout is longer than the three seconds for which a request waits for a leader, so that a bucket without one
+// yields a definite error.
+const httpTimeout = 5 * time.Second
+
+// startHTTPAPI opens the listener of the HTTP API, if the configuration has one.
+func (n *node) startHTTPAPI() error {
+	c := n.cfg.Load()
+	o := c.HTTPAPI
+	if o.Port == 0 {
+		return nil
+	}
+	l, err := n.listen(o.Host, o.Port)
+	if err != nil {
+		return fmt.Errorf("cannot listen on the address of the HTTP API (kv.http): %w", err)
+	}
+	scheme := "http"
+	if c.TLS != nil {
+		scheme, l = "https", secureListener{l, func() *tls.Config { return n.certificates.Load().clients.Config }}
+	}
+	stopping, stop := context.WithCancel(context.Background())
+	s := &http.Server{
+		Handler: &httpapi.Handler{
+			Dial: n.dialInProcess, AuthDemanded: n.front.AuthDemanded, Operator: func() bool { return n.cfg.Load().Operator != nil },
+			AllowedOrigins: o.AllowedOrigins, Timeout: httpTimeout, Stopping: stopping,
+		},
+		ReadHeaderTimeout: 2 * httpTimeout, IdleTimeout: time.Minute, MaxHeaderBytes: 64 << 10,
+		ErrorLog: slog.NewLogLogger(n.log.Handler(), slog.LevelDebug),
+	}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		if err := s.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+			n.log.Error("HTTP API listener failed", "error", err)
+		}
+	}()
+	n.onStop(func() error {
+		stop()
+		err := errors.Join(closeHTTP(s.Shutdown), s.Close())
+		<-done
+		return err
+	})
+	n.log.Info("Listening for HTTP API requests", "url", scheme+"://"+server.Shown(o.Host, l.Addr()))
+	n.ports.HTTPAPI = portURLs(scheme, l.Addr())
+	return nil
+}
+
+// dialInProcess opens a client connection that has the address and the certificates of a request's sender.
+func (n *node) dialInProcess(r *http.Request) (net.Conn, error) {
+	remote, err := netip.ParseAddrPort(r.RemoteAddr)
+	if err != nil {
+		return nil, err
+	}
+	client, pipe := net.Pipe()
+	var conn net.Conn = relayed{pipe, net.TCPAddrFromAddrPort(remote)}
+	if r.TLS != nil {
+		conn = encrypted{conn, *r.TLS}
+	}
+	if err := n.front.ServeInProcess(conn, r.TLS); err != nil {
+		return nil, err
+	}
+	return client, nil
+}
+
+// relayed is a connection that stands for a remote client.
+type relayed struct {
+	net.Conn
+	remote net.Addr
+}
+
+func (r relayed) RemoteAddr() net.Addr { return r.remote }
