@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -34,20 +35,29 @@ func patternOf(args []string, i int) string {
 
 func newExportCommand(k *kvCommand) *cobra.Command {
 	var file string
+	var watch bool
+	var debounce time.Duration
 	cmd := &cobra.Command{
 		Use:   "export <bucket> [key]",
 		Short: "Export keys and their values as YAML or JSON",
 		Long: `Exports keys and their latest values as YAML, or as JSON with -o json. The key may contain wildcards: 'users.>'.
 
-The output is one mapping from keys to values, which import reads back. A binary value is written as {base64: ...}.`,
+The output is one mapping from keys to values, which import reads back. A binary value is written as {base64: ...}.
+
+With --watch it keeps the file current until it is interrupted. Each update is an atomic rename and contains whole
+transactions only. During an outage the file keeps its last content.`,
 		Example: `  cleat kv export CONFIG > config.yaml
-  cleat kv export CONFIG 'app.>' --file app.json`,
+  cleat kv export CONFIG 'app.>' --file app.json --watch`,
 		Args:              cli.Args("<bucket> [key]"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			format, err := exportFormat(r.out.Format, file)
 			if err != nil {
 				return err
+			}
+			if watch {
+				return exportOnChange(ctx, &kvclient.Follower{Client: r.Client, Bucket: args[0], Filter: patternOf(args, 1),
+					Debounce: debounce, Notify: note}, format, file)
 			}
 			entries, err := r.Entries(ctx, args[0], patternOf(args, 1), false)
 			if err != nil {
@@ -57,6 +67,14 @@ The output is one mapping from keys to values, which import reads back. A binary
 		}),
 	}
 	cmd.Flags().StringVar(&file, "file", "", "write to `FILE`, as JSON if its name ends in .json")
+	cmd.Flags().BoolVar(&watch, "watch", false, "keep the file current until interrupted")
+	addDebounceFlag(cmd, &debounce, "--watch")
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
+		if watch && file == "" {
+			return cli.Usagef("--watch requires --file")
+		}
+		return checkDebounce(cmd, debounce, "--watch", watch)
+	}
 	return cmd
 }
 

@@ -155,15 +155,27 @@ func (k *kvCommand) watchCommand() *cobra.Command {
 	var history, updates bool
 	var deletes bool
 	var revision uint64
+	var command string
+	var debounce time.Duration
 	cmd := &cobra.Command{
-		Use:               "watch <bucket> [key]",
-		Short:             "Watch the bucket or a specific key for updates",
+		Use:   "watch <bucket> [key]",
+		Short: "Watch the bucket or a specific key for updates",
+		Long: `Shows the current values of the matching keys, and then every change, until it is interrupted.
+
+With --exec it runs a shell command instead: once for the current values, unless there are none or --updates is set,
+and then after each burst of changes. Runs never overlap. The command gets CLEAT_BUCKET and CLEAT_REVISION.`,
+		Example: `  cleat kv watch CONFIG 'app.>'
+  cleat kv watch CONFIG 'app.>' --exec 'systemctl reload app'`,
 		Args:              cli.Args("<bucket> [key]"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			key := ">"
 			if len(args) > 1 {
 				key = args[1]
+			}
+			if command != "" {
+				return execOnChange(ctx, &kvclient.Follower{Client: r.Client, Bucket: args[0], Filter: key, Debounce: debounce,
+					SkipInitial: updates, SkipDeletes: !deletes, Notify: note}, command)
 			}
 			var opts []jetstream.WatchOpt
 			if !deletes {
@@ -185,6 +197,18 @@ func (k *kvCommand) watchCommand() *cobra.Command {
 	cli.Negatable(cmd.Flags(), &deletes, "deletes", true, "include deletes")
 	cmd.Flags().BoolVar(&updates, "updates", false, "only show values written from now on")
 	cmd.Flags().Uint64Var(&revision, "revision", 0, "start from this `REVISION`")
+	cmd.Flags().StringVar(&command, "exec", "", "run this shell `COMMAND` after changes, instead of showing them")
+	addDebounceFlag(cmd, &debounce, "--exec")
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
+		switch execs := cmd.Flags().Changed("exec"); {
+		case execs && strings.TrimSpace(command) == "":
+			return cli.Usagef("--exec needs a command")
+		case execs && (history || revision > 0 || k.format != cli.Table):
+			return cli.Usagef("--exec does not show entries, so it cannot be combined with --history, --revision or --output")
+		default:
+			return checkDebounce(cmd, debounce, "--exec", execs)
+		}
+	}
 	return cmd
 }
 

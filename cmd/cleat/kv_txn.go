@@ -22,6 +22,7 @@ The file, or standard input, has one change per line:
   update KEY REVISION VALUE  store a value if the key is at this revision (compare-and-swap)
   del KEY [REVISION]         delete a key, optionally only at this revision
   purge KEY                  delete a key and its history
+  check KEY REVISION         require that a key is at this revision, without changing it
 
 A value extends to the end of the line, without the spaces around it. A value in double quotes is a JSON string:
 " two\nlines ". Empty lines and lines that start with # are ignored. A transaction has at most 1,000 changes. If any

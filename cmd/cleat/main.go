@@ -16,6 +16,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/config"
+	"github.com/cleatkv/cleat/internal/sys/child"
 )
 
 // serverName is the name under which the binary behaves as nats-server does: images and units call
@@ -31,6 +32,10 @@ func dispatch(args []string) int {
 	exe, args := programName(args[0]), args[1:]
 	if exe == serverName {
 		return serverMain(exe, args)
+	}
+	if len(args) == 1 && args[0] == child.WatchdogArg {
+		child.Watchdog()
+		return 0
 	}
 	options := new(cli.Options)
 	root := newRootCommand(options)
@@ -80,6 +85,7 @@ func newRootCommand(options *cli.Options) *cobra.Command {
 	addConnectionFlags(root, options)
 	root.SetUsageTemplate(usageTemplate)
 	root.AddCommand(newConnectionTopic(root), newServerCommand(), newDevCommand(), newVersionCommand(), newKVCommand(options), newAdoptCommand(options), newClusterCommand(options), newInspectCommand())
+	root.AddCommand(newLockCommand(options), newElectCommand(options))
 	return root
 }
 

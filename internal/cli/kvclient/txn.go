@@ -46,7 +46,8 @@ func (c Client) Transact(ctx context.Context, bucket string, steps []Step) (*Txn
 			s.revision = &revision
 		}
 	}
-	ack, err := c.sendBatch(ctx, bucket, steps)
+	batch, changes := members(steps)
+	ack, err := c.sendBatch(ctx, bucket, batch)
 	switch {
 	case cli.IsWrongSequence(err):
 		return nil, explainTransaction(ctx, store, steps, err)
@@ -58,6 +59,7 @@ func (c Client) Transact(ctx context.Context, bucket string, steps []Step) (*Txn
 	case err != nil:
 		return nil, Explain(err, bucket, "")
 	}
+	ack.Changes = uint64(changes)
 	return ack, nil
 }
 
@@ -108,7 +110,7 @@ func (c Client) allowTransactions(ctx context.Context, bucket string) (origin st
 }
 
 // sendBatch publishes the members of an atomic batch; the last one is answered.
-func (c Client) sendBatch(ctx context.Context, bucket string, steps []Step) (*TxnResult, error) {
+func (c Client) sendBatch(ctx context.Context, bucket string, steps []member) (*TxnResult, error) {
 	id := nuid.Next()
 	for i, s := range steps {
 		m := nats.NewMsg(c.putSubject(bucket, s.key))
@@ -117,6 +119,9 @@ func (c Client) sendBatch(ctx context.Context, bucket string, steps []Step) (*Tx
 		m.Header.Set("Nats-Batch-Sequence", strconv.Itoa(i+1))
 		if s.revision != nil {
 			m.Header.Set("Nats-Expected-Last-Subject-Sequence", strconv.FormatUint(*s.revision, 10))
+		}
+		if s.about != "" {
+			m.Header.Set("Nats-Expected-Last-Subject-Sequence-Subject", kv.Subject(bucket, s.about))
 		}
 		switch s.op {
 		case "del", "delete":
@@ -138,13 +143,12 @@ func (c Client) sendBatch(ctx context.Context, bucket string, steps []Step) (*Tx
 			return nil, err
 		}
 		var ack struct {
-			Seq   uint64 `json:"seq"`
-			Count uint64 `json:"count"`
+			Seq uint64 `json:"seq"`
 		}
 		if err := DecodeReply(answer.Data, &ack); err != nil {
 			return nil, err
 		}
-		return &TxnResult{bucket, ack.Seq, ack.Count}, nil
+		return &TxnResult{Bucket: bucket, Revision: ack.Seq}, nil
 	}
 	return nil, nil
 }

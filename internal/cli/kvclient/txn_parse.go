@@ -43,9 +43,9 @@ func ParseTransaction(data []byte) ([]Step, error) {
 			return nil, cli.Usagef("line %d: %v", n, err)
 		}
 		s.line = n
-		if first, again := changed[s.key]; !again {
+		if first, again := changed[s.key]; !again && s.op != "check" {
 			changed[s.key] = n
-		} else if s.revision != nil || s.op == "create" {
+		} else if again && (s.revision != nil || s.op == "create") {
 			return nil, cli.Usagef("line %d: line %d already changes key %s, so only put, del and purge without a revision can follow", n, first, s.key)
 		}
 		steps = append(steps, s)
@@ -71,19 +71,21 @@ func parseStep(text string) (s Step, err error) {
 	var rest string
 	s.op, rest = cutWord(text)
 	switch s.op {
-	case "put", "create", "update", "del", "delete", "purge":
+	case "put", "create", "update", "del", "delete", "purge", "check":
 	default:
-		return s, fmt.Errorf("unknown operation %q: use put, create, update, del or purge", s.op)
+		return s, fmt.Errorf("unknown operation %q: use put, create, update, del, purge or check", s.op)
 	}
 	if s.key, rest = cutWord(rest); !kv.ValidKey(s.key) {
 		return s, fmt.Errorf("invalid key %q: use letters, digits, - / _ = and single dots between them", s.key)
 	}
-	removes := s.op != "put" && s.op != "create" && s.op != "update"
-	if s.op == "update" || removes && s.op != "purge" && rest != "" {
+	valueless := s.op != "put" && s.op != "create" && s.op != "update"
+	if s.op == "update" || s.op == "check" || valueless && s.op != "purge" && rest != "" {
 		var word string
 		word, rest = cutWord(rest)
 		revision, err := strconv.ParseUint(word, 10, 64)
-		if err != nil && removes {
+		if err != nil && s.op == "check" {
+			return s, fmt.Errorf("invalid revision %q: write check KEY REVISION", word)
+		} else if err != nil && valueless {
 			return s, fmt.Errorf("invalid revision %q: write del KEY REVISION", word)
 		} else if err != nil {
 			return s, fmt.Errorf("invalid revision %q: write update KEY REVISION VALUE", word)
@@ -91,9 +93,9 @@ func parseStep(text string) (s Step, err error) {
 		s.revision = &revision
 	}
 	switch {
-	case removes && rest != "":
+	case valueless && rest != "":
 		return s, fmt.Errorf("unexpected text %q", rest)
-	case removes:
+	case valueless:
 		return s, nil
 	case rest == "" && strings.Contains(s.key, "="):
 		return s, fmt.Errorf(`key %s has no value: separate the key and the value with a space, or write "" for an empty value`, s.key)

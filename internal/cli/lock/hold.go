@@ -1,0 +1,134 @@
+package lock
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+// renewalsPerTTL leaves a holder more than half of the TTL to ride out a failover.
+const renewalsPerTTL = 5
+
+// Lock is a held lock.
+type Lock struct {
+	Token uint64 // higher than that of every earlier holder
+
+	c       *contender
+	lost    context.Context
+	lose    context.CancelCauseFunc
+	stop    context.CancelFunc
+	stopped chan struct{}
+	extends chan struct{}
+
+	mu struct {
+		sync.Mutex
+		renewed time.Time
+	}
+}
+
+func hold(c *contender) *Lock {
+	l := &Lock{Token: c.value.Revision, c: c, stopped: make(chan struct{}), extends: make(chan struct{}, 1)}
+	l.mu.renewed = c.renewed()
+	l.lost, l.lose = context.WithCancelCause(context.Background())
+	ctx, stop := context.WithCancel(l.lost)
+	l.stop = stop
+	go func() {
+		defer close(l.stopped)
+		l.keep(ctx)
+	}()
+	return l
+}
+
+// Lost is closed when the holder must stop working. Err then says why.
+func (l *Lock) Lost() <-chan struct{} { return l.lost.Done() }
+
+// Err returns nil until the lock is lost.
+func (l *Lock) Err() error { return context.Cause(l.lost) }
+
+// Deadline returns the time by which all work must have ended. The last tenth of the TTL is a margin for scheduling
+// delays and for clocks that run at different rates.
+func (l *Lock) Deadline() time.Time { return l.renewed().Add(l.c.TTL / 10 * 9) }
+
+// giveUpAt returns when the lock counts as lost, which leaves some time before the deadline for an orderly stop.
+func (l *Lock) giveUpAt() time.Time { return l.renewed().Add(l.c.TTL / 4 * 3) }
+
+func (l *Lock) renewed() time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.mu.renewed
+}
+
+// Release stops the renewals and frees the lock. If it fails, the lock expires.
+func (l *Lock) Release() error {
+	l.stop()
+	<-l.stopped
+	return l.c.leave()
+}
+
+// keep renews the lock until ctx is done or the lock is lost.
+func (l *Lock) keep(ctx context.Context) {
+	c := l.c
+	// A timer reports the loss, so that no blocked call can delay it.
+	giveUp := time.AfterFunc(time.Until(l.giveUpAt()), func() { l.lose(l.expired()) })
+	defer giveUp.Stop()
+
+	// Waiters ahead of this one have missed their turn. Those that are alive join the queue again.
+	c.editQueue(ctx, func(ids []string) []string { return ids[slices.Index(ids, c.id)+1:] })
+
+	var retryAt time.Time
+	for ctx.Err() == nil {
+		switch id := c.currentLease().ID; {
+		case claimOf(c.value.Entry).id != c.id, id != c.id && id != "":
+			l.lose(&cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("lost %s: another client changed or deleted it", c.name())})
+			return
+		case id == "":
+			l.lose(&cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("lost %s: its lease was removed from the bucket", c.name())})
+			return
+		case c.renewed().After(l.renewed()) && giveUp.Stop():
+			l.extend(c.renewed())
+			giveUp.Reset(time.Until(l.giveUpAt()))
+		}
+		if c.sleep(ctx, later(retryAt, l.renewed().Add(c.TTL/renewalsPerTTL))) || ctx.Err() != nil {
+			continue
+		}
+		if err := c.attempt(ctx, l.renew); err != nil {
+			retryAt = time.Now().Add(min(retryPause, c.TTL/20))
+		}
+	}
+}
+
+// expired is the error of a lock that could not be renewed.
+func (l *Lock) expired() error {
+	return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("lost %s: it could not be renewed in time", l.c.name()),
+		Hints: []string{"a longer --ttl survives longer outages"}}
+}
+
+func (l *Lock) extend(renewed time.Time) {
+	l.mu.Lock()
+	l.mu.renewed = renewed
+	l.mu.Unlock()
+	select {
+	case l.extends <- struct{}{}:
+	default:
+	}
+}
+
+// renew makes one attempt. If it times out but succeeds later, the watch or the next attempt's conflict reveals that.
+func (l *Lock) renew(ctx context.Context) error {
+	c := l.c
+	// Rewrite KEY if the bucket's TTL could remove it before the new lease ends.
+	if c.valueExpires() && time.Since(c.value.since)+c.TTL > c.bucket.Info.Config.MaxAge {
+		if err := c.writeValue(ctx, l.Token); err != nil {
+			return err
+		}
+	}
+	if err := c.renew(ctx); !natskv.Conflict(err) {
+		return err
+	}
+	return nil // The view is current again, and keep examines it.
+}

@@ -1,0 +1,57 @@
+package lock
+
+import (
+	"context"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/cleatkv/cleat/internal/cli"
+)
+
+// Leader is the holder of a lock. The zero value means that there is none.
+type Leader struct {
+	Value string
+	Token uint64
+}
+
+// Observe calls fn with the current leader and with every change, until ctx is done or fn fails.
+func Observe(ctx context.Context, session *cli.Session, bucket, key string, fn func(Leader) error) error {
+	s, err := open(ctx, session, bucket, key)
+	if err != nil {
+		return err
+	}
+	defer s.stop()
+	closed := session.Conn.StatusChanged(nats.CLOSED)
+	defer session.Conn.RemoveStatusListener(closed)
+	var shown *Leader
+	for {
+		var leader Leader
+		var expires <-chan time.Time
+		c, left := claimOf(s.value.Entry), time.Until(s.expiry())
+		if s.currentLease().ID != c.id { // The two watches are not in step, so the value may arrive before its lease.
+			left = time.Until(s.value.since.Add(c.ttl))
+		}
+		switch {
+		case s.foreign():
+			leader = Leader{string(s.value.Value), s.value.Revision}
+		case c.id != "" && left > 0:
+			leader, expires = Leader{string(s.value.Value), c.token}, time.After(left)
+		}
+		if shown == nil || leader != *shown {
+			shown = &leader
+			if err := fn(leader); err != nil {
+				return err
+			}
+		}
+		select {
+		case e := <-s.changes:
+			s.see(e)
+		case <-expires:
+		case <-closed:
+			return nats.ErrConnectionClosed
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
