@@ -48,7 +48,14 @@ func (st *stores) keepAside(l *local) error {
 	if l.kind != storeFile {
 		return nil // The others have no files of their own.
 	}
-	err := fsys.Rename(filepath.Join(st.host.opts.Dir, streamsDir, l.name), filepath.Join(dir, l.name))
+	aside := filepath.Join(dir, l.name)
+	for n := 2; ; n++ { // A replica that lost its state and was refilled can be quarantined again.
+		if _, err := fsys.Stat(aside); err != nil {
+			break
+		}
+		aside = filepath.Join(dir, fmt.Sprintf("%s-%d", l.name, n))
+	}
+	err := fsys.Rename(filepath.Join(st.host.opts.Dir, streamsDir, l.name), aside)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
