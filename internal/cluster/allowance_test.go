@@ -13,6 +13,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/sim/simfs"
 )
 
 // What the streams of one storage hold together is kept within what they may hold; deletes go through, and with
@@ -87,5 +88,37 @@ func testAllowance(t *testing.T) {
 	eventually(t, "room by a raised limit", func() bool {
 		_, err := put(t, inFile[1], "$KV.b.raised", value)
 		return err == nil
+	})
+}
+
+// A count that runs between the admission of a write and its application must not hand out the same space again.
+func TestAllowanceCountsWritesInFlight(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := simfs.New(1, simfs.Journal)
+		c := start(t, Options{FS: disk, Name: "S1", Allowance: func() (int64, int64) { return -1, 100_000 }})
+		s, value := create(t, c, bucket("a", 1, api.FileStorage)), strings.Repeat("v", 60_000)
+		time.Sleep(2 * maintainEvery)
+		resume, results := make(chan struct{}), make(chan error, 2)
+		disk.SetHook(func(op simfs.Op) error {
+			if strings.HasPrefix(op.Kind, "sync") {
+				<-resume
+			}
+			return nil
+		})
+		for _, subject := range []string{"$KV.a.first", "$KV.a.second"} {
+			go func() {
+				_, err := put(t, s, subject, value)
+				results <- err
+			}()
+			synctest.Wait()
+			c.upkeep.updateQuota(time.Now(), true)
+		}
+		close(resume)
+		if early, late := <-results, <-results; !errors.Is(early, ErrNoSpace) || late != nil {
+			t.Errorf("got %v and %v, want one write refused and one stored", early, late)
+		}
+		if n := s.rep.Load().Reserve(0); n != 0 {
+			t.Errorf("%d bytes remain reserved", n)
+		}
 	})
 }

@@ -16,12 +16,16 @@ func (u usage) LogFull() bool { return u.c.log.NoSpace() }
 
 func (u usage) Held() (held quota.Bytes) {
 	for _, s := range u.c.Streams() {
+		var bytes int64
+		if r := s.rep.Load(); r != nil {
+			bytes = r.Reserve(0) // Read first, so a write that is applied meanwhile is counted twice rather than missed.
+		}
 		switch m := s.Machine(); {
 		case m == nil:
 		case s.Config().Storage == api.MemoryStorage:
-			held.Memory += int64(m.State().Bytes)
+			held.Memory += bytes + int64(m.State().Bytes)
 		default:
-			held.File += int64(m.State().Bytes)
+			held.File += bytes + int64(m.State().Bytes)
 		}
 	}
 	return held
@@ -64,17 +68,19 @@ func (u *upkeep) checkpointBytes() int64 {
 	return checkpointBytes
 }
 
-// hasSpace checks a write against the ledger. Only the leader charges it, however often it is forwarded or retried.
-func (u *upkeep) hasSpace(g *group, r *replica.Replica, p *stream.Proposal) bool {
+// reserve checks a write against the ledger. Only the leader charges it, however often it is forwarded or retried. The
+// leader also reserves the bytes in r, even if they do not fit, so that a count includes them until they are applied.
+func (u *upkeep) reserve(g *group, r *replica.Replica, p *stream.Proposal) (reserved int64, fits bool) {
 	s := g.stream
 	if s == nil || !p.Stores() {
-		return true
+		return 0, true
 	}
-	var fits bool
 	if m := s.Machine(); m != nil && r.Status().Leading {
-		fits = u.room.Admit(s.Config().Storage, int64(p.Len())+m.Growth(p))
+		reserved = int64(p.Len()) + m.Growth(p)
+		r.Reserve(reserved) // Before the charge, which a count may replace at any moment.
+		fits = u.room.Admit(s.Config().Storage, reserved)
 	} else {
 		fits = !u.room.Bars(s.Config().Storage) || othersHaveSpace(g, r)
 	}
-	return fits || onlyMarkers(p) && s.deletes(p)
+	return reserved, fits || onlyMarkers(p) && s.deletes(p)
 }

@@ -66,13 +66,18 @@ func (g routed) Servers() (all []uint64) {
 
 func (g routed) Propose(term uint64, p stream.Proposal, w replica.Waiter) error {
 	r := g.rep.Load()
-	switch {
-	case r == nil, g.stream != nil && (g.stream.unconfigured() || !g.c.clock.settled()):
+	if r == nil || g.stream != nil && (g.stream.unconfigured() || !g.c.clock.settled()) {
 		return replica.ErrNotLeader
-	case !g.c.upkeep.hasSpace(g.group, r, &p):
-		return ErrNoSpace
 	}
-	return r.ProposeFunc(term, p.Len(), p.AppendTo, w)
+	reserved, fits := g.c.upkeep.reserve(g.group, r, &p)
+	err := error(ErrNoSpace)
+	if fits {
+		err = r.ProposeFunc(term, p.Len(), reserved, p.AppendTo, w)
+	}
+	if err != nil && reserved != 0 {
+		r.Reserve(-reserved)
+	}
+	return err
 }
 
 // HoldsWrites reports whether this server has accepted writes that are still waiting for a leader.

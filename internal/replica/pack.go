@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/invariant"
 	"github.com/cleatkv/cleat/internal/planted"
@@ -31,6 +32,10 @@ type pack struct {
 	data    []byte
 	buffer  *[]byte // of packBuffers
 	waiters []Waiter
+
+	// reserved is the share of the commands in total; see Replica.Reserve.
+	reserved int64
+	total    *atomic.Int64
 
 	// Set when the pack is proposed and when its entry is first seen in the log.
 	counter     uint64
@@ -79,15 +84,24 @@ func (p *pack) seal(stamp int64, incarnation, counter uint64) {
 	binary.LittleEndian.PutUint64(p.data[17:], counter)
 }
 
+// finish releases the reservations of the commands and returns their waiters, which the caller must notify.
+func (p *pack) finish() []Waiter {
+	if p.reserved != 0 {
+		p.total.Add(-p.reserved)
+	}
+	waiters := p.waiters
+	p.reserved, p.waiters = 0, nil
+	return waiters
+}
+
 // refuse ends the pack without results.
 func (p *pack) refuse(err error) {
 	if planted.UnknownRefused.On() {
 		err = ErrUnavailable
 	}
-	for _, w := range p.waiters {
+	for _, w := range p.finish() {
 		w.Done(nil, err)
 	}
-	p.waiters = nil
 }
 
 // packHeader is the fixed part of an encoded pack.

@@ -17,11 +17,13 @@ type pendingProposals struct {
 	queued    bool // the owner will check again without being woken
 	returning bool // the batches are about to be requeued, and no new command may overtake them
 	closed    error
+
+	reserved atomic.Int64 // see Replica.Reserve; includes the batches in flight
 }
 
 // add queues a command if the replica is the leader (in term, unless term is 0), and reports whether the owner must be
 // woken.
-func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, size int, encode func([]byte) []byte, w Waiter) (wake bool, err error) {
+func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, size int, reserved int64, encode func([]byte) []byte, w Waiter) (wake bool, err error) {
 	in.Lock()
 	defer in.Unlock()
 	st := status.Load()
@@ -40,7 +42,9 @@ func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, siz
 		in.batches = append(in.batches, newPack(in.usual))
 		n++
 	}
-	in.batches[n-1].add(size, encode, w)
+	p := in.batches[n-1]
+	p.add(size, encode, w)
+	p.reserved, p.total = p.reserved+reserved, &in.reserved
 	in.bytes += size
 	wake = !in.queued
 	in.queued = true

@@ -14,17 +14,22 @@ func (r *Replica) Propose(command []byte, w Waiter) error { return r.ProposeIn(0
 // command is in the log, the command goes to Config.Requeue like others; it must not be offered again from there.
 // Term 0 stands for any.
 func (r *Replica) ProposeIn(term uint64, command []byte, w Waiter) error {
-	return r.ProposeFunc(term, len(command), func(b []byte) []byte { return append(b, command...) }, w)
+	return r.ProposeFunc(term, len(command), 0, func(b []byte) []byte { return append(b, command...) }, w)
 }
 
 // ProposeFunc is ProposeIn for a command that encode appends straight to the log entry: exactly size bytes, under a lock.
-func (r *Replica) ProposeFunc(term uint64, size int, encode func([]byte) []byte, w Waiter) error {
-	wake, err := r.pending.add(&r.status, term, size, encode, w)
+// Unless it returns an error, the replica releases reserved bytes when the command is applied, refused or requeued.
+func (r *Replica) ProposeFunc(term uint64, size int, reserved int64, encode func([]byte) []byte, w Waiter) error {
+	wake, err := r.pending.add(&r.status, term, size, reserved, encode, w)
 	if wake {
 		r.shard.push(event{kind: evProposals, r: r})
 	}
 	return err
 }
+
+// Reserve adds to the bytes that proposed commands may still store, and returns the total. A negative amount releases a
+// reservation. Any goroutine may call it.
+func (r *Replica) Reserve(bytes int64) (total int64) { return r.pending.reserved.Add(bytes) }
 
 // proposePacks hands what waits to Raft: one message a turn, one log entry a pack. While a round is
 // under way packs are left to grow.
@@ -80,7 +85,7 @@ func (r *Replica) requeue(packs []*pack) {
 		if r.cfg.Requeue == nil {
 			p.refuse(ErrUnavailable)
 		}
-		p.waiters = nil
+		p.finish()
 	}
 	if r.cfg.Requeue != nil {
 		r.cfg.Requeue(commands, waiters)

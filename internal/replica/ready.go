@@ -180,10 +180,9 @@ func (r *Replica) apply(e *pb.Entry) error {
 		return nil
 	}
 	r.inflight.remove(p)
-	for i, w := range p.waiters {
+	for i, w := range p.finish() {
 		w.Done(results[i], nil)
 	}
-	p.waiters = nil
 	return nil
 }
 

@@ -24,7 +24,7 @@ const (
 
 // Stores are the log and the engines of a server.
 type Stores interface {
-	Held() Bytes    // bytes stored by the streams
+	Held() Bytes    // bytes stored by the streams, or admitted and not yet applied
 	Dirty() int64   // stream bytes in memory that are not yet written
 	Backlog() int64 // bytes that the next checkpoints write; above 0 if one would free space
 	LogFull() bool  // the log waits for space
