@@ -212,7 +212,7 @@ func TestPromiseClusterAccountInfoOfEveryServer(t *testing.T) {
 		must(t, err)
 		info, err := s.Info(ctx)
 		must(t, err)
-		bytes += info.State.Bytes
+		bytes += info.State.Bytes * uint64(info.Config.Replicas) // As in nats-server, every replica counts.
 	}
 	for i, js := range p.js {
 		var info *jetstream.AccountInfo

@@ -151,9 +151,15 @@ func testLeafConsumer(t *testing.T, s *process.Server, domain string) {
 	must(t, err)
 	st, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: "JOBS", Subjects: []string{"jobs.*"}, Retention: jetstream.WorkQueuePolicy})
 	must(t, err)
-	eventually(t, "the stream takes messages", func() bool { _, err := js.Publish(ctx, "jobs.1", []byte("x")); return err == nil })
 	c, err := st.CreateOrUpdateConsumer(ctx, jetstream.ConsumerConfig{Durable: "w"})
 	must(t, err)
+	// A nats-server cluster sends the API reply and the consumer's subscription on different routes. A pull request from
+	// a leaf node that arrives before the subscription is dropped without a "no responders" status.
+	eventually(t, "the consumer is reachable", func() bool {
+		m, err := js.Conn().Request("$JS."+domain+".API.CONSUMER.MSG.NEXT.JOBS.w", []byte(`{"batch":1,"no_wait":true}`), time.Second)
+		return err == nil && m.Header.Get("Status") == "404"
+	})
+	eventually(t, "the stream takes messages", func() bool { _, err := js.Publish(ctx, "jobs.1", []byte("x")); return err == nil })
 	m, err := c.Next(jetstream.FetchMaxWait(wait))
 	must(t, err)
 	equal(t, "subject", m.Subject(), "jobs.1")
