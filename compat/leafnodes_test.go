@@ -2,6 +2,7 @@ package compat
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"path/filepath"
@@ -220,8 +221,8 @@ func TestLeafNodesOfClusters(t *testing.T) {
 			})
 			testLeafFanOut(t, hub, edge)
 			testLeafFanOut(t, edge, hub)
-			testLeafDomain(t, edge, "hub")
-			testLeafDomain(t, hub, "edge")
+			testLeafDomain(t, edge, "hub", commands[0] != nil)
+			testLeafDomain(t, hub, "edge", commands[1] != nil)
 		})
 	}
 }
@@ -292,8 +293,9 @@ func testLeafFanOut(t *testing.T, from, to []*process.Server) {
 	equal(t, "messages of the queue group", group.Load(), want)
 }
 
-// testLeafDomain writes a bucket of the other cluster through each server.
-func testLeafDomain(t *testing.T, servers []*process.Server, domain string) {
+// testLeafDomain writes a bucket of the other cluster through each server. ofReference says that nats-server holds the
+// bucket: its subscriptions can lag behind its API replies, and its followers serve stale reads.
+func testLeafDomain(t *testing.T, servers []*process.Server, domain string, ofReference bool) {
 	ctx := testContext(t)
 	var kv jetstream.KeyValue
 	for i, s := range servers {
@@ -309,11 +311,24 @@ func testLeafDomain(t *testing.T, servers []*process.Server, domain string) {
 		}
 		kv, err = js.KeyValue(ctx, "wide")
 		must(t, err)
+		if ofReference {
+			eventually(t, "the bucket is reachable", func() bool {
+				short, cancel := context.WithTimeout(ctx, time.Second)
+				defer cancel()
+				_, put := kv.Update(short, "absent", nil, 1) // Refused, so it uses no revision.
+				_, get := kv.Get(short, "absent")
+				return errors.Is(put, jetstream.ErrKeyRevisionMismatch) && errors.Is(get, jetstream.ErrKeyNotFound)
+			})
+		}
 		for n := range 10 {
 			revision, err := kv.PutString(ctx, "k", fmt.Sprint(i, n))
 			must(t, err)
 			equal(t, "revision", revision, uint64(10*i+n+1)) // Else something was written twice.
-			e, err := kv.Get(ctx, "k")
+			var e jetstream.KeyValueEntry
+			eventually(t, "a replica has the revision", func() bool {
+				e, err = kv.Get(ctx, "k")
+				return !ofReference || err == nil && e.Revision() >= revision
+			})
 			must(t, err)
 			equal(t, "value", string(e.Value()), fmt.Sprint(i, n))
 		}
