@@ -149,7 +149,7 @@ func (a *actor) alone(b *bucket) bool {
 			writer := at(h)
 			go func() {
 				for range 40 {
-					writer.write(b, &op{key: key, expect: -1})
+					b.ifPresent(func() { writer.write(b, &op{key: key, expect: -1}) })
 					time.Sleep(50 * time.Millisecond)
 				}
 			}()
@@ -157,7 +157,7 @@ func (a *actor) alone(b *bucket) bool {
 	}
 	for end := time.Now().Add(4 * time.Second); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 		for _, reader := range []*client{at(pupil), at(lead)} {
-			go func() { _, _ = reader.get(b, key) }()
+			go b.ifPresent(func() { _, _ = reader.get(b, key) })
 		}
 	}
 	return true

@@ -45,6 +45,15 @@ func (b *bucket) enter() bool {
 
 func (b *bucket) leave() { b.users.Add(-1) }
 
+// ifPresent runs an operation unless the bucket is being recreated. A goroutine that outlives its actor must use it,
+// because an operation on the new bucket would otherwise be recorded in the history of the old one.
+func (b *bucket) ifPresent(operation func()) {
+	if b.enter() {
+		defer b.leave()
+		operation()
+	}
+}
+
 // kinds are the buckets that there are.
 var kinds = []struct {
 	name, engine string
