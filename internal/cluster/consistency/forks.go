@@ -23,7 +23,8 @@ type history struct {
 	Differs map[uint64]uint64 `json:"differs,omitempty"` // as in Position; survives log compaction
 }
 
-// sendHistory resends the local member's last report with its history. It runs on Run's goroutine.
+// sendHistory resends the local replica's last digest report together with its recent log history, so that peers can
+// tell corruption from divergence. It runs on Run's goroutine.
 func (c *Checker) sendHistory(g *Member) {
 	g.digests.mu.Lock()
 	mine := g.digests.mine

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// drainTimeout is how long a group waits for outcomes from one server before it sends commands to another. A server that
-// refuses answers immediately, but a stopped or partitioned one never answers.
+// drainTimeout is how long a group waits for outcomes from one server before it sends commands to another. A refusal
+// arrives immediately, but a stopped or partitioned server never replies.
 const drainTimeout = 250 * time.Millisecond
 
 // epochMin rate-limits redirects, because servers may refer to each other until they learn the leader. If an epoch was
