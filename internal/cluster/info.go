@@ -149,9 +149,12 @@ func (c *Cluster) RaftStates(account string) (all []RaftState) {
 	return all
 }
 
-// Stats may be asked by any goroutine once the cluster was started.
+// Stats returns the server's Raft, log and disk statistics. Any goroutine may call it, also before the server has joined.
 func (c *Cluster) Stats() Stats {
-	f := Stats{Log: c.log.Stats(), ClockSkew: c.ClockSkew()}
+	f := Stats{ClockSkew: c.ClockSkew()}
+	if c.Meta() != nil { // The log is opened before the meta group, and a server that has not joined has neither.
+		f.Log = c.log.Stats()
+	}
 	if du, err := c.opts.FS.GetDiskUsage(c.opts.Dir); err == nil {
 		f.DiskSize, f.DiskFree = int64(du.TotalBytes), int64(du.AvailBytes)
 	}
