@@ -70,7 +70,7 @@ func (g routed) Propose(term uint64, p stream.Proposal, w replica.Waiter) error 
 		return replica.ErrNotLeader
 	}
 	reserved, fits := g.c.upkeep.reserve(g.group, r, &p)
-	err := error(ErrNoSpace)
+	err := ErrNoSpace
 	if fits {
 		err = r.ProposeFunc(term, p.Len(), reserved, p.AppendTo, w)
 	}

@@ -181,7 +181,8 @@ func (b *Bucket) Follow(ctx context.Context, o WatchOptions, fn func(*Entry, err
 	for pause := pauseMin; !b.Conn().IsClosed(); pause = min(2*pause, pauseMax) {
 		w, err := b.Watch(ctx, o)
 		if err == nil {
-			for e := (*Entry)(nil); err == nil; {
+			for err == nil {
+				var e *Entry
 				if e, err = w.Next(ctx); err == nil {
 					pause = pauseMin
 					fn(e, nil)
