@@ -268,7 +268,8 @@ func adoptUnderLoad(t *testing.T, servers int, start func() *process) {
 		t.Fatal(err)
 	}
 	for n := range 10 {
-		if _, err := from.Publish(ctx, "w", fmt.Append(nil, n)); err != nil {
+		// A cluster of nats-server confirms a new stream before its subject is routed. Only "no responders" is retried.
+		if _, err := from.Publish(ctx, "w", fmt.Append(nil, n), jetstream.WithRetryAttempts(20), jetstream.WithRetryWait(200*time.Millisecond)); err != nil {
 			t.Fatal(err)
 		}
 	}
