@@ -60,7 +60,7 @@ func (r *Replica) Outlive(d *wal.DamageError) bool {
 		last = d.Lost[n-1].Last
 	}
 	if r.cfg.LogOnly || r.installing || last > r.cfg.Machine.Durable().Index {
-		r.fail(fmt.Errorf("its log cannot be read: %w", d))
+		r.Fail(fmt.Errorf("its log cannot be read: %w", d))
 		return false
 	}
 	r.retention.compactTo(last)

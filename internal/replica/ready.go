@@ -131,7 +131,7 @@ func (r *Replica) applyCommitted(out *turnOutput) {
 		}
 		for _, e := range m.GetEntries() {
 			if err := r.apply(e); err != nil {
-				r.fail(err)
+				r.Fail(err)
 				return
 			}
 		}

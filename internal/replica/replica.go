@@ -282,7 +282,7 @@ func (r *Replica) step(m *pb.Message) {
 		return
 	}
 	if err := r.amnesia(m); err != nil {
-		r.fail(err)
+		r.Fail(err)
 		return
 	}
 	if err := r.raft.Step(m); err != nil && err != raft.ErrProposalDropped && err != raft.ErrStepPeerNotFound {
@@ -293,12 +293,9 @@ func (r *Replica) step(m *pb.Message) {
 	}
 }
 
-// Fail stops the replica because of something that its owner has seen of the machine. Owner only (use
-// Shard.Call).
-func (r *Replica) Fail(err error) { r.fail(err) }
-
-// fail stops the replica: its machine or its log cannot be trusted any more. The evidence stays.
-func (r *Replica) fail(err error) {
+// Fail stops the replica because its state machine or its log can no longer be trusted. The evidence is kept. Owner
+// only (use Shard.Call).
+func (r *Replica) Fail(err error) {
 	if r.failed != nil {
 		return
 	}
@@ -382,7 +379,7 @@ func (r *Replica) rescue() {
 	switch p := recover().(type) {
 	case nil:
 	case logFailure:
-		r.fail(fmt.Errorf("its log cannot be read: %w", p.err))
+		r.Fail(fmt.Errorf("its log cannot be read: %w", p.err))
 	default:
 		panic(p)
 	}

@@ -94,7 +94,7 @@ func (g *guard) screenAck(m *pb.Message) bool {
 // lacksCommitted stops a leader that was shown to lack a committed entry.
 func (g *guard) lacksCommitted(witness, index uint64) {
 	if !g.r.cfg.MajorityWins {
-		g.r.fail(fmt.Errorf("%w: replica %d has committed log entry %d, which this leader lacks; a disk of the group was rolled back",
+		g.r.Fail(fmt.Errorf("%w: replica %d has committed log entry %d, which this leader lacks; a disk of the group was rolled back",
 			ErrLost, witness, index))
 	}
 }
@@ -168,7 +168,7 @@ func (g *guard) outlast(m *pb.Message, why string) {
 		g.ignoredTerm, g.ignoredSince = m.GetTerm(), g.r.ticks
 	}
 	if g.r.ticks-g.ignoredSince > leftBehindTicks {
-		g.r.fail(fmt.Errorf("%w: %s", ErrLeftBehind, why))
+		g.r.Fail(fmt.Errorf("%w: %s", ErrLeftBehind, why))
 	}
 }
 

@@ -329,7 +329,7 @@ func (s *Shard) stop(err error) {
 	}
 	s.failed = err
 	for _, r := range s.order {
-		r.fail(fmt.Errorf("the log failed: %w", err))
+		r.Fail(fmt.Errorf("the log failed: %w", err))
 	}
 }
 

@@ -24,10 +24,10 @@ func (r *Replica) installed(m *pb.Message, err error, out *turnOutput) {
 	at, want := r.cfg.Machine.Applied(), m.GetSnapshot().GetMetadata()
 	switch {
 	case err != nil:
-		r.fail(fmt.Errorf("install snapshot of %s: %w", r.cfg.Name, err))
+		r.Fail(fmt.Errorf("install snapshot of %s: %w", r.cfg.Name, err))
 		return
 	case at.Index != want.GetIndex() || at.Term != want.GetTerm():
-		r.fail(fmt.Errorf("install snapshot of %s: the snapshot is at %d/%d, but %d/%d was announced",
+		r.Fail(fmt.Errorf("install snapshot of %s: the snapshot is at %d/%d, but %d/%d was announced",
 			r.cfg.Name, at.Term, at.Index, want.GetTerm(), want.GetIndex()))
 		return
 	}
