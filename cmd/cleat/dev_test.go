@@ -26,10 +26,9 @@ import (
 // interrupt without leaving a process behind, and comes back with its data and with more servers.
 func TestDevCluster(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "dev")
+	d := startDev(t, dir, "--servers", "3") // It may have to build the binary, which must not count toward the time limit.
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-
-	d := startDev(t, dir, "--servers", "3")
 	urls, pids := d.servers(t)
 	if len(urls) != 3 {
 		t.Fatalf("%d servers instead of 3:\n%s", len(urls), d.output())
