@@ -14,8 +14,8 @@ import (
 //	5  streams have schedules and fast batches, copy from other accounts and domains, and judge messages that are only traced; plans can be
 //	   cancelled by request
 //	6  commands about servers are conditional; the members of a stream in memory decide when it begins anew; a redirected plan can keep a replica
-//	7  see the constants of that value below
-const Format = 7
+//	7  and later: see the constants of that value below
+const Format = 8
 
 // FormatBase is the format from which on machines leave the same records, and so are compared: what later formats add is used only
 // when all servers are recorded to understand it.
@@ -40,6 +40,9 @@ const (
 	FormatAdmission    = 7 // every stored message is checked against permissions and quotas
 	FormatChangeLog    = 7 // watchers are served from a log of recent changes
 	FormatConsumers    = 7 // consumers follow nats-server after purges and filter changes
+
+	FormatLeases = 8 // kept TTLs, leases and ephemeral keys
+	FormatAudit  = 8 // messages record their writer; keys are deleted by filter
 )
 
 // FormatHeld is the format of release 89e7a00, the oldest at which a server can hold the cluster.
