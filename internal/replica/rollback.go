@@ -32,10 +32,11 @@ const leftBehindTicks = 2*electionTicks + 2*heartbeatTicks
 // a response to a heartbeat.
 const conflictContext = 'x'
 
-// guard is the state of these checks. The owner of the replica uses it, except for rolledBack.
+// guard is the state of these checks. The owner of the replica uses it, except for the atomic fields.
 type guard struct {
 	r          *Replica
 	rolledBack atomic.Bool
+	refuting   atomic.Bool // see RefutesLeader
 
 	// Of a rolled-back member: the voters whose pre-vote has arrived, the most recent of their logs, and the first term
 	// that neither they nor this member has used.
@@ -53,6 +54,10 @@ type guard struct {
 
 // RolledBack reports whether the member still stands back because of Config.RolledBack. Any goroutine may call it.
 func (g *guard) RolledBack() bool { return g.rolledBack.Load() }
+
+// RefutesLeader reports whether the member has shown its last leader a committed entry that the leader lacks, which
+// stops that leader. It is false for a leader that carries on regardless. Any goroutine may call it.
+func (g *guard) RefutesLeader() bool { return g.refuting.Load() }
 
 // screen reports whether a message from another member may reach Raft.
 func (g *guard) screen(m *pb.Message) bool {
@@ -127,6 +132,7 @@ func (g *guard) screenLeader(m *pb.Message) bool {
 		// This member has committed entries without the others, so it proves nothing against them.
 		g.confirmed = false
 	default:
+		g.refuting.Store(!g.outlasted(m)) // Earlier releases ignore the report.
 		report := &pb.Message{
 			Type: pb.MsgHeartbeatResp.Enum(), From: &g.r.cfg.ID, To: new(m.GetFrom()), Term: new(m.GetTerm()),
 			Context: binary.LittleEndian.AppendUint64([]byte{conflictContext}, g.conflict.Index),
@@ -161,13 +167,18 @@ func (g *guard) conflictWith(m *pb.Message) uint64 {
 	return 0
 }
 
-// outlast notes a message of a leader that the member ignores, and stops the member once that leader has proved that
-// it has a quorum without it.
-func (g *guard) outlast(m *pb.Message, why string) {
+// outlasted notes a message of a leader that the member ignores, and reports whether that leader has proved that it has
+// a quorum without the member.
+func (g *guard) outlasted(m *pb.Message) bool {
 	if m.GetTerm() != g.ignoredTerm {
 		g.ignoredTerm, g.ignoredSince = m.GetTerm(), g.r.ticks
 	}
-	if g.r.ticks-g.ignoredSince > leftBehindTicks {
+	return g.r.ticks-g.ignoredSince > leftBehindTicks
+}
+
+// outlast stops the member once a leader that it ignores has outlasted it.
+func (g *guard) outlast(m *pb.Message, why string) {
+	if g.outlasted(m) {
 		g.r.Fail(fmt.Errorf("%w: %s", ErrLeftBehind, why))
 	}
 }
@@ -230,6 +241,7 @@ func (g *guard) blocksCampaign(m *pb.Message) bool {
 func (g *guard) tickGuard() {
 	if g.r.lead != 0 {
 		g.blocked = false
+		g.refuting.Store(false)
 		g.confirmed = g.confirmed || g.r.lead == g.r.cfg.ID || len(g.r.conf.GetVoters()) > 1
 	}
 	if g.blocked && g.mayLead() {

@@ -93,7 +93,8 @@ func (g *Member) updatePosition(now time.Time) bool {
 		return false
 	}
 	st := r.Status()
-	if st.Stopped != nil || st.LogOnly || st.Applied == 0 {
+	// A rolled-back member does not vote, so its history must not outvote another either.
+	if st.Stopped != nil || st.LogOnly || st.Applied == 0 || r.RolledBack() {
 		return false
 	}
 	s := &g.positions
@@ -256,7 +257,7 @@ func (g *Member) handleDivergence(r *replica.Replica, own *Position, peers map[u
 		g.setDivergence(nil, what+". A membership change is in progress; the check repeats when it completes")
 	case p.outvoted && g.isMeta():
 		g.stopDiverged(r, fmt.Errorf("%w: %s", replica.ErrLost, what))
-	case p.outvoted:
+	case p.outvoted && !r.RefutesLeader(): // Otherwise the reports come from a majority that has since stopped.
 		g.stopDiverged(r, errors.New(g.outvotedText(own.Member, &p)))
 	case p.undecidable:
 		g.stopDiverged(r, errors.New(g.undecidableText(own.Member, &p)))
