@@ -7,6 +7,8 @@ SERVERS     ?= 1
 FROM        ?= 89e7a00
 UPGRADE_TESTS ?= TestRollingUpgrade$(if $(filter 89e7a00,$(FROM)),|TestHeldUpgrade)
 FUZZTIME    ?= 30s
+# Chaos tests that take too long for "make test". "make chaos SUITE=all" runs them.
+LONG_TESTS  := ^Test(Chaos(Damage|TwoStatesLost|GarbageTails?|Links|Outsiders|Partition|Rebirth|RollingReplacement|Rest|Scale|ScaleThenKill|SnapshotResume|Workers)|LinearizableMix|IsolatedServersOneOutcome)$$
 export CYCLES MIB KEYS BUCKETS SHORT
 
 .DEFAULT_GOAL := build
@@ -29,9 +31,9 @@ check: build ## A few minutes: the server and the tool without clusters, and the
 	go run ./test/run -tags invariants ./cmd/... $$(go list ./internal/... | grep -v 'internal/cluster$$')
 	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run ./compat -run 'TestPutGet|TestWatch|TestCreate|TestUpdate'
 
-test: build deps ## Everything: vet, all Go tests with assertions on, and the Go, JavaScript and C clients.
+test: build deps ## Vet, the Go tests with assertions on (without the long chaos tests), and the Go, JavaScript and C clients.
 	go vet -tags invariants,faults ./...
-	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -tags invariants -timeout 20m ./...
+	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -tags invariants -timeout 20m -skip '$(LONG_TESTS)' ./...
 
 lint: ## Formatting and static analysis.
 	go run $(GOLANGCI) run

@@ -8,6 +8,7 @@ cycles=${CYCLES:-100} mib=${MIB:-300}
 
 # name | flags of go test | what goes wrong. "root" says that a suite needs it, with loop devices and strace.
 suites="
+all               | -tags invariants                                                        | every suite that needs no root, with a few faults each
 kill              | -run TestChaosKill -cycles $cycles                                      | kill -9 of a single server
 powercut          | -tags faults -run TestPowerCut -cuts $cycles                            | root: the power of a real server's file system is cut
 syncfail          | -tags faults -run TestSyncFailure                                       | root: a sync of a real server fails, then its power is cut
