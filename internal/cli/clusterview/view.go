@@ -126,10 +126,20 @@ func (v *View) online(g *Group) (online, quorum int) {
 	return online, max(len(members), g.Replicas)/2 + 1
 }
 
-// OnlineServers returns the number of servers that replied.
+// outsider reports whether a server is known not to be in the meta group, for example because it was removed and is
+// still running.
+func (v *View) outsider(s *Server) bool {
+	m := v.Meta
+	if m == nil || m.Leader == "" || len(m.Others)+1 != m.Size || s.Name == m.Leader {
+		return false
+	}
+	return !slices.ContainsFunc(m.Others, func(p *api.PeerInfo) bool { return p.Name == s.Name })
+}
+
+// OnlineServers returns the number of cluster members that replied.
 func (v *View) OnlineServers() (n int) {
 	for _, s := range v.Servers {
-		if s.Online {
+		if s.Online && !v.outsider(s) {
 			n++
 		}
 	}
@@ -154,6 +164,8 @@ func (v *View) State(s *Server) string {
 		return "OFFLINE"
 	case s.Unhealthy != "":
 		return "unhealthy"
+	case v.outsider(s):
+		return "online, not a member"
 	case v.Meta != nil && v.Meta.Leader == s.Name:
 		return "online, meta leader"
 	}
