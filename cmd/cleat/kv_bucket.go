@@ -42,10 +42,12 @@ type bucketFlags struct {
 	mirrorDomain string
 	noMirror     bool
 	sources      []string
+	lifetime     lifetimeFlags
 }
 
 func (b *bucketFlags) addFlags(fs *pflag.FlagSet) {
 	b.set = fs
+	b.lifetime.addFlags(fs)
 	fs.StringVar(&b.description, "description", "", "a description for the bucket")
 	fs.IntVar(&b.history, "history", 1, "how many historic values to keep per key, 1 to 64")
 	fs.Var(cli.NewDuration(&b.ttl, 0), "ttl", "how long values are kept before they expire")
@@ -115,8 +117,8 @@ func (b *bucketFlags) config(bucket string) jetstream.KeyValueConfig {
 	cfg := jetstream.KeyValueConfig{
 		Bucket: bucket, Description: b.description, MaxValueSize: int32(b.maxValueSize),
 		History: uint8(b.history), TTL: b.ttl, MaxBytes: b.maxBytes, Replicas: int(b.replicas),
-		Placement: b.placement(), Compression: b.compress, LimitMarkerTTL: b.markerTTL,
-		Metadata: b.metadataMap(), Sources: b.streamSources(),
+		Placement: b.placement(), Compression: b.compress, LimitMarkerTTL: b.lifetime.markerTTL(b.markerTTL),
+		Metadata: b.lifetime.apply(b.metadataMap(), nil), Sources: b.streamSources(),
 	}
 	switch b.storage {
 	case "memory", "m":
@@ -307,6 +309,7 @@ func (b *bucketFlags) edited(bucket string, is *jetstream.StreamConfig) jetstrea
 		}
 	})
 	change("metadata", func() { cfg.Metadata = b.editedMetadata(is.Metadata) })
+	cfg.Metadata, cfg.SubjectDeleteMarkerTTL = b.lifetime.apply(cfg.Metadata, is.Metadata), b.lifetime.markerTTL(cfg.SubjectDeleteMarkerTTL)
 	change("republish-destination", func() { cfg.RePublish = &b.republish })
 	keys := kv.Subject(bucket, ">")
 	if b.noMirror && cfg.Mirror != nil {

@@ -60,6 +60,7 @@ func (c StreamConfig) Normalize(pedantic bool) (StreamConfig, *Error) {
 		(*StreamConfig).normalizeLimits,
 		(*StreamConfig).normalizeDuplicateWindow,
 		(*StreamConfig).checkPolicies,
+		(*StreamConfig).normalizeKeepTTL,
 		(*StreamConfig).normalizeMarkers,
 		(*StreamConfig).checkMirror,
 		(*StreamConfig).checkSources,

@@ -154,6 +154,7 @@ func (s *Stream) configure() {
 	if s.c.Understands(meta.FormatIncarnations) {
 		next.Incarnation = a.Incarnation()
 	}
+	next.Leases = s.c.Understands(meta.FormatLeases)
 	command := stream.EncodeConfigure(next)
 	err := r.Propose(command, WaiterFunc(func(result any, err error) {
 		s.configuring.Store(false)

@@ -71,7 +71,7 @@ func applyBatch(a *apply, parts []publishParts, r *Result) error {
 	a.ahead = ahead{subjects: make(map[string]uint64), ids: make(map[string]bool)}
 	defer func() { a.ahead = ahead{} }()
 	for i := range parts {
-		all[i] = publish{publishParts: parts[i], marks: new(marks), batched: true}
+		all[i] = publish{publishParts: parts[i], marks: new(marks), batched: true, published: true}
 		if err := judgeMember(a, &all[i], r); err != nil {
 			return err
 		}

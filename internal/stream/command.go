@@ -66,6 +66,9 @@ type Configure struct {
 	// Sweeps is set for an interest stream from meta.FormatConsumers on. A change to interest retention then drops the messages
 	// that no consumer wants, and such a message still applies its rollup and advances the stream's last time.
 	Sweeps bool `json:"sweeps,omitempty"`
+
+	// Leases is set from meta.FormatLeases on. Without it, the metadata and headers of kept TTLs and leases are plain data.
+	Leases bool `json:"leases,omitempty"`
 }
 
 // Result is what applying one command gave.

@@ -58,6 +58,7 @@ type settings struct {
 	republish *republisher
 	transform *transformer
 	sources   map[string]bool // keys of the sources
+	keepsTTL  bool
 }
 
 // Open makes the machine of what the engine holds. The position genesis, where the group's log
@@ -121,7 +122,7 @@ func (s *Stream) load() (err error) {
 
 // newSettings derives what a configuration implies.
 func newSettings(c *Configure) (*settings, error) {
-	set := &settings{Configure: *c}
+	set := &settings{Configure: *c, keepsTTL: c.Leases && c.Config.KeepsTTL()}
 	var err error
 	if set.republish, err = newRepublisher(&c.Config); err != nil {
 		return nil, err

@@ -24,6 +24,8 @@ type publish struct {
 	prior   storage.SubjectState // of the subject, before this message
 	seq     uint64               // in a mirror, where the origin says; 0: the next one
 	time    int64                // as seq
+
+	published bool // a client wrote it to this stream; it is not copied, restored, scheduled or a marker of the server
 }
 
 // rollup says which earlier messages a new one replaces.
@@ -57,6 +59,7 @@ func (a *apply) admit(p *publish, r *Result) (bool, error) {
 		return false, nil
 	}
 	a.prepare(p)
+	p.published = true
 	if r.Err = a.checkMessage(p); r.Err != nil {
 		return false, nil
 	}
@@ -271,6 +274,9 @@ func (a *apply) freedBy(p *publish, full bool, enough uint64) (freed uint64, err
 
 // store writes the message, with all that follows from it.
 func (a *apply) store(p *publish, r *Result) error {
+	if err := inheritTTL(a, p); err != nil {
+		return err
+	}
 	st := a.tx.State()
 	msg := storage.Message{
 		Seq:     st.LastSeq + 1,

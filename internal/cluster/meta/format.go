@@ -69,6 +69,8 @@ var Protections = []Protection{
 func FormatOf(cfg *api.StreamConfig) int {
 	elsewhere := func(o *api.StreamSource) bool { return !o.Here() }
 	switch {
+	case cfg.KeepsTTL():
+		return FormatLeases
 	case cfg.StrictResume():
 		return FormatChangeLog
 	case cfg.AllowMsgSchedules, cfg.AllowBatchPublish:

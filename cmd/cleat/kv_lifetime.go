@@ -1,0 +1,117 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+// lifetimeFlags are the flags of add and edit that decide when keys end. They are stored as bucket metadata.
+type lifetimeFlags struct {
+	set     *pflag.FlagSet
+	keepTTL bool
+}
+
+// lifetimeMetadata are the metadata keys behind lifetimeFlags.
+var lifetimeMetadata = []string{api.MetadataKeepTTL}
+
+func (l *lifetimeFlags) addFlags(fs *pflag.FlagSet) {
+	l.set = fs
+	cli.Negatable(fs, &l.keepTTL, "keep-ttl", false, "let a write without a TTL inherit the TTL of the revision that it replaces")
+}
+
+// apply returns the metadata with the changes that the flags ask for. The settings in was stay unless they are changed.
+func (l *lifetimeFlags) apply(metadata, was map[string]string) map[string]string {
+	m := make(map[string]string)
+	for _, key := range lifetimeMetadata {
+		if v, ok := was[key]; ok {
+			m[key] = v
+		}
+	}
+	maps.Copy(m, metadata)
+	if cli.Changed(l.set, "keep-ttl") {
+		if delete(m, api.MetadataKeepTTL); l.keepTTL {
+			m[api.MetadataKeepTTL] = "true"
+		}
+	}
+	return m
+}
+
+// markerTTL returns the marker TTL of a bucket that would otherwise have the given one. With --keep-ttl there are always
+// markers, so that watchers see keys expire. The default is the minimum, because it is also the shortest TTL that a key
+// with history can have.
+func (l *lifetimeFlags) markerTTL(given time.Duration) time.Duration {
+	if l.keepTTL && given == 0 {
+		return time.Second
+	}
+	return given
+}
+
+func (k *kvCommand) touchCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "touch <bucket> <key>",
+		Short: "Restart the TTL of a key",
+		Long: `Restarts the TTL of a key by writing its value again with the same TTL. This creates a revision.
+
+A key that has expired or was deleted is not brought back, and a concurrent write is never overwritten.`,
+		Args:              cli.Args("<bucket> <key>"),
+		ValidArgsFunction: k.completeKey,
+		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
+			revision, err := r.touch(ctx, args[0], args[1])
+			if err != nil {
+				return kvclient.Explain(err, args[0], args[1])
+			}
+			if r.out.Structured() {
+				return r.out.Object(writeRecord{args[0], args[1], &revision, "PUT"})
+			}
+			return nil
+		}),
+	}
+}
+
+func (r *clientRun) touch(ctx context.Context, bucket, key string) (uint64, error) {
+	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
+	defer cancel()
+	b, err := r.OpenForKey(ctx, bucket, key)
+	if err != nil {
+		return 0, err
+	}
+	for {
+		e, err := b.Last(ctx, key)
+		if err != nil {
+			return 0, err
+		}
+		if !e.Exists() {
+			return 0, jetstream.ErrKeyNotFound
+		}
+		if e.Header.Get(jetstream.MsgTTLHeader) == "" && b.Info.Config.MaxAge == 0 {
+			return 0, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("key %s > %s has no TTL to restart", bucket, key),
+				Hints: []string{"a key gets its TTL when it is created: cleat kv create " + cli.Words(bucket, key) + " VALUE --ttl 30s"}}
+		}
+		e.Header = touchedHeader(e.Header)
+		if revision, err := b.Write(ctx, e, &e.Revision); !natskv.Conflict(err) {
+			return revision, err
+		}
+	}
+}
+
+// touchedHeader returns the headers of a stored value that belong to the value and not to the write that stored it.
+func touchedHeader(stored nats.Header) nats.Header {
+	h := maps.Clone(stored)
+	maps.DeleteFunc(h, func(name string, _ []string) bool {
+		return name != jetstream.MsgTTLHeader && name != "Cleat-Lease" && (strings.HasPrefix(name, "Nats-") || strings.HasPrefix(name, "Cleat-"))
+	})
+	return h
+}
