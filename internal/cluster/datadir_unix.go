@@ -11,8 +11,17 @@ import (
 
 // isLinked reports whether an open file is known to have a name.
 func isLinked(f vfs.File) bool {
+	if f.Fd() == vfs.InvalidFd {
+		return false
+	}
+	links, err := linkCount(int(f.Fd()))
+	return err != nil || links > 0
+}
+
+func linkCountByStat(fd int) (uint64, error) {
 	var st syscall.Stat_t
-	return f.Fd() != vfs.InvalidFd && (syscall.Fstat(int(f.Fd()), &st) != nil || st.Nlink > 0)
+	err := syscall.Fstat(fd, &st)
+	return uint64(st.Nlink), err
 }
 
 // inodeOf returns the inode number of a file, or 0.

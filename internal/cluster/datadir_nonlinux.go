@@ -1,0 +1,5 @@
+//go:build unix && !linux
+
+package cluster
+
+func linkCount(fd int) (uint64, error) { return linkCountByStat(fd) }
