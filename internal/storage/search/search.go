@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // SeqCursor walks messages in order of sequence.
@@ -87,24 +88,25 @@ func LastSeq(x Source, text string, upTo uint64) (uint64, bool) {
 	}
 }
 
-// NextSeq is that of storage.Reader. It searches in two ways in turns, as LastSeq does.
+// NextSeq is that of storage.Reader. It searches in two ways in turns, as LastSeq does. Starting a walk costs a seek per
+// filter, so the first turn grows with their number.
 func NextSeq(x Source, filters []string, from uint64) (uint64, string, bool) {
 	if len(filters) == 1 && !strings.ContainsAny(filters[0], "*>") {
 		seq, ok := x.NextOf(filters[0], from)
 		return seq, filters[0], ok
 	}
-	fs := newFilters(filters)
+	fs := newMatcher(filters)
 	var w *Walker
 	var best uint64
 	var bestSubject string
 	c := x.SeqCursor()
 	more := c.Seek(from)
-	for budget := firstSubjects; ; budget *= 2 {
+	for budget := max(firstSubjects, len(filters)); ; budget *= 2 {
 		for range messagesPerStep * budget {
 			if !more {
 				return 0, "", false
 			}
-			if matchAny(fs, c.Subject()) {
+			if fs.match(c.Subject()) {
 				return c.Seq(), strings.Clone(c.Subject()), true
 			}
 			more = c.Next()
@@ -137,7 +139,7 @@ func Count(x Source, filters []string, from uint64, lastOnly bool) uint64 {
 		return st.Msgs
 	}
 	if from > st.FirstSeq && x.Tail(from) < st.Subjects {
-		return countTail(x, newFilters(filters), from, lastOnly)
+		return countTail(x, newMatcher(filters), from, lastOnly)
 	}
 	n := uint64(0)
 	for w := Walk(filters, "", x.SubjectCursor); w.Next(); {
@@ -155,12 +157,12 @@ func Count(x Source, filters []string, from uint64, lastOnly bool) uint64 {
 }
 
 // countTail counts by way of the messages, for when they are few.
-func countTail(x Source, fs []Filter, from uint64, lastOnly bool) uint64 {
+func countTail(x Source, fs matcher, from uint64, lastOnly bool) uint64 {
 	n := uint64(0)
 	c := x.SeqCursor()
 	for more := c.Seek(from); more; more = c.Next() {
 		subject := c.Subject()
-		if !matchAny(fs, subject) {
+		if !fs.match(subject) {
 			continue
 		}
 		if lastOnly {
@@ -173,22 +175,31 @@ func countTail(x Source, fs []Filter, from uint64, lastOnly bool) uint64 {
 	return n
 }
 
-func newFilters(texts []string) []Filter {
-	fs := make([]Filter, len(texts))
-	for i, t := range texts {
-		fs[i] = NewFilter(t)
-	}
-	return fs
+// matcher matches a list of filters. An empty list matches everything.
+type matcher struct {
+	few  []Filter
+	many subject.Set // unless few is set
+	all  bool
 }
 
-// matchAny reports whether any filter matches; an empty list matches everything.
-func matchAny(fs []Filter, subject string) bool {
-	for i := range fs {
-		if fs[i].Match(subject) {
+func newMatcher(texts []string) matcher {
+	if len(texts) > subject.FewPatterns {
+		return matcher{many: subject.NewSet(texts)}
+	}
+	m := matcher{few: make([]Filter, len(texts)), all: len(texts) == 0}
+	for i, t := range texts {
+		m.few[i] = NewFilter(t)
+	}
+	return m
+}
+
+func (m *matcher) match(s string) bool {
+	for i := range m.few {
+		if m.few[i].Match(s) {
 			return true
 		}
 	}
-	return len(fs) == 0
+	return m.all || m.many.Match(s)
 }
 
 // Matcher returns a function that reports whether a subject matches one of the filters.
@@ -196,8 +207,8 @@ func Matcher(filters []string) func(subject string) bool {
 	if MatchesAll(filters) {
 		return func(string) bool { return true }
 	}
-	fs := newFilters(filters)
-	return func(subject string) bool { return matchAny(fs, subject) }
+	m := newMatcher(filters)
+	return m.match
 }
 
 // MatchesAll reports whether a list of filters matches every subject.

@@ -1,6 +1,12 @@
 package search
 
-import "github.com/cleatkv/cleat/internal/storage"
+import (
+	"slices"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/subject"
+)
 
 // SubjectCursor walks subjects in byte order.
 type SubjectCursor interface {
@@ -12,14 +18,15 @@ type SubjectCursor interface {
 
 // Walker visits the subjects that match any of a list of filters, once each, in byte order.
 type Walker struct {
-	arms  []arm
+	arms  []arm // a min-heap by current subject
 	key   []byte
 	state storage.SubjectState
 }
 
-// arm walks the matches of one filter.
+// arm walks the matches of one filter, or of many that have the same literal prefix.
 type arm struct {
 	f     Filter
+	many  *subject.Set // if set, it decides, and f has only the prefix
 	c     SubjectCursor
 	valid bool
 }
@@ -31,8 +38,8 @@ func Walk(filters []string, after string, cursor func() SubjectCursor) *Walker {
 		filters = []string{">"}
 	}
 	w := &Walker{}
-	for _, text := range filters {
-		a := arm{f: NewFilter(text), c: cursor()}
+	for _, a := range armsOf(filters) {
+		a.c = cursor()
 		start := a.f.prefix
 		if after >= start {
 			start = after + "\x00"
@@ -42,13 +49,53 @@ func Walk(filters []string, after string, cursor func() SubjectCursor) *Walker {
 			w.arms = append(w.arms, a)
 		}
 	}
+	for i := len(w.arms)/2 - 1; i >= 0; i-- {
+		w.sink(i)
+	}
 	return w
+}
+
+// armsPerPrefix is the number of filters with one prefix up to which each has its own arm, which can skip subjects.
+const armsPerPrefix = 32
+
+// armsOf returns the arms for a list of filters. Each arm may have to visit every subject under its prefix, so many
+// filters with one prefix share an arm.
+func armsOf(filters []string) []arm {
+	arms := make([]arm, len(filters))
+	for i, text := range filters {
+		arms[i].f = NewFilter(text)
+	}
+	if len(arms) <= armsPerPrefix {
+		return arms
+	}
+	slices.SortFunc(arms, func(a, b arm) int { return strings.Compare(a.f.prefix, b.f.prefix) })
+	set, merged := subject.NewSet(filters), arms[:0]
+	for len(arms) > 0 {
+		n, prefix := 1, arms[0].f.prefix
+		for n < len(arms) && arms[n].f.prefix == prefix {
+			n++
+		}
+		if n > armsPerPrefix {
+			merged = append(merged, arm{f: Filter{prefix: prefix}, many: &set})
+		} else {
+			merged = append(merged, arms[:n]...)
+		}
+		arms = arms[n:]
+	}
+	return merged
 }
 
 // settle moves the arm to the next match at or after where it is.
 func (a *arm) settle() {
 	for a.valid {
 		key := a.c.Key()
+		if a.many != nil {
+			if a.valid = strings.HasPrefix(key, a.f.prefix); !a.valid || a.many.Match(key) {
+				return
+			}
+			a.valid = a.c.Next()
+			continue
+		}
 		ok, seek, more := a.f.step(key)
 		if ok {
 			return
@@ -69,26 +116,34 @@ func (w *Walker) Next() bool {
 	if len(w.arms) == 0 {
 		return false
 	}
-	least := 0
-	for i := 1; i < len(w.arms); i++ {
-		if w.arms[i].c.Key() < w.arms[least].c.Key() {
-			least = i
+	w.key = append(w.key[:0], w.arms[0].c.Key()...)
+	w.state = w.arms[0].c.State()
+	for len(w.arms) > 0 && w.arms[0].c.Key() == string(w.key) {
+		a := &w.arms[0]
+		a.valid = a.c.Next()
+		if a.settle(); !a.valid {
+			last := len(w.arms) - 1
+			w.arms[0], w.arms = w.arms[last], w.arms[:last]
 		}
+		w.sink(0)
 	}
-	w.key = append(w.key[:0], w.arms[least].c.Key()...)
-	w.state = w.arms[least].c.State()
-	live := w.arms[:0]
-	for _, a := range w.arms {
-		if a.c.Key() == string(w.key) {
-			a.valid = a.c.Next()
-			a.settle()
-		}
-		if a.valid {
-			live = append(live, a)
-		}
-	}
-	w.arms = live
 	return true
+}
+
+// sink restores the heap order below arm i.
+func (w *Walker) sink(i int) {
+	for {
+		least := i
+		for child := 2*i + 1; child < min(2*i+3, len(w.arms)); child++ {
+			if w.arms[child].c.Key() < w.arms[least].c.Key() {
+				least = child
+			}
+		}
+		if least == i {
+			return
+		}
+		w.arms[i], w.arms[least], i = w.arms[least], w.arms[i], least
+	}
 }
 
 // Key is the current subject.

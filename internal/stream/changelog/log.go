@@ -260,8 +260,9 @@ func (l *Log) orphansOf(filters []string) (found []chain) {
 		}
 		return found
 	}
+	set := subject.NewSet(filters)
 	for subj, seq := range l.orphans { // order: sorted below
-		if matches(filters, subj) {
+		if len(filters) == 0 || set.Match(subj) {
 			found = append(found, chain{subj, seq})
 		}
 	}

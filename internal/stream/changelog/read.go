@@ -21,15 +21,6 @@ func (s *Selector) readable(e *entry) bool {
 	return !e.withdrawn && (e.marker || s.SawPurged(e.purgedBy))
 }
 
-func matches(filters []string, subj string) bool {
-	for _, f := range filters {
-		if subject.Match(f, subj) {
-			return true
-		}
-	}
-	return len(filters) == 0
-}
-
 // Floor returns the first revision of the window. It can rise at any time.
 func (l *Log) Floor() uint64 { return l.floor(*l.chunks.Load()) }
 
@@ -53,11 +44,11 @@ func (l *Log) scan(s *Selector, from uint64, fn func(*chunk, *entry) bool) (insi
 	if len(chunks) == 0 {
 		return true
 	}
-	first := chunkOf(chunks, from)
+	first, filters := chunkOf(chunks, from), subject.NewSet(s.Filters)
 	i := chunks[first].search(from)
 	for _, c := range chunks[first:] {
 		for ; i < len(c.entries); i++ {
-			if e := &c.entries[i]; s.readable(e) && matches(s.Filters, c.subject(e)) && !fn(c, e) {
+			if e := &c.entries[i]; s.readable(e) && (len(s.Filters) == 0 || filters.Match(c.subject(e))) && !fn(c, e) {
 				return true
 			}
 		}

@@ -255,27 +255,31 @@ func checkFilters(cfg *api.ConsumerConfig, _ *api.StreamConfig, _ Limits) *api.E
 	if cfg.FilterSubject != "" && !subject.Valid(cfg.FilterSubject) {
 		return api.ErrInvalidConfig.With("invalid subject")
 	}
-	for i, f := range cfg.FilterSubjects {
+	var earlier subject.Trie[string]
+	for _, f := range cfg.FilterSubjects {
 		switch {
 		case f == "":
 			return api.ErrEmptyFilter
 		case !subject.Valid(f):
 			return api.ErrInvalidConfig.With("invalid subject")
-		case slices.ContainsFunc(cfg.FilterSubjects[:i], func(g string) bool { return subject.Subset(f, g) || subject.Subset(g, f) }):
+		case nests(&earlier, f):
 			return api.ErrFiltersOverlap // A partial overlap is allowed; a message is delivered once.
 		}
+		earlier.Insert(f, "", f)
 	}
 	return nil
 }
 
+// nests reports whether a filter contains one of the others, or is contained in one.
+func nests(others *subject.Trie[string], f string) (found bool) {
+	others.Overlapping(f, func(g string) { found = found || subject.Subset(f, g) || subject.Subset(g, f) })
+	return found
+}
+
 // FiltersCross reports whether some subject matches more than one of the consumer's filters.
 func FiltersCross(cfg *api.ConsumerConfig) bool {
-	for i := range cfg.FilterSubjects {
-		if overlap(cfg.FilterSubjects[:i], cfg.FilterSubjects[i:i+1]) {
-			return true
-		}
-	}
-	return false
+	var earlier subject.Disjoint
+	return slices.ContainsFunc(cfg.FilterSubjects, func(f string) bool { return earlier.Add(f) >= 0 })
 }
 
 func checkStart(cfg *api.ConsumerConfig, _ *api.StreamConfig, _ Limits) *api.Error {

@@ -261,16 +261,7 @@ func (g *Registry) checkWorkQueue(cmd *Create, stream *api.StreamConfig) *api.Er
 	return err
 }
 
-func overlap(a, b []string) bool {
-	for _, x := range a {
-		for _, y := range b {
-			if subject.Overlap(x, y) {
-				return true
-			}
-		}
-	}
-	return false
-}
+func overlap(a, b []string) bool { return slices.ContainsFunc(b, subject.NewSet(a).Overlaps) }
 
 // Gone executes that command.
 func (g *Registry) Gone(tx storage.Tx, body []byte) (*Entry, *api.Error) {
@@ -383,15 +374,7 @@ func (g *Registry) Settled(seq uint64, subj string) bool {
 
 func (e *Entry) matches(subj string) bool {
 	filters := Filters(&e.Config)
-	if len(filters) == 0 {
-		return true
-	}
-	for _, f := range filters {
-		if subject.Match(f, subj) {
-			return true
-		}
-	}
-	return false
+	return len(filters) == 0 || subject.NewSet(filters).Match(subj)
 }
 
 func (e *Entry) settled(seq uint64) bool {

@@ -3,6 +3,7 @@ package consumer
 import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // Start is where a consumer begins, decided once when it is created.
@@ -37,9 +38,16 @@ func newest(r storage.Reader, filters []string, end uint64) uint64 {
 		filters = []string{">"}
 	}
 	var last uint64
-	for _, filter := range filters {
-		if seq, ok := r.LastSeq(filter, 0); ok {
-			last = max(last, seq)
+	if len(filters) > subject.FewPatterns { // One walk, because each search may have to visit every subject.
+		r.Subjects(filters, "", func(_ string, s storage.SubjectState) bool {
+			last = max(last, s.Last)
+			return true
+		})
+	} else {
+		for _, filter := range filters {
+			if seq, ok := r.LastSeq(filter, 0); ok {
+				last = max(last, seq)
+			}
 		}
 	}
 	if last == 0 {

@@ -1,0 +1,73 @@
+package subject
+
+import (
+	"hash/fnv"
+	"slices"
+	"sync/atomic"
+	"weak"
+)
+
+// FewPatterns is the length up to which trying each pattern of a list is cheaper than a trie.
+const FewPatterns = 8
+
+// Set matches subjects against a list of patterns, at a cost that does not grow with the length of the list. It is
+// immutable. An empty list matches nothing.
+type Set struct {
+	few  []string
+	many *compiled
+}
+
+type compiled struct {
+	patterns []string
+	trie     Trie[struct{}]
+}
+
+// recentSets caches the tries of long lists, because a consumer passes the same list to every search. The pointers are
+// weak, so the cache retains no memory. Results do not depend on it.
+var recentSets [256]atomic.Pointer[weak.Pointer[compiled]]
+
+// NewSet returns the set of the patterns, which must not be modified while it is in use.
+func NewSet(patterns []string) Set {
+	if len(patterns) <= FewPatterns {
+		return Set{few: patterns}
+	}
+	h := fnv.New32a()
+	for _, i := range [...]int{0, len(patterns) / 2, len(patterns) - 1} {
+		_, _ = h.Write([]byte(patterns[i])) // It cannot fail.
+	}
+	slot := &recentSets[h.Sum32()%uint32(len(recentSets))]
+	if p := slot.Load(); p != nil {
+		if c := p.Value(); c != nil && slices.Equal(c.patterns, patterns) {
+			return Set{many: c}
+		}
+	}
+	c := &compiled{patterns: slices.Clone(patterns)}
+	for _, p := range patterns {
+		c.trie.Insert(p, "", struct{}{})
+	}
+	p := weak.Make(c)
+	slot.Store(&p)
+	return Set{many: c}
+}
+
+// Match reports whether one of the patterns matches the subject.
+func (s Set) Match(subject string) bool {
+	if s.many != nil {
+		return s.many.trie.root.has(subject) // The trie never changes, so it needs no lock.
+	}
+	for _, p := range s.few {
+		if Match(p, subject) {
+			return true
+		}
+	}
+	return false
+}
+
+// Overlaps reports whether some subject matches both the pattern and the set.
+func (s Set) Overlaps(pattern string) (found bool) {
+	if s.many != nil {
+		s.many.trie.Overlapping(pattern, func(struct{}) { found = true })
+		return found
+	}
+	return slices.ContainsFunc(s.few, func(p string) bool { return Overlap(p, pattern) })
+}
