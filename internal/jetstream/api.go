@@ -100,6 +100,7 @@ func (a *account) dispatch(r *route, m *broker.Msg) {
 		by:      a.svc.senderOf(m),
 		telling: stream.HeaderValue(m.Header, mirror.HdrIdentity) != nil,
 	}
+	defer c.contain()
 	var enabled bool
 	if c.limits, enabled = a.limits(); !enabled && !r.system && !(r.also && a.broker == a.broker.Broker().System()) {
 		switch {
@@ -142,6 +143,7 @@ func (c *call) whenKnown(token int, fn func()) {
 		return
 	}
 	c.svc.cluster.FindStream(account, c.tokens[token], func(_ *cluster.Stream, err error) {
+		defer c.contain()
 		if err != nil {
 			c.refuse(api.ErrUnavailable)
 			return
@@ -256,6 +258,7 @@ func (c *call) find(name string) *cluster.Stream {
 // there is none, which are answered.
 func (c *call) propose(cs *cluster.Stream, command []byte, done func(*stream.Result)) {
 	cs.Propose(command, cluster.WaiterFunc(func(result any, err error) {
+		defer c.contain()
 		if err != nil {
 			c.failedBy(cs, err)
 			return
@@ -277,7 +280,7 @@ func (c *call) broken(cs *cluster.Stream, err error) {
 
 // later runs fn on a worker. It may be called by any goroutine.
 func (c *call) later(fn func()) {
-	if !c.svc.jobs.of(c.account.broker).requests.do(len(c.body), func(*broker.Batch) { fn() }) {
+	if !c.svc.jobs.of(c.account.broker).requests.do(len(c.body), func(*broker.Batch) { c.contained(fn)() }) {
 		c.svc.announce.callDropped()
 		c.refuse(api.ErrTooManyRequests)
 	}

@@ -93,6 +93,7 @@ func (w *answer) status(line string) {
 // subjectForm serves DIRECT.GET.<stream>.<subject>: the newest message of the subject. It is what
 // every get of a key is.
 func (d *direct) subjectForm(m *broker.Msg) {
+	defer d.contain(m)
 	subj, noHeaders := m.Subject[len(d.prefix):], false
 	if len(m.Data) > 0 || len(m.Header) > 0 {
 		var req api.MsgGetRequest
@@ -111,6 +112,7 @@ func (d *direct) subjectForm(m *broker.Msg) {
 
 // wholeForm serves DIRECT.GET.<stream>, whose body says what is wanted.
 func (d *direct) wholeForm(m *broker.Msg) {
+	defer d.contain(m)
 	w := &answer{d: d, out: m.Out, reply: m.Reply}
 	if len(bytes.TrimSpace(m.Data)) == 0 && d.h.svc.checkLevel(m) == nil {
 		w.status(statusEmpty)

@@ -126,6 +126,7 @@ func (g *get) refuse() {
 
 // finish reads and answers.
 func (g *get) finish(out *broker.Batch) {
+	defer g.contain()
 	g.out = out
 	switch s := g.d.h.stream.Machine(); {
 	case s == nil, !g.stale && s != g.source, g.err != nil && (g.d.h.svc.leaving(g.d.h.stream) || !g.d.h.stream.Readable()):

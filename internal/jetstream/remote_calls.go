@@ -28,7 +28,7 @@ func (s *Service) serveFor(by forward.Origin, name, subj string, body []byte) bo
 		tokens: strings.Split(strings.TrimPrefix(subj, apiPrefix), "."),
 	}
 	c.limits, _ = a.limits()
-	c.whenKnown(c.route.stream(), func() { c.route.handle(c) })
+	c.again()
 	return true
 }
 
@@ -88,7 +88,7 @@ func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
 		// This may be the one in a moment: it is new, or there is an election.
 		c.svc.remote.Retry(time.Now().Add(expectFor), func() { c.refer(cs) }, func() bool {
 			if here() {
-				fn()
+				c.contained(fn)()
 				return true
 			}
 			return false
@@ -106,13 +106,14 @@ func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
 		}
 		c.svc.remote.Do(&forward.Request{
 			Route: cs.Route(), Account: cs.Account(), Subject: c.subject(), Body: c.body, Reads: c.route.reads, Until: until,
-			Here: here, Run: fn, Gone: c.again, Answered: c.relay, Failed: func() { c.refuse(api.ErrUnavailable) },
+			Here: here, Run: c.contained(fn), Gone: c.again, Answered: c.relay, Failed: func() { c.refuse(api.ErrUnavailable) },
 		})
 	}
 }
 
-// again handles the request from the start: the stream that it was about was deleted meanwhile.
+// again handles the request from the start, for example because its stream was deleted meanwhile.
 func (c *call) again() {
+	defer c.contain()
 	c.whenKnown(c.route.stream(), func() { c.route.handle(c) })
 }
 
@@ -135,7 +136,10 @@ func (c *call) afterLeaving(cs *cluster.Stream) {
 
 // gather asks all other servers with a replica and calls done with the replies that are no refusals.
 func (c *call) gather(cs *cluster.Stream, subj string, body []byte, done func([]forward.Outcome)) {
-	c.account.gatherFrom(cs.Servers(), subj, body, done)
+	c.account.gatherFrom(cs.Servers(), subj, body, func(parts []forward.Outcome) {
+		defer c.contain()
+		done(parts)
+	})
 }
 
 // gatherFrom asks those of the servers that can be reached, see forward.Requests.

@@ -153,6 +153,7 @@ func newRestore(c *call, cs *cluster.Stream, cfg *api.StreamConfig, req *api.Str
 // run takes the archive in, piece by piece.
 func (r *restore) run() {
 	c := r.c
+	defer c.contain()
 	defer c.svc.backups.end(c.account.broker.Name())
 	defer r.stop()
 	defer r.sub.Close()
@@ -163,7 +164,7 @@ func (r *restore) run() {
 	in, out := io.Pipe()
 	read := make(chan error, 1)
 	go func() {
-		err := backup.Read(in, r.cs.Name(), r)
+		err := c.containError(func() error { return backup.Read(in, r.cs.Name(), r) })
 		in.CloseWithError(err) // Who writes on hears of it.
 		read <- err
 	}()

@@ -106,6 +106,7 @@ func (c *call) streamSnapshot() {
 }
 
 func (c *call) sendSnapshot(cs *cluster.Stream, m *stream.Stream, req *api.StreamSnapshotRequest, id string) {
+	defer c.contain()
 	defer c.svc.backups.end(c.account.broker.Name())
 	frozen := m.Freeze()
 	defer frozen.Release()

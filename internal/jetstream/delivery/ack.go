@@ -9,25 +9,29 @@ import (
 // replicated consumer is when the log has the acknowledgement. An acknowledgement of a delivery that is not known here,
 // because a former leader made it, gets no reply: the message will be redelivered.
 func (c *Consumer) onAck(m *broker.Msg) {
+	defer c.contain()
 	a, ok := consumer.ParseAck(m.Subject, m.Data)
 	if !ok {
 		return
 	}
 	t := consumer.Turn{Now: c.set.sched.clock.now(), Interest: c.set.interest}
-	c.mu.Lock()
-	if c.closed || c.journal.broken || !c.machine.Delivered(a.Seq) {
-		c.mu.Unlock()
+	var known, wake, answer bool
+	var sampled *sample
+	if !c.locked(func() {
+		if known = !c.closed && !c.journal.broken && c.machine.Delivered(a.Seq); !known {
+			return
+		}
+		sampled = c.sample(&a, m.Subject, t.Now)
+		wake = c.machine.Acknowledge(a, &t)
+		answer = m.Reply != "" && a.Kind != consumer.AckNext
+		c.collect()
+		if answer && c.replicated && (len(c.journal.next) > 0 || c.journal.inFlight) {
+			c.journal.replyWhenApplied(m.Reply)
+			answer = false
+		}
+	}) || !known {
 		return
 	}
-	sampled := c.sample(&a, m.Subject, t.Now)
-	wake := c.machine.Acknowledge(a, &t)
-	answer := m.Reply != "" && a.Kind != consumer.AckNext
-	c.collect()
-	if answer && c.replicated && (len(c.journal.next) > 0 || c.journal.inFlight) {
-		c.journal.replyWhenApplied(m.Reply)
-		answer = false
-	}
-	c.mu.Unlock()
 	if answer {
 		m.Respond(nil, nil)
 	}

@@ -3,6 +3,7 @@ package delivery
 import (
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -27,6 +28,8 @@ type Consumer struct {
 	replicated bool   // its progress is recorded in the stream's log; see journal
 	term       uint64 // of a replicated consumer: the leader's term, with which it ends
 
+	failed atomic.Bool // it has panicked; see contain
+
 	mu      sync.Mutex
 	machine *consumer.Consumer
 	closed  bool
@@ -45,19 +48,19 @@ type Consumer struct {
 // Changed implements stream.Observer.
 func (c *Consumer) Changed(r storage.Reader, events []stream.Event) {
 	wake := false
-	c.mu.Lock()
-	for _, e := range events {
-		switch {
-		case e.Removed:
-			wake = c.machine.Removed(r, e.Seq, e.Subject) || wake
-		case e.Withdrawn:
-			c.machine.Withdrawn(e.Seq, e.PurgedBy)
-		default:
-			wake = c.machine.Stored(e.Seq) || wake
+	c.locked(func() {
+		for _, e := range events {
+			switch {
+			case e.Removed:
+				wake = c.machine.Removed(r, e.Seq, e.Subject) || wake
+			case e.Withdrawn:
+				c.machine.Withdrawn(e.Seq, e.PurgedBy)
+			default:
+				wake = c.machine.Stored(e.Seq) || wake
+			}
 		}
-	}
-	c.machine.Settle()
-	c.mu.Unlock()
+		c.machine.Settle()
+	})
 	if wake && c.state.Load() != taskQueued {
 		c.set.wakeLater(c)
 	}
@@ -72,17 +75,13 @@ func (c *Consumer) FollowsPurges() bool {
 
 // Purged implements stream.PurgeObserver.
 func (c *Consumer) Purged(r storage.Reader, filter string) {
-	c.mu.Lock()
-	c.machine.Purged(r, filter)
-	c.mu.Unlock()
+	c.locked(func() { c.machine.Purged(r, filter) })
 	c.set.wakeLater(c)
 }
 
 // Replaced implements stream.Observer.
 func (c *Consumer) Replaced(r storage.Reader) {
-	c.mu.Lock()
-	c.machine.Recount(r)
-	c.mu.Unlock()
+	c.locked(func() { c.machine.Recount(r) })
 	c.set.wakeLater(c)
 }
 
@@ -98,6 +97,7 @@ func (c *Consumer) wake() { c.set.sched.wake(c) }
 
 // run is one turn: it selects and loads a batch of messages in one view of the stream, then sends them.
 func (c *Consumer) run(w *worker) (again bool) {
+	defer c.contain()
 	now := c.set.sched.clock.now()
 	if now < c.pausedUntil {
 		c.set.sched.wakeAt(c, c.pausedUntil)
@@ -152,7 +152,7 @@ type turnResult struct {
 func (c *Consumer) step(t *consumer.Turn) (d turnResult) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.closed || c.held || c.journal.broken {
+	if c.closed || c.held || c.journal.broken || c.failed.Load() {
 		return d
 	}
 	d.more = c.machine.Run(t)
@@ -245,10 +245,11 @@ func (c *Consumer) listenForFlow() {
 
 func (c *Consumer) onFlow(m *broker.Msg) {
 	processed, _ := strconv.ParseUint(string(stream.HeaderValue(m.Header, "Nats-Last-Stream")), 10, 64)
-	c.mu.Lock()
-	wake := c.machine.FlowReply(m.Subject, processed, c.set.sched.clock.now())
-	c.collect()
-	c.mu.Unlock()
+	wake := false
+	c.locked(func() {
+		wake = c.machine.FlowReply(m.Subject, processed, c.set.sched.clock.now())
+		c.collect()
+	})
 	c.propose()
 	if wake {
 		c.wake()
@@ -264,9 +265,7 @@ func (c *Consumer) update(cfg *api.ConsumerConfig) {
 		return
 	}
 	err := c.source.Observe(c, consumer.Filters(cfg), func(r storage.Reader) {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.machine.Update(r, *cfg)
+		c.locked(func() { c.machine.Update(r, *cfg) })
 	})
 	if err != nil {
 		return // The consumer falls silent, and the caller reports the stream's error.
@@ -292,10 +291,7 @@ func (c *Consumer) end(out *broker.Batch, status string) {
 	}
 	c.closed = true
 	t := consumer.Turn{Now: c.set.sched.clock.now()}
-	if status != "" {
-		c.machine.EndPulls(&t, status)
-	}
-	c.machine.Release()
+	c.releaseMachine(&t, status)
 	subs, unwatch, flow := c.subs, c.unwatch, c.flowSub
 	c.subs, c.unwatch, c.flowSub = nil, nil, nil
 	c.mu.Unlock()
@@ -310,4 +306,13 @@ func (c *Consumer) end(out *broker.Batch, status string) {
 	}
 	c.set.sched.cancelTimer(c)
 	c.send(out, &t)
+}
+
+// releaseMachine ends the open pull requests and frees the state machine, even one that has failed. c.mu is held.
+func (c *Consumer) releaseMachine(t *consumer.Turn, status string) {
+	defer c.contain()
+	defer c.machine.Release()
+	if status != "" {
+		c.machine.EndPulls(t, status)
+	}
 }

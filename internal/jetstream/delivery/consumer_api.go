@@ -44,9 +44,7 @@ func (c *Consumer) Info() *api.ConsumerInfo {
 // Pause suspends delivery until a time, or resumes it if that is nil, and publishes an advisory. For a replicated
 // consumer the caller commits the change first.
 func (c *Consumer) Pause(until *time.Time) {
-	c.mu.Lock()
-	c.machine.Pause(until)
-	c.mu.Unlock()
+	c.locked(func() { c.machine.Pause(until) })
 	c.wake()
 	c.set.advisePause(c.name, until)
 }
@@ -54,11 +52,13 @@ func (c *Consumer) Pause(until *time.Time) {
 // Reset restarts the consumer at a sequence, or just above its ack floor if seq is 0.
 func (c *Consumer) Reset(seq uint64) (at uint64, err *api.Error) {
 	readErr := c.source.View(func(r storage.Reader) {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		if at, err = c.machine.ResetPoint(r, seq); err == nil && r.Err() == nil {
-			c.machine.Reset(r, at)
-			c.collect()
+		if !c.locked(func() {
+			if at, err = c.machine.ResetPoint(r, seq); err == nil && r.Err() == nil {
+				c.machine.Reset(r, at)
+				c.collect()
+			}
+		}) {
+			err = api.ErrUnavailable
 		}
 	})
 	if readErr != nil {
@@ -72,9 +72,7 @@ func (c *Consumer) Reset(seq uint64) (at uint64, err *api.Error) {
 // Unpin lets another client of a priority group be pinned.
 func (c *Consumer) Unpin(group string) {
 	t := consumer.Turn{Now: c.set.sched.clock.now()}
-	c.mu.Lock()
-	c.machine.Unpin(group, &t)
-	c.mu.Unlock()
+	c.locked(func() { c.machine.Unpin(group, &t) })
 	var out broker.Batch
 	c.send(&out, &t)
 	out.Flush()

@@ -13,6 +13,7 @@ import (
 
 // onNext handles a pull request.
 func (c *Consumer) onNext(m *broker.Msg) {
+	defer c.contain()
 	if m.Reply == "" {
 		return
 	}
@@ -73,11 +74,11 @@ func (c *Consumer) pull(p consumer.Pull, out *broker.Batch) {
 // ask passes a pull request to the state machine.
 func (c *Consumer) ask(p consumer.Pull, out *broker.Batch) {
 	t := consumer.Turn{Now: c.set.sched.clock.now(), Interest: c.set.interest}
-	c.mu.Lock()
-	if !c.closed && c.source.Err() == nil { // After a read error it could wrongly report no messages.
-		c.machine.Ask(p, &t)
-	}
-	c.mu.Unlock()
+	c.locked(func() {
+		if !c.closed && c.source.Err() == nil { // After a read error it could wrongly report no messages.
+			c.machine.Ask(p, &t)
+		}
+	})
 	c.send(out, &t)
 	c.wake()
 }

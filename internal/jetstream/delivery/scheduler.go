@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"container/heap"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -74,6 +75,7 @@ func newWorker(s *scheduler) *worker {
 // scheduler runs tasks until it is closed.
 type scheduler struct {
 	clock clock // for timers and consumers
+	log   *slog.Logger
 
 	mu     sync.Mutex
 	ready  sync.Cond
@@ -93,8 +95,8 @@ type scheduler struct {
 	group sync.WaitGroup
 }
 
-func newScheduler(workers int, wall func() int64) *scheduler {
-	s := &scheduler{clock: clock{wall: wall}, done: make(chan struct{})}
+func newScheduler(workers int, wall func() int64, log *slog.Logger) *scheduler {
+	s := &scheduler{clock: clock{wall: wall}, log: log, done: make(chan struct{})}
 	s.ready.L = &s.mu
 	s.timers.change = make(chan struct{}, 1)
 	s.spare.New = func() any { return newWorker(s) }
@@ -366,6 +368,7 @@ type job struct {
 }
 
 func (j *job) run(w *worker) bool {
+	defer w.sched.contain()
 	j.fn(w)
 	return false
 }

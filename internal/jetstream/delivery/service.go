@@ -80,7 +80,7 @@ type Service struct {
 
 // New returns a Service. Its workers run until Close.
 func New(o Options) *Service {
-	return &Service{opts: o, sched: newScheduler(runtime.GOMAXPROCS(0), o.WallClock), budget: newBudget(o.ChangeLogBytes), sets: make(map[Group]*Set)}
+	return &Service{opts: o, sched: newScheduler(runtime.GOMAXPROCS(0), o.WallClock, o.Logger), budget: newBudget(o.ChangeLogBytes), sets: make(map[Group]*Set)}
 }
 
 // Attach enables the exchange of watchers with peers. It must be called before the cluster is started.

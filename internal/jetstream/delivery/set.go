@@ -252,6 +252,7 @@ func (s *Set) expire(c *Consumer) {
 // begin creates a consumer's state machine, atomically with its registration as an observer of the stream, and adds the
 // consumer. It returns false if the name is taken or the stream cannot be read.
 func (s *Set) begin(c *Consumer, cfg *api.ConsumerConfig, create func(storage.Reader) *consumer.Consumer) bool {
+	defer c.contain() // The stream's other consumers must still start.
 	if s.Get(c.name) != nil {
 		return false
 	}

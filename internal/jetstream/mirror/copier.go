@@ -39,6 +39,7 @@ type copier struct {
 
 	far    atomic.Pointer[farOrigin]    // what is read while the origin has no replica here
 	pushed atomic.Pointer[pushedOrigin] // set while the origin is read through a consumer
+	failed atomic.Bool                  // it has panicked; see contain
 	pruner *pruner                      // nil unless a bucket mirrors a bucket
 
 	// Of the goroutine.
@@ -104,12 +105,21 @@ func (c *copier) run() {
 	case <-c.done:
 		return
 	}
+	defer c.contain()
 	defer c.leave()
 	if c.pruner != nil {
 		var pruning sync.WaitGroup
-		pruning.Go(c.pruner.run)
+		pruning.Go(func() {
+			defer c.contain()
+			c.pruner.run()
+		})
 		defer pruning.Wait()
 	}
+	c.loop()
+}
+
+func (c *copier) loop() {
+	defer c.contain()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -118,6 +128,9 @@ func (c *copier) run() {
 			return
 		case <-c.wake:
 		case <-timer.C:
+		}
+		if c.failed.Load() {
+			return
 		}
 		pause, err := c.turn()
 		c.report(err)
@@ -503,6 +516,9 @@ func (c *copier) describe(i *api.StreamSourceInfo) {
 		i.Error = c.mu.refused
 	}
 	c.mu.Unlock()
+	if c.failed.Load() {
+		i.Error = errPanicked
+	}
 	if !active.IsZero() {
 		i.Active = time.Since(active)
 	}

@@ -123,9 +123,11 @@ func (o *pushedOrigin) idle() time.Duration {
 }
 
 func (o *pushedOrigin) settled(stored, read uint64) {
-	o.mu.Lock()
-	answer := o.mu.inflow.settled(stored, read)
-	o.mu.Unlock()
+	answer := func() []flowRequest {
+		o.mu.Lock()
+		defer o.mu.Unlock() // Also after a panic, which copier.contain survives.
+		return o.mu.inflow.settled(stored, read)
+	}()
 	for _, q := range answer {
 		var h []byte
 		if q.seq > 0 && q.count > 0 {
@@ -246,11 +248,12 @@ func (o *pushedOrigin) end() {
 // listen has everything that comes to a subject taken as sent by the consumer.
 func (o *pushedOrigin) listen(subj string) {
 	o.subs = append(o.subs, o.c.to.account.SubscribeWide(subj, "", func(m *broker.Msg) {
+		defer o.c.contain()
+		defer signal(o.wake)
 		o.mu.Lock()
+		defer o.mu.Unlock()
 		o.mu.inflow.take(m.Bears, m.Reply, m.Header, m.Data)
 		o.mu.heard = time.Now()
-		o.mu.Unlock()
-		signal(o.wake)
 	}))
 }
 
