@@ -143,10 +143,11 @@ type guardSite struct {
 	guard          *admissionGuard
 	hub, edge      *process.Server
 	dir, websocket string
+	api            string // address of the HTTP API
 }
 
 func newGuardSite(t *testing.T, g *admissionGuard) *guardSite {
-	s := &guardSite{guard: g, dir: t.TempDir(), websocket: freeAddress(t)}
+	s := &guardSite{guard: g, dir: t.TempDir(), websocket: freeAddress(t), api: freeAddress(t)}
 	certificates(t, s.dir)
 	var accounts strings.Builder
 	leafUser, leafAddress := "", leafPort(t)
@@ -178,9 +179,10 @@ tls { cert_file: %q, key_file: %q, timeout: 10 }
 allow_non_tls: true
 websocket { listen: %q, no_tls: true }
 leafnodes { listen: %q }
+kv { http: %q }
 accounts {
 %s}
-`, p.Addr, p.HTTP, filepath.Join(p.Dir, "data"), g.server, filepath.Join(s.dir, "server.pem"), filepath.Join(s.dir, "server.key"), s.websocket, leafAddress, &accounts)
+`, p.Addr, p.HTTP, filepath.Join(p.Dir, "data"), g.server, filepath.Join(s.dir, "server.pem"), filepath.Join(s.dir, "server.key"), s.websocket, leafAddress, s.api, &accounts)
 	})[0]
 	s.edge = leafServer(t, "edge", nil, fmt.Sprintf(`remotes: [{url: "nats-leaf://%s:pw@%s"}]`, leafUser, leafAddress))
 	return s
@@ -196,19 +198,23 @@ type guardCell struct {
 	t     *testing.T
 	way   *wayIn
 	login nats.Option // of the user
+	name  string      // of the user
 	admin *nats.Conn
 	conn  *nats.Conn
 }
 
 func (s *guardSite) cell(t *testing.T, i int) *guardCell {
-	c := &guardCell{guardSite: s, t: t, way: waysIn[i], login: nats.UserInfo(fmt.Sprint("u", i), "pw")}
+	c := &guardCell{guardSite: s, t: t, way: waysIn[i], name: fmt.Sprint("u", i)}
+	c.login = nats.UserInfo(c.name, "pw")
 	c.admin = s.hub.Connect(t, nats.UserInfo(fmt.Sprint("a", i), "pw"))
 	if !c.way.ownStream {
-		eventually(t, "the target stream is created", func() bool {
-			return c.manage("STREAM.CREATE.KV_t", c.target("KV_t", map[string]any{
-				"subjects": []string{"$KV.t.>"}, "allow_msg_schedules": true, "allow_atomic": true, "allow_batched": true,
-			}))
+		cfg := c.target("KV_t", map[string]any{
+			"subjects": []string{"$KV.t.>"}, "allow_msg_schedules": true, "allow_atomic": true, "allow_batched": true,
 		})
+		if c.way.bucket {
+			cfg["max_msgs_per_subject"] = 1
+		}
+		eventually(t, "the target stream is created", func() bool { return c.manage("STREAM.CREATE.KV_t", cfg) })
 	}
 	return c
 }

@@ -63,7 +63,7 @@ func TestSecurityAdmission(t *testing.T) {
 }
 
 // TestSecurityAdmissionIsComplete finds the ways in by reading the source: the commands that store messages, and the
-// packages that accept connections. Each must be named by a row.
+// packages that accept connections or connect in process. Each must be named by a row.
 func TestSecurityAdmissionIsComplete(t *testing.T) {
 	claimed := map[string]bool{
 		"KindTrial":                true, // It stores nothing.
@@ -87,7 +87,7 @@ func TestSecurityAdmissionIsComplete(t *testing.T) {
 		}
 	}
 	found := entrancesInSource(t)
-	if !slices.Contains(found, "KindPublish") || !slices.Contains(found, "internal/server") {
+	if !slices.Contains(found, "KindPublish") || !slices.Contains(found, "internal/server") || !slices.Contains(found, "internal/httpapi") {
 		t.Fatalf("the scan misses known ways in: %v", found)
 	}
 	for _, name := range found {
@@ -114,6 +114,10 @@ func entrancesInSource(t *testing.T) (found []string) {
 					if method, ok := call.Fun.(*ast.SelectorExpr); ok && method.Sel.Name == "Accept" {
 						found = append(found, dir)
 					}
+				}
+			case *ast.SelectorExpr: // a client inside the server, which acts for somebody else
+				if n.Sel.Name == "InProcessServer" {
+					found = append(found, dir)
 				}
 			case *ast.ValueSpec:
 				if kind, ok := n.Type.(*ast.Ident); ok && dir == "internal/stream" && kind.Name == "Kind" && len(n.Values) == 1 {

@@ -25,6 +25,7 @@ type wayIn struct {
 
 	// send tries to get a value of that size into the target, as the cell's user. It ignores refusals.
 	send      func(c *guardCell, key string, size int)
+	bucket    bool // the target must be a valid bucket
 	ownStream bool // the target is a stream T_key that send creates; otherwise the key $KV.t.key of KV_t
 
 	dial        func(c *guardCell) (url string, options []nats.Option) // nil: the hub's client port
@@ -82,6 +83,10 @@ var waysIn = []*wayIn{
 	{
 		name: "leaf", covers: []string{"internal/broker/leaf"}, send: sendPlain, keyPrefix: "$JS.hub.API.$KV.t.", apiPrefix: "$JS.hub.API.",
 		dial: func(c *guardCell) (string, []nats.Option) { return c.edge.URL(), nil },
+	},
+	{
+		name: "HTTP API", covers: []string{"internal/httpapi"}, send: sendByHTTP, bucket: true, consumers: watchByHTTP,
+		exempt: exemptions(nil, guardStreams, noStream),
 	},
 	{name: "import", send: sendPlain, imports: true, exempt: byConnection},
 	{
