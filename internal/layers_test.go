@@ -76,6 +76,7 @@ const policy = `
 	kv, sys/escape < cli/keyfile;
 	cli, cli/keyfile, jetstream/backup < cli/kvclient < cli/adopt;
 	sys/child < cli/adopt;
+	cli/kvclient, cli/lock < cli/backup < cmd/cleat;
 	cli/kvclient, monitor < cli/clusterview;
 	config, sys/escape < node/logging, cli;
 	monitor/console, cli/inspect, cli/adopt, cli/clusterview, node, node/logging < cmd/cleat;

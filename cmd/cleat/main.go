@@ -85,7 +85,7 @@ func newRootCommand(options *cli.Options) *cobra.Command {
 	addConnectionFlags(root, options)
 	root.SetUsageTemplate(usageTemplate)
 	root.AddCommand(newConnectionTopic(root), newServerCommand(), newDevCommand(), newVersionCommand(), newKVCommand(options), newAdoptCommand(options), newClusterCommand(options), newInspectCommand())
-	root.AddCommand(newLockCommand(options), newElectCommand(options))
+	root.AddCommand(newLockCommand(options), newElectCommand(options), newBackupCommand(options))
 	return root
 }
 

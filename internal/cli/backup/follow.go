@@ -1,0 +1,337 @@
+package backup
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"net/http"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/cli/lock"
+)
+
+// LockBucket holds the locks of followers. A backup of the whole account omits it.
+const LockBucket = "cleat-backup"
+
+const (
+	lockTTLMin, lockTTLMax = 4 * time.Second, 10 * time.Second
+	restartPauseMax        = 30 * time.Second
+	finalCheckpointWait    = 10 * time.Second
+	standbyRefresh         = time.Minute
+)
+
+// Follower backs up continuously while it holds the lock of its target.
+type Follower struct {
+	Store   *Store
+	Session *cli.Session
+	Options
+	Interval     time.Duration // the most that the backup may lag
+	FullInterval time.Duration
+
+	active   atomic.Bool
+	complete atomic.Int64 // the time of the last complete checkpoint, in Unix nanoseconds
+	gaps     atomic.Int64
+}
+
+// Run follows until ctx is done, and then writes a last checkpoint. It fails only if the follower cannot start.
+func (f *Follower) Run(ctx context.Context) error {
+	f.Selection = normalize(f.Selection)
+	if err := f.refresh(ctx); err != nil {
+		return err
+	}
+	v, err := source{kvclient.Client{Session: f.Session}}.survey(ctx, f.Selection)
+	if err == nil {
+		err = v.check(f.Selection)
+	}
+	if err != nil && cli.ExitCode(err) != cli.ExitUnavailable {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var standby sync.WaitGroup
+	defer standby.Wait()
+	defer cancel()
+	standby.Go(func() {
+		for pause(ctx, standbyRefresh) {
+			if !f.active.Load() {
+				_ = f.refresh(ctx) // The age keeps growing, which raises the alert.
+			}
+		}
+	})
+	started := false
+	for wait := retryPause; ; wait = min(2*wait, restartPauseMax) {
+		before := f.complete.Load()
+		err := f.lead(ctx)
+		if f.complete.Load() != before {
+			started, wait = true, retryPause
+		}
+		switch {
+		case ctx.Err() != nil:
+			return nil
+		case f.Session.Conn.IsClosed(), !started && (cli.ExitCode(err) == cli.ExitAuth || errors.Is(err, os.ErrPermission)):
+			return err
+		}
+		if f.Notify(fmt.Sprintf("the backup was interrupted, will retry: %v", err)); !pause(ctx, wait) {
+			return nil
+		}
+	}
+}
+
+// refresh reads the time of the last complete checkpoint from the target.
+func (f *Follower) refresh(ctx context.Context) error {
+	c, err := f.Store.catalog(ctx)
+	if err != nil {
+		return err
+	}
+	for _, h := range c.committed() {
+		if slices.Equal(h.Selection, f.Selection) {
+			f.noteComplete(h.Complete)
+		}
+	}
+	return nil
+}
+
+func (f *Follower) noteComplete(at time.Time) {
+	for old := f.complete.Load(); !at.IsZero() && at.UnixNano() > old; old = f.complete.Load() {
+		f.complete.CompareAndSwap(old, at.UnixNano())
+	}
+}
+
+// lead waits for the lock and follows while it holds it. The lock only saves work: two followers cannot damage a
+// backup, because each writes its own directory.
+func (f *Follower) lead(ctx context.Context) error {
+	if err := f.createLockBucket(ctx); err != nil {
+		return fmt.Errorf("create bucket %s for the lock: %w", LockBucket, f.Session.Explain(err))
+	}
+	host, _ := os.Hostname() // The value only helps people to find the holder.
+	key := sha256.Sum256([]byte(f.Store.Target.String() + "\n" + strings.Join(f.Selection, " ")))
+	l, err := lock.Acquire(ctx, f.Session, lock.Options{Bucket: LockBucket, Key: fmt.Sprintf("follower-%x", key[:8]),
+		Value: fmt.Appendf(nil, "%s:%d", host, os.Getpid()), TTL: min(max(f.Interval, lockTTLMin), lockTTLMax), Wait: lock.Forever, Notify: f.Notify})
+	if err != nil {
+		return f.Session.Explain(err)
+	}
+	defer func() { _ = l.Release() }() // Otherwise it expires.
+	f.active.Store(true)
+	defer f.active.Store(false)
+
+	// work outlives ctx for the last checkpoint.
+	work, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	var watch sync.WaitGroup
+	defer watch.Wait()
+	defer cancel()
+	watch.Go(func() {
+		defer cancel()
+		select {
+		case <-work.Done():
+		case <-l.Lost():
+		case <-ctx.Done():
+			pause(work, finalCheckpointWait)
+		}
+	})
+	if err = f.follow(work, ctx.Done()); l.Err() != nil {
+		return l.Err()
+	}
+	return err
+}
+
+func (f *Follower) createLockBucket(ctx context.Context) error {
+	_, err := f.Session.JS.KeyValue(ctx, LockBucket)
+	if !errors.Is(err, jetstream.ErrBucketNotFound) {
+		return err
+	}
+	for _, replicas := range []int{3, 1} {
+		_, err = f.Session.JS.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: LockBucket, Replicas: replicas, MaxBytes: 1 << 20,
+			Description: "Locks of cleat backup create --follow"})
+		if err == nil || errors.Is(err, jetstream.ErrBucketExists) {
+			return nil
+		}
+		if refusal(err) == nil {
+			break
+		}
+	}
+	return err
+}
+
+// follow writes checkpoints until stop is closed or the target fails. A periodic full copy is a second writer that
+// runs beside the current one and replaces it once both cover a common moment.
+func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
+	w, err := f.takeOver(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { w.close() }()
+	ctx, cancel := context.WithCancel(ctx)
+	var next *writer
+	copied := make(chan error, 1)
+	defer func() {
+		if cancel(); next != nil {
+			<-copied
+			next.close()
+		}
+	}()
+	// Half of the interval is left for writing the checkpoint.
+	tick := time.NewTicker(f.Interval / 2)
+	defer tick.Stop()
+	var failure string
+	var fullAfter time.Time
+	for stopping := false; ; {
+		var successor *writer
+		select {
+		case err := <-copied:
+			if successor, next = next, nil; err != nil {
+				f.Notify(fmt.Sprintf("the periodic full copy failed, will retry: %v", err))
+				successor.close()
+				successor, fullAfter = nil, time.Now().Add(min(f.FullInterval, 5*time.Minute))
+			}
+		default:
+		}
+		failed, err := f.step(ctx, w)
+		if err == nil && successor != nil {
+			w, successor = successor, w
+			f.Notify("following in backup " + w.head.ID + " after a new full copy")
+			failed, err = f.step(ctx, w)
+		}
+		if successor != nil {
+			successor.close()
+		}
+		if err != nil {
+			return err
+		}
+		if failed != nil && failed.Error() != failure {
+			failure = failed.Error()
+			f.Notify("the backup is falling behind, will retry: " + failure)
+		} else if failed == nil && failure != "" {
+			failure = ""
+			f.Notify("the backup has caught up")
+		}
+		if stopping {
+			return nil
+		}
+		if next == nil && failed == nil && w.head.To.Sub(w.head.From) >= f.FullInterval && time.Now().After(fullAfter) {
+			next = f.Store.newWriter(f.Session, f.Options, true)
+			go func(next *writer) {
+				failed, err := f.step(ctx, next)
+				if err == nil && next.head.Manifests == 0 {
+					err = failed
+				}
+				copied <- err
+			}(next)
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-stop:
+			stopping = true
+		case <-tick.C:
+		}
+	}
+}
+
+// step writes one checkpoint. failed says that the servers did not supply everything; err ends the writer.
+func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
+	v, err := w.source.survey(ctx, f.Selection)
+	if err != nil {
+		return err, ctx.Err()
+	}
+	if len(v.streams) == 0 && (len(w.head.Streams) > 0 || !w.previous.IsZero()) {
+		// The cluster may have lost its data. An empty checkpoint would become the state that a restore prefers.
+		return errors.New("all streams are gone, so the last checkpoint stays the latest"), nil
+	}
+	gaps := w.head.GapCount
+	failures, err := w.checkpoint(ctx, v)
+	if err != nil {
+		return nil, err
+	}
+	f.noteComplete(w.head.Complete)
+	if f.gaps.Add(int64(w.head.GapCount - gaps)); len(failures) > 0 {
+		return failures[0], nil
+	}
+	return nil, nil
+}
+
+// takeOver returns a writer that continues the latest chain if possible, and otherwise one that starts with a full copy.
+func (f *Follower) takeOver(ctx context.Context) (*writer, error) {
+	c, err := f.Store.catalog(ctx)
+	if err != nil {
+		return nil, err
+	}
+	w := f.Store.newWriter(f.Session, f.Options, true)
+	heads := c.committed()
+	if i := slices.IndexFunc(heads, func(h *head) bool { return h.Follow && slices.Equal(h.Selection, f.Selection) }); i >= 0 {
+		switch h := heads[i]; {
+		case !slices.Equal(h.Recipients, w.head.Recipients):
+			w.previous, w.reason = h.To, "the recipients changed"
+		case len(h.Recipients) > 0 && len(f.Store.identities) == 0:
+			w.previous, w.reason = h.To, "a follower needs --identity to continue an encrypted backup"
+		default:
+			err := w.resume(ctx, c, h)
+			if err == nil {
+				f.Notify(fmt.Sprintf("following in backup %s, which continues %s", w.head.ID, h.ID))
+				return w, nil
+			}
+			if asDamage(err) == nil && cli.ExitCode(err) != cli.ExitAuth {
+				return nil, err
+			}
+			w.previous, w.reason = h.To, "cannot continue the previous backup: "+err.Error()
+		}
+	}
+	f.Notify("following in backup " + w.head.ID + ", starting with a full copy")
+	return w, nil
+}
+
+// resume makes w the child of a backup. It reads the chain to rebuild the models, which also verifies it.
+func (w *writer) resume(ctx context.Context, c *catalog, h *head) error {
+	line, err := w.store.timeline(ctx, c, h)
+	if err != nil {
+		return err
+	}
+	tracks := map[string]*track{}
+	for name := range line.segments {
+		s := line.current(name)
+		if s == nil {
+			continue
+		}
+		state, err := w.store.replay(ctx, &point{name: name, segment: s}, true)
+		if err != nil {
+			return err
+		}
+		tracks[name] = &track{base: s.base, announced: true, through: s.through, last: s.last, lastTime: state.lastTime, model: state.model}
+		if len(state.consumers) == 0 {
+			tracks[name].consumers = noConsumers
+		}
+	}
+	w.tracks, w.head.Parent = tracks, &parent{h.ID, h.Manifests}
+	w.head.From, w.head.To, w.head.Complete = h.From, h.To, h.Complete
+	maps.Copy(w.head.Streams, h.Streams)
+	return nil
+}
+
+// ServeHTTP exports the follower's metrics in the Prometheus text format.
+func (f *Follower) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
+	age, active := math.Inf(1), 0.0
+	if at := f.complete.Load(); at != 0 {
+		age = max(0, time.Since(time.Unix(0, at)).Seconds())
+	}
+	if f.active.Load() {
+		active = 1
+	}
+	target := strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`).Replace(strings.ToValidUTF8(f.Store.Target.String(), "?"))
+	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
+	metric := func(name, kind, help string, value float64) {
+		fmt.Fprintf(w, "# HELP %[1]s %[2]s\n# TYPE %[1]s %[3]s\n%[1]s{target=\"%[4]s\"} %[5]g\n", name, help, kind, target, value)
+	}
+	metric("cleat_backup_age_seconds", "gauge", "Age of the last complete backup; +Inf if there is none.", age)
+	metric("cleat_backup_active", "gauge", "1 if this follower holds the lock.", active)
+	metric("cleat_backup_gaps_total", "counter", "Gaps that this follower recorded.", float64(f.gaps.Load()))
+}

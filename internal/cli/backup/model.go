@@ -1,0 +1,204 @@
+package backup
+
+import (
+	"bytes"
+	"container/heap"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/zeebo/xxh3"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// model predicts which revisions a stream stores, from its messages alone: history, rollups, limits and expiry.
+//
+// A restore uses it to select the revisions of a moment. The follower runs the same model and compares it with the
+// server at every checkpoint. That detects removals that no consumer reports, such as a stream purge, and any error of
+// the model itself, including a collision of subject hashes.
+type model struct {
+	config *api.StreamConfig
+
+	entries  []entry // by revision; those before oldest are dead
+	oldest   int32
+	subjects map[uint64]ring
+	expiring expiryHeap
+	count    uint64
+	bytes    uint64
+}
+
+type entry struct {
+	seq        uint64
+	subject    uint64 // hash
+	due        int64  // 0: never expires
+	size       uint32 // 0: dead
+	prev, next int32  // in the subject's ring
+}
+
+// ring is the circular list of a subject's entries.
+type ring struct{ first, count int32 }
+
+func newModel(config *api.StreamConfig) *model {
+	m := &model{config: config, subjects: map[uint64]ring{}}
+	m.expiring.model = m
+	return m
+}
+
+// load adds a message of a full copy, which removes nothing.
+func (m *model) load(msg *storage.Message) {
+	m.link(entry{seq: msg.Seq, subject: xxh3.HashString(msg.Subject), due: m.due(msg), size: uint32(msg.Size())})
+}
+
+// apply adds the next revision. It reports false if the effect cannot be predicted.
+func (m *model) apply(msg *storage.Message) bool {
+	c, key := m.config, xxh3.HashString(msg.Subject)
+	m.expire(msg.Time)
+	m.load(msg)
+	history, total := c.MaxMsgsPerSubject, c.MaxMsgs
+	switch rollup := strings.ToLower(headerValue(msg.Header, "Nats-Rollup")); {
+	case !c.AllowRollup:
+	case rollup == "sub" && subject.HasWildcard(msg.Subject):
+		return false
+	case rollup == "sub":
+		history = 1
+	case rollup == "all":
+		total = 1
+	}
+	for history > 0 && int64(m.subjects[key].count) > history {
+		m.remove(m.subjects[key].first)
+	}
+	for total > 0 && m.count > uint64(total) || c.MaxBytes > 0 && m.bytes > uint64(c.MaxBytes) {
+		m.remove(m.oldest)
+		m.oldest++
+	}
+	m.compact()
+	return true
+}
+
+// expire removes the entries that are due at a time.
+func (m *model) expire(now int64) {
+	for len(m.expiring.indexes) > 0 && m.entries[m.expiring.indexes[0]].due <= now {
+		m.remove(heap.Pop(&m.expiring).(int32))
+	}
+}
+
+// matches reports whether a server's state at a time is the predicted one. The server may lag in expiring messages.
+func (m *model) matches(state *api.StreamState, at time.Time) bool {
+	m.expire(at.UnixNano())
+	return state.Msgs == m.count || state.Msgs > m.count && (m.config.MaxAge > 0 || m.config.AllowMsgTTL)
+}
+
+// revisions returns the stored revisions in ascending order.
+func (m *model) revisions() []uint64 {
+	seqs := make([]uint64, 0, m.count)
+	for i := range m.entries {
+		if m.entries[i].size != 0 {
+			seqs = append(seqs, m.entries[i].seq)
+		}
+	}
+	return seqs
+}
+
+func (m *model) due(msg *storage.Message) int64 {
+	life := m.config.MaxAge
+	if text := headerValue(msg.Header, "Nats-TTL"); text != "" && m.config.AllowMsgTTL {
+		if strings.EqualFold(text, "never") {
+			return 0
+		}
+		ttl, err := time.ParseDuration(text)
+		if err != nil {
+			seconds, _ := strconv.ParseInt(text, 10, 64) // The server ignores an invalid TTL of a copied message.
+			ttl = time.Duration(seconds) * time.Second
+		}
+		if ttl > 0 && (life <= 0 || ttl < life) {
+			life = ttl
+		}
+	}
+	if life <= 0 || msg.Time+int64(life) < msg.Time {
+		return 0
+	}
+	return msg.Time + int64(life)
+}
+
+func (m *model) link(e entry) {
+	i := int32(len(m.entries))
+	r, ok := m.subjects[e.subject]
+	if ok {
+		e.prev, e.next = m.entries[r.first].prev, r.first
+		m.entries[e.prev].next, m.entries[e.next].prev = i, i
+	} else {
+		r.first, e.prev, e.next = i, i, i
+	}
+	r.count++
+	m.subjects[e.subject] = r
+	m.entries = append(m.entries, e)
+	m.count, m.bytes = m.count+1, m.bytes+uint64(e.size)
+	if e.due != 0 {
+		heap.Push(&m.expiring, i)
+	}
+}
+
+func (m *model) remove(i int32) {
+	e := &m.entries[i]
+	if e.size == 0 {
+		return
+	}
+	m.count, m.bytes, e.size = m.count-1, m.bytes-uint64(e.size), 0
+	m.entries[e.prev].next, m.entries[e.next].prev = e.next, e.prev
+	r := m.subjects[e.subject]
+	if r.first == i {
+		r.first = e.next
+	}
+	if r.count--; r.count == 0 {
+		delete(m.subjects, e.subject)
+	} else {
+		m.subjects[e.subject] = r
+	}
+}
+
+// compact drops dead entries in place once they are a third of all.
+func (m *model) compact() {
+	if dead := uint64(len(m.entries)) - m.count; dead <= 64 || dead < m.count/2 {
+		return
+	}
+	old := m.entries
+	m.entries, m.expiring.indexes, m.oldest, m.count, m.bytes = old[:0], m.expiring.indexes[:0], 0, 0, 0
+	clear(m.subjects)
+	for _, e := range old {
+		if e.size != 0 {
+			m.link(e)
+		}
+	}
+}
+
+// expiryHeap orders indexes of entries, including dead ones, by their due time.
+type expiryHeap struct {
+	model   *model
+	indexes []int32
+}
+
+func (h *expiryHeap) Len() int      { return len(h.indexes) }
+func (h *expiryHeap) Swap(i, j int) { h.indexes[i], h.indexes[j] = h.indexes[j], h.indexes[i] }
+func (h *expiryHeap) Push(x any)    { h.indexes = append(h.indexes, x.(int32)) }
+
+func (h *expiryHeap) Less(i, j int) bool {
+	return h.model.entries[h.indexes[i]].due < h.model.entries[h.indexes[j]].due
+}
+
+func (h *expiryHeap) Pop() any {
+	last := h.indexes[len(h.indexes)-1]
+	h.indexes = h.indexes[:len(h.indexes)-1]
+	return last
+}
+
+func headerValue(block []byte, name string) string {
+	for line := range bytes.Lines(block) {
+		if key, value, ok := bytes.Cut(line, []byte(":")); ok && string(key) == name {
+			return string(bytes.TrimSpace(value))
+		}
+	}
+	return ""
+}

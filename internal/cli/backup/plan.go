@@ -1,0 +1,274 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cli"
+	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
+	"github.com/cleatkv/cleat/internal/storage"
+)
+
+// point is a moment in a segment of a stream.
+type point struct {
+	name    string
+	backup  string
+	segment *segment
+	cutoff  time.Time // zero: the end of the segment
+	asOf    time.Time
+}
+
+// planner finds the point of each stream that a restore asks for.
+type planner struct {
+	*RestoreOptions
+	points   map[string]*point
+	decided  map[string]bool  // has a point, or did not exist at the time
+	problems map[string]error // why a stream has no point so far
+	closed   bool             // a backup of the whole account has named all streams
+	exact    bool             // the time is in a follower's gap, so an older full backup is no substitute
+
+	nextBackup time.Time // the start of the first backup after the time
+}
+
+// plan consults the backups from the newest to the oldest. An older one supplies only what the newer ones lack.
+func (s *Store) plan(ctx context.Context, c *catalog, o *RestoreOptions) ([]*point, error) {
+	heads, err := s.candidates(c, o)
+	if err != nil {
+		return nil, err
+	}
+	p := &planner{RestoreOptions: o, points: map[string]*point{}, decided: map[string]bool{}, problems: map[string]error{}}
+	for _, h := range c.committed() {
+		if h.From.After(o.To) && (p.nextBackup.IsZero() || h.From.Before(p.nextBackup)) {
+			p.nextBackup = h.From
+		}
+	}
+	for _, name := range o.Streams {
+		p.closed, p.problems[name] = true, nil
+	}
+	for _, h := range heads {
+		if p.closed && !slices.ContainsFunc(slices.Collect(maps.Keys(p.problems)), func(name string) bool {
+			_, known := h.Streams[name]
+			return known
+		}) {
+			continue
+		}
+		line, err := s.timeline(ctx, c, h)
+		if err != nil {
+			return nil, err
+		}
+		if err := p.consult(h, line); err != nil {
+			return nil, err
+		}
+	}
+	if len(p.problems) > 0 {
+		name := slices.Min(slices.Collect(maps.Keys(p.problems)))
+		if p.problems[name] == nil {
+			return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("no backup%s contains %s", p.when(), Label(name))}
+		}
+		return nil, p.problems[name]
+	}
+	if len(p.points) == 0 {
+		return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("the backup%s contains no streams", p.when()),
+			Hints: []string{"choose an earlier moment with --to-time"}}
+	}
+	return slices.SortedFunc(maps.Values(p.points), func(a, b *point) int { return strings.Compare(a.name, b.name) }), nil
+}
+
+func (p *planner) when() string {
+	if p.To.IsZero() {
+		return ""
+	}
+	return " as of " + Timestamp(p.To)
+}
+
+// candidates returns the backups that a restore may use, the preferred one first.
+func (s *Store) candidates(c *catalog, o *RestoreOptions) ([]*head, error) {
+	heads := c.committed()
+	if o.Backup != "" {
+		if d := c.damaged[o.Backup]; d != nil {
+			return nil, d
+		}
+		if heads = slices.DeleteFunc(heads, func(h *head) bool { return h.ID != o.Backup }); len(heads) == 0 {
+			return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("%s contains no complete backup %q", s.Target, o.Backup)}
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(c.damaged)) {
+		// It may be the newest backup, and an older one must not silently take its place.
+		if len(heads) == 0 || o.Backup == "" && id > heads[0].ID {
+			return nil, c.damaged[id]
+		}
+		o.Notify(fmt.Sprintf("warning: ignoring a damaged backup: %v", c.damaged[id]))
+	}
+	if len(heads) == 0 {
+		return nil, s.errEmpty()
+	}
+	if o.To.IsZero() {
+		return heads, nil
+	}
+	if o.To.After(later(heads[0].To, time.Now())) {
+		return nil, errNotCovered(fmt.Sprintf("%s is in the future", Timestamp(o.To)), heads[0].To, time.Time{})
+	}
+	oldest := slices.MinFunc(heads, func(a, b *head) int { return a.From.Compare(b.From) }).From
+	if heads = slices.DeleteFunc(heads, func(h *head) bool { return h.From.After(o.To) }); len(heads) == 0 {
+		return nil, errNotCovered(fmt.Sprintf("%s is before the oldest backup", Timestamp(o.To)), time.Time{}, oldest)
+	}
+	return heads, nil
+}
+
+func errNotCovered(text string, before, after time.Time) error {
+	e := &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("cannot restore: %s", text)}
+	if !before.IsZero() {
+		e.Hints = append(e.Hints, "the nearest earlier moment: --to-time "+Timestamp(before))
+	}
+	if !after.IsZero() {
+		e.Hints = append(e.Hints, "the nearest later moment: --to-time "+Timestamp(after))
+	}
+	return e
+}
+
+func (p *planner) wants(name string) bool {
+	_, pending := p.problems[name]
+	return !p.decided[name] && (pending || !p.closed)
+}
+
+// consult takes what it can from one chain.
+func (p *planner) consult(h *head, line *timeline) error {
+	for _, name := range line.missed {
+		if p.wants(name) && p.problems[name] == nil {
+			p.problems[name] = &cli.Error{Code: cli.ExitNotFound,
+				Err:   fmt.Errorf("backup %s is partial, and no backup%s contains %s", h.ID, p.when(), Label(name)),
+				Hints: []string{"restore the others by name: --bucket NAME or --stream NAME"}}
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(line.segments)) {
+		if !p.wants(name) {
+			continue
+		}
+		switch at, absent, err := p.locate(h, name, line.segments[name]); {
+		case at != nil:
+			p.points[name], p.decided[name] = at, true
+			delete(p.problems, name)
+		case absent && len(p.Streams) > 0:
+			return err
+		case absent:
+			p.decided[name] = true
+			delete(p.problems, name)
+		case p.problems[name] == nil:
+			p.problems[name] = err
+		}
+	}
+	p.closed = p.closed || len(h.Selection) == 0
+	return nil
+}
+
+// locate returns the requested point of a stream in one chain. Without one, err says why, and absent is true if the
+// stream did not exist at the time.
+func (p *planner) locate(h *head, name string, segments []*segment) (at *point, absent bool, err error) {
+	i := len(segments) - 1
+	for !p.To.IsZero() && i >= 0 && segments[i].Time.After(p.To) {
+		i--
+	}
+	var next time.Time
+	if i+1 < len(segments) {
+		next = segments[i+1].Time
+	}
+	uncovered := fmt.Sprintf("%s is in a gap of the backup of %s", Timestamp(p.To), Label(name))
+	if i < 0 {
+		if segments[0].Created.After(p.To) {
+			return nil, true, errNotCovered(fmt.Sprintf("%s did not exist at %s", Label(name), Timestamp(p.To)), time.Time{}, next)
+		}
+		return nil, false, errNotCovered(uncovered, time.Time{}, next)
+	}
+	s := segments[i]
+	at = &point{name: name, backup: h.ID, segment: s, asOf: s.through}
+	switch {
+	case !s.deleted.IsZero() && p.To.IsZero() && len(p.Streams) > 0:
+		p.Notify(fmt.Sprintf("%s was deleted, so it is restored as of %s", Label(name), Timestamp(s.through)))
+	case !s.deleted.IsZero() && (p.To.IsZero() || !p.To.Before(s.deleted)):
+		if !next.IsZero() && !segments[i+1].Created.After(p.To) {
+			return nil, false, errNotCovered(uncovered, s.through, next)
+		}
+		return nil, true, errNotCovered(Label(name)+" had been deleted", s.through, next)
+	case !p.To.IsZero() && !p.To.After(s.through):
+		at.cutoff, at.asOf = p.To, p.To
+	case p.exact && !h.Follow:
+		return nil, false, errNotCovered(uncovered, s.through, next)
+	case p.To.IsZero(), !h.Follow, !hasIncrements(&s.Config) && !p.To.After(h.To):
+		// There are only full copies, so the newest one before the time is the best answer.
+	default:
+		if p.exact = true; p.To.After(h.To) {
+			if next = p.nextBackup; next.IsZero() {
+				uncovered = fmt.Sprintf("%s is after the end of the backup of %s", Timestamp(p.To), Label(name))
+			}
+		}
+		return nil, false, errNotCovered(uncovered, s.through, next)
+	}
+	return at, false, nil
+}
+
+// files returns the data files that a point needs, in order.
+func (p *point) files() (files []*file) {
+	if p.segment.Full != nil {
+		files = append(files, p.segment.Full)
+	}
+	for _, c := range p.segment.changes {
+		// A write that was in flight at a checkpoint is in the next increment, with an earlier time.
+		if p.cutoff.IsZero() || !c.checkpoint.After(p.cutoff) || c.Messages > 0 && !c.FirstTime.After(p.cutoff) {
+			files = append(files, c.file)
+		}
+	}
+	return files
+}
+
+// state is a stream at a point, without the contents of its messages.
+type state struct {
+	model     *model // nil: all messages of the full copy
+	consumers []*archive.Consumer
+	last      uint64
+	lastTime  int64 // 0 if the last revision is in the full copy
+}
+
+// replay reads and checks the files of a point. It builds a model if there are increments or if the caller needs one.
+func (s *Store) replay(ctx context.Context, p *point, needModel bool) (*state, error) {
+	st, seg, files := new(state), p.segment, p.files()
+	if needModel || seg.Full == nil || len(files) > 1 {
+		st.model = newModel(&seg.Config)
+	}
+	consumersFrom := seg.Full
+	for _, c := range seg.changes {
+		if p.cutoff.IsZero() || !c.checkpoint.After(p.cutoff) {
+			consumersFrom = c.file
+		}
+	}
+	for _, f := range files {
+		v := &visitor{message: func(m *storage.Message) error {
+			switch {
+			case st.model == nil:
+			case f == seg.Full:
+				st.model.load(m)
+			case !p.cutoff.IsZero() && m.Time > p.cutoff.UnixNano():
+			case m.Seq != st.last+1 || !st.model.apply(m):
+				return damaged(f.Name, "invalid: revision %d does not continue revision %d", m.Seq, st.last)
+			default:
+				st.last, st.lastTime = m.Seq, m.Time
+			}
+			return nil
+		}}
+		if f == consumersFrom {
+			v.consumer = func(c *archive.Consumer) { st.consumers = append(st.consumers, c) }
+		}
+		if f == seg.Full {
+			if st.last = f.Last; st.model != nil {
+				st.model.entries = make([]entry, 0, min(f.Messages+f.Messages/2+128, 1<<24))
+			}
+		}
+		if err := s.readFile(ctx, f, p.name, v); err != nil {
+			return nil, err
+		}
+	}
+	return st, nil
+}

@@ -1,0 +1,108 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cli"
+)
+
+// activeFor is how long after its last sign of life a backup may still have a writer.
+const activeFor = 24 * time.Hour
+
+// Prune deletes the backups that ended before now minus keep and returns them. It keeps the newest complete backup of
+// each selection, backups that may still be written, and the ancestors of all that it keeps.
+func (s *Store) Prune(ctx context.Context, now time.Time, keep time.Duration, dryRun bool) ([]Summary, error) {
+	c, err := s.catalog(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if len(c.damaged) > 0 { // Their parents are unknown.
+		return nil, errPruneDamaged(c.damaged[slices.Min(slices.Collect(maps.Keys(c.damaged)))])
+	}
+	kept, newest := map[string]bool{}, map[string]bool{}
+	retain := func(h *head) (chain []*head) {
+		for h != nil && !slices.Contains(chain, h) {
+			if kept[h.ID], chain = true, append(chain, h); h.Parent == nil {
+				break
+			}
+			h = c.find(h.Parent.ID)
+		}
+		return chain
+	}
+	var essential []*head
+	for _, h := range c.committed() {
+		key := strings.Join(h.Selection, " ")
+		if !h.Complete.IsZero() && !newest[key] {
+			newest[key], essential = true, append(essential, retain(h)...)
+		}
+		if key += " (follow)"; h.Follow && !newest[key] && now.Sub(h.To) < activeFor {
+			newest[key] = true
+			retain(h)
+		}
+	}
+	for _, h := range c.heads {
+		if h.Manifests > 0 && now.Sub(h.To) <= keep || h.Manifests == 0 && now.Sub(h.Started) < activeFor {
+			retain(h)
+		}
+	}
+	doomed := slices.DeleteFunc(slices.Clone(c.heads), func(h *head) bool { return kept[h.ID] })
+	pruned := []Summary{}
+	if len(doomed) == 0 {
+		return pruned, nil
+	}
+	var r Report // An old backup may be the only intact one.
+	for _, h := range essential {
+		if err := s.verify(ctx, c, h, &r); err != nil {
+			return nil, err
+		}
+		if len(r.Damage) > 0 {
+			return nil, errPruneDamaged(r.Damage[0])
+		}
+	}
+	// Children go first, so that an interrupted prune leaves no broken chain.
+	slices.SortFunc(doomed, func(a, b *head) int { return cmp.Compare(len(retain(b)), len(retain(a))) })
+	for _, h := range doomed {
+		if !dryRun {
+			if err := s.delete(ctx, h.ID); err != nil {
+				return pruned, err
+			}
+		}
+		pruned = append(pruned, h.summary())
+	}
+	return pruned, nil
+}
+
+func errPruneDamaged(d *DamageError) error {
+	return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("pruned nothing, because a backup is damaged: %w", d),
+		Hints: []string{"create a new backup, and then delete the directory of the damaged one"}}
+}
+
+// delete first marks a backup as incomplete and removes its head last, so that it never looks complete or damaged.
+func (s *Store) delete(ctx context.Context, id string) error {
+	if err := writeRecord(ctx, s.Target, id+"/"+headName, &head{ID: id}); err != nil {
+		return err
+	}
+	names, err := s.Target.list(ctx, id)
+	if err != nil {
+		return err
+	}
+	errs := make([]error, len(names))
+	forEach(len(names), requestsMax, func(i int) {
+		if names[i] != headName {
+			errs[i] = s.Target.remove(ctx, id+"/"+names[i])
+		}
+	})
+	if err := cmp.Or(errs...); err != nil {
+		return err
+	}
+	if err := s.Target.remove(ctx, id+"/"+headName); err != nil {
+		return err
+	}
+	return s.Target.remove(ctx, id)
+}

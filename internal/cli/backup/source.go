@@ -1,0 +1,206 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
+	"github.com/cleatkv/cleat/internal/kv"
+)
+
+const (
+	chunkSize  = 128 << 10
+	windowSize = 2 << 20
+	chunkWait  = 15 * time.Second // at least; the server may have to skip a long run of deleted messages
+)
+
+// source makes the JetStream API requests of backups and restores.
+type source struct{ kvclient.Client }
+
+func (s source) request(ctx context.Context, subject string, body, into any) error {
+	b, err := json.Marshal(body)
+	if err != nil {
+		return err
+	}
+	return s.Explain(s.Request(ctx, subject, b, into))
+}
+
+func (s source) info(ctx context.Context, name string) (*api.StreamInfo, error) {
+	info := new(api.StreamInfo)
+	return info, s.request(ctx, "STREAM.INFO."+name, struct{}{}, info)
+}
+
+// selects reports whether a selection includes a stream, by its own name or by that of its bucket.
+func selects(selection []string, stream string) bool {
+	if len(selection) == 0 {
+		return stream != kv.StreamName(LockBucket)
+	}
+	bucket, ok := kv.BucketName(stream)
+	return slices.Contains(selection, stream) || ok && slices.Contains(selection, bucket)
+}
+
+// survey is the state of an account's streams.
+type survey struct {
+	streams map[string]*api.StreamInfo // nil if the stream exists but its state is unknown
+	time    time.Time                  // every state is at least this recent
+}
+
+func (s source) survey(ctx context.Context, selection []string) (*survey, error) {
+	v := &survey{streams: map[string]*api.StreamInfo{}}
+	began, seen := time.Now().UTC(), map[string]bool{}
+	for offset, total := 0, -1; offset != total; {
+		var page struct {
+			Total   int               `json:"total"`
+			Streams []*api.StreamInfo `json:"streams"`
+			Missing []string          `json:"missing"`
+		}
+		if err := s.request(ctx, "STREAM.LIST", map[string]int{"offset": offset}, &page); err != nil {
+			return nil, fmt.Errorf("list streams: %w", err)
+		}
+		for _, name := range page.Missing {
+			if seen[name] = true; selects(selection, name) {
+				v.streams[name] = nil
+			}
+		}
+		for _, info := range page.Streams {
+			if v.time.IsZero() || info.TimeStamp.Before(v.time) {
+				v.time = info.TimeStamp
+			}
+			name := info.Config.Name
+			if seen[name] = true; !selects(selection, name) || info.Config.Restoring() {
+				continue
+			}
+			if v.streams[name] = info; info.Cluster != nil && info.Cluster.Leader == "" {
+				v.streams[name] = nil // A replica without a leader may be stale.
+			}
+		}
+		n := len(page.Streams) + len(page.Missing)
+		if offset += n; total >= 0 && page.Total != total || len(seen) != offset || n == 0 && offset != page.Total {
+			return nil, errors.New("list streams: the list changed while it was read")
+		}
+		total = page.Total
+	}
+	if v.time.IsZero() {
+		v.time = began
+	}
+	return v, nil
+}
+
+// consumers returns the durable consumers of a stream whose last revision is last. Only the ack floor is exact, so a
+// restored consumer receives everything above it again.
+func (s source) consumers(ctx context.Context, name string, last uint64) (all []*archive.Consumer, err error) {
+	for offset := 0; ; {
+		var page struct {
+			Total     int `json:"total"`
+			Consumers []struct {
+				Config    api.ConsumerConfig `json:"config"`
+				Delivered api.SequenceInfo   `json:"delivered"`
+				AckFloor  api.SequenceInfo   `json:"ack_floor"`
+			} `json:"consumers"`
+			Missing []string `json:"missing"`
+		}
+		if err := s.request(ctx, "CONSUMER.LIST."+name, map[string]int{"offset": offset}, &page); err != nil {
+			return nil, fmt.Errorf("list consumers: %w", err)
+		}
+		if len(page.Missing) > 0 {
+			return nil, fmt.Errorf("consumer %s is unavailable", page.Missing[0])
+		}
+		for _, c := range page.Consumers {
+			if c.Config.Durable != "" {
+				all = append(all, &archive.Consumer{Config: c.Config, State: archive.ConsumerState{
+					Delivered: api.SequenceInfo{Consumer: c.Delivered.Consumer, Stream: min(c.Delivered.Stream, last)},
+					AckFloor:  api.SequenceInfo{Consumer: c.AckFloor.Consumer, Stream: min(c.AckFloor.Stream, last)},
+				}})
+			}
+		}
+		if offset += len(page.Consumers); offset >= page.Total || len(page.Consumers) == 0 {
+			slices.SortFunc(all, func(a, b *archive.Consumer) int { return strings.Compare(a.Config.Durable, b.Config.Durable) })
+			return slices.CompactFunc(all, func(a, b *archive.Consumer) bool { return a.Config.Durable == b.Config.Durable }), nil
+		}
+	}
+}
+
+// snapshot reads a consistent copy of a stream as the server sends it.
+type snapshot struct {
+	Config api.StreamConfig `json:"config"`
+	State  api.StreamState  `json:"state"`
+
+	ctx   context.Context
+	wait  time.Duration
+	sub   *nats.Subscription
+	chunk []byte
+	err   error
+}
+
+// snapshot starts a copy. The caller must close it.
+func (s source) snapshot(ctx context.Context, name string) (*snapshot, error) {
+	sub, err := s.Conn.SubscribeSync(s.Conn.NewInbox())
+	if err != nil {
+		return nil, err
+	}
+	_ = sub.SetPendingLimits(-1, -1) // The window bounds the backlog. On a closed connection, the request fails too.
+	snap := &snapshot{ctx: ctx, wait: max(s.Timeout, chunkWait), sub: sub}
+	ask := map[string]any{"deliver_subject": sub.Subject, "chunk_size": chunkSize, "window_size": windowSize}
+	if err := s.request(ctx, "STREAM.SNAPSHOT."+name, ask, snap); err != nil {
+		snap.close()
+		return nil, err
+	}
+	return snap, nil
+}
+
+func (s *snapshot) close() { _ = s.sub.Unsubscribe() }
+
+func (s *snapshot) Read(b []byte) (int, error) {
+	if len(s.chunk) == 0 && s.err == nil {
+		s.chunk, s.err = s.next()
+	}
+	if s.err != nil {
+		return 0, s.err
+	}
+	n := copy(b, s.chunk)
+	s.chunk = s.chunk[n:]
+	return n, nil
+}
+
+func (s *snapshot) next() ([]byte, error) {
+	ctx, cancel := context.WithTimeout(s.ctx, s.wait)
+	defer cancel()
+	m, err := s.sub.NextMsgWithContext(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("the copy stalled: %w", err)
+	}
+	switch status := m.Header.Get("Status"); {
+	case len(m.Data) > 0 && m.Reply != "":
+		return m.Data, m.Respond(nil)
+	case len(m.Data) > 0:
+		return m.Data, nil
+	case status != "" && status != "204":
+		return nil, fmt.Errorf("the server aborted the copy: %s %s", status, m.Header.Get("Description"))
+	}
+	return nil, io.EOF
+}
+
+// refusal returns the server's error if retrying will not change it.
+func refusal(err error) *jetstream.APIError {
+	if e, ok := errors.AsType[*jetstream.APIError](err); ok && e.ErrorCode != jetstream.ErrorCode(api.ErrUnavailable.ErrCode) &&
+		e.ErrorCode != jetstream.ErrorCode(api.ErrTooManyRequests.ErrCode) {
+		return e
+	}
+	return nil
+}
+
+func isNotFound(err error) bool {
+	e := refusal(err)
+	return e != nil && e.ErrorCode == jetstream.JSErrCodeStreamNotFound
+}

@@ -1,0 +1,204 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nuid"
+
+	"github.com/cleatkv/cleat/internal/storage"
+)
+
+const (
+	// Between checkpoints each tail may buffer tailBytes, and more while all tails together hold less than bufferBytes.
+	// Beyond that, flow control leaves the changes on the server.
+	tailBytes   = 256 << 10
+	bufferBytes = 48 << 20
+
+	tailHeartbeat = 5 * time.Second
+	tailQuiet     = 500 * time.Millisecond // silence after which a waiting checkpoint asks for the consumer's state
+)
+
+var (
+	errSkipped     = errors.New("the server no longer has some revisions")
+	errInterrupted = errors.New("the consumer was interrupted")
+)
+
+// tail receives the revisions of a stream through an ephemeral consumer. It yields only consecutive revisions, so
+// completeness does not depend on what the server reports about skips.
+type tail struct {
+	source   source
+	stream   string
+	name     string
+	sub      *nats.Subscription
+	buffered *atomic.Int64 // bytes, shared by all tails
+
+	arrived, taken chan struct{}
+	stopped        chan struct{}
+
+	mu struct {
+		sync.Mutex
+		queue     []*storage.Message
+		bytes     int64
+		last      uint64 // the last revision queued
+		delivered uint64 // the last consumer sequence
+		err       error  // follows the queue
+	}
+}
+
+// startTail receives the revisions after a given one. The caller must stop the tail.
+func startTail(ctx context.Context, s source, stream string, after uint64, buffered *atomic.Int64) (*tail, error) {
+	t := &tail{source: s, stream: stream, name: "cleat-backup-" + nuid.Next(), buffered: buffered,
+		arrived: make(chan struct{}, 1), taken: make(chan struct{}, 1), stopped: make(chan struct{})}
+	t.mu.last = after
+	var err error
+	if t.sub, err = s.Conn.Subscribe(s.Conn.NewInbox(), t.receive); err != nil {
+		return nil, err
+	}
+	_ = t.sub.SetPendingLimits(-1, -1) // Flow control bounds the backlog. On a closed connection, the request fails too.
+	config := map[string]any{
+		"name": t.name, "deliver_subject": t.sub.Subject, "deliver_policy": "by_start_sequence", "opt_start_seq": after + 1,
+		"ack_policy": "none", "max_deliver": 1, "flow_control": true, "idle_heartbeat": tailHeartbeat, "mem_storage": true,
+		"num_replicas": 1,
+	}
+	err = s.request(ctx, "CONSUMER.CREATE."+stream+"."+t.name, map[string]any{"stream_name": stream, "config": config}, new(struct{}))
+	if err != nil {
+		t.stop()
+		return nil, err
+	}
+	return t, nil
+}
+
+// stop frees the buffer. The server deletes the consumer when it notices that the subscription is gone.
+func (t *tail) stop() {
+	_ = t.sub.Unsubscribe() // It fails only on a closed connection.
+	close(t.stopped)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.buffered.Add(-t.mu.bytes)
+	t.mu.queue, t.mu.bytes, t.mu.err = nil, 0, errInterrupted
+}
+
+func (t *tail) receive(m *nats.Msg) {
+	if !strings.HasPrefix(m.Reply, "$JS.ACK.") {
+		for _, subject := range []string{m.Reply, m.Header.Get("Nats-Consumer-Stalled")} {
+			if subject != "" {
+				_ = t.source.Conn.Publish(subject, nil) // The next heartbeat repeats the flow control request.
+			}
+		}
+		return
+	}
+	for full := t.add(m); full; full = t.full() {
+		select {
+		case <-t.taken:
+		case <-t.stopped:
+			return
+		}
+	}
+}
+
+// add queues a delivery and reports whether the buffer is full.
+func (t *tail) add(m *nats.Msg) bool {
+	meta, err := m.Metadata()
+	t.mu.Lock()
+	switch {
+	case t.mu.err != nil:
+	case err != nil || meta.Sequence.Consumer != t.mu.delivered+1 || meta.Sequence.Stream <= t.mu.last:
+		t.mu.err = errInterrupted
+	case meta.Sequence.Stream != t.mu.last+1:
+		t.mu.err = errSkipped
+	default:
+		msg := &storage.Message{Seq: meta.Sequence.Stream, Time: meta.Timestamp.UnixNano(), Subject: m.Subject,
+			Header: encodeHeader(m.Header), Data: m.Data}
+		t.mu.queue, t.mu.bytes = append(t.mu.queue, msg), t.mu.bytes+footprint(msg)
+		t.mu.last, t.mu.delivered = msg.Seq, meta.Sequence.Consumer
+		t.buffered.Add(footprint(msg))
+	}
+	t.mu.Unlock()
+	wake(t.arrived)
+	return t.full()
+}
+
+func footprint(m *storage.Message) int64 { return int64(m.Size()) + 128 }
+
+func (t *tail) full() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.mu.bytes >= tailBytes && t.buffered.Load() >= bufferBytes
+}
+
+func wake(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// next returns the next revision, which the caller knows to exist. It fails with errSkipped if the server cannot
+// deliver it. After any error the tail is useless.
+func (t *tail) next(ctx context.Context) (*storage.Message, error) {
+	for silences := 0; ; {
+		t.mu.Lock()
+		if len(t.mu.queue) > 0 {
+			m := t.mu.queue[0]
+			t.mu.queue[0], t.mu.queue, t.mu.bytes = nil, t.mu.queue[1:], t.mu.bytes-footprint(m)
+			t.mu.Unlock()
+			t.buffered.Add(-footprint(m))
+			wake(t.taken)
+			return m, nil
+		}
+		delivered, err := t.mu.delivered, t.mu.err
+		t.mu.Unlock()
+		if err != nil {
+			return nil, err
+		}
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-t.arrived:
+			continue
+		case <-time.After(tailQuiet):
+		}
+		var info struct {
+			Pending   uint64 `json:"num_pending"`
+			Delivered struct {
+				Consumer uint64 `json:"consumer_seq"`
+			} `json:"delivered"`
+		}
+		ask, cancel := context.WithTimeout(ctx, 4*tailQuiet)
+		err = t.source.Request(ask, "CONSUMER.INFO."+t.stream+"."+t.name, nil, &info)
+		cancel()
+		// The first silences are tolerated because the delivering replica may lag behind the leader.
+		switch silences++; {
+		case len(t.arrived) > 0:
+		case err != nil:
+			return nil, fmt.Errorf("%w: %w", errInterrupted, err)
+		case silences >= 3 && info.Pending == 0 && info.Delivered.Consumer == delivered:
+			return nil, errSkipped
+		case silences >= 3:
+			return nil, errInterrupted
+		}
+	}
+}
+
+// encodeHeader returns a header block. The client library does not keep the order of different names.
+func encodeHeader(h nats.Header) []byte {
+	if len(h) == 0 {
+		return nil
+	}
+	b := []byte("NATS/1.0\r\n")
+	for _, name := range slices.Sorted(maps.Keys(h)) {
+		for _, value := range h[name] {
+			b = fmt.Appendf(b, "%s: %s\r\n", name, value)
+		}
+	}
+	return append(b, "\r\n"...)
+}
