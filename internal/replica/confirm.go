@@ -20,7 +20,8 @@ const confirmTurns = 2
 type confirmations struct {
 	reads             rate
 	asked             uint64      // the member's latest round, whether sent or deferred
-	answered          bool        // the member answered that round
+	answered          uint64      // the latest round that the member answered
+	answeredTerm      uint64      // the term of that round; each term counts its rounds from 1
 	surplus           bool        // the last round completed without its answer
 	deferredHeartbeat *pb.Message // the deferred heartbeat
 	waited            int         // calls of Shard.SendLate since it was deferred
@@ -40,7 +41,7 @@ func (f *flow) deferHeartbeat(p *memberFlow, m *pb.Message) bool {
 	if round == 0 || round == p.asked { // A periodic heartbeat.
 		return false
 	}
-	p.asked, p.answered = round, false
+	p.asked = round
 	p.reads.count(f.r.ticks, cmp.Or(f.r.cfg.DelayFrom, delayFrom))
 	if !p.surplus || !p.reads.high() || p.reads.rounds == 1 {
 		return false
@@ -53,16 +54,16 @@ func (f *flow) deferHeartbeat(p *memberFlow, m *pb.Message) bool {
 	return true
 }
 
-// noteConfirmation records a response to a heartbeat.
+// noteConfirmation records a response to a heartbeat. Later rounds may be in flight already.
 func (f *flow) noteConfirmation(m *pb.Message) {
-	p := f.to(m.GetFrom())
-	if round := roundOf(m); round == 0 || round != p.asked || m.GetTerm() != f.r.term {
+	p, round := f.to(m.GetFrom()), roundOf(m)
+	if round == 0 || m.GetTerm() != f.r.term || f.hasAnswered(p, round) {
 		return
 	}
-	p.answered = true
+	p.answered, p.answeredTerm = round, f.r.term
 	voters, answers := f.r.conf.GetVoters(), 0
 	for _, id := range voters {
-		if id == f.r.cfg.ID || f.to(id).answered {
+		if id == f.r.cfg.ID || f.hasAnswered(f.to(id), round) {
 			answers++
 		}
 	}
@@ -71,8 +72,15 @@ func (f *flow) noteConfirmation(m *pb.Message) {
 	}
 	for i := range f.members {
 		o := &f.members[i]
-		o.surplus, o.deferredHeartbeat = !o.answered, nil
+		o.surplus = !f.hasAnswered(o, round)
+		if roundOf(o.deferredHeartbeat) <= round {
+			o.deferredHeartbeat = nil
+		}
 	}
+}
+
+func (f *flow) hasAnswered(p *memberFlow, round uint64) bool {
+	return p.answeredTerm == f.r.term && p.answered >= round
 }
 
 // flushHeartbeat sends the deferred heartbeat if it has waited long enough or now is set. It reports whether the
@@ -85,7 +93,7 @@ func (f *flow) flushHeartbeat(p *memberFlow, out *turnOutput, now bool) bool {
 	if p.waited++; p.waited < confirmTurns && !now {
 		return true
 	}
-	if p.deferredHeartbeat = nil; m.GetTerm() == f.r.term && f.r.failed == nil && !f.throttleHeartbeat(p) {
+	if p.deferredHeartbeat = nil; m.GetTerm() == f.r.term && f.r.failed == nil && !f.throttleHeartbeat(p, m) {
 		out.messages = append(out.messages, Outgoing{From: f.r, Message: m})
 	}
 	return false

@@ -23,9 +23,10 @@ type memberFlow struct {
 	delayed
 	confirmations
 
-	heard         uint64 // tick of the member's last message; 0 if none
-	heartbeats    int    // heartbeats since then
-	heartbeatTick uint64 // of the last heartbeat
+	heard         uint64      // tick of the member's last message; 0 if none
+	heartbeats    int         // heartbeats since then
+	heartbeatTick uint64      // of the last heartbeat
+	throttled     *pb.Message // the last heartbeat, if it was withheld and reads wait for it
 
 	agreed   bool   // the member accepted the last offer to quiesce
 	repeated uint64 // shard tick at which it last accepted
@@ -46,6 +47,12 @@ type flow struct {
 func (f *flow) noteReceived(member uint64) {
 	p := f.to(member)
 	p.heard, p.heartbeats = f.r.ticks, 0
+	if m := p.throttled; m != nil {
+		// A burst of read rounds over a long link reaches the limit before the first response can arrive.
+		if p.throttled = nil; m.GetTerm() == f.r.term {
+			f.r.shard.out.messages = append(f.r.shard.out.messages, Outgoing{From: f.r, Message: m})
+		}
+	}
 	if member == f.r.lead {
 		f.r.candidate.heardLead = f.r.ticks
 	}
@@ -56,7 +63,7 @@ func (f *flow) holdBack(m *pb.Message) bool {
 	switch m.GetType() {
 	case pb.MsgHeartbeat:
 		p := f.to(m.GetTo())
-		if f.deferHeartbeat(p, m) || f.throttleHeartbeat(p) {
+		if f.deferHeartbeat(p, m) || f.throttleHeartbeat(p, m) {
 			return true
 		}
 		if f.r.quiescence.offering && len(m.GetContext()) == 0 {
@@ -81,9 +88,13 @@ func (f *flow) holdBack(m *pb.Message) bool {
 	return false
 }
 
-// throttleHeartbeat counts a heartbeat, and reports whether it must be dropped because too many are unanswered.
-func (f *flow) throttleHeartbeat(p *memberFlow) bool {
+// throttleHeartbeat counts a heartbeat, and reports whether it must be withheld because too many are unanswered.
+func (f *flow) throttleHeartbeat(p *memberFlow, m *pb.Message) bool {
+	p.throttled = nil
 	if p.heartbeats++; p.heartbeats > heartbeatsMax && p.heartbeatTick == f.r.ticks {
+		if roundOf(m) != 0 {
+			p.throttled = m
+		}
 		return true
 	}
 	p.heartbeatTick = f.r.ticks

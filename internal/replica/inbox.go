@@ -2,6 +2,7 @@ package replica
 
 import (
 	"sync"
+	"time"
 
 	pb "go.etcd.io/raft/v3/raftpb"
 )
@@ -27,7 +28,8 @@ type event struct {
 	r       *Replica
 	read    func(error)
 	message *pb.Message
-	write   uint64 // sequence number of the log write
+	write   uint64        // sequence number of the log write
+	took    time.Duration // from its submission until it was durable
 	writers []writer
 	err     error
 	call    func()

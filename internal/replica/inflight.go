@@ -3,6 +3,7 @@ package replica
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	pb "go.etcd.io/raft/v3/raftpb"
 )
@@ -18,6 +19,8 @@ type inflight struct {
 	batches     map[uint64]*pack // by counter
 	bytes       int
 	last        uint64 // counter of the last batch proposed
+	rounds      int    // rounds whose last batch is in flight
+	pipeline    pipeline
 }
 
 // add gives a batch its id and the leader's timestamp, and tracks it until it is removed.
@@ -30,10 +33,20 @@ func (f *inflight) add(p *pack, now int64, tick uint64) {
 	f.bytes += p.size
 }
 
+// startRound records that the batches added since the previous call are proposed together.
+func (f *inflight) startRound(now time.Duration) {
+	p := f.batches[f.last]
+	p.endsRound, p.started, f.pipeline.started = true, now, now
+	f.rounds++
+}
+
 // remove stops tracking a completed batch.
 func (f *inflight) remove(p *pack) {
 	delete(f.batches, p.counter)
 	f.bytes -= p.size
+	if p.endsRound {
+		f.rounds--
+	}
 }
 
 // roundInFlight reports whether the most recently proposed batch is still in flight.

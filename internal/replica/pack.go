@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/invariant"
 	"github.com/cleatkv/cleat/internal/planted"
@@ -42,6 +43,9 @@ type pack struct {
 	size        int
 	bornTick    uint64
 	index, term uint64
+
+	endsRound bool          // it is the last batch of its round
+	started   time.Duration // when that round started, by the shard's clock
 }
 
 // packBuffers are reused, since Raft copies an entry when it is proposed. A new buffer would be copied each time it grows.

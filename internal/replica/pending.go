@@ -53,7 +53,7 @@ func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, siz
 
 // take returns the pending batches. If they must be requeued, new proposals fail with ErrReturning until unblock is
 // called. After a non-empty take, new commands do not wake the owner until resume, because they cannot be proposed before
-// that round ends.
+// the next round may start.
 func (in *pendingProposals) take() (batches []*pack, returning bool) {
 	in.Lock()
 	defer in.Unlock()

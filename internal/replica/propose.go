@@ -31,8 +31,8 @@ func (r *Replica) ProposeFunc(term uint64, size int, reserved int64, encode func
 // reservation. Any goroutine may call it.
 func (r *Replica) Reserve(bytes int64) (total int64) { return r.pending.reserved.Add(bytes) }
 
-// proposePacks hands what waits to Raft: one message a turn, one log entry a pack. While a round is
-// under way packs are left to grow.
+// proposePacks proposes the pending batches as one round, with a log entry for each. Until a round may start, the
+// batches are left to grow.
 func (r *Replica) proposePacks(now int64) {
 	if r.failed != nil {
 		return
@@ -55,6 +55,7 @@ func (r *Replica) proposePacks(now int64) {
 		r.inflight.add(p, now, r.ticks)
 		m.Entries = append(m.Entries, &pb.Entry{Data: p.data})
 	}
+	r.inflight.startRound(r.shard.now)
 	// What is returning was taken in a term that is over, even if this replica leads again. What Raft drops is not in the log.
 	if returning || r.raft.Step(m) != nil {
 		r.requeue(packs)
@@ -102,14 +103,11 @@ func (r *Replica) Deciding() bool {
 	return len(r.inflight.batches) > 0 && (r.appends > 0 || r.raft.HasReady())
 }
 
-// full reports whether packs have to wait. What makes room again is a finished write or an apply:
-// both come through the shard, which looks at held then.
-//
-// One round is under way at a time, because a round costs every member a sync, two messages and
-// several wake-ups, however much it carries: under load this decides how many writes a server
-// bears. A replica that does not lead holds nothing up: Raft gives it back at once.
+// full reports whether pending batches have to wait: for the pipeline to admit a round, for a log write or for an
+// apply. The shard checks again after each of them, see resumeProposals. A replica that does not lead holds nothing
+// back, because Raft returns its proposals immediately.
 func (r *Replica) full() bool {
-	return r.lead == r.cfg.ID && (r.inflight.roundInFlight() || awaitsRemoval(r)) || r.appends >= appendsMax || r.inflight.bytes >= inflightBytesMax
+	return r.lead == r.cfg.ID && (admitAppends(r) != admitNow || awaitsRemoval(r)) || r.appends >= appendsMax || r.inflight.bytes >= inflightBytesMax
 }
 
 // ReadIndex calls done(nil) once the local machine shows every write that was acknowledged

@@ -3,6 +3,7 @@ package replica
 import (
 	"encoding/binary"
 	"slices"
+	"time"
 
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
@@ -10,24 +11,27 @@ import (
 	"github.com/cleatkv/cleat/internal/planted"
 )
 
-// readQueue holds linearizable reads. At most one read index is asked for at a time; reads that
-// arrive meanwhile share the next one, because the index must be asked for after they began.
+// readQueue holds linearizable reads. Reads that arrive before the pipeline admits the next round share it.
+//
+// Invariant: a read is confirmed only by a request that was sent after the read arrived. Request ids increase, and a
+// batch takes no more reads once it has been requested, so that is any request from the batch's first one on.
 type readQueue struct {
 	r *Replica
 
-	waiting []*readBatch  // not asked for yet; at most one batch, the last
-	asked   *readBatch    // asked for, index unknown
-	known   []*readBatch  // index known, the machine is not that far yet
-	next    uint64        // id of the next request
-	early   []*pb.Message // requests of other members that came before this leader can answer, see holdRead
+	waiting  []*readBatch  // not requested yet; at most one batch
+	asked    []*readBatch  // the rounds in flight, oldest first
+	known    []*readBatch  // confirmed, and waiting for the state machine to reach their index
+	last     uint64        // id of the last request
+	askTick  uint64        // when it was sent
+	early    []*pb.Message // requests of other members that came before this leader can answer, see holdRead
+	pipeline pipeline
 }
 
 type readBatch struct {
 	done     []func(error)
-	first    uint64 // of the requests that asked for its index
-	id       uint64 // of the last one
+	first    uint64        // id of the first request sent for it
+	started  time.Duration // when that was, by the shard's clock
 	index    uint64
-	askTick  uint64
 	bornTick uint64
 }
 
@@ -39,12 +43,8 @@ func (b *readBatch) finish(err error) {
 }
 
 func (q *readQueue) failAll(err error) {
-	all := q.known
-	if q.asked != nil {
-		all = append(all, q.asked)
-	}
-	all = append(all, q.waiting...)
-	*q = readQueue{r: q.r, next: q.next}
+	all := slices.Concat(q.known, q.asked, q.waiting)
+	*q = readQueue{r: q.r, last: q.last}
 	for _, b := range all {
 		b.finish(err)
 	}
@@ -60,8 +60,9 @@ func (q *readQueue) addRead(done func(error)) {
 		done(ErrUnavailable)
 		return
 	}
-	if planted.ReadJoinsAsked.On() && q.asked != nil {
-		q.asked.done = append(q.asked.done, done)
+	if planted.ReadJoinsAsked.On() && len(q.asked) > 0 {
+		b := q.asked[len(q.asked)-1]
+		b.done = append(b.done, done)
 		return
 	}
 	if len(q.waiting) == 0 {
@@ -70,28 +71,37 @@ func (q *readQueue) addRead(done func(error)) {
 	q.waiting[0].done = append(q.waiting[0].done, done)
 }
 
-// askReads sends the next request, if none is under way. A group of one must have applied an
+// askReads starts the next round if the pipeline admits it. A group of one must have applied an
 // entry of its own term first: until then Raft's answer may be older than an acknowledged write.
 func (q *readQueue) askReads() {
-	if q.asked != nil || len(q.waiting) == 0 || q.r.lead == 0 {
+	if len(q.waiting) == 0 || q.r.lead == 0 {
 		return
 	}
 	if q.r.lead == q.r.cfg.ID && q.r.appliedTerm != q.r.term {
 		return
 	}
-	q.asked = q.waiting[0]
+	s := q.r.shard
+	if a := q.pipeline.admit(s.now, len(q.asked)); a != admitNow {
+		if a == admitAfterPause {
+			s.retryAfterPause(q.r)
+		}
+		return
+	}
+	b := q.waiting[0]
 	q.waiting = q.waiting[:0]
-	q.r.shard.noteRound(len(q.asked.done))
-	q.asked.first = q.next + 1
-	q.ask(q.asked)
+	q.asked = append(q.asked, b)
+	s.noteRound(len(b.done))
+	q.ask()
+	b.first, b.started, q.pipeline.started = q.last, s.now, s.now
 }
 
-func (q *readQueue) ask(b *readBatch) {
-	q.next++
-	b.id, b.askTick = q.next, q.r.ticks
+// ask requests a read index. The answer confirms every round that is in flight now.
+func (q *readQueue) ask() {
+	q.last++
+	q.askTick = q.r.ticks
 	ctx := make([]byte, 0, readContextBytes)
 	ctx = binary.LittleEndian.AppendUint64(ctx, q.r.cfg.Incarnation)
-	ctx = binary.LittleEndian.AppendUint64(ctx, b.id)
+	ctx = binary.LittleEndian.AppendUint64(ctx, q.last)
 	ctx = binary.LittleEndian.AppendUint64(ctx, q.r.raft.BasicStatus().GetTerm())
 	q.r.raft.ReadIndex(ctx)
 }
@@ -168,43 +178,45 @@ func majority(c *pb.ConfState, a, b uint64) bool {
 	return len(v) <= 3 && len(c.GetVotersOutgoing()) == 0 && a != b && slices.Contains(v, a) && slices.Contains(v, b)
 }
 
-// retryReads asks again, under a new id, what was lost on the way, and gives up on what is old.
+// retryReads fails the reads that have timed out, and repeats an unanswered request under a new id.
 func (q *readQueue) retryReads() {
-	if b := q.asked; b != nil {
-		switch {
-		case q.r.ticks-b.bornTick > readTicksMax:
-			q.asked = nil
-			b.finish(ErrUnavailable)
-		case q.r.ticks-b.askTick > readRetryTicks && q.r.lead != 0:
-			q.ask(b)
-		}
+	q.expire(&q.asked)
+	q.expire(&q.waiting)
+	q.expire(&q.known)
+	if len(q.asked) > 0 && q.r.ticks-q.askTick > readRetryTicks && q.r.lead != 0 {
+		q.ask()
 	}
-	if len(q.waiting) > 0 && q.r.ticks-q.waiting[0].bornTick > readTicksMax {
-		b := q.waiting[0]
-		q.waiting = q.waiting[:0]
-		b.finish(ErrUnavailable)
-	}
-	for len(q.known) > 0 && q.r.ticks-q.known[0].bornTick > readTicksMax {
-		b := q.known[0]
-		q.known = q.known[1:]
+}
+
+// expire fails the batches at the front of a list that have timed out.
+func (q *readQueue) expire(list *[]*readBatch) {
+	for len(*list) > 0 && q.r.ticks-(*list)[0].bornTick > readTicksMax {
+		b := (*list)[0]
+		*list = (*list)[1:]
 		b.finish(ErrUnavailable)
 	}
 }
 
-// readConfirmed takes Raft's answer.
+// readConfirmed takes Raft's answer to a request. It confirms the rounds that started no later than the request, so a
+// lost answer is made up for by the next one.
 func (q *readQueue) readConfirmed(ctx []byte, index uint64) {
-	b := q.asked
-	if b == nil || len(ctx) != readContextBytes || binary.LittleEndian.Uint64(ctx) != q.r.cfg.Incarnation {
+	if len(ctx) != readContextBytes || binary.LittleEndian.Uint64(ctx) != q.r.cfg.Incarnation {
 		return
 	}
-	// The first request was sent after the reads began, so an answer to any of them will do. On a long way each comes
-	// when the next request is on its way already.
-	if id := binary.LittleEndian.Uint64(ctx[8:]); id < b.first || id > b.id {
-		return // An answer to a request that was given up.
+	id := binary.LittleEndian.Uint64(ctx[8:])
+	if id > q.last {
+		return
 	}
-	q.asked = nil
-	b.index = index
-	q.known = append(q.known, b)
+	n := 0
+	for ; n < len(q.asked) && q.asked[n].first <= id; n++ {
+		b := q.asked[n]
+		if b.first == id {
+			q.pipeline.completed(q.r.shard.now, b.started, 0)
+		}
+		b.index = index
+		q.known = append(q.known, b)
+	}
+	q.asked = slices.Delete(q.asked, 0, n)
 }
 
 // releaseReads finishes the reads whose index the machine has reached.

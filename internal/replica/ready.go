@@ -180,6 +180,9 @@ func (r *Replica) apply(e *pb.Entry) error {
 		return nil
 	}
 	r.inflight.remove(p)
+	if p.endsRound {
+		r.inflight.pipeline.completed(r.shard.now, p.started, r.shard.writes.sync.value())
+	}
 	for i, w := range p.finish() {
 		w.Done(results[i], nil)
 	}
@@ -213,10 +216,11 @@ func (r *Replica) noteLeader(s *raft.SoftState) {
 	changed := r.lead != s.Lead
 	if changed {
 		r.candidate.heardLead = r.ticks
+		r.reads.pipeline, r.inflight.pipeline = pipeline{}, pipeline{} // Round times depend on where the leader is.
 	}
 	r.lead = s.Lead
-	if changed && r.lead != 0 && r.reads.asked != nil {
-		r.reads.ask(r.reads.asked) // The leader that was asked first will not answer.
+	if changed && r.lead != 0 && len(r.reads.asked) > 0 {
+		r.reads.ask() // The leader that was asked first will not answer.
 	}
 	if s.RaftState != raft.StateLeader {
 		r.localReads.Store(false)

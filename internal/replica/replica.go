@@ -143,6 +143,7 @@ type Replica struct {
 	lead        uint64
 	appends     int           // WAL writes submitted and not finished
 	held        bool          // pending proposals are waiting for in-flight capacity
+	paused      bool          // a round waits for its pipeline's spacing, see Shard.retryAfterPause
 	applies     []*pb.Message // MsgStorageApply of this turn
 	installing  bool          // a snapshot is on its way into the machine
 	behind      []*pb.Message // MsgStorageAppend that wait for it

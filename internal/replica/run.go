@@ -27,7 +27,9 @@ func (s *Shard) Run(ctx context.Context) {
 	if runtime.GOMAXPROCS(0) == 1 { // Else another processor runs the writer.
 		s.yield = runtime.Gosched
 	}
-	last := time.Now()
+	began := time.Now()
+	s.SetClock(func() time.Duration { return time.Since(began) })
+	last := began
 	armed := true
 	for {
 		if s.Late() && !armed {

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/wal"
 	pb "go.etcd.io/raft/v3/raftpb"
@@ -58,6 +59,8 @@ type Shard struct {
 	failed       error
 	crowdedUntil uint64 // tick
 	writes       writes
+	clock        func() time.Duration // see SetClock
+	now          time.Duration        // by clock, when the turn began
 
 	ended chan struct{} // closed when the owner has closed everything
 }
@@ -73,6 +76,7 @@ type turnOutput struct {
 // NewShard makes a shard without replicas.
 func NewShard(env Env, log *wal.Log, logger *slog.Logger) *Shard {
 	s := &Shard{env: env, log: log, logger: logger, replicas: make(map[wal.GroupID]*Replica), ended: make(chan struct{})}
+	s.clock = func() time.Duration { return 0 }
 	s.inbox.wake = make(chan struct{}, 1)
 	return s
 }
@@ -163,6 +167,7 @@ func (s *Shard) touch(r *Replica) {
 // disk or network.
 func (s *Shard) Turn(tick bool) {
 	events := s.inbox.take(s.spare)
+	s.now = s.clock()
 	for i := range events {
 		s.handle(&events[i])
 	}
@@ -221,10 +226,9 @@ func (s *Shard) late(r *Replica) {
 // Late reports whether SendLate has something to do.
 func (s *Shard) Late() bool { return len(s.lates) > 0 }
 
-// SendLate tells members what is committed and was not told with new entries, and sends those whose entries waited what
-// waits for them after some calls; so too the heartbeats of reads.
-// The shard's driver calls it a moment after a turn; each tick sends all.
-// Owner only.
+// SendLate flushes deferred messages: commit updates that had no append to ride on, and appends and heartbeats that have
+// waited long enough. It also schedules a turn for paused rounds. The shard's driver calls it a moment after a turn, and
+// each tick flushes everything. Owner only.
 func (s *Shard) SendLate() { s.sendLate(false) }
 
 func (s *Shard) sendLate(all bool) {
@@ -232,6 +236,10 @@ func (s *Shard) sendLate(all bool) {
 	s.lates = s.spareLates[:0]
 	for _, r := range lates {
 		r.flow.waits = false
+		if r.paused {
+			r.paused = false
+			s.push(event{kind: evProposals, r: r}) // The turn starts a round of reads, too.
+		}
 		if r.flow.sendLate(&s.out, all) {
 			s.late(r)
 		}
@@ -264,10 +272,8 @@ func (s *Shard) settle() {
 			if r.failed == nil && (len(r.applies) > 0 || r.raft.HasReady()) {
 				s.touch(r)
 			}
-			if r.held && !r.full() {
-				if r.held = false; r.pending.resume() {
-					s.push(event{kind: evProposals, r: r})
-				}
+			if r.held {
+				s.resumeProposals(r)
 			}
 			await = await || r.needsWrite()
 		}
@@ -307,6 +313,7 @@ func (s *Shard) handle(ev *event) {
 	case evMessage:
 		s.receive(ev.r, ev.message)
 	case evWritten:
+		s.writes.sync.add(s.now, ev.took)
 		s.written(ev.writers, ev.err)
 	case evInstalled:
 		if ev.r.failed == nil {

@@ -13,6 +13,7 @@ type writes struct {
 	begun, done uint64
 	awaited     uint64 // the owner's copy of inbox.awaited
 	progress    uint64 // tick of the last completion, or of the first submission after an idle period
+	sync        floor  // of the time from a submission until it is durable
 }
 
 // writer is a replica waiting for a log write, with the responses that Raft wants delivered afterwards.
@@ -28,12 +29,13 @@ func (s *Shard) submit() {
 		w.progress = s.ticks.Load()
 	}
 	w.begun++
-	number := w.begun
+	number, clock, submitted := w.begun, s.clock, s.clock()
 	s.log.Submit(s.out.updates, func(err error) {
+		took := clock() - submitted
 		if err == nil {
 			s.acknowledge(writers)
 		}
-		s.push(event{kind: evWritten, write: number, writers: writers, err: err})
+		s.push(event{kind: evWritten, write: number, took: took, writers: writers, err: err})
 	})
 	s.out.updates, s.out.writers = nil, nil
 }
