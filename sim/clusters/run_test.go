@@ -28,6 +28,7 @@ var (
 	servers  = flag.Int("servers", 0, "how many servers a cluster has; 0: three, five or seven, as the seed says")
 	span     = flag.Duration("span", 20*time.Second, "for how long there are faults, in the time of the servers")
 	only     = flag.String("faults", "", "only these kinds of faults, in one word each; see actors")
+	distance = flag.Duration("delay", -1, "the longest one-way delay of a healthy link; negative: up to 50 ms in one seed of four")
 	trace    = flag.Bool("steps", false, "print what happens, and the logs of the servers")
 )
 
@@ -95,6 +96,7 @@ func simulate(t *testing.T, seed uint64) (passed time.Duration) {
 	synctest.Test(t, func(*testing.T) {
 		seedRuntime(seed)
 		w = newWorld(seed, *servers)
+		w.spread()
 		w.run()
 		passed = time.Since(w.begun)
 	})
@@ -103,8 +105,8 @@ func simulate(t *testing.T, seed uint64) (passed time.Duration) {
 	}
 	t.Logf("seed %d: %d servers, %s, %d operations, %d answered", seed, len(w.hosts), passed.Round(time.Second), w.asked.Load(), w.answered.Load())
 	if w.wrong != nil {
-		t.Errorf("%s\nreplay: make sim RUN='-seed %d -servers %d -span %s -faults %q'\nlast steps:\n%s",
-			w.wrong, seed, *servers, *span, *only, w.lastSteps())
+		t.Errorf("%s\nreplay: make sim RUN='-seed %d -servers %d -span %s -faults %q -delay %s'\nlast steps:\n%s",
+			w.wrong, seed, *servers, *span, *only, *distance, w.lastSteps())
 	}
 	return passed
 }
@@ -170,6 +172,18 @@ func newWorld(seed uint64, n int) *world {
 	}
 	w.assignZones()
 	return w
+}
+
+// spread places the servers of some runs in different zones or regions, where replicas pipeline their rounds.
+func (w *world) spread() {
+	limit := *distance
+	if limit < 0 && w.seed%4 == 2 {
+		limit = []time.Duration{3, 15, 50}[w.seed/4%3] * time.Millisecond
+	}
+	if limit > 0 {
+		w.note("links delay by up to %s", limit)
+		w.wire.Spread(limit)
+	}
 }
 
 // routes are those of one server of n: the others in any order, with or without itself.

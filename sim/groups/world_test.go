@@ -101,7 +101,8 @@ type world struct {
 	net   []packet
 	cut   map[[2]uint64]bool
 
-	learners []uint64
+	learners  []uint64
+	pipelined bool // see pipeline_test.go
 
 	now   int64
 	trace uint64
@@ -176,6 +177,8 @@ func (w *world) failf(format string, args ...any) {
 		test = "TestSimLostStates"
 	} else if w.changing.on {
 		test = "TestSimMembers"
+	} else if w.pipelined {
+		test = "TestSimPipelined"
 	} else if len(w.learners) > 0 {
 		test = "TestSimLearner"
 	}
@@ -217,6 +220,9 @@ func (n *node) openLog() {
 		n.w.failf("node %d: open the log: %v", n.id, err)
 	}
 	n.shard = replica.NewShard(n, n.log, slog.New(slog.DiscardHandler))
+	if n.w.pipelined {
+		n.shard.SetClock(n.w.coarseClock)
+	}
 	n.installs = map[string]*ledger{}
 }
 

@@ -20,6 +20,7 @@ import (
 type Network struct {
 	mu        sync.Mutex
 	seed      uint64
+	distance  time.Duration // see Spread
 	links     map[[2]string]*Link
 	listeners map[string]*listener // by address
 	halves    []*half              // of all connections, in the order in which they were made
@@ -34,12 +35,13 @@ type Link struct {
 	Loss   float64       // of writes that have to be sent again
 	Rate   int           // bytes per second, shared by all connections; 0 means unlimited
 
-	busyUntil time.Time // when the bytes written so far have been transmitted
+	distance  time.Duration // the delay that remains when the link is healthy
+	busyUntil time.Time     // when the bytes written so far have been transmitted
 }
 
-// Heal makes a way as it is between machines of one place.
+// Heal removes the faults of a link.
 func (l *Link) Heal() {
-	l.Cut, l.Loss, l.Delay, l.Jitter, l.Rate = false, 0, 100*time.Microsecond, 300*time.Microsecond, 0
+	l.Cut, l.Loss, l.Delay, l.Jitter, l.Rate = false, 0, l.distance+100*time.Microsecond, 300*time.Microsecond, 0
 }
 
 const (
@@ -53,6 +55,14 @@ func New(seed uint64) *Network {
 	return &Network{seed: seed, links: map[[2]string]*Link{}, listeners: map[string]*listener{}}
 }
 
+// Spread places the hosts apart: each link gets a permanent one-way delay between 0 and limit. Call it before the first
+// connection.
+func (w *Network) Spread(limit time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.distance = limit
+}
+
 // link finds a way; the caller holds the lock.
 func (w *Network) link(from, to string) *Link {
 	l := w.links[[2]string{from, to}]
@@ -62,6 +72,9 @@ func (w *Network) link(from, to string) *Link {
 			way = way*31 + uint64(c)
 		}
 		l = &Link{random: rand.New(rand.NewPCG(way, 7))}
+		if w.distance > 0 {
+			l.distance = time.Duration(l.random.Int64N(int64(w.distance)))
+		}
 		l.Heal()
 		w.links[[2]string{from, to}] = l
 	}
