@@ -16,7 +16,7 @@ const confirmTurns = 2
 // rounds are frequent, only the members that answered the previous round in time get the next heartbeat immediately. The
 // others' heartbeats are deferred, and dropped if the round completes first, so a member that stops answering is replaced
 // a moment later. The first round of each tick goes to all members, which finds the fastest ones again and shows the rest
-// that the leader is alive.
+// that the leader is alive. No heartbeat is deferred while reads are pipelined, because CPU time is not the limit then.
 type confirmations struct {
 	reads             rate
 	asked             uint64      // the member's latest round, whether sent or deferred
@@ -43,7 +43,7 @@ func (f *flow) deferHeartbeat(p *memberFlow, m *pb.Message) bool {
 	}
 	p.asked = round
 	p.reads.count(f.r.ticks, cmp.Or(f.r.cfg.DelayFrom, delayFrom))
-	if !p.surplus || !p.reads.high() || p.reads.rounds == 1 {
+	if !p.surplus || !p.reads.high() || p.reads.rounds == 1 || f.r.reads.pipeline.open() {
 		return false
 	}
 	if p.deferredHeartbeat == nil {

@@ -95,6 +95,8 @@ func (f *flow) mayDelay(p *memberFlow) bool {
 	switch {
 	case !p.appends.high(), f.r.ticks < p.readUntil, len(f.r.conf.GetVotersOutgoing()) > 0:
 		return false
+	case f.r.inflight.pipeline.open():
+		return false // The network is the wait, and the first of several acknowledgements comes sooner than a chosen one.
 	case !slices.Contains(voters, f.r.cfg.ID) || !slices.Contains(voters, p.member):
 		return false
 	}

@@ -9,7 +9,7 @@ import "time"
 // starts, so a wrong estimate costs latency or CPU time, never consistency.
 const (
 	pipelineFrom = 750 * time.Microsecond // network time below which one round is in flight
-	spacingMin   = 200 * time.Microsecond // about the CPU time of a round on all members
+	spacingMin   = 150 * time.Microsecond // about the CPU time of a round on all members
 	depthMax     = 16                     // rounds that may start back to back
 	floorWindow  = 5 * time.Second
 )
@@ -43,6 +43,9 @@ type pipeline struct {
 	spacing time.Duration // between further rounds, up to twice the depth
 }
 
+// open reports whether the network is the wait, so that several rounds may be in flight.
+func (p *pipeline) open() bool { return p.depth > 1 }
+
 // admission is a pipeline's answer to whether a round may start.
 type admission uint8
 
@@ -60,7 +63,7 @@ func (p *pipeline) admit(now time.Duration, inFlight int) admission {
 	switch {
 	case inFlight < max(p.depth, 1):
 		return admitNow
-	case p.depth < 2 || inFlight >= 2*p.depth:
+	case !p.open() || inFlight >= 2*p.depth:
 		return admitAfterRound
 	case now-p.started < p.spacing:
 		return admitAfterPause
@@ -76,7 +79,7 @@ func (p *pipeline) completed(now, started, sync time.Duration) {
 		return
 	}
 	if p.fastest.value() == 0 {
-		p.queueing = 2 * took // A single sample cannot tell distance from load.
+		p.queueing = 4 * took // A single sample cannot tell distance from load.
 	}
 	p.fastest.add(now, took)
 	fastest := p.fastest.value()
@@ -89,13 +92,9 @@ func (p *pipeline) completed(now, started, sync time.Duration) {
 		return
 	}
 	// More rounds than the CPU and the disk can take would only queue, which widens the spacing again.
-	p.spacing = max(spacingMin, sync, p.queueing/2, network/depthMax)
+	p.spacing = max(spacingMin, sync, p.queueing/4, network/depthMax)
 	p.depth = int(network / p.spacing)
 }
-
-// SetClock gives the shard a monotonic clock with which to time rounds and fsyncs. The log's goroutine calls it too.
-// Without one, each group has one round of appends and one of reads in flight. Run sets it. Owner only.
-func (s *Shard) SetClock(elapsed func() time.Duration) { s.clock = elapsed }
 
 // retryAfterPause makes SendLate schedule a turn for a replica whose next round waits for the spacing.
 func (s *Shard) retryAfterPause(r *Replica) {

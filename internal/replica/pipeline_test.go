@@ -33,7 +33,7 @@ func newTimedTrio(t *testing.T, rtt, fsync time.Duration) *timedTrio {
 	g.deliver()
 	g.follower = g.reps[g.leader.ID()%3]
 	for _, b := range g.nodes {
-		b.shard.SetClock(func() time.Duration { return g.now })
+		b.shard.clock = func() time.Duration { return g.now }
 	}
 	return g
 }
@@ -141,12 +141,30 @@ func TestBurstBeyondWindowIsPaced(t *testing.T) {
 func TestThrottledHeartbeatFollowsResponse(t *testing.T) {
 	const rtt = 10 * time.Millisecond
 	g := newTimedTrio(t, rtt, timedStep)
-	for g.offer(100, rtt/5, g.leader.ReadIndex); g.now%TickInterval != rtt; {
+	g.offer(100, rtt/5, g.leader.ReadIndex)
+	for g.now < 5*TickInterval+2*rtt { // Just after a tick, with every heartbeat answered.
 		g.step()
 	}
 	if worst := g.offer(40, 2*timedStep, g.leader.ReadIndex); worst > 2*rtt {
 		t.Errorf("a read took %s", worst)
 	}
+}
+
+// A member beyond the majority gets every round immediately, so a commit does not depend on one link.
+func TestPipelineDefersNoMember(t *testing.T) {
+	const rtt = 2 * time.Millisecond
+	eachRequest(t, rtt, timedStep, func(t *testing.T, g *timedTrio, request func(func(error))) {
+		g.offer(200, 3*timedStep, request)
+		other := g.reps[g.follower.ID()%3].ID()
+		for _, silent := range []uint64{other, g.follower.ID()} {
+			g.lose = func(m *pb.Message) bool {
+				return m.GetFrom() == silent && (m.GetType() == pb.MsgAppResp || m.GetType() == pb.MsgHeartbeatResp)
+			}
+			if worst := g.offer(10, 3*timedStep, request); worst > rtt*5/4 {
+				t.Errorf("without member %d, a request took %s", silent, worst)
+			}
+		}
+	})
 }
 
 func TestNearbyRequestsShareRounds(t *testing.T) {

@@ -216,7 +216,8 @@ func (r *Replica) noteLeader(s *raft.SoftState) {
 	changed := r.lead != s.Lead
 	if changed {
 		r.candidate.heardLead = r.ticks
-		r.reads.pipeline, r.inflight.pipeline = pipeline{}, pipeline{} // Round times depend on where the leader is.
+		fresh := pipeline{depth: r.cfg.PipelineDepth}
+		r.reads.pipeline, r.inflight.pipeline = fresh, fresh // Round times depend on where the leader is.
 	}
 	r.lead = s.Lead
 	if changed && r.lead != 0 && len(r.reads.asked) > 0 {

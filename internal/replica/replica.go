@@ -62,6 +62,10 @@ type Config struct {
 	// reads: see delay.go and confirm.go. 0: as many as suit production, -1: none.
 	DelayFrom int
 
+	// PipelineDepth is the depth of both pipelines until a round has been timed, see pipeline.go. It lets a simulator
+	// without a clock keep several rounds in flight. 0 means one round.
+	PipelineDepth int
+
 	// Clock gives the time that commands are stamped with, by that of the wall clock. It is called on the owner's goroutine. Nil: that is it.
 	Clock func(wall int64) int64
 

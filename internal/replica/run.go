@@ -28,7 +28,7 @@ func (s *Shard) Run(ctx context.Context) {
 		s.yield = runtime.Gosched
 	}
 	began := time.Now()
-	s.SetClock(func() time.Duration { return time.Since(began) })
+	s.clock = func() time.Duration { return time.Since(began) }
 	last := began
 	armed := true
 	for {

@@ -59,7 +59,7 @@ type Shard struct {
 	failed       error
 	crowdedUntil uint64 // tick
 	writes       writes
-	clock        func() time.Duration // see SetClock
+	clock        func() time.Duration // times rounds and fsyncs, also on the log's goroutine; stands still without Run
 	now          time.Duration        // by clock, when the turn began
 
 	ended chan struct{} // closed when the owner has closed everything

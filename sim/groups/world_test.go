@@ -220,9 +220,6 @@ func (n *node) openLog() {
 		n.w.failf("node %d: open the log: %v", n.id, err)
 	}
 	n.shard = replica.NewShard(n, n.log, slog.New(slog.DiscardHandler))
-	if n.w.pipelined {
-		n.shard.SetClock(n.w.coarseClock)
-	}
 	n.installs = map[string]*ledger{}
 }
 
@@ -234,6 +231,9 @@ func (n *node) open() {
 	}
 	if n.logOnly {
 		cfg.Machine, cfg.LogOnly = nil, true
+	}
+	if n.w.pipelined {
+		cfg.PipelineDepth = 2 + int(n.w.seed%4)
 	}
 	if n.w.mayTrail() {
 		cfg.DelayFrom = -1
