@@ -35,6 +35,7 @@ type client struct {
 	options *cli.Options
 	format  cli.Format
 	raw     bool
+	message messageFlag
 }
 
 // addOutputFlag adds the choice of how results are written.
@@ -70,7 +71,7 @@ func (k *client) run(do func(ctx context.Context, r *clientRun, args []string) e
 		}
 		defer session.Close()
 		r := &clientRun{
-			Client: kvclient.Client{Session: session},
+			Client: kvclient.Client{Session: session, Message: string(k.message)},
 			out:    k.printer(os.Stdout),
 			style:  cli.StyleFor(os.Stdout, session.Colors),
 			ask:    &cli.Prompter{In: os.Stdin, Out: os.Stdout, Context: session.Context},

@@ -33,5 +33,6 @@ A bucket maps keys to values. It can also keep a history of each key's earlier v
 		k.delCommand(), k.purgeCommand(), k.watchCommand(), k.lsCommand(),
 		newTreeCommand(k), newExportCommand(k), newImportCommand(k), newDiffCommand(k), newTxnCommand(k),
 	)
+	k.addMessageFlags(cmd)
 	return cmd
 }

@@ -42,11 +42,13 @@ type bucketFlags struct {
 	mirrorDomain string
 	noMirror     bool
 	sources      []string
+	audit        auditFlag
 	lifetime     lifetimeFlags
 }
 
 func (b *bucketFlags) addFlags(fs *pflag.FlagSet) {
 	b.set = fs
+	b.audit.addFlag(fs)
 	b.lifetime.addFlags(fs)
 	fs.StringVar(&b.description, "description", "", "a description for the bucket")
 	fs.IntVar(&b.history, "history", 1, "how many historic values to keep per key, 1 to 64")
@@ -120,6 +122,7 @@ func (b *bucketFlags) config(bucket string) jetstream.KeyValueConfig {
 		Placement: b.placement(), Compression: b.compress, LimitMarkerTTL: b.lifetime.markerTTL(b.markerTTL),
 		Metadata: b.lifetime.apply(b.metadataMap(), nil), Sources: b.streamSources(),
 	}
+	cfg.Metadata = b.audit.apply(cfg.Metadata)
 	switch b.storage {
 	case "memory", "m":
 		cfg.Storage = jetstream.MemoryStorage
@@ -234,6 +237,7 @@ func differences(is jetstream.StreamConfig, want jetstream.KeyValueConfig) []str
 		{"replicas", fmt.Sprint(is.Replicas), fmt.Sprint(max(1, want.Replicas))},
 		{"max-value-size", fmt.Sprint(is.MaxMsgSize), fmt.Sprint(noLimit(int64(want.MaxValueSize)))},
 		{"max-bucket-size", fmt.Sprint(is.MaxBytes), fmt.Sprint(noLimit(want.MaxBytes))},
+		{"audit", cmp.Or(is.Metadata[api.MetadataAudit], "false"), cmp.Or(want.Metadata[api.MetadataAudit], is.Metadata[api.MetadataAudit], "false")},
 		{"compress", fmt.Sprint(is.Compression != jetstream.NoCompression), fmt.Sprint(want.Compression)},
 	} {
 		if d.is != d.want {
@@ -310,6 +314,7 @@ func (b *bucketFlags) edited(bucket string, is *jetstream.StreamConfig) jetstrea
 	})
 	change("metadata", func() { cfg.Metadata = b.editedMetadata(is.Metadata) })
 	cfg.Metadata, cfg.SubjectDeleteMarkerTTL = b.lifetime.apply(cfg.Metadata, is.Metadata), b.lifetime.markerTTL(cfg.SubjectDeleteMarkerTTL)
+	cfg.Metadata = b.audit.apply(cfg.Metadata)
 	change("republish-destination", func() { cfg.RePublish = &b.republish })
 	keys := kv.Subject(bucket, ">")
 	if b.noMirror && cfg.Mirror != nil {

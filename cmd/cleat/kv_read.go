@@ -114,7 +114,7 @@ func (k *kvCommand) historyCommand() *cobra.Command {
 
 // entries is every revision kept of a key, oldest first; at least one.
 func (r *clientRun) entries(ctx context.Context, kv jetstream.KeyValue, key string) ([]jetstream.KeyValueEntry, error) {
-	w, err := kv.Watch(ctx, key, jetstream.IncludeHistory())
+	w, _, err := r.Watch(ctx, kv, key, kvclient.WatchOptions{History: true})
 	if err != nil {
 		return nil, err
 	}
@@ -134,18 +134,22 @@ func (r *clientRun) showHistory(ctx context.Context, kv jetstream.KeyValue, buck
 	if err != nil {
 		return kvclient.Explain(err, bucket, key)
 	}
-	if r.out.Structured() {
-		records := make([]entryRecord, len(history))
-		for i, e := range history {
-			records[i] = newEntryRecord(e)
-		}
-		return r.out.List(records)
+	headers := []any{"Key", "Revision", "Op", "Created", "Length", "Value"}
+	switch _, audited := history[0].(*kvclient.AuditedEntry); {
+	case r.out.Structured() && audited:
+		return r.out.List(project(history, newAuditedRecord))
+	case r.out.Structured():
+		return r.out.List(project(history, newEntryRecord))
+	case audited:
+		headers = append(headers, "Writer", "Message")
 	}
-	t := r.style.NewTable(fmt.Sprintf("History for %s > %s", bucket, key),
-		"Key", "Revision", "Op", "Created", "Length", "Value")
+	t := r.style.NewTable(fmt.Sprintf("History for %s > %s", bucket, key), headers...)
 	for _, e := range history {
-		t.AppendRow([]any{e.Key(), e.Revision(), operation(e), cli.Time(e.Created()),
-			cli.Comma(len(e.Value())), cli.Abbreviate(cli.Display(e.Value()))})
+		row := []any{e.Key(), e.Revision(), operation(e), cli.Time(e.Created()), cli.Comma(len(e.Value())), cli.Abbreviate(cli.Display(e.Value()))}
+		if a, ok := e.(*kvclient.AuditedEntry); ok {
+			row = append(row, writerText(a.Writer), a.Message)
+		}
+		t.AppendRow(row)
 	}
 	cli.Render(r.out, t)
 	return nil
@@ -177,20 +181,7 @@ and then after each burst of changes. Runs never overlap. The command gets CLEAT
 				return execOnChange(ctx, &kvclient.Follower{Client: r.Client, Bucket: args[0], Filter: key, Debounce: debounce,
 					SkipInitial: updates, SkipDeletes: !deletes, Notify: note}, command)
 			}
-			var opts []jetstream.WatchOpt
-			if !deletes {
-				opts = append(opts, jetstream.IgnoreDeletes())
-			}
-			if history {
-				opts = append(opts, jetstream.IncludeHistory())
-			}
-			if updates {
-				opts = append(opts, jetstream.UpdatesOnly())
-			}
-			if revision > 0 {
-				opts = append(opts, jetstream.ResumeFromRevision(revision))
-			}
-			return r.watch(ctx, args[0], key, opts)
+			return r.watch(ctx, args[0], key, kvclient.WatchOptions{History: history, UpdatesOnly: updates, SkipDeletes: !deletes, From: revision})
 		}),
 	}
 	cmd.Flags().BoolVar(&history, "history", false, "include historic values")
@@ -213,18 +204,21 @@ and then after each burst of changes. Runs never overlap. The command gets CLEAT
 }
 
 // watch shows what happens to keys until it is interrupted.
-func (r *clientRun) watch(ctx context.Context, bucket, key string, opts []jetstream.WatchOpt) error {
+func (r *clientRun) watch(ctx context.Context, bucket, key string, opts kvclient.WatchOptions) error {
 	kv, err := r.JS.KeyValue(ctx, bucket)
 	if err != nil {
 		return kvclient.Explain(err, bucket, key)
 	}
-	w, err := kv.Watch(ctx, key, opts...)
+	w, audited, err := r.Watch(ctx, kv, key, opts)
 	if err != nil {
 		return kvclient.Explain(err, bucket, key)
 	}
 	defer w.Stop()
 	show := r.showEvent
-	if r.out.Structured() {
+	if r.out.Structured() && audited {
+		stream := r.out.Stream(reflect.TypeFor[auditedRecord]())
+		show = func(e jetstream.KeyValueEntry) error { return stream.Write(newAuditedRecord(e)) }
+	} else if r.out.Structured() {
 		stream := r.out.Stream(reflect.TypeFor[entryRecord]())
 		show = func(e jetstream.KeyValueEntry) error { return stream.Write(newEntryRecord(e)) }
 	}
@@ -253,9 +247,9 @@ func (r *clientRun) showEvent(e jetstream.KeyValueEntry) error {
 	r.out.Printf("[%s] ", cli.Time(e.Created()))
 	switch op := operation(e); op {
 	case "PUT":
-		r.out.Printf("%s %s > %s: %s\n", r.style.Color(text.FgGreen, op), e.Bucket(), e.Key(), e.Value())
+		r.out.Printf("%s %s > %s%s: %s\n", r.style.Color(text.FgGreen, op), e.Bucket(), e.Key(), attribution(e), e.Value())
 	default:
-		r.out.Printf("%s %s > %s\n", r.style.Color(text.FgRed, op), e.Bucket(), e.Key())
+		r.out.Printf("%s %s > %s%s\n", r.style.Color(text.FgRed, op), e.Bucket(), e.Key(), attribution(e))
 	}
 	return r.out.Flush()
 }
@@ -264,6 +258,7 @@ func (r *clientRun) showEvent(e jetstream.KeyValueEntry) error {
 type lsFlags struct {
 	names, verbose, values, sort bool
 	revision                     uint64 // as of which; 0: now
+	page                         pageFlags
 }
 
 func (k *kvCommand) lsCommand() *cobra.Command {
@@ -283,6 +278,9 @@ func (k *kvCommand) lsCommand() *cobra.Command {
 			if len(args) > 1 && args[1] != "" {
 				filter = args[1]
 			}
+			if f.page.paged {
+				return r.listPage(ctx, args[0], filter, f)
+			}
 			return r.listKeys(ctx, args[0], filter, f)
 		}),
 	}
@@ -291,6 +289,7 @@ func (k *kvCommand) lsCommand() *cobra.Command {
 	cmd.Flags().BoolVar(&f.values, "display-value", false, "display value in verbose output (has no effect without 'verbose')")
 	cmd.Flags().BoolVar(&f.sort, "sort", false, "sort by name")
 	cmd.Flags().Uint64Var(&f.revision, "revision", 0, "list the keys as they were at this `REVISION` of the bucket")
+	f.page.addFlags(cmd)
 	return cmd
 }
 

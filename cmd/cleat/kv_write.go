@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -55,7 +56,7 @@ func argument(args []string, i int) *string {
 // write is what put, create and update do: get the bucket and the value, store it, show it.
 func (r *clientRun) write(ctx context.Context, bucket, key string, v *valueSource, arg *string,
 	store func(jetstream.KeyValue, []byte) (uint64, error)) error {
-	kv, err := r.JS.KeyValue(ctx, bucket)
+	kv, err := r.Writable(ctx, bucket)
 	if err != nil {
 		return kvclient.Explain(err, bucket, key)
 	}
@@ -106,7 +107,7 @@ func (k *kvCommand) createCommand() *cobra.Command {
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			var opts []jetstream.KVCreateOpt
 			if ttl > 0 {
-				opts = append(opts, jetstream.KeyTTL(ttl))
+				opts = append(opts, kvclient.KeyTTL(ttl))
 			}
 			return r.write(ctx, args[0], args[1], &v, argument(args, 2),
 				func(kv jetstream.KeyValue, value []byte) (uint64, error) {
@@ -167,14 +168,23 @@ func parseRevision(s string) (uint64, error) { return strconv.ParseUint(s, 10, 6
 func (k *kvCommand) delCommand() *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
-		Use:               "del <bucket> [key]",
-		Aliases:           []string{"rm", "delete"},
-		Short:             "Delete a key or an entire bucket",
+		Use:     "del <bucket> [key]",
+		Aliases: []string{"rm", "delete"},
+		Short:   "Delete a key, the keys that match a filter, or an entire bucket",
+		Long: `Deletes a key, the keys that match a filter, or an entire bucket.
+
+With a filter such as 'tmp.>' or 'users.*.session', it shows the number of matching keys and asks before the server
+deletes them. Watchers see each delete. Keys that are written after the count are kept.`,
 		Args:              cli.Args("<bucket> [key]"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			if len(args) == 1 || args[1] == "" {
+			switch bucket := len(args) == 1 || args[1] == ""; {
+			case bucket && r.Message != "":
+				return cli.Usagef("--message needs a key or a filter: a deleted bucket keeps no history")
+			case bucket:
 				return r.deleteBucket(ctx, args[0], force)
+			case strings.ContainsAny(args[1], "*>"):
+				return r.deleteKeys(ctx, args[0], args[1], force)
 			}
 			return r.mark(ctx, args[0], args[1], force, "DELETE", "Delete key %s > %s?", "Skipping delete",
 				func(kv jetstream.KeyValue) error { return kv.Delete(ctx, args[1]) })
@@ -195,7 +205,7 @@ func (k *kvCommand) purgeCommand() *cobra.Command {
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			var opts []jetstream.KVDeleteOpt
 			if ttl > 0 {
-				opts = append(opts, jetstream.PurgeTTL(ttl))
+				opts = append(opts, kvclient.PurgeTTL(ttl))
 			}
 			return r.mark(ctx, args[0], args[1], force, "PURGE", "Purge key %s > %s?", "Skipping purge",
 				func(kv jetstream.KeyValue) error { return kv.Purge(ctx, args[1], opts...) })
@@ -228,7 +238,7 @@ func (k *kvCommand) revertCommand() *cobra.Command {
 // revert stores the value of an old revision again, as an update of the newest, so that a write made
 // while the user thinks is not lost.
 func (r *clientRun) revert(ctx context.Context, bucket, key string, revision uint64, force bool) error {
-	kv, err := r.JS.KeyValue(ctx, bucket)
+	kv, err := r.Writable(ctx, bucket)
 	if err != nil {
 		return kvclient.Explain(err, bucket, key)
 	}
@@ -258,7 +268,7 @@ func (r *clientRun) revert(ctx context.Context, bucket, key string, revision uin
 // mark asks, then writes a marker over a key.
 func (r *clientRun) mark(ctx context.Context, bucket, key string, force bool, op, question, skipped string,
 	write func(jetstream.KeyValue) error) error {
-	kv, err := r.JS.KeyValue(ctx, bucket)
+	kv, err := r.Writable(ctx, bucket)
 	if err != nil {
 		return kvclient.Explain(err, bucket, key)
 	}

@@ -102,7 +102,7 @@ func (c *StreamConfig) checkEngine(bool) *Error {
 	if v := c.Metadata[MetadataResume]; v != "" && v != ResumeStrict {
 		return invalid("metadata %s must be %q or absent, not %q", MetadataResume, ResumeStrict, v)
 	}
-	return nil
+	return c.checkAudit()
 }
 
 // RequiredLevel is the API level that the configuration needs.

@@ -34,7 +34,7 @@ type Broker struct {
 	tell     atomic.Pointer[func(*Account, *msgtrace.Trace)] // See WatchTraces.
 	counters counters
 
-	// DeniedHeader, if set, reports whether a message's header asks for more than its sender's permissions allow. It is
+	// DeniedHeader, if set, reports whether a message's header or subject asks for more than its sender's permissions allow. It is
 	// for checks that the receiver cannot make, and must be set before the first client connects.
 	DeniedHeader func(p *auth.Permissions, subj string, header []byte) bool
 

@@ -242,7 +242,7 @@ func (c *Client) Publish(out *Batch, t *msgtrace.Trace, subj, reply, hdr, data [
 	}
 	if p := st.identity.Permissions; p != nil {
 		denied := !p.CanPublish(m.Subject) && !c.replies.allow(m.Subject)
-		if check := st.account.broker.DeniedHeader; !denied && check != nil && len(hdr) > 0 {
+		if check := st.account.broker.DeniedHeader; !denied && check != nil {
 			denied = check(p, m.Subject, hdr)
 		}
 		if denied {

@@ -119,7 +119,7 @@ func (s *Stream) CountBytes() uint64 {
 // onlyMarkers reports whether a command stores nothing but small delete and purge markers.
 func onlyMarkers(p *stream.Proposal) bool {
 	return p.EachMessage(func(m stream.Message) bool {
-		return len(m.Data) == 0 && len(m.Header) <= markerHeaderMax && kv.OperationOf(m.Header) != kv.Put
+		return len(m.Data) == 0 && len(m.Header)-stream.AuditBytes(m.Header) <= markerHeaderMax && kv.OperationOf(m.Header) != kv.Put
 	})
 }
 

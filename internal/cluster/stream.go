@@ -155,6 +155,7 @@ func (s *Stream) configure() {
 		next.Incarnation = a.Incarnation()
 	}
 	next.Leases = s.c.Understands(meta.FormatLeases)
+	next.Writers = a.Config.MayHoldWriters() && s.c.Understands(meta.FormatAudit)
 	command := stream.EncodeConfigure(next)
 	err := r.Propose(command, WaiterFunc(func(result any, err error) {
 		s.configuring.Store(false)

@@ -19,6 +19,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
@@ -191,7 +192,8 @@ func (h *Handler) connect(r *http.Request, deny func(error)) (jetstream.JetStrea
 	options := []nats.Option{
 		nats.Name("HTTP API"), nats.NoReconnect(), nats.Timeout(h.Timeout), nats.SkipHostLookup(),
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
-			if errors.Is(err, nats.ErrPermissionViolation) {
+			// A listing falls back to a consumer if the range request is denied.
+			if errors.Is(err, nats.ErrPermissionViolation) && !strings.Contains(err.Error(), `"`+jetstream.DefaultAPIPrefix+api.RangeSubject) {
 				deny(err)
 			}
 		}),

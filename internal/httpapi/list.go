@@ -3,10 +3,9 @@ package httpapi
 import (
 	"cmp"
 	"net/http"
-	"slices"
 	"strconv"
-	"strings"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
@@ -35,7 +34,7 @@ func (c *call) filter() (string, error) {
 	return filter, nil
 }
 
-// list responds with a page of keys in key order. It scans all matching keys but holds only two pages in memory.
+// list responds with a page of keys in key order.
 func (c *call) list() error {
 	filter, err := c.filter()
 	if err != nil {
@@ -47,25 +46,16 @@ func (c *call) list() error {
 			return failf(http.StatusBadRequest, "invalid limit %q: use 1 to %d", c.query.Get("limit"), pageMax)
 		}
 	}
-	p, more := page{Keys: []keyRecord{}}, false
-	trim := func() {
-		slices.SortFunc(p.Keys, func(a, b keyRecord) int { return strings.Compare(a.Key, b.Key) })
-		if len(p.Keys) > limit {
-			p.Keys, more = p.Keys[:limit], true
-		}
-	}
-	err = c.bucket.Scan(c.ctx, natskv.WatchOptions{Filter: filter, NoValues: true}, func(e *natskv.Entry) {
-		if e.Exists() && e.Key > after {
-			if p.Keys = append(p.Keys, keyRecord{e.Key, e.Revision}); len(p.Keys) > 2*limit {
-				trim()
-			}
-		}
-	})
+	keys, more, err := c.bucket.Page(c.ctx, natskv.PageOptions{Filter: filter, After: after, Limit: limit, MaxBytes: api.RangeBytesMax})
 	if err != nil {
 		return err
 	}
-	if trim(); more {
-		p.Next = p.Keys[limit-1].Key
+	p := page{Keys: make([]keyRecord, len(keys))}
+	for i, k := range keys {
+		p.Keys[i] = keyRecord{k.Key, k.Revision}
+	}
+	if more {
+		p.Next = keys[len(keys)-1].Key
 	}
 	writeJSON(c.w, http.StatusOK, p)
 	return nil

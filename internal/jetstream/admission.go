@@ -18,6 +18,7 @@ const incrementDigitsMax = 1024
 // returns the message as it is to be proposed. Quotas follow in cluster.Stream.Publish, which also sees the messages that
 // have no sender.
 func (g *ingest) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h stream.Header, refused *api.Error) {
+	m = g.attribute(m)
 	name, refused := g.storedName(m.Subject)
 	if len(m.Header) == 0 {
 		return m, h, refused

@@ -21,7 +21,7 @@ func streamRoutes() []route {
 	info := func(h api.Header) any { return &api.StreamInfoResponse{Header: h} }
 	names := func(h api.Header) any { return &api.StreamNamesResponse{Header: h} }
 	list := func(h api.Header) any { return &api.StreamListResponse{Header: h} }
-	return []route{
+	return append(keyRoutes(), []route{
 		{subject: "STREAM.CREATE.*", kind: "stream_create_response", handle: func(c *call) { streamCall{c}.create() }, decides: true},
 		{subject: "STREAM.UPDATE.*", kind: "stream_update_response", handle: func(c *call) { streamCall{c}.update() }, decides: true},
 		{subject: "STREAM.DELETE.*", kind: "stream_delete_response", handle: func(c *call) { streamCall{c}.remove() }, decides: true},
@@ -33,7 +33,7 @@ func streamRoutes() []route {
 		{subject: "STREAM.MSG.DELETE.*", kind: "stream_msg_delete_response", handle: func(c *call) { streamCall{c}.msgDelete() }},
 		{subject: "STREAM.SNAPSHOT.*", kind: "stream_snapshot_response", handle: (*call).streamSnapshot},
 		{subject: "STREAM.RESTORE.*", kind: "stream_restore_response", handle: (*call).streamRestore, decides: true},
-	}
+	}...)
 }
 
 // create makes a stream, or finds that it is there already just as asked for.

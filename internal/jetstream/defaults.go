@@ -38,7 +38,7 @@ func (c streamCall) complete(cfg *api.StreamConfig) {
 	if c.svc.opts.Clustered && cfg.Replicas != existing {
 		cfg.Replicas = max(cfg.Replicas, c.svc.opts.Defaults.MinReplicas)
 	}
-	for _, key := range []string{api.MetadataStorage, api.MetadataReads} {
+	for _, key := range []string{api.MetadataStorage, api.MetadataAudit, api.MetadataReads} {
 		if _, said := cfg.Metadata[key]; said || chosen[key] == "" {
 			continue
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// DeniedInOtherDomain reports whether the header of a write to another domain's bucket acts on keys that the sender may not
+// DeniedInOtherDomain reports whether a write or request to another domain's bucket acts on keys that the sender may not
 // write or read. The bucket's server knows only the permissions of the leaf connection, so the sender's server has to check.
 // subj is resolved, so it names a domain only if that is not the local one.
 func DeniedInOtherDomain(p *auth.Permissions, subj string, header []byte) bool {
@@ -18,6 +18,9 @@ func DeniedInOtherDomain(p *auth.Permissions, subj string, header []byte) bool {
 		return false
 	}
 	domain, rest, _ := strings.Cut(rest, ".")
+	if strings.HasPrefix(rest, "API.CLEAT.") {
+		return keysDeniedInDomain(p, "$JS."+domain+".API.", subj)
+	}
 	if rest, ok = strings.CutPrefix(rest, "API.$KV."); !ok {
 		return false
 	}

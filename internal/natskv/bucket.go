@@ -86,6 +86,9 @@ func apiPrefix(o jetstream.JetStreamOptions) string {
 // Conn returns the bucket's connection.
 func (b *Bucket) Conn() *nats.Conn { return b.js.Conn() }
 
+// ReadSubject returns the subject under which the bucket stores a key.
+func (b *Bucket) ReadSubject(key string) string { return b.readPrefix + key }
+
 // Last returns the latest entry of a key, which may be a marker or have revision 0.
 func (b *Bucket) Last(ctx context.Context, key string) (*Entry, error) {
 	m, err := b.stream.GetLastMsgForSubject(ctx, b.readPrefix+key)

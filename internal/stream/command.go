@@ -67,6 +67,9 @@ type Configure struct {
 	// that no consumer wants, and such a message still applies its rollup and advances the stream's last time.
 	Sweeps bool `json:"sweeps,omitempty"`
 
+	// Writers is set from meta.FormatAudit on if messages may have a writer. Without it, api.HeaderWriter is plain data.
+	Writers bool `json:"writers,omitempty"`
+
 	// Leases is set from meta.FormatLeases on. Without it, the metadata and headers of kept TTLs and leases are plain data.
 	Leases bool `json:"leases,omitempty"`
 }

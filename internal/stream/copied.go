@@ -100,6 +100,7 @@ func (a *apply) copied(c *copiedParts, r *Result) error {
 		return nil
 	}
 	p := &publish{publishParts: c.publishParts}
+	p.header = a.set.ofSource(p.header, c.source)
 	a.prepare(p)
 	a.adopt(p)
 	if a.isTooLarge(p) {
@@ -145,7 +146,7 @@ func (a *apply) adopt(p *publish) {
 // isTooLarge reports whether the stream will never have room for a message.
 func (a *apply) isTooLarge(p *publish) bool {
 	c := &a.set.Config
-	size := len(p.header) + len(p.data)
+	size := a.set.valueBytes(p)
 	return c.MaxMsgSize >= 0 && size > int(c.MaxMsgSize) || len(p.header) > headerBytesMax ||
 		c.MaxBytes > 0 && storage.RecordSize(len(p.name), len(p.header), len(p.data)) > uint64(c.MaxBytes)
 }

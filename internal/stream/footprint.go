@@ -74,7 +74,7 @@ func (s *Stream) ScheduledSize(seq uint64) int64 {
 	size := func(what *storage.Message) int64 {
 		const slack = 64                                                       // for the time of the next run
 		name := s.StoredName(string(HeaderValue(m.Header, HdrScheduleTarget))) // Random tokens vary in length.
-		return int64(storage.RecordSize(2*len(name), len(scheduledHeader(&m, what, 0)), len(what.Data))) + slack
+		return int64(storage.RecordSize(2*len(name), len(s.settings.Load().ofSchedule(scheduledHeader(&m, what, 0), m.Header)), len(what.Data))) + slack
 	}
 	if source := HeaderValue(m.Header, HdrScheduleSource); len(source) > 0 {
 		if last, ok := s.newest(string(source)); ok {

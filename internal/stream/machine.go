@@ -327,6 +327,8 @@ func (a *apply) execute(command []byte, r *Result) error {
 		}
 		p.Ahead = kind == KindPurgeAhead
 		return a.purge(p, r)
+	case KindDeleteKeys:
+		return applyDeleteKeys(a, body, r)
 	case KindConfigure:
 		c, err := decodeConfigure(body)
 		if err != nil {

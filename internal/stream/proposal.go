@@ -35,6 +35,7 @@ func (p *Proposal) Stores() bool {
 	}
 	switch Kind(p.Encoded[0]) {
 	case KindDelete, KindPurge, KindPurgeSome, KindPurgeAhead, KindExpire, KindConfigure, KindCompare, KindConsumer, KindConsumerGone, KindConsumerState,
+		KindDeleteKeys, // Its markers are bounded by the keys that are stored.
 		KindLogTime, KindExpireNewest:
 		return false
 	}

@@ -117,7 +117,9 @@ func (a *apply) checkMessage(p *publish) *api.Error {
 		return api.ErrSealed
 	case c.Mirror != nil:
 		return api.ErrUnavailable // About to become a stream of its own.
-	case c.MaxMsgSize >= 0 && len(p.header)+len(p.data) > int(c.MaxMsgSize):
+	case a.set.lacksWriter(p.header):
+		return errNoWriter
+	case c.MaxMsgSize >= 0 && a.set.valueBytes(p) > int(c.MaxMsgSize):
 		return api.ErrMessageExceedsMaximum
 	case len(p.header) > headerBytesMax:
 		return api.ErrHeaderExceedsMaximum

@@ -286,7 +286,7 @@ func applyScheduled(a *apply, c *Scheduled, r *Result) error {
 		}
 	}
 	p := &publish{marks: new(marks), batched: true, publishParts: publishParts{
-		subject: HeaderValue(m.Header, HdrScheduleTarget), header: scheduledHeader(&m, &what, c.Next), data: what.Data,
+		subject: HeaderValue(m.Header, HdrScheduleTarget), header: a.set.ofSchedule(scheduledHeader(&m, &what, c.Next), m.Header), data: what.Data,
 	}}
 	a.prepare(p)
 	if c.BytesMax > 0 && storage.RecordSize(len(p.name), len(p.header), len(p.data)) > uint64(c.BytesMax) {

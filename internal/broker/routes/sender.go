@@ -17,6 +17,7 @@ type sender struct {
 	Leaf         bool        `json:"leaf,omitempty"`
 	NoResponders bool        `json:"no_responders,omitempty"`
 	Rules        *auth.Rules `json:"rules,omitempty"` // nil allows everything
+	Name         string      `json:"name,omitempty"`  // of the connection, for audited buckets
 }
 
 // sendersMax bounds a senderCache, which is emptied when it is full.
@@ -35,7 +36,7 @@ func (c *senderCache) encode(client *broker.Client) []byte {
 		return nil
 	}
 	id := client.Identity()
-	s := sender{client.Account().Name(), id.User, client.IsLeaf(), client.Traits().NoResponders, id.Permissions.Rules()}
+	s := sender{client.Account().Name(), id.User, client.IsLeaf(), client.Traits().NoResponders, id.Permissions.Rules(), client.Traits().Name}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if b, ok := c.encoded[s]; ok {
@@ -71,7 +72,7 @@ func (c *senderCache) client(b *broker.Broker, encoded []byte) (*broker.Client, 
 	if err != nil {
 		return nil, fmt.Errorf("%w: sender: %w", errMalformed, err)
 	}
-	client = broker.NewStandIn(b.Account(s.Account), broker.Identity{User: s.User, Permissions: permissions}, broker.Traits{NoResponders: s.NoResponders}, s.Leaf)
+	client = broker.NewStandIn(b.Account(s.Account), broker.Identity{User: s.User, Permissions: permissions}, broker.Traits{Name: s.Name, NoResponders: s.NoResponders}, s.Leaf)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.clients == nil || len(c.clients) >= sendersMax {

@@ -19,7 +19,10 @@ import (
 )
 
 // Client makes the requests that commands and shell completion share. It never prints or prompts.
-type Client struct{ *cli.Session }
+type Client struct {
+	*cli.Session
+	Message string // the reason that writes carry; see Writable
+}
 
 // APIPrefix returns the prefix of this connection's JetStream API subjects, with its final dot.
 func (c Client) APIPrefix() string {

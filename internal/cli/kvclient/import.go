@@ -104,7 +104,7 @@ type ChangeResult struct {
 
 // Apply writes the changes concurrently. Errors of individual keys are in the results.
 func (c Client) Apply(ctx context.Context, bucket string, changes []Change) ([]ChangeResult, error) {
-	b, err := c.JS.KeyValue(ctx, bucket)
+	b, err := c.Writable(ctx, bucket)
 	if err != nil {
 		return nil, Explain(err, bucket, "")
 	}
@@ -155,12 +155,13 @@ func (c Client) write(ctx context.Context, b jetstream.KeyValue, change *Change)
 	}
 	if kv.ValidKey(change.Key) {
 		if change.After == nil {
-			return 0, b.Delete(ctx, change.Key, jetstream.LastRevision(revision))
+			return 0, b.Delete(ctx, change.Key, writeOption{KVDeleteOpt: jetstream.LastRevision(revision), revision: revision})
 		}
 		return b.Update(ctx, change.Key, change.After, revision)
 	}
 	// nats.go rejects this key, but another client wrote it and the server accepts it.
 	m := nats.NewMsg(c.putSubject(b.Bucket(), change.Key))
+	c.annotate(m.Header)
 	if m.Data = change.After; change.After == nil {
 		kv.Delete.SetHeaders(m.Header.Set)
 	}

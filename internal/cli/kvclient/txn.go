@@ -24,7 +24,7 @@ type TxnResult struct {
 
 // Transact commits the steps as one atomic batch.
 func (c Client) Transact(ctx context.Context, bucket string, steps []Step) (*TxnResult, error) {
-	store, err := c.JS.KeyValue(ctx, bucket)
+	store, err := c.Writable(ctx, bucket)
 	if err != nil {
 		return nil, Explain(err, bucket, "")
 	}
@@ -115,6 +115,7 @@ func (c Client) sendBatch(ctx context.Context, bucket string, steps []member) (*
 	for i, s := range steps {
 		m := nats.NewMsg(c.putSubject(bucket, s.key))
 		m.Data = s.value
+		c.annotate(m.Header)
 		m.Header.Set("Nats-Batch-Id", id)
 		m.Header.Set("Nats-Batch-Sequence", strconv.Itoa(i+1))
 		if s.revision != nil {

@@ -71,6 +71,8 @@ func FormatOf(cfg *api.StreamConfig) int {
 	switch {
 	case cfg.KeepsTTL():
 		return FormatLeases
+	case cfg.Audits():
+		return FormatAudit
 	case cfg.StrictResume():
 		return FormatChangeLog
 	case cfg.AllowMsgSchedules, cfg.AllowBatchPublish:

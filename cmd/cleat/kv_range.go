@@ -1,0 +1,108 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+// pageFlags are the flags of ls that select a page of keys.
+type pageFlags struct {
+	paged bool
+	after string
+	limit int
+}
+
+func (p *pageFlags) addFlags(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&p.after, "after", "", "list, in key order, the keys that sort after this `KEY`")
+	cmd.Flags().IntVar(&p.limit, "limit", 0, "list, in key order, at most `N` keys")
+	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
+		switch p.paged = cmd.Flags().Changed("after") || cmd.Flags().Changed("limit"); {
+		case !p.paged:
+		case cmd.Flags().Changed("limit") && p.limit < 1:
+			return cli.Usagef("invalid --limit %d: use 1 or more", p.limit)
+		case len(args) == 0 || args[0] == "":
+			return cli.Usagef("--after and --limit select keys, so they need a bucket")
+		case cmd.Flags().Changed("revision"):
+			return cli.Usagef("--after and --limit cannot be combined with --revision")
+		}
+		return nil
+	}
+}
+
+// listPage lists a page of keys in key order.
+func (r *clientRun) listPage(ctx context.Context, bucket, filter string, f lsFlags) error {
+	b, err := natskv.Open(ctx, r.JS, bucket)
+	if err != nil {
+		return kvclient.Explain(err, bucket, filter)
+	}
+	keys, _, err := b.Page(ctx, natskv.PageOptions{Filter: filter, After: f.page.after, Limit: f.page.limit, Values: f.verbose && f.values,
+		ScanIfSilent: true})
+	if err != nil {
+		return kvclient.Explain(err, bucket, filter)
+	}
+	return r.showList(bucket, project(keys, func(k api.RangeKey) keyRecord {
+		value, encoding := cli.Encoded(k.Value)
+		return keyRecord{k.Key, k.Revision, k.Created, len(k.Value), encoding, value}
+	}), f)
+}
+
+// deletedKeysRecord is the result of del with a filter.
+type deletedKeysRecord struct {
+	Bucket  string `json:"bucket"`
+	Filter  string `json:"filter"`
+	Deleted uint64 `json:"deleted"`
+}
+
+// deleteKeys deletes the keys that match a filter. Keys that are written after the count was shown are kept.
+func (r *clientRun) deleteKeys(ctx context.Context, bucket, filter string, force bool) error {
+	b, err := natskv.Open(ctx, r.JS, bucket)
+	if err != nil {
+		return kvclient.Explain(err, bucket, filter)
+	}
+	if err := r.CheckMessage(b); err != nil {
+		return err
+	}
+	req := api.DeleteKeysRequest{Message: r.Message}
+	var keys uint64
+	if !force {
+		if keys, req.Revision, err = b.DeleteKeys(ctx, filter, api.DeleteKeysRequest{DryRun: true}); err != nil {
+			return explainDeleteKeys(err, bucket, filter)
+		}
+	}
+	if force || keys > 0 {
+		question := fmt.Sprintf("Delete %s matching %s from bucket %s?", cli.Plural(int(keys), "key"), filter, bucket)
+		if err := r.confirm(ctx, force, question, "Skipping delete"); err != nil {
+			return err
+		}
+		if keys, _, err = b.DeleteKeys(ctx, filter, req); err != nil {
+			if keys > 0 {
+				note(fmt.Sprintf("deleted %s before the error; run the command again to delete the rest", cli.Plural(int(keys), "key")))
+			}
+			return explainDeleteKeys(err, bucket, filter)
+		}
+	}
+	if r.out.Structured() {
+		return r.out.Object(deletedKeysRecord{bucket, filter, keys})
+	}
+	r.out.Printf("Deleted %s\n", cli.Plural(int(keys), "key"))
+	return nil
+}
+
+func explainDeleteKeys(err error, bucket, filter string) error {
+	switch {
+	case natskv.Denied(err):
+		return &cli.Error{Code: cli.ExitAuth, Err: err, Hints: []string{"connect as a user with this permission: --user, --creds, --nkey or --context"}}
+	case natskv.Unsupported(err):
+		return &cli.Error{Code: cli.ExitGeneral, Err: errors.New("the server does not support deleting by filter"),
+			Hints: []string{"all servers must be cleat servers at format 8 or later: cleat cluster upgrade status"}}
+	}
+	return kvclient.Explain(err, bucket, filter)
+}

@@ -1,0 +1,78 @@
+package api
+
+import (
+	"encoding/json"
+	"strings"
+)
+
+const (
+	// MetadataAudit set to "true" stores the writer with every message. An update that omits it keeps it, so only
+	// "false" turns it off.
+	MetadataAudit = "cleat.audit"
+
+	// HeaderWriter holds a Writer as JSON. Only the server sets it in a bucket.
+	HeaderWriter = "Cleat-Writer"
+	// HeaderMessage holds the reason for a change, as the client gave it.
+	HeaderMessage = "Cleat-Message"
+
+	// MessageBytesMax is the longest HeaderMessage that does not count against the value size.
+	MessageBytesMax = 1024
+
+	// WriterBytesMax bounds an encoded Writer: three names in which every byte may need a six-byte escape.
+	WriterBytesMax = 3*6*writerNameMax + 128
+	writerNameMax  = 256
+)
+
+// Values of Writer.Via.
+const (
+	ViaLeafNode = "leafnode" // the writer is the leaf connection, not the client behind it
+	ViaServer   = "server"   // a republished message, a consumer's delivery, or a schedule without a writer
+	ViaSource   = "source"   // copied from the stream that Writer.Connection names
+)
+
+// Writer is the authenticated sender of a stored message.
+type Writer struct {
+	Account    string `json:"account"`
+	User       string `json:"user"`       // empty without authentication, and "[REDACTED]" with a token
+	Connection string `json:"connection"` // the name that the client chose, which is not authenticated
+	Via        string `json:"via,omitempty"`
+}
+
+// Encode returns the value of HeaderWriter. Long names are truncated.
+func (w Writer) Encode() string {
+	for _, name := range []*string{&w.Account, &w.User, &w.Connection} {
+		if len(*name) > writerNameMax {
+			*name = strings.ToValidUTF8((*name)[:writerNameMax], "")
+		}
+	}
+	b, _ := json.Marshal(w) // Strings always encode.
+	return string(b)
+}
+
+// ParseWriter reverses Encode. It returns nil if the value is empty or malformed.
+func ParseWriter(value string) *Writer {
+	w := new(Writer)
+	if json.Unmarshal([]byte(value), w) != nil {
+		return nil
+	}
+	return w
+}
+
+// Audits reports whether the stream records the writer of each message.
+func (c *StreamConfig) Audits() bool { return c.Metadata[MetadataAudit] == "true" }
+
+// MayHoldWriters reports whether the stream records writers, once did, or copies messages that may have one.
+func (c *StreamConfig) MayHoldWriters() bool {
+	return c.Metadata[MetadataAudit] != "" || c.Mirror != nil || len(c.Sources) > 0
+}
+
+// checkAudit validates MetadataAudit.
+func (c *StreamConfig) checkAudit() *Error {
+	switch v := c.Metadata[MetadataAudit]; {
+	case v != "" && v != "true" && v != "false":
+		return invalid(`metadata %s must be "true" or "false", not %q`, MetadataAudit, v)
+	case c.Audits() && c.Mirror != nil:
+		return invalid("a mirror cannot have %s: it keeps the writers that its origin recorded, so enable audit there", MetadataAudit)
+	}
+	return nil
+}

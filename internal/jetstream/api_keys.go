@@ -1,0 +1,197 @@
+package jetstream
+
+import (
+	"cmp"
+	"encoding/base64"
+	"fmt"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+const (
+	// keysExaminedMax bounds the keys that one read visits, so that a run of delete markers cannot occupy a worker.
+	keysExaminedMax = 100_000
+	// keysDeletedMax bounds the keys that one command visits, so that puts continue during a large delete.
+	keysDeletedMax = 1000
+	// rangeKeyOverhead is an upper bound on the JSON of an api.RangeKey without its key and value.
+	rangeKeyOverhead = 100
+)
+
+func keyRoutes() []route {
+	return []route{
+		{subject: api.RangeSubject + "*.>", kind: "key_range_response", handle: keyHandler(keysCall.page), reads: true},
+		// Only a dry run is forwarded as a request, and that is a read.
+		{subject: api.DeleteKeysSubject + "*.>", kind: "key_delete_response", handle: keyHandler(keysCall.remove), reads: true},
+	}
+}
+
+// keysCall is a request about the keys of a bucket that match a filter.
+type keysCall struct {
+	*call
+	cs     *cluster.Stream
+	filter string // a subject filter
+	prefix string // of the keys' subjects; in a mirror it names the origin
+}
+
+// keyHandler resolves the stream and the filter in the subject of a request.
+func keyHandler(handle func(keysCall)) func(*call) {
+	return func(c *call) {
+		name, tokens := c.tokens[2], c.tokens[3:]
+		k := keysCall{call: c, filter: strings.Join(tokens, ".")}
+		if len(tokens) >= 3 && kv.ValidBucket(tokens[1]) {
+			k.prefix = kv.Subject(tokens[1], "")
+		}
+		switch {
+		case !isBucket(name) || k.prefix == "" || !strings.HasPrefix(k.filter, k.prefix) || !subject.Valid(k.filter):
+			c.refuse(api.ErrKeysRequest.With("the subject must end in KV_BUCKET.$KV.BUCKET.FILTER"))
+		case !c.by.canPublish(c.subject()): // The * of an import also matches the token >.
+			c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the request needs permission for all of %q", c.subject())))
+		default:
+			if k.cs = c.find(name); k.cs != nil {
+				handle(k)
+			}
+		}
+	}
+}
+
+// scan runs a linearizable read on a server with a replica.
+func (c keysCall) scan(fn func(*stream.Stream) (reply any, err error)) {
+	if !c.cs.Readable() && c.svc.remote != nil && !c.svc.cluster.Understands(meta.FormatAudit) {
+		c.refuse(api.ErrRequiredAPILevel) // The server with the replica may not know the request.
+		return
+	}
+	c.atReplica(c.cs, func() {
+		c.read(c.cs, func(m *stream.Stream) {
+			if reply, err := fn(m); err != nil {
+				c.broken(c.cs, err)
+			} else {
+				c.respond(reply)
+			}
+		})
+	})
+}
+
+// page answers a range request.
+func (c keysCall) page() {
+	var req api.RangeRequest
+	switch {
+	case !api.EmptyRequest(c.body) && !c.decode(&req):
+		return
+	case req.Limit < 0 || req.Limit > api.RangeLimitMax:
+		c.refuse(api.ErrKeysRequest.With(fmt.Sprintf("limit must be 1 to %d", api.RangeLimitMax)))
+		return
+	case req.MaxBytes < 0 || req.MaxBytes > api.RangeBytesMax:
+		c.refuse(api.ErrKeysRequest.With(fmt.Sprintf("max_bytes must be 1 to %d", api.RangeBytesMax)))
+		return
+	case c.by.denied(directPrefix + c.cs.Name() + "." + c.filter): // A key that is denied to gets must not leak through a page.
+		c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the user is denied gets of some keys in %q", c.filter)))
+		return
+	}
+	c.scan(func(m *stream.Stream) (any, error) {
+		limit, room := cmp.Or(req.Limit, api.RangeLimitDefault), cmp.Or(req.MaxBytes, api.RangeBytesDefault)
+		resp := &api.RangeResponse{Header: c.header(), Keys: make([]api.RangeKey, 0, min(limit, api.RangeLimitDefault))}
+		q := stream.KeyRange{Filter: c.filter, After: c.prefix + req.After, Values: req.Values, ExaminedMax: keysExaminedMax}
+		last, next, err := m.Range(q, func(msg *storage.Message) bool {
+			key := api.RangeKey{Key: msg.Subject[len(c.prefix):], Revision: msg.Seq, Created: time.Unix(0, msg.Time).UTC()}
+			if req.Values {
+				key.Value = msg.Data
+			}
+			room -= rangeKeyOverhead + len(key.Key) + base64.StdEncoding.EncodedLen(len(key.Value))
+			if len(resp.Keys) == limit || room < 0 && len(resp.Keys) > 0 {
+				return false
+			}
+			resp.Keys = append(resp.Keys, key)
+			return true
+		})
+		resp.Revision, resp.Next = last, strings.TrimPrefix(next, c.prefix)
+		return resp, err
+	})
+}
+
+// remove answers one step of a delete by filter.
+func (c keysCall) remove() {
+	var req api.DeleteKeysRequest
+	if !api.EmptyRequest(c.body) && !c.decode(&req) {
+		return
+	}
+	if refused := c.checkRemove(&req); refused != nil {
+		c.refuse(refused)
+		return
+	}
+	if req.DryRun {
+		c.count(&req)
+		return
+	}
+	header := kv.Delete.Header()
+	if req.Message != "" {
+		header = append(stream.AppendLine(stream.AppendWithin(nil, header), api.HeaderMessage, req.Message), "\r\n"...)
+	}
+	header = stream.WithWriter(header, c.svc.writerFor(c.cs, c.by.Client))
+	keys := &stream.Purge{Filter: c.filter, After: c.prefix + req.After, Seq: req.Revision, Most: keysDeletedMax}
+	c.propose(c.cs, stream.EncodeDeleteKeys(keys, header), func(r *stream.Result) {
+		if r.Republish != nil {
+			c.svc.replies.republish(c.account.broker, r.Republish)
+		}
+		resp := &api.DeleteKeysResponse{Header: c.header(), Keys: r.Purged, Revision: r.Seq}
+		if r.Rest != nil {
+			resp.Next = strings.TrimPrefix(r.Rest.After, c.prefix)
+		}
+		c.respond(resp)
+	})
+}
+
+func (c keysCall) checkRemove(req *api.DeleteKeysRequest) *api.Error {
+	bucket, _ := kv.BucketName(c.cs.Name())
+	switch {
+	case !c.by.canPublish(c.filter):
+		return api.ErrKeysDenied.With(fmt.Sprintf("a delete by filter needs permission to publish to all of %q", c.filter))
+	case !c.svc.cluster.Understands(meta.FormatAudit):
+		return api.ErrRequiredAPILevel
+	case c.cs.Config().Mirror != nil:
+		return api.ErrKeysRequest.With("the bucket is a mirror: delete the keys in its origin")
+	case c.prefix != kv.Subject(bucket, ""):
+		return api.ErrKeysRequest.With(fmt.Sprintf("the filter must begin with %q", kv.Subject(bucket, "")))
+	case len(req.After) > api.SubjectBytesMax || len(c.filter) > api.SubjectBytesMax:
+		return api.ErrKeysRequest.With(fmt.Sprintf("the filter and after are limited to %d bytes", api.SubjectBytesMax))
+	case len(req.Message) > api.MessageBytesMax || strings.ContainsFunc(req.Message, unicode.IsControl):
+		return api.ErrKeysRequest.With(fmt.Sprintf("the message must be one line of at most %d bytes", api.MessageBytesMax))
+	}
+	return nil
+}
+
+// count answers a dry run.
+func (c keysCall) count(req *api.DeleteKeysRequest) {
+	c.scan(func(m *stream.Stream) (any, error) {
+		resp := &api.DeleteKeysResponse{Header: c.header()}
+		q := stream.KeyRange{Filter: c.filter, After: c.prefix + req.After, ExaminedMax: keysExaminedMax}
+		last, next, err := m.Range(q, func(msg *storage.Message) bool {
+			if req.Revision == 0 || msg.Seq <= req.Revision {
+				resp.Keys++
+			}
+			return true
+		})
+		resp.Revision, resp.Next = cmp.Or(req.Revision, last), strings.TrimPrefix(next, c.prefix)
+		return resp, err
+	})
+}
+
+// keysDeniedInDomain applies the checks of page and checkRemove to a request for another domain, whose servers know only
+// the permissions of the leaf connection. prefix is that domain's API prefix.
+func keysDeniedInDomain(p *auth.Permissions, prefix, subj string) bool {
+	if rest, ok := strings.CutPrefix(subj, prefix+api.RangeSubject); ok {
+		return p.DeniesPublish(prefix + strings.TrimPrefix(directPrefix, apiPrefix) + rest)
+	}
+	rest, ok := strings.CutPrefix(subj, prefix+api.DeleteKeysSubject)
+	_, filter, _ := strings.Cut(rest, ".")
+	return ok && !p.CanPublish(prefix+filter)
+}

@@ -1,0 +1,41 @@
+package jetstream
+
+import (
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// attribute returns a message with its writer if the stream is audited. Every bucket drops a writer that the sender
+// supplied, so that enabling audit later cannot make a forged one look real.
+func (g *ingest) attribute(m *broker.Msg) *broker.Msg {
+	writer := g.h.svc.writerFor(g.h.stream, m.Client)
+	if writer == "" && (!g.h.bucket || len(m.Header) == 0) {
+		return m
+	}
+	header := stream.WithWriter(m.Header, writer)
+	if len(header) == len(m.Header) && &header[0] == &m.Header[0] {
+		return m
+	}
+	own := *m // Other subscribers get it as it was sent.
+	own.Header = header
+	return &own
+}
+
+// writerFor returns the value of api.HeaderWriter for a write, or "" if the stream is not audited. by is nil if the
+// server itself sent the write.
+func (s *Service) writerFor(cs *cluster.Stream, by *broker.Client) string {
+	if !cs.Config().Audits() || !s.cluster.Understands(meta.FormatAudit) {
+		return ""
+	}
+	if by == nil {
+		return api.Writer{Account: cs.Account(), Via: api.ViaServer}.Encode()
+	}
+	w := api.Writer{Account: by.Account().Name(), User: by.User(), Connection: by.Traits().Name}
+	if by.IsLeaf() {
+		w.Via = api.ViaLeafNode
+	}
+	return w.Encode()
+}

@@ -1,0 +1,135 @@
+package stream
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/storage"
+)
+
+// KindDeleteKeys stores a delete marker for each key that matches a filter. It needs meta.FormatAudit.
+//
+//	| header length uvarint | header | as PurgeSome |
+const KindDeleteKeys Kind = 40
+
+// EncodeDeleteKeys returns the command that examines up to keys.Most subjects that match keys.Filter and follow
+// keys.After. It stores a marker with the given header on each whose newest message is a value with a sequence of at
+// most keys.Seq (0: the last sequence).
+//
+// The result has the number of markers in Purged, the bound in Seq, and the remaining keys in Rest.
+func EncodeDeleteKeys(keys *Purge, header []byte) []byte {
+	b := fields.AppendBytes([]byte{byte(KindDeleteKeys)}, header)
+	b = binary.AppendUvarint(binary.AppendUvarint(b, keys.Seq), keys.Most)
+	return append(fields.AppendBytes(b, keys.After), keys.Filter...)
+}
+
+func applyDeleteKeys(a *apply, body []byte, r *Result) error {
+	header, body, err := takeBytes(body)
+	if err != nil {
+		return err
+	}
+	keys, err := decodePurgeSome(body)
+	switch {
+	case err != nil:
+		return err
+	case a.set == nil, a.set.Config.Mirror != nil, a.set.Config.Restoring():
+		r.Err = api.ErrUnavailable
+	case a.set.Config.Sealed:
+		r.Err = api.ErrSealed
+	case a.set.Config.AllowMsgCounter:
+		r.Err = api.ErrKeysRequest.With("counters cannot be deleted with a marker")
+	case a.set.lacksWriter(header):
+		r.Err = errNoWriter
+	}
+	if r.Err != nil {
+		return nil
+	}
+	if last := a.tx.State().LastSeq; keys.Seq == 0 || keys.Seq > last {
+		keys.Seq = last
+	}
+	r.Seq = keys.Seq
+	var names []string
+	a.tx.Subjects([]string{keys.Filter}, keys.After, func(name string, _ storage.SubjectState) bool {
+		if uint64(len(names)) == keys.Most {
+			r.Rest = &keys
+			return false
+		}
+		names = append(names, name)
+		return true
+	})
+	for _, name := range names {
+		refused, err := deleteKey(a, name, header, r)
+		switch {
+		case err != nil:
+			return err
+		case refused != nil && r.Purged == 0:
+			r.Err, r.Rest = refused, nil
+			return nil
+		case refused != nil: // A rejection must mean that nothing changed, so the next command reports it.
+			r.Rest = &keys
+			return nil
+		}
+		keys.After = name
+	}
+	return nil
+}
+
+// deleteKey stores a marker on a subject if its newest message is a live value with a sequence of at most r.Seq.
+func deleteKey(a *apply, name string, header []byte, r *Result) (*api.Error, error) {
+	p := &publish{publishParts: publishParts{header: header}, name: name, marks: new(marks)}
+	if p.prior, _ = a.tx.Subject(name); p.prior.Msgs == 0 || p.prior.Last > r.Seq {
+		return nil, nil
+	}
+	m, err := a.tx.Load(p.prior.Last)
+	if err != nil {
+		return nil, fmt.Errorf("stream: load message %d: %w", p.prior.Last, err)
+	}
+	if at := a.set.expiresAt(&m); isMarker(m.Header) || at != 0 && at <= a.stamp {
+		return nil, nil
+	}
+	var stored Result
+	if err := a.checkRoom(p, &stored); err != nil || stored.Err != nil {
+		return stored.Err, err
+	}
+	err = a.store(p, &stored)
+	r.Purged++
+	r.Republish = append(r.Republish, stored.Republish...)
+	return nil, err
+}
+
+// KeyRange selects the subjects that match Filter and sort after After.
+type KeyRange struct {
+	Filter, After string
+	Values        bool // otherwise the data of a message may be omitted
+	ExaminedMax   int  // bounds the work, including the deleted keys that are skipped
+}
+
+// Range calls take with the newest message of each key that has a value, in byte order and from one view, until take
+// declines one. It returns the view's last sequence, and the subject after which to continue, or "" at the end. take
+// must accept the first message. Any goroutine may call Range.
+func (s *Stream) Range(q KeyRange, take func(*storage.Message) bool) (last uint64, next string, err error) {
+	held := s.Freeze()
+	defer held.Release()
+	if h, ok := held.(storage.HeaderReader); ok && !q.Values {
+		h.HeadersOnly()
+	}
+	var m storage.Message
+	done, examined := q.After, 0
+	held.Subjects([]string{q.Filter}, q.After, func(name string, state storage.SubjectState) bool {
+		if m, err = held.Load(state.Last); err != nil {
+			return false
+		}
+		if examined == q.ExaminedMax || !isMarker(m.Header) && !take(&m) {
+			next = done
+			return false
+		}
+		done = name
+		examined++
+		return true
+	})
+	last, _ = held.Last()
+	return last, next, errors.Join(err, s.Err(), held.Err())
+}
