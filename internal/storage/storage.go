@@ -141,6 +141,9 @@ type Reader interface {
 	Aux(key string) ([]byte, bool)
 	AuxRange(prefix string, fn func(key string, value []byte) bool)
 
+	// AuxFrom is AuxRange for the keys at or above from.
+	AuxFrom(prefix, from string, fn func(key string, value []byte) bool)
+
 	// Err is the first error that kept a method without an error result from answering: what
 	// it said then ("not there", 0) was not an answer; or the first damage that a read met. It
 	// stays until the engine is closed or a snapshot has replaced its state, and Commit fails with it. Who tells a client that

@@ -156,3 +156,7 @@ func (c *Current[V]) Count(filters []string, from uint64, lastOnly bool) uint64 
 func (c *Current[V]) AuxRange(prefix string, fn func(string, []byte) bool) {
 	c.View().AuxRange(prefix, fn)
 }
+
+func (c *Current[V]) AuxFrom(prefix, from string, fn func(string, []byte) bool) {
+	c.View().AuxFrom(prefix, from, fn)
+}

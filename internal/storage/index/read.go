@@ -111,8 +111,11 @@ func (x *Index) NextExpiry() (uint64, int64, bool) {
 func (x *Index) Aux(key string) ([]byte, bool) { return x.aux.get(key) }
 
 // AuxRange calls fn for the auxiliary records with a prefix.
-func (x *Index) AuxRange(prefix string, fn func(string, []byte) bool) {
-	x.aux.t.Ascend(auxItem{key: prefix}, func(it auxItem) bool {
+func (x *Index) AuxRange(prefix string, fn func(string, []byte) bool) { x.AuxFrom(prefix, "", fn) }
+
+// AuxFrom is AuxRange for the keys at or above from.
+func (x *Index) AuxFrom(prefix, from string, fn func(string, []byte) bool) {
+	x.aux.t.Ascend(auxItem{key: max(prefix, from)}, func(it auxItem) bool {
 		return strings.HasPrefix(it.key, prefix) && fn(it.key, it.value)
 	})
 }

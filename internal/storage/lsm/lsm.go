@@ -15,6 +15,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -234,15 +235,21 @@ func (e *Engine) Aux(key string) ([]byte, bool) {
 }
 
 // AuxRange implements storage.Reader.
-func (e *Engine) AuxRange(prefix string, fn func(string, []byte) bool) {
+func (e *Engine) AuxRange(prefix string, fn func(string, []byte) bool) { e.AuxFrom(prefix, "", fn) }
+
+// AuxFrom implements storage.Reader.
+func (e *Engine) AuxFrom(prefix, from string, fn func(string, []byte) bool) {
 	g, v := e.read()
 	defer e.end(g, v)
-	v.auxRange(prefix, fn)
+	v.auxRange(prefix, from, fn)
 }
 
-func (v *view) auxRange(prefix string, fn func(string, []byte) bool) {
-	from := v.text(kindAux, prefix)
-	for ok := v.seek(from, from); ok; ok = v.next(from) {
+func (v *view) auxRange(prefix, from string, fn func(string, []byte) bool) {
+	within := v.text(kindAux, prefix)
+	if from > prefix && !strings.HasPrefix(from, prefix) {
+		return
+	}
+	for ok := v.seek(v.text(kindAux, max(prefix, from)), within); ok; ok = v.next(within) {
 		value, err := v.point.ValueAndErr()
 		if v.fail(err); err != nil {
 			return
@@ -426,7 +433,7 @@ func (v *view) walk(message func(*storage.Message) error, aux func(string, []byt
 	if v.err != nil {
 		return v.err
 	}
-	v.auxRange("", func(key string, value []byte) bool {
+	v.auxRange("", "", func(key string, value []byte) bool {
 		err = aux(key, value)
 		return err == nil
 	})

@@ -384,8 +384,10 @@ func (t *tx) Aux(key string) ([]byte, bool) {
 	return value, t.done(v) == nil && value != nil
 }
 
-func (t *tx) AuxRange(prefix string, fn func(string, []byte) bool) {
+func (t *tx) AuxRange(prefix string, fn func(string, []byte) bool) { t.AuxFrom(prefix, "", fn) }
+
+func (t *tx) AuxFrom(prefix, from string, fn func(string, []byte) bool) {
 	v := t.view()
 	defer t.done(v)
-	v.auxRange(prefix, fn)
+	v.auxRange(prefix, from, fn)
 }

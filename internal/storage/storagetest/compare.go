@@ -192,6 +192,10 @@ func auxList(r storage.Reader, prefix string) string {
 	var b bytes.Buffer
 	r.AuxRange(prefix, func(k string, v []byte) bool {
 		fmt.Fprintf(&b, "%s=%x ", k, v)
+		r.AuxFrom(prefix, k+"\x00", func(next string, _ []byte) bool {
+			fmt.Fprintf(&b, "(before %s) ", next)
+			return false
+		})
 		return true
 	})
 	return b.String()

@@ -174,10 +174,12 @@ func (m *model) Aux(key string) ([]byte, bool) {
 	return []byte(v), ok
 }
 
-func (m *model) AuxRange(prefix string, fn func(string, []byte) bool) {
+func (m *model) AuxRange(prefix string, fn func(string, []byte) bool) { m.AuxFrom(prefix, "", fn) }
+
+func (m *model) AuxFrom(prefix, from string, fn func(string, []byte) bool) {
 	var keys []string
 	for k := range m.aux {
-		if strings.HasPrefix(k, prefix) {
+		if strings.HasPrefix(k, prefix) && k >= from {
 			keys = append(keys, k)
 		}
 	}
