@@ -62,6 +62,7 @@ func (c StreamConfig) Normalize(pedantic bool) (StreamConfig, *Error) {
 		(*StreamConfig).checkPolicies,
 		(*StreamConfig).normalizeKeepTTL,
 		(*StreamConfig).normalizeMarkers,
+		(*StreamConfig).checkRetain,
 		(*StreamConfig).checkMirror,
 		(*StreamConfig).checkSources,
 		(*StreamConfig).checkExternal,

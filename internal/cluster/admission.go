@@ -101,7 +101,7 @@ func (s *Stream) grown(c quota.Charge, result any, err error) int64 {
 	case r.Far || m == nil:
 		return c.Bytes()
 	}
-	now := int64(m.State().Bytes) // It was applied here, so the messages that it replaced are credited.
+	now := int64(m.StoredBytes()) // It was applied here, so the messages that it replaced are credited.
 	return now - s.admission.counted.Swap(now)
 }
 
@@ -110,7 +110,7 @@ func (s *Stream) grown(c quota.Charge, result any, err error) int64 {
 func (s *Stream) CountBytes() uint64 {
 	var bytes uint64
 	if m := s.Machine(); m != nil {
-		bytes = m.State().Bytes
+		bytes = m.StoredBytes()
 	}
 	s.admission.counted.Store(int64(bytes))
 	return bytes

@@ -23,9 +23,9 @@ func (u usage) Held() (held quota.Bytes) {
 		switch m := s.Machine(); {
 		case m == nil:
 		case s.Config().Storage == api.MemoryStorage:
-			held.Memory += bytes + int64(m.State().Bytes)
+			held.Memory += bytes + int64(m.StoredBytes())
 		default:
-			held.File += bytes + int64(m.State().Bytes)
+			held.File += bytes + int64(m.StoredBytes())
 		}
 	}
 	return held

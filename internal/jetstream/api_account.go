@@ -104,7 +104,7 @@ func (a *account) unreplicatedHere(m *meta.Machine) map[uint64]uint64 {
 func (a *account) bytesLedHere(ms *meta.Stream) uint64 {
 	if cs := a.svc.cluster.Stream(ms.Account, ms.Config.Name); cs != nil && cs.IsLeader() {
 		if local := cs.Machine(); local != nil {
-			return local.State().Bytes
+			return local.StoredBytes()
 		}
 	}
 	return 0

@@ -38,7 +38,7 @@ func (f streamStats) Usage() monitor.Usage {
 			continue
 		}
 		u.HAAssets++
-		bytes, reserved := m.State().Bytes, uint64(max(s.Config().MaxBytes, 0))
+		bytes, reserved := m.StoredBytes(), uint64(max(s.Config().MaxBytes, 0))
 		if s.Config().Storage == api.MemoryStorage {
 			u.Memory += bytes
 			u.ReservedMemory += reserved

@@ -67,6 +67,9 @@ type Configure struct {
 	// that no consumer wants, and such a message still applies its rollup and advances the stream's last time.
 	Sweeps bool `json:"sweeps,omitempty"`
 
+	// Retains is set for a bucket with a retention window from meta.FormatRetain on. Without it, that metadata is plain data.
+	Retains bool `json:"retains,omitempty"`
+
 	// Writers is set from meta.FormatAudit on if messages may have a writer. Without it, api.HeaderWriter is plain data.
 	Writers bool `json:"writers,omitempty"`
 

@@ -111,6 +111,8 @@ func (s *Stream) StoredName(subj string) string {
 func (s *Stream) Replaces(m Message) bool {
 	cfg, h, name := s.Config(), ParseHeader(m.Header), s.StoredName(m.Subject)
 	switch rollup := cfg != nil && cfg.AllowRollup && len(h.Rollup) > 0; {
+	case repeatsMarker(s, m):
+		return false
 	case rollup && h.RollsUpAll():
 		return s.engine.State().Msgs > 0
 	case rollup && subject.HasWildcard(name):

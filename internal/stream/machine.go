@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream/changelog"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
@@ -39,6 +40,7 @@ type Stream struct {
 	settings  atomic.Pointer[settings]
 	deadline  atomic.Int64 // see NextDeadline; 0 if there is none
 	logTime   atomic.Pointer[LogTime]
+	window    atomic.Pointer[changelog.Window] // nil: there is no retention window
 	consumers consumer.Registry
 	schedules schedules
 
@@ -55,6 +57,7 @@ type Stream struct {
 // settings is a configuration with what is derived from it.
 type settings struct {
 	Configure
+	retainSettings
 	republish *republisher
 	transform *transformer
 	sources   map[string]bool // keys of the sources
@@ -107,7 +110,12 @@ func (s *Stream) load() (err error) {
 	if err != nil {
 		return err
 	}
-	s.deadline.Store(deadline)
+	window, err := changelog.LoadWindow(s.engine)
+	if err != nil {
+		return err
+	}
+	s.window.Store(window)
+	s.deadline.Store(retentionDeadline(deadline, window, s.settings.Load()))
 	logTime, err := loadLogTime(s.engine)
 	if err != nil {
 		return err
@@ -123,6 +131,7 @@ func (s *Stream) load() (err error) {
 // newSettings derives what a configuration implies.
 func newSettings(c *Configure) (*settings, error) {
 	set := &settings{Configure: *c, keepsTTL: c.Leases && c.Config.KeepsTTL()}
+	set.retainSettings = retainSettingsOf(c)
 	var err error
 	if set.republish, err = newRepublisher(&c.Config); err != nil {
 		return nil, err
@@ -173,6 +182,7 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	}
 	defer tx.Discard() // After a panic the engine must still close; see replica.PanicError.
 	a := &apply{s: s, tx: tx, stamp: stamp, set: s.settings.Load(), logTime: s.logTime.Load()}
+	retain(a, s.window.Load())
 	s.events = s.events[:0]
 	results := make([]any, len(commands))
 	values := make([]Result, len(commands))
@@ -187,6 +197,10 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 		}
 	}
 	a.prune()
+	window, err := a.retainer.finish()
+	if err != nil {
+		return nil, err
+	}
 	deadline, err := s.nextDeadline(a.tx, a.set)
 	if err != nil {
 		a.tx.Discard()
@@ -200,7 +214,10 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	if err := a.tx.Commit(storage.Applied(at)); err != nil {
 		return nil, fmt.Errorf("stream: commit entry %d: %w", at.Index, err)
 	}
-	s.deadline.Store(deadline)
+	if a.retainer != nil {
+		s.window.Store(window)
+	}
+	s.deadline.Store(retentionDeadline(deadline, window, a.set))
 	if a.logTime != s.logTime.Load() {
 		s.logTime.Store(a.logTime)
 	}
@@ -266,7 +283,8 @@ type apply struct {
 	stamp int64
 	set   *settings // current within the change; nil before the first configuration
 
-	logTime *LogTime // current within the change
+	logTime  *LogTime  // current within the change
+	retainer *retainer // tx, if the stream has a retention window
 
 	ahead   ahead      // of the batch in progress
 	planned []Schedule // what has changed of schedules, in order
@@ -441,6 +459,7 @@ func (a *apply) configure(c *Configure, r *Result) error {
 			return fmt.Errorf("stream: start at sequence %d: %w", c.Config.FirstSeq, err)
 		}
 	}
+	configureRetention(a)
 	if sweep {
 		if err := a.removeSettled(); err != nil {
 			return err

@@ -276,6 +276,7 @@ func (a *apply) freedBy(p *publish, full bool, enough uint64) (freed uint64, err
 
 // store writes the message, with all that follows from it.
 func (a *apply) store(p *publish, r *Result) error {
+	defer a.retainer.stored()
 	if err := inheritTTL(a, p); err != nil {
 		return err
 	}

@@ -43,6 +43,7 @@ const (
 
 	FormatLeases = 8 // kept TTLs, leases and ephemeral keys
 	FormatAudit  = 8 // messages record their writer; keys are deleted by filter
+	FormatRetain = 8 // buckets keep superseded revisions for a retention window
 )
 
 // FormatHeld is the format of release 89e7a00, the oldest at which a server can hold the cluster.
@@ -69,6 +70,8 @@ var Protections = []Protection{
 func FormatOf(cfg *api.StreamConfig) int {
 	elsewhere := func(o *api.StreamSource) bool { return !o.Here() }
 	switch {
+	case cfg.Retain() > 0:
+		return FormatRetain
 	case cfg.KeepsTTL():
 		return FormatLeases
 	case cfg.Audits():

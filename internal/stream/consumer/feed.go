@@ -21,6 +21,10 @@ type feed struct {
 	next     uint64 // next revision to look at; may be stale while nothing is pending
 	pending  uint64 // selected changes at or above next
 
+	// archived is set while next precedes the log and the retention window serves the feed. Withdrawals are not reported
+	// there, so pending is an upper bound; seekArchive makes it exact for the last change.
+	archived bool
+
 	catchingUp bool   // the cursor stands in for the log, and no loss has been counted for it yet
 	skips      uint64 // times that the watcher may have missed changes
 	unreported Gap
@@ -50,6 +54,12 @@ func (s *source) follow(r storage.Reader, w *Window, start Cursor) {
 func (s *source) countFeed(r storage.Reader) {
 	f := s.feed
 	n, first, inside := f.log.Count(r, &f.selector, f.next)
+	if f.archived = false; !inside {
+		if a := changelog.OpenArchive(r); a != nil {
+			n, first, inside = a.Count(f.selector.Filters, f.next)
+			f.archived = inside
+		}
+	}
 	if !inside {
 		s.leaveWindow(r, !intact(r, f.next, r.State().LastSeq+1))
 		return
@@ -72,7 +82,9 @@ func (f *feed) stored(seq uint64) {
 // Withdrawn reports a change that matches a filter and has been withdrawn from the change log.
 func (c *Consumer) Withdrawn(seq, purgedBy uint64) {
 	if f := c.source.feed; f != nil && seq >= f.next && f.pending > 0 && f.selector.SawPurged(purgedBy) {
-		f.pending--
+		if f.pending--; f.archived {
+			f.pending = max(f.pending, 1) // The archive's count may not have included it.
+		}
 	}
 }
 
@@ -83,7 +95,18 @@ func (s *source) seekFeed(r storage.Reader) (m storage.Message, ok bool) {
 	if f == nil || f.pending == 0 {
 		return m, false
 	}
+	if f.archived && f.next >= f.log.Floor() {
+		s.countFeed(r)
+		if f.pending == 0 {
+			return m, false
+		}
+	}
 	m, inside := f.log.Next(&f.selector, f.next)
+	if !inside {
+		if m, inside = f.seekArchive(r); inside {
+			return m, m.Seq != 0
+		}
+	}
 	switch {
 	case planted.WatchCoalesces.On() && m.Seq != 0 && !newestBelow(r, m.Subject, m.Seq, r.State().LastSeq):
 		f.next, f.pending = m.Seq+1, f.pending-1
@@ -97,6 +120,27 @@ func (s *source) seekFeed(r storage.Reader) (m storage.Message, ok bool) {
 		return m, false
 	}
 	f.next = m.Seq
+	return m, true
+}
+
+// seekArchive is seekFeed for a position that precedes the log. inside is false if it precedes the retention window too.
+func (f *feed) seekArchive(r storage.Reader) (m storage.Message, inside bool) {
+	a := changelog.OpenArchive(r)
+	if a == nil {
+		return m, false
+	}
+	if m, inside = a.Next(f.selector.Filters, f.next); !inside {
+		return storage.Message{}, false
+	}
+	if m.Seq == 0 {
+		f.next, f.pending, f.archived = r.State().LastSeq+1, 0, false
+		return m, true
+	}
+	// Clients take a pending count of zero for the end of the initial values.
+	f.next, f.pending, f.archived = m.Seq, max(f.pending, 2), true
+	if following, ok := a.Next(f.selector.Filters, m.Seq+1); ok && following.Seq == 0 {
+		f.pending = 1
+	}
 	return m, true
 }
 
@@ -186,6 +230,11 @@ func ResumePoint(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) 
 				return seq
 			}
 		}
+		if a := changelog.OpenArchive(r); a != nil && log != nil {
+			if seq, inside := a.SeqAtTime(at); inside {
+				return seq
+			}
+		}
 		if st := r.State(); at > st.LastTime {
 			return st.LastSeq + 1
 		}
@@ -199,14 +248,17 @@ func ResumePoint(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) 
 	return 0
 }
 
-// PlanResume plans the resume of a watcher at revision from. It is complete if every revision since then is in the log or
-// still in the engine. Outside the window the subjects of removed revisions are unknown, so any removal counts,
-// whatever the watcher's filters are. log may be nil.
+// PlanResume plans the resume of a watcher at revision from. It is complete if every revision since then is in the log, in
+// the retention window or still in the engine. Outside the windows the subjects of removed revisions are unknown, so
+// any removal counts, whatever the watcher's filters are. log may be nil.
 func PlanResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, from uint64) Window {
 	end := r.State().LastSeq + 1
 	w := Window{Log: log, From: end}
 	if log != nil {
 		w.From = max(from, log.Floor())
+		if a := changelog.OpenArchive(r); a != nil {
+			w.From = min(w.From, max(from, a.Resume))
+		}
 	}
 	if intact(r, from, w.From) {
 		return w

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream/changelog"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
@@ -72,6 +73,14 @@ func (s *source) replaced(r storage.Reader) {
 	}
 	if f.pending == 0 {
 		f.next = max(f.next, f.log.GapFrom())
+	}
+	if a := changelog.OpenArchive(r); a != nil && f.next >= a.Resume {
+		before := s.cursor.pending
+		if s.cursor.Recount(r); s.cursor.pending < before {
+			s.lose()
+		}
+		s.countFeed(r)
+		return
 	}
 	from := f.next
 	if s.cursor.pending > 0 {

@@ -1,0 +1,107 @@
+package api
+
+import (
+	"math"
+	"strconv"
+	"strings"
+	"time"
+)
+
+const (
+	// MetadataRetain is the length of a bucket's retention window, such as "24h" or "7d".
+	MetadataRetain = "cleat.retain"
+	// MetadataRetainBytes bounds the bytes of the retained revisions. The window is shorter while they exceed it.
+	MetadataRetainBytes = "cleat.retain_bytes"
+
+	// retainBytesDefault is the bound for the engines that keep retained revisions in memory.
+	retainBytesDefault = 1 << 30
+	retainMax          = 10 * 365 * 24 * time.Hour
+
+	// ReadAtSubject is followed by the stream's name and a subject filter, as in a direct get.
+	ReadAtSubject = "CLEAT.AT."
+)
+
+// Retain returns the length of the retention window, or 0 if there is none or the setting is invalid.
+func (c *StreamConfig) Retain() time.Duration {
+	text := c.Metadata[MetadataRetain]
+	if text == "" {
+		return 0
+	}
+	d, err := time.ParseDuration(text)
+	if days, ok := strings.CutSuffix(text, "d"); ok {
+		var n uint64
+		n, err = strconv.ParseUint(days, 10, 16)
+		d = time.Duration(n) * 24 * time.Hour
+	}
+	if err != nil || d < time.Second || d > retainMax {
+		return 0
+	}
+	return d
+}
+
+// RetainBytes returns the size bound of the retention window.
+func (c *StreamConfig) RetainBytes() uint64 {
+	if n, err := strconv.ParseUint(c.Metadata[MetadataRetainBytes], 10, 63); err == nil && n > 0 {
+		return n
+	}
+	if c.Engine() == StorageRocksDB {
+		return math.MaxInt64
+	}
+	return retainBytesDefault
+}
+
+func (c *StreamConfig) checkRetain(bool) *Error {
+	window, size := c.Metadata[MetadataRetain], c.Metadata[MetadataRetainBytes]
+	n, err := strconv.ParseUint(size, 10, 63)
+	switch {
+	case window == "" && size == "":
+	case window == "":
+		return invalid("metadata %s requires %s", MetadataRetainBytes, MetadataRetain)
+	case c.Retain() == 0:
+		return invalid("metadata %s must be a duration from 1s to 3650d, such as 24h, not %q", MetadataRetain, window)
+	case size != "" && (err != nil || n == 0):
+		return invalid("metadata %s must be a positive number of bytes, not %q", MetadataRetainBytes, size)
+	case !strings.HasPrefix(c.Name, "KV_") || c.Retention != LimitsRetention:
+		return invalid("metadata %s applies only to key-value buckets", MetadataRetain)
+	}
+	return nil
+}
+
+// ReadAtRequest asks for one page of a bucket's keys as they were at a moment. The moment is Revision, Time, or Ago
+// before the bucket's current time. Later pages repeat the Revision and Time of the first response.
+type ReadAtRequest struct {
+	Revision *uint64       `json:"revision,omitempty"`
+	Time     *time.Time    `json:"time,omitempty"`
+	Ago      time.Duration `json:"ago,omitempty"`
+	After    string        `json:"after,omitempty"` // the Next of the previous page
+	NoValues bool          `json:"no_values,omitempty"`
+}
+
+// ReadAtResponse is one page, in byte order of keys.
+type ReadAtResponse struct {
+	Header
+	Revision uint64      `json:"revision"`
+	Time     *time.Time  `json:"time,omitempty"` // absent if the request named only a revision
+	Entries  []PastEntry `json:"entries"`
+	Next     string      `json:"next,omitempty"` // absent on the last page
+}
+
+// PastEntry is the newest entry that a key had at a moment. It may be a delete marker.
+type PastEntry struct {
+	Key      string    `json:"key"`
+	Revision uint64    `json:"revision"`
+	Created  time.Time `json:"created"`
+	Value    []byte    `json:"value,omitempty"`
+
+	Deleted bool          `json:"deleted,omitempty"` // it is a marker
+	Leased  bool          `json:"leased,omitempty"`  // it belongs to a lease, a session or a lock
+	Erased  bool          `json:"erased,omitempty"`  // a purge has erased the value
+	Expired bool          `json:"expired,omitempty"` // its TTL has ended since
+	TTL     time.Duration `json:"ttl,omitempty"`     // remaining per-key TTL; -1: it never expires
+}
+
+// Errors of reads of the past.
+var (
+	ErrNotRetained       = &Error{Code: 400, ErrCode: 20030, Description: "the bucket has no retention window"}
+	ErrMomentUnavailable = &Error{Code: 404, ErrCode: 20031, Description: "{err}"}
+)

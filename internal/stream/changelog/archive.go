@@ -1,0 +1,235 @@
+package changelog
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// Auxiliary records of an archive. Numbers in keys are 8 bytes, big endian.
+const (
+	auxWindow = "retain/window" // see Window.encode
+	auxRecord = "retain/r/"     // + revision: see Record.encode
+	auxKey    = "retain/k/"     // + escaped subject | 0 | inverted revision: empty; a key's records, newest first
+	auxQueue  = "retain/q/"     // + position: revision uvarint; the records in the order of removal
+)
+
+// recordOverhead is charged for the keys and index entries of a record.
+const recordOverhead = 96
+
+var errArchive = errors.New("changelog: malformed or missing retention record")
+
+// Archive is the durable part of the change log of a bucket with a retention window. It holds every message that left
+// the engine inside the window, so the engine and the archive together have every revision and every past state.
+//
+// Unlike a Log, it is replicated state. It lives in the engine's auxiliary records, so it commits with the change that
+// it describes, and is part of snapshots and digests. An Archive value reads one state and is not for concurrent use.
+type Archive struct {
+	Window
+	r   storage.Reader
+	err error
+}
+
+// Window is the summary of an archive.
+type Window struct {
+	Recording bool // false: retention was turned off, and the remaining records are being dropped
+
+	// The archive has every removal after Time, and every removal after revision Seq was stored. If Partial is set, it
+	// lacks a removal that happened between Seq and the next revision.
+	Seq     uint64
+	Time    int64
+	Partial bool
+
+	Resume     uint64 // the engine or the archive has every revision from this one on
+	Bytes      uint64
+	Configured int64 // log time of the stream's latest configuration
+
+	head, tail uint64 // the queue holds the positions [head, tail)
+	headTime   int64  // when the record at head was removed
+}
+
+// Oldest returns when the oldest record was removed from the engine; ok is false if there are no records.
+func (w *Window) Oldest() (at int64, ok bool) { return w.headTime, w.head < w.tail }
+
+// FirstRevision returns the oldest revision at which the bucket can be read. It may not exist yet.
+func (w *Window) FirstRevision() uint64 {
+	if w.Partial {
+		return w.Seq + 1
+	}
+	return w.Seq
+}
+
+func (w *Window) encode() []byte {
+	b := make([]byte, 1, 64)
+	if w.Recording {
+		b[0] |= 1
+	}
+	if w.Partial {
+		b[0] |= 2
+	}
+	for _, n := range [...]uint64{w.Seq, w.Resume, w.Bytes, w.head, w.tail} {
+		b = binary.AppendUvarint(b, n)
+	}
+	for _, t := range [...]int64{w.Time, w.Configured, w.headTime} {
+		b = binary.AppendVarint(b, t)
+	}
+	return b
+}
+
+// LoadWindow returns the window of the state that r shows, or nil if it has no archive.
+func LoadWindow(r storage.Reader) (*Window, error) {
+	b, ok := r.Aux(auxWindow)
+	if !ok {
+		return nil, r.Err()
+	}
+	d := fields.Reader{B: b}
+	flags := d.Byte()
+	w := &Window{Recording: flags&1 != 0, Partial: flags&2 != 0}
+	w.Seq, w.Resume, w.Bytes, w.head, w.tail = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
+	w.Time, w.Configured, w.headTime = d.Varint(), d.Varint(), d.Varint()
+	if d.Bad {
+		return nil, errArchive
+	}
+	return w, nil
+}
+
+// OpenArchive returns the archive of the state that r shows, or nil if the bucket retains nothing. r must not change
+// while the archive is in use. If the engine could not be read, r.Err reports it.
+func OpenArchive(r storage.Reader) *Archive {
+	w, err := LoadWindow(r) // The stream has validated the record when it loaded.
+	if err != nil || w == nil || !w.Recording {
+		return nil
+	}
+	return &Archive{Window: *w, r: r}
+}
+
+// Err returns the first error that a method has met. Its results are then invalid.
+func (a *Archive) Err() error { return errors.Join(a.err, a.r.Err()) }
+
+// Flags describe a record.
+type Flags uint8
+
+// The flags of a record.
+const (
+	Marker    Flags = 1 << iota // the message is a delete or purge marker
+	Displaced                   // storing revision Record.After removed it
+	Expired                     // it was removed at the end of its TTL
+	Erased                      // its header and value are gone
+	Withdrawn                   // watchers do not receive it
+	Oldest                      // the engine had no older revision of the key
+
+	swept   // no value of the key at or below this revision is readable by watchers
+	cleared // every value of the key at or below this revision is erased
+)
+
+// Record is a message and the circumstances of its removal.
+type Record struct {
+	storage.Message
+	Flags   Flags
+	After   uint64 // the bucket's revision at the removal; 0 for a message that is still in the engine
+	Removed int64  // log time
+}
+
+// Is reports whether the record has any of the flags.
+func (rec *Record) Is(f Flags) bool { return rec.Flags&f != 0 }
+
+func (rec *Record) bytes() uint64 {
+	return uint64(recordOverhead + 2*len(rec.Subject) + len(rec.Header) + len(rec.Data))
+}
+
+// encode appends | flags 1 | after uv | removed varint | time varint | expires varint | subject | header | data ... |.
+func (rec *Record) encode(b []byte) []byte {
+	b = binary.AppendUvarint(append(b, byte(rec.Flags)), rec.After)
+	for _, t := range [...]int64{rec.Removed, rec.Time, rec.Expires} {
+		b = binary.AppendVarint(b, t)
+	}
+	return append(fields.AppendBytes(fields.AppendBytes(b, rec.Subject), rec.Header), rec.Data...)
+}
+
+func (a *Archive) decode(seq uint64, b []byte) (rec Record, ok bool) {
+	d := fields.Reader{B: b}
+	rec.Seq, rec.Flags, rec.After = seq, Flags(d.Byte()), d.Uvarint()
+	rec.Removed, rec.Time, rec.Expires = d.Varint(), d.Varint(), d.Varint()
+	rec.Subject = string(d.Bytes())
+	if header := d.Bytes(); len(header) > 0 {
+		rec.Header = header
+	}
+	if rec.Data = d.B; d.Bad && a.err == nil {
+		a.err = fmt.Errorf("%w: revision %d", errArchive, seq)
+	}
+	return rec, !d.Bad
+}
+
+// record loads a record that an index refers to.
+func (a *Archive) record(seq uint64) (Record, bool) {
+	b, _ := a.r.Aux(numbered(auxRecord, seq))
+	return a.decode(seq, b)
+}
+
+// records calls fn for the records at or above a revision, in order, until it returns false.
+func (a *Archive) records(from uint64, fn func(*Record) bool) {
+	a.r.AuxFrom(auxRecord, numbered(auxRecord, from), func(key string, value []byte) bool {
+		rec, ok := a.decode(numberOf(key), value)
+		return ok && fn(&rec)
+	})
+}
+
+// history calls fn for a key's records at or below a revision, newest first, until it returns false. fn may write.
+func (a *Archive) history(subj string, upTo uint64, fn func(*Record) bool) {
+	prefix := keyPrefix(subj)
+	for upTo > 0 {
+		var seq uint64
+		a.r.AuxFrom(prefix, numbered(prefix, ^upTo), func(key string, _ []byte) bool {
+			seq = ^numberOf(key)
+			return false
+		})
+		if seq == 0 {
+			return
+		}
+		if rec, ok := a.record(seq); !ok || !fn(&rec) {
+			return
+		}
+		upTo = seq - 1
+	}
+}
+
+// subjects calls fn, in byte order, for the subjects greater than after that have records and begin with the literal
+// tokens of the filter, until it returns false. fn checks the rest of the filter, and may write.
+func (a *Archive) subjects(filter, after string, fn func(subj string) bool) {
+	prefix := keyPrefix(filter)
+	if subject.HasWildcard(filter) {
+		prefix = auxKey + escape(filter[:strings.IndexAny(filter, "*>")])
+	}
+	for {
+		var next string
+		a.r.AuxFrom(prefix, auxKey+escape(after)+"\x01", func(key string, _ []byte) bool {
+			next = unescaper.Replace(key[len(auxKey) : len(key)-9])
+			return false
+		})
+		if next == "" || !fn(next) {
+			return
+		}
+		after = next
+	}
+}
+
+// A zero byte ends the subject in a key. The escapes keep it out of subjects and preserve their order.
+var (
+	escaper   = strings.NewReplacer("\x00", "\x01\x01", "\x01", "\x01\x02")
+	unescaper = strings.NewReplacer("\x01\x01", "\x00", "\x01\x02", "\x01")
+)
+
+func escape(subj string) string    { return escaper.Replace(subj) }
+func keyPrefix(subj string) string { return auxKey + escape(subj) + "\x00" }
+func numberOf(key string) uint64   { return binary.BigEndian.Uint64([]byte(key[len(key)-8:])) }
+
+func numbered(prefix string, n uint64) string {
+	var b [8]byte
+	binary.BigEndian.PutUint64(b[:], n)
+	return prefix + string(b[:])
+}

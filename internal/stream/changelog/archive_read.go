@@ -1,0 +1,202 @@
+package changelog
+
+import (
+	"errors"
+	"math"
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// Moment identifies a past state of a bucket. Keys can expire between two revisions, so a revision alone stands for
+// the state right after it was stored.
+type Moment struct {
+	Seq  uint64
+	Time int64 // 0: right after Seq was stored; else Seq is the newest revision at this log time
+}
+
+// MomentAt returns the moment of a log time.
+func (a *Archive) MomentAt(t int64) Moment { return Moment{Seq: a.seqAfter(t) - 1, Time: t} }
+
+// Covers reports whether the archive has every removal since the moment.
+func (a *Archive) Covers(at Moment) bool {
+	if at.Time == 0 {
+		return at.Seq >= a.FirstRevision()
+	}
+	return at.Time >= a.Time && at.Seq >= a.Seq
+}
+
+// goneAt reports whether a message at or below the moment's revision had been removed by then.
+func (rec *Record) goneAt(at Moment) bool {
+	byTime := at.Time != 0 && rec.Removed <= at.Time
+	switch {
+	case rec.After == at.Seq:
+		return rec.Is(Displaced) || byTime
+	case rec.After > at.Seq:
+		return rec.Is(Expired) && byTime // Expiry is applied a little after the deadline.
+	}
+	return true
+}
+
+// Get returns the newest message that a key had at a moment, which the archive must cover. It may be a marker, or
+// Erased.
+func (a *Archive) Get(subj string, at Moment) (found Record, ok bool) {
+	var stored uint64
+	if st, there := a.r.Subject(subj); there && st.Last <= at.Seq {
+		stored = st.Last
+	} else if there && st.First <= at.Seq {
+		a.r.SubjectSeqs(subj, st.First, func(seq uint64) bool {
+			if seq <= at.Seq {
+				stored = seq
+			}
+			return seq < at.Seq
+		})
+	}
+	a.history(subj, at.Seq, func(rec *Record) bool {
+		if rec.Seq < stored {
+			return false
+		}
+		if !rec.goneAt(at) {
+			found, ok = *rec, true
+			return false
+		}
+		return !rec.Is(Oldest) || rec.After > at.Seq // Otherwise all older revisions were removed before this one.
+	})
+	if ok || stored == 0 {
+		return found, ok
+	}
+	found.Message, ok = a.load(stored)
+	return found, ok
+}
+
+func (a *Archive) load(seq uint64) (storage.Message, bool) {
+	m, err := a.r.Load(seq)
+	a.err = errors.Join(a.err, err)
+	return m, err == nil
+}
+
+// Keys returns, in byte order, up to limit subjects greater than after that match the filter and have a message in the
+// engine or the archive.
+func (a *Archive) Keys(filter, after string, limit int) []string {
+	var stored, retained []string
+	a.r.Subjects([]string{filter}, after, func(subj string, _ storage.SubjectState) bool {
+		stored = append(stored, subj)
+		return len(stored) < limit
+	})
+	a.subjects(filter, after, func(subj string) bool {
+		if len(stored) == limit && subj > stored[limit-1] {
+			return false
+		}
+		if subject.Match(filter, subj) {
+			retained = append(retained, subj)
+		}
+		return len(retained) < limit
+	})
+	all := slices.Concat(stored, retained)
+	slices.Sort(all)
+	all = slices.Compact(all)
+	return all[:min(limit, len(all))]
+}
+
+// seqAfter returns the first revision stored after t, or the next revision if there is none.
+func (a *Archive) seqAfter(t int64) uint64 {
+	if st := a.r.State(); t >= st.LastTime {
+		return st.LastSeq + 1
+	}
+	found := a.r.SeqAtTime(t + 1)
+	for low, high := uint64(1), found; low < high; { // Times increase with revisions.
+		middle := low + (high-low)/2
+		var next Record
+		a.records(middle, func(rec *Record) bool {
+			next = *rec
+			return false
+		})
+		switch {
+		case next.Seq == 0:
+			high = middle
+		case next.Time > t:
+			found, high = min(found, next.Seq), middle
+		default:
+			low = next.Seq + 1
+		}
+	}
+	return found
+}
+
+// SeqAtTime is Log.SeqAtTime for the archive.
+func (a *Archive) SeqAtTime(t int64) (seq uint64, inside bool) {
+	seq = a.seqAfter(max(t, 1) - 1)
+	return seq, a.Err() == nil && (t > a.Time || seq > a.Resume)
+}
+
+// selector returns a test for the records that a watcher with these filters receives.
+func selector(filters []string) func(*Record) bool {
+	set := subject.NewSet(filters)
+	return func(rec *Record) bool { return !rec.Is(Withdrawn) && (len(filters) == 0 || set.Match(rec.Subject)) }
+}
+
+// Next is Log.Next for the archive and the engine.
+func (a *Archive) Next(filters []string, from uint64) (m storage.Message, inside bool) {
+	if from < a.Resume {
+		return m, false
+	}
+	stored, _, ok := a.r.NextSeq(filters, from)
+	selected := selector(filters)
+	a.records(from, func(rec *Record) bool {
+		if ok && rec.Seq > stored {
+			return false
+		}
+		if selected(rec) {
+			m = rec.Message
+		}
+		return m.Seq == 0
+	})
+	if m.Seq == 0 && ok {
+		m, _ = a.load(stored)
+	}
+	return m, a.Err() == nil
+}
+
+// Count is Log.Count for the archive and the engine.
+func (a *Archive) Count(filters []string, from uint64) (n, first uint64, inside bool) {
+	if from < a.Resume {
+		return 0, 0, false
+	}
+	if n = a.r.Count(filters, from, false); n > 0 {
+		first, _, _ = a.r.NextSeq(filters, from)
+	}
+	selected := selector(filters)
+	add := func(rec *Record) bool {
+		if rec.Seq >= from && selected(rec) {
+			if n++; first == 0 || rec.Seq < first {
+				first = rec.Seq
+			}
+		}
+		return rec.Seq >= from
+	}
+	if keys, few := a.fewKeys(filters); few {
+		for _, subj := range keys {
+			a.history(subj, math.MaxUint64, add)
+		}
+	} else {
+		a.records(from, add)
+	}
+	return n, first, a.Err() == nil
+}
+
+// fewKeys lists the matching keys if there are few, so that a watcher of quiet keys does not scan a busy window.
+func (a *Archive) fewKeys(filters []string) (keys []string, few bool) {
+	seen := 0
+	for _, filter := range filters {
+		a.subjects(filter, "", func(subj string) bool {
+			if subject.Match(filter, subj) {
+				keys = append(keys, subj)
+			}
+			seen++
+			return seen <= chainsMax
+		})
+	}
+	slices.Sort(keys)
+	return slices.Compact(keys), len(filters) > 0 && seen <= chainsMax
+}

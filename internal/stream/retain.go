@@ -1,0 +1,204 @@
+package stream
+
+import (
+	"bytes"
+	"errors"
+	"math"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream/changelog"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// retainSlack delays the Expire command that trims the retention window. Every log entry trims it, so a busy bucket
+// never needs that command.
+const retainSlack = int64(time.Second)
+
+// retainSettings are the bounds of the retention window; zero if there is none.
+type retainSettings struct {
+	retainFor   time.Duration
+	retainBytes uint64
+}
+
+func retainSettingsOf(c *Configure) retainSettings {
+	if !c.Retains || c.Config.Restoring() { // The window of a restored bucket starts when the restore ends.
+		return retainSettings{}
+	}
+	return retainSettings{c.Config.Retain(), c.Config.RetainBytes()}
+}
+
+// retainer is the transaction of a bucket with a retention window. It wraps the engine's transaction, so no removal
+// can bypass the archive. It is nil for other streams.
+type retainer struct {
+	storage.Tx
+	a       *apply
+	archive *changelog.Writer
+
+	storing string // subject of the message being stored, or ""
+	erasing string // filter of the explicit purge in progress, or ""
+	compact bool   // the purge in progress removes a deleted key, and erases nothing
+}
+
+// retain makes the change record its removals in the archive with the window w, unless that is nil.
+func retain(a *apply, w *changelog.Window) {
+	if w != nil {
+		a.retainer = &retainer{Tx: a.tx, a: a, archive: changelog.NewWriter(a.tx, *w)}
+		a.tx = a.retainer
+	}
+}
+
+// configureRetention opens or closes the window after a change of the configuration.
+func configureRetention(a *apply) {
+	on := a.set.retainFor > 0
+	if on && a.retainer == nil {
+		retain(a, new(changelog.Window))
+	}
+	if a.retainer != nil {
+		a.retainer.archive.Configure(on, a.now())
+	}
+}
+
+// Append starts to store a message. The removals until stored is called are its effects.
+func (t *retainer) Append(m storage.Message) error {
+	if t.storing = m.Subject; isExplicitPurge(m.Header) {
+		t.erasing = m.Subject
+		if bytes.EqualFold(HeaderValue(m.Header, hdrRollup), []byte("all")) {
+			t.erasing = ">"
+		}
+	}
+	return t.Tx.Append(m)
+}
+
+// isExplicitPurge tells a client's purge marker from a delete marker and from the marker of an expiry.
+func isExplicitPurge(header []byte) bool {
+	return header != nil && string(HeaderValue(header, hdrKVOperation)) == "PURGE" &&
+		len(HeaderValue(header, hdrRollup)) > 0 && HeaderValue(header, hdrMarkerReason) == nil
+}
+
+// stored ends the effects of a message.
+func (t *retainer) stored() {
+	if t == nil {
+		return
+	}
+	if t.erasing != "" {
+		t.archive.Erase(t.erasing, t.State().LastSeq-1)
+	}
+	t.storing, t.erasing = "", ""
+}
+
+// purge starts a purge command and returns the function that ends it. Clients compact a bucket by purging each key
+// whose newest message is a marker, so such a purge keeps the retained values.
+func (t *retainer) purge(p Purge, r *Result) (end func()) {
+	if t == nil {
+		return func() {}
+	}
+	if t.erasing = p.Filter; p.Filter == "" {
+		t.erasing = ">"
+	}
+	if st, ok := t.Subject(t.erasing); ok && !subject.HasWildcard(t.erasing) {
+		if m, err := t.Load(st.Last); err == nil && isMarker(m.Header) { // Commit fails after a failed read.
+			t.erasing, t.compact = "", true
+		}
+	}
+	return func() {
+		if t.erasing != "" && r.Rest == nil {
+			upTo := uint64(math.MaxUint64)
+			if kept, _, ok := t.NextSeq([]string{t.erasing}, 0); p.Seq > 0 {
+				upTo = p.Seq - 1
+			} else if ok {
+				upTo = kept - 1
+			}
+			t.archive.Erase(t.erasing, upTo)
+		}
+		t.erasing, t.compact = "", false
+	}
+}
+
+// Remove implements storage.Tx.
+func (t *retainer) Remove(seq uint64) (bool, error) { return t.remove(seq, t.Tx.Remove, 0) }
+
+// Erase implements storage.Tx.
+func (t *retainer) Erase(seq uint64) (bool, error) {
+	return t.remove(seq, t.Tx.Erase, changelog.Erased)
+}
+
+func (t *retainer) remove(seq uint64, remove func(uint64) (bool, error), flags changelog.Flags) (bool, error) {
+	if !t.archive.Recording {
+		return remove(seq)
+	}
+	m, err := t.Load(seq)
+	if errors.Is(err, storage.ErrNotFound) {
+		return false, nil
+	} else if err != nil {
+		return false, err
+	}
+	st := t.State()
+	rec := changelog.Record{Message: m, Flags: flags, After: st.LastSeq, Removed: t.a.now()}
+	if t.storing != "" {
+		rec.Flags |= changelog.Displaced
+		rec.Removed = st.LastTime
+	} else if due := t.a.set.expiresAt(&m); due != 0 && due <= t.a.stamp {
+		rec.Flags |= changelog.Expired
+		rec.Removed = max(due, t.archive.Configured) // A shorter TTL does not apply to the time before it was set.
+	}
+	if m.Header != nil && isMarker(m.Header) {
+		rec.Flags |= changelog.Marker
+	}
+	if t.erasing != "" && subject.Match(t.erasing, m.Subject) {
+		rec.Flags |= changelog.Erased
+	}
+	if m.Subject != t.storing && !t.compact {
+		rec.Flags |= changelog.Withdrawn
+	}
+	if key, _ := t.Subject(m.Subject); key.First == seq {
+		rec.Flags |= changelog.Oldest
+	}
+	t.archive.Add(&rec) // First, because an erasure may overwrite the loaded bytes.
+	return remove(seq)
+}
+
+// finish trims the window at the end of a log entry, and returns it.
+func (t *retainer) finish() (*changelog.Window, error) {
+	if t == nil {
+		return nil, nil
+	}
+	return t.archive.Finish(t.a.stamp-int64(t.a.set.retainFor), t.a.set.retainBytes)
+}
+
+// retentionDeadline returns the earlier of a deadline (0: none) and the time at which the window needs trimming.
+func retentionDeadline(deadline int64, w *changelog.Window, set *settings) int64 {
+	if w == nil {
+		return deadline
+	}
+	at, ok := w.Oldest()
+	if !ok {
+		return deadline
+	}
+	if w.Recording && w.Bytes <= set.retainBytes {
+		at += int64(set.retainFor)
+	}
+	if at += retainSlack; deadline == 0 || at < deadline {
+		return at
+	}
+	return deadline
+}
+
+// StoredBytes returns the bytes that count toward quotas: the messages and the retained revisions. Any goroutine may
+// call it.
+func (s *Stream) StoredBytes() uint64 {
+	bytes := s.engine.State().Bytes
+	if w := s.window.Load(); w != nil {
+		bytes += w.Bytes
+	}
+	return bytes
+}
+
+// repeatsMarker reports whether a marker would only add to the retention window, because its key is already deleted.
+func repeatsMarker(s *Stream, m Message) bool {
+	if s.window.Load() == nil {
+		return false
+	}
+	last, ok := s.Hides(m)
+	return ok && isMarker(last.Header) && (isExplicitPurge(last.Header) || !isExplicitPurge(m.Header))
+}
