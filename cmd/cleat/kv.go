@@ -32,6 +32,7 @@ A bucket maps keys to values. It can also keep a history of each key's earlier v
 		k.getCommand(), k.historyCommand(), k.revertCommand(),
 		k.delCommand(), k.purgeCommand(), k.watchCommand(), k.lsCommand(),
 		newTreeCommand(k), newExportCommand(k), newImportCommand(k), newDiffCommand(k), newTxnCommand(k),
+		newRollbackCommand(k),
 	)
 	k.addMessageFlags(cmd)
 	return cmd

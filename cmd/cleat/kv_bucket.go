@@ -44,12 +44,14 @@ type bucketFlags struct {
 	sources      []string
 	audit        auditFlag
 	lifetime     lifetimeFlags
+	retain       retainFlags
 }
 
 func (b *bucketFlags) addFlags(fs *pflag.FlagSet) {
 	b.set = fs
 	b.audit.addFlag(fs)
 	b.lifetime.addFlags(fs)
+	b.retain.addFlags(fs)
 	fs.StringVar(&b.description, "description", "", "a description for the bucket")
 	fs.IntVar(&b.history, "history", 1, "how many historic values to keep per key, 1 to 64")
 	fs.Var(cli.NewDuration(&b.ttl, 0), "ttl", "how long values are kept before they expire")
@@ -123,6 +125,7 @@ func (b *bucketFlags) config(bucket string) jetstream.KeyValueConfig {
 		Metadata: b.lifetime.apply(b.metadataMap(), nil), Sources: b.streamSources(),
 	}
 	cfg.Metadata = b.audit.apply(cfg.Metadata)
+	cfg.Metadata = b.retain.apply(cfg.Metadata, nil)
 	switch b.storage {
 	case "memory", "m":
 		cfg.Storage = jetstream.MemoryStorage
@@ -234,6 +237,7 @@ func differences(is jetstream.StreamConfig, want jetstream.KeyValueConfig) []str
 		{"storage", engine(&is), engine(&wanted)},
 		{"ttl", is.MaxAge.String(), want.TTL.String()},
 		{"marker-ttl", is.SubjectDeleteMarkerTTL.String(), want.LimitMarkerTTL.String()},
+		{"retain", cmp.Or(is.Metadata[api.MetadataRetain], "0"), cmp.Or(want.Metadata[api.MetadataRetain], "0")},
 		{"replicas", fmt.Sprint(is.Replicas), fmt.Sprint(max(1, want.Replicas))},
 		{"max-value-size", fmt.Sprint(is.MaxMsgSize), fmt.Sprint(noLimit(int64(want.MaxValueSize)))},
 		{"max-bucket-size", fmt.Sprint(is.MaxBytes), fmt.Sprint(noLimit(want.MaxBytes))},
@@ -315,6 +319,7 @@ func (b *bucketFlags) edited(bucket string, is *jetstream.StreamConfig) jetstrea
 	change("metadata", func() { cfg.Metadata = b.editedMetadata(is.Metadata) })
 	cfg.Metadata, cfg.SubjectDeleteMarkerTTL = b.lifetime.apply(cfg.Metadata, is.Metadata), b.lifetime.markerTTL(cfg.SubjectDeleteMarkerTTL)
 	cfg.Metadata = b.audit.apply(cfg.Metadata)
+	cfg.Metadata = b.retain.apply(cfg.Metadata, is.Metadata)
 	change("republish-destination", func() { cfg.RePublish = &b.republish })
 	keys := kv.Subject(bucket, ">")
 	if b.noMirror && cfg.Mirror != nil {

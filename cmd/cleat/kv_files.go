@@ -36,6 +36,7 @@ func patternOf(args []string, i int) string {
 func newExportCommand(k *kvCommand) *cobra.Command {
 	var file string
 	var watch bool
+	var at kvclient.Moment
 	var debounce time.Duration
 	cmd := &cobra.Command{
 		Use:   "export <bucket> [key]",
@@ -59,7 +60,7 @@ transactions only. During an outage the file keeps its last content.`,
 				return exportOnChange(ctx, &kvclient.Follower{Client: r.Client, Bucket: args[0], Filter: patternOf(args, 1),
 					Debounce: debounce, Notify: note}, format, file)
 			}
-			entries, err := r.Entries(ctx, args[0], patternOf(args, 1), false)
+			entries, err := entriesAt(ctx, r, args[0], patternOf(args, 1), &at)
 			if err != nil {
 				return err
 			}
@@ -69,6 +70,7 @@ transactions only. During an outage the file keeps its last content.`,
 	cmd.Flags().StringVar(&file, "file", "", "write to `FILE`, as JSON if its name ends in .json")
 	cmd.Flags().BoolVar(&watch, "watch", false, "keep the file current until interrupted")
 	addDebounceFlag(cmd, &debounce, "--watch")
+	addAtFlag(cmd, &at, "watch")
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
 		if watch && file == "" {
 			return cli.Usagef("--watch requires --file")
@@ -342,13 +344,15 @@ func newSide(value []byte, there bool) *sideOf {
 func newDiffCommand(k *kvCommand) *cobra.Command {
 	var file, pattern string
 	var exitCode bool
+	var at kvclient.Moment
 	var input fileFlags
 	cmd := &cobra.Command{
 		Use:   "diff <bucket> [other]",
 		Short: "Compare a bucket with another bucket or a file",
 		Long: `Shows the changes that would make a bucket equal to another bucket, or with --file to a file in any format that
-import reads.`,
-		Example: `  cleat kv diff STAGING PRODUCTION --key 'app.>'
+import reads. With --at, the first bucket is read as it was at that moment, and by default compared with its present.`,
+		Example: `  cleat kv diff CONFIG --at '10m ago'
+  cleat kv diff STAGING PRODUCTION --key 'app.>'
   cleat kv diff CONFIG --file config.yaml --exit-code`,
 		Args: cli.Args("<bucket> [other]"),
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
@@ -358,13 +362,16 @@ import reads.`,
 			return k.completeBuckets(cmd, nil, prefix)
 		},
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
+			if at.Given() && len(args) == 1 && file == "" {
+				args = append(args, args[0])
+			}
 			if (len(args) == 2) == (file != "") {
 				return cli.Usagef("compare with either another bucket or a --file")
 			}
 			if file == "" && (input.Format != "" || input.Flatten) {
 				return cli.Usagef("--format and --flatten require --file")
 			}
-			entries, err := r.Entries(ctx, args[0], pattern, false)
+			entries, err := entriesAt(ctx, r, args[0], pattern, &at)
 			if err != nil {
 				return err
 			}
@@ -382,7 +389,7 @@ import reads.`,
 			if err != nil {
 				return err
 			}
-			n, err := showDiff(r.out, args[0], kvclient.Values(entries), name, after)
+			n, err := showDiff(r.out, nameAt(args[0], &at), kvclient.Values(entries), name, after)
 			if err == nil && n > 0 && exitCode {
 				err = &cli.Error{Code: cli.ExitGeneral}
 			}
@@ -394,6 +401,7 @@ import reads.`,
 	f.StringVar(&file, "file", "", "compare with a `FILE` of keys, - for standard input")
 	f.StringVar(&pattern, "key", ">", "compare only `KEY`, which may contain wildcards")
 	f.BoolVar(&exitCode, "exit-code", false, "exit with 1 if there is a difference")
+	addAtFlag(cmd, &at)
 	return cmd
 }
 

@@ -22,6 +22,7 @@ import (
 
 func (k *kvCommand) getCommand() *cobra.Command {
 	var revision uint64
+	var at kvclient.Moment
 	cmd := &cobra.Command{
 		Use:   "get <bucket> <key> [key...]",
 		Short: "Get the value of one or more keys",
@@ -35,6 +36,8 @@ when the bucket was at this revision.`,
 			switch {
 			case len(args) > 2 && k.raw && !r.out.Structured():
 				return cli.Usagef("--raw prints one value without a separator: for several keys, use -o json or -o csv")
+			case at.Given():
+				return getAt(ctx, r, args[0], args[1:], &at, k.raw)
 			case len(args) > 2:
 				return r.getSeveral(ctx, args[0], args[1:], revision)
 			}
@@ -53,6 +56,7 @@ when the bucket was at this revision.`,
 		}),
 	}
 	cmd.Flags().Uint64Var(&revision, "revision", 0, "get this `REVISION` instead of the latest")
+	addAtFlag(cmd, &at, "revision")
 	cmd.Flags().BoolVar(&k.raw, "raw", false, "show only the value, byte for byte")
 	return cmd
 }
@@ -258,6 +262,7 @@ func (r *clientRun) showEvent(e jetstream.KeyValueEntry) error {
 type lsFlags struct {
 	names, verbose, values, sort bool
 	revision                     uint64 // as of which; 0: now
+	at                           kvclient.Moment
 	page                         pageFlags
 }
 
@@ -278,6 +283,9 @@ func (k *kvCommand) lsCommand() *cobra.Command {
 			if len(args) > 1 && args[1] != "" {
 				filter = args[1]
 			}
+			if f.at.Given() {
+				return listAt(ctx, r, args[0], filter, f)
+			}
 			if f.page.paged {
 				return r.listPage(ctx, args[0], filter, f)
 			}
@@ -290,6 +298,7 @@ func (k *kvCommand) lsCommand() *cobra.Command {
 	cmd.Flags().BoolVar(&f.sort, "sort", false, "sort by name")
 	cmd.Flags().Uint64Var(&f.revision, "revision", 0, "list the keys as they were at this `REVISION` of the bucket")
 	f.page.addFlags(cmd)
+	addAtFlag(cmd, &f.at, "revision", "limit", "after")
 	return cmd
 }
 

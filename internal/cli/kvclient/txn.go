@@ -121,6 +121,9 @@ func (c Client) sendBatch(ctx context.Context, bucket string, steps []member) (*
 		if s.revision != nil {
 			m.Header.Set("Nats-Expected-Last-Subject-Sequence", strconv.FormatUint(*s.revision, 10))
 		}
+		if s.ttl != "" {
+			m.Header.Set("Nats-TTL", s.ttl)
+		}
 		if s.about != "" {
 			m.Header.Set("Nats-Expected-Last-Subject-Sequence-Subject", kv.Subject(bucket, s.about))
 		}

@@ -20,6 +20,7 @@ type Step struct {
 	key      string
 	value    []byte
 	revision *uint64 // the revision that the key must have, or nil for any
+	ttl      string  // the Nats-TTL header, or ""
 }
 
 // ParseTransaction parses the text of a transaction, one change per line.

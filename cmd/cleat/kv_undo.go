@@ -1,0 +1,230 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
+)
+
+// retainFlags are the flags of add and edit for the retention window. They are stored as bucket metadata.
+type retainFlags struct {
+	set    *pflag.FlagSet
+	window time.Duration
+	bytes  int64
+}
+
+func (f *retainFlags) addFlags(fs *pflag.FlagSet) {
+	f.set = fs
+	fs.Var(cli.NewDuration(&f.window, 0), "retain", "keep superseded and deleted values this long, for --at and rollback; 0 turns it off")
+	fs.Var(cli.NewSize(&f.bytes, math.MaxInt64), "retain-bytes", "maximum size of the retained values (default 1GiB; unlimited on rocksdb)")
+}
+
+// apply returns the metadata with the changes that the flags ask for. The settings in was stay unless they are changed.
+func (f *retainFlags) apply(metadata, was map[string]string) map[string]string {
+	m := make(map[string]string)
+	for _, key := range []string{api.MetadataRetain, api.MetadataRetainBytes} {
+		if v, ok := was[key]; ok {
+			m[key] = v
+		}
+	}
+	maps.Copy(m, metadata)
+	if f.set.Changed("retain") {
+		if m[api.MetadataRetain] = shortDuration(f.window); f.window == 0 {
+			delete(m, api.MetadataRetain)
+			delete(m, api.MetadataRetainBytes)
+		}
+	}
+	if f.set.Changed("retain-bytes") {
+		switch {
+		case f.bytes == 0:
+			delete(m, api.MetadataRetainBytes)
+		case f.bytes < 0:
+			m[api.MetadataRetainBytes] = strconv.FormatInt(math.MaxInt64, 10)
+		default:
+			m[api.MetadataRetainBytes] = strconv.FormatInt(f.bytes, 10)
+		}
+	}
+	return m
+}
+
+// shortDuration formats a duration without trailing zero units: "24h", not "24h0m0s".
+func shortDuration(d time.Duration) string {
+	switch {
+	case d%time.Hour == 0:
+		return strings.TrimSuffix(d.String(), "0m0s")
+	case d%time.Minute == 0:
+		return strings.TrimSuffix(d.String(), "0s")
+	}
+	return d.String()
+}
+
+// addAtFlag adds --at, which cannot be combined with the flags named by exclusive.
+func addAtFlag(cmd *cobra.Command, at *kvclient.Moment, exclusive ...string) {
+	cmd.Flags().Var(at, "at", `read the bucket as it was at a revision, an RFC 3339 time, or "10m ago"; needs --retain`)
+	check := cmd.Args
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		for _, name := range exclusive {
+			if at.Given() && cmd.Flags().Changed(name) {
+				return cli.Usagef("--at cannot be combined with --%s", name)
+			}
+		}
+		if at.Given() && argument(args, 0) == nil {
+			return cli.Usagef("--at requires a bucket")
+		}
+		return check(cmd, args)
+	}
+}
+
+// getAt shows keys as they were at a moment.
+func getAt(ctx context.Context, r *clientRun, bucket string, keys []string, at *kvclient.Moment, raw bool) error {
+	found, err := kvclient.Past{Client: r.Client, Bucket: bucket, At: at}.Get(ctx, keys)
+	switch one := len(keys) == 1; {
+	case found == nil, one && err != nil:
+		return err
+	case one && raw:
+		_, err := r.out.Write(found[0].Value())
+		return err
+	case one && r.out.Structured():
+		return r.out.Object(newEntryRecord(found[0]))
+	case r.out.Structured():
+		return errors.Join(err, r.out.List(project(found, newEntryRecord)))
+	}
+	for _, e := range found {
+		r.showEntry(e)
+	}
+	return err
+}
+
+// pastEntries returns the values that keys had at a moment, and warns of those that were erased since.
+func pastEntries(ctx context.Context, past kvclient.Past, filter string, values bool) ([]jetstream.KeyValueEntry, error) {
+	found, erased, err := past.Entries(ctx, filter, values)
+	if len(erased) > 0 {
+		fmt.Fprintf(cli.Stderr, "cleat: warning: omitting %s that a purge has erased: %s\n",
+			cli.Plural(len(erased), "key"), strings.Join(firstLines(erased), ", "))
+	}
+	return found, err
+}
+
+// listAt lists the keys of a bucket at a moment, in the order of their revisions or sorted.
+func listAt(ctx context.Context, r *clientRun, bucket, filter string, f lsFlags) error {
+	found, err := pastEntries(ctx, kvclient.Past{Client: r.Client, Bucket: bucket, At: &f.at}, filter, f.verbose && f.values)
+	if err != nil {
+		return err
+	}
+	slices.SortFunc(found, func(a, b jetstream.KeyValueEntry) int { return cmp.Compare(a.Revision(), b.Revision()) })
+	return r.showList(bucket, project(found, newKeyRecord), f)
+}
+
+// entriesAt returns the values of the keys that match a pattern: at the moment if one was given, else the current ones.
+func entriesAt(ctx context.Context, r *clientRun, bucket, pattern string, at *kvclient.Moment) (map[string]jetstream.KeyValueEntry, error) {
+	if !at.Given() {
+		return r.Entries(ctx, bucket, pattern, false)
+	}
+	found, err := pastEntries(ctx, kvclient.Past{Client: r.Client, Bucket: bucket, At: at}, pattern, true)
+	entries := make(map[string]jetstream.KeyValueEntry, len(found))
+	for _, e := range found {
+		entries[e.Key()] = e
+	}
+	return entries, err
+}
+
+// nameAt labels one side of a diff.
+func nameAt(bucket string, at *kvclient.Moment) string {
+	if at.Given() {
+		return bucket + "@" + at.String()
+	}
+	return bucket
+}
+
+func newRollbackCommand(k *kvCommand) *cobra.Command {
+	var to kvclient.Moment
+	var force, dry bool
+	cmd := &cobra.Command{
+		Use:   "rollback <bucket> [filter] --to TIME|REVISION",
+		Short: "Return keys to an earlier state, after a preview of the changes",
+		Long: `Returns the keys of a bucket, or those that match the filter, to their state at a moment of the retention window
+(see kv add --retain). It previews the changes and asks for confirmation.
+
+A rollback writes new revisions, so watchers follow and revisions never go backward. It skips keys whose earlier value
+has expired or was purged, and keys that belong to a lease or a lock.
+
+Up to 1,000 changes are one transaction, which fails if any of its keys changed after the preview. A larger rollback is
+a series of transactions. If it is interrupted, run it again to make the remaining changes.`,
+		Example: `  cleat kv rollback CONFIG --to '10m ago'
+  cleat kv rollback CONFIG 'app.>' --to 1042 --dry-run`,
+		Args:              cli.Args("<bucket> [filter]"),
+		ValidArgsFunction: k.completeKey,
+		PreRunE: func(*cobra.Command, []string) error {
+			if !to.Given() {
+				return cli.Usagef("--to is required: a revision, an RFC 3339 time, or a relative time such as '10m ago'")
+			}
+			return nil
+		},
+		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
+			past, filter := kvclient.Past{Client: r.Client, Bucket: args[0], At: &to}, patternOf(args, 1)
+			plan, err := past.PlanRollback(ctx, filter)
+			if err != nil {
+				return err
+			}
+			showRollback(r, plan)
+			if dry || len(plan.Changes) == 0 {
+				return reportImport(r, past.Bucket, plan.Changes, nil)
+			}
+			question := fmt.Sprintf("Roll back %s of bucket %s to %s?", cli.Plural(len(plan.Changes), "key"), past.Bucket, &to)
+			if err := r.confirm(ctx, force, question, "Skipping rollback"); err != nil {
+				return err
+			}
+			return rollBack(ctx, r, past, filter, plan)
+		}),
+	}
+	f := cmd.Flags()
+	f.Var(&to, "to", `the state to return to: a revision, an RFC 3339 time, or "10m ago"`)
+	f.BoolVarP(&force, "force", "f", false, "act without confirmation")
+	f.BoolVar(&dry, "dry-run", false, "preview the changes without making them")
+	return cmd
+}
+
+func showRollback(r *clientRun, plan *kvclient.Rollback) {
+	kept := plan.Equal
+	for _, c := range plan.Changes {
+		if c.After != nil {
+			kept++
+		}
+	}
+	if !r.out.Structured() {
+		showPlan(r, plan.Changes, kept)
+	}
+	for _, s := range plan.Skipped {
+		fmt.Fprintf(cli.Stderr, "cleat: skipping %s: %s\n", s.Key, s.Reason)
+	}
+}
+
+// rollBack carries out a plan and reports the changes that were made.
+func rollBack(ctx context.Context, r *clientRun, past kvclient.Past, filter string, plan *kvclient.Rollback) error {
+	results, err := past.Roll(ctx, plan)
+	reportErr := reportImport(r, past.Bucket, plan.Changes[:len(results)], results)
+	if err != nil {
+		fmt.Fprintf(cli.Stderr, "cleat: %s of %s confirmed as rolled back; to continue: cleat kv rollback %s --to %s\n",
+			cli.Comma(len(results)), cli.Plural(len(plan.Changes), "key"), cli.Words(past.Bucket, filter), past.At)
+		return err
+	}
+	if !r.out.Structured() {
+		r.out.Printf("Rolled back %s; %s is at revision %d\n", cli.Plural(len(results), "key"), past.Bucket, results[len(results)-1].Revision)
+	}
+	return reportErr
+}

@@ -1,0 +1,149 @@
+package kvclient
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+// Moment is a flag's value that names a past state of a bucket. The first read pins a relative time, so all reads with
+// one Moment see the same state. The zero value is the present.
+type Moment struct {
+	text string
+	req  api.ReadAtRequest
+}
+
+// Given reports whether the flag was set.
+func (m *Moment) Given() bool { return m.text != "" }
+
+// Type implements pflag.Value.
+func (m *Moment) Type() string { return "TIME|REVISION" }
+
+// String returns the moment in a form that Set accepts. After a read, that is never a relative time.
+func (m *Moment) String() string {
+	if m.req.Time != nil {
+		return m.req.Time.Format(time.RFC3339Nano)
+	}
+	return m.text
+}
+
+// Set parses a revision, an RFC 3339 time, or a relative time such as "10m ago".
+func (m *Moment) Set(text string) error {
+	*m = Moment{text: strings.TrimSpace(text)}
+	if revision, err := strconv.ParseUint(m.text, 10, 64); err == nil {
+		m.req.Revision = &revision
+		return nil
+	}
+	if t, err := time.Parse(time.RFC3339Nano, m.text); err == nil {
+		m.req.Time = &t
+		return nil
+	}
+	if before, ok := strings.CutSuffix(m.text, "ago"); ok {
+		if d, err := cli.ParseDuration(strings.ReplaceAll(before, " ", "")); err == nil && d >= 0 {
+			m.req.Ago = d
+			return nil
+		}
+	}
+	return errors.New(`use a revision, an RFC 3339 time such as 2026-01-02T15:04:05Z, or a relative time such as "10m ago"`)
+}
+
+// Past reads a bucket at a moment of its retention window.
+type Past struct {
+	Client
+	Bucket string
+	At     *Moment
+}
+
+func (c Past) open(ctx context.Context) (*natskv.Bucket, error) {
+	b, err := natskv.Open(ctx, c.JS, c.Bucket)
+	if err == nil && b.Info.Config.Metadata[api.MetadataRetain] == "" {
+		err = c.notRetained()
+	}
+	return b, Explain(err, c.Bucket, "")
+}
+
+func (c Past) notRetained() error {
+	return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("bucket %s has no retention window", c.Bucket),
+		Hints: []string{"keep its past from now on: cleat kv edit " + c.Bucket + " --retain 24h"}}
+}
+
+func (c Past) read(ctx context.Context, b *natskv.Bucket, filter string) ([]api.PastEntry, error) {
+	entries, err := b.ReadAt(ctx, filter, &c.At.req)
+	var refused *jetstream.APIError
+	switch answered := errors.As(err, &refused); {
+	case answered && uint16(refused.ErrorCode) == api.ErrMomentUnavailable.ErrCode:
+		return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("bucket %s: %s", c.Bucket, refused.Description)}
+	case answered && uint16(refused.ErrorCode) == api.ErrNotRetained.ErrCode:
+		return nil, c.notRetained()
+	case natskv.Unsupported(err):
+		return nil, &cli.Error{Code: cli.ExitGeneral, Err: errors.New("the server does not support retention windows")}
+	}
+	return entries, Explain(err, c.Bucket, filter)
+}
+
+func (c Past) entry(e *api.PastEntry) jetstream.KeyValueEntry {
+	op := kv.Put
+	if e.Deleted {
+		op = kv.Delete
+	}
+	return &storedEntry{bucket: c.Bucket, key: e.Key, value: e.Value, revision: e.Revision, created: e.Created, operation: op}
+}
+
+// Get returns the entries of keys, in the order given. If some keys had no value, it returns the others together with
+// an error.
+func (c Past) Get(ctx context.Context, keys []string) ([]jetstream.KeyValueEntry, error) {
+	b, err := c.open(ctx)
+	if err != nil {
+		return nil, err
+	}
+	found := make([]jetstream.KeyValueEntry, 0, len(keys))
+	var missing, hints []string
+	for _, key := range keys {
+		if !kv.ValidKey(key) {
+			return nil, Explain(jetstream.ErrInvalidKey, c.Bucket, key)
+		}
+		switch entries, err := c.read(ctx, b, key); {
+		case err != nil:
+			return nil, err
+		case len(entries) == 0 || entries[0].Deleted:
+			missing = append(missing, key)
+		case entries[0].Erased:
+			missing, hints = append(missing, key), append(hints, key+" had a value then, but a purge has erased it")
+		default:
+			found = append(found, c.entry(&entries[0]))
+		}
+	}
+	if len(missing) > 0 {
+		err = &cli.Error{Code: cli.ExitNotFound, Hints: hints,
+			Err: fmt.Errorf("key not found: %s > %s at %s", c.Bucket, strings.Join(missing, ", "), c.At)}
+	}
+	return found, err
+}
+
+// Entries returns the values of the keys that match a filter, in byte order, and the keys whose values were erased.
+func (c Past) Entries(ctx context.Context, filter string, values bool) (found []jetstream.KeyValueEntry, erased []string, err error) {
+	b, err := c.open(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	c.At.req.NoValues = !values
+	entries, err := c.read(ctx, b, filter)
+	for i := range entries {
+		if e := &entries[i]; e.Erased {
+			erased = append(erased, e.Key)
+		} else if !e.Deleted {
+			found = append(found, c.entry(e))
+		}
+	}
+	return found, erased, err
+}

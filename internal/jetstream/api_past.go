@@ -1,0 +1,150 @@
+package jetstream
+
+import (
+	"encoding/base64"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/stream/changelog"
+)
+
+const (
+	// pastKeysMax bounds the keys that one page visits.
+	pastKeysMax = 4096
+	// pastEntryOverhead is an upper bound on the JSON of an api.PastEntry without its key and value.
+	pastEntryOverhead = 200
+	// futureSlack is how far a requested time may be ahead of log time, because the client's clock may be ahead.
+	futureSlack = 5 * time.Second
+)
+
+// leaseHeaders mark a value that lives only as long as its owner: a lease, a session or a lock.
+var leaseHeaders = []string{"Cleat-Lease", "Cleat-Session", "Cleat-Lock"}
+
+func pastRoutes() []route {
+	return []route{{subject: api.ReadAtSubject + "*.>", kind: "key_read_at_response", handle: keyHandler(keysCall.readAt), reads: true}}
+}
+
+// readAt answers a request for the keys at a moment of the retention window.
+func (c keysCall) readAt() {
+	var req api.ReadAtRequest
+	switch {
+	case !api.EmptyRequest(c.body) && !c.decode(&req):
+	case req.Ago < 0 || req.Ago > 0 && (req.Revision != nil || req.Time != nil):
+		c.refuse(api.ErrKeysRequest.With("ago must be positive, and cannot be combined with revision or time"))
+	case c.by.denied(directPrefix + c.cs.Name() + "." + c.filter):
+		c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the user is denied gets of some keys in %q", c.filter)))
+	case c.cs.Config().Retain() == 0:
+		c.refuse(api.ErrNotRetained)
+	default:
+		c.atReplica(c.cs, func() { c.read(c.cs, func(m *stream.Stream) { c.readAtHere(m, &req) }) })
+	}
+}
+
+func (c keysCall) readAtHere(m *stream.Stream, req *api.ReadAtRequest) {
+	held := m.Freeze() // Not a view: a long page would block writes.
+	defer held.Release()
+	var resp *api.ReadAtResponse
+	refused, err := api.ErrNotRetained, error(nil)
+	if a := changelog.OpenArchive(held); a != nil {
+		st := held.State()
+		now := max(c.cs.LogTime(), st.LastTime, a.Time)
+		var at changelog.Moment
+		if at, refused = resolveMoment(a, req, st.LastSeq, now); refused == nil {
+			resp = c.pastPage(m, a, req, at, now)
+		}
+		err = a.Err()
+	} else {
+		err = held.Err()
+	}
+	switch {
+	case err != nil && m.Err() == nil:
+		c.refuse(api.ErrUnavailable) // A message was erased during the read.
+	case err != nil:
+		c.broken(c.cs, err)
+	case refused != nil:
+		c.refuse(refused)
+	default:
+		c.respond(resp)
+	}
+}
+
+// resolveMoment returns the moment that a request names, if the archive can reconstruct it.
+func resolveMoment(a *changelog.Archive, req *api.ReadAtRequest, last uint64, now int64) (at changelog.Moment, _ *api.Error) {
+	var name string
+	if req.Revision != nil {
+		at.Seq, name = *req.Revision, fmt.Sprint("revision ", *req.Revision)
+	}
+	if req.Revision == nil || req.Time != nil {
+		t := now - int64(req.Ago)
+		if req.Time != nil {
+			t = api.Nanos(*req.Time)
+		}
+		if at.Time, name = max(t, 1), timeText(t); req.Revision == nil {
+			at = a.MomentAt(at.Time)
+		}
+	}
+	switch {
+	case at.Seq > last:
+		return at, api.ErrMomentUnavailable.With(fmt.Sprintf("revision %d does not exist yet; the bucket is at revision %d", at.Seq, last))
+	case at.Time > now+int64(futureSlack):
+		return at, api.ErrMomentUnavailable.With(fmt.Sprintf("%s is in the future; the bucket's time is %s", name, timeText(now)))
+	case a.Covers(at):
+		return at, nil
+	}
+	oldest := timeText(a.Time)
+	if first := a.FirstRevision(); first <= last {
+		oldest += fmt.Sprint(", or revision ", first)
+	}
+	return at, api.ErrMomentUnavailable.With(fmt.Sprintf("%s is outside the retention window; the oldest available moment is %s", name, oldest))
+}
+
+func timeText(nanos int64) string { return time.Unix(0, nanos).UTC().Format(time.RFC3339Nano) }
+
+func (c keysCall) pastPage(m *stream.Stream, a *changelog.Archive, req *api.ReadAtRequest, at changelog.Moment, now int64) *api.ReadAtResponse {
+	resp := &api.ReadAtResponse{Header: c.header(), Revision: at.Seq, Entries: []api.PastEntry{}}
+	if at.Time != 0 {
+		t := time.Unix(0, at.Time).UTC()
+		resp.Time = &t
+	}
+	subjects, room := a.Keys(c.filter, c.prefix+req.After, pastKeysMax), api.RangeBytesDefault
+	for _, subj := range subjects {
+		key := strings.TrimPrefix(subj, c.prefix)
+		if rec, ok := a.Get(subj, at); ok {
+			e := pastEntry(key, &rec, m.ExpiresAt(&rec.Message), now)
+			if req.NoValues {
+				e.Value = nil
+			}
+			room -= pastEntryOverhead + len(key) + base64.StdEncoding.EncodedLen(len(e.Value))
+			if room < 0 && len(resp.Entries) > 0 {
+				return resp
+			}
+			resp.Entries = append(resp.Entries, e)
+		}
+		resp.Next = key
+	}
+	if len(subjects) < pastKeysMax {
+		resp.Next = ""
+	}
+	return resp
+}
+
+// pastEntry describes a record whose TTL ends at the log time expires (0: never).
+func pastEntry(key string, rec *changelog.Record, expires, now int64) api.PastEntry {
+	e := api.PastEntry{Key: key, Revision: rec.Seq, Created: time.Unix(0, rec.Time).UTC(), Value: rec.Data,
+		Deleted: kv.OperationOf(rec.Header) != kv.Put, Erased: rec.Is(changelog.Erased),
+		Expired: rec.Is(changelog.Expired) || expires != 0 && expires <= now}
+	for _, name := range leaseHeaders {
+		e.Leased = e.Leased || !e.Deleted && stream.HasHeader(rec.Header, name)
+	}
+	if rec.Expires == storage.NeverExpires {
+		e.TTL = -1
+	} else if rec.Expires > 0 && !e.Expired {
+		e.TTL = time.Duration(expires - now)
+	}
+	return e
+}

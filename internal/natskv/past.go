@@ -1,0 +1,29 @@
+package natskv
+
+import (
+	"context"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/kv"
+)
+
+// ReadAt returns the entries, markers included, that the keys matching a filter had at a moment of the retention
+// window, in byte order. It pins req to that moment, so that another read with it sees the same state.
+func (b *Bucket) ReadAt(ctx context.Context, filter string, req *api.ReadAtRequest) (entries []api.PastEntry, err error) {
+	if !kv.ValidPattern(filter) {
+		return nil, jetstream.ErrInvalidKey
+	}
+	for req.After = ""; ; {
+		var page api.ReadAtResponse
+		if err := b.request(ctx, api.ReadAtSubject, filter, req, &page); err != nil {
+			return nil, err
+		}
+		entries = append(entries, page.Entries...)
+		req.Revision, req.Time, req.Ago, req.After = &page.Revision, page.Time, 0, page.Next
+		if page.Next == "" {
+			return entries, nil
+		}
+	}
+}
