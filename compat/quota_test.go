@@ -206,3 +206,54 @@ no_auth_user: a`)
 		}
 	}
 }
+
+// Pipelined writes to streams with different leaders fill the account, and exceed its limit by less than an eighth.
+func TestClusterQuotaHoldsAcrossLeaders(t *testing.T) {
+	const limit, size = 1 << 20, 8 << 10
+	servers := process.NewWrittenCluster(t, 3, func(i int, s *process.Server, routes []string) string {
+		return fmt.Sprintf("server_name: n%d\nserver_tags: [n%[1]d]\nlisten: %q\nhttp: %q\njetstream { store_dir: %q }\n"+
+			"accounts { A { users: [{user: a, password: a}], jetstream { max_file: 1MB } } }\nno_auth_user: a\n"+
+			"cluster { name: c, listen: %q, routes: [\"nats://%s\"] }\n", i, s.Addr, s.HTTP, filepath.Join(s.Dir, "data"), routes[i], strings.Join(routes, `", "nats://`))
+	})
+	ctx := testContext(t)
+	var clients []jetstream.JetStream
+	for i, s := range servers {
+		js, name := jetStream(t, s), fmt.Sprint("n", i)
+		eventually(t, "the stream is created", func() bool {
+			_, err := js.CreateStream(ctx, jetstream.StreamConfig{Name: name, Placement: &jetstream.Placement{Tags: []string{name}}})
+			return err == nil
+		})
+		clients = append(clients, js)
+	}
+	begun := time.Now()
+	var acks []jetstream.PubAckFuture
+	for range limit / size {
+		for i, js := range clients {
+			ack, err := js.PublishAsync(fmt.Sprint("n", i), make([]byte, size))
+			must(t, err)
+			acks = append(acks, ack)
+		}
+	}
+	stored, last := 0, make(map[string]uint64)
+	for _, ack := range acks {
+		select {
+		case ok := <-ack.Ok():
+			equal(t, "sequence", ok.Sequence, last[ok.Stream]+1)
+			stored, last[ok.Stream] = stored+size, ok.Sequence
+		case err := <-ack.Err():
+			if refused := new(jetstream.APIError); !errors.As(err, &refused) || refused.ErrorCode != 10002 {
+				t.Fatal(err)
+			}
+		case <-ctx.Done():
+			t.Fatal("a write has no reply")
+		}
+	}
+	took := time.Since(begun)
+	t.Logf("stored %d bytes in %v", stored, took)
+	if took >= time.Second {
+		t.Skip("the bound holds only while servers answer each other within a second")
+	}
+	if stored < limit*3/4 || stored > limit+limit/8 {
+		t.Errorf("%d bytes are stored under a limit of %d", stored, limit)
+	}
+}

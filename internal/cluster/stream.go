@@ -116,6 +116,10 @@ func (s *Stream) Publish(p *stream.Proposal, w Waiter) {
 		w.Done(nil, ErrUnavailable)
 		return
 	}
+	if account := s.admission.account.Load(); account != nil && account.Paced() {
+		s.publishPaced(account, p, w)
+		return
+	}
 	settle, refused := s.admit(p)
 	if refused != nil {
 		w.Done(nil, refused)

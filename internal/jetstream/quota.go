@@ -16,9 +16,13 @@ import (
 const (
 	countEvery    = 250 * time.Millisecond
 	countPause    = 25 * time.Millisecond // between early counts
+	countPauseMin = 2 * time.Millisecond  // while writes wait for a count
 	limitsEvery   = 4                     // rounds between looks at the limits, which a reload or a new JWT changes
 	countAllEvery = 16                    // rounds between counts of idle accounts
 )
+
+// serversAssumed sizes the write window of an account in a cluster until its first count.
+const serversAssumed = 3
 
 // usageChanged is the body of the INFO request of a server that has written for the account. It makes the others count too.
 // Earlier versions ignore the body.
@@ -53,6 +57,9 @@ func (q *quotas) of(account string) *quota.Account {
 	one := q.all[account]
 	if one == nil {
 		one = quota.NewAccount(q.wake)
+		if q.svc.opts.Clustered {
+			one.SetServers(serversAssumed)
+		}
 		q.all[account] = one
 	}
 	q.mu.Unlock()
@@ -92,6 +99,10 @@ func (q *quotas) start() {
 func (q *quotas) close() {
 	q.cancel()
 	q.group.Wait()
+	for _, one := range q.accounts() { // order: each is independent
+		one.SetServers(1) // No further count will release the held writes.
+		one.Release()
+	}
 }
 
 func (q *quotas) run() {
@@ -110,12 +121,34 @@ func (q *quotas) run() {
 			round++
 		case <-q.early:
 			q.countAll(false, false)
-			select {
-			case <-q.ctx.Done():
-			case <-time.After(countPause):
-			}
+			q.pause()
 		}
 	}
+}
+
+// pause separates early counts. It ends sooner if writes are waiting for one.
+func (q *quotas) pause() {
+	for range countPause / countPauseMin {
+		select {
+		case <-q.ctx.Done():
+			return
+		case <-time.After(countPauseMin):
+		}
+		if q.anyHolding() {
+			return
+		}
+	}
+}
+
+func (q *quotas) anyHolding() bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, one := range q.all { // order: any
+		if one.Holding() {
+			return true
+		}
+	}
+	return false
 }
 
 // lookUpAccounts has a resolver fetch the accounts that have streams here but no client. Options.Quota does not wait for that.
@@ -140,6 +173,9 @@ func (q *quotas) countAll(refreshLimits, idle bool) {
 		if one.Limited() && (idle || one.Stale()) {
 			q.count(name, one)
 		}
+		if one.Holding() {
+			one.Release()
+		}
 	}
 }
 
@@ -149,6 +185,8 @@ func (q *quotas) count(name string, one *quota.Account) {
 	if m == nil || a == nil {
 		return
 	}
+	peers := q.svc.cluster.PeerIDs()
+	one.SetServers(1 + len(peers))
 	report := one.BeginCount()
 	// A stream without a leader is reported by nobody, so the local replica stands in for it.
 	total := a.usage(m, func(ms *meta.Stream) uint64 {
@@ -165,7 +203,7 @@ func (q *quotas) count(name string, one *quota.Account) {
 	if one.TakeWrote() {
 		body = []byte(usageChanged)
 	}
-	a.gatherFrom(q.svc.cluster.PeerIDs(), apiPrefix+"INFO", body, func(parts []forward.Outcome) {
+	a.gatherFrom(peers, apiPrefix+"INFO", body, func(parts []forward.Outcome) {
 		if absent := q.absent(name, addUsage(total, parts)); len(absent) > 0 {
 			addPart(total, a.usage(m, func(ms *meta.Stream) uint64 {
 				if len(ms.Replicas) != 1 {

@@ -22,18 +22,21 @@ const graceBytes = 16 << 10
 
 // Account keeps the streams of one account within its limits. Its usage is the last count of the whole cluster, plus
 // the writes that this server has completed since that count began, plus those in flight. Servers that lead different
-// streams of the account learn of each other's writes only by the next count.
+// streams of the account learn of each other's writes only by the next count; window.go bounds the error.
 type Account struct {
 	wake    func() // asks for a count; must not block
 	limited atomic.Bool
 	stale   atomic.Bool // usage may have changed since the last count began
 	wrote   atomic.Bool // see TakeWrote
+	servers atomic.Int64
+	holding atomic.Bool // the backlog has commands or is running one; changed under mu
 
 	mu      sync.Mutex
 	limits  Tiers
 	pools   map[poolKey]*pool
 	begun   uint64 // counts
 	settled uint64 // the newest count that has reported
+	backlog backlog
 }
 
 type poolKey struct {
@@ -47,6 +50,7 @@ type pool struct {
 	written  int64 // net growth by all completed writes
 	inFlight int64
 	shared   int64 // written when the newest count began
+	window   window
 }
 
 // earlyShare is the fraction of the free space that a server may fill before it starts a count early. Other servers
@@ -140,23 +144,27 @@ func (a *Account) Charge(w Write) (c Charge, ok bool) {
 }
 
 func (a *Account) quote(w Write) (c Charge, fits bool) {
-	key := poolKey{AnyReplicas, w.Storage}
-	c = Charge{account: a, copies: int64(max(w.Replicas, 1)), bytes: w.Bytes}
-	limits, untiered := a.limits[AnyReplicas]
-	if !untiered {
-		key.tier, c.copies = int(c.copies), 1
-		limits = a.limits[key.tier]
-	}
-	c.pool = a.pool(key)
-	limit, need := limits.of(w.Storage), c.pool.base+c.pool.written+c.pool.inFlight+c.copies*c.bytes
-	c.limit = limit
+	c = Charge{account: a, bytes: w.Bytes}
+	c.pool, c.copies, c.limit = a.poolOf(w)
+	need := c.pool.base + c.pool.written + c.pool.inFlight + c.copies*c.bytes
 	if w.Markers {
 		need -= graceBytes
 	}
-	if fits = w.Force || w.Bytes == 0 || limit < 0 || need <= limit; !fits {
+	if fits = w.Force || w.Bytes == 0 || c.limit < 0 || need <= c.limit; !fits {
 		a.Invalidate() // The usage is an upper estimate.
 	}
 	return c, fits
+}
+
+// poolOf returns the pool that a write is charged to, how often its bytes count there, and the pool's limit.
+func (a *Account) poolOf(w Write) (p *pool, copies, limit int64) {
+	key, copies := poolKey{AnyReplicas, w.Storage}, int64(max(w.Replicas, 1))
+	limits, untiered := a.limits[AnyReplicas]
+	if !untiered {
+		key.tier, copies = int(copies), 1
+		limits = a.limits[key.tier]
+	}
+	return a.pool(key), copies, limits.of(w.Storage)
 }
 
 func (a *Account) pool(key poolKey) *pool {
@@ -192,11 +200,12 @@ func (a *Account) BeginCount() (report func(held Tiers)) {
 	defer a.mu.Unlock()
 	a.stale.Store(false)
 	a.begun++
-	number, before := a.begun, make(map[poolKey]int64, len(a.pools))
+	number, before := a.begun, make(map[poolKey]pool, len(a.pools))
 	for key, p := range a.pools { // order: a copy
-		before[key], p.shared = p.written, p.written
+		before[key], p.shared = *p, p.written
 	}
 	return func(held Tiers) {
+		defer a.Release()
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		if number < a.settled {
@@ -208,7 +217,8 @@ func (a *Account) BeginCount() (report func(held Tiers)) {
 			a.pool(poolKey{tier, api.FileStorage})
 		}
 		for key, p := range a.pools { // order: each is independent
-			p.base = held[key.tier].of(key.storage) - before[key]
+			p.base = held[key.tier].of(key.storage) - before[key].written
+			p.window.counted = before[key].window.completed
 		}
 	}
 }

@@ -1,0 +1,152 @@
+package quota
+
+import "time"
+
+// Servers learn of each other's writes only by a count, so each of them could fill the space that was free at its last
+// one. The window prevents this: it bounds the bytes that entered the cluster through this server and that this server's
+// last count may lack. Further commands are held, in order, until the next count. They are not refused, because the
+// account may well have room.
+//
+// The newest count by which any server admits a write includes everything but one window of each other server. An
+// account therefore exceeds its limit by less than 1/windowShare of it, or by one command per other server if that is more.
+const (
+	windowShare  = 8
+	heldBytesMax = 64 << 20
+	heldOverhead = 256 // bytes of memory per held command, beyond its encoding
+
+	// stallMax is how long the held commands may make no progress. Writes to a stream without a quorum stay in the
+	// window, and must not block the account's other streams.
+	stallMax = 2 * time.Second
+)
+
+// window holds the cumulative bytes of the writes that entered a pool through this server.
+type window struct {
+	entered   int64
+	completed int64
+	counted   int64 // completed when the last reported count began
+}
+
+// backlog is the queue of an account's held commands.
+type backlog struct {
+	commands  []heldCommand
+	bytes     int
+	releasing bool      // a goroutine is running commands, and new ones must not overtake them
+	moved     time.Time // when the queue last began or advanced
+}
+
+type heldCommand struct {
+	write Write
+	bytes int
+	run   func(Pass)
+}
+
+// Pass is a command's place in the window. It must be returned with Done or Cancel.
+type Pass struct {
+	account     *Account
+	window      *window
+	bytes, size int64
+}
+
+// SetServers sets the number of servers that accept writes for the account. A single server needs no window.
+func (a *Account) SetServers(n int) { a.servers.Store(int64(n)) }
+
+// Paced reports whether commands have to pass Enter.
+func (a *Account) Paced() bool { return a.Limited() && a.servers.Load() > 1 || a.Holding() }
+
+// Holding reports whether commands are waiting for a count.
+func (a *Account) Holding() bool { return a.holding.Load() }
+
+// Enter takes a place in the window. If ok is false, the caller must pass the command to Hold.
+func (a *Account) Enter(w Write) (p Pass, ok bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.Holding() {
+		return p, false
+	}
+	return a.enter(w, false)
+}
+
+func (a *Account) enter(w Write, force bool) (Pass, bool) {
+	pool, copies, limit := a.poolOf(w)
+	servers := a.servers.Load()
+	p := Pass{account: a, window: &pool.window}
+	if limit < 0 || servers <= 1 || w.Bytes == 0 {
+		return p, true
+	}
+	p.bytes, p.size = copies*w.Bytes, limit/(windowShare*servers)
+	if used := p.window.entered - p.window.counted; used > 0 && used+p.bytes > p.size && !force {
+		return Pass{}, false
+	}
+	p.window.entered += p.bytes
+	return p, true
+}
+
+// Hold queues a command that occupies so many bytes of memory, and reports whether the queue had room. Release calls
+// run when it is the command's turn.
+func (a *Account) Hold(w Write, bytes int, run func(Pass)) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	b := &a.backlog
+	if b.bytes >= heldBytesMax {
+		return false
+	}
+	if !a.holding.Swap(true) {
+		b.moved = time.Now()
+		a.Invalidate()
+	}
+	bytes += heldOverhead
+	b.commands, b.bytes = append(b.commands, heldCommand{w, bytes, run}), b.bytes+bytes
+	return true
+}
+
+// Release runs the held commands that fit in the window, or all of them if the queue has stalled. It is called after
+// each count, and periodically.
+func (a *Account) Release() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	b := &a.backlog
+	if b.releasing || len(b.commands) == 0 {
+		return
+	}
+	b.releasing = true
+	overdue := 0
+	if time.Since(b.moved) >= stallMax {
+		overdue = len(b.commands)
+	}
+	for ; len(b.commands) > 0; overdue-- {
+		next := b.commands[0]
+		p, ok := a.enter(next.write, overdue > 0)
+		if !ok {
+			break
+		}
+		b.commands[0] = heldCommand{}
+		b.commands, b.bytes, b.moved = b.commands[1:], b.bytes-next.bytes, time.Now()
+		a.mu.Unlock()
+		next.run(p)
+		a.mu.Lock()
+	}
+	if b.releasing = false; len(b.commands) == 0 {
+		b.commands = nil
+		a.holding.Store(false)
+	}
+}
+
+// Done reports that the command has an outcome. The next count frees its place.
+func (p Pass) Done() {
+	if p.bytes == 0 {
+		return
+	}
+	a, w := p.account, p.window
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if w.completed += p.bytes; a.Holding() || w.completed-w.counted > p.size/2 {
+		a.Invalidate()
+	}
+}
+
+// Cancel frees the place of a command that was not proposed.
+func (p Pass) Cancel() {
+	p.account.mu.Lock()
+	defer p.account.mu.Unlock()
+	p.window.entered -= p.bytes
+}
