@@ -92,3 +92,10 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} disagrees with the other servers"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatclockskew
+      - alert: CleatBackupStale
+        expr: min by (target) (cleat_backup_age_seconds) > 300 or max(up{job="cleat-backup"}) == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The last complete backup is more than 5 minutes old, or no backup follower is reachable
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatbackupstale

@@ -108,3 +108,35 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="CleatClockSkew"}', value: 1 }
+  - name: the backup falls behind
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat"}', values: '1x40' }
+      - { series: 'up{job="cleat-backup"}', values: '1x40' }
+      - { series: 'cleat_backup_age_seconds{target="t"}', values: '0+30x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatBackupStale"}', value: 1 }
+  - name: all backup followers are down
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat"}', values: '1x40' }
+      - { series: 'up{job="cleat-backup"}', values: '0x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatBackupStale"}', value: 1 }
+  - name: one of two backup followers is down
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat"}', values: '1x40' }
+      - { series: 'up{job="cleat-backup",instance="a"}', values: '0x40' }
+      - { series: 'up{job="cleat-backup",instance="b"}', values: '1x40' }
+      - { series: 'cleat_backup_age_seconds{target="t",instance="b"}', values: '5x40' }
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []

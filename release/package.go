@@ -64,6 +64,7 @@ func (r *release) contents(p platform, licences string) files.Contents {
 	all := files.Contents{
 		plain(r.binary(p), "/usr/bin/cleat", 0o755),
 		plain(r.own("cleat.service"), "/usr/lib/systemd/system/cleat.service", 0o644),
+		plain(r.own("cleat-backup.service"), "/usr/lib/systemd/system/cleat-backup.service", 0o644),
 		config,
 		plain(filepath.Join(r.source, "deploy", "alerts.yml"), "/usr/share/cleat/alerts.yml", 0o644),
 		plain(filepath.Join(r.source, "LICENSE"), "/usr/share/doc/cleat/copyright", 0o644),

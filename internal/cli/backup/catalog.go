@@ -56,6 +56,9 @@ func (s *Store) readHead(ctx context.Context, id string) (*head, error) {
 			return nil, err
 		}
 	}
+	if asDamage(err) != nil { // A new backup may have committed its head since the first attempt.
+		err = readRecord(ctx, s.Target, name, h)
+	}
 	if err == nil && h.ID != id {
 		err = damaged(name, "altered: it belongs to backup %s", h.ID)
 	}
