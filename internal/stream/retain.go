@@ -108,6 +108,8 @@ func (t *retainer) purge(p Purge, r *Result) (end func()) {
 				upTo = p.Seq - 1
 			} else if ok {
 				upTo = kept - 1
+			} else if p.Keep > 0 {
+				upTo = 0 // A compaction whose marker is already gone.
 			}
 			t.archive.Erase(t.erasing, upTo)
 		}
