@@ -122,9 +122,9 @@ func control(servers []*process.Server) http.Handler {
 	return mux
 }
 
-// fill makes a bucket with more keys than a page could hold.
+// fill makes a bucket with more keys than a page could hold, and an audited one.
 func fill(url string) error {
-	nc, err := nats.Connect(url, nats.UserInfo("ada", "pw-ada"))
+	nc, err := nats.Connect(url, nats.UserInfo("ada", "pw-ada"), nats.Name("loader"))
 	if err != nil {
 		return err
 	}
@@ -151,5 +151,9 @@ func fill(url string) error {
 			}
 		}
 	}
-	return nil
+	if _, err := js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "audited", Metadata: map[string]string{"cleat.audit": "true"}}); err != nil {
+		return err
+	}
+	_, err = js.PublishMsg(ctx, &nats.Msg{Subject: "$KV.audited.k", Header: nats.Header{"Cleat-Message": {"<b>initial</b>"}}})
+	return err
 }

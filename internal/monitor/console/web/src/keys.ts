@@ -1,11 +1,12 @@
 // The keys of a bucket under a pattern, as a list of any length: a small one is known as a whole, of a large one only the
 // pages that somebody looks at. Either way it follows what happens.
 import { signal } from "@preact/signals";
-import { type Bucket, compare, type Entry, page, pageSize, previews, read, Watch, type WatchOptions } from "./store";
+import { type Bucket, compare, type Entry, firstKeys, keyCount, page, pageSize, previews, read, Watch, type WatchOptions } from "./store";
 
 /** wholeMax is how many keys are watched as a whole. Beyond, markers of deleted keys are listed, too. */
 export const wholeMax = 5_000;
 
+const headSize = 500; // keys of a large bucket that are shown while its first page loads
 const previewBytes = 2_048; // values up to this size are shown in the list
 const previewsBytes = 256 << 10; // and so much of them is read at once
 const knownMax = 5_000; // entries kept of a list that is not known as a whole
@@ -23,6 +24,7 @@ export class KeyList {
 
   private keys: string[] = []; // of a whole list: those that have a value, in order
   private pages = new Map<number, string[]>(); // of the others, by number
+  private head: string[] = []; // stands in for page 0 until that arrives
   private asked = new Set<number>();
   private known = new Map<string, Entry>(); // headers, and values as far as they were read
   private valued = new Set<string>(); // those with the value of that revision
@@ -38,9 +40,13 @@ export class KeyList {
 
   async open(): Promise<void> {
     try {
-      const first = await page(this.bucket, this.pattern, 0);
+      this.asked.add(0);
+      await this.showHead();
+      const first = await page(this.bucket, this.pattern, 0).finally(() => this.asked.delete(0));
       if (this.closed) return;
+      this.head = [];
       this.whole = first.total <= wholeMax;
+      if (this.whole) this.length.value = null; // The bucket may have shrunk since showHead.
       this.expected = first.total;
       this.changedView();
       if (!this.whole) {
@@ -53,6 +59,13 @@ export class KeyList {
     } catch (err) {
       if (!this.closed) this.error.value = err;
     }
+  }
+
+  private async showHead(): Promise<void> {
+    const count = keyCount(this.bucket) ?? 0;
+    if (this.pattern !== ">" || count <= wholeMax) return;
+    this.head = await firstKeys(this.bucket, headSize);
+    if (this.head.length) this.length.value = count;
   }
 
   close(): void {
@@ -68,7 +81,7 @@ export class KeyList {
     const n = Math.floor(i / pageSize);
     const have = this.pages.get(n);
     if (!have) void this.load(n);
-    return have?.[i % pageSize];
+    return have ? have[i % pageSize] : this.head[i];
   }
 
   /** find is the place of a key as far as it is known, or -1. */
@@ -81,7 +94,7 @@ export class KeyList {
       const i = lowerBound(p, key);
       if (p[i] === key) return n * pageSize + i;
     }
-    return -1;
+    return this.head.indexOf(key);
   }
 
   /** sorted are all keys, if they are known. */

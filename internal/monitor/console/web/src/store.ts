@@ -22,6 +22,8 @@ export interface Entry {
   size: number;
   value: Uint8Array; // empty where only headers were asked for
   ttl: string; // how long this one lives, or ""
+  writer: string; // who wrote it, or "" if that was not recorded
+  message: string; // the reason that the writer gave
 }
 
 export function now(): Session {
@@ -174,6 +176,31 @@ function operationOf(h: MsgHdrs | undefined): Operation {
   return "PUT";
 }
 
+interface Writer {
+  account: string;
+  user: string;
+  connection: string;
+  via?: string;
+}
+
+/** attributionOf reads the writer and the reason. Only a bucket that is or was audited, or a mirror, can have them. */
+function attributionOf(b: Bucket, h: MsgHdrs | undefined): Pick<Entry, "writer" | "message"> {
+  const value = b.mirror || b.info.config.metadata?.["cleat.audit"] ? h?.get("Cleat-Writer") : "";
+  try {
+    if (value) return { writer: describeWriter(JSON.parse(value) as Writer), message: h?.get("Cleat-Message") ?? "" };
+  } catch {
+    // The header was not set by a cleat server.
+  }
+  return { writer: "", message: "" };
+}
+
+function describeWriter(w: Writer): string {
+  if (w.via === "server") return "the server";
+  if (w.via === "source") return `source ${w.connection}`;
+  const user = w.user ? `${w.user}@${w.account}` : `anonymous in ${w.account}`;
+  return user + (w.via === "leafnode" ? " via leaf node" : "") + (w.connection ? " " + JSON.stringify(w.connection) : "");
+}
+
 /** Conflict tells that somebody else has changed a key since it was read. */
 export class Conflict extends Error {}
 
@@ -205,7 +232,7 @@ async function publish(b: Bucket, key: string, value: Uint8Array, revision: numb
 function stored(b: Bucket, m: StoredMsg): Entry {
   return {
     key: m.subject.slice(b.prefix.length), revision: m.seq, operation: operationOf(m.header), created: m.time,
-    size: m.data.length, value: m.data, ttl: m.header?.get("Nats-TTL") ?? "",
+    size: m.data.length, value: m.data, ttl: m.header?.get("Nats-TTL") ?? "", ...attributionOf(b, m.header),
   };
 }
 
@@ -216,6 +243,18 @@ export async function get(b: Bucket, key: string, revision = 0): Promise<Entry |
   const m = b.info.config.allow_direct ? await jsm.direct.getMessage(b.stream, query) : await jsm.streams.getMessage(b.stream, query);
   if (!m || m.subject !== b.prefix + key) return null;
   return stored(b, m);
+}
+
+/** firstKeys returns the first keys that have a value, at a cost that does not depend on the bucket's size. It is empty if the request is unavailable. */
+export async function firstKeys(b: Bucket, limit: number): Promise<string[]> {
+  const subject = `$JS.API.CLEAT.RANGE.${b.stream}.${b.prefix}>`;
+  if (!mayPublish(subject)) return [];
+  try {
+    const r = await now().nc.request(subject, JSON.stringify({ limit }), { timeout: 2_000 });
+    return (r.json<{ keys?: { key: string }[] }>().keys ?? []).map((k) => k.key);
+  } catch {
+    return []; // The caller loads a page next, which reports any failure.
+  }
 }
 
 /** Page is some of the subjects under a pattern, in order, and how many there are in all. */
@@ -432,6 +471,7 @@ export class Watch {
       size: Number(m.headers?.get("Nats-Msg-Size") || m.data.length),
       value: m.data,
       ttl: m.headers?.get("Nats-TTL") ?? "",
+      ...attributionOf(this.b, m.headers),
     });
     if (t[at + 3] === "0") this.complete();
   }

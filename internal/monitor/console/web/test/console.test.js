@@ -484,6 +484,10 @@ step("a million keys are no more trouble than ten", async (t) => {
     t.diagnostic(`${what}: ${Math.round(performance.now() - start)} ms`);
   };
   const last = Number(CONSOLE_KEYS) - 1;
+  let ranges = 0;
+  const session = await page.context().newCDPSession(page);
+  await session.send("Network.enable");
+  session.on("Network.webSocketFrameSent", (f) => (ranges += Buffer.from(f.response.payloadData, "base64").includes("CLEAT.RANGE.KV_many")));
   await lap("first keys", async () => {
     // The observer sees the progress however briefly it is shown.
     await page.evaluate(() => {
@@ -491,8 +495,10 @@ step("a million keys are no more trouble than ten", async (t) => {
       new MutationObserver(note).observe(document.body, { childList: true, subtree: true });
     });
     await page.getByRole("link", { name: "many" }).click();
-    await row(page, "users.r00.u0000000").getByText("0", { exact: true }).waitFor();
+    await row(page, "users.r00.u0000000").waitFor();
   });
+  await lap("their values", () => row(page, "users.r00.u0000000").getByText("0", { exact: true }).waitFor());
+  assert.equal(ranges, 1, "the first keys come from one range request");
   assert.equal(await page.evaluate(() => window.progress), "Loading 1,000,000 keys…");
   assert.deepEqual(await page.locator(".columns span").allTextContents(), ["Key", "Value", "Modified"]);
   await lap("last keys", async () => {
@@ -512,6 +518,16 @@ step("a million keys are no more trouble than ten", async (t) => {
   const heap = await page.evaluate(() => performance.memory.usedJSHeapSize);
   t.diagnostic(`memory of the page: ${Math.round(heap / 2 ** 20)} MiB`);
   assert.ok(heap < 300 * 2 ** 20, `the page takes ${heap} bytes`);
+  await page.context().close();
+});
+
+step("an audited bucket shows who wrote a key, and why", async () => {
+  const page = await as("bob");
+  await page.getByRole("link", { name: "audited" }).click();
+  await openKey(page, "k");
+  await see(page, 'by ada@APP "loader"');
+  await page.getByText("History", { exact: true }).click();
+  await page.locator(".history .writer", { hasText: "ada@APP" }).getByText("<b>initial</b>").waitFor();
   await page.context().close();
 });
 

@@ -81,6 +81,8 @@ export function EntryPanel({ bucket, name, onOpen }: { bucket: Bucket; name: str
               <p class="about" key={there.revision}>
                 <span>Revision {there.revision}</span>
                 <span>written <Since at={there.created} /></span>
+                {there.writer && <span>by {there.writer}</span>}
+                {there.message && <q>{there.message}</q>}
                 <span>{size(there.size)}</span>
                 <span>{nameOfKind[kindOf(there.value)]}</span>
                 {there.ttl && <Expiry entry={there} />}
@@ -352,18 +354,20 @@ function History(p: { bucket: Bucket; name: string; latest: Entry | null; writab
   const by = (revision: number | null) => value.find((e) => e.revision === revision);
   const to = by(pair.to) ?? value[0]!;
   const from = by(pair.from) ?? value[value.indexOf(to) + 1] ?? null;
+  const audited = value.some((e) => e.writer);
   const names = { PUT: "put", DEL: "delete", PURGE: "purge" };
   return (
     <>
       <Problem error={error} />
       <table class="history">
-        <thead><tr><th>Revision</th><th>Operation</th><th>Age</th><th class="number wide">Size</th><th>From</th><th>To</th><th /></tr></thead>
+        <thead><tr><th>Revision</th><th>Operation</th><th>Age</th>{audited && <th>Writer</th>}<th class="number wide">Size</th><th>From</th><th>To</th><th /></tr></thead>
         <tbody>
           {value.map((e) => (
             <tr key={e.revision}>
               <td>{e.revision}</td>
               <td>{names[e.operation]}</td>
               <td><Ago at={e.created} /></td>
+              {audited && <td class="writer">{e.writer || "unknown"}{e.message && <q>{e.message}</q>}</td>}
               <td class="number wide">{e.operation === "PUT" ? size(e.size) : ""}</td>
               <td><input type="radio" name="from" aria-label={`Compare from revision ${e.revision}`} checked={e === from} onChange={() => setPair({ from: e.revision, to: to.revision })} /></td>
               <td><input type="radio" name="to" aria-label={`Compare to revision ${e.revision}`} checked={e === to} onChange={() => setPair({ from: from?.revision ?? null, to: e.revision })} /></td>
