@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/nats-io/nats.go"
+
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
 )
@@ -31,5 +33,12 @@ func TestModel(t *testing.T) {
 		if got := m.revisions(); !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %v, want %v", name, got, c.want)
 		}
+	}
+}
+
+func TestHeaderKeepsTheWriterFirst(t *testing.T) {
+	got := string(encodeHeader(nats.Header{"A": {"2", "1"}, api.HeaderWriter: {"w"}, "Z": {"3"}}))
+	if want := "NATS/1.0\r\n" + api.HeaderWriter + ": w\r\nA: 2\r\nA: 1\r\nZ: 3\r\n\r\n"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -195,7 +196,11 @@ func encodeHeader(h nats.Header) []byte {
 		return nil
 	}
 	b := []byte("NATS/1.0\r\n")
-	for _, name := range slices.Sorted(maps.Keys(h)) {
+	names := slices.Sorted(maps.Keys(h))
+	if i := slices.Index(names, api.HeaderWriter); i > 0 { // The server expects the writer first.
+		names = slices.Insert(slices.Delete(names, i, i+1), 0, api.HeaderWriter)
+	}
+	for _, name := range names {
 		for _, value := range h[name] {
 			b = fmt.Appendf(b, "%s: %s\r\n", name, value)
 		}
