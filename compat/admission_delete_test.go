@@ -1,0 +1,76 @@
+package compat
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/cleatkv/cleat/internal/api"
+)
+
+// This file has the row of deletes by filter in the admission table.
+
+func init() {
+	const (
+		name      = "delete by filter"
+		onlyMarks = "It stores only delete markers, at most one per stored key. Like any delete, it must work when storage is full."
+	)
+	exempt := exemptions(ofBatches, guardPayload, onlyMarks, guardMessageSize, onlyMarks)
+	for _, guard := range []string{"account max_file", "account max_mem", "server max_file", "server max_mem"} {
+		exempt[guard] = onlyMarks
+	}
+	waysIn = append(waysIn, &wayIn{name: name, covers: []string{"KindDeleteKeys"}, exempt: exempt})
+	admissionCell(name, guardPublish, testDeleteByFilterPermission)
+	admissionCell(name, "max_bytes", testDeleteByFilterInFullBucket)
+}
+
+const deleteFromT = api.DeleteKeysSubject + "KV_t.$KV.t."
+
+// testDeleteByFilterPermission deletes as a user who may not write the key "bad", by each way that has its own rules.
+func testDeleteByFilterPermission(t *testing.T) {
+	site := newGuardSite(t, &admissionGuard{denyPublish: []string{"$KV.t.bad"}})
+	for i, w := range waysIn {
+		if !slices.Contains([]string{"client", "leaf", "import", "mapping"}, w.name) {
+			continue
+		}
+		c := site.cell(t, i)
+		for _, key := range []string{"bad", "good.1"} {
+			equal(t, "put of "+key, succeeds(c.admin, "$KV.t."+key, 1), true)
+		}
+		eventually(t, w.name+": an allowed filter is deleted", func() bool { return c.call(deleteFromT+"good.*", struct{}{}) })
+		equal(t, w.name+": delete of a denied key", c.call(deleteFromT+">", struct{}{}), false)
+		page, err := c.admin.Request("$JS.API."+api.RangeSubject+"KV_t.$KV.t.>", nil, wait)
+		must(t, err)
+		if keys := string(page.Data); !strings.Contains(keys, `"bad"`) || strings.Contains(keys, "good") {
+			t.Errorf("%s: the remaining keys are %s", w.name, keys)
+		}
+	}
+}
+
+func testDeleteByFilterInFullBucket(t *testing.T) {
+	p, _ := newHTTPPort(t, "", "")
+	nc := p.connect(t, login{})
+	eventually(t, "the bucket is created", func() bool {
+		return succeeds(nc, "$JS.API.STREAM.CREATE.KV_t",
+			map[string]any{"name": "KV_t", "subjects": []string{"$KV.t.>"}, "max_msgs_per_subject": 2, "max_bytes": 100, "discard": "new"})
+	})
+	for i := range 2 {
+		equal(t, "put", succeeds(nc, fmt.Sprint("$KV.t.k", i), 1), true)
+	}
+	equal(t, "delete whose markers do not fit", succeeds(nc, "$JS.API."+deleteFromT+">", struct{}{}), false)
+}
+
+// A listing needs either the range request or a consumer.
+func TestSecurityHTTPListingWithEitherPermission(t *testing.T) {
+	p, u := newHTTPPort(t, "", `accounts { A { jetstream: enabled, users: [{user: admin, password: pw},
+		{user: ranges, password: pw, permissions: {publish: ["$JS.API.STREAM.INFO.KV_t", "$JS.API.CLEAT.RANGE.KV_t.>"]}},
+		{user: watcher, password: pw, permissions: {publish: ["$JS.API.STREAM.INFO.KV_t", "$JS.API.CONSUMER.>"]}},
+		{user: neither, password: pw, permissions: {publish: ["$JS.API.STREAM.INFO.KV_t"]}}] } }`)
+	createBucketT(t, p.connect(t, login{user: "admin", password: "pw"}))
+	for user, want := range map[string]int{"ranges": http.StatusOK, "watcher": http.StatusOK, "neither": http.StatusForbidden} {
+		u.login = login{user: user, password: "pw"}
+		equal(t, "listing as "+user, u.do(http.MethodGet, "", nil).StatusCode, want)
+	}
+}
