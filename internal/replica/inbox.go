@@ -29,7 +29,7 @@ type event struct {
 	read    func(error)
 	message *pb.Message
 	write   uint64        // sequence number of the log write
-	took    time.Duration // from its submission until it was durable
+	took    time.Duration // from its submission until it was durable; 0 if it was not timed
 	writers []writer
 	err     error
 	call    func()

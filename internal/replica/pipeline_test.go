@@ -185,6 +185,23 @@ func TestSlowDiskBatchesOnlyAppends(t *testing.T) {
 	}
 }
 
+// A follower's response to a commit update passes through its log without an fsync.
+func TestEmptyWriteIsNotTimed(t *testing.T) {
+	g := newTimedTrio(t, 4*timedStep, 5*time.Millisecond)
+	g.offer(3, 20*time.Millisecond, g.put)
+	b := g.nodes[g.follower.ID()-1]
+	writes := b.shard.writes.begun
+	g.nodes[g.leader.ID()-1].shard.SendLate()
+	for end := g.now + 10*time.Millisecond; g.now < end; b.sync() {
+		g.step()
+		g.now += timedStep
+	}
+	b.shard.Turn(false)
+	if w := b.shard.writes; w.done <= writes || w.sync.value() < g.fsync {
+		t.Errorf("after %d empty writes, an fsync seems to take %s", w.done-writes, w.sync.value())
+	}
+}
+
 func TestQueueingClosesPipeline(t *testing.T) {
 	var p pipeline
 	var now time.Duration

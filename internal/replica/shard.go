@@ -313,7 +313,9 @@ func (s *Shard) handle(ev *event) {
 	case evMessage:
 		s.receive(ev.r, ev.message)
 	case evWritten:
-		s.writes.sync.add(s.now, ev.took)
+		if ev.took > 0 {
+			s.writes.sync.add(s.now, ev.took)
+		}
 		s.written(ev.writers, ev.err)
 	case evInstalled:
 		if ev.r.failed == nil {

@@ -1,6 +1,10 @@
 package replica
 
 import (
+	"slices"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/wal"
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
@@ -30,8 +34,13 @@ func (s *Shard) submit() {
 	}
 	w.begun++
 	number, clock, submitted := w.begun, s.clock, s.clock()
+	// Only writes of entries are timed, because an empty update needs no fsync and would pass for a fast disk.
+	timed := slices.ContainsFunc(s.out.updates, func(u wal.Update) bool { return len(u.Entries) > 0 })
 	s.log.Submit(s.out.updates, func(err error) {
-		took := clock() - submitted
+		var took time.Duration
+		if timed {
+			took = clock() - submitted
+		}
 		if err == nil {
 			s.acknowledge(writers)
 		}
