@@ -66,7 +66,7 @@ func TestLookUpsPassByWhatWasRemoved(t *testing.T) {
 			t.Error("it is there")
 		}
 	})
-	look("auxiliary records", func(v *view) { v.auxRange("", func(string, []byte) bool { return true }) })
+	look("auxiliary records", func(v *view) { v.auxRange("", "", func(string, []byte) bool { return true }) })
 	at := e.current.Load().st.expiry
 	if !at.known || at.at != removed+2 {
 		t.Errorf("the next to expire is not known after a change asked for it: %+v", at)
