@@ -190,7 +190,7 @@ func runFollower(ctx context.Context, follower *backup.Follower, metrics string)
 		mux := http.NewServeMux()
 		mux.Handle("GET /metrics", follower)
 		server := &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
-		defer server.Close()
+		defer func() { _ = server.Close() }()
 		go func() { _ = server.Serve(listener) }() // If it fails, the scrapes fail and raise the alert.
 		note(fmt.Sprintf("serving metrics at http://%s/metrics", listener.Addr()))
 	}

@@ -41,7 +41,7 @@ type Follower struct {
 	FullInterval time.Duration
 
 	active   atomic.Bool
-	complete atomic.Int64 // the time of the last complete checkpoint, in Unix nanoseconds
+	complete atomic.Pointer[time.Time] // of the last complete checkpoint; nil if there is none
 	gaps     atomic.Int64
 }
 
@@ -103,8 +103,8 @@ func (f *Follower) refresh(ctx context.Context) error {
 }
 
 func (f *Follower) noteComplete(at time.Time) {
-	for old := f.complete.Load(); !at.IsZero() && at.UnixNano() > old; old = f.complete.Load() {
-		f.complete.CompareAndSwap(old, at.UnixNano())
+	for old := f.complete.Load(); !at.IsZero() && (old == nil || at.After(*old)); old = f.complete.Load() {
+		f.complete.CompareAndSwap(old, &at)
 	}
 }
 
@@ -320,8 +320,8 @@ func (w *writer) resume(ctx context.Context, c *catalog, h *head) error {
 // ServeHTTP exports the follower's metrics in the Prometheus text format.
 func (f *Follower) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 	age, active := math.Inf(1), 0.0
-	if at := f.complete.Load(); at != 0 {
-		age = max(0, time.Since(time.Unix(0, at)).Seconds())
+	if at := f.complete.Load(); at != nil { // The checkpoint may be another process's, so only the wall clock applies.
+		age = max(0, time.Since(*at).Seconds())
 	}
 	if f.active.Load() {
 		active = 1
