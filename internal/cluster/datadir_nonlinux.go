@@ -2,4 +2,4 @@
 
 package cluster
 
-func linkCount(fd int) (uint64, error) { return linkCountByStat(fd) }
+func hasLink(fd int) (bool, error) { return hasLinkByStat(fd) }

@@ -14,14 +14,14 @@ func isLinked(f vfs.File) bool {
 	if f.Fd() == vfs.InvalidFd {
 		return false
 	}
-	links, err := linkCount(int(f.Fd()))
-	return err != nil || links > 0
+	linked, err := hasLink(int(f.Fd()))
+	return err != nil || linked
 }
 
-func linkCountByStat(fd int) (uint64, error) {
+func hasLinkByStat(fd int) (bool, error) {
 	var st syscall.Stat_t
 	err := syscall.Fstat(fd, &st)
-	return uint64(st.Nlink), err
+	return st.Nlink > 0, err
 }
 
 // inodeOf returns the inode number of a file, or 0.
