@@ -258,6 +258,9 @@ func (a *adoptRun) switchOver(ctx context.Context) error {
 func (a *adoptRun) back(ctx context.Context) error {
 	m := a.m
 	results, err := m.Rollback(ctx, func(streams int) error {
+		for _, warning := range m.Ignored(ctx) {
+			fmt.Fprintf(cli.Stderr, "cleat: warning: %s\n", warning)
+		}
 		return a.confirm(ctx, a.force, fmt.Sprintf("Roll back %s to %s? cleat will reject writes to them.", cli.Plural(streams, "stream"), m.Old.Name()), "")
 	})
 	if err != nil {

@@ -36,6 +36,7 @@ type client struct {
 	format  cli.Format
 	raw     bool
 	message messageFlag
+	lease   leaseFlag
 }
 
 // addOutputFlag adds the choice of how results are written.
@@ -71,7 +72,7 @@ func (k *client) run(do func(ctx context.Context, r *clientRun, args []string) e
 		}
 		defer session.Close()
 		r := &clientRun{
-			Client: kvclient.Client{Session: session, Message: string(k.message)},
+			Client: kvclient.Client{Session: session, Message: string(k.message), Lease: string(k.lease)},
 			out:    k.printer(os.Stdout),
 			style:  cli.StyleFor(os.Stdout, session.Colors),
 			ask:    &cli.Prompter{In: os.Stdin, Out: os.Stdout, Context: session.Context},

@@ -31,9 +31,10 @@ A bucket maps keys to values. It can also keep a history of each key's earlier v
 		k.putCommand(), k.createCommand(), k.updateCommand(), k.touchCommand(),
 		k.getCommand(), k.historyCommand(), k.revertCommand(),
 		k.delCommand(), k.purgeCommand(), k.watchCommand(), k.lsCommand(),
-		newTreeCommand(k), newExportCommand(k), newImportCommand(k), newDiffCommand(k), newTxnCommand(k),
+		newTreeCommand(k), newExportCommand(k), newImportCommand(k), newDiffCommand(k), newTxnCommand(k), newLeaseCommand(k),
 		newRollbackCommand(k),
 	)
 	k.addMessageFlags(cmd)
+	addLeaseFlags(k, cmd)
 	return cmd
 }

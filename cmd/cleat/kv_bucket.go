@@ -85,7 +85,7 @@ func (b *bucketFlags) check() error {
 			return cli.Usagef("invalid --metadata %q: write KEY=VALUE", m)
 		}
 	}
-	return nil
+	return b.lifetime.check()
 }
 
 // metadataMap is the --metadata flags as a map; the first "=" or ":" ends the key.

@@ -15,21 +15,38 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // lifetimeFlags are the flags of add and edit that decide when keys end. They are stored as bucket metadata.
 type lifetimeFlags struct {
-	set     *pflag.FlagSet
-	keepTTL bool
+	set        *pflag.FlagSet
+	keepTTL    bool
+	ephemeral  []string
+	sessionTTL time.Duration
 }
 
 // lifetimeMetadata are the metadata keys behind lifetimeFlags.
-var lifetimeMetadata = []string{api.MetadataKeepTTL}
+var lifetimeMetadata = []string{api.MetadataKeepTTL, api.MetadataEphemeral, api.MetadataSessionTTL}
 
 func (l *lifetimeFlags) addFlags(fs *pflag.FlagSet) {
 	l.set = fs
 	cli.Negatable(fs, &l.keepTTL, "keep-ttl", false, "let a write without a TTL inherit the TTL of the revision that it replaces")
+	fs.StringArrayVar(&l.ephemeral, "ephemeral", nil, "delete keys that match this `FILTER` after the connection that wrote them ends; may be repeated")
+	fs.Var(cli.NewDuration(&l.sessionTTL, 10*time.Second), "session-ttl", "how long ephemeral keys outlive their connection")
+}
+
+func (l *lifetimeFlags) check() error {
+	for _, filter := range l.ephemeral {
+		if filter != "" && !kv.ValidPattern(filter) {
+			return cli.Usagef("invalid --ephemeral %q: use a key or a filter, such as 'members.>'", filter)
+		}
+	}
+	if !api.ValidLeaseTTL(l.sessionTTL) {
+		return cli.Usagef("invalid --session-ttl %v: use whole seconds, from one second to one year", l.sessionTTL)
+	}
+	return nil
 }
 
 // apply returns the metadata with the changes that the flags ask for. The settings in was stay unless they are changed.
@@ -45,6 +62,15 @@ func (l *lifetimeFlags) apply(metadata, was map[string]string) map[string]string
 		if delete(m, api.MetadataKeepTTL); l.keepTTL {
 			m[api.MetadataKeepTTL] = "true"
 		}
+	}
+	if cli.Changed(l.set, "ephemeral") {
+		if m[api.MetadataEphemeral] = strings.Trim(strings.Join(l.ephemeral, ","), ","); m[api.MetadataEphemeral] == "" {
+			delete(m, api.MetadataEphemeral)
+			delete(m, api.MetadataSessionTTL)
+		}
+	}
+	if cli.Changed(l.set, "session-ttl") {
+		m[api.MetadataSessionTTL] = l.sessionTTL.String()
 	}
 	return m
 }
@@ -111,7 +137,7 @@ func (r *clientRun) touch(ctx context.Context, bucket, key string) (uint64, erro
 func touchedHeader(stored nats.Header) nats.Header {
 	h := maps.Clone(stored)
 	maps.DeleteFunc(h, func(name string, _ []string) bool {
-		return name != jetstream.MsgTTLHeader && name != "Cleat-Lease" && (strings.HasPrefix(name, "Nats-") || strings.HasPrefix(name, "Cleat-"))
+		return name != jetstream.MsgTTLHeader && name != api.HeaderLease && (strings.HasPrefix(name, "Nats-") || strings.HasPrefix(name, "Cleat-"))
 	})
 	return h
 }

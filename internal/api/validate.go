@@ -71,6 +71,7 @@ func (c StreamConfig) Normalize(pedantic bool) (StreamConfig, *Error) {
 		(*StreamConfig).normalizeRepublish,
 		(*StreamConfig).checkPlacement,
 		(*StreamConfig).checkEngine,
+		(*StreamConfig).checkEphemeral,
 	}
 	for _, check := range checks {
 		if err := check(&c, pedantic); err != nil {

@@ -33,6 +33,7 @@ type Broker struct {
 	system   atomic.Pointer[Account]
 	tell     atomic.Pointer[func(*Account, *msgtrace.Trace)] // See WatchTraces.
 	counters counters
+	present  directory
 
 	// DeniedHeader, if set, reports whether a message's header or subject asks for more than its sender's permissions allow. It is
 	// for checks that the receiver cannot make, and must be set before the first client connects.

@@ -49,7 +49,8 @@ type Client struct {
 	gone bool
 	leaf bool // It does not count as a client.
 
-	replies replies
+	replies  replies
+	presence atomic.Pointer[presence] // nil until it is bound
 }
 
 type state struct {
@@ -102,6 +103,7 @@ func (c *Client) Bind(a *Account, id Identity, t Traits) (ended []*Sub) {
 		c.mu.Unlock()
 		return nil
 	}
+	c.arrive(a, id.User, t.Name)
 	old := c.state.Swap(&state{account: a, identity: id, traits: t, own: ReachUser(id.User)})
 	if old.account != a && !c.leaf {
 		if old.account != nil {
@@ -129,6 +131,7 @@ func (c *Client) Close() {
 		return
 	}
 	c.gone = true
+	c.depart()
 	subs := c.subs
 	c.subs = nil
 	if a := c.Account(); a != nil && !c.leaf {

@@ -251,6 +251,7 @@ func (c *Client) Finish() {
 // must neither block nor call the broker.
 func (c *Client) Leave(late func(m *Msg, far bool)) {
 	c.late.Store(&late)
+	c.depart() // The client reconnects long before Close.
 	c.Finish()
 }
 

@@ -20,6 +20,9 @@ const incrementDigitsMax = 1024
 func (g *ingest) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h stream.Header, refused *api.Error) {
 	m = g.attribute(m)
 	name, refused := g.storedName(m.Subject)
+	if refused == nil {
+		m, refused = g.leases.admit(g.h, m, name)
+	}
 	if len(m.Header) == 0 {
 		return m, h, refused
 	}

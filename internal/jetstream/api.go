@@ -46,7 +46,7 @@ func (r *route) stream() int {
 // here: they have subscriptions of their own, so that a request to one there is not finds no
 // responders.
 func routes() []route {
-	return slices.Concat(accountRoutes(), streamRoutes(), consumerRoutes(), clusterRoutes(), moveRoutes(), upgradeRoutes(), pastRoutes())
+	return slices.Concat(accountRoutes(), streamRoutes(), consumerRoutes(), clusterRoutes(), moveRoutes(), upgradeRoutes(), leaseRoutes(), pastRoutes())
 }
 
 // call is one request. What it holds may be kept.

@@ -27,6 +27,7 @@ type ingest struct {
 
 	batches atomicBatches
 	fast    fastBatches
+	leases  leaseGate
 }
 
 func newIngest(h *hosted) part {
@@ -36,6 +37,7 @@ func newIngest(h *hosted) part {
 // Updated makes the subscriptions those of the configuration. Those that stay are not interrupted.
 func (g *ingest) Updated() {
 	cfg := g.h.stream.Config()
+	g.leases.configure(cfg)
 	g.transform.Store(nil)
 	if t := cfg.SubjectTransform; t != nil {
 		if compiled, err := subject.NewTransform(t.Source, t.Destination); err == nil {

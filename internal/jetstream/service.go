@@ -131,6 +131,7 @@ type hosted struct {
 
 	consumers *delivery.Set  // one of the parts
 	copies    *mirror.Stream // another one
+	leases    *leaseKeeper   // a third
 
 	ready atomic.Bool // the parts have a configuration
 	led   atomic.Bool // when LeaderChanged was called last
@@ -165,7 +166,7 @@ func New(o Options) *Service {
 	s.announce.svc = s
 	s.quotas = newQuotas(s)
 	s.mirror = mirror.New(mirror.Options{Logger: s.log, Domain: o.Domain, Republish: s.replies.republish})
-	s.makers = []func(*hosted) part{newIngest, newDirect, newConsumers, newCopies, newSchedules}
+	s.makers = []func(*hosted) part{newIngest, newDirect, newConsumers, newCopies, newSchedules, newLeaseKeeper}
 	return s
 }
 

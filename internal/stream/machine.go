@@ -43,6 +43,7 @@ type Stream struct {
 	window    atomic.Pointer[changelog.Window] // nil: there is no retention window
 	consumers consumer.Registry
 	schedules schedules
+	leases    LeaseTable
 
 	// The rest belongs to the owner alone.
 	dedup   dedup
@@ -62,6 +63,7 @@ type settings struct {
 	transform *transformer
 	sources   map[string]bool // keys of the sources
 	keepsTTL  bool
+	leasable  bool // keys can be attached to leases
 }
 
 // Open makes the machine of what the engine holds. The position genesis, where the group's log
@@ -102,6 +104,9 @@ func (s *Stream) load() (err error) {
 	if err := s.schedules.load(s.engine); err != nil {
 		return err
 	}
+	if err := s.leases.load(s.engine); err != nil {
+		return err
+	}
 	if planted.DedupForgotten.On() {
 		s.dedup = dedup{}
 	}
@@ -130,7 +135,7 @@ func (s *Stream) load() (err error) {
 
 // newSettings derives what a configuration implies.
 func newSettings(c *Configure) (*settings, error) {
-	set := &settings{Configure: *c, keepsTTL: c.Leases && c.Config.KeepsTTL()}
+	set := &settings{Configure: *c, keepsTTL: c.Leases && c.Config.KeepsTTL(), leasable: c.Config.LeaseObstacle() == ""}
 	set.retainSettings = retainSettingsOf(c)
 	var err error
 	if set.republish, err = newRepublisher(&c.Config); err != nil {
@@ -359,6 +364,8 @@ func (a *apply) execute(command []byte, r *Result) error {
 		var err error
 		r.Purged, err = a.expireNewest(string(body), r)
 		return err
+	case KindLeasesOn, KindLeaseGrant, KindLeaseRevoke, KindLeaseExpire, KindLeaseTakeover, KindLeaseRenewed, KindSessionBind:
+		return leasing{a}.command(kind, body, r)
 	case KindLogTime:
 		return a.recordLogTime(body)
 	case KindCompare:

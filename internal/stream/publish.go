@@ -119,7 +119,7 @@ func (a *apply) checkMessage(p *publish) *api.Error {
 		return api.ErrUnavailable // About to become a stream of its own.
 	case a.set.lacksWriter(p.header):
 		return errNoWriter
-	case c.MaxMsgSize >= 0 && a.set.valueBytes(p) > int(c.MaxMsgSize):
+	case c.MaxMsgSize >= 0 && a.set.valueBytes(p)-leasing{a}.sessionHeaderBytes(p.header) > int(c.MaxMsgSize):
 		return api.ErrMessageExceedsMaximum
 	case len(p.header) > headerBytesMax:
 		return api.ErrHeaderExceedsMaximum
@@ -170,6 +170,9 @@ func (a *apply) checkExpectations(p *publish) *api.Error {
 	m := p.marks
 	if planted.ExpectedEarly.On() && len(a.s.events) > 0 && p.prior.Last >= a.s.events[0].Seq {
 		return nil // Its revision is of this log entry, which nobody had seen when the write was proposed.
+	}
+	if refused := (leasing{a}).check(p); refused != nil {
+		return refused
 	}
 	if len(m.expectedSubjSeq) > 0 {
 		last := a.lastOn(p)
@@ -298,6 +301,7 @@ func (a *apply) store(p *publish, r *Result) error {
 	if err := p.put(a, &msg); err != nil {
 		return err
 	}
+	leasing{a}.storing(p)
 	a.rememberID(p.marks.msgID, &msg)
 	r.Seq = msg.Seq
 	if again := a.set.republish.make(&msg, p.prior.Last); again != nil {

@@ -16,10 +16,10 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// Writable opens a bucket whose writes carry c.Message. nats.go's KV API cannot send headers.
+// Writable opens a bucket whose writes carry c.Message and c.Lease. nats.go's KV API cannot send headers.
 func (c Client) Writable(ctx context.Context, bucket string) (jetstream.KeyValue, error) {
 	store, err := c.JS.KeyValue(ctx, bucket)
-	if err != nil || c.Message == "" {
+	if err != nil || c.Message == "" && c.Lease == "" {
 		return store, err
 	}
 	b, err := natskv.Open(ctx, c.JS, bucket)
@@ -38,8 +38,11 @@ func (c Client) CheckMessage(b *natskv.Bucket) error {
 		Hints: []string{"enable audit: cleat kv edit " + b.Name + " --audit"}}
 }
 
-// annotate adds c.Message to the headers of a write.
+// annotate adds c.Message and c.Lease to the headers of a write.
 func (c Client) annotate(h nats.Header) {
+	if c.Lease != "" {
+		h.Set(api.HeaderLease, c.Lease)
+	}
 	if c.Message != "" {
 		h.Set(api.HeaderMessage, c.Message)
 	}

@@ -21,6 +21,7 @@ import (
 // Client makes the requests that commands and shell completion share. It never prints or prompts.
 type Client struct {
 	*cli.Session
+	Lease   string // the id of the lease that Writable attaches keys to, or ""
 	Message string // the reason that writes carry; see Writable
 }
 

@@ -72,7 +72,7 @@ func FormatOf(cfg *api.StreamConfig) int {
 	switch {
 	case cfg.Retain() > 0:
 		return FormatRetain
-	case cfg.KeepsTTL():
+	case cfg.KeepsTTL(), len(cfg.EphemeralFilters()) > 0:
 		return FormatLeases
 	case cfg.Audits():
 		return FormatAudit

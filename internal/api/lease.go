@@ -1,0 +1,106 @@
+package api
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Headers that tie a key to a lease.
+const (
+	// HeaderLease attaches the key of a write to the lease with this id.
+	HeaderLease = "Cleat-Lease"
+	// HeaderSession names the session that owns an ephemeral key. Only the server sets it.
+	HeaderSession = "Cleat-Session"
+	// HeaderLeaseEnd is on the delete marker of a key whose lease has ended: "expired" or "revoked".
+	HeaderLeaseEnd = "Cleat-Lease-End"
+)
+
+// Bounds on leases and sessions. The number of keys is bounded because one log entry deletes them all.
+const (
+	LeaseTTLMax  = 365 * 24 * time.Hour
+	LeasesMax    = 100_000 // in one bucket
+	LeaseKeysMax = 50_000
+)
+
+// Errors about leases. nats-server does not use these codes.
+var (
+	ErrLeaseNotFound = define(20001, 404, "lease not found: it has expired, was revoked, or belongs to another bucket")
+	ErrLeaseInvalid  = define(20002, 400, "invalid lease request: {reason}")
+	ErrLeaseLimit    = define(20003, 400, "lease limit reached: {limit}")
+	ErrLeasesHeld    = define(20004, 412, "leases need cluster format 8: upgrade all servers and finalize the upgrade")
+)
+
+// LeaseGrantRequest is the body of CLEAT.LEASE.GRANT.
+type LeaseGrantRequest struct {
+	TTL time.Duration `json:"ttl"`
+}
+
+// LeaseListRequest is the optional body of CLEAT.LEASE.LIST.
+type LeaseListRequest struct {
+	After string `json:"after,omitempty"` // the last id of the previous page
+}
+
+// LeaseInfo describes a lease or a session.
+type LeaseInfo struct {
+	ID        string        `json:"id"`
+	TTL       time.Duration `json:"ttl"`
+	Remaining time.Duration `json:"remaining"`
+	Keys      int           `json:"keys"`
+	Session   bool          `json:"session,omitempty"`
+}
+
+// LeaseResponse answers a grant and a renewal.
+type LeaseResponse struct {
+	Header
+	LeaseInfo
+}
+
+// LeaseRevokeResponse answers a revocation.
+type LeaseRevokeResponse struct {
+	Header
+	Deleted uint64 `json:"deleted"` // keys
+}
+
+// LeaseListResponse is one page of leases, in the order of their ids.
+type LeaseListResponse struct {
+	Header
+	Leases []LeaseInfo `json:"leases"`
+	More   bool        `json:"more,omitempty"`
+}
+
+// ValidLeaseTTL reports whether a lease or a session can have the TTL.
+func ValidLeaseTTL(ttl time.Duration) bool {
+	return ttl >= time.Second && ttl <= LeaseTTLMax && ttl%time.Second == 0
+}
+
+// LeaseID returns the id of a lease. It contains the TTL, so that a restore can rebuild the lease from the header of
+// any of its keys.
+func LeaseID(random uint64, ttl time.Duration) string {
+	return fmt.Sprintf("%016x-%ds", random, ttl/time.Second)
+}
+
+// ParseLeaseID returns the TTL in an id that LeaseID made.
+func ParseLeaseID(id string) (ttl time.Duration, ok bool) {
+	digits, seconds, _ := strings.Cut(id, "-")
+	random, _ := strconv.ParseUint(digits, 16, 64) // A malformed part fails the comparison below.
+	n, _ := strconv.ParseUint(strings.TrimSuffix(seconds, "s"), 10, 32)
+	ttl = time.Duration(n) * time.Second
+	return ttl, ValidLeaseTTL(ttl) && id == LeaseID(random, ttl)
+}
+
+const sessionPrefix = "session-"
+
+// SessionID returns the id of the session that a connection starts; see broker.Presence for the two numbers.
+func SessionID(name, conn uint64) string {
+	return fmt.Sprintf("%s%016x-%016x", sessionPrefix, name, conn)
+}
+
+// ParseSessionID is the inverse of SessionID.
+func ParseSessionID(id string) (name, conn uint64, ok bool) {
+	first, second, _ := strings.Cut(strings.TrimPrefix(id, sessionPrefix), "-")
+	name, _ = strconv.ParseUint(first, 16, 64) // A malformed part fails the comparison below.
+	conn, _ = strconv.ParseUint(second, 16, 64)
+	return name, conn, id == SessionID(name, conn)
+}

@@ -1,0 +1,146 @@
+package broker
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"time"
+)
+
+// Presence describes a connection to the stream leaders that hold its ephemeral keys.
+type Presence struct {
+	// Name is a hash of the account, the user and the connection name, so it is the same after a reconnect. For a
+	// connection without a name of its own it is Conn.
+	Name uint64
+	Conn uint64 // random, and so unique in the cluster
+
+	Age   time.Duration // since it was opened
+	Ended time.Duration // since it was closed; 0 while it is open
+}
+
+// endedKept is how long a closed connection that wrote ephemeral keys is still reported.
+const endedKept = 3 * time.Second
+
+// presence is a connection's entry in the directory. The directory's lock guards ended and owner; the rest is constant.
+type presence struct {
+	name, conn    uint64
+	opened, ended time.Time
+	owner         bool // it has written an ephemeral key
+	in            *directory
+}
+
+// directory lists the connections of a server that have a name or have written an ephemeral key.
+type directory struct {
+	mu     sync.Mutex
+	byName map[uint64]map[*presence]struct{}
+	ended  []*presence // oldest first
+}
+
+// sharedName reports whether a connection name is absent or the default of a tool. Two runs of a tool are not one client
+// that reconnects.
+func sharedName(name string) bool {
+	return name == "" || name == "cleat CLI" || name == "HTTP API" || strings.HasPrefix(name, "NATS CLI")
+}
+
+// arrive gives a client its presence when it is bound. Without authentication, it is first bound before CONNECT has named
+// it. A later binding keeps a presence that is in the directory, because sessions may refer to it. c.mu is held.
+func (c *Client) arrive(a *Account, user, name string) {
+	d := &a.broker.present
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if p := c.presence.Load(); p != nil && (p.owner || p.name != p.conn || !p.ended.IsZero() || sharedName(name)) {
+		return
+	}
+	p := &presence{conn: rand.Uint64(), opened: time.Now(), in: d}
+	if p.name = p.conn; !sharedName(name) {
+		sum := sha256.Sum256(fmt.Appendf(nil, "%q%q%q", a.Name(), user, name))
+		p.name = binary.BigEndian.Uint64(sum[:])
+		d.add(p)
+	}
+	c.presence.Store(p)
+}
+
+// depart records the end of the connection.
+func (c *Client) depart() {
+	p := c.presence.Load()
+	if p == nil {
+		return
+	}
+	d := p.in
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !p.ended.IsZero() {
+		return
+	}
+	if p.ended = time.Now(); p.owner {
+		d.ended = append(d.ended, p)
+	} else {
+		d.remove(p)
+	}
+	d.prune(p.ended)
+}
+
+// Session returns the Name and Conn of the client's Presence, and makes sure that Broker.Present reports it. A message
+// without a client gets those of a connection that does not exist.
+func (c *Client) Session() (name, conn uint64) {
+	var p *presence
+	if c != nil {
+		p = c.presence.Load()
+	}
+	if p == nil {
+		conn = rand.Uint64()
+		return conn, conn
+	}
+	p.in.mu.Lock()
+	defer p.in.mu.Unlock()
+	if !p.owner && p.ended.IsZero() {
+		p.owner = true
+		p.in.add(p)
+	}
+	return p.name, p.conn
+}
+
+// Present returns the connections that have one of the names.
+func (b *Broker) Present(names []uint64) (found []Presence) {
+	d := &b.present
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	now := time.Now()
+	d.prune(now)
+	for _, name := range names {
+		for p := range d.byName[name] {
+			one := Presence{Name: name, Conn: p.conn, Age: now.Sub(p.opened)}
+			if !p.ended.IsZero() {
+				one.Ended = max(now.Sub(p.ended), 1)
+			}
+			found = append(found, one)
+		}
+	}
+	return found
+}
+
+func (d *directory) add(p *presence) {
+	if d.byName == nil {
+		d.byName = make(map[uint64]map[*presence]struct{})
+	}
+	if d.byName[p.name] == nil {
+		d.byName[p.name] = make(map[*presence]struct{})
+	}
+	d.byName[p.name][p] = struct{}{}
+}
+
+func (d *directory) remove(p *presence) {
+	if delete(d.byName[p.name], p); len(d.byName[p.name]) == 0 {
+		delete(d.byName, p.name)
+	}
+}
+
+func (d *directory) prune(now time.Time) {
+	for len(d.ended) > 0 && now.Sub(d.ended[0].ended) > endedKept {
+		d.remove(d.ended[0])
+		d.ended[0], d.ended = nil, d.ended[1:]
+	}
+}

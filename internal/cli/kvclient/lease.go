@@ -1,0 +1,108 @@
+package kvclient
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
+)
+
+// CheckLeaseID fails if id cannot be that of a lease or a session.
+func CheckLeaseID(id string) error {
+	_, lease := api.ParseLeaseID(id)
+	if _, _, session := api.ParseSessionID(id); !lease && !session {
+		return cli.Usagef("invalid lease id %q: use the id that cleat kv lease grant printed", id)
+	}
+	return nil
+}
+
+// leaseRequest sends CLEAT.LEASE.<verb>.<bucket>, with the id after it if there is one.
+func (c Client) leaseRequest(ctx context.Context, verb, bucket, id string, request, reply any) (err error) {
+	if !kv.ValidBucket(bucket) {
+		return Explain(jetstream.ErrInvalidBucketName, bucket, "")
+	}
+	subject := "CLEAT.LEASE." + verb + "." + bucket
+	if id != "" {
+		subject += "." + id
+	}
+	var body []byte
+	if request != nil {
+		if body, err = json.Marshal(request); err != nil {
+			return err
+		}
+	}
+	if err = c.Request(ctx, subject, body, reply); errors.Is(err, nats.ErrNoResponders) {
+		return &cli.Error{Code: cli.ExitUnavailable, Err: errors.New("the server does not support leases"),
+			Hints: []string{"connect to a cleat server that has JetStream enabled and supports cluster format 8"}}
+	}
+	return Explain(err, bucket, "")
+}
+
+// GrantLease creates a lease.
+func (c Client) GrantLease(ctx context.Context, bucket string, ttl time.Duration) (api.LeaseInfo, error) {
+	var reply api.LeaseResponse
+	err := c.leaseRequest(ctx, "GRANT", bucket, "", api.LeaseGrantRequest{TTL: ttl}, &reply)
+	return reply.LeaseInfo, err
+}
+
+// RenewLease restarts the TTL of a lease.
+func (c Client) RenewLease(ctx context.Context, bucket, id string) (api.LeaseInfo, error) {
+	var reply api.LeaseResponse
+	err := c.leaseRequest(ctx, "RENEW", bucket, id, nil, &reply)
+	return reply.LeaseInfo, err
+}
+
+// KeepLease renews a lease three times in each TTL until ctx is done or the server rejects a renewal. It retries through
+// an outage of any length, because time without a leader does not count against the lease. failed gets the first error
+// of each outage.
+func (c Client) KeepLease(ctx context.Context, bucket string, lease api.LeaseInfo, failed func(error)) error {
+	const retry = 200 * time.Millisecond
+	interval, failing := lease.TTL/3, false
+	for pause := interval; ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(pause):
+		}
+		attempt, cancel := context.WithTimeout(ctx, interval)
+		_, err := c.RenewLease(attempt, bucket, lease.ID)
+		cancel()
+		switch {
+		case err == nil || ctx.Err() != nil:
+			pause, failing = interval, false
+		case cli.ExitCode(err) != cli.ExitUnavailable || c.Conn.IsClosed():
+			return fmt.Errorf("cannot renew lease %s: %w", lease.ID, err)
+		case !failing:
+			failed(err)
+			pause, failing = retry, true
+		}
+	}
+}
+
+// RevokeLease ends a lease or a session, and returns the number of keys that were deleted with it.
+func (c Client) RevokeLease(ctx context.Context, bucket, id string) (uint64, error) {
+	var reply api.LeaseRevokeResponse
+	err := c.leaseRequest(ctx, "REVOKE", bucket, id, nil, &reply)
+	return reply.Deleted, err
+}
+
+// Leases lists the leases and sessions of a bucket, in the order of their ids.
+func (c Client) Leases(ctx context.Context, bucket string) (all []api.LeaseInfo, err error) {
+	for after := ""; ; after = all[len(all)-1].ID {
+		var page api.LeaseListResponse
+		if err := c.leaseRequest(ctx, "LIST", bucket, "", api.LeaseListRequest{After: after}, &page); err != nil {
+			return nil, err
+		}
+		if all = append(all, page.Leases...); !page.More || len(page.Leases) == 0 {
+			return all, nil
+		}
+	}
+}

@@ -1,0 +1,140 @@
+package jetstream
+
+import (
+	"crypto/rand"
+	"encoding/binary"
+	"slices"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// leasePage is the number of leases in one reply to a listing.
+const leasePage = 4096
+
+// leaseRoutes are the requests about leases: CLEAT.LEASE.<verb>.<bucket>, with the id of a lease after it for some.
+// They name a bucket and not a stream, so leaseHandler looks it up. A renewal can be repeated like a read.
+func leaseRoutes() []route {
+	return []route{
+		{subject: "CLEAT.LEASE.GRANT.*", kind: "lease_response", handle: leaseHandler(leaseCall.grant), decides: true},
+		{subject: "CLEAT.LEASE.RENEW.*.*", kind: "lease_response", handle: leaseHandler(leaseCall.renew), decides: true, reads: true},
+		{subject: "CLEAT.LEASE.REVOKE.*.*", kind: "lease_revoke_response", handle: leaseHandler(leaseCall.revoke), decides: true},
+		{subject: "CLEAT.LEASE.LIST.*", kind: "lease_list_response", handle: leaseHandler(leaseCall.list), decides: true, reads: true},
+		{subject: presenceRoute, kind: "presence_response", handle: (*call).presence, reads: true, servers: true},
+	}
+}
+
+// leaseCall is a request about the leases of a bucket.
+type leaseCall struct {
+	*call
+	cs *cluster.Stream
+}
+
+func leaseHandler(handle func(leaseCall)) func(*call) {
+	return func(c *call) {
+		found := func(cs *cluster.Stream, err error) {
+			switch {
+			case err != nil:
+				c.refuse(api.ErrUnavailable)
+			case cs == nil:
+				c.refuse(api.ErrStreamNotFound)
+			case (cs.Machine() == nil || !cs.Machine().LeasesOn()) && !c.svc.cluster.Understands(meta.FormatLeases):
+				c.refuse(api.ErrLeasesHeld)
+			default:
+				handle(leaseCall{c, cs})
+			}
+		}
+		account, name := c.account.broker.Name(), kv.StreamName(c.tokens[3])
+		if cs := c.svc.cluster.Stream(account, name); cs != nil {
+			found(cs, nil)
+			return
+		}
+		c.svc.cluster.FindStream(account, name, found)
+	}
+}
+
+func (c leaseCall) grant() {
+	var req api.LeaseGrantRequest
+	if !c.decode(&req) {
+		return
+	}
+	if !api.ValidLeaseTTL(req.TTL) {
+		c.refuse(api.ErrLeaseInvalid.With("ttl must be whole seconds from 1s to 8760h, given in nanoseconds"))
+		return
+	}
+	var random [8]byte
+	_, _ = rand.Read(random[:]) // It never fails.
+	id := api.LeaseID(binary.BigEndian.Uint64(random[:]), req.TTL)
+	c.propose(c.cs, stream.EncodeLeases(stream.KindLeaseGrant, id), func(*stream.Result) {
+		c.respond(&api.LeaseResponse{Header: c.header(), LeaseInfo: api.LeaseInfo{ID: id, TTL: req.TTL, Remaining: req.TTL}})
+	})
+}
+
+func (c leaseCall) renew() {
+	id := c.name()
+	if _, ok := api.ParseLeaseID(id); !ok {
+		c.refuse(errMalformedLease)
+		return
+	}
+	c.atKeeper(func(k *leaseKeeper, m *stream.Stream) {
+		k.renew(m, id, func(err error) {
+			switch l, ok := m.Leases().Get(id); {
+			case err != nil:
+				c.refuse(api.ErrUnavailable)
+			case !ok:
+				c.refuse(api.ErrLeaseNotFound)
+			default:
+				c.respond(&api.LeaseResponse{Header: c.header(), LeaseInfo: api.LeaseInfo{ID: id, TTL: l.TTL, Remaining: l.TTL, Keys: l.Keys}})
+			}
+		})
+	})
+}
+
+func (c leaseCall) revoke() {
+	_, lease := api.ParseLeaseID(c.name())
+	if _, _, session := api.ParseSessionID(c.name()); !lease && !session {
+		c.refuse(errMalformedLease)
+		return
+	}
+	c.propose(c.cs, stream.EncodeLeases(stream.KindLeaseRevoke, c.name()), func(r *stream.Result) {
+		if len(r.Republish) > 0 {
+			c.svc.replies.republish(c.account.broker, r.Republish)
+		}
+		c.respond(&api.LeaseRevokeResponse{Header: c.header(), Deleted: r.Purged})
+	})
+}
+
+func (c leaseCall) list() {
+	var req api.LeaseListRequest
+	if !c.decodeOptional(&req) {
+		return
+	}
+	c.atKeeper(func(k *leaseKeeper, _ *stream.Stream) {
+		c.read(c.cs, func(m *stream.Stream) {
+			leases := slices.DeleteFunc(m.Leases().Append(nil), func(l stream.Lease) bool { return l.ID <= req.After })
+			slices.SortFunc(leases, func(a, b stream.Lease) int { return strings.Compare(a.ID, b.ID) })
+			page, ok := k.describe(m, leases[:min(len(leases), leasePage)])
+			if !ok {
+				c.refuse(api.ErrUnavailable)
+				return
+			}
+			c.respond(&api.LeaseListResponse{Header: c.header(), Leases: page, More: len(leases) > leasePage})
+		})
+	})
+}
+
+// atKeeper calls fn on the bucket's leader, or has the request answered there.
+func (c leaseCall) atKeeper(fn func(*leaseKeeper, *stream.Stream)) {
+	c.atLeader(c.cs, func() {
+		h, m := c.svc.of(c.cs), c.cs.Machine()
+		if h == nil || m == nil {
+			c.refuse(api.ErrUnavailable)
+			return
+		}
+		fn(h.leases, m)
+	})
+}

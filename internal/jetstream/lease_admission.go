@@ -1,0 +1,85 @@
+package jetstream
+
+import (
+	"bytes"
+	"slices"
+	"sync/atomic"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// leaseGate is the step of admission that handles lease headers and ephemeral keys. Whether a lease exists is decided
+// when the message is applied.
+type leaseGate struct {
+	ephemeral atomic.Pointer[[]string] // subject filters; nil if there are none
+	on        atomic.Bool              // the stream is known to act on lease headers
+}
+
+func (g *leaseGate) configure(cfg *api.StreamConfig) {
+	bucket, _ := kv.BucketName(cfg.Name)
+	filters := cfg.EphemeralFilters()
+	if len(filters) == 0 {
+		g.ephemeral.Store(nil)
+		return
+	}
+	for i, f := range filters {
+		filters[i] = kv.Subject(bucket, f)
+	}
+	g.ephemeral.Store(&filters)
+}
+
+// admit returns the message with the lease headers that it is to be stored with. name is the subject that it is stored
+// under.
+func (g *leaseGate) admit(h *hosted, m *broker.Msg, name string) (*broker.Msg, *api.Error) {
+	filters := g.ephemeral.Load()
+	ephemeral := filters != nil && slices.ContainsFunc(*filters, func(f string) bool { return subject.Match(f, name) })
+	if !h.bucket || !ephemeral && !bytes.Contains(m.Header, []byte("Cleat-")) {
+		return m, nil
+	}
+	header := stream.WithoutHeaders(stream.ParseHeader(m.Header).Block, api.HeaderSession)
+	if m.Client == nil { // A republished message names a lease of the bucket that it came from.
+		header = stream.WithoutHeaders(header, api.HeaderLease)
+	}
+	switch {
+	case stream.HasHeader(header, api.HeaderLease):
+		if obstacle := h.stream.Config().LeaseObstacle(); obstacle != "" {
+			return m, api.ErrLeaseInvalid.With(obstacle)
+		}
+		if _, ok := api.ParseLeaseID(string(stream.HeaderValue(header, api.HeaderLease))); !ok {
+			return m, errMalformedLease
+		}
+		if !g.enable(h) {
+			return m, api.ErrLeasesHeld
+		}
+	case ephemeral && kv.OperationOf(header) == kv.Put && g.enable(h):
+		header = stream.WithHeader(header, api.HeaderSession, api.SessionID(m.Client.Session()))
+	}
+	own := *m // Other subscribers get it as it was sent.
+	own.Header = header
+	return &own, nil
+}
+
+var errMalformedLease = api.ErrLeaseInvalid.With("the lease id is malformed; use the id that the grant returned")
+
+// enable makes sure that the stream acts on the lease headers of the next message, and reports whether the cluster's
+// format allows that. A stream that was last configured at an earlier format needs a command for it.
+func (g *leaseGate) enable(h *hosted) bool {
+	if m := h.stream.Machine(); g.on.Load() || m != nil && m.LeasesOn() {
+		return true
+	}
+	if !h.svc.cluster.Understands(meta.FormatLeases) {
+		return false
+	}
+	h.stream.Propose(stream.EncodeLeases(stream.KindLeasesOn), cluster.WaiterFunc(func(_ any, err error) {
+		if err == nil {
+			g.on.Store(true)
+		}
+	}))
+	return true
+}

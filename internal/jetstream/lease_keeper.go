@@ -1,0 +1,305 @@
+package jetstream
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+const (
+	// leaseRound is the pause between two checks of a bucket's leases.
+	leaseRound = 200 * time.Millisecond
+
+	// leaseStall is the longest time between two confirmations of leadership that counts against leases in full. After
+	// a longer one, this server was paused or had no quorum, and holders could not renew.
+	leaseStall = time.Second
+
+	// leaseBatch bounds the leases, and the keys of more than one lease, in one command.
+	leaseBatch = 4096
+)
+
+// leaseKeeper holds the deadlines of a bucket's leases while the local replica leads, and ends the leases that are due.
+// Deadlines exist only here, on the monotonic clock, so a renewal writes nothing. See docs/adr/0030-leases.md.
+type leaseKeeper struct {
+	h       *hosted
+	running atomic.Bool // the goroutine of run
+	stopped chan struct{}
+	stop    sync.Once
+
+	mu        sync.Mutex
+	term      uint64 // that the fields below belong to
+	tookOver  bool   // stream.KindLeaseTakeover is applied, or there was no lease to take over
+	deadlines map[string]*leaseDeadline
+}
+
+type leaseDeadline struct {
+	at      time.Time
+	ttl     time.Duration
+	renewed bool // in this term
+	ending  bool // its end is decided, so it must not be renewed any more
+	listed  bool // by the check in progress
+}
+
+func newLeaseKeeper(h *hosted) part {
+	h.leases = &leaseKeeper{h: h, stopped: make(chan struct{})}
+	return h.leases
+}
+
+func (k *leaseKeeper) Updated() { k.wake() }
+func (k *leaseKeeper) Applied() { k.wake() }
+func (k *leaseKeeper) Stop()    { k.stop.Do(func() { close(k.stopped) }) }
+
+func (k *leaseKeeper) LeaderChanged() {
+	if m := k.h.stream.Machine(); m != nil {
+		k.mu.Lock()
+		k.enter(k.h.stream.Term(), m)
+		k.mu.Unlock()
+	}
+	k.wake()
+}
+
+// enter forgets the deadlines of another term, and reports whether this server leads in the given one. k.mu is held.
+func (k *leaseKeeper) enter(term uint64, m *stream.Stream) bool {
+	if term != k.h.stream.Term() {
+		return false
+	}
+	if term != k.term {
+		k.term, k.tookOver, k.deadlines = term, m.Leases().Len() == 0, make(map[string]*leaseDeadline)
+	}
+	return term != 0
+}
+
+// work returns the local state machine if this server has leases to check, and otherwise nil.
+func (k *leaseKeeper) work() *stream.Stream {
+	m := k.h.stream.Machine()
+	if m == nil || m.Leases().Len() == 0 || !k.h.stream.IsLeader() || m.Config().Restoring() || m.Config().Sealed {
+		return nil
+	}
+	return m
+}
+
+func (k *leaseKeeper) wake() {
+	if !k.running.Load() && k.work() != nil && !k.running.Swap(true) {
+		go k.run()
+	}
+}
+
+func (k *leaseKeeper) run() {
+	r := leaseCheck{k: k, confirmed: time.Now(), sessions: sessionCensus{h: k.h, stopped: k.stopped}}
+	for m := k.work(); m != nil; m = k.work() {
+		r.run(m, k.h.stream.Term())
+		select {
+		case <-k.stopped:
+			return
+		case <-time.After(leaseRound):
+		}
+	}
+	k.running.Store(false)
+	k.wake() // A lease may have been granted since the last look.
+}
+
+// deadline returns the deadline of a lease. One that is new to this leader has its whole TTL, unless it has used up its
+// extensions. k.mu is held.
+func (k *leaseKeeper) deadline(l *stream.Lease, ttl time.Duration, now time.Time) *leaseDeadline {
+	d := k.deadlines[l.ID]
+	if d == nil {
+		d = &leaseDeadline{at: now.Add(ttl)}
+		if l.Extensions > stream.LeaseExtensionsMax {
+			d.at = now.Add(min(time.Duration(l.Until-k.h.stream.LogTime()), ttl))
+		}
+		k.deadlines[l.ID] = d
+	}
+	d.ttl = ttl
+	return d
+}
+
+// renew restarts the TTL of a lease, and calls done once no leader can end the lease before that TTL is over. done must
+// still check that the lease exists.
+func (k *leaseKeeper) renew(m *stream.Stream, id string, done func(error)) {
+	cs, term := k.h.stream, k.h.stream.Term()
+	k.mu.Lock()
+	usable, logged := k.enter(term, m), false
+	if l, ok := m.Leases().Get(id); ok && usable {
+		now := time.Now()
+		d := k.deadline(&l, l.TTL, now)
+		if usable = !d.ending; usable {
+			d.at, d.renewed = now.Add(l.TTL), true
+		}
+		// The next leader would not restart the TTL of a lease without extensions, so it has to learn of this renewal.
+		logged = l.Extensions >= stream.LeaseExtensionsMax || l.Extensions == stream.LeaseExtensionsMax-1 && !k.tookOver
+	}
+	k.mu.Unlock()
+	switch {
+	case !usable:
+		done(cluster.ErrUnavailable)
+	case logged:
+		cs.ProposeIn(term, stream.EncodeLeases(stream.KindLeaseRenewed, id), cluster.WaiterFunc(func(_ any, err error) { done(err) }))
+	default:
+		k.confirm(term, done)
+	}
+}
+
+// confirm calls done(nil) once a majority has confirmed that this server still leads in the term.
+func (k *leaseKeeper) confirm(term uint64, done func(error)) {
+	k.h.stream.ReadWrites(func(err error) {
+		if err == nil && k.h.stream.Term() != term {
+			err = cluster.ErrUnavailable
+		}
+		done(err)
+	})
+}
+
+// describe returns the leases as clients see them. ok is false if this server does not lead.
+func (k *leaseKeeper) describe(m *stream.Stream, leases []stream.Lease) (all []api.LeaseInfo, ok bool) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if !k.enter(k.h.stream.Term(), m) {
+		return nil, false
+	}
+	all = make([]api.LeaseInfo, len(leases))
+	for i, l := range leases {
+		ttl := l.Lifetime(m.Config())
+		all[i] = api.LeaseInfo{ID: l.ID, TTL: ttl, Remaining: ttl, Keys: l.Keys, Session: l.Session()}
+		if d := k.deadlines[l.ID]; d != nil {
+			all[i].Remaining = min(max(time.Until(d.at), 0), ttl)
+		}
+	}
+	return all, true
+}
+
+// leaseCheck is the periodic check of a bucket's leases. It belongs to the keeper's goroutine.
+type leaseCheck struct {
+	k         *leaseKeeper
+	confirmed time.Time // when leadership was last confirmed
+	leases    []stream.Lease
+	sessions  sessionCensus
+}
+
+// run checks all leases once. Whatever fails is tried again by the next run.
+func (r *leaseCheck) run(m *stream.Stream, term uint64) {
+	if !r.takeOver(m, term) {
+		return
+	}
+	r.leases = m.Leases().Append(r.leases[:0])
+	held, binds := r.sessions.take(r.leases)
+	if !r.await(func(done func(error)) { r.k.confirm(term, done) }) {
+		return
+	}
+	due, renewed := r.review(m, term, held)
+	for some := range slices.Chunk(binds, leaseBatch) {
+		r.commit(term, stream.EncodeSessionBind(some))
+	}
+	for some := range slices.Chunk(renewed, leaseBatch) {
+		r.commit(term, stream.EncodeLeases(stream.KindLeaseRenewed, some...))
+	}
+	for len(due) > 0 {
+		var ids []string
+		for size := 0; len(due) > 0 && (size == 0 || size+due[0].Keys < leaseBatch); due = due[1:] {
+			ids, size = append(ids, due[0].ID), size+1+due[0].Keys
+		}
+		if !r.commit(term, stream.EncodeLeases(stream.KindLeaseExpire, ids...)) {
+			return
+		}
+		r.k.mu.Lock()
+		for _, id := range ids { // A connection may start a session with the same id again.
+			delete(r.k.deadlines, id)
+		}
+		r.k.mu.Unlock()
+	}
+}
+
+// takeOver records, once in a term, that the leases get their TTL anew. It reports whether that is done.
+func (r *leaseCheck) takeOver(m *stream.Stream, term uint64) bool {
+	k := r.k
+	k.mu.Lock()
+	leads, done := k.enter(term, m), k.tookOver
+	k.mu.Unlock()
+	if !leads || done {
+		return leads
+	}
+	if !r.commit(term, stream.EncodeLeases(stream.KindLeaseTakeover)) {
+		return false
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.term == term {
+		k.tookOver = true
+	}
+	return true
+}
+
+// review updates the deadlines. It returns the leases that are due, and those whose extensions are to be reset. held has
+// the ids of the sessions that have an open connection.
+func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool) (due []stream.Lease, renewed []string) {
+	k := r.k
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if !k.enter(term, m) {
+		return nil, nil
+	}
+	now, sessionTTL := time.Now(), m.Config().SessionTTL()+leaseRound // The connection may outlast this check by a round.
+	if gap := now.Sub(r.confirmed); gap > leaseStall {
+		for _, d := range k.deadlines {
+			d.at = now.Add(min(d.at.Sub(now)+gap-leaseRound, d.ttl))
+		}
+	}
+	r.confirmed = now
+	for i := range r.leases {
+		l, ttl := &r.leases[i], r.leases[i].TTL
+		if l.Session() {
+			ttl = sessionTTL
+		}
+		d := k.deadline(l, ttl, now)
+		if d.listed = true; l.Session() && held[l.ID] {
+			d.at, d.renewed, d.ending = now.Add(ttl), true, false
+		}
+		switch {
+		case d.ending || !now.Before(d.at):
+			d.ending, due = true, append(due, *l)
+		case d.renewed && l.Extensions > 0:
+			renewed = append(renewed, l.ID)
+		}
+	}
+	// A lease that was granted during this check may lose its deadline here. It then gets a later one.
+	maps.DeleteFunc(k.deadlines, func(_ string, d *leaseDeadline) bool {
+		gone := !d.listed
+		d.listed = false
+		return gone
+	})
+	return due, renewed
+}
+
+// commit proposes a command in the term, and reports whether it was applied.
+func (r *leaseCheck) commit(term uint64, command []byte) bool {
+	h := r.k.h
+	return r.await(func(done func(error)) {
+		h.stream.ProposeIn(term, command, cluster.WaiterFunc(func(result any, err error) {
+			if applied, ok := result.(*stream.Result); ok && err == nil {
+				if applied.Err != nil {
+					err = applied.Err
+				} else if len(applied.Republish) > 0 {
+					h.svc.replies.republish(h.account, applied.Republish)
+				}
+			}
+			done(err)
+		}))
+	})
+}
+
+// await reports whether an asynchronous call succeeded.
+func (r *leaseCheck) await(begin func(done func(error))) bool {
+	outcome := make(chan error, 1)
+	begin(func(err error) { outcome <- err })
+	select {
+	case err := <-outcome:
+		return err == nil
+	case <-r.k.stopped:
+		return false
+	}
+}

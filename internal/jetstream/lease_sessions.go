@@ -1,0 +1,190 @@
+package jetstream
+
+import (
+	"cmp"
+	"encoding/binary"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// presenceRoute is the request by which a bucket's leader asks another server for connections.
+//
+//	request: | name 8 | ...
+//	reply:   | name 8 | conn 8 | age 8 | ended 8 | ...    see broker.Presence; little endian
+const (
+	presenceRoute = "CLEAT.PRESENCE"
+	presenceBytes = 32
+)
+
+const (
+	// presenceTimeout is how long a server has to answer before its connections count as closed.
+	presenceTimeout = time.Second
+
+	// reconnectOverlap is how long a server may take to notice the end of a connection whose client has reconnected.
+	reconnectOverlap = 100 * time.Millisecond
+)
+
+func (c *call) presence() {
+	if c.via == nil || len(c.body)%8 != 0 {
+		c.refuse(api.ErrBadRequest)
+		return
+	}
+	var names []uint64
+	for b := range slices.Chunk(c.body, 8) {
+		names = append(names, binary.LittleEndian.Uint64(b))
+	}
+	var reply []byte
+	for _, p := range c.svc.opts.Broker.Present(names) {
+		for _, v := range [...]uint64{p.Name, p.Conn, uint64(p.Age), uint64(p.Ended)} {
+			reply = binary.LittleEndian.AppendUint64(reply, v)
+		}
+	}
+	c.respondFar(reply)
+}
+
+func decodePresence(b []byte) (all []broker.Presence) {
+	for le := binary.LittleEndian; len(b) >= presenceBytes; b = b[presenceBytes:] {
+		all = append(all, broker.Presence{
+			Name: le.Uint64(b), Conn: le.Uint64(b[8:]), Age: time.Duration(le.Uint64(b[16:])), Ended: time.Duration(le.Uint64(b[24:])),
+		})
+	}
+	return all
+}
+
+// sighting is a connection that a server has reported. The times are log times, and err on the side of a shorter life.
+type sighting struct {
+	conn            uint64
+	opened, aliveAt int64
+	open            bool
+}
+
+// sessionCensus finds out which sessions of a bucket have a connection on any server.
+type sessionCensus struct {
+	h       *hosted
+	stopped <-chan struct{}
+	silent  sync.Map // ids of the servers that did not answer the last request; they are asked, but not waited for
+}
+
+// take returns the ids of the sessions that have an open connection, and the sessions whose Conn or Since must change.
+func (s *sessionCensus) take(leases []stream.Lease) (held map[string]bool, binds []stream.Lease) {
+	byName := make(map[uint64][]stream.Lease)
+	for i := range leases {
+		if l := &leases[i]; l.Session() {
+			byName[l.Name] = append(byName[l.Name], *l)
+		}
+	}
+	if len(byName) == 0 {
+		return nil, nil
+	}
+	seen := s.ask(slices.Collect(maps.Keys(byName)))
+	held, now := make(map[string]bool, len(byName)), s.h.stream.LogTime()
+	for name, sessions := range byName {
+		binds = append(binds, matchSessions(sessions, seen[name], now, held)...)
+	}
+	return held, binds
+}
+
+// ask returns the connections of all servers that have one of the names.
+func (s *sessionCensus) ask(names []uint64) map[uint64][]sighting {
+	type report struct {
+		found    []broker.Presence
+		received int64
+	}
+	svc, cs := s.h.svc, s.h.stream
+	var peers []uint64
+	var request []byte
+	if svc.remote != nil {
+		peers = svc.cluster.PeerIDs()
+		for _, name := range names {
+			request = binary.LittleEndian.AppendUint64(request, name)
+		}
+	}
+	sent, reports, awaited := cs.LogTime(), make(chan report, len(peers)+1), 1
+	for _, id := range peers {
+		_, silent := s.silent.Load(id)
+		if !silent {
+			awaited++
+		}
+		svc.remote.Ask(id, cs.Account(), apiPrefix+presenceRoute, request, presenceTimeout, func(o forward.Outcome) {
+			var found []broker.Presence
+			if o.Verdict == forward.Answered && !o.Refused {
+				s.silent.Delete(id)
+				found = decodePresence(o.Body)
+			} else {
+				s.silent.Store(id, true)
+			}
+			if !silent {
+				reports <- report{found, cs.LogTime()}
+			}
+		})
+	}
+	reports <- report{svc.opts.Broker.Present(names), cs.LogTime()}
+	seen := make(map[uint64][]sighting, len(names))
+	for range awaited {
+		select {
+		case r := <-reports:
+			for _, p := range r.found {
+				seen[p.Name] = append(seen[p.Name], sighting{p.Conn, r.received - int64(p.Age), sent - int64(p.Ended), p.Ended == 0})
+			}
+		case <-s.stopped:
+			return nil
+		}
+	}
+	return seen
+}
+
+// matchSessions matches the sessions of one name with the connections of that name. It marks the sessions that have an
+// open connection in held, and returns those whose Conn or Since must change.
+//
+// A session passes to another connection only if that can be nothing but its client reconnecting: it is the only one with
+// the name, it was not open together with the session's own, and no other client's session waits for it.
+func matchSessions(sessions []stream.Lease, seen []sighting, now int64, held map[string]bool) (binds []stream.Lease) {
+	if len(sessions) == 1 && len(seen) == 1 && seen[0].conn == sessions[0].Conn { // The usual case.
+		held[sessions[0].ID] = seen[0].open
+		return nil
+	}
+	byConn, wrote := make(map[uint64]sighting, len(seen)), make(map[uint64]int64, len(sessions))
+	var open []sighting // oldest first
+	for _, c := range seen {
+		if byConn[c.conn] = c; c.open {
+			open = append(open, c)
+		}
+	}
+	slices.SortFunc(open, func(a, b sighting) int { return cmp.Compare(a.opened, b.opened) })
+	for _, l := range sessions {
+		wrote[l.Conn] = max(wrote[l.Conn], l.Since)
+	}
+	var orphans []stream.Lease
+	for _, l := range sessions {
+		own, reported := byConn[l.Conn]
+		held[l.ID] = own.open
+		i := slices.IndexFunc(open, func(c sighting) bool { return c.conn != l.Conn })
+		if i < 0 || open[i].opened < l.Since { // No other connection, or one that is known to be another client's.
+			continue
+		}
+		other := open[i]
+		at, writes := wrote[other.conn]
+		switch {
+		case reported && (other.opened+int64(reconnectOverlap) < own.aliveAt || writes && at < own.aliveAt):
+			l.Since = now // Record that both were open at once, also for later leaders.
+			binds = append(binds, l)
+		case !own.open:
+			orphans = append(orphans, l)
+		}
+	}
+	if len(open) != 1 || slices.ContainsFunc(orphans, func(l stream.Lease) bool { return l.Conn != orphans[0].Conn }) {
+		return binds
+	}
+	for _, l := range orphans {
+		l.Conn, l.Since = open[0].conn, open[0].opened
+		held[l.ID], binds = true, append(binds, l)
+	}
+	return binds
+}

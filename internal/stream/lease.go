@@ -1,0 +1,256 @@
+package stream
+
+import (
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// Commands about leases. All need meta.FormatLeases. An id is encoded as | length uvarint | id |.
+const (
+	KindLeasesOn      Kind = 32 // act on lease headers from now on, as every lease command implies
+	KindLeaseGrant    Kind = 33 // | id |: create a lease
+	KindLeaseRevoke   Kind = 34 // | id |: delete a lease and its keys
+	KindLeaseExpire   Kind = 35 // | id | ...: the same for leases whose deadline has passed on the leader
+	KindLeaseTakeover Kind = 36 // a new leader restarts the TTLs; see Lease.Extensions
+	KindLeaseRenewed  Kind = 37 // | id | ...: reset Lease.Extensions
+	KindSessionBind   Kind = 38 // | id | conn uvarint | since uvarint | ...: set Lease.Conn and Lease.Since
+)
+
+// EncodeLeases returns a lease command that has only ids, or nothing, as its body.
+func EncodeLeases(kind Kind, ids ...string) []byte {
+	b := []byte{byte(kind)}
+	for _, id := range ids {
+		b = fields.AppendBytes(b, id)
+	}
+	return b
+}
+
+// EncodeSessionBind returns the command that records the Conn and Since of sessions.
+func EncodeSessionBind(sessions []Lease) []byte {
+	b := []byte{byte(KindSessionBind)}
+	for _, l := range sessions {
+		b = binary.AppendUvarint(binary.AppendUvarint(fields.AppendBytes(b, l.ID), l.Conn), uint64(l.Since))
+	}
+	return b
+}
+
+// leasing applies commands and messages to the stream's leases.
+type leasing struct{ *apply }
+
+func (a leasing) table() *LeaseTable { return &a.s.leases }
+
+func (a leasing) command(kind Kind, body []byte, r *Result) error {
+	t := a.table()
+	if !t.recorded.Swap(true) {
+		a.tx.SetAux(auxLeasesOn, []byte{1})
+	}
+	switch {
+	case a.set == nil, a.set.Config.Restoring(): // A marker would take the sequence of a message that is still to come.
+		r.Err = api.ErrUnavailable
+		return nil
+	case a.set.Config.Sealed:
+		r.Err = api.ErrSealed
+		return nil
+	case kind == KindLeaseTakeover:
+		a.takeOver()
+	}
+	for d := (fields.Reader{B: body}); len(d.B) > 0; {
+		id := string(d.Bytes())
+		var conn, since uint64
+		if kind == KindSessionBind {
+			conn, since = d.Uvarint(), d.Uvarint()
+		}
+		switch e := t.byID[id]; {
+		case d.Bad:
+			return errCommand
+		case kind == KindLeaseGrant:
+			r.Err = a.grant(id)
+		case e == nil && kind == KindLeaseRevoke:
+			r.Err = api.ErrLeaseNotFound
+		case e == nil:
+		case kind == KindLeaseRevoke, kind == KindLeaseExpire:
+			if err := a.end(e, kind, r); err != nil {
+				return err
+			}
+		default:
+			l := e.Lease
+			if l.Extensions, l.Until = 0, 0; kind == KindSessionBind {
+				l.Conn, l.Since = conn, int64(since)
+			}
+			t.save(a.tx, l)
+		}
+	}
+	return nil
+}
+
+func (a leasing) grant(id string) *api.Error {
+	t := a.table()
+	l, ok := parseLease(id)
+	switch obstacle := a.set.Config.LeaseObstacle(); {
+	case obstacle != "":
+		return api.ErrLeaseInvalid.With(obstacle)
+	case !ok || l.Session() || t.byID[id] != nil:
+		return api.ErrLeaseInvalid.With("the id is malformed or in use")
+	case len(t.byID) >= api.LeasesMax:
+		return errTooManyLeases
+	}
+	t.save(a.tx, l)
+	return nil
+}
+
+var (
+	errTooManyLeases = api.ErrLeaseLimit.With(fmt.Sprintf("a bucket has at most %d leases and sessions", api.LeasesMax))
+	errTooManyKeys   = api.ErrLeaseLimit.With(fmt.Sprintf("a lease or session has at most %d keys", api.LeaseKeysMax))
+)
+
+func (a leasing) takeOver() {
+	t := a.table()
+	for _, id := range slices.Sorted(maps.Keys(t.byID)) {
+		l := t.byID[id].Lease
+		if l.Extensions > LeaseExtensionsMax {
+			continue
+		}
+		if l.Extensions++; l.Extensions <= LeaseExtensionsMax {
+			l.Until = a.now() + int64(l.Lifetime(&a.set.Config))
+		}
+		t.save(a.tx, l)
+	}
+}
+
+// end deletes a lease and stores a delete marker for each of its keys. The markers are stored even if the bucket is full.
+func (a leasing) end(e *leaseEntry, kind Kind, r *Result) error {
+	reason, cfg := "expired", &a.set.Config
+	if kind == KindLeaseRevoke {
+		reason = "revoked"
+	}
+	header := AppendLine(AppendLine([]byte(HeaderLine), hdrKVOperation, "DEL"), api.HeaderLeaseEnd, reason)
+	marker := publish{marks: new(marks)}
+	if ttl := cfg.SubjectDeleteMarkerTTL; ttl > 0 {
+		marker.ttl.after = ttl
+		header = AppendLine(AppendLine(header, hdrMarkerReason, "Remove"), hdrTTL, ttl.String())
+		if cfg.MaxMsgsPerSubject != 1 { // Otherwise the value would reappear when the marker expires.
+			marker.rollup, header = rollupSubject, AppendLine(header, hdrRollup, "sub")
+		}
+	}
+	if marker.header = append(header, "\r\n"...); a.set.audits() {
+		marker.header = WithWriter(marker.header, api.Writer{Via: api.ViaServer}.Encode())
+	}
+	for _, subj := range slices.Sorted(maps.Keys(e.keys)) {
+		if _, attached := e.keys[subj]; !attached { // The stream's limits removed it to make room for an earlier marker.
+			continue
+		}
+		p, stored := marker, Result{}
+		p.name = subj
+		p.prior, _ = a.tx.Subject(subj)
+		if err := a.store(&p, &stored); err != nil {
+			return err
+		}
+		r.Republish = append(r.Republish, stored.Republish...)
+		r.Purged++
+	}
+	a.table().drop(a.tx, e.ID)
+	return nil
+}
+
+// leaseOf returns the lease that a message names, as its id describes it. id is empty if the message names none, and
+// ok is false if the id is malformed.
+func (a leasing) leaseOf(header []byte) (id string, l Lease, ok bool) {
+	if header == nil || !a.set.leasable || !a.table().on(a.set) {
+		return "", l, false
+	}
+	value, session := HeaderValue(header, api.HeaderLease), false
+	if len(value) == 0 {
+		value, session = HeaderValue(header, api.HeaderSession), true
+	}
+	if len(value) == 0 {
+		return "", l, false
+	}
+	l, ok = parseLease(string(value))
+	return l.ID, l, ok && l.Session() == session
+}
+
+// check refuses a published message whose lease does not exist or is full.
+func (a leasing) check(p *publish) *api.Error {
+	id, l, ok := a.leaseOf(p.header)
+	if id == "" {
+		return nil
+	}
+	t := a.table()
+	switch e := t.byID[id]; {
+	case !ok, e == nil && !l.Session():
+		return api.ErrLeaseNotFound
+	case e == nil && len(t.byID) >= api.LeasesMax:
+		return errTooManyLeases
+	case e != nil && e.Keys+int(a.ahead.msgs) >= api.LeaseKeysMax && t.byKey[p.name] != e && !isMarker(p.header):
+		return errTooManyKeys
+	}
+	return nil
+}
+
+// storing moves a key to the lease that its new revision names, or releases it. A copy of another stream's message
+// has no lease here, because the origin's markers are copied too. A restored message recreates its lease. A subject
+// with wildcards is not a key, and a marker on it could roll up other keys.
+func (a leasing) storing(p *publish) {
+	t := a.table()
+	var l Lease
+	if p.header != nil && (p.published || a.set.Config.Restoring()) {
+		if _, named, ok := a.leaseOf(p.header); ok && !isMarker(p.header) && !subject.HasWildcard(p.name) {
+			l = named
+		}
+	}
+	if was := t.byKey[p.name]; was != nil {
+		if was.ID == l.ID {
+			return
+		}
+		a.release(p.name, was)
+	}
+	if l.ID == "" {
+		return
+	}
+	e := t.byID[l.ID]
+	if e == nil {
+		if l.Since = a.stamp; p.seq != 0 {
+			l.Since = p.time
+		}
+		e = t.save(a.tx, l)
+	}
+	t.attach(a.tx, p.name, e)
+}
+
+// removed releases a key once its last message is gone.
+func (a leasing) removed(subj string) {
+	if e := a.table().byKey[subj]; e != nil {
+		if _, left := a.tx.Subject(subj); !left {
+			a.release(subj, e)
+		}
+	}
+}
+
+// release detaches a key. A session goes with its last key. So does a lease during a restore, because it may have been
+// rebuilt from the history of a key that was deleted when the lease ended.
+func (a leasing) release(subj string, e *leaseEntry) {
+	t := a.table()
+	if t.detach(a.tx, subj, e); e.Keys == 0 && (e.Session() || a.set.Config.Restoring()) {
+		t.drop(a.tx, e.ID)
+	}
+}
+
+// sessionHeaderBytes returns the size that the server has added to the header of an ephemeral key. It does not count
+// against the maximum value size.
+func (a leasing) sessionHeaderBytes(header []byte) int {
+	id, l, ok := a.leaseOf(header)
+	if !ok || !l.Session() {
+		return 0
+	}
+	n := len(api.HeaderSession + ": " + id + "\r\n")
+	if frame := len(HeaderLine + "\r\n"); len(header) == frame+AuditBytes(header)+n { // The client sent no header.
+		return frame + n
+	}
+	return n
+}
