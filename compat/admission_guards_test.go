@@ -211,6 +211,9 @@ func (s *guardSite) cell(t *testing.T, i int) *guardCell {
 		cfg := c.target("KV_t", map[string]any{
 			"subjects": []string{"$KV.t.>"}, "allow_msg_schedules": true, "allow_atomic": true, "allow_batched": true,
 		})
+		if c.way.metadata != nil {
+			cfg["metadata"] = c.way.metadata
+		}
 		if c.way.bucket {
 			cfg["max_msgs_per_subject"] = 1
 		}

@@ -25,8 +25,9 @@ type wayIn struct {
 
 	// send tries to get a value of that size into the target, as the cell's user. It ignores refusals.
 	send      func(c *guardCell, key string, size int)
-	bucket    bool // the target must be a valid bucket
-	ownStream bool // the target is a stream T_key that send creates; otherwise the key $KV.t.key of KV_t
+	bucket    bool              // the target must be a valid bucket
+	metadata  map[string]string // of the target
+	ownStream bool              // the target is a stream T_key that send creates; otherwise the key $KV.t.key of KV_t
 
 	dial        func(c *guardCell) (url string, options []nats.Option) // nil: the hub's client port
 	keyPrefix   string                                                 // default $KV.t.
@@ -122,6 +123,8 @@ var waysIn = []*wayIn{
 		},
 		consumers: func(c *guardCell, key string, n int) bool { return restoreArchive(c, key, "t."+key, smallValue, n) },
 	},
+	{name: "leased key", send: sendLeased, exempt: ofBatches},
+	{name: "ephemeral key", send: sendPlain, metadata: map[string]string{api.MetadataEphemeral: ">", api.MetadataSessionTTL: "1h"}, exempt: ofBatches},
 	{name: "atomic batch", covers: []string{"KindBatch"}, send: sendAtomic, exempt: ofBatches},
 	{name: "fast batch", covers: []string{"KindFast"}, send: sendFast, exempt: ofBatches},
 }
@@ -150,6 +153,14 @@ func sendBySchedule(c *guardCell, key string, size int) {
 		m.Data, m.Header["Nats-Schedule-Source"] = nil, []string{"$KV.t.source"}
 	}
 	c.post(m)
+}
+
+func sendLeased(c *guardCell, key string, size int) {
+	var lease api.LeaseResponse
+	if m, err := c.admin.Request("$JS.API.CLEAT.LEASE.GRANT.t", fmt.Appendf(nil, `{"ttl":%d}`, time.Hour), wait); err == nil {
+		must(c.t, json.Unmarshal(m.Data, &lease))
+	}
+	c.post(&nats.Msg{Subject: "$KV.t." + key, Data: make([]byte, size), Header: nats.Header{api.HeaderLease: {lease.ID}}})
 }
 
 // fillOrigin makes the stream O_key with one value.

@@ -109,7 +109,9 @@ func Group(cmd *cobra.Command) *cobra.Command {
 		e := Usagef("unknown command %q for %q", args[0], cmd.CommandPath())
 		cmd.SuggestionsMinimumDistance = suggestionDistance
 		for _, s := range cmd.SuggestionsFor(args[0]) {
-			e.Hints = append(e.Hints, "did you mean "+s+"?")
+			if !farFetched(args[0], s) {
+				e.Hints = append(e.Hints, "did you mean "+s+"?")
+			}
 		}
 		if !cmd.HasParent() && slices.Contains(natsCommands, args[0]) {
 			e.Hints = append(e.Hints, "the nats tool has this command and works with cleat: nats "+Words(args...))
@@ -196,4 +198,10 @@ func takesNext(fs *pflag.FlagSet, arg string) bool {
 		f = fs.ShorthandLookup(arg[1:])
 	}
 	return f != nil && f.NoOptDefVal == ""
+}
+
+// farFetched reports whether a word is too unlike a command to be a typo of it, although few edits separate them: it is
+// longer, starts differently, and does not contain the command.
+func farFetched(typed, command string) bool {
+	return len(typed) > len(command) && !strings.EqualFold(typed[:1], command[:1]) && !strings.Contains(typed, command)
 }
