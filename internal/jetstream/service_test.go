@@ -138,7 +138,7 @@ func (s *server) all(subj, data string) (ms []message) {
 }
 
 var (
-	timeText  = regexp.MustCompile(`20\d\d-\d\d-\d\dT[0-9:.]+Z|\b\d{19}\b`) // The second is what is left of 70 years.
+	anyTime   = regexp.MustCompile(`20\d\d-\d\d-\d\dT[0-9:.]+Z|\b\d{19}\b`) // The second is what is left of 70 years.
 	jsonBreak = regexp.MustCompile(`"(config|created|state|limits|api)":`)
 )
 
@@ -154,7 +154,7 @@ func (m message) String() string {
 		b.WriteString(jsonBreak.ReplaceAllString(data, "\n  $0"))
 		b.WriteString("\n")
 	}
-	return timeText.ReplaceAllString(b.String(), "TIME")
+	return anyTime.ReplaceAllString(b.String(), "TIME")
 }
 
 // TestRequests replays requests and compares the answers, byte for byte but for times.
