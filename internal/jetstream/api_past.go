@@ -23,7 +23,7 @@ const (
 )
 
 // leaseHeaders mark a value that lives only as long as its owner: a lease, a session or a lock.
-var leaseHeaders = []string{"Cleat-Lease", "Cleat-Session", "Cleat-Lock"}
+var leaseHeaders = []string{api.HeaderLease, api.HeaderSession, "Cleat-Lock"}
 
 func pastRoutes() []route {
 	return []route{{subject: api.ReadAtSubject + "*.>", kind: "key_read_at_response", handle: keyHandler(keysCall.readAt), reads: true}}
@@ -84,7 +84,7 @@ func resolveMoment(a *changelog.Archive, req *api.ReadAtRequest, last uint64, no
 		if req.Time != nil {
 			t = api.Nanos(*req.Time)
 		}
-		if at.Time, name = max(t, 1), timeText(t); req.Revision == nil {
+		if at.Time, name = max(t, 1), momentText(t); req.Revision == nil {
 			at = a.MomentAt(at.Time)
 		}
 	}
@@ -92,18 +92,18 @@ func resolveMoment(a *changelog.Archive, req *api.ReadAtRequest, last uint64, no
 	case at.Seq > last:
 		return at, api.ErrMomentUnavailable.With(fmt.Sprintf("revision %d does not exist yet; the bucket is at revision %d", at.Seq, last))
 	case at.Time > now+int64(futureSlack):
-		return at, api.ErrMomentUnavailable.With(fmt.Sprintf("%s is in the future; the bucket's time is %s", name, timeText(now)))
+		return at, api.ErrMomentUnavailable.With(fmt.Sprintf("%s is in the future; the bucket's time is %s", name, momentText(now)))
 	case a.Covers(at):
 		return at, nil
 	}
-	oldest := timeText(a.Time)
+	oldest := momentText(a.Time)
 	if first := a.FirstRevision(); first <= last {
 		oldest += fmt.Sprint(", or revision ", first)
 	}
 	return at, api.ErrMomentUnavailable.With(fmt.Sprintf("%s is outside the retention window; the oldest available moment is %s", name, oldest))
 }
 
-func timeText(nanos int64) string { return time.Unix(0, nanos).UTC().Format(time.RFC3339Nano) }
+func momentText(nanos int64) string { return time.Unix(0, nanos).UTC().Format(time.RFC3339Nano) }
 
 func (c keysCall) pastPage(m *stream.Stream, a *changelog.Archive, req *api.ReadAtRequest, at changelog.Moment, now int64) *api.ReadAtResponse {
 	resp := &api.ReadAtResponse{Header: c.header(), Revision: at.Seq, Entries: []api.PastEntry{}}
