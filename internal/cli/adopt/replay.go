@@ -33,6 +33,7 @@ func (c config) forReplay(last uint64) config {
 	i.set("subject_transform", map[string]string{"src": prefix + ">", "dest": ">"})
 	i.set("max_msgs", -1)
 	i.set("max_bytes", -1)
+	i.set("max_msg_size", -1) // nats-server counts the writer header of an audited bucket.
 	i.set("duplicate_window", replayWindow)
 	var perSubject bool
 	if c.get("discard_new_per_subject", &perSubject); perSubject {
