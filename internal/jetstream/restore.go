@@ -26,7 +26,7 @@ import (
 // Bounds on what of a backup is on its way into the log, and how long a client may take from one
 // piece to the next.
 const (
-	restoringMax      = 256
+	restoringMax      = 4096
 	restoringBytesMax = 8 << 20
 	restorePieces     = 64
 	restoreStall      = 30 * time.Second
