@@ -3,6 +3,7 @@ package jetstream
 import (
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -11,6 +12,9 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
+// forwardedRoutes is built once, because lease renewals are forwarded thousands of times a second.
+var forwardedRoutes = sync.OnceValue(routes)
+
 // serveFor answers a request that another server sent here because this one may be able to. What it
 // cannot answer itself it refers back. It returns false for a request that it does not know.
 func (s *Service) serveFor(by forward.Origin, name, subj string, body []byte) bool {
@@ -18,14 +22,15 @@ func (s *Service) serveFor(by forward.Origin, name, subj string, body []byte) bo
 	if a == nil {
 		return false
 	}
-	all := routes()
-	i := slices.IndexFunc(all, func(r route) bool { return subject.Match(apiPrefix+r.subject, subj) })
-	if i < 0 {
+	all := forwardedRoutes()
+	rest, ok := strings.CutPrefix(subj, apiPrefix)
+	i := slices.IndexFunc(all, func(r route) bool { return subject.Match(r.subject, rest) })
+	if !ok || i < 0 {
 		return false
 	}
 	c := &call{
 		svc: a.svc, account: a, route: &all[i], via: &by, body: body,
-		tokens: strings.Split(strings.TrimPrefix(subj, apiPrefix), "."),
+		tokens: strings.Split(rest, "."),
 	}
 	c.limits, _ = a.limits()
 	c.again()
