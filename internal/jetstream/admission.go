@@ -18,7 +18,7 @@ const incrementDigitsMax = 1024
 // returns the message as it is to be proposed. Quotas follow in cluster.Stream.Publish, which also sees the messages that
 // have no sender.
 func (g *ingest) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h stream.Header, refused *api.Error) {
-	m = g.attribute(m)
+	m = g.attribute(m, cfg)
 	name, refused := g.storedName(m.Subject)
 	if refused == nil {
 		m, refused = g.leases.admit(g.h, m, name)

@@ -136,7 +136,7 @@ func (c keysCall) remove() {
 	if req.Message != "" {
 		header = append(stream.AppendLine(stream.AppendWithin(nil, header), api.HeaderMessage, req.Message), "\r\n"...)
 	}
-	header = stream.WithWriter(header, c.svc.writerFor(c.cs, c.by.Client))
+	header = stream.WithWriter(header, c.svc.writerFor(c.cs, c.cs.Config(), c.by.Client))
 	keys := &stream.Purge{Filter: c.filter, After: c.prefix + req.After, Seq: req.Revision, Most: keysDeletedMax}
 	c.propose(c.cs, stream.EncodeDeleteKeys(keys, header), func(r *stream.Result) {
 		if r.Republish != nil {

@@ -10,8 +10,8 @@ import (
 
 // attribute returns a message with its writer if the stream is audited. Every bucket drops a writer that the sender
 // supplied, so that enabling audit later cannot make a forged one look real.
-func (g *ingest) attribute(m *broker.Msg) *broker.Msg {
-	writer := g.h.svc.writerFor(g.h.stream, m.Client)
+func (g *ingest) attribute(m *broker.Msg, cfg *api.StreamConfig) *broker.Msg {
+	writer := g.h.svc.writerFor(g.h.stream, cfg, m.Client)
 	if writer == "" && (!g.h.bucket || len(m.Header) == 0) {
 		return m
 	}
@@ -26,8 +26,8 @@ func (g *ingest) attribute(m *broker.Msg) *broker.Msg {
 
 // writerFor returns the value of api.HeaderWriter for a write, or "" if the stream is not audited. by is nil if the
 // server itself sent the write.
-func (s *Service) writerFor(cs *cluster.Stream, by *broker.Client) string {
-	if !cs.Config().Audits() || !s.cluster.Understands(meta.FormatAudit) {
+func (s *Service) writerFor(cs *cluster.Stream, cfg *api.StreamConfig, by *broker.Client) string {
+	if !cfg.Audits() || !s.cluster.Understands(meta.FormatAudit) {
 		return ""
 	}
 	if by == nil {
