@@ -40,6 +40,12 @@ func (m *Move) rollback(ctx context.Context) (*Result, error) {
 		return nil, err
 	}
 	cfg := s.old.Config.forReplay(s.Old.LastSeq)
+	if was, fenced, err := cfg.unfenced(); err == nil && fenced && s.new.Config.has("allow_msg_ttl") && !was.has("allow_msg_ttl") {
+		// Per-key TTLs were enabled after the switch. The old side needs them for the replay, and cannot disable them again.
+		was.set("allow_msg_ttl", true)
+		cfg = cfg.with(metaFenced, string(was.encode()))
+		cfg.set("allow_msg_ttl", true)
+	}
 	if err := m.From.request(ctx, "STREAM.UPDATE."+m.Name, cfg, nil); err != nil {
 		return nil, fmt.Errorf("old side: %w", err)
 	}
