@@ -3,6 +3,7 @@ package stream
 import (
 	"sync/atomic"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -51,7 +52,7 @@ func (rec *recorder) store(p *publish, m *storage.Message) {
 	kind := changelog.Value
 	if m.Header != nil && isMarker(m.Header) {
 		kind = changelog.Delete
-		if p.rollup != rollupNone {
+		if p.rollup != rollupNone && !endsLease(m.Header) {
 			kind = changelog.Purge
 		}
 	}
@@ -64,6 +65,22 @@ func (rec *recorder) stored() { rec.storing = "" }
 func isMarker(header []byte) bool {
 	op := string(HeaderValue(header, hdrKVOperation))
 	return op == "DEL" || op == "PURGE" || HeaderValue(header, hdrMarkerReason) != nil
+}
+
+// endsLease reports whether a message is the delete marker that a key gets when its lease ends.
+func endsLease(header []byte) bool {
+	return HeaderValue(header, api.HeaderLeaseEnd) != nil && string(HeaderValue(header, hdrKVOperation)) == "DEL"
+}
+
+// compacting makes the removal of a marker withdraw nothing, as after "kv compact", until end is called.
+func compacting(a *apply, marker uint64) (end func()) {
+	set := func(seq uint64) {
+		if a.s.observers.changes.newest = seq; a.retainer != nil {
+			a.retainer.compact = seq != 0
+		}
+	}
+	set(marker)
+	return func() { set(0) }
 }
 
 // remove stages a removal that r already shows.

@@ -207,12 +207,16 @@ func (a *apply) expireOne(seq uint64, r *Result) error {
 	}
 	marked := false
 	if a.set.Config.SubjectDeleteMarkerTTL > 0 {
-		if s, ok := a.tx.Subject(subj); ok && s.Last == seq {
+		if s, ok := a.tx.Subject(subj); ok && (s.Last == seq || s.First == seq) {
 			m, err := a.tx.Load(seq)
 			if err != nil {
 				return fmt.Errorf("stream: load message %d: %w", seq, err)
 			}
-			marked = needsMarker(m.Header)
+			if s.First == seq && endsLease(m.Header) { // The key was deleted, so watchers may still see its values.
+				defer compacting(a, seq)()
+				return a.remove(seq, subj)
+			}
+			marked = s.Last == seq && needsMarker(m.Header)
 		}
 	}
 	if err := a.remove(seq, subj); err != nil {

@@ -365,3 +365,30 @@ func TestArchiveHasEveryChange(t *testing.T) {
 		}
 	}
 }
+
+// The end of a lease is a delete, also if its marker rolls the key up and then expires.
+func TestEndOfLeaseWithdrawsNothing(t *testing.T) {
+	for _, history := range []int64{1, 5} {
+		config := retainConfig(history, "1h")
+		config.SubjectDeleteMarkerTTL = time.Second
+		w, id := newRetainWorld(t, "memory", config), api.LeaseID(1, time.Minute)
+		log := w.s.OpenChangeLog(changelog.NewBudget(1 << 20))
+		w.put("k.a", "", "permanent")
+		w.apply(EncodeLeases(KindLeaseGrant, id))
+		w.put("k.a", HeaderLine+api.HeaderLease+": "+id+"\r\n\r\n", "leased")
+		w.apply(EncodeLeases(KindLeaseRevoke, id))
+		for _, wait := range []time.Duration{0, 2 * time.Second} {
+			w.wait(wait)
+			for seq := uint64(1); seq <= 3; seq++ {
+				recent, _ := log.Next(&changelog.Selector{Since: 4}, seq)
+				retained, _ := changelog.OpenArchive(w.engine).Next(nil, seq)
+				if recent.Seq != seq || retained.Seq != seq {
+					t.Errorf("history %d, after %v: a resume at %d starts at %d in the log and %d in the archive", history, wait, seq, recent.Seq, retained.Seq)
+				}
+			}
+		}
+		if n := w.engine.State().Msgs; n != 0 {
+			t.Errorf("history %d: %d messages are left", history, n)
+		}
+	}
+}
