@@ -64,6 +64,7 @@ var Protections = []Protection{
 	{FormatChangeLog, "failover of pull watchers, and strict resumes of watches"},
 	{FormatAdmission, "limits that hold for concurrent requests"},
 	{FormatConsumers, "atomic transactions on mirrors, and interest streams that keep a message after its last delivery attempt"},
+	{FormatLeases, "leases, kept TTLs, ephemeral keys, audit and retention windows, which buckets cannot enable yet"},
 }
 
 // FormatOf is what all servers have to understand before a stream may have the configuration.
