@@ -58,7 +58,7 @@ func (m *messageFlag) Set(text string) error {
 func (k *kvCommand) addMessageFlags(parent *cobra.Command) {
 	for _, cmd := range parent.Commands() {
 		switch cmd.Name() {
-		case "put", "create", "update", "del", "purge", "revert", "txn", "import":
+		case "put", "create", "update", "del", "purge", "revert", "txn", "import", "rollback":
 			cmd.Flags().Var(&k.message, "message", "the reason for the change, which an audited bucket stores with it")
 		}
 	}

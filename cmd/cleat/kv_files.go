@@ -25,9 +25,9 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
-// patternOf is the optional argument i: a key, or a pattern of keys.
-func patternOf(args []string, i int) string {
-	if p := argument(args, i); p != nil && *p != "" {
+// patternOf returns the optional argument after the bucket: a key, or a pattern of keys.
+func patternOf(args []string) string {
+	if p := argument(args, 1); p != nil && *p != "" {
 		return *p
 	}
 	return ">"
@@ -57,10 +57,10 @@ transactions only. During an outage the file keeps its last content.`,
 				return err
 			}
 			if watch {
-				return exportOnChange(ctx, &kvclient.Follower{Client: r.Client, Bucket: args[0], Filter: patternOf(args, 1),
+				return exportOnChange(ctx, &kvclient.Follower{Client: r.Client, Bucket: args[0], Filter: patternOf(args),
 					Debounce: debounce, Notify: note}, format, file)
 			}
-			entries, err := entriesAt(ctx, r, args[0], patternOf(args, 1), &at)
+			entries, err := entriesAt(ctx, r, args[0], patternOf(args), &at)
 			if err != nil {
 				return err
 			}

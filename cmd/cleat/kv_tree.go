@@ -53,7 +53,7 @@ func newTreeCommand(k *kvCommand) *cobra.Command {
 			if depth < 0 {
 				return cli.Usagef("invalid --depth %d: use a number of levels, or 0 for all", depth)
 			}
-			keys, err := r.SortedKeys(ctx, args[0], patternOf(args, 1))
+			keys, err := r.SortedKeys(ctx, args[0], patternOf(args))
 			if err != nil {
 				return err
 			}

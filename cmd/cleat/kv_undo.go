@@ -176,7 +176,7 @@ a series of transactions. If it is interrupted, run it again to make the remaini
 			return nil
 		},
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			past, filter := kvclient.Past{Client: r.Client, Bucket: args[0], At: &to}, patternOf(args, 1)
+			past, filter := kvclient.Past{Client: r.Client, Bucket: args[0], At: &to}, patternOf(args)
 			plan, err := past.PlanRollback(ctx, filter)
 			if err != nil {
 				return err

@@ -49,7 +49,8 @@ func (c keysCall) readAtHere(m *stream.Stream, req *api.ReadAtRequest) {
 	held := m.Freeze() // Not a view: a long page would block writes.
 	defer held.Release()
 	var resp *api.ReadAtResponse
-	refused, err := api.ErrNotRetained, error(nil)
+	var err error
+	refused := api.ErrNotRetained
 	if a := changelog.OpenArchive(held); a != nil {
 		st := held.State()
 		now := max(c.cs.LogTime(), st.LastTime, a.Time)

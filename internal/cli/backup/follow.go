@@ -176,7 +176,7 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 	copied := make(chan error, 1)
 	defer func() {
 		if cancel(); next != nil {
-			<-copied
+			<-copied //nolint:errcheck // The copy was cancelled.
 			next.close()
 		}
 	}()
