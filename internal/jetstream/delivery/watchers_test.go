@@ -113,8 +113,11 @@ func (g *group) configure(history int64, metadata map[string]string) *group {
 	return g
 }
 
-// flood pushes everything before it out of the window, with two revisions of one key.
-func (g *group) flood() { g.apply(write("flood", "", smallLog), write("flood", "", smallLog)) }
+// flood pushes everything before it out of the window, with two revisions of one key. Further commands share the log
+// entry, so that no watcher runs in between.
+func (g *group) flood(then ...[]byte) {
+	g.apply(append([][]byte{write("flood", "", smallLog), write("flood", "", smallLog)}, then...)...)
+}
 
 func TestWatcherReceivesSupersededRevisions(t *testing.T) {
 	g := watchedBucket(t, 1, nil)
@@ -164,8 +167,7 @@ func TestWatcherOutsideWindowSkips(t *testing.T) {
 	advisories := g.listen("$JS.EVENT.ADVISORY.CONSUMER.SKIPPED.KV_b.*")
 	all, quiet, late := g.watch(api.ConsumerConfig{}), g.watch(api.ConsumerConfig{FilterSubject: "$KV.b.q"}), g.watch(api.ConsumerConfig{FilterSubject: "$KV.b.b"})
 	g.apply(putOf("a"), putOf("a"), putOf("b"))
-	g.flood()
-	g.apply(putOf("q"), putOf("q"))
+	g.flood(putOf("q"), putOf("q"))
 	all.expect(1, 2, 3, 5, 7)
 	if m := <-advisories; !strings.Contains(m.data, `"first_seq":1,"last_seq":7`) {
 		t.Errorf("advisory: %s", m.data)
