@@ -12,7 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 )
 
-// keyBucket returns the configuration of a bucket with more settings, each followed by a comma.
+// keyBucket returns a bucket's stream configuration as JSON. more holds extra JSON fields and must end with a comma.
 func keyBucket(name, more string) string {
 	return fmt.Sprintf(`{%s"name":"KV_%s","subjects":["$KV.%[2]s.>"],"max_msgs_per_subject":5,"allow_direct":true,"allow_rollup_hdrs":true}`, more, name)
 }

@@ -91,7 +91,7 @@ func (p *pipeline) completed(now, started, sync time.Duration) {
 		p.depth = 1
 		return
 	}
-	// More rounds than the CPU and the disk can take would only queue, which widens the spacing again.
+	// Queueing delay means that the CPU or the disk is saturated, so it widens the spacing and lowers the depth.
 	p.spacing = max(spacingMin, sync, p.queueing/4, network/depthMax)
 	p.depth = int(network / p.spacing)
 }

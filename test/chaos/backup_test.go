@@ -184,7 +184,7 @@ func drillWrite(revision uint64) (key string, deleted bool) {
 	return fmt.Sprint("k", rand.New(rand.NewPCG(revision, 0)).IntN(50)), revision%11 == 0
 }
 
-// drillLoad writes one revision at a time. Element i of the result is a time at which revision i+1 was the last one.
+// drillLoad writes sequentially until ctx ends. ledger[i] is a time at which the bucket was at revision i+1.
 func drillLoad(ctx context.Context, js jetstream.JetStream) (ledger []time.Time) {
 	for ctx.Err() == nil {
 		revision := uint64(len(ledger) + 1)

@@ -111,7 +111,7 @@ func (s *Store) readManifests(ctx context.Context, id string, n int) ([]*manifes
 	return manifests, errs
 }
 
-// segment is a base of a stream and the changes that follow it without a gap.
+// segment is one full copy of a stream and the increments that follow it without a gap.
 type segment struct {
 	*base
 	changes []increment

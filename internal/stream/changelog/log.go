@@ -12,6 +12,9 @@
 // A value that left the bucket without being replaced (it expired, or was erased or purged) is withdrawn together with
 // the values that it had superseded, so that no reader ends on a value that no longer exists. Delete markers stay
 // readable, even after compaction has removed them from the engine.
+//
+// A bucket with a retention window also has an Archive, which keeps removed revisions in the engine. Unlike the Log,
+// it is replicated state and survives restarts and snapshots.
 package changelog
 
 import (
