@@ -15,7 +15,7 @@ import (
 //	   cancelled by request
 //	6  commands about servers are conditional; the members of a stream in memory decide when it begins anew; a redirected plan can keep a replica
 //	7  and later: see the constants of that value below
-const Format = 8
+const Format = 9
 
 // FormatBase is the format from which on machines leave the same records, and so are compared: what later formats add is used only
 // when all servers are recorded to understand it.
@@ -44,6 +44,8 @@ const (
 	FormatLeases = 8 // kept TTLs, leases and ephemeral keys
 	FormatAudit  = 8 // messages record their writer; keys are deleted by filter
 	FormatRetain = 8 // buckets keep superseded revisions for a retention window
+
+	FormatReadLeases = 9 // replicas answer reads under a lease
 )
 
 // FormatHeld is the format of release 89e7a00, the oldest at which a server can hold the cluster.
