@@ -18,6 +18,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/jetstream/backup"
 	"github.com/cleatkv/cleat/internal/storage"
 )
@@ -44,7 +45,10 @@ func TestFuzzAPI(t *testing.T) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { fuzzOnce(t, seed, accepted) })
 	}
 	t.Logf("accepted requests: %v", accepted)
-	for _, kind := range []string{"STREAM.CREATE", "STREAM.UPDATE", "CONSUMER.CREATE", "STREAM.PURGE", "publish", "restore"} {
+	for _, kind := range []string{
+		"STREAM.CREATE", "STREAM.UPDATE", "CONSUMER.CREATE", "STREAM.PURGE", "publish", "restore", "CLEAT.RANGE", "CLEAT.DELETE",
+		"CLEAT.AT", "CLEAT.LEASE.GRANT", "CLEAT.LEASE.RENEW", "CLEAT.LEASE.REVOKE", "CLEAT.LEASE.LIST", "leased put",
+	} {
 		if accepted[kind] == 0 && !t.Failed() && *fuzzSeed == 1 {
 			t.Errorf("no %s was accepted, so the fuzzer does not reach the state machine", kind)
 		}
@@ -58,17 +62,20 @@ type fuzzer struct {
 	accepted map[string]int
 	acks     []string // subjects of deliveries
 	history  []string
+	client   *broker.Client      // sends most messages; the server sends the others
+	leases   map[string][]string // ids by stream
 }
 
 var failureInLog = regexp.MustCompile(`(?m)^.*(level=ERROR|out of service|panicked).*$`)
 
 func fuzzOnce(t *testing.T, seed uint64, accepted map[string]int) {
 	disk := vfs.NewCrashableMem()
-	f := &fuzzer{inputs: inputs{rand.New(rand.NewPCG(seed, 0))}, log: &text{}, accepted: accepted}
+	f := &fuzzer{inputs: inputs{rand.New(rand.NewPCG(seed, 0))}, log: &text{}, accepted: accepted, leases: map[string][]string{}}
 	f.server = startServerOn(t, disk, func(o *Options) {
 		o.Logger = slog.New(slog.NewTextHandler(f.log, nil))
 		o.Quota = func(string) (int64, int64) { return 16 << 20, 16 << 20 } // Streams may feed each other.
 	})
+	f.reconnect()
 	defer func() {
 		if line := failureInLog.FindString(f.log.String()); line != "" {
 			t.Errorf("the log reports a failure: %.3000s", line)
@@ -87,6 +94,7 @@ func fuzzOnce(t *testing.T, seed uint64, accepted map[string]int) {
 		f.close()
 		f.fs = crashed
 		f.open()
+		f.reconnect()
 		after := f.lastSequences()
 		for name, seq := range before {
 			if now, ok := after[name]; !ok || now < seq {
@@ -124,9 +132,16 @@ func (f *fuzzer) send(subj, replySuffix string, header, data []byte, answered bo
 	f.n++
 	inbox := "_INBOX." + strconv.Itoa(f.n) + replySuffix
 	f.history = append(f.history, fmt.Sprintf("%.200q %.400q %.800q", subj, header, data))
-	if f.account.Publish(nil, subj, inbox, header, data) == 0 {
+	if !f.account.Interest(subj, "") {
 		return "", false
 	}
+	var out broker.Batch
+	if f.oneIn(8) {
+		f.account.Publish(&out, subj, inbox, header, data)
+	} else {
+		f.client.Publish(&out, nil, []byte(subj), []byte(inbox), header, data)
+	}
+	out.Flush()
 	patience := 5 * time.Millisecond // for a stream without acknowledgements, or a pull that finds nothing
 	if answered {
 		patience = 20 * time.Second
@@ -175,6 +190,8 @@ func (f *fuzzer) step() {
 	consumer := name + "." + f.consumerName()
 	existing := f.cluster.Stream("$G", name)
 	switch n := f.IntN(40); {
+	case existing != nil && isBucket(name) && f.oneIn(2):
+		f.bucketStep(name, existing.Config())
 	case existing == nil && n < 28:
 		f.ask("STREAM.CREATE", name, f.streamConfig(name))
 	case existing == nil:
@@ -185,13 +202,7 @@ func (f *fuzzer) step() {
 	case n < 16:
 		f.batch(name)
 	case n < 19:
-		var cfg map[string]any
-		b, _ := json.Marshal(existing.Config())
-		d := json.NewDecoder(bytes.NewReader(b))
-		d.UseNumber()
-		_ = d.Decode(&cfg)
-		maps.Copy(cfg, fuzzed[api.StreamConfig](f, name))
-		f.ask("STREAM.UPDATE", name, cfg)
+		f.update(existing.Config(), fuzzed[api.StreamConfig](f, name))
 	case n < 23:
 		f.ask("CONSUMER.CREATE", consumer, map[string]any{"stream_name": name, "config": f.consumerConfig(name, consumer[len(name)+1:])})
 	case n < 26:
@@ -227,8 +238,19 @@ func (f *fuzzer) step() {
 	}
 }
 
+// update changes some fields of a stream's configuration.
+func (f *fuzzer) update(old *api.StreamConfig, fields map[string]any) {
+	var cfg map[string]any
+	b, _ := json.Marshal(old)
+	d := json.NewDecoder(bytes.NewReader(b))
+	d.UseNumber()
+	_ = d.Decode(&cfg)
+	maps.Copy(cfg, fields)
+	f.ask("STREAM.UPDATE", old.Name, cfg)
+}
+
 func (f *fuzzer) streamConfig(name string) map[string]any {
-	cfg := map[string]any{"subjects": []string{name + ".>"}, "allow_direct": true}
+	cfg := map[string]any{"subjects": []string{subjectRoot(name) + ".>"}, "allow_direct": true}
 	maps.Copy(cfg, oneOf(f.inputs,
 		map[string]any{"allow_msg_schedules": true, "allow_msg_ttl": true, "allow_atomic": true, "allow_batched": true},
 		map[string]any{"allow_rollup_hdrs": true, "max_msgs_per_subject": 1, "subject_delete_marker_ttl": time.Second, "allow_atomic": true},
@@ -244,6 +266,9 @@ func (f *fuzzer) streamConfig(name string) map[string]any {
 	}
 	if f.oneIn(3) {
 		maps.Copy(cfg, oneOf(f.inputs, map[string]any{"storage": "memory"}, map[string]any{"metadata": map[string]string{"cleat.storage": "rocksdb"}}))
+	}
+	if isBucket(name) && !f.oneIn(4) {
+		maps.Copy(cfg, map[string]any{"metadata": f.bucketMetadata(), "max_msgs_per_subject": 1 + f.IntN(3), "allow_rollup_hdrs": true})
 	}
 	maps.Copy(cfg, fuzzed[api.StreamConfig](f, name))
 	cfg["name"] = name

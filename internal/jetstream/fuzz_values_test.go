@@ -39,11 +39,20 @@ func (in inputs) text() string {
 	return oneOf(in, "", "a", "x y", "\x00", "\x1b[2J", "a\r\nb", "é", "\xff\xfe", "*", ">", "a.b", "{{", "100%", strings.Repeat("n", 255), strings.Repeat("n", 70_000))
 }
 
-func (in inputs) streamName() string   { return oneOf(in, "A", "B", "C", "KV_d") }
+func (in inputs) streamName() string   { return oneOf(in, "A", "B", "KV_d", "KV_e") }
 func (in inputs) consumerName() string { return oneOf(in, "c", "c", "d", "d", "e", "\xff", "\x1b") }
+
+// subjectRoot returns the leading tokens of a stream's subjects.
+func subjectRoot(stream string) string {
+	if bucket, ok := strings.CutPrefix(stream, "KV_"); ok {
+		return "$KV." + bucket
+	}
+	return stream
+}
 
 // key is a subject of the stream that a client could send.
 func (in inputs) key(stream string) string {
+	stream = subjectRoot(stream)
 	if in.oneIn(8) {
 		return stream + "." + oneOf(in, "*", ">", "a.*", "*.>", "-", "a-*", "-a--b-", "é\xff", strings.Repeat("k", 4000), strings.Repeat("k.", 1000)+"k")
 	}
@@ -51,6 +60,7 @@ func (in inputs) key(stream string) string {
 }
 
 func (in inputs) filter(stream string) string {
+	stream = subjectRoot(stream)
 	if in.oneIn(6) {
 		return oneOf(in, in.text(), ".", stream+"..a", stream+".>.a", stream+".")
 	}
@@ -59,6 +69,7 @@ func (in inputs) filter(stream string) string {
 
 // transform returns a source and a destination that mostly fit each other.
 func (in inputs) transform(stream, to string) map[string]any {
+	stream, to = subjectRoot(stream), subjectRoot(to)
 	if in.oneIn(4) {
 		return map[string]any{"src": oneOf(in, stream+".>", ">", in.filter(stream)), "dest": oneOf(in, to+".>", to+".>", ">", in.text())}
 	}
@@ -82,7 +93,8 @@ func (in inputs) header(stream string) []byte {
 			"Nats-Rollup: "+oneOf(in, "sub", "sub", "all", "SUB", "", in.text()), "Nats-TTL:"+oneOf(in, "1", " 1s", n, n+"h", " never", "1\n"),
 			"Nats-Incr: "+oneOf(in, "+1", n, strings.Repeat("9", 1000)), "Nats-Counter-Sources: "+oneOf(in, "null", `{"a":null}`, `{"a":{"b":"x"}}`),
 			"KV-Operation: "+oneOf(in, "DEL", "PURGE"), "Nats-Marker-Reason: MaxAge", "Nats-Stream-Source: A 1 > > A.a", in.text()+": "+in.text(),
-			"Nats-Schedule-Next: purge\r\nNats-Scheduler: "+in.key(stream), in.schedule(stream), in.schedule(stream)))
+			"Nats-Schedule-Next: purge\r\nNats-Scheduler: "+in.key(stream), in.schedule(stream), in.schedule(stream),
+			in.bucketHeader(), in.bucketHeader()))
 	}
 	first, end := "NATS/1.0\r\n", "\r\n\r\n"
 	if in.oneIn(8) {
@@ -149,6 +161,9 @@ func (in inputs) value(t reflect.Type, name, stream string) any {
 		if strings.Contains(name, "subj") || strings.Contains(name, "filter") || name == "multi_last" {
 			return in.filter(stream)
 		}
+		if name == "after" && !in.oneIn(4) {
+			return oneOf(in, "a", "b", "a.b")
+		}
 		return in.text()
 	case reflect.Slice:
 		list := make([]any, 1+in.IntN(2))
@@ -159,6 +174,9 @@ func (in inputs) value(t reflect.Type, name, stream string) any {
 		}
 		return list
 	case reflect.Map:
+		if in.oneIn(2) {
+			return in.bucketMetadata()
+		}
 		return map[string]string{oneOf(in, "cleat.storage", "cleat.reads", "cleat.restoring", "cleat.resume", "cleat.delivers_to", in.text()): oneOf(in, "rocksdb", "stale", "strict", in.text())}
 	case reflect.Struct:
 		return in.object(t, stream, 1+in.IntN(3))
