@@ -119,8 +119,16 @@ func (c *candidate) Campaign() {
 	if !c.r.Status().Early || c.r.failed != nil || c.led || c.r.lead != 0 || !slices.Contains(c.r.conf.GetVoters(), c.r.cfg.ID) {
 		return
 	}
-	c.campaign()
-	c.r.shard.mark(c.r)
+	if !c.awaitsVotes() {
+		c.campaign()
+		c.r.shard.mark(c.r)
+	}
+}
+
+// awaitsVotes reports whether this member has won a pre-vote and requested votes. A new campaign would discard them, so
+// campaigns that repeat faster than a round trip and an fsync must wait, or the group never elects a leader.
+func (c *candidate) awaitsVotes() bool {
+	return c.r.raft.BasicStatus().RaftState == raft.StateCandidate
 }
 
 // campaignFirst campaigns without waiting for a timeout if this member is the first of a new group, was just opened, or
@@ -129,7 +137,7 @@ func (c *candidate) campaignFirst() {
 	if c.r.lead != 0 {
 		c.campaignAt, c.led = 0, true
 	}
-	fresh := c.r.cfg.First && c.r.applied == GenesisIndex
+	fresh := c.r.cfg.First && c.r.applied == GenesisIndex && !c.awaitsVotes()
 	due := c.campaignAt != 0 && c.r.ticks >= c.campaignAt
 	if (!fresh && !due) || c.r.lead != 0 || !slices.Contains(c.r.conf.GetVoters(), c.r.cfg.ID) {
 		return
