@@ -1,5 +1,6 @@
-# Three servers, for "docker compose up" beside this file; clients connect to localhost:4222, 4223 or 4224. The image is that of a release:
-# docker load -i cleat-VERSION-image.tar. Losing one of the containers loses nothing; losing the machine loses all three.
+# Three servers on one machine. Load the release image with "docker load -i cleat-VERSION-image.tar", then run
+# "docker compose up" in this directory. Clients connect to localhost:4222, 4223 or 4224.
+# The cluster tolerates the loss of one container, but not of the machine.
 x-server: &server
   image: cleat:latest
   restart: unless-stopped
@@ -36,5 +37,5 @@ configs:
         name: compose
         listen: "0.0.0.0:6222"
         routes: [ "nats://n1:6222", "nats://n2:6222", "nats://n3:6222" ]
-        no_advertise: true # The names of containers mean nothing to clients outside.
+        no_advertise: true # Clients outside the Compose network cannot resolve container names.
       }

@@ -1,9 +1,9 @@
-# Three servers of cleat by the official chart of NATS:
+# Values for running three cleat servers with the official NATS Helm chart:
 #
 #   helm repo add nats https://nats-io.github.io/k8s/helm/charts/
 #   helm install cleat nats/nats --values helm-values.yaml
 #
-# The image is that of a release; load it into the registry that your cluster uses, and name it here.
+# Push the release image to a registry that your cluster can reach, and name it here.
 container:
   image:
     repository: cleat
@@ -19,8 +19,10 @@ config:
       pvc:
         size: 10Gi
 
-# The server is nobody in particular in its container, and the volume has to be its own.
 podTemplate:
+  # Restart the pods when the configuration changes. A server rejects a reload that changes its routes, as scaling does.
+  configChecksumAnnotation: true
+  # The server runs as an unprivileged user, which must own the volume.
   merge:
     spec:
       securityContext:
@@ -29,6 +31,6 @@ podTemplate:
         runAsGroup: 65532
         fsGroup: 65532
 
-# The chart's tests and shells use the tools of NATS, which work as they are.
+# The chart's tests and shell use the nats tool, which works with cleat.
 natsBox:
   enabled: true
