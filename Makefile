@@ -11,8 +11,11 @@ FUZZTIME    ?= 30s
 LONG_TESTS  := ^Test(Chaos(Damage|TwoStatesLost|GarbageTails?|Links|Outsiders|Partition|Rebirth|RollingReplacement|Rest|Scale|ScaleThenKill|SnapshotResume|Workers)|LinearizableMix|IsolatedServersOneOutcome)$$
 export CYCLES MIB KEYS BUCKETS SHORT
 
+# With cmd/cleat/default.pgo, the go command compiles every package a second time for the server. Tests do without it.
+check test lint race fuzz compat upgrade chaos sim pgo: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
+
 .DEFAULT_GOAL := build
-.PHONY: help build run deps check test lint race fuzz compat upgrade chaos sim bench release
+.PHONY: help build run deps check test lint race fuzz compat upgrade chaos sim bench pgo release
 
 help: ## List the commands.
 	@grep -E '^[a-z-]+:.*## ' Makefile | sed -E 's/:[^#]*## /\t/' | expand -t 10
@@ -59,6 +62,9 @@ sim: ## Simulated clusters from seeds, for as long or as many as RUN says: RUN='
 
 bench: build ## Measure: SUITE=compare, tables and others; without SUITE, the list.
 	scripts/bench.sh $(SUITE)
+
+pgo: build ## Regenerate cmd/cleat/default.pgo, the CPU profile that optimizes every build of the server. Needs an idle machine.
+	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/pgo
 
 release: ## Archives, packages, a container image, checksums: in dist/. VERSION=v1.2.3, by default that of the commit's tag.
 	cd release && go run . -version "$(VERSION)"

@@ -4,7 +4,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 export CLEAT_COMPAT_SERVER="bin/cleat server"
 case "${1:-}" in
-  go) go test -run '^$' -bench . -benchmem ./... ;;                          # the Go benchmarks
+  go) go test -pgo=off -run '^$' -bench . -benchmem ./... ;;                          # the Go benchmarks
   compare)                                                                   # beside nats-server, one server and three: replaces figures and pictures in docs/benchmarks.md; SHORT=1 for a minute
     go run ./test/compare ${SHORT:+-for 300ms -turns 1 -keys 1000,10000,100000 -settle 1s}
     ;;
@@ -13,6 +13,9 @@ case "${1:-}" in
   pauses) go run ./test/tables -what pauses -keys 1200000 -systems file,rocksdb -realtime ;; # as root: how long puts and gets wait while the storage works
   growth) go run ./test/tables -what growth -keys "${KEYS:-1000000}" -systems file ;; # what a put costs beside many keys, buckets, connections, watchers
   tenants) go run ./test/tenants -servers "${SERVERS:-1}" ;;                 # latency of a quiet account while another runs expensive requests
+  watchers) go run ./test/fleet -what watchers ${ARGS:-} ;;                  # 10,000 watchers: delivery time, memory, recovery from a kill; ARGS='-watchers 500'
+  slowdisk) go run ./test/fleet -what slowdisk ${ARGS:-} ;;                  # puts when an fsync takes 5 ms, with strace; ARGS='-for 2s -sync 10ms'
+  overload) go run ./test/fleet -what overload ${ARGS:-} ;;                  # twice the capacity for a minute; ARGS='-for 10s'
   syncs) scripts/groupcommit.sh bin/cleat server ;;                          # how many syncs a put costs, with strace
   idle)                                                                      # buckets at rest on three servers; 200 of them beside nats-server
     go run ./test/idle -buckets "${BUCKETS:-1000}"

@@ -303,7 +303,7 @@ func build(name, from string) (string, error) {
 	}
 	path := filepath.Join(root, "bin", "test", name)
 	fresh := fmt.Sprintf("%s.%d", path, os.Getpid())
-	build := exec.Command("go", "build", "-o", fresh, from)
+	build := exec.Command("go", "build", "-pgo=off", "-o", fresh, from)
 	build.Dir = root
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("process: go build %s: %w\n%s", from, err, out)
