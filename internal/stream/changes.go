@@ -27,6 +27,7 @@ type recorder struct {
 	staged []stagedChange
 	missed bool // a message of this entry was stored before there was a log
 
+	single  bool   // the command being applied is one publish, not a batch
 	storing string // subject of the message being stored; its older revisions are superseded, not withdrawn
 	newest  uint64 // during the purge of one key; see changelog.Removal.Newest
 }
@@ -36,6 +37,7 @@ type stagedChange struct {
 	stored  storage.Message
 	prev    uint64
 	kind    changelog.Kind
+	shared  bool // the change log keeps the value in its log entry
 	removal changelog.Removal
 	purge   string // filter
 }
@@ -57,8 +59,13 @@ func (rec *recorder) store(p *publish, m *storage.Message) {
 		}
 	}
 	rec.storing = m.Subject
-	rec.staged = append(rec.staged, stagedChange{stored: *m, prev: p.prior.Last, kind: kind})
+	shared := rec.single && len(m.Data) >= max(sharedValueBytes, 3*len(m.Header))
+	rec.staged = append(rec.staged, stagedChange{stored: *m, prev: p.prior.Last, kind: kind, shared: shared})
 }
+
+// sharedValueBytes is the size from which the change log refers to a value in its Raft log entry instead of copying it.
+// An entry with several commands has at most 64 KiB, so such a value keeps at most a third more memory alive.
+const sharedValueBytes = 48 << 10
 
 func (rec *recorder) stored() { rec.storing = "" }
 
@@ -124,6 +131,8 @@ func (rec *recorder) commit(r storage.Reader, events []Event) []Event {
 	}
 	for i := range rec.staged {
 		switch c := &rec.staged[i]; {
+		case c.shared:
+			log.AppendShared(&c.stored, c.prev, c.kind)
 		case c.stored.Seq != 0:
 			log.Append(&c.stored, c.prev, c.kind)
 		case c.purge != "":

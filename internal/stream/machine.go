@@ -304,6 +304,7 @@ func (a *apply) execute(command []byte, r *Result) error {
 		return errCommand
 	}
 	kind, body := Kind(command[0]), command[1:]
+	a.s.observers.changes.single = kind == KindPublish
 	switch kind {
 	case KindPublish:
 		p, err := decodePublish(body)

@@ -54,15 +54,19 @@ func (b *Budget) grow(l *Log, size, average int) *chunk {
 	target := int(min(max(l.bytes/8, chunkBytesMin), chunkBytesMax))
 	b.mu.Unlock()
 	n := max(1, target/(average+entryBytes))
-	dataBytes := size + (n-1)*(average+average/16)
-	c := &chunk{from: l.last + 1, entries: make([]entry, 0, n), data: make([]byte, 0, dataBytes)}
+	return b.add(l, n, size+(n-1)*(average+average/16), nil)
+}
+
+// add appends a chunk with room for n entries and dataBytes to a log. value is the chunk's shared value, or nil.
+func (b *Budget) add(l *Log, n, dataBytes int, value []byte) *chunk {
+	c := &chunk{from: l.last + 1, entries: make([]entry, 0, n), data: make([]byte, 0, dataBytes), value: value}
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if l.index >= 0 {
 		chunks := append(*l.chunks.Load(), c)
 		l.chunks.Store(&chunks)
-		b.charge(l, c, int64(chunkOverhead+n*entryBytes+dataBytes))
+		b.charge(l, c, int64(chunkOverhead+n*entryBytes+dataBytes+len(value)))
 	}
 	return c
 }

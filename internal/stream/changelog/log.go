@@ -18,6 +18,7 @@
 package changelog
 
 import (
+	"slices"
 	"sort"
 	"strings"
 	"sync/atomic"
@@ -57,12 +58,13 @@ type Log struct {
 	index int   // in the budget's heap, -1 once closed; guarded by budget.mu
 }
 
-// chunk is a run of consecutive changes and the unit of eviction. Its memory holds no pointers and is never reused,
-// so readers hand out slices of it without copying.
+// chunk is a run of consecutive changes and the unit of eviction. Its memory holds no pointers and is never reused
+// or modified, so readers hand out slices of it without copying.
 type chunk struct {
 	from    uint64 // first revision that it covers
 	entries []entry
 	data    []byte
+	value   []byte // if not nil, the value of the only entry, which is then not in data; see AppendShared
 
 	bytes   int64    // charged to the budget; guarded by budget.mu
 	orphans []string // keys whose orphaned chain starts here; guarded by budget.mu
@@ -92,16 +94,28 @@ type Withdrawal struct {
 }
 
 // Append records a stored message. prev is the newest revision of its subject in the engine before it, or 0.
-func (l *Log) Append(m *storage.Message, prev uint64, kind Kind) {
+func (l *Log) Append(m *storage.Message, prev uint64, kind Kind) { l.append(m, prev, kind, false) }
+
+// AppendShared is Append without copying the value. The value must never change, and must make up most of its array,
+// because the budget is charged only for the value.
+func (l *Log) AppendShared(m *storage.Message, prev uint64, kind Kind) { l.append(m, prev, kind, true) }
+
+func (l *Log) append(m *storage.Message, prev uint64, kind Kind, shared bool) {
 	if prev == 0 {
 		prev = l.takeOrphan(m.Subject)
 	}
-	c := l.tail(len(m.Subject) + len(m.Header) + len(m.Data))
+	var c *chunk
+	copied := m.Data
+	if size := len(m.Subject) + len(m.Header); shared {
+		c, copied = l.budget.add(l, 1, size, slices.Clip(m.Data)), nil
+	} else {
+		c = l.tail(size + len(m.Data))
+	}
 	c.entries = append(c.entries, entry{
 		seq: m.Seq, prev: prev, time: m.Time, marker: kind != Value, offset: uint32(len(c.data)),
-		subjectLen: uint32(len(m.Subject)), headerLen: uint32(len(m.Header)), dataLen: uint32(len(m.Data)),
+		subjectLen: uint32(len(m.Subject)), headerLen: uint32(len(m.Header)), dataLen: uint32(len(copied)),
 	})
-	c.data = append(append(append(c.data, m.Subject...), m.Header...), m.Data...)
+	c.data = append(append(append(c.data, m.Subject...), m.Header...), copied...)
 	l.last = m.Seq
 	if kind == Purge {
 		for _, e := l.entry(prev); e != nil && e.purgedBy == 0; _, e = l.entry(e.prev) {
@@ -119,7 +133,7 @@ func (l *Log) tail(size int) *chunk {
 		if len(c.entries) < cap(c.entries) && size <= cap(c.data)-len(c.data) {
 			return c
 		}
-		average = (len(c.data) + size) / (len(c.entries) + 1)
+		average = (len(c.data) + len(c.value) + size) / (len(c.entries) + 1)
 	}
 	return l.budget.grow(l, size, average)
 }
@@ -240,7 +254,9 @@ func (c *chunk) message(e *entry) storage.Message {
 	if e.headerLen > 0 {
 		m.Header = c.data[header:data:data]
 	}
-	m.Data = c.data[data : data+e.dataLen : data+e.dataLen]
+	if m.Data = c.value; m.Data == nil {
+		m.Data = c.data[data : data+e.dataLen : data+e.dataLen]
+	}
 	return m
 }
 
