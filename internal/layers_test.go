@@ -24,6 +24,7 @@ const policy = `
 	subject < api < kv;
 	subject < auth, config;
 	broker/msgtrace < broker;
+	sys/panics < broker, cluster/forward;
 	fields < storage, wal, cluster/peer;
 	sys/durable < storage, wal, cluster/peer, cluster/transfer, sys/disk;
 

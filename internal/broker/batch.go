@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/cleatkv/cleat/internal/subject"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
 // nestingMax bounds how deep publishing from within an internal subscription may go. It is far
@@ -164,9 +165,15 @@ func (d *delivery) sendNow(s *Sub) bool {
 		d.msg.Reply = Address(sent.Reply, ReachClients)
 	}
 	d.msg.Subject, d.msg.Bears = d.to, d.msg.Subject
-	s.fn(d.msg)
+	s.call(d.msg)
 	*d.msg = sent
 	return true
+}
+
+// call runs an internal subscription. It runs on the goroutine of any publisher, so its panic must fail only the message.
+func (s *Sub) call(m *Msg) {
+	defer panics.Contain(s.account.broker.Logger, "internal subscription")
+	s.fn(m)
 }
 
 // replyAddress is the reply subject with who may get an answer. It may be borrowed.

@@ -12,6 +12,7 @@
 package broker
 
 import (
+	"log/slog"
 	"sync"
 	"sync/atomic"
 
@@ -38,6 +39,9 @@ type Broker struct {
 	// DeniedHeader, if set, reports whether a message's header or subject asks for more than its sender's permissions allow. It is
 	// for checks that the receiver cannot make, and must be set before the first client connects.
 	DeniedHeader func(p *auth.Permissions, subj string, header []byte) bool
+
+	// Logger reports the panics of internal subscriptions. It must be set before the first client connects.
+	Logger *slog.Logger
 
 	sharing struct {
 		sync.Mutex // Held for the whole of Share.

@@ -30,7 +30,7 @@ func (c *Cluster) CreateStream(account string, cfg *api.StreamConfig, l meta.Lim
 		return
 	}
 	command := meta.Encode(meta.KindCreateStream, &meta.CreateStream{Account: account, Config: *cfg, Limits: l, Servers: servers, Seed: incarnationSeed(c.peers)})
-	c.change(command, func(s *Stream, r *meta.Result, err error) {
+	c.change(account, command, func(s *Stream, r *meta.Result, err error) {
 		created := r != nil && r.Created
 		if i := slices.IndexFunc(servers, func(id uint64) bool { return !c.isUp(id) }); created && i >= 0 {
 			c.opts.Logger.Warn("Created a degraded stream: a replica is on an offline server", "account", account, "stream", cfg.Name, "server", c.PeerName(servers[i]))
@@ -61,7 +61,7 @@ func (c *Cluster) UpdateStream(account string, cfg *api.StreamConfig, l meta.Lim
 		c.placer.rearrange(u, a, full.ids())
 	}
 	command := meta.Encode(meta.KindUpdateStream, u)
-	c.change(command, func(s *Stream, _ *meta.Result, err error) {
+	c.change(account, command, func(s *Stream, _ *meta.Result, err error) {
 		if errors.Is(err, api.ErrNoPeers) {
 			err = c.placer.noPeers(cfg) // The state machine does not know the reasons.
 		}
@@ -70,8 +70,8 @@ func (c *Cluster) UpdateStream(account string, cfg *api.StreamConfig, l meta.Lim
 }
 
 // change proposes a command that leaves a stream behind, and waits until that serves.
-func (c *Cluster) change(command []byte, done func(*Stream, *meta.Result, error)) {
-	c.ProposeMeta(command, WaiterFunc(func(result any, err error) {
+func (c *Cluster) change(account string, command []byte, done func(*Stream, *meta.Result, error)) {
+	c.proposeMetaFor(account, command, WaiterFunc(func(result any, err error) {
 		if err != nil {
 			done(nil, nil, err)
 			return
@@ -98,7 +98,7 @@ func (c *Cluster) DeleteExactly(s *Stream, done func(was *meta.Stream, err error
 }
 
 func (c *Cluster) deleteStream(what *meta.DeleteStream, done func(was *meta.Stream, err error)) {
-	c.ProposeMeta(meta.Encode(meta.KindDeleteStream, what), WaiterFunc(func(result any, err error) {
+	c.proposeMetaFor(what.Account, meta.Encode(meta.KindDeleteStream, what), WaiterFunc(func(result any, err error) {
 		if err != nil {
 			done(nil, err)
 			return
@@ -218,6 +218,7 @@ func (c *Cluster) StepDownMeta(preferred string, done func(error)) {
 // ServeRequests lets API requests pass between this server and the others. It must be called before Start.
 func (c *Cluster) ServeRequests(serve forward.Handler) *forward.Requests {
 	r := forward.NewRequests(c.router, serve)
+	r.Log = c.opts.Logger
 	c.Tell(forward.PassesOn, true)
 	c.WatchPeers(func(uint64, string, bool) { r.Kick() })
 	return r

@@ -168,5 +168,5 @@ func (g routed) Admit(p stream.Proposal) (settle func(result any, err error), re
 	if g.stream == nil || !g.leads() {
 		return nil, nil
 	}
-	return g.stream.admit(&p)
+	return admitContained(g.stream, &p)
 }

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
 // readyTimeout bounds how long a meta group decision may take to become visible locally before its outcome is reported as
@@ -22,6 +23,11 @@ type readyWait struct {
 // await registers w and checks immediately whether it is already fulfilled.
 func (rc *reconciler) await(k meta.Key, w *readyWait) {
 	w.until = time.Now().Add(readyTimeout)
+	done := w.done
+	w.done = func(s *Stream, err error) {
+		defer panics.Contain(rc.c.opts.Logger, "meta group callback")
+		done(s, err)
+	}
 	rc.c.registry.mu.Lock()
 	rc.waiting[k] = append(rc.waiting[k], w)
 	rc.c.registry.mu.Unlock()

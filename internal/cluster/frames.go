@@ -8,6 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
@@ -105,6 +106,13 @@ func (h peerHandler) Frame(from uint64, kind peer.Kind, payload []byte) error {
 	case peer.KindRepair:
 		return c.repairer.receive(from, payload)
 	}
+	return h.requestFrame(from, kind, payload)
+}
+
+// requestFrame handles a frame that carries the input of a client. After a panic the frame counts as lost, and the
+// connection stays open for the other accounts.
+func (h peerHandler) requestFrame(from uint64, kind peer.Kind, payload []byte) error {
+	defer panics.Contain(h.c.opts.Logger, "peer frame")
 	if ok, err := h.c.router.Receive(from, kind, payload); ok {
 		return err
 	}

@@ -34,7 +34,7 @@ func (s *Stream) publishWith(pass quota.Pass, p *stream.Proposal, w Waiter) {
 		w.Done(nil, ErrUnavailable)
 		return
 	}
-	settle, refused := s.admit(p)
+	settle, refused := admitContained(s, p)
 	if refused != nil {
 		pass.Cancel()
 		w.Done(nil, refused)

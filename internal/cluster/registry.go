@@ -5,6 +5,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
@@ -13,6 +14,7 @@ import (
 type registry struct {
 	host      *host
 	metaGroup *group // set before host.Meta returns a state machine
+	intakes   intakes
 
 	mu      sync.RWMutex
 	streams map[meta.Key]*Stream
@@ -83,7 +85,7 @@ func (reg *registry) ProposeMeta(command []byte, w Waiter) {
 		w.Done(nil, ErrUnavailable)
 		return
 	}
-	reg.metaGroup.route.Propose(stream.Proposal{Encoded: command}, w)
+	reg.metaGroup.route.Propose(stream.Proposal{Encoded: command}, containedWaiter{w, reg.host.opts.Logger})
 }
 
 // ReadMeta calls done(nil) once Meta shows every decision that was acknowledged before the call.
@@ -97,7 +99,10 @@ func (reg *registry) ReadMeta(done func(error)) {
 		done(ErrUnavailable)
 		return
 	}
-	r.ReadIndex(done)
+	r.ReadIndex(func(err error) {
+		defer panics.Contain(reg.host.opts.Logger, "meta group read")
+		done(err)
+	})
 }
 
 // metaOutcome returns a waiter that passes a meta command's error or refusal to done.

@@ -5,6 +5,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
@@ -69,15 +70,25 @@ func (g routed) Propose(term uint64, p stream.Proposal, w replica.Waiter) error 
 	if r == nil || g.stream != nil && (g.stream.unconfigured() || !g.c.clock.settled()) {
 		return replica.ErrNotLeader
 	}
-	reserved, fits := g.c.upkeep.reserve(g.group, r, &p)
-	err := ErrNoSpace
-	if fits {
+	reserved, err := g.reserve(r, &p)
+	if err == nil {
 		err = r.ProposeFunc(term, p.Len(), reserved, p.AppendTo, w)
 	}
 	if err != nil && reserved != 0 {
 		r.Reserve(-reserved)
 	}
 	return err
+}
+
+// reserve reserves the disk space of a command. It parses the command under the locks that keep commands in order, so a
+// panic must not leave it.
+func (g routed) reserve(r *replica.Replica, p *stream.Proposal) (reserved int64, err error) {
+	defer panics.ContainAnd(g.c.opts.Logger, "admission", func() { err = errAdmissionPanicked })
+	reserved, fits := g.c.upkeep.reserve(g.group, r, p)
+	if !fits {
+		return reserved, ErrNoSpace
+	}
+	return reserved, nil
 }
 
 // HoldsWrites reports whether this server has accepted writes that are still waiting for a leader.

@@ -108,7 +108,9 @@ func (s *Stream) LeaderName() string {
 // Propose offers a command to the stream's leader, here or on another server, at once or as soon
 // as there is one. It copies the command. The waiter is always called, perhaps before Propose
 // returns.
-func (s *Stream) Propose(command []byte, w Waiter) { s.Publish(&stream.Proposal{Encoded: command}, w) }
+func (s *Stream) Propose(command []byte, w Waiter) {
+	s.Publish(&stream.Proposal{Encoded: command}, containedWaiter{w, s.c.opts.Logger})
+}
 
 // Publish is Propose for a message that need not be encoded yet.
 func (s *Stream) Publish(p *stream.Proposal, w Waiter) {
@@ -135,7 +137,7 @@ func (s *Stream) Publish(p *stream.Proposal, w Waiter) {
 // command. The waiter is always called, with ErrUnavailable if the term was over before.
 func (s *Stream) ProposeIn(term uint64, command []byte, w Waiter) {
 	r := s.rep.Load()
-	if r == nil || s.gone.Load() || r.ProposeIn(term, command, forward.InTerm{Waiter: w}) != nil {
+	if r == nil || s.gone.Load() || r.ProposeIn(term, command, forward.InTerm{Waiter: containedWaiter{w, s.c.opts.Logger}}) != nil {
 		w.Done(nil, ErrUnavailable)
 	}
 }
@@ -237,6 +239,7 @@ func (s *Stream) closeReplica() {
 func (s *Stream) start(cfg replica.Config) error {
 	cfg.Group, cfg.Name, cfg.Log, cfg.Logger, cfg.LogKept = s.id, s.key.Account+"/"+s.key.Name, s.c.log, s.c.opts.Logger, s.c.opts.LogKept
 	cfg.Incarnation, cfg.Owner, cfg.Requeue, cfg.Home = rand.Uint64(), s.group, s.route.Requeue, s.group.server
+	cfg.Budget = &s.c.intakes.of(s.key.Account).streams
 	s.c.rollbacks.guardStream(s, &cfg)
 	opened := make(chan error, 1)
 	s.shard.Call(func() {

@@ -115,7 +115,7 @@ func (c clusterCall) metaStepDown() {
 	}
 	cl, far := c.svc.cluster, c.svc.remote
 	begun := time.Now()
-	far.Retry(begun.Add(forward.LeaderTimeout), func() { c.refuse(api.ErrUnavailable) }, func() bool {
+	c.retry(begun.Add(forward.LeaderTimeout), func() { c.refuse(api.ErrUnavailable) }, func() bool {
 		lead := cl.MetaLeader()
 		switch {
 		case lead == 0:

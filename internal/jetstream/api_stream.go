@@ -302,6 +302,7 @@ func (c streamCall) purgeRest(cs *cluster.Stream, r *stream.Result, before uint6
 		return
 	}
 	time.AfterFunc(purgePause, func() { // Refused once the server has stopped.
+		defer c.contain()
 		cs.Propose(stream.EncodePurge(r.Rest), cluster.WaiterFunc(func(result any, err error) {
 			if err != nil {
 				if cs.Gone() {

@@ -44,6 +44,31 @@ func (c *call) containError(fn func() error) (err error) {
 	return fn()
 }
 
+// contain answers a publish that panics while it is parsed or admitted.
+func (g *ingest) contain(m *broker.Msg) {
+	if p := recover(); p != nil {
+		g.h.svc.logPanic(g.h.account.Name(), m.Subject, p)
+		g.h.refuse(m, errPanicked)
+	}
+}
+
+// notify calls a method of each part of a stream. A panic in one part skips neither the others nor the stream's deletion.
+func (h *hosted) notify(method func(part)) {
+	for _, p := range h.parts {
+		h.notifyOne(p, method)
+	}
+}
+
+func (h *hosted) notifyOne(p part, method func(part)) {
+	defer func() {
+		if value := recover(); value != nil {
+			h.svc.log.Error("Stream handler panicked",
+				"account", h.stream.Account(), "stream", h.stream.Name(), "error", value, "stack", string(debug.Stack()))
+		}
+	}()
+	method(p)
+}
+
 // contain answers a direct get that panics before it is read.
 func (d *direct) contain(m *broker.Msg) {
 	if p := recover(); p != nil {

@@ -73,7 +73,7 @@ func (c streamCall) page() {
 			c.respond(r)
 		})
 	}
-	c.svc.remote.Retry(time.Now().Add(mirror.PageWait), give, func() bool {
+	c.retry(time.Now().Add(mirror.PageWait), give, func() bool {
 		ready := q.Ready(m)
 		if ready {
 			give()

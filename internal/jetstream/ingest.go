@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
 // ingest takes the publishes on a stream's subjects, makes commands of them, and answers when they
@@ -76,6 +77,7 @@ func (g *ingest) Stop() {
 
 // publish runs on the publisher's goroutine.
 func (g *ingest) publish(m *broker.Msg) {
+	defer g.contain(m)
 	cfg := g.h.stream.Config()
 	if m.Trace != nil {
 		if m = g.trace(m); m == nil {
@@ -136,6 +138,7 @@ func (w *publishWaiter) Done(result any, err error) {
 	batch, count, trace := w.batch, w.count, w.trace
 	*w = publishWaiter{}
 	publishWaiters.Put(w)
+	defer panics.Contain(h.svc.log, "acknowledgement")
 	if trace != nil {
 		trace.done(h, result, err)
 	}

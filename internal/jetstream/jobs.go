@@ -1,16 +1,19 @@
 package jetstream
 
 import (
+	"log/slog"
 	"runtime"
 	"sync"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
 // jobs runs work that a connection or a shard must not wait for. Each account has its own queues and workers, so one
 // account can neither fill the queue of another nor occupy its workers (ADR 29).
 type jobs struct {
+	log   *slog.Logger
 	done  chan struct{}
 	group sync.WaitGroup
 
@@ -53,8 +56,8 @@ type jobQueue struct {
 	closed                bool
 }
 
-func newJobs() *jobs {
-	return &jobs{done: make(chan struct{}), accounts: make(map[string]*accountJobs)}
+func newJobs(log *slog.Logger) *jobs {
+	return &jobs{log: log, done: make(chan struct{}), accounts: make(map[string]*accountJobs)}
 }
 
 // of returns the queues of an account.
@@ -156,7 +159,7 @@ func (q *jobQueue) work() {
 	for unflushed := 0; ; {
 		run, retire := q.next(unflushed == 0)
 		if run != nil {
-			run(&out)
+			q.run(run, &out)
 			unflushed++
 		}
 		if run == nil || unflushed == jobsFlushedBy {
@@ -167,6 +170,11 @@ func (q *jobQueue) work() {
 			return
 		}
 	}
+}
+
+func (q *jobQueue) run(job func(*broker.Batch), out *broker.Batch) {
+	defer panics.Contain(q.jobs.log, "job")
+	job(out)
 }
 
 // next takes a job, waiting for one if wait is set. retire tells the worker to end.

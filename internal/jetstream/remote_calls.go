@@ -40,6 +40,11 @@ func (s *Service) serveFor(by forward.Origin, name, subj string, body []byte) bo
 // subject is what the request was sent to, without a domain.
 func (c *call) subject() string { return apiPrefix + strings.Join(c.tokens, ".") }
 
+// retry is forward.Requests.Retry within the share of the request's account.
+func (c *call) retry(until time.Time, late func(), try func() bool) {
+	c.svc.remote.Retry(forward.Owner{Account: c.account.broker.Name(), Bytes: len(c.body)}, until, late, try)
+}
+
 // respondFar sends the reply to the server that asked.
 func (c *call) respondFar(body []byte) {
 	c.svc.remote.Answer(*c.via, c.refused, body)
@@ -91,7 +96,7 @@ func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
 		fn()
 	case c.via != nil && cs.Machine() != nil && (cs.Leader() == 0 || cs.IsLeader()):
 		// This may be the one in a moment: it is new, or there is an election.
-		c.svc.remote.Retry(time.Now().Add(expectFor), func() { c.refer(cs) }, func() bool {
+		c.retry(time.Now().Add(expectFor), func() { c.refer(cs) }, func() bool {
 			if here() {
 				c.contained(fn)()
 				return true
@@ -130,7 +135,7 @@ func (s *Service) leaving(cs *cluster.Stream) bool {
 
 // afterLeaving handles the request from the start once the replica here is gone: then it finds another server.
 func (c *call) afterLeaving(cs *cluster.Stream) {
-	c.svc.remote.Retry(time.Now().Add(forward.LeaderTimeout), func() { c.refuse(api.ErrUnavailable) }, func() bool {
+	c.retry(time.Now().Add(forward.LeaderTimeout), func() { c.refuse(api.ErrUnavailable) }, func() bool {
 		if cs.Machine() != nil && c.svc.leaving(cs) {
 			return false
 		}

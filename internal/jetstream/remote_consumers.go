@@ -61,7 +61,7 @@ type search struct {
 // hold begins a round as soon as there is a leader to ask.
 func (s *search) hold() {
 	again := time.Now()
-	s.c.svc.remote.Retry(s.until, func() { s.c.refuse(api.ErrUnavailable) }, func() bool {
+	s.c.retry(s.until, func() { s.c.refuse(api.ErrUnavailable) }, func() bool {
 		if time.Now().Before(again) {
 			return false
 		}
@@ -162,7 +162,7 @@ func (s *search) heard(o forward.Outcome) {
 // wait begins another round later.
 func (s *search) wait() {
 	again := time.Now().Add(forward.RetryGap)
-	s.c.svc.remote.Retry(s.until, func() { s.c.refuse(api.ErrUnavailable) }, func() bool {
+	s.c.retry(s.until, func() { s.c.refuse(api.ErrUnavailable) }, func() bool {
 		return time.Now().After(again) && s.round()
 	})
 }

@@ -148,7 +148,7 @@ func (f *directForwarder) receiveReturned(from uint64, payload []byte) error {
 	if int(a.tried) >= len(cs.Servers()) {
 		a.tried, a.last, not = 0, 0, time.Now().Add(forward.RetryGap)
 	}
-	f.svc.remote.Retry(a.begun.Add(returnFor), d.refuse, func() bool {
+	f.svc.remote.Retry(forward.Owner{Account: d.account, Bytes: len(payload)}, a.begun.Add(returnFor), d.refuse, func() bool {
 		return !time.Now().Before(not) && f.forward(cs, &d.m, a)
 	})
 	return nil

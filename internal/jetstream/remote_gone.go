@@ -55,7 +55,7 @@ func (c streamCall) untilGone(was *meta.Stream, done func()) {
 
 // awaitGone asks a server whether a stream is gone there, again if the connection to it breaks, and as soon as there is one.
 func (c streamCall) awaitGone(was *meta.Stream, id uint64, until time.Time, heard func(gone bool)) {
-	c.svc.remote.Retry(until, func() { heard(false) }, func() bool {
+	c.retry(until, func() { heard(false) }, func() bool {
 		if !c.svc.cluster.Reachable(id) {
 			return false
 		}

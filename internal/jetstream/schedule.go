@@ -30,7 +30,7 @@ const (
 
 func newSchedules(h *hosted) part {
 	s := &schedules{h: h}
-	s.timer = h.svc.delivery.NewTimer(func() {
+	s.timer = h.svc.delivery.NewTimer(h.stream.Account(), func() {
 		if err := s.run(); err != nil {
 			h.svc.log.Error("Message schedules stopped on this server", "account", h.stream.Account(), "stream", h.stream.Name(), "error", err)
 		}

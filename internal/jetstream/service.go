@@ -153,7 +153,7 @@ func New(o Options) *Service {
 		log:      o.Logger,
 		hosted:   make(map[*cluster.Stream]*hosted),
 		accounts: make(map[string]*account),
-		jobs:     newJobs(),
+		jobs:     newJobs(o.Logger),
 		backups:  newBackups(),
 		shares:   newShares(),
 	}
@@ -295,9 +295,7 @@ func (s *Service) LeaderChanged(cs *cluster.Stream) {
 		if !h.led.Swap(leads) && leads && s.remote != nil {
 			s.announce.elected(cs, "")
 		}
-		for _, p := range h.parts {
-			p.LeaderChanged()
-		}
+		h.notify(part.LeaderChanged)
 	}
 }
 
@@ -310,9 +308,7 @@ func (s *Service) Applied(cs *cluster.Stream) {
 	if !h.ready.Load() {
 		h.updated()
 	}
-	for _, p := range h.parts {
-		p.Applied()
-	}
+	h.notify(part.Applied)
 	h.acknowledge()
 }
 
@@ -342,18 +338,14 @@ func (h *hosted) updated() {
 	} else if !h.ready.Swap(true) && h.svc.remote != nil {
 		defer h.svc.remote.Kick()
 	}
-	for _, p := range h.parts {
-		p.Updated()
-	}
+	h.notify(part.Updated)
 }
 
 func (h *hosted) stop() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.mu.stopped = true
-	for _, p := range h.parts {
-		p.Stop()
-	}
+	h.notify(part.Stop)
 	h.late.Lock()
 	h.late.stopped = true
 	h.late.Unlock()

@@ -35,7 +35,7 @@ func TestSharedPoolProperties(t *testing.T) {
 
 func TestJobsOfOneAccountDoNotDelayAnother(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		j, b, release := newJobs(), broker.New(), make(chan struct{})
+		j, b, release := newJobs(nil), broker.New(), make(chan struct{})
 		defer j.close()
 		defer close(release)
 		noisy := j.of(b.Account("noisy"))

@@ -38,6 +38,9 @@ type pack struct {
 	reserved int64
 	total    *atomic.Int64
 
+	budget  *Budget
+	charged int
+
 	// Set when the pack is proposed and when its entry is first seen in the log.
 	counter     uint64
 	size        int
@@ -80,6 +83,15 @@ func (p *pack) add(size int, encode func([]byte) []byte, w Waiter) {
 	p.waiters = append(p.waiters, w)
 }
 
+// charge makes the budget cover the pack until it is finished.
+func (p *pack) charge(b *Budget) {
+	if more := len(p.data) - p.charged; more > 0 {
+		more = max(more, budgetStep)
+		p.budget, p.charged = b, p.charged+more
+		b.Add(more)
+	}
+}
+
 func (p *pack) seal(stamp int64, incarnation, counter uint64) {
 	p.counter = counter
 	p.data[0] = packVersion
@@ -93,8 +105,9 @@ func (p *pack) finish() []Waiter {
 	if p.reserved != 0 {
 		p.total.Add(-p.reserved)
 	}
+	p.budget.Add(-p.charged)
 	waiters := p.waiters
-	p.reserved, p.waiters = 0, nil
+	p.reserved, p.charged, p.waiters = 0, 0, nil
 	return waiters
 }
 

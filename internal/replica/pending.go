@@ -17,6 +17,7 @@ type pendingProposals struct {
 	queued    bool // the owner will check again without being woken
 	returning bool // the batches are about to be requeued, and no new command may overtake them
 	closed    error
+	budget    *Budget
 
 	reserved atomic.Int64 // see Replica.Reserve; includes the batches in flight
 }
@@ -34,7 +35,7 @@ func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, siz
 		return false, ErrNotLeader // A leader that is cut off is about to step down.
 	case in.closed != nil:
 		return false, in.closed
-	case in.bytes+size > pendingBytesMax:
+	case in.bytes+size > pendingBytesMax, !in.budget.Fits(in.bytes, size):
 		return false, ErrOverloaded
 	}
 	n := len(in.batches)
@@ -45,6 +46,7 @@ func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, siz
 	p := in.batches[n-1]
 	p.add(size, encode, w)
 	p.reserved, p.total = p.reserved+reserved, &in.reserved
+	p.charge(in.budget)
 	in.bytes += size
 	wake = !in.queued
 	in.queued = true

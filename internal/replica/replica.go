@@ -51,6 +51,9 @@ type Config struct {
 	// on the owner; the commands are valid during the call. Nil refuses such commands as unavailable.
 	Requeue func(commands [][]byte, waiters []Waiter)
 
+	// Budget is charged for the commands that are pending or in flight. It may be nil.
+	Budget *Budget
+
 	// Home tells on which server a member lives, 0 if that is not known. With it the group is quiesced when nobody
 	// uses it, and relies on Shard.Beat; without it never. It is called on the owner's goroutine.
 	Home func(member uint64) uint64
@@ -190,6 +193,7 @@ func (s *Shard) open(cfg Config) (_ *Replica, err error) {
 	}
 	r := &Replica{cfg: cfg, shard: s, conf: conf, confBytes: at.Conf, applied: at.Index, appliedTerm: at.Term, inflight: inflight{incarnation: cfg.Incarnation, batches: make(map[uint64]*pack)}}
 	r.flow.r, r.reads.r, r.quiescence.r, r.candidate.r, r.retention.r = r, r, r, r, r
+	r.pending.budget = cfg.Budget
 	// The commit index is not synced by itself, so the machine may know of a later one.
 	hard := st.Hard
 	hard.Commit = max(hard.Commit, at.Index)

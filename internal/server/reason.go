@@ -28,6 +28,7 @@ const (
 	NoRespondersRequiresHeaders
 	Kicked
 	MaxSubscriptionsExceeded
+	InternalError
 )
 
 var reasonTexts = [...]string{
@@ -52,6 +53,7 @@ var reasonTexts = [...]string{
 	NoRespondersRequiresHeaders:   "No Responders Requires Headers",
 	Kicked:                        "Kicked",
 	MaxSubscriptionsExceeded:      "Maximum Subscriptions Exceeded",
+	InternalError:                 "Internal Error",
 }
 
 func (r Reason) String() string {
@@ -90,5 +92,6 @@ var (
 	errTLSRequired     = errors.New("Secure Connection - TLS Required")
 	errProtocolVersion = errors.New("invalid client protocol")
 	errNeedsHeaders    = errors.New("no responders requires headers support")
+	errInternal        = errors.New("Internal Error")
 	errPublishSubject  = errors.New("Invalid Publish Subject")
 )

@@ -17,6 +17,7 @@ import (
 	"github.com/nats-io/jwt/v2"
 
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
 // Subjects of the system account. Those with a star are about one account.
@@ -167,7 +168,7 @@ func (s *Service) work() {
 		case <-s.ctx.Done():
 			return
 		case do := <-s.queue:
-			do()
+			panics.Run(s.o.Logger, "account resolver request", do)
 		case <-compare.C:
 			if err := s.accounts.Rescan(); err != nil {
 				s.o.Logger.Error("Failed to rescan the resolver directory", "error", err)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
@@ -31,7 +32,8 @@ func (c *conn) serveInbound() {
 	c.cleanup(err)
 }
 
-func (c *conn) acceptHandshake() error {
+func (c *conn) acceptHandshake() (err error) {
+	defer panics.ContainAnd(c.svc.log(), "leafnode handshake", func() { err = errPanicked })
 	l := c.svc.options().Listen
 	if err := c.sendFirstInfo(l); err != nil {
 		return err

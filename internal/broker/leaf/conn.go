@@ -17,6 +17,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
@@ -195,8 +196,11 @@ func (c *conn) fill(need int) error {
 	return nil
 }
 
+var errPanicked = errors.New("internal error; see the log entry before this one")
+
 // readLoop handles operations until the established connection fails.
-func (c *conn) readLoop() error {
+func (c *conn) readLoop() (err error) {
+	defer panics.ContainAnd(c.svc.log(), "leafnode connection", func() { err = errPanicked })
 	var op wire.LeafOp
 	for done := 0; ; {
 		n, need, err := wire.NextLeaf(c.buf[done:c.buffered], c.payloadMax(), &op)

@@ -41,6 +41,7 @@ type proposalQueue struct {
 	commands commandHeap
 	bytes    int
 	closed   bool
+	budget   *replica.Budget // is charged for bytes
 }
 
 // command is a proposal and its waiter.
@@ -111,9 +112,15 @@ func (q *proposalQueue) insert(c command) error {
 		return err
 	}
 	heap.Push(&q.commands, &c)
-	q.bytes += c.Len()
+	q.addBytes(c.Len())
 	q.updateCount()
 	return nil
+}
+
+// addBytes records a change of the queue's size. The caller holds the lock.
+func (q *proposalQueue) addBytes(n int) {
+	q.bytes += n
+	q.budget.Add(n)
 }
 
 // checkCapacity returns an error if a command of the given size cannot join count others. The caller holds the lock.
@@ -121,7 +128,7 @@ func (q *proposalQueue) checkCapacity(count, bytes int) error {
 	switch {
 	case q.closed:
 		return replica.ErrUnavailable
-	case count >= queueMax, q.bytes+bytes > queueBytesMax:
+	case count >= queueMax, q.bytes+bytes > queueBytesMax, !q.budget.Fits(q.bytes, bytes):
 		return replica.ErrOverloaded
 	}
 	return nil
@@ -139,7 +146,7 @@ func (q *proposalQueue) requeue(commands []command) {
 			continue
 		}
 		first = append(first, &c)
-		q.bytes += c.Len()
+		q.addBytes(c.Len())
 	}
 	q.commands.sort()
 	q.commands = append(first, q.commands...)
@@ -180,7 +187,7 @@ func (q *proposalQueue) flush() {
 			refused = append(refused, refusal{c.waiter, err})
 		}
 		heap.Pop(&q.commands)
-		q.bytes -= c.Len()
+		q.addBytes(-c.Len())
 	}
 	q.updateCount()
 	q.Unlock()
@@ -219,7 +226,7 @@ func (q *proposalQueue) refuse(which func(*command) bool) {
 		goes := which(c)
 		if goes {
 			refused = append(refused, refusal{c.waiter, replica.ErrUnavailable})
-			q.bytes -= c.Len()
+			q.addBytes(-c.Len())
 		}
 		return goes
 	})

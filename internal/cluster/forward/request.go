@@ -27,8 +27,10 @@ type Request struct {
 // Do serves a request locally or forwards it, retrying until its deadline.
 func (r *Requests) Do(q *Request) {
 	q.requests = r
-	r.Retry(q.Until, q.Failed, q.try)
+	r.Retry(q.owner(), q.Until, q.Failed, q.try)
 }
+
+func (q *Request) owner() Owner { return Owner{q.Account, len(q.Body)} }
 
 // try makes one attempt, and returns false if no server is available.
 func (q *Request) try() bool {
@@ -77,5 +79,5 @@ func (q *Request) handleOutcome(o Outcome) {
 	}
 	// Back off, because the server needs a moment to learn the leader.
 	again := time.Now().Add(RetryGap)
-	q.requests.Retry(q.Until, q.Failed, func() bool { return time.Now().After(again) && q.try() })
+	q.requests.Retry(q.owner(), q.Until, q.Failed, func() bool { return time.Now().After(again) && q.try() })
 }

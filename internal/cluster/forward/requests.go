@@ -1,12 +1,14 @@
 package forward
 
 import (
+	"log/slog"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
 // Verdict classifies the outcome of a request sent to another server.
@@ -31,11 +33,14 @@ type Outcome struct {
 // Requests forwards API requests and replies, and retries requests that no server can serve yet. Retries run API
 // handlers, so they have their own goroutine and cannot delay the router's deadlines.
 type Requests struct {
+	Log *slog.Logger // for the panics of retries; set before the first request
+
 	router *Router
 	serve  Handler
 
 	mu      sync.Mutex
 	retries []*pendingRetry
+	held    map[string]retryLoad // by account
 	closed  bool
 
 	wake  chan struct{}
@@ -49,14 +54,23 @@ type Handler func(by Origin, account, subject string, body []byte) bool
 
 // pendingRetry is an operation waiting for its next attempt; see Retry.
 type pendingRetry struct {
+	owner Owner
 	until time.Time
 	try   func() bool
 	late  func()
 }
 
+// Owner names the account of an operation, and the bytes that the operation keeps while it waits.
+type Owner struct {
+	Account string
+	Bytes   int
+}
+
+type retryLoad struct{ count, bytes int }
+
 // NewRequests adds API request forwarding to a router. It must be called before frames arrive.
 func NewRequests(router *Router, serve Handler) *Requests {
-	r := &Requests{router: router, serve: serve, wake: make(chan struct{}, 1), done: make(chan struct{})}
+	r := &Requests{router: router, serve: serve, held: make(map[string]retryLoad), wake: make(chan struct{}, 1), done: make(chan struct{})}
 	router.requests = r
 	r.group.Go(r.run)
 	return r
@@ -105,19 +119,24 @@ func (r *Requests) busy() bool {
 	return len(r.retries) > 0
 }
 
-// retriesMax bounds the number of pending retries.
-const retriesMax = 16384
+// Bounds on the pending retries of one account.
+const (
+	retriesMax    = 16384
+	retryBytesMax = 64 << 20
+)
 
 // Retry calls try until it returns true, which means that it has taken over the operation. If the deadline passes first,
-// or too many retries are pending, Retry calls late.
-func (r *Requests) Retry(until time.Time, late func(), try func() bool) {
+// or the account has too many pending retries, Retry calls late.
+func (r *Requests) Retry(by Owner, until time.Time, late func(), try func() bool) {
 	if try() {
 		return
 	}
 	r.mu.Lock()
-	full := r.closed || len(r.retries) >= retriesMax
+	load := r.held[by.Account]
+	full := r.closed || load.count >= retriesMax || load.bytes >= retryBytesMax
 	if !full {
-		r.retries = append(r.retries, &pendingRetry{until: until, try: try, late: late})
+		r.held[by.Account] = retryLoad{load.count + 1, load.bytes + by.Bytes}
+		r.retries = append(r.retries, &pendingRetry{owner: by, until: until, try: try, late: late})
 	}
 	r.mu.Unlock()
 	if full {
@@ -133,18 +152,37 @@ func (r *Requests) retryAll(now time.Time) {
 	r.retries = nil
 	r.mu.Unlock()
 	rest := slices.DeleteFunc(all, func(w *pendingRetry) bool {
-		if w.try() {
-			return true
+		over := r.attempt(w, now)
+		if over {
+			r.release(w.owner)
 		}
-		late := w.until.Before(now)
-		if late {
-			w.late()
-		}
-		return late
+		return over
 	})
 	r.mu.Lock()
 	r.retries = append(rest, r.retries...)
 	r.mu.Unlock()
+}
+
+// attempt runs a pending operation once and reports whether it is over.
+func (r *Requests) attempt(w *pendingRetry, now time.Time) (over bool) {
+	defer panics.ContainAnd(r.Log, "request retry", func() { over = true })
+	if w.try() {
+		return true
+	}
+	if over = w.until.Before(now); over {
+		w.late()
+	}
+	return over
+}
+
+func (r *Requests) release(by Owner) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if load := r.held[by.Account]; load.count > 1 {
+		r.held[by.Account] = retryLoad{load.count - 1, load.bytes - by.Bytes}
+	} else {
+		delete(r.held, by.Account)
+	}
 }
 
 // Ask sends an API request to another server. done is called once, perhaps before Ask returns.
@@ -160,6 +198,7 @@ const PassesOn = "passes_on"
 func (r *Requests) send(kind peer.Kind, to uint64, account, subject string, body []byte, within time.Duration, done func(Outcome)) {
 	head := fields.AppendBytes(fields.AppendBytes(make([]byte, 8, 16+len(account)+len(subject)), account), subject)
 	end := requestCall(func(o Outcome) {
+		defer panics.Contain(r.Log, "forwarded request")
 		select {
 		case <-r.done:
 		default:

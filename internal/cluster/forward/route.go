@@ -79,6 +79,9 @@ func (r *Router) NewRoute(id uint64, g Group) *Route {
 	return rt
 }
 
+// SetBudget charges the commands that wait for a leader to b. It must be called before the first proposal.
+func (rt *Route) SetBudget(b *replica.Budget) { rt.queue.budget = b }
+
 // Propose offers a command to the local or remote leader, waiting for an election if needed. It copies the command. The
 // waiter is always called, possibly before Propose returns.
 func (rt *Route) Propose(p stream.Proposal, w replica.Waiter) { rt.queue.propose(p, w) }

@@ -42,10 +42,3 @@ func (c *Consumer) contain() {
 		s.sched.do(func(*worker) { s.remove(c, consumer.EndDeleted) })
 	}
 }
-
-// contain logs the panic of a job. It must be deferred directly.
-func (s *scheduler) contain() {
-	if p := recover(); p != nil {
-		s.log.Error("Delivery job panicked", "error", p, "stack", string(debug.Stack()))
-	}
-}

@@ -11,6 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
 // failover recreates the consumers of watchers after their server is lost.
@@ -94,13 +95,15 @@ func (w *watcherState) clientAddress() string {
 	return w.Config.DeliverAddress()
 }
 
-func stateOf(c *Consumer) watcherState {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	w := watcherState{Config: *c.machine.Config(), Pull: c.puller.client}
-	w.Config.Name = c.name
-	w.Start, w.Delivered = c.machine.Progress()
-	return w
+// stateOf returns the state of a local watcher as a list of one, or nil if the consumer has panicked.
+func stateOf(c *Consumer) (one []watcherState) {
+	c.locked(func() {
+		w := watcherState{Config: *c.machine.Config(), Pull: c.puller.client}
+		w.Config.Name = c.name
+		w.Start, w.Delivered = c.machine.Progress()
+		one = []watcherState{w}
+	})
+	return one
 }
 
 const (
@@ -138,7 +141,7 @@ func (f *failover) attach() {
 }
 
 func (f *failover) start() {
-	f.load()
+	panics.Run(f.svc.opts.Logger, "loading watchers", f.load)
 	f.group.Go(f.run)
 	f.group.Go(f.saveLoop)
 }
@@ -203,7 +206,7 @@ func (f *failover) removed(c *Consumer, status string) {
 	lost := false
 	if status == consumer.EndLeader && !c.replicated {
 		w := stateOf(c)
-		lost = FailsOver(&w.Config) && w.clientAddress() != ""
+		lost = w != nil && FailsOver(&w[0].Config) && w[0].clientAddress() != ""
 	}
 	f.mu.Lock()
 	_, announced := f.announced[c]
@@ -305,17 +308,23 @@ func (f *failover) run() {
 		case <-f.wake:
 		case <-tick:
 		}
-		f.sendUpdates(f.svc.sched.clock.now())
+		panics.Run(f.svc.opts.Logger, "announcing watchers", func() { f.sendUpdates(f.svc.clock.now()) })
 		// A check visits every remote watcher, and a fleet that reconnects wakes this loop once per watcher.
 		if now := time.Now(); now.Sub(checked) >= checkEvery/2 {
-			due := f.due(now)
-			for k, w := range due { // order: each is independent
-				f.recreate(k, w, now)
-			}
-			f.passToLeaders(due)
+			f.check(now)
 			checked = time.Now()
 		}
 	}
+}
+
+// check recreates the lost watchers that are due, or passes them on.
+func (f *failover) check(now time.Time) {
+	defer panics.Contain(f.svc.opts.Logger, "watcher failover")
+	due := f.due(now)
+	for k, w := range due { // order: each is independent
+		f.recreate(k, w, now)
+	}
+	f.passToLeaders(due)
 }
 
 // due returns the lost watchers that may be recreated now, and forgets those whose clients have not come back.
@@ -340,23 +349,34 @@ func (f *failover) due(now time.Time) map[watcherKey]*remoteWatcher {
 
 // recreate takes over a lost watcher if its client is subscribed and this server is responsible for it.
 func (f *failover) recreate(k watcherKey, w *remoteWatcher, now time.Time) {
+	// After a panic the watcher is forgotten, so that it cannot recur. Its client notices the missing heartbeats.
+	defer panics.ContainAnd(f.svc.opts.Logger, "watcher failover", func() { f.finish(k, w) })
 	cs := f.cluster.Stream(k.account, k.stream)
 	if cs == nil {
 		return
 	}
 	set, source := f.svc.Of(cs), cs.Machine()
-	f.mu.Lock()
-	current := f.remote[k] == w
-	if current {
-		f.ensureStandby(k, w) // After a restart the stream was not served yet.
-	}
-	state := w.state()
-	f.mu.Unlock()
+	state, current := f.prepare(k, w)
 	client := state.clientAddress()
 	if !current || set == nil || source == nil || !cs.Readable() || !set.interest(client, "") || !f.responsible(set, w, client, now) {
 		return
 	}
 	set.takeOver(source, &state)
+	f.finish(k, w)
+}
+
+// prepare returns the state of a lost watcher, and whether it is still the one of its name.
+func (f *failover) prepare(k watcherKey, w *remoteWatcher) (state watcherState, current bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if current = f.remote[k] == w; current {
+		f.ensureStandby(k, w) // After a restart the stream was not served yet.
+	}
+	return w.state(), current
+}
+
+// finish forgets a lost watcher, unless it has been announced again.
+func (f *failover) finish(k watcherKey, w *remoteWatcher) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.remote[k] == w {
@@ -405,6 +425,7 @@ func (f *failover) saveLoop() {
 
 // save writes the announced watchers to the file if they have changed. final is set at shutdown.
 func (f *failover) save(now time.Time, final bool) {
+	defer panics.Contain(f.svc.opts.Logger, "saving watchers")
 	f.mu.Lock()
 	if f.finalSaved || !f.dirty || now.Before(f.saveAt) && !final {
 		f.finalSaved = f.finalSaved || final
@@ -416,7 +437,7 @@ func (f *failover) save(now time.Time, final bool) {
 	f.mu.Unlock()
 	var all []watcherUpdate
 	for _, c := range announced {
-		all = append(all, watcherUpdate{Account: c.set.group.Account(), Stream: c.set.group.Name(), Active: []watcherState{stateOf(c)}})
+		all = append(all, watcherUpdate{Account: c.set.group.Account(), Stream: c.set.group.Name(), Active: stateOf(c)})
 	}
 	b, err := json.Marshal(all)
 	if err == nil {

@@ -53,7 +53,7 @@ func (f *failover) sendUpdates(now int64) {
 	for _, e := range ended {
 		u := watcherUpdate{Ended: []string{e.consumer.name}}
 		if e.lost { // The state is included for servers that got their replica after the announcement.
-			u = watcherUpdate{Lost: []string{e.consumer.name}, Orphans: []watcherState{stateOf(e.consumer)}}
+			u = watcherUpdate{Lost: []string{e.consumer.name}, Orphans: stateOf(e.consumer)}
 		}
 		f.sendFor(e.consumer.set.group, u, f.otherReplicas(e.consumer.set.group))
 	}
@@ -76,7 +76,7 @@ func (f *failover) announce(watchers []*Consumer, only []uint64) {
 		if c.set.Get(c.name) != c {
 			continue // It has ended meanwhile.
 		}
-		if states[g] = append(states[g], stateOf(c)); len(states[g]) == updateMax {
+		if states[g] = append(states[g], stateOf(c)...); len(states[g]) == updateMax {
 			send(g)
 		}
 	}

@@ -10,11 +10,13 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
-// Consumers share a few workers. A consumer with work is in the run queue once. A worker takes it, runs one bounded
-// turn, flushes, and requeues it if there is more. A consumer that waits for a message, an acknowledgement or a request
-// is in no queue, and one that waits for a time is in the timer heap. An idle consumer therefore costs only its state.
+// The consumers of an account share a few workers. A consumer with work is in the run queue once. A worker takes it, runs
+// one bounded turn, flushes, and requeues it if there is more. A consumer that waits for a message, an acknowledgement or
+// a request is in no queue, and one that waits for a time is in the timer heap. An idle consumer therefore costs only its
+// state. Each account has its own scheduler, so it never queues behind the consumers of another (ADR 29).
 
 const (
 	turnMsgsMax  = 256
@@ -72,17 +74,18 @@ func newWorker(s *scheduler) *worker {
 	return w
 }
 
-// scheduler runs tasks until it is closed.
+// scheduler runs the tasks of one account until it is closed. It starts workers on demand.
 type scheduler struct {
-	clock clock // for timers and consumers
+	clock *clock // for timers and consumers
 	log   *slog.Logger
 
-	mu     sync.Mutex
-	ready  sync.Cond
-	queue  []runner // valid from head on
-	head   int
-	idle   int
-	closed bool
+	mu        sync.Mutex
+	ready     sync.Cond
+	queue     []runner // valid from head on
+	head      int
+	idle      int
+	unstarted int // workers
+	closed    bool
 
 	timers struct {
 		sync.Mutex
@@ -95,14 +98,11 @@ type scheduler struct {
 	group sync.WaitGroup
 }
 
-func newScheduler(workers int, wall func() int64, log *slog.Logger) *scheduler {
-	s := &scheduler{clock: clock{wall: wall}, log: log, done: make(chan struct{})}
+func newScheduler(workers int, c *clock, log *slog.Logger) *scheduler {
+	s := &scheduler{clock: c, log: log, unstarted: workers, done: make(chan struct{})}
 	s.ready.L = &s.mu
 	s.timers.change = make(chan struct{}, 1)
 	s.spare.New = func() any { return newWorker(s) }
-	for range workers {
-		s.group.Go(s.work)
-	}
 	s.group.Go(s.runTimers)
 	return s
 }
@@ -124,11 +124,7 @@ func (s *scheduler) wake(r runner) {
 	}
 	s.mu.Lock()
 	s.push(r)
-	idle := s.idle
-	s.mu.Unlock()
-	if idle > 0 {
-		s.ready.Signal()
-	}
+	s.unlockAndCall(1)
 }
 
 // wakeAll wakes many tasks with one lock acquisition.
@@ -141,9 +137,18 @@ func (s *scheduler) wakeAll(list []runner) {
 			pushed++
 		}
 	}
-	idle := s.idle
+	s.unlockAndCall((pushed + takeMax - 1) / takeMax)
+}
+
+// unlockAndCall releases mu and wakes or starts up to n workers.
+func (s *scheduler) unlockAndCall(n int) {
+	idle := min(n, s.idle)
+	for ; n > idle && s.unstarted > 0 && !s.closed; n-- {
+		s.unstarted--
+		s.group.Go(s.work)
+	}
 	s.mu.Unlock()
-	for range min(idle, (pushed+takeMax-1)/takeMax) {
+	for range idle {
 		s.ready.Signal()
 	}
 }
@@ -245,7 +250,8 @@ func (s *scheduler) runNow(list []runner) {
 	s.spare.Put(w)
 	if len(again) > 0 {
 		s.requeue(again)
-		s.ready.Signal()
+		s.mu.Lock()
+		s.unlockAndCall(1)
 	}
 }
 
@@ -368,7 +374,7 @@ type job struct {
 }
 
 func (j *job) run(w *worker) bool {
-	defer w.sched.contain()
+	defer panics.Contain(w.sched.log, "delivery job")
 	j.fn(w)
 	return false
 }

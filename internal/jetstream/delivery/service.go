@@ -8,6 +8,7 @@ package delivery
 
 import (
 	"log/slog"
+	"maps"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -21,6 +22,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
 // Options configure a Service.
@@ -69,18 +71,38 @@ type Host interface {
 // Service runs the consumers of all streams.
 type Service struct {
 	opts     Options
-	sched    *scheduler
+	clock    clock
 	failover *failover // nil before the service is started
 	budget   *changelog.Budget
 	skips    atomic.Uint64
 
-	mu   sync.RWMutex
-	sets map[Group]*Set
+	mu         sync.RWMutex
+	sets       map[Group]*Set
+	schedulers map[string]*scheduler // by account
+	closed     bool
 }
 
 // New returns a Service. Its workers run until Close.
 func New(o Options) *Service {
-	return &Service{opts: o, sched: newScheduler(runtime.GOMAXPROCS(0), o.WallClock, o.Logger), budget: newBudget(o.ChangeLogBytes), sets: make(map[Group]*Set)}
+	return &Service{
+		opts: o, clock: clock{wall: o.WallClock}, budget: newBudget(o.ChangeLogBytes),
+		sets: make(map[Group]*Set), schedulers: make(map[string]*scheduler),
+	}
+}
+
+// schedulerOf returns the scheduler of an account.
+func (s *Service) schedulerOf(account string) *scheduler {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	sched := s.schedulers[account]
+	if sched == nil {
+		sched = newScheduler(runtime.GOMAXPROCS(0), &s.clock, s.opts.Logger)
+		s.schedulers[account] = sched
+		if s.closed {
+			sched.close()
+		}
+	}
+	return sched
 }
 
 // Attach enables the exchange of watchers with peers. It must be called before the cluster is started.
@@ -145,12 +167,20 @@ func (s *Service) Leave() {
 }
 
 // Close stops the workers and waits for them.
-func (s *Service) Close() { s.sched.close() }
+func (s *Service) Close() {
+	s.mu.Lock()
+	s.closed = true
+	all := maps.Clone(s.schedulers)
+	s.mu.Unlock()
+	for _, sched := range all { // order: each is independent
+		sched.close()
+	}
+}
 
 // CreateCommand returns the command that creates or updates a replicated consumer.
 func (s *Service) CreateCommand(cmd *consumer.Create) []byte {
 	if s.opts.Understands(meta.FormatCreated) {
-		cmd.Created = s.sched.clock.now()
+		cmd.Created = s.clock.now()
 	}
 	cmd.Sweep = s.opts.Understands(meta.FormatConsumers)
 	cmd.Flow = cmd.Config.AckPolicy == api.AckFlowControl // Validation has refused it if a server lacks support.
@@ -164,11 +194,13 @@ type Timer struct {
 	fn    func()
 }
 
-// NewTimer returns a timer that is not set.
-func (s *Service) NewTimer(fn func()) *Timer { return &Timer{sched: s.sched, fn: fn} }
+// NewTimer returns a timer of an account that is not set.
+func (s *Service) NewTimer(account string, fn func()) *Timer {
+	return &Timer{sched: s.schedulerOf(account), fn: fn}
+}
 
 func (t *Timer) run(*worker) bool {
-	t.fn()
+	panics.Run(t.sched.log, "timer", t.fn)
 	return false
 }
 
@@ -179,4 +211,4 @@ func (t *Timer) Set(at int64) { t.sched.wakeAt(t, at) }
 func (t *Timer) Stop() { t.sched.cancelTimer(t) }
 
 // Now returns the consumers' time in Unix nanoseconds. It does not jump when the wall clock is set.
-func (s *Service) Now() int64 { return s.sched.clock.now() }
+func (s *Service) Now() int64 { return s.clock.now() }

@@ -57,7 +57,7 @@ const recentMsgs = 128
 
 func newSet(s *Service, g Group, a *broker.Account, h Host) *Set {
 	return &Set{
-		svc: s, sched: s.sched, group: g, host: h, account: a, interest: a.Interest,
+		svc: s, sched: s.schedulerOf(g.Account()), group: g, host: h, account: a, interest: a.Interest,
 		all: make(map[string]*Consumer), held: make(map[string]int),
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/monitor"
 	"github.com/cleatkv/cleat/internal/server"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
 const (
@@ -85,9 +86,9 @@ func (s *Service) work() {
 		case <-s.ctx.Done():
 			return
 		case do := <-s.queue:
-			do()
+			panics.Run(s.opts.Logger, "system request", do)
 		case t := <-s.traces:
-			s.tellTrace(t)
+			panics.Run(s.opts.Logger, "message trace", func() { s.tellTrace(t) })
 		case <-tick.C:
 			s.tellStatsz()
 		case <-count.C:

@@ -1,0 +1,32 @@
+package cluster
+
+import (
+	"log/slog"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/panics"
+)
+
+// The callbacks of requests run on goroutines that all accounts share: shards, the reconciler and the readers of peer
+// connections. A panic in one fails that request only.
+
+// errAdmissionPanicked is definite, because admission precedes the proposal.
+var errAdmissionPanicked = api.ErrStreamGeneral.With("internal error: the request was not executed; see the server's log")
+
+// containedWaiter contains the panics of a waiter.
+type containedWaiter struct {
+	Waiter
+	log *slog.Logger
+}
+
+func (w containedWaiter) Done(result any, err error) {
+	defer panics.Contain(w.log, "command callback")
+	w.Waiter.Done(result, err)
+}
+
+// admitContained is Stream.admit for a goroutine other than the sender's.
+func admitContained(s *Stream, p *stream.Proposal) (settle func(result any, err error), refused *api.Error) {
+	defer panics.ContainAnd(s.c.opts.Logger, "admission", func() { refused = errAdmissionPanicked })
+	return s.admit(p)
+}

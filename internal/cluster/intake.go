@@ -1,0 +1,43 @@
+package cluster
+
+import (
+	"sync"
+
+	"github.com/cleatkv/cleat/internal/replica"
+)
+
+// Bounds on the commands of one account that this server has accepted and not yet applied (ADR 29).
+const (
+	streamIntakeMax = 256 << 20 // more than one stream can hold, so it limits only a flood of several streams
+	metaIntakeMax   = 16 << 20  // a quarter of the meta group's queue
+)
+
+// intake is the budgets of one account.
+type intake struct{ streams, meta replica.Budget }
+
+// intakes holds the budgets of all accounts.
+type intakes struct{ byAccount sync.Map }
+
+func (all *intakes) of(account string) *intake {
+	in, ok := all.byAccount.Load(account)
+	if !ok {
+		in, _ = all.byAccount.LoadOrStore(account, &intake{
+			streams: replica.Budget{Limit: streamIntakeMax}, meta: replica.Budget{Limit: metaIntakeMax},
+		})
+	}
+	return in.(*intake)
+}
+
+// proposeMetaFor is ProposeMeta for a command that an account has requested.
+func (reg *registry) proposeMetaFor(account string, command []byte, w Waiter) {
+	budget, size := &reg.intakes.of(account).meta, len(command)
+	if !budget.Fits(int(budget.Used()), size) {
+		w.Done(nil, ErrOverloaded)
+		return
+	}
+	budget.Add(size)
+	reg.ProposeMeta(command, WaiterFunc(func(result any, err error) {
+		budget.Add(-size)
+		w.Done(result, err)
+	}))
+}

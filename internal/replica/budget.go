@@ -1,0 +1,29 @@
+package replica
+
+import "sync/atomic"
+
+// budgetStep is the unit in which batches are charged, which keeps the shared counter off the path of most commands. A
+// queue may always hold that much, so that a flood of one group does not stop the small writes of another.
+const budgetStep = 4 << 10
+
+// Budget bounds the memory of the commands that the groups of one account have accepted and not yet applied. Concurrent
+// callers may each exceed it by one command. A nil Budget is unlimited.
+type Budget struct {
+	Limit int64
+	used  atomic.Int64
+}
+
+// Fits reports whether a command of the given size may join a queue that holds queued bytes.
+func (b *Budget) Fits(queued, size int) bool {
+	return b == nil || queued+size <= budgetStep || b.used.Load()+int64(size) <= b.Limit
+}
+
+// Add charges bytes, or releases them if negative.
+func (b *Budget) Add(bytes int) {
+	if b != nil {
+		b.used.Add(int64(bytes))
+	}
+}
+
+// Used returns the charged bytes.
+func (b *Budget) Used() int64 { return b.used.Load() }

@@ -1,0 +1,34 @@
+// Package panics keeps a panic in the work of one client or account from ending the server, which other accounts depend
+// on. It is for code that handles user input. Raft, the log and the engines must still stop on a broken invariant.
+package panics
+
+import (
+	"cmp"
+	"log/slog"
+	"runtime/debug"
+)
+
+// Contain logs a panic and ends it. It must be deferred directly. in names the failed work; a nil log is the default one.
+func Contain(log *slog.Logger, in string) {
+	if p := recover(); p != nil {
+		report(log, in, p)
+	}
+}
+
+// ContainAnd is Contain, and calls cleanup after a panic.
+func ContainAnd(log *slog.Logger, in string, cleanup func()) {
+	if p := recover(); p != nil {
+		report(log, in, p)
+		cleanup()
+	}
+}
+
+// Run calls fn and contains its panic.
+func Run(log *slog.Logger, in string, fn func()) {
+	defer Contain(log, in)
+	fn()
+}
+
+func report(log *slog.Logger, in string, value any) {
+	cmp.Or(log, slog.Default()).Error("Operation panicked; the server continues", "operation", in, "error", value, "stack", string(debug.Stack()))
+}
