@@ -84,6 +84,10 @@ type ReadAtResponse struct {
 	Time     *time.Time  `json:"time,omitempty"` // absent if the request named only a revision
 	Entries  []PastEntry `json:"entries"`
 	Next     string      `json:"next,omitempty"` // absent on the last page
+
+	// The start of the retention window. The revision may not exist yet.
+	OldestRevision uint64    `json:"oldest_revision"`
+	OldestTime     time.Time `json:"oldest_time"`
 }
 
 // PastEntry is the newest entry that a key had at a moment. It may be a delete marker.

@@ -16,6 +16,8 @@ import (
 const (
 	// pastKeysMax bounds the keys that one page visits.
 	pastKeysMax = 4096
+	// pastPageTime ends a page early, well before a client times out.
+	pastPageTime = 500 * time.Millisecond
 	// pastEntryOverhead is an upper bound on the JSON of an api.PastEntry without its key and value.
 	pastEntryOverhead = 200
 	// futureSlack is how far a requested time may be ahead of log time, because the client's clock may be ahead.
@@ -107,13 +109,18 @@ func resolveMoment(a *changelog.Archive, req *api.ReadAtRequest, last uint64, no
 func momentText(nanos int64) string { return time.Unix(0, nanos).UTC().Format(time.RFC3339Nano) }
 
 func (c keysCall) pastPage(m *stream.Stream, a *changelog.Archive, req *api.ReadAtRequest, at changelog.Moment, now int64) *api.ReadAtResponse {
-	resp := &api.ReadAtResponse{Header: c.header(), Revision: at.Seq, Entries: []api.PastEntry{}}
+	resp := &api.ReadAtResponse{Header: c.header(), Revision: at.Seq, Entries: []api.PastEntry{},
+		OldestRevision: a.FirstRevision(), OldestTime: time.Unix(0, a.Time).UTC()}
 	if at.Time != 0 {
 		t := time.Unix(0, at.Time).UTC()
 		resp.Time = &t
 	}
 	subjects, room := a.Keys(c.filter, c.prefix+req.After, pastKeysMax), api.RangeBytesDefault
-	for _, subj := range subjects {
+	began := time.Now()
+	for i, subj := range subjects {
+		if i%64 == 63 && time.Since(began) > pastPageTime {
+			return resp
+		}
 		key := strings.TrimPrefix(subj, c.prefix)
 		if rec, ok := a.Get(subj, at); ok {
 			e := pastEntry(key, &rec, m.ExpiresAt(&rec.Message), now)

@@ -63,6 +63,7 @@ const (
 	StateNotLoaded
 	WatchSkips
 	WatchCoalesces
+	ExpiredNotRetained
 	AcksForgotten
 
 	end
@@ -111,13 +112,14 @@ var table = [end]struct {
 	RemovalForgotten: {"removal-forgotten", "a checkpoint omits the removals since the previous checkpoint", "clusters", 60},
 	MemTableDurable:  {"memtable-durable", "an engine reports data in the memtable as durable", "clusters", 60},
 
-	ExpectedEarly:  {"expected-early", "an expected revision is checked when the write is proposed instead of when it is applied", "clusters", 60},
-	BatchInPart:    {"batch-in-part", "a transaction stores the messages that precede a rejected one", "clusters", 60},
-	DedupForgotten: {"dedup-forgotten", "a restart forgets message ids, so a retried write is stored twice", "clusters", 60},
-	StateNotLoaded: {"state-not-loaded", "a state machine keeps its cached state after it installs a snapshot", "clusters", 60},
-	WatchSkips:     {"watch-skips", "after a failover, a watcher skips the revisions that were written in the meantime", "clusters orphans", 150},
-	WatchCoalesces: {"watch-coalesces", "a watcher inside the change window misses revisions that were superseded before delivery", "clusters swarms", 10},
-	AcksForgotten:  {"acks-forgotten", "after a failover, a consumer forgets its acknowledgements", "clusters", 60},
+	ExpectedEarly:      {"expected-early", "an expected revision is checked when the write is proposed instead of when it is applied", "clusters", 60},
+	BatchInPart:        {"batch-in-part", "a transaction stores the messages that precede a rejected one", "clusters", 60},
+	DedupForgotten:     {"dedup-forgotten", "a restart forgets message ids, so a retried write is stored twice", "clusters", 60},
+	StateNotLoaded:     {"state-not-loaded", "a state machine keeps its cached state after it installs a snapshot", "clusters", 60},
+	WatchSkips:         {"watch-skips", "after a failover, a watcher skips the revisions that were written in the meantime", "clusters orphans", 150},
+	WatchCoalesces:     {"watch-coalesces", "a watcher inside the change window misses revisions that were superseded before delivery", "clusters swarms", 10},
+	ExpiredNotRetained: {"expired-not-retained", "the retention window omits expired values, so a resumed watcher misses them", "clusters", 30},
+	AcksForgotten:      {"acks-forgotten", "after a failover, a consumer forgets its acknowledgements", "clusters", 60},
 }
 
 // All lists the faults.

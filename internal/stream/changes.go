@@ -30,6 +30,8 @@ type recorder struct {
 	single  bool   // the command being applied is one publish, not a batch
 	storing string // subject of the message being stored; its older revisions are superseded, not withdrawn
 	newest  uint64 // during the purge of one key; see changelog.Removal.Newest
+
+	retainer *retainer // of the log entry, or nil
 }
 
 // stagedChange is one of: a stored message, a removal, or the start of a purge.
@@ -54,13 +56,20 @@ func (rec *recorder) store(p *publish, m *storage.Message) {
 	kind := changelog.Value
 	if m.Header != nil && isMarker(m.Header) {
 		kind = changelog.Delete
-		if p.rollup != rollupNone && !endsLease(m.Header) {
+		if p.rollup != rollupNone && !endsLease(m.Header) && (rec.retainer == nil || isExplicitPurge(m.Header)) {
 			kind = changelog.Purge
+		}
+	}
+	prev := p.prior.Last
+	if n := len(rec.staged); n > 0 && rec.staged[n-1].removal.Subject == m.Subject {
+		// The marker of an expiry keeps the expired revision in the key's chain, although an older one is still stored.
+		if last := &rec.staged[n-1].removal; last.Seq > prev && prev != 0 && rec.retainer.keeps(last.Seq) {
+			last.Retained, prev = true, last.Seq
 		}
 	}
 	rec.storing = m.Subject
 	shared := rec.single && len(m.Data) >= max(sharedValueBytes, 3*len(m.Header))
-	rec.staged = append(rec.staged, stagedChange{stored: *m, prev: p.prior.Last, kind: kind, shared: shared})
+	rec.staged = append(rec.staged, stagedChange{stored: *m, prev: prev, kind: kind, shared: shared})
 }
 
 // sharedValueBytes is the size from which the change log refers to a value in its Raft log entry instead of copying it.
@@ -98,6 +107,7 @@ func (rec *recorder) remove(r storage.Reader, seq uint64, subj string) {
 	left, ok := r.Subject(subj)
 	rec.staged = append(rec.staged, stagedChange{removal: changelog.Removal{
 		Seq: seq, Subject: subj, Oldest: !ok || left.First > seq, Only: !ok, Newest: rec.newest,
+		Retained: rec.retainer.keeps(seq) && (!ok || left.Last > seq), // Otherwise no chain would lead a purge to it.
 	}})
 }
 

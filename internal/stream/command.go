@@ -70,6 +70,9 @@ type Configure struct {
 	// Retains is set for a bucket with a retention window from meta.FormatRetain on. Without it, that metadata is plain data.
 	Retains bool `json:"retains,omitempty"`
 
+	// Links is set with Retains from meta.FormatRetainLinks on. The archive is then changelog.Window.Linked for good.
+	Links bool `json:"links,omitempty"`
+
 	// Writers is set from meta.FormatAudit on if messages may have a writer. Without it, api.HeaderWriter is plain data.
 	Writers bool `json:"writers,omitempty"`
 

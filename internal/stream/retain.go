@@ -38,6 +38,7 @@ type retainer struct {
 	storing string // subject of the message being stored, or ""
 	erasing string // filter of the explicit purge in progress, or ""
 	compact bool   // the purge in progress removes a deleted key, and erases nothing
+	kept    uint64 // the last removed revision, if the archive has its value
 }
 
 // retain makes the change record its removals in the archive with the window w, unless that is nil.
@@ -46,6 +47,7 @@ func retain(a *apply, w *changelog.Window) {
 		a.retainer = &retainer{Tx: a.tx, a: a, archive: changelog.NewWriter(a.tx, *w)}
 		a.tx = a.retainer
 	}
+	a.s.observers.changes.retainer = a.retainer
 }
 
 // configureRetention opens or closes the window after a change of the configuration.
@@ -55,7 +57,7 @@ func configureRetention(a *apply) {
 		retain(a, new(changelog.Window))
 	}
 	if a.retainer != nil {
-		a.retainer.archive.Configure(on, a.now())
+		a.retainer.archive.Configure(on, a.set.Links, a.now())
 	}
 }
 
@@ -68,6 +70,29 @@ func (t *retainer) Append(m storage.Message) error {
 		}
 	}
 	return t.Tx.Append(m)
+}
+
+// Overwrite implements storage.Overwriter, also for engines that do not.
+func (t *retainer) Overwrite(m storage.Message) error {
+	key, _ := t.Subject(m.Subject)
+	tx, ok := t.Tx.(storage.Overwriter)
+	if !ok || !t.archive.Recording || m.Header != nil && isExplicitPurge(m.Header) {
+		if err := t.Append(m); err != nil {
+			return err
+		}
+		_, err := t.Remove(key.Last)
+		return err
+	}
+	old, err := t.Load(key.Last)
+	if err != nil {
+		return err
+	}
+	if err := tx.Overwrite(m); err != nil {
+		return err
+	}
+	t.storing = m.Subject
+	t.record(&old, changelog.Oldest)
+	return nil
 }
 
 // isExplicitPurge tells a client's purge marker from a delete marker and from the marker of an expiry.
@@ -135,12 +160,21 @@ func (t *retainer) remove(seq uint64, remove func(uint64) (bool, error), flags c
 	} else if err != nil {
 		return false, err
 	}
+	if key, _ := t.Subject(m.Subject); key.First == seq {
+		flags |= changelog.Oldest
+	}
+	t.record(&m, flags) // First, because an erasure may overwrite the loaded bytes.
+	return remove(seq)
+}
+
+// record adds a message that leaves the engine to the archive.
+func (t *retainer) record(m *storage.Message, flags changelog.Flags) {
 	st := t.State()
-	rec := changelog.Record{Message: m, Flags: flags, After: st.LastSeq, Removed: t.a.now()}
+	rec := changelog.Record{Message: *m, Flags: flags, After: st.LastSeq, Removed: t.a.now()}
 	if t.storing != "" {
 		rec.Flags |= changelog.Displaced
 		rec.Removed = st.LastTime
-	} else if due := t.a.set.expiresAt(&m); due != 0 && due <= t.a.stamp {
+	} else if due := t.a.set.expiresAt(m); due != 0 && due <= t.a.stamp {
 		rec.Flags |= changelog.Expired
 		rec.Removed = max(due, t.archive.Configured) // A shorter TTL does not apply to the time before it was set.
 	}
@@ -153,12 +187,15 @@ func (t *retainer) remove(seq uint64, remove func(uint64) (bool, error), flags c
 	if m.Subject != t.storing && !t.compact {
 		rec.Flags |= changelog.Withdrawn
 	}
-	if key, _ := t.Subject(m.Subject); key.First == seq {
-		rec.Flags |= changelog.Oldest
+	if t.kept = m.Seq; rec.Is(changelog.Erased) {
+		t.kept = 0
 	}
-	t.archive.Add(&rec) // First, because an erasure may overwrite the loaded bytes.
-	return remove(seq)
+	// With a history of 1 since the message was stored, the key's next revision is the one that displaces it.
+	t.archive.Add(&rec, m.Subject == t.storing && t.a.set.Config.MaxMsgsPerSubject == 1 && m.Time > t.archive.Configured)
 }
+
+// keeps reports whether the archive has the value of the message that was just removed.
+func (t *retainer) keeps(seq uint64) bool { return t != nil && t.kept == seq }
 
 // finish trims the window at the end of a log entry, and returns it.
 func (t *retainer) finish() (*changelog.Window, error) {
@@ -176,6 +213,9 @@ func retentionDeadline(deadline int64, w *changelog.Window, set *settings) int64
 	at, ok := w.Oldest()
 	if !ok {
 		return deadline
+	}
+	if w.Erasing() {
+		return 1 // Immediately.
 	}
 	if w.Recording && w.Bytes <= set.retainBytes {
 		at += int64(set.retainFor)

@@ -2,6 +2,7 @@ package stream
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -41,6 +42,7 @@ type retainWorld struct {
 	s      *Stream
 	twin   *world
 	config api.StreamConfig
+	links  bool // see Configure.Links
 
 	byRevision map[uint64]map[string]string // key: "revision=value"
 	byTime     []pastState
@@ -53,12 +55,16 @@ type pastState struct {
 }
 
 func newRetainWorld(t testing.TB, kind string, config api.StreamConfig) *retainWorld {
+	return openRetainWorld(t, kind, config, true)
+}
+
+func openRetainWorld(t testing.TB, kind string, config api.StreamConfig, links bool) *retainWorld {
 	fs := vfs.NewMem()
 	files, err := filelog.OpenStore(fs, "file")
 	must(t, err)
 	db, err := lsm.OpenStore(fs, "lsm", lsm.WithMemTable(1<<20), lsm.WithCache(4<<20))
 	must(t, err)
-	w := &retainWorld{t: t, twin: newWorld(t), config: config, erased: map[string]uint64{},
+	w := &retainWorld{t: t, twin: newWorld(t), config: config, links: links, erased: map[string]uint64{},
 		stores:     map[string]storage.Store{"memory": memory.NewStore(), "file": files, "rocksdb": db},
 		byRevision: map[uint64]map[string]string{0: {}}}
 	t.Cleanup(func() {
@@ -119,7 +125,7 @@ func (w *retainWorld) configure() {
 	w.twin.revision++
 	c := Configure{Config: w.config, Revision: w.twin.revision, Created: 1}
 	w.twin.apply(EncodeConfigure(&c))
-	c.Retains = w.config.Retain() > 0
+	c.Retains, c.Links = w.config.Retain() > 0, w.links
 	w.applyRetained(EncodeConfigure(&c))
 }
 
@@ -199,6 +205,13 @@ func (w *retainWorld) step(rng *rand.Rand) {
 	case n < 86:
 		w.apply(EncodePurge(&Purge{Filter: "k.*.x", Most: 100}))
 		w.erased["k.a.x"], w.erased["k.c.x"] = last, last
+	case n < 87 && w.twin.index > 60: // The format rises, or the history changes.
+		if !w.links {
+			w.links = true
+		} else {
+			w.config.MaxMsgsPerSubject = 4 - w.config.MaxMsgsPerSubject
+		}
+		w.configure()
 	case n < 94:
 		w.wait(time.Duration(rng.IntN(1500)) * time.Millisecond)
 	case n < 97:
@@ -239,6 +252,7 @@ func (w *retainWorld) compare(a *changelog.Archive, at changelog.Moment, want ma
 func (w *retainWorld) check() (refused int) {
 	w.t.Helper()
 	a := changelog.OpenArchive(w.engine)
+	w.checkResume(a)
 	for seq := range w.engine.State().LastSeq + 1 {
 		if at := (changelog.Moment{Seq: seq}); w.byRevision[seq] != nil && a.Covers(at) {
 			w.compare(a, at, w.byRevision[seq])
@@ -258,6 +272,30 @@ func (w *retainWorld) check() (refused int) {
 	return refused
 }
 
+// checkResume checks that a watcher which resumes at the start of the window misses only purged values, and that the
+// count for each key agrees.
+func (w *retainWorld) checkResume(a *changelog.Archive) {
+	w.t.Helper()
+	received, perKey := map[uint64]bool{}, map[string]uint64{}
+	for m, _ := a.Next(nil, a.Resume); m.Seq != 0; m, _ = a.Next(nil, m.Seq+1) {
+		received[m.Seq] = true
+		perKey[m.Subject]++
+	}
+	for _, key := range retainKeys {
+		if n, _, _ := a.Count([]string{key}, a.Resume); n != perKey[key] {
+			w.t.Fatalf("%d changes of %q are counted, but %d delivered", n, key, perKey[key])
+		}
+	}
+	for _, keys := range w.byRevision {
+		for key, value := range keys {
+			var seq uint64
+			if _, err := fmt.Sscanf(value, "%d=", &seq); err != nil || seq >= a.Resume && received[seq] != (seq > w.erased[key]) {
+				w.t.Fatalf("revision %d of %q is delivered: %v, but the key was purged up to %d", seq, key, received[seq], w.erased[key])
+			}
+		}
+	}
+}
+
 func TestRetainedHistoryMatchesModel(t *testing.T) {
 	for seed := range uint64(12) {
 		t.Run(fmt.Sprint("seed", seed), func(t *testing.T) {
@@ -269,7 +307,7 @@ func TestRetainedHistoryMatchesModel(t *testing.T) {
 			if seed >= 8 {
 				config.Metadata[api.MetadataRetainBytes], config.MaxAge, config.MaxMsgs = "6000", 4*time.Second, 9
 			}
-			w := newRetainWorld(t, retainEngines[seed%3], config)
+			w := openRetainWorld(t, retainEngines[seed%3], config, seed%5 != 0)
 			refused := 0
 			for i := 1; i <= 150; i++ {
 				if w.step(rng); i%50 == 0 {
@@ -336,7 +374,7 @@ func TestPurgeLeavesNoRetainedValue(t *testing.T) {
 	}
 }
 
-// Without an expiry, a message delete or a purge, the archive and the engine have every revision.
+// Without a purge, the archive and the engine have every revision.
 func TestArchiveHasEveryChange(t *testing.T) {
 	for _, kind := range retainEngines {
 		w := newRetainWorld(t, kind, retainConfig(1, "1h"))
@@ -353,6 +391,7 @@ func TestArchiveHasEveryChange(t *testing.T) {
 		w.put("k.d", "", "old")
 		w.put("k.d", HeaderLine+"Nats-TTL: 1s\r\n\r\n", "expires")
 		w.wait(2 * time.Second)
+		want = append(want, 31, 32)
 
 		a, filters := changelog.OpenArchive(w.engine), []string{"k.b", "k.d"}
 		var got []uint64
@@ -360,7 +399,7 @@ func TestArchiveHasEveryChange(t *testing.T) {
 			got = append(got, m.Seq)
 		}
 		n, first, _ := a.Count(filters, 5)
-		if all, _, _ := a.Count(nil, 1); !slices.Equal(got, want) || n != uint64(len(want)-1) || first != want[1] || all != 30 {
+		if all, _, _ := a.Count(nil, 1); !slices.Equal(got, want) || n != uint64(len(want)-1) || first != want[1] || all != 32 {
 			t.Errorf("%s: changes %v, %d from %d, %d in all; want %v", kind, got, n, first, all, want)
 		}
 	}
@@ -389,6 +428,117 @@ func TestEndOfLeaseWithdrawsNothing(t *testing.T) {
 		}
 		if n := w.engine.State().Msgs; n != 0 {
 			t.Errorf("history %d: %d messages are left", history, n)
+		}
+	}
+}
+
+// Expiry hides nothing from a watcher that resumes in the log in memory, with or without a marker.
+func TestExpiryWithdrawsNothingFromTheWindow(t *testing.T) {
+	for _, c := range []struct {
+		history int64
+		marker  time.Duration
+		changes uint64
+	}{{1, 0, 2}, {1, time.Second, 3}, {5, time.Second, 3}} {
+		config := retainConfig(c.history, "1h")
+		config.SubjectDeleteMarkerTTL = c.marker
+		w := newRetainWorld(t, "memory", config)
+		log := w.s.OpenChangeLog(changelog.NewBudget(1 << 20))
+		w.put("k.a", "", "permanent")
+		w.put("k.a", HeaderLine+"Nats-TTL: 1s\r\n\r\n", "expires")
+		w.wait(3 * time.Second)
+		for range 1100 { // Count now follows the key's chain instead of scanning.
+			w.put("k.b", "", "")
+		}
+		selector := &changelog.Selector{Filters: []string{"k.a"}, Since: 1 << 20}
+		if n, first, _ := log.Count(w.engine, selector, 1); n != c.changes || first != 1 {
+			t.Errorf("%+v: %d changes from revision %d", c, n, first)
+		}
+		w.put("k.a", purgeHeader, "")
+		if m, _ := log.Next(selector, 1); m.Seq < 3 {
+			t.Errorf("%+v: the purge left revision %d", c, m.Seq)
+		}
+	}
+}
+
+// A key with many revisions is read through its links, and its purge takes effect immediately but spans log entries.
+func TestPurgeOfLongHistory(t *testing.T) {
+	const revisions = 9000
+	for _, purge := range [][]byte{AppendPublish(nil, "k.a", []byte(purgeHeader), nil), EncodePurge(&Purge{Filter: "k.*"})} {
+		w := newRetainWorld(t, "file", retainConfig(1, "1h"))
+		apply := func(commands ...[]byte) {
+			w.twin.index++
+			_, err := w.s.Apply(replica.Entry{Index: w.twin.index, Term: 1}, int64(w.twin.now), commands)
+			must(t, err)
+		}
+		apply(slices.Repeat([][]byte{AppendPublish(nil, "k.a", nil, []byte("secret"))}, revisions)...)
+		expect := func(value string) {
+			t.Helper()
+			a := changelog.OpenArchive(w.engine)
+			for seq := uint64(1); seq < revisions; seq += 97 {
+				if rec, _ := a.Get("k.a", changelog.Moment{Seq: seq}); rec.Seq != seq || string(rec.Data) != value {
+					t.Fatalf("at revision %d, the key is %d=%q, want %q", seq, rec.Seq, rec.Data, value)
+				}
+			}
+		}
+		expect("secret")
+		apply(purge, AppendPublish(nil, "k.a", nil, []byte("later")), AppendPublish(nil, "k.a", nil, nil))
+		entries := 1
+		for ; changelog.OpenArchive(w.engine).Erasing(); entries++ {
+			if at, _ := w.s.NextDeadline(); at > int64(w.twin.now) {
+				t.Fatal("no log entry is due to continue the purge")
+			}
+			w.restart()
+			expect("")
+			apply(EncodeExpire())
+		}
+		expect("")
+		var snapshot bytes.Buffer
+		_, err := w.s.WriteSnapshot(&snapshot)
+		must(t, err)
+		if entries != 3 || bytes.Contains(snapshot.Bytes(), []byte("secret")) || !bytes.Contains(snapshot.Bytes(), []byte("later")) {
+			t.Errorf("after %d log entries, the purged values are stored or the later one is not", entries)
+		}
+		w.twin.now += 2 * time.Hour
+		apply(EncodeExpire())
+		if apply(EncodeExpire()); w.s.StoredBytes() != w.engine.State().Bytes {
+			t.Errorf("%d bytes are counted after the window", w.s.StoredBytes()-w.engine.State().Bytes)
+		}
+	}
+}
+
+// BenchmarkRetainedPut overwrites random keys in log entries of 32 puts, a millisecond apart.
+func BenchmarkRetainedPut(b *testing.B) {
+	const keys, perEntry = 50_000, 32
+	for _, kind := range retainEngines {
+		for _, window := range []string{"none", "format8", "24h", "1s"} {
+			b.Run(kind+"/"+window, func(b *testing.B) {
+				store, err := map[string]func() (storage.Store, error){
+					"memory":  func() (storage.Store, error) { return memory.NewStore(), nil },
+					"file":    func() (storage.Store, error) { return filelog.OpenStore(vfs.Default, b.TempDir()) },
+					"rocksdb": func() (storage.Store, error) { return lsm.OpenStore(vfs.Default, b.TempDir()) },
+				}[kind]()
+				must(b, err)
+				w := &retainWorld{t: b, twin: newWorld(b), stores: map[string]storage.Store{kind: store}, links: window != "format8",
+					config: retainConfig(1, strings.Replace(window, "format8", "24h", 1))}
+				w.open(kind)
+				w.configure()
+				random, value, commands := rand.New(rand.NewPCG(1, 1)), make([]byte, 128), make([][]byte, perEntry)
+				for n := -keys; n < b.N; n += perEntry {
+					for i := range commands {
+						key := random.IntN(keys)
+						if n+i < 0 {
+							key = -(n + i) - 1
+						}
+						commands[i] = AppendPublish(commands[i][:0], fmt.Sprint("k.", key), nil, value)
+					}
+					w.twin.index++
+					_, err := w.s.Apply(replica.Entry{Index: w.twin.index, Term: 1}, int64(w.twin.index)*int64(time.Millisecond), commands)
+					if must(b, err); n < 0 {
+						b.ResetTimer()
+					}
+				}
+				must(b, errors.Join(w.engine.Checkpoint(), w.engine.Close(), store.Close()))
+			})
 		}
 	}
 }

@@ -19,7 +19,7 @@ func retainingBucket(t *testing.T, history int64, metadata ...string) *group {
 	for i := 0; i < len(metadata); i += 2 {
 		g.config.Metadata[metadata[i]] = metadata[i+1]
 	}
-	g.apply(stream.EncodeConfigure(&stream.Configure{Config: g.config, Revision: 3, Created: 1, Retains: true}))
+	g.apply(stream.EncodeConfigure(&stream.Configure{Config: g.config, Revision: 3, Created: 1, Retains: true, Links: true}))
 	return g
 }
 

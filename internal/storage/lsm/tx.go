@@ -29,6 +29,8 @@ type writing struct {
 		state   storage.SubjectState
 		ok      bool
 	}
+
+	loaded *storage.Message // by the last Load, so that a Remove of it need not read it again
 }
 
 // begin starts a change to a state.
@@ -139,11 +141,20 @@ func (t *writing) forget(subject string, seq uint64) {
 	t.setSubject(subject, s)
 }
 
+// message loads a message; it returns nil if there is none.
+func (t *writing) message(seq uint64) (*storage.Message, error) {
+	if t.loaded != nil && t.loaded.Seq == seq {
+		return t.loaded, nil
+	}
+	v := t.view()
+	t.loaded = v.message(seq)
+	return t.loaded, t.done(v)
+}
+
 // Remove deletes a message.
 func (t *writing) Remove(seq uint64) (bool, error) {
-	v := t.view()
-	m := v.message(seq)
-	if err := t.done(v); err != nil || m == nil {
+	m, err := t.message(seq)
+	if t.loaded = nil; err != nil || m == nil {
 		return false, err
 	}
 	t.delete(t.seq(kindMessage, seq))
@@ -309,9 +320,8 @@ func (t *tx) Applied() storage.Applied { return t.st.applied }
 func (t *tx) Err() error               { return errors.Join(t.err, t.e.Err()) }
 
 func (t *tx) Load(seq uint64) (storage.Message, error) {
-	v := t.view()
-	m := v.message(seq)
-	if err := t.done(v); err != nil {
+	m, err := t.message(seq)
+	if err != nil {
 		return storage.Message{}, err
 	}
 	if m == nil {

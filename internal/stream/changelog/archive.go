@@ -4,19 +4,18 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/cleatkv/cleat/internal/fields"
 	"github.com/cleatkv/cleat/internal/storage"
-	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // Auxiliary records of an archive. Numbers in keys are 8 bytes, big endian.
 const (
 	auxWindow = "retain/window" // see Window.encode
 	auxRecord = "retain/r/"     // + revision: see Record.encode
-	auxKey    = "retain/k/"     // + escaped subject | 0 | inverted revision: empty; a key's records, newest first
-	auxQueue  = "retain/q/"     // + position: revision uvarint; the records in the order of removal
+	auxKey    = "retain/k/"     // + escaped subject | 0 | inverted revision: empty; the key index, newest first
+	auxQueue  = "retain/q/"     // + position: revision uvarint; the queue before the archive was Linked
+	auxBatch  = "retain/b/"     // + after | position, both of the last removal: see batch.encode
 )
 
 // recordOverhead is charged for the keys and index entries of a record.
@@ -33,11 +32,16 @@ type Archive struct {
 	Window
 	r   storage.Reader
 	err error
+
+	masks   []erasure // applied to every record that is read
+	unsaved batch     // the end of the queue, during a change
+	scratch batch
 }
 
 // Window is the summary of an archive.
 type Window struct {
 	Recording bool // false: retention was turned off, and the remaining records are being dropped
+	Linked    bool // new records may be linked, the queue is batched, and purges may span log entries
 
 	// The archive has every removal after Time, and every removal after revision Seq was stored. If Partial is set, it
 	// lacks a removal that happened between Seq and the next revision.
@@ -51,7 +55,16 @@ type Window struct {
 
 	head, tail uint64 // the queue holds the positions [head, tail)
 	headTime   int64  // when the record at head was removed
+
+	// Only in a Linked archive:
+	batchedFrom uint64    // the first position that is in a batch
+	headAfter   uint64    // no batch has a remaining removal from before this revision
+	intactFrom  uint64    // records from this position on were never rewritten, so the queue has their size
+	erasures    []erasure // oldest first
 }
+
+// Erasing reports whether a purge is unfinished. Every log entry continues it.
+func (w *Window) Erasing() bool { return len(w.erasures) > 0 }
 
 // Oldest returns when the oldest record was removed from the engine; ok is false if there are no records.
 func (w *Window) Oldest() (at int64, ok bool) { return w.headTime, w.head < w.tail }
@@ -78,6 +91,16 @@ func (w *Window) encode() []byte {
 	for _, t := range [...]int64{w.Time, w.Configured, w.headTime} {
 		b = binary.AppendVarint(b, t)
 	}
+	if !w.Linked {
+		return b
+	}
+	b[0] |= 4
+	for _, n := range [...]uint64{w.batchedFrom, w.headAfter, w.intactFrom} {
+		b = binary.AppendUvarint(b, n)
+	}
+	for i := range w.erasures {
+		b = w.erasures[i].encode(b)
+	}
 	return b
 }
 
@@ -89,9 +112,15 @@ func LoadWindow(r storage.Reader) (*Window, error) {
 	}
 	d := fields.Reader{B: b}
 	flags := d.Byte()
-	w := &Window{Recording: flags&1 != 0, Partial: flags&2 != 0}
+	w := &Window{Recording: flags&1 != 0, Partial: flags&2 != 0, Linked: flags&4 != 0}
 	w.Seq, w.Resume, w.Bytes, w.head, w.tail = d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint(), d.Uvarint()
 	w.Time, w.Configured, w.headTime = d.Varint(), d.Varint(), d.Varint()
+	if w.Linked {
+		w.batchedFrom, w.headAfter, w.intactFrom = d.Uvarint(), d.Uvarint(), d.Uvarint()
+		for len(d.B) > 0 && !d.Bad {
+			w.erasures = append(w.erasures, decodeErasure(&d))
+		}
+	}
 	if d.Bad {
 		return nil, errArchive
 	}
@@ -105,11 +134,17 @@ func OpenArchive(r storage.Reader) *Archive {
 	if err != nil || w == nil || !w.Recording {
 		return nil
 	}
-	return &Archive{Window: *w, r: r}
+	return &Archive{Window: *w, r: r, masks: w.erasures}
 }
 
 // Err returns the first error that a method has met. Its results are then invalid.
 func (a *Archive) Err() error { return errors.Join(a.err, a.r.Err()) }
+
+func (a *Archive) fail(err error) {
+	if a.err == nil {
+		a.err = err
+	}
+}
 
 // Flags describe a record.
 type Flags uint8
@@ -120,10 +155,10 @@ const (
 	Displaced                   // storing revision Record.After removed it
 	Expired                     // it was removed at the end of its TTL
 	Erased                      // its header and value are gone
-	Withdrawn                   // watchers do not receive it
+	Withdrawn                   // it left without being superseded
 	Oldest                      // the engine had no older revision of the key
 
-	swept   // no value of the key at or below this revision is readable by watchers
+	swept   // every value of the key at or below this revision is Withdrawn; not set in a Linked archive
 	cleared // every value of the key at or below this revision is erased
 )
 
@@ -159,8 +194,13 @@ func (a *Archive) decode(seq uint64, b []byte) (rec Record, ok bool) {
 	if header := d.Bytes(); len(header) > 0 {
 		rec.Header = header
 	}
-	if rec.Data = d.B; d.Bad && a.err == nil {
-		a.err = fmt.Errorf("%w: revision %d", errArchive, seq)
+	if rec.Data = d.B; d.Bad {
+		a.fail(fmt.Errorf("%w: revision %d", errArchive, seq))
+	}
+	for i := range a.masks {
+		if a.masks[i].covers(&rec) {
+			rec.erase()
+		}
 	}
 	return rec, !d.Bad
 }
@@ -179,54 +219,7 @@ func (a *Archive) records(from uint64, fn func(*Record) bool) {
 	})
 }
 
-// history calls fn for a key's records at or below a revision, newest first, until it returns false. fn may write.
-func (a *Archive) history(subj string, upTo uint64, fn func(*Record) bool) {
-	prefix := keyPrefix(subj)
-	for upTo > 0 {
-		var seq uint64
-		a.r.AuxFrom(prefix, numbered(prefix, ^upTo), func(key string, _ []byte) bool {
-			seq = ^numberOf(key)
-			return false
-		})
-		if seq == 0 {
-			return
-		}
-		if rec, ok := a.record(seq); !ok || !fn(&rec) {
-			return
-		}
-		upTo = seq - 1
-	}
-}
-
-// subjects calls fn, in byte order, for the subjects greater than after that have records and begin with the literal
-// tokens of the filter, until it returns false. fn checks the rest of the filter, and may write.
-func (a *Archive) subjects(filter, after string, fn func(subj string) bool) {
-	prefix := keyPrefix(filter)
-	if subject.HasWildcard(filter) {
-		prefix = auxKey + escape(filter[:strings.IndexAny(filter, "*>")])
-	}
-	for {
-		var next string
-		a.r.AuxFrom(prefix, auxKey+escape(after)+"\x01", func(key string, _ []byte) bool {
-			next = unescaper.Replace(key[len(auxKey) : len(key)-9])
-			return false
-		})
-		if next == "" || !fn(next) {
-			return
-		}
-		after = next
-	}
-}
-
-// A zero byte ends the subject in a key. The escapes keep it out of subjects and preserve their order.
-var (
-	escaper   = strings.NewReplacer("\x00", "\x01\x01", "\x01", "\x01\x02")
-	unescaper = strings.NewReplacer("\x01\x01", "\x00", "\x01\x02", "\x01")
-)
-
-func escape(subj string) string    { return escaper.Replace(subj) }
-func keyPrefix(subj string) string { return auxKey + escape(subj) + "\x00" }
-func numberOf(key string) uint64   { return binary.BigEndian.Uint64([]byte(key[len(key)-8:])) }
+func numberOf(key string) uint64 { return binary.BigEndian.Uint64([]byte(key[len(key)-8:])) }
 
 func numbered(prefix string, n uint64) string {
 	var b [8]byte

@@ -130,10 +130,11 @@ func (a *Archive) SeqAtTime(t int64) (seq uint64, inside bool) {
 	return seq, a.Err() == nil && (t > a.Time || seq > a.Resume)
 }
 
-// selector returns a test for the records that a watcher with these filters receives.
+// selector returns a test for the records that a watcher with these filters receives. That includes expired
+// values, so that a resumed watcher gets the same changes as one that stayed connected.
 func selector(filters []string) func(*Record) bool {
 	set := subject.NewSet(filters)
-	return func(rec *Record) bool { return !rec.Is(Withdrawn) && (len(filters) == 0 || set.Match(rec.Subject)) }
+	return func(rec *Record) bool { return !rec.Is(Erased) && (len(filters) == 0 || set.Match(rec.Subject)) }
 }
 
 // Next is Log.Next for the archive and the engine.
@@ -187,7 +188,14 @@ func (a *Archive) Count(filters []string, from uint64) (n, first uint64, inside 
 
 // fewKeys lists the matching keys if there are few, so that a watcher of quiet keys does not scan a busy window.
 func (a *Archive) fewKeys(filters []string) (keys []string, few bool) {
-	seen := 0
+	if len(filters) == 0 {
+		return nil, false
+	}
+	a.r.Subjects(filters, "", func(subj string, _ storage.SubjectState) bool {
+		keys = append(keys, subj)
+		return len(keys) <= chainsMax
+	})
+	seen := len(keys)
 	for _, filter := range filters {
 		a.subjects(filter, "", func(subj string) bool {
 			if subject.Match(filter, subj) {
@@ -198,5 +206,5 @@ func (a *Archive) fewKeys(filters []string) (keys []string, few bool) {
 		})
 	}
 	slices.Sort(keys)
-	return slices.Compact(keys), len(filters) > 0 && seen <= chainsMax
+	return slices.Compact(keys), seen <= chainsMax
 }

@@ -1,11 +1,12 @@
 package changelog
 
 import (
-	"encoding/binary"
+	"bytes"
 	"fmt"
+	"slices"
 
+	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/storage"
-	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // trimMax bounds the records that one log entry drops beyond the number that it adds, so that a backlog does not block
@@ -18,26 +19,39 @@ type Writer struct {
 	tx     storage.Tx
 	before Window
 	buf    []byte
+
+	oldest      batch // has the head of the queue, once peek has loaded it
+	eraseBudget int
 }
 
 // NewWriter starts a change to the archive whose current window is w.
 func NewWriter(tx storage.Tx, w Window) *Writer {
-	return &Writer{Archive: Archive{Window: w, r: tx}, tx: tx, before: w}
+	writer := &Writer{Archive: Archive{Window: w, r: tx}, tx: tx, before: w, eraseBudget: eraseMax}
+	writer.erasures = slices.Clone(w.erasures)
+	return writer
 }
 
-// Configure turns recording on or off. A window that is turned on starts now.
-func (w *Writer) Configure(record bool, now int64) {
+// Configure turns recording on or off. A window that is turned on starts now. With link, the archive is Linked from
+// now on.
+func (w *Writer) Configure(record, link bool, now int64) {
 	if record && !w.Recording {
 		last := w.tx.State().LastSeq
 		w.Seq, w.Time, w.Partial, w.Resume = last, now, false, last+1
 	}
+	if link && !w.Linked {
+		w.Linked, w.batchedFrom = true, w.tail
+	}
 	w.Recording, w.Configured = record, now
 }
 
-// Add records a message that has left the engine. If it is Withdrawn and the Oldest of its key, the values that it had
-// superseded are withdrawn too, as in Log.Remove.
-func (w *Writer) Add(rec *Record) {
-	sweep := rec.Is(Withdrawn) && rec.Is(Oldest)
+// Add records a message that has left the engine. consecutive says that revision rec.After displaced it, and that its
+// key has no revision between the two.
+func (w *Writer) Add(rec *Record, consecutive bool) {
+	if planted.ExpiredNotRetained.On() && rec.Is(Expired) {
+		return
+	}
+	// Readers of format 8 hide the values that a withdrawn one had superseded, and all replicas must store the same bytes.
+	sweep := !w.Linked && rec.Is(Withdrawn) && rec.Is(Oldest)
 	if sweep {
 		rec.sweep()
 	}
@@ -45,34 +59,29 @@ func (w *Writer) Add(rec *Record) {
 		rec.erase()
 	}
 	w.put(rec)
-	w.tx.SetAux(numbered(keyPrefix(rec.Subject), ^rec.Seq), nil)
-	w.buf = binary.AppendUvarint(w.buf[:0], rec.Seq)
-	w.tx.SetAux(numbered(auxQueue, w.tail), w.buf)
-	if w.head == w.tail {
-		w.headTime = rec.Removed
+	r := removal{seq: rec.Seq, after: rec.After, time: rec.Removed}
+	if w.Linked && consecutive && !isAnchor(rec.Seq) {
+		r.linked = rec.bytes()
+	} else {
+		w.tx.SetAux(numbered(keyPrefix(rec.Subject), ^rec.Seq), nil)
 	}
-	w.tail++
-	if sweep {
-		w.rewrite(rec.Subject, rec.Seq-1, swept, (*Record).sweep)
+	if w.enqueue(r); !sweep {
+		return
 	}
+	w.history(rec.Subject, rec.Seq-1, func(older *Record) bool {
+		if older.Is(swept) {
+			return false
+		}
+		w.rewrite(older, swept, (*Record).sweep)
+		return true
+	})
 }
 
-// sweep withdraws a value. Markers stay readable.
+// sweep withdraws a value, but not a marker.
 func (rec *Record) sweep() {
 	if rec.Flags |= swept | Withdrawn; rec.Is(Marker) {
 		rec.Flags &^= Withdrawn
 	}
-}
-
-// erase drops a value. The record stays, so that readers can tell an erased value from an absent key.
-func (rec *Record) erase() {
-	if rec.Is(Marker) {
-		rec.Flags &^= Erased
-		rec.Data = nil
-		return
-	}
-	rec.Flags |= Erased | Withdrawn
-	rec.Header, rec.Data = nil, nil
 }
 
 func (w *Writer) put(rec *Record) {
@@ -81,34 +90,24 @@ func (w *Writer) put(rec *Record) {
 	w.Bytes += rec.bytes()
 }
 
-// rewrite changes a key's records at or below a revision, back to the first one that has the flag done.
-func (w *Writer) rewrite(subj string, upTo uint64, done Flags, change func(*Record)) {
-	w.history(subj, upTo, func(rec *Record) bool {
-		if rec.Is(done) {
-			return false
-		}
-		w.Bytes -= rec.bytes()
-		rec.Flags |= done
-		change(rec)
-		w.put(rec)
-		return true
-	})
+// rewrite changes a stored record and sets a flag on it.
+func (w *Writer) rewrite(rec *Record, done Flags, change func(*Record)) {
+	w.Bytes -= rec.bytes()
+	rec.Flags |= done
+	change(rec)
+	if w.put(rec); w.Linked {
+		w.intactFrom = w.tail
+	}
 }
 
-// Erase erases the retained values at or below a revision of the keys that match the filter. The engine must have no
-// such message left.
-func (w *Writer) Erase(filter string, upTo uint64) {
-	w.subjects(filter, "", func(subj string) bool {
-		if subject.Match(filter, subj) {
-			w.rewrite(subj, upTo, cleared, (*Record).erase)
-		}
-		return true
-	})
-}
-
-// Finish drops the records that were removed at or before the horizon or exceed bytesMax, and stores the window. It
-// returns the new window, or nil if the archive is gone.
+// Finish continues unfinished purges, drops the records that were removed at or before the horizon or exceed bytesMax,
+// and stores the window. It returns the new window, or nil if the archive is gone.
 func (w *Writer) Finish(horizon int64, bytesMax uint64) (*Window, error) {
+	w.saveBatch()
+	w.continueErasures()
+	if w.Linked { // Records from before recording was last turned on may have lost their links, so no purge would find them.
+		horizon = max(horizon, w.Time-1)
+	}
 	budget := trimMax + w.tail - w.before.tail
 	for ; budget > 0 && w.head < w.tail && (!w.Recording || w.headTime <= horizon || w.Bytes > bytesMax); budget-- {
 		if !w.dropHead() {
@@ -123,35 +122,37 @@ func (w *Writer) Finish(horizon int64, bytesMax uint64) (*Window, error) {
 		return nil, nil
 	}
 	after := w.Window
-	if after != w.before {
-		w.tx.SetAux(auxWindow, after.encode())
+	if b := after.encode(); after.tail != w.before.tail || !bytes.Equal(b, w.before.encode()) {
+		w.tx.SetAux(auxWindow, b)
 	}
 	return &after, nil
 }
 
 // dropHead deletes the oldest record and moves the start of the window past it.
 func (w *Writer) dropHead() bool {
-	rec, ok := w.queued(w.head)
+	r, ok := w.peek()
 	if !ok {
 		return false
 	}
-	w.tx.DeleteAux(numbered(auxQueue, w.head))
-	w.tx.DeleteAux(numbered(auxRecord, rec.Seq))
-	w.tx.DeleteAux(numbered(keyPrefix(rec.Subject), ^rec.Seq))
-	w.Bytes -= rec.bytes()
-	w.Time, w.Resume = max(w.Time, rec.Removed), max(w.Resume, rec.Seq+1)
-	if rec.After >= w.Seq {
-		w.Seq, w.Partial = rec.After, !rec.Is(Displaced)
+	size, displaced := r.linked, true
+	if r.linked == 0 || w.head < w.intactFrom {
+		rec, ok := w.record(r.seq)
+		if !ok {
+			return false
+		}
+		if size, displaced = rec.bytes(), rec.Is(Displaced); r.linked == 0 {
+			w.tx.DeleteAux(numbered(keyPrefix(rec.Subject), ^r.seq))
+		}
 	}
-	if w.head++; w.head < w.tail {
-		rec, ok = w.queued(w.head)
-		w.headTime = rec.Removed
+	w.tx.DeleteAux(numbered(auxRecord, r.seq))
+	w.Bytes -= size
+	w.Time, w.Resume = max(w.Time, r.time), max(w.Resume, r.seq+1)
+	if r.after >= w.Seq {
+		w.Seq, w.Partial = r.after, !displaced
+	}
+	if w.dequeue(r); w.head < w.tail {
+		r, ok = w.peek()
+		w.headTime = r.time
 	}
 	return ok
-}
-
-func (w *Writer) queued(position uint64) (Record, bool) {
-	b, _ := w.tx.Aux(numbered(auxQueue, position))
-	seq, _ := binary.Uvarint(b) // If it is missing, this is 0, which has no record.
-	return w.record(seq)
 }

@@ -14,7 +14,7 @@
 // readable, even after compaction has removed them from the engine.
 //
 // A bucket with a retention window also has an Archive, which keeps removed revisions in the engine. Unlike the Log,
-// it is replicated state and survives restarts and snapshots.
+// it is replicated state and survives restarts and snapshots. In such a bucket, expiry withdraws nothing.
 package changelog
 
 import (
@@ -148,6 +148,8 @@ type Removal struct {
 	// Newest is the newest revision of the key if a purge of exactly this key removes the message, else 0. If that is
 	// a marker, the purge is a compaction and withdraws nothing.
 	Newest uint64
+
+	Retained bool // the retention window has the value, so nothing is withdrawn
 }
 
 // Remove withdraws a removed value and the values that it had superseded, and reports each of them.
@@ -158,7 +160,7 @@ func (l *Log) Remove(r Removal, report func(Withdrawal)) {
 	}
 	var markers bool
 	switch _, newest := l.entry(r.Newest); {
-	case newest != nil && newest.marker:
+	case r.Retained, newest != nil && newest.marker:
 		markers = true
 	case r.Oldest:
 		markers = l.sweep(r.Seq, r.Subject, report)

@@ -1,0 +1,122 @@
+package changelog
+
+import (
+	"math"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// A key's records are found through the key index and through links. A record is linked instead of indexed if the
+// key's next revision displaced it: the queue then leads from that revision back to it. The next revision is still in
+// the engine or was removed later, so trimming never breaks a chain. This saves a write for most puts.
+//
+//	indexed    linked    linked    indexed    linked    in the engine
+//	   3         9   <--   12  <--    20         31  <--     40
+//
+// One record in eight is indexed anyway, so that a read of an old moment starts near it.
+
+// isAnchor selects those records by a hash, because keys are often written in a fixed rotation.
+func isAnchor(seq uint64) bool { return seq*0x9e3779b97f4a7c15>>61 == 0 }
+
+// anchorScanMax is the number of index entries that indexedAbove scans before it bisects.
+const anchorScanMax = 16
+
+// history calls fn for a key's records at or below a revision, newest first, until it returns false. fn may write.
+func (a *Archive) history(subj string, upTo uint64, fn func(*Record) bool) {
+	prefix := keyPrefix(subj)
+	link, indexed := a.firstLink(subj, upTo), a.indexed(prefix, upTo)
+	for seq := max(link, indexed); seq != 0; seq = max(link, indexed) {
+		if rec, ok := a.record(seq); !ok || !fn(&rec) {
+			return
+		}
+		if seq == indexed {
+			indexed = a.indexed(prefix, seq-1)
+		}
+		if seq == link || link == 0 {
+			link = a.displacedBy(seq)
+		}
+	}
+}
+
+// firstLink returns the newest linked record at or below upTo whose successor is above upTo or in the engine, or 0.
+func (a *Archive) firstLink(subj string, upTo uint64) uint64 {
+	if !a.Linked {
+		return 0
+	}
+	start := uint64(math.MaxUint64)
+	if st, ok := a.r.Subject(subj); ok {
+		start = st.First
+	}
+	if start > upTo {
+		start = a.indexedAbove(keyPrefix(subj), upTo, start)
+	}
+	link := a.displacedBy(start)
+	for link > upTo {
+		link = a.displacedBy(link)
+	}
+	return link
+}
+
+// indexed returns the newest record at or below upTo in the index of a key, or 0.
+func (a *Archive) indexed(prefix string, upTo uint64) (seq uint64) {
+	a.r.AuxFrom(prefix, numbered(prefix, ^upTo), func(key string, _ []byte) bool {
+		seq = ^numberOf(key)
+		return false
+	})
+	return seq
+}
+
+// indexedAbove returns the oldest record in the index of a key that is above floor and below high, or else high. The
+// index can only be scanned from new to old.
+func (a *Archive) indexedAbove(prefix string, floor, high uint64) uint64 {
+	for low := floor; ; { // No record is above floor and at or below low.
+		scanned := 0
+		a.r.AuxFrom(prefix, numbered(prefix, ^(high-1)), func(key string, _ []byte) bool {
+			seq := ^numberOf(key)
+			if seq > floor {
+				high, scanned = seq, scanned+1
+			}
+			return seq > floor && scanned < anchorScanMax
+		})
+		if scanned < anchorScanMax {
+			return high
+		}
+		middle := low + (high-low)/2
+		if seq := a.indexed(prefix, middle); seq > floor {
+			high = seq
+		} else {
+			low = middle
+		}
+	}
+}
+
+// subjects calls fn, in byte order, for the subjects greater than after that are in the key index and begin with the
+// literal tokens of the filter, until it returns false. fn checks the rest of the filter, and may write. A key that
+// has only linked records is in the engine instead.
+func (a *Archive) subjects(filter, after string, fn func(subj string) bool) {
+	prefix := keyPrefix(filter)
+	if subject.HasWildcard(filter) {
+		prefix = auxKey + escape(filter[:strings.IndexAny(filter, "*>")])
+	}
+	for {
+		var next string
+		a.r.AuxFrom(prefix, auxKey+escape(after)+"\x01", func(key string, _ []byte) bool {
+			next = unescaper.Replace(key[len(auxKey) : len(key)-9])
+			return false
+		})
+		if next == "" || !fn(next) {
+			return
+		}
+		after = next
+	}
+}
+
+// A zero byte ends the subject in a key. The escapes keep it out of subjects and preserve their order.
+var (
+	escaper   = strings.NewReplacer("\x00", "\x01\x01", "\x01", "\x01\x02")
+	unescaper = strings.NewReplacer("\x01\x01", "\x00", "\x01\x02", "\x01")
+)
+
+func escape(subj string) string    { return escaper.Replace(subj) }
+func keyPrefix(subj string) string { return auxKey + escape(subj) + "\x00" }
