@@ -61,8 +61,8 @@ var admissionGuards = []*admissionGuard{
 	{name: "max_bytes", probe: probeWrite(largeValue), stream: map[string]any{"max_bytes": 64 << 10}},
 }
 
-// settle is how long a probe waits for a message that must not arrive. The message before it has shown how long the
-// way takes. A longer delay can only hide a failure, not cause one.
+// settle is how long a probe waits for a message that must not arrive. The previous message has shown how long a
+// delivery takes. A longer delay can only hide a failure, not cause one.
 const settle = 600 * time.Millisecond
 
 // probeWrite sends a message that the guard allows, and then one to the key "bad" that it does not.

@@ -14,8 +14,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// While buckets come and go, grow and shrink, and change their leaders, every request is answered: what cannot be done any more is refused, and
-// nobody waits for a server that has forgotten him. No server fails here, so no outcome is unknown.
+// Every request gets a reply while buckets are created, deleted, scaled and change leaders. A request that can no
+// longer be served is refused instead of timing out. No server fails in this test, so no outcome is unknown.
 func TestEveryRequestIsAnswered(t *testing.T) {
 	p := newPinned(t, 3)
 	type request func(ctx context.Context, js jetstream.JetStream, bucket, key string) error

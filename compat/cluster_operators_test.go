@@ -13,7 +13,7 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// Operators move streams: off a server, away from it altogether, and not after all; and clear an account. The data stays.
+// Operators move a stream's replica, evacuate a server, cancel a move and purge an account. A move loses no data.
 func TestClusterOperatorsMoveStreams(t *testing.T) {
 	servers := process.NewCluster(t, 4, `accounts { $SYS { users: [{user: sys, password: sys}] }
   A { users: [{user: ann, password: x}], jetstream: enabled } }

@@ -11,7 +11,7 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// Copies of what another JetStream domain has, at either end of a leaf connection.
+// Mirrors and sources of streams in another JetStream domain, at either end of a leaf connection.
 func TestCopiesOfAnotherDomain(t *testing.T) {
 	natsServer := []string{reference(t)}
 	for name, commands := range map[string][2][]string{
@@ -65,7 +65,7 @@ func testMirrorBucket(t *testing.T, origin, edge *process.Server) {
 	equal(t, "value", string(e.Value()), "written afar")
 }
 
-// testSourcedWork has one stream take the messages out of another.
+// testSourcedWork checks that a source consumes the messages of its origin.
 func testSourcedWork(t *testing.T, origin, edge *process.Server) {
 	ctx, there, here := testContext(t), jetStream(t, origin), jetStream(t, edge)
 	_, err := there.CreateStream(ctx, jetstream.StreamConfig{Name: "JOBS", Subjects: []string{"jobs.*"}, Retention: jetstream.WorkQueuePolicy})
@@ -92,7 +92,7 @@ func testSourcedWork(t *testing.T, origin, edge *process.Server) {
 	}
 }
 
-// testSummedCounters has one stream count what others do.
+// testSummedCounters checks that a counter stream sums the counters of its sources.
 func testSummedCounters(t *testing.T, origin, edge *process.Server) {
 	ctx, there, here := testContext(t), jetStream(t, origin), jetStream(t, edge)
 	count := func(js jetstream.JetStream, subject string, by int) {
@@ -124,8 +124,8 @@ func testSummedCounters(t *testing.T, origin, edge *process.Server) {
 	}
 }
 
-// testCopyOutages takes each end away in turn. What is acknowledged meanwhile has to be copied later, and once. nats-server may forget
-// what it acknowledged when it is killed, so that it is stopped.
+// testCopyOutages takes each end down in turn. Writes that are acknowledged meanwhile must be copied later, exactly
+// once. nats-server is stopped instead of killed, because a kill can lose its acknowledged writes.
 func testCopyOutages(t *testing.T, origin, edge *process.Server, kill bool) {
 	ctx := testContext(t)
 	end := func(s *process.Server, kill bool) {
@@ -153,7 +153,7 @@ func testCopyOutages(t *testing.T, origin, edge *process.Server, kill bool) {
 	here := jetStream(t, edge)
 	info := awaitCopy(t, here, "KV_near", 351)
 	equal(t, "last sequence", info.State.LastSeq, 351)
-	// Without its origin it becomes a stream like others, which goes on.
+	// Once its origin is removed from the configuration, it continues as an ordinary stream.
 	cfg := info.Config
 	cfg.Mirror, cfg.MirrorDirect, cfg.Subjects = nil, false, []string{"$KV.near.>"}
 	_, err := here.UpdateStream(ctx, cfg)

@@ -9,7 +9,7 @@ import (
 	"github.com/synadia-io/orbit.go/jetstreamext"
 )
 
-// What the extension of the Go client does: batches, and reads of several messages.
+// Tests of the Go client's JetStream extensions: batch publishing and batched reads.
 
 func TestFastPublisher(t *testing.T) {
 	t.Parallel()
@@ -34,7 +34,7 @@ func TestFastPublisher(t *testing.T) {
 	must(t, err)
 	equal(t, "the message in its place", string(m.Data), "1233")
 
-	// A message that is refused ends the batch with what was there before it.
+	// A rejected message ends the batch, and the earlier messages stay stored.
 	var heard []error
 	p, err = jetstreamext.NewFastPublisher(js, jetstreamext.WithFastPublisherErrorHandler(func(err error) { heard = append(heard, err) }))
 	must(t, err)
@@ -43,7 +43,7 @@ func TestFastPublisher(t *testing.T) {
 	_, err = p.Add(name(t)+".a", nil, jetstreamext.WithBatchExpectLastSequence(1))
 	must(t, err)
 	ack, err = p.Close(ctx)
-	if !errors.Is(err, jetstreamext.ErrBatchClosed) { // It may have heard already.
+	if !errors.Is(err, jetstreamext.ErrBatchClosed) { // The error may have arrived earlier.
 		must(t, err)
 		equal(t, "messages before the refused one", fmt.Sprint(ack.BatchSize, ack.Sequence), fmt.Sprint(1, n+1))
 	}

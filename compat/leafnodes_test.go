@@ -20,8 +20,8 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// leafServer starts a server whose JetStream domain is its name. command is nil for the server under test; leafnodes is what
-// stands in that block, and more in the rest of the file.
+// leafServer starts a server whose JetStream domain is its name. command is nil for the server under test. leafnodes is
+// the content of that block, and more is the rest of the configuration.
 func leafServer(t *testing.T, name string, command []string, leafnodes string, more ...string) *process.Server {
 	t.Helper()
 	return process.NewWrittenCluster(t, 1, func(_ int, s *process.Server, _ []string) string {
@@ -32,7 +32,8 @@ func leafServer(t *testing.T, name string, command []string, leafnodes string, m
 	})[0]
 }
 
-// leafCluster starts a cluster of three of that name, which is the JetStream domain, too. leafnodes gives that block for each.
+// leafCluster starts three servers whose cluster name is also their JetStream domain. leafnodes returns each server's
+// leafnodes block.
 func leafCluster(t *testing.T, name string, command []string, leafnodes func(i int) string) []*process.Server {
 	t.Helper()
 	return process.NewWrittenCluster(t, 3, func(i int, s *process.Server, routes []string) string {
@@ -52,8 +53,8 @@ func leafPort(t *testing.T) string {
 	return address
 }
 
-// A hub and an edge, each of them cleat or nats-server: messages, requests and buckets pass both ways, and the edge goes on
-// without the hub.
+// A hub and an edge, each of them cleat or nats-server: messages, requests and buckets pass both ways, and the edge
+// keeps working without the hub.
 func TestLeafNodes(t *testing.T) {
 	natsServer := []string{reference(t)}
 	for name, commands := range map[string][2][]string{
@@ -204,8 +205,8 @@ func testLeafOutage(t *testing.T, hub, edge *process.Server) {
 	t.Logf("reached again %v after the hub was ready", time.Since(back).Round(time.Millisecond))
 }
 
-// Clusters at both ends. Whoever subscribes, on whichever server, gets a message once; a bucket is reached from all servers of
-// the other cluster; and what is written is written once.
+// Both ends are clusters. Every subscriber on any server receives a message once, every server can reach the other
+// cluster's bucket, and every write is stored once.
 func TestLeafNodesOfClusters(t *testing.T) {
 	natsServer := []string{reference(t)}
 	for name, commands := range map[string][2][]string{
@@ -258,7 +259,7 @@ func testLeafFanOut(t *testing.T, from, to []*process.Server) {
 			sub, err := nc.SubscribeSync(inbox)
 			must(t, err)
 			defer func() { _ = sub.Unsubscribe() }()
-			time.Sleep(50 * time.Millisecond) // The interest in answers has to get around.
+			time.Sleep(50 * time.Millisecond) // Wait for the reply subscriptions to propagate.
 			must(t, nc.PublishRequest(subject+".probe", inbox, nil))
 			for {
 				m, err := sub.NextMsg(300 * time.Millisecond)
@@ -286,7 +287,7 @@ func testLeafFanOut(t *testing.T, from, to []*process.Server) {
 		}
 		return group.Load() >= want
 	})
-	time.Sleep(200 * time.Millisecond) // For those that would be too many.
+	time.Sleep(200 * time.Millisecond) // Wait for any duplicates.
 	for i, n := range all {
 		equal(t, fmt.Sprintf("messages at subscriber %d", i), n.Load(), want)
 	}
@@ -349,7 +350,7 @@ func bothEnds(t *testing.T, test func(t *testing.T, hub, edge []string)) {
 	t.Run("nats-server to cleat", func(t *testing.T) { test(t, nil, natsServer) })
 }
 
-// Two accounts of the edge are joined with two of the hub, over TLS with certificates of both ends, and nothing passes between them.
+// Two edge accounts connect to two hub accounts over mutual TLS, and stay isolated from each other.
 func TestLeafNodesOfAccounts(t *testing.T) {
 	dir := t.TempDir()
 	ca := newAuthority(t, dir, "ca")
@@ -389,7 +390,7 @@ func TestLeafNodesOfAccounts(t *testing.T) {
 	})
 }
 
-// The user that a leaf node is at the hub is one of an operator's, known by a credentials file, and may do what his JWT says.
+// A leaf node authenticates at an operator-mode hub with a credentials file, and gets the permissions in its JWT.
 func TestLeafNodesOfOperator(t *testing.T) {
 	o := newOperator(t)
 	a := o.account("A")
@@ -442,7 +443,7 @@ func TestLeafNodesOfOperator(t *testing.T) {
 	})
 }
 
-// A user of the edge who may do no more than ask the hub's JetStream, and hear answers, uses its buckets.
+// An edge user can use the hub's buckets with permissions only for the hub's JetStream API and for the replies.
 func TestLeafNodesWithPermissions(t *testing.T) {
 	bothEnds(t, func(t *testing.T, natsHub, natsEdge []string) {
 		at := leafPort(t)

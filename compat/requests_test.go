@@ -16,16 +16,16 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// TestRequestsAsReference sends what is in testdata/requests to this server and to nats-server. Both refuse the same with the same code, or accept it,
-// answer with the same configuration, and do the same with what is published or read then. Every member of a configuration, and every header that means
-// something to a server, is there. A line is one of
+// TestRequestsAsReference sends the requests in testdata/requests to this server and to nats-server. Both must reject a
+// request with the same code, or else return the same configuration and then handle publishes and reads alike. The
+// files cover every configuration field and every header that a server interprets. A line has one of these forms:
 //
 //	stream {...} => {...}      the configuration of a new stream, and what an update changes in it
 //	consumer S {...} => {...}  the same for a consumer of stream S
 //	[HEADERS] SUBJECT BODY     a request as it is
 //	wait 1s
 //
-// "!CODE " in front of it says that the answers differ on purpose, and which code this server has, 0 for none.
+// The prefix "!CODE " marks a deliberate difference and gives this server's error code, or 0 for success.
 func TestRequestsAsReference(t *testing.T) {
 	command := []string{reference(t)}
 	if len(fleet) > 1 { // It has servers of its own.
@@ -61,7 +61,7 @@ func compareAnswers(t *testing.T, ours, theirs *asker, line string, n int) {
 		if differs || got == want || ours.read == "" {
 			break
 		}
-		time.Sleep(100 * time.Millisecond) // Copies take their time.
+		time.Sleep(100 * time.Millisecond) // Wait for mirrors and sources to catch up.
 		got, want = ours.again(t, got), theirs.again(t, want)
 	}
 	switch {
@@ -74,13 +74,13 @@ func compareAnswers(t *testing.T, ours, theirs *asker, line string, n int) {
 	theirs.forget(t)
 }
 
-// asker asks one of the servers.
+// asker sends the requests to one of the servers.
 type asker struct {
 	nc        *nats.Conn
-	delivered *nats.Subscription // what push consumers send
-	read      string             // the request that tells what came of the line
+	delivered *nats.Subscription // the deliveries of push consumers
+	read      string             // the request that reads the line's result
 	last      string             // its latest answer
-	made      string             // what deletes what the line has made
+	made      string             // the requests that delete the line's streams and consumers
 }
 
 func newAsker(t *testing.T, command []string) *asker {
@@ -95,7 +95,7 @@ func newAsker(t *testing.T, command []string) *asker {
 	return &asker{nc: nc, delivered: sub}
 }
 
-// ask does what a line says, and gives the answers.
+// ask runs one line and returns the replies.
 func (a *asker) ask(t *testing.T, line string, n int) string {
 	a.read, a.last, a.made = "", "", ""
 	verb, rest, _ := strings.Cut(line, " ")
@@ -146,26 +146,27 @@ func (a *asker) ask(t *testing.T, line string, n int) string {
 	return a.request(t, header, subject, body)
 }
 
-// configure makes something with the members of a configuration in place of those of base, null for none, and changes it.
+// configure creates a stream or consumer from base with the given fields replaced (null removes one), and then updates
+// it.
 func (a *asker) configure(t *testing.T, line string, base map[string]any, do func(config map[string]any, verb string) string) (answers string) {
 	verb := "CREATE"
 	for part := range strings.SplitSeq(line, " => ") {
 		must(t, json.Unmarshal([]byte(part), &base))
 		maps.DeleteFunc(base, func(_ string, v any) bool { return v == nil })
-		answers += state.ReplaceAllString(do(maps.Clone(base), verb), "") // That of now is read later.
+		answers += state.ReplaceAllString(do(maps.Clone(base), verb), "") // The current state is read later.
 		verb = "UPDATE"
 	}
 	return answers
 }
 
-// again reads once more what came of the line, and puts it in place of what answers ended with.
+// again rereads the line's result, and replaces the last of the answers with it.
 func (a *asker) again(t *testing.T, answers string) string {
 	answers = strings.TrimSuffix(answers, a.last)
 	a.last = a.request(t, "", a.read, "")
 	return answers + a.last
 }
 
-// forget deletes what the line has made, so that the next one finds the server as this one did.
+// forget deletes what the line has created, so that the next line starts from the same state.
 func (a *asker) forget(t *testing.T) {
 	if a.made == "" {
 		return
@@ -193,7 +194,7 @@ func (a *asker) request(t *testing.T, header, subject, body string) string {
 	return summary(r)
 }
 
-// unlike is what differs between two servers that do the same: times, sizes, names made up, and who answers.
+// unlike matches the fields that differ between equivalent servers: times, sizes, generated names and server names.
 var unlike = regexp.MustCompile(`\d{4}-\d\d-\d\dT[\d:.]+Z|\b\d{15,}\b|"(bytes|active|pause_remaining|num_waiting|lag)":-?\d+,?("seq":\d+,?)?|"push_bound":true,|"(cluster|error)":\{[^{}]*\},?` +
 	`|,?"pinned_ts":"[^"]*"|"_nats.ver":"[^"]*",?|(Nats-Stream-Identity|Nats-Time-Stamp):\[[^]]*\]|"duplicate": ?`)
 
@@ -201,7 +202,7 @@ var state = regexp.MustCompile(`"state":\{[^{}]*\},?`)
 
 var refusal = regexp.MustCompile(`"err_code":(\d+)`)
 
-// summary is a message without those: of a refusal, the code.
+// summary returns a reply without those fields, or only the code of an error.
 func summary(m *nats.Msg) string {
 	if code := refusal.FindSubmatch(m.Data); code != nil && !strings.Contains(string(m.Data), `"config"`) {
 		return string(code[1]) + " refused\n"

@@ -11,12 +11,13 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// sameForAll is what differs between two servers that do the same: times and durations, names made up, rates, ids, and what the version decides.
+// sameForAll matches the output that differs between equivalent servers: times, durations, generated names, rates, ids
+// and version details.
 var sameForAll = regexp.MustCompile(`\d{4}-\d\d-\d\d[T ][\d:.]+(Z| ?[+-][\d:]+)?( UTC)?` + // a time
 	`|\b\d{2}:\d{2}:\d{2}(\.\d+)?` + `|\b[\d.]+(µs|ns|ms|s|m)\b` + `|[\d.,]+ (Ki?B|MiB|B)/s` +
 	`|\b[A-Za-z0-9]{20,56}\b` + `|(cid|Client ID): ?\d+` + `|version:"[^"]+"` + `|hosted at level \d|Host Version: \S+`)
 
-// The nats tool says the same of this server as of nats-server, and ends with the same status.
+// The nats tool prints the same output and exits with the same status for this server as for nats-server.
 func TestTool(t *testing.T) {
 	if len(fleet) > 1 {
 		t.Skip("this test starts its own servers and has run before")
@@ -30,7 +31,7 @@ func TestTool(t *testing.T) {
 	theirs, err := process.OpenCommand(t.TempDir(), `mappings { "old.*": "s.$1" }`, command)
 	must(t, err)
 	t.Cleanup(func() { theirs.Close() })
-	home := t.TempDir() // The contexts of whoever runs the test are no part of it.
+	home := t.TempDir() // Ignore the developer's own contexts.
 	run := func(s *process.Server, line string) string {
 		ctx, cancel := context.WithTimeout(context.Background(), 2*wait)
 		defer cancel()

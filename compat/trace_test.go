@@ -32,7 +32,7 @@ const traced = `accounts {
 }
 `
 
-// way is one event about the way of a message, put so that people can read it and servers be compared.
+// way is a trace event in a readable form that can be compared between servers.
 func way(t *testing.T, m *nats.Msg) string {
 	t.Helper()
 	data := m.Data
@@ -90,7 +90,7 @@ func way(t *testing.T, m *nats.Msg) string {
 	return b.String()
 }
 
-// Whoever asks for it is told which way a message takes, in the words of nats-server.
+// A publisher that requests a trace receives the message's path, in the same form as from nats-server.
 func TestTrace(t *testing.T) { traces(t, nil) }
 
 func TestTraceReference(t *testing.T) { traces(t, []string{reference(t)}) }
@@ -197,7 +197,7 @@ func traces(t *testing.T, command []string) {
 	must(t, err)
 	equal(t, "header", fmt.Sprint(last.Header), "map[Nats-Trace-Dest:[trace disabled]]")
 
-	// Others trace by a header of their own; the account says who hears of that.
+	// A traceparent header also starts a trace, whose destination the account configures.
 	events, err := ann.SubscribeSync("account.traces")
 	must(t, err)
 	m := nats.NewMsg("old.x")
@@ -211,7 +211,7 @@ func traces(t *testing.T, command []string) {
 	must(t, err)
 	equal(t, "way", way(t, e), "in acc=A kind=0 name=ann subj=old.x | sm to=new.x | eg kind=0 name=ape sub=new.*")
 
-	// What is too large goes nowhere, and its sender as well.
+	// An oversized message is dropped, and its sender is disconnected.
 	dest := bob.NewRespInbox()
 	events, err = bob.SubscribeSync(dest)
 	must(t, err)
@@ -228,7 +228,8 @@ func traces(t *testing.T, command []string) {
 	equal(t, "way", way(t, e), "in acc=B error=maximum payload exceeded kind=0 subj=big")
 }
 
-// Each server tells of its part, and the parts fit together. A message that is only traced arrives at none.
+// Each server reports its part of the path, and the parts fit together. A trace-only message is not delivered on any
+// server.
 func TestClusterTrace(t *testing.T) {
 	servers := process.NewCluster(t, 3, traced)
 	as := func(server int, user string) *nats.Conn {

@@ -12,14 +12,14 @@ import (
 	"time"
 )
 
-// file is one that goes into an archive.
+// file is one entry of a release archive.
 type file struct {
 	name string
 	mode int64
 	data []byte
 }
 
-// files are the program and what comes with it.
+// files returns the program and the files that ship with it.
 func (r *release) files(p platform, licences []byte) ([]file, error) {
 	files := []file{{name: "LICENSES.txt", mode: 0o644, data: licences}}
 	for _, f := range []struct {
@@ -39,7 +39,7 @@ func (r *release) files(p platform, licences []byte) ([]file, error) {
 	return files, nil
 }
 
-// archive makes cleat-VERSION-OS-ARCH.tar.gz, or .zip where people have no tar.
+// archive builds cleat-VERSION-OS-ARCH.tar.gz, or a .zip for Windows.
 func (r *release) archive(p platform, licences []byte) error {
 	files, err := r.files(p, licences)
 	if err != nil {

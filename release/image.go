@@ -17,11 +17,11 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/validate"
 )
 
-// containerUser is who the server is in a container: nobody in particular.
+// containerUser is the unprivileged user that runs the server in a container.
 const containerUser = 65532
 
-// image makes one OCI archive with an image for each platform. There is nothing in it but the program, which is called
-// nats-server, too: that is what charts and compose files for NATS call.
+// image builds one OCI archive with an image for each platform. An image contains only the program, which is also
+// linked as nats-server, because NATS charts and compose files run that name.
 func (r *release) image(platforms []platform, licences []byte) error {
 	index := mutate.IndexMediaType(empty.Index, types.OCIImageIndex)
 	for _, p := range platforms {
@@ -88,7 +88,7 @@ func (r *release) imageConfig(p platform, img v1.Image) *v1.ConfigFile {
 		Env:        []string{"PATH=/usr/bin"},
 		WorkingDir: "/data",
 		Entrypoint: []string{"/usr/bin/cleat", "server"},
-		// Without arguments it can be reached from outside of the container, as images of nats-server.
+		// By default the server listens on all interfaces, as in nats-server's images.
 		Cmd:          []string{"--addr", "0.0.0.0", "--store_dir", "/data"},
 		ExposedPorts: map[string]struct{}{"4222/tcp": {}, "6222/tcp": {}, "8222/tcp": {}},
 		Volumes:      map[string]struct{}{"/data": {}},
@@ -128,7 +128,7 @@ func (r *release) root(p platform, licences []byte) ([]byte, error) {
 	add(tar.Header{Typeflag: tar.TypeSymlink, Name: "usr/bin/nats-server", Linkname: "cleat", Mode: 0o777}, nil)
 	add(tar.Header{Name: "usr/share/LICENSES.txt", Mode: 0o644}, licences)
 	if err == nil {
-		err = t.Close() // It writes the end, too.
+		err = t.Close() // Close also writes the archive's trailer.
 	}
 	return out.Bytes(), err
 }

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// The image is whole, which image itself checks, and the same each time.
+// The image is valid, which image itself checks, and reproducible.
 func TestImage(t *testing.T) {
 	var made [2]string
 	for i := range made {

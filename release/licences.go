@@ -13,11 +13,11 @@ import (
 	"github.com/google/licensecheck"
 )
 
-// legal are the names of files whose text has to go with a program.
+// legal lists the names of the license files that must ship with the program.
 var legal = regexp.MustCompile(`(?i)^(licen[cs]e|copying|notice)([.-].*)?$`)
 
-// licences lists the modules that are in the program on any platform, each with its licence, and all the texts after that. A module
-// whose licence is not recognised ends the release: somebody has to look.
+// licences lists the modules that the program links on any platform, each with its license, followed by the license
+// texts. An unrecognized license fails the release, so that a maintainer reviews it.
 func (r *release) licences() ([]byte, error) {
 	modules := map[string]string{} // directory by name and version
 	for _, p := range platforms {
@@ -58,7 +58,7 @@ func (r *release) licences() ([]byte, error) {
 	return append(list.Bytes(), texts.Bytes()...), nil
 }
 
-// licence reads what a module's directory says about its use.
+// licence reads and identifies the license files in a module's directory.
 func licence(dir string) (kinds []string, text []byte, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {

@@ -1,7 +1,7 @@
-// Command release makes what users install: archives, packages for Debian and Red Hat, a container image, their checksums
-// and the licences of what is in them. It is a module of its own, so that the server does not depend on its tools.
+// Command release builds the release artifacts: archives, Debian and Red Hat packages, a container image, checksums and
+// the licenses of all dependencies. It is a separate module, so that the server does not depend on its tools.
 //
-// The same commit gives the same bytes: all times are those of the commit, and names of machines and users are left out.
+// The output is reproducible. All timestamps are those of the commit, and host and user names are omitted.
 package main
 
 import (
@@ -17,7 +17,7 @@ import (
 	"time"
 )
 
-// release is what is being made.
+// release describes the release being built.
 type release struct {
 	source  string // the repository
 	out     string // where everything goes
@@ -26,7 +26,7 @@ type release struct {
 	date    time.Time // of the commit
 }
 
-// platform is what a binary is made for.
+// platform is a build target.
 type platform struct{ os, arch string }
 
 func (p platform) String() string { return p.os + "-" + p.arch }
@@ -87,7 +87,7 @@ func run(source, out, version, only string) error {
 	return r.checksums()
 }
 
-// describe asks the repository what this commit is.
+// describe reads the version and time of the current commit from git.
 func describe(source, out, version string) (*release, error) {
 	git := func(args ...string) (string, error) {
 		b, err := exec.Command("git", append([]string{"-C", source}, args...)...).Output()
@@ -106,7 +106,7 @@ func describe(source, out, version string) (*release, error) {
 		return nil, err
 	}
 	if version == "" {
-		tag, _ := git("describe", "--tags", "--match", "v[0-9]*", "--dirty") // Without a tag it is no release.
+		tag, _ := git("describe", "--tags", "--match", "v[0-9]*", "--dirty") // An untagged commit is not a release.
 		version = cmp.Or(tag, "0.0.0-dev-g"+commit[:7])
 	}
 	source, err = filepath.Abs(source)
@@ -117,7 +117,7 @@ func describe(source, out, version string) (*release, error) {
 	return &release{source: source, out: out, version: strings.TrimPrefix(version, "v"), commit: commit, date: time.Unix(at, 0).UTC()}, err
 }
 
-// binary is where the program for a platform is.
+// binary returns the path of the program for a platform.
 func (r *release) binary(p platform) string {
 	name := "cleat"
 	if p.os == "windows" {
@@ -141,7 +141,7 @@ func (r *release) build(p platform) error {
 	return nil
 }
 
-// checksums lists what was made, as sha256sum -c reads it.
+// checksums writes the artifacts' checksums in the format of sha256sum.
 func (r *release) checksums() error {
 	entries, err := os.ReadDir(r.out) // In the order of names.
 	if err != nil {

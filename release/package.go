@@ -11,8 +11,8 @@ import (
 	_ "github.com/goreleaser/nfpm/v2/rpm" // makes .rpm files
 )
 
-// pack makes a package: the program, a unit for systemd, a configuration that is the user's to change, and the guide. Its
-// scripts make the user "cleat".
+// pack builds a package with the program, a systemd unit, an editable configuration and the documentation. Its scripts
+// create the user "cleat".
 func (r *release) pack(p platform, format string, licences []byte) error {
 	texts := filepath.Join(r.out, "bin", "LICENSES.txt")
 	if err := os.WriteFile(texts, licences, 0o644); err != nil {
@@ -32,7 +32,7 @@ func (r *release) pack(p platform, format string, licences []byte) error {
 			RPM: nfpm.RPM{BuildHost: "localhost", Summary: "Key/Value store that speaks the NATS protocol"},
 		},
 	})
-	switch format { // What useradd is in.
+	switch format { // Depend on the package that provides useradd.
 	case "deb":
 		info.Depends = []string{"passwd"}
 	case "rpm":
@@ -52,7 +52,7 @@ func (r *release) pack(p platform, format string, licences []byte) error {
 	return errors.Join(packager.Package(info, out), out.Close())
 }
 
-// own is a file of this directory that goes into packages.
+// own returns a package entry for a file in this directory.
 func (r *release) own(name string) string { return filepath.Join(r.source, "release", "files", name) }
 
 func (r *release) contents(p platform, licences string) files.Contents {
@@ -70,7 +70,7 @@ func (r *release) contents(p platform, licences string) files.Contents {
 		plain(filepath.Join(r.source, "LICENSE"), "/usr/share/doc/cleat/copyright", 0o644),
 		plain(licences, "/usr/share/doc/cleat/LICENSES.txt", 0o644),
 	}
-	pages, _ := filepath.Glob(filepath.Join(r.source, "docs", "*.md")) // The pattern is right.
+	pages, _ := filepath.Glob(filepath.Join(r.source, "docs", "*.md")) // The pattern is valid.
 	for _, page := range pages {
 		all = append(all, plain(page, "/usr/share/doc/cleat/"+filepath.Base(page), 0o644))
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// TestAdoptDirectory takes over from the directory of a nats-server that was stopped, which is as it was behind it: started on it
-// again, the old server takes back what was written since.
+// TestAdoptDirectory migrates from the directory of a stopped nats-server without modifying it. When the old server is
+// restarted on that directory, a rollback copies the later writes back.
 func TestAdoptDirectory(t *testing.T) {
 	k := newKilling(t, 1)
 	ctx := t.Context()
@@ -65,7 +65,8 @@ func TestAdoptDirectory(t *testing.T) {
 	}
 }
 
-// TestAdoptDirectories takes over from what the servers of a cluster have left that were all killed. It needs each under its own name.
+// TestAdoptDirectories migrates from the directories of a cluster whose servers were all killed. Each directory must be
+// given with its server's name.
 func TestAdoptDirectories(t *testing.T) {
 	k := &killing{t: t, old: openSide(t, 3, referenceCommand(t)), new: openSide(t, 1, []string{"cleat", "server"})}
 	k.from, k.to = k.connect(k.old), k.connect(k.new)
@@ -135,7 +136,7 @@ func TestAdoptDirectories(t *testing.T) {
 	}
 }
 
-// digest reports whether anything in a directory has changed.
+// digest summarizes a directory's contents, so that a test can detect changes.
 func digest(t *testing.T, dir string) string {
 	t.Helper()
 	sum := sha256.New()

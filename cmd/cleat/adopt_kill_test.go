@@ -27,9 +27,9 @@ var (
 	adoptServers = flag.Int("adopt-servers", 1, "TestAdoptKilled: how many servers there are on either side")
 )
 
-// TestAdoptKilled moves a bucket and a work queue under load from nats-server to cleat and back, again and again. At a request
-// that the seed names, the command, the old server or the new one is killed: running the command again leads to the same
-// end. No acknowledged write is lost, and both sides are equal each time that the clients move.
+// TestAdoptKilled repeatedly migrates a bucket and a work queue under load from nats-server to cleat and back. At a
+// request that the seed selects, it kills the command, the old server or the new one, and then reruns the command. No
+// acknowledged write may be lost, and both sides must be equal whenever the clients move.
 func TestAdoptKilled(t *testing.T) {
 	k := newKilling(t, *adoptServers)
 	ctx := t.Context()
@@ -52,7 +52,7 @@ func TestAdoptKilled(t *testing.T) {
 		if diff := differing(dumpStream(t, from, "KV_B", false), dumpStream(t, to, "KV_B", false)); diff != "" {
 			t.Fatalf("KV_B was (-) and is (+)\n%s", diff)
 		}
-		// What is in the hands of the worker it may still acknowledge where it was: that is given out again.
+		// The worker may still acknowledge its current messages on the side that it is leaving; those are redelivered.
 		_, was, _ := strings.Cut(dumpStream(t, from, "W", false), "\n")
 		if lost := onlyIn(was, dumpStream(t, to, "W", false)); len(lost) > 0 {
 			t.Fatalf("W lacks\n%s", strings.Join(lost, ""))
@@ -84,7 +84,7 @@ func TestAdoptKilled(t *testing.T) {
 	t.Logf("%d writes and %d messages of the queue acknowledged, %d kills", writers.n, len(work.queued), k.kills)
 }
 
-// differing gives the first lines that only one of two dumps has.
+// differing returns the first lines that appear in only one of two dumps.
 func differing(a, b string) string {
 	var diff strings.Builder
 	for sign, lines := range map[string][]string{"-": onlyIn(a, b), "+": onlyIn(b, a)} {
@@ -95,7 +95,7 @@ func differing(a, b string) string {
 	return diff.String()
 }
 
-// onlyIn gives the lines of a that b does not have, but for those of sequences that are missing.
+// onlyIn returns the lines of a that b lacks, ignoring the lines for missing sequences.
 func onlyIn(a, b string) (lines []string) {
 	others := make(map[string]bool)
 	for line := range strings.Lines(b) {
@@ -120,7 +120,7 @@ func referenceCommand(t *testing.T) []string {
 	return command
 }
 
-// killing is two sides, and a command between them, that are killed.
+// killing holds the two sides of a migration and the command, any of which the test may kill.
 type killing struct {
 	t        *testing.T
 	old, new side
@@ -129,7 +129,7 @@ type killing struct {
 	kills    int
 
 	mu   sync.Mutex
-	left int // requests until somebody is killed; 0: nobody is to be
+	left int // requests until the next kill; 0 for none
 	due  chan bool
 }
 
@@ -176,7 +176,7 @@ func openSide(t *testing.T, servers int, command []string) (s side) {
 	return s
 }
 
-// connect gives a client that outlives the server, and keeps nothing for when it is back.
+// connect returns a client that reconnects after a restart and buffers nothing meanwhile.
 func (k *killing) connect(s side) jetstream.JetStream {
 	k.t.Helper()
 	nc, err := nats.Connect(s.URL(), nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond), nats.ReconnectJitter(0, 0), nats.ReconnectBufSize(-1))
@@ -191,7 +191,7 @@ func (k *killing) connect(s side) jetstream.JetStream {
 	return js
 }
 
-// tap listens to what is asked of a server, but for single messages.
+// tap counts the API requests to a server, except those for single messages.
 func (k *killing) tap(js jetstream.JetStream) {
 	for _, subject := range []string{"$JS.API.STREAM.*.*", "$JS.API.CONSUMER.LIST.*", "$JS.API.CONSUMER.PAUSE.>", "$JS.SNAPSHOT.>", "cleat_adopt.>"} {
 		_, err := js.Conn().Subscribe(subject, func(*nats.Msg) {
@@ -210,7 +210,7 @@ func (k *killing) tap(js jetstream.JetStream) {
 	}
 }
 
-// arm has the channel returned closed at a request that is still to come.
+// arm returns a channel that is closed at a future request.
 func (k *killing) arm() chan bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -218,7 +218,7 @@ func (k *killing) arm() chan bool {
 	return k.due
 }
 
-// run runs a command until it has done its work: twice with a kill, then as often as it takes.
+// run repeats a command until it succeeds. The first two attempts are interrupted by a kill.
 func (k *killing) run(sub string, args ...string) {
 	k.t.Helper()
 	for try := range 8 {
@@ -242,7 +242,7 @@ func (k *killing) run(sub string, args ...string) {
 			err = <-ended
 		}
 		k.t.Logf("%s: %v\n%s", sub, err, out.String())
-		// A kill may come after the last step of the way back, which leaves nothing for the next try.
+		// A kill may come after the last step of the rollback, which leaves nothing for the next attempt.
 		if err == nil || sub == "back" && try > 0 && strings.Contains(out.String(), "nothing to roll back") {
 			return
 		}
@@ -284,7 +284,8 @@ func (k *killing) reconnected() {
 
 var unequalSums = regexp.MustCompile(`Stream metafile "([^"]+)/meta.inf": checksums do not match "\w+" vs "(\w+)"`)
 
-// repaired does what the guide says where nats-server was killed between the two files of a stream's settings, and stops it then.
+// repaired applies the guide's repair for a nats-server that was killed between writing a stream's two metadata files,
+// and then stops that server.
 func repaired(t *testing.T, s *reference.Server) (any bool) {
 	log := s.LogTail(200)
 	log = log[max(0, strings.LastIndex(log, "Starting nats-server")):]
@@ -302,15 +303,15 @@ func repaired(t *testing.T, s *reference.Server) (any bool) {
 	return any
 }
 
-// work is a queue that one client fills and another one empties.
+// work is a work queue with one producer and one consumer.
 type work struct {
 	js    atomic.Pointer[jetstream.JetStream]
 	group sync.WaitGroup
 	stop  context.CancelFunc
 
 	mu     sync.Mutex
-	queued map[string]bool // acknowledged to who filled it
-	done   map[string]bool // given to who empties it
+	queued map[string]bool // acknowledged to the producer
+	done   map[string]bool // delivered to the consumer
 }
 
 func startWork(js jetstream.JetStream) *work {
@@ -337,7 +338,7 @@ func startWork(js jetstream.JetStream) *work {
 	return w
 }
 
-// take empties a part of the queue, and tells how many messages it held.
+// take consumes part of the queue and returns the number of messages.
 func (w *work) take(ctx context.Context, most int, wait time.Duration) (n int) {
 	ctx, stop := context.WithTimeout(ctx, time.Second)
 	defer stop()
@@ -356,18 +357,18 @@ func (w *work) take(ctx context.Context, most int, wait time.Duration) (n int) {
 		w.mu.Lock()
 		w.done[string(m.Data())] = true
 		w.mu.Unlock()
-		_ = m.DoubleAck(ctx) // Else it comes again.
+		_ = m.DoubleAck(ctx) // On failure it is redelivered.
 	}
 	return n
 }
 
 func (w *work) end() { w.stop(); w.group.Wait() }
 
-// finish empties the queue and says what of it never came.
+// finish drains the queue and reports the messages that were never delivered.
 func (w *work) finish(t *testing.T) {
 	t.Helper()
 	w.end()
-	last := time.Now() // when something came; what a killed client held is given again after two seconds
+	last := time.Now() // of the last delivery; a killed client's messages are redelivered after two seconds
 	for id := range w.queued {
 		for !w.done[id] && time.Since(last) < startTimeout {
 			if w.take(t.Context(), 100, time.Second) > 0 {

@@ -11,7 +11,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// TestAdoptKinds moves one stream of each kind that is not as the others, to cleat and back: what is said of it before is true behind it.
+// TestAdoptKinds migrates one stream of each special kind to cleat and back, and checks that the notes of "adopt check"
+// about it are accurate.
 func TestAdoptKinds(t *testing.T) {
 	k := newKilling(t, 1)
 	ctx := t.Context()
@@ -76,7 +77,7 @@ func TestAdoptKinds(t *testing.T) {
 	for _, messages := range []uint64{5, 6} { // The first is copied before the second replaces it.
 		put(k.to, "o.4", "v")
 		k.await(k.to, "MIRROR", messages)
-		k.await(k.to, "SOURCED", messages) // And not those again that the old server had copied.
+		k.await(k.to, "SOURCED", messages) // Messages that the old server had copied must not be copied again.
 	}
 	put(k.to, "count.a", "", "Nats-Incr", "2")
 	for range 2 {
@@ -141,9 +142,10 @@ func (k *killing) await(js jetstream.JetStream, name string, messages uint64) {
 	}
 }
 
-// TestAdoptSwitchAgain cuts a return short once cleat takes no writes any more, and then has cleat take over after all.
+// TestAdoptSwitchAgain interrupts a rollback after cleat has stopped accepting writes, and then switches to cleat
+// again.
 func TestAdoptSwitchAgain(t *testing.T) {
-	// For the user "stuck" a return cannot get past the fence, however late the kill comes.
+	// As the user "stuck", a rollback cannot get past the fence, however late the kill comes.
 	dir := t.TempDir()
 	writeConfig(t, filepath.Join(dir, "f.conf"), `host: 127.0.0.1, jetstream { store_dir: data }, no_auth_user: free
 		authorization { users [ { user: free, password: p }, { user: stuck, password: p, permissions { publish { deny: "cleat_adopt.>" } } } ] }`)
@@ -191,7 +193,8 @@ func TestAdoptSwitchAgain(t *testing.T) {
 	}
 }
 
-// TestAdoptBackMissing has the old server lose a stream that cleat has taken over: the way back names it and gives nothing back by halves.
+// TestAdoptBackMissing deletes a migrated stream on the old server. The rollback must name that stream and roll back
+// nothing.
 func TestAdoptBackMissing(t *testing.T) {
 	k := newKilling(t, 1)
 	for _, name := range []string{"B", "C"} {

@@ -24,7 +24,7 @@ import (
 	reference "github.com/cleatkv/cleat/test/process"
 )
 
-// startNATS runs one nats-server, or a cluster, in this process; or the one that CLEAT_REFERENCE names, in its own.
+// startNATS runs a nats-server or a cluster in this process. If CLEAT_REFERENCE is set, it runs that binary instead.
 func startNATS(t *testing.T, servers int) (url string) {
 	t.Helper()
 	if path := os.Getenv("CLEAT_REFERENCE"); path != "" && servers == 1 {
@@ -92,7 +92,7 @@ func connectTo(t *testing.T, url string) jetstream.JetStream {
 	return js
 }
 
-// adoptCLI gives the command line of an adopt command.
+// adoptCLI returns the command line of an adopt command.
 func adoptCLI(t *testing.T, sub, from, to string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(t.Context(), "cleat", append([]string{"adopt", sub, "--no-context", "--from", from, "--server", to}, args...)...)
 	cmd.Dir = t.TempDir()
@@ -126,7 +126,8 @@ func atLeader(t *testing.T, js jetstream.JetStream) nats.JetStreamManager {
 	return leader
 }
 
-// dumpStream is all that a stream holds; times are left out of what came from another server by plain publishes.
+// dumpStream returns a stream's contents. It omits the timestamps of replayed messages, which a rollback does not
+// preserve.
 func dumpStream(t *testing.T, js jetstream.JetStream, name string, times bool) string {
 	t.Helper()
 	s, err := js.Stream(t.Context(), name)
@@ -152,7 +153,7 @@ func dumpStream(t *testing.T, js jetstream.JetStream, name string, times bool) s
 	return b.String()
 }
 
-// load are clients that put keys, each the next value of its own, and remember the revisions that were acknowledged.
+// load is a set of clients that each put increasing values to their own keys, and record the acknowledged revisions.
 type load struct {
 	t     *testing.T
 	js    atomic.Pointer[jetstream.JetStream] // the side they write to
@@ -179,7 +180,7 @@ func startLoad(t *testing.T, js jetstream.JetStream, clients int) *load {
 			for n := 0; ctx.Err() == nil; n++ {
 				key, value := fmt.Sprintf("c%d.k%d", c, n%20), fmt.Sprint(n)
 				ack, err := (*l.js.Load()).Publish(ctx, "$KV.B."+key, []byte(value), jetstream.WithRetryAttempts(0))
-				if err != nil { // Nobody takes it now: it goes to another key's turn.
+				if err != nil { // No side accepts writes at the moment; continue with the next key.
 					time.Sleep(5 * time.Millisecond)
 					continue
 				}
@@ -221,7 +222,7 @@ func (l *load) lost(js jetstream.JetStream) (lost []string) {
 		if err != nil {
 			lost = append(lost, fmt.Sprintf("%s: %v", key, err))
 		} else if got := (write{m.Sequence, string(m.Data)}); got.revision < want.revision || got.revision == want.revision && got != want {
-			lost = append(lost, fmt.Sprintf("%s is %v, acknowledged was %v", key, got, want)) // A newer one was not answered any more.
+			lost = append(lost, fmt.Sprintf("%s is %v, acknowledged was %v", key, got, want)) // A later write was stored without an acknowledgement.
 		}
 	}
 	return lost
@@ -274,7 +275,7 @@ func adoptUnderLoad(t *testing.T, servers int, start func() *process) {
 		}
 	}
 	var taken []jetstream.Msg
-	// In a cluster of nats-server a request may find nobody while the consumer is new.
+	// In a nats-server cluster, a request to a new consumer may get "no responders".
 	for end := time.Now().Add(startTimeout); len(taken) == 0 && time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 		batch, err := worker.Fetch(4) // In one request, so that none is a redelivery.
 		if err != nil {
@@ -346,7 +347,7 @@ func adoptUnderLoad(t *testing.T, servers int, start func() *process) {
 	}
 	l.js.Store(&to)
 	l.await(500)
-	time.Sleep(ackWait) // Then the message that was left is to come again.
+	time.Sleep(ackWait) // The unacknowledged message is then due for redelivery.
 	wantWork(t, to, "1", "4", "5")
 
 	runAdopt(t, nil, "back", old, p.ports.Nats[0], "--force")

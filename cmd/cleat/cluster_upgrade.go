@@ -21,7 +21,7 @@ Servers started with --hold-format (or CLEAT_HOLD_FORMAT=true) keep the earlier 
 	})
 	status := &cobra.Command{
 		Use:   "status",
-		Short: "Show the cluster's format, and the protections that wait for a later one",
+		Short: "Show the cluster's format, and the features that need a newer one",
 		Args:  cli.Args(""),
 		RunE: k.run(func(ctx context.Context, r *clusterRun, _ []string) error {
 			status, err := r.cluster.UpgradeStatus(ctx)

@@ -136,7 +136,7 @@ func (s *devServer) write(seeds []*devServer) error {
 	if err != nil {
 		return err
 	}
-	text := fmt.Sprintf(`# Server %[1]s of a cluster for trying things out, made by "cleat dev". It may be changed.
+	text := fmt.Sprintf(`# Server %[1]s of a development cluster, created by "cleat dev". You can edit this file.
 server_name: %[1]s
 listen: "%[2]s:%[3]d"
 http: "%[2]s:%[4]d"
@@ -148,7 +148,7 @@ cluster {
   listen: "%[2]s:%[6]d"
   routes: [%[7]s]
 }
-# Everybody may use buckets; this user administers the cluster.
+# Any client may use buckets. This user administers the cluster.
 accounts {
   $SYS { users: [{user: %[8]s, password: %[8]s}] }
 }
@@ -169,7 +169,7 @@ func freePortFrom(from int, taken map[int]bool) (int, error) {
 			return port, nil
 		}
 	}
-	return 0, fmt.Errorf("no free port from %d on: choose others with --port", from)
+	return 0, fmt.Errorf("no free port at or above %d: choose another range with --port", from)
 }
 
 func portFree(port int) bool {

@@ -8,8 +8,8 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// Containers call "nats-server --health-check", which does not exist, and are healthy since nats-server shows its usage then
-// and exits with 0.
+// Some container images call "nats-server --health-check". That flag does not exist, but the check passes because
+// nats-server prints its usage and exits with 0.
 func TestUnknownOptionOfNATSServer(t *testing.T) {
 	exe, err := process.Build()
 	if err != nil {

@@ -9,10 +9,10 @@ import (
 	"github.com/cleatkv/cleat/internal/node"
 )
 
-// self is how the user has called this program, so that suggested commands work as typed.
+// self returns the name by which the user invoked this program, so that suggested commands work as typed.
 func self() string { return cli.Words(os.Args[0]) }
 
-// invite logs what to do with a server that was started without a configuration: somebody tries it out.
+// invite logs the first commands to try. It is for a server that was started without a configuration.
 func invite(info func(string), p node.Ports, withConsole bool) {
 	info("Try it, in another terminal:")
 	if url := p.Nats[0]; url != fmt.Sprintf("nats://%s:%d", devHost, devClientPort) {

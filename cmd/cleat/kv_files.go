@@ -319,10 +319,10 @@ func reportImport(r *clientRun, bucket string, changes []kvclient.Change, result
 		Hints: append(firstLines(failed), "run the import again to see the remaining changes")}
 }
 
-// diffRecord is one key that differs between two places. A side that does not have it is null.
+// diffRecord is one key that differs between the two sides of a diff. A side that lacks the key is null.
 type diffRecord struct {
 	Key    string  `json:"key"`
-	Change string  `json:"change"` // create, update or delete: what makes the first place like the second
+	Change string  `json:"change"` // create, update or delete: the change that turns the first side into the second
 	Before *sideOf `json:"before"`
 	After  *sideOf `json:"after"`
 }
@@ -405,7 +405,7 @@ import reads. With --at, the first bucket is read as it was at that moment, and 
 	return cmd
 }
 
-// showDiff writes what differs and returns how many keys do.
+// showDiff prints the differences and returns the number of keys that differ.
 func showDiff(out *cli.Printer, before string, a keyfile.Keys, after string, b keyfile.Keys) (int, error) {
 	all := maps.Clone(a)
 	maps.Copy(all, b)
@@ -436,7 +436,7 @@ func showDiff(out *cli.Printer, before string, a keyfile.Keys, after string, b k
 
 func sideName(place, key string, there bool) string {
 	if !there {
-		return "/dev/null" // As every tool that reads differences knows it.
+		return "/dev/null" // The name that diff tools use for a missing file.
 	}
 	return place + "/" + key
 }
@@ -460,7 +460,7 @@ func writeDiff(w io.Writer, aName string, a *sideOf, bName string, b *sideOf) {
 	if xText && yText {
 		d = diff.Diff(aName, x, bName, y)
 	}
-	if d == nil { // Bytes, or no difference that shows as lines: an empty value, or a line break at its end.
+	if d == nil { // The values are binary, or differ only by being empty or by a final line break.
 		fmt.Fprintf(w, "diff %s %s\n--- %s\n+++ %s\nValues differ: %s, %s\n", aName, bName, aName, bName, sizeOf(a), sizeOf(b))
 		return
 	}

@@ -9,10 +9,10 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 )
 
-// branch is a part of a tree of keys: what begins with the same tokens.
+// branch is a node of the key tree. It holds the keys that start with the same tokens.
 type branch struct {
 	name  string
-	key   bool // there is a key of this name
+	key   bool // the path of this branch is itself a key
 	keys  int  // below it
 	below []*branch
 }
@@ -34,10 +34,10 @@ func newTree(keys []string) *branch {
 	return root
 }
 
-// branchRecord is a branch or key of the tree, before those below it.
+// branchRecord is a branch or a key in structured output. Parents are listed before their children.
 type branchRecord struct {
 	Path string `json:"path"`
-	Key  bool   `json:"key"`  // there is a key of this name
+	Key  bool   `json:"key"`  // the path is itself a key
 	Keys int    `json:"keys"` // below it
 }
 

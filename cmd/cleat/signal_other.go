@@ -15,5 +15,5 @@ func notify(ch chan os.Signal) (stop func()) {
 }
 
 func sendSignal(string, string) error {
-	return errors.New("signals can not be sent on this system")
+	return errors.New("signals are not supported on this operating system")
 }

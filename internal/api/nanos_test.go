@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// A time that does not fit is one of that end, and not one of the other: who asks for what comes after the year 9999 gets nothing, and not everything.
+// A time outside the representable range saturates instead of wrapping around. A request for messages after the year
+// 9999 must return nothing, not everything.
 func TestTimesThatDoNotFit(t *testing.T) {
 	for text, want := range map[string]int64{
 		"0001-01-01T00:00:00Z":           math.MinInt64,

@@ -296,7 +296,7 @@ func (im *streamImport) pass(s *Sub) func(*delivery) bool {
 			return true
 		}
 		if s.direct {
-			return next.sendFar(s)
+			return next.sendToLeaf(s)
 		}
 		return next.send(s)
 	}

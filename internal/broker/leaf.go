@@ -14,24 +14,24 @@ import (
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
-// A leaf connection joins an account of this server with one of a server that belongs to another cluster, or to none.
-// Here is what keeps messages from going in circles, or arriving twice: which interest is announced where, and where a
-// message may still go that came from elsewhere.
+// A leaf connection joins an account of this server with an account of a server outside its cluster. This file has the
+// routing rules that keep messages from looping or arriving twice: which interest is announced on which connection, and
+// where a message from another server may be forwarded.
 
-// Beyond is what there is at the far end of a leaf connection. It does not change.
+// Beyond describes the remote end of a leaf connection. It is immutable.
 type Beyond struct {
-	Cluster string // or the name of the server, if it belongs to none
-	Hub     bool   // The far end is the hub, and this server one of its leaves.
-	User    string // who the far end is here; it may get what is for that user
+	Cluster string // the remote cluster's name, or the server's name if it is standalone
+	Hub     bool   // the remote is the hub, and this server is one of its leaves
+	User    string // the remote's user on this server; it receives replies addressed to that user
 }
 
-// origin is where a message comes from if not from this server or its clients.
+// origin identifies the leaf connection on which a message entered this cluster. It is zero for other messages.
 type origin struct {
-	via    Remote  // The leaf connection of this server that it came over, if any.
-	beyond *Beyond // What there is at the far end of it, or of that of the server of the cluster which it came from.
+	via    Remote  // the leaf connection, if it belongs to this server
+	beyond *Beyond // the remote end of the connection, also if another server of the cluster has it
 }
 
-// Origin is the cluster at the far end of the leaf connection over which the message came, empty if it did not.
+// Origin returns the name of the remote cluster if the message arrived over a leaf connection, and "" otherwise.
 func (m *Msg) Origin() string {
 	if m.origin.beyond == nil {
 		return ""
@@ -39,7 +39,7 @@ func (m *Msg) Origin() string {
 	return m.origin.beyond.Cluster
 }
 
-// Gate is a Remote that does not let everything pass.
+// Gate is a Remote that filters the messages sent to it.
 type Gate interface {
 	Remote
 	Passes(Crossing) bool
@@ -52,47 +52,48 @@ const ClusterQueuePrefix = "cleat:"
 // leafSerial numbers the subscriptions of leaf connections by age.
 var leafSerial atomic.Uint64
 
-// SubscribeLeaf makes a subscription that stands for interest at the far end of a leaf connection of this server.
+// SubscribeLeaf adds a subscription for the remote interest of one of this server's leaf connections.
 func (a *Account) SubscribeLeaf(subj, queue string, r Gate, b *Beyond) *Sub {
 	s := &Sub{account: a, subject: subj, queue: queue, remote: r, beyond: b, direct: true, serial: leafSerial.Add(1)}
 	a.insert(s)
 	return s
 }
 
-// SubscribeRemoteLeaf makes one for interest at the far end of a leaf connection that another server of the cluster has.
+// SubscribeRemoteLeaf adds a subscription for the remote interest of a leaf connection on another server of the
+// cluster.
 func (a *Account) SubscribeRemoteLeaf(subj, queue string, r Remote, cluster string) *Sub {
 	s := &Sub{account: a, subject: subj, queue: queue, remote: r, beyond: &Beyond{Cluster: cluster}, serial: leafSerial.Add(1)}
 	a.insert(s)
 	return s
 }
 
-// leads reports whether the subscription is that of another server of the cluster for its own clients.
+// leads reports whether the subscription represents the clients of another server in this cluster.
 func (s *Sub) leads() bool { return s.remote != nil && s.beyond == nil }
 
-// passes reports whether a message may go on to where a remote subscription is.
+// passes reports whether the message may be forwarded to a remote subscription.
 func (d *delivery) passes(s *Sub) bool {
 	from := &d.msg.origin
 	switch {
 	case from.via != nil && from.via == s.remote:
-		return false // It came from there.
+		return false // The message arrived on this connection.
 	case from.beyond != nil && s.beyond != nil && from.beyond.Cluster == s.beyond.Cluster:
-		return false // It came from another server of that cluster, which has told the others.
+		return false // The message came from that cluster, which has already delivered it.
 	case s.direct && (!d.msg.reach.includes(s) || !s.remote.(Gate).Passes(d.crossing(s))):
-		return false // Else a request that nobody gets would seem to be taken.
+		return false // Counting it as delivered would suppress "no responders".
 	}
 	fromHub := from.beyond != nil && from.beyond.Hub
 	if s.direct {
-		return !s.beyond.Hub || !d.arrived && !fromHub // Each server of this cluster tells the hub itself,
+		return !s.beyond.Hub || !d.arrived && !fromHub // Each server of this cluster sends to the hub itself,
 	}
-	return !d.arrived && !fromHub // and hears from it.
+	return !d.arrived && !fromHub // and receives from the hub itself.
 }
 
-// Arrival is a message that came over a leaf connection.
+// Arrival is a message that was received on a leaf connection.
 type Arrival struct {
-	To      string // the subject that it was sent to
-	Subject string // the one that it bears
+	To      string // the subject on which it is routed
+	Subject string // the subject that subscribers see
 	Reply   string
-	Queues  []string // Of each of these groups one member gets it, too.
+	Queues  []string // the queue groups of which one member receives it
 	Header  []byte
 	Data    []byte
 
@@ -100,11 +101,13 @@ type Arrival struct {
 	PrivateReply bool   // Replace Reply by a subject that leads to the remote's user only.
 }
 
-// Arrive routes a message that came over the leaf connection r, whose client c is. What each server of a cluster would do
-// with a message, such as to store it, must be done once: so the hub knows the servers as the members of the queue group
-// shared, and the one that was chosen does it. shared is empty for a server without others, and for a hub.
+// Arrive routes a message that was received on the leaf connection r, which client c represents.
 //
-// missed is the subject that the message's name leads to, if nobody there took it.
+// The hub may send a message to several servers of an edge cluster, but only one of them may store or answer it. The
+// edge servers therefore announce those subjects in the queue group named shared, and only the server that the hub
+// chose for that group acts on the message. shared is empty on a standalone server and on a hub.
+//
+// If the subject is mapped and nothing subscribes to the result, missed is the mapped subject.
 func (c *Client) Arrive(out *Batch, r Remote, b *Beyond, shared string, m *Arrival) (missed string) {
 	a := c.Account()
 	msg := Msg{Subject: m.Subject, Reply: m.Reply, Header: m.Header, Data: m.Data, origin: origin{r, b}}
@@ -130,7 +133,7 @@ func (c *Client) Arrive(out *Batch, r Remote, b *Beyond, shared string, m *Arriv
 		msg.Subject = to
 	}
 	if shared != "" {
-		msg.origin.beyond = &Beyond{Cluster: b.Cluster} // No other server here has got it under that name.
+		msg.origin.beyond = &Beyond{Cluster: b.Cluster} // The hub has not sent the mapped subject to the other servers.
 	}
 	if chosen && out.route(a, c, to, "", msg, false) == 0 {
 		return to
@@ -138,8 +141,9 @@ func (c *Client) Arrive(out *Batch, r Remote, b *Beyond, shared string, m *Arriv
 	return ""
 }
 
-// arrive is route for what another server has routed already: it has chosen the queue groups. With arrived set other
-// servers of this cluster get it by themselves, and serves says whether this one is to do what any of them could.
+// arrive is like route, for a message whose queue groups another server has already chosen. If arrived is set, the
+// other servers of this cluster receive their own copies, and serves says whether this server is the one that stores or
+// answers the message.
 func (o *Batch) arrive(a *Account, from *Client, to string, queues []string, m Msg, arrived, serves bool) (delivered int) {
 	f := o.push()
 	defer o.pop(f)
@@ -160,7 +164,7 @@ func (o *Batch) arrive(a *Account, from *Client, to string, queues []string, m M
 	return delivered
 }
 
-// SendLeaf adds a message for the far end of a leaf connection.
+// SendLeaf queues a message for the remote end of a leaf connection.
 func (c *Client) SendLeaf(b *Batch, subj, reply string, queues []string, hdr, data []byte) {
 	if r := c.Permissions().Responses(); r != nil && reply != "" {
 		c.replies.note(reply, r)
@@ -176,25 +180,25 @@ func (c *Client) SendLeaf(b *Batch, subj, reply string, queues []string, hdr, da
 	c.added(len(k.b)-before, b)
 }
 
-// MayAnswer uses up the right to answer a message that was sent to the far end, if there is one.
+// MayAnswer reports whether allow_responses permits the remote to reply on subj, and consumes that permission.
 func (c *Client) MayAnswer(subj string) bool {
 	return c.Permissions().Responses() != nil && c.replies.allow(subj)
 }
 
-// The answer to a request from another cluster comes back as any message does, and its sender there may publish anything. So
-// for a client that may not publish to the reply subject itself, the other end gets another one: it leads back here, and to that
-// client's user alone.
+// A reply from another cluster arrives as an ordinary message, whose sender may have permission to publish anywhere. A
+// client could abuse that by naming a forbidden subject as its reply subject. If a client may not publish to its own
+// reply subject, the remote therefore gets a substitute that leads back to this server and only to that client's user:
 //
 //	_R_.server.seal.reach.subject: reach in hexadecimal
 //
-// The seal is of what stands behind it, and only this server can make one: the holder of such a subject can answer to that one, and
-// can not have a message go anywhere else by changing it.
+// The seal is an HMAC of the remaining tokens, with a key that only this server has. The remote can reply to the
+// subject, but cannot alter it to reach another one.
 
-// hiddenReplies is what makes such subjects in an account. The prefix is nil until there was need of one.
+// hiddenReplies creates an account's substitute reply subjects. prefix is nil until the first one is needed.
 type hiddenReplies struct {
 	mu     sync.Mutex
 	prefix atomic.Pointer[string]
-	key    [32]byte // Set before the prefix is.
+	key    [32]byte // set before prefix
 }
 
 const sealSize = 16
@@ -205,7 +209,7 @@ func (h *hiddenReplies) seal(what string) string {
 	return hex.EncodeToString(m.Sum(nil)[:sealSize])
 }
 
-// HideReplies begins to take the answers to what HiddenReply gives.
+// HideReplies subscribes to the subjects that HiddenReply returns.
 func (a *Account) HideReplies() {
 	h := &a.hidden
 	h.mu.Lock()
@@ -221,7 +225,7 @@ func (a *Account) HideReplies() {
 	}
 }
 
-// HiddenReply is the reply subject that another cluster gets in place of an address.
+// HiddenReply returns the reply subject that another cluster receives in place of an address.
 func (a *Account) HiddenReply(address string) string {
 	subj, reach := SplitAddress(address)
 	if reach == ReachAll || subj == "" {
@@ -229,13 +233,13 @@ func (a *Account) HiddenReply(address string) string {
 	}
 	prefix := a.hidden.prefix.Load()
 	if prefix == nil {
-		return "" // Nobody has made sure that there would be an answer.
+		return "" // HideReplies was not called, so a reply would be lost.
 	}
 	what := hex.EncodeToString([]byte(reach)) + "." + subj
 	return *prefix + a.hidden.seal(what) + "." + what
 }
 
-// reveal passes an answer on to whom it is for.
+// reveal verifies a substitute reply subject, and routes the reply to the original address.
 func (a *Account) reveal(d *delivery) bool {
 	seal, what, _ := strings.Cut(strings.TrimPrefix(d.to, *a.hidden.prefix.Load()), ".")
 	code, to, _ := strings.Cut(what, ".")
@@ -252,22 +256,22 @@ func (a *Account) reveal(d *delivery) bool {
 	return d.batch.route(a, d.from, to, "", m, false) > 0
 }
 
-// Interest is a subscription as those see it who tell others of it.
+// Interest describes a subscription to the components that announce it to other servers.
 type Interest struct {
 	Subject, Queue string
 	Whose          Whose
-	Via            Remote  // who stands for it, if it is elsewhere
-	Beyond         *Beyond // if it is at the far end of a leaf connection, of this server or of another one
+	Via            Remote  // the connection that it represents, if it is remote
+	Beyond         *Beyond // set if it is behind a leaf connection of any server in the cluster
 }
 
-// Whose says where a subscription belongs.
+// Whose classifies the owner of a subscription.
 type Whose uint8
 
 const (
-	OfClients Whose = iota // of this server; also what the server does for one client alone
-	OfServer               // what it does for all, as every other server of the cluster: it stores, answers, renames
+	OfClients Whose = iota // a client of this server, or the server acting for one client
+	OfServer               // a service that every server of the cluster has: a stream, the API or a mapping
 	OfPeer                 // another server of the cluster
-	OfLeaf                 // the far end of a leaf connection of this server
+	OfLeaf                 // the remote end of one of this server's leaf connections
 )
 
 func (s *Sub) interest() Interest {
@@ -283,16 +287,16 @@ func (s *Sub) interest() Interest {
 	return i
 }
 
-// observers follow all subscriptions of an account. Without any, there is no cost.
+// observers are notified of all subscription changes in an account. They cost nothing while there are none.
 type observers struct {
-	mu    sync.Mutex // Held while fns are called, so that they hear of changes in order.
+	mu    sync.Mutex // held while fns are called, so that they see changes in order
 	fns   []*func(Interest, bool)
 	seen  map[*Sub]struct{}
-	named []string // Names that lead to other subjects.
+	named []string // the source subjects of mappings and aliases
 }
 
-// Observe calls fn for every subscription there is, and as they come and go; and for the names that lead to other subjects.
-// fn must neither block nor subscribe.
+// Observe calls fn for every existing subscription, and then for each one that is added or removed. The source subjects
+// of mappings and aliases count as subscriptions. fn must neither block nor subscribe.
 func (a *Account) Observe(fn func(i Interest, on bool)) (cancel func()) {
 	o := &a.observers
 	o.mu.Lock()
@@ -301,7 +305,7 @@ func (a *Account) Observe(fn func(i Interest, on bool)) (cancel func()) {
 		o.seen = make(map[*Sub]struct{})
 		a.observed.Store(true)
 		a.subs.Each(func(s *Sub) { o.seen[s] = struct{}{} })
-		o.named = a.nameSources()
+		o.named = a.mappingSources()
 	}
 	for s := range o.seen { // order: a set
 		fn(s.interest(), true)
@@ -320,8 +324,8 @@ func (a *Account) Observe(fn func(i Interest, on bool)) (cancel func()) {
 	}
 }
 
-// observe tells of a subscription that came or went. One that is gone already when it is announced never came: its
-// going may have been told before.
+// observe notifies the observers that a subscription was added or removed. It ignores the addition of a subscription
+// that is already closed, because its removal may have been handled first.
 func (a *Account) observe(s *Sub, on bool) {
 	if !a.observed.Load() {
 		return
@@ -342,8 +346,8 @@ func (a *Account) observe(s *Sub, on bool) {
 	}
 }
 
-// nameSources are the names that lead to other subjects, each once.
-func (a *Account) nameSources() (names []string) {
+// mappingSources returns the distinct source subjects of the account's mappings and aliases.
+func (a *Account) mappingSources() (names []string) {
 	for _, list := range []*[]mappingTo{a.names.mapped.Load(), a.names.aliases.Load()} {
 		if list == nil {
 			continue
@@ -357,7 +361,7 @@ func (a *Account) nameSources() (names []string) {
 	return names
 }
 
-// renamed tells of a change of the names.
+// renamed notifies the observers after the account's mappings or aliases have changed.
 func (a *Account) renamed() {
 	o := &a.observers
 	o.mu.Lock()
@@ -366,7 +370,7 @@ func (a *Account) renamed() {
 		return
 	}
 	was := o.named
-	o.named = a.nameSources()
+	o.named = a.mappingSources()
 	tell := func(names, except []string, on bool) {
 		for _, name := range names {
 			if !slices.Contains(except, name) {
@@ -380,8 +384,8 @@ func (a *Account) renamed() {
 	tell(was, o.named, false)
 }
 
-// sendFar sends a message of another account to a subscription at the far end of a leaf connection.
-func (d *delivery) sendFar(s *Sub) bool {
+// sendToLeaf sends a message from another account to a subscription behind a leaf connection.
+func (d *delivery) sendToLeaf(s *Sub) bool {
 	if !d.passes(s) || s.closed.Load() {
 		return false
 	}

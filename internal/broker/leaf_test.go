@@ -6,10 +6,10 @@ import (
 	"testing"
 )
 
-// far is a leaf connection, of which only what comes from it counts.
+// far is a fake leaf connection that is used only as a source of messages.
 type far struct{ Gate }
 
-// arrive has a message come from the far end of a leaf connection.
+// arrive injects a message from the remote end of a leaf connection.
 func arrive(a *Account, m *Arrival) {
 	c := a.Broker().NewLeafClient(100, nil, 0)
 	c.Bind(a, Identity{}, Traits{})
@@ -18,8 +18,8 @@ func arrive(a *Account, m *Arrival) {
 	out.Flush()
 }
 
-// Another cluster learns where to answer to a user who may not publish there himself. By that it reaches no one else, and not him on another
-// subject.
+// If a user may not publish to its own reply subject, the other cluster gets a substitute. That subject reaches only
+// this user, and only on the original subject.
 func TestAnswersCannotBeTurned(t *testing.T) {
 	a := New().Account("$G")
 	var done []string
@@ -52,7 +52,8 @@ func TestAnswersCannotBeTurned(t *testing.T) {
 	}
 }
 
-// What the server does with a message depends on where it was sent to: the sender had the right to that. What it bears besides only clients see.
+// The server acts on the subject that a message was routed on, because that is the one the sender was authorized for.
+// Only clients see the message's displayed subject.
 func TestServedBySubjectSentTo(t *testing.T) {
 	a := New().Account("$G")
 	_, gets := connect(t, a, 1, nil)
@@ -66,7 +67,7 @@ func TestServedBySubjectSentTo(t *testing.T) {
 	}
 }
 
-// A message to a subject that none may have arrives nowhere: a stream would have to keep it, and pass it on.
+// A message to an invalid subject is dropped, because a stream would otherwise store and redeliver it.
 func TestArrivesAtSubjects(t *testing.T) {
 	a := New().Account("$G")
 	a.Subscribe(">", "", func(m *Msg) { t.Errorf("%q arrived", m.Subject) })

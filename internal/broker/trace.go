@@ -9,16 +9,17 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// A message may ask to be traced, see package msgtrace. Such a message carries a Trace from where it comes in to
-// each of its ends on this server. One that is only traced takes the same way, and stops before its receiver.
+// A message can request a trace; see package msgtrace. It then carries a Trace from its arrival to each of its
+// destinations on this server. A trace-only message is routed in the same way, but is not delivered.
 
-// traceTo is where an account hears of messages that others trace, and of how many in a hundred.
+// traceTo is an account's destination for messages with a traceparent header, and the percentage that it samples.
 type traceTo struct {
 	dest     string
 	sampling int
 }
 
-// TraceTo publishes traces of a percentage of the messages with a traceparent to a subject. An empty subject ends it.
+// TraceTo publishes traces of a percentage of the messages with a traceparent to a subject. An empty subject disables
+// that.
 func (a *Account) TraceTo(dest string, sampling int) {
 	if dest == "" {
 		a.traceTo.Store(nil)
@@ -27,7 +28,8 @@ func (a *Account) TraceTo(dest string, sampling int) {
 	a.traceTo.Store(&traceTo{dest, sampling})
 }
 
-// WatchTraces has fn called with each trace when it is complete, on any goroutine. The account is that of its destination.
+// WatchTraces registers fn to receive each complete trace with the account of its destination. fn may be called from
+// any goroutine.
 func (b *Broker) WatchTraces(fn func(*Account, *msgtrace.Trace)) { b.tell.Store(&fn) }
 
 func (b *Broker) told(t *msgtrace.Trace) {
@@ -36,20 +38,21 @@ func (b *Broker) told(t *msgtrace.Trace) {
 	}
 }
 
-// SubscribeTraced is Subscribe for who says itself what becomes of a message that has a Trace. It must heed Trace.Only.
+// SubscribeTraced is like Subscribe, for a handler that records its own outcome in a message's Trace. The handler must
+// respect Trace.Only.
 func (a *Account) SubscribeTraced(subj, queue string, fn func(*Msg)) *Sub {
 	s := &Sub{account: a, subject: subj, queue: queue, fn: fn, traces: true}
 	a.insert(s)
 	return s
 }
 
-// Asks reports whether a message of the client may have to be traced. If so, Trace knows.
+// Asks reports whether a message from the client might need a trace. If so, call Trace.
 func (c *Client) Asks(hdr []byte) bool {
 	return msgtrace.Asks(hdr) || c.state.Load().account.traceTo.Load() != nil
 }
 
-// Trace begins the trace of a message if it asks for one: then Publish is to be given it, and it is to be ended. It gives the header to
-// send, and false if the message is to go nowhere.
+// Trace starts a trace if the message requests one. The caller must pass it to Publish and then end it. Trace also
+// returns the header to send, and false if the message must be dropped.
 func (c *Client) Trace(out *Batch, subj, hdr, data []byte) (t *msgtrace.Trace, header []byte, pass bool) {
 	w, ok := msgtrace.Read(hdr)
 	if !ok {
@@ -104,7 +107,7 @@ func (d *delivery) sendTraced(s *Sub) bool {
 	case s.closed.Load() || s.remote != nil || d.arrived && !d.serves && !s.announced():
 		return false
 	}
-	// It is for the server itself, which people know as a service of the system account.
+	// The server itself handles the message. nats-server shows that as a service import from the system account.
 	if system := d.msg.Account.broker.System(); system != d.msg.Account && (strings.HasPrefix(d.to, "$JS.API.") || strings.HasPrefix(d.to, "$SYS.REQ.")) {
 		to := strings.Clone(d.to)
 		t.ServiceImport(system.name, to, to)
@@ -119,7 +122,7 @@ func (d *delivery) sendTraced(s *Sub) bool {
 	return taken
 }
 
-// wouldRefuse tells why the client would not be sent a message, as a trace says it; empty if it would.
+// wouldRefuse returns the trace's reason why the client would not receive a message, or "" if it would.
 func (c *Client) wouldRefuse(d *delivery, s *Sub) string {
 	st := c.state.Load()
 	limit := s.max.Load()
@@ -136,8 +139,8 @@ func (c *Client) wouldRefuse(d *delivery, s *Sub) string {
 	return ""
 }
 
-// traceOn notes that a message reaches somebody in another account, and reports whether it goes on. The exporter's name of what is subscribed
-// to is what the trace shows.
+// traceOn records that a message reaches a subscriber in another account, and reports whether to deliver it. The trace
+// shows the subscription under the exporter's subject.
 func (im *streamImport) traceOn(d *delivery, s *Sub) bool {
 	t := d.msg.Trace
 	t.StreamExport(s.account.name, d.to)
@@ -149,11 +152,11 @@ func (im *streamImport) traceOn(d *delivery, s *Sub) bool {
 	return !t.Only()
 }
 
-// redirectedFor is how long other servers may take to tell of their part of a way that led through another account.
+// redirectedFor is how long this server relays other servers' events for a message that has entered another account.
 const redirectedFor = 10 * time.Second
 
-// traceOn notes that a request goes to another account, and reports whether it goes on. Other servers see it in that account alone, so what they
-// tell has to be passed back.
+// traceOn records that a request enters another account, and reports whether to deliver it. Other servers see the
+// request only in that account, so their events must be relayed back to the original one.
 func (im *serviceImport) traceOn(d *delivery, m *Msg, to string) bool {
 	t := m.Trace
 	t.ServiceImport(im.there.name, d.to, to)
@@ -169,11 +172,11 @@ func (im *serviceImport) traceOn(d *delivery, m *Msg, to string) bool {
 	return true
 }
 
-// TracingRemote is a Remote that other servers' part of a way may be known of.
+// TracingRemote is a Remote whose server may be able to continue a trace.
 type TracingRemote interface {
 	Remote
-	// Peer names the server, and reports whether it makes events of its own. If it does, Forward finds a Trace in each message that
-	// is to be given to DeliverTraced.
+	// Peer identifies the server and reports whether it supports tracing. If it does, each message with a Trace that is
+	// passed to Forward must reach DeliverTraced on that server.
 	Peer() (p msgtrace.Peer, traces bool)
 }
 
@@ -193,14 +196,14 @@ func forwardTraced(far farCopy, to string, m *Msg) {
 	m.Trace, m.Header = t, header
 }
 
-// DeliverTraced is DeliverFrom for a message that another server traces, and this one after it.
+// DeliverTraced is like DeliverFrom, and continues a trace that another server has started.
 func (a *Account) DeliverTraced(out *Batch, from msgtrace.Peer, cluster, to, subj, reply string, hdr, data []byte, plain bool, queues []string) (delivered int) {
 	w, _ := msgtrace.Read(hdr)
 	dest := w.Dest
 	if at := a.traceTo.Load(); dest == "" && at != nil {
 		dest = at.dest
 	}
-	if !subject.ValidLiteral(dest) { // The account has another configuration here.
+	if !subject.ValidLiteral(dest) { // The account's msg_trace setting differs on this server.
 		if w.Only {
 			return 0
 		}

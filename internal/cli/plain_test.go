@@ -27,7 +27,7 @@ func TestPlain(t *testing.T) {
 	}
 }
 
-// No way to a terminal lets through what others have written to command it.
+// Every output path escapes terminal control characters in untrusted text.
 func TestNothingCommandsTheTerminal(t *testing.T) {
 	const evil = "a\x1b[2Jb\n  Leader: me"
 	var b bytes.Buffer

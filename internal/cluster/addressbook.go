@@ -17,7 +17,7 @@ const (
 	sharesRoutes = "shares_routes"
 
 	addressesEvery = 200 * time.Millisecond
-	// greetingFor is how long the address of a server that is neither a member nor connected is still dialed.
+	// greetingFor is how long this server keeps dialing a server that is neither a member nor connected.
 	greetingFor = 10 * time.Second
 )
 

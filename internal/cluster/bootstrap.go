@@ -17,11 +17,12 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// bootstrapper turns a blank server into a member of a cluster, exactly once. Who founds the cluster, and what is said on the way,
-// is decided by package bootstrap; here is the loop around its machine. How a blank server joins is in join.go.
+// bootstrapper makes an uninitialized server a member of a cluster, exactly once. Package bootstrap decides which
+// servers are initial members and which messages they exchange; this type runs that state machine. join.go handles
+// joining an existing cluster.
 type bootstrapper struct {
 	c      *Cluster
-	adrift error  // why this server does not know who it was, see recall.go; nil if it does
+	adrift error  // why this server has lost its identity, or nil; see recall.go
 	runID  uint64 // of this process, see joinRequest
 
 	wasRemoved     atomic.Bool // a member has reported this server's removal
@@ -29,18 +30,18 @@ type bootstrapper struct {
 
 	mu        sync.Mutex
 	machine   *bootstrap.Machine // nil before run
-	accepted  *genesis           // what this server has durably accepted
+	accepted  *genesis           // the bootstrap proposal that this server has durably accepted
 	committed *genesis
 	joined    *joinAnswer
 	replaces  uint64        // see joinRequest
-	failed    error         // what was accepted could not be written
-	intro     []meta.Server // whom a join answer named, until the meta group's state arrives
+	failed    error         // the accepted proposal could not be written
+	intro     []meta.Server // the members named in the join answer; used until the meta group's snapshot arrives
 	waiting   waitLog
 	nameInUse streak    // refusals because a live server has this one's name
 	holdUntil time.Time // see holderGrace
 }
 
-// genesis is a cluster about to be.
+// genesis is a proposal to bootstrap a cluster.
 type genesis = bootstrap.Genesis
 
 const (
@@ -50,14 +51,14 @@ const (
 
 func newBootstrapper(c *Cluster) *bootstrapper { return &bootstrapper{c: c, runID: randomID()} }
 
-// load reads what was accepted in an earlier life.
+// load reads the proposal that this server accepted before it restarted, if any.
 func (f *bootstrapper) load() (err error) {
 	f.accepted, err = f.loadGenesis()
 	return err
 }
 
-// run blocks until this server belongs to a cluster, and returns its identity with the first
-// servers if it is a founder.
+// run blocks until this server belongs to a cluster, and returns its identity. For an initial member it also returns
+// the list of initial members.
 func (f *bootstrapper) run() (identity, []meta.Server, error) {
 	f.mu.Lock()
 	f.machine = bootstrap.New(f.c.self(), f.accepted, randomID)
@@ -99,11 +100,12 @@ func (f *bootstrapper) outcome() (id identity, first []meta.Server, ok bool, err
 	return id, nil, false, nil
 }
 
-// do carries out what the machine wants, in this order; the caller holds the lock. Only a step updates the reason for waiting.
+// do performs the state machine's effects in order. The reason for waiting is updated only if step is set. The caller
+// holds the lock.
 func (f *bootstrapper) do(e bootstrap.Effects, step bool) {
 	if e.Write {
 		if err := f.accept(f.machine.Held()); err != nil {
-			f.failed = err // Nothing is said of it: run ends.
+			f.failed = err // Send nothing that depends on the write; run returns the error.
 		}
 	}
 	if f.failed != nil {
@@ -148,8 +150,8 @@ func otherInitialMembers(g *genesis, self uint64) string {
 	return strings.Join(names, ", ")
 }
 
-// accept makes a genesis this server's only one, or lets go of that if it is nil. The caller holds the lock, if anybody
-// else knows of f.
+// accept durably records g as the only proposal that this server has accepted, or removes the record if g is nil. The
+// caller holds the lock, unless f is not shared yet.
 func (f *bootstrapper) accept(g *genesis) error {
 	file := genesisIn(f.c.opts.FS, f.c.opts.Dir)
 	var err error
@@ -168,7 +170,7 @@ func (f *bootstrapper) accept(g *genesis) error {
 	return nil
 }
 
-// receive handles what another server says about the bootstrap.
+// receive handles a bootstrap message from another server.
 func (f *bootstrapper) receive(from uint64, payload []byte) error {
 	var m bootstrap.Message
 	if err := json.Unmarshal(payload, &m); err != nil || !m.Valid() {
@@ -188,8 +190,8 @@ func (f *bootstrapper) receive(from uint64, payload []byte) error {
 	return nil
 }
 
-// introduced lists the meta group's members as a join answer named them: the way to answer the
-// leader before its snapshot has arrived.
+// introduced returns the meta group's members as the join answer listed them. They let this server reply to the leader
+// before the snapshot has arrived.
 func (f *bootstrapper) introduced() []meta.Replica {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -205,11 +207,11 @@ func (f *bootstrapper) tell(server uint64, kind peer.Kind, v any) {
 	if err != nil {
 		panic(fmt.Sprintf("cluster: encode %T: %v", v, err)) // Our own types, always encodable.
 	}
-	// Steps are repeated until they have had their effect.
+	// A lost message is harmless, because each step is repeated until it takes effect.
 	_ = f.c.send(server, peer.LaneRequests, kind, func(dst []byte) []byte { return append(dst, b...) })
 }
 
-// say logs what a server waits for that asks again and again.
+// say logs why this server is still waiting to rejoin, at a limited rate.
 func (f *bootstrapper) say(line string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -218,31 +220,32 @@ func (f *bootstrapper) say(line string) {
 	}
 }
 
-// waitLog is what a server without a cluster says in its log: not what is over in a moment, and the same thing seldom.
+// waitLog limits the log entries of a server that has no cluster. It skips brief conditions and repeats a lasting one
+// only once a minute.
 type waitLog struct {
 	line   string
-	steps  int    // for which it has been so
-	answer string // of a member that did not admit this server
+	steps  int    // how long line has been unchanged
+	answer string // the refusal from a member that did not admit this server
 }
 
 const (
-	waitingFirst = 5   // steps, before it is said for the first time
+	waitingFirst = 5   // steps before a reason is first logged
 	waitingAgain = 300 // a minute
 )
 
-// next is called at each step, and returns what to log now.
+// next is called at each step. It returns the text to log and whether it is due.
 func (w *waitLog) next(line string) (string, bool) {
 	if line != w.line {
 		*w = waitLog{line: line}
 	}
 	w.steps++
 	if line != "" && w.answer != "" {
-		line += "; it answers: " + w.answer
+		line += "; its reply: " + w.answer
 	}
 	return line, line != "" && w.steps%waitingAgain == waitingFirst
 }
 
-// facts are what this server sees of others, for package bootstrap.
+// facts returns this server's view of its routes and peers, as input for package bootstrap.
 func (f *bootstrapper) facts() (seen bootstrap.Facts) {
 	seen.Adrift = f.adrift != nil
 	targets, refusals := f.c.transport.Targets(), f.c.transport.Refusals()
@@ -274,13 +277,13 @@ func (f *bootstrapper) facts() (seen bootstrap.Facts) {
 	return seen
 }
 
-// startSingle opens a server without peers. Blank, it founds a cluster of its own.
+// startSingle opens a standalone server. An uninitialized one bootstraps a cluster of one.
 func (f *bootstrapper) startSingle() error {
 	if !f.c.id.blank() {
 		return f.c.open(nil)
 	}
-	// The cluster has the server's number, which is durable. With one that is drawn now, a start that
-	// fails or loses power on the way would leave a log that the next start takes for a stranger's.
+	// Use the server id, which is already durable, as the cluster id. With a new random id, a crash during this start
+	// would leave a log that the next start rejects as another cluster's.
 	id := f.c.id
 	id.cluster, id.member, id.founder = id.server, 1, true
 	self := f.c.self()
@@ -299,7 +302,7 @@ func (f *bootstrapper) form() {
 	}
 }
 
-// become makes this server a member, durably, and opens what members have.
+// become durably records this server's membership, and opens its log and the meta group.
 func (f *bootstrapper) become(id identity, first []meta.Server) error {
 	if f.adrift != nil {
 		if err := f.putAllAside(); err != nil {
@@ -313,7 +316,8 @@ func (f *bootstrapper) become(id identity, first []meta.Server) error {
 	return nil
 }
 
-// metaBegin says with which servers and where the meta group begins; for a member that joins, nowhere.
+// metaBegin returns the initial members of the meta group and the log entry at which it starts. Both are empty on a
+// server that joined later.
 func (f *bootstrapper) metaBegin(id identity, first []meta.Server, e storage.Engine) ([]meta.Server, replica.Entry, error) {
 	if !id.founder {
 		return nil, replica.Entry{}, nil
@@ -331,8 +335,8 @@ func (f *bootstrapper) metaBegin(id identity, first []meta.Server, e storage.Eng
 	return first, genesisEntry(members), nil
 }
 
-// founders are the first servers, as they were when this server founded the cluster. They are needed
-// again for as long as the meta group has no checkpoint. One who founded it alone has not noted that.
+// founders returns the initial members as they were at the bootstrap. They are needed at each start until the meta
+// group has a checkpoint. A server that started standalone has no record of them, because it is the only one.
 func (f *bootstrapper) founders(id identity) []meta.Server {
 	if f := f.accepted; f != nil && f.Cluster == id.cluster {
 		return f.Servers

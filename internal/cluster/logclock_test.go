@@ -11,7 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// What lives for a minute is gone after one, though the clock was an hour ahead and is set right, before a start or without one.
+// A one-minute TTL lasts one minute even if the clock was an hour ahead and is corrected, with or without a restart.
 func TestExpiryOutlivesClockSteps(t *testing.T) {
 	for _, restart := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {

@@ -22,7 +22,7 @@ func incarnationSeed(p *peers) uint64 {
 	return randomID()
 }
 
-// identityOf is what the data of a replica has to match.
+// identityOf returns the identity that a replica's stored data must match.
 func identityOf(a *meta.Stream, member uint64) stream.Identity {
 	id := stream.Identity{Name: a.Config.Name, Incarnation: a.Incarnation()}
 	if id.Incarnation != 0 || a.Founded(member) { // A later member gets its data from the group.
@@ -31,9 +31,9 @@ func identityOf(a *meta.Stream, member uint64) stream.Identity {
 	return id
 }
 
-// quarantineOrphans sets aside the data of groups that the meta group does not know, once after a start. Either the
-// meta group was rolled back to a time before their creation, or their deletion happened while this server had lost
-// its part of the meta group. The two cannot be told apart, so the data is kept.
+// quarantineOrphans moves away the data of groups that the meta group does not know. It runs once after each start.
+// Either the meta group was rolled back to before their creation, or they were deleted while this server had lost its
+// meta group data. The two cases are indistinguishable, so the data is kept.
 func (rc *reconciler) quarantineOrphans() {
 	c := rc.c
 	if rc.swept || !rc.caughtUp.Load() || len(rc.removed.all) > 0 || c.ctx.Err() != nil {

@@ -18,7 +18,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// homes are the places of the servers that have a replica, in the order of the assignment.
+// homes returns the indexes of the servers with a replica, in the order of the assignment.
 func (c *trio) homes(name string) (all []int) {
 	c.t.Helper()
 	for _, r := range c.servers[0].Stream("$G", name).Assignment().Replicas {
@@ -31,7 +31,7 @@ func (c *trio) homes(name string) (all []int) {
 	return all
 }
 
-// garble stops all servers, makes the ends of the logs of some into garbage, and starts all again.
+// garble stops all servers, corrupts the log tails of some, and restarts all of them.
 func (c *trio) garble(lost ...int) {
 	c.t.Helper()
 	c.stopAll()
@@ -43,7 +43,7 @@ func (c *trio) garble(lost ...int) {
 
 func soon(o *Options) { o.quorumLossAfter, o.repairEvery = 300*time.Millisecond, 50*time.Millisecond }
 
-// replicated makes a bucket with so many replicas and something in it.
+// replicated creates a bucket with the given number of replicas and writes some keys.
 func (c *trio) replicated(n int) *meta.Stream {
 	c.t.Helper()
 	create(c.t, c.servers[0], bucket("b", n, api.FileStorage))
@@ -53,7 +53,7 @@ func (c *trio) replicated(n int) *meta.Stream {
 	return c.settled("KV_b", n)
 }
 
-// has holds that all of that is there, on the given server.
+// has checks that the given server has all of those keys.
 func (c *trio) has(i int) {
 	c.t.Helper()
 	for k := range 30 {
@@ -61,7 +61,7 @@ func (c *trio) has(i int) {
 	}
 }
 
-// says waits until the health of the bucket on a server has all of the phrases.
+// says waits until the bucket's health error on a server contains all of the phrases.
 func (c *trio) says(i int, phrases ...string) {
 	c.t.Helper()
 	eventually(c.t, fmt.Sprintf("n%d says %q", i, phrases), func() bool {
@@ -70,7 +70,8 @@ func (c *trio) says(i int, phrases ...string) {
 	})
 }
 
-// stopAll stops the servers together. One by one, those that are left would elect leaders and end with different logs.
+// stopAll stops the servers simultaneously. Otherwise the remaining ones would elect leaders and end with different
+// logs.
 func (c *trio) stopAll() {
 	for _, s := range c.servers {
 		s.cancel()
@@ -113,7 +114,7 @@ func TestEvenGroupIsRecovered(t *testing.T) {
 	}
 }
 
-// freeze stops all servers and leaves on some the mark with which an earlier release begins a reform.
+// freeze stops all servers, and writes on some of them the record with which an earlier release starts a reform.
 func (c *trio) freeze(servers ...int) {
 	c.t.Helper()
 	marks := make(map[int][2]string)
@@ -137,7 +138,7 @@ func (c *trio) leaveMark(i int, name, text string) {
 	}
 }
 
-// reform proposes through a server what an earlier release does once the intact replicas are frozen.
+// reform proposes the command that an earlier release sends once the intact replicas are frozen.
 func (c *trio) reform(through int, a *meta.Stream, source uint64) {
 	c.t.Helper()
 	command := meta.Encode(meta.KindReform, &meta.Reform{Account: "$G", Name: "KV_b", Group: a.Group, Epoch: a.Epoch, Source: source})
@@ -147,7 +148,7 @@ func (c *trio) reform(through int, a *meta.Stream, source uint64) {
 	})
 }
 
-// A reform that an earlier release has begun waits for its decision, and is carried out then.
+// A reform that an earlier release has started waits for the meta group's decision, and then completes.
 func TestReformOfEarlierReleaseApplies(t *testing.T) {
 	synctest.Test(t, testReformOfEarlierReleaseApplies)
 }
@@ -174,8 +175,8 @@ func testReformOfEarlierReleaseApplies(t *testing.T) {
 	c.settled("KV_b", 4)
 }
 
-// Two replicas have no majority to replace one of them. So one in memory keeps its vote over a restart, and gets the state
-// from the other. If both are restarted at once the bucket is empty, and serves.
+// In a group of two, one replica is not a majority that could replace the other. An in-memory replica therefore keeps
+// its vote across a restart and gets the state from its peer. If both restart together, the bucket continues empty.
 func TestTwoReplicasInMemorySurviveRestarts(t *testing.T) {
 	synctest.Test(t, testTwoReplicasInMemorySurviveRestarts)
 }
@@ -202,8 +203,8 @@ func testTwoReplicasInMemorySurviveRestarts(t *testing.T) {
 	c.putAnywhere(0, "KV_b", "$KV.b.x", "later")
 }
 
-// The trap: two of three logs have garbage at their ends, and what was there may have been acknowledged by the two alone.
-// The third one's log is no reason to go on: the bucket waits, and says why.
+// Two of three logs have corrupt tails, which may have held writes that only those two acknowledged. The bucket must
+// not continue from the third log: it waits and reports why.
 func TestOddGroupWaitsAndSaysWhy(t *testing.T) { synctest.Test(t, testOddGroupWaitsAndSaysWhy) }
 
 func testOddGroupWaitsAndSaysWhy(t *testing.T) {
@@ -225,7 +226,7 @@ func testOddGroupWaitsAndSaysWhy(t *testing.T) {
 	}
 }
 
-// One of two is missing: it may be the one that is well, or have lost all. The other one waits for it.
+// One of two replicas is down, and may be either intact or lost. The other one waits for it.
 func TestGroupWaitsForTheMissing(t *testing.T) { synctest.Test(t, testGroupWaitsForTheMissing) }
 
 func testGroupWaitsForTheMissing(t *testing.T) {
@@ -250,8 +251,8 @@ func testGroupWaitsForTheMissing(t *testing.T) {
 	c.has(homes[0])
 }
 
-// The power of the one server that has all that was acknowledged goes at each step of a reform that an earlier release has
-// begun; the other one of the two lost its log. However far it had come, it comes back with everything.
+// An earlier release has started a reform of a group of two, one of which has lost its log. The server with all
+// acknowledged writes loses power at each step of the reform, and must always come back with all of them.
 func TestAllMembersRecoveryCrashEveryStep(t *testing.T) {
 	var left []vfs.FS
 	var before *meta.Stream
@@ -284,13 +285,13 @@ func TestAllMembersRecoveryCrashEveryStep(t *testing.T) {
 	}
 }
 
-// reformUntil cuts the power of the server with the best log at some step on its way, if it has so many, and lets it
-// go on.
+// reformUntil cuts the power of the server with the best log at the given step, if the reform has that many, and
+// restarts it.
 func reformUntil(t *testing.T, left []vfs.FS, before *meta.Stream, source, step int) (interrupted bool) {
 	c := prepareTrio(t, len(left))
 	c.more = func(o *Options) {
 		soon(o)
-		o.OnFatal = func(error) {} // Of a server without power.
+		o.OnFatal = func(error) {} // A server without power fails, as expected.
 	}
 	for i := range c.fs {
 		c.fs[i] = left[i].(*simfs.FS).CrashClone(simfs.Everything, uint64(step))
@@ -299,7 +300,7 @@ func reformUntil(t *testing.T, left []vfs.FS, before *meta.Stream, source, step 
 	var begun, gone atomic.Bool
 	var ops atomic.Int64
 	disk.SetHook(func(op simfs.Op) error {
-		// What makes something of it durable counts, from the proposal on.
+		// Count the steps that make something durable, starting at the proposal.
 		if begun.Load() && !strings.Contains(op.Path, "/meta/") && (strings.HasPrefix(op.Kind, "sync") || strings.HasPrefix(op.Kind, "re") && op.Kind != "read") {
 			if ops.Add(1) >= int64(step) {
 				gone.Store(true)
@@ -357,8 +358,8 @@ func TestRecoverEndsQuarantine(t *testing.T) {
 	}
 }
 
-// One of those that lost their logs is being replaced already: the new one has no vote yet, and the old one's is lost
-// all the same.
+// One of the replicas that lost their logs is already being replaced. Its successor has no vote yet, so the old vote
+// still counts as lost.
 func TestQuorumLossAmidReplacement(t *testing.T) { synctest.Test(t, testQuorumLossAmidReplacement) }
 
 func testQuorumLossAmidReplacement(t *testing.T) {

@@ -64,8 +64,8 @@ func (pl *placer) planMeta(now time.Time) {
 	}
 	var learners []uint64
 	for _, s := range m.AllServers() {
-		// A removed server follows the meta group only while streams have to be moved off it. Otherwise it hears of no
-		// further change, so it keeps its replicas, which "cluster recover" can use.
+		// A removed server follows the meta group only while streams have to be moved off it. Otherwise it receives no
+		// further changes and so keeps its replicas, which "cluster recover" can use.
 		if !slices.Contains(voters, s.Member) && (!s.Removed || pl.peers.isUp(s.ID) && len(pl.dependents(s)) > 0) {
 			learners = append(learners, s.Member)
 		}
@@ -73,9 +73,9 @@ func (pl *placer) planMeta(now time.Time) {
 	pl.change(g, r, voters, learners)
 }
 
-// chooseVoters returns up to meta.VotersMax members: live servers first, spread over the zones. Among equals the leader
-// and then the present voters stay, so the choice is stable. A learner is considered only once it has caught up, because
-// a change waits for all whom it promotes.
+// chooseVoters returns up to meta.VotersMax members: live servers first, spread over the zones. Ties go to the leader
+// and then to the current voters, so the choice is stable. A learner is considered only once it has caught up, because
+// a change waits for every learner that it promotes.
 func (pl *placer) chooseVoters(st *replica.Status, absent map[uint64]bool) (voters []uint64) {
 	seniority := func(s *meta.Server) int {
 		switch {

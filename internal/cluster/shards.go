@@ -16,7 +16,7 @@ import (
 const (
 	// shardsMax is how many accounts get a shard of their own. Further accounts share those.
 	shardsMax = 128
-	// extraShardsUntil is the number of shards from which on an account gets only one.
+	// extraShardsUntil is the total number of shards above which a new account gets only one.
 	extraShardsUntil = 48
 )
 
@@ -90,8 +90,8 @@ func (h *host) eachShard(f func(*replica.Shard)) {
 	}
 }
 
-// hungAfter is for how many liveness rounds a shard may stand still while others continue. That is usually one
-// account's expensive command, which must not cause elections in the groups of other accounts.
+// hungAfter is the number of liveness rounds for which one shard may be blocked while others run. The cause is usually
+// one account's expensive command, which must not cause elections in the groups of other accounts.
 const hungAfter = 25
 
 // shardWatch decides whether this server may report that it is alive.

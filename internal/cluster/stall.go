@@ -6,20 +6,20 @@ import (
 	"time"
 )
 
-// A sync that hangs fails nothing, and may come to an end yet. What this server leads goes to others by
-// itself, see replica.considerTransfer; here is what else is done until then.
+// A stalled fsync returns no error and may still complete. The groups that this server leads transfer leadership by
+// themselves; see replica.considerTransfer. This file handles the other effects of a stall.
 const (
-	// stallMax is how long a sync may take before the server says that it is not healthy.
+	// stallMax is how long an fsync may take before the server reports itself unhealthy.
 	stallMax = 3 * time.Second
-	// lagsAfter is how long one may take before reads are answered by servers with a better disk: what was
-	// written since is not executed here.
+	// lagsAfter is how long an fsync may take before reads are forwarded to other servers, because the local replicas
+	// cannot apply newer writes meanwhile.
 	lagsAfter = time.Second
 )
 
-// diskStall is what is known of a sync that takes long.
+// diskStall tracks a slow fsync.
 type diskStall struct {
-	lags  atomic.Bool // replicas here fall behind
-	since time.Time   // when the sync began that was logged, zero if none was; owned by the tick loop
+	lags  atomic.Bool // the local replicas are falling behind
+	since time.Time   // the start of the fsync that was logged as stalled, or zero; owned by the tick loop
 }
 
 // checkStall logs the beginning and the end of a disk stall.

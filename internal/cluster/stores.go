@@ -115,7 +115,7 @@ func (st *stores) putRocksAside(cause error) error {
 	}
 	aside := filepath.Join(dir, time.Now().UTC().Format(rocksDir+"-20060102T150405.000Z"))
 	if err := st.host.opts.FS.Rename(filepath.Join(st.host.opts.Dir, rocksDir), aside); err != nil {
-		return fmt.Errorf("%w; put it aside: %w", cause, err)
+		return fmt.Errorf("%w; quarantine it: %w", cause, err)
 	}
 	st.host.opts.Logger.Error("Quarantined the corrupt rocksdb database; its replicas will be rebuilt from other servers", "dir", aside, "error", cause)
 	return errors.Join(durable.SyncDir(st.host.opts.FS, dir), durable.SyncDir(st.host.opts.FS, st.host.opts.Dir))

@@ -35,8 +35,9 @@ func inBothFormats(t *testing.T, test func(*testing.T, *trio)) {
 	}
 }
 
-// loseTwoInMove moves one of the three replicas of a bucket in memory, removes its old server, and loses a second replica. The plan
-// cannot end, since it also waits for a server that is down. It returns the server of the third replica, and the group.
+// loseTwoInMove moves one of the three replicas of an in-memory bucket, removes its old server, and loses a second
+// replica. The plan cannot complete, because it also waits for a server that is down. It returns the third replica's
+// server and the group.
 func loseTwoInMove(t *testing.T, c *trio, promoted bool) (stays int, group uint64) {
 	t.Helper()
 	create(t, c.servers[0], bucket("m", 3, api.MemoryStorage))
@@ -146,8 +147,8 @@ func testBucketInMemoryBeginsAnewOnSpareServers(t *testing.T, c *trio) {
 	c.putAnywhere(home(a.Replicas[0]), "KV_m", "$KV.m.k", "w")
 }
 
-// change is a bucket in memory on five servers, with a plan whose steps the test takes: it also adds two replicas on servers that
-// were removed, for which the leader waits.
+// change is an in-memory bucket on five servers, with a plan that the test steps through. The plan also adds two
+// replicas on removed servers, so the leader cannot complete it by itself.
 type change struct {
 	*trio
 	was     *meta.Stream

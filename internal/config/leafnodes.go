@@ -12,31 +12,32 @@ import (
 	"github.com/nats-io/nkeys"
 )
 
-// LeafNodes is how accounts here are joined with accounts of servers that belong to other clusters.
+// LeafNodes holds the leafnodes block, which connects local accounts to servers outside the cluster.
 type LeafNodes struct {
 	Host        string
-	Port        int // 0: no server can connect to this one
+	Port        int // 0: no inbound leaf connections
 	Advertise   string
 	NoAdvertise bool
 	TLS         *TLS
 	AuthTimeout time.Duration
 
-	// Who may connect. With no user and no nkey the users of clients count.
+	// The credentials of inbound connections. Without a user or an nkey, the client users apply.
 	Users []*User // with the account of each
 
 	Remotes     []*LeafRemote
 	Reconnect   time.Duration
 	DialTimeout time.Duration
-	Isolate     bool // leaves are not told of each other
+	Isolate     bool // leaves do not receive each other's interest
 
-	// DefaultDomains are, by account without JetStream here, whose streams its clients use. It stands outside of the block.
+	// DefaultDomains maps an account without local JetStream to the domain that its clients use. It comes from the
+	// top-level setting default_js_domain.
 	DefaultDomains map[string]string
 }
 
-// Enabled says whether there is anything to do.
+// Enabled reports whether a listener or a remote is configured.
 func (n *LeafNodes) Enabled() bool { return n.Port != 0 || len(n.Remotes) > 0 }
 
-// LeafRemote is a server, or a cluster of some, to connect to.
+// LeafRemote is a server or cluster to connect to.
 type LeafRemote struct {
 	URLs             []*url.URL // with a port each
 	Account          string     // "": the global one
@@ -55,7 +56,7 @@ type LeafRemote struct {
 	Disabled         bool
 }
 
-// String keeps the secrets out of whatever is printed.
+// String describes the remote without its secrets.
 func (r *LeafRemote) String() string {
 	var urls []string
 	for _, u := range r.URLs {
@@ -69,7 +70,7 @@ const (
 	defaultLeafReconnect = time.Second
 )
 
-// leafReader reads the block leafnodes.
+// leafReader parses the leafnodes block.
 type leafReader struct {
 	authReader
 	n *LeafNodes
@@ -108,7 +109,7 @@ func (l leafReader) compression(v value) {
 	l.ignore("leaf node traffic is not compressed")(v)
 }
 
-// authorization reads who may connect as a leaf node.
+// authorization parses the credentials that leaf nodes must present.
 func (l leafReader) authorization(v value) {
 	if !l.isBlock(v, v.key) {
 		return
@@ -134,7 +135,7 @@ func (l leafReader) authorization(v value) {
 	case len(n.Users) > 0:
 		l.fail(v, "can not have a single nkey and a users array")
 	case one.Name != "":
-		one.NKey = "" // As with nats-server, which looks for it only without a user.
+		one.NKey = "" // nats-server also ignores the nkey if there is a user.
 		n.Users = []*User{&one}
 	default:
 		n.Users = []*User{&one}
@@ -246,7 +247,7 @@ func (l leafReader) urls(v value) (urls []*url.URL, webSocket bool) {
 	return urls, webSocket
 }
 
-// seed reads a secret key. No complaint repeats it.
+// seed parses an nkey seed. Its errors never include the secret.
 func (l leafReader) seed(dst *string) func(value) {
 	return func(v value) {
 		s, _ := v.raw.(string)
@@ -272,7 +273,7 @@ func (n *LeafNodes) setDefaults() {
 	}
 }
 
-// checkLeafNodes holds the accounts of the block against those there are.
+// checkLeafNodes verifies that the accounts named in the block exist.
 func (c *Config) checkLeafNodes() error {
 	n := &c.LeafNodes
 	if err := checkAdvertise("leafnodes.advertise", n.Advertise); err != nil {

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// msgTraceReader reads where an account hears of traced messages: a subject, or a block.
+// msgTraceReader parses an account's msg_trace setting, which is a subject or a block.
 type msgTraceReader struct {
 	l   *reader
 	dst *MsgTrace

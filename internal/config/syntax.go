@@ -42,7 +42,7 @@ var (
 	includeSyntax = regexp.MustCompile(`(?i)(?:^|[\s{,;])include[ \t]+("[^"]*"|'[^']*'|[^\s;}]+)`)
 )
 
-// readSources returns a file, followed by all that it includes. What it cannot read it leaves for the parser to report.
+// readSources returns a file, followed by all that it includes. It skips unreadable files, which the parser reports.
 func readSources(path string) ([]source, error) {
 	files := []source{{path: path}}
 	for i := 0; i < len(files); i++ {

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// A byte-order mark changes nothing, in a file or in one that it includes: neither values, nor the digest, nor messages.
+// A byte order mark in a file or an included file changes neither the values, the digest nor the messages.
 func TestByteOrderMarks(t *testing.T) {
 	t.Chdir(t.TempDir())
 	load := func(mainMark, includedMark, included string) string {

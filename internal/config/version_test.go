@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// The version comes from the release's flags, or from what Go knows of the build.
+// The version comes from the release's linker flags, or else from Go's build information.
 func TestBuild(t *testing.T) {
 	vcs := []debug.BuildSetting{{Key: "vcs.revision", Value: "0123456789abcdef"}, {Key: "vcs.time", Value: "2026-12-19T20:00:00Z"}}
 	for name, c := range map[string]struct {

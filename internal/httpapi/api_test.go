@@ -255,7 +255,7 @@ func TestClientCertificate(t *testing.T) {
 	s.want(200, "", "PUT B/a 1")
 }
 
-// A write that nobody receives did not happen. A write that gets no reply has an unknown outcome.
+// A write without a responder did not happen. A write that gets no reply has an unknown outcome.
 func TestOutcomes(t *testing.T) {
 	s := newSite(t, "")
 	cfg := must(s.js.Stream(t.Context(), "KV_B")).CachedInfo().Config

@@ -131,7 +131,7 @@ func TestHeadersNeedPermissions(t *testing.T) {
 	})
 }
 
-// A message that the server sends on has the headers that its first sender chose, but none of the permissions.
+// A message that the server relays keeps its original sender's headers, but has none of that sender's permissions.
 func TestRelayedMessagesHaveNoPermissions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startServer(t, func(o *Options) { o.Restricted = func(string) bool { return true } })

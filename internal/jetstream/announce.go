@@ -15,12 +15,12 @@ import (
 // remembers what it has published, so that a lasting condition is not repeated.
 type announcer struct {
 	svc     *Service
-	full    atomic.Bool  // the disk, at the last look
+	full    atomic.Bool  // the disk was full at the last check
 	dropped atomic.Int64 // API calls since the last advisory about them
 	busyAt  atomic.Int64 // when that was published, see sinceEpoch
 }
 
-// elected announces that this server's replica leads a stream from now on, or one of its consumers.
+// elected announces that the local replica has become the leader of a stream or of one of its consumers.
 func (a *announcer) elected(cs *cluster.Stream, consumer string) {
 	a.leadership(cs, consumer, "LEADER_ELECTED", "leader_elected", a.svc.cluster.ServerName())
 }
@@ -33,7 +33,7 @@ func (a *announcer) leadership(cs *cluster.Stream, consumer, token, kind, leader
 		kind = strings.Replace(kind, "stream", "consumer", 1)
 	}
 	if len(cs.Servers()) == 1 {
-		return // One member always leads.
+		return // A group of one has no elections.
 	}
 	a.svc.advisories.PublishBoth(a.svc.opts.Broker.Account(cs.Account()), subject, func(account string) any {
 		return &leadAdvisory{
@@ -55,7 +55,7 @@ func (a *announcer) metaElected() {
 	})
 }
 
-// members lists the members of a group, the leader among them.
+// members lists the members of a group, including the leader.
 func (a *announcer) members(i cluster.GroupInfo) []*api.PeerInfo {
 	all := []*api.PeerInfo{}
 	if i.Leader != 0 && !slices.ContainsFunc(i.Others, func(o cluster.ReplicaInfo) bool { return o.Server == i.Leader }) {
@@ -77,7 +77,7 @@ func (a *announcer) consumersLeaderless(cs *cluster.Stream) {
 	}
 }
 
-// checkDisk announces that the disk of this server is full. It is called now and then.
+// checkDisk announces that this server's disk has become full. It is called periodically.
 func (a *announcer) checkDisk() {
 	room, ok := a.svc.cluster.Room()
 	if full := ok && room == 0; a.full.Swap(full) == full || !full {
@@ -100,7 +100,7 @@ func (a *announcer) serverEvent(kind, name string, id uint64) any {
 	}{advisory.New(kind), name, PeerID(id), a.svc.cluster.Name(), a.svc.opts.Domain}
 }
 
-// callDropped announces that a call of the API was dropped since too many wait; not more than once a second.
+// callDropped announces that an API request was dropped from a full queue, at most once a second.
 func (a *announcer) callDropped() {
 	dropped := a.dropped.Add(1)
 	now := sinceEpoch()

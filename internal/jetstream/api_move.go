@@ -12,12 +12,13 @@ import (
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 )
 
-// moveRoutes are the requests of operators about where streams are. Those about servers and whole accounts are for the system account alone.
+// moveRoutes are the API requests that move streams. Those that concern servers or whole accounts are restricted to the
+// system account.
 func moveRoutes() []route {
 	info := func(h api.Header) any { return &api.StreamInfoResponse{Header: h} }
 	return []route{
 		{subject: "STREAM.PEER.REMOVE.*", kind: "stream_remove_peer_response", handle: func(c *call) { clusterCall{c}.peerRemove() }},
-		// A replica leaves its server only when there is another one, so this is the same.
+		// A replica leaves its server only once its replacement is ready, so removal and evacuation are the same.
 		{subject: "STREAM.PEER.EVACUATE.*", kind: "stream_evacuate_peer_response", handle: func(c *call) { clusterCall{c}.peerRemove() }},
 		{subject: "STREAM.CANCEL_MOVE.*", kind: "stream_cancel_move_response", handle: func(c *call) { clusterCall{c}.cancelMove() }, failed: info},
 		{subject: "CONSUMER.PEER.REMOVE.*.*", kind: "consumer_remove_peer_response", handle: func(c *call) { clusterCall{c}.consumerPeerRemove() }},
@@ -33,7 +34,7 @@ func moveRoutes() []route {
 	}
 }
 
-// peer reads which server a replica is to leave, and gives its name.
+// peer parses the request and returns the name of the server that a replica must leave.
 func (c clusterCall) peer(servers func() []uint64) (name string, ok bool) {
 	var req api.PeerRemoveRequest
 	if api.EmptyRequest(c.body) {
@@ -75,7 +76,7 @@ func (c clusterCall) peerRemove() {
 	}
 }
 
-// consumerPeerRemove answers that a consumer is where its stream is: it goes nowhere alone.
+// consumerPeerRemove refuses the request, because a consumer always runs on its stream's servers.
 func (c clusterCall) consumerPeerRemove() {
 	if !c.clustered() {
 		return
@@ -99,7 +100,7 @@ func (c clusterCall) consumerPeerRemove() {
 	}, func() { c.refuse(api.ErrConsumerNotFound) })
 }
 
-// cancelMove lets a stream stay where it is.
+// cancelMove cancels the move of a stream.
 func (c clusterCall) cancelMove() {
 	if !c.clustered() || !c.empty() {
 		return
@@ -113,7 +114,7 @@ func (c clusterCall) cancel(cs *cluster.Stream) {
 	cs.CancelMove(func(err error) { c.moved(cs, err) })
 }
 
-// moved answers with what the stream is now.
+// moved replies with the stream's current info.
 func (c clusterCall) moved(cs *cluster.Stream, err error) {
 	if err != nil {
 		c.failed(err)
@@ -124,14 +125,15 @@ func (c clusterCall) moved(cs *cluster.Stream, err error) {
 	})
 }
 
-// anyStream calls fn with the stream that the last two tokens name: of any account for the system account, else of one's own.
+// anyStream calls fn with the stream that the subject's last two tokens name. Only the system account may name a stream
+// of another account.
 func (c clusterCall) anyStream(fn func(*cluster.Stream)) {
 	account := c.tokens[len(c.tokens)-2]
 	if !c.clustered() {
 		return
 	}
 	if own := c.account.broker; own.Name() != account && own != own.Broker().System() {
-		c.refuse(api.ErrStreamNotFound) // Nothing is said of other accounts.
+		c.refuse(api.ErrStreamNotFound) // Do not reveal whether another account has the stream.
 		return
 	}
 	c.svc.cluster.FindStream(account, c.name(), func(cs *cluster.Stream, err error) {
@@ -146,7 +148,7 @@ func (c clusterCall) anyStream(fn func(*cluster.Stream)) {
 	})
 }
 
-// accountMove has a replica go from one server, or any, to another one.
+// accountMove moves one replica of a stream to another server. The request may name the server to leave.
 func (c clusterCall) accountMove() {
 	var req api.StreamMoveRequest
 	if !c.decodeOptional(&req) {
@@ -189,7 +191,7 @@ func (c clusterCall) accountPurge() {
 	})
 }
 
-// rescue refuses to let a minority decide: what the others had acknowledged could be lost, and nobody would know.
+// rescue refuses META.RESCUE. Letting a minority elect a leader could silently lose acknowledged writes.
 func (c clusterCall) rescue() {
 	c.refuse(api.ErrRescueNotApplied.With("a minority cannot elect a leader; if the other servers are permanently lost, run: cleat cluster recover"))
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// batched publishes the messages of a batch in this order and gives the answers.
+// batched publishes the messages of a batch in this order and returns the replies.
 func (s *server) batched(id string, all ...string) (answers []string) {
 	s.t.Helper()
 	for i, what := range all {
@@ -20,7 +20,7 @@ func (s *server) batched(id string, all ...string) (answers []string) {
 	return answers
 }
 
-// The messages of a batch are there when the last one is acknowledged, and none of them before.
+// All messages of a batch are visible once the last one is acknowledged, and none before.
 func TestAtomicBatch(t *testing.T) {
 	s := startServer(t, nil)
 	s.create(`{"name":"S","subjects":["s.>"],"allow_atomic":true}`)
@@ -53,7 +53,7 @@ func TestAtomicBatch(t *testing.T) {
 			t.Errorf("%v: %d messages, want %d", c.all, n, c.msgs)
 		}
 	}
-	// A gap ends a batch, and what comes behind it is no batch.
+	// A gap abandons a batch, and the messages after it are rejected.
 	header := "NATS/1.0\r\nNats-Batch-Id: one\r\nNats-Batch-Sequence: %d\r\nNats-Batch-Commit: 1\r\n\r\n"
 	for _, n := range []int{5, 3} {
 		if got := s.request("s.a", fmt.Sprintf(header, n), "").data; !strings.Contains(got, "10176") {

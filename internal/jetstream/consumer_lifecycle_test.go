@@ -31,7 +31,7 @@ func (s jobQueueTest) configure(name, config string) {
 	s.ok("$JS.API.CONSUMER.CREATE.J."+name, `{"stream_name":"J","config":{"ack_policy":"explicit",`+config+`}}`)
 }
 
-// pull returns the next message, which bears its stream subject rather than the inbox.
+// pull returns the next message, which has its stream subject instead of the inbox.
 func (s jobQueueTest) pull(name, request string) message {
 	s.t.Helper()
 	s.n++

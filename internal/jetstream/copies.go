@@ -10,18 +10,19 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Mirrors and sources in other accounts, in other domains, or of other servers get what they copy from consumers. These say
-// that they are for copies, and bear the same name each time.
+// A mirror or source in another account, domain or cluster reads its origin through a consumer. Its create request
+// marks that consumer as belonging to a copy, and always uses the same name.
 
-// identify has the answer tell which stream of the name it is about, so that a copy notices when that is another one.
+// identify adds a header to the reply that identifies this incarnation of the stream, so that a mirror or source
+// notices when the stream was recreated.
 func (c consumerCall) identify(cs *cluster.Stream) {
 	created := time.Unix(0, cs.Assignment().Created).UTC().Format(time.RFC3339Nano)
 	c.head = append(stream.AppendLine([]byte(stream.HeaderLine), mirror.HdrIdentity, api.ShortHash(created)), "\r\n"...)
 }
 
-// forCopy completes the request of a copy. Where messages go once they are acknowledged, its consumer stays and has what it
-// has sent acknowledged by flow control; nothing is lost then when the copy is away. Otherwise it ends soon after the copy, and the next one
-// is another.
+// forCopy completes the consumer request of a mirror or source. On a work queue or interest stream, the consumer is
+// durable and flow control replies acknowledge its messages, so nothing is lost while the copy is offline. On other
+// streams, the consumer is ephemeral and gets a new name each time.
 func (c consumerCall) forCopy(cs *cluster.Stream, q *api.ConsumerCreateRequest) {
 	cfg := &q.Config
 	if !cfg.Direct && !cfg.Sourcing {
@@ -37,17 +38,17 @@ func (c consumerCall) forCopy(cs *cluster.Stream, q *api.ConsumerCreateRequest) 
 	}
 	cfg.Direct, cfg.Durable = false, cfg.Name
 	cfg.AckPolicy, cfg.AckWait, cfg.MaxDeliver, cfg.InactiveThreshold = api.AckFlowControl, 0, 0, 0
-	if cs.Config().Retention == api.WorkQueueRetention { // What was taken from it is gone.
+	if cs.Config().Retention == api.WorkQueueRetention { // Consumed messages are gone, so start with the oldest.
 		cfg.DeliverPolicy, cfg.OptStartSeq, cfg.OptStartTime = api.DeliverAll, 0, nil
 	}
 	if m := cs.Machine(); m != nil {
-		if old, ok := m.Consumers().Get(cfg.Name); ok { // It goes on where it was, whatever the copy asks for.
+		if old, ok := m.Consumers().Get(cfg.Name); ok { // An existing consumer keeps its position, whatever the request says.
 			cfg.DeliverPolicy, cfg.OptStartSeq, cfg.OptStartTime = old.Config.DeliverPolicy, old.Config.OptStartSeq, old.Config.OptStartTime
 		}
 	}
 }
 
-// page answers another server's request for a page of a stream, of which it has no replica to copy from.
+// page sends a page of a stream's messages to a server that copies the stream but has no replica of it.
 func (c streamCall) page() {
 	var q mirror.PageRequest
 	if err := json.Unmarshal(c.body, &q); err != nil {

@@ -12,7 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// query is what a direct get asks for.
+// query is a parsed direct get.
 type query struct {
 	request   *api.MsgGetRequest // nil in the subject form
 	last      string             // the subject, in that form
@@ -36,9 +36,10 @@ func (q *query) scans() bool {
 type get struct {
 	answer
 	query
-	asked broker.Msg // for another server, if the replica here goes away
+	asked broker.Msg // kept for forwarding, in case the local replica is removed
 
-	// source is the machine that the read index holds for. Another replica may take its place before a worker comes, and know less.
+	// source is the state machine that the read index applies to. The local replica may be replaced by one with less
+	// data before a worker runs the get.
 	source *stream.Stream
 	err    error // of the read index
 	stale  bool  // none is needed

@@ -11,7 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// What one replica has said that it shows is not read from another one that has taken its place meanwhile.
+// A get must not use one replica's read index to read from another replica that has replaced it.
 func TestGetFromReplicaThatHasGone(t *testing.T) {
 	s := startServer(t, nil)
 	s.bucket()
@@ -34,7 +34,7 @@ func (stuck) StartWriter()                    {}
 func (stuck) Abort(bool, error)               {}
 func (stuck) Flushed()                        {}
 
-// Clients that do not read what they have asked for hold up nobody else.
+// Clients that do not read their replies do not block other clients.
 func TestSlowReadersOfBatches(t *testing.T) { synctest.Test(t, testSlowReadersOfBatches) }
 
 func testSlowReadersOfBatches(t *testing.T) {

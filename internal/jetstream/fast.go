@@ -13,31 +13,31 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Bounds of fast batches: those of nats-server, and one of what waits on this server.
+// Limits on fast batches. They match nats-server's, and add a limit on the bytes that this server buffers.
 const (
-	fastMax       = 1000 // of one stream at a time
+	fastMax       = 1000 // open batches per stream
 	fastServerMax = 50_000
 	fastBodyMax   = 16 << 20 // of messages of one batch that are not proposed yet
-	fastFlowMax   = 500      // messages to an acknowledgement
-	fastFlow      = 10       // if the publisher names none
+	fastFlowMax   = 500      // messages per acknowledgement
+	fastFlow      = 10       // the default if the publisher specifies none
 )
 
-// What a member of a fast batch does.
+// The operations of a fast batch message.
 const (
 	fastStart = iota
 	fastAppend
 	fastCommit
 	fastCommitEnd // ends the batch, and is not stored
-	fastPing      // asks how far the batch is
+	fastPing      // asks for the batch's progress
 )
 
-// fastMember is what a message says of its batch, in the subject for answers:
+// fastMember holds the batch parameters of a message, which are encoded in its reply subject:
 //
 //	PREFIX.BATCH.FLOW.GAPS.SEQUENCE.OPERATION.$FI
 type fastMember struct {
 	id     string
-	flow   uint16 // messages to an acknowledgement, at most
-	gaps   bool   // those that are lost or refused do not end the batch
+	flow   uint16 // maximum messages per acknowledgement
+	gaps   bool   // lost or rejected messages do not end the batch
 	number uint64
 	op     int
 }
@@ -45,7 +45,7 @@ type fastMember struct {
 // recordOverhead is the most that a message takes in a stream beyond its bytes in a batch.
 const recordOverhead = 34
 
-// isFast reports whether a reply address is that of a member of a fast batch.
+// isFast reports whether a reply address belongs to a fast batch message.
 func isFast(reply string) bool {
 	subj, _ := broker.SplitAddress(reply)
 	return strings.HasSuffix(subj, broker.FastBatchSuffix)
@@ -78,15 +78,16 @@ func parseFast(reply string) (f fastMember, ok bool) {
 	return f, ok
 }
 
-// fastBatches stores the messages of flow-controlled batches (ADR-50). The publisher does not wait for each of them: it learns now and then how
-// far the batch is. The server of the client gathers what comes while one command is under way, and makes the next one of it.
+// fastBatches stores the messages of flow-controlled batches (NATS ADR-50). The publisher does not wait for each
+// message, but receives periodic acknowledgements. The client's server keeps one command per batch in flight, and
+// collects the messages that arrive meanwhile for the next command.
 type fastBatches struct {
 	h *hosted
 
 	mu  sync.Mutex
 	all map[string]*fastBatch
 
-	// What is to be done once mu is free, by one goroutine at a time, so that it is done in order.
+	// Work that must run without mu. One goroutine at a time performs it, which keeps it in order.
 	answers []fastAnswer
 	offers  []fastOffer
 	busy    bool
@@ -102,7 +103,7 @@ type fastOffer struct {
 	waiter  *fastWaiter
 }
 
-// unlock frees mu, and does what was decided while it was held.
+// unlock releases mu, and sends the proposals and replies that were queued while it was held.
 func (b *fastBatches) unlock() {
 	if b.busy {
 		b.mu.Unlock()
@@ -127,32 +128,32 @@ func (b *fastBatches) unlock() {
 	b.mu.Unlock()
 }
 
-// fastBatch is one of them. Its numbers are those that the publisher gives to the messages.
+// fastBatch is one open batch. Its message numbers are the publisher's, not stream sequences.
 type fastBatch struct {
-	fastMember        // of the first message, but for number and op
+	fastMember        // from the first message; number and op are unused
 	reply      string // of the newest message
 
-	last  uint64 // that has come, or was given up
-	done  uint64 // up to which all that came are stored or refused
-	told  uint64 // up to which the publisher knows
-	every uint16 // messages between acknowledgements, as announced to the publisher
-	seq   uint64 // of the message stored last, in the stream
-	ends  bool   // nothing more is taken, and the publisher waits for the end
-	again bool   // what was stored last had been stored before
+	last      uint64 // the last number that was received or reported as lost
+	done      uint64 // all received messages up to this number are stored or rejected
+	acked     uint64 // the last number acknowledged to the publisher
+	every     uint16 // messages between acknowledgements, as announced to the publisher
+	seq       uint64 // the stream sequence of the last stored message
+	ends      bool   // the batch accepts no more messages, and the publisher awaits the final reply
+	duplicate bool   // the last stored message was a duplicate
 
-	waiting, underway fastGroup
+	waiting, inflight fastGroup
 	held              int64 // of batchesBytesMax
 	seen              time.Duration
 	idle              *time.Timer
 }
 
-// fastGroup is messages of one command.
+// fastGroup holds the messages of one command.
 type fastGroup struct {
 	body    []byte
 	numbers []uint64
 }
 
-// take takes a message whose subject for answers says that it belongs to a fast batch.
+// take handles a message whose reply subject marks it as part of a fast batch.
 func (b *fastBatches) take(m *broker.Msg, why *api.Error) {
 	f, ok := parseFast(m.Reply)
 	cfg := b.h.stream.Config()
@@ -182,7 +183,7 @@ func (b *fastBatches) take(m *broker.Msg, why *api.Error) {
 	b.h.refuse(m, why)
 }
 
-// find gives the batch that a message belongs to; the first one begins it.
+// find returns the batch of a message. The first message creates it.
 func (b *fastBatches) find(f *fastMember) (*fastBatch, *api.Error) {
 	if one := b.all[f.id]; one != nil {
 		return one, nil
@@ -201,13 +202,13 @@ func (b *fastBatches) find(f *fastMember) (*fastBatch, *api.Error) {
 	one := &fastBatch{fastMember: *f, every: min(f.flow, fastFlowMax)}
 	one.id = strings.Clone(f.id)
 	if b.all[one.id] = one; len(b.all) > 1 {
-		one.every = 1 // It gets its share by and by.
+		one.every = 1 // flow raises this gradually to its share.
 	}
 	one.idle = time.AfterFunc(batchIdleFor, func() { b.expire(one) })
 	return one, nil
 }
 
-// expire forgets a batch of which nothing was heard for long.
+// expire drops a batch that has been idle for too long.
 func (b *fastBatches) expire(one *fastBatch) {
 	b.mu.Lock()
 	defer b.unlock()
@@ -218,17 +219,18 @@ func (b *fastBatches) expire(one *fastBatch) {
 	}
 }
 
-// member takes a message of a batch; why, if not nil, speaks against storing it. The caller holds the lock, as for all below.
+// member adds a message to its batch. If why is not nil, admission has rejected the message. The caller holds the lock,
+// here and in all methods below.
 func (b *fastBatches) member(one *fastBatch, f *fastMember, m *broker.Msg, why *api.Error) {
 	if f.op == fastPing {
 		b.ping(one, f)
 		return
 	}
 	if one.ends {
-		return // The publisher waits for the end already.
+		return // The batch is already ending.
 	}
 	if next := one.last + 1; f.number != next {
-		b.tell(one, fastGap(next, f.number))
+		b.queueReply(one, fastGap(next, f.number))
 		if !one.gaps || f.number < next {
 			b.end(one)
 			return
@@ -241,12 +243,12 @@ func (b *fastBatches) member(one *fastBatch, f *fastMember, m *broker.Msg, why *
 	}
 	one.last = f.number
 	if f.number == 1 && f.op == fastStart {
-		b.tell(one, one.ack(0))
+		b.queueReply(one, one.ack(0))
 	}
 	before, size := len(one.waiting.body), len(m.Subject)+len(m.Header)+len(m.Data)
 	switch {
 	case why == nil && before+size > fastBodyMax && before > 0:
-		why = api.ErrTooManyRequests // It ignores flow control.
+		why = api.ErrTooManyRequests // The publisher is ignoring flow control.
 	case why == nil && !b.h.svc.shares.batchBytes.fits(b.h.account.Name(), int64(size)):
 		why = api.ErrTooManyRequests
 	case why == nil && !b.h.stream.Fits(proposalOf(m), before+recordOverhead*len(one.waiting.numbers)):
@@ -265,11 +267,11 @@ func (b *fastBatches) member(one *fastBatch, f *fastMember, m *broker.Msg, why *
 	b.propose(one)
 }
 
-// ping answers how far a batch is, and finds out that its newest messages were lost.
+// ping reports a batch's progress, and detects whether its latest messages were lost.
 func (b *fastBatches) ping(one *fastBatch, f *fastMember) {
-	told := one.told
+	acked := one.acked
 	if f.number > one.last && !one.ends {
-		b.tell(one, fastGap(one.last+1, f.number+1))
+		b.queueReply(one, fastGap(one.last+1, f.number+1))
 		if !one.gaps {
 			b.end(one)
 			return
@@ -277,19 +279,19 @@ func (b *fastBatches) ping(one *fastBatch, f *fastMember) {
 		one.last = f.number
 		b.settle(one)
 	}
-	if b.all[one.id] == one && one.told == told {
-		b.tell(one, one.ack(one.told))
+	if b.all[one.id] == one && one.acked == acked {
+		b.queueReply(one, one.ack(one.acked))
 	}
 }
 
-// refused notes that a message is not stored. Without gaps it is the end of the batch.
+// refused reports that a message was rejected. That ends the batch unless it allows gaps.
 func (b *fastBatches) refused(one *fastBatch, number uint64, why *api.Error) {
-	if !one.gaps && number == 1 { // It has not even begun.
+	if !one.gaps && number == 1 { // Nothing has been stored yet.
 		b.answer(one, &api.PubAck{Err: why})
 		b.drop(one)
 		return
 	}
-	b.tell(one, api.FastError(number, why))
+	b.queueReply(one, api.FastError(number, why))
 	if number == one.last && one.ends || !one.gaps {
 		one.last = number - 1
 	}
@@ -297,38 +299,38 @@ func (b *fastBatches) refused(one *fastBatch, number uint64, why *api.Error) {
 		return
 	}
 	one.ends = true
-	if n := len(one.waiting.numbers); n > 0 && one.waiting.numbers[n-1] > number { // All that wait came behind it.
+	if n := len(one.waiting.numbers); n > 0 && one.waiting.numbers[n-1] > number { // All buffered messages follow the rejected one.
 		b.hold(one, -len(one.waiting.body))
 		one.waiting = fastGroup{}
 	}
 }
 
-// hold counts what the server keeps of a batch until it is stored.
+// hold accounts for the bytes that a batch buffers until they are stored.
 func (b *fastBatches) hold(one *fastBatch, bytes int) {
 	one.held += int64(bytes)
 	b.h.svc.shares.batchBytes.add(b.h.account.Name(), int64(bytes))
 }
 
-// end lets a batch end with what has come.
+// end completes a batch with the messages received so far.
 func (b *fastBatches) end(one *fastBatch) {
 	one.ends = true
 	b.propose(one)
 }
 
-// propose makes a command of what waits, unless there is one under way.
+// propose proposes the buffered messages as one command, unless a command is in flight.
 func (b *fastBatches) propose(one *fastBatch) {
-	if len(one.underway.numbers) > 0 {
+	if len(one.inflight.numbers) > 0 {
 		return
 	}
 	if len(one.waiting.numbers) == 0 {
 		b.settle(one)
 		return
 	}
-	one.underway, one.waiting = one.waiting, fastGroup{one.underway.body[:0], one.underway.numbers[:0]}
-	b.offers = append(b.offers, fastOffer{stream.EncodeFast(one.gaps, one.underway.body), &fastWaiter{b, one}})
+	one.inflight, one.waiting = one.waiting, fastGroup{one.inflight.body[:0], one.inflight.numbers[:0]}
+	b.offers = append(b.offers, fastOffer{stream.EncodeFast(one.gaps, one.inflight.body), &fastWaiter{b, one}})
 }
 
-// fastWaiter hears of one command of a batch.
+// fastWaiter receives the outcome of one command of a batch.
 type fastWaiter struct {
 	b   *fastBatches
 	one *fastBatch
@@ -347,15 +349,15 @@ func (w *fastWaiter) Done(result any, err error) {
 		err = asError(r.Err)
 	}
 	if b.all[one.id] != one {
-		return // It was given up.
+		return // The batch was dropped.
 	}
 	if err != nil {
 		b.fail(one, refusalBy(b.h.stream, err))
 		return
 	}
-	numbers := one.underway.numbers
+	numbers := one.inflight.numbers
 	if r.Seq != 0 && (!r.Duplicate || one.seq == 0) {
-		one.seq, one.again = r.Seq, r.Duplicate
+		one.seq, one.duplicate = r.Seq, r.Duplicate
 	}
 	one.done = numbers[len(numbers)-1]
 	for _, m := range r.Refused {
@@ -366,8 +368,8 @@ func (w *fastWaiter) Done(result any, err error) {
 			return
 		}
 	}
-	b.hold(one, -len(one.underway.body))
-	one.underway.numbers, one.underway.body = numbers[:0], one.underway.body[:0]
+	b.hold(one, -len(one.inflight.body))
+	one.inflight.numbers, one.inflight.body = numbers[:0], one.inflight.body[:0]
 	b.propose(one)
 	if b.all[one.id] == one {
 		b.flow(one)
@@ -381,8 +383,8 @@ func asError(e *api.Error) error {
 	return e
 }
 
-// fail ends a batch of which a command has failed as a whole. If nobody knows whether it was executed, nothing is said of it: the publisher asks,
-// and hears that there is no such batch.
+// fail ends a batch after one of its commands has failed. If the outcome is unknown (why is nil), it sends no reply,
+// and the publisher's next ping finds that the batch no longer exists.
 func (b *fastBatches) fail(one *fastBatch, why *api.Error) {
 	if why != nil {
 		b.answer(one, &api.PubAck{Err: why})
@@ -390,9 +392,9 @@ func (b *fastBatches) fail(one *fastBatch, why *api.Error) {
 	b.drop(one)
 }
 
-// settle is for a batch of which nothing is left to be stored.
+// settle acknowledges a batch's progress, or completes the batch, once none of its messages is waiting to be stored.
 func (b *fastBatches) settle(one *fastBatch) {
-	if len(one.underway.numbers)+len(one.waiting.numbers) > 0 {
+	if len(one.inflight.numbers)+len(one.waiting.numbers) > 0 {
 		return
 	}
 	one.done = one.last
@@ -401,26 +403,26 @@ func (b *fastBatches) settle(one *fastBatch) {
 		return
 	}
 	p := &api.PubAck{Seq: one.seq, Batch: one.id, Count: one.last}
-	p.Duplicate = one.again && one.last == 1
+	p.Duplicate = one.duplicate && one.last == 1
 	b.answer(one, p)
 	b.drop(one)
 }
 
-// flow tells the publisher how far the batch is, if it is time to, and how often it gets acknowledgements from now on: the fewer others there are the less
-// often.
+// flow acknowledges the batch's progress if that is due. The reply also sets the next acknowledgement interval, which
+// grows as fewer batches are open.
 func (b *fastBatches) flow(one *fastBatch) {
 	every := uint64(one.every)
-	if one.done < one.told+every {
+	if one.done < one.acked+every {
 		return
 	}
-	one.told += (one.done - one.told) / every * every
+	one.acked += (one.done - one.acked) / every * every
 	share := min(uint16(max(fastFlowMax/len(b.all), 1)), one.fastMember.flow)
 	if one.every < share {
 		one.every = uint16(min(2*uint32(one.every), uint32(share)))
 	} else {
 		one.every = max(one.every/2, share)
 	}
-	b.tell(one, one.ack(one.told))
+	b.queueReply(one, one.ack(one.acked))
 }
 
 func (one *fastBatch) ack(number uint64) []byte {
@@ -435,20 +437,20 @@ func fastGap(expected, came uint64) []byte {
 	return append(j, '}')
 }
 
-// tell sends the publisher something about a batch.
-func (b *fastBatches) tell(one *fastBatch, what []byte) {
+// queueReply queues a reply to the publisher.
+func (b *fastBatches) queueReply(one *fastBatch, what []byte) {
 	b.answers = append(b.answers, fastAnswer{one.reply, what})
 }
 
-// answer ends a batch for its publisher.
+// answer queues the final reply of a batch.
 func (b *fastBatches) answer(one *fastBatch, p *api.PubAck) {
 	if !b.h.stream.Config().NoAck {
 		p.Stream, p.Domain = b.h.stream.Name(), b.h.svc.opts.Domain
-		b.tell(one, p.AppendJSON(nil))
+		b.queueReply(one, p.AppendJSON(nil))
 	}
 }
 
-// drop forgets a batch.
+// drop removes a batch and releases its share of the limits.
 func (b *fastBatches) drop(one *fastBatch) {
 	if b.all[one.id] == one {
 		one.idle.Stop()
@@ -458,7 +460,7 @@ func (b *fastBatches) drop(one *fastBatch) {
 	}
 }
 
-// stop forgets all.
+// stop drops all open batches.
 func (b *fastBatches) stop() {
 	b.mu.Lock()
 	defer b.unlock()

@@ -21,7 +21,7 @@ func (s *server) fast(what string) {
 	s.account.Publish(&out, "s.a", "_INBOX.f."+tokens+broker.FastBatchSuffix, h, []byte(tokens))
 }
 
-// told waits for the given number of answers.
+// told waits for the given number of replies.
 func (s *server) told(n int) (answers []string) {
 	s.t.Helper()
 	for range n {
@@ -35,8 +35,8 @@ func (s *server) told(n int) (answers []string) {
 	return answers
 }
 
-// The publisher of a fast batch hears how it goes, in order, and in the end what was stored. Each line is what is published, then what has to be in
-// the answers.
+// The publisher of a fast batch receives its progress in order, and finally what was stored. Each case lists the
+// published messages and the expected replies.
 func TestFastBatch(t *testing.T) {
 	s := startServer(t, nil)
 	s.create(`{"name":"S","subjects":["s.>"],"allow_batched":true}`)
@@ -87,11 +87,11 @@ func TestFastBatch(t *testing.T) {
 	}
 }
 
-// A publisher that goes as fast as it may loses nothing, and hears of it ever less often.
+// A publisher at the maximum rate loses nothing, and is acknowledged at growing intervals.
 func TestFastBatchFlow(t *testing.T) {
 	s := startServer(t, nil)
 	s.create(`{"name":"S","subjects":["s.>"],"allow_batched":true}`)
-	s.fast("other.1.ok.1.0") // So the next one begins slowly.
+	s.fast("other.1.ok.1.0") // With another batch open, the next one starts slowly.
 	s.told(2)
 	const last = 5000
 	for i := 1; i <= last; i++ {

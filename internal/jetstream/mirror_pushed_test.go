@@ -10,7 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 )
 
-// in is the server as clients of another account see it.
+// in returns the server as the clients of another account see it.
 func (s *server) in(account string) *server {
 	o := *s
 	o.account, o.inbox = s.opts.Broker.Account(account), make(chan message, 1<<16)
@@ -20,7 +20,7 @@ func (s *server) in(account string) *server {
 	return &o
 }
 
-// lend has account $G reach the streams of account O by the prefix far.api.
+// lend lets account $G reach the streams of account O under the prefix far.api.
 func (s *server) lend() *server {
 	s.t.Helper()
 	o := s.in("O")
@@ -73,7 +73,7 @@ func testMirrorOfAnotherAccount(t *testing.T) {
 	o = s.lend()
 	o.request("o.last", "", "v")
 	s.await("S", same)
-	// Promoted, it goes on by itself.
+	// After its promotion, the mirror continues as an ordinary stream.
 	s.request("$JS.API.STREAM.UPDATE.S", "", `{"name":"S","subjects":["s"]}`)
 	if m := s.request("s", "", "v"); m.data != fmt.Sprintf(`{"stream":"S","seq":%d}`, n+2) {
 		t.Fatal(m.data)
@@ -106,14 +106,14 @@ func testSourcesOfAnotherAccount(t *testing.T) {
 	if string(r.Message.Header) != want {
 		t.Fatalf("got %q, want %q", r.Message.Header, want)
 	}
-	// The origin made again is another one, which is copied from its beginning.
+	// A recreated origin is a new stream, which is copied from its start.
 	o.request("$JS.API.STREAM.DELETE.O", "", "")
 	o.create(`{"name":"O","subjects":["o.>"]}`)
 	o.request("o.new.keep", "", "v")
 	s.await("A", func(i *api.StreamInfo) bool { return i.State.Msgs == 14 })
 }
 
-// A consumer that was made beforehand feeds the copy, and hears what has been copied.
+// A consumer that was created in advance feeds the copy, which acknowledges the copied messages.
 func TestCopiesByNamedConsumer(t *testing.T) { synctest.Test(t, testCopiesByNamedConsumer) }
 
 func testCopiesByNamedConsumer(t *testing.T) {
@@ -132,7 +132,7 @@ func testCopiesByNamedConsumer(t *testing.T) {
 	s.await("O", hasMsgs(0))
 }
 
-// Messages that go once they are acknowledged wait for the copy, whose configuration names no consumer.
+// An origin that removes acknowledged messages keeps them for a copy, even if the copy names no consumer.
 func TestCopiesOfWork(t *testing.T) { synctest.Test(t, testCopiesOfWork) }
 
 func testCopiesOfWork(t *testing.T) {

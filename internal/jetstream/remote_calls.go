@@ -15,8 +15,8 @@ import (
 // forwardedRoutes is built once, because lease renewals are forwarded thousands of times a second.
 var forwardedRoutes = sync.OnceValue(routes)
 
-// serveFor answers a request that another server sent here because this one may be able to. What it
-// cannot answer itself it refers back. It returns false for a request that it does not know.
+// serveFor handles a request that another server has forwarded. If this server cannot serve it either, it refers the
+// sender to the leader. It returns false for an unknown request.
 func (s *Service) serveFor(by forward.Origin, name, subj string, body []byte) bool {
 	a := s.accountOf(name)
 	if a == nil {
@@ -37,7 +37,7 @@ func (s *Service) serveFor(by forward.Origin, name, subj string, body []byte) bo
 	return true
 }
 
-// subject is what the request was sent to, without a domain.
+// subject returns the request's subject without a domain.
 func (c *call) subject() string { return apiPrefix + strings.Join(c.tokens, ".") }
 
 // retry is forward.Requests.Retry within the share of the request's account.
@@ -45,17 +45,17 @@ func (c *call) retry(until time.Time, late func(), try func() bool) {
 	c.svc.remote.Retry(forward.Owner{Account: c.account.broker.Name(), Bytes: len(c.body)}, until, late, try)
 }
 
-// respondFar sends the reply to the server that asked.
+// respondFar sends the reply to the server that forwarded the request.
 func (c *call) respondFar(body []byte) {
 	c.svc.remote.Answer(*c.via, c.refused, body)
 }
 
-// refer tells the server that asked that this one cannot answer, and who leads.
+// refer reports to the forwarding server that this one cannot serve the request, and names the leader.
 func (c *call) refer(cs *cluster.Stream) {
 	c.svc.remote.Refer(*c.via, cs.Route().LocalLeader())
 }
 
-// relay publishes the reply that another server gave, or sends it to the one that asked.
+// relay passes another server's reply to the client, or to the server that forwarded the request.
 func (c *call) relay(o forward.Outcome) {
 	if c.via != nil {
 		c.refused = o.Refused
@@ -69,8 +69,7 @@ func (c *call) relay(o forward.Outcome) {
 	c.answer(o.Body)
 }
 
-// atLeader calls fn if the stream's leader is here, and otherwise has the request answered where it
-// is.
+// atLeader calls fn if this server leads the stream, and otherwise forwards the request to the leader.
 func (c *call) atLeader(cs *cluster.Stream, fn func()) {
 	c.where(cs, func() bool { return leadsHere(cs) }, fn)
 }
@@ -80,14 +79,13 @@ func (c *call) atReplica(cs *cluster.Stream, fn func()) {
 	c.where(cs, func() bool { return cs.Readable() }, fn)
 }
 
-// leadsHere reports whether this server leads the stream and works under the newest configuration it
-// knows of.
+// leadsHere reports whether this server leads the stream and has applied its latest known configuration.
 func leadsHere(cs *cluster.Stream) bool {
 	m := cs.Machine()
 	return m != nil && cs.IsLeader() && m.ConfigRevision() >= cs.Assignment().Revision
 }
 
-// expectFor is how long a server that was asked waits to be the one that can answer.
+// expectFor is how long a server holds a forwarded request in case it becomes able to serve it.
 const expectFor = 250 * time.Millisecond
 
 func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
@@ -95,7 +93,8 @@ func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
 	case c.svc.remote == nil || here(): // A single server has everything.
 		fn()
 	case c.via != nil && cs.Machine() != nil && (cs.Leader() == 0 || cs.IsLeader()):
-		// This may be the one in a moment: it is new, or there is an election.
+		// This server may be able to serve the request shortly, because the stream is new or an election is in
+		// progress.
 		c.retry(time.Now().Add(expectFor), func() { c.refer(cs) }, func() bool {
 			if here() {
 				c.contained(fn)()
@@ -127,13 +126,13 @@ func (c *call) again() {
 	c.whenKnown(c.route.stream(), func() { c.route.handle(c) })
 }
 
-// leaving reports whether this server is not to have a replica of the stream any more, if it has one still. Such
-// a replica takes part in nothing: what waits for it fails.
+// leaving reports whether the stream's replica is being removed from this server. Such a replica no longer participates
+// in its group, so requests that wait for it fail.
 func (s *Service) leaving(cs *cluster.Stream) bool {
 	return s.remote != nil && !slices.Contains(cs.Servers(), s.cluster.ServerID())
 }
 
-// afterLeaving handles the request from the start once the replica here is gone: then it finds another server.
+// afterLeaving handles the request from the start once the local replica is gone, so that it goes to another server.
 func (c *call) afterLeaving(cs *cluster.Stream) {
 	c.retry(time.Now().Add(forward.LeaderTimeout), func() { c.refuse(api.ErrUnavailable) }, func() bool {
 		if cs.Machine() != nil && c.svc.leaving(cs) {
@@ -144,7 +143,7 @@ func (c *call) afterLeaving(cs *cluster.Stream) {
 	})
 }
 
-// gather asks all other servers with a replica and calls done with the replies that are no refusals.
+// gather sends a request to all other servers with a replica, and calls done with the successful replies.
 func (c *call) gather(cs *cluster.Stream, subj string, body []byte, done func([]forward.Outcome)) {
 	c.account.gatherFrom(cs.Servers(), subj, body, func(parts []forward.Outcome) {
 		defer c.contain()
@@ -152,7 +151,7 @@ func (c *call) gather(cs *cluster.Stream, subj string, body []byte, done func([]
 	})
 }
 
-// gatherFrom asks those of the servers that can be reached, see forward.Requests.
+// gatherFrom is gather for the given servers. It skips unreachable ones; see forward.Requests.
 func (a *account) gatherFrom(all []uint64, subj string, body []byte, done func([]forward.Outcome)) {
 	if a.svc.remote == nil {
 		done(nil)

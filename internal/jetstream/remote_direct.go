@@ -12,7 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/fields"
 )
 
-// returnsDirect is the name under which servers announce that they return direct gets which they cannot answer.
+// returnsDirect is the handshake capability of servers that return the direct gets which they cannot answer.
 const returnsDirect = "returns_direct"
 
 // attempt counts how often a direct get was sent to a server that could not answer it.
@@ -42,8 +42,8 @@ func newDirectForwarder(s *Service) *directForwarder {
 	return f
 }
 
-// forward sends a direct get to a server with a replica, which answers to the reply subject. It
-// reports whether it was sent; an answer that is lost is like any that is lost on the way to a client.
+// forward sends a direct get to a server with a replica, which replies to the client's reply subject. It reports
+// whether the get was sent. If the reply is lost, the client times out as for any other lost reply.
 //
 //	direct:   | length-prefixed account, stream, subject, reply, header | data |
 //	try:      | attempt | direct |
@@ -69,7 +69,7 @@ func (f *directForwarder) forward(cs *cluster.Stream, m *broker.Msg, a attempt) 
 	})
 }
 
-// directFrame is what is sent of a direct get.
+// directFrame holds the forwarded fields of a direct get.
 type directFrame struct {
 	account, stream string
 	m               broker.Msg
@@ -106,8 +106,8 @@ func (f *directForwarder) receiveTry(from uint64, payload []byte) error {
 	})
 }
 
-// answer answers a direct get of another server's client. failed, if not nil, is called in place of an answer that
-// says that there is none.
+// answer serves a direct get from another server's client. If the get cannot be served and failed is not nil, it calls
+// failed instead of sending an error to the client.
 func (f *directForwarder) answer(payload []byte, failed func()) error {
 	d, ok := f.open(payload)
 	if !ok {
@@ -127,8 +127,8 @@ func (f *directForwarder) answer(payload []byte, failed func()) error {
 	return nil
 }
 
-// receiveReturned sends a direct get that one server could not answer to another one. When all were asked there may be
-// an election, and it begins again in a moment, as long as the client waits.
+// receiveReturned forwards a returned direct get to the next server. If all have been tried, an election may be in
+// progress, so it starts over after a short delay for as long as the client is likely to wait.
 func (f *directForwarder) receiveReturned(from uint64, payload []byte) error {
 	if len(payload) < attemptBytes {
 		return forward.ErrMalformed
@@ -154,11 +154,11 @@ func (f *directForwarder) receiveReturned(from uint64, payload []byte) error {
 	return nil
 }
 
-// returnFor is how long servers are asked for a direct get. The last of them may then take four seconds to find
-// out that it is cut off, and clients wait for five.
+// returnFor is how long a direct get is retried on other servers. The last one may need four more seconds to find that
+// it is partitioned, and clients wait for five seconds.
 const returnFor = 3 * time.Second
 
-// refuse says that there is no answer now.
+// refuse replies that the stream is unavailable.
 func (d *directFrame) refuse() {
 	var out broker.Batch
 	d.m.Account.Publish(&out, d.m.Reply, "", []byte("NATS/1.0 "+statusUnavailable+"\r\n\r\n"), nil)

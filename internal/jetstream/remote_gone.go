@@ -10,10 +10,10 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// untilGone calls done when a stream that was deleted is gone from enough servers that no other can
-// read from it or write to it: a majority, or all if they were being changed. Servers that do not
-// answer are not waited for longer than forward.LeaderTimeout, for they may never come back. If they are a majority of the stream's, they
-// serve it to their own clients until they hear of the delete.
+// untilGone calls done once a deleted stream has stopped on so many servers that the rest can neither read nor write
+// it. That is a majority of its replicas, or all of them during a membership change. It waits at most
+// forward.LeaderTimeout for an unresponsive server, which may never return. If such servers are a majority, they keep
+// serving the stream to their own clients until they learn of the deletion.
 func (c streamCall) untilGone(was *meta.Stream, done func()) {
 	members := was.Members()
 	need := len(members)/2 + 1
@@ -53,7 +53,7 @@ func (c streamCall) untilGone(was *meta.Stream, done func()) {
 	}
 }
 
-// awaitGone asks a server whether a stream is gone there, again if the connection to it breaks, and as soon as there is one.
+// awaitGone asks a server to confirm that a stream has stopped there. It retries while the server is disconnected.
 func (c streamCall) awaitGone(was *meta.Stream, id uint64, until time.Time, heard func(gone bool)) {
 	c.retry(until, func() { heard(false) }, func() bool {
 		if !c.svc.cluster.Reachable(id) {
@@ -71,10 +71,10 @@ func (c streamCall) awaitGone(was *meta.Stream, id uint64, until time.Time, hear
 	})
 }
 
-// goneSubject, with the name of a stream behind it, is for servers alone.
+// goneSubject, followed by a stream's name, is the subject of that request. Only servers may send it.
 const goneSubject = apiPrefix + "STREAM.GONE."
 
-// gone tells the server that deleted a stream, whose group is in the body, when it is gone here.
+// gone replies to the server that deleted a stream once the stream has stopped here. The body names its group.
 func (c streamCall) gone() {
 	group, err := strconv.ParseUint(string(c.body), 10, 64)
 	if err != nil {

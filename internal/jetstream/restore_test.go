@@ -14,7 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// archiveOf is a backup of messages whose sequences are their places in the list; an empty one is missing.
+// archiveOf returns a backup in which each message's sequence is its position in the list. An empty message is a gap.
 func archiveOf(t *testing.T, consumers []*backup.Consumer, first uint64, messages ...storage.Message) []byte {
 	t.Helper()
 	var b bytes.Buffer
@@ -71,7 +71,7 @@ func (s *server) restore(config, more string, archive []byte, pause time.Duratio
 func (s *server) next(stream, consumer string) (ack string) {
 	s.t.Helper()
 	for s.publish("$JS.API.CONSUMER.MSG.NEXT."+stream+"."+consumer, "", `{"batch":1,"expires":5000000000}`) == 0 {
-		time.Sleep(time.Millisecond) // It has just been made.
+		time.Sleep(time.Millisecond) // The consumer is new.
 	}
 	for timeout := time.After(10 * time.Second); ; {
 		select {
@@ -85,13 +85,13 @@ func (s *server) next(stream, consumer string) (ack string) {
 	}
 }
 
-// Keys that have expired since the backup leave their markers behind it, not in the middle of it.
+// Keys that have expired since the backup get their markers after the restored messages, not between them.
 func TestRestoreWhatHasExpired(t *testing.T) {
 	s := startServer(t, nil)
 	past := time.Now().Add(-time.Minute).UnixNano()
 	m := storage.Message{Time: past, Subject: "b.k", Header: []byte("NATS/1.0\r\nNats-TTL: 1s\r\n\r\n"), Data: make([]byte, 1000)}
 	var all []storage.Message
-	for i := range 3000 { // More than what is written at once.
+	for i := range 3000 { // More than one batch of the restore.
 		m.Subject = fmt.Sprint("b.", i)
 		all = append(all, m)
 	}
@@ -103,12 +103,12 @@ func TestRestoreWhatHasExpired(t *testing.T) {
 	s.await("B", func(st *api.StreamInfo) bool { return st.State.LastSeq == 6000 && st.State.FirstSeq == 3001 })
 }
 
-// A schedule that has come due since the backup publishes behind it, not in the middle of it.
+// A schedule that has become due since the backup publishes after the restored messages, not between them.
 func TestRestoreWhatWasScheduled(t *testing.T) {
 	s := startServer(t, nil)
 	past := time.Now().Add(-time.Minute).UnixNano()
 	all := []storage.Message{{Time: past, Subject: "b.s", Header: scheduleHeader("Nats-Schedule: @at 2026-01-01T00:00:00Z|Nats-Schedule-Target: b.t|Nats-Rollup: sub")}}
-	for range 3000 { // More than what is written at once.
+	for range 3000 { // More than one batch of the restore.
 		all = append(all, storage.Message{Time: past, Subject: "b.m", Data: make([]byte, 1000)})
 	}
 	config := `{"name":"B","subjects":["b.>"],"storage":"file","allow_msg_schedules":true,"allow_rollup_hdrs":true}`
@@ -118,7 +118,7 @@ func TestRestoreWhatWasScheduled(t *testing.T) {
 	s.await("B", func(st *api.StreamInfo) bool { return st.State.LastSeq == 3002 && st.State.FirstSeq == 2 })
 }
 
-// A stream that copies goes on where it was on the other server, by what its messages say.
+// A restored stream with sources resumes from the position that its messages' headers record.
 func TestRestoreWhatCopies(t *testing.T) {
 	s := startServer(t, nil)
 	s.create(`{"name":"O","subjects":["o"],"storage":"file"}`)
@@ -146,7 +146,7 @@ func TestRestoreWhatCopies(t *testing.T) {
 	}
 }
 
-// A sealed stream is sealed again once everything is there.
+// A sealed stream is sealed again once the restore is complete.
 func TestRestoreSealed(t *testing.T) {
 	s := startServer(t, nil)
 	m := storage.Message{Time: 5, Subject: "a", Data: []byte("v")}
@@ -159,7 +159,7 @@ func TestRestoreSealed(t *testing.T) {
 	}
 }
 
-// What a consumer had acknowledged is not delivered again, whatever the order was.
+// Acknowledged messages are not redelivered, even if they were acknowledged out of order.
 func TestRestoreAcknowledgedOutOfOrder(t *testing.T) {
 	synctest.Test(t, testRestoreAcknowledgedOutOfOrder)
 }
@@ -193,7 +193,7 @@ func testRestoreAcknowledgedOutOfOrder(t *testing.T) {
 	}
 }
 
-// A stream may come in parts; between them it can be read, and outlives its client and the server.
+// A stream can be restored in parts. Between them it is readable, and survives its client and a server restart.
 func TestRestoreParts(t *testing.T) {
 	s := startServer(t, nil)
 	config := `{"name":"A","subjects":["a"],"storage":"file","max_msgs":3,"discard":"new"}`

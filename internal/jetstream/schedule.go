@@ -16,11 +16,11 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// schedules says, where the local replica leads, what is next for the schedules of a stream. See package stream.
+// schedules proposes the next step of each due schedule while the local replica leads the stream. See package stream.
 type schedules struct {
 	h        *hosted
 	timer    *delivery.Timer
-	underway atomic.Int64 // commands that were proposed
+	inflight atomic.Int64 // commands in flight
 }
 
 const (
@@ -43,7 +43,7 @@ func (s *schedules) LeaderChanged() { s.look() }
 func (s *schedules) Applied()       { s.look() }
 func (s *schedules) Stop()          { s.timer.Stop() }
 
-// look has run called when the next schedule is due.
+// look sets the timer that calls run when the next schedule is due.
 func (s *schedules) look() {
 	m := s.h.stream.Machine()
 	if m == nil || !s.h.stream.Config().AllowMsgSchedules || !s.mayRun() {
@@ -55,14 +55,14 @@ func (s *schedules) look() {
 	}
 }
 
-// mayRun reports whether it is this server's turn. What a schedule publishes while a backup comes in would take the sequence of a message that is
-// still to come.
+// mayRun reports whether this server should run the schedules. They pause during a restore, because a scheduled message
+// would take the sequence of a message that is still to be restored.
 func (s *schedules) mayRun() bool {
-	return s.h.stream.IsLeader() && s.underway.Load() == 0 && !s.h.stream.Config().Restoring()
+	return s.h.stream.IsLeader() && s.inflight.Load() == 0 && !s.h.stream.Config().Restoring()
 }
 
-// run proposes what is next for the schedules that are due. It works on stored messages, so a panic would recur at every
-// start. It is returned instead, and leaves underway above zero, which stops this stream's schedules.
+// run proposes the next step of each due schedule. It parses stored messages, so a panic would recur at every start. It
+// therefore returns a panic as an error and leaves inflight above zero, which stops this stream's schedules.
 func (s *schedules) run() (panicked error) {
 	defer replica.Contain(&panicked)
 	m := s.h.stream.Machine()
@@ -71,12 +71,12 @@ func (s *schedules) run() (panicked error) {
 	}
 	now, offset := s.h.stream.LogTime(), s.h.stream.LogOffset()
 	all, _ := m.DueSchedules(now, schedulesAtOnce)
-	s.underway.Add(int64(len(all)))
+	s.inflight.Add(int64(len(all)))
 	bounded := s.h.svc.cluster.Understands(meta.FormatAdmission)
 	for _, one := range all {
 		c := &stream.Scheduled{Schedule: one}
 		msg, ok, err := m.Get(one.Seq)
-		if err != nil { // That does not mean that it is over.
+		if err != nil { // A read error does not end the schedule.
 			s.proposed(nil, err)
 			continue
 		}
@@ -100,14 +100,14 @@ func (s *schedules) proposed(result any, err error) {
 	}
 	again := time.Millisecond // More may be due.
 	if err != nil {
-		again = time.Second // As while the disk is full.
+		again = time.Second // For example, the disk is full.
 	}
-	if s.underway.Add(-1) == 0 {
+	if s.inflight.Add(-1) == 0 {
 		s.timer.Set(s.h.svc.delivery.Now() + int64(again))
 	}
 }
 
-// nextInLogTime is nextOf for a stream whose log time is ahead of the wall clock, by which patterns are written.
+// nextInLogTime is nextOf for a stream whose log time is ahead of the wall clock. Patterns refer to the wall clock.
 func nextInLogTime(header []byte, at, now int64, offset time.Duration) int64 {
 	if at != 0 {
 		at = max(at-int64(offset), 1)
@@ -118,8 +118,8 @@ func nextInLogTime(header []byte, at, now int64, offset time.Duration) int64 {
 	return 0
 }
 
-// nextOf is when a schedule is due, for the first time if at is 0, else after that; 0 if never again. What was missed, as while no server
-// was there, is made up for once.
+// nextOf returns when a schedule is first due if at is 0, and otherwise when it is next due after at. It returns 0 if
+// there is no further occurrence. Occurrences that were missed during downtime run once.
 func nextOf(header []byte, at, now int64) int64 {
 	p, refused := parseSchedule(header)
 	switch {
@@ -143,7 +143,7 @@ func nextOf(header []byte, at, now int64) int64 {
 	return api.Nanos(next)
 }
 
-// later gives the last time that there is for those behind it.
+// later adds a duration to a time, and saturates instead of overflowing.
 func later(at int64, by time.Duration) int64 {
 	if at > math.MaxInt64-int64(by) {
 		return math.MaxInt64
@@ -151,7 +151,7 @@ func later(at int64, by time.Duration) int64 {
 	return at + int64(by)
 }
 
-// pattern is what a schedule says of times.
+// pattern is the parsed timing of a schedule.
 type pattern struct {
 	once  time.Time
 	every time.Duration
@@ -178,7 +178,7 @@ func parseSchedule(header []byte) (p pattern, refused *api.Error) {
 		if p.every < time.Second {
 			return p, api.ErrSchedulePatternInvalid
 		}
-	} else if strings.HasPrefix(text, "TZ=") || strings.HasPrefix(text, "CRON_TZ=") { // There is a header for it.
+	} else if strings.HasPrefix(text, "TZ=") || strings.HasPrefix(text, "CRON_TZ=") { // The time zone belongs in its own header.
 		return p, api.ErrSchedulePatternInvalid
 	} else {
 		p.cron, err = cronPatterns.Parse(text)

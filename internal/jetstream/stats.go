@@ -12,11 +12,11 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// formatOfLevel is what all servers have to understand before the cluster has api.Level.
+// formatOfLevel is the format that the cluster needs to support api.Level.
 const formatOfLevel = max(meta.FormatBatches, meta.FormatSchedules, meta.FormatExternal, meta.FormatFast, meta.FormatCancel)
 
-// Level is the JetStream API level that is announced to clients, which may ask for it. It is that of the whole cluster: while a server
-// of an earlier version belongs to it, what came later is refused, whichever server is asked.
+// Level returns the JetStream API level that is announced to clients. It is the level of the whole cluster: while one
+// member runs an earlier version, every server refuses the newer features.
 func (s *Service) Level() int {
 	if s.opts.Clustered && !s.cluster.Understands(formatOfLevel) {
 		return api.LevelBefore
@@ -59,7 +59,7 @@ func (s *Service) Consumers(cs *cluster.Stream) []api.ConsumerInfo {
 	return all
 }
 
-// NumConsumers counts them.
+// NumConsumers counts the consumers that Consumers describes.
 func (s *Service) NumConsumers(cs *cluster.Stream) int {
 	if h := s.of(cs); h != nil {
 		return h.consumers.Len()
@@ -114,7 +114,7 @@ func (s *Service) RequestsQueued() (n uint64) {
 	return n
 }
 
-// Cluster reports who leads a stream and how far the others are.
+// Cluster returns a stream's leader and the progress of its other replicas.
 func (s *Service) Cluster(cs *cluster.Stream) *api.ClusterInfo { return s.clusterInfo(cs) }
 
 // MetaPeers are the members of the meta group other than its leader, and the leader's short name, or "".

@@ -11,7 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// tracedMessage is a message on its way into a stream whose sender wants to know what becomes of it. nil is any other.
+// tracedMessage is a traced message that a stream is about to store. It is nil for a message without a trace.
 type tracedMessage struct {
 	trace   *msgtrace.Trace
 	subject string
@@ -25,8 +25,8 @@ func tracedMessageOf(m *broker.Msg) *tracedMessage {
 	return &tracedMessage{trace: m.Trace, subject: m.Subject, header: append([]byte(nil), m.Header...)}
 }
 
-// trace notes that the stream gets a message, and gives it as it is to be stored: a later reader does not trace it. It is nil if
-// nothing is to be stored.
+// trace records that the stream has received a traced message. It returns the message to store, with tracing disabled
+// so that later readers do not trace it again, or nil for a trace-only message.
 func (g *ingest) trace(m *broker.Msg) *broker.Msg {
 	m.Trace.Storing(g.h.stream.Name())
 	if m.Trace.Only() {
@@ -38,8 +38,8 @@ func (g *ingest) trace(m *broker.Msg) *broker.Msg {
 	return &own
 }
 
-// try finds out what would become of a message. Only the log knows, for what is expected of the stream may change with every entry; until all
-// servers understand the question, the message is judged by itself.
+// try determines whether the stream would store a trace-only message. Preconditions depend on the stream's state, so
+// this takes a command in the log. Until all servers support that command, only admission is checked.
 func (g *ingest) try(m *broker.Msg) {
 	t := tracedMessageOf(m)
 	own, header, refused := g.admit(m, g.h.stream.Config())
@@ -53,7 +53,7 @@ func (g *ingest) try(m *broker.Msg) {
 	}
 }
 
-// trialWaiter hears what would become of a message that is only traced.
+// trialWaiter receives the outcome of a trace-only message.
 type trialWaiter struct {
 	h     *hosted
 	trace *tracedMessage
@@ -61,7 +61,7 @@ type trialWaiter struct {
 
 func (w *trialWaiter) Done(result any, err error) { w.trace.done(w.h, result, err) }
 
-// done records what became of the message. Without a result it is not known yet, and nothing speaks against it.
+// done records the message's outcome in its trace. A nil result means that it passed admission but was not applied.
 func (t *tracedMessage) done(h *hosted, result any, err error) {
 	if t == nil {
 		return
@@ -92,7 +92,7 @@ func (t *tracedMessage) refused(h *hosted, why *api.Error) {
 	}
 }
 
-// explain is an error as nats-server has it in its traces: there it is not the one that the sender gets.
+// explain returns the text that nats-server puts into a trace for an error. It differs from the publisher's error.
 func (t *tracedMessage) explain(why *api.Error) string {
 	switch {
 	case errors.Is(why, api.ErrExpectedStream):
@@ -110,7 +110,7 @@ func (t *tracedMessage) explain(why *api.Error) string {
 	return why.Error()
 }
 
-// unwanted reports whether the stream keeps no message on the subject, since nobody consumes it.
+// unwanted reports whether an interest stream would drop a message on the subject because no consumer wants it.
 func (h *hosted) unwanted(subject string) bool {
 	m := h.stream.Machine()
 	return m != nil && h.stream.Config().Retention == api.InterestRetention && !m.Consumers().Wants(subject)

@@ -7,7 +7,7 @@ import (
 	"github.com/cleatkv/cleat/internal/config"
 )
 
-// Leafz is /leafz: connections to servers of other clusters.
+// Leafz is the response of /leafz, which lists the leaf connections.
 type Leafz struct {
 	ID    string     `json:"server_id"`
 	Now   time.Time  `json:"now"`
@@ -15,7 +15,7 @@ type Leafz struct {
 	Leafs []LeafInfo `json:"leafs"`
 }
 
-// LeafInfo is one of them.
+// LeafInfo describes one leaf connection.
 type LeafInfo struct {
 	ID          uint64   `json:"id"`
 	Name        string   `json:"name"`
@@ -34,14 +34,14 @@ type LeafInfo struct {
 	Compression string   `json:"compression,omitempty"`
 }
 
-// Leaf is a leaf connection, with what the other end has subscribed to.
+// Leaf is a leaf connection with the remote's subscriptions.
 type Leaf struct {
 	LeafInfo
 	RTT  time.Duration
-	Subs func() []string // called only when somebody asks
+	Subs func() []string // called only if the request asks for subscriptions
 }
 
-// LeafzQuery chooses what /leafz shows.
+// LeafzQuery holds the options of /leafz.
 type LeafzQuery struct {
 	Subscriptions bool   `json:"subscriptions"`
 	Account       string `json:"account"`
@@ -52,7 +52,7 @@ func parseLeafzQuery(values url.Values) (LeafzQuery, error) {
 	return LeafzQuery{Subscriptions: q.flag("subs"), Account: values.Get("acc")}, q.err
 }
 
-// show are those that the question is about.
+// show returns the connections that the query selects.
 func (q *LeafzQuery) show(all []Leaf) []LeafInfo {
 	out := []LeafInfo{}
 	for _, l := range all {
@@ -71,7 +71,7 @@ func (q *LeafzQuery) show(all []Leaf) []LeafInfo {
 	return out
 }
 
-// LeafVarz is the block leafnodes as configured.
+// LeafVarz is the configured leafnodes block, as /varz shows it.
 type LeafVarz struct {
 	Host        string           `json:"host,omitempty"`
 	Port        int              `json:"port,omitempty"`
@@ -82,7 +82,7 @@ type LeafVarz struct {
 	Remotes     []LeafRemoteVarz `json:"remotes,omitempty"`
 }
 
-// LeafRemoteVarz is a server to connect to.
+// LeafRemoteVarz is a configured remote.
 type LeafRemoteVarz struct {
 	Account    string    `json:"local_account,omitempty"`
 	TLSTimeout float64   `json:"tls_timeout,omitempty"`
@@ -90,7 +90,7 @@ type LeafRemoteVarz struct {
 	Deny       *LeafDeny `json:"deny,omitempty"`
 }
 
-// LeafDeny is what does not pass.
+// LeafDeny lists the subjects that may not cross a leaf connection.
 type LeafDeny struct {
 	Exports []string `json:"exports,omitempty"`
 	Imports []string `json:"imports,omitempty"`

@@ -151,7 +151,7 @@ func (m collector) collectRaft(out emit) {
 	out("raft_groups", "Groups with a replica here", float64(len(f.Groups)), []string{"server_id"}, server)
 	out("raft_groups_leading", "Groups whose leader is here", leading, []string{"server_id"}, server)
 	out("raft_groups_resting", "Groups whose local replica is quiesced because they are idle", quiesced, []string{"server_id"}, server)
-	out("raft_groups_stopped", "Groups whose replica here stopped", stopped, []string{"server_id"}, server)
+	out("raft_groups_stopped", "Groups whose local replica has stopped", stopped, []string{"server_id"}, server)
 }
 
 func boolean(b bool) float64 {
@@ -299,6 +299,6 @@ func (m collector) collectConsumer(out emit, base []string, c ConsumerDetail) {
 	gauge("ack_floor_stream_seq", "All messages up to this one are acknowledged", float64(c.AckFloor.Stream))
 	gauge("num_ack_pending", "Messages delivered and not acknowledged", float64(c.NumAckPending))
 	gauge("num_redelivered", "Messages delivered more than once and not acknowledged", float64(c.NumRedelivered))
-	gauge("num_waiting", "Pull requests that wait", float64(c.NumWaiting))
+	gauge("num_waiting", "Waiting pull requests", float64(c.NumWaiting))
 	gauge("num_pending", "Messages not yet delivered", float64(c.NumPending))
 }

@@ -160,7 +160,7 @@ func (m *Monitor) Serve(l net.Listener) {
 	}
 	go func() {
 		defer close(m.done)
-		if err := m.http.Serve(strangers{l}); !errors.Is(err, http.ErrServerClosed) {
+		if err := m.http.Serve(wrongPortListener{l}); !errors.Is(err, http.ErrServerClosed) {
 			m.log.Error("Monitoring listener failed", "error", err)
 		}
 	}()

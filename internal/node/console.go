@@ -17,13 +17,13 @@ import (
 	"github.com/cleatkv/cleat/internal/server"
 )
 
-// consolePath is where the web console is, consoleSocket where its page talks to the store, as every client does.
+// consolePath is the path of the web console, and consoleSocket that of its WebSocket.
 const (
 	consolePath   = "/console/"
 	consoleSocket = consolePath + "socket"
 )
 
-// offerConsole shows the console where monitoring is. The caller ends what it returns when no connection is left.
+// offerConsole adds the console to the monitoring server. The caller calls stop after the last connection has ended.
 func offerConsole(m *monitor.Monitor, pages http.Handler, d *door) (stop func()) {
 	ctx, stop := context.WithCancel(context.Background())
 	m.Offer(consolePath, "Console", pages)
@@ -137,9 +137,9 @@ func loopback(host string) bool {
 	return host == "localhost" || strings.HasSuffix(host, ".localhost") || net.ParseIP(host).IsLoopback()
 }
 
-// ownOrigin reports whether the request comes from the server's own page, or from one that the configuration allows. Any site that a
-// browser shows could ask for a connection else. Where clients need no password it could also give its own name this
-// server's address: only names count that nobody else can give.
+// ownOrigin reports whether the request comes from the server's own page or from an allowed origin. Without this check,
+// any website could open a connection through a visitor's browser. If clients need no password, a website could also
+// point its own name at this server (DNS rebinding), so only IP addresses and localhost count as the server's own.
 func ownOrigin(c *config.Config, guarded bool, r *http.Request) bool {
 	w := &c.WebSocket
 	if len(w.AllowedOrigins) > 0 {
@@ -153,7 +153,7 @@ func ownOrigin(c *config.Config, guarded bool, r *http.Request) bool {
 	return guarded || unmistakable(r.Host)
 }
 
-// unmistakable reports whether a host is an address, or the name that each machine has for itself.
+// unmistakable reports whether a host is an IP address or localhost.
 func unmistakable(host string) bool {
 	if h, _, err := net.SplitHostPort(host); err == nil {
 		host = h

@@ -12,7 +12,8 @@ import (
 	"github.com/cleatkv/cleat/internal/config"
 )
 
-// Exposing monitoring does not open the store: through that port come those who could be clients anyway.
+// Exposing the monitoring port does not expose the store: the console admits only callers who could also connect as
+// clients.
 func TestConsoleDoor(t *testing.T) {
 	closed := &config.TLS{}
 	certified := &config.TLS{Verify: true}
@@ -84,7 +85,7 @@ func TestConsoleDoor(t *testing.T) {
 	}
 }
 
-// A proxy on this machine speaks for people who are elsewhere.
+// A proxy on this host forwards the requests of remote callers.
 func TestNear(t *testing.T) {
 	r := httptest.NewRequest(http.MethodGet, consoleSocket, nil)
 	r.RemoteAddr = "127.0.0.1:50000"

@@ -14,7 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/disk"
 )
 
-// Keys are those that a configuration has for the data directory.
+// Keys returns the encryption keys that a configuration sets for the data directory.
 func Keys(c *config.Config) disk.Keys {
 	e := &c.JetStream.Encryption
 	k := disk.Keys{Key: e.Key, Previous: e.PreviousKey}
@@ -25,7 +25,7 @@ func Keys(c *config.Config) disk.Keys {
 }
 
 const (
-	// keyBytesMin is below what somebody who has the disk could find by trying.
+	// keyBytesMin is the key length below which an attacker with the disk could guess the key.
 	keyBytesMin = 16
 
 	encryptAgain = 10 * time.Minute
@@ -39,7 +39,8 @@ type dataDir struct {
 	log    *slog.Logger
 }
 
-// openDataDir opens the store_dir on world, or on the machine's disk if that is nil. With a wrong key it changes nothing.
+// openDataDir opens the store_dir on the file system world, or on the real disk if world is nil. With a wrong key it
+// changes nothing.
 func openDataDir(c *config.Config, world vfs.FS, ignoreForeign bool, log *slog.Logger) (*dataDir, error) {
 	dir, err := filepath.Abs(c.JetStream.StoreDir)
 	if err != nil {
@@ -72,7 +73,7 @@ func openDataDir(c *config.Config, world vfs.FS, ignoreForeign bool, log *slog.L
 	return &dataDir{fs: fs, path: dir, cipher: keys.Cipher, log: log}, nil
 }
 
-// encryptRest encrypts in the background the files that are plain or under an earlier key.
+// encryptRest encrypts, in the background, the files that are in plaintext or use an earlier key.
 func (d *dataDir) encryptRest() (stop func() error) {
 	idle := func() error { return nil }
 	e, ok := d.fs.(*disk.Encrypted)

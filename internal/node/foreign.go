@@ -11,16 +11,16 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 )
 
-// foreignData is what nats-server has left in a directory: JetStream's files, which this server does not read. An
-// operator who puts this server in the place of the other one would find all buckets empty, and clients would fill them
-// again.
+// foreignData describes nats-server's JetStream files in a directory. This server cannot read them. If it started
+// anyway, all buckets would appear empty and clients would begin to refill them.
 type foreignData struct {
 	dir      string
 	streams  int
 	accounts []string
 }
 
-// checkForeign refuses to start on data of nats-server alone, unless that was asked for. Nothing was touched then.
+// checkForeign refuses to start on a directory that has only nats-server data, unless the operator overrides that. It
+// does not modify the directory.
 func checkForeign(fsys vfs.FS, dir string, ignore bool, log *slog.Logger) error {
 	found := findForeign(fsys, dir)
 	if found.streams == 0 {
@@ -46,8 +46,8 @@ func (d *foreignData) String() string {
 	return fmt.Sprintf("%s has %s of nats-server (%s %s)", d.dir, streams, accounts, strings.Join(d.accounts, ", "))
 }
 
-// findForeign looks for nats-server's streams where it has them: in STORE_DIR/jetstream/ACCOUNT/streams/STREAM. Dir is the
-// store_dir, or that first directory itself.
+// findForeign looks for nats-server's streams in STORE_DIR/jetstream/ACCOUNT/streams/STREAM. The given directory may be
+// the store_dir or its jetstream subdirectory.
 func findForeign(fsys vfs.FS, dir string) *foreignData {
 	found := &foreignData{dir: dir}
 	for _, root := range []string{fsys.PathJoin(dir, "jetstream"), dir} {
@@ -67,13 +67,14 @@ func findForeign(fsys vfs.FS, dir string) *foreignData {
 	return found
 }
 
-// hasOwnData reports whether a server of ours has been here. The lock alone says nothing: a start that failed leaves it.
+// hasOwnData reports whether a cleat server has used the directory. It ignores the lock file, which a failed start also
+// leaves.
 func hasOwnData(fsys vfs.FS, dir string) bool {
 	return slices.ContainsFunc(list(fsys, dir), func(name string) bool { return name != "lock" && cluster.Owns(name) })
 }
 
-// list names what is in a directory. What is none, or may not be read (a volume's lost+found), has nothing to be found; if
-// it is the store_dir itself, opening it says so.
+// list returns the entries of a directory, or nothing if the path is not a readable directory, such as a volume's
+// lost+found. An unreadable store_dir is reported later, when it is opened.
 func list(fsys vfs.FS, dir string) []string {
 	names, err := fsys.List(dir)
 	if err != nil {

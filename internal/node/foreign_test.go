@@ -8,13 +8,14 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// A server begins on an empty directory, on its own data, and on data of nats-server only if it has its own, or was asked to.
+// A server starts on an empty directory and on its own data. With nats-server's data, it starts only if it also has its
+// own or is told to ignore it.
 func TestForeignData(t *testing.T) {
 	const streams = "/data/jetstream/$G/streams/"
 	for name, tt := range map[string]struct {
 		files   []string
 		ignore  bool
-		refused string // "" if it begins
+		refused string // "" if it starts
 		warned  bool
 	}{
 		"new":                  {},

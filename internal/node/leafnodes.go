@@ -15,7 +15,7 @@ import (
 	"github.com/cleatkv/cleat/internal/monitor"
 )
 
-// leafNodes are those of a server.
+// leafNodes connects the leaf node service to the rest of the server.
 type leafNodes struct {
 	n *node
 	*leaf.Service
@@ -28,7 +28,7 @@ func newLeafNodes(n *node, c *config.Config) *leafNodes {
 	return l
 }
 
-// options translates a configuration.
+// options converts the configuration to the options of the leaf node service.
 func (ln *leafNodes) options(c *config.Config) leaf.Options {
 	n, l := ln.n, &c.LeafNodes
 	o := leaf.Options{
@@ -117,7 +117,7 @@ func leafTLS(t *config.TLS, now func() *tls.Config) *leaf.TLS {
 	return &leaf.TLS{Config: now, Timeout: t.Timeout, HandshakeFirst: t.HandshakeFirst, Fallback: t.HandshakeFirstFallback}
 }
 
-// start begins to take connections of leaf nodes, and to open those of the configuration.
+// start opens the leaf node listener and dials the configured remotes.
 func (ln *leafNodes) start() error {
 	if err := ln.Start(); err != nil {
 		return err
@@ -130,7 +130,7 @@ func (ln *leafNodes) start() error {
 	return nil
 }
 
-// stats are what monitoring shows of the connections.
+// stats describes the leaf connections for monitoring.
 func (ln *leafNodes) stats() (all []monitor.Leaf) {
 	for _, c := range ln.Connections() {
 		l := monitor.Leaf{RTT: c.RTT, Subs: c.Subscriptions, LeafInfo: monitor.LeafInfo{
@@ -145,7 +145,7 @@ func (ln *leafNodes) stats() (all []monitor.Leaf) {
 	return all
 }
 
-// defaultDomain has the clients of an account without streams of its own use those of another domain, which leaf nodes lead to.
+// defaultDomain maps the JetStream subjects of an account without local JetStream to its default_js_domain.
 func defaultDomain(c *config.Config, a *config.Account) (all []broker.Mapping) {
 	domain := c.LeafNodes.DefaultDomains[a.Name]
 	if domain == "" || c.JetStream.Enabled && a.JetStream != nil {

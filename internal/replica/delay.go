@@ -7,41 +7,40 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// Bounds of what is sent to a member later than to others.
+// Limits on the appends that are deferred for one member.
 const (
 	delayRounds = 7        // messages with entries
 	delayBytes  = 64 << 10 // payload of the entries
-	delayTurns  = 4        // calls of Shard.SendLate; a tick ends the wait, too
-	delayFrom   = 32       // rounds a tick may have before a member may be sent entries later: with fewer, delayTurns seldom joins two
-	delayReads  = 10       // ticks after a read of a member in which it does not
+	delayTurns  = 4        // calls of Shard.SendLate; a tick also ends the delay
+	delayFrom   = 32       // rounds per tick above which appends are deferred; at lower rates there is rarely a second one to batch
+	delayReads  = 10       // ticks after a member's read during which its appends are not deferred
 )
 
-// delayed holds what is sent to one member some rounds at once.
+// delayed holds the appends that are sent to one member as a batch.
 //
-// A round costs each member a sync, two messages and some switches between threads, however much it
-// carries, and a majority is enough. So while many rounds follow one another, members beyond the
-// majority get several of them together, a few milliseconds late at most. They are those that
-// acknowledged least: the quickest decide how long a write takes, as ever, and if one of them falls
-// silent, another one hears of the round a moment later, acknowledges it, and takes its place.
+// Regardless of its size, a round costs each member an fsync, two messages and several thread switches, but a commit
+// needs only a majority. While rounds are frequent, the members with the oldest acknowledgements therefore receive
+// several rounds together, at most a few milliseconds late. The fastest members still determine the write latency. If
+// one of them stalls, another receives the round a moment later, acknowledges it and takes its place.
 //
-// To a member that is asked for linearizable reads nothing is sent later: they would wait for its sync.
+// Appends are never deferred for a member that serves linearizable reads, because those reads would wait for its fsync.
 type delayed struct {
-	behind []*pb.Message // appends that wait, in order
+	behind []*pb.Message // the deferred appends, in order
 	bytes  int
-	turns  int // calls of SendLate since there are any
+	turns  int // calls of SendLate since the first one was deferred
 
-	acked, ackedTerm uint64 // how far the member's log is known to be on its disk, and the leader's term then
-	readUntil        uint64 // the tick until which it is taken for one that reads
+	acked, ackedTerm uint64 // the last index that the member has fsynced, and the leader's term at that time
+	readUntil        uint64 // the tick until which the member counts as serving reads
 
 	appends rate
 }
 
-// rate tells whether many rounds follow one another.
+// rate tracks whether rounds are frequent.
 type rate struct {
 	tick   uint64
 	rounds int  // in that tick
 	busy   bool // they are many
-	after  bool // there were many in the one before
+	after  bool // rounds were frequent in the previous tick
 }
 
 // count records a round.
@@ -68,10 +67,10 @@ func (f *flow) noteAck(m *pb.Message) {
 	t.acked = max(t.acked, m.GetIndex())
 }
 
-// noteRead records that a member reads.
+// noteRead records that a member has requested a read index.
 func (f *flow) noteRead(member uint64) { f.to(member).readUntil = f.r.ticks + delayReads }
 
-// delay keeps an append with entries for later, and reports whether it did.
+// delay defers an append with entries if possible, and reports whether it did.
 func (f *flow) delay(p *memberFlow, m *pb.Message) bool {
 	t := &p.delayed
 	t.appends.count(f.r.ticks, cmp.Or(f.r.cfg.DelayFrom, delayFrom))
@@ -96,7 +95,7 @@ func (f *flow) mayDelay(p *memberFlow) bool {
 	case !p.appends.high(), f.r.ticks < p.readUntil, len(f.r.conf.GetVotersOutgoing()) > 0:
 		return false
 	case f.r.inflight.pipeline.open():
-		return false // The network is the wait, and the first of several acknowledgements comes sooner than a chosen one.
+		return false // Network latency dominates, so it is faster to send to all and use the first acknowledgement.
 	case !slices.Contains(voters, f.r.cfg.ID) || !slices.Contains(voters, p.member):
 		return false
 	}
@@ -121,7 +120,7 @@ func (f *flow) acked(p *memberFlow) uint64 {
 	return p.acked
 }
 
-// sendDelayed sends what waits.
+// sendDelayed sends the deferred appends.
 func (f *flow) sendDelayed(p *memberFlow, out *turnOutput) {
 	t := &p.delayed
 	for _, m := range t.behind {

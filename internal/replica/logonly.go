@@ -7,19 +7,19 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// A log-only member has its log, whole, and not its state: the disk spoiled that, or it is gone. What it has acknowledged
-// and voted for is in its log, so it goes on to append and to vote under its id, and counts for a majority. Nothing
-// else: it executes nothing, answers no read and never leads. To Raft it is a member that does not know the
-// membership yet; only who campaigns or leads needs that, and who does not find itself there never campaigns.
+// A log-only member has an intact log but has lost its state. The log holds its votes and acknowledged entries, so it
+// continues to append and vote under its id, and counts toward a majority. It applies nothing, serves no reads and
+// never leads. To Raft it is a member that does not know the membership yet, and such a member never campaigns.
 //
-// The state comes from another member by a way of its own (package cluster), since Raft sends one only to a member
-// whose log ends too early. Any state will do that the log goes on from, from any member: what was executed is
-// committed. Then the member is closed, and opened again with its state, see Fits.
+// Raft sends a snapshot only to a member whose log is too short, so package cluster fetches one separately. Applied
+// entries are committed, so any member's snapshot is acceptable if this log continues from it; see Fits. The member is
+// then closed and reopened with that state.
 //
-// Meanwhile its log grows, and is bounded: logOnlyEntries stay, and what comes while a state is on its way (KeepLog).
+// Meanwhile its log keeps the last logOnlyEntries entries, plus those that arrive during a transfer; see KeepLog.
 const logOnlyEntries = 16 * keepEntries
 
-// startOf is where a replica begins: where its machine is, or, for a log-only one, where its log begins.
+// startOf returns the position at which a replica starts: that of its state machine, or the start of the log for a
+// log-only member.
 func startOf(cfg *Config, st *wal.State) Entry {
 	if cfg.LogOnly {
 		return Entry{Index: st.Snapshot.Index, Term: st.Snapshot.Term}
@@ -27,13 +27,13 @@ func startOf(cfg *Config, st *wal.State) Entry {
 	return cfg.Machine.Applied()
 }
 
-// forLogOnly reports whether a message means something to a log-only member: not a demand to lead, nor a state by the way
-// that replaces the log.
+// forLogOnly reports whether a log-only member may process a message. It must ignore a request to campaign, and a Raft
+// snapshot, which would replace its log.
 func forLogOnly(m *pb.Message) bool {
 	return m.GetType() != pb.MsgTimeoutNow && m.GetType() != pb.MsgSnap
 }
 
-// Fits reports whether a member with the log may go on from a state at that position: nil, or why not.
+// Fits returns nil if the log continues from a state at the given position, and otherwise the reason why it does not.
 func Fits(log *wal.Log, group wal.GroupID, at Entry) error {
 	st, ok := log.State(group)
 	switch {

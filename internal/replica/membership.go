@@ -59,7 +59,7 @@ func (r *Replica) KeepConf() {
 	defer r.rescue()
 	m := &pb.Message{Type: pb.MsgProp.Enum(), From: &r.cfg.ID, To: &r.cfg.ID, Entries: []*pb.Entry{{}}}
 	if err := r.raft.Step(m); err != nil {
-		r.cfg.logger().Debug("Failed to propose keeping the membership", "error", err)
+		r.cfg.logger().Debug("Failed to propose the entry that makes a membership change durable", "error", err)
 	}
 	r.shard.mark(r)
 }

@@ -8,48 +8,47 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// A group that nobody uses is quiesced: its members do not tick, and its leader sends no heartbeats. Nothing
-// that Raft promises depends on ticks; they are how a leader that died is found out. A quiesced group is notified
-// that by its servers, whose liveness messages stand for the heartbeats of all quiesced groups between them:
+// An idle group is quiesced: its members stop ticking, and its leader sends no heartbeats. Raft's safety does not
+// depend on ticks, which only detect a failed leader. For quiesced groups, the liveness messages between two servers
+// replace the heartbeats of all groups that they share. A group quiesces in three steps:
 //
-//	leader    nothing to do for quiesceAfter: its heartbeats become offers to quiesce
-//	follower  has and has executed all that the leader has: answers that it agrees, and quiesces
-//	leader    all agreed: quiesces
+//	leader    idle for quiesceAfter: its heartbeats become offers to quiesce
+//	follower  has stored and applied the leader's whole log: agrees, and quiesces
+//	leader    all followers have agreed: quiesces
 //
-// A member wakes, ticks again and so can elect, when anything reaches it but an offer: a proposal, a read, a
-// message; when the server that it depends on was not heard of for silentTicks, or its connection was
-// lost. A follower that wakes tells the leader, whose heartbeats wake the others. The time that a server was
-// silent counts as if the group had been awake: its election comes no later.
+// A member wakes on a proposal, a read, or any message other than an offer. It also wakes when a server that it depends
+// on is silent for silentTicks or disconnects. That silence counts toward its election timeout, so failover is as fast
+// as in an active group. A follower that wakes notifies the leader, whose heartbeats wake the others.
 //
-// What nobody thought of has a bound: the leader repeats its offer every quiesceRound ticks, and who misses three
-// of them, or the answers, wakes.
+// As a backstop, the leader repeats its offer every quiesceRound ticks, and a member that misses three offers or
+// replies wakes.
 const (
 	quiesceAfter = 50
 	silentTicks  = 3 * LivenessTicks
 	quiesceRound = quiesceSlices * quiesceStep
 
-	// Quiesced replicas are looked after in slices, one each quiesceStep ticks.
+	// One slice of the quiesced replicas is checked every quiesceStep ticks.
 	quiesceSlices = 8
 	quiesceStep   = 16
 )
 
-// LivenessTicks is how often a server has to tell others that it lives, in ticks; see Shard.Alive.
+// LivenessTicks is the interval, in ticks, at which a server must send liveness messages; see Shard.Alive.
 const LivenessTicks = heartbeatTicks
 
-// quiescence is what a replica knows of whether its group is quiesced.
+// quiescence tracks whether a replica's group is quiesced.
 type quiescence struct {
 	r *Replica
 
 	quiesced bool
-	ticking  bool   // in the shard's list of those that tick
+	ticking  bool   // the replica is in the shard's list of ticking replicas
 	busy     uint64 // tick of the last work
 	offering bool   // heartbeats are offers
-	round    uint64 // of offers; agreements to older ones do not count
-	offered  uint64 // tick of the shard at which a follower was last offered to quiesce
+	round    uint64 // numbers the offers; agreements to older ones are ignored
+	offered  uint64 // shard tick at which this follower received the last offer
 }
 
-// An offer to quiesce and its answer are a heartbeat and a response to one, with a context that Raft's own
-// never have: their contexts have eight bytes.
+// An offer to quiesce is a heartbeat, and an agreement is a heartbeat response. Both have a nine-byte context, which
+// distinguishes them from Raft's own eight-byte contexts.
 const (
 	quiesceOffer  = '?'
 	quiesceAgreed = '!'
@@ -59,7 +58,7 @@ func quiesceContext(what byte, round uint64) []byte {
 	return binary.LittleEndian.AppendUint64([]byte{what}, round)
 }
 
-// quiesceRoundOf reports whether a message is of the given type and has such a context, and the round.
+// quiesceRoundOf returns the round of an offer or agreement, or false if the message is not of the given kind.
 func quiesceRoundOf(m *pb.Message, typ pb.MessageType, what byte) (round uint64, ok bool) {
 	c := m.GetContext()
 	if m.GetType() != typ || len(c) != 9 || c[0] != what {
@@ -68,20 +67,21 @@ func quiesceRoundOf(m *pb.Message, typ pb.MessageType, what byte) (round uint64,
 	return binary.LittleEndian.Uint64(c[1:]), true
 }
 
-// home is what a shard knows of another server.
+// home is a shard's record of another server's liveness.
 type home struct {
 	server uint64
-	heard  uint64 // tick of the shard at which it last said that it lives
+	heard  uint64 // shard tick of its last liveness message
 	silent bool
 }
 
-// Alive tells the shard that another server lives, with all that it leads. Any goroutine.
+// Alive records a liveness message from another server. Any goroutine may call it.
 func (s *Shard) Alive(server uint64) { s.push(event{kind: evAlive, server: server}) }
 
-// Lost tells the shard that another server may be gone, before its silence does. Any goroutine.
+// Lost reports that the connection to a server is lost, so that its groups need not wait for a timeout. Any goroutine
+// may call it.
 func (s *Shard) Lost(server uint64) { s.push(event{kind: evLost, server: server}) }
 
-// Ticks is how many ticks the shard has done. The server watches it to notice a shard that hangs. Any goroutine.
+// Ticks returns the number of ticks so far, by which the server detects a hung shard. Any goroutine may call it.
 func (s *Shard) Ticks() uint64 { return s.ticks.Load() }
 
 func (s *Shard) home(server uint64) *home {
@@ -106,7 +106,7 @@ func (s *Shard) lost(server uint64) {
 	}
 }
 
-// listen wakes what depends on servers that have fallen silent.
+// listen wakes the replicas that depend on a server that has become silent.
 func (s *Shard) listen() {
 	for i := range s.homes {
 		if h := &s.homes[i]; !h.silent && s.ticks.Load()-h.heard > silentTicks {
@@ -123,7 +123,7 @@ func (s *Shard) wakeHome(h *home) {
 	for _, r := range s.order {
 		if r.quiescence.quiesced && r.quiescence.dependsOn(h.server) {
 			s.mark(r)
-			r.quiescence.makeUpFor(silence)
+			r.quiescence.advanceTimer(silence)
 		}
 	}
 }
@@ -140,8 +140,8 @@ func (q *quiescence) dependsOn(server uint64) bool {
 	return false
 }
 
-// makeUpFor makes up for ticks without a word of the others.
-func (q *quiescence) makeUpFor(ticks uint64) {
+// advanceTimer advances the election timer by the ticks for which the other server has been silent.
+func (q *quiescence) advanceTimer(ticks uint64) {
 	defer q.r.rescue()
 	q.r.ticks += ticks
 	q.busy = q.r.ticks
@@ -178,7 +178,7 @@ func (s *Shard) mark(r *Replica) {
 	s.touch(r)
 }
 
-// wakeMember wakes another member: Raft makes nothing of such a response.
+// wakeMember wakes another member with a heartbeat response, which has no other effect on Raft.
 func (q *quiescence) wakeMember(member uint64) {
 	if member == 0 || member == q.r.cfg.ID {
 		return
@@ -187,7 +187,7 @@ func (q *quiescence) wakeMember(member uint64) {
 	q.r.shard.out.messages = append(q.r.shard.out.messages, Outgoing{From: q.r, Message: m})
 }
 
-// wakeMembers wakes those who trust that this member leads, when it ends without its server.
+// wakeMembers wakes the followers when this leader stops while its server keeps running.
 func (q *quiescence) wakeMembers() {
 	if q.r.lead == q.r.cfg.ID && (q.quiesced || q.offering) {
 		for _, id := range q.r.conf.GetVoters() {
@@ -196,7 +196,7 @@ func (q *quiescence) wakeMembers() {
 	}
 }
 
-// receive handles a message of another member.
+// receive handles a message from another member.
 func (s *Shard) receive(r *Replica, m *pb.Message) {
 	if r.failed != nil || !r.guard.screen(m) {
 		return
@@ -224,7 +224,7 @@ func (s *Shard) receive(r *Replica, m *pb.Message) {
 			s.wake(r)
 			r.flow.to(from).agreed = false
 			if len(m.GetContext()) != 8 {
-				m.Context = nil // Raft would read eight bytes of any other.
+				m.Context = nil // Raft expects any context to have eight bytes.
 			}
 			r.flow.noteConfirmation(m)
 		default:
@@ -242,7 +242,7 @@ func (s *Shard) receive(r *Replica, m *pb.Message) {
 	s.touch(r)
 }
 
-// offered answers an offer. Raft answers heartbeats with their context.
+// offered handles an offer to quiesce. It sets the context that Raft echoes in its heartbeat response.
 func (s *Shard) offered(r *Replica, m *pb.Message, round uint64) {
 	if !r.quiescence.mayFollow(m) {
 		m.Context = nil
@@ -253,7 +253,7 @@ func (s *Shard) offered(r *Replica, m *pb.Message, round uint64) {
 	r.quiescence.quiesced, r.quiescence.offered = true, s.ticks.Load()
 }
 
-// agreed takes an answer to an offer, and quiesces with the last one.
+// agreed records a follower's agreement, and quiesces once all voters have agreed.
 func (s *Shard) agreed(r *Replica, member, round uint64) {
 	p := r.flow.to(member)
 	if !r.quiescence.offering || round != r.quiescence.round {
@@ -271,9 +271,9 @@ func (s *Shard) agreed(r *Replica, member, round uint64) {
 	r.quiescence.quiesced = true
 }
 
-// considerQuiescing is called each tick of a leader: shall its heartbeats be offers?
+// considerQuiescing decides on each tick whether a leader's heartbeats should be offers to quiesce.
 func (q *quiescence) considerQuiescing() {
-	alone := soleVoter(q.r.conf, q.r.cfg.ID) // It has nobody to ask or to wake again, and so no reason to wait.
+	alone := soleVoter(q.r.conf, q.r.cfg.ID) // Waking a sole voter costs nothing, so it need not wait.
 	if q.r.lead != q.r.cfg.ID || !alone && q.r.ticks-q.busy <= quiesceAfter || !q.mayQuiesce() {
 		q.offering = false
 		return
@@ -292,7 +292,7 @@ func (q *quiescence) considerQuiescing() {
 	}
 }
 
-// mayQuiesce reports whether this member leads and has nothing to do, and all others have all that it has.
+// mayQuiesce reports whether this member is an idle leader whose followers all have its whole log.
 func (q *quiescence) mayQuiesce() bool {
 	last, ok := q.isIdle()
 	b := q.r.raft.BasicStatus()
@@ -311,7 +311,7 @@ func (q *quiescence) mayQuiesce() bool {
 	return all
 }
 
-// mayFollow reports whether this member follows the leader that offers, and has all that it has.
+// mayFollow reports whether this member is an idle follower of the offer's sender and has its whole log.
 func (q *quiescence) mayFollow(m *pb.Message) bool {
 	last, ok := q.isIdle()
 	b := q.r.raft.BasicStatus()
@@ -319,7 +319,7 @@ func (q *quiescence) mayFollow(m *pb.Message) bool {
 		b.GetCommit() == last && m.GetCommit() == last && q.isLive(m.GetFrom())
 }
 
-// isIdle reports whether nothing waits here, and where log and state end.
+// isIdle reports whether the replica has no pending work and has applied its whole log. last is the applied index.
 func (q *quiescence) isIdle() (last uint64, ok bool) {
 	reads := &q.r.reads
 	switch {
@@ -331,7 +331,7 @@ func (q *quiescence) isIdle() (last uint64, ok bool) {
 	return q.r.applied, ok && st.Last == q.r.applied
 }
 
-// isLive reports whether the server of a member was heard of lately.
+// isLive reports whether a member's server has sent a liveness message recently.
 func (q *quiescence) isLive(member uint64) bool {
 	server := q.r.cfg.Home(member)
 	if server == 0 {
@@ -345,7 +345,7 @@ func (q *quiescence) isLive(member uint64) bool {
 	return false
 }
 
-// checkQuiesced is called each tick, and now and then looks at a part of those that are quiesced.
+// checkQuiesced is called on each tick, and checks one slice of the quiesced replicas every quiesceStep ticks.
 func (s *Shard) checkQuiesced() {
 	now := s.ticks.Load()
 	if now%quiesceStep != 0 {
@@ -358,7 +358,7 @@ func (s *Shard) checkQuiesced() {
 	}
 }
 
-// checkOne repeats the offer of a quiesced leader, or wakes who does not hear of the others any more.
+// checkOne repeats the offer of a quiesced leader, or wakes a replica that has missed three offers or replies.
 func (s *Shard) checkOne(r *Replica) {
 	missed := func(at uint64) bool { return s.ticks.Load()-at > 3*quiesceRound }
 	if r.lead != r.cfg.ID {

@@ -12,11 +12,11 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// ledByOutgoing is a group of three in which 1 has begun a change to these voters, and has handed over to 3, which is none of them.
-// 3 leads in the joint configuration.
+// ledByOutgoing returns a group of three in which member 1 has started a change to these voters and has transferred
+// leadership to member 3, which is not among them. Member 3 leads the joint configuration.
 func ledByOutgoing(t *testing.T, transition pb.ConfChangeTransition, voters ...uint64) *team {
 	g := ledByOne(t)
-	g.tick(1, 1, 1, 1) // It hears that the others live.
+	g.tick(1, 1, 1, 1) // It receives heartbeat responses from the others.
 	st := g.r[1].Status()
 	change := st.Towards(1, voters, nil, func(uint64) bool { return true }).Propose
 	change.Transition = &transition
@@ -61,7 +61,7 @@ func TestOutgoingLeaderServes(t *testing.T) {
 	g.put(3, "w")
 }
 
-// The news that the leader is dead comes in the same turn as a tick.
+// The report that the leader is dead arrives in the same turn as a tick.
 func TestLeaderGoneAtATick(t *testing.T) {
 	g := ledByOne(t)
 	g.tick(1, 2, 3)
@@ -72,7 +72,7 @@ func TestLeaderGoneAtATick(t *testing.T) {
 	g.put(2, "v")
 }
 
-// The news that the old leader is dead comes in the same turn as the first message of its successor.
+// The report that the old leader is dead arrives in the same turn as the first message of its successor.
 func TestPeerGoneKeepsSuccessor(t *testing.T) {
 	g := ledByOne(t)
 	g.n[3].shard.Receive(g.r[3], message(pb.MsgHeartbeat, 2, 3, g.r[3].Status().Term+1))

@@ -11,7 +11,7 @@ import (
 )
 
 // Raft assumes that a disk never forgets. A disk that is restored from a snapshot forgets votes and acknowledged
-// entries, and looks intact. The guard stands in front of Raft and limits the harm; see docs/adr/0020-rollbacks.md.
+// entries, and looks intact. The guard filters Raft's messages to limit the harm; see docs/adr/0020-rollbacks.md.
 //
 // A member that is known to be rolled back (Config.RolledBack) neither votes nor follows. It leaves that state in one
 // of two ways:
@@ -21,15 +21,15 @@ import (
 //     is covered by the highest of them, so it may vote for a log that is at least as recent, in a term that none of them
 //     has used. This lets a group resume from its most complete log when most of its disks were restored.
 //
-// A rollback that nobody knows of can elect a leader that lacks committed entries. A follower never acknowledges such
-// a leader, and the leader stops when it is shown the proof.
+// An undetected rollback can elect a leader that lacks committed entries. A follower never acknowledges such a leader,
+// and the leader stops when it is shown the proof.
 
 // leftBehindTicks is how long a leader must last to prove that it has a quorum: Raft deposes one without a quorum
 // within two election timeouts.
 const leftBehindTicks = 2*electionTicks + 2*heartbeatTicks
 
-// conflictContext begins the context of a conflict report; the log index follows. Earlier releases take the report for
-// a response to a heartbeat.
+// conflictContext begins the context of a conflict report; the log index follows. Earlier releases treat the report as
+// a heartbeat response.
 const conflictContext = 'x'
 
 // guard is the state of these checks. The owner of the replica uses it, except for the atomic fields.
@@ -52,7 +52,7 @@ type guard struct {
 	ignoredSince uint64       // tick
 }
 
-// RolledBack reports whether the member still stands back because of Config.RolledBack. Any goroutine may call it.
+// RolledBack reports whether the member still abstains because of Config.RolledBack. Any goroutine may call it.
 func (g *guard) RolledBack() bool { return g.rolledBack.Load() }
 
 // RefutesLeader reports whether the member has shown its last leader a committed entry that the leader lacks, which

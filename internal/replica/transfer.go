@@ -8,22 +8,23 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// A leader executes only what its own disk has, so a disk that stalls holds the group up although a majority
-// has everything. Then the lead goes to a member whose disk is quicker; this one stays a follower, which nobody waits for.
+// A leader applies only the entries that its own disk has fsynced, so a stalled disk blocks the group even if a
+// majority has every entry. The leader then transfers leadership to a member with a faster disk. As a follower, it
+// delays no writes.
 //
-// Only what is committed without this leader tells that others are quicker: if all disks are slow, or the
-// majority needs this one, the lead stays where it is.
+// The evidence for a faster disk is an entry that has committed without the leader's fsync. If all disks are slow, or
+// the majority depends on this one, leadership does not move.
 const (
-	// stallTicks is how long no write finishes until the disk counts as standing still.
+	// stallTicks is the number of ticks without a completed write after which the disk counts as stalled.
 	stallTicks = 10
-	// slowMax is what slowTicks may come to. It grows by one in each tick that finds something committed that this
-	// leader's disk does not have, and shrinks by slowBack in each other: a disk that is the slowest for most of
-	// the time reaches it, one of three equal disks never does.
+	// slowMax is the value of slowTicks above which leadership is transferred. slowTicks rises by one in each tick in
+	// which a committed entry is not on the leader's disk, and falls by slowBack in every other tick. A disk that is
+	// usually the slowest therefore reaches the limit, but one of three equally fast disks does not.
 	slowMax  = 20
 	slowBack = 2
 )
 
-// considerTransfer is called each tick. It hands the lead over if the group waits for this member's disk.
+// considerTransfer is called on each tick. It transfers leadership if this member's disk is delaying the group.
 func (c *candidate) considerTransfer() {
 	if c.r.lead != c.r.cfg.ID {
 		c.slowTicks = 0
@@ -38,14 +39,14 @@ func (c *candidate) considerTransfer() {
 		return
 	}
 	if to := c.fasterVoters(); len(to) > 0 {
-		// The next one, should this one not take the lead.
+		// Rotate through the candidates, in case a transfer fails.
 		c.r.Transfer(to[c.transfers%uint64(len(to))])
 		c.transfers++
 		c.slowTicks = 0
 	}
 }
 
-// committedWithoutUs reports whether a majority of disks has something that this leader's has not.
+// committedWithoutUs reports whether a committed entry is not on this leader's disk yet.
 func (c *candidate) committedWithoutUs() bool {
 	commit, behind := c.r.raft.BasicStatus().GetCommit(), false
 	c.r.raft.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
@@ -54,7 +55,7 @@ func (c *candidate) committedWithoutUs() bool {
 	return behind
 }
 
-// fasterVoters lists the voters that have all that is committed and were heard of lately, those with most first.
+// fasterVoters lists the recently active voters that have all committed entries, longest log first.
 func (c *candidate) fasterVoters() []uint64 {
 	commit := c.r.raft.BasicStatus().GetCommit()
 	members := slices.DeleteFunc(c.r.listMembers(), func(m Member) bool {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// A client may publish and reset the connection before anything of it is read. The system tells of both at once, so that nothing wakes the reader a second
-// time: unless something is about to be written, it has to look.
+// A client may publish and reset the connection before the server has read anything. The kernel signals both together,
+// so the reader is not woken again. It must therefore check for the reset itself, unless a write is pending.
 func TestResetBehindTheLastWords(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -23,7 +23,7 @@ func AppendMember(b []byte, subject string, header, data []byte) []byte {
 	return appendMessage(binary.AppendUvarint(b, uint64(size)), subject, header, data)
 }
 
-// EncodeBatch makes the command that stores the messages of a body, all of them or none.
+// EncodeBatch returns the command that stores all messages of a body or none.
 func EncodeBatch(body []byte) []byte { return append([]byte{byte(KindBatch)}, body...) }
 
 func decodeBatch(b []byte) (all []publishParts, err error) {
@@ -44,15 +44,15 @@ func decodeBatch(b []byte) (all []publishParts, err error) {
 	return all, nil
 }
 
-// ahead is what the members of an atomic batch that were judged already will change when the whole is stored. A batch is
-// judged before anything of it is stored, for what is stored in a change can not be taken back.
+// ahead tracks the effects that the already validated members of an atomic batch will have. The whole batch is
+// validated before any member is stored, because a change to the engine cannot be rolled back.
 type ahead struct {
 	msgs, bytes uint64
 	subjects    map[string]uint64 // messages
 	ids         map[string]bool
 }
 
-// applyBatch stores several messages, or none of them if something speaks against one.
+// applyBatch stores all messages of a batch, or none if one of them is rejected.
 func applyBatch(a *apply, parts []publishParts, r *Result) error {
 	switch {
 	case a.set == nil:
@@ -72,7 +72,7 @@ func applyBatch(a *apply, parts []publishParts, r *Result) error {
 	defer func() { a.ahead = ahead{} }()
 	for i := range parts {
 		all[i] = publish{publishParts: parts[i], marks: new(marks), batched: true, published: true}
-		if err := judgeMember(a, &all[i], r); err != nil {
+		if err := checkBatchMember(a, &all[i], r); err != nil {
 			return err
 		}
 		if r.Err != nil && planted.BatchInPart.On() {
@@ -89,7 +89,7 @@ func applyBatch(a *apply, parts []publishParts, r *Result) error {
 		p.prior, _ = a.tx.Subject(p.name)
 		if a.set.Config.AllowMsgCounter {
 			if err := p.count(a.tx, &one); err != nil || one.Err != nil {
-				return cmp.Or(err, errCommand) // It was judged, and nothing has changed but what the batch itself did.
+				return cmp.Or(err, errCommand) // Unreachable: the batch was validated against this same state.
 			}
 		}
 		if err := a.store(p, &one); err != nil {
@@ -103,8 +103,8 @@ func applyBatch(a *apply, parts []publishParts, r *Result) error {
 	return nil
 }
 
-// judgeMember finds out whether a message can be stored behind those of its batch that were judged before.
-func judgeMember(a *apply, p *publish, r *Result) error {
+// checkBatchMember checks whether a message can be stored after the earlier members of its batch.
+func checkBatchMember(a *apply, p *publish, r *Result) error {
 	a.prepare(p)
 	if r.Err = a.checkMessage(p); r.Err != nil {
 		return nil
@@ -123,7 +123,7 @@ func judgeMember(a *apply, p *publish, r *Result) error {
 		about = string(p.marks.expectedSubject)
 	}
 	if len(p.marks.expectedSubjSeq) > 0 && a.ahead.writes(about) {
-		r.Err = api.ErrWrongLastSequenceConstant // What the batch has written there has no sequence yet that anybody could know.
+		r.Err = api.ErrWrongLastSequenceConstant // The batch has written this subject, and the client cannot know that sequence.
 		return nil
 	}
 	p.prior, _ = a.tx.Subject(p.name)
@@ -134,7 +134,7 @@ func judgeMember(a *apply, p *publish, r *Result) error {
 		return nil
 	}
 	if a.set.Config.AllowMsgCounter {
-		trial, counted := *p, new(Result) // Members before it do not change whether it can be counted.
+		trial, counted := *p, new(Result) // Earlier members do not affect whether the increment is valid.
 		err := trial.count(a.tx, counted)
 		if r.Err = counted.Err; err != nil || r.Err != nil {
 			return err
@@ -152,7 +152,7 @@ func judgeMember(a *apply, p *publish, r *Result) error {
 	return nil
 }
 
-// writes reports whether a message on a subject that matches is among them.
+// writes reports whether an earlier member has a subject that matches the filter.
 func (h *ahead) writes(pattern string) bool {
 	if !subject.HasWildcard(pattern) {
 		return h.subjects[pattern] > 0

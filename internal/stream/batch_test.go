@@ -26,7 +26,7 @@ func batchOf(all ...member) []byte {
 	return EncodeBatch(body)
 }
 
-// A batch is stored whole or not at all, whichever of its messages is refused, and for whatever reason.
+// A batch is stored completely or not at all, whichever of its messages is rejected and for whatever reason.
 func TestBatchIsAllOrNothing(t *testing.T) {
 	good := member{"a.good", "", "x"}
 	for _, c := range []struct {
@@ -68,7 +68,7 @@ func TestBatchIsAllOrNothing(t *testing.T) {
 	}
 }
 
-// What a batch leaves is what the same messages leave one by one.
+// A batch produces the same state as its messages would individually.
 func TestBatchAsSingles(t *testing.T) {
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 0))
@@ -108,7 +108,7 @@ func TestBatchAsSingles(t *testing.T) {
 	}
 }
 
-// Counters count, also past 64 bits, and take nothing else.
+// Counters work beyond 64 bits, and reject messages that are not increments.
 func TestCounter(t *testing.T) {
 	w := newWorld(t)
 	if r := w.configure(`{"allow_msg_counter":true}`); r.Err != nil {
@@ -143,7 +143,7 @@ func TestCounter(t *testing.T) {
 	}
 }
 
-// Counters of several streams add up in one that copies them, whatever is missed on the way, and beside what is counted there.
+// A stream sums its sources' counters and its own increments, even if it misses some of the sources' messages.
 func TestCounterOfSources(t *testing.T) {
 	w := newWorld(t)
 	w.configure(`{"allow_msg_counter":true,"sources":[{"name":"O"},{"name":"P"}]}`)
@@ -162,7 +162,7 @@ func TestCounterOfSources(t *testing.T) {
 		return r
 	}
 	for _, c := range []struct{ name, subj, incr, val, value string }{
-		{"O", "o.n", "5", `{"val":"15"}`, "15"}, // 10 were counted before the first that came.
+		{"O", "o.n", "5", `{"val":"15"}`, "15"}, // The source had counted 10 before its first copied message.
 		{"P", "p.n", "1", `{"val":"1"}`, "16"},
 		{"", "", "+4", "", "20"},
 		{"O", "o.n", "1", `{"val":"20"}`, "25"}, // 4 were missed.

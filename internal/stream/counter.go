@@ -10,14 +10,14 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// A stream of counters keeps, in the newest message of each subject, the sum of all increments that were published to it.
+// In a counter stream, the newest message of each subject holds the sum of all increments to that subject.
 
-// counterValue is the data of such a message. Numbers of any size are text in JSON, since readers would round them.
+// counterValue is the payload of such a message. The number is a JSON string, because readers would round a large one.
 type counterValue struct {
 	Val string `json:"val"`
 }
 
-// checkCounter judges whether a message is an increment where it has to be one, and is none elsewhere.
+// checkCounter verifies that a message is an increment if and only if the stream is a counter stream.
 func (p *publish) checkCounter(allowed bool) *api.Error {
 	m := p.marks
 	switch {
@@ -31,26 +31,27 @@ func (p *publish) checkCounter(allowed bool) *api.Error {
 	case len(p.data) > 0:
 		return api.ErrCounterPayload
 	case len(m.rollup)+len(m.expectedStream)+len(m.expectedMsgID)+len(m.expectedSubject)+len(m.expectedSubjSeq)+len(m.expectedSeq) > 0:
-		return api.ErrCounterIncrementInvalid // An increment goes well with whatever was before.
+		return api.ErrCounterIncrementInvalid // An increment cannot have a precondition or a rollup.
 	}
 	return nil
 }
 
-// tally is what a subject stands at, as its newest message says.
+// tally is the state of a counter, read from its newest message.
 type tally struct {
 	total *big.Int
-	// seen is what the counters of sources stood at when they were last added, by source and subject there: the next message
-	// from there adds what has come since, whatever was missed between. It stays when the source goes.
+	// seen holds the last value that was added from each source's counter, by source and subject. The next message from
+	// that source adds the difference, so missed messages do not matter. An entry stays after its source is removed.
 	seen map[string]map[string]string
 }
 
-// hdrCounterSources has seen, as JSON.
+// hdrCounterSources stores seen as JSON.
 const hdrCounterSources = "Nats-Counter-Sources"
 
 // seenBytesMax bounds seen, so that there is room for other headers.
 const seenBytesMax = headerBytesMax / 2
 
-// readTally gives what a counter stands at. One that could not be read is not broken: the other replicas read it.
+// readTally returns the state of a counter. A read error must stop this replica instead of rejecting the message,
+// because the other replicas can read the counter.
 func readTally(tx storage.Reader, name string) (c *tally, refused *api.Error, err error) {
 	c = &tally{total: new(big.Int)}
 	state, ok := tx.Subject(name)
@@ -78,11 +79,11 @@ func counterTotal(data []byte) (*big.Int, bool) {
 	return new(big.Int).SetString(v.Val, 10)
 }
 
-// increment makes the message the one that says the new total.
+// increment rewrites the message so that it holds the new total.
 func (c *tally) increment(p *publish, r *Result) *api.Error {
 	by, ok := new(big.Int).SetString(string(p.marks.incr), 10)
 	if !ok {
-		return api.ErrCounterIncrementMissing // Of a source that has no counters. Others were judged.
+		return api.ErrCounterIncrementMissing // The source is not a counter stream. Published messages were validated earlier.
 	}
 	if len(p.marks.streamSource) > 0 {
 		if by, ok = c.since(p); !ok {
@@ -90,7 +91,7 @@ func (c *tally) increment(p *publish, r *Result) *api.Error {
 		}
 		p.header = setHeader(p.header, hdrIncr, by.String())
 	}
-	for HeaderValue(p.header, hdrCounterSources) != nil { // Nobody else says what was seen.
+	for HeaderValue(p.header, hdrCounterSources) != nil { // Only the server may set this header.
 		p.header = WithoutHeader(p.header, hdrCounterSources)
 	}
 	if len(c.seen) > 0 {
@@ -105,7 +106,7 @@ func (c *tally) increment(p *publish, r *Result) *api.Error {
 	return nil
 }
 
-// since is what has come to the counter of a source since it was last seen.
+// since returns how much a source's counter has changed since it was last seen.
 func (c *tally) since(p *publish) (*big.Int, bool) {
 	stands, ok := counterTotal(p.data)
 	from := strings.Fields(string(p.marks.streamSource))
@@ -129,7 +130,7 @@ func (c *tally) since(p *publish) (*big.Int, bool) {
 	return stands.Sub(stands, before), true
 }
 
-// count makes an increment the message that says the new total.
+// count converts an increment into a message with the new total.
 func (p *publish) count(tx storage.Reader, r *Result) error {
 	c, refused, err := readTally(tx, p.name)
 	if r.Err = refused; err != nil || refused != nil {

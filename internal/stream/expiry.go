@@ -15,21 +15,21 @@ import (
 // with this many purged messages means that more may be due.
 const ExpireMax = 8192
 
-// ageHead is the oldest message that the stream's max age applies to. Everything before it never
-// expires by age. It is found again whenever that message is gone; seq 0 means not known.
+// ageHead caches the oldest message to which the stream's max age applies. No earlier message expires by age. It is
+// recomputed when that message is removed; seq is 0 while it is unknown.
 type ageHead struct {
 	seq  uint64
 	time int64
 }
 
-// NextDeadline is the time (Unix nanoseconds) from which an Expire command has something to do; ok
-// is false if there is none. Any goroutine may call it.
+// NextDeadline returns the earliest time, in Unix nanoseconds, at which an Expire command would have an effect. ok is
+// false if there is none. Any goroutine may call it.
 func (s *Stream) NextDeadline() (at int64, ok bool) {
 	at = s.deadline.Load()
 	return at, at != 0
 }
 
-// nextDeadline finds it in the state that r shows.
+// nextDeadline computes NextDeadline for the state that r shows.
 func (s *Stream) nextDeadline(r storage.Reader, set *settings) (int64, error) {
 	var at int64
 	if _, expires, ok := r.NextExpiry(); ok {
@@ -74,7 +74,7 @@ func (s *Stream) oldestAging(r storage.Reader) (head ageHead, ok bool, err error
 	}
 }
 
-// setExpiry gives a new message its expiry.
+// setExpiry sets the expiry time of a new message.
 func (a *apply) setExpiry(msg *storage.Message, ttl messageTTL) {
 	switch {
 	case ttl.never:
@@ -234,8 +234,8 @@ func needsMarker(header []byte) bool {
 		!bytes.Equal(HeaderValue(header, hdrKVOperation), []byte("PURGE"))
 }
 
-// storeMarker stores a message that says that the last message of the subject expired. It expires
-// in turn, without another marker. Its republished copy is added to r.
+// storeMarker stores a marker for a subject whose last message has expired, and adds its republished copy to r. The
+// marker itself expires without leaving another one.
 func (a *apply) storeMarker(subj string, r *Result) error {
 	ttl := a.set.Config.SubjectDeleteMarkerTTL
 	header := HeaderLine +

@@ -2,10 +2,10 @@ package stream
 
 import "github.com/cleatkv/cleat/internal/api"
 
-// The members of a fast batch are messages like any other, but that several come in one command, and that what follows one that is refused is
-// not stored, unless the publisher said that gaps are fine (ADR-50).
+// A fast batch (NATS ADR-50) carries several ordinary messages in one command. After a message is rejected, the rest
+// are not stored, unless the publisher allows gaps.
 
-// EncodeFast makes the command that stores the messages of a body, see AppendMember, each for itself.
+// EncodeFast returns the command that stores each message of a body independently; see AppendMember.
 func EncodeFast(gaps bool, body []byte) []byte {
 	b := append(make([]byte, 0, 2+len(body)), byte(KindFast), 0)
 	if gaps {
@@ -16,11 +16,11 @@ func EncodeFast(gaps bool, body []byte) []byte {
 
 // Refused is a member of a fast batch that was not stored.
 type Refused struct {
-	At  uint64 // its place in the command, from 0
+	At  uint64 // its position in the command, from 0
 	Err *api.Error
 }
 
-// applyFast stores several messages, up to the first one that is refused or, with gaps, all others.
+// applyFast stores the messages up to the first rejected one. If gaps are allowed, it stores all that are not rejected.
 func applyFast(a *apply, b []byte, r *Result) error {
 	if len(b) < 2 || b[0] > 1 {
 		return errCommand
@@ -39,7 +39,7 @@ func applyFast(a *apply, b []byte, r *Result) error {
 	stored := false
 	for i, m := range all {
 		one := Result{}
-		// What it says of atomic batches means nothing in another one.
+		// Atomic batch headers have no meaning in a fast batch.
 		if err := a.take(&publish{publishParts: m, batched: true}, &one); err != nil {
 			return err
 		}

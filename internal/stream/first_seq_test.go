@@ -8,8 +8,8 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// A stream may begin at any sequence that leaves room for messages. One behind which there is none would stop with the first or second message, on all
-// servers.
+// A stream may start at any sequence that leaves room for messages. A sequence near the maximum would overflow and stop
+// every replica.
 func TestFirstSequenceLeavesRoom(t *testing.T) {
 	for _, first := range []uint64{1, 1 << 40, 1 << 62, math.MaxInt64, math.MaxUint64 - 1, math.MaxUint64} {
 		w := newWorld(t)

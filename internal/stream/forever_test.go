@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// A client that means for ever may well say so by the longest time that there is. Added to the time of a message that must not give one that is over.
+// Clients may use the maximum duration to mean forever. Adding it to a message's time must not overflow into the past.
 func TestLongestTimesAreForEver(t *testing.T) {
 	w := newWorld(t)
 	w.now = time.Duration(time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC).UnixNano())

@@ -8,7 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// slowState is a state that comes in two pieces; between is called before the second.
+// slowState is a snapshot that arrives in two pieces; between is called before the second.
 type slowState struct {
 	first, second io.Reader
 	between       func()
@@ -26,8 +26,8 @@ func (s *slowState) Read(b []byte) (int, error) {
 	return s.second.Read(b)
 }
 
-// A state may be large and take long to come. A concurrent reader sees what it was, and does not wait: watchers of all streams of a
-// server share a few workers.
+// Installing a large snapshot can take long. A concurrent reader must see the old state without waiting, because the
+// watchers of all streams share a few workers.
 func TestViewsGoOnWhileAStateIsInstalled(t *testing.T) {
 	from, to := newWorld(t), newWorld(t)
 	for _, w := range []*world{from, to} {

@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// inheritTTL gives a published value that has no TTL the TTL of the revision that it replaces, starting anew. The TTL
-// is added to the stored header, so that the next write, mirrors and backups find it there.
+// inheritTTL gives a published value that has no TTL the TTL of the revision that it replaces, counted from now. The
+// TTL is added to the stored header, so that the next write, mirrors and backups find it there.
 func inheritTTL(a *apply, p *publish) error {
 	if !a.set.keepsTTL || !p.published || p.prior.Msgs == 0 || len(p.marks.ttl) > 0 || isMarker(p.header) {
 		return nil

@@ -14,9 +14,10 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// A schedule is a message that says when another one is to be published, and to which subject (ADR-51). The newest message of a subject is
-// its schedule. When it is due, the leader says so in the log, with the time after that: what a pattern means depends on the rules of time
-// zones, which differ between servers, so the machine is given the time and does not work it out.
+// A schedule is a message that specifies when to publish another message, and to which subject (NATS ADR-51). A
+// subject's newest message is its schedule. When a schedule is due, the leader proposes a command that also carries the
+// time of the next occurrence. The state machine does not compute that time, because time zone rules can differ between
+// servers.
 const (
 	HdrSchedule         = hdrSchedule
 	HdrScheduleTarget   = "Nats-Schedule-Target"
@@ -34,29 +35,30 @@ const (
 	auxSchedule = "schedule/" // + subject: sequence uvarint | due varint
 )
 
-// scheduleAgain is when the last message of a schedule that was refused is tried again.
+// scheduleAgain is the delay before a schedule's last occurrence is retried after the stream rejected it.
 const scheduleAgain = time.Minute
 
-// Schedule is one of them.
+// Schedule is the replicated state of one schedule.
 type Schedule struct {
 	Subject string
 	Seq     uint64 // of its message
-	At      int64  // when it is due, in Unix nanoseconds; 0: nobody has said yet
+	At      int64  // when it is due, in Unix nanoseconds; 0 until the leader has computed it
 }
 
-// Scheduled says what is next for a schedule, if it is as it says still. With Fire its message is published first.
+// Scheduled is the command that advances a schedule to Next, provided that its state still equals Schedule. With Fire,
+// it first publishes the schedule's message.
 type Scheduled struct {
 	Schedule
 	Fire bool
 	Next int64 // 0: the schedule is over
 
 	// BytesMax is the size that was admitted for the message. If its source has grown since, nothing happens and the
-	// schedule stays due. With BytesMax the message also leaves a schedule on its target alone. It is 0 before
-	// meta.FormatAdmission.
+	// schedule stays due. If BytesMax is set, the message also does not cancel a schedule on its target subject. It is
+	// 0 before meta.FormatAdmission.
 	BytesMax int64
 }
 
-// EncodeScheduled gives the bytes of the command.
+// EncodeScheduled encodes the command.
 func EncodeScheduled(c *Scheduled) []byte {
 	b := fields.AppendBytes([]byte{byte(KindScheduled)}, []byte(c.Subject))
 	b = binary.AppendUvarint(b, c.Seq)
@@ -102,14 +104,14 @@ func decodeScheduled(b []byte) (c Scheduled, err error) {
 	return c, nil
 }
 
-// schedules are those that there are. The machine's owner changes them, anybody asks.
+// schedules indexes the stream's schedules. The state machine's owner changes it, and any goroutine may read it.
 type schedules struct {
 	mu   sync.Mutex
 	all  map[string]Schedule
-	next dueHeap // by time; what all does not have any more is skipped
+	next dueHeap // by due time; entries that differ from all are stale and are skipped
 }
 
-// set replaces the schedule of a subject; one without a sequence is none.
+// set replaces the schedule of a subject. A schedule with sequence 0 removes it.
 func (s *schedules) set(c Schedule) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -130,7 +132,7 @@ func (s *schedules) get(subject string) Schedule {
 	return s.all[subject]
 }
 
-// due gives up to most of those that are due, and when the next one is; 0 if there is none.
+// due returns up to "most" due schedules, and the next due time, which is 0 if there is none.
 func (s *schedules) due(now int64, most int) (all []Schedule, next int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -139,7 +141,7 @@ func (s *schedules) due(now int64, most int) (all []Schedule, next int64) {
 			all = append(all, c)
 		}
 	}
-	for _, c := range all { // They are due until the log says otherwise.
+	for _, c := range all { // They stay due until a command advances them.
 		heap.Push(&s.next, c)
 	}
 	for len(s.next) > 0 && s.all[s.next[0].Subject] != s.next[0] {
@@ -151,7 +153,7 @@ func (s *schedules) due(now int64, most int) (all []Schedule, next int64) {
 	return all, next
 }
 
-// load reads them again.
+// load rebuilds the index from the engine.
 func (s *schedules) load(r storage.Reader) (err error) {
 	s.mu.Lock()
 	s.all, s.next = nil, nil
@@ -183,12 +185,13 @@ func (h *dueHeap) Pop() any {
 	return last
 }
 
-// DueSchedules gives up to most schedules that are due, and when the next one is; 0 if there is none. Any goroutine.
+// DueSchedules returns up to "most" due schedules, and the next due time, which is 0 if there is none. Any goroutine
+// may call it.
 func (s *Stream) DueSchedules(now int64, most int) (all []Schedule, next int64) {
 	return s.schedules.due(now, most)
 }
 
-// setSchedule records a schedule, or that there is none any more. It counts when the change is committed.
+// setSchedule records or removes a schedule. The index is updated when the change commits.
 func setSchedule(a *apply, c Schedule) {
 	if c.Seq == 0 {
 		a.tx.DeleteAux(auxSchedule + c.Subject)
@@ -198,7 +201,7 @@ func setSchedule(a *apply, c Schedule) {
 	a.planned = append(a.planned, c)
 }
 
-// schedule is that of a subject, with what earlier commands of the same batch say of it.
+// schedule returns a subject's schedule, including the changes by earlier commands of the same log entry.
 func (a *apply) schedule(subject string) Schedule {
 	now := a.s.schedules.get(subject)
 	for _, p := range a.planned {
@@ -209,7 +212,8 @@ func (a *apply) schedule(subject string) Schedule {
 	return now
 }
 
-// checkEnds refuses a message that is to end a schedule and names a subject with something else: that would be removed.
+// checkEnds rejects a message that cancels a schedule if the named subject holds an ordinary message, which the
+// cancellation would remove.
 func checkEnds(a *apply, p *publish) *api.Error {
 	if !a.set.Config.AllowMsgSchedules || len(p.header) == 0 {
 		return nil
@@ -231,33 +235,34 @@ func checkEnds(a *apply, p *publish) *api.Error {
 	return nil
 }
 
-// noteSchedule does what a message that was stored says of schedules: it is one, or it ends that of its subject, or of another one.
+// noteSchedule updates the schedules after a message was stored. The message may create a schedule, replace the one on
+// its own subject, or cancel one on another subject.
 func noteSchedule(a *apply, p *publish, seq uint64) error {
 	if !a.set.Config.AllowMsgSchedules {
 		return nil
 	}
 	if len(p.marks.schedule) > 0 {
 		setSchedule(a, Schedule{Subject: p.name, Seq: seq})
-	} else if a.schedule(p.name).Seq != 0 { // Its message may still be there, in the history of a key.
+	} else if a.schedule(p.name).Seq != 0 { // The schedule's message may remain in the key's history.
 		setSchedule(a, Schedule{Subject: p.name})
 	}
 	ends := string(HeaderValue(p.header, HdrScheduler))
 	if ends == "" || string(HeaderValue(p.header, HdrScheduleNext)) != SchedulePurge || a.schedule(ends).Seq == 0 {
-		return nil // What a schedule published may be published again, with its header, when something else is on that subject.
+		return nil // A client may republish a scheduled message with its headers after the schedule has ended.
 	}
-	own := a.schedule(ends).Seq // What other schedules have published to its subject since then stays.
+	own := a.schedule(ends).Seq // Keep the messages that other schedules have published to this subject since.
 	setSchedule(a, Schedule{Subject: ends})
 	return a.removeSubjectBelow(ends, min(seq, own+1))
 }
 
-// applyScheduled publishes the message of a schedule that is due, and notes what is next.
+// applyScheduled publishes the message of a due schedule and records its next occurrence.
 func applyScheduled(a *apply, c *Scheduled, r *Result) error {
 	if a.schedule(c.Subject) != c.Schedule || a.set == nil {
-		return nil // It was said twice, or there is another schedule meanwhile.
+		return nil // The command is a duplicate, or the schedule has been replaced.
 	}
 	after := Schedule{Subject: c.Subject}
 	if c.Next == 0 {
-		defer func() { setSchedule(a, after) }() // Its last message ends it, and takes the schedule's own away.
+		defer func() { setSchedule(a, after) }() // The last occurrence ends the schedule and removes its message.
 	} else {
 		setSchedule(a, Schedule{Subject: c.Subject, Seq: c.Seq, At: c.Next})
 	}
@@ -265,7 +270,7 @@ func applyScheduled(a *apply, c *Scheduled, r *Result) error {
 		return nil
 	}
 	if at, _, ok := a.tx.NextSeq(nil, c.Seq); !ok || at != c.Seq {
-		setSchedule(a, Schedule{Subject: c.Subject}) // It was removed, perhaps from between others: a backup may have such.
+		setSchedule(a, Schedule{Subject: c.Subject}) // The schedule's message was removed. After a restore, its subject may still have others.
 		return nil
 	}
 	m, err := a.tx.Load(c.Seq)
@@ -301,7 +306,7 @@ func applyScheduled(a *apply, c *Scheduled, r *Result) error {
 			return err
 		}
 	}
-	if r.Err != nil { // It does not fit this time, and there may be no other.
+	if r.Err != nil { // Retry later, because this may be the last occurrence.
 		after = Schedule{Subject: c.Subject, Seq: c.Seq, At: a.now() + int64(scheduleAgain)}
 		return nil
 	}
@@ -315,7 +320,8 @@ func applyScheduled(a *apply, c *Scheduled, r *Result) error {
 	return nil
 }
 
-// scheduledHeader is the header of a message that a schedule publishes: what the scheduled one says to its readers, and where it is from.
+// scheduledHeader returns the header of a message that a schedule publishes: the user's headers of the original
+// message, and those that identify the schedule.
 func scheduledHeader(schedule, what *storage.Message, next int64) []byte {
 	h := []byte(HeaderLine)
 	for rest := what.Header; ; {

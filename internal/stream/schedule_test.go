@@ -9,7 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// A schedule publishes when the log says so, once for each time that it was due, and is gone with its message.
+// A schedule publishes once for each command that reports it due, and ends when its message is removed.
 func TestSchedule(t *testing.T) {
 	w := newWorld(t)
 	if r := w.configure(`{"allow_msg_schedules":true,"allow_msg_ttl":true}`); r.Err != nil {
@@ -50,14 +50,14 @@ func TestSchedule(t *testing.T) {
 		t.Fatalf("%v are due after a restart", now)
 	}
 	say(&now[0], true, 2*time.Hour)
-	say(&now[0], true, 2*time.Hour) // By a leader that did not know.
+	say(&now[0], true, 2*time.Hour) // A duplicate from another leader.
 	if got, want := last(), "NATS/1.0|Keep: me|Nats-Scheduler: a.one|Nats-Schedule-Next: 1970-01-01T02:00:00Z|Nats-TTL: 5s||tick"; got != want {
 		t.Errorf("published is\n%s, want\n%s", got, want)
 	}
 	if st := w.s.State(); st.Msgs != 2 {
 		t.Errorf("%d messages", st.Msgs)
 	}
-	// Another one in its place starts over, and one whose message was removed publishes nothing.
+	// A replaced schedule starts over, and one whose message was removed publishes nothing.
 	schedule("a.one", "")
 	now = due(time.Hour)
 	if len(now) != 1 || now[0].Seq != 3 || now[0].At != 0 {
@@ -70,7 +70,7 @@ func TestSchedule(t *testing.T) {
 	if all, next := w.s.DueSchedules(1<<62, 10); len(all) != 0 || next != 0 {
 		t.Errorf("%v of a removed message, next %d", all, next)
 	}
-	// The last time takes the schedule's message away, and so does who says so.
+	// The last occurrence removes the schedule's message, and so does an explicit cancellation.
 	schedule("a.one", "")
 	now = due(0)
 	say(&now[0], false, time.Hour)
@@ -84,7 +84,7 @@ func TestSchedule(t *testing.T) {
 	if _, ok, _ := w.s.Last("a.one"); ok || len(due(1<<62)) != 0 {
 		t.Error("a message that ends a schedule does not")
 	}
-	// The same message once more, when there is something else.
+	// The same message is published again after the subject has received an ordinary one.
 	w.apply(AppendPublish(nil, "a.one", nil, []byte("no schedule")))
 	w.apply(AppendPublish(nil, "a.again", []byte(HeaderLine+"Nats-Scheduler: a.one\r\nNats-Schedule-Next: purge\r\n\r\n"), nil))
 	if _, ok, _ := w.s.Last("a.one"); !ok {
@@ -93,7 +93,7 @@ func TestSchedule(t *testing.T) {
 	w.restart()
 }
 
-// A message that is to be published once waits until the stream takes it.
+// A one-time schedule is retried until the stream accepts its message.
 func TestScheduleIsNotLostWhenRefused(t *testing.T) {
 	w := newWorld(t)
 	schedule := HeaderLine + "Nats-Schedule: @at 1970-01-01T01:00:00Z\r\nNats-Schedule-Target: a.target\r\nNats-Schedule-Source: a.large\r\nNats-Rollup: sub\r\n\r\n"
@@ -117,7 +117,7 @@ func TestScheduleIsNotLostWhenRefused(t *testing.T) {
 	}
 }
 
-// What is published to its subject ends a schedule, also while the history of the key keeps it: a value, or the marker of a deletion.
+// A value or a delete marker on a schedule's subject cancels the schedule, even if the key's history keeps its message.
 func TestScheduleEndsWithTheNextMessage(t *testing.T) {
 	w := newWorld(t)
 	w.configure(`{"allow_msg_schedules":true,"max_msgs_per_subject":5}`)
@@ -157,7 +157,7 @@ func TestScheduleRemovedFromBetween(t *testing.T) {
 	}
 }
 
-// A message that ends a schedule ends nothing else: the newest message of the subject it names has to be one.
+// A cancellation removes only a schedule: it is rejected if the named subject's newest message is not one.
 func TestOnlySchedulesAreEnded(t *testing.T) {
 	w := newWorld(t)
 	w.configure(`{"allow_msg_schedules":true}`)

@@ -2,14 +2,14 @@ package stream
 
 import "github.com/cleatkv/cleat/internal/api"
 
-// Headers by which publishers say what they believe of a stream.
+// Headers that carry a publisher's preconditions.
 const (
 	HdrExpectedLastSequence        = hdrExpectedSeq
 	HdrExpectedLastSubjectSequence = hdrExpectedSubjSeq
 )
 
-// EncodeTrial makes the command that finds out what would become of a message, and changes nothing. Its result is that of the message,
-// with the sequence 0 if it would not be kept since nobody consumes it.
+// EncodeTrial returns the command that validates a message without storing it. Its result is the one that the message
+// would get. The sequence is 0 if an interest stream would drop the message.
 func EncodeTrial(subject string, header, data []byte) []byte {
 	return appendMessage([]byte{byte(KindTrial)}, subject, header, data)
 }
@@ -26,7 +26,8 @@ func applyTrial(a *apply, parts publishParts, r *Result) error {
 	return nil
 }
 
-// StoredAs is the subject under which a stream has the message of a sequence that was published to subj.
+// StoredAs returns the subject under which a stream stores a message that was published to subj with the given
+// sequence.
 func StoredAs(c *api.StreamConfig, subj string, seq uint64) string {
 	t, err := newTransformer(c)
 	if err != nil {

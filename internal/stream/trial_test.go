@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// A trial says what becomes of the message when it is published next, and changes nothing.
+// A trial returns the result that the message would get if it were published next, and changes nothing.
 func TestTrial(t *testing.T) {
 	for _, config := range []string{
 		`{}`,

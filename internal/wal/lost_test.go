@@ -6,7 +6,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// A group that began again in a log that has lost it would forget its votes and acknowledgements.
+// A group that restarted from scratch in a log that has lost it would forget its votes and acknowledgements.
 func TestLossOfAllSegmentsIsKnownUntilRecorded(t *testing.T) {
 	fs := vfs.NewMem()
 	l := testLog(t, fs)

@@ -7,16 +7,17 @@ import (
 	"strings"
 )
 
-// A leaf connection joins two servers that do not belong to one cluster. It speaks the client protocol with these
-// operations in place of PUB, SUB, UNSUB and MSG; both ends send them:
+// A leaf connection joins two servers of different clusters. It uses the client protocol, but both ends send these
+// operations instead of PUB, SUB, UNSUB and MSG:
 //
-//	LS+ subject | LS+ subject queue weight    somebody here wants messages on the subject
-//	LS- subject | LS- subject queue           nobody does any more
-//	LMSG subject [reply] size                 HMSG subject [reply] header-size size
-//	LMSG subject + reply queue... size        with + or | the queue groups follow of which one member each
-//	LMSG subject | queue... size              gets the message, besides those without a queue
+//	LS+ subject [queue weight]                 the sender has interest in the subject
+//	LS- subject [queue]                        that interest has ended
+//	LMSG subject [reply] size                  a message
+//	HMSG subject [reply] header-size size      a message with headers
+//	LMSG subject + reply queue... size         a message that also goes to one member of each queue group
+//	LMSG subject | queue... size               the same without a reply subject
 
-// LeafOp is one operation of a leaf connection. Its slices lie in the buffer that NextLeaf was given.
+// LeafOp is one operation of a leaf connection. Its slices alias the buffer that was passed to NextLeaf.
 type LeafOp struct {
 	Kind    LeafKind
 	Subject []byte
@@ -43,7 +44,7 @@ const (
 	LeafMsg
 )
 
-// LeafLineMax bounds a line: a CONNECT has a JWT in it, an INFO the addresses of a cluster.
+// LeafLineMax bounds a protocol line. It must fit a CONNECT with a JWT, and an INFO with a cluster's addresses.
 const LeafLineMax = 1 << 20
 
 var leafWords = []struct {
@@ -143,7 +144,7 @@ func (op *LeafOp) message(buf, arg []byte, line int, headed bool, payloadMax int
 	return end + 2, 0, nil
 }
 
-// LeafMsgSizeMax bounds the size of what AppendLeafMsg appends.
+// LeafMsgSizeMax returns an upper bound on the bytes that AppendLeafMsg appends.
 func LeafMsgSizeMax(subject, reply string, queues []string, hdr, data []byte) int {
 	n := msgOverhead + len(subject) + len(reply) + len(hdr) + len(data)
 	for _, q := range queues {
@@ -152,7 +153,7 @@ func LeafMsgSizeMax(subject, reply string, queues []string, hdr, data []byte) in
 	return n
 }
 
-// AppendLeafMsg appends a message for the far end of a leaf connection.
+// AppendLeafMsg appends a message for the remote end of a leaf connection.
 func AppendLeafMsg(dst []byte, subject, reply string, queues []string, hdr, data []byte) []byte {
 	if len(hdr) > 0 {
 		dst = append(dst, "HMSG "...)
@@ -183,7 +184,7 @@ func AppendLeafMsg(dst []byte, subject, reply string, queues []string, hdr, data
 	return append(dst, "\r\n"...)
 }
 
-// AppendLeafInterest appends that there is interest, or none any more.
+// AppendLeafInterest appends an LS+ or LS- operation.
 func AppendLeafInterest(dst []byte, subject, queue string, on bool) []byte {
 	if on {
 		dst = append(dst, "LS+ "...)
@@ -220,19 +221,19 @@ type LeafInfoJSON struct {
 	Nonce         string        `json:"nonce,omitempty"`
 	Cluster       string        `json:"cluster,omitempty"`
 	Domain        string        `json:"domain,omitempty"`
-	ConnectURLs   []string      `json:"connect_urls,omitempty"` // sent to clients only: it shows a wrong port
+	ConnectURLs   []string      `json:"connect_urls,omitempty"` // only the client port sends it, so it reveals a wrong port
 	LeafURLs      []string      `json:"leafnode_urls,omitempty"`
 	InfoOnConnect bool          `json:"info_on_connect,omitempty"` // CONNECT will be answered by another INFO
-	ConnectInfo   bool          `json:"connect_info,omitempty"`    // this is that one
+	ConnectInfo   bool          `json:"connect_info,omitempty"`    // this INFO is that answer
 	RemoteAccount string        `json:"remote_account,omitempty"`
 	SystemAccount bool          `json:"acc_is_sys,omitempty"`
 	APILevel      int           `json:"api_lvl,omitempty"`
-	Import        *LeafSubjects `json:"import,omitempty"` // what the server that connects may receive
-	Export        *LeafSubjects `json:"export,omitempty"` // and what it may send
+	Import        *LeafSubjects `json:"import,omitempty"` // the subjects that the dialing server may receive
+	Export        *LeafSubjects `json:"export,omitempty"` // the subjects that it may send
 	LameDuck      bool          `json:"ldm,omitempty"`
 }
 
-// LeafSubjects are subjects that may pass, and such that may not. Without the first all may.
+// LeafSubjects holds an allow list and a deny list. An empty allow list allows all subjects.
 type LeafSubjects struct {
 	Allow []string `json:"allow,omitempty"`
 	Deny  []string `json:"deny,omitempty"`
@@ -254,21 +255,21 @@ type LeafConnectJSON struct {
 	Cluster       string   `json:"cluster,omitempty"`
 	Headers       bool     `json:"headers,omitempty"`
 	JetStream     bool     `json:"jetstream,omitempty"`
-	DenyPub       []string `json:"deny_pub,omitempty"` // what the server that connects does not want to get
+	DenyPub       []string `json:"deny_pub,omitempty"` // the subjects that the dialing server does not want to receive
 	Isolate       bool     `json:"isolate,omitempty"`
-	RemoteAccount string   `json:"remote_account,omitempty"` // the one at the end that connects
+	RemoteAccount string   `json:"remote_account,omitempty"` // the account on the dialing server
 	Protocol      int      `json:"protocol,omitempty"`
-	Lang          string   `json:"lang,omitempty"`    // only clients say it: they are at the wrong port
+	Lang          string   `json:"lang,omitempty"`    // only clients send it, so it reveals a client on the wrong port
 	Gateway       string   `json:"gateway,omitempty"` // likewise
 }
 
 // ackPrefix begins the reply subject of a message that a consumer delivers.
 const ackPrefix = "$JS.ACK."
 
-// Such a message bears the subject that it was stored with, and is sent to another one. On a leaf connection the first
-// stands behind the reply subject, with an @ between them.
+// A consumer's delivery keeps its stored subject but is routed on the deliver subject. On a leaf connection, the stored
+// subject is appended to the reply subject after an @.
 
-// JoinDelivered puts the subject that a delivered message bears behind its reply subject.
+// JoinDelivered appends the stored subject of a delivery to its reply subject.
 func JoinDelivered(reply, subject string) string {
 	if !strings.HasPrefix(reply, ackPrefix) {
 		return reply
@@ -276,8 +277,8 @@ func JoinDelivered(reply, subject string) string {
 	return reply + "@" + subject
 }
 
-// SplitDelivered undoes JoinDelivered; subject is empty if there is none. Names of streams and consumers may have an @ in
-// them, so it counts only behind all tokens that the reply subject has.
+// SplitDelivered reverses JoinDelivered; subject is empty if there is none. Stream and consumer names may contain an @,
+// so only one that follows all tokens of the reply subject counts.
 func SplitDelivered(joined string) (reply, subject string) {
 	if !strings.HasPrefix(joined, ackPrefix) {
 		return joined, ""
@@ -294,5 +295,5 @@ func SplitDelivered(joined string) (reply, subject string) {
 	return joined, ""
 }
 
-// ErrNotLeaf tells that the JSON of a leaf connection could not be read.
+// ErrNotLeaf is returned for invalid JSON on a leaf connection.
 var ErrNotLeaf = errors.New("invalid JSON on a leaf node connection")

@@ -12,8 +12,8 @@ import (
 	"github.com/cleatkv/cleat/sim/simfs"
 )
 
-// forget has a majority promise while the unlucky server is needed for it, spoils the end of that server's log, and leaves it
-// with those who have heard of nothing. It must not vote for one of them as if nothing had been promised.
+// forget commits writes on a majority that includes the unlucky server, corrupts the tail of that server's log, and
+// then leaves it with the servers that missed those writes. It must not vote for one of them.
 func (a *actor) forget() {
 	h := a.w.unlucky.Load()
 	var others []int
@@ -25,7 +25,7 @@ func (a *actor) forget() {
 	few := len(a.w.hosts) / 2
 	away, rest := others[:few], others[few:]
 	a.w.note("%s will forget what is promised now", h.name)
-	time.Sleep(2 * time.Second) // Until all know what was promised before.
+	time.Sleep(2 * time.Second) // Wait until all servers have the earlier writes.
 	a.part(away)
 	time.Sleep(2 * time.Second) // Until somebody leads.
 	a.pause(4 * time.Second)
@@ -34,7 +34,7 @@ func (a *actor) forget() {
 	a.join(away)
 	a.part(rest)
 	h.start()
-	for range a.random.IntN(3) { // What was found damaged once has to be known after that, too.
+	for range a.random.IntN(3) { // Detected corruption must be remembered across restarts.
 		a.pause(6 * time.Second)
 		h.kill()
 		h.start()
@@ -43,7 +43,7 @@ func (a *actor) forget() {
 	a.join(rest)
 }
 
-// spoilLog damages the last of what a log holds.
+// spoilLog corrupts the tail of a log.
 func (a *actor) spoilLog(h *host) {
 	<-h.turn
 	defer h.free()
@@ -53,7 +53,7 @@ func (a *actor) spoilLog(h *host) {
 	for _, name := range slices.Backward(h.disk.Files()) {
 		end := h.used(name)
 		if !strings.Contains(name, "/wal/") || end == 0 {
-			continue // It may be a segment for later.
+			continue // It may be a preallocated segment.
 		}
 		at := end - 1 - a.random.Int64N(min(end, 4<<10))
 		err := h.disk.FlipBit(name, at, uint(a.random.IntN(8)))
@@ -62,7 +62,8 @@ func (a *actor) spoilLog(h *host) {
 	}
 }
 
-// used is how far a segment of the log has been written. At its end are a copy of its header and the place of the footer.
+// used returns how much of a log segment has been written. It ignores the header copy and the footer position at the
+// end.
 func (h *host) used(name string) int64 {
 	f, err := h.disk.Open(name)
 	if err != nil {
@@ -85,7 +86,7 @@ func (h *host) used(name string) int64 {
 	return 0
 }
 
-// teach gives a bucket more replicas and leaves its leader alone with one that only learns yet: together they are no majority.
+// teach adds replicas to a bucket and isolates its leader with a learner. The two are not a majority.
 func (a *actor) teach() {
 	b := a.w.buckets[a.random.IntN(len(a.w.buckets))]
 	few := len(a.w.hosts) - 2
@@ -108,7 +109,7 @@ func (a *actor) teach() {
 	}
 }
 
-// alone parts the leader of a bucket and a learner from the others, if there is one, and asks both sides.
+// alone partitions a bucket's leader and a learner, if there is one, from the others, and sends requests to both sides.
 func (a *actor) alone(b *bucket) bool {
 	lead := a.w.leader(b)
 	if lead == nil {

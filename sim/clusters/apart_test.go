@@ -12,16 +12,16 @@ import (
 	"time"
 )
 
-// A seed repeats itself in a process of its own, on one processor and without a garbage collector, since both change what runs
-// next. A run needs half a gigabyte.
+// A seed is reproducible only in its own process, on one CPU and without garbage collection, because both affect
+// goroutine scheduling. A run needs half a gigabyte.
 
 // repeatable is the environment of such a process.
 var repeatable = []string{"GOMAXPROCS=1", "GOGC=off", "GOTRACEBACK=all"}
 
-// apart reports whether this is one.
+// apart reports whether this is such a process.
 func apart() bool { return os.Getenv("GOGC") == "off" && os.Getenv("GOMAXPROCS") == "1" }
 
-// simulateApart runs seeds, as many at a time as there are processors, and tells how much time passed for their servers.
+// simulateApart runs seeds in parallel, one per CPU, and returns their total simulated time.
 func simulateApart(t *testing.T, next func() (seed uint64, ok bool)) (simulated time.Duration) {
 	var mu sync.Mutex
 	var all sync.WaitGroup
@@ -58,7 +58,7 @@ var (
 	framing = regexp.MustCompile(`(?m)^(=== .*|--- .*|PASS|FAIL)\n|^ +run_test\.go:\d+: `) // what package testing adds
 )
 
-// runApart runs a seed in a process of its own, with the flags of this one and some more, and returns what it printed.
+// runApart runs a seed in its own process, with this process's flags and some more, and returns its output.
 func runApart(t *testing.T, seed uint64, flags ...string) (report string, err error) {
 	run := exec.CommandContext(t.Context(), os.Args[0], os.Args[1:]...)
 	run.Args = append(run.Args, "-test.run=^TestSeeds$", "-test.v", "-test.timeout=5m", "-seed="+strconv.FormatUint(seed, 10))

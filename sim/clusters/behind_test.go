@@ -9,8 +9,8 @@ import (
 	"github.com/cleatkv/cleat/sim/simnet"
 )
 
-// A server that does not hear the leader of the meta group may still lead a bucket. It must not remove replicas that were added
-// without its knowledge: writes would be acknowledged with fewer copies than were asked for.
+// A server that cannot reach the meta leader may still lead a bucket. It must not remove replicas that were added
+// without its knowledge, or writes would be acknowledged with too few copies.
 func TestLeaderBehindMetaKeepsMembers(t *testing.T) {
 	for seed, led := uint64(1), false; !led && !t.Failed(); seed++ {
 		if seed > 40 {
@@ -20,7 +20,8 @@ func TestLeaderBehindMetaKeepsMembers(t *testing.T) {
 	}
 }
 
-// leadBehindMeta reports whether the scenario came about: a leader that misses a member may hand the lead on.
+// leadBehindMeta reports whether the scenario occurred. It may not, because a leader that misses a member can transfer
+// leadership.
 func leadBehindMeta(t *testing.T, w *world) bool {
 	b := &bucket{Bucket: kv.Bucket{Name: "b", History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
 	stream := kv.StreamName(b.Name)

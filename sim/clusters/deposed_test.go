@@ -8,8 +8,8 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
-// A leader that is cut off believes to lead for a while. It must not hand out what a worker has acknowledged elsewhere
-// meanwhile to one who asks after that.
+// A partitioned leader believes for a while that it still leads. It must not redeliver a message after a worker has
+// acknowledged that message to the new leader.
 func TestDeposedLeaderHandsNothingOut(t *testing.T) {
 	for seed := uint64(1); seed <= 10 && !t.Failed(); seed++ {
 		script(t, seed, 3, askDeposed)
@@ -40,7 +40,7 @@ func askDeposed(t *testing.T, w *world) {
 			continue
 		}
 		go func() {
-			for !w.done.Load() { // Whoever leads next is asked as soon as it does.
+			for !w.done.Load() { // Ask the new leader as soon as there is one.
 				if time.Sleep(time.Millisecond); !h.leads(b) {
 					continue
 				}

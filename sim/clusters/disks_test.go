@@ -8,15 +8,15 @@ import (
 	"github.com/cleatkv/cleat/sim/simfs"
 )
 
-// Disks are lost and damaged on one server of a run, the unlucky one. So whatever was acknowledged is still on a majority,
-// at any moment and whatever else goes wrong, and must not be lost. No bucket has its only replica then: see scale.
+// Only one server per run, the unlucky one, loses or corrupts its disk. Every acknowledged write must therefore
+// survive, whatever other faults occur. No bucket has its only replica on that server; see scale.
 
-// ruinous are the kinds of trouble that destroy what a disk holds.
+// ruinous lists the faults that destroy data on a disk.
 var ruinous = map[string]bool{
 	"losses": true, "removals": true, "damage": true, "amnesia": true, "namesakes": true, "rollbacks": true, "clones": true, "intruders": true,
 }
 
-// loseDisk has a server come back with its name and an empty disk.
+// loseDisk restarts a server with the same name and an empty disk.
 func (a *actor) loseDisk() {
 	h := a.w.unlucky.Load()
 	a.end1(h)
@@ -26,7 +26,7 @@ func (a *actor) loseDisk() {
 	a.pause(20 * time.Second)
 }
 
-// removeServer has an operator declare a server gone, and a new one with its name take part some time later.
+// removeServer removes a server as an operator would, and later starts a new one with its name.
 func (a *actor) removeServer() {
 	h := a.w.unlucky.Load()
 	a.end1(h)
@@ -39,13 +39,13 @@ func (a *actor) removeServer() {
 		_, err := other.call("SERVER.REMOVE", map[string]any{"peer": h.name})
 		a.w.note("%s removes %s: %v", other.name, h.name, err)
 		if r := (*refusal)(nil); errors.As(err, &r) {
-			return nil // Too much would be lost with it, or an earlier try has succeeded.
+			return nil // The removal would lose data, or an earlier attempt has succeeded.
 		}
 		return err
 	})
 	a.pause(10 * time.Second)
 	if a.random.IntN(3) == 0 {
-		h.start() // Somebody does not know that it was removed.
+		h.start() // The removed server is restarted by mistake.
 		a.pause(5 * time.Second)
 		h.kill()
 	}
@@ -54,7 +54,7 @@ func (a *actor) removeServer() {
 	a.pause(20 * time.Second)
 }
 
-// replaceDisk puts an empty disk into a machine that stands still, or stops it.
+// replaceDisk gives a host an empty disk, stopping it first if necessary.
 func (h *host) replaceDisk() {
 	<-h.turn
 	defer h.free()
@@ -65,7 +65,7 @@ func (h *host) replaceDisk() {
 	h.bury(l)
 }
 
-// damageDisk damages files of a server that stands still.
+// damageDisk corrupts files of a stopped server.
 func (a *actor) damageDisk() {
 	h := a.w.unlucky.Load()
 	a.end1(h)
@@ -106,7 +106,7 @@ func (a *actor) damageFile(h *host) {
 	}
 }
 
-// roll restarts one server after the other, as for a new version.
+// roll restarts the servers one at a time, as in a rolling upgrade.
 func (a *actor) roll() {
 	for _, i := range a.random.Perm(len(a.w.hosts)) {
 		h := a.w.hosts[i]

@@ -4,7 +4,7 @@ import (
 	"github.com/cleatkv/cleat/sim/simfs"
 )
 
-// spoilIdentity damages one of the two copies of a file that says who a server is, or who founded its cluster: in a run always the same copy.
+// spoilIdentity corrupts one of the two copies of server.id or genesis. Within a run it always picks the same copy.
 func (a *actor) spoilIdentity() {
 	h := a.host()
 	a.end1(h)
@@ -18,7 +18,7 @@ func (a *actor) spoilIdentity() {
 	h.start()
 }
 
-// spoil changes what is on the disk of a machine that stands still.
+// spoil modifies the disk of a stopped host.
 func (h *host) spoil(name string, change func(*simfs.FS) error) {
 	<-h.turn
 	defer h.free()

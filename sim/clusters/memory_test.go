@@ -12,7 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// With these seeds a bucket in memory stayed stopped while the meta group only counted its losses.
+// Regression seeds: an in-memory bucket stayed unavailable when the meta group only counted its lost replicas.
 func TestStrandings(t *testing.T) {
 	defer func(faults string, n int, d time.Duration) { *only, *servers, *span = faults, n, d }(*only, *servers, *span)
 	*only, *servers, *span = "strandings", 5, time.Minute
@@ -44,7 +44,7 @@ func (a *actor) strand() {
 		a.pause(10 * time.Second)
 		return
 	}
-	// Without other faults each round is judged: the next one might set a stopped bucket going.
+	// Without other faults, check after each round, because the next one might revive a stopped bucket.
 	c := &client{w: a.w, home: a.host(), name: fmt.Sprint(a.name, time.Since(a.w.begun).Milliseconds()), random: a.random} // Values must be unique.
 	time.Sleep(2 * time.Second)
 	if a.w.within(healTime, b.Name+" answers after restarts", func() error { return c.usable(b) }) && kept && a.w.groupOf(b) != group {
@@ -82,7 +82,7 @@ func (a *actor) replan(b *bucket) {
 	a.w.note("%s is to %s: %v", b.Name, what, err)
 }
 
-// forget is told that a server is about to lose its memory.
+// forget is called before a server loses its memory.
 func (w *world) forget(h *host) {
 	for _, b := range w.buckets {
 		if b.Engine == "memory" && !w.keepsQuorum(b, h) && !b.excused.Swap(true) {

@@ -9,8 +9,8 @@ import (
 	"github.com/cleatkv/cleat/sim/simnet"
 )
 
-// loseDisks has one server lose its disk several times in a row, while another one is slow to reach the rest and the meta group
-// changes its leader. So the requests to join of several servers with one name are under way together.
+// loseDisks makes one server lose its disk several times in a row, while another has slow links and the meta group
+// changes its leader. Join requests from several servers with the same name are then in flight together.
 func (a *actor) loseDisks() {
 	h := a.w.unlucky.Load()
 	slow, other := a.two()

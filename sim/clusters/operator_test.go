@@ -126,7 +126,7 @@ func (w *world) configureForOperator() {
 	w.names.addresses, w.names.former, w.names.silent = map[string]string{}, map[string]bool{}, random.IntN(2) == 0
 	named, replaceAfter := w.hosts, []time.Duration{-1, 4 * time.Second}[random.IntN(2)]
 	if random.IntN(2) == 0 {
-		named = w.hosts[:2] // With one, an emptied seed that hears of no cluster would found a new one.
+		named = w.hosts[:2] // With one seed, an emptied seed that reaches no cluster would bootstrap a new one.
 	}
 	w.note("routes name %d servers; replace_after is %s", len(named), replaceAfter)
 	for _, h := range w.hosts {

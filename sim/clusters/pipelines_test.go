@@ -10,8 +10,8 @@ import (
 	"github.com/cleatkv/cleat/sim/simnet"
 )
 
-// pipeline has a client write without waiting for answers. Meanwhile one link of its server may hold everything up, and the lead
-// may go to another server and back.
+// pipeline has a client write without waiting for replies. Meanwhile one link of its server may stall, and leadership
+// may move to another server and back.
 func (a *actor) pipeline() {
 	b := a.w.buckets[a.random.IntN(len(a.w.buckets))]
 	if !b.enter() {
@@ -39,7 +39,7 @@ func (a *actor) pipeline() {
 	a.w.wire.Change(home.address, lead.address, (*simnet.Link).Heal)
 }
 
-// handOver asks for another server to lead a bucket.
+// handOver transfers a bucket's leadership to another server.
 func (h *host) handOver(b *bucket, to *host) error {
 	_, err := h.call("STREAM.LEADER.STEPDOWN."+kv.StreamName(b.Name), map[string]any{"placement": map[string]any{"preferred": to.name}})
 	return err

@@ -14,8 +14,8 @@ import (
 	"github.com/cleatkv/cleat/sim/simfs"
 )
 
-// survive has some runs lose all servers but one for good, when all else is judged. The cluster goes on from that one, with all that it had,
-// and others join it.
+// survive permanently destroys all servers but one, in some runs and after all other checks. The cluster must recover
+// from that server with all of its data, and accept new servers.
 func (w *world) survive() {
 	if w.over() || w.draw()%4 != 0 {
 		return
@@ -78,7 +78,7 @@ func (h *host) holds(b *bucket) bool {
 	return has
 }
 
-// stillHas compares what a bucket holds with what it held, but for what may have expired.
+// stillHas compares a bucket with its earlier contents, ignoring keys that may have expired.
 func (h *host) stillHas(b *bucket, held map[string][]entry) error {
 	found, _, err := h.read(b)
 	if err != nil {
@@ -93,7 +93,7 @@ func (h *host) stillHas(b *bucket, held map[string][]entry) error {
 	return nil
 }
 
-// recover makes the server on a disk a cluster of its own, as an operator does. The power may fail on the way: then it is done again.
+// recover runs "cluster recover" on a disk. If the power fails meanwhile, it runs the recovery again.
 func (h *host) recover() error {
 	o := cluster.Options{FS: h.disk, Dir: "/data", Name: h.name, Logger: slog.New(slog.DiscardHandler)}
 	if h.w.draw()%2 == 0 {

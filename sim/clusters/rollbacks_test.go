@@ -71,8 +71,8 @@ func TestRestoredServerRestartsItself(t *testing.T) {
 	})
 }
 
-// witnessedSnapshot copies the disk of a running host, and waits until every other server durably remembers a later
-// run of it. Without a witness a rollback cannot be told from a restart. It returns nil if that does not come about.
+// witnessedSnapshot copies the disk of a running host, and waits until every other server durably remembers a later run
+// of it. Without such a witness, a rollback is indistinguishable from a restart. It returns nil if there is none.
 func (a *actor) witnessedSnapshot(h *host) (snapshot *simfs.FS, server uint64) {
 	var line struct {
 		Server, Settled uint64

@@ -12,22 +12,22 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
-// Workers on all servers share a durable consumer of each bucket. Whatever a bucket holds in the end was handed out, and
-// nothing was handed out again to who asked after its acknowledgement had been confirmed.
+// Workers on all servers share a durable consumer of each bucket. Every message that the bucket holds at the end must
+// have been delivered. No message may be redelivered to a request that began after its acknowledgement was confirmed.
 
 const (
 	workers = "workers"       // the consumer
-	ackWait = 3 * time.Second // until what was not acknowledged is handed out again
+	ackWait = 3 * time.Second // until an unacknowledged message is redelivered
 )
 
-// worked is what the workers of a bucket know together. It is under the lock of the history.
+// worked is the shared record of a bucket's workers. The history's lock guards it.
 type worked struct {
 	given map[uint64]bool
-	acked map[uint64]int // when the acknowledgement of each revision was confirmed, as a place in the history
-	again error          // the first that was handed out in vain
+	acked map[uint64]int // by revision: the history position at which its acknowledgement was confirmed
+	again error          // the first invalid redelivery
 }
 
-// share takes what one consumer after the other hands out.
+// share fetches from each bucket's consumer in turn.
 func (c *client) share() {
 	for !c.w.done.Load() && !c.w.over() {
 		time.Sleep(time.Duration(c.random.Int64N(int64(4 * pause))))
@@ -49,7 +49,7 @@ func (c *client) fetch(b *bucket) {
 	inbox, stop := l.subscribe(func(m *broker.Msg) {
 		select {
 		case come <- newMessage(m):
-		default: // It is handed out again.
+		default: // It is redelivered.
 		}
 	})
 	defer stop()
@@ -64,18 +64,18 @@ func (c *client) fetch(b *bucket) {
 	for late := time.After(2 * expires); ; {
 		select {
 		case <-late:
-			c.employ(b) // It may not be there.
+			c.employ(b) // The consumer may not exist.
 			return
 		case m := <-come:
 			// $JS.ACK.<stream>.<consumer>.<deliveries>.<stream sequence>.<consumer sequence>.<time>.<pending>
 			f := strings.Split(m.reply, ".")
 			if len(f) != 9 {
-				return // There is no more now.
+				return // No more messages are available.
 			}
 			rev, _ := strconv.ParseUint(f[5], 10, 64)
 			h.handOut(rev, asked, c.name+"@"+c.home.name)
 			if c.random.IntN(10) == 0 {
-				continue // It has to come again.
+				continue // It must be redelivered.
 			}
 			if a, err := c.home.request(m.reply, "", []byte("+ACK")); err == nil && a.status == "" && len(a.data) == 0 {
 				h.confirm(rev)
@@ -84,7 +84,7 @@ func (c *client) fetch(b *bucket) {
 	}
 }
 
-// employ makes the consumer, if it is not there.
+// employ creates the consumer if it does not exist.
 func (c *client) employ(b *bucket) {
 	_, err := c.home.call("CONSUMER.DURABLE.CREATE."+kv.StreamName(b.Name)+"."+workers, map[string]any{
 		"stream_name": kv.StreamName(b.Name),
@@ -95,7 +95,7 @@ func (c *client) employ(b *bucket) {
 	}
 }
 
-// tick makes a place in the history.
+// tick returns a new position in the history.
 func (h *history) tick() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -103,7 +103,7 @@ func (h *history) tick() int {
 	return h.clock
 }
 
-// handOut notes that a worker who asked at a place was given a revision.
+// handOut records that a revision was delivered to a request that began at the given position.
 func (h *history) handOut(rev uint64, asked int, who string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -125,7 +125,7 @@ func (h *history) confirm(rev uint64) {
 	}
 }
 
-// served waits until the workers of a bucket were given all that it holds.
+// served waits until a bucket's workers have received all of its messages.
 func (w *world) served(b *bucket, found map[string][]entry) error {
 	ok := w.within(healTime, "workers get all of "+b.Name, func() error {
 		h := b.history

@@ -74,7 +74,7 @@ func (w *world) remove(h *host, via []int) (removed bool) {
 		case refused && r.what.ErrCode == api.ErrPeerRemap.ErrCode:
 			return nil
 		case errors.Is(err, errUnknown):
-			time.Sleep(15 * time.Second) // Until it will not be done any more.
+			time.Sleep(15 * time.Second) // Wait until the request can no longer take effect.
 		}
 		return err
 	})

@@ -8,10 +8,10 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
-// A transaction reads several keys as they are at one moment, and writes some of them together, on condition that they have not changed.
-// Its writes happen one right behind the other, or none does, and nobody ever sees a part of them.
+// A transaction reads several keys from one view, and writes some of them on the condition that they have not changed.
+// Its writes get consecutive revisions or none is stored, and no reader sees only some of them.
 
-// trade does transactions in one bucket after the other.
+// trade runs transactions on each bucket in turn.
 func (c *client) trade() {
 	for !c.w.resting.Load() && !c.w.over() {
 		time.Sleep(time.Duration(c.random.Int64N(int64(6 * pause))))
@@ -51,7 +51,7 @@ func (c *client) transact(b *bucket) {
 	c.commit(b, batch)
 }
 
-// view reads the last entries of keys as they are at one moment.
+// view reads the latest entries of keys from one consistent view.
 func (h *host) view(b *bucket, names []string) ([]had, error) {
 	subjects := make([]string, len(names))
 	for i, name := range names {

@@ -25,7 +25,7 @@ var (
 )
 
 // TestChaosRollingReplacement replaces one server after another with an empty disk and a new route address, under load.
-// It moves on the moment /healthz of the new server is green, and looks at nothing else. The running servers keep their
+// It continues as soon as the new server's /healthz succeeds, and checks nothing else. The running servers keep their
 // outdated routes.
 func TestChaosRollingReplacement(t *testing.T) {
 	var routes []string

@@ -11,9 +11,10 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// A transaction is an operation of the mixed load with several writes: they happen one right behind the other, or none does.
+// A transaction is an operation of the mixed load with several writes, which get consecutive revisions or are all
+// rejected.
 
-// allowTransactions changes the bucket so that it takes them.
+// allowTransactions enables atomic batches on the bucket.
 func allowTransactions(t *testing.T, l *linear) {
 	t.Helper()
 	js, err := jetstream.New(l.servers[0].Connect(t))
@@ -31,7 +32,7 @@ func allowTransactions(t *testing.T, l *linear) {
 	}
 }
 
-// revisionOf is the revision of one of the writes, if the last one has that of the answer.
+// revisionOf returns the revision of one of the writes, given that of the last one.
 func (in *mixInput) revisionOf(part int, last uint64) uint64 {
 	return last - uint64(len(in.parts)-1-part)
 }
@@ -58,7 +59,7 @@ func (s mixState) transact(in mixInput, out mixOutput, o *owned) (bool, mixState
 	return true, next
 }
 
-// certain reports whether all keys are as the writes demand, beyond doubt.
+// certain reports whether all keys definitely satisfy the writes' preconditions.
 func (s mixState) certain(parts []mixInput, now int64) bool {
 	for _, w := range parts {
 		if c := s.cells[w.key]; w.guarded && (c.open || c.revision != w.expected || c.dies != 0 && c.dies <= now) {
@@ -68,7 +69,7 @@ func (s mixState) certain(parts []mixInput, now int64) bool {
 	return true
 }
 
-// transact sends one that writes to two keys or more.
+// transact sends a transaction that writes two or more keys.
 func (c *mixer) transact(ctx context.Context, in *mixInput) (out mixOutput, done bool) {
 	for i, key := range c.random.Perm(mixKeys)[:2+c.random.Intn(mixKeys-2)] {
 		w := mixInput{op: "write", key: key, id: fmt.Sprint(in.id, "/", i), call: in.call, marker: c.random.Intn(6) == 0}

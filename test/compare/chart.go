@@ -9,14 +9,14 @@ import (
 	"strings"
 )
 
-// figure is one picture: panels in rows, which share a legend.
+// figure is one chart: rows of panels that share a legend.
 type figure struct {
 	file, title string
 	columns     int
 	panels      []panel
 }
 
-// panel draws one column of a table over the first one. The second column says which line a row belongs to.
+// panel plots one column of a table against the first column. The second column selects the series of each row.
 type panel struct {
 	title, table, column string
 	log                  bool
@@ -60,7 +60,7 @@ const (
 	plotRight   = 18
 )
 
-// Who looks at a dark page gets a dark picture. It has a background of its own, and so is legible whatever is around it.
+// The chart follows the reader's color scheme. It has its own background, so it is legible on any page.
 const style = `<style>
 text { font: 12px -apple-system, "Segoe UI", "Noto Sans", Helvetica, Arial, sans-serif; fill: #1f2328 }
 .head { font-size: 16px; font-weight: 600 } .name { font-weight: 600 }
@@ -74,10 +74,10 @@ text { fill: #f0f6fc } .paper { fill: #0d1117; stroke: #3d444d } .grid { stroke:
 </style>
 `
 
-// marks tell the contenders apart without their colours. They are drawn around the origin.
+// marks distinguish the series without relying on color. Each is drawn around the origin.
 var marks = []string{"M-4,0a4,4 0 1,0 8,0a4,4 0 1,0 -8,0z", "M-3.5,-3.5h7v7h-7z", "M0,-5l5,8.5h-10z"}
 
-// draw draws the tables that the page has.
+// draw renders the charts for the tables in the page.
 func (f figure) draw(page string) (string, error) {
 	var b strings.Builder
 	rows := (len(f.panels) + f.columns - 1) / f.columns
@@ -114,7 +114,7 @@ func (f figure) draw(page string) (string, error) {
 
 func (p panel) draw(b *strings.Builder, t table, plotWidth int) error {
 	var (
-		places []string // on the axis below, at equal distances
+		places []string // labels of the x axis, evenly spaced
 		values []float64
 	)
 	for _, row := range t.rows {
@@ -168,7 +168,7 @@ func newScale(values []float64, log bool) scale {
 	low, high := slices.Min(values), slices.Max(values)
 	s := scale{log: log}
 	if !log {
-		// The smallest round step with which five are enough.
+		// Use the smallest round step that needs at most five intervals.
 		for step := range round(high / 100) {
 			if high <= 5*step {
 				for v := 0.0; v < high+step; v += step {
@@ -186,7 +186,7 @@ func newScale(values []float64, log bool) scale {
 			break
 		}
 	}
-	if len(s.ticks) > 7 { // Powers of ten are enough, and what the axis ends with.
+	if len(s.ticks) > 7 { // Keep only the powers of ten and the last tick.
 		last := len(s.ticks) - 1
 		s.ticks = slices.DeleteFunc(slices.Clone(s.ticks), func(v float64) bool {
 			return v != s.ticks[0] && v != s.ticks[last] && !powerOfTen(v)
@@ -195,12 +195,12 @@ func newScale(values []float64, log bool) scale {
 	return s
 }
 
-// round counts 1, 2, 5, 10, 20, 50 and so on, from the last of them that is not above a number.
+// round yields 1, 2, 5, 10, 20, 50 and so on, starting with the largest one that does not exceed the given number.
 func round(from float64) func(yield func(float64) bool) {
 	return func(yield func(float64) bool) {
 		for exponent := int(math.Floor(math.Log10(from))); ; exponent++ {
 			for _, digit := range []string{"1", "2", "5"} {
-				v, _ := strconv.ParseFloat(fmt.Sprintf("%se%d", digit, exponent), 64) // Exact, where a product is not.
+				v, _ := strconv.ParseFloat(fmt.Sprintf("%se%d", digit, exponent), 64) // Parsing is exact, whereas multiplication would round.
 				if !yield(v) {
 					return
 				}
@@ -211,7 +211,7 @@ func round(from float64) func(yield func(float64) bool) {
 
 func powerOfTen(v float64) bool { return strings.HasPrefix(strconv.FormatFloat(v, 'e', -1, 64), "1e") }
 
-// at is where a value stands: 0 at the first tick, 1 at the last.
+// at returns the position of a value on the axis: 0 at the first tick, 1 at the last.
 func (s scale) at(v float64) float64 {
 	first, last := s.ticks[0], s.ticks[len(s.ticks)-1]
 	if s.log {

@@ -12,7 +12,7 @@ import (
 
 const page = "../../docs/benchmarks.md"
 
-// The pictures in the documentation are those of the tables beside them.
+// The charts in the documentation match the tables beside them.
 func TestPicturesAreCurrent(t *testing.T) {
 	text, err := os.ReadFile(page)
 	if err != nil {
@@ -36,7 +36,7 @@ func TestPicturesAreCurrent(t *testing.T) {
 	}
 }
 
-// svg is what a reader goes by: axes with numbers, and lines.
+// svg holds the parts of a chart that a reader uses: labeled axes and lines.
 type svg struct {
 	Groups []struct {
 		Class string `xml:"class,attr"`
@@ -56,7 +56,7 @@ type svg struct {
 	} `xml:"g"`
 }
 
-// What is read off the axes is what the tables say.
+// The values read from the axes equal those in the tables.
 func TestLinesShowFigures(t *testing.T) {
 	text, err := os.ReadFile(page)
 	if err != nil {
@@ -94,7 +94,7 @@ func TestLinesShowFigures(t *testing.T) {
 				}
 				return ticks[0] + part*(ticks[last]-ticks[0])
 			}
-			for j := range ticks { // Those between the ends stand where they belong, too.
+			for j := range ticks { // The inner ticks must be placed correctly too.
 				if got := read(g.Grid[j].Y); math.Abs(got-ticks[j]) > 0.01*ticks[last] {
 					t.Errorf("%s, %s: the axis says %g at %g", f.file, p.title, ticks[j], got)
 				}

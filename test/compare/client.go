@@ -13,8 +13,8 @@ import (
 	"github.com/cleatkv/cleat/test/load"
 )
 
-// client does one operation after the other over a connection of its own. It speaks just as much of the protocol as that
-// takes: on a small machine a client that costs much would hide what the servers cost.
+// client runs operations sequentially on its own connection. It implements only the minimum of the protocol, because on
+// a small machine an expensive client would distort the servers' results.
 type client struct {
 	conn    net.Conn
 	in      *bufio.Reader
@@ -24,7 +24,7 @@ type client struct {
 	replies string // the subject for answers
 }
 
-// patience is how long a client waits for its answers before the measurement has failed.
+// patience is how long a client waits for a reply before the measurement fails.
 const patience = 30 * time.Second
 
 func dial(addr string, number int) (*client, error) {
@@ -39,7 +39,7 @@ func dial(addr string, number int) (*client, error) {
 	return c, err
 }
 
-// operation writes a request for a key to the client's buffer, and judges the answer.
+// operation writes a request for a key to the client's buffer, and validates the reply.
 type operation struct {
 	name    string
 	request func(c *client, key string)
@@ -65,7 +65,7 @@ var operations = []operation{
 	}},
 }
 
-// run does an operation again and again, and returns how long those took that ended between from and until.
+// run repeats an operation, and returns the latencies of those that ended between from and until.
 func (c *client) run(o operation, from, until time.Time) (took []time.Duration, err error) {
 	c.conn.SetDeadline(until.Add(patience))
 	for {
@@ -91,7 +91,7 @@ func (c *client) run(o operation, from, until time.Time) (took []time.Duration, 
 	}
 }
 
-// answer reads up to the next message. What it returns is there until the next call.
+// answer reads the next message. The result is valid until the next call.
 func (c *client) answer() (headers, body []byte, err error) {
 	for {
 		line, err := c.in.ReadSlice('\n')

@@ -1,12 +1,12 @@
-// Command compare measures cleat beside nats-server and writes what came of it into docs/benchmarks.md, as tables and as
-// pictures of them.
+// Command compare benchmarks cleat against nats-server, and writes the results into docs/benchmarks.md as tables and
+// charts.
 //
 //	go run ./test/compare                                                              # less than ten minutes
 //	go run ./test/compare -for 300ms -turns 1 -keys 1000,10000,100000 -settle 1s       # about a minute
 //	go run ./test/compare -draw                                                        # the pictures alone, after a table was changed
 //
-// Everything runs on this machine. All systems are up at the same time and are measured by turns, so that what else the
-// machine does meets them alike. nats-server is the one that go.mod names, as it comes and with sync_interval: always.
+// All systems run on this machine at the same time and are measured in turns, so that other load affects them equally.
+// nats-server has the version in go.mod, and runs both with its defaults and with sync_interval: always.
 package main
 
 import (
@@ -19,7 +19,7 @@ import (
 	"time"
 )
 
-// sizes of a run.
+// sizes holds the parameters of a run.
 type sizes struct {
 	clients []int
 	turn    time.Duration
@@ -101,7 +101,7 @@ func measure(run sizes, page string) error {
 	return os.WriteFile(page, []byte(replaced), 0o644)
 }
 
-// drawPage draws the tables of a page, and returns with the first that cannot be drawn.
+// drawPage renders the charts of a page, and stops at the first error.
 func drawPage(page string) error {
 	text, err := os.ReadFile(page)
 	if err != nil {

@@ -18,8 +18,8 @@ import (
 
 const (
 	bucket  = "compare"
-	hotKeys = 1000 // that clients put and get
-	warm    = 4    // a turn is preceded by a part of its length that does not count
+	hotKeys = 1000 // the keys that clients put and get
+	warm    = 4    // each turn starts with an unmeasured warm-up of this fraction of its length
 )
 
 // The columns of the tables.
@@ -75,12 +75,12 @@ func (c *contender) start(below string, servers int) error {
 
 func (c *contender) stop() {
 	for _, s := range c.servers {
-		_ = s.Close() // Killed: what it says then is of no use.
+		_ = s.Close() // The server is killed, so its error is irrelevant.
 	}
 	c.servers = nil
 }
 
-// cpu is what all its servers have used so far.
+// cpu returns the total CPU time of the system's servers so far.
 func (c *contender) cpu() (total time.Duration) {
 	for _, s := range c.servers {
 		total += process.CPU(s.Pid())
@@ -88,20 +88,20 @@ func (c *contender) cpu() (total time.Duration) {
 	return total
 }
 
-// temporary is a directory for the files of servers, and what removes it.
+// temporary returns a directory for the servers' files, and a function that removes it.
 func temporary(run sizes) (dir string, remove func(), err error) {
 	dir, err = os.MkdirTemp(run.dir, "compare")
-	return dir, func() { _ = os.RemoveAll(dir) }, err // Somebody deletes temporary files some day.
+	return dir, func() { _ = os.RemoveAll(dir) }, err // A leftover temporary directory is harmless.
 }
 
-// result is what came of one system's turns.
+// result holds the measurements of one system.
 type result struct {
 	took    []time.Duration // of each operation
 	cpu     time.Duration
 	seconds float64
 }
 
-// measureOperations measures puts and gets of a bucket that all servers have.
+// measureOperations measures puts and gets on a bucket that is replicated on all servers.
 func measureOperations(run sizes, servers int) (tables []table, err error) {
 	below, remove, err := temporary(run)
 	if err != nil {
@@ -144,7 +144,7 @@ func measureOperations(run sizes, servers int) (tables []table, err error) {
 	return tables, nil
 }
 
-// turnAgain repeats a turn that failed, once: an answer that was lost on one of millions of ways shall not cost a whole run.
+// turnAgain repeats a failed turn once, so that a single lost reply does not abort the whole run.
 func (c *contender) turnAgain(o operation, clients, turn int, during time.Duration, r *result) error {
 	err := c.turn(o, clients, turn, during, r)
 	if err == nil {
@@ -154,8 +154,8 @@ func (c *contender) turnAgain(o operation, clients, turn int, during time.Durati
 	return c.turn(o, clients, turn, during, r)
 }
 
-// turn has so many clients do an operation for a while. They are spread over the servers, and from turn to turn the first one
-// begins with another server: one may be nearer to those that count than the others.
+// turn runs an operation on the given number of clients for a fixed time. The clients are spread over the servers. Each
+// turn starts with another server, because clients on the leader are faster than the others.
 func (c *contender) turn(o operation, clients, turn int, during time.Duration, r *result) error {
 	all := make([]*client, clients)
 	for i := range all {
@@ -197,9 +197,9 @@ func (r *result) row(clients int, name string) []string {
 	return append(row, number(1e6*r.cpu.Seconds()/n))
 }
 
-// measureKeys measures the memory of one server with many keys, and how long it takes to answer after it was killed. nats-server
-// does so once, as it comes: sync_interval changes when files are synced, not what is in them, and a million puts that are
-// synced one by one take many minutes.
+// measureKeys measures the memory of one server with many keys, and its restart time after a kill. nats-server runs
+// only with its defaults: sync_interval does not change the files, and a million individually fsynced puts would take
+// many minutes.
 func measureKeys(run sizes) (table, error) {
 	t := table{name: "keys", head: []string{"keys", "", memory, restart, restarted}}
 	for _, keys := range run.keys {
@@ -218,7 +218,7 @@ func measureKeys(run sizes) (table, error) {
 	return t, nil
 }
 
-// hold has a server of its own hold so many keys, and measures it.
+// hold starts a separate server, loads the given number of keys and measures it.
 func (c *contender) hold(run sizes, keys int) ([]string, error) {
 	below, remove, err := temporary(run)
 	if err != nil {
@@ -246,12 +246,12 @@ func (c *contender) hold(run sizes, keys int) ([]string, error) {
 	return []string{held, number(took.Seconds()), mib()}, nil
 }
 
-// describe says when, where and how this run was made.
+// describe returns the date, hardware and parameters of this run.
 func describe() string {
 	command := "go run ./test/compare " + strings.Join(os.Args[1:], " ")
 	version := "nats-server"
 	if reference, err := process.Reference(); err == nil {
-		out, _ := exec.Command(reference[0], "--version").Output() // Without it the name alone stands there.
+		out, _ := exec.Command(reference[0], "--version").Output() // On failure the version is omitted.
 		version = strings.ReplaceAll(strings.TrimSpace(string(out)), ": v", " ")
 	}
 	text := fmt.Sprintf("%s, %s, %d cores, load %s before the run; %s. `%s`\n", time.Now().Format("2006-01-02"),
@@ -262,7 +262,7 @@ func describe() string {
 	return text
 }
 
-// loadBefore is the load of the last minute as this program began.
+// loadBefore is the one-minute load average at the start of this program.
 var loadBefore = firstWord("/proc/loadavg")
 
 func firstWord(path string) string {
@@ -285,7 +285,7 @@ func processor() string {
 
 func progress(format string, args ...any) { fmt.Fprintf(os.Stderr, format+"\n", args...) }
 
-// summary compares the systems where many clients work at once: the largest number of them that is not above 64.
+// summary compares the systems at the highest client count that does not exceed 64.
 func summary(run sizes, all []table) table {
 	clients := slices.Min(run.clients)
 	for _, n := range run.clients {

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// table is a table of the page, which stands there between two comments that bear its name.
+// table is a table in the page, delimited by two HTML comments with its name.
 type table struct {
 	name string
 	head []string
@@ -34,13 +34,13 @@ func (t table) value(row []string, column string) (float64, bool) {
 	return v, err == nil
 }
 
-// number writes three digits of a figure. What is 0 was too small to be measured.
+// number formats a figure with three significant digits. Zero means that it was too small to measure.
 func number(v float64) string {
 	if v <= 0 {
 		return "-"
 	}
 	digits, exponent, _ := strings.Cut(strconv.FormatFloat(v, 'e', 2, 64), "e")
-	rounded, _ := strconv.ParseFloat(digits+"e"+exponent, 64) // It was written by the line above, as the exponent.
+	rounded, _ := strconv.ParseFloat(digits+"e"+exponent, 64) // The line above formatted it, so it parses.
 	power, _ := strconv.Atoi(exponent)
 	text := strconv.FormatFloat(rounded, 'f', max(0, 2-power), 64)
 	return thousands(text)
@@ -61,7 +61,7 @@ const closing = "<!-- end of figures -->\n"
 
 func opening(name string) string { return "<!-- figures: " + name + " -->\n" }
 
-// section finds what stands between the comments of a name.
+// section finds the text between the comments with the given name.
 func section(page, name string) (from, to int, err error) {
 	from = strings.Index(page, opening(name))
 	if from < 0 {
@@ -75,7 +75,7 @@ func section(page, name string) (from, to int, err error) {
 	return from, from + n, nil
 }
 
-// replace puts new text between the comments. All have to be there.
+// replace replaces the text between each pair of comments. It fails if a pair is missing.
 func replace(page string, results map[string]string) (string, error) {
 	for name, text := range results { // order: each has a place of its own
 		from, to, err := section(page, name)

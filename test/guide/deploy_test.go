@@ -18,12 +18,12 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// The files in deploy/ start containers, which not every machine can. So three processes are started with the configuration that the
-// containers get, each with the ports and the directory of its own that a container would give it.
+// The files in deploy/ start containers, which not every host can run. This test instead starts three processes with
+// the containers' configuration, each with its own ports and directory.
 func TestDeployments(t *testing.T) {
 	for name, d := range map[string]struct {
 		config string
-		host   string // of server %d for the others
+		host   string // the route address of server %d
 		server string // its name
 		env    string
 	}{
@@ -32,7 +32,7 @@ func TestDeployments(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			first := strings.Contains(name, "compose") // They count from 1, and from 0.
+			first := strings.Contains(name, "compose") // Compose numbers its servers from 1, and Helm from 0.
 			var shifts, urls []string
 			var by []int
 			for range 3 {
@@ -66,7 +66,7 @@ func TestDeployments(t *testing.T) {
 	}
 }
 
-// composed is the configuration in the compose file, as a container sees it.
+// composed returns the configuration in the compose file, as a container sees it.
 func composed(t *testing.T) string {
 	text, err := os.ReadFile("../../deploy/compose.yaml")
 	if err != nil {
@@ -81,7 +81,8 @@ func composed(t *testing.T) string {
 	return strings.ReplaceAll(file.Configs["cleat.conf"].Content, "$$", "$")
 }
 
-// chart is what the chart of NATS makes of deploy/helm-values.yaml: "helm template cleat nats/nats --values deploy/helm-values.yaml", version 2.14.2.
+// chart returns the configuration that version 2.14.2 of the NATS chart generates: "helm template cleat nats/nats
+// --values deploy/helm-values.yaml".
 func chart(t *testing.T) string {
 	text, err := os.ReadFile("testdata/helm.conf")
 	if err != nil {

@@ -1,15 +1,14 @@
-// Package guide holds that the pages for users are right: it does what they say, in the order in which they say it, as
-// somebody would who reads them beside a terminal.
+// Package guide tests the user documentation by running each page's commands in order, as a reader would.
 //
-// A block of code says in the line that opens it what it is. Readers do not see more of that than the language.
+// The opening line of a code block says how the test treats it. Readers see only its language.
 //
-//	```sh                     commands, typed one after the other; each has to succeed
-//	```sh & Server is ready   a command in a terminal of its own, which goes on, until it prints the words after each &
-//	```sh on n1 n2            commands for each of these machines; see machines_test.go
-//	```output                 what the commands before have printed, among other lines; "..." stands for anything
-//	```conf server.conf       a file of that name
+//	```sh                     commands that must all succeed
+//	```sh & Server is ready   a background command; the test waits until it prints the text after each &
+//	```sh on n1 n2            commands to run on each of these machines; see machines_test.go
+//	```output                 lines that the previous commands must have printed; "..." matches anything
+//	```conf server.conf       a file to create with that name
 //
-// All else is not touched. Ports are shifted, so that pages and tests do not disturb each other.
+// Other blocks are ignored. Ports are shifted, so that pages and other tests do not conflict.
 package guide
 
 import (
@@ -31,10 +30,10 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// patience is how long a command may take. Go programs are compiled in it.
+// patience is the timeout of a command. It includes the time to compile a Go program.
 const patience = 90 * time.Second
 
-// usual are the ports that pages name.
+// usual lists the ports that the pages use.
 var usual = []int{4222, 4223, 4224, 4225, 6222, 6223, 6224, 6225, 7422, 8222, 8223, 8224, 8225}
 
 func TestGuide(t *testing.T) {
@@ -69,16 +68,16 @@ func TestGuide(t *testing.T) {
 	}
 }
 
-// block is a piece of a page that a reader does something with.
+// block is a code block that the test acts on.
 type block struct {
 	line           int
-	language, rest string // what stands in the line that opens it
+	language, rest string // from the block's opening line
 	text           string
 }
 
 var fence = regexp.MustCompile("(?ms)^```(\\w+)(?: ([^\n]+))?\n(.*?)^```$")
 
-// parse finds the blocks of a page that the package's comment tells of. A page without commands has none.
+// parse returns the blocks that the package comment describes, or none if the page has no commands.
 func parse(page string) []block {
 	var blocks []block
 	commands := false
@@ -101,11 +100,11 @@ func parse(page string) []block {
 	return blocks
 }
 
-// reader does what a page says.
+// reader runs the commands of one page.
 type reader struct {
 	t       *testing.T
 	dir     string
-	bin     string // what the reader has installed
+	bin     string // the directory of the installed programs
 	shift   int
 	env     []string
 	printed string // by the last commands
@@ -123,7 +122,7 @@ func newReader(t *testing.T) *reader {
 		t.Fatal(err)
 	}
 	r.bin = t.TempDir()
-	// Who gives no port gets the usual ones, shifted.
+	// A server without a port option gets the default ports, shifted.
 	wrapper := fmt.Sprintf(`#!/bin/sh
 case "$1 $*" in
 "server "*" -c "*) ;;
@@ -152,7 +151,7 @@ func (r *reader) installReference() {
 	}
 }
 
-// libraries puts what programs import where it is found without a network: "go get" and "npm install" are left out.
+// libraries provides the examples' dependencies offline, in place of "go get" and "npm install".
 func (r *reader) libraries() {
 	for _, name := range []string{"go.mod", "go.sum"} {
 		text, err := os.ReadFile("../../" + name)
@@ -210,7 +209,7 @@ func (r *reader) shifted(text string) string {
 	})
 }
 
-// run types commands. What they export is there for the next ones, as in a terminal.
+// run runs commands in a shell. Exported variables persist for later blocks, as in a terminal.
 func (r *reader) run(b block) {
 	r.t.Helper()
 	if strings.Contains(b.text, "node ") && os.Getenv("CI") == "" {
@@ -229,13 +228,13 @@ func (r *reader) run(b block) {
 			r.t.Fatalf("line %d: %v\n%s\n%s", b.line, err, b.text, out.String())
 		}
 	case <-time.After(patience):
-		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // What it has started goes with it.
+		_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // Kill its children too.
 		r.t.Fatalf("line %d: no end after %s\n%s\n%s", b.line, patience, b.text, out.String())
 	}
 	r.printed = out.String()
 }
 
-// begin opens another terminal for a command and waits until it has printed some texts, in any order.
+// begin starts a background command and waits until it has printed the given texts, in any order.
 func (r *reader) begin(b block, until []string) {
 	r.t.Helper()
 	cmd := exec.Command("sh", "-ec", b.text)
@@ -325,7 +324,7 @@ func TestPrinted(t *testing.T) {
 	}
 }
 
-// A page that explains messages has to have them as they are.
+// Every message in troubleshooting.md must exist in the source.
 func TestMessagesExist(t *testing.T) {
 	page, err := os.ReadFile("../../docs/troubleshooting.md")
 	if err != nil {

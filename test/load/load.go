@@ -1,4 +1,4 @@
-// Package load fills buckets of servers that are measured, and asks for what is in them.
+// Package load fills and reads buckets for benchmarks.
 package load
 
 import (
@@ -15,20 +15,20 @@ import (
 
 const (
 	Connections = 4
-	Outstanding = 1000 // puts of each connection
-	Groups      = 100  // of keys: a filter for one is a filter for 1 %
+	Outstanding = 1000 // puts in flight per connection
+	Groups      = 100  // key prefixes, so a filter on one matches 1% of the keys
 	ValueBytes  = 100
 
 	patience = 15 * time.Minute
 )
 
-// Key is the i-th key: 30 bytes, in no order.
+// Key returns the i-th key. Keys have 30 bytes and are not in sorted order.
 func Key(i int) string {
 	mixed := uint64(i) * 0x9e3779b97f4a7c15
 	return fmt.Sprintf("g%02d.device.%019x", i%Groups, mixed>>8)
 }
 
-// Bucket is a bucket with a history of one. Without a storage it is in files, without a number of replicas it has one.
+// Bucket configures a bucket with a history of one. The defaults are file storage and one replica.
 type Bucket struct {
 	Name     string
 	Storage  nats.StorageType
@@ -36,8 +36,8 @@ type Bucket struct {
 	Replicas int
 }
 
-// Fill creates the bucket and puts n values, the i-th under key(i), with many puts under way at once. It tells how long the
-// puts took.
+// Fill creates the bucket and puts n values with many puts in flight, the i-th under key(i). It returns the duration of
+// the puts.
 func (b Bucket) Fill(url string, n int, key func(i int) string) (time.Duration, error) {
 	nc, err := nats.Connect(url)
 	if err != nil {
@@ -102,7 +102,7 @@ func (b Bucket) publish(url string, c, n int, key func(i int) string) error {
 	}
 }
 
-// Value is one that does not compress.
+// Value returns an incompressible value.
 func Value(random *rand.Rand) []byte {
 	value := make([]byte, ValueBytes)
 	for i := range value {
@@ -111,7 +111,7 @@ func Value(random *rand.Rand) []byte {
 	return value
 }
 
-// Percentile is what so many of a thousand did not take longer than. They are sorted.
+// Percentile returns the given per-mille percentile of sorted durations.
 func Percentile(took []time.Duration, permille int) time.Duration {
 	if len(took) == 0 {
 		return 0
@@ -119,7 +119,7 @@ func Percentile(took []time.Duration, permille int) time.Duration {
 	return took[(len(took)-1)*permille/1000]
 }
 
-// Get gets a value, and looks at its length.
+// Get gets a value and checks its length.
 func (b Bucket) Get(nc *nats.Conn, key string, patience time.Duration) error {
 	m, err := nc.Request("$JS.API.DIRECT.GET.KV_"+b.Name+".$KV."+b.Name+"."+key, nil, patience)
 	if err != nil {

@@ -1,6 +1,6 @@
-// Package msgtrace reports the path of a message to a publisher that asks for it with a header of that message.
+// Package msgtrace reports the path of a message to a publisher that requests this with a header.
 //
-// It owns what such headers mean and the event that a server makes of the part of the way that it sees: where the message
-// came in, what it was renamed to, who was sent it. It promises that an event is sent once, when all who have to say
-// something have said it. Which way a message takes, and how the event is sent, is left to others.
+// It parses the trace headers and builds the event in which one server reports its part of the path: where the message
+// arrived, how its subject was mapped, and which subscribers and streams received it. Each event is sent exactly once,
+// after routing has ended and every stream has reported its outcome. The broker routes the message and sends the event.
 package msgtrace

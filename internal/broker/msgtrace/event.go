@@ -2,27 +2,27 @@ package msgtrace
 
 import "time"
 
-// Kinds of connections, by the numbers that tools know.
+// Connection kinds. The values match nats-server's, because tools decode them.
 const (
 	Client = 0
 	Router = 1 // to another server of the cluster
 	Leaf   = 4
 )
 
-// Event is what a server tells of the way of a message. The server adds who it is.
+// Event is one server's report of a message's path. The sender adds the server's identity.
 type Event struct {
 	Request Request `json:"request"`
-	Hops    int     `json:"hops,omitempty"` // to how many other servers it was sent, each of which makes an event, too
+	Hops    int     `json:"hops,omitempty"` // the number of servers it was forwarded to, each of which sends its own event
 	Steps   []any   `json:"events"`         // the first is the arrival
 }
 
-// Request is the message as it came.
+// Request describes the message as it arrived.
 type Request struct {
 	Header map[string][]string `json:"header,omitempty"`
 	Size   int                 `json:"msgsize,omitempty"`
 }
 
-// step begins each of the steps.
+// step holds the fields that all steps share.
 type step struct {
 	Type string    `json:"type"`
 	Time time.Time `json:"ts"`
@@ -70,14 +70,14 @@ type storing struct {
 	NoInterest bool   `json:"nointerest,omitempty"`
 	Error      string `json:"error,omitempty"`
 
-	late *time.Timer // nil once it is known what came of it
+	late *time.Timer // nil once the outcome is known
 }
 
 type departure struct {
 	step
 	Peer
 	Hop     string `json:"hop,omitempty"`
-	Account string `json:"acc,omitempty"` // if it is not the one where the message came in
+	Account string `json:"acc,omitempty"` // set if it differs from the account in which the message arrived
 	Subject string `json:"sub,omitempty"`
 	Queue   string `json:"queue,omitempty"`
 	Error   string `json:"error,omitempty"`

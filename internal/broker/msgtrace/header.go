@@ -8,37 +8,37 @@ import (
 
 // Headers of messages that are traced.
 const (
-	HeaderDest = "Nats-Trace-Dest" // where the events go; off, if the message is not to be traced any more
-	HeaderOnly = "Nats-Trace-Only" // the message itself is to arrive nowhere
-	HeaderHop  = "Nats-Trace-Hop"  // which of the servers it has passed sent it on
+	HeaderDest = "Nats-Trace-Dest" // the subject for events; off disables further tracing
+	HeaderOnly = "Nats-Trace-Only" // trace the message without delivering it
+	HeaderHop  = "Nats-Trace-Hop"  // the path of servers that have forwarded it
 
-	headerParent   = "traceparent" // of W3C Trace Context, in any case
+	headerParent   = "traceparent" // from W3C Trace Context; case-insensitive
 	headerAccept   = "Accept-Encoding"
 	headerOldStyle = "Nats-Trace-Origin-Account"
 
-	off = "trace disabled" // No subject, so it leads nowhere.
+	off = "trace disabled" // not a valid subject, so no event is sent
 )
 
 var headerDest = []byte(HeaderDest)
 
-// Asks reports whether a header block may ask for events. It is a quick look, which most messages get.
+// Asks reports whether a header block might request a trace. It is a cheap test, because it runs for most messages.
 func Asks(block []byte) bool { return bytes.Contains(block, headerDest) }
 
-// Wish is what a message asks for.
-type Wish struct {
-	Dest   string // empty if only traceparent asks: then the account says where
+// Options is the trace that a message's headers request.
+type Options struct {
+	Dest   string // empty for a traceparent header, which uses the account's destination
 	Only   bool
 	Hop    string
 	Accept string // encodings of the event, in lower case
 
-	// Void is set when the message is not to be traced, whatever it says. If Only is set it is to arrive nowhere all the same.
+	// Void is set if the message must not be traced despite its headers. Only still prevents its delivery.
 	Void bool
 
 	header map[string][]string
 }
 
-// Read finds out what a header block asks for. It is false if that is nothing.
-func Read(block []byte) (w Wish, ok bool) {
+// Read parses the trace request in a header block. It returns false if there is none.
+func Read(block []byte) (w Options, ok bool) {
 	_, block, _ = bytes.Cut(block, []byte("\r\n"))
 	w.header = make(map[string][]string)
 	parent := false
@@ -58,7 +58,7 @@ func Read(block []byte) (w Wish, ok bool) {
 	}
 	w.Dest = w.first(HeaderDest)
 	if w.Dest == off || w.Dest == "" && !parent {
-		return Wish{}, false
+		return Options{}, false
 	}
 	w.Hop, w.Accept = w.first(HeaderHop), strings.ToLower(w.first(headerAccept))
 	if w.Dest != "" {
@@ -71,7 +71,7 @@ func Read(block []byte) (w Wish, ok bool) {
 	return w, true
 }
 
-func (w *Wish) first(key string) string {
+func (w *Options) first(key string) string {
 	if all := w.header[key]; len(all) > 0 {
 		return all[0]
 	}
@@ -88,10 +88,10 @@ func sampled(value string) bool {
 	return err == nil && flags&1 != 0
 }
 
-// Off marks a header block so that nobody who gets the message traces it, now or later.
+// Off returns a copy of a header block that no later recipient will trace.
 func Off(block []byte) []byte { return with(block, HeaderDest, off) }
 
-// with is the block with a header that has one value. It is a new one.
+// with returns a copy of the block in which the header has only this value.
 func with(block []byte, key, value string) []byte {
 	first, rest, _ := bytes.Cut(block, []byte("\r\n"))
 	b := make([]byte, 0, len(block)+len(key)+len(value)+len(": \r\n"))

@@ -14,7 +14,7 @@ func TestRead(t *testing.T) {
 	for _, tc := range []struct{ header, want string }{
 		{"", ""},
 		{"A: b", ""},
-		{"Nats-Trace-Only: true", ""}, // It says not where to.
+		{"Nats-Trace-Only: true", ""}, // It names no destination.
 		{"Nats-Trace-Dest:", ""},
 		{"Nats-Trace-Dest: trace disabled", ""},
 		{"nats-trace-dest: x", ""},
@@ -45,7 +45,7 @@ func TestRead(t *testing.T) {
 	}
 }
 
-// What is marked is not traced by anybody who gets the message, and the other headers stay.
+// No recipient traces a message that Off has marked, and its other headers are preserved.
 func TestOff(t *testing.T) {
 	for _, tc := range []struct{ before, after []byte }{
 		{block("Nats-Trace-Dest: x"), block("Nats-Trace-Dest: trace disabled")},
@@ -62,7 +62,7 @@ func TestOff(t *testing.T) {
 	}
 }
 
-// An event is sent once, when both the routing and the streams have said what they have to say.
+// An event is sent once, after routing has ended and all streams have reported.
 func TestSentOnce(t *testing.T) {
 	for _, last := range []string{"routing", "stream"} {
 		sent := 0

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Why a message is not sent to somebody who has subscribed.
+// Reasons why a subscriber does not receive a message. The texts match nats-server's.
 const (
 	NoEcho      = "Not delivered because of no echo"
 	SubDenied   = "Not delivered because subscription denies this subject"
@@ -18,35 +18,35 @@ const (
 	noSupport     = "Message delivered but remote does not support message tracing so no trace event generated from there"
 )
 
-// Trace gathers what happens to one message on this server. It is for any goroutine.
+// Trace collects what happens to one message on this server. It is safe for concurrent use.
 type Trace struct {
-	wish    Wish
+	opts    Options
 	account string
 	dest    string
 	send    func(*Trace)
 
 	mu    sync.Mutex
 	event Event
-	open  int // who will say something yet: who routes the message, and each stream that is to store it
+	open  int // outstanding reports: one for routing, and one for each stream that takes the message
 }
 
-// Begin is called when a message comes in. send is called once, when everything is known.
-func Begin(w Wish, dest string, from Peer, account, subject string, size int, send func(*Trace)) *Trace {
-	t := &Trace{wish: w, account: account, dest: dest, send: send, open: 1}
+// Begin starts the trace of an incoming message. send is called once, when the trace is complete.
+func Begin(w Options, dest string, from Peer, account, subject string, size int, send func(*Trace)) *Trace {
+	t := &Trace{opts: w, account: account, dest: dest, send: send, open: 1}
 	t.event.Request = Request{w.header, size}
 	t.event.Steps = []any{&arrival{step: now("in"), Peer: from, Account: account, Subject: subject}}
 	return t
 }
 
-// Only reports whether the message is to arrive nowhere.
-func (t *Trace) Only() bool { return t != nil && t.wish.Only }
+// Only reports whether the message is only traced and must not be delivered.
+func (t *Trace) Only() bool { return t != nil && t.opts.Only }
 
-// Account and Dest say where the event goes, Accept in which encodings.
+// Account and Dest return the destination of the event, and Accept its permitted encodings.
 func (t *Trace) Account() string { return t.account }
 func (t *Trace) Dest() string    { return t.dest }
-func (t *Trace) Accept() string  { return t.wish.Accept }
+func (t *Trace) Accept() string  { return t.opts.Accept }
 
-// Event is what there is to tell. It is for send.
+// Event returns the event. Call it only from the send function that was passed to Begin.
 func (t *Trace) Event() *Event { return &t.event }
 
 // End is called when the message has been routed.
@@ -72,23 +72,23 @@ func (t *Trace) add(step any) {
 	t.event.Steps = append(t.event.Steps, step)
 }
 
-// Refuse notes why the message goes nowhere.
+// Refuse records why the message was rejected.
 func (t *Trace) Refuse(why string) {
 	if t != nil {
 		t.event.Steps[0].(*arrival).Error = why
 	}
 }
 
-// Mapped notes another name of the subject.
+// Mapped records that a mapping changed the subject.
 func (t *Trace) Mapped(to string) { t.add(&mapping{now("sm"), to}) }
 
-// StreamExport notes that somebody in another account hears the message, ServiceImport that another account answers it.
+// StreamExport and ServiceImport record that the message crosses into another account.
 func (t *Trace) StreamExport(account, to string) { t.add(&streamExport{now("se"), account, to}) }
 func (t *Trace) ServiceImport(account, from, to string) {
 	t.add(&serviceImport{now("si"), account, from, to})
 }
 
-// Sent notes that a subscriber was sent the message, or why not.
+// Sent records the delivery to a subscriber. why is the reason if the message was not delivered.
 func (t *Trace) Sent(to Peer, account, subject, queue, why string) {
 	d := &departure{step: now("eg"), Peer: to, Subject: subject, Queue: queue, Error: why}
 	if account != t.account {
@@ -97,8 +97,8 @@ func (t *Trace) Sent(to Peer, account, subject, queue, why string) {
 	t.add(d)
 }
 
-// Forward notes that the message goes to another server, which makes an event of its own if it can. It gives the header to send, and false if
-// the message must not be sent.
+// Forward records that the message is sent to another server, which sends its own event if able is set. It returns the
+// header to send, or false if the message must not be sent.
 func (t *Trace) Forward(to Peer, able bool, block []byte) ([]byte, bool) {
 	d := &departure{step: now("eg"), Peer: to}
 	defer t.add(d)
@@ -108,11 +108,11 @@ func (t *Trace) Forward(to Peer, able bool, block []byte) ([]byte, bool) {
 		t.event.Hops++
 		d.Hop = strconv.Itoa(t.event.Hops)
 		t.mu.Unlock()
-		if t.wish.Hop != "" {
-			d.Hop = t.wish.Hop + "." + d.Hop
+		if t.opts.Hop != "" {
+			d.Hop = t.opts.Hop + "." + d.Hop
 		}
 		return with(block, HeaderHop, d.Hop), true
-	case t.wish.Only:
+	case t.opts.Only:
 		d.Error = noSupportOnly
 		return nil, false
 	}
@@ -120,13 +120,14 @@ func (t *Trace) Forward(to Peer, able bool, block []byte) ([]byte, bool) {
 	return block, true
 }
 
-// Redirect is a header by which other servers send their events elsewhere: to where those of this message go, as another account names it.
+// Redirect returns a copy of the block that makes other servers send their events to dest. It is used when the message
+// continues in another account, where the original destination has another name.
 func Redirect(block []byte, dest string) []byte { return with(block, HeaderDest, dest) }
 
-// storedWithin is how long a stream may take to say what it does with a message.
+// storedWithin is how long an event waits for a stream's outcome.
 const storedWithin = 2 * time.Second
 
-// Storing notes that a stream takes the message. The event waits, for a while, for the outcome.
+// Storing records that a stream has received the message. The event then waits for Stored or NotStored.
 func (t *Trace) Storing(stream string) {
 	s := &storing{step: now("js"), Stream: stream}
 	s.late = time.AfterFunc(storedWithin, func() { t.finish(stream, func(*storing) {}) })
@@ -136,12 +137,13 @@ func (t *Trace) Storing(stream string) {
 	t.event.Steps = append(t.event.Steps, s)
 }
 
-// Stored tells under which subject the message is in the stream, or would be. unwanted: nobody consumes it, so it is not kept.
+// Stored records the subject under which the stream has stored the message, or would store it. unwanted means that the
+// stream drops it because no consumer is interested.
 func (t *Trace) Stored(stream, subject string, unwanted bool) {
 	t.finish(stream, func(s *storing) { s.Subject, s.NoInterest = subject, unwanted })
 }
 
-// NotStored tells why the stream does not take it.
+// NotStored records why the stream rejected the message.
 func (t *Trace) NotStored(stream, why string) { t.finish(stream, func(s *storing) { s.Error = why }) }
 
 func (t *Trace) finish(stream string, say func(*storing)) {

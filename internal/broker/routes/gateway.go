@@ -27,8 +27,8 @@ const (
 	isRelay   = "relay"
 )
 
-// The JetStream API is relayed as one subject and never announced. In operator mode a gateway opens an account only when
-// it first hears of it, which may be by that very request.
+// The JetStream API is relayed as one subject and never announced. In operator mode a gateway opens an account only
+// when it first needs it, which may be for that very request.
 const (
 	apiPrefix   = "$JS.API."
 	apiSubjects = apiPrefix + ">"

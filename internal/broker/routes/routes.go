@@ -1,10 +1,9 @@
-// Package routes joins the brokers of a cluster's servers: what clients subscribe to on one server
-// is known to the others, and a message that somebody there wants is carried over, once a server.
+// Package routes connects the brokers of a cluster's servers. Each server announces its clients' subscriptions to the
+// others, and forwards a message once to every server that has a matching subscription.
 //
-// It owns the book of remote interest and the frames that keep it true. It promises that the book
-// about a server is empty while that server cannot be reached, and equal to what it announced once
-// it answers again. Core messages are delivered at most once; what does not fit into a full queue
-// is dropped and counted. It leaves matching to the broker and connections to package peer.
+// The package tracks each peer's interest. That record is empty while the peer is unreachable, and matches the peer's
+// announcements once it is reachable again. Core messages are delivered at most once: those that do not fit into the
+// send queue are dropped and counted. The broker matches subjects, and package peer owns the connections.
 package routes
 
 import (
@@ -21,39 +20,39 @@ import (
 	"github.com/cleatkv/cleat/internal/fields"
 )
 
-// Routes is the joint between one broker and the peers of its server.
+// Routes connects one broker to the other servers of its cluster.
 type Routes struct {
 	broker  *broker.Broker
 	cluster *cluster.Cluster
 	gateway *gateway // nil on a server without JetStream
 	dropped atomic.Uint64
 
-	// mu is held while announcements are queued, so that peers hear of them in order.
+	// mu is held while announcements are queued, so that peers receive them in order.
 	mu              sync.Mutex
-	local           map[interest]bool // what clients here subscribe to
+	local           map[interest]bool // the subscriptions of this server's clients
 	far             map[uint64]*far
 	clients, leaves addresses
 }
 
-// interest is what clients subscribe to, or what is wanted at the far end of a leaf connection, in a cluster of that name.
+// interest is a subscription of a client, or of the named remote cluster behind a leaf connection.
 type interest struct{ account, subject, queue, cluster string }
 
-// addresses are where others than servers of the cluster reach it. They are under r.mu.
+// addresses holds the URLs that the servers advertise to clients or to leaf nodes. r.mu guards it.
 type addresses struct {
 	kind  peer.Kind
 	own   []string
 	known map[uint64][]string // of the other servers
-	heard func([]string)      // is called when known changes
+	heard func([]string)      // called when known changes
 }
 
-// far is one other server.
+// far is the state of one peer.
 type far struct {
 	r      *Routes
 	server uint64
-	synced bool // it has the full interest, and gets changes; under r.mu
+	synced bool // it has the full interest and receives updates; guarded by r.mu
 
 	mu   sync.Mutex
-	subs map[interest]*broker.Sub // what it has told us
+	subs map[interest]*broker.Sub // the interest that it has announced
 }
 
 // New registers with the cluster; it must be called before the cluster starts.
@@ -61,7 +60,7 @@ func New(b *broker.Broker, c *cluster.Cluster) *Routes {
 	r := &Routes{broker: b, cluster: c, local: make(map[interest]bool), far: make(map[uint64]*far)}
 	r.clients = addresses{kind: peer.KindClientURLs, known: make(map[uint64][]string)}
 	r.leaves = addresses{kind: peer.KindLeafURLs, known: make(map[uint64][]string)}
-	c.Handle(peer.KindAskInterest, func(from uint64, _ []byte) error { r.tellAll(from); return nil })
+	c.Handle(peer.KindAskInterest, func(from uint64, _ []byte) error { r.sendInterest(from); return nil })
 	c.Handle(peer.KindInterest, r.learn)
 	c.Handle(peer.KindMessage, r.deliver)
 	c.Handle(peer.KindClientURLs, func(from uint64, b []byte) error { return r.learnURLs(&r.clients, from, b) })
@@ -70,7 +69,7 @@ func New(b *broker.Broker, c *cluster.Cluster) *Routes {
 	c.Handle(peer.KindTraced, r.deliverTraced)
 	c.Tell(traces, true)
 	c.Tell(broker.KnowsAddresses, true)
-	c.Tell(knowsLeaves, true)
+	c.Tell(leafCapability, true)
 	c.WatchPeers(r.peerChanged)
 	if c.MessagesOnly() {
 		startRelay(r)
@@ -87,16 +86,16 @@ func New(b *broker.Broker, c *cluster.Cluster) *Routes {
 	return r
 }
 
-// Dropped is the number of messages that did not fit into the queue to another server.
+// Dropped returns the number of messages that were dropped because a peer's send queue was full.
 func (r *Routes) Dropped() uint64 { return r.dropped.Load() }
 
-// peerChanged runs when a server becomes reachable or ceases to be.
+// peerChanged is called when a server becomes reachable or unreachable.
 func (r *Routes) peerChanged(server uint64, _ string, up bool) {
 	if up {
-		// Ask, since what it had told was forgotten when it went; and tell, since it may have asked
-		// before there was a way back to it.
+		// Request the peer's interest, which was dropped when it disconnected. Also send ours, because its own request
+		// may have arrived before this server could reply.
 		r.send(server, peer.KindAskInterest, func(b []byte) []byte { return b })
-		r.tellAll(server)
+		r.sendInterest(server)
 		return
 	}
 	r.mu.Lock()
@@ -112,11 +111,11 @@ func (r *Routes) peerChanged(server uint64, _ string, up bool) {
 	r.tellURLs(&r.leaves)
 }
 
-// Advertise says where clients reach this server, and has heard called with where they reach the
-// others, now and whenever that changes.
+// Advertise announces this server's client URLs. heard is called with the other servers' URLs, immediately and after
+// every change.
 func (r *Routes) Advertise(urls []string, heard func([]string)) { r.advertise(&r.clients, urls, heard) }
 
-// AdvertiseLeaves is the same for leaf nodes.
+// AdvertiseLeaves is like Advertise, for the URLs of the leaf node listeners.
 func (r *Routes) AdvertiseLeaves(urls []string, heard func([]string)) {
 	r.advertise(&r.leaves, urls, heard)
 }
@@ -132,7 +131,7 @@ func (r *Routes) advertise(a *addresses, urls []string, heard func([]string)) {
 }
 
 func (r *Routes) sendURLs(a *addresses, server uint64) {
-	if a.kind == peer.KindLeafURLs && !r.knowsLeaves(server) {
+	if a.kind == peer.KindLeafURLs && !r.leafCapability(server) {
 		return
 	}
 	// A server that cannot be notified now asks when it is reachable again.
@@ -170,7 +169,7 @@ func (r *Routes) tellURLs(a *addresses) {
 	}
 }
 
-// changed notes interest of this server's clients and tells those who know the rest.
+// changed records a change of this server's interest, and sends it to the peers that have the full interest.
 func (r *Routes) changed(i interest, on bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -180,11 +179,11 @@ func (r *Routes) changed(i interest, on bool) {
 		delete(r.local, i)
 	}
 	for _, f := range r.far { // order: each server is notified independently
-		if !f.synced || i.cluster != "" && !r.knowsLeaves(f.server) {
+		if !f.synced || i.cluster != "" && !r.leafCapability(f.server) {
 			continue
 		}
-		// One that cannot be notified asks for everything when it is reachable again; while its
-		// queue is full it is out of step, so it is sent everything at the next change.
+		// An unreachable peer requests the full interest when it reconnects. A peer whose queue is full has missed this
+		// update, so it is sent the full interest at the next change.
 		if !r.send(f.server, peer.KindInterest, func(b []byte) []byte { return appendInterest(b, i, on) }) {
 			f.synced = false
 			r.tellAllLocked(f)
@@ -192,8 +191,8 @@ func (r *Routes) changed(i interest, on bool) {
 	}
 }
 
-// tellAll answers a server that asks for everything.
-func (r *Routes) tellAll(server uint64) {
+// sendInterest sends this server's full interest to a peer.
+func (r *Routes) sendInterest(server uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.tellAllLocked(r.farLocked(server))
@@ -202,7 +201,7 @@ func (r *Routes) tellAll(server uint64) {
 }
 
 func (r *Routes) tellAllLocked(f *far) {
-	leaves := r.knowsLeaves(f.server)
+	leaves := r.leafCapability(f.server)
 	f.synced = r.send(f.server, peer.KindInterest, func(b []byte) []byte {
 		b = append(b, opReset)
 		for i := range r.local { // order: a set
@@ -227,8 +226,8 @@ func (r *Routes) send(server uint64, kind peer.Kind, build func([]byte) []byte) 
 	return r.cluster.SendPeer(server, peer.LaneRequests, kind, build) == nil
 }
 
-// Changes of interest stand one after another: an operation, and for all but a reset the lengths
-// and bytes of account, subject and queue, and for those of leaves of the cluster that wants the messages.
+// An interest frame is a sequence of operations. Except for a reset, each is followed by a length-prefixed account,
+// subject and queue. Interest behind a leaf connection also has the name of the remote cluster.
 const (
 	opReset = iota
 	opOn
@@ -251,7 +250,7 @@ func appendInterest(b []byte, i interest, on bool) []byte {
 
 var errMalformed = errors.New("routes: malformed frame")
 
-// learn takes what another server announces.
+// learn applies a peer's interest frame.
 func (r *Routes) learn(from uint64, payload []byte) error {
 	r.mu.Lock()
 	f := r.farLocked(from)
@@ -301,7 +300,7 @@ func (f *far) forgetLocked() {
 	}
 }
 
-// Forward carries a message over. See broker.Remote.
+// Forward sends a message to the peer. See broker.Remote.
 //
 //	| plain 1 | queues uvarint | account, to, subject, reply, queues..., header, data |
 func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, queues []string) {
@@ -309,7 +308,7 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 	kind, origin := peer.KindMessage, m.Origin()
 	if m.Trace != nil {
 		kind = peer.KindTraced
-	} else if origin != "" && f.r.knowsLeaves(f.server) {
+	} else if origin != "" && f.r.leafCapability(f.server) {
 		kind = peer.KindLeafMessage
 	}
 	ok := f.r.send(f.server, kind, func(b []byte) []byte {
@@ -331,16 +330,18 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 	}
 }
 
-// knowsLeaves is the name under which servers tell each other that they know of leaf connections. Others are not told what is wanted
-// there: they would send messages back to where they came from.
-const knowsLeaves = "leaves"
+// leafCapability is the handshake capability of servers that support leaf connections. Other servers are not sent the
+// interest of leaves, because they would route messages back to the cluster that sent them.
+const leafCapability = "leaves"
 
-func (r *Routes) knowsLeaves(server uint64) bool { return r.cluster.Told(server, knowsLeaves) != nil }
+func (r *Routes) leafCapability(server uint64) bool {
+	return r.cluster.Told(server, leafCapability) != nil
+}
 
-// traces is the name under which servers tell each other that they know peer.KindTraced.
+// traces is the handshake capability of servers that accept peer.KindTraced.
 const traces = "traces"
 
-// Peer names the server, and reports whether it makes events of messages that are traced. See broker.TracingRemote.
+// Peer identifies the server and reports whether it supports tracing. See broker.TracingRemote.
 func (f *far) Peer() (msgtrace.Peer, bool) {
 	return f.r.peer(f.server), f.r.cluster.Told(f.server, traces) != nil
 }
@@ -349,7 +350,7 @@ func (r *Routes) peer(server uint64) msgtrace.Peer {
 	return msgtrace.Peer{Kind: msgtrace.Router, ID: server, Name: r.cluster.PeerName(server)}
 }
 
-// readable is an address as the server understands it.
+// readable returns an address in a form that the peer's version understands.
 func (r *Routes) readable(server uint64, address string) string {
 	if subj, reach := broker.SplitAddress(address); reach != broker.ReachAll && r.cluster.Told(server, broker.KnowsAddresses) == nil {
 		return subj
@@ -357,10 +358,11 @@ func (r *Routes) readable(server uint64, address string) string {
 	return address
 }
 
-// deliver gives a message that was carried over to this server's subscribers.
+// deliver passes a message from a peer to this server's subscribers.
 func (r *Routes) deliver(_ uint64, payload []byte) error { return r.deliverFrom("", nil, payload) }
 
-// deliverFromLeaf does it for one that came over a leaf connection: the name of the cluster at the far end stands before it.
+// deliverFromLeaf is deliver for a message that the peer received on a leaf connection. The frame starts with the name
+// of the remote cluster.
 func (r *Routes) deliverFromLeaf(_ uint64, payload []byte) error {
 	var cluster [1]string
 	payload, ok := takeStrings(payload, cluster[:])
@@ -370,7 +372,8 @@ func (r *Routes) deliverFromLeaf(_ uint64, payload []byte) error {
 	return r.deliverFrom(cluster[0], nil, payload)
 }
 
-// deliverTraced does it for a traced message. It begins as one that came over a leaf connection, with an empty name if it did not.
+// deliverTraced is deliver for a traced message. The frame starts as for deliverFromLeaf, with an empty name if the
+// message did not come from a leaf connection.
 func (r *Routes) deliverTraced(from uint64, payload []byte) error {
 	var cluster [1]string
 	payload, ok := takeStrings(payload, cluster[:])
@@ -416,7 +419,7 @@ func appendStrings(b []byte, all ...string) []byte {
 	return b
 }
 
-// takeStrings fills dst and returns what follows.
+// takeStrings reads length-prefixed strings into dst, and returns the remaining bytes.
 func takeStrings(b []byte, dst []string) (rest []byte, ok bool) {
 	d := fields.Reader{B: b}
 	for i := range dst {

@@ -45,13 +45,13 @@ exec sleep 60
 	}
 }
 
-// What cannot be taken over from directories is reported before anything is copied.
+// Directories that cannot be migrated are reported before anything is copied.
 func TestOpenStores(t *testing.T) {
 	for name, tt := range map[string]struct {
 		files   []string
-		dirs    []string // in the one that has the files; "": that one
+		dirs    []string // relative to the directory with the files; "" is that directory
 		account string
-		want    string // the account, or a part of what is said
+		want    string // the account, or part of the error
 	}{
 		"one":           {files: []string{"jetstream/$G/streams/S/meta.inf"}, want: "$G"},
 		"jetstream":     {files: []string{"$G/streams/S/meta.inf"}, want: "$G"},

@@ -22,7 +22,7 @@ func sampleView() *View {
 	}
 }
 
-// What is wrong is named once, and is critical only if something does not work.
+// Each problem is reported once, and is critical only if part of the cluster is unavailable.
 func TestProblems(t *testing.T) {
 	lose := func(v *View, names ...string) {
 		for _, name := range names {
@@ -76,7 +76,7 @@ func TestProblems(t *testing.T) {
 	}
 }
 
-// A server is not removed with what only it has.
+// A server is not removed while it has the only copy of some data.
 func TestLosses(t *testing.T) {
 	for _, c := range []struct {
 		server string
@@ -88,7 +88,7 @@ func TestLosses(t *testing.T) {
 		{"n2", func(v *View) {
 			v.Servers[2].Online, v.Groups[0].Members[1].Offline = false, true
 		}, []string{"1 server would remain online, but the quorum is 2", "bucket b would have 1 of 3 replicas online, but the quorum is 2"}},
-		{"n3", func(v *View) { // The one that is lost may go, but for what only it has.
+		{"n3", func(v *View) { // An offline server may be removed, unless it has the only copy.
 			v.Servers[2].Online, v.Groups[0].Members[1].Offline = false, true
 		}, []string{"stream one of account A has its only replica there"}},
 		{"n2", func(v *View) { v.Meta.Leader = "" }, []string{"no meta leader"}},

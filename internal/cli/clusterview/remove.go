@@ -13,8 +13,9 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 )
 
-// CheckRemoval returns an error if the server cannot be removed, or if that would lose data and acceptLoss is false. The
-// server has the last word; this check comes before the confirmation prompt, and protects clusters of earlier versions.
+// CheckRemoval returns an error if the server cannot be removed, or if that would lose data and acceptLoss is false.
+// The server makes the final decision; this check comes before the confirmation prompt, and protects clusters of
+// earlier versions.
 func (v *View) CheckRemoval(name string, acceptLoss bool) error {
 	switch {
 	case !v.System:

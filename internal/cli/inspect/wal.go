@@ -97,7 +97,7 @@ func CheckWAL(w io.Writer, fs vfs.FS, dir string) (ok bool, err error) {
 		p.line("groups that are not listed may have been lost: %s at offset %d: %s", r.Doubt.File, r.Doubt.Offset, r.Doubt.Reason)
 	}
 	if r.TornBytes > 0 {
-		p.line("torn tail of %d bytes, never acknowledged; the next start cuts it", r.TornBytes)
+		p.line("torn tail of %d bytes, never acknowledged; the next start discards it", r.TornBytes)
 	}
 	p.line("server %016x of cluster %016x: %d segments from %d, %d batches, %d groups, %d of them damaged, %d findings",
 		r.Server, r.Cluster, r.Segments, r.FirstSegment, r.Batches, len(r.Groups), damaged, len(r.Findings))

@@ -18,7 +18,7 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
-// A backup is a directory of two files, as "nats stream backup" makes it and "nats stream restore" takes it.
+// A backup is a directory of two files, in the format of "nats stream backup" and "nats stream restore".
 const (
 	backupMeta    = "backup.json"
 	backupArchive = "stream.tar.s2"

@@ -141,7 +141,7 @@ func (c Client) SortedKeys(ctx context.Context, bucket, pattern string) ([]strin
 		keys = append(keys, e.Key())
 		return nil
 	})
-	// A dot comes after some of the characters that keys may have, and has to come before them.
+	// A dot must sort before all other characters, but in ASCII it follows the dash.
 	dots := strings.NewReplacer(".", "\x00")
 	slices.SortFunc(keys, func(a, b string) int { return strings.Compare(dots.Replace(a), dots.Replace(b)) })
 	return keys, Explain(err, bucket, pattern)

@@ -27,7 +27,8 @@ const (
 	retryPause = 100 * time.Millisecond
 	attemptMin = 400 * time.Millisecond
 
-	// A waiter lets a free lock stand for one turn per waiter ahead of it, up to turnsMax, because they may be dead.
+	// A waiter leaves a free lock unclaimed for one turn per waiter ahead of it. The delay is limited to turnsMax,
+	// because those waiters may be dead.
 	turn     = 500 * time.Millisecond
 	turnsMax = 4
 	queueMax = 64
@@ -226,8 +227,8 @@ func (c *contender) turnAt() time.Time {
 	return c.expiry().Add(time.Duration(min(ahead, turnsMax)) * turn)
 }
 
-// abandoned reports whether the server's timestamps suggest that the holder is dead. The contender then sits out one
-// TTL even if it was told not to wait, or else a crash would block all impatient contenders forever.
+// abandoned reports whether the server's timestamps suggest that the holder is dead. The contender then waits for one
+// TTL even with --no-wait. Otherwise a crashed holder would block such contenders forever.
 func (c *contender) abandoned() bool {
 	ttl := c.currentLease().TTL
 	if c.foreign() || ttl == 0 {

@@ -9,9 +9,9 @@ import (
 )
 
 // Digests differ when a state is corrupt, but also after a fork, and a forked replica may hold the only copy of
-// acknowledged writes. Position reports cover only the latest log entries and may arrive after the digests. So a leader
-// that sees different digests first requests every member's history, and gives a forked member the same verdict as the
-// position check would.
+// acknowledged writes. Position reports cover only the latest log entries and may arrive after the digests. A leader
+// that sees different digests therefore first requests every member's history, and gives a forked member the same
+// verdict as the position check would.
 
 // historyEntries bounds the log entries in a history.
 const historyEntries = 1 << 16

@@ -15,9 +15,8 @@ import (
 	"github.com/cleatkv/cleat/internal/storage/filelog"
 )
 
-// BenchmarkManyStreams measures what every server does with the records of all streams of its cluster, on which docs/scale.md
-// builds: to hold them, to open them at a start, to make them durable after a change, to list them, and
-// to create one more.
+// BenchmarkManyStreams measures the cost of the stream records that every server keeps: holding them in memory, loading
+// them at startup, checkpointing them, listing them and adding one. docs/scale.md uses these figures.
 func BenchmarkManyStreams(b *testing.B) {
 	const buckets, servers = 100_000, 100
 	store, err := filelog.OpenStore(vfs.Default, b.TempDir())
@@ -94,7 +93,7 @@ func BenchmarkManyStreams(b *testing.B) {
 			for b.Loop() {
 				step.do(b)
 			}
-			b.ReportMetric(1e3*(processorTime(b)-began).Seconds()/float64(b.N), "CPU-ms/op") // Whatever else the machine does.
+			b.ReportMetric(1e3*(processorTime(b)-began).Seconds()/float64(b.N), "CPU-ms/op") // CPU time does not depend on other load.
 			b.ReportMetric(float64(held)/buckets, "heap-B/stream")
 		})
 	}

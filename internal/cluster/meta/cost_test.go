@@ -44,7 +44,7 @@ func TestCostOfConfigurationIsBounded(t *testing.T) {
 		t.Errorf("an overlap: %v", err)
 	}
 
-	// A command of an earlier version keeps its verdict, and its stream can be changed.
+	// A command from an earlier version keeps its result, and its stream can still be changed.
 	crossing.Subjects = crossing.Subjects[:600]
 	if err := create(crossing, Limits{}); err != nil {
 		t.Fatal(err)

@@ -19,8 +19,8 @@ func (s *Stream) Incarnation() uint64 {
 	return s.Group
 }
 
-// IssuedAt is the id that was issued for the stream's group. A machine whose Issued has reached it knows the group,
-// unless the group has been deleted.
+// IssuedAt returns the counter part of the stream's group id. A state machine whose Issued has reached that value knows
+// the group, unless the group has been deleted.
 func (s *Stream) IssuedAt() uint64 {
 	if s.Incarnation() == 0 {
 		return s.Group

@@ -8,12 +8,13 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// index has what creating a stream needs to know of all others. It follows from the streams alone, whatever led to them.
+// index summarizes the existing streams, so that creating a stream does not have to scan them all. It depends only on
+// the current streams, not on the commands that produced them.
 type index struct {
-	accounts map[string]*accountIndex // those that have streams
+	accounts map[string]*accountIndex // only accounts that have streams
 	load     map[uint64]int           // see Machine.Load
 	servers  map[uint64]tiers         // the streams with a replica on each server
-	newest   *Stream                  // by Created; nil if it has to be searched for
+	newest   *Stream                  // by Created; nil if it must be recomputed
 }
 
 type accountIndex struct {
@@ -27,7 +28,7 @@ func newIndex() index {
 	return index{accounts: make(map[string]*accountIndex), load: make(map[uint64]int), servers: make(map[uint64]tiers)}
 }
 
-// replace takes one version of a stream for another. Either may be nil.
+// replace updates the index when a stream changes. Either version may be nil.
 func (x *index) replace(old, now *Stream) {
 	if old != nil {
 		x.count(old, -1)
@@ -44,7 +45,7 @@ func (x *index) replace(old, now *Stream) {
 	}
 }
 
-// count adds a stream with sign 1, and takes it away with -1.
+// count adds a stream to the totals if sign is 1, and subtracts it if sign is -1.
 func (x *index) count(s *Stream, sign int) {
 	a := x.accounts[s.Account]
 	if a == nil {
@@ -75,7 +76,7 @@ func (x *index) count(s *Stream, sign int) {
 	}
 }
 
-// newestOf gives the stream that was created last, nil if there is none.
+// newestOf returns the most recently created stream, or nil if there is none.
 func (x *index) newestOf(all map[Key]*Stream) *Stream {
 	if x.newest == nil {
 		for _, s := range all { // order: the latest
@@ -87,8 +88,8 @@ func (x *index) newestOf(all map[Key]*Stream) *Stream {
 	return x.newest
 }
 
-// others sums up the account's streams that have another name than c: their number, the bytes that they reserve in its kind of
-// storage, and whether they share a subject with it. The caller holds the lock.
+// others summarizes the account's streams other than c: their number, the bytes that they reserve in c's kind of
+// storage, and whether one of them overlaps c's subjects. The caller holds the lock.
 func (m *Machine) others(account string, c *api.StreamConfig, b *subject.Budget) (streams int, reserved int64, overlap bool) {
 	a := m.mu.index.accounts[account]
 	if a == nil {
@@ -110,7 +111,7 @@ func (m *Machine) others(account string, c *api.StreamConfig, b *subject.Budget)
 	return streams, reserved, overlap
 }
 
-// Load counts the replicas on each server. The first of a stream, which is to lead it, counts double.
+// Load counts the replicas on each server. A stream's first replica counts double, because it is the preferred leader.
 func (m *Machine) Load() map[uint64]int {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

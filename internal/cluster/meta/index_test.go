@@ -9,7 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage/memory"
 )
 
-// Released servers look at every stream, and all servers have to come to the same verdicts and times.
+// Released servers scan every stream, and the index must produce the same results and timestamps.
 func TestIndexEqualsScan(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	pick := func(of ...string) string { return of[r.IntN(len(of))] }

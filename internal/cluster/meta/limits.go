@@ -45,8 +45,7 @@ func (t tiers) add(c *api.StreamConfig, sign int) {
 	}
 }
 
-// total sums up the streams other than old, each with the weight of its number of replicas. A weight of 0 leaves a
-// stream out.
+// total sums the usage of all streams except old, weighting each by its replica count. A weight of 0 omits a stream.
 func (t tiers) total(old *api.StreamConfig, storage api.StorageKind, weight func(replicas int) int) (streams int, reserved *big.Int) {
 	reserved = new(big.Int)
 	for n, u := range t { // order: a sum
@@ -66,7 +65,7 @@ func (t tiers) total(old *api.StreamConfig, storage api.StorageKind, weight func
 
 func times(n *big.Int, by int) *big.Int { return new(big.Int).Mul(n, big.NewInt(int64(by))) }
 
-// exceeds reports whether copies of so many bytes do not fit beside the reserved ones.
+// exceeds reports whether the given copies of a size, added to the reserved bytes, exceed the limit.
 func exceeds(limit int64, reserved *big.Int, bytes int64, copies int) bool {
 	return limit >= 0 && new(big.Int).Add(reserved, times(big.NewInt(bytes), copies)).Cmp(big.NewInt(limit)) > 0
 }

@@ -7,10 +7,10 @@ import (
 )
 
 // QuorumGone reports whether so many replicas of a stream on disk were removed with their servers that the rest can
-// never be a quorum. Streams in memory are excluded because they restart empty instead, see Outlook.
+// never form a quorum. It excludes in-memory streams, which are reset instead; see Outlook.
 //
-// It looks at the replicas from before the stream's plan. The group may have completed that plan without having
-// reported it yet, which only its members can tell.
+// It counts the replicas from before the stream's plan. The group may have completed that plan without reporting it
+// yet, which only its members know.
 func (m *Machine) QuorumGone(s *Stream, up func(server uint64) bool) bool {
 	if s.GivenUp {
 		return true

@@ -14,7 +14,7 @@ const loopStepsMax = 100_000
 // active-active pair, if the filters on the way have no subject in common.
 func loops(streams map[Key]*Stream, account string, c *api.StreamConfig, b *subject.Budget) bool {
 	steps := 0
-	// path holds the streams so far, and filters those of each copy since the last one that changes subjects.
+	// path holds the streams visited so far. filters holds the filter of each copy since the last subject transform.
 	var search func(at *api.StreamConfig, path []string, filters [][]string) bool
 	search = func(at *api.StreamConfig, path []string, filters [][]string) bool {
 		for _, o := range at.Origins() {

@@ -15,8 +15,8 @@ type Outlook uint8
 const (
 	// Viable: it has a leader, or may get one.
 	Viable Outlook = iota
-	// Stalled: no quorum is left of the latest membership that a member has applied. That is final once the messages of lost
-	// members have arrived, which may commit another one.
+	// Stalled: the latest membership that any member has applied has no quorum left. This becomes final once the last
+	// messages of the lost members have arrived, because those could commit another membership.
 	Stalled
 	// Dead: no quorum is left of any membership that the group can have reached.
 	Dead
@@ -24,8 +24,8 @@ const (
 
 // Census is what is known of the members of a group.
 type Census struct {
-	// Views are the members' answers, by Raft id. They must have been asked for after the assignment was read, so that each
-	// loss that it records precedes each answer. A member without an answer counts as intact.
+	// Views holds the members' answers by Raft id. They must be requested after the assignment was read, so that every
+	// loss in the assignment precedes every answer. A member that has not answered counts as intact.
 	Views map[uint64]replica.View
 	// Departed are the members on servers that were removed, and are not connected any more.
 	Departed []uint64
@@ -43,7 +43,7 @@ func (c *Census) Latest() (latest replica.View) {
 
 // Outlook evaluates the stream's group.
 func (s *Stream) Outlook(c *Census) Outlook {
-	var holders []uint64 // may have a log; a member gets a vote only when it has one
+	var holders []uint64 // members that may have a log; only those can have become voters
 	complete := true     // no member can know of a later membership than Latest
 	latest := c.Latest()
 	for _, r := range s.Members() {
@@ -52,13 +52,14 @@ func (s *Stream) Outlook(c *Census) Outlook {
 		case s.gone(r.ID) || slices.Contains(c.Departed, r.ID):
 		case !s.gone(v.Leader):
 			return Viable
-		case !answered, v.Index > 0 && !v.HasState() && latest.HasState(): // The latter gets the state, and applies its log then.
+		case !answered, v.Index > 0 && !v.HasState() && latest.HasState(): // A log-only member may still receive a snapshot and apply its log.
 			holders, complete = append(holders, r.ID), false
 		case v.Index > 0:
 			holders = append(holders, r.ID)
 		}
 	}
-	// If the latest view has no state it has no voters: all members that could lead lack a committed entry.
+	// If even the latest view has no state, it lists no voters, and every member that could lead lacks a committed
+	// entry.
 	switch {
 	case majority(latest.Voters, holders) && (len(latest.Outgoing) == 0 || majority(latest.Outgoing, holders)):
 		return Viable
@@ -70,8 +71,8 @@ func (s *Stream) Outlook(c *Census) Outlook {
 	return Viable
 }
 
-// mayHaveQuorum reports whether the holders are a quorum of a membership that the group may have, given that it has come as far
-// as a view. A joint membership needs a majority of its incoming voters, so only those are looked at.
+// mayHaveQuorum reports whether the holders form a quorum of any membership that the group may have reached since the
+// given view. A joint membership needs a majority of its incoming voters, so it is enough to check those.
 func (s *Stream) mayHaveQuorum(latest replica.View, holders []uint64) bool {
 	before := ids(s.Replicas)
 	if s.Plan == nil {
@@ -83,14 +84,15 @@ func (s *Stream) mayHaveQuorum(latest replica.View, holders []uint64) bool {
 		return true
 	}
 	return slices.ContainsFunc(append([][]uint64{s.Target()}, s.Plan.Earlier...), func(voters []uint64) bool {
-		// A leader that is to leave may vote beside them until it has handed over; see replica.Status.Towards.
+		// A leader that is being removed may remain a voter until it has transferred leadership; see
+		// replica.Status.Towards.
 		n := common(voters, holders)
 		return 2*n > len(voters) || 2*n == len(voters) && len(holders) > n
 	})
 }
 
-// earlier gives Plan.Earlier for a plan that replaces the one of old. It leaves out voters that have a majority only if the new
-// target has one, so that repeated losses do not make the list grow.
+// earlier returns Plan.Earlier for a plan that replaces the plan of old. It omits a set of voters if that set can have
+// a majority only when the new target has one, so that repeated losses do not make the list grow.
 func (s *Stream) earlier(old *Stream) [][]uint64 {
 	target := s.Target()
 	return slices.DeleteFunc(append(slices.Clone(old.Plan.Earlier), old.Target()), func(voters []uint64) bool {
@@ -107,7 +109,7 @@ func (p *Plan) firstAdded() uint64 {
 	return slices.Min(ids(p.Add))
 }
 
-// gone reports whether a Raft id is that of a lost member, or of none.
+// gone reports whether a Raft id belongs to a lost member or to no member.
 func (s *Stream) gone(id uint64) bool {
 	return slices.Contains(s.Lost, id) || !slices.Contains(ids(s.Members()), id)
 }

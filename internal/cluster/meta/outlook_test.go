@@ -57,7 +57,7 @@ func (g *modelGroup) hasQuorum(v replica.View) bool {
 	return most(v.Voters) && (v.Outgoing == nil || most(v.Outgoing))
 }
 
-// lead takes the next step of the plan. Only some members hear of it.
+// lead takes the next step of the plan. Only some members learn of it.
 func (g *modelGroup) lead(random *rand.Rand) {
 	s := g.stream()
 	able, target := slices.DeleteFunc(slices.Clone(g.now.Voters), g.lacks), s.Target()
@@ -116,7 +116,7 @@ func (g *modelGroup) census(answers func() bool) *Census {
 	return c
 }
 
-// bareQuorum is the assignment after all members are lost that a quorum can do without.
+// bareQuorum returns the assignment after as many members are lost as still leaves a quorum.
 func (g *modelGroup) bareQuorum(random *rand.Rand) *Stream {
 	s, rest := *g.stream(), &modelGroup{views: maps.Clone(g.views)}
 	s.Lost = nil
@@ -131,7 +131,8 @@ func (g *modelGroup) bareQuorum(random *rand.Rand) *Stream {
 	return &s
 }
 
-// Whoever is silent, a group that has a quorum is never given up. One that has none is, once all members answer.
+// A group with a quorum is never reset, whichever members are silent. A group without one is reset once all members
+// answer.
 func TestOutlookSeeds(t *testing.T) {
 	seen := map[Outlook]int{}
 	for seed := range uint64(600) {
@@ -140,7 +141,7 @@ func TestOutlookSeeds(t *testing.T) {
 			g.step(random)
 			s, all := g.stream(), g.census(func() bool { return true })
 			some := g.census(func() bool { return random.IntN(2) == 0 })
-			known := all.Latest().Index == g.now.Index // Otherwise the news may be on its way.
+			known := all.Latest().Index == g.now.Index // Otherwise the commit update may still be in flight.
 			switch alive, got := g.hasQuorum(g.now), s.Outlook(some); {
 			case alive && (got == Dead || got == Stalled && known):
 				t.Fatalf("seed %d: gives up %+v on %+v: %+v, plan %+v", seed, g.now, some, s, s.Plan)

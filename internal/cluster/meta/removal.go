@@ -137,9 +137,9 @@ func (s *Stream) dependsOn(server uint64, remains func(server uint64) bool) bool
 	return len(before) < 3 || len(others)+len(here) < len(s.Members())
 }
 
-// checkNotRemoved refuses to give a stream these servers if the removed ones among them would be needed for a quorum.
-// The proposer had not seen a removal yet, whose guard in turn did not see this command; the client may retry. Machines
-// below FormatMembership accept such commands, so the check starts when none is left.
+// checkNotRemoved refuses to place a stream on these servers if its quorum would depend on a removed one. This happens
+// when the command races with a removal, so that neither check saw the other; the client may retry. Servers below
+// FormatMembership accept such commands, so the check applies only once all servers have that format.
 func (t serverTable) checkNotRemoved(servers []uint64) *api.Error {
 	removed := 0
 	for _, s := range t { // order: counted

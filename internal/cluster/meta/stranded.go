@@ -15,7 +15,8 @@ type Refound struct {
 	Epoch   uint64 `json:"epoch"`
 }
 
-// memoryLost records the loss of any member of a stream in memory, also of one that is leaving and may vote still.
+// memoryLost records the loss of a member of an in-memory stream, including one that is being removed but may still
+// vote.
 func (m *Machine) memoryLost(tx storage.Tx, c *ReplicaLost) *Result {
 	old := m.mu.streams[Key{c.Account, c.Name}]
 	if old == nil || old.Group != c.Group {
@@ -26,15 +27,15 @@ func (m *Machine) memoryLost(tx storage.Tx, c *ReplicaLost) *Result {
 	}
 	s, members := *old, old.Members()
 	m.planSuccessor(tx, &s, members[slices.Index(ids(members), c.Replica)])
-	if !s.gone(c.Replica) { // One that was being added has left the plan.
+	if !s.gone(c.Replica) { // A replica that was being added has already left the plan.
 		s.Lost = append(slices.Clone(old.Lost), c.Replica)
 	}
 	m.put(tx, &s)
 	return &Result{Stream: &s}
 }
 
-// refoundStranded leaves removed servers out of the new group, which might have no quorum with them. The missing replicas are
-// added as they are whenever there are too few.
+// refoundStranded resets a stream. The new group omits removed servers, because it might have no quorum with them.
+// Healing then adds the missing replicas as usual.
 func (m *Machine) refoundStranded(tx storage.Tx, c *Refound) *Result {
 	old := m.mu.streams[Key{c.Account, c.Name}]
 	if old == nil || old.Group != c.Group || old.Epoch != c.Epoch || old.Config.Storage != api.MemoryStorage {
@@ -56,7 +57,8 @@ func (m *Machine) refoundStranded(tx storage.Tx, c *Refound) *Result {
 	return &Result{Stream: &s}
 }
 
-// recordEarlier notes in the plan of s what the plan of old has asked for. While a server would drop those fields, all do.
+// recordEarlier copies the targets of old's plan into the plan of s. While any server's format would drop those fields,
+// all servers omit them.
 func (m *Machine) recordEarlier(old, s *Stream) {
 	if old == nil || old.Plan == nil || s.Plan == nil || s.Config.Storage != api.MemoryStorage {
 		return
@@ -71,17 +73,18 @@ func (m *Machine) recordEarlier(old, s *Stream) {
 	s.Plan = &p
 }
 
-// Stranded stands in for Outlook and Refound until all servers understand FormatRefound.
+// Stranded replaces Outlook and Refound until all servers understand FormatRefound.
 //
-// It returns the commands that let a stream in memory begin anew, if a majority of its replicas is gone for good. lost is a
-// replica that the caller knows to be lost, or 0. s must be current. up reports whether a server is connected: a removed one
-// serves its groups until its connections end, so their replicas can still be moved with all that they hold.
+// It returns the commands that reset an in-memory stream if a majority of its replicas is permanently gone. s must be
+// current. lost is a replica that the caller knows to be lost, or 0. up reports whether a server is connected; a
+// removed server serves its groups until it disconnects, so its replicas can still be moved with their data.
 //
-// It counts the replicas from before the plan. Those that the plan adds may be voters already and make up a quorum, which only the
-// group knows: the caller has to make sure that it has no leader.
+// It counts the replicas from before the plan. Replicas that the plan adds may already be voters and complete a quorum.
+// Only the group knows that, so the caller must first make sure that it has no leader.
 //
-// ReplicaLost alone does not get there: nobody reports a replica on a removed server, and the report of one that a plan
-// removes is not counted. So the remaining replicas are reported too, which servers of all releases execute alike.
+// The usual ReplicaLost reports are not enough to cause a reset: no server reports a replica on a removed server, and
+// the report of a replica that a plan removes is not counted. The commands therefore report the remaining replicas as
+// lost too, which all releases apply in the same way.
 func (m *Machine) Stranded(s *Stream, lost uint64, up func(server uint64) bool) (reports []*ReplicaLost) {
 	if s.Config.Storage != api.MemoryStorage {
 		return nil
@@ -103,7 +106,7 @@ func (m *Machine) Stranded(s *Stream, lost uint64, up func(server uint64) bool) 
 		reports = append(reports, &ReplicaLost{Account: s.Account, Name: s.Config.Name, Group: s.Group, Replica: r.ID})
 	}
 	if len(s.Lost)+len(reports) <= len(s.Replicas)/2 {
-		return nil // They would not make it begin anew.
+		return nil // These commands would not reset it.
 	}
 	return reports
 }

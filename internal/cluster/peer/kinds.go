@@ -25,9 +25,9 @@ const (
 	KindSnapshot Kind = 21 // see package transfer
 	KindCompare  Kind = 22 // a digest report, see package consistency
 	KindAlive    Kind = 23 // the sender's heartbeat
-	KindRepair   Kind = 24 // a question of a damaged replica, or its answer
+	KindRepair   Kind = 24 // a query from a replica under repair, or its answer
 	KindStanding Kind = 26 // log position reports, see package consistency
-	KindProgress Kind = 27 // how far the sender has written its log, and whom it is connected to
+	KindProgress Kind = 27 // the sender's log progress and its connected peers
 	KindRoutes   Kind = 40 // the addresses of the servers that the sender is connected to
 	KindDiskFull Kind = 41 // the sender's disk is full; no payload
 )

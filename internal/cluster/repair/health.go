@@ -106,13 +106,14 @@ var transitions = []transition{
 	{[]State{Sound, Failed}, EntriesLost, Suspect, nil},
 	{[]State{Sound, Failed}, Differs, Diverged, nil},
 	{[]State{Sound, Failed, LogOnly, Suspect}, LogLost, Lost, nil},
-	// Each repair needs what the other one lacks.
+	// Log repair needs the state, and rebuilding the state needs the log.
 	{[]State{LogOnly}, EntriesLost, Lost, nil},
 	{[]State{Suspect}, StateLost, Lost, nil},
 
 	{[]State{Failed}, Opened, Sound, nil},
 	{[]State{LogOnly}, StateRebuilt, Sound, []Action{StopMember, RemoveRecord}},
-	// The record goes first: a restart finds the damage again, whereas a suspect without visible damage counts as lost.
+	// Remove the record first. After a crash the corruption is then found again, whereas a suspect record without
+	// visible corruption would count as lost.
 	{[]State{Suspect}, EntriesFound, Sound, []Action{RemoveRecord, WriteEntries}},
 	{[]State{Frozen}, Chosen, Sound, []Action{ForceNewGroup, RemoveRecord}},
 

@@ -22,19 +22,23 @@ type Record struct {
 	Text  string // the cause, for operators; JSON for Frozen
 }
 
-// endings name the states in file names. Earlier releases look for exactly these, and operators rename them: they never change.
+// endings are the file extensions of the states. They must never change, because earlier releases look for them and
+// operators rename them.
 var endings = []struct {
 	state State
 	text  string
 }{{LogOnly, ".blind"}, {Suspect, ".suspect"}, {Diverged, ".tie"}, {Frozen, ".frozen"}, {Lost, ".lost"}}
 
-// trustedEnding is what an operator gives the record of a diverged replica to make it the reference. That replica is sound.
+// trustedEnding is the extension that an operator gives a diverged replica's record to make it the reference. Such a
+// replica counts as healthy.
 const trustedEnding = ".trusted"
 
-// Records are the records of a server's replicas: one file for each that has one, named after the replica and the state. With the
-// state in the name, a record whose content is unreadable still counts, and an earlier release takes it for one of its marks.
+// Records stores the health records of a server's replicas. Each record is one file, named after the replica and its
+// state. Because the state is in the name, a record with unreadable content still counts, and earlier releases
+// recognize it.
 //
-// Several files for one replica mean Lost. A crash on the way to that state leaves them, and earlier releases always did.
+// Several files for one replica mean Lost. A crash during the transition to that state leaves several files, and
+// earlier releases always did.
 type Records struct {
 	fs  vfs.FS
 	dir string
@@ -106,7 +110,7 @@ func (rs *Records) Merge() (err error) {
 	return err
 }
 
-// Get gives the record of a replica.
+// Get returns the record of a replica.
 func (rs *Records) Get(name string) Record {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()

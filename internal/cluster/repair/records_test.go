@@ -11,7 +11,7 @@ import (
 
 const dir, name = "/data/damaged", "g1-r1"
 
-// marks are the files of earlier releases, in the order in which they count there.
+// marks are the record files of earlier releases, in their order of precedence.
 var marks = []struct {
 	ending string
 	state  State
@@ -42,7 +42,8 @@ func load(t *testing.T, disk vfs.FS) *Records {
 	return rs
 }
 
-// Every set of marks that an earlier release can have left becomes one record, which that release reads alike.
+// Every set of files that an earlier release can leave is merged into one record, which that release reads as the same
+// state.
 func TestMarksBecomeOneRecord(t *testing.T) {
 	for set := 1; set < 1<<len(marks); set++ {
 		disk, want := simfs.New(1, simfs.Strict), Sound
@@ -68,7 +69,7 @@ func TestMarksBecomeOneRecord(t *testing.T) {
 	}
 }
 
-// If the disk does not give back the cause, the state holds all the same, and the server starts.
+// If a record's content is unreadable, its state still applies and the server starts.
 func TestUnreadableRecordCounts(t *testing.T) {
 	for _, m := range marks {
 		disk, want := simfs.New(1, simfs.Strict), m.state

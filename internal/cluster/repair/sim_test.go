@@ -30,11 +30,12 @@ type world struct {
 	records *Records
 	health  Health
 	used    map[[2]uint8]bool // states, and the events that changed something in them
-	wrong   error             // the first broken promise
+	wrong   error             // the first violated invariant
 
 	calm, dark bool // no more faults; the power is gone
 
-	// What is wrong with the replica. A start finds unnamed damage only until the machine has once claimed to have it in hand.
+	// flaws lists the replica's damage. A restart detects damage of unknown extent only until the state machine has
+	// recorded it.
 	flaws, visible map[Kind]bool
 	frozen         bool
 	removing       bool // the log is removed, though not durably
@@ -79,7 +80,7 @@ func (w *world) fault(oneIn int) error {
 	return nil
 }
 
-// event lets something happen that can in the present state.
+// event injects a random event that is possible in the current state.
 func (w *world) event() {
 	kind, h := Opened+Kind(w.random.IntN(int(Deleted-Opened)+1)), w.health
 	switch kind {
@@ -92,7 +93,7 @@ func (w *world) event() {
 		if !h.Established() {
 			kind = Tick
 		} else if kind == StateRebuilt && h.State == LogOnly {
-			w.flaws[StateLost], w.visible[StateLost] = true, false // A storage that is half filled looks like any other.
+			w.flaws[StateLost], w.visible[StateLost] = true, false // A half-filled engine looks intact.
 			if w.fault(4) != nil {
 				return
 			}
@@ -172,7 +173,7 @@ func (w *world) restart() {
 	w.judge("after a restart", w.health.State)
 }
 
-// judge fails the run if the replica takes part with something that it has lost.
+// judge fails the run if the replica participates as if it still had data that it has lost.
 func (w *world) judge(when string, s State) {
 	mustNotVote := w.frozen || w.flaws[LogLost] || w.flaws[EntriesLost] || w.flaws[Differs]
 	if !w.logGone && ((s.MayRun() || s == LogOnly) && mustNotVote || s.MayRun() && w.flaws[StateLost]) {

@@ -1,8 +1,8 @@
-// Package advisory publishes what happens to streams and consumers, and who asked for what. Nothing depends on
-// advisories, and without a listener in the whole cluster they are not made. Each is published once: by the server of the client
-// that asked for something, or by the one that something happened to.
+// Package advisory publishes JetStream events: changes to streams and consumers, and API calls. Nothing depends on
+// advisories, so they are built only if some client in the cluster subscribes to them. Each is published once, by the
+// server of the requesting client or by the server on which the event occurred.
 //
-// It has what all advisories begin with, and publishes them; what is in them is up to the caller.
+// The package provides the common fields and the publishing. Callers define the bodies.
 package advisory
 
 import (
@@ -14,26 +14,26 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 )
 
-// Prefix begins the subjects of all advisories.
+// Prefix is the subject prefix of all advisories.
 const Prefix = "$JS.EVENT.ADVISORY."
 
-// What begins the types of advisories, and of metrics.
+// Prefixes of the type field of advisories and metrics.
 const (
 	typePrefix   = "io.nats.jetstream.advisory.v1."
 	metricPrefix = "io.nats.jetstream.metric.v1."
 )
 
-// Event begins the body of each advisory.
+// Event holds the fields that all advisories share.
 type Event struct {
 	Type string    `json:"type"`
 	ID   string    `json:"id"`
 	Time time.Time `json:"timestamp"`
 }
 
-// New begins an advisory of that kind.
+// New returns the common fields of an advisory of the given kind.
 func New(kind string) Event { return event(typePrefix + kind) }
 
-// NewMetric begins a metric of that kind.
+// NewMetric returns the common fields of a metric of the given kind.
 func NewMetric(kind string) Event { return event(metricPrefix + kind) }
 
 func event(name string) Event {
@@ -46,7 +46,7 @@ type Publisher struct {
 	Log    *slog.Logger
 }
 
-// Publish publishes an advisory. Who calls it has found that somebody listens.
+// Publish publishes an advisory. The caller has checked that it has a subscriber.
 func (p *Publisher) Publish(out *broker.Batch, a *broker.Account, subject string, body any) {
 	data, err := json.Marshal(body)
 	if err != nil {
@@ -56,7 +56,8 @@ func (p *Publisher) Publish(out *broker.Batch, a *broker.Account, subject string
 	a.Publish(out, subject, "", nil, data)
 }
 
-// PublishBoth publishes what concerns an account and operators as well, who also learn which account it is: where somebody listens.
+// PublishBoth publishes an advisory in an account and in the system account, wherever it has a subscriber. The system
+// account's copy includes the account's name.
 func (p *Publisher) PublishBoth(a *broker.Account, subject string, body func(account string) any) {
 	system := p.Broker.System()
 	if a != system && a.Interest(subject, "") {

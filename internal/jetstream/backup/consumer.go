@@ -20,8 +20,8 @@ import (
 //	| pending uvarint | [ latest time varint | pending times: stream seq uvarint | consumer seq uvarint | time varint ] |
 //	| redelivered uvarint | redelivered times: stream seq uvarint | count uvarint |
 //
-// Sequences behind the first four are relative to the floor; times are in seconds, those of messages before the latest one. The version
-// before that, of nats-server 2.2 and older, is not read.
+// Sequences after the first four are relative to the floor. Times are in seconds, and a message's time is relative to
+// the latest time. Version 1, which nats-server 2.2 and older wrote, is not supported.
 
 const (
 	consumerMagic   = 22
@@ -62,7 +62,7 @@ func (t tarConsumers) add(consumer, file string, r io.Reader) error {
 	return nil
 }
 
-// visit hands the consumers on, by name.
+// visit passes on the consumers in order of name.
 func (t tarConsumers) visit(v Visitor) error {
 	for _, name := range slices.Sorted(maps.Keys(t)) {
 		if err := v.Consumer(t[name]); err != nil {

@@ -15,57 +15,56 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Bounds on what one copier has under way before it reads another page, and how often it looks
-// without being woken.
+// Limits on a copier's proposals in flight, and the intervals at which it polls without being woken.
 const (
 	copiesMax     = 256
 	copyBytesMax  = 4 << 20
-	copyBufferMax = 64 << 10 // of a buffer that is kept
+	copyBufferMax = 64 << 10 // the largest buffer that is reused
 	copyRetry     = 250 * time.Millisecond
 	copyHeartbeat = time.Second
 )
 
-// copier reads one origin and proposes what it finds. It decides nothing: whether a message is the
-// one to come next is judged where it is applied, and after any surprise the copier begins again
-// where the stream says that it is.
+// copier reads one origin and proposes its messages. The state machine checks that each message is the next one when it
+// applies it. After any rejection or unknown outcome, the copier restarts from the position that the stream has
+// recorded.
 type copier struct {
-	to     *Stream // what it copies for
+	to     *Stream // the destination stream
 	source *api.StreamSource
 	key    string
-	mirror bool // what is stored is what the origin has, with its sequences
+	mirror bool // messages keep the origin's sequences
 	maps   []mapping
 	wake   chan struct{}
 	done   chan struct{}
 
-	far    atomic.Pointer[farOrigin]    // what is read while the origin has no replica here
+	far    atomic.Pointer[remoteOrigin] // set while this server has no replica of the origin
 	pushed atomic.Pointer[pushedOrigin] // set while the origin is read through a consumer
 	failed atomic.Bool                  // it has panicked; see contain
 	pruner *pruner                      // nil unless a bucket mirrors a bucket
 
-	// Of the goroutine.
+	// Owned by the copier's goroutine.
 	origin  *Stream   // followed
 	group   uint64    // of the origin
 	aligned bool      // prev and next are known
 	prev    uint64    // the last message proposed
-	next    uint64    // where to look on in the origin
-	current uint64    // where the origin ended when the copier last had read all of it
+	next    uint64    // the next sequence to read from the origin
+	current uint64    // the origin's last sequence when the copier last caught up
 	units   assembler // of a mirror
 	buf     []byte
 
 	mu struct {
 		sync.Mutex
-		messages, bytes int  // proposed and not yet heard of
-		astray          bool // one of them did not go well
+		messages, bytes int  // proposed, with no outcome yet
+		needsAlign      bool // a proposal has failed
 		active          time.Time
 		err             *api.Error // why the origin cannot be read
-		refused         *api.Error // why the stream does not take what was read
+		refused         *api.Error // why the destination rejects the messages
 	}
 }
 
-// mapping says which subjects are copied and what they become.
+// mapping selects the subjects to copy and transforms them.
 type mapping struct {
 	filter    string
-	transform *subject.Transform // nil: they stay what they are
+	transform *subject.Transform // nil: the subjects are unchanged
 }
 
 func newCopier(to *Stream, source *api.StreamSource, mirror bool) *copier {
@@ -101,7 +100,7 @@ func signal(wake chan<- struct{}) {
 // run copies until the copier is closed.
 func (c *copier) run() {
 	select {
-	case <-c.to.svc.started: // A server without others knows the streams from then on.
+	case <-c.to.svc.started: // A standalone server knows all streams from then on.
 	case <-c.done:
 		return
 	}
@@ -136,7 +135,7 @@ func (c *copier) loop() {
 		c.report(err)
 		timer.Reset(pause)
 		if pause == copyRetry {
-			// New messages do not right what is wrong.
+			// Wait out the delay, because new messages do not fix the error.
 			select {
 			case <-c.done:
 				return
@@ -147,7 +146,7 @@ func (c *copier) loop() {
 	}
 }
 
-// leave ends what the origin has for the copier.
+// leave releases the copier's registration or consumer at the origin.
 func (c *copier) leave() {
 	c.follow(nil)
 	if o := c.pushed.Load(); o != nil {
@@ -155,7 +154,7 @@ func (c *copier) leave() {
 	}
 }
 
-// report keeps the status of the copier.
+// report records the copier's status.
 func (c *copier) report(err *api.Error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -164,7 +163,7 @@ func (c *copier) report(err *api.Error) {
 	}
 }
 
-// turn proposes what there is and what there is room for, and returns when to look again.
+// turn proposes as many available messages as the limits allow, and returns the delay until the next turn.
 func (c *copier) turn() (time.Duration, *api.Error) {
 	target := c.to.stream.Machine()
 	if target == nil {
@@ -175,7 +174,7 @@ func (c *copier) turn() (time.Duration, *api.Error) {
 	if err != nil {
 		return copyRetry, err
 	}
-	if astray, ready := c.ready(group); !ready || astray {
+	if needsAlign, ready := c.ready(group); !ready || needsAlign {
 		return copyRetry, nil
 	}
 	if failed == nil && c.mirror && known != 0 && known != c.group {
@@ -204,7 +203,7 @@ func (c *copier) turn() (time.Duration, *api.Error) {
 }
 
 // settle reports the copy's position to the origin and the pruner, unless proposals are in flight.
-func (c *copier) settle(from original) {
+func (c *copier) settle(from originReader) {
 	if !c.quiet() {
 		return
 	}
@@ -273,16 +272,16 @@ func unreadable(err error) *api.Error {
 	return api.ErrMirrorConsumerSetup.With(err)
 }
 
-// find gives the group of the origin and what to read of it; known is the one that has been copied. If the origin is
-// here, it wakes the copier.
-func (c *copier) find(known uint64) (uint64, original, *api.Error) {
+// find returns the origin's group and a reader for it. known is the group that was copied so far. It also registers the
+// copier with a local origin, to be woken by new messages.
+func (c *copier) find(known uint64) (uint64, originReader, *api.Error) {
 	o := c.pushed.Load()
 	if !c.source.Here() {
 		return o.group(known), o, nil
 	}
 	cs := c.to.svc.cluster.Stream(c.to.stream.Account(), c.source.Name)
 	if o != nil && (!needsConsumer(cs) || cs != o.local) {
-		o.close(cs == o.local) // The consumer of a deleted origin went with it.
+		o.close(cs == o.local) // The consumer of a deleted origin was deleted with it.
 		o = nil
 		c.pushed.Store(nil)
 	}
@@ -315,12 +314,12 @@ func (c *copier) follow(origin *Stream) {
 	}
 }
 
-// ready reports whether the copier may go on. After something went wrong, or when the origin is
-// another one, it may not until nothing is under way any more; then it has to be aligned.
-func (c *copier) ready(group uint64) (astray, ready bool) {
+// ready reports whether the copier may continue. After a failure or a change of origin, it must wait until no proposal
+// is in flight, and then realign.
+func (c *copier) ready(group uint64) (needsAlign, ready bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.astray || group != c.group {
+	if c.mu.needsAlign || group != c.group {
 		c.aligned = false
 	}
 	if c.aligned {
@@ -329,13 +328,13 @@ func (c *copier) ready(group uint64) (astray, ready bool) {
 	if c.mu.messages > 0 {
 		return false, false
 	}
-	astray = c.mu.astray
-	c.mu.astray, c.group = false, group
-	return astray, true
+	needsAlign = c.mu.needsAlign
+	c.mu.needsAlign, c.group = false, group
+	return needsAlign, true
 }
 
-// align finds where to go on.
-func (c *copier) align(target *stream.Stream, from original) error {
+// align sets the position from which copying continues.
+func (c *copier) align(target *stream.Stream, from originReader) error {
 	seq, err := c.position(target, c.group)
 	if err != nil {
 		return err
@@ -369,7 +368,7 @@ func (c *copier) align(target *stream.Stream, from original) error {
 	return nil
 }
 
-// position is how far the origin of that group has been copied.
+// position returns the last sequence that was copied from the origin with the given group.
 func (c *copier) position(target *stream.Stream, group uint64) (uint64, error) {
 	if c.mirror {
 		return target.State().LastSeq, nil
@@ -381,24 +380,24 @@ func (c *copier) position(target *stream.Stream, group uint64) (uint64, error) {
 	return seq, err
 }
 
-// wants reports whether a message is to be copied, as far as the filters do not say it. Earlier versions stored subjects
-// with empty tokens, which no client can read.
+// wants reports whether to copy a message that matches the filters. It skips subjects with empty tokens, which earlier
+// versions stored but no client can read.
 func (c *copier) wants(m *storage.Message) bool {
 	t := c.source.OptStartTime
 	return (t == nil || m.Time >= t.UnixNano()) && !subject.HasEmptyToken(m.Subject)
 }
 
-// quiet reports whether everything that was read is in the stream.
+// quiet reports whether all proposals have succeeded.
 func (c *copier) quiet() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return !c.mu.astray && c.mu.messages == 0
+	return !c.mu.needsAlign && c.mu.messages == 0
 }
 
 func (c *copier) hasRoom() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return !c.mu.astray && c.mu.messages < copiesMax && c.mu.bytes < copyBytesMax
+	return !c.mu.needsAlign && c.mu.messages < copiesMax && c.mu.bytes < copyBytesMax
 }
 
 // proposeCopy proposes a message of a source.
@@ -435,7 +434,7 @@ func (c *copier) proposeUnit(msgs []storage.Message) {
 	c.offer(c.prev)
 }
 
-// pass goes on behind a sequence up to which there is nothing more to copy. A mirror does so too.
+// pass advances the position past a range that has no messages to copy. A mirror also advances its last sequence.
 func (c *copier) pass(through uint64) {
 	if through < c.next {
 		return
@@ -456,13 +455,13 @@ func (c *copier) offer(seq uint64) {
 	c.mu.messages++
 	c.mu.bytes += size
 	c.mu.Unlock()
-	c.to.stream.Propose(c.buf, cluster.WaiterFunc(func(result any, err error) { c.heard(result, err, size) }))
+	c.to.stream.Propose(c.buf, cluster.WaiterFunc(func(result any, err error) { c.proposalDone(result, err, size) }))
 	if cap(c.buf) > copyBufferMax {
 		c.buf = nil
 	}
 }
 
-// subject is what the message's subject becomes.
+// subject returns the message's subject after the transform.
 func (c *copier) subject(m *storage.Message) string {
 	for _, mp := range c.maps {
 		if !subject.Match(mp.filter, m.Subject) {
@@ -478,22 +477,22 @@ func (c *copier) subject(m *storage.Message) string {
 	return m.Subject
 }
 
-// heard takes the outcome of a proposal. After anything but success the copier starts over.
-func (c *copier) heard(result any, err error, size int) {
+// proposalDone handles the outcome of a proposal. After any failure the copier realigns.
+func (c *copier) proposalDone(result any, err error, size int) {
 	c.mu.Lock()
 	c.mu.messages--
 	c.mu.bytes -= size
 	r, _ := result.(*stream.Result)
 	switch {
 	case err != nil:
-		c.mu.astray = true
+		c.mu.needsAlign = true
 		if refused, ok := errors.AsType[*api.Error](err); ok {
 			c.mu.refused = refused
 		}
 	case r.Err == nil:
 		c.mu.refused = nil
 	default:
-		c.mu.astray = true
+		c.mu.needsAlign = true
 		if !errors.Is(r.Err, api.ErrWrongLastSequence) {
 			c.mu.refused = r.Err
 		}
@@ -508,7 +507,7 @@ func (c *copier) heard(result any, err error, size int) {
 	}
 }
 
-// describe reports how far the copy is.
+// describe reports the copy's progress and errors.
 func (c *copier) describe(i *api.StreamSourceInfo) {
 	c.mu.Lock()
 	active := c.mu.active

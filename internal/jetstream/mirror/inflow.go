@@ -15,20 +15,20 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// inflow is what the consumer of an origin has sent and the copy does not hold yet. It finds out whether something is
-// missing by the consumer's own count of its deliveries, and keeps messages until they are settled, so that a copier that
-// begins again finds them here.
+// inflow buffers the messages that the origin's consumer has delivered and the copy has not stored yet. It detects lost
+// messages by gaps in the consumer sequence. Messages stay buffered until they are stored, so a copier that realigns
+// can read them again.
 type inflow struct {
-	named bool // the consumer is not recreated each time: it may send again what was sent, and somebody may reset it
+	named bool // the consumer is not recreated, so it may redeliver and may be reset by others
 
 	count  uint64 // deliveries of the consumer so far
-	newest uint64 // sequence of the newest message that came, wanted or not; 0: none did
-	base   uint64 // everything up to it is settled
-	end    uint64 // everything up to it has come
+	newest uint64 // sequence of the newest message received, even if unwanted; 0 if none
+	base   uint64 // all messages up to this sequence are stored
+	end    uint64 // all messages up to this sequence were received
 	msgs   []storage.Message
 	bytes  int
-	behind uint64 // messages that were still to come after the newest one
-	tail   uint64 // newest message that had none after it
+	behind uint64 // the pending count that came with the newest message
+	tail   uint64 // the newest message with a pending count of zero
 	idle   bool   // a heartbeat confirmed that the origin has nothing after end
 
 	answered   flowRequest // the previous answer, with the position that it acknowledged
@@ -36,10 +36,10 @@ type inflow struct {
 	repeats    int         // consecutive answers that changed nothing
 
 	flow   []flowRequest
-	asked  string // the request that the consumer says it waits for, and was answered
-	stalls int    // how often it has said so
+	asked  string // the flow control request that the consumer reports as open, although it was answered
+	stalls int    // how often it has reported that
 	probed bool   // a probe has made the round trip since the first answer to asked
-	broken error  // nothing more may be taken: something is missing, or the consumer has gone
+	broken error  // set once a message is lost or the consumer is gone; later messages are ignored
 }
 
 // flowRequest is answered once the copier has taken everything that came before it.
@@ -54,11 +54,11 @@ var (
 	errInflowFull  = errors.New("the origin exceeded the flow control limit")
 )
 
-// inflowBytesMax bounds what is kept. Flow control ensures that less comes.
+// inflowBytesMax bounds the buffer. Flow control keeps a correct origin below it.
 const inflowBytesMax = 128 << 20
 
-// stallsMax is how often a consumer may report that it waits for an answer that was sent. Beyond that, either the answers do
-// not reach it, or the reports are old ones that queued on a slow link. A probe tells which.
+// stallsMax is how often a consumer may report that it waits for an answer that was sent. Beyond that, either the
+// answers do not reach it, or the reports are old ones that queued on a slow link. A probe distinguishes the two.
 const stallsMax = 3
 
 // flowPrefix begins the subjects on which consumers wait for answers.
@@ -68,11 +68,11 @@ func isFlow(subj string) bool {
 	return strings.HasPrefix(subj, flowPrefix) && subject.ValidLiteral(subj)
 }
 
-// begin makes it ready for a consumer that starts behind a sequence.
+// begin resets the buffer for a consumer that starts after the given sequence.
 func (f *inflow) begin(after uint64, named bool) { *f = inflow{named: named, base: after, end: after} }
 
-// starts takes what the answer to the consumer's creation says: there is nothing up to a sequence, and whether the
-// consumer outlives the connection.
+// starts applies the reply to the consumer's creation: the sequence after which it starts, and whether it outlives the
+// connection.
 func (f *inflow) starts(after uint64, named bool) {
 	f.named = named
 	if f.count == 0 && after > f.end {
@@ -80,7 +80,7 @@ func (f *inflow) starts(after uint64, named bool) {
 	}
 }
 
-// take takes what came to the consumer's deliver subject.
+// take handles a message on the consumer's deliver subject.
 func (f *inflow) take(subj, reply string, header, data []byte) {
 	if f.broken != nil {
 		return
@@ -122,7 +122,8 @@ func (f *inflow) take(subj, reply string, header, data []byte) {
 	})
 }
 
-// control takes a request for flow control or a heartbeat. The server of the origin may have us answer to a consumer, and nobody else.
+// control handles a flow control request or a heartbeat. It replies only on flow control subjects, so that the origin
+// cannot make this server publish elsewhere.
 func (f *inflow) control(reply string, header []byte) {
 	if reply != "" {
 		if waits, _ := broker.SplitAddress(reply); isFlow(waits) {
@@ -222,5 +223,5 @@ func (f *inflow) settled(stored, read uint64) (answers []flowRequest) {
 	return answers
 }
 
-// lag is how many messages the copy does not hold yet.
+// lag returns the number of messages that the copy has not stored yet.
 func (f *inflow) lag() uint64 { return f.behind + uint64(len(f.msgs)) }

@@ -8,7 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// sent is what a consumer's deliveries bear as their reply subject.
+// sent returns the reply subject of a consumer's delivery.
 func sent(count, seq int) string { return fmt.Sprintf("$JS.ACK.O.c.1.%d.%d.5.0", seq, count) }
 
 func TestInflowFindsGaps(t *testing.T) {
@@ -58,14 +58,14 @@ func TestInflowFindsGaps(t *testing.T) {
 	}
 }
 
-// A request for flow control is answered when the copy holds what came before it, and not earlier.
+// A flow control request is answered only once the copy has all earlier messages.
 func TestInflowAnswersWhatIsHeld(t *testing.T) {
 	var f inflow
 	f.begin(0, false)
 	f.take("o", sent(1, 1), nil, []byte("a"))
 	f.take("o", sent(2, 4), nil, []byte("b"))
 	f.take("o", "$JS.FC.O.c.1 clients", []byte("NATS/1.0 100 FlowControl Request\r\n\r\n"), nil)
-	f.take("o", "$JS.API.STREAM.DELETE.O", []byte("NATS/1.0 100 FlowControl Request\r\n\r\n"), nil) // No consumer asks for that.
+	f.take("o", "$JS.API.STREAM.DELETE.O", []byte("NATS/1.0 100 FlowControl Request\r\n\r\n"), nil) // That is not a flow control subject.
 	f.take("o", sent(3, 5), nil, []byte("c"))
 	if a := f.settled(3, 3); len(a) != 0 || f.lag() != 2 {
 		t.Fatalf("%v, %d to come", a, f.lag())

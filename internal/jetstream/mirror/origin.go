@@ -14,8 +14,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// original is the origin as a copier reads it: a local replica, a replica on another server, or a consumer.
-type original interface {
+// originReader is the origin as a copier reads it: a local replica, a replica on another server, or a consumer.
+type originReader interface {
 	// page returns the next messages that match the filters, starting at a sequence.
 	page(filters []string, from uint64) (page, error)
 	seqAtTime(t time.Time) (uint64, error)
@@ -36,19 +36,19 @@ type page struct {
 
 func bySeq(m storage.Message, seq uint64) int { return cmp.Compare(m.Seq, seq) }
 
-// A page ends with the message that reaches one of these.
+// A page ends with the message that reaches either limit.
 const (
 	pageMsgsMax  = 256
 	pageBytesMax = 1 << 20
 )
 
-// nearOrigin is a replica here, which wakes the copier.
-type nearOrigin struct {
+// localOrigin reads a local replica of the origin, which wakes the copier when it changes.
+type localOrigin struct {
 	*stream.Stream
 	keysOnly bool // messages have only their sequence
 }
 
-func (o nearOrigin) page(filters []string, from uint64) (pg page, err error) {
+func (o localOrigin) page(filters []string, from uint64) (pg page, err error) {
 	last := o.State().LastSeq // Read first, because later messages belong to the next page.
 	for size := 0; len(pg.msgs) < pageMsgsMax && size < pageBytesMax; {
 		m, ok, err := o.next(filters, from)
@@ -68,7 +68,7 @@ func (o nearOrigin) page(filters []string, from uint64) (pg page, err error) {
 	return pg, nil
 }
 
-func (o nearOrigin) next(filters []string, from uint64) (m storage.Message, ok bool, err error) {
+func (o localOrigin) next(filters []string, from uint64) (m storage.Message, ok bool, err error) {
 	if !o.keysOnly {
 		return o.NextOf(filters, from)
 	}
@@ -76,24 +76,24 @@ func (o nearOrigin) next(filters []string, from uint64) (m storage.Message, ok b
 	return m, ok, err
 }
 
-func (o nearOrigin) seqAtTime(t time.Time) (uint64, error) { return o.SeqAtTime(t) }
-func (o nearOrigin) idle() time.Duration                   { return copyHeartbeat }
-func (o nearOrigin) settled(_, _ uint64)                   {}
+func (o localOrigin) seqAtTime(t time.Time) (uint64, error) { return o.SeqAtTime(t) }
+func (o localOrigin) idle() time.Duration                   { return copyHeartbeat }
+func (o localOrigin) settled(_, _ uint64)                   {}
 
-// farOrigin is a stream without a replica here: the pages come from a server that has one, which
-// waits a moment for there to be something to send.
-type farOrigin struct {
+// remoteOrigin reads an origin that has no local replica. It requests pages from a server with a replica, which waits
+// briefly for new messages before it replies.
+type remoteOrigin struct {
 	svc     *Service
 	stream  *cluster.Stream
 	done    chan struct{} // of the copier
-	pending atomic.Uint64 // messages behind the newest page, as of then
+	pending atomic.Uint64 // messages that followed the last page when it was read
 
-	keysOnly bool // see nearOrigin
+	keysOnly bool // see localOrigin
 }
 
 var errOriginSilent = errors.New("no replica of the origin is reachable")
 
-// PageWait is how long a server waits for there to be a page, and pageFor how long it is waited for.
+// PageWait is how long a server waits for messages before it sends an empty page. pageFor is the requester's timeout.
 const (
 	PageWait = 500 * time.Millisecond
 	pageFor  = 5 * time.Second
@@ -101,7 +101,7 @@ const (
 
 // PageRequest asks for a page of a stream or, with a time, for the sequence at that time.
 type PageRequest struct {
-	Group   uint64     `json:"group"` // another one of the same name is another stream
+	Group   uint64     `json:"group"` // distinguishes a recreated stream of the same name
 	Filters []string   `json:"filters,omitempty"`
 	From    uint64     `json:"from,omitempty"`
 	Time    *time.Time `json:"time,omitempty"`
@@ -109,7 +109,7 @@ type PageRequest struct {
 	KeysOnly bool `json:"keys_only,omitempty"` // a hint: the sequences are enough
 }
 
-// PageResponse is the answer.
+// PageResponse is the reply to a PageRequest.
 type PageResponse struct {
 	Messages []*api.StoredMessage `json:"messages,omitempty"`
 	Through  uint64               `json:"through"` // or the sequence at that time
@@ -117,7 +117,7 @@ type PageResponse struct {
 	Current  bool                 `json:"current,omitempty"` // see page; older servers leave it out
 }
 
-func (o *farOrigin) page(filters []string, from uint64) (page, error) {
+func (o *remoteOrigin) page(filters []string, from uint64) (page, error) {
 	r, err := o.ask(&PageRequest{Filters: filters, From: from, KeysOnly: o.keysOnly})
 	if err != nil {
 		return page{}, err
@@ -130,16 +130,16 @@ func (o *farOrigin) page(filters []string, from uint64) (page, error) {
 	return pg, nil
 }
 
-func (o *farOrigin) seqAtTime(t time.Time) (uint64, error) {
+func (o *remoteOrigin) seqAtTime(t time.Time) (uint64, error) {
 	r, err := o.ask(&PageRequest{Time: &t})
 	return r.Through, err
 }
 
-func (o *farOrigin) idle() time.Duration { return 0 } // The other server has waited.
-func (o *farOrigin) settled(_, _ uint64) {}
+func (o *remoteOrigin) idle() time.Duration { return 0 } // The other server has waited.
+func (o *remoteOrigin) settled(_, _ uint64) {}
 
 // ask sends a request to a server with a replica and waits for the answer.
-func (o *farOrigin) ask(q *PageRequest) (r PageResponse, err error) {
+func (o *remoteOrigin) ask(q *PageRequest) (r PageResponse, err error) {
 	to := o.stream.Route().Nearest()
 	if to == 0 {
 		return r, errOriginSilent
@@ -165,20 +165,20 @@ func (o *farOrigin) ask(q *PageRequest) (r PageResponse, err error) {
 	}
 }
 
-// PageSubject is where, with the name of a stream behind it, servers send a PageRequest to each other.
+// PageSubject, followed by a stream's name, is the subject of a PageRequest between servers.
 const PageSubject = "$JS.API.STREAM.PAGE."
 
-// Ready reports whether there is something to answer with. It is worth waiting for, PageWait at most.
+// Ready reports whether the replica has messages for the request. If not, the caller waits for up to PageWait.
 func (q *PageRequest) Ready(m *stream.Stream) bool {
 	return q.Time != nil || m.State().LastSeq >= q.From
 }
 
-// Answer reads from a replica what another server asks for.
+// Answer reads the requested page from a replica.
 func (q *PageRequest) Answer(m *stream.Stream) (*PageResponse, error) {
 	var r PageResponse
 	var pg page
 	var err error
-	from := nearOrigin{Stream: m, keysOnly: q.KeysOnly}
+	from := localOrigin{Stream: m, keysOnly: q.KeysOnly}
 	if q.Time != nil {
 		r.Through, err = from.seqAtTime(*q.Time)
 	} else if pg, err = from.page(q.Filters, q.From); err == nil {
@@ -194,18 +194,18 @@ func (q *PageRequest) Answer(m *stream.Stream) (*PageResponse, error) {
 	return &r, nil
 }
 
-// originOf is what to read a stream from.
-func (c *copier) originOf(cs *cluster.Stream) (original, *api.Error) {
+// originOf returns the reader for an origin in this cluster.
+func (c *copier) originOf(cs *cluster.Stream) (originReader, *api.Error) {
 	if m := cs.Machine(); m != nil {
 		c.far.Store(nil)
-		return nearOrigin{Stream: m}, nil
+		return localOrigin{Stream: m}, nil
 	}
 	if c.to.svc.requests == nil {
 		return nil, api.ErrUnavailable // It is not open yet.
 	}
 	far := c.far.Load()
 	if far == nil || far.stream != cs {
-		far = &farOrigin{svc: c.to.svc, stream: cs, done: c.done}
+		far = &remoteOrigin{svc: c.to.svc, stream: cs, done: c.done}
 		c.far.Store(far)
 	}
 	return far, nil

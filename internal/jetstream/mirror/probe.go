@@ -11,8 +11,8 @@ import (
 
 // A clock cannot tell a slow link from a lost consumer: one large value takes minutes at 256 kbit/s, and so does the
 // backlog of other mirrors. Replacing the consumer after a fixed time would queue the same data again. A copier that
-// hears nothing therefore sends a probe. Links deliver in order, so the reply arrives after everything that the origin sent
-// earlier, and only silence up to the reply proves a loss.
+// receives nothing therefore sends a probe. Links deliver in order, so the reply arrives after everything that the
+// origin sent earlier, and only silence up to the reply proves a loss.
 
 const probeEvery = 5 * time.Second
 

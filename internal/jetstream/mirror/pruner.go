@@ -223,7 +223,7 @@ func (p *pruner) list(target *stream.Stream, origin, limit uint64) (stale []stal
 }
 
 // open returns a reader of the origin's sequences, and a function that tells which stream of that name it reads.
-func (p *pruner) open(origin uint64) (from original, group func() uint64, closeOrigin func(), err error) {
+func (p *pruner) open(origin uint64) (from originReader, group func() uint64, closeOrigin func(), err error) {
 	c := p.c
 	if !c.source.Here() {
 		o := &pushedOrigin{c: c, wake: p.wake, keysOnly: true, recorded: origin}
@@ -234,11 +234,11 @@ func (p *pruner) open(origin uint64) (from original, group func() uint64, closeO
 	case cs == nil:
 		return nil, nil, nil, errOriginSilent
 	case cs.Machine() != nil:
-		from = nearOrigin{Stream: cs.Machine(), keysOnly: true}
+		from = localOrigin{Stream: cs.Machine(), keysOnly: true}
 	case c.to.svc.requests == nil:
 		return nil, nil, nil, cluster.ErrUnavailable
 	default:
-		from = &farOrigin{svc: c.to.svc, stream: cs, done: c.done, keysOnly: true}
+		from = &remoteOrigin{svc: c.to.svc, stream: cs, done: c.done, keysOnly: true}
 	}
 	return from, func() uint64 { return cs.Assignment().Group }, func() {}, nil
 }

@@ -27,12 +27,12 @@ type pushedOrigin struct {
 
 	// Owned by the goroutine that reads.
 	open     bool
-	began    bool          // a consumer was made since the last page
-	recorded uint64        // the origin that the copy is of, as its stream says
-	identity uint64        // of the origin that answered; 0: it does not say
-	plain    bool          // the server there knows nothing of consumers for copies
-	durable  bool          // the consumer outlives us, and keeps messages for us
-	first    uint64        // where the consumer begins
+	began    bool          // a consumer was created since the last page
+	recorded uint64        // the origin incarnation that the destination stream has recorded
+	identity uint64        // of the origin that replied; 0 if it reports none
+	plain    bool          // the origin's server has no special support for the consumers of copies
+	durable  bool          // the consumer outlives this copier and retains its messages
+	first    uint64        // the consumer's start sequence
 	subs     []*broker.Sub // of the consumer
 	failed   error         // why there is no consumer
 	pause    time.Duration // between the last two attempts
@@ -58,16 +58,17 @@ const (
 	pushGiveUp  = 10 * time.Minute // before a consumer is replaced although no probe has shown a loss
 	backoffMax  = 7
 	keysAway    = 2 * time.Second  // pushAway of a consumer that lists keys
-	pushAway    = 10 * time.Second // after which the other server forgets it
+	pushAway    = 10 * time.Second // inactivity after which the origin deletes the consumer
 	pushPause   = 5 * time.Second  // between attempts, at most
 )
 
-// An origin that was deleted and made again is another one. What the stream remembers of it grows with each:
+// A recreated origin is a different stream. The destination records it under an id that increases with each
+// incarnation:
 //
-//	| how many there were, 16 bits | identity, 48 bits |
+//	| number of incarnations, 16 bits | identity, 48 bits |
 const identityBits = 48
 
-// group is what the present origin is remembered as.
+// group returns the id under which the destination records the current origin.
 func (o *pushedOrigin) group(recorded uint64) uint64 {
 	const identity = 1<<identityBits - 1
 	o.recorded = recorded
@@ -80,7 +81,7 @@ func (o *pushedOrigin) group(recorded uint64) uint64 {
 	return (recorded>>identityBits+1)<<identityBits | o.identity
 }
 
-// identityOf reads the header by which servers tell streams of one name apart; 0 if it is not there.
+// identityOf parses the header that distinguishes streams of the same name. It returns 0 if the header is absent.
 func identityOf(header []byte) (id uint64) {
 	v := stream.HeaderValue(header, HdrIdentity)
 	for _, c := range v {
@@ -93,7 +94,7 @@ func identityOf(header []byte) (id uint64) {
 	return id
 }
 
-// HdrIdentity tells in the answer to the creation of a copy's consumer which stream it is of.
+// HdrIdentity identifies the origin's incarnation in the reply that creates a copy's consumer.
 const HdrIdentity = "Nats-Stream-Identity"
 
 func (o *pushedOrigin) page(_ []string, from uint64) (page, error) {
@@ -138,7 +139,7 @@ func (o *pushedOrigin) settled(stored, read uint64) {
 	}
 }
 
-// lag is how many messages are to come, and since when nothing has been heard; -1: ever.
+// lag returns the number of pending messages and the time since the last contact, which is -1 if there was none.
 func (o *pushedOrigin) lag() (uint64, time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -148,8 +149,7 @@ func (o *pushedOrigin) lag() (uint64, time.Duration) {
 	return o.mu.inflow.lag(), time.Since(o.mu.heard)
 }
 
-// ensure makes sure that a consumer sends what there is from a sequence on, or else a time, and reports whether it had to
-// make one.
+// ensure makes sure that a consumer delivers from the given sequence or time, and reports whether it had to create one.
 func (o *pushedOrigin) ensure(from uint64, at *time.Time) (began bool, err error) {
 	if o.open {
 		o.mu.Lock()
@@ -229,14 +229,14 @@ func (o *pushedOrigin) endProbe() {
 	o.probe = nil
 }
 
-// fail puts the next attempt off.
+// fail records an error and delays the next attempt.
 func (o *pushedOrigin) fail(err error) error {
 	o.pause = min(max(2*o.pause, copyRetry), pushPause)
 	o.failed, o.retry = err, time.Now().Add(o.pause)
 	return err
 }
 
-// end stops listening to the consumer.
+// end unsubscribes from the consumer's deliveries.
 func (o *pushedOrigin) end() {
 	for _, s := range o.subs {
 		s.Close()
@@ -245,7 +245,7 @@ func (o *pushedOrigin) end() {
 	o.endProbe()
 }
 
-// listen has everything that comes to a subject taken as sent by the consumer.
+// listen subscribes to the consumer's deliver subject.
 func (o *pushedOrigin) listen(subj string) {
 	o.subs = append(o.subs, o.c.to.account.SubscribeWide(subj, "", func(m *broker.Msg) {
 		defer o.c.contain()
@@ -257,7 +257,7 @@ func (o *pushedOrigin) listen(subj string) {
 	}))
 }
 
-// consumerAnswer is what counts of the answer to the creation or the reset of a consumer.
+// consumerAnswer holds the relevant fields of the reply to a consumer's creation or reset.
 type consumerAnswer struct {
 	Error  *api.Error `json:"error"`
 	Name   string     `json:"name"`
@@ -269,7 +269,7 @@ type consumerAnswer struct {
 	Pending   uint64           `json:"num_pending"`
 }
 
-// begin makes a consumer, or has the one that was named begin again.
+// begin creates a consumer, or resets the one that the configuration names.
 func (o *pushedOrigin) begin(from uint64, at *time.Time) error {
 	var subj string
 	var body []byte
@@ -346,7 +346,7 @@ func (o *pushedOrigin) starts(after, pending uint64) {
 	}
 }
 
-// config is that of the consumer for a sequence, or else a time.
+// config returns the configuration of a consumer that starts at the given sequence or time.
 func (o *pushedOrigin) config(from uint64, at *time.Time) *api.ConsumerConfig {
 	cs, source := o.c.to.stream, o.c.source
 	kind, label, letter := "JS_SRC_", "_nats.src.", "S"
@@ -386,7 +386,7 @@ func (o *pushedOrigin) config(from uint64, at *time.Time) *api.ConsumerConfig {
 	return cfg
 }
 
-// stableName is the part of the consumer's name that says who copies.
+// stableName returns the part of the consumer's name that identifies the copying stream.
 func (o *pushedOrigin) stableName() string {
 	cs := o.c.to.stream
 	return api.ShortHash(strings.Join([]string{cs.Name(), cs.Account(), o.c.to.svc.opts.Domain, o.c.key}, " "))
@@ -447,7 +447,8 @@ func (o *pushedOrigin) ask(subj string, body []byte) (header []byte, r *consumer
 	}
 }
 
-// close ends the copying. A consumer that would keep messages for a source that is gone is deleted, if that can be.
+// close stops reading. If the source was removed from the configuration, it also tries to delete a durable consumer,
+// which would otherwise keep retaining messages.
 func (o *pushedOrigin) close(gone bool) {
 	o.end()
 	if gone && o.durable && o.c.source.Consumer == nil {

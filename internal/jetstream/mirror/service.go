@@ -1,9 +1,9 @@
-// Package mirror copies streams from other streams: mirrors, and streams with sources. Where the local replica of such a stream
-// leads it owns a copier for each origin, which reads a replica here, or on another server of the cluster, or else what a consumer of the
-// origin's API sends.
+// Package mirror copies messages between streams, for mirrors and for streams with sources. The leader of such a stream
+// runs one copier per origin. A copier reads a local replica of the origin, a replica on another server of the cluster,
+// or a consumer that it creates through the origin's API.
 //
-// A copy misses nothing and has nothing twice. Copiers do not decide that: package stream judges whether a message is the next one when
-// it is applied, and after any surprise a copier begins again where the stream says that it is.
+// Each message is copied exactly once. Package stream enforces that by checking, when it applies a message, that it is
+// the next one. After any rejection, a copier restarts from the position that the stream has recorded.
 package mirror
 
 import (
@@ -16,29 +16,29 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Options say for whom streams are copied.
+// Options configure a Service.
 type Options struct {
 	Logger *slog.Logger
 	Domain string // "" for none
 
-	// Republish publishes what the stream wants republished of what was copied.
+	// Republish publishes the copied messages that the stream's configuration republishes.
 	Republish func(*broker.Account, []*stream.Republished)
 }
 
-// Service has the copying of all streams.
+// Service runs the copiers of all streams.
 type Service struct {
 	opts    Options
 	copiers sync.WaitGroup
 
 	started  chan struct{}     // closed by Start, which sets the next two
-	cluster  *cluster.Cluster  // where the origins are
+	cluster  *cluster.Cluster  // used to find origins
 	requests *forward.Requests // to the other servers; nil if there are none
 
 	mu      sync.RWMutex
 	streams map[*cluster.Stream]*Stream
 }
 
-// New makes the service. Nothing is copied before it is started.
+// New returns a Service. It copies nothing until Start is called.
 func New(o Options) *Service {
 	return &Service{opts: o, started: make(chan struct{}), streams: make(map[*cluster.Stream]*Stream)}
 }
@@ -49,10 +49,10 @@ func (s *Service) Start(c *cluster.Cluster, r *forward.Requests) {
 	close(s.started)
 }
 
-// Close waits for the copiers, whose streams were stopped before.
+// Close waits for the copiers to exit. The caller must have stopped their streams.
 func (s *Service) Close() { s.copiers.Wait() }
 
-// Open copies what a stream has as its origins, until it is stopped, and lets others copy from it.
+// Open copies from the stream's origins until the stream is stopped, and makes it available as an origin.
 func (s *Service) Open(cs *cluster.Stream, a *broker.Account) *Stream {
 	one := &Stream{svc: s, stream: cs, account: a, copiers: make(map[string]*copier)}
 	s.mu.Lock()
@@ -61,7 +61,7 @@ func (s *Service) Open(cs *cluster.Stream, a *broker.Account) *Stream {
 	return one
 }
 
-// of returns what was opened of a stream, nil if it is not served here.
+// of returns the state that Open created for a stream, or nil if the stream is not served here.
 func (s *Service) of(cs *cluster.Stream) *Stream {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

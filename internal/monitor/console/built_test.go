@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// What is committed in dist is what web makes, so that nobody has to trust it: a rebuild gives the same bytes.
+// A rebuild of web must reproduce the committed files in dist byte for byte.
 func TestBuiltFromSource(t *testing.T) {
 	if _, err := exec.LookPath("npm"); err != nil {
 		needs(t, "npm", "install Node.js 20 or later")

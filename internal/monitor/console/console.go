@@ -1,9 +1,9 @@
-// Package console is the web console: a page that works with buckets, and shows streams and the cluster.
+// Package console serves the web console, which manages buckets and shows streams and the cluster.
 //
-// It owns the files of the page and how they are served. The page is a client like any other: it speaks to the store by
-// WebSocket, with the rights of the user who signs in. Where it does so, and who may, the server decides.
+// The package only serves the page's files. The page is an ordinary WebSocket client with the permissions of the user
+// who signs in. Package node decides where that WebSocket is and who may open it.
 //
-// The source is in web, README.md says how it is built. What came of it is in dist and part of the binary.
+// The source is in web, and README.md explains how to build it. The build output in dist is embedded in the binary.
 package console
 
 import (
@@ -24,11 +24,11 @@ import (
 //go:embed dist/*.html dist/*.js dist/*.css dist/*.svg
 var built embed.FS
 
-// Prefix is where the pages are, below the base path of monitoring.
+// Prefix is the path of the console, relative to the monitoring base path.
 const Prefix = "/console/"
 
-// policy lets the page load and reach nothing but its own server, and nobody show it in a frame. A text that somebody
-// stored could not run as a script even if the page took it for one.
+// policy is the Content-Security-Policy. It restricts the page to its own server and forbids framing it. A stored value
+// cannot run as a script, even if the page inserts it as markup by mistake.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"
 
@@ -40,8 +40,8 @@ type file struct {
 	packed func() []byte // by gzip
 }
 
-// Pages serves the page below Prefix. Each file is packed when somebody asks for it: a server that starts has better things to do, and who
-// waits for the first view does not wait for the editor.
+// Pages serves the console below Prefix. Each file is compressed on its first request, so that neither the server's
+// start nor the first view waits for files that it does not need.
 func Pages() http.Handler {
 	files := sync.OnceValue(readFiles)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -89,13 +89,13 @@ func newFile(name string, data []byte) *file {
 
 func pack(data []byte) []byte {
 	var packed bytes.Buffer
-	z, _ := gzip.NewWriterLevel(&packed, gzip.BestCompression) // The level is a valid one.
-	_, _ = z.Write(data)                                       // A buffer takes everything.
+	z, _ := gzip.NewWriterLevel(&packed, gzip.BestCompression) // The level is valid.
+	_, _ = z.Write(data)                                       // Writing to a buffer cannot fail.
 	_ = z.Close()
 	return packed.Bytes()
 }
 
-// kindOf does not ask the machine, which may know other types.
+// kindOf returns a file's content type. It ignores the host's MIME table, which varies between systems.
 func kindOf(name string) string {
 	switch path.Ext(name) {
 	case ".html":
@@ -118,7 +118,7 @@ func (f *file) serve(w http.ResponseWriter, r *http.Request) {
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cross-Origin-Opener-Policy", "same-origin")
 	h.Set("Content-Type", f.kind)
-	h.Set("Cache-Control", "no-cache") // Ask each time: a new server may have a new page.
+	h.Set("Cache-Control", "no-cache") // Revalidate each time, because an upgrade may change the page.
 	h.Set("Vary", "Accept-Encoding")
 	data, tag := f.plain, f.tag
 	if strings.Contains(r.Header.Get("Accept-Encoding"), "gzip") {

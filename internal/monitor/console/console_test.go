@@ -49,7 +49,7 @@ func TestPages(t *testing.T) {
 	}
 }
 
-// The page has to be there at once, on a slow line, too.
+// The first page must be small enough to load quickly on a slow connection.
 func TestFirstViewIsSmall(t *testing.T) {
 	const limit = 300 << 10
 	size := 0
@@ -74,7 +74,7 @@ func TestFirstViewIsSmall(t *testing.T) {
 	}
 }
 
-// The policy forbids what stands in the page itself, so the page would not work with it.
+// The Content-Security-Policy forbids inline scripts and styles, so the page must have none.
 func TestNoInlineScript(t *testing.T) {
 	b, err := io.ReadAll(get(t, Prefix).Body)
 	if err != nil {

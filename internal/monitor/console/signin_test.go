@@ -11,17 +11,17 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// way is a server that lets people in by something other than a password.
+// way is a server that authenticates users by a method other than a password.
 type way struct {
 	Kind   string `json:"kind"`  // as the console names it
-	Field  string `json:"field"` // where the secret goes
+	Field  string `json:"field"` // the form field for the secret
 	At     string `json:"at"`
 	Secret string `json:"secret"`
-	Wrong  string `json:"wrong"` // of the right form, but not known there
+	Wrong  string `json:"wrong"` // well-formed credentials that the server rejects
 	Name   string `json:"name"`  // what the console calls the user
 }
 
-// ways starts such servers, and says in JSON how to sign in.
+// ways starts one server per method, and returns their sign-in details as JSON.
 func ways(t *testing.T) string {
 	t.Helper()
 	all := []way{
@@ -53,7 +53,7 @@ func ways(t *testing.T) string {
 	return string(text)
 }
 
-// operator is the configuration of a server that knows its users by what an account has signed, and the key of that account.
+// operator returns the configuration of an operator-mode server, and the signing key of its account.
 func operator(t *testing.T) (config string, account nkeys.KeyPair) {
 	t.Helper()
 	operator, system := newKey(t, nkeys.PrefixByteOperator), newKey(t, nkeys.PrefixByteAccount)
@@ -68,7 +68,7 @@ func operator(t *testing.T) (config string, account nkeys.KeyPair) {
 	return fmt.Sprintf("operator: %s\nresolver: MEMORY\nresolver_preload {\n%s\n%s\n}", sign(t, claims, operator), of(system, 0), of(account, -1)), account
 }
 
-// credsOf makes a user of an account, as a file of credentials.
+// credsOf creates a user of an account and returns its credentials file.
 func credsOf(t *testing.T, name string, account nkeys.KeyPair) string {
 	t.Helper()
 	user := newKey(t, nkeys.PrefixByteUser)

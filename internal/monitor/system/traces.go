@@ -11,13 +11,13 @@ import (
 // tracesMax is how many traces may wait to be sent. Beyond that the caller sends them itself.
 const tracesMax = 4096
 
-// trace is a complete one on its way to who has asked for it.
+// trace is a completed trace that is waiting to be published.
 type trace struct {
 	account *broker.Account
 	trace   *msgtrace.Trace
 }
 
-// Traced tells of the way of a message. See broker.WatchTraces.
+// Traced publishes the event of a completed trace. See broker.WatchTraces.
 func (s *Service) Traced(a *broker.Account, t *msgtrace.Trace) {
 	select {
 	case s.traces <- trace{a, t}:
@@ -33,7 +33,7 @@ func (s *Service) tellTrace(t trace) {
 	}{s.opts.Describe(), t.trace.Event()})
 }
 
-// encoding is the header of a body in an encoding that is accepted; nil if none is asked for.
+// encoding returns the header that names an accepted compression of the body, or nil if none is requested.
 func encoding(accept string) []byte {
 	switch {
 	case accept == "":

@@ -10,7 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage/index"
 )
 
-// A key whose delete marker passed for a message without a header would be listed.
+// If a delete marker were read as a message without a header, its key would be listed.
 func TestBareDataIsNeverWrong(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	some := func(bits int) int { return r.IntN(1 << r.IntN(bits)) }

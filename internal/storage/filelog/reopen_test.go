@@ -8,8 +8,9 @@ import (
 	"github.com/cleatkv/cleat/sim/simfs"
 )
 
-// The disk fails from any call on while an engine is made, and works again. What the engine of the second try calls durable
-// survives a power cut: also the name of its directory, which the first try may have made and not synced.
+// The disk fails at each call in turn while an engine is created, and then recovers. Whatever the second attempt
+// reports as durable must survive a power cut. That includes the directory entry, which the first attempt may have
+// created without an fsync.
 func TestOpenAgainAfterFailure(t *testing.T) {
 	for step := 0; ; step++ {
 		disk := simfs.New(1, simfs.Strict)

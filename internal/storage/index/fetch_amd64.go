@@ -2,7 +2,7 @@ package index
 
 import "unsafe"
 
-// fetch has the processor load n bytes into its cache, and does not wait for them.
+// fetch asks the CPU to load n bytes into its cache, without waiting for them.
 //
 //go:noescape
 func fetch(p unsafe.Pointer, n uintptr)

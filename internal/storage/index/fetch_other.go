@@ -4,8 +4,8 @@ package index
 
 import "unsafe"
 
-// fetch has the processor load n bytes into its cache, by reading one of each line. The result, and that it is not inlined, keep
-// the compiler from dropping the reads.
+// fetch loads n bytes into the CPU cache by reading one byte of each cache line. It returns a result and is not
+// inlined, so that the compiler cannot drop the reads.
 //
 //go:noinline
 func fetch(p unsafe.Pointer, n uintptr) (sum byte) {

@@ -6,16 +6,17 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// A lookup in a large index spends its time waiting for memory: it asks for one cache line, and only then knows the next. So it
-// asks for all lines of a node at once, and lookups that are known in advance take each step down the trees together.
+// A lookup in a large index mostly waits for memory, because each cache line determines the next one to load. Lookups
+// therefore prefetch all lines of a node together, and lookups that are known in advance descend the trees in lockstep.
 
 const (
 	cacheLine = 64
-	// prefetchMax bounds what is fetched of one slice: the text of a leaf with long subjects is mostly not needed.
+	// prefetchMax bounds the bytes prefetched from one slice, because a lookup needs little of a leaf with long
+	// subjects.
 	prefetchMax = 16 * cacheLine
-	// prefetchLanes is how many lookups go side by side.
+	// prefetchLanes is the number of lookups that descend together.
 	prefetchLanes = storage.PrefetchMax
-	// prefetchFrom is the number of subjects below which all of the index stays in the processor's cache.
+	// prefetchFrom is the number of subjects below which the whole index fits in the CPU cache.
 	prefetchFrom = 8192
 )
 
@@ -34,8 +35,8 @@ func (x *Index) Prefetch(subjects [][]byte) {
 	x.seqs.prefetch(x.subjects.prefetch(seqs[:0], subjects))
 }
 
-// prefetch fetches the leaves of some subjects, in a tree that is not empty, and appends the sequences that a search for them
-// will probably look at.
+// prefetch loads the leaves of the given subjects, and appends the sequences that a search for them will probably read.
+// The tree must not be empty.
 func (t *subjectTree) prefetch(seqs []uint64, subjects [][]byte) []uint64 {
 	var kids [prefetchLanes]*subjectKid
 	for i, s := range subjects {
@@ -71,7 +72,7 @@ func (t *subjectTree) prefetch(seqs []uint64, subjects [][]byte) []uint64 {
 
 func prefetchString(s string) { prefetch(unsafe.Slice(unsafe.StringData(s), len(s))) }
 
-// prefetch fetches the leaves of at most prefetchLanes sequences, which are there.
+// prefetch loads the leaves of at most prefetchLanes sequences, all of which must exist.
 func (t *seqTree) prefetch(seqs []uint64) {
 	if len(seqs) == 0 {
 		return

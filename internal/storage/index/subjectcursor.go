@@ -12,7 +12,7 @@ type subjectCursor struct {
 	depth int
 	leaf  *subjectLeaf
 	row   int
-	steps int // since the last Seek: a walk that has gone some way will probably go on
+	steps int // since the last Seek; a long walk is likely to continue
 	buf   []byte
 }
 
@@ -58,7 +58,7 @@ func (c *subjectCursor) Next() bool {
 	return true
 }
 
-// turn goes to the first row of the next leaf.
+// turn moves to the first row of the next leaf.
 func (c *subjectCursor) turn() bool {
 	for d := c.depth; d >= 0; d-- {
 		s := &c.path[d]
@@ -89,7 +89,7 @@ func (c *subjectCursor) load() {
 	c.buf = c.seqs.appendSubject(c.buf[:0], c.leaf.get(c.row, colLast))
 }
 
-// Key is the current subject; it is good until the cursor moves.
+// Key returns the current subject, which is valid until the cursor moves.
 func (c *subjectCursor) Key() string { return bytesAsString(c.buf) }
 
 func (c *subjectCursor) State() storage.SubjectState { return c.leaf.state(c.row) }

@@ -12,11 +12,11 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// checkManifest returns damage if the database has forgotten how far it has numbered its entries. It would begin at the
-// first number again, see nothing of what it holds, and take old values for newer than new ones.
+// checkManifest reports corruption if Pebble's manifest has lost the last sequence number. Pebble would restart its
+// numbering, so existing data would be invisible and old values would later override new ones.
 //
-// A manifest begins with a record that lists the tables, and one that has the last number. Both are synced before the
-// manifest is in force. Pebble takes damage of the second for a torn end.
+// A manifest starts with a record that lists the tables, followed by one with the last sequence number. Both are
+// fsynced before the manifest takes effect, but Pebble mistakes corruption of the second for a torn tail.
 func (d *database) checkManifest(path string) error {
 	levels, err := d.SSTables()
 	if err != nil {

@@ -26,7 +26,7 @@ func TestNumberOfLastEntryIsMissed(t *testing.T) {
 	if err := errors.Join(e.Close(), s.Close()); err != nil {
 		t.Fatal(err)
 	}
-	if s, err = OpenStore(fs, "db"); err == nil { // It begins a manifest with what is there.
+	if s, err = OpenStore(fs, "db"); err == nil { // This starts a new manifest from the current state.
 		err = s.Close()
 	}
 	if err != nil {

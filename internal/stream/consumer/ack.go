@@ -11,16 +11,16 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// AckKind is what an acknowledgement says.
+// AckKind is the type of an acknowledgement.
 type AckKind uint8
 
 // The kinds of acknowledgements.
 const (
 	Acked    AckKind = iota + 1
-	Naked            // send it again, after Delay
-	Working          // still at it, restart the time
-	Finished         // never send it again, though it was not processed
-	AckNext          // acknowledged; the body asks for more, see Next
+	Naked            // redeliver after Delay
+	Working          // in progress: restart the ack wait
+	Finished         // terminated: do not redeliver, although it was not processed
+	AckNext          // acknowledged, with a pull request in Next
 )
 
 // Ack is a parsed acknowledgement.
@@ -31,11 +31,11 @@ type Ack struct {
 	Count       int    // deliveries up to that one
 	Delay       time.Duration
 	Reason      string
-	Next        []byte // body of the pull request behind +NXT
+	Next        []byte // body of the pull request after +NXT
 }
 
-// ParseAck reads an acknowledgement from the subject and the body of a message. Both forms of the
-// subject are understood, the one with nine tokens that we send and the longer one with a domain.
+// ParseAck parses an acknowledgement from the subject and body of a message. It accepts both the nine-token subject
+// that this server sends and the longer form with a domain.
 func ParseAck(subject string, body []byte) (Ack, bool) {
 	tokens := strings.Split(subject, ".")
 	at := 5 // $JS.ACK.<stream>.<consumer>.<count>.<stream seq>...
@@ -94,7 +94,7 @@ func nakDelay(b []byte) time.Duration {
 	return min(max(d, 0), api.DurationMax)
 }
 
-// Acknowledge takes an acknowledgement and returns whether a turn has something to do now.
+// Acknowledge applies an acknowledgement and reports whether the consumer needs a turn.
 func (c *Consumer) Acknowledge(a Ack, t *Turn) (wake bool) {
 	full, expiry := c.acks.Full(), c.expiry()
 	c.lastAsked = t.Now
@@ -123,7 +123,7 @@ func (c *Consumer) Acknowledge(a Ack, t *Turn) (wake bool) {
 	return full && !c.acks.Full() || c.expiry() < expiry
 }
 
-// SampleOf gives the percentage of acknowledgements like this one to sample, and when its message was sent last.
+// SampleOf returns the sampling percentage for an acknowledgement, and the time of its message's last delivery.
 func SampleOf(c *Consumer, a *Ack) (delivered int64, rate int) {
 	if c.cfg.SampleFrequency == "" || c.cfg.AckPolicy != api.AckExplicit || a.Kind != Acked && a.Kind != AckNext {
 		return 0, 0
@@ -136,7 +136,7 @@ func SampleOf(c *Consumer, a *Ack) (delivered int64, rate int) {
 	return u.due - c.acks.rule.due(0, u.count), rate
 }
 
-// Sent is what the reply subject of a delivered message says of it.
+// Sent holds the metadata in the reply subject of a delivered message.
 type Sent struct {
 	Consumer  string
 	Count     uint64 // deliveries of the message so far, with this one

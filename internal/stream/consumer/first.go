@@ -11,27 +11,26 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// first is what the stream held when the consumer was made: the first values of a watch, which belong
-// together. They are delivered as they were then, whatever was written since, or a key could be
-// missing from them that was there all the time: the message that the consumer had counted on is gone, and
-// the client, which counts, takes another one for it that was stored later.
+// first holds a frozen view of the stream from the consumer's creation, from which a watch gets its initial values.
+// Without the view, a key that is overwritten before its delivery could be missing from them. The client counts
+// deliveries to find the end of the initial values, and would count a later message in its place.
 //
-//	       next              until
+//	        next              until
 //	|.......|################|+++++++++++++++++>
-//	passed   held, as it was  the stream as it is:
-//	         first.cursor     source.cursor
+//	 passed   frozen view:     current stream:
+//	          first.cursor     source.cursor
 type first struct {
 	held   storage.Frozen
-	cursor Cursor // on held, where nothing changes
-	expiry int64  // Unix nanoseconds from when on it is held no longer
+	cursor Cursor // reads held, which never changes
+	expiry int64  // when the view is released, in Unix nanoseconds
 }
 
-// firstMax is how long the first values are held for a client that is slow to take them. What it has not
-// got by then it gets as it is then.
+// firstMax is how long the frozen view is kept for a slow client. The remaining values then come from the current
+// stream.
 const firstMax = 5 * time.Minute
 
-// HoldsFirst reports whether a consumer that nobody shares is to have its first values held. Those of one
-// key are one value.
+// HoldsFirst reports whether an unshared consumer needs a frozen view for its initial values. A watch of one key does
+// not, because it has only one value.
 func HoldsFirst(cfg *api.ConsumerConfig) bool {
 	if cfg.AckPolicy != api.AckNone || cfg.DeliverPolicy == api.DeliverNew {
 		return false
@@ -128,7 +127,7 @@ func (s *source) reset(r storage.Reader, seq, snap uint64) {
 	s.cursor.Recount(r)
 }
 
-// hold has the messages of held come first, and then what was stored since. It is called before anything is delivered.
+// hold makes the source deliver the frozen view first, and then later messages. Call it before the first delivery.
 func (s *source) hold(held storage.Frozen, now int64) {
 	from, end := s.cursor.next, cmp.Or(s.cursor.end, held.State().LastSeq+1)
 	if from >= end || s.cursor.pending == 0 {
@@ -139,7 +138,7 @@ func (s *source) hold(held storage.Frozen, now int64) {
 	s.cursor = Cursor{filters: s.cursor.filters, next: end, end: s.cursor.end}
 }
 
-// release lets go of what is held.
+// release frees the frozen view.
 func (s *source) release() {
 	if s.first != nil {
 		s.first.held.Release()
@@ -163,7 +162,7 @@ func (s *source) thaw(r storage.Reader) {
 	}
 }
 
-// settle lets go of what is held once it was delivered, or has been held for too long.
+// settle frees the frozen view once it has been delivered or has expired.
 func (s *source) settle(r storage.Reader, now int64) {
 	switch {
 	case s.first == nil:
@@ -174,7 +173,7 @@ func (s *source) settle(r storage.Reader, now int64) {
 	}
 }
 
-// pending is the number of messages still to come, as things stand.
+// pending returns the number of messages that remain to be delivered.
 func (s *source) pending() uint64 {
 	n := s.cursor.Pending()
 	if s.first != nil {
@@ -210,7 +209,7 @@ func (s *source) advance(seq uint64) {
 	}
 }
 
-// readable tells what keeps the stream, or what is held of it, from being read.
+// readable returns the error that prevents reading the stream or the frozen view, or nil.
 func (s *source) readable(t *Turn) error {
 	if s.first != nil {
 		if err := s.first.held.Err(); err != nil {
@@ -270,7 +269,7 @@ func (s *source) findOne(t *Turn, into *storage.Message) bool {
 	return true
 }
 
-// find loads the next message of what is held.
+// find loads the next message from the frozen view.
 func (f *first) find(t *Turn, into *storage.Message) bool {
 	for f.cursor.Pending() > 0 {
 		m := t.next(f.held, &f.cursor)
@@ -295,7 +294,7 @@ func (f *first) findOne(t *Turn, into *storage.Message) bool {
 		}
 		msg, err := f.held.Load(seq)
 		if err != nil {
-			msg, err = t.Reader.Load(seq) // Whether it is damaged or was erased only the stream can tell.
+			msg, err = t.Reader.Load(seq) // Only the current stream can distinguish corruption from an erased message.
 		}
 		if errors.Is(err, storage.ErrNotFound) {
 			f.cursor.Advance(seq)

@@ -9,7 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage/memory"
 )
 
-// The longest time that there is means for ever: a message that is to be acknowledged in that time is not sent again at once, and nobody is gone.
+// The maximum duration means forever: it must not overflow into an immediate redelivery or an expired consumer.
 func TestLongestTimesAreForEver(t *testing.T) {
 	now := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC).UnixNano()
 	const most = time.Duration(math.MaxInt64)

@@ -7,8 +7,8 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// Flow control bounds what is on its way to a client that has not been processed. The window
-// starts small and doubles each time the client keeps up.
+// Flow control bounds the bytes that were sent to a client and that it has not processed. The window starts small and
+// doubles each time the client keeps up.
 const (
 	flowWindowMin = 2 << 20
 	flowWindowMax = 32 << 20
@@ -24,15 +24,15 @@ const (
 	pacedHalveFrom = int64(750 * time.Millisecond)
 )
 
-// flow is the flow control of a push consumer.
+// flow is the flow control state of a push consumer.
 //
-// Every message adds its size to outstanding. When that exceeds half the window the client is sent
-// a request; the answer says that everything sent before it has been processed. Beyond the window
-// nothing is sent until then. One request is open at a time.
+// Every message adds its size to outstanding. When that exceeds half the window, the client is sent a request, and its
+// reply confirms that it has processed all earlier messages. Delivery pauses while outstanding exceeds the window. At
+// most one request is open.
 type flow struct {
 	window      int
 	outstanding int
-	asked       int    // what of outstanding the open request covers
+	asked       int    // the part of outstanding that the open request covers
 	token       uint64 // of the open request, or of the last one
 	reply       string // subject the client is to answer on; empty if no request is open
 
@@ -45,7 +45,7 @@ func newFlow() flow { return flow{window: flowWindowMin} }
 
 func (f *flow) stalled() bool { return f.outstanding > f.window }
 
-// answered takes the answer to the open request.
+// answered handles the reply to the open request.
 func (f *flow) answered(now int64) {
 	limited := f.stalled()
 	f.outstanding -= f.asked
@@ -73,9 +73,9 @@ func (f *flow) renew() {
 	}
 }
 
-// FlowReply takes a client's answer to a flow control request. Answers to requests other than the
-// open one change nothing. It returns whether a turn has something to do now. Where answers acknowledge, that is
-// everything up to the stream sequence which the client says it has processed, if it says one.
+// FlowReply handles a client's reply to a flow control request, and reports whether the consumer needs a turn. It
+// ignores replies to earlier requests. With the flow control ack policy, the reply also acknowledges all messages up to
+// the stream sequence that it names.
 func (c *Consumer) FlowReply(subject string, processed uint64, now int64) (wake bool) {
 	if c.flow.reply == "" || subject != c.flow.reply {
 		return false
@@ -88,7 +88,7 @@ func (c *Consumer) FlowReply(subject string, processed uint64, now int64) (wake 
 	return held || c.flow.stalled()
 }
 
-// bind notices whether the deliver subject has interest.
+// bind updates whether the deliver subject has a subscriber.
 func (c *Consumer) bind(t *Turn) {
 	has := t.Interest(c.deliverTo, c.cfg.DeliverGroup)
 	if has == c.bound {
@@ -150,7 +150,7 @@ func (c *Consumer) beat(t *Turn) {
 	}
 	t.heartbeat(c.deliverTo, c.cfg.DeliverGroup, c, c.flow.reply)
 	if c.cfg.AckPolicy == api.AckFlowControl && c.acks.Outstanding() > 0 {
-		c.askFlow(t) // Nothing else will have the last messages acknowledged.
+		c.askFlow(t) // Only a flow control reply can acknowledge the last messages.
 	}
 	c.putOffHeartbeat(t.Now)
 }

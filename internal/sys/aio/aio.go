@@ -5,6 +5,6 @@ package aio
 
 import "errors"
 
-// ErrRefused says that the sync was not started, so a plain one can take its place. Any other error is that of a sync, which
-// must not be repeated: the kernel reports lost pages once.
+// ErrRefused means that the sync was not started, so the caller may use a blocking one instead. Any other error comes
+// from the sync itself, which must not be retried, because the kernel reports lost pages only once.
 var ErrRefused = errors.New("asynchronous sync refused")

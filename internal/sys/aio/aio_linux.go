@@ -12,10 +12,10 @@ import (
 	"unsafe"
 )
 
-// contextsMax bounds the syncs under way: those of the log, of its next segment, of a checkpoint, and one more.
+// contextsMax bounds the syncs in flight: one each for the log, its next segment and a checkpoint, plus a spare.
 const contextsMax = 4
 
-// idle has the contexts that are not in use. They are made when the first is needed, and last as long as the process.
+// idle holds the unused contexts. They are created on first use and never freed.
 var idle = sync.OnceValues(func() (chan *context, error) {
 	all := make(chan *context, contextsMax)
 	for range contextsMax {
@@ -45,7 +45,7 @@ func Sync(fd uintptr, dataOnly bool) error {
 	select {
 	case c := <-all:
 		err := c.sync(fd, dataOnly)
-		if !c.underway { // Else its completion could be taken for that of the next sync.
+		if !c.inflight { // Otherwise its completion could be mistaken for that of the next sync.
 			all <- c
 		}
 		return err
@@ -78,14 +78,14 @@ const (
 	flagEventFD = 1 // IOCB_FLAG_RESFD
 )
 
-// context has one sync under way at a time. None of its system calls blocks.
+// context runs one sync at a time. None of its system calls blocks.
 type context struct {
 	id    uintptr
 	event syscall.RawConn // an eventfd that the kernel signals. Go's poller reports each signal, so it is never read.
 	step  func(uintptr) bool
 
 	request  request
-	underway bool
+	inflight bool
 	result   error
 }
 
@@ -95,7 +95,7 @@ func newContext() (*context, error) {
 	if _, _, e := syscall.Syscall(syscall.SYS_IO_SETUP, 1, uintptr(unsafe.Pointer(&c.id)), 0); e != 0 {
 		return nil, os.NewSyscallError("io_setup", e)
 	}
-	// A filter of system calls must not let a sync be started whose end cannot be learned.
+	// Check that a seccomp filter allows reading completions, or a sync could start and never be seen to end.
 	_, err := c.poll()
 	if err == nil {
 		err = c.openEvent()
@@ -135,11 +135,12 @@ func (c *context) sync(fd uintptr, dataOnly bool) error {
 	return c.result
 }
 
-// advance starts the sync, and is called again after each signal. It starts it within the wait, which forgets earlier signals.
+// advance starts the sync, and is called again after each signal. The sync must start inside the poller's wait, because
+// the wait discards earlier signals.
 func (c *context) advance(uintptr) (done bool) {
-	if c.underway {
+	if c.inflight {
 		done, c.result = c.poll()
-		c.underway = !done
+		c.inflight = !done
 		return done || c.result != nil
 	}
 	list := [1]*request{&c.request}
@@ -147,7 +148,7 @@ func (c *context) advance(uintptr) (done bool) {
 		c.result = fmt.Errorf("%w: io_submit: %w", ErrRefused, e)
 		return true
 	}
-	c.underway = true
+	c.inflight = true
 	return false
 }
 

@@ -18,8 +18,8 @@ func TestLayouts(t *testing.T) {
 	}
 }
 
-// More callers than contexts: each is served or refused, none misses its signal, and no context is lost. That the data are on
-// the disk then, and that errors arrive, only a real power cut shows: see test/chaos.
+// With more callers than contexts, each is served or refused, none misses its signal, and no context leaks. Only a real
+// power cut can show that the data is durable and that errors are reported; see test/chaos.
 func TestManyAtOnce(t *testing.T) {
 	var callers sync.WaitGroup
 	var served atomic.Int64

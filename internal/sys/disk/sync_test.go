@@ -19,7 +19,7 @@ type countedSyncs struct {
 func (f *countedSyncs) Fd() uintptr     { return 0 }
 func (f *countedSyncs) SyncData() error { f.plain++; return nil }
 
-// A sync is made exactly once: a plain one after one that failed would succeed, with the pages lost.
+// A failed sync is never retried, because a retry would succeed although the pages are lost.
 func TestOneSyncByEitherPath(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
 	defer func() { syncAsync = aio.Sync }()

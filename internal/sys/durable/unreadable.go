@@ -6,15 +6,14 @@ import (
 	"syscall"
 )
 
-// Unreadable reports whether an error says that a disk does not give back what is on it, or a file system that its own
-// records are damaged. All else, such as a missing permission, says nothing about what is there.
+// Unreadable reports whether an error means that the disk cannot return its data or that the file system is corrupt.
+// Other errors, such as a missing permission, do not imply data loss.
 func Unreadable(err error) bool {
 	const needsCleaning = syscall.Errno(117) // EUCLEAN of Linux, which other systems do not know.
 	return errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EBADMSG) || errors.Is(err, needsCleaning)
 }
 
-// FailedRead is Unreadable for errors of anything that is done with files: only of what was read it can be said that it
-// is lost.
+// FailedRead is like Unreadable, for an error from any file operation. Only a failed read proves that data is lost.
 func FailedRead(err error) bool {
 	path, ok := errors.AsType[*fs.PathError](err)
 	return ok && path.Op == "read" && Unreadable(path.Err)

@@ -8,11 +8,12 @@ import (
 	"unsafe"
 )
 
-// tcpInq is TCP_INQ of linux/tcp.h: the option, and the type of the control message that comes with what is read.
+// tcpInq is TCP_INQ from linux/tcp.h. It names both the socket option and the control message that accompanies each
+// read.
 const tcpInq = 36
 
-// Receiver reads a TCP socket and learns at the same time whether more is there, or the end of the stream. Who knows that need not read once more
-// to find out that nothing is.
+// Receiver reads a TCP socket and learns in the same system call whether more data or the end of the stream is pending.
+// That saves the extra read that would find the socket empty.
 type Receiver struct {
 	header  syscall.Msghdr
 	part    syscall.Iovec
@@ -21,16 +22,16 @@ type Receiver struct {
 		left int32
 		_    int32
 	}
-	told bool // the system tells what is left
+	told bool // the kernel reports the pending bytes
 }
 
-// Prepare comes before the first Receive.
+// Prepare must be called before the first Receive.
 func (r *Receiver) Prepare(fd uintptr) {
 	r.told = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpInq, 1) == nil
 }
 
-// Receive tries once. Zero and no error mean that nothing is there now. more is false only if nothing was left; that the other side has reset the connection
-// shows with the next call, or when something is written.
+// Receive reads once without blocking. It returns 0 and no error if no data is available. more is false only if the
+// socket is now empty. A connection reset is reported by the next read or write.
 func (r *Receiver) Receive(fd uintptr, p []byte) (n int, more bool, err error) {
 	r.part.Base = unsafe.SliceData(p)
 	r.part.SetLen(len(p))

@@ -2,13 +2,14 @@
 
 package rawio
 
-// Receiver reads a socket. On this system it does not learn whether more is there.
+// Receiver reads a socket. On this system it cannot learn whether more data is pending.
 type Receiver struct{}
 
-// Prepare comes before the first Receive.
+// Prepare must be called before the first Receive.
 func (r *Receiver) Prepare(uintptr) {}
 
-// Receive tries once. Zero and no error mean that nothing is there now. more is false only if nothing was left.
+// Receive reads once without blocking. It returns 0 and no error if no data is available. more is false only if the
+// socket is now empty.
 func (r *Receiver) Receive(fd uintptr, p []byte) (n int, more bool, err error) {
 	n, err = Read(fd, p)
 	return n, n > 0, err

@@ -34,7 +34,7 @@ func pair(t *testing.T) (*net.TCPConn, syscall.RawConn) {
 	return out.(*net.TCPConn), raw
 }
 
-// A reader would wait for ever if the socket were reported empty while something was left: a part that did not fit, or the end.
+// A reader would wait forever if the socket were reported empty while unread data or the end of the stream was pending.
 func TestReceiverTellsWhatIsLeft(t *testing.T) {
 	out, raw := pair(t)
 	var r Receiver

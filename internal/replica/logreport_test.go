@@ -36,7 +36,7 @@ func TestDiagnose(t *testing.T) {
 	}
 }
 
-// What a replica tells is of its log, and of changes of the membership in it.
+// A replica's report describes its log, including the membership changes in it.
 func TestRemainsOf(t *testing.T) {
 	b := newSteppedBench(t, simfs.New(1, simfs.Journal))
 	m := b.steppedGenesis(7, 2, 1)

@@ -9,29 +9,29 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// Remains is what a member of a group without a majority reports of its log. Servers of earlier releases act on
-// these reports (see meta.Reform), so every field must be exact, also those that Diagnose ignores.
+// Remains is the log report of a member whose group has no quorum. Servers of earlier releases act on these reports
+// (see meta.Reform), so every field must be exact, including those that Diagnose ignores.
 type Remains struct {
 	Member uint64 `json:"member"`
 
-	// Lost: it lost a part of its log, nobody knows which, and is quarantined for good, durably. Only Commit is reported
-	// of it beside that.
+	// Lost means that the member has lost an unknown part of its log and is permanently quarantined. Only Commit is
+	// valid then.
 	Lost bool `json:"lost,omitempty"`
-	// Waits says why it is neither lost nor whole: what it lacks may come from others yet.
+	// Waits explains why the member is neither lost nor intact: it may still receive its missing data from others.
 	Waits string `json:"waits,omitempty"`
-	// Frozen: it has its log and its state, whole, and durably said that it never speaks as this member again. All
-	// below is as it stays.
+	// Frozen means that the member's log and state are intact, and that it has durably promised never to run under this
+	// id again. The fields below are then final.
 	Frozen bool `json:"frozen,omitempty"`
 
 	LastTerm  uint64   `json:"last_term,omitempty"` // of its last log entry
 	LastIndex uint64   `json:"last_index,omitempty"`
-	Commit    uint64   `json:"commit,omitempty"` // known to be committed; not all that is
+	Commit    uint64   `json:"commit,omitempty"` // a lower bound on the commit index
 	Voters    []uint64 `json:"voters,omitempty"`
-	Changing  bool     `json:"changing,omitempty"` // its log may have a change of membership that is not executed, or it is under way
+	Changing  bool     `json:"changing,omitempty"` // a membership change is in progress, or may be in its log unapplied
 }
 
-// RemainsOf reports what a replica has. That holds as long as it takes no more turns, but is good for a
-// first look before. at is where its machine is, in a state that is durable or can be made again from the log.
+// RemainsOf returns a replica's log report. The report is exact only if the replica takes no further turns. at is the
+// position of its state machine, whose state must be durable or reproducible from the log.
 func RemainsOf(log *wal.Log, group wal.GroupID, id uint64, at Entry) (Remains, error) {
 	r := Remains{Member: id}
 	st, ok := log.State(group)
@@ -58,9 +58,9 @@ func RemainsOf(log *wal.Log, group wal.GroupID, id uint64, at Entry) (Remains, e
 // Diagnose explains why a group with these voters cannot elect a leader, given what its members report. why is empty if
 // a majority is intact. best is the intact voter with the most recent log, which is the one to recover from, or 0.
 //
-// With N voters and quorums of Q, every quorum includes one of any N-Q+1 voters. If that many are intact, the most recent
-// of their logs has every committed entry, by the argument for Raft's election rule. A damaged log is never compared: cut
-// short, it can lose to that of a deposed leader.
+// With N voters and quorums of Q, every quorum includes one of any N-Q+1 voters. If that many are intact, the most
+// recent of their logs has every committed entry, by the argument for Raft's election rule. A corrupt log is never
+// compared, because a truncated log can appear older than that of a deposed leader.
 func Diagnose(voters []uint64, all []Remains) (why string, best uint64) {
 	var intact []Remains
 	var lost []string

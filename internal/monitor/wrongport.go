@@ -1,0 +1,39 @@
+package monitor
+
+import (
+	"crypto/tls"
+	"net"
+	"time"
+)
+
+// silence is how long a connection may send nothing before it is assumed to be a NATS client, which waits for the
+// server's INFO. Client libraries give up after two seconds.
+const silence = time.Second
+
+// greeting is an error in the NATS protocol, which such a client shows to its user.
+const greeting = "INFO {}\r\n-ERR 'This is the HTTP monitoring port; connect to the client port, 4222 by default'\r\n"
+
+// wrongPortListener is an HTTP listener that sends an explanatory error to NATS clients that connect to it by mistake.
+type wrongPortListener struct{ net.Listener }
+
+func (l wrongPortListener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if _, secure := c.(*tls.Conn); err != nil || secure {
+		return c, err
+	}
+	return &silentConn{c, time.AfterFunc(silence, func() {
+		_, _ = c.Write([]byte(greeting)) // A failure means that the client has gone. Its reply is not HTTP, so it closes the connection.
+	})}, nil
+}
+
+// silentConn is a connection that has not sent anything yet.
+type silentConn struct {
+	net.Conn
+	silent *time.Timer
+}
+
+func (c *silentConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	c.silent.Stop()
+	return n, err
+}
