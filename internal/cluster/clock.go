@@ -69,6 +69,18 @@ func (c *clusterClock) now() int64 {
 	return wall
 }
 
+// latest is the latest wall time of all known clocks. Unlike now, it does not depend on a majority to overrule a clock
+// that was restored with a VM snapshot.
+func (c *clusterClock) latest() int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	latest, at := c.wall(), int64(time.Since(c.epoch))
+	for _, p := range c.peers { // order: a maximum
+		latest = max(latest, p.current+at)
+	}
+	return latest
+}
+
 // settled reports whether now may be used for stamps. A server that has just started may have a wrong clock and no
 // peer to compare it with.
 func (c *clusterClock) settled() bool {

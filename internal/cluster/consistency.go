@@ -9,7 +9,7 @@ import (
 
 func newChecker(h *host, p *peers) *consistency.Checker {
 	return consistency.New(consistency.Options{
-		Servers: checkedServers{p}, Every: h.opts.CheckEvery, WallClock: h.opts.WallClock, Logger: h.opts.Logger,
+		Servers: checkedServers{p}, Every: h.opts.CheckEvery, WallClock: h.clock.now, Logger: h.opts.Logger,
 		EndTrust: func() error { return h.records.EndTrust(metaRecord) },
 	})
 }

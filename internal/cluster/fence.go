@@ -1,9 +1,16 @@
 package cluster
 
 import (
+	"cmp"
+	"encoding/json"
+	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/sys/durable"
 )
 
 // When a cluster was recovered from one server, those of the old one must not take part any more, see
@@ -19,9 +26,37 @@ func (p *peers) foreign(name string, g *greeting) error {
 			return fmt.Errorf("it belongs to cluster %016x, which was replaced when server %q was recovered alone at %s; to add it as a new server, stop it, move its data directory away and restart it",
 				g.Cluster, f.Server, time.Unix(0, f.Time).UTC().Format(time.RFC3339))
 		}
+		if !slices.Contains(g.Former, ours) {
+			p.abandonSecondCluster(m, g)
+		}
 	}
 	return fmt.Errorf("it belongs to another cluster of the same name (id %016x, ours %016x)", g.Cluster, ours)
 }
+
+var errSecondCluster = errors.New("it bootstrapped a second cluster while it could not hear from its own")
+
+// abandonSecondCluster restarts this server as a joining one if its cluster has no streams, and the peer's cluster has
+// servers with the names of all of ours, and more. That is the situation of a seed that started with an empty disk
+// before the members could reach it. The condition cannot hold on both sides.
+func (p *peers) abandonSecondCluster(m *meta.Machine, g *greeting) {
+	var theirs witnessGreeting
+	if json.Unmarshal(g.Others[witnessKey], &theirs) != nil {
+		return
+	}
+	ours := m.Servers()
+	unknown := func(s *meta.Server) bool { return !slices.Contains(theirs.Members, s.Name) }
+	if len(ours) == 0 || len(ours) >= len(theirs.Members) || slices.ContainsFunc(ours, unknown) || len(m.Streams("")) > 0 {
+		return
+	}
+	if p.abandoned.Swap(true) { // Several members may connect concurrently.
+		return
+	}
+	err := durable.Replace(p.host.opts.FS, filepath.Join(p.host.opts.Dir, removedMark), ".new", []byte(secondClusterMark))
+	p.host.onFatal(fmt.Errorf("this server is stopping because %w; %w", errSecondCluster, cmp.Or(err, ErrRestart)))
+}
+
+// secondClusterMark is the content of removedMark for errSecondCluster.
+const secondClusterMark = "second cluster\n"
 
 // checkGivenUp stops this server if it is of a cluster that goes on without it.
 func (p *peers) checkGivenUp(name string, g *greeting) {

@@ -65,6 +65,9 @@ func (s *Stream) Loss() *Loss {
 	if s.soleReplicaLost(a) {
 		return &Loss{Stream: s.Name(), cause: s.health.get().Cause}
 	}
+	if len(a.Replicas) == 1 && a.Plan == nil && s.c.witness.reportsLost(a.Replicas[0]) {
+		return &Loss{Stream: s.Name()}
+	}
 	if m == nil || !m.QuorumGone(a, s.c.isUp) || a.Plan != nil && s.outlivesPlan(a) {
 		return nil
 	}
@@ -87,6 +90,17 @@ func (s *Stream) Loss() *Loss {
 func (s *Stream) soleReplicaLost(a *meta.Stream) bool {
 	h := s.health.get()
 	return h.State == repair.Lost && len(a.Replicas) == 1 && a.Replicas[0].ID == h.Replica && a.Plan == nil && storeOf(&a.Config) != storeMemory
+}
+
+// shareLosses lets the other servers report the streams whose only replica is lost here.
+func (rc *reconciler) shareLosses() {
+	var lost []uint64
+	for _, s := range rc.c.Streams() {
+		if a := s.Assignment(); s.soleReplicaLost(a) {
+			lost = append(lost, a.Replicas[0].ID)
+		}
+	}
+	rc.c.witness.noteLost(lost)
 }
 
 // outlivesPlan reports whether the group has evidently moved to its new replicas before the old ones were removed.

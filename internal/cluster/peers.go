@@ -56,6 +56,7 @@ type peers struct {
 	addresses *addressBook
 	full      *fullDisks
 	retagged  atomic.Pointer[[]string] // replaces Route.Tags, see SetTags
+	abandoned atomic.Bool              // see abandonSecondCluster
 
 	mu       sync.Mutex
 	greeted  map[uint64]peer.Hello

@@ -34,8 +34,11 @@ const adviceSingle = "restore the file from a backup of this directory. Without 
 func (f *bootstrapper) whoAmI() (err error) {
 	o := f.c.opts
 	if o.Route != nil {
-		if _, err := o.FS.Stat(filepath.Join(o.Dir, removedMark)); err == nil { // If it cannot be seen, the others say it again.
+		if mark, err := readFile(o.FS, filepath.Join(o.Dir, removedMark)); err == nil { // If it cannot be read, the others say it again.
 			f.c.id, f.adrift = identity{server: randomID()}, errRemovedEarly
+			if string(mark) == secondClusterMark {
+				f.adrift = errSecondCluster
+			}
 			return nil
 		}
 	}

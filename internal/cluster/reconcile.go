@@ -55,6 +55,7 @@ func (rc *reconciler) reconcileLoop() {
 			return
 		case <-ticker.C:
 			rc.c.repairer.tick()
+			rc.shareLosses()
 			rc.releaseEvidence()
 			rc.deleteRemoved()
 			rc.quarantineOrphans()
@@ -252,8 +253,12 @@ func (rc *reconciler) openEngine(s *Stream, l *local) (err error) {
 	if l.engine, err = store.Open(l.name, engineOptions(&a.Config)); err != nil {
 		return rc.c.stores.refusedBy(l, len(a.Members()), err)
 	}
+	_, logged := rc.c.log.State(s.id)
 	if err := rc.beginStreamLog(s, l, begin); err != nil {
 		return err
+	}
+	if !logged && len(a.Members()) == 1 && rc.c.Clustered() {
+		rc.c.witness.reportOnceSynced() // No other server would notice if a restored disk lacked this replica.
 	}
 	if l.machine, err = stream.Open(l.engine, begin); err != nil {
 		return err

@@ -34,7 +34,7 @@ const ambiguousFor = time.Minute
 // JustReplaced reports whether a live server has recently taken over the name of another one.
 func (c *Cluster) JustReplaced(s *meta.Server) bool {
 	predecessor := func(old *meta.Server) bool { return old.Removed && old.ID != s.ID && old.Name == s.Name }
-	age := time.Duration(c.opts.WallClock() - s.Joined)
+	age := time.Duration(c.clock.now() - s.Joined)
 	return age.Abs() < ambiguousFor && c.isUp(s.ID) && slices.ContainsFunc(c.Meta().AllServers(), predecessor)
 }
 
@@ -56,6 +56,23 @@ func (c *Cluster) Remove(server uint64, force bool, done func(error)) {
 	})
 }
 
+// GuardsRemovals reports whether another server checks the removals that it handles.
+func (c *Cluster) GuardsRemovals(server uint64) bool { return !c.lacks(server, meta.FormatMembership) }
+
+// RemoveThrough applies this server's guard to a removal that a server without one carries out. If the guard refuses,
+// refused is called. Otherwise delegate is, and no other removal starts here until it has called end.
+func (c *Cluster) RemoveThrough(server uint64, delegate func(end func(error)), refused func(error)) {
+	if c.ctx.Err() != nil {
+		refused(ErrUnavailable)
+		return
+	}
+	c.wg.Go(func() {
+		if err := c.placer.guarded(server, false, func(*meta.RemovalGuard) error { return c.placer.wait(delegate) }); err != nil {
+			refused(err)
+		}
+	})
+}
+
 func (pl *placer) guard(force bool) *meta.RemovalGuard {
 	g := &meta.RemovalGuard{AcceptLoss: force}
 	for _, s := range pl.host.Meta().Servers() {
@@ -71,9 +88,19 @@ func (pl *placer) live(server uint64) bool {
 	return server == pl.host.id.server || pl.peers.responsive(server)
 }
 
-// markRemoved commits the removal. Below FormatMembership the guard cannot travel in the command, so it is checked here,
-// one removal at a time.
+// markRemoved commits the removal.
 func (pl *placer) markRemoved(server uint64, force bool) error {
+	return pl.guarded(server, force, func(g *meta.RemovalGuard) error {
+		if !pl.peers.Understands(meta.FormatMembership) {
+			g = nil
+		}
+		return pl.propose(&meta.RemoveServer{ID: server, Guard: g})
+	})
+}
+
+// guarded calls remove if the guard allows it, one removal at a time. Below FormatMembership this is the only check,
+// because the guard cannot travel in the command.
+func (pl *placer) guarded(server uint64, force bool, remove func(*meta.RemovalGuard) error) error {
 	select {
 	case pl.removing <- struct{}{}:
 		defer func() { <-pl.removing }()
@@ -83,14 +110,11 @@ func (pl *placer) markRemoved(server uint64, force bool) error {
 	if pl.wait(pl.registry.ReadMeta) != nil {
 		return ErrUnavailable
 	}
-	command := &meta.RemoveServer{ID: server, Guard: pl.guard(force)}
-	if err := pl.host.Meta().CheckRemoval(server, command.Guard); err != nil {
+	g := pl.guard(force)
+	if err := pl.host.Meta().CheckRemoval(server, g); err != nil {
 		return err
 	}
-	if !pl.peers.Understands(meta.FormatMembership) {
-		command.Guard = nil
-	}
-	return pl.propose(command)
+	return remove(g)
 }
 
 // awaitUnseated waits until no restart can bring back a membership in which the server votes. Repeating the command

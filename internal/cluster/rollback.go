@@ -49,7 +49,7 @@ func (rb *rollbacks) open(id identity) (err error) {
 	rb.start = c.log.Batches()
 	for server, p := range rb.early { // order: any evidence will do
 		if cause := rb.check(server, p); cause != nil {
-			if err := rb.record(cause, p.Run); err != nil {
+			if err := rb.record(cause, p); err != nil {
 				return err
 			}
 		}
@@ -84,7 +84,7 @@ func (rb *rollbacks) replace(t timeline) error {
 	return nil
 }
 
-// progress is what this server reports to its peers; zero until the run is durable in the timeline.
+// progress returns this server's report to its peers. It is zero while a run cannot be recorded in the timeline.
 func (rb *rollbacks) progress() progress {
 	c := rb.c
 	enabled := c.Meta().Server(c.ServerID()) != nil && c.Understands(meta.FormatIncarnations)
@@ -93,11 +93,13 @@ func (rb *rollbacks) progress() progress {
 	if enabled && !rb.recorded && !rb.stopping {
 		rb.recordRun()
 	}
-	if !rb.recorded {
+	switch t := &rb.timeline; {
+	case rb.recorded:
+		return progress{Run: t.lastRun(), RunID: t.Runs[len(t.Runs)-1].ID, Batches: c.log.Batches()}
+	case enabled || rb.stopping:
 		return progress{}
 	}
-	t := &rb.timeline
-	return progress{Run: t.lastRun(), RunID: t.Runs[len(t.Runs)-1].ID, Batches: c.log.Batches()}
+	return progress{RunID: c.witness.process, Batches: c.log.Batches()}
 }
 
 // remind handles the progress that a peer remembers of this server. It returns before any Raft message of that peer
@@ -111,7 +113,7 @@ func (rb *rollbacks) remind(server uint64, p progress) {
 		}
 		rb.early[server] = p
 	} else if cause := rb.check(server, p); cause != nil {
-		rb.stop(cause, p.Run)
+		rb.stop(cause, p)
 	}
 }
 
@@ -121,7 +123,11 @@ func (rb *rollbacks) check(server uint64, p progress) error {
 	if rb.recorded {
 		end = rb.c.log.Batches()
 	}
-	if rb.timeline.covers(p, end) || planted.RollbackIgnored.On() {
+	covered := rb.timeline.covers(p, end)
+	if p.Run == 0 {
+		covered = p.RunID == rb.c.witness.process || p.Batches <= rb.start || slices.Contains(rb.timeline.Dismissed, p.RunID)
+	}
+	if covered || planted.RollbackIgnored.On() {
 		return nil
 	}
 	return fmt.Errorf("server %q remembers writes of this server (run %d, log batch %d) that the data directory does not have",
@@ -133,7 +139,7 @@ func (rb *rollbacks) suspect(group string, stopped error) {
 	if errors.Is(stopped, replica.ErrRolledBack) && rb.c.Clustered() && !planted.RollbackIgnored.On() {
 		rb.mu.Lock()
 		defer rb.mu.Unlock()
-		rb.stop(fmt.Errorf("%s: %w", group, stopped), 0)
+		rb.stop(fmt.Errorf("%s: %w", group, stopped), progress{})
 	}
 }
 
@@ -156,19 +162,19 @@ func (rb *rollbacks) superseded() error {
 }
 
 // record makes a rollback durable. The caller holds the lock.
-func (rb *rollbacks) record(cause error, run uint64) error {
+func (rb *rollbacks) record(cause error, p progress) error {
 	c := rb.c
 	c.opts.Logger.Error("Data directory was rolled back", "dir", c.opts.Dir, "evidence", cause.Error())
-	r := &rollback{Cause: cause.Error(), Detected: c.opts.WallClock(), Member: c.identity().member}
+	r := &rollback{Cause: cause.Error(), Detected: c.clock.latest(), Member: c.identity().member}
 	if c.opts.TrustLocalData {
 		r = nil
 	}
 	rb.recorded = false
-	return rb.replace(rb.timeline.withRollback(r, run))
+	return rb.replace(rb.timeline.withRollback(r, p))
 }
 
 // stop records a rollback that was found while replicas run, and stops them. The caller holds the lock.
-func (rb *rollbacks) stop(cause error, run uint64) {
+func (rb *rollbacks) stop(cause error, p progress) {
 	c := rb.c
 	if !c.opts.TrustLocalData {
 		rb.stopping = true
@@ -178,7 +184,7 @@ func (rb *rollbacks) stop(cause error, run uint64) {
 			}
 		}
 	}
-	if err := rb.record(cause, run); err != nil {
+	if err := rb.record(cause, p); err != nil {
 		c.onFatal(fmt.Errorf("the data directory was rolled back (%v), and recording that failed: %w", cause, err))
 	} else if rb.stopping {
 		c.onFatal(fmt.Errorf("the data directory was rolled back: %v; %w", cause, ErrRestart))
@@ -235,7 +241,7 @@ func (rb *rollbacks) lost(s *Stream, l *local) error {
 	switch sole := len(a.Members()) == 1; {
 	case l.kind == storeMemory && !sole: // Its log is all that it has, and the others have to count it as gone.
 		return fmt.Errorf("%w: its log was rolled back", replica.ErrLost)
-	case l.kind != storeMemory && sole && !logged && a.Created < r.Detected: // It would appear as empty.
+	case l.kind != storeMemory && sole && !logged && a.Created <= r.Detected: // It would appear as empty.
 		return fmt.Errorf("%w: the disk was restored from a snapshot that is older than the stream, and %w", replica.ErrLost, errSoleLost)
 	}
 	return nil
@@ -282,7 +288,7 @@ func (rb *rollbacks) tend() {
 		c.opts.Logger.Warn("Only replica was rolled back; writes after the snapshot are lost", "account", s.Account(), "stream", s.Name())
 	}
 	if now == nil {
-		c.opts.Logger.Info("Recovered from the rollback", "duration", time.Duration(c.opts.WallClock()-was.Detected).Round(time.Millisecond))
+		c.opts.Logger.Info("Recovered from the rollback", "duration", time.Duration(c.clock.latest()-was.Detected).Round(time.Millisecond))
 	}
 }
 

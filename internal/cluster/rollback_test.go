@@ -153,26 +153,48 @@ func TestRestoredSoleVoter(t *testing.T) {
 
 // The only replica of a bucket is newer than the snapshot. The bucket must not reappear empty.
 func TestRestoredDiskLacksOnlyReplica(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newRestorable(t, 3, nil)
-		snapshot := c.snapshot(0)
-		create(t, c.servers[0], bucketOn("b", 0))
-		c.write(0, "b", "v")
-		c.restore(0, snapshot)
-		c.start(0)
-		c.during(10*time.Second, func() {})
-		if s := c.servers[0].Stream("$G", "KV_b"); s.Machine() != nil || !errors.Is(s.Healthy(), errSoleLost) {
-			t.Errorf("health: %v", s.Healthy())
-		}
-		for range 2 { // Also after a restart, when only the health record is left.
-			c.recovered(func() {})
-			if c.servers[0].Stream("$G", "KV_b").Loss() == nil {
-				t.Error("the bucket is not reported as lost")
-			}
-			c.servers[0].Close()
+	for _, held := range []bool{false, true} {
+		runInBubble(t, fmt.Sprint("format held ", held), func(t *testing.T) {
+			var behind atomic.Int64 // A VM snapshot restores the clock too.
+			c := newRestorable(t, 3, func(o *Options) {
+				if o.HoldFormat = held; o.Name == "n0" {
+					o.WallClock = func() int64 { return time.Now().UnixNano() - behind.Load() }
+				}
+			})
+			snapshot := c.snapshot(0)
+			create(t, c.servers[0], bucketOn("b", 0))
+			c.putAnywhere(0, "KV_b", "$KV.b.k", "v")
+			time.Sleep(10 * time.Millisecond) // less than the interval of reports
+			c.restore(0, snapshot)
+			behind.Store(int64(time.Hour))
+			// A new leader of the meta group does not know how far the log of n0 reached.
+			eventually(t, "another leader", func() bool {
+				lead := c.servers[1].MetaLeader()
+				return lead != 0 && lead != c.servers[0].ServerID()
+			})
+			insist(t, "step down", func(done func(error)) {
+				c.servers[slices.IndexFunc(c.servers, func(s *Cluster) bool { return s.ServerID() == c.servers[1].MetaLeader() })].StepDownMeta("", done)
+			})
 			c.start(0)
-		}
-	})
+			c.during(10*time.Second, func() {})
+			if s := c.servers[0].Stream("$G", "KV_b"); s.Machine() != nil || !errors.Is(s.Healthy(), errSoleLost) {
+				t.Errorf("health: %v", s.Healthy())
+			}
+			for range 2 { // Also after a restart, when only the health record is left.
+				c.recovered(func() {})
+				for i, s := range c.servers {
+					if s.Stream("$G", "KV_b").Loss() == nil {
+						t.Errorf("n%d does not report the bucket as lost", i)
+					}
+				}
+				c.servers[0].Close()
+				c.start(0)
+			}
+			if stored, _ := c.servers[1].Kept(seenFile); held && len(stored) > 0 {
+				t.Errorf("reports are stored although the format is held: %s", stored)
+			}
+		})
+	}
 }
 
 // Recovering from a rollback gives the server a new member id in the meta group, which the snapshot does not have.
@@ -387,7 +409,7 @@ func TestTimelineCoversItsOwnPastOnly(t *testing.T) {
 			}
 		}
 		for _, p := range after {
-			settled := restored.withRollback(nil, p.Run)
+			settled := restored.withRollback(nil, p)
 			if !original.covers(p, end) || restored.covers(p, restoredEnd) || !settled.covers(p, restoredEnd) {
 				t.Fatalf("seed %d: %+v is misjudged", seed, p)
 			}

@@ -9,6 +9,9 @@ import (
 
 // progress is how far a server has written its log. Servers report theirs to each other, and remind each other of it
 // in the handshake. A disk that never came that far has been rolled back.
+//
+// Below meta.FormatIncarnations no timeline is written. Run is then 0, RunID identifies the process, and peers keep the
+// report in memory only.
 type progress struct {
 	Run     uint64 `json:"run"`     // counts the server's starts, from 1
 	RunID   uint64 `json:"run_id"`  // random, because a restored disk counts the same starts again
@@ -16,6 +19,9 @@ type progress struct {
 }
 
 func (p progress) after(o progress) bool {
+	if p.Run == 0 && o.Run == 0 && p.RunID != o.RunID {
+		return p.RunID != 0 // The new process was reminded of o in its handshake.
+	}
 	return p.Run > o.Run || p.Run == o.Run && p.RunID == o.RunID && p.Batches > o.Batches
 }
 
@@ -28,6 +34,8 @@ type timeline struct {
 	// Settled is the number of runs before Runs[0]. Reports about them are too old to check, or were acted on.
 	Settled uint64        `json:"settled"`
 	Runs    []timelineRun `json:"runs"`
+	// Dismissed lists the RunIDs of reports without a run number that were acted on.
+	Dismissed []uint64 `json:"dismissed,omitempty"`
 
 	Rollback *rollback `json:"rollback,omitempty"`
 }
@@ -79,10 +87,13 @@ func (t timeline) withRun(r timelineRun) timeline {
 	return t
 }
 
-// withRollback returns the timeline after a rollback that a report about run has revealed. It settles all runs up to
-// that one, so the same evidence does not count twice.
-func (t timeline) withRollback(r *rollback, run uint64) timeline {
-	t.Settled, t.Runs, t.Rollback = max(t.lastRun(), run), nil, r
+// withRollback returns the timeline after a rollback that a report has revealed. It settles all runs up to the reported
+// one, so the same evidence does not count twice.
+func (t timeline) withRollback(r *rollback, p progress) timeline {
+	t.Settled, t.Runs, t.Rollback = max(t.lastRun(), p.Run), nil, r
+	if p.Run == 0 && p.RunID != 0 {
+		t.Dismissed = append([]uint64{p.RunID}, t.Dismissed[:min(len(t.Dismissed), timelineRuns)]...)
+	}
 	return t
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -18,11 +19,14 @@ import (
 // connected to (against an empty server with the name of a live one).
 type witness struct {
 	c       *Cluster
-	process uint64 // random; identifies this process
+	process uint64        // random; identifies this process
+	wake    chan struct{} // requests an immediate report
 
 	mu        sync.Mutex
 	seen      map[uint64]progress // by server
 	changed   bool                // seen, since it was last stored
+	members   []string            // see witnessGreeting
+	lost      map[uint64][]uint64 // by server; see progressFrame
 	processes map[uint64]uint64   // by server
 	links     map[uint64]peerLinks
 	duplicate streak // refusals of this process as a duplicate
@@ -36,12 +40,14 @@ type witness struct {
 type witnessGreeting struct {
 	Process uint64              `json:"process"`
 	Seen    map[uint64]progress `json:"seen,omitempty"`
+	Members []string            `json:"members,omitempty"` // the names of the cluster's servers; see abandonSecondCluster
 }
 
 // progressFrame is the payload of a KindProgress frame.
 type progressFrame struct {
 	Progress  progress          `json:"progress"`
-	Connected map[uint64]uint64 `json:"connected"` // the process of each server; 0 for an earlier release
+	Connected map[uint64]uint64 `json:"connected"`      // the process of each server; 0 for an earlier release
+	Lost      []uint64          `json:"lost,omitempty"` // Raft ids of the sender's sole replicas that are lost for good
 }
 
 // peerLinks are the servers that a peer was connected to, and when it said so.
@@ -66,7 +72,7 @@ const (
 
 func newWitness(c *Cluster) *witness {
 	w := &witness{
-		c: c, process: randomID(),
+		c: c, process: randomID(), wake: make(chan struct{}, 1), lost: make(map[uint64][]uint64),
 		seen: make(map[uint64]progress), processes: make(map[uint64]uint64), links: make(map[uint64]peerLinks),
 	}
 	c.Handle(peer.KindProgress, w.receive)
@@ -87,7 +93,12 @@ func (w *witness) load() {
 			}
 		}
 	}
-	w.c.Tell(witnessKey, witnessGreeting{Process: w.process, Seen: w.seen})
+	w.announce()
+}
+
+// announce updates the handshake. The caller holds the lock, unless the transport has not started yet.
+func (w *witness) announce() {
+	w.c.Tell(witnessKey, witnessGreeting{Process: w.process, Seen: w.seen, Members: w.members})
 }
 
 // greet checks the handshake of a peer, and checks this server against what the peer remembers of it.
@@ -98,6 +109,9 @@ func (w *witness) greet(from peer.Hello, g *greeting) error {
 	}
 	if err := w.admitProcess(from.Server, told.Process); err != nil {
 		return err
+	}
+	if g.Clock != 0 {
+		w.c.clock.observe(from.Server, g.Clock) // It dates a rollback, which may have set the local clock back too.
 	}
 	w.c.rollbacks.remind(from.Server, told.Seen[w.c.ServerID()])
 	return nil
@@ -160,11 +174,36 @@ func (w *witness) receive(from uint64, payload []byte) error {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.links[from] = peerLinks{f.Connected, time.Now()}
+	w.links[from], w.lost[from] = peerLinks{f.Connected, time.Now()}, f.Lost
 	if f.Progress.after(w.seen[from]) {
-		w.seen[from], w.changed = f.Progress, true
+		w.seen[from], w.changed = f.Progress, w.changed || f.Progress.Run != 0
+		w.announce()
 	}
 	return nil
+}
+
+// reportsLost reports whether a sole replica is lost for good according to its server.
+func (w *witness) reportsLost(r meta.Replica) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return r.Server != w.c.ServerID() && slices.Contains(w.lost[r.Server], r.ID)
+}
+
+// noteLost sets the local sole replicas that are reported as lost.
+func (w *witness) noteLost(replicas []uint64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.lost[w.c.ServerID()] = replicas
+}
+
+// reportOnceSynced reports this server's progress as soon as everything submitted to the log is durable.
+func (w *witness) reportOnceSynced() {
+	w.c.log.Submit(nil, func(error) {
+		select {
+		case w.wake <- struct{}{}:
+		default:
+		}
+	})
 }
 
 // run reports this server's progress to its peers, and stores theirs.
@@ -178,6 +217,8 @@ func (w *witness) run() {
 		case <-w.c.ctx.Done():
 			return
 		case <-ticker.C:
+			w.store(syncSeenEvery)
+		case <-w.wake:
 		}
 		up := w.c.PeerIDs()
 		f := progressFrame{Progress: w.c.rollbacks.progress(), Connected: make(map[uint64]uint64)}
@@ -185,6 +226,7 @@ func (w *witness) run() {
 		for _, server := range up {
 			f.Connected[server] = w.processes[server]
 		}
+		f.Lost = w.lost[w.c.ServerID()]
 		w.mu.Unlock()
 		frame := encodeJSON(f)
 		if round%progressRepeat == 0 || !bytes.Equal(frame, sent) {
@@ -195,25 +237,32 @@ func (w *witness) run() {
 			}
 		}
 		sent = frame
-		w.store(syncSeenEvery)
 	}
 }
 
-// store puts the progress of the peers into the handshake and on disk. One copy is current, so that a snapshot of this
-// disk has it. The other is synced at most once per interval, so that a power cut leaves some of the evidence.
+// store writes the progress of the peers to disk. One copy is current, so that a snapshot of this disk has it. The other
+// is synced at most once per interval, so that a power cut leaves some of the evidence.
 func (w *witness) store(interval time.Duration) {
 	c, m := w.c, w.c.Meta()
+	var members []string
+	for _, s := range m.Servers() {
+		members = append(members, s.Name)
+	}
 	w.mu.Lock()
-	seen, changed := maps.Clone(w.seen), w.changed
-	w.changed = false
-	w.mu.Unlock()
-	maps.DeleteFunc(seen, func(server uint64, _ progress) bool { // Its successor has its name, so it never returns.
+	maps.DeleteFunc(w.seen, func(server uint64, _ progress) bool { // Its successor has its name, so it never returns.
 		s := m.Server(server)
 		return s != nil && s.Removed && m.Prior(&meta.Server{Name: s.Name}).ID != server
 	})
+	if !slices.Equal(members, w.members) {
+		w.members = members
+		w.announce()
+	}
+	seen, changed := maps.Clone(w.seen), w.changed
+	w.changed = false
+	w.mu.Unlock()
+	maps.DeleteFunc(seen, func(_ uint64, p progress) bool { return p.Run == 0 })
 	var err error
 	if changed {
-		c.Tell(witnessKey, witnessGreeting{Process: w.process, Seen: seen})
 		err, w.unsynced = c.Keep(seenFile, encodeJSON(seen)), true
 	}
 	if w.unsynced && err == nil && time.Since(w.synced) >= interval {

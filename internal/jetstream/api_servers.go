@@ -74,7 +74,7 @@ func (c clusterCall) delegateRemoval(req *api.RemovalRequest) bool {
 	}
 	to := cl.MetaLeader()
 	for _, s := range cl.Meta().Servers() {
-		if !cl.Reachable(to) {
+		if !cl.Reachable(to) || !cl.GuardsRemovals(to) && cl.Reachable(s.ID) && cl.GuardsRemovals(s.ID) {
 			to = s.ID
 		}
 	}
@@ -82,14 +82,22 @@ func (c clusterCall) delegateRemoval(req *api.RemovalRequest) bool {
 	if err != nil || !cl.Reachable(to) {
 		return false
 	}
-	c.svc.remote.Ask(to, c.account.broker.Name(), c.subject(), body, forward.ReplyTimeout, func(o forward.Outcome) {
-		switch o.Verdict {
-		case forward.Answered:
-			c.relay(o)
-		case forward.NotHere, forward.Unsent:
-			c.refuse(api.ErrUnavailable)
-		}
-	})
+	delegate := func(end func(error)) {
+		c.svc.remote.Ask(to, c.account.broker.Name(), c.subject(), body, forward.ReplyTimeout, func(o forward.Outcome) {
+			defer end(nil)
+			switch o.Verdict {
+			case forward.Answered:
+				c.relay(o)
+			case forward.NotHere, forward.Unsent:
+				c.refuse(api.ErrUnavailable)
+			}
+		})
+	}
+	if cl.GuardsRemovals(to) {
+		delegate(func(error) {})
+	} else {
+		cl.RemoveThrough(cl.ServerID(), delegate, c.failed)
+	}
 	return true
 }
 

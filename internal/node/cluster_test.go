@@ -15,6 +15,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/config"
 )
 
@@ -24,6 +26,8 @@ type testCluster struct {
 	wires *network
 	disks map[int]vfs.FS
 	stops map[int]func()
+
+	opened sync.Map // *cluster.Cluster by server
 
 	mu  sync.Mutex
 	log strings.Builder
@@ -84,6 +88,7 @@ func (c *testCluster) start(i int, more string, routes ...int) {
 		Flags: flags, Config: cfg, Log: Log{Logger: slog.New(slog.NewTextHandler(c, nil)).With("on", i)},
 		World: World{FS: c.disks[i], ListenOn: c.wires.Listen, Dial: c.wires.Dial},
 	}
+	o.World.Opened = func(_ *broker.Broker, cl *cluster.Cluster) { c.opened.Store(i, cl) }
 	go func() { ended <- Run(ctx, o) }()
 	c.stops[i] = func() {
 		cancel()

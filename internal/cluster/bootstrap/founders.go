@@ -172,10 +172,11 @@ func (m *Machine) outsider(circle []meta.Server) string {
 
 // lonely reports whether a server whose routes lead to nobody else founds a cluster alone, and if it never does, why.
 func (m *Machine) lonely() (why string, ready bool) {
-	named := m.facts.Routes.Self || slices.ContainsFunc(m.facts.Peers, func(p Peer) bool {
+	seed := slices.ContainsFunc(m.facts.Peers, func(p Peer) bool {
 		v := m.view(p.ID)
 		return v != nil && !v.Hearsay && v.names(m.self.ID)
 	})
+	named := seed || m.facts.Routes.Self
 	if i := slices.IndexFunc(m.facts.Peers, func(p Peer) bool { return !p.Up && !p.Early }); !named && i >= 0 {
 		p := &m.facts.Peers[i]
 		return fmt.Sprintf("cluster.routes is empty, and server %q has connected but is unreachable at %s: set its cluster.advertise to an address that all servers can reach, or add it to this server's cluster.routes", p.Name, p.Route), false
@@ -183,5 +184,5 @@ func (m *Machine) lonely() (why string, ready bool) {
 	if !named {
 		return "cluster.routes is empty, and no other server lists this one: list all servers in every server's cluster.routes. For a one-server cluster, list this server itself; for a standalone server, remove the cluster block", false
 	}
-	return "", m.steps >= loneSteps
+	return "", m.routed >= loneSteps || seed && m.routed >= seedSteps
 }

@@ -10,9 +10,11 @@ import (
 )
 
 const (
-	// loneSteps is how long a server listens before it founds a cluster alone. Who has met it before calls
-	// again within two thirds of that.
-	loneSteps = 15
+	// loneSteps is how long a server listens before it bootstraps alone. It may replace a seed that vanished without a
+	// reset, and the members then dial again only when their old connections have been silent for five seconds.
+	loneSteps = 30
+	// seedSteps replaces loneSteps if an uninitialized server lists this one, as it does in a first start.
+	seedSteps = 15
 	// dialSteps is how long a server that called, or was heard of, may be out of reach before it is called at the
 	// address that it tells. Mostly this server's own routes lead to it.
 	dialSteps = 5
@@ -69,6 +71,7 @@ type Machine struct {
 	founded bool            // the last thing that happens
 
 	steps   int
+	routed  int // consecutive steps in which all routes were answered
 	facts   Facts
 	own     *Notice
 	notices map[uint64]*Notice
@@ -131,6 +134,9 @@ func (m *Machine) Step(self meta.Server, f Facts) (e Effects) {
 // see takes note of the facts.
 func (m *Machine) see(self meta.Server, f Facts) {
 	m.self, m.facts = self, f
+	if m.routed++; len(f.Routes.Missing) > 0 {
+		m.routed = 0 // While its own name does not lead to this server, the members cannot reach it either.
+	}
 	slices.SortFunc(m.facts.Peers, func(a, b Peer) int {
 		if a.ID < b.ID {
 			return -1
