@@ -46,6 +46,8 @@ const (
 	FormatRetain = 8 // buckets keep superseded revisions for a retention window
 
 	FormatReadLeases = 9 // replicas answer reads under a lease
+
+	FormatLeaseScopes = 9 // lease commands carry the keys that their sender may write; renewals are forwarded in batches
 )
 
 // FormatHeld is the format of release 89e7a00, the oldest at which a server can hold the cluster.
@@ -67,6 +69,7 @@ var Protections = []Protection{
 	{FormatAdmission, "limits that hold for concurrent requests"},
 	{FormatConsumers, "atomic transactions on mirrors, and interest streams that keep a message after its last delivery attempt"},
 	{FormatLeases, "leases, kept TTLs, ephemeral keys, audit and retention windows, which buckets cannot enable yet"},
+	{FormatLeaseScopes, "permission checks on leases that are atomic with the change, and the writer of a revocation"},
 }
 
 // FormatOf is what all servers have to understand before a stream may have the configuration.
