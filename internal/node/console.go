@@ -196,7 +196,11 @@ func proxied(r *http.Request) bool {
 	port := cmp.Or(named.Port(), map[bool]string{false: "80", true: "443"}[r.TLS != nil])
 	host := named.Hostname()
 	sameHost := local.IP.Equal(net.ParseIP(host)) || local.IP.IsLoopback() && (loopback(host) || allInterfaces(host))
-	return forwarded(r) || !sameHost || port != strconv.Itoa(local.Port)
+	if forwarded(r) || !sameHost || port != strconv.Itoa(local.Port) {
+		return true
+	}
+	// The caller may have forged the host.
+	return relaysOtherHosts(netip.AddrPortFrom(remote.Addr().Unmap(), remote.Port()), netip.AddrPortFrom(local.AddrPort().Addr().Unmap(), uint16(local.Port)))
 }
 
 // covers reports whether a listener on host takes connections to the address that the request came to.

@@ -1,0 +1,85 @@
+package node
+
+import (
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/prometheus/procfs"
+)
+
+// tcpListen is the state of a listening socket in /proc/net/tcp.
+const tcpListen = 10
+
+// relayCheck makes unauthenticated requests read the socket table one at a time.
+var relayCheck sync.Mutex
+
+// relaysOtherHosts reports whether the local process at the other end of a connection also serves a connection from another
+// host. A TCP proxy does so while it forwards one, and unlike a header, the caller cannot hide that. Without /proc it
+// returns false.
+func relaysOtherHosts(peer, local netip.AddrPort) bool {
+	relayCheck.Lock()
+	defer relayCheck.Unlock()
+	fs, err := procfs.NewDefaultFS()
+	if err != nil {
+		return false
+	}
+	v4, _ := fs.NetTCP() // Either family may be disabled.
+	v6, _ := fs.NetTCP6()
+	var sockets []tcpSocket
+	for _, s := range append(v4, v6...) {
+		sockets = append(sockets, tcpSocket{addrPort(s.LocalAddr, s.LocalPort), addrPort(s.RemAddr, s.RemPort), s.St, s.UID, s.Inode})
+	}
+	return relays(sockets, peer, local, func(inode uint64) []string { return filesOfOwner(fs, inode) })
+}
+
+type tcpSocket struct {
+	local, remote     netip.AddrPort
+	state, uid, inode uint64
+}
+
+func addrPort(ip net.IP, port uint64) netip.AddrPort {
+	a, _ := netip.AddrFromSlice(ip)
+	return netip.AddrPortFrom(a.Unmap(), uint16(port))
+}
+
+// relays is relaysOtherHosts for a socket table. files lists the open files of a socket's process, or nil if they cannot be
+// read. All sockets of the same user count then.
+func relays(sockets []tcpSocket, peer, local netip.AddrPort, files func(inode uint64) []string) bool {
+	i := slices.IndexFunc(sockets, func(s tcpSocket) bool { return s.local == peer && s.remote == local })
+	if i < 0 {
+		return false
+	}
+	listening := make(map[uint16]bool)
+	for _, s := range sockets {
+		if s.state == tcpListen {
+			listening[s.local.Port()] = true
+		}
+	}
+	inbound := make(map[string]bool)
+	for _, s := range sockets {
+		// A caller may half-close its connection and still read the replies, so the state may be any but listening.
+		if s.state != tcpListen && s.inode != 0 && s.uid == sockets[i].uid && listening[s.local.Port()] && !s.remote.Addr().IsLoopback() {
+			inbound[socketFile(s.inode)] = true
+		}
+	}
+	if len(inbound) == 0 {
+		return false
+	}
+	open := files(sockets[i].inode)
+	return open == nil || slices.ContainsFunc(open, func(name string) bool { return inbound[name] })
+}
+
+func socketFile(inode uint64) string { return "socket:[" + strconv.FormatUint(inode, 10) + "]" }
+
+func filesOfOwner(fs procfs.FS, inode uint64) []string {
+	all, _ := fs.AllProcs() // After an error the owner is unknown.
+	for _, p := range all {
+		if open, err := p.FileDescriptorTargets(); err == nil && slices.Contains(open, socketFile(inode)) {
+			return open
+		}
+	}
+	return nil
+}
