@@ -3,6 +3,7 @@ package delivery
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // bucketLog is the change log of a bucket's local replica. Every replica records changes whether or not it has
@@ -41,7 +43,19 @@ func (s *Set) trackReplica() {
 	b.drop()
 	if _, bucket := kv.BucketName(s.group.Name()); bucket && source != nil {
 		b.log = source.OpenChangeLog(s.svc.budget)
+		if copiesEveryKey(s.group.Config().Mirror) {
+			b.log.TrackHoles()
+		}
 	}
+}
+
+// copiesEveryKey reports whether a stream mirrors a whole bucket. A filter leaves holes that are no loss. origin may be nil.
+func copiesEveryKey(origin *api.StreamSource) bool {
+	if origin == nil {
+		return false
+	}
+	bucket, _ := kv.BucketName(origin.Name)
+	return slices.ContainsFunc(origin.Filters(), func(f string) bool { return subject.Subset(kv.Subject(bucket, ">"), f) })
 }
 
 // changeLog returns the change log of a replica, or nil.

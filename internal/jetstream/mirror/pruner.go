@@ -100,6 +100,7 @@ func (p *pruner) status() (comparing bool, err error) {
 func (p *pruner) run() {
 	var recheck time.Time // zero if none is due
 	var retry time.Duration
+	var poll removalPoll
 	for {
 		p.mu.Lock()
 		gap, origin, limit := p.mu.gap, p.mu.origin, p.mu.current
@@ -109,6 +110,7 @@ func (p *pruner) run() {
 		}
 		p.mu.Unlock()
 		if !first && (recheck.IsZero() || time.Now().Before(recheck)) {
+			p.pollRemovals(&poll, limit)
 			if !p.wait(p.wake, copyHeartbeat) {
 				return
 			}

@@ -46,8 +46,10 @@ type Log struct {
 	budget *Budget
 	chunks atomic.Pointer[[]*chunk] // oldest first; never nil
 
-	last    uint64 // every revision up to this one was appended, or precedes the log
-	gapFrom uint64 // first revision that the latest Reset passed over
+	last        uint64 // every revision up to this one was appended, or precedes the log
+	hole        uint64 // see Hole
+	tracksHoles atomic.Bool
+	gapFrom     uint64 // first revision that the latest Reset passed over
 
 	// The entries of a key form a chain that starts at its newest revision in the engine. orphans has the start of
 	// the chain for keys that have left the engine while a marker is still readable.
@@ -116,6 +118,7 @@ func (l *Log) append(m *storage.Message, prev uint64, kind Kind, shared bool) {
 		subjectLen: uint32(len(m.Subject)), headerLen: uint32(len(m.Header)), dataLen: uint32(len(copied)),
 	})
 	c.data = append(append(append(c.data, m.Subject...), m.Header...), copied...)
+	l.noteHole(m.Seq)
 	l.last = m.Seq
 	if kind == Purge {
 		for _, e := l.entry(prev); e != nil && e.purgedBy == 0; _, e = l.entry(e.prev) {

@@ -28,6 +28,7 @@ type feed struct {
 	catchingUp bool   // the cursor stands in for the log, and no loss has been counted for it yet
 	skips      uint64 // times that the watcher may have missed changes
 	unreported Gap
+	holesFrom  uint64 // holes in the log before this revision are counted, or precede the watcher
 }
 
 // Gap is a range of revisions of which a watcher receives only those that are still stored. The zero Gap is empty.
@@ -37,7 +38,7 @@ type Gap struct{ From, Through uint64 }
 func (s *source) follow(r storage.Reader, w *Window, start Cursor) {
 	s.cursor = start
 	end := r.State().LastSeq + 1
-	f := &feed{log: w.Log, selector: changelog.Selector{Filters: s.cursor.filters, Since: end}, catchingUp: w.From != 0}
+	f := &feed{log: w.Log, selector: changelog.Selector{Filters: s.cursor.filters, Since: end}, catchingUp: w.From != 0, holesFrom: end}
 	if w.From != 0 {
 		end = min(end, w.From)
 	}
@@ -120,7 +121,18 @@ func (s *source) seekFeed(r storage.Reader) (m storage.Message, ok bool) {
 		return m, false
 	}
 	f.next = m.Seq
+	f.countHole()
 	return m, true
+}
+
+// countHole counts a skip if a mirror has missed revisions since the last one. Their keys are unknown. It is called for
+// a pending change only, because a superseded revision of a watched key is followed by one.
+func (f *feed) countHole() {
+	if hole := f.log.Hole(); hole >= f.holesFrom {
+		catchingUp := f.catchingUp // A loss from the cursor's range is still to be counted.
+		f.skip(Gap{f.holesFrom, hole})
+		f.holesFrom, f.catchingUp = hole+1, catchingUp
+	}
 }
 
 // seekArchive is seekFeed for a position that precedes the log. inside is false if it precedes the retention window too.
@@ -261,6 +273,9 @@ func PlanResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, f
 		}
 	}
 	if intact(r, from, w.From) {
+		if log != nil && log.Hole() >= from {
+			w.Skipped = Gap{from, log.Hole()}
+		}
 		return w
 	}
 	if cfg.HeadersOnly {

@@ -1,0 +1,138 @@
+package mirror
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// A key can leave the origin without a marker and without a gap: it expires, or its stream is purged. The pruner therefore
+// polls the origin's info. The last sequence less the number of messages counts everything that the origin has ever
+// removed, so a comparison is needed only after that has changed.
+const (
+	pollMin   = 2 * time.Second // while keys may be expiring
+	pollMax   = time.Minute
+	pollBlind = 5 * time.Minute // between comparisons with an origin whose info the mirror may not request
+)
+
+// removalPoll is the state of that poll. The pruner's goroutine owns it.
+type removalPoll struct {
+	next     time.Time
+	answered time.Time // or when the last comparison without an answer was scheduled
+	removed  uint64    // by the origin, as of the last answer
+}
+
+// pollRemovals schedules a comparison if the origin has removed messages that the mirror may still hold.
+func (p *pruner) pollRemovals(poll *removalPoll, current uint64) {
+	now, target := time.Now(), p.c.to.stream.Machine()
+	if poll.answered.IsZero() || current == 0 || target == nil || target.State().Msgs == 0 || p.c.hasError() {
+		poll.next, poll.answered = now.Add(pollMin), now
+	}
+	if now.Before(poll.next) {
+		return
+	}
+	info := p.originInfo()
+	if info == nil {
+		if poll.next = time.Now().Add(pollMax); now.Sub(poll.answered) >= pollBlind {
+			poll.answered = now
+			p.sawGap(current)
+		}
+		return
+	}
+	own, origin := p.c.to.stream.Config(), &info.State
+	poll.next, poll.answered = time.Now().Add(pollInterval(info, own)), now
+	removed := origin.LastSeq - origin.Msgs
+	// An origin with another retention removes what was copied. One that is behind the mirror was replaced.
+	if removed == poll.removed || info.Config.Retention != api.LimitsRetention || origin.LastSeq < current {
+		return
+	}
+	poll.removed = removed
+	st := target.State()
+	if st.LastSeq != origin.LastSeq || st.Msgs != origin.Msgs || own.MaxMsgsPerSubject != info.Config.MaxMsgsPerSubject ||
+		!slices.Equal(p.c.source.Filters(), []string{">"}) {
+		p.sawGap(origin.LastSeq)
+	}
+}
+
+// pollInterval returns how soon the origin may lose a key without a marker that a mirror with the configuration own keeps.
+func pollInterval(info *api.StreamInfo, own *api.StreamConfig) time.Duration {
+	switch origin := &info.Config; {
+	case origin.Mirror != nil:
+		return pollMin // It prunes its own keys.
+	case origin.SubjectDeleteMarkerTTL > 0:
+		return pollMax
+	case origin.AllowMsgTTL && !own.AllowMsgTTL:
+		return pollMin
+	case origin.MaxAge == 0 || own.MaxAge != 0 && own.MaxAge <= origin.MaxAge:
+		return pollMax
+	}
+	left := info.Config.MaxAge
+	if info.State.Msgs > 0 {
+		left -= info.TimeStamp.Sub(info.State.FirstTime)
+	}
+	return min(max(left, pollMin), pollMax)
+}
+
+// originInfo returns the origin's configuration and state, or nil if they are not available.
+func (p *pruner) originInfo() *api.StreamInfo {
+	c, name := p.c, p.c.source.Name
+	request := c.source.API() + ".STREAM.INFO." + name
+	replies := make(chan []byte, 1)
+	reply := func(body []byte) {
+		select {
+		case replies <- slices.Clone(body):
+		default:
+		}
+	}
+	if !c.source.Here() {
+		a, inbox := c.to.account, "$JSC.R."+rand.Text()
+		defer a.SubscribeWide(inbox, "", func(m *broker.Msg) { reply(m.Data) }).Close()
+		if a.Publish(nil, a.Resolve(request), inbox, nil, nil) == 0 {
+			return nil
+		}
+		return p.awaitInfo(replies)
+	}
+	cs := c.to.svc.cluster.Stream(c.to.stream.Account(), name)
+	if cs == nil {
+		return nil
+	}
+	if m := cs.Machine(); m != nil {
+		return localInfo(cs.Config(), m)
+	}
+	to := cs.Route().Nearest()
+	if to == 0 || c.to.svc.requests == nil {
+		return nil
+	}
+	c.to.svc.requests.Ask(to, cs.Account(), request, nil, pageFor, func(o forward.Outcome) { reply(o.Body) })
+	return p.awaitInfo(replies)
+}
+
+func localInfo(cfg *api.StreamConfig, m *stream.Stream) *api.StreamInfo {
+	return &api.StreamInfo{Config: *cfg, State: m.State(), TimeStamp: time.Now()}
+}
+
+func (p *pruner) awaitInfo(replies <-chan []byte) *api.StreamInfo {
+	var r api.StreamInfoResponse
+	select {
+	case <-p.c.done:
+	case <-time.After(pageFor):
+	case body := <-replies:
+		if json.Unmarshal(body, &r) == nil && r.Error == nil {
+			return r.StreamInfo
+		}
+	}
+	return nil
+}
+
+// hasError reports whether the copier cannot read its origin.
+func (c *copier) hasError() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.err != nil
+}
