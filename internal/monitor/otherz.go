@@ -289,10 +289,35 @@ type RouteInfo struct {
 	InBytes      int64     `json:"in_bytes"`
 	OutBytes     int64     `json:"out_bytes"`
 	NumSubs      uint32    `json:"subscriptions"`
+
+	Subs       []string   `json:"subscriptions_list,omitempty"`
+	SubsDetail []RouteSub `json:"subscriptions_list_detail,omitempty"`
+}
+
+// RouteSub is a subscription that another server has announced.
+type RouteSub struct {
+	Account string `json:"account,omitempty"`
+	Subject string `json:"subject"`
+	Queue   string `json:"qgroup,omitempty"`
+}
+
+// RoutezQuery asks for the subscriptions of each route.
+type RoutezQuery struct {
+	Subscriptions bool `json:"subscriptions"`
+	Detail        bool `json:"subscriptions_detail"`
+}
+
+func parseRoutezQuery(values url.Values) (RoutezQuery, error) {
+	if values.Get("subs") == "detail" {
+		return RoutezQuery{Detail: true}, nil
+	}
+	q := queryReader{values: values}
+	subs := q.flag("subs")
+	return RoutezQuery{Subscriptions: subs}, q.err
 }
 
 // Routez returns what /routez shows.
-func (m *Monitor) Routez() *Routez {
+func (m *Monitor) Routez(q RoutezQuery) *Routez {
 	now := time.Now()
 	out := &Routez{ID: m.src.ServerID, Name: m.src.ServerName, Now: now.UTC(), Routes: []RouteInfo{}}
 	if m.src.Routes == nil {
@@ -303,7 +328,14 @@ func (m *Monitor) Routez() *Routez {
 			Rid: r.ID, RemoteID: r.RemoteID, RemoteName: r.RemoteName, DidSolicit: r.Solicited, IsConfigured: r.Configured,
 			IP: r.IP, Port: r.Port, Start: r.Start.UTC(), LastActivity: r.LastActivity.UTC(),
 			Uptime: uptime(now.Sub(r.Start)), Idle: uptime(max(now.Sub(r.LastActivity), 0)), Pending: r.Pending,
-			InMsgs: r.InMsgs, OutMsgs: r.OutMsgs, InBytes: r.InBytes, OutBytes: r.OutBytes,
+			InMsgs: r.InMsgs, OutMsgs: r.OutMsgs, InBytes: r.InBytes, OutBytes: r.OutBytes, NumSubs: uint32(r.NumSubs),
+		}
+		if q.Detail {
+			info.SubsDetail = r.Subs()
+		} else if q.Subscriptions {
+			for _, s := range r.Subs() {
+				info.Subs = append(info.Subs, s.Subject)
+			}
 		}
 		if r.RTT > 0 {
 			info.RTT = r.RTT.String()

@@ -102,7 +102,10 @@ func (m *Monitor) pages() []page {
 			q, err := parseSubszQuery(r.URL.Query())
 			return m.Subsz(q), http.StatusOK, err
 		}},
-		{"/routez", "", "Routes", func(*http.Request) (any, int, error) { return m.Routez(), http.StatusOK, nil }},
+		{"/routez", "", "Routes", func(r *http.Request) (any, int, error) {
+			q, err := parseRoutezQuery(r.URL.Query())
+			return m.Routez(q), http.StatusOK, err
+		}},
 		{"/healthz", "", "Health Probe", func(r *http.Request) (any, int, error) {
 			q, err := parseHealthzQuery(r.URL.Query())
 			if err != nil {

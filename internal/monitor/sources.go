@@ -250,6 +250,8 @@ type Route struct {
 	Pending              int
 	InMsgs, InBytes      int64
 	OutMsgs, OutBytes    int64
+	NumSubs              int // that the other server has announced
+	Subs                 func() []RouteSub
 }
 
 // Health looks whether the server can do its work.

@@ -67,7 +67,7 @@ func (n *node) sources() monitor.Sources {
 		Leaves:   n.leaf.stats,
 	}
 	if n.routes != nil {
-		src.Routes = func() []monitor.Route { return routeStats(n.cluster) }
+		src.Routes = func() []monitor.Route { return routeStats(n.cluster, n.routes) }
 	}
 	if n.streams != nil {
 		src.JetStream = streamStats{n.cluster, n.streams, cfg, &n.unconfigured}

@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/auth/operator"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/broker/routes"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/monitor"
@@ -176,7 +177,7 @@ func (f accountStats) Shared(name string) monitor.Shared {
 
 // routeStats shows the connections to other servers. They are kept by both sides, so each counts as
 // solicited here; a server that is silent is not among them, so each was active just now.
-func routeStats(c *cluster.Cluster) []monitor.Route {
+func routeStats(c *cluster.Cluster, interest *routes.Routes) []monitor.Route {
 	var out []monitor.Route
 	traffic := c.PeerTraffic()
 	for _, l := range c.PeerLinks() {
@@ -185,6 +186,13 @@ func routeStats(c *cluster.Cluster) []monitor.Route {
 			ID: l.Server, RemoteID: fmt.Sprintf("%016x", l.Server), RemoteName: l.Name,
 			Solicited: true, Configured: l.Configured, Start: l.Since, LastActivity: time.Now(),
 			RTT: t.RTT, Pending: t.Pending, InMsgs: t.InFrames, InBytes: t.InBytes, OutMsgs: t.OutFrames, OutBytes: t.OutBytes,
+			NumSubs: interest.CountSubscriptions(l.Server),
+			Subs: func() (all []monitor.RouteSub) {
+				for _, s := range interest.Subscriptions(l.Server) {
+					all = append(all, monitor.RouteSub(s))
+				}
+				return all
+			},
 		}
 		if host, port, err := net.SplitHostPort(l.Route); err == nil {
 			r.IP = host

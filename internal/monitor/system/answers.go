@@ -153,8 +153,9 @@ func (r *request) showConns(account string) {
 }
 
 func (r *request) routez() {
-	if r.read(nil) {
-		r.respond(r.monitor().Routez())
+	var q monitor.RoutezQuery
+	if r.read(&q) {
+		r.respond(r.monitor().Routez(q))
 	}
 }
 
