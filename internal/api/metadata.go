@@ -10,6 +10,8 @@ import (
 // dropped; it is stamped again into every answer.
 const serverMetadataPrefix = "_nats."
 
+const metadataRequiredLevel = serverMetadataPrefix + "req.level"
+
 // Metadata keys for bucket settings that the stream configuration has no field for.
 const (
 	// MetadataStorage chooses the engine behind file storage: StorageRocksDB.
@@ -121,8 +123,24 @@ func (c *StreamConfig) RequiredLevel() int {
 // Stamped returns a copy of c with the server's metadata, for an answer. version is left out of
 // listings, where it is empty.
 func (c StreamConfig) Stamped(version string, level int) StreamConfig {
+	stored, has := c.Metadata[metadataRequiredLevel]
 	c.Metadata = Stamp(c.Metadata, c.RequiredLevel(), version, level)
+	if has && stored == "" {
+		delete(c.Metadata, metadataRequiredLevel)
+	}
 	return c
+}
+
+// KeepUnstamped makes a restored configuration show no required level if its backup has none and it needs none, as on
+// nats-server. The empty level that records this ends with the next update, and earlier releases ignore it.
+func (c *StreamConfig) KeepUnstamped(backup *StreamConfig) {
+	if backup.Metadata[metadataRequiredLevel] != "" || c.RequiredLevel() > 0 {
+		return
+	}
+	if c.Metadata == nil {
+		c.Metadata = make(map[string]string)
+	}
+	c.Metadata[metadataRequiredLevel] = ""
 }
 
 // Stamp returns a copy of metadata with the required level and, unless version is empty, the
@@ -130,7 +148,7 @@ func (c StreamConfig) Stamped(version string, level int) StreamConfig {
 func Stamp(metadata map[string]string, required int, version string, level int) map[string]string {
 	m := make(map[string]string, len(metadata)+3)
 	maps.Copy(m, metadata)
-	m[serverMetadataPrefix+"req.level"] = strconv.Itoa(required)
+	m[metadataRequiredLevel] = strconv.Itoa(required)
 	if version != "" {
 		m[serverMetadataPrefix+"ver"] = version
 		m[serverMetadataPrefix+"level"] = strconv.Itoa(level)

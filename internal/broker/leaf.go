@@ -10,6 +10,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/cleatkv/cleat/internal/broker/msgtrace"
 	"github.com/cleatkv/cleat/internal/subject"
 	"github.com/cleatkv/cleat/internal/wire"
 )
@@ -97,6 +98,8 @@ type Arrival struct {
 	Header  []byte
 	Data    []byte
 
+	Trace *msgtrace.Trace // see Client.TraceArrival
+
 	Resolved     string // Account.Resolve of To, if the caller has computed it
 	PrivateReply bool   // Replace Reply by a subject that leads to the remote's user only.
 }
@@ -110,7 +113,7 @@ type Arrival struct {
 // If the subject is mapped and nothing subscribes to the result, missed is the mapped subject.
 func (c *Client) Arrive(out *Batch, r Remote, b *Beyond, shared string, m *Arrival) (missed string) {
 	a := c.Account()
-	msg := Msg{Subject: m.Subject, Reply: m.Reply, Header: m.Header, Data: m.Data, origin: origin{r, b}}
+	msg := Msg{Subject: m.Subject, Reply: m.Reply, Header: m.Header, Data: m.Data, Trace: m.Trace, origin: origin{r, b}}
 	switch {
 	case m.PrivateReply:
 		msg.Reply = a.HiddenReply(Address(m.Reply, ReachUser(b.User)))

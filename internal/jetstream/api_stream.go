@@ -87,7 +87,9 @@ func (c streamCall) update() {
 			c.configured(cs, false, err)
 		})
 	}
-	c.unlessConsumersExceed(cfg, func() { c.unlessReplicasExceed(cfg, propose) })
+	c.unlessOffline(cfg.Name, func() {
+		c.unlessConsumersExceed(cfg, func() { c.unlessReplicasExceed(cfg, propose) })
+	})
 }
 
 // config reads the configuration in a request and completes it; what is wrong with it is

@@ -65,6 +65,7 @@ func (c *call) streamRestore() {
 	}
 	delete(cfg.Metadata, api.MetadataRestoring)
 	streamCall{c}.complete(&cfg)
+	cfg.KeepUnstamped(&req.Config)
 	id, ok := c.svc.backups.begin(c.account.broker.Name())
 	if !ok {
 		c.refuse(api.ErrTooManyRequests)

@@ -7,12 +7,15 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"time"
 
+	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/broker/leaf"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/monitor"
+	"github.com/cleatkv/cleat/internal/server"
 )
 
 // leafNodes connects the leaf node service to the rest of the server.
@@ -38,6 +41,7 @@ func (ln *leafNodes) options(c *config.Config) leaf.Options {
 		PayloadMax: c.Limits.MaxPayload, PendingMax: int(c.Limits.MaxPending), WriteDeadline: c.Limits.WriteDeadline,
 		PingInterval: c.Limits.PingInterval, PingMax: c.Limits.PingMax,
 		Reconnect: l.Reconnect, Isolate: l.Isolate, HasQuorum: ln.hasQuorum, APISharing: apiSharing(c),
+		Report:      ln.report,
 		HoldsWrites: func() bool { return n.cluster != nil && n.cluster.HoldsWrites() },
 	}
 	if c.Cluster.Enabled() {
@@ -156,4 +160,21 @@ func defaultDomain(c *config.Config, a *config.Account) (all []broker.Mapping) {
 		all = append(all, broker.Mapping{Source: from, To: []broker.Destination{{Subject: prefix + to, Weight: 100}}})
 	}
 	return all
+}
+
+// report publishes the connect or disconnect event of a leaf connection.
+func (ln *leafNodes) report(i leaf.Info, closeReason string) {
+	ln.n.system.Connection(i.Account, closeReason == "", func() server.ConnInfo {
+		c := server.ConnInfo{
+			ID: i.ID, Kind: auth.LeafNode, Name: i.Name, Account: i.Account, User: i.User, Start: i.Start, Reason: closeReason,
+			RTT: i.RTT, InMsgs: i.InMsgs, InBytes: i.InBytes, OutMsgs: i.OutMsgs, OutBytes: i.OutBytes,
+		}
+		if t, ok := i.Remote.(*net.TCPAddr); ok {
+			c.IP, c.Port = t.IP.String(), t.Port
+		}
+		if closeReason != "" {
+			c.Stop = time.Now()
+		}
+		return c
+	})
 }

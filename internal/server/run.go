@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"math/rand/v2"
 
+	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/broker/msgtrace"
 	"github.com/cleatkv/cleat/internal/subject"
 	"github.com/cleatkv/cleat/internal/wire"
@@ -39,6 +40,13 @@ func (c *conn) ok() {
 
 // Reply subjects that only the server itself may use.
 var reservedReplies = [][]byte{[]byte("_R_."), []byte("_GR_."), []byte("$GR."), []byte("$JS.ACK.")}
+
+// Names that nats-server reserves for its own traffic, which may reach it over a leaf connection.
+var reservedSubjects = []byte("$NRG.")
+
+const reservedQueue = "_sys_"
+
+func (c *conn) inSystemAccount() bool { return c.client.Account() == c.srv.broker.System() }
 
 func (c *conn) publish(op *wire.Op) bool {
 	if op.Kind == wire.HPub && !c.headers() {
@@ -89,6 +97,13 @@ func (c *conn) route(op *wire.Op, t *msgtrace.Trace) {
 			}
 		}
 	}
+	if bytes.HasPrefix(op.Subject, reservedSubjects) && !c.inSystemAccount() {
+		text := `Permissions Violation for Publish to "` + string(op.Subject) + `"`
+		t.Refuse(text)
+		c.client.SendErr(&c.batch, text)
+		c.refused("Publish Violation - Subject", string(op.Subject), "")
+		return
+	}
 	if c.connect.Pedantic && !subject.ValidLiteral(string(op.Subject)) {
 		c.client.SendErr(&c.batch, errPublishSubject.Error())
 	}
@@ -107,7 +122,13 @@ func (c *conn) subscribe(op *wire.Op) bool {
 		c.refused("Subscription Violation Too Many Tokens - Subject", subj, string(op.Queue))
 		return true
 	}
-	if err := c.client.Subscribe(subj, string(op.Queue), string(op.Sid)); err != nil {
+	var err error
+	if string(op.Queue) == reservedQueue {
+		err = broker.DeniedSubscription(subj, reservedQueue)
+	} else {
+		err = c.client.Subscribe(subj, string(op.Queue), string(op.Sid))
+	}
+	if err != nil {
 		c.client.SendErr(&c.batch, err.Error())
 		c.refused("Subscription Violation - Subject", subj, string(op.Queue))
 		return true

@@ -47,8 +47,11 @@ func (i *ConnInfo) Client() api.ClientInfo {
 		Start: &start, Host: i.IP, ID: i.ID, Account: i.Account, User: i.User, Name: i.Name, Lang: i.Lang,
 		Version: i.Version, RTT: i.RTT, NameTag: i.AccountName, Kind: "Client", Type: "nats",
 	}
-	if i.Kind == auth.WebSocket {
+	switch i.Kind {
+	case auth.WebSocket:
 		c.Type = "websocket"
+	case auth.LeafNode:
+		c.Kind, c.Type = "Leafnode", ""
 	}
 	if !i.Stop.IsZero() {
 		stop := i.Stop.UTC()

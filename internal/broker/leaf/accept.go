@@ -162,6 +162,7 @@ func (c *conn) admit(connect *wire.LeafConnectJSON) {
 		Cluster: cmp.Or(connect.Cluster, connect.Name, connect.ServerID, c.String()), Hub: connect.Hub, User: id.User,
 	}
 	c.headers = connect.Headers && !o.NoHeaders
+	c.traces = c.headers && connect.Protocol >= tracingProtocol
 	c.isolated = connect.Isolate || o.Isolate
 	publish, subscribe := userFilters(id.Permissions)
 	c.perms.user, c.perms.receive, c.perms.send = id.Permissions, publish, subscribe.withDeny(connect.DenyPub)
@@ -179,7 +180,7 @@ func (c *conn) admit(connect *wire.LeafConnectJSON) {
 func (c *conn) infoLine(i *wire.LeafInfoJSON) []byte {
 	o := c.svc.options()
 	i.ServerID, i.ServerName, i.Version, i.GitCommit, i.Go = o.ServerID, o.ServerName, o.Version, o.GitCommit, runtime.Version()
-	i.Proto, i.Headers, i.AuthRequired, i.MaxPayload = 1, !o.NoHeaders, true, int64(c.payloadMax())
+	i.Proto, i.Headers, i.AuthRequired, i.MaxPayload = tracingProtocol, !o.NoHeaders, true, int64(c.payloadMax())
 	i.JetStream, i.Domain, i.APILevel, i.Cluster = o.JetStream, o.Domain, o.APILevel, o.Cluster
 	i.Host, i.Port = o.Listen.Host, port(c.svc.Addr())
 	i.ClientID, i.Nonce = c.id, c.nonce

@@ -60,6 +60,8 @@ type conn struct {
 	peerKey       string // see auth.Request.PeerKey
 	perms         permissions
 	headers       bool
+	traces        bool // the remote supports message tracing
+	opened        time.Time
 	isolated      bool
 	loopSubject   string
 	entry         *entryElection // nil unless this server belongs to a cluster and the remote is its hub
@@ -83,7 +85,7 @@ type conn struct {
 
 func (s *Service) newConn(nc net.Conn, d *dialer) *conn {
 	o := s.options()
-	c := &conn{svc: s, id: o.NextID(), dialer: d, raw: nc, sock: nc}
+	c := &conn{svc: s, id: o.NextID(), dialer: d, raw: nc, sock: nc, opened: time.Now()}
 	c.ctx, c.cancel = context.WithCancel(s.ctx)
 	c.client = o.Broker.NewLeafClient(c.id, c, o.PendingMax)
 	c.pinger.conn = c
@@ -123,6 +125,7 @@ func (c *conn) start(remoteHasJetStream bool) {
 	}
 	c.startAnnouncing()
 	c.pinger.start()
+	c.report("")
 	c.log().Info("Leafnode connection created", "domain", o.Domain, "remote_domain", c.remoteDomain)
 	if o.JetStream && remoteHasJetStream && o.Domain == c.remoteDomain && o.APISharing[c.client.Account().Name()] == APIPrivate {
 		c.log().Warn("Both ends of a leafnode connection have the same JetStream domain, so they are separate stores "+
@@ -367,5 +370,6 @@ func (c *conn) cleanup(err error) {
 	c.svc.remove(c, reason)
 	if c.established.Load() {
 		c.log().Info("Leafnode connection closed", "reason", reason)
+		c.report(reason)
 	}
 }

@@ -34,6 +34,7 @@ func (c *conn) dialHandshake(u *url.URL) (err error) {
 	c.nonce = info.Nonce
 	c.remoteName, c.remoteDomain = cmp.Or(info.ServerName, info.ServerID), info.Domain
 	c.headers = info.Headers && !o.NoHeaders
+	c.traces = c.headers && info.Proto >= tracingProtocol
 	c.dialer.discover(info.LeafURLs)
 	line, err := c.connectLine(u)
 	if err != nil {
@@ -115,7 +116,7 @@ func (c *conn) connectLine(u *url.URL) ([]byte, error) {
 	connect := wire.LeafConnectJSON{
 		Version: o.Version, ServerID: o.ServerID, Name: o.ServerName, Domain: o.Domain, Cluster: o.origin(), Hub: r.Hub,
 		Headers: c.headers, JetStream: o.JetStream, DenyPub: r.DenyImports, Isolate: r.AskIsolate,
-		RemoteAccount: c.identity.Load().Account, Protocol: 1,
+		RemoteAccount: c.identity.Load().Account, Protocol: tracingProtocol,
 	}
 	if u.User != nil {
 		connect.User = u.User.Username()

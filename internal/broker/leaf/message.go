@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/broker/msgtrace"
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
@@ -40,8 +41,28 @@ func (c *conn) route(out *broker.Batch, m *broker.Arrival) bool {
 	if i := slices.Index(m.Queues, queue); i >= 0 && c.entry != nil && !c.entry.active() {
 		m.Queues = slices.Delete(m.Queues, i, i+1) // Storing it now could overtake the new entry.
 	}
+	if len(m.Header) > 0 && c.client.Asks(m.Header) {
+		traced, pass := *m, false
+		if traced.Trace, pass = c.client.TraceArrival(m, c.mayTraceTo); !pass {
+			return true
+		}
+		defer traced.Trace.End()
+		m = &traced
+	}
 	return c.client.Arrive(out, c, c.beyond, queue, m) == ""
 }
+
+// mayTraceTo reports whether the remote may have trace events sent to a subject. A trace does not use up a right to reply.
+func (c *conn) mayTraceTo(dest string) bool {
+	p := &c.perms
+	return p.localReceive.allows(dest) && p.receive.allows(dest) && !p.user.DeniesPublish(c.client.Account().Resolve(dest))
+}
+
+// tracingProtocol is the version of the leaf protocol from which a server adds its own events to a trace.
+const tracingProtocol = 3
+
+// Peer implements broker.TracingRemote.
+func (c *conn) Peer() (msgtrace.Peer, bool) { return c.client.LeafPeer(), c.traces }
 
 // Passes implements broker.Gate.
 func (c *conn) Passes(m broker.Crossing) bool { return c.perms.maySend(m) }
@@ -57,6 +78,8 @@ func (c *conn) Forward(a *broker.Account, to string, m *broker.Msg, _ bool, queu
 	hdr := m.Header
 	if !c.headers {
 		hdr = nil
+	} else if len(hdr) > 0 && len(hdr)+len(m.Data) > c.payloadMax() {
+		hdr = broker.WithoutAddedHeaders(hdr) // The remote would close the connection.
 	}
 	c.client.SendLeaf(m.Out, subj, reply, queues, hdr, m.Data)
 }

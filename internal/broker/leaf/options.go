@@ -34,6 +34,9 @@ type Options struct {
 	// HoldsWrites reports whether this server has accepted writes that are waiting for a leader. nil means never.
 	HoldsWrites func() bool
 
+	// Report, if not nil, is called when a connection is established, and with a reason when it has closed.
+	Report func(i Info, closeReason string)
+
 	// APISharing lists the accounts whose JetStream subjects cross leaf connections without a domain.
 	APISharing map[string]APISharing
 

@@ -12,6 +12,8 @@ type Info struct {
 	ID                uint64
 	Name              string // of the remote server
 	Account           string
+	User              string
+	Start             time.Time
 	Hub               bool // the remote is the hub
 	Isolated          bool // the remote does not receive the interest of other leaves
 	Remote            net.Addr
@@ -25,15 +27,26 @@ type Info struct {
 // Connections describes the established connections.
 func (s *Service) Connections() (all []Info) {
 	for _, c := range s.established() {
-		i := Info{
-			ID: c.id, Name: c.remoteName, Account: c.client.Account().Name(), Hub: c.beyond.Hub, Isolated: c.isolated,
-			Remote: c.raw.RemoteAddr(), RTT: c.pinger.roundTrip(), InMsgs: c.inMsgs.Load(), InBytes: c.inBytes.Load(),
-			NumSubscriptions: c.remoteSubs.len(), Subscriptions: c.remoteSubs.subjects,
-		}
-		i.OutMsgs, i.OutBytes, _ = c.client.Output()
-		all = append(all, i)
+		all = append(all, c.info())
 	}
 	return all
+}
+
+func (c *conn) info() Info {
+	i := Info{
+		ID: c.id, Name: c.remoteName, Account: c.client.Account().Name(), Hub: c.beyond.Hub, Isolated: c.isolated,
+		Remote: c.raw.RemoteAddr(), RTT: c.pinger.roundTrip(), InMsgs: c.inMsgs.Load(), InBytes: c.inBytes.Load(),
+		User: c.client.User(), Start: c.opened, NumSubscriptions: c.remoteSubs.len(), Subscriptions: c.remoteSubs.subjects,
+	}
+	i.OutMsgs, i.OutBytes, _ = c.client.Output()
+	return i
+}
+
+// report announces that the connection is established, or has closed for a reason.
+func (c *conn) report(closeReason string) {
+	if report := c.svc.options().Report; report != nil {
+		report(c.info(), closeReason)
+	}
 }
 
 // Totals are the counts of an account's connections, open and closed.

@@ -1,0 +1,60 @@
+package broker
+
+import (
+	"bytes"
+	"encoding/json"
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/broker/msgtrace"
+)
+
+// headerRequestInfo tells an exported service which account a request comes from. Services authorize by it, so a value
+// that the sender supplied never passes an import.
+const headerRequestInfo = "Nats-Request-Info"
+
+// withRequestInfo returns the header of a request that passes the import to the subject to. Streams and the API know the
+// sender anyway, and must not store the header.
+func (im *serviceImport) withRequestInfo(header []byte, from *Client, to string) []byte {
+	header = withoutHeader(header, headerRequestInfo)
+	if im.there.Captures(to) || to[0] == '$' {
+		return header
+	}
+	info := struct {
+		Account string `json:"acc"`
+		Service string `json:"svc,omitempty"` // the last importer in a chain
+	}{Account: im.here.name}
+	if from != nil && from.Account() != im.here {
+		info.Account, info.Service = from.Account().name, im.here.name
+	}
+	value, _ := json.Marshal(info) // Strings always encode.
+	first, rest, framed := bytes.Cut(header, []byte("\r\n"))
+	if len(header) == 0 {
+		first, rest = []byte("NATS/1.0"), []byte("\r\n")
+	} else if !framed {
+		return header // No client can parse it.
+	}
+	return slices.Concat(first, []byte("\r\n"+headerRequestInfo+": "), value, []byte("\r\n"), rest)
+}
+
+// WithoutAddedHeaders removes the headers that servers add on the way, for a message that they have made too large.
+func WithoutAddedHeaders(header []byte) []byte {
+	header = withoutHeader(withoutHeader(header, headerRequestInfo), msgtrace.HeaderHop)
+	if string(header) == "NATS/1.0\r\n\r\n" {
+		return nil
+	}
+	return header
+}
+
+// withoutHeader removes every line that a lenient parser could take for the named header. It copies only if there is one.
+func withoutHeader(header []byte, name string) []byte {
+	named := func(line []byte) bool {
+		key, _, _ := bytes.Cut(line, []byte(":"))
+		return bytes.EqualFold(bytes.TrimSpace(key), []byte(name))
+	}
+	for line := range bytes.Lines(header) {
+		if named(line) {
+			return bytes.Join(slices.DeleteFunc(slices.Collect(bytes.Lines(header)), named), nil)
+		}
+	}
+	return header
+}
