@@ -21,6 +21,9 @@ type inflight struct {
 	last        uint64 // counter of the last batch proposed
 	rounds      int    // rounds whose last batch is in flight
 	pipeline    pipeline
+	gathering   gathering
+	added       int // commands since the last round started
+	roundSize   int // commands of the last round
 }
 
 // add gives a batch its id and the leader's timestamp, and tracks it until it is removed.
@@ -28,6 +31,7 @@ func (f *inflight) add(p *pack, now int64, tick uint64) {
 	f.last++
 	p.seal(now, f.incarnation, f.last)
 	p.bornTick = tick
+	f.added += len(p.waiters)
 	f.batches[f.last] = p
 	p.size = len(p.data)
 	f.bytes += p.size
@@ -38,6 +42,7 @@ func (f *inflight) startRound(now time.Duration) {
 	p := f.batches[f.last]
 	p.endsRound, p.started, f.pipeline.started = true, now, now
 	f.rounds++
+	f.roundSize, f.added = f.added, 0
 }
 
 // remove stops tracking a completed batch.

@@ -13,6 +13,8 @@ type pendingProposals struct {
 	sync.Mutex
 	batches   []*pack
 	bytes     int
+	commands  int  // in batches
+	wakeAt    int  // number of commands that wakes the owner even if queued is set; see await
 	usual     int  // commands in the last batch taken; a capacity hint for the next
 	queued    bool // the owner will check again without being woken
 	returning bool // the batches are about to be requeued, and no new command may overtake them
@@ -48,7 +50,8 @@ func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, siz
 	p.reserved, p.total = p.reserved+reserved, &in.reserved
 	p.charge(in.budget)
 	in.bytes += size
-	wake = !in.queued
+	in.commands++
+	wake = !in.queued || in.commands == in.wakeAt
 	in.queued = true
 	return wake, nil
 }
@@ -63,6 +66,7 @@ func (in *pendingProposals) take() (batches []*pack, returning bool) {
 		in.usual = len(batches[0].waiters)
 	}
 	in.batches, in.bytes, in.queued = nil, 0, len(batches) > 0
+	in.commands, in.wakeAt = 0, 0
 	in.returning = in.returning && len(batches) > 0
 	return batches, in.returning
 }
@@ -75,12 +79,27 @@ func (in *pendingProposals) resume() bool {
 	return in.queued
 }
 
+// await reports whether fewer than n commands are pending. If so, the n-th one wakes the owner.
+func (in *pendingProposals) await(n int) bool {
+	in.Lock()
+	defer in.Unlock()
+	in.wakeAt = n
+	return in.commands < n
+}
+
+// count returns the number of pending commands.
+func (in *pendingProposals) count() int {
+	in.Lock()
+	defer in.Unlock()
+	return in.commands
+}
+
 // takeAndBlock returns the batches queued after those being requeued, and blocks new proposals until unblock is called.
 func (in *pendingProposals) takeAndBlock() []*pack {
 	in.Lock()
 	defer in.Unlock()
 	batches := in.batches
-	in.batches, in.bytes, in.returning = nil, 0, true
+	in.batches, in.bytes, in.commands, in.returning = nil, 0, 0, true
 	return batches
 }
 
@@ -108,7 +127,7 @@ func (in *pendingProposals) close(err error) []*pack {
 		in.closed = err
 	}
 	batches := in.batches
-	in.batches, in.bytes, in.returning = nil, 0, false // Earlier commands are refused, so later ones overtake nothing.
+	in.batches, in.bytes, in.commands, in.returning = nil, 0, 0, false // Earlier commands are refused, so later ones overtake nothing.
 	return batches
 }
 

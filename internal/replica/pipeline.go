@@ -51,7 +51,7 @@ type admission uint8
 
 const (
 	admitNow        admission = iota
-	admitAfterPause           // once the spacing has passed
+	admitAfterPause           // once the spacing has passed, or a gathering has ended
 	admitAfterRound           // once a round completes
 )
 
@@ -105,6 +105,9 @@ func (s *Shard) retryAfterPause(r *Replica) {
 // admitAppends reports when a leader may propose its next round.
 func admitAppends(r *Replica) admission {
 	if !r.inflight.roundInFlight() {
+		if r.inflight.gathering.waits(r.shard.now, &r.pending) {
+			return admitAfterPause
+		}
 		return admitNow
 	}
 	a := r.inflight.pipeline.admit(r.shard.now, r.inflight.rounds)

@@ -181,7 +181,7 @@ func (r *Replica) apply(e *pb.Entry) error {
 	}
 	r.inflight.remove(p)
 	if p.endsRound {
-		r.inflight.pipeline.completed(r.shard.now, p.started, r.shard.writes.sync.value())
+		completeRound(r, p)
 	}
 	for i, w := range p.finish() {
 		w.Done(results[i], nil)
