@@ -21,6 +21,8 @@ type Batch struct {
 	depth   int
 	backlog int
 
+	throttle throttle // see WorkQueue
+
 	lookups uint64 // since the last Flush, which keeps the shared counter off the path of each message
 	broker  *Broker
 }

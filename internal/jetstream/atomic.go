@@ -58,6 +58,7 @@ func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 		if b.h.bucket {
 			w.op, w.begun = opPut, sinceEpoch()
 		}
+		w.work = b.h.writes.Add(m.Out, len(one.body))
 		b.h.stream.Propose(stream.EncodeBatch(one.body), w)
 	default:
 		tracedMessageOf(m).done(b.h, nil, nil)

@@ -102,6 +102,7 @@ func (g *ingest) publish(m *broker.Msg) {
 		w.Done(nil, refused)
 		return
 	}
+	w.work = g.h.writes.Add(m.Out, len(m.Header)+len(m.Data))
 	g.h.stream.Publish(proposalOf(m), w)
 }
 
@@ -128,6 +129,7 @@ type publishWaiter struct {
 	batch string // that it has committed, of count messages
 	count uint64
 	trace *tracedMessage
+	work  int64 // its share of h.writes; 0 if it was not proposed
 }
 
 var publishWaiters = sync.Pool{New: func() any { return new(publishWaiter) }}
@@ -136,6 +138,9 @@ var publishWaiters = sync.Pool{New: func() any { return new(publishWaiter) }}
 func (w *publishWaiter) Done(result any, err error) {
 	h, reply, op, begun := w.h, w.reply, w.op, w.begun
 	batch, count, trace := w.batch, w.count, w.trace
+	if w.work != 0 {
+		h.writes.Finish(w.work, err == nil)
+	}
 	*w = publishWaiter{}
 	publishWaiters.Put(w)
 	defer panics.Contain(h.svc.log, "acknowledgement")

@@ -140,6 +140,8 @@ type hosted struct {
 		sync.Mutex // held while the parts are updated or stopped
 		stopped    bool
 	}
+
+	writes broker.WorkQueue // publishes that this server has accepted and not answered yet
 }
 
 // New makes the service. Its workers run until Close.

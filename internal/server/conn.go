@@ -178,9 +178,12 @@ func (c *conn) account() {
 
 const stallPause = 2 * time.Millisecond
 
-// stall holds up a client whose messages pile up at a receiver, which may just be slower for a
-// while, before that receiver is cut off.
+// stall delays the next read while the client's messages queue up in a stream, or at a subscriber that would otherwise be
+// disconnected although it may be slow only for a moment.
 func (c *conn) stall() {
+	if c.batch.Throttle() {
+		c.stats.stalls.Add(1)
+	}
 	if c.batch.Backlog() > c.opts.PendingMax/4*3 {
 		c.stats.stalls.Add(1)
 		time.Sleep(stallPause)

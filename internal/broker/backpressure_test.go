@@ -1,0 +1,69 @@
+package broker
+
+import (
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A message of this size is a quarter of the limit.
+const quarterOfWork = workMax/4 - messageOverhead
+
+func TestPublishersResumeInOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var q WorkQueue
+		var work int64
+		batches := make([]Batch, 7)
+		for i := range batches {
+			work = q.Add(&batches[i], quarterOfWork)
+		}
+		resumed := make(chan int, len(batches))
+		for i := range slices.Backward(batches) {
+			go func() {
+				if batches[i].Throttle() {
+					resumed <- i
+				}
+			}()
+			synctest.Wait()
+		}
+		for want := 4; want < len(batches); want++ {
+			time.Sleep(workStalledAfter * 3 / 4) // The last one waits for longer than that, but the queue moves.
+			if len(resumed) != 0 {
+				t.Fatalf("publisher %d resumed early", <-resumed)
+			}
+			q.Finish(work, true)
+			if got := <-resumed; got != want {
+				t.Fatalf("publisher %d resumed, want %d", got, want)
+			}
+		}
+		if batches[6].Throttle() {
+			t.Error("a publisher waits again without having published")
+		}
+	})
+}
+
+func TestStalledReceiverHoldsNoConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var q WorkQueue
+		var out Batch
+		var work int64
+		publish := func() time.Duration {
+			began := time.Now()
+			work = q.Add(&out, workMax)
+			out.Throttle()
+			return time.Since(began)
+		}
+		if waited := publish(); waited != workStalledAfter {
+			t.Errorf("the first publish waited %s", waited)
+		}
+		q.Finish(work, false)
+		if waited := publish(); waited != 0 {
+			t.Errorf("after a timeout, a publish waited %s", waited)
+		}
+		q.Finish(work, true)
+		if publish() == 0 {
+			t.Error("no backpressure after the receiver has recovered")
+		}
+	})
+}
