@@ -82,6 +82,10 @@ func HasEmptyToken(s string) bool {
 
 // Match reports whether the pattern matches the subject, whose tokens are all taken literally.
 func Match(pattern, subject string) bool {
+	// Most filters are a literal prefix and ">", such as that of a watcher.
+	if n := len(pattern) - 1; n > 0 && pattern[n-1:] == "."+tail && len(subject) > n && subject[:n] == pattern[:n] {
+		return true
+	}
 	for {
 		p, prest, pmore := strings.Cut(pattern, ".")
 		if p == tail && !pmore {

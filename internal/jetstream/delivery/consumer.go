@@ -167,12 +167,18 @@ func (c *Consumer) step(t *consumer.Turn) (d turnResult) {
 
 // send publishes the output of a turn.
 func (c *Consumer) send(out *broker.Batch, t *consumer.Turn) {
-	a := c.set.account
+	var series broker.Series
 	for i := range t.Out {
-		if o := &t.Out[i]; o.Advisory != nil {
+		switch o := &t.Out[i]; {
+		case o.Advisory != nil:
 			c.set.advise(out, c.name, o.Advisory)
-		} else {
-			a.Deliver(out, o.To, o.Queue, o.Subject, o.Reply, o.Header, o.Data)
+		case series.Reaches(o.To, o.Queue):
+			series.Deliver(o.Subject, o.Reply, o.Header, o.Data)
+		case i+1 < len(t.Out) && t.Out[i+1].To == o.To:
+			series = c.set.account.SeriesTo(out, o.To, o.Queue)
+			series.Deliver(o.Subject, o.Reply, o.Header, o.Data)
+		default:
+			c.set.account.Deliver(out, o.To, o.Queue, o.Subject, o.Reply, o.Header, o.Data)
 		}
 	}
 }

@@ -45,8 +45,10 @@ type Set struct {
 		sync.Mutex
 		list, spare []runner
 		inline      []runner
+		crowd       []runner // the current push watchers beyond those; see fanOut
 	}
 
+	fanOut  fanOut
 	changes bucketLog
 
 	// recent caches the newest messages, so that consumers without a change log read each of them once.
@@ -134,8 +136,10 @@ func (s *Set) wakeLater(c *Consumer) {
 	s.wakes.Lock()
 	defer s.wakes.Unlock()
 	switch {
-	case !inline || len(s.wakes.inline) == inlineMax:
+	case !inline:
 		s.wakes.list = append(s.wakes.list, c)
+	case len(s.wakes.inline) == inlineMax:
+		s.wakes.crowd = append(s.wakes.crowd, c)
 	case !slices.Contains(s.wakes.inline, runner(c)):
 		s.wakes.inline = append(s.wakes.inline, c)
 	}
@@ -145,6 +149,14 @@ func (s *Set) wakeLater(c *Consumer) {
 func (s *Set) Applied() {
 	s.trackReplica()
 	s.wakes.Lock()
+	if s.fanOut.hold(s.sched, s.wakes.inline, s.wakes.crowd) {
+		clear(s.wakes.inline)
+		s.wakes.inline = s.wakes.inline[:0]
+	} else {
+		s.wakes.list = append(s.wakes.list, s.wakes.crowd...)
+	}
+	clear(s.wakes.crowd)
+	s.wakes.crowd = s.wakes.crowd[:0]
 	list := s.wakes.list
 	s.wakes.list, s.wakes.spare = s.wakes.spare, nil
 	var inline [inlineMax]runner

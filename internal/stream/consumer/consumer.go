@@ -54,7 +54,6 @@ type Consumer struct {
 	notBefore int64  // nothing new is delivered before (rate limit, replay at original rate)
 	replay    uint64 // messages up to this sequence are replayed at their original rate
 	prevTime  int64  // when the message before was stored, for that
-	scratch   []byte
 
 	updated bool       // the configuration changed since the last turn, which counts as activity
 	pausing bool       // a pause was seen, so its end is reported
@@ -306,7 +305,7 @@ func (c *Consumer) send(d *delivery, to, queue, pin string, t *Turn) int {
 	seq, count := c.acks.Deliver(m.Seq, t.Now)
 	c.peeked = false
 	o := Out{To: to, Queue: queue, Subject: m.Subject, Header: m.Header, Data: m.Data}
-	o.Reply = c.ackSubject(m, seq, count)
+	o.Reply = t.replies.encode(c.ackPrefix, m, count, seq, c.source.pending())
 	if c.cfg.HeadersOnly {
 		o.Header, o.Data = withSize(m), nil
 	}
@@ -320,13 +319,13 @@ func (c *Consumer) send(d *delivery, to, queue, pin string, t *Turn) int {
 }
 
 // size is what send would return, as far as it is known beforehand.
-func (c *Consumer) size(d *delivery) int {
+func (c *Consumer) size(d *delivery, t *Turn) int {
 	m := &d.msg
 	size := len(m.Subject) + len(m.Header) + len(m.Data)
 	if c.cfg.HeadersOnly {
 		size = len(m.Subject) + len(withSize(m))
 	}
-	return size + len(c.ackSubject(m, c.acks.Delivered().Consumer+1, c.acks.Count(m.Seq)+1))
+	return size + len(t.replies.encode(c.ackPrefix, m, c.acks.Count(m.Seq)+1, c.acks.Delivered().Consumer+1, c.source.pending()))
 }
 
 // limitRate puts the next delivery off so that no more than the configured bits a second pass,

@@ -212,7 +212,7 @@ func (c *Consumer) servePulls(t *Turn) {
 		if w == nil {
 			return // Nobody who waits may have it.
 		}
-		if w.MaxBytes > 0 && c.size(d) > w.bytes {
+		if w.MaxBytes > 0 && c.size(d, t) > w.bytes {
 			t.status(w.Reply, "409 Message Size Exceeds MaxBytes", w)
 			c.pulls.remove(w)
 			continue

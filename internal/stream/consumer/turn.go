@@ -26,7 +26,8 @@ type Turn struct {
 	bytes int
 	ahead []storage.Message // loaded, in order; those from behind on are not delivered yet
 
-	behind int
+	behind  int
+	replies replyEncoder
 }
 
 // Bounds of what a turn loads at once.
@@ -194,22 +195,6 @@ func (t *Turn) heartbeat(to, queue string, c *Consumer, stalled string) {
 	}
 	h = append(h, "\r\n\r\n"...)
 	t.Out = append(t.Out, Out{To: to, Queue: queue, Subject: to, Header: h})
-}
-
-// ackSubject is the reply subject of a message; clients read its metadata from it.
-func (c *Consumer) ackSubject(m *storage.Message, consumerSeq uint64, count int) string {
-	b := append(c.scratch[:0], c.ackPrefix...)
-	b = strconv.AppendInt(b, int64(count), 10)
-	b = append(b, '.')
-	b = strconv.AppendUint(b, m.Seq, 10)
-	b = append(b, '.')
-	b = strconv.AppendUint(b, consumerSeq, 10)
-	b = append(b, '.')
-	b = strconv.AppendInt(b, m.Time, 10)
-	b = append(b, '.')
-	b = strconv.AppendUint(b, c.source.pending(), 10)
-	c.scratch = b
-	return string(b)
 }
 
 const headerStart = "NATS/1.0\r\n"

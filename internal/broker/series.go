@@ -1,0 +1,51 @@
+package broker
+
+import "github.com/cleatkv/cleat/internal/subject"
+
+// Series sends consecutive messages to one address. If the only subscriber is a client of this server, as for a watcher,
+// the address is matched once for all of them. A subscription that begins meanwhile misses the rest of the series, so a
+// Series must only carry messages that existed when it was created.
+type Series struct {
+	account   *Account
+	out       *Batch
+	to, queue string
+	sole      *Sub // nil: each message is routed
+}
+
+// SeriesTo begins a series; see Account.Deliver for the arguments.
+func (a *Account) SeriesTo(out *Batch, to, queue string) Series {
+	s := Series{account: a, out: out, to: to, queue: queue}
+	subj, reach := SplitAddress(to)
+	if queue != "" || subject.HasEmptyToken(subj) {
+		return s
+	}
+	f := out.push()
+	defer out.pop(f)
+	out.lookups, out.broker = out.lookups+1, a.broker
+	a.subs.Match(subj, &f.found)
+	if plain := f.found.Plain; len(f.found.Groups) == 0 && len(plain) == 1 && len(plain[0]) == 1 {
+		if sub := plain[0][0]; sub.client != nil && reach.includes(sub) {
+			s.sole = sub
+		}
+	}
+	return s
+}
+
+// Reaches reports whether the series goes to the address and queue group.
+func (s *Series) Reaches(to, queue string) bool {
+	return s.out != nil && s.to == to && s.queue == queue
+}
+
+// Deliver is Account.Deliver for the address of the series.
+func (s *Series) Deliver(subj, reply string, hdr, data []byte) {
+	if s.sole == nil || s.sole.closed.Load() {
+		s.account.Deliver(s.out, s.to, s.queue, subj, reply, hdr, data)
+		return
+	}
+	f := s.out.push()
+	_, f.msg = addressed(s.to, subj, reply, hdr, data)
+	f.msg.Account, f.msg.Out = s.account, s.out
+	f.delivery.batch, f.delivery.msg = s.out, &f.msg
+	s.sole.client.deliver(&f.delivery, s.sole)
+	s.out.pop(f)
+}

@@ -1,0 +1,57 @@
+package delivery
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
+)
+
+// pushWatcher starts a watcher of one key and returns its deliveries.
+func (g *group) pushWatcher(name, key string) <-chan sent {
+	ch := g.listen("D." + name)
+	q := &api.ConsumerCreateRequest{Config: api.ConsumerConfig{Name: name, DeliverSubject: "D." + name, FilterSubject: "$KV.b." + key, AckPolicy: api.AckNone}}
+	consumer.Normalize(&q.Config, &g.config)
+	g.set.CreateLocal(g.machine, q, 0, func(_ *api.ConsumerInfo, refused *api.Error) {
+		if refused != nil {
+			g.t.Fatal(refused)
+		}
+	})
+	return ch
+}
+
+func TestFanOutBatchesFrequentChanges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := bucket(t)
+		lone := g.pushWatcher("lone", "other")
+		var crowd []<-chan sent
+		for i := range 3 * fanOutFrom {
+			crowd = append(crowd, g.pushWatcher(fmt.Sprint("w", i), "k"))
+		}
+		expect := func(when string, want int, watchers ...<-chan sent) {
+			t.Helper()
+			synctest.Wait()
+			for _, ch := range watchers {
+				if len(ch) != want {
+					t.Fatalf("%s, a watcher has %d changes, want %d", when, len(ch), want)
+				}
+			}
+		}
+		expect("at the start", 0, crowd...)
+		g.put("k")
+		expect("after the first put", 1, crowd...)
+		g.put("k")
+		g.put("k")
+		g.put("other")
+		expect("during the pause", 1, crowd...)
+		expect("without a crowd", 1, lone)
+		time.Sleep(fanOutPauseMax)
+		expect("after the pause", 3, crowd...)
+		time.Sleep(fanOutPauseMax)
+		g.put("k")
+		expect("after a quiet period", 4, crowd...)
+	})
+}
