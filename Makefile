@@ -47,20 +47,20 @@ race: ## All Go tests under the race detector.
 fuzz: ## Each fuzz test for FUZZTIME.
 	scripts/fuzz.sh $(FUZZTIME)
 
-compat: build deps ## The official clients alone, with SERVERS servers; COMPAT_WITH=nats-server holds the suites against the reference.
+compat: build deps ## The official clients alone, with SERVERS servers; COMPAT_WITH=nats-server runs the suites against nats-server.
 	CLEAT_COMPAT_SERVERS=$(SERVERS) CLEAT_COMPAT_SERVER="$(COMPAT_WITH)" go run ./test/run -count=1 ./compat
 
 upgrade: build ## Rolling upgrade from the revision FROM under load; from 89e7a00 also a held upgrade and its rollback.
 	scripts/released.sh $(FROM) bin/cleat-released
 	CLEAT_COMPAT_SERVER="bin/cleat-released server" go test -tags upgrade -v -count=1 -timeout 15m ./compat -run "$(UPGRADE_TESTS)" -upgrade-to "$(CURDIR)/bin/cleat server"
 
-chaos: build ## Real servers, CYCLES faults, nothing lost: SUITE=cluster-kill, linearizable-mix and others; without SUITE, the list.
+chaos: build ## Inject CYCLES faults into real servers: SUITE=cluster-kill, linearizable-mix and others. Without SUITE, list them.
 	scripts/chaos.sh $(SUITE)
 
-sim: ## Simulated clusters from seeds, for as long or as many as RUN says: RUN='-for 2h', '-seeds 500'. SUITE=planted, faults: others.
+sim: ## Simulate clusters from seeds: RUN='-for 2h' or RUN='-seeds 500'. SUITE=planted and SUITE=faults are other simulations.
 	scripts/sim.sh "$(SUITE)" $(RUN)
 
-bench: build ## Measure: SUITE=compare, tables and others; without SUITE, the list.
+bench: build ## Run a benchmark: SUITE=compare, tables and others. Without SUITE, list them.
 	scripts/bench.sh $(SUITE)
 
 pgo: build ## Regenerate cmd/cleat/default.pgo, the CPU profile that optimizes every build of the server. Needs an idle machine.

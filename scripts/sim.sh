@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# sim.sh SUITE [FLAG...]: simulations, which repeat themselves from a seed.
+# sim.sh SUITE [FLAG...]: run simulations, which are reproducible from a seed.
 #
-#   ""        whole clusters; the flags say which seeds, and for how long. A failure says what repeats it
-#   planted   faults are planted in the servers, one after another: which seed finds each? With flags, only whole clusters
-#   faults    every call of a whole server to its file system fails, and is the last before a power cut
+#   ""        whole clusters; the flags select the seeds and the duration. A failure prints its replay command
+#   planted   enable each planted bug in turn and find a seed that detects it; with flags, whole clusters only
+#   faults    fail each file system call of a server in turn, or cut the power after it
 set -euo pipefail
 cd "$(dirname "$0")/.."
 suite=$1

@@ -1,10 +1,10 @@
 #!/bin/bash
-# simruntime.sh DIR: write an overlay for "go build -overlay DIR/overlay.json" with which a simulation repeats itself.
+# simruntime.sh DIR: write an overlay for "go build -overlay DIR/overlay.json" that makes simulations reproducible.
 #
-# The runtime of Go draws numbers to choose among what is ready, to order timers of one moment and to spread maps, and takes the
-# processor from a goroutine after 10 ms or while it calls the system. In a simulation the numbers follow from the seed instead, and goroutines go on until
-# they wait. That holds on one processor and without a garbage collector (GOMAXPROCS=1 GOGC=off). The script fails if the runtime
-# does not look as expected any more; "go test" still runs simulations then, which repeat themselves less often.
+# The Go runtime uses random numbers for select, for simultaneous timers and for map order. It also preempts a goroutine
+# after 10 ms and during system calls. The overlay derives those numbers from the seed, and lets goroutines run until
+# they block. This requires one CPU and no garbage collection (GOMAXPROCS=1 GOGC=off). The script fails if the runtime's
+# source has changed; plain "go test" still runs the simulations then, but less reproducibly.
 set -euo pipefail
 dir=$1
 from=$(go env GOROOT)/src/runtime

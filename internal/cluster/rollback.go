@@ -70,7 +70,7 @@ func (rb *rollbacks) open(id identity) (err error) {
 func (rb *rollbacks) recordRun() {
 	err := rb.replace(rb.timeline.withRun(timelineRun{ID: randomID(), Start: rb.start}))
 	if rb.recorded = err == nil; err != nil {
-		rb.c.opts.Logger.Debug("Cannot record this run", "error", err)
+		rb.c.opts.Logger.Debug("Failed to record this start in the timeline file; retrying", "error", err)
 	}
 }
 
@@ -285,7 +285,7 @@ func (rb *rollbacks) tend() {
 		return
 	}
 	for _, s := range sole {
-		c.opts.Logger.Warn("Only replica was rolled back; writes after the snapshot are lost", "account", s.Account(), "stream", s.Name())
+		c.opts.Logger.Warn("The stream's only replica was rolled back; writes after the snapshot are lost", "account", s.Account(), "stream", s.Name())
 	}
 	if now == nil {
 		c.opts.Logger.Info("Recovered from the rollback", "duration", time.Duration(c.clock.latest()-was.Detected).Round(time.Millisecond))

@@ -125,7 +125,7 @@ func (w *witness) admitProcess(server, process uint64) error {
 	case known == process || known == 0:
 	case w.c.reachable(server):
 		return &peer.Refusal{Code: peer.RefusedDuplicate, Reason: fmt.Sprintf(
-			"another process with server id %016x is still connected; if that lasts, one of them runs on a cloned data directory", server)}
+			"another process with server id %016x is still connected; if this persists, one of them runs on a cloned data directory", server)}
 	default:
 		w.c.transport.Reconnect(server) // Ends the remaining connections of the previous process.
 	}
@@ -270,7 +270,7 @@ func (w *witness) store(interval time.Duration) {
 		w.unsynced, w.synced = err != nil, time.Now()
 	}
 	if err != nil {
-		c.opts.Logger.Debug("Cannot store the progress of the peers", "error", err)
+		c.opts.Logger.Debug("Failed to save the peers' log positions for rollback detection", "error", err)
 	}
 }
 

@@ -8,5 +8,5 @@ install -d -o cleat -g cleat -m 0750 /var/lib/cleat
 chown root:cleat /etc/cleat/cleat.conf
 if [ -d /run/systemd/system ]; then
   systemctl daemon-reload
-  systemctl try-restart cleat # After an upgrade; it starts nothing.
+  systemctl try-restart cleat # Restart a running server after an upgrade, but do not start a stopped one.
 fi
