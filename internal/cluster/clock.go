@@ -44,7 +44,7 @@ type clusterClock struct {
 	offSince  time.Duration // monotonic time since which the local clock disagrees; 0 if it agrees
 }
 
-// peerClock estimates a peer's base. A delay on the way only makes a sample look older, so the estimate is the highest
+// peerClock estimates a peer's base. Network delay only makes a sample look older, so the estimate is the highest
 // sample of the current and the previous window.
 type peerClock struct {
 	current, previous int64

@@ -20,7 +20,7 @@ const (
 	removalPoll    = 10 * time.Millisecond
 )
 
-// CheckRemoval returns the refusal that a removal would get, judged by this server's copy of the meta group.
+// CheckRemoval returns the refusal that a removal would get according to this server's copy of the meta group.
 func (c *Cluster) CheckRemoval(server uint64, force bool) *api.Error {
 	return c.Meta().CheckRemoval(server, c.placer.guard(force))
 }
@@ -177,8 +177,8 @@ func (pl *placer) readmits(s *meta.Server) bool {
 	return slices.ContainsFunc(pl.dependents(s), func(a *meta.Stream) bool { return a.Config.Storage != api.MemoryStorage })
 }
 
-// abdicate transfers the leadership of streams away from this server once it is removed. It no longer hears of the plans
-// that replace its replicas, and only a leader carries them out.
+// abdicate transfers the leadership of streams away from this server once it is removed. It no longer receives the
+// plans that replace its replicas, and only a leader carries them out.
 func (pl *placer) abdicate() {
 	m := pl.host.Meta()
 	if self := m.Server(pl.host.id.server); self == nil || !self.Removed {
@@ -204,7 +204,7 @@ func (pl *placer) abdicate() {
 const claimEvery = 5 * time.Second
 
 // claimFromRemoved asks for the leadership of streams that are still led by a removed server, which happens if that
-// runs an earlier version or has not heard of its removal. Only the first live replica of each stream asks.
+// runs an earlier version or has not learned of its removal. Only the first live replica of each stream asks.
 func (pl *placer) claimFromRemoved() {
 	if time.Since(pl.claimed) < claimEvery {
 		return

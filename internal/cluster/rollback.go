@@ -29,7 +29,7 @@ type rollbacks struct {
 	mu       sync.Mutex // held while the timeline is written
 	timeline timeline
 	opened   bool                // the timeline and the log are open
-	early    map[uint64]progress // by peer: reminders that arrived before
+	early    map[uint64]progress // by peer: reminders that arrived before the timeline was open
 	start    uint64              // the last batch before this run
 	recorded bool                // this run is the last one in the timeline
 	stopping bool                // a rollback was found while replicas were running
@@ -191,8 +191,9 @@ func (rb *rollbacks) stop(cause error, p progress) {
 	}
 }
 
-// guardMeta sets up the member of the meta group. If it diverges from the others they win, and its state is kept: the
-// streams that only it knew of are quarantined, which is better than a cluster that cannot change anything.
+// guardMeta enables rollback protection for the local meta group member. If that member diverges, the majority wins and
+// its own state is kept for inspection. Streams that only it knew of are quarantined, which is better than a cluster
+// that cannot change anything.
 func (rb *rollbacks) guardMeta(cfg replica.Config) replica.Config {
 	cfg.MajorityWins = true
 	if r := rb.pending.Load(); r != nil && r.Member == cfg.ID {
@@ -202,7 +203,7 @@ func (rb *rollbacks) guardMeta(cfg replica.Config) replica.Config {
 	return cfg
 }
 
-// guardStream sets up a member of a stream's group.
+// guardStream enables rollback protection for the local member of a stream's group.
 func (rb *rollbacks) guardStream(s *Stream, cfg *replica.Config) {
 	c := rb.c
 	if !c.Clustered() || c.opts.TrustLocalData {
@@ -239,7 +240,7 @@ func (rb *rollbacks) lost(s *Stream, l *local) error {
 	}
 	_, logged := rb.c.log.State(s.id)
 	switch sole := len(a.Members()) == 1; {
-	case l.kind == storeMemory && !sole: // Its log is all that it has, and the others have to count it as gone.
+	case l.kind == storeMemory && !sole: // Its log is its only data, so the others must count it as lost.
 		return fmt.Errorf("%w: its log was rolled back", replica.ErrLost)
 	case l.kind != storeMemory && sole && !logged && a.Created <= r.Detected: // It would appear as empty.
 		return fmt.Errorf("%w: the disk was restored from a snapshot that is older than the stream, and %w", replica.ErrLost, errSoleLost)
@@ -292,7 +293,7 @@ func (rb *rollbacks) tend() {
 	}
 }
 
-// awaited explains why a replica without a leader stands back, or returns nil.
+// awaited explains why a rolled-back replica without a leader does not vote yet, or returns nil.
 func (rb *rollbacks) awaited(g *group, r *replica.Replica) error {
 	st := r.Status()
 	switch {

@@ -276,7 +276,8 @@ func TestRestoredDiskDoesNotElectLaggard(t *testing.T) {
 	})
 }
 
-// Nobody who knows of the rollback is up, so n1 and n2 continue from the old state. When n0 returns the bucket stops.
+// No server that could detect the rollback is up, so n1 and n2 continue from the old state. When n0 returns, the bucket
+// stops.
 func TestRestoredDiskWithLaggard(t *testing.T) {
 	for name, options := range map[string]func(*Options){"peers remember": nil, "format held": holdFormat} {
 		runInBubble(t, name, func(t *testing.T) {
@@ -380,8 +381,8 @@ func TestRestoredMetaGroupLeaksNoData(t *testing.T) {
 	}
 }
 
-// Whatever a timeline has reported it covers, and a copy covers nothing that was reported after it was taken, however
-// far it runs on.
+// A timeline covers all progress that it has reported. A copy covers nothing that was reported after the copy was
+// taken, however long it runs.
 func TestTimelineCoversItsOwnPastOnly(t *testing.T) {
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 0))

@@ -7,8 +7,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// progress is how far a server has written its log. Servers report theirs to each other, and remind each other of it
-// in the handshake. A disk that never came that far has been rolled back.
+// progress is how far a server has written its log. Each server reports its progress to its peers, which send it back
+// in every handshake as a reminder. A disk that has not reached the remembered progress was rolled back.
 //
 // Below meta.FormatIncarnations no timeline is written. Run is then 0, RunID identifies the process, and peers keep the
 // report in memory only.
@@ -98,7 +98,7 @@ func (t timeline) withRollback(r *rollback, p progress) timeline {
 }
 
 // loadTimeline reads the timeline of a directory. It is empty if both copies are missing, corrupt, or from before a
-// recovery; peers that remember a run then take the directory for rolled back, which is safe.
+// recovery; a peer that remembers a run then causes the directory to be treated as rolled back, which is safe.
 func loadTimeline(fsys vfs.FS, dir string, id identity) (timeline, error) {
 	both, err := doubled{fsys, dir, timelineFile}.read()
 	if err != nil {

@@ -14,9 +14,9 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 )
 
-// witness remembers what the other servers were like, so that an impostor can be told from the original: how far each
-// has written its log (against a restored disk), which process it is (against a cloned directory), and whom it is
-// connected to (against an empty server with the name of a live one).
+// witness records facts about the other servers in order to detect impostors. A server's log progress reveals a
+// restored disk, its process id reveals a cloned data directory, and its peers' connections reveal an empty server that
+// uses the name of a live one.
 type witness struct {
 	c       *Cluster
 	process uint64        // random; identifies this process
@@ -50,7 +50,7 @@ type progressFrame struct {
 	Lost      []uint64          `json:"lost,omitempty"` // Raft ids of the sender's sole replicas that are lost for good
 }
 
-// peerLinks are the servers that a peer was connected to, and when it said so.
+// peerLinks holds the servers that a peer reported as connected, and the time of that report.
 type peerLinks struct {
 	servers map[uint64]uint64
 	at      time.Time
@@ -117,7 +117,7 @@ func (w *witness) greet(from peer.Hello, g *greeting) error {
 	return nil
 }
 
-// admitProcess lets one process at a time speak for a server.
+// admitProcess accepts only one process at a time for each server id.
 func (w *witness) admitProcess(server, process uint64) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -134,7 +134,7 @@ func (w *witness) admitProcess(server, process uint64) error {
 }
 
 // refusedAsDuplicate stops a server whose id is in use by a live process, unless it has been part of the cluster in
-// this run and still has peers: then the other process is the newcomer.
+// this run and still has peers: the other process is then the clone.
 func (w *witness) refusedAsDuplicate(by string) {
 	w.mu.Lock()
 	lasted := w.duplicate.extend(time.Now())

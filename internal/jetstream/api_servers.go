@@ -65,8 +65,8 @@ func (c clusterCall) serverRemove() {
 	})
 }
 
-// delegateRemoval has another server remove this one, which may not hear how its own removal ends. It reports whether it
-// took care of the request.
+// delegateRemoval asks another server to remove this one, because a removed server may never learn the outcome. It
+// reports whether it has handled the request.
 func (c clusterCall) delegateRemoval(req *api.RemovalRequest) bool {
 	cl := c.svc.cluster
 	if c.via != nil || req.AcceptDataLoss && !cl.Understands(meta.FormatMembership) { // Earlier versions reject the field.
@@ -101,7 +101,7 @@ func (c clusterCall) delegateRemoval(req *api.RemovalRequest) bool {
 	return true
 }
 
-// serverEvacuate has all streams leave a server, which stays a member.
+// serverEvacuate moves all replicas off a server, which remains a member.
 func (c clusterCall) serverEvacuate() {
 	c.member(func(s *meta.Server, _ *api.RemovalRequest) {
 		c.svc.cluster.Evacuate(s.ID)

@@ -64,8 +64,8 @@ func parseLease(id string) (l Lease, ok bool) {
 	return Lease{ID: id, Name: name, Conn: conn}, ok
 }
 
-// LeaseTable holds the leases of a stream and the keys that are attached to them. The stream's owner changes it, under
-// mu, and reads it without. Any goroutine may call the exported methods.
+// LeaseTable holds the leases of a stream and the keys that are attached to them. The stream's owner goroutine holds mu
+// to change it, but reads it without the lock. Any goroutine may call the exported methods.
 type LeaseTable struct {
 	recorded atomic.Bool // auxLeasesOn
 	count    atomic.Int64

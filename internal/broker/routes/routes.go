@@ -131,7 +131,7 @@ func (r *Routes) advertise(a *addresses, urls []string, heard func([]string)) {
 }
 
 func (r *Routes) sendURLs(a *addresses, server uint64) {
-	if a.kind == peer.KindLeafURLs && !r.leafCapability(server) {
+	if a.kind == peer.KindLeafURLs && !r.supportsLeaves(server) {
 		return
 	}
 	// A server that cannot be notified now asks when it is reachable again.
@@ -179,7 +179,7 @@ func (r *Routes) changed(i interest, on bool) {
 		delete(r.local, i)
 	}
 	for _, f := range r.far { // order: each server is notified independently
-		if !f.synced || i.cluster != "" && !r.leafCapability(f.server) {
+		if !f.synced || i.cluster != "" && !r.supportsLeaves(f.server) {
 			continue
 		}
 		// An unreachable peer requests the full interest when it reconnects. A peer whose queue is full has missed this
@@ -201,7 +201,7 @@ func (r *Routes) sendInterest(server uint64) {
 }
 
 func (r *Routes) tellAllLocked(f *far) {
-	leaves := r.leafCapability(f.server)
+	leaves := r.supportsLeaves(f.server)
 	f.synced = r.send(f.server, peer.KindInterest, func(b []byte) []byte {
 		b = append(b, opReset)
 		for i := range r.local { // order: a set
@@ -308,7 +308,7 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 	kind, origin := peer.KindMessage, m.Origin()
 	if m.Trace != nil {
 		kind = peer.KindTraced
-	} else if origin != "" && f.r.leafCapability(f.server) {
+	} else if origin != "" && f.r.supportsLeaves(f.server) {
 		kind = peer.KindLeafMessage
 	}
 	ok := f.r.send(f.server, kind, func(b []byte) []byte {
@@ -334,7 +334,7 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 // interest of leaves, because they would route messages back to the cluster that sent them.
 const leafCapability = "leaves"
 
-func (r *Routes) leafCapability(server uint64) bool {
+func (r *Routes) supportsLeaves(server uint64) bool {
 	return r.cluster.Told(server, leafCapability) != nil
 }
 
