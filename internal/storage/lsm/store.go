@@ -42,6 +42,7 @@ type database struct {
 	flushes atomic.Uint64 // finished
 	damaged atomic.Pointer[string]
 	end     *ending
+	retries retries
 
 	mu struct {
 		sync.Mutex
@@ -81,7 +82,7 @@ const format = pebble.FormatValueSeparation
 
 func (d *database) options(o options) *pebble.Options {
 	opts := &pebble.Options{
-		FS:                          endingFS{namesFirst{d.fs}, d.end},
+		FS:                          endingFS{backoffFS{namesFirst{d.fs}, &d.retries}, d.end},
 		Cache:                       d.cache,
 		DisableWAL:                  true, // The Raft log is the redo log.
 		FormatMajorVersion:          format,
@@ -93,10 +94,12 @@ func (d *database) options(o options) *pebble.Options {
 		Logger:                      logger{end: d.end, report: o.report},
 		EventListener: &pebble.EventListener{
 			FlushEnd: func(info pebble.FlushInfo) {
+				d.retries.flush.note(info.Err)
 				if info.Err == nil && d.end.reason() == nil {
 					d.flushes.Add(1)
 				}
 			},
+			CompactionEnd:  func(info pebble.CompactionInfo) { d.retries.compaction.note(info.Err) },
 			DataCorruption: func(info pebble.DataCorruptionInfo) { d.damaged.Store(&info.Path) },
 		},
 	}

@@ -1,0 +1,63 @@
+package lsm
+
+import (
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// Pebble retries a failed flush or compaction immediately, so a full disk would keep a processor busy and flood the log.
+const (
+	immediateRetries = 4 // a transient error costs no delay
+	retryDelayMin    = 10 * time.Millisecond
+	retryDelayMax    = 500 * time.Millisecond // also bounds how long closing the database waits for a retry
+)
+
+// backoff counts the consecutive failures of one kind of background job.
+type backoff struct{ failures atomic.Int64 }
+
+// note records the outcome of a job. Pebble reports a flush without output as an error, which it does not export.
+func (b *backoff) note(err error) {
+	if err == nil || err.Error() == "pebble: empty table" {
+		b.failures.Store(0)
+	} else {
+		b.failures.Add(1)
+	}
+}
+
+func (b *backoff) delay() time.Duration {
+	n := b.failures.Load() - immediateRetries
+	if n <= 0 {
+		return 0
+	}
+	return min(retryDelayMin<<min(n-1, 16), retryDelayMax)
+}
+
+// retries tracks flushes and compactions separately, because a small flush may fit where a compaction does not.
+type retries struct{ flush, compaction backoff }
+
+// backoffFS delays a job that keeps failing when it creates its output table. Pebble holds no lock there, unlike in its
+// event listeners, so reads and commits continue.
+type backoffFS struct {
+	vfs.FS
+	retries *retries
+}
+
+// Create implements vfs.FS.
+func (fs backoffFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if strings.HasSuffix(name, ".sst") {
+		b := &fs.retries.compaction
+		if category == flushCategory {
+			b = &fs.retries.flush
+		}
+		time.Sleep(b.delay())
+	}
+	return fs.FS.Create(name, category)
+}
+
+const flushCategory vfs.DiskWriteCategory = "pebble-memtable-flush"
+
+// Unwrap implements vfs.FS.
+func (fs backoffFS) Unwrap() vfs.FS { return fs.FS }
