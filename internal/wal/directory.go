@@ -114,7 +114,7 @@ func (d *directory) openSegment(number uint64) (*segment, error) {
 		_ = f.Close()
 		return nil, err
 	}
-	return &segment{number: number, size: h.size, f: f, stamp: newStamper(d.server, number)}, nil
+	return &segment{number: number, size: h.size, unwrittenFrom: h.size, f: f, stamp: newStamper(d.server, number)}, nil
 }
 
 // readSegmentHeader reads the header at the start of a segment, or else the copy at its end.

@@ -9,7 +9,7 @@
 //
 // # Files
 //
-// A segment NNN.wal is a sequence of 512-byte sectors, preallocated with zeros:
+// A segment NNN.wal is a sequence of 512-byte sectors that read as zeros until they are used (zerofill.go):
 //
 //	| header | batch | batch | ... | footer | 0 0 0 ... | header copy |
 //

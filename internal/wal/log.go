@@ -82,7 +82,8 @@ type Log struct {
 	reclaimer reclaimer
 	scrubber  scrubber
 
-	batches atomic.Uint64 // see Batches
+	batches   atomic.Uint64 // see Batches
+	batchSize batchSize
 
 	findings []Finding
 	doubt    *DamageError // of groups that are not known

@@ -146,11 +146,8 @@ func (l *Log) confirm(last *item) error {
 func (l *Log) wipe(it *item) error {
 	s := l.files.open[it.at.segment]
 	name := segmentName(it.at.segment)
-	zeros := make([]byte, min(int(it.sectors)*sectorSize, zeroChunk))
-	for at, end := it.at.offset(), it.next().offset(); at < end; at += int64(len(zeros)) {
-		if _, err := s.f.WriteAt(zeros[:min(int64(len(zeros)), end-at)], at); err != nil {
-			return fmt.Errorf("wal: truncate %s at %d: %w", name, at, err)
-		}
+	if err := writeZeros(s.f, it.at.offset(), it.next().offset()); err != nil {
+		return fmt.Errorf("wal: truncate %s at %d: %w", name, it.at.offset(), err)
 	}
 	if err := s.f.SyncData(); err != nil {
 		return fmt.Errorf("wal: truncate %s: %w", name, err)

@@ -88,6 +88,10 @@ func (g *group) fromMemory(dst []Entry, lo, hi uint64, left *budget) (_ []Entry,
 	return dst, hi, run{}, true, nil
 }
 
+// ownArrayBytes is the payload size from which an entry shares no memory with others, because a state machine may keep
+// a large value instead of copying it.
+const ownArrayBytes = 32 << 10
+
 // entries appends entries of one run on disk.
 func (d *diskReader) entries(dst []Entry, g *group, r *run, lo, hi uint64, left *budget) (_ []Entry, next uint64, done bool, err error) {
 	heads, err := d.read(r.at, r.headAt, r.headLen)
@@ -128,6 +132,9 @@ func (d *diskReader) entries(dst []Entry, g *group, r *run, lo, hi uint64, left 
 	for i, h := range list {
 		e := Entry{Index: lo + uint64(i), Term: r.term, Type: h.typ, Hash: h.hash, Data: data[:h.len:h.len]}
 		data = data[h.len:]
+		if len(list) > 1 && h.len >= ownArrayBytes {
+			e.Data = slices.Clone(e.Data)
+		}
 		if HashData(e.Data) != h.hash {
 			return dst, lo, false, d.l.fail(fmt.Errorf("payload of log entry %d of group %d: %w", e.Index, g.id, ErrInconsistent))
 		}

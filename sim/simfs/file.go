@@ -144,8 +144,28 @@ func (f *FS) hasRoom(n *node, at, length int64) bool {
 	return holes == 0 || f.mu.used+holes <= f.mu.capacity
 }
 
-// Preallocate implements vfs.File; it does nothing, as it may.
-func (h *file) Preallocate(int64, int64) error { return nil }
+// Preallocate implements vfs.File. It reserves the holes in a range and keeps the file's size.
+func (h *file) Preallocate(at, length int64) error {
+	err := h.begin("preallocate", at, length)
+	defer h.fs.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	if !h.fs.hasRoom(h.n, at, length) {
+		return fail("preallocate", h.path, syscall.ENOSPC)
+	}
+	for _, m := range []*image{&h.n.now, &h.n.disk} {
+		for p := at / pageSize; p*pageSize < at+length; p++ {
+			if p < int64(len(m.pages)) && m.pages[p] != nil {
+				continue
+			}
+			if filled := m.write(zeroPage.data[:], p*pageSize); m == &h.n.now {
+				h.fs.mu.used += int64(filled)
+			}
+		}
+	}
+	return nil
+}
 
 func (h *file) Stat() (vfs.FileInfo, error) {
 	err := h.begin("stat", 0, 0)

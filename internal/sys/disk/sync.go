@@ -16,6 +16,14 @@ type writable struct {
 	name string
 }
 
+// Preallocate implements vfs.File. Outside Linux it fails, because vfs would report success without reserving space.
+func (f *writable) Preallocate(at, length int64) error {
+	if runtime.GOOS != "linux" {
+		return errors.ErrUnsupported
+	}
+	return f.File.Preallocate(at, length)
+}
+
 // Sync implements vfs.File.
 func (f *writable) Sync() error { return f.sync(false, f.File.Sync) }
 

@@ -1,0 +1,85 @@
+package wal
+
+import (
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// The unused part of a segment must read as zeros, and its space must be reserved. There are two ways to get that
+// (ADR 35), which recovery cannot tell apart:
+//
+//   - Writing zeros. A later fsync has no metadata to commit, but every byte goes to the disk twice.
+//   - Preallocating. Every byte is written once, but each fsync also commits the extents that it has used.
+//
+// The first is cheaper for small batches and the second for large ones, so the recent batch size decides.
+const (
+	// largeBatchBytes takes about as long to write as a commit of the file system's journal.
+	largeBatchBytes = 128 << 10
+
+	// zeroAheadBytes is how much of a preallocated segment the writer zeroes at a time once batches are small again.
+	zeroAheadBytes = 256 << 10
+
+	zeroSyncBytes = 1 << 20 // the allocator's zeros delay a concurrent batch by at most this much writing
+	pageBytes     = 4 << 10
+)
+
+// batchSize is a moving average of the bytes in a batch. The writer updates it and the allocator reads it.
+type batchSize struct{ average atomic.Int64 }
+
+func (b *batchSize) add(bytes int) {
+	old := b.average.Load()
+	b.average.Store(old + (int64(bytes)-old)/16)
+}
+
+// large reports whether the next segment should be preallocated.
+func (b *batchSize) large() bool { return b.average.Load() >= largeBatchBytes }
+
+// small reports whether a preallocated segment should be zeroed after all. Its bound is well below that of large, so
+// that a load near the threshold does not pay for both.
+func (b *batchSize) small() bool { return b.average.Load() < largeBatchBytes/4 }
+
+// reserve allocates the space of a new segment. If preallocation fails for any reason, writing zeros either succeeds
+// or reports the cause.
+func (s *segment) reserve(preallocate bool) error {
+	if preallocate && s.f.Preallocate(0, s.size) == nil {
+		s.unwrittenFrom = sectorSize
+		return nil
+	}
+	s.unwrittenFrom = s.size
+	for at := int64(0); at < s.size; at += zeroSyncBytes {
+		if at > 0 {
+			if err := s.f.SyncData(); err != nil {
+				return err
+			}
+		}
+		if err := writeZeros(s.f, at, min(at+zeroSyncBytes, s.size)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// zeroAhead writes zeros after a batch that ends at the given offset, if the batch has reached space that is only
+// preallocated. The batch's fsync covers them, and the following ones have no metadata to commit.
+func (s *segment) zeroAhead(batchEnd int64) error {
+	if batchEnd <= s.unwrittenFrom {
+		return nil
+	}
+	s.unwrittenFrom = min((batchEnd+zeroAheadBytes)/pageBytes*pageBytes, int64(s.end())*sectorSize)
+	return writeZeros(s.f, batchEnd, s.unwrittenFrom)
+}
+
+// writeZeros zeroes [from, to) a page at a time. The kernel caches the data of one call as one unit, and dirties all of
+// it when a byte is written later: after calls of 1 MiB, each 512-byte batch counted as 1 MiB written by this process.
+func writeZeros(f vfs.File, from, to int64) error {
+	page := make([]byte, pageBytes)
+	for from < to {
+		n := min(pageBytes-from%pageBytes, to-from)
+		if _, err := f.WriteAt(page[:n], from); err != nil {
+			return err
+		}
+		from += n
+	}
+	return nil
+}
