@@ -41,6 +41,7 @@ type local struct {
 	closed  bool      // guarded by maint
 	dirty   int64     // the engine's dirty bytes at the last maintenance; guarded by maint
 	since   time.Time // when the engine became dirty; guarded by maint
+	queued  bool      // its checkpoint waits in the checkpointQueue; guarded by maint
 }
 
 const engineNameFormat = "g%d-r%d" // group, raft id

@@ -16,7 +16,7 @@ import (
 )
 
 // When a stream is checkpointed: after this many bytes, or this long after the first write that
-// is not durable yet. Both bound what a restart has to replay.
+// is not durable yet. Both bound what a restart has to replay. Small checkpoints then wait in a checkpointQueue.
 const (
 	checkpointBytes = 16 << 20
 	checkpointAge   = 10 * time.Second
@@ -34,6 +34,7 @@ type upkeep struct {
 	room  *quota.Ledger
 	stall diskStall
 	timed timed
+	small checkpointQueue
 }
 
 func newUpkeep(c *Cluster) *upkeep {
@@ -74,6 +75,7 @@ func (u *upkeep) maintainLoop() {
 				s.unfinished = u.maintain(s, now)
 			}
 		}
+		u.checkpointSmall()
 		scrubbing.step(now, u.scrubs)
 	}
 }
@@ -113,17 +115,15 @@ func (u *upkeep) maintain(s *Stream, now time.Time) (unfinished bool) {
 	}
 	written := max(0, l.engine.Dirty()-l.dirty)
 	defer func() { l.dirty = l.engine.Dirty() }()
-	if u.due(l.engine, &l.since, now) {
-		if err := l.machine.Checkpoint(); err != nil {
-			s.report(err)
-			if r := s.rep.Load(); r != nil && errors.Is(err, fs.ErrNotExist) { // A restart would not find the state.
-				s.shard.Call(func() { r.Fail(fmt.Errorf("%w: its files were deleted: %w", replica.ErrStateLost, err)) })
-			}
+	switch {
+	case !u.due(l.engine, &l.since, now):
+	case u.tight() || !mayWait(l.engine) || u.small.admit():
+		if !checkpoint(s, l) {
 			return true
 		}
-		if r := s.rep.Load(); r != nil {
-			s.shard.Call(r.Compact)
-		}
+	case !l.queued:
+		l.queued = true
+		u.small.waiting = append(u.small.waiting, s)
 	}
 	if planted.LogCutEarly.On() {
 		if r := s.rep.Load(); r != nil {
@@ -138,7 +138,42 @@ func (u *upkeep) maintain(s *Stream, now time.Time) (unfinished bool) {
 	}
 	more, err := l.compact(written)
 	s.report(err)
+	if l.queued && mayWait(l.engine) {
+		return more
+	}
 	return more || l.engine.Dirty() > 0 || l.engine.Reclaimable() > 0
+}
+
+// checkpoint makes a stream's engine durable, truncates its log, and reports whether it succeeded. s.maint is held.
+func checkpoint(s *Stream, l *local) bool {
+	err := l.machine.Checkpoint()
+	s.report(err)
+	switch r := s.rep.Load(); {
+	case r == nil:
+	case err == nil:
+		s.shard.Call(r.Compact)
+	case errors.Is(err, fs.ErrNotExist): // A restart would not find the state.
+		s.shard.Call(func() { r.Fail(fmt.Errorf("%w: its files were deleted: %w", replica.ErrStateLost, err)) })
+	}
+	return err == nil
+}
+
+// checkpointSmall runs as many of the queued checkpoints as the budget allows.
+func (u *upkeep) checkpointSmall() {
+	for _, s := range u.small.take(u.c.log.Stats().Bytes) {
+		if u.c.ctx.Err() != nil {
+			return
+		}
+		s.maint.Lock()
+		if l := s.local.Load(); l != nil && !l.closed && l.queued {
+			if l.queued = false; checkEngine(s, l) {
+				checkpoint(s, l)
+				l.dirty = l.engine.Dirty()
+			}
+		}
+		s.maint.Unlock()
+		s.unfinished = true // The next round compacts, and lets an idle engine release its memory and files.
+	}
 }
 
 // checkpointAll runs when everything else has stopped.

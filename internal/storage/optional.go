@@ -46,6 +46,13 @@ type Squeezer interface {
 	Squeeze() error
 }
 
+// Postponer is an Engine whose Checkpoint has a high fixed cost, so that few large ones are cheaper than many small ones.
+type Postponer interface {
+	// MayPostpone reports whether the next Checkpoint would only move Durable. It is false if that Checkpoint would also
+	// overwrite erased messages or delete files.
+	MayPostpone() bool
+}
+
 // Scrubber is an Engine that can look for damage before anybody reads what is damaged.
 type Scrubber interface {
 	// Scrub reads about limit bytes of what lies on disk, going on where the last call ended, and

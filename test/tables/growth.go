@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,6 +42,10 @@ func measureGrowth(s *system) (rows []row, err error) {
 		growth{title: "10000 idle connections", keys: growthKeys, connections: 10_000},
 		growth{title: "10000 watchers of other keys", keys: growthKeys, watchers: 10_000},
 	)
+	cases = slices.DeleteFunc(cases, func(g growth) bool { return !strings.Contains(g.title, *only) })
+	if len(cases) == 0 {
+		return nil, fmt.Errorf("-only %q matches no case", *only)
+	}
 	for _, g := range cases {
 		cells, err := g.measure(s)
 		if err != nil {

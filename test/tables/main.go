@@ -26,6 +26,7 @@ var (
 	keys    = flag.Int("keys", 1_000_000, "how many keys, of 30 bytes, with values of 100")
 	systems = flag.String("systems", "memory,file,rocksdb,nats", "what to measure, of memory, file, rocksdb, nats and nats-always")
 	what    = flag.String("what", "keys", "keys: a bucket with many keys; writes: what a put costs the disk; pauses: how long puts and gets take while the storage works in the background; growth: what a put costs with many keys, buckets, connections, watchers")
+	only    = flag.String("only", "", "with -what growth: measure only the cases whose titles contain this text")
 	dir     = flag.String("dir", "", "where the servers keep their files; empty: below the directory for temporary files")
 	first   = flag.Bool("realtime", false, "as root, where latencies are measured: server and client go before all else that runs on this machine")
 	nats    = flag.String("nats", "", "the reference server; empty: the one that go.mod names")

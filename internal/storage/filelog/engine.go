@@ -9,7 +9,8 @@
 // removed. Now and then the index file is rewritten.
 //
 // Readers take or borrow the current view (see index.Current) and hold up no change; a change
-// in place, of a view that nobody has, they wait for. The newest bytes stay in memory for them, so that who follows the end of a stream reads no file.
+// in place, of a view that nobody has, they wait for. The newest small records stay in memory, so a reader that
+// follows the end of a stream reads no file. Large records leave memory as soon as they are written.
 //
 // There are two locks. work is held by background work, which takes its time; change is held by
 // an open Tx, and by background work for moments, to take over or to publish. Under work one may
@@ -67,9 +68,10 @@ type Engine struct {
 }
 
 var (
-	_ storage.Engine   = (*Engine)(nil)
-	_ storage.Scrubber = (*Engine)(nil)
-	_ storage.InPlacer = (*Engine)(nil)
+	_ storage.Engine    = (*Engine)(nil)
+	_ storage.Scrubber  = (*Engine)(nil)
+	_ storage.InPlacer  = (*Engine)(nil)
+	_ storage.Postponer = (*Engine)(nil)
 )
 
 // tuning holds what tests make smaller.
@@ -244,6 +246,15 @@ func (e *Engine) Durable() storage.Applied { return *e.durable.Load() }
 
 // Dirty implements storage.Engine: bytes appended since the last checkpoint.
 func (e *Engine) Dirty() int64 { return e.dirty.Load() }
+
+// MayPostpone implements storage.Postponer.
+func (e *Engine) MayPostpone() bool {
+	e.change.Lock()
+	defer e.change.Unlock()
+	v := e.Borrow()
+	defer e.Return()
+	return len(e.since.erase) == 0 && !slices.ContainsFunc(v.blocks, e.empty)
+}
 
 // Scrub implements storage.Scrubber.
 func (e *Engine) Scrub(limit int64) (read int64, done bool, err error) {

@@ -1,0 +1,57 @@
+package cluster
+
+import (
+	"github.com/cleatkv/cleat/internal/storage"
+)
+
+// A checkpoint of a file engine costs about four fsyncs, however little it saves. Small checkpoints therefore share one
+// budget per server (ADR 35). Until its turn, a stream's changes stay in the Raft log, whose fsyncs all streams share.
+const (
+	// smallCheckpointBytes is the amount of unsaved data below which a checkpoint waits for the budget.
+	smallCheckpointBytes = 256 << 10
+
+	// Each logBytesPerCheckpoint written to the log pay for one small checkpoint. That bounds the log that a waiting
+	// stream keeps from being truncated, and with it the replay after a crash, to this much per waiting stream.
+	logBytesPerCheckpoint = 64 << 10
+
+	// The least number of small checkpoints in a round of maintenance, if the log was written since the last round and
+	// if it was not.
+	busyCheckpoints = 16
+	idleCheckpoints = 128
+)
+
+// checkpointQueue holds the streams whose small checkpoints are due, oldest first. The maintenance loop owns it.
+type checkpointQueue struct {
+	waiting  []*Stream
+	admitted int   // checkpoints in this round that did not have to wait
+	logBytes int64 // written to the log by the previous round
+}
+
+// mayWait reports whether an engine's checkpoint can be postponed. One that frees space or erases messages cannot.
+func mayWait(e storage.Engine) bool {
+	p, ok := e.(storage.Postponer)
+	return ok && e.Dirty() < smallCheckpointBytes && p.MayPostpone()
+}
+
+// admit reports whether a small checkpoint may run without being queued.
+func (q *checkpointQueue) admit() bool {
+	if len(q.waiting) > 0 || q.admitted == busyCheckpoints {
+		return false
+	}
+	q.admitted++
+	return true
+}
+
+// take ends a round. It removes and returns the streams whose turn has come. logBytes is the total that the log has written.
+func (q *checkpointQueue) take(logBytes int64) []*Stream {
+	n := idleCheckpoints
+	if written := logBytes - q.logBytes; written > 0 {
+		n = max(busyCheckpoints, int(written/logBytesPerCheckpoint))
+	}
+	n, q.admitted = min(n-q.admitted, len(q.waiting)), 0
+	turn := q.waiting[:n:n]
+	if q.waiting, q.logBytes = q.waiting[n:], logBytes; len(q.waiting) == 0 {
+		q.waiting = nil // The array would keep deleted streams alive.
+	}
+	return turn
+}
