@@ -35,6 +35,7 @@ const policy = `
 	# The machine: syncs and sockets.
 	sys/aio < sys/disk;
 	sys/rawio < cluster/peer, server;
+	sys/bufpool < storage/filelog, cluster/peer, server;
 	cluster/transfer < cluster;
 	sys/disk, sys/descriptors < node;
 

@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/sys/bufpool"
 	"github.com/cleatkv/cleat/internal/sys/rawio"
 )
 
@@ -25,7 +26,7 @@ var (
 // input is the bytes read and not parsed yet. An idle connection holds no buffer: it goes back to
 // the pool before the wait and another is taken when there is something to read.
 type input struct {
-	pooled *[]byte // The buffer in use if it came from a pool.
+	pooled *[]byte // The buffer in use if it came from smallReads or largeReads.
 	buf    []byte
 	n      int // Bytes of buf that are filled.
 	large  bool
@@ -50,7 +51,7 @@ func (in *input) space(want int) []byte {
 
 // replace moves on to a bigger buffer, for an operation that does not fit.
 func (in *input) replace(size int) {
-	bigger := make([]byte, size)
+	bigger := bufpool.Get(size)
 	copy(bigger, in.buf[:in.n])
 	n := in.n
 	in.release()
@@ -65,6 +66,8 @@ func (in *input) release() {
 		} else {
 			smallReads.Put(in.pooled)
 		}
+	} else {
+		bufpool.Put(in.buf)
 	}
 	in.buf, in.pooled, in.n = nil, nil, 0
 }

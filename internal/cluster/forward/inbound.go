@@ -11,6 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/bufpool"
 )
 
 // inbound is the waiter of a command forwarded by another server. It sends the outcome back and then returns to its pool.
@@ -40,6 +41,7 @@ func (r *Router) receiveCommand(from uint64, kind peer.Kind, payload []byte) err
 	if err != nil {
 		s.Done(nil, err)
 	}
+	bufpool.Put(payload) // A log entry, a queue or a connection has its own copy of the command.
 	return nil
 }
 
@@ -122,7 +124,7 @@ func (s *inbound) Done(result any, err error) {
 func (s *inbound) reply(outcome []byte) {
 	s.router.net.Reply(s.from, peer.KindOutcome, outcome, nil)
 	s.router.unsent.add(s.from)
-	if *s = (inbound{frame: outcome}); cap(s.frame) <= pooledBytesMax {
+	if *s = (inbound{frame: outcome}); cap(s.frame) < bufpool.MinBytes {
 		inboundPool.Put(s)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/bufpool"
 )
 
 // forwarded is a command in flight to another server. It keeps the encoded command for a retry, because that server may
@@ -21,10 +22,10 @@ type forwarded struct {
 	frame []byte
 }
 
-// forwardedPool recycles completed commands whose buffers are at most pooledBytesMax.
+// forwardedPool recycles completed commands with small buffers.
 var forwardedPool = sync.Pool{New: func() any { return new(forwarded) }}
 
-const pooledBytesMax = 64 << 10
+const commandHeaderMax = 7 * 8 // encoded bytes
 
 // forward sends a command to another server.
 func (rt *Route) forward(w destination, c command) error {
@@ -45,6 +46,9 @@ func (rt *Route) forward(w destination, c command) error {
 	h := commandHeader{group: rt.id, incarnation: rt.router.incarnation, epoch: rt.sent.epoch, unreached: w.unreached}
 	if rt.router.supportsFencing(w.to) && !planted.TermNotNamed.On() {
 		h.term, h.order = w.term, uint64(c.order)
+	}
+	if size := commandHeaderMax + c.Len(); size >= bufpool.MinBytes {
+		f.frame = bufpool.Get(size)
 	}
 	f.frame = c.AppendTo(h.appendTo(f.frame[:0]))
 	c.Proposal = stream.Proposal{Encoded: f.frame[len(f.frame)-c.Len():]}
@@ -86,8 +90,10 @@ func (f *forwarded) answered(from uint64, body []byte) error {
 	if rt.sent.done(f.epoch, stored, false) { // done takes the lock, so forward has finished with f.
 		rt.queue.flush()
 	}
-	if *f = (forwarded{frame: f.frame}); cap(f.frame) <= pooledBytesMax {
+	if *f = (forwarded{frame: f.frame}); cap(f.frame) < bufpool.MinBytes {
 		forwardedPool.Put(f)
+	} else {
+		bufpool.Put(f.frame)
 	}
 	w.Done(result, err)
 	return nil

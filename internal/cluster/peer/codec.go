@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 
@@ -115,6 +116,18 @@ func DecodeMessage(b []byte) (group uint64, m *pb.Message, rest []byte, err erro
 		return 0, nil, nil, errMessage
 	}
 	return group, m, d.B, nil
+}
+
+// Detach copies the parts of a decoded message that alias its frame, so that the frame can be recycled. Each entry gets
+// its own memory, so an entry that is kept for long keeps no others alive.
+func Detach(m *pb.Message) {
+	m.Context = bytes.Clone(m.Context)
+	for _, e := range m.Entries {
+		e.Data = bytes.Clone(e.Data)
+	}
+	if m.Snapshot != nil {
+		m.Snapshot.Data = bytes.Clone(m.Snapshot.Data)
+	}
 }
 
 // decoder reads what messages are made of.

@@ -5,8 +5,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 
+	"github.com/cleatkv/cleat/internal/sys/bufpool"
 	"github.com/cleatkv/cleat/internal/sys/durable"
 )
 
@@ -35,7 +37,7 @@ func appendFrame(dst []byte, kind Kind, build func([]byte) []byte) []byte {
 	return dst
 }
 
-// readFrame reads one frame up to a size limit. The payload is the caller's.
+// readFrame reads one frame up to a size limit. The caller owns the payload, and may recycle it with bufpool.Put.
 func readFrame(r *bufio.Reader, most uint32) (Kind, []byte, error) {
 	h, err := r.Peek(frameHeader)
 	if err != nil {
@@ -46,20 +48,26 @@ func readFrame(r *bufio.Reader, most uint32) (Kind, []byte, error) {
 	if n == 0 || n > most {
 		return 0, nil, fmt.Errorf("%w: length %d", errFrame, n)
 	}
-	// The length is not covered by a checksum yet: let memory grow with what really arrives.
-	body, err := readAtMost(r, int(n))
+	h, err = r.Peek(1)
 	if err != nil {
 		return 0, nil, err
 	}
-	if durable.Sum(body) != sum {
+	kind, kindSum := Kind(h[0]), durable.Sum(h)
+	_, _ = r.Discard(1)
+	payload, err := readAtMost(r, int(n)-1)
+	if err != nil {
+		return 0, nil, err
+	}
+	if crc32.Update(kindSum, durable.Castagnoli, payload) != sum {
 		return 0, nil, fmt.Errorf("%w: checksum", errFrame)
 	}
-	return Kind(body[0]), body[1:], nil
+	return kind, payload, nil
 }
 
+// readAtMost reads n bytes. The length is not covered by a checksum yet, so memory grows with the data that arrives.
 func readAtMost(r io.Reader, n int) ([]byte, error) {
-	const step = 1 << 20
-	body := make([]byte, 0, min(n, step))
+	const step = 2 << 20
+	body := bufpool.Get(min(n, step))[:0]
 	for len(body) < n {
 		k := min(step, n-len(body))
 		at := len(body)

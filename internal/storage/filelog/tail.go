@@ -1,7 +1,11 @@
 package filelog
 
 import (
+	"bytes"
+	"sync"
+
 	"github.com/cleatkv/cleat/internal/storage/index"
+	"github.com/cleatkv/cleat/internal/sys/bufpool"
 )
 
 const (
@@ -17,6 +21,29 @@ type chunk struct {
 	block *block
 	start uint32 // offset in the block of buf[0]
 	buf   []byte // of fixed length
+
+	// loan is set if buf is from bufpool. Such a chunk holds one large record, and only until that is in the file.
+	loan *loan
+}
+
+// loan keeps a chunk's buffer from being recycled while a reader copies from it.
+type loan struct {
+	sync.RWMutex
+	returned bool
+}
+
+// recycle returns a borrowed buffer to its pool. The caller has written the chunk and holds its block's writing lock,
+// so no flush reads the buffer again.
+func (c *chunk) recycle() {
+	if c.loan == nil {
+		return
+	}
+	c.loan.Lock()
+	defer c.loan.Unlock()
+	if !c.loan.returned {
+		c.loan.returned = true
+		bufpool.Put(c.buf)
+	}
 }
 
 // span is the part of a chunk that holds records.
@@ -25,10 +52,19 @@ type span struct {
 	end uint32 // offset in the block
 }
 
-// bytes returns the bytes at an offset in the block, which the span has.
+// bytes returns the bytes at an offset in the block, which the span covers, or nil if they are only in the file by now.
 func (s *span) bytes(offset, length uint32) []byte {
 	at := offset - s.start
-	return s.buf[at : at+length : at+length]
+	b := s.buf[at : at+length : at+length]
+	if s.loan == nil {
+		return b
+	}
+	s.loan.RLock()
+	defer s.loan.RUnlock()
+	if s.loan.returned {
+		return nil
+	}
+	return bytes.Clone(b)
 }
 
 // tail is the end of the log: the newest spans, oldest first, of which the first may be
@@ -49,16 +85,20 @@ func (t tail) find(loc index.Loc) []byte {
 // room returns memory for at most n bytes at offset size of the block, in a new chunk if need be.
 // The caller owns the tail and moves the last span's end when it has filled the memory.
 func (t tail) room(b *block, size int64, n int) (tail, []byte) {
-	bytes := chunkBytesMin
-	if len(t) > 0 {
+	if n >= bufpool.MinBytes {
+		c := &chunk{block: b, start: uint32(size), buf: bufpool.Get(n), loan: new(loan)}
+		return append(t, span{chunk: c, end: c.start}), c.buf[:0]
+	}
+	length := chunkBytesMin
+	if len(t) > 0 && t[len(t)-1].loan == nil {
 		last := &t[len(t)-1]
 		used := int(last.end - last.start)
 		if last.block == b && used+n <= len(last.buf) {
 			return t, last.buf[used:used:len(last.buf)]
 		}
-		bytes = min(2*len(last.buf), chunkBytesMax)
+		length = min(2*len(last.buf), chunkBytesMax)
 	}
-	c := &chunk{block: b, start: uint32(size), buf: make([]byte, max(n, bytes))}
+	c := &chunk{block: b, start: uint32(size), buf: make([]byte, max(n, length))}
 	return append(t, span{chunk: c, end: c.start}), c.buf[:0]
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/index"
+	"github.com/cleatkv/cleat/internal/sys/bufpool"
 )
 
 // tx is a change under construction: a clone of the index or the index itself, a copy of the tail with
@@ -137,8 +138,11 @@ func (t *tx) use(b *block, n int64) {
 	t.uses = append(t.uses, use{b, n})
 }
 
-// roll begins a new block, whose first chunk has room for n bytes of records.
+// roll begins a new block. Its first chunk has room for a record of n bytes, unless that gets a chunk of its own.
 func (t *tx) roll(n int) {
+	if blockHeaderBytes+n >= bufpool.MinBytes {
+		n = 0
+	}
 	if t.active != nil {
 		t.full = append(t.full, use{t.active, t.size})
 	}
@@ -339,6 +343,9 @@ func (t tail) flush(wait bool) error {
 			return nil
 		}
 		err := s.block.writeLocked(s.buf[from-int64(s.start):s.end-s.start], from)
+		if err == nil {
+			s.recycle()
+		}
 		s.block.writing.Unlock()
 		if err != nil {
 			return err
