@@ -3,6 +3,7 @@ package api
 import (
 	"encoding/json"
 	"strings"
+	"unicode"
 )
 
 const (
@@ -22,6 +23,11 @@ const (
 	WriterBytesMax = 3*6*writerNameMax + 128
 	writerNameMax  = 256
 )
+
+// ValidMessage reports whether the server may store a text as HeaderMessage.
+func ValidMessage(text string) bool {
+	return len(text) <= MessageBytesMax && !strings.ContainsFunc(text, unicode.IsControl)
+}
 
 // Values of Writer.Via.
 const (

@@ -1,6 +1,12 @@
 package api
 
-import "time"
+import (
+	"encoding/base64"
+	"encoding/json"
+	"strconv"
+	"strings"
+	"time"
+)
 
 // Subjects of the requests about many keys, after the API prefix. The stream's name and a subject filter follow, as in
 // a direct get.
@@ -15,6 +21,9 @@ const (
 	RangeLimitMax     = 10000
 	RangeBytesDefault = 900 << 10 // fits the default max_payload of a leaf connection
 	RangeBytesMax     = 8 << 20
+
+	// RangeKeyOverhead is an upper bound on the JSON of a RangeKey without its key and value.
+	RangeKeyOverhead = 100
 )
 
 // Errors of the requests about many keys.
@@ -45,6 +54,46 @@ type RangeKey struct {
 	Revision uint64    `json:"revision"`
 	Created  time.Time `json:"created"`
 	Value    []byte    `json:"value,omitempty"`
+}
+
+// Encode returns the same bytes as json.Marshal, whose reflection would be a large part of a page's cost.
+func (r *RangeResponse) Encode() ([]byte, error) {
+	frame := *r
+	frame.Keys, frame.Next = []RangeKey{}, ""
+	head, err := json.Marshal(&frame)
+	if err != nil {
+		return nil, err
+	}
+	size := len(head) + len(r.Next)
+	for i := range r.Keys {
+		size += RangeKeyOverhead + len(r.Keys[i].Key) + base64.StdEncoding.EncodedLen(len(r.Keys[i].Value))
+	}
+	b := append(make([]byte, 0, size), head[:len(head)-len("]}")]...)
+	for i := range r.Keys {
+		k := &r.Keys[i]
+		if i > 0 {
+			b = append(b, ',')
+		}
+		b = strconv.AppendUint(append(appendKey(append(b, `{"key":`...), k.Key), `,"revision":`...), k.Revision, 10)
+		b = append(k.Created.AppendFormat(append(b, `,"created":"`...), time.RFC3339Nano), '"')
+		if len(k.Value) > 0 {
+			b = append(base64.StdEncoding.AppendEncode(append(b, `,"value":"`...), k.Value), '"')
+		}
+		b = append(b, '}')
+	}
+	if b = append(b, ']'); r.Next != "" {
+		b = appendKey(append(b, `,"next":`...), r.Next)
+	}
+	return append(b, '}'), nil
+}
+
+// appendKey appends a JSON string. Only a key that the official clients reject needs escaping.
+func appendKey(b []byte, key string) []byte {
+	if strings.ContainsFunc(key, func(r rune) bool { return r < '-' || r > 'z' || r == '<' || r == '>' || r == '\\' }) {
+		quoted, _ := json.Marshal(key) // Strings always encode.
+		return append(b, quoted...)
+	}
+	return append(append(append(b, '"'), key...), '"')
 }
 
 // DeleteKeysRequest deletes or counts a bounded number of the keys that match a filter.

@@ -13,7 +13,8 @@ const (
 	HeaderLease = "Cleat-Lease"
 	// HeaderSession names the session that owns an ephemeral key. Only the server sets it.
 	HeaderSession = "Cleat-Session"
-	// HeaderLeaseEnd is on the delete marker of a key whose lease has ended: "expired" or "revoked".
+	// HeaderLeaseEnd is on the delete marker of a key whose lease has ended: "expired" or "revoked". Only the server
+	// sets it.
 	HeaderLeaseEnd = "Cleat-Lease-End"
 )
 
@@ -30,11 +31,19 @@ var (
 	ErrLeaseInvalid  = define(20002, 400, "invalid lease request: {reason}")
 	ErrLeaseLimit    = define(20003, 400, "lease limit reached: {limit}")
 	ErrLeasesHeld    = define(20004, 412, "leases need cluster format 8: upgrade all servers and finalize the upgrade")
+
+	ErrLeaseUseDenied    = define(20005, 403, "permissions violation: the user may write none of the lease's keys")
+	ErrLeaseRevokeDenied = define(20006, 403, "permissions violation: a revocation needs permission to write every key of the lease")
 )
 
 // LeaseGrantRequest is the body of CLEAT.LEASE.GRANT.
 type LeaseGrantRequest struct {
 	TTL time.Duration `json:"ttl"`
+}
+
+// LeaseRevokeRequest is the optional body of CLEAT.LEASE.REVOKE.
+type LeaseRevokeRequest struct {
+	Message string `json:"message,omitempty"` // see HeaderMessage
 }
 
 // LeaseListRequest is the optional body of CLEAT.LEASE.LIST.

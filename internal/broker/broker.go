@@ -39,6 +39,9 @@ type Broker struct {
 	// DeniedHeader, if set, reports whether a message's header or subject asks for more than its sender's permissions allow. It is
 	// for checks that the receiver cannot make, and must be set before the first client connects.
 	DeniedHeader func(p *auth.Permissions, subj string, header []byte) bool
+	// ScopedHeader, if set, returns the header with which a permitted message is routed. It adds the sender's permissions for
+	// a receiver that cannot know them, and must be set as DeniedHeader is.
+	ScopedHeader func(p *auth.Permissions, subj string, header []byte) []byte
 
 	// Logger reports the panics of internal subscriptions. It must be set before the first client connects.
 	Logger *slog.Logger

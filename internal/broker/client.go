@@ -254,6 +254,9 @@ func (c *Client) Publish(out *Batch, t *msgtrace.Trace, subj, reply, hdr, data [
 			c.SendErr(out, text)
 			return false
 		}
+		if scoped := st.account.broker.ScopedHeader; scoped != nil {
+			m.Header = scoped(p, m.Subject, hdr)
+		}
 	}
 	if out.route(st.account, c, m.Subject, "", m, true) == 0 && len(reply) > 0 && st.traits.NoResponders {
 		c.noResponders(out, st.account, m.Subject, m.Reply)

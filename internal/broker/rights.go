@@ -1,6 +1,9 @@
 package broker
 
-import "github.com/cleatkv/cleat/internal/subject"
+import (
+	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/subject"
+)
 
 // IsLeaf reports whether the client stands for a leaf connection.
 func (c *Client) IsLeaf() bool { return c.leaf }
@@ -30,6 +33,45 @@ func (a *Account) importsService(from *Account, pattern string, allowed func(nam
 		}
 	}
 	return false
+}
+
+// ImportsWithin returns the part of a pattern in another account that the client can publish to; see Imports. An empty
+// allow list allows nothing.
+func (c *Client) ImportsWithin(from *Account, pattern string) auth.Subjects {
+	st := c.state.Load()
+	own := func(name string) auth.Subjects { return st.identity.Permissions.PublishWithin("", name) }
+	return st.account.importedWithin(from, pattern, own, importChainMax)
+}
+
+// importedWithin is importsService for a part of the pattern. allowed returns the permitted part of a pattern in a.
+func (a *Account) importedWithin(from *Account, pattern string, allowed func(string) auth.Subjects, depth int) (all auth.Subjects) {
+	a.imports.mu.Lock()
+	services := a.imports.services
+	a.imports.mu.Unlock()
+	for _, im := range services {
+		toThere := func(names []string) (mapped []string) {
+			for _, name := range names {
+				if there, ok := im.mapping.toThere.Apply(name, 0); ok {
+					mapped = append(mapped, there)
+				}
+			}
+			return mapped
+		}
+		through := func(there string) (s auth.Subjects) {
+			if part, ok := subject.Intersect(there, im.mapping.there); ok {
+				if here, ok := im.mapping.toHere.Apply(part, 0); ok {
+					s = allowed(here)
+				}
+			}
+			return auth.Subjects{Allow: toThere(s.Allow), Deny: toThere(s.Deny)}
+		}
+		if im.there == from {
+			all.Add(through(pattern))
+		} else if depth > 1 {
+			all.Add(im.there.importedWithin(from, pattern, through, depth-1))
+		}
+	}
+	return all
 }
 
 // Captures reports whether a stream, the API or a service import takes messages to any subject of the pattern. Unlike

@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/jetstream/mirror"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // apiPrefix begins the subjects of all requests.
@@ -63,6 +64,8 @@ type call struct {
 	head    []byte // header of the reply, unless it is a refusal
 	telling bool   // the reply is to tell which stream it is about, see consumerCall.identify
 	refused bool   // the reply is a refusal
+
+	narrowed subject.Scope // see hdrScope
 }
 
 // subscribe listens for requests of the account.
@@ -99,6 +102,8 @@ func (a *account) dispatch(r *route, m *broker.Msg) {
 		body:    bytes.Clone(m.Data),
 		by:      a.svc.senderOf(m),
 		telling: stream.HeaderValue(m.Header, mirror.HdrIdentity) != nil,
+
+		narrowed: scopeIn(m.Header),
 	}
 	defer c.contain()
 	var enabled bool
@@ -164,7 +169,7 @@ func (c *call) respond(body any) {
 	if c.via == nil {
 		c.account.total.Add(1)
 	}
-	b, err := json.Marshal(body)
+	b, err := encodeReply(body)
 	if err != nil {
 		// Stored data may hold a value that JSON cannot, such as a time out of range. The outcome stays unknown.
 		c.svc.log.Error("Cannot encode an API reply", "account", c.account.broker.Name(), "subject", c.subject(), "error", err)
@@ -175,6 +180,13 @@ func (c *call) respond(body any) {
 		return
 	}
 	c.answer(b)
+}
+
+func encodeReply(body any) ([]byte, error) {
+	if page, ok := body.(*api.RangeResponse); ok {
+		return page.Encode()
+	}
+	return json.Marshal(body)
 }
 
 // answer gives a client of this server what it asked for.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth"
@@ -23,8 +22,6 @@ const (
 	keysExaminedMax = 100_000
 	// keysDeletedMax bounds the keys that one command visits, so that puts continue during a large delete.
 	keysDeletedMax = 1000
-	// rangeKeyOverhead is an upper bound on the JSON of an api.RangeKey without its key and value.
-	rangeKeyOverhead = 100
 )
 
 func keyRoutes() []route {
@@ -106,7 +103,7 @@ func (c keysCall) page() {
 			if req.Values {
 				key.Value = msg.Data
 			}
-			room -= rangeKeyOverhead + len(key.Key) + base64.StdEncoding.EncodedLen(len(key.Value))
+			room -= api.RangeKeyOverhead + len(key.Key) + base64.StdEncoding.EncodedLen(len(key.Value))
 			if len(resp.Keys) == limit || room < 0 && len(resp.Keys) > 0 {
 				return false
 			}
@@ -163,7 +160,7 @@ func (c keysCall) checkRemove(req *api.DeleteKeysRequest) *api.Error {
 		return api.ErrKeysRequest.With(fmt.Sprintf("the filter must begin with %q", kv.Subject(bucket, "")))
 	case len(req.After) > api.SubjectBytesMax || len(c.filter) > api.SubjectBytesMax:
 		return api.ErrKeysRequest.With(fmt.Sprintf("the filter and after are limited to %d bytes", api.SubjectBytesMax))
-	case len(req.Message) > api.MessageBytesMax || strings.ContainsFunc(req.Message, unicode.IsControl):
+	case !api.ValidMessage(req.Message):
 		return api.ErrKeysRequest.With(fmt.Sprintf("the message must be one line of at most %d bytes", api.MessageBytesMax))
 	}
 	return nil

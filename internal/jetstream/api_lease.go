@@ -3,6 +3,7 @@ package jetstream
 import (
 	"crypto/rand"
 	"encoding/binary"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // leasePage is the number of leases in one reply to a listing.
@@ -24,6 +26,7 @@ func leaseRoutes() []route {
 		{subject: "CLEAT.LEASE.RENEW.*.*", kind: "lease_response", handle: leaseHandler(leaseCall.renew), decides: true, reads: true},
 		{subject: "CLEAT.LEASE.REVOKE.*.*", kind: "lease_revoke_response", handle: leaseHandler(leaseCall.revoke), decides: true},
 		{subject: "CLEAT.LEASE.LIST.*", kind: "lease_list_response", handle: leaseHandler(leaseCall.list), decides: true, reads: true},
+		{subject: renewalsRoute + "*", kind: "lease_response", handle: leaseHandler(leaseCall.renewals), decides: true, reads: true, servers: true},
 		{subject: presenceRoute, kind: "presence_response", handle: (*call).presence, reads: true, servers: true},
 	}
 }
@@ -74,38 +77,74 @@ func (c leaseCall) grant() {
 	})
 }
 
+// scope returns the keys that the sender may write.
+func (c leaseCall) scope() subject.Scope {
+	if c.via != nil {
+		return subject.Scope(stream.HeaderValue(c.body, hdrScope)) // See forwardable.
+	}
+	return c.by.writable(c.tokens[3]).And(c.narrowed)
+}
+
+// forwardable returns the call with the sender's scope as its body, because another server gets nothing else of it.
+func (c leaseCall) forwardable(scope subject.Scope) leaseCall {
+	far := *c.call
+	if far.body = nil; scope != "" {
+		far.body = stream.WithHeader(nil, hdrScope, string(scope))
+	}
+	return leaseCall{&far, c.cs}
+}
+
 func (c leaseCall) renew() {
-	id := c.name()
-	if _, ok := api.ParseLeaseID(id); !ok {
+	if _, ok := api.ParseLeaseID(c.name()); !ok {
 		c.refuse(errMalformedLease)
 		return
 	}
-	c.atKeeper(func(k *leaseKeeper, m *stream.Stream) {
-		k.renew(m, id, func(err error) {
-			switch l, ok := m.Leases().Get(id); {
-			case err != nil:
-				c.refuse(api.ErrUnavailable)
-			case !ok:
-				c.refuse(api.ErrLeaseNotFound)
-			default:
-				c.respond(&api.LeaseResponse{Header: c.header(), LeaseInfo: api.LeaseInfo{ID: id, TTL: l.TTL, Remaining: l.TTL, Keys: l.Keys}})
-			}
-		})
-	})
+	r := renewal{id: c.name(), scope: c.scope(), call: c.call}
+	if h := c.svc.of(c.cs); h != nil && c.via == nil {
+		h.leases.queue.add(h, r)
+	} else {
+		c.renewAtLeader(r)
+	}
 }
 
 func (c leaseCall) revoke() {
-	_, lease := api.ParseLeaseID(c.name())
-	if _, _, session := api.ParseSessionID(c.name()); !lease && !session {
+	id := c.name()
+	_, lease := api.ParseLeaseID(id)
+	if _, _, session := api.ParseSessionID(id); !lease && !session {
 		c.refuse(errMalformedLease)
 		return
 	}
-	c.propose(c.cs, stream.EncodeLeases(stream.KindLeaseRevoke, c.name()), func(r *stream.Result) {
+	var req api.LeaseRevokeRequest
+	if !c.decodeOptional(&req) {
+		return
+	}
+	revoked := func(r *stream.Result) {
 		if len(r.Republish) > 0 {
 			c.svc.replies.republish(c.account.broker, r.Republish)
 		}
 		c.respond(&api.LeaseRevokeResponse{Header: c.header(), Deleted: r.Purged})
-	})
+	}
+	switch scope := c.scope(); {
+	case !api.ValidMessage(req.Message):
+		c.refuse(api.ErrLeaseInvalid.With(fmt.Sprintf("the message must be one line of at most %d bytes", api.MessageBytesMax)))
+	case c.svc.cluster.Understands(meta.FormatLeaseScopes):
+		v := stream.Revocation{ID: id, Scope: scope, Writer: c.svc.writerFor(c.cs, c.cs.Config(), c.by.Client), Message: req.Message}
+		c.propose(c.cs, v.Encode(), revoked)
+	case req.Message != "":
+		c.refuse(api.ErrLeaseInvalid.With("a message needs cluster format 9: upgrade all servers and finalize the upgrade"))
+	case scope == "":
+		c.propose(c.cs, stream.EncodeLeases(stream.KindLeaseRevoke, id), revoked)
+	default: // In format 8, the command cannot carry the scope, so a read checks it first.
+		c.forwardable(scope).atReplica(c.cs, func() {
+			c.read(c.cs, func(m *stream.Stream) {
+				if !m.Leases().Revocable(id, scope) {
+					c.refuse(api.ErrLeaseRevokeDenied)
+					return
+				}
+				c.propose(c.cs, stream.EncodeLeases(stream.KindLeaseRevoke, id), revoked)
+			})
+		})
+	}
 }
 
 func (c leaseCall) list() {

@@ -14,8 +14,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// leaseGate is the step of admission that handles lease headers and ephemeral keys. Whether a lease exists is decided
-// when the message is applied.
+// leaseGate is the step of admission that handles lease headers and ephemeral keys. Whether a lease exists, and whether
+// the sender may use it, is decided when the message is applied.
 type leaseGate struct {
 	ephemeral atomic.Pointer[[]string] // subject filters; nil if there are none
 	on        atomic.Bool              // the stream is known to act on lease headers
@@ -39,10 +39,14 @@ func (g *leaseGate) configure(cfg *api.StreamConfig) {
 func (g *leaseGate) admit(h *hosted, m *broker.Msg, name string) (*broker.Msg, *api.Error) {
 	filters := g.ephemeral.Load()
 	ephemeral := filters != nil && slices.ContainsFunc(*filters, func(f string) bool { return subject.Match(f, name) })
-	if !h.bucket || !ephemeral && !bytes.Contains(m.Header, []byte("Cleat-")) {
+	if !h.bucket {
 		return m, nil
 	}
-	header := stream.WithoutHeaders(stream.ParseHeader(m.Header).Block, api.HeaderSession)
+	header := stream.WithoutLeaseEnd(m.Header)
+	if !ephemeral && !bytes.Contains(m.Header, []byte("Cleat-")) && bytes.Equal(header, m.Header) {
+		return m, nil
+	}
+	header = stream.WithoutHeaders(stream.WithoutHeaders(stream.ParseHeader(header).Block, api.HeaderSession), hdrScope)
 	if m.Client == nil { // A republished message names a lease of the bucket that it came from.
 		header = stream.WithoutHeaders(header, api.HeaderLease)
 	}
@@ -51,11 +55,21 @@ func (g *leaseGate) admit(h *hosted, m *broker.Msg, name string) (*broker.Msg, *
 		if obstacle := h.stream.Config().LeaseObstacle(); obstacle != "" {
 			return m, api.ErrLeaseInvalid.With(obstacle)
 		}
-		if _, ok := api.ParseLeaseID(string(stream.HeaderValue(header, api.HeaderLease))); !ok {
+		id := string(stream.HeaderValue(header, api.HeaderLease))
+		if _, ok := api.ParseLeaseID(id); !ok {
 			return m, errMalformedLease
 		}
 		if !g.enable(h) {
 			return m, api.ErrLeasesHeld
+		}
+		bucket, _ := kv.BucketName(h.stream.Name())
+		by := h.svc.senderOf(m)
+		switch scope, local := by.writable(bucket).And(scopeIn(m.Header)), h.stream.Machine(); {
+		case scope == "":
+		case h.svc.cluster.Understands(meta.FormatLeaseScopes):
+			header = stream.WithLeaseScope(header, id, scope)
+		case local != nil && !local.Leases().Usable(id, scope): // In format 8, only a local replica can check.
+			return m, api.ErrLeaseUseDenied
 		}
 	case ephemeral && kv.OperationOf(header) == kv.Put && g.enable(h):
 		header = stream.WithHeader(header, api.HeaderSession, api.SessionID(m.Client.Session()))

@@ -31,6 +31,7 @@ type leaseKeeper struct {
 	running atomic.Bool // the goroutine of run
 	stopped chan struct{}
 	stop    sync.Once
+	queue   renewalQueue // used on every server, whether it leads or not
 
 	mu        sync.Mutex
 	term      uint64 // that the fields below belong to
@@ -117,32 +118,6 @@ func (k *leaseKeeper) deadline(l *stream.Lease, ttl time.Duration, now time.Time
 	}
 	d.ttl = ttl
 	return d
-}
-
-// renew restarts the TTL of a lease, and calls done once no leader can end the lease before that TTL is over. done must
-// still check that the lease exists.
-func (k *leaseKeeper) renew(m *stream.Stream, id string, done func(error)) {
-	cs, term := k.h.stream, k.h.stream.Term()
-	k.mu.Lock()
-	usable, logged := k.enter(term, m), false
-	if l, ok := m.Leases().Get(id); ok && usable {
-		now := time.Now()
-		d := k.deadline(&l, l.TTL, now)
-		if usable = !d.ending; usable {
-			d.at, d.renewed = now.Add(l.TTL), true
-		}
-		// The next leader would not restart the TTL of a lease without extensions, so it has to learn of this renewal.
-		logged = l.Extensions >= stream.LeaseExtensionsMax || l.Extensions == stream.LeaseExtensionsMax-1 && !k.tookOver
-	}
-	k.mu.Unlock()
-	switch {
-	case !usable:
-		done(cluster.ErrUnavailable)
-	case logged:
-		cs.ProposeIn(term, stream.EncodeLeases(stream.KindLeaseRenewed, id), cluster.WaiterFunc(func(_ any, err error) { done(err) }))
-	default:
-		k.confirm(term, done)
-	}
 }
 
 // confirm calls done(nil) once a majority has confirmed that this server still leads in the term.

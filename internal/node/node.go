@@ -233,6 +233,7 @@ func (n *node) makeFront() error {
 	c := n.cfg.Load()
 	n.broker = broker.New()
 	n.broker.DeniedHeader = jetstream.DeniedInOtherDomain
+	n.broker.ScopedHeader = jetstream.ScopedForOtherDomain
 	n.broker.Logger = n.log.Logger
 	if c.SystemAccount != "" {
 		n.broker.SetSystem(c.SystemAccount)

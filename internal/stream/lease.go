@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"maps"
@@ -57,6 +58,8 @@ func (a leasing) command(kind Kind, body []byte, r *Result) error {
 	case a.set.Config.Sealed:
 		r.Err = api.ErrSealed
 		return nil
+	case kind == KindLeaseRevokeAs:
+		return a.revokeAs(body, r)
 	case kind == KindLeaseTakeover:
 		a.takeOver()
 	}
@@ -75,7 +78,11 @@ func (a leasing) command(kind Kind, body []byte, r *Result) error {
 			r.Err = api.ErrLeaseNotFound
 		case e == nil:
 		case kind == KindLeaseRevoke, kind == KindLeaseExpire:
-			if err := a.end(e, kind, r); err != nil {
+			var by *Revocation
+			if kind == KindLeaseRevoke {
+				by = new(Revocation)
+			}
+			if err := a.end(e, by, r); err != nil {
 				return err
 			}
 		default:
@@ -124,12 +131,16 @@ func (a leasing) takeOver() {
 }
 
 // end deletes a lease and stores a delete marker for each of its keys. The markers are stored even if the bucket is full.
-func (a leasing) end(e *leaseEntry, kind Kind, r *Result) error {
-	reason, cfg := "expired", &a.set.Config
-	if kind == KindLeaseRevoke {
-		reason = "revoked"
+// by is nil if the lease has expired.
+func (a leasing) end(e *leaseEntry, by *Revocation, r *Result) error {
+	reason, cfg := "revoked", &a.set.Config
+	if by == nil {
+		reason, by = "expired", new(Revocation)
 	}
 	header := AppendLine(AppendLine([]byte(HeaderLine), hdrKVOperation, "DEL"), api.HeaderLeaseEnd, reason)
+	if by.Message != "" {
+		header = AppendLine(header, api.HeaderMessage, by.Message)
+	}
 	marker := publish{marks: new(marks)}
 	if ttl := cfg.SubjectDeleteMarkerTTL; ttl > 0 {
 		marker.ttl.after = ttl
@@ -139,7 +150,7 @@ func (a leasing) end(e *leaseEntry, kind Kind, r *Result) error {
 		}
 	}
 	if marker.header = append(header, "\r\n"...); a.set.audits() {
-		marker.header = WithWriter(marker.header, api.Writer{Via: api.ViaServer}.Encode())
+		marker.header = WithWriter(marker.header, cmp.Or(by.Writer, api.Writer{Via: api.ViaServer}.Encode()))
 	}
 	for _, subj := range slices.Sorted(maps.Keys(e.keys)) {
 		if _, attached := e.keys[subj]; !attached { // The stream's limits removed it to make room for an earlier marker.
@@ -175,7 +186,7 @@ func (a leasing) leaseOf(header []byte) (id string, l Lease, ok bool) {
 	return l.ID, l, ok && l.Session() == session
 }
 
-// check refuses a published message whose lease does not exist or is full.
+// check refuses a published message whose lease does not exist, is not the sender's, or is full.
 func (a leasing) check(p *publish) *api.Error {
 	id, l, ok := a.leaseOf(p.header)
 	if id == "" {
@@ -187,6 +198,8 @@ func (a leasing) check(p *publish) *api.Error {
 		return api.ErrLeaseNotFound
 	case e == nil && len(t.byID) >= api.LeasesMax:
 		return errTooManyLeases
+	case e != nil && !e.usableBy(p.scope):
+		return api.ErrLeaseUseDenied
 	case e != nil && e.Keys+int(a.ahead.msgs) >= api.LeaseKeysMax && t.byKey[p.name] != e && !isMarker(p.header):
 		return errTooManyKeys
 	}

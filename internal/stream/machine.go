@@ -365,7 +365,7 @@ func (a *apply) execute(command []byte, r *Result) error {
 		var err error
 		r.Purged, err = a.expireNewest(string(body), r)
 		return err
-	case KindLeasesOn, KindLeaseGrant, KindLeaseRevoke, KindLeaseExpire, KindLeaseTakeover, KindLeaseRenewed, KindSessionBind:
+	case KindLeasesOn, KindLeaseGrant, KindLeaseRevoke, KindLeaseRevokeAs, KindLeaseExpire, KindLeaseTakeover, KindLeaseRenewed, KindSessionBind:
 		return leasing{a}.command(kind, body, r)
 	case KindLogTime:
 		return a.recordLogTime(body)

@@ -34,7 +34,7 @@ func (p *Proposal) Stores() bool {
 		return true
 	}
 	switch Kind(p.Encoded[0]) {
-	case KindLeasesOn, KindLeaseGrant, KindLeaseRevoke, KindLeaseExpire, KindLeaseTakeover, KindLeaseRenewed, KindSessionBind:
+	case KindLeasesOn, KindLeaseGrant, KindLeaseRevoke, KindLeaseRevokeAs, KindLeaseExpire, KindLeaseTakeover, KindLeaseRenewed, KindSessionBind:
 		return false // Leases are bounded in number and their markers by their keys. A full disk must not keep one alive.
 	case KindDelete, KindPurge, KindPurgeSome, KindPurgeAhead, KindExpire, KindConfigure, KindCompare, KindConsumer, KindConsumerGone, KindConsumerState,
 		KindDeleteKeys, // Its markers are bounded by the keys that are stored.

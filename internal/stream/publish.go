@@ -25,7 +25,8 @@ type publish struct {
 	seq     uint64               // in a mirror, where the origin says; 0: the next one
 	time    int64                // as seq
 
-	published bool // a client wrote it to this stream; it is not copied, restored, scheduled or a marker of the server
+	scope     subject.Scope // the keys that the sender may write, if the message names a lease
+	published bool          // a client wrote it to this stream; it is not copied, restored, scheduled or a marker of the server
 }
 
 // rollup says which earlier messages a new one replaces.
@@ -110,6 +111,9 @@ func (a *apply) duplicateOf(p *publish) (seq uint64, ok bool) {
 // checkMessage judges the message by itself against the configuration.
 func (a *apply) checkMessage(p *publish) *api.Error {
 	c, m := &a.set.Config, p.marks
+	if p.header != nil && p.published && a.set.leasable && a.s.leases.on(a.set) {
+		p.takeScope()
+	}
 	switch {
 	case len(m.batchID) > 0 && !p.batched:
 		return api.ErrAtomicDisabled

@@ -1,0 +1,34 @@
+package auth
+
+import (
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// PublishWithin returns the publish permissions, cut down to the subjects that match prefix+pattern, and without the
+// literal prefix. Unlike in Rules, an empty allow list in the result allows nothing.
+func (p *Permissions) PublishWithin(prefix, pattern string) Subjects {
+	cut := func(list []string) (within []string) {
+		for _, s := range list {
+			if both, ok := subject.Intersect(s, prefix+pattern); ok {
+				within = append(within, strings.TrimPrefix(both, prefix))
+			}
+		}
+		return within
+	}
+	s := Subjects{Allow: []string{pattern}}
+	if p == nil {
+		return s
+	}
+	if p.pubAllow != nil {
+		s.Allow = cut(p.rules.Publish.Allow)
+	}
+	s.Deny = cut(p.rules.Publish.Deny)
+	return s
+}
+
+// Add appends the lists of other. A subject that either denies is then denied.
+func (s *Subjects) Add(other Subjects) {
+	s.Allow, s.Deny = append(s.Allow, other.Allow...), append(s.Deny, other.Deny...)
+}

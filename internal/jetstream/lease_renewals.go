@@ -1,0 +1,258 @@
+package jetstream
+
+import (
+	"encoding/binary"
+	"encoding/json"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// renewalsRoute, followed by a bucket, is the request by which a server passes renewals to the leader. It needs
+// meta.FormatLeaseScopes.
+//
+//	request: | id | scope | ...                 each with a length uvarint
+//	reply:   | error uvarint | keys uvarint | ...    the error is an index of renewalErrors
+const renewalsRoute = "CLEAT.LEASE.RENEWALS."
+
+var renewalErrors = []*api.Error{nil, api.ErrUnavailable, api.ErrLeaseNotFound, api.ErrLeaseUseDenied}
+
+// renewal is a request to renew one lease, and then its outcome.
+type renewal struct {
+	id    string
+	scope subject.Scope
+	call  *call // nil if it came in a batch from another server
+
+	err  *api.Error
+	keys int
+}
+
+const (
+	gatherMin   = 4 * time.Millisecond
+	gatherMax   = 32 * time.Millisecond
+	gatherProbe = 250 * time.Millisecond // between two attempts to start gathering
+	renewalsMax = 1024                   // in one batch
+)
+
+// renewalQueue gathers the renewals of a bucket that arrive at this server, so that they share a request to the leader, a
+// confirmation of its leadership, and a write to each client. Those wake-ups are most of a renewal's cost.
+//
+// Gathering helps only if renewals keep arriving while others wait. A client that waits for each reply would be slowed
+// down until its leases expire, so the window closes again when arrivals stop early in it.
+type renewalQueue struct {
+	mu      sync.Mutex
+	waiting []renewal
+	window  time.Duration // 0: a renewal is sent immediately
+	first   time.Time     // arrival of waiting[0]
+	last    time.Time     // the latest arrival
+	probed  time.Time
+}
+
+func (q *renewalQueue) add(h *hosted, r renewal) {
+	now := time.Now()
+	q.mu.Lock()
+	if q.window == 0 && now.Sub(q.last) < gatherMin && now.Sub(q.probed) > gatherProbe {
+		q.window, q.probed = gatherMin, now
+	}
+	q.last = now
+	if q.window == 0 {
+		q.mu.Unlock()
+		h.renew([]renewal{r})
+		return
+	}
+	if q.waiting = append(q.waiting, r); len(q.waiting) == 1 {
+		q.first = now
+		time.AfterFunc(q.window, func() { q.flush(h) })
+	}
+	q.mu.Unlock()
+}
+
+func (q *renewalQueue) flush(h *hosted) {
+	q.mu.Lock()
+	all := q.waiting
+	q.waiting = make([]renewal, 0, min(len(all), renewalsMax))
+	if q.last.Sub(q.first) > q.window/2 {
+		q.window = min(2*q.window, gatherMax)
+	} else if q.window /= 2; q.window < gatherMin {
+		q.window = 0
+	}
+	q.mu.Unlock()
+	for batch := range slices.Chunk(all, renewalsMax) {
+		h.renew(batch)
+	}
+}
+
+// renew has the bucket's leader decide a batch of renewals, and answers them.
+func (h *hosted) renew(batch []renewal) {
+	defer batch[0].call.contain()
+	cs, svc := h.stream, h.svc
+	here := func() { h.leases.renew(batch, func() { answerRenewals(batch) }) }
+	switch {
+	case svc.remote == nil || leadsHere(cs):
+		here()
+		return
+	case !svc.cluster.Understands(meta.FormatLeaseScopes) || refusalOfLost(cs) != nil:
+		for _, r := range batch {
+			leaseCall{r.call, cs}.renewAtLeader(r)
+		}
+		return
+	}
+	var body []byte
+	for _, r := range batch {
+		body = fields.AppendBytes(fields.AppendBytes(body, r.id), string(r.scope))
+	}
+	fail := func(err *api.Error) {
+		for _, r := range batch {
+			r.call.refuse(err)
+		}
+	}
+	bucket, _ := kv.BucketName(cs.Name())
+	svc.remote.Do(&forward.Request{
+		Route: cs.Route(), Account: cs.Account(), Subject: apiPrefix + renewalsRoute + bucket, Body: body, Reads: true,
+		Until: time.Now().Add(forward.LeaderTimeout + forward.ReadRetryAfter),
+		Here:  func() bool { return leadsHere(cs) }, Run: batch[0].call.contained(here),
+		Gone:   func() { fail(api.ErrStreamNotFound) },
+		Failed: func() { fail(api.ErrUnavailable) },
+		Answered: func(o forward.Outcome) {
+			if o.Refused || !decodeRenewed(o.Body, batch) {
+				fail(api.ErrUnavailable)
+				return
+			}
+			answerRenewals(batch)
+		},
+	})
+}
+
+// renewAtLeader answers one renewal, which is forwarded by itself if necessary.
+func (c leaseCall) renewAtLeader(r renewal) {
+	far := c.forwardable(r.scope)
+	r.call = far.call
+	far.atKeeper(func(k *leaseKeeper, _ *stream.Stream) {
+		batch := []renewal{r}
+		k.renew(batch, func() { answerRenewals(batch) })
+	})
+}
+
+// renewals serves renewalsRoute.
+func (c leaseCall) renewals() {
+	var batch []renewal
+	for d := (fields.Reader{B: c.body}); len(d.B) > 0; {
+		if batch = append(batch, renewal{id: string(d.Bytes()), scope: subject.Scope(d.Bytes())}); d.Bad {
+			c.refuse(api.ErrBadRequest)
+			return
+		}
+	}
+	c.atKeeper(func(k *leaseKeeper, _ *stream.Stream) {
+		k.renew(batch, func() {
+			var reply []byte
+			for _, r := range batch {
+				reply = binary.AppendUvarint(binary.AppendUvarint(reply, uint64(slices.Index(renewalErrors, r.err))), uint64(r.keys))
+			}
+			c.respondFar(reply)
+		})
+	})
+}
+
+// decodeRenewed reads the outcomes of a batch, and reports whether the reply is well-formed.
+func decodeRenewed(reply []byte, batch []renewal) bool {
+	d := fields.Reader{B: reply}
+	for i := range batch {
+		code := d.Uvarint()
+		if code >= uint64(len(renewalErrors)) {
+			return false
+		}
+		batch[i].err, batch[i].keys = renewalErrors[code], int(d.Uvarint())
+	}
+	return !d.Bad && len(d.B) == 0
+}
+
+// answerRenewals sends the replies, with one write to each client.
+func answerRenewals(batch []renewal) {
+	var out broker.Batch
+	defer out.Flush()
+	for _, r := range batch {
+		c := r.call
+		if r.err != nil {
+			c.refuse(r.err)
+			continue
+		}
+		ttl, _ := api.ParseLeaseID(r.id)
+		reply := &api.LeaseResponse{Header: c.header(), LeaseInfo: api.LeaseInfo{ID: r.id, TTL: ttl, Remaining: ttl, Keys: r.keys}}
+		b, _ := json.Marshal(reply) // Strings and numbers always encode.
+		if c.via != nil {
+			c.respondFar(b)
+			continue
+		}
+		if c.account.total.Add(1); c.reply != "" {
+			c.account.broker.Publish(&out, c.reply, "", nil, b)
+		}
+		c.audit(b)
+	}
+}
+
+// renew restarts the TTLs of a batch of leases and records each outcome. It calls done once no leader can end a renewed
+// lease before its TTL is over.
+func (k *leaseKeeper) renew(batch []renewal, done func()) {
+	cs := k.h.stream
+	m, term := cs.Machine(), cs.Term()
+	finish := func(err error) {
+		for i := range batch {
+			if r := &batch[i]; err != nil {
+				r.err = api.ErrUnavailable
+			} else if l, ok := m.Leases().Get(r.id); !ok {
+				r.err = api.ErrLeaseNotFound
+			} else {
+				r.keys = l.Keys
+			}
+		}
+		done()
+	}
+	switch logged, leads := k.extend(m, term, batch); {
+	case !leads:
+		finish(cluster.ErrUnavailable)
+	case len(logged) > 0:
+		cs.ProposeIn(term, stream.EncodeLeases(stream.KindLeaseRenewed, logged...), cluster.WaiterFunc(func(_ any, err error) { finish(err) }))
+	default:
+		k.confirm(term, finish)
+	}
+}
+
+// extend moves the deadlines of a batch. It returns the leases whose renewal must be in the log before it is confirmed.
+func (k *leaseKeeper) extend(m *stream.Stream, term uint64, batch []renewal) (logged []string, leads bool) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if m == nil || !k.enter(term, m) {
+		return nil, false
+	}
+	now := time.Now()
+	for i := range batch {
+		r := &batch[i]
+		l, ok := m.Leases().Get(r.id)
+		if r.err = nil; !ok {
+			continue
+		}
+		switch d := k.deadline(&l, l.TTL, now); {
+		case r.scope != "" && !m.Leases().Usable(r.id, r.scope):
+			r.err = api.ErrLeaseUseDenied
+		case d.ending:
+			r.err = api.ErrUnavailable
+		default:
+			d.at, d.renewed = now.Add(l.TTL), true
+			// The next leader would not restart the TTL of a lease without extensions, so it has to learn of this renewal.
+			if l.Extensions >= stream.LeaseExtensionsMax || l.Extensions == stream.LeaseExtensionsMax-1 && !k.tookOver {
+				logged = append(logged, r.id)
+			}
+		}
+	}
+	return logged, true
+}

@@ -1,0 +1,62 @@
+package jetstream
+
+import (
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// hdrScope carries the keys that a sender may write from its own server to the bucket's. It can only take permissions
+// away, so it needs no authentication. It is never stored.
+const hdrScope = "Cleat-Scope"
+
+// scopeIn returns the scope in a header, which is empty if there is none.
+func scopeIn(header []byte) subject.Scope {
+	return subject.Scope(stream.HeaderValue(header, hdrScope)).FirstClause()
+}
+
+// writable returns the keys of a bucket that the sender may write. It is empty if that is all of them.
+func (c *client) writable(bucket string) subject.Scope {
+	var s auth.Subjects
+	switch all := kv.Subject(bucket, ">"); {
+	case c.canPublish(all):
+		return ""
+	case c.Client == nil:
+	case c.foreign():
+		s = c.ImportsWithin(c.in, all)
+	default:
+		if s = c.rights.PublishWithin("", all); c.IsLeaf() && c.domain != "" {
+			s.Add(c.rights.PublishWithin("$JS."+c.domain+".API.", all))
+		}
+	}
+	return subject.NewScope(s.Allow, s.Deny)
+}
+
+// ScopedForOtherDomain returns the header for a message that uses a lease in another domain. The bucket's server knows
+// only the permissions of the leaf connection, so the sender's server adds the keys that the sender may write.
+func ScopedForOtherDomain(p *auth.Permissions, subj string, header []byte) []byte {
+	rest, ok := strings.CutPrefix(subj, "$JS.")
+	if !ok {
+		return header
+	}
+	domain, rest, _ := strings.Cut(rest, ".")
+	var bucket string
+	switch {
+	case strings.HasPrefix(rest, "API.CLEAT.LEASE."):
+		bucket = subject.Token(subj, 7)
+	case strings.HasPrefix(rest, "API.$KV.") && stream.HeaderValue(header, api.HeaderLease) != nil:
+		bucket = subject.Token(subj, 5)
+	default:
+		return header
+	}
+	prefix, all := "$JS."+domain+".API.", kv.Subject(bucket, ">")
+	if !kv.ValidBucket(bucket) || p.CanPublish(prefix+all) {
+		return header
+	}
+	s := p.PublishWithin(prefix, all)
+	return stream.WithHeader(stream.ParseHeader(header).Block, hdrScope, string(subject.NewScope(s.Allow, s.Deny)))
+}

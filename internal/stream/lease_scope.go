@@ -1,0 +1,108 @@
+package stream
+
+import (
+	"bytes"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// A lease is protected by the permissions on its keys. The state machine knows no users, so a command carries the scope of
+// subjects that its sender may write, and is checked against the keys that the lease has when it is applied.
+
+// KindLeaseRevokeAs is KindLeaseRevoke for a sender who must be allowed to write every key. It needs
+// meta.FormatLeaseScopes.
+//
+//	| id | scope | writer | message |    each with a length uvarint
+const KindLeaseRevokeAs Kind = 44
+
+// Revocation is the body of KindLeaseRevokeAs.
+type Revocation struct {
+	ID              string
+	Scope           subject.Scope
+	Writer, Message string // for the markers; empty if there is none
+}
+
+// Encode returns the command.
+func (v *Revocation) Encode() []byte {
+	return EncodeLeases(KindLeaseRevokeAs, v.ID, string(v.Scope), v.Writer, v.Message)
+}
+
+func (a leasing) revokeAs(body []byte, r *Result) error {
+	d := fields.Reader{B: body}
+	v := Revocation{ID: string(d.Bytes()), Scope: subject.Scope(d.Bytes()), Writer: string(d.Bytes()), Message: string(d.Bytes())}
+	switch e := a.table().byID[v.ID]; {
+	case d.Bad || len(d.B) > 0:
+		return errCommand
+	case e == nil:
+		r.Err = api.ErrLeaseNotFound
+	case !e.revocableBy(v.Scope):
+		r.Err = api.ErrLeaseRevokeDenied
+	case v.Writer == "" && a.set.audits():
+		r.Err = errNoWriter
+	default:
+		return a.end(e, &v, r)
+	}
+	return nil
+}
+
+// WithLeaseScope adds the sender's scope to the api.HeaderLease of a message that is about to be proposed. The state
+// machine removes it again. Earlier formats admit only a plain id there, so their logs replay unchanged. It needs
+// meta.FormatLeaseScopes.
+func WithLeaseScope(header []byte, id string, scope subject.Scope) []byte {
+	return WithHeader(header, api.HeaderLease, id+" "+string(scope))
+}
+
+// takeScope reverses WithLeaseScope.
+func (p *publish) takeScope() {
+	if id, scope, ok := bytes.Cut(HeaderValue(p.header, api.HeaderLease), []byte{' '}); ok {
+		p.scope, p.header = subject.Scope(scope), setHeader(p.header, api.HeaderLease, string(id))
+	}
+}
+
+// usableBy reports whether a sender may renew the lease and attach keys to it. One writable key is enough, so that a key
+// that a more privileged user has attached does not lock the holder out.
+func (e *leaseEntry) usableBy(scope subject.Scope) bool {
+	return scope == "" || len(e.keys) == 0 || e.hasKey(scope, true)
+}
+
+func (e *leaseEntry) revocableBy(scope subject.Scope) bool {
+	return scope == "" || !e.hasKey(scope, false)
+}
+
+// hasKey reports whether the lease has a key inside the scope, or one outside it.
+func (e *leaseEntry) hasKey(scope subject.Scope, inside bool) bool {
+	has := scope.Matcher()
+	for subj := range e.keys { // order: any will do
+		if has(subj) == inside {
+			return true
+		}
+	}
+	return false
+}
+
+// Usable reports whether a sender may renew a lease and attach keys to it. It is true if there is no such lease.
+func (t *LeaseTable) Usable(id string, scope subject.Scope) bool {
+	return t.permits(id, scope, (*leaseEntry).usableBy)
+}
+
+// Revocable reports whether a sender may revoke a lease. It is true if there is no such lease.
+func (t *LeaseTable) Revocable(id string, scope subject.Scope) bool {
+	return t.permits(id, scope, (*leaseEntry).revocableBy)
+}
+
+func (t *LeaseTable) permits(id string, scope subject.Scope, check func(*leaseEntry, subject.Scope) bool) bool {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	e := t.byID[id]
+	return e == nil || check(e, scope)
+}
+
+// WithoutLeaseEnd returns the block without anything that a client could read as api.HeaderLeaseEnd.
+func WithoutLeaseEnd(block []byte) []byte {
+	if !hasHeader(block, api.HeaderLeaseEnd) {
+		return block
+	}
+	return appendWithout([]byte(HeaderLine), block, api.HeaderLeaseEnd)
+}

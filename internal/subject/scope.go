@@ -1,0 +1,82 @@
+package subject
+
+import "strings"
+
+// Scope is a set of subjects in a text form that fits a header or a log entry. The empty scope has all subjects.
+//
+// A scope is one or more clauses, separated by " & ", and has the subjects that every clause has. A clause lists allowed
+// patterns as "+pattern" and denied ones as "-pattern". Other words are ignored, so any text is a scope.
+type Scope string
+
+const scopeAnd = " & "
+
+// NewScope returns the subjects that match an allowed pattern and no denied one.
+func NewScope(allow, deny []string) Scope {
+	var b strings.Builder
+	b.WriteString("only") // A clause without patterns must differ from the empty scope.
+	for _, p := range allow {
+		b.WriteString(" +" + p)
+	}
+	for _, p := range deny {
+		b.WriteString(" -" + p)
+	}
+	return Scope(b.String())
+}
+
+// And returns the intersection of two scopes.
+func (s Scope) And(other Scope) Scope {
+	if s == "" || other == "" {
+		return s + other
+	}
+	return s + scopeAnd + other
+}
+
+// FirstClause drops all other clauses, which bounds the cost of matching against an untrusted scope.
+func (s Scope) FirstClause() Scope {
+	first, _, _ := strings.Cut(string(s), scopeAnd)
+	return Scope(first)
+}
+
+// Matcher compiles the scope into a function that reports whether it has a subject.
+func (s Scope) Matcher() func(subject string) bool {
+	if s == "" {
+		return func(string) bool { return true }
+	}
+	var clauses [][2]Set // allowed, denied
+	for clause := range strings.SplitSeq(string(s), scopeAnd) {
+		var lists [2][]string
+		for word := range strings.SplitSeq(clause, " ") {
+			if len(word) > 1 && Valid(word[1:]) {
+				if i := strings.IndexByte("+-", word[0]); i >= 0 {
+					lists[i] = append(lists[i], word[1:])
+				}
+			}
+		}
+		clauses = append(clauses, [2]Set{NewSet(lists[0]), NewSet(lists[1])})
+	}
+	return func(subject string) bool {
+		for _, c := range clauses {
+			if !c[0].Match(subject) || c[1].Match(subject) {
+				return false
+			}
+		}
+		return true
+	}
+}
+
+// Intersect returns the pattern of the subjects that match both a and b, and whether there are any.
+func Intersect(a, b string) (string, bool) {
+	if !Overlap(a, b) {
+		return "", false
+	}
+	as, bs := strings.Split(a, "."), strings.Split(b, ".")
+	for i := range min(len(as), len(bs)) {
+		switch {
+		case as[i] == tail:
+			return strings.Join(append(as[:i], bs[i:]...), "."), true
+		case as[i] == star && bs[i] != tail:
+			as[i] = bs[i]
+		}
+	}
+	return strings.Join(as, "."), true
+}
