@@ -4,9 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"strconv"
-	"strings"
 	"time"
-	"unicode"
 
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/spf13/cobra"
@@ -47,7 +45,7 @@ func (m *messageFlag) String() string { return string(*m) }
 func (m *messageFlag) Type() string   { return "TEXT" }
 
 func (m *messageFlag) Set(text string) error {
-	if len(text) > api.MessageBytesMax || strings.ContainsFunc(text, unicode.IsControl) {
+	if !api.ValidMessage(text) {
 		return fmt.Errorf("use one line of at most %d bytes", api.MessageBytesMax)
 	}
 	*m = messageFlag(text)
@@ -59,9 +57,13 @@ func (k *kvCommand) addMessageFlags(parent *cobra.Command) {
 	for _, cmd := range parent.Commands() {
 		switch cmd.Name() {
 		case "put", "create", "update", "del", "purge", "revert", "txn", "import", "rollback":
-			cmd.Flags().Var(&k.message, "message", "the reason for the change, which an audited bucket stores with it")
+			k.addMessageFlag(cmd)
 		}
 	}
+}
+
+func (k *kvCommand) addMessageFlag(cmd *cobra.Command) {
+	cmd.Flags().Var(&k.message, "message", "the reason for the change, which an audited bucket stores with it")
 }
 
 // auditedRecord is entryRecord for a bucket that records writers.

@@ -139,7 +139,7 @@ func leaseRenewCommand(k *kvCommand) *cobra.Command {
 }
 
 func leaseRevokeCommand(k *kvCommand) *cobra.Command {
-	return &cobra.Command{
+	cmd := &cobra.Command{
 		Use:               "revoke <bucket> <lease>",
 		Short:             "End a lease or a session, and delete its keys",
 		Args:              leaseArgs,
@@ -156,6 +156,8 @@ func leaseRevokeCommand(k *kvCommand) *cobra.Command {
 			return nil
 		}),
 	}
+	k.addMessageFlag(cmd)
+	return cmd
 }
 
 func leaseListCommand(k *kvCommand) *cobra.Command {

@@ -43,8 +43,7 @@ func (r *clientRun) listPage(ctx context.Context, bucket, filter string, f lsFla
 	if err != nil {
 		return kvclient.Explain(err, bucket, filter)
 	}
-	keys, _, err := b.Page(ctx, natskv.PageOptions{Filter: filter, After: f.page.after, Limit: f.page.limit, Values: f.verbose && f.values,
-		ScanIfSilent: true})
+	keys, _, err := b.Page(ctx, natskv.PageOptions{Filter: filter, After: f.page.after, Limit: f.page.limit, Values: f.verbose && f.values})
 	if err != nil {
 		return kvclient.Explain(err, bucket, filter)
 	}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"errors"
+	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
@@ -20,7 +21,7 @@ func Main(root *cobra.Command, options *Options, args []string) int {
 	root.SetErr(Stderr)
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		e := Usagef("%w", err)
+		e := Usagef("%w", explainValue(err))
 		if near := nearestFlag(cmd.Flags(), err); near != "" {
 			e.Hints = append(e.Hints, "did you mean --"+near+"?")
 		}
@@ -32,6 +33,27 @@ func Main(root *cobra.Command, options *Options, args []string) int {
 		return options.Target().Report(root.ErrOrStderr(), err)
 	}
 	return ExitOK
+}
+
+// explainValue replaces the error of Go's number parser with the values that the flag accepts.
+func explainValue(err error) error {
+	invalid, isValue := errors.AsType[*pflag.InvalidValueError](err)
+	number, isNumber := errors.AsType[*strconv.NumError](err)
+	if !isValue || !isNumber {
+		return err
+	}
+	advice := "use a whole number"
+	switch {
+	case errors.Is(number, strconv.ErrRange):
+		advice = "the number is out of range"
+	case number.Func == "ParseUint":
+		advice += ", 0 or more"
+	case number.Func == "ParseFloat":
+		advice = "use a number"
+	case number.Func == "ParseBool":
+		advice = "use true or false"
+	}
+	return fmt.Errorf("invalid argument %q for %q flag: %s", invalid.GetValue(), "--"+invalid.GetFlag().Name, advice)
 }
 
 // nearestFlag is the flag that was probably meant by one that does not exist, "" if none is near.

@@ -23,9 +23,6 @@ type PageOptions struct {
 	Limit    int // 0: all keys
 	Values   bool
 	MaxBytes int // of one reply; 0: the server's default
-
-	// ScanIfSilent is for a server that may be nats-server, which ignores a request that it does not know.
-	ScanIfSilent bool
 }
 
 // Page returns keys in byte order, and whether more may follow. Keys that fit one reply are from one revision. If the
@@ -40,7 +37,7 @@ func (b *Bucket) Page(ctx context.Context, o PageOptions) (keys []api.RangeKey, 
 		}
 		var page api.RangeResponse
 		switch err := b.request(ctx, api.RangeSubject, o.Filter, req, &page); {
-		case Unsupported(err), Denied(err), o.ScanIfSilent && errors.Is(err, context.DeadlineExceeded):
+		case Unsupported(err), Denied(err):
 			return b.scanPage(ctx, o)
 		case err != nil:
 			return nil, false, err
@@ -102,8 +99,7 @@ func Denied(err error) bool {
 	return errors.Is(err, nats.ErrPermissionViolation) || errors.As(err, &refused) && refused.Code == api.ErrKeysDenied.Code
 }
 
-// request sends a request about the keys that match a filter. The server reports a denied subject out of band, so a
-// flush precedes the wait for a reply that would never come.
+// request sends a request about the keys that match a filter.
 func (b *Bucket) request(ctx context.Context, kind, filter string, req, reply any) error {
 	body, err := json.Marshal(req)
 	if err != nil {
@@ -111,33 +107,19 @@ func (b *Bucket) request(ctx context.Context, kind, filter string, req, reply an
 	}
 	ctx, cancel := context.WithTimeout(ctx, b.js.Options().DefaultTimeout)
 	defer cancel()
-	nc, name := b.Conn(), kind+b.Info.Config.Name+"."+b.readPrefix+filter
-	sub, err := nc.SubscribeSync(nc.NewInbox())
-	if err != nil {
-		return err
-	}
-	defer func() { _ = sub.Unsubscribe() }() // It fails only on a closed connection.
-	if err := nc.PublishRequest(cmp.Or(apiPrefix(b.js.Options()), jetstream.DefaultAPIPrefix)+name, sub.Subject, body); err != nil {
-		return err
-	}
-	if err := nc.FlushWithContext(ctx); err != nil {
-		return err
-	}
-	if err := nc.LastError(); errors.Is(err, nats.ErrPermissionViolation) && strings.Contains(err.Error(), name+`"`) {
-		return err
-	}
-	m, err := sub.NextMsgWithContext(ctx)
+	stream, prefix := b.Info.Config.Name, cmp.Or(apiPrefix(b.js.Options()), jetstream.DefaultAPIPrefix)
+	data, err := Request(ctx, b.Conn(), prefix, kind+stream+"."+b.readPrefix+filter, stream, body)
 	if err != nil {
 		return err
 	}
 	var refused struct {
 		Error *jetstream.APIError `json:"error"`
 	}
-	if err := json.Unmarshal(m.Data, &refused); err != nil {
+	if err := json.Unmarshal(data, &refused); err != nil {
 		return fmt.Errorf("cannot decode the server's reply: %w", err)
 	}
 	if refused.Error != nil {
 		return refused.Error
 	}
-	return json.Unmarshal(m.Data, reply)
+	return json.Unmarshal(data, reply)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // CheckLeaseID fails if id cannot be that of a lease or a session.
@@ -39,7 +40,13 @@ func (c Client) leaseRequest(ctx context.Context, verb, bucket, id string, reque
 			return err
 		}
 	}
-	if err = c.Request(ctx, subject, body, reply); errors.Is(err, nats.ErrNoResponders) {
+	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
+	defer cancel()
+	data, err := natskv.Request(ctx, c.Conn, c.APIPrefix(), subject, kv.StreamName(bucket), body)
+	if err == nil {
+		err = DecodeReply(data, reply)
+	}
+	if errors.Is(err, nats.ErrNoResponders) {
 		return &cli.Error{Code: cli.ExitUnavailable, Err: errors.New("the server does not support leases"),
 			Hints: []string{"connect to a cleat server that has JetStream enabled and supports cluster format 8"}}
 	}
@@ -89,8 +96,17 @@ func (c Client) KeepLease(ctx context.Context, bucket string, lease api.LeaseInf
 
 // RevokeLease ends a lease or a session, and returns the number of keys that were deleted with it.
 func (c Client) RevokeLease(ctx context.Context, bucket, id string) (uint64, error) {
+	if c.Message != "" {
+		b, err := natskv.Open(ctx, c.JS, bucket)
+		if err == nil {
+			err = c.CheckMessage(b)
+		}
+		if err != nil {
+			return 0, Explain(err, bucket, "")
+		}
+	}
 	var reply api.LeaseRevokeResponse
-	err := c.leaseRequest(ctx, "REVOKE", bucket, id, nil, &reply)
+	err := c.leaseRequest(ctx, "REVOKE", bucket, id, api.LeaseRevokeRequest{Message: c.Message}, &reply)
 	return reply.Deleted, err
 }
 

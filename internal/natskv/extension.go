@@ -1,0 +1,82 @@
+package natskv
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/cleatkv/cleat/internal/api"
+)
+
+// errIgnored is the error of a request that the server is known to ignore. It counts as one without responders.
+var errIgnored = fmt.Errorf("the server ignores cleat's own requests: %w", nats.ErrNoResponders)
+
+// probePause is how long Request waits before each step of finding out why there is no reply.
+const probePause = 250 * time.Millisecond
+
+// Request sends one of cleat's own API requests about a stream, and returns the reply. subject follows the API prefix,
+// and ctx must have a deadline.
+//
+// nats-server ignores such a request, which looks like a slow server. After a pause, Request therefore repeats it with an
+// API level that no server has. cleat rejects that immediately and without any effect. If a later stream info request is
+// answered and that probe is not, the error wraps nats.ErrNoResponders.
+func Request(ctx context.Context, nc *nats.Conn, prefix, subject, stream string, body []byte) ([]byte, error) {
+	inbox := nc.NewInbox() + "."
+	sub, err := nc.SubscribeSync(inbox + "*")
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = sub.Unsubscribe() }() // It fails only on a closed connection.
+	if err := nc.PublishRequest(prefix+subject, inbox+"reply", body); err != nil {
+		return nil, err
+	}
+	if err := nc.FlushWithContext(ctx); err != nil {
+		return nil, err
+	}
+	if err := denied(nc, subject); err != nil {
+		return nil, err
+	}
+	probe := func(subject, reply string) error {
+		return nc.PublishMsg(&nats.Msg{Subject: prefix + subject, Reply: inbox + reply, Header: nats.Header{api.RequiredLevelHeader: {"1000000"}}})
+	}
+	var known, responsive bool
+	for pauses := 0; ; {
+		short, cancel := context.WithTimeout(ctx, probePause)
+		m, err := sub.NextMsgWithContext(short)
+		cancel()
+		switch {
+		case err == nil && m.Subject == inbox+"reply":
+			return m.Data, nil
+		case err == nil:
+			known, responsive = known || m.Subject == inbox+"probe", true
+			continue
+		case !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil:
+			return nil, err
+		case known:
+			continue
+		case responsive:
+			return nil, errIgnored
+		}
+		// The probe is repeated with the info request, because the first may have been lost in a reconnect.
+		if pauses++; pauses <= 2 {
+			if err = probe(subject, "probe"); err == nil && pauses == 2 {
+				err = probe("STREAM.INFO."+stream, "info")
+			}
+			if err != nil {
+				return nil, err
+			}
+		}
+	}
+}
+
+// denied returns the permission violation for a subject, which the server reports out of band and instead of a reply.
+func denied(nc *nats.Conn, subject string) error {
+	if err := nc.LastError(); errors.Is(err, nats.ErrPermissionViolation) && strings.Contains(err.Error(), subject+`"`) {
+		return err
+	}
+	return nil
+}
