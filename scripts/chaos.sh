@@ -29,6 +29,8 @@ cluster-rebirth   | -run TestChaosRebirth -kills $cycles                        
 cluster-replace   | -run TestChaosRollingReplacement -replacements $cycles -buckets 200     | servers are replaced in turn, with empty disks and new addresses, gated on /healthz
 cluster-workers   | -run TestChaosWorkers -kills $cycles                                    | faults while workers share a durable consumer
 backup            | -tags backup -run TestBackup                                            | followers, servers and S3 fail, then all data is destroyed and restored; needs SeaweedFS
+locks             | -tags leases -run TestLocks                                             | eight cleat lock contenders for five minutes; holders are killed and paused, leaders are killed
+discovery         | -tags leases -run TestDiscovery                                         | Go, JavaScript and Python members are killed, after a rolling restart; needs nats-py
 linearizable      | -run TestLinearizableWith|TestStaleReads -kills $cycles -ops 100000     | faults while it is checked what clients of three servers see
 linearizable-mix  | -run TestLinearizableMix -kills $cycles                                 | faults of up to all of five servers, on each engine, while clients do all that they can
 "
