@@ -57,5 +57,5 @@ func (p checkedServers) Peer(server uint64) consistency.Peer {
 		return consistency.Peer{}
 	}
 	g := p.extra[server]
-	return consistency.Peer{Since: p.since[server], ChecksStreams: g.Compares, ChecksMeta: g.MetaFormat == meta.FormatBase, Positions: g.Standings}
+	return consistency.Peer{Since: p.since[server], ChecksMeta: g.MetaFormat == meta.FormatBase, Positions: g.Standings}
 }

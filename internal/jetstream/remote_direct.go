@@ -35,33 +35,24 @@ type directForwarder struct{ svc *Service }
 
 func newDirectForwarder(s *Service) *directForwarder {
 	f := &directForwarder{s}
-	s.cluster.Handle(peer.KindDirect, f.receive)
 	s.cluster.Handle(peer.KindTry, f.receiveTry)
 	s.cluster.Handle(peer.KindReturned, f.receiveReturned)
-	s.cluster.Tell(returnsDirect, true)
+	s.cluster.Tell(returnsDirect, true) // Earlier releases send KindTry only to servers that announce it.
 	return f
 }
 
 // forward sends a direct get to a server with a replica, which replies to the client's reply subject. It reports
 // whether the get was sent. If the reply is lost, the client times out as for any other lost reply.
 //
-//	direct:   | length-prefixed account, stream, subject, reply, header | data |
-//	try:      | attempt | direct |
-//	returned: | attempt | direct |
+//	try, returned: | attempt | length-prefixed account, stream, subject, reply, header | data |
 func (f *directForwarder) forward(cs *cluster.Stream, m *broker.Msg, a attempt) bool {
 	to := cs.Route().NearestExcept(a.last)
-	kind := peer.KindDirect
-	if f.svc.cluster.Told(to, returnsDirect) != nil {
-		kind = peer.KindTry
-	}
 	reply, reach := broker.SplitAddress(m.Reply)
 	if reach != broker.ReachAll && f.svc.cluster.Told(to, broker.KnowsAddresses) != nil {
 		reply = m.Reply
 	}
-	return to != 0 && nil == f.svc.cluster.AskPeer(to, peer.LaneRequests, kind, func(b []byte) []byte {
-		if kind == peer.KindTry {
-			b = a.appendTo(b)
-		}
+	return to != 0 && nil == f.svc.cluster.AskPeer(to, peer.LaneRequests, peer.KindTry, func(b []byte) []byte {
+		b = a.appendTo(b)
 		for _, s := range []string{cs.Account(), cs.Name(), m.Subject, reply, string(m.Header)} {
 			b = fields.AppendBytes(b, s)
 		}
@@ -76,7 +67,10 @@ type directFrame struct {
 }
 
 func (f *directForwarder) open(payload []byte) (d directFrame, ok bool) {
-	r := fields.Reader{B: payload}
+	if len(payload) < attemptBytes {
+		return d, false
+	}
+	r := fields.Reader{B: payload[attemptBytes:]}
 	var s [5]string
 	for i := range s {
 		s[i] = string(r.Bytes())
@@ -91,37 +85,20 @@ func (f *directForwarder) open(payload []byte) (d directFrame, ok bool) {
 	return d, true
 }
 
-func (f *directForwarder) receive(_ uint64, payload []byte) error {
-	return f.answer(payload, nil)
-}
-
-// receiveTry answers a direct get or, if that is not possible here, returns it.
+// receiveTry serves a direct get from another server's client, or returns it to that server.
 func (f *directForwarder) receiveTry(from uint64, payload []byte) error {
-	if len(payload) < attemptBytes {
-		return forward.ErrMalformed
-	}
-	return f.answer(payload[attemptBytes:], func() {
-		// If it cannot be sent, the answer is lost like any other.
-		_ = f.svc.cluster.SendPeer(from, peer.LaneRequests, peer.KindReturned, func(b []byte) []byte { return append(b, payload...) })
-	})
-}
-
-// answer serves a direct get from another server's client. If the get cannot be served and failed is not nil, it calls
-// failed instead of sending an error to the client.
-func (f *directForwarder) answer(payload []byte, failed func()) error {
 	d, ok := f.open(payload)
 	if !ok {
 		return forward.ErrMalformed
 	}
-	cs := f.svc.cluster.Stream(d.account, d.stream)
-	if failed != nil && (cs == nil || !cs.Readable()) {
-		failed()
-		return nil
+	failed := func() {
+		// If it cannot be sent, the client times out as for any other lost reply.
+		_ = f.svc.cluster.SendPeer(from, peer.LaneRequests, peer.KindReturned, func(b []byte) []byte { return append(b, payload...) })
 	}
 	var out broker.Batch
 	d.m.Out = &out
-	if cs == nil || !f.serve(cs, &d.m, failed) {
-		d.m.Account.Publish(&out, d.m.Reply, "", []byte("NATS/1.0 "+statusUnavailable+"\r\n\r\n"), nil)
+	if cs := f.svc.cluster.Stream(d.account, d.stream); cs == nil || !f.serve(cs, &d.m, failed) {
+		failed()
 	}
 	out.Flush()
 	return nil
@@ -130,14 +107,11 @@ func (f *directForwarder) answer(payload []byte, failed func()) error {
 // receiveReturned forwards a returned direct get to the next server. If all have been tried, an election may be in
 // progress, so it starts over after a short delay for as long as the client is likely to wait.
 func (f *directForwarder) receiveReturned(from uint64, payload []byte) error {
-	if len(payload) < attemptBytes {
-		return forward.ErrMalformed
-	}
-	a := attempt{begun: time.Unix(0, int64(binary.LittleEndian.Uint64(payload))), tried: payload[8] + 1, last: from}
-	d, ok := f.open(payload[attemptBytes:])
+	d, ok := f.open(payload)
 	if !ok {
 		return forward.ErrMalformed
 	}
+	a := attempt{begun: time.Unix(0, int64(binary.LittleEndian.Uint64(payload))), tried: payload[8] + 1, last: from}
 	cs := f.svc.cluster.Stream(d.account, d.stream)
 	if cs == nil {
 		d.refuse()

@@ -123,11 +123,7 @@ func offset(g wal.GroupID, every time.Duration) time.Duration {
 func (g *Member) allSupportDigests() bool {
 	return !slices.ContainsFunc(g.Seats(), func(m meta.Replica) bool {
 		other := g.checker.servers.Peer(m.Server)
-		knows := other.ChecksStreams
-		if g.isMeta() {
-			knows = other.ChecksMeta
-		}
-		return m.Server != g.checker.servers.ServerID() && !knows
+		return m.Server != g.checker.servers.ServerID() && (other.Since.IsZero() || g.isMeta() && !other.ChecksMeta)
 	})
 }
 

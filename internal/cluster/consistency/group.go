@@ -32,8 +32,8 @@ type Servers interface {
 
 // Peer lists the checks that another server supports. It is zero for an unreachable server.
 type Peer struct {
-	Since                                time.Time // when it became reachable
-	ChecksStreams, ChecksMeta, Positions bool
+	Since                 time.Time // when it became reachable
+	ChecksMeta, Positions bool
 }
 
 // Wants reports whether a position must be sent: since the last round, it has changed or the peer has connected.

@@ -47,7 +47,7 @@ func (q *Request) try() bool {
 		return false
 	}
 	kind := peer.KindRequest
-	if leader, responsive := q.Route.remoteLeader(); leader != 0 && !responsive && q.Route.router.net.Told(to, PassesOn) != nil {
+	if leader, responsive := q.Route.remoteLeader(); leader != 0 && !responsive {
 		kind = peer.KindPass
 	}
 	q.requests.send(kind, to, q.Account, q.Subject, q.Body, q.timeout(time.Now()), q.handleOutcome)

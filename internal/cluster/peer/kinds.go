@@ -45,15 +45,14 @@ const (
 	KindRelayed     Kind = 61 // a message to such a subject, from a server without JetStream
 )
 
-// Frames of package forward and of the JetStream front end.
+// Frames of package forward and of the JetStream front end. 66 was used by an earlier release.
 const (
 	KindOutcome  Kind = 18 // the result of a command
 	KindCommand  Kind = 25 // a command for the leader of a group
 	KindRequest  Kind = 64 // an API request
 	KindAnswer   Kind = 65 // the reply to an API request
-	KindDirect   Kind = 66 // a direct get for a server with a replica
 	KindWatchers Kind = 67 // the watchers that the sender delivers to
-	KindTry      Kind = 68 // a direct get that may be returned
+	KindTry      Kind = 68 // a direct get for a server with a replica, which may return it
 	KindReturned Kind = 69 // a direct get that the sender cannot answer
 	KindPass     Kind = 70 // a request to pass on to the leader, which the sender cannot reach
 	KindFenced   Kind = 71 // a command for the leader of one term
