@@ -36,7 +36,7 @@ const policy = `
 	sys/aio < sys/disk;
 	sys/rawio < cluster/peer, server;
 	sys/bufpool < storage/filelog, cluster/peer, server;
-	cluster/transfer < cluster;
+	cluster/transfer, sys/uptime < cluster;
 	sys/disk, sys/descriptors < node;
 
 	# State and replication. replica declares what a machine is; stream and meta are machines.

@@ -45,6 +45,7 @@ type bucketFlags struct {
 	audit        auditFlag
 	lifetime     lifetimeFlags
 	retain       retainFlags
+	leaseReads   leaseReadsFlag
 }
 
 func (b *bucketFlags) addFlags(fs *pflag.FlagSet) {
@@ -52,6 +53,7 @@ func (b *bucketFlags) addFlags(fs *pflag.FlagSet) {
 	b.audit.addFlag(fs)
 	b.lifetime.addFlags(fs)
 	b.retain.addFlags(fs)
+	b.leaseReads.addFlag(fs)
 	fs.StringVar(&b.description, "description", "", "a description for the bucket")
 	fs.IntVar(&b.history, "history", 1, "how many historic values to keep per key, 1 to 64")
 	fs.Var(cli.NewDuration(&b.ttl, 0), "ttl", "how long values are kept before they expire")
@@ -126,6 +128,7 @@ func (b *bucketFlags) config(bucket string) jetstream.KeyValueConfig {
 	}
 	cfg.Metadata = b.audit.apply(cfg.Metadata)
 	cfg.Metadata = b.retain.apply(cfg.Metadata, nil)
+	b.leaseReads.apply(cfg.Metadata)
 	switch b.storage {
 	case "memory", "m":
 		cfg.Storage = jetstream.MemoryStorage
@@ -230,6 +233,10 @@ func differences(is jetstream.StreamConfig, want jetstream.KeyValueConfig) []str
 		}
 		return n
 	}
+	wantedReads, named := want.Metadata[api.MetadataReads]
+	if !named {
+		wantedReads = is.Metadata[api.MetadataReads]
+	}
 	var out []string
 	for _, d := range []struct{ what, is, want string }{
 		{"description", fmt.Sprintf("%q", is.Description), fmt.Sprintf("%q", want.Description)},
@@ -242,6 +249,7 @@ func differences(is jetstream.StreamConfig, want jetstream.KeyValueConfig) []str
 		{"max-value-size", fmt.Sprint(is.MaxMsgSize), fmt.Sprint(noLimit(int64(want.MaxValueSize)))},
 		{"max-bucket-size", fmt.Sprint(is.MaxBytes), fmt.Sprint(noLimit(want.MaxBytes))},
 		{"audit", cmp.Or(is.Metadata[api.MetadataAudit], "false"), cmp.Or(want.Metadata[api.MetadataAudit], is.Metadata[api.MetadataAudit], "false")},
+		{"lease-reads", fmt.Sprint(is.Metadata[api.MetadataReads] == api.ReadsLease), fmt.Sprint(wantedReads == api.ReadsLease)},
 		{"compress", fmt.Sprint(is.Compression != jetstream.NoCompression), fmt.Sprint(want.Compression)},
 	} {
 		if d.is != d.want {
@@ -320,6 +328,7 @@ func (b *bucketFlags) edited(bucket string, is *jetstream.StreamConfig) jetstrea
 	cfg.Metadata, cfg.SubjectDeleteMarkerTTL = b.lifetime.apply(cfg.Metadata, is.Metadata), b.lifetime.markerTTL(cfg.SubjectDeleteMarkerTTL)
 	cfg.Metadata = b.audit.apply(cfg.Metadata)
 	cfg.Metadata = b.retain.apply(cfg.Metadata, is.Metadata)
+	b.leaseReads.apply(cfg.Metadata)
 	change("republish-destination", func() { cfg.RePublish = &b.republish })
 	keys := kv.Subject(bucket, ">")
 	if b.noMirror && cfg.Mirror != nil {

@@ -131,6 +131,12 @@ func addConfiguration(s *cli.Sections, bucket string, info *jetstream.StreamInfo
 	}
 	s.Add("JetStream Stream", c.Name)
 	s.Add("Storage", storageName(c))
+	switch c.Metadata[api.MetadataReads] {
+	case api.ReadsLease:
+		s.Add("Reads", "linearizable, with read leases")
+	case api.ReadsStale:
+		s.Add("Reads", "may be stale")
+	}
 	if p := c.RePublish; p != nil && p.HeadersOnly {
 		s.Add("Republishing Headers", p.Source+" to "+p.Destination)
 	} else if p != nil {

@@ -291,8 +291,8 @@ func userMetadata(m map[string]string) map[string]string {
 	if out == nil {
 		out = map[string]string{}
 	}
-	maps.DeleteFunc(out, func(k, _ string) bool {
-		return strings.HasPrefix(k, "_nats.") || k == api.MetadataStorage
+	maps.DeleteFunc(out, func(k, v string) bool {
+		return strings.HasPrefix(k, "_nats.") || k == api.MetadataStorage || k == api.MetadataReads && v == ""
 	})
 	return out
 }

@@ -49,6 +49,7 @@ Storage:
     -sd, --store_dir <dir>           Data directory (default: cleat-data)
         --kv_storage <engine>        Engine for file storage: file (default) or rocksdb
         --stale_reads                Serve reads from any replica without confirmation; they may be stale
+        --lease_reads                Give new buckets read leases: replicas serve linearizable reads locally
         --ignore-nats-server-data    Start even if the store_dir holds nats-server streams, and ignore them
 
 Log:

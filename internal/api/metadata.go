@@ -16,7 +16,8 @@ const metadataRequiredLevel = serverMetadataPrefix + "req.level"
 const (
 	// MetadataStorage chooses the engine behind file storage: StorageRocksDB.
 	MetadataStorage = "cleat.storage"
-	// MetadataReads set to ReadsStale gives up linearizable default reads.
+	// MetadataReads set to ReadsStale gives up linearizable default reads. ReadsLease keeps them, and serves them
+	// under read leases.
 	MetadataReads = "cleat.reads"
 	// MetadataResume set to ResumeStrict refuses to resume a watch if changes may be missing.
 	MetadataResume = "cleat.resume"
@@ -29,11 +30,12 @@ const (
 	// sets it.
 	MetadataReach = "cleat.delivers_to"
 
-	// HeaderReads in a direct get does the same for that one.
+	// HeaderReads set to ReadsStale in a direct get permits a stale answer to that one.
 	HeaderReads = "Cleat-Reads"
 
 	StorageRocksDB = "rocksdb"
 	ReadsStale     = "stale"
+	ReadsLease     = "lease"
 	ResumeStrict   = "strict"
 )
 
@@ -50,6 +52,9 @@ func (c *StreamConfig) Compressed() bool { return c.Compression != NoCompression
 
 // StaleReads reports whether default reads may be served without asking for the read index.
 func (c *StreamConfig) StaleReads() bool { return c.Metadata[MetadataReads] == ReadsStale }
+
+// LeaseReads reports whether replicas may answer linearizable reads locally, under read leases.
+func (c *StreamConfig) LeaseReads() bool { return c.Metadata[MetadataReads] == ReadsLease }
 
 // StrictResume reports whether a resume that cannot be complete is refused.
 func (c *StreamConfig) StrictResume() bool { return c.Metadata[MetadataResume] == ResumeStrict }
@@ -98,8 +103,8 @@ func (c *StreamConfig) checkEngine(bool) *Error {
 	default:
 		return invalid("metadata %s cannot be %q with %s storage", MetadataStorage, v, c.Storage)
 	}
-	if v := c.Metadata[MetadataReads]; v != "" && v != ReadsStale {
-		return invalid("metadata %s cannot be %q", MetadataReads, v)
+	if v := c.Metadata[MetadataReads]; v != "" && v != ReadsStale && v != ReadsLease {
+		return invalid("metadata %s cannot be %q; use %q, %q or an empty value", MetadataReads, v, ReadsLease, ReadsStale)
 	}
 	if v := c.Metadata[MetadataResume]; v != "" && v != ResumeStrict {
 		return invalid("metadata %s must be %q or absent, not %q", MetadataResume, ResumeStrict, v)

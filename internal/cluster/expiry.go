@@ -7,6 +7,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // Only a log entry expires a message, so all replicas agree and an expired key never comes back. The leader proposes
@@ -98,8 +99,12 @@ func (s *Stream) Expired(m *stream.Stream, msg *storage.Message) bool {
 
 // ReadIndex calls done(nil) once the local machine shows every write acknowledged before the call and nothing that had
 // expired by then. Without a local replica it calls done(ErrNoReplica).
-func (s *Stream) ReadIndex(done func(error)) {
-	s.ReadWrites(func(err error) {
+func (s *Stream) ReadIndex(done func(error)) { s.ReadNewest("", done) }
+
+// ReadNewest is ReadIndex for a get of the newest message that matches a filter. With a read lease, it does not wait for
+// writes to other keys. The empty filter stands for the whole stream.
+func (s *Stream) ReadNewest(filter string, done func(error)) {
+	s.ReadKey(filter, func(err error) {
 		if err != nil || !s.overdue() {
 			done(err)
 			return
@@ -108,15 +113,20 @@ func (s *Stream) ReadIndex(done func(error)) {
 	})
 }
 
-// ReadWrites is ReadIndex without expiry, for a get of one key. The caller checks the message with Expired, and calls
-// ExpireKey if it is.
-func (s *Stream) ReadWrites(done func(error)) {
+// ReadWrites is ReadIndex without expiry.
+func (s *Stream) ReadWrites(done func(error)) { s.ReadKey("", done) }
+
+// ReadKey is ReadNewest without expiry. The caller checks the message with Expired, and calls ExpireKey if it is.
+func (s *Stream) ReadKey(filter string, done func(error)) {
 	r := s.rep.Load()
 	if r == nil || r.LogOnly() {
 		done(ErrNoReplica)
 		return
 	}
-	r.ReadIndex(done)
+	if subject.HasWildcard(filter) {
+		filter = ""
+	}
+	r.ReadKey(filter, done)
 }
 
 // ExpireKey is ReadIndex for the newest message that matches a filter. It does not wait for the rest of the backlog.

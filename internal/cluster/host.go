@@ -26,6 +26,8 @@ type host struct {
 	records *repair.Records
 	clock   *clusterClock
 
+	leaseStats replica.LeaseStats
+
 	metaShard    *replica.Shard
 	streamShards streamShards
 

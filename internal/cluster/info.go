@@ -151,7 +151,7 @@ func (c *Cluster) RaftStates(account string) (all []RaftState) {
 
 // Stats returns the server's Raft, log and disk statistics. Any goroutine may call it, also before the server has joined.
 func (c *Cluster) Stats() Stats {
-	f := Stats{ClockSkew: c.ClockSkew()}
+	f := Stats{ClockSkew: c.ClockSkew(), ReadLeases: readLeaseStats(&c.leaseStats)}
 	if c.Meta() != nil { // The log is opened before the meta group, and a server that has not joined has neither.
 		f.Log = c.log.Stats()
 	}

@@ -76,6 +76,9 @@ type Options struct {
 	// WallClock timestamps commands, in Unix nanoseconds; nil means the system clock.
 	WallClock func() int64
 
+	// LeaseClock times read leases. It must be monotonic and count suspended time; nil means the system's uptime.
+	LeaseClock func() time.Duration
+
 	// TrustLocalData is the operator's override of the rollback protection: replicas vote and serve with what they have,
 	// and a sole voter does not wait for the meta group.
 	TrustLocalData bool

@@ -14,6 +14,8 @@ type Stats struct {
 
 	DiskSize, DiskFree int64         // of the data directory's file system, in bytes; DiskSize is 0 if unknown
 	ClockSkew          time.Duration // see Cluster.ClockSkew
+
+	ReadLeases ReadLeaseStats
 }
 
 // GroupStats holds the statistics of one group with a local replica.

@@ -240,6 +240,7 @@ func (s *Stream) start(cfg replica.Config) error {
 	cfg.Group, cfg.Name, cfg.Log, cfg.Logger, cfg.LogKept = s.id, s.key.Account+"/"+s.key.Name, s.c.log, s.c.opts.Logger, s.c.opts.LogKept
 	cfg.Incarnation, cfg.Owner, cfg.Requeue, cfg.Home = rand.Uint64(), s.group, s.route.Requeue, s.group.server
 	cfg.Budget = &s.c.intakes.of(s.key.Account).streams
+	cfg.Leases = leaseConfig(s.c.host, cfg.Machine)
 	s.c.rollbacks.guardStream(s, &cfg)
 	opened := make(chan error, 1)
 	s.shard.Call(func() {

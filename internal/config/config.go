@@ -398,6 +398,8 @@ type KV struct {
 	// StaleReads lets reads be answered by any replica at once, without asking the leader. They
 	// may then miss acknowledged writes.
 	StaleReads bool
+	// LeaseReads gives new buckets read leases, with which replicas answer linearizable reads locally.
+	LeaseReads bool
 	// ChangeLogSize bounds the memory of the change logs that serve watchers, in bytes; 0: the default.
 	ChangeLogSize int64
 	// MinReplicas raises the replica count of buckets and streams that ask for fewer. 0 means no minimum.

@@ -161,6 +161,7 @@ func (f *Flags) declare(fs *flag.FlagSet) {
 	override(f, fs, text, func(c *Config, s string) { c.JetStream.StoreDir = s }, "sd", "store_dir")
 	override(f, fs, word(StorageFile, StorageRocksDB), func(c *Config, s string) { c.KV.Storage = s }, "kv_storage")
 	override(f, fs, strconv.ParseBool, func(c *Config, on bool) { c.KV.StaleReads = on }, "stale_reads")
+	override(f, fs, strconv.ParseBool, func(c *Config, on bool) { c.KV.LeaseReads = on }, "lease_reads")
 	override(f, fs, asReplicas, func(c *Config, n int) { c.KV.MinReplicas = n }, "min_replicas")
 	override(f, fs, strconv.ParseBool, func(c *Config, on bool) { c.Monitor.Console = strconv.FormatBool(on) }, "console")
 	// Accepted since scripts have them; there is nothing to set.
@@ -297,6 +298,7 @@ func clusterListen(s string) (a clusterAddress, err error) {
 const (
 	envStorage    = "CLEAT_STORAGE"
 	envStaleReads = "CLEAT_STALE_READS"
+	envLeaseReads = "CLEAT_LEASE_READS"
 	envReplicas   = "CLEAT_MIN_REPLICAS"
 	envReplace    = "CLEAT_REPLACE_AFTER"
 	envTransfers  = "CLEAT_TRANSFER_RATE"
@@ -335,6 +337,11 @@ func (c *Config) applyEnv() (err error) {
 	if s := os.Getenv(envStaleReads); s != "" {
 		if c.KV.StaleReads, err = strconv.ParseBool(s); err != nil {
 			return fmt.Errorf("environment %s should be a boolean, got %q", envStaleReads, s)
+		}
+	}
+	if s := os.Getenv(envLeaseReads); s != "" {
+		if c.KV.LeaseReads, err = strconv.ParseBool(s); err != nil {
+			return fmt.Errorf("environment %s should be a boolean, got %q", envLeaseReads, s)
 		}
 	}
 	if s := os.Getenv(envConsole); s != "" {

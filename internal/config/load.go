@@ -204,11 +204,18 @@ func (c *Config) check() error {
 	for _, check := range []func() error{
 		c.checkPorts, c.checkLimits, c.checkNames, c.checkSystemAccount,
 		func() error { return c.checkNoAuthUser(c.NoAuthUser) },
-		c.checkMonitor, c.checkJetStream, c.checkWebSocket, c.checkOCSP, c.checkLeafNodes, c.checkHTTPAPI,
+		c.checkMonitor, c.checkJetStream, c.checkWebSocket, c.checkOCSP, c.checkLeafNodes, c.checkHTTPAPI, c.checkReads,
 	} {
 		if err := check(); err != nil {
 			return err
 		}
+	}
+	return nil
+}
+
+func (c *Config) checkReads() error {
+	if c.KV.StaleReads && c.KV.LeaseReads {
+		return errors.New("kv.stale_reads and kv.lease_reads are both set: new buckets can have only one read mode")
 	}
 	return nil
 }

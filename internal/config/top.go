@@ -172,6 +172,7 @@ func (l *loader) kv(v value) {
 	l.block(v, fields{
 		"storage":              l.oneOf(&c.KV.Storage, StorageFile, StorageRocksDB),
 		"stale_reads":          l.boolean(&c.KV.StaleReads),
+		"lease_reads":          l.boolean(&c.KV.LeaseReads),
 		"min_replicas":         integer(l.reader, &c.KV.MinReplicas, 1, replicasMax),
 		"change_log_size":      l.changeLogSize,
 		"replace_after":        l.replaceAfter,

@@ -12,6 +12,7 @@ import (
 type Defaults struct {
 	RocksDB    bool // file storage is kept by the rocksdb engine
 	StaleReads bool // reads do not ask the leader
+	LeaseReads bool // buckets use read leases, once the cluster's format permits them
 
 	// MinReplicas is the lowest replica count of a stream in a cluster. Requests for fewer are raised to it.
 	MinReplicas int
@@ -27,6 +28,9 @@ func (c streamCall) complete(cfg *api.StreamConfig) {
 	}
 	if c.svc.opts.Defaults.StaleReads {
 		chosen[api.MetadataReads] = api.ReadsStale
+	}
+	if c.svc.opts.Defaults.LeaseReads && isBucket(cfg.Name) && c.svc.cluster.Understands(meta.FormatReadLeases) {
+		chosen[api.MetadataReads] = api.ReadsLease
 	}
 	existing := 0 // replicas
 	if m := c.svc.cluster.Meta(); m != nil {

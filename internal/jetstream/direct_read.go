@@ -86,11 +86,11 @@ func (d *direct) read(m *broker.Msg, q query) {
 		g.refuse()
 		return
 	case q.request == nil:
-		if d.h.stream.ReadWrites(g.onIndex); !g.met.Swap(true) {
+		if d.h.stream.ReadKey(q.last, g.onIndex); !g.met.Swap(true) {
 			return
 		}
 	default:
-		if d.h.stream.ReadIndex(g.onIndex); !g.met.Swap(true) {
+		if d.h.stream.ReadNewest(q.request.LastFor, g.onIndex); !g.met.Swap(true) {
 			return
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
@@ -15,6 +16,9 @@ import (
 // forward.LeaderTimeout for an unresponsive server, which may never return. If such servers are a majority, they keep
 // serving the stream to their own clients until they learn of the deletion.
 func (c streamCall) untilGone(was *meta.Stream, done func()) {
+	if wait, stopped := cluster.ReadLeaseWait(was), done; wait > 0 {
+		done = func() { time.AfterFunc(wait, stopped) }
+	}
 	members := was.Members()
 	need := len(members)/2 + 1
 	if was.Plan != nil {

@@ -23,6 +23,7 @@ type Bucket struct {
 	Replicas       int
 	Compressed     bool
 	StaleReads     bool              // reads may miss the newest writes
+	LeaseReads     bool              // replicas answer linearizable reads under read leases
 	Metadata       map[string]string // the user's own
 	RepublishTo    string            // empty: entries are not published again
 	PlacementTags  []string
@@ -51,6 +52,9 @@ func (b *Bucket) StreamConfig() api.StreamConfig {
 	if b.StaleReads {
 		c.Metadata = with(c.Metadata, api.MetadataReads, api.ReadsStale)
 	}
+	if b.LeaseReads {
+		c.Metadata = with(c.Metadata, api.MetadataReads, api.ReadsLease)
+	}
 	if b.RepublishTo != "" {
 		c.Republish = &api.Republish{Source: Subject(b.Name, ">"), Destination: b.RepublishTo}
 	}
@@ -69,7 +73,7 @@ func BucketOf(c *api.StreamConfig) (b Bucket, ok bool) {
 	b = Bucket{
 		Name: name, Description: c.Description, History: int(c.MaxMsgsPerSubject), TTL: c.MaxAge, MarkerTTL: c.SubjectDeleteMarkerTTL,
 		MaxValueBytes: c.MaxMsgSize, MaxBytes: c.MaxBytes, Engine: c.Engine(), Replicas: c.Replicas,
-		Compressed: c.Compressed(), StaleReads: c.StaleReads(), Metadata: api.WithoutServerMetadata(c.Metadata),
+		Compressed: c.Compressed(), StaleReads: c.StaleReads(), LeaseReads: c.LeaseReads(), Metadata: api.WithoutServerMetadata(c.Metadata),
 	}
 	delete(b.Metadata, api.MetadataStorage)
 	delete(b.Metadata, api.MetadataReads)

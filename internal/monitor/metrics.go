@@ -134,6 +134,11 @@ func (m collector) collectRaft(out emit) {
 		gauge("cleat_streams_lost", "Streams that are lost, or have no replica reachable from this server", float64(len(js.Lost())))
 	}
 
+	gauge("raft_read_leases_held", "Read leases that the replicas here hold", float64(f.ReadLeases.Held))
+	gauge("raft_read_lease_reads_total", "Reads answered locally under a read lease", float64(f.ReadLeases.LocalReads))
+	gauge("raft_read_lease_fallbacks_total", "Reads of buckets with read leases that needed a round trip", float64(f.ReadLeases.Fallbacks))
+	gauge("raft_read_lease_waits_total", "Times that a leader here delayed writes until a read lease expired", float64(f.ReadLeases.Timeouts))
+
 	leading, quiesced, stopped := 0.0, 0.0, 0.0
 	for _, g := range f.Groups {
 		leading += boolean(g.Leading)

@@ -38,6 +38,11 @@ const (
 	ReadNotApplied
 	LearnerCounts
 
+	LeaseOverstayed
+	HolderSkipped
+	LeaseNotAwaited
+	LeaseIgnoresWrites
+
 	OwnClock
 	OwnClockTrusted
 	UnknownRefused
@@ -92,6 +97,11 @@ var table = [end]struct {
 	ReadJoinsAsked:    {"read-joins-asked", "a read shares a read index that was requested before the read began", "clusters links swarms", 60},
 	ReadNotApplied:    {"read-not-applied", "a read is served before the replica has applied the log up to the read index", "clusters", 60},
 	LearnerCounts:     {"learner-counts", "a learner counts toward the quorum for reads", "clusters learners", 60},
+
+	LeaseOverstayed:    {"lease-overstayed", "a replica answers reads after its read lease has expired", "groups TestSimLeases", 10},
+	HolderSkipped:      {"holder-skipped", "a write is acknowledged before the holder of a read lease knows of it", "groups TestSimLeases", 10},
+	LeaseNotAwaited:    {"lease-not-awaited", "a new leader commits writes while read leases of an earlier term last", "groups TestSimLeases", 10},
+	LeaseIgnoresWrites: {"lease-ignores-writes", "the holder of a read lease answers although an unapplied write affects the key", "groups TestSimLeases", 10},
 
 	OwnClock:        {"own-clock", "each replica applies commands and expires keys by its own clock instead of the log time", "clusters", 60},
 	OwnClockTrusted: {"own-clock-trusted", "a server stamps commands with its own clock although the majority disagrees", "clusters excursions", 10},

@@ -111,12 +111,6 @@ func (r *Replica) full() bool {
 }
 
 // ReadIndex calls done(nil) once the local machine shows every write that was acknowledged
-// before the call: at once, on the caller's goroutine, if this is a group of one; else on the
-// owner's goroutine. Any goroutine may call it.
-func (r *Replica) ReadIndex(done func(error)) {
-	if r.localReads.Load() {
-		done(nil)
-		return
-	}
-	r.shard.push(event{kind: evRead, r: r, read: done})
-}
+// before the call: at once, on the caller's goroutine, if this is a group of one or a read lease
+// covers the read; else on the owner's goroutine. Any goroutine may call it.
+func (r *Replica) ReadIndex(done func(error)) { r.ReadKey("", done) }

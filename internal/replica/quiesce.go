@@ -234,7 +234,9 @@ func (s *Shard) receive(r *Replica, m *pb.Message) {
 			s.mark(r)
 		}
 	}
-	if !r.reads.answerRead(m) {
+	if request, ok := leaseRequestOf(m); ok {
+		r.grantor.grant(from, request)
+	} else if !r.reads.answerRead(m) {
 		r.step(m)
 		r.candidate.campaignInstead(m)
 		r.tellCommitted(m)
@@ -324,7 +326,7 @@ func (q *quiescence) isIdle() (last uint64, ok bool) {
 	reads := &q.r.reads
 	switch {
 	case q.r.cfg.Home == nil, q.r.cfg.LogOnly, q.r.failed != nil, q.r.installing, q.r.held, q.r.candidate.campaignAt != 0, q.r.appends > 0, len(q.r.applies) > 0, len(q.r.inflight.batches) > 0,
-		q.r.pending.len() > 0, len(reads.asked) > 0, len(reads.waiting) > 0, len(reads.known) > 0:
+		q.r.pending.len() > 0, len(reads.asked) > 0, len(reads.waiting) > 0, len(reads.known) > 0, q.r.leaseHolder.lease.Load() != nil:
 		return 0, false
 	}
 	st, ok := q.r.cfg.Log.State(q.r.cfg.Group)

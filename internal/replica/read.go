@@ -60,6 +60,10 @@ func (q *readQueue) addRead(done func(error)) {
 		done(ErrUnavailable)
 		return
 	}
+	if index, ok := q.r.leaseHolder.noteUncovered(); ok {
+		q.known = append(q.known, &readBatch{done: []func(error){done}, index: index, bornTick: q.r.ticks})
+		return
+	}
 	if planted.ReadJoinsAsked.On() && len(q.asked) > 0 {
 		b := q.asked[len(q.asked)-1]
 		b.done = append(b.done, done)
@@ -124,7 +128,7 @@ func (q *readQueue) answerRead(m *pb.Message) bool {
 	ctx := m.GetEntries()[0].GetData()
 	b := q.r.raft.BasicStatus()
 	switch {
-	case len(ctx) != readContextBytes || binary.LittleEndian.Uint64(ctx[16:]) != b.GetTerm():
+	case len(ctx) < readContextBytes || binary.LittleEndian.Uint64(ctx[16:]) != b.GetTerm():
 		return false
 	case b.RaftState != raft.StateLeader || q.r.appliedTerm != b.GetTerm():
 		return false
@@ -200,6 +204,10 @@ func (q *readQueue) expire(list *[]*readBatch) {
 // readConfirmed takes Raft's answer to a request. It confirms the rounds that started no later than the request, so a
 // lost answer is made up for by the next one.
 func (q *readQueue) readConfirmed(ctx []byte, index uint64) {
+	if grant, ok := decodeLeaseRequest(ctx); ok {
+		q.r.leaseHolder.noteGrant(grant)
+		return
+	}
 	if len(ctx) != readContextBytes || binary.LittleEndian.Uint64(ctx) != q.r.cfg.Incarnation {
 		return
 	}

@@ -61,6 +61,8 @@ func (r *Replica) write(m *pb.Message, reset *wal.Position, out *turnOutput) {
 		u.Entries = append(u.Entries, fromRaft(e))
 	}
 	r.inflight.noteAppended(m.GetEntries())
+	r.leaseHolder.noteEntries(m.GetEntries())
+	r.grantor.annotateVotes(m.GetResponses())
 	// All three fields are set together, or none.
 	if m.Term != nil {
 		r.unwritten = &wal.HardState{Term: m.GetTerm(), Vote: m.GetVote(), Commit: m.GetCommit()}
@@ -176,6 +178,7 @@ func (r *Replica) apply(e *pb.Entry) error {
 	}
 	p := r.inflight.find(e)
 	r.applied, r.appliedTerm = at.Index, at.Term
+	r.leaseHolder.noteApplied()
 	if p == nil {
 		return nil
 	}
@@ -210,6 +213,7 @@ func (r *Replica) applyConf(e *pb.Entry, at Entry) error {
 func (r *Replica) setConf(c *pb.ConfState) {
 	r.conf, r.confBytes = c, EncodeConf(c)
 	r.ousted.Store(removed(c, r.cfg.ID))
+	r.leaseHolder.dropLease()
 }
 
 func (r *Replica) noteLeader(s *raft.SoftState) {
@@ -220,6 +224,7 @@ func (r *Replica) noteLeader(s *raft.SoftState) {
 		r.reads.pipeline, r.inflight.pipeline = fresh, fresh // Round times depend on where the leader is.
 	}
 	r.lead = s.Lead
+	r.grantor.noteRole(s.RaftState == raft.StateLeader)
 	if changed && r.lead != 0 && len(r.reads.asked) > 0 {
 		r.reads.ask() // The leader that was asked first will not answer.
 	}
@@ -232,6 +237,7 @@ func (r *Replica) noteTerm(term uint64) {
 	if term != r.term {
 		r.term = term
 		r.localReads.Store(false)
+		r.leaseHolder.dropLease()
 	}
 }
 

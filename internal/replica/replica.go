@@ -88,6 +88,9 @@ type Config struct {
 	// otherwise the leader.
 	MajorityWins bool
 
+	// Leases lets the group use read leases when its state machine enables them; see lease.go. It may be nil.
+	Leases *LeaseConfig
+
 	// Owner is whatever the opener wants to find again through Replica.Owner.
 	Owner any
 }
@@ -136,6 +139,8 @@ type Replica struct {
 	retention  // of its log
 	inflight   inflight
 	guard      // against rolled-back disks
+	leaseHolder
+	grantor leaseGrantor
 
 	dirty       bool
 	failed      error
@@ -194,6 +199,8 @@ func (s *Shard) open(cfg Config) (_ *Replica, err error) {
 	r := &Replica{cfg: cfg, shard: s, conf: conf, confBytes: at.Conf, applied: at.Index, appliedTerm: at.Term, inflight: inflight{incarnation: cfg.Incarnation, batches: make(map[uint64]*pack)}}
 	r.flow.r, r.reads.r, r.quiescence.r, r.candidate.r, r.retention.r = r, r, r, r, r
 	r.pending.budget = cfg.Budget
+	r.leaseHolder.r, r.grantor.r = r, r
+	r.leaseHolder.noteApplied()
 	// The commit index is not synced by itself, so the machine may know of a later one.
 	hard := st.Hard
 	hard.Commit = max(hard.Commit, at.Index)
@@ -276,6 +283,7 @@ func (r *Replica) tick() {
 	r.candidate.considerTransfer()
 	r.membersDue = !soleVoter(r.conf, r.cfg.ID) || len(r.conf.GetLearners()) > 0
 	r.reads.retryReads()
+	r.leaseHolder.tickLease()
 	if r.ticks%electionTicks == 0 {
 		r.inflight.refuseOld(r.ticks)
 	}
@@ -287,7 +295,7 @@ func (r *Replica) step(m *pb.Message) {
 		return
 	}
 	defer r.rescue()
-	if r.cfg.LogOnly && !forLogOnly(m) || r.guard.blocksCampaign(m) {
+	if r.cfg.LogOnly && !forLogOnly(m) || r.guard.blocksCampaign(m) || r.grantor.intercept(m) {
 		return
 	}
 	if err := r.amnesia(m); err != nil {
@@ -318,6 +326,7 @@ func (r *Replica) Fail(err error) {
 func (r *Replica) close(cause error) {
 	r.quiescence.wakeMembers()
 	r.localReads.Store(false)
+	r.leaseHolder.dropLease()
 	for _, p := range r.pending.close(ErrUnavailable) {
 		p.refuse(ErrUnavailable)
 	}

@@ -182,6 +182,7 @@ func (s *Shard) Turn(tick bool) {
 	}
 	now := s.env.Now()
 	for _, r := range s.dirty {
+		r.grantor.release()
 		r.proposePacks(now)
 		r.reads.askReads()
 		r.collect(&s.out)

@@ -13,6 +13,7 @@ import (
 var worlds = map[string]func(seed uint64){
 	"TestSimSeeds":   func(seed uint64) { simulate(catcher{}, seed, "") },
 	"TestSimMembers": func(seed uint64) { changingWorld(catcher{}, seed, "").simulate() },
+	"TestSimLeases":  func(seed uint64) { leasingWorld(catcher{}, seed).simulate() },
 	"TestSimLearner": func(seed uint64) { newWorldOf(catcher{}, seed, "", 4, 4).simulate() },
 	"TestSimSuspects": func(seed uint64) {
 		w := newWorldOf(catcher{}, seed, "", 3)

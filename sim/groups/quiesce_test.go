@@ -1,6 +1,9 @@
 package groups
 
-import "github.com/cleatkv/cleat/sim/simfs"
+import (
+	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/sim/simfs"
+)
 
 // quietTick is a tick of all servers in which nobody asks for anything and every message that may arrive does.
 func (w *world) quietTick() {
@@ -17,6 +20,7 @@ func (w *world) quietTick() {
 		}
 		w.turn()
 	}
+	w.leasing.elapsed += replica.TickInterval
 	for _, n := range w.nodes {
 		if n.up {
 			n.tick()

@@ -175,6 +175,7 @@ func (w *world) event() {
 	w.repairEvent()
 	w.logOnlyEvent()
 	w.changeEvent()
+	w.leaseEvent()
 	switch p := w.rng.IntN(1000); {
 	case p < 420 && len(w.net) > 0:
 		w.deliver(w.rng.IntN(len(w.net)), w.rng.IntN(20) == 0)
@@ -220,7 +221,7 @@ func (w *world) event() {
 // turn lets all shards do what is to be done.
 func (w *world) turn() {
 	for _, n := range w.nodes {
-		if n.up {
+		if n.up && !n.isPaused() {
 			n.shard.Turn(false)
 			if err := n.rep.Status().Stopped; err != nil {
 				w.failf("node %d stopped: %v", n.id, err)
@@ -310,6 +311,7 @@ func (w *world) heal() {
 	}
 	for round := range 3000 {
 		w.now++
+		w.leasing.elapsed += replica.TickInterval
 		w.changeAtLast()
 		for len(w.net) > 0 {
 			w.deliver(0, false)

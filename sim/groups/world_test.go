@@ -80,6 +80,8 @@ type node struct {
 
 	gone bool // it was removed from the group; see members_test.go
 
+	stalled bool // its disk finishes no write; see leases_test.go
+
 	installs map[string]*ledger // states that came with snapshots, by token
 }
 
@@ -118,6 +120,7 @@ type world struct {
 	repairing   repairing
 	stateLosses stateLosses
 	changing    changing
+	leasing     leasing
 
 	elections []int // how many ticks they took that resting groups had to wake for
 }
@@ -171,7 +174,9 @@ type reader struct{ *rand.ChaCha8 }
 func (w *world) failf(format string, args ...any) {
 	w.t.Helper()
 	test := "TestSimSeeds"
-	if w.repairing.on {
+	if w.leasing.on {
+		test = "TestSimLeases"
+	} else if w.repairing.on {
 		test = "TestSimSuspects"
 	} else if w.stateLosses.on {
 		test = "TestSimLostStates"
@@ -204,6 +209,9 @@ func (w *world) applied(at replica.Entry, commands []string) error {
 		w.failf("replicas differ at log entry %d", at.Index)
 	}
 	w.history[at.Index] = sum
+	if len(commands) > len(w.leasing.revealed) {
+		w.leasing.revealed = commands
+	}
 	w.note("applied", at.Index, sum)
 	return nil
 }
@@ -227,7 +235,7 @@ func (n *node) open() {
 	n.lives++
 	cfg := replica.Config{
 		Group: group, ID: n.id, Name: fmt.Sprint("n", n.id), Log: n.log, Machine: n.m, Incarnation: n.id<<32 | n.lives,
-		Logger: slog.New(slog.DiscardHandler),
+		Logger: slog.New(slog.DiscardHandler), Leases: n.leaseConfig(),
 	}
 	if n.logOnly {
 		cfg.Machine, cfg.LogOnly = nil, true
@@ -251,6 +259,9 @@ func (n *node) open() {
 
 // tick advances the node's clock, and tells the others that it lives.
 func (n *node) tick() {
+	if n.isPaused() {
+		return
+	}
 	n.shard.Turn(true)
 	if n.w.mayQuiesce() && n.shard.Ticks()%replica.LivenessTicks == 0 {
 		n.beat()
@@ -267,7 +278,7 @@ func (n *node) beat() {
 
 // sync writes all that is submitted.
 func (n *node) sync() {
-	for n.log.Step() {
+	for !n.stalled && n.log.Step() {
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"maps"
 	"math/rand"
 	"os"
 	"path/filepath"
@@ -22,6 +23,7 @@ import (
 var (
 	kills  = flag.Int("kills", 3, "how often a server of a cluster is killed or stopped for a while")
 	opsMin = flag.Int("ops", 0, "end after so many operations, 0: with the last kill")
+	reads  = flag.String("reads", "index", "the read mode of the linearizability suites: index or lease")
 )
 
 // One operation on one key, as its client saw it.
@@ -157,7 +159,7 @@ func TestLinearizableWithNATSClient(t *testing.T) {
 	if *seed == 0 {
 		*seed = time.Now().UnixNano()
 	}
-	t.Logf("replay the faults with: go test ./test/chaos -run TestLinearizable -v -kills %d -seed %d", *kills, *seed)
+	t.Logf("replay the faults with: go test ./test/chaos -run TestLinearizable -v -kills %d -seed %d -reads %s", *kills, *seed, *reads)
 	l := newLinear(t, 3, jetstream.KeyValueConfig{})
 	l.clients(t)
 	random := rand.New(rand.NewSource(*seed))
@@ -215,6 +217,11 @@ func newLinear(t *testing.T, servers int, config jetstream.KeyValueConfig) *line
 	l := &linear{begun: time.Now()}
 	l.servers, l.network = process.NewNetworkedCluster(t, servers, "")
 	config.Bucket, config.Replicas = bucket, servers
+	if *reads != "index" { // The server rejects an unknown mode.
+		metadata := map[string]string{"cleat.reads": *reads}
+		maps.Copy(metadata, config.Metadata)
+		config.Metadata = metadata
+	}
 	createReplicated(t, l.servers[0], config)
 	return l
 }

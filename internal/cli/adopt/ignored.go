@@ -15,6 +15,7 @@ var ignoredMetadata = []struct{ key, effect string }{
 	{api.MetadataAudit, "writers will not be recorded, and clients can forge them"},
 	{api.MetadataRetain, "replaced and deleted revisions will not be retained"},
 	{api.MetadataResume, "a resumed watch may skip changes without an error"},
+	{api.MetadataReads, "any replica will answer gets, and they may be stale"},
 }
 
 // Ignored returns a warning for each feature that a migrated stream uses and that nats-server would ignore after a
@@ -27,7 +28,7 @@ func (m *Migration) Ignored(ctx context.Context) (warnings []string) {
 		}
 		metadata := s.new.Config.metadata()
 		for _, f := range ignoredMetadata {
-			if v := metadata[f.key]; v != "" && v != "false" {
+			if v := metadata[f.key]; v != "" && v != "false" && v != api.ReadsStale {
 				warnings = append(warnings, fmt.Sprintf("%s: nats-server ignores %s: %s", s.Name, f.key, f.effect))
 			}
 		}

@@ -69,6 +69,7 @@ var Protections = []Protection{
 	{FormatAdmission, "limits that hold for concurrent requests"},
 	{FormatConsumers, "atomic transactions on mirrors, and interest streams that keep a message after its last delivery attempt"},
 	{FormatLeases, "leases, kept TTLs, ephemeral keys, audit and retention windows, which buckets cannot enable yet"},
+	{FormatReadLeases, "read leases, which buckets cannot enable yet"},
 	{FormatLeaseScopes, "permission checks on leases that are atomic with the change, and the writer of a revocation"},
 }
 
@@ -76,6 +77,8 @@ var Protections = []Protection{
 func FormatOf(cfg *api.StreamConfig) int {
 	elsewhere := func(o *api.StreamSource) bool { return !o.Here() }
 	switch {
+	case cfg.LeaseReads():
+		return FormatReadLeases
 	case cfg.Retain() > 0:
 		return FormatRetain
 	case cfg.KeepsTTL(), len(cfg.EphemeralFilters()) > 0:

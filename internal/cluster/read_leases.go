@@ -1,0 +1,43 @@
+package cluster
+
+import (
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/uptime"
+)
+
+// ReadLeaseStats is a reading of replica.LeaseStats.
+type ReadLeaseStats struct {
+	Held                            int64
+	LocalReads, Fallbacks, Timeouts uint64
+}
+
+func readLeaseStats(s *replica.LeaseStats) ReadLeaseStats {
+	return ReadLeaseStats{Held: s.Held.Load(), LocalReads: s.LocalReads.Load(), Fallbacks: s.Fallbacks.Load(), Timeouts: s.Timeouts.Load()}
+}
+
+// ReadLeaseWait returns how long a replica of a stream may still answer reads after a majority of them has stopped.
+// Switching leases off leaves an empty setting, which counts because the replicas may not have applied it yet.
+func ReadLeaseWait(s *meta.Stream) time.Duration {
+	if _, set := s.Config.Metadata[api.MetadataReads]; !set || s.Config.StaleReads() || len(s.Members()) < 2 {
+		return 0
+	}
+	return replica.LeaseWait
+}
+
+// leaseConfig returns the read lease configuration of a stream's replica. Every replica has one, because leases can be
+// enabled at any time. m is nil for a log-only replica.
+func leaseConfig(h *host, m replica.Machine) *replica.LeaseConfig {
+	c := &replica.LeaseConfig{Clock: h.opts.LeaseClock, CountsSuspend: true, Stats: &h.leaseStats}
+	if c.Clock == nil {
+		c.Clock, c.CountsSuspend = uptime.Now, uptime.CountsSuspend
+	}
+	if s, ok := m.(*stream.Stream); ok {
+		c.Scope = stream.ReadScope{Stream: s}
+	}
+	return c
+}

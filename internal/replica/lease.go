@@ -1,0 +1,121 @@
+package replica
+
+import (
+	"encoding/binary"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+)
+
+// A read lease lets a voter answer linearizable reads without a message; see docs/adr/0034-read-leases.md.
+//
+// Invariant: while a lease lasts, no leader's commit index passes an entry that the holder does not have. Only committed
+// entries are applied, so nothing can reveal such an entry. A holder may therefore read its own state machine, unless
+// one of its unapplied entries affects the read.
+//
+//	holder      requests the lease as a read index, and counts its duration from before the request   lease_holder.go
+//	leader      withholds acknowledgements from Raft until every holder has sent its own              lease_grantor.go
+//	new leader  withholds all acknowledgements until the leases of earlier terms have expired         lease_grantor.go
+const (
+	// leaseDuration is how long a holder uses a lease, by its own clock.
+	leaseDuration = 500 * time.Millisecond
+
+	// LeaseWait is how long the others respect a lease, by their clocks. Leases are safe as long as no member's clock
+	// runs more than 10 % faster than another's.
+	LeaseWait = leaseDuration + leaseDuration/10
+
+	leaseRenewTicks = 2
+	leaseIdleTicks  = 20 // a lease without reads is given up, so that the group can quiesce
+)
+
+// LeaseConfig provides what a member needs to take part in read leases. Either all members of a group have one, or none.
+type LeaseConfig struct {
+	// Scope is nil for a log-only member.
+	Scope LeaseScope
+
+	// Clock is monotonic and never negative. Any goroutine calls it.
+	Clock func() time.Duration
+
+	// CountsSuspend says that Clock keeps running while the host is suspended. Otherwise the member respects leases but
+	// holds none.
+	CountsSuspend bool
+
+	Stats *LeaseStats
+}
+
+// LeaseScope is a state machine's knowledge of how its commands affect reads. The replica's owner calls it.
+type LeaseScope interface {
+	// Revision is 0 while the applied state disables read leases. Otherwise it changes whenever the results of Affects may.
+	Revision() uint64
+
+	// Enables reports whether a command may enable read leases.
+	Enables(command []byte) bool
+
+	// Affects calls key for each key that a command may change. It returns true if the command may change other keys too,
+	// or the Revision.
+	Affects(command []byte, key func([]byte)) (all bool)
+}
+
+// LeaseStats counts the read lease activity of a server's replicas.
+type LeaseStats struct {
+	Held       atomic.Int64  // leases held now
+	LocalReads atomic.Uint64 // reads answered under a lease
+	Fallbacks  atomic.Uint64 // reads that needed a read index although their group has leases
+	Timeouts   atomic.Uint64 // times that writes waited for a lease to expire
+}
+
+// leaseRequest is the context of a read index request that also asks for a lease. It starts like the context of any read.
+// The answer echoes it, so a holder keeps no state for requests in flight.
+type leaseRequest struct {
+	incarnation uint64
+	epoch       uint64 // see leaseHolder.epoch
+	term        uint64
+	sent        time.Duration // by the holder's clock
+	floor       uint64        // set by the leader that grants the lease: the end of its log, which the holder must apply first
+}
+
+const leaseContextBytes = readContextBytes + 16
+
+func (q leaseRequest) encode() []byte {
+	b := make([]byte, 0, leaseContextBytes)
+	for _, v := range [...]uint64{q.incarnation, q.epoch, q.term, uint64(q.sent), q.floor} {
+		b = binary.LittleEndian.AppendUint64(b, v)
+	}
+	return b
+}
+
+func decodeLeaseRequest(ctx []byte) (q leaseRequest, ok bool) {
+	if len(ctx) != leaseContextBytes {
+		return q, false
+	}
+	field := func(i int) uint64 { return binary.LittleEndian.Uint64(ctx[8*i:]) }
+	return leaseRequest{field(0), field(1), field(2), time.Duration(field(3)), field(4)}, true
+}
+
+// leaseRequestOf returns the lease request that a message carries.
+func leaseRequestOf(m *pb.Message) (q leaseRequest, ok bool) {
+	if m.GetType() != pb.MsgReadIndex || len(m.GetEntries()) != 1 {
+		return q, false
+	}
+	return decodeLeaseRequest(m.GetEntries()[0].GetData())
+}
+
+// message returns the read index request of a member.
+func (q leaseRequest) message(from, to uint64) *pb.Message {
+	return &pb.Message{Type: pb.MsgReadIndex.Enum(), From: &from, To: &to, Entries: []*pb.Entry{{Data: q.encode()}}}
+}
+
+// anyCommand reports whether f is true for a command of a log entry, or the entry is malformed.
+func anyCommand(r *Replica, entry []byte, f func(command []byte) bool) bool {
+	if len(entry) == 0 {
+		return false
+	}
+	_, commands, err := openPack(r.commands[:0], entry)
+	if err != nil {
+		return true
+	}
+	r.commands = commands
+	return slices.ContainsFunc(commands, f)
+}

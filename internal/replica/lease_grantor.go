@@ -1,0 +1,230 @@
+package replica
+
+import (
+	"encoding/binary"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/planted"
+	"go.etcd.io/raft/v3"
+	pb "go.etcd.io/raft/v3/raftpb"
+)
+
+// leaseGrantor grants read leases, and keeps the commit index from passing their holders. Raft advances the commit index
+// only up to acknowledgements that it has seen, so the grantor caps them, including the leader's own.
+type leaseGrantor struct {
+	r *Replica
+
+	// Of every member. Times are by LeaseConfig.Clock.
+	supportedUntil time.Duration // when the leases that this member may have helped to confirm have expired
+	votersUntil    time.Duration // the latest supportedUntil of the members that voted for this one
+
+	// Of a leader.
+	term      uint64
+	waitUntil time.Duration // when the leases of earlier terms have expired; 0 once they have
+	holders   []holder
+	withheld  []withheldAck
+}
+
+// holder is another member that has requested a lease recently.
+type holder struct {
+	member    uint64
+	expires   time.Duration // 0 unless it holds a lease
+	requested time.Duration // when its last request arrived
+	owed      uint64        // the end of the leader's log at that time
+}
+
+// withheldAck is a member's highest acknowledgement that Raft has not seen in full.
+type withheldAck struct {
+	member uint64
+	index  uint64
+	passed uint64 // the part that Raft has seen
+}
+
+// grant registers a member as a holder, and then lets a majority confirm its request like any read. A request that is
+// refused gets no answer.
+func (g *leaseGrantor) grant(member uint64, q leaseRequest) {
+	r := g.r
+	b := r.raft.BasicStatus()
+	if r.leaseHolder.revision == 0 || b.RaftState != raft.StateLeader || r.appliedTerm != b.GetTerm() || q.term != b.GetTerm() ||
+		!slices.Contains(r.conf.GetVoters(), member) {
+		return
+	}
+	// The floor covers the acknowledgements that Raft has seen, and the entries that the member received before it began
+	// to record their keys.
+	st, _ := r.cfg.Log.State(r.cfg.Group)
+	q.floor = st.Last
+	if member != r.cfg.ID && !g.register(member, b.GetCommit(), st.Last) {
+		return
+	}
+	g.noteSupport()
+	if m := q.message(member, r.cfg.ID); member == r.cfg.ID || !r.reads.answerRead(m) {
+		r.step(m)
+	}
+}
+
+// register records a lease unless the member lags: it must have acknowledged the log as it was at its previous request.
+// A holder whose disk stalls therefore loses its lease like one that died, and gets none until it has caught up.
+func (g *leaseGrantor) register(member, commit, last uint64) bool {
+	i := slices.IndexFunc(g.holders, func(h holder) bool { return h.member == member })
+	if i < 0 {
+		i, g.holders = len(g.holders), append(g.holders, holder{member: member, owed: commit})
+	}
+	h, now := &g.holders[i], g.r.cfg.Leases.Clock()
+	g.r.flow.noteRead(member) // Its appends must not be deferred.
+	current := g.acked(member) >= h.owed
+	if h.requested, h.owed = now, last; current {
+		h.expires = now + LeaseWait
+	}
+	return current
+}
+
+func (g *leaseGrantor) acked(member uint64) uint64 { return g.r.flow.acked(g.r.flow.to(member)) }
+
+// active reports whether this leader may have to withhold acknowledgements.
+func (g *leaseGrantor) active() bool {
+	return g.waitUntil != 0 || len(g.holders) > 0 || len(g.withheld) > 0
+}
+
+// limit returns the highest index that may be committed.
+func (g *leaseGrantor) limit() uint64 {
+	if g.waitUntil != 0 {
+		return 0
+	}
+	limit := uint64(math.MaxUint64)
+	for _, h := range g.holders {
+		if h.expires != 0 && !planted.HolderSkipped.On() {
+			limit = min(limit, g.acked(h.member))
+		}
+	}
+	return limit
+}
+
+// intercept sees each message before Raft does, and reports whether Raft must not see it yet.
+func (g *leaseGrantor) intercept(m *pb.Message) bool {
+	switch m.GetType() {
+	case pb.MsgAppResp:
+		if !g.active() || m.GetReject() || m.GetTerm() != g.term || m.GetIndex() <= g.limit() {
+			return false
+		}
+		i := slices.IndexFunc(g.withheld, func(a withheldAck) bool { return a.member == m.GetFrom() })
+		if i < 0 {
+			i, g.withheld = len(g.withheld), append(g.withheld, withheldAck{member: m.GetFrom()})
+		}
+		g.withheld[i].index = max(g.withheld[i].index, m.GetIndex())
+		return true
+	case pb.MsgHeartbeat:
+		if roundOf(m) != 0 { // The response may confirm a lease.
+			g.noteSupport()
+		}
+	case pb.MsgVoteResp:
+		g.noteVote(m)
+	}
+	return false
+}
+
+// release forgets the leases that have expired, and passes the withheld acknowledgements to Raft as far as the limit allows.
+func (g *leaseGrantor) release() {
+	r := g.r
+	if !g.active() || r.failed != nil {
+		return
+	}
+	defer r.rescue()
+	g.expire(r.cfg.Leases.Clock())
+	limit := g.limit()
+	for i := range g.withheld {
+		if a := &g.withheld[i]; min(a.index, limit) > a.passed {
+			a.passed = min(a.index, limit)
+			r.step(&pb.Message{Type: pb.MsgAppResp.Enum(), From: new(a.member), To: &r.cfg.ID, Term: new(g.term), Index: new(a.passed)})
+		}
+	}
+	g.withheld = slices.DeleteFunc(g.withheld, func(a withheldAck) bool { return a.passed == a.index })
+}
+
+func (g *leaseGrantor) expire(now time.Duration) {
+	if now >= g.waitUntil {
+		g.waitUntil = 0
+	}
+	for i := range g.holders {
+		h := &g.holders[i]
+		if h.expires == 0 || now < h.expires {
+			continue
+		}
+		h.expires = 0
+		if slices.ContainsFunc(g.withheld, func(a withheldAck) bool { return a.index > g.acked(h.member) }) {
+			g.r.cfg.Leases.Stats.Timeouts.Add(1)
+		}
+	}
+	g.holders = slices.DeleteFunc(g.holders, func(h holder) bool { return now >= h.requested+LeaseWait })
+}
+
+// noteSupport records that this member may have helped to confirm a lease just now, or before it kept track.
+func (g *leaseGrantor) noteSupport() {
+	if g.r.leaseHolder.revision != 0 {
+		g.supportedUntil = g.r.cfg.Leases.Clock() + LeaseWait
+	}
+}
+
+// annotateVotes adds to this member's votes how long the leases that it helped to confirm may still last. The majority that
+// confirmed a lease and the one that elects a leader have a member in common, so the leader learns of every lease.
+func (g *leaseGrantor) annotateVotes(responses []*pb.Message) {
+	if g.r.leaseHolder.revision == 0 {
+		return
+	}
+	for _, m := range responses {
+		if m.GetType() == pb.MsgVoteResp {
+			m.Context = binary.LittleEndian.AppendUint64(nil, uint64(max(0, g.supportedUntil-g.r.cfg.Leases.Clock())))
+		}
+	}
+}
+
+// noteVote records a vote for this member. A voter that does not know of leases may have confirmed one at any time.
+func (g *leaseGrantor) noteVote(m *pb.Message) {
+	if g.r.cfg.Leases == nil || m.GetReject() {
+		return
+	}
+	remaining := LeaseWait
+	if c := m.GetContext(); len(c) == 8 {
+		remaining = time.Duration(min(binary.LittleEndian.Uint64(c), uint64(LeaseWait)))
+	}
+	g.votersUntil = max(g.votersUntil, g.r.cfg.Leases.Clock()+remaining)
+}
+
+// noteRole is called when this member's role changes, before a new leader sends anything.
+func (g *leaseGrantor) noteRole(leader bool) {
+	g.term, g.waitUntil, g.holders, g.withheld = 0, 0, nil, nil
+	c := g.r.cfg.Leases
+	if !leader || c == nil {
+		return
+	}
+	g.term = g.r.raft.BasicStatus().GetTerm()
+	if g.votersUntil > c.Clock() && g.mayHaveOldLeases() && !planted.LeaseNotAwaited.On() {
+		g.waitUntil = g.votersUntil
+		c.Stats.Timeouts.Add(1)
+	}
+}
+
+// mayHaveOldLeases reports whether another member may still use a lease of an earlier term. An applied entry that
+// disabled leases or changed the membership has ended all leases before it, because their holders have that entry. Any
+// later entry that permits a lease is committed, so it is in this leader's log.
+func (g *leaseGrantor) mayHaveOldLeases() bool {
+	r := g.r
+	enabled, others := r.leaseHolder.revision != 0, !soleVoter(r.conf, r.cfg.ID)
+	st, _ := r.cfg.Log.State(r.cfg.Group)
+	for next := r.applied + 1; next <= st.Last && (!enabled || !others); {
+		entries, err := r.log.Entries(next, st.Last+1, replayBytes)
+		if err != nil || len(entries) == 0 {
+			return true
+		}
+		for _, e := range entries {
+			if e.GetType() != pb.EntryNormal {
+				others = true
+			} else if !enabled {
+				enabled = anyCommand(r, e.GetData(), r.cfg.Leases.Scope.Enables)
+			}
+		}
+		next += uint64(len(entries))
+	}
+	return enabled && others
+}

@@ -1,0 +1,231 @@
+package replica
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/planted"
+	"go.etcd.io/raft/v3"
+	pb "go.etcd.io/raft/v3/raftpb"
+)
+
+// leaseSlots is the size of the table of keys with unapplied writes. A collision only costs a read its shortcut.
+const leaseSlots = 1024
+
+// lease is the state that readers share with the replica's owner. The indexes only grow, so an entry stops blocking
+// reads as soon as applied reaches it.
+type lease struct {
+	expires atomic.Int64 // by LeaseConfig.Clock; 0 until the lease is granted
+	applied atomic.Uint64
+	used    atomic.Bool // by a read since the last tick
+
+	last    atomic.Uint64             // index of the last entry appended
+	allKeys atomic.Uint64             // of the last one that may affect every key
+	keys    [leaseSlots]atomic.Uint64 // of the last one that affects a key, by slotOf
+}
+
+// slotOf hashes a key with FNV-1a.
+func slotOf[K string | []byte](key K) uint32 {
+	h := uint32(2166136261)
+	for i := range len(key) {
+		h = (h ^ uint32(key[i])) * 16777619
+	}
+	return (h ^ h>>16) % leaseSlots
+}
+
+func raise(index *atomic.Uint64, to uint64) { index.Store(max(index.Load(), to)) }
+
+// leaseHolder acquires this member's read lease on the first read, and renews it while reads continue.
+type leaseHolder struct {
+	r *Replica
+
+	// lease is set from before the first request, so every entry above a grant's floor is recorded in it.
+	lease atomic.Pointer[lease]
+
+	revision  uint64       // LeaseScope.Revision as of the last applied entry
+	epoch     uint64       // counts the values of lease; a grant is valid only for the one that requested it
+	granted   leaseRequest // a grant whose floor is not applied yet, if the floor is not 0
+	readTick  uint64
+	askedTick uint64
+	counted   bool // in LeaseStats.Held
+}
+
+// ReadKey is ReadIndex for a read of one key, as LeaseScope.Affects names it. The empty key stands for the whole state.
+// With a read lease, it calls done immediately unless an unapplied entry affects the key. Any goroutine may call it.
+func (h *leaseHolder) ReadKey(key string, done func(error)) {
+	if h.r.localReads.Load() || h.covers(key) {
+		done(nil)
+		return
+	}
+	h.r.shard.push(event{kind: evRead, r: h.r, read: done})
+}
+
+// covers reports whether the lease proves that the state machine has every committed write to a key.
+func (h *leaseHolder) covers(key string) bool {
+	l := h.lease.Load()
+	if l == nil {
+		return false
+	}
+	var needed uint64
+	if key == "" {
+		needed = l.last.Load()
+	} else {
+		needed = max(l.allKeys.Load(), l.keys[slotOf(key)].Load())
+	}
+	if needed > l.applied.Load() && !planted.LeaseIgnoresWrites.On() || !h.valid(l) {
+		return false
+	}
+	if !l.used.Load() { // Storing on every read would bounce the cache line between CPUs.
+		l.used.Store(true)
+	}
+	h.r.cfg.Leases.Stats.LocalReads.Add(1)
+	return true
+}
+
+func (h *leaseHolder) valid(l *lease) bool {
+	expires := time.Duration(l.expires.Load())
+	if planted.LeaseOverstayed.On() && expires != 0 {
+		expires += 4 * leaseDuration
+	}
+	return h.r.cfg.Leases.Clock() < expires
+}
+
+// noteUncovered is called for a read that the lease did not cover, and requests a lease if there is none. If ok is set,
+// the read needs no round, only the given index: a leader with a lease knows that its commit index is the latest.
+func (h *leaseHolder) noteUncovered() (index uint64, ok bool) {
+	r := h.r
+	if h.revision == 0 {
+		return 0, false
+	}
+	h.readTick = r.ticks
+	b := r.raft.BasicStatus()
+	switch l := h.lease.Load(); {
+	case l == nil:
+		h.acquire()
+	case b.RaftState == raft.StateLeader && b.GetTerm() == r.term && h.valid(l):
+		r.cfg.Leases.Stats.LocalReads.Add(1)
+		return b.GetCommit(), true
+	}
+	r.cfg.Leases.Stats.Fallbacks.Add(1)
+	return 0, false
+}
+
+func (h *leaseHolder) acquire() {
+	r := h.r
+	if !r.cfg.Leases.CountsSuspend || r.installing || soleVoter(r.conf, r.cfg.ID) || !slices.Contains(r.conf.GetVoters(), r.cfg.ID) {
+		return
+	}
+	l := new(lease)
+	l.applied.Store(r.applied)
+	h.epoch++
+	h.lease.Store(l)
+	h.request()
+}
+
+func (h *leaseHolder) request() {
+	r := h.r
+	b := r.raft.BasicStatus()
+	if b.Lead == 0 {
+		return
+	}
+	h.askedTick = r.ticks
+	q := leaseRequest{incarnation: r.cfg.Incarnation, epoch: h.epoch, term: b.GetTerm(), sent: r.cfg.Leases.Clock()}
+	if b.Lead == r.cfg.ID {
+		r.grantor.grant(r.cfg.ID, q)
+		return
+	}
+	r.shard.out.messages = append(r.shard.out.messages, Outgoing{From: r, Message: q.message(r.cfg.ID, b.Lead)})
+}
+
+// tickLease renews the lease, or gives it up if it is idle.
+func (h *leaseHolder) tickLease() {
+	l := h.lease.Load()
+	if l == nil {
+		return
+	}
+	if l.used.Swap(false) {
+		h.readTick = h.r.ticks
+	}
+	if h.r.ticks-h.readTick > leaseIdleTicks {
+		h.dropLease()
+		return
+	}
+	h.count(h.valid(l))
+	if h.r.ticks-h.askedTick >= leaseRenewTicks {
+		h.request()
+	}
+}
+
+// noteGrant takes the answer to a request, which a majority has confirmed.
+func (h *leaseHolder) noteGrant(q leaseRequest) {
+	l := h.lease.Load()
+	if l == nil || q.floor == 0 || q.incarnation != h.r.cfg.Incarnation || q.epoch != h.epoch || q.term != h.r.term {
+		return
+	}
+	h.granted = q
+	h.useGrant(l)
+}
+
+// useGrant extends the lease once the grant's floor is applied. Until then the previous grant stays in force.
+func (h *leaseHolder) useGrant(l *lease) {
+	if h.granted.floor == 0 || h.granted.floor > h.r.applied {
+		return
+	}
+	l.expires.Store(max(l.expires.Load(), int64(h.granted.sent+leaseDuration)))
+	h.granted = leaseRequest{}
+	h.count(h.valid(l))
+}
+
+// noteEntries records which reads new log entries block. It must precede their acknowledgement.
+func (h *leaseHolder) noteEntries(entries []*pb.Entry) {
+	l := h.lease.Load()
+	if l == nil {
+		return
+	}
+	var index uint64
+	blockKey := func(key []byte) { raise(&l.keys[slotOf(key)], index) }
+	affectsAll := func(command []byte) bool { return h.r.cfg.Leases.Scope.Affects(command, blockKey) }
+	for _, e := range entries {
+		index = e.GetIndex()
+		raise(&l.last, index)
+		if e.GetType() != pb.EntryNormal || anyCommand(h.r, e.GetData(), affectsAll) {
+			raise(&l.allKeys, index)
+		}
+	}
+}
+
+// noteApplied is called when the state machine has advanced, and when the replica opens.
+func (h *leaseHolder) noteApplied() {
+	c := h.r.cfg.Leases
+	if c == nil || c.Scope == nil {
+		return
+	}
+	if revision := c.Scope.Revision(); revision != h.revision {
+		h.revision = revision
+		h.dropLease() // The unapplied entries were classified under the old configuration.
+		h.r.grantor.noteSupport()
+	}
+	if l := h.lease.Load(); l != nil {
+		l.applied.Store(h.r.applied)
+		h.useGrant(l)
+	}
+}
+
+// dropLease gives up the lease and all requests in flight. The next read requests a new one. Leaders rely on a lease
+// ending with its term, its membership and its LeaseScope.Revision.
+func (h *leaseHolder) dropLease() {
+	h.lease.Store(nil)
+	h.granted = leaseRequest{}
+	h.count(false)
+}
+
+func (h *leaseHolder) count(held bool) {
+	switch {
+	case held && !h.counted:
+		h.r.cfg.Leases.Stats.Held.Add(1)
+	case !held && h.counted:
+		h.r.cfg.Leases.Stats.Held.Add(-1)
+	}
+	h.counted = held
+}

@@ -1,0 +1,73 @@
+package stream
+
+import (
+	"bytes"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// ReadScope tells the holder of a read lease which reads an unapplied command may affect; see replica.LeaseScope. A key is
+// a subject, and a read of it returns its newest message. The answers depend only on the command and the configuration,
+// because the state may change before the command is applied.
+type ReadScope struct{ Stream *Stream }
+
+// Revision returns the revision of the configuration if that enables read leases, and 0 otherwise.
+func (r ReadScope) Revision() uint64 {
+	if set := r.Stream.settings.Load(); set != nil && set.Config.LeaseReads() {
+		return set.Revision
+	}
+	return 0
+}
+
+// Enables reports whether a command is a configuration with read leases.
+func (ReadScope) Enables(command []byte) bool {
+	if len(command) == 0 || Kind(command[0]) != KindConfigure {
+		return false
+	}
+	c, err := decodeConfigure(command[1:])
+	return err != nil || c.Config.LeaseReads()
+}
+
+// Affects calls key for the subjects that a command writes, and reports whether it may change others too. That is the
+// answer for every kind that is not listed here.
+func (r ReadScope) Affects(command []byte, key func([]byte)) (all bool) {
+	set := r.Stream.settings.Load()
+	if set == nil || len(command) == 0 {
+		return true
+	}
+	switch body := command[1:]; Kind(command[0]) {
+	case KindPublish:
+		p, err := decodePublish(body)
+		return err != nil || set.affects(p, key)
+	case KindBatch:
+		members, err := decodeBatch(body)
+		for _, p := range members {
+			all = all || set.affects(p, key)
+		}
+		return all || err != nil
+	case KindCompare, KindLeaseRenewed:
+		return false
+	case KindConsumer, KindConsumerGone, KindConsumerState:
+		return set.Config.Retention != api.LimitsRetention
+	}
+	return true
+}
+
+// affects is ReadScope.Affects for one message.
+func (set *settings) affects(p publishParts, key func([]byte)) (all bool) {
+	key(p.subject)
+	c := &set.Config
+	evicts := c.Discard == api.DiscardOld && (c.MaxMsgs > 0 || c.MaxBytes > 0)
+	// A subject with wildcards rolls up or expires the keys that it matches.
+	if evicts || set.transform != nil || c.AllowMsgSchedules || subject.HasWildcard(string(p.subject)) {
+		return true
+	}
+	if p.header == nil {
+		return false
+	}
+	var m marks
+	m.scan(withoutStatus(p.header))
+	expiresOther := len(m.expectedSubject) > 0 && !bytes.Equal(m.expectedSubject, p.subject) // See expireForWrite.
+	return expiresOther || len(m.rollup) > 0 && !bytes.EqualFold(m.rollup, []byte("sub"))
+}

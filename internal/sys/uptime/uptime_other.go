@@ -1,0 +1,17 @@
+//go:build !linux && !darwin
+
+package uptime
+
+import (
+	"runtime"
+	"time"
+)
+
+// CountsSuspend reports whether Now keeps running while the host is suspended. On Windows, Go reads the interrupt time,
+// which does.
+const CountsSuspend = runtime.GOOS == "windows"
+
+var started = time.Now()
+
+// Now returns the time since the process started.
+func Now() time.Duration { return time.Since(started) }
