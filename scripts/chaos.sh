@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # chaos.sh [SUITE]: real servers under load while something goes wrong; then nothing acknowledged may be missing. Without a suite: the list.
 #
-# CYCLES says how many faults there are (100), MIB how large a state is that is sent (300).
+# CYCLES says how many faults there are (100), MIB how large a state is that is sent (300), READS the read mode of the
+# linearizability suites (index, or lease).
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cycles=${CYCLES:-100} mib=${MIB:-300}
@@ -39,7 +40,7 @@ while IFS= read -r line; do
   if [ -n "$name" ] && [ "$name" = "${1:-}" ]; then
     flags=${line#*| } flags=${flags% | *}
     read -ra flags <<<"$flags"
-    CLEAT_COMPAT_SERVER="bin/cleat server" exec go test -v -count=1 -timeout 120m ./test/chaos "${flags[@]}"
+    CLEAT_COMPAT_SERVER="bin/cleat server" exec go test -v -count=1 -timeout 120m ./test/chaos -reads "${READS:-index}" "${flags[@]}"
   fi
 done <<<"$suites"
 echo "make chaos SUITE=..."
