@@ -42,6 +42,35 @@ type load struct {
 	subject string
 	header  nats.Header
 	body    []byte
+
+	// run, if not nil, replaces the loop of requests for one connection.
+	run func(ctx context.Context, nc *nats.Conn)
+}
+
+const (
+	floodedBuckets  = 16
+	watchersPerConn = 500
+)
+
+// flood sends large values to many buckets without waiting for the acknowledgements.
+func flood(ctx context.Context, nc *nats.Conn) {
+	value := bytes.Repeat([]byte("x"), 1_000_000)
+	for i := 0; ctx.Err() == nil; i++ {
+		_ = nc.Publish(fmt.Sprintf("$KV.f%d.k", i%floodedBuckets), value)
+	}
+}
+
+// fanOut changes a key that has many watchers.
+func fanOut(ctx context.Context, nc *nats.Conn) {
+	inbox := nats.NewInbox()
+	_, _ = nc.Subscribe(inbox+".*", func(*nats.Msg) {})
+	for i := range watchersPerConn {
+		body := fmt.Appendf(nil, `{"stream_name":"KV_b","config":{"deliver_subject":"%s.%d","filter_subject":"$KV.b.hot","ack_policy":"none"}}`, inbox, i)
+		_, _ = nc.RequestWithContext(ctx, "$JS.API.CONSUMER.CREATE.KV_b", body)
+	}
+	for ctx.Err() == nil {
+		_, _ = nc.RequestWithContext(ctx, "$KV.b.hot", []byte("v"))
+	}
 }
 
 func loads() []load {
@@ -67,6 +96,8 @@ func loads() []load {
 			"Nats-Expected-Last-Subject-Sequence": {"1"}, "Nats-Expected-Last-Subject-Sequence-Subject": {filters[0]}}},
 		{name: "1,000-digit counter increments", subject: "counter", header: nats.Header{"Nats-Incr": {strings.Repeat("9", 1000)}}},
 		{name: "puts of 1 MB", subject: "$KV.b.large", body: bytes.Repeat([]byte("x"), 1_000_000)},
+		{name: "pipelined 1 MB puts to 16 buckets", run: flood},
+		{name: "puts to 500 watchers per connection", run: fanOut},
 	}
 }
 
@@ -119,13 +150,16 @@ func measure(l load) (err error) {
 	var noise sync.WaitGroup
 	defer noise.Wait()
 	defer stop()
-	for i := 0; i < *clients && l.subject != ""; i++ {
-		nc, err := nats.Connect(all[i%len(all)].URL(), nats.UserInfo("noisy", "pw"))
+	for i := 0; i < *clients && (l.subject != "" || l.run != nil); i++ {
+		nc, err := nats.Connect(all[i%len(all)].URL(), nats.UserInfo("noisy", "pw"), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
 		if err != nil {
 			return err
 		}
 		noise.Go(func() {
 			defer nc.Close()
+			if l.run != nil {
+				l.run(ctx, nc)
+			}
 			for ctx.Err() == nil {
 				_, _ = nc.RequestMsgWithContext(ctx, &nats.Msg{Subject: l.subject, Header: l.header, Data: l.body})
 			}
@@ -168,7 +202,7 @@ func openBucket(s *process.Server, user string) (jetstream.JetStream, jetstream.
 	return js, bucket, err
 }
 
-// fill gives the noisy account its keys and a counter.
+// fill gives the noisy account its keys, further buckets and a counter.
 func fill(s *process.Server) error {
 	js, _, err := openBucket(s, "noisy")
 	if err != nil {
@@ -181,6 +215,11 @@ func fill(s *process.Server) error {
 		}
 	}
 	<-js.PublishAsyncComplete()
+	for i := range floodedBuckets {
+		if _, err := js.CreateKeyValue(context.Background(), jetstream.KeyValueConfig{Bucket: fmt.Sprint("f", i), Replicas: *servers}); err != nil {
+			return err
+		}
+	}
 	_, err = js.CreateStream(context.Background(), jetstream.StreamConfig{
 		Name: "counter", Subjects: []string{"counter"}, AllowMsgCounter: true, MaxMsgsPerSubject: 1, Replicas: *servers,
 	})
