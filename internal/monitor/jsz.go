@@ -261,10 +261,12 @@ func (m *Monitor) accountDetails(streams []Stream, q JszQuery) []*AccountDetail 
 			a = &AccountDetail{Name: m.accountTag(s.Account), ID: s.Account}
 			byName[s.Account] = a
 		}
-		if s.Info.Config.Storage == api.MemoryStorage {
+		if reserved := uint64(max(s.Info.Config.MaxBytes, 0)); s.Info.Config.Storage == api.MemoryStorage {
 			a.Memory += s.Info.State.Bytes
+			a.ReservedMemory += reserved
 		} else {
 			a.Storage += s.Info.State.Bytes
+			a.ReservedStorage += reserved
 		}
 		if (q.Streams || q.Consumers || q.DirectConsumers) && (s.Leader || !q.StreamLeaderOnly) {
 			a.Streams = append(a.Streams, streamDetail(s, q))

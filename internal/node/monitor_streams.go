@@ -27,9 +27,10 @@ func (f streamStats) Usage() monitor.Usage {
 	u.APITotal, u.APIErrors = f.streams.Requests()
 	u.APIInflight = f.streams.RequestsQueued()
 	u.APILevel = f.streams.Level()
+	accounts := make(map[string]bool)
 	for _, a := range c.Accounts {
 		if a.JetStream != nil {
-			u.Accounts++
+			accounts[a.Name] = true
 		}
 	}
 	for _, s := range f.cluster.Streams() {
@@ -37,6 +38,7 @@ func (f streamStats) Usage() monitor.Usage {
 		if m == nil {
 			continue
 		}
+		accounts[s.Account()] = true // In operator mode, the configuration lists none.
 		u.HAAssets++
 		bytes, reserved := m.StoredBytes(), uint64(max(s.Config().MaxBytes, 0))
 		if s.Config().Storage == api.MemoryStorage {
@@ -47,6 +49,7 @@ func (f streamStats) Usage() monitor.Usage {
 			u.ReservedStorage += reserved
 		}
 	}
+	u.Accounts = len(accounts)
 	f.physical(&u)
 	return u
 }
