@@ -43,6 +43,9 @@ type Broker struct {
 	// a receiver that cannot know them, and must be set as DeniedHeader is.
 	ScopedHeader func(p *auth.Permissions, subj string, header []byte) []byte
 
+	// DeniedBody is like DeniedHeader, for the body of a request.
+	DeniedBody func(p *auth.Permissions, a *Account, subj string, body []byte) bool
+
 	// Logger reports the panics of internal subscriptions. It must be set before the first client connects.
 	Logger *slog.Logger
 

@@ -248,6 +248,9 @@ func (c *Client) Publish(out *Batch, t *msgtrace.Trace, subj, reply, hdr, data [
 		if check := st.account.broker.DeniedHeader; !denied && check != nil {
 			denied = check(p, m.Subject, hdr)
 		}
+		if check := st.account.broker.DeniedBody; !denied && check != nil {
+			denied = check(p, st.account, m.Subject, data)
+		}
 		if denied {
 			text := `Permissions Violation for Publish to "` + m.Subject + `"`
 			t.Refuse(text)

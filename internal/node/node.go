@@ -234,6 +234,7 @@ func (n *node) makeFront() error {
 	n.broker = broker.New()
 	n.broker.DeniedHeader = jetstream.DeniedInOtherDomain
 	n.broker.ScopedHeader = jetstream.ScopedForOtherDomain
+	n.broker.DeniedBody = jetstream.DeniedConfigInOtherDomain
 	n.broker.Logger = n.log.Logger
 	if c.SystemAccount != "" {
 		n.broker.SetSystem(c.SystemAccount)

@@ -1,0 +1,135 @@
+package jetstream
+
+import (
+	"bytes"
+	"encoding/json"
+	"slices"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// streamAccess is the part of a stream's configuration that reads or writes other subjects.
+type streamAccess struct {
+	Name      string                `json:"name"`
+	Subjects  []string              `json:"subjects"`
+	Mirror    *api.StreamSource     `json:"mirror"`
+	Sources   []*api.StreamSource   `json:"sources"`
+	Republish *api.SubjectTransform `json:"republish"`
+}
+
+// DeniedConfigInOtherDomain reports whether a request configures a stream or consumer of another domain so that it reads or
+// writes what the sender may not. It is mayConfigure on the sender's server, because the other domain knows only the
+// permissions of the leaf connection. The stream's present configuration is unknown here, so all of an update is checked.
+func DeniedConfigInOtherDomain(p *auth.Permissions, a *broker.Account, subj string, body []byte) bool {
+	rest, ok := strings.CutPrefix(subj, "$JS.")
+	if !ok {
+		return false
+	}
+	domain, rest, _ := strings.Cut(rest, ".")
+	if rest, ok = strings.CutPrefix(rest, "API."); !ok {
+		return false
+	}
+	// The other server refuses a body that does not decode. What was decoded is checked, in case it is more lenient.
+	decode := func(into any) { _ = json.NewDecoder(bytes.NewReader(body)).Decode(into) }
+	d := otherDomain{p, a, "$JS." + domain + ".API."}
+	switch {
+	case strings.HasPrefix(rest, "STREAM.CREATE."), strings.HasPrefix(rest, "STREAM.UPDATE."):
+		var cfg streamAccess
+		decode(&cfg)
+		return !d.mayConfigure(&cfg)
+	case strings.HasPrefix(rest, "STREAM.RESTORE."):
+		var req struct{ Config streamAccess }
+		decode(&req)
+		return !d.mayConfigure(&req.Config)
+	case strings.HasPrefix(rest, "CONSUMER.CREATE."), strings.HasPrefix(rest, "CONSUMER.DURABLE.CREATE."):
+		var req struct {
+			Config struct {
+				To string `json:"deliver_subject"`
+			}
+		}
+		decode(&req)
+		return req.Config.To != "" && !d.mayDeliver(req.Config.To)
+	}
+	return false
+}
+
+// otherDomain checks a user's permissions for the subjects of another domain.
+type otherDomain struct {
+	rights  *auth.Permissions
+	account *broker.Account
+	prefix  string // of that domain's API
+}
+
+// nameOf returns the name under which the user reaches a subject of that domain. reserved is set for buckets and APIs.
+func (d otherDomain) nameOf(there string) (name string, reserved bool) {
+	switch {
+	case strings.HasPrefix(there, apiPrefix):
+		return d.prefix + there[len(apiPrefix):], true
+	case strings.HasPrefix(there, "$KV."), strings.HasPrefix(there, "$OBJ."):
+		return d.prefix + there, true
+	case strings.HasPrefix(there, "$JS."):
+		return d.account.Resolve(there), strings.Contains(there, ".API.")
+	}
+	return there, false
+}
+
+func (d otherDomain) canPublish(there string) bool {
+	name, _ := d.nameOf(there)
+	return d.rights.CanPublish(name)
+}
+
+// mayDeliver reports whether a consumer may deliver to a pattern. Only buckets and APIs need a permission,
+// because watchers have none for their inboxes.
+func (d otherDomain) mayDeliver(there string) bool {
+	name, reserved := d.nameOf(there)
+	return !reserved || d.rights.CanPublish(name)
+}
+
+func (d otherDomain) mayConfigure(cfg *streamAccess) bool {
+	if r := cfg.Republish; r != nil && !d.mayRepublish(r) {
+		return false
+	}
+	bucket, _ := kv.BucketName(cfg.Name)
+	if slices.ContainsFunc(cfg.Subjects, func(s string) bool { return s != kv.Subject(bucket, ">") && d.rights.Filtered(s) }) {
+		return false
+	}
+	for _, o := range append(cfg.Sources, cfg.Mirror) {
+		if o == nil {
+			continue
+		}
+		if e := o.External; e != nil && e.DeliverPrefix != "" && !d.mayDeliver(e.DeliverPrefix+".>") {
+			return false
+		}
+		mayAsk := func(request string) bool { return d.canPublish(o.API() + "." + request) }
+		if o.Consumer != nil {
+			if !mayAsk("CONSUMER.RESET." + o.Name + "." + o.Consumer.Name) {
+				return false
+			}
+			continue
+		}
+		for _, f := range o.Filters() {
+			if !slices.ContainsFunc(readRequests(o.Name, f, o.External != nil), mayAsk) {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// mayRepublish follows client.maySend: a user who manages the domain's streams may republish to subjects that are not denied.
+func (d otherDomain) mayRepublish(r *api.SubjectTransform) bool {
+	t, err := subject.NewTransform(r.Source, r.Destination)
+	if err != nil {
+		return d.rights.CanPublish(d.prefix + ">")
+	}
+	name, reserved := d.nameOf(t.Range())
+	if strings.HasPrefix(name, "*") || name == ">" { // It may produce the name of any bucket.
+		return d.rights.CanPublish(d.prefix+">") && !d.rights.DeniesPublish(name)
+	}
+	return d.rights.CanPublish(name) || !reserved && d.rights.CanPublish(d.prefix+">") && !d.rights.DeniesPublish(name)
+}
