@@ -1,0 +1,44 @@
+package cluster
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+func TestIntakeIsBoundedPerAccount(t *testing.T) {
+	runInBubble(t, "two streams", func(t *testing.T) {
+		const size = 100 << 10
+		c := start(t, Options{FS: vfs.NewMem(), Name: "solo"})
+		budget := &c.intakes.of("$G").streams
+		budget.Limit = 5*size + size/2
+		create(t, c, bucket("a", 1, api.FileStorage))
+		create(t, c, bucket("b", 1, api.FileStorage))
+		for _, name := range []string{"KV_a", "KV_b"} {
+			c.Stream("$G", name).shard.Call(func() { time.Sleep(time.Second) })
+		}
+		time.Sleep(time.Millisecond)
+		outcomes := make(chan error, 8)
+		for i := range cap(outcomes) {
+			name := "ab"[i%2 : i%2+1]
+			command := stream.AppendPublish(nil, "$KV."+name+".k", nil, make([]byte, size))
+			c.Stream("$G", "KV_"+name).Propose(command, WaiterFunc(func(_ any, err error) { outcomes <- err }))
+		}
+		refused := 0
+		for range cap(outcomes) {
+			if err := <-outcomes; errors.Is(err, ErrOverloaded) {
+				refused++
+			} else if err != nil {
+				t.Fatal(err)
+			}
+		}
+		time.Sleep(time.Second)
+		if refused != 3 || budget.Used() != 0 {
+			t.Errorf("%d commands were refused, want 3; %d bytes are still charged", refused, budget.Used())
+		}
+	})
+}

@@ -1,0 +1,39 @@
+package replica
+
+import (
+	"errors"
+	"sync/atomic"
+	"testing"
+)
+
+func TestBudgetSpansReplicas(t *testing.T) {
+	const size = 100 << 10
+	budget := &Budget{Limit: 5 * size}
+	flooded, other := &pendingProposals{budget: budget}, &pendingProposals{budget: budget}
+	var status atomic.Pointer[Status]
+	status.Store(&Status{Leading: true})
+	add := func(in *pendingProposals, size int) error {
+		_, err := in.add(&status, 0, size, 0, func(b []byte) []byte { return append(b, make([]byte, size)...) }, lateWaiter{})
+		return err
+	}
+	for range 4 {
+		if err := add(flooded, size); err != nil {
+			t.Fatal(err)
+		}
+	}
+	inFlight, _ := flooded.take()
+	if err := add(other, size); !errors.Is(err, ErrOverloaded) {
+		t.Errorf("a large command beyond the budget: %v", err)
+	}
+	budget.Add(size)
+	if err := add(other, 100); err != nil {
+		t.Errorf("a small command to an idle replica: %v", err)
+	}
+	budget.Add(-size)
+	for _, p := range append(inFlight, other.close(ErrUnavailable)...) {
+		p.finish()
+	}
+	if budget.Used() != 0 {
+		t.Errorf("%d bytes are still charged", budget.Used())
+	}
+}
