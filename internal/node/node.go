@@ -67,6 +67,8 @@ type World struct {
 	FS        vfs.FS       // of the data; paths begin with the store_dir of the configuration
 	WallClock func() int64 // in Unix nanoseconds; it may be wrong and may step
 
+	LeaseClock func() time.Duration // see cluster.Options
+
 	// The network for clients, other servers and monitoring. The address of a listener has to be a *net.TCPAddr. An error
 	// of ECONNREFUSED says that nobody listens there.
 	ListenOn func(address string) (net.Listener, error)
