@@ -8,6 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/sys/bufpool"
 	"github.com/cleatkv/cleat/internal/sys/panics"
 	"github.com/cleatkv/cleat/internal/wal"
 )
@@ -156,12 +157,18 @@ func (h peerHandler) receiveRaft(from uint64, payload []byte) error {
 		messages []replica.Incoming
 	}
 	var batches []batch
+	recycle := len(payload) >= bufpool.MinBytes
+	if recycle {
+		defer bufpool.Put(payload)
+	}
 	for len(payload) > 0 {
 		id, m, rest, err := peer.DecodeMessage(payload)
 		if err != nil {
 			return err
 		}
-		payload = rest
+		if payload = rest; recycle {
+			peer.Detach(m)
+		}
 		g := h.c.group(wal.GroupID(id))
 		if g == nil {
 			continue
