@@ -163,6 +163,7 @@ func (s *Stream) configure() {
 	next.Leases = s.c.Understands(meta.FormatLeases)
 	next.Writers = a.Config.MayHoldWriters() && s.c.Understands(meta.FormatAudit)
 	next.Retains = next.Config.Retain() > 0 && s.c.Understands(meta.FormatRetain)
+	next.Links = next.Retains && s.c.Understands(meta.FormatRetainLinks)
 	command := stream.EncodeConfigure(next)
 	err := r.Propose(command, WaiterFunc(func(result any, err error) {
 		s.configuring.Store(false)

@@ -63,8 +63,8 @@ func (rec *recorder) store(p *publish, m *storage.Message) {
 	prev := p.prior.Last
 	if n := len(rec.staged); n > 0 && rec.staged[n-1].removal.Subject == m.Subject {
 		// The marker of an expiry keeps the expired revision in the key's chain, although an older one is still stored.
-		if last := &rec.staged[n-1].removal; last.Seq > prev && prev != 0 && rec.retainer.keeps(last.Seq) {
-			last.Retained, prev = true, last.Seq
+		if last := &rec.staged[n-1].removal; last.Retained && last.Detached {
+			last.Detached, prev = false, last.Seq
 		}
 	}
 	rec.storing = m.Subject
@@ -107,7 +107,7 @@ func (rec *recorder) remove(r storage.Reader, seq uint64, subj string) {
 	left, ok := r.Subject(subj)
 	rec.staged = append(rec.staged, stagedChange{removal: changelog.Removal{
 		Seq: seq, Subject: subj, Oldest: !ok || left.First > seq, Only: !ok, Newest: rec.newest,
-		Retained: rec.retainer.keeps(seq) && (!ok || left.Last > seq), // Otherwise no chain would lead a purge to it.
+		Retained: rec.retainer.keeps(seq), Detached: ok && left.Last < seq,
 	}})
 }
 

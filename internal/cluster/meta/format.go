@@ -45,6 +45,8 @@ const (
 	FormatAudit  = 8 // messages record their writer; keys are deleted by filter
 	FormatRetain = 8 // buckets keep superseded revisions for a retention window
 
+	FormatRetainLinks = 9 // the retention window needs one record per put, and erases in bounded steps
+
 	FormatReadLeases = 9 // replicas answer reads under a lease
 
 	FormatLeaseScopes = 9 // lease commands carry the keys that their sender may write; renewals are forwarded in batches

@@ -54,6 +54,18 @@ func TestResumeFromRetentionWindow(t *testing.T) {
 	}
 }
 
+// The newest revision of a key leaves while an older one stays, as after a per-key TTL without markers.
+func TestResumeAfterNewestRevisionLeft(t *testing.T) {
+	g := retainingBucket(t, 2)
+	g.apply(putOf("a"), putOf("a"), putOf("b"))
+	lagging := g.watch(from(1))
+	g.apply(stream.EncodeDelete(&stream.Delete{Seq: 2}))
+	lagging.expect(0, 1, 2, 3)
+	g.watch(from(1)).expect(0, 1, 2, 3)
+	g.apply(purgeOf("a"))
+	g.watch(from(1)).expect(0, 3, 4)
+}
+
 func TestResumeBeforeRetentionWindowIsRefused(t *testing.T) {
 	g := retainingBucket(t, 1, api.MetadataRetainBytes, "250") // room for two records
 	g.apply(putOf("a"), putOf("a"), putOf("a"), putOf("a"), putOf("a"))

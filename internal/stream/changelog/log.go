@@ -50,6 +50,7 @@ type Log struct {
 	hole        uint64 // see Hole
 	tracksHoles atomic.Bool
 	gapFrom     uint64 // first revision that the latest Reset passed over
+	cut         uint64 // the window starts no earlier; see Remove
 
 	// The entries of a key form a chain that starts at its newest revision in the engine. orphans has the start of
 	// the chain for keys that have left the engine while a marker is still readable.
@@ -153,6 +154,7 @@ type Removal struct {
 	Newest uint64
 
 	Retained bool // the retention window has the value, so nothing is withdrawn
+	Detached bool // it was the key's newest revision and an older one remains, so the key's chain no longer has it
 }
 
 // Remove withdraws a removed value and the values that it had superseded, and reports each of them.
@@ -163,6 +165,8 @@ func (l *Log) Remove(r Removal, report func(Withdrawal)) {
 	}
 	var markers bool
 	switch _, newest := l.entry(r.Newest); {
+	case r.Retained && r.Detached: // No purge would find it here, so the archive serves watchers up to it.
+		l.cut = max(l.cut, r.Seq+1)
 	case r.Retained, newest != nil && newest.marker:
 		markers = true
 	case r.Oldest:
@@ -213,7 +217,7 @@ func (e *entry) withdraw(subj string, report func(Withdrawal)) {
 // Reset empties the log because the state was replaced by one whose last revision is last.
 func (l *Log) Reset(last uint64) {
 	l.budget.clear(l)
-	l.gapFrom, l.last = l.last+1, last
+	l.gapFrom, l.last, l.cut = l.last+1, last, 0
 }
 
 // Close returns the log's memory to the budget. A closed log retains nothing.

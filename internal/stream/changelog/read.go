@@ -28,7 +28,7 @@ func (l *Log) floor(chunks []*chunk) uint64 {
 	if len(chunks) == 0 {
 		return l.last + 1
 	}
-	return chunks[0].from
+	return max(chunks[0].from, l.cut)
 }
 
 // GapFrom returns the first revision that the latest Reset passed over.
