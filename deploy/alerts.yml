@@ -99,3 +99,11 @@ groups:
         annotations:
           summary: The last complete backup is more than 5 minutes old, or no backup follower is reachable
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatbackupstale
+
+      - alert: CleatBackupOverdue
+        expr: time() - max by (target) (cleat_backup_last_complete_timestamp_seconds) > 26 * 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The last complete scheduled backup is more than 26 hours old
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatbackupoverdue

@@ -119,6 +119,17 @@ tests:
         eval_time: 15m
         exp_samples:
           - { labels: '{alertname="CleatBackupStale"}', value: 1 }
+  - name: a scheduled backup is overdue
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat"}', values: '1x40' }
+      - { series: 'cleat_backup_last_complete_timestamp_seconds{target="late"}', values: '-100000x40' }
+      - { series: 'cleat_backup_last_complete_timestamp_seconds{target="recent"}', values: '-80000x40' }
+    promql_expr_test:
+      - expr: group by (alertname, target) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatBackupOverdue",target="late"}', value: 1 }
   - name: all backup followers are down
     interval: 30s
     input_series:

@@ -107,7 +107,7 @@ func (b *backupCommand) online(cmd *cobra.Command, do func(context.Context, *cli
 func (b *backupCommand) createCommand() *cobra.Command {
 	var buckets, recipients, recipientFiles []string
 	var follow bool
-	var metrics string
+	var metrics, metricsFile string
 	follower := &backup.Follower{Options: backup.Options{Notify: note}}
 	cmd := &cobra.Command{
 		Use:   "create <target> [name...]",
@@ -129,6 +129,8 @@ followers may run with the same target; a lock in the bucket ` + backup.LockBuck
 			return cli.Usagef("--interval must be at least 100ms")
 		case follower.FullInterval < follower.Interval:
 			return cli.Usagef("--full-interval must not be shorter than --interval")
+		case follow && metricsFile != "":
+			return cli.Usagef("--metrics-file cannot be combined with --follow: use --metrics")
 		case follow:
 			b.target.Patience = time.Minute
 		}
@@ -146,6 +148,11 @@ followers may run with the same target; a lock in the bucket ` + backup.LockBuck
 				return err
 			}
 		}
+		if metricsFile != "" {
+			if err := store.StartMetricsFile(metricsFile); err != nil {
+				return err
+			}
+		}
 		follower.Selection = append(streamNames(buckets), args[1:]...)
 		return b.online(cmd, func(ctx context.Context, r *clientRun) error {
 			if follow {
@@ -153,6 +160,9 @@ followers may run with the same target; a lock in the bucket ` + backup.LockBuck
 				return runFollower(ctx, follower, metrics)
 			}
 			sum, err := store.Create(ctx, r.Session, follower.Options)
+			if err == nil && metricsFile != "" {
+				err = store.FinishMetricsFile(metricsFile, sum)
+			}
 			switch {
 			case sum != nil && r.out.Structured():
 				return errors.Join(err, r.out.Object(sum))
@@ -168,6 +178,7 @@ followers may run with the same target; a lock in the bucket ` + backup.LockBuck
 	f.Var(cli.NewDuration(&follower.Interval, 10*time.Second), "interval", "the most that the backup may lag behind")
 	f.Var(cli.NewDuration(&follower.FullInterval, 6*time.Hour), "full-interval", "how often a follower takes a new full copy")
 	f.StringVar(&metrics, "metrics", "", "serve a follower's Prometheus metrics at http://`HOST:PORT`/metrics")
+	f.StringVar(&metricsFile, "metrics-file", "", "write the time of the last complete backup to this `FILE`, for node_exporter's textfile collector")
 	f.StringArrayVar(&recipients, "recipient", nil, "encrypt to this age public `KEY`; may be repeated")
 	f.StringArrayVar(&recipientFiles, "recipients-file", nil, "encrypt to the age public keys in this `FILE`")
 	b.addIdentityFlag(cmd, "an age identity `FILE`, with which a follower continues an encrypted backup without a gap")

@@ -219,6 +219,32 @@ func TestRestoreToEveryMoment(t *testing.T) {
 	}
 }
 
+// The first rollback enables transactions. Such changes cost no full copy, and a restore has the settings of its time.
+func TestHarmlessEditsLeaveNoGap(t *testing.T) {
+	r := newRig(t)
+	b := must(r.js.CreateKeyValue(r.ctx, jetstream.KeyValueConfig{Bucket: "B", Metadata: map[string]string{"cleat.retain": "1h"}}))
+	must(b.PutString(r.ctx, "k", "good"))
+	w, step := r.follow()
+	must(b.PutString(r.ctx, "k", "bad"))
+	before := r.lastTime()
+	past := kvclient.Past{Client: kvclient.Client{Session: r.session}, Bucket: "B", At: new(kvclient.Moment)}
+	r.ok(past.At.Set("1"))
+	must(past.Roll(r.ctx, must(past.PlanRollback(r.ctx, ">"))))
+	step()
+	w.close()
+	next, _ := r.follow()
+	if gaps := w.head.GapCount + next.head.GapCount; gaps > 0 || next.head.Parent == nil {
+		t.Fatalf("gaps: %v %v", w.head.Gaps, next.head.Gaps)
+	}
+	r.expect(time.Time{}, r.dump("B"))
+	for name, at := range map[string]time.Time{"before": before, "after": {}} {
+		r.ok(r.restore(RestoreOptions{To: at, Streams: []string{"KV_B"}, As: name}))
+		if got := must(r.js.Stream(r.ctx, "KV_"+name)).CachedInfo().Config.AllowAtomicPublish; got != at.IsZero() {
+			t.Errorf("%s the rollback, transactions are enabled: %v", name, got)
+		}
+	}
+}
+
 // Changes that increments cannot express lead to a full copy and a gap that restore refuses.
 func TestGaps(t *testing.T) {
 	for name, change := range map[string]func(*rig, jetstream.KeyValue){

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 )
 
@@ -118,6 +119,23 @@ type segment struct {
 	through time.Time // the segment has every change up to this time
 	last    uint64    // the revision at that time
 	deleted time.Time // the checkpoint that found the stream gone
+	edits   []edit
+}
+
+// edit is a change of the configuration within a segment.
+type edit struct {
+	config     *api.StreamConfig
+	checkpoint time.Time
+}
+
+// configAt returns the configuration at the last checkpoint before a time. The zero time is the end of the segment.
+func (s *segment) configAt(t time.Time) *api.StreamConfig {
+	for _, e := range slices.Backward(s.edits) {
+		if t.IsZero() || !e.checkpoint.After(t) {
+			return e.config
+		}
+	}
+	return &s.Config
 }
 
 type increment struct {
@@ -181,6 +199,9 @@ func (t *timeline) add(m *manifest) error {
 				s.last = s.Full.Last
 			}
 			t.segments[u.Name] = append(t.segments[u.Name], s)
+		}
+		if s := t.current(u.Name); s != nil && u.Config != nil {
+			s.edits = append(s.edits, edit{u.Config, m.Time})
 		}
 		if u.Changes != nil {
 			s := t.current(u.Name)

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
-	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -306,7 +304,7 @@ func (w *writer) resume(ctx context.Context, c *catalog, h *head) error {
 		if err != nil {
 			return err
 		}
-		tracks[name] = &track{base: s.base, announced: true, through: s.through, last: s.last, lastTime: state.lastTime, model: state.model}
+		tracks[name] = &track{base: s.base, config: s.configAt(time.Time{}), announced: true, through: s.through, last: s.last, lastTime: state.lastTime, model: state.model}
 		if len(state.consumers) == 0 {
 			tracks[name].consumers = noConsumers
 		}
@@ -315,23 +313,4 @@ func (w *writer) resume(ctx context.Context, c *catalog, h *head) error {
 	w.head.From, w.head.To, w.head.Complete = h.From, h.To, h.Complete
 	maps.Copy(w.head.Streams, h.Streams)
 	return nil
-}
-
-// ServeHTTP exports the follower's metrics in the Prometheus text format.
-func (f *Follower) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
-	age, active := math.Inf(1), 0.0
-	if at := f.complete.Load(); at != nil { // The checkpoint may be another process's, so only the wall clock applies.
-		age = max(0, time.Since(*at).Seconds())
-	}
-	if f.active.Load() {
-		active = 1
-	}
-	target := strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`).Replace(strings.ToValidUTF8(f.Store.Target.String(), "?"))
-	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
-	metric := func(name, kind, help string, value float64) {
-		fmt.Fprintf(w, "# HELP %[1]s %[2]s\n# TYPE %[1]s %[3]s\n%[1]s{target=\"%[4]s\"} %[5]g\n", name, help, kind, target, value)
-	}
-	metric("cleat_backup_age_seconds", "gauge", "Age of the last complete backup; +Inf if there is none.", age)
-	metric("cleat_backup_active", "gauge", "1 if this follower holds the lock.", active)
-	metric("cleat_backup_gaps_total", "counter", "Gaps that this follower recorded.", float64(f.gaps.Load()))
 }

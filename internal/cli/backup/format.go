@@ -82,6 +82,8 @@ type update struct {
 	Name    string `json:"name"`
 	Base    *base  `json:"base,omitempty"`
 	Changes *file  `json:"changes,omitempty"`
+
+	Config *api.StreamConfig `json:"config,omitempty"` // after a change that increments can continue; see continues
 }
 
 // base is a state of a stream that depends on no earlier file.

@@ -122,7 +122,7 @@ func (s *Store) prepare(ctx context.Context, server source, o *RestoreOptions) (
 	}
 	var jobs, mirrors []*job
 	for _, p := range points {
-		j := &job{point: p, config: p.segment.Config}
+		j := &job{point: p, config: *p.segment.configAt(p.cutoff)}
 		if err := j.configure(o); err != nil {
 			return nil, err
 		}
@@ -280,7 +280,7 @@ func (j *job) adapt(c *archive.Consumer, rename func(string) string) *archive.Co
 	for i, filter := range config.FilterSubjects {
 		config.FilterSubjects[i] = rename(filter)
 	}
-	if j.config.Replicas != j.segment.Config.Replicas {
+	if j.config.Replicas != j.segment.configAt(j.cutoff).Replicas {
 		config.Replicas = 0 // It follows the stream.
 	}
 	if j.name != j.config.Name && config.DeliverSubject != "" {

@@ -2,12 +2,14 @@ package backup
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"reflect"
+	"strings"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -19,13 +21,14 @@ import (
 // track is the position of a writer in one stream.
 type track struct {
 	base      *base
-	announced bool      // base is in a manifest
-	through   time.Time // the last checkpoint that reached the stream
-	last      uint64    // the last revision applied to the model
-	lastTime  int64     // its time; 0 if unknown
-	model     *model    // nil if there are no increments
-	consumers string    // as last written, in JSON
-	broken    error     // why the stream needs a new full copy
+	config    *api.StreamConfig // as last written, if that is not the base's
+	announced bool              // base is in a manifest
+	through   time.Time         // the last checkpoint that reached the stream
+	last      uint64            // the last revision applied to the model
+	lastTime  int64             // its time; 0 if unknown
+	model     *model            // nil if there are no increments
+	consumers string            // as last written, in JSON
+	broken    error             // why the stream needs a new full copy
 
 	tail *tail
 	// The increment in progress. It outlives a checkpoint that fails to reach the stream.
@@ -51,6 +54,33 @@ func hasIncrements(c *api.StreamConfig) bool {
 func storedConfig(c api.StreamConfig) api.StreamConfig {
 	c.Metadata = api.WithoutServerMetadata(c.Metadata)
 	return c
+}
+
+// continues reports whether increments can continue across a change of the configuration. That holds for settings that
+// decide neither which messages stay in the stream nor how a restore reads them.
+func continues(from, to api.StreamConfig) bool {
+	for _, c := range []*api.StreamConfig{&from, &to} {
+		c.Description, c.Replicas, c.Placement, c.MaxConsumers, c.Republish = "", 0, nil, 0, nil
+		c.AllowAtomicPublish, c.AllowBatchPublish, c.AllowDirect = false, false, false
+		kept := map[string]string{}
+		for key, value := range c.Metadata {
+			if strings.HasPrefix(key, "cleat.") && key != api.MetadataRetain && key != api.MetadataRetainBytes {
+				kept[key] = value
+			}
+		}
+		c.Metadata = kept
+	}
+	return reflect.DeepEqual(from, to)
+}
+
+// edited returns the stream's configuration if it differs from the one that was last written, and notes it as written.
+func (t *track) edited(info *api.StreamInfo) *api.StreamConfig {
+	config := storedConfig(info.Config)
+	if reflect.DeepEqual(&config, cmp.Or(t.config, &t.base.Config)) {
+		return nil
+	}
+	t.config = &config
+	return t.config
 }
 
 func (t *track) stopTail() {
@@ -147,7 +177,7 @@ func (w *writer) advance(ctx context.Context, t *track, info *api.StreamInfo) (*
 		return nil, t.broken
 	case !info.Created.Equal(t.base.Created):
 		return nil, breakError{errors.New("the stream was deleted and created again")}
-	case !reflect.DeepEqual(storedConfig(info.Config), t.base.Config):
+	case !continues(t.base.Config, info.Config):
 		return nil, breakError{errors.New("the configuration changed")}
 	case t.base.Config.Mirror != nil:
 		return nil, nil

@@ -112,6 +112,7 @@ func (w *writer) createFile(kind string) (*fileWriter, error) {
 type outcome struct {
 	track   *track
 	changes *file
+	config  *api.StreamConfig // if it changed
 	gap     *Gap
 	gone    bool
 	err     error
@@ -153,7 +154,7 @@ func (w *writer) checkpoint(ctx context.Context, v *survey) (failures []error, e
 		case o.gap != nil:
 			m.Gaps = append(m.Gaps, *o.gap)
 		}
-		u := update{Name: name, Changes: o.changes}
+		u := update{Name: name, Changes: o.changes, Config: o.config}
 		if !t.announced {
 			if u.Base, t.announced, newest = t.base, true, later(newest, t.base.Time); t.base.Full != nil {
 				h.Bytes += t.base.Full.Size
@@ -162,7 +163,7 @@ func (w *writer) checkpoint(ctx context.Context, v *survey) (failures []error, e
 		if u.Changes != nil {
 			h.Bytes += u.Changes.Size
 		}
-		if u.Base != nil || u.Changes != nil {
+		if u.Base != nil || u.Changes != nil || u.Config != nil {
 			m.Streams = append(m.Streams, u)
 		}
 		t.through, h.Streams[name] = later(t.base.Time, m.Time), max(h.Streams[name], t.last)
@@ -230,7 +231,10 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo) (
 	}
 	old := o.track
 	if old != nil {
-		if o.changes, o.err = w.advance(ctx, old, info); !errors.As(o.err, new(breakError)) {
+		if o.changes, o.err = w.advance(ctx, old, info); o.err == nil {
+			o.config = old.edited(info)
+		}
+		if !errors.As(o.err, new(breakError)) {
 			return o
 		}
 		old.close()

@@ -1,0 +1,61 @@
+package backup
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"math"
+	"net/http"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatkv/cleat/internal/sys/durable"
+)
+
+// writeMetric writes one sample in the Prometheus text format, with the target as its label.
+func (s *Store) writeMetric(w io.Writer, name, kind, help string, value float64) {
+	target := strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`).Replace(strings.ToValidUTF8(s.Target.String(), "?"))
+	fmt.Fprintf(w, "# HELP %[1]s %[2]s\n# TYPE %[1]s %[3]s\n%[1]s{target=\"%[4]s\"} %[5]g\n", name, help, kind, target, value)
+}
+
+// ServeHTTP exports the follower's metrics.
+func (f *Follower) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
+	age, active := math.Inf(1), 0.0
+	if at := f.complete.Load(); at != nil { // The checkpoint may be another process's, so only the wall clock applies.
+		age = max(0, time.Since(*at).Seconds())
+	}
+	if f.active.Load() {
+		active = 1
+	}
+	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
+	f.Store.writeMetric(w, "cleat_backup_age_seconds", "gauge", "Age of the last complete backup; +Inf if there is none.", age)
+	f.Store.writeMetric(w, "cleat_backup_active", "gauge", "1 if this follower holds the lock.", active)
+	f.Store.writeMetric(w, "cleat_backup_gaps_total", "counter", "Gaps that this follower recorded.", float64(f.gaps.Load()))
+}
+
+// StartMetricsFile creates the file for node_exporter's textfile collector unless it exists, so that a backup job that
+// has never succeeded raises the alert too.
+func (s *Store) StartMetricsFile(path string) error {
+	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return s.writeMetricsFile(path, math.Inf(-1))
+}
+
+// FinishMetricsFile records a complete backup. It holds a time instead of an age, because nothing updates it between runs.
+func (s *Store) FinishMetricsFile(path string, sum *Summary) error {
+	return s.writeMetricsFile(path, float64(sum.To.Unix()))
+}
+
+func (s *Store) writeMetricsFile(path string, complete float64) error {
+	var b strings.Builder
+	s.writeMetric(&b, "cleat_backup_last_complete_timestamp_seconds", "gauge", "Time of the last complete backup; -Inf if there is none.", complete)
+	if err := durable.Replace(vfs.Default, path, ".tmp", []byte(b.String())); err != nil {
+		return fmt.Errorf("write the metrics file: %w", err)
+	}
+	return nil
+}
