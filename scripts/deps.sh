@@ -48,5 +48,14 @@ if ! command -v promtool >/dev/null; then
     echo "deps: promtool is missing: the test of the alert rules will be skipped; on Debian: apt-get install prometheus"
   fi
 fi
+# The S3 server of the backup drill. The test looks for it in bin/seaweedfs, and then on the PATH.
+seaweed=(micromamba create --yes --quiet --prefix "$PWD/bin/seaweedfs" --override-channels --channel conda-forge seaweedfs=4.18)
+if [ ! -x bin/seaweedfs/bin/weed ] && ! command -v weed >/dev/null; then
+  if [ "${CI:-}" = true ] && command -v micromamba >/dev/null; then
+    "${seaweed[@]}"
+  else
+    echo "deps: SeaweedFS is missing: the backup drill will be skipped; install it with: ${seaweed[*]}"
+  fi
+fi
 command -v chromium >/dev/null || command -v google-chrome >/dev/null ||
   debian Chromium "the tests of the web console will be skipped" chromium

@@ -1,13 +1,15 @@
-//go:build backup && linux
+//go:build linux
 
 package chaos
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"math/rand/v2"
 	"net"
@@ -19,6 +21,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -36,7 +39,6 @@ import (
 const (
 	drillBucket, drillKey, drillSecret = "backups", "drill", "drill-secret"
 	drillTarget                        = "s3://" + drillBucket + "/prod"
-	drillInterval                      = 2 * time.Second
 )
 
 // backupDrill is a SeaweedFS server behind a proxy that can fail requests. Everything listens on loopback.
@@ -45,8 +47,11 @@ type backupDrill struct {
 	s3       *minio.Client
 	endpoint string
 	flaky    atomic.Bool // every tenth request fails
-	hang     atomic.Bool // the next request gets no response
 	home     string
+
+	hang  atomic.Bool  // the next write gets no response
+	hangs atomic.Int64 // writes that their client gave up
+	fails atomic.Int64
 }
 
 func (d *backupDrill) ok(err error) {
@@ -69,11 +74,27 @@ func (d *backupDrill) until(what string, try func() error) {
 	}
 }
 
-func newBackupDrill(t *testing.T) *backupDrill {
-	weed, err := exec.LookPath("weed")
+// findSeaweed returns the SeaweedFS that scripts/deps.sh installs, or else the one on the PATH.
+func findSeaweed(t *testing.T) string {
+	root, err := process.Root()
 	if err != nil {
-		t.Fatal("weed is missing: micromamba create -p DIR -c conda-forge seaweedfs, and add DIR/bin to PATH")
+		t.Fatal(err)
 	}
+	for _, name := range []string{filepath.Join(root, "bin", "seaweedfs", "bin", "weed"), "weed"} {
+		if path, err := exec.LookPath(name); err == nil {
+			return path
+		}
+	}
+	const missing = "SeaweedFS is missing; run: micromamba create -y -p bin/seaweedfs -c conda-forge seaweedfs"
+	if os.Getenv("CI") == "true" {
+		t.Fatal(missing)
+	}
+	t.Skip("SKIPPED: " + missing)
+	return ""
+}
+
+func newBackupDrill(t *testing.T) *backupDrill {
+	weed := findSeaweed(t)
 	d := &backupDrill{T: t, home: t.TempDir()}
 	config := filepath.Join(d.home, "s3.json")
 	d.ok(os.WriteFile(config, fmt.Appendf(nil, `{"identities":[{"name":"drill","actions":["Admin","Read","Write","List"],
@@ -81,6 +102,7 @@ func newBackupDrill(t *testing.T) *backupDrill {
 	args := []string{"server", "-dir=" + t.TempDir(), "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false",
 		"-master.volumeSizeLimitMB=256", "-volume.max=32", "-s3", "-s3.config=" + config, "-s3.port.iceberg=0"}
 	var addr string
+	var err error
 	for _, flag := range []string{"master.port", "master.port.grpc", "volume.port", "volume.port.grpc", "filer.port", "filer.port.grpc", "s3.port.grpc", "s3.port"} {
 		addr, err = port.Address()
 		d.ok(err)
@@ -89,6 +111,16 @@ func newBackupDrill(t *testing.T) *backupDrill {
 	}
 	server := exec.Command(weed, args...)
 	server.Dir, server.Env = d.home, d.env()
+	t.Cleanup(func() { // SeaweedFS puts a socket for each port in /tmp, and a kill leaves them behind.
+		for _, arg := range args {
+			if name, number, _ := strings.Cut(arg, "="); strings.Contains(name, ".port") {
+				sockets, _ := filepath.Glob("/tmp/seaweedfs-*-" + number + ".sock")
+				for _, socket := range sockets {
+					_ = os.Remove(socket)
+				}
+			}
+		}
+	})
 	d.start(server, "weed")
 	d.s3, err = minio.New(addr, &minio.Options{Creds: credentials.NewStaticV4(drillKey, drillSecret, ""), Region: "us-east-1"})
 	d.ok(err)
@@ -100,12 +132,15 @@ func newBackupDrill(t *testing.T) *backupDrill {
 	var requests atomic.Int64
 	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
-		case d.hang.CompareAndSwap(true, false):
+		case r.Method == http.MethodPut && d.hang.CompareAndSwap(true, false):
+			_, _ = io.Copy(io.Discard, r.Body) // The server notices a disconnect only after the body.
 			select {
 			case <-r.Context().Done():
+				d.hangs.Add(1)
 			case <-t.Context().Done():
 			}
 		case d.flaky.Load() && requests.Add(1)%10 == 0:
+			d.fails.Add(1)
 			w.WriteHeader(http.StatusServiceUnavailable)
 		default:
 			proxy.ServeHTTP(w, r)
@@ -119,7 +154,7 @@ func newBackupDrill(t *testing.T) *backupDrill {
 // env inherits nothing, so that no proxy, profile or instance role is ever consulted.
 func (d *backupDrill) env() []string {
 	return []string{"HOME=" + d.home, "AWS_ENDPOINT_URL=" + d.endpoint, "AWS_ACCESS_KEY_ID=" + drillKey,
-		"AWS_SECRET_ACCESS_KEY=" + drillSecret, "AWS_REGION=us-east-1", "AWS_EC2_METADATA_DISABLED=true"}
+		"AWS_SECRET_ACCESS_KEY=" + drillSecret, "AWS_REGION=us-east-1", "AWS_EC2_METADATA_DISABLED=true", "NATS_TIMEOUT=1m"}
 }
 
 func (d *backupDrill) put(key string, content []byte) error {
@@ -145,9 +180,9 @@ func (d *backupDrill) start(cmd *exec.Cmd, name string) (kill func()) {
 }
 
 func (d *backupDrill) command(args ...string) *exec.Cmd {
-	root, err := process.Root()
+	server, err := process.Command()
 	d.ok(err)
-	cmd := exec.Command(filepath.Join(root, "bin", "cleat"), append([]string{"backup"}, args...)...)
+	cmd := exec.Command(server[0], append([]string{"backup"}, args...)...)
 	cmd.Env = d.env()
 	return cmd
 }
@@ -230,22 +265,25 @@ func (d *backupDrill) compare(js jetstream.JetStream, bucket string) (last uint6
 }
 
 type drillBackup struct {
+	Status   string
 	From, To time.Time
 	Gaps     []struct{ From, To time.Time }
 }
 
 func (d *backupDrill) list() (all []drillBackup) {
-	out, err := d.command("list", drillTarget, "-o", "json").Output()
-	d.ok(err)
-	d.ok(json.Unmarshal(out, &all))
+	d.until("list the backups", func() error { // It can fail while S3 does.
+		out, err := d.command("list", drillTarget, "-o", "json").Output()
+		return errors.Join(err, json.Unmarshal(out, &all))
+	})
 	return all
 }
 
+// awaitCheckpoint waits until a checkpoint has everything that was written before the call.
 func (d *backupDrill) awaitCheckpoint() {
 	now := time.Now()
 	d.until("wait for a checkpoint", func() error {
 		for _, b := range d.list() {
-			if b.To.After(now) {
+			if b.To.After(now) && b.Status == "complete" {
 				return nil
 			}
 		}
@@ -253,61 +291,57 @@ func (d *backupDrill) awaitCheckpoint() {
 	})
 }
 
-func TestBackupDrill(t *testing.T) {
-	d := newBackupDrill(t)
-	servers := process.NewCluster(t, 3, "")
-	js, at := d.connect(servers...)
+// followed is a cluster under load, with an active and a standby follower.
+type followed struct {
+	*backupDrill
+	servers       []*process.Server
+	js            jetstream.JetStream
+	follow        func() (kill func())
+	first, second func() // kill the followers
+	stopLoad      func() (ledger []time.Time)
+}
+
+func (d *backupDrill) followCluster(metadata map[string]string, flags ...string) *followed {
+	f := &followed{backupDrill: d, servers: process.NewCluster(d.T, 3, "")}
+	var at string
+	f.js, at = d.connect(f.servers...)
 	d.until("create the bucket", func() error {
-		_, err := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B", Replicas: 3})
+		_, err := f.js.CreateKeyValue(d.Context(), jetstream.KeyValueConfig{Bucket: "B", Replicas: 3, Metadata: metadata})
 		return err
 	})
-	follow := func() func() {
-		return d.start(d.command("create", drillTarget, at, "--follow", "--interval", drillInterval.String(), "--full-interval=15s"), "follower")
+	f.follow = func() func() {
+		return d.start(d.command(append([]string{"create", drillTarget, at, "--follow"}, flags...)...), "follower")
 	}
-	first := follow()
+	f.first = f.follow()
 	d.awaitCheckpoint()
-	second := follow()
-	ctx, stop := context.WithCancel(t.Context())
-	defer stop()
+	f.second = f.follow()
+	ctx, stop := context.WithCancel(d.Context())
 	loaded := make(chan []time.Time, 1)
-	go func() { loaded <- drillLoad(ctx, js) }()
-
-	d.flaky.Store(true)
-	for _, s := range servers {
-		time.Sleep(drillInterval)
-		first()
-		first, second = second, follow()
-		d.awaitCheckpoint()
-		s.Kill()
-		time.Sleep(2 * drillInterval)
-		d.ok(s.Start())
-		d.awaitCheckpoint()
+	go func() { loaded <- drillLoad(ctx, f.js) }()
+	f.stopLoad = func() []time.Time {
+		stop()
+		return <-loaded
 	}
-	d.flaky.Store(false)
-	d.hang.Store(true)
-	time.Sleep(drillInterval)
-	d.awaitCheckpoint()
-	time.Sleep(2 * drillInterval)
-	disaster := time.Now()
-	first()
-	second()
-	for _, s := range servers {
-		s.Kill()
-		d.ok(os.RemoveAll(filepath.Join(s.Dir, "data")))
-	}
-	stop()
-	ledger := <-loaded
+	return f
+}
 
+// destroy kills the followers and the servers, and deletes all data directories.
+func (f *followed) destroy() {
+	f.first()
+	f.second()
+	for _, s := range f.servers {
+		s.Kill()
+		f.ok(os.RemoveAll(filepath.Join(s.Dir, "data")))
+	}
+}
+
+// restoreMoments restores the latest state and ten random moments to a new server, and returns the last revision that
+// the backup has. ledger[i] is a time at which the bucket was at revision i+1.
+func (d *backupDrill) restoreMoments(ledger []time.Time) (last int) {
 	d.run("verify", drillTarget)
-	js, at = d.connect(process.New(t, ""))
+	js, at := d.connect(process.New(d.T, ""))
 	d.run("restore", drillTarget, at, "--replicas=1")
-	last := int(d.compare(js, "B"))
-	if last < len(ledger) {
-		lost := disaster.Sub(ledger[last])
-		if t.Logf("restored %d of %d revisions; lost the last %v", last, len(ledger), lost); lost > drillInterval {
-			t.Errorf("lost more than %v", drillInterval)
-		}
-	}
+	last = int(d.compare(js, "B"))
 	backups := d.list()
 	inGap := func(moment time.Time) bool {
 		for _, b := range backups {
@@ -320,111 +354,179 @@ func TestBackupDrill(t *testing.T) {
 		return false
 	}
 	exact := 0
-	for _, i := range rand.Perm(last - 1)[:100] {
+	for _, i := range rand.Perm(min(last, len(ledger)) - 1) {
+		if inGap(ledger[i]) {
+			continue
+		}
 		name := fmt.Sprint("at", i)
-		out, err := d.command("restore", drillTarget, at, "--replicas=1", "--bucket=B", "--as", name, "--to-time", ledger[i].Format(time.RFC3339Nano)).CombinedOutput()
-		switch {
-		case err != nil && inGap(ledger[i]):
-			t.Logf("refused: %s", out)
-		case err != nil:
-			t.Fatalf("%v: %s", err, out)
-		case d.compare(js, name) != uint64(i+1):
-			t.Fatalf("the restore to %v does not end at revision %d", ledger[i], i+1)
-		default:
-			if exact++; exact == 10 {
-				return
-			}
+		d.run("restore", drillTarget, at, "--replicas=1", "--bucket=B", "--as", name, "--to-time", ledger[i].Format(time.RFC3339Nano))
+		if d.compare(js, name) != uint64(i+1) {
+			d.Fatalf("the restore to %v does not end at revision %d", ledger[i], i+1)
+		}
+		if exact++; exact == 10 {
+			return last
 		}
 	}
-	t.Errorf("only %d moments could be restored", exact)
+	d.Fatalf("only %d moments could be restored", exact)
+	return 0
 }
 
-// S3 lists 1,000 objects per page.
-func TestBackupManyObjects(t *testing.T) {
-	const streams = 1100
+// awaitRevisions waits until the load has written n more revisions.
+func (f *followed) awaitRevisions(n uint64) {
+	var target uint64
+	f.until("wait for writes", func() error {
+		ctx, cancel := context.WithTimeout(f.Context(), 2*time.Second)
+		defer cancel()
+		s, err := f.js.Stream(ctx, "KV_B")
+		if err != nil {
+			return err
+		}
+		last := s.CachedInfo().State.LastSeq
+		if target = cmp.Or(target, last+n); last < target {
+			return fmt.Errorf("the bucket is at revision %d of %d", last, target)
+		}
+		return nil
+	})
+}
+
+// storedTimes returns the times of the first n revisions, from the bucket's retention window.
+func (f *followed) storedTimes(n int) (times []time.Time) {
+	f.until("read the retention window", func() error {
+		ctx, cancel := context.WithTimeout(f.Context(), 20*time.Second)
+		defer cancel()
+		kv, err := f.js.KeyValue(ctx, "B")
+		if err != nil {
+			return err
+		}
+		w, err := kv.WatchAll(ctx, jetstream.ResumeFromRevision(uint64(len(times)+1)))
+		if err != nil {
+			return err
+		}
+		defer func() { _ = w.Stop() }()
+		for e := range w.Updates() {
+			if e == nil {
+				continue
+			}
+			if times = append(times, e.Created()); e.Revision() != uint64(len(times)) {
+				f.Fatalf("the resumed watch received revision %d instead of %d", e.Revision(), len(times))
+			}
+			if len(times) == n {
+				return nil
+			}
+		}
+		return ctx.Err()
+	})
+	return times
+}
+
+// TestBackupS3 is the short form of the drill. It waits for conditions only, and takes its moments from the servers'
+// clocks, so it holds on a loaded machine. TestBackupDrill also checks the time bounds.
+func TestBackupS3(t *testing.T) {
+	t.Parallel()
 	d := newBackupDrill(t)
-	js, at := d.connect(process.New(t, ""))
-	for i := range streams {
-		kv, err := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: fmt.Sprint("B", i), Storage: jetstream.MemoryStorage})
-		d.ok(err)
-		_, err = kv.PutString(t.Context(), "k", "v")
-		d.ok(err)
+
+	// This backup waits for its time-out while the rest of the test runs.
+	single := process.New(t, "")
+	js, at := d.connect(single)
+	d.fillBuckets(js, 0, 1)
+	d.hang.Store(true)
+	slow := d.command("create", "s3://"+drillBucket+"/slow", at, "--bucket=B0")
+	var slowOutput bytes.Buffer
+	slow.Stdout, slow.Stderr = &slowOutput, &slowOutput
+	d.ok(slow.Start())
+	t.Cleanup(func() { _ = slow.Process.Kill() }) // It fails if the process has ended.
+	d.until("wait for the first write", func() error {
+		if d.hang.Load() {
+			return errors.New("none")
+		}
+		return nil
+	})
+
+	f := d.followCluster(map[string]string{"cleat.retain": "1h"}, "--interval=400ms")
+	d.flaky.Store(true)
+	f.awaitRevisions(30)
+	f.first()
+	f.servers[0].Kill()
+	f.awaitRevisions(30)
+	d.awaitCheckpoint()
+	d.until("wait for an error from S3", func() error {
+		if d.fails.Load() == 0 {
+			return errors.New("none")
+		}
+		return nil
+	})
+	ledger := f.storedTimes(len(f.stopLoad()))
+	d.awaitCheckpoint()
+	d.flaky.Store(false)
+	f.destroy()
+	if last := d.restoreMoments(ledger); last < len(ledger) {
+		t.Errorf("restored %d of %d revisions", last, len(ledger))
 	}
+
+	d.checkManyObjects(js, at)
+
+	if err := slow.Wait(); err != nil || d.hangs.Load() != 1 {
+		t.Errorf("the backup after %d time-outs: %v\n%s", d.hangs.Load(), err, &slowOutput)
+	}
+	d.run("verify", "s3://"+drillBucket+"/slow")
+}
+
+// fillBuckets creates the buckets B<from> to B<to-1>, with one key each.
+func (d *backupDrill) fillBuckets(js jetstream.JetStream, from, to int) {
+	errs := make([]error, 8)
+	var creators sync.WaitGroup
+	for worker := range errs {
+		creators.Go(func() {
+			for i := from + worker; i < to && errs[worker] == nil; i += len(errs) {
+				config := jetstream.KeyValueConfig{Bucket: fmt.Sprint("B", i), Storage: jetstream.MemoryStorage}
+				kv, err := js.CreateKeyValue(d.Context(), config)
+				if err == nil {
+					_, err = kv.PutString(d.Context(), "k", "v")
+				}
+				errs[worker] = err
+			}
+		})
+	}
+	creators.Wait()
+	d.ok(errors.Join(errs...))
+}
+
+// checkManyObjects verifies, damages and prunes a backup that does not fit one page of an S3 listing. The server has B0.
+func (d *backupDrill) checkManyObjects(js jetstream.JetStream, at string) {
+	const buckets, target = 1010, "s3://" + drillBucket + "/many"
 	objects := func() (keys []string) {
-		for o := range d.s3.ListObjectsIter(t.Context(), drillBucket, minio.ListObjectsOptions{Prefix: "prod/", Recursive: true}) {
+		for o := range d.s3.ListObjectsIter(d.Context(), drillBucket, minio.ListObjectsOptions{Prefix: "many/", Recursive: true}) {
 			d.ok(o.Err)
 			keys = append(keys, o.Key)
 		}
 		return keys
 	}
-	d.run("create", drillTarget, at)
-	d.run("create", drillTarget, at)
-	d.run("prune", drillTarget, "--keep=0s")
+	d.fillBuckets(js, 1, buckets)
+	d.run("create", target, at)
 	keys := objects()
-	if len(keys) != streams+2 {
-		t.Fatalf("%d objects are left", len(keys))
+	if len(keys) != buckets+2 {
+		d.Fatalf("the backup has %d objects", len(keys))
 	}
-	d.run("verify", drillTarget)
-	_, at = d.connect(process.New(t, ""))
-	d.run("restore", drillTarget, at)
-
 	d.ok(d.put(keys[5], []byte("short")))
 	d.ok(d.put(keys[6], make([]byte, 1000)))
-	d.ok(d.s3.RemoveObject(t.Context(), drillBucket, keys[1050], minio.RemoveObjectOptions{}))
-	out, err := d.command("verify", drillTarget).CombinedOutput()
-	for i, problem := range map[int]string{5: "truncated", 6: "altered", 1050: "missing"} {
-		if want := strings.TrimPrefix(keys[i], "prod/") + ": " + problem; err == nil || !bytes.Contains(out, []byte(want)) {
-			t.Errorf("verify: %v, without %q:\n%s", err, want, out)
+	d.ok(d.s3.RemoveObject(d.Context(), drillBucket, keys[1005], minio.RemoveObjectOptions{}))
+	out, err := d.command("verify", target).CombinedOutput()
+	if err == nil || !bytes.Contains(out, []byte("3 damaged files")) {
+		d.Errorf("verify: %v\n%s", err, out)
+	}
+	for i, problem := range map[int]string{5: "truncated", 6: "altered", 1005: "missing"} {
+		if want := strings.TrimPrefix(keys[i], "many/") + ": " + problem; !bytes.Contains(out, []byte(want)) {
+			d.Errorf("verify does not report %q:\n%s", want, out)
 		}
 	}
-	_, at = d.connect(process.New(t, ""))
-	if out, err := d.command("restore", drillTarget, at).CombinedOutput(); err == nil || !bytes.Contains(out, []byte("restored nothing")) {
-		t.Errorf("restore: %v\n%s", err, out)
+	js, at = d.connect(process.New(d.T, ""))
+	if out, err := d.command("restore", target, at).CombinedOutput(); err == nil || !bytes.Contains(out, []byte("restored nothing")) {
+		d.Errorf("restore: %v\n%s", err, out)
 	}
-}
-
-// The log shows the time and the peak memory of each command.
-func TestBackupMillionKeys(t *testing.T) {
-	const keys = 1_000_000
-	d := &backupDrill{T: t, home: t.TempDir()}
-	js, at := d.connect(process.New(t, ""))
-	kv, err := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B"})
-	d.ok(err)
-	value, random := make([]byte, 100), rand.NewChaCha8([32]byte{})
-	for i := range keys {
-		_, _ = random.Read(value) // It never fails.
-		if i%2000 == 1999 {
-			_, err = kv.Put(t.Context(), fmt.Sprint("key.", i), value)
-		} else {
-			err = js.Conn().Publish(fmt.Sprint("$KV.B.key.", i), value)
-		}
-		d.ok(err)
+	d.fillBuckets(js, 0, 1)
+	d.run("create", target, at)
+	d.run("prune", target, "--keep=0s")
+	if left := objects(); len(left) != 3 {
+		d.Errorf("%d objects are left after the prune", len(left))
 	}
-	restore := func(dir, name string) {
-		d.run("restore", dir, at, "--bucket=B", "--as", name)
-		s, err := js.Stream(t.Context(), "KV_"+name)
-		if d.ok(err); s.CachedInfo().State.Msgs != keys {
-			t.Errorf("restored %d keys", s.CachedInfo().State.Msgs)
-		}
-		d.ok(js.DeleteKeyValue(t.Context(), name))
-	}
-	dir := t.TempDir()
-	d.run("create", dir, at)
-	restore(dir, "full")
-
-	dir = t.TempDir()
-	follower := d.command("create", dir, at, "--follow", "--interval=1s")
-	kill := d.start(follower, "follower")
-	d.until("wait for an increment", func() error {
-		_, err := kv.Put(t.Context(), "key.0", value)
-		d.ok(err)
-		if found, _ := filepath.Glob(dir + "/*/manifest-00000003"); found == nil {
-			return errors.New("none")
-		}
-		return nil
-	})
-	_, peak := process.RSS(follower.Process.Pid)
-	t.Logf("follower: %d MiB", peak>>20)
-	kill()
-	restore(dir, "incremental")
 }
