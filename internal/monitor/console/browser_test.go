@@ -3,6 +3,7 @@ package console_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -109,6 +110,7 @@ func control(servers []*process.Server) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/kill", do(func(s *process.Server) error { s.Kill(); return nil }))
 	mux.HandleFunc("/start", do((*process.Server).Start))
+	mux.HandleFunc("/mistakes", do(func(s *process.Server) error { return makeMistakes(s.URL()) }))
 	filled := make(chan error, 1)
 	mux.HandleFunc("/fill", do(func(s *process.Server) error {
 		go func() { filled <- fill(s.URL()) }()
@@ -120,6 +122,34 @@ func control(servers []*process.Server) http.Handler {
 		}
 	})
 	return mux
+}
+
+// makeMistakes creates an audited bucket with a retention window, which is correct at revision 254 and wrong afterward.
+func makeMistakes(url string) error {
+	nc, err := nats.Connect(url, nats.UserInfo("bob", "pw-bob"), nats.Name("deploy"))
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))
+	if err != nil {
+		return err
+	}
+	ctx := context.Background()
+	kv, err := js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "config", Metadata: map[string]string{"cleat.audit": "true", "cleat.retain": "24h"}})
+	if err != nil {
+		return err
+	}
+	put := func(key, value string) error {
+		_, err := kv.PutString(ctx, key, value)
+		return err
+	}
+	for i := range 251 {
+		err = errors.Join(err, put("counter", strconv.Itoa(i)))
+	}
+	err = errors.Join(err, put("db.host", "db1"), put("db.port", "5432"), put("token", "secret"))
+	_, wrong := js.PublishMsg(ctx, &nats.Msg{Subject: "$KV.config.db.host", Data: []byte("wrong"), Header: nats.Header{"Cleat-Message": {"<b>migration</b>"}}})
+	return errors.Join(err, wrong, kv.Delete(ctx, "db.port"), kv.Purge(ctx, "token"), put("stray", "1"))
 }
 
 // fill makes a bucket with more keys than a page could hold, and an audited one.

@@ -4,6 +4,7 @@ import { signal } from "@preact/signals";
 export type Route =
   | { view: "buckets" }
   | { view: "bucket"; bucket: string; key: string | null }
+  | { view: "timeline"; bucket: string; at: string | null }
   | { view: "cluster" }
   | { view: "streams"; stream: string | null };
 
@@ -14,6 +15,8 @@ function parse(): Route {
   switch (view) {
     case "bucket":
       return name ? { view: "bucket", bucket: name, key: rest.length ? rest.join("/") : null } : { view: "buckets" };
+    case "timeline":
+      return name ? { view: "timeline", bucket: name, at: rest[0] || null } : { view: "buckets" };
     case "cluster":
       return { view: "cluster" };
     case "streams":
@@ -34,6 +37,8 @@ export function href(r: Route): string {
   switch (r.view) {
     case "bucket":
       return `#/bucket/${encodeURIComponent(r.bucket)}` + (r.key === null ? "" : `/${encodeURIComponent(r.key)}`);
+    case "timeline":
+      return `#/timeline/${encodeURIComponent(r.bucket)}` + (r.at === null ? "" : `/${encodeURIComponent(r.at)}`);
     case "streams":
       return "#/streams" + (r.stream ? `/${encodeURIComponent(r.stream)}` : "");
     default:

@@ -24,6 +24,7 @@ export interface Entry {
   ttl: string; // how long this one lives, or ""
   writer: string; // who wrote it, or "" if that was not recorded
   message: string; // the reason that the writer gave
+  expiry: boolean; // it is the marker of an expired key
 }
 
 export function now(): Session {
@@ -176,6 +177,10 @@ function operationOf(h: MsgHdrs | undefined): Operation {
   return "PUT";
 }
 
+function isExpiry(h: MsgHdrs | undefined): boolean {
+  return h?.get("Nats-Marker-Reason") === "MaxAge";
+}
+
 interface Writer {
   account: string;
   user: string;
@@ -232,7 +237,7 @@ async function publish(b: Bucket, key: string, value: Uint8Array, revision: numb
 function stored(b: Bucket, m: StoredMsg): Entry {
   return {
     key: m.subject.slice(b.prefix.length), revision: m.seq, operation: operationOf(m.header), created: m.time,
-    size: m.data.length, value: m.data, ttl: m.header?.get("Nats-TTL") ?? "", ...attributionOf(b, m.header),
+    size: m.data.length, value: m.data, ttl: m.header?.get("Nats-TTL") ?? "", expiry: isExpiry(m.header), ...attributionOf(b, m.header),
   };
 }
 
@@ -329,6 +334,7 @@ export async function previews(b: Bucket, keys: string[], bytes: number): Promis
 export interface WatchOptions {
   patterns?: string[]; // of keys; default: all
   what?: "last" | "history" | "new";
+  from?: number; // instead of what: every change from this revision on
   headersOnly?: boolean;
 }
 
@@ -371,7 +377,9 @@ export class Watch {
     private o: WatchOptions,
     private each: (e: Entry) => unknown,
     private ready: () => void = () => {},
-  ) {}
+  ) {
+    this.last = (o.from ?? 1) - 1;
+  }
 
   async start(): Promise<void> {
     await this.open();
@@ -401,7 +409,7 @@ export class Watch {
     const policy = { last: "last_per_subject", history: "all", new: "new" }[this.o.what ?? "last"];
     const ci = await jsm.consumers.add(this.b.stream, {
       deliver_subject: inbox,
-      ...(this.last ? { deliver_policy: "by_start_sequence", opt_start_seq: this.last + 1 } : { deliver_policy: policy }),
+      ...(this.last || this.o.from ? { deliver_policy: "by_start_sequence", opt_start_seq: this.last + 1 } : { deliver_policy: policy }),
       filter_subjects: (this.o.patterns ?? [">"]).map((p) => this.b.prefix + p),
       ack_policy: "none",
       max_deliver: 1,
@@ -471,6 +479,7 @@ export class Watch {
       size: Number(m.headers?.get("Nats-Msg-Size") || m.data.length),
       value: m.data,
       ttl: m.headers?.get("Nats-TTL") ?? "",
+      expiry: isExpiry(m.headers),
       ...attributionOf(this.b, m.headers),
     });
     if (t[at + 3] === "0") this.complete();

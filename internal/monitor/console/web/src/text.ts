@@ -1,4 +1,6 @@
 // Values as people read them: what they are, their colours, their bytes.
+import { size } from "./format";
+import type { Entry } from "./store";
 
 export type Kind = "json" | "yaml" | "text" | "binary" | "empty";
 
@@ -18,6 +20,14 @@ export function decode(value: Uint8Array): string | null {
 
 export function encode(text: string): Uint8Array {
   return new TextEncoder().encode(text);
+}
+
+/** glance is the beginning of a value, for one line of a list. */
+export function glance(e: Entry | undefined): string {
+  if (!e || e.operation !== "PUT") return "";
+  if (e.value.length === 0) return e.size ? size(e.size) : "empty";
+  if (kindOf(e.value) === "binary") return `binary, ${size(e.size)}`;
+  return decode(e.value)!.slice(0, 300).replace(/\s+/g, " ");
 }
 
 export function kindOf(value: Uint8Array): Kind {

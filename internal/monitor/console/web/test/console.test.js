@@ -539,6 +539,58 @@ step("streams show what waits", async () => {
 
 const serverCells = (page, name) => page.locator(".scroll").getByRole("row").filter({ has: page.getByText(name, { exact: true }) }).locator("td:not(:first-child)").allTextContents();
 
+step("the timeline names writers, shows any moment, and rolls back after a preview", async () => {
+  await control("mistakes");
+  const page = await as("ada", "#/bucket/config");
+  await button(page, "Timeline").click();
+  const changes = page.getByRole("listbox", { name: "Changes" }).getByRole("option");
+  const change = (revision) => changes.filter({ has: page.getByText(`#${revision}`, { exact: true }) });
+  const past = page.getByRole("listbox", { name: "Keys at this moment" }).getByRole("option");
+  const show = async (moment, filter = "") => {
+    await page.getByLabel("Key filter").fill(filter);
+    await page.getByLabel("Moment", { exact: true }).fill(moment);
+    await button(page, "Show").click();
+  };
+  assert.match(await change(255).innerText(), /put\s+db\.host\s+wrong[^]*bob@APP "deploy"\s*<b>migration<\/b>/);
+  assert.match(await change(256).innerText(), /delete\s+db\.port/);
+  await see(page, "200 changes loaded");
+  await button(page, "Load older").click();
+  await see(page, /^257 changes$/); // The purged value is gone.
+
+  await change(255).click();
+  await page.locator(".detail .removed", { hasText: "db1" }).waitFor();
+  await button(page, "Previous revision").click();
+  await see(page, "4 keys at revision 254");
+  assert.deepEqual(await past.locator(".glance").allInnerTexts(), ["250", "db1", "5432", "erased by a purge"]);
+
+  // A key that changes after the preview stops the whole transaction.
+  await button(page, "Roll back to here…").click();
+  await see(page, "token (purged)");
+  assert.deepEqual(await page.locator(".changes .key").allInnerTexts(), ["db.host", "db.port", "stray"]);
+  const other = await as("bob", "#/bucket/config");
+  await saveNew(other, "db.port", "6000");
+  await button(page, "Roll back 3 keys").click();
+  await see(page, "A key changed after the preview");
+  assert.match(await row(other, "db.host").innerText(), /wrong/);
+  await button(page, "Preview again").click();
+  await button(page, "Roll back 3 keys").click();
+  await see(page, "Rolled back 3 keys.");
+  await row(other, "db.host").getByText("db1").waitFor();
+  await row(other, "db.port").getByText("5432").waitFor();
+  await row(other, "stray").waitFor({ state: "detached" });
+  assert.match(await change(262).innerText(), /delete\s+stray[^]*ada@APP/);
+
+  await show("2d ago");
+  await see(page, "outside the retention window; the oldest available moment is");
+  await show("yesterday");
+  await see(page, "Invalid moment");
+  await show("7", "counter");
+  await see(page, "1 key at revision 7");
+  await change(251).waitFor();
+  await page.context().close();
+  await other.context().close();
+});
+
 step("a system user lands on the cluster view, which shows each server's file system", async () => {
   const page = await as("sys");
   await page.locator(".disk meter").nth(2).waitFor();

@@ -1,6 +1,6 @@
 // A list of any length, of which only what is visible is drawn.
 import type { JSX } from "preact";
-import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 
 const heightMax = 8_000_000; // pixels; browsers draw nothing, or the wrong thing, beyond some 16 million
 
@@ -17,6 +17,7 @@ interface Props {
 }
 
 export function List(p: Props) {
+  const id = useId();
   const box = useRef<HTMLDivElement>(null);
   const [view, setView] = useState({ top: 0, height: 600 });
   const whole = p.length * p.row;
@@ -79,7 +80,7 @@ export function List(p: Props) {
     rows.push(
       <div
         key={i}
-        id={`row-${i}`}
+        id={`${id}-${i}`}
         role="option"
         aria-selected={i === p.selected}
         aria-setsize={p.length}
@@ -102,7 +103,7 @@ export function List(p: Props) {
       role="listbox"
       tabIndex={0}
       aria-label={p.label}
-      aria-activedescendant={p.selected >= 0 ? `row-${p.selected}` : undefined}
+      aria-activedescendant={p.selected >= 0 ? `${id}-${p.selected}` : undefined}
       onScroll={() => {
         const el = box.current!;
         if (Math.abs(el.scrollTop - own.current) < 1) return;

@@ -5,8 +5,8 @@ import { KeyList } from "../keys";
 import { go, href, mayLeave } from "../route";
 import { Search } from "../search";
 import { session } from "../session";
-import { type Bucket, type Entry, keyCount, mayWrite, openBucket } from "../store";
-import { decode, kindOf } from "../text";
+import { type Bucket, keyCount, mayWrite, openBucket } from "../store";
+import { glance } from "../text";
 import { Tree, type TreeRow } from "../tree";
 import { List } from "../parts/list";
 import { Ago, Empty, Loading, Problem, useKeys, useLoad } from "../parts/ui";
@@ -60,8 +60,10 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
     if (open?.what === "new") setOpen(null);
     go({ view: "bucket", bucket: bucket.name, key });
   };
+  const timeline = () => go({ view: "timeline", bucket: bucket.name, at: null });
   useKeys({
     "/": () => field.current?.focus(),
+    t: timeline,
     ...(writable ? { n: write } : {}),
     Escape: () => (open?.what === "new" ? setOpen(null) : branch !== null ? setBranch(null) : openKey(null)),
   });
@@ -87,6 +89,7 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
           <span>{size(bucket.info.state.bytes)}</span>
           <span>history {c.max_msgs_per_subject}</span>
           <span>{c.num_replicas > 1 ? `${c.num_replicas} replicas, leader ${leaderOf(bucket)}` : `on ${leaderOf(bucket)}`}</span>
+          <button type="button" class="plain small" onClick={timeline}>Timeline</button>
           {!writable && session.value?.user !== undefined && <span class="mark same">{bucket.mirror ? "read-only mirror" : "read-only"}</span>}
           {late && <span class="bad">{late}</span>}
         </p>
@@ -184,13 +187,6 @@ function KeyTable(p: Parameters<typeof List>[0]) {
       <List {...p} />
     </>
   );
-}
-
-function glance(e: Entry | undefined): string {
-  if (!e || e.operation !== "PUT") return "";
-  if (e.value.length === 0) return e.size ? size(e.size) : "empty";
-  if (kindOf(e.value) === "binary") return `binary, ${size(e.size)}`;
-  return decode(e.value)!.slice(0, 300).replace(/\s+/g, " ");
 }
 
 function Row({ name, list }: { name: string; list: KeyList }) {

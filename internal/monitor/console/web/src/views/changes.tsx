@@ -12,13 +12,9 @@ const words = { create: "new", update: "changed", delete: "deleted", same: "unch
 
 export function Changes(p: { bucket: Bucket; title: string; verb: string; changes: Change[]; onClose: (made: boolean) => void }) {
   const all = p.changes.filter((c) => kindOfChange(c) !== "same");
-  const [open, setOpen] = useState<string | null>(all.length === 1 ? "0" : null);
   const [done, setDone] = useState(0);
   const [state, setState] = useState<"preview" | "made">("preview");
   const action = useAction();
-  const counts = (["create", "update", "delete", "same"] as const)
-    .map((k) => [k, p.changes.filter((c) => kindOfChange(c) === k).length] as const)
-    .filter(([, n]) => n > 0);
   const failed = all.filter((c) => c.done === "failed").length;
   const make = () =>
     action.run(async () => {
@@ -32,28 +28,7 @@ export function Changes(p: { bucket: Bucket; title: string; verb: string; change
   return (
     <Dialog title={p.title} wide onClose={() => p.onClose(state === "made")}>
       {all.length === 0 && <Empty title="No changes"><p>The bucket already has these values.</p></Empty>}
-      {all.length > 0 && (
-        <>
-          <p class="counts">{counts.map(([k, n]) => <span key={k} class={k}>{plural(n, "key")} {words[k]}</span>)}</p>
-          <ul class="changes">
-            {all.slice(0, shownMax).map((c, i) => {
-              const id = String(i);
-              return (
-                <li key={id}>
-                  <button type="button" class="plain" aria-expanded={open === id} onClick={() => setOpen(open === id ? null : id)}>
-                    <span class={`mark ${kindOfChange(c)}`}>{words[kindOfChange(c)]}</span>
-                    <span class="key">{c.key}</span>
-                    {c.done === "made" && <span class="good">done</span>}
-                    {c.problem && <span class="bad">{c.problem}</span>}
-                  </button>
-                  {open === id && <Difference before={live(c.before)?.value ?? null} after={c.after} />}
-                </li>
-              );
-            })}
-          </ul>
-          {all.length > shownMax && <p class="quiet">and {plural(all.length - shownMax, "more key", "more keys")}</p>}
-        </>
-      )}
+      {all.length > 0 && <ChangeList changes={p.changes} />}
       <Problem error={action.error} />
       {state === "made" && failed > 0 && <p class="problem" role="alert">{plural(failed, "key")} could not be changed.</p>}
       <footer>
@@ -64,5 +39,36 @@ export function Changes(p: { bucket: Bucket; title: string; verb: string; change
         )}
       </footer>
     </Dialog>
+  );
+}
+
+/** ChangeList counts the changes and shows the difference of each on request. */
+export function ChangeList(p: { changes: Change[] }) {
+  const all = p.changes.filter((c) => kindOfChange(c) !== "same");
+  const [open, setOpen] = useState<string | null>(all.length === 1 ? "0" : null);
+  const counts = (["create", "update", "delete", "same"] as const)
+    .map((k) => [k, p.changes.filter((c) => kindOfChange(c) === k).length] as const)
+    .filter(([, n]) => n > 0);
+  return (
+    <>
+      <p class="counts">{counts.map(([k, n]) => <span key={k} class={k}>{plural(n, "key")} {words[k]}</span>)}</p>
+      <ul class="changes">
+        {all.slice(0, shownMax).map((c, i) => {
+          const id = String(i);
+          return (
+            <li key={id}>
+              <button type="button" class="plain" aria-expanded={open === id} onClick={() => setOpen(open === id ? null : id)}>
+                <span class={`mark ${kindOfChange(c)}`}>{words[kindOfChange(c)]}</span>
+                <span class="key">{c.key}</span>
+                {c.done === "made" && <span class="good">done</span>}
+                {c.problem && <span class="bad">{c.problem}</span>}
+              </button>
+              {open === id && <Difference before={live(c.before)?.value ?? null} after={c.after} />}
+            </li>
+          );
+        })}
+      </ul>
+      {all.length > shownMax && <p class="quiet">and {plural(all.length - shownMax, "more key", "more keys")}</p>}
+    </>
   );
 }

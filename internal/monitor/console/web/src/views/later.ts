@@ -2,3 +2,4 @@
 export { BucketView } from "./bucket";
 export { Cluster } from "./cluster";
 export { Streams } from "./streams";
+export { TimelineView } from "./timeline";

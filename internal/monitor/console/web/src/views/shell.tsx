@@ -8,14 +8,15 @@ import { SignIn } from "./signin";
 import { Buckets } from "./buckets";
 
 const tabs: { title: string; to: Route; views: Route["view"][] }[] = [
-  { title: "Buckets", to: { view: "buckets" }, views: ["buckets", "bucket"] },
+  { title: "Buckets", to: { view: "buckets" }, views: ["buckets", "bucket", "timeline"] },
   { title: "Streams", to: { view: "streams", stream: null }, views: ["streams"] },
   { title: "Cluster", to: { view: "cluster" }, views: ["cluster"] },
 ];
 
 const keys: [string, string][] = [
   ["/", "filter or search"], ["↑ ↓", "move in a list"], ["Enter", "open"], ["← →", "collapse or expand a branch"], ["n", "new key or bucket"],
-  ["e", "edit the key"], ["h", "show the key's history"], ["Ctrl+S", "review, then save"], ["Esc", "close"], ["1 2 3", "buckets, streams, cluster"], ["?", "show shortcuts"],
+  ["e", "edit the key"], ["h", "show the key's history"], ["t", "show the bucket's timeline"],
+  ["Ctrl+S", "review, then save"], ["Esc", "close"], ["1 2 3", "buckets, streams, cluster"], ["?", "show shortcuts"],
 ];
 
 export function Shell() {
@@ -78,10 +79,12 @@ function View() {
     load();
     return <main aria-busy={!missing.value}><Problem error={missing.value} /></main>;
   }
-  const { BucketView, Cluster, Streams } = later.value;
+  const { BucketView, Cluster, Streams, TimelineView } = later.value;
   switch (r.view) {
     case "bucket":
       return <BucketView key={r.bucket} name={r.bucket} selected={r.key} />;
+    case "timeline":
+      return <TimelineView key={r.bucket} name={r.bucket} at={r.at} />;
     case "cluster":
       return <Cluster />;
     case "streams":

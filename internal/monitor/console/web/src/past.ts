@@ -1,0 +1,216 @@
+// The past of a bucket with a retention window: its changes, its keys at a moment, and the rollback to that moment.
+import { headers, nuid } from "@nats-io/nats-core";
+import { type Change, changesMax, same } from "./changes";
+import { parseDuration, plural } from "./format";
+import { type Bucket, compare, type Entry, now, openBucket, read } from "./store";
+
+/** Moment names a state of a bucket. ago is in nanoseconds; without any field, it is the present. */
+export interface Moment {
+  revision?: number;
+  time?: string;
+  ago?: number;
+}
+
+/** PastEntry is the newest entry that a key had at a moment. */
+export interface PastEntry extends Entry {
+  erased: boolean; // a purge has erased the value since
+  expired: boolean; // its TTL has ended since
+  leased: boolean;
+  remaining: number; // of its own TTL, in nanoseconds; 0: it has none; -1: it never expires
+}
+
+/** State is the keys at a moment. */
+export interface State {
+  at: Moment; // resolved by the server, so that it names the same state in later requests
+  entries: PastEntry[];
+  truncated: boolean;
+  oldest: { revision: number; time: Date }; // the start of the window
+}
+
+interface Page {
+  error?: { description: string };
+  revision: number;
+  time?: string;
+  next?: string;
+  oldest_revision?: number;
+  oldest_time?: string;
+  entries: {
+    key: string; revision: number; created: string; value?: string; deleted?: boolean; leased?: boolean; erased?: boolean; expired?: boolean; ttl?: number;
+  }[];
+}
+
+const bytesMax = 256 << 20; // of the values that one read holds in memory
+
+export function retentionOf(b: Bucket): string {
+  return b.info.config.metadata?.["cleat.retain"] ?? "";
+}
+
+/** parseMoment reads a revision, "10m ago", or a time, which is local unless it has a zone. */
+export function parseMoment(text: string): Moment {
+  const t = text.trim();
+  if (/^\d+$/.test(t) && Number.isSafeInteger(Number(t))) return { revision: Number(t) };
+  const ago = t.endsWith("ago") && parseDuration(t.slice(0, -3).replaceAll(" ", ""));
+  if (ago) return { ago };
+  if (/^\d{4}-\d\d-\d\d[T ]\d\d:\d\d/.test(t)) {
+    const iso = t.replace(" ", "T");
+    const time = new Date(iso);
+    // A Date has only milliseconds, so a complete RFC 3339 time goes to the server as it is.
+    if (!isNaN(time.getTime())) return { time: /:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)$/.test(iso) ? iso : time.toISOString() };
+  }
+  throw new Error(`Invalid moment "${t}". Enter a revision, a time such as 2026-01-02 15:04:05, or a relative time such as 10m ago.`);
+}
+
+export function checkPattern(pattern: string): void {
+  if (!/^(([-/_=a-zA-Z0-9]+|\*)\.)*([-/_=a-zA-Z0-9]+|[*>])$/.test(pattern)) {
+    throw new Error(`Invalid filter "${pattern}". Enter a key, or a pattern such as users.* or users.>`);
+  }
+}
+
+/** readAt returns the keys that match a pattern at a moment, in order and with delete markers. It stops after about changesMax keys. */
+export async function readAt(b: Bucket, pattern: string, at: Moment): Promise<State> {
+  const subject = `$JS.API.CLEAT.AT.${b.stream}.${b.prefix}${pattern}`;
+  const entries: PastEntry[] = [];
+  for (let after = "", bytes = 0; ; ) {
+    const p = (await now().nc.request(subject, JSON.stringify({ ...at, after }), { timeout: 20_000 })).json<Page>();
+    if (p.error) throw new Error(`Cannot read ${b.name} at that moment: ${p.error.description}.`);
+    at = p.time ? { revision: p.revision, time: p.time } : { revision: p.revision };
+    for (const e of p.entries) {
+      const value = Uint8Array.from(atob(e.value ?? ""), (c) => c.charCodeAt(0));
+      bytes += value.length;
+      entries.push({
+        key: e.key, revision: e.revision, operation: e.deleted ? "DEL" : "PUT", created: new Date(e.created), size: value.length, value,
+        ttl: "", writer: "", message: "", expiry: false, erased: !!e.erased, expired: !!e.expired, leased: !!e.leased, remaining: e.ttl ?? 0,
+      });
+    }
+    if (!p.next || entries.length > changesMax || bytes > bytesMax) {
+      return { at, entries, truncated: !!p.next, oldest: { revision: p.oldest_revision ?? 0, time: new Date(p.oldest_time ?? 0) } };
+    }
+    after = p.next;
+  }
+}
+
+/** windowOf returns the current revision and the start of the window. It asks for a key that the pattern matches. */
+export function windowOf(b: Bucket, pattern: string): Promise<State> {
+  return readAt(b, pattern.replace(/[*>]/g, "_"), {});
+}
+
+/** hasLargeValues reports whether a timeline should do without values. */
+export function hasLargeValues({ info: { state } }: Bucket): boolean {
+  return state.bytes > state.messages * 16_384;
+}
+
+/** changesBetween returns the newest changes above one revision and up to another, newest first: limit of them, or all if there are fewer. */
+export async function changesBetween(b: Bucket, pattern: string, above: number, upTo: number, limit: number): Promise<Entry[]> {
+  let found: Entry[] = [];
+  // A watch only moves forward, so this reads growing ranges until the pattern has matched enough.
+  for (let span = limit; upTo > above && found.length < limit; span *= 4) {
+    const from = Math.max(above, upTo - span) + 1;
+    const range: Entry[] = [];
+    await read(b, { patterns: [pattern], from, headersOnly: hasLargeValues(b) }, (e) => {
+      if (e.revision <= upTo && range.push(e) > limit) range.shift();
+      return e.revision < upTo;
+    });
+    found = found.concat(range.reverse());
+    upTo = from - 1;
+  }
+  return found.slice(0, limit);
+}
+
+/** Rollback is the plan that returns keys to an earlier state. It follows the rules of cleat kv rollback. */
+export interface Rollback {
+  changes: Step[];
+  skipped: { key: string; reason: string }[];
+}
+
+interface Step extends Change {
+  deadline: number; // of the value's own TTL, on the clock of performance.now; 0: it has none
+}
+
+export async function planRollback(b: Bucket, pattern: string, at: Moment): Promise<Rollback> {
+  const began = performance.now();
+  const [then, current] = [await readAt(b, pattern, at), await readAt(b, pattern, {})];
+  if (then.truncated || current.truncated) {
+    throw new Error(`The console compares at most ${plural(changesMax, "key")} or 256 MiB at a time. Narrow the filter, or use cleat kv rollback.`);
+  }
+  const byKey = (s: State) => new Map(s.entries.map((e) => [e.key, e]));
+  const [earlier, present] = [byKey(then), byKey(current)];
+  const { metadata, max_age } = b.info.config;
+  const inherits = metadata?.["cleat.keep_ttl"] === "true" && !max_age; // A write without a TTL gets that of the value it replaces.
+  const plan: Rollback = { changes: [], skipped: [] };
+  for (const key of [...new Set([...earlier.keys(), ...present.keys()])].sort(compare)) {
+    const [was, is] = [earlier.get(key), present.get(key)].map((e) => (e?.operation === "PUT" ? e : undefined));
+    if ((!was && !is) || key.includes("._cleat.")) continue; // Such keys are the state of locks and transactions.
+    if (was && is && !was.erased && same(was.value, is.value)) continue;
+    const reason = was?.erased ? "purged" : was?.leased || is?.leased ? "leased" : was?.expired ? "expired" : "";
+    if (reason) {
+      plan.skipped.push({ key, reason });
+      continue;
+    }
+    const remaining = was?.remaining ?? 0;
+    const never = remaining < 0 || (was && inherits && (is?.remaining ?? 0) > 0);
+    const deadline = remaining > 0 ? began + remaining / 1e6 : 0;
+    plan.changes.push({ key, before: present.get(key) ?? null, after: was?.value ?? null, ttl: never ? "never" : "", deadline });
+  }
+  return plan;
+}
+
+// The server's bounds on one transaction, which count subjects and headers too.
+const batchMax = 1_000;
+const batchBytesMax = 16 << 20;
+const stepOverhead = 512;
+
+/** batchesOf splits a rollback into as few transactions as possible. */
+export function batchesOf({ changes }: Rollback): Step[][] {
+  const batches: Step[][] = [];
+  let bytes = 0;
+  for (const step of changes) {
+    const size = stepOverhead + step.key.length + (step.after?.length ?? 0);
+    const last = batches.at(-1);
+    if (last && last.length < batchMax && bytes + size <= batchBytesMax) {
+      last.push(step);
+      bytes += size;
+    } else {
+      batches.push([step]);
+      bytes = size;
+    }
+  }
+  return batches;
+}
+
+/** rollBack commits the transactions of a plan in order and marks their changes as made. It stops at the first that fails. */
+export async function rollBack(b: Bucket, plan: Rollback, progress: (done: number) => void): Promise<void> {
+  const { config } = (await openBucket(b.name)).info;
+  if (!config.allow_atomic) await now().jsm.streams.update(b.stream, { allow_atomic: true });
+  let done = 0;
+  for (const batch of batchesOf(plan)) {
+    await commit(b, batch);
+    for (const step of batch) step.done = "made";
+    progress((done += batch.length));
+  }
+}
+
+async function commit(b: Bucket, batch: Step[]): Promise<void> {
+  const { nc } = now();
+  const id = nuid.next();
+  for (const [i, step] of batch.entries()) {
+    const h = headers();
+    h.set("Nats-Batch-Id", id);
+    h.set("Nats-Batch-Sequence", String(i + 1));
+    h.set("Nats-Expected-Last-Subject-Sequence", String(step.before?.revision ?? 0));
+    if (step.after === null) h.set("KV-Operation", "DEL");
+    const seconds = Math.ceil((step.deadline - performance.now()) / 1_000);
+    if (step.deadline && seconds <= 0) throw new Error(`The earlier value of ${step.key} expired after the preview.`);
+    if (step.deadline || step.ttl) h.set("Nats-TTL", step.deadline ? String(seconds) : step.ttl!);
+    const last = i === batch.length - 1;
+    if (last) h.set("Nats-Batch-Commit", "1");
+    const [subject, value] = [b.prefix + step.key, step.after ?? new Uint8Array()];
+    if (i > 0 && !last) {
+      nc.publish(subject, value, { headers: h });
+      continue;
+    }
+    const reply = await nc.request(subject, value, { headers: h, timeout: 20_000 });
+    const error = reply.data.length ? reply.json<{ error?: { err_code: number; description: string } }>().error : undefined;
+    if (error?.err_code === 10071 || error?.err_code === 10164) throw new Error("A key changed after the preview, so its transaction changed nothing.");
+    if (error) throw new Error(error.description);
+  }
+}

@@ -1,0 +1,73 @@
+// The changes of a bucket's retention window, newest first: older ones on request, and new ones as they happen.
+import { signal } from "@preact/signals";
+import { changesBetween, hasLargeValues, type State, windowOf } from "./past";
+import { type Bucket, type Entry, Watch } from "./store";
+
+const pageSize = 200;
+const liveMax = 5_000; // new changes after which the feed pauses, because nobody can read along
+
+export class Feed {
+  readonly changes = signal<Entry[] | null>(null);
+  readonly oldest = signal<State["oldest"] | null>(null);
+  readonly more = signal(false); // there may be older changes
+  readonly busy = signal(false);
+  readonly paused = signal(false);
+  readonly error = signal<unknown>(null);
+
+  private watch: Watch | null = null;
+  private timer = 0;
+  private generation = 0; // counts closes, so that late answers are dropped
+
+  constructor(private b: Bucket, private pattern: string) {}
+
+  /** open loads the newest changes and follows the bucket from there. It can be called again. */
+  async open(): Promise<void> {
+    this.close();
+    this.changes.value = null;
+    this.paused.value = false;
+    await this.load((last) => this.follow(last));
+  }
+
+  loadOlder(): Promise<void> {
+    return this.load(async () => {});
+  }
+
+  close(): void {
+    this.generation++;
+    this.watch?.stop();
+    clearTimeout(this.timer);
+  }
+
+  private async load(then: (last: number) => Promise<void>): Promise<void> {
+    const generation = this.generation;
+    this.busy.value = true;
+    this.error.value = null;
+    try {
+      const { at, oldest } = await windowOf(this.b, this.pattern);
+      const below = this.changes.value?.at(-1)?.revision ?? at.revision! + 1;
+      const page = await changesBetween(this.b, this.pattern, oldest.revision, below - 1, pageSize);
+      if (generation !== this.generation) return;
+      this.oldest.value = oldest;
+      this.more.value = page.length === pageSize;
+      this.changes.value = (this.changes.value ?? []).concat(page);
+      await then(at.revision!);
+    } catch (err) {
+      if (generation === this.generation) this.error.value = err;
+    }
+    this.busy.value = false;
+  }
+
+  private follow(last: number): Promise<void> {
+    const arrived: Entry[] = [];
+    let total = 0;
+    const flush = () => (this.changes.value = arrived.splice(0).reverse().concat(this.changes.value ?? []));
+    const watch = new Watch(this.b, { patterns: [this.pattern], from: last + 1, headersOnly: hasLargeValues(this.b) }, (e) => {
+      if (arrived.push(e) === 1) this.timer = window.setTimeout(flush, 100);
+      if (++total < liveMax) return;
+      watch.stop();
+      this.paused.value = true;
+    });
+    this.watch = watch;
+    return watch.start();
+  }
+}

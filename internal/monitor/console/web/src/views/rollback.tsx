@@ -1,0 +1,70 @@
+// The preview of a rollback, and its outcome.
+import { useState } from "preact/hooks";
+import { count, plural } from "../format";
+import { batchesOf, type Moment, planRollback, rollBack } from "../past";
+import { tell } from "../session";
+import type { Bucket } from "../store";
+import { Dialog, Empty, Loading, Problem, useAction, useLoad } from "../parts/ui";
+import { ChangeList } from "./changes";
+
+const skippedShownMax = 20;
+
+export function RollbackDialog(p: { bucket: Bucket; pattern: string; at: Moment; name: string; onClose: () => void }) {
+  const [attempt, setAttempt] = useState(0);
+  return (
+    <Dialog title={`Roll back ${p.pattern === ">" ? p.bucket.name : p.pattern} to ${p.name}`} wide onClose={p.onClose}>
+      <Preview key={attempt} {...p} onAgain={() => setAttempt(attempt + 1)} />
+    </Dialog>
+  );
+}
+
+function Preview(p: { bucket: Bucket; pattern: string; at: Moment; onClose: () => void; onAgain: () => void }) {
+  const { value: plan, error } = useLoad(() => planRollback(p.bucket, p.pattern, p.at), []);
+  const [done, setDone] = useState(0);
+  const action = useAction();
+  if (!plan) {
+    return (
+      <>
+        {error ? <Problem error={error} /> : <Loading text="Comparing with the present…" />}
+        <footer><button type="button" onClick={p.onClose}>Close</button></footer>
+      </>
+    );
+  }
+  const { changes, skipped } = plan;
+  const transactions = batchesOf(plan).length;
+  const failed = Boolean(action.error);
+  const run = () =>
+    action.run(async () => {
+      await rollBack(p.bucket, plan, setDone);
+      tell(`Rolled back ${plural(changes.length, "key")}.`);
+      p.onClose();
+    });
+  return (
+    <>
+      {changes.length > 0 ? <ChangeList changes={changes} /> : <Empty title="No changes"><p>There is nothing that a rollback can restore.</p></Empty>}
+      {skipped.length > 0 && (
+        <p class="meanwhile skipped">
+          Skipped, because a rollback cannot restore them:{" "}
+          {skipped.slice(0, skippedShownMax).map((s) => `${s.key} (${s.reason})`).join(", ")}
+          {skipped.length > skippedShownMax && ` and ${count(skipped.length - skippedShownMax)} more`}
+        </p>
+      )}
+      {changes.length > 0 && (
+        <p class="quiet">
+          The rollback writes new revisions {transactions === 1 ? "in one atomic transaction" : `in ${transactions} transactions, each of them atomic`}.
+          It stops if a key changed after this preview.
+        </p>
+      )}
+      <Problem error={action.error} />
+      {failed && <p>{count(done)} of {plural(changes.length, "key")} confirmed as rolled back. A new preview shows the remaining changes.</p>}
+      <footer>
+        {action.busy && <progress value={done} max={changes.length} />}
+        <button type="button" autofocus onClick={p.onClose}>{failed || changes.length === 0 ? "Close" : "Cancel"}</button>
+        {failed && <button type="button" class="main" onClick={p.onAgain}>Preview again</button>}
+        {!failed && changes.length > 0 && (
+          <button type="button" class="main" disabled={action.busy} onClick={run}>Roll back {plural(changes.length, "key")}</button>
+        )}
+      </footer>
+    </>
+  );
+}

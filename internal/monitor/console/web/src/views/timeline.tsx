@@ -1,0 +1,215 @@
+// A bucket's changes on one side, and the bucket as it was at a moment on the other.
+import { useEffect, useMemo, useState } from "preact/hooks";
+import { count, exact, plural, size } from "../format";
+import { checkPattern, hasLargeValues, parseMoment, type PastEntry, readAt, retentionOf, type State } from "../past";
+import { go, href } from "../route";
+import { type Bucket, type Entry, mayWrite, openBucket } from "../store";
+import { Feed } from "../timeline";
+import { glance } from "../text";
+import { List } from "../parts/list";
+import { Difference, Value } from "../parts/text";
+import { Empty, Loading, Problem, Since, Submit, useKeys, useLoad } from "../parts/ui";
+import { RollbackDialog } from "./rollback";
+
+export function TimelineView({ name, at }: { name: string; at: string | null }) {
+  const { value: bucket, error } = useLoad(() => openBucket(name), [name]);
+  const back = <p><a href={href({ view: "bucket", bucket: name, key: null })}>Back to {name}</a></p>;
+  if (error) return <main><Empty title={`Cannot open ${name}`}><Problem error={error} />{back}</Empty></main>;
+  if (!bucket) return <main aria-busy="true"><Loading text={`Opening ${name}…`} /></main>;
+  if (!retentionOf(bucket)) {
+    return (
+      <main>
+        <Empty title={`${name} has no retention window`}>
+          <p>A retention window keeps overwritten and deleted values, so that you can see and restore any moment inside it.</p>
+          <p class="quiet">Start one with <code>cleat kv edit {name} --retain 24h</code></p>
+          {back}
+        </Empty>
+      </main>
+    );
+  }
+  return <Timeline bucket={bucket} at={at} />;
+}
+
+function Timeline({ bucket, at }: { bucket: Bucket; at: string | null }) {
+  const [pattern, setPattern] = useState(">");
+  const [invalid, setInvalid] = useState<unknown>(null);
+  const feed = useMemo(() => new Feed(bucket, pattern), [pattern]);
+  useEffect(() => {
+    void feed.open();
+    return () => feed.close();
+  }, [feed]);
+  const show = (moment: string | null) => go({ view: "timeline", bucket: bucket.name, at: moment });
+  useKeys({ Escape: () => (at === null ? go({ view: "bucket", bucket: bucket.name, key: null }) : show(null)) });
+
+  const submit = (e: SubmitEvent) => {
+    e.preventDefault();
+    const form = new FormData(e.currentTarget as HTMLFormElement);
+    const [filter, moment] = [String(form.get("filter")).trim() || ">", String(form.get("moment")).trim()];
+    try {
+      checkPattern(filter);
+      if (moment) parseMoment(moment);
+    } catch (err) {
+      return setInvalid(err);
+    }
+    setInvalid(null);
+    setPattern(filter);
+    show(moment || null);
+  };
+  const changes = feed.changes.value;
+  const oldest = feed.oldest.value;
+  const selected = changes?.findIndex((e) => String(e.revision) === at) ?? -1;
+  return (
+    <main class={"bucket timeline" + (at === null ? "" : " beside")}>
+      <section class="keys">
+        <div class="head">
+          <h1>
+            <a href={href({ view: "buckets" })} aria-label="All buckets">Buckets</a> <span>/</span>{" "}
+            <a href={href({ view: "bucket", bucket: bucket.name, key: null })}>{bucket.name}</a> <span>/</span> Timeline
+          </h1>
+        </div>
+        <p class="about">
+          <span>retention {retentionOf(bucket)}</span>
+          {oldest && <span>oldest moment {exact(oldest.time)}</span>}
+          {!bucket.mirror && bucket.info.config.metadata?.["cleat.audit"] !== "true" && (
+            <span title={`Enable it with: cleat kv edit ${bucket.name} --audit`}>audit is off, so writers are not recorded</span>
+          )}
+        </p>
+        <form class="tools" onSubmit={submit}>
+          <input type="search" name="filter" spellcheck={false} aria-label="Key filter" placeholder="All keys, or users.>" />
+          <input key={at} type="search" name="moment" spellcheck={false} aria-label="Moment" placeholder="Revision, time or 10m ago" defaultValue={at ?? ""} />
+          <Submit busy={false} class="">Show</Submit>
+        </form>
+        <Problem error={invalid ?? feed.error.value} />
+        {!changes ? (
+          !feed.error.value && <Loading text="Loading changes…" />
+        ) : changes.length === 0 ? (
+          <Empty title="No changes in the retention window" />
+        ) : (
+          <Changes changes={changes} values={!hasLargeValues(bucket)} selected={selected} onOpen={(e) => show(String(e.revision))} />
+        )}
+        <p class="foot" role="status">
+          {changes && plural(changes.length, "change") + (feed.more.value ? " loaded" : "")}
+          {feed.more.value && <button type="button" class="plain small" disabled={feed.busy.value} onClick={() => void feed.loadOlder()}>Load older</button>}
+          {feed.paused.value && <button type="button" class="plain small" onClick={() => void feed.open()}>Paused after many changes: show the newest</button>}
+        </p>
+      </section>
+      {at !== null && (
+        <section class="panel">
+          <MomentPanel key={`${at} ${pattern}`} bucket={bucket} pattern={pattern} text={at} change={changes?.[selected]} onShow={show} />
+        </section>
+      )}
+    </main>
+  );
+}
+
+const operations = { PUT: ["put", "create"], DEL: ["delete", "delete"], PURGE: ["purge", "delete"] } as const;
+
+function Operation({ of }: { of: Entry }) {
+  const [word, style] = of.expiry ? ["expired", "update"] : operations[of.operation];
+  return <span class={`mark ${style}`}>{word}</span>;
+}
+
+function Changes(p: { changes: Entry[]; values: boolean; selected: number; onOpen: (e: Entry) => void }) {
+  const open = (i: number) => p.changes[i] && p.onOpen(p.changes[i]);
+  return (
+    <List length={p.changes.length} row={52} label="Changes" selected={p.selected} onSelect={open} onOpen={open}>
+      {(i) => {
+        const e = p.changes[i]!;
+        return (
+          <div class="change">
+            <Operation of={e} />
+            <span class="key" title={e.key}>{e.key}</span>
+            <span class="glance">{p.values ? glance(e) : e.operation === "PUT" && size(e.size)}</span>
+            <span class="when">#{e.revision}</span>
+            <small>
+              <time dateTime={e.created.toISOString()}>{exact(e.created)}</time>
+              {e.writer && <span class="writer">{e.writer}</span>}
+              {e.message && <q>{e.message}</q>}
+            </small>
+          </div>
+        );
+      }}
+    </List>
+  );
+}
+
+function MomentPanel(p: { bucket: Bucket; pattern: string; text: string; change: Entry | undefined; onShow: (moment: string | null) => void }) {
+  const { value: state, error } = useLoad(async () => readAt(p.bucket, p.pattern, parseMoment(p.text)), []);
+  const [rolling, setRolling] = useState(false);
+  const name = state?.at.time ? exact(new Date(state.at.time)) : /^\d+$/.test(p.text) ? `revision ${p.text}` : p.text;
+  const revision = state?.at.revision ?? 0;
+  return (
+    <>
+      <div class="head">
+        <h2>{p.bucket.name} at {name}</h2>
+        <div class="actions">
+          {state && revision > state.oldest.revision && <button type="button" onClick={() => p.onShow(String(revision - 1))}>Previous revision</button>}
+          {state && mayWrite(p.bucket) && <button type="button" class="main" onClick={() => setRolling(true)}>Roll back to here…</button>}
+          <button type="button" class="plain" aria-label="Close" onClick={() => p.onShow(null)}>✕</button>
+        </div>
+      </div>
+      <Problem error={error} />
+      {!state && !error && <Loading text="Reading the past…" />}
+      {state && p.change && <ChangeDetail bucket={p.bucket} change={p.change} />}
+      {state && <Keys state={state} />}
+      {state && rolling && <RollbackDialog bucket={p.bucket} pattern={p.pattern} at={state.at} name={name} onClose={() => setRolling(false)} />}
+    </>
+  );
+}
+
+/** ChangeDetail shows what one revision did to its key. */
+function ChangeDetail({ bucket, change }: { bucket: Bucket; change: Entry }) {
+  const { value: sides, error } = useLoad(
+    () => Promise.all([change.revision - 1, change.revision].map(async (revision) => (await readAt(bucket, change.key, { revision })).entries[0])),
+    [],
+  );
+  const [before, after] = (sides ?? []).map((e) => (e?.operation === "PUT" && !e.erased ? e.value : null));
+  return (
+    <div class="detail">
+      <p class="about">
+        <span><Operation of={change} /> <span class="key">{change.key}</span></span>
+        <Since at={change.created} />
+        {change.writer && <span>by {change.writer}</span>}
+        {change.message && <q>{change.message}</q>}
+      </p>
+      <Problem error={error} />
+      {sides?.some((e) => e?.erased) && <p class="quiet">A purge has erased this key's earlier values.</p>}
+      {(before || after) && <Difference before={before ?? null} after={after ?? null} />}
+    </div>
+  );
+}
+
+function Keys({ state }: { state: State }) {
+  const keys = useMemo(() => state.entries.filter((e) => e.operation === "PUT"), [state]);
+  const [selected, setSelected] = useState(-1);
+  const open = keys[selected];
+  const note = (e: PastEntry) => (e.erased ? "erased by a purge" : glance(e));
+  if (keys.length === 0 && !state.truncated) return <Empty title="No keys at this moment" />;
+  return (
+    <>
+      <h3>
+        {state.truncated ? `The first ${count(keys.length)} keys` : plural(keys.length, "key")} at revision {state.at.revision}
+        {state.truncated && <small> Use the filter to see the others.</small>}
+      </h3>
+      <List length={keys.length} row={34} label="Keys at this moment" selected={selected} onSelect={setSelected} onOpen={setSelected}>
+        {(i) => (
+          <>
+            <span class="key" title={keys[i]!.key}>{keys[i]!.key}</span>
+            <span class="glance">{note(keys[i]!)}</span>
+            <span class="when">#{keys[i]!.revision}</span>
+          </>
+        )}
+      </List>
+      {open && (
+        <div class="detail">
+          <p class="about">
+            <span class="key">{open.key}</span>
+            <span>written {exact(open.created)}</span>
+            {open.expired && <span>has expired since</span>}
+          </p>
+          {open.erased ? <p class="quiet">A purge has erased this value.</p> : <Value value={open.value} />}
+        </div>
+      )}
+    </>
+  );
+}
