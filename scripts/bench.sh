@@ -18,6 +18,7 @@ case "${1:-}" in
   overload) go run ./test/fleet -what overload ${ARGS:-} ;;                  # twice the capacity for a minute; ARGS='-for 10s'
   renewals) go run ./test/renewals ;;                                        # server CPU and disk writes of 10,000 leases that are renewed every 3 s
   ranges) go run ./test/ranges -keys "${KEYS:-1000000}" ;;                   # server CPU of a page of 500 keys, beside etcd, which must be on the PATH
+  retention) go run ./test/retention ;;                                      # CPU per put and memory with and without a retention window
   syncs) scripts/groupcommit.sh bin/cleat server ;;                          # how many syncs a put costs, with strace
   idle)                                                                      # buckets at rest on three servers; 200 of them beside nats-server
     go run ./test/idle -buckets "${BUCKETS:-1000}"
