@@ -11,19 +11,19 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Bounds of atomic batches: those of nats-server, and one of bytes, since a batch is one entry of the log.
+// Limits on atomic batches. They match nats-server's, and add a limit on bytes because a batch is one log entry.
 const (
 	batchMembersMax  = 1000
 	batchBodyMax     = 16 << 20
 	batchIDMax       = 64
-	batchesMax       = 50        // of one stream at a time
+	batchesMax       = 50        // open batches per stream
 	batchesServerMax = 1000      // of one account on one server; see sharedPool
 	batchesBytesMax  = 256 << 20 // of their messages and those of fast batches
 	batchIdleFor     = 10 * time.Second
 )
 
-// atomicBatches gathers the messages of batches until they are committed. The server of the client does it, and nobody else hears of a
-// batch before it is complete: then it is one command, which stores all messages or none.
+// atomicBatches buffers the messages of atomic batches on the client's server. No other server sees a batch before its
+// commit. It is then proposed as one command, which stores all messages or none.
 type atomicBatches struct {
 	h *hosted
 
@@ -31,7 +31,7 @@ type atomicBatches struct {
 	all map[string]*atomicBatch
 }
 
-// atomicBatch is one of them.
+// atomicBatch is one open batch.
 type atomicBatch struct {
 	body    []byte // see stream.AppendMember
 	members uint64
@@ -43,7 +43,7 @@ type atomicBatch struct {
 	failed *api.Error
 }
 
-// take takes a message that says that it belongs to a batch; why, if not nil, speaks against storing it.
+// take handles a message that belongs to a batch. If why is not nil, admission has rejected the message.
 func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 	one, refused, over := b.add(m, id, why)
 	switch {
@@ -62,11 +62,12 @@ func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 		b.h.stream.Propose(stream.EncodeBatch(one.body), w)
 	default:
 		tracedMessageOf(m).done(b.h, nil, nil)
-		m.Respond(nil, nil) // It is kept, and not stored yet.
+		m.Respond(nil, nil) // The message is buffered, not stored yet.
 	}
 }
 
-// add puts a message to its batch, and gives that back with the last one. over reports that a batch was abandoned.
+// add appends a message to its batch, and returns the batch if the message commits it. over reports that a batch was
+// abandoned.
 func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *atomicBatch, refused *api.Error, over bool) {
 	number, err := strconv.ParseUint(string(stream.HeaderValue(m.Header, stream.HdrBatchSequence)), 10, 64)
 	commit := string(stream.HeaderValue(m.Header, stream.HdrBatchCommit))
@@ -103,7 +104,7 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 		b.drop(id)
 		return nil, refused, true
 	}
-	if commit != "eob" { // Else it ends the batch, and is no part of it.
+	if commit != "eob" { // An "eob" message ends the batch without being stored.
 		one.members++
 		one.body = stream.AppendMember(one.body, m.Subject, stream.WithoutHeader(m.Header, api.RequiredLevelHeader), m.Data)
 	}
@@ -115,7 +116,7 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 	return one, nil, false
 }
 
-// hold takes the room that a message needs until its batch is complete.
+// hold reserves buffer space for a message until its batch is complete.
 func (b *atomicBatches) hold(one *atomicBatch, m *broker.Msg) *api.Error {
 	if !b.h.stream.Fits(proposalOf(m), len(one.body)) {
 		return api.ErrAccountResourcesExceeded
@@ -128,7 +129,7 @@ func (b *atomicBatches) hold(one *atomicBatch, m *broker.Msg) *api.Error {
 	return nil
 }
 
-// find gives the batch that a message with a number belongs to; the first one begins it.
+// find returns the batch of a message. The first message creates it.
 func (b *atomicBatches) find(id string, number uint64) (*atomicBatch, *api.Error) {
 	if one := b.all[id]; one != nil {
 		if one.failed == nil || number != 1 {
@@ -166,7 +167,7 @@ func (b *atomicBatches) find(id string, number uint64) (*atomicBatch, *api.Error
 	return one, nil
 }
 
-// admit judges whether a message is the next one of a batch. If it is not the batch is over.
+// admit checks that a message is the next one of its batch. Otherwise the batch is abandoned.
 func (b *atomicBatch) admit(m *broker.Msg, number uint64, commit string) *api.Error {
 	switch {
 	case commit != "" && commit != "1" && commit != "eob":
@@ -189,7 +190,7 @@ func (b *atomicBatches) drop(id string) {
 	}
 }
 
-// stop forgets all.
+// stop drops all open batches.
 func (b *atomicBatches) stop() {
 	b.mu.Lock()
 	defer b.mu.Unlock()

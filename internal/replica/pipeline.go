@@ -3,10 +3,10 @@ package replica
 import "time"
 
 // A round of appends or reads has a fixed cost in CPU time and fsyncs, however many requests share it. If the servers
-// are close, that cost is the wait, and one round in flight with a growing batch behind it is fastest. If they are far
-// apart, the network is the wait, and a request should not wait for the round trip of an earlier round. A pipeline tells
-// the two apart by timing its rounds; see docs/adr/0011-rounds-and-monitor-thread.md. Timing only decides when a round
-// starts, so a wrong estimate costs latency or CPU time, never consistency.
+// are close, that cost dominates, and one round in flight with a growing batch behind it is fastest. If they are far
+// apart, the network dominates, and a request should not wait for the round trip of an earlier round. A pipeline
+// distinguishes the two by timing its rounds; see docs/adr/0011-rounds-and-monitor-thread.md. Timing only decides when
+// a round starts, so a wrong estimate costs latency or CPU time, never consistency.
 const (
 	pipelineFrom = 750 * time.Microsecond // network time below which one round is in flight
 	spacingMin   = 150 * time.Microsecond // about the CPU time of a round on all members
@@ -43,7 +43,7 @@ type pipeline struct {
 	spacing time.Duration // between further rounds, up to twice the depth
 }
 
-// open reports whether the network is the wait, so that several rounds may be in flight.
+// open reports whether network latency dominates, so that several rounds may be in flight.
 func (p *pipeline) open() bool { return p.depth > 1 }
 
 // admission is a pipeline's answer to whether a round may start.

@@ -22,7 +22,7 @@ const (
 	growthFor     = 4 * time.Second
 )
 
-// growth is one thing that a server has many of, while puts are measured.
+// growth is one benchmark case: a server with many keys, buckets, connections or watchers.
 type growth struct {
 	title                 string
 	keys, buckets         int  // keys are in the first bucket
@@ -30,7 +30,8 @@ type growth struct {
 	connections, watchers int
 }
 
-// measureGrowth measures what a put costs as keys, buckets, connections and watchers get many. Each case has a new server.
+// measureGrowth measures the cost of a put as the number of keys, buckets, connections and watchers grows. Each case
+// uses a new server.
 func measureGrowth(s *system) (rows []row, err error) {
 	var cases []growth
 	for n := growthKeys; n <= *keys; n *= 10 {

@@ -10,7 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/aio"
 )
 
-// writable is a file of the machine whose syncs do not hold up a server that runs on one processor.
+// writable is a real file whose fsync does not block a server that runs on one CPU.
 type writable struct {
 	vfs.File
 	name string
