@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# chaos.sh [SUITE]: real servers under load while something goes wrong; then nothing acknowledged may be missing. Without a suite: the list.
+# chaos.sh [SUITE]: inject faults into real servers under load, and check that no acknowledged write is lost.
+# Without a suite, list the suites.
 #
-# CYCLES says how many faults there are (100), MIB how large a state is that is sent (300), READS the read mode of the
+# CYCLES is the number of faults (100), MIB the size of the snapshot in cluster-state (300), and READS the read mode of the
 # linearizability suites (index, or lease).
 set -euo pipefail
 cd "$(dirname "$0")/.."
