@@ -44,6 +44,21 @@ func TestMessageRoundTrip(t *testing.T) {
 	}
 }
 
+func TestDetachedMessageOutlivesItsFrame(t *testing.T) {
+	for i, want := range samples() {
+		frame := AppendMessage(nil, 1, want)
+		_, got, _, err := DecodeMessage(frame)
+		if err != nil {
+			t.Fatal(err)
+		}
+		Detach(got)
+		clear(frame)
+		if !bytes.Equal(AppendMessage(nil, 1, got), AppendMessage(nil, 1, want)) {
+			t.Errorf("message %d: got %v, want %v", i, got, want)
+		}
+	}
+}
+
 // There are more heartbeats and answers to them than anything else between servers with many groups.
 func TestHeartbeatIsShort(t *testing.T) {
 	m := &pb.Message{Type: pb.MsgHeartbeat.Enum(), To: new(uint64(3_000_002)), From: new(uint64(3_000_001)), Term: new(uint64(1000)), Commit: new(uint64(1) << 40)}
