@@ -105,8 +105,7 @@ func TestImportsReachAcrossServers(t *testing.T) {
 	subscribe(t, c, "inbox.*", "", "2")
 	publish(c, "svc", "inbox.1", "?")
 	var subj, sid, reply string
-	var size int
-	if n, err := fmt.Sscanf(sf.take(), "MSG %s %s %s %d|?|", &subj, &sid, &reply, &size); n != 4 {
+	if _, err := fmt.Sscanf(sf.take(), `HMSG %s %s %s 46 47|NATS/1.0|Nats-Request-Info: {"acc":"APP"}||?|`, &subj, &sid, &reply); err != nil {
 		t.Fatal(err)
 	}
 	publish(svc, reply, "", "!")
