@@ -6,29 +6,29 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// Format is raised with each change after which the same commands leave other records; a new field of what a command
-// carries is one, for older servers drop it. See also FormatBase.
+// Format is the newest format that this build supports. Raise it for every change that makes the same commands produce
+// different records. That includes a new field in a command, because older servers drop the field. See also FormatBase.
 //
 //	3  plans can be redirected
-//	4  servers say what they understand; streams have atomic batches and counters
-//	5  streams have schedules and fast batches, copy from other accounts and domains, and judge messages that are only traced; plans can be
-//	   cancelled by request
-//	6  commands about servers are conditional; the members of a stream in memory decide when it begins anew; a redirected plan can keep a replica
-//	7  and later: see the constants of that value below
+//	4  servers record their format; atomic batches and counters
+//	5  schedules, fast batches, origins in other accounts and domains, trace-only messages, canceling a plan
+//	6  conditional commands about servers; members decide when to reset an in-memory stream; a redirected plan
+//	   can keep a replica
+//	7  and later: see the constants below
 const Format = 9
 
-// FormatBase is the format from which on machines leave the same records, and so are compared: what later formats add is used only
-// when all servers are recorded to understand it.
+// FormatBase is the oldest format whose state machines produce the same records as this one, so that their states can
+// be compared. The features of later formats are used only once all servers have recorded support for them.
 const FormatBase = 5
 
-// The formats from which on all servers know a feature of streams.
+// The format that each feature requires.
 const (
 	FormatBatches   = 4 // atomic batches, counters
 	FormatSchedules = 5
-	FormatExternal  = 5 // origins in other accounts and domains, named consumers for them, sums of counters
+	FormatExternal  = 5 // origins in other accounts and domains, their named consumers, and summed counters
 	FormatFast      = 5 // fast batches
 	FormatCancel    = 5 // see CancelPlan
-	FormatTrials    = 5 // of messages that are not to be stored
+	FormatTrials    = 5 // validating trace-only messages in the log
 	FormatCreated   = 5 // see consumer.Create
 	FormatPrior     = 6 // see JoinServer
 	FormatRefound   = 6 // see Refound, KindMemoryLost and Plan.Earlier
@@ -75,7 +75,7 @@ var Protections = []Protection{
 	{FormatLeaseScopes, "permission checks on leases that are atomic with the change, and the writer of a revocation"},
 }
 
-// FormatOf is what all servers have to understand before a stream may have the configuration.
+// FormatOf returns the format that a stream with this configuration requires.
 func FormatOf(cfg *api.StreamConfig) int {
 	elsewhere := func(o *api.StreamSource) bool { return !o.Here() }
 	switch {

@@ -42,7 +42,7 @@ system_account: OPS
 
 const manyKeys = 1_000_000
 
-// TestInBrowser uses the console as people do, in Chromium, with a cluster of three processes.
+// TestInBrowser drives the console in Chromium, against a cluster of three processes.
 func TestInBrowser(t *testing.T) {
 	node, err := exec.LookPath("node")
 	if err != nil {
@@ -91,7 +91,7 @@ func findBrowser() string {
 	return ""
 }
 
-// control lets the test in the browser do what its people can not: stop and start servers, and write the many keys.
+// control serves the requests by which the browser test stops and starts servers and loads many keys.
 func control(servers []*process.Server) http.Handler {
 	var one sync.Mutex // A server belongs to one goroutine at a time.
 	do := func(f func(s *process.Server) error) http.HandlerFunc {
