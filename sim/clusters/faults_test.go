@@ -54,6 +54,7 @@ var actors = map[string]func(*actor){
 	"intruders":  (*actor).namesake,
 	"namesakes":  (*actor).loseDisks,
 	"operator":   (*actor).operate,
+	"holders":    (*actor).cutOffHolder,
 	"shrinks":    (*actor).shrink,
 }
 

@@ -63,7 +63,7 @@ var kinds = []struct {
 // load has clients use buckets while there are faults.
 func (w *world) load() {
 	for i, kind := range kinds {
-		b := &bucket{Bucket: kv.Bucket{Name: kind.name, Engine: kind.engine, History: 1 + i%3, Replicas: 3}, seldom: kind.seldom}
+		b := &bucket{Bucket: kv.Bucket{Name: kind.name, Engine: kind.engine, History: 1 + i%3, Replicas: 3, LeaseReads: w.leaseReads()}, seldom: kind.seldom}
 		b.MaxValueBytes, b.MaxBytes = -1, -1
 		b.history = &history{bucket: b.Name, keep: b.History, clocks: true}
 		if !w.within(healTime, "create "+b.Name, func() error {

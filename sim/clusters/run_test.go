@@ -105,8 +105,8 @@ func simulate(t *testing.T, seed uint64) (passed time.Duration) {
 	}
 	t.Logf("seed %d: %d servers, %s, %d operations, %d answered", seed, len(w.hosts), passed.Round(time.Second), w.asked.Load(), w.answered.Load())
 	if w.wrong != nil {
-		t.Errorf("%s\nreplay: make sim RUN='-seed %d -servers %d -span %s -faults %q -delay %s'\nlast steps:\n%s",
-			w.wrong, seed, *servers, *span, *only, *distance, w.lastSteps())
+		t.Errorf("%s\nreplay: make sim RUN='-seed %d -servers %d -span %s -faults %q -delay %s -reads %q'\nlast steps:\n%s",
+			w.wrong, seed, *servers, *span, *only, *distance, *readMode, w.lastSteps())
 	}
 	return passed
 }
