@@ -6,7 +6,7 @@ import { type Bucket, compare, type Entry, firstKeys, keyCount, page, pageSize, 
 /** wholeMax is how many keys are watched as a whole. Beyond, markers of deleted keys are listed, too. */
 export const wholeMax = 5_000;
 
-const headSize = 500; // keys of a large bucket that are shown while its first page loads
+const headSize = 500; // keys that are shown while the rest of a larger bucket loads
 const previewBytes = 2_048; // values up to this size are shown in the list
 const previewsBytes = 256 << 10; // and so much of them is read at once
 const knownMax = 5_000; // entries kept of a list that is not known as a whole
@@ -24,7 +24,8 @@ export class KeyList {
 
   private keys: string[] = []; // of a whole list: those that have a value, in order
   private pages = new Map<number, string[]>(); // of the others, by number
-  private head: string[] = []; // stands in for page 0 until that arrives
+  private head: string[] = []; // stands in for the list while it loads
+  private loading = true;
   private asked = new Set<number>();
   private known = new Map<string, Entry>(); // headers, and values as far as they were read
   private valued = new Set<string>(); // those with the value of that revision
@@ -40,20 +41,19 @@ export class KeyList {
 
   async open(): Promise<void> {
     try {
-      this.asked.add(0);
       await this.showHead();
-      const first = await page(this.bucket, this.pattern, 0).finally(() => this.asked.delete(0));
+      const first = await page(this.bucket, this.pattern, 0);
       if (this.closed) return;
-      this.head = [];
-      this.whole = first.total <= wholeMax;
-      if (this.whole) this.length.value = null; // The bucket may have shrunk since showHead.
+      const whole = first.total <= wholeMax;
       this.expected = first.total;
       this.changedView();
-      if (!this.whole) {
+      if (!whole) {
+        this.head = [];
+        this.loading = false;
         this.pages.set(0, first.keys);
         this.length.value = first.total;
       }
-      const options: WatchOptions = { patterns: [this.pattern], what: this.whole ? "last" : "new", headersOnly: true };
+      const options: WatchOptions = { patterns: [this.pattern], what: whole ? "last" : "new", headersOnly: true };
       this.watch = new Watch(this.bucket, options, (e) => this.changed(e), () => this.complete());
       await this.watch.start();
     } catch (err) {
@@ -63,9 +63,12 @@ export class KeyList {
 
   private async showHead(): Promise<void> {
     const count = keyCount(this.bucket) ?? 0;
-    if (this.pattern !== ">" || count <= wholeMax) return;
+    if (this.pattern !== ">" || count <= headSize) return;
     this.head = await firstKeys(this.bucket, headSize);
-    if (this.head.length) this.length.value = count;
+    if (!this.head.length) return;
+    this.length.value = count;
+    // A page keeps the server and then this thread busy, so the first keys are painted before it is requested.
+    if (!document.hidden) await new Promise((painted) => requestAnimationFrame(() => setTimeout(painted)));
   }
 
   close(): void {
@@ -78,10 +81,11 @@ export class KeyList {
 
   at(i: number): string | undefined {
     if (this.whole) return this.keys[i];
+    if (this.loading) return this.head[i];
     const n = Math.floor(i / pageSize);
     const have = this.pages.get(n);
     if (!have) void this.load(n);
-    return have ? have[i % pageSize] : this.head[i];
+    return have?.[i % pageSize];
   }
 
   /** find is the place of a key as far as it is known, or -1. */
@@ -125,7 +129,10 @@ export class KeyList {
   }
 
   private complete(): void {
-    if (this.whole) {
+    if (this.loading) {
+      this.head = [];
+      this.loading = false;
+      this.whole = true;
       this.keys = [...this.known.values()].filter((e) => e.operation === "PUT").map((e) => e.key).sort(compare);
       this.length.value = this.keys.length;
     }
@@ -137,7 +144,7 @@ export class KeyList {
     if (before && before.revision >= e.revision) return;
     this.valued.delete(e.key);
     this.known.set(e.key, e);
-    if (this.length.value === null) return this.changedView(); // Only the progress changes: complete sorts all keys together.
+    if (this.loading) return this.changedView(); // Only the progress changes: complete sorts all keys together.
     if (this.fresh.size >= knownMax) this.fresh.clear();
     this.fresh.add(e.key);
     if (!this.whole) {
@@ -210,7 +217,7 @@ export class KeyList {
   private learn(e: Entry): void {
     const before = this.known.get(e.key);
     if (before && before.revision > e.revision) return;
-    if (!this.whole && this.known.size >= knownMax) {
+    if (!this.whole && !this.loading && this.known.size >= knownMax) {
       const oldest = this.known.keys().next().value!;
       this.known.delete(oldest);
       this.valued.delete(oldest);
