@@ -72,7 +72,9 @@ func (s *server) grant() string {
 // TestLeasePermissions has users who may write the keys below "a" and nothing else, each by other rules.
 func TestLeasePermissions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := startServer(t, nil)
+		s := startServer(t, func(o *Options) {
+			o.Account = func(name string) (api.AccountLimits, bool) { return api.Unlimited, name == "$G" } // The others import its API.
+		})
 		s.create(leaseBucket)
 		const requests = "$JS.API.CLEAT.LEASE."
 		imports := func(keys string) broker.Sharing {

@@ -154,6 +154,10 @@ type leaseCheck struct {
 	confirmed time.Time // when leadership was last confirmed
 	leases    []stream.Lease
 	sessions  sessionCensus
+
+	// Deadlines only move later. So nothing needs to be done before idleUntil, while the term and the table stay the same.
+	term, version uint64
+	idleUntil     time.Time
 }
 
 // run checks all leases once. Whatever fails is tried again by the next run.
@@ -161,9 +165,20 @@ func (r *leaseCheck) run(m *stream.Stream, term uint64) {
 	if !r.takeOver(m, term) {
 		return
 	}
+	confirm := func(done func(error)) { r.k.confirm(term, done) }
+	if term == r.term && m.Leases().Version() == r.version && time.Now().Before(r.idleUntil) {
+		if !r.await(confirm) {
+			return
+		}
+		if now := time.Now(); now.Sub(r.confirmed) <= leaseStall {
+			r.confirmed = now
+			return
+		}
+	}
+	r.term, r.version, r.idleUntil = term, m.Leases().Version(), time.Time{}
 	r.leases = m.Leases().Append(r.leases[:0])
 	held, binds := r.sessions.take(r.leases)
-	if !r.await(func(done func(error)) { r.k.confirm(term, done) }) {
+	if !r.await(confirm) {
 		return
 	}
 	due, renewed := r.review(m, term, held)
@@ -224,7 +239,7 @@ func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool)
 			d.at = now.Add(min(d.at.Sub(now)+gap-leaseRound, d.ttl))
 		}
 	}
-	r.confirmed = now
+	r.confirmed, r.idleUntil = now, now.Add(api.LeaseTTLMax)
 	for i := range r.leases {
 		l, ttl := &r.leases[i], r.leases[i].TTL
 		if l.Session() {
@@ -239,6 +254,11 @@ func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool)
 			d.ending, due = true, append(due, *l)
 		case d.renewed && l.Extensions > 0:
 			renewed = append(renewed, l.ID)
+		}
+		if l.Session() || l.Extensions > 0 || d.ending {
+			r.idleUntil = now
+		} else if d.at.Before(r.idleUntil) {
+			r.idleUntil = d.at
 		}
 	}
 	// A lease that was granted during this check may lose its deadline here. It then gets a later one.

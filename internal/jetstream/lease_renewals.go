@@ -39,7 +39,7 @@ type renewal struct {
 
 const (
 	gatherMin   = 4 * time.Millisecond
-	gatherMax   = 32 * time.Millisecond
+	gatherMax   = 64 * time.Millisecond
 	gatherProbe = 250 * time.Millisecond // between two attempts to start gathering
 	renewalsMax = 1024                   // in one batch
 )

@@ -69,6 +69,7 @@ func parseLease(id string) (l Lease, ok bool) {
 type LeaseTable struct {
 	recorded atomic.Bool // auxLeasesOn
 	count    atomic.Int64
+	version  atomic.Uint64
 
 	mu    sync.RWMutex
 	byID  map[string]*leaseEntry
@@ -90,6 +91,9 @@ func (t *LeaseTable) on(set *settings) bool { return set != nil && set.Leases ||
 
 // Len returns the number of leases.
 func (t *LeaseTable) Len() int { return int(t.count.Load()) }
+
+// Version changes whenever a lease is created, changed or removed. Attaching and detaching keys does not count.
+func (t *LeaseTable) Version() uint64 { return t.version.Load() }
 
 // Get returns a lease.
 func (t *LeaseTable) Get(id string) (Lease, bool) {
@@ -114,6 +118,7 @@ func (t *LeaseTable) Append(all []Lease) []Lease {
 func (t *LeaseTable) load(r storage.Reader) (err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.version.Add(1)
 	t.byID, t.byKey = make(map[string]*leaseEntry), make(map[string]*leaseEntry)
 	_, on := r.Aux(auxLeasesOn)
 	t.recorded.Store(on)
@@ -160,6 +165,7 @@ func (t *LeaseTable) save(tx storage.Tx, l Lease) *leaseEntry {
 		t.count.Add(1)
 	}
 	e.Lease = l
+	t.version.Add(1)
 	return e
 }
 
@@ -173,6 +179,7 @@ func (t *LeaseTable) drop(tx storage.Tx, id string) {
 	defer t.mu.Unlock()
 	delete(t.byID, id)
 	t.count.Add(-1)
+	t.version.Add(1)
 }
 
 // attach ties a subject that has no lease to one.
