@@ -31,6 +31,8 @@ type kvRoute struct {
 	user     string // default "app"
 	prefix   string // API prefix
 	mirror   bool   // the client opens a mirror of the bucket in its own cluster
+
+	metadata map[string]string // of the bucket
 }
 
 var kvRoutes = []kvRoute{
@@ -48,13 +50,20 @@ var kvRoutes = []kvRoute{
 	{name: "minimal_leaf", fromEdge: true, user: "restricted", prefix: "$JS.hub.API"},
 }
 
+// adminKey is the one key that minimalPermissions deny.
+const adminKey = "admin"
+
 // minimalPermissions returns exactly what the matrix needs on one bucket.
 func minimalPermissions(api, put, bucket string) string {
-	allow := []string{put + "$KV." + bucket + ".>", "$JS.FC.KV_" + bucket + ".>"}
-	for _, s := range []string{"STREAM.INFO.%s", "STREAM.PURGE.%s", "DIRECT.GET.%s", "DIRECT.GET.%s.>", "CONSUMER.CREATE.%s.>", "CONSUMER.DELETE.%s.*"} {
+	allow := []string{put + "$KV." + bucket + ".>", "$JS.FC.KV_" + bucket + ".>", api + ".CLEAT.LEASE.*." + bucket, api + ".CLEAT.LEASE.*." + bucket + ".*"}
+	for _, s := range []string{
+		"STREAM.INFO.%s", "STREAM.PURGE.%s", "DIRECT.GET.%s", "DIRECT.GET.%s.>", "CONSUMER.CREATE.%s.>", "CONSUMER.DELETE.%s.*",
+		"CLEAT.RANGE.%s.>", "CLEAT.DELETE.%s.>",
+	} {
 		allow = append(allow, api+"."+fmt.Sprintf(s, "KV_"+bucket))
 	}
-	return fmt.Sprintf(`permissions: {publish: ["%s"], subscribe: "_INBOX.>"}`, strings.Join(allow, `", "`))
+	return fmt.Sprintf(`permissions: {publish: {allow: ["%s"], deny: %q}, subscribe: "_INBOX.>"}`,
+		strings.Join(allow, `", "`), put+"$KV."+bucket+"."+adminKey)
 }
 
 // matrixCluster starts three servers whose cluster name is also their domain.
@@ -88,12 +97,12 @@ func matrixClusters(t *testing.T) (hub, edge []*process.Server) {
 				{url: "nats-leaf://app:pw@%s", account: APP}, {url: "nats-leaf://importer:pw@%[1]s", account: IMPORTER},
 				{url: "nats-leaf://thin:pw@%[1]s", account: THIN}, {url: "nats-leaf://link:pw@%[1]s", account: RESTRICTED}] }
 			accounts {
-				APP { jetstream: enabled, users: [{user: app, password: pw}] }
+				APP { jetstream: enabled, users: [{user: app, password: pw}, {user: team, password: pw, %[2]s}] }
 				IMPORTER { users: [{user: importer, password: pw}] }
 				THIN { users: [{user: thin, password: pw}] }
 				RESTRICTED { users: [{user: restricted, password: pw}] }
 			}
-			default_js_domain { THIN: hub }`, ports[i])
+			default_js_domain { THIN: hub }`, ports[i], minimalPermissions("$JS.hub.API", "$JS.hub.API.", "minimal_at_edge"))
 	})
 	return hub, edge
 }
@@ -104,6 +113,7 @@ type routedBucket struct {
 	nc        *nats.Conn
 	putPrefix string
 	origin    jetstream.KeyValue // the same bucket, opened in its own cluster by its owner
+	owner     *nats.Conn         // the connection of origin
 	catchUp   func(t *testing.T) // waits until reads reflect all writes; it does nothing except on a mirror
 }
 
@@ -122,9 +132,9 @@ func (r kvRoute) open(t *testing.T, hub, edge []*process.Server) *routedBucket {
 	origin := createStream(t, admin, jetstream.StreamConfig{
 		Name: "KV_" + r.name, Subjects: []string{"$KV." + r.name + ".>"}, Replicas: cmp.Or(r.replicas, 3), MaxMsgsPerSubject: 64,
 		Discard: jetstream.DiscardNew, AllowRollup: true, DenyDelete: true, AllowDirect: true, AllowMsgTTL: true, AllowAtomicPublish: true,
-		SubjectDeleteMarkerTTL: time.Second,
+		SubjectDeleteMarkerTTL: time.Second, Metadata: r.metadata,
 	})
-	b := &routedBucket{putPrefix: "$KV." + r.name + ".", catchUp: func(*testing.T) {}}
+	b := &routedBucket{owner: admin.Conn(), putPrefix: "$KV." + r.name + ".", catchUp: func(*testing.T) {}}
 	b.origin, err = admin.KeyValue(ctx, r.name)
 	must(t, err)
 
