@@ -9,6 +9,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
@@ -111,7 +112,7 @@ func (k *leaseKeeper) deadline(l *stream.Lease, ttl time.Duration, now time.Time
 	d := k.deadlines[l.ID]
 	if d == nil {
 		d = &leaseDeadline{at: now.Add(ttl)}
-		if l.Extensions > stream.LeaseExtensionsMax {
+		if l.Extensions > stream.LeaseExtensionsMax && !planted.LeaseImmortal.On() {
 			d.at = now.Add(min(time.Duration(l.Until-k.h.stream.LogTime()), ttl))
 		}
 		k.deadlines[l.ID] = d

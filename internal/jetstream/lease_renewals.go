@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/fields"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -246,6 +247,9 @@ func (k *leaseKeeper) extend(m *stream.Stream, term uint64, batch []renewal) (lo
 			r.err = api.ErrLeaseUseDenied
 		case d.ending:
 			r.err = api.ErrUnavailable
+		case planted.RenewalIgnored.On():
+		case planted.RenewalUnrecorded.On():
+			d.at = now.Add(l.TTL)
 		default:
 			d.at, d.renewed = now.Add(l.TTL), true
 			// The next leader would not restart the TTL of a lease without extensions, so it has to learn of this renewal.

@@ -71,6 +71,13 @@ const (
 	ExpiredNotRetained
 	AcksForgotten
 
+	RenewalIgnored
+	RenewalUnrecorded
+	LeaseImmortal
+	LeaseKeepsKeys
+	LeaseUnchecked
+	FenceIgnored
+
 	end
 )
 
@@ -130,6 +137,13 @@ var table = [end]struct {
 	WatchCoalesces:     {"watch-coalesces", "a watcher inside the change window misses revisions that were superseded before delivery", "clusters swarms", 10},
 	ExpiredNotRetained: {"expired-not-retained", "the retention window omits expired values, so a resumed watcher misses them", "clusters", 30},
 	AcksForgotten:      {"acks-forgotten", "after a failover, a consumer forgets its acknowledgements", "clusters", 60},
+
+	RenewalIgnored:    {"renewal-ignored", "a renewal is confirmed without moving the lease's deadline", "clusters elections", 10},
+	RenewalUnrecorded: {"renewal-unrecorded", "a renewal does not reset a lease's extensions, so a later leader ends it early", "clusters elections", 20},
+	LeaseImmortal:     {"lease-immortal", "every new leader restarts the TTL of a lease, without a bound", "clusters elections", 20},
+	LeaseKeepsKeys:    {"lease-keeps-keys", "the end of a lease deletes no keys, so the holder's token stays valid", "clusters elections", 10},
+	LeaseUnchecked:    {"lease-unchecked", "a write can attach its key to a lease that has ended", "clusters elections", 10},
+	FenceIgnored:      {"fence-ignored", "a fenced write is accepted with an older token", "clusters elections", 10},
 }
 
 // All lists the faults.

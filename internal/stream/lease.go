@@ -9,6 +9,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
@@ -156,6 +157,10 @@ func (a leasing) end(e *leaseEntry, by *Revocation, r *Result) error {
 		if _, attached := e.keys[subj]; !attached { // The stream's limits removed it to make room for an earlier marker.
 			continue
 		}
+		if planted.LeaseKeepsKeys.On() {
+			a.release(subj, e)
+			continue
+		}
 		p, stored := marker, Result{}
 		p.name = subj
 		p.prior, _ = a.tx.Subject(subj)
@@ -194,7 +199,7 @@ func (a leasing) check(p *publish) *api.Error {
 	}
 	t := a.table()
 	switch e := t.byID[id]; {
-	case !ok, e == nil && !l.Session():
+	case !ok, e == nil && !l.Session() && !planted.LeaseUnchecked.On():
 		return api.ErrLeaseNotFound
 	case e == nil && len(t.byID) >= api.LeasesMax:
 		return errTooManyLeases
