@@ -54,7 +54,8 @@ func TestRollingUpgradeWithLeases(t *testing.T) {
 			nc, js := open(via, "minimal")
 			b := extendedBucket{&routedBucket{nc: nc, owner: owner, putPrefix: "$KV." + name + ".", catchUp: func(*testing.T) {}}, kvRoute{name: name, user: "minimal"}}
 			eventually(t, "the bucket opens", func() bool { b.KeyValue, err = js.KeyValue(testContext(t), name); return err == nil })
-			b.origin = b.KeyValue
+			b.origin, err = admin.KeyValue(testContext(t), name)
+			must(t, err)
 			for _, op := range extensionOperations {
 				if op.name != "lease of another user" || step == len(servers)-1 { // An old server does not check.
 					t.Run(fmt.Sprintf("%d upgraded/n%d/%s", step+1, i, op.name), func(t *testing.T) { op.run(t, b) })
