@@ -104,7 +104,7 @@ func (c *StreamConfig) checkEngine(bool) *Error {
 		return invalid("metadata %s cannot be %q with %s storage", MetadataStorage, v, c.Storage)
 	}
 	if v := c.Metadata[MetadataReads]; v != "" && v != ReadsStale && v != ReadsLease {
-		return invalid("metadata %s cannot be %q; use %q, %q or an empty value", MetadataReads, v, ReadsLease, ReadsStale)
+		return invalid("metadata %s cannot be %q", MetadataReads, v)
 	}
 	if v := c.Metadata[MetadataResume]; v != "" && v != ResumeStrict {
 		return invalid("metadata %s must be %q or absent, not %q", MetadataResume, ResumeStrict, v)

@@ -113,9 +113,6 @@ func (s *Stream) ReadNewest(filter string, done func(error)) {
 	})
 }
 
-// ReadWrites is ReadIndex without expiry.
-func (s *Stream) ReadWrites(done func(error)) { s.ReadKey("", done) }
-
 // ReadKey is ReadNewest without expiry. The caller checks the message with Expired, and calls ExpireKey if it is.
 func (s *Stream) ReadKey(filter string, done func(error)) {
 	r := s.rep.Load()
@@ -172,7 +169,7 @@ func (s *Stream) readAfter(err error, read func(error)) {
 		read(ErrUnavailable)
 		return
 	}
-	s.ReadWrites(read)
+	s.ReadKey("", read)
 }
 
 // drain repeats an expiry command until it leaves nothing due. It works on its own goroutine, because reads complete on

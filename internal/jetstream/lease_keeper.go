@@ -123,7 +123,7 @@ func (k *leaseKeeper) deadline(l *stream.Lease, ttl time.Duration, now time.Time
 
 // confirm calls done(nil) once a majority has confirmed that this server still leads in the term.
 func (k *leaseKeeper) confirm(term uint64, done func(error)) {
-	k.h.stream.ReadWrites(func(err error) {
+	k.h.stream.ReadKey("", func(err error) {
 		if err == nil && k.h.stream.Term() != term {
 			err = cluster.ErrUnavailable
 		}
