@@ -74,7 +74,7 @@ func (w *world) verdict(b *bucket) error {
 			}
 		}
 	}
-	if !w.caughtUp(b, last) {
+	if w.resume(b, last); !w.caughtUp(b, last) {
 		return nil
 	}
 	j, err := b.history.judge(last)

@@ -78,6 +78,9 @@ func (w *world) switchLeases(b *bucket) {
 		mode = ""
 	}
 	config.Metadata = map[string]string{api.MetadataReads: mode} // The server keeps the engine.
+	if b.retains() {
+		config.Metadata[api.MetadataRetain] = b.Metadata[api.MetadataRetain]
+	}
 	w.note("%s is to have the read mode %q", b.Name, mode)
 	_, _ = h.call("STREAM.UPDATE."+kv.StreamName(b.Name), config)
 }

@@ -24,6 +24,8 @@ type watcher struct {
 	pulls bool
 	roams bool // it reconnects to another server when its own is down
 
+	resumed uint64 // the revision after which it began; 0 if it began with an initial view
+
 	begun  int       // consumers that were created
 	first  int       // how many entries belong to the first one's view
 	whole  bool      // all of that view has arrived
@@ -273,6 +275,9 @@ func (j *judge) complete(v *watcher) error {
 // mayMiss reports whether a watcher was allowed to miss write w, which it passed at the given time. later are the
 // following writes of the same key. The bucket's history excuses nothing unless a server has reported a skip.
 func (j *judge) mayMiss(v *watcher, w *op, later []*op, at time.Time) bool {
+	if v.b.retains() && w.from.After(v.viewAt) {
+		return j.mayMissRetained(v, w, later, at)
+	}
 	if len(later) > 0 && !w.from.After(v.viewAt) {
 		return true // It may have been superseded before the initial view.
 	}

@@ -1,0 +1,51 @@
+package clusters
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+)
+
+// In one run of three, the buckets have a retention window that is longer than the run. No fault then excuses a missing
+// revision: only a purge does. The live watchers are held to that, and so are watchers that resume after the last fault.
+
+// retentionFromSeed is the first seed after those of "make test".
+const retentionFromSeed = 125
+
+// retention returns the metadata of the run's buckets.
+func (w *world) retention() map[string]string {
+	if w.seed < retentionFromSeed || w.seed%3 != 0 || slices.Contains(failed, w.seed) {
+		return nil
+	}
+	return map[string]string{api.MetadataRetain: "3650d"} // Clock faults move log time by up to a year.
+}
+
+func (b *bucket) retains() bool { return b.Metadata[api.MetadataRetain] != "" }
+
+// resume starts a watcher at every server, after a revision below last. The first one resumes from the beginning.
+func (w *world) resume(b *bucket, last uint64) {
+	if !b.retains() || last < 2 {
+		return
+	}
+	random := w.randomOf("resume " + b.Name)
+	for i, h := range w.hosts {
+		after := uint64(1)
+		if i > 0 {
+			after += random.Uint64N(last - 1)
+		}
+		v := &watcher{w: w, home: h, b: b, h: b.history, name: fmt.Sprint("resumer", b.Name, h.name), pulls: i%2 == 1,
+			whole: true, last: after, resumed: after}
+		b.history.mu.Lock()
+		b.history.watchers = append(b.history.watchers, v)
+		b.history.mu.Unlock()
+		w.watching.Go(v.run)
+	}
+}
+
+// mayMissRetained is mayMiss for a write to a bucket with a retention window that followed the watcher's initial view.
+func (j *judge) mayMissRetained(v *watcher, w *op, later []*op, at time.Time) bool {
+	purges := func(n *op) bool { return n.marker == "PURGE" && !n.from.After(at) }
+	return w.rev <= v.resumed || w.marker == "" && (slices.ContainsFunc(later, purges) || slices.ContainsFunc(j.lost[w.key], purges))
+}
