@@ -78,3 +78,17 @@ func TestOptions(t *testing.T) {
 		t.Errorf("temporary files remain: %v", left)
 	}
 }
+
+// A consumer that has not received its initial values holds a snapshot of the engine.
+func TestCloseWithSlowReader(t *testing.T) {
+	server := must(embedded.Start())
+	nc := must(nats.Connect(server.URL()))
+	defer nc.Close()
+	js := must(jetstream.New(nc))
+	kv := must(js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "b", Metadata: map[string]string{"cleat.storage": "rocksdb"}}))
+	must(kv.PutString(t.Context(), "k", "v"))
+	must(js.CreateConsumer(t.Context(), "KV_b", jetstream.ConsumerConfig{AckPolicy: jetstream.AckNonePolicy, MemoryStorage: true}))
+	if err := server.Close(); err != nil {
+		t.Error(err)
+	}
+}

@@ -41,6 +41,7 @@ type Cluster struct {
 
 	lock       io.Closer
 	metaEngine storage.Engine
+	stopped    sync.Once
 	closed     sync.Once
 	closeErr   error
 }
@@ -245,25 +246,32 @@ func (c *Cluster) openMeta(id identity, first []meta.Server) (err error) {
 	return nil
 }
 
-// Close stops everything. Waiters are answered first; then all state is made
-// durable, so that the next start has little to replay.
+// Stop ends replication and answers all waiters. The engines stay open, so that their readers can finish before Close.
+func (c *Cluster) Stop() {
+	c.stopped.Do(func() {
+		c.cancel()
+		if c.transport != nil {
+			c.closeErr = c.transport.Close()
+		}
+		c.wg.Wait()
+		c.checker.Drain()
+		for _, g := range c.groups() {
+			g.route.Close()
+		}
+		c.router.Close()
+	})
+}
+
+// Close stops the cluster, checkpoints all state so that the next start has little to replay, and closes the files.
+// Readers must have released their frozen views.
 func (c *Cluster) Close() error {
-	c.closed.Do(func() { c.closeErr = c.close() })
+	c.Stop()
+	c.closed.Do(func() { c.closeErr = errors.Join(c.closeErr, c.closeFiles()) })
 	return c.closeErr
 }
 
-func (c *Cluster) close() error {
-	c.cancel()
+func (c *Cluster) closeFiles() error {
 	var errs []error
-	if c.transport != nil {
-		errs = append(errs, c.transport.Close())
-	}
-	c.wg.Wait()
-	c.checker.Drain()
-	for _, g := range c.groups() {
-		g.route.Close()
-	}
-	c.router.Close()
 	if c.fatal.Load() == nil && c.metaMachine.Load() != nil {
 		c.upkeep.checkpointAll()
 	}

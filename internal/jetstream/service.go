@@ -222,8 +222,8 @@ func (s *Service) Ready(ctx context.Context) error {
 	return nil
 }
 
-// Close stops serving and waits for what is under way. The cluster should be closed first, so that
-// every waiter has its outcome.
+// Close stops serving and waits for requests in progress. Call it after the cluster's Stop, which answers every waiter,
+// and before its Close, which closes the engines that consumers and backups read.
 func (s *Service) Close() {
 	s.mu.Lock()
 	s.closed = true

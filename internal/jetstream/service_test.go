@@ -77,10 +77,11 @@ func (s *server) open() {
 }
 
 func (s *server) close() {
+	s.cluster.Stop()
+	s.service.Close()
 	if err := s.cluster.Close(); err != nil {
 		s.t.Error(err)
 	}
-	s.service.Close()
 }
 
 // restart stops the server and starts it again on the same files.

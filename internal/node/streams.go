@@ -123,11 +123,11 @@ func (n *node) startStreams() error {
 		n.announceLevel()
 	}()
 	n.onStop(func() error {
-		err := n.cluster.Close()
+		n.cluster.Stop()
 		<-n.serving
 		<-levels
 		n.streams.Close()
-		return err
+		return n.cluster.Close()
 	})
 	n.onStop(n.data.encryptRest())
 	// A client that can connect must find streams. Only a cluster that cannot form yet, because servers

@@ -71,9 +71,9 @@ func startServer(fs vfs.FS, log *journal) (*server, error) {
 }
 
 func (s *server) close() error {
-	err := s.cluster.Close()
+	s.cluster.Stop()
 	s.service.Close()
-	return err
+	return s.cluster.Close()
 }
 
 // stopped tells why the server has stopped by itself; nil if it has not.
