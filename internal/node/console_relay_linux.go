@@ -26,13 +26,17 @@ func relaysOtherHosts(peer, local netip.AddrPort) bool {
 	if err != nil {
 		return false
 	}
+	return relays(socketTable(fs), peer, local, func(inode uint64) []string { return filesOfOwner(fs, inode) })
+}
+
+//nolint:staticcheck // The suggested replacement needs a netlink socket, which a hardened service may not open.
+func socketTable(fs procfs.FS) (sockets []tcpSocket) {
 	v4, _ := fs.NetTCP() // Either family may be disabled.
 	v6, _ := fs.NetTCP6()
-	var sockets []tcpSocket
 	for _, s := range append(v4, v6...) {
 		sockets = append(sockets, tcpSocket{addrPort(s.LocalAddr, s.LocalPort), addrPort(s.RemAddr, s.RemPort), s.St, s.UID, s.Inode})
 	}
-	return relays(sockets, peer, local, func(inode uint64) []string { return filesOfOwner(fs, inode) })
+	return sockets
 }
 
 type tcpSocket struct {

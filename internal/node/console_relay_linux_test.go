@@ -45,12 +45,8 @@ func TestOwnerOfSocketIsFound(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	table, err := fs.NetTCP()
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, s := range table {
-		if addrPort(s.LocalAddr, s.LocalPort).String() == l.Addr().String() && s.St == tcpListen && filesOfOwner(fs, s.Inode) != nil {
+	for _, s := range socketTable(fs) {
+		if s.local.String() == l.Addr().String() && s.state == tcpListen && filesOfOwner(fs, s.inode) != nil {
 			return
 		}
 	}

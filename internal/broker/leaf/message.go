@@ -42,11 +42,13 @@ func (c *conn) route(out *broker.Batch, m *broker.Arrival) bool {
 		m.Queues = slices.Delete(m.Queues, i, i+1) // Storing it now could overtake the new entry.
 	}
 	if len(m.Header) > 0 && c.client.Asks(m.Header) {
-		traced, pass := *m, false
-		if traced.Trace, pass = c.client.TraceArrival(m, c.mayTraceTo); !pass {
+		trace, pass := c.client.TraceArrival(m, c.mayTraceTo)
+		if !pass {
 			return true
 		}
-		defer traced.Trace.End()
+		defer trace.End()
+		traced := *m
+		traced.Trace = trace
 		m = &traced
 	}
 	return c.client.Arrive(out, c, c.beyond, queue, m) == ""

@@ -165,7 +165,7 @@ func (o *remoteOrigin) ask(q *PageRequest) (r PageResponse, err error) {
 	}
 }
 
-// PageSubject, followed by a stream's name, is the subject of a PageRequest between servers.
+// PageSubject is the subject of a PageRequest between servers, up to the stream's name.
 const PageSubject = "$JS.API.STREAM.PAGE."
 
 // Ready reports whether the replica has messages for the request. If not, the caller waits for up to PageWait.
