@@ -79,15 +79,15 @@ func TestOptions(t *testing.T) {
 	}
 }
 
-// A consumer that has not received its initial values holds a snapshot of the engine.
-func TestCloseWithSlowReader(t *testing.T) {
+// A backup holds a snapshot of the engine while it waits for its subscriber.
+func TestCloseDuringBackup(t *testing.T) {
 	server := must(embedded.Start())
 	nc := must(nats.Connect(server.URL()))
 	defer nc.Close()
 	js := must(jetstream.New(nc))
 	kv := must(js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "b", Metadata: map[string]string{"cleat.storage": "rocksdb"}}))
 	must(kv.PutString(t.Context(), "k", "v"))
-	must(js.CreateConsumer(t.Context(), "KV_b", jetstream.ConsumerConfig{AckPolicy: jetstream.AckNonePolicy, MemoryStorage: true}))
+	must(nc.RequestWithContext(t.Context(), "$JS.API.STREAM.SNAPSHOT.KV_b", []byte(`{"deliver_subject":"nobody"}`)))
 	if err := server.Close(); err != nil {
 		t.Error(err)
 	}

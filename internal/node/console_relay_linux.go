@@ -29,7 +29,7 @@ func relaysOtherHosts(peer, local netip.AddrPort) bool {
 	return relays(socketTable(fs), peer, local, func(inode uint64) []string { return filesOfOwner(fs, inode) })
 }
 
-//nolint:staticcheck // The suggested replacement needs a netlink socket, which a hardened service may not open.
+//nolint:staticcheck // The suggested replacement, netlink, would add a library for a check that runs rarely.
 func socketTable(fs procfs.FS) (sockets []tcpSocket) {
 	v4, _ := fs.NetTCP() // Either family may be disabled.
 	v6, _ := fs.NetTCP6()
