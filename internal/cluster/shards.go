@@ -67,6 +67,11 @@ func (c *Cluster) shardOf(account string, group wal.GroupID) *replica.Shard {
 		ss.all.Store(&all)
 		slots[slot] = shard
 	}
+	if len(ss.byAccount) > 1 { // An account that is alone may fill the log and the links.
+		for _, s := range all {
+			s.LimitBulk()
+		}
+	}
 	return slots[slot]
 }
 

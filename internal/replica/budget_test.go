@@ -2,6 +2,7 @@ package replica
 
 import (
 	"errors"
+	"math"
 	"sync/atomic"
 	"testing"
 )
@@ -21,7 +22,7 @@ func TestBudgetSpansReplicas(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	inFlight, _ := flooded.take()
+	inFlight, _ := flooded.take(math.MaxInt)
 	if err := add(other, size); !errors.Is(err, ErrOverloaded) {
 		t.Errorf("a large command beyond the budget: %v", err)
 	}

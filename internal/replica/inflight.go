@@ -49,6 +49,9 @@ func (f *inflight) startRound(now time.Duration) {
 func (f *inflight) remove(p *pack) {
 	delete(f.batches, p.counter)
 	f.bytes -= p.size
+	if p.window != nil {
+		p.window.remove(p)
+	}
 	if p.endsRound {
 		f.rounds--
 	}

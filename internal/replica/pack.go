@@ -34,6 +34,8 @@ type pack struct {
 	buffer  *[]byte // of packBuffers
 	waiters []Waiter
 
+	commandBytes int
+
 	// reserved is the share of the commands in total; see Replica.Reserve.
 	reserved int64
 	total    *atomic.Int64
@@ -46,6 +48,9 @@ type pack struct {
 	size        int
 	bornTick    uint64
 	index, term uint64
+
+	window     *bulkWindow // nil unless the pack was proposed as bulk
+	windowTick uint64      // the shard's tick at that time
 
 	endsRound bool          // it is the last batch of its round
 	started   time.Duration // when that round started, by the shard's clock

@@ -49,6 +49,7 @@ func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, siz
 	p.add(size, encode, w)
 	p.reserved, p.total = p.reserved+reserved, &in.reserved
 	p.charge(in.budget)
+	p.commandBytes += size
 	in.bytes += size
 	in.commands++
 	wake = !in.queued || in.commands == in.wakeAt
@@ -56,19 +57,37 @@ func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, siz
 	return wake, nil
 }
 
-// take returns the pending batches. If they must be requeued, new proposals fail with ErrReturning until unblock is
-// called. After a non-empty take, new commands do not wake the owner until resume, because they cannot be proposed before
-// the next round may start.
-func (in *pendingProposals) take() (batches []*pack, returning bool) {
+// take returns the oldest pending batches that fit into limit bytes, and at least one. If they must be requeued, it
+// returns all, and new proposals fail with ErrReturning until unblock is called. After a non-empty take, new commands do
+// not wake the owner until resume, because they cannot be proposed before the next round may start.
+func (in *pendingProposals) take(limit int) (batches []*pack, returning bool) {
 	in.Lock()
 	defer in.Unlock()
-	if batches = in.batches; len(batches) > 0 {
+	n := 0
+	for _, p := range in.batches {
+		if limit -= len(p.data); limit < 0 && n > 0 && !in.returning {
+			break
+		}
+		in.bytes, in.commands = in.bytes-p.commandBytes, in.commands-len(p.waiters)
+		n++
+	}
+	if batches = in.batches[:n:n]; n > 0 {
 		in.usual = len(batches[0].waiters)
 	}
-	in.batches, in.bytes, in.queued = nil, 0, len(batches) > 0
-	in.commands, in.wakeAt = 0, 0
-	in.returning = in.returning && len(batches) > 0
+	in.batches = append([]*pack(nil), in.batches[n:]...)
+	in.queued, in.wakeAt = n > 0, 0
+	in.returning = in.returning && n > 0
 	return batches, in.returning
+}
+
+// sizes returns the bytes of the oldest pending batch, and of all pending commands.
+func (in *pendingProposals) sizes() (first, total int) {
+	in.Lock()
+	defer in.Unlock()
+	if len(in.batches) > 0 {
+		first = len(in.batches[0].data)
+	}
+	return first, in.bytes
 }
 
 // resume reports whether batches are pending. If not, the next command wakes the owner.

@@ -29,7 +29,7 @@ func TestNothingOvertakesRequeuedCommands(t *testing.T) {
 	if !in.retire(&status, &Status{}) {
 		t.Fatal("nothing is to be given back")
 	}
-	if packs, returning := in.take(); len(packs) != 1 || !returning {
+	if packs, returning := in.take(0); len(packs) != 1 || !returning {
 		t.Fatalf("%d packs taken, to be given back: %t", len(packs), returning)
 	}
 	for _, step := range []func(){func() {}, func() { in.takeAndBlock() }} {

@@ -120,6 +120,7 @@ func admitAppends(r *Replica) admission {
 // resumeProposals lets the commands of a replica that held them back wake the shard again, as soon as a round may start.
 func (s *Shard) resumeProposals(r *Replica) {
 	switch {
+	case r.awaitsBulk: // The window wakes it.
 	case !r.full():
 		if r.held = false; r.pending.resume() {
 			s.push(event{kind: evProposals, r: r})

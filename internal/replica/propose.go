@@ -2,6 +2,7 @@ package replica
 
 import (
 	"fmt"
+	"math"
 
 	pb "go.etcd.io/raft/v3/raftpb"
 )
@@ -37,10 +38,20 @@ func (r *Replica) proposePacks(now int64) {
 	if r.failed != nil {
 		return
 	}
-	if r.held = r.lead == r.cfg.ID && r.full(); r.held {
+	window, limit, bulk := &r.shard.bulk, math.MaxInt, false
+	switch {
+	case r.lead != r.cfg.ID:
+		window.leave(r)
+	case r.full():
+		window.leave(r)
+		limit = 0
+	default:
+		limit, bulk = window.admit(r)
+	}
+	if r.held = limit == 0; r.held {
 		return
 	}
-	packs, returning := r.pending.take()
+	packs, returning := r.pending.take(limit)
 	if len(packs) == 0 {
 		return
 	}
@@ -56,6 +67,9 @@ func (r *Replica) proposePacks(now int64) {
 		m.Entries = append(m.Entries, &pb.Entry{Data: p.data})
 	}
 	r.inflight.startRound(r.shard.now)
+	if bulk {
+		window.add(packs, r.shard.ticks.Load())
+	}
 	// What is returning was taken in a term that is over, even if this replica leads again. What Raft drops is not in the log.
 	if returning || r.raft.Step(m) != nil {
 		r.requeue(packs)

@@ -143,6 +143,7 @@ type Replica struct {
 	grantor leaseGrantor
 
 	dirty       bool
+	awaitsBulk  bool // it is in the queue of the shard's bulkWindow
 	failed      error
 	ticks       uint64
 	unwritten   *wal.HardState // what Raft wants kept, if the log has not been given it
@@ -327,6 +328,7 @@ func (r *Replica) close(cause error) {
 	r.quiescence.wakeMembers()
 	r.localReads.Store(false)
 	r.leaseHolder.dropLease()
+	r.shard.bulk.leave(r)
 	for _, p := range r.pending.close(ErrUnavailable) {
 		p.refuse(ErrUnavailable)
 	}

@@ -59,6 +59,7 @@ type Shard struct {
 	failed       error
 	crowdedUntil uint64 // tick
 	writes       writes
+	bulk         bulkWindow
 	clock        func() time.Duration // times rounds and fsyncs, also on the log's goroutine; stands still without Run
 	now          time.Duration        // by clock, when the turn began
 

@@ -1,0 +1,85 @@
+package replica
+
+import (
+	"math"
+	"slices"
+	"sync/atomic"
+)
+
+const (
+	// bulkWindowBytes is how much of a shard's bulk proposals may be in flight. One larger batch may be in flight alone.
+	bulkWindowBytes = 1 << 20
+
+	// bulkMinBytes is the size of the pending commands from which a round counts as bulk. Smaller rounds never wait.
+	bulkMinBytes = 32 << 10
+
+	// bulkStallTicks is how long a batch occupies the window. A group without a quorum must not block the others.
+	bulkStallTicks = 3
+)
+
+// bulkWindow keeps one account's large writes from queuing ahead of other accounts. The log writer and the peer
+// connections serve all shards in order of arrival, so the backlog has to stay in the shard (ADR 29).
+type bulkWindow struct {
+	enabled atomic.Bool
+	batches []*pack    // in flight, oldest first
+	waiting []*Replica // leaders with bulk to propose, in order of arrival
+}
+
+// LimitBulk makes the shard pace its large proposals from now on. Any goroutine may call it.
+func (s *Shard) LimitBulk() { s.bulk.enabled.Store(true) }
+
+// admit returns how many pending bytes a leader may propose now. If it returns 0, the leader is woken in its turn.
+func (w *bulkWindow) admit(r *Replica) (limit int, bulk bool) {
+	if !w.enabled.Load() {
+		return math.MaxInt, false
+	}
+	first, total := r.pending.sizes()
+	if total < bulkMinBytes {
+		w.leave(r)
+		return math.MaxInt, false
+	}
+	if !r.awaitsBulk {
+		r.awaitsBulk, w.waiting = true, append(w.waiting, r)
+	}
+	w.batches = slices.DeleteFunc(w.batches, func(p *pack) bool { return r.shard.ticks.Load() > p.windowTick+bulkStallTicks })
+	room := bulkWindowBytes
+	for _, p := range w.batches {
+		room -= p.size
+	}
+	if w.waiting[0] != r || first > room && len(w.batches) > 0 {
+		return 0, true
+	}
+	w.leave(r)
+	return max(room, first), true
+}
+
+// add records proposed batches, which occupy the window until remove.
+func (w *bulkWindow) add(batches []*pack, tick uint64) {
+	for _, p := range batches {
+		p.window, p.windowTick = w, tick
+	}
+	w.batches = append(w.batches, batches...)
+}
+
+func (w *bulkWindow) remove(p *pack) {
+	if i := slices.Index(w.batches, p); i >= 0 {
+		w.batches = slices.Delete(w.batches, i, i+1)
+		w.wakeFirst()
+	}
+}
+
+// leave gives up a replica's place in the queue, if it has one.
+func (w *bulkWindow) leave(r *Replica) {
+	if r.awaitsBulk {
+		i := slices.Index(w.waiting, r)
+		r.awaitsBulk, w.waiting = false, slices.Delete(w.waiting, i, i+1)
+		w.wakeFirst()
+	}
+}
+
+func (w *bulkWindow) wakeFirst() {
+	if len(w.waiting) > 0 {
+		r := w.waiting[0]
+		r.shard.push(event{kind: evProposals, r: r})
+	}
+}
