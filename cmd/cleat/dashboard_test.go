@@ -64,7 +64,8 @@ func alertExprs(t *testing.T, file string) (exprs []string) {
 		t.Fatal(err)
 	}
 	for line := range strings.Lines(string(b)) {
-		if _, expr, ok := strings.Cut(line, " expr: "); ok && !strings.Contains(expr, "up{") { // Prometheus makes that one.
+		// Prometheus exports up, and cleat backup exports its own metrics; see backup.txtar.
+		if _, expr, ok := strings.Cut(line, " expr: "); ok && !strings.Contains(expr, "up{") && !strings.Contains(expr, "cleat_backup_") {
 			exprs = append(exprs, strings.TrimSpace(expr))
 		}
 	}
