@@ -191,6 +191,7 @@ func (h *Handler) rebound(r *http.Request) bool {
 func (h *Handler) connect(r *http.Request, deny func(error)) (jetstream.JetStream, error) {
 	options := []nats.Option{
 		nats.Name("HTTP API"), nats.NoReconnect(), nats.Timeout(h.Timeout), nats.SkipHostLookup(),
+		nats.IgnoreDiscoveredServers(), // A refused login would be retried for each peer, on the closed pipe.
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
 			// A listing falls back to a consumer if the range request is denied.
 			if errors.Is(err, nats.ErrPermissionViolation) && !strings.Contains(err.Error(), `"`+jetstream.DefaultAPIPrefix+api.RangeSubject) {
