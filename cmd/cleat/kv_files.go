@@ -8,7 +8,6 @@ import (
 	"io"
 	"maps"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -82,9 +81,11 @@ transactions only. During an outage the file keeps its last content.`,
 
 // exportFormat chooses the format of an export from -o and the file name.
 func exportFormat(f cli.Format, file string) (keyfile.Format, error) {
-	switch {
-	case f == cli.JSON, f == cli.Table && strings.EqualFold(filepath.Ext(file), ".json"):
+	switch named := keyfile.FormatOfName(file); {
+	case f == cli.JSON, f == cli.Table && named == keyfile.JSON:
 		return keyfile.JSON, nil
+	case f == cli.Table && named != "" && named != keyfile.YAML:
+		return "", cli.Usagef("export cannot write the %s format that the name %s implies; use a .yaml or .json file, or choose the format with -o", named, file)
 	case f == cli.YAML, f == cli.Table:
 		return keyfile.YAML, nil
 	}

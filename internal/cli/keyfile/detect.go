@@ -13,8 +13,8 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// formatOfName returns the format that a file name implies, or "".
-func formatOfName(name string) Format {
+// FormatOfName returns the format that a file name implies, or "".
+func FormatOfName(name string) Format {
 	name = strings.ToLower(filepath.Base(name))
 	switch filepath.Ext(name) {
 	case ".yaml", ".yml":

@@ -81,7 +81,7 @@ type File struct {
 func Read(data []byte, o Options) (*File, error) {
 	format := o.Format
 	if format == "" {
-		format = formatOfName(o.Name)
+		format = FormatOfName(o.Name)
 	}
 	text, err := Decode(data)
 	if errors.Is(err, errEncoding) && format == Properties && !strings.ContainsRune(string(data), 0) {
