@@ -67,13 +67,13 @@ func answered(err error) bool {
 
 // apiHints maps API error codes to advice. BUCKET stands for the bucket's name.
 var apiHints = map[jetstream.ErrorCode]string{
-	10002: "nothing was written; the account has reached its storage limit: delete or purge keys, or raise the limit",
+	10002: "nothing was written; the account has reached its storage limit: purge keys, shrink a retention window (it keeps deleted values), or raise the limit",
 	10005: "too few servers are available or have the placement tags: cleat cluster status",
 	10008: "the bucket has no leader, and nothing was changed; try again, or check its replicas: cleat kv info BUCKET",
-	10023: "nothing was written; the server's disk is full, or max_file or max_mem is reached: delete or purge keys, or add capacity",
+	10023: "nothing was written; the server's disk is full, or max_file or max_mem is reached: purge keys, shrink a retention window, or add capacity",
 	10054: "raise the bucket's value size limit: cleat kv edit BUCKET --max-value-size SIZE",
 	10074: "this server is standalone: add BUCKET without --replicas, or connect to a cluster",
-	10077: "the bucket is full; delete keys, or raise its limit: cleat kv edit BUCKET --max-bucket-size SIZE",
+	10077: "the bucket is full, and even a delete needs room for its marker; raise the limit: cleat kv edit BUCKET --max-bucket-size SIZE",
 	10130: "restore to another server, or permanently delete the existing bucket first: cleat kv del BUCKET",
 	10165: "a TTL must be at least one second",
 	10199: "make the transaction smaller, or store the keys individually: cleat kv import BUCKET FILE",
