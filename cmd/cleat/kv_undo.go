@@ -161,10 +161,11 @@ func newRollbackCommand(k *kvCommand) *cobra.Command {
 (see kv add --retain). It previews the changes and asks for confirmation.
 
 A rollback writes new revisions, so watchers follow and revisions never go backward. It skips keys whose earlier value
-has expired or was purged, and keys that belong to a lease or a lock.
+has expired or was purged, ephemeral keys, and keys that belong to a lease or a lock.
 
 Up to 1,000 changes are one transaction, which fails if any of its keys changed after the preview. A larger rollback is
-a series of transactions. If it is interrupted, run it again to make the remaining changes.`,
+a series of transactions. If it is interrupted, run it again to make the remaining changes. A value within about
+150 bytes of the size limit fits no transaction and is written separately; the preview names such keys.`,
 		Example: `  cleat kv rollback CONFIG --to '10m ago'
   cleat kv rollback CONFIG 'app.>' --to 1042 --dry-run`,
 		Args:              cli.Args("<bucket> [filter]"),
@@ -212,6 +213,9 @@ func showRollback(r *clientRun, plan *kvclient.Rollback) {
 	for _, s := range plan.Skipped {
 		fmt.Fprintf(cli.Stderr, "cleat: skipping %s: %s\n", s.Key, s.Reason)
 	}
+	for _, c := range plan.Large() {
+		fmt.Fprintf(cli.Stderr, "cleat: %s is too large for a transaction and is written separately\n", c.Key)
+	}
 }
 
 // rollBack carries out a plan and reports the changes that were made.
@@ -219,8 +223,15 @@ func rollBack(ctx context.Context, r *clientRun, past kvclient.Past, filter stri
 	results, err := past.Roll(ctx, plan)
 	reportErr := reportImport(r, past.Bucket, plan.Changes[:len(results)], results)
 	if err != nil {
-		fmt.Fprintf(cli.Stderr, "cleat: %s of %s confirmed as rolled back; to continue: cleat kv rollback %s --to %s\n",
-			cli.Comma(len(results)), cli.Plural(len(plan.Changes), "key"), cli.Words(past.Bucket, filter), past.At)
+		again := []string{"cleat", "kv", "rollback", past.Bucket, filter, "--to", past.At.String()}
+		if r.Message != "" {
+			again = append(again, "--message", r.Message)
+		}
+		fmt.Fprintf(cli.Stderr, "cleat: %s of %s confirmed as rolled back; to continue: %s\n",
+			cli.Comma(len(results)), cli.Plural(len(plan.Changes), "key"), r.Target.Command(again...))
+		if secrets := r.Target.SecretsNote(); secrets != "" {
+			fmt.Fprintf(cli.Stderr, "  %s\n", secrets)
+		}
 		return err
 	}
 	if !r.out.Structured() {

@@ -10,8 +10,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
 )
 
 // Bounds of one transaction of a rollback. They are the server's, which counts subjects and headers too.
@@ -27,8 +30,9 @@ type Rollback struct {
 	Skipped []SkippedKey
 	Equal   int // keys that already have their earlier value
 
-	ttls map[string]time.Duration // by key; see api.PastEntry.TTL
-	made time.Time
+	ttls  map[string]time.Duration // by key; see api.PastEntry.TTL
+	made  time.Time
+	large int // see Large
 }
 
 // SkippedKey is a key that differs from its earlier state and is left alone.
@@ -53,13 +57,17 @@ func (c Past) PlanRollback(ctx context.Context, filter string) (*Rollback, error
 	if err != nil {
 		return nil, err
 	}
-	plan := c.plan(then, now, cfg.Metadata[api.MetadataKeepTTL] == "true" && cfg.MaxAge == 0)
+	plan := c.plan(then, now, cfg)
 	plan.made = made
+	c.setAsideLarge(plan, cfg)
 	return plan, nil
 }
 
-// plan computes the changes. With inherits, a write without a TTL would get the TTL of the value that it replaces.
-func (c Past) plan(then, now []api.PastEntry, inherits bool) *Rollback {
+// plan computes the changes.
+func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Rollback {
+	// A write without a TTL would get the TTL of the value that it replaces.
+	inherits := cfg.Metadata[api.MetadataKeepTTL] == "true" && cfg.MaxAge == 0
+	ephemeral := (&api.StreamConfig{Metadata: cfg.Metadata}).EphemeralFilters()
 	pairs := make(map[string][2]*api.PastEntry, len(now))
 	for side, entries := range [][]api.PastEntry{then, now} {
 		for i := range entries {
@@ -83,6 +91,8 @@ func (c Past) plan(then, now []api.PastEntry, inherits bool) *Rollback {
 			skip("leased")
 		case had && was.Expired:
 			skip("expired")
+		case had && slices.ContainsFunc(ephemeral, func(filter string) bool { return kv.Matches(filter, key) }):
+			skip("ephemeral") // The restored key would end with this connection.
 		default:
 			change := Change{Key: key}
 			if is != nil {
@@ -103,27 +113,46 @@ func (c Past) plan(then, now []api.PastEntry, inherits bool) *Rollback {
 }
 
 // Roll writes the changes of a plan in as few transactions as possible, each key with compare-and-swap. It stops at the
-// first failed transaction, and returns the results of the changes before it.
+// first failure, and returns the results of the changes before it.
 func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult, err error) {
 	if _, err := c.allowTransactions(ctx, c.Bucket); err != nil {
 		return nil, Explain(err, c.Bucket, "")
 	}
-	for len(results) < len(plan.Changes) {
-		batch, err := plan.batch(plan.Changes[len(results):])
+	for small := plan.Changes[:len(plan.Changes)-plan.large]; len(results) < len(small); {
+		batch, err := plan.batch(small[len(results):])
 		if err != nil {
 			return results, err
 		}
 		ack, err := c.sendBatch(ctx, c.Bucket, batch)
-		if cli.IsWrongSequence(err) {
-			return results, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("a key of %s changed after the preview", c.Bucket)}
-		} else if err != nil {
-			return results, Explain(err, c.Bucket, "")
+		if err != nil {
+			return results, c.explainRoll(err)
 		}
 		for i := range batch {
 			results = append(results, ChangeResult{Revision: ack.Revision - uint64(len(batch)-1-i)})
 		}
 	}
+	for _, change := range plan.Large() {
+		revision, err := c.rollLarge(ctx, plan, change)
+		if revision != 0 {
+			results = append(results, ChangeResult{Revision: revision})
+		}
+		if err != nil {
+			return results, err
+		}
+	}
 	return results, nil
+}
+
+func (c Past) errChanged() error {
+	return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("a key of %s changed after the preview", c.Bucket)}
+}
+
+// explainRoll is Explain for a write of a rollback.
+func (c Past) explainRoll(err error) error {
+	if cli.IsWrongSequence(err) {
+		return c.errChanged()
+	}
+	return Explain(err, c.Bucket, "")
 }
 
 // batch returns the messages of the first changes that fit one transaction.
@@ -133,22 +162,31 @@ func (plan *Rollback) batch(changes []Change) (batch []member, err error) {
 		if size += rollbackOverhead + len(change.Key) + len(change.After); size > rollbackBytesMax && len(batch) > 0 {
 			break
 		}
-		step := Step{op: "put", key: change.Key, value: change.After, revision: new(uint64)}
-		if change.After == nil {
-			step.op = "del"
-		}
-		if change.Before != nil {
-			*step.revision = change.Before.Revision()
-		}
-		if ttl := plan.ttls[change.Key]; ttl < 0 {
-			step.ttl = "never"
-		} else if ttl > 0 { // The value keeps its deadline, rounded up to a second.
-			if ttl -= time.Since(plan.made); ttl <= 0 {
-				return nil, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("the earlier value of %s expired after the preview", change.Key)}
-			}
-			step.ttl = strconv.FormatInt(int64((ttl+time.Second-1)/time.Second), 10)
+		step, err := plan.step(change)
+		if err != nil {
+			return nil, err
 		}
 		batch = append(batch, member{Step: step})
 	}
 	return batch, nil
+}
+
+// step returns the conditional write that makes a change.
+func (plan *Rollback) step(change Change) (Step, error) {
+	step := Step{op: "put", key: change.Key, value: change.After, revision: new(uint64)}
+	if change.After == nil {
+		step.op = "del"
+	}
+	if change.Before != nil {
+		*step.revision = change.Before.Revision()
+	}
+	if ttl := plan.ttls[change.Key]; ttl < 0 {
+		step.ttl = "never"
+	} else if ttl > 0 { // The value keeps its deadline, rounded up to a second.
+		if ttl -= time.Since(plan.made); ttl <= 0 {
+			return step, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("the earlier value of %s expired after the preview", change.Key)}
+		}
+		step.ttl = strconv.FormatInt(int64((ttl+time.Second-1)/time.Second), 10)
+	}
+	return step, nil
 }

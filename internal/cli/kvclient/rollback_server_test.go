@@ -209,3 +209,45 @@ func TestWindowCountsTowardQuota(t *testing.T) {
 		t.Errorf("the account uses %d bytes after a purge", info.Store)
 	}
 }
+
+func TestRollbackRestoresValuesAtTheLimit(t *testing.T) {
+	t.Parallel()
+	const payloadMax = 2048
+	b := startRetained(t, "memory", embedded.WithConfig(fmt.Sprint("max_payload: ", payloadMax)))
+	for _, limit := range []int{payloadMax, 1024, 40, 128} {
+		s, err := b.JS.Stream(b.ctx, "KV_B")
+		b.check(err)
+		if cfg := s.CachedInfo().Config; limit < payloadMax {
+			cfg.MaxMsgSize = int32(limit)
+			_, err = b.JS.UpdateStream(b.ctx, cfg)
+			b.check(err)
+		}
+		var good uint64
+		for spare := 0; spare < min(limit, 200); spare += 7 {
+			good = b.put(fmt.Sprint("k", limit, ".", spare), strings.Repeat("v", limit-spare))
+		}
+		want := b.current()
+		for key := range want {
+			if strings.HasPrefix(key, fmt.Sprint("k", limit, ".")) {
+				b.put(key, "bad")
+			}
+		}
+		b.put("extra", "bad")
+		b.rollBack(good)
+		if !maps.Equal(b.current(), want) {
+			t.Fatalf("with a limit of %d bytes, the rollback did not restore the bucket", limit)
+		}
+	}
+
+	// A change after the preview is detected with and without room for the expected revision.
+	for _, size := range []int{0, 128} {
+		good := b.put("raced", strings.Repeat("v", size))
+		b.put("raced", "bad")
+		plan, err := b.at(good).PlanRollback(b.ctx, "raced")
+		b.check(err)
+		b.put("raced", "concurrent")
+		if _, err := b.at(good).Roll(b.ctx, plan); cli.ExitCode(err) != cli.ExitConflict || b.current()["raced"] != "concurrent" {
+			t.Errorf("a rollback of %d bytes over a concurrent write: %v", size, err)
+		}
+	}
+}

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"github.com/cleatkv/cleat/internal/api"
 )
 
@@ -23,7 +25,7 @@ func TestRollbackPlan(t *testing.T) {
 		{Key: "inherits", Revision: 5, Value: current, TTL: time.Minute}, {Key: "purged", Revision: 6},
 		{Key: "recreated", Revision: 7, Value: current},
 	}
-	plan := Past{}.plan(then, now, true)
+	plan := Past{}.plan(then, now, &jetstream.StreamConfig{Metadata: map[string]string{api.MetadataKeepTTL: "true"}})
 	plan.made = time.Now()
 	batch, err := plan.batch(plan.Changes)
 	if err != nil {

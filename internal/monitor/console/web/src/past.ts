@@ -2,6 +2,7 @@
 import { headers, nuid } from "@nats-io/nats-core";
 import { type Change, changesMax, same } from "./changes";
 import { parseDuration, plural } from "./format";
+import { matches } from "./session";
 import { type Bucket, compare, type Entry, now, openBucket, read } from "./store";
 
 /** Moment names a state of a bucket. ago is in nanoseconds; without any field, it is the present. */
@@ -136,12 +137,14 @@ export async function planRollback(b: Bucket, pattern: string, at: Moment): Prom
   const [earlier, present] = [byKey(then), byKey(current)];
   const { metadata, max_age } = b.info.config;
   const inherits = metadata?.["cleat.keep_ttl"] === "true" && !max_age; // A write without a TTL gets that of the value it replaces.
+  const filters = metadata?.["cleat.ephemeral"]?.split(/[, ]/).filter(Boolean) ?? [];
   const plan: Rollback = { changes: [], skipped: [] };
   for (const key of [...new Set([...earlier.keys(), ...present.keys()])].sort(compare)) {
     const [was, is] = [earlier.get(key), present.get(key)].map((e) => (e?.operation === "PUT" ? e : undefined));
     if ((!was && !is) || key.includes("._cleat.")) continue; // Such keys are the state of locks and transactions.
     if (was && is && !was.erased && same(was.value, is.value)) continue;
-    const reason = was?.erased ? "purged" : was?.leased || is?.leased ? "leased" : was?.expired ? "expired" : "";
+    const ephemeral = was && filters.some((f) => matches(f, key)); // The restored key would end with this connection.
+    const reason = was?.erased ? "purged" : was?.leased || is?.leased ? "leased" : was?.expired ? "expired" : ephemeral ? "ephemeral" : "";
     if (reason) {
       plan.skipped.push({ key, reason });
       continue;
