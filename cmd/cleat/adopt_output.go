@@ -52,7 +52,7 @@ func (a *adoptRun) advise(format string, args ...any) {
 	}
 }
 
-// suggest prints advice that ends in a command for the new side.
+// suggest prints advice followed by a command to run against the migration's new side (cleat).
 func (a *adoptRun) suggest(text, command string) {
 	a.advise("%s: %s", text, command)
 	if note := a.m.New.Target.SecretsNote(); note != "" {
@@ -60,7 +60,8 @@ func (a *adoptRun) suggest(text, command string) {
 	}
 }
 
-// warnOfClients lists the clients of a side that no longer serves the streams, because reads there still succeed.
+// warnOfClients lists the clients still connected to the side that no longer serves the streams, because their reads
+// still succeed but return stale data.
 func (a *adoptRun) warnOfClients(ctx context.Context, side *adopt.Side) {
 	if side == a.m.Old && len(a.m.Directories) > 0 {
 		return
@@ -226,7 +227,8 @@ func (a *adoptRun) showResults(ctx context.Context, results []*adopt.Result, fro
 		cli.Render(a.out, t)
 		a.out.Printf("Both sides are equal. Move the clients now, to %s\n", to.URL())
 	}
-	if err := a.out.Flush(); err != nil { // Writers are waiting, and listing the clients takes a moment.
+	// Flush first, because writers are waiting for this result and listing the clients takes a moment.
+	if err := a.out.Flush(); err != nil {
 		return err
 	}
 	a.warnOfClients(ctx, from)

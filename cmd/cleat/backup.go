@@ -77,7 +77,7 @@ func (b *backupCommand) open(location string) (*backup.Store, error) {
 	return store, nil
 }
 
-// offline runs a command that needs only the target.
+// offline runs a command that needs only the backup target (a directory or S3), and no server.
 func (b *backupCommand) offline(do func(context.Context, *backup.Store, *cli.Printer) error) func(*cobra.Command, []string) error {
 	return func(_ *cobra.Command, args []string) error {
 		store, err := b.open(args[0])
@@ -95,7 +95,7 @@ func (b *backupCommand) offline(do func(context.Context, *backup.Store, *cli.Pri
 	}
 }
 
-// online runs a command that needs a server too.
+// online runs a command that needs a server connection as well as the backup target.
 func (b *backupCommand) online(cmd *cobra.Command, do func(context.Context, *clientRun) error) error {
 	return b.run(func(ctx context.Context, r *clientRun, _ []string) error {
 		ctx, stop := signal.NotifyContext(ctx, child.StopSignals...)
@@ -202,7 +202,7 @@ func runFollower(ctx context.Context, follower *backup.Follower, metrics string)
 		mux.Handle("GET /metrics", follower)
 		server := &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
 		defer func() { _ = server.Close() }()
-		go func() { _ = server.Serve(listener) }() // If it fails, the scrapes fail and raise the alert.
+		go func() { _ = server.Serve(listener) }() // If Serve fails, scrapes fail too, which raises an alert.
 		note(fmt.Sprintf("serving metrics at http://%s/metrics", listener.Addr()))
 	}
 	return follower.Run(ctx)

@@ -46,7 +46,7 @@ func (r *clusterRun) balanceReplicas(ctx context.Context, dry bool) error {
 	return nil
 }
 
-// showRisks lists the streams that one server or zone can take down.
+// showRisks lists the streams that would become unavailable if a single server or zone failed.
 func (r *clusterRun) showRisks(risks []clusterview.Risk) {
 	for _, risk := range risks[:min(len(risks), problemsShown)] {
 		r.out.Printf("  at risk: %s\n", risk.Text)

@@ -26,8 +26,8 @@ func (a *auditFlag) addFlag(fs *pflag.FlagSet) {
 	cli.Negatable(fs, &a.on, "audit", false, "store the authenticated writer with every change")
 }
 
-// apply returns metadata with the flag's setting. Off is stored too, because the server keeps a setting that an update
-// omits.
+// apply returns metadata updated with the value of --audit. "false" is stored explicitly, because the server keeps the
+// current setting if an update omits it.
 func (a *auditFlag) apply(metadata map[string]string) map[string]string {
 	if !cli.Changed(a.set, "audit") {
 		return metadata
@@ -108,7 +108,7 @@ func writerText(w *api.Writer) string {
 	return text
 }
 
-// attribution returns the writer and the reason for a line of watch, or "" if the entry has none.
+// attribution formats an entry's writer and change reason for the output of watch. It returns "" if the entry has none.
 func attribution(e jetstream.KeyValueEntry) string {
 	a, ok := e.(*kvclient.AuditedEntry)
 	switch {

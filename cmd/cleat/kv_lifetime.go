@@ -19,7 +19,7 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// lifetimeFlags are the flags of add and edit that decide when keys end. They are stored as bucket metadata.
+// lifetimeFlags are the flags of add and edit that control when keys expire. They are stored as bucket metadata.
 type lifetimeFlags struct {
 	set        *pflag.FlagSet
 	keepTTL    bool
@@ -49,7 +49,7 @@ func (l *lifetimeFlags) check() error {
 	return nil
 }
 
-// apply returns the metadata with the changes that the flags ask for. The settings in was stay unless they are changed.
+// apply returns metadata updated by the flags. Settings that no flag changes keep their previous values, from was.
 func (l *lifetimeFlags) apply(metadata, was map[string]string) map[string]string {
 	m := make(map[string]string)
 	for _, key := range lifetimeMetadata {
@@ -75,9 +75,9 @@ func (l *lifetimeFlags) apply(metadata, was map[string]string) map[string]string
 	return m
 }
 
-// markerTTL returns the marker TTL of a bucket that would otherwise have the given one. With --keep-ttl there are always
-// markers, so that watchers see keys expire. The default is the minimum, because it is also the shortest TTL that a key
-// with history can have.
+// markerTTL returns the TTL for the bucket's delete markers: given, or one second if given is 0 and --keep-ttl is set.
+// --keep-ttl needs markers so that watchers see keys expire. The default is the smallest marker TTL allowed, because a
+// key with history cannot have a TTL shorter than the marker TTL.
 func (l *lifetimeFlags) markerTTL(given time.Duration) time.Duration {
 	if l.keepTTL && given == 0 {
 		return time.Second

@@ -11,7 +11,7 @@ import (
 const (
 	// MetadataEphemeral lists key filters, separated by commas. A matching key belongs to the connection that wrote it.
 	MetadataEphemeral = "cleat.ephemeral"
-	// MetadataSessionTTL is how long such a key outlives its connection, as a duration such as "10s".
+	// MetadataSessionTTL is how long an ephemeral key outlives its connection, as a duration such as "10s".
 	MetadataSessionTTL = "cleat.session_ttl"
 )
 

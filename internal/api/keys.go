@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// Subjects of the requests about many keys, after the API prefix. The stream's name and a subject filter follow, as in
-// a direct get.
+// Subjects of the multi-key requests, relative to the API prefix. Each is followed by the stream name and a subject
+// filter, as in a direct get.
 const (
 	RangeSubject      = "CLEAT.RANGE."
 	DeleteKeysSubject = "CLEAT.DELETE."
@@ -26,7 +26,7 @@ const (
 	RangeKeyOverhead = 100
 )
 
-// Errors of the requests about many keys.
+// Errors of the multi-key requests (range read and delete by filter).
 var (
 	ErrKeysRequest = &Error{Code: 400, ErrCode: ErrBadRequest.ErrCode, Description: "bad request: {err}"}
 	ErrKeysDenied  = &Error{Code: 403, ErrCode: ErrBadRequest.ErrCode, Description: "permissions violation: {err}"}
@@ -34,7 +34,7 @@ var (
 
 // RangeRequest asks for a page of keys in byte order.
 type RangeRequest struct {
-	After    string `json:"after,omitempty"` // a key, which need not exist
+	After    string `json:"after,omitempty"` // start after this key, which need not exist
 	Limit    int    `json:"limit,omitempty"`
 	MaxBytes int    `json:"max_bytes,omitempty"` // of the reply; the first key is returned regardless
 	Values   bool   `json:"values,omitempty"`
@@ -45,7 +45,7 @@ type RangeResponse struct {
 	Header
 	Revision uint64     `json:"revision"`
 	Keys     []RangeKey `json:"keys"`
-	Next     string     `json:"next,omitempty"` // After of the next page; empty on the last page
+	Next     string     `json:"next,omitempty"` // the After value for the next page; empty on the last page
 }
 
 // RangeKey is a key that has a value.
@@ -87,7 +87,7 @@ func (r *RangeResponse) Encode() ([]byte, error) {
 	return append(b, '}'), nil
 }
 
-// appendKey appends a JSON string. Only a key that the official clients reject needs escaping.
+// appendKey appends key as a JSON string. Escaping is rare: only keys that the official NATS clients reject need it.
 func appendKey(b []byte, key string) []byte {
 	if strings.ContainsFunc(key, func(r rune) bool { return r < '-' || r > 'z' || r == '<' || r == '>' || r == '\\' }) {
 		quoted, _ := json.Marshal(key) // Strings always encode.
@@ -104,7 +104,8 @@ type DeleteKeysRequest struct {
 	Message  string `json:"message,omitempty"` // see HeaderMessage
 }
 
-// DeleteKeysResponse reports one step. If Next is set, the caller repeats the request with Next and Revision.
+// DeleteKeysResponse is the result of one batch of a delete by filter. If Next is set, keys remain, and the caller
+// repeats the request with Next and Revision.
 type DeleteKeysResponse struct {
 	Header
 	Keys     uint64 `json:"keys"`

@@ -22,7 +22,7 @@ type LayoutServer struct {
 	Removed bool     `json:"removed,omitempty"`
 }
 
-// LayoutStream is where one stream is.
+// LayoutStream is the placement of one stream's replicas.
 type LayoutStream struct {
 	Account string   `json:"account"`
 	Name    string   `json:"name"`

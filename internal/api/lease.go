@@ -69,7 +69,7 @@ type LeaseResponse struct {
 // LeaseRevokeResponse answers a revocation.
 type LeaseRevokeResponse struct {
 	Header
-	Deleted uint64 `json:"deleted"` // keys
+	Deleted uint64 `json:"deleted"` // number of keys deleted
 }
 
 // LeaseListResponse is one page of leases, in the order of their ids.
@@ -101,7 +101,7 @@ func ParseLeaseID(id string) (ttl time.Duration, ok bool) {
 
 const sessionPrefix = "session-"
 
-// SessionID returns the id of the session that a connection starts; see broker.Presence for the two numbers.
+// SessionID returns the id of a connection's session. name and conn are the Name and Conn of its broker.Presence.
 func SessionID(name, conn uint64) string {
 	return fmt.Sprintf("%s%016x-%016x", sessionPrefix, name, conn)
 }

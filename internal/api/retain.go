@@ -67,8 +67,9 @@ func (c *StreamConfig) checkRetain(bool) *Error {
 	return nil
 }
 
-// ReadAtRequest asks for one page of a bucket's keys as they were at a moment. The moment is Revision, Time, or Ago
-// before the bucket's current time. Later pages repeat the Revision and Time of the first response.
+// ReadAtRequest asks for one page of a bucket's keys as they were at a past moment. The moment is given as a Revision,
+// a Time, or a duration (Ago) before the bucket's current time. Requests for later pages repeat the Revision and Time
+// of the first response.
 type ReadAtRequest struct {
 	Revision *uint64       `json:"revision,omitempty"`
 	Time     *time.Time    `json:"time,omitempty"`
@@ -85,7 +86,7 @@ type ReadAtResponse struct {
 	Entries  []PastEntry `json:"entries"`
 	Next     string      `json:"next,omitempty"` // absent on the last page
 
-	// The start of the retention window. The revision may not exist yet.
+	// OldestRevision is the first revision in the retention window. It may not have been written yet.
 	OldestRevision uint64    `json:"oldest_revision"`
 	OldestTime     time.Time `json:"oldest_time"`
 }
@@ -97,14 +98,14 @@ type PastEntry struct {
 	Created  time.Time `json:"created"`
 	Value    []byte    `json:"value,omitempty"`
 
-	Deleted bool          `json:"deleted,omitempty"` // it is a marker
+	Deleted bool          `json:"deleted,omitempty"` // the entry is a delete marker
 	Leased  bool          `json:"leased,omitempty"`  // it belongs to a lease, a session or a lock
 	Erased  bool          `json:"erased,omitempty"`  // a purge has erased the value
 	Expired bool          `json:"expired,omitempty"` // its TTL has ended since
 	TTL     time.Duration `json:"ttl,omitempty"`     // remaining per-key TTL; -1: it never expires
 }
 
-// Errors of reads of the past.
+// Errors of point-in-time reads.
 var (
 	ErrNotRetained       = &Error{Code: 400, ErrCode: 20030, Description: "the bucket has no retention window"}
 	ErrMomentUnavailable = &Error{Code: 404, ErrCode: 20031, Description: "{err}"}

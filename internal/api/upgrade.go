@@ -3,7 +3,7 @@ package api
 // UpgradeStatus describes the format of a cluster's commands and files.
 type UpgradeStatus struct {
 	Format   int            `json:"format"` // in effect; 0 if a server is too old to report one
-	Latest   int            `json:"latest"` // that the answering server supports
+	Latest   int            `json:"latest"` // the newest format that the responding server supports
 	Servers  []ServerFormat `json:"servers"`
 	Inactive []string       `json:"inactive"` // protections that wait for a later format
 }

@@ -20,7 +20,7 @@ const (
 type ListenerOptions struct {
 	TLSMap bool // The client certificate selects the user. Each port has its own setting.
 
-	// If any of these four is set, together they replace the server's.
+	// If any of these four is set, all four replace the server-wide settings.
 	Token, Username, Password, NoAuthUser string
 
 	// If either list is not empty, the port admits these users only.

@@ -137,7 +137,8 @@ func (all *Sessions) register(s *Session) (*Session, error) {
 	return s, nil
 }
 
-// rivals counts the members of a pool, except for earlier connections of the same peer.
+// rivals counts the sessions that compete with s for a pool's connection limit: all members except earlier connections
+// of the same peer.
 func (s *Session) rivals(members map[*Session]struct{}) int {
 	n := len(members)
 	if s.peerKey != "" {

@@ -28,7 +28,7 @@ func (p *Permissions) PublishWithin(prefix, pattern string) Subjects {
 	return s
 }
 
-// Add appends the lists of other. A subject that either denies is then denied.
+// Add appends the allow and deny lists of other to s. A subject that either of them denies is denied in the result.
 func (s *Subjects) Add(other Subjects) {
 	s.Allow, s.Deny = append(s.Allow, other.Allow...), append(s.Deny, other.Deny...)
 }

@@ -9,14 +9,16 @@ import (
 )
 
 const (
-	// workMax is the unfinished work beyond which publishers are slowed down: about 7,000 small messages, or 8 MiB of large
-	// ones. That keeps a stream busy across regions, and is processed in a fraction of a second.
+	// workMax is the amount of unfinished work, in bytes, above which publishers are throttled: about 7,000 small
+	// messages, or 8 MiB of large ones. That is enough to keep a cross-region stream busy, yet is processed in a
+	// fraction of a second.
 	workMax = 8 << 20
 
 	// messageOverhead is about the memory that a message in flight uses beyond its own bytes.
 	messageOverhead = 1 << 10
 
-	// workStalledAfter is how long publishers wait for a receiver that finishes nothing.
+	// workStalledAfter is how long throttled publishers wait without any message finishing before the receiver counts
+	// as stalled and they resume.
 	workStalledAfter = 500 * time.Millisecond
 )
 
@@ -39,11 +41,11 @@ type WorkQueue struct {
 }
 
 type workWaiter struct {
-	position int64 // of finished
+	position int64 // resume when WorkQueue.finished reaches this value
 	resume   chan struct{}
 }
 
-// throttle is what the owner of a Batch has to wait for.
+// throttle makes the owner of a Batch wait until queue.finished reaches position.
 type throttle struct {
 	queue    *WorkQueue
 	position int64
@@ -75,7 +77,9 @@ func (q *WorkQueue) Finish(work int64, processed bool) {
 func (q *WorkQueue) resumeDue() {
 	for ; len(q.waiters) > 0; q.waiters = q.waiters[1:] {
 		first := q.waiters[0]
-		q.wakeAt.Store(first.position) // Before the load, so that a concurrent Finish sees the waiter or is seen here.
+		// Stored before finished is loaded, so either a concurrent Finish sees this waiter or the load below sees that
+		// Finish.
+		q.wakeAt.Store(first.position)
 		if first.position > q.finished.Load() {
 			return
 		}
@@ -85,8 +89,9 @@ func (q *WorkQueue) resumeDue() {
 	q.wakeAt.Store(0)
 }
 
-// Throttle waits while the messages that were published with the batch are too far back in a WorkQueue, and reports whether
-// it waited. Only the reader of a client connection calls it, between two reads.
+// Throttle blocks while the messages published with this batch are more than workMax bytes from the head of a
+// WorkQueue, and reports whether it blocked. Only a client connection's reader goroutine calls it, between two socket
+// reads.
 func (o *Batch) Throttle() (waited bool) {
 	q, position := o.throttle.queue, o.throttle.position
 	o.throttle = throttle{}

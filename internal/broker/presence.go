@@ -12,8 +12,8 @@ import (
 
 // Presence describes a connection to the stream leaders that hold its ephemeral keys.
 type Presence struct {
-	// Name is a hash of the account, the user and the connection name, so it is the same after a reconnect. For a
-	// connection without a name of its own it is Conn.
+	// Name is a hash of the account, the user and the connection name, so it is the same after a reconnect. If the
+	// connection has no name or a tool's default name, Name equals Conn.
 	Name uint64
 	Conn uint64 // random, and so unique in the cluster
 
@@ -45,8 +45,9 @@ func sharedName(name string) bool {
 	return name == "" || name == "cleat CLI" || name == "HTTP API" || strings.HasPrefix(name, "NATS CLI")
 }
 
-// arrive gives a client its presence when it is bound. Without authentication, it is first bound before CONNECT has named
-// it. A later binding keeps a presence that is in the directory, because sessions may refer to it. c.mu is held.
+// arrive creates the client's presence when the client is bound to an account. Without authentication, the first
+// binding happens before CONNECT supplies the connection name. A later binding keeps a presence that is already in the
+// directory, because sessions may refer to it. c.mu is held.
 func (c *Client) arrive(a *Account, user, name string) {
 	d := &a.broker.present
 	d.mu.Lock()
@@ -83,8 +84,8 @@ func (c *Client) depart() {
 	d.prune(p.ended)
 }
 
-// Session returns the Name and Conn of the client's Presence, and makes sure that Broker.Present reports it. A message
-// without a client gets those of a connection that does not exist.
+// Session returns the Name and Conn of the client's Presence, and ensures that Broker.Present reports it. For a nil
+// client, it returns values that match no connection.
 func (c *Client) Session() (name, conn uint64) {
 	var p *presence
 	if c != nil {

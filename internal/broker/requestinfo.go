@@ -8,12 +8,13 @@ import (
 	"github.com/cleatkv/cleat/internal/broker/msgtrace"
 )
 
-// headerRequestInfo tells an exported service which account a request comes from. Services authorize by it, so a value
-// that the sender supplied never passes an import.
+// headerRequestInfo tells an exported service which account a request comes from. Services use it for authorization, so
+// a service import always strips a value that the sender supplied.
 const headerRequestInfo = "Nats-Request-Info"
 
-// withRequestInfo returns the header of a request that passes the import to the subject to. Streams and the API know the
-// sender anyway, and must not store the header.
+// withRequestInfo returns the header, with headerRequestInfo set, for a request that this import forwards to subject
+// to. Requests to streams and the JetStream API do not get it: they know the sender anyway, and must not store the
+// header.
 func (im *serviceImport) withRequestInfo(header []byte, from *Client, to string) []byte {
 	header = withoutHeader(header, headerRequestInfo)
 	if im.there.Captures(to) || to[0] == '$' {
@@ -31,12 +32,12 @@ func (im *serviceImport) withRequestInfo(header []byte, from *Client, to string)
 	if len(header) == 0 {
 		first, rest = []byte("NATS/1.0"), []byte("\r\n")
 	} else if !framed {
-		return header // No client can parse it.
+		return header // The header block is malformed, so no client can parse it.
 	}
 	return slices.Concat(first, []byte("\r\n"+headerRequestInfo+": "), value, []byte("\r\n"), rest)
 }
 
-// WithoutAddedHeaders removes the headers that servers add on the way, for a message that they have made too large.
+// WithoutAddedHeaders removes the headers that servers add in transit. It is used when they make a message too large.
 func WithoutAddedHeaders(header []byte) []byte {
 	header = withoutHeader(withoutHeader(header, headerRequestInfo), msgtrace.HeaderHop)
 	if string(header) == "NATS/1.0\r\n\r\n" {

@@ -111,7 +111,9 @@ func (b *addressBook) run() {
 		}
 		if h := b.peers.host; h.identity().blank() && !h.opts.MessagesOnly {
 			b.dialMessagesOnly() // Package bootstrap decides which other servers an uninitialized one dials.
-			b.share()            // An empty seed may be the only link between members, which need a leader to admit it.
+			// An uninitialized seed server may be the only link between members, and they cannot admit it until they
+			// have a leader.
+			b.share()
 			continue
 		}
 		b.peers.transport.DialOnly(b.wanted(time.Now()))

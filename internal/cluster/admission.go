@@ -13,15 +13,16 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// admission is the state of a stream's gate. Every command that stores messages passes Stream.admit, whoever produced
-// it: on the server that proposes it, and again on the leader if that is another server.
+// admission is a stream's state for validating writes and charging them to quotas. Every command that stores messages
+// passes Stream.admit, whatever produced it: on the server that proposes it, and again on the leader if that is another
+// server.
 type admission struct {
 	account atomic.Pointer[quota.Account]
 	counted atomic.Int64 // the size of the local replica that the account's usage includes
 	widest  atomic.Int64 // the longest increment of a counter so far
 
-	// hidden counts, by sequence, the markers that were admitted without room to hide a value. It stops a burst of
-	// deletes of one key, all of which would find the value still there.
+	// hidden counts the delete markers that were admitted over quota, by the sequence of the value that they delete. It
+	// limits a burst of deletes of one key, each of which would find the value still there and be admitted.
 	hidden struct {
 		sync.Mutex
 		markers map[uint64]int
@@ -30,7 +31,8 @@ type admission struct {
 }
 
 const (
-	// markerHeaderMax bounds the header of a marker that is admitted without room. Those of a transaction fit.
+	// markerHeaderMax bounds the header of a delete marker that is admitted over quota. It is large enough for the
+	// headers of a transaction.
 	markerHeaderMax = 256
 
 	hiddenMax = 4 // The account and the server each count a marker, and it may be retried.
@@ -105,8 +107,8 @@ func (s *Stream) grown(c quota.Charge, result any, err error) int64 {
 	return now - s.admission.counted.Swap(now)
 }
 
-// CountBytes returns the size of the local replica for a count of the account's usage, and 0 without a replica.
-// Writes are settled against that size from now on.
+// CountBytes returns the size of the local replica, or 0 if there is none, for a recount of the account's usage. The
+// growth caused by later writes is measured from that size.
 func (s *Stream) CountBytes() uint64 {
 	var bytes uint64
 	if m := s.Machine(); m != nil {
@@ -123,9 +125,9 @@ func onlyMarkers(p *stream.Proposal) bool {
 	})
 }
 
-// deletes reports whether every marker of a command removes or hides a message. Such a command is admitted without
-// room, because the number of its markers is bounded by what is stored. Only the leader has the current state, so other
-// servers pass the command on.
+// deletes reports whether every marker in a command removes or hides a stored message. Such a command is admitted even
+// over quota, because the stored messages bound the number of such markers. Only the leader has the current state, so
+// other servers let the command through.
 func (s *Stream) deletes(p *stream.Proposal) bool {
 	machine := s.Machine()
 	if machine == nil || !s.IsLeader() {
@@ -140,7 +142,7 @@ func (s *Stream) deletes(p *stream.Proposal) bool {
 	})
 }
 
-// hide counts a marker for the message of a sequence and reports whether it is one of the first.
+// hide counts a delete marker for the message at seq, and reports whether the count is still within hiddenMax.
 func (a *admission) hide(seq uint64) bool {
 	h := &a.hidden
 	h.Lock()
@@ -152,7 +154,7 @@ func (a *admission) hide(seq uint64) bool {
 	return h.markers[seq] <= hiddenMax
 }
 
-// settling is a waiter that settles a charge first.
+// settling is a Waiter that settles the command's quota charge before it passes the outcome on.
 type settling struct {
 	Waiter
 	settle func(result any, err error)

@@ -10,12 +10,13 @@ const (
 	// smallCheckpointBytes is the amount of unsaved data below which a checkpoint waits for the budget.
 	smallCheckpointBytes = 256 << 10
 
-	// Each logBytesPerCheckpoint written to the log pay for one small checkpoint. That bounds the log that a waiting
-	// stream keeps from being truncated, and with it the replay after a crash, to this much per waiting stream.
+	// The budget gains one small checkpoint for every logBytesPerCheckpoint written to the Raft log. A waiting stream
+	// prevents log truncation, so this bounds the retained log, and the replay after a crash, to this many bytes per
+	// waiting stream.
 	logBytesPerCheckpoint = 64 << 10
 
-	// The least number of small checkpoints in a round of maintenance, if the log was written since the last round and
-	// if it was not.
+	// The minimum budget of small checkpoints per maintenance round: busyCheckpoints if the Raft log was written since
+	// the last round, and idleCheckpoints otherwise.
 	busyCheckpoints = 16
 	idleCheckpoints = 128
 )
@@ -42,7 +43,8 @@ func (q *checkpointQueue) admit() bool {
 	return true
 }
 
-// take ends a round. It removes and returns the streams whose turn has come. logBytes is the total that the log has written.
+// take ends a maintenance round. It dequeues and returns the streams that may checkpoint now. logBytes is the total
+// number of bytes written to the Raft log.
 func (q *checkpointQueue) take(logBytes int64) []*Stream {
 	n := idleCheckpoints
 	if written := logBytes - q.logBytes; written > 0 {

@@ -81,8 +81,8 @@ func (c *clusterClock) latest() int64 {
 	return latest
 }
 
-// settled reports whether now may be used for stamps. A server that has just started may have a wrong clock and no
-// peer to compare it with.
+// settled reports whether the result of now may be used to timestamp commands. A server that has just started may have
+// a wrong clock and no peer to compare it with.
 func (c *clusterClock) settled() bool {
 	return c.compared.Load() || time.Since(c.epoch) > clockAloneAfter
 }
@@ -97,8 +97,8 @@ func (c *clusterClock) receiveSample(server uint64, payload []byte) {
 	}
 }
 
-// meet takes the wall time from a peer's handshake, 0 if it has none. Samples from its last connection are dropped,
-// because it may have restarted with another clock.
+// meet records the wall time from a peer's handshake (0 if absent). Samples from the peer's previous connection are
+// dropped, because it may have restarted with a different clock.
 func (c *clusterClock) meet(server uint64, wall int64) {
 	c.mu.Lock()
 	delete(c.peers, server)
@@ -146,8 +146,8 @@ func (c *clusterClock) vote() {
 		return
 	}
 	slices.Sort(bases)
-	// A tie goes to the clock that has not stepped. Without a history it goes to the earlier one, which expires nothing
-	// too soon.
+	// With an even number of clocks there are two medians. Prefer the one that has not jumped. With no previous median,
+	// prefer the earlier one, so that nothing expires too soon.
 	median, upper := bases[(len(bases)-1)/2], bases[len(bases)/2]
 	if last := c.median.Load(); last != nil && c.confirmed && distance(upper, *last) < distance(median, *last) {
 		median = upper

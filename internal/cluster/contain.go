@@ -11,10 +11,10 @@ import (
 // The callbacks of requests run on goroutines that all accounts share: shards, the reconciler and the readers of peer
 // connections. A panic in one fails that request only.
 
-// errAdmissionPanicked is definite, because admission precedes the proposal.
+// errAdmissionPanicked can state that the request was not executed, because admission runs before the proposal.
 var errAdmissionPanicked = api.ErrStreamGeneral.With("internal error: the request was not executed; see the server's log")
 
-// containedWaiter contains the panics of a waiter.
+// containedWaiter wraps a Waiter and recovers from its panics.
 type containedWaiter struct {
 	Waiter
 	log *slog.Logger
@@ -25,7 +25,7 @@ func (w containedWaiter) Done(result any, err error) {
 	w.Waiter.Done(result, err)
 }
 
-// admitContained is Stream.admit for a goroutine other than the sender's.
+// admitContained is Stream.admit with panic recovery, for use on a goroutine other than the sender's.
 func admitContained(s *Stream, p *stream.Proposal) (settle func(result any, err error), refused *api.Error) {
 	defer panics.ContainAnd(s.c.opts.Logger, "admission", func() { refused = errAdmissionPanicked })
 	return s.admit(p)

@@ -65,7 +65,8 @@ func (d *dirWatch) run() {
 			path := filepath.Join(d.host.opts.Dir, name)
 			info, err := d.host.opts.FS.Stat(path)
 			replaced := false
-			if err == nil && name == walDir { // Its open files keep the number stable on every file system.
+			// The log keeps files open in this directory, so its inode number is stable on every file system.
+			if err == nil && name == walDir {
 				was := logInode
 				logInode = inodeOf(info)
 				replaced = was != 0 && was != logInode

@@ -7,7 +7,7 @@ import "golang.org/x/sys/unix"
 func hasLink(fd int) (bool, error) {
 	var st unix.Statx_t
 	if err := unix.Statx(fd, "", unix.AT_EMPTY_PATH, unix.STATX_NLINK, &st); err != nil || st.Mask&unix.STATX_NLINK == 0 {
-		return hasLinkByStat(fd) // An old kernel, or a system call filter.
+		return hasLinkByStat(fd) // statx is unavailable on an old kernel or under a system call filter.
 	}
 	return st.Nlink > 0, nil
 }

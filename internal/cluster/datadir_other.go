@@ -8,7 +8,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// An open file cannot be deleted or moved on these systems.
+// On non-Unix systems an open file cannot be deleted or moved, so there is nothing to check.
 
 func isLinked(vfs.File) bool { return false }
 

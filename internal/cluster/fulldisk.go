@@ -87,7 +87,7 @@ func shedLeadership(c *Cluster) {
 			continue
 		}
 		st := r.Status()
-		if st.Leader != r.ID() { // Not st.Leading: a leader that cannot write may never get that far.
+		if st.Leader != r.ID() { // Do not use st.Leading, which may never become true on a leader that cannot write.
 			continue
 		}
 		voters := slices.DeleteFunc(votersWithSpace(g, &st), func(id uint64) bool { return !st.CaughtUp(id) || g.stateless.has(id) })

@@ -12,7 +12,7 @@ const (
 	metaIntakeMax   = 16 << 20  // a quarter of the meta group's queue
 )
 
-// intake is the budgets of one account.
+// intake holds one account's memory budgets for commands that are accepted but not yet applied.
 type intake struct{ streams, meta replica.Budget }
 
 // intakes holds the budgets of all accounts.

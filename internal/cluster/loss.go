@@ -103,7 +103,8 @@ func (rc *reconciler) shareLosses() {
 	rc.c.witness.noteLost(lost)
 }
 
-// outlivesPlan reports whether the group has evidently moved to its new replicas before the old ones were removed.
+// outlivesPlan reports whether the Raft group evidently moved to the new replicas in its plan before the old replicas
+// were removed.
 func (s *Stream) outlivesPlan(a *meta.Stream) bool {
 	gone := func(server uint64) bool { return server == 0 || s.c.Meta().Departed(server, s.c.isUp) }
 	if !gone(s.leader()) {

@@ -14,7 +14,8 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// incarnationSeed returns the random seed for the id of a new stream, or 0 while a server would ignore it.
+// incarnationSeed returns the random seed for the id of a new stream, or 0 if some server's format does not support
+// seeds.
 func incarnationSeed(p *peers) uint64 {
 	if !p.Understands(meta.FormatIncarnations) {
 		return 0

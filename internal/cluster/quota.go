@@ -77,7 +77,7 @@ func (u *upkeep) reserve(g *group, r *replica.Replica, p *stream.Proposal) (rese
 	}
 	if m := s.Machine(); m != nil && r.Status().Leading {
 		reserved = int64(p.Len()) + m.Growth(p)
-		r.Reserve(reserved) // Before the charge, which a count may replace at any moment.
+		r.Reserve(reserved) // Reserve before charging, because a recount may overwrite the charge at any moment.
 		fits = u.room.Admit(s.Config().Storage, reserved)
 	} else {
 		fits = !u.room.Bars(s.Config().Storage) || othersHaveSpace(g, r)

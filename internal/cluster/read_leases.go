@@ -10,7 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/uptime"
 )
 
-// ReadLeaseStats is a reading of replica.LeaseStats.
+// ReadLeaseStats is a snapshot of the counters in replica.LeaseStats.
 type ReadLeaseStats struct {
 	Held                            int64
 	LocalReads, Fallbacks, Timeouts uint64
@@ -20,8 +20,9 @@ func readLeaseStats(s *replica.LeaseStats) ReadLeaseStats {
 	return ReadLeaseStats{Held: s.Held.Load(), LocalReads: s.LocalReads.Load(), Fallbacks: s.Fallbacks.Load(), Timeouts: s.Timeouts.Load()}
 }
 
-// ReadLeaseWait returns how long a replica of a stream may still answer reads after a majority of them has stopped.
-// Switching leases off leaves an empty setting, which counts because the replicas may not have applied it yet.
+// ReadLeaseWait returns how long a replica may still serve reads under a read lease after a majority of the stream's
+// replicas has stopped. Disabling leases leaves an empty metadata value. That still requires the wait, because the
+// replicas may not have applied the change yet.
 func ReadLeaseWait(s *meta.Stream) time.Duration {
 	if _, set := s.Config.Metadata[api.MetadataReads]; !set || s.Config.StaleReads() || len(s.Members()) < 2 {
 		return 0

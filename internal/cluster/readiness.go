@@ -22,7 +22,8 @@ var (
 	errCatchingUp = errors.New("the local replica is catching up with the leader")
 )
 
-// metaSeatOwed returns an error until this server knows the meta group's current state and holds its seat there.
+// metaSeatOwed returns an error until this server has caught up with the meta group and has taken its place as a
+// member.
 func metaSeatOwed(c *Cluster) error {
 	switch {
 	case !c.Clustered() || planted.HealthyTooEarly.On():
@@ -46,8 +47,8 @@ func metaSeatOwed(c *Cluster) error {
 	return nil
 }
 
-// replicaOwed returns an error if the stream lacks a replica that this server is responsible for, although none is
-// assigned to it yet. Only a few streams are healed at a time, so most of a replaced server's streams are in this state.
+// replicaOwed returns an error if the stream lacks a replica that this server is responsible for but has not been
+// assigned yet. Only a few streams are repaired at a time, so most of a replaced server's streams are in this state.
 //
 // A server is responsible for the replicas of its predecessor with the same name, wherever they are rebuilt. A
 // replacement with a new name is recognized as the server that joined last. The other servers stay healthy, because a

@@ -28,7 +28,8 @@ func (c *Cluster) CheckRemoval(server uint64, force bool) *api.Error {
 // Removing reports whether a removed server still has a vote in the meta group.
 func (c *Cluster) Removing(s *meta.Server) bool { return s.Removed && c.placer.votes(s.Member) }
 
-// ambiguousFor is how long after a replacement a request that gives only the name may have been meant for the predecessor.
+// ambiguousFor is how long after a server is replaced a request that identifies it only by name may still have been
+// meant for its predecessor.
 const ambiguousFor = time.Minute
 
 // JustReplaced reports whether a live server has recently taken over the name of another one.
@@ -59,8 +60,9 @@ func (c *Cluster) Remove(server uint64, force bool, done func(error)) {
 // GuardsRemovals reports whether another server checks the removals that it handles.
 func (c *Cluster) GuardsRemovals(server uint64) bool { return !c.lacks(server, meta.FormatMembership) }
 
-// RemoveThrough applies this server's guard to a removal that a server without one carries out. If the guard refuses,
-// refused is called. Otherwise delegate is, and no other removal starts here until it has called end.
+// RemoveThrough runs this server's quorum check for a removal that an older server, which has no such check, carries
+// out. If the check fails, it calls refused. Otherwise it calls delegate, and no other removal starts here until
+// delegate calls end.
 func (c *Cluster) RemoveThrough(server uint64, delegate func(end func(error)), refused func(error)) {
 	if c.ctx.Err() != nil {
 		refused(ErrUnavailable)
@@ -98,8 +100,8 @@ func (pl *placer) markRemoved(server uint64, force bool) error {
 	})
 }
 
-// guarded calls remove if the guard allows it, one removal at a time. Below FormatMembership this is the only check,
-// because the guard cannot travel in the command.
+// guarded calls remove if the removal passes the quorum check, one removal at a time. Below FormatMembership this is
+// the only check, because the command cannot carry a meta.RemovalGuard.
 func (pl *placer) guarded(server uint64, force bool, remove func(*meta.RemovalGuard) error) error {
 	select {
 	case pl.removing <- struct{}{}:
@@ -203,8 +205,9 @@ func (pl *placer) abdicate() {
 // claimEvery spaces the requests of claimFromRemoved, because a transfer that fails blocks writes until it times out.
 const claimEvery = 5 * time.Second
 
-// claimFromRemoved asks for the leadership of streams that are still led by a removed server, which happens if that
-// runs an earlier version or has not learned of its removal. Only the first live replica of each stream asks.
+// claimFromRemoved requests the leadership of streams that a removed server still leads, which happens if that server
+// runs an earlier version or has not learned of its removal. Only the first live replica of each stream makes the
+// request.
 func (pl *placer) claimFromRemoved() {
 	if time.Since(pl.claimed) < claimEvery {
 		return

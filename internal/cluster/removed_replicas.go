@@ -12,7 +12,8 @@ import (
 // deleted immediately. But after a crash or an outage, a server may apply the removal before it opens the replica, and
 // deletion may fail on a faulty or full disk. Only data named by a removal is deleted, never data that is merely unknown.
 //
-// A meta group checkpoint waits until all of it is deleted, because after a crash only the log records the removals.
+// A meta group checkpoint waits until all such data is deleted, because after a crash only the Raft log records the
+// removals.
 type removedReplicas struct {
 	all   []*meta.Stream // assignments from before the removal; owned by the reconciler
 	begun uint64         // rounds started; owned by the reconciler and published in round

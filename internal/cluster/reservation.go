@@ -9,9 +9,9 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// reserve prepares the limits of a command that creates or updates a stream. It returns them as the command may carry
-// them, and the servers that have no room for the stream. Until all servers understand reservations, they are checked
-// here only, where concurrent requests can overtake each other.
+// reserve prepares the limits for a command that creates or updates a stream. It returns the limits in the form that
+// the cluster's format allows in a command, and the servers that have no space for the stream. Until all servers
+// support reservations, they are checked only here, where concurrent requests can race.
 func (c *Cluster) reserve(account string, cfg *api.StreamConfig, l meta.Limits) (_ meta.Limits, full fullServers, refused *api.Error) {
 	m, r := c.Meta(), l.Reserve
 	l.Filtered = len(cfg.Origins()) > 0 && c.Understands(meta.FormatConsumers)
@@ -39,12 +39,12 @@ func (c *Cluster) reserve(account string, cfg *api.StreamConfig, l meta.Limits) 
 	return l, full, refused
 }
 
-// fullServers says for each server without room which limit it has reached.
+// fullServers maps each server without space to the limit that it has reached.
 type fullServers map[uint64]*api.Error
 
 func (f fullServers) ids() []uint64 { return slices.Sorted(maps.Keys(f)) }
 
-// explain adds to a failed placement why the full servers were left out.
+// explain adds to a placement error the reasons why the full servers were excluded.
 func (f fullServers) explain(err error) error {
 	refused, ok := AsAPIError(err)
 	if !ok || !errors.Is(refused, api.ErrNoPeers) || len(f) == 0 {

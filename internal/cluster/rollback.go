@@ -102,8 +102,8 @@ func (rb *rollbacks) progress() progress {
 	return progress{RunID: c.witness.process, Batches: c.log.Batches()}
 }
 
-// remind handles the progress that a peer remembers of this server. It returns before any Raft message of that peer
-// is read.
+// remind handles a peer's reminder: the log progress that the peer last saw from this server. It returns before any
+// Raft message from that peer is read.
 func (rb *rollbacks) remind(server uint64, p progress) {
 	rb.mu.Lock()
 	defer rb.mu.Unlock()
@@ -117,7 +117,7 @@ func (rb *rollbacks) remind(server uint64, p progress) {
 	}
 }
 
-// check returns the evidence of a rollback that a reminder holds, if any. The caller holds the lock.
+// check returns an error if a peer's reminder shows that this server's disk was rolled back. The caller holds the lock.
 func (rb *rollbacks) check(server uint64, p progress) error {
 	end := rb.start
 	if rb.recorded {
@@ -242,7 +242,8 @@ func (rb *rollbacks) lost(s *Stream, l *local) error {
 	switch sole := len(a.Members()) == 1; {
 	case l.kind == storeMemory && !sole: // Its log is its only data, so the others must count it as lost.
 		return fmt.Errorf("%w: its log was rolled back", replica.ErrLost)
-	case l.kind != storeMemory && sole && !logged && a.Created <= r.Detected: // It would appear as empty.
+	// The only replica would wrongly open as an empty stream.
+	case l.kind != storeMemory && sole && !logged && a.Created <= r.Detected:
 		return fmt.Errorf("%w: the disk was restored from a snapshot that is older than the stream, and %w", replica.ErrLost, errSoleLost)
 	}
 	return nil

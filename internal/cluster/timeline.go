@@ -58,10 +58,10 @@ type rollback struct {
 
 const (
 	timelineFile = "timeline"
-	timelineRuns = 64 // kept
+	timelineRuns = 64 // number of runs kept
 )
 
-// covers reports whether the directory has come as far as p. end is the last batch of the last run.
+// covers reports whether the data directory has reached the progress p. end is the last log batch of the last run.
 func (t *timeline) covers(p progress, end uint64) bool {
 	if p.Run <= t.Settled {
 		return true
@@ -87,8 +87,8 @@ func (t timeline) withRun(r timelineRun) timeline {
 	return t
 }
 
-// withRollback returns the timeline after a rollback that a report has revealed. It settles all runs up to the reported
-// one, so the same evidence does not count twice.
+// withRollback returns the timeline updated for a rollback that the peer report p revealed. It marks all runs up to the
+// reported one as settled, so that the same evidence does not count twice.
 func (t timeline) withRollback(r *rollback, p progress) timeline {
 	t.Settled, t.Runs, t.Rollback = max(t.lastRun(), p.Run), nil, r
 	if p.Run == 0 && p.RunID != 0 {

@@ -38,14 +38,14 @@ func (p *peers) offeredFormat() int {
 	return meta.FormatHeld
 }
 
-// anyLacks reports whether some server runs a build without the format. A record above it is then not in effect yet,
-// and a server that is restarted with the hold can still lower its own.
+// anyLacks reports whether some server runs a build that does not support the format. If so, that format is not in
+// effect yet, and a server that restarts with -hold_format can still lower its own recorded format.
 func (p *peers) anyLacks(format int) bool {
 	return slices.ContainsFunc(p.host.Meta().Servers(), func(s *meta.Server) bool { return p.lacks(s.ID, format) })
 }
 
-// formatToAdmit is the format for the record of a joining server. One that holds the format still gets the cluster's,
-// so that replacing a server never turns protections off.
+// formatToAdmit returns the format to record for a joining server. A server started with -hold_format still gets the
+// cluster's format, so that replacing a server never turns protections off.
 func (p *peers) formatToAdmit(server uint64) int {
 	g := p.greetingOf(server)
 	format := max(meta.FormatBase, g.MetaLatest)
@@ -61,7 +61,8 @@ func (p *peers) greetingOf(server uint64) greeting {
 	return p.extra[server]
 }
 
-// recordOwnFormat makes a single server remember that it has used a format, so that a later hold does not lower it.
+// recordOwnFormat records the format that a standalone server uses, so that a later start with -hold_format does not
+// lower it.
 func (c *Cluster) recordOwnFormat() {
 	own := c.Meta().Server(c.id.server)
 	if format := c.offeredFormat(); own != nil && own.Format < format && format > meta.FormatHeld {
@@ -110,8 +111,9 @@ func (c *Cluster) UpgradeStatus() api.UpgradeStatus {
 	return status
 }
 
-// FinalizeUpgrade raises the format to this build's although servers hold it, which ends any rollback. Every server must
-// be reachable and run a build that has the format. It is safe to repeat after a failure.
+// FinalizeUpgrade raises the cluster's format to this build's, overriding -hold_format. Rollback is then no longer
+// possible. Every server must be reachable and run a build that supports the format. It is safe to repeat after a
+// failure.
 func (c *Cluster) FinalizeUpgrade(done func(error)) {
 	var blockers []string
 	status := c.UpgradeStatus()

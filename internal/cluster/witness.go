@@ -24,7 +24,7 @@ type witness struct {
 
 	mu        sync.Mutex
 	seen      map[uint64]progress // by server
-	changed   bool                // seen, since it was last stored
+	changed   bool                // seen has changed since it was last stored
 	members   []string            // see witnessGreeting
 	lost      map[uint64][]uint64 // by server; see progressFrame
 	processes map[uint64]uint64   // by server
@@ -79,7 +79,8 @@ func newWitness(c *Cluster) *witness {
 	return w
 }
 
-// load reads what earlier runs have seen, before the first handshake. Losing it only loses evidence.
+// load reads the peer progress that earlier runs recorded, before the first handshake. If the file is lost, only
+// evidence of rollbacks is lost.
 func (w *witness) load() {
 	recent, _ := w.c.Kept(seenFile)
 	sealed, _ := readFile(w.c.opts.FS, filepath.Join(w.c.opts.Dir, copiesDir, seenFile))
@@ -111,7 +112,9 @@ func (w *witness) greet(from peer.Hello, g *greeting) error {
 		return err
 	}
 	if g.Clock != 0 {
-		w.c.clock.observe(from.Server, g.Clock) // It dates a rollback, which may have set the local clock back too.
+		// Record the peer's clock first: a rollback is timestamped with it, because the local clock may have been set
+		// back too.
+		w.c.clock.observe(from.Server, g.Clock)
 	}
 	w.c.rollbacks.remind(from.Server, told.Seen[w.c.ServerID()])
 	return nil
@@ -133,8 +136,8 @@ func (w *witness) admitProcess(server, process uint64) error {
 	return nil
 }
 
-// refusedAsDuplicate stops a server whose id is in use by a live process, unless it has been part of the cluster in
-// this run and still has peers: the other process is then the clone.
+// refusedAsDuplicate stops this server because another live process uses its id. The exception is a server that has
+// been part of the cluster since it started and still has peers: the other process is then the clone.
 func (w *witness) refusedAsDuplicate(by string) {
 	w.mu.Lock()
 	lasted := w.duplicate.extend(time.Now())
@@ -150,7 +153,7 @@ func (w *witness) answers(server uint64) bool {
 	return w.c.isUp(server) || w.reported(server, func(uint64) bool { return true })
 }
 
-// contested reports whether a peer is connected to another process of a server than this one is.
+// contested reports whether a peer and this server are connected to different processes with the same server id.
 func (w *witness) contested(server uint64) bool {
 	return w.reported(server, func(process uint64) bool { return process != 0 && process != w.processes[server] })
 }

@@ -19,7 +19,7 @@ import (
 const (
 	eventStream = "text/event-stream"
 
-	// keepAlive is the interval of the comments that keep proxies from closing an idle watch.
+	// keepAlive is the interval between the SSE comment lines that keep proxies from closing an idle watch.
 	keepAlive = 15 * time.Second
 )
 

@@ -15,7 +15,7 @@ import (
 // condition is an If-Match or If-None-Match header.
 type condition struct {
 	given    bool
-	revision uint64 // 0 for *
+	revision uint64 // the revision in the ETag; 0 if the header is "*"
 }
 
 func (c condition) matches(e *natskv.Entry) bool {
@@ -43,7 +43,8 @@ func (c *call) conditions() (match, noneMatch condition, err error) {
 }
 
 func (c *call) setETag(revision uint64) {
-	c.w.Header()["ETag"] = []string{`"` + strconv.FormatUint(revision, 10) + `"`} // Set would spell it Etag.
+	// Header.Set would canonicalize the name to "Etag".
+	c.w.Header()["ETag"] = []string{`"` + strconv.FormatUint(revision, 10) + `"`}
 }
 
 func (c *call) conflict(e *natskv.Entry) error {
@@ -76,7 +77,7 @@ func (c *call) get() error {
 	c.w.Header().Set("Content-Disposition", "attachment")
 	c.w.Header().Set("Content-Length", strconv.Itoa(len(e.Value)))
 	limitWrite(c.w)
-	_, _ = c.w.Write(e.Value) // The client has gone.
+	_, _ = c.w.Write(e.Value) // An error means that the client has disconnected.
 	return nil
 }
 
@@ -111,7 +112,9 @@ func (c *call) write(e *natskv.Entry) error {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, c.h.Timeout)
 	defer cancel()
-	// A * depends on whether the latest entry is a value or a marker. A new key needs no read.
+	// "If-Match: *" and "If-None-Match: *" test whether the key exists, so they read its latest entry, which may be a
+	// delete marker, and compare-and-swap on that revision. "If-None-Match: *" skips the read on the first attempt,
+	// because a key that was never written has revision 0.
 	for read := match.given && match.revision == 0; ; read = true {
 		if read {
 			current, err := c.bucket.Last(ctx, c.key)

@@ -41,7 +41,7 @@ func (g *ingest) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h s
 		}
 	}
 	if len(h.Block) != len(m.Header) || &h.Block[0] != &m.Header[0] {
-		own := *m // Other subscribers get it as it was sent.
+		own := *m // Copy the message, so that other subscribers receive it unmodified.
 		own.Header, m = h.Block, &own
 	}
 	return m, h, refused

@@ -27,7 +27,7 @@ const (
 func keyRoutes() []route {
 	return []route{
 		{subject: api.RangeSubject + "*.>", kind: "key_range_response", handle: keyHandler(keysCall.page), reads: true},
-		// Only a dry run is forwarded as a request, and that is a read.
+		// A delete is forwarded to another server as a request only if it is a dry run, so the route counts as a read.
 		{subject: api.DeleteKeysSubject + "*.>", kind: "key_delete_response", handle: keyHandler(keysCall.remove), reads: true},
 	}
 }
@@ -51,7 +51,8 @@ func keyHandler(handle func(keysCall)) func(*call) {
 		switch {
 		case !isBucket(name) || k.prefix == "" || !strings.HasPrefix(k.filter, k.prefix) || !subject.Valid(k.filter):
 			c.refuse(api.ErrKeysRequest.With("the subject must end in KV_BUCKET.$KV.BUCKET.FILTER"))
-		case !c.by.canPublish(c.subject()): // The * of an import also matches the token >.
+		// Check the filter again, because a * in a service import also matches a literal > token.
+		case !c.by.canPublish(c.subject()):
 			c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the request needs permission for all of %q", c.subject())))
 		default:
 			if k.cs = c.find(name); k.cs != nil {
@@ -90,7 +91,8 @@ func (c keysCall) page() {
 	case req.MaxBytes < 0 || req.MaxBytes > api.RangeBytesMax:
 		c.refuse(api.ErrKeysRequest.With(fmt.Sprintf("max_bytes must be 1 to %d", api.RangeBytesMax)))
 		return
-	case c.by.denied(directPrefix + c.cs.Name() + "." + c.filter): // A key that is denied to gets must not leak through a page.
+	// A range read must not reveal keys that the user may not read with a direct get.
+	case c.by.denied(directPrefix + c.cs.Name() + "." + c.filter):
 		c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the user is denied gets of some keys in %q", c.filter)))
 		return
 	}
@@ -115,7 +117,7 @@ func (c keysCall) page() {
 	})
 }
 
-// remove answers one step of a delete by filter.
+// remove handles one batch of a delete by filter.
 func (c keysCall) remove() {
 	var req api.DeleteKeysRequest
 	if !api.EmptyRequest(c.body) && !c.decode(&req) {
@@ -166,7 +168,7 @@ func (c keysCall) checkRemove(req *api.DeleteKeysRequest) *api.Error {
 	return nil
 }
 
-// count answers a dry run.
+// count handles the dry run of a delete by filter: it counts the matching keys.
 func (c keysCall) count(req *api.DeleteKeysRequest) {
 	c.scan(func(m *stream.Stream) (any, error) {
 		resp := &api.DeleteKeysResponse{Header: c.header()}

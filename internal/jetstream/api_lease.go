@@ -18,8 +18,9 @@ import (
 // leasePage is the number of leases in one reply to a listing.
 const leasePage = 4096
 
-// leaseRoutes are the requests about leases: CLEAT.LEASE.<verb>.<bucket>, with the id of a lease after it for some.
-// They name a bucket and not a stream, so leaseHandler looks it up. A renewal can be repeated like a read.
+// leaseRoutes returns the routes of the lease API: CLEAT.LEASE.<verb>.<bucket>, followed by a lease id for some verbs.
+// The subjects name a bucket instead of a stream, so leaseHandler looks up the stream. A renewal is safe to retry, like
+// a read.
 func leaseRoutes() []route {
 	return []route{
 		{subject: "CLEAT.LEASE.GRANT.*", kind: "lease_response", handle: leaseHandler(leaseCall.grant), decides: true},
@@ -85,7 +86,8 @@ func (c leaseCall) scope() subject.Scope {
 	return c.by.writable(c.tokens[3]).And(c.narrowed)
 }
 
-// forwardable returns the call with the sender's scope as its body, because another server gets nothing else of it.
+// forwardable returns a copy of the call whose body is the sender's scope (the keys that it may write), because
+// forwarding passes nothing else about the sender to the other server.
 func (c leaseCall) forwardable(scope subject.Scope) leaseCall {
 	far := *c.call
 	if far.body = nil; scope != "" {
@@ -166,7 +168,7 @@ func (c leaseCall) list() {
 	})
 }
 
-// atKeeper calls fn on the bucket's leader, or has the request answered there.
+// atKeeper calls fn if this server leads the bucket, and otherwise forwards the request to the leader.
 func (c leaseCall) atKeeper(fn func(*leaseKeeper, *stream.Stream)) {
 	c.atLeader(c.cs, func() {
 		h, m := c.svc.of(c.cs), c.cs.Machine()

@@ -48,7 +48,7 @@ func (c keysCall) readAt() {
 }
 
 func (c keysCall) readAtHere(m *stream.Stream, req *api.ReadAtRequest) {
-	held := m.Freeze() // Not a view: a long page would block writes.
+	held := m.Freeze() // Use a frozen state, because holding a view for a long page would block writes.
 	defer held.Release()
 	var resp *api.ReadAtResponse
 	var err error
@@ -76,7 +76,7 @@ func (c keysCall) readAtHere(m *stream.Stream, req *api.ReadAtRequest) {
 	}
 }
 
-// resolveMoment returns the moment that a request names, if the archive can reconstruct it.
+// resolveMoment returns the past time and revision that a request names, if the archive can reconstruct that state.
 func resolveMoment(a *changelog.Archive, req *api.ReadAtRequest, last uint64, now int64) (at changelog.Moment, _ *api.Error) {
 	var name string
 	if req.Revision != nil {

@@ -8,8 +8,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// attribute returns a message with its writer if the stream is audited. Every bucket drops a writer that the sender
-// supplied, so that enabling audit later cannot make a forged one look real.
+// attribute returns the message with the writer header set if the stream is audited. Every bucket strips a writer
+// header that the sender supplied, so that a forged one cannot look real if audit is enabled later.
 func (g *ingest) attribute(m *broker.Msg, cfg *api.StreamConfig) *broker.Msg {
 	writer := g.h.svc.writerFor(g.h.stream, cfg, m.Client)
 	if writer == "" && (!g.h.bucket || len(m.Header) == 0) {
@@ -19,7 +19,7 @@ func (g *ingest) attribute(m *broker.Msg, cfg *api.StreamConfig) *broker.Msg {
 	if len(header) == len(m.Header) && &header[0] == &m.Header[0] {
 		return m
 	}
-	own := *m // Other subscribers get it as it was sent.
+	own := *m // Copy the message, so that other subscribers receive it unmodified.
 	own.Header = header
 	return &own
 }

@@ -41,8 +41,8 @@ func (c streamCall) unlessConsumersExceed(cfg *api.StreamConfig, fn func()) {
 	})
 }
 
-// inheritMaxBatch gives a pull consumer without max_batch the server's limit. An existing consumer that has none keeps it that
-// way, so that repeating its creation stays idempotent.
+// inheritMaxBatch sets max_batch to the server's limit for a pull consumer that specifies none. An existing consumer
+// without max_batch is left unchanged, so that repeating its create request stays idempotent.
 func (c consumerCall) inheritMaxBatch(cs *cluster.Stream, q *api.ConsumerCreateRequest) *api.Error {
 	cfg, limit := &q.Config, c.svc.opts.Limits.MaxRequestBatch
 	if limit <= 0 || cfg.DeliverSubject != "" || cfg.MaxRequestBatch > 0 {

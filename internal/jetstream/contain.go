@@ -17,7 +17,7 @@ func (s *Service) logPanic(account, subject string, value any) {
 	s.log.Error("Request handler panicked", "account", account, "subject", subject, "error", value, "stack", string(debug.Stack()))
 }
 
-// contain answers an API request whose handler panics.
+// contain recovers from a panic in an API handler and replies with an error.
 func (c *call) contain() {
 	if p := recover(); p != nil {
 		c.svc.logPanic(c.account.broker.Name(), c.subject(), p)
@@ -25,7 +25,7 @@ func (c *call) contain() {
 	}
 }
 
-// contained returns fn for use as a step of the request on another goroutine.
+// contained wraps fn with panic recovery, for a step of the request that runs on another goroutine.
 func (c *call) contained(fn func()) func() {
 	return func() {
 		defer c.contain()
@@ -33,7 +33,7 @@ func (c *call) contained(fn func()) func() {
 	}
 }
 
-// containError runs a step of the request whose caller answers it, and returns a panic as an error.
+// containError runs fn and converts a panic into an error. The caller sends the reply.
 func (c *call) containError(fn func() error) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -44,7 +44,7 @@ func (c *call) containError(fn func() error) (err error) {
 	return fn()
 }
 
-// contain answers a publish that panics while it is parsed or admitted.
+// contain recovers from a panic while a publish is parsed or admitted, and replies with an error.
 func (g *ingest) contain(m *broker.Msg) {
 	if p := recover(); p != nil {
 		g.h.svc.logPanic(g.h.account.Name(), m.Subject, p)
@@ -69,7 +69,7 @@ func (h *hosted) notifyOne(p part, method func(part)) {
 	method(p)
 }
 
-// contain answers a direct get that panics before it is read.
+// contain recovers from a panic in a direct get before the read starts, and replies with an error.
 func (d *direct) contain(m *broker.Msg) {
 	if p := recover(); p != nil {
 		d.h.svc.logPanic(d.h.account.Name(), m.Subject, p)
@@ -78,7 +78,8 @@ func (d *direct) contain(m *broker.Msg) {
 	}
 }
 
-// contain answers a direct get that panics while it is read. The get does not return to the pool.
+// contain recovers from a panic during the read of a direct get, and replies with an error. g is not returned to the
+// pool.
 func (g *get) contain() {
 	if p := recover(); p != nil {
 		g.d.h.svc.logPanic(g.d.h.account.Name(), g.asked.Subject, p)

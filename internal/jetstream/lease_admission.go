@@ -68,21 +68,23 @@ func (g *leaseGate) admit(h *hosted, m *broker.Msg, name string) (*broker.Msg, *
 		case scope == "":
 		case h.svc.cluster.Understands(meta.FormatLeaseScopes):
 			header = stream.WithLeaseScope(header, id, scope)
-		case local != nil && !local.Leases().Usable(id, scope): // In format 8, only a local replica can check.
+		// In format 8 the command cannot carry the scope, so only a local replica can check it.
+		case local != nil && !local.Leases().Usable(id, scope):
 			return m, api.ErrLeaseUseDenied
 		}
 	case ephemeral && kv.OperationOf(header) == kv.Put && g.enable(h):
 		header = stream.WithHeader(header, api.HeaderSession, api.SessionID(m.Client.Session()))
 	}
-	own := *m // Other subscribers get it as it was sent.
+	own := *m // Copy the message, so that other subscribers receive it unmodified.
 	own.Header = header
 	return &own, nil
 }
 
 var errMalformedLease = api.ErrLeaseInvalid.With("the lease id is malformed; use the id that the grant returned")
 
-// enable makes sure that the stream acts on the lease headers of the next message, and reports whether the cluster's
-// format allows that. A stream that was last configured at an earlier format needs a command for it.
+// enable ensures that the stream honors lease headers from the next message on, and reports whether the cluster's
+// format allows that. A stream that was last configured under an earlier format needs a stream.KindLeasesOn command
+// first.
 func (g *leaseGate) enable(h *hosted) bool {
 	if m := h.stream.Machine(); g.on.Load() || m != nil && m.LeasesOn() {
 		return true

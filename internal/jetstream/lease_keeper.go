@@ -17,11 +17,12 @@ const (
 	// leaseRound is the pause between two checks of a bucket's leases.
 	leaseRound = 200 * time.Millisecond
 
-	// leaseStall is the longest time between two confirmations of leadership that counts against leases in full. After
-	// a longer one, this server was paused or had no quorum, and holders could not renew.
+	// leaseStall is the longest gap between two leadership confirmations that is fully deducted from lease TTLs. A
+	// longer gap means that this server was paused or had no quorum, so holders could not renew.
 	leaseStall = time.Second
 
-	// leaseBatch bounds the leases, and the keys of more than one lease, in one command.
+	// leaseBatch bounds the number of leases in one command, and their total number of keys unless there is only one
+	// lease.
 	leaseBatch = 4096
 )
 
@@ -29,13 +30,13 @@ const (
 // Deadlines exist only here, on the monotonic clock, so a renewal writes nothing. See docs/adr/0030-leases.md.
 type leaseKeeper struct {
 	h       *hosted
-	running atomic.Bool // the goroutine of run
+	running atomic.Bool // the run goroutine is active
 	stopped chan struct{}
 	stop    sync.Once
 	queue   renewalQueue // used on every server, whether it leads or not
 
 	mu        sync.Mutex
-	term      uint64 // that the fields below belong to
+	term      uint64 // the Raft term that the fields below belong to
 	tookOver  bool   // stream.KindLeaseTakeover is applied, or there was no lease to take over
 	deadlines map[string]*leaseDeadline
 }
@@ -44,8 +45,8 @@ type leaseDeadline struct {
 	at      time.Time
 	ttl     time.Duration
 	renewed bool // in this term
-	ending  bool // its end is decided, so it must not be renewed any more
-	listed  bool // by the check in progress
+	ending  bool // the lease is being ended, so renewals must be refused
+	listed  bool // seen by the check in progress
 }
 
 func newLeaseKeeper(h *hosted) part {
@@ -66,7 +67,8 @@ func (k *leaseKeeper) LeaderChanged() {
 	k.wake()
 }
 
-// enter forgets the deadlines of another term, and reports whether this server leads in the given one. k.mu is held.
+// enter reports whether this server is the leader in term, and discards the deadlines of any earlier term. k.mu is
+// held.
 func (k *leaseKeeper) enter(term uint64, m *stream.Stream) bool {
 	if term != k.h.stream.Term() {
 		return false
@@ -103,11 +105,11 @@ func (k *leaseKeeper) run() {
 		}
 	}
 	k.running.Store(false)
-	k.wake() // A lease may have been granted since the last look.
+	k.wake() // A lease may have been granted since the last call to work.
 }
 
-// deadline returns the deadline of a lease. One that is new to this leader has its whole TTL, unless it has used up its
-// extensions. k.mu is held.
+// deadline returns the deadline of a lease. A lease that this leader sees for the first time gets its full TTL, unless
+// it has exceeded stream.LeaseExtensionsMax. k.mu is held.
 func (k *leaseKeeper) deadline(l *stream.Lease, ttl time.Duration, now time.Time) *leaseDeadline {
 	d := k.deadlines[l.ID]
 	if d == nil {
@@ -156,7 +158,8 @@ type leaseCheck struct {
 	leases    []stream.Lease
 	sessions  sessionCensus
 
-	// Deadlines only move later. So nothing needs to be done before idleUntil, while the term and the table stay the same.
+	// Deadlines only move later, so no check is needed before idleUntil unless the term or the lease table's version
+	// changes.
 	term, version uint64
 	idleUntil     time.Time
 }
@@ -198,14 +201,15 @@ func (r *leaseCheck) run(m *stream.Stream, term uint64) {
 			return
 		}
 		r.k.mu.Lock()
-		for _, id := range ids { // A connection may start a session with the same id again.
+		for _, id := range ids { // Forget the deadlines, because a connection may start a new session with the same id.
 			delete(r.k.deadlines, id)
 		}
 		r.k.mu.Unlock()
 	}
 }
 
-// takeOver records, once in a term, that the leases get their TTL anew. It reports whether that is done.
+// takeOver commits, once per term, the command that records that a new leader has restarted the lease TTLs. It reports
+// whether that step is complete.
 func (r *leaseCheck) takeOver(m *stream.Stream, term uint64) bool {
 	k := r.k
 	k.mu.Lock()
@@ -225,8 +229,8 @@ func (r *leaseCheck) takeOver(m *stream.Stream, term uint64) bool {
 	return true
 }
 
-// review updates the deadlines. It returns the leases that are due, and those whose extensions are to be reset. held has
-// the ids of the sessions that have an open connection.
+// review updates the deadlines. It returns the expired leases, and the renewed leases whose Extensions count must be
+// reset. held contains the ids of the sessions that have an open connection.
 func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool) (due []stream.Lease, renewed []string) {
 	k := r.k
 	k.mu.Lock()
@@ -234,7 +238,8 @@ func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool)
 	if !k.enter(term, m) {
 		return nil, nil
 	}
-	now, sessionTTL := time.Now(), m.Config().SessionTTL()+leaseRound // The connection may outlast this check by a round.
+	// Add leaseRound, because the connection may stay open until the next check.
+	now, sessionTTL := time.Now(), m.Config().SessionTTL()+leaseRound
 	if gap := now.Sub(r.confirmed); gap > leaseStall {
 		for _, d := range k.deadlines {
 			d.at = now.Add(min(d.at.Sub(now)+gap-leaseRound, d.ttl))
@@ -262,7 +267,8 @@ func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool)
 			r.idleUntil = d.at
 		}
 	}
-	// A lease that was granted during this check may lose its deadline here. It then gets a later one.
+	// This may drop the deadline of a lease that was granted during this check. That is safe: the lease gets a later
+	// one.
 	maps.DeleteFunc(k.deadlines, func(_ string, d *leaseDeadline) bool {
 		gone := !d.listed
 		d.listed = false

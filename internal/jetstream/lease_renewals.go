@@ -45,11 +45,12 @@ const (
 	renewalsMax = 1024                   // in one batch
 )
 
-// renewalQueue gathers the renewals of a bucket that arrive at this server, so that they share a request to the leader, a
-// confirmation of its leadership, and a write to each client. Those wake-ups are most of a renewal's cost.
+// renewalQueue batches the renewals for one bucket that arrive at this server. A batch shares one request to the
+// leader, one leadership confirmation, and one write to each client. The wake-ups for those steps are most of a
+// renewal's cost.
 //
-// Gathering helps only if renewals keep arriving while others wait. A client that waits for each reply would be slowed
-// down until its leases expire, so the window closes again when arrivals stop early in it.
+// Batching helps only if renewals keep arriving while others wait. It would slow down a client that waits for each
+// reply until its leases expired, so batching is switched off again if arrivals stop early in the batching window.
 type renewalQueue struct {
 	mu      sync.Mutex
 	waiting []renewal
@@ -93,7 +94,7 @@ func (q *renewalQueue) flush(h *hosted) {
 	}
 }
 
-// renew has the bucket's leader decide a batch of renewals, and answers them.
+// renew submits a batch of renewals to the bucket's leader, and replies to the clients.
 func (h *hosted) renew(batch []renewal) {
 	defer batch[0].call.contain()
 	cs, svc := h.stream, h.svc
@@ -134,7 +135,7 @@ func (h *hosted) renew(batch []renewal) {
 	})
 }
 
-// renewAtLeader answers one renewal, which is forwarded by itself if necessary.
+// renewAtLeader handles a single renewal, forwarding it unbatched to the leader if necessary.
 func (c leaseCall) renewAtLeader(r renewal) {
 	far := c.forwardable(r.scope)
 	r.call = far.call
@@ -228,7 +229,8 @@ func (k *leaseKeeper) renew(batch []renewal, done func()) {
 	}
 }
 
-// extend moves the deadlines of a batch. It returns the leases whose renewal must be in the log before it is confirmed.
+// extend moves the deadlines of a batch forward. It returns the leases whose renewal must be committed to the Raft log
+// before it is acknowledged.
 func (k *leaseKeeper) extend(m *stream.Stream, term uint64, batch []renewal) (logged []string, leads bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -252,7 +254,8 @@ func (k *leaseKeeper) extend(m *stream.Stream, term uint64, batch []renewal) (lo
 			d.at = now.Add(l.TTL)
 		default:
 			d.at, d.renewed = now.Add(l.TTL), true
-			// The next leader would not restart the TTL of a lease without extensions, so it has to learn of this renewal.
+			// The next leader would not restart the TTL of a lease that has used up its extensions, so this renewal
+			// must be logged.
 			if l.Extensions >= stream.LeaseExtensionsMax || l.Extensions == stream.LeaseExtensionsMax-1 && !k.tookOver {
 				logged = append(logged, r.id)
 			}

@@ -10,8 +10,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// hdrScope carries the keys that a sender may write from its own server to the bucket's. It can only take permissions
-// away, so it needs no authentication. It is never stored.
+// hdrScope carries the set of keys that a sender may write from the sender's server to the bucket's server. It can only
+// restrict permissions, so it needs no authentication. It is never stored.
 const hdrScope = "Cleat-Scope"
 
 // scopeIn returns the scope in a header, which is empty if there is none.

@@ -14,7 +14,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// presenceRoute is the request by which a bucket's leader asks another server for connections.
+// presenceRoute is the request by which a bucket's leader asks another server about the client connections with given
+// names.
 //
 //	request: | name 8 | ...
 //	reply:   | name 8 | conn 8 | age 8 | ended 8 | ...    see broker.Presence; little endian
@@ -58,7 +59,8 @@ func decodePresence(b []byte) (all []broker.Presence) {
 	return all
 }
 
-// sighting is a connection that a server has reported. The times are log times, and err on the side of a shorter life.
+// sighting is a client connection that a server has reported. opened and aliveAt are in log time, and are estimated so
+// that they understate the connection's lifetime.
 type sighting struct {
 	conn            uint64
 	opened, aliveAt int64
@@ -143,8 +145,9 @@ func (s *sessionCensus) ask(names []uint64) map[uint64][]sighting {
 // matchSessions matches the sessions of one name with the connections of that name. It marks the sessions that have an
 // open connection in held, and returns those whose Conn or Since must change.
 //
-// A session passes to another connection only if that can be nothing but its client reconnecting: it is the only one with
-// the name, it was not open together with the session's own, and no other client's session waits for it.
+// A session moves to another connection only if that connection must be the same client reconnecting: it is the only
+// open connection with the name, it was never open at the same time as the session's connection, and no other client's
+// session could claim it.
 func matchSessions(sessions []stream.Lease, seen []sighting, now int64, held map[string]bool) (binds []stream.Lease) {
 	if len(sessions) == 1 && len(seen) == 1 && seen[0].conn == sessions[0].Conn { // The usual case.
 		held[sessions[0].ID] = seen[0].open
@@ -173,7 +176,7 @@ func matchSessions(sessions []stream.Lease, seen []sighting, now int64, held map
 		at, writes := wrote[other.conn]
 		switch {
 		case reported && (other.opened+int64(reconnectOverlap) < own.aliveAt || writes && at < own.aliveAt):
-			l.Since = now // Record that both were open at once, also for later leaders.
+			l.Since = now // Record for later leaders that both connections were open at the same time.
 			binds = append(binds, l)
 		case !own.open:
 			orphans = append(orphans, l)

@@ -8,8 +8,8 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 )
 
-// unlessOffline calls fn unless no server with a replica of the stream can be reached. An update could not take effect
-// then, and a change of the replicas would wait for data that only those servers have.
+// unlessOffline calls fn, or refuses the request if all replicas of the stream are unreachable. In that case an update
+// could not take effect, and a change of the replica set would wait for data that only the unreachable servers have.
 func (c streamCall) unlessOffline(name string, fn func()) {
 	cl := c.svc.cluster
 	cs := cl.Stream(c.account.broker.Name(), name)

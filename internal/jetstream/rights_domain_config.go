@@ -34,7 +34,8 @@ func DeniedConfigInOtherDomain(p *auth.Permissions, a *broker.Account, subj stri
 	if rest, ok = strings.CutPrefix(rest, "API."); !ok {
 		return false
 	}
-	// The other server refuses a body that does not decode. What was decoded is checked, in case it is more lenient.
+	// Ignore decoding errors, because the other server refuses a malformed body. The part that did decode is still
+	// checked, in case that server is more lenient.
 	decode := func(into any) { _ = json.NewDecoder(bytes.NewReader(body)).Decode(into) }
 	d := otherDomain{p, a, "$JS." + domain + ".API."}
 	switch {
@@ -65,7 +66,8 @@ type otherDomain struct {
 	prefix  string // of that domain's API
 }
 
-// nameOf returns the name under which the user reaches a subject of that domain. reserved is set for buckets and APIs.
+// nameOf maps a subject in the other domain to the subject that the user addresses it by. reserved is set for bucket
+// and API subjects.
 func (d otherDomain) nameOf(there string) (name string, reserved bool) {
 	switch {
 	case strings.HasPrefix(there, apiPrefix):
@@ -128,7 +130,7 @@ func (d otherDomain) mayRepublish(r *api.SubjectTransform) bool {
 		return d.rights.CanPublish(d.prefix + ">")
 	}
 	name, reserved := d.nameOf(t.Range())
-	if strings.HasPrefix(name, "*") || name == ">" { // It may produce the name of any bucket.
+	if strings.HasPrefix(name, "*") || name == ">" { // A leading wildcard may produce the subject of any bucket.
 		return d.rights.CanPublish(d.prefix+">") && !d.rights.DeniesPublish(name)
 	}
 	return d.rights.CanPublish(name) || !reserved && d.rights.CanPublish(d.prefix+">") && !d.rights.DeniesPublish(name)

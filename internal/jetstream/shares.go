@@ -2,9 +2,9 @@ package jetstream
 
 import "sync"
 
-// sharedPool divides a server-wide resource between accounts (ADR 29). An account may hold at most as much as is still
-// free afterward, out of twice the limit. Alone it therefore gets the whole limit, the next one half of it, and so on.
-// Every account can always get the minimum, whatever the others hold.
+// sharedPool divides a server-wide resource between accounts (ADR 29). The pool's capacity is twice the limit, and an
+// account may hold at most as much as remains free after its request. The first account can therefore get the whole
+// limit, the next one half of it, and so on. Every account can always get the minimum, whatever the others hold.
 type sharedPool struct {
 	limit, minimum int64
 

@@ -7,11 +7,12 @@ import (
 	"time"
 )
 
-// The monitoring port needs no credentials, so the time that it may spend is bounded. Requests of one class run one at
-// a time and draw on a budget; when that is used up they wait, and when too many wait they get status 429.
+// The monitoring port needs no credentials, so the time spent serving it is bounded. Requests of one class run one at a
+// time and share a time budget. When the budget is used up they wait, and when too many are waiting they get status
+// 429.
 const (
-	throttleShare   = 10              // a class may work for one part in this many of the time
-	throttleBurst   = 5 * time.Second // of work that it may save up
+	throttleShare   = 10              // a class may use 1/throttleShare of the elapsed time
+	throttleBurst   = 5 * time.Second // unused budget that a class may accumulate
 	throttleWaitMax = 15 * time.Second
 	throttleQueue   = 64
 )
@@ -20,7 +21,7 @@ const (
 type throttle struct {
 	turn    chan struct{} // held by the running request, which owns paidOff
 	waiting atomic.Int32
-	paidOff time.Time // when the work done so far is paid for
+	paidOff time.Time // when the budget will have covered the work done so far
 }
 
 func newThrottle() *throttle { return &throttle{turn: make(chan struct{}, 1)} }
@@ -60,8 +61,8 @@ func (t *throttle) do(r *http.Request, work func()) bool {
 	return true
 }
 
-// throttled serves a handler within a budget of its own, and a request for digests within another, so that a flood of
-// one kind of request starves no other.
+// throttled gives a handler its own time budget, and digest requests a separate one, so that a flood of one kind of
+// request does not starve the others.
 func throttled(h http.Handler) http.Handler {
 	plain, digests := newThrottle(), newThrottle()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

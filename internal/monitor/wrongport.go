@@ -22,7 +22,9 @@ func (l wrongPortListener) Accept() (net.Conn, error) {
 		return c, err
 	}
 	return &silentConn{c, time.AfterFunc(silence, func() {
-		_, _ = c.Write([]byte(greeting)) // A failure means that the client has gone. Its reply is not HTTP, so it closes the connection.
+		// A failed write means that the client has gone. A NATS client's reply is not HTTP, so the HTTP server then
+		// closes the connection.
+		_, _ = c.Write([]byte(greeting))
 	})}, nil
 }
 

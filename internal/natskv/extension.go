@@ -12,10 +12,10 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// errIgnored is the error of a request that the server is known to ignore. It counts as one without responders.
+// errIgnored is returned for a request that the server is known to ignore. It wraps nats.ErrNoResponders.
 var errIgnored = fmt.Errorf("the server ignores cleat's own requests: %w", nats.ErrNoResponders)
 
-// probePause is how long Request waits before each step of finding out why there is no reply.
+// probePause is how long Request waits for a reply before it sends each probe that checks whether the server is cleat.
 const probePause = 250 * time.Millisecond
 
 // Request sends one of cleat's own API requests about a stream, and returns the reply. subject follows the API prefix,

@@ -87,13 +87,14 @@ func (b *Bucket) DeleteKeys(ctx context.Context, filter string, req api.DeleteKe
 	}
 }
 
-// Unsupported reports whether a request about many keys failed because the server, or the cluster's format, lacks it.
+// Unsupported reports whether a multi-key request failed because the server or the cluster's format does not support
+// it.
 func Unsupported(err error) bool {
 	var refused *jetstream.APIError
 	return errors.Is(err, nats.ErrNoResponders) || errors.As(err, &refused) && uint16(refused.ErrorCode) == api.ErrRequiredAPILevel.ErrCode
 }
 
-// Denied reports whether a request about many keys failed because the user lacks a permission.
+// Denied reports whether a multi-key request failed because the user lacks a permission.
 func Denied(err error) bool {
 	var refused *jetstream.APIError
 	return errors.Is(err, nats.ErrPermissionViolation) || errors.As(err, &refused) && refused.Code == api.ErrKeysDenied.Code

@@ -11,8 +11,8 @@ import (
 	"github.com/cleatkv/cleat/internal/config"
 )
 
-// claimedLimits returns the JetStream limits in an account's JWT. For an account with tiers, see accounts.tiers, they
-// are all unlimited.
+// claimedLimits returns the JetStream limits in an account's JWT. For an account with tiered limits they are all
+// unlimited; see accounts.tiers.
 func claimedLimits(a *operator.Account) (limits api.AccountLimits, ok bool) {
 	if a == nil || !a.Claims.Limits.IsJSEnabled() || a.Claims.Expires != 0 && a.Claims.Expires <= time.Now().Unix() {
 		return limits, false

@@ -16,9 +16,9 @@ const tcpListen = 10
 // relayCheck makes unauthenticated requests read the socket table one at a time.
 var relayCheck sync.Mutex
 
-// relaysOtherHosts reports whether the local process at the other end of a connection also serves a connection from another
-// host. A TCP proxy does so while it forwards one, and unlike a header, the caller cannot hide that. Without /proc it
-// returns false.
+// relaysOtherHosts reports whether the local process at the other end of a connection also serves a connection from
+// another host, as a TCP proxy does while it forwards. A remote caller can omit a forwarding header, but cannot hide
+// that socket. Without /proc it returns false.
 func relaysOtherHosts(peer, local netip.AddrPort) bool {
 	relayCheck.Lock()
 	defer relayCheck.Unlock()
@@ -49,8 +49,8 @@ func addrPort(ip net.IP, port uint64) netip.AddrPort {
 	return netip.AddrPortFrom(a.Unmap(), uint16(port))
 }
 
-// relays is relaysOtherHosts for a socket table. files lists the open files of a socket's process, or nil if they cannot be
-// read. All sockets of the same user count then.
+// relays implements relaysOtherHosts for a given socket table. files returns the open files of the process that owns a
+// socket, or nil if they cannot be read. In that case, all sockets of the same user are attributed to the process.
 func relays(sockets []tcpSocket, peer, local netip.AddrPort, files func(inode uint64) []string) bool {
 	i := slices.IndexFunc(sockets, func(s tcpSocket) bool { return s.local == peer && s.remote == local })
 	if i < 0 {

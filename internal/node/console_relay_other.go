@@ -4,5 +4,5 @@ package node
 
 import "net/netip"
 
-// relaysOtherHosts needs the socket table of Linux.
+// relaysOtherHosts always returns false here, because detecting a local proxy needs Linux's socket table.
 func relaysOtherHosts(_, _ netip.AddrPort) bool { return false }

@@ -78,7 +78,7 @@ func (n *node) dialInProcess(r *http.Request) (net.Conn, error) {
 	return client, nil
 }
 
-// relayed is a connection that stands for a remote client.
+// relayed is an in-process connection that represents a remote HTTP client.
 type relayed struct {
 	net.Conn
 	remote net.Addr

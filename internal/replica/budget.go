@@ -2,8 +2,9 @@ package replica
 
 import "sync/atomic"
 
-// budgetStep is the unit in which batches are charged, which keeps the shared counter off the path of most commands. A
-// queue may always hold that much, so that a flood of one group does not stop the small writes of another.
+// budgetStep is the unit in which batches are charged to a Budget, so most commands never touch the shared counter. A
+// queue may always hold this many bytes, so that a flood of writes to one Raft group does not block small writes to
+// another.
 const budgetStep = 4 << 10
 
 // Budget bounds the memory of the commands that the groups of one account have accepted and not yet applied. Concurrent

@@ -2,25 +2,26 @@ package replica
 
 import "time"
 
-// Clients that wait for each acknowledgement split into two groups: one is in the round in flight, and the other waits for
-// the next. Each put then takes two rounds. If the leader delays the next round until the clients of the previous one are
-// back, all of them share one round and one fsync. See docs/adr/0036-gathering-and-backpressure.md.
+// Clients that wait for each acknowledgement split into two groups: one has its puts in the replication round in
+// flight, and the other waits for the next round. Each put then takes two rounds. If the leader delays the next round
+// until the clients that it just acknowledged have sent their next puts, all clients share one round and one fsync
+// (group commit). See docs/adr/0036-gathering-and-backpressure.md.
 const (
 	gatherFrom = 8               // commands; lighter traffic is never delayed
 	gatherUpTo = packCommandsMax // larger rounds gain little, and would leave the CPU idle during the fsync
 
-	// A wait lasts at most as long as an fsync, within these bounds.
+	// The leader waits for more commands for at most the duration of one fsync, clamped to these bounds.
 	gatherWaitMin = 3 * time.Millisecond
 	gatherWaitMax = 20 * time.Millisecond
 
 	gatherPauseMax = 256 // rounds without a wait, after repeated failures
 
-	slowSync = time.Millisecond // below it, a round of a single voter is too cheap to wait for
+	slowSync = time.Millisecond // with a single voter and faster fsyncs, rounds are too cheap to delay
 )
 
-// gathering decides whether a leader delays its next round for the commands that it expects. A wait has failed if they do
-// not come, or if many others arrive during the round, because then commands do not follow acknowledgements. Failures make
-// waits exponentially rarer.
+// gathering decides whether a leader delays its next replication round to batch the commands that it expects. A wait
+// counts as failed if those commands do not arrive, or if many others arrive during the round, because then clients are
+// not waiting for acknowledgements before they send. After failures, waits back off exponentially.
 type gathering struct {
 	want     int           // pending commands that end the wait; 0 if there was no wait for this round
 	deadline time.Duration // by the shard's clock
@@ -29,7 +30,8 @@ type gathering struct {
 	paused int // rounds without a wait that are left
 }
 
-// completed judges the wait before a round that has answered some commands while others became pending, and plans the next.
+// completed is called when a round ends. It evaluates the wait that preceded the round, and plans the next wait.
+// answered is the number of commands in the round, and pending is the number queued for the next one.
 func (g *gathering) completed(now, sync time.Duration, answered, pending int) {
 	switch {
 	case g.want == 0:
@@ -57,7 +59,7 @@ func (g *gathering) waits(now time.Duration, pending *pendingProposals) bool {
 func completeRound(r *Replica, p *pack) {
 	f, now, sync := &r.inflight, r.shard.now, r.shard.writes.sync.value()
 	f.pipeline.completed(now, p.started, sync)
-	timed := sync > 0 // A clock that stands still would never end a wait.
+	timed := sync > 0 // Never wait if the clock does not advance, because the deadline would never pass.
 	if !timed || f.rounds > 0 || f.pipeline.open() || sync < slowSync && soleVoter(r.conf, r.cfg.ID) {
 		f.gathering.want = 0
 		return

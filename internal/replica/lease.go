@@ -38,16 +38,18 @@ type LeaseConfig struct {
 	// Clock is monotonic and never negative. Any goroutine calls it.
 	Clock func() time.Duration
 
-	// CountsSuspend says that Clock keeps running while the host is suspended. Otherwise the member respects leases but
-	// holds none.
+	// CountsSuspend is true if Clock keeps running while the host is suspended. If it is false, the member honors other
+	// members' leases but never holds one.
 	CountsSuspend bool
 
 	Stats *LeaseStats
 }
 
-// LeaseScope is a state machine's knowledge of how its commands affect reads. The replica's owner calls it.
+// LeaseScope is implemented by a state machine to report which reads its commands affect. Only the goroutine that owns
+// the replica calls it.
 type LeaseScope interface {
-	// Revision is 0 while the applied state disables read leases. Otherwise it changes whenever the results of Affects may.
+	// Revision is 0 while the applied state disables read leases. Otherwise it changes whenever Affects may start to
+	// return different results.
 	Revision() uint64
 
 	// Enables reports whether a command may enable read leases.
@@ -66,8 +68,8 @@ type LeaseStats struct {
 	Timeouts   atomic.Uint64 // times that writes waited for a lease to expire
 }
 
-// leaseRequest is the context of a read index request that also asks for a lease. It starts like the context of any read.
-// The answer echoes it, so a holder keeps no state for requests in flight.
+// leaseRequest is the context of a ReadIndex request that also asks for a read lease. Its encoding begins like that of
+// an ordinary read context. The response echoes it, so a holder keeps no state for requests in flight.
 type leaseRequest struct {
 	incarnation uint64
 	epoch       uint64 // see leaseHolder.epoch

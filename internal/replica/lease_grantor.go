@@ -11,16 +11,17 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// leaseGrantor grants read leases, and keeps the commit index from passing their holders. Raft advances the commit index
-// only up to acknowledgements that it has seen, so the grantor caps them, including the leader's own.
+// leaseGrantor grants read leases, and keeps the commit index from passing an entry that a lease holder lacks. Raft
+// advances the commit index only as far as the append acknowledgements that it has seen, so the grantor caps them,
+// including the leader's own.
 type leaseGrantor struct {
 	r *Replica
 
-	// Of every member. Times are by LeaseConfig.Clock.
+	// State that every member keeps. Times are by LeaseConfig.Clock.
 	supportedUntil time.Duration // when the leases that this member may have helped to confirm have expired
 	votersUntil    time.Duration // the latest supportedUntil of the members that voted for this one
 
-	// Of a leader.
+	// State that only a leader keeps.
 	term      uint64
 	waitUntil time.Duration // when the leases of earlier terms have expired; 0 once they have
 	holders   []holder
@@ -32,7 +33,7 @@ type holder struct {
 	member    uint64
 	expires   time.Duration // 0 unless it holds a lease
 	requested time.Duration // when its last request arrived
-	owed      uint64        // the end of the leader's log at that time
+	owed      uint64        // the leader's last index at that time, which the member must acknowledge to renew
 }
 
 // withheldAck is a member's highest acknowledgement that Raft has not seen in full.
@@ -42,8 +43,8 @@ type withheldAck struct {
 	passed uint64 // the part that Raft has seen
 }
 
-// grant registers a member as a holder, and then lets a majority confirm its request like any read. A request that is
-// refused gets no answer.
+// grant registers a member as a lease holder, and then has a quorum confirm the request like any ReadIndex request. A
+// refused request gets no response.
 func (g *leaseGrantor) grant(member uint64, q leaseRequest) {
 	r := g.r
 	b := r.raft.BasicStatus()
@@ -51,8 +52,8 @@ func (g *leaseGrantor) grant(member uint64, q leaseRequest) {
 		!slices.Contains(r.conf.GetVoters(), member) {
 		return
 	}
-	// The floor covers the acknowledgements that Raft has seen, and the entries that the member received before it began
-	// to record their keys.
+	// The floor is the index that the member must apply before it uses the lease. It covers the acknowledgements that
+	// Raft has already seen, and the entries that the member received before it began to track their keys.
 	st, _ := r.cfg.Log.State(r.cfg.Group)
 	q.floor = st.Last
 	if member != r.cfg.ID && !g.register(member, b.GetCommit(), st.Last) {
@@ -64,8 +65,9 @@ func (g *leaseGrantor) grant(member uint64, q leaseRequest) {
 	}
 }
 
-// register records a lease unless the member lags: it must have acknowledged the log as it was at its previous request.
-// A holder whose disk stalls therefore loses its lease like one that died, and gets none until it has caught up.
+// register records a member's lease unless the member lags: it must have acknowledged all entries that the leader had
+// at the member's previous request. A holder whose disk stalls therefore loses its lease as if it had crashed, and gets
+// no new one until it has caught up.
 func (g *leaseGrantor) register(member, commit, last uint64) bool {
 	i := slices.IndexFunc(g.holders, func(h holder) bool { return h.member == member })
 	if i < 0 {
@@ -159,15 +161,16 @@ func (g *leaseGrantor) expire(now time.Duration) {
 	g.holders = slices.DeleteFunc(g.holders, func(h holder) bool { return now >= h.requested+LeaseWait })
 }
 
-// noteSupport records that this member may have helped to confirm a lease just now, or before it kept track.
+// noteSupport extends supportedUntil, because this member may have helped to confirm a lease, either just now or before
+// it began to track leases.
 func (g *leaseGrantor) noteSupport() {
 	if g.r.leaseHolder.revision != 0 {
 		g.supportedUntil = g.r.cfg.Leases.Clock() + LeaseWait
 	}
 }
 
-// annotateVotes adds to this member's votes how long the leases that it helped to confirm may still last. The majority that
-// confirmed a lease and the one that elects a leader have a member in common, so the leader learns of every lease.
+// annotateVotes adds to this member's vote responses the remaining time of the leases that it helped to confirm. The
+// quorum that confirmed a lease overlaps the quorum that elects a leader, so the new leader learns of every lease.
 func (g *leaseGrantor) annotateVotes(responses []*pb.Message) {
 	if g.r.leaseHolder.revision == 0 {
 		return
@@ -205,9 +208,9 @@ func (g *leaseGrantor) noteRole(leader bool) {
 	}
 }
 
-// mayHaveOldLeases reports whether another member may still use a lease of an earlier term. An applied entry that
-// disabled leases or changed the membership has ended all leases before it, because their holders have that entry. Any
-// later entry that permits a lease is committed, so it is in this leader's log.
+// mayHaveOldLeases reports whether another member may still use a lease from an earlier term. Once an entry that
+// disables leases or changes the membership is applied, all earlier leases have ended, because their holders have that
+// entry. A later lease needs a committed entry that permits it, and such an entry would be in this leader's log.
 func (g *leaseGrantor) mayHaveOldLeases() bool {
 	r := g.r
 	enabled, others := r.leaseHolder.revision != 0, !soleVoter(r.conf, r.cfg.ID)

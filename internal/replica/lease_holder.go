@@ -10,11 +10,12 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// leaseSlots is the size of the table of keys with unapplied writes. A collision only costs a read its shortcut.
+// leaseSlots is the size of the hash table of keys with unapplied writes. A collision only makes a read fall back to
+// ReadIndex.
 const leaseSlots = 1024
 
-// lease is the state that readers share with the replica's owner. The indexes only grow, so an entry stops blocking
-// reads as soon as applied reaches it.
+// lease is the read lease state that reader goroutines share with the goroutine that owns the replica. The log indexes
+// in it only grow, so an entry stops blocking reads as soon as the applied index reaches it.
 type lease struct {
 	expires atomic.Int64 // by LeaseConfig.Clock; 0 until the lease is granted
 	applied atomic.Uint64
@@ -40,19 +41,20 @@ func raise(index *atomic.Uint64, to uint64) { index.Store(max(index.Load(), to))
 type leaseHolder struct {
 	r *Replica
 
-	// lease is set from before the first request, so every entry above a grant's floor is recorded in it.
+	// lease is set before the first lease request is sent, so it tracks every entry above a grant's floor.
 	lease atomic.Pointer[lease]
 
 	revision  uint64       // LeaseScope.Revision as of the last applied entry
-	epoch     uint64       // counts the values of lease; a grant is valid only for the one that requested it
+	epoch     uint64       // incremented when lease is replaced; grants from other epochs are invalid
 	granted   leaseRequest // a grant whose floor is not applied yet, if the floor is not 0
 	readTick  uint64
 	askedTick uint64
 	counted   bool // in LeaseStats.Held
 }
 
-// ReadKey is ReadIndex for a read of one key, as LeaseScope.Affects names it. The empty key stands for the whole state.
-// With a read lease, it calls done immediately unless an unapplied entry affects the key. Any goroutine may call it.
+// ReadKey is ReadIndex for a read of one key, in the form that LeaseScope.Affects reports. The empty key stands for the
+// whole state. With a read lease, it calls done immediately unless an unapplied entry affects the key. Any goroutine
+// may call it.
 func (h *leaseHolder) ReadKey(key string, done func(error)) {
 	if h.r.localReads.Load() || h.covers(key) {
 		done(nil)
@@ -91,8 +93,9 @@ func (h *leaseHolder) valid(l *lease) bool {
 	return h.r.cfg.Leases.Clock() < expires
 }
 
-// noteUncovered is called for a read that the lease did not cover, and requests a lease if there is none. If ok is set,
-// the read needs no round, only the given index: a leader with a lease knows that its commit index is the latest.
+// noteUncovered is called for a read that the lease could not serve, and requests a lease if there is none. If ok is
+// set, the read needs no quorum round trip and only waits until index is applied, because a leader with a lease knows
+// that its commit index is the latest.
 func (h *leaseHolder) noteUncovered() (index uint64, ok bool) {
 	r := h.r
 	if h.revision == 0 {
@@ -157,7 +160,7 @@ func (h *leaseHolder) tickLease() {
 	}
 }
 
-// noteGrant takes the answer to a request, which a majority has confirmed.
+// noteGrant handles the response to a lease request, which a quorum has confirmed.
 func (h *leaseHolder) noteGrant(q leaseRequest) {
 	l := h.lease.Load()
 	if l == nil || q.floor == 0 || q.incarnation != h.r.cfg.Incarnation || q.epoch != h.epoch || q.term != h.r.term {
@@ -177,7 +180,8 @@ func (h *leaseHolder) useGrant(l *lease) {
 	h.count(h.valid(l))
 }
 
-// noteEntries records which reads new log entries block. It must precede their acknowledgement.
+// noteEntries records the keys that new log entries affect, so that reads of those keys bypass the lease until the
+// entries are applied. It must run before the entries are acknowledged to the leader.
 func (h *leaseHolder) noteEntries(entries []*pb.Entry) {
 	l := h.lease.Load()
 	if l == nil {
@@ -212,8 +216,8 @@ func (h *leaseHolder) noteApplied() {
 	}
 }
 
-// dropLease gives up the lease and all requests in flight. The next read requests a new one. Leaders rely on a lease
-// ending with its term, its membership and its LeaseScope.Revision.
+// dropLease gives up the lease and all lease requests in flight. The next read requests a new lease. Leaders rely on
+// holders to drop the lease whenever the term, the membership or LeaseScope.Revision changes.
 func (h *leaseHolder) dropLease() {
 	h.lease.Store(nil)
 	h.granted = leaseRequest{}

@@ -2,19 +2,21 @@ package replica
 
 import "time"
 
-// A round of appends or reads has a fixed cost in CPU time and fsyncs, however many requests share it. If the servers
-// are close, that cost dominates, and one round in flight with a growing batch behind it is fastest. If they are far
-// apart, the network dominates, and a request should not wait for the round trip of an earlier round. A pipeline
-// distinguishes the two by timing its rounds; see docs/adr/0011-rounds-and-monitor-thread.md. Timing only decides when
-// a round starts, so a wrong estimate costs latency or CPU time, never consistency.
+// A round is one batch of appends or reads that the leader sends to a quorum. It has a fixed cost in CPU time and
+// fsyncs, however many requests share it. If the servers are close, that cost dominates, and it is fastest to keep one
+// round in flight while the next batch grows. If they are far apart, network latency dominates, and a request should
+// not wait for the round trip of an earlier round. A pipeline distinguishes the two cases by timing its rounds; see
+// docs/adr/0011-rounds-and-monitor-thread.md. Timing only decides when a round starts, so a wrong estimate costs
+// latency or CPU time, never consistency.
 const (
-	pipelineFrom = 750 * time.Microsecond // network time below which one round is in flight
+	pipelineFrom = 750 * time.Microsecond // below this network round-trip time, rounds are not pipelined
 	spacingMin   = 150 * time.Microsecond // about the CPU time of a round on all members
 	depthMax     = 16                     // rounds that may start back to back
 	floorWindow  = 5 * time.Second
 )
 
-// floor estimates how long an operation takes without queueing: the minimum of the last two windows that had samples.
+// floor estimates how long an operation takes without queueing: the smallest sample in the last two non-empty time
+// windows.
 type floor struct {
 	current, previous time.Duration // 0 before the first sample
 	began             time.Duration // when the current window began
@@ -33,14 +35,14 @@ func (f *floor) add(now, sample time.Duration) {
 
 func (f *floor) value() time.Duration { return min(f.current, f.previous) }
 
-// pipeline decides when the next round of one kind may start. The zero value allows one round in flight.
+// pipeline decides when the next round of appends, or of reads, may start. The zero value allows one round in flight.
 type pipeline struct {
-	fastest  floor         // of round times
+	fastest  floor         // round duration without queueing
 	queueing time.Duration // moving average of the round time above the floor
 	started  time.Duration // when the last round started
 
 	depth   int           // rounds that may start back to back; below 2, one round is in flight
-	spacing time.Duration // between further rounds, up to twice the depth
+	spacing time.Duration // minimum gap between rounds beyond depth, up to 2*depth in flight
 }
 
 // open reports whether network latency dominates, so that several rounds may be in flight.
@@ -51,14 +53,14 @@ type admission uint8
 
 const (
 	admitNow        admission = iota
-	admitAfterPause           // once the spacing has passed, or a gathering has ended
+	admitAfterPause           // once pipeline.spacing has passed, or the wait for more commands has ended
 	admitAfterRound           // once a round completes
 )
 
 // admit reports when a round may start, given the number of rounds in flight.
 //
-// A window alone would let its rounds bunch up, and a request that just missed them would wait for most of a round
-// trip. Evenly spaced rounds beyond the window close such gaps.
+// With only a limit of depth rounds in flight, the rounds would bunch up, and a request that just missed them would
+// wait for most of a round trip. Up to depth extra rounds, evenly spaced, close those gaps.
 func (p *pipeline) admit(now time.Duration, inFlight int) admission {
 	switch {
 	case inFlight < max(p.depth, 1):
@@ -71,19 +73,20 @@ func (p *pipeline) admit(now time.Duration, inFlight int) admission {
 	return admitNow
 }
 
-// completed records a round that started at the given time, and derives the depth. sync is the duration of the fsync
-// that such a round includes, or 0.
+// completed records the duration of a finished round (now - started), and recomputes how many rounds may be in flight
+// and how far apart they start. sync is the time that a round spends in fsync, or 0 if it has no fsync.
 func (p *pipeline) completed(now, started, sync time.Duration) {
 	took := now - started
 	if took <= 0 {
 		return
 	}
 	if p.fastest.value() == 0 {
-		p.queueing = 4 * took // A single sample cannot tell distance from load.
+		// Assume heavy load at first, because one sample cannot distinguish network latency from queueing.
+		p.queueing = 4 * took
 	}
 	p.fastest.add(now, took)
 	fastest := p.fastest.value()
-	// The cap keeps one stall, which delays all rounds in flight, from closing the pipeline for long.
+	// Cap each sample, so that one stall, which delays all rounds in flight, does not disable pipelining for long.
 	p.queueing += (min(took-fastest, 2*p.queueing+spacingMin) - p.queueing) / 8
 
 	network := fastest - sync
@@ -96,7 +99,8 @@ func (p *pipeline) completed(now, started, sync time.Duration) {
 	p.depth = int(network / p.spacing)
 }
 
-// retryAfterPause makes SendLate schedule a turn for a replica whose next round waits for the spacing.
+// retryAfterPause makes SendLate run the replica again, because its next round must wait until pipeline.spacing has
+// passed.
 func (s *Shard) retryAfterPause(r *Replica) {
 	r.paused = true
 	s.late(r)
@@ -117,7 +121,8 @@ func admitAppends(r *Replica) admission {
 	return a
 }
 
-// resumeProposals lets the commands of a replica that held them back wake the shard again, as soon as a round may start.
+// resumeProposals is called for a replica that has held back its proposals. As soon as a round may start, it lets
+// pending proposals wake the shard again.
 func (s *Shard) resumeProposals(r *Replica) {
 	switch {
 	case r.awaitsBulk: // The window wakes it.

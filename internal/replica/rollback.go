@@ -38,8 +38,8 @@ type guard struct {
 	rolledBack atomic.Bool
 	refuting   atomic.Bool // see RefutesLeader
 
-	// Of a rolled-back member: the voters whose pre-vote has arrived, the most recent of their logs, and the first term
-	// that neither they nor this member has used.
+	// State of a rolled-back member: the voters whose pre-vote has arrived, the most up-to-date of their logs, and the
+	// first term that neither they nor this member has used.
 	heard   []uint64
 	bestLog wal.Position
 	newTerm uint64
@@ -123,13 +123,13 @@ func (g *guard) screenLeader(m *pb.Message) bool {
 	if g.conflict.Index == 0 || g.conflict.Term != m.GetTerm() {
 		return true
 	}
-	_ = g.r.raft.ForgetLeader() // It fails for no state of Raft.
+	_ = g.r.raft.ForgetLeader() // ForgetLeader cannot fail in any Raft state.
 	g.r.shard.mark(g.r)
 	switch {
 	case g.r.cfg.MajorityWins:
 		g.outlast(m, fmt.Sprintf("the leader lacks its committed log entry %d", g.conflict.Index))
 	case soleVoter(g.r.conf, g.r.cfg.ID):
-		// This member has committed entries without the others, so it proves nothing against them.
+		// This member committed entries without the other members, so its log does not prove them wrong.
 		g.confirmed = false
 	default:
 		g.refuting.Store(!g.outlasted(m)) // Earlier releases ignore the report.
@@ -176,7 +176,7 @@ func (g *guard) outlasted(m *pb.Message) bool {
 	return g.r.ticks-g.ignoredSince > leftBehindTicks
 }
 
-// outlast stops the member once a leader that it ignores has outlasted it.
+// outlast stops this member once a leader that it ignores has proved that it has a quorum without the member.
 func (g *guard) outlast(m *pb.Message, why string) {
 	if g.outlasted(m) {
 		g.r.Fail(fmt.Errorf("%w: %s", ErrLeftBehind, why))
@@ -202,7 +202,7 @@ func (g *guard) screenCandidate(m *pb.Message) bool {
 	return false
 }
 
-// older is Raft's order of logs, by their last entries.
+// older reports whether a log that ends at a is less up-to-date, in Raft's sense, than one that ends at b.
 func older(a, b wal.Position) bool { return a.Term < b.Term || a.Term == b.Term && a.Index < b.Index }
 
 // heardAllVoters reports whether the member is a voter of a confirmed membership, and knows the logs of all the others.
@@ -227,8 +227,8 @@ func (g *guard) mayLead() bool {
 		!older(wal.Position{Index: st.Last, Term: term}, g.bestLog)
 }
 
-// blocksCampaign reports whether a message is a granted pre-vote that must not count. Every campaign that no leader
-// has asked for needs one, even that of a sole voter.
+// blocksCampaign reports whether a message is a granted pre-vote that must be dropped. That blocks the election,
+// because every campaign except a leadership transfer needs a granted pre-vote, even that of a sole voter.
 func (g *guard) blocksCampaign(m *pb.Message) bool {
 	if m.GetType() != pb.MsgPreVoteResp || m.GetReject() {
 		return false
@@ -247,7 +247,8 @@ func (g *guard) tickGuard() {
 	if g.blocked && g.mayLead() {
 		g.blocked, g.r.candidate.campaignAt = false, g.r.ticks
 	}
-	// An applied entry is durable here, and one of a new term comes after all entries that were ever committed.
+	// Recovery ends when an entry of a new term is applied: it is durable here, and follows every entry that was ever
+	// committed.
 	if g.rolledBack.Load() && g.r.lead != 0 && g.r.appliedTerm >= g.newTerm {
 		g.rolledBack.Store(false)
 	}

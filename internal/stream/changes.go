@@ -99,7 +99,7 @@ func compacting(a *apply, marker uint64) (end func()) {
 	return func() { set(0) }
 }
 
-// remove stages a removal that r already shows.
+// remove stages a message's removal. r must already reflect the removal.
 func (rec *recorder) remove(r storage.Reader, seq uint64, subj string) {
 	if log := rec.log.Load(); log == nil || subj == rec.storing || seq < log.Floor() {
 		return

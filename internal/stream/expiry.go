@@ -154,8 +154,8 @@ func (a *apply) expireNewest(filter string, r *Result) (n uint64, err error) {
 	return n, nil
 }
 
-// overdue reports whether commands must expire the keys that they depend on, because expiry lags behind log time.
-// Logs from before the first LogTime command replay without that.
+// overdue reports whether expiry lags behind log time, so that a command must first expire the keys that it depends on.
+// It is false before the stream's first LogTime command, so that older Raft logs replay unchanged.
 func (a *apply) overdue() bool {
 	at := a.s.deadline.Load()
 	return at != 0 && at <= a.stamp && a.logTime != nil && a.set != nil

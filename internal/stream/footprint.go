@@ -125,7 +125,7 @@ func (s *Stream) Replaces(m Message) bool {
 	return false
 }
 
-// Hides returns the newest message on the subject under which m would be stored.
+// Hides returns the message that storing m would supersede: the newest one on the subject that m would be stored under.
 func (s *Stream) Hides(m Message) (storage.Message, bool) { return s.newest(s.StoredName(m.Subject)) }
 
 func (s *Stream) newest(name string) (storage.Message, bool) {

@@ -9,7 +9,7 @@ import (
 // ErrForeignData means that a log or an engine holds the data of another incarnation of a stream, or of another stream.
 var ErrForeignData = errors.New("the stored data belongs to another stream")
 
-// Identity is the stream that a machine is meant to hold, according to the meta group.
+// Identity identifies the stream that a state machine should hold, according to the meta group.
 type Identity struct {
 	Name        string
 	Incarnation uint64 // 0 for a stream that was created before incarnations had random ids

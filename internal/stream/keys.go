@@ -15,9 +15,9 @@ import (
 //	| header length uvarint | header | as PurgeSome |
 const KindDeleteKeys Kind = 40
 
-// EncodeDeleteKeys returns the command that examines up to keys.Most subjects that match keys.Filter and follow
-// keys.After. It stores a marker with the given header on each whose newest message is a value with a sequence of at
-// most keys.Seq (0: the last sequence).
+// EncodeDeleteKeys returns a command that examines up to keys.Most subjects that match keys.Filter and sort after
+// keys.After. The command stores a delete marker with the given header on each subject whose newest message is a value
+// with a sequence of at most keys.Seq (0: the last sequence).
 //
 // The result has the number of markers in Purged, the bound in Seq, and the remaining keys in Rest.
 func EncodeDeleteKeys(keys *Purge, header []byte) []byte {
@@ -68,7 +68,8 @@ func applyDeleteKeys(a *apply, body []byte, r *Result) error {
 		case refused != nil && r.Purged == 0:
 			r.Err, r.Rest = refused, nil
 			return nil
-		case refused != nil: // A rejection must mean that nothing changed, so the next command reports it.
+		// Stop without an error, because a rejection must mean that nothing changed. The next command reports it.
+		case refused != nil:
 			r.Rest = &keys
 			return nil
 		}

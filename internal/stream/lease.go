@@ -53,7 +53,8 @@ func (a leasing) command(kind Kind, body []byte, r *Result) error {
 		a.tx.SetAux(auxLeasesOn, []byte{1})
 	}
 	switch {
-	case a.set == nil, a.set.Config.Restoring(): // A marker would take the sequence of a message that is still to come.
+	// During a restore, a delete marker would take the sequence of a message that is not restored yet.
+	case a.set == nil, a.set.Config.Restoring():
 		r.Err = api.ErrUnavailable
 		return nil
 	case a.set.Config.Sealed:
@@ -174,8 +175,8 @@ func (a leasing) end(e *leaseEntry, by *Revocation, r *Result) error {
 	return nil
 }
 
-// leaseOf returns the lease that a message names, as its id describes it. id is empty if the message names none, and
-// ok is false if the id is malformed.
+// leaseOf parses the lease id in a message's header, and returns the Lease that the id encodes. id is empty if the
+// header names no lease, and ok is false if the id is malformed.
 func (a leasing) leaseOf(header []byte) (id string, l Lease, ok bool) {
 	if header == nil || !a.set.leasable || !a.table().on(a.set) {
 		return "", l, false
@@ -211,9 +212,9 @@ func (a leasing) check(p *publish) *api.Error {
 	return nil
 }
 
-// storing moves a key to the lease that its new revision names, or releases it. A copy of another stream's message
-// has no lease here, because the origin's markers are copied too. A restored message recreates its lease. A subject
-// with wildcards is not a key, and a marker on it could roll up other keys.
+// storing attaches a key to the lease that its new revision names, or detaches the key if it names none. A message
+// copied from another stream gets no lease, because the origin's delete markers are copied too. A restored message
+// recreates its lease. A subject with wildcards gets no lease, because a marker on it could roll up other keys.
 func (a leasing) storing(p *publish) {
 	t := a.table()
 	var l Lease
@@ -241,7 +242,7 @@ func (a leasing) storing(p *publish) {
 	t.attach(a.tx, p.name, e)
 }
 
-// removed releases a key once its last message is gone.
+// removed detaches a key from its lease once the key's last message is gone.
 func (a leasing) removed(subj string) {
 	if e := a.table().byKey[subj]; e != nil {
 		if _, left := a.tx.Subject(subj); !left {
@@ -250,8 +251,8 @@ func (a leasing) removed(subj string) {
 	}
 }
 
-// release detaches a key. A session goes with its last key. So does a lease during a restore, because it may have been
-// rebuilt from the history of a key that was deleted when the lease ended.
+// release detaches a key from its lease. A session is deleted with its last key. During a restore, so is an ordinary
+// lease, because it may have been rebuilt from the history of a key that was deleted when the lease ended.
 func (a leasing) release(subj string, e *leaseEntry) {
 	t := a.table()
 	if t.detach(a.tx, subj, e); e.Keys == 0 && (e.Session() || a.set.Config.Restoring()) {

@@ -8,8 +8,9 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// A lease is protected by the permissions on its keys. The state machine knows no users, so a command carries the scope of
-// subjects that its sender may write, and is checked against the keys that the lease has when it is applied.
+// Access to a lease is authorized by the permissions on its keys. The state machine knows nothing about users, so each
+// command carries a scope: the subjects that its sender may write. When the command is applied, the scope is checked
+// against the lease's current keys.
 
 // KindLeaseRevokeAs is KindLeaseRevoke for a sender who must be allowed to write every key. It needs
 // meta.FormatLeaseScopes.
@@ -71,7 +72,7 @@ func (e *leaseEntry) revocableBy(scope subject.Scope) bool {
 	return scope == "" || !e.hasKey(scope, false)
 }
 
-// hasKey reports whether the lease has a key inside the scope, or one outside it.
+// hasKey reports whether the lease has a key inside the scope or, if inside is false, a key outside it.
 func (e *leaseEntry) hasKey(scope subject.Scope, inside bool) bool {
 	has := scope.Matcher()
 	for subj := range e.keys { // order: any will do

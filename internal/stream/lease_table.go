@@ -27,19 +27,20 @@ const LeaseExtensionsMax = 3
 
 // Lease is the replicated state of a lease. Its deadline is not part of it: only the leader knows of renewals.
 //
-// A session is a lease that the first ephemeral key of a connection creates, and that goes with its last key.
+// A session is a lease that is created by a connection's first ephemeral key and deleted with its last key.
 type Lease struct {
 	ID   string
 	TTL  time.Duration // 0 for a session, which follows the bucket's configuration
 	Keys int
 
-	// Extensions counts the leaders that took over since the last recorded renewal. Until is the deadline, in log time,
-	// that the last one within LeaseExtensionsMax granted. It is binding once Extensions exceeds that maximum.
+	// Extensions counts the leader changes since the last logged renewal. Each of the first LeaseExtensionsMax new
+	// leaders restarts the TTL and records the new deadline, in log time, in Until. Once Extensions exceeds that
+	// maximum, new leaders enforce Until.
 	Extensions uint64
 	Until      int64
 
-	// Name and Conn identify the connection that holds a session; see broker.Presence. It was still open at the log time
-	// Since, so a connection that is older than that is not the same client reconnecting.
+	// Name and Conn identify the connection that holds a session; see broker.Presence. That connection was still open
+	// at the log time Since, so a connection opened before Since cannot be the same client reconnecting.
 	Name, Conn uint64
 	Since      int64
 }
@@ -182,7 +183,7 @@ func (t *LeaseTable) drop(tx storage.Tx, id string) {
 	t.version.Add(1)
 }
 
-// attach ties a subject that has no lease to one.
+// attach adds a subject, which must not have a lease yet, to the lease e.
 func (t *LeaseTable) attach(tx storage.Tx, subj string, e *leaseEntry) {
 	tx.SetAux(auxLeased+subj, []byte(e.ID))
 	t.mu.Lock()

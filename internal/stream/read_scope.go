@@ -29,8 +29,8 @@ func (ReadScope) Enables(command []byte) bool {
 	return err != nil || c.Config.LeaseReads()
 }
 
-// Affects calls key for the subjects that a command writes, and reports whether it may change others too. That is the
-// answer for every kind that is not listed here.
+// Affects calls key for each subject that a command writes, and reports whether the command may change other subjects
+// too. It returns true for every command kind that is not listed below.
 func (r ReadScope) Affects(command []byte, key func([]byte)) (all bool) {
 	set := r.Stream.settings.Load()
 	if set == nil || len(command) == 0 {

@@ -11,8 +11,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// retainSlack delays the Expire command that trims the retention window. Every log entry trims it, so a busy bucket
-// never needs that command.
+// retainSlack delays the Expire command that trims the retention window. Applying any log entry also trims the window,
+// so a busy bucket never needs that command.
 const retainSlack = int64(time.Second)
 
 // retainSettings are the bounds of the retention window; zero if there is none.
@@ -41,7 +41,8 @@ type retainer struct {
 	kept    uint64 // the last removed revision, if the archive has its value
 }
 
-// retain makes the change record its removals in the archive with the window w, unless that is nil.
+// retain wraps a's transaction so that removed messages are recorded in the archive whose window is w. It does nothing
+// if w is nil.
 func retain(a *apply, w *changelog.Window) {
 	if w != nil {
 		a.retainer = &retainer{Tx: a.tx, a: a, archive: changelog.NewWriter(a.tx, *w)}
@@ -61,7 +62,7 @@ func configureRetention(a *apply) {
 	}
 }
 
-// Append starts to store a message. The removals until stored is called are its effects.
+// Append stores a message. All removals from now until the call to stored are attributed to this message.
 func (t *retainer) Append(m storage.Message) error {
 	if t.storing = m.Subject; isExplicitPurge(m.Header) {
 		t.erasing = m.Subject
@@ -101,7 +102,8 @@ func isExplicitPurge(header []byte) bool {
 		len(HeaderValue(header, hdrRollup)) > 0 && HeaderValue(header, hdrMarkerReason) == nil
 }
 
-// stored ends the effects of a message.
+// stored is called after a message and the removals that it caused. If the message was a client's purge marker, stored
+// erases the retained values that it purges.
 func (t *retainer) stored() {
 	if t == nil {
 		return
@@ -122,7 +124,8 @@ func (t *retainer) purge(p Purge, r *Result) (end func()) {
 		t.erasing = ">"
 	}
 	if st, ok := t.Subject(t.erasing); ok && !subject.HasWildcard(t.erasing) {
-		if m, err := t.Load(st.Last); err == nil && isMarker(m.Header) { // Commit fails after a failed read.
+		// A read error can be ignored here, because it makes Commit fail.
+		if m, err := t.Load(st.Last); err == nil && isMarker(m.Header) {
 			t.erasing, t.compact = "", true
 		}
 	}
@@ -163,7 +166,7 @@ func (t *retainer) remove(seq uint64, remove func(uint64) (bool, error), flags c
 	if key, _ := t.Subject(m.Subject); key.First == seq {
 		flags |= changelog.Oldest
 	}
-	t.record(&m, flags) // First, because an erasure may overwrite the loaded bytes.
+	t.record(&m, flags) // Record the message first, because an erasure may overwrite the loaded bytes.
 	return remove(seq)
 }
 
@@ -190,7 +193,8 @@ func (t *retainer) record(m *storage.Message, flags changelog.Flags) {
 	if t.kept = m.Seq; rec.Is(changelog.Erased) {
 		t.kept = 0
 	}
-	// With a history of 1 since the message was stored, the key's next revision is the one that displaces it.
+	// If the bucket has had a history of 1 since the message was stored, the revision that displaces it is its key's
+	// next one.
 	t.archive.Add(&rec, m.Subject == t.storing && t.a.set.Config.MaxMsgsPerSubject == 1 && m.Time > t.archive.Configured)
 }
 

@@ -1,8 +1,8 @@
 package subject
 
-// Budget bounds the work of comparing many patterns, which is quadratic at worst. It counts steps, each about as costly as a
-// map lookup. Whether it is exhausted does not depend on the order of a search, so a state machine may decide by it. A nil
-// Budget is unlimited.
+// Budget bounds the work of comparing many patterns, which is quadratic at worst. It counts steps, each about as costly
+// as a map lookup. Exhaustion does not depend on the search order, so a deterministic state machine may base decisions
+// on it. A nil Budget is unlimited.
 type Budget struct{ left int }
 
 // bytesPerStep is how much text a step compares or hashes.

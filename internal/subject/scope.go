@@ -2,10 +2,11 @@ package subject
 
 import "strings"
 
-// Scope is a set of subjects in a text form that fits a header or a log entry. The empty scope has all subjects.
+// Scope is a set of subjects, encoded as text so that it fits in a header or a log entry. The empty scope contains all
+// subjects.
 //
-// A scope is one or more clauses, separated by " & ", and has the subjects that every clause has. A clause lists allowed
-// patterns as "+pattern" and denied ones as "-pattern". Other words are ignored, so any text is a scope.
+// A scope is the intersection of one or more clauses, separated by " & ". A clause lists allowed patterns as "+pattern"
+// and denied ones as "-pattern". Other words are ignored, so any text is a valid scope.
 type Scope string
 
 const scopeAnd = " & "
@@ -37,7 +38,7 @@ func (s Scope) FirstClause() Scope {
 	return Scope(first)
 }
 
-// Matcher compiles the scope into a function that reports whether it has a subject.
+// Matcher compiles the scope into a function that reports whether the scope contains a subject.
 func (s Scope) Matcher() func(subject string) bool {
 	if s == "" {
 		return func(string) bool { return true }

@@ -12,7 +12,7 @@ import (
 //   - Writing zeros. A later fsync has no metadata to commit, but every byte goes to the disk twice.
 //   - Preallocating. Every byte is written once, but each fsync also commits the extents that it has used.
 //
-// The first is cheaper for small batches and the second for large ones, so the recent batch size decides.
+// Writing zeros is cheaper for small batches and preallocating for large ones, so the recent batch size decides.
 const (
 	// largeBatchBytes takes about as long to write as a commit of the file system's journal.
 	largeBatchBytes = 128 << 10
@@ -35,8 +35,8 @@ func (b *batchSize) add(bytes int) {
 // large reports whether the next segment should be preallocated.
 func (b *batchSize) large() bool { return b.average.Load() >= largeBatchBytes }
 
-// small reports whether a preallocated segment should be zeroed after all. Its bound is well below that of large, so
-// that a load near the threshold does not pay for both.
+// small reports whether batches have become small enough that a preallocated segment should be zeroed. Its threshold is
+// well below the one in large, so that a load near the threshold does not pay for both methods.
 func (b *batchSize) small() bool { return b.average.Load() < largeBatchBytes/4 }
 
 // reserve allocates the space of a new segment. If preallocation fails for any reason, writing zeros either succeeds
@@ -60,8 +60,8 @@ func (s *segment) reserve(preallocate bool) error {
 	return nil
 }
 
-// zeroAhead writes zeros after a batch that ends at the given offset, if the batch has reached space that is only
-// preallocated. The batch's fsync covers them, and the following ones have no metadata to commit.
+// zeroAhead writes zeros after a batch that ends at batchEnd, if the batch has reached space that is preallocated but
+// not zeroed. The batch's fsync also syncs the zeros, so later fsyncs have no metadata to commit.
 func (s *segment) zeroAhead(batchEnd int64) error {
 	if batchEnd <= s.unwrittenFrom {
 		return nil

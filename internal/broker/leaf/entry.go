@@ -27,11 +27,13 @@ import (
 const (
 	electionTick = 500 * time.Millisecond
 
-	// vacancyDelay lets the last writes of a crashed entry reach their leaders before a successor starts.
+	// vacancyDelay gives the last writes through a crashed entry connection time to reach their stream leaders before a
+	// successor starts.
 	vacancyDelay = 100 * time.Millisecond
 
-	// minorityDelay is how long a server without a quorum waits before it claims. If a majority exists, it claims first
-	// and the hub prefers its older interest. Otherwise the hub can still reach the streams that work without a quorum.
+	// minorityDelay is how long a server without a quorum waits before it claims the entry role. If a majority exists,
+	// one of its servers claims first, and the hub prefers that older interest. Otherwise the late claim lets the hub
+	// reach the streams that work without a quorum.
 	minorityDelay = 10 * time.Second
 
 	// entryLease is shorter than the time after which peers drop a silent server. A process that was paused for longer
@@ -48,7 +50,8 @@ type entryElection struct {
 	started time.Time
 	changed chan struct{}
 
-	// leaseEnd is the time since started until which the connection is the entry, or zero if it is not.
+	// leaseEnd is when this connection's entry role expires, as a duration since started. It is zero if it is not the
+	// entry.
 	leaseEnd atomic.Int64
 
 	// Owned by the election goroutine.
@@ -154,7 +157,7 @@ func (e *entryElection) step() time.Duration {
 	case wait > 0:
 		return wait
 	default:
-		// All servers compare the same strings, so clock skew affects only who wins.
+		// All servers compare the same claim IDs, so clock skew affects only which claim wins.
 		e.claimID = fmt.Sprintf("%016x-%s", time.Now().UnixNano(), e.id)
 		e.claim = e.subscribe("claim." + e.claimID)
 		e.renewLease()

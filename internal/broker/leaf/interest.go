@@ -79,7 +79,8 @@ func (c *conn) subscribe(subj, queue string) error {
 		}
 	default:
 		if strings.HasPrefix(queue, broker.ClusterQueuePrefix) {
-			c.pinger.speedUp() // A dead entry would hide its successor.
+			// Detect failure quickly, because a dead entry connection would keep attracting its successor's messages.
+			c.pinger.speedUp()
 		}
 		c.remoteSubs.add(key, c.client.Account().SubscribeLeaf(subj, queue, c, c.beyond))
 	}
@@ -135,7 +136,7 @@ func (c *conn) announcedQueue(i *broker.Interest) (queue string, ok bool) {
 	case !c.beyond.Hub:
 		return i.Queue, true
 	}
-	// Each server of an edge cluster announces only its own clients and leaves to the hub.
+	// Each server of an edge cluster tells the hub only about the interest of its own clients and its own leaf nodes.
 	switch i.Whose {
 	case broker.OfPeer:
 		return "", false

@@ -39,7 +39,9 @@ func (c *conn) receive(op *wire.LeafOp) {
 func (c *conn) route(out *broker.Batch, m *broker.Arrival) bool {
 	queue := c.clusterQueue()
 	if i := slices.Index(m.Queues, queue); i >= 0 && c.entry != nil && !c.entry.active() {
-		m.Queues = slices.Delete(m.Queues, i, i+1) // Storing it now could overtake the new entry.
+		// This connection is no longer the entry, so storing the message could reorder it with writes through the new
+		// entry.
+		m.Queues = slices.Delete(m.Queues, i, i+1)
 	}
 	if len(m.Header) > 0 && c.client.Asks(m.Header) {
 		trace, pass := c.client.TraceArrival(m, c.mayTraceTo)
@@ -54,7 +56,8 @@ func (c *conn) route(out *broker.Batch, m *broker.Arrival) bool {
 	return c.client.Arrive(out, c, c.beyond, queue, m) == ""
 }
 
-// mayTraceTo reports whether the remote may have trace events sent to a subject. A trace does not use up a right to reply.
+// mayTraceTo reports whether the remote may have trace events sent to a subject. The check does not consume a response
+// permission (allow_responses).
 func (c *conn) mayTraceTo(dest string) bool {
 	p := &c.perms
 	return p.localReceive.allows(dest) && p.receive.allows(dest) && !p.user.DeniesPublish(c.client.Account().Resolve(dest))
@@ -81,7 +84,7 @@ func (c *conn) Forward(a *broker.Account, to string, m *broker.Msg, _ bool, queu
 	if !c.headers {
 		hdr = nil
 	} else if len(hdr) > 0 && len(hdr)+len(m.Data) > c.payloadMax() {
-		hdr = broker.WithoutAddedHeaders(hdr) // The remote would close the connection.
+		hdr = broker.WithoutAddedHeaders(hdr) // The remote would close the connection on an oversized message.
 	}
 	c.client.SendLeaf(m.Out, subj, reply, queues, hdr, m.Data)
 }

@@ -23,7 +23,8 @@ const (
 	// it has accepted reach their leaders first.
 	drainTime = 250 * time.Millisecond
 
-	// drainMax bounds the extra time for writes that wait for a leader. The server has refused them by then.
+	// drainMax bounds the extra drain time for writes that are waiting for a leader. By then the server has rejected
+	// them.
 	drainMax = 3500 * time.Millisecond
 
 	// takeoverTimeout bounds the wait for a server that does not respond.

@@ -145,7 +145,7 @@ func (g *gateway) deliver(_ uint64, payload []byte) error {
 	taken := a.DeliverToServices(&out, &m, func(subject string) bool {
 		return subject == subscribed || subscribed == apiSubjects && strings.HasPrefix(subject, apiPrefix)
 	})
-	// The relay's subscription kept its own server from reporting that nobody responds.
+	// Send "no responders" from here, because the relay's subscription kept the sender's server from doing so.
 	if taken == 0 && m.Reply != "" && m.Client != nil && m.Client.Traits().NoResponders && !a.Interest(m.Subject, "") {
 		a.Publish(&out, m.Reply, "", wire.NoResponders(m.Subject), nil)
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/cleatkv/cleat/internal/fields"
 )
 
-// relay is the side of a server without JetStream; see gateway. It stays with one gateway until the connection is lost,
-// because a client's writes keep their order only along one path.
+// relay runs on a server without JetStream and forwards JetStream messages to a gateway. It keeps the same gateway
+// until the connection is lost, because a client's writes stay in order only along one path.
 type relay struct {
 	routes  *Routes
 	senders senderCache
@@ -79,7 +79,7 @@ func (r *relay) learn(from uint64, payload []byte) error {
 		if d.Bad {
 			return errMalformed
 		}
-		// Without the lock, because a new account is reported to this relay.
+		// Look up the account without holding r.mu, because creating an account calls back into this relay.
 		changed, on = append(changed, service{r.routes.broker.Account(account), subject}), append(on, op == opOn)
 	}
 	r.mu.Lock()

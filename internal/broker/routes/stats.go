@@ -14,7 +14,7 @@ func (r *Routes) CountSubscriptions(server uint64) (n int) {
 	return n
 }
 
-// Subscriptions lists them, ordered by account and subject.
+// Subscriptions lists the subscriptions that a server has announced, ordered by account and subject.
 func (r *Routes) Subscriptions(server uint64) (all []Subscription) {
 	r.withFar(server, func(f *far) {
 		for i := range f.subs { // order: sorted below

@@ -164,7 +164,7 @@ func ignoreNotFound(err error) error {
 	if hasCode(err, codeMessageNotFound) || hasCode(err, codeNoSequence) {
 		return nil
 	}
-	// A sequence outside the stream shares its code with real failures.
+	// Match on the text too, because the error for a sequence outside the stream has the same code as real failures.
 	if e, ok := errors.AsType[*apiError](err); ok && e.ErrCode == codeDeleteFailed && (e.Description == "no message found" || e.Description == "stream store EOF") {
 		return nil
 	}

@@ -30,8 +30,8 @@ func (s *Side) fence(ctx context.Context, name string) error {
 	return s.pause(ctx, name, true)
 }
 
-// unfence reverses fence. It resumes the consumers first, so that after an interruption paused consumers always have a
-// fence that shows the unfinished work.
+// unfence reverses fence. It resumes the consumers first, so that an interruption never leaves paused consumers without
+// the fence that marks the work as unfinished.
 func (s *Side) unfence(ctx context.Context, name string) error {
 	i, err := s.info(ctx, name, false)
 	if err != nil || i == nil {

@@ -47,8 +47,8 @@ func (c config) forReplay(last uint64) config {
 const replayWindow = 100 * time.Millisecond
 
 // replay publishes to the old side the messages that only the new side has, and returns the number of sequences stored.
-// nats-server expires message ids on a timer that can run late; nothing is stored after a dropped message, so replay
-// resumes there.
+// nats-server expires message ids on a timer that can run late, so it may drop a message as a duplicate. Nothing is
+// stored after a dropped message, so replay resumes from that message.
 func (m *Move) replay(ctx context.Context) (n uint64, err error) {
 	for moved := time.Now(); ; time.Sleep(replayWindow) {
 		stored, err := m.replayOnce(ctx)

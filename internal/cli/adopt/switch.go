@@ -45,8 +45,8 @@ func (m *Move) errStillChanging() error {
 // restartsMax bounds how often an incomplete copy is deleted and restarted.
 const restartsMax = 3
 
-// fenceAndSwitch fences the old side, completes and verifies the copy, and activates it. compared messages, up to
-// sequence through, were verified by prepare.
+// fenceAndSwitch fences the old side, completes and verifies the copy, and activates it. compared is the number of
+// messages that prepare has already verified, and through is the last sequence among them.
 func (m *Move) fenceAndSwitch(ctx context.Context, compared, through uint64) (*Result, error) {
 	begun := time.Now()
 	if err := m.From.fence(ctx, m.Name); err != nil {

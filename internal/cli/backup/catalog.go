@@ -18,7 +18,7 @@ import (
 // requestsMax bounds the concurrent requests for small files.
 const requestsMax = 16
 
-// catalog is the heads in a target.
+// catalog holds the head (commit record) of every backup in a target.
 type catalog struct {
 	heads   []*head // by ID
 	damaged map[string]*DamageError
@@ -143,7 +143,7 @@ type increment struct {
 	checkpoint time.Time
 }
 
-// timeline is the content of a chain.
+// timeline is the stream history recorded in a backup chain, that is, in a backup and its ancestors.
 type timeline struct {
 	segments map[string][]*segment
 	missed   []string // streams that exist but were never copied

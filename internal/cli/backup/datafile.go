@@ -20,7 +20,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// Store is a target and the keys for its data files.
+// Store is a backup target together with the encryption keys for its data files.
 type Store struct {
 	Target Target
 
@@ -32,7 +32,7 @@ type Store struct {
 // AddRecipient makes the store encrypt new data files to an age public key.
 func (s *Store) AddRecipient(text string) error {
 	r, err := age.ParseRecipients(strings.NewReader(text))
-	if err != nil || len(r) != 1 { // The text is not quoted, because it may be a private key.
+	if err != nil || len(r) != 1 { // The error omits the text, because it may be a private key.
 		return cli.Usagef("invalid age recipient: use a public key that starts with age1")
 	}
 	s.recipients = append(s.recipients, r...)
@@ -158,8 +158,8 @@ func (v *visitor) Removed(uint64) error {
 	return errors.New("the server sent an archive in an old format: back up cleat servers only")
 }
 
-// readFile passes a data file to v and checks it. v's results are invalid if readFile fails. With a nil v it checks
-// only the size and the checksum, which needs no identity.
+// readFile passes a data file to v and verifies it. If readFile fails, anything that v received is invalid. With a nil
+// v it checks only the size and the checksum, which needs no decryption key.
 func (s *Store) readFile(ctx context.Context, f *file, stream string, v *visitor) error {
 	r, err := openFile(ctx, s.Target, f.Name)
 	if err != nil {
@@ -174,7 +174,7 @@ func (s *Store) readFile(ctx context.Context, f *file, stream string, v *visitor
 			return v.err
 		}
 	}
-	// The checksum decides first, because damage also causes decryption and decoding errors.
+	// Check the checksum first, because a corrupt file also causes decryption and decoding errors.
 	switch _, err := io.Copy(io.Discard, source); {
 	case err != nil:
 		return fmt.Errorf("read %s: %w", f.Name, err)

@@ -63,7 +63,7 @@ func (f *Follower) Run(ctx context.Context) error {
 	standby.Go(func() {
 		for pause(ctx, standbyRefresh) {
 			if !f.active.Load() {
-				_ = f.refresh(ctx) // The age keeps growing, which raises the alert.
+				_ = f.refresh(ctx) // If this fails, the backup age metric keeps growing, which raises an alert.
 			}
 		}
 	})
@@ -119,11 +119,11 @@ func (f *Follower) lead(ctx context.Context) error {
 	if err != nil {
 		return f.Session.Explain(err)
 	}
-	defer func() { _ = l.Release() }() // Otherwise it expires.
+	defer func() { _ = l.Release() }() // If the release fails, the lock expires.
 	f.active.Store(true)
 	defer f.active.Store(false)
 
-	// work outlives ctx for the last checkpoint.
+	// The work context outlives ctx, so that the final checkpoint can still be written.
 	work, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var watch sync.WaitGroup
 	defer watch.Wait()
@@ -161,8 +161,8 @@ func (f *Follower) createLockBucket(ctx context.Context) error {
 	return err
 }
 
-// follow writes checkpoints until stop is closed or the target fails. A periodic full copy is a second writer that
-// runs beside the current one and replaces it once both cover a common moment.
+// follow writes checkpoints until stop is closed or the target fails. Each periodic full copy is made by a second
+// writer, which runs alongside the current one and replaces it once their time ranges overlap.
 func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 	w, err := f.takeOver(ctx)
 	if err != nil {
@@ -236,7 +236,8 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 	}
 }
 
-// step writes one checkpoint. failed says that the servers did not supply everything; err ends the writer.
+// step writes one checkpoint. failed is set if some data could not be read from the servers. err is fatal to the
+// writer.
 func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
 	v, err := w.source.survey(ctx, f.Selection)
 	if err != nil {

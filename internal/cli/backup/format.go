@@ -21,7 +21,7 @@ const (
 	formatVersion = 1
 	headName      = "backup.json"
 	recordMax     = 256 << 20 // bytes of a head or a manifest
-	gapsKept      = 100       // in a head; the manifests have all of them
+	gapsKept      = 100       // gaps listed in a head; the manifests list all of them
 )
 
 var idPattern = regexp.MustCompile(`^\d{8}T\d{6}\.\d{3}Z-[a-z2-7]{6}$`)
@@ -52,13 +52,14 @@ type head struct {
 	Gaps      []Gap             `json:"gaps,omitempty"`
 }
 
-// parent is the part of another backup that a backup continues. A deposed follower may have added more.
+// parent identifies the prefix of an earlier backup that this backup continues. A follower that lost the lock may have
+// appended more to the earlier backup.
 type parent struct {
 	ID        string `json:"id"`
 	Manifests int    `json:"manifests"`
 }
 
-// Gap is a period, without its ends, to which a stream cannot be restored.
+// Gap is a time interval, excluding its endpoints, to which a stream cannot be restored.
 type Gap struct {
 	Stream string    `json:"stream,omitempty"` // empty: all streams
 	From   time.Time `json:"from"`
@@ -94,7 +95,8 @@ type base struct {
 	Full    *file            `json:"full,omitempty"` // nil for a mirror, and for a stream that is followed from its creation
 }
 
-// file describes a data file. It holds revisions in (After, Last], all of them unless it is a full copy.
+// file describes a data file with revisions in (After, Last]. An increment holds every revision in that range; a full
+// copy may not.
 type file struct {
 	Name      string    `json:"name"`
 	Size      int64     `json:"size"`

@@ -25,7 +25,8 @@ func (s *Store) writeMetric(w io.Writer, name, kind, help string, value float64)
 // ServeHTTP exports the follower's metrics.
 func (f *Follower) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 	age, active := math.Inf(1), 0.0
-	if at := f.complete.Load(); at != nil { // The checkpoint may be another process's, so only the wall clock applies.
+	// Another process may have written the checkpoint, so its age is measured by the wall clock.
+	if at := f.complete.Load(); at != nil {
 		age = max(0, time.Since(*at).Seconds())
 	}
 	if f.active.Load() {
@@ -46,7 +47,8 @@ func (s *Store) StartMetricsFile(path string) error {
 	return s.writeMetricsFile(path, math.Inf(-1))
 }
 
-// FinishMetricsFile records a complete backup. It holds a time instead of an age, because nothing updates it between runs.
+// FinishMetricsFile records a complete backup in the metrics file. The file holds a timestamp instead of an age,
+// because nothing updates it between runs.
 func (s *Store) FinishMetricsFile(path string, sum *Summary) error {
 	return s.writeMetricsFile(path, float64(sum.To.Unix()))
 }

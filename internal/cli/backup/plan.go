@@ -13,7 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// point is a moment in a segment of a stream.
+// point is the restore point of one stream: a time within one of its segments.
 type point struct {
 	name    string
 	backup  string
@@ -22,7 +22,7 @@ type point struct {
 	asOf    time.Time
 }
 
-// planner finds the point of each stream that a restore asks for.
+// planner finds the restore point of each requested stream.
 type planner struct {
 	*RestoreOptions
 	points   map[string]*point
@@ -97,7 +97,7 @@ func (s *Store) candidates(c *catalog, o *RestoreOptions) ([]*head, error) {
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(c.damaged)) {
-		// It may be the newest backup, and an older one must not silently take its place.
+		// The damaged backup may be the newest one, and a restore must not silently use an older one instead.
 		if len(heads) == 0 || o.Backup == "" && id > heads[0].ID {
 			return nil, c.damaged[id]
 		}
@@ -135,7 +135,7 @@ func (p *planner) wants(name string) bool {
 	return !p.decided[name] && (pending || !p.closed)
 }
 
-// consult takes what it can from one chain.
+// consult looks in one backup chain for the restore points of the streams that have none yet.
 func (p *planner) consult(h *head, line *timeline) error {
 	for _, name := range line.missed {
 		if p.wants(name) && p.problems[name] == nil {
@@ -198,7 +198,7 @@ func (p *planner) locate(h *head, name string, segments []*segment) (at *point, 
 	case p.exact && !h.Follow:
 		return nil, false, errNotCovered(uncovered, s.through, next)
 	case p.To.IsZero(), !h.Follow, !hasIncrements(&s.Config) && !p.To.After(h.To):
-		// There are only full copies, so the newest one before the time is the best answer.
+		// There are only full copies, so use the newest one before the requested time.
 	default:
 		if p.exact = true; p.To.After(h.To) {
 			if next = p.nextBackup; next.IsZero() {

@@ -12,7 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 )
 
-// activeFor is how long after its last sign of life a backup may still have a writer.
+// activeFor is how long after its last update a backup is assumed to be still in use by a writer.
 const activeFor = 24 * time.Hour
 
 // Prune deletes the backups that ended before now minus keep and returns them. It keeps the newest complete backup of
@@ -22,7 +22,7 @@ func (s *Store) Prune(ctx context.Context, now time.Time, keep time.Duration, dr
 	if err != nil {
 		return nil, err
 	}
-	if len(c.damaged) > 0 { // Their parents are unknown.
+	if len(c.damaged) > 0 { // A damaged backup's parent is unknown, so any backup might still be needed.
 		return nil, errPruneDamaged(c.damaged[slices.Min(slices.Collect(maps.Keys(c.damaged)))])
 	}
 	kept, newest := map[string]bool{}, map[string]bool{}
@@ -56,7 +56,7 @@ func (s *Store) Prune(ctx context.Context, now time.Time, keep time.Duration, dr
 	if len(doomed) == 0 {
 		return pruned, nil
 	}
-	var r Report // An old backup may be the only intact one.
+	var r Report // Verify the backups to keep, because one about to be deleted may be the only intact one.
 	for _, h := range essential {
 		if err := s.verify(ctx, c, h, &r); err != nil {
 			return nil, err

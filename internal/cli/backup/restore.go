@@ -166,7 +166,8 @@ func (s *Store) prepare(ctx context.Context, server source, o *RestoreOptions) (
 	return append(jobs, mirrors...), nil
 }
 
-// bump advances from the highest revision in any backup, because later ones may have been issued as fencing tokens.
+// bump sets the restored stream's last revision above the highest revision in any backup, because revisions written
+// after the backup may have been issued as fencing tokens.
 func (j *job) bump(c *catalog, by uint64) error {
 	if by == 0 {
 		return nil
@@ -281,7 +282,7 @@ func (j *job) adapt(c *archive.Consumer, rename func(string) string) *archive.Co
 		config.FilterSubjects[i] = rename(filter)
 	}
 	if j.config.Replicas != j.segment.configAt(j.cutoff).Replicas {
-		config.Replicas = 0 // It follows the stream.
+		config.Replicas = 0 // Inherit the stream's replica count.
 	}
 	if j.name != j.config.Name && config.DeliverSubject != "" {
 		// The original consumer's subscribers must not receive the copy's messages.
@@ -306,7 +307,7 @@ func (w *chunkWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// send with an empty chunk ends the archive and waits until the stream is ready.
+// send sends one chunk. An empty chunk ends the archive, and send then waits until the stream is ready.
 func (w *chunkWriter) send(chunk []byte) error {
 	wait := time.Minute
 	if len(chunk) == 0 {

@@ -119,7 +119,8 @@ func (t *s3Target) create(name string) (upload, error) {
 	if err != nil {
 		return nil, err
 	}
-	_ = os.Remove(f.Name()) // A kill then leaves nothing behind. Where this fails, discard removes the file.
+	// Unlink now, so that a killed process leaves no file behind. If this fails, discard removes the file.
+	_ = os.Remove(f.Name())
 	return &s3Upload{f, t, name}, nil
 }
 

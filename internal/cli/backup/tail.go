@@ -25,7 +25,7 @@ const (
 	bufferBytes = 48 << 20
 
 	tailHeartbeat = 5 * time.Second
-	tailQuiet     = 500 * time.Millisecond // silence after which a waiting checkpoint asks for the consumer's state
+	tailQuiet     = 500 * time.Millisecond // idle time after which a waiting checkpoint requests the consumer's info
 )
 
 var (
@@ -51,7 +51,7 @@ type tail struct {
 		bytes     int64
 		last      uint64 // the last revision queued
 		delivered uint64 // the last consumer sequence
-		err       error  // follows the queue
+		err       error  // returned after the queued messages
 	}
 }
 
@@ -177,7 +177,7 @@ func (t *tail) next(ctx context.Context) (*storage.Message, error) {
 		ask, cancel := context.WithTimeout(ctx, 4*tailQuiet)
 		err = t.source.Request(ask, "CONSUMER.INFO."+t.stream+"."+t.name, nil, &info)
 		cancel()
-		// The first silences are tolerated because the delivering replica may lag behind the leader.
+		// Tolerate the first few idle timeouts, because the delivering replica may lag behind the leader.
 		switch silences++; {
 		case len(t.arrived) > 0:
 		case err != nil:

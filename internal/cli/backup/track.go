@@ -18,7 +18,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// track is the position of a writer in one stream.
+// track is a backup writer's progress in one stream.
 type track struct {
 	base      *base
 	config    *api.StreamConfig // as last written, if that is not the base's
@@ -73,7 +73,8 @@ func continues(from, to api.StreamConfig) bool {
 	return reflect.DeepEqual(from, to)
 }
 
-// edited returns the stream's configuration if it differs from the one that was last written, and notes it as written.
+// edited returns the stream's configuration if it differs from the one last written to the backup, and records it as
+// written.
 func (t *track) edited(info *api.StreamInfo) *api.StreamConfig {
 	config := storedConfig(info.Config)
 	if reflect.DeepEqual(&config, cmp.Or(t.config, &t.base.Config)) {
@@ -97,7 +98,7 @@ func (t *track) close() {
 	}
 }
 
-// copyStream takes a full copy of a stream. A follower's track already receives the revisions after it.
+// copyStream takes a full copy of a stream. For a follower, the returned track is already tailing the later revisions.
 func (w *writer) copyStream(ctx context.Context, name string) (_ *track, err error) {
 	info, err := w.source.info(ctx, name)
 	if err != nil {
@@ -140,7 +141,7 @@ func (w *writer) copyStream(ctx context.Context, name string) (_ *track, err err
 	if t.out, err = w.createFile("full"); err != nil {
 		return nil, err
 	}
-	out := bufio.NewWriter(t.out) // It keeps a write error, which the archive reader reports as damage.
+	out := bufio.NewWriter(t.out) // bufio retains a write error, which the archive reader would report as corruption.
 	err = archive.Read(io.TeeReader(snap, out), name, v)
 	switch failed := out.Flush(); {
 	case failed != nil:

@@ -39,7 +39,7 @@ type writer struct {
 	buffered *atomic.Int64
 	begun    bool      // the head is in the target
 	previous time.Time // the end of the backup that this one could not continue
-	reason   string    // and why
+	reason   string    // why that backup could not be continued
 }
 
 func (s *Store) newWriter(session *cli.Session, o Options, follow bool) *writer {
@@ -225,7 +225,7 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo) (
 		o.err = errors.New("the stream has no leader")
 		return o
 	case o.track == nil && info != nil && !h.To.IsZero() && info.Created.After(h.To) && hasIncrements(&info.Config):
-		// A new stream is followed from its first revision, so that its first moments are not a gap.
+		// Follow a new stream from its first revision, so that the backup has no gap right after the stream's creation.
 		b := &base{Config: storedConfig(info.Config), Created: info.Created, Time: info.Created}
 		o.track = &track{base: b, through: b.Time, model: newModel(&b.Config), consumers: noConsumers}
 	}

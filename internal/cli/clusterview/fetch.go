@@ -64,7 +64,7 @@ func (c Client) ask(ctx context.Context, subject, body string, expect int) ([][]
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = sub.Unsubscribe() }() // The connection ends soon.
+	defer func() { _ = sub.Unsubscribe() }() // The error does not matter, because the connection closes soon.
 	if err := c.Conn.PublishRequest(subject, inbox, []byte(body)); err != nil {
 		return nil, err
 	}

@@ -37,7 +37,7 @@ func pause(ctx context.Context) error {
 	}
 }
 
-// titleIn is Title with the account, where the view has several.
+// titleIn returns the stream's Title, with its account if the view covers several accounts.
 func (v *View) titleIn(s *api.LayoutStream) string {
 	if v.System && s.Account != "$G" {
 		return Title(s.Name) + " of account " + s.Account
@@ -45,7 +45,7 @@ func (v *View) titleIn(s *api.LayoutStream) string {
 	return Title(s.Name)
 }
 
-// bucketOrNil returns the name of the bucket that a stream is, or nil.
+// bucketOrNil returns the bucket name for a bucket's stream, and nil for any other stream.
 func bucketOrNil(stream string) *string {
 	if b := BucketOf(stream); b != "" {
 		return &b
@@ -112,7 +112,8 @@ func (c Client) AwaitDrain(ctx context.Context, v *View, name string, limit time
 		d := l.Drain(id)
 		switch {
 		case err != nil:
-			// One failure may be an election. A removed server, which the client may be connected to, never answers.
+			// Tolerate one failure, which may be due to an election. After more, reconnect, because the client may be
+			// connected to the removed server, which never answers.
 			if failures++; failures > 1 {
 				return d, err
 			}

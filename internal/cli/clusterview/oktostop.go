@@ -88,8 +88,8 @@ func (g *Group) on(server string) bool {
 	return g.Leader == server || slices.ContainsFunc(g.Members, func(m *api.PeerInfo) bool { return m.Name == server })
 }
 
-// quorumWithout explains why a group that should have so many voters has no caught-up quorum without a server, or
-// returns "". learners says that members beyond those voters are permanent learners, not a membership change.
+// quorumWithout explains why a group with the given number of voters would have no caught-up quorum without server, or
+// returns "". learners is true if members beyond that number are permanent learners, not part of a membership change.
 //
 // The reports do not say which members vote during a membership change, so the result must hold for the old and for
 // the new voters.

@@ -46,7 +46,8 @@ func Marshal(keys Keys, format Format) ([]byte, error) {
 	} else {
 		err = writeYAML(&b, names, keys)
 	}
-	// The characters that this escapes occur only in double-quoted strings, where YAML shares JSON's \u syntax.
+	// escape.JSON is safe on YAML too: the characters that it escapes occur only in double-quoted strings, where YAML
+	// has the same \u syntax as JSON.
 	return []byte(escape.JSON(b.String())), err
 }
 

@@ -66,7 +66,7 @@ func PurgeTTL(ttl time.Duration) jetstream.KVDeleteOpt {
 	return writeOption{KVDeleteOpt: jetstream.PurgeTTL(ttl), ttl: ttl}
 }
 
-// annotated is a bucket whose writes carry a message.
+// annotated is a bucket that adds the client's change message and lease to the headers of each write.
 type annotated struct {
 	jetstream.KeyValue
 	client Client
@@ -303,7 +303,7 @@ func (w *auditedWatcher) forward(ctx context.Context, b *natskv.Bucket, messages
 		case m := <-messages:
 			meta, err := m.Metadata()
 			if err != nil {
-				continue // It is not a delivery.
+				continue // The message is not a consumer delivery.
 			}
 			e := &AuditedEntry{
 				Writer: api.ParseWriter(m.Header.Get(api.HeaderWriter)), Message: m.Header.Get(api.HeaderMessage), bucket: b.Name, delta: meta.NumPending,

@@ -156,7 +156,7 @@ func (c Client) receiveBackup(ctx context.Context, stream string, w io.Writer) (
 	if err != nil {
 		return nil, 0, err
 	}
-	defer func() { _ = sub.Unsubscribe() }() // The connection ends soon.
+	defer func() { _ = sub.Unsubscribe() }() // The error does not matter, because the connection closes soon.
 	if err := errors.Join(sub.SetPendingLimits(-1, -1), c.Conn.FlushTimeout(c.Timeout)); err != nil {
 		return nil, 0, err
 	}

@@ -127,13 +127,13 @@ func (c Client) KeysWithPrefix(ctx context.Context, bucket, prefix string, limit
 		return nil
 	}
 	var keys []string
-	// Some completions are better than none: an error shows with the command itself.
+	// Ignore errors: partial shell completions are better than none, and the command itself will report the error.
 	_ = c.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
 		if strings.HasPrefix(e.Key(), prefix) {
 			keys = append(keys, e.Key())
 		}
 		if len(keys) == limit {
-			return io.EOF // Enough.
+			return io.EOF // The limit is reached, so stop reading.
 		}
 		return nil
 	})

@@ -57,7 +57,7 @@ func (m *Moment) Set(text string) error {
 	return errors.New(`use a revision, an RFC 3339 time such as 2026-01-02T15:04:05Z, or a relative time such as "10m ago"`)
 }
 
-// Past reads a bucket at a moment of its retention window.
+// Past reads a bucket as it was at a time or revision within its retention window.
 type Past struct {
 	Client
 	Bucket string

@@ -2,7 +2,8 @@ package kvclient
 
 import "slices"
 
-// checkSuffix names the key that carries a check when no change of the transaction can.
+// checkSuffix is the suffix of the reserved key that carries a revision check when none of the transaction's changes
+// can.
 const checkSuffix = "._cleat.check"
 
 // member is one message of an atomic batch.
@@ -13,10 +14,10 @@ type member struct {
 
 // members turns steps into messages, and returns how many of them are changes that the user asked for.
 //
-// A message carries one expected revision, which may be that of another key. Each check therefore rides on a change
-// without a condition of its own. The server rejects a condition on a key that an earlier message of the batch writes,
-// so that change must not come after the checked key's first change. If there is no such change, a delete marker on a
-// reserved key carries the check.
+// A message carries one expected revision, which may be that of another key. Each check step is therefore attached to a
+// change that has no condition of its own. The server rejects a condition on a key that an earlier message of the batch
+// writes, so that change must not come after the checked key's first change. If no change qualifies, a delete marker on
+// a reserved key carries the check.
 func members(steps []Step) (all []member, changes int) {
 	for _, s := range steps {
 		if s.op != "check" {

@@ -27,8 +27,8 @@ const (
 	retryPause = 100 * time.Millisecond
 	attemptMin = 400 * time.Millisecond
 
-	// A waiter leaves a free lock unclaimed for one turn per waiter ahead of it. The delay is limited to turnsMax,
-	// because those waiters may be dead.
+	// When the lock becomes free, a waiter delays its claim by one turn for each waiter ahead of it in the queue. The
+	// delay is limited to turnsMax, because those waiters may be dead.
 	turn     = 500 * time.Millisecond
 	turnsMax = 4
 	queueMax = 64
@@ -213,7 +213,7 @@ func (c *contender) transient(err error) bool {
 
 // turnAt returns when this contender may claim the lock, unless the view changes first.
 func (c *contender) turnAt() time.Time {
-	if c.currentLease().ID == c.id { // An earlier claim succeeded in part.
+	if c.currentLease().ID == c.id { // An earlier attempt took the lease but did not finish the claim.
 		return c.start
 	}
 	queue := c.queue()
@@ -273,7 +273,7 @@ func (c *contender) renew(ctx context.Context) error {
 	return c.swapMarker(ctx, leaseSuffix, lease{ID: c.id, TTL: c.TTL, Sent: time.Since(c.start)})
 }
 
-// renewed returns when the lease in the view was sent. The lease must be this contender's.
+// renewed returns when this contender sent its latest known lease write. The current lease must be this contender's.
 func (c *contender) renewed() time.Time { return c.start.Add(c.currentLease().Sent) }
 
 func (c *contender) writeValue(ctx context.Context, token uint64) error {
@@ -284,8 +284,8 @@ func (c *contender) writeValue(ctx context.Context, token uint64) error {
 	return c.swap(ctx, &natskv.Entry{Key: c.Key, Value: c.Value, Header: header})
 }
 
-// valueExpires reports whether the bucket's TTL applies to KEY. With a history, an exempt value would reappear when
-// the marker that replaced it expires.
+// valueExpires reports whether the bucket's TTL applies to the lock's value in KEY. In a bucket with history, the value
+// cannot be exempt from the TTL, because it would reappear when the delete marker that replaced it expires.
 func (c *contender) valueExpires() bool {
 	cfg := &c.bucket.Info.Config
 	return cfg.MaxAge > 0 && (!cfg.AllowMsgTTL || cfg.MaxMsgsPerSubject > 1)
@@ -325,7 +325,8 @@ func (c *contender) leave() error {
 	for {
 		var err error
 		switch l := c.currentLease(); {
-		case claimOf(c.value.Entry).id == c.id: // First, so that the token stops working before a successor starts.
+		// Release KEY first, so that the fencing token stops working before a successor starts.
+		case claimOf(c.value.Entry).id == c.id:
 			err = c.attempt(ctx, func(ctx context.Context) error { return c.swap(ctx, &natskv.Entry{Key: c.Key, Operation: kv.Delete}) })
 		case l.ID == c.id && l.TTL != 0:
 			err = c.attempt(ctx, func(ctx context.Context) error { return c.swapMarker(ctx, leaseSuffix, lease{ID: c.id}) })

@@ -118,7 +118,8 @@ func (l *Lock) extend(renewed time.Time) {
 	}
 }
 
-// renew makes one attempt. If it times out but succeeds later, the watch or the next attempt's conflict reveals that.
+// renew makes one attempt to renew the lease. If the write times out but is applied later, the watch or a conflict on
+// the next attempt reveals that.
 func (l *Lock) renew(ctx context.Context) error {
 	c := l.c
 	// Rewrite KEY if the bucket's TTL could remove it before the new lease ends.

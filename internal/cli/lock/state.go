@@ -205,7 +205,8 @@ func (s *state) expiry() time.Time {
 		return s.lease.since.Add(l.TTL)
 	}
 	if s.bucket.Info.Config.MaxAge > 0 {
-		return s.lease.since // Any lease has outlived the bucket's TTL, which is at least its own.
+		// If the lease key was removed, it outlived the bucket's TTL, which is at least the lease's TTL.
+		return s.lease.since
 	}
 	// A compaction may have removed the lease of a live holder.
 	return later(s.lease.since, s.value.since).Add(claimOf(s.value.Entry).ttl)

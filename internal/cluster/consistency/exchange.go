@@ -257,7 +257,8 @@ func (g *Member) handleDivergence(r *replica.Replica, own *Position, peers map[u
 		g.setDivergence(nil, what+". A membership change is in progress; the check repeats when it completes")
 	case p.outvoted && g.isMeta():
 		g.stopDiverged(r, fmt.Errorf("%w: %s", replica.ErrLost, what))
-	case p.outvoted && !r.RefutesLeader(): // Otherwise the reports come from a majority that has since stopped.
+	// If this member has refuted its leader, the reports come from a majority that has since stopped.
+	case p.outvoted && !r.RefutesLeader():
 		g.stopDiverged(r, errors.New(g.outvotedText(own.Member, &p)))
 	case p.undecidable:
 		g.stopDiverged(r, errors.New(g.undecidableText(own.Member, &p)))

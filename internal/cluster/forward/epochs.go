@@ -11,8 +11,8 @@ import (
 // arrives immediately, but a stopped or partitioned server never replies.
 const drainTimeout = 250 * time.Millisecond
 
-// epochMin rate-limits redirects, because servers may refer to each other until they learn the leader. If an epoch was
-// shorter than this, the next one starts on the next tick, unless it is for a later term.
+// epochMin rate-limits redirects, because servers may redirect commands to each other until they learn the leader. If
+// an epoch lasted less than epochMin, the next one starts on the next tick, unless it is for a later term.
 const epochMin = 25 * time.Millisecond
 
 // A client's commands are stored in the order it sent them, even if it pipelines them and the network delays some. Three
@@ -99,8 +99,9 @@ func (e *sentEpoch) current(epoch uint64) bool {
 	return e.epoch == epoch && e.count.Load() > 0
 }
 
-// done records an outcome and reports whether it was the last one of the epoch. stored is the command's order if it may
-// have been stored, otherwise 0. over means that the rest of the epoch will be returned or is lost.
+// done records a command's outcome and reports whether it was the epoch's last command in flight. stored is the
+// command's order if it may have been stored, otherwise 0. over is true if the epoch's remaining commands will be
+// returned or are lost.
 func (e *sentEpoch) done(epoch uint64, stored int64, over bool) (last bool) {
 	e.Lock()
 	defer e.Unlock()
@@ -176,8 +177,9 @@ func (e *receivedEpochs) reject(incarnation, epoch uint64) {
 	}
 }
 
-// unroutedEpochs holds the epochs in which a command was refused because its group was unknown on this server. They stay
-// rejected after the group appears. The group may never appear, so an entry expires once the sender has timed out.
+// unroutedEpochs holds the epochs in which a command was refused because its group was unknown on this server. Those
+// epochs stay rejected after the group appears. The group may never appear, so an entry expires once the sender has
+// timed out.
 type unroutedEpochs struct {
 	nonEmpty atomic.Bool // until is not empty; lets most commands skip the lock
 

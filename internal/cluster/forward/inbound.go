@@ -41,7 +41,8 @@ func (r *Router) receiveCommand(from uint64, kind peer.Kind, payload []byte) err
 	if err != nil {
 		s.Done(nil, err)
 	}
-	bufpool.Put(payload) // A log entry, a queue or a connection has its own copy of the command.
+	// The buffer can be reused, because the log entry, queue or connection has its own copy of the command.
+	bufpool.Put(payload)
 	return nil
 }
 

@@ -158,7 +158,7 @@ func (q *proposalQueue) requeue(commands []command) {
 	refuseAll(refused)
 }
 
-// refusal is reported once the lock is released.
+// refusal is a command's rejection, which is reported to its waiter after the queue's lock is released.
 type refusal struct {
 	w   replica.Waiter
 	err error

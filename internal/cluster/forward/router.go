@@ -175,7 +175,8 @@ func (r *Router) send(p pending, kind peer.Kind, head, body []byte) error {
 	}
 	r.mu.Unlock()
 	le.PutUint64(head, id)
-	if err := r.net.Ask(p.to, kind, head, body); err != nil && r.take(id) != nil { // Lost may have come first.
+	// If take returns nil, Lost has already completed the call.
+	if err := r.net.Ask(p.to, kind, head, body); err != nil && r.take(id) != nil {
 		return err
 	}
 	return nil

@@ -8,7 +8,8 @@ import "github.com/cleatkv/cleat/internal/storage"
 //
 //	| issued id 32 | random 32 |
 //
-// The issued part keeps ids increasing: a stream with sources tells a recreated origin from a deleted one by that.
+// The issued part keeps ids increasing, which lets a stream with sources distinguish a recreated origin from the
+// deleted one.
 const randomBits = 32
 
 // Incarnation is the stream's random id, or 0 if the stream was created before FormatIncarnations.

@@ -7,11 +7,11 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// Reservations are the limits that are checked with replicas, tiers and servers taken into account. A negative amount
-// is no limit, and zero allows nothing. Members of FormatAdmission check them when they apply the command.
+// Reservations are the limits whose checks depend on replica counts, tiers and servers. A negative amount means no
+// limit, and zero allows nothing. From FormatAdmission on, meta group members check them when they apply the command.
 type Reservations struct {
-	// Tiered says that the account's limits are those for streams with as many replicas as this one. They apply to one
-	// copy of each such stream. Otherwise they apply to every replica of all streams.
+	// Tiered is true if the account's limits are those of the tier for this stream's replica count. They then count one
+	// copy of each stream in the tier. Otherwise they count every replica of every stream.
 	Tiered  bool  `json:"tiered,omitempty"`
 	Streams int   `json:"streams,omitempty"` // zero or less: no limit
 	Account int64 `json:"account"`           // bytes in the stream's kind of storage
@@ -91,8 +91,9 @@ func (m *Machine) CheckReservations(account string, c *api.StreamConfig, r *Rese
 	return m.mu.index.checkAccount(account, was, c, r), full
 }
 
-// checkAccount refuses a configuration that exceeds the account's limits. An update that asks for no more than the stream
-// has passes, so that a stream above a limit can still be changed. was is the stream before the change, or nil.
+// checkAccount refuses a configuration that exceeds the account's limits. An update that does not increase the stream's
+// reservation is accepted, so that a stream above a limit can still be changed. was is the stream before the change, or
+// nil.
 func (x *index) checkAccount(account string, was *Stream, c *api.StreamConfig, r *Reservations) *api.Error {
 	if r == nil {
 		return nil
@@ -127,8 +128,8 @@ func (x *index) checkAccount(account string, was *Stream, c *api.StreamConfig, r
 	return nil
 }
 
-// checkServers refuses an update for which a server of the stream has no room. It drops the candidates for further
-// replicas that have none.
+// checkServers refuses an update if one of the stream's servers has no space for it. It also drops the servers without
+// space from the candidates for new replicas.
 func (x *index) checkServers(s *Stream, c *UpdateStream) *api.Error {
 	check := func(server uint64) *api.Error { return x.checkServer(server, s, &c.Config, c.Limits.Reserve) }
 	for _, member := range s.Members() {

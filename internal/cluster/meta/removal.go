@@ -114,7 +114,8 @@ func (t serverTable) dependents(streams map[Key]*Stream, server uint64, live fun
 	return all
 }
 
-// dependsOn checks every membership that the group may have, because only its leader knows how far a plan has come.
+// dependsOn reports whether the stream needs server for a quorum. It checks every membership that the group may have,
+// because only the group's leader knows how far a membership change has progressed.
 func (s *Stream) dependsOn(server uint64, remains func(server uint64) bool) bool {
 	var here, others []uint64
 	for _, r := range s.Members() {

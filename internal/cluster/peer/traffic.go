@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Traffic is the exchange with one server since this one started. It counts frames and their payloads on all lanes, but no
-// pings.
+// Traffic counts the frames and payload bytes exchanged with one peer since this server started. It covers all lanes,
+// and excludes pings.
 type Traffic struct {
 	InFrames, InBytes   int64
 	OutFrames, OutBytes int64

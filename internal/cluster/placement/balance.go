@@ -21,7 +21,7 @@ const (
 	ReasonLoad = "load"
 )
 
-// Differences in size below both bounds are not worth a move, and would make every run find new ones.
+// A size difference below both thresholds is not worth a move. Without them, every run would find new moves.
 const (
 	noiseBytes    = 256 << 10
 	noiseFraction = 0.1 // of the larger server's bytes
@@ -93,7 +93,8 @@ func (b *balancer) add(s *api.LayoutStream, size uint64) {
 	}
 }
 
-// findDestinations lists where each replica may go without crowding a zone more than its own is.
+// findDestinations lists, for each replica, the servers that it may move to without sharing a zone with more replicas
+// than it does now.
 func (b *balancer) findDestinations(m *movable) {
 	m.allowed = m.allowed[:0]
 	r := b.rules(m.LayoutStream)
@@ -106,7 +107,8 @@ func (b *balancer) findDestinations(m *movable) {
 	}
 }
 
-// crowding counts the other replicas that the one on from would share a zone with, if it were on server at.
+// crowding counts the stream's other replicas that would share a zone with the replica on server from, if it moved to
+// server at.
 func (b *balancer) crowding(m *movable, from, at int) (n int) {
 	r := b.rules(m.LayoutStream)
 	zone := r.Zone(b.Servers[at].Tags)

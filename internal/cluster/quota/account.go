@@ -34,7 +34,7 @@ type Account struct {
 	mu      sync.Mutex
 	limits  Tiers
 	pools   map[poolKey]*pool
-	begun   uint64 // counts
+	begun   uint64 // number of usage counts started
 	settled uint64 // the newest count that has reported
 	backlog backlog
 }
@@ -46,10 +46,10 @@ type poolKey struct {
 
 // pool is the usage that one limit applies to.
 type pool struct {
-	base     int64 // the last count, less what written was when it began
+	base     int64 // the last usage count, minus the value of written when it began
 	written  int64 // net growth by all completed writes
 	inFlight int64
-	shared   int64 // written when the newest count began
+	shared   int64 // the value of written when the newest usage count began
 	window   window
 }
 
@@ -76,13 +76,14 @@ func (a *Account) SetLimits(limits Tiers) {
 // Limited reports whether writes have to be charged.
 func (a *Account) Limited() bool { return a.limited.Load() }
 
-// Stale reports whether a count is due.
+// Stale reports whether the account's usage is due to be recounted.
 func (a *Account) Stale() bool { return a.stale.Load() }
 
-// TakeWrote reports whether a write has completed here since the last call, so that other servers should count too.
+// TakeWrote reports whether a write has completed on this server since the last call, in which case other servers
+// should recount the usage too.
 func (a *Account) TakeWrote() bool { return a.wrote.Swap(false) }
 
-// Invalidate asks for a count, because the usage has changed in a way that no Charge has recorded.
+// Invalidate requests a recount, because the usage has changed in a way that no Charge has recorded.
 func (a *Account) Invalidate() {
 	if a.Limited() {
 		a.stale.Store(true)
@@ -94,7 +95,7 @@ func (a *Account) Invalidate() {
 type Write struct {
 	Storage  api.StorageKind
 	Replicas int
-	Bytes    int64 // at most added to one replica
+	Bytes    int64 // upper bound on the bytes added to one replica
 	Markers  bool  // it stores only delete markers
 	Force    bool  // it is charged even if there is no room
 }
@@ -151,12 +152,12 @@ func (a *Account) quote(w Write) (c Charge, fits bool) {
 		need -= graceBytes
 	}
 	if fits = w.Force || w.Bytes == 0 || c.limit < 0 || need <= c.limit; !fits {
-		a.Invalidate() // The usage is an upper estimate.
+		a.Invalidate() // The usage is an upper estimate, so a recount may find free space.
 	}
 	return c, fits
 }
 
-// poolOf returns the pool that a write is charged to, how often its bytes count there, and the pool's limit.
+// poolOf returns the pool that a write is charged to, the number of copies that count against it, and its limit.
 func (a *Account) poolOf(w Write) (p *pool, copies, limit int64) {
 	key, copies := poolKey{AnyReplicas, w.Storage}, int64(max(w.Replicas, 1))
 	limits, untiered := a.limits[AnyReplicas]
@@ -179,7 +180,7 @@ func (a *Account) pool(key poolKey) *pool {
 // Bytes is what was reserved for one replica.
 func (c Charge) Bytes() int64 { return c.bytes }
 
-// Settle ends the reservation. grown is by how much one replica has grown; it may be negative.
+// Settle ends the reservation. grown is the number of bytes by which one replica grew; it may be negative.
 func (c Charge) Settle(grown int64) {
 	a := c.account
 	a.mu.Lock()
@@ -193,8 +194,8 @@ func (c Charge) Settle(grown int64) {
 	}
 }
 
-// BeginCount starts a count and returns the function that takes its result. A write that completes in between may be
-// counted twice until the next count, but is never missed.
+// BeginCount starts a recount of the account's usage, and returns the function that receives the result. A write that
+// completes in between may be counted twice until the next recount, but is never missed.
 func (a *Account) BeginCount() (report func(held Tiers)) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

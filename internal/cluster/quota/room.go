@@ -20,13 +20,13 @@ import (
 
 const unlimited = math.MaxInt64
 
-// balance is the bytes that writes may still take; below 0 it is overdrawn.
+// balance is the number of bytes that writes may still use. It is negative when overdrawn.
 type balance struct{ atomic.Int64 }
 
 func (b *balance) take(n int64) bool { return b.Load() == unlimited || b.Add(-n) >= 0 }
 
-// settle sets the balance from a count that started when the balance was before. Charges made since may be missing from
-// the count, so they are kept.
+// settle resets the balance to limit minus held, the result of a usage count. before is the balance when that count
+// started. Charges made since then may be missing from the count, so they are kept.
 func (b *balance) settle(limit, held, before int64) {
 	switch {
 	case limit < 0:

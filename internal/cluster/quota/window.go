@@ -2,10 +2,10 @@ package quota
 
 import "time"
 
-// Servers learn of each other's writes only by a count, so each of them could fill the space that was free at its last
-// one. The window prevents this: it bounds the bytes that entered the cluster through this server and that this server's
-// last count may lack. Further commands are held, in order, until the next count. They are not refused, because the
-// account may well have room.
+// Servers learn of each other's writes only through a periodic usage count, so each server could fill all the space
+// that was free at its last count. The window prevents this: it bounds the bytes that entered the cluster through this
+// server and may be missing from this server's last count. Further commands are held, in order, until the next count.
+// They are not refused, because the account may well have quota left.
 //
 // The newest count by which any server admits a write includes everything but one window of each other server. An
 // account therefore exceeds its limit by less than 1/windowShare of it, or by one command per other server if that is more.
@@ -23,7 +23,7 @@ const (
 type window struct {
 	entered   int64
 	completed int64
-	counted   int64 // completed when the last reported count began
+	counted   int64 // the value of completed when the last reported usage count began
 }
 
 // backlog is the queue of an account's held commands.
@@ -40,7 +40,7 @@ type heldCommand struct {
 	run   func(Pass)
 }
 
-// Pass is a command's place in the window. It must be returned with Done or Cancel.
+// Pass is a command's reservation in the quota window. It must be released with Done or Cancel.
 type Pass struct {
 	account     *Account
 	window      *window
@@ -50,13 +50,13 @@ type Pass struct {
 // SetServers sets the number of servers that accept writes for the account. A single server needs no window.
 func (a *Account) SetServers(n int) { a.servers.Store(int64(n)) }
 
-// Paced reports whether commands have to pass Enter.
+// Paced reports whether commands must call Enter before they are proposed.
 func (a *Account) Paced() bool { return a.Limited() && a.servers.Load() > 1 || a.Holding() }
 
-// Holding reports whether commands are waiting for a count.
+// Holding reports whether commands are queued until the next usage count.
 func (a *Account) Holding() bool { return a.holding.Load() }
 
-// Enter takes a place in the window. If ok is false, the caller must pass the command to Hold.
+// Enter reserves space in the quota window for a write. If ok is false, the caller must pass the command to Hold.
 func (a *Account) Enter(w Write) (p Pass, ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -81,8 +81,8 @@ func (a *Account) enter(w Write, force bool) (Pass, bool) {
 	return p, true
 }
 
-// Hold queues a command that occupies so many bytes of memory, and reports whether the queue had room. Release calls
-// run when it is the command's turn.
+// Hold queues a command that uses the given bytes of memory, and reports whether the queue had room. Release later
+// calls run, in queue order.
 func (a *Account) Hold(w Write, bytes int, run func(Pass)) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -131,7 +131,7 @@ func (a *Account) Release() {
 	}
 }
 
-// Done reports that the command has an outcome. The next count frees its place.
+// Done reports that the command has completed. The next usage count frees its reservation.
 func (p Pass) Done() {
 	if p.bytes == 0 {
 		return
@@ -144,7 +144,7 @@ func (p Pass) Done() {
 	}
 }
 
-// Cancel frees the place of a command that was not proposed.
+// Cancel frees the reservation of a command that was not proposed.
 func (p Pass) Cancel() {
 	p.account.mu.Lock()
 	defer p.account.mu.Unlock()

@@ -202,7 +202,8 @@ func (c *Consumer) subscribe() {
 	own := c.set.group.Name() + "." + c.name
 	var subs []*broker.Sub
 	var unwatch func()
-	// A push consumer refuses pull requests. Watchers are too many to spend a subscription on that.
+	// A push consumer subscribes to pull requests only to reject them. Watchers skip that, because there are too many
+	// of them.
 	if cfg.DeliverSubject == "" || cfg.AckPolicy != api.AckNone || c.replicated {
 		subs = append(subs, a.SubscribeWide(nextPrefix+own, "", c.onNext))
 	}

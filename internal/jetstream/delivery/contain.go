@@ -21,7 +21,7 @@ func (c *Consumer) locked(fn func()) (ok bool) {
 	}
 	defer func() {
 		if !ok {
-			c.failed.Store(true) // Before the lock is released.
+			c.failed.Store(true) // Set before the lock is released, so that no caller sees the inconsistent state.
 		}
 	}()
 	fn()

@@ -107,11 +107,12 @@ func stateOf(c *Consumer) (one []watcherState) {
 }
 
 const (
-	// announceAfter avoids announcing key listings, which are watchers that end immediately.
+	// announceAfter delays the announcement of a new watcher, so that key listings, which are short-lived watchers, are
+	// never announced.
 	announceAfter = 200 * time.Millisecond
 	// recreateAfter gives a server that only lost a connection time to announce its watchers again.
 	recreateAfter = 500 * time.Millisecond
-	// leaderDelay is how long the leader leaves a watcher to the client's own server.
+	// leaderDelay is how long the leader waits for the client's own server to recreate a watcher.
 	leaderDelay = 400 * time.Millisecond
 	// forgetAfter is how long a client has to reconnect.
 	forgetAfter = 5 * time.Minute
@@ -201,7 +202,7 @@ func (f *failover) announceNow(c *Consumer) {
 // removed reports the end of a local consumer to the peers that know it.
 func (f *failover) removed(c *Consumer, status string) {
 	if f == nil || status == consumer.EndShutdown {
-		return // It is lost with the server, and its client is still there.
+		return // The watcher ends because this server stops, but its client still needs it, so peers must keep it.
 	}
 	lost := false
 	if status == consumer.EndLeader && !c.replicated {
@@ -242,7 +243,7 @@ func (f *failover) peerLost(server uint64) {
 			f.markLost(w)
 		}
 		if w.passedTo == server {
-			w.passedTo = 0 // It may restart without what it was sent.
+			w.passedTo = 0 // The peer may restart and forget the watchers that were passed to it.
 		}
 	}
 }
@@ -349,7 +350,7 @@ func (f *failover) due(now time.Time) map[watcherKey]*remoteWatcher {
 
 // recreate takes over a lost watcher if its client is subscribed and this server is responsible for it.
 func (f *failover) recreate(k watcherKey, w *remoteWatcher, now time.Time) {
-	// After a panic the watcher is forgotten, so that it cannot recur. Its client notices the missing heartbeats.
+	// After a panic, forget the watcher so that the panic cannot recur. Its client notices the missing heartbeats.
 	defer panics.ContainAnd(f.svc.opts.Logger, "watcher failover", func() { f.finish(k, w) })
 	cs := f.cluster.Stream(k.account, k.stream)
 	if cs == nil {
@@ -365,7 +366,7 @@ func (f *failover) recreate(k watcherKey, w *remoteWatcher, now time.Time) {
 	f.finish(k, w)
 }
 
-// prepare returns the state of a lost watcher, and whether it is still the one of its name.
+// prepare returns the state of a lost watcher, and whether w is still the current watcher with that name.
 func (f *failover) prepare(k watcherKey, w *remoteWatcher) (state watcherState, current bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -25,7 +25,7 @@ type pullClient struct {
 	MaxBytes int `json:"max_bytes,omitempty"`
 }
 
-// after returns the description that also covers request p. c may be nil.
+// after returns a copy of c updated with pull request p. c may be nil.
 func (c *pullClient) after(p *consumer.Pull) pullClient {
 	next := pullClient{Reply: p.Reply, Batch: max(p.Batch, 1), MaxBytes: p.MaxBytes}
 	if c != nil && c.Reply == p.Reply {
@@ -117,7 +117,8 @@ func (c *Consumer) resumePulls(client *pullClient) {
 	sched.wakeAt(&job{fn: func(w *worker) { c.set.account.Publish(&w.out, client.Reply, "", status, nil) }}, sched.clock.in(interestDelay))
 }
 
-// standby absorbs the requests of this server's clients for a pull watcher that another server has, or had.
+// standby absorbs local clients' pull requests for a watcher that runs or ran on another server, so that they do not
+// fail with "no responders".
 type standby struct {
 	sub    *broker.Sub
 	client atomic.Pointer[pullClient] // newer than the announced one if a request has arrived since

@@ -5,16 +5,17 @@ import (
 	"time"
 )
 
-// Most of the cost of a delivery is the socket write, whatever it carries. When a change wakes many watchers soon after
-// the previous one, they are therefore held back briefly, and each write carries several changes. The first change after
-// a quiet period is never delayed. See docs/adr/0036-gathering-and-backpressure.md.
+// Most of the cost of a delivery is the socket write, regardless of its size. So when a change wakes many watchers soon
+// after the previous change, the watchers are delayed briefly, and each write carries several changes. The first change
+// after an idle period is never delayed. See docs/adr/0036-gathering-and-backpressure.md.
 const (
 	fanOutFrom       = 16                     // watchers woken by one change
 	fanOutPerWatcher = 200 * time.Microsecond // between two passes; over ten times the CPU time of a delivery
 	fanOutPauseMax   = 8 * time.Millisecond
 )
 
-// fanOut paces the passes over the watchers of one stream. It is the task that releases the held watchers.
+// fanOut rate-limits the delivery passes over one stream's watchers. It is also the scheduler task that releases the
+// delayed watchers.
 type fanOut struct {
 	task
 
@@ -23,7 +24,7 @@ type fanOut struct {
 	held      []runner // marked as queued, so that further changes skip them, but not in the run queue yet
 }
 
-// hold takes the woken watchers if their pass is not due yet, and reports whether it did.
+// hold delays the woken watchers if the next delivery pass is not due yet, and reports whether it did.
 func (f *fanOut) hold(s *scheduler, inline, others []runner) bool {
 	woken := len(inline) + len(others)
 	if woken < fanOutFrom {
@@ -47,7 +48,7 @@ func (f *fanOut) hold(s *scheduler, inline, others []runner) bool {
 	return true
 }
 
-// passed records that a pass over some watchers starts. f.mu is held.
+// passed records the start of a delivery pass over the given number of watchers. f.mu is held.
 func (f *fanOut) passed(now int64, watchers int) {
 	f.notBefore = now + int64(min(time.Duration(watchers)*fanOutPerWatcher, fanOutPauseMax))
 }
@@ -59,7 +60,7 @@ func (f *fanOut) run(w *worker) (again bool) {
 	f.passed(s.clock.now(), len(f.held))
 	s.requeue(f.held)
 	s.mu.Lock()
-	s.unlockAndCall((len(f.held) - 1) / takeMax) // This worker takes the first ones.
+	s.unlockAndCall((len(f.held) - 1) / takeMax) // Wake extra workers; this worker runs the first batch of watchers.
 	clear(f.held)
 	f.held = f.held[:0]
 	return false

@@ -48,7 +48,8 @@ func (c *Consumer) collect() {
 }
 
 // propose proposes the journal unless it is empty or a batch is in flight. The proposal is valid only in this
-// consumer's term: the next leader starts from what the log has, and no batch of this consumer may follow that.
+// consumer's term, because the next leader resumes from the log, and no batch from this term may be committed after
+// that.
 func (c *Consumer) propose() {
 	if !c.replicated || c.set.group.Term() != c.term {
 		return

@@ -212,8 +212,8 @@ func (s *Set) add(c *Consumer) bool {
 	return true
 }
 
-// hold keeps the consumer with that name from delivering until release has been called as often, so that the reply to
-// its create request reaches the client first. The consumer need not exist yet.
+// hold keeps the named consumer from delivering until each hold is matched by a release, so that the reply to its
+// create request reaches the client first. The consumer need not exist yet.
 func (s *Set) hold(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

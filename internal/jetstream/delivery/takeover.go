@@ -22,9 +22,9 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 		if log != nil && consumer.IsWatcher(&w.Config) {
 			spec.Window = consumer.PlanResume(r, log, &w.Config, max(from, s.group.Config().FirstSeq))
 		}
-		// Only the client knows its position, so its own resume decides whether changes are missing, and is counted or
-		// refused. A pull client must not even be sent the old numbering: it keeps reading for a moment after a
-		// mismatch, and would accept a message whose number happens to fit.
+		// Only the client knows its exact position, so the client's own resume request determines whether changes were
+		// missed, and is counted as a skip or refused. A pull client must not receive the old consumer sequence numbers
+		// at all: it keeps reading briefly after a mismatch, and would accept a message whose number happens to match.
 		incomplete := spec.Window.Skipped != consumer.Gap{}
 		if w.Delivered.Consumer > 0 && (incomplete || w.Pull != nil) || incomplete && s.group.Config().StrictResume() {
 			spec.Delivered.Consumer += sequenceJump

@@ -49,7 +49,8 @@ func (s *Set) trackReplica() {
 	}
 }
 
-// copiesEveryKey reports whether a stream mirrors a whole bucket. A filter leaves holes that are no loss. origin may be nil.
+// copiesEveryKey reports whether a stream mirrors a whole bucket. With a filter, gaps in the revisions do not mean lost
+// changes. origin may be nil.
 func copiesEveryKey(origin *api.StreamSource) bool {
 	if origin == nil {
 		return false

@@ -65,7 +65,8 @@ func transactionOf(m *storage.Message) (t transaction, commits bool) {
 // reset drops the held messages and continues after a sequence. Earlier gaps are unknown, so it assumes one.
 func (a *assembler) reset(after uint64) { *a = assembler{emit: a.emit, last: after, gap: after > 0} }
 
-// add takes the next message. It reports whether that proves that the mirror was current at the previous one.
+// add accepts the origin's next message. It reports whether this message proves that the mirror was caught up as of the
+// previous one.
 func (a *assembler) add(m *storage.Message, now time.Time) (wasCurrent bool) {
 	t, commits := transactionOf(m)
 	member, follows := t != transaction{}, m.Seq == a.last+1
@@ -124,7 +125,7 @@ func (a *assembler) reachedNewest() bool {
 	return true
 }
 
-// current releases all messages, because the origin has no others up to its last sequence.
+// current releases all held messages, because the origin has no other messages up to through, its last sequence.
 func (a *assembler) current(through uint64) {
 	a.release(len(a.held))
 	a.last = max(a.last, through)

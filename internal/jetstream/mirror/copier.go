@@ -80,7 +80,8 @@ func newCopier(to *Stream, source *api.StreamSource, mirror bool) *copier {
 	for i, filter := range source.Filters() {
 		m := mapping{filter: filter}
 		if i < len(source.SubjectTransforms) && source.SubjectTransforms[i].Destination != "" {
-			m.transform, _ = subject.NewTransform(filter, source.SubjectTransforms[i].Destination) // Validated.
+			// The transform was validated with the configuration.
+			m.transform, _ = subject.NewTransform(filter, source.SubjectTransforms[i].Destination)
 		}
 		c.maps = append(c.maps, m)
 	}
@@ -213,7 +214,7 @@ func (c *copier) settle(from originReader) {
 	}
 	from.settled(stored, c.next-1)
 	if o := c.pushed.Load(); o != nil && o.durable {
-		c.pruner.cancel() // Such an origin removes messages once they are copied.
+		c.pruner.cancel() // This origin removes messages once they are copied, so their absence is not a delete.
 	} else {
 		c.pruner.caughtUp(c.group, c.current)
 	}
@@ -447,7 +448,7 @@ func (c *copier) pass(through uint64) {
 	}
 }
 
-// offer proposes what is in the buffer, which brings the copy to the given sequence.
+// offer proposes the buffered command, which advances the copy to seq.
 func (c *copier) offer(seq uint64) {
 	c.prev = seq
 	size := len(c.buf)

@@ -57,8 +57,9 @@ var (
 // inflowBytesMax bounds the buffer. Flow control keeps a correct origin below it.
 const inflowBytesMax = 128 << 20
 
-// stallsMax is how often a consumer may report that it waits for an answer that was sent. Beyond that, either the
-// answers do not reach it, or the reports are old ones that queued on a slow link. A probe distinguishes the two.
+// stallsMax is how many times a consumer may report that it is waiting for a flow control reply that was already sent.
+// Beyond that, either the replies do not reach it, or the reports are old ones that queued on a slow link. A probe
+// distinguishes the two.
 const stallsMax = 3
 
 // flowPrefix begins the subjects on which consumers wait for answers.
@@ -96,10 +97,10 @@ func (f *inflow) take(subj, reply string, header, data []byte) {
 	s, ok := consumer.ParseSent(reply)
 	switch {
 	case !ok:
-		return // Somebody else's.
+		return // The message is from another consumer.
 	case s.Seq == f.count+1:
-	case s.Seq == 1 && f.named: // It was reset.
-	case s.Seq <= f.count && f.named: // Sent before it was reset.
+	case s.Seq == 1 && f.named: // The consumer was reset.
+	case s.Seq <= f.count && f.named: // The message was sent before the consumer was reset.
 		return
 	default:
 		f.broken = errInflowGap
@@ -108,7 +109,7 @@ func (f *inflow) take(subj, reply string, header, data []byte) {
 	f.count, f.newest, f.behind = s.Seq, s.StreamSeq, s.Pending
 	f.asked, f.stalls, f.idle = "", 0, false
 	if s.StreamSeq <= f.end {
-		return // The copy has it.
+		return // The copy already has this message.
 	}
 	if f.end = s.StreamSeq; s.Pending == 0 {
 		f.tail = f.end

@@ -135,7 +135,7 @@ func (o *remoteOrigin) seqAtTime(t time.Time) (uint64, error) {
 	return r.Through, err
 }
 
-func (o *remoteOrigin) idle() time.Duration { return 0 } // The other server has waited.
+func (o *remoteOrigin) idle() time.Duration { return 0 } // The other server has already waited for messages.
 func (o *remoteOrigin) settled(_, _ uint64) {}
 
 // ask sends a request to a server with a replica and waits for the answer.

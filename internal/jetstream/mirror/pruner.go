@@ -72,7 +72,7 @@ func (p *pruner) cancel() {
 	p.mu.gap = 0
 }
 
-// caughtUp reports that the mirror has applied everything that the origin had when it ended at a sequence.
+// caughtUp records that the mirror has applied everything that the origin had when its last sequence was seq.
 func (p *pruner) caughtUp(origin, seq uint64) {
 	if p == nil {
 		return
@@ -182,7 +182,8 @@ func (p *pruner) isCurrent(seq uint64) bool {
 	return p.mu.current >= seq
 }
 
-// list reads the origin's sequences to their end, which it returns with the stale keys up to limit.
+// list reads all of the origin's sequences. It returns the stale keys with revisions up to limit, and the origin's last
+// sequence.
 func (p *pruner) list(target *stream.Stream, origin, limit uint64) (stale []staleKey, through uint64, err error) {
 	st := target.State()
 	if st.Msgs == 0 {
@@ -224,7 +225,8 @@ func (p *pruner) list(target *stream.Stream, origin, limit uint64) (stale []stal
 	}
 }
 
-// open returns a reader of the origin's sequences, and a function that tells which stream of that name it reads.
+// open returns a reader of the origin's sequences, and a function that returns the origin's group id, which
+// distinguishes a recreated stream of the same name.
 func (p *pruner) open(origin uint64) (from originReader, group func() uint64, closeOrigin func(), err error) {
 	c := p.c
 	if !c.source.Here() {

@@ -12,20 +12,20 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// A key can leave the origin without a marker and without a gap: it expires, or its stream is purged. The pruner therefore
-// polls the origin's info. The last sequence less the number of messages counts everything that the origin has ever
-// removed, so a comparison is needed only after that has changed.
+// A key can disappear from the origin without a delete marker or a sequence gap, when it expires or the stream is
+// purged. The pruner therefore polls the origin's stream info. LastSeq minus Msgs is the number of messages that the
+// origin has ever removed, so the mirror needs to be compared with the origin only when that number changes.
 const (
 	pollMin   = 2 * time.Second // while keys may be expiring
 	pollMax   = time.Minute
 	pollBlind = 5 * time.Minute // between comparisons with an origin whose info the mirror may not request
 )
 
-// removalPoll is the state of that poll. The pruner's goroutine owns it.
+// removalPoll is the state of the poll for messages removed from the origin. The pruner's goroutine owns it.
 type removalPoll struct {
 	next     time.Time
-	answered time.Time // or when the last comparison without an answer was scheduled
-	removed  uint64    // by the origin, as of the last answer
+	answered time.Time // time of the last answer, or of the last comparison scheduled without one
+	removed  uint64    // messages removed by the origin, as of the last answer
 }
 
 // pollRemovals schedules a comparison if the origin has removed messages that the mirror may still hold.
@@ -48,7 +48,8 @@ func (p *pruner) pollRemovals(poll *removalPoll, current uint64) {
 	own, origin := p.c.to.stream.Config(), &info.State
 	poll.next, poll.answered = time.Now().Add(pollInterval(info, own)), now
 	removed := origin.LastSeq - origin.Msgs
-	// An origin with another retention removes what was copied. One that is behind the mirror was replaced.
+	// Skip an origin with interest or work-queue retention, which removes messages once they are copied, and an origin
+	// whose last sequence is below the mirror's, which means that it was replaced.
 	if removed == poll.removed || info.Config.Retention != api.LimitsRetention || origin.LastSeq < current {
 		return
 	}
@@ -60,11 +61,12 @@ func (p *pruner) pollRemovals(poll *removalPoll, current uint64) {
 	}
 }
 
-// pollInterval returns how soon the origin may lose a key without a marker that a mirror with the configuration own keeps.
+// pollInterval returns how soon the origin may drop, without a delete marker, a key that the mirror would keep. own is
+// the mirror's configuration.
 func pollInterval(info *api.StreamInfo, own *api.StreamConfig) time.Duration {
 	switch origin := &info.Config; {
 	case origin.Mirror != nil:
-		return pollMin // It prunes its own keys.
+		return pollMin // The origin is itself a mirror, and may prune keys at any time.
 	case origin.SubjectDeleteMarkerTTL > 0:
 		return pollMax
 	case origin.AllowMsgTTL && !own.AllowMsgTTL:

@@ -18,7 +18,8 @@ const (
 // backoff counts the consecutive failures of one kind of background job.
 type backoff struct{ failures atomic.Int64 }
 
-// note records the outcome of a job. Pebble reports a flush without output as an error, which it does not export.
+// note records the outcome of a job. Pebble reports a flush that produced no table as an unexported error, which is not
+// a failure.
 func (b *backoff) note(err error) {
 	if err == nil || err.Error() == "pebble: empty table" {
 		b.failures.Store(0)

@@ -43,7 +43,7 @@ type Window struct {
 	Recording bool // false: retention was turned off, and the remaining records are being dropped
 	Linked    bool // new records may be linked, the queue is batched, and purges may span log entries
 
-	// The archive has every removal after Time, and every removal after revision Seq was stored. If Partial is set, it
+	// The archive has every removal after Time, and every removal since revision Seq was stored. If Partial is set, it
 	// lacks a removal that happened between Seq and the next revision.
 	Seq     uint64
 	Time    int64
@@ -63,7 +63,8 @@ type Window struct {
 	erasures    []erasure // oldest first
 }
 
-// Erasing reports whether a purge is unfinished. Every log entry continues it.
+// Erasing reports whether a purge of retained values is unfinished. Each applied log entry does part of the remaining
+// work.
 func (w *Window) Erasing() bool { return len(w.erasures) > 0 }
 
 // Oldest returns when the oldest record was removed from the engine; ok is false if there are no records.
@@ -104,7 +105,7 @@ func (w *Window) encode() []byte {
 	return b
 }
 
-// LoadWindow returns the window of the state that r shows, or nil if it has no archive.
+// LoadWindow reads the archive's Window from r. It returns nil if there is no archive.
 func LoadWindow(r storage.Reader) (*Window, error) {
 	b, ok := r.Aux(auxWindow)
 	if !ok {
@@ -127,8 +128,8 @@ func LoadWindow(r storage.Reader) (*Window, error) {
 	return w, nil
 }
 
-// OpenArchive returns the archive of the state that r shows, or nil if the bucket retains nothing. r must not change
-// while the archive is in use. If the engine could not be read, r.Err reports it.
+// OpenArchive opens the archive stored in r, or returns nil if the bucket retains nothing. r must not change while the
+// archive is in use. If the engine could not be read, r.Err reports it.
 func OpenArchive(r storage.Reader) *Archive {
 	w, err := LoadWindow(r) // The stream has validated the record when it loaded.
 	if err != nil || w == nil || !w.Recording {
@@ -137,7 +138,7 @@ func OpenArchive(r storage.Reader) *Archive {
 	return &Archive{Window: *w, r: r, masks: w.erasures}
 }
 
-// Err returns the first error that a method has met. Its results are then invalid.
+// Err returns the first error that any method encountered. After an error, the methods' results are invalid.
 func (a *Archive) Err() error { return errors.Join(a.err, a.r.Err()) }
 
 func (a *Archive) fail(err error) {

@@ -39,8 +39,8 @@ func decodeErasure(d *fields.Reader) erasure {
 	return erasure{filter: string(d.Bytes()), key: string(d.Bytes()), upTo: d.Uvarint(), next: d.Uvarint()}
 }
 
-// Erase erases the retained values at or below a revision of the keys that match the filter. The engine must have no
-// such message left.
+// Erase erases the retained values with revisions up to upTo for the keys that match the filter. The caller must
+// already have removed those messages from the engine.
 func (w *Writer) Erase(filter string, upTo uint64) {
 	if w.eraseBudget += eraseMin; !w.Linked || len(w.erasures) == erasuresMax {
 		w.eraseBudget = math.MaxInt / 2

@@ -16,7 +16,8 @@ import (
 //
 // One record in eight is indexed anyway, so that a read of an old moment starts near it.
 
-// isAnchor selects those records by a hash, because keys are often written in a fixed rotation.
+// isAnchor reports whether a record is among the one in eight that are always indexed. It hashes the revision instead
+// of taking every eighth one, because keys are often written in a fixed rotation.
 func isAnchor(seq uint64) bool { return seq*0x9e3779b97f4a7c15>>61 == 0 }
 
 // anchorScanMax is the number of index entries that indexedAbove scans before it bisects.
@@ -70,7 +71,7 @@ func (a *Archive) indexed(prefix string, upTo uint64) (seq uint64) {
 // indexedAbove returns the oldest record in the index of a key that is above floor and below high, or else high. The
 // index can only be scanned from new to old.
 func (a *Archive) indexedAbove(prefix string, floor, high uint64) uint64 {
-	for low := floor; ; { // No record is above floor and at or below low.
+	for low := floor; ; { // Invariant: no indexed record is in (floor, low].
 		scanned := 0
 		a.r.AuxFrom(prefix, numbered(prefix, ^(high-1)), func(key string, _ []byte) bool {
 			seq := ^numberOf(key)

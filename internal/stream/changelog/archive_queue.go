@@ -18,9 +18,9 @@ type removal struct {
 	linked     uint64 // the bytes of a linked record when it was added; 0 for a record in the key index
 }
 
-// batch is a run of the queue, stored as one auxiliary record.
+// batch is a run of consecutive removals in the queue, stored as one auxiliary record.
 type batch struct {
-	first    uint64 // position
+	first    uint64 // queue position of the first removal
 	removals []removal
 }
 

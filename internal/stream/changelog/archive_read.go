@@ -9,8 +9,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Moment identifies a past state of a bucket. Keys can expire between two revisions, so a revision alone stands for
-// the state right after it was stored.
+// Moment identifies a past state of a bucket. Keys can expire between two revisions, so a Moment without a Time means
+// the state immediately after revision Seq was stored.
 type Moment struct {
 	Seq  uint64
 	Time int64 // 0: right after Seq was stored; else Seq is the newest revision at this log time
@@ -186,7 +186,8 @@ func (a *Archive) Count(filters []string, from uint64) (n, first uint64, inside 
 	return n, first, a.Err() == nil
 }
 
-// fewKeys lists the matching keys if there are few, so that a watcher of quiet keys does not scan a busy window.
+// fewKeys lists the keys that match the filters if there are only a few, so that a watcher of rarely written keys does
+// not scan the whole retention window.
 func (a *Archive) fewKeys(filters []string) (keys []string, few bool) {
 	if len(filters) == 0 {
 		return nil, false

@@ -9,7 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// trimMax bounds the records that one log entry drops beyond the number that it adds, so that a backlog does not block
+// trimMax bounds how many more records one log entry may trim than it adds, so that a trimming backlog does not block
 // the shard.
 const trimMax = 8192
 
@@ -31,8 +31,8 @@ func NewWriter(tx storage.Tx, w Window) *Writer {
 	return writer
 }
 
-// Configure turns recording on or off. A window that is turned on starts now. With link, the archive is Linked from
-// now on.
+// Configure turns recording on or off. Turning it on starts the retention window at now. If link is set, the archive is
+// Linked from now on.
 func (w *Writer) Configure(record, link bool, now int64) {
 	if record && !w.Recording {
 		last := w.tx.State().LastSeq
@@ -44,13 +44,14 @@ func (w *Writer) Configure(record, link bool, now int64) {
 	w.Recording, w.Configured = record, now
 }
 
-// Add records a message that has left the engine. consecutive says that revision rec.After displaced it, and that its
-// key has no revision between the two.
+// Add records a message that was removed from the engine. consecutive is true if revision rec.After displaced the
+// message and its key has no revision between the two.
 func (w *Writer) Add(rec *Record, consecutive bool) {
 	if planted.ExpiredNotRetained.On() && rec.Is(Expired) {
 		return
 	}
-	// Readers of format 8 hide the values that a withdrawn one had superseded, and all replicas must store the same bytes.
+	// In format 8, withdrawing a value also hides the older values that it superseded. An archive that is not Linked
+	// keeps doing that, because all replicas must store the same bytes.
 	sweep := !w.Linked && rec.Is(Withdrawn) && rec.Is(Oldest)
 	if sweep {
 		rec.sweep()
@@ -77,7 +78,7 @@ func (w *Writer) Add(rec *Record, consecutive bool) {
 	})
 }
 
-// sweep withdraws a value, but not a marker.
+// sweep sets the swept flag, and marks the record as Withdrawn unless it is a delete or purge marker.
 func (rec *Record) sweep() {
 	if rec.Flags |= swept | Withdrawn; rec.Is(Marker) {
 		rec.Flags &^= Withdrawn

@@ -71,7 +71,7 @@ func (b *Budget) add(l *Log, n, dataBytes int, value []byte) *chunk {
 	return c
 }
 
-// addOrphan records the start of a chain, which is in chunk c.
+// addOrphan records that seq, in chunk c, is the newest entry of a key that has left the engine; see Log.orphans.
 func (b *Budget) addOrphan(l *Log, c *chunk, subj string, seq uint64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -1,7 +1,8 @@
 package changelog
 
-// A mirror copies what its origin still stores, so revisions that the origin superseded first never reach its log. The log
-// remembers the newest such hole, which is enough to tell a watcher at any position that it has missed something.
+// A mirror copies only the messages that its origin still stores, so a revision that was superseded before it was
+// copied leaves a hole in the mirror's change log. The log remembers only the newest hole, which is enough to tell
+// whether a watcher at any position has missed a change.
 
 // TrackHoles makes the log treat a jump in the revisions as missing changes. Any goroutine may call it.
 func (l *Log) TrackHoles() { l.tracksHoles.Store(true) }

@@ -165,7 +165,8 @@ func (l *Log) Remove(r Removal, report func(Withdrawal)) {
 	}
 	var markers bool
 	switch _, newest := l.entry(r.Newest); {
-	case r.Retained && r.Detached: // No purge would find it here, so the archive serves watchers up to it.
+	// A later purge could not find this value in the log, so watchers read up to it from the archive instead.
+	case r.Retained && r.Detached:
 		l.cut = max(l.cut, r.Seq+1)
 	case r.Retained, newest != nil && newest.marker:
 		markers = true
@@ -310,10 +311,10 @@ func (l *Log) takeOrphan(subj string) uint64 {
 	return seq
 }
 
-// deleteOrphan requires budget.mu.
+// deleteOrphan removes a key from l.orphans. budget.mu is held.
 func (l *Log) deleteOrphan(subj string) {
 	if delete(l.orphans, subj); len(l.orphans) == 0 {
-		l.orphans = nil // A map never shrinks.
+		l.orphans = nil // Drop the empty map, because a Go map never releases its memory.
 	}
 	l.orphanCount.Store(int64(len(l.orphans)))
 }

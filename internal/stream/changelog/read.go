@@ -13,8 +13,8 @@ type Selector struct {
 	Since   uint64   // first revision stored after the watcher was created
 }
 
-// SawPurged reports whether the watcher may receive a value that the marker purgedBy erased (0: none did). Only
-// watchers that existed before the purge do, and the marker follows.
+// SawPurged reports whether the watcher may receive a value that was erased by the purge marker at revision purgedBy
+// (0: not purged). Only watchers created before the purge may, and they receive the marker afterwards.
 func (s *Selector) SawPurged(purgedBy uint64) bool { return purgedBy == 0 || purgedBy >= s.Since }
 
 func (s *Selector) readable(e *entry) bool {

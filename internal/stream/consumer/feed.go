@@ -125,8 +125,9 @@ func (s *source) seekFeed(r storage.Reader) (m storage.Message, ok bool) {
 	return m, true
 }
 
-// countHole counts a skip if a mirror has missed revisions since the last one. Their keys are unknown. It is called for
-// a pending change only, because a superseded revision of a watched key is followed by one.
+// countHole counts a skip if the mirror has missed revisions since the last counted hole. The keys of those revisions
+// are unknown. It is called only when a change is pending, because a missed revision of a watched key is always
+// followed by the change that superseded it.
 func (f *feed) countHole() {
 	if hole := f.log.Hole(); hole >= f.holesFrom {
 		catchingUp := f.catchingUp // A loss from the cursor's range is still to be counted.
@@ -148,7 +149,7 @@ func (f *feed) seekArchive(r storage.Reader) (m storage.Message, inside bool) {
 		f.next, f.pending, f.archived = r.State().LastSeq+1, 0, false
 		return m, true
 	}
-	// Clients take a pending count of zero for the end of the initial values.
+	// Keep pending above zero, because clients treat a pending count of zero as the end of the initial values.
 	f.next, f.pending, f.archived = m.Seq, max(f.pending, 2), true
 	if following, ok := a.Next(f.selector.Filters, m.Seq+1); ok && following.Seq == 0 {
 		f.pending = 1
@@ -156,8 +157,9 @@ func (f *feed) seekArchive(r storage.Reader) (m storage.Message, inside bool) {
 	return m, true
 }
 
-// leaveWindow hands everything stored so far to the cursor, so that the watcher skips to the newest values and rejoins
-// the log at its end. lost says that the engine no longer has all of that range.
+// leaveWindow switches a watcher that fell out of the change log's window to the engine cursor, for everything stored
+// so far. The watcher skips to the newest values and rejoins the log at its end. lost is true if the engine no longer
+// has every revision in that range.
 func (s *source) leaveWindow(r storage.Reader, lost bool) {
 	f, end := s.feed, r.State().LastSeq+1
 	if s.cursor.pending == 0 {
@@ -171,7 +173,8 @@ func (s *source) leaveWindow(r storage.Reader, lost bool) {
 	}
 }
 
-// lose counts a skip, once for each time that the cursor stands in for the log.
+// lose counts a skip, at most once for each period in which the watcher reads from the engine instead of the change
+// log.
 func (s *source) lose() {
 	if f := s.feed; f.catchingUp {
 		f.skip(Gap{s.cursor.next, s.cursor.end - 1})

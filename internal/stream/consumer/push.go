@@ -14,8 +14,9 @@ const (
 	flowWindowMax = 32 << 20
 )
 
-// A mirror or source often reads over a slow link that it shares with clients and other copies. Its window follows the delay
-// of the flow control answers instead, so that it fills the link without building a queue on it.
+// A mirror or source often reads over a slow link that it shares with clients and other copies. Its flow control window
+// is therefore sized by the delay of the flow control replies, so that it fills the link without building a queue on
+// it.
 const (
 	pacedWindowMin = 8 << 10
 	pacedWindowMax = 8 << 20

@@ -11,8 +11,8 @@ import (
 //
 //	$JS.ACK.<stream>.<consumer>.<deliveries>.<stream sequence>.<consumer sequence>.<time>.<pending>
 //
-// It belongs to a Turn, which serves many watchers of the same changes in a row. So the part that they have in common is
-// encoded once, and the subjects share an allocation.
+// It belongs to a Turn, which delivers the same changes to many watchers in a row. The tokens that their subjects have
+// in common are therefore encoded once, and the subjects share an allocation.
 type replyEncoder struct {
 	scratch []byte
 	block   strings.Builder // only appended to, so its substrings stay valid

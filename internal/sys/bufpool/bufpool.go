@@ -52,7 +52,7 @@ func Put(b []byte) {
 		return
 	}
 	if invariant.Enabled {
-		clear(b[:capacity]) // A caller that has kept a slice fails immediately.
+		clear(b[:capacity]) // Zero the buffer, so that a use after Put shows up immediately.
 	}
 	whole := b[:capacity] // Declared here so that only a recycled buffer allocates a slice header.
 	pools[index].Put(&whole)

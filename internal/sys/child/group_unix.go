@@ -37,7 +37,8 @@ func NewGroup() (*Group, error) {
 	}
 	g := &Group{watchdog: exec.Command(exe, WatchdogArg), exited: make(chan struct{})}
 	g.watchdog.Args[0] = os.Args[0]
-	g.watchdog.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // Out of reach of signals to this process's group.
+	// A new session keeps signals to this process's group from reaching the watchdog.
+	g.watchdog.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if g.orders, err = g.watchdog.StdinPipe(); err == nil {
 		err = g.watchdog.Start()
 	}
@@ -53,7 +54,8 @@ func (g *Group) Start(cmd *exec.Cmd, deadline time.Time) error {
 	exitWithParent(cmd.SysProcAttr)
 	if owner, err := unix.IoctlGetInt(0, unix.TIOCGPGRP); err == nil && owner == syscall.Getpgrp() {
 		g.terminal, cmd.SysProcAttr.Foreground = true, true
-		signal.Ignore(syscall.SIGTSTP) // The command inherits this. No shell could resume it after Ctrl-Z.
+		// The command inherits the ignored SIGTSTP, because no shell could resume it after Ctrl-Z.
+		signal.Ignore(syscall.SIGTSTP)
 	}
 	if err := cmd.Start(); err != nil {
 		return err

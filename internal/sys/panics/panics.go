@@ -8,7 +8,8 @@ import (
 	"runtime/debug"
 )
 
-// Contain logs a panic and ends it. It must be deferred directly. in names the failed work; a nil log is the default one.
+// Contain recovers from a panic and logs it. It must be deferred directly. in names the work that failed. If log is
+// nil, the default logger is used.
 func Contain(log *slog.Logger, in string) {
 	if p := recover(); p != nil {
 		report(log, in, p)
@@ -23,7 +24,7 @@ func ContainAnd(log *slog.Logger, in string, cleanup func()) {
 	}
 }
 
-// Run calls fn and contains its panic.
+// Run calls fn, and recovers from and logs any panic in it.
 func Run(log *slog.Logger, in string, fn func()) {
 	defer Contain(log, in)
 	fn()

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// CountsSuspend reports whether Now keeps running while the host is suspended. On Windows, Go reads the interrupt time,
-// which does.
+// CountsSuspend reports whether Now keeps running while the host is suspended. It does on Windows, where Go's monotonic
+// clock is the system's interrupt time.
 const CountsSuspend = runtime.GOOS == "windows"
 
 var started = time.Now()
