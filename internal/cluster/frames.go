@@ -59,6 +59,9 @@ func (h peerHandler) Greet(from peer.Hello) error {
 		if s := m.Server(from.Server); s != nil && s.Removed && !h.c.placer.readmits(s) {
 			return removedError(from.Name, from.Server)
 		}
+		if err := checkDowngrade(m, from.Server, g.format()); err != nil {
+			return err
+		}
 	}
 	if err := h.c.witness.greet(from, &g); err != nil {
 		return err

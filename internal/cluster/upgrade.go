@@ -25,6 +25,29 @@ func (p *peers) Understands(format int) bool {
 	return !slices.ContainsFunc(m.Servers(), func(s *meta.Server) bool { return s.Format < format || p.lacks(s.ID, format) })
 }
 
+// checkDowngrade refuses a server that returns with a build older than the cluster's format, if one of its replicas uses
+// that format. The old build would apply the stream's log differently, and would not respect its read leases.
+func checkDowngrade(m *meta.Machine, server uint64, supported int) error {
+	recorded := meta.Format
+	for _, s := range m.Servers() {
+		recorded = min(recorded, s.Format)
+	}
+	if supported >= recorded {
+		return nil
+	}
+	for _, s := range m.Streams("") {
+		needed := meta.FormatOf(&s.Config)
+		if s.Config.Retain() > 0 && recorded >= meta.FormatRetainLinks {
+			needed = max(needed, meta.FormatRetainLinks) // The meta group does not record the layout of the archive.
+		}
+		if _, has := s.On(server); has && needed > supported {
+			return fmt.Errorf("the server runs a build with format %d, but its replica of stream %q needs format %d; install the newer build",
+				supported, s.Config.Name, needed)
+		}
+	}
+	return nil
+}
+
 // offeredFormat is the format that this server wants in its record.
 func (p *peers) offeredFormat() int {
 	if !p.host.opts.HoldFormat {

@@ -1,13 +1,43 @@
 package cluster
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
+
+func TestDowngradeIsRefusedOnceTheFormatIsUsed(t *testing.T) {
+	for name, metadata := range map[string]map[string]string{"leases": {"cleat.reads": "lease"}, "retention": {"cleat.retain": "1h"}} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := newTrio(t, 3)
+			c.formatRecorded()
+			s, old := c.servers[0], c.servers[1]
+			greet := func(format int) error {
+				extra := fmt.Appendf(nil, `{"meta_format":%d,"meta_latest":%d}`, meta.FormatBase, format)
+				return peerHandler{s}.Greet(peer.Hello{Server: old.id.server, Name: old.ServerName(), Extra: extra})
+			}
+			create(t, s, bucket("plain", 3, api.FileStorage))
+			if err := checkDowngrade(s.Meta(), old.id.server, meta.FormatRetain); err != nil {
+				t.Fatalf("with a plain bucket: %v", err)
+			}
+			cfg := bucket("b", 3, api.FileStorage)
+			cfg.Metadata = metadata
+			create(t, s, cfg)
+			if err := greet(meta.FormatRetain); err == nil || !strings.Contains(err.Error(), `"KV_b" needs format 9`) {
+				t.Errorf("the older build was told: %v", err)
+			}
+			if !s.Understands(meta.Format) {
+				t.Error("the refused server lowered the format")
+			}
+		})
+	}
+}
 
 func TestHeldFormat(t *testing.T) {
 	runInBubble(t, "cluster", func(t *testing.T) {

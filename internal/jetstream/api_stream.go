@@ -145,7 +145,9 @@ func (c streamCall) checkConfig(req *api.StreamConfigRequest) (cfg api.StreamCon
 		return cfg, api.ErrNoLimits
 	}
 	if f := meta.FormatOf(&cfg); f > 0 && !c.svc.cluster.Understands(f) {
-		return cfg, api.ErrRequiredAPILevel // A server of an earlier version would stop at the first of the new commands, or judge otherwise.
+		refused := *api.ErrRequiredAPILevel // An older server would stop at the first new command, or apply it differently.
+		refused.Description += fmt.Sprintf(": the configuration needs format %d; upgrade all servers, and finalize the upgrade if it is held", f)
+		return cfg, &refused
 	}
 	return cfg, nil
 }
