@@ -135,7 +135,7 @@ func (s *Stream) ExpireKey(filter string, done func(error)) {
 	s.drain(stream.EncodeExpireNewest(filter), func(err error) { s.readAfter(err, done) })
 }
 
-// expire removes everything that is due, then completes the read, if there is one.
+// expire removes all messages whose TTL has ended. read, if not nil, is the callback of a waiting read, which runs afterwards.
 func (s *Stream) expire(read func(error)) {
 	e := &s.expiry
 	e.mu.Lock()

@@ -76,7 +76,8 @@ func (s *Service) followed(cs *cluster.Stream) (*hosted, *stream.Stream, []*cons
 	return h, m, slices.DeleteFunc(m.Consumers().List(), func(e *consumer.Entry) bool { return h.consumers.Get(e.Name()) != nil })
 }
 
-// Followed describes the replicated consumers for which another server delivers, as far as the local replica has applied them.
+// Followed returns the state of the replicated consumers whose messages another server delivers. The state comes from the
+// local replica, so it may be stale.
 func (s *Service) Followed(cs *cluster.Stream) (all []api.ConsumerInfo) {
 	h, m, entries := s.followed(cs)
 	for _, e := range entries {

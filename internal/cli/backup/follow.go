@@ -245,7 +245,7 @@ func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
 	}
 	if len(v.streams) == 0 && (len(w.head.Streams) > 0 || !w.previous.IsZero()) {
 		// The cluster may have lost its data. An empty checkpoint would become the state that a restore prefers.
-		return errors.New("all streams are gone, so the last checkpoint stays the latest"), nil
+		return errors.New("the server reports no streams; no empty checkpoint is written, so a restore still uses the previous one"), nil
 	}
 	gaps := w.head.GapCount
 	failures, err := w.checkpoint(ctx, v)

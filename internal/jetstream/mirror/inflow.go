@@ -168,7 +168,8 @@ func (f *inflow) control(reply string, header []byte) {
 // needsProbe reports whether the consumer keeps waiting for an answer, and no probe has shown that it had time to receive it.
 func (f *inflow) needsProbe() bool { return f.stalls > 1 && !f.probed }
 
-// probeReturned records the reply to a probe. Reports of a stall are current from now on.
+// probeReturned records the reply to a probe. The origin's consumer has now had time to receive our flow control reply,
+// so if it still reports a stall, that reply was lost.
 func (f *inflow) probeReturned() { f.probed, f.stalls = true, 0 }
 
 // page returns the messages from a sequence on; see original.
