@@ -353,6 +353,17 @@ func TestRetainedBytesEndWithTheWindow(t *testing.T) {
 	}
 }
 
+func TestWindowOpenedByAFastClock(t *testing.T) {
+	w := newRetainWorld(t, "memory", retainConfig(1, "1h"))
+	w.twin.now -= 20 * time.Minute // The clock is corrected.
+	for _, value := range []string{"1", "2", "3"} {
+		w.put("k.a", "", value)
+	}
+	if a := changelog.OpenArchive(w.engine); a.Resume != 1 || !a.Covers(changelog.Moment{Seq: 1}) {
+		t.Fatalf("the window is %+v, want it to have every revision", a.Window)
+	}
+}
+
 func TestPurgeLeavesNoRetainedValue(t *testing.T) {
 	for _, purge := range [][]byte{
 		AppendPublish(nil, "k.a", []byte(purgeHeader), nil),

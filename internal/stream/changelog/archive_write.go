@@ -50,6 +50,9 @@ func (w *Writer) Add(rec *Record, consecutive bool) {
 	if planted.ExpiredNotRetained.On() && rec.Is(Expired) {
 		return
 	}
+	if w.Linked { // After a clock correction, log time can precede the window's start, and Finish would drop the record.
+		rec.Removed = max(rec.Removed, w.Time)
+	}
 	// In format 8, withdrawing a value also hides the older values that it superseded. An archive that is not Linked
 	// keeps doing that, because all replicas must store the same bytes.
 	sweep := !w.Linked && rec.Is(Withdrawn) && rec.Is(Oldest)
