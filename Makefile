@@ -9,7 +9,9 @@ UPGRADE_TESTS ?= TestRollingUpgrade$(if $(filter 89e7a00,$(FROM)),|TestHeldUpgra
 FUZZTIME    ?= 30s
 # Chaos tests that take too long for "make test". "make chaos SUITE=all" runs them.
 LONG_TESTS  := ^Test(Chaos(Damage|TwoStatesLost|GarbageTails?|Links|Outsiders|Partition|Rebirth|RollingReplacement|Rest|Scale|ScaleThenKill|SnapshotResume|Workers)|LinearizableMix|IsolatedServersOneOutcome)$$
-export CYCLES MIB KEYS BUCKETS SHORT
+# Simulations that take too long for "make test". "make sim SUITE=long" runs them.
+LONG_SIMS   := ^Test(FailedSeeds|Strandings|EncryptedWALCrashEveryWrite)$$
+export LONG_SIMS CYCLES MIB KEYS BUCKETS SHORT
 
 # With cmd/cleat/default.pgo, the go command compiles every package a second time for the server. Tests do without it.
 check test lint race fuzz compat upgrade chaos sim pgo: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
@@ -34,9 +36,9 @@ check: build ## A few minutes: the server and the tool without clusters, and the
 	go run ./test/run -tags invariants ./cmd/... $$(go list ./internal/... | grep -v 'internal/cluster$$')
 	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run ./compat -run 'TestPutGet|TestWatch|TestCreate|TestUpdate'
 
-test: build deps ## Vet, the Go tests with assertions on (without the long chaos tests), and the Go, JavaScript and C clients.
+test: build deps ## Vet, the Go tests with assertions on (without the long chaos tests and simulations), and the Go, JavaScript and C clients.
 	go vet -tags invariants,faults ./...
-	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -tags invariants -timeout 20m -skip '$(LONG_TESTS)' ./...
+	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -tags invariants -timeout 20m -skip '$(LONG_TESTS)|$(LONG_SIMS)' ./...
 
 lint: ## Formatting and static analysis.
 	go run $(GOLANGCI) run
