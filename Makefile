@@ -59,7 +59,7 @@ upgrade: build ## Rolling upgrade from the revision FROM under load; from 89e7a0
 chaos: build ## Inject CYCLES faults into real servers: SUITE=cluster-kill, linearizable-mix and others. Without SUITE, list them.
 	scripts/chaos.sh $(SUITE)
 
-sim: ## Simulate clusters from seeds: RUN='-for 2h' or RUN='-seeds 500'. SUITE=planted and SUITE=faults are other simulations.
+sim: ## Simulate clusters from seeds: RUN='-for 2h' or RUN='-seeds 500'. SUITE=long, planted and faults are other simulations.
 	scripts/sim.sh "$(SUITE)" $(RUN)
 
 bench: build ## Run a benchmark: SUITE=compare, tables and others. Without SUITE, list them.
