@@ -378,7 +378,7 @@ func TestEmptyClusterDoesNotReplaceTheBackup(t *testing.T) {
 	want := r.dump("B")
 	w, _ := r.follow()
 	r.ok(r.js.DeleteKeyValue(r.ctx, "B"))
-	r.fails(errors.Join((&Follower{}).step(r.ctx, w)), "all streams are gone")
+	r.fails(errors.Join((&Follower{}).step(r.ctx, w)), "the server reports no streams")
 	r.ok(r.restore(RestoreOptions{}))
 	if got := r.dump("B"); got != want {
 		t.Errorf("got %q", got)
