@@ -142,15 +142,23 @@ func (a *actor) namesake() {
 }
 
 // intrude runs a second server with the name of a host for a while. It may take the host's place only if the host has
-// lost a connection meanwhile.
+// lost a connection meanwhile, or an operator has removed it.
 func (a *actor) intrude(h *host, address string, disk *simfs.FS) {
 	w, own := a.w, h.open()
 	if own == nil {
 		return
 	}
 	server := own.cluster.ServerID()
+	removed := func(other *host) bool {
+		p := other.open()
+		if p == nil || p.cluster.Meta() == nil {
+			return false
+		}
+		s := p.cluster.Meta().Server(server)
+		return s != nil && s.Removed
+	}
 	connected := func() bool {
-		return h.open() == own && !slices.ContainsFunc(w.hosts, func(other *host) bool {
+		return h.open() == own && !slices.ContainsFunc(w.hosts, removed) && !slices.ContainsFunc(w.hosts, func(other *host) bool {
 			p := other.open()
 			return other != h && (p == nil || !p.cluster.Reachable(server) || !own.cluster.Reachable(p.cluster.ServerID()))
 		})
