@@ -197,7 +197,8 @@ func (c *Client) MayAnswer(subj string) bool {
 // The seal is an HMAC of the remaining tokens, with a key that only this server has. The remote can reply to the
 // subject, but cannot alter it to reach another one.
 
-// hiddenReplies creates an account's substitute reply subjects. prefix is nil until the first one is needed.
+// hiddenReplies creates the subjects that replace an account's real reply subjects in messages sent to a leaf node.
+// prefix is nil until the first such subject is needed.
 type hiddenReplies struct {
 	mu     sync.Mutex
 	prefix atomic.Pointer[string]

@@ -10,8 +10,8 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// A server of an earlier release removes without a check. While it does so on behalf of this one, a second removal must
-// not be checked against the state from before the first.
+// Earlier releases remove a server without checking that buckets keep their quorum. If this server has delegated a removal
+// to such a release, it must take that removal into account when it checks a second one.
 func TestDelegatedRemovalIsGuarded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := taggedTrio(t, "", "a", "b", "c", "d", "e")

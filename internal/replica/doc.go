@@ -19,6 +19,9 @@
 // ErrUnknown in every other case. A read is released only when the state it will see contains
 // every write acknowledged before the read began.
 //
+// Read leases let a member serve such reads without a message (lease.go). When accounts share a server, a shard limits
+// its large proposals in flight (bulk.go).
+//
 // It leaves to others: which groups exist and who their members are (meta, cluster), how messages
 // travel (peer), what commands mean (stream, meta).
 package replica

@@ -149,7 +149,8 @@ func (o *pushedOrigin) lag() (uint64, time.Duration) {
 	return o.mu.inflow.lag(), time.Since(o.mu.heard)
 }
 
-// ensure makes sure that a consumer delivers from the given sequence or time, and reports whether it had to create one.
+// ensure keeps a consumer on the origin stream that delivers from the given sequence or time. began is true if it had to
+// create a new consumer.
 func (o *pushedOrigin) ensure(from uint64, at *time.Time) (began bool, err error) {
 	if o.open {
 		o.mu.Lock()

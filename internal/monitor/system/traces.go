@@ -33,7 +33,7 @@ func (s *Service) tellTrace(t trace) {
 	}{s.opts.Describe(), t.trace.Event()})
 }
 
-// encoding returns the header that names an accepted compression of the body, or nil if none is requested.
+// encoding returns the Content-Encoding header for a requester's Accept-Encoding value, or nil if that is empty.
 func encoding(accept string) []byte {
 	switch {
 	case accept == "":
