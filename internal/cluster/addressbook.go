@@ -21,10 +21,10 @@ const (
 	greetingFor = 10 * time.Second
 )
 
-// addressBook decides which addresses the transport dials. A server is identified by its id, and its address has
-// three sources: its own handshake, the peers that are connected to it, and its record in the meta group. The first
-// two need no leader, so servers find each other at new addresses as long as the configured routes, followed in
-// either direction, connect them.
+// addressBook decides which addresses the transport dials. It learns a server's address from three sources: the
+// server's own handshake, the peers that are connected to it, and its record in the meta group. The first two sources
+// need no leader. Servers therefore find each other at new addresses, as long as the configured routes link all of
+// them, directly or through other servers.
 type addressBook struct {
 	peers *peers
 	wake  chan struct{}
@@ -42,7 +42,8 @@ type announcedAddress struct {
 	messagesOnly bool
 }
 
-// sentRoutes is the last report that was queued for a peer, and the start of the connection that carried it.
+// sentRoutes is the last address list that was queued for a peer, and the time at which the connection that carried the
+// list was established.
 type sentRoutes struct {
 	routes map[uint64]string
 	since  time.Time
@@ -79,8 +80,8 @@ func (b *addressBook) note(server uint64, g *greeting) {
 		return
 	}
 	if known && b.peers.reachable(server) {
-		// The server has restarted elsewhere. Its old host may be gone without a reset, and the dead
-		// connections would block the new ones until they time out.
+		// The server has restarted at a new address. Its old host may have vanished without a TCP reset. Reconnect,
+		// because the dead connections would block the new ones until they time out.
 		b.peers.transport.Reconnect(server)
 	}
 	b.kick()
@@ -111,8 +112,8 @@ func (b *addressBook) run() {
 		}
 		if h := b.peers.host; h.identity().blank() && !h.opts.MessagesOnly {
 			b.dialMessagesOnly() // Package bootstrap decides which other servers an uninitialized one dials.
-			// An uninitialized seed server may be the only link between members, and they cannot admit it until they
-			// have a leader.
+			// Share addresses even before this server has joined. It may be the only link between the members, and they
+			// cannot admit it until they have found each other and elected a leader.
 			b.share()
 			continue
 		}
@@ -130,7 +131,8 @@ func (b *addressBook) dialMessagesOnly() {
 	}
 }
 
-// known returns a copy of the book. The reports in it are shared and must not be modified.
+// known returns copies of the addresses from handshakes and of the address lists that peers have reported. The lists
+// themselves are shared and must not be modified.
 func (b *addressBook) known() (map[uint64]announcedAddress, map[uint64]map[uint64]string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -168,7 +170,7 @@ func (b *addressBook) wanted(now time.Time) []string {
 	return slices.Compact(all)
 }
 
-// forget drops a server, unless it has completed another handshake since the caller looked.
+// forget drops a server's addresses, unless the server has completed another handshake since the caller read seen.
 func (b *addressBook) forget(server uint64, seen announcedAddress) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -14,15 +14,16 @@ import (
 )
 
 // admission is a stream's state for validating writes and charging them to quotas. Every command that stores messages
-// passes Stream.admit, whatever produced it: on the server that proposes it, and again on the leader if that is another
-// server.
+// passes Stream.admit, regardless of its origin. The check runs on the server that proposes the command, and again on
+// the leader if that is another server.
 type admission struct {
 	account atomic.Pointer[quota.Account]
 	counted atomic.Int64 // the size of the local replica that the account's usage includes
 	widest  atomic.Int64 // the longest increment of a counter so far
 
-	// hidden counts the delete markers that were admitted over quota, by the sequence of the value that they delete. It
-	// limits a burst of deletes of one key, each of which would find the value still there and be admitted.
+	// hidden counts the delete markers that were admitted although the account is over quota. The map key is the
+	// sequence of the deleted value. Without this count, a burst of deletes of one key would be admitted without limit,
+	// because each delete would still find the value.
 	hidden struct {
 		sync.Mutex
 		markers map[uint64]int
@@ -42,7 +43,8 @@ const (
 // SetQuota names the account that the stream's writes are charged to.
 func (s *Stream) SetQuota(a *quota.Account) { s.admission.account.Store(a) }
 
-// admit validates a command and charges it to the account. If settle is not nil, it must get the outcome.
+// admit validates a command and charges it to the account's quota. If settle is not nil, the caller must call it with
+// the command's outcome.
 func (s *Stream) admit(p *stream.Proposal) (settle func(result any, err error), refused *api.Error) {
 	if refused = p.Check(s.Config()); refused != nil {
 		return nil, refused
@@ -63,8 +65,8 @@ func (s *Stream) admit(p *stream.Proposal) (settle func(result any, err error), 
 	return func(result any, err error) { charge.Settle(s.grown(charge, result, err)) }, nil
 }
 
-// Fits reports whether the account has room for a message that joins a batch of the given size. It charges nothing:
-// the batch is admitted when it is proposed.
+// Fits reports whether the account's quota allows adding a message to a batch of batchBytes. It charges nothing,
+// because the whole batch is charged when it is proposed.
 func (s *Stream) Fits(p *stream.Proposal, batchBytes int) bool {
 	account := s.admission.account.Load()
 	if account == nil || !account.Limited() {
@@ -80,7 +82,7 @@ func (s *Stream) writeOf(p *stream.Proposal) quota.Write {
 	w := quota.Write{Storage: cfg.Storage, Replicas: cfg.Replicas, Bytes: p.Size(), Markers: onlyMarkers(p)}
 	m := s.Machine()
 	if m == nil {
-		return w // The leader adds the rest.
+		return w // Without a local replica, only the leader can estimate further growth.
 	}
 	w.Bytes += m.Growth(p)
 	if cfg.AllowMsgCounter {
@@ -103,7 +105,7 @@ func (s *Stream) grown(c quota.Charge, result any, err error) int64 {
 	case r.Far || m == nil:
 		return c.Bytes()
 	}
-	now := int64(m.StoredBytes()) // It was applied here, so the messages that it replaced are credited.
+	now := int64(m.StoredBytes()) // The local replica has applied the command, so its size also reflects replaced messages.
 	return now - s.admission.counted.Swap(now)
 }
 
@@ -125,9 +127,9 @@ func onlyMarkers(p *stream.Proposal) bool {
 	})
 }
 
-// deletes reports whether every marker in a command removes or hides a stored message. Such a command is admitted even
-// over quota, because the stored messages bound the number of such markers. Only the leader has the current state, so
-// other servers let the command through.
+// deletes reports whether every delete or purge marker in a command removes or supersedes a stored message. Such a
+// command is admitted even over quota, because there cannot be more such markers than stored messages. Only the leader
+// has the current state, so deletes returns true on other servers.
 func (s *Stream) deletes(p *stream.Proposal) bool {
 	machine := s.Machine()
 	if machine == nil || !s.IsLeader() {

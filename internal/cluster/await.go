@@ -7,11 +7,12 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
-// readyTimeout bounds how long a meta group decision may take to become visible locally before its outcome is reported as
-// unknown.
+// readyTimeout limits the wait for a committed stream creation, update or deletion to take effect on this server. After
+// that, the request's outcome is reported as unknown.
 const readyTimeout = 10 * time.Second
 
-// readyWait waits until the stream with the given group id serves a revision, or is deleted.
+// readyWait is a request that waits until the stream with the given group id serves a revision of its configuration, or
+// until the stream is deleted.
 type readyWait struct {
 	group    uint64
 	issued   uint64 // see meta.Stream.IssuedAt
@@ -35,8 +36,8 @@ func (rc *reconciler) await(k meta.Key, w *readyWait) {
 	rc.wake()
 }
 
-// checkReady completes the waits that a change of s has fulfilled. It runs on every turn that applied entries, so it must
-// be cheap when there are no waits.
+// checkReady completes the waits that a change of s has fulfilled. It runs each time the replica has applied entries,
+// so it must be cheap when there are no waits.
 func (rc *reconciler) checkReady(s *Stream) {
 	rc.c.registry.mu.RLock()
 	n := len(rc.waiting)
@@ -48,7 +49,9 @@ func (rc *reconciler) checkReady(s *Stream) {
 
 func (rc *reconciler) checkKey(k meta.Key) {
 	m := rc.c.Meta()
-	known := m.Issued() // Read first: a stream that was issued by now and is missing below was deleted.
+	// Read this before the lookup below. If the lookup then misses a stream that had been created by this point, the
+	// stream was deleted.
+	known := m.Issued()
 	decided := m.Stream(k)
 	rc.c.registry.mu.Lock()
 	s := rc.c.streams[k]
@@ -89,7 +92,8 @@ func (rc *reconciler) setWaiting(k meta.Key, ws []*readyWait) {
 	}
 }
 
-// expireWaits fails overdue waits with ErrUnknown: the decision is committed, but has not taken effect here.
+// expireWaits fails overdue waits with ErrUnknown, because the meta group has committed the change but it has not taken
+// effect on this server.
 func (rc *reconciler) expireWaits(now time.Time) {
 	var late []*readyWait
 	rc.c.registry.mu.Lock()

@@ -100,8 +100,8 @@ func (f *bootstrapper) outcome() (id identity, first []meta.Server, ok bool, err
 	return id, nil, false, nil
 }
 
-// do performs the state machine's effects in order. The reason for waiting is updated only if step is set. The caller
-// holds the lock.
+// do performs the bootstrap state machine's effects in order. step is set for the periodic call, which also logs why
+// the cluster has not formed yet. The caller holds f.mu.
 func (f *bootstrapper) do(e bootstrap.Effects, step bool) {
 	if e.Write {
 		if err := f.accept(f.machine.Held()); err != nil {
@@ -150,8 +150,8 @@ func otherInitialMembers(g *genesis, self uint64) string {
 	return strings.Join(names, ", ")
 }
 
-// accept durably records g as the only proposal that this server has accepted, or removes the record if g is nil. The
-// caller holds the lock, unless f is not shared yet.
+// accept durably records g as the only bootstrap proposal that this server has accepted, or removes the record if g is
+// nil. The caller holds f.mu, unless no other goroutine uses f yet.
 func (f *bootstrapper) accept(g *genesis) error {
 	file := genesisIn(f.c.opts.FS, f.c.opts.Dir)
 	var err error
@@ -190,8 +190,8 @@ func (f *bootstrapper) receive(from uint64, payload []byte) error {
 	return nil
 }
 
-// introduced returns the meta group's members as the join answer listed them. They let this server reply to the leader
-// before the snapshot has arrived.
+// introduced returns the meta group's members as listed in the reply to this server's join request. The server needs
+// them to answer the meta leader until it has received the group's snapshot.
 func (f *bootstrapper) introduced() []meta.Replica {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -220,8 +220,8 @@ func (f *bootstrapper) say(line string) {
 	}
 }
 
-// waitLog limits the log entries of a server that has no cluster. It skips brief conditions and repeats a lasting one
-// only once a minute.
+// waitLog rate-limits the log entries that explain why a server has no cluster yet. A reason that lasts only briefly is
+// not logged, and a lasting one is logged once a minute.
 type waitLog struct {
 	line   string
 	steps  int    // how long line has been unchanged
@@ -316,8 +316,8 @@ func (f *bootstrapper) become(id identity, first []meta.Server) error {
 	return nil
 }
 
-// metaBegin returns the initial members of the meta group and the log entry at which it starts. Both are empty on a
-// server that joined later.
+// metaBegin returns the initial members of the meta group and the log entry at which the group starts. Both are empty
+// on a server that joined after the bootstrap.
 func (f *bootstrapper) metaBegin(id identity, first []meta.Server, e storage.Engine) ([]meta.Server, replica.Entry, error) {
 	if !id.founder {
 		return nil, replica.Entry{}, nil
@@ -335,8 +335,8 @@ func (f *bootstrapper) metaBegin(id identity, first []meta.Server, e storage.Eng
 	return first, genesisEntry(members), nil
 }
 
-// founders returns the initial members as they were at the bootstrap. They are needed at each start until the meta
-// group has a checkpoint. A server that started standalone has no record of them, because it is the only one.
+// founders returns the cluster's initial members. Every start needs them until the meta group has a checkpoint. A
+// server that started standalone has no bootstrap record, and is itself the only initial member.
 func (f *bootstrapper) founders(id identity) []meta.Server {
 	if f := f.accepted; f != nil && f.Cluster == id.cluster {
 		return f.Servers

@@ -4,15 +4,16 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// A checkpoint of a file engine costs about four fsyncs, however little it saves. Small checkpoints therefore share one
-// budget per server (ADR 35). Until its turn, a stream's changes stay in the Raft log, whose fsyncs all streams share.
+// A checkpoint of a file engine costs about four fsyncs, no matter how little data it saves. Each server therefore
+// limits its rate of small checkpoints (ADR 35). While a stream waits for its checkpoint, its changes remain durable in
+// the Raft log.
 const (
 	// smallCheckpointBytes is the amount of unsaved data below which a checkpoint waits for the budget.
 	smallCheckpointBytes = 256 << 10
 
-	// The budget gains one small checkpoint for every logBytesPerCheckpoint written to the Raft log. A waiting stream
-	// prevents log truncation, so this bounds the retained log, and the replay after a crash, to this many bytes per
-	// waiting stream.
+	// One more small checkpoint is allowed for every logBytesPerCheckpoint bytes written to the Raft log. A stream that
+	// waits for a checkpoint prevents log truncation. This ratio therefore limits the retained log, and the replay
+	// after a crash, to logBytesPerCheckpoint per waiting stream.
 	logBytesPerCheckpoint = 64 << 10
 
 	// The minimum budget of small checkpoints per maintenance round: busyCheckpoints if the Raft log was written since
@@ -28,7 +29,8 @@ type checkpointQueue struct {
 	logBytes int64 // written to the log by the previous round
 }
 
-// mayWait reports whether an engine's checkpoint can be postponed. One that frees space or erases messages cannot.
+// mayWait reports whether an engine's checkpoint can be postponed. A checkpoint that is large, frees disk space or
+// erases messages cannot be postponed.
 func mayWait(e storage.Engine) bool {
 	p, ok := e.(storage.Postponer)
 	return ok && e.Dirty() < smallCheckpointBytes && p.MayPostpone()

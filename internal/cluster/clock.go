@@ -14,19 +14,19 @@ import (
 const (
 	// clockTolerance is how far this server's wall clock may be from the majority's and still be used.
 	clockTolerance = 500 * time.Millisecond
-	// clockWindow is how long a sample of a peer's clock competes with newer ones; see peerClock.
+	// clockWindow is the length of the periods over which samples of a peer's clock are combined; see peerClock.
 	clockWindow = 2 * time.Second
-	// clockMemory is how long the clock of an unreachable peer keeps its vote.
+	// clockMemory is how long the clock of an unreachable peer still counts toward the median.
 	clockMemory = 10 * time.Minute
 	// clockAloneAfter is how long a starting server waits for a peer before it trusts its own clock.
 	clockAloneAfter = 3 * time.Second
-	// clockWarnAfter is how long a disagreement lasts before it is reported.
+	// clockWarnAfter is how long the local clock must disagree with the majority before a warning is logged.
 	clockWarnAfter = 3 * clockWindow
 )
 
-// clusterClock is the wall time that the majority of servers agrees on (ADR 23). It is the local wall clock while that
-// is close to the median of all clocks, and the median otherwise. Peers' clocks are extrapolated with the local
-// monotonic clock, so a step of the local wall clock is outvoted immediately.
+// clusterClock provides the wall time that the majority of servers agrees on (ADR 23). It returns the local wall clock
+// while that is close to the median of all servers' clocks, and the median otherwise. Peers' clocks are extrapolated
+// with the local monotonic clock, so a jump of the local wall clock is detected immediately.
 //
 // A clock is represented by its base: its wall time minus the local monotonic time.
 type clusterClock struct {
@@ -44,8 +44,8 @@ type clusterClock struct {
 	offSince  time.Duration // monotonic time since which the local clock disagrees; 0 if it agrees
 }
 
-// peerClock estimates a peer's base. Network delay only makes a sample look older, so the estimate is the highest
-// sample of the current and the previous window.
+// peerClock estimates the offset (base) of a peer's wall clock from the local monotonic clock. Network delay can only
+// lower a sample, so the estimate is the highest sample of the current and the previous clockWindow.
 type peerClock struct {
 	current, previous int64
 	windowAt, heardAt time.Duration
@@ -69,8 +69,8 @@ func (c *clusterClock) now() int64 {
 	return wall
 }
 
-// latest is the latest wall time of all known clocks. Unlike now, it does not depend on a majority to overrule a clock
-// that was restored with a VM snapshot.
+// latest returns the highest wall time among this server and its peers. Unlike now, it needs no majority, so a single
+// peer is enough to overrule a local clock that a restored VM snapshot has set back.
 func (c *clusterClock) latest() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -87,10 +87,10 @@ func (c *clusterClock) settled() bool {
 	return c.compared.Load() || time.Since(c.epoch) > clockAloneAfter
 }
 
-// appendSample appends the local wall time to a liveness frame. Released servers ignore it.
+// appendSample appends the local wall time to a liveness frame. Older servers ignore the extra bytes.
 func (c *clusterClock) appendSample(b []byte) []byte { return binary.AppendVarint(b, c.wall()) }
 
-// receiveSample reads what appendSample wrote. Released servers send nothing.
+// receiveSample records the wall time in a peer's liveness frame. Older servers send none.
 func (c *clusterClock) receiveSample(server uint64, payload []byte) {
 	if wall, n := binary.Varint(payload); n > 0 {
 		c.observe(server, wall)
@@ -146,8 +146,8 @@ func (c *clusterClock) vote() {
 		return
 	}
 	slices.Sort(bases)
-	// With an even number of clocks there are two medians. Prefer the one that has not jumped. With no previous median,
-	// prefer the earlier one, so that nothing expires too soon.
+	// With an even number of clocks there are two medians. Prefer the one closer to the previous median. If there is no
+	// confirmed previous median, prefer the earlier time, so that no key expires too soon.
 	median, upper := bases[(len(bases)-1)/2], bases[len(bases)/2]
 	if last := c.median.Load(); last != nil && c.confirmed && distance(upper, *last) < distance(median, *last) {
 		median = upper
@@ -162,7 +162,8 @@ func (c *clusterClock) vote() {
 	c.median.Store(&median)
 }
 
-// tick recomputes the median and reports a lasting disagreement, and its end.
+// tick recomputes the median. It logs when the local clock has disagreed with the median for clockWarnAfter, and when
+// it agrees again.
 func (c *clusterClock) tick() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

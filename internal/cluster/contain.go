@@ -11,7 +11,8 @@ import (
 // The callbacks of requests run on goroutines that all accounts share: shards, the reconciler and the readers of peer
 // connections. A panic in one fails that request only.
 
-// errAdmissionPanicked can state that the request was not executed, because admission runs before the proposal.
+// errAdmissionPanicked is returned when validating a write panics. The write was certainly not executed, because
+// validation runs before the command is proposed.
 var errAdmissionPanicked = api.ErrStreamGeneral.With("internal error: the request was not executed; see the server's log")
 
 // containedWaiter wraps a Waiter and recovers from its panics.

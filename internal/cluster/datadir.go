@@ -19,8 +19,8 @@ const (
 	linkCheckEvery = 2 * time.Millisecond // keeps the system call off most syncs of a busy log
 )
 
-// dirWatch stops a server whose data directory has vanished. Writes and syncs to open files still succeed then, but a
-// restart would find nothing of what was acknowledged.
+// dirWatch stops a server whose data directory has vanished. Writes and fsyncs to open files would still succeed, but
+// the acknowledged data would be missing after a restart.
 type dirWatch struct {
 	host *host
 	gone atomic.Bool
@@ -55,7 +55,8 @@ func (d *dirWatch) logFailed(err error) {
 	d.host.diskFailed(err)
 }
 
-// run checks the directories that the server cannot do without. It also catches a rename, which leaves files linked.
+// run periodically checks that the log, meta and streams directories still exist. Unlike the link count check in
+// checkSynced, this also detects a renamed directory.
 func (d *dirWatch) run() {
 	ticker := time.NewTicker(dirCheckEvery)
 	defer ticker.Stop()

@@ -14,7 +14,7 @@ type env struct{ c *Cluster }
 
 func (e env) Now() int64 { return e.c.clock.now() }
 
-// Applied is called for each replica that applied entries in a turn.
+// Applied is called for each replica that applied entries in one iteration of its shard's loop.
 func (e env) Applied(r *replica.Replica) {
 	g := groupOf(r)
 	e.c.checker.Applied(r)
@@ -31,7 +31,7 @@ func (e env) LeaderChanged(r *replica.Replica) {
 	g := groupOf(r)
 	g.since.set(time.Now())
 	if g.stream != nil {
-		g.stream.configure() // Before the queued writes, which a stream without a configuration refuses.
+		g.stream.configure() // Must precede the queued writes, which would be refused without a configuration.
 	}
 	g.route.LeaderChanged()
 	if g.stream != nil {
@@ -98,8 +98,8 @@ func (e env) Send(messages []replica.Outgoing) {
 	}
 }
 
-// raftFrameBytes is the size at which a frame of Raft messages is closed, because a lane's limit is checked once per
-// frame.
+// raftFrameBytes is the size at which a new frame of Raft messages is started. Frames must be bounded, because the
+// transport checks its send queue limit only once per frame.
 const raftFrameBytes = 4 << 20
 
 // Install installs a received snapshot into the replica's state machine, in the background.

@@ -10,11 +10,12 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Only a log entry expires a message, so all replicas agree and an expired key never comes back. The leader proposes
-// one when a deadline has passed. A read that finds a message due does not answer from its own clock: it commits such
-// an entry first, and reads again.
+// A message expires only through a log entry, so all replicas agree and an expired key never reappears. The leader
+// proposes that entry when a TTL has ended. A read that finds a message past its TTL does not trust the local clock. It
+// first commits an expiry entry, and then reads again.
 
-// timed is the set of streams with a deadline, a schedule or an unrecorded offset, led here or not.
+// timed is the set of streams that need periodic ticks: those with a TTL, a message schedule, or a log time offset that
+// is not replicated yet. It includes streams that other servers lead.
 type timed struct {
 	mu  sync.Mutex
 	all map[*Stream]bool
@@ -25,7 +26,7 @@ func needsTicks(s *Stream) bool {
 	return m != nil && !s.gone.Load() && (measuresTime(m) || s.clock.unrecorded.Load() && s.leads())
 }
 
-// note is called whenever a stream may have become timed.
+// note adds a stream to the set if it now needs periodic ticks.
 func (t *timed) note(s *Stream) {
 	if s.isTimed.Load() || !needsTicks(s) || s.isTimed.Swap(true) {
 		return
@@ -71,7 +72,7 @@ func (t *timed) tick() {
 	}
 }
 
-// expiry runs one round of Expire commands at a time for a stream. Reads that wait at the same time share a round.
+// expiry runs a stream's Expire commands, one round at a time. Concurrent reads that wait for expiry share a round.
 type expiry struct {
 	recording atomic.Bool // a LogTime command is in flight
 
@@ -80,8 +81,9 @@ type expiry struct {
 	waiting []func(error) // reads for the next round
 }
 
-// overdue reports whether the local replica holds a message that is due. Nothing expires during a restore, because a
-// marker would take the sequence of a message that is still to come.
+// overdue reports whether the local replica holds a message that is past its TTL. Nothing expires while the stream is
+// being restored from a backup, because an expiry marker would take the sequence number of a message that has yet to be
+// restored.
 func (s *Stream) overdue() bool {
 	m := s.Machine()
 	if m == nil {
@@ -97,8 +99,9 @@ func (s *Stream) Expired(m *stream.Stream, msg *storage.Message) bool {
 	return at != 0 && at <= s.LogTime() && !s.Config().Restoring()
 }
 
-// ReadIndex calls done(nil) once the local machine shows every write acknowledged before the call and nothing that had
-// expired by then. Without a local replica it calls done(ErrNoReplica).
+// ReadIndex prepares a linearizable read. It calls done(nil) once the local state machine contains every write that was
+// acknowledged before the call, and no message that had expired by then. Without a local replica it calls
+// done(ErrNoReplica).
 func (s *Stream) ReadIndex(done func(error)) { s.ReadNewest("", done) }
 
 // ReadNewest is ReadIndex for a get of the newest message that matches a filter. With a read lease, it does not wait for
@@ -113,7 +116,8 @@ func (s *Stream) ReadNewest(filter string, done func(error)) {
 	})
 }
 
-// ReadKey is ReadNewest without expiry. The caller checks the message with Expired, and calls ExpireKey if it is.
+// ReadKey is like ReadNewest, but does not remove expired messages first. The caller checks the message that it reads
+// with Expired, and calls ExpireKey if the message has expired.
 func (s *Stream) ReadKey(filter string, done func(error)) {
 	r := s.rep.Load()
 	if r == nil || r.LogOnly() {
@@ -126,7 +130,8 @@ func (s *Stream) ReadKey(filter string, done func(error)) {
 	r.ReadKey(filter, done)
 }
 
-// ExpireKey is ReadIndex for the newest message that matches a filter. It does not wait for the rest of the backlog.
+// ExpireKey removes the newest message that matches a filter if it has expired, and calls done once the local replica
+// can be read. Unlike ReadIndex, it does not wait until all other expired messages are removed.
 func (s *Stream) ExpireKey(filter string, done func(error)) {
 	if !s.c.Understands(meta.FormatLogTime) {
 		s.expire(done)
@@ -172,8 +177,8 @@ func (s *Stream) readAfter(err error, read func(error)) {
 	s.ReadKey("", read)
 }
 
-// drain repeats an expiry command until it leaves nothing due. It works on its own goroutine, because reads complete on
-// the shard's and outcomes may arrive under the route's lock.
+// drain repeats an expiry command until no expired message is left. It runs on a new goroutine, because it blocks and
+// its callers may be on the shard's goroutine or hold the route's lock.
 func (s *Stream) drain(command []byte, done func(error)) {
 	if s.c.ctx.Err() != nil {
 		done(ErrUnavailable)

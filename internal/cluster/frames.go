@@ -113,8 +113,8 @@ func (h peerHandler) Frame(from uint64, kind peer.Kind, payload []byte) error {
 	return h.requestFrame(from, kind, payload)
 }
 
-// requestFrame handles a frame that carries the input of a client. After a panic the frame counts as lost, and the
-// connection stays open for the other accounts.
+// requestFrame handles a frame that carries a client's request. If the handler panics, the frame is dropped and the
+// connection stays open, because other accounts share it.
 func (h peerHandler) requestFrame(from uint64, kind peer.Kind, payload []byte) error {
 	defer panics.Contain(h.c.opts.Logger, "peer frame")
 	if ok, err := h.c.router.Receive(from, kind, payload); ok {

@@ -20,8 +20,9 @@ const (
 	fullFor = time.Second
 )
 
-// fullDisks tracks which servers have no disk space for writes. Only the leader admits a write, so a server with a full
-// disk transfers the leadership of every group that has a majority with free space.
+// fullDisks tracks which servers have no disk space for writes. The leader decides whether a write fits, so a leader
+// with a full disk would refuse all writes. It therefore transfers the leadership of every group in which a majority
+// still has free space.
 type fullDisks struct {
 	local atomic.Bool
 	next  time.Time // of the next transfer attempt; owned by the tick loop
@@ -98,8 +99,8 @@ func shedLeadership(c *Cluster) {
 	}
 }
 
-// votersWithSpace returns the voters on other reachable servers with free space, or nil unless they are a majority.
-// Without such a majority writes must be refused, or they would use up the space that deletes need.
+// votersWithSpace returns the voters on other reachable servers that have free disk space. It returns nil if they are
+// not a majority. Writes must then be refused, because they would use up the space that is reserved for deletes.
 func votersWithSpace(g *group, st *replica.Status) []uint64 {
 	voters := slices.DeleteFunc(slices.Clone(st.Conf.GetVoters()), func(id uint64) bool {
 		server := g.server(id)

@@ -84,7 +84,8 @@ type frozenRecord struct {
 	Remains replica.Remains `json:"remains"`
 }
 
-// frozenOf decodes the record of a frozen replica. A replica with a malformed record is never chosen.
+// frozenOf decodes the health record of a replica that an earlier release froze after a loss of quorum. If the record
+// is malformed, the result marks the replica as unusable for a recovery.
 func frozenOf(h *repair.Health) (f frozenRecord) {
 	if err := json.Unmarshal([]byte(h.Text), &f); err != nil || f.Remains.Member != h.Replica {
 		return frozenRecord{math.MaxUint64, replica.Remains{Member: h.Replica, Waits: "it is frozen, and its record is malformed"}}

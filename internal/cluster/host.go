@@ -95,8 +95,8 @@ func (h *host) report(what string, err error) {
 // warn logs a problem that a storage engine reports.
 func (h *host) warn(text string) { h.opts.Logger.Warn("Storage engine warning", "error", text) }
 
-// createLog creates a group's log if this server has none. An initial member's log starts at the genesis entry; that of a
-// joining member is empty until a snapshot arrives.
+// createLog creates a group's Raft log if this server has none. An initial member's log starts at the group's bootstrap
+// entry. A joining member's log is empty until a snapshot arrives.
 func (h *host) createLog(g wal.GroupID, e storage.Engine, begin replica.Entry, what string) error {
 	st, ok := h.log.State(g)
 	switch {

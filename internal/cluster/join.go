@@ -15,9 +15,10 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// A joining server replaces the previous server with the same name. Its request, or the resulting command, may be delayed
-// until it has itself lost its disk and been replaced, and must not displace that successor. The request therefore names
-// the server it replaces, and the command is conditional on that server's record.
+// A joining server replaces the previous server with the same name. A join request can be delayed for so long that its
+// sender has meanwhile lost its disk and been replaced in turn. Such a stale request must not displace the newer
+// server. The request therefore names the server that it replaces, and the meta group accepts it only if that server is
+// still the latest with the name.
 //
 //	request -> "X has this name" -> request to replace X -> JoinServer if X is still the latest -> member id
 
@@ -42,8 +43,8 @@ type joinAnswer struct {
 	NameInUse bool `json:"name_in_use,omitempty"` // with Err: a live server has the name
 }
 
-// holderGrace is how long a server that has found its name in use by a live one waits after that one was last seen.
-// It outlasts a restart of the holder.
+// holderGrace applies to a joining server whose name is in use by a live server. It is how long that server must be
+// gone before the joining one asks to replace it, and is longer than a restart takes.
 const holderGrace = 10 * time.Second
 
 // requestJoin sends a join request. The caller holds the lock.
@@ -113,7 +114,8 @@ func (f *bootstrapper) validateJoin(m *joinRequest) {
 	}
 }
 
-// refuseNamesake refuses a server that has the name of a live one. It keeps asking, so it takes over once that is gone.
+// refuseNamesake refuses a joining server that has the same name as a live member. The joining server keeps retrying,
+// so it replaces the member once the member is gone.
 func (f *bootstrapper) refuseNamesake(m *joinRequest, holder *meta.Server) {
 	if last := f.namesakeLogged.get(); time.Since(last) > time.Minute {
 		f.namesakeLogged.set(time.Now())
@@ -141,7 +143,8 @@ func (f *bootstrapper) admit(m *joinRequest, prior *meta.Server) {
 	}))
 }
 
-// joinCommand encodes a JoinServer command. It omits the condition while any server would ignore it.
+// joinCommand encodes a JoinServer command. It omits the precondition (Prior) until all servers support it, because
+// older servers would ignore it and reach a different result.
 func (p *peers) joinCommand(c meta.JoinServer) []byte {
 	if !p.Understands(meta.FormatPrior) {
 		c.Prior = nil
@@ -212,9 +215,9 @@ func removedError(name string, id uint64) error {
 
 var errRemovedEarly = errors.New("it was removed from the cluster, or replaced by a server with its name, before it held any data")
 
-// removed is called when a member reports that this server was removed. A server without data is equivalent to an empty
-// directory: it writes a marker and stops, because a process cannot change its id. If it has data, an operator must
-// decide.
+// removed is called when a member reports that this server was removed from the cluster. A server without data writes a
+// marker file and stops, so that it joins under a new id after a restart. A server with data only logs a warning,
+// because an operator must decide what happens to the data.
 func (f *bootstrapper) removed() {
 	if f.c.opts.MessagesOnly {
 		return

@@ -8,8 +8,9 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// livenessLoop sends liveness messages to the other servers. They replace the heartbeats of all quiesced groups (see
-// replica.Shard), so they stop when shards hang; see shardWatch.
+// livenessLoop sends liveness messages to the other servers. One such message replaces the Raft heartbeats of all idle
+// (quiesced) groups; see replica.Shard. Like heartbeats, the messages stop when this server's shards hang; see
+// shardWatch.
 func (p *peers) livenessLoop() {
 	ticker := time.NewTicker(replica.LivenessTicks * replica.TickInterval)
 	defer ticker.Stop()
@@ -24,7 +25,7 @@ func (p *peers) livenessLoop() {
 			continue
 		}
 		for _, server := range p.livenessPeers() {
-			// A message that cannot be sent correctly counts as missed.
+			// Ignore errors: the peer should count a message that cannot be sent as missed.
 			_ = p.transport.Queue(server, peer.LaneRaft, peer.KindAlive, p.host.clock.appendSample)
 			p.transport.Flush(server, peer.LaneRaft)
 		}

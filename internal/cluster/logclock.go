@@ -9,23 +9,25 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Log time is the time of a stream's commands and expiry (ADR 23). It equals the cluster's wall time, except that it
-// never goes back: after a wall clock was ahead and is corrected, log time continues with an offset. The offset is
-// replicated (stream.LogTime), so a TTL lasts equally long across failovers and restarts.
+// Log time is the clock that timestamps a stream's commands and measures its TTLs (ADR 23). It equals the cluster's
+// wall time, except that it never goes back. When a wall clock that was ahead is corrected, log time continues at an
+// offset from it. The offset is replicated (stream.LogTime), so failovers and restarts do not change the length of a
+// TTL.
 const (
-	// offsetError is how far the offset may be from the recorded one before it is recorded again.
+	// offsetError is how far the offset of log time from wall time may drift from its replicated value before the
+	// leader replicates it again.
 	offsetError = 250 * time.Millisecond
 	// caughtUpWithin is how close to the last log time the wall clock must be to count as having caught up.
 	caughtUpWithin = time.Second
 
-	// Log time runs slower than real time by one part in this many until the offset is gone: slightly while it
-	// measures a TTL or a schedule, and noticeably otherwise.
+	// While log time is ahead of the wall clock, it runs slower until the wall clock has caught up. It loses one part
+	// in slewTimed if the stream has a TTL or a schedule, and one part in slewIdle otherwise.
 	slewTimed = 1000
 	slewIdle  = 10
 )
 
-// logClock is the leader's reading of log time. It starts from the replicated state in each term and then follows the
-// monotonic clock, so a wall clock that steps back during the term changes the offset and not the time.
+// logClock computes log time on the leader. In each term it starts from the replicated state and then follows the
+// monotonic clock, so log time does not go back when the wall clock does.
 type logClock struct {
 	unrecorded atomic.Bool // the offset differs from the recorded one
 
@@ -58,9 +60,9 @@ func (s *Stream) logTime(wall int64) int64 {
 	return s.clock.read(m, term, wall)
 }
 
-// replicatedLogTime derives log time from the replicated state alone. The offset is ignored once the wall clock has
-// reached the last log time: it was then a wall clock that was behind, and adding the offset after its correction would
-// expire keys early.
+// replicatedLogTime derives log time from the replicated state and the wall clock. It ignores the replicated offset
+// once the wall clock has caught up with the last log time. In that case the offset came from a slow wall clock that
+// has since been corrected, and adding it would expire keys early.
 func replicatedLogTime(m *stream.Stream, wall int64) int64 {
 	last := lastLogTime(m)
 	if rec := m.LogTime(); rec != nil && wall < last-int64(caughtUpWithin) {
@@ -106,7 +108,8 @@ func measuresTime(m *stream.Stream) bool {
 	return expires || m.Config() != nil && m.Config().AllowMsgSchedules
 }
 
-// recordLogTime proposes the offset if this replica leads and the record is missing or outdated.
+// recordLogTime replicates the offset of log time from wall time, if this replica leads and the replicated value is
+// missing or outdated.
 func (s *Stream) recordLogTime() {
 	m, term := s.Machine(), s.Term()
 	if m == nil || term == 0 || !s.c.clock.settled() {
@@ -115,7 +118,8 @@ func (s *Stream) recordLogTime() {
 	wall := s.c.clock.now()
 	now := s.clock.read(m, term, wall)
 	offset, rec := now-wall, m.LogTime()
-	// While the offset matters, the last log time must stay ahead of the wall clock; see replicatedLogTime.
+	// Refresh the record before the wall clock reaches the last replicated log time, because replicatedLogTime would
+	// then ignore the offset.
 	stale := measuresTime(m) && offset > 2*int64(caughtUpWithin) && now-lastLogTime(m) > (offset-int64(caughtUpWithin))/2
 	if rec != nil && !stale && !s.clock.unrecorded.Load() {
 		return

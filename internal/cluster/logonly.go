@@ -68,8 +68,8 @@ func stateIsGone(s *Stream, self uint64) bool {
 	})
 }
 
-// replayFromGenesis reopens a replica whose log reaches back to the start of the group, because it needs no snapshot. It
-// reports whether that is the case.
+// replayFromGenesis rebuilds a replica's state by replaying its log, if the log reaches back to the creation of the
+// group. It returns false if the replica needs a snapshot instead.
 func (rp *repairer) replayFromGenesis(s *Stream, j *repairJob) bool {
 	st, ok := rp.host.log.State(s.id)
 	if !ok || st.Damage != nil || !s.Assignment().Founded(j.id) || st.First > replica.GenesisIndex+1 || j.rebuilding {

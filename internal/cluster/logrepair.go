@@ -11,9 +11,10 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// A suspect or lost replica queries the other members. A suspect's log is repaired if possible (see replica.LogRepair).
-// Otherwise, once another member reports that it leads, and so has a majority without this one, the meta group is asked
-// for a replacement: an empty replica with a new id. The files stay in place until then, because they may be needed.
+// A replica whose log is corrupt (suspect) or lost queries the other members. A corrupt log is repaired from their
+// entries if possible (see replica.LogRepair). Otherwise the replica waits until another member reports that it leads,
+// which proves that the group has a majority without this replica. It then asks the meta group for a replacement: an
+// empty replica with a new id. Its files stay in place until then, because a recovery may need them.
 const (
 	repairFor    = 3 * time.Second // log repair is tried this long before the replica is replaced
 	replaceRetry = 5 * time.Second // interval between requests for a replacement
@@ -111,7 +112,7 @@ func (rp *repairer) answer(g *group, from uint64, f *repairFrame) {
 		return
 	}
 	answer.Ask, answer.Lacks, answer.Conf = f.Ask, true, replica.EncodeConf(conf)
-	// The log state behind this answer must be durable first.
+	// Fsync the log first, because the answer relies on its current state.
 	rp.host.log.Submit(nil, func(err error) {
 		if err == nil {
 			answer.send(rp.peers, from)

@@ -85,14 +85,16 @@ func (s *Stream) Loss() *Loss {
 	return l
 }
 
-// soleReplicaLost reports whether this server has the stream's only replica, and its disk never held the data, for
-// example because it was restored from an older snapshot. A corrupt sole replica is not in that state: it may be repairable.
+// soleReplicaLost reports whether this server has the stream's only replica and the replica's data is missing, for
+// example because the disk was restored from an older snapshot. It returns false for a corrupt replica, which may be
+// repairable.
 func (s *Stream) soleReplicaLost(a *meta.Stream) bool {
 	h := s.health.get()
 	return h.State == repair.Lost && len(a.Replicas) == 1 && a.Replicas[0].ID == h.Replica && a.Plan == nil && storeOf(&a.Config) != storeMemory
 }
 
-// shareLosses lets the other servers report the streams whose only replica is lost here.
+// shareLosses tells the other servers which single-replica streams have lost their data on this server, so that they
+// can report the loss too.
 func (rc *reconciler) shareLosses() {
 	var lost []uint64
 	for _, s := range rc.c.Streams() {
@@ -103,8 +105,8 @@ func (rc *reconciler) shareLosses() {
 	rc.c.witness.noteLost(lost)
 }
 
-// outlivesPlan reports whether the Raft group evidently moved to the new replicas in its plan before the old replicas
-// were removed.
+// outlivesPlan reports whether a stream survived the removal of its old servers during a replica move. That is the case
+// if the group has a live leader, or a quorum in its current Raft configuration.
 func (s *Stream) outlivesPlan(a *meta.Stream) bool {
 	gone := func(server uint64) bool { return server == 0 || s.c.Meta().Departed(server, s.c.isUp) }
 	if !gone(s.leader()) {
@@ -118,8 +120,8 @@ func (s *Stream) outlivesPlan(a *meta.Stream) bool {
 	return quorum(conf.GetVoters()) && (len(conf.GetVotersOutgoing()) == 0 || quorum(conf.GetVotersOutgoing()))
 }
 
-// lossReportAfter is how long a loss must last before it is logged. It covers a server that has not reached its peers
-// yet, and an election among new replicas.
+// lossReportAfter is how long a stream must appear lost before that is logged. The delay avoids false alarms while a
+// starting server connects to its peers, or while new replicas elect a leader.
 const lossReportAfter = time.Second
 
 // lossReport logs the loss of one stream once. It belongs to the reconciler's goroutine.

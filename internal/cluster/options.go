@@ -100,8 +100,7 @@ type Options struct {
 	quorumLossAfter time.Duration // see quorumloss.go; 0: quorumLossAfter
 	repairEvery     time.Duration // see repair.go; 0: repairEvery
 
-	// OnFatal is called once if the server must stop because its log can no longer be
-	// trusted. It must not block.
+	// OnFatal is called once if the server must stop because its log can no longer be trusted. It must not block.
 	OnFatal func(error)
 }
 

@@ -14,8 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// incarnationSeed returns the random seed for the id of a new stream, or 0 if some server's format does not support
-// seeds.
+// incarnationSeed returns the random part of a new stream's id, or 0 if some server is too old to support random ids.
 func incarnationSeed(p *peers) uint64 {
 	if !p.Understands(meta.FormatIncarnations) {
 		return 0
@@ -32,9 +31,9 @@ func identityOf(a *meta.Stream, member uint64) stream.Identity {
 	return id
 }
 
-// quarantineOrphans moves away the data of groups that the meta group does not know. It runs once after each start.
-// Either the meta group was rolled back to before their creation, or they were deleted while this server had lost its
-// meta group data. The two cases are indistinguishable, so the data is kept.
+// quarantineOrphans moves the data of groups that the meta group does not know to damagedDir. It runs once after each
+// start. Such a group was either created after the snapshot that the meta group was restored from, or deleted while
+// this server had no meta group data. The two cases are indistinguishable, so the data is kept.
 func (rc *reconciler) quarantineOrphans() {
 	c := rc.c
 	if rc.swept || !rc.caughtUp.Load() || len(rc.removed.all) > 0 || c.ctx.Err() != nil {
@@ -81,7 +80,8 @@ type orphan struct {
 	group wal.GroupID
 }
 
-// replicasExcept lists the stored replicas of all groups but the known ones. It opens the database only if asked to.
+// replicasExcept lists the stored replicas of all groups that are not in known. It opens the shared Pebble database
+// only if database is true.
 func (st *stores) replicasExcept(known map[wal.GroupID]bool, database bool) (all []orphan, err error) {
 	kinds := []storeKind{storeFile}
 	if database {

@@ -8,8 +8,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// publishPaced proposes a command once it fits in the account's quota window; see quota.Account.Enter. Commands that
-// store nothing also wait, so that all commands stay in order.
+// publishPaced proposes a command once the account's limit on in-flight bytes allows it; see quota.Account.Enter.
+// Commands that store nothing also wait, so that all commands stay in order.
 func (s *Stream) publishPaced(account *quota.Account, p *stream.Proposal, w Waiter) {
 	if refused := p.Check(s.Config()); refused != nil {
 		w.Done(nil, refused)

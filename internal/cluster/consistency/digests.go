@@ -76,8 +76,8 @@ type digestState struct {
 	reports map[uint64]checkReport // by member; only on the leader
 }
 
-// check starts a digest comparison if this server leads the group and one is due. It skips a group that has not changed
-// since the last match, because Scrub rereads idle data.
+// check starts a digest comparison if this server leads the group and a comparison is due. It skips a group that has
+// not changed since its replicas last matched, because the background scrubber already verifies idle data.
 func (g *Member) check(now time.Time) {
 	every, r := g.checker.opts.Every, g.Replica()
 	if r != nil && g.checker.trusts(g) {
@@ -134,7 +134,8 @@ func (g *Member) EqualAt() uint64 {
 	return g.digests.equal
 }
 
-// Applied queues the state that a Compare command froze. It runs on the goroutine that owns the replica.
+// Applied queues a digest computation if the replica has just applied a Compare command, which freezes a view of its
+// state. It runs on the goroutine that owns the replica.
 func (c *Checker) Applied(r *replica.Replica) {
 	m, ok := r.Machine().(interface{ TakeFrozen() storage.Held })
 	if !ok {
@@ -145,7 +146,8 @@ func (c *Checker) Applied(r *replica.Replica) {
 		return
 	}
 	job := &checkJob{g: c.Member(r.Group()), member: r.ID(), frozen: f.Frozen}
-	if job.g != nil && time.Duration(c.opts.WallClock()-f.Stamp) < checkStale { // A stale command is being replayed after a restart.
+	// Skip an old Compare command, which is being replayed after a restart.
+	if job.g != nil && time.Duration(c.opts.WallClock()-f.Stamp) < checkStale {
 		select {
 		case c.jobs <- job:
 			return
@@ -271,7 +273,7 @@ func (c *Checker) evaluate(g *Member, m *checkReport) {
 	members := append(slices.Clone(conf.GetVoters()), conf.GetLearners()...)
 	sums, took, chosen := c.gather(g, m, members)
 	if sums == nil || chosen != 0 && chosen != r.ID() {
-		return // The report is stale, or the trusted replica is about to lead and will decide.
+		return // The report is stale, or the replica that an operator chose will decide once it leads.
 	}
 	lost, undecided := minority(sums, conf.GetVoters())
 	reference := "the majority of replicas"
@@ -372,7 +374,8 @@ func differing(sums map[uint64]string, right string) (ids []uint64) {
 	return ids
 }
 
-// applyVerdict stops the local replica if the verdict comes from its leader and refers to its last report.
+// applyVerdict stops the local replica after a failed digest comparison. It ignores the verdict unless the verdict
+// comes from the current leader and refers to the replica's last digest report.
 func (c *Checker) applyVerdict(g *Member, from uint64, m *checkReport) {
 	r := g.Replica()
 	g.digests.mu.Lock()

@@ -12,9 +12,9 @@ import (
 // When replicas differ and no majority agrees, the correct state is unknown. The group stops on all servers, and a record
 // on each keeps it stopped across restarts. An operator must choose a replica.
 //
-// For a stream, the operator removes the chosen replica's record and turns the other records into those of log-only
-// replicas (see package repair): their state is faulty, but their acknowledgements and votes still count. An in-memory
-// stream has no record, because a restart clears its state.
+// For a stream, the operator removes the .tie record of the chosen replica, and renames the others to .blind. That
+// makes the other replicas log-only (see package repair): their state is discarded, but their acknowledgements and
+// votes still count. An in-memory stream has no record, because a restart clears its state.
 //
 //	differ, no majority -> .tie everywhere -> nothing at one, .blind at the others -> they receive its snapshot
 //
@@ -29,7 +29,8 @@ const trustedEvery = time.Second // interval between steps while converging on t
 // trusts reports whether an operator has chosen this server's replica as the reference.
 func (c *Checker) trusts(g *Member) bool { return g.isMeta() && c.trusted.Load() }
 
-// clearTrust removes the operator's choice once all replicas match.
+// clearTrust ends the recovery of a diverged meta group once all replicas match. It removes the record that marks this
+// server's replica as the one chosen by an operator.
 func (c *Checker) clearTrust(g *Member) {
 	if !c.trusts(g) {
 		return
@@ -41,7 +42,8 @@ func (c *Checker) clearTrust(g *Member) {
 	g.logger().Info("All replicas match the trusted replica")
 }
 
-// claim requests leadership for the trusted replica, and returns the check interval to use meanwhile.
+// claim requests leadership for the replica that an operator chose as correct. It returns the shorter check interval
+// that applies until all replicas match.
 func (g *Member) claim(r *replica.Replica) (every time.Duration) {
 	if !r.Status().Leading && time.Since(g.digests.claimed) >= trustedEvery {
 		g.digests.claimed = time.Now()

@@ -93,7 +93,8 @@ func (g *Member) updatePosition(now time.Time) bool {
 		return false
 	}
 	st := r.Status()
-	// A rolled-back member does not vote, so its history must not outvote another either.
+	// A member whose disk was restored from an old snapshot does not vote in Raft, so its log must not count against
+	// another member's log either.
 	if st.Stopped != nil || st.LogOnly || st.Applied == 0 || r.RolledBack() {
 		return false
 	}
@@ -199,7 +200,7 @@ func (g *Member) compareLog(own, other *Position) {
 }
 
 // Has reports whether the local log contains the entries that another member has applied. The local member must have
-// applied at least as many. The answer is unknown if either log was compacted past them, unless the terms differ.
+// applied at least as many. known is false if compaction has removed the entries that the comparison needs.
 func (g *Member) Has(other *Position) (same, known bool) {
 	term, err := g.checker.log.Term(g.id, other.Index)
 	if err != nil || other.At == 0 {
@@ -257,7 +258,8 @@ func (g *Member) handleDivergence(r *replica.Replica, own *Position, peers map[u
 		g.setDivergence(nil, what+". A membership change is in progress; the check repeats when it completes")
 	case p.outvoted && g.isMeta():
 		g.stopDiverged(r, fmt.Errorf("%w: %s", replica.ErrLost, what))
-	// If this member has refuted its leader, the reports come from a majority that has since stopped.
+	// A member that has found its leader's log to be wrong keeps running. The reports that outvote it come from a
+	// majority that has since stopped.
 	case p.outvoted && !r.RefutesLeader():
 		g.stopDiverged(r, errors.New(g.outvotedText(own.Member, &p)))
 	case p.undecidable:
@@ -337,7 +339,8 @@ func (g *Member) PeerPositions() map[uint64]*Position {
 	return maps.Clone(g.positions.mu.peers)
 }
 
-// Unresolved returns the local member's divergence if its verdict is still undecided, or nil.
+// Unresolved returns an error if the local replica's log differs from another member's and it is not yet known which of
+// them a majority supports. Otherwise it returns nil.
 func (c *Checker) Unresolved(id wal.GroupID) error {
 	g := c.Member(id)
 	if g == nil {

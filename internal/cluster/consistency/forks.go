@@ -8,10 +8,11 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// Digests differ when a state is corrupt, but also after a fork, and a forked replica may hold the only copy of
-// acknowledged writes. Position reports cover only the latest log entries and may arrive after the digests. A leader
-// that sees different digests therefore first requests every member's history, and gives a forked member the same
-// verdict as the position check would.
+// Digests differ when a replica's state is corrupt, but also when the replicas' logs have forked (split brain). A
+// forked replica must not be discarded, because it may hold the only copy of acknowledged writes. Position reports
+// cannot rule out a fork, because they cover only the latest log entries and may arrive after the digests. A leader
+// that sees different digests therefore first requests checksums of every member's log. It stops a forked member but
+// keeps its data, as the position check would.
 
 // historyEntries bounds the log entries in a history.
 const historyEntries = 1 << 16
@@ -39,8 +40,8 @@ func (c *Checker) sendHistory(g *Member) {
 	c.send(g.Leader(), &mine)
 }
 
-// readHistory checksums the log entries up to last, which must be applied. The history starts after any unreadable
-// entries.
+// readHistory returns a checksum for each recent log entry up to index last, which must be applied. If an entry is
+// unreadable, the result covers only the entries after it.
 func readHistory(log *wal.Log, id wal.GroupID, last uint64) *history {
 	st, _ := log.State(id)
 	h := &history{First: max(st.First, last-min(last, historyEntries-1))}
@@ -101,7 +102,8 @@ func (h *history) differsAt(o *history) uint64 {
 	return 0
 }
 
-// noteFork records a leader's finding for DivergedAt, so that the next leader reports it too.
+// noteFork records the index at which the leader found another member's log to differ from the local one. DivergedAt
+// returns it, so that this server still knows of the fork if it becomes the leader.
 func (g *Member) noteFork(member, index uint64) {
 	s := &g.positions.mu
 	s.Lock()
@@ -128,8 +130,9 @@ func (g *Member) knownFork(member uint64) (p divergence) {
 	return p
 }
 
-// amendVerdict turns a "lost" verdict into a "forked history" verdict. For the meta group only the reason changes,
-// because its member rejoins under a new id and its state is kept in both cases.
+// amendVerdict changes the leader's verdict on a replica from "corrupt, replace it" to "forked, stop it and keep its
+// data". For the meta group only the explanation changes, because in both cases the member rejoins under a new id and
+// its files are kept.
 func (g *Member) amendVerdict(v *checkReport, p *divergence) {
 	if g.isMeta() {
 		v.Why = g.describe(v.Member, p)

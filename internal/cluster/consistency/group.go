@@ -36,7 +36,8 @@ type Peer struct {
 	ChecksMeta, Positions bool
 }
 
-// Wants reports whether a position must be sent: since the last round, it has changed or the peer has connected.
+// Wants reports whether the peer must be sent a log position. That is the case if the position has changed or the peer
+// has connected since lastRound.
 func (p Peer) Wants(changed, lastRound time.Time) bool {
 	return p.Positions && (!changed.Before(lastRound) || !p.Since.Before(lastRound))
 }

@@ -51,10 +51,10 @@ func (p *divergence) add(member, index uint64) {
 
 // verdict is the consequence of a divergence for one member. If no field is set, the verdict is undecided.
 //
-// Only differences between logs count, because only they are certain. A matching entry says little about earlier ones:
-// if two leaders shared a term, Raft appends after the differing entries as if they matched. Members not known to
-// differ are therefore assumed to agree, and a member stops only when no possible majority includes it. If a majority
-// shares one history, none of its members can stop, whichever reports have arrived.
+// Only differences between logs count as evidence. A matching entry does not prove that earlier entries match: if two
+// leaders shared a term, Raft appends after the differing entries without noticing them. Members that are not known to
+// differ are assumed to agree, and a member stops only when no possible majority includes it. So if a majority shares
+// one history, none of its members stops, regardless of which reports have arrived.
 type verdict struct {
 	right       bool // every possible majority agrees with this member
 	outvoted    bool // no possible majority agrees with it, so it must stop

@@ -22,8 +22,8 @@ const Fences = "fences"
 // anyTerm is the term of a command exchanged with a server that does not support fencing.
 const anyTerm = 0
 
-// commandHeader precedes a forwarded command and gives its position in the sender's order (see epochs.go). Bracketed
-// fields appear only in peer.KindFenced commands and their outcomes.
+// commandHeader precedes a command that is forwarded to the leader. It gives the command's position in the sender's
+// order (see epochs.go). The fields in brackets appear only in peer.KindFenced commands and in the replies to them.
 //
 //	command: | id 8 | group 8 | incarnation 8 | epoch 8 | unreached 8 | [term 8 | order 8] | command |
 //	outcome: | id 8 | status 1 | result, or after errNoLeader: leader 8 | [term 8] |

@@ -7,12 +7,13 @@ import (
 	"time"
 )
 
-// drainTimeout is how long a group waits for outcomes from one server before it sends commands to another. A refusal
-// arrives immediately, but a stopped or partitioned server never replies.
+// drainTimeout is how long a sender waits for replies from one server before it sends a group's commands to another.
+// The timeout is needed because a stopped or partitioned server never replies, whereas a live one refuses immediately.
 const drainTimeout = 250 * time.Millisecond
 
-// epochMin rate-limits redirects, because servers may redirect commands to each other until they learn the leader. If
-// an epoch lasted less than epochMin, the next one starts on the next tick, unless it is for a later term.
+// epochMin rate-limits redirects, because servers may redirect commands to each other until they learn the leader.
+// After a redirect within epochMin of the previous one, commands wait for the router's next tick, unless the redirect
+// names a later term.
 const epochMin = 25 * time.Millisecond
 
 // A client's commands are stored in the order it sent them, even if it pipelines them and the network delays some. Three
@@ -25,9 +26,10 @@ const epochMin = 25 * time.Millisecond
 
 // sentEpoch tracks the commands of one group that are in flight to another server.
 //
-// Epochs keep the ordering rules from causing needless refusals. All commands of an epoch go to the same destination, and
-// once one is returned, so are all later ones. The returned commands start the next epoch when all other outcomes are
-// known. If that takes longer than drainTimeout, the epoch is abandoned.
+// An epoch is a run of commands that are sent to the same destination. Once the destination returns one of them
+// unproposed, it also returns all later ones, so they can be resent in order. The returned commands start the next
+// epoch once the outcomes of all other commands are known. If that takes longer than drainTimeout, the epoch is
+// abandoned.
 type sentEpoch struct {
 	count atomic.Int32 // commands of this epoch in flight; changed under the lock
 
@@ -100,8 +102,8 @@ func (e *sentEpoch) current(epoch uint64) bool {
 }
 
 // done records a command's outcome and reports whether it was the epoch's last command in flight. stored is the
-// command's order if it may have been stored, otherwise 0. over is true if the epoch's remaining commands will be
-// returned or are lost.
+// command's position in the send order if it may have been stored, and 0 otherwise. over ends the epoch, because its
+// remaining commands will be returned or are lost.
 func (e *sentEpoch) done(epoch uint64, stored int64, over bool) (last bool) {
 	e.Lock()
 	defer e.Unlock()
@@ -125,7 +127,8 @@ func (e *sentEpoch) due(term uint64, now time.Time) bool {
 	return term > e.dest.term || now.Sub(e.started) > epochMin
 }
 
-// receivedEpochs tracks, for one group, the position of each process that forwards commands to this server.
+// receivedEpochs keeps a group's forwarded commands in order. It tracks the last command received from each sending
+// process.
 type receivedEpochs struct {
 	sync.Mutex
 	bySender map[uint64]*receivedEpoch // by incarnation
@@ -152,8 +155,8 @@ func (e *receivedEpochs) admit(from uint64, h *commandHeader, g Group) bool {
 	return true
 }
 
-// begin starts tracking a process. It forgets processes whose terms have ended, and any earlier process of the same
-// server that did not name terms.
+// begin starts tracking a sending process. It drops the entries of senders whose last Raft term has ended. Older
+// servers send no term, so their entries are dropped when a new process of the same server appears.
 func (e *receivedEpochs) begin(from, incarnation, term uint64) *receivedEpoch {
 	if e.bySender == nil {
 		e.bySender = make(map[uint64]*receivedEpoch)
@@ -177,9 +180,9 @@ func (e *receivedEpochs) reject(incarnation, epoch uint64) {
 	}
 }
 
-// unroutedEpochs holds the epochs in which a command was refused because its group was unknown on this server. Those
-// epochs stay rejected after the group appears. The group may never appear, so an entry expires once the sender has
-// timed out.
+// unroutedEpochs remembers the sender epochs (see sentEpoch) in which a command was refused because its group was
+// unknown on this server. Later commands of such an epoch are refused even after the group appears, because they would
+// overtake the refused one. An entry expires once the sender has timed out.
 type unroutedEpochs struct {
 	nonEmpty atomic.Bool // until is not empty; lets most commands skip the lock
 

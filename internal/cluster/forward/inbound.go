@@ -20,7 +20,7 @@ type inbound struct {
 	router *Router
 	route  *Route // nil if the group is unknown here
 	from   uint64
-	passed bool // this server finds the leader on the sender's behalf
+	passed bool // this server forwards the command as its own
 	frame  []byte
 
 	settle func(result any, err error) // see Group.Admit
@@ -107,7 +107,7 @@ func (s *inbound) Done(result any, err error) {
 	if s.settle != nil {
 		s.settle(result, err)
 	}
-	if refused, ok := errors.AsType[*api.Error](err); ok { // Every version decodes a refusal in a result.
+	if refused, ok := errors.AsType[*api.Error](err); ok { // Send the error inside a result, where every version can decode it.
 		result, err = &stream.Result{Err: refused}, nil
 	}
 	var leader leadership
@@ -146,7 +146,7 @@ type unflushed struct {
 	servers []uint64
 }
 
-// add must be called after the outcome is queued.
+// add records that a server has queued outcomes. It must be called after the outcome is queued.
 func (u *unflushed) add(server uint64) {
 	if u.newest.Load() == server {
 		return

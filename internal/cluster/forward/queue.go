@@ -24,8 +24,9 @@ const (
 // package.
 var errNoLeader = errors.New("forward: no leader is known")
 
-// proposalQueue holds the commands that arrive while a group has no leader, because elections are short and clients would
-// only retry. No queued command has been proposed, so a refusal is definite.
+// proposalQueue holds the commands that arrive while a group has no leader. Elections are short, so waiting is better
+// than making clients retry. No queued command has been proposed, so a command that is refused from here was certainly
+// not stored.
 //
 // Commands leave in arrival order. A command returned by a former leader precedes later ones.
 type proposalQueue struct {
@@ -76,8 +77,9 @@ func queuedCommand(p stream.Proposal, w replica.Waiter) command {
 	return command{Proposal: stream.Proposal{Encoded: p.AppendTo(make([]byte, 0, p.Len()))}, waiter: w, deadline: time.Now().Add(LeaderTimeout)}
 }
 
-// propose offers the command, or queues it for the next leader. It holds the lock across the offer; otherwise an earlier
-// command could be returned after the queue was found empty, and be overtaken.
+// propose passes the command to the leader, or queues it until there is one. It holds the lock while it passes the
+// command on. Otherwise an earlier command could be returned to the queue in the meantime, and this one would overtake
+// it.
 func (q *proposalQueue) propose(p stream.Proposal, w replica.Waiter) {
 	err := errNoLeader
 	q.Lock()

@@ -54,7 +54,8 @@ func (q *Request) try() bool {
 	return true
 }
 
-// timeout is how long to wait for a reply. A read's first attempt ends early, to leave LeaderTimeout for a second one.
+// timeout returns how long to wait for a reply. The first attempt of a read times out early, so that LeaderTimeout
+// remains for a second attempt.
 func (q *Request) timeout(now time.Time) time.Duration {
 	if !q.Reads {
 		return ReplyTimeout

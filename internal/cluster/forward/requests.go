@@ -192,8 +192,8 @@ func (r *Requests) Ask(to uint64, account, subject string, body []byte, within t
 	r.send(peer.KindRequest, to, account, subject, body, within, done)
 }
 
-// PassesOn is the handshake feature name of a server that relays requests to the leader. All supported releases do, but
-// earlier ones check for it.
+// PassesOn is the handshake feature name of a server that relays requests to the leader. Every supported release has
+// the feature, but it is still announced because older servers check for it.
 const PassesOn = "passes_on"
 
 func (r *Requests) send(kind peer.Kind, to uint64, account, subject string, body []byte, within time.Duration, done func(Outcome)) {

@@ -15,8 +15,9 @@ type Group interface {
 	Status() Status
 	Servers() []uint64 // servers that have a replica or are planned to get one
 
-	// Propose offers a command to the local replica, like replica.Replica.ProposeIn. Without one it returns replica.ErrNotLeader.
-	// It is called under the locks that keep commands in order, so it must not wait for Route.Requeue.
+	// Propose submits a command to the local replica, like replica.Replica.ProposeIn. Without a local replica it
+	// returns replica.ErrNotLeader. It is called under the locks that keep commands in order, so it must not wait for
+	// Route.Requeue.
 	Propose(term uint64, p stream.Proposal, w replica.Waiter) error
 
 	// Admit validates a forwarded command before it is proposed. If settle is not nil, it is called with the outcome.
@@ -43,8 +44,8 @@ func (st Status) leadership() leadership {
 	return leadership{st.Leader, st.Term}
 }
 
-// firstTerm is used while no term is known. It is correct for a new group, and safe for any other because no leader has
-// an earlier term.
+// firstTerm is the Raft term that a forwarded command names while the sender knows no term. It is correct for a new
+// group. For any other group it is safe, because a leader of a later term returns the command.
 const firstTerm = replica.GenesisTerm + 1
 
 // destination is where commands are sent.
@@ -66,8 +67,9 @@ type Route struct {
 
 	hint atomic.Pointer[leadership] // the leader according to another server
 
-	// While no leader is known, the members are tried in turn. Requests advance on every attempt (lastAsked). Commands
-	// must stay in order, so they advance only when a member reports that it knows no leader either (lastLeaderless).
+	// While no leader is known, the members are tried in turn. API requests move to the next member on every attempt
+	// (lastAsked). Commands must stay in order, so they move on only when a member reports that it knows no leader
+	// either (lastLeaderless).
 	lastAsked, lastLeaderless atomic.Uint64
 }
 
@@ -113,8 +115,8 @@ func (rt *Route) Requeue(commands [][]byte, waiters []replica.Waiter) {
 	}
 }
 
-// offer makes one attempt; see proposalQueue.offer. To preserve order, it uses the local replica only when no command is
-// in flight to another server.
+// offer makes one attempt to pass a command to the leader; see proposalQueue.offer. To preserve order, it uses the
+// local replica only when no command is in flight to another server.
 func (rt *Route) offer(c command) error {
 	free := rt.sent.idle()
 	var st Status
@@ -162,8 +164,8 @@ func (rt *Route) leader(st Status) leadership {
 	return hint
 }
 
-// LocalLeader returns the leader according to the local replica, or 0. Only this is reported to other servers, because
-// two servers that repeated hints could redirect a third between them forever.
+// LocalLeader returns the leader according to the local replica, or 0. Other servers are told only this, never a leader
+// learned secondhand. Otherwise two servers with stale hints could redirect a third between them forever.
 func (rt *Route) LocalLeader() uint64 { return rt.group.Status().Leader }
 
 // LeaderHint records the leader that another server has named.
@@ -211,8 +213,8 @@ func (rt *Route) NearestExcept(not uint64) uint64 {
 	return to
 }
 
-// memberAfter picks the next responsive member, or else the next reachable one. It rotates because a member that is
-// partitioned from the others does not know the leader.
+// memberAfter returns the server of the next responsive member after last, or else of the next reachable one. Callers
+// rotate through the members, because a member that is partitioned from the others does not know the leader.
 func (rt *Route) memberAfter(last uint64) uint64 {
 	net, servers := rt.router.net, rt.group.Servers()
 	first := 1 + slices.Index(servers, last)

@@ -40,8 +40,8 @@ const (
 	LeaderTimeout = 3 * time.Second  // for a leader, or another server that can serve the request
 	GatherTimeout = time.Second      // for an optional reply
 
-	// ReadRetryAfter is when an unanswered read is resent. Both attempts end within the five seconds that most clients
-	// wait.
+	// ReadRetryAfter is the delay after which an unanswered read is resent. It is short enough for both attempts to end
+	// within five seconds, the default timeout of most clients.
 	ReadRetryAfter = 1500 * time.Millisecond
 	// RetryGap is the delay before retrying a server that could not serve a request.
 	RetryGap = 25 * time.Millisecond
@@ -59,8 +59,8 @@ type Network interface {
 	// Ask sends a frame that expects a reply. After an error nothing was sent; peer.ErrFull means that the send queue is
 	// full.
 	Ask(to uint64, kind peer.Kind, head, body []byte) error
-	// Reply queues a frame until Flush. A reply is lost only with its connection, so the peer then reports an unknown
-	// outcome.
+	// Reply queues a reply frame until Flush. A reply can be lost only if the connection breaks, in which case the
+	// requesting server reports an unknown outcome.
 	Reply(to uint64, kind peer.Kind, head, body []byte)
 	Flush(to uint64)
 }

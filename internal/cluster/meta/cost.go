@@ -5,15 +5,16 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// checkStepsMax bounds the work of checking a configuration against the account's other streams, because all accounts
-// wait for the meta group. It affects the result of commands, so changing it or the definition of a step needs a new
-// format.
+// checkStepsMax bounds the work of checking a stream's configuration against the account's other streams. The check
+// runs in the meta group, where it delays all accounts. The bound affects the result of commands, so changing it or the
+// definition of a step needs a new cluster format.
 const checkStepsMax = 1 << 20
 
 var errTooComplex = api.ErrInvalidConfig.With("too many wildcard subjects or sources to check against the account's other streams; use fewer")
 
-// CheckCost refuses a configuration that is too expensive to check. Calling it before a proposal spares the other servers that
-// work, and protects a cluster whose commands cannot carry the bound yet.
+// CheckCost refuses a stream configuration that would take more than checkStepsMax steps to validate. Calling it before
+// the proposal spares the other servers that work. It also protects a cluster whose format is too old to enforce the
+// bound when the command is applied.
 func (m *Machine) CheckCost(account string, c *api.StreamConfig, filtered bool) *api.Error {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

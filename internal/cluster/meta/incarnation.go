@@ -2,9 +2,9 @@ package meta
 
 import "github.com/cleatkv/cleat/internal/storage"
 
-// A counter issues the same id twice when the meta group is restored from a snapshot. So from FormatIncarnations on,
-// the id of a stream's Raft group has a random part. That id names the stream's log and engine, and is part of every
-// message about the stream, so the data of one incarnation cannot be taken for that of another.
+// Stream ids come from a counter, which issues the same id twice if the meta group is restored from a disk snapshot.
+// Since FormatIncarnations, the id of a stream's Raft group therefore also has a random part. The id names the stream's
+// log and engine and is part of every message about the stream, so the data of two streams cannot be confused.
 //
 //	| issued id 32 | random 32 |
 //
@@ -20,8 +20,8 @@ func (s *Stream) Incarnation() uint64 {
 	return s.Group
 }
 
-// IssuedAt returns the counter part of the stream's group id. A state machine whose Issued has reached that value knows
-// the group, unless the group has been deleted.
+// IssuedAt returns the counter part of the stream's group id. If Machine.Issued has reached this value and the state
+// machine does not have the stream, the stream was deleted.
 func (s *Stream) IssuedAt() uint64 {
 	if s.Incarnation() == 0 {
 		return s.Group

@@ -7,11 +7,12 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// Reservations are the limits whose checks depend on replica counts, tiers and servers. A negative amount means no
-// limit, and zero allows nothing. From FormatAdmission on, meta group members check them when they apply the command.
+// Reservations are the account and server limits that a stream's max_bytes and replicas are checked against. A negative
+// amount means no limit, and zero allows nothing. From FormatAdmission on, meta group members check them when they
+// apply the command.
 type Reservations struct {
-	// Tiered is true if the account's limits are those of the tier for this stream's replica count. They then count one
-	// copy of each stream in the tier. Otherwise they count every replica of every stream.
+	// Tiered is true if the account has separate limits for each replica count (tier), and these are the limits of this
+	// stream's tier. Each stream in the tier then counts once. Otherwise every replica of every stream counts.
 	Tiered  bool  `json:"tiered,omitempty"`
 	Streams int   `json:"streams,omitempty"` // zero or less: no limit
 	Account int64 `json:"account"`           // bytes in the stream's kind of storage
@@ -20,7 +21,7 @@ type Reservations struct {
 	HAAssets int   `json:"ha_assets,omitempty"` // replicated streams on each server; zero or less: no limit
 }
 
-// usage sums up streams. The sums are exact, because max_bytes may be as large as an int64.
+// usage counts streams and sums their max_bytes. The sums are big integers, because they could overflow an int64.
 type usage struct {
 	streams  int
 	reserved [2]big.Int // max_bytes by api.StorageKind
@@ -77,8 +78,8 @@ func errNoRoom(c *api.StreamConfig) *api.Error {
 	return api.ErrStorageResourcesExceeded
 }
 
-// CheckReservations checks a configuration against the local state, for a proposer. It returns the refusal by the
-// account's limits, if any, and the servers that cannot take a replica of the stream, each with the reason.
+// CheckReservations checks a stream configuration against the limits before it is proposed. It returns an error if the
+// account's limits are exceeded. It also returns the servers that have no capacity for a replica, each with the reason.
 func (m *Machine) CheckReservations(account string, c *api.StreamConfig, r *Reservations) (refused *api.Error, full map[uint64]*api.Error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

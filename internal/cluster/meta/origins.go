@@ -49,7 +49,8 @@ func loops(streams map[Key]*Stream, account string, c *api.StreamConfig, b *subj
 	return search(c, nil, nil)
 }
 
-// takesOwnSubjects reports whether a copy may bring in the subjects that the stream also takes from publishers.
+// takesOwnSubjects reports whether a mirror or source may copy subjects that clients also publish directly to the
+// stream.
 func takesOwnSubjects(c *api.StreamConfig, o *api.StreamSource, b *subject.Budget) bool {
 	return o == c.Mirror || o.FilterSubject == "" && len(o.SubjectTransforms) == 0 || b.AnyOverlap(c.Subjects, o.Filters())
 }

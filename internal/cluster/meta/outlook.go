@@ -15,17 +15,18 @@ type Outlook uint8
 const (
 	// Viable: it has a leader, or may get one.
 	Viable Outlook = iota
-	// Stalled: the latest membership that any member has applied has no quorum left. This becomes final once the last
-	// messages of the lost members have arrived, because those could commit another membership.
+	// Stalled means that the newest membership that any member has applied has no quorum left. This is not final until
+	// the lost members' in-flight messages have arrived, because those could commit another membership.
 	Stalled
-	// Dead: no quorum is left of any membership that the group can have reached.
+	// Dead means that no membership that the group may have reached has a quorum left.
 	Dead
 )
 
 // Census is what is known of the members of a group.
 type Census struct {
-	// Views holds the members' answers by Raft id. They must be requested after the assignment was read, so that every
-	// loss in the assignment precedes every answer. A member that has not answered counts as intact.
+	// Views holds each member's report of its Raft state, by Raft id. The reports must be requested after the stream's
+	// assignment was read, so that they are newer than every loss that it records. A member that has not answered
+	// counts as intact.
 	Views map[uint64]replica.View
 	// Departed are the members on servers that were removed, and are not connected any more.
 	Departed []uint64
@@ -58,8 +59,8 @@ func (s *Stream) Outlook(c *Census) Outlook {
 			holders = append(holders, r.ID)
 		}
 	}
-	// If even the latest view has no state, it lists no voters, and every member that could lead lacks a committed
-	// entry.
+	// If even the most advanced member has no state, latest lists no voters. No member can lead then, because each
+	// lacks a committed entry.
 	switch {
 	case majority(latest.Voters, holders) && (len(latest.Outgoing) == 0 || majority(latest.Outgoing, holders)):
 		return Viable
@@ -71,8 +72,9 @@ func (s *Stream) Outlook(c *Census) Outlook {
 	return Viable
 }
 
-// mayHaveQuorum reports whether the holders form a quorum of any membership that the group may have reached since the
-// given view. A joint membership needs a majority of its incoming voters, so it is enough to check those.
+// mayHaveQuorum reports whether holders, the members that may have a log, form a quorum of any membership that the
+// group may have reached since latest. A joint membership needs a majority of its incoming voters, so it is enough to
+// check those.
 func (s *Stream) mayHaveQuorum(latest replica.View, holders []uint64) bool {
 	before := ids(s.Replicas)
 	if s.Plan == nil {
@@ -91,8 +93,9 @@ func (s *Stream) mayHaveQuorum(latest replica.View, holders []uint64) bool {
 	})
 }
 
-// earlier returns Plan.Earlier for a plan that replaces the plan of old. It omits a set of voters if that set can have
-// a majority only when the new target has one, so that repeated losses do not make the list grow.
+// earlier returns the voter sets that superseded membership changes aimed for (Plan.Earlier), when the plan of s
+// replaces the plan of old. To keep the list from growing, it omits a set that can have a majority only if the new
+// target has one too.
 func (s *Stream) earlier(old *Stream) [][]uint64 {
 	target := s.Target()
 	return slices.DeleteFunc(append(slices.Clone(old.Plan.Earlier), old.Target()), func(voters []uint64) bool {

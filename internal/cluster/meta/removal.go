@@ -18,7 +18,7 @@ type RemoveServer struct {
 	Guard *RemovalGuard `json:"guard,omitempty"`
 }
 
-// RemovalGuard holds the facts that a removal is checked against and that the state machine does not know.
+// RemovalGuard holds the inputs of a removal's quorum check that the replicated state does not contain.
 type RemovalGuard struct {
 	Live       []uint64 `json:"live"`                  // servers that the proposer can reach, including itself
 	AcceptLoss bool     `json:"accept_loss,omitempty"` // streams may lose their quorum; the meta group never may
@@ -134,13 +134,14 @@ func (s *Stream) dependsOn(server uint64, remains func(server uint64) bool) bool
 	case inBefore || inAfter:
 		return inBefore && !majority(before, others) || inAfter && !majority(after, others)
 	}
-	// A canceled or replaced plan added the replica. It may be a voter of a membership that is not recorded any more.
+	// The replica was added by a membership change that was since canceled or replaced. It may still be a voter in a
+	// membership that the meta group no longer records.
 	return len(before) < 3 || len(others)+len(here) < len(s.Members())
 }
 
-// checkNotRemoved refuses to place a stream on these servers if its quorum would depend on a removed one. This happens
-// when the command races with a removal, so that neither check saw the other; the client may retry. Servers below
-// FormatMembership accept such commands, so the check applies only once all servers have that format.
+// checkNotRemoved refuses to place a stream on these servers if its quorum would depend on a removed server. That
+// happens when the placement races with a server removal, and the client may retry. Servers below FormatMembership
+// accept such a placement, so the check applies only once all servers have that format.
 func (t serverTable) checkNotRemoved(servers []uint64) *api.Error {
 	removed := 0
 	for _, s := range t { // order: counted

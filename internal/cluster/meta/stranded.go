@@ -7,7 +7,8 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// Refound resets an in-memory stream to empty, because its group can never regain a quorum in that epoch; see Outlook.
+// Refound is the command that resets an in-memory stream to empty, because its Raft group can never regain a quorum;
+// see Outlook. It applies only if the stream is still in the given epoch.
 type Refound struct {
 	Account string `json:"account"`
 	Name    string `json:"name"`
@@ -34,8 +35,8 @@ func (m *Machine) memoryLost(tx storage.Tx, c *ReplicaLost) *Result {
 	return &Result{Stream: &s}
 }
 
-// refoundStranded resets a stream. The new group omits removed servers, because it might have no quorum with them.
-// Healing then adds the missing replicas as usual.
+// refoundStranded resets an in-memory stream that has lost its quorum. The new group omits removed servers, because it
+// might have no quorum with them. The missing replicas are added later by the usual replica replacement.
 func (m *Machine) refoundStranded(tx storage.Tx, c *Refound) *Result {
 	old := m.mu.streams[Key{c.Account, c.Name}]
 	if old == nil || old.Group != c.Group || old.Epoch != c.Epoch || old.Config.Storage != api.MemoryStorage {
@@ -57,8 +58,8 @@ func (m *Machine) refoundStranded(tx storage.Tx, c *Refound) *Result {
 	return &Result{Stream: &s}
 }
 
-// recordEarlier copies the targets of old's plan into the plan of s. While any server's format would drop those fields,
-// all servers omit them.
+// recordEarlier makes the new membership plan of an in-memory stream remember the voter sets of the plan that it
+// replaces. It records nothing while any server is below FormatRefound, because that server would drop the fields.
 func (m *Machine) recordEarlier(old, s *Stream) {
 	if old == nil || old.Plan == nil || s.Plan == nil || s.Config.Storage != api.MemoryStorage {
 		return
@@ -73,7 +74,7 @@ func (m *Machine) recordEarlier(old, s *Stream) {
 	s.Plan = &p
 }
 
-// Stranded replaces Outlook and Refound until all servers understand FormatRefound.
+// Stranded is the fallback for Outlook and Refound while some server is below FormatRefound.
 //
 // It returns the commands that reset an in-memory stream if a majority of its replicas is permanently gone. s must be
 // current. lost is a replica that the caller knows to be lost, or 0. up reports whether a server is connected; a
