@@ -47,8 +47,8 @@ func newQuorumDiagnoser(h *host, p *peers) *quorumDiagnoser {
 	return &quorumDiagnoser{host: h, peers: p, after: cmp.Or(h.opts.quorumLossAfter, quorumLossAfter), surveys: make(map[wal.GroupID]*survey)}
 }
 
-// check diagnoses a file-backed stream that has been leaderless for a while. led is when a quarantined replica last
-// learned of a leader.
+// check diagnoses a file-backed stream that has been leaderless for a while. If the local replica is quarantined, led
+// is when another member last told it that it leads.
 func (d *quorumDiagnoser) check(s *Stream, led time.Time) {
 	a, st := s.Assignment(), s.status()
 	if st.Leader != 0 && !st.CutOff || time.Since(led) < d.after || len(a.Members()) == 1 || s.hasNoReplica() || a.GivenUp {

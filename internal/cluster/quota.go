@@ -68,8 +68,9 @@ func (u *upkeep) checkpointBytes() int64 {
 	return checkpointBytes
 }
 
-// reserve checks a write against the ledger. Only the leader charges it, however often it is forwarded or retried. The
-// leader also reserves the bytes in r, even if they do not fit, so that a count includes them until they are applied.
+// reserve checks that this server has space for a write. Only the leader charges the write to its ledger, so forwarding
+// and retries do not count it twice. The leader also reserves the bytes in r, even if they do not fit, so that a
+// recount of the usage includes them until they are applied.
 func (u *upkeep) reserve(g *group, r *replica.Replica, p *stream.Proposal) (reserved int64, fits bool) {
 	s := g.stream
 	if s == nil || !p.Stores() {

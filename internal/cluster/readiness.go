@@ -11,9 +11,9 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// A rolling restart or replacement moves to the next server as soon as this one is healthy. So this server is healthy
-// only when it again contributes everything that it, or the server that it replaces, contributed to fault tolerance.
-// See docs/adr/0022-health-and-lost-buckets.md.
+// A rolling restart or replacement moves on to the next server as soon as this one reports healthy. This server
+// therefore reports healthy only once it has restored the cluster's fault tolerance: its replicas, or those of the
+// server that it replaces, must be caught up and voting again. See docs/adr/0022-health-and-lost-buckets.md.
 
 var (
 	errMetaBehind = errors.New("the server has not caught up with the meta group yet")
@@ -50,9 +50,9 @@ func metaSeatOwed(c *Cluster) error {
 // replicaOwed returns an error if the stream lacks a replica that this server is responsible for but has not been
 // assigned yet. Only a few streams are repaired at a time, so most of a replaced server's streams are in this state.
 //
-// A server is responsible for the replicas of its predecessor with the same name, wherever they are rebuilt. A
-// replacement with a new name is recognized as the server that joined last. The other servers stay healthy, because a
-// load balancer would otherwise drop all of them together.
+// A server is responsible for the replicas of its predecessor with the same name, wherever they are rebuilt. If the
+// replacement has a new name, the server that joined last is responsible. The other servers keep reporting healthy,
+// because a load balancer would otherwise drop all of them together.
 func replicaOwed(s *Stream) error {
 	a, m := s.Assignment(), s.c.Meta()
 	if planted.HealthyTooEarly.On() || !s.c.Clustered() {
@@ -121,7 +121,8 @@ func (c *catchUp) probe(r *replica.Replica) {
 	}
 }
 
-// review is called periodically. It invalidates the result if the replica has lost its leader, and retries the probe.
+// review is called periodically. If the replica has lost its leader, it no longer counts as caught up. review then
+// probes the leader again if needed.
 func (c *catchUp) review(r *replica.Replica) {
 	if r == nil {
 		c.done.Store(nil)

@@ -13,8 +13,8 @@ import (
 //
 //	the guarded command marks the server removed -> the meta leader takes its vote -> an entry commits after that change
 //
-// The caller is answered after the third. The server's replicas are then rebuilt in the background from the quorums that
-// the guard has checked.
+// The caller gets its reply after the third step. The server's replicas are then rebuilt in the background from the
+// remaining replicas, which the first step has checked to be a quorum.
 const (
 	removalTimeout = 8 * time.Second // below forward.ReplyTimeout
 	removalPoll    = 10 * time.Millisecond
@@ -28,8 +28,8 @@ func (c *Cluster) CheckRemoval(server uint64, force bool) *api.Error {
 // Removing reports whether a removed server still has a vote in the meta group.
 func (c *Cluster) Removing(s *meta.Server) bool { return s.Removed && c.placer.votes(s.Member) }
 
-// ambiguousFor is how long after a server is replaced a request that identifies it only by name may still have been
-// meant for its predecessor.
+// ambiguousFor is the period after a server is replaced during which a removal by name is ambiguous, because it may
+// have been meant for the previous server with that name.
 const ambiguousFor = time.Minute
 
 // JustReplaced reports whether a live server has recently taken over the name of another one.
@@ -60,9 +60,9 @@ func (c *Cluster) Remove(server uint64, force bool, done func(error)) {
 // GuardsRemovals reports whether another server checks the removals that it handles.
 func (c *Cluster) GuardsRemovals(server uint64) bool { return !c.lacks(server, meta.FormatMembership) }
 
-// RemoveThrough runs this server's quorum check for a removal that an older server, which has no such check, carries
-// out. If the check fails, it calls refused. Otherwise it calls delegate, and no other removal starts here until
-// delegate calls end.
+// RemoveThrough guards a server removal that is carried out by an older server, which does not check quorums. This
+// server runs the quorum check instead. If the check fails, it calls refused. Otherwise it calls delegate, and starts
+// no other removal until delegate calls end.
 func (c *Cluster) RemoveThrough(server uint64, delegate func(end func(error)), refused func(error)) {
 	if c.ctx.Err() != nil {
 		refused(ErrUnavailable)
@@ -119,8 +119,9 @@ func (pl *placer) guarded(server uint64, force bool, remove func(*meta.RemovalGu
 	return remove(g)
 }
 
-// awaitUnseated waits until no restart can bring back a membership in which the server votes. Repeating the command
-// commits an entry after the change, which is what makes a change durable; see replica.Status.ConfKept.
+// awaitUnseated waits until a removed server has durably lost its vote in the meta group. A membership change survives
+// all restarts only once a later entry is committed (see replica.Status.ConfKept), so awaitUnseated proposes the
+// removal again to commit one.
 func (pl *placer) awaitUnseated(server uint64, end time.Time) error {
 	unseated := func() bool {
 		s := pl.host.Meta().Server(server)
@@ -162,8 +163,8 @@ func (pl *placer) wait(call func(done func(error))) error {
 	}
 }
 
-// dependents lists the streams that have no quorum without a removed server. It is empty for a server that was replaced
-// by one with its name, because two servers with one name must never be connected.
+// dependents lists the streams that have no quorum without a removed server. It returns nil if another server has taken
+// over the name, because the removed server can then never connect again.
 func (pl *placer) dependents(s *meta.Server) []*meta.Stream {
 	m := pl.host.Meta()
 	if slices.ContainsFunc(m.Servers(), func(other *meta.Server) bool { return other.Name == s.Name }) {
@@ -173,14 +174,16 @@ func (pl *placer) dependents(s *meta.Server) []*meta.Stream {
 	return m.Dependents(s.ID, func(server uint64) bool { return !absent[server] })
 }
 
-// readmits reports whether a removed server may connect again: a stream on disk needs it for a quorum, and can then be
-// moved off it. A stream in memory does not count, because it starts again empty once the server has disconnected.
+// readmits reports whether a removed server may connect again. It may if a stream on disk needs it for a quorum, so
+// that the stream can be moved off it. In-memory streams do not count, because they are reset to empty once the server
+// has disconnected.
 func (pl *placer) readmits(s *meta.Server) bool {
 	return slices.ContainsFunc(pl.dependents(s), func(a *meta.Stream) bool { return a.Config.Storage != api.MemoryStorage })
 }
 
-// abdicate transfers the leadership of streams away from this server once it is removed. It no longer receives the
-// plans that replace its replicas, and only a leader carries them out.
+// abdicate transfers the leadership of streams away from this server once it is removed from the cluster. Only a
+// stream's leader can move its replicas, and a removed server no longer receives the meta group's instructions to do
+// so.
 func (pl *placer) abdicate() {
 	m := pl.host.Meta()
 	if self := m.Server(pl.host.id.server); self == nil || !self.Removed {
@@ -202,7 +205,8 @@ func (pl *placer) abdicate() {
 	}
 }
 
-// claimEvery spaces the requests of claimFromRemoved, because a transfer that fails blocks writes until it times out.
+// claimEvery is the interval between attempts to take leadership from a removed server. It is long because a failed
+// transfer blocks writes until it times out.
 const claimEvery = 5 * time.Second
 
 // claimFromRemoved requests the leadership of streams that a removed server still leads, which happens if that server

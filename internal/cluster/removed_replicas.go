@@ -8,9 +8,10 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// removedReplicas tracks the local data of replicas that the meta group has removed. Most are open at that time and are
-// deleted immediately. But after a crash or an outage, a server may apply the removal before it opens the replica, and
-// deletion may fail on a faulty or full disk. Only data named by a removal is deleted, never data that is merely unknown.
+// removedReplicas tracks the local data of replicas that the meta group has removed, until that data is deleted.
+// Usually the replica is open and is deleted immediately. After a crash or an outage, however, a server may apply the
+// removal before it opens the replica, and deletion may fail on a faulty or full disk. Data is deleted only if a
+// removal names it, never just because it is unknown.
 //
 // A meta group checkpoint waits until all such data is deleted, because after a crash only the Raft log records the
 // removals.

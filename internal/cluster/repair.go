@@ -131,8 +131,8 @@ func (rp *repairer) opened(s *Stream, id uint64, err error) {
 	_ = rp.handle(s, repair.Event{Kind: repair.Opened, Replica: id}) // It has no actions.
 }
 
-// failed classifies the error that stopped a replica or kept it from opening. A stream's only replica is never
-// quarantined, because no other has the data.
+// failed classifies the error that stopped a replica or kept it from opening, and updates the replica's health. A
+// stream's only replica is not quarantined for corruption, because no other replica has the data.
 func (rp *repairer) failed(s *Stream, id uint64, err error) {
 	s.c.rollbacks.suspect(s.name(), err)
 	kind := repair.LogLost
@@ -171,9 +171,10 @@ func (rp *repairer) removed(s *Stream, how repair.Kind) {
 	}
 }
 
-// staysVoter reports whether a replica lost only its state, and so keeps voting as a log-only member. An in-memory
-// replica is replaced instead, so that the meta group can count the losses. The exception is a possibly even number of
-// voters: half of them have all the data, but are not a majority that could replace the rest.
+// staysVoter reports whether a replica lost only its state and not its log, and so keeps voting as a log-only member.
+// An in-memory replica is normally replaced instead, so that the meta group can count the losses. It stays if the group
+// may have an even number of voters, because the intact half has all the data but not the majority needed to replace
+// the other half.
 func (rp *repairer) staysVoter(s *Stream, err error) bool {
 	var log *wal.DamageError
 	var engine *storage.CorruptError
@@ -250,7 +251,8 @@ func (rp *repairer) act(s *Stream, h *repair.Health, a repair.Action) error {
 	return nil
 }
 
-// forceNewGroup makes a frozen replica the only member of its group. reported is the last log index in its report.
+// forceNewGroup makes a replica that an earlier release froze after a loss of quorum the only member of its group.
+// reported is the last log index that the replica had reported to the others.
 func (rp *repairer) forceNewGroup(s *Stream, l *local, reported uint64) (err error) {
 	defer func() {
 		if l.engine != nil {

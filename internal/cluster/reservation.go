@@ -10,8 +10,8 @@ import (
 )
 
 // reserve prepares the limits for a command that creates or updates a stream. It returns the limits in the form that
-// the cluster's format allows in a command, and the servers that have no space for the stream. Until all servers
-// support reservations, they are checked only here, where concurrent requests can race.
+// the cluster's format supports, and the servers that have no space for the stream. Until all servers can check limits
+// when they apply the command, only the proposing server checks them, so concurrent requests can exceed them.
 func (c *Cluster) reserve(account string, cfg *api.StreamConfig, l meta.Limits) (_ meta.Limits, full fullServers, refused *api.Error) {
 	m, r := c.Meta(), l.Reserve
 	l.Filtered = len(cfg.Origins()) > 0 && c.Understands(meta.FormatConsumers)

@@ -18,9 +18,9 @@ import (
 var ErrRestart = errors.New("the server restarts to recover")
 
 // rollbacks detects that this server's disk was restored from a snapshot, and tracks the recovery. Evidence from any
-// group or peer affects every replica, because they share the disk. It is recorded in the timeline, and takes effect
-// when replicas are opened (see replica.Config.RolledBack), so a running server restarts.
-// See docs/adr/0020-rollbacks.md.
+// group or peer affects every replica, because all share the disk. A detected rollback is recorded in the timeline
+// file. It takes effect when replicas are opened (see replica.Config.RolledBack), so a running server restarts. See
+// docs/adr/0020-rollbacks.md.
 type rollbacks struct {
 	c       *Cluster
 	pending atomic.Pointer[rollback] // timeline.Rollback, for readers that must not wait for the disk
@@ -66,7 +66,8 @@ func (rb *rollbacks) open(id identity) (err error) {
 	return nil
 }
 
-// recordRun adds this run to the timeline. If that fails, progress tries again. The caller holds the lock.
+// recordRun adds this start of the server to the timeline file. If that fails, the next call of progress retries. The
+// caller holds the lock.
 func (rb *rollbacks) recordRun() {
 	err := rb.replace(rb.timeline.withRun(timelineRun{ID: randomID(), Start: rb.start}))
 	if rb.recorded = err == nil; err != nil {
@@ -84,7 +85,8 @@ func (rb *rollbacks) replace(t timeline) error {
 	return nil
 }
 
-// progress returns this server's report to its peers. It is zero while a run cannot be recorded in the timeline.
+// progress returns how far this server has written its log, for the report to its peers. It returns zero while this
+// start of the server cannot be recorded in the timeline file.
 func (rb *rollbacks) progress() progress {
 	c := rb.c
 	enabled := c.Meta().Server(c.ServerID()) != nil && c.Understands(meta.FormatIncarnations)
@@ -102,8 +104,8 @@ func (rb *rollbacks) progress() progress {
 	return progress{RunID: c.witness.process, Batches: c.log.Batches()}
 }
 
-// remind handles a peer's reminder: the log progress that the peer last saw from this server. It returns before any
-// Raft message from that peer is read.
+// remind checks the log progress that a peer last saw from this server, and stops the server if that reveals a
+// rolled-back disk. It is called during the handshake, before any Raft message from that peer is read.
 func (rb *rollbacks) remind(server uint64, p progress) {
 	rb.mu.Lock()
 	defer rb.mu.Unlock()
@@ -117,7 +119,8 @@ func (rb *rollbacks) remind(server uint64, p progress) {
 	}
 }
 
-// check returns an error if a peer's reminder shows that this server's disk was rolled back. The caller holds the lock.
+// check returns an error if a peer remembers more log progress (p) than this server's disk has, which means that the
+// disk was rolled back. The caller holds the lock.
 func (rb *rollbacks) check(server uint64, p progress) error {
 	end := rb.start
 	if rb.recorded {
@@ -143,16 +146,16 @@ func (rb *rollbacks) suspect(group string, stopped error) {
 	}
 }
 
-// misaddressed notes the recipient of a Raft message that was dropped. Only this server can request a new member id in
-// the meta group, so a message for a later id proves that the disk is from before that request.
+// misaddressed checks a dropped Raft message for evidence of a disk rollback. Only this server can request a new meta
+// group member id for itself. A message for a later id therefore proves that the disk is older than that request.
 func (rb *rollbacks) misaddressed(g *group, to uint64) {
 	if r := g.rep.Load(); g.stream == nil && r != nil && to > r.ID() {
 		rb.seat.Store(to)
 	}
 }
 
-// superseded returns an error if the meta group knows this server by a later member id. The local member then receives
-// no messages, so it cannot find out itself.
+// superseded returns an error if the meta group knows this server by a later member id than the one on disk. The local
+// Raft member cannot detect this, because no messages are addressed to it.
 func (rb *rollbacks) superseded() error {
 	seat := rb.seat.Load()
 	if seat == 0 {
@@ -191,9 +194,9 @@ func (rb *rollbacks) stop(cause error, p progress) {
 	}
 }
 
-// guardMeta enables rollback protection for the local meta group member. If that member diverges, the majority wins and
-// its own state is kept for inspection. Streams that only it knew of are quarantined, which is better than a cluster
-// that cannot change anything.
+// guardMeta enables disk rollback protection for the local meta group member. If that member diverges, it adopts the
+// majority's history, and its own state is kept for inspection. Streams that only it knew of are quarantined. The
+// alternative would be a stopped meta group, which blocks all changes in the cluster.
 func (rb *rollbacks) guardMeta(cfg replica.Config) replica.Config {
 	cfg.MajorityWins = true
 	if r := rb.pending.Load(); r != nil && r.Member == cfg.ID {
@@ -222,13 +225,14 @@ func (rb *rollbacks) affects(member uint64) bool {
 	return r != nil && !rb.c.reconciler.isNew(member) && (len(r.Replicas) == 0 || slices.Contains(r.Replicas, member))
 }
 
-// confirms reports whether the voters that a replica knows of fit the current assignment.
+// confirms reports whether the voters in a replica's Raft configuration are consistent with the stream's current
+// assignment in the meta group.
 func confirms(a *meta.Stream, voters []uint64, rolledBack bool) bool {
 	unknown := func(id uint64) bool { return !slices.Contains(voters, id) }
 	if !slices.ContainsFunc(a.Replicas, func(r meta.Replica) bool { return unknown(r.ID) }) || !slices.ContainsFunc(a.Target(), unknown) {
 		return true
 	}
-	// The group may have reached the target of a plan that the current one has replaced.
+	// The voters may be the result of an earlier membership change that the current plan has superseded.
 	return !rolledBack && a.Plan != nil && !a.Plan.Absent
 }
 
@@ -251,7 +255,8 @@ func (rb *rollbacks) lost(s *Stream, l *local) error {
 
 var errSoleLost = errors.New("no other server has the data; delete the stream, and restore it from a backup")
 
-// tend updates the list of the replicas that have not recovered. It runs on the reconciler's goroutine.
+// tend updates the recorded list of replicas that have not yet recovered from a disk rollback. It runs on the
+// reconciler's goroutine.
 func (rb *rollbacks) tend() {
 	c, was := rb.c, rb.pending.Load()
 	if was == nil || !c.reconciler.caughtUp.Load() || c.metaGroup.rep.Load().RolledBack() {

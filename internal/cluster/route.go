@@ -58,7 +58,7 @@ func (g routed) Status() forward.Status {
 func (g routed) Servers() (all []uint64) {
 	for _, m := range g.members() {
 		if local := g.rep.Load(); local != nil && local.ID() == m.ID && local.Removed() {
-			continue // The meta group records that a moment later; requests must go elsewhere already.
+			continue // Skip a removed replica now, although the meta group records its removal only later.
 		}
 		all = append(all, m.Server)
 	}
@@ -80,8 +80,8 @@ func (g routed) Propose(term uint64, p stream.Proposal, w replica.Waiter) error 
 	return err
 }
 
-// reserve reserves the disk space of a command. It parses the command under the locks that keep commands in order, so a
-// panic must not leave it.
+// reserve reserves the disk space of a command. It recovers from panics, because it parses the command while the locks
+// that keep commands in order are held.
 func (g routed) reserve(r *replica.Replica, p *stream.Proposal) (reserved int64, err error) {
 	defer panics.ContainAnd(g.c.opts.Logger, "admission", func() { err = errAdmissionPanicked })
 	reserved, fits := g.c.upkeep.reserve(g.group, r, p)

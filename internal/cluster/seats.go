@@ -64,8 +64,8 @@ func (pl *placer) planMeta(now time.Time) {
 	}
 	var learners []uint64
 	for _, s := range m.AllServers() {
-		// A removed server follows the meta group only while streams have to be moved off it. Otherwise it receives no
-		// further changes and so keeps its replicas, which "cluster recover" can use.
+		// A removed server remains a learner of the meta group only while streams must be moved off it. After that it
+		// receives no further changes, so it keeps its replicas' data, which "cluster recover" can use.
 		if !slices.Contains(voters, s.Member) && (!s.Removed || pl.peers.isUp(s.ID) && len(pl.dependents(s)) > 0) {
 			learners = append(learners, s.Member)
 		}

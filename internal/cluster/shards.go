@@ -12,16 +12,18 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// Every shard ticks, also when it is idle, so their number is bounded.
+// A shard is a goroutine that runs a set of replicas. Even an idle shard wakes on every tick, so the number of shards
+// is bounded.
 const (
 	// shardsMax is how many accounts get a shard of their own. Further accounts share those.
 	shardsMax = 128
-	// extraShardsUntil is the total number of shards above which a new account gets only one.
+	// extraShardsUntil is the total number of shards from which an account gets no more than one shard.
 	extraShardsUntil = 48
 )
 
-// streamShards gives each account its own shards, on first use (ADR 29). An expensive command, or a long read that
-// holds a stream's lock, then blocks only the account's own streams, and the Go scheduler shares the processors.
+// streamShards gives each account its own shards (goroutines that run replicas), on first use (ADR 29). An expensive
+// command, or a long read that holds a stream's lock, then blocks only that account's streams, and the Go scheduler
+// divides the CPUs among the accounts.
 type streamShards struct {
 	all atomic.Pointer[[]*replica.Shard] // never modified, only replaced
 
@@ -29,7 +31,8 @@ type streamShards struct {
 	byAccount map[string][]*replica.Shard // by slot; nil until a group needs the slot
 }
 
-// shardsPerAccount leaves a processor to connections. More than 16 shards would wait for the one log.
+// shardsPerAccount leaves one CPU for client connections. It is capped at 16, because more shards would only wait for
+// the shared write-ahead log.
 func shardsPerAccount() int { return min(max(runtime.GOMAXPROCS(0)-1, 1), 16) }
 
 func (ss *streamShards) list() []*replica.Shard {
@@ -67,7 +70,7 @@ func (c *Cluster) shardOf(account string, group wal.GroupID) *replica.Shard {
 		ss.all.Store(&all)
 		slots[slot] = shard
 	}
-	if len(ss.byAccount) > 1 { // An account that is alone may fill the log and the links.
+	if len(ss.byAccount) > 1 { // A single account may use all log and network bandwidth; several must share it.
 		for _, s := range all {
 			s.LimitBulk()
 		}
@@ -82,7 +85,8 @@ func slotOf(key any, n int) int {
 	return int(h.Sum32() % uint32(n))
 }
 
-// eachShard calls f for the meta group's shard and all others; for none before this server belongs to a cluster.
+// eachShard calls f for every shard, including the meta group's. It does nothing until this server belongs to a
+// cluster.
 func (h *host) eachShard(f func(*replica.Shard)) {
 	select {
 	case <-h.formed:
@@ -95,8 +99,9 @@ func (h *host) eachShard(f func(*replica.Shard)) {
 	}
 }
 
-// hungAfter is the number of liveness rounds for which one shard may be blocked while others run. The cause is usually
-// one account's expensive command, which must not cause elections in the groups of other accounts.
+// hungAfter is the number of liveness intervals for which one shard may be blocked before this server stops sending
+// liveness messages. A blocked shard is usually running one account's expensive command, which must not cause elections
+// in other accounts' groups.
 const hungAfter = 25
 
 // shardWatch decides whether this server may report that it is alive.

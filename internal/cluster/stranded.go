@@ -16,9 +16,9 @@ const (
 	answerTTL     = 2 * time.Second // how long a member's answer is valid
 )
 
-// strandedWatch resets an in-memory stream whose group can never regain a quorum. The meta group knows which members are
-// lost, but only the members know which of them vote. So each leaderless member polls the others, and meta.Stream.Outlook
-// decides. It runs on the reconciler's goroutine.
+// strandedWatch resets an in-memory stream whose group can never regain a quorum. The meta group knows which members
+// are lost, but only the members know which of them are voters. Each member without a leader therefore polls the
+// others, and meta.Stream.Outlook evaluates the answers. It runs on the reconciler's goroutine.
 type strandedWatch struct {
 	peers      *peers
 	registry   *registry
@@ -163,8 +163,9 @@ func (w *strandedWatch) forget(s *Stream) {
 	s.leaderless.Store(nil)
 }
 
-// checkByCount replaces check while the cluster has servers of earlier releases, which report no views; see
-// meta.Machine.Stranded. Every remaining member must keep answering, for strandedAfter, that it does not lead.
+// checkByCount decides whether to reset an in-memory stream while the cluster has older servers, which do not report
+// their Raft membership; see meta.Machine.Stranded. It resets the stream only after every remaining member has answered
+// for strandedAfter that it is not the leader.
 func (w *strandedWatch) checkByCount(s *Stream, p *poll, question *repairFrame, now time.Time) {
 	a, m := s.Assignment(), w.registry.host.Meta()
 	var lost uint64

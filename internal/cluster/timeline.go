@@ -7,8 +7,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// progress is how far a server has written its log. Each server reports its progress to its peers, which send it back
-// in every handshake as a reminder. A disk that has not reached the remembered progress was rolled back.
+// progress is how far a server has written its log. Each server reports its progress to its peers, which remember it
+// and send it back in every handshake. If the server's disk has less than a peer remembers, the disk was rolled back.
 //
 // Below meta.FormatIncarnations no timeline is written. Run is then 0, RunID identifies the process, and peers keep the
 // report in memory only.
@@ -25,16 +25,18 @@ func (p progress) after(o progress) bool {
 	return p.Run > o.Run || p.Run == o.Run && p.RunID == o.RunID && p.Batches > o.Batches
 }
 
-// timeline is the history of a data directory: at which batch of the log each run of the server began. A plain counter
-// would not do, because a restored server can write past the value that an absent peer remembers.
+// timeline records the log batch at which each run (start) of the server began, for detecting a disk that was restored
+// from a snapshot. A plain batch counter would not suffice, because a restored server can write past the value that an
+// offline peer remembers.
 type timeline struct {
 	Server  uint64 `json:"server"`
 	Cluster uint64 `json:"cluster"`
 
-	// Settled is the number of runs before Runs[0]. Reports about them are too old to check, or were acted on.
+	// Settled is the number of runs before Runs[0]. Peer reports about those runs are ignored, because they are too old
+	// to check or their rollback was already handled.
 	Settled uint64        `json:"settled"`
 	Runs    []timelineRun `json:"runs"`
-	// Dismissed lists the RunIDs of reports without a run number that were acted on.
+	// Dismissed lists the RunIDs of peer reports that have no run number and whose rollback was already handled.
 	Dismissed []uint64 `json:"dismissed,omitempty"`
 
 	Rollback *rollback `json:"rollback,omitempty"`
@@ -87,8 +89,8 @@ func (t timeline) withRun(r timelineRun) timeline {
 	return t
 }
 
-// withRollback returns the timeline updated for a rollback that the peer report p revealed. It marks all runs up to the
-// reported one as settled, so that the same evidence does not count twice.
+// withRollback returns the timeline after a disk rollback that the peer report p revealed. Later reports about any run
+// up to the reported one are ignored, so that the same rollback is not detected twice.
 func (t timeline) withRollback(r *rollback, p progress) timeline {
 	t.Settled, t.Runs, t.Rollback = max(t.lastRun(), p.Run), nil, r
 	if p.Run == 0 && p.RunID != 0 {

@@ -9,11 +9,12 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// The cluster's format is the lowest one in the servers' meta records. Each server raises its own record when it is
-// upgraded, unless it holds the format (ADR 24). Finalizing raises the records on their behalf.
+// The cluster's format is the lowest format that the meta group has recorded for any server. An upgraded server raises
+// its own record, unless it runs with -hold_format (ADR 24). Finalizing the upgrade raises the records of those servers
+// too.
 
-// Understands reports whether the meta group records that all servers, unreachable ones included, understand a format.
-// A server that was downgraded since then says so in its handshake.
+// Understands reports whether all servers, including unreachable ones, support a format according to the meta group. It
+// also returns false if a server's handshake shows that it has been downgraded since.
 func (p *peers) Understands(format int) bool {
 	m := p.host.Meta()
 	switch {
@@ -48,7 +49,7 @@ func checkDowngrade(m *meta.Machine, server uint64, supported int) error {
 	return nil
 }
 
-// offeredFormat is the format that this server wants in its record.
+// offeredFormat returns the format that this server asks the meta group to record for it.
 func (p *peers) offeredFormat() int {
 	if !p.host.opts.HoldFormat {
 		return meta.Format

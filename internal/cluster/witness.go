@@ -14,9 +14,9 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 )
 
-// witness records facts about the other servers in order to detect impostors. A server's log progress reveals a
-// restored disk, its process id reveals a cloned data directory, and its peers' connections reveal an empty server that
-// uses the name of a live one.
+// witness records facts about the other servers in order to detect three operator errors. A server's log progress
+// reveals a disk that was restored from a snapshot. Its process id reveals a cloned data directory. The connections
+// that peers report reveal an empty server that uses the name of a live one.
 type witness struct {
 	c       *Cluster
 	process uint64        // random; identifies this process
@@ -66,7 +66,7 @@ const (
 	progressRepeat = 5                      // rounds after which an unchanged frame is sent again
 	linksFor       = 3 * time.Second        // how long a peer's list of connections counts
 
-	// staleLinkFor is longer than the connections of a dead process can look alive.
+	// staleLinkFor is longer than the time for which the connections of a dead process can still appear open.
 	staleLinkFor = 7 * time.Second
 )
 
@@ -102,7 +102,8 @@ func (w *witness) announce() {
 	w.c.Tell(witnessKey, witnessGreeting{Process: w.process, Seen: w.seen, Members: w.members})
 }
 
-// greet checks the handshake of a peer, and checks this server against what the peer remembers of it.
+// greet checks a peer's handshake for a duplicate server id. It also compares this server's log with the progress that
+// the peer remembers, to detect a disk rollback.
 func (w *witness) greet(from peer.Hello, g *greeting) error {
 	var told witnessGreeting
 	if w.c.opts.MessagesOnly || json.Unmarshal(g.Others[witnessKey], &told) != nil {
@@ -136,8 +137,9 @@ func (w *witness) admitProcess(server, process uint64) error {
 	return nil
 }
 
-// refusedAsDuplicate stops this server because another live process uses its id. The exception is a server that has
-// been part of the cluster since it started and still has peers: the other process is then the clone.
+// refusedAsDuplicate handles a peer's refusal because another live process uses this server's id. If the refusals
+// persist, it stops this server as the clone. A server that has caught up with the cluster and still has peers keeps
+// running, because the other process is then the clone.
 func (w *witness) refusedAsDuplicate(by string) {
 	w.mu.Lock()
 	lasted := w.duplicate.extend(time.Now())
@@ -185,7 +187,7 @@ func (w *witness) receive(from uint64, payload []byte) error {
 	return nil
 }
 
-// reportsLost reports whether a sole replica is lost for good according to its server.
+// reportsLost reports whether the server of a stream's only replica has reported that replica as permanently lost.
 func (w *witness) reportsLost(r meta.Replica) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -243,8 +245,9 @@ func (w *witness) run() {
 	}
 }
 
-// store writes the progress of the peers to disk. One copy is current, so that a snapshot of this disk has it. The other
-// is synced at most once per interval, so that a power cut leaves some of the evidence.
+// store saves the peers' log progress in two files. The first is written on every change without fsync, so that a
+// snapshot of this disk includes the latest values. The second is fsynced at most once per interval, so that some of
+// the data survives a power cut.
 func (w *witness) store(interval time.Duration) {
 	c, m := w.c, w.c.Meta()
 	var members []string
@@ -252,7 +255,8 @@ func (w *witness) store(interval time.Duration) {
 		members = append(members, s.Name)
 	}
 	w.mu.Lock()
-	maps.DeleteFunc(w.seen, func(server uint64, _ progress) bool { // Its successor has its name, so it never returns.
+	// Forget a removed server whose name was taken over, because it can never return.
+	maps.DeleteFunc(w.seen, func(server uint64, _ progress) bool {
 		s := m.Server(server)
 		return s != nil && s.Removed && m.Prior(&meta.Server{Name: s.Name}).ID != server
 	})

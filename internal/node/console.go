@@ -33,8 +33,8 @@ func offerConsole(m *monitor.Monitor, pages http.Handler, d *door) (stop func())
 	return stop
 }
 
-// door guards the console's WebSocket. Monitoring is often reachable by more people than the client port, so the door
-// admits only requests that could also connect as clients. They then authenticate by the client port's rules.
+// door guards the console's WebSocket. The monitoring port is often reachable by more people than the client port, so
+// door admits only callers that could also reach the client port. They then authenticate like any other client.
 type door struct {
 	front *server.Server
 	cfg   func() *config.Config
@@ -107,9 +107,9 @@ func consoleAccess(c *config.Config, guarded bool) string {
 	return "connections from this host, " + credentials + "; set kv.console to false before exposing this port through a TCP proxy"
 }
 
-// demands reports whether the console needs TLS and whether it would need a client certificate. It applies the
-// stricter of the client port's and the WebSocket port's requirements. A websocket block with no_tls and without a port
-// can only mean the console, so it lifts the need for TLS, but not for a certificate.
+// demands reports whether the console requires TLS, and whether it requires a client certificate. It applies the
+// stricter of the client port's and the WebSocket port's requirements. A websocket block with no_tls and no port can
+// only be meant for the console, so it waives TLS, but not the certificate.
 func demands(c *config.Config) (encrypted, certified bool) {
 	needsCertificate := func(t *config.TLS) bool { return t.Verify || t.VerifyAndMap || len(t.PinnedCerts) > 0 }
 	w := &c.WebSocket
@@ -122,8 +122,9 @@ func demands(c *config.Config) (encrypted, certified bool) {
 	return encrypted, certified
 }
 
-// monitorIsWider reports whether the client port is local while monitoring is exposed. A local request to such a port
-// may come from a sidecar or another TCP proxy, which leaves no trace that the caller cannot forge.
+// monitorIsWider reports whether the client port listens only on loopback while the monitoring port is exposed. A
+// request from loopback may then have been forwarded by a sidecar or another TCP proxy, and the server cannot tell
+// reliably.
 func monitorIsWider(c *config.Config) bool {
 	return loopback(c.Host) && c.Monitor.Host != "" && !loopback(c.Monitor.Host)
 }

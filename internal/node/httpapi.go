@@ -15,8 +15,8 @@ import (
 	"github.com/cleatkv/cleat/internal/server"
 )
 
-// httpTimeout is longer than the three seconds for which a request waits for a leader, so that a bucket without one
-// yields a definite error.
+// httpTimeout limits an HTTP API request. It exceeds the three seconds for which a request waits for a leader, so that
+// a bucket without a leader yields a definite error instead of a timeout.
 const httpTimeout = 5 * time.Second
 
 // startHTTPAPI opens the listener of the HTTP API, if the configuration has one.

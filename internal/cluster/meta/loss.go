@@ -6,6 +6,9 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
+// QuorumGone reports whether so many replicas of a stream on disk were removed with their servers that the rest can
+// never form a quorum. It excludes in-memory streams, which are reset instead; see Outlook.
+//
 // It counts the replicas from before any pending membership change (the stream's plan). The group may have completed
 // that change without reporting it yet, which only its members can know.
 func (m *Machine) QuorumGone(s *Stream, up func(server uint64) bool) bool {

@@ -21,7 +21,8 @@ const (
 	ReasonLoad = "load"
 )
 
-// A size difference below both thresholds is not worth a move. Without them, every run would find new moves.
+// Balancing ignores a size difference between two servers unless it exceeds both thresholds. Otherwise every run would
+// find new moves.
 const (
 	noiseBytes    = 256 << 10
 	noiseFraction = 0.1 // of the larger server's bytes
@@ -47,8 +48,8 @@ type movable struct {
 // Balance plans moves that first repair broken placement rules and then even out replica count and bytes over the live
 // servers. The moves must be made in order. Streams that are moving or degraded are left alone.
 //
-// Each move for load lowers the sum of the squared shares that the servers have of all replicas and of all bytes, so
-// the plan ends, and a second plan made after it is empty.
+// Each load-balancing move lowers the sum of squares of the servers' shares of replicas and of bytes. Planning
+// therefore terminates, and planning again after the moves yields nothing.
 func (l Layout) Balance(size func(*api.LayoutStream) uint64) []Move {
 	b := &balancer{Layout: l, count: make([]float64, len(l.Servers)), bytes: make([]float64, len(l.Servers)), bytesTotal: 4 * noiseBytes}
 	for i := range l.Streams {
@@ -63,8 +64,8 @@ func (l Layout) Balance(size func(*api.LayoutStream) uint64) []Move {
 	return b.moves
 }
 
-// Stuck returns the replicas that remain on a server whose tags do not allow them after a plan is carried out. They are
-// moves without a destination.
+// Stuck returns the replicas that the plan leaves on a server whose tags do not allow them. Each is returned as a Move
+// without a destination.
 func (l Layout) Stuck(plan []Move) []Move {
 	var stuck []Move
 	for i := range l.Streams {
@@ -123,7 +124,8 @@ func (b *balancer) crowding(m *movable, from, at int) (n int) {
 	return n
 }
 
-// repair moves one replica that breaks a rule to the emptiest server where it does not, and reports whether it did.
+// repair moves one replica that violates a placement rule to the least loaded server that satisfies the rule. It
+// reports whether it moved one.
 func (b *balancer) repair(m *movable) bool {
 	for i, from := range m.holders {
 		reason, allowed := ReasonTags, m.allowed[i]
@@ -166,13 +168,15 @@ func (b *balancer) even() bool {
 	return best != nil
 }
 
-// gain is half of the amount by which a move lowers the sum of squared shares.
+// gain scores how much a move improves the balance. It is half the decrease in the sum of squares of the servers'
+// shares of replicas and bytes.
 func (b *balancer) gain(m *movable, from, to int) float64 {
 	size := float64(m.size)
 	return (b.count[from]-b.count[to]-1)/(b.countTotal*b.countTotal) + size*(b.bytes[from]-b.bytes[to]-size)/(b.bytesTotal*b.bytesTotal)
 }
 
-// worthwhile reports whether a move evens out the counts, or narrows a gap in bytes that is more than noise.
+// worthwhile reports whether a move evens out two servers' replica counts, or noticeably narrows the difference in
+// their stored bytes.
 func (b *balancer) worthwhile(m *movable, from, to int) bool {
 	gap, size := b.bytes[from]-b.bytes[to], float64(m.size)
 	narrowed := 2 * min(size, gap-size)

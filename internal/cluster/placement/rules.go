@@ -63,8 +63,9 @@ func (r Rules) Matches(tags []string) bool {
 // Accepts reports whether a server with these tags may get a new replica, leaving zones aside.
 func (r Rules) Accepts(tags []string) bool { return r.Matches(tags) && !HasTag(tags, ExcludeTag) }
 
-// Pick returns the indexes of the candidates that may get a replica in addition to the holders, best first. Every prefix
-// of the result satisfies the rules. Online servers come first, then emptier zones, then the order of the candidates.
+// Pick returns the indexes of the candidates that may get a new replica, best first. holders are the servers that
+// already have one. Every prefix of the result satisfies the rules. Online servers come first, then those in zones with
+// fewer replicas, and ties keep the order of the candidates.
 func (r Rules) Pick(candidates, holders []Server) []int {
 	strict := r.Strict()
 	return r.spread(candidates, holders, func(s Server, zone string, taken int) bool {
@@ -72,9 +73,10 @@ func (r Rules) Pick(candidates, holders []Server) []int {
 	})
 }
 
-// Replacements returns the indexes of the candidates that may replace the replica on leaving, best first. holders are the
-// servers that stay. A stream that already shares a zone, because it is older than the rules, may keep sharing that
-// zone if no other is free: otherwise it could never be repaired.
+// Replacements returns the indexes of the candidates that may take over the replica on the leaving server, best first.
+// holders are the servers that keep their replicas. A stream that was created before the zone rules may have two
+// replicas in one zone. If no other zone is free, the replacement may stay in that zone, because the stream could
+// otherwise never be repaired.
 func (r Rules) Replacements(candidates, holders []Server, leaving Server) []int {
 	if planted.ZoneIgnored.On() {
 		holders = nil

@@ -16,13 +16,13 @@ type Tiers map[int]Bytes
 // of a numbered tier applies to one copy.
 const AnyReplicas = 0
 
-// graceBytes is how far delete markers may overdraw an account even if they remove nothing, so that deleting a missing
-// key does not fail at the limit.
+// graceBytes is how far delete markers may exceed an account's limit even if they delete nothing, so that deleting a
+// missing key does not fail at the limit.
 const graceBytes = 16 << 10
 
-// Account keeps the streams of one account within its limits. Its usage is the last count of the whole cluster, plus
-// the writes that this server has completed since that count began, plus those in flight. Servers that lead different
-// streams of the account learn of each other's writes only by the next count; window.go bounds the error.
+// Account keeps the streams of one account within its storage limits. Usage is measured periodically across the whole
+// cluster. Between two measurements ("counts"), Account adds the writes that this server has completed or has in
+// flight. It learns of writes on other servers only from the next count; window.go bounds the resulting error.
 type Account struct {
 	wake    func() // asks for a count; must not block
 	limited atomic.Bool
@@ -53,11 +53,11 @@ type pool struct {
 	window   window
 }
 
-// earlyShare is the fraction of the free space that a server may fill before it starts a count early. Other servers
-// learn of its writes from that count, so the counts become more frequent as the account nears its limit.
+// A server recounts the account's usage early once its own writes have filled 1/earlyShare of the remaining quota.
+// Other servers learn of its writes from that recount, so their view gets fresher as the account nears its limit.
 const earlyShare = 8
 
-// NewAccount returns an account without limits. wake is called when a count is due early.
+// NewAccount returns an account without limits. wake is called to request an early recount of the account's usage.
 func NewAccount(wake func()) *Account { return &Account{wake: wake, pools: make(map[poolKey]*pool)} }
 
 // SetLimits replaces the limits. A number of replicas without a tier may store nothing.

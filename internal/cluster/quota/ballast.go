@@ -16,13 +16,13 @@ import (
 // BallastDir is the directory of the ballast files, in the data directory.
 const BallastDir = "reserve"
 
-// The ledger keeps space free, but other programs on the same disk may use it up. On a full disk even deleted data cannot
-// be reclaimed, because a checkpoint writes before it deletes. Ballast files therefore reserve some space. They are
-// released a few at a time when a write needs it, and recreated when space is available.
+// The ledger keeps disk space free, but other programs on the same disk may use it up. On a full disk even deleted data
+// cannot be reclaimed, because a checkpoint writes before it deletes. Placeholder ("ballast") files therefore reserve
+// some space. They are removed a few at a time when a write needs the space, and recreated when space is available.
 const (
 	ballastShare = 8 // the files take at most 1/8 of the disk, because the log and checkpoints also need space on a small one
 	ballastMax   = 64 << 20
-	ballastPiece = 1 << 20     // one file; each count adds at most one
+	ballastPiece = 1 << 20     // size of one file; each disk check adds at most one
 	ballastTimes = 4           // steps in which they are removed
 	ballastAt    = 512 << 10   // they are released when less than this is free beyond the backlog
 	ballastEvery = time.Second // between two steps, so that the freed space is used first

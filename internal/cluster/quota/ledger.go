@@ -11,14 +11,14 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// A completely full disk cannot even free space: a delete must be logged, and a file is removed only after a checkpoint.
-// So writes are refused while there is still space for checkpoints, compaction and the next log segment: a fifth of a
-// small disk, at most 256 MiB, plus the dirty bytes in memory.
+// A completely full disk cannot even free space: a delete must be logged, and a file is removed only after a
+// checkpoint. Writes are therefore refused while there is still space for checkpoints, compaction and the next log
+// segment. That margin is a fifth of the disk but at most 256 MiB, plus the data in memory that has yet to be written.
 const (
 	keptFreeShare = 5
 	keptFreeMax   = 256 << 20
 
-	// With this much free space beyond the dirty bytes, a stale count of them is good enough.
+	// With roomyBytes of spare disk space, the amount of unwritten data in memory need not be measured on every check.
 	roomyBytes = 4 << 30
 )
 
@@ -54,7 +54,7 @@ type Ledger struct {
 	ballast ballast
 }
 
-// NewLedger makes a ledger that admits everything until it is counted.
+// NewLedger returns a ledger that admits every write until the first call of Count.
 func NewLedger(o Options) *Ledger {
 	l := &Ledger{opts: o, limits: newBudget(), low: make(chan struct{}, 1)}
 	l.disk.Store(unlimited)
@@ -89,7 +89,8 @@ func (l *Ledger) takeDisk(n int64) bool {
 	return false
 }
 
-// Low signals that an early count is due, because charges are estimates and a count may find free space.
+// Low signals that Count should be called early because a write did not fit. Charges are estimates, so measuring the
+// disk may show free space.
 func (l *Ledger) Low() <-chan struct{} { return l.low }
 
 // Free returns how many more message bytes fit on the disk; ok is false if the file system does not report it.
@@ -107,7 +108,8 @@ func (l *Ledger) Tight() bool { return l.tight.Load() || l.Full() || l.opts.Stor
 // DiskBytes is the size of the whole disk, 0 if unknown.
 func (l *Ledger) DiskBytes() int64 { return l.size.Load() }
 
-// Count corrects the balances. Unless thorough is set, it skips scans of all streams that are unlikely to matter.
+// Count measures the stored bytes and the free disk space, and corrects the ledger's estimates. Unless thorough is set,
+// it skips the scans of all streams whose result is unlikely to matter.
 func (l *Ledger) Count(now time.Time, thorough bool) error {
 	if l.opts.Limits != nil && (thorough || l.reached || l.limits.Drawn()) {
 		l.countHeld()
@@ -161,8 +163,8 @@ func (l *Ledger) countDisk(now time.Time, thorough bool) (err error) {
 	return err
 }
 
-// Relieve releases some ballast if a pending write has no space. The checkpointing goroutine must not call it, because it
-// may be the one that is blocked.
+// Relieve removes some of the files that reserve disk space if the log or a checkpoint has no space left. The
+// checkpointing goroutine must not call it, because that goroutine may itself be blocked on the full disk.
 func (l *Ledger) Relieve(now time.Time) error {
 	if l.ballast.bytes() == 0 {
 		return nil

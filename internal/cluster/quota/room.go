@@ -25,8 +25,9 @@ type balance struct{ atomic.Int64 }
 
 func (b *balance) take(n int64) bool { return b.Load() == unlimited || b.Add(-n) >= 0 }
 
-// settle resets the balance to limit minus held, the result of a usage count. before is the balance when that count
-// started. Charges made since then may be missing from the count, so they are kept.
+// settle resets the balance after the usage was measured: it becomes limit minus held, the measured bytes. before is
+// the balance when the measurement started. Writes charged since then may be missing from held, so they are subtracted
+// too.
 func (b *balance) settle(limit, held, before int64) {
 	switch {
 	case limit < 0:
@@ -41,13 +42,14 @@ func (b *balance) settle(limit, held, before int64) {
 // Bytes is an amount for each kind of storage. As a limit, a negative amount means none.
 type Bytes struct{ Memory, File int64 }
 
-// budget keeps a server's streams within max_mem and max_file, based on the last count and the writes admitted since.
+// budget keeps a server's streams within max_mem and max_file, based on the last measured usage and the writes admitted
+// since.
 type budget struct {
 	memory, file balance
 	drawn        atomic.Bool // since the last count
 }
 
-// newBudget makes a budget that has no limits until it is counted.
+// newBudget returns a budget that has no limits until the first Recount.
 func newBudget() *budget {
 	b := new(budget)
 	b.memory.Store(unlimited)

@@ -2,20 +2,20 @@ package quota
 
 import "time"
 
-// Servers learn of each other's writes only through a periodic usage count, so each server could fill all the space
-// that was free at its last count. The window prevents this: it bounds the bytes that entered the cluster through this
-// server and may be missing from this server's last count. Further commands are held, in order, until the next count.
-// They are not refused, because the account may well have quota left.
+// Servers learn of each other's writes only through a periodic count of the account's usage, so each server could use
+// up all the quota that was free at its last count. To prevent this, each server has a window: a limit on the bytes
+// that it has accepted and that its last count may not include. When the window is full, further commands wait in order
+// for the next count. They are not refused, because the account may still have quota left.
 //
-// The newest count by which any server admits a write includes everything but one window of each other server. An
-// account therefore exceeds its limit by less than 1/windowShare of it, or by one command per other server if that is more.
+// A server's view of the usage therefore misses at most one window for each other server. An account exceeds its limit
+// by less than 1/windowShare of that limit, or by one command per other server if that is more.
 const (
 	windowShare  = 8
 	heldBytesMax = 64 << 20
 	heldOverhead = 256 // bytes of memory per held command, beyond its encoding
 
-	// stallMax is how long the held commands may make no progress. Writes to a stream without a quorum stay in the
-	// window, and must not block the account's other streams.
+	// stallMax is how long commands may wait for the window without progress before they are let through anyway. Writes
+	// to a stream without a quorum keep the window full, and must not block the account's other streams.
 	stallMax = 2 * time.Second
 )
 

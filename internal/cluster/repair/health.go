@@ -26,7 +26,8 @@ func (s State) NeedsLog() bool { return s == Suspect || s == Lost }
 // MayRun reports whether the replica may be started as a full member.
 func (s State) MayRun() bool { return s == Sound || s == Failed }
 
-// MayOpen reports whether the replica's storage may be opened. Log repair needs to know how far it reaches.
+// MayOpen reports whether the replica's storage may be opened. That includes a replica with a corrupt log, because log
+// repair needs the storage's applied index.
 func (s State) MayOpen() bool { return s.MayRun() || s == Suspect }
 
 // KeepsStorage reports whether the replica's storage is kept for inspection when the replica is removed.
@@ -88,8 +89,9 @@ var entry = map[State][]Action{
 	Frozen:   {WriteRecord},
 }
 
-// transition is a row of the table. The state changes immediately, unless the actions remove the record. In that case it
-// changes when all have succeeded, and a failure reestablishes the old state.
+// transition is a row of the health state machine's table. Normally the state changes before the actions run. If the
+// actions remove the replica's health record, the state changes only after all of them have succeeded, and a failure
+// restores the old state.
 type transition struct {
 	from []State
 	on   Kind
@@ -99,7 +101,8 @@ type transition struct {
 
 // transitions is the table. An event without a row changes nothing.
 //
-// Invariant: from a state with a record, the only way to another such state leads to Lost. Records relies on it.
+// Invariant: the only transitions between two states that have a record on disk lead to Lost. Records relies on this
+// when it finds two files for one replica.
 var transitions = []transition{
 	{[]State{Sound, Failed}, Stopped, Failed, nil},
 	{[]State{Sound, Failed}, StateLost, LogOnly, nil},
@@ -112,13 +115,15 @@ var transitions = []transition{
 
 	{[]State{Failed}, Opened, Sound, nil},
 	{[]State{LogOnly}, StateRebuilt, Sound, []Action{StopMember, RemoveRecord}},
-	// Remove the record first. After a crash the corruption is then found again, whereas a suspect record without
-	// visible corruption would count as lost.
+	// Remove the health record before writing the repaired entries. After a crash in between, the corruption is simply
+	// found again. In the opposite order, a crash would leave a Suspect record with an intact log, which counts as
+	// Lost.
 	{[]State{Suspect}, EntriesFound, Sound, []Action{RemoveRecord, WriteEntries}},
 	{[]State{Frozen}, Chosen, Sound, []Action{ForceNewGroup, RemoveRecord}},
 
-	// After a restart, the meta group may replay an earlier assignment. So a record is kept unless the log is durably
-	// deleted, and a replica whose record is kept leaves the log alone, because it may now belong to its successor.
+	// After a restart, the meta group may replay an earlier assignment and reopen a removed replica. Its health record
+	// is therefore kept unless its log is durably deleted. A replaced replica that keeps its record does not delete the
+	// log, which may now belong to its successor.
 	{[]State{Failed}, Replaced, Sound, nil},
 	{[]State{Suspect, Lost, Diverged}, Replaced, Sound, []Action{KeepStorage}},
 	{[]State{LogOnly}, Replaced, Sound, []Action{StopMember, RemoveLog, DropStorage, SyncLog, RemoveRecord}},
@@ -150,7 +155,8 @@ func Restore(replica uint64, r Record, cause error) Health {
 // servers rely on the state.
 func (h Health) Established() bool { return len(h.todo) == 0 }
 
-// Step takes an event, and returns the new health and the next action. Unless that is None, the next event has to be its outcome.
+// Step handles an event, and returns the new health and the next action. If the action is not None, the next event must
+// be ActionDone or ActionFailed.
 func (h Health) Step(e Event) (Health, Action) {
 	switch e.Kind {
 	case Tick:

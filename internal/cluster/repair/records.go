@@ -29,16 +29,16 @@ var endings = []struct {
 	text  string
 }{{LogOnly, ".blind"}, {Suspect, ".suspect"}, {Diverged, ".tie"}, {Frozen, ".frozen"}, {Lost, ".lost"}}
 
-// trustedEnding is the extension that an operator gives a diverged replica's record to make it the reference. Such a
-// replica counts as healthy.
+// trustedEnding is the file extension with which an operator marks one of several diverged replicas as the correct one.
+// That replica then counts as healthy.
 const trustedEnding = ".trusted"
 
 // Records stores the health records of a server's replicas. Each record is one file, named after the replica and its
 // state. Because the state is in the name, a record with unreadable content still counts, and earlier releases
 // recognize it.
 //
-// Several files for one replica mean Lost. A crash during the transition to that state leaves several files, and
-// earlier releases always did.
+// A replica that has several files counts as Lost. A crash during the transition to Lost leaves several files, and
+// earlier releases always left several in that state.
 type Records struct {
 	fs  vfs.FS
 	dir string
@@ -138,7 +138,7 @@ func (rs *Records) write(name string, r Record) error {
 	if err := durable.MakeDir(rs.fs, rs.dir); err != nil {
 		return err
 	}
-	// An earlier try may have made the directory and failed to sync its name.
+	// An earlier attempt may have created the directory but failed to fsync its parent.
 	if err := durable.SyncDir(rs.fs, rs.fs.PathDir(rs.dir)); err != nil {
 		return err
 	}
