@@ -124,12 +124,13 @@ func (k *adoptCommand) finishCommand() *cobra.Command {
 	return cmd
 }
 
-// needsServer rejects --from-dir, because a directory is never modified.
+// needsServer rejects --from-dir for a rollback, which must write to the old server. adopt never modifies a store
+// directory.
 func (k *adoptCommand) needsServer(*cobra.Command, []string) error {
 	if len(k.migration.Directories) == 0 {
 		return nil
 	}
-	e := cli.Usagef("a rollback cannot use --from-dir, because a directory is only read")
+	e := cli.Usagef("a rollback cannot use --from-dir, because it must write to a running nats-server")
 	e.Hints = []string{"start nats-server on " + cli.Words(k.migration.Directories...) + " and select it with --from URL"}
 	return e
 }

@@ -39,7 +39,8 @@ A target is a directory or s3://bucket/prefix. S3 targets use the usual AWS envi
   cleat backup create s3://backups/prod --follow
   cleat backup restore s3://backups/prod --bucket config --as config-before --to-time "10m ago"`,
 	})
-	// Before this group existed, "cleat backup BUCKET DIRECTORY" was short for "cleat kv backup".
+	// Treat "cleat backup BUCKET DIRECTORY" as "cleat kv backup", for scripts written before "cleat backup" had
+	// subcommands.
 	group, single := cmd.RunE, (&kvCommand{client: client{options: options}})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) != 2 {

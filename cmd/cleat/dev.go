@@ -136,7 +136,7 @@ func (d *devCluster) start(ctx context.Context) error {
 func (d *devCluster) launch(s *devServer) error {
 	exe, err := os.Executable()
 	if err != nil {
-		return fmt.Errorf("find this program: %w", err)
+		return fmt.Errorf("find the path of the cleat executable: %w", err)
 	}
 	log, err := os.OpenFile(s.log(), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {

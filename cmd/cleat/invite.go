@@ -12,7 +12,7 @@ import (
 // self returns the name by which the user invoked this program, so that suggested commands work as typed.
 func self() string { return cli.Words(os.Args[0]) }
 
-// invite logs the first commands to try. It is for a server that was started without a configuration.
+// invite logs a few example commands for a new user. It is called when the server was started without a configuration.
 func invite(info func(string), p node.Ports, withConsole bool) {
 	info("Try it, in another terminal:")
 	if url := p.Nats[0]; url != fmt.Sprintf("nats://%s:%d", devHost, devClientPort) {

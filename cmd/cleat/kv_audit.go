@@ -108,7 +108,8 @@ func writerText(w *api.Writer) string {
 	return text
 }
 
-// attribution formats an entry's writer and change reason for the output of watch. It returns "" if the entry has none.
+// attribution formats who wrote an entry and why, for the output of `kv watch`. It returns "" if the entry records
+// neither.
 func attribution(e jetstream.KeyValueEntry) string {
 	a, ok := e.(*kvclient.AuditedEntry)
 	switch {

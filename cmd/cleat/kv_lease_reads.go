@@ -7,7 +7,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 )
 
-// leaseReadsFlag is the flag of add and edit that switches read leases on or off.
+// leaseReadsFlag is the flag of `kv add` and `kv edit` that switches read leases on or off.
 type leaseReadsFlag struct {
 	set *pflag.FlagSet
 	on  bool

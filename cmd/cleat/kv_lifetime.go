@@ -19,7 +19,8 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// lifetimeFlags are the flags of add and edit that control when keys expire. They are stored as bucket metadata.
+// lifetimeFlags are the flags of `kv add` and `kv edit` that control when keys expire. They are stored as bucket
+// metadata.
 type lifetimeFlags struct {
 	set        *pflag.FlagSet
 	keepTTL    bool
@@ -75,9 +76,9 @@ func (l *lifetimeFlags) apply(metadata, was map[string]string) map[string]string
 	return m
 }
 
-// markerTTL returns the TTL for the bucket's delete markers: given, or one second if given is 0 and --keep-ttl is set.
-// --keep-ttl needs markers so that watchers see keys expire. The default is the smallest marker TTL allowed, because a
-// key with history cannot have a TTL shorter than the marker TTL.
+// markerTTL returns the TTL for the bucket's delete markers. That is given, unless given is 0 and --keep-ttl is set.
+// --keep-ttl needs markers so that watchers see keys expire, and the result is then one second, the smallest marker TTL
+// allowed. A larger one would be a restriction, because a key with history cannot have a TTL below the marker TTL.
 func (l *lifetimeFlags) markerTTL(given time.Duration) time.Duration {
 	if l.keepTTL && given == 0 {
 		return time.Second
@@ -133,7 +134,8 @@ func (r *clientRun) touch(ctx context.Context, bucket, key string) (uint64, erro
 	}
 }
 
-// touchedHeader returns the headers of a stored value that belong to the value and not to the write that stored it.
+// touchedHeader returns the headers to keep when a value is rewritten to restart its TTL. It drops the headers that
+// applied only to the original write.
 func touchedHeader(stored nats.Header) nats.Header {
 	h := maps.Clone(stored)
 	maps.DeleteFunc(h, func(name string, _ []string) bool {

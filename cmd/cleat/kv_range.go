@@ -60,7 +60,8 @@ type deletedKeysRecord struct {
 	Deleted uint64 `json:"deleted"`
 }
 
-// deleteKeys deletes the keys that match a filter. Keys that are written after the count was shown are kept.
+// deleteKeys deletes the keys that match a filter. Keys that are written after the confirmation prompt counted the
+// matches are not deleted.
 func (r *clientRun) deleteKeys(ctx context.Context, bucket, filter string, force bool) error {
 	b, err := natskv.Open(ctx, r.JS, bucket)
 	if err != nil {

@@ -113,7 +113,8 @@ func startError(name string, err error) error {
 	return &cli.Error{Code: code, Err: fmt.Errorf("cannot run %q: %w", name, errors.Unwrap(err))}
 }
 
-// whileLocked acquires a lock, calls fn, and releases the lock. A stop signal ends the wait; later ones go to fn.
+// whileLocked acquires a lock, calls fn, and releases the lock. A stop signal that arrives while waiting for the lock
+// cancels the wait. Signals that arrive later are passed to fn.
 func (k *client) whileLocked(cmd *cobra.Command, o lock.Options, fn func(*clientRun, *lock.Lock, <-chan os.Signal) error) error {
 	return k.run(func(ctx context.Context, r *clientRun, _ []string) error {
 		signals := make(chan os.Signal, 4)
@@ -160,7 +161,7 @@ With --observe and no value, it prints the value of the current leader and of ea
 			bucket, key := args[0], args[1]
 			switch f := cmd.Flags(); {
 			case observe && (len(args) > 2 || f.Changed("ttl") || f.Changed("wait") || flags.noWait):
-				return cli.Usagef("--observe does not campaign, so it takes no value, --ttl, --wait or --no-wait")
+				return cli.Usagef("--observe only watches the election, so it takes no value, --ttl, --wait or --no-wait")
 			case observe:
 				return k.run(func(ctx context.Context, r *clientRun, _ []string) error {
 					err := lock.Observe(ctx, r.Session, bucket, key, r.leaderPrinter(bucket, key))

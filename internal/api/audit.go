@@ -7,16 +7,16 @@ import (
 )
 
 const (
-	// MetadataAudit set to "true" stores the writer with every message. An update that omits it keeps it, so only
-	// "false" turns it off.
+	// MetadataAudit set to "true" makes the stream record who wrote each message. A stream update that omits the key
+	// keeps the current setting, so only "false" turns auditing off.
 	MetadataAudit = "cleat.audit"
 
 	// HeaderWriter holds a Writer as JSON. Only the server sets it in a bucket.
 	HeaderWriter = "Cleat-Writer"
-	// HeaderMessage holds the reason for a change, as the client gave it.
+	// HeaderMessage holds the client's description of why it made a change, like a commit message.
 	HeaderMessage = "Cleat-Message"
 
-	// MessageBytesMax is the longest HeaderMessage that does not count against the value size.
+	// MessageBytesMax is the length up to which a HeaderMessage does not count against the bucket's maximum value size.
 	MessageBytesMax = 1024
 
 	// WriterBytesMax bounds an encoded Writer: three names in which every byte may need a six-byte escape.
@@ -67,7 +67,8 @@ func ParseWriter(value string) *Writer {
 // Audits reports whether the stream records the writer of each message.
 func (c *StreamConfig) Audits() bool { return c.Metadata[MetadataAudit] == "true" }
 
-// MayHoldWriters reports whether the stream records writers, once did, or copies messages that may have one.
+// MayHoldWriters reports whether the stream's messages may have HeaderWriter. They may if auditing is or was enabled,
+// or if the stream mirrors or sources other streams.
 func (c *StreamConfig) MayHoldWriters() bool {
 	return c.Metadata[MetadataAudit] != "" || c.Mirror != nil || len(c.Sources) > 0
 }
@@ -78,7 +79,7 @@ func (c *StreamConfig) checkAudit() *Error {
 	case v != "" && v != "true" && v != "false":
 		return invalid(`metadata %s must be "true" or "false", not %q`, MetadataAudit, v)
 	case c.Audits() && c.Mirror != nil:
-		return invalid("a mirror cannot have %s: it keeps the writers that its origin recorded, so enable audit there", MetadataAudit)
+		return invalid("a mirror cannot have %s: it copies the audit headers from its origin stream, so enable audit there", MetadataAudit)
 	}
 	return nil
 }

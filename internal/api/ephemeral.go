@@ -9,7 +9,8 @@ import (
 
 // Metadata keys of ephemeral keys.
 const (
-	// MetadataEphemeral lists key filters, separated by commas. A matching key belongs to the connection that wrote it.
+	// MetadataEphemeral lists key filters, separated by commas. A matching key is ephemeral: it is deleted after the
+	// connection that wrote it is gone.
 	MetadataEphemeral = "cleat.ephemeral"
 	// MetadataSessionTTL is how long an ephemeral key outlives its connection, as a duration such as "10s".
 	MetadataSessionTTL = "cleat.session_ttl"

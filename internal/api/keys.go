@@ -22,7 +22,8 @@ const (
 	RangeBytesDefault = 900 << 10 // fits the default max_payload of a leaf connection
 	RangeBytesMax     = 8 << 20
 
-	// RangeKeyOverhead is an upper bound on the JSON of a RangeKey without its key and value.
+	// RangeKeyOverhead is an upper bound on the size of a RangeKey's JSON encoding, in bytes, not counting the key and
+	// value.
 	RangeKeyOverhead = 100
 )
 

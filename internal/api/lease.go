@@ -18,7 +18,8 @@ const (
 	HeaderLeaseEnd = "Cleat-Lease-End"
 )
 
-// Bounds on leases and sessions. The number of keys is bounded because one log entry deletes them all.
+// Limits on leases and sessions. The keys per lease are limited because a single log entry deletes them all when the
+// lease ends.
 const (
 	LeaseTTLMax  = 365 * 24 * time.Hour
 	LeasesMax    = 100_000 // in one bucket

@@ -7,9 +7,9 @@ import (
 
 var timeType = reflect.TypeFor[time.Time]()
 
-// CheckTimes refuses a decoded value that holds a time which cannot be encoded again, as it is or in UTC. The JSON
-// decoder accepts more than the encoder writes, for example a zone offset of 24 hours, and such a time would fail in a
-// command or a reply.
+// CheckTimes rejects a decoded request that contains a time which cannot be encoded as JSON again, either unchanged or
+// in UTC. The JSON decoder accepts times that the encoder rejects, such as a zone offset of 24 hours. Such a time would
+// fail later, when a Raft command or a reply is encoded.
 func CheckTimes(decoded any) *Error { return checkTimes(reflect.ValueOf(decoded)) }
 
 func checkTimes(v reflect.Value) *Error {

@@ -1,6 +1,7 @@
 package api
 
-// UpgradeStatus describes the format of a cluster's commands and files.
+// UpgradeStatus describes the cluster format, which is the version of the Raft commands and files that the servers
+// write.
 type UpgradeStatus struct {
 	Format   int            `json:"format"` // in effect; 0 if a server is too old to report one
 	Latest   int            `json:"latest"` // the newest format that the responding server supports

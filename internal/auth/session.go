@@ -50,7 +50,8 @@ const (
 	outboundLeaves
 )
 
-// limit returns the connection limit of the pool: zero for none, or Nothing.
+// limit returns the connection limit of the pool. Zero means unlimited, and Nothing means that no connection is
+// allowed.
 func (p pool) limit(l Limits) int {
 	if p.class == clients {
 		return l.Connections
@@ -137,8 +138,8 @@ func (all *Sessions) register(s *Session) (*Session, error) {
 	return s, nil
 }
 
-// rivals counts the sessions that compete with s for a pool's connection limit: all members except earlier connections
-// of the same peer.
+// rivals counts the sessions in members that count against the connection limit when s connects. It excludes earlier
+// connections of the same peer, because s replaces them.
 func (s *Session) rivals(members map[*Session]struct{}) int {
 	n := len(members)
 	if s.peerKey != "" {
@@ -206,7 +207,8 @@ func (s *Session) revalidate() (id Identity, valid bool) {
 	return id, s.update(generation, id, nil)
 }
 
-// update applies the result of a check, unless a later check has been applied. It reports whether the session is open.
+// update applies the result of a revalidation, unless the result of a newer one has been applied already. It reports
+// whether the session is still open.
 func (s *Session) update(generation uint64, id Identity, invalid error) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

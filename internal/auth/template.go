@@ -25,12 +25,12 @@ func fillTemplate(t jwt.UserPermissionLimits, user *jwt.UserClaims, account *jwt
 			if len(all) == 0 && list.deny {
 				// An allow entry that names nothing allows nothing. A deny entry that names
 				// nothing would deny nothing, which nobody can have meant.
-				return t, fmt.Errorf("auth: cannot expand the template in deny entry %q of the scope", s)
+				return t, fmt.Errorf("auth: cannot expand the template in deny entry %q of the scoped signing key", s)
 			}
 			filled = append(filled, all...)
 		}
 		if len(*list.subjects) > 0 && len(filled) == 0 {
-			return t, fmt.Errorf("auth: cannot expand the templates in the allow list of the scope")
+			return t, fmt.Errorf("auth: cannot expand the templates in the allow list of the scoped signing key")
 		}
 		*list.subjects = filled
 	}

@@ -6,8 +6,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// PublishWithin returns the publish permissions, cut down to the subjects that match prefix+pattern, and without the
-// literal prefix. Unlike in Rules, an empty allow list in the result allows nothing.
+// PublishWithin returns the publish permissions for the subjects that match prefix+pattern, with prefix removed from
+// each. Unlike in Rules, an empty allow list in the result allows nothing.
 func (p *Permissions) PublishWithin(prefix, pattern string) Subjects {
 	cut := func(list []string) (within []string) {
 		for _, s := range list {

@@ -17,18 +17,20 @@ const (
 	// messageOverhead is about the memory that a message in flight uses beyond its own bytes.
 	messageOverhead = 1 << 10
 
-	// workStalledAfter is how long throttled publishers wait without any message finishing before the receiver counts
-	// as stalled and they resume.
+	// workStalledAfter is how long throttled publishers wait while no message finishes. After that, the receiver counts
+	// as stalled and the publishers resume.
 	workStalledAfter = 500 * time.Millisecond
 )
 
-// WorkQueue applies backpressure for an internal subscription that finishes its messages later, in about the order of
-// their arrival. While too much is unfinished, the connections that add to it are not read, so the excess stays in the
-// clients and costs the server neither memory nor CPU time.
+// WorkQueue applies backpressure to the publishers of an internal subscription that processes messages asynchronously,
+// in roughly their order of arrival. While too much work is unfinished, the server stops reading from the connections
+// that add to it. The backlog then stays in the clients and costs the server neither memory nor CPU time.
 //
 // A connection waits only for messages that arrived before its own. Connections therefore resume in order, and a client
-// that waits for each reply is not delayed. If the receiver stalls, as a stream without a leader does, nobody waits,
-// because the connections also carry other traffic; the receiver's own limits apply then.
+// that waits for each reply is not delayed.
+//
+// If the receiver stalls, as a stream without a leader does, throttling stops, because the connections also carry other
+// traffic. The receiver's own limits apply then.
 //
 // The zero value is ready for use by any goroutine.
 type WorkQueue struct {
@@ -51,7 +53,8 @@ type throttle struct {
 	position int64
 }
 
-// Add counts a message of the given size that was published with out. The caller must pass the result to Finish.
+// Add counts a message of the given size as unfinished work, and may throttle the connection that owns out. The caller
+// must pass the result to Finish.
 func (q *WorkQueue) Add(out *Batch, bytes int) (work int64) {
 	work = int64(bytes) + messageOverhead
 	if position := q.added.Add(work) - workMax; position > q.finished.Load() && out != nil {
@@ -60,7 +63,7 @@ func (q *WorkQueue) Add(out *Batch, bytes int) (work int64) {
 	return work
 }
 
-// Finish ends the work that Add has counted. processed is false if the message was dropped or timed out.
+// Finish marks the work that Add returned as finished. processed is false if the message was dropped or timed out.
 func (q *WorkQueue) Finish(work int64, processed bool) {
 	finished := q.finished.Add(work)
 	if processed && q.stalled.Load() {
@@ -77,8 +80,8 @@ func (q *WorkQueue) Finish(work int64, processed bool) {
 func (q *WorkQueue) resumeDue() {
 	for ; len(q.waiters) > 0; q.waiters = q.waiters[1:] {
 		first := q.waiters[0]
-		// Stored before finished is loaded, so either a concurrent Finish sees this waiter or the load below sees that
-		// Finish.
+		// Store wakeAt before loading finished, so that no wakeup is lost: either a concurrent Finish sees this waiter,
+		// or the load below sees the progress of that Finish.
 		q.wakeAt.Store(first.position)
 		if first.position > q.finished.Load() {
 			return
@@ -89,9 +92,8 @@ func (q *WorkQueue) resumeDue() {
 	q.wakeAt.Store(0)
 }
 
-// Throttle blocks while the messages published with this batch are more than workMax bytes from the head of a
-// WorkQueue, and reports whether it blocked. Only a client connection's reader goroutine calls it, between two socket
-// reads.
+// Throttle blocks while more than workMax bytes of unfinished work are ahead of this batch's messages in a WorkQueue.
+// It reports whether it blocked. Only a client connection's reader goroutine calls it, between two socket reads.
 func (o *Batch) Throttle() (waited bool) {
 	q, position := o.throttle.queue, o.throttle.position
 	o.throttle = throttle{}

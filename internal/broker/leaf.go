@@ -46,11 +46,13 @@ type Gate interface {
 	Passes(Crossing) bool
 }
 
-// ClusterQueuePrefix starts the name of the queue group in which an edge cluster announces the subjects it serves.
-// Messages go to the oldest member of such a group instead of a random one, because they must stay in order.
+// ClusterQueuePrefix starts the name of a special queue group. A cluster of leaf nodes uses it to announce the subjects
+// of its streams and JetStream API to the hub. Messages go to the oldest member of such a group instead of a random
+// one, because they must stay in order.
 const ClusterQueuePrefix = "cleat:"
 
-// leafSerial numbers the subscriptions of leaf connections by age.
+// leafSerial numbers the subscriptions of leaf connections in the order of their creation, so that the oldest can be
+// found.
 var leafSerial atomic.Uint64
 
 // SubscribeLeaf adds a subscription for the remote interest of one of this server's leaf connections.
@@ -68,7 +70,8 @@ func (a *Account) SubscribeRemoteLeaf(subj, queue string, r Remote, cluster stri
 	return s
 }
 
-// leads reports whether the subscription represents the clients of another server in this cluster.
+// leads reports whether the subscription leads to clients of another server in this cluster, as opposed to a local
+// client or a leaf connection.
 func (s *Sub) leads() bool { return s.remote != nil && s.beyond == nil }
 
 // passes reports whether the message may be forwarded to a remote subscription.
@@ -106,9 +109,10 @@ type Arrival struct {
 
 // Arrive routes a message that was received on the leaf connection r, which client c represents.
 //
-// The hub may send a message to several servers of an edge cluster, but only one of them may store or answer it. The
-// edge servers therefore announce those subjects in the queue group named shared, and only the server that the hub
-// chose for that group acts on the message. shared is empty on a standalone server and on a hub.
+// The hub may send one message to several servers of this cluster, but only one of them may store or answer it. The
+// servers therefore announce the subjects of streams and the JetStream API in the queue group named shared. Only the
+// server that the hub chose from that group stores or answers the message. shared is empty on a standalone server and
+// on a hub.
 //
 // If the subject is mapped and nothing subscribes to the result, missed is the mapped subject.
 func (c *Client) Arrive(out *Batch, r Remote, b *Beyond, shared string, m *Arrival) (missed string) {
@@ -144,9 +148,9 @@ func (c *Client) Arrive(out *Batch, r Remote, b *Beyond, shared string, m *Arriv
 	return ""
 }
 
-// arrive is like route, for a message whose queue groups another server has already chosen. If arrived is set, the
-// other servers of this cluster receive their own copies, and serves says whether this server is the one that stores or
-// answers the message.
+// arrive is like route, for a message whose queue groups another server has already chosen. arrived means that the hub
+// sends the message to the other servers of this cluster itself. In that case, serves says whether this server is the
+// one that must store or answer the message.
 func (o *Batch) arrive(a *Account, from *Client, to string, queues []string, m Msg, arrived, serves bool) (delivered int) {
 	f := o.push()
 	defer o.pop(f)
@@ -188,14 +192,15 @@ func (c *Client) MayAnswer(subj string) bool {
 	return c.Permissions().Responses() != nil && c.replies.allow(subj)
 }
 
-// A reply from another cluster arrives as an ordinary message, whose sender may have permission to publish anywhere. A
-// client could abuse that by naming a forbidden subject as its reply subject. If a client may not publish to its own
-// reply subject, the remote therefore gets a substitute that leads back to this server and only to that client's user:
+// A reply from another cluster arrives as an ordinary message, and its sender may have permission to publish anywhere.
+// A client could abuse that by naming a subject that is forbidden to it as its reply subject. So if a client may not
+// publish to its own reply subject, the other cluster is given a substitute reply subject:
 //
-//	_R_.server.seal.reach.subject: reach in hexadecimal
+//	_R_.server.seal.reach.subject
 //
-// The seal is an HMAC of the remaining tokens, with a key that only this server has. The remote can reply to the
-// subject, but cannot alter it to reach another one.
+// The substitute leads back to this server, which delivers the reply only to the client's user. reach encodes that
+// restriction (see Reach) in hexadecimal. seal is an HMAC of reach and subject, with a key that only this server has,
+// so the other cluster cannot alter the substitute to reach a different subject.
 
 // hiddenReplies creates the subjects that replace an account's real reply subjects in messages sent to a leaf node.
 // prefix is nil until the first such subject is needed.
@@ -213,7 +218,7 @@ func (h *hiddenReplies) seal(what string) string {
 	return hex.EncodeToString(m.Sum(nil)[:sealSize])
 }
 
-// HideReplies subscribes to the subjects that HiddenReply returns.
+// HideReplies subscribes to the substitute reply subjects that HiddenReply creates, so that replies to them are routed.
 func (a *Account) HideReplies() {
 	h := &a.hidden
 	h.mu.Lock()
@@ -229,7 +234,8 @@ func (a *Account) HideReplies() {
 	}
 }
 
-// HiddenReply returns the reply subject that another cluster receives in place of an address.
+// HiddenReply returns the reply subject to send to another cluster. If address restricts who may receive the reply (see
+// Reach), the result is a signed substitute that preserves the restriction.
 func (a *Account) HiddenReply(address string) string {
 	subj, reach := SplitAddress(address)
 	if reach == ReachAll || subj == "" {
@@ -243,7 +249,8 @@ func (a *Account) HiddenReply(address string) string {
 	return *prefix + a.hidden.seal(what) + "." + what
 }
 
-// reveal verifies a substitute reply subject, and routes the reply to the original address.
+// reveal verifies the signature of a substitute reply subject from HiddenReply, and routes the reply to the original
+// subject.
 func (a *Account) reveal(d *delivery) bool {
 	seal, what, _ := strings.Cut(strings.TrimPrefix(d.to, *a.hidden.prefix.Load()), ".")
 	code, to, _ := strings.Cut(what, ".")

@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// Presence describes a connection to the stream leaders that hold its ephemeral keys.
+// Presence describes a client connection. Stream leaders use it to decide whether the owner of an ephemeral key is
+// still connected.
 type Presence struct {
 	// Name is a hash of the account, the user and the connection name, so it is the same after a reconnect. If the
 	// connection has no name or a tool's default name, Name equals Conn.
@@ -24,7 +25,8 @@ type Presence struct {
 // endedKept is how long a closed connection that wrote ephemeral keys is still reported.
 const endedKept = 3 * time.Second
 
-// presence is a connection's entry in the directory. The directory's lock guards ended and owner; the rest is constant.
+// presence is a connection's entry in the server's connection directory. The directory's lock guards ended and owner;
+// the other fields are constant.
 type presence struct {
 	name, conn    uint64
 	opened, ended time.Time
@@ -39,15 +41,15 @@ type directory struct {
 	ended  []*presence // oldest first
 }
 
-// sharedName reports whether a connection name is absent or the default of a tool. Two runs of a tool are not one client
-// that reconnects.
+// sharedName reports whether a connection name is empty or a tool's default name. Such a name does not identify one
+// client, so a second connection with it must not count as a reconnect.
 func sharedName(name string) bool {
 	return name == "" || name == "cleat CLI" || name == "HTTP API" || strings.HasPrefix(name, "NATS CLI")
 }
 
-// arrive creates the client's presence when the client is bound to an account. Without authentication, the first
-// binding happens before CONNECT supplies the connection name. A later binding keeps a presence that is already in the
-// directory, because sessions may refer to it. c.mu is held.
+// arrive creates the client's presence (its identity as an owner of ephemeral keys) when the client is bound to an
+// account. It can run twice, because without authentication the client is bound before CONNECT supplies its name. The
+// second call keeps a presence that is already in the directory, because ephemeral keys may refer to it. c.mu is held.
 func (c *Client) arrive(a *Account, user, name string) {
 	d := &a.broker.present
 	d.mu.Lock()
@@ -104,7 +106,7 @@ func (c *Client) Session() (name, conn uint64) {
 	return p.name, p.conn
 }
 
-// Present returns the connections that have one of the names.
+// Present returns this server's connections whose Presence.Name is in names.
 func (b *Broker) Present(names []uint64) (found []Presence) {
 	d := &b.present
 	d.mu.Lock()

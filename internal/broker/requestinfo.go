@@ -12,9 +12,9 @@ import (
 // a service import always strips a value that the sender supplied.
 const headerRequestInfo = "Nats-Request-Info"
 
-// withRequestInfo returns the header, with headerRequestInfo set, for a request that this import forwards to subject
-// to. Requests to streams and the JetStream API do not get it: they know the sender anyway, and must not store the
-// header.
+// withRequestInfo returns header with headerRequestInfo set, for a request that this import forwards to the subject to.
+// The header is not added for streams and the JetStream API, because they already know the sender and must not store
+// it.
 func (im *serviceImport) withRequestInfo(header []byte, from *Client, to string) []byte {
 	header = withoutHeader(header, headerRequestInfo)
 	if im.there.Captures(to) || to[0] == '$' {

@@ -8,8 +8,8 @@ import (
 // IsLeaf reports whether the client stands for a leaf connection.
 func (c *Client) IsLeaf() bool { return c.leaf }
 
-// Imports reports whether the client can publish to all subjects of a pattern in another account: its own account
-// imports them as a service, and its permissions allow them under their imported names.
+// Imports reports whether the client can publish, through service imports, to every subject of pattern in the account
+// from. The client's account must import the subjects, and the client's permissions must allow their imported names.
 func (c *Client) Imports(from *Account, pattern string) bool {
 	st := c.state.Load()
 	return st.account.importsService(from, pattern, st.identity.Permissions.CanPublish, importChainMax)
@@ -18,7 +18,8 @@ func (c *Client) Imports(from *Account, pattern string) bool {
 // importChainMax bounds the chain of imports that Imports follows.
 const importChainMax = 3
 
-// importsService reports whether service imports lead to the pattern in another account from an allowed name in a.
+// importsService reports whether a imports all subjects of pattern from the account from, directly or through a chain
+// of up to depth service imports. allowed must accept the name under which a imports them.
 func (a *Account) importsService(from *Account, pattern string, allowed func(name string) bool, depth int) bool {
 	a.imports.mu.Lock()
 	services := a.imports.services
@@ -35,15 +36,16 @@ func (a *Account) importsService(from *Account, pattern string, allowed func(nam
 	return false
 }
 
-// ImportsWithin returns the part of a pattern in another account that the client can publish to; see Imports. An empty
-// allow list allows nothing.
+// ImportsWithin returns the subjects of pattern in the account from that the client can publish to through service
+// imports. An empty allow list in the result allows nothing.
 func (c *Client) ImportsWithin(from *Account, pattern string) auth.Subjects {
 	st := c.state.Load()
 	own := func(name string) auth.Subjects { return st.identity.Permissions.PublishWithin("", name) }
 	return st.account.importedWithin(from, pattern, own, importChainMax)
 }
 
-// importedWithin is importsService for a part of the pattern. allowed returns the permitted part of a pattern in a.
+// importedWithin is like importsService, but returns which subjects of pattern are imported and allowed, instead of
+// requiring all of them. allowed returns the permitted subjects of a pattern in a.
 func (a *Account) importedWithin(from *Account, pattern string, allowed func(string) auth.Subjects, depth int) (all auth.Subjects) {
 	a.imports.mu.Lock()
 	services := a.imports.services
@@ -74,8 +76,8 @@ func (a *Account) importedWithin(from *Account, pattern string, allowed func(str
 	return all
 }
 
-// Captures reports whether a stream, the API or a service import takes messages to any subject of the pattern. Unlike
-// Acts it ignores the inboxes on which the server waits for answers.
+// Captures reports whether a stream, the JetStream API or a service import receives messages on any subject of the
+// pattern. Unlike Acts, it ignores the inboxes on which the server waits for replies.
 func (a *Account) Captures(pattern string) (captures bool) {
 	a.subs.Overlapping(pattern, func(s *Sub) { captures = captures || s.remote == nil && s.shadowOf == nil && !s.announced() })
 	return captures

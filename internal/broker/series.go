@@ -2,9 +2,9 @@ package broker
 
 import "github.com/cleatkv/cleat/internal/subject"
 
-// Series sends consecutive messages to one address. If the only subscriber is a client of this server, as for a watcher,
-// the address is matched once for all of them. A subscription that begins meanwhile misses the rest of the series, so a
-// Series must only carry messages that existed when it was created.
+// Series sends consecutive messages to one subject. If the only subscriber is a client of this server, as is usual for
+// a watcher, the subscriber is looked up once instead of for each message. A subscription that is added later misses
+// the rest of the series, so a Series must only carry messages that existed when it was created.
 type Series struct {
 	account   *Account
 	out       *Batch

@@ -7,7 +7,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Prefixes of the reply subjects that servers generate, besides answerPrefix. Clients may not use them as replies.
+// Prefixes of reply subjects that servers generate; answerPrefix is another. Clients may not use them as reply
+// subjects.
 const (
 	AckPrefix     = "$JS.ACK."
 	gatewayPrefix = "_GR_." // from nats-server super-clusters
@@ -26,15 +27,15 @@ func serverReplyPrefix(subj string) string {
 // IsServerReply reports whether a subject or pattern is a service reply or a JetStream ack subject.
 func IsServerReply(subj string) bool { return serverReplyPrefix(subj) != "" }
 
-// collectsReplies reports whether the subscription has the form that a server uses for its own replies: a reserved
-// prefix, then a literal token.
+// collectsReplies reports whether the subscription looks like one on which a server collects its own replies: a
+// reserved reply prefix followed by a literal token, not a wildcard.
 func (s *Sub) collectsReplies() bool {
 	prefix := serverReplyPrefix(s.subject)
 	rest := s.subject[len(prefix):]
 	return prefix == gatewayPrefix || prefix != "" && rest != ">" && !strings.HasPrefix(rest, "*")
 }
 
-// AwaitsReply reports whether some server has subscribed to a reply subject as one of its own.
+// AwaitsReply reports whether a server, as opposed to a client, has subscribed to receive replies on subj.
 func (a *Account) AwaitsReply(subj string) bool {
 	var r subject.Result[*Sub]
 	a.subs.Match(subj, &r)
@@ -59,8 +60,8 @@ func anySub(lists [][]*Sub, match func(*Sub) bool) bool {
 type Crossing struct {
 	Subject string
 
-	// RemoteReply is set for a server reply that the remote has subscribed to specifically, and that no server of this
-	// cluster is waiting for.
+	// RemoteReply is set if the subject is a server-generated reply subject (see IsServerReply) that belongs to the
+	// remote. That is, the remote has subscribed to it specifically, and no server of this cluster is waiting on it.
 	RemoteReply bool
 
 	// ForUser is set if the message is addressed to the remote's user only.

@@ -1,8 +1,8 @@
 package broker
 
-// A service is an internal subscription that is not announced to other servers, because every server with JetStream has
-// its own: the API and the subjects of streams. A server without JetStream relays matching messages to one server that
-// has them; see package routes.
+// In this file, a service is the internal subscription of a stream or of the JetStream API. Services are not announced
+// to other servers, because every server with JetStream has its own. A server without JetStream relays matching
+// messages to one server that has it; see package routes.
 
 func (s *Sub) isService() bool { return s.fn != nil && s.queue == "" && !s.announced() }
 
@@ -11,7 +11,8 @@ func (a *Account) WatchServices(fn func(subj string, on bool)) (cancel func()) {
 	return a.services.watch(func(i interest, on bool) { fn(i.subject, on) })
 }
 
-// countService counts a subscription that was added (1) or removed (-1), if it is a service.
+// countService updates the subject's count when a stream or JetStream API subscription is added (by is 1) or removed
+// (by is -1). It ignores other subscriptions.
 func (a *Account) countService(s *Sub, by int) {
 	if !s.isService() {
 		return
@@ -41,8 +42,9 @@ func NewStandIn(a *Account, id Identity, t Traits, leaf bool) *Client {
 	return c
 }
 
-// DeliverToServices passes a message that an internal subscription of another server received to the matching services
-// whose subject is selected, and returns how many took it. Only the exported fields of m are used.
+// DeliverToServices passes a message that another server relayed to the matching stream and JetStream API
+// subscriptions. It skips those whose subject selected rejects, and returns how many received the message. Only the
+// exported fields of m are used.
 func (a *Account) DeliverToServices(out *Batch, m *Msg, selected func(subj string) bool) (delivered int) {
 	f := out.push()
 	defer out.pop(f)

@@ -12,14 +12,15 @@ import (
 // A message can request a trace; see package msgtrace. It then carries a Trace from its arrival to each of its
 // destinations on this server. A trace-only message is routed in the same way, but is not delivered.
 
-// traceTo is an account's destination for messages with a traceparent header, and the percentage that it samples.
+// traceTo is an account's setting for tracing messages with a traceparent header: the subject that receives the trace
+// events, and the percentage of messages to trace.
 type traceTo struct {
 	dest     string
 	sampling int
 }
 
-// TraceTo publishes traces of a percentage of the messages with a traceparent to a subject. An empty subject disables
-// that.
+// TraceTo traces sampling percent of the messages that have a traceparent header, and publishes the trace events to
+// dest. An empty dest disables this.
 func (a *Account) TraceTo(dest string, sampling int) {
 	if dest == "" {
 		a.traceTo.Store(nil)
@@ -107,7 +108,8 @@ func (d *delivery) sendTraced(s *Sub) bool {
 	case s.closed.Load() || s.remote != nil || d.arrived && !d.serves && !s.announced():
 		return false
 	}
-	// The server itself handles the message. nats-server shows that as a service import from the system account.
+	// This server handles the request itself. Record it as a service import from the system account, to match the trace
+	// that nats-server reports.
 	if system := d.msg.Account.broker.System(); system != d.msg.Account && (strings.HasPrefix(d.to, "$JS.API.") || strings.HasPrefix(d.to, "$SYS.REQ.")) {
 		to := strings.Clone(d.to)
 		t.ServiceImport(system.name, to, to)
@@ -152,11 +154,12 @@ func (im *streamImport) traceOn(d *delivery, s *Sub) bool {
 	return !t.Only()
 }
 
-// redirectedFor is how long this server relays other servers' events for a message that has entered another account.
+// redirectedFor is how long this server relays the trace events of other servers back to the original account, after a
+// traced message has crossed into another account.
 const redirectedFor = 10 * time.Second
 
-// traceOn records that a request enters another account, and reports whether to deliver it. Other servers see the
-// request only in that account, so their events must be relayed back to the original one.
+// traceOn records in the trace that a request crosses into another account, and reports whether to deliver the request.
+// Other servers publish their trace events in that other account, so this server relays them back to the original one.
 func (im *serviceImport) traceOn(d *delivery, m *Msg, to string) bool {
 	t := m.Trace
 	t.ServiceImport(im.there.name, d.to, to)

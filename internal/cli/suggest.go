@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Target is the connection that a command was given, in the form in which suggested commands repeat it. A suggestion
-// without it would run against whichever server is the default in the user's shell.
+// Target holds the connection flags of the current command, so that commands suggested in messages can repeat them.
+// Without the flags, a suggested command would run against whichever server is the default in the user's shell.
 type Target struct {
 	Flags   []string // connection flags and their values, which both cleat and the nats tool accept; never a secret
 	Secrets []string // the environment variables that must supply the secrets left out of Flags
@@ -81,7 +81,8 @@ func (o *Options) target(resolved Settings, context string) Target {
 	return t
 }
 
-// WithoutLogin returns the target for commands that another user has to run. It keeps only the flags that reach the server.
+// WithoutLogin returns the target without credentials, for suggested commands that another user has to run. It keeps
+// only the flags that are needed to reach the server.
 func (t Target) WithoutLogin() Target {
 	var out Target
 	for i := 0; i < len(t.Flags); i++ {

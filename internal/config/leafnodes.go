@@ -21,7 +21,8 @@ type LeafNodes struct {
 	TLS         *TLS
 	AuthTimeout time.Duration
 
-	// The credentials of inbound connections. Without a user or an nkey, the client users apply.
+	// The credentials that inbound leaf connections must present. If no user or nkey is set, the users of the client
+	// port apply.
 	Users []*User // with the account of each
 
 	Remotes     []*LeafRemote

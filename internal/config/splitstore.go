@@ -3,7 +3,7 @@ package config
 import "strings"
 
 // Settings with which nats-server joins several clusters into one JetStream. This server does not implement them, so
-// each cluster remains a separate store although the operator expects a single one.
+// each cluster stores its own, separate streams. That needs a warning, because the operator expects shared streams.
 const (
 	settingGateway       = "gateway"
 	settingExtensionHint = "extension_hint"
@@ -36,7 +36,8 @@ func (r *reader) gateway(v value) {
 	}
 }
 
-// extensionHint accepts no_extend silently, because this server never extends another cluster.
+// extensionHint parses the extension_hint setting. The value no_extend needs no warning, because this server never
+// extends another cluster's JetStream.
 func (r *reader) extensionHint(v value) {
 	var hint string
 	r.str(&hint)(v)

@@ -14,7 +14,7 @@ import (
 	"github.com/nats-io/nats-server/v2/conf"
 )
 
-// readFile parses the syntax of a file and of those that it includes.
+// readFile parses a configuration file and the files that it includes. It checks only the syntax.
 func readFile(path string) (root value, digest string, err error) {
 	files, err := readSources(path)
 	switch {
@@ -42,7 +42,8 @@ var (
 	includeSyntax = regexp.MustCompile(`(?i)(?:^|[\s{,;])include[ \t]+("[^"]*"|'[^']*'|[^\s;}]+)`)
 )
 
-// readSources returns a file, followed by all that it includes. It skips unreadable files, which the parser reports.
+// readSources reads a configuration file and all files that it includes. It skips unreadable files, because the parser
+// reports them later.
 func readSources(path string) ([]source, error) {
 	files := []source{{path: path}}
 	for i := 0; i < len(files); i++ {
@@ -67,7 +68,8 @@ func readSources(path string) ([]source, error) {
 	return files, nil
 }
 
-// readText parses the text of a file that the parser cannot read itself.
+// readText parses configuration text that was already read from path. It is for files that the parser cannot open and
+// read directly.
 func readText(path string, text string) (root value, digest string, err error) {
 	m, err := conf.ParseWithChecks(text)
 	if err != nil {
@@ -80,8 +82,8 @@ func readText(path string, text string) (root value, digest string, err error) {
 	return value{raw: m, at: place{file: path}}, fmt.Sprintf("sha256:%x", sha256.Sum256(append(plain, '\n'))), nil
 }
 
-// readCopies parses copies of the files, in a private temporary directory, because the parser opens included files itself.
-// Positions and errors name the originals.
+// readCopies writes the files, without their byte-order marks, to a private temporary directory and parses them there.
+// Copies are needed because the parser opens included files itself. Positions and errors name the original files.
 func readCopies(files []source) (root value, digest string, err error) {
 	dir, err := os.MkdirTemp("", "cleat-config-")
 	if err != nil {

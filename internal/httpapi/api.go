@@ -171,8 +171,8 @@ func (h *Handler) checkOrigin(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// rebound reports whether a request reached a loopback address under a name that anyone could point there. With DNS
-// rebinding, a page reads from such a name without sending an origin.
+// rebound detects a possible DNS rebinding attack: a request that reached a loopback address under a host name that
+// anyone could point there. A web page can read from such a name without sending an Origin header.
 func (h *Handler) rebound(r *http.Request) bool {
 	if local, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr); !ok || !local.IP.IsLoopback() || r.TLS != nil {
 		return false
@@ -187,13 +187,14 @@ func (h *Handler) rebound(r *http.Request) bool {
 	})
 }
 
-// connect logs in with the request's credentials. The server reports a permission violation out of band, to deny.
+// connect opens a client connection with the request's credentials. deny is called when the server reports a permission
+// violation, which it does asynchronously instead of replying.
 func (h *Handler) connect(r *http.Request, deny func(error)) (jetstream.JetStream, error) {
 	options := []nats.Option{
 		nats.Name("HTTP API"), nats.NoReconnect(), nats.Timeout(h.Timeout), nats.SkipHostLookup(),
 		nats.IgnoreDiscoveredServers(), // A refused login would be retried for each peer, on the closed pipe.
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
-			// A listing falls back to a consumer if the range request is denied.
+			// Ignore a denied range request, because the key listing then falls back to a consumer.
 			if errors.Is(err, nats.ErrPermissionViolation) && !strings.Contains(err.Error(), `"`+jetstream.DefaultAPIPrefix+api.RangeSubject) {
 				deny(err)
 			}

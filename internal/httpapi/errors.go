@@ -34,7 +34,8 @@ var apiStatuses = map[jetstream.ErrorCode]int{
 	10094: http.StatusGone,                  // a strict resume would skip revisions
 }
 
-// statusOf classifies an error. The default is 503, so callers must mark a write with an unknown outcome themselves.
+// statusOf returns the HTTP status for an error. The default is 503, so a caller whose write has an unknown outcome
+// must choose the status itself.
 func statusOf(err error) int {
 	var own failure
 	var api *jetstream.APIError

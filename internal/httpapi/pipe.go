@@ -6,7 +6,8 @@ import (
 	"sync"
 )
 
-// queuedWrites covers a login, which is two writes, and the requests that follow it.
+// queuedWrites is the capacity of the send buffer. It holds a login, which is two writes, and the requests that follow
+// it.
 const queuedWrites = 8
 
 // pipe gives an in-process connection a send buffer, as a socket has. Without one, a refused login deadlocks: the

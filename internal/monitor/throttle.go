@@ -61,8 +61,8 @@ func (t *throttle) do(r *http.Request, work func()) bool {
 	return true
 }
 
-// throttled gives a handler its own time budget, and digest requests a separate one, so that a flood of one kind of
-// request does not starve the others.
+// throttled limits the time that h may spend on requests. Requests for replica digests get a separate budget, so that a
+// flood of one kind of request does not starve the others.
 func throttled(h http.Handler) http.Handler {
 	plain, digests := newThrottle(), newThrottle()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -81,7 +81,7 @@ func throttled(h http.Handler) http.Handler {
 	})
 }
 
-// bufferedReply holds back the status and the body of a response.
+// bufferedReply buffers the status and the body of a response, so that they can be sent later.
 type bufferedReply struct {
 	http.ResponseWriter
 	code int

@@ -10,7 +10,8 @@ import (
 // server's INFO. Client libraries give up after two seconds.
 const silence = time.Second
 
-// greeting is an error in the NATS protocol, which such a client shows to its user.
+// greeting is sent to a NATS client that connects to the monitoring port by mistake. The client shows the error to its
+// user.
 const greeting = "INFO {}\r\n-ERR 'This is the HTTP monitoring port; connect to the client port, 4222 by default'\r\n"
 
 // wrongPortListener is an HTTP listener that sends an explanatory error to NATS clients that connect to it by mistake.
@@ -22,8 +23,8 @@ func (l wrongPortListener) Accept() (net.Conn, error) {
 		return c, err
 	}
 	return &silentConn{c, time.AfterFunc(silence, func() {
-		// A failed write means that the client has gone. A NATS client's reply is not HTTP, so the HTTP server then
-		// closes the connection.
+		// The write error is ignored, because it only means that the client has gone. Otherwise the client replies in
+		// the NATS protocol, and the HTTP server closes the connection as malformed.
 		_, _ = c.Write([]byte(greeting))
 	})}, nil
 }

@@ -13,17 +13,18 @@ import (
 )
 
 // errIgnored is returned for a request that the server is known to ignore. It wraps nats.ErrNoResponders.
-var errIgnored = fmt.Errorf("the server ignores cleat's own requests: %w", nats.ErrNoResponders)
+var errIgnored = fmt.Errorf("the server does not support cleat's API extensions: %w", nats.ErrNoResponders)
 
 // probePause is how long Request waits for a reply before it sends each probe that checks whether the server is cleat.
 const probePause = 250 * time.Millisecond
 
-// Request sends one of cleat's own API requests about a stream, and returns the reply. subject follows the API prefix,
-// and ctx must have a deadline.
+// Request sends a cleat-specific API request about a stream, and returns the reply. subject is relative to the API
+// prefix, and ctx must have a deadline.
 //
-// nats-server ignores such a request, which looks like a slow server. After a pause, Request therefore repeats it with an
-// API level that no server has. cleat rejects that immediately and without any effect. If a later stream info request is
-// answered and that probe is not, the error wraps nats.ErrNoResponders.
+// nats-server never answers such a request, which looks the same as a slow server. To tell the two apart, Request sends
+// a probe after a pause: the same request with a required API level that no server has. cleat rejects the probe
+// immediately and without any effect. If the probe gets no reply but a later stream info request does, the server is
+// not cleat, and the error wraps nats.ErrNoResponders.
 func Request(ctx context.Context, nc *nats.Conn, prefix, subject, stream string, body []byte) ([]byte, error) {
 	inbox := nc.NewInbox() + "."
 	sub, err := nc.SubscribeSync(inbox + "*")
@@ -61,7 +62,8 @@ func Request(ctx context.Context, nc *nats.Conn, prefix, subject, stream string,
 		case responsive:
 			return nil, errIgnored
 		}
-		// The probe is repeated with the info request, because the first may have been lost in a reconnect.
+		// Send the probe twice, the second time together with the stream info request. The first probe may have been
+		// lost in a reconnect.
 		if pauses++; pauses <= 2 {
 			if err = probe(subject, "probe"); err == nil && pauses == 2 {
 				err = probe("STREAM.INFO."+stream, "info")
@@ -73,7 +75,8 @@ func Request(ctx context.Context, nc *nats.Conn, prefix, subject, stream string,
 	}
 }
 
-// denied returns the permission violation for a subject, which the server reports out of band and instead of a reply.
+// denied returns the permission violation that the server has reported for a subject, or nil. The server reports it
+// asynchronously and sends no reply to the request.
 func denied(nc *nats.Conn, subject string) error {
 	if err := nc.LastError(); errors.Is(err, nats.ErrPermissionViolation) && strings.Contains(err.Error(), subject+`"`) {
 		return err

@@ -15,11 +15,11 @@ const (
 	pingTimeout = 500 * time.Millisecond
 )
 
-// Failover reconnects to another server if err suggests that this one is paused or partitioned, because the
-// connection's own pings would take minutes to notice. It reports whether it did.
+// Failover reconnects to another server if err suggests that the connected one is paused or partitioned, and reports
+// whether it reconnected. The connection's own pings would take minutes to notice.
 //
-// A timeout may also be the fault of the bucket's leader, and the next server may be that leader. A server that answers
-// a ping is therefore kept, unless the caller says that the failures are persistent.
+// A timeout can also mean that the bucket's leader has failed, and reconnecting might then select that very server. So
+// if the connected server answers a ping, Failover keeps it, unless persistent says that the failures keep recurring.
 func (b *Bucket) Failover(err error, persistent bool) bool {
 	nc := b.Conn()
 	if !nc.IsConnected() || len(nc.Servers()) < 2 {

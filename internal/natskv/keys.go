@@ -69,8 +69,8 @@ func (b *Bucket) scanPage(ctx context.Context, o PageOptions) (keys []api.RangeK
 	return keys, more, err
 }
 
-// DeleteKeys deletes or counts the keys that match a filter, and returns their number and the revision that bounded
-// them. After an error, the number is that of the keys that are known to be deleted.
+// DeleteKeys deletes or counts the keys that match a filter, and returns their number. Keys written after the returned
+// revision are not included. After an error, keys counts only those that are known to be deleted.
 func (b *Bucket) DeleteKeys(ctx context.Context, filter string, req api.DeleteKeysRequest) (keys, revision uint64, err error) {
 	if !kv.ValidPattern(filter) {
 		return 0, 0, jetstream.ErrInvalidKey

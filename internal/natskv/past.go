@@ -9,8 +9,9 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
-// ReadAt returns the entries, markers included, that the keys matching a filter had at a moment of the retention
-// window, in byte order. It pins req to that moment, so that another read with it sees the same state.
+// ReadAt returns the entries, including delete markers, that the keys matching a filter had at a past revision or time.
+// They are sorted by key. ReadAt stores the exact revision and time in req, so that another read with req sees the same
+// state.
 func (b *Bucket) ReadAt(ctx context.Context, filter string, req *api.ReadAtRequest) (entries []api.PastEntry, err error) {
 	if !kv.ValidPattern(filter) {
 		return nil, jetstream.ErrInvalidKey

@@ -81,8 +81,8 @@ func (b *Bucket) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 	return w, nil
 }
 
-// Next returns the next entry. It returns nil once, after the last entry of the initial view. Errors other than
-// that of ctx are final.
+// Next returns the next entry. It returns nil once, to mark the end of the initial values. After any error other than
+// that of ctx, the watcher must not be used again.
 func (w *Watcher) Next(ctx context.Context) (*Entry, error) {
 	if !w.live && w.received >= w.initial {
 		w.live = true

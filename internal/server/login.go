@@ -60,8 +60,8 @@ func (c *conn) login(r *auth.Request, traits broker.Traits) bool {
 	return c.authed
 }
 
-// limitAuth starts the authentication timeout and returns its deadline. It runs once for CONNECT to arrive and once
-// more for the decision.
+// limitAuth starts the authentication timeout and returns its deadline. It is called twice: once to wait for CONNECT,
+// and once to wait for the credentials to be checked.
 func (c *conn) limitAuth() time.Time {
 	at := time.Now().Add(cmp.Or(c.authenticator().Timeout(), c.opts.AuthTimeout))
 	if !c.authed {

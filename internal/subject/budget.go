@@ -1,8 +1,8 @@
 package subject
 
-// Budget bounds the work of comparing many patterns, which is quadratic at worst. It counts steps, each about as costly
-// as a map lookup. Exhaustion does not depend on the search order, so a deterministic state machine may base decisions
-// on it. A nil Budget is unlimited.
+// Budget bounds the work of comparing many subject patterns, which is quadratic at worst. It counts steps, each about
+// as costly as a map lookup. Whether the budget runs out does not depend on the search order, so a deterministic state
+// machine may base decisions on it. A nil Budget is unlimited.
 type Budget struct{ left int }
 
 // bytesPerStep is how much text a step compares or hashes.
@@ -11,7 +11,7 @@ const bytesPerStep = 16
 // NewBudget returns a budget of that many steps.
 func NewBudget(steps int) *Budget { return &Budget{left: steps} }
 
-// Spend takes steps from the budget and reports whether it had them.
+// Spend subtracts steps from the budget and reports whether enough were left.
 func (b *Budget) Spend(steps int) bool {
 	if b != nil {
 		b.left -= steps

@@ -222,9 +222,9 @@ func (s *Service) read(q *auth.Question, self, user string, data []byte) (*auth.
 	case len(v.Issues) > 0:
 		return nil, v.Issues[0]
 	case c.Subject != user:
-		return nil, fmt.Errorf("it is for user %s, expected %s", c.Subject, user)
+		return nil, fmt.Errorf("the response is for user %s, expected %s", c.Subject, user)
 	case c.Audience != self:
-		return nil, fmt.Errorf("it is for server %s, expected %s", c.Audience, self)
+		return nil, fmt.Errorf("the response is for server %s, expected %s", c.Audience, self)
 	}
 	return &auth.Answer{Key: user, User: c.Jwt, Refusal: c.Error, Signer: c.Issuer, Behalf: c.IssuerAccount, Sealed: sealed}, nil
 }

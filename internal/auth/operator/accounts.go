@@ -275,7 +275,7 @@ func (s *Accounts) keep(name string, claims *jwt.AccountClaims, f *file, pushed 
 	case old != nil && old.Token == f.token:
 		return false, nil
 	case old != nil && !newer(claims, f, old, pushed):
-		return false, fmt.Errorf("account %s: %w (issued %s, this one %s)", label(old.Claims), errOlder,
+		return false, fmt.Errorf("account %s: %w (the JWT in effect was issued %s, the rejected one %s)", label(old.Claims), errOlder,
 			time.Unix(old.Claims.IssuedAt, 0).UTC().Format(time.RFC3339), time.Unix(claims.IssuedAt, 0).UTC().Format(time.RFC3339))
 	case gone != nil && !pushed && !f.at.After(gone.at):
 		return false, fmt.Errorf("account %s: %w", label(claims), errDeleted)

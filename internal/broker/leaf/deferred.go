@@ -10,9 +10,9 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 )
 
-// A request to a domain can arrive before this server knows the stream or consumer, if another server of the cluster
-// has just created it. Such a message is deferred briefly instead of being dropped. Later messages to the same bucket
-// or subject wait behind it, so that deferring never reorders them.
+// A request to this cluster's JetStream domain can arrive before this server knows the stream or consumer, if another
+// server of the cluster has just created it. Such a message is deferred briefly instead of being dropped. Later
+// messages to the same bucket or subject wait behind it, so that deferring never reorders them.
 
 const (
 	deferTimeout = 2 * time.Second
@@ -48,14 +48,16 @@ func (c *conn) routeOrDefer(m *broker.Arrival) {
 	if c.deferred.push(key, m, false) {
 		return
 	}
-	// Members of a transaction have no reply subject, but their commit needs them.
+	// Defer only a message that needs a subscriber: a request, or a write to a bucket. The writes of an atomic batch
+	// have no reply subject, but the commit fails without them.
 	expected := m.Reply != "" || key != m.Resolved
 	if !c.route(&c.out, m) && expected && c.deferred.push(key, m, true) {
 		c.svc.running.Go(func() { c.drainLane(key) })
 	}
 }
 
-// push appends a copy of m to its lane, which is created if create is set. It reports whether the lane exists.
+// push appends a copy of m to the lane for key, a FIFO of deferred messages that must stay in order. A missing lane is
+// created only if create is set. push reports whether the lane exists.
 func (q *deferredQueue) push(key string, m *broker.Arrival, create bool) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -79,7 +81,7 @@ func (q *deferredQueue) first(key string) deferredMsg {
 	return q.lanes[key][0]
 }
 
-// pop removes the first message of a lane and reports whether more follow.
+// pop removes the first deferred message for key, and reports whether more follow.
 func (q *deferredQueue) pop(key string) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -94,7 +96,7 @@ func (q *deferredQueue) pop(key string) bool {
 	return true
 }
 
-// drainLane routes the messages of a lane in order, each as soon as it has a subscriber.
+// drainLane routes the deferred messages for key in order, each as soon as it has a subscriber.
 func (c *conn) drainLane(key string) {
 	var out broker.Batch
 	for more := true; more; more = c.deferred.pop(key) {

@@ -74,7 +74,7 @@ func (c *conn) readFirstInfo(u *url.URL) (*wire.LeafInfoJSON, error) {
 	}
 	if info.ClientID == 0 || info.LeafURLs == nil && !info.InfoOnConnect {
 		c.dialer.backOff(retryAfterError)
-		return nil, errors.New("that is not a port for leaf nodes; use the port of the remote's leafnodes block, usually 7422")
+		return nil, errors.New("the remote address is not a port for leaf nodes; use the port of the remote's leafnodes block, usually 7422")
 	}
 	if !tlsFirst && (info.TLSRequired || r.TLS != nil || u.Scheme == "tls") {
 		err = c.startTLS(r.TLS, tls.Client, r.tlsConfig(u))
@@ -90,7 +90,7 @@ func (c *conn) readInfo(timeout time.Duration) (*wire.LeafInfoJSON, error) {
 	for {
 		n, err := c.readOp(&op)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
-			return nil, fmt.Errorf("the remote sent no INFO within %v", timeout)
+			return nil, fmt.Errorf("the remote server sent no INFO within %v", timeout)
 		}
 		if err != nil {
 			return nil, err

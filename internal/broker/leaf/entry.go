@@ -27,17 +27,19 @@ import (
 const (
 	electionTick = 500 * time.Millisecond
 
-	// vacancyDelay gives the last writes through a crashed entry connection time to reach their stream leaders before a
-	// successor starts.
+	// vacancyDelay is how long the entry role (see the top of this file) stays vacant after its holder crashed. It
+	// gives the holder's last writes time to reach their stream leaders before a successor starts.
 	vacancyDelay = 100 * time.Millisecond
 
-	// minorityDelay is how long a server without a quorum waits before it claims the entry role. If a majority exists,
-	// one of its servers claims first, and the hub prefers that older interest. Otherwise the late claim lets the hub
-	// reach the streams that work without a quorum.
+	// minorityDelay is how long a server without a quorum waits before it claims the entry role, which carries the
+	// hub's writes into this cluster. If a majority of the cluster is up, one of its servers claims the role first, and
+	// the hub prefers the earlier claim. Otherwise the late claim lets the hub reach the streams that work without a
+	// quorum.
 	minorityDelay = 10 * time.Second
 
-	// entryLease is shorter than the time after which peers drop a silent server. A process that was paused for longer
-	// may have a successor, so it must discard its buffered input.
+	// entryLease is how long a connection may carry the hub's writes without renewing its entry role. It is shorter
+	// than the time after which peers drop a silent server. A process that was paused for longer may have been replaced
+	// in the role, so it must discard its buffered input.
 	entryLease = 4 * time.Second
 )
 
@@ -50,8 +52,8 @@ type entryElection struct {
 	started time.Time
 	changed chan struct{}
 
-	// leaseEnd is when this connection's entry role expires, as a duration since started. It is zero if it is not the
-	// entry.
+	// leaseEnd is when this connection's entry role expires, as a duration since started. It is zero if another
+	// connection, or none, has the role.
 	leaseEnd atomic.Int64
 
 	// Owned by the election goroutine.
@@ -68,7 +70,8 @@ type entryElection struct {
 
 func newEntryElection(c *conn) *entryElection {
 	o := c.svc.options()
-	// Servers without JetStream hold a separate election, because they cannot announce the domain or the streams.
+	// Servers without JetStream hold a separate election, because they cannot announce the subjects of the JetStream
+	// domain or of its streams to the hub.
 	key := subjectToken(c.client.Account().Name(), c.beyond.Cluster, c.remoteAccount, strconv.FormatBool(o.JetStream))
 	return &entryElection{
 		conn: c, queue: broker.ClusterQueuePrefix + o.Cluster,
@@ -79,8 +82,9 @@ func newEntryElection(c *conn) *entryElection {
 	}
 }
 
-// start takes part in the election until the connection closes. The first step is synchronous, so an unopposed
-// connection announces the cluster's subjects together with the rest of its interest.
+// start takes part in the election of the entry connection until this connection closes. The first step runs
+// synchronously. If there is no other candidate, this connection therefore wins in time to include the cluster's
+// JetStream subjects in the initial interest that it sends to the hub.
 func (e *entryElection) start() {
 	c := e.conn
 	stopObserving := e.system().Observe(e.observe)
@@ -130,7 +134,7 @@ func (e *entryElection) observe(i broker.Interest, on bool) {
 	}
 }
 
-// step claims, renews or resigns the role, and returns the time until the next step.
+// step claims, renews or resigns the entry role for this connection, and returns the time until the next step.
 func (e *entryElection) step() time.Duration {
 	if e.claim != nil && !e.active() {
 		return electionTick // The lease has expired and the connection is closing.
@@ -157,7 +161,8 @@ func (e *entryElection) step() time.Duration {
 	case wait > 0:
 		return wait
 	default:
-		// All servers compare the same claim IDs, so clock skew affects only which claim wins.
+		// The claim with the lowest ID wins. All servers compare the same IDs, so clock skew can change which claim
+		// wins but cannot produce two winners.
 		e.claimID = fmt.Sprintf("%016x-%s", time.Now().UnixNano(), e.id)
 		e.claim = e.subscribe("claim." + e.claimID)
 		e.renewLease()
@@ -182,7 +187,8 @@ func (e *entryElection) setCandidate(on bool) {
 
 func (e *entryElection) renewLease() { e.leaseEnd.Store(int64(time.Since(e.started) + entryLease)) }
 
-// resign stops serving immediately, and withdraws the claim once the accepted writes have drained.
+// resign gives up the entry role. The connection stops accepting the hub's writes immediately. Its claim is withdrawn,
+// allowing a successor, only after the accepted writes have reached their stream leaders.
 func (e *entryElection) resign() {
 	if e.claim == nil {
 		return
@@ -193,7 +199,8 @@ func (e *entryElection) resign() {
 	e.claim = nil
 }
 
-// active reports whether the connection is the entry. It closes a connection whose lease has expired.
+// active reports whether this connection is the entry, the one that carries the hub's writes into the cluster. If its
+// lease on that role has expired, active closes the connection.
 func (e *entryElection) active() bool {
 	end := time.Duration(e.leaseEnd.Load())
 	if end != 0 && time.Since(e.started) >= end {

@@ -79,7 +79,8 @@ func (c *conn) subscribe(subj, queue string) error {
 		}
 	default:
 		if strings.HasPrefix(queue, broker.ClusterQueuePrefix) {
-			// Detect failure quickly, because a dead entry connection would keep attracting its successor's messages.
+			// This connection carries the writes into the remote cluster, so ping it more often. Until a failure is
+			// detected, messages would keep going here instead of to the connection that replaces it.
 			c.pinger.speedUp()
 		}
 		c.remoteSubs.add(key, c.client.Account().SubscribeLeaf(subj, queue, c, c.beyond))
@@ -87,7 +88,8 @@ func (c *conn) subscribe(subj, queue string) error {
 	return nil
 }
 
-// loopDetected closes a connection on which this server's own interest came back.
+// loopDetected closes a connection on which this server received its own loop detection subscription, which means that
+// the leaf connections form a cycle.
 func (c *conn) loopDetected() error {
 	if !c.inbound() {
 		c.dialer.backOff(retryAfterLoop)
@@ -98,7 +100,7 @@ func (c *conn) loopDetected() error {
 	return errors.New(errLoop)
 }
 
-// announcedInterest counts the local subscriptions behind each announcement.
+// announcedInterest counts the local subscriptions for each subject and queue group that is announced to the remote.
 type announcedInterest struct {
 	mu      sync.Mutex // held while sending, which keeps announcements in order
 	counts  map[interestKey]int
@@ -148,7 +150,8 @@ func (c *conn) announcedQueue(i *broker.Interest) (queue string, ok bool) {
 	return i.Queue, true
 }
 
-// clusterQueue returns the queue group for the subjects that this server's cluster serves, or "" if there is none.
+// clusterQueue returns the queue group in which this cluster announces its JetStream subjects to the hub, or "" if it
+// uses none. See broker.ClusterQueuePrefix.
 func (c *conn) clusterQueue() string {
 	if c.entry == nil {
 		return ""
@@ -156,7 +159,8 @@ func (c *conn) clusterQueue() string {
 	return c.entry.queue
 }
 
-// countInterest updates a count and announces the first subscription and the removal of the last.
+// countInterest adds delta to the number of local subscriptions for key. It notifies the remote when the first one is
+// added and when the last one is removed.
 func (c *conn) countInterest(key interestKey, delta int) {
 	a := &c.announced
 	a.mu.Lock()
@@ -181,7 +185,8 @@ func (c *conn) countInterest(key interestKey, delta int) {
 	}
 }
 
-// setEntry announces or withdraws the subjects that the cluster serves.
+// setEntry announces the cluster's JetStream subjects to the hub when this connection gains the entry role, and
+// withdraws them when it loses the role.
 func (c *conn) setEntry(on bool) {
 	a := &c.announced
 	a.mu.Lock()

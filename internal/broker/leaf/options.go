@@ -54,10 +54,12 @@ type Options struct {
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 }
 
-// APISharing is an account's role when default_js_domain maps it to the empty domain.
+// APISharing says how an account's JetStream API requests cross leaf connections. It applies if default_js_domain maps
+// the account to the empty domain.
 type APISharing uint8
 
-// The roles. An account with its own JetStream never sends requests, so two stores cannot answer the same one.
+// An account either serves or forwards JetStream API requests, never both, so that two JetStream clusters cannot answer
+// the same request.
 const (
 	APIPrivate APISharing = iota // the default: requests do not cross
 	APIServe                     // the account has JetStream here and accepts requests
@@ -139,5 +141,6 @@ func (o Options) withDefaults() *Options {
 	return &o
 }
 
-// origin returns the name under which the other end records messages and interest from this server.
+// origin returns the name by which the remote identifies this end: the cluster's name, or the server's name if it is
+// standalone.
 func (o *Options) origin() string { return cmp.Or(o.Cluster, o.ServerName) }

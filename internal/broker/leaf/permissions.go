@@ -76,12 +76,14 @@ func (p *permissions) maySend(m broker.Crossing) bool {
 	case strings.HasPrefix(m.Subject, broker.AckPrefix):
 		return m.RemoteReply || p.send.allows(m.Subject)
 	}
-	// A service reply may be meant for another account, so a wildcard subscription never receives one.
+	// Send a reply only if the remote subscribed to that reply subject specifically. A wildcard subscription is not
+	// enough, because the reply may be meant for another account.
 	return m.RemoteReply && (p.user == nil || m.ForUser || p.send.allows(m.Subject))
 }
 
-// needsPrivateReply reports whether the answer to a request from the remote must be addressed to its user, because the
-// user has no permission for the reply subject. Subscribing to that subject would not prove that it is the user's own.
+// needsPrivateReply reports whether the reply to a request from the remote must be restricted to the remote's user.
+// That is needed if the user's permissions do not cover the reply subject. A subscription to that subject is not
+// enough, because the subject could belong to another user.
 func (p *permissions) needsPrivateReply(reply string) bool {
 	return p.user != nil && broker.IsServerReply(reply) && !strings.HasPrefix(reply, broker.AckPrefix) && !p.send.allows(reply)
 }
@@ -105,11 +107,12 @@ func (p *permissions) mayPublish(c *broker.Client, subj, resolved string) bool {
 	return c.MayAnswer(subj)
 }
 
-// ackGrantsMax bounds the consumers remembered per connection. If one is forgotten, its message is redelivered.
+// ackGrantsMax bounds how many consumers a connection remembers as ones whose messages the remote may acknowledge. If a
+// consumer is forgotten, the acknowledgement is dropped and the message is redelivered.
 const ackGrantsMax = 16 << 10
 
-// grantAck lets a restricted remote acknowledge the messages of a consumer that delivers to it. Without this check, it
-// could acknowledge or pull the messages of any consumer.
+// grantAck allows a remote with restricted permissions to acknowledge the messages of the consumer that reply names. It
+// is called on delivery, so that the remote cannot acknowledge or pull the messages of other consumers.
 func (p *permissions) grantAck(reply string) {
 	if p.user == nil || !strings.HasPrefix(reply, broker.AckPrefix) {
 		return

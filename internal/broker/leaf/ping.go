@@ -11,7 +11,8 @@ import (
 const (
 	firstPingDelay = time.Second // early, so that monitoring has a round-trip time soon
 
-	// A connection whose failure blocks a failover is checked more often than ping_interval.
+	// fastPingInterval replaces a longer ping_interval on connections whose failure must be detected before a failover
+	// can happen.
 	fastPingInterval = 5 * time.Second
 	fastPingMax      = 3
 
@@ -87,8 +88,9 @@ func (p *pinger) tick() {
 	c.sendNow(wire.Ping)
 }
 
-// keepAlive is called while a message is partly received. On a slow link the remote's pings wait behind its data, so
-// it needs unsolicited traffic to see that the connection is alive.
+// keepAlive is called while a message is only partly received. On a slow link, the remote's pings are queued behind
+// that message and cannot be answered. keepAlive sends unsolicited traffic instead, so that the remote does not close
+// the connection as stale.
 func (p *pinger) keepAlive() {
 	if time.Since(p.lastKeepAlive) >= keepAliveInterval {
 		p.lastKeepAlive = time.Now()

@@ -42,7 +42,8 @@ func (c *conn) info() Info {
 	return i
 }
 
-// report announces that the connection is established, or has closed for a reason.
+// report calls Options.Report: with an empty closeReason when the connection is established, and with the reason when
+// it has closed.
 func (c *conn) report(closeReason string) {
 	if report := c.svc.options().Report; report != nil {
 		report(c.info(), closeReason)

@@ -9,25 +9,28 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 )
 
-// A server can reconnect before its previous connection is known to be dead, and to a different server of this
-// cluster. Input that is still buffered on the old connection must not be stored after input from the new one. So each
-// inbound connection holds a subscription in the system account that names the remote process. A new connection
-// publishes to that subject, which closes the old one, and waits for the subscription to disappear before it reads.
+// A remote server can reconnect before its previous connection is known to be dead, possibly to a different server of
+// this cluster. Writes that are still buffered on the old connection must not be stored after writes from the new one.
+//
+// Each inbound connection therefore holds a subscription in the system account, on a subject that identifies the remote
+// process. A new connection publishes to that subject, which closes the old connection. It starts to read only after
+// the old subscription has disappeared.
 
 const (
 	// internalPrefix starts the subjects by which the servers of a cluster coordinate leaf connections. They never cross
 	// a leaf connection; see systemLocalSubjects.
 	internalPrefix = "$NRG.LEAF."
 
-	// drainTime is how long a server keeps a connection's role after it stopped routing its messages, so that the writes
-	// it has accepted reach their leaders first.
+	// drainTime is how long a server delays the successor of a leaf connection after it stopped routing that
+	// connection's messages. The delay lets the writes that it has accepted reach their stream leaders first.
 	drainTime = 250 * time.Millisecond
 
-	// drainMax bounds the extra drain time for writes that are waiting for a leader. By then the server has rejected
-	// them.
+	// drainMax bounds how long drainTime is extended while accepted writes are waiting for a leader. After this long,
+	// the server has rejected those writes.
 	drainMax = 3500 * time.Millisecond
 
-	// takeoverTimeout bounds the wait for a server that does not respond.
+	// takeoverTimeout bounds how long a new connection waits for another server of this cluster to close the remote's
+	// previous connection.
 	takeoverTimeout = 6 * time.Second
 	takeoverPoll    = 10 * time.Millisecond
 )
@@ -74,8 +77,9 @@ func (c *conn) takeOver(remoteID string) {
 	})
 }
 
-// closeAfterDrain closes the subscription that stands for a role once the writes accepted in that role are at their
-// leaders. It leaves the subscription open during a shutdown, so that peers drop it when this server disconnects.
+// closeAfterDrain closes sub once the writes that this server has accepted have reached their stream leaders. Other
+// servers treat sub as a lock: a successor connection waits until it is gone. During a shutdown sub stays open, and
+// peers drop it when this server disconnects.
 func (s *Service) closeAfterDrain(sub *broker.Sub) {
 	s.running.Go(func() {
 		for deadline := time.Now().Add(drainMax); ; {

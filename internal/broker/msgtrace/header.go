@@ -31,7 +31,8 @@ type Options struct {
 	Hop    string
 	Accept string // encodings of the event, in lower case
 
-	// Void is set if the message must not be traced despite its headers. Only still prevents its delivery.
+	// Void is set if the message must not be traced despite its headers. If Only is set too, the message is still not
+	// delivered.
 	Void bool
 
 	header map[string][]string
@@ -78,7 +79,8 @@ func (w *Options) first(key string) string {
 	return ""
 }
 
-// sampled reads the flags of a traceparent: version-trace-parent-flags.
+// sampled reports whether the sampled flag is set in a W3C traceparent header, whose format is
+// version-trace-parent-flags.
 func sampled(value string) bool {
 	parts := strings.Split(value, "-")
 	if len(parts) != 4 || len(parts[3]) != 2 {

@@ -41,7 +41,8 @@ func Begin(w Options, dest string, from Peer, account, subject string, size int,
 // Only reports whether the message is only traced and must not be delivered.
 func (t *Trace) Only() bool { return t != nil && t.opts.Only }
 
-// Account and Dest return the destination of the event, and Accept its permitted encodings.
+// Account and Dest return the account and subject to which the trace event is published. Accept returns the encodings
+// that the requester accepts.
 func (t *Trace) Account() string { return t.account }
 func (t *Trace) Dest() string    { return t.dest }
 func (t *Trace) Accept() string  { return t.opts.Accept }
@@ -97,8 +98,8 @@ func (t *Trace) Sent(to Peer, account, subject, queue, why string) {
 	t.add(d)
 }
 
-// Forward records that the message is sent to another server, which sends its own event if able is set. It returns the
-// header to send, or false if the message must not be sent.
+// Forward records that the message is sent to another server. able says whether that server supports tracing and will
+// send its own event. Forward returns the header to send, or false if the message must not be sent.
 func (t *Trace) Forward(to Peer, able bool, block []byte) ([]byte, bool) {
 	d := &departure{step: now("eg"), Peer: to}
 	defer t.add(d)
@@ -120,11 +121,11 @@ func (t *Trace) Forward(to Peer, able bool, block []byte) ([]byte, bool) {
 	return block, true
 }
 
-// Redirect returns a copy of the block that makes other servers send their events to dest. It is used when the message
-// continues in another account, where the original destination has another name.
+// Redirect returns a copy of a header block that makes other servers send their trace events to dest. It is used when
+// the message crosses into another account, where the original destination subject does not reach the requester.
 func Redirect(block []byte, dest string) []byte { return with(block, HeaderDest, dest) }
 
-// storedWithin is how long an event waits for a stream's outcome.
+// storedWithin is how long a trace event is held back until a stream reports whether it stored the message.
 const storedWithin = 2 * time.Second
 
 // Storing records that a stream has received the message. The event then waits for Stored or NotStored.

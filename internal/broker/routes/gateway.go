@@ -12,12 +12,13 @@ import (
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
-// A server without JetStream reaches streams through a gateway, which is any server with JetStream. Each gateway
-// announces the subjects of its services (see broker.Account.WatchServices). The relay on the other server subscribes to
-// those of one gateway and sends it the matching messages, with the sender's permissions. Replies and consumer
-// deliveries return as ordinary routed messages.
+// A server without JetStream reaches streams through a gateway, which here means any server of the cluster with
+// JetStream. Each gateway announces the subjects that its streams listen on (see broker.Account.WatchServices). The
+// server without JetStream runs a relay, which subscribes to the subjects of one gateway and forwards matching messages
+// to it, together with the sender's permissions. Replies and consumer deliveries return as ordinary routed messages.
 //
-// A peer.KindServices frame is a sequence of operations. From a relay it is empty, and requests the full list.
+// A relay requests the full list of subjects with an empty peer.KindServices frame. A gateway's frame of that kind is a
+// sequence of operations:
 //
 //	| opReset | JSON of the aliases |    | opOn or opOff | account | subject |
 
@@ -27,8 +28,8 @@ const (
 	isRelay   = "relay"
 )
 
-// The JetStream API is relayed as one subject and never announced. In operator mode a gateway opens an account only
-// when it first needs it, which may be for that very request.
+// A relay always forwards all JetStream API subjects, without waiting for a gateway to announce them. In operator mode,
+// a gateway loads an account only on first use, so it has nothing to announce before the account's first request.
 const (
 	apiPrefix   = "$JS.API."
 	apiSubjects = apiPrefix + ">"
@@ -124,7 +125,8 @@ func (g *gateway) send(server uint64, build func([]byte) []byte) bool {
 	return g.cluster.SendPeer(server, peer.LaneRequests, peer.KindServices, build) == nil
 }
 
-// deliver passes a relayed message to the services that it was relayed for. See relay.forward for the layout.
+// deliver passes a message that a server without JetStream relayed to the streams or API handlers that it is meant for.
+// See relay.forward for the frame layout.
 func (g *gateway) deliver(_ uint64, payload []byte) error {
 	d := fields.Reader{B: payload}
 	sender, account, subscribed := d.Bytes(), string(d.Bytes()), string(d.Bytes())
@@ -145,7 +147,8 @@ func (g *gateway) deliver(_ uint64, payload []byte) error {
 	taken := a.DeliverToServices(&out, &m, func(subject string) bool {
 		return subject == subscribed || subscribed == apiSubjects && strings.HasPrefix(subject, apiPrefix)
 	})
-	// Send "no responders" from here, because the relay's subscription kept the sender's server from doing so.
+	// Send "no responders" from here. The sender's server cannot, because there the relay's subscription counts as a
+	// responder.
 	if taken == 0 && m.Reply != "" && m.Client != nil && m.Client.Traits().NoResponders && !a.Interest(m.Subject, "") {
 		a.Publish(&out, m.Reply, "", wire.NoResponders(m.Subject), nil)
 	}

@@ -105,7 +105,8 @@ func (r *relay) learn(from uint64, payload []byte) error {
 	return nil
 }
 
-// follow chooses a gateway if the current one is gone, and subscribes to exactly its services. The caller holds the lock.
+// follow chooses a new gateway if the current one is gone, and updates the relay's subscriptions to match the subjects
+// that the gateway announces. The caller holds the lock.
 func (r *relay) follow() {
 	server := r.gateway.Load()
 	if r.offers[server] == nil {

@@ -34,7 +34,8 @@ type Routes struct {
 	clients, leaves addresses
 }
 
-// interest is a subscription of a client, or of the named remote cluster behind a leaf connection.
+// interest describes a subscription that is announced to other servers. cluster is empty for a client's subscription.
+// For a subscription from a leaf connection, it names the remote cluster.
 type interest struct{ account, subject, queue, cluster string }
 
 // addresses holds the URLs that the servers advertise to clients or to leaf nodes. r.mu guards it.
@@ -92,8 +93,8 @@ func (r *Routes) Dropped() uint64 { return r.dropped.Load() }
 // peerChanged is called when a server becomes reachable or unreachable.
 func (r *Routes) peerChanged(server uint64, _ string, up bool) {
 	if up {
-		// Request the peer's interest, which was dropped when it disconnected. Also send ours, because its own request
-		// may have arrived before this server could reply.
+		// Request the peer's subscriptions, which were forgotten when it disconnected. Also send this server's, because
+		// the peer's request for them may have arrived before this server could reply.
 		r.send(server, peer.KindAskInterest, func(b []byte) []byte { return b })
 		r.sendInterest(server)
 		return
@@ -134,7 +135,7 @@ func (r *Routes) sendURLs(a *addresses, server uint64) {
 	if a.kind == peer.KindLeafURLs && !r.supportsLeaves(server) {
 		return
 	}
-	// A server that cannot be notified now asks when it is reachable again.
+	// A failed send is ignored, because the peer requests the URLs when it is reachable again.
 	r.send(server, a.kind, func(b []byte) []byte { return appendStrings(b, a.own...) })
 }
 
@@ -169,7 +170,8 @@ func (r *Routes) tellURLs(a *addresses) {
 	}
 }
 
-// changed records a change of this server's interest, and sends it to the peers that have the full interest.
+// changed records that this server gained or lost interest in a subject. It sends the change to the peers that have
+// already received this server's full list of subscriptions.
 func (r *Routes) changed(i interest, on bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -330,8 +332,8 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 	}
 }
 
-// leafCapability is the handshake capability of servers that support leaf connections. Other servers are not sent the
-// interest of leaves, because they would route messages back to the cluster that sent them.
+// leafCapability is announced in the handshake by servers that support leaf connections. Servers without it are not
+// told about subscriptions from leaf nodes, because they would route messages back to the cluster that sent them.
 const leafCapability = "leaves"
 
 func (r *Routes) supportsLeaves(server uint64) bool {
@@ -350,7 +352,8 @@ func (r *Routes) peer(server uint64) msgtrace.Peer {
 	return msgtrace.Peer{Kind: msgtrace.Router, ID: server, Name: r.cluster.PeerName(server)}
 }
 
-// readable returns an address in a form that the peer's version understands.
+// readable returns a reply address in a form that the peer understands. For an older peer, it strips the restriction on
+// who may receive the reply (see broker.Reach), which leaves a plain subject.
 func (r *Routes) readable(server uint64, address string) string {
 	if subj, reach := broker.SplitAddress(address); reach != broker.ReachAll && r.cluster.Told(server, broker.KnowsAddresses) == nil {
 		return subj

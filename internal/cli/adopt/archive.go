@@ -32,7 +32,7 @@ func (v visitor) Consumer(c *backup.Consumer) error {
 }
 
 // errStopReading stops reading a backup early, without an error.
-var errStopReading = errors.New("enough of the backup was read")
+var errStopReading = errors.New("stopped reading the backup, because the rest is not needed")
 
 // backupChunk is the size of the chunks of a backup, and backupWait is the timeout for one chunk.
 const (
@@ -91,7 +91,8 @@ func receive(ctx context.Context, sub *nats.Subscription, out io.Writer) error {
 	}
 }
 
-// upload is an io.Writer that sends an archive to cleat, which appends its messages to the copy of a stream.
+// upload is an io.Writer that sends a backup archive to cleat. The server appends the archive's messages to its copy of
+// the stream.
 type upload struct {
 	ctx  context.Context
 	side *Side

@@ -26,10 +26,11 @@ const (
 	clientsQuiet = 300 * time.Millisecond
 )
 
-// Clients lists the connections of the account on all servers of the side, except this one. total also counts the
-// connections beyond each server's page limit.
+// Clients lists the account's connections on all servers of this side, except this program's own. total also counts the
+// connections that did not fit into a server's reply.
 //
-// A fence stops writers, but a reader that stays on the fenced side keeps getting old values without an error.
+// The list lets the user find readers that were left behind: a fence stops writers, but a reader on the fenced side
+// keeps getting old values without an error.
 func (s *Side) Clients(ctx context.Context) (clients []Client, total int, err error) {
 	self, err := s.Conn.GetClientID()
 	if err != nil {

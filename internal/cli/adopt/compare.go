@@ -11,8 +11,9 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// compare compares the messages from first to last and returns how many exist on both sides. It skips a message that
-// only one side has, because it may have just been removed; prune handles those. Timestamps count only with sameTimes.
+// compare checks that the messages with sequences first to last are the same on sides a and b, and returns how many it
+// compared. A message that exists on only one side is skipped, because it may have just been deleted; prune handles
+// deletions. Timestamps are compared only if sameTimes is set.
 func compare(ctx context.Context, name string, a, b *Side, first, last uint64, sameTimes bool) (equal uint64, err error) {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
@@ -76,7 +77,8 @@ func difference(a, b *storage.Message, sameTimes bool) string {
 	return ""
 }
 
-// readRange passes the messages from first to last to use. It reads a large range from a backup.
+// readRange calls use for each message with a sequence from first to last. It reads a large range from a stream backup,
+// which is faster than requesting each message.
 func (s *Side) readRange(ctx context.Context, name string, first, last uint64, use func(*storage.Message) error) error {
 	if last < first {
 		return nil
@@ -100,7 +102,7 @@ func sameHeader(a, b []byte) bool {
 	return slices.Equal(headerLines(a), headerLines(b))
 }
 
-// headerLines returns the sorted lines of a header, without directives.
+// headerLines returns the sorted lines of a header, except the lines that directiveHeader matches.
 func headerLines(b []byte) []string {
 	lines := strings.FieldsFunc(string(b), func(r rune) bool { return r == '\r' || r == '\n' })
 	lines = slices.DeleteFunc(lines, func(l string) bool { return directiveHeader(l) || strings.HasPrefix(l, "NATS/1.0") })

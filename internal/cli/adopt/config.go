@@ -15,13 +15,15 @@ type config map[string]json.RawMessage
 
 // Metadata keys that record a stream's progress.
 const (
-	// metaFenced holds the original configuration of a fenced stream.
+	// metaFenced is the metadata key that saves a stream's original configuration while the stream is fenced (rejects
+	// writes).
 	metaFenced = "cleat.adopt.fenced"
-	// metaAdopted marks a switched stream that can be rolled back, and names the old server.
+	// metaAdopted is the metadata key that marks a stream as switched to cleat, with rollback still possible. Its value
+	// names the old server.
 	metaAdopted = "cleat.adopt.from"
-	// metaSwitched is the old stream's last sequence at the switch.
+	// metaSwitched is the metadata key for the old stream's last sequence when clients were switched to cleat.
 	metaSwitched = "cleat.adopt.at"
-	// metaReturning is the old stream's last sequence when the rollback began.
+	// metaReturning is the metadata key for the old stream's last sequence when the rollback began.
 	metaReturning = "cleat.adopt.returning"
 
 	serverMetadata = "_nats."
@@ -88,7 +90,8 @@ func (c config) with(key, value string) config {
 	return c
 }
 
-// fenceSubject is the only subject of a fenced stream. Only this program publishes to it.
+// fenceSubject returns the subject that replaces a stream's own subjects while it is fenced, so that clients' writes no
+// longer reach the stream. Only this program publishes to it.
 func fenceSubject(name string) string { return "cleat_adopt." + name }
 
 // fenced returns the configuration of the fenced stream: it accepts no writes, expires nothing, and adds no delete
@@ -130,7 +133,8 @@ func (c config) encode() []byte {
 	return b
 }
 
-// forTarget returns the configuration for the new side. A nonzero replicas overrides the replica count.
+// forTarget returns the configuration with which the stream is created in cleat. A nonzero replicas overrides the
+// replica count.
 func (c config) forTarget(replicas int) config {
 	t := maps.Clone(c)
 	delete(t, "placement") // It refers to the old side's cluster and tags.

@@ -40,11 +40,11 @@ func (s *Side) durables(ctx context.Context, name string) (all []*consumerInfo, 
 	}
 }
 
-// fencePause is added to a consumer's pause deadline while its stream is fenced, which preserves a deadline set by the
-// user.
+// fencePause is added to a consumer's pause deadline to pause the consumer while its stream is fenced. Adding to the
+// deadline, instead of replacing it, allows a deadline that the user set to be restored.
 const fencePause = 100 * 365 * 24 * time.Hour
 
-// pausedByFence reports whether a pause deadline is so distant that only a fence can have set it.
+// pausedByFence reports whether a consumer's pause deadline is so far in the future that it must include fencePause.
 func pausedByFence(until *time.Time) bool { return until != nil && time.Until(*until) > fencePause/10 }
 
 // pausedByUser returns the pause deadline that the user set, or nil.
@@ -59,8 +59,9 @@ func pausedByUser(until *time.Time) *time.Time {
 	return until
 }
 
-// pause pauses or resumes delivery to the durable consumers of a stream; acknowledgements are still processed.
-// nats-server 2.10 cannot pause, so its workers may receive messages that the new side delivers again.
+// pause pauses or resumes delivery to the durable consumers of a stream. Acknowledgements are still processed.
+// nats-server 2.10 cannot pause consumers, so its clients may receive messages that cleat delivers again after the
+// switch.
 func (s *Side) pause(ctx context.Context, name string, on bool) error {
 	if !canPause(s.Conn.ConnectedServerVersion()) {
 		return nil
@@ -89,8 +90,8 @@ func (s *Side) pause(ctx context.Context, name string, on bool) error {
 	return nil
 }
 
-// consumers returns the durable consumers with their acknowledgement state. Out-of-order acknowledgements are visible
-// only in a backup.
+// consumers returns the durable consumers with their acknowledgement state. If necessary it reads a stream backup,
+// because consumer info does not list out-of-order acknowledgements.
 func (s *Side) consumers(ctx context.Context, name string) (all []*backup.Consumer, err error) {
 	list, err := s.durables(ctx, name)
 	if err != nil {
@@ -119,7 +120,8 @@ func (s *Side) consumers(ctx context.Context, name string) (all []*backup.Consum
 	return all, nil
 }
 
-// consumerStates reads the states of n consumers from a backup. It stops at the first message once it has all of them.
+// consumerStates reads the states of n consumers from a stream backup. Once it has all n, it stops reading at the first
+// stream message.
 func (s *Side) consumerStates(ctx context.Context, name string, n int) (map[string]backup.ConsumerState, error) {
 	states := make(map[string]backup.ConsumerState)
 	err := s.snapshot(ctx, name, visitor{

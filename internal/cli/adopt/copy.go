@@ -12,10 +12,12 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// snapshotThreshold is the number of sequences above which a backup is faster than requesting single messages.
+// snapshotThreshold is the size of a sequence range above which reading a stream backup is faster than requesting each
+// message.
 const snapshotThreshold = 20_000
 
-// Follow updates the copy once, if the stream needs that and can be migrated. It returns the resulting status.
+// Follow copies the old stream's new messages to cleat once, if there are any and the stream can be migrated. It
+// returns the resulting status.
 func (m *Move) Follow(ctx context.Context) (s *Status, copied bool, err error) {
 	if s, err = m.Status(ctx); err != nil || s.Obstacle() != nil || !s.needsCopy() {
 		return s, false, err
@@ -27,8 +29,8 @@ func (m *Move) Follow(ctx context.Context) (s *Status, copied bool, err error) {
 	return s, err == nil && s.New != nil, err
 }
 
-// catchUp copies the messages that the new side lacks and returns its new last sequence. It does not propagate
-// deletions; prune does.
+// catchUp copies the messages that the new side (cleat) lacks, and returns the copy's last sequence. It does not
+// propagate deletions; prune does.
 func (m *Move) catchUp(ctx context.Context, s *Status) (last uint64, err error) {
 	var after uint64
 	if s.new != nil {
@@ -54,7 +56,7 @@ func (m *Move) catchUp(ctx context.Context, s *Status) (last uint64, err error) 
 	return state.LastSeq, m.send(ctx, s, api.RestorePart{After: after}, nil, read)
 }
 
-// send uploads the messages that read yields, up to the old side's last sequence in s.
+// send uploads the messages that read yields to cleat, up to the old stream's last sequence as recorded in s.
 func (m *Move) send(ctx context.Context, s *Status, p api.RestorePart, consumers []*backup.Consumer, read func(func(*storage.Message) error) error) error {
 	cfg, state := s.Config.forTarget(m.Replicas), s.old.State
 	if p.Last {
@@ -139,8 +141,8 @@ func prune(ctx context.Context, name string, original, copied *Side) (lost []uin
 	return lost, removed + len(gone), nil
 }
 
-// remove deletes messages by sequence. A stream that denies deletes, as buckets do, needs a purge by subject, which
-// also removes the subject's earlier messages.
+// remove deletes the messages with the sequences in gone. If the stream denies deletes, as buckets do, remove purges
+// each message's subject up to that sequence, which also removes the subject's earlier messages.
 func (s *Side) remove(ctx context.Context, cfg config, gone []uint64) error {
 	name, denied := cfg.name(), false
 	if cfg.get("deny_delete", &denied); !denied {
@@ -164,7 +166,8 @@ func ignoreNotFound(err error) error {
 	if hasCode(err, codeMessageNotFound) || hasCode(err, codeNoSequence) {
 		return nil
 	}
-	// Match on the text too, because the error for a sequence outside the stream has the same code as real failures.
+	// Match the description as well as the code. nats-server uses one code both for a message that does not exist,
+	// which is harmless here, and for real failures.
 	if e, ok := errors.AsType[*apiError](err); ok && e.ErrCode == codeDeleteFailed && (e.Description == "no message found" || e.Description == "stream store EOF") {
 		return nil
 	}

@@ -30,8 +30,8 @@ func (s *Side) fence(ctx context.Context, name string) error {
 	return s.pause(ctx, name, true)
 }
 
-// unfence reverses fence. It resumes the consumers first, so that an interruption never leaves paused consumers without
-// the fence that marks the work as unfinished.
+// unfence reverses fence, so the stream accepts writes again. It resumes the consumers before it removes the fence. If
+// it is interrupted, the remaining fence tells the next run that there is work to finish.
 func (s *Side) unfence(ctx context.Context, name string) error {
 	i, err := s.info(ctx, name, false)
 	if err != nil || i == nil {
@@ -49,9 +49,9 @@ func (s *Side) unfence(ctx context.Context, name string) error {
 
 var wrongLast = regexp.MustCompile(`wrong last sequence: (\d+)`)
 
-// barrier returns the last sequence that a fenced stream has acknowledged or will acknowledge. It publishes a message
-// whose precondition always fails: messages are processed in order, so the rejection proves that all earlier ones are
-// decided.
+// barrier waits until a fenced stream has processed all writes in flight, and returns its last sequence. It publishes a
+// probe with a precondition that always fails. The stream processes messages in order, so the probe's rejection proves
+// that every earlier write was either stored or rejected.
 func (s *Side) barrier(ctx context.Context, name string) (last uint64, err error) {
 	ask := nats.NewMsg(fenceSubject(name))
 	ask.Header.Set(nats.ExpectedLastSeqHdr, strconv.FormatInt(1<<53, 10))
@@ -65,7 +65,7 @@ func (s *Side) barrier(ctx context.Context, name string) (last uint64, err error
 		err = decode(m.Data, nil)
 		var rejection *apiError
 		if !errors.As(err, &rejection) {
-			return 0, fmt.Errorf("stream %s accepted a probe that it should have rejected: %v %s", name, err, m.Data)
+			return 0, fmt.Errorf("cannot confirm that writes to stream %s have stopped: a test message that must be rejected got an unexpected reply: %v %s", name, err, m.Data)
 		}
 		if found := wrongLast.FindStringSubmatch(rejection.Description); found != nil {
 			if last, err = strconv.ParseUint(found[1], 10, 64); err != nil {

@@ -8,7 +8,8 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
-// ignoredMetadata lists the bucket settings that only cleat acts on, with what happens without them.
+// ignoredMetadata lists the bucket settings that cleat implements and nats-server ignores, each with the effect of
+// losing the setting in a rollback.
 var ignoredMetadata = []struct{ key, effect string }{
 	{api.MetadataKeepTTL, "a put or update will remove the key's TTL"},
 	{api.MetadataEphemeral, "ephemeral keys will stay after their connection ends"},

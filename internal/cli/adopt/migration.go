@@ -14,7 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
-// Options select the old side and the streams of a migration.
+// Options select the server to migrate from (the old side) and the streams to migrate.
 type Options struct {
 	From        string   // the old server: a URL or the name of a context
 	Creds       string   // a credentials file for the old server
@@ -30,7 +30,7 @@ type Options struct {
 // DefaultProgram is the default of Options.Program.
 const DefaultProgram = "nats-server"
 
-// sourceFlags returns the flags that select the old side, without secrets.
+// sourceFlags returns the command-line flags that select the server to migrate from, without secrets.
 func (o *Options) sourceFlags() (flags []string) {
 	if len(o.Directories) == 0 {
 		flags = []string{"--from", cli.MaskURLs(o.From)}
@@ -62,8 +62,9 @@ type Migration struct {
 	offline                *offlineServers // nil unless Directories is set
 }
 
-// Open connects to the old side, after starting it if it is a set of directories. The connection settings that do not
-// identify a server or user come from connection. The caller must Close the migration.
+// Open connects to the old side, the nats-server to migrate from. If o names store directories instead of a server,
+// Open first starts nats-server on them. connection supplies the general connection settings, but not the server or the
+// user. The caller must Close the migration.
 func Open(ctx context.Context, o Options, connection *cli.Options, to *cli.Session) (_ *Migration, err error) {
 	m := &Migration{Options: o, New: newSide(to), newSession: to}
 	defer func() {
@@ -105,7 +106,8 @@ func Open(ctx context.Context, o Options, connection *cli.Options, to *cli.Sessi
 func newSide(s *cli.Session) *Side {
 	target := s.Target
 	if !slices.Contains(target.Flags, "--server") && !strings.Contains(s.URL, "@") {
-		// Name even the default server: during a migration, the shell's default is often the other side.
+		// Put --server into suggested commands even if it is the default. During a migration, the default in the user's
+		// shell is often the other server.
 		target.Flags = append([]string{"--server", s.URL}, target.Flags...)
 	}
 	return &Side{Conn: s.Conn, Prefix: kvclient.Client{Session: s}.APIPrefix(), Timeout: s.Timeout, Target: target}
@@ -121,12 +123,13 @@ func (m *Migration) Close() {
 	}
 }
 
-// Command returns the command line of an adopt subcommand between the same two sides.
+// Command returns a `cleat adopt` command line that runs subcommand against this migration's old and new servers.
 func (m *Migration) Command(subcommand string, args ...string) string {
 	return m.New.Target.Command(slices.Concat([]string{"cleat", "adopt", subcommand}, args, m.sourceFlags())...)
 }
 
-// Explain replaces a timeout with the old server's permission violation that caused it, if there was one.
+// Explain replaces a timeout error with a permission violation that the old server reported, if there was one. A denied
+// request gets no reply, so it looks like a timeout.
 func (m *Migration) Explain(err error) error {
 	if known := m.oldSession.Explain(err); known != err {
 		return oldServerError(known)
@@ -134,7 +137,8 @@ func (m *Migration) Explain(err error) error {
 	return err
 }
 
-// oldServerError replaces the hints of a connection error, because flags such as --user apply to the new side.
+// oldServerError replaces the hints in an error from connecting to the old server. The usual hints name flags such as
+// --user, which apply to the new server.
 func oldServerError(err error) error {
 	var e *cli.Error
 	if !errors.As(err, &e) {
@@ -217,7 +221,7 @@ func (m *Migration) Switch(ctx context.Context, confirm func(streams int) error)
 	return results, nil
 }
 
-// retryArgs returns the arguments that repeat the selection of streams and replicas.
+// retryArgs returns the command-line arguments that select the same streams and replica count, for a suggested retry.
 func (m *Migration) retryArgs() []string {
 	if m.Replicas == 0 {
 		return m.Streams
@@ -255,7 +259,7 @@ func (m *Migration) Rollback(ctx context.Context, confirm func(streams int) erro
 		case migrated:
 			origins = append(origins, s.move)
 		case len(m.Streams) > 0:
-			return nil, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("%s cannot be rolled back, because its phase is %q", s.Name, s.Phase)}
+			return nil, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("%s cannot be rolled back, because its migration phase is %q", s.Name, s.Phase)}
 		}
 	}
 	count := len(origins) + len(derived)
@@ -275,7 +279,8 @@ func (m *Migration) Rollback(ctx context.Context, confirm func(streams int) erro
 	return results, nil
 }
 
-// remaining narrows a selection of streams by name to those without a result.
+// remaining returns the names of the streams that have no result yet, for a suggested retry. It returns nil if the user
+// did not select streams by name.
 func (m *Migration) remaining(statuses []*Status, results []*Result) (names []string) {
 	for _, s := range statuses {
 		if len(m.Streams) > 0 && !slices.ContainsFunc(results, func(r *Result) bool { return r.Name == s.Name }) {
@@ -303,9 +308,9 @@ func (m *Migration) checkMissing(ctx context.Context) error {
 	}
 }
 
-// Finish ends the migration of the switched streams, after which they cannot be rolled back. It returns their names,
-// and those of the selected streams that the old side still serves. confirm is called with the number of streams
-// before anything changes.
+// Finish ends the migration of the streams that were switched to cleat, after which they cannot be rolled back. It
+// returns their names in finished. left names the selected streams that the old server still serves. confirm is called
+// with the number of streams before anything changes.
 func (m *Migration) Finish(ctx context.Context, confirm func(streams int) error) (finished, left []string, err error) {
 	statuses, err := m.Statuses(ctx)
 	if err != nil {

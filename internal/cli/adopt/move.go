@@ -96,7 +96,8 @@ func (m *Move) errGone() error {
 	return fmt.Errorf("the old server no longer has stream %s; if it was killed, search its log and docs/moving-from-nats-server.md for \"checksums do not match\"", m.Name)
 }
 
-// isDerived reports whether the stream mirrors or sources other streams, and must therefore be rolled back after them.
+// isDerived reports whether the stream mirrors or sources other streams. Such a stream must be rolled back after the
+// streams that it copies.
 func (s *Status) isDerived() bool { return s.IsMirror() || s.Old != nil && s.Config.hasSources() }
 
 // IsMirror reports whether the stream is a mirror.
@@ -107,11 +108,11 @@ func (s *Status) Migrated() bool {
 	return s.Phase == Switched || s.Phase == Finished || s.Phase == NewOnly
 }
 
-// needsCopy reports whether the old side has messages that the new side may still need.
+// needsCopy reports whether messages may still have to be copied from the old server to cleat.
 func (s *Status) needsCopy() bool {
 	return !s.IsMirror() && (s.Phase == New || s.Phase == Following || s.Phase == Fenced)
 }
 
-// deleteCopyCommand returns the command that deletes the stream on the new side. It names that server, because the
-// same command would delete the live stream on the old side.
+// deleteCopyCommand returns the shell command that deletes cleat's copy of the stream. The command names the cleat
+// server explicitly, because against the old server it would delete the live stream.
 func (m *Move) deleteCopyCommand() string { return m.To.Target.Command("nats", "stream", "rm", m.Name) }

@@ -20,7 +20,7 @@ import (
 )
 
 // errRoutePort is returned when another process took a route port between its selection and the start of the server.
-var errRoutePort = errors.New("its route port is not available")
+var errRoutePort = errors.New("the route port chosen for the temporary nats-server is in use")
 
 // startAttempts bounds the attempts to start the servers, each with new route ports.
 const startAttempts = 3
@@ -54,7 +54,8 @@ func startOffline(ctx context.Context, o *Options) (*offlineServers, error) {
 	}
 }
 
-// startCopies is one attempt. It makes fresh copies, because an earlier attempt may have modified its own.
+// startCopies is one attempt of startOffline. It copies the store directories again, because the servers of an earlier
+// attempt may have modified their copies.
 func startCopies(ctx context.Context, o *Options) (_ *offlineServers, err error) {
 	path, err := exec.LookPath(o.Program)
 	if err != nil {
@@ -77,7 +78,7 @@ func startCopies(ctx context.Context, o *Options) (_ *offlineServers, err error)
 	for i, from := range stores {
 		o.Log("copying %s to %s", from.dir, dir)
 		if err := from.copy(ctx, s.copyOf(i), account); err != nil {
-			return nil, fmt.Errorf("copy the directory: %w; set TMPDIR to put the copy elsewhere", err)
+			return nil, fmt.Errorf("make a temporary copy of the store directory: %w; set TMPDIR to put the copy elsewhere", err)
 		}
 	}
 	password := rand.Text()
@@ -174,8 +175,9 @@ func (s *offlineServers) config(i int, password string, routes []string) string 
 	return strings.Join(lines, "\n") + "\n"
 }
 
-// awaitCluster waits until a cluster serves its streams, and verifies that the directories of their servers contain
-// them. A server started under the wrong name would silently discard its data.
+// awaitCluster waits until the temporary nats-server cluster serves its streams. It then checks that each stream exists
+// in the directories given for a majority of its replicas. A server that was started under the wrong server_name would
+// silently discard its data.
 func (s *offlineServers) awaitCluster(ctx context.Context, side *Side, wanted []string) error {
 	if s.stores[0].system == "" {
 		return nil
@@ -183,7 +185,7 @@ func (s *offlineServers) awaitCluster(ctx context.Context, side *Side, wanted []
 	s.log("waiting for the cluster to start")
 	streams, err := side.awaitStreams(ctx, wanted)
 	if err != nil {
-		return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("the cluster did not start from its directories: %w", err),
+		return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("the nats-server cluster did not start from the --from-dir directories: %w", err),
 			Hints: []string{
 				"give the directory of every server, each with its server_name: --from-dir NAME=DIR",
 				"if some directories are lost, name the streams to migrate; a stream is intact if a majority of its replicas remains",
@@ -197,7 +199,7 @@ func (s *offlineServers) awaitCluster(ctx context.Context, side *Side, wanted []
 			}
 		}
 		if 2*found <= len(servers) {
-			return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("stream %s was on %s, but the directories given for those servers do not contain it", stream, strings.Join(servers, ", ")),
+			return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("stream %s had replicas on servers %s, but the --from-dir directories given for those servers do not contain it", stream, strings.Join(servers, ", ")),
 				Hints: []string{"check that in each --from-dir NAME=DIR, NAME is the server_name that used DIR"}}
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// readyWait is how long a restarted cluster may make no progress.
+// readyWait is how long to wait for a cluster that was started from its store directories to make progress.
 const readyWait = time.Minute
 
 // awaitStreams waits until a restarted cluster serves the wanted streams, or all streams. It returns the servers of
@@ -54,7 +54,8 @@ func (s *Side) poll(ctx context.Context, do func() error) error {
 	}
 }
 
-// replicas returns the servers of a stream. It fails unless a majority of them is current.
+// replicas returns the names of the servers that hold a stream. It fails unless a majority of them is caught up with
+// the leader.
 func (s *Side) replicas(ctx context.Context, name string) (all []string, inFiles bool, err error) {
 	var i struct {
 		Config  config `json:"config"`
@@ -81,7 +82,7 @@ func (s *Side) replicas(ctx context.Context, name string) (all []string, inFiles
 		}
 	}
 	if 2*current <= len(all) {
-		return nil, false, fmt.Errorf("only %d of %d replicas are current with the leader %s", current, len(all), i.Cluster.Leader)
+		return nil, false, fmt.Errorf("only %d of %d replicas are caught up with the leader %s", current, len(all), i.Cluster.Leader)
 	}
 	var storage string
 	i.Config.get("storage", &storage)

@@ -13,16 +13,17 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// errDuplicate is returned when the old side drops a message because it still remembers the id.
-var errDuplicate = errors.New("the old side dropped it as a duplicate")
+// errDuplicate is returned when the old server drops a replayed message because its Nats-Msg-Id is still in the
+// duplicate window.
+var errDuplicate = errors.New("the old server dropped the replayed message as a duplicate")
 
-// gapSubject is the subject of filler messages, which consume the sequences that are deleted on the new side. They are
-// purged afterwards.
+// gapSubject is the subject of filler messages. A rollback publishes one for each sequence that was deleted in cleat,
+// so that later messages keep their sequence numbers. The fillers are purged afterwards.
 const gapSubject = "cleat_adopt_gap"
 
-// forReplay returns the configuration under which a fenced stream accepts replayed messages as plain publishes, which
-// every nats-server version supports. It lifts the limits, because they would count fillers and messages that the new
-// side has already removed.
+// forReplay returns the configuration of the old, fenced stream during a rollback. With it, cleat's messages can be
+// replayed as plain publishes, which every nats-server version supports. The stream's limits are lifted, because they
+// would count filler messages (see gapSubject) and messages that cleat has already removed.
 func (c config) forReplay(last uint64) config {
 	i := maps.Clone(c)
 	if c.metadata()[metaReturning] == "" {
@@ -46,9 +47,10 @@ func (c config) forReplay(last uint64) config {
 // replayWindow is the shortest duplicate window that nats-server accepts.
 const replayWindow = 100 * time.Millisecond
 
-// replay publishes to the old side the messages that only the new side has, and returns the number of sequences stored.
-// nats-server expires message ids on a timer that can run late, so it may drop a message as a duplicate. Nothing is
-// stored after a dropped message, so replay resumes from that message.
+// replay publishes the messages that only cleat has to the old server, and returns the number of sequences stored.
+//
+// nats-server may wrongly drop a message as a duplicate, because its timer for expiring message ids can run late. No
+// later message is stored in that case, so replay resumes from the dropped message.
 func (m *Move) replay(ctx context.Context) (n uint64, err error) {
 	for moved := time.Now(); ; time.Sleep(replayWindow) {
 		stored, err := m.replayOnce(ctx)
@@ -61,7 +63,7 @@ func (m *Move) replay(ctx context.Context) (n uint64, err error) {
 	}
 }
 
-// replayOnce stops at the first message that the old side does not store.
+// replayOnce is one attempt of replay. It stops at the first message that the old server does not store.
 func (m *Move) replayOnce(ctx context.Context) (stored uint64, err error) {
 	s, err := m.Status(ctx)
 	if err != nil {
@@ -91,7 +93,8 @@ func (m *Move) replayOnce(ctx context.Context) (stored uint64, err error) {
 	return p.acked - at, err
 }
 
-// purgeGaps removes filler messages. They can reappear if the old server crashes after a rollback.
+// purgeGaps removes the filler messages of a rollback (see gapSubject). They can reappear if the old server crashes
+// after the rollback.
 func (s *Side) purgeGaps(ctx context.Context, name string) error {
 	var i info
 	if err := s.request(ctx, "STREAM.INFO."+name, map[string]string{"subjects_filter": gapSubject}, &i); err != nil || len(i.State.Subjects) == 0 {
@@ -100,7 +103,7 @@ func (s *Side) purgeGaps(ctx context.Context, name string) error {
 	return s.request(ctx, "STREAM.PURGE."+name, map[string]string{"filter": gapSubject}, nil)
 }
 
-// replayer publishes messages so that they get their original sequences.
+// replayer publishes messages to the old server so that each is stored under the sequence that it has in cleat.
 type replayer struct {
 	side   *Side
 	name   string
@@ -142,7 +145,8 @@ func (p *replayer) publish(ctx context.Context, subject string, m *storage.Messa
 		return err
 	}
 	out.Data, out.Reply = m.Data, p.sub.Subject
-	// If an earlier message is rejected, the precondition keeps this one from taking its sequence.
+	// Messages are pipelined, each with the expected last sequence as a precondition. If one is rejected, the following
+	// ones are rejected too instead of being stored under the wrong sequence.
 	outstanding := uint64(inFlight)
 	if p.counts { // Counters do not support preconditions.
 		outstanding, out.Data = 0, nil
@@ -159,8 +163,8 @@ func (p *replayer) publish(ctx context.Context, subject string, m *storage.Messa
 	return p.awaitAcks(ctx, outstanding)
 }
 
-// awaitIDExpiry waits until the old side has forgotten a message id. The new side may have stored the same id twice,
-// further apart than its duplicate window.
+// awaitIDExpiry waits, if id was already replayed, until it has left the old server's duplicate window. cleat may
+// legitimately hold two messages with one id, and a fast replay would make the second look like a duplicate.
 func (p *replayer) awaitIDExpiry(ctx context.Context, id string) error {
 	if id == "" {
 		return nil

@@ -23,9 +23,9 @@ func (m *Move) rollback(ctx context.Context) (*Result, error) {
 		}
 		return &Result{Name: m.Name, Messages: s.Old.Msgs, Last: s.Old.LastSeq, Paused: time.Since(begun)}, nil
 	case New, Following, Returned:
-		return nil, fmt.Errorf("the old side already serves stream %s", m.Name)
+		return nil, fmt.Errorf("nothing to roll back: the old server already serves stream %s", m.Name)
 	default:
-		return nil, fmt.Errorf("stream %s cannot be rolled back, because its phase is %q", m.Name, s.Phase)
+		return nil, fmt.Errorf("stream %s cannot be rolled back, because its migration phase is %q", m.Name, s.Phase)
 	}
 	if s.old == nil {
 		return nil, m.errGone()
@@ -41,7 +41,8 @@ func (m *Move) rollback(ctx context.Context) (*Result, error) {
 	}
 	cfg := s.old.Config.forReplay(s.Old.LastSeq)
 	if was, fenced, err := cfg.unfenced(); err == nil && fenced && s.new.Config.has("allow_msg_ttl") && !was.has("allow_msg_ttl") {
-		// Per-key TTLs were enabled after the switch. The old side needs them for the replay, and cannot disable them again.
+		// Per-key TTLs were enabled in cleat after the switch, so the old stream needs them to accept the replay. They
+		// cannot be disabled again, so enable them in the saved original configuration too.
 		was.set("allow_msg_ttl", true)
 		cfg = cfg.with(metaFenced, string(was.encode()))
 		cfg.set("allow_msg_ttl", true)
@@ -68,7 +69,7 @@ func (m *Move) rollback(ctx context.Context) (*Result, error) {
 	}
 	begun := time.Now()
 	if err := m.To.fence(ctx, m.Name); err != nil {
-		return nil, fmt.Errorf("cannot stop writes on the new side: %w", err)
+		return nil, fmt.Errorf("cannot stop writes to the stream in cleat: %w", err)
 	}
 	rest, err := m.syncOldSide(ctx, through)
 	if err != nil {
@@ -83,8 +84,8 @@ func (m *Move) rollback(ctx context.Context) (*Result, error) {
 	return &Result{Name: m.Name, Messages: s.Old.Msgs, Last: s.Old.LastSeq, Compared: compared + rest, Paused: time.Since(begun)}, nil
 }
 
-// syncOldSide makes the old side equal to the new one while both are fenced, and compares the messages after sequence
-// from.
+// syncOldSide makes the old stream equal to the one in cleat while both reject writes. It then compares the messages
+// after sequence from.
 func (m *Move) syncOldSide(ctx context.Context, from uint64) (compared uint64, err error) {
 	for range quiesceAttempts {
 		last, err := m.To.barrier(ctx, m.Name)
@@ -102,7 +103,7 @@ func (m *Move) syncOldSide(ctx context.Context, from uint64) (compared uint64, e
 			return 0, err
 		}
 		if len(lost) > 0 {
-			return 0, fmt.Errorf("the old side lacks %d messages of stream %s, starting at sequence %d", len(lost), m.Name, lost[0])
+			return 0, fmt.Errorf("the rollback is incomplete: the old server lacks %d messages of stream %s, starting at sequence %d", len(lost), m.Name, lost[0])
 		}
 		if compared, err = compare(ctx, m.Name, m.From, m.To, from+1, last, false); err != nil {
 			return 0, err
@@ -114,8 +115,8 @@ func (m *Move) syncOldSide(ctx context.Context, from uint64) (compared uint64, e
 	return 0, m.errStillChanging()
 }
 
-// fenceRestarted fences an old stream that was never fenced, because it was migrated from a copy of its directory. It
-// fails if the stream has accepted writes since.
+// fenceRestarted fences the old stream before a rollback. It is needed if the stream was migrated from a copy of its
+// store directory, which left the original unfenced. It fails if the original has accepted writes since the migration.
 func (m *Move) fenceRestarted(ctx context.Context, s *Status) (*Status, error) {
 	if _, fenced, err := s.old.Config.unfenced(); fenced || err != nil {
 		return s, err
@@ -128,13 +129,14 @@ func (m *Move) fenceRestarted(ctx context.Context, s *Status) (*Status, error) {
 		return nil, fmt.Errorf("old side: %w", err)
 	}
 	if at := s.new.Config.metadata()[metaSwitched]; at != strconv.FormatUint(last, 10) {
-		return nil, errors.Join(m.From.unfence(ctx, m.Name), fmt.Errorf("stream %s diverged: it was migrated at sequence %s, but the old side has since advanced to %d", m.Name, at, last))
+		return nil, errors.Join(m.From.unfence(ctx, m.Name), fmt.Errorf("stream %s diverged: it was migrated at sequence %s, but the old server has since accepted writes up to sequence %d", m.Name, at, last))
 	}
 	return m.Status(ctx)
 }
 
-// rollbackMirror marks the new side's mirror as rolled back. The old side's mirror has kept following its origin, so it
-// only needs its gap fillers purged.
+// rollbackMirror rolls back a mirror stream. No replay is needed, because the mirror on the old server has kept
+// following its origin. It purges the filler messages that the old mirror copied from the origin (see gapSubject), and
+// marks the mirror in cleat as rolled back.
 func (m *Move) rollbackMirror(ctx context.Context, s *Status) (*Result, error) {
 	for begun := time.Now(); time.Since(begun) < m.From.Timeout; {
 		var i struct {

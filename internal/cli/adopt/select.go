@@ -39,7 +39,7 @@ func selectStreams(ctx context.Context, from *Side, wanted []string) ([]string, 
 	return names, nil
 }
 
-// missingOnOldSide lists the selected streams that were switched and that the old side no longer has.
+// missingOnOldSide lists the selected streams that were switched to cleat and no longer exist on the old server.
 func missingOnOldSide(ctx context.Context, from, to *Side, wanted []string) (missing []string, err error) {
 	there, err := from.names(ctx)
 	if err != nil {

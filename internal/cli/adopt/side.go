@@ -14,7 +14,8 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// Side is one account on the old or the new server or cluster.
+// Side is one end of a migration: an account on the old nats-server, or on cleat (the new side). Either may be a
+// cluster.
 type Side struct {
 	Conn    *nats.Conn
 	Prefix  string        // of the JetStream API, including the final dot
@@ -133,7 +134,8 @@ func (s *Side) names(ctx context.Context) (names []string, err error) {
 	}
 }
 
-// inFlight bounds the concurrent small requests, well below the level at which a server drops them.
+// inFlight bounds the number of concurrent API requests. It is well below the number at which a server starts to drop
+// requests.
 const inFlight = 256
 
 // requestEach sends n requests, inFlight at a time, and passes the replies to answer in order.
@@ -179,7 +181,7 @@ func (s *Side) requestEach(ctx context.Context, n int, request func(i int) (subj
 	return nil
 }
 
-// messages passes the existing messages from first to last to use, in order.
+// messages calls use, in order, for each stored message with a sequence from first to last.
 func (s *Side) messages(ctx context.Context, name string, first, last uint64, use func(*storage.Message) error) error {
 	first = max(first, 1) // An empty stream reports 0 as its first sequence.
 	if last < first {

@@ -39,18 +39,18 @@ func (m *Move) prepare(ctx context.Context) (*prepared, error) {
 const quiesceAttempts = 50
 
 func (m *Move) errStillChanging() error {
-	return fmt.Errorf("stream %s keeps changing although it is fenced: stop the clients that remove its messages, then retry", m.Name)
+	return fmt.Errorf("stream %s keeps changing although writes to it are blocked: stop the clients that remove its messages, then retry", m.Name)
 }
 
 // restartsMax bounds how often an incomplete copy is deleted and restarted.
 const restartsMax = 3
 
-// fenceAndSwitch fences the old side, completes and verifies the copy, and activates it. compared is the number of
-// messages that prepare has already verified, and through is the last sequence among them.
+// fenceAndSwitch stops writes to the old stream, completes and verifies the copy in cleat, and makes the copy writable.
+// compared is the number of messages that prepare has already verified, and through is the last sequence among them.
 func (m *Move) fenceAndSwitch(ctx context.Context, compared, through uint64) (*Result, error) {
 	begun := time.Now()
 	if err := m.From.fence(ctx, m.Name); err != nil {
-		return nil, fmt.Errorf("cannot stop writes on the old side: %w", err)
+		return nil, fmt.Errorf("cannot stop writes to the stream on the old server: %w", err)
 	}
 	r := &Result{Name: m.Name, Compared: compared}
 	for tries := 0; ; tries++ {
@@ -63,7 +63,7 @@ func (m *Move) fenceAndSwitch(ctx context.Context, compared, through uint64) (*R
 			return nil, err
 		}
 		if s.Phase != Fenced {
-			return nil, fmt.Errorf("stream %s unexpectedly entered the phase %q: check that no other adopt command is running", m.Name, s.Phase)
+			return nil, fmt.Errorf("stream %s unexpectedly entered the migration phase %q: check that no other adopt command is running", m.Name, s.Phase)
 		}
 		if _, err := m.catchUp(ctx, s); err != nil {
 			return nil, err
@@ -112,7 +112,7 @@ func (m *Move) sameState(ctx context.Context) (bool, error) {
 	return s.Old.Msgs == s.New.Msgs && s.Old.LastSeq == s.New.LastSeq && (s.Old.Msgs == 0 || s.Old.FirstSeq == s.New.FirstSeq), nil
 }
 
-// activate gives the copy its consumers and its real configuration, which makes it writable.
+// activate makes the copy in cleat writable, by giving it the original stream's configuration and consumers.
 func (m *Move) activate(ctx context.Context, r *Result, begun time.Time) error {
 	s, err := m.Status(ctx)
 	if err != nil {
@@ -156,8 +156,8 @@ func (m *Move) recreateMirror(ctx context.Context) (*Result, error) {
 // prepared records how many messages prepare compared, and up to which sequence.
 type prepared struct{ Compared, Last uint64 }
 
-// switchOver switches a prepared stream. It is safe to retry after any failure, and returns a nil result if the stream
-// was already switched.
+// switchOver makes cleat serve a stream that prepare has copied. It is safe to retry after any failure. The result is
+// nil if the stream was already switched.
 func (m *Move) switchOver(ctx context.Context, p *prepared) (*Result, error) {
 	s, err := m.Status(ctx)
 	switch {

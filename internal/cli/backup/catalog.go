@@ -18,7 +18,7 @@ import (
 // requestsMax bounds the concurrent requests for small files.
 const requestsMax = 16
 
-// catalog holds the head (commit record) of every backup in a target.
+// catalog holds the head (commit record) of every backup in a target, which is a directory or an S3 prefix.
 type catalog struct {
 	heads   []*head // by ID
 	damaged map[string]*DamageError
@@ -47,7 +47,7 @@ func (s *Store) catalog(ctx context.Context) (*catalog, error) {
 	return c, nil
 }
 
-// readHead returns nil for a directory without committed files.
+// readHead reads the head (commit record) of backup id. It returns nil if the backup has not committed any files.
 func (s *Store) readHead(ctx context.Context, id string) (*head, error) {
 	h, name := new(head), id+"/"+headName
 	err := readRecord(ctx, s.Target, name, h)
@@ -81,7 +81,7 @@ func (c *catalog) committed() []*head {
 	return heads
 }
 
-// parentOf returns the head of h's parent, which h must have.
+// parentOf returns the head of the backup that h continues. h must have a parent.
 func (c *catalog) parentOf(h *head) (*head, error) {
 	p := c.find(h.Parent.ID)
 	switch d := c.damaged[h.Parent.ID]; {
@@ -128,7 +128,8 @@ type edit struct {
 	checkpoint time.Time
 }
 
-// configAt returns the configuration at the last checkpoint before a time. The zero time is the end of the segment.
+// configAt returns the stream's configuration as of the last checkpoint at or before t. A zero t selects the latest
+// configuration in the segment.
 func (s *segment) configAt(t time.Time) *api.StreamConfig {
 	for _, e := range slices.Backward(s.edits) {
 		if t.IsZero() || !e.checkpoint.After(t) {

@@ -20,7 +20,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// Store is a backup target together with the encryption keys for its data files.
+// Store is a backup location (a directory or S3) together with the encryption keys for its data files.
 type Store struct {
 	Target Target
 
@@ -153,7 +153,7 @@ func (v *visitor) Consumer(c *archive.Consumer) error {
 	return nil
 }
 
-// Removed occurs only in the archives of nats-server 2.14 and older.
+// Removed rejects the archive, because only nats-server 2.14 and older write records of removed messages.
 func (v *visitor) Removed(uint64) error {
 	return errors.New("the server sent an archive in an old format: back up cleat servers only")
 }

@@ -20,7 +20,8 @@ import (
 	"github.com/cleatkv/cleat/internal/cli/lock"
 )
 
-// LockBucket holds the locks of followers. A backup of the whole account omits it.
+// LockBucket holds the locks that elect one `cleat backup --follow` process per backup target. A backup of the whole
+// account omits this bucket.
 const LockBucket = "cleat-backup"
 
 const (
@@ -30,7 +31,8 @@ const (
 	standbyRefresh         = time.Minute
 )
 
-// Follower backs up continuously while it holds the lock of its target.
+// Follower backs up streams continuously. Several may run for one backup target, and the one that holds the target's
+// lock does the work.
 type Follower struct {
 	Store   *Store
 	Session *cli.Session
@@ -43,7 +45,8 @@ type Follower struct {
 	gaps     atomic.Int64
 }
 
-// Run follows until ctx is done, and then writes a last checkpoint. It fails only if the follower cannot start.
+// Run backs up continuously until ctx is done, and then writes a last checkpoint. It fails only if the follower cannot
+// start.
 func (f *Follower) Run(ctx context.Context) error {
 	f.Selection = normalize(f.Selection)
 	if err := f.refresh(ctx); err != nil {
@@ -106,8 +109,8 @@ func (f *Follower) noteComplete(at time.Time) {
 	}
 }
 
-// lead waits for the lock and follows while it holds it. The lock only saves work: two followers cannot damage a
-// backup, because each writes its own directory.
+// lead acquires the target's lock and backs up for as long as it holds the lock. The lock only avoids duplicate work.
+// Two followers cannot damage a backup, because each writes to its own directory.
 func (f *Follower) lead(ctx context.Context) error {
 	if err := f.createLockBucket(ctx); err != nil {
 		return fmt.Errorf("create bucket %s for the lock: %w", LockBucket, f.Session.Explain(err))
@@ -161,8 +164,9 @@ func (f *Follower) createLockBucket(ctx context.Context) error {
 	return err
 }
 
-// follow writes checkpoints until stop is closed or the target fails. Each periodic full copy is made by a second
-// writer, which runs alongside the current one and replaces it once their time ranges overlap.
+// follow writes checkpoints until stop is closed or a write to the target fails. When a periodic full copy is due, a
+// second writer makes it while the current writer continues. The second writer takes over once their time ranges
+// overlap, so no point in time is left uncovered.
 func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 	w, err := f.takeOver(ctx)
 	if err != nil {
@@ -236,16 +240,17 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 	}
 }
 
-// step writes one checkpoint. failed is set if some data could not be read from the servers. err is fatal to the
-// writer.
+// step writes one checkpoint. failed is set if some data could not be read from the servers. If err is set, w must not
+// be used again.
 func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
 	v, err := w.source.survey(ctx, f.Selection)
 	if err != nil {
 		return err, ctx.Err()
 	}
 	if len(v.streams) == 0 && (len(w.head.Streams) > 0 || !w.previous.IsZero()) {
-		// The cluster may have lost its data. An empty checkpoint would become the state that a restore prefers.
-		return errors.New("the server reports no streams; no empty checkpoint is written, so a restore still uses the previous one"), nil
+		// Having no streams may mean that the cluster lost its data. Skip the checkpoint, because a restore uses the
+		// newest one and would then restore nothing.
+		return errors.New("the server reports no streams; skipped this backup checkpoint, so that a restore still uses the previous one"), nil
 	}
 	gaps := w.head.GapCount
 	failures, err := w.checkpoint(ctx, v)
@@ -259,7 +264,8 @@ func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
 	return nil, nil
 }
 
-// takeOver returns a writer that continues the latest chain if possible, and otherwise one that starts with a full copy.
+// takeOver returns a writer that appends incremental changes to the latest backup if possible. Otherwise the writer
+// starts with a full copy.
 func (f *Follower) takeOver(ctx context.Context) (*writer, error) {
 	c, err := f.Store.catalog(ctx)
 	if err != nil {
@@ -289,7 +295,8 @@ func (f *Follower) takeOver(ctx context.Context) (*writer, error) {
 	return w, nil
 }
 
-// resume makes w the child of a backup. It reads the chain to rebuild the models, which also verifies it.
+// resume makes w continue backup h. It reads h and its ancestors to rebuild each stream's model, which also verifies
+// their files.
 func (w *writer) resume(ctx context.Context, c *catalog, h *head) error {
 	line, err := w.store.timeline(ctx, c, h)
 	if err != nil {

@@ -32,7 +32,8 @@ func newID(now time.Time) string {
 
 func manifestName(id string, index int) string { return fmt.Sprintf("%s/manifest-%08d", id, index) }
 
-// head is the commit record of a backup. All times but Started are from the servers' clocks.
+// head is the commit record of a backup. Started is from the backup client's clock, and all other times are from the
+// servers' clocks.
 type head struct {
 	ID         string    `json:"id"`
 	Started    time.Time `json:"started"`
@@ -52,8 +53,8 @@ type head struct {
 	Gaps      []Gap             `json:"gaps,omitempty"`
 }
 
-// parent identifies the prefix of an earlier backup that this backup continues. A follower that lost the lock may have
-// appended more to the earlier backup.
+// parent identifies the earlier backup that this backup continues, and how many of its manifests are included. The
+// count is needed because the process that wrote the earlier backup may have appended more after it lost the lock.
 type parent struct {
 	ID        string `json:"id"`
 	Manifests int    `json:"manifests"`
@@ -67,7 +68,7 @@ type Gap struct {
 	Reason string    `json:"reason"`
 }
 
-// manifest is a checkpoint. A stream that it does not mention is unchanged up to Time.
+// manifest records one checkpoint of a backup. A stream that it does not list had no changes up to Time.
 type manifest struct {
 	Backup  string    `json:"backup"`
 	Index   int       `json:"index"`
@@ -87,7 +88,7 @@ type update struct {
 	Config *api.StreamConfig `json:"config,omitempty"` // after a change that increments can continue; see continues
 }
 
-// base is a state of a stream that depends on no earlier file.
+// base is the starting state of a stream in a backup, to which later incremental files are applied.
 type base struct {
 	Config  api.StreamConfig `json:"config"`
 	Created time.Time        `json:"created"`
@@ -95,8 +96,8 @@ type base struct {
 	Full    *file            `json:"full,omitempty"` // nil for a mirror, and for a stream that is followed from its creation
 }
 
-// file describes a data file with revisions in (After, Last]. An increment holds every revision in that range; a full
-// copy may not.
+// file describes a data file with revisions in (After, Last]. An incremental file holds every revision in that range. A
+// full copy lacks the revisions that the stream had already removed.
 type file struct {
 	Name      string    `json:"name"`
 	Size      int64     `json:"size"`

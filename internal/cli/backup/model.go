@@ -14,11 +14,12 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// model predicts which revisions a stream stores, from its messages alone: history, rollups, limits and expiry.
+// model computes which revisions a stream still stores, by applying the stream's history limit, rollups, size limits
+// and expiry to its messages.
 //
-// A restore uses it to select the revisions of a moment. The follower runs the same model and compares it with the
-// server at every checkpoint. That detects removals that no consumer reports, such as a stream purge, and any error of
-// the model itself, including a collision of subject hashes.
+// A restore uses the model to select the revisions that existed at a point in time. A continuous backup runs the same
+// model and compares it with the server at every checkpoint. A mismatch reveals removals that consumers do not see,
+// such as a stream purge, and errors in the model itself, such as a collision of subject hashes.
 type model struct {
 	config *api.StreamConfig
 
@@ -47,12 +48,13 @@ func newModel(config *api.StreamConfig) *model {
 	return m
 }
 
-// load adds a message of a full copy, which removes nothing.
+// load adds a message that was read from a full copy. Unlike apply, it enforces no limits and so removes no messages.
 func (m *model) load(msg *storage.Message) {
 	m.link(entry{seq: msg.Seq, subject: xxh3.HashString(msg.Subject), due: m.due(msg), size: uint32(msg.Size())})
 }
 
-// apply adds the next revision. It reports false if the effect cannot be predicted.
+// apply adds the next revision and removes the messages that it displaces. It returns false for a rollup of a wildcard
+// subject, whose effect the model cannot compute.
 func (m *model) apply(msg *storage.Message) bool {
 	c, key := m.config, xxh3.HashString(msg.Subject)
 	m.expire(msg.Time)
@@ -85,7 +87,8 @@ func (m *model) expire(now int64) {
 	}
 }
 
-// matches reports whether a server's state at a time is the predicted one. The server may lag in expiring messages.
+// matches reports whether the server's message count at the given time agrees with the model. A higher count is
+// accepted if messages can expire, because the server may remove them late.
 func (m *model) matches(state *api.StreamState, at time.Time) bool {
 	m.expire(at.UnixNano())
 	return state.Msgs == m.count || state.Msgs > m.count && (m.config.MaxAge > 0 || m.config.AllowMsgTTL)
@@ -159,7 +162,7 @@ func (m *model) remove(i int32) {
 	}
 }
 
-// compact drops dead entries in place once they are a third of all.
+// compact frees the entries of removed messages once they make up a third of all entries.
 func (m *model) compact() {
 	if dead := uint64(len(m.entries)) - m.count; dead <= 64 || dead < m.count/2 {
 		return
@@ -174,7 +177,8 @@ func (m *model) compact() {
 	}
 }
 
-// expiryHeap orders indexes of entries, including dead ones, by their due time.
+// expiryHeap holds indexes into the model's entries, ordered by expiry time. It may include entries that were already
+// removed.
 type expiryHeap struct {
 	model   *model
 	indexes []int32

@@ -34,7 +34,8 @@ type planner struct {
 	nextBackup time.Time // the start of the first backup after the time
 }
 
-// plan consults the backups from the newest to the oldest. An older one supplies only what the newer ones lack.
+// plan chooses a restore point for each selected stream. It searches the backups from newest to oldest, and uses an
+// older backup only for streams that the newer ones cannot restore.
 func (s *Store) plan(ctx context.Context, c *catalog, o *RestoreOptions) ([]*point, error) {
 	heads, err := s.candidates(c, o)
 	if err != nil {
@@ -135,7 +136,7 @@ func (p *planner) wants(name string) bool {
 	return !p.decided[name] && (pending || !p.closed)
 }
 
-// consult looks in one backup chain for the restore points of the streams that have none yet.
+// consult searches one backup and its ancestors for the restore points that the plan still lacks.
 func (p *planner) consult(h *head, line *timeline) error {
 	for _, name := range line.missed {
 		if p.wants(name) && p.problems[name] == nil {
@@ -165,8 +166,8 @@ func (p *planner) consult(h *head, line *timeline) error {
 	return nil
 }
 
-// locate returns the requested point of a stream in one chain. Without one, err says why, and absent is true if the
-// stream did not exist at the time.
+// locate finds a stream's restore point for the requested time in one backup and its ancestors. If there is none, err
+// says why, and absent reports whether the stream did not exist at that time.
 func (p *planner) locate(h *head, name string, segments []*segment) (at *point, absent bool, err error) {
 	i := len(segments) - 1
 	for !p.To.IsZero() && i >= 0 && segments[i].Time.After(p.To) {
@@ -210,13 +211,14 @@ func (p *planner) locate(h *head, name string, segments []*segment) (at *point, 
 	return at, false, nil
 }
 
-// files returns the data files that a point needs, in order.
+// files returns the data files that must be read, in order, to restore the stream to p.
 func (p *point) files() (files []*file) {
 	if p.segment.Full != nil {
 		files = append(files, p.segment.Full)
 	}
 	for _, c := range p.segment.changes {
-		// A write that was in flight at a checkpoint is in the next increment, with an earlier time.
+		// A file from after the cutoff is needed too if its first message is not after the cutoff. That happens when a
+		// write was in flight during the previous checkpoint.
 		if p.cutoff.IsZero() || !c.checkpoint.After(p.cutoff) || c.Messages > 0 && !c.FirstTime.After(p.cutoff) {
 			files = append(files, c.file)
 		}
@@ -224,7 +226,7 @@ func (p *point) files() (files []*file) {
 	return files
 }
 
-// state is a stream at a point, without the contents of its messages.
+// state describes a stream at a restore point: its revisions and consumers, but not the message contents.
 type state struct {
 	model     *model // nil: all messages of the full copy
 	consumers []*archive.Consumer
@@ -232,7 +234,8 @@ type state struct {
 	lastTime  int64 // 0 if the last revision is in the full copy
 }
 
-// replay reads and checks the files of a point. It builds a model if there are increments or if the caller needs one.
+// replay reads and verifies the data files of a restore point. It builds a model of the stored revisions if there are
+// incremental files, or if needModel is set.
 func (s *Store) replay(ctx context.Context, p *point, needModel bool) (*state, error) {
 	st, seg, files := new(state), p.segment, p.files()
 	if needModel || seg.Full == nil || len(files) > 1 {

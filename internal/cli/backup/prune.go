@@ -15,8 +15,9 @@ import (
 // activeFor is how long after its last update a backup is assumed to be still in use by a writer.
 const activeFor = 24 * time.Hour
 
-// Prune deletes the backups that ended before now minus keep and returns them. It keeps the newest complete backup of
-// each selection, backups that may still be written, and the ancestors of all that it keeps.
+// Prune deletes the backups that ended more than keep before now, and returns them. It never deletes the newest
+// complete backup of each set of selected streams, a backup that may still be being written, or a backup on which a
+// kept one depends.
 func (s *Store) Prune(ctx context.Context, now time.Time, keep time.Duration, dryRun bool) ([]Summary, error) {
 	c, err := s.catalog(ctx)
 	if err != nil {
@@ -65,7 +66,8 @@ func (s *Store) Prune(ctx context.Context, now time.Time, keep time.Duration, dr
 			return nil, errPruneDamaged(r.Damage[0])
 		}
 	}
-	// Children go first, so that an interrupted prune leaves no broken chain.
+	// Delete each backup before the backup that it depends on, so that an interrupted prune leaves none without its
+	// parent.
 	slices.SortFunc(doomed, func(a, b *head) int { return cmp.Compare(len(retain(b)), len(retain(a))) })
 	for _, h := range doomed {
 		if !dryRun {
@@ -83,7 +85,8 @@ func errPruneDamaged(d *DamageError) error {
 		Hints: []string{"create a new backup, and then delete the directory of the damaged one"}}
 }
 
-// delete first marks a backup as incomplete and removes its head last, so that it never looks complete or damaged.
+// delete removes a backup. It marks the backup as incomplete first and removes its head (commit record) last, so that a
+// partly deleted backup looks neither complete nor damaged.
 func (s *Store) delete(ctx context.Context, id string) error {
 	if err := writeRecord(ctx, s.Target, id+"/"+headName, &head{ID: id}); err != nil {
 		return err

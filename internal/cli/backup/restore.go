@@ -21,7 +21,8 @@ import (
 )
 
 const (
-	// DefaultBump is far more revisions than a bucket gets between a backup and a restore.
+	// DefaultBump is how far a restore advances a bucket's revision by default, so that revisions issued after the
+	// backup are not reused. It is far more than the writes that a bucket receives between a backup and a restore.
 	DefaultBump = 1_000_000_000
 
 	revisionLimit = 1 << 53 // JavaScript clients cannot represent revisions from here on
@@ -198,7 +199,8 @@ func (j *job) configure(o *RestoreOptions) error {
 		return nil
 	}
 	if c.Name = kv.StreamName(o.As); c.Name != j.name && c.Mirror == nil {
-		// These settings name the original bucket's subjects, and a copy must not publish in its place.
+		// A bucket that is restored under a new name gets its own subjects. Drop the sources, republish and transform
+		// settings, because they name the original bucket's subjects and the copy must not publish there.
 		c.Subjects, c.Sources, c.Republish, c.SubjectTransform = []string{kv.Subject(o.As, ">")}, nil, nil, nil
 	}
 	return nil
@@ -285,7 +287,8 @@ func (j *job) adapt(c *archive.Consumer, rename func(string) string) *archive.Co
 		config.Replicas = 0 // Inherit the stream's replica count.
 	}
 	if j.name != j.config.Name && config.DeliverSubject != "" {
-		// The original consumer's subscribers must not receive the copy's messages.
+		// Give the restored consumer a new deliver subject, so that subscribers of the original consumer do not receive
+		// messages from the renamed copy.
 		config.DeliverSubject = strings.Join([]string{nats.InboxPrefix + "restored", j.config.Name, config.Durable}, ".")
 	}
 	return c

@@ -113,7 +113,8 @@ func (t *s3Target) String() string { return t.name }
 
 func (t *s3Target) key(name string) string { return path.Join(t.prefix, name) }
 
-// create spools to a temporary file, so that an upload can be retried and a slow one does not stall the server.
+// create buffers the file in a local temporary file before uploading it. The upload can then be retried, and a slow
+// upload does not stall the server that is sending the data.
 func (t *s3Target) create(name string) (upload, error) {
 	f, err := os.CreateTemp("", "cleat-backup-")
 	if err != nil {

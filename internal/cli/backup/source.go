@@ -97,8 +97,8 @@ func (s source) survey(ctx context.Context, selection []string) (*survey, error)
 	return v, nil
 }
 
-// consumers returns the durable consumers of a stream whose last revision is last. Only the ack floor is exact, so a
-// restored consumer receives everything above it again.
+// consumers returns the durable consumers of a stream. last is the stream's last revision. Individual acknowledgements
+// above a consumer's ack floor are not saved, so a restored consumer receives those messages again.
 func (s source) consumers(ctx context.Context, name string, last uint64) (all []*archive.Consumer, err error) {
 	for offset := 0; ; {
 		var page struct {

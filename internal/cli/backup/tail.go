@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// Between checkpoints each tail may buffer tailBytes, and more while all tails together hold less than bufferBytes.
-	// Beyond that, flow control leaves the changes on the server.
+	// Between checkpoints, each tail (a reader of one stream's changes) may always buffer tailBytes. It may buffer more
+	// while the total of all tails is below bufferBytes. Beyond that, flow control pauses delivery.
 	tailBytes   = 256 << 10
 	bufferBytes = 48 << 20
 
@@ -29,12 +29,12 @@ const (
 )
 
 var (
-	errSkipped     = errors.New("the server no longer has some revisions")
+	errSkipped     = errors.New("the server removed some revisions before they were backed up")
 	errInterrupted = errors.New("the consumer was interrupted")
 )
 
-// tail receives the revisions of a stream through an ephemeral consumer. It yields only consecutive revisions, so
-// completeness does not depend on what the server reports about skips.
+// tail receives the new revisions of a stream through an ephemeral consumer. It checks that the revisions are
+// consecutive, so it detects a missing one even if the server does not report the gap.
 type tail struct {
 	source   source
 	stream   string
@@ -55,7 +55,7 @@ type tail struct {
 	}
 }
 
-// startTail receives the revisions after a given one. The caller must stop the tail.
+// startTail starts to receive the stream's revisions that are greater than after. The caller must stop the tail.
 func startTail(ctx context.Context, s source, stream string, after uint64, buffered *atomic.Int64) (*tail, error) {
 	t := &tail{source: s, stream: stream, name: "cleat-backup-" + nuid.Next(), buffered: buffered,
 		arrived: make(chan struct{}, 1), taken: make(chan struct{}, 1), stopped: make(chan struct{})}
@@ -143,8 +143,8 @@ func wake(c chan struct{}) {
 	}
 }
 
-// next returns the next revision, which the caller knows to exist. It fails with errSkipped if the server cannot
-// deliver it. After any error the tail is useless.
+// next returns the next revision. The caller must know that this revision was written. next fails with errSkipped if
+// the server no longer has it. After any error, the tail must not be used again.
 func (t *tail) next(ctx context.Context) (*storage.Message, error) {
 	for silences := 0; ; {
 		t.mu.Lock()
@@ -190,7 +190,8 @@ func (t *tail) next(ctx context.Context) (*storage.Message, error) {
 	}
 }
 
-// encodeHeader returns a header block. The client library does not keep the order of different names.
+// encodeHeader encodes h as a NATS header block. The lines may not be in their original order, because nats.Header is a
+// map.
 func encodeHeader(h nats.Header) []byte {
 	if len(h) == 0 {
 		return nil

@@ -31,12 +31,12 @@ type track struct {
 	broken    error             // why the stream needs a new full copy
 
 	tail *tail
-	// The increment in progress. It outlives a checkpoint that fails to reach the stream.
+	// The incremental file that is being written. It stays open across a checkpoint that could not read the stream.
 	out     *fileWriter
 	archive *archive.Writer
 }
 
-// breakError is a reason why increments cannot continue a stream.
+// breakError says why a stream's backup cannot continue incrementally and needs a new full copy.
 type breakError struct{ error }
 
 // targetError is a failure to write to the target. It ends the backup, unlike the failure of one stream.
@@ -46,7 +46,8 @@ func (e targetError) Unwrap() error { return e.error }
 
 const noConsumers = "null"
 
-// hasIncrements is false for streams whose acknowledgements remove messages, and for mirrors.
+// hasIncrements reports whether a stream can be backed up incrementally. Mirrors cannot, nor can streams in which an
+// acknowledgement removes the message.
 func hasIncrements(c *api.StreamConfig) bool {
 	return c.Retention == api.LimitsRetention && c.Mirror == nil
 }
@@ -56,8 +57,8 @@ func storedConfig(c api.StreamConfig) api.StreamConfig {
 	return c
 }
 
-// continues reports whether increments can continue across a change of the configuration. That holds for settings that
-// decide neither which messages stay in the stream nor how a restore reads them.
+// continues reports whether a stream's backup can continue incrementally after its configuration changed. It can if the
+// changed settings affect neither which messages the stream keeps nor how a restore reads them.
 func continues(from, to api.StreamConfig) bool {
 	for _, c := range []*api.StreamConfig{&from, &to} {
 		c.Description, c.Replicas, c.Placement, c.MaxConsumers, c.Republish = "", 0, nil, 0, nil
@@ -98,7 +99,8 @@ func (t *track) close() {
 	}
 }
 
-// copyStream takes a full copy of a stream. For a follower, the returned track is already tailing the later revisions.
+// copyStream takes a full copy of a stream. In a continuous backup, the returned track is already receiving the
+// revisions after the copy.
 func (w *writer) copyStream(ctx context.Context, name string) (_ *track, err error) {
 	info, err := w.source.info(ctx, name)
 	if err != nil {
@@ -151,7 +153,7 @@ func (w *writer) copyStream(ctx context.Context, name string) (_ *track, err err
 	case err != nil:
 		return nil, err
 	case v.messages != snap.State.Msgs:
-		return nil, fmt.Errorf("the copy has %d of %d messages", v.messages, snap.State.Msgs)
+		return nil, fmt.Errorf("the full copy of the stream is incomplete: received %d of %d messages", v.messages, snap.State.Msgs)
 	}
 	t.out.Messages, t.out.Last = v.messages, t.last
 	if t.base.Full, err = t.commitFile(ctx); err != nil {
@@ -170,7 +172,8 @@ func (t *track) commitFile(ctx context.Context) (*file, error) {
 	return f, nil
 }
 
-// advance writes the changes up to the state in info. The file is nil if there are none.
+// advance writes the stream's changes, up to the last revision in info, to an incremental file. It returns a nil file
+// if there are no changes.
 func (w *writer) advance(ctx context.Context, t *track, info *api.StreamInfo) (*file, error) {
 	state := &info.State
 	switch {
@@ -183,18 +186,18 @@ func (w *writer) advance(ctx context.Context, t *track, info *api.StreamInfo) (*
 	case t.base.Config.Mirror != nil:
 		return nil, nil
 	case state.LastSeq < t.last:
-		return nil, breakError{errors.New("the last revision went backward")}
+		return nil, breakError{errors.New("the stream's last revision is lower than the last one in the backup")}
 	case state.LastSeq > t.last && !hasIncrements(&t.base.Config):
-		return nil, breakError{errors.New("the stream has no increments")}
+		return nil, breakError{errors.New("mirrors, work queues and interest streams cannot be backed up incrementally")}
 	}
 	if err := w.catchUp(ctx, t, state.LastSeq); err != nil {
 		return nil, err
 	}
 	switch {
 	case t.lastTime != 0 && t.lastTime != state.LastTime.UnixNano() && state.Msgs > 0:
-		return nil, breakError{errors.New("the last revision differs from the one in the backup")}
+		return nil, breakError{errors.New("the stream's last message differs from the message with that revision in the backup")}
 	case !t.model.matches(state, info.TimeStamp):
-		return nil, breakError{errors.New("messages were removed without a marker, as by a purge or a compaction")}
+		return nil, breakError{errors.New("messages were removed without a marker, for example by a purge or a compaction")}
 	}
 	var consumers []*archive.Consumer
 	if state.Consumers > 0 {
@@ -222,7 +225,7 @@ func (w *writer) advance(ctx context.Context, t *track, info *api.StreamInfo) (*
 	return t.commitFile(ctx)
 }
 
-// catchUp appends the revisions up to last to the increment in progress.
+// catchUp appends the revisions up to last to the incremental file that is being written.
 func (w *writer) catchUp(ctx context.Context, t *track, last uint64) error {
 	name, restarts := t.base.Config.Name, 0
 	if t.tail == nil && t.last == last && hasIncrements(&t.base.Config) && !t.base.Config.Sealed {

@@ -31,7 +31,8 @@ func (r *Report) note(err error) error {
 	return nil
 }
 
-// Verify reads every committed file. Damage is in the report; an error means that the verification did not finish.
+// Verify reads and checks every committed file. Corrupt or missing files are listed in the report. An error means that
+// the verification could not finish.
 func (s *Store) Verify(ctx context.Context) (*Report, error) {
 	c, err := s.catalog(ctx)
 	if err != nil {

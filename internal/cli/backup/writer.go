@@ -118,8 +118,8 @@ type outcome struct {
 	err     error
 }
 
-// checkpoint brings every stream up to its state in v and commits the result. It returns the failures of single
-// streams. After an error the writer must not be used again.
+// checkpoint backs up every stream to the state recorded in v, and commits the result. failures has an error for each
+// stream that could not be backed up. If err is set, the writer must not be used again.
 func (w *writer) checkpoint(ctx context.Context, v *survey) (failures []error, err error) {
 	h := w.head
 	if !w.begun {
@@ -213,8 +213,8 @@ func (g Gap) String() string {
 	return fmt.Sprintf("gap in %s from %s to %s: %s", cmp.Or(g.Stream, "all streams"), Timestamp(g.From), Timestamp(g.To), g.Reason)
 }
 
-// visit writes an increment of a stream if that provably continues the backup, and a full copy otherwise. info is nil
-// if the stream's state is unknown.
+// visit backs up one stream. It writes only the changes if they are certain to continue the previous file without a
+// gap, and a full copy otherwise. info is nil if the stream's state is unknown.
 func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo) (o outcome) {
 	o.track = w.tracks[name]
 	switch h := w.head; {

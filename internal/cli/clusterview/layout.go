@@ -65,7 +65,8 @@ type Risk struct {
 	Text     string   `json:"text"`
 }
 
-// riskTimeout keeps a health check quick when the meta group has no leader or the user may not ask.
+// riskTimeout bounds the request for replica placement. It keeps a health check quick when that request gets no reply,
+// because the meta group has no leader or the user lacks the permission.
 const riskTimeout = time.Second
 
 // Risks lists the streams that one server or one zone can take down. It returns nil if that is unknown, and for a
@@ -103,8 +104,8 @@ func (c Client) Risks(ctx context.Context, v *View) []Risk {
 	return all
 }
 
-// AwaitDrain waits, for at most limit, until the replicas of a removed server are rebuilt wherever that is possible. It
-// returns what is left, and calls progress whenever the number of replicas in progress changes.
+// AwaitDrain waits, for at most limit, until a removed server's replicas have been rebuilt on other servers, as far as
+// that is possible. It returns the replicas that remain, and calls progress whenever the number being rebuilt changes.
 func (c Client) AwaitDrain(ctx context.Context, v *View, name string, limit time.Duration, progress func(left int)) (placement.Drain, error) {
 	id, end, shown := v.removal(name).PeerID, time.Now().Add(limit), 0
 	for failures := 0; ; {

@@ -44,10 +44,11 @@ func (g *Group) name() StreamName {
 	return n
 }
 
-// OKToStop reports whether every replicated group keeps a caught-up quorum without the server. With forGood, a stream
-// whose only replica is on the server is a reason to refuse too. Streams that are lost already are ignored.
+// OKToStop reports whether every replicated group keeps a caught-up quorum without the named server. forGood means that
+// the server will not return; a stream whose only replica is on it then blocks the stop too. Streams that are already
+// lost are ignored.
 //
-// It uses only what released servers report, so it works during a rolling upgrade.
+// It uses only fields that older server versions also report, so it works during a rolling upgrade.
 func (v *View) OKToStop(name string, forGood bool) (*StopReport, error) {
 	if !v.System {
 		return nil, notSystem()
@@ -88,16 +89,17 @@ func (g *Group) on(server string) bool {
 	return g.Leader == server || slices.ContainsFunc(g.Members, func(m *api.PeerInfo) bool { return m.Name == server })
 }
 
-// quorumWithout explains why a group with the given number of voters would have no caught-up quorum without server, or
-// returns "". learners is true if members beyond that number are permanent learners, not part of a membership change.
+// quorumWithout explains why a Raft group would have no caught-up quorum without server, or returns "" if it would have
+// one. voters is the group's configured number of voters. learners is true if additional members are permanent
+// learners, and false if they mean that a membership change is in progress.
 //
-// The reports do not say which members vote during a membership change, so the result must hold for the old and for
-// the new voters.
+// Servers do not report which members vote during a membership change, so both the old and the new voters must keep a
+// quorum.
 func (v *View) quorumWithout(server, leader string, others []*api.PeerInfo, voters int, learners bool) string {
 	if leader == "" {
 		return "has no leader"
 	}
-	// A replaced server and its successor share a name, and count as one seat that is not current.
+	// A replaced server and its replacement have the same name. Count the two as one member that is not caught up.
 	current := map[string]bool{leader: true}
 	for _, m := range others {
 		was, seen := current[m.Name]

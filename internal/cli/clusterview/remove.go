@@ -14,8 +14,8 @@ import (
 )
 
 // CheckRemoval returns an error if the server cannot be removed, or if that would lose data and acceptLoss is false.
-// The server makes the final decision; this check comes before the confirmation prompt, and protects clusters of
-// earlier versions.
+// The server makes the final decision; this check comes before the confirmation prompt, and also protects clusters
+// whose servers are too old to check for data loss.
 func (v *View) CheckRemoval(name string, acceptLoss bool) error {
 	switch {
 	case !v.System:
@@ -53,7 +53,7 @@ func (c Client) Remove(ctx context.Context, v *View, name string, acceptLoss boo
 	return systemOnly(err)
 }
 
-// refusedRemoval begins the description of a removal that the server's guard refuses.
+// refusedRemoval is the prefix of the error description with which a server refuses an unsafe removal.
 var refusedRemoval = api.ErrPeerRemap.Description + ": "
 
 func stillNeeded(err error) bool { return err != nil && strings.HasPrefix(err.Error(), refusedRemoval) }

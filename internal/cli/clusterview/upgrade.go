@@ -17,7 +17,7 @@ import (
 func (c Client) UpgradeStatus(ctx context.Context) (*api.UpgradeStatus, error) {
 	status, err := c.upgrade(ctx, "STATUS")
 	if errors.Is(err, nats.ErrNoResponders) {
-		return nil, &cli.Error{Code: cli.ExitConflict, Err: errors.New("this server does not report its format"),
+		return nil, &cli.Error{Code: cli.ExitConflict, Err: errors.New("this server is too old to report the cluster format"),
 			Hints: []string{"connect to a server that is already upgraded"}}
 	}
 	return status, kvclient.Explain(err, "", "")

@@ -212,7 +212,7 @@ func (r *Repair) resetLog(fs vfs.FS, root string) error {
 		return err
 	}
 	at := wal.Position{Index: r.engine.Index, Term: r.engine.Term}
-	failed := errors.New("the log accepted no write")
+	failed := errors.New("the repaired log did not accept a write")
 	l.Submit([]wal.Update{{
 		Group: wal.GroupID(r.log.Group),
 		Reset: &at,

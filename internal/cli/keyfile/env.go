@@ -16,8 +16,9 @@ var (
 	envReference    = regexp.MustCompile(`\$\{\w+`)
 )
 
-// godotenv always expands variables, and it drops unknown backslashes and a final escaped quote. These masks hide the
-// characters concerned from it. They start with NUL, which Decode rejects, so they cannot occur in the input.
+// The godotenv parser always expands variables, and it drops unknown backslashes and a final escaped quote. These
+// placeholders replace the affected characters during parsing. They start with NUL, which Decode rejects, so they
+// cannot occur in the input.
 const (
 	maskDollar    = "\x00d"
 	maskBackslash = "\x00b"

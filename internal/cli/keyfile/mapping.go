@@ -6,7 +6,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Limits on the expansion of aliases, which can be cyclic or exponential.
+// Limits on the expansion of YAML aliases, which can be cyclic or grow exponentially.
 const (
 	depthMax      = 100
 	aliasNodesMax = 1 << 20

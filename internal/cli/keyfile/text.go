@@ -67,7 +67,8 @@ func lineAt(text string, offset int) int {
 	return 1 + strings.Count(text[:max(0, min(offset, len(text)))], "\n")
 }
 
-// lineCounter is lineAt for increasing offsets, in linear total time.
+// lineCounter converts byte offsets to line numbers, like lineAt. The offsets must increase, which lets it scan the
+// text only once.
 type lineCounter struct {
 	text             string
 	offset, newlines int

@@ -55,7 +55,8 @@ func parseJSON(text string) (*yaml.Node, error) {
 	return jsonNode(d, &lineCounter{text: text})
 }
 
-// jsonAdvice names the common mistakes, given the text before and from the offending character.
+// jsonAdvice returns a hint for common JSON syntax errors. before is the text before the offending character, and rest
+// starts at that character.
 func jsonAdvice(before, rest string) string {
 	switch {
 	case strings.IndexAny(rest, "}]") == 0 && strings.HasSuffix(strings.TrimSpace(before), ","):

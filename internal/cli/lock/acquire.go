@@ -27,8 +27,8 @@ const (
 	retryPause = 100 * time.Millisecond
 	attemptMin = 400 * time.Millisecond
 
-	// When the lock becomes free, a waiter delays its claim by one turn for each waiter ahead of it in the queue. The
-	// delay is limited to turnsMax, because those waiters may be dead.
+	// turn is how long a waiter delays its attempt to take a free lock, for each waiter ahead of it in the queue. It
+	// waits at most turnsMax turns, because the waiters ahead may be dead.
 	turn     = 500 * time.Millisecond
 	turnsMax = 4
 	queueMax = 64
@@ -54,7 +54,7 @@ type contender struct {
 	failing time.Time // since when attempts have failed on the current server; zero after a success
 }
 
-// open returns the state of a lock. It rejects mirrors, because they lag.
+// open returns the state of a lock. It rejects a bucket that is a mirror, because a mirror may lag behind its origin.
 func open(ctx context.Context, session *cli.Session, bucket, key string) (*state, error) {
 	if !kv.ValidKey(key) {
 		return nil, jetstream.ErrInvalidKey
@@ -211,7 +211,7 @@ func (c *contender) transient(err error) bool {
 	return true
 }
 
-// turnAt returns when this contender may claim the lock, unless the view changes first.
+// turnAt returns when this contender may try to take the lock, unless the lock's keys change first.
 func (c *contender) turnAt() time.Time {
 	if c.currentLease().ID == c.id { // An earlier attempt took the lease but did not finish the claim.
 		return c.start
@@ -227,8 +227,9 @@ func (c *contender) turnAt() time.Time {
 	return c.expiry().Add(time.Duration(min(ahead, turnsMax)) * turn)
 }
 
-// abandoned reports whether the server's timestamps suggest that the holder is dead. The contender then waits for one
-// TTL even with --no-wait. Otherwise a crashed holder would block such contenders forever.
+// abandoned reports whether the server's timestamps suggest that the lock's holder is dead. If so, the contender waits
+// one TTL to take over, even with --no-wait. Otherwise a crashed holder would make every --no-wait attempt fail
+// forever.
 func (c *contender) abandoned() bool {
 	ttl := c.currentLease().TTL
 	if c.foreign() || ttl == 0 {
@@ -251,7 +252,7 @@ func (c *contender) holder() string {
 	return "held by another process"
 }
 
-// claim takes the lease and then writes KEY, which assigns the token.
+// claim takes the lock. It writes the lease key and then the lock's own key, whose new revision is the fencing token.
 func (c *contender) claim(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, c.session.Timeout)
 	defer cancel()
@@ -284,8 +285,9 @@ func (c *contender) writeValue(ctx context.Context, token uint64) error {
 	return c.swap(ctx, &natskv.Entry{Key: c.Key, Value: c.Value, Header: header})
 }
 
-// valueExpires reports whether the bucket's TTL applies to the lock's value in KEY. In a bucket with history, the value
-// cannot be exempt from the TTL, because it would reappear when the delete marker that replaced it expires.
+// valueExpires reports whether the bucket's TTL applies to the value of the lock's key. In a bucket with history, the
+// value cannot be exempt from the TTL. It would otherwise reappear when the delete marker that released the lock
+// expires.
 func (c *contender) valueExpires() bool {
 	cfg := &c.bucket.Info.Config
 	return cfg.MaxAge > 0 && (!cfg.AllowMsgTTL || cfg.MaxMsgsPerSubject > 1)
@@ -325,7 +327,8 @@ func (c *contender) leave() error {
 	for {
 		var err error
 		switch l := c.currentLease(); {
-		// Release KEY first, so that the fencing token stops working before a successor starts.
+		// Delete the lock's key before releasing the lease, so that the fencing token is invalid before the next holder
+		// starts.
 		case claimOf(c.value.Entry).id == c.id:
 			err = c.attempt(ctx, func(ctx context.Context) error { return c.swap(ctx, &natskv.Entry{Key: c.Key, Operation: kv.Delete}) })
 		case l.ID == c.id && l.TTL != 0:

@@ -11,7 +11,8 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// renewalsPerTTL leaves a holder more than half of the TTL to ride out a failover.
+// renewalsPerTTL is how often a holder renews its lease within one TTL. At this rate, it has more than half of the TTL
+// left to retry during a failover.
 const renewalsPerTTL = 5
 
 // Lock is a held lock.
@@ -77,7 +78,8 @@ func (l *Lock) keep(ctx context.Context) {
 	giveUp := time.AfterFunc(time.Until(l.giveUpAt()), func() { l.lose(l.expired()) })
 	defer giveUp.Stop()
 
-	// Waiters ahead of this one have missed their turn. Those that are alive join the queue again.
+	// This process got the lock although other waiters were ahead of it, so they may be dead. Remove them from the
+	// queue. Those that are alive add themselves again.
 	c.editQueue(ctx, func(ids []string) []string { return ids[slices.Index(ids, c.id)+1:] })
 
 	var retryAt time.Time
@@ -122,7 +124,7 @@ func (l *Lock) extend(renewed time.Time) {
 // the next attempt reveals that.
 func (l *Lock) renew(ctx context.Context) error {
 	c := l.c
-	// Rewrite KEY if the bucket's TTL could remove it before the new lease ends.
+	// Rewrite the lock's key if the bucket's TTL could remove it before the new lease ends.
 	if c.valueExpires() && time.Since(c.value.since)+c.TTL > c.bucket.Info.Config.MaxAge {
 		if err := c.writeValue(ctx, l.Token); err != nil {
 			return err

@@ -35,7 +35,8 @@ const (
 	leaseSuffix = "._cleat.lease"
 	queueSuffix = "._cleat.queue"
 
-	// claimHeader marks a value of KEY as a lock: "ID TTL", followed by the token if the value was rewritten.
+	// claimHeader marks a key's value as a lock. The header holds the holder's ID and TTL. If the value was rewritten,
+	// the original fencing token follows.
 	claimHeader = "Cleat-Lock"
 )
 
@@ -61,7 +62,7 @@ func (c claim) header() nats.Header {
 	return nats.Header{claimHeader: {text}}
 }
 
-// claimOf returns the claim in an entry of KEY, or the zero claim if the entry is not a lock.
+// claimOf parses the claimHeader of an entry. It returns the zero claim if the entry is not a lock.
 func claimOf(e *natskv.Entry) claim {
 	fields := strings.Fields(e.Header.Get(claimHeader))
 	if !e.Exists() || len(fields) < 2 {
@@ -143,7 +144,8 @@ func (s *state) see(e *natskv.Entry) {
 	}
 }
 
-// read replaces the view of some keys. Unlike a watch, it notices entries that were removed without a marker.
+// read refreshes the cached entries of keys from the server. Unlike a watch, it notices entries that were removed
+// without a delete marker.
 func (s *state) read(ctx context.Context, keys ...string) error {
 	for _, key := range keys {
 		e, err := s.bucket.Last(ctx, key)
@@ -157,7 +159,8 @@ func (s *state) read(ctx context.Context, keys ...string) error {
 	return nil
 }
 
-// swap writes an entry if its key is still at the revision in the view. After a conflict it rereads the key.
+// swap writes an entry with compare-and-swap on the last revision seen for its key. After a conflict it rereads the
+// key.
 func (s *state) swap(ctx context.Context, e *natskv.Entry) error {
 	revision, err := s.bucket.Write(ctx, e, &s.slot(e.Key).Revision)
 	if natskv.Conflict(err) {
@@ -181,7 +184,7 @@ func (s *state) swapMarker(ctx context.Context, suffix string, body any) error {
 	return s.swap(ctx, &natskv.Entry{Key: s.key + suffix, Value: data, Operation: kv.Delete})
 }
 
-// currentLease returns the lease in the view, or the zero lease if the key holds none.
+// currentLease returns the last lease seen, or the zero lease if the lease key holds none.
 func (s *state) currentLease() (l lease) {
 	if json.Unmarshal(s.lease.Value, &l) != nil {
 		return lease{}
@@ -196,19 +199,21 @@ func (s *state) queue() (ids []string) {
 	return ids
 }
 
-// foreign reports whether KEY has a value that is not a lock. Such a value is never overwritten.
+// foreign reports whether the lock's key holds an ordinary value instead of a lock. Such a value is never overwritten.
 func (s *state) foreign() bool { return s.value.Exists() && claimOf(s.value.Entry).id == "" }
 
-// expiry returns the local time from which no holder can trust the lease in the view.
+// expiry returns the local time at which the last lease seen has certainly expired for its holder.
 func (s *state) expiry() time.Time {
 	if l := s.currentLease(); l.ID != "" {
 		return s.lease.since.Add(l.TTL)
 	}
 	if s.bucket.Info.Config.MaxAge > 0 {
-		// If the lease key was removed, it outlived the bucket's TTL, which is at least the lease's TTL.
+		// A missing lease key was removed by the bucket's TTL. That TTL is at least the lease's TTL, so the lease has
+		// expired.
 		return s.lease.since
 	}
-	// A compaction may have removed the lease of a live holder.
+	// The lease key is missing, but the holder may be alive, because compacting the bucket removes that key. Wait one
+	// TTL.
 	return later(s.lease.since, s.value.since).Add(claimOf(s.value.Entry).ttl)
 }
 

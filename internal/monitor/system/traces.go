@@ -8,7 +8,8 @@ import (
 	"github.com/cleatkv/cleat/internal/server"
 )
 
-// tracesMax is how many traces may wait to be sent. Beyond that the caller sends them itself.
+// tracesMax is how many trace events may be queued for publishing. When the queue is full, the caller publishes its
+// event itself.
 const tracesMax = 4096
 
 // trace is a completed trace that is waiting to be published.

@@ -135,8 +135,8 @@ func (c *context) sync(fd uintptr, dataOnly bool) error {
 	return c.result
 }
 
-// advance starts the sync, and is called again after each signal. The sync must start inside the poller's wait, because
-// the wait discards earlier signals.
+// advance starts the fsync on its first call, and checks for completion each time the kernel signals. It must be called
+// from within the Go poller's wait, because that wait discards signals that arrived before it began.
 func (c *context) advance(uintptr) (done bool) {
 	if c.inflight {
 		done, c.result = c.poll()

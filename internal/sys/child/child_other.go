@@ -13,5 +13,6 @@ var StopSignals = []os.Signal{os.Interrupt}
 // Detach does nothing on this platform.
 func Detach(*exec.Cmd) {}
 
-// Terminate kills a process, because this platform has no graceful signal. No acknowledged write is lost.
+// Terminate kills a process, because this platform has no signal for a graceful stop. A killed server loses no
+// acknowledged write.
 func Terminate(p *os.Process) error { return p.Kill() }

@@ -2,5 +2,6 @@
 // must end by a deadline.
 package child
 
-// WatchdogArg is the argument on which an executable that uses Group must call Watchdog.
+// WatchdogArg is the command-line argument that starts the watchdog process. A program that uses Group must call
+// Watchdog when it is started with this argument.
 const WatchdogArg = "lock-watchdog"

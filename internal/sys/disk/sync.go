@@ -10,7 +10,8 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/aio"
 )
 
-// writable is a real file whose fsync does not block a server that runs on one CPU.
+// writable is an operating system file that is open for writing. It can fsync asynchronously, so that a server with one
+// CPU keeps running during the fsync.
 type writable struct {
 	vfs.File
 	name string
