@@ -164,7 +164,7 @@ func (f *bootstrapper) accept(g *genesis) error {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("accept the bootstrap of the cluster: %w", err)
+		return fmt.Errorf("save the accepted cluster bootstrap proposal: %w", err)
 	}
 	f.accepted = g
 	return nil

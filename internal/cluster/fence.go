@@ -23,17 +23,17 @@ func (p *peers) foreign(name string, g *greeting) error {
 	ours := p.host.identity().cluster
 	if m := p.host.Meta(); m != nil {
 		if f, ok := m.Former(g.Cluster); ok {
-			return fmt.Errorf("it belongs to cluster %016x, which was replaced when server %q was recovered alone at %s; to add it as a new server, stop it, move its data directory away and restart it",
+			return fmt.Errorf("the refused server belongs to cluster %016x, which was replaced when server %q was recovered alone at %s; to add the refused server as a new one, stop it, move its data directory away and restart it",
 				g.Cluster, f.Server, time.Unix(0, f.Time).UTC().Format(time.RFC3339))
 		}
 		if !slices.Contains(g.Former, ours) {
 			p.abandonSecondCluster(m, g)
 		}
 	}
-	return fmt.Errorf("it belongs to another cluster of the same name (id %016x, ours %016x)", g.Cluster, ours)
+	return fmt.Errorf("the refused server belongs to another cluster of the same name (id %016x, ours %016x)", g.Cluster, ours)
 }
 
-var errSecondCluster = errors.New("it bootstrapped a second cluster while it could not hear from its own")
+var errSecondCluster = errors.New("it bootstrapped a second cluster while the members of its original cluster were unreachable")
 
 // abandonSecondCluster restarts this server as a joining one if its cluster has no streams, and the peer's cluster has
 // servers with the names of all of ours, and more. That is the situation of a seed that started with an empty disk

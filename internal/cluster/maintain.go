@@ -222,7 +222,7 @@ func (u *upkeep) checkMeta() {
 	}
 	u.c.rollbacks.suspect("the meta group", err)
 	if failed := u.c.records.Write(metaRecord, repair.Record{State: repair.Lost, Text: err.Error()}); failed != nil {
-		u.c.metaGroup.report(fmt.Errorf("record the loss of local meta group data before stopping: %w", failed))
+		u.c.metaGroup.report(fmt.Errorf("mark the local meta group data as lost before the server stops: %w", failed))
 		return // Tried again: started without the mark it would speak as what it was.
 	}
 	if superseded != nil || errors.Is(err, replica.ErrLeftBehind) {

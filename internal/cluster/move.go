@@ -55,7 +55,7 @@ func (c *Cluster) Evacuate(server uint64) {
 				return
 			}
 		}
-		c.opts.Logger.Info("Finished scheduling the moves of an evacuation", "server", name, "streams", len(all), "failed", left)
+		c.opts.Logger.Info("Finished scheduling the stream moves off the evacuated server", "server", name, "streams", len(all), "failed", left)
 	})
 }
 

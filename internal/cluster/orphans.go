@@ -50,7 +50,7 @@ func (rc *reconciler) quarantineOrphans() {
 	logs := slices.DeleteFunc(c.log.Groups(), func(g wal.GroupID) bool { return known[g] })
 	orphans, err := c.stores.replicasExcept(known, len(logs) > 0)
 	if err != nil {
-		c.opts.Logger.Warn("Cannot look for orphaned data", "error", err)
+		c.opts.Logger.Warn("Cannot scan the data directory for orphaned data of unknown streams", "error", err)
 		return
 	}
 	for _, o := range orphans {
@@ -60,7 +60,7 @@ func (rc *reconciler) quarantineOrphans() {
 		name, err := c.stores.quarantine(o)
 		if err != nil {
 			logs = slices.DeleteFunc(logs, func(g wal.GroupID) bool { return g == o.group })
-			c.opts.Logger.Warn("Cannot quarantine orphaned data", "replica", o.name, "error", err)
+			c.opts.Logger.Warn("Cannot quarantine orphaned data of an unknown stream", "replica", o.name, "error", err)
 			continue
 		}
 		path := filepath.Join(c.opts.Dir, damagedDir, o.name)

@@ -67,16 +67,16 @@ func replicaOwed(s *Stream) error {
 				short, from = max(short, 1), r.Server
 			}
 		case a.Plan == nil && s.c.placer.replacement(a, r.Server) == 0:
-			return errors.New("the replica that this server held before it was replaced cannot be rebuilt: no server satisfies the stream's placement")
+			return errors.New("this server replaces another one, whose replica cannot be rebuilt: no server satisfies the stream's placement")
 		default:
-			return errors.New("the replica that this server held before it was replaced has not been rebuilt yet")
+			return errors.New("this server replaces another one, whose replica has not been rebuilt yet")
 		}
 	}
 	if short == 0 || slices.ContainsFunc(m.Servers(), func(o *meta.Server) bool { return o.Member > s.c.identity().member }) {
 		return nil
 	}
 	if free := s.c.placer.free(a, from); len(free) >= short && slices.Contains(free, s.c.id.server) {
-		return fmt.Errorf("it has fewer than %d replicas and has not been rebuilt yet", a.Config.Replicas)
+		return fmt.Errorf("the stream has fewer than %d replicas, and the missing ones have not been rebuilt yet", a.Config.Replicas)
 	}
 	return nil
 }

@@ -135,7 +135,7 @@ func genesisIn(fsys vfs.FS, dir string) doubled { return doubled{fsys, dir, gene
 // readGenesis finds out what a server has accepted, and changes nothing; g is nil if there is nothing that is right.
 func readGenesis(fsys vfs.FS, dir string, id identity) (g *genesis, both [2]version, err error) {
 	if both, err = genesisIn(fsys, dir).read(); err != nil {
-		return nil, both, fmt.Errorf("read the accepted bootstrap of the cluster: %w", err)
+		return nil, both, fmt.Errorf("read the saved cluster bootstrap proposal: %w", err)
 	}
 	for i := range both {
 		v := &both[i]

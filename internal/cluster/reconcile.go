@@ -312,13 +312,13 @@ func (rc *reconciler) dropLocal(s *Stream) error {
 	}
 	err := s.closeEngine(l)
 	if err != nil {
-		return fmt.Errorf("close its storage: %w", err)
+		return fmt.Errorf("close the replica's storage: %w", err)
 	}
 	if h := s.health.get(); h.Replica == l.id && h.State.KeepsStorage() {
 		return nil
 	}
 	if err := rc.c.stores.dropStorage(l); err != nil {
-		return fmt.Errorf("remove its storage: %w", err)
+		return fmt.Errorf("remove the replica's storage: %w", err)
 	}
 	return nil
 }
@@ -378,7 +378,7 @@ func (rc *reconciler) isNew(id uint64) bool {
 }
 
 // errTooEarly: a replica has no storage, and whether it never had any is not known yet.
-var errTooEarly = errors.New("cluster: it is not known yet whether the replica was removed")
+var errTooEarly = errors.New("cluster: cannot open the replica until this server has caught up with the meta group, which may have removed it")
 
 // beginStreamLog gives a stream's replica a log, if it has none yet, and finds out whether it has lost
 // what it held.

@@ -122,7 +122,7 @@ func (r *recovery) open() (err error) {
 		return fmt.Errorf("%w; restore the file from a backup of this directory", err)
 	}
 	if c.id.blank() {
-		return fmt.Errorf("the server of %s belongs to no cluster: there is nothing to recover", o.Dir)
+		return fmt.Errorf("the data directory %s belongs to no cluster: there is nothing to recover", o.Dir)
 	}
 	r.report.Former = fmt.Sprintf("%016x", c.id.cluster)
 	text, err := readFile(o.FS, filepath.Join(o.Dir, recoveryMark))
@@ -187,7 +187,7 @@ func (r *recovery) forceMeta(e storage.Engine, end func(replica.Entry) error) (u
 func (r *recovery) checkServers() error {
 	self := r.machine.Server(r.c.id.server)
 	if self == nil {
-		return errors.New("the server had not received the state of its cluster yet: there is nothing to recover")
+		return errors.New("this server stopped before it had received the cluster's metadata: there is nothing to recover")
 	}
 	r.report.Server, r.report.WasRemoved = self.Name, self.Removed
 	for _, s := range r.machine.Servers() {
@@ -247,7 +247,7 @@ func (r *recovery) openReplica(s *Stream, l *local) error {
 		return recordedCause(r.c.records, l.name)
 	}
 	if st, ok := r.c.log.State(s.id); !ok && st.Damage == nil || ok && st.Last == 0 && st.Damage == nil {
-		return errors.New("the server's replica had not received anything yet")
+		return errors.New("the server's replica is empty, because it had not received any data before the server stopped")
 	}
 	store, err := r.c.stores.get(l.kind)
 	if err != nil {

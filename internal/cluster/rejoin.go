@@ -71,7 +71,7 @@ func (f *bootstrapper) takeSeat(answer *joinAnswer) error {
 	fsys, dir := f.c.opts.FS, filepath.Join(f.c.opts.Dir, damagedDir)
 	aside := fsys.PathJoin(dir, fmt.Sprintf("meta-m%d", id.member))
 	if err := fsys.Rename(filepath.Join(f.c.opts.Dir, metaDir, "meta"), aside); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("keep the old state in %s: %w", aside, err)
+		return fmt.Errorf("move the old meta group data to %s: %w", aside, err)
 	}
 	// Durable before the mark goes: the new member must never find the old one's state.
 	if err := errors.Join(durable.SyncDir(fsys, dir), durable.SyncDir(fsys, filepath.Join(f.c.opts.Dir, metaDir))); err != nil {

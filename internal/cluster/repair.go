@@ -350,7 +350,7 @@ func (rp *repairer) advance(s *Stream, j *repairJob) {
 	case j.state == repair.Frozen:
 		chosen := s.Assignment().Reformed > frozenOf(s.health.get()).Epoch
 		if chosen && j.retry.isDue(time.Now()) && rp.handle(s, repair.Event{Kind: repair.Chosen, Replica: j.id}) == nil {
-			s.logger().Info("Replica has every acknowledged write and is now the only member", "replica", j.id)
+			s.logger().Info("Recovered from a loss of quorum; this replica has every acknowledged write and is now the stream's only member", "replica", j.id)
 			rp.resume(s)
 		}
 	case j.state == repair.Failed && s.rep.Load() == nil && !isLoss(s.health.get().Cause):

@@ -56,7 +56,7 @@ func (rb *rollbacks) open(id identity) (err error) {
 	}
 	rb.opened, rb.early = true, nil
 	if c.opts.TrustLocalData {
-		c.opts.Logger.Warn("Rollback protection is off; restart without --trust-local-data as soon as the cluster has recovered")
+		c.opts.Logger.Warn("Protection against restored disk snapshots is off; restart without --trust-local-data as soon as the cluster has recovered")
 		rb.timeline.Rollback = nil
 	}
 	rb.pending.Store(rb.timeline.Rollback)
@@ -71,7 +71,7 @@ func (rb *rollbacks) open(id identity) (err error) {
 func (rb *rollbacks) recordRun() {
 	err := rb.replace(rb.timeline.withRun(timelineRun{ID: randomID(), Start: rb.start}))
 	if rb.recorded = err == nil; err != nil {
-		rb.c.opts.Logger.Debug("Failed to record this start in the timeline file; retrying", "error", err)
+		rb.c.opts.Logger.Debug("Failed to record this server start in the timeline file, which detects restored disks; retrying", "error", err)
 	}
 }
 
@@ -288,7 +288,7 @@ func (rb *rollbacks) tend() {
 	t := rb.timeline
 	t.Rollback = now
 	if err := rb.replace(t); err != nil {
-		c.opts.Logger.Debug("Cannot record the recovery from a rollback", "error", err)
+		c.opts.Logger.Debug("Cannot save the progress of the recovery from a disk rollback; retrying", "error", err)
 		return
 	}
 	for _, s := range sole {
@@ -307,7 +307,7 @@ func (rb *rollbacks) awaited(g *group, r *replica.Replica) error {
 	case r.RolledBack():
 		return errors.New(`the data directory was rolled back, and the replica waits for the other members: see "Restore a disk snapshot or VM snapshot" in docs/recovery.md`)
 	case g.stream != nil && len(st.Conf.GetVoters()) == 1 && rb.c.Clustered() && !rb.c.opts.TrustLocalData && !rb.c.reconciler.caughtUp.Load():
-		return errors.New("no leader: the only voter waits for the meta group to confirm it; if the other servers cannot be started, restart this one with --trust-local-data")
+		return errors.New("no leader: the stream's only voting replica waits for the meta group to confirm that it is still a member; if the other servers cannot be started, restart this one with --trust-local-data")
 	}
 	return nil
 }

@@ -115,7 +115,7 @@ func (u *upkeep) logDamaged(d *wal.DamageError) {
 		r = g.rep.Load()
 	}
 	if r == nil {
-		u.c.opts.Logger.Warn("Found corrupt log entries of a group that is not open", "error", d)
+		u.c.opts.Logger.Warn("Found corrupt log entries of a Raft group that has no running replica on this server", "error", d)
 		return
 	}
 	if err := g.checkpoint(); err != nil {

@@ -104,7 +104,7 @@ func (t timeline) withRollback(r *rollback, p progress) timeline {
 func loadTimeline(fsys vfs.FS, dir string, id identity) (timeline, error) {
 	both, err := doubled{fsys, dir, timelineFile}.read()
 	if err != nil {
-		return timeline{}, fmt.Errorf("read the server's timeline: %w", err)
+		return timeline{}, fmt.Errorf("read the timeline file (the history of server starts): %w", err)
 	}
 	for _, v := range both { // The first copy is written first, so it is never the older one.
 		var t timeline
@@ -117,7 +117,7 @@ func loadTimeline(fsys vfs.FS, dir string, id identity) (timeline, error) {
 
 func (t *timeline) save(fsys vfs.FS, dir string) error {
 	if err := (doubled{fsys, dir, timelineFile}).write(append(encodeJSON(t), '\n')); err != nil {
-		return fmt.Errorf("write the server's timeline: %w", err)
+		return fmt.Errorf("write the timeline file (the history of server starts): %w", err)
 	}
 	return nil
 }

@@ -63,7 +63,7 @@ func openDataDir(c *config.Config, world vfs.FS, ignoreForeign bool, log *slog.L
 	}
 	if world == nil {
 		if err := disk.MakePrivate(dir, cluster.Owns); err != nil {
-			log.Warn("Failed to restrict the data directory; other users of this host may be able to read it", "dir", dir, "error", err)
+			log.Warn("Failed to restrict the permissions of the data directory; other users of this host may be able to read it", "dir", dir, "error", err)
 		}
 	}
 	if keys.Key != "" && len(keys.Key) < keyBytesMin {

@@ -83,7 +83,7 @@ func loadCertificates(c *config.Config, log *slog.Logger, revoked func(error)) (
 		t, err := r.TLS.ClientConfig()
 		if err != nil {
 			all.stapler.Close()
-			return nil, fmt.Errorf("tls of leafnodes remote %v: %w", r, err)
+			return nil, fmt.Errorf("load the TLS configuration of leafnodes remote %v: %w", r, err)
 		}
 		checkStatus(t, r.TLS, log)
 		all.leafRemotes[r.String()] = t

@@ -326,7 +326,7 @@ func (m *Machine) dead(g *Genesis) bool {
 
 // hold accepts a genesis, or lets go of the one that is held.
 func (m *Machine) hold(g *Genesis, e *Effects) {
-	invariant.Assert(g == nil || m.held == nil, "two geneses at a time")
+	invariant.Assert(g == nil || m.held == nil, "accepted two bootstrap proposals at a time")
 	m.held, e.Write = g, true
 	clear(m.accepts)
 }

@@ -37,9 +37,9 @@ func (c *Checker) clearTrust(g *Member) {
 	}
 	c.trusted.Store(false)
 	if err := c.opts.EndTrust(); err != nil {
-		g.logger().Error("Failed to remove the trusted replica record", "error", err)
+		g.logger().Error("Failed to remove the .trusted file that marks the replica chosen by the operator", "error", err)
 	}
-	g.logger().Info("All replicas match the trusted replica")
+	g.logger().Info("All replicas now match the replica chosen by the operator")
 }
 
 // claim requests leadership for the replica that an operator chose as correct. It returns the shorter check interval

@@ -74,7 +74,7 @@ func (f *forwarded) answered(from uint64, body []byte) error {
 	switch body = body[1:]; {
 	case err == nil:
 		if result, err = decodeResult(rt.id, body); err != nil {
-			return fmt.Errorf("outcome of a command for group %d: %w", rt.id, err)
+			return fmt.Errorf("decode the result of a command forwarded to Raft group %d: %w", rt.id, err)
 		}
 	case errors.Is(err, errNoLeader):
 		l, err := decodeLeadership(body)

@@ -107,7 +107,7 @@ func New(engine storage.Engine, genesis replica.Entry, first []Server) (*Machine
 			m.mu.servers.put(tx, &first[i])
 		}
 		if err := tx.Commit(storage.Applied(genesis)); err != nil {
-			return nil, fmt.Errorf("meta: record genesis: %w", err)
+			return nil, fmt.Errorf("meta: store the group's initial state: %w", err)
 		}
 	}
 	return m, m.load()
@@ -121,7 +121,7 @@ func (m *Machine) load() error {
 	m.mu.servers = make(map[uint64]*Server)
 	b, ok := m.engine.Aux(auxNext)
 	if !ok || len(b) != 8 {
-		return fmt.Errorf("meta: the record of issued ids is missing or malformed")
+		return fmt.Errorf("meta: the stored counter for group and replica ids is missing or malformed")
 	}
 	m.next = binary.LittleEndian.Uint64(b)
 	var err error

@@ -386,11 +386,11 @@ func (t *Transport) warn(msg string, fields ...any) {
 func (t *Transport) judge(h Hello) error {
 	switch {
 	case h.Protocol != protocolNumber:
-		return fmt.Errorf("it uses peer protocol version %d, but this server uses version %d", h.Protocol, protocolNumber)
+		return fmt.Errorf("the connecting server uses peer protocol version %d, but the accepting server uses version %d", h.Protocol, protocolNumber)
 	case h.Cluster != t.opts.Cluster:
-		return fmt.Errorf("it belongs to cluster %q, but this server belongs to %q", h.Cluster, t.opts.Cluster)
+		return fmt.Errorf("the connecting server belongs to cluster %q, but the accepting server belongs to %q", h.Cluster, t.opts.Cluster)
 	case !t.authenticates(h):
-		return errors.New("its route credentials are wrong")
+		return errors.New("the connecting server's route credentials are wrong")
 	case h.Lane >= laneCount:
 		return errors.New("unknown lane")
 	case h.Server == t.opts.Server:

@@ -51,7 +51,7 @@ func (b *ballast) open(fsys vfs.FS, dir string, now time.Time) error {
 		if _, err := b.fs.Stat(b.piece(b.pieces.Load())); errors.Is(err, fs.ErrNotExist) {
 			return nil
 		} else if err != nil {
-			return fmt.Errorf("read the disk space reserve: %w", err)
+			return fmt.Errorf("check the files that reserve disk space: %w", err)
 		}
 	}
 }
@@ -75,7 +75,7 @@ func (b *ballast) grow(diskBytes int64, now time.Time) error {
 		err = b.write(b.piece(b.pieces.Load()))
 	}
 	if err != nil {
-		return fmt.Errorf("write a disk space reserve file: %w", err)
+		return fmt.Errorf("write a file to reserve disk space: %w", err)
 	}
 	b.pieces.Add(1)
 	return nil
@@ -112,7 +112,7 @@ func (b *ballast) giveUp(diskBytes int64, now time.Time) (freed int64, err error
 			break
 		}
 		if err := b.fs.Remove(b.piece(last)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return freed, fmt.Errorf("release part of the disk space reserve: %w", err)
+			return freed, fmt.Errorf("remove a file that reserves disk space: %w", err)
 		}
 		b.pieces.Store(last)
 		freed += ballastPiece
