@@ -17,8 +17,8 @@ const (
 	sharesRoutes = "shares_routes"
 
 	addressesEvery = 200 * time.Millisecond
-	// greetingFor is how long this server keeps dialing a server that is neither a member nor connected.
-	greetingFor = 10 * time.Second
+	// redialWindow is how long this server keeps dialing a server that is neither a member nor connected.
+	redialWindow = 10 * time.Second
 )
 
 // addressBook decides which addresses the transport dials. It learns a server's address from three sources: the
@@ -146,7 +146,7 @@ func (b *addressBook) wanted(now time.Time) []string {
 	all := p.seeds()
 	greeted, reported := b.known()
 	for id, a := range greeted { // order: sorted below
-		if member(id) || p.reachable(id) || p.transport.Calling(id) || now.Sub(a.at) < greetingFor {
+		if member(id) || p.reachable(id) || p.transport.Calling(id) || now.Sub(a.at) < redialWindow {
 			all = append(all, a.address)
 		} else {
 			b.forget(id, a)

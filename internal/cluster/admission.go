@@ -36,8 +36,8 @@ const (
 	// headers of a transaction.
 	markerHeaderMax = 256
 
-	hiddenMax = 4 // The account and the server each count a marker, and it may be retried.
-	hiddenFor = 5 * time.Second
+	hiddenMax    = 4 // The account and the server each count a marker, and it may be retried.
+	hiddenWindow = 5 * time.Second
 )
 
 // SetQuota names the account that the stream's writes are charged to.
@@ -149,7 +149,7 @@ func (a *admission) hide(seq uint64) bool {
 	h := &a.hidden
 	h.Lock()
 	defer h.Unlock()
-	if now := time.Now(); now.Sub(h.since) > hiddenFor {
+	if now := time.Now(); now.Sub(h.since) > hiddenWindow {
 		h.markers, h.since = make(map[uint64]int), now
 	}
 	h.markers[seq]++

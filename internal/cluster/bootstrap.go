@@ -21,24 +21,24 @@ import (
 // servers are initial members and which messages they exchange; this type runs that state machine. join.go handles
 // joining an existing cluster.
 type bootstrapper struct {
-	c      *Cluster
-	adrift error  // why this server has lost its identity, or nil; see recall.go
-	runID  uint64 // of this process, see joinRequest
+	c            *Cluster
+	identityLoss error  // why this server has lost its identity, or nil; see recall.go
+	runID        uint64 // of this process, see joinRequest
 
-	wasRemoved     atomic.Bool // a member has reported this server's removal
-	namesakeLogged instant
+	wasRemoved      atomic.Bool // a member has reported this server's removal
+	nameClashLogged instant
 
-	mu        sync.Mutex
-	machine   *bootstrap.Machine // nil before run
-	accepted  *genesis           // the bootstrap proposal that this server has durably accepted
-	committed *genesis
-	joined    *joinAnswer
-	replaces  uint64        // see joinRequest
-	failed    error         // the accepted proposal could not be written
-	intro     []meta.Server // the members named in the join answer; used until the meta group's snapshot arrives
-	waiting   waitLog
-	nameInUse streak    // refusals because a live server has this one's name
-	holdUntil time.Time // see holderGrace
+	mu          sync.Mutex
+	machine     *bootstrap.Machine // nil before run
+	accepted    *genesis           // the bootstrap proposal that this server has durably accepted
+	committed   *genesis
+	joined      *joinAnswer
+	replaces    uint64        // see joinRequest
+	failed      error         // the accepted proposal could not be written
+	joinMembers []meta.Server // the members named in the join answer; used until the meta group's snapshot arrives
+	waiting     waitLog
+	nameInUse   streak    // refusals because a live server has this one's name
+	holdUntil   time.Time // see holderGrace
 }
 
 // genesis is a proposal to bootstrap a cluster.
@@ -112,7 +112,7 @@ func (f *bootstrapper) do(e bootstrap.Effects, step bool) {
 		return
 	}
 	for _, m := range e.Send {
-		f.tell(m.To, peer.KindGenesis, m.Message)
+		f.sendJSON(m.To, peer.KindGenesis, m.Message)
 	}
 	for _, address := range e.Dial {
 		f.c.transport.Dial(address)
@@ -178,7 +178,7 @@ func (f *bootstrapper) receive(from uint64, payload []byte) error {
 	}
 	if cluster := f.c.identity().cluster; cluster != 0 {
 		if a := bootstrap.Answer(cluster, &m); a != nil && (a.Step != bootstrap.StepNotice || f.c.sendsNotices(from)) {
-			f.tell(from, peer.KindGenesis, a)
+			f.sendJSON(from, peer.KindGenesis, a)
 		}
 		return nil
 	}
@@ -190,19 +190,19 @@ func (f *bootstrapper) receive(from uint64, payload []byte) error {
 	return nil
 }
 
-// introduced returns the meta group's members as listed in the reply to this server's join request. The server needs
+// joinedMembers returns the meta group's members as listed in the reply to this server's join request. The server needs
 // them to answer the meta leader until it has received the group's snapshot.
-func (f *bootstrapper) introduced() []meta.Replica {
+func (f *bootstrapper) joinedMembers() []meta.Replica {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var all []meta.Replica
-	for _, s := range f.intro {
+	for _, s := range f.joinMembers {
 		all = append(all, meta.Replica{ID: s.Member, Server: s.ID})
 	}
 	return all
 }
 
-func (f *bootstrapper) tell(server uint64, kind peer.Kind, v any) {
+func (f *bootstrapper) sendJSON(server uint64, kind peer.Kind, v any) {
 	b, err := json.Marshal(v)
 	if err != nil {
 		panic(fmt.Sprintf("cluster: encode %T: %v", v, err)) // Our own types, always encodable.
@@ -211,8 +211,8 @@ func (f *bootstrapper) tell(server uint64, kind peer.Kind, v any) {
 	_ = f.c.send(server, peer.LaneRequests, kind, func(dst []byte) []byte { return append(dst, b...) })
 }
 
-// say logs why this server is still waiting to rejoin, at a limited rate.
-func (f *bootstrapper) say(line string) {
+// logWaiting logs why this server is still waiting to rejoin, at a limited rate.
+func (f *bootstrapper) logWaiting(line string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if line, due := f.waiting.next(line); due {
@@ -229,8 +229,8 @@ type waitLog struct {
 }
 
 const (
-	waitingFirst = 5   // steps before a reason is first logged
-	waitingAgain = 300 // a minute
+	waitLogDelay    = 5   // steps before a reason is first logged
+	waitLogInterval = 300 // a minute
 )
 
 // next is called at each step. It returns the text to log and whether it is due.
@@ -242,12 +242,12 @@ func (w *waitLog) next(line string) (string, bool) {
 	if line != "" && w.answer != "" {
 		line += "; its reply: " + w.answer
 	}
-	return line, line != "" && w.steps%waitingAgain == waitingFirst
+	return line, line != "" && w.steps%waitLogInterval == waitLogDelay
 }
 
 // facts returns this server's view of its routes and peers, as input for package bootstrap.
 func (f *bootstrapper) facts() (seen bootstrap.Facts) {
-	seen.Adrift = f.adrift != nil
+	seen.Adrift = f.identityLoss != nil
 	targets, refusals := f.c.transport.Targets(), f.c.transport.Refusals()
 	for _, address := range f.c.seeds() {
 		switch ids := targets[address]; {
@@ -288,42 +288,42 @@ func (f *bootstrapper) startSingle() error {
 	id.cluster, id.member, id.founder = id.server, 1, true
 	self := f.c.self()
 	self.Member = id.member
-	return f.become(id, []meta.Server{self})
+	return f.openAsMember(id, []meta.Server{self})
 }
 
-// form waits until this server belongs to a cluster, and opens it.
-func (f *bootstrapper) form() {
+// joinOrBootstrap waits until this server belongs to a cluster, and opens it.
+func (f *bootstrapper) joinOrBootstrap() {
 	id, first, err := f.run()
 	if err == nil {
-		err = f.become(id, first)
+		err = f.openAsMember(id, first)
 	}
 	if err != nil && f.c.ctx.Err() == nil {
 		f.c.onFatal(err)
 	}
 }
 
-// become durably records this server's membership, and opens its log and the meta group.
-func (f *bootstrapper) become(id identity, first []meta.Server) error {
-	if f.adrift != nil {
+// openAsMember durably records this server's membership, and opens its log and the meta group.
+func (f *bootstrapper) openAsMember(id identity, first []meta.Server) error {
+	if f.identityLoss != nil {
 		if err := f.putAllAside(); err != nil {
 			return err
 		}
 	}
-	if err := f.c.open(&newcomer{id, first}); err != nil {
+	if err := f.c.open(&newMember{id, first}); err != nil {
 		return err
 	}
 	f.c.opts.Logger.Debug("Joined the meta group", "member", id.member, "cluster", fmt.Sprintf("%016x", id.cluster))
 	return nil
 }
 
-// metaBegin returns the initial members of the meta group and the log entry at which the group starts. Both are empty
-// on a server that joined after the bootstrap.
-func (f *bootstrapper) metaBegin(id identity, first []meta.Server, e storage.Engine) ([]meta.Server, replica.Entry, error) {
+// metaInitialState returns the initial members of the meta group and the log entry at which the group starts. Both are
+// empty on a server that joined after the bootstrap.
+func (f *bootstrapper) metaInitialState(id identity, first []meta.Server, e storage.Engine) ([]meta.Server, replica.Entry, error) {
 	if !id.founder {
 		return nil, replica.Entry{}, nil
 	}
 	if first == nil {
-		first = f.founders(id)
+		first = f.initialMembers(id)
 	}
 	if len(first) == 0 && e.Applied().Index == 0 {
 		return nil, replica.Entry{}, errNoGenesis
@@ -335,9 +335,9 @@ func (f *bootstrapper) metaBegin(id identity, first []meta.Server, e storage.Eng
 	return first, genesisEntry(members), nil
 }
 
-// founders returns the cluster's initial members. Every start needs them until the meta group has a checkpoint. A
+// initialMembers returns the cluster's initial members. Every start needs them until the meta group has a checkpoint. A
 // server that started standalone has no bootstrap record, and is itself the only initial member.
-func (f *bootstrapper) founders(id identity) []meta.Server {
+func (f *bootstrapper) initialMembers(id identity) []meta.Server {
 	if f := f.accepted; f != nil && f.Cluster == id.cluster {
 		return f.Servers
 	}

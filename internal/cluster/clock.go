@@ -97,9 +97,9 @@ func (c *clusterClock) receiveSample(server uint64, payload []byte) {
 	}
 }
 
-// meet records the wall time from a peer's handshake (0 if absent). Samples from the peer's previous connection are
-// dropped, because it may have restarted with a different clock.
-func (c *clusterClock) meet(server uint64, wall int64) {
+// observeHandshake records the wall time from a peer's handshake (0 if absent). Samples from the peer's previous
+// connection are dropped, because it may have restarted with a different clock.
+func (c *clusterClock) observeHandshake(server uint64, wall int64) {
 	c.mu.Lock()
 	delete(c.peers, server)
 	c.mu.Unlock()

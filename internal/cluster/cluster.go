@@ -82,7 +82,7 @@ func (c *Cluster) start() (err error) {
 	if err = c.bootstrapper.whoAmI(); err != nil {
 		return err
 	}
-	if c.bootstrapper.adrift == nil {
+	if c.bootstrapper.identityLoss == nil {
 		if err = c.bootstrapper.load(); err != nil {
 			return err
 		}
@@ -105,18 +105,18 @@ func (c *Cluster) start() (err error) {
 		c.wg.Go(func() { c.bootstrapper.rejoin(err) })
 		return nil
 	}
-	c.wg.Go(c.bootstrapper.form)
+	c.wg.Go(c.bootstrapper.joinOrBootstrap)
 	return nil
 }
 
-// newcomer is what a blank server has become.
-type newcomer struct {
+// newMember is what a blank server has become.
+type newMember struct {
 	id    identity
 	first []meta.Server // of a founder
 }
 
 // open opens log, stores and the meta group, and starts everything.
-func (c *Cluster) open(n *newcomer) (err error) {
+func (c *Cluster) open(n *newMember) (err error) {
 	id := c.identity()
 	if n != nil {
 		id = n.id
@@ -215,7 +215,7 @@ func (c *Cluster) openMeta(id identity, first []meta.Server) (err error) {
 	if c.metaEngine, err = c.stores.byKind[storeMeta].Open("meta", storage.Options{}); err != nil {
 		return fmt.Errorf("open the meta group: %w", err)
 	}
-	first, begin, err := c.bootstrapper.metaBegin(id, first, c.metaEngine)
+	first, begin, err := c.bootstrapper.metaInitialState(id, first, c.metaEngine)
 	if err != nil {
 		return err
 	}
@@ -315,6 +315,6 @@ func (c *Cluster) metaMembers() []meta.Replica {
 	for _, s := range m.AllServers() {
 		all = append(all, meta.Replica{ID: s.Member, Server: s.ID})
 	}
-	all = append(all, c.bootstrapper.introduced()...)
+	all = append(all, c.bootstrapper.joinedMembers()...)
 	return append(all, c.newcomers.list()...) // Last: what the group says comes first.
 }

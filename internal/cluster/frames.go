@@ -67,7 +67,7 @@ func (h peerHandler) Greet(from peer.Hello) error {
 		return err
 	}
 	h.c.locate(&from, &g)
-	h.c.clock.meet(from.Server, g.Clock)
+	h.c.clock.observeHandshake(from.Server, g.Clock)
 	h.c.peers.note(from, g)
 	h.c.addresses.note(from.Server, &g)
 	return nil
@@ -178,7 +178,7 @@ func (h peerHandler) receiveRaft(from uint64, payload []byte) error {
 		}
 		r := h.c.admitRaft(g, from, m)
 		if r == nil {
-			h.c.rollbacks.misaddressed(g, m.GetTo())
+			h.c.rollbacks.checkRecipient(g, m.GetTo())
 			continue
 		}
 		i := slices.IndexFunc(batches, func(b batch) bool { return b.shard == g.shard })

@@ -16,8 +16,8 @@ const (
 
 	// shedEvery is how long the disk must be full before leadership is transferred, and the interval between attempts.
 	shedEvery = 300 * time.Millisecond
-	// fullFor is how long a peer's report of a full disk is valid. The peer repeats it on every tick.
-	fullFor = time.Second
+	// fullReportTTL is how long a peer's report of a full disk is valid. The peer repeats it on every tick.
+	fullReportTTL = time.Second
 )
 
 // fullDisks tracks which servers have no disk space for writes. The leader decides whether a write fits, so a leader
@@ -47,7 +47,7 @@ func newFullDisks(p *peers) *fullDisks {
 func (f *fullDisks) has(server uint64) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return time.Since(f.reported[server]) < fullFor
+	return time.Since(f.reported[server]) < fullReportTTL
 }
 
 // update records the state of the local disk and reports whether it is time to transfer leadership.

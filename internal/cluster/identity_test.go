@@ -450,7 +450,7 @@ func TestPutAsideCrashAtEveryStep(t *testing.T) {
 			return nil
 		})
 		aside := func(d vfs.FS) error {
-			return (&bootstrapper{c: &Cluster{host: &host{opts: Options{FS: d, Dir: "data", Logger: logger(t)}}}, adrift: errIdentityLost}).putAllAside()
+			return (&bootstrapper{c: &Cluster{host: &host{opts: Options{FS: d, Dir: "data", Logger: logger(t)}}}, identityLoss: errIdentityLost}).putAllAside()
 		}
 		done := aside(disk) == nil
 		d := disk.CrashClone(simfs.Outcome(step%4), uint64(step))

@@ -227,7 +227,7 @@ func (c *Cluster) Opening() error {
 			return fmt.Errorf("the server is starting, and has opened %d of %d streams", open, all)
 		}
 	}
-	return metaSeatOwed(c)
+	return checkMetaMembership(c)
 }
 
 // Healthy returns nil if writes would commit and this server has all the replicas that it owes. It ignores lost streams.
@@ -252,7 +252,7 @@ func (s *Stream) Healthy() error {
 		return fmt.Errorf("it is lost: %w", loss)
 	}
 	if s.hasNoReplica() {
-		return replicaOwed(s)
+		return checkMissingReplica(s)
 	}
 	h := s.health.get()
 	if err, ok := errors.AsType[consistency.Undecided](h.Cause); ok {
@@ -287,7 +287,7 @@ func (s *Stream) Healthy() error {
 			return err
 		}
 	}
-	return voteOwed(s, r)
+	return checkVoting(s, r)
 }
 
 // Lags reports whether the local replica may be missing what was acknowledged a while ago, and cannot catch up now.

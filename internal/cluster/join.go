@@ -50,7 +50,7 @@ const holderGrace = 10 * time.Second
 // requestJoin sends a join request. The caller holds the lock.
 func (f *bootstrapper) requestJoin(server, lost uint64) {
 	self := f.c.self()
-	f.tell(server, peer.KindJoin, joinRequest{Server: &self, Lost: lost, Replaces: f.replaces, Removed: errors.Is(f.adrift, errRemovedEarly), Run: f.runID})
+	f.sendJSON(server, peer.KindJoin, joinRequest{Server: &self, Lost: lost, Replaces: f.replaces, Removed: errors.Is(f.identityLoss, errRemovedEarly), Run: f.runID})
 }
 
 // requestJoinAll sends a join request to every reachable server, and reports whether any of them is a cluster member.
@@ -98,7 +98,7 @@ func (f *bootstrapper) validateJoin(m *joinRequest) {
 	case known && prior.Removed:
 		f.answer(m, &joinAnswer{Err: api.ErrServerNotMember.Error()})
 	case known && m.Lost != prior.Member && m.Server.Route == prior.Route:
-		f.welcome(m, prior) // A repeated request.
+		f.acceptJoin(m, prior) // A repeated request.
 	case known && f.c.witness.contested(prior.ID):
 		f.answer(m, &joinAnswer{Err: "another process with this server id is connected to the cluster"})
 	case known, prior.ID == 0:
@@ -106,7 +106,7 @@ func (f *bootstrapper) validateJoin(m *joinRequest) {
 	case m.Removed && !prior.Removed && m.Server.Route != prior.Route:
 		f.answer(m, &joinAnswer{Err: fmt.Sprintf("the server at %s has replaced this one; stop this server, or give it another server_name", prior.Route)})
 	case !prior.Removed && f.c.witness.answers(prior.ID):
-		f.refuseNamesake(m, prior)
+		f.refuseNameClash(m, prior)
 	case m.Run != 0 && m.Replaces != prior.ID:
 		f.answer(m, &joinAnswer{Replaces: prior.ID})
 	default:
@@ -114,11 +114,11 @@ func (f *bootstrapper) validateJoin(m *joinRequest) {
 	}
 }
 
-// refuseNamesake refuses a joining server that has the same name as a live member. The joining server keeps retrying,
+// refuseNameClash refuses a joining server that has the same name as a live member. The joining server keeps retrying,
 // so it replaces the member once the member is gone.
-func (f *bootstrapper) refuseNamesake(m *joinRequest, holder *meta.Server) {
-	if last := f.namesakeLogged.get(); time.Since(last) > time.Minute {
-		f.namesakeLogged.set(time.Now())
+func (f *bootstrapper) refuseNameClash(m *joinRequest, holder *meta.Server) {
+	if last := f.nameClashLogged.get(); time.Since(last) > time.Minute {
+		f.nameClashLogged.set(time.Now())
 		f.c.opts.Logger.Warn("Refused a new server that has the name of a live one", "server", holder.Name, "address", m.Server.Route, "holder", holder.Route)
 	}
 	f.answer(m, &joinAnswer{NameInUse: true, Err: fmt.Sprintf(
@@ -138,7 +138,7 @@ func (f *bootstrapper) admit(m *joinRequest, prior *meta.Server) {
 		case r.Err != nil:
 			f.answer(m, &joinAnswer{Err: r.Err.Error()})
 		default:
-			f.welcome(m, r.Server)
+			f.acceptJoin(m, r.Server)
 		}
 	}))
 }
@@ -152,7 +152,7 @@ func (p *peers) joinCommand(c meta.JoinServer) []byte {
 	return meta.Encode(meta.KindJoinServer, &c)
 }
 
-func (f *bootstrapper) welcome(m *joinRequest, as *meta.Server) {
+func (f *bootstrapper) acceptJoin(m *joinRequest, as *meta.Server) {
 	a := &joinAnswer{Cluster: f.c.identity().cluster, Member: as.Member}
 	for _, s := range f.c.Meta().Servers() {
 		a.Servers = append(a.Servers, *s)
@@ -161,7 +161,7 @@ func (f *bootstrapper) welcome(m *joinRequest, as *meta.Server) {
 }
 
 func (f *bootstrapper) answer(m *joinRequest, a *joinAnswer) {
-	f.tell(m.Server.ID, peer.KindJoin, joinRequest{Run: m.Run, Answer: a})
+	f.sendJSON(m.Server.ID, peer.KindJoin, joinRequest{Run: m.Run, Answer: a})
 }
 
 // handleJoinAnswer handles the answer to this process's join request.
@@ -174,8 +174,8 @@ func (f *bootstrapper) handleJoinAnswer(from uint64, a *joinAnswer) {
 	switch {
 	case a.Err != "":
 		f.waiting.answer = a.Err
-		if a.NameInUse && time.Since(f.namesakeLogged.get()) > time.Minute {
-			f.namesakeLogged.set(time.Now())
+		if a.NameInUse && time.Since(f.nameClashLogged.get()) > time.Minute {
+			f.nameClashLogged.set(time.Now())
 			f.c.opts.Logger.Warn("Cannot join the cluster; retrying", "error", a.Err)
 		}
 		if a.NameInUse && f.nameInUse.extend(time.Now()) > staleLinkFor {
@@ -186,7 +186,7 @@ func (f *bootstrapper) handleJoinAnswer(from uint64, a *joinAnswer) {
 		f.replaces = a.Replaces
 		f.requestJoin(from, 0)
 	default:
-		f.joined, f.intro = a, a.Servers
+		f.joined, f.joinMembers = a, a.Servers
 	}
 }
 
@@ -222,7 +222,7 @@ func (f *bootstrapper) removed() {
 	if f.c.opts.MessagesOnly {
 		return
 	}
-	if !f.holdsNothing() {
+	if !f.hasNoData() {
 		if !f.wasRemoved.Swap(true) {
 			f.c.opts.Logger.Warn("This server was removed from the cluster; to rejoin as a new server, move its data directory away and restart",
 				"dir", f.c.opts.Dir)
@@ -235,8 +235,8 @@ func (f *bootstrapper) removed() {
 	f.c.onFatal(errors.Join(fmt.Errorf("this server is stopping because %w; restart it to join as a new server, if its name is free", errRemovedEarly), err))
 }
 
-// holdsNothing reports whether this server is known to have neither meta group state nor a replica.
-func (f *bootstrapper) holdsNothing() bool {
+// hasNoData reports whether this server is known to have neither meta group state nor a replica.
+func (f *bootstrapper) hasNoData() bool {
 	m := f.c.Meta()
 	isStream := func(g wal.GroupID) bool { return g != meta.MetaGroup }
 	return f.c.identity().blank() || m != nil && len(m.AllServers()) == 0 && !slices.ContainsFunc(f.c.log.Groups(), isStream)

@@ -21,7 +21,7 @@ func (p *peers) livenessLoop() {
 			return
 		case <-ticker.C:
 		}
-		if !watch.lively(p.host) {
+		if !watch.shardsRunning(p.host) {
 			continue
 		}
 		for _, server := range p.livenessPeers() {

@@ -16,15 +16,15 @@ import (
 // server that it replaces, must be caught up and voting again. See docs/adr/0022-health-and-lost-buckets.md.
 
 var (
-	errMetaBehind = errors.New("the server has not caught up with the meta group yet")
-	errMetaSeat   = errors.New("the server's meta group membership is not complete yet")
-	errNotVoter   = errors.New("the local replica is being rebuilt and does not vote yet")
-	errCatchingUp = errors.New("the local replica is catching up with the leader")
+	errMetaBehind     = errors.New("the server has not caught up with the meta group yet")
+	errMetaMembership = errors.New("the server's meta group membership is not complete yet")
+	errNotVoter       = errors.New("the local replica is being rebuilt and does not vote yet")
+	errCatchingUp     = errors.New("the local replica is catching up with the leader")
 )
 
-// metaSeatOwed returns an error until this server has caught up with the meta group and has taken its place as a
+// checkMetaMembership returns an error until this server has caught up with the meta group and has taken its place as a
 // member.
-func metaSeatOwed(c *Cluster) error {
+func checkMetaMembership(c *Cluster) error {
 	switch {
 	case !c.Clustered() || planted.HealthyTooEarly.On():
 		return nil
@@ -36,24 +36,25 @@ func metaSeatOwed(c *Cluster) error {
 	switch {
 	case slices.Contains(conf.GetLearners(), self) && len(m.Servers()) > meta.VotersMax:
 	case !slices.Contains(conf.GetVoters(), self), joint && !slices.Contains(conf.GetVotersOutgoing(), self):
-		return errMetaSeat
+		return errMetaMembership
 	}
 	for _, s := range m.AllServers() {
 		if s.Removed && s.Name == c.opts.Name && s.ID != c.id.server &&
 			(slices.Contains(conf.GetVoters(), s.Member) || slices.Contains(conf.GetVotersOutgoing(), s.Member)) {
-			return errMetaSeat
+			return errMetaMembership
 		}
 	}
 	return nil
 }
 
-// replicaOwed returns an error if the stream lacks a replica that this server is responsible for but has not been
-// assigned yet. Only a few streams are repaired at a time, so most of a replaced server's streams are in this state.
+// checkMissingReplica returns an error if the stream lacks a replica that this server is responsible for but has not
+// been assigned yet. Only a few streams are repaired at a time, so most of a replaced server's streams are in this
+// state.
 //
 // A server is responsible for the replicas of its predecessor with the same name, wherever they are rebuilt. If the
 // replacement has a new name, the server that joined last is responsible. The other servers keep reporting healthy,
 // because a load balancer would otherwise drop all of them together.
-func replicaOwed(s *Stream) error {
+func checkMissingReplica(s *Stream) error {
 	a, m := s.Assignment(), s.c.Meta()
 	if planted.HealthyTooEarly.On() || !s.c.Clustered() {
 		return nil
@@ -81,8 +82,8 @@ func replicaOwed(s *Stream) error {
 	return nil
 }
 
-// voteOwed returns an error until the local replica is a voter that has caught up with its leader.
-func voteOwed(s *Stream, r *replica.Replica) error {
+// checkVoting returns an error until the local replica is a voter that has caught up with its leader.
+func checkVoting(s *Stream, r *replica.Replica) error {
 	a := s.Assignment()
 	adds := func(m meta.Replica) bool { return m.ID == r.ID() }
 	switch {

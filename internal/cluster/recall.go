@@ -35,9 +35,9 @@ func (f *bootstrapper) whoAmI() (err error) {
 	o := f.c.opts
 	if o.Route != nil {
 		if mark, err := readFile(o.FS, filepath.Join(o.Dir, removedMark)); err == nil { // If it cannot be read, the others say it again.
-			f.c.id, f.adrift = identity{server: randomID()}, errRemovedEarly
+			f.c.id, f.identityLoss = identity{server: randomID()}, errRemovedEarly
 			if string(mark) == secondClusterMark {
-				f.adrift = errSecondCluster
+				f.identityLoss = errSecondCluster
 			}
 			return nil
 		}
@@ -59,7 +59,7 @@ func (f *bootstrapper) whoAmI() (err error) {
 	case !errors.Is(ownerErr, wal.ErrNoOwner) && !durable.Unreadable(ownerErr):
 		return errors.Join(err, ownerErr)
 	}
-	f.c.id, f.adrift = identity{server: randomID()}, err
+	f.c.id, f.identityLoss = identity{server: randomID()}, err
 	o.Logger.Error("Cannot recover the server identity; waiting to join as a new server, which will quarantine the existing data", "error", err)
 	return nil
 }
@@ -125,7 +125,7 @@ func (f *bootstrapper) putAllAside() error {
 			return err
 		}
 	}
-	f.c.opts.Logger.Warn("Joining the cluster as a new server; previous data is quarantined until an operator removes it", "dir", aside, "reason", f.adrift)
+	f.c.opts.Logger.Warn("Joining the cluster as a new server; previous data is quarantined until an operator removes it", "dir", aside, "reason", f.identityLoss)
 	return nil
 }
 
@@ -156,7 +156,7 @@ func readGenesis(fsys vfs.FS, dir string, id identity) (g *genesis, both [2]vers
 
 // loadGenesis does the same, and repairs a damaged copy. If both are lost a blank server may do without: it has spoken for
 // nobody yet, and the server that has bootstrapped the cluster says so. A member needs it until the meta group has a checkpoint, see
-// metaBegin.
+// metaInitialState.
 func (f *bootstrapper) loadGenesis() (*genesis, error) {
 	d := genesisIn(f.c.opts.FS, f.c.opts.Dir)
 	g, both, err := readGenesis(d.fs, d.dir, f.c.id)

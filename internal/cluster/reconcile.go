@@ -59,7 +59,7 @@ func (rc *reconciler) reconcileLoop() {
 			rc.releaseEvidence()
 			rc.deleteRemoved()
 			rc.quarantineOrphans()
-			rc.c.rollbacks.tend()
+			rc.c.rollbacks.updateRecovery()
 			continue
 		case answer := <-rc.c.repairer.answers:
 			rc.c.repairer.handleAnswer(answer)

@@ -170,7 +170,7 @@ func (r *recovery) check(streams bool) error {
 
 // forceMeta opens the meta group's machine on an engine and makes this server its only member.
 func (r *recovery) forceMeta(e storage.Engine, end func(replica.Entry) error) (u wal.Update, err error) {
-	first, begin, err := r.c.bootstrapper.metaBegin(r.c.id, nil, e)
+	first, begin, err := r.c.bootstrapper.metaInitialState(r.c.id, nil, e)
 	if err != nil {
 		return u, fmt.Errorf("the meta group: %w", err)
 	}
@@ -247,7 +247,7 @@ func (r *recovery) openReplica(s *Stream, l *local) error {
 		return recordedCause(r.c.records, l.name)
 	}
 	if st, ok := r.c.log.State(s.id); !ok && st.Damage == nil || ok && st.Last == 0 && st.Damage == nil {
-		return errors.New("the server's replica is empty, because it had not received any data before the server stopped")
+		return errors.New("the server's replica had not received anything yet")
 	}
 	store, err := r.c.stores.get(l.kind)
 	if err != nil {

@@ -54,7 +54,7 @@ func (f *bootstrapper) askForSeat() *joinAnswer {
 			return answer
 		}
 		if !f.requestJoinAll(lost) {
-			f.say("no other server is reachable yet; a majority must admit this server")
+			f.logWaiting("no other server is reachable yet; a majority must admit this server")
 		}
 		select {
 		case <-ticker.C:

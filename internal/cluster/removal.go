@@ -51,7 +51,7 @@ func (c *Cluster) Remove(server uint64, force bool, done func(error)) {
 		err := c.placer.markRemoved(server, force)
 		if err == nil {
 			c.opts.Logger.Info("Removing server", "server", c.PeerName(server), "forced", force)
-			err = c.placer.awaitUnseated(server, end)
+			err = c.placer.awaitVoteRemoved(server, end)
 		}
 		done(err)
 	})
@@ -119,16 +119,16 @@ func (pl *placer) guarded(server uint64, force bool, remove func(*meta.RemovalGu
 	return remove(g)
 }
 
-// awaitUnseated waits until a removed server has durably lost its vote in the meta group. A membership change survives
-// all restarts only once a later entry is committed (see replica.Status.ConfKept), so awaitUnseated proposes the
-// removal again to commit one.
-func (pl *placer) awaitUnseated(server uint64, end time.Time) error {
-	unseated := func() bool {
+// awaitVoteRemoved waits until a removed server has durably lost its vote in the meta group. A membership change
+// survives all restarts only once a later entry is committed (see replica.Status.ConfKept), so awaitVoteRemoved
+// proposes the removal again to commit one.
+func (pl *placer) awaitVoteRemoved(server uint64, end time.Time) error {
+	voteRemoved := func() bool {
 		s := pl.host.Meta().Server(server)
 		return s != nil && s.Removed && !pl.votes(s.Member)
 	}
 	for time.Now().Before(end) {
-		if unseated() && pl.propose(&meta.RemoveServer{ID: server}) == nil && unseated() {
+		if voteRemoved() && pl.propose(&meta.RemoveServer{ID: server}) == nil && voteRemoved() {
 			return nil
 		}
 		select {
@@ -181,10 +181,10 @@ func (pl *placer) readmits(s *meta.Server) bool {
 	return slices.ContainsFunc(pl.dependents(s), func(a *meta.Stream) bool { return a.Config.Storage != api.MemoryStorage })
 }
 
-// abdicate transfers the leadership of streams away from this server once it is removed from the cluster. Only a
-// stream's leader can move its replicas, and a removed server no longer receives the meta group's instructions to do
+// transferIfRemoved transfers the leadership of streams away from this server once it is removed from the cluster. Only
+// a stream's leader can move its replicas, and a removed server no longer receives the meta group's instructions to do
 // so.
-func (pl *placer) abdicate() {
+func (pl *placer) transferIfRemoved() {
 	m := pl.host.Meta()
 	if self := m.Server(pl.host.id.server); self == nil || !self.Removed {
 		pl.claimFromRemoved()

@@ -104,9 +104,9 @@ func (rb *rollbacks) progress() progress {
 	return progress{RunID: c.witness.process, Batches: c.log.Batches()}
 }
 
-// remind checks the log progress that a peer last saw from this server, and stops the server if that reveals a
+// checkRemembered checks the log progress that a peer last saw from this server, and stops the server if that reveals a
 // rolled-back disk. It is called during the handshake, before any Raft message from that peer is read.
-func (rb *rollbacks) remind(server uint64, p progress) {
+func (rb *rollbacks) checkRemembered(server uint64, p progress) {
 	rb.mu.Lock()
 	defer rb.mu.Unlock()
 	if !rb.opened {
@@ -146,9 +146,9 @@ func (rb *rollbacks) suspect(group string, stopped error) {
 	}
 }
 
-// misaddressed checks a dropped Raft message for evidence of a disk rollback. Only this server can request a new meta
+// checkRecipient checks a dropped Raft message for evidence of a disk rollback. Only this server can request a new meta
 // group member id for itself. A message for a later id therefore proves that the disk is older than that request.
-func (rb *rollbacks) misaddressed(g *group, to uint64) {
+func (rb *rollbacks) checkRecipient(g *group, to uint64) {
 	if r := g.rep.Load(); g.stream == nil && r != nil && to > r.ID() {
 		rb.seat.Store(to)
 	}
@@ -255,9 +255,9 @@ func (rb *rollbacks) lost(s *Stream, l *local) error {
 
 var errSoleLost = errors.New("no other server has the data; delete the stream, and restore it from a backup")
 
-// tend updates the recorded list of replicas that have not yet recovered from a disk rollback. It runs on the
+// updateRecovery updates the recorded list of replicas that have not yet recovered from a disk rollback. It runs on the
 // reconciler's goroutine.
-func (rb *rollbacks) tend() {
+func (rb *rollbacks) updateRecovery() {
 	c, was := rb.c, rb.pending.Load()
 	if was == nil || !c.reconciler.caughtUp.Load() || c.metaGroup.rep.Load().RolledBack() {
 		return

@@ -52,7 +52,7 @@ func (a *absence) servers(now time.Time) map[uint64]bool {
 func (pl *placer) planMeta(now time.Time) {
 	m, g := pl.host.Meta(), pl.registry.metaGroup
 	pl.absence.update(m.Servers(), pl.live, now)
-	pl.abdicate()
+	pl.transferIfRemoved()
 	r := g.rep.Load()
 	st := r.Status()
 	if !st.Leading {

@@ -112,8 +112,8 @@ type shardProgress struct {
 	still int // rounds without a tick
 }
 
-// lively is called once per liveness round.
-func (w shardWatch) lively(h *host) bool {
+// shardsRunning reports whether the shards are making progress. It is called once per liveness interval.
+func (w shardWatch) shardsRunning(h *host) bool {
 	streams := h.streamShards.list()
 	moving, hung := len(streams) == 0, false
 	for _, s := range streams {

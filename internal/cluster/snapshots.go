@@ -245,7 +245,7 @@ func (s *snapshots) admit(_ uint64, label []byte) error {
 }
 
 // awaited returns an error that describes the progress of the local replica's first snapshot. It returns nil if no
-// snapshot has been offered for a long time, because the cause is then elsewhere; voteOwed still applies.
+// snapshot has been offered for a long time, because the cause is then elsewhere; checkVoting still applies.
 func (s *snapshots) awaited(g *group, member uint64, now time.Time) error {
 	if size, ok := s.transfers.Incoming(label(g.id, member)); ok {
 		return fmt.Errorf("the local replica is receiving a snapshot (%d bytes so far)", size)

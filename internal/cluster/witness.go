@@ -64,7 +64,7 @@ const (
 
 	progressEvery  = 200 * time.Millisecond // while it changes
 	progressRepeat = 5                      // rounds after which an unchanged frame is sent again
-	linksFor       = 3 * time.Second        // how long a peer's list of connections counts
+	peerLinksTTL   = 3 * time.Second        // how long a peer's list of connections counts
 
 	// staleLinkFor is longer than the time for which the connections of a dead process can still appear open.
 	staleLinkFor = 7 * time.Second
@@ -117,7 +117,7 @@ func (w *witness) greet(from peer.Hello, g *greeting) error {
 		// back too.
 		w.c.clock.observe(from.Server, g.Clock)
 	}
-	w.c.rollbacks.remind(from.Server, told.Seen[w.c.ServerID()])
+	w.c.rollbacks.checkRemembered(from.Server, told.Seen[w.c.ServerID()])
 	return nil
 }
 
@@ -165,7 +165,7 @@ func (w *witness) reported(server uint64, match func(process uint64) bool) bool 
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, l := range w.links { // order: any
-		if process, ok := l.servers[server]; ok && time.Since(l.at) < linksFor && match(process) {
+		if process, ok := l.servers[server]; ok && time.Since(l.at) < peerLinksTTL && match(process) {
 			return true
 		}
 	}

@@ -24,7 +24,7 @@ const (
 )
 
 // offerConsole adds the console to the monitoring server. The caller calls stop after the last connection has ended.
-func offerConsole(m *monitor.Monitor, pages http.Handler, d *door) (stop func()) {
+func offerConsole(m *monitor.Monitor, pages http.Handler, d *consoleGuard) (stop func()) {
 	ctx, stop := context.WithCancel(context.Background())
 	m.Offer(consolePath, "Console", pages)
 	m.Handle(consoleSocket, d.handler(ctx))
@@ -33,15 +33,16 @@ func offerConsole(m *monitor.Monitor, pages http.Handler, d *door) (stop func())
 	return stop
 }
 
-// door guards the console's WebSocket. The monitoring port is often reachable by more people than the client port, so
-// door admits only callers that could also reach the client port. They then authenticate like any other client.
-type door struct {
+// consoleGuard guards the console's WebSocket. The monitoring port is often reachable by more people than the client
+// port, so consoleGuard admits only callers that could also reach the client port. They then authenticate like any
+// other client.
+type consoleGuard struct {
 	front *server.Server
 	cfg   func() *config.Config
 	log   *slog.Logger
 }
 
-func (d *door) handler(ctx context.Context) http.Handler {
+func (d *consoleGuard) handler(ctx context.Context) http.Handler {
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		c := d.cfg()
 		if d.front.Addr() == nil {
@@ -63,7 +64,7 @@ const openConsoleHint = "To open the console to everyone who can reach this port
 // refusal returns why a request may not open the console's WebSocket, or "" if it may. guarded is set if clients must
 // authenticate.
 func refusal(c *config.Config, guarded bool, r *http.Request) string {
-	switch encrypted, certified := demands(c); {
+	switch encrypted, certified := consoleTLS(c); {
 	case certified:
 		return "This server requires client certificates, which the monitoring port does not request, so the console is closed."
 	case encrypted && r.TLS == nil:
@@ -76,10 +77,10 @@ func refusal(c *config.Config, guarded bool, r *http.Request) string {
 	case monitorIsWider(c):
 		return "Clients can connect only from the server's host, but monitoring is open to other hosts, so the console is closed. " +
 			openConsoleHint
-	case !guarded && (!near(r) || proxied(r) && !(allInterfaces(c.Host) && len(c.WebSocket.AllowedOrigins) > 0)):
+	case !guarded && (!isDirectLocal(r) || proxied(r) && !(allInterfaces(c.Host) && len(c.WebSocket.AllowedOrigins) > 0)):
 		return "Clients of this server need no password, so the console accepts only direct connections from the server's host. " +
 			openConsoleHint
-	case !allInterfaces(c.Host) && (proxied(r) || !near(r) && !covers(c.Host, r)):
+	case !allInterfaces(c.Host) && (proxied(r) || !isDirectLocal(r) && !covers(c.Host, r)):
 		return "The client port does not listen on this address, so the console is closed here. " + openConsoleHint
 	}
 	return ""
@@ -87,7 +88,7 @@ func refusal(c *config.Config, guarded bool, r *http.Request) string {
 
 // consoleAccess describes for the log who can use the console. It follows the cases of refusal.
 func consoleAccess(c *config.Config, guarded bool) string {
-	encrypted, certified := demands(c)
+	encrypted, certified := consoleTLS(c)
 	credentials := "with a client's credentials"
 	if !guarded {
 		credentials = "without credentials"
@@ -107,10 +108,10 @@ func consoleAccess(c *config.Config, guarded bool) string {
 	return "connections from this host, " + credentials + "; set kv.console to false before exposing this port through a TCP proxy"
 }
 
-// demands reports whether the console requires TLS, and whether it requires a client certificate. It applies the
+// consoleTLS reports whether the console requires TLS, and whether it requires a client certificate. It applies the
 // stricter of the client port's and the WebSocket port's requirements. A websocket block with no_tls and no port can
 // only be meant for the console, so it waives TLS, but not the certificate.
-func demands(c *config.Config) (encrypted, certified bool) {
+func consoleTLS(c *config.Config) (encrypted, certified bool) {
 	needsCertificate := func(t *config.TLS) bool { return t.Verify || t.VerifyAndMap || len(t.PinnedCerts) > 0 }
 	w := &c.WebSocket
 	if c.TLS != nil && !c.AllowNonTLS {
@@ -151,11 +152,11 @@ func ownOrigin(c *config.Config, guarded bool, r *http.Request) bool {
 			return false
 		}
 	}
-	return guarded || unmistakable(r.Host)
+	return guarded || isIPOrLocalhost(r.Host)
 }
 
-// unmistakable reports whether a host is an IP address or localhost.
-func unmistakable(host string) bool {
+// isIPOrLocalhost reports whether a host is an IP address or localhost.
+func isIPOrLocalhost(host string) bool {
 	if h, _, err := net.SplitHostPort(host); err == nil {
 		host = h
 	}
@@ -171,8 +172,8 @@ func shownOrigin(r *http.Request) string {
 	return "its address"
 }
 
-// near reports whether a request comes from a loopback address and has no forwarding header.
-func near(r *http.Request) bool {
+// isDirectLocal reports whether a request comes from a loopback address and has no forwarding header.
+func isDirectLocal(r *http.Request) bool {
 	a, err := netip.ParseAddrPort(r.RemoteAddr)
 	return err == nil && a.Addr().Unmap().IsLoopback() && !forwarded(r)
 }

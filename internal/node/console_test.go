@@ -89,11 +89,11 @@ func TestConsoleDoor(t *testing.T) {
 func TestNear(t *testing.T) {
 	r := httptest.NewRequest(http.MethodGet, consoleSocket, nil)
 	r.RemoteAddr = "127.0.0.1:50000"
-	if !near(r) {
+	if !isDirectLocal(r) {
 		t.Error("this machine is not near")
 	}
 	r.Header.Set("X-Forwarded-For", "10.0.0.9")
-	if near(r) {
+	if isDirectLocal(r) {
 		t.Error("somebody behind a proxy is near")
 	}
 }

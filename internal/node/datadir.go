@@ -28,7 +28,7 @@ const (
 	// keyBytesMin is the key length below which an attacker with the disk could guess the key.
 	keyBytesMin = 16
 
-	encryptAgain = 10 * time.Minute
+	encryptRetry = 10 * time.Minute
 )
 
 // dataDir is the store_dir, with the file system that encrypts it if there is a key.
@@ -73,8 +73,8 @@ func openDataDir(c *config.Config, world vfs.FS, ignoreForeign bool, log *slog.L
 	return &dataDir{fs: fs, path: dir, cipher: keys.Cipher, log: log}, nil
 }
 
-// encryptRest encrypts, in the background, the files that are in plaintext or use an earlier key.
-func (d *dataDir) encryptRest() (stop func() error) {
+// encryptRemaining encrypts, in the background, the files that are in plaintext or use an earlier key.
+func (d *dataDir) encryptRemaining() (stop func() error) {
 	idle := func() error { return nil }
 	e, ok := d.fs.(*disk.Encrypted)
 	if !ok {
@@ -96,11 +96,11 @@ func (d *dataDir) encryptRest() (stop func() error) {
 				return
 			}
 			if ctx.Err() == nil {
-				d.log.Warn("Failed to encrypt all files with the current key; retrying", "retry_in", encryptAgain, "error", err)
+				d.log.Warn("Failed to encrypt all files with the current key; retrying", "retry_in", encryptRetry, "error", err)
 			}
 			select {
 			case <-ctx.Done():
-			case <-time.After(encryptAgain):
+			case <-time.After(encryptRetry):
 			}
 		}
 	}()

@@ -129,7 +129,7 @@ func (n *node) startStreams() error {
 		n.streams.Close()
 		return n.cluster.Close()
 	})
-	n.onStop(n.data.encryptRest())
+	n.onStop(n.data.encryptRemaining())
 	// A client that can connect must find streams. Only a cluster that cannot form yet, because servers
 	// are missing, leaves clients with plain messages.
 	var late <-chan time.Time

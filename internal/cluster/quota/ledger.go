@@ -18,8 +18,8 @@ const (
 	keptFreeShare = 5
 	keptFreeMax   = 256 << 20
 
-	// With roomyBytes of spare disk space, the amount of unwritten data in memory need not be measured on every check.
-	roomyBytes = 4 << 30
+	// With ampleBytes of spare disk space, the amount of unwritten data in memory need not be measured on every check.
+	ampleBytes = 4 << 30
 )
 
 // Stores are the log and the engines of a server.
@@ -143,7 +143,7 @@ func (l *Ledger) countDisk(now time.Time, thorough bool) (err error) {
 		return nil
 	}
 	l.size.Store(size)
-	if thorough || !l.roomy(free) {
+	if thorough || !l.hasAmpleSpace(free) {
 		l.dirty.Store(l.opts.Stores.Dirty())
 	}
 	kept := min(size/keptFreeShare, keptFreeMax) + l.dirty.Load()
@@ -170,13 +170,13 @@ func (l *Ledger) Relieve(now time.Time) error {
 		return nil
 	}
 	free, size, ok := l.usage()
-	if !ok || l.roomy(free) {
+	if !ok || l.hasAmpleSpace(free) {
 		return nil
 	}
 	if backlog := l.opts.Stores.Backlog(); backlog <= 0 && !l.opts.Stores.LogFull() || free >= backlog+ballastAt {
 		return nil
 	}
-	freed, err := l.ballast.giveUp(size, now)
+	freed, err := l.ballast.release(size, now)
 	if freed > 0 {
 		l.opts.Logger.Warn("Released reserved disk space so that deleted data can be reclaimed",
 			"dir", l.opts.Dir, "reserve", BallastDir, "free_bytes", free, "released_bytes", freed)
@@ -189,4 +189,4 @@ func (l *Ledger) usage() (free, size int64, ok bool) {
 	return int64(min(du.AvailBytes, math.MaxInt64)), int64(min(du.TotalBytes, math.MaxInt64)), err == nil
 }
 
-func (l *Ledger) roomy(free int64) bool { return free >= roomyBytes+l.dirty.Load() }
+func (l *Ledger) hasAmpleSpace(free int64) bool { return free >= ampleBytes+l.dirty.Load() }

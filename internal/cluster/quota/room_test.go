@@ -98,7 +98,7 @@ func TestBallastOnStalledDiskHoldsUpNobody(t *testing.T) {
 	<-stalled
 	looked := make(chan int64, 1)
 	go func() {
-		freed, err := r.giveUp(ballastLarge, time.Now())
+		freed, err := r.release(ballastLarge, time.Now())
 		if err != nil {
 			t.Error(err)
 		}
