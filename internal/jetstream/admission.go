@@ -10,13 +10,14 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// incrementDigitsMax bounds Nats-Incr. Every later increment of the subject parses and stores a number of that length.
+// incrementDigitsMax bounds the digits of a Nats-Incr header. One huge increment would make every later increment of
+// that counter parse and store an equally long number.
 const incrementDigitsMax = 1024
 
-// admit parses a message that was published to the stream, and checks everything that it asks for against the stream's
-// configuration and the sender's permissions. Single messages, members of batches and traced messages all pass it. It
-// returns the message as it is to be proposed. Quotas follow in cluster.Stream.Publish, which also sees the messages that
-// have no sender.
+// admit parses a message that was published to the stream, and checks its headers against the stream's configuration
+// and the sender's permissions. It returns the message in the form that is proposed to Raft. Single messages, batch
+// messages and traced messages all go through admit. Quotas are checked later, in cluster.Stream.Publish, so that they
+// also apply to messages that the server generates.
 func (g *ingest) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h stream.Header, refused *api.Error) {
 	m = g.attribute(m, cfg)
 	name, refused := g.storedName(m.Subject)
@@ -83,8 +84,9 @@ func checkRollup(by *client, sent, name string, all bool, cfg *api.StreamConfig)
 	return nil
 }
 
-// checkSchedule validates the headers that create or cancel a schedule. The server runs a schedule in its own name, so
-// the sender needs the permissions for all that it will write and read.
+// checkSchedule validates the headers that create or cancel a message schedule. Scheduled messages are later published
+// without permission checks, so the sender must now have permission for every subject that the schedule writes or
+// reads.
 func (g *ingest) checkSchedule(by *client, subj string, h *stream.Header, cfg *api.StreamConfig) *api.Error {
 	s := h.Schedule
 	if s == nil {

@@ -2,7 +2,8 @@ package jetstream
 
 import "github.com/cleatkv/cleat/internal/broker"
 
-// Aliases returns the mappings by which every account reaches JetStream under the name of its domain, if there is one.
+// Aliases returns the subject mappings that let every account address this JetStream by its domain name, if it has a
+// domain.
 func (s *Service) Aliases() []broker.Mapping {
 	if s.opts.Domain == "" {
 		return nil

@@ -11,8 +11,8 @@ import (
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
 )
 
-// announcer publishes the advisories that no single request causes: about leaders, quorums and the server as a whole. It
-// remembers what it has published, so that a lasting condition is not repeated.
+// announcer publishes the advisories that are not caused by a request: those about leaders, quorums and the server as a
+// whole. It remembers what it has published, so that it reports a lasting condition only once.
 type announcer struct {
 	svc     *Service
 	full    atomic.Bool  // the disk was full at the last check
@@ -64,7 +64,8 @@ func (a *announcer) members(i cluster.GroupInfo) []*api.PeerInfo {
 	return append(all, peerInfos(i.Others)...)
 }
 
-// consumersLeaderless announces that the consumers of a stream have no leader, like the stream itself.
+// consumersLeaderless publishes, for a stream without a leader, the advisories that its consumers have no leader
+// either.
 func (a *announcer) consumersLeaderless(cs *cluster.Stream) {
 	m := cs.Machine()
 	if m == nil {

@@ -18,16 +18,19 @@ import (
 )
 
 const (
-	// keysExaminedMax bounds the keys that one read visits, so that a run of delete markers cannot occupy a worker.
+	// keysExaminedMax bounds the keys that one range read visits, so that skipping a long run of delete markers cannot
+	// block a worker.
 	keysExaminedMax = 100_000
-	// keysDeletedMax bounds the keys that one command visits, so that puts continue during a large delete.
+	// keysDeletedMax bounds the keys that one Raft command of a delete by filter visits, so that puts continue during a
+	// large delete.
 	keysDeletedMax = 1000
 )
 
 func keyRoutes() []route {
 	return []route{
 		{subject: api.RangeSubject + "*.>", kind: "key_range_response", handle: keyHandler(keysCall.page), reads: true},
-		// A delete is forwarded to another server as a request only if it is a dry run, so the route counts as a read.
+		// The route is marked as a read, which is safe to retry, because only dry runs are forwarded as requests. A
+		// real delete is proposed through Raft instead.
 		{subject: api.DeleteKeysSubject + "*.>", kind: "key_delete_response", handle: keyHandler(keysCall.remove), reads: true},
 	}
 }
@@ -51,7 +54,8 @@ func keyHandler(handle func(keysCall)) func(*call) {
 		switch {
 		case !isBucket(name) || k.prefix == "" || !strings.HasPrefix(k.filter, k.prefix) || !subject.Valid(k.filter):
 			c.refuse(api.ErrKeysRequest.With("the subject must end in KV_BUCKET.$KV.BUCKET.FILTER"))
-		// Check the filter again, because a * in a service import also matches a literal > token.
+		// Check the permission again, treating the subject as a pattern. The check at publish time is not enough,
+		// because a * in a service import also matches a literal > token.
 		case !c.by.canPublish(c.subject()):
 			c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the request needs permission for all of %q", c.subject())))
 		default:
@@ -184,8 +188,9 @@ func (c keysCall) count(req *api.DeleteKeysRequest) {
 	})
 }
 
-// keysDeniedInDomain applies the checks of page and checkRemove to a request for another domain, whose servers know only
-// the permissions of the leaf connection. prefix is that domain's API prefix.
+// keysDeniedInDomain reports whether the sender lacks the permissions for a range read or a delete by filter in another
+// JetStream domain. The check must run here, because that domain's servers know only the permissions of the leaf
+// connection. prefix is that domain's API prefix.
 func keysDeniedInDomain(p *auth.Permissions, prefix, subj string) bool {
 	if rest, ok := strings.CutPrefix(subj, prefix+api.RangeSubject); ok {
 		return p.DeniesPublish(prefix + strings.TrimPrefix(directPrefix, apiPrefix) + rest)

@@ -86,8 +86,8 @@ func (c leaseCall) scope() subject.Scope {
 	return c.by.writable(c.tokens[3]).And(c.narrowed)
 }
 
-// forwardable returns a copy of the call whose body is the sender's scope (the keys that it may write), because
-// forwarding passes nothing else about the sender to the other server.
+// forwardable returns a copy of the call whose body lists the keys that the sender may write (its scope). The server
+// that receives the forwarded request learns nothing else about the sender's permissions.
 func (c leaseCall) forwardable(scope subject.Scope) leaseCall {
 	far := *c.call
 	if far.body = nil; scope != "" {
@@ -133,7 +133,7 @@ func (c leaseCall) revoke() {
 		v := stream.Revocation{ID: id, Scope: scope, Writer: c.svc.writerFor(c.cs, c.cs.Config(), c.by.Client), Message: req.Message}
 		c.propose(c.cs, v.Encode(), revoked)
 	case req.Message != "":
-		c.refuse(api.ErrLeaseInvalid.With("a message needs cluster format 9: upgrade all servers and finalize the upgrade"))
+		c.refuse(api.ErrLeaseInvalid.With("revoking a lease with a message needs cluster format 9: upgrade all servers and finalize the upgrade"))
 	case scope == "":
 		c.propose(c.cs, stream.EncodeLeases(stream.KindLeaseRevoke, id), revoked)
 	default: // In format 8, the command cannot carry the scope, so a read checks it first.

@@ -18,7 +18,8 @@ func moveRoutes() []route {
 	info := func(h api.Header) any { return &api.StreamInfoResponse{Header: h} }
 	return []route{
 		{subject: "STREAM.PEER.REMOVE.*", kind: "stream_remove_peer_response", handle: func(c *call) { clusterCall{c}.peerRemove() }},
-		// A replica leaves its server only once its replacement is ready, so removal and evacuation are the same.
+		// Evacuating a peer uses the same handler as removing it. In both cases, the replica leaves its server only
+		// once its replacement is ready.
 		{subject: "STREAM.PEER.EVACUATE.*", kind: "stream_evacuate_peer_response", handle: func(c *call) { clusterCall{c}.peerRemove() }},
 		{subject: "STREAM.CANCEL_MOVE.*", kind: "stream_cancel_move_response", handle: func(c *call) { clusterCall{c}.cancelMove() }, failed: info},
 		{subject: "CONSUMER.PEER.REMOVE.*.*", kind: "consumer_remove_peer_response", handle: func(c *call) { clusterCall{c}.consumerPeerRemove() }},

@@ -16,11 +16,14 @@ import (
 const (
 	// pastKeysMax bounds the keys that one page visits.
 	pastKeysMax = 4096
-	// pastPageTime ends a page early, well before a client times out.
+	// pastPageTime limits the time spent on one page of a point-in-time read, so that the reply is sent well before the
+	// client times out.
 	pastPageTime = 500 * time.Millisecond
-	// pastEntryOverhead is an upper bound on the JSON of an api.PastEntry without its key and value.
+	// pastEntryOverhead is an upper bound on the size of an api.PastEntry's JSON encoding, not counting the key and
+	// value.
 	pastEntryOverhead = 200
-	// futureSlack is how far a requested time may be ahead of log time, because the client's clock may be ahead.
+	// futureSlack is how far the time in a point-in-time read may be ahead of the stream's clock. It allows for a
+	// client whose clock is fast.
 	futureSlack = 5 * time.Second
 )
 
@@ -31,7 +34,7 @@ func pastRoutes() []route {
 	return []route{{subject: api.ReadAtSubject + "*.>", kind: "key_read_at_response", handle: keyHandler(keysCall.readAt), reads: true}}
 }
 
-// readAt answers a request for the keys at a moment of the retention window.
+// readAt answers a request for the keys as they were at a past time or revision within the retention window.
 func (c keysCall) readAt() {
 	var req api.ReadAtRequest
 	switch {
@@ -76,7 +79,8 @@ func (c keysCall) readAtHere(m *stream.Stream, req *api.ReadAtRequest) {
 	}
 }
 
-// resolveMoment returns the past time and revision that a request names, if the archive can reconstruct that state.
+// resolveMoment returns the time and revision that a point-in-time read asks for. It fails if that state is in the
+// future or is no longer retained.
 func resolveMoment(a *changelog.Archive, req *api.ReadAtRequest, last uint64, now int64) (at changelog.Moment, _ *api.Error) {
 	var name string
 	if req.Revision != nil {
@@ -141,7 +145,8 @@ func (c keysCall) pastPage(m *stream.Stream, a *changelog.Archive, req *api.Read
 	return resp
 }
 
-// pastEntry describes a record whose TTL ends at the log time expires (0: never).
+// pastEntry converts a change log record to its API form. expires is when the record's TTL ends, on the stream's clock,
+// or 0 if it has no TTL.
 func pastEntry(key string, rec *changelog.Record, expires, now int64) api.PastEntry {
 	e := api.PastEntry{Key: key, Revision: rec.Seq, Created: time.Unix(0, rec.Time).UTC(), Value: rec.Data,
 		Deleted: kv.OperationOf(rec.Header) != kv.Put, Erased: rec.Is(changelog.Erased),

@@ -11,8 +11,8 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// member calls fn with the server that the request names by its id, or else by its name. A server whose removal is still
-// in progress counts, so that a repeated request waits for the same outcome.
+// member calls fn with the server that the request names, by id or else by name. It also finds a server whose removal
+// is in progress, so that a repeated removal request waits for the same outcome instead of failing.
 func (c clusterCall) member(fn func(*meta.Server, *api.RemovalRequest)) {
 	if !c.clustered() {
 		return

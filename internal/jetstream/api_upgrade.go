@@ -5,7 +5,8 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// upgradeRoutes are the requests about the cluster's format. Only the system account may finalize it.
+// upgradeRoutes are the API requests about the cluster format (the version of its Raft commands and files). Only the
+// system account may finalize an upgrade.
 func upgradeRoutes() []route {
 	return []route{
 		{subject: "CLEAT.UPGRADE.STATUS", kind: "upgrade_status_response", handle: func(c *call) { clusterCall{c}.upgradeStatus() }, reads: true, also: true},

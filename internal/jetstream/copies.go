@@ -10,19 +10,20 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// A mirror or source in another account, domain or cluster reads its origin through a consumer. Its create request
-// marks that consumer as belonging to a copy, and always uses the same name.
+// A mirror or source in another account, domain or cluster reads its origin stream through a consumer on that stream.
+// It marks the consumer as its own in the create request, and always asks for the same consumer name.
 
-// identify adds a header to the reply that identifies this incarnation of the stream, so that a mirror or source
-// notices when the stream was recreated.
+// identify adds the stream's identity to the reply, as a header. The identity changes when a stream is deleted and
+// created again, so a mirror or source can detect that.
 func (c consumerCall) identify(cs *cluster.Stream) {
 	created := time.Unix(0, cs.Assignment().Created).UTC().Format(time.RFC3339Nano)
 	c.head = append(stream.AppendLine([]byte(stream.HeaderLine), mirror.HdrIdentity, api.ShortHash(created)), "\r\n"...)
 }
 
-// forCopy completes the consumer request of a mirror or source. On a work queue or interest stream, the consumer is
-// durable and flow control replies acknowledge its messages, so nothing is lost while the copy is offline. On other
-// streams, the consumer is ephemeral and gets a new name each time.
+// forCopy adjusts the configuration of a consumer that a mirror or source creates to read this stream. On a work queue
+// or interest stream, the consumer is made durable and flow control replies act as acknowledgements, so no message is
+// lost while the mirror or source is offline. On other streams, the consumer is ephemeral and gets a new name each
+// time.
 func (c consumerCall) forCopy(cs *cluster.Stream, q *api.ConsumerCreateRequest) {
 	cfg := &q.Config
 	if !cfg.Direct && !cfg.Sourcing {
@@ -48,7 +49,7 @@ func (c consumerCall) forCopy(cs *cluster.Stream, q *api.ConsumerCreateRequest) 
 	}
 }
 
-// page sends a page of a stream's messages to a server that copies the stream but has no replica of it.
+// page sends a page of a stream's messages to a server that mirrors or sources the stream but has no replica of it.
 func (c streamCall) page() {
 	var q mirror.PageRequest
 	if err := json.Unmarshal(c.body, &q); err != nil {

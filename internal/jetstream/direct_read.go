@@ -32,20 +32,22 @@ func (q *query) scans() bool {
 	return q.many() || subject.HasWildcard(q.request.LastFor) || subject.HasWildcard(q.request.NextFor)
 }
 
-// get is one direct get from its arrival to its answer. Gets are pooled, with their callbacks, so that one allocates nothing.
+// get holds the state of one direct get, from its arrival to its reply. These objects are pooled together with their
+// callbacks, so that a get does not allocate.
 type get struct {
 	answer
 	query
 	asked broker.Msg // kept for forwarding, in case the local replica is removed
 
-	// source is the state machine that the read index applies to. The local replica may be replaced by one with less
-	// data before a worker runs the get.
+	// source is the state machine for which the ReadIndex was requested. It is saved because the local replica may be
+	// replaced by one with less data before a worker runs the get.
 	source *stream.Stream
 	err    error // of the read index
 	stale  bool  // none is needed
 	retry  bool  // the key was due, and the log has decided on its expiry since
 
-	// met is set by the publisher when it leaves and by the read index when it arrives. The second of them owns the get.
+	// met decides which of two goroutines completes the get. The goroutine that received the request sets it before
+	// returning, and the ReadIndex callback sets it when it runs. The one that finds it already set completes the get.
 	met atomic.Bool
 
 	onIndex  func(error)
@@ -68,8 +70,8 @@ func (g *get) release() {
 	gets.Put(g)
 }
 
-// read answers a query once the local machine shows every write that was acknowledged before: on the publisher's goroutine if
-// that takes no waiting, otherwise on a worker.
+// read answers a query once the local replica has applied every write that was acknowledged before the query arrived.
+// It answers on the calling goroutine if no waiting is needed, and otherwise on a worker.
 func (d *direct) read(m *broker.Msg, q query) {
 	if m.Reply == "" {
 		return

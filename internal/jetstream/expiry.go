@@ -5,7 +5,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Republish publishes the copies of expiry markers at the end of the turn; see cluster.Options.Republish.
+// Republish publishes the delete markers of expired keys to the stream's republish subjects. They are sent with the
+// current batch of replies; see cluster.Options.Republish.
 func (s *Service) Republish(cs *cluster.Stream, copies []*stream.Republished) {
 	if h := s.of(cs); h != nil {
 		s.replies.republish(h.account, copies)

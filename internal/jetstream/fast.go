@@ -42,7 +42,8 @@ type fastMember struct {
 	op     int
 }
 
-// recordOverhead is the most that a message takes in a stream beyond its bytes in a batch.
+// recordOverhead is the maximum number of bytes by which a stored message is larger than its encoding in a batch
+// command.
 const recordOverhead = 34
 
 // isFast reports whether a reply address belongs to a fast batch message.
@@ -87,7 +88,8 @@ type fastBatches struct {
 	mu  sync.Mutex
 	all map[string]*fastBatch
 
-	// Work that must run without mu. One goroutine at a time performs it, which keeps it in order.
+	// Replies and proposals that were queued under mu and must be sent without it. Only one goroutine sends them at a
+	// time, which keeps them in order.
 	answers []fastAnswer
 	offers  []fastOffer
 	busy    bool
@@ -219,8 +221,8 @@ func (b *fastBatches) expire(one *fastBatch) {
 	}
 }
 
-// member adds a message to its batch. If why is not nil, admission has rejected the message. The caller holds the lock,
-// here and in all methods below.
+// member adds a message to its batch. why is the error if ingest.admit has rejected the message, and otherwise nil. The
+// caller holds the lock, here and in all methods below.
 func (b *fastBatches) member(one *fastBatch, f *fastMember, m *broker.Msg, why *api.Error) {
 	if f.op == fastPing {
 		b.ping(one, f)

@@ -14,8 +14,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// leaseGate is the step of admission that handles lease headers and ephemeral keys. Whether a lease exists, and whether
-// the sender may use it, is decided when the message is applied.
+// leaseGate validates the lease headers of incoming messages and marks ephemeral keys. Whether a lease exists, and
+// whether the sender may use it, is decided later, when the message is applied.
 type leaseGate struct {
 	ephemeral atomic.Pointer[[]string] // subject filters; nil if there are none
 	on        atomic.Bool              // the stream is known to act on lease headers
@@ -34,8 +34,8 @@ func (g *leaseGate) configure(cfg *api.StreamConfig) {
 	g.ephemeral.Store(&filters)
 }
 
-// admit returns the message with the lease headers that it is to be stored with. name is the subject that it is stored
-// under.
+// admit validates a message's lease headers, and returns the message with the headers that will be stored. name is the
+// subject under which it will be stored.
 func (g *leaseGate) admit(h *hosted, m *broker.Msg, name string) (*broker.Msg, *api.Error) {
 	filters := g.ephemeral.Load()
 	ephemeral := filters != nil && slices.ContainsFunc(*filters, func(f string) bool { return subject.Match(f, name) })
@@ -68,7 +68,8 @@ func (g *leaseGate) admit(h *hosted, m *broker.Msg, name string) (*broker.Msg, *
 		case scope == "":
 		case h.svc.cluster.Understands(meta.FormatLeaseScopes):
 			header = stream.WithLeaseScope(header, id, scope)
-		// In format 8 the command cannot carry the scope, so only a local replica can check it.
+		// In cluster format 8, the Raft command cannot carry the sender's key permissions. They can only be checked
+		// here, against the local replica if there is one.
 		case local != nil && !local.Leases().Usable(id, scope):
 			return m, api.ErrLeaseUseDenied
 		}
@@ -82,9 +83,9 @@ func (g *leaseGate) admit(h *hosted, m *broker.Msg, name string) (*broker.Msg, *
 
 var errMalformedLease = api.ErrLeaseInvalid.With("the lease id is malformed; use the id that the grant returned")
 
-// enable ensures that the stream honors lease headers from the next message on, and reports whether the cluster's
-// format allows that. A stream that was last configured under an earlier format needs a stream.KindLeasesOn command
-// first.
+// enable ensures that the stream honors lease headers from the next message on, and reports whether the cluster format
+// supports leases. If the stream was last configured before the cluster supported them, enable first proposes a
+// stream.KindLeasesOn command.
 func (g *leaseGate) enable(h *hosted) bool {
 	if m := h.stream.Machine(); g.on.Load() || m != nil && m.LeasesOn() {
 		return true

@@ -17,12 +17,12 @@ const (
 	// leaseRound is the pause between two checks of a bucket's leases.
 	leaseRound = 200 * time.Millisecond
 
-	// leaseStall is the longest gap between two leadership confirmations that is fully deducted from lease TTLs. A
-	// longer gap means that this server was paused or had no quorum, so holders could not renew.
+	// leaseStall is the longest interval between two leadership confirmations that counts fully against lease TTLs. A
+	// longer interval means that this server was paused or had no quorum, so the holders had no chance to renew.
 	leaseStall = time.Second
 
-	// leaseBatch bounds the number of leases in one command, and their total number of keys unless there is only one
-	// lease.
+	// leaseBatch bounds the number of leases in one Raft command. It also bounds their total number of keys, unless the
+	// command has only one lease.
 	leaseBatch = 4096
 )
 
@@ -79,7 +79,8 @@ func (k *leaseKeeper) enter(term uint64, m *stream.Stream) bool {
 	return term != 0
 }
 
-// work returns the local state machine if this server has leases to check, and otherwise nil.
+// work returns the bucket's local state machine if this server leads the bucket and has leases to check, and otherwise
+// nil.
 func (k *leaseKeeper) work() *stream.Stream {
 	m := k.h.stream.Machine()
 	if m == nil || m.Leases().Len() == 0 || !k.h.stream.IsLeader() || m.Config().Restoring() || m.Config().Sealed {
@@ -108,8 +109,8 @@ func (k *leaseKeeper) run() {
 	k.wake() // A lease may have been granted since the last call to work.
 }
 
-// deadline returns the deadline of a lease. A lease that this leader sees for the first time gets its full TTL, unless
-// it has exceeded stream.LeaseExtensionsMax. k.mu is held.
+// deadline returns when a lease expires. A new leader does not know earlier renewals, so it gives each lease its full
+// TTL, unless the lease has exceeded stream.LeaseExtensionsMax such extensions. k.mu is held.
 func (k *leaseKeeper) deadline(l *stream.Lease, ttl time.Duration, now time.Time) *leaseDeadline {
 	d := k.deadlines[l.ID]
 	if d == nil {
@@ -158,8 +159,8 @@ type leaseCheck struct {
 	leases    []stream.Lease
 	sessions  sessionCensus
 
-	// Deadlines only move later, so no check is needed before idleUntil unless the term or the lease table's version
-	// changes.
+	// Lease deadlines only move later, so no check is needed before idleUntil, unless the Raft term or the version of
+	// the lease table changes.
 	term, version uint64
 	idleUntil     time.Time
 }
@@ -208,8 +209,8 @@ func (r *leaseCheck) run(m *stream.Stream, term uint64) {
 	}
 }
 
-// takeOver commits, once per term, the command that records that a new leader has restarted the lease TTLs. It reports
-// whether that step is complete.
+// takeOver commits a command that records that a new leader has restarted the TTLs of all leases. It does so once per
+// term, and reports whether the command is committed.
 func (r *leaseCheck) takeOver(m *stream.Stream, term uint64) bool {
 	k := r.k
 	k.mu.Lock()
@@ -229,8 +230,9 @@ func (r *leaseCheck) takeOver(m *stream.Stream, term uint64) bool {
 	return true
 }
 
-// review updates the deadlines. It returns the expired leases, and the renewed leases whose Extensions count must be
-// reset. held contains the ids of the sessions that have an open connection.
+// review checks every lease against its deadline. due lists the expired leases. renewed lists the leases that were
+// renewed since a leader change, whose Extensions count must be reset. held contains the ids of the sessions that have
+// an open connection.
 func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool) (due []stream.Lease, renewed []string) {
 	k := r.k
 	k.mu.Lock()
@@ -238,7 +240,8 @@ func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool)
 	if !k.enter(term, m) {
 		return nil, nil
 	}
-	// Add leaseRound, because the connection may stay open until the next check.
+	// Extend the session TTL by the check interval, because a connection that is open now may stay open until just
+	// before the next check.
 	now, sessionTTL := time.Now(), m.Config().SessionTTL()+leaseRound
 	if gap := now.Sub(r.confirmed); gap > leaseStall {
 		for _, d := range k.deadlines {
@@ -267,8 +270,8 @@ func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool)
 			r.idleUntil = d.at
 		}
 	}
-	// This may drop the deadline of a lease that was granted during this check. That is safe: the lease gets a later
-	// one.
+	// Drop the deadlines of leases that this check did not see. That may include a lease that was granted during the
+	// check, which is safe because it then gets a new, later deadline.
 	maps.DeleteFunc(k.deadlines, func(_ string, d *leaseDeadline) bool {
 		gone := !d.listed
 		d.listed = false

@@ -45,12 +45,13 @@ const (
 	renewalsMax = 1024                   // in one batch
 )
 
-// renewalQueue batches the renewals for one bucket that arrive at this server. A batch shares one request to the
-// leader, one leadership confirmation, and one write to each client. The wake-ups for those steps are most of a
-// renewal's cost.
+// renewalQueue batches the lease renewals for one bucket that arrive at this server. A batch shares one request to the
+// leader, one leadership confirmation, and one socket write per client. The goroutine wake-ups for those steps are most
+// of a renewal's cost.
 //
-// Batching helps only if renewals keep arriving while others wait. It would slow down a client that waits for each
-// reply until its leases expired, so batching is switched off again if arrivals stop early in the batching window.
+// Batching helps only if more renewals arrive during the batching window. A client that renews many leases one at a
+// time would instead be slowed down until its leases expired. Batching is therefore switched off if renewals stop
+// arriving early in the window.
 type renewalQueue struct {
 	mu      sync.Mutex
 	waiting []renewal
@@ -202,8 +203,8 @@ func answerRenewals(batch []renewal) {
 	}
 }
 
-// renew restarts the TTLs of a batch of leases and records each outcome. It calls done once no leader can end a renewed
-// lease before its TTL is over.
+// renew restarts the TTLs of a batch of leases and records each outcome. It calls done once the renewals are safe:
+// neither this leader nor a later one can expire a renewed lease before its full TTL has passed.
 func (k *leaseKeeper) renew(batch []renewal, done func()) {
 	cs := k.h.stream
 	m, term := cs.Machine(), cs.Term()
@@ -254,8 +255,8 @@ func (k *leaseKeeper) extend(m *stream.Stream, term uint64, batch []renewal) (lo
 			d.at = now.Add(l.TTL)
 		default:
 			d.at, d.renewed = now.Add(l.TTL), true
-			// The next leader would not restart the TTL of a lease that has used up its extensions, so this renewal
-			// must be logged.
+			// A new leader restarts a lease's TTL only stream.LeaseExtensionsMax times. This lease has reached that
+			// limit, so the renewal must be committed to the Raft log or a failover would lose it.
 			if l.Extensions >= stream.LeaseExtensionsMax || l.Extensions == stream.LeaseExtensionsMax-1 && !k.tookOver {
 				logged = append(logged, r.id)
 			}

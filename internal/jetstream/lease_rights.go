@@ -19,7 +19,7 @@ func scopeIn(header []byte) subject.Scope {
 	return subject.Scope(stream.HeaderValue(header, hdrScope)).FirstClause()
 }
 
-// writable returns the keys of a bucket that the sender may write. It is empty if that is all of them.
+// writable returns the set of keys in a bucket that the sender may write. The empty scope means all keys.
 func (c *client) writable(bucket string) subject.Scope {
 	var s auth.Subjects
 	switch all := kv.Subject(bucket, ">"); {
@@ -36,8 +36,9 @@ func (c *client) writable(bucket string) subject.Scope {
 	return subject.NewScope(s.Allow, s.Deny)
 }
 
-// ScopedForOtherDomain returns the header for a message that uses a lease in another domain. The bucket's server knows
-// only the permissions of the leaf connection, so the sender's server adds the keys that the sender may write.
+// ScopedForOtherDomain returns the header for a message that uses a lease in another JetStream domain. It adds the set
+// of keys that the sender may write, because the servers of that domain know only the permissions of the leaf
+// connection.
 func ScopedForOtherDomain(p *auth.Permissions, subj string, header []byte) []byte {
 	rest, ok := strings.CutPrefix(subj, "$JS.")
 	if !ok {

@@ -25,7 +25,8 @@ const (
 )
 
 const (
-	// presenceTimeout is how long a server has to answer before its connections count as closed.
+	// presenceTimeout is how long a bucket's leader waits for another server to list its client connections. Without a
+	// reply, those connections count as closed.
 	presenceTimeout = time.Second
 
 	// reconnectOverlap is how long a server may take to notice the end of a connection whose client has reconnected.
@@ -59,22 +60,24 @@ func decodePresence(b []byte) (all []broker.Presence) {
 	return all
 }
 
-// sighting is a client connection that a server has reported. opened and aliveAt are in log time, and are estimated so
-// that they understate the connection's lifetime.
+// sighting is a client connection that a server has reported. opened and aliveAt are on the stream's clock. Both are
+// estimates, and err toward a shorter connection lifetime.
 type sighting struct {
 	conn            uint64
 	opened, aliveAt int64
 	open            bool
 }
 
-// sessionCensus finds out which sessions of a bucket have a connection on any server.
+// sessionCensus finds out which of a bucket's sessions (the owners of ephemeral keys) have an open connection on any
+// server.
 type sessionCensus struct {
 	h       *hosted
 	stopped <-chan struct{}
 	silent  sync.Map // ids of the servers that did not answer the last request; they are asked, but not waited for
 }
 
-// take returns the ids of the sessions that have an open connection, and the sessions whose Conn or Since must change.
+// take asks all servers for their connections. held contains the ids of the sessions that have an open one. binds lists
+// the sessions whose recorded connection (Conn or Since) must be updated.
 func (s *sessionCensus) take(leases []stream.Lease) (held map[string]bool, binds []stream.Lease) {
 	byName := make(map[uint64][]stream.Lease)
 	for i := range leases {
@@ -142,12 +145,12 @@ func (s *sessionCensus) ask(names []uint64) map[uint64][]sighting {
 	return seen
 }
 
-// matchSessions matches the sessions of one name with the connections of that name. It marks the sessions that have an
-// open connection in held, and returns those whose Conn or Since must change.
+// matchSessions matches the sessions of one client name with the connections of that name. It marks the sessions that
+// have an open connection in held, and returns those whose recorded connection (Conn or Since) must be updated.
 //
-// A session moves to another connection only if that connection must be the same client reconnecting: it is the only
-// open connection with the name, it was never open at the same time as the session's connection, and no other client's
-// session could claim it.
+// A session moves to a new connection only if that is certainly the same client reconnecting. The new connection must
+// be the only open one with the name, it must never have been open at the same time as the session's old connection,
+// and no other client's session may match it.
 func matchSessions(sessions []stream.Lease, seen []sighting, now int64, held map[string]bool) (binds []stream.Lease) {
 	if len(sessions) == 1 && len(seen) == 1 && seen[0].conn == sessions[0].Conn { // The usual case.
 		held[sessions[0].ID] = seen[0].open

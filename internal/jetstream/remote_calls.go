@@ -40,7 +40,7 @@ func (s *Service) serveFor(by forward.Origin, name, subj string, body []byte) bo
 // subject returns the request's subject without a domain.
 func (c *call) subject() string { return apiPrefix + strings.Join(c.tokens, ".") }
 
-// retry is forward.Requests.Retry within the share of the request's account.
+// retry calls forward.Requests.Retry, and counts the waiting request against its account's limit.
 func (c *call) retry(until time.Time, late func(), try func() bool) {
 	c.svc.remote.Retry(forward.Owner{Account: c.account.broker.Name(), Bytes: len(c.body)}, until, late, try)
 }
@@ -50,7 +50,8 @@ func (c *call) respondFar(body []byte) {
 	c.svc.remote.Answer(*c.via, c.refused, body)
 }
 
-// refer reports to the forwarding server that this one cannot serve the request, and names the leader.
+// refer tells the server that forwarded the request that this server cannot serve it, and which server leads the
+// stream.
 func (c *call) refer(cs *cluster.Stream) {
 	c.svc.remote.Refer(*c.via, cs.Route().LocalLeader())
 }
@@ -120,7 +121,8 @@ func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
 	}
 }
 
-// again handles the request from the start, for example because its stream was deleted meanwhile.
+// again restarts the handling of the request from the beginning, for example because its stream was deleted while it
+// waited.
 func (c *call) again() {
 	defer c.contain()
 	c.whenKnown(c.route.stream(), func() { c.route.handle(c) })
@@ -132,7 +134,8 @@ func (s *Service) leaving(cs *cluster.Stream) bool {
 	return s.remote != nil && !slices.Contains(cs.Servers(), s.cluster.ServerID())
 }
 
-// afterLeaving handles the request from the start once the local replica is gone, so that it goes to another server.
+// afterLeaving waits until the local replica has been removed, and then restarts the handling of the request, which
+// forwards it to another server.
 func (c *call) afterLeaving(cs *cluster.Stream) {
 	c.retry(time.Now().Add(forward.LeaderTimeout), func() { c.refuse(api.ErrUnavailable) }, func() bool {
 		if cs.Machine() != nil && c.svc.leaving(cs) {

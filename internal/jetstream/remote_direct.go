@@ -12,7 +12,8 @@ import (
 	"github.com/cleatkv/cleat/internal/fields"
 )
 
-// returnsDirect is the handshake capability of servers that return the direct gets which they cannot answer.
+// returnsDirect is announced in the handshake by servers that send a forwarded direct get back if they cannot answer
+// it.
 const returnsDirect = "returns_direct"
 
 // attempt counts how often a direct get was sent to a server that could not answer it.
@@ -85,14 +86,14 @@ func (f *directForwarder) open(payload []byte) (d directFrame, ok bool) {
 	return d, true
 }
 
-// receiveTry serves a direct get from another server's client, or returns it to that server.
+// receiveTry serves a direct get that another server forwarded. If this server cannot answer it, it sends the get back.
 func (f *directForwarder) receiveTry(from uint64, payload []byte) error {
 	d, ok := f.open(payload)
 	if !ok {
 		return forward.ErrMalformed
 	}
 	failed := func() {
-		// If it cannot be sent, the client times out as for any other lost reply.
+		// The error is ignored: if the get cannot be sent back, the client times out, as for any other lost reply.
 		_ = f.svc.cluster.SendPeer(from, peer.LaneRequests, peer.KindReturned, func(b []byte) []byte { return append(b, payload...) })
 	}
 	var out broker.Batch
@@ -104,8 +105,9 @@ func (f *directForwarder) receiveTry(from uint64, payload []byte) error {
 	return nil
 }
 
-// receiveReturned forwards a returned direct get to the next server. If all have been tried, an election may be in
-// progress, so it starts over after a short delay for as long as the client is likely to wait.
+// receiveReturned handles a direct get that another server could not answer, by forwarding it to the next server with a
+// replica. If all have been tried, an election may be in progress. It then starts over after a short delay, for as long
+// as the client is likely to wait.
 func (f *directForwarder) receiveReturned(from uint64, payload []byte) error {
 	d, ok := f.open(payload)
 	if !ok {
@@ -128,8 +130,8 @@ func (f *directForwarder) receiveReturned(from uint64, payload []byte) error {
 	return nil
 }
 
-// returnFor is how long a direct get is retried on other servers. The last one may need four more seconds to find that
-// it is partitioned, and clients wait for five seconds.
+// returnFor is how long a direct get is retried on other servers. A later attempt would be of little use: clients wait
+// for five seconds, and a server may need four seconds to notice that it is partitioned.
 const returnFor = 3 * time.Second
 
 // refuse replies that the stream is unavailable.

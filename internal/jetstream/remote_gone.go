@@ -11,10 +11,12 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// untilGone calls done once a deleted stream has stopped on so many servers that the rest can neither read nor write
-// it. That is a majority of its replicas, or all of them during a membership change. It waits at most
-// forward.LeaderTimeout for an unresponsive server, which may never return. If such servers are a majority, they keep
-// serving the stream to their own clients until they learn of the deletion.
+// untilGone calls done once a deleted stream has stopped on enough servers that the rest can neither read nor write it.
+// That is a majority of its replicas, or all of them during a membership change.
+//
+// It waits at most forward.LeaderTimeout for an unresponsive server, because that server may never return. If a
+// majority of the replicas is unresponsive, they keep serving the stream to their own clients until they learn of the
+// deletion.
 func (c streamCall) untilGone(was *meta.Stream, done func()) {
 	if wait, stopped := cluster.ReadLeaseWait(was), done; wait > 0 {
 		done = func() { time.AfterFunc(wait, stopped) }
@@ -75,10 +77,12 @@ func (c streamCall) awaitGone(was *meta.Stream, id uint64, until time.Time, hear
 	})
 }
 
-// goneSubject, followed by a stream's name, is the subject of that request. Only servers may send it.
+// goneSubject, followed by a stream's name, asks a server to confirm that the deleted stream has stopped there. Only
+// servers may send this request.
 const goneSubject = apiPrefix + "STREAM.GONE."
 
-// gone replies to the server that deleted a stream once the stream has stopped here. The body names its group.
+// gone replies to the server that deleted a stream, once the stream has stopped on this server. The request's body
+// holds the id of the stream's Raft group.
 func (c streamCall) gone() {
 	group, err := strconv.ParseUint(string(c.body), 10, 64)
 	if err != nil {

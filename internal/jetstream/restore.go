@@ -132,7 +132,7 @@ type piece struct {
 
 var (
 	errRestoreStalled = errors.New("timed out waiting for data from the client")
-	errRestoreFlood   = errors.New("the client sent chunks without waiting for acknowledgements")
+	errRestoreFlood   = errors.New("the client sent restore chunks without waiting for acknowledgements")
 )
 
 func newRestore(c *call, cs *cluster.Stream, cfg *api.StreamConfig, req *api.StreamRestoreRequest, id string) *restore {

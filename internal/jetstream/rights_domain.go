@@ -9,9 +9,9 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// DeniedInOtherDomain reports whether a write or request to another domain's bucket acts on keys that the sender may not
-// write or read. The bucket's server knows only the permissions of the leaf connection, so the sender's server has to check.
-// subj is resolved, so it names a domain only if that is not the local one.
+// DeniedInOtherDomain reports whether a message to a bucket in another JetStream domain acts on keys that the sender
+// may not write or read. The sender's server has to check this, because the other domain knows only the permissions of
+// the leaf connection. Subject mappings have already been applied to subj, so a domain in it is never the local one.
 func DeniedInOtherDomain(p *auth.Permissions, subj string, header []byte) bool {
 	rest, ok := strings.CutPrefix(subj, "$JS.")
 	if !ok {

@@ -22,9 +22,10 @@ type streamAccess struct {
 	Republish *api.SubjectTransform `json:"republish"`
 }
 
-// DeniedConfigInOtherDomain reports whether a request configures a stream or consumer of another domain so that it reads or
-// writes what the sender may not. It is mayConfigure on the sender's server, because the other domain knows only the
-// permissions of the leaf connection. The stream's present configuration is unknown here, so all of an update is checked.
+// DeniedConfigInOtherDomain reports whether a request would configure a stream or consumer in another JetStream domain
+// to read or write subjects that the sender may not. It applies the rules of mayConfigure on the sender's server,
+// because the other domain knows only the permissions of the leaf connection. For an update it checks all settings, not
+// just the changed ones, because the stream's current configuration is unknown here.
 func DeniedConfigInOtherDomain(p *auth.Permissions, a *broker.Account, subj string, body []byte) bool {
 	rest, ok := strings.CutPrefix(subj, "$JS.")
 	if !ok {
@@ -66,8 +67,8 @@ type otherDomain struct {
 	prefix  string // of that domain's API
 }
 
-// nameOf maps a subject in the other domain to the subject that the user addresses it by. reserved is set for bucket
-// and API subjects.
+// nameOf translates a subject of the other domain to the subject that a local user publishes to in order to reach it.
+// reserved is set for bucket and API subjects.
 func (d otherDomain) nameOf(there string) (name string, reserved bool) {
 	switch {
 	case strings.HasPrefix(there, apiPrefix):
@@ -85,8 +86,9 @@ func (d otherDomain) canPublish(there string) bool {
 	return d.rights.CanPublish(name)
 }
 
-// mayDeliver reports whether a consumer may deliver to a pattern. Only buckets and APIs need a permission,
-// because watchers have none for their inboxes.
+// mayDeliver reports whether the user may create a consumer in the other domain with this deliver subject. Only bucket
+// and API subjects need a publish permission, because users usually have none for the inboxes that their watchers
+// deliver to.
 func (d otherDomain) mayDeliver(there string) bool {
 	name, reserved := d.nameOf(there)
 	return !reserved || d.rights.CanPublish(name)
@@ -123,7 +125,8 @@ func (d otherDomain) mayConfigure(cfg *streamAccess) bool {
 	return true
 }
 
-// mayRepublish follows client.maySend: a user who manages the domain's streams may republish to subjects that are not denied.
+// mayRepublish reports whether the user may configure this republish setting in the other domain. As in client.maySend,
+// a user who manages the domain's streams may republish to subjects that are not explicitly denied.
 func (d otherDomain) mayRepublish(r *api.SubjectTransform) bool {
 	t, err := subject.NewTransform(r.Source, r.Destination)
 	if err != nil {

@@ -50,7 +50,8 @@ func (s *schedules) look() {
 		return
 	}
 	if _, next := m.DueSchedules(0, 0); next != 0 {
-		// Schedules are due in log time. The wait is bounded because the wall clock may step meanwhile.
+		// Due times are on the stream's clock (log time), so convert to the timer's clock. Cap the wait, because the
+		// wall clock may jump in the meantime.
 		s.timer.Set(s.h.svc.delivery.Now() + min(max(next-s.h.stream.LogTime(), 0), int64(scheduleWaitMax)))
 	}
 }
@@ -61,8 +62,9 @@ func (s *schedules) mayRun() bool {
 	return s.h.stream.IsLeader() && s.inflight.Load() == 0 && !s.h.stream.Config().Restoring()
 }
 
-// run proposes the next step of each due schedule. It parses stored messages, so a panic would recur at every start. It
-// therefore returns a panic as an error and leaves inflight above zero, which stops this stream's schedules.
+// run proposes the next step of each due schedule. It returns a panic as an error and leaves inflight above zero, which
+// stops this stream's schedules. Crashing would not help, because run parses stored messages and would panic again
+// after every restart.
 func (s *schedules) run() (panicked error) {
 	defer replica.Contain(&panicked)
 	m := s.h.stream.Machine()
@@ -107,7 +109,8 @@ func (s *schedules) proposed(result any, err error) {
 	}
 }
 
-// nextInLogTime is nextOf for a stream whose log time is ahead of the wall clock. Patterns refer to the wall clock.
+// nextInLogTime is like nextOf, for a stream whose clock (log time) is ahead of the wall clock by offset. Schedule
+// patterns refer to the wall clock, so the times are converted.
 func nextInLogTime(header []byte, at, now int64, offset time.Duration) int64 {
 	if at != 0 {
 		at = max(at-int64(offset), 1)
@@ -118,8 +121,8 @@ func nextInLogTime(header []byte, at, now int64, offset time.Duration) int64 {
 	return 0
 }
 
-// nextOf returns when a schedule is first due if at is 0, and otherwise when it is next due after at. It returns 0 if
-// there is no further occurrence. Occurrences that were missed during downtime run once.
+// nextOf returns when a schedule is next due after at, or when it is first due if at is 0. It returns 0 if the schedule
+// will not run again. Several occurrences that were missed during downtime result in one run.
 func nextOf(header []byte, at, now int64) int64 {
 	p, refused := parseSchedule(header)
 	switch {

@@ -12,7 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// formatOfLevel is the format that the cluster needs to support api.Level.
+// formatOfLevel is the lowest cluster format that supports all features of JetStream API level api.Level.
 const formatOfLevel = max(meta.FormatBatches, meta.FormatSchedules, meta.FormatExternal, meta.FormatFast, meta.FormatCancel)
 
 // Level returns the JetStream API level that is announced to clients. It is the level of the whole cluster: while one
@@ -67,7 +67,7 @@ func (s *Service) NumConsumers(cs *cluster.Stream) int {
 	return 0
 }
 
-// followed returns the replicated consumers of a stream for which this server does not deliver.
+// followed returns the replicated consumers of a stream whose messages another server delivers.
 func (s *Service) followed(cs *cluster.Stream) (*hosted, *stream.Stream, []*consumer.Entry) {
 	h, m := s.of(cs), cs.Machine()
 	if h == nil || m == nil {
@@ -96,7 +96,7 @@ func (s *Service) NumFollowed(cs *cluster.Stream) int {
 	return len(entries)
 }
 
-// DescribeCopies adds the progress of a stream's mirror or sources if this server copies for it.
+// DescribeCopies adds the progress of a stream's mirror or sources to info, if this server does the copying.
 func (s *Service) DescribeCopies(cs *cluster.Stream, info *api.StreamInfo) {
 	if h := s.of(cs); h != nil && cs.IsLeader() {
 		h.copies.Describe(info)
@@ -118,7 +118,8 @@ func (s *Service) RequestsQueued() (n uint64) {
 // Cluster returns a stream's leader and the progress of its other replicas.
 func (s *Service) Cluster(cs *cluster.Stream) *api.ClusterInfo { return s.clusterInfo(cs) }
 
-// MetaPeers are the members of the meta group other than its leader, and the leader's short name, or "".
+// MetaPeers returns the members of the meta group other than its leader, and the leader's short name. The name is "" if
+// there is no leader.
 func (s *Service) MetaPeers() (others []*api.PeerInfo, leader string) {
 	i := s.cluster.MetaInfo()
 	if i.Leader != 0 {
@@ -127,7 +128,7 @@ func (s *Service) MetaPeers() (others []*api.PeerInfo, leader string) {
 	return peerInfos(i.Others), leader
 }
 
-// WatchStats describes the change logs of this server and the skips of its watchers.
+// WatchStats describes this server's logs of recent changes, and how often its watchers missed changes.
 type WatchStats = delivery.WatchStats
 
 // WatchStats returns the current figures.

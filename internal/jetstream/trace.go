@@ -38,8 +38,9 @@ func (g *ingest) trace(m *broker.Msg) *broker.Msg {
 	return &own
 }
 
-// try determines whether the stream would store a trace-only message. Preconditions depend on the stream's state, so
-// this takes a command in the log. Until all servers support that command, only admission is checked.
+// try determines whether the stream would store a trace-only message. The message's preconditions depend on the
+// stream's state, so try proposes a Raft command that evaluates them without storing anything. If some server does not
+// support that command, only the checks of admit apply.
 func (g *ingest) try(m *broker.Msg) {
 	t := tracedMessageOf(m)
 	own, header, refused := g.admit(m, g.h.stream.Config())
@@ -61,7 +62,8 @@ type trialWaiter struct {
 
 func (w *trialWaiter) Done(result any, err error) { w.trace.done(w.h, result, err) }
 
-// done records the message's outcome in its trace. A nil result means that it passed admission but was not applied.
+// done records the message's outcome in its trace. A nil result means that the message passed validation but was not
+// applied to the stream.
 func (t *tracedMessage) done(h *hosted, result any, err error) {
 	if t == nil {
 		return
@@ -92,7 +94,8 @@ func (t *tracedMessage) refused(h *hosted, why *api.Error) {
 	}
 }
 
-// explain returns the text that nats-server puts into a trace for an error. It differs from the publisher's error.
+// explain returns the text that nats-server puts into a trace for an error. That text differs from the error that the
+// publisher receives.
 func (t *tracedMessage) explain(why *api.Error) string {
 	switch {
 	case errors.Is(why, api.ErrExpectedStream):

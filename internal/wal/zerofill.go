@@ -14,7 +14,8 @@ import (
 //
 // Writing zeros is cheaper for small batches and preallocating for large ones, so the recent batch size decides.
 const (
-	// largeBatchBytes takes about as long to write as a commit of the file system's journal.
+	// largeBatchBytes is the batch size from which preallocating is cheaper than writing zeros. Writing this much takes
+	// about as long as a commit of the file system's journal.
 	largeBatchBytes = 128 << 10
 
 	// zeroAheadBytes is how much of a preallocated segment the writer zeroes at a time once batches are small again.
@@ -36,11 +37,11 @@ func (b *batchSize) add(bytes int) {
 func (b *batchSize) large() bool { return b.average.Load() >= largeBatchBytes }
 
 // small reports whether batches have become small enough that a preallocated segment should be zeroed. Its threshold is
-// well below the one in large, so that a load near the threshold does not pay for both methods.
+// well below that of large, so that a load near one threshold does not pay for both preallocating and zeroing.
 func (b *batchSize) small() bool { return b.average.Load() < largeBatchBytes/4 }
 
-// reserve allocates the space of a new segment. If preallocation fails for any reason, writing zeros either succeeds
-// or reports the cause.
+// reserve allocates the disk space of a new segment. If preallocation fails for any reason, it falls back to writing
+// zeros, which either succeeds or reports the real cause.
 func (s *segment) reserve(preallocate bool) error {
 	if preallocate && s.f.Preallocate(0, s.size) == nil {
 		s.unwrittenFrom = sectorSize
@@ -70,8 +71,9 @@ func (s *segment) zeroAhead(batchEnd int64) error {
 	return writeZeros(s.f, batchEnd, s.unwrittenFrom)
 }
 
-// writeZeros zeroes [from, to) a page at a time. The kernel caches the data of one call as one unit, and dirties all of
-// it when a byte is written later: after calls of 1 MiB, each 512-byte batch counted as 1 MiB written by this process.
+// writeZeros zeroes [from, to), one page per write call. The kernel caches the data of one call as one unit, and marks
+// the whole unit dirty when any byte of it is written later. With 1 MiB calls, each later 512-byte batch would be
+// accounted as 1 MiB written by this process.
 func writeZeros(f vfs.File, from, to int64) error {
 	page := make([]byte, pageBytes)
 	for from < to {

@@ -186,18 +186,18 @@ func (w *writer) advance(ctx context.Context, t *track, info *api.StreamInfo) (*
 	case t.base.Config.Mirror != nil:
 		return nil, nil
 	case state.LastSeq < t.last:
-		return nil, breakError{errors.New("the stream's last revision is lower than the last one in the backup")}
+		return nil, breakError{errors.New("the last revision went backward")}
 	case state.LastSeq > t.last && !hasIncrements(&t.base.Config):
-		return nil, breakError{errors.New("mirrors, work queues and interest streams cannot be backed up incrementally")}
+		return nil, breakError{errors.New("the stream has no increments")}
 	}
 	if err := w.catchUp(ctx, t, state.LastSeq); err != nil {
 		return nil, err
 	}
 	switch {
 	case t.lastTime != 0 && t.lastTime != state.LastTime.UnixNano() && state.Msgs > 0:
-		return nil, breakError{errors.New("the stream's last message differs from the message with that revision in the backup")}
+		return nil, breakError{errors.New("the last revision differs from the one in the backup")}
 	case !t.model.matches(state, info.TimeStamp):
-		return nil, breakError{errors.New("messages were removed without a marker, for example by a purge or a compaction")}
+		return nil, breakError{errors.New("messages were removed without a marker, as by a purge or a compaction")}
 	}
 	var consumers []*archive.Consumer
 	if state.Consumers > 0 {

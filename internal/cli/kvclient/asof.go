@@ -174,8 +174,9 @@ func (c AsOf) Keys(ctx context.Context, filter string, opts ...jetstream.WatchOp
 	return all, nil
 }
 
-// checkComplete verifies that the bucket can still be reconstructed at the revision. That holds for the latest
-// revision, and for an older one if no value up to it was removed, because the time of a removal is not recorded.
+// checkComplete verifies that the bucket's state at the requested revision can still be reconstructed. It always can
+// for the latest revision. For an older one, it can only if no earlier value has been removed, because the server does
+// not record whether a removal happened before or after that revision.
 func (c AsOf) checkComplete(ctx context.Context) error {
 	bucket, revision := c.Bucket, c.Revision
 	s, err := c.JS.Stream(ctx, kv.StreamName(bucket))

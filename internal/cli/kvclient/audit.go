@@ -16,7 +16,8 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// Writable opens a bucket whose writes carry c.Message and c.Lease. nats.go's KV API cannot send headers.
+// Writable opens a bucket whose writes carry c.Message and c.Lease as headers. It exists because nats.go's KV API
+// cannot send headers.
 func (c Client) Writable(ctx context.Context, bucket string) (jetstream.KeyValue, error) {
 	store, err := c.JS.KeyValue(ctx, bucket)
 	if err != nil || c.Message == "" && c.Lease == "" {
@@ -29,7 +30,8 @@ func (c Client) Writable(ctx context.Context, bucket string) (jetstream.KeyValue
 	return annotated{store, c, b}, c.CheckMessage(b)
 }
 
-// CheckMessage fails if c.Message is set and the bucket's history would not show it.
+// CheckMessage fails if the user gave a change message (c.Message) but the bucket is not audited, so its history would
+// not show the message.
 func (c Client) CheckMessage(b *natskv.Bucket) error {
 	if cfg := &b.Info.Config; c.Message == "" || cfg.Mirror != nil || cfg.Metadata[api.MetadataAudit] == "true" {
 		return nil
@@ -48,7 +50,8 @@ func (c Client) annotate(h nats.Header) {
 	}
 }
 
-// writeOption is an option that a bucket from Writable can read; those of nats.go are opaque.
+// writeOption is a write option for buckets that Writable opens. They cannot use the options of nats.go, whose values
+// are unexported.
 type writeOption struct {
 	jetstream.KVCreateOpt
 	jetstream.KVDeleteOpt
@@ -129,7 +132,7 @@ func (a annotated) Purge(ctx context.Context, key string, opts ...jetstream.KVDe
 	return err
 }
 
-// AuditedEntry is an entry with the writer and the reason that its headers record.
+// AuditedEntry is an entry together with who wrote it and why, as recorded in its headers.
 type AuditedEntry struct {
 	Writer  *api.Writer // nil if none was recorded
 	Message string
@@ -174,8 +177,8 @@ type WatchOptions struct {
 	From                              uint64 // a revision, or 0
 }
 
-// Watch watches a key or a pattern of keys. If audited is true, the entries are of type *AuditedEntry: the bucket
-// records writers, once did, or mirrors a bucket that does.
+// Watch watches a key or a pattern of keys. audited reports whether the entries are of type *AuditedEntry. They are if
+// the bucket is or was audited, or mirrors an audited bucket.
 func (c Client) Watch(ctx context.Context, store jetstream.KeyValue, filter string, o WatchOptions) (w jetstream.KeyWatcher, audited bool, err error) {
 	b, err := natskv.Open(ctx, c.JS, store.Bucket())
 	if err != nil {
@@ -284,7 +287,8 @@ func (c Client) watchAudited(ctx context.Context, b *natskv.Bucket, filter strin
 	return w, nil
 }
 
-// forward turns messages into entries, with nil after the initial ones, until ctx is done.
+// forward converts messages to entries and sends them to the watcher's channel until ctx is done. As in nats.go, a nil
+// entry marks the end of the initial values.
 func (w *auditedWatcher) forward(ctx context.Context, b *natskv.Bucket, messages <-chan *nats.Msg, initial uint64, skipDeletes bool) {
 	send := func(e jetstream.KeyValueEntry) {
 		select {

@@ -111,8 +111,8 @@ func (c Client) ReadInitial(ctx context.Context, w jetstream.KeyWatcher, fn func
 	}
 }
 
-// KeysWithPrefix returns up to limit keys that start with prefix, sorted. It filters on the server by the complete
-// tokens of prefix.
+// KeysWithPrefix returns up to limit keys that start with prefix, sorted. The server filters by the complete
+// dot-separated tokens of prefix, and the client checks the rest.
 func (c Client) KeysWithPrefix(ctx context.Context, bucket, prefix string, limit int) []string {
 	kv, err := c.JS.KeyValue(ctx, bucket)
 	if err != nil {

@@ -17,14 +17,15 @@ import (
 )
 
 const (
-	// debounceMax is the number of debounce intervals after which continuous changes no longer delay an action.
+	// debounceMax bounds the delay of an action, in debounce intervals, so that it still runs when changes never pause.
 	debounceMax = 10
 
 	retryPause = time.Second
 	rescanMax  = time.Minute
 )
 
-// Follower acts on changes to some keys of a bucket, through outages, until its context ends.
+// Follower watches keys of a bucket and runs an action when they change. It continues across server outages until its
+// context ends.
 type Follower struct {
 	Client
 	Bucket, Filter string
@@ -54,9 +55,9 @@ func (f *Follower) OnChange(ctx context.Context, fn func(revision uint64)) error
 	return f.run(ctx, b, nil, func(revision uint64) error { fn(revision); return nil })
 }
 
-// OnSnapshot calls fn with all matching keys at the start and whenever they may have changed. Each call gets a new
-// consistent view, because a watch delivers the changes of a transaction one by one. An error from the first call ends
-// OnSnapshot, and later failures are retried.
+// OnSnapshot calls fn with all matching keys, at the start and whenever they may have changed. It rereads the keys from
+// one consistent view for each call, because applying the watch's updates one by one would expose partial transactions.
+// An error from the first call ends OnSnapshot, and later failures are retried.
 func (f *Follower) OnSnapshot(ctx context.Context, fn func(keyfile.Keys) error) error {
 	b, err := f.open(ctx)
 	if err != nil {
@@ -79,7 +80,8 @@ func (f *Follower) OnSnapshot(ctx context.Context, fn func(keyfile.Keys) error) 
 	if err := snapshot(0); err != nil {
 		return Explain(err, f.Bucket, f.Filter)
 	}
-	// No watch reports keys that expire without a marker or that a stream purge removes.
+	// Also reread the keys periodically, because a watch does not report keys that expire without a delete marker or
+	// that a stream purge removes.
 	interval := rescanMax
 	if ttl := b.Info.Config.MaxAge; ttl > 0 {
 		interval = min(max(ttl/10, time.Second), rescanMax)
@@ -136,8 +138,9 @@ func (f *Follower) run(ctx context.Context, b *natskv.Bucket, tick <-chan time.T
 	}
 }
 
-// watch calls changed for every change until it fails for good. After an interruption, it compares the new initial
-// view with the keys that it knew, so an outage neither hides a change nor counts as one.
+// watch calls changed for every change, until an error that cannot be retried. After an interruption, it compares the
+// bucket's current keys with those that it saw before. Changes during the outage are thus reported, but an outage
+// without changes is not.
 func (f *Follower) watch(ctx context.Context, b *natskv.Bucket, changed func(revision uint64)) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

@@ -67,9 +67,9 @@ func (c Client) RenewLease(ctx context.Context, bucket, id string) (api.LeaseInf
 	return reply.LeaseInfo, err
 }
 
-// KeepLease renews a lease three times in each TTL until ctx is done or the server rejects a renewal. It retries through
-// an outage of any length, because time without a leader does not count against the lease. failed gets the first error
-// of each outage.
+// KeepLease renews a lease three times per TTL until ctx is done or the server rejects a renewal. It retries through an
+// outage of any length, because a lease does not expire while its bucket has no leader. failed is called with the first
+// error of each outage.
 func (c Client) KeepLease(ctx context.Context, bucket string, lease api.LeaseInfo, failed func(error)) error {
 	const retry = 200 * time.Millisecond
 	interval, failing := lease.TTL/3, false

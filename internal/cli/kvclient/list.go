@@ -8,8 +8,8 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// ListStreams returns the streams of the account, decoded as T, and those whose state no server could report. nats.go
-// drops the latter.
+// ListStreams returns the streams of the account, decoded as T. It also returns the streams whose state no server could
+// report, which nats.go's listing omits.
 func ListStreams[T any](ctx context.Context, c Client) (streams []T, unavailable []api.UnavailableStream, err error) {
 	for offset := 0; ; {
 		var page struct {

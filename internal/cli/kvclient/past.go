@@ -16,8 +16,9 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// Moment is a flag's value that names a past state of a bucket. The first read pins a relative time, so all reads with
-// one Moment see the same state. The zero value is the present.
+// Moment is a command-line flag value that selects a past state of a bucket, by revision or time. The first read
+// converts a relative time such as "10m ago" to an absolute one, so all reads with one Moment see the same state. The
+// zero value selects the present.
 type Moment struct {
 	text string
 	req  api.ReadAtRequest

@@ -5,9 +5,10 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// onAck handles an acknowledgement. A requested reply is sent once the message will not be delivered again, which for a
-// replicated consumer is when the log has the acknowledgement. An acknowledgement of a delivery that is not known here,
-// because a former leader made it, gets no reply: the message will be redelivered.
+// onAck handles an acknowledgement. If the client asked for a reply, it is sent only once the message can no longer be
+// redelivered. For a replicated consumer, that is when the acknowledgement is committed to the Raft log. An
+// acknowledgement of a delivery that a former leader made may be unknown here. It gets no reply, and the message is
+// redelivered.
 func (c *Consumer) onAck(m *broker.Msg) {
 	defer c.contain()
 	a, ok := consumer.ParseAck(m.Subject, m.Data)

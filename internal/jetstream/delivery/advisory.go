@@ -39,7 +39,7 @@ var advisoryNames = map[consumer.AdvisoryKind][2]string{
 	consumer.AdvisoryResumed:    {"PAUSE", "consumer_pause"},
 }
 
-// advise publishes an event that the state machine has reported.
+// advise publishes an advisory that the consumer's state machine has reported.
 func (s *Set) advise(out *broker.Batch, name string, a *consumer.Advisory) {
 	names := advisoryNames[a.Kind]
 	n := &consumerAdvisory{

@@ -66,7 +66,8 @@ func (c *Consumer) Changed(r storage.Reader, events []stream.Event) {
 	}
 }
 
-// FollowsPurges implements stream.PurgeObserver. A watcher has no ack floor to move.
+// FollowsPurges implements stream.PurgeObserver. A watcher need not be notified of purges, because it has no ack floor
+// to advance.
 func (c *Consumer) FollowsPurges() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -95,7 +96,8 @@ func (c *Consumer) release() {
 
 func (c *Consumer) wake() { c.set.sched.wake(c) }
 
-// run is one turn: it selects and loads a batch of messages in one view of the stream, then sends them.
+// run gives the consumer one turn on a worker. It selects and loads a batch of messages from one consistent view of the
+// stream, and then sends them.
 func (c *Consumer) run(w *worker) (again bool) {
 	defer c.contain()
 	now := c.set.sched.clock.now()
@@ -140,7 +142,7 @@ func (c *Consumer) run(w *worker) (again bool) {
 	return result.more
 }
 
-// turnResult is the outcome of a turn other than its messages.
+// turnResult is the outcome of one Consumer.run, apart from the messages to send.
 type turnResult struct {
 	more     bool  // the turn was full
 	expired  bool  // the inactive threshold has passed
@@ -148,7 +150,7 @@ type turnResult struct {
 	deadline int64 // when the next turn is due at the latest
 }
 
-// step runs the state machine. The stream does not change meanwhile.
+// step runs the consumer's state machine for one turn. The stream does not change while it runs.
 func (c *Consumer) step(t *consumer.Turn) (d turnResult) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -202,8 +204,8 @@ func (c *Consumer) subscribe() {
 	own := c.set.group.Name() + "." + c.name
 	var subs []*broker.Sub
 	var unwatch func()
-	// A push consumer subscribes to pull requests only to reject them. Watchers skip that, because there are too many
-	// of them.
+	// A push consumer subscribes to pull requests only in order to reject them. KV watchers do not, because a
+	// subscription for each of many watchers would cost too much.
 	if cfg.DeliverSubject == "" || cfg.AckPolicy != api.AckNone || c.replicated {
 		subs = append(subs, a.SubscribeWide(nextPrefix+own, "", c.onNext))
 	}

@@ -79,7 +79,7 @@ func (c *Consumer) Unpin(group string) {
 	c.wake()
 }
 
-// GoneCommand returns the command that deletes a replicated consumer.
+// GoneCommand returns the Raft command that deletes a replicated consumer.
 func (c *Consumer) GoneCommand() []byte {
 	cmd := consumer.Gone{Name: c.name, Created: c.created}
 	return append([]byte{byte(stream.KindConsumerGone)}, cmd.Encode()...)

@@ -6,9 +6,9 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// A panic in a consumer stops that consumer, and not its stream or the server. An unreplicated consumer is deleted, so
-// that its client creates another. A replicated one delivers and confirms nothing more, but can still be deleted, and
-// starts again from the log under the stream's next leader.
+// A panic in a consumer stops only that consumer, not its stream or the server. An unreplicated consumer is deleted, so
+// that its client creates another. A replicated consumer stops delivering messages and confirming acknowledgements, but
+// can still be deleted. It restarts from the Raft log when the stream gets a new leader.
 
 // locked runs fn, which uses the state machine, under the consumer's lock. It skips fn if the consumer has failed,
 // because the state may be inconsistent, and reports whether fn completed.

@@ -12,8 +12,9 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// CreateLocal creates or updates an unreplicated consumer, which lives in this server's memory. accountMax is the
-// account's consumer limit; see reserve. Nothing is delivered before answer has returned.
+// CreateLocal creates or updates an unreplicated consumer, which lives in this server's memory, and passes the result
+// to answer. The consumer delivers nothing until answer has returned. accountMax is the account's consumer limit; see
+// reserve.
 func (s *Set) CreateLocal(source *stream.Stream, q *api.ConsumerCreateRequest, accountMax int, answer func(*api.ConsumerInfo, *api.Error)) {
 	s.hold(q.Config.Name)
 	defer s.release(q.Config.Name)
@@ -64,7 +65,8 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 	return info, nil
 }
 
-// beginLocal creates an unreplicated consumer. spec runs while the stream cannot change.
+// beginLocal creates an unreplicated consumer. spec computes its start position, and the stream does not change while
+// spec runs.
 func (s *Set) beginLocal(source *stream.Stream, now int64, spec func(storage.Reader) consumer.Spec, cfg *api.ConsumerConfig) (*Consumer, *api.ConsumerInfo) {
 	c := &Consumer{set: s, source: source, name: cfg.Name, created: now, pushWatcher: cfg.DeliverSubject != "" && cfg.AckPolicy == api.AckNone}
 	c.puller.failsOver = cfg.DeliverSubject == "" && FailsOver(cfg)
@@ -110,8 +112,9 @@ func (c *Consumer) checkUpdate(cfg *api.ConsumerConfig) *api.Error {
 	return nil
 }
 
-// reserve takes a slot for a new consumer and reports whether one is free. The lower of the stream's and the account's
-// limit applies, or else the server's. The slot counts until unreserve, so the limit holds for concurrent requests.
+// reserve counts a consumer that is being created against the consumer limit, and returns false if the limit is
+// reached. The limit is the lower of the stream's and the account's, or the server's if neither is set. The reservation
+// lasts until unreserve, so that concurrent requests cannot exceed the limit.
 func (s *Set) reserve(consumerName string, accountMax int) bool {
 	limit := s.group.Config().MaxConsumers
 	if limit <= 0 || accountMax > 0 && accountMax < limit {
@@ -161,11 +164,13 @@ func (s *Set) unreserve(name string) {
 	}
 }
 
-// ErrLeaderElsewhere means that the consumer was created, but that another server now leads and delivers for it.
+// ErrLeaderElsewhere means that the consumer was created, but that another server has since become the stream's leader
+// and delivers its messages.
 var ErrLeaderElsewhere = errors.New("delivery: another server leads the stream")
 
-// CreateReplicated creates or updates a replicated consumer. The stream's log decides; conditions that only this server
-// knows, such as subscribers, are checked first. Nothing is delivered before answer has returned.
+// CreateReplicated creates or updates a replicated consumer by proposing a command to the stream's Raft log, and passes
+// the result to answer. Conditions that the state machine cannot see, such as existing subscribers, are checked before
+// the proposal. The consumer delivers nothing until answer has returned.
 func (s *Set) CreateReplicated(q *api.ConsumerCreateRequest, accountMax int, answer func(*Consumer, error)) {
 	name := q.Config.Name
 	c := s.Get(name)

@@ -59,7 +59,8 @@ type endedWatcher struct {
 
 type watcherKey struct{ account, stream, name string }
 
-// remoteWatcher is a watcher of another server, or of this server before it restarted.
+// remoteWatcher is a watcher that this server may have to recreate. It was announced by another server, or saved by
+// this server before a restart.
 type remoteWatcher struct {
 	watcherState
 	server   uint64
@@ -69,7 +70,8 @@ type remoteWatcher struct {
 	standby  *standby  // of a pull watcher
 }
 
-// state returns the announced state with the latest pull request that this server has seen. failover.mu is held.
+// state returns the watcher's announced state, updated with the latest pull request that this server has received for
+// it. failover.mu is held.
 func (w *remoteWatcher) state() watcherState {
 	state := w.watcherState
 	if w.standby != nil {
@@ -78,8 +80,8 @@ func (w *remoteWatcher) state() watcherState {
 	return state
 }
 
-// watcherState is what is announced and saved of a watcher. Its JSON keys are part of the peer protocol and of the
-// watchers file, as are the field names of consumer.Start and consumer.Mark.
+// watcherState is the state of a watcher that is sent to peers and saved to disk for failover. Its JSON keys are part
+// of the peer protocol and of the watchers file, as are the field names of consumer.Start and consumer.Mark.
 type watcherState struct {
 	Config    api.ConsumerConfig `json:"Config"`
 	Start     consumer.Start     `json:"Start"`
@@ -107,18 +109,20 @@ func stateOf(c *Consumer) (one []watcherState) {
 }
 
 const (
-	// announceAfter delays the announcement of a new watcher, so that key listings, which are short-lived watchers, are
-	// never announced.
+	// announceAfter is how long a new watcher must exist before peers are told about it for failover. Key listings use
+	// short-lived watchers, which end before that.
 	announceAfter = 200 * time.Millisecond
-	// recreateAfter gives a server that only lost a connection time to announce its watchers again.
+	// recreateAfter is the delay before the watchers of an unreachable server are recreated elsewhere. If only the
+	// connection was lost, that server can reconnect and announce them again in the meantime.
 	recreateAfter = 500 * time.Millisecond
-	// leaderDelay is how long the leader waits for the client's own server to recreate a watcher.
+	// leaderDelay is how long the stream's leader waits before it recreates a lost watcher, so that the server that the
+	// client is connected to can do so first.
 	leaderDelay = 400 * time.Millisecond
 	// forgetAfter is how long a client has to reconnect.
 	forgetAfter = 5 * time.Minute
 	checkEvery  = 200 * time.Millisecond
 
-	// The file is written at most once per saveEvery, and writing takes at most 1/saveShare of the time.
+	// The watchers file is written at most once per saveEvery, and at most 1/saveShare of the time is spent writing it.
 	saveEvery = time.Second
 	saveShare = 50
 
@@ -171,8 +175,8 @@ func signal(c chan struct{}) {
 	}
 }
 
-// created schedules the announcement of a new local push watcher; pull watchers are announced by their requests. f
-// is nil before the service is started.
+// created announces a new local push watcher to the peers, immediately or after announceAfter. A pull watcher is
+// announced at its first pull request instead. f is nil before the service is started.
 func (f *failover) created(c *Consumer, cfg *api.ConsumerConfig) {
 	if f == nil || !FailsOver(cfg) || cfg.DeliverSubject == "" {
 		return
@@ -188,7 +192,8 @@ func (f *failover) created(c *Consumer, cfg *api.ConsumerConfig) {
 	}
 }
 
-// announceNow announces the current state of a local watcher.
+// announceNow sends the current state of a local watcher to the stream's other replicas, so that they can recreate it
+// if this server fails.
 func (f *failover) announceNow(c *Consumer) {
 	if f == nil {
 		return
@@ -199,7 +204,7 @@ func (f *failover) announceNow(c *Consumer) {
 	signal(f.wake)
 }
 
-// removed reports the end of a local consumer to the peers that know it.
+// removed notifies the peers that a local consumer has ended, if it was announced to them for failover.
 func (f *failover) removed(c *Consumer, status string) {
 	if f == nil || status == consumer.EndShutdown {
 		return // The watcher ends because this server stops, but its client still needs it, so peers must keep it.
@@ -248,7 +253,8 @@ func (f *failover) peerLost(server uint64) {
 	}
 }
 
-// markLost, forget, remember and rememberLost keep f.lost in step with f.remote. f.mu is held.
+// markLost, forget, remember and rememberLost keep the count f.lost equal to the number of lost watchers in f.remote.
+// f.mu is held.
 func (f *failover) markLost(w *remoteWatcher) {
 	if w.lost.IsZero() {
 		w.lost = time.Now()
@@ -287,7 +293,8 @@ func (f *failover) rememberLost(k watcherKey, w *remoteWatcher) {
 	}
 }
 
-// run announces local watchers and recreates lost ones. It sleeps while there are neither.
+// run announces local watchers to peers and recreates the watchers of lost servers. It sleeps while there is nothing to
+// do.
 func (f *failover) run() {
 	ticker := time.NewTicker(checkEvery)
 	defer ticker.Stop()
@@ -310,7 +317,8 @@ func (f *failover) run() {
 		case <-tick:
 		}
 		panics.Run(f.svc.opts.Logger, "announcing watchers", func() { f.sendUpdates(f.svc.clock.now()) })
-		// A check visits every remote watcher, and a fleet that reconnects wakes this loop once per watcher.
+		// Rate-limit the checks. Each one visits every remote watcher, and when many clients reconnect, this loop is
+		// woken once per watcher.
 		if now := time.Now(); now.Sub(checked) >= checkEvery/2 {
 			f.check(now)
 			checked = time.Now()
@@ -318,7 +326,8 @@ func (f *failover) run() {
 	}
 }
 
-// check recreates the lost watchers that are due, or passes them on.
+// check handles the watchers of lost servers whose failover delay has passed. It recreates them here, or sends them to
+// their streams' leaders.
 func (f *failover) check(now time.Time) {
 	defer panics.Contain(f.svc.opts.Logger, "watcher failover")
 	due := f.due(now)
@@ -376,7 +385,7 @@ func (f *failover) prepare(k watcherKey, w *remoteWatcher) (state watcherState, 
 	return w.state(), current
 }
 
-// finish forgets a lost watcher, unless it has been announced again.
+// finish forgets a watcher whose failover is done, unless a server has announced the watcher again in the meantime.
 func (f *failover) finish(k watcherKey, w *remoteWatcher) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -385,14 +394,16 @@ func (f *failover) finish(k watcherKey, w *remoteWatcher) {
 	}
 }
 
-// responsible reports whether this server is to recreate a watcher whose client is subscribed.
+// responsible reports whether this server, and not another one, should recreate a lost watcher whose client has
+// subscribed again.
 func (f *failover) responsible(set *Set, w *remoteWatcher, client string, now time.Time) bool {
 	leads := set.group.IsLeader()
 	if set.group.Config().MaxConsumers > 0 {
 		return leads // The leader counts them.
 	}
 	if subj, _ := broker.SplitAddress(client); !set.account.Far(subj) {
-		// A leader of an earlier release would recreate it as well.
+		// The client is connected to this server. If this server is a follower, it recreates the watcher only once all
+		// servers are upgraded, because a leader with an older version would recreate it too.
 		return leads || set.group.Leader() != 0 && f.svc.opts.Understands(meta.FormatChangeLog)
 	}
 	if !leads {
@@ -404,7 +415,7 @@ func (f *failover) responsible(set *Set, w *remoteWatcher, client string, now ti
 	return now.Sub(w.seen) >= leaderDelay
 }
 
-// saveLoop writes the file. It is separate from run so that announcements never wait for the disk.
+// saveLoop writes the watchers file. It is separate from run, so that announcements to peers never wait for the disk.
 func (f *failover) saveLoop() {
 	for {
 		select {
@@ -445,7 +456,7 @@ func (f *failover) save(now time.Time, final bool) {
 		err = f.cluster.Keep(watchersFile, b)
 	}
 	if err != nil {
-		f.svc.opts.Logger.Warn("Failed to save the watchers for the next start", "file", watchersFile, "error", err)
+		f.svc.opts.Logger.Warn("Failed to save the watchers that are recreated after a restart", "file", watchersFile, "error", err)
 	}
 	f.mu.Lock()
 	f.saveAt = now.Add(max(saveEvery, saveShare*time.Since(now)))
@@ -460,7 +471,8 @@ func (f *failover) listAnnounced() (all []*Consumer) {
 	return all
 }
 
-// load marks the watchers that this server had before it restarted as lost.
+// load reads the watchers that this server saved before it restarted, and marks them as lost so that they are
+// recreated.
 func (f *failover) load() {
 	var all []watcherUpdate
 	b, err := f.cluster.Kept(watchersFile)

@@ -10,8 +10,8 @@ import (
 
 const updateMax = 64 // watchers in one frame
 
-// watcherUpdate is a peer frame about the watchers of one stream, and a record of the watchers file. Released servers
-// depend on its JSON keys.
+// watcherUpdate describes changes to the watchers of one stream. It is sent to peers and stored in the watchers file.
+// Older server versions depend on its JSON keys.
 type watcherUpdate struct {
 	Account string         `json:"Account"`
 	Stream  string         `json:"Stream"`
@@ -22,7 +22,7 @@ type watcherUpdate struct {
 	Sync    bool           `json:"Ask,omitempty"`     // requests all of the receiver's watchers; names no stream
 }
 
-// sendUpdates announces new and ended watchers, and all watchers to the peers that have just connected.
+// sendUpdates tells the peers about new and ended watchers. A peer that has just connected is sent all watchers.
 func (f *failover) sendUpdates(now int64) {
 	f.mu.Lock()
 	n := 0
@@ -59,8 +59,8 @@ func (f *failover) sendUpdates(now int64) {
 	}
 }
 
-// announce sends the state of local watchers to the other replicas of their streams. A non-nil only restricts the
-// recipients.
+// announce sends the state of local watchers to the other replicas of their streams. If only is not nil, it sends to
+// just the servers in that list.
 func (f *failover) announce(watchers []*Consumer, only []uint64) {
 	states := make(map[Group][]watcherState)
 	send := func(g Group) {
@@ -94,7 +94,8 @@ func (f *failover) sendFor(g Group, u watcherUpdate, to []uint64) {
 	f.send(&u, to)
 }
 
-// send is best effort: an unreachable peer gets all watchers when it reconnects.
+// send sends a watcher update to the given peers. Failures are ignored, because an unreachable peer is sent all
+// watchers when it reconnects.
 func (f *failover) send(u *watcherUpdate, to []uint64) {
 	if len(to) == 0 {
 		return
@@ -115,8 +116,8 @@ func (f *failover) receive(from uint64, payload []byte) error {
 	}
 	f.apply(from, &u)
 	if len(u.Active) > 0 && !f.reachable(from) {
-		// A frame can arrive after its sender was reported lost. If the sender is only not connected yet, it
-		// announces its watchers again when it is.
+		// The sender is not connected, so treat its watchers as lost: a frame can arrive after the disconnect was
+		// handled. If the sender is in fact just connecting, it announces its watchers again once it is connected.
 		f.peerLost(from)
 	}
 	signal(f.wake)
@@ -150,8 +151,8 @@ func (f *failover) apply(from uint64, u *watcherUpdate) {
 	}
 }
 
-// passToLeaders sends lost watchers to the leaders of their streams, which may not know them. Each leader gets each
-// watcher once.
+// passToLeaders sends lost watchers to the leaders of their streams, because a leader may have missed the original
+// announcement. Each leader is sent each watcher once.
 func (f *failover) passToLeaders(due map[watcherKey]*remoteWatcher) {
 	orphans := make(map[Group][]watcherState)
 	leaders := make(map[Group]uint64)

@@ -10,17 +10,19 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// The open pull request of a pull watcher is lost with its server, so the request's reply subject is announced with
-// the watcher. The server that takes over ends the lost request as if it had expired, and the client pulls again.
+// When a pull watcher's server is lost, the client's open pull request is lost too. The request's reply subject is
+// therefore announced with the watcher. The server that takes over uses it to end the request as if it had expired, and
+// the client pulls again.
 //
-// No step of this may surface as an error in the client, because programs such as kine restart their watch at an old
-// revision or exit. A client that reconnects pulls before its consumer is recreated, so every server that knows the
-// watcher absorbs such requests, which would otherwise fail with "no responders".
+// The client must not see an error during this failover, because programs such as kine then exit or restart their watch
+// at an old revision. A client that reconnects may pull before its consumer is recreated, which would fail with "no
+// responders". So every server that knows the watcher subscribes to its pull requests (see standby).
 
 // pullClient describes the pull requests of a watcher's client. It is immutable.
 type pullClient struct {
 	Reply string `json:"reply"`
-	// The largest request so far. A client tops its requests up to that size, so it never waits for more.
+	// The size of the client's largest pull request so far. A client refills its open requests up to that size, so it
+	// is never waiting for more messages or bytes than this.
 	Batch    int `json:"batch"`
 	MaxBytes int `json:"max_bytes,omitempty"`
 }
@@ -46,13 +48,14 @@ type puller struct {
 }
 
 const (
-	// reannounceEvery limits the announcements of a watcher's progress.
+	// reannounceEvery is the minimum interval between two announcements of a pull watcher's progress to peers.
 	reannounceEvery = time.Second
 	// interestDelay lets the subscription of a recreated consumer reach the client's server before the client pulls.
 	interestDelay = 50 * time.Millisecond
 )
 
-// trackPull announces a pull watcher at its first request, and again when its reply subject or position has changed.
+// trackPull announces a pull watcher to the peers for failover: at its first pull request, and again when its reply
+// subject or position has changed.
 func (c *Consumer) trackPull(p *consumer.Pull, fromLeaf bool) {
 	if !c.puller.failsOver || p.NoWait {
 		return
@@ -66,7 +69,8 @@ func (c *Consumer) trackPull(p *consumer.Pull, fromLeaf bool) {
 	client := old.after(p)
 	changed := old == nil || *old != client
 	if old != nil && changed && !due {
-		// A local client pulls again when it reconnects, so its reply subject need not be current.
+		// Announce a new reply subject only if the client is connected to another server. A client of this server
+		// reconnects if this server fails, and then sends a new pull request anyway.
 		reply, _ := broker.SplitAddress(p.Reply)
 		changed = fromLeaf || c.set.account.Far(reply)
 	}
@@ -99,8 +103,8 @@ func (c *Consumer) endStatus(status string) string {
 	return status
 }
 
-// trackDelivery announces the first delivery of a pull watcher, because takeOver treats a watcher without deliveries
-// differently.
+// trackDelivery announces a pull watcher to the peers again after its first delivery. They need to know, because
+// takeOver recreates a watcher differently if nothing was delivered to it.
 func (c *Consumer) trackDelivery() {
 	if c.puller.undelivered.Load() {
 		c.puller.undelivered.Store(false)
@@ -117,14 +121,15 @@ func (c *Consumer) resumePulls(client *pullClient) {
 	sched.wakeAt(&job{fn: func(w *worker) { c.set.account.Publish(&w.out, client.Reply, "", status, nil) }}, sched.clock.in(interestDelay))
 }
 
-// standby absorbs local clients' pull requests for a watcher that runs or ran on another server, so that they do not
-// fail with "no responders".
+// standby subscribes to the pull requests of a watcher that runs, or ran, on another server. It only records them, so
+// that this server's clients do not get "no responders" during a failover.
 type standby struct {
 	sub    *broker.Sub
 	client atomic.Pointer[pullClient] // newer than the announced one if a request has arrived since
 }
 
-// ensureStandby gives a remote pull watcher its standby once the stream is served here. f.mu is held.
+// ensureStandby creates the standby subscription of another server's pull watcher, once this server serves the stream.
+// f.mu is held.
 func (f *failover) ensureStandby(k watcherKey, w *remoteWatcher) {
 	if w.Pull == nil || w.standby != nil {
 		return

@@ -5,17 +5,17 @@ import (
 	"time"
 )
 
-// Most of the cost of a delivery is the socket write, regardless of its size. So when a change wakes many watchers soon
-// after the previous change, the watchers are delayed briefly, and each write carries several changes. The first change
-// after an idle period is never delayed. See docs/adr/0036-gathering-and-backpressure.md.
+// Most of the cost of a delivery is the socket write, regardless of its size. So if a change wakes many watchers soon
+// after the previous change, they are delayed briefly, and each socket write then carries several changes. The first
+// change after an idle period is never delayed. See docs/adr/0036-gathering-and-backpressure.md.
 const (
 	fanOutFrom       = 16                     // watchers woken by one change
 	fanOutPerWatcher = 200 * time.Microsecond // between two passes; over ten times the CPU time of a delivery
 	fanOutPauseMax   = 8 * time.Millisecond
 )
 
-// fanOut rate-limits the delivery passes over one stream's watchers. It is also the scheduler task that releases the
-// delayed watchers.
+// fanOut limits how often changes are delivered to a stream's watchers, so that each round of socket writes (a pass)
+// carries several changes. It is also the scheduler task that wakes the delayed watchers.
 type fanOut struct {
 	task
 
@@ -24,7 +24,8 @@ type fanOut struct {
 	held      []runner // marked as queued, so that further changes skip them, but not in the run queue yet
 }
 
-// hold delays the woken watchers if the next delivery pass is not due yet, and reports whether it did.
+// hold delays the watchers that a change has woken if the previous round of deliveries was too recent. It reports
+// whether it delayed them.
 func (f *fanOut) hold(s *scheduler, inline, others []runner) bool {
 	woken := len(inline) + len(others)
 	if woken < fanOutFrom {
@@ -48,7 +49,8 @@ func (f *fanOut) hold(s *scheduler, inline, others []runner) bool {
 	return true
 }
 
-// passed records the start of a delivery pass over the given number of watchers. f.mu is held.
+// passed records that a round of deliveries to the given number of watchers has started, and sets the earliest time for
+// the next round. f.mu is held.
 func (f *fanOut) passed(now int64, watchers int) {
 	f.notBefore = now + int64(min(time.Duration(watchers)*fanOutPerWatcher, fanOutPauseMax))
 }

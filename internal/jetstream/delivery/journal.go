@@ -12,16 +12,16 @@ import (
 // retryAfter is the delay before a request that found no leader is retried.
 const retryAfter = 200 * time.Millisecond
 
-// journal holds the progress of a replicated consumer that is not in the stream's log yet. One batch is in flight at a
-// time, and later progress accumulates in next.
+// journal holds the progress of a replicated consumer that is not yet committed to the stream's Raft log. One batch is
+// proposed at a time, and later progress accumulates in next.
 type journal struct {
 	next        []byte
 	nextReplies []string // ack replies to send when next is applied
 	sent        []byte
 	sentReplies []string // ack replies to send when sent is applied
 	inFlight    bool
-	// broken means that the outcome of a batch is unknown, so the state machine may be ahead of the log. Nothing more
-	// is proposed or confirmed until the consumer is replaced.
+	// broken means that the outcome of a proposed batch is unknown, so the consumer's state in memory may be ahead of
+	// the Raft log. Nothing more is proposed or confirmed until the consumer is restarted from the log.
 	broken bool
 }
 
@@ -47,9 +47,9 @@ func (c *Consumer) collect() {
 	}
 }
 
-// propose proposes the journal unless it is empty or a batch is in flight. The proposal is valid only in this
-// consumer's term, because the next leader resumes from the log, and no batch from this term may be committed after
-// that.
+// propose proposes the consumer's buffered progress to Raft, unless there is none or a batch is in flight. The proposal
+// is valid only in the term in which this consumer started. The next leader resumes the consumer from the log, so a
+// batch from an earlier term must not commit after that.
 func (c *Consumer) propose() {
 	if !c.replicated || c.set.group.Term() != c.term {
 		return
@@ -77,7 +77,7 @@ func (c *Consumer) proposed(result any, err error) {
 	sent, replies := j.sent, j.sentReplies
 	j.sent, j.sentReplies, j.inFlight = nil, nil, false
 	if errors.Is(err, cluster.ErrUnavailable) {
-		// The batch is definitely not in the log, so it goes first in the next one.
+		// The batch was definitely not committed, so retry it ahead of the progress that has accumulated since.
 		j.next = append(sent, j.next...)
 		j.nextReplies = append(replies, j.nextReplies...)
 		replies = nil
@@ -90,7 +90,7 @@ func (c *Consumer) proposed(result any, err error) {
 	case errors.Is(err, cluster.ErrUnavailable):
 		c.set.sched.wakeAt(c, c.set.sched.clock.in(retryAfter)) // Retry unless leadership has moved.
 	case err != nil:
-		// The outcome is unknown, so only the log has the consumer's position.
+		// The batch may or may not have been committed, so restart the consumers from the state in the Raft log.
 		c.set.sched.do(func(*worker) { c.set.restart() })
 	default:
 		if len(replies) > 0 {

@@ -52,14 +52,15 @@ func (c *Consumer) pullLater(p consumer.Pull) {
 // interestWait bounds the time that an interest update takes to reach all servers of a cluster.
 const interestWait = 2 * time.Second
 
-// pull serves a pull request, after a read index if its answer could otherwise be stale.
+// pull serves a pull request. A no-wait request, or one for a replicated consumer, first waits for a Raft ReadIndex,
+// because its answer could otherwise be stale.
 func (c *Consumer) pull(p consumer.Pull, out *broker.Batch) {
 	if !p.NoWait && !c.replicated {
 		c.ask(p, out)
 		return
 	}
-	// "No messages" must account for all earlier writes, and a newer leader may have confirmed an acknowledgement of a
-	// message that must not be delivered again.
+	// ReadIndex prevents two stale answers. A "no messages" status must not miss an acknowledged write. And a deposed
+	// leader must not redeliver a message whose acknowledgement the new leader has confirmed.
 	c.set.group.ReadIndex(func(err error) {
 		c.set.sched.do(func(w *worker) {
 			if err != nil || c.replicated && c.set.group.Term() != c.term {

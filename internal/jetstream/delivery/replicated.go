@@ -8,8 +8,9 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// reconcileSoon schedules a reconciliation. A leader first catches up with all earlier decisions. Any other replica
-// does not wait, because it may be cut off from the new leader.
+// reconcileSoon schedules a call of reconcile. A leader first waits for a ReadIndex, so that it has applied all
+// committed consumer changes. A follower does not wait, because it must stop its consumers even if it cannot reach the
+// new leader.
 func (s *Set) reconcileSoon() {
 	if s.group.Machine() == nil {
 		return
@@ -44,8 +45,8 @@ func (s *Set) Follow(done func(error)) {
 	})
 }
 
-// reconcile makes the replicated consumers match the registry: this server runs all of them if the local replica leads,
-// and none otherwise.
+// reconcile starts and stops replicated consumers to match those recorded in the stream's state machine. This server
+// runs all of them if its replica is the leader, and none otherwise.
 func (s *Set) reconcile() {
 	s.reconciling.Lock()
 	defer s.reconciling.Unlock()
@@ -57,7 +58,8 @@ func (s *Set) reconcile() {
 	registry := source.Consumers()
 	names, version, all := registry.ChangedSince(s.reconciled.Load())
 	if s.ahead.Swap(false) || term != s.term || source != s.source {
-		// Another server may have delivered meanwhile, so the consumers restart from the log.
+		// Leadership has changed, so another server may have delivered messages in the meantime. End the consumers, so
+		// that they restart from the state in the Raft log.
 		s.endReplicated()
 		s.term, s.source, all = term, source, true
 	}
@@ -85,7 +87,8 @@ func (s *Set) endReplicated() {
 	}
 }
 
-// reconcileOne makes one replicated consumer match the registry. s.reconciling is held.
+// reconcileOne starts, updates or stops one replicated consumer to match its record in the stream's state machine.
+// s.reconciling is held.
 func (s *Set) reconcileOne(source *stream.Stream, name string) {
 	e, exists := source.Consumers().Get(name)
 	c := s.Get(name)
@@ -104,7 +107,8 @@ func (s *Set) reconcileOne(source *stream.Stream, name string) {
 	}
 }
 
-// restart discards the progress that is not in the log and restarts the replicated consumers from there.
+// restart discards the consumer progress that is not committed, and restarts the replicated consumers from the state in
+// the Raft log.
 func (s *Set) restart() {
 	s.ahead.Store(true)
 	s.reconcileSoon()

@@ -1,9 +1,11 @@
-// Package delivery runs the consumers that this server delivers for. It owns their state machines, the workers that
-// give each one its turn, their clock, the change logs that serve watchers, and watcher failover.
+// Package delivery runs the consumers whose messages this server delivers. It owns their state machines, the workers
+// that run them, their clock, the logs of recent changes from which watchers are served, and watcher failover.
 //
-// It guarantees that an acknowledgement is confirmed only when the message will not be delivered again, that a
-// replicated consumer's progress is in the stream's log or restarts from what the log has, and that a client receives
-// the reply to a create request before any delivery. Package jetstream validates requests and picks the server.
+// It gives three guarantees. An acknowledgement is confirmed only when the message will not be delivered again. A
+// replicated consumer's progress is either committed to the stream's Raft log or discarded when the consumer restarts
+// from that log. A client receives the reply to a create request before any delivery.
+//
+// Package jetstream validates requests and chooses the server that runs a consumer.
 package delivery
 
 import (
@@ -38,7 +40,7 @@ type Options struct {
 
 	// CheckLevel refuses a request that requires a higher API level than the cluster has.
 	CheckLevel func(*broker.Msg) *api.Error
-	// Understands reports whether all servers understand a format of package meta.
+	// Understands reports whether all servers support a cluster format, which is one of the meta.Format constants.
 	Understands func(format int) bool
 }
 
@@ -60,7 +62,7 @@ type Group interface {
 	ReadIndex(done func(error))
 }
 
-// Host serves the stream on this server and knows the cluster.
+// Host provides the consumers of a stream with cluster information, and receives their events.
 type Host interface {
 	// ClusterOf returns the cluster block of a consumer's info, or nil if there is none.
 	ClusterOf(replicated bool, created int64) *api.ClusterInfo
@@ -105,7 +107,8 @@ func (s *Service) schedulerOf(account string) *scheduler {
 	return sched
 }
 
-// Attach enables the exchange of watchers with peers. It must be called before the cluster is started.
+// Attach enables the exchange of watcher state with peers, for failover. It must be called before the cluster is
+// started.
 func (s *Service) Attach(c *cluster.Cluster) {
 	s.failover = newFailover(s, c)
 	s.failover.attach()

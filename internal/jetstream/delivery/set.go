@@ -39,8 +39,8 @@ type Set struct {
 	reconciled  atomic.Uint64 // registry version at the last reconciliation
 	limitLogged atomic.Int64  // when the consumer limit was last logged
 
-	// wakes collects the consumers to wake after the current change of the stream. inline has the first few watchers;
-	// see inlineMax.
+	// wakes collects the consumers to wake after the stream has applied the current change. inline holds the first few
+	// watchers, which run before the writer is acknowledged; see inlineMax.
 	wakes struct {
 		sync.Mutex
 		list, spare []runner
@@ -51,7 +51,8 @@ type Set struct {
 	fanOut  fanOut
 	changes bucketLog
 
-	// recent caches the newest messages, so that consumers without a change log read each of them once.
+	// recent caches the newest messages, so that consumers that do not use the change log share one read of each
+	// message.
 	recent [recentMsgs]atomic.Pointer[storage.Message]
 }
 
@@ -64,8 +65,8 @@ func newSet(s *Service, g Group, a *broker.Account, h Host) *Set {
 	}
 }
 
-// Updated is called when the configuration or the local replica may have changed. Consumers of a replica that is gone
-// end, so that another server takes over.
+// Updated is called when the stream's configuration or local replica may have changed. If the replica is gone, Updated
+// ends the consumers, so that another server takes them over.
 func (s *Set) Updated() {
 	s.trackReplica()
 	now := s.group.Machine()
@@ -124,9 +125,10 @@ func (s *Set) load(r storage.Reader, seq uint64) (storage.Message, error) {
 	return m, err
 }
 
-// inlineMax is the number of watchers that receive a change before its writer is acknowledged. Some programs write and
-// then start to wait for the change, and miss one that arrives at that very moment. These watchers run on the shard
-// goroutine. More of them would delay acks, and a lagging one could block the shard on a disk read.
+// inlineMax is the number of watchers that are sent a change before its writer is acknowledged. That order helps
+// programs that write and only then start to wait for the change, and would miss one that arrives at that very moment.
+// These watchers run on the goroutine that applies the Raft log. More of them would delay acks, and a lagging one could
+// block that goroutine on a disk read.
 const inlineMax = 4
 
 func (s *Set) wakeLater(c *Consumer) {

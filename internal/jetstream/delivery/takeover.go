@@ -7,7 +7,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// sequenceJump is added to the consumer sequence of a recreated watcher to make its client resume by itself.
+// sequenceJump is added to the consumer sequence of a watcher that is recreated after a failover. The client sees a
+// gap, and responds by creating a new consumer after the last revision that it received.
 const sequenceJump = 1 << 32
 
 // takeOver recreates a lost watcher at its announced position, unless its name has been taken meanwhile. See failover.
@@ -22,9 +23,10 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 		if log != nil && consumer.IsWatcher(&w.Config) {
 			spec.Window = consumer.PlanResume(r, log, &w.Config, max(from, s.group.Config().FirstSeq))
 		}
-		// Only the client knows its exact position, so the client's own resume request determines whether changes were
-		// missed, and is counted as a skip or refused. A pull client must not receive the old consumer sequence numbers
-		// at all: it keeps reading briefly after a mismatch, and would accept a message whose number happens to match.
+		// In two cases, make the client create a new consumer itself; see sequenceJump. First, changes after the
+		// announced position may be gone. Only the client knows its exact position, so only its own request shows
+		// whether it really missed any. Second, a pull client must never see old consumer sequences again. It keeps
+		// reading briefly after a mismatch, and would accept a message whose sequence happens to match.
 		incomplete := spec.Window.Skipped != consumer.Gap{}
 		if w.Delivered.Consumer > 0 && (incomplete || w.Pull != nil) || incomplete && s.group.Config().StrictResume() {
 			spec.Delivered.Consumer += sequenceJump

@@ -17,8 +17,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// bucketLog is the change log of a bucket's local replica. Every replica records changes whether or not it has
-// watchers, because they may fail over to it.
+// bucketLog is the log of recent changes of a bucket's local replica. Every replica keeps one even if it has no
+// watchers, because watchers of other servers may fail over to it.
 type bucketLog struct {
 	source atomic.Pointer[stream.Stream] // the replica that log belongs to
 	skips  atomic.Uint64
@@ -84,8 +84,9 @@ func (b *bucketLog) drop() {
 	}
 }
 
-// planStart decides where a new unreplicated consumer starts in the state that r shows. On a stream with strict
-// resumes, the caller must not deliver if the resume is refused.
+// planStart decides where a new unreplicated consumer starts, given the stream state in r. refused is set if the stream
+// is configured for strict resumes and some changes that the watcher asks for are gone. The caller must then not start
+// the consumer.
 func (s *Set) planStart(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) (spec consumer.Spec, refused *api.Error) {
 	spec = consumer.Spec{Config: *cfg, Start: consumer.StartOf(r, cfg)}
 	config := s.group.Config()
@@ -108,7 +109,8 @@ func (s *Set) planStart(r storage.Reader, log *changelog.Log, cfg *api.ConsumerC
 	return spec, refused
 }
 
-// reportSkip counts a skip and publishes its advisory, ahead of the messages that follow the gap.
+// reportSkip records that a watcher misses changes that are no longer stored. It counts the gap and publishes an
+// advisory, before the messages that follow the gap are sent.
 func (s *Set) reportSkip(out *broker.Batch, name string, gap consumer.Gap) {
 	s.changes.skips.Add(1)
 	s.svc.skips.Add(1)
@@ -122,13 +124,14 @@ type WatchStats struct {
 	Buckets         []BucketSkips
 }
 
-// BucketSkips counts the skips of one bucket's watchers on this server.
+// BucketSkips counts how often the watchers of one bucket on this server missed changes that were no longer stored.
 type BucketSkips struct {
 	Account, Bucket string
 	Skips           uint64
 }
 
-// WatchStats returns the current figures. Buckets lists those with a local replica, in no particular order.
+// WatchStats returns this server's watcher statistics. Its Buckets field lists the buckets with a local replica, in no
+// particular order.
 func (s *Service) WatchStats() WatchStats {
 	stats := WatchStats{Skips: s.skips.Load()}
 	stats.Bytes, stats.BytesMax = s.budget.Usage()

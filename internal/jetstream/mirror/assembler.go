@@ -10,8 +10,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Bounds on the messages that an assembler holds while it waits for the origin's newest message. A single transaction is
-// held regardless of them.
+// Limits on the messages that an assembler buffers while it waits for the mirror to catch up with its origin. A single
+// transaction is buffered whole even if it exceeds them.
 const (
 	heldBytesMax = 8 << 20
 	heldMsgsMax  = 20_000
@@ -19,12 +19,13 @@ const (
 	heldForMax   = 30 * time.Second // after this, release up to the last transaction boundary
 )
 
-// assembler groups the origin's messages into the units that a mirror applies atomically.
+// assembler groups the messages of a mirror's origin stream into units that the mirror applies atomically, so that
+// readers never see a partial transaction.
 //
-// A transaction is one unit. That is not enough for a mirror that lags: later writes may have replaced some keys of a
-// transaction, so the origin no longer has those members. The mirror sees this as a gap in the sequences. A transaction
-// next to a gap is therefore held, with all later messages, until the origin has nothing newer. By then the messages
-// include every replacement.
+// Normally a transaction is one unit. If the mirror lags, however, later writes may have overwritten some of the
+// transaction's keys, and the origin no longer has those messages. The mirror sees this as a gap in the sequences. A
+// transaction next to a gap is therefore buffered, with all later messages, until the mirror has caught up. By then the
+// buffer includes every overwrite.
 type assembler struct {
 	emit func([]storage.Message) // must not keep the slice
 
@@ -43,7 +44,8 @@ type assembler struct {
 	intact bool        // open has had all of its members so far
 }
 
-// transaction identifies an atomic batch. Clients may reuse ids, so the position is part of the identity.
+// transaction identifies an atomic batch. Clients may reuse batch ids, so the batch's position in the stream is part of
+// the identity.
 type transaction struct {
 	id    string
 	after uint64 // the sequence before the first member
@@ -62,16 +64,18 @@ func transactionOf(m *storage.Message) (t transaction, commits bool) {
 	return transaction{string(id), m.Seq - n}, len(stream.HeaderValue(m.Header, stream.HdrBatchCommit)) > 0
 }
 
-// reset drops the held messages and continues after a sequence. Earlier gaps are unknown, so it assumes one.
+// reset drops the buffered messages and continues after the given sequence. It cannot know whether the messages before
+// that had a gap, so it assumes that they did.
 func (a *assembler) reset(after uint64) { *a = assembler{emit: a.emit, last: after, gap: after > 0} }
 
-// add accepts the origin's next message. It reports whether this message proves that the mirror was caught up as of the
-// previous one.
+// add buffers the origin's next message. It reports whether this message shows that the mirror had caught up with the
+// origin as of the previous message.
 func (a *assembler) add(m *storage.Message, now time.Time) (wasCurrent bool) {
 	t, commits := transactionOf(m)
 	member, follows := t != transaction{}, m.Seq == a.last+1
 	if a.open != t && a.open != (transaction{}) {
-		// The previous transaction has no commit header: it ended with "eob", or its last member is gone.
+		// The previous transaction ended without a commit header. Either it was committed with an end-of-batch ("eob")
+		// message, which is not stored, or the origin has removed its last message.
 		if wasCurrent = a.newest; wasCurrent {
 			a.current(a.last)
 		} else {
@@ -114,8 +118,9 @@ func (a *assembler) closeUnit(complete bool) {
 	}
 }
 
-// reachedNewest records that the origin had nothing after the last message, and reports whether the mirror is current. A
-// nats-server origin stores a transaction message by message, so an uncommitted member proves nothing yet.
+// reachedNewest records that the origin has no message after the last one received, and reports whether the mirror has
+// caught up. It has not if a transaction is still open, because a nats-server origin stores a transaction one message
+// at a time and the rest may follow.
 func (a *assembler) reachedNewest() bool {
 	if a.open != (transaction{}) {
 		a.newest = true
@@ -125,7 +130,8 @@ func (a *assembler) reachedNewest() bool {
 	return true
 }
 
-// current releases all held messages, because the origin has no other messages up to through, its last sequence.
+// current releases all buffered messages, because the mirror has caught up with the origin. through is the origin's
+// last sequence.
 func (a *assembler) current(through uint64) {
 	a.release(len(a.held))
 	a.last = max(a.last, through)
@@ -145,7 +151,8 @@ func (a *assembler) expire(now time.Time) {
 	a.since = now
 }
 
-// unblock releases messages for an origin that sends no more until some are acknowledged.
+// unblock releases buffered messages early. It is called when flow control has stopped the origin from sending more
+// until some are acknowledged.
 func (a *assembler) unblock() {
 	if a.boundary > 0 {
 		a.release(a.boundary)

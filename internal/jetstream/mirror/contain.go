@@ -6,7 +6,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-var errPanicked = api.ErrStreamGeneral.With("copying stopped after an internal error; see the server's log")
+var errPanicked = api.ErrStreamGeneral.With("the mirror or source stopped after an internal error; see the server's log")
 
 // contain stops the copier after a panic in any of its goroutines or subscriptions. The stream's info shows the error,
 // and the stream's next leader starts a new copier. It must be deferred directly.

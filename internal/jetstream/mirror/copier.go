@@ -24,9 +24,9 @@ const (
 	copyHeartbeat = time.Second
 )
 
-// copier reads one origin and proposes its messages. The state machine checks that each message is the next one when it
-// applies it. After any rejection or unknown outcome, the copier restarts from the position that the stream has
-// recorded.
+// copier reads one origin (the stream that is mirrored or sourced) and proposes its messages to the destination stream.
+// The destination's state machine rejects a message that is out of order. After any rejection or unknown outcome, the
+// copier restarts from the position that the destination has recorded.
 type copier struct {
 	to     *Stream // the destination stream
 	source *api.StreamSource
@@ -136,7 +136,8 @@ func (c *copier) loop() {
 		c.report(err)
 		timer.Reset(pause)
 		if pause == copyRetry {
-			// Wait out the delay, because new messages do not fix the error.
+			// After an error, wait for the full retry delay. New messages in the origin do not end the wait, because
+			// they do not fix the error.
 			select {
 			case <-c.done:
 				return
@@ -203,7 +204,8 @@ func (c *copier) turn() (time.Duration, *api.Error) {
 	return copyHeartbeat, nil
 }
 
-// settle reports the copy's position to the origin and the pruner, unless proposals are in flight.
+// settle tells the origin reader and the pruner how far the destination has stored the origin's messages. It does
+// nothing while proposals are in flight.
 func (c *copier) settle(from originReader) {
 	if !c.quiet() {
 		return
@@ -256,8 +258,8 @@ func (c *copier) takePage(pg *page) {
 	}
 }
 
-// skipped notes that the origin no longer has the messages from next through a sequence. One may have been a delete marker
-// for a key that the mirror holds.
+// skipped notes that the origin no longer has the messages from c.next up to through. One of them may have been a
+// delete marker for a key that the mirror still holds.
 func (c *copier) skipped(through uint64) {
 	if c.next > 1 {
 		c.pruner.sawGap(through)
@@ -273,8 +275,9 @@ func unreadable(err error) *api.Error {
 	return api.ErrMirrorConsumerSetup.With(err)
 }
 
-// find returns the origin's group and a reader for it. known is the group that was copied so far. It also registers the
-// copier with a local origin, to be woken by new messages.
+// find returns the id of the origin stream's Raft group and a reader for the origin. known is the id recorded for the
+// messages copied so far. If the origin has a local replica, find also registers the copier to be woken by new
+// messages.
 func (c *copier) find(known uint64) (uint64, originReader, *api.Error) {
 	o := c.pushed.Load()
 	if !c.source.Here() {
@@ -315,8 +318,8 @@ func (c *copier) follow(origin *Stream) {
 	}
 }
 
-// ready reports whether the copier may continue. After a failure or a change of origin, it must wait until no proposal
-// is in flight, and then realign.
+// ready reports whether the copier may continue. After a failed proposal or a change of origin, it must first wait
+// until no proposal is in flight. It must then resume from the position that the destination has recorded.
 func (c *copier) ready(group uint64) (needsAlign, ready bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -369,7 +372,7 @@ func (c *copier) align(target *stream.Stream, from originReader) error {
 	return nil
 }
 
-// position returns the last sequence that was copied from the origin with the given group.
+// position returns the last sequence that target has copied from the origin stream whose id is group.
 func (c *copier) position(target *stream.Stream, group uint64) (uint64, error) {
 	if c.mirror {
 		return target.State().LastSeq, nil
@@ -414,8 +417,8 @@ func (c *copier) proposeCopy(m *storage.Message) {
 	c.offer(m.Seq)
 }
 
-// proposeUnit proposes messages that readers of a mirror must see together. Until all servers know the command for that,
-// they are proposed one by one.
+// proposeUnit proposes messages that readers of a mirror must see atomically, as one Raft command. During a rolling
+// upgrade, while some server does not support that command, it proposes them one by one.
 func (c *copier) proposeUnit(msgs []storage.Message) {
 	mirrored := func(m *storage.Message) *stream.Mirrored {
 		return &stream.Mirrored{Origin: c.group, Prev: c.prev, Seq: m.Seq, Time: m.Time, Subject: c.subject(m), Header: m.Header, Data: m.Data}
@@ -435,7 +438,8 @@ func (c *copier) proposeUnit(msgs []storage.Message) {
 	c.offer(c.prev)
 }
 
-// pass advances the position past a range that has no messages to copy. A mirror also advances its last sequence.
+// pass advances the copy position to through, past origin sequences that have no messages to copy. For a mirror, it
+// also advances the stream's last sequence.
 func (c *copier) pass(through uint64) {
 	if through < c.next {
 		return
@@ -448,7 +452,7 @@ func (c *copier) pass(through uint64) {
 	}
 }
 
-// offer proposes the buffered command, which advances the copy to seq.
+// offer proposes the buffered Raft command, which advances the copy position to the origin's sequence seq.
 func (c *copier) offer(seq uint64) {
 	c.prev = seq
 	size := len(c.buf)
@@ -478,7 +482,8 @@ func (c *copier) subject(m *storage.Message) string {
 	return m.Subject
 }
 
-// proposalDone handles the outcome of a proposal. After any failure the copier realigns.
+// proposalDone handles the outcome of a proposal. After any failure, the copier resumes from the position that the
+// destination has recorded.
 func (c *copier) proposalDone(result any, err error, size int) {
 	c.mu.Lock()
 	c.mu.messages--

@@ -15,9 +15,9 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// inflow buffers the messages that the origin's consumer has delivered and the copy has not stored yet. It detects lost
-// messages by gaps in the consumer sequence. Messages stay buffered until they are stored, so a copier that realigns
-// can read them again.
+// inflow buffers the messages that a consumer on the origin stream has delivered and the destination has not stored
+// yet. It detects lost messages by gaps in the consumer sequence. Messages stay buffered until they are stored, so the
+// copier can read them again after a failed proposal.
 type inflow struct {
 	named bool // the consumer is not recreated, so it may redeliver and may be reset by others
 
@@ -42,27 +42,28 @@ type inflow struct {
 	broken error  // set once a message is lost or the consumer is gone; later messages are ignored
 }
 
-// flowRequest is answered once the copier has taken everything that came before it.
+// flowRequest is a flow control request from the origin's consumer. It is answered once the copier has read all
+// messages that arrived before it.
 type flowRequest struct {
 	reply      string
 	seq, count uint64
 }
 
 var (
-	errInflowGap   = errors.New("messages from the origin were lost in transit")
-	errInflowEnded = errors.New("the consumer on the origin has stopped")
-	errInflowFull  = errors.New("the origin exceeded the flow control limit")
+	errInflowGap   = errors.New("messages from the origin stream were lost in transit")
+	errInflowEnded = errors.New("the consumer that reads the origin stream has stopped")
+	errInflowFull  = errors.New("the origin stream sent more data than flow control allows")
 )
 
 // inflowBytesMax bounds the buffer. Flow control keeps a correct origin below it.
 const inflowBytesMax = 128 << 20
 
-// stallsMax is how many times a consumer may report that it is waiting for a flow control reply that was already sent.
-// Beyond that, either the replies do not reach it, or the reports are old ones that queued on a slow link. A probe
-// distinguishes the two.
+// stallsMax is how many times the origin's consumer may report that it is waiting for a flow control reply that was
+// already sent. More reports mean either that the replies are being lost, or that old reports were queued on a slow
+// link. A round trip to the origin (see probe) distinguishes the two cases.
 const stallsMax = 3
 
-// flowPrefix begins the subjects on which consumers wait for answers.
+// flowPrefix starts the reply subjects of a consumer's flow control requests.
 const flowPrefix = "$JS.FC."
 
 func isFlow(subj string) bool {
@@ -72,8 +73,8 @@ func isFlow(subj string) bool {
 // begin resets the buffer for a consumer that starts after the given sequence.
 func (f *inflow) begin(after uint64, named bool) { *f = inflow{named: named, base: after, end: after} }
 
-// starts applies the reply to the consumer's creation: the sequence after which it starts, and whether it outlives the
-// connection.
+// starts records the reply to the consumer's create request. after is the sequence after which the consumer starts.
+// named is set if the consumer outlives the connection.
 func (f *inflow) starts(after uint64, named bool) {
 	f.named = named
 	if f.count == 0 && after > f.end {
@@ -165,14 +166,15 @@ func (f *inflow) control(reply string, header []byte) {
 	f.flow = append(f.flow, flowRequest{reply: waits, seq: f.newest, count: f.count})
 }
 
-// needsProbe reports whether the consumer keeps waiting for an answer, and no probe has shown that it had time to receive it.
+// needsProbe reports whether the origin's consumer keeps reporting a flow control stall, and no round trip to the
+// origin has yet confirmed that our reply had time to arrive.
 func (f *inflow) needsProbe() bool { return f.stalls > 1 && !f.probed }
 
 // probeReturned records the reply to a probe. The origin's consumer has now had time to receive our flow control reply,
 // so if it still reports a stall, that reply was lost.
 func (f *inflow) probeReturned() { f.probed, f.stalls = true, 0 }
 
-// page returns the messages from a sequence on; see original.
+// page returns the buffered messages, starting at sequence from; see originReader.
 func (f *inflow) page(from uint64) page {
 	first, _ := slices.BinarySearchFunc(f.msgs, from, bySeq)
 	pg := page{newest: f.tail}
@@ -192,8 +194,9 @@ func (f *inflow) page(from uint64) page {
 	return pg
 }
 
-// settled drops the stored messages, and returns the answers to the flow control requests up to read. A transaction can be
-// larger than the window, so answers do not wait until it is stored. They acknowledge only stored messages.
+// settled drops the messages up to stored from the buffer, and returns the replies to the flow control requests up to
+// read. Replies do not wait for messages to be stored, because a transaction can be larger than the flow control
+// window. A reply acknowledges only the stored messages, however.
 func (f *inflow) settled(stored, read uint64) (answers []flowRequest) {
 	n := 0
 	for n < len(f.msgs) && f.msgs[n].Seq <= stored {

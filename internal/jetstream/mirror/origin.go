@@ -14,14 +14,16 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// originReader is the origin as a copier reads it: a local replica, a replica on another server, or a consumer.
+// originReader reads the stream that is mirrored or sourced: from a local replica, from a replica on another server, or
+// through a consumer.
 type originReader interface {
 	// page returns the next messages that match the filters, starting at a sequence.
 	page(filters []string, from uint64) (page, error)
 	seqAtTime(t time.Time) (uint64, error)
 	// idle is how long to wait after an empty page.
 	idle() time.Duration
-	// settled reports that the copy has stored everything up to stored, and holds the rest up to read in memory.
+	// settled tells the reader that the destination has stored all messages up to sequence stored, and that the copier
+	// holds those up to read in memory.
 	settled(stored, read uint64)
 }
 
@@ -56,7 +58,8 @@ func (o localOrigin) page(filters []string, from uint64) (pg page, err error) {
 			return page{}, err
 		}
 		if !ok {
-			// A replica that is behind the copy knows nothing about the origin's end.
+			// If this replica lags behind what was already copied, its last sequence is not the origin's, so do not
+			// report the copy as caught up.
 			pg.through, pg.current = max(last, from-1), last >= from-1 || len(pg.msgs) > 0
 			return pg, nil
 		}
@@ -91,7 +94,7 @@ type remoteOrigin struct {
 	keysOnly bool // see localOrigin
 }
 
-var errOriginSilent = errors.New("no replica of the origin is reachable")
+var errOriginSilent = errors.New("no replica of the origin stream is reachable")
 
 // PageWait is how long a server waits for messages before it sends an empty page. pageFor is the requester's timeout.
 const (
@@ -99,7 +102,8 @@ const (
 	pageFor  = 5 * time.Second
 )
 
-// PageRequest asks for a page of a stream or, with a time, for the sequence at that time.
+// PageRequest asks another server for a page of a stream's messages. If a time is set, it asks for the sequence at that
+// time instead.
 type PageRequest struct {
 	Group   uint64     `json:"group"` // distinguishes a recreated stream of the same name
 	Filters []string   `json:"filters,omitempty"`
@@ -165,7 +169,7 @@ func (o *remoteOrigin) ask(q *PageRequest) (r PageResponse, err error) {
 	}
 }
 
-// PageSubject is the subject of a PageRequest between servers, up to the stream's name.
+// PageSubject, followed by the stream's name, is the subject of a PageRequest between servers.
 const PageSubject = "$JS.API.STREAM.PAGE."
 
 // Ready reports whether the replica has messages for the request. If not, the caller waits for up to PageWait.

@@ -9,10 +9,11 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 )
 
-// A clock cannot tell a slow link from a lost consumer: one large value takes minutes at 256 kbit/s, and so does the
-// backlog of other mirrors. Replacing the consumer after a fixed time would queue the same data again. A copier that
-// receives nothing therefore sends a probe. Links deliver in order, so the reply arrives after everything that the
-// origin sent earlier, and only silence up to the reply proves a loss.
+// A timeout cannot tell a slow link from a lost consumer. At 256 kbit/s, one large value takes minutes, and so does the
+// backlog of other mirrors. Replacing the consumer after a fixed time would only queue the same data again.
+//
+// A copier that receives nothing therefore sends a probe request. Links deliver in order, so the reply arrives after
+// everything that the origin sent earlier. The consumer counts as lost only if nothing else arrives before that reply.
 
 const probeEvery = 5 * time.Second
 
@@ -26,7 +27,8 @@ const (
 	probeUnreachable                    // no server subscribes to the origin's API
 )
 
-// probe is a request to the origin's API that changes nothing. It is repeated until one reply arrives.
+// probe is a request to the origin's JetStream API that has no effect and only tests the round trip. It is repeated
+// until one reply arrives.
 type probe struct {
 	account *broker.Account
 	info    string // subject of the consumer's info; "" after the first attempt
@@ -63,7 +65,8 @@ func (p *probe) poll() probeResult {
 	p.next = time.Now().Add(probeEvery)
 	info := p.info
 	p.info = ""
-	// An export may cover only the creation of consumers. An invalid request on that subject gets a short error reply.
+	// The origin's account may export only the subject that creates consumers. An invalid request on that subject works
+	// as a probe too, because it gets a short error reply.
 	invalid := `{}` // It names no stream. nats-server would log a warning about malformed JSON.
 	if p.resets {
 		invalid = `{"probe"` // An empty request would reset the consumer.

@@ -21,14 +21,14 @@ const (
 	pruneIdleMax = 15 * time.Second // for a replica of the origin to reach the mirror's position
 )
 
-// pruner removes the keys from a bucket's mirror that its origin no longer has.
+// pruner removes the keys from a bucket's mirror that the origin bucket no longer has.
 //
-// A delete normally reaches a mirror as a marker. If the origin compacted the marker first, the mirror sees only a gap in
-// the sequences. After a gap the pruner lists the origin's sequences, without values. A key whose newest revision is not
-// among them was either deleted or overwritten. The pruner waits until the mirror is current, which copies any overwrite,
-// and removes the keys that are still at that revision.
+// A delete normally reaches a mirror as a delete marker. If the origin compacted the marker away first, the mirror sees
+// only a gap in the sequences. After a gap, the pruner lists the origin's sequences, without values. A key whose newest
+// revision is not in that list was either deleted or overwritten. The pruner waits until the mirror has caught up, so
+// that any overwrite is copied, and then removes the keys that are still at the missing revision.
 //
-// It compares twice, because an origin that is itself a mirror may not have pruned yet.
+// It compares twice, because an origin that is itself a mirror may not have pruned its own keys yet.
 type pruner struct {
 	c    *copier
 	wake chan struct{}
@@ -50,9 +50,10 @@ type staleKey struct {
 	seq     uint64
 }
 
-var errOriginBehind = errors.New("the origin's replica is behind the mirror")
+var errOriginBehind = errors.New("the origin stream's replica has not yet applied all messages that the mirror holds")
 
-// sawGap schedules a comparison, because the origin no longer had the given sequence. The receiver may be nil.
+// sawGap schedules a search for keys that were deleted in the origin, because the origin no longer had the given
+// sequence. The receiver may be nil.
 func (p *pruner) sawGap(seq uint64) {
 	if p == nil {
 		return
@@ -86,7 +87,8 @@ func (p *pruner) caughtUp(origin, seq uint64) {
 	}
 }
 
-// status reports whether the mirror may hold deleted keys that are being looked for, and why the last comparison failed.
+// status reports whether a search for keys that were deleted in the origin is pending or running, and why the last
+// search failed.
 func (p *pruner) status() (comparing bool, err error) {
 	if p == nil {
 		return false, nil
@@ -156,7 +158,8 @@ func (p *pruner) wait(signal <-chan struct{}, d time.Duration) bool {
 	return true
 }
 
-// compare removes the stale keys up to a sequence. It returns how long the listing took, and whether keys may be left.
+// compare removes the mirror's keys, with revisions up to limit, that the origin no longer has. It returns how long
+// listing the origin took, and whether more such keys may remain.
 func (p *pruner) compare(origin, limit uint64) (listed time.Duration, more bool, err error) {
 	target := p.c.to.stream.Machine()
 	if target == nil {
@@ -182,8 +185,8 @@ func (p *pruner) isCurrent(seq uint64) bool {
 	return p.mu.current >= seq
 }
 
-// list reads all of the origin's sequences. It returns the stale keys with revisions up to limit, and the origin's last
-// sequence.
+// list reads all of the origin's sequences. It returns the mirror's keys whose newest revision is at most limit and is
+// missing in the origin, and the origin's last sequence.
 func (p *pruner) list(target *stream.Stream, origin, limit uint64) (stale []staleKey, through uint64, err error) {
 	st := target.State()
 	if st.Msgs == 0 {

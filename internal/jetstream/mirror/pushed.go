@@ -17,8 +17,9 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// pushedOrigin reads an origin through a push consumer: a stream of another account or domain, possibly on nats-server, or an
-// interest stream. If a message is lost, or a probe shows that the consumer is gone, a new consumer starts where the copy ends.
+// pushedOrigin reads an origin stream through a push consumer. It is used for interest streams, and for streams of
+// another account or domain, which may be on nats-server. If a message is lost, or a probe shows that the consumer is
+// gone, it creates a new consumer that starts after the last copied message.
 type pushedOrigin struct {
 	c        *copier
 	wake     chan struct{}   // signals the goroutine that reads
@@ -62,13 +63,14 @@ const (
 	pushPause   = 5 * time.Second  // between attempts, at most
 )
 
-// A recreated origin is a different stream. The destination records it under an id that increases with each
-// incarnation:
+// An origin stream that was deleted and created again is a different stream, with its own sequences. The destination
+// stream records each such incarnation under a higher id:
 //
 //	| number of incarnations, 16 bits | identity, 48 bits |
 const identityBits = 48
 
-// group returns the id under which the destination records the current origin.
+// group returns the id under which the destination stream records the origin. recorded is the id used so far; the
+// result is higher if the origin was deleted and created again.
 func (o *pushedOrigin) group(recorded uint64) uint64 {
 	const identity = 1<<identityBits - 1
 	o.recorded = recorded
@@ -94,7 +96,8 @@ func identityOf(header []byte) (id uint64) {
 	return id
 }
 
-// HdrIdentity identifies the origin's incarnation in the reply that creates a copy's consumer.
+// HdrIdentity is a header in the reply to the consumer create request of a mirror or source. Its value changes when the
+// origin stream is deleted and created again.
 const HdrIdentity = "Nats-Stream-Identity"
 
 func (o *pushedOrigin) page(_ []string, from uint64) (page, error) {
@@ -182,7 +185,7 @@ func (o *pushedOrigin) ensure(from uint64, at *time.Time) (began bool, err error
 	return true, nil
 }
 
-var errConsumerLost = errors.New("the origin's consumer stopped sending")
+var errConsumerLost = errors.New("the consumer that reads the origin stream stopped sending")
 
 // checkAlive probes a consumer that is silent or stalled, and returns an error if it has to be replaced.
 func (o *pushedOrigin) checkAlive() error {
@@ -216,7 +219,8 @@ func (o *pushedOrigin) checkAlive() error {
 		}
 	case !o.mu.heard.Equal(heard): // Data arrived ahead of the reply.
 	case result == probeAnswered, silence > pushGiveUp<<o.backoff:
-		// Between clusters the reply can take another link and overtake the data, so the next consumer gets more time.
+		// The consumer may have been alive after all, because between clusters the probe's reply can take another link
+		// and overtake the messages. Give the next consumer more time.
 		if o.mu.inflow.count == 0 {
 			o.backoff = min(o.backoff+1, backoffMax)
 		}
@@ -314,7 +318,7 @@ func (o *pushedOrigin) begin(from uint64, at *time.Time) error {
 	}
 	if start := r.Delivered; !o.durable && start.Consumer == 0 {
 		if o.group(o.recorded) == o.recorded && start.Stream+1 < from {
-			return fmt.Errorf("the origin ends at message %d, but messages up to %d were already copied", start.Stream, from-1)
+			return fmt.Errorf("the origin stream ends at sequence %d, but messages up to sequence %d were already copied from it", start.Stream, from-1)
 		}
 		o.starts(start.Stream, r.Pending)
 	} else {
@@ -448,8 +452,8 @@ func (o *pushedOrigin) ask(subj string, body []byte) (header []byte, r *consumer
 	}
 }
 
-// close stops reading. If the source was removed from the configuration, it also tries to delete a durable consumer,
-// which would otherwise keep retaining messages.
+// close stops reading. If the source was removed from the configuration, close also tries to delete its durable
+// consumer, which would otherwise make the origin retain messages forever.
 func (o *pushedOrigin) close(gone bool) {
 	o.end()
 	if gone && o.durable && o.c.source.Consumer == nil {

@@ -28,7 +28,7 @@ type removalPoll struct {
 	removed  uint64    // messages removed by the origin, as of the last answer
 }
 
-// pollRemovals schedules a comparison if the origin has removed messages that the mirror may still hold.
+// pollRemovals schedules a search for deleted keys if the origin has removed messages that the mirror may still hold.
 func (p *pruner) pollRemovals(poll *removalPoll, current uint64) {
 	now, target := time.Now(), p.c.to.stream.Machine()
 	if poll.answered.IsZero() || current == 0 || target == nil || target.State().Msgs == 0 || p.c.hasError() {
@@ -48,8 +48,9 @@ func (p *pruner) pollRemovals(poll *removalPoll, current uint64) {
 	own, origin := p.c.to.stream.Config(), &info.State
 	poll.next, poll.answered = time.Now().Add(pollInterval(info, own)), now
 	removed := origin.LastSeq - origin.Msgs
-	// Skip an origin with interest or work-queue retention, which removes messages once they are copied, and an origin
-	// whose last sequence is below the mirror's, which means that it was replaced.
+	// Skip the search if the origin has removed nothing new. Also skip an origin with interest or work-queue retention,
+	// because it removes messages once they are copied. And skip an origin whose last sequence is below the mirror's,
+	// because it was recreated.
 	if removed == poll.removed || info.Config.Retention != api.LimitsRetention || origin.LastSeq < current {
 		return
 	}
@@ -61,8 +62,8 @@ func (p *pruner) pollRemovals(poll *removalPoll, current uint64) {
 	}
 }
 
-// pollInterval returns how soon the origin may drop, without a delete marker, a key that the mirror would keep. own is
-// the mirror's configuration.
+// pollInterval returns how often to poll the origin for removed messages. It depends on how soon the origin can remove
+// a key, without a delete marker, that the mirror would keep. own is the mirror's configuration.
 func pollInterval(info *api.StreamInfo, own *api.StreamConfig) time.Duration {
 	switch origin := &info.Config; {
 	case origin.Mirror != nil:

@@ -13,16 +13,16 @@ import (
 // reserveFor bounds the delay that Reserve adds to a reply.
 const reserveFor = 2 * time.Second
 
-// needsConsumer reports whether copies of an origin in the same account need a consumer. An interest stream stores a message
-// only while a consumer wants it, so reading its replica would find nothing.
+// needsConsumer reports whether a mirror or source must read an origin in the same account through a consumer, instead
+// of from its replica. An interest stream requires that, because it stores a message only while a consumer wants it.
 func needsConsumer(origin *cluster.Stream) bool {
 	return origin != nil && origin.Config().Retention == api.InterestRetention
 }
 
-// Reserve creates the consumers through which a newly configured stream copies from interest streams of its account, or
-// through which others copy from it, and then calls done. The copiers would create them too, but only after the client has
-// its reply, and the messages published in between would be dropped. Failures are left to the copiers, which retry and
-// report them.
+// Reserve creates the consumers that mirrors and sources need on interest streams of the same account, and then calls
+// done. cs is a newly configured stream, and may be the origin or the destination. The copiers would create these
+// consumers too, but only after the client has its reply, and an interest stream would drop the messages published in
+// between. Failures are left to the copiers, which retry and report them.
 func (s *Service) Reserve(cs *cluster.Stream, done func()) {
 	copies := []*cluster.Stream{cs}
 	if needsConsumer(cs) {

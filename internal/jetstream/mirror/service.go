@@ -21,7 +21,7 @@ type Options struct {
 	Logger *slog.Logger
 	Domain string // "" for none
 
-	// Republish publishes the copied messages that the stream's configuration republishes.
+	// Republish publishes copied messages to the destination stream's republish subjects, if it has any.
 	Republish func(*broker.Account, []*stream.Republished)
 }
 
@@ -52,7 +52,8 @@ func (s *Service) Start(c *cluster.Cluster, r *forward.Requests) {
 // Close waits for the copiers to exit. The caller must have stopped their streams.
 func (s *Service) Close() { s.copiers.Wait() }
 
-// Open copies from the stream's origins until the stream is stopped, and makes it available as an origin.
+// Open starts to copy into the stream from its mirror origin or sources, until the stream is stopped. It also lets
+// other streams copy from this one.
 func (s *Service) Open(cs *cluster.Stream, a *broker.Account) *Stream {
 	one := &Stream{svc: s, stream: cs, account: a, copiers: make(map[string]*copier)}
 	s.mu.Lock()

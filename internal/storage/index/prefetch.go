@@ -6,15 +6,16 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// A lookup in a large index mostly waits for memory, because each cache line determines the next one to load. Lookups
-// therefore prefetch all lines of a node together, and lookups that are known in advance descend the trees in lockstep.
+// A lookup in a large index spends most of its time waiting for memory, because each cache line determines the next one
+// to load. Lookups therefore prefetch all cache lines of a node together. If several lookups are known in advance, they
+// descend the trees together, level by level, so that their waits overlap.
 
 const (
 	cacheLine = 64
-	// prefetchMax bounds the bytes prefetched from one slice, because a lookup needs little of a leaf with long
-	// subjects.
+	// prefetchMax bounds the bytes prefetched from one slice. A leaf with long subjects is large, and a lookup reads
+	// only a small part of it.
 	prefetchMax = 16 * cacheLine
-	// prefetchLanes is the number of lookups that descend together.
+	// prefetchLanes is the number of lookups that descend a tree together, so that their cache misses overlap.
 	prefetchLanes = storage.PrefetchMax
 	// prefetchFrom is the number of subjects below which the whole index fits in the CPU cache.
 	prefetchFrom = 8192
@@ -35,8 +36,8 @@ func (x *Index) Prefetch(subjects [][]byte) {
 	x.seqs.prefetch(x.subjects.prefetch(seqs[:0], subjects))
 }
 
-// prefetch loads the leaves of the given subjects, and appends the sequences that a search for them will probably read.
-// The tree must not be empty.
+// prefetch loads the tree leaves of the given subjects into the CPU cache. It appends to seqs the sequences that
+// lookups of those subjects will probably read. The tree must not be empty.
 func (t *subjectTree) prefetch(seqs []uint64, subjects [][]byte) []uint64 {
 	var kids [prefetchLanes]*subjectKid
 	for i, s := range subjects {
@@ -72,7 +73,7 @@ func (t *subjectTree) prefetch(seqs []uint64, subjects [][]byte) []uint64 {
 
 func prefetchString(s string) { prefetch(unsafe.Slice(unsafe.StringData(s), len(s))) }
 
-// prefetch loads the leaves of at most prefetchLanes sequences, all of which must exist.
+// prefetch loads the tree leaves of up to prefetchLanes sequences into the CPU cache. All of the sequences must exist.
 func (t *seqTree) prefetch(seqs []uint64) {
 	if len(seqs) == 0 {
 		return

@@ -2,7 +2,7 @@ package index
 
 import "github.com/cleatkv/cleat/internal/storage"
 
-// subjectCursor walks the subjects of a tree that does not change meanwhile.
+// subjectCursor iterates over the subjects of a tree. The tree must not change while the cursor is in use.
 type subjectCursor struct {
 	seqs *seqTree
 	path [maxHeight]struct {

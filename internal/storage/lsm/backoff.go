@@ -39,8 +39,8 @@ func (b *backoff) delay() time.Duration {
 // retries tracks flushes and compactions separately, because a small flush may fit where a compaction does not.
 type retries struct{ flush, compaction backoff }
 
-// backoffFS delays a job that keeps failing when it creates its output table. Pebble holds no lock there, unlike in its
-// event listeners, so reads and commits continue.
+// backoffFS delays a flush or compaction that keeps failing, at the point where the job creates its output table.
+// Pebble holds no lock at that point, unlike in its event listeners, so reads and commits continue during the delay.
 type backoffFS struct {
 	vfs.FS
 	retries *retries

@@ -1,5 +1,6 @@
-// Package panics keeps a panic in the work of one client or account from ending the server, which other accounts depend
-// on. It is for code that handles user input. Raft, the log and the engines must still stop on a broken invariant.
+// Package panics recovers from a panic in the work of one client or account, so that it does not crash the server for
+// all accounts. It is for code that handles user input. Raft, the write-ahead log and the storage engines must still
+// crash on a broken invariant.
 package panics
 
 import (
