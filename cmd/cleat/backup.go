@@ -230,7 +230,7 @@ func (b *backupCommand) listCommand() *cobra.Command {
 			t := cli.StyleFor(os.Stdout, "").NewTable("Backups", "ID", "Status", "Kind", "From", "To", "Streams", "Increments", "Size")
 			for _, s := range all {
 				row := []any{s.ID, s.Status, s.Kind, "", "", "", "", ""}
-				if s.From != nil { // Rounded inward, so that both ends can be restored.
+				if s.From != nil { // Round the start up and the end down, so that both displayed times can be restored.
 					from := s.From.Truncate(time.Millisecond).Add(time.Millisecond)
 					to := s.To.Truncate(time.Millisecond)
 					if to.Before(from) {

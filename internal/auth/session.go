@@ -69,7 +69,7 @@ type Session struct {
 
 	mu         sync.Mutex // held during calls to conn
 	identity   Identity
-	generation uint64 // at which identity was computed
+	generation uint64 // the Sessions.generation at which identity was computed
 	expiry     *time.Timer
 	closed     bool
 }

@@ -67,7 +67,7 @@ func (c *Client) Trace(out *Batch, subj, hdr, data []byte) (t *msgtrace.Trace, h
 			return nil, hdr, true
 		}
 		if rand.IntN(100) >= to.sampling {
-			return nil, msgtrace.Off(hdr), true // So that no other server traces it.
+			return nil, msgtrace.Off(hdr), true // Disable tracing, so that no other server traces the message.
 		}
 		dest = to.dest
 	}

@@ -97,7 +97,7 @@ func (c keysCall) page() {
 		return
 	// A range read must not reveal keys that the user may not read with a direct get.
 	case c.by.denied(directPrefix + c.cs.Name() + "." + c.filter):
-		c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the user is denied gets of some keys in %q", c.filter)))
+		c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the user lacks permission to get some of the keys in %q", c.filter)))
 		return
 	}
 	c.scan(func(m *stream.Stream) (any, error) {
@@ -165,7 +165,7 @@ func (c keysCall) checkRemove(req *api.DeleteKeysRequest) *api.Error {
 	case c.prefix != kv.Subject(bucket, ""):
 		return api.ErrKeysRequest.With(fmt.Sprintf("the filter must begin with %q", kv.Subject(bucket, "")))
 	case len(req.After) > api.SubjectBytesMax || len(c.filter) > api.SubjectBytesMax:
-		return api.ErrKeysRequest.With(fmt.Sprintf("the filter and after are limited to %d bytes", api.SubjectBytesMax))
+		return api.ErrKeysRequest.With(fmt.Sprintf("the filter and the after field are limited to %d bytes", api.SubjectBytesMax))
 	case !api.ValidMessage(req.Message):
 		return api.ErrKeysRequest.With(fmt.Sprintf("the message must be one line of at most %d bytes", api.MessageBytesMax))
 	}

@@ -44,7 +44,7 @@ type get struct {
 	source *stream.Stream
 	err    error // of the read index
 	stale  bool  // none is needed
-	retry  bool  // the key was due, and the log has decided on its expiry since
+	retry  bool  // the key's TTL had run out, and the get is repeated after its expiry was decided
 
 	// met decides which of two goroutines completes the get. The goroutine that received the request sets it before
 	// returning, and the ReadIndex callback sets it when it runs. The one that finds it already set completes the get.
@@ -111,7 +111,7 @@ func (g *get) indexed(err error) {
 }
 
 func (g *get) enqueue() {
-	g.out = nil // It belongs to the publisher.
+	g.out = nil // The output batch belongs to the goroutine that received the request.
 	jobs := g.d.h.svc.jobs.of(g.d.h.account)
 	queue := &jobs.gets
 	if g.scans() {

@@ -17,7 +17,7 @@ import (
 const (
 	fastMax       = 1000 // open batches per stream
 	fastServerMax = 50_000
-	fastBodyMax   = 16 << 20 // of messages of one batch that are not proposed yet
+	fastBodyMax   = 16 << 20 // bytes of one batch's messages that are not proposed yet
 	fastFlowMax   = 500      // messages per acknowledgement
 	fastFlow      = 10       // the default if the publisher specifies none
 )

@@ -41,7 +41,7 @@ type renewal struct {
 const (
 	gatherMin   = 4 * time.Millisecond
 	gatherMax   = 64 * time.Millisecond
-	gatherProbe = 250 * time.Millisecond // between two attempts to start gathering
+	gatherProbe = 250 * time.Millisecond // interval between two attempts to switch batching on
 	renewalsMax = 1024                   // in one batch
 )
 

@@ -91,7 +91,7 @@ const expectFor = 250 * time.Millisecond
 
 func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
 	switch {
-	case c.svc.remote == nil || here(): // A single server has everything.
+	case c.svc.remote == nil || here(): // A standalone server serves every stream itself.
 		fn()
 	case c.via != nil && cs.Machine() != nil && (cs.Leader() == 0 || cs.IsLeader()):
 		// This server may be able to serve the request shortly, because the stream is new or an election is in

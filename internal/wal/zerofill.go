@@ -21,7 +21,7 @@ const (
 	// zeroAheadBytes is how much of a preallocated segment the writer zeroes at a time once batches are small again.
 	zeroAheadBytes = 256 << 10
 
-	zeroSyncBytes = 1 << 20 // the allocator's zeros delay a concurrent batch by at most this much writing
+	zeroSyncBytes = 1 << 20 // fsync after this many zeros, which bounds the delay of a concurrent batch
 	pageBytes     = 4 << 10
 )
 

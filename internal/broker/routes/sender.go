@@ -44,7 +44,7 @@ func (c *senderCache) encode(client *broker.Client) []byte {
 	}
 	b, err := json.Marshal(s)
 	if err != nil {
-		panic(fmt.Sprintf("routes: encode sender: %v", err)) // Our own type, always encodable.
+		panic(fmt.Sprintf("routes: encode sender: %v", err)) // A sender always encodes as JSON.
 	}
 	if c.encoded == nil || len(c.encoded) >= sendersMax {
 		c.encoded = make(map[sender][]byte)

@@ -62,7 +62,7 @@ func (s *Status) rollbackObstacle() error {
 	why := s.Config.rollbackObstacle()
 	switch {
 	case why == "" && s.New.LastSeq < s.Old.LastSeq:
-		why = "the new side has lost messages, which happens to memory storage on restart"
+		why = "the stream in cleat has lost messages, which happens to memory storage on restart"
 	case s.New.LastSeq == s.Old.LastSeq && s.New.Msgs == s.Old.Msgs || why == "":
 		return nil
 	}

@@ -60,7 +60,7 @@ type mismatchError struct {
 }
 
 func (u *mismatchError) Error() string {
-	return fmt.Sprintf("message %d of stream %s has a different %s on the new side", u.Seq, u.Stream, u.What)
+	return fmt.Sprintf("message %d of stream %s has a different %s in cleat than on the old server", u.Seq, u.Stream, u.What)
 }
 
 func difference(a, b *storage.Message, sameTimes bool) string {

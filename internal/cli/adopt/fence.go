@@ -55,7 +55,7 @@ var wrongLast = regexp.MustCompile(`wrong last sequence: (\d+)`)
 func (s *Side) barrier(ctx context.Context, name string) (last uint64, err error) {
 	ask := nats.NewMsg(fenceSubject(name))
 	ask.Header.Set(nats.ExpectedLastSeqHdr, strconv.FormatInt(1<<53, 10))
-	for range 2 { // The second probe follows messages that were between the server's queues during the first.
+	for range 2 { // Probe twice: the first probe can overtake a write that is between the server's queues.
 		wait, stop := context.WithTimeout(ctx, s.Timeout)
 		m, err := s.Conn.RequestMsgWithContext(wait, ask)
 		stop()
@@ -71,7 +71,7 @@ func (s *Side) barrier(ctx context.Context, name string) (last uint64, err error
 			if last, err = strconv.ParseUint(found[1], 10, 64); err != nil {
 				return 0, err
 			}
-		} else if i, err := s.info(ctx, name, false); err != nil { // The stream is full, which is checked first.
+		} else if i, err := s.info(ctx, name, false); err != nil { // A full stream rejects the probe without naming its last sequence.
 			return 0, err
 		} else if i != nil {
 			last = i.State.LastSeq

@@ -271,7 +271,7 @@ func (m *Migration) Rollback(ctx context.Context, confirm func(streams int) erro
 		return nil, err
 	}
 	results, err := collect(ctx, m, origins, (*Move).rollback)
-	more, errMore := collect(ctx, m, derived, (*Move).rollback) // After the streams that they copy from.
+	more, errMore := collect(ctx, m, derived, (*Move).rollback) // Mirrors and sources follow the streams that they copy.
 	if results, err = append(results, more...), errors.Join(err, errMore); err != nil {
 		return nil, &cli.Error{Code: max(cli.ExitGeneral, cli.ExitCode(err)), Err: fmt.Errorf("%d of %d streams were rolled back: %w", len(results), count, err),
 			Hints: []string{"retry the remaining streams: " + m.Command("back", m.remaining(statuses, results)...)}}

@@ -37,7 +37,7 @@ type Status struct {
 	Name     string
 	Phase    Phase
 	Old, New *api.StreamState // nil if the stream does not exist on that side
-	Config   config           // the old side's, without a fence
+	Config   config           // the old stream's configuration, as it was before the fence
 	old, new *info
 	move     *Move
 }

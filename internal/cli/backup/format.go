@@ -85,7 +85,7 @@ type update struct {
 	Base    *base  `json:"base,omitempty"`
 	Changes *file  `json:"changes,omitempty"`
 
-	Config *api.StreamConfig `json:"config,omitempty"` // after a change that increments can continue; see continues
+	Config *api.StreamConfig `json:"config,omitempty"` // set if it changed but the backup stays incremental; see continues
 }
 
 // base is the starting state of a stream in a backup, to which later incremental files are applied.

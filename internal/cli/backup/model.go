@@ -23,7 +23,7 @@ import (
 type model struct {
 	config *api.StreamConfig
 
-	entries  []entry // by revision; those before oldest are dead
+	entries  []entry // in revision order; those before oldest have been removed
 	oldest   int32
 	subjects map[uint64]ring
 	expiring expiryHeap

@@ -26,7 +26,7 @@ type point struct {
 type planner struct {
 	*RestoreOptions
 	points   map[string]*point
-	decided  map[string]bool  // has a point, or did not exist at the time
+	decided  map[string]bool  // streams that have a restore point, or did not exist at the time
 	problems map[string]error // why a stream has no point so far
 	closed   bool             // a backup of the whole account has named all streams
 	exact    bool             // the time is in a follower's gap, so an older full backup is no substitute

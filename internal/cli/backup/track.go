@@ -21,7 +21,7 @@ import (
 // track is a backup writer's progress in one stream.
 type track struct {
 	base      *base
-	config    *api.StreamConfig // as last written, if that is not the base's
+	config    *api.StreamConfig // the configuration last written to the backup, if it differs from base's
 	announced bool              // base is in a manifest
 	through   time.Time         // the last checkpoint that reached the stream
 	last      uint64            // the last revision applied to the model

@@ -18,7 +18,7 @@ import (
 
 const (
 	streamsMax    = 4 // copied or read concurrently
-	copyAttempts  = 6 // of a backup without a follower, to outlast a failover
+	copyAttempts  = 6 // attempts to copy a stream in a one-time backup; enough to outlast a failover
 	progressEvery = 2 * time.Second
 )
 

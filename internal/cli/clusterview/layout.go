@@ -60,7 +60,7 @@ type Risk struct {
 	Bucket   *string  `json:"bucket"` // null unless the stream is a bucket
 	Replicas int      `json:"replicas"`
 	Online   int      `json:"online"`
-	Servers  []string `json:"servers"` // the loss of any one of them suffices
+	Servers  []string `json:"servers"` // losing any one of these servers makes the stream unavailable
 	Zones    []string `json:"zones"`   // likewise
 	Text     string   `json:"text"`
 }

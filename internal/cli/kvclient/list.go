@@ -23,7 +23,7 @@ func ListStreams[T any](ctx context.Context, c Client) (streams []T, unavailable
 			return nil, nil, err
 		}
 		streams, unavailable = append(streams, page.Streams...), append(unavailable, page.Unavailable...)
-		for _, name := range page.Missing { // Other servers report only the name.
+		for _, name := range page.Missing { // nats-server reports only the names of unavailable streams.
 			if !slices.ContainsFunc(page.Unavailable, func(u api.UnavailableStream) bool { return u.Name == name }) {
 				unavailable = append(unavailable, api.UnavailableStream{Name: name})
 			}

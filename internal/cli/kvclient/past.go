@@ -75,7 +75,7 @@ func (c Past) open(ctx context.Context) (*natskv.Bucket, error) {
 
 func (c Past) notRetained() error {
 	return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("bucket %s has no retention window", c.Bucket),
-		Hints: []string{"keep its past from now on: cleat kv edit " + c.Bucket + " --retain 24h"}}
+		Hints: []string{"retain past revisions from now on: cleat kv edit " + c.Bucket + " --retain 24h"}}
 }
 
 func (c Past) read(ctx context.Context, b *natskv.Bucket, filter string) ([]api.PastEntry, error) {

@@ -133,5 +133,5 @@ func (l *Lock) renew(ctx context.Context) error {
 	if err := c.renew(ctx); !natskv.Conflict(err) {
 		return err
 	}
-	return nil // The view is current again, and keep examines it.
+	return nil // The lock's keys have been reread, and keep checks them next.
 }

@@ -44,7 +44,7 @@ const (
 type lease struct {
 	ID   string        `json:"id"`
 	TTL  time.Duration `json:"ttl,omitempty"`  // 0 after a release
-	Sent time.Duration `json:"sent,omitempty"` // on the holder's clock, for a write whose acknowledgement is lost
+	Sent time.Duration `json:"sent,omitempty"` // send time on the holder's clock; needed if the write's ack is lost
 }
 
 // claim is the content of claimHeader.

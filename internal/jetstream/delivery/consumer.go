@@ -26,7 +26,7 @@ type Consumer struct {
 	pushWatcher bool // unreplicated push consumer without acknowledgements
 
 	replicated bool   // its progress is recorded in the stream's log; see journal
-	term       uint64 // of a replicated consumer: the leader's term, with which it ends
+	term       uint64 // the Raft term in which a replicated consumer started; it ends with that term
 
 	failed atomic.Bool // it has panicked; see contain
 
@@ -277,7 +277,7 @@ func (c *Consumer) update(cfg *api.ConsumerConfig) {
 		c.locked(func() { c.machine.Update(r, *cfg) })
 	})
 	if err != nil {
-		return // The consumer falls silent, and the caller reports the stream's error.
+		return // Send nothing; the caller reports the stream's read error.
 	}
 	c.mu.Lock()
 	closed := c.closed

@@ -57,7 +57,7 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 		return nil, api.ErrConsumerNameInUse
 	}
 	if refused != nil {
-		s.remove(c, "") // It is still held, so it has delivered nothing.
+		s.remove(c, "") // Its create request is unanswered, so it has delivered nothing.
 		return nil, refused
 	}
 	s.svc.failover.created(c, &cfg)
@@ -177,7 +177,7 @@ func (s *Set) CreateReplicated(q *api.ConsumerCreateRequest, accountMax int, ans
 	existed := c != nil
 	switch {
 	case consumer.FiltersCross(&q.Config) && !s.svc.opts.Understands(meta.FormatChangeLog):
-		answer(nil, api.ErrFiltersOverlap) // A leader of an earlier release would count some messages twice.
+		answer(nil, api.ErrFiltersOverlap) // A leader with an older version would count some messages twice.
 		return
 	case existed && !c.replicated:
 		answer(nil, api.ErrConsumerNameInUse)

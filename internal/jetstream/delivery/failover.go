@@ -64,7 +64,7 @@ type watcherKey struct{ account, stream, name string }
 type remoteWatcher struct {
 	watcherState
 	server   uint64
-	lost     time.Time // zero while the server has it
+	lost     time.Time // when the watcher was lost; zero while its server still runs it
 	passedTo uint64    // the leader that was notified of its loss
 	seen     time.Time // when the leader first saw its client on another server; owned by run
 	standby  *standby  // of a pull watcher

@@ -9,7 +9,7 @@ import (
 // after the previous change, they are delayed briefly, and each socket write then carries several changes. The first
 // change after an idle period is never delayed. See docs/adr/0036-gathering-and-backpressure.md.
 const (
-	fanOutFrom       = 16                     // watchers woken by one change
+	fanOutFrom       = 16                     // the number of watchers woken by one change from which they may be delayed
 	fanOutPerWatcher = 200 * time.Microsecond // between two passes; over ten times the CPU time of a delivery
 	fanOutPauseMax   = 8 * time.Millisecond
 )
@@ -20,7 +20,7 @@ type fanOut struct {
 	task
 
 	mu        sync.Mutex
-	notBefore int64    // of the next pass, by the scheduler's clock
+	notBefore int64    // earliest time of the next pass, by the scheduler's clock
 	held      []runner // marked as queued, so that further changes skip them, but not in the run queue yet
 }
 

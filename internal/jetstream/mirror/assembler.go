@@ -40,7 +40,7 @@ type assembler struct {
 	torn   bool   // the held messages are inconsistent until the mirror is current
 	newest bool   // the origin had nothing after last, but last may not end its transaction
 
-	open   transaction // of last, unless last committed it
+	open   transaction // the transaction of message last, unless that message committed it
 	intact bool        // open has had all of its members so far
 }
 

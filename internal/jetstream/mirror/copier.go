@@ -101,7 +101,7 @@ func signal(wake chan<- struct{}) {
 // run copies until the copier is closed.
 func (c *copier) run() {
 	select {
-	case <-c.to.svc.started: // A standalone server knows all streams from then on.
+	case <-c.to.svc.started: // Once the service has started, a standalone server knows all streams.
 	case <-c.done:
 		return
 	}

@@ -14,11 +14,11 @@ import (
 
 const (
 	pruneKeysMax = 100_000          // removed per comparison
-	prunePause   = 3 * time.Second  // between comparisons, at least
+	prunePause   = 3 * time.Second  // shortest pause between comparisons
 	pruneDuty    = 20               // the pause is also at least this many times the duration of the last listing
 	pruneRecheck = 15 * time.Second // before the second comparison
-	pruneRetry   = time.Minute      // between failed comparisons, at most
-	pruneIdleMax = 15 * time.Second // for a replica of the origin to reach the mirror's position
+	pruneRetry   = time.Minute      // longest pause between failed comparisons
+	pruneIdleMax = 15 * time.Second // longest wait for a replica of the origin to reach the mirror's position
 )
 
 // pruner removes the keys from a bucket's mirror that the origin bucket no longer has.
@@ -254,7 +254,7 @@ func (p *pruner) open(origin uint64) (from originReader, group func() uint64, cl
 func appendStale(stale []staleKey, target *stream.Stream, origin []storage.Message, from, through uint64) ([]staleKey, error) {
 	for from <= through && len(stale) < pruneKeysMax {
 		err := target.View(func(r storage.Reader) {
-			for range pageMsgsMax { // A view delays writes, so each one is short.
+			for range pageMsgsMax { // Read a bounded number of messages per view, because a view delays writes.
 				seq, subj, ok := r.NextSeq(nil, from)
 				if !ok || seq > through {
 					from = through + 1

@@ -55,8 +55,8 @@ type pushedOrigin struct {
 const (
 	pushBeat    = time.Second      // between heartbeats of a consumer
 	pushSilence = 3 * time.Second  // before a probe
-	pushAnswer  = 5 * time.Second  // before a probe, while waiting for a reply
-	pushGiveUp  = 10 * time.Minute // before a consumer is replaced although no probe has shown a loss
+	pushAnswer  = 5 * time.Second  // how long to wait for an API reply before sending a probe
+	pushGiveUp  = 10 * time.Minute // silence after which a consumer is replaced even if no probe has shown a loss
 	backoffMax  = 7
 	keysAway    = 2 * time.Second  // pushAway of a consumer that lists keys
 	pushAway    = 10 * time.Second // inactivity after which the origin deletes the consumer
@@ -129,7 +129,7 @@ func (o *pushedOrigin) idle() time.Duration {
 func (o *pushedOrigin) settled(stored, read uint64) {
 	answer := func() []flowRequest {
 		o.mu.Lock()
-		defer o.mu.Unlock() // Also after a panic, which copier.contain survives.
+		defer o.mu.Unlock() // Deferred, because copier.contain recovers from a panic here.
 		return o.mu.inflow.settled(stored, read)
 	}()
 	for _, q := range answer {
@@ -413,7 +413,7 @@ func (o *pushedOrigin) ask(subj string, body []byte) (header []byte, r *consumer
 	if !o.plain {
 		h = stream.AppendLine([]byte(stream.HeaderLine), api.RequiredLevelHeader, strconv.Itoa(api.LevelOfConsumers))
 		if o.c.source.Consumer != nil {
-			h = stream.AppendLine(h, HdrIdentity, "?") // The answer to the creation of a consumer has it anyway.
+			h = stream.AppendLine(h, HdrIdentity, "?") // Ask for the identity; a create reply includes it unasked.
 		}
 		h = append(h, "\r\n"...)
 	}

@@ -18,7 +18,7 @@ import (
 const (
 	pollMin   = 2 * time.Second // while keys may be expiring
 	pollMax   = time.Minute
-	pollBlind = 5 * time.Minute // between comparisons with an origin whose info the mirror may not request
+	pollBlind = 5 * time.Minute // interval between comparisons if the origin's stream info is not accessible
 )
 
 // removalPoll is the state of the poll for messages removed from the origin. The pruner's goroutine owns it.

@@ -71,7 +71,7 @@ func (g *Group) Start(cmd *exec.Cmd, deadline time.Time) error {
 
 // Extend replaces the deadline.
 func (g *Group) Extend(deadline time.Time) {
-	now := monotonic() // Read first, so that a pause between the two readings shortens the time.
+	now := monotonic() // Read this clock first, so that a pause between the two readings makes the deadline earlier.
 	fmt.Fprintln(g.orders, g.cmd.Process.Pid, int64(now+time.Until(deadline)))
 }
 
