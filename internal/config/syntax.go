@@ -68,8 +68,8 @@ func readSources(path string) ([]source, error) {
 	return files, nil
 }
 
-// readText parses configuration text that was already read from path. It is for files that the parser cannot open and
-// read directly.
+// readText parses the text of a single configuration file. It is for a file that starts with a byte-order mark, which
+// the parser rejects, so text is given without the mark.
 func readText(path string, text string) (root value, digest string, err error) {
 	m, err := conf.ParseWithChecks(text)
 	if err != nil {

@@ -58,8 +58,8 @@ func (s *Set) reconcile() {
 	registry := source.Consumers()
 	names, version, all := registry.ChangedSince(s.reconciled.Load())
 	if s.ahead.Swap(false) || term != s.term || source != s.source {
-		// Leadership has changed, so another server may have delivered messages in the meantime. End the consumers, so
-		// that they restart from the state in the Raft log.
+		// The consumers' state in memory may differ from the Raft log, for example because another leader delivered
+		// messages in the meantime. End the consumers, so that they restart from the log.
 		s.endReplicated()
 		s.term, s.source, all = term, source, true
 	}
