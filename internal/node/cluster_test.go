@@ -27,6 +27,8 @@ type testCluster struct {
 	disks map[int]vfs.FS
 	stops map[int]func()
 
+	logKept uint64 // see World.LogKept
+
 	opened sync.Map // *cluster.Cluster by server
 
 	mu  sync.Mutex
@@ -86,7 +88,7 @@ func (c *testCluster) start(i int, more string, routes ...int) {
 	ended := make(chan error, 1)
 	o := Options{
 		Flags: flags, Config: cfg, Log: Log{Logger: slog.New(slog.NewTextHandler(c, nil)).With("on", i)},
-		World: World{FS: c.disks[i], ListenOn: c.wires.Listen, Dial: c.wires.Dial},
+		World: World{FS: c.disks[i], ListenOn: c.wires.Listen, Dial: c.wires.Dial, LogKept: c.logKept},
 	}
 	o.World.Opened = func(_ *broker.Broker, cl *cluster.Cluster) { c.opened.Store(i, cl) }
 	go func() { ended <- Run(ctx, o) }()
