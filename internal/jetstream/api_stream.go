@@ -38,7 +38,7 @@ func streamRoutes() []route {
 
 // create makes a stream, or finds that it is there already just as asked for.
 func (c streamCall) create() {
-	cfg, ok := c.config()
+	cfg, ok := c.config(new(api.StreamConfigRequest))
 	if !ok {
 		return
 	}
@@ -75,13 +75,19 @@ func (c streamCall) exists(cs *cluster.Stream) {
 
 // update replaces the configuration of a stream.
 func (c streamCall) update() {
-	cfg, ok := c.config()
+	var req api.StreamConfigRequest
+	cfg, ok := c.config(&req)
 	if !ok {
 		return
 	}
+	if len(req.Metadata) == 0 {
+		c.keepRetention(cfg)
+	}
+	was := c.currentMetadata()
 	propose := func() {
 		c.svc.cluster.UpdateStream(c.account.broker.Name(), cfg, c.streamLimits(cfg), func(cs *cluster.Stream, err error) {
 			if err == nil {
+				c.logRemovedSettings(was, cfg.Metadata)
 				c.adviseAction(cs.Name(), streamUpdated)
 			}
 			c.configured(cs, false, err)
@@ -92,14 +98,12 @@ func (c streamCall) update() {
 	})
 }
 
-// config reads the configuration in a request and completes it; what is wrong with it is
-// answered.
-func (c streamCall) config() (*api.StreamConfig, bool) {
-	var req api.StreamConfigRequest
-	if len(c.body) > 0 && !c.decode(&req) {
+// config decodes the request into req and returns its completed configuration. It answers an invalid request.
+func (c streamCall) config(req *api.StreamConfigRequest) (*api.StreamConfig, bool) {
+	if len(c.body) > 0 && !c.decode(req) {
 		return nil, false
 	}
-	cfg, err := c.checkConfig(&req)
+	cfg, err := c.checkConfig(req)
 	if err != nil {
 		c.refuse(err)
 		return nil, false

@@ -1,0 +1,54 @@
+package jetstream
+
+import (
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+)
+
+// removableSettings are the metadata keys of the settings that an update turns off by omitting them.
+var removableSettings = []string{api.MetadataRetain, api.MetadataRetainBytes, api.MetadataKeepTTL, api.MetadataEphemeral, api.MetadataResume}
+
+// currentMetadata returns the metadata of the stream that the request names, or nil.
+func (c streamCall) currentMetadata() map[string]string {
+	if cs := c.svc.cluster.Stream(c.account.broker.Name(), c.name()); cs != nil {
+		return cs.Config().Metadata
+	}
+	return nil
+}
+
+// keepRetention carries the retention window over to an update that was sent without any metadata, because dropping
+// the window discards its revisions for good. A client that edits the configuration it has read always sends metadata,
+// namely the server's own keys.
+//
+// The other removable settings are not carried over. Programs turn them off with such an update, and would otherwise
+// lose keys that they expect to stay.
+func (c streamCall) keepRetention(cfg *api.StreamConfig) {
+	was := api.StreamConfig{Metadata: c.currentMetadata()}
+	if was.Retain() == 0 || !isBucket(cfg.Name) || cfg.Retention != api.LimitsRetention || !c.svc.cluster.Understands(meta.FormatRetain) {
+		return
+	}
+	if cfg.Metadata == nil {
+		cfg.Metadata = make(map[string]string)
+	}
+	for _, key := range []string{api.MetadataRetain, api.MetadataRetainBytes} {
+		if value := was.Metadata[key]; value != "" {
+			cfg.Metadata[key] = value
+		}
+	}
+}
+
+// logRemovedSettings warns of the settings that an update has turned off by omitting them.
+func (c streamCall) logRemovedSettings(was, is map[string]string) {
+	var removed []string
+	for _, key := range removableSettings {
+		if _, named := is[key]; !named && was[key] != "" && was[key] != "false" {
+			removed = append(removed, key+"="+was[key])
+		}
+	}
+	if len(removed) > 0 {
+		c.svc.log.Warn("Stream update removed settings that its metadata omits",
+			"account", c.account.broker.Name(), "stream", c.name(), "settings", strings.Join(removed, " "))
+	}
+}
