@@ -35,6 +35,7 @@ func (e env) LeaderChanged(r *replica.Replica) {
 	}
 	g.route.LeaderChanged()
 	if g.stream != nil {
+		g.stream.expiry.leaderChanged()
 		g.stream.health.catchUp.probe(r)
 		e.changed(g.stream)
 		e.c.opts.Hooks.LeaderChanged(g.stream)

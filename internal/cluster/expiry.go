@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"errors"
 	"sync"
 	"sync/atomic"
 
@@ -79,6 +80,29 @@ type expiry struct {
 	mu      sync.Mutex
 	running bool
 	waiting []func(error) // reads for the next round
+	elected chan struct{} // closed at the next change of leader; nil if no one has asked
+}
+
+// expiryAttemptsMax bounds how often one expiry is proposed; see Stream.drain.
+const expiryAttemptsMax = 3
+
+// nextLeader returns a channel that is closed at the next change of leader.
+func (e *expiry) nextLeader() <-chan struct{} {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.elected == nil {
+		e.elected = make(chan struct{})
+	}
+	return e.elected
+}
+
+func (e *expiry) leaderChanged() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.elected != nil {
+		close(e.elected)
+		e.elected = nil
+	}
 }
 
 // overdue reports whether the local replica holds a message that is past its TTL. Nothing expires while the stream is
@@ -177,8 +201,11 @@ func (s *Stream) readAfter(err error, read func(error)) {
 	s.ReadKey("", read)
 }
 
-// drain repeats an expiry command until no expired message is left. It runs on a new goroutine, because it blocks and
-// its callers may be on the shard's goroutine or hold the route's lock.
+// drain repeats an expiry command until it leaves nothing due. It works on its own goroutine, because reads complete on
+// the shard's and outcomes may arrive under the route's lock.
+//
+// The command is idempotent, so drain proposes it again if its outcome is unknown. It also does so as soon as another
+// server leads, because a paused or partitioned leader never answers. The first attempt that succeeds counts.
 func (s *Stream) drain(command []byte, done func(error)) {
 	if s.c.ctx.Err() != nil {
 		done(ErrUnavailable)
@@ -186,17 +213,48 @@ func (s *Stream) drain(command []byte, done func(error)) {
 	}
 	s.c.wg.Go(func() {
 		defer env{s.c}.TurnEnd()
-		for {
-			r, err := s.commit(command)
-			if err == nil && len(r.Republish) > 0 && s.c.opts.Republish != nil {
-				s.c.opts.Republish(s, r.Republish)
+		outcomes := make(chan error, expiryAttemptsMax)
+		var attempts, running int
+		var asked uint64 // the Raft id of the leader that has the latest attempt; 0 while it waits for one
+		attempt := func() {
+			attempts, running, asked = attempts+1, running+1, s.status().Leader
+			s.c.wg.Go(func() { outcomes <- s.drainOnce(command) })
+		}
+		for attempt(); ; {
+			elected := s.expiry.nextLeader()
+			if leader := s.status().Leader; asked == 0 {
+				asked = leader
+			} else if leader != 0 && leader != asked && attempts < expiryAttemptsMax {
+				attempt()
 			}
-			if err != nil || r.Purged < stream.ExpireMax {
-				done(err)
-				return
+			select {
+			case <-elected:
+			case err := <-outcomes:
+				switch running--; {
+				case err != nil && running > 0:
+				case errors.Is(err, ErrUnknown) && attempts < expiryAttemptsMax:
+					attempt()
+				default:
+					done(err)
+					return
+				}
 			}
 		}
 	})
+}
+
+// drainOnce is one attempt of drain.
+func (s *Stream) drainOnce(command []byte) error {
+	defer env{s.c}.TurnEnd()
+	for {
+		r, err := s.commit(command)
+		if err == nil && len(r.Republish) > 0 && s.c.opts.Republish != nil {
+			s.c.opts.Republish(s, r.Republish)
+		}
+		if err != nil || r.Purged < stream.ExpireMax {
+			return err
+		}
+	}
 }
 
 // commit proposes a command and waits for its result.

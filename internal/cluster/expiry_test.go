@@ -1,0 +1,63 @@
+package cluster
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/sim/simnet"
+)
+
+// A follower with a read lease finds a key expired, and forwards the expiry to a leader that has stopped answering.
+func TestExpiryForAReadOutlivesTheLeader(t *testing.T) {
+	const key = "$KV.b.k"
+	for name, read := range map[string]func(*Stream, func(error)){
+		"key":    func(s *Stream, done func(error)) { s.ExpireKey(key, done) },
+		"stream": func(s *Stream, done func(error)) { s.expire(done) },
+	} {
+		runInBubble(t, name, func(t *testing.T) {
+			c, epoch := prepareTrio(t, 3), time.Now()
+			c.more = func(o *Options) { o.LeaseClock = func() time.Duration { return time.Since(epoch) } }
+			c.startAll()
+			c.formatRecorded()
+			cfg := bucket("b", 3, api.FileStorage)
+			cfg.AllowMsgTTL, cfg.Metadata = true, map[string]string{api.MetadataReads: api.ReadsLease}
+			create(t, c.servers[0], cfg)
+			c.settled("KV_b", 3)
+			lead := c.leaderOf("KV_b")
+			s := waitStream(t, c.servers[(lead+1)%3], "KV_b")
+			if _, err := call(t, func(done func(any, error)) {
+				s.Propose(stream.AppendPublish(nil, key, []byte("NATS/1.0\r\nNats-TTL: 1s\r\n\r\n"), []byte("v")), WaiterFunc(done))
+			}); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(950 * time.Millisecond)
+			synctest.Wait()
+			c.silence(lead)
+			time.Sleep(60 * time.Millisecond)
+
+			began := time.Now()
+			_, err := call(t, func(done func(any, error)) { read(s, func(err error) { done(nil, err) }) })
+			if err != nil {
+				t.Fatalf("the read failed after %v: %v", time.Since(began), err)
+			}
+			if _, found, err := s.Machine().Last(key); found || err != nil {
+				t.Errorf("the key has not expired: %v", err)
+			}
+			c.net.Heal()
+		})
+	}
+}
+
+// silence holds back all traffic of a server without closing its connections, as a paused process does.
+func (c *trio) silence(server int) {
+	host := func(i int) string { return c.routes[i][:len(c.routes[i])-len(":6222")] }
+	for other := range c.routes {
+		if other != server {
+			c.net.Change(host(server), host(other), func(l *simnet.Link) { l.Cut = true })
+			c.net.Change(host(other), host(server), func(l *simnet.Link) { l.Cut = true })
+		}
+	}
+}
