@@ -126,6 +126,7 @@ var waysIn = []*wayIn{
 	{name: "leased key", send: sendLeased, exempt: ofBatches},
 	{name: "ephemeral key", send: sendPlain, metadata: map[string]string{api.MetadataEphemeral: ">", api.MetadataSessionTTL: "1h"}, exempt: ofBatches},
 	{name: "atomic batch", covers: []string{"KindBatch"}, send: sendAtomic, exempt: ofBatches},
+	{name: "atomic batch in parts", covers: []string{"KindBareBatch"}, send: sendInParts, exempt: ofBatches},
 	{name: "fast batch", covers: []string{"KindFast"}, send: sendFast, exempt: ofBatches},
 }
 
@@ -226,6 +227,17 @@ func restoreArchive(c *guardCell, key, subject string, size, consumers int) bool
 func sendAtomic(c *guardCell, key string, size int) {
 	id := rand.Text()
 	c.post(&nats.Msg{Subject: "$KV.t." + key, Data: make([]byte, size), Header: nats.Header{"Nats-Batch-Id": {id}, "Nats-Batch-Sequence": {"1"}}})
+	c.post(&nats.Msg{Subject: "$KV.t.last", Header: nats.Header{"Nats-Batch-Id": {id}, "Nats-Batch-Sequence": {"2"}, "Nats-Batch-Commit": {"1"}}})
+}
+
+// sendInParts sends a value in parts that are each within every limit.
+func sendInParts(c *guardCell, key string, size int) {
+	const partMax = 16 << 10
+	id := rand.Text()
+	for offset := 0; offset < size; offset += partMax {
+		c.post(&nats.Msg{Subject: "$KV.t." + key, Data: make([]byte, min(partMax, size-offset)),
+			Header: nats.Header{"Nats-Batch-Id": {id}, api.HeaderBatchPart: {fmt.Sprint(1, offset, size)}}})
+	}
 	c.post(&nats.Msg{Subject: "$KV.t.last", Header: nats.Header{"Nats-Batch-Id": {id}, "Nats-Batch-Sequence": {"2"}, "Nats-Batch-Commit": {"1"}}})
 }
 

@@ -164,8 +164,7 @@ A rollback writes new revisions, so watchers follow and revisions never go backw
 has expired or was purged, ephemeral keys, and keys that belong to a lease or a lock.
 
 Up to 1,000 changes are one transaction, which fails if any of its keys changed after the preview. A larger rollback is
-a series of transactions. If it is interrupted, run it again to make the remaining changes. A value within about
-150 bytes of the size limit fits no transaction and is written separately; the preview names such keys.`,
+a series of transactions. If it is interrupted, run it again to make the remaining changes.`,
 		Example: `  cleat kv rollback CONFIG --to '10m ago'
   cleat kv rollback CONFIG 'app.>' --to 1042 --dry-run`,
 		Args:              cli.Args("<bucket> [filter]"),
@@ -212,9 +211,6 @@ func showRollback(r *clientRun, plan *kvclient.Rollback) {
 	}
 	for _, s := range plan.Skipped {
 		fmt.Fprintf(cli.Stderr, "cleat: skipping %s: %s\n", s.Key, s.Reason)
-	}
-	for _, c := range plan.Large() {
-		fmt.Fprintf(cli.Stderr, "cleat: %s is too large for a transaction and is written separately\n", c.Key)
 	}
 }
 

@@ -76,6 +76,15 @@ func (b *Broker) NewLeafClient(id uint64, conn Conn, pendingMax int) *Client {
 	return c
 }
 
+// PayloadMax returns the size limit of a message from the client, or 0 if its connection does not report one. Only the
+// goroutine that reads from the connection may call it.
+func (c *Client) PayloadMax() int {
+	if conn, ok := c.conn.(interface{ PayloadMax() int }); ok {
+		return conn.PayloadMax()
+	}
+	return 0
+}
+
 // ID is the number of the connection, unique on this server.
 func (c *Client) ID() uint64 { return c.id }
 

@@ -41,6 +41,9 @@ func checkDowngrade(m *meta.Machine, server uint64, supported int) error {
 		if s.Config.Retain() > 0 && recorded >= meta.FormatRetainLinks {
 			needed = max(needed, meta.FormatRetainLinks) // The meta group does not record the layout of the archive.
 		}
+		if s.Config.AllowAtomicPublish && recorded >= meta.FormatBareMembers {
+			needed = max(needed, meta.FormatBareMembers) // Its log may hold a stream.KindBareBatch.
+		}
 		if _, has := s.On(server); has && needed > supported {
 			return fmt.Errorf("the server runs a build with format %d, but its replica of stream %q needs format %d; install the newer build",
 				supported, s.Config.Name, needed)

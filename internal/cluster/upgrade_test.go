@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -37,6 +38,20 @@ func TestDowngradeIsRefusedOnceTheFormatIsUsed(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestDowngradeIsRefusedWithTransactions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newTrio(t, 3)
+		c.formatRecorded()
+		cfg := bucket("b", 3, api.FileStorage)
+		cfg.AllowAtomicPublish = true
+		create(t, c.servers[0], cfg)
+		err := checkDowngrade(c.servers[0].Meta(), c.servers[1].id.server, meta.FormatBareMembers-1)
+		if err == nil || !strings.Contains(err.Error(), `"KV_b" needs format 10`) {
+			t.Errorf("the older build was told: %v", err)
+		}
+	})
 }
 
 func TestHeldFormat(t *testing.T) {

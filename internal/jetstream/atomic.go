@@ -2,7 +2,6 @@ package jetstream
 
 import (
 	"cmp"
-	"strconv"
 	"sync"
 	"time"
 
@@ -37,6 +36,8 @@ type atomicBatch struct {
 	members uint64
 	held    int64 // of batchesBytesMax
 	idle    *time.Timer
+	joining joined
+	bare    bool // some member was sent in parts
 
 	// failed is why a message without a reply subject was refused. The batch then holds no messages, and stays only to
 	// report the cause to the next message that has one, which is usually the commit.
@@ -59,7 +60,7 @@ func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 			w.op, w.begun = opPut, sinceEpoch()
 		}
 		w.work = b.h.writes.Add(m.Out, len(one.body))
-		b.h.stream.Propose(stream.EncodeBatch(one.body), w)
+		b.h.stream.Propose(one.command(), w)
 	default:
 		tracedMessageOf(m).done(b.h, nil, nil)
 		m.Respond(nil, nil) // The message is buffered, not stored yet.
@@ -69,17 +70,17 @@ func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 // add appends a message to its batch, and returns the batch if the message commits it. over reports that a batch was
 // abandoned.
 func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *atomicBatch, refused *api.Error, over bool) {
-	number, err := strconv.ParseUint(string(stream.HeaderValue(m.Header, stream.HdrBatchSequence)), 10, 64)
+	at, refused := positionOf(m.Header)
 	commit := string(stream.HeaderValue(m.Header, stream.HdrBatchCommit))
 	switch {
 	case len(id) > batchIDMax:
 		return nil, api.ErrAtomicInvalidID, false
-	case err != nil:
-		return nil, api.ErrAtomicSequenceMissing, false
+	case refused != nil:
+		return nil, refused, false
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	one, refused := b.find(id, number)
+	one, refused := b.find(id, at)
 	if refused != nil {
 		return nil, refused, false
 	}
@@ -90,13 +91,16 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 		}
 		return nil, one.failed, false
 	}
-	if refused = cmp.Or(one.admit(m, number, commit), b.h.svc.checkLevel(m)); refused == nil && commit != "eob" {
-		if refused = why; refused == nil {
+	if refused = cmp.Or(one.admit(m, at, commit), b.h.svc.checkLevel(m)); refused == nil && commit != "eob" {
+		if refused = why; refused == nil && at.part {
+			refused = b.checkPart(m, at, commit)
+		}
+		if refused == nil {
 			refused = b.hold(one, m)
 		}
 		if refused != nil && !last {
 			b.h.svc.shares.batchBytes.add(b.h.account.Name(), -one.held)
-			one.failed, one.body, one.held = refused, nil, 0
+			one.failed, one.body, one.joining, one.held = refused, nil, joined{}, 0
 			return nil, refused, true
 		}
 	}
@@ -104,7 +108,9 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 		b.drop(id)
 		return nil, refused, true
 	}
-	if commit != "eob" { // An "eob" message ends the batch without being stored.
+	if at.part {
+		one.addPart(m, at)
+	} else if commit != "eob" { // An "eob" message ends the batch without being stored.
 		one.members++
 		one.body = stream.AppendMember(one.body, m.Subject, stream.WithoutHeader(m.Header, api.RequiredLevelHeader), m.Data)
 	}
@@ -118,7 +124,7 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 
 // hold reserves buffer space for a message until its batch is complete.
 func (b *atomicBatches) hold(one *atomicBatch, m *broker.Msg) *api.Error {
-	if !b.h.stream.Fits(proposalOf(m), len(one.body)) {
+	if !b.h.stream.Fits(proposalOf(m), len(one.body)+len(one.joining.data)) {
 		return api.ErrAccountResourcesExceeded
 	}
 	n := int64(len(m.Subject) + len(m.Header) + len(m.Data))
@@ -130,17 +136,17 @@ func (b *atomicBatches) hold(one *atomicBatch, m *broker.Msg) *api.Error {
 }
 
 // find returns the batch of a message. The first message creates it.
-func (b *atomicBatches) find(id string, number uint64) (*atomicBatch, *api.Error) {
+func (b *atomicBatches) find(id string, at position) (*atomicBatch, *api.Error) {
 	if one := b.all[id]; one != nil {
-		if one.failed == nil || number != 1 {
+		if one.failed == nil || at.member != 1 || at.offset != 0 {
 			return one, nil
 		}
 		b.drop(id) // The client starts over.
 	}
 	switch {
-	case number > batchMembersMax:
+	case at.member > batchMembersMax:
 		return nil, api.ErrAtomicTooLarge.With(batchMembersMax)
-	case number != 1:
+	case at.member != 1:
 		return nil, api.ErrAtomicIncomplete
 	case len(b.all) >= batchesMax:
 		return nil, api.ErrAtomicTooManyInflight
@@ -168,13 +174,14 @@ func (b *atomicBatches) find(id string, number uint64) (*atomicBatch, *api.Error
 }
 
 // admit checks that a message is the next one of its batch. Otherwise the batch is abandoned.
-func (b *atomicBatch) admit(m *broker.Msg, number uint64, commit string) *api.Error {
+func (b *atomicBatch) admit(m *broker.Msg, at position, commit string) *api.Error {
+	size := len(b.body) + len(b.joining.data) + len(m.Subject) + len(m.Header) + len(m.Data)
 	switch {
-	case commit != "" && commit != "1" && commit != "eob":
+	case commit != "" && commit != "1" && (commit != "eob" || at.part):
 		return api.ErrAtomicCommitInvalid
-	case number != b.members+1, number == 1 && commit == "eob":
+	case at.member != b.members+1, at.member == 1 && commit == "eob", !b.joining.expects(m.Subject, at):
 		return api.ErrAtomicIncomplete
-	case number > batchMembersMax && commit != "eob", len(b.body)+len(m.Subject)+len(m.Header)+len(m.Data) > batchBodyMax:
+	case at.member > batchMembersMax && commit != "eob", size > batchBodyMax:
 		return api.ErrAtomicTooLarge.With(batchMembersMax)
 	}
 	return nil

@@ -130,7 +130,7 @@ func (c *conn) turn() (want int, owed, ok bool) {
 // parse runs the complete operations of the input and returns how many bytes the next one needs.
 func (c *conn) parse() (want int, ok bool) {
 	defer panics.ContainAnd(c.opts.Logger, "client connection", func() { c.fail(errInternal, InternalError) })
-	limits := wire.Limits{ControlLine: c.opts.ControlLineMax, Payload: c.payloadMax()}
+	limits := wire.Limits{ControlLine: c.opts.ControlLineMax, Payload: c.PayloadMax()}
 	trace := c.opts.Logger.Enabled(context.Background(), LevelTrace)
 	done := 0
 	var op wire.Op

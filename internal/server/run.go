@@ -140,8 +140,8 @@ func (c *conn) subscribe(op *wire.Op) bool {
 // headers reports whether headers are in force on this connection.
 func (c *conn) headers() bool { return c.connect.Headers && !c.opts.NoHeaders }
 
-// payloadMax is the tighter of the server's bound and the user's.
-func (c *conn) payloadMax() int {
+// PayloadMax is the tighter of the server's bound and the user's.
+func (c *conn) PayloadMax() int {
 	limit := c.opts.PayloadMax
 	if own := int(c.ownPayload.Load()); own != 0 && own < limit {
 		return max(own, 0)

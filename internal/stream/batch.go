@@ -53,7 +53,7 @@ type ahead struct {
 }
 
 // applyBatch stores all messages of a batch, or none if one of them is rejected.
-func applyBatch(a *apply, parts []publishParts, r *Result) error {
+func applyBatch(a *apply, kind Kind, parts []publishParts, r *Result) error {
 	switch {
 	case a.set == nil:
 		r.Err = api.ErrUnavailable
@@ -72,6 +72,7 @@ func applyBatch(a *apply, parts []publishParts, r *Result) error {
 	defer func() { a.ahead = ahead{} }()
 	for i := range parts {
 		all[i] = publish{publishParts: parts[i], marks: new(marks), batched: true, published: true}
+		all[i].bare = kind == KindBareBatch && !HasHeader(parts[i].header, hdrBatchID)
 		if err := checkBatchMember(a, &all[i], r); err != nil {
 			return err
 		}
@@ -106,6 +107,9 @@ func applyBatch(a *apply, parts []publishParts, r *Result) error {
 // checkBatchMember checks whether a message can be stored after the earlier members of its batch.
 func checkBatchMember(a *apply, p *publish, r *Result) error {
 	a.prepare(p)
+	if p.bare {
+		p.header = withoutConditions(p.header) // The marks still have them.
+	}
 	if r.Err = a.checkMessage(p); r.Err != nil {
 		return nil
 	}

@@ -312,12 +312,12 @@ func (a *apply) execute(command []byte, r *Result) error {
 			return err
 		}
 		return a.publish(p, r)
-	case KindBatch:
+	case KindBatch, KindBareBatch:
 		all, err := decodeBatch(body)
 		if err != nil {
 			return err
 		}
-		return applyBatch(a, all, r)
+		return applyBatch(a, kind, all, r)
 	case KindFast:
 		return applyFast(a, body, r)
 	case KindScheduled:

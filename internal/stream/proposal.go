@@ -52,7 +52,7 @@ func messagesOf(command []byte) ([]publishParts, error) {
 	case KindPublish, KindTrial:
 		p, err := decodePublish(body)
 		return []publishParts{p}, err
-	case KindBatch:
+	case KindBatch, KindBareBatch:
 		return decodeBatch(body)
 	case KindFast:
 		return decodeBatch(body[1:])

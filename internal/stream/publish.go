@@ -21,6 +21,7 @@ type publish struct {
 	ttl     messageTTL
 	rollup  rollup
 	batched bool                 // it is a member of an atomic batch
+	bare    bool                 // see KindBareBatch
 	prior   storage.SubjectState // of the subject, before this message
 	seq     uint64               // in a mirror, where the origin says; 0: the next one
 	time    int64                // as seq
@@ -123,7 +124,7 @@ func (a *apply) checkMessage(p *publish) *api.Error {
 		return api.ErrUnavailable // About to become a stream of its own.
 	case a.set.lacksWriter(p.header):
 		return errNoWriter
-	case c.MaxMsgSize >= 0 && a.set.valueBytes(p)-leasing{a}.sessionHeaderBytes(p.header) > int(c.MaxMsgSize):
+	case c.MaxMsgSize >= 0 && chargedBytes(a, p) > int(c.MaxMsgSize):
 		return api.ErrMessageExceedsMaximum
 	case len(p.header) > headerBytesMax:
 		return api.ErrHeaderExceedsMaximum

@@ -40,7 +40,7 @@ func (r ReadScope) Affects(command []byte, key func([]byte)) (all bool) {
 	case KindPublish:
 		p, err := decodePublish(body)
 		return err != nil || set.affects(p, key)
-	case KindBatch:
+	case KindBatch, KindBareBatch:
 		members, err := decodeBatch(body)
 		for _, p := range members {
 			all = all || set.affects(p, key)

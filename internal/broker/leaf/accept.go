@@ -180,7 +180,7 @@ func (c *conn) admit(connect *wire.LeafConnectJSON) {
 func (c *conn) infoLine(i *wire.LeafInfoJSON) []byte {
 	o := c.svc.options()
 	i.ServerID, i.ServerName, i.Version, i.GitCommit, i.Go = o.ServerID, o.ServerName, o.Version, o.GitCommit, runtime.Version()
-	i.Proto, i.Headers, i.AuthRequired, i.MaxPayload = tracingProtocol, !o.NoHeaders, true, int64(c.payloadMax())
+	i.Proto, i.Headers, i.AuthRequired, i.MaxPayload = tracingProtocol, !o.NoHeaders, true, int64(c.PayloadMax())
 	i.JetStream, i.Domain, i.APILevel, i.Cluster = o.JetStream, o.Domain, o.APILevel, o.Cluster
 	i.Host, i.Port = o.Listen.Host, port(c.svc.Addr())
 	i.ClientID, i.Nonce = c.id, c.nonce

@@ -149,8 +149,8 @@ func (c *conn) Authorize(id auth.Identity) {
 // Evict implements auth.Conn.
 func (c *conn) Evict(reason error) { c.fail(reason.Error(), reason.Error()) }
 
-// payloadMax returns the lower of the server's and the identity's payload limit.
-func (c *conn) payloadMax() int {
+// PayloadMax returns the lower of the server's and the identity's payload limit.
+func (c *conn) PayloadMax() int {
 	limit := c.svc.options().PayloadMax
 	if id := c.identity.Load(); id != nil && id.Limits.Payload != 0 {
 		return min(limit, max(id.Limits.Payload, 0))
@@ -166,7 +166,7 @@ const (
 // readOp reads the next operation during the handshake. The caller must discard its n bytes afterwards.
 func (c *conn) readOp(op *wire.LeafOp) (n int, err error) {
 	for {
-		n, need, err := wire.NextLeaf(c.buf[:c.buffered], c.payloadMax(), op)
+		n, need, err := wire.NextLeaf(c.buf[:c.buffered], c.PayloadMax(), op)
 		if n > 0 || err != nil {
 			return n, err
 		}
@@ -206,7 +206,7 @@ func (c *conn) readLoop() (err error) {
 	defer panics.ContainAnd(c.svc.log(), "leafnode connection", func() { err = errPanicked })
 	var op wire.LeafOp
 	for done := 0; ; {
-		n, need, err := wire.NextLeaf(c.buf[done:c.buffered], c.payloadMax(), &op)
+		n, need, err := wire.NextLeaf(c.buf[done:c.buffered], c.PayloadMax(), &op)
 		if err != nil {
 			c.fail(err.Error(), err.Error())
 			return err

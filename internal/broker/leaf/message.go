@@ -83,7 +83,7 @@ func (c *conn) Forward(a *broker.Account, to string, m *broker.Msg, _ bool, queu
 	hdr := m.Header
 	if !c.headers {
 		hdr = nil
-	} else if len(hdr) > 0 && len(hdr)+len(m.Data) > c.payloadMax() {
+	} else if len(hdr) > 0 && len(hdr)+len(m.Data) > c.PayloadMax() {
 		hdr = broker.WithoutAddedHeaders(hdr) // The remote would close the connection on an oversized message.
 	}
 	c.client.SendLeaf(m.Out, subj, reply, queues, hdr, m.Data)

@@ -3,6 +3,7 @@ package kvclient
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -30,9 +32,9 @@ type Rollback struct {
 	Skipped []SkippedKey
 	Equal   int // keys that already have their earlier value
 
-	ttls  map[string]time.Duration // by key; see api.PastEntry.TTL
-	made  time.Time
-	large int // see Large
+	ttls   map[string]time.Duration // by key; see api.PastEntry.TTL
+	made   time.Time
+	config *jetstream.StreamConfig
 }
 
 // SkippedKey is a key that differs from its earlier state and is left alone.
@@ -59,7 +61,6 @@ func (c Past) PlanRollback(ctx context.Context, filter string) (*Rollback, error
 	}
 	plan := c.plan(then, now, cfg)
 	plan.made = made
-	c.setAsideLarge(plan, cfg)
 	return plan, nil
 }
 
@@ -76,7 +77,7 @@ func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Roll
 			pairs[entries[i].Key] = pair
 		}
 	}
-	plan := &Rollback{ttls: make(map[string]time.Duration)}
+	plan := &Rollback{ttls: make(map[string]time.Duration), config: cfg}
 	for _, key := range slices.Sorted(maps.Keys(pairs)) {
 		was, is := pairs[key][0], pairs[key][1]
 		had, has := was != nil && !was.Deleted, is != nil && !is.Deleted
@@ -118,41 +119,55 @@ func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult,
 	if _, err := c.allowTransactions(ctx, c.Bucket); err != nil {
 		return nil, Explain(err, c.Bucket, "")
 	}
-	for small := plan.Changes[:len(plan.Changes)-plan.large]; len(results) < len(small); {
-		batch, err := plan.batch(small[len(results):])
+	for len(results) < len(plan.Changes) {
+		batch, err := plan.batch(plan.Changes[len(results):])
 		if err != nil {
 			return results, err
 		}
-		ack, err := c.sendBatch(ctx, c.Bucket, batch)
+		var messages []*nats.Msg
+		var large []member
+		for i, m := range c.batchMessages(c.Bucket, batch) {
+			if c.fits(m, plan.config) {
+				messages = append(messages, m)
+			} else {
+				messages, large = append(messages, c.split(m)...), append(large, batch[i])
+			}
+		}
+		revision, err := c.sendBatch(ctx, messages)
 		if err != nil {
-			return results, c.explainRoll(err)
+			return results, c.explainRoll(err, large)
 		}
 		for i := range batch {
-			results = append(results, ChangeResult{Revision: ack.Revision - uint64(len(batch)-1-i)})
-		}
-	}
-	for _, change := range plan.Large() {
-		revision, err := c.rollLarge(ctx, plan, change)
-		if revision != 0 {
-			results = append(results, ChangeResult{Revision: revision})
-		}
-		if err != nil {
-			return results, err
+			results = append(results, ChangeResult{Revision: revision - uint64(len(batch)-1-i)})
 		}
 	}
 	return results, nil
 }
 
-func (c Past) errChanged() error {
-	return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("a key of %s changed after the preview", c.Bucket)}
-}
-
-// explainRoll is Explain for a write of a rollback.
-func (c Past) explainRoll(err error) error {
-	if cli.IsWrongSequence(err) {
-		return c.errChanged()
+// explainRoll is Explain for a transaction of a rollback. large are its members that were sent in parts.
+func (c Past) explainRoll(err error, large []member) error {
+	var refused *jetstream.APIError
+	switch {
+	case cli.IsWrongSequence(err):
+		return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("a key of %s changed after the preview", c.Bucket)}
+	case len(large) == 0 || !errors.As(err, &refused):
+		return Explain(err, c.Bucket, "")
 	}
-	return Explain(err, c.Bucket, "")
+	largest := slices.MaxFunc(large, func(a, b member) int { return len(a.value) - len(b.value) })
+	e := &cli.Error{Code: cli.ExitGeneral,
+		Err: fmt.Errorf("key %s is too large for a transaction (%s)", largest.key, cli.Plural(len(largest.value), "byte"))}
+	switch uint16(refused.ErrorCode) {
+	case api.ErrMessageExceedsMaximum.ErrCode:
+		e.Hints = []string{"it exceeds the bucket's --max-value-size or the server's max_payload; raise the limit, or use a filter that excludes the key"}
+	// A server of an earlier release misses the sequence in a part, and then finds a gap in the batch.
+	case api.ErrBatchPartsHeld.ErrCode, api.ErrAtomicSequenceMissing.ErrCode, api.ErrAtomicIncomplete.ErrCode:
+		e.Err = fmt.Errorf("%w: %s", e.Err, refused.Description)
+		e.Hints = []string{"a value within about 150 bytes of the size limit needs cluster format 10; check the format: cleat cluster upgrade status",
+			"until then, raise --max-value-size or max_payload, or use a filter that excludes the key"}
+	default:
+		return Explain(err, c.Bucket, "")
+	}
+	return e
 }
 
 // batch returns the messages of the first changes that fit one transaction.

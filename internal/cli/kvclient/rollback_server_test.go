@@ -2,6 +2,7 @@ package kvclient
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
@@ -36,7 +37,7 @@ func (b *retainedBucket) check(err error) {
 	}
 }
 
-func startRetained(t *testing.T, engine string, options ...embedded.Option) *retainedBucket {
+func connectEmbedded(t *testing.T, options ...embedded.Option) *retainedBucket {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	t.Cleanup(cancel)
 	b := &retainedBucket{t: t, ctx: ctx}
@@ -50,12 +51,18 @@ func startRetained(t *testing.T, engine string, options ...embedded.Option) *ret
 	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))
 	b.check(err)
 	b.Client = Client{Session: &cli.Session{Conn: nc, JS: js, Timeout: time.Minute}}
+	return b
+}
+
+func startRetained(t *testing.T, engine string, options ...embedded.Option) *retainedBucket {
+	b := connectEmbedded(t, options...)
 	cfg := jetstream.KeyValueConfig{Bucket: "B", Metadata: map[string]string{api.MetadataRetain: "1h", api.MetadataStorage: engine}}
 	if engine == "memory" {
 		cfg.Storage = jetstream.MemoryStorage
 	}
-	if b.store, err = js.KeyValue(ctx, "B"); err != nil {
-		b.store, err = js.CreateKeyValue(ctx, cfg)
+	var err error
+	if b.store, err = b.JS.KeyValue(b.ctx, "B"); err != nil {
+		b.store, err = b.JS.CreateKeyValue(b.ctx, cfg)
 	}
 	b.check(err)
 	return b
@@ -239,15 +246,109 @@ func TestRollbackRestoresValuesAtTheLimit(t *testing.T) {
 		}
 	}
 
-	// A change after the preview is detected with and without room for the expected revision.
-	for _, size := range []int{0, 128} {
-		good := b.put("raced", strings.Repeat("v", size))
-		b.put("raced", "bad")
-		plan, err := b.at(good).PlanRollback(b.ctx, "raced")
-		b.check(err)
-		b.put("raced", "concurrent")
-		if _, err := b.at(good).Roll(b.ctx, plan); cli.ExitCode(err) != cli.ExitConflict || b.current()["raced"] != "concurrent" {
-			t.Errorf("a rollback of %d bytes over a concurrent write: %v", size, err)
+	// A change after the preview fails the whole transaction, also for a value at the limit.
+	want := map[string]string{"r.a": "small", "r.b": strings.Repeat("v", 128), "r.c": "small"}
+	var good uint64
+	for key, value := range want {
+		good = b.put(key, value)
+	}
+	for key := range want {
+		b.put(key, "bad")
+	}
+	plan, err := b.at(good).PlanRollback(b.ctx, "r.*")
+	b.check(err)
+	b.put("r.b", "concurrent")
+	_, err = b.at(good).Roll(b.ctx, plan)
+	if got := b.current(); cli.ExitCode(err) != cli.ExitConflict || got["r.a"] != "bad" || got["r.b"] != "concurrent" || got["r.c"] != "bad" {
+		t.Errorf("a rollback over a concurrent write: %v", err)
+	}
+
+	// The value is stored as a plain put stores it, so it also fits a mirror with the same limit.
+	b.rollBack(good)
+	s, err := b.JS.Stream(b.ctx, "KV_B")
+	b.check(err)
+	m, err := s.GetLastMsgForSubject(b.ctx, "$KV.B.r.b")
+	b.check(err)
+	if string(m.Data) != want["r.b"] || m.Header.Get(jetstream.ExpectedLastSubjSeqHeader)+m.Header.Get("Nats-Batch-Id") != "" {
+		t.Errorf("the restored value has %d bytes and the headers %v", len(m.Data), m.Header)
+	}
+}
+
+// sendParts sends one transaction on the key k. Each message is its headers, separated by ";", and its data after a "|".
+func (b *retainedBucket) sendParts(id string, all ...string) error {
+	var messages []*nats.Msg
+	for _, text := range all {
+		m := nats.NewMsg("$KV.B.k")
+		header, data, _ := strings.Cut(strings.ReplaceAll(text, "Part=", api.HeaderBatchPart+"="), "|")
+		for line := range strings.SplitSeq(header, ";") {
+			name, value, _ := strings.Cut(line, "=")
+			m.Header.Set(name, value)
 		}
+		m.Header.Set("Nats-Batch-Id", id)
+		m.Data, messages = []byte(data), append(messages, m)
+	}
+	messages[len(all)-1].Header.Set(batchCommitHeader, "1")
+	_, err := b.sendBatch(b.ctx, messages)
+	return err
+}
+
+func TestPartsStayWithinTheLimits(t *testing.T) {
+	t.Parallel()
+	b := startRetained(t, "memory", embedded.WithConfig("max_payload: 2048"))
+	s, err := b.JS.Stream(b.ctx, "KV_B")
+	b.check(err)
+	half, cfg := strings.Repeat("v", 1024), s.CachedInfo().Config
+	cfg.AllowAtomicPublish, cfg.AllowMsgTTL = true, true
+	for i, c := range []struct {
+		valueMax int32
+		messages []string
+		want     *api.Error
+	}{
+		{-1, []string{"Part=1 0 2048|" + half, "Part=1 1024 2048;Nats-TTL=1h|" + half}, nil},
+		{-1, []string{"Part=1 0 2049|" + half, "Part=1 1024 2049|v" + half}, api.ErrMessageExceedsMaximum},
+		{-1, []string{"Part=1 0 2048|" + half, "Part=1 1024 2048;Own=header|" + half}, api.ErrMessageExceedsMaximum},
+		{4, []string{"Part=1 0 4;Nats-TTL=1h|four"}, nil},
+		{4, []string{"Part=1 0 5|five!"}, api.ErrMessageExceedsMaximum},
+		{4, []string{"Part=1 0 4;Own=header|four"}, api.ErrMessageExceedsMaximum},
+		{4, []string{"Part=1 0 4;Nats-TTL=" + strings.Repeat("0", 40) + "1h|four"}, api.ErrMessageExceedsMaximum},
+		{4, []string{"Part=1 0 4|four", "Nats-Batch-Sequence=2|four"}, api.ErrMessageExceedsMaximum},
+		{4, []string{"Part=1 0 4;Nats-Expected-Last-Subject-Sequence=1|four"}, api.ErrWrongLastSequence},
+		{4, []string{"Part=1 2 4|ur"}, api.ErrAtomicIncomplete},
+		{4, []string{"Part=1 0 4|f", "Part=1 2 4|ur"}, api.ErrAtomicIncomplete},
+		{4, []string{"Part=1 0 4|fo", "Part=1 2 3|u"}, api.ErrAtomicIncomplete},
+		{4, []string{"Part=1 0 4|fo", "Nats-Batch-Sequence=1|ur"}, api.ErrAtomicIncomplete},
+		{4, []string{"Part=1 0 4|fo"}, api.ErrBatchPartInvalid},
+		{4, []string{"Part=1 0 2|four"}, api.ErrBatchPartInvalid},
+		{4, []string{"Part=1 -1 4|four"}, api.ErrBatchPartInvalid},
+	} {
+		cfg.MaxMsgSize = c.valueMax
+		s, err := b.JS.UpdateStream(b.ctx, cfg)
+		b.check(err)
+		before := s.CachedInfo().State.LastSeq
+		err = b.sendParts(fmt.Sprint(i), c.messages...)
+		info, infoErr := s.Info(b.ctx)
+		b.check(infoErr)
+		if stored := info.State.LastSeq > before; stored != (c.want == nil) || c.want != nil && !refusedWith(err, c.want) {
+			t.Errorf("%.60q: stored is %v, and the error is %v; want %v", c.messages, stored, err, c.want)
+		}
+	}
+}
+
+func refusedWith(err error, want *api.Error) bool {
+	var refused *jetstream.APIError
+	return errors.As(err, &refused) && uint16(refused.ErrorCode) == want.ErrCode
+}
+
+func TestPartsNeedTheFormat(t *testing.T) {
+	t.Setenv("CLEAT_HOLD_FORMAT", "true")
+	b := connectEmbedded(t)
+	_, err := b.JS.CreateStream(b.ctx, jetstream.StreamConfig{Name: "KV_B", Subjects: []string{"$KV.B.>"}, AllowAtomicPublish: true})
+	b.check(err)
+	if err = b.sendParts("id", "Part=1 0 4|fo", "Part=1 2 4|ur"); !refusedWith(err, api.ErrBatchPartsHeld) {
+		t.Fatalf("parts at a held format: %v", err)
+	}
+	err = Past{Bucket: "B"}.explainRoll(err, []member{{Step: Step{key: "k"}}})
+	if text := err.Error(); !strings.Contains(text, "key k ") || !strings.Contains(text, "format 10") {
+		t.Errorf("the error names no key or no format: %v", err)
 	}
 }

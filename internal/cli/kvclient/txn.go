@@ -15,6 +15,11 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
+const (
+	batchSequenceHeader = "Nats-Batch-Sequence"
+	batchCommitHeader   = "Nats-Batch-Commit"
+)
+
 // TxnResult is a committed transaction.
 type TxnResult struct {
 	Bucket   string `json:"bucket"`
@@ -47,7 +52,7 @@ func (c Client) Transact(ctx context.Context, bucket string, steps []Step) (*Txn
 		}
 	}
 	batch, changes := members(steps)
-	ack, err := c.sendBatch(ctx, bucket, batch)
+	revision, err := c.sendBatch(ctx, c.batchMessages(bucket, batch))
 	switch {
 	case cli.IsWrongSequence(err):
 		return nil, explainTransaction(ctx, store, steps, err)
@@ -59,8 +64,7 @@ func (c Client) Transact(ctx context.Context, bucket string, steps []Step) (*Txn
 	case err != nil:
 		return nil, Explain(err, bucket, "")
 	}
-	ack.Changes = uint64(changes)
-	return ack, nil
+	return &TxnResult{Bucket: bucket, Revision: revision, Changes: uint64(changes)}, nil
 }
 
 // newest returns the latest entry of a key, which may be a delete marker, or nil.
@@ -109,15 +113,15 @@ func (c Client) allowTransactions(ctx context.Context, bucket string) (origin st
 	return "", err
 }
 
-// sendBatch publishes the members of an atomic batch; the last one is answered.
-func (c Client) sendBatch(ctx context.Context, bucket string, steps []member) (*TxnResult, error) {
+// batchMessages returns the messages of an atomic batch.
+func (c Client) batchMessages(bucket string, steps []member) (messages []*nats.Msg) {
 	id := nuid.Next()
 	for i, s := range steps {
 		m := nats.NewMsg(c.putSubject(bucket, s.key))
 		m.Data = s.value
 		c.annotate(m.Header)
 		m.Header.Set("Nats-Batch-Id", id)
-		m.Header.Set("Nats-Batch-Sequence", strconv.Itoa(i+1))
+		m.Header.Set(batchSequenceHeader, strconv.Itoa(i+1))
 		if s.revision != nil {
 			m.Header.Set("Nats-Expected-Last-Subject-Sequence", strconv.FormatUint(*s.revision, 10))
 		}
@@ -133,28 +137,33 @@ func (c Client) sendBatch(ctx context.Context, bucket string, steps []member) (*
 		case "purge":
 			kv.Purge.SetHeaders(m.Header.Set)
 		}
-		if i < len(steps)-1 {
-			if err := c.Conn.PublishMsg(m); err != nil {
-				return nil, err
-			}
-			continue
+		if i == len(steps)-1 {
+			m.Header.Set(batchCommitHeader, "1")
 		}
-		m.Header.Set("Nats-Batch-Commit", "1")
-		wait, cancel := context.WithTimeout(ctx, c.Timeout)
-		defer cancel()
-		answer, err := c.Conn.RequestMsgWithContext(wait, m)
-		if err != nil {
-			return nil, err
-		}
-		var ack struct {
-			Seq uint64 `json:"seq"`
-		}
-		if err := DecodeReply(answer.Data, &ack); err != nil {
-			return nil, err
-		}
-		return &TxnResult{Bucket: bucket, Revision: ack.Seq}, nil
+		messages = append(messages, m)
 	}
-	return nil, nil
+	return messages
+}
+
+// sendBatch publishes the messages of an atomic batch, and returns the revision of the last one.
+func (c Client) sendBatch(ctx context.Context, messages []*nats.Msg) (uint64, error) {
+	last := len(messages) - 1
+	for _, m := range messages[:last] {
+		if err := c.Conn.PublishMsg(m); err != nil {
+			return 0, err
+		}
+	}
+	wait, cancel := context.WithTimeout(ctx, c.Timeout)
+	defer cancel()
+	answer, err := c.Conn.RequestMsgWithContext(wait, messages[last])
+	if err != nil {
+		return 0, err
+	}
+	var ack struct {
+		Seq uint64 `json:"seq"`
+	}
+	err = DecodeReply(answer.Data, &ack)
+	return ack.Seq, err
 }
 
 // explainTransaction finds the lines whose preconditions failed.

@@ -15,7 +15,7 @@ import (
 //	6  conditional commands about servers; members decide when to reset an in-memory stream; a redirected plan
 //	   can keep a replica
 //	7  and later: see the constants below
-const Format = 9
+const Format = 10
 
 // FormatBase is the oldest format whose state machines produce the same records as this one, so that their states can
 // be compared. The features of later formats are used only once all servers have recorded support for them.
@@ -50,6 +50,8 @@ const (
 	FormatReadLeases = 9 // replicas answer reads under a lease
 
 	FormatLeaseScopes = 9 // lease commands carry the keys that their sender may write; renewals are forwarded in batches
+
+	FormatBareMembers = 10 // a transaction can hold a value at the size limit; see stream.KindBareBatch
 )
 
 // FormatHeld is the format of release 89e7a00, the oldest at which a server can hold the cluster.
@@ -73,6 +75,7 @@ var Protections = []Protection{
 	{FormatLeases, "leases, kept TTLs, ephemeral keys, audit and retention windows, which buckets cannot enable yet"},
 	{FormatReadLeases, "read leases, which buckets cannot enable yet"},
 	{FormatLeaseScopes, "permission checks on leases that are atomic with the change, and the writer of a revocation"},
+	{FormatBareMembers, "rollback of values that are close to the size limit, which is refused until then"},
 }
 
 // FormatOf returns the format that a stream with this configuration requires.

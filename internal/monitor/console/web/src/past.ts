@@ -186,34 +186,56 @@ export async function rollBack(b: Bucket, plan: Rollback, progress: (done: numbe
   if (!config.allow_atomic) await now().jsm.streams.update(b.stream, { allow_atomic: true });
   let done = 0;
   for (const batch of batchesOf(plan)) {
-    await commit(b, batch);
+    await commit(b, batch, config.max_msg_size);
     for (const step of batch) step.done = "made";
     progress((done += batch.length));
   }
 }
 
-async function commit(b: Bucket, batch: Step[]): Promise<void> {
+/** fieldsOf returns the headers that make a step a conditional write. */
+function fieldsOf(step: Step): Record<string, string> {
+  const fields: Record<string, string> = { "Nats-Expected-Last-Subject-Sequence": String(step.before?.revision ?? 0) };
+  if (step.after === null) fields["KV-Operation"] = "DEL";
+  const seconds = Math.ceil((step.deadline - performance.now()) / 1_000);
+  if (step.deadline && seconds <= 0) throw new Error(`The earlier value of ${step.key} expired after the preview.`);
+  if (step.deadline || step.ttl) fields["Nats-TTL"] = step.deadline ? String(seconds) : step.ttl!;
+  return fields;
+}
+
+const partOverhead = 64; // bounds the Cleat-Batch-Part header
+
+async function commit(b: Bucket, batch: Step[], valueMax: number): Promise<void> {
   const { nc } = now();
   const id = nuid.next();
-  for (const [i, step] of batch.entries()) {
+  const payloadMax = nc.info?.max_payload ?? Infinity;
+  let largest: Step | undefined; // of the steps that are sent in parts
+  const send = async (step: Step, fields: Record<string, string>, data: Uint8Array, answered: boolean) => {
     const h = headers();
-    h.set("Nats-Batch-Id", id);
-    h.set("Nats-Batch-Sequence", String(i + 1));
-    h.set("Nats-Expected-Last-Subject-Sequence", String(step.before?.revision ?? 0));
-    if (step.after === null) h.set("KV-Operation", "DEL");
-    const seconds = Math.ceil((step.deadline - performance.now()) / 1_000);
-    if (step.deadline && seconds <= 0) throw new Error(`The earlier value of ${step.key} expired after the preview.`);
-    if (step.deadline || step.ttl) h.set("Nats-TTL", step.deadline ? String(seconds) : step.ttl!);
-    const last = i === batch.length - 1;
-    if (last) h.set("Nats-Batch-Commit", "1");
-    const [subject, value] = [b.prefix + step.key, step.after ?? new Uint8Array()];
-    if (i > 0 && !last) {
-      nc.publish(subject, value, { headers: h });
-      continue;
-    }
-    const reply = await nc.request(subject, value, { headers: h, timeout: 20_000 });
+    for (const [name, value] of Object.entries(fields)) h.set(name, value);
+    if (!answered) return nc.publish(b.prefix + step.key, data, { headers: h });
+    const reply = await nc.request(b.prefix + step.key, data, { headers: h, timeout: 20_000 });
     const error = reply.data.length ? reply.json<{ error?: { err_code: number; description: string } }>().error : undefined;
     if (error?.err_code === 10071 || error?.err_code === 10164) throw new Error("A key changed after the preview, so its transaction changed nothing.");
+    if (largest && (error?.err_code === 10054 || error?.err_code === 20032)) throw new Error(`Cannot restore ${largest.key}: ${error.description}.`);
     if (error) throw new Error(error.description);
+  };
+  for (const [i, step] of batch.entries()) {
+    const [value, last] = [step.after ?? new Uint8Array(), i === batch.length - 1];
+    const fields = { "Nats-Batch-Id": id, ...fieldsOf(step) };
+    const ending: Record<string, string> = last ? { "Nats-Batch-Commit": "1" } : {};
+    const whole = { ...fields, "Nats-Batch-Sequence": String(i + 1), ...ending };
+    const overhead = Object.entries(whole).reduce((n, [name, text]) => n + `${name}: ${text}\r\n`.length, "NATS/1.0\r\n\r\n".length);
+    if (overhead + value.length <= Math.min(payloadMax, valueMax > 0 ? valueMax : Infinity)) {
+      await send(step, whole, value, i === 0 || last);
+      continue;
+    }
+    // The batch headers of a value that is sent in parts do not count against the size limits.
+    if (value.length >= (largest?.after?.length ?? 0)) largest = step;
+    const room = Math.max(1, payloadMax - overhead - partOverhead);
+    for (let offset = 0, done = false; !done; offset += room) {
+      done = offset + room >= value.length;
+      const part = { ...fields, "Cleat-Batch-Part": `${i + 1} ${offset} ${value.length}`, ...(done ? ending : {}) };
+      await send(step, part, value.subarray(offset, offset + room), i === 0 || (done && last));
+    }
   }
 }

@@ -1,0 +1,12 @@
+package api
+
+// HeaderBatchPart replaces Nats-Batch-Sequence in a message that carries a part of a batch member's value. It holds
+// "SEQUENCE OFFSET SIZE": the member's number in the batch, the position of the part, and the size of the whole value.
+// A server that does not know the header rejects the message, so it never stores a part as a value.
+const HeaderBatchPart = "Cleat-Batch-Part"
+
+// Errors of batch members that are sent in parts.
+var (
+	ErrBatchPartsHeld   = define(20032, 412, "a value this close to the size limit needs cluster format 10 in a transaction: upgrade all servers and finalize the upgrade")
+	ErrBatchPartInvalid = define(20033, 400, "invalid batch part: {reason}")
+)

@@ -1,0 +1,108 @@
+package jetstream
+
+import (
+	"strconv"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// Batch headers count against max_payload and max_msg_size, so an ordinary member cannot hold a value that is close to
+// either. Such a value is sent in parts (api.HeaderBatchPart) and stored as a bare member (stream.KindBareBatch). Both
+// limits then apply to the joined message, as they would to a plain put.
+
+// position is the place of a message in its batch.
+type position struct {
+	member       uint64
+	part         bool
+	offset, size uint64 // of a part, and of the value that it belongs to
+}
+
+// positionOf parses the header that numbers a batch message.
+func positionOf(header []byte) (at position, _ *api.Error) {
+	part := stream.HeaderValue(header, api.HeaderBatchPart)
+	if sequence := stream.HeaderValue(header, stream.HdrBatchSequence); sequence != nil || part == nil {
+		var err error
+		if at.member, err = strconv.ParseUint(string(sequence), 10, 64); err != nil {
+			return at, api.ErrAtomicSequenceMissing
+		}
+		return at, nil
+	}
+	fields := strings.Fields(string(part))
+	at.part = len(fields) == 3
+	for i, n := range []*uint64{&at.member, &at.offset, &at.size} {
+		if at.part {
+			var err error
+			*n, err = strconv.ParseUint(fields[i], 10, 32)
+			at.part = err == nil
+		}
+	}
+	if !at.part {
+		return at, api.ErrBatchPartInvalid.With(api.HeaderBatchPart + " must be SEQUENCE OFFSET SIZE")
+	}
+	return at, nil
+}
+
+// joined is the member whose parts are arriving.
+type joined struct {
+	subject string // "" if there is none
+	size    uint64
+	data    []byte
+}
+
+// expects reports whether a message at that position is the next one.
+func (j *joined) expects(subject string, at position) bool {
+	if j.subject == "" {
+		return at.offset == 0
+	}
+	return at.part && subject == j.subject && at.size == j.size && at.offset == uint64(len(j.data))
+}
+
+// checkPart validates a message that carries a part of a value.
+func (b *atomicBatches) checkPart(m *broker.Msg, at position, commit string) *api.Error {
+	limit := len(m.Header) + len(m.Data) // The limit of a relayed message's sender is not known.
+	if m.Client != nil {
+		limit = m.Client.PayloadMax()
+	}
+	switch end := at.offset + uint64(len(m.Data)); {
+	case !b.h.svc.cluster.Understands(meta.FormatBareMembers):
+		return api.ErrBatchPartsHeld
+	case end > at.size:
+		return api.ErrBatchPartInvalid.With("the part extends past the end of the value")
+	case commit != "" && end < at.size:
+		return api.ErrBatchPartInvalid.With("only the last part of a value can commit")
+	case at.size+uint64(stream.BareHeaderBytes(bareHeader(m.Header), b.h.stream.Config().Audits())) > uint64(limit):
+		return api.ErrMessageExceedsMaximum
+	}
+	return nil
+}
+
+// addPart buffers a part. The last part completes the member, and supplies its header.
+func (b *atomicBatch) addPart(m *broker.Msg, at position) {
+	j := &b.joining
+	j.subject, j.size, j.data = m.Subject, at.size, append(j.data, m.Data...)
+	if uint64(len(j.data)) == j.size {
+		b.members++
+		b.body, b.bare = stream.AppendMember(b.body, m.Subject, bareHeader(m.Header), j.data), true
+		*j = joined{}
+	}
+}
+
+// bareHeader returns the header of a part without the headers that address the batch.
+func bareHeader(header []byte) []byte {
+	for _, name := range []string{stream.HdrBatchID, stream.HdrBatchCommit, api.HeaderBatchPart, api.RequiredLevelHeader} {
+		header = stream.WithoutHeaders(header, name)
+	}
+	return header
+}
+
+// command returns the command that stores the batch.
+func (b *atomicBatch) command() []byte {
+	if b.bare {
+		return stream.EncodeBareBatch(b.body)
+	}
+	return stream.EncodeBatch(b.body)
+}
