@@ -15,7 +15,7 @@ import (
 func init() {
 	const (
 		name      = "delete by filter"
-		onlyMarks = "It stores only delete markers, at most one per stored key. Like any delete, it must work when storage is full."
+		onlyMarks = "A delete by filter stores at most one delete marker per key. Like any delete, it must work when storage is full."
 	)
 	exempt := exemptions(ofBatches, guardPayload, onlyMarks, guardMessageSize, onlyMarks)
 	for _, guard := range []string{"account max_file", "account max_mem", "server max_file", "server max_mem"} {

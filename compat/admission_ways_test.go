@@ -41,13 +41,13 @@ type wayIn struct {
 
 // Reasons why a guard does not apply.
 const (
-	noConnection = "The user was authenticated on one of the connections above when it configured this. The configuration outlives its credentials."
-	onConnection = "It arrives over one of the connections above, whose authentication and revocation apply."
-	noSubscriber = "Nothing is delivered to a subscriber. The right to read is a publish permission on the API, and is tested as such."
-	noStream     = "It creates no stream."
-	noConsumer   = "It creates no consumer."
-	noPayload    = "max_payload limits what a connection sends. This message was sent earlier, perhaps under another limit."
-	keptAsItWas  = "A backup is restored completely, because a stream may hold messages from before its max_msg_size was lowered."
+	noConnection = "The server acts on a user's earlier request, which was authenticated. Revoking that user does not undo the request."
+	onConnection = "The message arrives over a client, leaf or HTTP connection, which is already authenticated and can be revoked."
+	noSubscriber = "No subscriber receives the message. Reading a stream needs a publish permission on the API, which is tested."
+	noStream     = "This path cannot create a stream, so the limit on streams does not apply."
+	noConsumer   = "This path cannot create a consumer, so the limit on consumers does not apply."
+	noPayload    = "max_payload limits only the messages that a client sends. Here the server copies or restores an existing message."
+	keptAsItWas  = "A restore keeps oversized messages, because the stream may have stored them before its max_msg_size was lowered."
 )
 
 // exemptions returns reasons by guard, from pairs of guard and reason.
