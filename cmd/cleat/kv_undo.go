@@ -21,7 +21,8 @@ import (
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
-// retainFlags are the flags of add and edit for the retention window. They are stored as bucket metadata.
+// retainFlags are the flags of `kv add` and `kv edit` that set how long past revisions are retained. They are stored as
+// bucket metadata.
 type retainFlags struct {
 	set    *pflag.FlagSet
 	window time.Duration
@@ -34,7 +35,7 @@ func (f *retainFlags) addFlags(fs *pflag.FlagSet) {
 	fs.Var(cli.NewSize(&f.bytes, math.MaxInt64), "retain-bytes", "maximum size of the retained values (default 1GiB; unlimited on rocksdb)")
 }
 
-// apply returns the metadata with the changes that the flags ask for. The settings in was stay unless they are changed.
+// apply returns metadata updated by the flags. Settings that no flag changes keep their previous values, from was.
 func (f *retainFlags) apply(metadata, was map[string]string) map[string]string {
 	m := make(map[string]string)
 	for _, key := range []string{api.MetadataRetain, api.MetadataRetainBytes} {
@@ -110,7 +111,8 @@ func getAt(ctx context.Context, r *clientRun, bucket string, keys []string, at *
 	return err
 }
 
-// pastEntries returns the values that keys had at a moment, and warns of those that were erased since.
+// pastEntries returns the values that keys had at a past revision or time. It warns about values that have been erased
+// since.
 func pastEntries(ctx context.Context, past kvclient.Past, filter string, values bool) ([]jetstream.KeyValueEntry, error) {
 	found, erased, err := past.Entries(ctx, filter, values)
 	if len(erased) > 0 {
@@ -120,7 +122,7 @@ func pastEntries(ctx context.Context, past kvclient.Past, filter string, values 
 	return found, err
 }
 
-// listAt lists the keys of a bucket at a moment, in the order of their revisions or sorted.
+// listAt lists the keys that a bucket had at a past revision or time, either in revision order or sorted by name.
 func listAt(ctx context.Context, r *clientRun, bucket, filter string, f lsFlags) error {
 	found, err := pastEntries(ctx, kvclient.Past{Client: r.Client, Bucket: bucket, At: &f.at}, filter, f.verbose && f.values)
 	if err != nil {
@@ -130,7 +132,8 @@ func listAt(ctx context.Context, r *clientRun, bucket, filter string, f lsFlags)
 	return r.showList(bucket, project(found, newKeyRecord), f)
 }
 
-// entriesAt returns the values of the keys that match a pattern: at the moment if one was given, else the current ones.
+// entriesAt returns the values of the keys that match a pattern: their past values if --at was given, and otherwise
+// their current values.
 func entriesAt(ctx context.Context, r *clientRun, bucket, pattern string, at *kvclient.Moment) (map[string]jetstream.KeyValueEntry, error) {
 	if !at.Given() {
 		return r.Entries(ctx, bucket, pattern, false)

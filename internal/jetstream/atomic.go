@@ -17,7 +17,7 @@ const (
 	batchIDMax       = 64
 	batchesMax       = 50        // open batches per stream
 	batchesServerMax = 1000      // of one account on one server; see sharedPool
-	batchesBytesMax  = 256 << 20 // of their messages and those of fast batches
+	batchesBytesMax  = 256 << 20 // bytes buffered for atomic and fast batches together
 	batchIdleFor     = 10 * time.Second
 )
 
@@ -39,12 +39,14 @@ type atomicBatch struct {
 	joining joined
 	bare    bool // some member was sent in parts
 
-	// failed is why a message without a reply subject was refused. The batch then holds no messages, and stays only to
-	// report the cause to the next message that has one, which is usually the commit.
+	// failed is the error of a rejected message that had no reply subject, so the publisher could not be told. The
+	// batch is then emptied, and is kept only to return this error to the next message with a reply subject, usually
+	// the commit.
 	failed *api.Error
 }
 
-// take handles a message that belongs to a batch. If why is not nil, admission has rejected the message.
+// take handles a message of the atomic batch id. why is the error if ingest.admit has rejected the message, and
+// otherwise nil.
 func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 	one, refused, over := b.add(m, id, why)
 	switch {
@@ -67,8 +69,8 @@ func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 	}
 }
 
-// add appends a message to its batch, and returns the batch if the message commits it. over reports that a batch was
-// abandoned.
+// add appends a message to its batch, and returns the batch if the message commits it. over reports whether the batch
+// was abandoned because of this message.
 func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *atomicBatch, refused *api.Error, over bool) {
 	at, refused := positionOf(m.Header)
 	commit := string(stream.HeaderValue(m.Header, stream.HdrBatchCommit))

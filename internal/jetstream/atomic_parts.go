@@ -10,9 +10,9 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Batch headers count against max_payload and max_msg_size, so an ordinary member cannot hold a value that is close to
-// either. Such a value is sent in parts (api.HeaderBatchPart) and stored as a bare member (stream.KindBareBatch). Both
-// limits then apply to the joined message, as they would to a plain put.
+// Batch headers count against max_payload and max_msg_size, so an ordinary batch message cannot hold a value that is
+// close to either limit. Such a value is sent in parts (api.HeaderBatchPart) and stored without the batch headers
+// (stream.KindBareBatch). Both limits then apply to the reassembled message, as they would to a plain put.
 
 // position is the place of a message in its batch.
 type position struct {
@@ -46,7 +46,7 @@ func positionOf(header []byte) (at position, _ *api.Error) {
 	return at, nil
 }
 
-// joined is the member whose parts are arriving.
+// joined is a batch message whose value is too large to send at once, and is being reassembled from its parts.
 type joined struct {
 	subject string // "" if there is none
 	size    uint64
@@ -80,7 +80,7 @@ func (b *atomicBatches) checkPart(m *broker.Msg, at position, commit string) *ap
 	return nil
 }
 
-// addPart buffers a part. The last part completes the member, and supplies its header.
+// addPart buffers one part of a large value. The last part completes the message and supplies its header.
 func (b *atomicBatch) addPart(m *broker.Msg, at position) {
 	j := &b.joining
 	j.subject, j.size, j.data = m.Subject, at.size, append(j.data, m.Data...)

@@ -154,7 +154,7 @@ func (c *conn) authenticate(connect *wire.LeafConnectJSON) error {
 	return nil
 }
 
-// admit establishes an authenticated connection and sends the remote its account and permissions.
+// admit completes the handshake of an authenticated connection, and sends the remote its account and permissions.
 func (c *conn) admit(connect *wire.LeafConnectJSON) {
 	o, id := c.svc.options(), c.identity.Load()
 	c.remoteName, c.remoteDomain, c.remoteAccount = connect.Name, connect.Domain, connect.RemoteAccount

@@ -179,7 +179,8 @@ func (c *conn) readOp(op *wire.LeafOp) (n int, err error) {
 // discard removes the first n bytes from the buffer.
 func (c *conn) discard(n int) { c.buffered = copy(c.buf, c.buf[n:c.buffered]) }
 
-// fill reads at least one byte. The buffer grows with the data received, so announcing a large message costs nothing.
+// fill reads at least one byte. The buffer grows only as data arrives, so a peer cannot make the server allocate memory
+// just by declaring a large message size.
 func (c *conn) fill(need int) error {
 	if c.buffered == len(c.buf) {
 		bigger := make([]byte, max(bufferMin, min(need, 4*len(c.buf)), len(c.buf)+1))
@@ -193,7 +194,8 @@ func (c *conn) fill(need int) error {
 	}
 	c.pinger.active.Store(true)
 	if c.writing.Load() && !c.closing() {
-		// The remote is alive, so a blocked write means a slow link. PendingMax still bounds the backlog.
+		// Extend the write deadline. The remote has just sent data, so a blocked write means a slow link, not a dead
+		// peer. PendingMax still bounds the backlog.
 		_ = c.raw.SetWriteDeadline(time.Now().Add(c.svc.options().WriteDeadline))
 	}
 	return nil
@@ -277,7 +279,7 @@ func (c *conn) sendNow(line string) {
 	c.client.Flush()
 }
 
-// Offer implements broker.Conn. It accepts nothing, because the writer goroutine does all writes.
+// Offer implements broker.Conn. It declines to write directly, because the writer goroutine does all writes.
 func (c *conn) Offer([]byte) (int, bool, error) { return 0, false, nil }
 
 // StartWriter implements broker.Conn. The reader goroutine is still running, so adding to the wait group is safe.
@@ -285,7 +287,8 @@ func (c *conn) StartWriter() {
 	c.svc.running.Go(func() { c.client.Drain(c.write) })
 }
 
-// writeChunk is the amount that must be written within one write deadline, which is thus independent of message size.
+// writeChunk is how many bytes must be written within one write deadline. Larger messages are written in chunks, so
+// that their size does not cause a timeout.
 const writeChunk = 64 << 10
 
 func (c *conn) write(p []byte) error {
@@ -364,7 +367,7 @@ func (c *conn) cleanup(err error) {
 	}
 	c.remoteSubs.removeAll()
 	c.client.Close()
-	c.client.Finish() // Leads to Flushed or Abort, either of which ends the copy below.
+	c.client.Finish() // This calls Flushed or Abort later, either of which ends the copy below.
 	_, _ = io.Copy(io.Discard, c.raw)
 	c.raw.Close()
 	c.svc.remove(c, reason)

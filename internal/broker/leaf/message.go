@@ -14,7 +14,8 @@ func (c *conn) receive(op *wire.LeafOp) {
 	c.inMsgs.Add(1)
 	c.inBytes.Add(int64(len(op.Header) + len(op.Data)))
 	m := broker.Arrival{To: string(op.Subject), Header: op.Header, Data: op.Data}
-	// A weighted mapping is random, so the permission check and the routing must share one result.
+	// Resolve the subject mapping once. A weighted mapping picks a random destination, and the permission check and the
+	// routing must use the same one.
 	if m.Resolved = c.client.Account().Resolve(m.To); m.Resolved == "" {
 		return
 	}
@@ -39,8 +40,8 @@ func (c *conn) receive(op *wire.LeafOp) {
 func (c *conn) route(out *broker.Batch, m *broker.Arrival) bool {
 	queue := c.clusterQueue()
 	if i := slices.Index(m.Queues, queue); i >= 0 && c.entry != nil && !c.entry.active() {
-		// This connection is no longer the entry, so storing the message could reorder it with writes through the new
-		// entry.
+		// Another connection may now carry the hub's writes into this cluster. Do not store this message, because it
+		// could be reordered with those writes.
 		m.Queues = slices.Delete(m.Queues, i, i+1)
 	}
 	if len(m.Header) > 0 && c.client.Asks(m.Header) {

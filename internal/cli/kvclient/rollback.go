@@ -19,7 +19,8 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
-// Bounds of one transaction of a rollback. They are the server's, which counts subjects and headers too.
+// Size limits for each transaction that a rollback writes. They match the server's limits, which count subjects and
+// headers as well as values.
 const (
 	rollbackChangesMax = 1000
 	rollbackBytesMax   = 16 << 20
@@ -37,10 +38,10 @@ type Rollback struct {
 	config *jetstream.StreamConfig
 }
 
-// SkippedKey is a key that differs from its earlier state and is left alone.
+// SkippedKey is a key that a rollback does not restore, although it differs from its earlier state.
 type SkippedKey struct{ Key, Reason string }
 
-// PlanRollback compares the keys that match a filter with their state at the moment.
+// PlanRollback returns the changes that restore the keys matching a filter to their state at c.At.
 func (c Past) PlanRollback(ctx context.Context, filter string) (*Rollback, error) {
 	b, err := c.open(ctx)
 	if err != nil {
@@ -66,7 +67,7 @@ func (c Past) PlanRollback(ctx context.Context, filter string) (*Rollback, error
 
 // plan computes the changes.
 func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Rollback {
-	// A write without a TTL would get the TTL of the value that it replaces.
+	// With keep_ttl, a write without a TTL inherits the TTL of the value that it replaces.
 	inherits := cfg.Metadata[api.MetadataKeepTTL] == "true" && cfg.MaxAge == 0
 	ephemeral := (&api.StreamConfig{Metadata: cfg.Metadata}).EphemeralFilters()
 	pairs := make(map[string][2]*api.PastEntry, len(now))
@@ -149,7 +150,7 @@ func (c Past) explainRoll(err error, large []member) error {
 	var refused *jetstream.APIError
 	switch {
 	case cli.IsWrongSequence(err):
-		return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("a key of %s changed after the preview", c.Bucket)}
+		return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("a key of %s changed after the rollback was previewed", c.Bucket)}
 	case len(large) == 0 || !errors.As(err, &refused):
 		return Explain(err, c.Bucket, "")
 	}
@@ -159,7 +160,8 @@ func (c Past) explainRoll(err error, large []member) error {
 	switch uint16(refused.ErrorCode) {
 	case api.ErrMessageExceedsMaximum.ErrCode:
 		e.Hints = []string{"it exceeds the bucket's --max-value-size or the server's max_payload; raise the limit, or use a filter that excludes the key"}
-	// A server of an earlier release misses the sequence in a part, and then finds a gap in the batch.
+	// An older server rejects a value that is sent in parts, either for lacking a batch sequence or as a gap in the
+	// batch.
 	case api.ErrBatchPartsHeld.ErrCode, api.ErrAtomicSequenceMissing.ErrCode, api.ErrAtomicIncomplete.ErrCode:
 		e.Err = fmt.Errorf("%w: %s", e.Err, refused.Description)
 		e.Hints = []string{"a value within about 150 bytes of the size limit needs cluster format 10; check the format: cleat cluster upgrade status",
@@ -170,7 +172,7 @@ func (c Past) explainRoll(err error, large []member) error {
 	return e
 }
 
-// batch returns the messages of the first changes that fit one transaction.
+// batch returns the messages for as many leading changes as fit into one transaction.
 func (plan *Rollback) batch(changes []Change) (batch []member, err error) {
 	size := 0
 	for _, change := range changes[:min(len(changes), rollbackChangesMax)] {
@@ -199,7 +201,7 @@ func (plan *Rollback) step(change Change) (Step, error) {
 		step.ttl = "never"
 	} else if ttl > 0 { // The value keeps its deadline, rounded up to a second.
 		if ttl -= time.Since(plan.made); ttl <= 0 {
-			return step, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("the earlier value of %s expired after the preview", change.Key)}
+			return step, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("the earlier value of %s expired after the rollback was previewed", change.Key)}
 		}
 		step.ttl = strconv.FormatInt(int64((ttl+time.Second-1)/time.Second), 10)
 	}

@@ -166,7 +166,8 @@ func (c Client) sendBatch(ctx context.Context, messages []*nats.Msg) (uint64, er
 	return ack.Seq, err
 }
 
-// explainTransaction finds the lines whose preconditions failed.
+// explainTransaction turns the error of a rejected transaction into one that names the input lines whose preconditions
+// failed.
 func explainTransaction(ctx context.Context, store jetstream.KeyValue, steps []Step, cause error) error {
 	e := &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("nothing was changed: %w", cause)}
 	for _, s := range steps {

@@ -2,8 +2,8 @@ package kvclient
 
 import "slices"
 
-// checkSuffix is the suffix of the reserved key that carries a revision check when none of the transaction's changes
-// can.
+// checkSuffix is the suffix of a reserved key. A transaction writes a delete marker to that key if it has a revision
+// check but no other write to attach the check to; see members.
 const checkSuffix = "._cleat.check"
 
 // member is one message of an atomic batch.
@@ -12,12 +12,12 @@ type member struct {
 	about string // the key that Step.revision refers to, if it is not Step.key
 }
 
-// members turns steps into messages, and returns how many of them are changes that the user asked for.
+// members converts the steps of a transaction to messages. changes is the number of messages that the user asked for.
 //
-// A message carries one expected revision, which may be that of another key. Each check step is therefore attached to a
-// change that has no condition of its own. The server rejects a condition on a key that an earlier message of the batch
-// writes, so that change must not come after the checked key's first change. If no change qualifies, a delete marker on
-// a reserved key carries the check.
+// A check step writes nothing, so its condition must travel in another message. Each message can carry one expected
+// revision, for any key, so the check is attached to a write that has no condition of its own. That write must not come
+// after the first write to the checked key, because the server rejects a condition on a key that the batch has already
+// written. If no write qualifies, a delete marker on a reserved key is added to carry the check.
 func members(steps []Step) (all []member, changes int) {
 	for _, s := range steps {
 		if s.op != "check" {

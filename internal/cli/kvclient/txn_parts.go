@@ -22,7 +22,8 @@ func (c Client) fits(m *nats.Msg, cfg *jetstream.StreamConfig) bool {
 	return int64(size) <= c.Conn.MaxPayload() && (cfg.MaxMsgSize <= 0 || size-free <= int(cfg.MaxMsgSize))
 }
 
-// split turns a member of a batch into parts, so that its batch headers do not count against the size limits.
+// split divides the value of a batch message over several messages. The server reassembles them, and does not count the
+// batch headers against the size limits.
 func (c Client) split(m *nats.Msg) (parts []*nats.Msg) {
 	room := max(1, int(c.Conn.MaxPayload())-(m.Size()-len(m.Subject)-len(m.Data))-partHeaderMax)
 	for offset := 0; offset < len(m.Data) || len(parts) == 0; offset += room {
