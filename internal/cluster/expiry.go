@@ -218,7 +218,7 @@ func (s *Stream) drain(command []byte, done func(error)) {
 		var asked uint64 // the Raft id of the leader that has the latest attempt; 0 while it waits for one
 		attempt := func() {
 			attempts, running, asked = attempts+1, running+1, s.status().Leader
-			s.c.wg.Go(func() { outcomes <- s.drainOnce(command) })
+			s.c.wg.Go(func() { outcomes <- drainOnce(s, command) })
 		}
 		for attempt(); ; {
 			elected := s.expiry.nextLeader()
@@ -243,8 +243,8 @@ func (s *Stream) drain(command []byte, done func(error)) {
 	})
 }
 
-// drainOnce is one attempt of drain.
-func (s *Stream) drainOnce(command []byte) error {
+// drainOnce is one attempt of Stream.drain.
+func drainOnce(s *Stream, command []byte) error {
 	defer env{s.c}.TurnEnd()
 	for {
 		r, err := s.commit(command)
