@@ -93,7 +93,7 @@ func (s *Stream) writeOf(p *stream.Proposal) quota.Write {
 	return w
 }
 
-// grown returns by how much a command has changed the size of a replica.
+// grown returns the bytes by which a completed command has changed the size of one replica.
 func (s *Stream) grown(c quota.Charge, result any, err error) int64 {
 	r, _ := result.(*stream.Result)
 	m := s.Machine()
@@ -144,7 +144,8 @@ func (s *Stream) deletes(p *stream.Proposal) bool {
 	})
 }
 
-// hide counts a delete marker for the message at seq, and reports whether the count is still within hiddenMax.
+// hide counts a delete marker that is admitted over quota for the message at seq. It reports whether that message has
+// had at most hiddenMax such markers.
 func (a *admission) hide(seq uint64) bool {
 	h := &a.hidden
 	h.Lock()

@@ -81,8 +81,8 @@ func (c *clusterClock) latest() int64 {
 	return latest
 }
 
-// settled reports whether the result of now may be used to timestamp commands. A server that has just started may have
-// a wrong clock and no peer to compare it with.
+// settled reports whether the cluster clock may be used to timestamp commands. It is false just after a start, because
+// the local clock may be wrong and has not been compared with a peer's yet.
 func (c *clusterClock) settled() bool {
 	return c.compared.Load() || time.Since(c.epoch) > clockAloneAfter
 }

@@ -192,7 +192,8 @@ func (s *Stream) expire(read func(error)) {
 	})
 }
 
-// readAfter completes a read once the local replica has applied the expiry that it waited for.
+// readAfter completes a read that waited for expired messages to be removed. err is the result of that removal. It
+// first waits until the local replica has applied it.
 func (s *Stream) readAfter(err error, read func(error)) {
 	if err != nil {
 		read(ErrUnavailable)

@@ -111,8 +111,8 @@ func (d *quorumDiagnoser) departed(server uint64) bool {
 	return d.host.Meta().Departed(server, d.peers.isUp)
 }
 
-// lostLocalMembers returns reports for members that this server has lost but that are still voters, because their
-// replacement cannot be committed without a quorum.
+// lostLocalMembers returns log reports for this server's lost replicas that are still voters. They remain voters
+// because their replacement cannot be committed without a quorum.
 func (d *quorumDiagnoser) lostLocalMembers(s *Stream) (all []replica.Remains) {
 	a := s.Assignment()
 	self, _ := a.On(d.host.id.server)

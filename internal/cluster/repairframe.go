@@ -20,7 +20,8 @@ type repairFrame struct {
 
 	// Remains is the member's log report for a leaderless group; see quorumloss.go.
 	Remains *replica.Remains `json:"remains,omitempty"`
-	// Poll requests or returns a member's view of an in-memory stream; see stranded.go.
+	// Poll requests or returns a member's Raft membership and log position, to decide whether an in-memory stream can
+	// regain a quorum; see stranded.go.
 	Poll *pollFrame `json:"poll,omitempty"`
 
 	Answer  bool        `json:"answer,omitempty"`

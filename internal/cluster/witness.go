@@ -79,8 +79,8 @@ func newWitness(c *Cluster) *witness {
 	return w
 }
 
-// load reads the peer progress that earlier runs recorded, before the first handshake. If the file is lost, only
-// evidence of rollbacks is lost.
+// load reads the peers' log progress that earlier runs of this server have saved. It runs before the first handshake. A
+// missing file is harmless, except that a peer's disk rollback may then go undetected.
 func (w *witness) load() {
 	recent, _ := w.c.Kept(seenFile)
 	sealed, _ := readFile(w.c.opts.FS, filepath.Join(w.c.opts.Dir, copiesDir, seenFile))

@@ -52,8 +52,9 @@ func (g *Member) claim(r *replica.Replica) (every time.Duration) {
 	return trustedEvery
 }
 
-// firstDiffering returns the first member that differs from the chosen one, once all have reported. Members are replaced
-// one at a time, because a member cannot vote while it is being replaced.
+// firstDiffering returns the first member whose digest differs from that of the replica that an operator chose, once
+// all members have reported. Members are replaced one at a time, because a member cannot vote while it is being
+// replaced.
 func firstDiffering(sums map[uint64]string, chosen uint64, members int) []uint64 {
 	right, ok := sums[chosen]
 	if !ok || len(sums) < members {

@@ -87,8 +87,9 @@ func findDivergence(self uint64, members []uint64, all map[uint64]*Position) (p 
 	return p
 }
 
-// votersAmong returns the members that count toward a majority. In a group of up to meta.VotersMax, all members vote.
-// Only the meta group can be larger; the result is nil until its voters are known.
+// votersAmong returns the members that count toward a majority. In a group of up to meta.VotersMax members, all of them
+// vote. Only the meta group can be larger. For it, the result is nil until the members' reports show which of them
+// vote.
 func votersAmong(members []uint64, all map[uint64]*Position) []uint64 {
 	if len(members) <= meta.VotersMax {
 		return members

@@ -120,7 +120,7 @@ func (e *sentEpoch) done(epoch uint64, stored int64, over bool) (last bool) {
 	return e.count.Add(-1) == 0
 }
 
-// due reports whether an epoch for term may start immediately; see epochMin.
+// due reports whether commands may be redirected to the leader of term immediately; see epochMin.
 func (e *sentEpoch) due(term uint64, now time.Time) bool {
 	e.Lock()
 	defer e.Unlock()

@@ -81,8 +81,8 @@ func (s *inbound) propose(p stream.Proposal) error {
 	return rt.group.Propose(s.term, p, s)
 }
 
-// relay sends the command to the leader with its original header, so that the leader can enforce the sender's order
-// whichever path its commands take.
+// relay passes another server's command on to the leader. It keeps the original header, so that the leader can keep the
+// sender's commands in order even if they take different paths.
 func (s *inbound) relay(p stream.Proposal) error {
 	h := s.commandHeader
 	h.unreached = 0

@@ -94,7 +94,8 @@ func (rt *Route) LeaderChanged() { rt.queue.flush() }
 // Close refuses the commands that are waiting for a leader, and any that would have to wait later.
 func (rt *Route) Close() { rt.queue.close() }
 
-// InTerm marks the waiter of a command that must not go to another leader.
+// InTerm marks the waiter of a command that is valid only in the current term, and so must fail instead of being passed
+// to the next leader.
 type InTerm struct{ replica.Waiter }
 
 // Requeue takes the commands that the local replica returns unproposed; see replica.Config.Requeue. Local commands wait

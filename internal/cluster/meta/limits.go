@@ -66,7 +66,7 @@ func (t tiers) total(old *api.StreamConfig, storage api.StorageKind, weight func
 
 func times(n *big.Int, by int) *big.Int { return new(big.Int).Mul(n, big.NewInt(int64(by))) }
 
-// exceeds reports whether the given copies of a size, added to the reserved bytes, exceed the limit.
+// exceeds reports whether reserved + bytes*copies is above the limit. A negative limit means no limit.
 func exceeds(limit int64, reserved *big.Int, bytes int64, copies int) bool {
 	return limit >= 0 && new(big.Int).Add(reserved, times(big.NewInt(bytes), copies)).Cmp(big.NewInt(limit)) > 0
 }

@@ -16,8 +16,8 @@ type Refound struct {
 	Epoch   uint64 `json:"epoch"`
 }
 
-// memoryLost records the loss of a member of an in-memory stream, including one that is being removed but may still
-// vote.
+// memoryLost records that a replica of an in-memory stream is lost. That includes a replica that is being removed from
+// the group, because it may still be a voter.
 func (m *Machine) memoryLost(tx storage.Tx, c *ReplicaLost) *Result {
 	old := m.mu.streams[Key{c.Account, c.Name}]
 	if old == nil || old.Group != c.Group {
@@ -84,8 +84,8 @@ func (m *Machine) recordEarlier(old, s *Stream) {
 // Only the group knows that, so the caller must first make sure that it has no leader.
 //
 // The usual ReplicaLost reports are not enough to cause a reset: no server reports a replica on a removed server, and
-// the report of a replica that a plan removes is not counted. The commands therefore report the remaining replicas as
-// lost too, which all releases apply in the same way.
+// the report of a replica that is being moved away is not counted. The returned commands therefore report the remaining
+// replicas as lost too, which all releases apply in the same way.
 func (m *Machine) Stranded(s *Stream, lost uint64, up func(server uint64) bool) (reports []*ReplicaLost) {
 	if s.Config.Storage != api.MemoryStorage {
 		return nil

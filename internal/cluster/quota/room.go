@@ -4,11 +4,11 @@
 //	max_mem and max_file       the Ledger  charged by the leader
 //	the free space of the disk the Ledger  charged by the leader
 //
-// Each is a balance that writes draw on and that a periodic count corrects. A write that overdraws one is refused. Commands
-// that store nothing always pass, and the caller exempts the markers that delete keys. A follower stores whatever was
-// committed.
+// Each limit is a balance that writes reduce, and that a periodic measurement of the actual usage (a "count") corrects.
+// A write that would overdraw a balance is refused. Commands that store nothing always pass, and the caller exempts
+// delete markers. A follower stores everything that was committed, regardless of the limits.
 //
-// The package has no goroutine: its callers say when to count.
+// The package starts no goroutine; its callers decide when to count.
 package quota
 
 import (

@@ -99,8 +99,8 @@ func (a *Account) Hold(w Write, bytes int, run func(Pass)) bool {
 	return true
 }
 
-// Release runs the held commands that fit in the window, or all of them if the queue has stalled. It is called after
-// each count, and periodically.
+// Release runs the waiting commands that now fit in the quota window, or all of them if the queue has stalled. It is
+// called after each count of the account's usage, and periodically.
 func (a *Account) Release() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
