@@ -1,6 +1,8 @@
 package api
 
 import (
+	"encoding/binary"
+	"encoding/hex"
 	"fmt"
 	"strconv"
 	"strings"
@@ -88,7 +90,15 @@ func ValidLeaseTTL(ttl time.Duration) bool {
 // LeaseID returns the id of a lease. It contains the TTL, so that a restore can rebuild the lease from the header of
 // any of its keys.
 func LeaseID(random uint64, ttl time.Duration) string {
-	return fmt.Sprintf("%016x-%ds", random, ttl/time.Second)
+	return string(appendLeaseID(nil, random, ttl))
+}
+
+// appendLeaseID appends an id such as 00c0ffee00c0ffee-10s. It avoids fmt, because every renewal parses an id.
+func appendLeaseID(b []byte, random uint64, ttl time.Duration) []byte {
+	var raw [8]byte
+	binary.BigEndian.PutUint64(raw[:], random)
+	b = append(hex.AppendEncode(b, raw[:]), '-')
+	return append(strconv.AppendInt(b, int64(ttl/time.Second), 10), 's')
 }
 
 // ParseLeaseID returns the TTL in an id that LeaseID made.
@@ -97,7 +107,8 @@ func ParseLeaseID(id string) (ttl time.Duration, ok bool) {
 	random, _ := strconv.ParseUint(digits, 16, 64) // A malformed part fails the comparison below.
 	n, _ := strconv.ParseUint(strings.TrimSuffix(seconds, "s"), 10, 32)
 	ttl = time.Duration(n) * time.Second
-	return ttl, ValidLeaseTTL(ttl) && id == LeaseID(random, ttl)
+	var canonical [32]byte
+	return ttl, ValidLeaseTTL(ttl) && id == string(appendLeaseID(canonical[:0], random, ttl))
 }
 
 const sessionPrefix = "session-"

@@ -1,5 +1,10 @@
 // Command renewals measures what lease renewals cost three servers. Each lease has one key, and is renewed at a fixed
-// interval over one of many connections. The renewals are spread evenly in time, as those of independent holders are.
+// interval over one of many connections. It prints three results:
+//
+//   - spread: the renewals are spread evenly in time, as those of independent holders are.
+//   - per connection: each connection renews all of its leases together, as a process with one timer does.
+//   - baseline: plain publishes without a subscriber, spread evenly. This is the cost of waking a server and reading
+//     one message, which no renewal can avoid.
 //
 //	go run ./test/renewals -leases 10000 -every 3s
 package main
@@ -27,7 +32,7 @@ var (
 	leases      = flag.Int("leases", 10000, "number of leases")
 	every       = flag.Duration("every", 3*time.Second, "interval between two renewals of a lease")
 	connections = flag.Int("connections", 30, "number of client connections, spread over the servers")
-	during      = flag.Duration("for", 15*time.Second, "length of the measurement")
+	during      = flag.Duration("for", 15*time.Second, "length of each measurement")
 )
 
 const (
@@ -70,22 +75,53 @@ func run() (err error) {
 	if err != nil {
 		return err
 	}
-	if _, err := renew(conns, ids, settle); err != nil {
+	if _, err := renew(conns, ids, 1, settle); err != nil {
 		return err
 	}
+	renewals := func(burst int) func() (string, error) {
+		return func() (string, error) {
+			latencies, err := renew(conns, ids, burst, *during)
+			if err != nil {
+				return "", err
+			}
+			slices.Sort(latencies)
+			n := len(latencies)
+			return fmt.Sprintf("%d renewals, latency p50 %s, p99 %s", n,
+				latencies[n/2].Round(100*time.Microsecond), latencies[n*99/100].Round(100*time.Microsecond)), nil
+		}
+	}
+	return errors.Join(
+		measure(servers, "spread", renewals(1)),
+		measure(servers, "per connection", renewals(max(1, len(ids)/len(conns)))),
+		measure(servers, "baseline", func() (string, error) { return publish(conns) }),
+	)
+}
+
+// measure prints what a load costs all servers together, followed by the load's own summary.
+func measure(servers []*process.Server, name string, load func() (string, error)) error {
 	cpu, written := usage(servers)
 	began := time.Now()
-	latencies, err := renew(conns, ids, *during)
+	summary, err := load()
 	if err != nil {
-		return err
+		return fmt.Errorf("%s: %w", name, err)
 	}
 	cpuAfter, writtenAfter := usage(servers)
-	slices.Sort(latencies)
-	n := len(latencies)
-	fmt.Printf("%d renewals over %d connections: %.1f %% of a core on all servers together, %d bytes written to disk, latency p50 %s, p99 %s\n",
-		n, len(conns), 100*(cpuAfter-cpu).Seconds()/time.Since(began).Seconds(), writtenAfter-written,
-		latencies[n/2].Round(100*time.Microsecond), latencies[n*99/100].Round(100*time.Microsecond))
+	fmt.Printf("%-15s %4.1f %% of a core, %d bytes written to disk; %s\n",
+		name, 100*(cpuAfter-cpu).Seconds()/time.Since(began).Seconds(), writtenAfter-written, summary)
 	return nil
+}
+
+// publish sends empty messages that have no subscriber, at the rate of the renewals.
+func publish(conns []*nats.Conn) (string, error) {
+	gap, began := *every/time.Duration(*leases), time.Now()
+	count := int(*during / gap)
+	for n := range count {
+		time.Sleep(time.Until(began.Add(time.Duration(n) * gap)))
+		if err := conns[n%len(conns)].Publish("nobody", nil); err != nil {
+			return "", err
+		}
+	}
+	return fmt.Sprint(count, " publishes"), nil
 }
 
 func usage(servers []*process.Server) (cpu time.Duration, written int64) {
@@ -147,9 +183,11 @@ func grantOne(nc *nats.Conn, i int) (string, error) {
 	return id, request(&nats.Msg{Subject: fmt.Sprint("$KV.", bucket, ".k", i), Header: nats.Header{"Cleat-Lease": {id}}})
 }
 
-// renew renews the leases in turn without waiting for replies, and returns the latency of each renewal.
-func renew(conns []*nats.Conn, ids []string, span time.Duration) ([]time.Duration, error) {
+// renew renews the leases in turn without waiting for replies, and returns the latency of each renewal. A connection
+// sends burst renewals at a time.
+func renew(conns []*nats.Conn, ids []string, burst int, span time.Duration) ([]time.Duration, error) {
 	gap := *every / time.Duration(len(ids))
+	due := func(n int) time.Duration { return time.Duration(n-n%burst) * gap }
 	latencies, began := make([]time.Duration, span/gap), time.Now()
 	replies := make(chan error, len(latencies))
 	inboxes := make([]string, len(conns))
@@ -157,7 +195,7 @@ func renew(conns []*nats.Conn, ids []string, span time.Duration) ([]time.Duratio
 		inbox := nats.NewInbox() + "."
 		sub, err := nc.Subscribe(inbox+"*", func(m *nats.Msg) {
 			n, err := strconv.Atoi(m.Subject[len(inbox):])
-			if latencies[n] = time.Since(began) - time.Duration(n)*gap; !bytes.Contains(m.Data, []byte(`"remaining"`)) {
+			if latencies[n] = time.Since(began) - due(n); !bytes.Contains(m.Data, []byte(`"remaining"`)) {
 				err = fmt.Errorf("a renewal failed: %s", m.Data)
 			}
 			replies <- err
@@ -169,8 +207,8 @@ func renew(conns []*nats.Conn, ids []string, span time.Duration) ([]time.Duratio
 		inboxes[i] = inbox
 	}
 	for n := range latencies {
-		time.Sleep(time.Until(began.Add(time.Duration(n) * gap)))
-		c := n % len(conns)
+		time.Sleep(time.Until(began.Add(due(n))))
+		c := n / burst % len(conns)
 		if err := conns[c].PublishRequest("$JS.API.CLEAT.LEASE.RENEW."+bucket+"."+ids[n%len(ids)], inboxes[c]+strconv.Itoa(n), nil); err != nil {
 			return nil, err
 		}
