@@ -151,18 +151,29 @@ func (g *Member) lastEntries(index uint64) (term, first, sum uint64) {
 		return 0, 0, 0
 	}
 	st, _ := g.checker.log.State(g.id)
-	first = max(st.First, index-min(index, summedEntries-1))
-	for first < index {
+	first, err = suffixWithin(max(st.First, index-min(index, summedEntries-1)), index, func(first uint64) (int, error) {
 		entries, err := g.checker.log.Entries(nil, g.id, first, index+1, summedBytes)
-		if err != nil || len(entries) == 0 {
-			return term, 0, 0
-		}
-		if entries[len(entries)-1].Index == index {
-			break
-		}
-		first = min(index, first+uint64(len(entries))) // The entries are large; the later ones suffice.
+		return len(entries), err
+	})
+	if err != nil {
+		return term, 0, 0
 	}
 	return term, first, g.sum(first, index)
+}
+
+// suffixWithin returns the start of a suffix of the entries [first, last] that fits into a byte limit, or last. fit
+// reads the entries from an index on, and returns how many fit. The suffix at least halves after each attempt, because
+// walking through large entries would read megabytes from disk for every report.
+func suffixWithin(first, last uint64, fit func(first uint64) (int, error)) (uint64, error) {
+	for first < last {
+		n, err := fit(first)
+		count := last - first + 1
+		if err != nil || uint64(n) == count {
+			return first, err
+		}
+		first = last + 1 - max(1, min(uint64(n), count/2))
+	}
+	return first, nil
 }
 
 // sum checksums the log entries from first to last. It returns 0 if any is missing.
