@@ -115,7 +115,7 @@ func (x *Index) AuxRange(prefix string, fn func(string, []byte) bool) { x.AuxFro
 
 // AuxFrom is AuxRange for the keys at or above from.
 func (x *Index) AuxFrom(prefix, from string, fn func(string, []byte) bool) {
-	x.aux.t.Ascend(auxItem{key: max(prefix, from)}, func(it auxItem) bool {
+	x.aux.t.Ascend(newAuxItem(max(prefix, from), nil), func(it auxItem) bool {
 		return strings.HasPrefix(it.key, prefix) && fn(it.key, it.value)
 	})
 }
