@@ -14,7 +14,6 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/cleatkv/cleat/test/process"
@@ -103,6 +102,10 @@ func loads() []load {
 
 func main() {
 	flag.Parse()
+	run := run
+	if *noiseFor != "" {
+		run = makeNoise
+	}
 	if err := run(); err != nil {
 		fmt.Fprintln(os.Stderr, "tenants:", err)
 		os.Exit(1)
@@ -146,25 +149,13 @@ func measure(l load) (err error) {
 		return err
 	}
 
-	ctx, stop := context.WithTimeout(context.Background(), *span)
-	var noise sync.WaitGroup
-	defer noise.Wait()
-	defer stop()
-	for i := 0; i < *clients && (l.subject != "" || l.run != nil); i++ {
-		nc, err := nats.Connect(all[i%len(all)].URL(), nats.UserInfo("noisy", "pw"), nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {}))
-		if err != nil {
-			return err
-		}
-		noise.Go(func() {
-			defer nc.Close()
-			if l.run != nil {
-				l.run(ctx, nc)
-			}
-			for ctx.Err() == nil {
-				_, _ = nc.RequestMsgWithContext(ctx, &nats.Msg{Subject: l.subject, Header: l.header, Data: l.body})
-			}
-		})
+	stopNoise, err := startNoise(l, all)
+	if err != nil {
+		return err
 	}
+	defer func() { err = errors.Join(err, stopNoise()) }()
+	ctx, stop := context.WithTimeout(context.Background(), *span)
+	defer stop()
 	puts, gets, err := probe(ctx, bucket)
 	if err != nil {
 		return err
