@@ -2,11 +2,13 @@
 // interval over one of many connections. It prints three results:
 //
 //   - spread: the renewals are spread evenly in time, as those of independent holders are.
+//
 //   - per connection: each connection renews all of its leases together, as a process with one timer does.
+//
 //   - baseline: plain publishes without a subscriber, spread evenly. This is the cost of waking a server and reading
 //     one message, which no renewal can avoid.
 //
-//	go run ./test/renewals -leases 10000 -every 3s
+//     go run ./test/renewals -leases 10000 -every 3s
 package main
 
 import (
