@@ -111,6 +111,8 @@ func control(servers []*process.Server) http.Handler {
 	mux.HandleFunc("/kill", do(func(s *process.Server) error { s.Kill(); return nil }))
 	mux.HandleFunc("/start", do((*process.Server).Start))
 	mux.HandleFunc("/mistakes", do(func(s *process.Server) error { return makeMistakes(s.URL()) }))
+	mux.HandleFunc("/overwrite-large", do(func(s *process.Server) error { return withLargeValue(s.URL(), overwriteLarge) }))
+	mux.HandleFunc("/check-large", do(func(s *process.Server) error { return withLargeValue(s.URL(), checkLarge) }))
 	filled := make(chan error, 1)
 	mux.HandleFunc("/fill", do(func(s *process.Server) error {
 		go func() { filled <- fill(s.URL()) }()
@@ -150,6 +152,38 @@ func makeMistakes(url string) error {
 	err = errors.Join(err, put("db.host", "db1"), put("db.port", "5432"), put("token", "secret"))
 	_, wrong := js.PublishMsg(ctx, &nats.Msg{Subject: "$KV.config.db.host", Data: []byte("wrong"), Header: nats.Header{"Cleat-Message": {"<b>migration</b>"}}})
 	return errors.Join(err, wrong, kv.Delete(ctx, "db.port"), kv.Purge(ctx, "token"), put("stray", "1"))
+}
+
+// withLargeValue calls f with the bucket of makeMistakes and a value of max_payload bytes.
+func withLargeValue(url string, f func(kv nats.KeyValue, value []byte) error) error {
+	nc, err := nats.Connect(url, nats.UserInfo("bob", "pw-bob"))
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	js, err := nc.JetStream(nats.MaxWait(time.Minute))
+	if err != nil {
+		return err
+	}
+	kv, err := js.KeyValue("config")
+	if err != nil {
+		return err
+	}
+	return f(kv, bytes.Repeat([]byte("0123456"), int(nc.MaxPayload()))[:nc.MaxPayload()])
+}
+
+func overwriteLarge(kv nats.KeyValue, value []byte) error {
+	_, err := kv.Put("large", value)
+	_, wrong := kv.PutString("large", "wrong")
+	return errors.Join(err, wrong)
+}
+
+func checkLarge(kv nats.KeyValue, value []byte) error {
+	e, err := kv.Get("large")
+	if err == nil && !bytes.Equal(e.Value(), value) {
+		err = fmt.Errorf("the value has %d bytes and differs from the original", len(e.Value()))
+	}
+	return err
 }
 
 // fill makes a bucket with more keys than a page could hold, and an audited one.

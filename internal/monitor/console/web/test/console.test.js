@@ -587,6 +587,15 @@ step("the timeline names writers, shows any moment, and rolls back after a previ
   await show("7", "counter");
   await see(page, "1 key at revision 7");
   await change(251).waitFor();
+
+  // A value of max_payload bytes leaves no room for the headers of a transaction.
+  await control("overwrite-large");
+  await show("263", "large");
+  await see(page, "1 key at revision 263");
+  await button(page, "Roll back to here…").click();
+  await button(page, "Roll back 1 key").click();
+  await see(page, "Rolled back 1 key.");
+  await control("check-large");
   await page.context().close();
   await other.context().close();
 });
