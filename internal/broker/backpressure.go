@@ -14,6 +14,10 @@ const (
 	// fraction of a second.
 	workMax = 8 << 20
 
+	// accountWorkMax is the unfinished work in all queues of an account above which each publisher waits for its own
+	// messages. Otherwise an account could fill memory and the links between servers with workMax for every stream.
+	accountWorkMax = 2 * workMax
+
 	// messageOverhead is about the memory that a message in flight uses beyond its own bytes.
 	messageOverhead = 1 << 10
 
@@ -34,6 +38,8 @@ const (
 //
 // The zero value is ready for use by any goroutine.
 type WorkQueue struct {
+	Account *Account // if not nil, whose limit applies too; set before first use
+
 	added, finished atomic.Int64
 	stalled         atomic.Bool
 	wakeAt          atomic.Int64 // the position of the first waiter; 0 if there is none
@@ -57,7 +63,11 @@ type throttle struct {
 // must pass the result to Finish.
 func (q *WorkQueue) Add(out *Batch, bytes int) (work int64) {
 	work = int64(bytes) + messageOverhead
-	if position := q.added.Add(work) - workMax; position > q.finished.Load() && out != nil {
+	position := q.added.Add(work)
+	if q.Account == nil || q.Account.work.Add(work) <= accountWorkMax {
+		position -= workMax
+	}
+	if position > q.finished.Load() && out != nil {
 		out.throttle = throttle{q, position}
 	}
 	return work
@@ -65,6 +75,9 @@ func (q *WorkQueue) Add(out *Batch, bytes int) (work int64) {
 
 // Finish marks the work that Add returned as finished. processed is false if the message was dropped or timed out.
 func (q *WorkQueue) Finish(work int64, processed bool) {
+	if q.Account != nil {
+		q.Account.work.Add(-work)
+	}
 	finished := q.finished.Add(work)
 	if processed && q.stalled.Load() {
 		q.stalled.Store(false)

@@ -67,3 +67,35 @@ func TestStalledReceiverHoldsNoConnection(t *testing.T) {
 		}
 	})
 }
+
+func TestAccountLimitSpansQueues(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		flooded, other := new(Account), new(Account)
+		var out Batch
+		var work int64
+		queues := make([]WorkQueue, accountWorkMax/workMax*4)
+		for i := range queues {
+			queues[i].Account = flooded
+			if work = queues[i].Add(&out, quarterOfWork); out.Throttle() {
+				t.Fatalf("publish %d waited below the account's limit", i)
+			}
+		}
+		unrelated := WorkQueue{Account: other}
+		if unrelated.Add(&out, quarterOfWork); out.Throttle() {
+			t.Fatal("a publisher of another account waited")
+		}
+
+		// Above the limit, a publisher waits for its own message, but not for the other queues.
+		q := WorkQueue{Account: flooded}
+		own, began := q.Add(&out, 1), time.Now()
+		time.AfterFunc(time.Millisecond, func() { q.Finish(own, true) })
+		if out.Throttle(); time.Since(began) != time.Millisecond {
+			t.Fatalf("the publisher waited %s for a message that took 1ms", time.Since(began))
+		}
+
+		queues[0].Finish(work, true)
+		if q.Add(&out, 1); out.Throttle() {
+			t.Fatal("a publisher waited after the account's backlog had shrunk")
+		}
+	})
+}

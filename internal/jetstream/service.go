@@ -252,6 +252,7 @@ func (s *Service) Close() {
 // StreamStarted begins to serve a stream. See cluster.Hooks.
 func (s *Service) StreamStarted(cs *cluster.Stream) {
 	h := &hosted{svc: s, stream: cs, account: s.opts.Broker.Account(cs.Account()), quota: s.quotas.of(cs.Account()), bucket: isBucket(cs.Name())}
+	h.writes.Account = h.account
 	cs.SetQuota(h.quota)
 	for _, newPart := range s.makers {
 		h.parts = append(h.parts, newPart(h))
