@@ -105,7 +105,7 @@ func (d *database) options(o options) *pebble.Options {
 	}
 	for i := range opts.Levels {
 		l := &opts.Levels[i]
-		l.BlockSize = 32 << 10
+		l.BlockSize = 8 << 10 // A get that misses the cache decompresses a whole block for one message.
 		l.IndexBlockSize = 256 << 10
 		// In the last level, too: each put of a new key looks for one that is nowhere.
 		l.FilterPolicy = bloom.FilterPolicy(10)
