@@ -26,8 +26,9 @@ func (p *peers) Understands(format int) bool {
 	return !slices.ContainsFunc(m.Servers(), func(s *meta.Server) bool { return s.Format < format || p.lacks(s.ID, format) })
 }
 
-// checkDowngrade refuses a server that returns with a build older than the cluster's format, if one of its replicas uses
-// that format. The old build would apply the stream's log differently, and would not respect its read leases.
+// checkDowngrade refuses a server whose build is older than the cluster's format, if one of its replicas uses that
+// format. The old build would apply the stream's log differently, and would not respect its read leases. A server that
+// is not a member yet could be given a replica of any stream, so all streams count for it.
 func checkDowngrade(m *meta.Machine, server uint64, supported int) error {
 	recorded := meta.Format
 	for _, s := range m.Servers() {
@@ -36,6 +37,7 @@ func checkDowngrade(m *meta.Machine, server uint64, supported int) error {
 	if supported >= recorded {
 		return nil
 	}
+	joining := m.Server(server) == nil
 	for _, s := range m.Streams("") {
 		needed := meta.FormatOf(&s.Config)
 		if s.Config.Retain() > 0 && recorded >= meta.FormatRetainLinks {
@@ -44,8 +46,8 @@ func checkDowngrade(m *meta.Machine, server uint64, supported int) error {
 		if s.Config.AllowAtomicPublish && recorded >= meta.FormatBareMembers {
 			needed = max(needed, meta.FormatBareMembers) // Its log may hold a stream.KindBareBatch.
 		}
-		if _, has := s.On(server); has && needed > supported {
-			return fmt.Errorf("the server runs a build with format %d, but its replica of stream %q needs format %d; install the newer build",
+		if _, has := s.On(server); (has || joining) && needed > supported {
+			return fmt.Errorf("the server runs a build with format %d, but a replica of stream %q needs format %d; install the newer build",
 				supported, s.Config.Name, needed)
 		}
 	}

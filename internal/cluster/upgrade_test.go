@@ -33,6 +33,10 @@ func TestDowngradeIsRefusedOnceTheFormatIsUsed(t *testing.T) {
 			if err := greet(meta.FormatRetain); err == nil || !strings.Contains(err.Error(), `"KV_b" needs format 9`) {
 				t.Errorf("the older build was told: %v", err)
 			}
+			joining := peer.Hello{Server: old.id.server + 1, Name: "new", Extra: fmt.Appendf(nil, `{"meta_latest":%d}`, meta.FormatRetain)}
+			if err := (peerHandler{s}).Greet(joining); err == nil || !strings.Contains(err.Error(), `"KV_b" needs format 9`) {
+				t.Errorf("a new server with the older build was told: %v", err)
+			}
 			if !s.Understands(meta.Format) {
 				t.Error("the refused server lowered the format")
 			}
