@@ -488,15 +488,21 @@ step("a million keys are no more trouble than ten", async (t) => {
   const session = await page.context().newCDPSession(page);
   await session.send("Network.enable");
   session.on("Network.webSocketFrameSent", (f) => (ranges += Buffer.from(f.response.payloadData, "base64").includes("CLEAT.RANGE.KV_many")));
-  await lap("first keys", async () => {
-    // The observer sees the progress however briefly it is shown.
-    await page.evaluate(() => {
-      const note = () => (window.progress = document.querySelector(".keys .loading")?.textContent ?? window.progress);
-      new MutationObserver(note).observe(document.body, { childList: true, subtree: true });
-    });
-    await page.getByRole("link", { name: "many" }).click();
-    await row(page, "users.r00.u0000000").waitFor();
+  // The observer sees the progress however briefly it is shown. It also times the first keys, from the click to the
+  // frame that shows them, because the test driver's own polling takes longer than that.
+  await page.evaluate(() => {
+    let clicked;
+    addEventListener("click", (e) => (clicked = e.timeStamp), { capture: true, once: true });
+    const note = () => {
+      window.progress = document.querySelector(".keys .loading")?.textContent ?? window.progress;
+      if (!document.querySelector('[role="option"]')?.textContent.includes("users.r00.u0000000")) return;
+      window.firstKeys ??= new Promise((painted) => requestAnimationFrame(() => setTimeout(() => painted(performance.now() - clicked))));
+    };
+    new MutationObserver(note).observe(document.body, { childList: true, subtree: true, characterData: true });
   });
+  await page.getByRole("link", { name: "many" }).click();
+  await row(page, "users.r00.u0000000").waitFor();
+  t.diagnostic(`first keys: ${Math.round(await page.evaluate(() => window.firstKeys))} ms`);
   await lap("their values", () => row(page, "users.r00.u0000000").getByText("0", { exact: true }).waitFor());
   assert.equal(ranges, 1, "the first keys come from one range request");
   assert.equal(await page.evaluate(() => window.progress), "Loading 1,000,000 keys…");
