@@ -155,7 +155,7 @@ func (a *adoptRun) showStreams(records []adoptRecord) {
 // followInterval is the pause between two rounds of copying.
 const followInterval = 250 * time.Millisecond
 
-// follow copies the streams repeatedly, and reports each one after its first round.
+// follow copies the streams repeatedly, and prints each stream's status after it was copied for the first time.
 func (a *adoptRun) follow(ctx context.Context, once bool) error {
 	var mu sync.Mutex // guards reported and the output
 	reported, records := make(map[string]bool), a.out.Stream(reflect.TypeFor[adoptRecord]())

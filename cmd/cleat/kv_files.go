@@ -117,7 +117,7 @@ func (r *clientRun) export(bucket string, keys keyfile.Keys, format keyfile.Form
 			strings.Join(firstLines(nonstandard), ", "))
 	}
 	if err == nil && len(omitted) > 0 {
-		return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("the export omits %s that a file cannot hold", cli.Plural(len(omitted), "key")),
+		return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("the export omits %s because the file format cannot represent such key names", cli.Plural(len(omitted), "key")),
 			Hints: append(firstLines(omitted), "a backup includes every key: cleat kv backup "+bucket+" DIRECTORY")}
 	}
 	return err

@@ -19,7 +19,8 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/child"
 )
 
-// addDebounceFlag adds the flag that watch --exec and export --watch share.
+// addDebounceFlag adds --debounce to `kv watch` or `kv export`. The help text says that it applies only together with
+// the flag named by the last argument.
 func addDebounceFlag(cmd *cobra.Command, d *time.Duration, with string) {
 	cmd.Flags().Var(cli.NewDuration(d, 250*time.Millisecond), "debounce", "with "+with+", wait until the keys have been unchanged for this long")
 }
@@ -73,7 +74,7 @@ func exportOnChange(ctx context.Context, f *kvclient.Follower, format keyfile.Fo
 		first = false
 		fmt.Fprintf(cli.Stderr, "%s of %s written to %s\n", cli.Plural(len(keys), "key"), f.Bucket, file)
 		if len(omitted) > 0 {
-			note("warning: the export omits keys that a file cannot hold: " + strings.Join(firstLines(omitted), ", "))
+			note("warning: the export omits keys whose names the file format cannot represent: " + strings.Join(firstLines(omitted), ", "))
 		}
 		return nil
 	}))

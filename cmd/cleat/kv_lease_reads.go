@@ -18,8 +18,8 @@ func (l *leaseReadsFlag) addFlag(fs *pflag.FlagSet) {
 	cli.Negatable(fs, &l.on, "lease-reads", false, "let replicas answer linearizable reads locally, under read leases")
 }
 
-// apply changes the metadata as the flag asks. Switching off stores an empty value, because the server replaces a missing
-// one with the bucket's current setting or its own default.
+// apply sets --lease-reads in the bucket's metadata. To switch lease reads off it stores an empty value, because if the
+// entry were missing, the server would keep the current setting or apply its default.
 func (l *leaseReadsFlag) apply(metadata map[string]string) {
 	switch {
 	case !cli.Changed(l.set, "lease-reads"):

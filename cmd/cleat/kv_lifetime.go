@@ -50,7 +50,8 @@ func (l *lifetimeFlags) check() error {
 	return nil
 }
 
-// apply returns metadata updated by the flags. Settings that no flag changes keep their previous values, from was.
+// apply returns the bucket's new metadata. It starts from the expiry settings in the old metadata (was), adds the
+// entries of metadata, and then applies the flags that were given.
 func (l *lifetimeFlags) apply(metadata, was map[string]string) map[string]string {
 	m := make(map[string]string)
 	for _, key := range lifetimeMetadata {
@@ -76,9 +77,9 @@ func (l *lifetimeFlags) apply(metadata, was map[string]string) map[string]string
 	return m
 }
 
-// markerTTL returns the TTL for the bucket's delete markers. That is given, unless given is 0 and --keep-ttl is set.
-// --keep-ttl needs markers so that watchers see keys expire, and the result is then one second, the smallest marker TTL
-// allowed. A larger one would be a restriction, because a key with history cannot have a TTL below the marker TTL.
+// markerTTL returns the TTL for the bucket's delete markers, which is normally the value that the user gave. If the
+// user gave none and --keep-ttl is set, it returns one second, because watchers need markers to see keys expire. It
+// picks the smallest allowed value because a key with history cannot have a TTL below the marker TTL.
 func (l *lifetimeFlags) markerTTL(given time.Duration) time.Duration {
 	if l.keepTTL && given == 0 {
 		return time.Second

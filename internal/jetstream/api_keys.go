@@ -29,8 +29,8 @@ const (
 func keyRoutes() []route {
 	return []route{
 		{subject: api.RangeSubject + "*.>", kind: "key_range_response", handle: keyHandler(keysCall.page), reads: true},
-		// The route is marked as a read, which is safe to retry, because only dry runs are forwarded as requests. A
-		// real delete is proposed through Raft instead.
+		// reads marks this route as safe to forward again after a failure. That holds because only a dry run is ever
+		// forwarded; a real delete is proposed through Raft.
 		{subject: api.DeleteKeysSubject + "*.>", kind: "key_delete_response", handle: keyHandler(keysCall.remove), reads: true},
 	}
 }
@@ -54,8 +54,8 @@ func keyHandler(handle func(keysCall)) func(*call) {
 		switch {
 		case !isBucket(name) || k.prefix == "" || !strings.HasPrefix(k.filter, k.prefix) || !subject.Valid(k.filter):
 			c.refuse(api.ErrKeysRequest.With("the subject must end in KV_BUCKET.$KV.BUCKET.FILTER"))
-		// Check the permission again, treating the subject as a pattern. The check at publish time is not enough,
-		// because a * in a service import also matches a literal > token.
+		// Check that the sender may publish to every subject that the request's wildcards match. The permission check
+		// at publish time is not enough, because a service import that allows one token (*) also lets a > through.
 		case !c.by.canPublish(c.subject()):
 			c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the request needs permission for all of %q", c.subject())))
 		default:
@@ -95,7 +95,7 @@ func (c keysCall) page() {
 	case req.MaxBytes < 0 || req.MaxBytes > api.RangeBytesMax:
 		c.refuse(api.ErrKeysRequest.With(fmt.Sprintf("max_bytes must be 1 to %d", api.RangeBytesMax)))
 		return
-	// A range read must not reveal keys that the user may not read with a direct get.
+	// Require the direct get permission for every key that matches the filter, so that a range read cannot bypass it.
 	case c.by.denied(directPrefix + c.cs.Name() + "." + c.filter):
 		c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the user lacks permission to get some of the keys in %q", c.filter)))
 		return

@@ -86,8 +86,8 @@ func (c leaseCall) scope() subject.Scope {
 	return c.by.writable(c.tokens[3]).And(c.narrowed)
 }
 
-// forwardable returns a copy of the call whose body lists the keys that the sender may write (its scope). The server
-// that receives the forwarded request learns nothing else about the sender's permissions.
+// forwardable returns a copy of the call to forward to another server. The copy's body carries scope, the set of keys
+// that the sender may write, because the other server does not know the sender's permissions.
 func (c leaseCall) forwardable(scope subject.Scope) leaseCall {
 	far := *c.call
 	if far.body = nil; scope != "" {

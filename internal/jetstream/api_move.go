@@ -35,7 +35,8 @@ func moveRoutes() []route {
 	}
 }
 
-// peer parses the request and returns the name of the server that a replica must leave.
+// peer parses a request to move a replica off a server, and returns that server's name. The request identifies the
+// server by name or by peer id. If the request is invalid, peer replies with an error and returns false.
 func (c clusterCall) peer(servers func() []uint64) (name string, ok bool) {
 	var req api.PeerRemoveRequest
 	if api.EmptyRequest(c.body) {

@@ -69,8 +69,8 @@ func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 	}
 }
 
-// add appends a message to its batch, and returns the batch if the message commits it. over reports whether the batch
-// was abandoned because of this message.
+// add appends a message to its batch. It returns the complete batch if the message commits it, or an error if the
+// message is refused. why is as for take. over reports whether this message caused the batch to be abandoned.
 func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *atomicBatch, refused *api.Error, over bool) {
 	at, refused := positionOf(m.Header)
 	commit := string(stream.HeaderValue(m.Header, stream.HdrBatchCommit))
@@ -175,7 +175,7 @@ func (b *atomicBatches) find(id string, at position) (*atomicBatch, *api.Error) 
 	return one, nil
 }
 
-// admit checks that a message is the next one of its batch. Otherwise the batch is abandoned.
+// admit returns an error if a message is out of order, has an invalid commit header, or makes the batch too large.
 func (b *atomicBatch) admit(m *broker.Msg, at position, commit string) *api.Error {
 	size := len(b.body) + len(b.joining.data) + len(m.Subject) + len(m.Header) + len(m.Data)
 	switch {

@@ -71,9 +71,9 @@ func (b *atomicBatches) checkPart(m *broker.Msg, at position, commit string) *ap
 	case !b.h.svc.cluster.Understands(meta.FormatBareMembers):
 		return api.ErrBatchPartsHeld
 	case end > at.size:
-		return api.ErrBatchPartInvalid.With("the part extends past the end of the value")
+		return api.ErrBatchPartInvalid.With("this part of a split value extends past the value's declared size")
 	case commit != "" && end < at.size:
-		return api.ErrBatchPartInvalid.With("only the last part of a value can commit")
+		return api.ErrBatchPartInvalid.With("only the last part of a split value can commit the batch")
 	case at.size+uint64(stream.BareHeaderBytes(bareHeader(m.Header), b.h.stream.Config().Audits())) > uint64(limit):
 		return api.ErrMessageExceedsMaximum
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// A mirror or source in another account, domain or cluster reads its origin stream through a consumer on that stream.
-// It marks the consumer as its own in the create request, and always asks for the same consumer name.
+// A mirror or source in another account, domain or cluster reads its origin stream by creating a consumer on that
+// stream. Its create request sets the Direct and Sourcing fields, and always uses the same consumer name.
 
 // identify adds the stream's identity to the reply, as a header. The identity changes when a stream is deleted and
 // created again, so a mirror or source can detect that.

@@ -410,8 +410,8 @@ func (b *fastBatches) settle(one *fastBatch) {
 	b.drop(one)
 }
 
-// flow acknowledges the batch's progress if that is due. The reply also sets the next acknowledgement interval, which
-// grows as fewer batches are open.
+// flow acknowledges the batch's progress once enough messages have been stored. The acknowledgement tells the publisher
+// how many messages the next one will cover. That number shrinks when many batches are open, to limit buffering.
 func (b *fastBatches) flow(one *fastBatch) {
 	every := uint64(one.every)
 	if one.done < one.acked+every {

@@ -83,9 +83,9 @@ func (g *leaseGate) admit(h *hosted, m *broker.Msg, name string) (*broker.Msg, *
 
 var errMalformedLease = api.ErrLeaseInvalid.With("the lease id is malformed; use the id that the grant returned")
 
-// enable ensures that the stream honors lease headers from the next message on, and reports whether the cluster format
-// supports leases. If the stream was last configured before the cluster supported them, enable first proposes a
-// stream.KindLeasesOn command.
+// enable turns on leases for the stream, and returns false if the cluster format does not support them. A stream that
+// was configured before the cluster supported leases ignores lease headers, so for such a stream enable proposes a
+// stream.KindLeasesOn command ahead of the caller's message.
 func (g *leaseGate) enable(h *hosted) bool {
 	if m := h.stream.Machine(); g.on.Load() || m != nil && m.LeasesOn() {
 		return true

@@ -109,8 +109,9 @@ func (k *leaseKeeper) run() {
 	k.wake() // A lease may have been granted since the last call to work.
 }
 
-// deadline returns when a lease expires. A new leader does not know earlier renewals, so it gives each lease its full
-// TTL, unless the lease has exceeded stream.LeaseExtensionsMax such extensions. k.mu is held.
+// deadline returns when a lease expires. A new leader does not know when the lease was last renewed, so it restarts the
+// TTL. After stream.LeaseExtensionsMax restarts without a renewal, it uses the deadline in the Raft log instead. k.mu
+// is held.
 func (k *leaseKeeper) deadline(l *stream.Lease, ttl time.Duration, now time.Time) *leaseDeadline {
 	d := k.deadlines[l.ID]
 	if d == nil {
@@ -159,8 +160,8 @@ type leaseCheck struct {
 	leases    []stream.Lease
 	sessions  sessionCensus
 
-	// Lease deadlines only move later, so no check is needed before idleUntil, unless the Raft term or the version of
-	// the lease table changes.
+	// No lease can expire before idleUntil, so checks are skipped until then. They resume sooner if the Raft term or
+	// the lease table's version differs from the values saved here.
 	term, version uint64
 	idleUntil     time.Time
 }
@@ -230,9 +231,9 @@ func (r *leaseCheck) takeOver(m *stream.Stream, term uint64) bool {
 	return true
 }
 
-// review checks every lease against its deadline. due lists the expired leases. renewed lists the leases that were
-// renewed since a leader change, whose Extensions count must be reset. held contains the ids of the sessions that have
-// an open connection.
+// review checks every lease against its deadline. held contains the ids of the sessions that have an open connection.
+// due lists the expired leases. renewed lists the leases that were renewed after a leader change, so their count of TTL
+// restarts (Extensions) must be reset.
 func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool) (due []stream.Lease, renewed []string) {
 	k := r.k
 	k.mu.Lock()
@@ -240,8 +241,8 @@ func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool)
 	if !k.enter(term, m) {
 		return nil, nil
 	}
-	// Extend the session TTL by the check interval, because a connection that is open now may stay open until just
-	// before the next check.
+	// Add the check interval to the session TTL. The TTL should count from the disconnect, and a client that is
+	// connected now may disconnect just before the next check.
 	now, sessionTTL := time.Now(), m.Config().SessionTTL()+leaseRound
 	if gap := now.Sub(r.confirmed); gap > leaseStall {
 		for _, d := range k.deadlines {
@@ -280,7 +281,7 @@ func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool)
 	return due, renewed
 }
 
-// commit proposes a command in the term, and reports whether it was applied.
+// commit proposes a command that is valid only in the given Raft term, and reports whether it was applied.
 func (r *leaseCheck) commit(term uint64, command []byte) bool {
 	h := r.k.h
 	return r.await(func(done func(error)) {

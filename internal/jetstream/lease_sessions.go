@@ -76,8 +76,8 @@ type sessionCensus struct {
 	silent  sync.Map // ids of the servers that did not answer the last request; they are asked, but not waited for
 }
 
-// take asks all servers for their connections. held contains the ids of the sessions that have an open one. binds lists
-// the sessions whose recorded connection (Conn or Since) must be updated.
+// take asks all servers which clients of the given sessions are connected. held contains the ids of the sessions that
+// have an open connection. binds lists the sessions whose recorded connection (Conn or Since) is out of date.
 func (s *sessionCensus) take(leases []stream.Lease) (held map[string]bool, binds []stream.Lease) {
 	byName := make(map[uint64][]stream.Lease)
 	for i := range leases {

@@ -40,7 +40,8 @@ func (s *Service) serveFor(by forward.Origin, name, subj string, body []byte) bo
 // subject returns the request's subject without a domain.
 func (c *call) subject() string { return apiPrefix + strings.Join(c.tokens, ".") }
 
-// retry calls forward.Requests.Retry, and counts the waiting request against its account's limit.
+// retry calls try until it returns true. It calls late instead if the deadline passes, or if the account already has
+// too many requests waiting for a retry.
 func (c *call) retry(until time.Time, late func(), try func() bool) {
 	c.svc.remote.Retry(forward.Owner{Account: c.account.broker.Name(), Bytes: len(c.body)}, until, late, try)
 }
@@ -86,7 +87,8 @@ func leadsHere(cs *cluster.Stream) bool {
 	return m != nil && cs.IsLeader() && m.ConfigRevision() >= cs.Assignment().Revision
 }
 
-// expectFor is how long a server holds a forwarded request in case it becomes able to serve it.
+// expectFor is how long a server waits before it turns down a forwarded request that it cannot serve yet, for example
+// because an election is in progress.
 const expectFor = 250 * time.Millisecond
 
 func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
@@ -154,7 +156,8 @@ func (c *call) gather(cs *cluster.Stream, subj string, body []byte, done func([]
 	})
 }
 
-// gatherFrom is gather for the given servers. It skips unreachable ones; see forward.Requests.
+// gatherFrom sends a request to the given servers, skipping unreachable ones, and calls done with the successful
+// replies.
 func (a *account) gatherFrom(all []uint64, subj string, body []byte, done func([]forward.Outcome)) {
 	if a.svc.remote == nil {
 		done(nil)

@@ -12,13 +12,14 @@ import (
 	"github.com/cleatkv/cleat/internal/fields"
 )
 
-// returnsDirect is announced in the handshake by servers that send a forwarded direct get back if they cannot answer
-// it.
+// returnsDirect is a capability that a server announces in the peer handshake. It means that if the server cannot
+// answer a forwarded direct get, it returns the request to the forwarding server.
 const returnsDirect = "returns_direct"
 
-// attempt counts how often a direct get was sent to a server that could not answer it.
+// attempt tracks a forwarded direct get: when it was first forwarded, and how many servers could not answer it. It is
+// encoded as follows, with sizes in bytes:
 //
-//	attempt: | begun 8, of the clock of the server that sends it | tried 1 |
+//	| begun 8, on the forwarding server's clock | tried 1 |
 type attempt struct {
 	begun time.Time
 	tried byte
@@ -31,7 +32,8 @@ func (a attempt) appendTo(b []byte) []byte {
 	return append(binary.LittleEndian.AppendUint64(b, uint64(a.begun.UnixNano())), a.tried)
 }
 
-// directForwarder passes direct gets on to servers with a replica, and answers those of other servers' clients.
+// directForwarder forwards direct gets to servers that have a replica of the stream. It also answers the direct gets
+// that other servers forward to this one.
 type directForwarder struct{ svc *Service }
 
 func newDirectForwarder(s *Service) *directForwarder {
@@ -86,14 +88,15 @@ func (f *directForwarder) open(payload []byte) (d directFrame, ok bool) {
 	return d, true
 }
 
-// receiveTry serves a direct get that another server forwarded. If this server cannot answer it, it sends the get back.
+// receiveTry serves a direct get that another server forwarded. If this server cannot answer, it returns the request to
+// the forwarding server, which tries another replica.
 func (f *directForwarder) receiveTry(from uint64, payload []byte) error {
 	d, ok := f.open(payload)
 	if !ok {
 		return forward.ErrMalformed
 	}
 	failed := func() {
-		// The error is ignored: if the get cannot be sent back, the client times out, as for any other lost reply.
+		// Return the request to the forwarding server. If that fails, the client times out, as for any lost reply.
 		_ = f.svc.cluster.SendPeer(from, peer.LaneRequests, peer.KindReturned, func(b []byte) []byte { return append(b, payload...) })
 	}
 	var out broker.Batch
@@ -158,7 +161,8 @@ func (d *direct) orForward(fn func(*broker.Msg)) func(*broker.Msg) {
 	}
 }
 
-// serve answers a direct get that another server sent here, and reports whether it can.
+// serve answers a direct get that another server forwarded. It returns false if the local replica is missing or not
+// readable. If the read fails later, failed is called.
 func (f *directForwarder) serve(cs *cluster.Stream, m *broker.Msg, failed func()) bool {
 	h := f.svc.of(cs)
 	if h == nil || !cs.Readable() {

@@ -67,8 +67,8 @@ type otherDomain struct {
 	prefix  string // of that domain's API
 }
 
-// nameOf translates a subject of the other domain to the subject that a local user publishes to in order to reach it.
-// reserved is set for bucket and API subjects.
+// nameOf takes a subject as it is named inside the other domain, and returns the subject that a local user must publish
+// to in order to reach it. reserved is set if the subject belongs to a bucket or to the JetStream API.
 func (d otherDomain) nameOf(there string) (name string, reserved bool) {
 	switch {
 	case strings.HasPrefix(there, apiPrefix):
@@ -86,9 +86,9 @@ func (d otherDomain) canPublish(there string) bool {
 	return d.rights.CanPublish(name)
 }
 
-// mayDeliver reports whether the user may create a consumer in the other domain with this deliver subject. Only bucket
-// and API subjects need a publish permission, because users usually have none for the inboxes that their watchers
-// deliver to.
+// mayDeliver reports whether the user may create a consumer in the other domain with this deliver subject. A publish
+// permission is required only if that subject belongs to a bucket or to the JetStream API. Requiring it for all
+// subjects would break watchers, because users usually may not publish to their own inboxes.
 func (d otherDomain) mayDeliver(there string) bool {
 	name, reserved := d.nameOf(there)
 	return !reserved || d.rights.CanPublish(name)
@@ -125,8 +125,9 @@ func (d otherDomain) mayConfigure(cfg *streamAccess) bool {
 	return true
 }
 
-// mayRepublish reports whether the user may configure this republish setting in the other domain. As in client.maySend,
-// a user who manages the domain's streams may republish to subjects that are not explicitly denied.
+// mayRepublish reports whether the user may configure this republish setting in the other domain. The user needs
+// permission to publish to the destination. As in client.maySend, a user with access to the domain's whole API may also
+// republish to ordinary subjects, unless a deny rule covers them.
 func (d otherDomain) mayRepublish(r *api.SubjectTransform) bool {
 	t, err := subject.NewTransform(r.Source, r.Destination)
 	if err != nil {

@@ -16,7 +16,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// schedules proposes the next step of each due schedule while the local replica leads the stream. See package stream.
+// schedules runs a stream's message schedules while the local replica is the leader. When a schedule is due, it
+// proposes a Raft command that publishes the scheduled message and sets the next due time. See package stream.
 type schedules struct {
 	h        *hosted
 	timer    *delivery.Timer
@@ -62,9 +63,9 @@ func (s *schedules) mayRun() bool {
 	return s.h.stream.IsLeader() && s.inflight.Load() == 0 && !s.h.stream.Config().Restoring()
 }
 
-// run proposes the next step of each due schedule. It returns a panic as an error and leaves inflight above zero, which
-// stops this stream's schedules. Crashing would not help, because run parses stored messages and would panic again
-// after every restart.
+// run proposes a Raft command for each message schedule that is due. If it panics, it returns the panic as an error,
+// and this stream's schedules stay stopped. The server does not crash, because run parses stored messages and would
+// panic again after every restart.
 func (s *schedules) run() (panicked error) {
 	defer replica.Contain(&panicked)
 	m := s.h.stream.Machine()
@@ -109,8 +110,8 @@ func (s *schedules) proposed(result any, err error) {
 	}
 }
 
-// nextInLogTime is like nextOf, for a stream whose clock (log time) is ahead of the wall clock by offset. Schedule
-// patterns refer to the wall clock, so the times are converted.
+// nextInLogTime is like nextOf, but at, now and the result are on the stream's clock (log time), which is ahead of the
+// wall clock by offset. It converts them because schedule patterns refer to the wall clock.
 func nextInLogTime(header []byte, at, now int64, offset time.Duration) int64 {
 	if at != 0 {
 		at = max(at-int64(offset), 1)

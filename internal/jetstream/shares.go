@@ -2,9 +2,9 @@ package jetstream
 
 import "sync"
 
-// sharedPool divides a server-wide resource between accounts (ADR 29). The pool's capacity is twice the limit, and an
-// account may hold at most as much as remains free after its request. The first account can therefore get the whole
-// limit, the next one half of it, and so on. Every account can always get the minimum, whatever the others hold.
+// sharedPool divides a server-wide resource between accounts (ADR 29). The pool's capacity is twice limit. A request is
+// granted if the account's usage afterward is no more than the pool's free capacity. So the first account can use up to
+// limit, the second up to half of limit, and so on. Usage up to minimum is always granted.
 type sharedPool struct {
 	limit, minimum int64
 
@@ -31,7 +31,7 @@ func (p *sharedPool) fits(account string, n int64) bool {
 	return p.fitsLocked(account, n)
 }
 
-// add changes what an account holds without a check. A negative n releases.
+// add increases an account's usage by n without checking the limit. A negative n decreases it.
 func (p *sharedPool) add(account string, n int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

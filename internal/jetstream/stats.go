@@ -15,8 +15,8 @@ import (
 // formatOfLevel is the lowest cluster format that supports all features of JetStream API level api.Level.
 const formatOfLevel = max(meta.FormatBatches, meta.FormatSchedules, meta.FormatExternal, meta.FormatFast, meta.FormatCancel)
 
-// Level returns the JetStream API level that is announced to clients. It is the level of the whole cluster: while one
-// member runs an earlier version, every server refuses the newer features.
+// Level returns the JetStream API level that is announced to clients. All servers announce the same level, because they
+// all refuse newer features while any server runs an earlier version.
 func (s *Service) Level() int {
 	if s.opts.Clustered && !s.cluster.Understands(formatOfLevel) {
 		return api.LevelBefore
@@ -67,7 +67,7 @@ func (s *Service) NumConsumers(cs *cluster.Stream) int {
 	return 0
 }
 
-// followed returns the replicated consumers of a stream whose messages another server delivers.
+// followed returns the records of a stream's replicated consumers that do not run on this server.
 func (s *Service) followed(cs *cluster.Stream) (*hosted, *stream.Stream, []*consumer.Entry) {
 	h, m := s.of(cs), cs.Machine()
 	if h == nil || m == nil {
@@ -76,8 +76,8 @@ func (s *Service) followed(cs *cluster.Stream) (*hosted, *stream.Stream, []*cons
 	return h, m, slices.DeleteFunc(m.Consumers().List(), func(e *consumer.Entry) bool { return h.consumers.Get(e.Name()) != nil })
 }
 
-// Followed returns the state of the replicated consumers whose messages another server delivers. The state comes from the
-// local replica, so it may be stale.
+// Followed returns the info of a stream's replicated consumers that do not run on this server. It reads the local
+// replica, so the info may be stale.
 func (s *Service) Followed(cs *cluster.Stream) (all []api.ConsumerInfo) {
 	h, m, entries := s.followed(cs)
 	for _, e := range entries {

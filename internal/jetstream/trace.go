@@ -38,9 +38,9 @@ func (g *ingest) trace(m *broker.Msg) *broker.Msg {
 	return &own
 }
 
-// try determines whether the stream would store a trace-only message. The message's preconditions depend on the
-// stream's state, so try proposes a Raft command that evaluates them without storing anything. If some server does not
-// support that command, only the checks of admit apply.
+// try handles a trace-only message, which asks whether the stream would store it. Preconditions such as an expected
+// sequence depend on the stream's state, so try proposes a Raft command that evaluates them and stores nothing. If some
+// server does not support that command, try only validates the message with admit.
 func (g *ingest) try(m *broker.Msg) {
 	t := tracedMessageOf(m)
 	own, header, refused := g.admit(m, g.h.stream.Config())
@@ -62,8 +62,8 @@ type trialWaiter struct {
 
 func (w *trialWaiter) Done(result any, err error) { w.trace.done(w.h, result, err) }
 
-// done records the message's outcome in its trace. A nil result means that the message passed validation but was not
-// applied to the stream.
+// done records in the message's trace whether the stream stored it. If result and err are both nil, the message passed
+// validation but was never proposed to Raft.
 func (t *tracedMessage) done(h *hosted, result any, err error) {
 	if t == nil {
 		return

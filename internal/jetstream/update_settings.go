@@ -18,11 +18,11 @@ func (c streamCall) currentMetadata() map[string]string {
 	return nil
 }
 
-// keepRetention carries the retention window over to an update that was sent without any metadata, because dropping
-// the window discards its revisions for good. A client that edits the configuration it has read always sends metadata,
-// namely the server's own keys.
+// keepRetention copies a bucket's current retention window (how long past revisions are kept) into cfg. It is called
+// for an update without any metadata, which would otherwise remove the window and discard those revisions for good.
+// Such an update was not based on the current configuration, because that always has some metadata.
 //
-// The other removable settings are not carried over. Programs turn them off with such an update, and would otherwise
+// The other removableSettings are not copied. Programs rely on such an update to turn them off, and would otherwise
 // lose keys that they expect to stay.
 func (c streamCall) keepRetention(cfg *api.StreamConfig) {
 	was := api.StreamConfig{Metadata: c.currentMetadata()}

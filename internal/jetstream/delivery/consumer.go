@@ -66,8 +66,8 @@ func (c *Consumer) Changed(r storage.Reader, events []stream.Event) {
 	}
 }
 
-// FollowsPurges implements stream.PurgeObserver. A watcher need not be notified of purges, because it has no ack floor
-// to advance.
+// FollowsPurges implements stream.PurgeObserver. It reports whether the consumer must be notified of purges. An
+// unreplicated consumer without acknowledgements, such as a KV watcher, has no ack floor for a purge to advance.
 func (c *Consumer) FollowsPurges() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

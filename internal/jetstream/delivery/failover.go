@@ -70,8 +70,8 @@ type remoteWatcher struct {
 	standby  *standby  // of a pull watcher
 }
 
-// state returns the watcher's announced state, updated with the latest pull request that this server has received for
-// it. failover.mu is held.
+// state returns the watcher's state as its server announced it. If this server has a standby subscription for the
+// watcher, the pull request recorded there replaces the announced one. failover.mu is held.
 func (w *remoteWatcher) state() watcherState {
 	state := w.watcherState
 	if w.standby != nil {
@@ -375,7 +375,8 @@ func (f *failover) recreate(k watcherKey, w *remoteWatcher, now time.Time) {
 	f.finish(k, w)
 }
 
-// prepare returns the state of a lost watcher, and whether w is still the current watcher with that name.
+// prepare returns the state from which to recreate w, a watcher whose server was lost. current is false if w has since
+// been removed from f.remote or replaced there.
 func (f *failover) prepare(k watcherKey, w *remoteWatcher) (state watcherState, current bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -394,8 +395,8 @@ func (f *failover) finish(k watcherKey, w *remoteWatcher) {
 	}
 }
 
-// responsible reports whether this server, and not another one, should recreate a lost watcher whose client has
-// subscribed again.
+// responsible reports whether this server should recreate a watcher whose server was lost, now that the watcher's
+// client has subscribed again. The client's own server is preferred, and the stream's leader is the fallback.
 func (f *failover) responsible(set *Set, w *remoteWatcher, client string, now time.Time) bool {
 	leads := set.group.IsLeader()
 	if set.group.Config().MaxConsumers > 0 {
@@ -435,7 +436,8 @@ func (f *failover) saveLoop() {
 	}
 }
 
-// save writes the announced watchers to the file if they have changed. final is set at shutdown.
+// save writes the state of the local watchers to disk if it has changed, so that they can be recreated after a restart.
+// final is set for the last call, at shutdown.
 func (f *failover) save(now time.Time, final bool) {
 	defer panics.Contain(f.svc.opts.Logger, "saving watchers")
 	f.mu.Lock()
@@ -456,7 +458,7 @@ func (f *failover) save(now time.Time, final bool) {
 		err = f.cluster.Keep(watchersFile, b)
 	}
 	if err != nil {
-		f.svc.opts.Logger.Warn("Failed to save the watchers that are recreated after a restart", "file", watchersFile, "error", err)
+		f.svc.opts.Logger.Warn("Failed to save watcher state; watchers may not resume after a restart", "file", watchersFile, "error", err)
 	}
 	f.mu.Lock()
 	f.saveAt = now.Add(max(saveEvery, saveShare*time.Since(now)))

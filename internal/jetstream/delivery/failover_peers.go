@@ -190,7 +190,8 @@ func (f *failover) stateOf(w *remoteWatcher) watcherState {
 	return w.state()
 }
 
-// markPassed records that a lost watcher is sent to a leader. It returns false if there is no need to.
+// markPassed reports whether a lost watcher must be sent to the stream's leader, and if so records it as sent. It
+// returns false if there is no leader, if that leader was already sent the watcher, or if w is out of date.
 func (f *failover) markPassed(k watcherKey, w *remoteWatcher, leader uint64) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -21,8 +21,8 @@ import (
 // pullClient describes the pull requests of a watcher's client. It is immutable.
 type pullClient struct {
 	Reply string `json:"reply"`
-	// The size of the client's largest pull request so far. A client refills its open requests up to that size, so it
-	// is never waiting for more messages or bytes than this.
+	// Batch and MaxBytes are the size of the client's largest pull request so far. The client never has more than that
+	// outstanding, because it only pulls to replace what it has received.
 	Batch    int `json:"batch"`
 	MaxBytes int `json:"max_bytes,omitempty"`
 }
@@ -69,8 +69,8 @@ func (c *Consumer) trackPull(p *consumer.Pull, fromLeaf bool) {
 	client := old.after(p)
 	changed := old == nil || *old != client
 	if old != nil && changed && !due {
-		// Announce a new reply subject only if the client is connected to another server. A client of this server
-		// reconnects if this server fails, and then sends a new pull request anyway.
+		// The pull request differs from the announced one. If the client is connected to this server, that is not
+		// urgent: should this server fail, the client reconnects and sends a new pull request anyway.
 		reply, _ := broker.SplitAddress(p.Reply)
 		changed = fromLeaf || c.set.account.Far(reply)
 	}
@@ -103,8 +103,8 @@ func (c *Consumer) endStatus(status string) string {
 	return status
 }
 
-// trackDelivery announces a pull watcher to the peers again after its first delivery. They need to know, because
-// takeOver recreates a watcher differently if nothing was delivered to it.
+// trackDelivery sends a pull watcher's state to the other replicas again after its first delivery, because failover
+// treats a watcher differently once it has received a message; see takeOver.
 func (c *Consumer) trackDelivery() {
 	if c.puller.undelivered.Load() {
 		c.puller.undelivered.Store(false)

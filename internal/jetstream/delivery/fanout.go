@@ -24,8 +24,8 @@ type fanOut struct {
 	held      []runner // marked as queued, so that further changes skip them, but not in the run queue yet
 }
 
-// hold delays the watchers that a change has woken if the previous round of deliveries was too recent. It reports
-// whether it delayed them.
+// hold delays the watchers that a change has woken, if the previous round of deliveries was very recent. The next round
+// can then send several changes in one socket write. hold reports whether it delayed the watchers.
 func (f *fanOut) hold(s *scheduler, inline, others []runner) bool {
 	woken := len(inline) + len(others)
 	if woken < fanOutFrom {

@@ -34,8 +34,8 @@ func (c *Consumer) onNext(m *broker.Msg) {
 	c.pull(p, m.Out)
 }
 
-// pullLater serves a pull request once its reply subject has interest. A request from a leaf node can overtake the
-// interest update, which may travel through another server of this cluster.
+// pullLater serves a pull request once this server learns of a subscriber to its reply subject. A request from a leaf
+// node can arrive before that subscription does, because the subscription may be routed through another server.
 func (c *Consumer) pullLater(p consumer.Pull) {
 	var once sync.Once
 	begin := func(has bool) {
@@ -49,7 +49,7 @@ func (c *Consumer) pullLater(p consumer.Pull) {
 	time.AfterFunc(interestWait, cancel)
 }
 
-// interestWait bounds the time that an interest update takes to reach all servers of a cluster.
+// interestWait is how long a pull request waits for this server to learn of a subscriber to its reply subject.
 const interestWait = 2 * time.Second
 
 // pull serves a pull request. A no-wait request, or one for a replicated consumer, first waits for a Raft ReadIndex,

@@ -30,8 +30,8 @@ func (s *Set) reconcileSoon() {
 	})
 }
 
-// Follow calls done when the consumers reflect everything committed before the call, or with the error that prevents
-// this.
+// Follow brings the running consumers up to date with all consumer changes that were committed before the call, and
+// then calls done. If the Raft ReadIndex fails, done receives the error.
 func (s *Set) Follow(done func(error)) {
 	s.group.ReadIndex(func(err error) {
 		if err != nil {

@@ -207,7 +207,7 @@ func (t *Timer) run(*worker) bool {
 	return false
 }
 
-// Set schedules a call for a time of the service's clock, unless an earlier one is scheduled.
+// Set schedules the timer's function to run at the given time (see Service.Now), unless it is already due earlier.
 func (t *Timer) Set(at int64) { t.sched.wakeAt(t, at) }
 
 // Stop cancels the timer.

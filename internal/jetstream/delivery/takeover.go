@@ -23,10 +23,11 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 		if log != nil && consumer.IsWatcher(&w.Config) {
 			spec.Window = consumer.PlanResume(r, log, &w.Config, max(from, s.group.Config().FirstSeq))
 		}
-		// In two cases, make the client create a new consumer itself; see sequenceJump. First, changes after the
-		// announced position may be gone. Only the client knows its exact position, so only its own request shows
-		// whether it really missed any. Second, a pull client must never see old consumer sequences again. It keeps
-		// reading briefly after a mismatch, and would accept a message whose sequence happens to match.
+		// Force the client to create a new consumer (see sequenceJump) in two cases:
+		//   - Changes after the announced position are no longer stored. The client may have received them before the
+		//     failover. Only its own create request shows its exact position, and so whether it missed any.
+		//   - The watcher is a pull consumer. Its client keeps reading briefly after a sequence mismatch, so it could
+		//     accept a wrong message if consumer sequences were reused.
 		incomplete := spec.Window.Skipped != consumer.Gap{}
 		if w.Delivered.Consumer > 0 && (incomplete || w.Pull != nil) || incomplete && s.group.Config().StrictResume() {
 			spec.Delivered.Consumer += sequenceJump

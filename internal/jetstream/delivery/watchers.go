@@ -49,8 +49,8 @@ func (s *Set) trackReplica() {
 	}
 }
 
-// copiesEveryKey reports whether a stream mirrors a whole bucket. With a filter, gaps in the revisions do not mean lost
-// changes. origin may be nil.
+// copiesEveryKey reports whether a mirror with this origin copies all keys of a bucket. Only then does a gap in the
+// mirror's revisions mean that changes were lost, rather than filtered out. origin may be nil.
 func copiesEveryKey(origin *api.StreamSource) bool {
 	if origin == nil {
 		return false

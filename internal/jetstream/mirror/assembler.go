@@ -51,7 +51,8 @@ type transaction struct {
 	after uint64 // the sequence before the first member
 }
 
-// transactionOf returns the transaction of a message, or the zero value, and whether the message commits it.
+// transactionOf returns the transaction that a message belongs to, or the zero value if there is none. commits reports
+// whether the message commits that transaction.
 func transactionOf(m *storage.Message) (t transaction, commits bool) {
 	if !bytes.Contains(m.Header, []byte(stream.HdrBatchID)) {
 		return t, false
@@ -64,12 +65,12 @@ func transactionOf(m *storage.Message) (t transaction, commits bool) {
 	return transaction{string(id), m.Seq - n}, len(stream.HeaderValue(m.Header, stream.HdrBatchCommit)) > 0
 }
 
-// reset drops the buffered messages and continues after the given sequence. It cannot know whether the messages before
-// that had a gap, so it assumes that they did.
+// reset drops the buffered messages and continues after the given sequence. To be safe, it assumes that the earlier
+// messages had a sequence gap, so transactions are buffered until the mirror has caught up.
 func (a *assembler) reset(after uint64) { *a = assembler{emit: a.emit, last: after, gap: after > 0} }
 
-// add buffers the origin's next message. It reports whether this message shows that the mirror had caught up with the
-// origin as of the previous message.
+// add buffers the origin's next message. It returns true if the mirror turns out to have caught up before m. That
+// happens when the previous message was the origin's newest, and m shows that its transaction had ended.
 func (a *assembler) add(m *storage.Message, now time.Time) (wasCurrent bool) {
 	t, commits := transactionOf(m)
 	member, follows := t != transaction{}, m.Seq == a.last+1

@@ -258,8 +258,8 @@ func (c *copier) takePage(pg *page) {
 	}
 }
 
-// skipped notes that the origin no longer has the messages from c.next up to through. One of them may have been a
-// delete marker for a key that the mirror still holds.
+// skipped records that the origin no longer has the messages with sequences in [c.next, through]. One of them may have
+// been a delete marker, so the pruner must look for deleted keys that the mirror still holds.
 func (c *copier) skipped(through uint64) {
 	if c.next > 1 {
 		c.pruner.sawGap(through)
@@ -318,8 +318,9 @@ func (c *copier) follow(origin *Stream) {
 	}
 }
 
-// ready reports whether the copier may continue. After a failed proposal or a change of origin, it must first wait
-// until no proposal is in flight. It must then resume from the position that the destination has recorded.
+// ready reports whether the copier may continue. After a failed proposal, or if the origin's id (group) has changed, it
+// may not until no proposal is in flight. needsAlign reports a failed proposal: the copier must then resume from the
+// position that the destination has recorded.
 func (c *copier) ready(group uint64) (needsAlign, ready bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -452,7 +453,8 @@ func (c *copier) pass(through uint64) {
 	}
 }
 
-// offer proposes the buffered Raft command, which advances the copy position to the origin's sequence seq.
+// offer proposes the Raft command in c.buf. Once applied, the command records that the origin has been copied up to
+// sequence seq.
 func (c *copier) offer(seq uint64) {
 	c.prev = seq
 	size := len(c.buf)

@@ -73,8 +73,8 @@ func isFlow(subj string) bool {
 // begin resets the buffer for a consumer that starts after the given sequence.
 func (f *inflow) begin(after uint64, named bool) { *f = inflow{named: named, base: after, end: after} }
 
-// starts records the reply to the consumer's create request. after is the sequence after which the consumer starts.
-// named is set if the consumer outlives the connection.
+// starts records the start position from the reply to the consumer create request: the consumer delivers the messages
+// that follow sequence after. named is set if the consumer is durable.
 func (f *inflow) starts(after uint64, named bool) {
 	f.named = named
 	if f.count == 0 && after > f.end {
@@ -194,9 +194,10 @@ func (f *inflow) page(from uint64) page {
 	return pg
 }
 
-// settled drops the messages up to stored from the buffer, and returns the replies to the flow control requests up to
-// read. Replies do not wait for messages to be stored, because a transaction can be larger than the flow control
-// window. A reply acknowledges only the stored messages, however.
+// settled drops the stored messages from the buffer; see originReader.settled for the parameters. It returns the flow
+// control requests that can now be answered, which are those that the copier has read past. Waiting until the messages
+// are stored could deadlock, because a transaction can be larger than the flow control window. Each reply still
+// acknowledges only stored messages.
 func (f *inflow) settled(stored, read uint64) (answers []flowRequest) {
 	n := 0
 	for n < len(f.msgs) && f.msgs[n].Seq <= stored {

@@ -22,8 +22,8 @@ type originReader interface {
 	seqAtTime(t time.Time) (uint64, error)
 	// idle is how long to wait after an empty page.
 	idle() time.Duration
-	// settled tells the reader that the destination has stored all messages up to sequence stored, and that the copier
-	// holds those up to read in memory.
+	// settled reports the copier's progress to the reader. stored is the last origin sequence that the destination has
+	// stored. read is the last one that the copier has read, which may still be only in memory.
 	settled(stored, read uint64)
 }
 
@@ -58,8 +58,8 @@ func (o localOrigin) page(filters []string, from uint64) (pg page, err error) {
 			return page{}, err
 		}
 		if !ok {
-			// If this replica lags behind what was already copied, its last sequence is not the origin's, so do not
-			// report the copy as caught up.
+			// This replica of the origin has no more messages. If it lags behind what was already copied, newer
+			// messages may exist on other replicas, so do not report the copy as caught up.
 			pg.through, pg.current = max(last, from-1), last >= from-1 || len(pg.msgs) > 0
 			return pg, nil
 		}

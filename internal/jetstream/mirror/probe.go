@@ -65,8 +65,8 @@ func (p *probe) poll() probeResult {
 	p.next = time.Now().Add(probeEvery)
 	info := p.info
 	p.info = ""
-	// The origin's account may export only the subject that creates consumers. An invalid request on that subject works
-	// as a probe too, because it gets a short error reply.
+	// If the origin is in another account, that account may export only the subject that creates consumers. So the
+	// fallback probe is an invalid request on that subject: it changes nothing, and gets a short error reply.
 	invalid := `{}` // It names no stream. nats-server would log a warning about malformed JSON.
 	if p.resets {
 		invalid = `{"probe"` // An empty request would reset the consumer.

@@ -73,7 +73,8 @@ func (p *pruner) cancel() {
 	p.mu.gap = 0
 }
 
-// caughtUp records that the mirror has applied everything that the origin had when its last sequence was seq.
+// caughtUp records that the mirror has applied all of the origin stream's messages up to seq, which was then the
+// origin's last sequence. origin is that stream's id.
 func (p *pruner) caughtUp(origin, seq uint64) {
 	if p == nil {
 		return
@@ -158,8 +159,8 @@ func (p *pruner) wait(signal <-chan struct{}, d time.Duration) bool {
 	return true
 }
 
-// compare removes the mirror's keys, with revisions up to limit, that the origin no longer has. It returns how long
-// listing the origin took, and whether more such keys may remain.
+// compare removes from the mirror the keys that the origin no longer has. It considers only keys whose newest revision
+// is at most limit. It returns how long listing the origin took, and whether more such keys may remain.
 func (p *pruner) compare(origin, limit uint64) (listed time.Duration, more bool, err error) {
 	target := p.c.to.stream.Machine()
 	if target == nil {
@@ -185,8 +186,8 @@ func (p *pruner) isCurrent(seq uint64) bool {
 	return p.mu.current >= seq
 }
 
-// list reads all of the origin's sequences. It returns the mirror's keys whose newest revision is at most limit and is
-// missing in the origin, and the origin's last sequence.
+// list compares the mirror with the sequences that the origin still has. stale lists the mirror's keys whose newest
+// revision is at most limit and is missing from the origin. through is the origin's last sequence.
 func (p *pruner) list(target *stream.Stream, origin, limit uint64) (stale []staleKey, through uint64, err error) {
 	st := target.State()
 	if st.Msgs == 0 {
@@ -228,8 +229,8 @@ func (p *pruner) list(target *stream.Stream, origin, limit uint64) (stale []stal
 	}
 }
 
-// open returns a reader of the origin's sequences, and a function that returns the origin's group id, which
-// distinguishes a recreated stream of the same name.
+// open returns a reader that lists the origin stream's sequences. group returns the origin's current id, which changes
+// if the stream is deleted and created again.
 func (p *pruner) open(origin uint64) (from originReader, group func() uint64, closeOrigin func(), err error) {
 	c := p.c
 	if !c.source.Here() {
@@ -311,7 +312,7 @@ func (p *pruner) remove(target *stream.Stream, stale []staleKey) error {
 		removed += len(keys)
 	}
 	if cs := p.c.to.stream; removed > 0 {
-		p.c.to.svc.opts.Logger.Info("Removed keys from a mirror that its origin no longer has", "account", cs.Account(), "stream", cs.Name(), "keys", removed)
+		p.c.to.svc.opts.Logger.Info("Removed keys from a mirror because they no longer exist in the origin bucket", "account", cs.Account(), "stream", cs.Name(), "keys", removed)
 	}
 	return nil
 }

@@ -69,8 +69,8 @@ const (
 //	| number of incarnations, 16 bits | identity, 48 bits |
 const identityBits = 48
 
-// group returns the id under which the destination stream records the origin. recorded is the id used so far; the
-// result is higher if the origin was deleted and created again.
+// group returns the id by which the destination stream identifies the origin stream. recorded is the id that the
+// destination has stored, or 0. If the origin was deleted and created again since, group returns a higher id.
 func (o *pushedOrigin) group(recorded uint64) uint64 {
 	const identity = 1<<identityBits - 1
 	o.recorded = recorded
@@ -152,8 +152,8 @@ func (o *pushedOrigin) lag() (uint64, time.Duration) {
 	return o.mu.inflow.lag(), time.Since(o.mu.heard)
 }
 
-// ensure keeps a consumer on the origin stream that delivers from the given sequence or time. began is true if it had to
-// create a new consumer.
+// ensure makes sure that the origin stream has a working consumer that delivers from the given sequence or time. began
+// is true if it had to create a new consumer.
 func (o *pushedOrigin) ensure(from uint64, at *time.Time) (began bool, err error) {
 	if o.open {
 		o.mu.Lock()
@@ -219,8 +219,8 @@ func (o *pushedOrigin) checkAlive() error {
 		}
 	case !o.mu.heard.Equal(heard): // Data arrived ahead of the reply.
 	case result == probeAnswered, silence > pushGiveUp<<o.backoff:
-		// The consumer may have been alive after all, because between clusters the probe's reply can take another link
-		// and overtake the messages. Give the next consumer more time.
+		// The consumer is now treated as lost, but it may only be slow: between clusters, the probe's reply can take
+		// another link and overtake the messages. If it has delivered nothing, give its replacement more time.
 		if o.mu.inflow.count == 0 {
 			o.backoff = min(o.backoff+1, backoffMax)
 		}
@@ -391,13 +391,15 @@ func (o *pushedOrigin) config(from uint64, at *time.Time) *api.ConsumerConfig {
 	return cfg
 }
 
-// stableName returns the part of the consumer's name that identifies the copying stream.
+// stableName returns the fixed part of the consumer's name: a hash that identifies the destination stream and its
+// mirror or source.
 func (o *pushedOrigin) stableName() string {
 	cs := o.c.to.stream
 	return api.ShortHash(strings.Join([]string{cs.Name(), cs.Account(), o.c.to.svc.opts.Domain, o.c.key}, " "))
 }
 
-// ask sends a request to the origin's API and waits for the reply, until a probe shows that none will come.
+// ask sends a request to the origin's JetStream API and waits for the reply. While it waits, it probes the origin, and
+// gives up if a probe shows that the reply was lost.
 func (o *pushedOrigin) ask(subj string, body []byte) (header []byte, r *consumerAnswer, err error) {
 	type reply struct{ header, data []byte }
 	heard := make(chan reply, 1)

@@ -59,7 +59,8 @@ func (s *Service) Reserve(cs *cluster.Stream, done func()) {
 	}()
 }
 
-// reserve creates the consumer unless it exists, without subscribing to it.
+// reserve creates the copier's consumer on the origin stream ahead of time, without reading from it; see
+// Service.Reserve.
 func (o *pushedOrigin) reserve() {
 	source, a := o.c.source, o.c.to.account
 	subj, body := o.creation(o.config(source.OptStartSeq, source.OptStartTime), api.ActionCreate)
