@@ -139,7 +139,8 @@ func (b *addressBook) known() (map[uint64]announcedAddress, map[uint64]map[uint6
 	return maps.Clone(b.greeted), maps.Clone(b.reported)
 }
 
-// wanted lists the addresses to dial, and drops the entries of servers that are gone.
+// wanted returns the addresses to dial. It also forgets the addresses of servers that are neither cluster members nor
+// recently connected.
 func (b *addressBook) wanted(now time.Time) []string {
 	p, m := b.peers, b.peers.host.Meta()
 	member := func(id uint64) bool { return m != nil && m.Server(id) != nil && !m.Server(id).Removed }

@@ -21,9 +21,9 @@ type admission struct {
 	counted atomic.Int64 // the size of the local replica that the account's usage includes
 	widest  atomic.Int64 // the longest increment of a counter so far
 
-	// hidden counts the delete markers that were admitted although the account is over quota. The map key is the
-	// sequence of the deleted value. Without this count, a burst of deletes of one key would be admitted without limit,
-	// because each delete would still find the value.
+	// hidden counts the delete markers that were admitted over quota, by the sequence number of the value that they
+	// delete. It limits a burst of deletes of one key: until the first delete is applied, each of the others still
+	// finds the value and would be admitted too.
 	hidden struct {
 		sync.Mutex
 		markers map[uint64]int
@@ -127,9 +127,9 @@ func onlyMarkers(p *stream.Proposal) bool {
 	})
 }
 
-// deletes reports whether every delete or purge marker in a command removes or supersedes a stored message. Such a
-// command is admitted even over quota, because there cannot be more such markers than stored messages. Only the leader
-// has the current state, so deletes returns true on other servers.
+// deletes reports whether each delete or purge marker in a command removes or supersedes a stored message. Such a
+// command is admitted even over quota, because the stored messages bound the number of such markers. Only the leader
+// has the current state, so other servers return true and leave the check to it.
 func (s *Stream) deletes(p *stream.Proposal) bool {
 	machine := s.Machine()
 	if machine == nil || !s.IsLeader() {
@@ -144,8 +144,8 @@ func (s *Stream) deletes(p *stream.Proposal) bool {
 	})
 }
 
-// hide counts a delete marker that is admitted over quota for the message at seq. It reports whether that message has
-// had at most hiddenMax such markers.
+// hide counts one more over-quota delete marker for the message at seq. It reports whether the marker may be admitted,
+// which is true for the first hiddenMax markers in each hiddenWindow.
 func (a *admission) hide(seq uint64) bool {
 	h := &a.hidden
 	h.Lock()

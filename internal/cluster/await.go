@@ -11,8 +11,8 @@ import (
 // that, the request's outcome is reported as unknown.
 const readyTimeout = 10 * time.Second
 
-// readyWait is a request that waits until the stream with the given group id serves a revision of its configuration, or
-// until the stream is deleted.
+// readyWait is a request that waits for a change of a stream to take effect on this server. The change is either a new
+// revision of the stream's configuration or the stream's deletion.
 type readyWait struct {
 	group    uint64
 	issued   uint64 // see meta.Stream.IssuedAt
@@ -36,8 +36,8 @@ func (rc *reconciler) await(k meta.Key, w *readyWait) {
 	rc.wake()
 }
 
-// checkReady completes the waits that a change of s has fulfilled. It runs each time the replica has applied entries,
-// so it must be cheap when there are no waits.
+// checkReady completes the requests that were waiting for the stream's latest change (see readyWait). It runs each time
+// the replica has applied entries, so it must be cheap when no request waits.
 func (rc *reconciler) checkReady(s *Stream) {
 	rc.c.registry.mu.RLock()
 	n := len(rc.waiting)
@@ -49,8 +49,8 @@ func (rc *reconciler) checkReady(s *Stream) {
 
 func (rc *reconciler) checkKey(k meta.Key) {
 	m := rc.c.Meta()
-	// Read this before the lookup below. If the lookup then misses a stream that had been created by this point, the
-	// stream was deleted.
+	// Read the id counter before looking up the stream. A stream whose id was already issued, but which the lookup does
+	// not find, must then have been deleted.
 	known := m.Issued()
 	decided := m.Stream(k)
 	rc.c.registry.mu.Lock()

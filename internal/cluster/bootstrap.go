@@ -100,8 +100,8 @@ func (f *bootstrapper) outcome() (id identity, first []meta.Server, ok bool, err
 	return id, nil, false, nil
 }
 
-// do performs the bootstrap state machine's effects in order. step is set for the periodic call, which also logs why
-// the cluster has not formed yet. The caller holds f.mu.
+// do carries out the actions that the bootstrap state machine has requested, in order. The periodic caller sets step,
+// which makes do also log why the cluster has not formed yet. The caller holds f.mu.
 func (f *bootstrapper) do(e bootstrap.Effects, step bool) {
 	if e.Write {
 		if err := f.accept(f.machine.Held()); err != nil {

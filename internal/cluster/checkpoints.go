@@ -16,13 +16,14 @@ const (
 	// after a crash, to logBytesPerCheckpoint per waiting stream.
 	logBytesPerCheckpoint = 64 << 10
 
-	// The minimum budget of small checkpoints per maintenance round: busyCheckpoints if the Raft log was written since
-	// the last round, and idleCheckpoints otherwise.
+	// Each maintenance round allows at least this many small checkpoints: busyCheckpoints if the Raft log was written
+	// since the last round, and idleCheckpoints otherwise.
 	busyCheckpoints = 16
 	idleCheckpoints = 128
 )
 
-// checkpointQueue holds the streams whose small checkpoints are due, oldest first. The maintenance loop owns it.
+// checkpointQueue holds the streams that are waiting to checkpoint a small amount of data, oldest first. Such
+// checkpoints are rate-limited. The maintenance loop owns the queue.
 type checkpointQueue struct {
 	waiting  []*Stream
 	admitted int   // checkpoints in this round that did not have to wait

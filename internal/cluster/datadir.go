@@ -66,7 +66,8 @@ func (d *dirWatch) run() {
 			path := filepath.Join(d.host.opts.Dir, name)
 			info, err := d.host.opts.FS.Stat(path)
 			replaced := false
-			// The log keeps files open in this directory, so its inode number is stable on every file system.
+			// Detect a replaced directory by its inode number. Only the log's directory is checked, because some file
+			// systems keep the number stable only while files in the directory are open.
 			if err == nil && name == walDir {
 				was := logInode
 				logInode = inodeOf(info)

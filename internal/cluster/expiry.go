@@ -128,8 +128,8 @@ func (s *Stream) Expired(m *stream.Stream, msg *storage.Message) bool {
 // done(ErrNoReplica).
 func (s *Stream) ReadIndex(done func(error)) { s.ReadNewest("", done) }
 
-// ReadNewest is ReadIndex for a get of the newest message that matches a filter. With a read lease, it does not wait for
-// writes to other keys. The empty filter stands for the whole stream.
+// ReadNewest is like ReadIndex, but prepares only a read of the newest message that matches filter. With a read lease,
+// it therefore need not wait for writes to other keys. An empty filter matches the whole stream.
 func (s *Stream) ReadNewest(filter string, done func(error)) {
 	s.ReadKey(filter, func(err error) {
 		if err != nil || !s.overdue() {
@@ -192,8 +192,8 @@ func (s *Stream) expire(read func(error)) {
 	})
 }
 
-// readAfter completes a read that waited for expired messages to be removed. err is the result of that removal. It
-// first waits until the local replica has applied it.
+// readAfter resumes a read that had to wait for the removal of expired messages. If the removal failed with err, the
+// read fails too. Otherwise the read runs once the local replica has applied the removal.
 func (s *Stream) readAfter(err error, read func(error)) {
 	if err != nil {
 		read(ErrUnavailable)
@@ -202,11 +202,11 @@ func (s *Stream) readAfter(err error, read func(error)) {
 	s.ReadKey("", read)
 }
 
-// drain repeats an expiry command until it leaves nothing due. It works on its own goroutine, because reads complete on
-// the shard's and outcomes may arrive under the route's lock.
+// drain proposes an expiry command repeatedly until no expired message remains. It starts its own goroutine, because
+// its callers may be on a shard's goroutine or hold the route's lock, and so must not block.
 //
-// The command is idempotent, so drain proposes it again if its outcome is unknown. It also does so as soon as another
-// server leads, because a paused or partitioned leader never answers. The first attempt that succeeds counts.
+// The command is idempotent, so drain retries it after an unknown outcome. It also retries as soon as the leader
+// changes, because a paused or partitioned leader never answers. The first success ends the wait.
 func (s *Stream) drain(command []byte, done func(error)) {
 	if s.c.ctx.Err() != nil {
 		done(ErrUnavailable)

@@ -132,7 +132,7 @@ func (h peerHandler) requestFrame(from uint64, kind peer.Kind, payload []byte) e
 	return fmt.Errorf("frame of unknown kind %d", kind)
 }
 
-// TurnEnd flushes the output of forwarded commands and their outcomes.
+// TurnEnd sends the forwarded commands and replies that were buffered while a batch of peer frames was handled.
 func (h peerHandler) TurnEnd() { env(h).TurnEnd() }
 
 // Up handles a new connection.

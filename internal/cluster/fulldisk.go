@@ -43,7 +43,7 @@ func newFullDisks(p *peers) *fullDisks {
 	return f
 }
 
-// has reports whether a peer's disk is full. Released servers do not report it and are assumed to have space.
+// has reports whether a peer's disk is full. Older releases do not report a full disk and are assumed to have space.
 func (f *fullDisks) has(server uint64) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -99,8 +99,9 @@ func shedLeadership(c *Cluster) {
 	}
 }
 
-// votersWithSpace returns the voters on other reachable servers that have free disk space. It returns nil if they are
-// not a majority. Writes must then be refused, because they would use up the space that is reserved for deletes.
+// votersWithSpace returns the voters on other reachable servers that have free disk space, or nil if those voters are
+// not a majority. Without such a majority, writes must be refused, because they would use up the space that is reserved
+// for deletes.
 func votersWithSpace(g *group, st *replica.Status) []uint64 {
 	voters := slices.DeleteFunc(slices.Clone(st.Conf.GetVoters()), func(id uint64) bool {
 		server := g.server(id)

@@ -43,8 +43,8 @@ type joinAnswer struct {
 	NameInUse bool `json:"name_in_use,omitempty"` // with Err: a live server has the name
 }
 
-// holderGrace applies to a joining server whose name is in use by a live server. It is how long that server must be
-// gone before the joining one asks to replace it, and is longer than a restart takes.
+// holderGrace is how long a joining server waits before it asks to replace a member with the same name, after it was
+// last refused because that member was live. It is longer than a restart takes, so a restarting member is not replaced.
 const holderGrace = 10 * time.Second
 
 // requestJoin sends a join request. The caller holds the lock.
@@ -53,7 +53,8 @@ func (f *bootstrapper) requestJoin(server, lost uint64) {
 	f.sendJSON(server, peer.KindJoin, joinRequest{Server: &self, Lost: lost, Replaces: f.replaces, Removed: errors.Is(f.identityLoss, errRemovedEarly), Run: f.runID})
 }
 
-// requestJoinAll sends a join request to every reachable server, and reports whether any of them is a cluster member.
+// requestJoinAll sends a join request to every reachable server, and reports whether any of them is a cluster member. A
+// server that is rejoining passes the meta group member id whose data it lost; a new server passes 0.
 func (f *bootstrapper) requestJoinAll(lost uint64) (asked bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -55,10 +55,10 @@ func engineOptions(cfg *api.StreamConfig) storage.Options {
 // compactStep is roughly how many bytes one call of Compact scans.
 const compactStep = 16 << 20
 
-// compact reclaims disk space in proportion to the bytes written: it scans four bytes for each one. A write makes at
-// most its own size obsolete, and reclaiming that much from half-live blocks takes a scan of twice the size. The other
-// factor of two lets compaction catch up. Wasted space therefore stays bounded under any load, and a large purge is
-// reclaimed gradually.
+// compact reclaims disk space in proportion to the bytes written, so that wasted space stays bounded under any load and
+// a large purge is reclaimed gradually. It scans four bytes per byte written. Two are needed to keep pace: a write
+// makes at most its own size obsolete, and the scanned blocks may be only half garbage. The other two clear any
+// backlog.
 func (l *local) compact(written int64) (more bool, err error) {
 	for steps := 1 + 4*written/compactStep; steps > 0; steps-- {
 		if more, err = l.engine.Compact(); err != nil || !more {

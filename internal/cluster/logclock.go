@@ -118,8 +118,8 @@ func (s *Stream) recordLogTime() {
 	wall := s.c.clock.now()
 	now := s.clock.read(m, term, wall)
 	offset, rec := now-wall, m.LogTime()
-	// Refresh the record before the wall clock reaches the last replicated log time, because replicatedLogTime would
-	// then ignore the offset.
+	// Other replicas ignore the offset once the wall clock reaches the stream's latest timestamp (see
+	// replicatedLogTime). Replicate the offset again before then, which advances that timestamp.
 	stale := measuresTime(m) && offset > 2*int64(caughtUpWithin) && now-lastLogTime(m) > (offset-int64(caughtUpWithin))/2
 	if rec != nil && !stale && !s.clock.unrecorded.Load() {
 		return

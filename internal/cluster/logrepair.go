@@ -80,7 +80,8 @@ func (rp *repairer) queue(f *repairFrame) {
 	}
 }
 
-// answer replies to a suspect, lost or log-only replica of another server.
+// answer replies to a query from another server's replica that is under repair. The reply says whether the local
+// replica leads, and supplies the requested log entries or starts a snapshot transfer.
 func (rp *repairer) answer(g *group, from uint64, f *repairFrame) {
 	answer := &repairFrame{Group: f.Group, Answer: true, State: f.State}
 	if f.LogOnly {
@@ -165,7 +166,8 @@ func (rp *repairer) continueRepair(s *Stream, j *repairJob, f *repairFrame) {
 	}
 }
 
-// finishRepair ends a suspect replica's quarantine once no entry is missing.
+// finishRepair writes the repaired log entries and restarts the replica, once every corrupt entry has been fetched or
+// can be dropped.
 func (rp *repairer) finishRepair(s *Stream, j *repairJob) {
 	if _, more := j.log.Wants(); more {
 		return

@@ -23,7 +23,7 @@ type Loss struct {
 	cause error // why the only replica is lost, if that is the local one
 }
 
-// Unwrap returns the error of the local replica, if the loss is due to it.
+// Unwrap returns the local replica's error if that error caused the loss, and nil otherwise.
 func (l *Loss) Unwrap() error { return l.cause }
 
 // Error says what happened and what to do next.
@@ -105,8 +105,8 @@ func (rc *reconciler) shareLosses() {
 	rc.c.witness.noteLost(lost)
 }
 
-// outlivesPlan reports whether a stream survived the removal of its old servers during a replica move. That is the case
-// if the group has a live leader, or a quorum in its current Raft configuration.
+// outlivesPlan reports whether a stream is still available although the servers of its old replicas were removed during
+// a replica move. It is available if it has a live leader, or a quorum in its current Raft configuration.
 func (s *Stream) outlivesPlan(a *meta.Stream) bool {
 	gone := func(server uint64) bool { return server == 0 || s.c.Meta().Departed(server, s.c.isUp) }
 	if !gone(s.leader()) {

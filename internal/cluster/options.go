@@ -46,7 +46,8 @@ type Hooks interface {
 	LeaderChanged(*Stream)
 	Applied(*Stream)
 
-	// TurnEnd is called after a batch of waiters has completed, and should flush their output.
+	// TurnEnd is called after a batch of commands has completed. It should flush the replies buffered for their
+	// clients.
 	TurnEnd()
 }
 
@@ -86,7 +87,8 @@ type Options struct {
 	// HoldFormat keeps this server from raising the cluster's format, so that a rollback stays possible.
 	HoldFormat bool
 
-	// Republish publishes the copies of expiry markers that a stream's configuration asks for. It must not block.
+	// Republish publishes the markers of expired messages, for a stream that has the republish setting. It must not
+	// block.
 	Republish func(*Stream, []*stream.Republished)
 
 	// CheckEvery is the interval between replica comparisons; 0 means ten minutes, and a negative value disables them.

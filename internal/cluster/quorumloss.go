@@ -47,8 +47,8 @@ func newQuorumDiagnoser(h *host, p *peers) *quorumDiagnoser {
 	return &quorumDiagnoser{host: h, peers: p, after: cmp.Or(h.opts.quorumLossAfter, quorumLossAfter), surveys: make(map[wal.GroupID]*survey)}
 }
 
-// check diagnoses a file-backed stream that has been leaderless for a while. If the local replica is quarantined, led
-// is when another member last told it that it leads.
+// check diagnoses a stream on disk that has had no leader for a while. A quarantined local replica does not run Raft,
+// so for it the caller passes the last time at which another member claimed to lead (led).
 func (d *quorumDiagnoser) check(s *Stream, led time.Time) {
 	a, st := s.Assignment(), s.status()
 	if st.Leader != 0 && !st.CutOff || time.Since(led) < d.after || len(a.Members()) == 1 || s.hasNoReplica() || a.GivenUp {
@@ -194,7 +194,8 @@ func (d *quorumDiagnoser) unreachable(s *Stream) (all []string) {
 	return all
 }
 
-// explain returns why the stream has no leader. text adds the members' reports and advice for the operator.
+// explain returns two explanations of why the stream has no leader: the bare cause, and a full text that adds each
+// member's log position and advice for the operator.
 func (d *quorumDiagnoser) explain(s *Stream, all []replica.Remains) (why, text string) {
 	var voters []uint64
 	for _, r := range s.Assignment().Replicas {

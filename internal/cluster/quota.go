@@ -68,9 +68,9 @@ func (u *upkeep) checkpointBytes() int64 {
 	return checkpointBytes
 }
 
-// reserve checks that this server has space for a write. Only the leader charges the write to its ledger, so forwarding
-// and retries do not count it twice. The leader also reserves the bytes in r, even if they do not fit, so that a
-// recount of the usage includes them until they are applied.
+// reserve checks that this server has space for a write. Only the leader charges the write to its storage quota, so
+// forwarding and retries do not count it twice. The leader also notes the bytes on the replica, whether or not they
+// fit, so that a usage measurement includes the write before it is applied.
 func (u *upkeep) reserve(g *group, r *replica.Replica, p *stream.Proposal) (reserved int64, fits bool) {
 	s := g.stream
 	if s == nil || !p.Stores() {

@@ -17,7 +17,7 @@ import (
 
 var (
 	errMetaBehind     = errors.New("the server has not caught up with the meta group yet")
-	errMetaMembership = errors.New("the server's meta group membership is not complete yet")
+	errMetaMembership = errors.New("the server has not finished joining the meta group")
 	errNotVoter       = errors.New("the local replica is being rebuilt and does not vote yet")
 	errCatchingUp     = errors.New("the local replica is catching up with the leader")
 )
@@ -47,13 +47,11 @@ func checkMetaMembership(c *Cluster) error {
 	return nil
 }
 
-// checkMissingReplica returns an error if the stream lacks a replica that this server is responsible for but has not
-// been assigned yet. Only a few streams are repaired at a time, so most of a replaced server's streams are in this
-// state.
+// checkMissingReplica is the part of the health check that fails while a replaced server's replica of the stream is
+// still waiting to be rebuilt. The wait can be long, because only a few streams are repaired at a time.
 //
-// A server is responsible for the replicas of its predecessor with the same name, wherever they are rebuilt. If the
-// replacement has a new name, the server that joined last is responsible. The other servers keep reporting healthy,
-// because a load balancer would otherwise drop all of them together.
+// Only one server fails the check, because a load balancer would otherwise drop all servers together. That server is
+// the one with the replaced server's name or, if there is none, the one that joined last.
 func checkMissingReplica(s *Stream) error {
 	a, m := s.Assignment(), s.c.Meta()
 	if planted.HealthyTooEarly.On() || !s.c.Clustered() {
@@ -68,9 +66,9 @@ func checkMissingReplica(s *Stream) error {
 				short, from = max(short, 1), r.Server
 			}
 		case a.Plan == nil && s.c.placer.replacement(a, r.Server) == 0:
-			return errors.New("this server replaces another one, whose replica cannot be rebuilt: no server satisfies the stream's placement")
+			return errors.New("this server replaces a removed server, whose replica cannot be rebuilt because no server satisfies the stream's placement")
 		default:
-			return errors.New("this server replaces another one, whose replica has not been rebuilt yet")
+			return errors.New("this server replaces a removed server, whose replica has not been rebuilt yet")
 		}
 	}
 	if short == 0 || slices.ContainsFunc(m.Servers(), func(o *meta.Server) bool { return o.Member > s.c.identity().member }) {

@@ -247,7 +247,7 @@ func (r *recovery) openReplica(s *Stream, l *local) error {
 		return recordedCause(r.c.records, l.name)
 	}
 	if st, ok := r.c.log.State(s.id); !ok && st.Damage == nil || ok && st.Last == 0 && st.Damage == nil {
-		return errors.New("the server's replica had not received anything yet")
+		return errors.New("the server's replica is empty: it had not received any log entries yet")
 	}
 	store, err := r.c.stores.get(l.kind)
 	if err != nil {

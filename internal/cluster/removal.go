@@ -57,12 +57,12 @@ func (c *Cluster) Remove(server uint64, force bool, done func(error)) {
 	})
 }
 
-// GuardsRemovals reports whether another server checks the removals that it handles.
+// GuardsRemovals reports whether the given server's build checks for a loss of quorum before it removes a server.
 func (c *Cluster) GuardsRemovals(server uint64) bool { return !c.lacks(server, meta.FormatMembership) }
 
-// RemoveThrough guards a server removal that is carried out by an older server, which does not check quorums. This
-// server runs the quorum check instead. If the check fails, it calls refused. Otherwise it calls delegate, and starts
-// no other removal until delegate calls end.
+// RemoveThrough checks that a server can be removed without a loss of quorum, when the removal itself is left to an
+// older server that lacks this check. If the check fails, the refused callback gets the error. Otherwise the delegate
+// callback forwards the removal, and other removals wait until it calls end.
 func (c *Cluster) RemoveThrough(server uint64, delegate func(end func(error)), refused func(error)) {
 	if c.ctx.Err() != nil {
 		refused(ErrUnavailable)
@@ -163,8 +163,8 @@ func (pl *placer) wait(call func(done func(error))) error {
 	}
 }
 
-// dependents lists the streams that have no quorum without a removed server. It returns nil if another server has taken
-// over the name, because the removed server can then never connect again.
+// dependents lists the streams that need the removed server s for a quorum. It returns nil if another server now has
+// the same name, because s can then never connect again.
 func (pl *placer) dependents(s *meta.Server) []*meta.Stream {
 	m := pl.host.Meta()
 	if slices.ContainsFunc(m.Servers(), func(other *meta.Server) bool { return other.Name == s.Name }) {

@@ -22,14 +22,15 @@ type removedReplicas struct {
 	done  atomic.Uint64 // the last round whose deletions are all durable
 }
 
-// take starts a round with the removals decided since the previous one.
+// take starts a new round of deletions, adding the replicas that the meta group has removed since the previous round.
 func (l *removedReplicas) take(m *meta.Machine) {
 	l.begun++
 	l.round.Store(l.begun)
 	l.all = append(l.all, m.TakeLeft()...)
 }
 
-// deleteRemoved deletes the data of removed replicas and ends the round. Failed deletions are retried later.
+// deleteRemoved deletes the local data of replicas that the meta group has removed. Failed deletions are retried on a
+// later call. Once all deletions are durable, the meta group may checkpoint again; see removedReplicas.
 func (rc *reconciler) deleteRemoved() {
 	l := &rc.removed
 	if rc.c.ctx.Err() != nil || len(l.all) == 0 && l.done.Load() == l.begun {
@@ -61,7 +62,8 @@ func (rc *reconciler) isReconciled() bool {
 	return !rc.c.Meta().HasChanges() && rc.removed.done.Load() == rc.removed.round.Load()
 }
 
-// deleteReplicas deletes the local data of the replicas in was that are no longer assigned.
+// deleteReplicas takes a stream's previous assignment, and deletes the data of each local replica in it that the
+// current assignment no longer has.
 func (rc *reconciler) deleteReplicas(was *meta.Stream) error {
 	group := wal.GroupID(was.Group)
 	now := &meta.Stream{} // The locally reconciled assignment, which may lag the meta group.

@@ -171,10 +171,10 @@ func (rp *repairer) removed(s *Stream, how repair.Kind) {
 	}
 }
 
-// staysVoter reports whether a replica lost only its state and not its log, and so keeps voting as a log-only member.
-// An in-memory replica is normally replaced instead, so that the meta group can count the losses. It stays if the group
-// may have an even number of voters, because the intact half has all the data but not the majority needed to replace
-// the other half.
+// staysVoter reports whether a failed replica keeps voting while its state is rebuilt, which requires an intact log. An
+// in-memory replica is normally replaced instead, so that the meta group learns of the loss. The exception is a group
+// that may have an even number of voters: if half of them restart, the other half still has the data, but lacks the
+// majority needed to replace them.
 func (rp *repairer) staysVoter(s *Stream, err error) bool {
 	var log *wal.DamageError
 	var engine *storage.CorruptError
@@ -251,8 +251,9 @@ func (rp *repairer) act(s *Stream, h *repair.Health, a repair.Action) error {
 	return nil
 }
 
-// forceNewGroup makes a replica that an earlier release froze after a loss of quorum the only member of its group.
-// reported is the last log index that the replica had reported to the others.
+// forceNewGroup makes the local replica the only member of its Raft group. It finishes a recovery from quorum loss that
+// an earlier release began by freezing the replica. It fails if the log now ends before the index that the replica had
+// reported to the other members.
 func (rp *repairer) forceNewGroup(s *Stream, l *local, reported uint64) (err error) {
 	defer func() {
 		if l.engine != nil {

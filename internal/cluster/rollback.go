@@ -85,8 +85,8 @@ func (rb *rollbacks) replace(t timeline) error {
 	return nil
 }
 
-// progress returns how far this server has written its log, for the report to its peers. It returns zero while this
-// start of the server cannot be recorded in the timeline file.
+// progress returns how far this server has written its log. Peers remember the value in order to detect a disk
+// rollback. It is zero as long as the current server start cannot be saved in the timeline file.
 func (rb *rollbacks) progress() progress {
 	c := rb.c
 	enabled := c.Meta().Server(c.ServerID()) != nil && c.Understands(meta.FormatIncarnations)
@@ -146,8 +146,9 @@ func (rb *rollbacks) suspect(group string, stopped error) {
 	}
 }
 
-// checkRecipient checks a dropped Raft message for evidence of a disk rollback. Only this server can request a new meta
-// group member id for itself. A message for a later id therefore proves that the disk is older than that request.
+// checkRecipient looks for evidence of a disk rollback in a dropped Raft message. A message to a newer meta group
+// member id than the one on disk is such evidence. Only this server can have requested that id, so its disk has
+// forgotten the request.
 func (rb *rollbacks) checkRecipient(g *group, to uint64) {
 	if r := g.rep.Load(); g.stream == nil && r != nil && to > r.ID() {
 		rb.seat.Store(to)
@@ -176,7 +177,8 @@ func (rb *rollbacks) record(cause error, p progress) error {
 	return rb.replace(rb.timeline.withRollback(r, p))
 }
 
-// stop records a rollback that was found while replicas run, and stops them. The caller holds the lock.
+// stop handles a disk rollback that was detected while replicas are running. It stops the replicas, records the
+// rollback and restarts the server. With TrustLocalData, the server keeps running. The caller holds the lock.
 func (rb *rollbacks) stop(cause error, p progress) {
 	c := rb.c
 	if !c.opts.TrustLocalData {
@@ -236,7 +238,8 @@ func confirms(a *meta.Stream, voters []uint64, rolledBack bool) bool {
 	return !rolledBack && a.Plan != nil && !a.Plan.Absent
 }
 
-// lost returns an error if a replica that is about to be opened cannot recover from the rollback.
+// lost checks a replica before it is opened. It returns an error if a disk rollback has destroyed data that the replica
+// cannot recover.
 func (rb *rollbacks) lost(s *Stream, l *local) error {
 	a, r := s.Assignment(), rb.pending.Load()
 	if r == nil || !rb.affects(l.id) {
@@ -299,7 +302,8 @@ func (rb *rollbacks) updateRecovery() {
 	}
 }
 
-// awaited explains why a rolled-back replica without a leader does not vote yet, or returns nil.
+// awaited returns an error for the health check if disk rollback protection is the reason why a replica has no leader.
+// Otherwise it returns nil.
 func (rb *rollbacks) awaited(g *group, r *replica.Replica) error {
 	st := r.Status()
 	switch {

@@ -26,7 +26,7 @@ func (l requestLane) Self() uint64                  { return l.ServerID() }
 func (l requestLane) Responsive(server uint64) bool { return l.responsive(server) }
 func (l requestLane) Flush(to uint64)               { l.transport.Flush(to, peer.LaneRequests) }
 
-// Reachable excludes servers without JetStream, which cannot answer requests.
+// Reachable reports whether a server can take API requests: it must be connected and have JetStream enabled.
 func (l requestLane) Reachable(server uint64) bool {
 	return l.reachable(server) && !l.messagesOnly(server)
 }

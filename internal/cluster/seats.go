@@ -64,8 +64,8 @@ func (pl *placer) planMeta(now time.Time) {
 	}
 	var learners []uint64
 	for _, s := range m.AllServers() {
-		// A removed server remains a learner of the meta group only while streams must be moved off it. After that it
-		// receives no further changes, so it keeps its replicas' data, which "cluster recover" can use.
+		// A removed server stays a learner of the meta group only while streams need it for a quorum. It then stops
+		// receiving updates, so it never deletes its replicas, and "cleat cluster recover" can still use them.
 		if !slices.Contains(voters, s.Member) && (!s.Removed || pl.peers.isUp(s.ID) && len(pl.dependents(s)) > 0) {
 			learners = append(learners, s.Member)
 		}

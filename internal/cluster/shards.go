@@ -17,7 +17,7 @@ import (
 const (
 	// shardsMax is how many accounts get a shard of their own. Further accounts share those.
 	shardsMax = 128
-	// extraShardsUntil is the total number of shards from which an account gets no more than one shard.
+	// Once the server has extraShardsUntil shards in total, accounts that already have a shard get no additional ones.
 	extraShardsUntil = 48
 )
 
@@ -104,7 +104,7 @@ func (h *host) eachShard(f func(*replica.Shard)) {
 // in other accounts' groups.
 const hungAfter = 25
 
-// shardWatch decides whether this server may report that it is alive.
+// shardWatch tracks the progress of each shard, so that a server with hung shards stops sending liveness messages.
 type shardWatch map[*replica.Shard]*shardProgress
 
 type shardProgress struct {

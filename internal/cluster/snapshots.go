@@ -276,7 +276,7 @@ func check(label []byte, state io.Reader, trailer []byte) error {
 	}
 	at := sr.State().Applied
 	if at.Index != want.GetIndex() || at.Term != want.GetTerm() {
-		return fmt.Errorf("the snapshot is at term/index %d/%d, but %d/%d was announced", at.Term, at.Index, want.GetTerm(), want.GetIndex())
+		return fmt.Errorf("the received snapshot is at term/index %d/%d, but its sender announced %d/%d", at.Term, at.Index, want.GetTerm(), want.GetIndex())
 	}
 	if _, err := replica.DecodeConf(at.Conf); err != nil {
 		return err

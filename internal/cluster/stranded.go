@@ -91,7 +91,8 @@ func (w *strandedWatch) check(s *Stream, now time.Time) {
 	w.explain(s, unreachable)
 }
 
-// census returns the answers that are still valid, and the members that are not permanently gone.
+// census collects the members' recent answers to the poll. It also returns the remaining members: those that are
+// neither lost nor on a removed server that has disconnected.
 func (w *strandedWatch) census(a *meta.Stream, p *poll, now time.Time) (c *meta.Census, left []meta.Replica) {
 	c = &meta.Census{Views: make(map[uint64]replica.View)}
 	for _, r := range a.Members() {
@@ -163,9 +164,10 @@ func (w *strandedWatch) forget(s *Stream) {
 	s.leaderless.Store(nil)
 }
 
-// checkByCount decides whether to reset an in-memory stream while the cluster has older servers, which do not report
-// their Raft membership; see meta.Machine.Stranded. It resets the stream only after every remaining member has answered
-// for strandedAfter that it is not the leader.
+// checkByCount decides whether to reset an in-memory stream that has lost its quorum. It is the fallback for clusters
+// with older servers, which do not report their Raft configuration, so it counts lost replicas instead; see
+// meta.Machine.Stranded. Before a reset, every remaining member must keep answering for strandedAfter that it does not
+// lead.
 func (w *strandedWatch) checkByCount(s *Stream, p *poll, question *repairFrame, now time.Time) {
 	a, m := s.Assignment(), w.registry.host.Meta()
 	var lost uint64

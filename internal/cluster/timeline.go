@@ -32,11 +32,12 @@ type timeline struct {
 	Server  uint64 `json:"server"`
 	Cluster uint64 `json:"cluster"`
 
-	// Settled is the number of runs before Runs[0]. Peer reports about those runs are ignored, because they are too old
-	// to check or their rollback was already handled.
+	// Settled is the number of server starts before Runs[0]. A peer's report about one of those starts is ignored,
+	// because it is too old to check or reveals a rollback that was already handled.
 	Settled uint64        `json:"settled"`
 	Runs    []timelineRun `json:"runs"`
-	// Dismissed lists the RunIDs of peer reports that have no run number and whose rollback was already handled.
+	// Dismissed lists the RunIDs of peer reports whose rollback was already handled. It is needed only for reports
+	// without a run number (see progress), which Settled cannot cover.
 	Dismissed []uint64 `json:"dismissed,omitempty"`
 
 	Rollback *rollback `json:"rollback,omitempty"`
@@ -53,8 +54,8 @@ type rollback struct {
 	Detected int64  `json:"detected"` // Unix nanoseconds
 	Member   uint64 `json:"member"`   // the affected member of the meta group; 0 once it has recovered
 
-	// Replicas lists the Raft ids of the affected stream replicas. It is empty until the meta group has named the
-	// replicas of this server; until then all are affected.
+	// Replicas lists the Raft ids of the stream replicas that still have to recover. It is empty until this server has
+	// learned its replicas from the meta group, and until then every local replica counts as rolled back.
 	Replicas []uint64 `json:"replicas,omitempty"`
 }
 
@@ -63,7 +64,8 @@ const (
 	timelineRuns = 64 // number of runs kept
 )
 
-// covers reports whether the data directory has reached the progress p. end is the last log batch of the last run.
+// covers reports whether the data directory contains all the log writes that a peer remembers (p). If it does not, the
+// disk was rolled back. end is the number of the last log batch written since the latest recorded server start.
 func (t *timeline) covers(p progress, end uint64) bool {
 	if p.Run <= t.Settled {
 		return true
@@ -89,8 +91,9 @@ func (t timeline) withRun(r timelineRun) timeline {
 	return t
 }
 
-// withRollback returns the timeline after a disk rollback that the peer report p revealed. Later reports about any run
-// up to the reported one are ignored, so that the same rollback is not detected twice.
+// withRollback returns a copy of the timeline that records a disk rollback. p is the log progress that a peer
+// remembered and the disk lacks. The new timeline ignores further reports about that server start and earlier ones, so
+// that the same rollback is not detected twice.
 func (t timeline) withRollback(r *rollback, p progress) timeline {
 	t.Settled, t.Runs, t.Rollback = max(t.lastRun(), p.Run), nil, r
 	if p.Run == 0 && p.RunID != 0 {
@@ -99,8 +102,9 @@ func (t timeline) withRollback(r *rollback, p progress) timeline {
 	return t
 }
 
-// loadTimeline reads the timeline of a directory. It is empty if both copies are missing, corrupt, or from before a
-// recovery; a peer that remembers a run then causes the directory to be treated as rolled back, which is safe.
+// loadTimeline reads the history of server starts from a data directory. The result is empty if both copies of the file
+// are missing, corrupt, or from before a cluster recovery. That errs on the safe side: if a peer remembers an earlier
+// start, the directory is treated as rolled back.
 func loadTimeline(fsys vfs.FS, dir string, id identity) (timeline, error) {
 	both, err := doubled{fsys, dir, timelineFile}.read()
 	if err != nil {

@@ -26,9 +26,9 @@ func (p *peers) Understands(format int) bool {
 	return !slices.ContainsFunc(m.Servers(), func(s *meta.Server) bool { return s.Format < format || p.lacks(s.ID, format) })
 }
 
-// checkDowngrade refuses a server whose build is older than the cluster's format, if one of its replicas uses that
-// format. The old build would apply the stream's log differently, and would not respect its read leases. A server that
-// is not a member yet could be given a replica of any stream, so all streams count for it.
+// checkDowngrade refuses a server whose build is too old for a stream of which it has a replica. The old build would
+// apply the stream's log differently, and would not respect its read leases. A joining server could be given a replica
+// of any stream, so it is checked against all streams.
 func checkDowngrade(m *meta.Machine, server uint64, supported int) error {
 	recorded := meta.Format
 	for _, s := range m.Servers() {
@@ -54,7 +54,8 @@ func checkDowngrade(m *meta.Machine, server uint64, supported int) error {
 	return nil
 }
 
-// offeredFormat returns the format that this server asks the meta group to record for it.
+// offeredFormat returns the data format that this server asks the meta group to record for it. That is the build's
+// newest format, unless -hold_format keeps an older one.
 func (p *peers) offeredFormat() int {
 	if !p.host.opts.HoldFormat {
 		return meta.Format
@@ -67,14 +68,15 @@ func (p *peers) offeredFormat() int {
 	return meta.FormatHeld
 }
 
-// anyLacks reports whether some server runs a build that does not support the format. If so, that format is not in
-// effect yet, and a server that restarts with -hold_format can still lower its own recorded format.
+// anyLacks reports whether some server runs a build that does not support the format. In that case the cluster cannot
+// have used the format yet, so a server that restarts with -hold_format may still go back to an older one.
 func (p *peers) anyLacks(format int) bool {
 	return slices.ContainsFunc(p.host.Meta().Servers(), func(s *meta.Server) bool { return p.lacks(s.ID, format) })
 }
 
-// formatToAdmit returns the format to record for a joining server. A server started with -hold_format still gets the
-// cluster's format, so that replacing a server never turns protections off.
+// formatToAdmit returns the data format to record for a joining server. The cluster runs at the lowest recorded format,
+// so a lower record would disable the features of newer formats. The server therefore gets the cluster's current format
+// if its build supports that, even if it was started with -hold_format.
 func (p *peers) formatToAdmit(server uint64) int {
 	g := p.greetingOf(server)
 	format := max(meta.FormatBase, g.MetaLatest)
@@ -90,8 +92,8 @@ func (p *peers) greetingOf(server uint64) greeting {
 	return p.extra[server]
 }
 
-// recordOwnFormat records the format that a standalone server uses, so that a later start with -hold_format does not
-// lower it.
+// recordOwnFormat saves a standalone server's current data format in the meta group, so that a later start with
+// -hold_format keeps that format instead of falling back to an older one.
 func (c *Cluster) recordOwnFormat() {
 	own := c.Meta().Server(c.id.server)
 	if format := c.offeredFormat(); own != nil && own.Format < format && format > meta.FormatHeld {

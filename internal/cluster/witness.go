@@ -66,7 +66,8 @@ const (
 	progressRepeat = 5                      // rounds after which an unchanged frame is sent again
 	peerLinksTTL   = 3 * time.Second        // how long a peer's list of connections counts
 
-	// staleLinkFor is longer than the time for which the connections of a dead process can still appear open.
+	// staleLinkFor is how long a conflict over a server's id or name must last before it counts as real. A shorter
+	// conflict may come from a dead process whose connections have not timed out yet.
 	staleLinkFor = 7 * time.Second
 )
 
@@ -97,7 +98,8 @@ func (w *witness) load() {
 	w.announce()
 }
 
-// announce updates the handshake. The caller holds the lock, unless the transport has not started yet.
+// announce updates the process id, peer progress and member names that this server sends in future handshakes. The
+// caller holds the lock, unless the transport has not started yet.
 func (w *witness) announce() {
 	w.c.Tell(witnessKey, witnessGreeting{Process: w.process, Seen: w.seen, Members: w.members})
 }
@@ -113,8 +115,8 @@ func (w *witness) greet(from peer.Hello, g *greeting) error {
 		return err
 	}
 	if g.Clock != 0 {
-		// Record the peer's clock first: a rollback is timestamped with it, because the local clock may have been set
-		// back too.
+		// Record the peer's clock before checking for a disk rollback. A rollback is timestamped with the peer's time,
+		// because restoring a VM snapshot may have set the local clock back too.
 		w.c.clock.observe(from.Server, g.Clock)
 	}
 	w.c.rollbacks.checkRemembered(from.Server, told.Seen[w.c.ServerID()])
@@ -160,7 +162,8 @@ func (w *witness) contested(server uint64) bool {
 	return w.reported(server, func(process uint64) bool { return process != 0 && process != w.processes[server] })
 }
 
-// reported reports whether a peer is connected to a matching process of a server. match runs under the lock.
+// reported reports whether any peer has recently said that it is connected to the server, with a process id that match
+// accepts. match is called with the lock held.
 func (w *witness) reported(server uint64, match func(process uint64) bool) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -284,7 +287,8 @@ func (w *witness) store(interval time.Duration) {
 // streak is a series of refusals without a long gap.
 type streak struct{ first, last time.Time }
 
-// streakGap is longer than the pause between two attempts to connect or to join.
+// streakGap is the pause after which a refusal starts a new streak. It exceeds the interval between attempts to connect
+// or join, so consecutive attempts count as one streak.
 const streakGap = 4 * time.Second
 
 // extend adds a refusal, and returns how long the series has lasted.

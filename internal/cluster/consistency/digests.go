@@ -58,7 +58,8 @@ type checkReport struct {
 	History     *history `json:"history,omitempty"`
 	ForkAt      uint64   `json:"fork_at,omitempty"` // notice that Member's history differs from the receiver's at this index
 
-	// A verdict tells the member to stop, and why. Lost is set if only this member is faulty.
+	// These fields carry the leader's verdict, which tells the member to stop. Why is the reason. Lost is set if only
+	// this member is faulty.
 	Why    string `json:"why,omitempty"`
 	Lost   bool   `json:"lost,omitempty"`
 	Forked bool   `json:"apart,omitempty"` // the histories differ
@@ -312,8 +313,9 @@ func (c *Checker) evaluate(g *Member, m *checkReport) {
 	}
 }
 
-// gather records a report. It returns the digests that members have reported for the same log index, the longest digest
-// time, and the member that an operator chose, if any. It returns nil for a stale report.
+// gather records a member's digest report. It returns the digests reported so far for the same log index, and the
+// longest time that a member took to compute one. chosen is the member that an operator marked as correct, or 0. sums
+// is nil if the report is outdated.
 func (c *Checker) gather(g *Member, m *checkReport, members []uint64) (sums map[uint64]string, took time.Duration, chosen uint64) {
 	g.digests.mu.Lock()
 	defer g.digests.mu.Unlock()

@@ -42,8 +42,8 @@ func (c *Checker) clearTrust(g *Member) {
 	g.logger().Info("All replicas now match the replica chosen by the operator")
 }
 
-// claim requests leadership for the replica that an operator chose as correct. It returns the shorter check interval
-// that applies until all replicas match.
+// claim requests leadership for the replica that an operator chose as correct after a split brain. It returns the
+// interval between digest comparisons, which is shortened until all replicas match.
 func (g *Member) claim(r *replica.Replica) (every time.Duration) {
 	if !r.Status().Leading && time.Since(g.digests.claimed) >= trustedEvery {
 		g.digests.claimed = time.Now()
@@ -52,9 +52,9 @@ func (g *Member) claim(r *replica.Replica) (every time.Duration) {
 	return trustedEvery
 }
 
-// firstDiffering returns the first member whose digest differs from that of the replica that an operator chose, once
-// all members have reported. Members are replaced one at a time, because a member cannot vote while it is being
-// replaced.
+// firstDiffering returns the next member to replace: the first one whose digest differs from the operator's chosen
+// replica. It returns nil until all members have reported. Members are replaced one at a time, because a member cannot
+// vote during its replacement.
 func firstDiffering(sums map[uint64]string, chosen uint64, members int) []uint64 {
 	right, ok := sums[chosen]
 	if !ok || len(sums) < members {

@@ -161,9 +161,9 @@ func (g *Member) lastEntries(index uint64) (term, first, sum uint64) {
 	return term, first, g.sum(first, index)
 }
 
-// suffixWithin returns the start of a suffix of the entries [first, last] that fits into a byte limit, or last. fit
-// reads the entries from an index on, and returns how many fit. The suffix at least halves after each attempt, because
-// walking through large entries would read megabytes from disk for every report.
+// suffixWithin shortens the entry range [first, last] from the front until it fits a byte limit or has one entry left,
+// and returns the new first index. The fit callback reads from an index and returns how many entries fit. Each attempt
+// at least halves the range, because dropping large entries one by one would read megabytes from disk.
 func suffixWithin(first, last uint64, fit func(first uint64) (int, error)) (uint64, error) {
 	for first < last {
 		n, err := fit(first)
@@ -269,8 +269,8 @@ func (g *Member) handleDivergence(r *replica.Replica, own *Position, peers map[u
 		g.setDivergence(nil, what+". A membership change is in progress; the check repeats when it completes")
 	case p.outvoted && g.isMeta():
 		g.stopDiverged(r, fmt.Errorf("%w: %s", replica.ErrLost, what))
-	// A member that has found its leader's log to be wrong keeps running. The reports that outvote it come from a
-	// majority that has since stopped.
+	// A member keeps running if it has shown that its leader lacks a committed entry. That stops the leader, so the
+	// majority that outvoted this member no longer exists.
 	case p.outvoted && !r.RefutesLeader():
 		g.stopDiverged(r, errors.New(g.outvotedText(own.Member, &p)))
 	case p.undecidable:
@@ -289,8 +289,8 @@ func (g *Member) handleDivergence(r *replica.Replica, own *Position, peers map[u
 	}
 }
 
-// reconverged reports whether the logs of all diverged members match the local log at a later index. If so, they have
-// since followed one leader that did not notice the fork.
+// reconverged reports whether each diverged member's log matches the local log again at an index after the fork. That
+// happens when they have all since followed one leader that did not notice the fork.
 func (g *Member) reconverged(own *Position, p *divergence, all map[uint64]*Position) bool {
 	return !slices.ContainsFunc(p.from, func(id uint64) bool { return g.positions.equal[id] <= differAt(own, all[id]) })
 }

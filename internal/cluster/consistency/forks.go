@@ -130,9 +130,9 @@ func (g *Member) knownFork(member uint64) (p divergence) {
 	return p
 }
 
-// amendVerdict changes the leader's verdict on a replica from "corrupt, replace it" to "forked, stop it and keep its
-// data". For the meta group only the explanation changes, because in both cases the member rejoins under a new id and
-// its files are kept.
+// amendVerdict is called when the leader finds that a replica's digest differs because its log has forked, not because
+// it is corrupt. The new verdict stops the replica and keeps its data instead of replacing it. A meta group member is
+// replaced and its files are kept in either case, so only the explanation changes for it.
 func (g *Member) amendVerdict(v *checkReport, p *divergence) {
 	if g.isMeta() {
 		v.Why = g.describe(v.Member, p)

@@ -19,7 +19,8 @@ var le = binary.LittleEndian
 // Fences is the handshake feature name of a server that supports peer.KindFenced.
 const Fences = "fences"
 
-// anyTerm is the term of a command exchanged with a server that does not support fencing.
+// anyTerm marks a command that the leader of any Raft term may propose. It is used for local commands, and with older
+// servers that do not support peer.KindFenced.
 const anyTerm = 0
 
 // commandHeader precedes a command that is forwarded to the leader. It gives the command's position in the sender's

@@ -101,9 +101,9 @@ func (e *sentEpoch) current(epoch uint64) bool {
 	return e.epoch == epoch && e.count.Load() > 0
 }
 
-// done records a command's outcome and reports whether it was the epoch's last command in flight. stored is the
-// command's position in the send order if it may have been stored, and 0 otherwise. over ends the epoch, because its
-// remaining commands will be returned or are lost.
+// done records a command's outcome, and reports whether the epoch has no more commands in flight. If the command may
+// have been stored, the caller passes its position in the send order as stored, and otherwise 0. Setting over closes
+// the epoch to new commands.
 func (e *sentEpoch) done(epoch uint64, stored int64, over bool) (last bool) {
 	e.Lock()
 	defer e.Unlock()
@@ -120,7 +120,8 @@ func (e *sentEpoch) done(epoch uint64, stored int64, over bool) (last bool) {
 	return e.count.Add(-1) == 0
 }
 
-// due reports whether commands may be redirected to the leader of term immediately; see epochMin.
+// due reports whether redirected commands may be resent immediately to the leader of the given term. Otherwise they
+// wait for the router's next tick; see epochMin.
 func (e *sentEpoch) due(term uint64, now time.Time) bool {
 	e.Lock()
 	defer e.Unlock()
@@ -155,8 +156,8 @@ func (e *receivedEpochs) admit(from uint64, h *commandHeader, g Group) bool {
 	return true
 }
 
-// begin starts tracking a sending process. It drops the entries of senders whose last Raft term has ended. Older
-// servers send no term, so their entries are dropped when a new process of the same server appears.
+// begin starts tracking the command order of a new sending process. It also forgets senders whose last command was for
+// an earlier Raft term. Older releases send no term, so such a sender is forgotten when its server restarts.
 func (e *receivedEpochs) begin(from, incarnation, term uint64) *receivedEpoch {
 	if e.bySender == nil {
 		e.bySender = make(map[uint64]*receivedEpoch)
@@ -180,9 +181,9 @@ func (e *receivedEpochs) reject(incarnation, epoch uint64) {
 	}
 }
 
-// unroutedEpochs remembers the sender epochs (see sentEpoch) in which a command was refused because its group was
-// unknown on this server. Later commands of such an epoch are refused even after the group appears, because they would
-// overtake the refused one. An entry expires once the sender has timed out.
+// unroutedEpochs keeps forwarded commands in order while their Raft group is being created on this server. Once a
+// command is refused because the group is unknown, the rest of the sender's epoch (see sentEpoch) is refused too, so
+// that no later command overtakes it. An entry expires once the sender has timed out.
 type unroutedEpochs struct {
 	nonEmpty atomic.Bool // until is not empty; lets most commands skip the lock
 

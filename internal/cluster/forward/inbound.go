@@ -146,7 +146,7 @@ type unflushed struct {
 	servers []uint64
 }
 
-// add records that a server has queued outcomes. It must be called after the outcome is queued.
+// add notes that command outcomes for a server are queued and need a flush. Call it after queuing the outcome.
 func (u *unflushed) add(server uint64) {
 	if u.newest.Load() == server {
 		return

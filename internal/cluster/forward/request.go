@@ -54,8 +54,8 @@ func (q *Request) try() bool {
 	return true
 }
 
-// timeout returns how long to wait for a reply. The first attempt of a read times out early, so that LeaderTimeout
-// remains for a second attempt.
+// timeout returns how long to wait for a reply. A read stops waiting LeaderTimeout before its deadline if it can, which
+// leaves time to retry it.
 func (q *Request) timeout(now time.Time) time.Duration {
 	if !q.Reads {
 		return ReplyTimeout

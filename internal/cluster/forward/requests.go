@@ -60,7 +60,7 @@ type pendingRetry struct {
 	late  func()
 }
 
-// Owner names the account of an operation, and the bytes that the operation keeps while it waits.
+// Owner identifies the account to which a pending retry is charged, and the bytes of memory that the retry holds.
 type Owner struct {
 	Account string
 	Bytes   int
@@ -125,8 +125,8 @@ const (
 	retryBytesMax = 64 << 20
 )
 
-// Retry calls try until it returns true, which means that it has taken over the operation. If the deadline passes first,
-// or the account has too many pending retries, Retry calls late.
+// Retry calls try repeatedly until try returns true, meaning that the operation needs no further attempt. If the
+// deadline passes first, or the account has too many pending retries, Retry gives up and invokes the late callback.
 func (r *Requests) Retry(by Owner, until time.Time, late func(), try func() bool) {
 	if try() {
 		return

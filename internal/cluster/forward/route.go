@@ -140,7 +140,7 @@ func (rt *Route) offer(c command) error {
 	net, l := rt.router.net, rt.leader(st)
 	w := destination{to: l.server, term: max(l.term, firstTerm)}
 	if !st.Replica && (w.to == 0 || !net.Responsive(w.to)) {
-		// The hint may name a leader that is gone, or one that only this server cannot reach.
+		// The last known leader may be down, or unreachable only from this server, so try another member.
 		if other := rt.memberAfter(rt.lastLeaderless.Load()); other != 0 && other != w.to {
 			w.to, w.unreached = other, w.to
 		}

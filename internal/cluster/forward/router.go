@@ -88,7 +88,8 @@ type pending struct {
 	call     call
 }
 
-// call is a *forwarded, a relayed or a requestCall. The goroutine that removes it from the pending table completes it.
+// call is a command or request that awaits another server's reply: a *forwarded, relayed or requestCall value. The
+// goroutine that removes a call from Router.pending must complete it.
 type call interface {
 	answered(from uint64, body []byte) error
 	lost(to uint64)

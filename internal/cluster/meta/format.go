@@ -17,8 +17,9 @@ import (
 //	7  and later: see the constants below
 const Format = 10
 
-// FormatBase is the oldest format whose state machines produce the same records as this one, so that their states can
-// be compared. The features of later formats are used only once all servers have recorded support for them.
+// FormatBase is the oldest format whose state machines turn the same commands into the same records as this build, so
+// replicas can be compared across those formats. A feature of a later format is used only once the meta group has
+// recorded that every server supports it.
 const FormatBase = 5
 
 // The format that each feature requires.
@@ -54,7 +55,7 @@ const (
 	FormatBareMembers = 10 // a transaction can hold a value at the size limit; see stream.KindBareBatch
 )
 
-// FormatHeld is the format of release 89e7a00, the oldest at which a server can hold the cluster.
+// FormatHeld is the oldest format at which -hold_format can keep a cluster. It is the format of release 89e7a00.
 const FormatHeld = 6
 
 // Protection is a safeguard that is inactive until the cluster reaches its format.

@@ -20,8 +20,8 @@ func (s *Stream) Incarnation() uint64 {
 	return s.Group
 }
 
-// IssuedAt returns the counter part of the stream's group id. If Machine.Issued has reached this value and the state
-// machine does not have the stream, the stream was deleted.
+// IssuedAt returns the value of the id counter when the stream was created. It distinguishes a deleted stream from one
+// whose creation is not applied yet: a missing stream was deleted if Machine.Issued has reached this value.
 func (s *Stream) IssuedAt() uint64 {
 	if s.Incarnation() == 0 {
 		return s.Group

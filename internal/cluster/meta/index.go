@@ -88,8 +88,9 @@ func (x *index) newestOf(all map[Key]*Stream) *Stream {
 	return x.newest
 }
 
-// others summarizes the account's streams other than c: their number, the bytes that they reserve in c's kind of
-// storage, and whether one of them overlaps c's subjects. The caller holds the lock.
+// others summarizes the account's streams, leaving out the one that the configuration c describes. It returns their
+// number, the bytes that they reserve in the same kind of storage, and whether their subjects overlap c.Subjects. The
+// caller holds the lock.
 func (m *Machine) others(account string, c *api.StreamConfig, b *subject.Budget) (streams int, reserved int64, overlap bool) {
 	a := m.mu.index.accounts[account]
 	if a == nil {

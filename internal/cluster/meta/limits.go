@@ -46,7 +46,8 @@ func (t tiers) add(c *api.StreamConfig, sign int) {
 	}
 }
 
-// total sums the usage of all streams except old, weighting each by its replica count. A weight of 0 omits a stream.
+// total returns the number of streams and the sum of their max_bytes, leaving out the stream configured by old. Each
+// max_bytes is multiplied by weight(replica count), and streams with a weight of 0 are not counted.
 func (t tiers) total(old *api.StreamConfig, storage api.StorageKind, weight func(replicas int) int) (streams int, reserved *big.Int) {
 	reserved = new(big.Int)
 	for n, u := range t { // order: a sum
@@ -92,9 +93,9 @@ func (m *Machine) CheckReservations(account string, c *api.StreamConfig, r *Rese
 	return m.mu.index.checkAccount(account, was, c, r), full
 }
 
-// checkAccount refuses a configuration that exceeds the account's limits. An update that does not increase the stream's
-// reservation is accepted, so that a stream above a limit can still be changed. was is the stream before the change, or
-// nil.
+// checkAccount refuses a stream configuration that exceeds the account's limits. It accepts an update that reserves no
+// more space than before, so that a stream above a limit can still be changed. For a new stream, the previous version
+// (was) is nil.
 func (x *index) checkAccount(account string, was *Stream, c *api.StreamConfig, r *Reservations) *api.Error {
 	if r == nil {
 		return nil
@@ -142,7 +143,8 @@ func (x *index) checkServers(s *Stream, c *UpdateStream) *api.Error {
 	return nil
 }
 
-// checkServer refuses a replica for which a server has no room. was is the stream before the change, or nil.
+// checkServer returns an error if a replica with configuration c would exceed the server's limits. For a new stream,
+// the previous version (was) is nil.
 func (x *index) checkServer(server uint64, was *Stream, c *api.StreamConfig, r *Reservations) *api.Error {
 	if r == nil {
 		return nil

@@ -49,8 +49,8 @@ func loops(streams map[Key]*Stream, account string, c *api.StreamConfig, b *subj
 	return search(c, nil, nil)
 }
 
-// takesOwnSubjects reports whether a mirror or source may copy subjects that clients also publish directly to the
-// stream.
+// takesOwnSubjects reports whether the mirror or source o may copy messages on subjects that the stream c itself
+// listens on.
 func takesOwnSubjects(c *api.StreamConfig, o *api.StreamSource, b *subject.Budget) bool {
 	return o == c.Mirror || o.FilterSubject == "" && len(o.SubjectTransforms) == 0 || b.AnyOverlap(c.Subjects, o.Filters())
 }

@@ -15,8 +15,8 @@ type Outlook uint8
 const (
 	// Viable: it has a leader, or may get one.
 	Viable Outlook = iota
-	// Stalled means that the newest membership that any member has applied has no quorum left. This is not final until
-	// the lost members' in-flight messages have arrived, because those could commit another membership.
+	// Stalled means that the newest Raft configuration known to any member has lost its quorum. The group may still
+	// recover, because messages that the lost members sent before they failed could commit another configuration.
 	Stalled
 	// Dead means that no membership that the group may have reached has a quorum left.
 	Dead
@@ -28,11 +28,12 @@ type Census struct {
 	// assignment was read, so that they are newer than every loss that it records. A member that has not answered
 	// counts as intact.
 	Views map[uint64]replica.View
-	// Departed are the members on servers that were removed, and are not connected any more.
+	// Departed lists the Raft ids of members whose server has both been removed from the cluster and disconnected.
 	Departed []uint64
 }
 
-// Latest returns the most advanced view, preferring a member that has the state.
+// Latest returns the report of the member with the highest log index. On a tie, it prefers a member that has not lost
+// its state.
 func (c *Census) Latest() (latest replica.View) {
 	for _, v := range c.Views { // order: views with a state at one position have one membership
 		if v.Index > latest.Index || v.Index == latest.Index && v.HasState() {
@@ -59,8 +60,8 @@ func (s *Stream) Outlook(c *Census) Outlook {
 			holders = append(holders, r.ID)
 		}
 	}
-	// If even the most advanced member has no state, latest lists no voters. No member can lead then, because each
-	// lacks a committed entry.
+	// If even the most advanced member has lost its state, latest lists no voters and the first case is false. That is
+	// correct, because every member then lacks a committed entry and none can lead.
 	switch {
 	case majority(latest.Voters, holders) && (len(latest.Outgoing) == 0 || majority(latest.Outgoing, holders)):
 		return Viable
@@ -72,9 +73,9 @@ func (s *Stream) Outlook(c *Census) Outlook {
 	return Viable
 }
 
-// mayHaveQuorum reports whether holders, the members that may have a log, form a quorum of any membership that the
-// group may have reached since latest. A joint membership needs a majority of its incoming voters, so it is enough to
-// check those.
+// mayHaveQuorum reports whether the members that may still have a log (holders) form a quorum in any Raft configuration
+// that the group may have reached. latest is the newest configuration that a member has reported. For a joint
+// configuration, only the incoming voters are checked, because every quorum needs a majority of them.
 func (s *Stream) mayHaveQuorum(latest replica.View, holders []uint64) bool {
 	before := ids(s.Replicas)
 	if s.Plan == nil {
@@ -86,16 +87,16 @@ func (s *Stream) mayHaveQuorum(latest replica.View, holders []uint64) bool {
 		return true
 	}
 	return slices.ContainsFunc(append([][]uint64{s.Target()}, s.Plan.Earlier...), func(voters []uint64) bool {
-		// A leader that is being removed may remain a voter until it has transferred leadership; see
-		// replica.Status.Towards.
+		// Half of the target voters may be enough with one more member, because a leader that is being removed remains
+		// a voter until it has transferred leadership; see replica.Status.Towards.
 		n := common(voters, holders)
 		return 2*n > len(voters) || 2*n == len(voters) && len(holders) > n
 	})
 }
 
-// earlier returns the voter sets that superseded membership changes aimed for (Plan.Earlier), when the plan of s
-// replaces the plan of old. To keep the list from growing, it omits a set that can have a majority only if the new
-// target has one too.
+// earlier computes Plan.Earlier when the membership change of s supersedes that of old. The result lists the target
+// voter sets of all superseded changes. To keep the list short, it omits a set if any surviving majority of that set
+// would also be a majority of the new target.
 func (s *Stream) earlier(old *Stream) [][]uint64 {
 	target := s.Target()
 	return slices.DeleteFunc(append(slices.Clone(old.Plan.Earlier), old.Target()), func(voters []uint64) bool {
@@ -104,7 +105,8 @@ func (s *Stream) earlier(old *Stream) [][]uint64 {
 	})
 }
 
-// firstAdded is the lowest Raft id that this plan or one that it has replaced adds, or 0. Ids are issued in ascending order.
+// firstAdded returns the lowest Raft id added by this membership change or by the changes that it superseded, or 0 if
+// they add none. Raft ids are issued in ascending order.
 func (p *Plan) firstAdded() uint64 {
 	if p.FirstAdded != 0 || len(p.Add) == 0 {
 		return p.FirstAdded
@@ -112,7 +114,7 @@ func (p *Plan) firstAdded() uint64 {
 	return slices.Min(ids(p.Add))
 }
 
-// gone reports whether a Raft id belongs to a lost member or to no member.
+// gone reports whether the replica with this Raft id has lost its data or is not a member of the stream's group.
 func (s *Stream) gone(id uint64) bool {
 	return slices.Contains(s.Lost, id) || !slices.Contains(ids(s.Members()), id)
 }

@@ -58,8 +58,9 @@ func (m *Machine) refoundStranded(tx storage.Tx, c *Refound) *Result {
 	return &Result{Stream: &s}
 }
 
-// recordEarlier makes the new membership plan of an in-memory stream remember the voter sets of the plan that it
-// replaces. It records nothing while any server is below FormatRefound, because that server would drop the fields.
+// recordEarlier is called when a membership change (Plan) of an in-memory stream supersedes an unfinished one. It saves
+// the voter sets of the superseded changes in the new plan, because the group may have reached any of them. It saves
+// nothing while a server is below FormatRefound, because that server would drop the fields.
 func (m *Machine) recordEarlier(old, s *Stream) {
 	if old == nil || old.Plan == nil || s.Plan == nil || s.Config.Storage != api.MemoryStorage {
 		return

@@ -45,7 +45,7 @@ const (
 	KindRelayed     Kind = 61 // a message to such a subject, from a server without JetStream
 )
 
-// Frames of package forward and of the JetStream front end. 66 was used by an earlier release.
+// Frame kinds used by package forward and the JetStream front end. Do not reuse 66, which an earlier release used.
 const (
 	KindOutcome  Kind = 18 // the result of a command
 	KindCommand  Kind = 25 // a command for the leader of a group

@@ -147,7 +147,7 @@ func (b *balancer) repair(m *movable) bool {
 	return false
 }
 
-// even makes the move with the largest gain, and reports whether there was one.
+// even plans the one replica move that improves the balance most. It returns false if no move is worthwhile.
 func (b *balancer) even() bool {
 	var best *movable
 	var replica, dest int

@@ -6,7 +6,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// Layout answers questions about a whole cluster, as the API describes it.
+// Layout wraps the API's description of a cluster's servers and replicas, to plan moves and find quorum risks.
 type Layout struct {
 	*api.Layout
 	index map[string]int // of Servers, by id
@@ -92,7 +92,7 @@ func (l Layout) liveAmong(servers []int) []int {
 	return slices.DeleteFunc(slices.Clone(servers), func(i int) bool { return !l.live(i) })
 }
 
-// Risk is a stream that has a quorum now and would lose it with one server or one zone.
+// Risk describes a stream that has a quorum now, but would lose it if a single server or zone failed.
 type Risk struct {
 	Stream  *api.LayoutStream
 	Live    int      // replicas on servers that are online

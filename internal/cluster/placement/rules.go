@@ -73,10 +73,10 @@ func (r Rules) Pick(candidates, holders []Server) []int {
 	})
 }
 
-// Replacements returns the indexes of the candidates that may take over the replica on the leaving server, best first.
-// holders are the servers that keep their replicas. A stream that was created before the zone rules may have two
-// replicas in one zone. If no other zone is free, the replacement may stay in that zone, because the stream could
-// otherwise never be repaired.
+// Replacements returns the indexes of the candidates that may take over the leaving server's replica, best first.
+// holders are the servers with the stream's other replicas. Candidates in the leaving server's zone are a last resort
+// even if that zone has another replica. Without this exception, a stream that was placed before zones were enforced
+// might never be repaired.
 func (r Rules) Replacements(candidates, holders []Server, leaving Server) []int {
 	if planted.ZoneIgnored.On() {
 		holders = nil
@@ -98,13 +98,14 @@ func (r Rules) Replacements(candidates, holders []Server, leaving Server) []int 
 	return append(free, same...)
 }
 
-// Rank returns the indexes of all servers in the order in which they should be kept when fewer are needed: online
-// servers first, spread over the zones, and otherwise in the given order.
+// Rank orders the servers for choosing which ones keep a replica or a vote, and returns their indexes, best first.
+// Online servers come first, spread over the zones. Ties keep the given order.
 func (r Rules) Rank(servers []Server) []int {
 	return r.spread(servers, nil, func(Server, string, int) bool { return true })
 }
 
-// spread picks allowed candidates one by one. taken is the number of holders and earlier picks in the zone.
+// spread picks candidates one at a time, preferring online servers and then the least used zone, and returns their
+// indexes. The allowed callback filters the candidates, given how many replicas their zone has so far (taken).
 func (r Rules) spread(candidates, holders []Server, allowed func(s Server, zone string, taken int) bool) (picked []int) {
 	taken := make(map[string]int)
 	for _, s := range holders {
@@ -144,7 +145,8 @@ func (r Rules) inZone(servers []Server, zone string) (n int) {
 	return n
 }
 
-// Obstacles lists, in nats-server's words, why some of the servers cannot get one of n replicas.
+// Obstacles returns the reasons why a stream with n replicas cannot be placed on the servers, such as "peer offline".
+// The texts match nats-server's.
 func (r Rules) Obstacles(servers []Server, n int) (all []string) {
 	some := func(f func(Server) bool) bool { return slices.ContainsFunc(servers, f) }
 	if some(func(s Server) bool { return !s.Online && r.Accepts(s.Tags) }) {

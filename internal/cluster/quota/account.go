@@ -8,12 +8,12 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// Tiers holds an amount for each number of replicas. An account whose limits do not depend on that number has the
-// single tier AnyReplicas.
+// Tiers maps a replica count to the bytes used by, or allowed for, the account's streams with that count. An account
+// whose limits do not depend on the replica count has the single key AnyReplicas.
 type Tiers map[int]Bytes
 
-// AnyReplicas is the tier of an account without tiered limits. It counts the bytes of every replica, whereas the limit
-// of a numbered tier applies to one copy.
+// AnyReplicas is the key in Tiers for an account that has one limit for all streams, whatever their replica count.
+// Every replica counts against that limit. A limit for a specific replica count counts each stream's bytes only once.
 const AnyReplicas = 0
 
 // graceBytes is how far delete markers may exceed an account's limit even if they delete nothing, so that deleting a
@@ -60,7 +60,7 @@ const earlyShare = 8
 // NewAccount returns an account without limits. wake is called to request an early recount of the account's usage.
 func NewAccount(wake func()) *Account { return &Account{wake: wake, pools: make(map[poolKey]*pool)} }
 
-// SetLimits replaces the limits. A number of replicas without a tier may store nothing.
+// SetLimits replaces the limits. If they are per replica count, streams with an unlisted count may store nothing.
 func (a *Account) SetLimits(limits Tiers) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -116,7 +116,8 @@ func (a *Account) Fits(w Write) bool {
 	return fits
 }
 
-// FitsReplicas reports whether there is room for a stream to change its number of replicas. bytes is the size of one.
+// FitsReplicas reports whether the account's quota allows changing a stream's replica count. bytes is the size of one
+// replica.
 func (a *Account) FitsReplicas(storage api.StorageKind, bytes int64, from, to int) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -61,7 +61,7 @@ func NewLedger(o Options) *Ledger {
 	return l
 }
 
-// Open finds the ballast files of an earlier run. It comes before Count and Relieve.
+// Open finds the files that an earlier run created to reserve disk space. Call it before Count and Relieve.
 func (l *Ledger) Open(now time.Time) error { return l.ballast.open(l.opts.FS, l.opts.Dir, now) }
 
 // Admit charges a write that this server handles as leader, and reports whether it fits.
@@ -108,8 +108,8 @@ func (l *Ledger) Tight() bool { return l.tight.Load() || l.Full() || l.opts.Stor
 // DiskBytes is the size of the whole disk, 0 if unknown.
 func (l *Ledger) DiskBytes() int64 { return l.size.Load() }
 
-// Count measures the stored bytes and the free disk space, and corrects the ledger's estimates. Unless thorough is set,
-// it skips the scans of all streams whose result is unlikely to matter.
+// Count measures the stored bytes and the free disk space, and corrects the ledger's estimates. Measuring requires a
+// scan of all streams. Unless thorough is set, Count skips a scan that is unlikely to change which writes are admitted.
 func (l *Ledger) Count(now time.Time, thorough bool) error {
 	if l.opts.Limits != nil && (thorough || l.reached || l.limits.Drawn()) {
 		l.countHeld()

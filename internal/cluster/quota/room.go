@@ -39,7 +39,7 @@ func (b *balance) settle(limit, held, before int64) {
 	}
 }
 
-// Bytes is an amount for each kind of storage. As a limit, a negative amount means none.
+// Bytes holds a byte count for memory storage and one for file storage. In a limit, a negative count means unlimited.
 type Bytes struct{ Memory, File int64 }
 
 // budget keeps a server's streams within max_mem and max_file, based on the last measured usage and the writes admitted
@@ -76,11 +76,11 @@ func (b *budget) of(storage api.StorageKind) *balance {
 	return &b.file
 }
 
-// Drawn reports whether a write was charged since the last count began.
+// Drawn reports whether any write was charged to the budget since the last Recount began.
 func (b *budget) Drawn() bool { return b.drawn.Load() }
 
-// Recount sets the balances to the limits minus the stored bytes. count measures those and may report asynchronously; it
-// is not called if there are no limits.
+// Recount resets the remaining budget to the limits minus the stored bytes. The count callback measures the stored
+// bytes and passes them to report, possibly later. It is not called if there are no limits.
 func (b *budget) Recount(limits Bytes, count func(report func(held Bytes))) {
 	b.drawn.Store(false)
 	before := Bytes{b.memory.Load(), b.file.Load()}

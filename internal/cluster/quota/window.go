@@ -19,7 +19,7 @@ const (
 	stallMax = 2 * time.Second
 )
 
-// window holds the cumulative bytes of the writes that entered a pool through this server.
+// window holds running byte totals of the writes that this server has accepted under one of the account's limits.
 type window struct {
 	entered   int64
 	completed int64
@@ -50,13 +50,15 @@ type Pass struct {
 // SetServers sets the number of servers that accept writes for the account. A single server needs no window.
 func (a *Account) SetServers(n int) { a.servers.Store(int64(n)) }
 
-// Paced reports whether commands must call Enter before they are proposed.
+// Paced reports whether commands must pass Enter before they are proposed, to keep several servers from exceeding the
+// account's limit together.
 func (a *Account) Paced() bool { return a.Limited() && a.servers.Load() > 1 || a.Holding() }
 
-// Holding reports whether commands are queued until the next usage count.
+// Holding reports whether any commands are waiting for the next measurement of the account's usage; see Hold.
 func (a *Account) Holding() bool { return a.holding.Load() }
 
-// Enter reserves space in the quota window for a write. If ok is false, the caller must pass the command to Hold.
+// Enter adds a write to the bytes that this server has accepted since it last measured the account's usage. If those
+// bytes are at their limit (the window), ok is false and the caller must queue the command with Hold.
 func (a *Account) Enter(w Write) (p Pass, ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -5,7 +5,7 @@ import "slices"
 // State is the health of a replica.
 type State uint8
 
-// The states; see the package comment. All but Sound and Failed have a record.
+// The health states, which the package comment describes. Every state except Sound and Failed is persisted in a file.
 const (
 	Sound State = iota
 	Failed
@@ -80,7 +80,7 @@ const (
 	SyncLog              // wait until that is durable
 )
 
-// entry lists the actions that establish a state. They are retried until they succeed.
+// entry lists the actions to run when a replica enters each health state. They are retried until they succeed.
 var entry = map[State][]Action{
 	LogOnly:  {WriteRecord, StopMember, ClearStorage},
 	Suspect:  {WriteRecord, StopMember},
@@ -99,17 +99,17 @@ type transition struct {
 	do   []Action // before those of entry[to]
 }
 
-// transitions is the table. An event without a row changes nothing.
+// transitions is the table of the health state machine. An event without a row changes nothing.
 //
-// Invariant: the only transitions between two states that have a record on disk lead to Lost. Records relies on this
-// when it finds two files for one replica.
+// Invariant: a replica goes directly from one persisted state to another only if the new state is Lost. Records can
+// therefore treat a replica with two record files as Lost.
 var transitions = []transition{
 	{[]State{Sound, Failed}, Stopped, Failed, nil},
 	{[]State{Sound, Failed}, StateLost, LogOnly, nil},
 	{[]State{Sound, Failed}, EntriesLost, Suspect, nil},
 	{[]State{Sound, Failed}, Differs, Diverged, nil},
 	{[]State{Sound, Failed, LogOnly, Suspect}, LogLost, Lost, nil},
-	// Log repair needs the state, and rebuilding the state needs the log.
+	// A replica with both a corrupt log and a lost state is Lost, because repairing either one needs the other.
 	{[]State{LogOnly}, EntriesLost, Lost, nil},
 	{[]State{Suspect}, StateLost, Lost, nil},
 
@@ -121,9 +121,9 @@ var transitions = []transition{
 	{[]State{Suspect}, EntriesFound, Sound, []Action{RemoveRecord, WriteEntries}},
 	{[]State{Frozen}, Chosen, Sound, []Action{ForceNewGroup, RemoveRecord}},
 
-	// After a restart, the meta group may replay an earlier assignment and reopen a removed replica. Its health record
-	// is therefore kept unless its log is durably deleted. A replaced replica that keeps its record does not delete the
-	// log, which may now belong to its successor.
+	// A removed replica keeps its health record unless its log is durably deleted, because the meta group may replay an
+	// old assignment after a restart and reopen the replica. The rows for Replaced that keep the record also keep the
+	// log, because the log may now belong to the replacement replica.
 	{[]State{Failed}, Replaced, Sound, nil},
 	{[]State{Suspect, Lost, Diverged}, Replaced, Sound, []Action{KeepStorage}},
 	{[]State{LogOnly}, Replaced, Sound, []Action{StopMember, RemoveLog, DropStorage, SyncLog, RemoveRecord}},
@@ -146,7 +146,8 @@ type Health struct {
 	leaving  bool     // the state ends with todo
 }
 
-// Restore returns the health of a replica whose record was found at startup. A Tick resumes any interrupted actions.
+// Restore returns the health of a replica whose health record was found at startup. The next Tick event resumes any
+// repair actions that the restart interrupted.
 func Restore(replica uint64, r Record, cause error) Health {
 	return Health{Record: r, Replica: replica, Cause: cause, recorded: true}.establish()
 }

@@ -99,7 +99,7 @@ func (rs *Records) read(name string, s State) (Record, error) {
 	return Record{s, strings.TrimSpace(string(content))}, err
 }
 
-// Merge leaves one file for each replica of which Load found several.
+// Merge rewrites the record of each replica for which Load found several files, so that only one file remains.
 func (rs *Records) Merge() (err error) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
