@@ -57,7 +57,8 @@ type RangeKey struct {
 	Value    []byte    `json:"value,omitempty"`
 }
 
-// Encode returns the same bytes as json.Marshal, whose reflection would be a large part of a page's cost.
+// Encode returns the same bytes as json.Marshal. It avoids reflection, which would be a large part of the cost of
+// serving a page of keys.
 func (r *RangeResponse) Encode() ([]byte, error) {
 	frame := *r
 	frame.Keys, frame.Next = []RangeKey{}, ""

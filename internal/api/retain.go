@@ -13,11 +13,13 @@ const (
 	// MetadataRetainBytes bounds the bytes of the retained revisions. The window is shorter while they exceed it.
 	MetadataRetainBytes = "cleat.retain_bytes"
 
-	// retainBytesDefault is the bound for the engines that keep retained revisions in memory.
+	// retainBytesDefault is the default size limit of the retention window for storage engines that keep retained
+	// revisions in memory.
 	retainBytesDefault = 1 << 30
 	retainMax          = 10 * 365 * 24 * time.Hour
 
-	// ReadAtSubject is followed by the stream's name and a subject filter, as in a direct get.
+	// ReadAtSubject is the subject prefix of a request that reads a bucket's past state. The stream name and a subject
+	// filter follow it, as in a direct get.
 	ReadAtSubject = "CLEAT.AT."
 )
 

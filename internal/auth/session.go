@@ -50,8 +50,7 @@ const (
 	outboundLeaves
 )
 
-// limit returns the connection limit of the pool. Zero means unlimited, and Nothing means that no connection is
-// allowed.
+// limit returns the pool's connection limit: 0 for unlimited, or the constant Nothing if no connection is allowed.
 func (p pool) limit(l Limits) int {
 	if p.class == clients {
 		return l.Connections

@@ -6,8 +6,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// PublishWithin returns the publish permissions for the subjects that match prefix+pattern, with prefix removed from
-// each. Unlike in Rules, an empty allow list in the result allows nothing.
+// PublishWithin narrows the publish permissions to the subjects that match prefix+pattern, and strips prefix from each
+// resulting entry. An empty allow list in the result allows nothing, whereas in Rules it allows everything.
 func (p *Permissions) PublishWithin(prefix, pattern string) Subjects {
 	cut := func(list []string) (within []string) {
 		for _, s := range list {

@@ -14,15 +14,16 @@ const (
 	// fraction of a second.
 	workMax = 8 << 20
 
-	// accountWorkMax is the unfinished work in all queues of an account above which each publisher waits for its own
-	// messages. Otherwise an account could fill memory and the links between servers with workMax for every stream.
+	// accountWorkMax bounds the bytes of unprocessed messages across all queues of an account. Above it, each publisher
+	// is paused until its own messages have been processed. With only the per-stream limit (workMax), an account with
+	// many streams could exhaust memory and saturate the links between servers.
 	accountWorkMax = 2 * workMax
 
 	// messageOverhead is about the memory that a message in flight uses beyond its own bytes.
 	messageOverhead = 1 << 10
 
-	// workStalledAfter is how long throttled publishers wait while no message finishes. After that, the receiver counts
-	// as stalled and the publishers resume.
+	// workStalledAfter is how long throttled publishers wait if the receiver finishes no message at all. The receiver
+	// then counts as stalled, and the publishers resume.
 	workStalledAfter = 500 * time.Millisecond
 )
 

@@ -70,7 +70,7 @@ func (a *Account) SubscribeRemoteLeaf(subj, queue string, r Remote, cluster stri
 	return s
 }
 
-// leads reports whether the subscription leads to clients of another server in this cluster, as opposed to a local
+// leads reports whether the subscription represents clients of another server in this cluster, as opposed to a local
 // client or a leaf connection.
 func (s *Sub) leads() bool { return s.remote != nil && s.beyond == nil }
 
@@ -148,9 +148,9 @@ func (c *Client) Arrive(out *Batch, r Remote, b *Beyond, shared string, m *Arriv
 	return ""
 }
 
-// arrive is like route, for a message whose queue groups another server has already chosen. arrived means that the hub
-// sends the message to the other servers of this cluster itself. In that case, serves says whether this server is the
-// one that must store or answer the message.
+// arrive is like route, for a message whose queue groups another server has already chosen. If arrived is set, the
+// message is not forwarded within this cluster, because the hub sends each server its own copy. Local streams and API
+// handlers then receive the message only if serves is also set.
 func (o *Batch) arrive(a *Account, from *Client, to string, queues []string, m Msg, arrived, serves bool) (delivered int) {
 	f := o.push()
 	defer o.pop(f)
@@ -234,8 +234,9 @@ func (a *Account) HideReplies() {
 	}
 }
 
-// HiddenReply returns the reply subject to send to another cluster. If address restricts who may receive the reply (see
-// Reach), the result is a signed substitute that preserves the restriction.
+// HiddenReply returns the reply subject to send to another cluster in place of address. If address restricts who may
+// receive the reply (see Reach), the result is a substitute subject that encodes the restriction and is signed against
+// tampering.
 func (a *Account) HiddenReply(address string) string {
 	subj, reach := SplitAddress(address)
 	if reach == ReachAll || subj == "" {
@@ -267,7 +268,7 @@ func (a *Account) reveal(d *delivery) bool {
 	return d.batch.route(a, d.from, to, "", m, false) > 0
 }
 
-// Interest describes a subscription to the components that announce it to other servers.
+// Interest is the description of a subscription that routes and leaf connections use to announce it to other servers.
 type Interest struct {
 	Subject, Queue string
 	Whose          Whose

@@ -86,8 +86,8 @@ func (c *Client) depart() {
 	d.prune(p.ended)
 }
 
-// Session returns the Name and Conn of the client's Presence, and ensures that Broker.Present reports it. For a nil
-// client, it returns values that match no connection.
+// Session returns the two IDs that identify the client as an owner of ephemeral keys (Presence.Name and Presence.Conn).
+// It also registers the client, so that Broker.Present finds it. For a nil client, the IDs match no connection.
 func (c *Client) Session() (name, conn uint64) {
 	var p *presence
 	if c != nil {

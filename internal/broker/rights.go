@@ -18,8 +18,9 @@ func (c *Client) Imports(from *Account, pattern string) bool {
 // importChainMax bounds the chain of imports that Imports follows.
 const importChainMax = 3
 
-// importsService reports whether a imports all subjects of pattern from the account from, directly or through a chain
-// of up to depth service imports. allowed must accept the name under which a imports them.
+// importsService reports whether this account imports every subject of pattern from another account (from), directly or
+// through a chain of up to depth service imports. An import counts only if the allowed callback accepts the subjects
+// under their local names.
 func (a *Account) importsService(from *Account, pattern string, allowed func(name string) bool, depth int) bool {
 	a.imports.mu.Lock()
 	services := a.imports.services
@@ -36,16 +37,17 @@ func (a *Account) importsService(from *Account, pattern string, allowed func(nam
 	return false
 }
 
-// ImportsWithin returns the subjects of pattern in the account from that the client can publish to through service
-// imports. An empty allow list in the result allows nothing.
+// ImportsWithin returns the subjects in another account (from) to which the client can publish through service imports,
+// limited to those that match pattern. An empty allow list in the result allows nothing.
 func (c *Client) ImportsWithin(from *Account, pattern string) auth.Subjects {
 	st := c.state.Load()
 	own := func(name string) auth.Subjects { return st.identity.Permissions.PublishWithin("", name) }
 	return st.account.importedWithin(from, pattern, own, importChainMax)
 }
 
-// importedWithin is like importsService, but returns which subjects of pattern are imported and allowed, instead of
-// requiring all of them. allowed returns the permitted subjects of a pattern in a.
+// importedWithin returns the subjects of pattern that this account imports from another account (from) and may publish
+// to. The allowed callback narrows a local pattern to its permitted subjects. Unlike importsService, importedWithin
+// does not require the whole pattern to be imported.
 func (a *Account) importedWithin(from *Account, pattern string, allowed func(string) auth.Subjects, depth int) (all auth.Subjects) {
 	a.imports.mu.Lock()
 	services := a.imports.services

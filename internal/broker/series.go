@@ -31,7 +31,7 @@ func (a *Account) SeriesTo(out *Batch, to, queue string) Series {
 	return s
 }
 
-// Reaches reports whether the series goes to the address and queue group.
+// Reaches reports whether the series sends its messages to the given subject and queue group.
 func (s *Series) Reaches(to, queue string) bool {
 	return s.out != nil && s.to == to && s.queue == queue
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Prefixes of reply subjects that servers generate; answerPrefix is another. Clients may not use them as reply
-// subjects.
+// Prefixes of the reply subjects that servers generate, in addition to answerPrefix. A client may not publish with a
+// reply subject that has one of these prefixes.
 const (
 	AckPrefix     = "$JS.ACK."
 	gatewayPrefix = "_GR_." // from nats-server super-clusters
@@ -27,8 +27,8 @@ func serverReplyPrefix(subj string) string {
 // IsServerReply reports whether a subject or pattern is a service reply or a JetStream ack subject.
 func IsServerReply(subj string) bool { return serverReplyPrefix(subj) != "" }
 
-// collectsReplies reports whether the subscription looks like one on which a server collects its own replies: a
-// reserved reply prefix followed by a literal token, not a wildcard.
+// collectsReplies reports whether the subscription appears to be a server's own reply inbox. Such a subject starts with
+// a reserved reply prefix, followed by a literal token instead of a wildcard.
 func (s *Sub) collectsReplies() bool {
 	prefix := serverReplyPrefix(s.subject)
 	rest := s.subject[len(prefix):]
@@ -68,7 +68,8 @@ type Crossing struct {
 	ForUser bool
 }
 
-// crossing describes the delivery to s, a subscription of a leaf connection.
+// crossing returns what a leaf connection needs to know to check its permissions for this delivery. s is the
+// connection's matching subscription.
 func (d *delivery) crossing(s *Sub) Crossing {
 	c := Crossing{Subject: d.to}
 	if IsServerReply(d.to) {

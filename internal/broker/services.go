@@ -42,9 +42,9 @@ func NewStandIn(a *Account, id Identity, t Traits, leaf bool) *Client {
 	return c
 }
 
-// DeliverToServices passes a message that another server relayed to the matching stream and JetStream API
-// subscriptions. It skips those whose subject selected rejects, and returns how many received the message. Only the
-// exported fields of m are used.
+// DeliverToServices delivers a message that another server has relayed to the matching stream and JetStream API
+// subscriptions, and returns how many received it. It skips a subscription if the selected callback returns false for
+// its subject. Only the exported fields of m are used.
 func (a *Account) DeliverToServices(out *Batch, m *Msg, selected func(subj string) bool) (delivered int) {
 	f := out.push()
 	defer out.pop(f)

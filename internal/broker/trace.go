@@ -19,8 +19,8 @@ type traceTo struct {
 	sampling int
 }
 
-// TraceTo traces sampling percent of the messages that have a traceparent header, and publishes the trace events to
-// dest. An empty dest disables this.
+// TraceTo enables tracing for a percentage (sampling) of the messages that have a traceparent header. The trace events
+// are published to dest. An empty dest disables this tracing.
 func (a *Account) TraceTo(dest string, sampling int) {
 	if dest == "" {
 		a.traceTo.Store(nil)

@@ -59,8 +59,8 @@ func (a plainArg) Format(f fmt.State, verb rune) {
 
 var signedNumber = regexp.MustCompile(`^[+-](\d+\.?\d*|\.\d+)([eE][+-]?\d+)?$`)
 
-// neutralizeFormula prefixes a cell that a spreadsheet would evaluate with an apostrophe, which marks it as text.
-// Spreadsheets may strip leading whitespace first. Numbers stay as they are.
+// neutralizeFormula prepends an apostrophe to a cell that a spreadsheet would evaluate as a formula, which marks the
+// cell as text. The check ignores leading whitespace, because spreadsheets may strip it. Signed numbers are unchanged.
 func neutralizeFormula(cell string) string {
 	text := strings.TrimSpace(cell)
 	if strings.IndexAny(cell, "\t\r") == 0 || strings.IndexAny(text, "=+-@") == 0 && !signedNumber.MatchString(text) {

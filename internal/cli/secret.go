@@ -85,7 +85,7 @@ func nscProfile(ref string) (profile, error) {
 		return p, fmt.Errorf("nsc generate profile: %w", err)
 	}
 	if p.UserCreds == "" {
-		return p, errors.New("nsc generate profile: no user_creds in its answer")
+		return p, errors.New("the output of `nsc generate profile` has no user_creds field")
 	}
 	return p, nil
 }

@@ -172,8 +172,8 @@ var suggestion = regexp.MustCompile("(?m)(^ *|: |[`\"(]|\\b[Rr]un )((?:cleat (?:
 // offlineCommand matches suggestions that take no connection, or that name one already.
 var offlineCommand = regexp.MustCompile(`^(cleat cluster recover|nats (tool|server run))| --(help|server|context|no-context)\b`)
 
-// Suggest appends the connection flags to every cleat or nats command that text suggests. Report applies it to all
-// errors and hints, and a Printer to its format strings.
+// Suggest appends the connection flags to every cleat or nats command that text suggests. It is applied to all errors
+// and hints (by Report) and to all format strings (by Printer).
 func (t Target) Suggest(text string) string { return t.suggest(text, Words(t.Flags...)) }
 
 func (t Target) suggest(text, flags string) string {

@@ -87,7 +87,7 @@ func readText(path string, text string) (root value, digest string, err error) {
 func readCopies(files []source) (root value, digest string, err error) {
 	dir, err := os.MkdirTemp("", "cleat-config-")
 	if err != nil {
-		return value{}, "", fmt.Errorf("%s: copy the files without their byte-order marks: %w", files[0].path, err)
+		return value{}, "", fmt.Errorf("%s: cannot make temporary copies of the configuration files to strip their byte-order marks: %w", files[0].path, err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	var names []string // pairs of copy and original

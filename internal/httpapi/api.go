@@ -171,8 +171,9 @@ func (h *Handler) checkOrigin(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-// rebound detects a possible DNS rebinding attack: a request that reached a loopback address under a host name that
-// anyone could point there. A web page can read from such a name without sending an Origin header.
+// rebound reports whether a request may be a DNS rebinding attack: it reached a loopback address under a host name that
+// an attacker could control. The Origin check does not catch this, because a browser omits the Origin header when a
+// page reads from its own host name.
 func (h *Handler) rebound(r *http.Request) bool {
 	if local, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr); !ok || !local.IP.IsLoopback() || r.TLS != nil {
 		return false

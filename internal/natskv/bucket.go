@@ -72,7 +72,8 @@ func Open(ctx context.Context, js jetstream.JetStream, name string) (*Bucket, er
 	return b, nil
 }
 
-// apiPrefix returns the prefix of writes, which is empty without a domain or a custom API prefix.
+// apiPrefix returns the prefix to put before the subject of a write. It is empty unless a JetStream domain or a custom
+// API prefix is set.
 func apiPrefix(o jetstream.JetStreamOptions) string {
 	if o.Domain != "" {
 		return "$JS." + o.Domain + ".API."

@@ -25,8 +25,9 @@ type PageOptions struct {
 	MaxBytes int // of one reply; 0: the server's default
 }
 
-// Page returns keys in byte order, and whether more may follow. Keys that fit one reply are from one revision. If the
-// server lacks the range request or denies it to the user, Page scans all matching keys with a consumer.
+// Page returns one page of keys in byte order, and whether more may follow. A page that fits in one server reply is
+// consistent as of one bucket revision. If the server does not support range requests or the user may not send them,
+// Page scans all matching keys with a consumer instead.
 func (b *Bucket) Page(ctx context.Context, o PageOptions) (keys []api.RangeKey, more bool, err error) {
 	if !kv.ValidPattern(o.Filter) {
 		return nil, false, jetstream.ErrInvalidKey

@@ -148,7 +148,8 @@ func (w *Watcher) Stop() {
 	nc := w.bucket.Conn()
 	close(w.stopped)
 	nc.RemoveStatusListener(w.status)
-	// The server removes a consumer without a subscriber after a few seconds, so neither error matters.
+	// Errors from unsubscribing and from deleting the consumer are ignored, because the server removes a consumer
+	// without a subscriber after a few seconds.
 	_ = w.sub.Unsubscribe()
 	if w.consumer != "" && nc.IsConnected() {
 		ctx, cancel := context.WithTimeout(context.Background(), deleteTimeout)

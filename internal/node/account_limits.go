@@ -54,7 +54,8 @@ func limitsOfJWT(l jwt.JetStreamLimits) api.AccountLimits {
 	}
 }
 
-// orUnlimited reads the fields of a JWT in which 0 stands for no limit.
+// orUnlimited converts a JWT limit to the JetStream API's convention. It returns -1 (unlimited) for 0, and any other
+// value unchanged.
 func orUnlimited(n int64) int64 {
 	if n == 0 {
 		return -1
@@ -62,7 +63,8 @@ func orUnlimited(n int64) int64 {
 	return n
 }
 
-// restricted reports whether some sender of messages in an account may have less than full permissions there.
+// restricted reports whether the named account may receive messages from a sender with limited permissions. That is
+// possible in operator mode, with an auth callout, with exports or imports, or if any user has permissions set.
 func (a *accounts) restricted(name string) bool {
 	c := a.cfg()
 	if c.Operator != nil || c.Auth.Callout != nil {

@@ -86,7 +86,8 @@ func refusal(c *config.Config, guarded bool, r *http.Request) string {
 	return ""
 }
 
-// consoleAccess describes for the log who can use the console. It follows the cases of refusal.
+// consoleAccess returns a description, for the log, of who can use the console. Its cases must match those in the
+// refusal function.
 func consoleAccess(c *config.Config, guarded bool) string {
 	encrypted, certified := consoleTLS(c)
 	credentials := "with a client's credentials"
@@ -109,8 +110,10 @@ func consoleAccess(c *config.Config, guarded bool) string {
 }
 
 // consoleTLS reports whether the console requires TLS, and whether it requires a client certificate. It applies the
-// stricter of the client port's and the WebSocket port's requirements. A websocket block with no_tls and no port can
-// only be meant for the console, so it waives TLS, but not the certificate.
+// stricter of the client port's and the WebSocket port's requirements.
+//
+// There is one exception: a websocket block with no_tls and no port lets the console run without TLS, because such a
+// block has no other purpose. It does not lift a certificate requirement.
 func consoleTLS(c *config.Config) (encrypted, certified bool) {
 	needsCertificate := func(t *config.TLS) bool { return t.Verify || t.VerifyAndMap || len(t.PinnedCerts) > 0 }
 	w := &c.WebSocket
@@ -123,9 +126,9 @@ func consoleTLS(c *config.Config) (encrypted, certified bool) {
 	return encrypted, certified
 }
 
-// monitorIsWider reports whether the client port listens only on loopback while the monitoring port is exposed. A
-// request from loopback may then have been forwarded by a sidecar or another TCP proxy, and the server cannot tell
-// reliably.
+// monitorIsWider reports whether the client port listens only on loopback while the monitoring port is open to other
+// hosts. The console is then closed by default, because the server cannot reliably tell a local request from one that a
+// local TCP proxy has forwarded.
 func monitorIsWider(c *config.Config) bool {
 	return loopback(c.Host) && c.Monitor.Host != "" && !loopback(c.Monitor.Host)
 }
@@ -183,8 +186,8 @@ func forwarded(r *http.Request) bool {
 		func(name string) bool { return r.Header.Get(name) != "" })
 }
 
-// proxied reports whether a request came through a proxy on this host. A TCP proxy adds no header, but the request
-// still names the proxy's address as its host.
+// proxied reports whether a request came through a proxy on this host. A TCP proxy adds no forwarding header, but the
+// request's Host header still shows the proxy's address.
 func proxied(r *http.Request) bool {
 	local, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 	remote, err := netip.ParseAddrPort(r.RemoteAddr)
@@ -205,7 +208,8 @@ func proxied(r *http.Request) bool {
 	return relaysOtherHosts(netip.AddrPortFrom(remote.Addr().Unmap(), remote.Port()), netip.AddrPortFrom(local.AddrPort().Addr().Unmap(), uint16(local.Port)))
 }
 
-// covers reports whether a listener on host takes connections to the address that the request came to.
+// covers reports whether a listener bound to host would accept connections on the local address at which the request
+// arrived.
 func covers(host string, r *http.Request) bool {
 	a, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 	if !ok {

@@ -64,7 +64,8 @@ func relays(sockets []tcpSocket, peer, local netip.AddrPort, files func(inode ui
 	}
 	inbound := make(map[string]bool)
 	for _, s := range sockets {
-		// A caller may half-close its connection and still read the replies, so the state may be any but listening.
+		// Count sockets in every state except listening, not only established ones, because a remote caller can
+		// half-close its connection and still read the replies.
 		if s.state != tcpListen && s.inode != 0 && s.uid == sockets[i].uid && listening[s.local.Port()] && !s.remote.Addr().IsLoopback() {
 			inbound[socketFile(s.inode)] = true
 		}

@@ -39,8 +39,8 @@ type dataDir struct {
 	log    *slog.Logger
 }
 
-// openDataDir opens the store_dir on the file system world, or on the real disk if world is nil. With a wrong key it
-// changes nothing.
+// openDataDir opens the store_dir. world is the file system to use, or nil for the real disk. If the encryption key is
+// wrong, openDataDir fails without modifying any file.
 func openDataDir(c *config.Config, world vfs.FS, ignoreForeign bool, log *slog.Logger) (*dataDir, error) {
 	dir, err := filepath.Abs(c.JetStream.StoreDir)
 	if err != nil {

@@ -99,7 +99,8 @@ func (ln *leafNodes) hasQuorum() bool {
 	return 2*reachable > len(servers)
 }
 
-// apiSharing returns the role of each account that default_js_domain maps to the empty domain.
+// apiSharing decides, per account, whether this server answers JetStream API requests from leaf connections or forwards
+// its own requests over them. It covers only the accounts that default_js_domain maps to the empty domain.
 func apiSharing(c *config.Config) map[string]leaf.APISharing {
 	roles := make(map[string]leaf.APISharing)
 	for _, a := range c.Accounts {

@@ -32,7 +32,8 @@ func (s Scope) And(other Scope) Scope {
 	return s + scopeAnd + other
 }
 
-// FirstClause drops all other clauses, which bounds the cost of matching against an untrusted scope.
+// FirstClause returns the scope reduced to its first clause. This bounds the cost of matching against an untrusted
+// scope.
 func (s Scope) FirstClause() Scope {
 	first, _, _ := strings.Cut(string(s), scopeAnd)
 	return Scope(first)

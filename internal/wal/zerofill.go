@@ -36,8 +36,9 @@ func (b *batchSize) add(bytes int) {
 // large reports whether the next segment should be preallocated.
 func (b *batchSize) large() bool { return b.average.Load() >= largeBatchBytes }
 
-// small reports whether batches have become small enough that a preallocated segment should be zeroed. Its threshold is
-// well below that of large, so that a load near one threshold does not pay for both preallocating and zeroing.
+// small reports whether batches have become so small that a preallocated segment should be zeroed. The threshold is a
+// quarter of largeBatchBytes, so that a load that hovers near either threshold does not pay for both preallocating and
+// zeroing.
 func (b *batchSize) small() bool { return b.average.Load() < largeBatchBytes/4 }
 
 // reserve allocates the disk space of a new segment. If preallocation fails for any reason, it falls back to writing

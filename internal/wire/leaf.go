@@ -277,8 +277,8 @@ func JoinDelivered(reply, subject string) string {
 	return reply + "@" + subject
 }
 
-// SplitDelivered reverses JoinDelivered; subject is empty if there is none. Stream and consumer names may contain an @,
-// so only one that follows all tokens of the reply subject counts.
+// SplitDelivered reverses JoinDelivered. subject is empty if no stored subject was appended. Stream and consumer names
+// may contain an @, so the separator is the first @ after the eighth dot of the ack subject.
 func SplitDelivered(joined string) (reply, subject string) {
 	if !strings.HasPrefix(joined, ackPrefix) {
 		return joined, ""

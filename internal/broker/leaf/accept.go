@@ -109,7 +109,8 @@ func (c *conn) reject(text string) error {
 	return errors.New(text)
 }
 
-// checkConnect rejects peers that cannot be a leaf or a hub of this server.
+// checkConnect validates the CONNECT of an inbound leaf connection. It rejects ordinary clients, gateways, invalid
+// cluster names, and servers of this server's own cluster.
 func (c *conn) checkConnect(connect *wire.LeafConnectJSON) error {
 	switch cluster := c.svc.options().Cluster; {
 	case connect.Lang != "" || connect.Gateway != "":

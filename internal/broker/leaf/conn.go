@@ -257,7 +257,7 @@ func (c *conn) handle(op *wire.LeafOp) error {
 		if text := string(op.Data); !strings.Contains(text, broker.ErrTooManySubs.Error()) {
 			return c.remoteError(text)
 		}
-		c.log().Warn("The remote's subscription limit is reached; new subscriptions receive no messages from it")
+		c.log().Warn("Leafnode connection reached the remote server's subscription limit; new local subscriptions will not receive remote messages")
 	}
 	return nil
 }

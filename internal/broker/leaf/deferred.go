@@ -48,8 +48,8 @@ func (c *conn) routeOrDefer(m *broker.Arrival) {
 	if c.deferred.push(key, m, false) {
 		return
 	}
-	// Defer only a message that needs a subscriber: a request, or a write to a bucket. The writes of an atomic batch
-	// have no reply subject, but the commit fails without them.
+	// If there is no subscriber yet, defer only requests and bucket writes. A bucket write is deferred even without a
+	// reply subject, because it may belong to an atomic batch, whose commit would fail without it.
 	expected := m.Reply != "" || key != m.Resolved
 	if !c.route(&c.out, m) && expected && c.deferred.push(key, m, true) {
 		c.svc.running.Go(func() { c.drainLane(key) })

@@ -31,15 +31,15 @@ const (
 	// gives the holder's last writes time to reach their stream leaders before a successor starts.
 	vacancyDelay = 100 * time.Millisecond
 
-	// minorityDelay is how long a server without a quorum waits before it claims the entry role, which carries the
-	// hub's writes into this cluster. If a majority of the cluster is up, one of its servers claims the role first, and
-	// the hub prefers the earlier claim. Otherwise the late claim lets the hub reach the streams that work without a
-	// quorum.
+	// minorityDelay is how long a server without a quorum waits before it offers to carry the hub's writes into this
+	// cluster (the entry role). The delay lets a server on the majority side claim the role first, and the hub prefers
+	// the earlier claim. If there is no majority, the delayed claim still gives the hub access to the streams that need
+	// no quorum.
 	minorityDelay = 10 * time.Second
 
-	// entryLease is how long a connection may carry the hub's writes without renewing its entry role. It is shorter
-	// than the time after which peers drop a silent server. A process that was paused for longer may have been replaced
-	// in the role, so it must discard its buffered input.
+	// entryLease is how long a connection may carry the hub's writes into the cluster without renewing that role. The
+	// lease expires before peers would drop a silent server and elect a successor. A process that was paused for longer
+	// than the lease must discard its buffered input, because a successor may already be writing.
 	entryLease = 4 * time.Second
 )
 
@@ -52,8 +52,8 @@ type entryElection struct {
 	started time.Time
 	changed chan struct{}
 
-	// leaseEnd is when this connection's entry role expires, as a duration since started. It is zero if another
-	// connection, or none, has the role.
+	// leaseEnd is when this connection's lease on the entry role (carrying the hub's writes into the cluster) expires,
+	// measured from the started field. It is zero while this connection does not have the role.
 	leaseEnd atomic.Int64
 
 	// Owned by the election goroutine.
@@ -70,8 +70,8 @@ type entryElection struct {
 
 func newEntryElection(c *conn) *entryElection {
 	o := c.svc.options()
-	// Servers without JetStream hold a separate election, because they cannot announce the subjects of the JetStream
-	// domain or of its streams to the hub.
+	// The election key includes whether JetStream is enabled. A server without JetStream cannot announce JetStream
+	// subjects to the hub, so it must not win against a server that can.
 	key := subjectToken(c.client.Account().Name(), c.beyond.Cluster, c.remoteAccount, strconv.FormatBool(o.JetStream))
 	return &entryElection{
 		conn: c, queue: broker.ClusterQueuePrefix + o.Cluster,

@@ -79,8 +79,8 @@ func (c *conn) subscribe(subj, queue string) error {
 		}
 	default:
 		if strings.HasPrefix(queue, broker.ClusterQueuePrefix) {
-			// This connection carries the writes into the remote cluster, so ping it more often. Until a failure is
-			// detected, messages would keep going here instead of to the connection that replaces it.
+			// This connection carries the writes into the remote cluster, so ping it more often. If it dies, writes
+			// keep going to it, instead of to its replacement, until the failure is detected.
 			c.pinger.speedUp()
 		}
 		c.remoteSubs.add(key, c.client.Account().SubscribeLeaf(subj, queue, c, c.beyond))

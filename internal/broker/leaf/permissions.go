@@ -15,18 +15,19 @@ import (
 // loopPrefix starts the subjects for loop detection. They carry interest only, never messages.
 const loopPrefix = "$LDS."
 
-// Subjects that do not cross a connection, whatever the permissions are. JetStream subjects without a domain belong to
-// the client's own cluster. Servers answer $SYS requests about themselves, and callout requests contain passwords.
+// Subjects that never cross a leaf connection, regardless of permissions. JetStream subjects without a domain address
+// the client's own cluster. $SYS requests are answered locally. Auth callout requests contain passwords.
 var (
 	localSubjects       = filter{deny: []string{"$JS.API.>", kv.AllBuckets, "$OBJ.>", "$SYS.>"}}
 	sharedAPISubjects   = filter{deny: []string{"$SYS.>"}}
 	systemLocalSubjects = filter{deny: []string{"$JS.API.>", kv.AllBuckets, "$OBJ.>", "$JSC.>", "$NRG.>", auth.CalloutSubject}}
 )
 
-// permissions decide which messages and subscriptions cross a connection.
+// permissions decide which messages and subscriptions cross a leaf connection.
 //
-// Operators do not list the reply subjects that servers generate (see broker.IsServerReply), so those cross without a
-// permission. That exemption covers only the replies to the remote's own requests and to deliveries it has received.
+// Server-generated reply subjects (see broker.IsServerReply) need no permission, because operators do not list them in
+// their configurations. This exemption covers only replies to the remote server's requests, and the remote server's
+// replies to messages that it has received.
 type permissions struct {
 	send, receive           filter
 	localSend, localReceive *filter           // see localSubjects
@@ -81,9 +82,9 @@ func (p *permissions) maySend(m broker.Crossing) bool {
 	return m.RemoteReply && (p.user == nil || m.ForUser || p.send.allows(m.Subject))
 }
 
-// needsPrivateReply reports whether the reply to a request from the remote must be restricted to the remote's user.
-// That is needed if the user's permissions do not cover the reply subject. A subscription to that subject is not
-// enough, because the subject could belong to another user.
+// needsPrivateReply reports whether the reply to a remote server's request may be delivered only to the user that the
+// remote logged in as. This applies if that user's permissions do not cover the reply subject. The remote's
+// subscription to the subject does not prove ownership, because the subject could belong to another user.
 func (p *permissions) needsPrivateReply(reply string) bool {
 	return p.user != nil && broker.IsServerReply(reply) && !strings.HasPrefix(reply, broker.AckPrefix) && !p.send.allows(reply)
 }
@@ -107,8 +108,8 @@ func (p *permissions) mayPublish(c *broker.Client, subj, resolved string) bool {
 	return c.MayAnswer(subj)
 }
 
-// ackGrantsMax bounds how many consumers a connection remembers as ones whose messages the remote may acknowledge. If a
-// consumer is forgotten, the acknowledgement is dropped and the message is redelivered.
+// ackGrantsMax bounds the number of consumers for which a connection accepts acknowledgements from the remote server.
+// Acknowledgements for a consumer that was evicted from this set are dropped, so its messages are redelivered.
 const ackGrantsMax = 16 << 10
 
 // grantAck allows a remote with restricted permissions to acknowledge the messages of the consumer that reply names. It

@@ -11,8 +11,8 @@ import (
 const (
 	firstPingDelay = time.Second // early, so that monitoring has a round-trip time soon
 
-	// fastPingInterval replaces a longer ping_interval on connections whose failure must be detected before a failover
-	// can happen.
+	// fastPingInterval caps ping_interval on outbound connections and on those that may carry a hub's writes into a leaf
+	// cluster. Such a connection is replaced only after pings have detected its failure.
 	fastPingInterval = 5 * time.Second
 	fastPingMax      = 3
 

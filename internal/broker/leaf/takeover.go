@@ -21,12 +21,13 @@ const (
 	// a leaf connection; see systemLocalSubjects.
 	internalPrefix = "$NRG.LEAF."
 
-	// drainTime is how long a server delays the successor of a leaf connection after it stopped routing that
-	// connection's messages. The delay lets the writes that it has accepted reach their stream leaders first.
+	// drainTime is how long a replacement leaf connection must wait after this server has stopped routing the old
+	// connection's messages. The delay lets the writes accepted from the old connection reach their stream leaders
+	// first.
 	drainTime = 250 * time.Millisecond
 
-	// drainMax bounds how long drainTime is extended while accepted writes are waiting for a leader. After this long,
-	// the server has rejected those writes.
+	// drainMax is the longest time that a replacement leaf connection waits for the old connection's writes to find a
+	// stream leader. By then, this server has rejected any write that is still waiting.
 	drainMax = 3500 * time.Millisecond
 
 	// takeoverTimeout bounds how long a new connection waits for another server of this cluster to close the remote's

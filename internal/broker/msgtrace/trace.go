@@ -125,7 +125,7 @@ func (t *Trace) Forward(to Peer, able bool, block []byte) ([]byte, bool) {
 // the message crosses into another account, where the original destination subject does not reach the requester.
 func Redirect(block []byte, dest string) []byte { return with(block, HeaderDest, dest) }
 
-// storedWithin is how long a trace event is held back until a stream reports whether it stored the message.
+// storedWithin is the longest time that a trace event waits for a stream to report whether it stored the message.
 const storedWithin = 2 * time.Second
 
 // Storing records that a stream has received the message. The event then waits for Stored or NotStored.

@@ -125,8 +125,8 @@ func (g *gateway) send(server uint64, build func([]byte) []byte) bool {
 	return g.cluster.SendPeer(server, peer.LaneRequests, peer.KindServices, build) == nil
 }
 
-// deliver passes a message that a server without JetStream relayed to the streams or API handlers that it is meant for.
-// See relay.forward for the frame layout.
+// deliver handles a message from a server without JetStream, and passes it to the matching streams or API handlers. See
+// relay.forward for the frame layout.
 func (g *gateway) deliver(_ uint64, payload []byte) error {
 	d := fields.Reader{B: payload}
 	sender, account, subscribed := d.Bytes(), string(d.Bytes()), string(d.Bytes())
@@ -147,8 +147,8 @@ func (g *gateway) deliver(_ uint64, payload []byte) error {
 	taken := a.DeliverToServices(&out, &m, func(subject string) bool {
 		return subject == subscribed || subscribed == apiSubjects && strings.HasPrefix(subject, apiPrefix)
 	})
-	// Send "no responders" from here. The sender's server cannot, because there the relay's subscription counts as a
-	// responder.
+	// The gateway must send the "no responders" status. The requester's own server never does, because it counts its
+	// relay subscription as a responder.
 	if taken == 0 && m.Reply != "" && m.Client != nil && m.Client.Traits().NoResponders && !a.Interest(m.Subject, "") {
 		a.Publish(&out, m.Reply, "", wire.NoResponders(m.Subject), nil)
 	}

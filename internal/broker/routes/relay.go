@@ -12,8 +12,9 @@ import (
 	"github.com/cleatkv/cleat/internal/fields"
 )
 
-// relay runs on a server without JetStream and forwards JetStream messages to a gateway. It keeps the same gateway
-// until the connection is lost, because a client's writes stay in order only along one path.
+// relay runs on a server without JetStream and forwards JetStream messages to a gateway, which is a peer that has
+// JetStream. It keeps the same gateway until the connection is lost, because a client's writes stay in order only along
+// one path.
 type relay struct {
 	routes  *Routes
 	senders senderCache

@@ -375,8 +375,8 @@ func (r *Routes) deliverFromLeaf(_ uint64, payload []byte) error {
 	return r.deliverFrom(cluster[0], nil, payload)
 }
 
-// deliverTraced is deliver for a traced message. The frame starts as for deliverFromLeaf, with an empty name if the
-// message did not come from a leaf connection.
+// deliverTraced delivers a traced message that a peer has forwarded. The frame starts with the name of the remote
+// cluster, which is empty unless the message came from a leaf connection.
 func (r *Routes) deliverTraced(from uint64, payload []byte) error {
 	var cluster [1]string
 	payload, ok := takeStrings(payload, cluster[:])

@@ -27,7 +27,7 @@ func (r *Routes) Subscriptions(server uint64) (all []Subscription) {
 	return all
 }
 
-// withFar calls fn under the lock of a server's interest, if the server is known.
+// withFar locks the record of a peer's subscriptions and passes it to fn. It does nothing if the peer is unknown.
 func (r *Routes) withFar(server uint64, fn func(*far)) {
 	r.mu.Lock()
 	f := r.far[server]

@@ -110,8 +110,8 @@ func headerLines(b []byte) []string {
 	return lines
 }
 
-// directiveHeader reports whether a header line only affected how the message was stored: a precondition or a batch
-// marker.
+// directiveHeader reports whether a header line is a write precondition or a batch marker. Such a line is an
+// instruction to the server and not part of the message's content.
 func directiveHeader(line string) bool {
 	return strings.HasPrefix(line, "Nats-Expected-") || strings.HasPrefix(line, "Nats-Batch-")
 }

@@ -44,7 +44,8 @@ func (s *Side) durables(ctx context.Context, name string) (all []*consumerInfo, 
 // deadline, instead of replacing it, allows a deadline that the user set to be restored.
 const fencePause = 100 * 365 * 24 * time.Hour
 
-// pausedByFence reports whether a consumer's pause deadline is so far in the future that it must include fencePause.
+// pausedByFence reports whether the migration has paused a consumer. The migration adds 100 years (fencePause) to the
+// pause deadline, so any deadline more than ten years away counts as its own.
 func pausedByFence(until *time.Time) bool { return until != nil && time.Until(*until) > fencePause/10 }
 
 // pausedByUser returns the pause deadline that the user set, or nil.

@@ -132,7 +132,7 @@ func prune(ctx context.Context, name string, original, copied *Side) (lost []uin
 	slices.Sort(is.State.Deleted)
 	gone := missingIn(was.State.Deleted, is.State.Deleted, max(first, is.State.FirstSeq), is.State.LastSeq)
 	if err := copied.remove(ctx, is.Config, gone); err != nil {
-		return nil, 0, fmt.Errorf("propagate the deletions of stream %s: %w", name, err)
+		return nil, 0, fmt.Errorf("cannot remove deleted messages from the copy of stream %s: %w", name, err)
 	}
 	lost = missingIn(is.State.Deleted, was.State.Deleted, was.State.FirstSeq, was.State.LastSeq)
 	if was.State.Msgs > 0 && is.State.FirstSeq > was.State.FirstSeq {

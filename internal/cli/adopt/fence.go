@@ -60,7 +60,7 @@ func (s *Side) barrier(ctx context.Context, name string) (last uint64, err error
 		m, err := s.Conn.RequestMsgWithContext(wait, ask)
 		stop()
 		if err != nil {
-			return 0, fmt.Errorf("ask stream %s for its last sequence: %w", name, err)
+			return 0, fmt.Errorf("cannot get the last sequence of stream %s: %w", name, err)
 		}
 		err = decode(m.Data, nil)
 		var rejection *apiError

@@ -229,7 +229,8 @@ func (m *Migration) retryArgs() []string {
 	return append(slices.Clone(m.Streams), "--replicas", fmt.Sprint(m.Replicas))
 }
 
-// Check is Statuses, but fails if the old side has no streams, which usually means the wrong server or account.
+// Check returns the migration status of each stream. Unlike Statuses, it fails if the old server has no streams, which
+// usually means that the wrong server or account was given.
 func (m *Migration) Check(ctx context.Context) ([]*Status, error) {
 	statuses, err := m.Statuses(ctx)
 	if err == nil && len(statuses) == 0 {

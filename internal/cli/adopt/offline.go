@@ -78,7 +78,7 @@ func startCopies(ctx context.Context, o *Options) (_ *offlineServers, err error)
 	for i, from := range stores {
 		o.Log("copying %s to %s", from.dir, dir)
 		if err := from.copy(ctx, s.copyOf(i), account); err != nil {
-			return nil, fmt.Errorf("make a temporary copy of the store directory: %w; set TMPDIR to put the copy elsewhere", err)
+			return nil, fmt.Errorf("cannot make a temporary copy of the store directory: %w; set TMPDIR to put the copy elsewhere", err)
 		}
 	}
 	password := rand.Text()
@@ -147,7 +147,7 @@ func (s *offlineServers) start(program string, i int, password string, routes []
 
 func (s *offlineServers) config(i int, password string, routes []string) string {
 	from := s.stores[i]
-	// The huge max_file_store keeps the server from refusing existing streams when the temporary disk is small.
+	// max_file_store is set very high below, so that nats-server loads all existing streams even on a small disk.
 	lines := []string{
 		`listen: "127.0.0.1:-1"`,
 		fmt.Sprintf("server_name: %q", cmp.Or(from.server, strings.ReplaceAll(from.dir, " ", "_"))),
@@ -175,9 +175,9 @@ func (s *offlineServers) config(i int, password string, routes []string) string 
 	return strings.Join(lines, "\n") + "\n"
 }
 
-// awaitCluster waits until the temporary nats-server cluster serves its streams. It then checks that each stream exists
-// in the directories given for a majority of its replicas. A server that was started under the wrong server_name would
-// silently discard its data.
+// awaitCluster waits until the temporary nats-server cluster serves its streams. It then checks that a majority of each
+// stream's replicas were present in the --from-dir directories. The check is needed because nats-server silently
+// discards a directory's data if it is started under the wrong server_name.
 func (s *offlineServers) awaitCluster(ctx context.Context, side *Side, wanted []string) error {
 	if s.stores[0].system == "" {
 		return nil
@@ -210,8 +210,8 @@ func (s *offlineServer) log() string { return filepath.Join(s.dir, "log") }
 
 var listening = regexp.MustCompile(`Listening for client connections on (\S+)`)
 
-// ready waits until the server has loaded its streams and returns its client address. A clustered server logs that it
-// is ready before it opens its route port.
+// ready waits until the server has loaded its streams, and returns its client address. For a clustered server, it also
+// waits for the route port to open, which happens after the "Server is ready" log line.
 func (s *offlineServer) ready(ctx context.Context, clustered bool) (address string, err error) {
 	for {
 		ended := false

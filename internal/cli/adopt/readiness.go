@@ -19,7 +19,7 @@ func (s *Side) awaitStreams(ctx context.Context, wanted []string) (servers map[s
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("its servers cannot form a quorum: %w", err)
+		return nil, fmt.Errorf("the cluster's servers cannot form a quorum: %w", err)
 	}
 	servers = make(map[string][]string)
 	for _, name := range names {

@@ -207,7 +207,7 @@ func (p *replayer) awaitAcks(ctx context.Context, outstanding uint64) error {
 			return fmt.Errorf("message %d of stream %s: %w", p.acked+1, p.name, errDuplicate)
 		}
 		if p.acked++; ack.Seq != p.acked {
-			return fmt.Errorf("message %d of stream %s was stored as sequence %d", p.acked, p.name, ack.Seq)
+			return fmt.Errorf("the old server stored message %d of stream %s under the wrong sequence, %d", p.acked, p.name, ack.Seq)
 		}
 	}
 	return nil

@@ -41,8 +41,9 @@ func (m *Move) rollback(ctx context.Context) (*Result, error) {
 	}
 	cfg := s.old.Config.forReplay(s.Old.LastSeq)
 	if was, fenced, err := cfg.unfenced(); err == nil && fenced && s.new.Config.has("allow_msg_ttl") && !was.has("allow_msg_ttl") {
-		// Per-key TTLs were enabled in cleat after the switch, so the old stream needs them to accept the replay. They
-		// cannot be disabled again, so enable them in the saved original configuration too.
+		// Per-key TTLs were enabled in cleat after the migration, so the old stream must allow them to accept the
+		// messages copied back. The setting cannot be disabled again, so also enable it in the saved configuration that
+		// is restored at the end of the rollback.
 		was.set("allow_msg_ttl", true)
 		cfg = cfg.with(metaFenced, string(was.encode()))
 		cfg.set("allow_msg_ttl", true)

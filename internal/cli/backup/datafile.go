@@ -153,7 +153,8 @@ func (v *visitor) Consumer(c *archive.Consumer) error {
 	return nil
 }
 
-// Removed rejects the archive, because only nats-server 2.14 and older write records of removed messages.
+// Removed always fails. Only nats-server 2.14 and older put records of removed messages in an archive, and backups do
+// not support their format.
 func (v *visitor) Removed(uint64) error {
 	return errors.New("the server sent an archive in an old format: back up cleat servers only")
 }

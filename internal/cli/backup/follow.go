@@ -240,8 +240,8 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 	}
 }
 
-// step writes one checkpoint. failed is set if some data could not be read from the servers. If err is set, w must not
-// be used again.
+// step writes one backup checkpoint. failed reports that some data could not be read from the servers; the caller may
+// try again with the same writer. After a non-nil err, the writer must not be used again.
 func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
 	v, err := w.source.survey(ctx, f.Selection)
 	if err != nil {

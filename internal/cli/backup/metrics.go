@@ -38,8 +38,8 @@ func (f *Follower) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 	f.Store.writeMetric(w, "cleat_backup_gaps_total", "counter", "Gaps that this follower recorded.", float64(f.gaps.Load()))
 }
 
-// StartMetricsFile creates the file for node_exporter's textfile collector unless it exists, so that a backup job that
-// has never succeeded raises the alert too.
+// StartMetricsFile creates the file for node_exporter's textfile collector, unless it exists. The new file reports the
+// last backup time as -Inf, so that an alert on backup age also fires if no backup has ever succeeded.
 func (s *Store) StartMetricsFile(path string) error {
 	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
 		return err

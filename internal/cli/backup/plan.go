@@ -217,8 +217,8 @@ func (p *point) files() (files []*file) {
 		files = append(files, p.segment.Full)
 	}
 	for _, c := range p.segment.changes {
-		// A file from after the cutoff is needed too if its first message is not after the cutoff. That happens when a
-		// write was in flight during the previous checkpoint.
+		// Also include a file that was checkpointed after the cutoff if its first message was written by the cutoff.
+		// Such a message was still in flight during the previous checkpoint.
 		if p.cutoff.IsZero() || !c.checkpoint.After(p.cutoff) || c.Messages > 0 && !c.FirstTime.After(p.cutoff) {
 			files = append(files, c.file)
 		}

@@ -70,8 +70,8 @@ type job struct {
 	last      uint64 // including the bump
 }
 
-// Restore creates streams from the backups. It creates nothing until it has checked all names and all files that it
-// needs. With an error, it also returns the streams that were restored.
+// Restore creates streams from the backups. It creates nothing until it has checked all stream names and all required
+// files. If it fails partway, it returns the streams restored so far along with the error.
 func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOptions) ([]Restored, error) {
 	server := source{kvclient.Client{Session: session}}
 	jobs, err := s.prepare(ctx, server, &o)

@@ -181,7 +181,8 @@ func (v *View) addMeta(held []reply[monitor.Jsz]) {
 	v.addUnreachable(v.Meta.Others)
 }
 
-// allButLeader lists the members other than the leader. A follower's report includes the leader and omits the follower.
+// allButLeader returns a group's members other than its leader. peers is the list that the server named reporter sent.
+// A follower's list includes the leader and omits the follower itself, so both are corrected.
 func allButLeader(peers []*api.PeerInfo, leader, reporter string) []*api.PeerInfo {
 	if leader == "" || leader == reporter {
 		return peers

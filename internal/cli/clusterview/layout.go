@@ -104,8 +104,9 @@ func (c Client) Risks(ctx context.Context, v *View) []Risk {
 	return all
 }
 
-// AwaitDrain waits, for at most limit, until a removed server's replicas have been rebuilt on other servers, as far as
-// that is possible. It returns the replicas that remain, and calls progress whenever the number being rebuilt changes.
+// AwaitDrain waits until every replica of a removed server that can be rebuilt on another server has been rebuilt, or
+// until limit has passed. It returns the replicas that remain. It calls progress whenever the number of replicas being
+// rebuilt changes.
 func (c Client) AwaitDrain(ctx context.Context, v *View, name string, limit time.Duration, progress func(left int)) (placement.Drain, error) {
 	id, end, shown := v.removal(name).PeerID, time.Now().Add(limit), 0
 	for failures := 0; ; {

@@ -93,7 +93,7 @@ type PeerRecord struct {
 	Silent  *float64 `json:"active_seconds"`
 }
 
-// PeerRecords lists the members of the meta group, unless meta is nil, and of groups.
+// PeerRecords returns a record for each member of the meta group and of the given stream groups. meta may be nil.
 func PeerRecords(meta *Meta, groups []*Group) []PeerRecord {
 	var records []PeerRecord
 	if meta != nil {

@@ -58,8 +58,8 @@ var refusedRemoval = api.ErrPeerRemap.Description + ": "
 
 func stillNeeded(err error) bool { return err != nil && strings.HasPrefix(err.Error(), refusedRemoval) }
 
-// removal identifies the server by id as well as by name, because a replacement may have taken the name by the time the
-// request arrives.
+// removal builds the request to remove the named server. The request includes the server's id, because a replacement
+// server may have taken the name by the time the request arrives.
 func (v *View) removal(name string) api.ServerRemoveRequest {
 	req := api.ServerRemoveRequest{Peer: name}
 	if name == v.Meta.Leader {

@@ -31,7 +31,7 @@ func (m *Transfer) Title() string {
 	return Title(*m.Stream) + " of account " + *m.Account
 }
 
-// Group looks up a stream by its bucket name or its own name, as its leader reports it.
+// Group returns a stream's Raft group as its leader reports it. name is a bucket name or a stream name.
 func (c Client) Group(ctx context.Context, name string) (*Group, error) {
 	for _, stream := range []string{kv.StreamName(name), name} {
 		s, err := c.JS.Stream(ctx, stream)
@@ -78,7 +78,7 @@ func (c Client) StepDown(ctx context.Context, g *Group, to string) (Transfer, er
 	})
 }
 
-// stepDownOf is StepDown for system users, who can transfer leadership in any account.
+// stepDownOf transfers a stream's leadership on behalf of a system account user, who may do so in any account.
 func (c Client) stepDownOf(ctx context.Context, g *Group, to string) (Transfer, error) {
 	m := balanceMove{g, to}.record(true)
 	err := c.change(ctx, jetstream.DefaultAPIPrefix+"ACCOUNT.STREAM.LEADER.STEPDOWN."+g.Account+"."+g.Stream, preference(to))

@@ -100,8 +100,8 @@ func formatOfTree(docs []*yaml.Node, isJSON bool) Format {
 	return YAML
 }
 
-// detectAssignments reads KEY=VALUE lines, which may be .env, TOML or Java properties. These treat quotes, comments and
-// backslashes differently, so it rejects a file whose meaning depends on the choice.
+// detectAssignments reads KEY=VALUE lines, which may be .env, TOML or Java properties. These formats treat quotes,
+// comments and backslashes differently, so a file is rejected if its meaning depends on which format is assumed.
 func detectAssignments(text string, flatten bool) (*File, error) {
 	env, envErr := parse(text, Env, flatten)
 	if envErr == nil && !slices.ContainsFunc(slices.Collect(maps.Keys(env.Keys)), func(k string) bool { return !envName.MatchString(k) }) {

@@ -100,7 +100,8 @@ func (f *File) readConfigMaps(objects []*yaml.Node) error {
 	return nil
 }
 
-// readConfigMapList reads a list of objects. The API server omits the kind of the items of a typed list.
+// readConfigMapList reads a Kubernetes list of ConfigMaps. typed is set for a ConfigMapList, whose items need no kind
+// field because the API server omits it.
 func (f *File) readConfigMapList(list *yaml.Node, typed bool) error {
 	items := field(list, "items")
 	if items == nil || items.Kind != yaml.SequenceNode {

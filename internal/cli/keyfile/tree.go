@@ -176,7 +176,8 @@ func checkProperties(docs []*yaml.Node, lines []string) error {
 	return nil
 }
 
-// startsWithTag detects the bare tag "!", which leaves no trace in the node.
+// startsWithTag reports whether the node's source text starts with the bare YAML tag "!". It reads the source lines,
+// because the parser does not record that tag in the node.
 func startsWithTag(n *yaml.Node, lines []string) bool {
 	if n.Line < 1 || n.Line > len(lines) || !strings.Contains(lines[n.Line-1], "! ") {
 		return false

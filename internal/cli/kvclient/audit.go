@@ -50,8 +50,8 @@ func (c Client) annotate(h nats.Header) {
 	}
 }
 
-// writeOption is a write option for buckets that Writable opens. They cannot use the options of nats.go, whose values
-// are unexported.
+// writeOption holds the options of a write to a bucket that was opened with Writable. Such a bucket cannot read
+// nats.go's own options, because their values are unexported.
 type writeOption struct {
 	jetstream.KVCreateOpt
 	jetstream.KVDeleteOpt

@@ -92,7 +92,7 @@ func (f *Follower) OnSnapshot(ctx context.Context, fn func(keyfile.Keys) error) 
 	return f.run(ctx, b, rescan.C, snapshot)
 }
 
-// run calls act after changes and on every tick, and again after a failure.
+// run calls act after the watched keys change and on every tick. If act fails, run retries it.
 func (f *Follower) run(ctx context.Context, b *natskv.Bucket, tick <-chan time.Time, act func(revision uint64) error) error {
 	var watch sync.WaitGroup
 	defer watch.Wait()

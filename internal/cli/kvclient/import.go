@@ -73,8 +73,8 @@ func (c *Change) Kind() string {
 	return "create"
 }
 
-// PlanImport returns the changes that give a bucket the wanted keys. Keys that match prune and are not wanted are
-// deleted.
+// PlanImport returns the changes that turn a bucket's current entries into the wanted keys and values. An existing key
+// that is absent from wanted is deleted if it matches the prune pattern.
 func PlanImport(entries map[string]jetstream.KeyValueEntry, wanted keyfile.Keys, prune string) []Change {
 	var changes []Change
 	for key, value := range wanted { // order: sorted below
@@ -141,7 +141,8 @@ func (c Client) SortedKeys(ctx context.Context, bucket, pattern string) ([]strin
 		keys = append(keys, e.Key())
 		return nil
 	})
-	// A dot must sort before all other characters, but in ASCII it follows the dash.
+	// To sort token by token, a dot must sort before every other character. In ASCII it sorts after the dash, so
+	// compare it as NUL.
 	dots := strings.NewReplacer(".", "\x00")
 	slices.SortFunc(keys, func(a, b string) int { return strings.Compare(dots.Replace(a), dots.Replace(b)) })
 	return keys, Explain(err, bucket, pattern)
@@ -159,7 +160,8 @@ func (c Client) write(ctx context.Context, b jetstream.KeyValue, change *Change)
 		}
 		return b.Update(ctx, change.Key, change.After, revision)
 	}
-	// nats.go rejects this key, but another client wrote it and the server accepts it.
+	// Publish directly, because nats.go's KV API rejects this key. The server accepts such keys, so other clients may
+	// have written them.
 	m := nats.NewMsg(c.putSubject(b.Bucket(), change.Key))
 	c.annotate(m.Header)
 	if m.Data = change.After; change.After == nil {

@@ -131,7 +131,8 @@ func (c Past) Get(ctx context.Context, keys []string) ([]jetstream.KeyValueEntry
 	return found, err
 }
 
-// Entries returns the values of the keys that match a filter, in byte order, and the keys whose values were erased.
+// Entries returns the past entries of the keys that match filter, sorted by key. The entries include their values only
+// if values is set. Keys whose past value has been erased are listed in erased instead.
 func (c Past) Entries(ctx context.Context, filter string, values bool) (found []jetstream.KeyValueEntry, erased []string, err error) {
 	b, err := c.open(ctx)
 	if err != nil {

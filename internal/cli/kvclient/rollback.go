@@ -145,7 +145,8 @@ func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult,
 	return results, nil
 }
 
-// explainRoll is Explain for a transaction of a rollback. large are its members that were sent in parts.
+// explainRoll turns the error of a rollback transaction into advice for the user. large lists the transaction's writes
+// whose values were split over several messages.
 func (c Past) explainRoll(err error, large []member) error {
 	var refused *jetstream.APIError
 	switch {
@@ -160,8 +161,8 @@ func (c Past) explainRoll(err error, large []member) error {
 	switch uint16(refused.ErrorCode) {
 	case api.ErrMessageExceedsMaximum.ErrCode:
 		e.Hints = []string{"it exceeds the bucket's --max-value-size or the server's max_payload; raise the limit, or use a filter that excludes the key"}
-	// An older server rejects a value that is sent in parts, either for lacking a batch sequence or as a gap in the
-	// batch.
+	// These errors mean that the cluster cannot accept a value that is split over several messages. An older server
+	// does not recognize the parts, so it reports a missing batch sequence or an incomplete batch.
 	case api.ErrBatchPartsHeld.ErrCode, api.ErrAtomicSequenceMissing.ErrCode, api.ErrAtomicIncomplete.ErrCode:
 		e.Err = fmt.Errorf("%w: %s", e.Err, refused.Description)
 		e.Hints = []string{"a value within about 150 bytes of the size limit needs cluster format 10; check the format: cleat cluster upgrade status",

@@ -85,8 +85,8 @@ func tooLarge(err error) bool {
 	return errors.Is(err, nats.ErrMaxPayload) || errors.As(err, &api) && api.ErrorCode == 10054
 }
 
-// allowTransactions enables atomic batches on the bucket if necessary. For a mirror it returns the origin bucket
-// instead.
+// allowTransactions enables atomic batches on the bucket if necessary. If the bucket is a mirror, it changes nothing
+// and returns the name of the origin bucket.
 func (c Client) allowTransactions(ctx context.Context, bucket string) (origin string, err error) {
 	s, err := c.JS.Stream(ctx, kv.StreamName(bucket))
 	if err != nil {

@@ -228,8 +228,8 @@ func (c *contender) turnAt() time.Time {
 }
 
 // abandoned reports whether the server's timestamps suggest that the lock's holder is dead. If so, the contender waits
-// one TTL to take over, even with --no-wait. Otherwise a crashed holder would make every --no-wait attempt fail
-// forever.
+// one TTL and takes over, even with --no-wait. Without this exception, no --no-wait attempt could ever take the lock
+// from a crashed holder.
 func (c *contender) abandoned() bool {
 	ttl := c.currentLease().TTL
 	if c.foreign() || ttl == 0 {
@@ -274,7 +274,8 @@ func (c *contender) renew(ctx context.Context) error {
 	return c.swapMarker(ctx, leaseSuffix, lease{ID: c.id, TTL: c.TTL, Sent: time.Since(c.start)})
 }
 
-// renewed returns when this contender sent its latest known lease write. The current lease must be this contender's.
+// renewed returns the time at which this contender sent its last confirmed lease renewal. Call it only while this
+// contender owns the lease.
 func (c *contender) renewed() time.Time { return c.start.Add(c.currentLease().Sent) }
 
 func (c *contender) writeValue(ctx context.Context, token uint64) error {
@@ -285,9 +286,9 @@ func (c *contender) writeValue(ctx context.Context, token uint64) error {
 	return c.swap(ctx, &natskv.Entry{Key: c.Key, Value: c.Value, Header: header})
 }
 
-// valueExpires reports whether the bucket's TTL applies to the value of the lock's key. In a bucket with history, the
-// value cannot be exempt from the TTL. It would otherwise reappear when the delete marker that released the lock
-// expires.
+// valueExpires reports whether the bucket's TTL applies to the lock's key. In a bucket with history, the key is never
+// exempted from the TTL: an exempt value would outlive the delete marker that released the lock, and the lock would
+// appear to be held again.
 func (c *contender) valueExpires() bool {
 	cfg := &c.bucket.Info.Config
 	return cfg.MaxAge > 0 && (!cfg.AllowMsgTTL || cfg.MaxMsgsPerSubject > 1)

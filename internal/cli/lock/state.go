@@ -35,8 +35,8 @@ const (
 	leaseSuffix = "._cleat.lease"
 	queueSuffix = "._cleat.queue"
 
-	// claimHeader marks a key's value as a lock. The header holds the holder's ID and TTL. If the value was rewritten,
-	// the original fencing token follows.
+	// claimHeader marks a key's value as a lock. The header contains the holder's ID and TTL. If the holder has
+	// rewritten the key, which changes its revision, the header also contains the original fencing token.
 	claimHeader = "Cleat-Lock"
 )
 
@@ -202,7 +202,8 @@ func (s *state) queue() (ids []string) {
 // foreign reports whether the lock's key holds an ordinary value instead of a lock. Such a value is never overwritten.
 func (s *state) foreign() bool { return s.value.Exists() && claimOf(s.value.Entry).id == "" }
 
-// expiry returns the local time at which the last lease seen has certainly expired for its holder.
+// expiry returns the time, on this process's clock, by which the current holder's lease has certainly expired unless it
+// is renewed.
 func (s *state) expiry() time.Time {
 	if l := s.currentLease(); l.ID != "" {
 		return s.lease.since.Add(l.TTL)

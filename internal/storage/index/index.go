@@ -109,7 +109,7 @@ func (x *Index) Overwrite(e Entry) (Entry, error) {
 	}
 	old, ok := x.subjects.replace(e.Subject, e.Seq, &x.seqs)
 	if !ok {
-		return Entry{}, fmt.Errorf("storage: overwrite with sequence %d: its subject does not have exactly one message", e.Seq)
+		return Entry{}, fmt.Errorf("storage: cannot overwrite a message with sequence %d: the subject must have exactly one stored message", e.Seq)
 	}
 	x.enter(&e)
 	return x.leave(old), nil
@@ -117,13 +117,13 @@ func (x *Index) Overwrite(e Entry) (Entry, error) {
 
 func (x *Index) mayFollow(e *Entry) error {
 	if e.Seq <= x.lastSeq {
-		return fmt.Errorf("storage: append of sequence %d after %d", e.Seq, x.lastSeq)
+		return fmt.Errorf("storage: cannot append sequence %d: it must be greater than the last sequence, %d", e.Seq, x.lastSeq)
 	}
 	if e.Time <= x.lastTime && x.lastTime != 0 {
-		return fmt.Errorf("storage: append of sequence %d: time %d is not after %d", e.Seq, e.Time, x.lastTime)
+		return fmt.Errorf("storage: cannot append sequence %d: its timestamp %d must be later than the previous one, %d", e.Seq, e.Time, x.lastTime)
 	}
 	if e.Expires < storage.NeverExpires {
-		return fmt.Errorf("storage: append of sequence %d: it expires at %d", e.Seq, e.Expires)
+		return fmt.Errorf("storage: cannot append sequence %d: invalid expiry time %d", e.Seq, e.Expires)
 	}
 	return nil
 }
@@ -169,7 +169,7 @@ func (x *Index) Move(seq uint64, from, to Loc) bool {
 // SkipTo raises the last sequence.
 func (x *Index) SkipTo(seq uint64) error {
 	if seq < x.lastSeq {
-		return fmt.Errorf("storage: skip to sequence %d after %d", seq, x.lastSeq)
+		return fmt.Errorf("storage: cannot skip to sequence %d: the last sequence is already %d", seq, x.lastSeq)
 	}
 	x.lastSeq = seq
 	return nil

@@ -18,8 +18,8 @@ const (
 // backoff counts the consecutive failures of one kind of background job.
 type backoff struct{ failures atomic.Int64 }
 
-// note records the outcome of a job. Pebble reports a flush that produced no table as an unexported error, which is not
-// a failure.
+// note records the outcome of a flush or compaction. Pebble's "empty table" error only means that a flush had nothing
+// to write, so it counts as a success. It is matched by text because it is unexported.
 func (b *backoff) note(err error) {
 	if err == nil || err.Error() == "pebble: empty table" {
 		b.failures.Store(0)

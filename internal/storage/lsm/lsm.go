@@ -323,7 +323,7 @@ func (e *Engine) checkpoint(applied storage.Applied) error {
 	}
 	d := e.Durable()
 	if d.Index < applied.Index {
-		return errors.Join(e.Err(), fmt.Errorf("storage: %s: a flush left position %d behind %d", e.name, d.Index, applied.Index))
+		return errors.Join(e.Err(), fmt.Errorf("storage: %s: after a flush, the durable log index %d is still below the applied index %d", e.name, d.Index, applied.Index))
 	}
 	e.db.floor.raise(e.current.Load().keyed, d.Index)
 	return e.db.saveFloor()

@@ -63,11 +63,11 @@ func (t *writing) delete(key []byte)     { t.fail(t.batch.Delete(key, nil)) }
 func (t *writing) Append(m storage.Message) error {
 	switch {
 	case m.Seq <= t.st.LastSeq:
-		return fmt.Errorf("storage: append of sequence %d after %d", m.Seq, t.st.LastSeq)
+		return fmt.Errorf("storage: cannot append sequence %d: it must be greater than the last sequence, %d", m.Seq, t.st.LastSeq)
 	case m.Time <= t.st.LastTime && t.st.LastTime != 0:
-		return fmt.Errorf("storage: append of sequence %d: time %d is not after %d", m.Seq, m.Time, t.st.LastTime)
+		return fmt.Errorf("storage: cannot append sequence %d: its timestamp %d must be later than the previous one, %d", m.Seq, m.Time, t.st.LastTime)
 	case m.Expires < storage.NeverExpires:
-		return fmt.Errorf("storage: append of sequence %d: it expires at %d", m.Seq, m.Expires)
+		return fmt.Errorf("storage: cannot append sequence %d: invalid expiry time %d", m.Seq, m.Expires)
 	}
 	t.set(t.seq(kindMessage, m.Seq), encodeMessage(nil, &m))
 	if m.Expires > 0 {
@@ -197,7 +197,7 @@ func (t *writing) Erase(seq uint64) (bool, error) {
 // SkipTo raises the last sequence.
 func (t *writing) SkipTo(seq uint64) error {
 	if seq < t.st.LastSeq {
-		return fmt.Errorf("storage: skip to sequence %d after %d", seq, t.st.LastSeq)
+		return fmt.Errorf("storage: cannot skip to sequence %d: the last sequence is already %d", seq, t.st.LastSeq)
 	}
 	t.setLast(seq, t.st.LastTime)
 	return nil

@@ -95,7 +95,7 @@ func newContext() (*context, error) {
 	if _, _, e := syscall.Syscall(syscall.SYS_IO_SETUP, 1, uintptr(unsafe.Pointer(&c.id)), 0); e != 0 {
 		return nil, os.NewSyscallError("io_setup", e)
 	}
-	// Check that a seccomp filter allows reading completions, or a sync could start and never be seen to end.
+	// Poll once now, because a seccomp filter may allow starting a sync but forbid reading its completion.
 	_, err := c.poll()
 	if err == nil {
 		err = c.openEvent()

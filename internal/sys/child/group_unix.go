@@ -54,7 +54,8 @@ func (g *Group) Start(cmd *exec.Cmd, deadline time.Time) error {
 	exitWithParent(cmd.SysProcAttr)
 	if owner, err := unix.IoctlGetInt(0, unix.TIOCGPGRP); err == nil && owner == syscall.Getpgrp() {
 		g.terminal, cmd.SysProcAttr.Foreground = true, true
-		// The command inherits the ignored SIGTSTP, because no shell could resume it after Ctrl-Z.
+		// Ignore SIGTSTP, a setting that the command inherits. If Ctrl-Z suspended the command, no shell could resume
+		// it.
 		signal.Ignore(syscall.SIGTSTP)
 	}
 	if err := cmd.Start(); err != nil {

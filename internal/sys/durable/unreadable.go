@@ -13,7 +13,8 @@ func Unreadable(err error) bool {
 	return errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EBADMSG) || errors.Is(err, needsCleaning)
 }
 
-// FailedRead is like Unreadable, for an error from any file operation. Only a failed read proves that data is lost.
+// FailedRead reports whether err comes from a read call and indicates lost data (see Unreadable). The same error from
+// another file operation does not prove that data is lost.
 func FailedRead(err error) bool {
 	path, ok := errors.AsType[*fs.PathError](err)
 	return ok && path.Op == "read" && Unreadable(path.Err)
