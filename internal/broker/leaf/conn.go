@@ -61,6 +61,7 @@ type conn struct {
 	perms         permissions
 	headers       bool
 	traces        bool // the remote supports message tracing
+	remotePayload int  // the remote's max_payload; 0 if it is unknown, as on an inbound connection
 	opened        time.Time
 	isolated      bool
 	loopSubject   string
@@ -208,7 +209,7 @@ func (c *conn) readLoop() (err error) {
 	defer panics.ContainAnd(c.svc.log(), "leafnode connection", func() { err = errPanicked })
 	var op wire.LeafOp
 	for done := 0; ; {
-		n, need, err := wire.NextLeaf(c.buf[done:c.buffered], c.PayloadMax(), &op)
+		n, need, err := c.nextOp(c.buf[done:c.buffered], &op)
 		if err != nil {
 			c.fail(err.Error(), err.Error())
 			return err

@@ -49,7 +49,7 @@ func (c *conn) dialHandshake(u *url.URL) (err error) {
 			return err
 		}
 	}
-	c.remoteAccount = account.RemoteAccount
+	c.remoteAccount, c.remotePayload = account.RemoteAccount, int(account.MaxPayload)
 	c.isolated = r.Isolate || o.Isolate
 	c.perms.send = filterFromWire(account.Export).withDeny(r.DenyExports)
 	c.perms.receive = filterFromWire(account.Import).withDeny(r.DenyImports)

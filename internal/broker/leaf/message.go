@@ -87,5 +87,9 @@ func (c *conn) Forward(a *broker.Account, to string, m *broker.Msg, _ bool, queu
 	} else if len(hdr) > 0 && len(hdr)+len(m.Data) > c.PayloadMax() {
 		hdr = broker.WithoutAddedHeaders(hdr) // The remote would close the connection on an oversized message.
 	}
-	c.client.SendLeaf(m.Out, subj, reply, queues, hdr, m.Data)
+	data := m.Data
+	if c.remotePayload > 0 && len(hdr)+len(data) > c.remotePayload && c.headers && isReply(subj, m.Reply) {
+		hdr, data = []byte(replyTooLarge), nil
+	}
+	c.client.SendLeaf(m.Out, subj, reply, queues, hdr, data)
 }
