@@ -14,6 +14,7 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+	"testing/iotest"
 	"time"
 
 	"github.com/klauspost/compress/s2"
@@ -246,5 +247,16 @@ func TestReadHoldsOneEntry(t *testing.T) {
 	}
 	if took := int64(<-done) - int64(begin); took > size/4 {
 		t.Errorf("%d MiB of memory for an archive that unpacks to %d MiB", took>>20, size>>20)
+	}
+}
+
+// A restore that is aborted, for example by a quota, must not blame the archive.
+func TestReadReportsFailedSource(t *testing.T) {
+	whole, aborted := archive(t, &storage.Message{Seq: 1, Time: 1, Subject: "a", Data: []byte("x")}), errors.New("over quota")
+	for n := range len(whole) + 1 {
+		err := Read(io.MultiReader(bytes.NewReader(whole[:n]), iotest.ErrReader(aborted)), "S", new(collected))
+		if !errors.Is(err, aborted) || errors.Is(err, ErrArchive) {
+			t.Fatalf("after %d bytes: %v", n, err)
+		}
 	}
 }

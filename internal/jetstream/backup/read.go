@@ -41,9 +41,29 @@ type Visitor interface {
 	Removed(seq uint64) error
 }
 
-// Read reads an archive to its end, of the stream of that name. An error of the visitor ends it.
+// Read reads a whole archive of the named stream. It stops at the first error of the visitor or of r, and returns that
+// error instead of calling the archive corrupt.
 func Read(r io.Reader, stream string, v Visitor) error {
-	return read(bufio.NewReaderSize(s2.NewReader(r), 64<<10), stream, v)
+	source := &failureRecorder{r: r}
+	err := read(bufio.NewReaderSize(s2.NewReader(source), 64<<10), stream, v)
+	if source.err != nil && errors.Is(err, ErrArchive) {
+		return source.err
+	}
+	return err
+}
+
+// failureRecorder remembers why a reader failed, unless its data merely ended.
+type failureRecorder struct {
+	r   io.Reader
+	err error
+}
+
+func (f *failureRecorder) Read(p []byte) (int, error) {
+	n, err := f.r.Read(p)
+	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+		f.err = err
+	}
+	return n, err
 }
 
 func read(in *bufio.Reader, stream string, v Visitor) error {
