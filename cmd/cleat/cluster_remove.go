@@ -65,7 +65,7 @@ func (r *clusterRun) removeServer(ctx context.Context, name string, force, lose 
 		}
 	})
 	if left.Needed > 0 && left.Rebuilding > 0 {
-		return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("server %s was removed, but %s still need it for a quorum", name, cli.Plural(left.Needed, "stream")),
+		return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("server %s was removed, but is still needed for the quorum of %s", name, cli.Plural(left.Needed, "stream")),
 			Hints: []string{"keep it running until its replicas have moved: cleat cluster peers"}}
 	}
 	if r.out.Structured() {
