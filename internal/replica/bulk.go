@@ -7,18 +7,22 @@ import (
 )
 
 const (
-	// bulkWindowBytes is how much of a shard's bulk proposals may be in flight. One larger batch may be in flight alone.
+	// bulkWindowBytes limits the bytes of large proposals that one shard may have in flight. A batch that exceeds the
+	// limit is proposed when no other is in flight.
 	bulkWindowBytes = 1 << 20
 
-	// bulkMinBytes is the size of the pending commands from which a round counts as bulk. Smaller rounds never wait.
+	// bulkMinBytes is the total size of pending commands from which a replication round counts against bulkWindowBytes.
+	// Smaller rounds never wait.
 	bulkMinBytes = 32 << 10
 
-	// bulkStallTicks is how long a batch occupies the window. A group without a quorum must not block the others.
+	// bulkStallTicks is the longest time for which a batch counts against bulkWindowBytes. Without it, the batches of a
+	// group that has no quorum would block the other groups.
 	bulkStallTicks = 3
 )
 
-// bulkWindow keeps one account's large writes from queuing ahead of other accounts. The log writer and the peer
-// connections serve all shards in order of arrival, so the backlog has to stay in the shard (ADR 29).
+// bulkWindow limits a shard's large proposals in flight, so that one account's large writes do not delay other
+// accounts. The log writer and the peer connections serve all shards in order of arrival, so a backlog must wait in its
+// own shard instead of in those shared queues (ADR 29).
 type bulkWindow struct {
 	enabled atomic.Bool
 	batches []*pack    // in flight, oldest first
@@ -28,7 +32,8 @@ type bulkWindow struct {
 // LimitBulk makes the shard pace its large proposals from now on. Any goroutine may call it.
 func (s *Shard) LimitBulk() { s.bulk.enabled.Store(true) }
 
-// admit returns how many pending bytes a leader may propose now. If it returns 0, the leader is woken in its turn.
+// admit returns how many pending bytes a leader may propose now. If it returns 0, the leader is queued, and is woken
+// when it may try again.
 func (w *bulkWindow) admit(r *Replica) (limit int, bulk bool) {
 	if !w.enabled.Load() {
 		return math.MaxInt, false

@@ -7,16 +7,18 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// confirmTurns is how many calls of Shard.SendLate a heartbeat is deferred for. The first call may come immediately.
+// confirmTurns is the number of calls of Shard.SendLate after which a deferred heartbeat is sent. It is 2 because the
+// first call may come immediately after the heartbeat was deferred.
 const confirmTurns = 2
 
 // confirmations lets a leader confirm reads with no more members than a quorum needs.
 //
-// Raft sends every member a heartbeat for each round of reads, and a majority of responses completes the round. When
-// rounds are frequent, only the members that answered the previous round in time get the next heartbeat immediately. The
-// others' heartbeats are deferred, and dropped if the round completes first, so a member that stops answering is replaced
-// a moment later. The first round of each tick goes to all members, which finds the fastest ones again and shows the rest
-// that the leader is alive. No heartbeat is deferred while reads are pipelined, because CPU time is not the limit then.
+// Raft confirms each batch (round) of reads by sending every member a heartbeat, and needs only a majority of
+// responses. When rounds are frequent, only the members that answered the previous round in time get the next heartbeat
+// immediately. The other heartbeats are deferred, and dropped if the round completes first. If a member stops
+// answering, the deferred heartbeats are sent a moment later and another member takes its place. The first round of
+// each tick goes to all members, to find the fastest ones again and to show the rest that the leader is alive. No
+// heartbeat is deferred while reads are pipelined, because CPU time is not the limit then.
 type confirmations struct {
 	reads             rate
 	asked             uint64      // the member's latest round, whether sent or deferred

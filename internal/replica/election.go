@@ -18,15 +18,16 @@ type candidate struct {
 	transfers  uint64 // leadership transfers attempted for that reason
 
 	// Raft does not campaign while a committed membership change is unapplied. deferred is the MsgTimeoutNow or MsgHup
-	// that resumeCampaign repeats, in deferredTerm only.
+	// that Raft ignored for that reason. resumeCampaign repeats it, but only while the term is still deferredTerm.
 	deferred     *pb.Message
 	deferredTerm uint64
 }
 
-// PeerGone records that a member's process is known to be dead. If it was the leader, the group need not wait for a
-// timeout: followers that forget their leader can elect another in one round trip. Owner only.
+// PeerGone records that a member's process is known to be dead. If that member was the leader, the followers forget it
+// and elect another without waiting for a timeout. Only the goroutine that owns the replica may call it.
 func (c *candidate) PeerGone(member uint64) {
-	// Ask Raft, because r.lead is from the previous turn and a successor may have appeared in this one.
+	// Ask Raft for the leader instead of reading r.lead, which is stale if a new leader appeared earlier in this
+	// iteration of the shard's loop.
 	if c.r.failed != nil || member == 0 || c.r.raft.BasicStatus().Lead != member {
 		return
 	}
@@ -37,9 +38,9 @@ func (c *candidate) PeerGone(member uint64) {
 	}
 }
 
-// forgetRemovedLeader avoids an election timeout after the leader has committed its own removal, because Raft makes it
-// step down silently. A configuration from before the leader's term proves nothing, because the leader may have joined
-// later.
+// forgetRemovedLeader starts an election when the leader has committed its own removal. Raft makes such a leader step
+// down silently, so the followers would otherwise wait for an election timeout. It acts only on a configuration from
+// the leader's own term, because an older one may simply predate the leader's joining.
 func (c *candidate) forgetRemovedLeader() {
 	r := c.r
 	if r.cfg.LogOnly || slices.Contains(r.conf.GetVoters(), r.lead) || len(r.conf.GetVotersOutgoing()) > 0 {
@@ -112,8 +113,9 @@ func (c *candidate) slot() uint64 {
 	return (c.rank(0) + uint64(c.r.cfg.Group)) % max(n, 1) * campaignStagger
 }
 
-// Campaign makes an early member campaign without waiting for a tick, if it has not seen a leader yet. It may be called
-// repeatedly. A live leader is not disrupted, because its followers reject the pre-vote. Owner only.
+// Campaign starts an election without waiting for a tick, if this member is the preferred first leader (Status.Early)
+// and has not seen a leader yet. It may be called repeatedly. A live leader is not disrupted, because its followers
+// reject the pre-vote. Only the goroutine that owns the replica may call it.
 func (c *candidate) Campaign() {
 	defer c.r.rescue()
 	if !c.r.Status().Early || c.r.failed != nil || c.led || c.r.lead != 0 || !slices.Contains(c.r.conf.GetVoters(), c.r.cfg.ID) {
@@ -125,8 +127,8 @@ func (c *candidate) Campaign() {
 	}
 }
 
-// awaitsVotes reports whether this member has won a pre-vote and requested votes. A new campaign would discard them, so
-// campaigns that repeat faster than a round trip and an fsync must wait, or the group never elects a leader.
+// awaitsVotes reports whether this member has won a pre-vote and is waiting for votes. A new campaign would discard
+// those votes. If campaigns were repeated faster than votes can arrive, the group would never elect a leader.
 func (c *candidate) awaitsVotes() bool {
 	return c.r.raft.BasicStatus().RaftState == raft.StateCandidate
 }
@@ -149,8 +151,8 @@ func (c *candidate) campaignFirst() {
 	c.campaign()
 }
 
-// campaignInstead campaigns in response to a pre-vote from a member whose log is too short to win, so that an electable
-// member need not wait for its slot.
+// campaignInstead starts an election in response to a pre-vote request from a member whose log is too short to win.
+// This member's log is more recent, so it campaigns now instead of waiting for its own staggered start.
 func (c *candidate) campaignInstead(m *pb.Message) {
 	leaderless := c.r.lead == 0 || c.r.lead != c.r.cfg.ID && c.r.ticks-c.heardLead > electionTicks
 	if m.GetType() != pb.MsgPreVote || !leaderless || c.r.failed != nil || c.r.cfg.LogOnly || !slices.Contains(c.r.conf.GetVoters(), c.r.cfg.ID) {
@@ -167,9 +169,9 @@ func (c *candidate) campaignInstead(m *pb.Message) {
 	c.campaign()
 }
 
-// leaveIfCutOff handles a leader that no longer receives from a majority but may still reach it, which keeps the
-// followers from campaigning. It asks each member in turn to campaign. Raft alone would step down only after two quorum
-// checks, and the followers would then wait for another timeout.
+// leaveIfCutOff handles a one-way partition: the leader receives nothing from a majority, but its heartbeats may still
+// arrive and keep the followers from campaigning. The leader asks each member in turn to campaign. Raft alone would
+// step down only after two quorum checks, and the followers would then wait for another timeout.
 func (c *candidate) leaveIfCutOff() {
 	if c.r.lead != c.r.cfg.ID || c.r.ticks-c.heardLead <= electionTicks || c.r.ticks%heartbeatTicks != 0 {
 		return

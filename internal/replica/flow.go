@@ -48,7 +48,8 @@ func (f *flow) noteReceived(member uint64) {
 	p := f.to(member)
 	p.heard, p.heartbeats = f.r.ticks, 0
 	if m := p.throttled; m != nil {
-		// A burst of read rounds over a long link reaches the limit before the first response can arrive.
+		// Send the withheld heartbeat now, because reads wait for it. On a high-latency link, a burst of reads can
+		// reach heartbeatsMax before the first response arrives.
 		if p.throttled = nil; m.GetTerm() == f.r.term {
 			f.r.shard.out.messages = append(f.r.shard.out.messages, Outgoing{From: f.r, Message: m})
 		}
@@ -125,8 +126,9 @@ func (f *flow) flushMember(p *memberFlow, out *turnOutput) {
 	p.commitUpdate = nil
 }
 
-// announceTerm notifies the members that have not answered this leader yet that its first entry is committed. Raft would
-// wait for their responses, so a former leader that is removed first would never learn the outcome of its last commands.
+// announceTerm tells the members that have not answered this new leader yet that its first entry is committed. Raft
+// would wait for their responses first. A former leader that is removed from the group in the meantime would then never
+// learn the outcome of its last commands.
 func (f *flow) announceTerm(first Entry) {
 	r := f.r
 	for _, m := range r.listMembers() {

@@ -19,9 +19,9 @@ const (
 	slowSync = time.Millisecond // with a single voter and faster fsyncs, rounds are too cheap to delay
 )
 
-// gathering decides whether a leader delays its next replication round to batch the commands that it expects. A wait
-// counts as failed if those commands do not arrive, or if many others arrive during the round, because then clients are
-// not waiting for acknowledgements before they send. After failures, waits back off exponentially.
+// gathering decides whether a leader delays its next replication round so that more commands can join it. A delay has
+// failed if the expected commands do not arrive, or if many others arrive during the round. Both mean that clients are
+// not waiting for acknowledgements before they send. After failures, delays are tried exponentially less often.
 type gathering struct {
 	want     int           // pending commands that end the wait; 0 if there was no wait for this round
 	deadline time.Duration // by the shard's clock

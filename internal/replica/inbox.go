@@ -79,7 +79,7 @@ func (in *inbox) await(write uint64) {
 	in.unlock(len(in.events) > 0)
 }
 
-// unlock releases the lock and, if a turn is needed, wakes the owner unless it has already been woken.
+// unlock releases the lock. If needed is set, it wakes the shard's goroutine, unless that has already been woken.
 func (in *inbox) unlock(needed bool) {
 	wake := needed && !in.due
 	in.due = in.due || needed

@@ -69,7 +69,7 @@ type LeaseStats struct {
 }
 
 // leaseRequest is the context of a ReadIndex request that also asks for a read lease. Its encoding begins like that of
-// an ordinary read context. The response echoes it, so a holder keeps no state for requests in flight.
+// an ordinary read context. The response echoes the context, so the requester keeps no state for requests in flight.
 type leaseRequest struct {
 	incarnation uint64
 	epoch       uint64 // see leaseHolder.epoch

@@ -182,7 +182,8 @@ func (g *leaseGrantor) annotateVotes(responses []*pb.Message) {
 	}
 }
 
-// noteVote records a vote for this member. A voter that does not know of leases may have confirmed one at any time.
+// noteVote records how long a member that voted for this one may still be bound by a read lease. A vote without that
+// information counts as the full LeaseWait, because the voter may have confirmed a lease at any time.
 func (g *leaseGrantor) noteVote(m *pb.Message) {
 	if g.r.cfg.Leases == nil || m.GetReject() {
 		return
@@ -208,9 +209,10 @@ func (g *leaseGrantor) noteRole(leader bool) {
 	}
 }
 
-// mayHaveOldLeases reports whether another member may still use a lease from an earlier term. Once an entry that
-// disables leases or changes the membership is applied, all earlier leases have ended, because their holders have that
-// entry. A later lease needs a committed entry that permits it, and such an entry would be in this leader's log.
+// mayHaveOldLeases reports whether another member may still use a read lease from an earlier term. That requires both
+// that leases are enabled and that the group has other voters, either in the applied state or in an unapplied entry of
+// this leader's log. Leases from before an applied entry that disabled them or changed the membership have ended,
+// because their holders have that entry.
 func (g *leaseGrantor) mayHaveOldLeases() bool {
 	r := g.r
 	enabled, others := r.leaseHolder.revision != 0, !soleVoter(r.conf, r.cfg.ID)

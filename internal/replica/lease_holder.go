@@ -41,7 +41,8 @@ func raise(index *atomic.Uint64, to uint64) { index.Store(max(index.Load(), to))
 type leaseHolder struct {
 	r *Replica
 
-	// lease is set before the first lease request is sent, so it tracks every entry above a grant's floor.
+	// lease is set before the first lease request is sent, so that it tracks the keys of all entries that arrive after
+	// the leader grants the request.
 	lease atomic.Pointer[lease]
 
 	revision  uint64       // LeaseScope.Revision as of the last applied entry
@@ -93,9 +94,9 @@ func (h *leaseHolder) valid(l *lease) bool {
 	return h.r.cfg.Leases.Clock() < expires
 }
 
-// noteUncovered is called for a read that the lease could not serve, and requests a lease if there is none. If ok is
-// set, the read needs no quorum round trip and only waits until index is applied, because a leader with a lease knows
-// that its commit index is the latest.
+// noteUncovered is called for a read that the lease could not serve. It requests a lease if there is none. ok is set if
+// this member is the leader and has a valid lease. Its commit index is then known to be the latest, so the read only
+// waits until index is applied and needs no quorum round trip.
 func (h *leaseHolder) noteUncovered() (index uint64, ok bool) {
 	r := h.r
 	if h.revision == 0 {
@@ -170,7 +171,8 @@ func (h *leaseHolder) noteGrant(q leaseRequest) {
 	h.useGrant(l)
 }
 
-// useGrant extends the lease once the grant's floor is applied. Until then the previous grant stays in force.
+// useGrant extends the lease once this member has applied the log index that the leader's grant requires (its floor).
+// Until then the previous grant stays in force.
 func (h *leaseHolder) useGrant(l *lease) {
 	if h.granted.floor == 0 || h.granted.floor > h.r.applied {
 		return

@@ -9,8 +9,9 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// Remains is the log report of a member whose group has no quorum. Servers of earlier releases act on these reports
-// (see meta.Reform), so every field must be exact, including those that Diagnose ignores.
+// Remains is a member's report of what is left of its log, sent while its group has no quorum. Servers of earlier
+// releases choose a replica to recover from by these reports (see meta.Reform), so every field must be exact, including
+// those that Diagnose ignores.
 type Remains struct {
 	Member uint64 `json:"member"`
 
@@ -30,7 +31,7 @@ type Remains struct {
 	Changing  bool     `json:"changing,omitempty"` // a membership change is in progress, or may be in its log unapplied
 }
 
-// RemainsOf returns a replica's log report. The report is exact only if the replica takes no further turns. at is the
+// RemainsOf returns a replica's log report. The report is exact only if the replica does not run afterwards. at is the
 // position of its state machine, whose state must be durable or reproducible from the log.
 func RemainsOf(log *wal.Log, group wal.GroupID, id uint64, at Entry) (Remains, error) {
 	r := Remains{Member: id}

@@ -83,7 +83,7 @@ func (p *pack) full(next int) bool {
 func (p *pack) add(size int, encode func([]byte) []byte, w Waiter) {
 	head := binary.AppendUvarint(p.data, uint64(size))
 	if p.data = encode(head); len(p.data) != len(head)+size {
-		panic("replica: a command is not of the size that was announced")
+		panic("replica: an encoded command differs in size from what its proposer declared")
 	}
 	p.waiters = append(p.waiters, w)
 }

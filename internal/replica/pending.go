@@ -57,9 +57,10 @@ func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, siz
 	return wake, nil
 }
 
-// take returns the oldest pending batches that fit into limit bytes, and at least one. If they must be requeued, it
-// returns all, and new proposals fail with ErrReturning until unblock is called. After a non-empty take, new commands do
-// not wake the owner until resume, because they cannot be proposed before the next round may start.
+// take removes and returns the oldest pending batches that fit into limit bytes, and at least one. If leadership was
+// lost and the batches must be requeued, it returns all of them, and new proposals fail with ErrReturning until unblock
+// is called. After a non-empty take, new commands do not wake the shard until resume is called, because they cannot be
+// proposed before the next round may start.
 func (in *pendingProposals) take(limit int) (batches []*pack, returning bool) {
 	in.Lock()
 	defer in.Unlock()

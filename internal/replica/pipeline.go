@@ -59,8 +59,8 @@ const (
 
 // admit reports when a round may start, given the number of rounds in flight.
 //
-// With only a limit of depth rounds in flight, the rounds would bunch up, and a request that just missed them would
-// wait for most of a round trip. Up to depth extra rounds, evenly spaced, close those gaps.
+// With only a limit of depth rounds in flight, the rounds would start in bursts, and a request that just missed a burst
+// would wait for most of a round trip. To close those gaps, up to depth extra rounds may start, evenly spaced.
 func (p *pipeline) admit(now time.Duration, inFlight int) admission {
 	switch {
 	case inFlight < max(p.depth, 1):

@@ -95,7 +95,7 @@ func (r *Replica) requeue(packs []*pack) {
 		var err error
 		waiters = append(waiters, p.waiters...)
 		if _, commands, err = openPack(commands, p.data); err != nil || len(commands) != len(waiters) {
-			panic(fmt.Sprintf("replica: a pack of %d commands that was just made reads as %d: %v", len(waiters), len(commands), err))
+			panic(fmt.Sprintf("replica: a batch of %d commands that was just encoded decodes as %d commands: %v", len(waiters), len(commands), err))
 		}
 		if r.cfg.Requeue == nil {
 			p.refuse(ErrUnavailable)

@@ -20,8 +20,8 @@ import (
 // on is silent for silentTicks or disconnects. That silence counts toward its election timeout, so failover is as fast
 // as in an active group. A follower that wakes notifies the leader, whose heartbeats wake the others.
 //
-// As a backstop, the leader repeats its offer every quiesceRound ticks, and a member that misses three offers or
-// replies wakes.
+// As a backstop, the leader repeats its offer every quiesceRound ticks. A follower wakes after it misses three offers,
+// and the leader after it misses three replies.
 const (
 	quiesceAfter = 50
 	silentTicks  = 3 * LivenessTicks
@@ -116,8 +116,8 @@ func (s *Shard) listen() {
 	}
 }
 
-// wakeHome wakes the members that depend on a server: followers of a leader there, and leaders of a
-// follower there.
+// wakeHome wakes the quiesced replicas that depend on a server: those whose leader is on that server, and leaders with
+// a follower on it.
 func (s *Shard) wakeHome(h *home) {
 	silence := min(s.ticks.Load()-h.heard, electionTicks-1)
 	for _, r := range s.order {

@@ -32,7 +32,8 @@ const leftBehindTicks = 2*electionTicks + 2*heartbeatTicks
 // a heartbeat response.
 const conflictContext = 'x'
 
-// guard is the state of these checks. The owner of the replica uses it, except for the atomic fields.
+// guard detects rolled-back disks and keeps a rolled-back member from voting. Only the goroutine that owns the replica
+// uses it, except for the atomic fields.
 type guard struct {
 	r          *Replica
 	rolledBack atomic.Bool
@@ -55,8 +56,8 @@ type guard struct {
 // RolledBack reports whether the member still abstains because of Config.RolledBack. Any goroutine may call it.
 func (g *guard) RolledBack() bool { return g.rolledBack.Load() }
 
-// RefutesLeader reports whether the member has shown its last leader a committed entry that the leader lacks, which
-// stops that leader. It is false for a leader that carries on regardless. Any goroutine may call it.
+// RefutesLeader reports whether this member has told its last leader that the leader lacks a committed entry, which
+// makes that leader stop. It returns false if the leader kept running, as older versions do. Any goroutine may call it.
 func (g *guard) RefutesLeader() bool { return g.refuting.Load() }
 
 // screen reports whether a message from another member may reach Raft.
@@ -142,8 +143,8 @@ func (g *guard) screenLeader(m *pb.Message) bool {
 	return false
 }
 
-// conflictWith returns the index of a committed entry that an append of a current leader contradicts, or 0. Raft
-// compares nothing below its commit index, and would acknowledge the append.
+// conflictWith returns the index of a locally committed entry that the current leader's append contradicts, or 0. Raft
+// does not compare entries below its commit index, so it would acknowledge such an append.
 func (g *guard) conflictWith(m *pb.Message) uint64 {
 	if m.GetType() != pb.MsgApp {
 		return 0
@@ -167,8 +168,8 @@ func (g *guard) conflictWith(m *pb.Message) uint64 {
 	return 0
 }
 
-// outlasted notes a message of a leader that the member ignores, and reports whether that leader has proved that it has
-// a quorum without the member.
+// outlasted records a message from a leader that this member ignores. It reports whether that leader has stayed in
+// office for leftBehindTicks, which proves that it has a quorum without this member.
 func (g *guard) outlasted(m *pb.Message) bool {
 	if m.GetTerm() != g.ignoredTerm {
 		g.ignoredTerm, g.ignoredSince = m.GetTerm(), g.r.ticks
@@ -205,7 +206,8 @@ func (g *guard) screenCandidate(m *pb.Message) bool {
 // older reports whether a log that ends at a is less up-to-date, in Raft's sense, than one that ends at b.
 func older(a, b wal.Position) bool { return a.Term < b.Term || a.Term == b.Term && a.Index < b.Index }
 
-// heardAllVoters reports whether the member is a voter of a confirmed membership, and knows the logs of all the others.
+// heardAllVoters reports whether this member is a voter, the meta group has confirmed its Raft membership, and every
+// other voter has reported the end of its log in a pre-vote.
 func (g *guard) heardAllVoters() bool {
 	voters := slices.Concat(g.r.conf.GetVoters(), g.r.conf.GetVotersOutgoing())
 	unheard := func(id uint64) bool { return id != g.r.cfg.ID && !slices.Contains(g.heard, id) }
@@ -237,7 +239,8 @@ func (g *guard) blocksCampaign(m *pb.Message) bool {
 	return g.blocked
 }
 
-// tickGuard resumes a blocked campaign, and ends the checks that have served their purpose.
+// tickGuard runs on each tick. It resumes a campaign that the rollback guard had blocked, and clears the guard's state
+// once the group has a leader again.
 func (g *guard) tickGuard() {
 	if g.r.lead != 0 {
 		g.blocked = false
@@ -247,8 +250,8 @@ func (g *guard) tickGuard() {
 	if g.blocked && g.mayLead() {
 		g.blocked, g.r.candidate.campaignAt = false, g.r.ticks
 	}
-	// Recovery ends when an entry of a new term is applied: it is durable here, and follows every entry that was ever
-	// committed.
+	// A rolled-back member has recovered once it applies an entry of a new term. That entry is durable here, and comes
+	// after every entry that was ever committed.
 	if g.rolledBack.Load() && g.r.lead != 0 && g.r.appliedTerm >= g.newTerm {
 		g.rolledBack.Store(false)
 	}

@@ -18,9 +18,9 @@ type View struct {
 // HasState reports whether the member has a state, without which it cannot lead.
 func (v View) HasState() bool { return len(v.Voters) > 0 }
 
-// ExchangeView processes another member's view and returns r's. ok is false if r has stopped or has unapplied committed
-// entries. The exchange spreads the commit index while there is no leader; otherwise members would keep acting on
-// different memberships. Owner only.
+// ExchangeView processes another member's view of the membership and returns the view of r. ok is false if r has
+// stopped or has unapplied committed entries. The exchange also spreads the commit index while there is no leader, so
+// that all members apply the same membership changes. Only the shard's goroutine may call it.
 func (s *Shard) ExchangeView(r *Replica, from uint64, other View) (v View, ok bool) {
 	if s.replicas[r.cfg.Group] != r || r.failed != nil || r.installing {
 		return v, false

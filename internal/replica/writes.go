@@ -8,11 +8,12 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// A completed log write rarely gives the shard work, and waking the shard costs a thread wake-up. A follower only has to
-// acknowledge, which the log's goroutine does for it, and a leader cannot proceed until another member has acknowledged
-// too. So the event stays queued in order until the next event or tick, unless a replica needs it; see needsWrite.
+// A completed log write usually does not wake the shard, because a wake-up is expensive and there is rarely work to do.
+// A follower only has to acknowledge the write, which the log's goroutine does for it. A leader cannot commit until
+// another member has acknowledged too. The completion event therefore stays in the shard's inbox until the next event
+// or tick, unless a replica needs it sooner; see needsWrite.
 
-// writes counts the shard's log submissions, which complete in order. Owner only.
+// writes counts the shard's log submissions, which complete in order. Only the shard's goroutine uses it.
 type writes struct {
 	begun, done uint64
 	awaited     uint64 // the owner's copy of inbox.awaited

@@ -7,15 +7,16 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// The proposing server puts the writer first in a message's header, because only that server knows the connection.
-// Nothing that a client sends can then precede it or end the block before it.
+// In an audited stream, a header records who wrote each message. The proposing server adds it, because only that server
+// knows the client's connection. It is the first header, so a client cannot forge an earlier one or end the header
+// block before it.
 const writerPrefix = HeaderLine + api.HeaderWriter + ": "
 
 // errNoWriter rejects a write from a server that has not yet learned that the stream is audited.
 var errNoWriter = api.ErrUnavailable
 
-// WithWriter returns a header block whose only api.HeaderWriter has the given value. With an empty value it has none,
-// and a block without one is returned as it is.
+// WithWriter returns a header block in which the only api.HeaderWriter has the given value. If the value is empty, it
+// removes that header, and returns a block that has none unchanged.
 func WithWriter(block []byte, writer string) []byte {
 	if writer == "" && !hasHeader(block, api.HeaderWriter) {
 		return block
@@ -95,7 +96,8 @@ func (set *settings) valueBytes(p *publish) int {
 	return n
 }
 
-// ofSchedule attributes a scheduled message to the writer of its schedule, and not to that of its source.
+// ofSchedule returns the header for a message that a schedule publishes. The recorded writer is whoever created the
+// schedule, not the writer of the message that is copied.
 func (set *settings) ofSchedule(header, schedule []byte) []byte {
 	if set == nil || !set.Writers {
 		return header
@@ -111,7 +113,8 @@ func (set *settings) ofSchedule(header, schedule []byte) []byte {
 	return WithWriter(appendWithout(out, header, api.HeaderMessage), writer)
 }
 
-// ofSource attributes a copy in an audited stream to its source, which may be on a server that lets anyone set a writer.
+// ofSource sets the writer of a message that an audited stream copies from a source: it records the source's name. The
+// original writer header is not trusted, because the source may be on a server that lets any client set it.
 func (set *settings) ofSource(header []byte, key string) []byte {
 	if !set.audits() {
 		return header

@@ -1,22 +1,24 @@
 package stream
 
-// KindBareBatch is KindBatch with bare members, which are the ones without a batch id. The conditions of a bare member
-// are checked but not stored, so it can hold any value that a plain put can. It needs meta.FormatBareMembers.
+// KindBareBatch is like KindBatch, but may contain "bare" messages: those without a batch id header. The precondition
+// headers of a bare message are checked but not stored, so its value can be as large as that of a plain put. It needs
+// meta.FormatBareMembers.
 const KindBareBatch Kind = 45
 
-// ttlLineMax bounds the TTL header line that a bare member is not charged for.
+// ttlLineMax is the longest TTL header line that does not count against the size limits of a bare message; see
+// KindBareBatch.
 const ttlLineMax = 32
 
 // EncodeBareBatch is EncodeBatch for a body with bare members.
 func EncodeBareBatch(body []byte) []byte { return append([]byte{byte(KindBareBatch)}, body...) }
 
-// withoutConditions returns the header that a bare member is stored with.
+// withoutConditions removes the precondition headers of a bare batch message, which are not stored; see KindBareBatch.
 func withoutConditions(block []byte) []byte {
 	return nilIfEmpty(WithoutHeaders(WithoutHeaders(block, hdrExpectedSubjSeq), hdrExpectedSubject))
 }
 
-// withoutTTL returns the part of a bare member's stored header that counts against size limits. The TTL is free, like
-// an inherited one, because a value that is written back needs it to keep its deadline.
+// withoutTTL returns the part of a bare batch message's header that counts against size limits; see KindBareBatch. The
+// TTL header does not count, because an old value that is written back needs one to keep its expiry time.
 func withoutTTL(block []byte) []byte {
 	if rest := WithoutHeader(block, hdrTTL); len(block)-len(rest) <= ttlLineMax {
 		return nilIfEmpty(rest)

@@ -19,8 +19,9 @@ func (s *Stream) OpenChangeLog(b *changelog.Budget) *changelog.Log {
 	return log
 }
 
-// recorder collects the changes of the log entry being applied. They reach the change log when the entry commits,
-// because readers must see it whole or not at all. Everything but log belongs to the stream's owner.
+// recorder collects the changes of the Raft entry being applied. They are added to the change log only when the
+// engine's transaction commits, because readers must see all of an entry's changes or none. Only the goroutine that
+// owns the stream uses the fields other than log.
 type recorder struct {
 	log atomic.Pointer[changelog.Log] // nil: nothing is recorded
 
@@ -62,7 +63,8 @@ func (rec *recorder) store(p *publish, m *storage.Message) {
 	}
 	prev := p.prior.Last
 	if n := len(rec.staged); n > 0 && rec.staged[n-1].removal.Subject == m.Subject {
-		// The marker of an expiry keeps the expired revision in the key's chain, although an older one is still stored.
+		// This is the marker for a revision that has just expired. Link it to that revision, not to the older one that
+		// is still stored, so that the key's chain stays complete.
 		if last := &rec.staged[n-1].removal; last.Retained && last.Detached {
 			last.Detached, prev = false, last.Seq
 		}
@@ -72,8 +74,9 @@ func (rec *recorder) store(p *publish, m *storage.Message) {
 	rec.staged = append(rec.staged, stagedChange{stored: *m, prev: prev, kind: kind, shared: shared})
 }
 
-// sharedValueBytes is the size from which the change log refers to a value in its Raft log entry instead of copying it.
-// An entry with several commands has at most 64 KiB, so such a value keeps at most a third more memory alive.
+// sharedValueBytes is the value size from which the change log references the value inside its Raft log entry instead
+// of copying it. The reference keeps the whole entry in memory. An entry with several commands has at most 64 KiB, so
+// the overhead is at most a third.
 const sharedValueBytes = 48 << 10
 
 func (rec *recorder) stored() { rec.storing = "" }
@@ -88,7 +91,8 @@ func endsLease(header []byte) bool {
 	return HeaderValue(header, api.HeaderLeaseEnd) != nil && string(HeaderValue(header, hdrKVOperation)) == "DEL"
 }
 
-// compacting makes the removal of a marker withdraw nothing, as after "kv compact", until end is called.
+// compacting treats the removal of a delete marker as a compaction ("kv compact") until end is called. The key's
+// earlier changes then stay visible to watchers.
 func compacting(a *apply, marker uint64) (end func()) {
 	set := func(seq uint64) {
 		if a.s.observers.changes.newest = seq; a.retainer != nil {

@@ -39,8 +39,9 @@ func (p *publish) checkCounter(allowed bool) *api.Error {
 // tally is the state of a counter, read from its newest message.
 type tally struct {
 	total *big.Int
-	// seen holds the last value that was added from each source's counter, by source and subject. The next message from
-	// that source adds the difference, so missed messages do not matter. An entry stays after its source is removed.
+	// seen holds the last total that was received from each source's counter, by source and subject. The next message
+	// from that source adds the difference to that total, so missed messages do not matter. An entry is kept after its
+	// source is removed.
 	seen map[string]map[string]string
 }
 
@@ -50,8 +51,8 @@ const hdrCounterSources = "Nats-Counter-Sources"
 // seenBytesMax bounds seen, so that there is room for other headers.
 const seenBytesMax = headerBytesMax / 2
 
-// readTally returns the state of a counter. A read error must stop this replica instead of rejecting the message,
-// because the other replicas can read the counter.
+// readTally returns the state of a counter. A read error is returned as err, which stops this replica. Rejecting the
+// message instead would make this replica diverge from those that can read the counter.
 func readTally(tx storage.Reader, name string) (c *tally, refused *api.Error, err error) {
 	c = &tally{total: new(big.Int)}
 	state, ok := tx.Subject(name)

@@ -123,14 +123,14 @@ func (set *settings) expiresAt(m *storage.Message) int64 {
 	return m.Expires
 }
 
-// EncodeExpireNewest returns the command that expires one key ahead of the backlog; see expireNewest. It may be
-// proposed only when all servers understand meta.FormatLogTime.
+// EncodeExpireNewest returns the command that expires one key without waiting for other expired messages to be removed;
+// see expireNewest. It may be proposed only when all servers understand meta.FormatLogTime.
 func EncodeExpireNewest(filter string) []byte {
 	return append([]byte{byte(KindExpireNewest)}, filter...)
 }
 
-// expireNewest removes the newest message that matches the filter for as long as that one is due, and returns how many
-// it removed. Unless that is ExpireMax, the newest match is then live.
+// expireNewest repeatedly removes the newest message that matches the filter while that message is expired. It returns
+// the number removed. Unless that is ExpireMax, the newest match, if any, is then unexpired.
 func (a *apply) expireNewest(filter string, r *Result) (n uint64, err error) {
 	if a.set == nil || a.set.Config.Restoring() || !subject.Valid(filter) {
 		return 0, nil
@@ -154,15 +154,17 @@ func (a *apply) expireNewest(filter string, r *Result) (n uint64, err error) {
 	return n, nil
 }
 
-// overdue reports whether expiry lags behind log time, so that a command must first expire the keys that it depends on.
-// It is false before the stream's first LogTime command, so that older Raft logs replay unchanged.
+// overdue reports whether the stream holds expired messages that have not been removed yet, so that a command must
+// first expire the keys that it depends on. It is false before the stream's first LogTime command, so that older Raft
+// logs replay unchanged.
 func (a *apply) overdue() bool {
 	at := a.s.deadline.Load()
 	return at != 0 && at <= a.stamp && a.logTime != nil && a.set != nil
 }
 
-// expireForWrite expires the key that decides the outcome of a publish, so that a compare-and-swap or a counter never
-// sees an expired value. It sets r.Err if the backlog is too large to tell.
+// expireForWrite removes the expired messages of the keys that a publish depends on, so that a compare-and-swap or a
+// counter never sees an expired value. It rejects the publish (r.Err) if a key has too many expired messages to remove
+// in one command.
 func (a *apply) expireForWrite(parts publishParts, r *Result) error {
 	if !a.overdue() {
 		return nil

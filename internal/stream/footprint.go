@@ -84,8 +84,9 @@ func (s *Stream) ScheduledSize(seq uint64) int64 {
 	return size(&m)
 }
 
-// CounterGrowth estimates the bytes of the totals that the increments of a command store. widest is the longest
-// increment among them; a total may be that long for the commands that follow.
+// CounterGrowth estimates the bytes of the counter totals that a command's increments will store. inFlight is the
+// length of the longest increment seen before. widest is that length including this command; the caller passes it to
+// the next call, because later totals may be that long.
 func (s *Stream) CounterGrowth(p *Proposal, inFlight int64) (bytes, widest int64) {
 	const wrapping = int64(len(`{"val":"-0"}`))
 	widest = inFlight

@@ -51,8 +51,8 @@ func ParseHeader(block []byte) (h Header) {
 	return h
 }
 
-// canonicalHeader returns the block with HeaderLine as its first line and an empty line as its last. Later steps
-// replace the first line and append before the last, which would change the meaning of any other block.
+// canonicalHeader returns the header block with HeaderLine as its first line and an empty line as its last. Later steps
+// replace the first line and insert headers before the last one, which would corrupt a block in any other form.
 func canonicalHeader(block []byte) []byte {
 	const end = "\r\n\r\n"
 	if bytes.HasPrefix(block, []byte(HeaderLine)) && bytes.HasSuffix(block, []byte(end)) {
@@ -62,8 +62,8 @@ func canonicalHeader(block []byte) []byte {
 	return append(bytes.TrimRight(append([]byte(HeaderLine), lines...), "\r\n"), end...)
 }
 
-// Bounds on a message that arrives with its own sequence and time. They leave room for the sequences that follow it,
-// and for the longest TTL.
+// Limits on the sequence and time of a message that is restored or copied from another stream. They leave room for
+// later sequence numbers and for the longest TTL, so that neither overflows.
 const (
 	SeqMax  = 1<<62 + 1<<61
 	timeMax = math.MaxInt64 - int64(api.DurationMax+365*24*time.Hour)

@@ -16,11 +16,13 @@ type Identity struct {
 	Created     int64  // Unix nanoseconds; stands in for a missing Incarnation; 0: not checked
 }
 
-// createdSlack allows for the earliest release, whose servers could record slightly different creation times.
+// createdSlack is the tolerance when comparing a stream's creation times. Servers of the earliest release could record
+// slightly different times for the same stream.
 const createdSlack = 100 * time.Millisecond
 
-// Expect makes the machine refuse the data of any other stream. It checks the stored configuration now, and later each
-// one that is applied or installed; a configuration precedes all messages in a log. Call it before the first Apply.
+// Expect makes the state machine refuse the data of any other stream. It checks the stored configuration now, and later
+// every configuration that is applied or installed. That is sufficient because a log always has a configuration before
+// any message. Call it before the first Apply.
 func (s *Stream) Expect(id Identity) error {
 	s.identity = &id
 	if set := s.settings.Load(); set != nil {

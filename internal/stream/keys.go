@@ -19,7 +19,8 @@ const KindDeleteKeys Kind = 40
 // keys.After. The command stores a delete marker with the given header on each subject whose newest message is a value
 // with a sequence of at most keys.Seq (0: the last sequence).
 //
-// The result has the number of markers in Purged, the bound in Seq, and the remaining keys in Rest.
+// In the result, Purged is the number of markers stored, Seq is the sequence limit that was used, and Rest selects the
+// keys that remain.
 func EncodeDeleteKeys(keys *Purge, header []byte) []byte {
 	b := fields.AppendBytes([]byte{byte(KindDeleteKeys)}, header)
 	b = binary.AppendUvarint(binary.AppendUvarint(b, keys.Seq), keys.Most)
@@ -68,7 +69,8 @@ func applyDeleteKeys(a *apply, body []byte, r *Result) error {
 		case refused != nil && r.Purged == 0:
 			r.Err, r.Rest = refused, nil
 			return nil
-		// Stop without an error, because a rejection must mean that nothing changed. The next command reports it.
+		// Some keys are already deleted, so stop without an error: an error must mean that nothing changed. The command
+		// for the remaining keys reports the refusal.
 		case refused != nil:
 			r.Rest = &keys
 			return nil
@@ -108,9 +110,9 @@ type KeyRange struct {
 	ExaminedMax   int  // bounds the work, including the deleted keys that are skipped
 }
 
-// Range calls take with the newest message of each key that has a value, in byte order and from one view, until take
-// declines one. It returns the view's last sequence, and the subject after which to continue, or "" at the end. take
-// must accept the first message. Any goroutine may call Range.
+// Range calls take with the newest message of each key that has a value, in byte order, until take returns false. All
+// keys are read from one consistent view. Range returns that view's last sequence, and the subject after which to
+// continue, or "" at the end. take must accept the first message. Any goroutine may call Range.
 func (s *Stream) Range(q KeyRange, take func(*storage.Message) bool) (last uint64, next string, err error) {
 	held := s.Freeze()
 	defer held.Release()

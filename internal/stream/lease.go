@@ -251,8 +251,8 @@ func (a leasing) removed(subj string) {
 	}
 }
 
-// release detaches a key from its lease. A session is deleted with its last key. During a restore, so is an ordinary
-// lease, because it may have been rebuilt from the history of a key that was deleted when the lease ended.
+// release detaches a key from its lease. A session is deleted when it loses its last key. During a restore, an ordinary
+// lease is deleted too, because it may be a lease that has ended and was recreated only by an old revision of the key.
 func (a leasing) release(subj string, e *leaseEntry) {
 	t := a.table()
 	if t.detach(a.tx, subj, e); e.Keys == 0 && (e.Session() || a.set.Config.Restoring()) {

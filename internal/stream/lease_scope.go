@@ -48,9 +48,9 @@ func (a leasing) revokeAs(body []byte, r *Result) error {
 	return nil
 }
 
-// WithLeaseScope adds the sender's scope to the api.HeaderLease of a message that is about to be proposed. The state
-// machine removes it again. Earlier formats admit only a plain id there, so their logs replay unchanged. It needs
-// meta.FormatLeaseScopes.
+// WithLeaseScope appends the subjects that the sender may write (its scope) to the api.HeaderLease of a message that is
+// about to be proposed. The state machine checks the scope and removes it again. It needs meta.FormatLeaseScopes.
+// Earlier formats allow only a plain id in that header, so their logs replay unchanged.
 func WithLeaseScope(header []byte, id string, scope subject.Scope) []byte {
 	return WithHeader(header, api.HeaderLease, id+" "+string(scope))
 }
@@ -62,8 +62,8 @@ func (p *publish) takeScope() {
 	}
 }
 
-// usableBy reports whether a sender may renew the lease and attach keys to it. One writable key is enough, so that a key
-// that a more privileged user has attached does not lock the holder out.
+// usableBy reports whether a sender may renew the lease and attach keys to it. Write permission on one of its keys is
+// enough. Otherwise a more privileged user could lock the holder out by attaching a key.
 func (e *leaseEntry) usableBy(scope subject.Scope) bool {
 	return scope == "" || len(e.keys) == 0 || e.hasKey(scope, true)
 }

@@ -21,8 +21,8 @@ const (
 	leaseRecordBytes = 32
 )
 
-// LeaseExtensionsMax is how many new leaders in a row restart the TTL of a lease that is not renewed. It keeps repeated
-// elections from extending the lease of a dead holder forever.
+// LeaseExtensionsMax is how many consecutive leader changes restart the TTL of a lease that is not renewed. The limit
+// keeps repeated elections from extending the lease of a dead holder forever.
 const LeaseExtensionsMax = 3
 
 // Lease is the replicated state of a lease. Its deadline is not part of it: only the leader knows of renewals.
@@ -141,7 +141,7 @@ func (t *LeaseTable) load(r storage.Reader) (err error) {
 	r.AuxRange(auxLeased, func(key string, id []byte) bool {
 		e := t.byID[string(id)]
 		if e == nil {
-			err = fmt.Errorf("stream: record %q names the missing lease %q", key, id)
+			err = fmt.Errorf("stream: the stored key attachment %q refers to lease %q, which does not exist", key, id)
 			return false
 		}
 		t.link(strings.Clone(key[len(auxLeased):]), e)

@@ -11,16 +11,17 @@ import (
 // auxLogTime holds a LogTime: | at varint | offset varint |.
 const auxLogTime = "log-time"
 
-// LogTime is the replicated relation between the stream's log time, which commands are stamped with, and the wall
-// clock. Log time never goes back, so it stays ahead after a wall clock was ahead and has been corrected. A new leader
-// adds Offset to its wall clock and so continues where the previous one stopped.
+// LogTime is the replicated relation between the wall clock and the stream's log time, with which commands are
+// timestamped. Log time never goes back, so it stays ahead of a wall clock that ran fast and was then corrected. A new
+// leader adds Offset to its wall clock, and so continues where the previous leader stopped.
 type LogTime struct {
 	At     int64 // log time when the offset was recorded, in Unix nanoseconds
 	Offset int64 // log time minus wall time, never negative
 }
 
-// EncodeLogTime returns the command that records the offset. The first one also turns on expiry at apply for the
-// stream (see expireForWrite), so it may be proposed only when all servers understand meta.FormatLogTime.
+// EncodeLogTime returns the command that records the offset of log time from wall time. The first such command also
+// makes later writes expire the keys that they depend on (see expireForWrite). It may therefore be proposed only when
+// all servers understand meta.FormatLogTime.
 func EncodeLogTime(offset int64) []byte {
 	return binary.AppendUvarint([]byte{byte(KindLogTime)}, uint64(max(offset, 0)))
 }

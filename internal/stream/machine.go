@@ -74,7 +74,7 @@ func Open(engine storage.Engine, genesis replica.Entry) (*Stream, error) {
 	s.inPlace, _ = engine.(storage.InPlacer)
 	if engine.Applied().Index == 0 && genesis.Index != 0 {
 		if err := engine.Begin().Commit(storage.Applied(genesis)); err != nil {
-			return nil, fmt.Errorf("stream: record genesis: %w", err)
+			return nil, fmt.Errorf("stream: store the initial state: %w", err)
 		}
 	}
 	return s, s.load()
@@ -87,14 +87,14 @@ func (s *Stream) load() (err error) {
 	if b, ok := s.engine.Aux(auxConfig); ok {
 		c, err := decodeConfigure(b)
 		if err != nil {
-			return fmt.Errorf("stream: recorded configuration: %w", err)
+			return fmt.Errorf("stream: load the stored configuration: %w", err)
 		}
 		if err := s.identity.check(c); err != nil {
 			return err
 		}
 		set, err := newSettings(c)
 		if err != nil {
-			return fmt.Errorf("stream: recorded configuration: %w", err)
+			return fmt.Errorf("stream: load the stored configuration: %w", err)
 		}
 		s.settings.Store(set)
 	}

@@ -42,8 +42,9 @@ func decodeMirroredBatch(b []byte) (all []*mirroredParts, err error) {
 	return all, nil
 }
 
-// applyMirroredBatch stores all members or none. The members are consecutive, so only the limits can refuse one after the
-// first, and those are checked in advance.
+// applyMirroredBatch stores all messages of a batch that a mirror copies from its origin, or none. The messages have
+// consecutive sequences, so only the stream's limits could refuse one after the first. Those limits are checked in
+// advance.
 func applyMirroredBatch(a *apply, body []byte, r *Result) error {
 	all, err := decodeMirroredBatch(body)
 	if err != nil {
@@ -62,8 +63,9 @@ func applyMirroredBatch(a *apply, body []byte, r *Result) error {
 	return nil
 }
 
-// checkMirroredRoom returns the refusal that checkRoom would give one of the members after the earlier ones were stored. It
-// accounts for the revisions that members replace, because a mirror cannot skip a batch that is refused needlessly.
+// checkMirroredRoom checks that a whole mirrored batch fits within the stream's limits, and returns the error that
+// checkRoom would give. It credits the revisions that the batch replaces, because a mirror cannot skip a batch, so a
+// needless refusal would block it.
 func checkMirroredRoom(a *apply, all []*mirroredParts) (*api.Error, error) {
 	c := &a.set.Config
 	if c.Discard != api.DiscardNew || c.MaxMsgs <= 0 && c.MaxBytes <= 0 && !c.DiscardNewPerSubject {

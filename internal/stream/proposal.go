@@ -2,8 +2,9 @@ package stream
 
 import "math/bits"
 
-// Proposal is a command on its way to a log. A publish travels as its parts and is encoded straight into the log entry or the
-// frame that carries it; any other command is encoded already. The bytes are the proposer's: a receiver copies what it keeps.
+// Proposal is a command that is about to be proposed. A publish is given as its parts, so that it can be encoded
+// directly into the log entry or the forwarding frame. Any other command is already encoded. The bytes belong to the
+// proposer, so a receiver must copy what it keeps.
 type Proposal struct {
 	Encoded []byte // nil for a publish that is given as its parts
 
@@ -27,15 +28,16 @@ func (p *Proposal) AppendTo(b []byte) []byte {
 	return AppendPublish(b, p.Subject, p.Header, p.Data)
 }
 
-// Stores reports whether the command may add messages. A kind that is not listed counts as one that does, so that a new kind
-// cannot fill a disk unnoticed.
+// Stores reports whether the command may add messages. It returns true for any kind that is not listed, so that a new
+// kind of command cannot bypass the disk space checks.
 func (p *Proposal) Stores() bool {
 	if len(p.Encoded) == 0 {
 		return true
 	}
 	switch Kind(p.Encoded[0]) {
 	case KindLeasesOn, KindLeaseGrant, KindLeaseRevoke, KindLeaseRevokeAs, KindLeaseExpire, KindLeaseTakeover, KindLeaseRenewed, KindSessionBind:
-		return false // Leases are bounded in number and their markers by their keys. A full disk must not keep one alive.
+		// Leases and their delete markers are limited in number, and a lease must be able to end on a full disk.
+		return false
 	case KindDelete, KindPurge, KindPurgeSome, KindPurgeAhead, KindExpire, KindConfigure, KindCompare, KindConsumer, KindConsumerGone, KindConsumerState,
 		KindDeleteKeys, // Its markers are bounded by the keys that are stored.
 		KindLogTime, KindExpireNewest:

@@ -10,7 +10,8 @@ type PurgeObserver interface {
 	Purged(r storage.Reader, filter string)
 }
 
-// purgeObservers are kept apart from the other observers, so that the cost of a purge does not grow with the watchers.
+// purgeObservers holds the observers that follow purges. They are kept separately from the other observers, so that the
+// cost of a purge does not grow with the number of watchers.
 type purgeObservers map[Observer]PurgeObserver
 
 func (s *purgeObservers) add(o Observer) {

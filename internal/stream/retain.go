@@ -28,8 +28,8 @@ func retainSettingsOf(c *Configure) retainSettings {
 	return retainSettings{c.Config.Retain(), c.Config.RetainBytes()}
 }
 
-// retainer is the transaction of a bucket with a retention window. It wraps the engine's transaction, so no removal
-// can bypass the archive. It is nil for other streams.
+// retainer wraps the engine's transaction for a bucket with a retention window, and copies every removed message to the
+// archive. Because it is a wrapper, no removal can bypass it. It is nil for other streams.
 type retainer struct {
 	storage.Tx
 	a       *apply
@@ -193,8 +193,8 @@ func (t *retainer) record(m *storage.Message, flags changelog.Flags) {
 	if t.kept = m.Seq; rec.Is(changelog.Erased) {
 		t.kept = 0
 	}
-	// If the bucket has had a history of 1 since the message was stored, the revision that displaces it is its key's
-	// next one.
+	// The last argument reports that the message was replaced by its key's very next revision. That is certain if the
+	// bucket has kept only one revision per key since the message was stored.
 	t.archive.Add(&rec, m.Subject == t.storing && t.a.set.Config.MaxMsgsPerSubject == 1 && m.Time > t.archive.Configured)
 }
 
@@ -240,7 +240,8 @@ func (s *Stream) StoredBytes() uint64 {
 	return bytes
 }
 
-// repeatsMarker reports whether a marker would only add to the retention window, because its key is already deleted.
+// repeatsMarker reports whether a delete or purge marker is for a key that is already deleted, in a bucket with a
+// retention window. Such a marker frees no space and only adds to the window.
 func repeatsMarker(s *Stream, m Message) bool {
 	if s.window.Load() == nil {
 		return false

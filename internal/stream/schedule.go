@@ -52,9 +52,9 @@ type Scheduled struct {
 	Fire bool
 	Next int64 // 0: the schedule is over
 
-	// BytesMax is the size that was admitted for the message. If its source has grown since, nothing happens and the
-	// schedule stays due. If BytesMax is set, the message also does not cancel a schedule on its target subject. It is
-	// 0 before meta.FormatAdmission.
+	// BytesMax is the message size that was charged to the quota. If the message to be copied has grown beyond it,
+	// nothing happens and the schedule stays due. If BytesMax is set, the published message also does not cancel a
+	// schedule on its target subject. It is 0 before meta.FormatAdmission.
 	BytesMax int64
 }
 

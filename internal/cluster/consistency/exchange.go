@@ -298,8 +298,8 @@ func (g *Member) reconverged(own *Position, p *divergence, all map[uint64]*Posit
 // splitBrainSection is the heading of the runbook in docs/recovery.md.
 const splitBrainSection = "Recover from split brain"
 
-// assignedMembers lists the members that count toward a verdict. It ignores the local Raft configuration, which may
-// itself have diverged.
+// assignedMembers lists the members that count toward a majority when logs are compared. It takes them from the meta
+// group, because the local Raft configuration may itself have diverged.
 func (g *Member) assignedMembers() (ids []uint64) {
 	for _, m := range g.Seats() {
 		ids = append(ids, m.ID)

@@ -23,8 +23,9 @@ const recordOverhead = 96
 
 var errArchive = errors.New("changelog: malformed or missing retention record")
 
-// Archive is the durable part of the change log of a bucket with a retention window. It holds every message that left
-// the engine inside the window, so the engine and the archive together have every revision and every past state.
+// Archive is the durable part of the change log of a bucket with a retention window. It holds every message that was
+// removed from the storage engine within that window. Together, the engine and the archive have every revision and
+// every past state.
 //
 // Unlike a Log, it is replicated state. It lives in the engine's auxiliary records, so it commits with the change that
 // it describes, and is part of snapshots and digests. An Archive value reads one state and is not for concurrent use.
@@ -43,8 +44,9 @@ type Window struct {
 	Recording bool // false: retention was turned off, and the remaining records are being dropped
 	Linked    bool // new records may be linked, the queue is batched, and purges may span log entries
 
-	// The archive has every removal after Time, and every removal since revision Seq was stored. If Partial is set, it
-	// lacks a removal that happened between Seq and the next revision.
+	// Seq and Time mark the start of the window: the archive has every message that was removed after Time, and every
+	// one removed since revision Seq was stored. If Partial is set, one removal between Seq and the next revision is
+	// missing.
 	Seq     uint64
 	Time    int64
 	Partial bool

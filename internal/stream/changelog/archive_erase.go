@@ -8,7 +8,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Bounds on the keys and records that erasures visit, so that a purge does not block the shard.
+// Limits on the keys and records that the purge of retained values visits, so that a large purge does not block the
+// shard.
 const (
 	eraseMax     = 4096 // per log entry
 	eraseMin     = 64   // granted to each new purge, so that small ones complete immediately

@@ -7,14 +7,15 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// A key's records are found through the key index and through links. A record is linked instead of indexed if the
-// key's next revision displaced it: the queue then leads from that revision back to it. The next revision is still in
-// the engine or was removed later, so trimming never breaks a chain. This saves a write for most puts.
+// A key's retained records are found in two ways: through the key index, and through links. A record that was replaced
+// by the key's next revision is linked instead of indexed, which saves a write for most puts. The removal queue leads
+// from that next revision back to the record. The next revision is still in the engine or was removed later, so
+// trimming the oldest records never breaks a chain.
 //
 //	indexed    linked    linked    indexed    linked    in the engine
 //	   3         9   <--   12  <--    20         31  <--     40
 //
-// One record in eight is indexed anyway, so that a read of an old moment starts near it.
+// One record in eight is indexed anyway, so that a read of an old revision need not follow the whole chain.
 
 // isAnchor reports whether a record is among the one in eight that are always indexed. It hashes the revision instead
 // of taking every eighth one, because keys are often written in a fixed rotation.
@@ -40,7 +41,8 @@ func (a *Archive) history(subj string, upTo uint64, fn func(*Record) bool) {
 	}
 }
 
-// firstLink returns the newest linked record at or below upTo whose successor is above upTo or in the engine, or 0.
+// firstLink finds where to start following a key's chain of linked records. It returns the newest linked record at or
+// below revision upTo whose successor is above upTo or still in the engine, or 0.
 func (a *Archive) firstLink(subj string, upTo uint64) uint64 {
 	if !a.Linked {
 		return 0
@@ -92,9 +94,9 @@ func (a *Archive) indexedAbove(prefix string, floor, high uint64) uint64 {
 	}
 }
 
-// subjects calls fn, in byte order, for the subjects greater than after that are in the key index and begin with the
-// literal tokens of the filter, until it returns false. fn checks the rest of the filter, and may write. A key that
-// has only linked records is in the engine instead.
+// subjects calls fn, in byte order, for the subjects in the key index that sort after after and begin with the filter's
+// literal prefix, until fn returns false. fn must check the rest of the filter, and may write. A key that has only
+// linked records is not in the index; the caller finds it in the engine.
 func (a *Archive) subjects(filter, after string, fn func(subj string) bool) {
 	prefix := keyPrefix(filter)
 	if subject.HasWildcard(filter) {

@@ -53,8 +53,8 @@ func (w *Writer) Add(rec *Record, consecutive bool) {
 	if w.Linked { // After a clock correction, log time can precede the window's start, and Finish would drop the record.
 		rec.Removed = max(rec.Removed, w.Time)
 	}
-	// In format 8, withdrawing a value also hides the older values that it superseded. An archive that is not Linked
-	// keeps doing that, because all replicas must store the same bytes.
+	// In cluster format 8, removing a key's oldest stored value also hides the retained values before it. An archive in
+	// that format (not Linked) must keep doing so, because all replicas must store the same bytes.
 	sweep := !w.Linked && rec.Is(Withdrawn) && rec.Is(Oldest)
 	if sweep {
 		rec.sweep()
@@ -109,7 +109,9 @@ func (w *Writer) rewrite(rec *Record, done Flags, change func(*Record)) {
 func (w *Writer) Finish(horizon int64, bytesMax uint64) (*Window, error) {
 	w.saveBatch()
 	w.continueErasures()
-	if w.Linked { // Records from before recording was last turned on may have lost their links, so no purge would find them.
+	// Drop the records from before retention was last turned on. Their links may be broken, so a purge would not find
+	// them.
+	if w.Linked {
 		horizon = max(horizon, w.Time-1)
 	}
 	budget := trimMax + w.tail - w.before.tail

@@ -16,8 +16,8 @@ const (
 	orphanBytes   = 80  // one map entry and one list entry, without the subject
 )
 
-// Budget bounds the memory of all change logs of a server. It evicts from the largest log, so a busy bucket can use
-// what the others leave but cannot push a bucket below an equal share.
+// Budget bounds the memory of all change logs of a server. It evicts from the largest log. A busy bucket can therefore
+// use the memory that others do not need, but cannot push another bucket below an equal share.
 type Budget struct {
 	limit int64
 
@@ -46,9 +46,9 @@ func (b *Budget) NewLog(last uint64) *Log {
 	return l
 }
 
-// grow adds a chunk with room for a message of the given size and for others of the average size. Chunks are a
-// fraction of their log, so that a quiet bucket costs little and an eviction leaves most of the window. The chunk
-// may already be evicted when grow returns.
+// grow adds a chunk with room for one message of the given size and for more of the average size. A chunk is a fraction
+// of its log's size, so an idle bucket uses little memory and evicting a chunk keeps most of the log. The chunk may
+// already be evicted when grow returns.
 func (b *Budget) grow(l *Log, size, average int) *chunk {
 	b.mu.Lock()
 	target := int(min(max(l.bytes/8, chunkBytesMin), chunkBytesMax))

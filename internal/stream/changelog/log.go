@@ -40,8 +40,9 @@ const (
 
 // Log is the change log of one replica.
 //
-// The stream's lock orders access: methods that modify the log run under its write lock, the others under at least its
-// read lock. Eviction runs on behalf of other logs at any time, so it only replaces the list of chunks.
+// The stream's lock guards it: methods that modify the log run under the write lock, and the others under at least the
+// read lock. Eviction is the exception, because another stream's log can trigger it at any time. Eviction therefore
+// only replaces the list of chunks, atomically.
 type Log struct {
 	budget *Budget
 	chunks atomic.Pointer[[]*chunk] // oldest first; never nil
@@ -52,8 +53,9 @@ type Log struct {
 	gapFrom     uint64 // first revision that the latest Reset passed over
 	cut         uint64 // the window starts no earlier; see Remove
 
-	// The entries of a key form a chain that starts at its newest revision in the engine. orphans has the start of
-	// the chain for keys that have left the engine while a marker is still readable.
+	// The entries of one key are linked from newest to oldest, starting at the key's newest revision in the engine. For
+	// a key that is no longer in the engine but whose delete marker is still in the log, orphans holds the start of
+	// that chain.
 	orphans     map[string]uint64 // guarded by budget.mu
 	orphanCount atomic.Int64
 
@@ -61,8 +63,8 @@ type Log struct {
 	index int   // in the budget's heap, -1 once closed; guarded by budget.mu
 }
 
-// chunk is a run of consecutive changes and the unit of eviction. Its memory holds no pointers and is never reused
-// or modified, so readers hand out slices of it without copying.
+// chunk is a run of consecutive changes, and the unit of eviction. Its data contains no pointers and is never reused or
+// modified, so readers can return slices of it without copying.
 type chunk struct {
 	from    uint64 // first revision that it covers
 	entries []entry
@@ -99,8 +101,8 @@ type Withdrawal struct {
 // Append records a stored message. prev is the newest revision of its subject in the engine before it, or 0.
 func (l *Log) Append(m *storage.Message, prev uint64, kind Kind) { l.append(m, prev, kind, false) }
 
-// AppendShared is Append without copying the value. The value must never change, and must make up most of its array,
-// because the budget is charged only for the value.
+// AppendShared is like Append, but keeps a reference to the value instead of copying it. The value must never change.
+// It must also make up most of its backing array, because only the value's length is charged to the budget.
 func (l *Log) AppendShared(m *storage.Message, prev uint64, kind Kind) { l.append(m, prev, kind, true) }
 
 func (l *Log) append(m *storage.Message, prev uint64, kind Kind, shared bool) {
@@ -149,15 +151,17 @@ type Removal struct {
 	Oldest  bool // the engine has no older revision of the key
 	Only    bool // the engine has no revision of the key at all
 
-	// Newest is the newest revision of the key if a purge of exactly this key removes the message, else 0. If that is
-	// a marker, the purge is a compaction and withdraws nothing.
+	// Newest is the key's newest revision if the message is removed by a purge of exactly this key, and 0 otherwise. If
+	// that revision is a delete marker, the purge is a compaction ("kv compact"), and the key's changes stay visible to
+	// watchers.
 	Newest uint64
 
 	Retained bool // the retention window has the value, so nothing is withdrawn
 	Detached bool // it was the key's newest revision and an older one remains, so the key's chain no longer has it
 }
 
-// Remove withdraws a removed value and the values that it had superseded, and reports each of them.
+// Remove hides (withdraws) a removed value from watchers, together with the older values of its key, and reports each
+// of them.
 func (l *Log) Remove(r Removal, report func(Withdrawal)) {
 	c, e := l.entry(r.Seq)
 	if e == nil {
@@ -165,7 +169,8 @@ func (l *Log) Remove(r Removal, report func(Withdrawal)) {
 	}
 	var markers bool
 	switch _, newest := l.entry(r.Newest); {
-	// A later purge could not find this value in the log, so watchers read up to it from the archive instead.
+	// A later purge could not find this value in the log to erase it. Start the log after it, so that watchers read it
+	// from the archive instead.
 	case r.Retained && r.Detached:
 		l.cut = max(l.cut, r.Seq+1)
 	case r.Retained, newest != nil && newest.marker:
@@ -180,7 +185,8 @@ func (l *Log) Remove(r Removal, report func(Withdrawal)) {
 	}
 }
 
-// Erase withdraws the values of keys that match the filter and have already left the engine. It precedes a purge.
+// Erase hides from watchers the values of keys that match the filter and are no longer in the engine. It is called
+// before a purge removes the remaining keys.
 func (l *Log) Erase(filter string, report func(Withdrawal)) {
 	for _, o := range l.orphansOf([]string{filter}) {
 		l.sweep(o.seq, o.subject, report)
@@ -299,7 +305,8 @@ func (l *Log) orphansOf(filters []string) (found []chain) {
 	return found
 }
 
-// takeOrphan returns the start of a key's orphaned chain, or 0, because the key is written again.
+// takeOrphan is called when a key that is not in the engine is written again. It returns the key's newest revision in
+// the log, or 0, and removes the key from l.orphans.
 func (l *Log) takeOrphan(subj string) uint64 {
 	if l.orphanCount.Load() == 0 {
 		return 0

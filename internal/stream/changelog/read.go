@@ -95,8 +95,9 @@ func (l *Log) Count(r storage.Reader, s *Selector, from uint64) (n, first uint64
 	return n, first, from >= l.Floor()
 }
 
-// chainsOf lists the chains of the matching keys if following them is cheaper than a scan. After a failover, thousands
-// of watchers of quiet keys resume far back in the window of a busy bucket.
+// chainsOf returns the newest log entry of each matching key, if following each key's entries is cheaper than scanning
+// the log. That matters after a failover, when thousands of watchers of rarely written keys resume far back in a busy
+// bucket's log.
 func (l *Log) chainsOf(r storage.Reader, filters []string, from uint64) (chains []chain, few bool) {
 	if from+chainsMax > l.last || len(filters) == 0 {
 		return nil, false

@@ -106,7 +106,9 @@ func (c *Consumer) Acknowledge(a Ack, t *Turn) (wake bool) {
 	case Acked, AckNext:
 		c.acks.Ack(a.Seq, t.Now)
 	case Naked:
-		c.sweep(t) // Before the delay: a message that is due now stays outstanding until a client asks, as in nats-server.
+		// Sweep before the delay is set, so that a message that becomes due now stays outstanding until a client asks
+		// for it, as in nats-server.
+		c.sweep(t)
 		if c.acks.Delay(a.Seq, t.Now+int64(a.Delay)) {
 			advisory.Kind = AdvisoryNak
 			t.advise(advisory)

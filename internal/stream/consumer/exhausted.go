@@ -37,7 +37,8 @@ func (a *Acks) trackedThrough(last uint64) (seqs []uint64) {
 	return seqs
 }
 
-// sweep gives up the messages whose last ack wait has ended since the previous sweep, even if no client asks for messages.
+// sweep stops redelivering the messages that have reached max_deliver and whose last ack wait has ended since the
+// previous sweep. It runs even if no client is asking for messages.
 func (a *Acks) sweep(now int64, exceeded func(seq uint64, count int)) {
 	from := dueKey{at: a.swept + 1}
 	a.swept = now

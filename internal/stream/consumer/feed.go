@@ -8,8 +8,9 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 )
 
-// feed is a watcher's position in its bucket's change log. The engine serves the revisions below the cursor's end:
-// the initial view, and any range that has left the window. The feed serves all later ones.
+// feed is a watcher's position in its bucket's change log. A watcher reads the revisions below cursor.end from the
+// storage engine: its initial values, and any range that was evicted from the change log. It reads all later revisions
+// through the feed.
 //
 //	      cursor.next       cursor.end
 //	|.....|#################|+++++++++++++++++++>
@@ -21,8 +22,9 @@ type feed struct {
 	next     uint64 // next revision to look at; may be stale while nothing is pending
 	pending  uint64 // selected changes at or above next
 
-	// archived is set while next precedes the log and the retention window serves the feed. Withdrawals are not reported
-	// there, so pending is an upper bound; seekArchive makes it exact for the last change.
+	// archived is set while next is older than the in-memory change log, so that the feed reads from the retention
+	// window. Erased changes are not reported there, so pending is only an upper bound. seekArchive makes it exact at
+	// the last change.
 	archived bool
 
 	catchingUp bool   // the cursor stands in for the log, and no loss has been counted for it yet
@@ -34,7 +36,8 @@ type feed struct {
 // Gap is a range of revisions of which a watcher receives only those that are still stored. The zero Gap is empty.
 type Gap struct{ From, Through uint64 }
 
-// follow sets up the source of a watcher that starts at the position of a cursor, which need not be counted.
+// follow connects a watcher to the change log, starting at the position of the cursor start. It recomputes the cursor's
+// pending count.
 func (s *source) follow(r storage.Reader, w *Window, start Cursor) {
 	s.cursor = start
 	end := r.State().LastSeq + 1
@@ -89,8 +92,8 @@ func (c *Consumer) Withdrawn(seq, purgedBy uint64) {
 	}
 }
 
-// seekFeed moves the feed to its next pending change and returns it. It returns false if there is none, or if the
-// watcher has fallen out of the window and the cursor has taken over.
+// seekFeed moves the feed to its next pending change and returns it. It returns false if there is none, or if that
+// change was evicted from the change log and the watcher now reads from the engine instead.
 func (s *source) seekFeed(r storage.Reader) (m storage.Message, ok bool) {
 	f := s.feed
 	if f == nil || f.pending == 0 {
@@ -116,7 +119,7 @@ func (s *source) seekFeed(r storage.Reader) (m storage.Message, ok bool) {
 		s.leaveWindow(r, r.Count(f.selector.Filters, f.next, false) < f.pending)
 		return m, false
 	case m.Seq == 0:
-		invariant.Assert(!invariant.Enabled, "consumer: %d changes pending, none at or above %d", f.pending, f.next)
+		invariant.Assert(!invariant.Enabled, "consumer: %d changes are pending, but the change log has none at or above revision %d", f.pending, f.next)
 		f.pending = 0
 		return m, false
 	}
@@ -125,9 +128,9 @@ func (s *source) seekFeed(r storage.Reader) (m storage.Message, ok bool) {
 	return m, true
 }
 
-// countHole counts a skip if the mirror has missed revisions since the last counted hole. The keys of those revisions
-// are unknown. It is called only when a change is pending, because a missed revision of a watched key is always
-// followed by the change that superseded it.
+// countHole records that the watcher may have skipped changes, if the bucket is a mirror that has missed revisions of
+// its origin. The keys of those revisions are unknown. It is enough to call it when a change is pending, because a
+// missed revision of a watched key is always followed by the change that superseded it.
 func (f *feed) countHole() {
 	if hole := f.log.Hole(); hole >= f.holesFrom {
 		catchingUp := f.catchingUp // A loss from the cursor's range is still to be counted.
@@ -263,9 +266,9 @@ func ResumePoint(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) 
 	return 0
 }
 
-// PlanResume plans the resume of a watcher at revision from. It is complete if every revision since then is in the log, in
-// the retention window or still in the engine. Outside the windows the subjects of removed revisions are unknown, so
-// any removal counts, whatever the watcher's filters are. log may be nil.
+// PlanResume plans the resume of a watcher at revision from. The watcher misses nothing if every revision since then is
+// in the change log, in the retention window or still in the engine. Otherwise the result reports a gap regardless of
+// the watcher's filters, because the subjects of the missing revisions are unknown. log may be nil.
 func PlanResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, from uint64) Window {
 	end := r.State().LastSeq + 1
 	w := Window{Log: log, From: end}
@@ -282,8 +285,8 @@ func PlanResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, f
 		return w
 	}
 	if cfg.HeadersOnly {
-		// This may be an interrupted key listing. Clients end a listing by counting, so superseded revisions would
-		// cut it short.
+		// This may be an interrupted key listing. Clients detect the end of a listing by counting messages, so
+		// delivering superseded revisions would end it too early.
 		w.From = end
 	}
 	w.Skipped = Gap{from, w.From - 1}

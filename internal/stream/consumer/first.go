@@ -63,7 +63,8 @@ func (s *source) removed(r storage.Reader, seq uint64, subject string) {
 	}
 }
 
-// replaced recounts after a snapshot, which also empties the change log.
+// replaced recomputes the pending messages after a snapshot has replaced the stream's state, which also empties the
+// change log.
 func (s *source) replaced(r storage.Reader) {
 	f, end := s.feed, r.State().LastSeq+1
 	if f == nil {

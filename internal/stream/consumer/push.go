@@ -14,9 +14,9 @@ const (
 	flowWindowMax = 32 << 20
 )
 
-// A mirror or source often reads over a slow link that it shares with clients and other copies. Its flow control window
-// is therefore sized by the delay of the flow control replies, so that it fills the link without building a queue on
-// it.
+// A mirror or source often reads over a slow link that it shares with clients and other mirrors. Its flow control
+// window is therefore sized by the delay of the flow control replies, so that it uses the link fully without building
+// up a queue.
 const (
 	pacedWindowMin = 8 << 10
 	pacedWindowMax = 8 << 20
@@ -103,7 +103,7 @@ func (c *Consumer) bind(t *Turn) {
 		c.putOffHeartbeat(t.Now)
 		return
 	}
-	// The next answer is from another subscriber, which was sent nothing so far.
+	// The subscriber is gone. Restart flow control, because the next subscriber has not been sent anything yet.
 	c.unbound = t.Now
 	c.flow.renew()
 }

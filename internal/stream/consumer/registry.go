@@ -283,7 +283,7 @@ func (g *Registry) Gone(tx storage.Tx, body []byte) (*Entry, *api.Error) {
 
 // ErrSuperseded says that a journal was not executed, since it does not go on from where the consumer is: the
 // one before it was lost, or another server delivers for the consumer by now.
-var ErrSuperseded = errors.New("consumer: the journal does not continue from the consumer's position")
+var ErrSuperseded = errors.New("consumer: the state update does not continue from the consumer's stored position")
 
 // Apply executes a journal, see EncodeState, and returns the messages that are acknowledged by it,
 // in order, so that the stream may remove what nobody needs any more. A journal of a consumer that

@@ -11,8 +11,8 @@ import (
 //
 //	$JS.ACK.<stream>.<consumer>.<deliveries>.<stream sequence>.<consumer sequence>.<time>.<pending>
 //
-// It belongs to a Turn, which delivers the same changes to many watchers in a row. The tokens that their subjects have
-// in common are therefore encoded once, and the subjects share an allocation.
+// Each Turn (one run of a delivery worker) has one encoder, and delivers the same changes to many watchers in a row.
+// The encoder therefore caches the tokens that those reply subjects share, and allocates the subjects in blocks.
 type replyEncoder struct {
 	scratch []byte
 	block   strings.Builder // only appended to, so its substrings stay valid
