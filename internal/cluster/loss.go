@@ -41,7 +41,8 @@ func (l *Loss) Error() string {
 	case len(l.Gone) == 0:
 		return "no server has its data; " + next
 	}
-	return fmt.Sprintf("no replica is left because %s removed or replaced; %s", wereServers(l.Gone), next)
+	return fmt.Sprintf("no replica is left because %s removed or replaced; %s. If the old data directory still exists, "+
+		`recover the stream from it instead (see "Remove a server" in docs/recovery.md)`, wereServers(l.Gone), next)
 }
 
 func wereServers(names []string) string {

@@ -46,6 +46,7 @@ func TestProblems(t *testing.T) {
 		"too few":         {func(*View) {}, Expectations{Servers: 5}, Warning, []string{"3 servers online, expected 5"}},
 		"no meta leader":  {func(v *View) { v.Meta.Leader = "" }, Expectations{}, Critical, []string{"no meta leader"}},
 		"one lost":        {func(v *View) { lose(v, "n2") }, Expectations{}, Warning, []string{"server n2 is unreachable (1 replica offline)"}},
+		"one name twice":  {func(v *View) { v.Servers = append(v.Servers, v.Servers[1]) }, Expectations{}, Warning, []string{"several servers are named n2"}},
 		"a majority lost": {func(v *View) { lose(v, "n2", "n3") }, Expectations{}, Critical, []string{"server n2", "server n3", "bucket b has 1 of 3 replicas and needs 2"}},
 		"no leader":       {func(v *View) { v.Groups[0].Leader = "" }, Expectations{}, Critical, []string{"bucket b has no leader"}},
 		"unhealthy":       {func(v *View) { v.Servers[1].Unhealthy = "disk" }, Expectations{}, Critical, []string{"server n2 is not healthy: disk"}},

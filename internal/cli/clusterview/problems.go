@@ -50,8 +50,11 @@ func (v *View) Problems(want Expectations) []Problem {
 			add(Warning, "server %s is no longer a member but is still assigned %s", name, cli.Plural(offline[name], "replica"))
 		}
 	}
-	online := 0
+	online, named := 0, make(map[string]int)
 	for _, s := range v.Servers {
+		if named[s.Name]++; named[s.Name] == 2 {
+			add(Warning, "several servers are named %s, and only one can be a member: stop the new one, or give it another server_name", s.Name)
+		}
 		switch {
 		case !s.Online && offline[s.Name] > 0:
 			add(Warning, "server %s is unreachable (%s offline)", s.Name, cli.Plural(offline[s.Name], "replica"))
