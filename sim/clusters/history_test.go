@@ -285,6 +285,14 @@ func (j *judge) overlooked(key string, rev, upTo uint64, at time.Time) *op {
 	return all[i]
 }
 
+// replacedAndExpired reports whether a read may have found nothing because a write above the known revision replaced the
+// key's value and then expired. Only a watcher may have seen that write, so it did not raise the known revision.
+func (j *judge) replacedAndExpired(found had, known uint64, read *op) bool {
+	return found.rev == 0 && slices.ContainsFunc(j.byKey[found.key], func(w *op) bool {
+		return w.rev > known && w.begin < read.end && j.h.mayExpire(w, read.to)
+	})
+}
+
 // mayExpire reports whether what was written may be gone by a time, since it was to live so long only. Where clocks are
 // wrong that may be at any time.
 func (h *history) mayExpire(w *op, at time.Time) bool {
@@ -343,7 +351,7 @@ func (j *judge) end(o *op, by *op) (at uint64, err error) {
 	}
 	at = max(j.through(o.got.rev), least)
 	for _, f := range o.read() {
-		if n := j.overlooked(f.key, f.rev, at, o.to); n != nil {
+		if n := j.overlooked(f.key, f.rev, at, o.to); n != nil && !j.replacedAndExpired(f, at, o) {
 			return 0, broken([]*op{n, n.seen, by, o}, "%s: a stale read: revision %d was known and %s is at %d since then", j.h.bucket, at, f.key, n.rev)
 		}
 	}
