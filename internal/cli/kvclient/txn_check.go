@@ -2,8 +2,8 @@ package kvclient
 
 import "slices"
 
-// checkSuffix is the suffix of a reserved key. A transaction writes a delete marker to that key if it has a revision
-// check but no other write to attach the check to; see members.
+// checkSuffix is appended to a checked key to form a reserved key. A revision check must travel on a write, so if a
+// transaction has no suitable write, the check travels on a delete marker for the reserved key.
 const checkSuffix = "._cleat.check"
 
 // member is one message of an atomic batch.

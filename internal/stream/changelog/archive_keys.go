@@ -70,8 +70,8 @@ func (a *Archive) indexed(prefix string, upTo uint64) (seq uint64) {
 	return seq
 }
 
-// indexedAbove returns the oldest record in the index of a key that is above floor and below high, or else high. The
-// index can only be scanned from new to old.
+// indexedAbove returns the lowest revision between floor and high (both exclusive) that a key has in the key index. It
+// returns high if there is none. It bisects, because the index can only be scanned from new to old.
 func (a *Archive) indexedAbove(prefix string, floor, high uint64) uint64 {
 	for low := floor; ; { // Invariant: no indexed record is in (floor, low].
 		scanned := 0
