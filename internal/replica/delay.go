@@ -88,7 +88,8 @@ func (f *flow) delay(p *memberFlow, m *pb.Message) bool {
 	return true
 }
 
-// mayDelay reports whether the members that are ahead of p are a majority together with this leader.
+// mayDelay reports whether appends to member p may be deferred. That requires the leader and the members that are ahead
+// of p to form a majority, so that commits do not wait for p.
 func (f *flow) mayDelay(p *memberFlow) bool {
 	voters := f.r.conf.GetVoters()
 	switch {

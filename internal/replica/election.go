@@ -97,7 +97,7 @@ const campaignStagger = 3
 // reject the pre-vote.
 const openedDelay = 3
 
-// rank returns this member's position among the voters, excluding without.
+// rank returns the number of voters whose id is lower than this member's. The voter with the id without is not counted.
 func (c *candidate) rank(without uint64) (n uint64) {
 	for _, id := range c.r.conf.GetVoters() {
 		if id != without && id < c.r.cfg.ID {
@@ -133,8 +133,8 @@ func (c *candidate) awaitsVotes() bool {
 	return c.r.raft.BasicStatus().RaftState == raft.StateCandidate
 }
 
-// campaignFirst campaigns without waiting for a timeout if this member is the first of a new group, was just opened, or
-// saw its leader die.
+// campaignFirst starts an election before the election timeout in three cases: this member is the preferred first
+// leader of a new group, it has just been opened, or its leader is known to be dead.
 func (c *candidate) campaignFirst() {
 	if c.r.lead != 0 {
 		c.campaignAt, c.led = 0, true

@@ -37,7 +37,7 @@ func (f *inflight) add(p *pack, now int64, tick uint64) {
 	f.bytes += p.size
 }
 
-// startRound records that the batches added since the previous call are proposed together.
+// startRound marks the batches added since the previous call as one replication round, which starts at now.
 func (f *inflight) startRound(now time.Duration) {
 	p := f.batches[f.last]
 	p.endsRound, p.started, f.pipeline.started = true, now, now

@@ -109,7 +109,7 @@ func (q leaseRequest) message(from, to uint64) *pb.Message {
 	return &pb.Message{Type: pb.MsgReadIndex.Enum(), From: &from, To: &to, Entries: []*pb.Entry{{Data: q.encode()}}}
 }
 
-// anyCommand reports whether f is true for a command of a log entry, or the entry is malformed.
+// anyCommand reports whether f returns true for any command in a log entry. It also returns true for a malformed entry.
 func anyCommand(r *Replica, entry []byte, f func(command []byte) bool) bool {
 	if len(entry) == 0 {
 		return false

@@ -36,7 +36,8 @@ type holder struct {
 	owed      uint64        // the leader's last index at that time, which the member must acknowledge to renew
 }
 
-// withheldAck is a member's highest acknowledgement that Raft has not seen in full.
+// withheldAck is a member's highest append acknowledgement, which the leader has so far passed to Raft only up to a
+// lower index.
 type withheldAck struct {
 	member uint64
 	index  uint64
@@ -52,8 +53,8 @@ func (g *leaseGrantor) grant(member uint64, q leaseRequest) {
 		!slices.Contains(r.conf.GetVoters(), member) {
 		return
 	}
-	// The floor is the index that the member must apply before it uses the lease. It covers the acknowledgements that
-	// Raft has already seen, and the entries that the member received before it began to track their keys.
+	// The member must apply the log up to q.floor before it uses the lease. The lease cannot protect those entries:
+	// they may commit without the member, or may have reached it before it began to track which keys entries write.
 	st, _ := r.cfg.Log.State(r.cfg.Group)
 	q.floor = st.Last
 	if member != r.cfg.ID && !g.register(member, b.GetCommit(), st.Last) {
@@ -126,7 +127,8 @@ func (g *leaseGrantor) intercept(m *pb.Message) bool {
 	return false
 }
 
-// release forgets the leases that have expired, and passes the withheld acknowledgements to Raft as far as the limit allows.
+// release drops the expired read leases. It then passes withheld append acknowledgements to Raft, up to the highest
+// index that the remaining leases allow to commit.
 func (g *leaseGrantor) release() {
 	r := g.r
 	if !g.active() || r.failed != nil {
@@ -161,8 +163,9 @@ func (g *leaseGrantor) expire(now time.Duration) {
 	g.holders = slices.DeleteFunc(g.holders, func(h holder) bool { return now >= h.requested+LeaseWait })
 }
 
-// noteSupport extends supportedUntil, because this member may have helped to confirm a lease, either just now or before
-// it began to track leases.
+// noteSupport records that this member may have helped to confirm a read lease, which it must then respect for
+// LeaseWait. It is also called when leases are enabled or reconfigured, because the member may have confirmed one
+// before it applied that change.
 func (g *leaseGrantor) noteSupport() {
 	if g.r.leaseHolder.revision != 0 {
 		g.supportedUntil = g.r.cfg.Leases.Clock() + LeaseWait
@@ -209,10 +212,10 @@ func (g *leaseGrantor) noteRole(leader bool) {
 	}
 }
 
-// mayHaveOldLeases reports whether another member may still use a read lease from an earlier term. That requires both
-// that leases are enabled and that the group has other voters, either in the applied state or in an unapplied entry of
-// this leader's log. Leases from before an applied entry that disabled them or changed the membership have ended,
-// because their holders have that entry.
+// mayHaveOldLeases reports whether another member may still use a read lease from an earlier term. That is possible
+// only if leases are enabled and the group has other voters. Each condition is checked in the applied state and in this
+// leader's unapplied entries. Earlier states do not matter, because a holder drops its lease when leases are disabled
+// or the membership changes.
 func (g *leaseGrantor) mayHaveOldLeases() bool {
 	r := g.r
 	enabled, others := r.leaseHolder.revision != 0, !soleVoter(r.conf, r.cfg.ID)

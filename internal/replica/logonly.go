@@ -33,7 +33,7 @@ func forLogOnly(m *pb.Message) bool {
 	return m.GetType() != pb.MsgTimeoutNow && m.GetType() != pb.MsgSnap
 }
 
-// Fits returns nil if the log continues from a state at the given position, and otherwise the reason why it does not.
+// Fits checks that a group's log is intact and has every entry after at, the last entry that the state machine applied.
 func Fits(log *wal.Log, group wal.GroupID, at Entry) error {
 	st, ok := log.State(group)
 	switch {

@@ -31,8 +31,9 @@ type Remains struct {
 	Changing  bool     `json:"changing,omitempty"` // a membership change is in progress, or may be in its log unapplied
 }
 
-// RemainsOf returns a replica's log report. The report is exact only if the replica does not run afterwards. at is the
-// position of its state machine, whose state must be durable or reproducible from the log.
+// RemainsOf returns the report of what is left of a replica's log. The report is exact only if the replica does not run
+// afterwards. The argument at is the last entry applied to the replica's state machine. That state must be durable, or
+// reproducible from the log.
 func RemainsOf(log *wal.Log, group wal.GroupID, id uint64, at Entry) (Remains, error) {
 	r := Remains{Member: id}
 	st, ok := log.State(group)

@@ -91,7 +91,8 @@ func (in *pendingProposals) sizes() (first, total int) {
 	return first, in.bytes
 }
 
-// resume reports whether batches are pending. If not, the next command wakes the owner.
+// resume reports whether any batches are pending. If there are none, the next queued command wakes the goroutine that
+// owns the replica.
 func (in *pendingProposals) resume() bool {
 	in.Lock()
 	defer in.Unlock()
@@ -99,7 +100,8 @@ func (in *pendingProposals) resume() bool {
 	return in.queued
 }
 
-// await reports whether fewer than n commands are pending. If so, the n-th one wakes the owner.
+// await reports whether fewer than n commands are pending. If so, the goroutine that owns the replica is woken when the
+// count reaches n.
 func (in *pendingProposals) await(n int) bool {
 	in.Lock()
 	defer in.Unlock()
@@ -114,7 +116,8 @@ func (in *pendingProposals) count() int {
 	return in.commands
 }
 
-// takeAndBlock returns the batches queued after those being requeued, and blocks new proposals until unblock is called.
+// takeAndBlock removes and returns all pending batches, so that they can be requeued. New proposals fail with
+// ErrReturning until unblock is called.
 func (in *pendingProposals) takeAndBlock() []*pack {
 	in.Lock()
 	defer in.Unlock()
@@ -129,8 +132,9 @@ func (in *pendingProposals) unblock() {
 	in.returning = false
 }
 
-// retire publishes a status in which the replica is no longer the leader. It reports whether pending batches must be
-// requeued before later commands may go elsewhere.
+// retire is called when the replica loses leadership, and stores the new status st. It reports whether batches are
+// still pending. If so, new proposals fail with ErrReturning until those batches are requeued, which keeps commands in
+// order.
 func (in *pendingProposals) retire(status *atomic.Pointer[Status], st *Status) (returning bool) {
 	in.Lock()
 	defer in.Unlock()

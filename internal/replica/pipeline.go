@@ -94,13 +94,14 @@ func (p *pipeline) completed(now, started, sync time.Duration) {
 		p.depth = 1
 		return
 	}
-	// Queueing delay means that the CPU or the disk is saturated, so it widens the spacing and lowers the depth.
+	// Queueing delay means that the CPU or the disk is saturated. The longer the delay, the further apart rounds start
+	// and the fewer are in flight.
 	p.spacing = max(spacingMin, sync, p.queueing/4, network/depthMax)
 	p.depth = int(network / p.spacing)
 }
 
-// retryAfterPause makes SendLate run the replica again, because its next round must wait until pipeline.spacing has
-// passed.
+// retryAfterPause marks a replica whose next replication round must wait until pipeline.spacing has passed.
+// Shard.SendLate then tries the round again.
 func (s *Shard) retryAfterPause(r *Replica) {
 	r.paused = true
 	s.late(r)
@@ -121,8 +122,8 @@ func admitAppends(r *Replica) admission {
 	return a
 }
 
-// resumeProposals is called for a replica that has held back its proposals. As soon as a round may start, it lets
-// pending proposals wake the shard again.
+// resumeProposals is called for a replica that is holding back its proposals. If the next replication round may start,
+// it schedules the pending proposals. If the round only has to wait for a pause, it schedules a retry.
 func (s *Shard) resumeProposals(r *Replica) {
 	switch {
 	case r.awaitsBulk: // The window wakes it.

@@ -140,7 +140,8 @@ func (q *quiescence) dependsOn(server uint64) bool {
 	return false
 }
 
-// advanceTimer advances the election timer by the ticks for which the other server has been silent.
+// advanceTimer advances the election timer of a replica that wakes from quiescence. ticks is how long the server that
+// it depends on has been silent.
 func (q *quiescence) advanceTimer(ticks uint64) {
 	defer q.r.rescue()
 	q.r.ticks += ticks
@@ -244,7 +245,8 @@ func (s *Shard) receive(r *Replica, m *pb.Message) {
 	s.touch(r)
 }
 
-// offered handles an offer to quiesce. It sets the context that Raft echoes in its heartbeat response.
+// offered handles a leader's heartbeat that offers to quiesce. If this follower agrees, it quiesces and puts its
+// agreement in the heartbeat's context, which Raft copies into the response.
 func (s *Shard) offered(r *Replica, m *pb.Message, round uint64) {
 	if !r.quiescence.mayFollow(m) {
 		m.Context = nil
@@ -255,7 +257,8 @@ func (s *Shard) offered(r *Replica, m *pb.Message, round uint64) {
 	r.quiescence.quiesced, r.quiescence.offered = true, s.ticks.Load()
 }
 
-// agreed records a follower's agreement, and quiesces once all voters have agreed.
+// agreed records that a follower has accepted the leader's offer to quiesce. The leader quiesces once all voters have
+// accepted.
 func (s *Shard) agreed(r *Replica, member, round uint64) {
 	p := r.flow.to(member)
 	if !r.quiescence.offering || round != r.quiescence.round {
@@ -360,7 +363,8 @@ func (s *Shard) checkQuiesced() {
 	}
 }
 
-// checkOne repeats the offer of a quiesced leader, or wakes a replica that has missed three offers or replies.
+// checkOne checks one quiesced replica. A leader repeats its offer to quiesce, which serves as a slow heartbeat. A
+// follower wakes up if it has missed three offers, and a leader if it has missed three replies from a follower.
 func (s *Shard) checkOne(r *Replica) {
 	missed := func(at uint64) bool { return s.ticks.Load()-at > 3*quiesceRound }
 	if r.lead != r.cfg.ID {

@@ -39,8 +39,9 @@ type guard struct {
 	rolledBack atomic.Bool
 	refuting   atomic.Bool // see RefutesLeader
 
-	// State of a rolled-back member: the voters whose pre-vote has arrived, the most up-to-date of their logs, and the
-	// first term that neither they nor this member has used.
+	// These fields are used after this member's disk was rolled back. heard lists the voters whose pre-vote request has
+	// arrived, and bestLog is the end of the most up-to-date of their logs. newTerm is the first term that neither
+	// those voters nor this member has used.
 	heard   []uint64
 	bestLog wal.Position
 	newTerm uint64
@@ -97,7 +98,8 @@ func (g *guard) screenAck(m *pb.Message) bool {
 	return false
 }
 
-// lacksCommitted stops a leader that was shown to lack a committed entry.
+// lacksCommitted stops this leader after the member witness has reported a committed entry, at index, that the leader
+// lacks. It does nothing if Config.MajorityWins is set.
 func (g *guard) lacksCommitted(witness, index uint64) {
 	if !g.r.cfg.MajorityWins {
 		g.r.Fail(fmt.Errorf("%w: replica %d has committed log entry %d, which this leader lacks; a disk of the group was rolled back",
@@ -105,7 +107,8 @@ func (g *guard) lacksCommitted(witness, index uint64) {
 	}
 }
 
-// screenLeader reports whether the member follows the sender of a leader's message.
+// screenLeader reports whether this member accepts a message from a leader. It refuses if the leader lacks a committed
+// entry, or if this member's disk was rolled back and it cannot trust the leader's term yet.
 func (g *guard) screenLeader(m *pb.Message) bool {
 	if g.rolledBack.Load() && (m.GetTerm() < g.newTerm || !g.heardAllVoters()) {
 		g.outlast(m, "its disk was rolled back")
@@ -130,7 +133,7 @@ func (g *guard) screenLeader(m *pb.Message) bool {
 	case g.r.cfg.MajorityWins:
 		g.outlast(m, fmt.Sprintf("the leader lacks its committed log entry %d", g.conflict.Index))
 	case soleVoter(g.r.conf, g.r.cfg.ID):
-		// This member committed entries without the other members, so its log does not prove them wrong.
+		// As the sole voter, this member committed its entries alone, so they do not prove that the leader is wrong.
 		g.confirmed = false
 	default:
 		g.refuting.Store(!g.outlasted(m)) // Earlier releases ignore the report.
@@ -153,7 +156,8 @@ func (g *guard) conflictWith(m *pb.Message) uint64 {
 	if m.GetIndex() >= st.Committed || m.GetTerm() < g.r.raft.BasicStatus().GetTerm() {
 		return 0
 	}
-	// Logs that agree at an index agree before it, so the last entry that both have decides.
+	// Compare only the last committed entry that both logs have. If they agree there, they agree on all earlier entries
+	// (Raft's log matching property).
 	at := wal.Position{Index: m.GetIndex(), Term: m.GetLogTerm()}
 	if n := min(uint64(len(m.GetEntries())), st.Committed-at.Index); n > 0 {
 		at = wal.Position{Index: at.Index + n, Term: m.GetEntries()[n-1].GetTerm()}
@@ -168,8 +172,8 @@ func (g *guard) conflictWith(m *pb.Message) uint64 {
 	return 0
 }
 
-// outlasted records a message from a leader that this member ignores. It reports whether that leader has stayed in
-// office for leftBehindTicks, which proves that it has a quorum without this member.
+// outlasted reports whether the leader that sent m has stayed in office for leftBehindTicks while this member ignored
+// it. That proves that the leader has a quorum without this member. The first call in each term starts the count.
 func (g *guard) outlasted(m *pb.Message) bool {
 	if m.GetTerm() != g.ignoredTerm {
 		g.ignoredTerm, g.ignoredSince = m.GetTerm(), g.r.ticks
@@ -177,7 +181,8 @@ func (g *guard) outlasted(m *pb.Message) bool {
 	return g.r.ticks-g.ignoredSince > leftBehindTicks
 }
 
-// outlast stops this member once a leader that it ignores has proved that it has a quorum without the member.
+// outlast stops this member with ErrLeftBehind if it has ignored the leader that sent m for leftBehindTicks. A leader
+// that lasts that long has a quorum without this member.
 func (g *guard) outlast(m *pb.Message, why string) {
 	if g.outlasted(m) {
 		g.r.Fail(fmt.Errorf("%w: %s", ErrLeftBehind, why))
@@ -229,8 +234,9 @@ func (g *guard) mayLead() bool {
 		!older(wal.Position{Index: st.Last, Term: term}, g.bestLog)
 }
 
-// blocksCampaign reports whether a message is a granted pre-vote that must be dropped. That blocks the election,
-// because every campaign except a leadership transfer needs a granted pre-vote, even that of a sole voter.
+// blocksCampaign reports whether m is a granted pre-vote that must be dropped because this member may not lead yet (see
+// mayLead). Dropping it is enough to stop the election: except in a leadership transfer, even a sole voter needs a
+// granted pre-vote.
 func (g *guard) blocksCampaign(m *pb.Message) bool {
 	if m.GetType() != pb.MsgPreVoteResp || m.GetReject() {
 		return false

@@ -6,7 +6,8 @@ import (
 
 // View is the membership that a member is acting on. A joining member that has received nothing has a view at index 0.
 type View struct {
-	// Index and Term identify a committed entry: the last one applied, or the one preceding a log-only member's log.
+	// Index and Term identify a committed entry: the last one that the member applied. For a member that has a log but
+	// no state machine, they identify the entry just before the start of its log.
 	Index uint64 `json:"index,omitempty"`
 	Term  uint64 `json:"term,omitempty"`
 
@@ -15,7 +16,7 @@ type View struct {
 	Leader   uint64   `json:"leader,omitempty"`   // the member itself, or a leader it is in contact with
 }
 
-// HasState reports whether the member has a state, without which it cannot lead.
+// HasState reports whether the member has a state machine and knows the group's voters. It cannot lead otherwise.
 func (v View) HasState() bool { return len(v.Voters) > 0 }
 
 // ExchangeView processes another member's view of the membership and returns the view of r. ok is false if r has
@@ -33,7 +34,8 @@ func (s *Shard) ExchangeView(r *Replica, from uint64, other View) (v View, ok bo
 		v.Index, v.Term = st.Snapshot.Index, st.Snapshot.Term
 		return v, ok
 	}
-	// A learner has no election timeout, and never forgets a leader by itself.
+	// There is no leader and the other member is ahead, so take the commit index from it. Make Raft forget the old
+	// leader first: a learner has no election timeout, so it would never do so by itself.
 	if v.Leader == 0 && from != r.cfg.ID && other.Index > r.applied && r.raft.ForgetLeader() == nil {
 		r.learnCommitted(from, wal.Position{Index: other.Index, Term: other.Term})
 		s.mark(r)

@@ -50,7 +50,8 @@ func (s *Shard) submit() {
 	s.out.updates, s.out.writers = nil, nil
 }
 
-// acknowledge sends the responses addressed to other members, and keeps the local ones. It runs on the log's goroutine.
+// acknowledge sends the Raft responses that waited for a log write to the other members. Responses addressed to the
+// local member stay in writers. It runs on the write-ahead log's goroutine.
 func (s *Shard) acknowledge(writers []writer) {
 	var out []Outgoing
 	for i := range writers {
@@ -87,7 +88,8 @@ func (s *Shard) written(writers []writer, err error) {
 	}
 }
 
-// awaitWrites makes every in-flight write wake the shard, including one that has just completed.
+// awaitWrites makes the shard wake up when each log write that is now in flight completes. That includes a write that
+// has just completed.
 func (s *Shard) awaitWrites() {
 	if w := &s.writes; w.awaited < w.begun {
 		w.awaited = w.begun

@@ -28,7 +28,8 @@ func WithWriter(block []byte, writer string) []byte {
 	return appendWithout(out, block, api.HeaderWriter)
 }
 
-// appendWithout appends the lines of a block except those with a header of that name, and ends the new block.
+// appendWithout appends the header lines of block to out, omitting the header called name. It ends the result with an
+// empty line.
 func appendWithout(out, block []byte, name string) []byte {
 	if len(block) == 0 {
 		return append(out, "\r\n"...)
@@ -96,8 +97,8 @@ func (set *settings) valueBytes(p *publish) int {
 	return n
 }
 
-// ofSchedule returns the header for a message that a schedule publishes. The recorded writer is whoever created the
-// schedule, not the writer of the message that is copied.
+// ofSchedule returns the header for a message that a schedule publishes. In an audited stream, it names the schedule's
+// creator as the writer, even if the schedule copies a message that another user wrote.
 func (set *settings) ofSchedule(header, schedule []byte) []byte {
 	if set == nil || !set.Writers {
 		return header

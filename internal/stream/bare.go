@@ -17,8 +17,9 @@ func withoutConditions(block []byte) []byte {
 	return nilIfEmpty(WithoutHeaders(WithoutHeaders(block, hdrExpectedSubjSeq), hdrExpectedSubject))
 }
 
-// withoutTTL returns the part of a bare batch message's header that counts against size limits; see KindBareBatch. The
-// TTL header does not count, because an old value that is written back needs one to keep its expiry time.
+// withoutTTL returns a header block without its TTL line, for checking size limits; see KindBareBatch. The line is
+// exempt because a client that writes an old value back must add it to keep the expiry time. A line longer than
+// ttlLineMax is not removed.
 func withoutTTL(block []byte) []byte {
 	if rest := WithoutHeader(block, hdrTTL); len(block)-len(rest) <= ttlLineMax {
 		return nilIfEmpty(rest)
@@ -33,7 +34,8 @@ func nilIfEmpty(block []byte) []byte {
 	return block
 }
 
-// BareHeaderBytes returns the size of a bare member's header as it counts against size limits.
+// BareHeaderBytes returns the bytes of a header block that count against size limits, for a batch message without a
+// batch id header; see KindBareBatch.
 func BareHeaderBytes(block []byte, audited bool) int {
 	block = withoutTTL(withoutConditions(block))
 	if audited {

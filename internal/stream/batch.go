@@ -156,7 +156,7 @@ func checkBatchMember(a *apply, p *publish, r *Result) error {
 	return nil
 }
 
-// writes reports whether an earlier member has a subject that matches the filter.
+// writes reports whether an earlier message of the atomic batch has a subject that matches pattern.
 func (h *ahead) writes(pattern string) bool {
 	if !subject.HasWildcard(pattern) {
 		return h.subjects[pattern] > 0

@@ -48,7 +48,8 @@ type stagedChange struct {
 // stagedKept bounds the memory that a recorder keeps between log entries.
 const stagedKept = 512
 
-// store stages a message. Until stored is called, removals of the same subject count as superseded.
+// store stages a new message for the change log. Until stored is called, any removed message with the same subject
+// counts as replaced by this one.
 func (rec *recorder) store(p *publish, m *storage.Message) {
 	if rec.log.Load() == nil {
 		rec.missed = true
@@ -63,8 +64,8 @@ func (rec *recorder) store(p *publish, m *storage.Message) {
 	}
 	prev := p.prior.Last
 	if n := len(rec.staged); n > 0 && rec.staged[n-1].removal.Subject == m.Subject {
-		// This is the marker for a revision that has just expired. Link it to that revision, not to the older one that
-		// is still stored, so that the key's chain stays complete.
+		// m is the delete marker for a revision that has just expired. Link the marker to that revision, not to an
+		// older one that is still stored, so that the key's list of changes has no gap.
 		if last := &rec.staged[n-1].removal; last.Retained && last.Detached {
 			last.Detached, prev = false, last.Seq
 		}
@@ -91,8 +92,9 @@ func endsLease(header []byte) bool {
 	return HeaderValue(header, api.HeaderLeaseEnd) != nil && string(HeaderValue(header, hdrKVOperation)) == "DEL"
 }
 
-// compacting treats the removal of a delete marker as a compaction ("kv compact") until end is called. The key's
-// earlier changes then stay visible to watchers.
+// compacting makes the change log and the archive treat removals as a compaction ("kv compact") of the delete marker at
+// revision marker, until end is called. Unlike a purge, a compaction leaves the key's earlier changes visible to
+// watchers.
 func compacting(a *apply, marker uint64) (end func()) {
 	set := func(seq uint64) {
 		if a.s.observers.changes.newest = seq; a.retainer != nil {
@@ -115,7 +117,7 @@ func (rec *recorder) remove(r storage.Reader, seq uint64, subj string) {
 	}})
 }
 
-// purge stages the start of a purge, which lasts until purged is called.
+// purge records that a purge of the subjects that match filter has begun. The caller must call purged when it ends.
 func (rec *recorder) purge(r storage.Reader, filter string) {
 	if rec.log.Load() == nil {
 		return
@@ -132,8 +134,8 @@ func (rec *recorder) purge(r storage.Reader, filter string) {
 
 func (rec *recorder) purged() { rec.newest = 0 }
 
-// commit moves the staged changes into the log and appends an event for each withdrawn one. r shows the state after
-// the entry. The stream's write lock is held.
+// commit moves the staged changes into the change log. For each change that this hides from watchers, it appends a
+// Withdrawn event to events. r is the state after the Raft entry. The caller holds the stream's write lock.
 func (rec *recorder) commit(r storage.Reader, events []Event) []Event {
 	log := rec.log.Load()
 	if rec.missed {

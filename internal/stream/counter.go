@@ -12,7 +12,8 @@ import (
 
 // In a counter stream, the newest message of each subject holds the sum of all increments to that subject.
 
-// counterValue is the payload of such a message. The number is a JSON string, because readers would round a large one.
+// counterValue is the payload of a message in a counter stream. The total is a JSON string, because JSON parsers would
+// round a large number.
 type counterValue struct {
 	Val string `json:"val"`
 }

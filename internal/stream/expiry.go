@@ -90,8 +90,8 @@ func (a *apply) setExpiry(msg *storage.Message, ttl messageTTL) {
 	}
 }
 
-// expire removes what has expired as of the command's stamp, leaving delete markers where the
-// configuration wants them.
+// expire removes up to ExpireMax messages that have expired by the command's timestamp. It stores delete markers for
+// them if the stream is configured to.
 func (a *apply) expire(r *Result) error {
 	if a.set == nil {
 		return nil
@@ -129,8 +129,8 @@ func EncodeExpireNewest(filter string) []byte {
 	return append([]byte{byte(KindExpireNewest)}, filter...)
 }
 
-// expireNewest repeatedly removes the newest message that matches the filter while that message is expired. It returns
-// the number removed. Unless that is ExpireMax, the newest match, if any, is then unexpired.
+// expireNewest removes the newest message that matches the filter if it has expired, and repeats until the newest match
+// is unexpired or none is left. It stops early after ExpireMax messages, and returns the number removed.
 func (a *apply) expireNewest(filter string, r *Result) (n uint64, err error) {
 	if a.set == nil || a.set.Config.Restoring() || !subject.Valid(filter) {
 		return 0, nil

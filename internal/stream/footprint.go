@@ -26,7 +26,8 @@ func (p *Proposal) EachMessage(fn func(Message) bool) bool {
 	return err == nil
 }
 
-// Size returns the bytes that the messages of the command take in a stream, as they are. See also Stream.Growth.
+// Size returns the bytes that the command's messages would occupy in a stream if they were stored unchanged.
+// Stream.Growth estimates what the stream adds to them.
 func (p *Proposal) Size() (bytes int64) {
 	if !p.Stores() || p.is(KindScheduled) || p.is(KindTrial) {
 		return 0
@@ -84,9 +85,9 @@ func (s *Stream) ScheduledSize(seq uint64) int64 {
 	return size(&m)
 }
 
-// CounterGrowth estimates the bytes of the counter totals that a command's increments will store. inFlight is the
-// length of the longest increment seen before. widest is that length including this command; the caller passes it to
-// the next call, because later totals may be that long.
+// CounterGrowth estimates the bytes of the counter totals that a command's increments will store. An increment that is
+// not applied yet can lengthen later totals, so the estimate depends on the longest increment so far. The caller passes
+// its length as inFlight, and keeps the updated length, widest, for the next call.
 func (s *Stream) CounterGrowth(p *Proposal, inFlight int64) (bytes, widest int64) {
 	const wrapping = int64(len(`{"val":"-0"}`))
 	widest = inFlight

@@ -71,8 +71,8 @@ const (
 	payloadBytesMax = 64 << 20 // the largest max_payload
 )
 
-// Check validates the numbers and names of a command that carries a message from a backup or another stream. Unlike a
-// publish, such a message has not passed the protocol parser.
+// Check validates the sequence, time, subject and size of each message that the command restores from a backup or
+// copies from another stream. Unlike a client's publish, such a message has not passed the protocol parser.
 func (p *Proposal) Check(cfg *api.StreamConfig) *api.Error {
 	if len(p.Encoded) == 0 {
 		return nil

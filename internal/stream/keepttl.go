@@ -15,7 +15,8 @@ func inheritTTL(a *apply, p *publish) error {
 	if err != nil {
 		return fmt.Errorf("stream: load message %d: %w", p.prior.Last, err)
 	}
-	// The outcome must not depend on whether the expiry of the prior revision has been applied yet.
+	// Inherit no TTL from a marker or an expired revision. The result is then the same whether or not the expired
+	// revision has been removed yet.
 	if at := a.set.expiresAt(&prior); at != 0 && at <= a.stamp || isMarker(prior.Header) {
 		return nil
 	}

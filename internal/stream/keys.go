@@ -69,8 +69,8 @@ func applyDeleteKeys(a *apply, body []byte, r *Result) error {
 		case refused != nil && r.Purged == 0:
 			r.Err, r.Rest = refused, nil
 			return nil
-		// Some keys are already deleted, so stop without an error: an error must mean that nothing changed. The command
-		// for the remaining keys reports the refusal.
+		// Some keys are already deleted, so stop without an error: an error must mean that nothing changed. The caller
+		// sends another command for the remaining keys, and that command returns the error.
 		case refused != nil:
 			r.Rest = &keys
 			return nil

@@ -24,7 +24,7 @@ const (
 	KindSessionBind   Kind = 38 // | id | conn uvarint | since uvarint | ...: set Lease.Conn and Lease.Since
 )
 
-// EncodeLeases returns a lease command that has only ids, or nothing, as its body.
+// EncodeLeases encodes a lease command of the given kind whose body is a list of lease ids. The list may be empty.
 func EncodeLeases(kind Kind, ids ...string) []byte {
 	b := []byte{byte(kind)}
 	for _, id := range ids {
@@ -33,7 +33,7 @@ func EncodeLeases(kind Kind, ids ...string) []byte {
 	return b
 }
 
-// EncodeSessionBind returns the command that records the Conn and Since of sessions.
+// EncodeSessionBind returns the command that records which connection holds each session (Lease.Conn and Lease.Since).
 func EncodeSessionBind(sessions []Lease) []byte {
 	b := []byte{byte(KindSessionBind)}
 	for _, l := range sessions {
@@ -212,9 +212,10 @@ func (a leasing) check(p *publish) *api.Error {
 	return nil
 }
 
-// storing attaches a key to the lease that its new revision names, or detaches the key if it names none. A message
-// copied from another stream gets no lease, because the origin's delete markers are copied too. A restored message
-// recreates its lease. A subject with wildcards gets no lease, because a marker on it could roll up other keys.
+// storing attaches a key to the lease named in the header of its new revision, or detaches the key if no lease is
+// named. A message restored from a backup recreates its lease. Two kinds of message get no lease: one copied from
+// another stream, because that stream's delete markers are copied too; and one whose subject has wildcards, because its
+// delete marker could remove other keys.
 func (a leasing) storing(p *publish) {
 	t := a.table()
 	var l Lease
@@ -251,8 +252,9 @@ func (a leasing) removed(subj string) {
 	}
 }
 
-// release detaches a key from its lease. A session is deleted when it loses its last key. During a restore, an ordinary
-// lease is deleted too, because it may be a lease that has ended and was recreated only by an old revision of the key.
+// release detaches a key from its lease. If that was the last key of a session (a lease tied to a connection), the
+// session is deleted. During a restore, any lease is deleted with its last key, because an old revision of the key may
+// have recreated a lease that had already ended.
 func (a leasing) release(subj string, e *leaseEntry) {
 	t := a.table()
 	if t.detach(a.tx, subj, e); e.Keys == 0 && (e.Session() || a.set.Config.Restoring()) {

@@ -100,7 +100,7 @@ func (t *LeaseTable) permits(id string, scope subject.Scope, check func(*leaseEn
 	return e == nil || check(e, scope)
 }
 
-// WithoutLeaseEnd returns the block without anything that a client could read as api.HeaderLeaseEnd.
+// WithoutLeaseEnd returns a header block without any line that a client could parse as the api.HeaderLeaseEnd header.
 func WithoutLeaseEnd(block []byte) []byte {
 	if !hasHeader(block, api.HeaderLeaseEnd) {
 		return block

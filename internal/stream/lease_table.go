@@ -85,7 +85,8 @@ type leaseEntry struct {
 // Leases returns the stream's leases.
 func (s *Stream) Leases() *LeaseTable { return &s.leases }
 
-// LeasesOn reports whether the stream acts on lease headers. If not, EncodeLeasesOn must precede a message with one.
+// LeasesOn reports whether the stream acts on lease headers. If it does not, propose the EncodeLeasesOn command before
+// the first message that has a lease header.
 func (s *Stream) LeasesOn() bool { return s.leases.on(s.settings.Load()) }
 
 func (t *LeaseTable) on(set *settings) bool { return set != nil && set.Leases || t.recorded.Load() }

@@ -36,7 +36,8 @@ func (p *Proposal) Stores() bool {
 	}
 	switch Kind(p.Encoded[0]) {
 	case KindLeasesOn, KindLeaseGrant, KindLeaseRevoke, KindLeaseRevokeAs, KindLeaseExpire, KindLeaseTakeover, KindLeaseRenewed, KindSessionBind:
-		// Leases and their delete markers are limited in number, and a lease must be able to end on a full disk.
+		// Lease commands skip the disk space checks, because a lease must be able to end on a full disk. That is safe
+		// because the number of leases and of their delete markers is limited.
 		return false
 	case KindDelete, KindPurge, KindPurgeSome, KindPurgeAhead, KindExpire, KindConfigure, KindCompare, KindConsumer, KindConsumerGone, KindConsumerState,
 		KindDeleteKeys, // Its markers are bounded by the keys that are stored.

@@ -2,7 +2,8 @@ package stream
 
 import "github.com/cleatkv/cleat/internal/storage"
 
-// PurgeObserver is an Observer that may also follow purges, including those that remove none of its messages.
+// PurgeObserver is an Observer that can ask to be notified of every purge, even one that removes none of the messages
+// that it observes.
 type PurgeObserver interface {
 	// FollowsPurges is called once, when the observer is registered.
 	FollowsPurges() bool

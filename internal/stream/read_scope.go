@@ -12,7 +12,7 @@ import (
 // because the state may change before the command is applied.
 type ReadScope struct{ Stream *Stream }
 
-// Revision returns the revision of the configuration if that enables read leases, and 0 otherwise.
+// Revision returns the revision of the stream's configuration, or 0 if the configuration does not enable read leases.
 func (r ReadScope) Revision() uint64 {
 	if set := r.Stream.settings.Load(); set != nil && set.Config.LeaseReads() {
 		return set.Revision
@@ -20,7 +20,7 @@ func (r ReadScope) Revision() uint64 {
 	return 0
 }
 
-// Enables reports whether a command is a configuration with read leases.
+// Enables reports whether a command sets a stream configuration that enables read leases.
 func (ReadScope) Enables(command []byte) bool {
 	if len(command) == 0 || Kind(command[0]) != KindConfigure {
 		return false

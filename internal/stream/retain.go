@@ -73,7 +73,8 @@ func (t *retainer) Append(m storage.Message) error {
 	return t.Tx.Append(m)
 }
 
-// Overwrite implements storage.Overwriter, also for engines that do not.
+// Overwrite implements storage.Overwriter. If the wrapped transaction does not, it appends the new message and removes
+// the old one.
 func (t *retainer) Overwrite(m storage.Message) error {
 	key, _ := t.Subject(m.Subject)
 	tx, ok := t.Tx.(storage.Overwriter)
@@ -114,8 +115,9 @@ func (t *retainer) stored() {
 	t.storing, t.erasing = "", ""
 }
 
-// purge starts a purge command and returns the function that ends it. Clients compact a bucket by purging each key
-// whose newest message is a marker, so such a purge keeps the retained values.
+// purge prepares for a purge command, and returns the function to call when the command ends. That function erases the
+// retained values of the purged keys. The exception is a purge of one key whose newest message is a delete or purge
+// marker: clients compact a bucket that way, so the retained values are kept.
 func (t *retainer) purge(p Purge, r *Result) (end func()) {
 	if t == nil {
 		return func() {}

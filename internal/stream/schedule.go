@@ -45,16 +45,16 @@ type Schedule struct {
 	At      int64  // when it is due, in Unix nanoseconds; 0 until the leader has computed it
 }
 
-// Scheduled is the command that advances a schedule to Next, provided that its state still equals Schedule. With Fire,
-// it first publishes the schedule's message.
+// Scheduled is the command that advances a message schedule to its next occurrence, Next. It has no effect if the
+// stored schedule no longer equals Schedule. If Fire is set, it first publishes the scheduled message.
 type Scheduled struct {
 	Schedule
 	Fire bool
 	Next int64 // 0: the schedule is over
 
-	// BytesMax is the message size that was charged to the quota. If the message to be copied has grown beyond it,
-	// nothing happens and the schedule stays due. If BytesMax is set, the published message also does not cancel a
-	// schedule on its target subject. It is 0 before meta.FormatAdmission.
+	// BytesMax is the message size that was charged to the quota. If the message that the schedule copies has since
+	// grown larger, the command does nothing and the schedule stays due. A nonzero BytesMax also keeps the published
+	// message from canceling a schedule on its target subject. Commands from before meta.FormatAdmission have 0.
 	BytesMax int64
 }
 

@@ -169,7 +169,7 @@ func (o *remoteOrigin) ask(q *PageRequest) (r PageResponse, err error) {
 	}
 }
 
-// PageSubject, followed by the stream's name, is the subject of a PageRequest between servers.
+// PageSubject is the prefix of the subject of a PageRequest between servers. The stream's name follows it.
 const PageSubject = "$JS.API.STREAM.PAGE."
 
 // Ready reports whether the replica has messages for the request. If not, the caller waits for up to PageWait.

@@ -72,7 +72,8 @@ func (w *Window) Erasing() bool { return len(w.erasures) > 0 }
 // Oldest returns when the oldest record was removed from the engine; ok is false if there are no records.
 func (w *Window) Oldest() (at int64, ok bool) { return w.headTime, w.head < w.tail }
 
-// FirstRevision returns the oldest revision at which the bucket can be read. It may not exist yet.
+// FirstRevision returns the oldest revision at which the bucket can be read. In a new retention window, that can be the
+// next revision to be written.
 func (w *Window) FirstRevision() uint64 {
 	if w.Partial {
 		return w.Seq + 1
@@ -180,7 +181,8 @@ func (rec *Record) bytes() uint64 {
 	return uint64(recordOverhead + 2*len(rec.Subject) + len(rec.Header) + len(rec.Data))
 }
 
-// encode appends | flags 1 | after uv | removed varint | time varint | expires varint | subject | header | data ... |.
+// encode appends the record to b: one byte of flags; After, Removed, Time and Expires as varints; the subject and the
+// header, each prefixed with its length; and the data.
 func (rec *Record) encode(b []byte) []byte {
 	b = binary.AppendUvarint(append(b, byte(rec.Flags)), rec.After)
 	for _, t := range [...]int64{rec.Removed, rec.Time, rec.Expires} {

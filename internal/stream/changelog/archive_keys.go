@@ -41,8 +41,8 @@ func (a *Archive) history(subj string, upTo uint64, fn func(*Record) bool) {
 	}
 }
 
-// firstLink finds where to start following a key's chain of linked records. It returns the newest linked record at or
-// below revision upTo whose successor is above upTo or still in the engine, or 0.
+// firstLink returns the revision at which to start walking back through a key's linked records, or 0 if there is none.
+// That is the newest linked record at or below upTo whose replacement is above upTo or still in the storage engine.
 func (a *Archive) firstLink(subj string, upTo uint64) uint64 {
 	if !a.Linked {
 		return 0
@@ -70,8 +70,8 @@ func (a *Archive) indexed(prefix string, upTo uint64) (seq uint64) {
 	return seq
 }
 
-// indexedAbove returns the lowest revision between floor and high (both exclusive) that a key has in the key index. It
-// returns high if there is none. It bisects, because the index can only be scanned from new to old.
+// indexedAbove returns a key's lowest indexed revision between floor and high (both exclusive), or high if there is
+// none. It uses a binary search, because the key index can only be scanned from new to old.
 func (a *Archive) indexedAbove(prefix string, floor, high uint64) uint64 {
 	for low := floor; ; { // Invariant: no indexed record is in (floor, low].
 		scanned := 0
@@ -115,7 +115,8 @@ func (a *Archive) subjects(filter, after string, fn func(subj string) bool) {
 	}
 }
 
-// A zero byte ends the subject in a key. The escapes keep it out of subjects and preserve their order.
+// In an index key, a zero byte marks the end of the subject. Zero bytes inside a subject are therefore escaped, in a
+// way that preserves the sort order.
 var (
 	escaper   = strings.NewReplacer("\x00", "\x01\x01", "\x01", "\x01\x02")
 	unescaper = strings.NewReplacer("\x01\x01", "\x00", "\x01\x02", "\x01")

@@ -26,13 +26,14 @@ type batch struct {
 
 func (b *batch) end() uint64 { return b.first + uint64(len(b.removals)) }
 
-// key sorts batches both by position and by the revision at the time of the removals.
+// key returns the batch's storage key: the bucket's revision at its last removal, followed by that removal's queue
+// position. Both only grow, so a batch can be looked up by either.
 func (b *batch) key() string { return batchKey(b.removals[len(b.removals)-1].after, b.end()-1) }
 
 func batchKey(after, position uint64) string { return numbered(numbered(auxBatch, after), position) }
 
-// encode appends | after uv | after - seq uv | time varint | linked uv | for each removal. after and time are differences
-// from the previous removal.
+// encode appends the batch's removals to out. For each, it writes these values as varints: after, after-seq, time and
+// linked. The fields after and time are stored as differences from the previous removal.
 func (b *batch) encode(out []byte) []byte {
 	var previous removal
 	for _, r := range b.removals {
@@ -43,7 +44,8 @@ func (b *batch) encode(out []byte) []byte {
 	return out
 }
 
-// loadBatch reads the first batch at or after a revision and a position into b, and reports whether there is one.
+// loadBatch reads into b the first batch whose key is at or after (after, position); see batch.key. It reports whether
+// there is such a batch.
 func (a *Archive) loadBatch(b *batch, after, position uint64) bool {
 	b.removals = b.removals[:0]
 	a.r.AuxFrom(auxBatch, batchKey(after, position), func(key string, value []byte) bool {
@@ -63,7 +65,7 @@ func (a *Archive) loadBatch(b *batch, after, position uint64) bool {
 	return len(b.removals) > 0
 }
 
-// displacedBy returns the linked record that a revision has replaced, or 0 if there is none.
+// displacedBy returns the revision of the linked record that revision seq replaced, or 0 if there is none.
 func (a *Archive) displacedBy(seq uint64) uint64 {
 	if !a.Linked || seq == 0 || seq < a.headAfter {
 		return 0
@@ -72,7 +74,8 @@ func (a *Archive) displacedBy(seq uint64) uint64 {
 	if !a.loadBatch(b, seq, 0) {
 		b = &a.unsaved
 	}
-	// A message displaces its predecessor before anything else is removed.
+	// Only the first removal at revision seq can be the record that seq replaced, because the replacement precedes any
+	// other removal.
 	i := sort.Search(len(b.removals), func(i int) bool { return b.removals[i].after >= seq })
 	if i == len(b.removals) || b.removals[i].after != seq || b.removals[i].linked == 0 || b.first+uint64(i) < a.head {
 		return 0

@@ -27,7 +27,8 @@ func (a *Archive) Covers(at Moment) bool {
 	return at.Time >= a.Time && at.Seq >= a.Seq
 }
 
-// goneAt reports whether a message at or below the moment's revision had been removed by then.
+// goneAt reports whether the record's message had already been removed at the given moment. The record's revision must
+// be at most at.Seq.
 func (rec *Record) goneAt(at Moment) bool {
 	byTime := at.Time != 0 && rec.Removed <= at.Time
 	switch {

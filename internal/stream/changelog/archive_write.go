@@ -9,8 +9,8 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// trimMax bounds how many more records one log entry may trim than it adds, so that a trimming backlog does not block
-// the shard.
+// trimMax limits the trimming done for one Raft log entry, so that a backlog does not block the shard. An entry may
+// drop as many archive records as it adds, plus trimMax.
 const trimMax = 8192
 
 // Writer changes an archive within one transaction of the engine.
@@ -31,8 +31,8 @@ func NewWriter(tx storage.Tx, w Window) *Writer {
 	return writer
 }
 
-// Configure turns recording on or off. Turning it on starts the retention window at now. If link is set, the archive is
-// Linked from now on.
+// Configure turns retention on or off, as given by record. Turning it on starts the retention window at the time now.
+// If link is set, the archive switches to the newer format for good; see Window.Linked.
 func (w *Writer) Configure(record, link bool, now int64) {
 	if record && !w.Recording {
 		last := w.tx.State().LastSeq
@@ -44,8 +44,8 @@ func (w *Writer) Configure(record, link bool, now int64) {
 	w.Recording, w.Configured = record, now
 }
 
-// Add records a message that was removed from the engine. consecutive is true if revision rec.After displaced the
-// message and its key has no revision between the two.
+// Add records a message that was removed from the storage engine. consecutive is true if the message was replaced by
+// its key's very next revision, rec.After.
 func (w *Writer) Add(rec *Record, consecutive bool) {
 	if planted.ExpiredNotRetained.On() && rec.Is(Expired) {
 		return
@@ -53,8 +53,9 @@ func (w *Writer) Add(rec *Record, consecutive bool) {
 	if w.Linked { // After a clock correction, log time can precede the window's start, and Finish would drop the record.
 		rec.Removed = max(rec.Removed, w.Time)
 	}
-	// In cluster format 8, removing a key's oldest stored value also hides the retained values before it. An archive in
-	// that format (not Linked) must keep doing so, because all replicas must store the same bytes.
+	// In cluster format 8, removing a key's oldest stored value also hides its older values in the archive. An archive
+	// that is still in that format (Linked is false) must keep this behavior, because all replicas must store the same
+	// bytes.
 	sweep := !w.Linked && rec.Is(Withdrawn) && rec.Is(Oldest)
 	if sweep {
 		rec.sweep()
@@ -81,7 +82,8 @@ func (w *Writer) Add(rec *Record, consecutive bool) {
 	})
 }
 
-// sweep sets the swept flag, and marks the record as Withdrawn unless it is a delete or purge marker.
+// sweep marks the record as Withdrawn unless it is a delete or purge marker. It also sets the swept flag, which says
+// that the key's older values are Withdrawn too.
 func (rec *Record) sweep() {
 	if rec.Flags |= swept | Withdrawn; rec.Is(Marker) {
 		rec.Flags &^= Withdrawn
@@ -104,8 +106,9 @@ func (w *Writer) rewrite(rec *Record, done Flags, change func(*Record)) {
 	}
 }
 
-// Finish continues unfinished purges, drops the records that were removed at or before the horizon or exceed bytesMax,
-// and stores the window. It returns the new window, or nil if the archive is gone.
+// Finish completes the changes for one Raft log entry. It continues unfinished purges and drops the oldest records:
+// those removed at or before the time horizon, and any more needed to fit into bytesMax. It stores and returns the new
+// Window, or returns nil if retention is off and no records are left.
 func (w *Writer) Finish(horizon int64, bytesMax uint64) (*Window, error) {
 	w.saveBatch()
 	w.continueErasures()

@@ -57,7 +57,8 @@ func (b *Budget) grow(l *Log, size, average int) *chunk {
 	return b.add(l, n, size+(n-1)*(average+average/16), nil)
 }
 
-// add appends a chunk with room for n entries and dataBytes to a log. value is the chunk's shared value, or nil.
+// add appends a new chunk to l, with room for n entries and dataBytes bytes of data. If value is not nil, the chunk
+// references it instead of copying it; see Log.AppendShared.
 func (b *Budget) add(l *Log, n, dataBytes int, value []byte) *chunk {
 	c := &chunk{from: l.last + 1, entries: make([]entry, 0, n), data: make([]byte, 0, dataBytes), value: value}
 

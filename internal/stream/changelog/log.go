@@ -98,7 +98,8 @@ type Withdrawal struct {
 	PurgedBy uint64 // see Selector.SawPurged
 }
 
-// Append records a stored message. prev is the newest revision of its subject in the engine before it, or 0.
+// Append records a stored message. prev is the revision that was the subject's newest in the storage engine before this
+// message, or 0 if there was none.
 func (l *Log) Append(m *storage.Message, prev uint64, kind Kind) { l.append(m, prev, kind, false) }
 
 // AppendShared is like Append, but keeps a reference to the value instead of copying it. The value must never change.
@@ -169,8 +170,8 @@ func (l *Log) Remove(r Removal, report func(Withdrawal)) {
 	}
 	var markers bool
 	switch _, newest := l.entry(r.Newest); {
-	// A later purge could not find this value in the log to erase it. Start the log after it, so that watchers read it
-	// from the archive instead.
+	// The value is no longer linked to its key's other entries, so a later purge could not find and erase it here. Move
+	// the start of the log past it, so that watchers read it from the archive instead.
 	case r.Retained && r.Detached:
 		l.cut = max(l.cut, r.Seq+1)
 	case r.Retained, newest != nil && newest.marker:
@@ -193,7 +194,8 @@ func (l *Log) Erase(filter string, report func(Withdrawal)) {
 	}
 }
 
-// sweep withdraws the values of a chain and reports whether markers may remain in it.
+// sweep hides a key's values at or below revision seq from watchers, and calls report for each. It leaves delete and
+// purge markers visible, and returns true if the key may still have any in the log.
 func (l *Log) sweep(seq uint64, subj string, report func(Withdrawal)) (markers bool) {
 	for _, e := l.entry(seq); e != nil; _, e = l.entry(e.prev) {
 		if e.swept {

@@ -13,8 +13,9 @@ type Selector struct {
 	Since   uint64   // first revision stored after the watcher was created
 }
 
-// SawPurged reports whether the watcher may receive a value that was erased by the purge marker at revision purgedBy
-// (0: not purged). Only watchers created before the purge may, and they receive the marker afterwards.
+// SawPurged reports whether the watcher may still receive a purged value. purgedBy is the revision of the purge marker,
+// or 0 if the value was not purged. Only a watcher created before the purge may receive the value, and it receives the
+// marker afterwards.
 func (s *Selector) SawPurged(purgedBy uint64) bool { return purgedBy == 0 || purgedBy >= s.Since }
 
 func (s *Selector) readable(e *entry) bool {
@@ -31,7 +32,7 @@ func (l *Log) floor(chunks []*chunk) uint64 {
 	return max(chunks[0].from, l.cut)
 }
 
-// GapFrom returns the first revision that the latest Reset passed over.
+// GapFrom returns the first revision that the log did not record because the most recent Reset skipped it.
 func (l *Log) GapFrom() uint64 { return l.gapFrom }
 
 // scan calls fn for the selected changes at or above from until it returns false. It reports whether from is inside
@@ -70,7 +71,8 @@ func (l *Log) Next(s *Selector, from uint64) (m storage.Message, inside bool) {
 // chainsMax is the number of keys up to which Count follows their chains instead of scanning the window.
 const chainsMax = 1024
 
-// Count returns the number of selected changes at or above from, and the first one's revision. r is the engine.
+// Count returns the number of changes that match s at or above revision from, and the revision of the first one. inside
+// is false if the log no longer reaches back to from. r reads the storage engine.
 func (l *Log) Count(r storage.Reader, s *Selector, from uint64) (n, first uint64, inside bool) {
 	add := func(e *entry) {
 		if n++; first == 0 || e.seq < first {

@@ -94,7 +94,7 @@ func nakDelay(b []byte) time.Duration {
 	return min(max(d, 0), api.DurationMax)
 }
 
-// Acknowledge applies an acknowledgement and reports whether the consumer needs a turn.
+// Acknowledge applies a client's acknowledgement. It reports whether the consumer must be scheduled to run again.
 func (c *Consumer) Acknowledge(a Ack, t *Turn) (wake bool) {
 	full, expiry := c.acks.Full(), c.expiry()
 	c.lastAsked = t.Now

@@ -59,7 +59,7 @@ func (a *Acks) sweep(now int64, exceeded func(seq uint64, count int)) {
 	}
 }
 
-// nextSweep returns when the next ack wait ends that no sweep has seen, or 0.
+// nextSweep returns the earliest acknowledgement deadline that sweep has not processed yet, or 0 if there is none.
 func (a *Acks) nextSweep() (at int64) {
 	if a.due != nil {
 		a.due.Ascend(dueKey{at: a.swept + 1}, func(k dueKey) bool {
@@ -82,7 +82,8 @@ func (a *Acks) lastDue() int64 {
 	return 0
 }
 
-// changeRule applies a new rule to the outstanding messages too. With redeliver they are all due immediately.
+// changeRule replaces the redelivery rule, and recomputes the deadlines of the unacknowledged messages. If redeliver is
+// set, those messages become due immediately.
 func (a *Acks) changeRule(rule AckRule, redeliver bool) {
 	var moved []dueKey
 	a.pending.Scan(func(seq uint64, u unacked) bool {
@@ -102,7 +103,8 @@ func (a *Acks) changeRule(rule AckRule, redeliver bool) {
 	}
 }
 
-// forgetMissing drops the messages that were removed from the stream while no server delivered for the consumer.
+// forgetMissing stops tracking the unacknowledged messages that are no longer in the stream. They may have been removed
+// while no server was running the consumer.
 func (a *Acks) forgetMissing(r storage.Reader) {
 	for _, seq := range a.trackedThrough(never) {
 		if at, _, ok := r.NextSeq(nil, seq); (!ok || at != seq) && r.Err() == nil {

@@ -22,9 +22,9 @@ type feed struct {
 	next     uint64 // next revision to look at; may be stale while nothing is pending
 	pending  uint64 // selected changes at or above next
 
-	// archived is set while next is older than the in-memory change log, so that the feed reads from the retention
-	// window. Erased changes are not reported there, so pending is only an upper bound. seekArchive makes it exact at
-	// the last change.
+	// archived is set while the feed reads from the archive, because next is older than the in-memory change log. The
+	// archive does not notify the feed of erased changes, so pending is then only an upper bound. seekArchive corrects
+	// it on reaching the last change.
 	archived bool
 
 	catchingUp bool   // the cursor stands in for the log, and no loss has been counted for it yet
@@ -83,7 +83,8 @@ func (f *feed) stored(seq uint64) {
 	f.pending++
 }
 
-// Withdrawn reports a change that matches a filter and has been withdrawn from the change log.
+// Withdrawn notifies the consumer that a change matching its filters was removed from the change log, so that it can
+// correct its pending count. purgedBy is the revision of the purge marker that removed the change, or 0.
 func (c *Consumer) Withdrawn(seq, purgedBy uint64) {
 	if f := c.source.feed; f != nil && seq >= f.next && f.pending > 0 && f.selector.SawPurged(purgedBy) {
 		if f.pending--; f.archived {
@@ -139,7 +140,8 @@ func (f *feed) countHole() {
 	}
 }
 
-// seekArchive is seekFeed for a position that precedes the log. inside is false if it precedes the retention window too.
+// seekArchive returns the feed's next change from the archive, for a position older than the in-memory change log.
+// inside is false if the position is older than the archive too.
 func (f *feed) seekArchive(r storage.Reader) (m storage.Message, inside bool) {
 	a := changelog.OpenArchive(r)
 	if a == nil {
@@ -176,8 +178,8 @@ func (s *source) leaveWindow(r storage.Reader, lost bool) {
 	}
 }
 
-// lose counts a skip, at most once for each period in which the watcher reads from the engine instead of the change
-// log.
+// lose records that the watcher may have missed changes. It does so at most once for each period in which the watcher
+// reads from the storage engine instead of the change log.
 func (s *source) lose() {
 	if f := s.feed; f.catchingUp {
 		f.skip(Gap{s.cursor.next, s.cursor.end - 1})
@@ -229,8 +231,8 @@ type Window struct {
 	Skipped Gap            // of a resume: the range that may be incomplete
 }
 
-// IsWatcher reports whether an unreplicated consumer follows changes for a client. The consumers of mirrors and
-// sources do not: they copy what is stored.
+// IsWatcher reports whether an unreplicated consumer is a client's watcher, which receives every change from the change
+// log. The consumers that feed mirrors and sources are not watchers: they copy only the messages that are still stored.
 func IsWatcher(cfg *api.ConsumerConfig) bool {
 	return cfg.AckPolicy == api.AckNone && !cfg.Direct && !cfg.Sourcing
 }
@@ -256,7 +258,8 @@ func ResumePoint(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) 
 		if st := r.State(); at > st.LastTime {
 			return st.LastSeq + 1
 		}
-		// Any revision after the last stored one that precedes the time may be wanted.
+		// Start right after the last stored message that is older than the requested time. Later revisions that are no
+		// longer stored have unknown times, so the client may want any of them.
 		var before uint64
 		if seq := r.SeqAtTime(at); seq > 1 {
 			before, _ = r.LastSeq(">", seq-1)

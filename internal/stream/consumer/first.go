@@ -29,8 +29,8 @@ type first struct {
 // stream.
 const firstMax = 5 * time.Minute
 
-// HoldsFirst reports whether an unshared consumer needs a frozen view for its initial values. A watch of one key does
-// not, because it has only one value.
+// HoldsFirst reports whether an unshared consumer needs a frozen view of the stream from which to read its initial
+// values. A watch of one key does not, because it has only one initial value.
 func HoldsFirst(cfg *api.ConsumerConfig) bool {
 	if cfg.AckPolicy != api.AckNone || cfg.DeliverPolicy == api.DeliverNew {
 		return false
@@ -117,7 +117,7 @@ func (s *source) setFilters(r storage.Reader, filters []string) {
 	s.countFeed(r)
 }
 
-// reset starts over at a sequence, with the messages that the engine has.
+// reset restarts delivery at sequence seq. Messages that are already stored are then read from the storage engine.
 func (s *source) reset(r storage.Reader, seq, snap uint64) {
 	s.release()
 	s.cursor = Cursor{filters: s.cursor.filters, next: max(seq, 1), snap: snap}
@@ -254,7 +254,8 @@ func (s *source) findStored(t *Turn, into *storage.Message) bool {
 	return false
 }
 
-// findOne is find for a message that was not loaded together with others.
+// findOne loads the cursor's next message from the storage engine. It is the fallback for a message that was not read
+// ahead.
 func (s *source) findOne(t *Turn, into *storage.Message) bool {
 	seq, ok := s.cursor.Next(t.Reader)
 	if !ok {
@@ -285,7 +286,7 @@ func (f *first) find(t *Turn, into *storage.Message) bool {
 	return false
 }
 
-// findOne is find for a message that was not loaded together with others.
+// findOne loads the next message from the frozen view. It is the fallback for a message that was not read ahead.
 func (f *first) findOne(t *Turn, into *storage.Message) bool {
 	for {
 		seq, ok := f.cursor.Next(f.held)

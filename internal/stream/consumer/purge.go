@@ -18,7 +18,8 @@ func (c *Consumer) Purged(r storage.Reader, filter string) {
 	st := r.State()
 	next := st.FirstSeq
 	if filter != "" && len(own) > 0 && !slices.ContainsFunc(own, func(f string) bool { return !subject.Subset(f, filter) }) {
-		// The purge covered all of the consumer's subjects, so older messages on other subjects do not hold it back.
+		// The purge covered all of the consumer's subjects, so the consumer can skip to the first remaining message
+		// that matches the purge filter, even if other subjects have older messages.
 		next = st.LastSeq + 1
 		if seq, _, ok := r.NextSeq([]string{filter}, st.FirstSeq); ok {
 			next = seq

@@ -74,9 +74,9 @@ func (f *flow) renew() {
 	}
 }
 
-// FlowReply handles a client's reply to a flow control request, and reports whether the consumer needs a turn. It
-// ignores replies to earlier requests. With the flow control ack policy, the reply also acknowledges all messages up to
-// the stream sequence that it names.
+// FlowReply handles a client's reply to a flow control request, and reports whether the consumer must be scheduled to
+// run again. It ignores replies to earlier requests. With the flow control ack policy, the reply also acknowledges all
+// messages up to the stream sequence that it names.
 func (c *Consumer) FlowReply(subject string, processed uint64, now int64) (wake bool) {
 	if c.flow.reply == "" || subject != c.flow.reply {
 		return false
@@ -144,7 +144,7 @@ func (c *Consumer) askFlow(t *Turn) {
 	})
 }
 
-// beat sends the heartbeat of a push consumer if nothing else was sent for long enough.
+// beat sends a push consumer's idle heartbeat if the consumer has sent nothing for the heartbeat interval.
 func (c *Consumer) beat(t *Turn) {
 	if !c.bound || c.heartbeat == 0 || c.heartbeat > t.Now {
 		return
