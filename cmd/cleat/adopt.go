@@ -124,8 +124,8 @@ func (k *adoptCommand) finishCommand() *cobra.Command {
 	return cmd
 }
 
-// needsServer rejects --from-dir for a rollback, which must write to the old server. adopt never modifies a store
-// directory.
+// needsServer rejects --from-dir for a rollback. A rollback must write to a running nats-server, because `cleat adopt`
+// never modifies a store directory.
 func (k *adoptCommand) needsServer(*cobra.Command, []string) error {
 	if len(k.migration.Directories) == 0 {
 		return nil

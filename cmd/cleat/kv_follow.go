@@ -19,8 +19,8 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/child"
 )
 
-// addDebounceFlag adds --debounce to `kv watch` or `kv export`. The help text says that it applies only together with
-// the flag named by the last argument.
+// addDebounceFlag adds --debounce to `kv watch` or `kv export`. The last argument names the flag that --debounce
+// requires, for the help text.
 func addDebounceFlag(cmd *cobra.Command, d *time.Duration, with string) {
 	cmd.Flags().Var(cli.NewDuration(d, 250*time.Millisecond), "debounce", "with "+with+", wait until the keys have been unchanged for this long")
 }

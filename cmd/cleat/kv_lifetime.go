@@ -50,8 +50,8 @@ func (l *lifetimeFlags) check() error {
 	return nil
 }
 
-// apply returns the bucket's new metadata. It starts from the expiry settings in the old metadata (was), adds the
-// entries of metadata, and then applies the flags that were given.
+// apply returns the bucket's new metadata. It merges three sources, and later ones take precedence: the expiry settings
+// in the old metadata (the second argument), the first argument, and the flags that were given.
 func (l *lifetimeFlags) apply(metadata, was map[string]string) map[string]string {
 	m := make(map[string]string)
 	for _, key := range lifetimeMetadata {

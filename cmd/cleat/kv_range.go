@@ -60,8 +60,8 @@ type deletedKeysRecord struct {
 	Deleted uint64 `json:"deleted"`
 }
 
-// deleteKeys deletes the keys that match a filter. Keys that are written after the confirmation prompt counted the
-// matches are not deleted.
+// deleteKeys deletes the keys that match a filter. It first counts them for the confirmation prompt, and does not
+// delete keys that are written after that count.
 func (r *clientRun) deleteKeys(ctx context.Context, bucket, filter string, force bool) error {
 	b, err := natskv.Open(ctx, r.JS, bucket)
 	if err != nil {

@@ -35,8 +35,8 @@ func (f *retainFlags) addFlags(fs *pflag.FlagSet) {
 	fs.Var(cli.NewSize(&f.bytes, math.MaxInt64), "retain-bytes", "maximum size of the retained values (default 1GiB; unlimited on rocksdb)")
 }
 
-// apply returns the bucket's new metadata. It starts from the retention settings in the old metadata (was), adds the
-// entries of metadata, and then applies the flags that were given.
+// apply returns the bucket's new metadata. It merges three sources, and later ones take precedence: the retention
+// settings in the old metadata (the second argument), the first argument, and the flags that were given.
 func (f *retainFlags) apply(metadata, was map[string]string) map[string]string {
 	m := make(map[string]string)
 	for _, key := range []string{api.MetadataRetain, api.MetadataRetainBytes} {

@@ -134,7 +134,7 @@ func (k *client) whileLocked(cmd *cobra.Command, o lock.Options, fn func(*client
 	})(cmd, nil)
 }
 
-// leaderRecord is a leader of an election. Value and token are null while there is none.
+// leaderRecord is an election's leader in structured output. Value and Token are null while there is no leader.
 type leaderRecord struct {
 	Bucket string  `json:"bucket"`
 	Key    string  `json:"key"`
@@ -193,7 +193,8 @@ With --observe and no value, it prints the value of the current leader and of ea
 	return cmd
 }
 
-// leaderPrinter returns a function that prints one leader per line or record.
+// leaderPrinter returns a function that prints an election's leader: as a line of text, or as a record in structured
+// output.
 func (r *clientRun) leaderPrinter(bucket, key string) func(lock.Leader) error {
 	if r.out.Structured() {
 		stream := r.out.Stream(reflect.TypeFor[leaderRecord]())

@@ -31,7 +31,8 @@ type LayoutStream struct {
 	Moving  bool     `json:"moving,omitempty"` // its replicas are being changed; Servers is the state before
 }
 
-// LayoutResponse answers LayoutSubject: with all streams for the system account, otherwise with the account's own.
+// LayoutResponse is the reply to a LayoutSubject request. It lists all streams for the system account, and only its own
+// streams for any other account.
 type LayoutResponse struct {
 	Header
 	*Layout

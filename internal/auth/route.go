@@ -27,11 +27,12 @@ func (p *RoutePolicy) Accepts(user, password string) bool {
 	if p.User == "" && p.Password == "" {
 		return true
 	}
-	// A peer sends the password from its own cluster.authorization verbatim, even if it is a hash.
+	// A peer sends the password from its own cluster.authorization verbatim, even if that is a hash. So accept the
+	// configured text itself, as well as a password that matches the hash.
 	return sameText(p.User, user) && (sameText(p.Password, password) || secretMatches(p.Password, password))
 }
 
-// ChecksCertificate reports whether a certificate needs more than a trusted issuer.
+// ChecksCertificate reports whether the names in a peer's certificate must be checked, in addition to its issuer.
 func (p *RoutePolicy) ChecksCertificate() bool { return p.CheckHosts || p.MapUser }
 
 // CheckCertificate checks the names in a peer's verified certificate chain.

@@ -54,7 +54,7 @@ type workWaiter struct {
 	resume   chan struct{}
 }
 
-// throttle makes the owner of a Batch wait until queue.finished reaches position.
+// throttle pauses a publisher until a WorkQueue has finished its work up to the given position.
 type throttle struct {
 	queue    *WorkQueue
 	position int64

@@ -148,9 +148,9 @@ func (c *Client) Arrive(out *Batch, r Remote, b *Beyond, shared string, m *Arriv
 	return ""
 }
 
-// arrive is like route, for a message whose queue groups another server has already chosen. If arrived is set, the
-// message is not forwarded within this cluster, because the hub sends each server its own copy. Local streams and API
-// handlers then receive the message only if serves is also set.
+// arrive is like route, for a message whose queue groups another server has already chosen. The arrived parameter means
+// that the hub sends each server its own copy, so the message is not forwarded within this cluster. In that case, local
+// streams and API handlers receive the message only if the serves parameter is also true.
 func (o *Batch) arrive(a *Account, from *Client, to string, queues []string, m Msg, arrived, serves bool) (delivered int) {
 	f := o.push()
 	defer o.pop(f)

@@ -6,8 +6,8 @@ import (
 )
 
 // TraceArrival is like Client.Trace, for a message from a leaf connection. It does no sampling, because the remote has
-// done that. The caller must end the trace. mayPublish reports whether the remote may publish to the subject that
-// receives the trace events.
+// done that. The caller must end the trace. The mayPublish callback reports whether the remote may publish to the
+// subject that receives the trace events.
 func (c *Client) TraceArrival(m *Arrival, mayPublish func(dest string) bool) (t *msgtrace.Trace, pass bool) {
 	w, ok := msgtrace.Read(m.Header)
 	if !ok {

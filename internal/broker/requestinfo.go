@@ -12,9 +12,9 @@ import (
 // a service import always strips a value that the sender supplied.
 const headerRequestInfo = "Nats-Request-Info"
 
-// withRequestInfo returns header with headerRequestInfo set, for a request that this import forwards to the subject to.
-// The header is not added for streams and the JetStream API, because they already know the sender and must not store
-// it.
+// withRequestInfo sets headerRequestInfo on a request that this import forwards. The last argument is the request's
+// subject in the exporting account. The header is not added for streams and the JetStream API, because they already
+// know the sender and must not store the header.
 func (im *serviceImport) withRequestInfo(header []byte, from *Client, to string) []byte {
 	header = withoutHeader(header, headerRequestInfo)
 	if im.there.Captures(to) || to[0] == '$' {
@@ -46,7 +46,8 @@ func WithoutAddedHeaders(header []byte) []byte {
 	return header
 }
 
-// withoutHeader removes every line that a lenient parser could take for the named header. It copies only if there is one.
+// withoutHeader removes the named header from a header block. It ignores case and spaces around the name, as a lenient
+// parser would. If the header is absent, the block is returned without being copied.
 func withoutHeader(header []byte, name string) []byte {
 	named := func(line []byte) bool {
 		key, _, _ := bytes.Cut(line, []byte(":"))

@@ -34,17 +34,17 @@ func (a *Account) countService(s *Sub, by int) {
 	}
 }
 
-// NewStandIn returns a client that represents a connection of another server. It carries that connection's account and
-// permissions, has no output, and is not counted.
+// NewStandIn returns a local stand-in for a client that is connected to another server. It carries that client's
+// account and permissions, cannot receive messages, and is not counted as a connection.
 func NewStandIn(a *Account, id Identity, t Traits, leaf bool) *Client {
 	c := &Client{leaf: leaf, gone: true}
 	c.state.Store(&state{account: a, identity: id, traits: t, own: ReachUser(id.User)})
 	return c
 }
 
-// DeliverToServices delivers a message that another server has relayed to the matching stream and JetStream API
-// subscriptions, and returns how many received it. It skips a subscription if the selected callback returns false for
-// its subject. Only the exported fields of m are used.
+// DeliverToServices takes a message that another server has relayed, and delivers it to the matching stream and
+// JetStream API subscriptions. It returns how many received it. The last argument filters the subscriptions by their
+// subjects. Only the exported fields of m are used.
 func (a *Account) DeliverToServices(out *Batch, m *Msg, selected func(subj string) bool) (delivered int) {
 	f := out.push()
 	defer out.pop(f)

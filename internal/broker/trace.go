@@ -29,8 +29,8 @@ func (a *Account) TraceTo(dest string, sampling int) {
 	a.traceTo.Store(&traceTo{dest, sampling})
 }
 
-// WatchTraces registers fn to receive each complete trace with the account of its destination. fn may be called from
-// any goroutine.
+// WatchTraces registers fn to receive each completed trace, together with the account in which its event must be
+// published. fn may be called from any goroutine.
 func (b *Broker) WatchTraces(fn func(*Account, *msgtrace.Trace)) { b.tell.Store(&fn) }
 
 func (b *Broker) told(t *msgtrace.Trace) {
@@ -52,8 +52,8 @@ func (c *Client) Asks(hdr []byte) bool {
 	return msgtrace.Asks(hdr) || c.state.Load().account.traceTo.Load() != nil
 }
 
-// Trace starts a trace if the message requests one. The caller must pass it to Publish and then end it. Trace also
-// returns the header to send, and false if the message must be dropped.
+// Trace starts a trace if the message requests one. The caller must pass the trace to Publish and then end it. The
+// other results are the header to send and whether to deliver the message.
 func (c *Client) Trace(out *Batch, subj, hdr, data []byte) (t *msgtrace.Trace, header []byte, pass bool) {
 	w, ok := msgtrace.Read(hdr)
 	if !ok {
@@ -141,8 +141,8 @@ func (c *Client) wouldRefuse(d *delivery, s *Sub) string {
 	return ""
 }
 
-// traceOn records that a message reaches a subscriber in another account, and reports whether to deliver it. The trace
-// shows the subscription under the exporter's subject.
+// traceOn records in the trace that a message reaches a subscriber in another account, and reports whether to deliver
+// the message. The trace shows the subscription's subject as it is named in the exporting account.
 func (im *streamImport) traceOn(d *delivery, s *Sub) bool {
 	t := d.msg.Trace
 	t.StreamExport(s.account.name, d.to)

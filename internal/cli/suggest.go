@@ -119,7 +119,8 @@ func splitUserinfo(urls string) (stripped, userinfo string) {
 	return stripped, userinfo
 }
 
-// StripURLs removes the credentials from a list of URLs. Unlike url.Redacted, it also hides a token.
+// StripURLs removes the credentials from a list of URLs. Unlike url.Redacted, which hides only passwords, it also
+// removes a token in the user name position.
 func StripURLs(urls string) string {
 	stripped, _ := splitUserinfo(urls)
 	return stripped
@@ -135,8 +136,8 @@ func MaskURLs(urls string) string {
 	})
 }
 
-// replaceUserinfo replaces the credentials of each URL, including the "@". They extend to the last "@" before the next
-// URL, because passwords are often not percent-encoded.
+// replaceUserinfo replaces the credentials of each URL in a list, including the "@". The credentials are taken to end
+// at the URL's last "@", because passwords are often not percent-encoded and may contain that character.
 func replaceUserinfo(urls string, with func(userinfo string) string) string {
 	var b strings.Builder
 	copyAuthority := func(s string) {
@@ -169,7 +170,8 @@ func (t Target) Command(words ...string) string { return Words(slices.Concat(wor
 // extends to the next punctuation mark outside single quotes.
 var suggestion = regexp.MustCompile("(?m)(^ *|: |[`\"(]|\\b[Rr]un )((?:cleat (?:kv|cluster|adopt)|nats) [a-z](?:'[^'\n]*'|\\\\'|,[^ \n]|[^,;()`\"'\n])*)")
 
-// offlineCommand matches suggestions that take no connection, or that name one already.
+// offlineCommand matches suggested commands that need no connection flags, because they do not connect to a server or
+// already name one.
 var offlineCommand = regexp.MustCompile(`^(cleat cluster recover|nats (tool|server run))| --(help|server|context|no-context)\b`)
 
 // Suggest appends the connection flags to every cleat or nats command that text suggests. It is applied to all errors

@@ -27,7 +27,7 @@ import (
 const (
 	pathPrefix = "/v1/kv/"
 
-	// inboxHeader names the inbox prefix of a user who may not subscribe to _INBOX.
+	// inboxHeader is the HTTP header that sets a custom inbox prefix, for a user who may not subscribe to _INBOX.
 	inboxHeader = "Cleat-Inbox-Prefix"
 
 	// transferTimeout bounds the reading of a request body and each write of a response.
@@ -36,7 +36,8 @@ const (
 
 // Handler is the HTTP API.
 type Handler struct {
-	// Dial returns a new client connection to the server, on behalf of the request's sender. An error refuses the sender.
+	// Dial returns a new client connection to the server, on behalf of the HTTP client. If it returns an error, the
+	// request is refused.
 	Dial func(*http.Request) (net.Conn, error)
 	// AuthDemanded reports whether the server refuses clients without credentials.
 	AuthDemanded func() bool

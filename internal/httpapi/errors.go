@@ -24,7 +24,7 @@ func failf(status int, format string, args ...any) error {
 	return failure{status, fmt.Errorf(format, args...)}
 }
 
-// apiStatuses maps the API errors whose own status would mislead an HTTP client.
+// apiStatuses overrides the HTTP status for JetStream API errors whose own status code would mislead an HTTP client.
 var apiStatuses = map[jetstream.ErrorCode]int{
 	10002: http.StatusInsufficientStorage,   // the account's limit
 	10023: http.StatusInsufficientStorage,   // the server's disk or limit
@@ -34,8 +34,8 @@ var apiStatuses = map[jetstream.ErrorCode]int{
 	10094: http.StatusGone,                  // a strict resume would skip revisions
 }
 
-// statusOf returns the HTTP status for an error. The default is 503, so a caller whose write has an unknown outcome
-// must choose the status itself.
+// statusOf returns the HTTP status for an error, by default 503. It cannot tell whether a failed write may still have
+// been applied, so in that case the caller must choose the status itself.
 func statusOf(err error) int {
 	var own failure
 	var api *jetstream.APIError
@@ -79,7 +79,8 @@ func writeJSON(w http.ResponseWriter, status int, body any) {
 	_ = json.NewEncoder(w).Encode(body) // An error means that the client has disconnected.
 }
 
-// limitWrite bounds the time that a client may take to accept the next write.
+// limitWrite sets a deadline for the next write of the HTTP response, so that a client that stops reading cannot block
+// the handler.
 func limitWrite(w http.ResponseWriter) {
 	// If this fails, the next write fails too.
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(transferTimeout))

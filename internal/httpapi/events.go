@@ -64,7 +64,8 @@ func (c *call) watchOptions() (o natskv.WatchOptions, err error) {
 	return o, err
 }
 
-// watch streams entries as server-sent events. Any interruption ends the response, and the client resumes.
+// watch streams a bucket's changes as server-sent events. If the watch is interrupted, the response ends, and the
+// client must send a new request to resume.
 func (c *call) watch() error {
 	o, err := c.watchOptions()
 	if err != nil {

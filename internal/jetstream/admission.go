@@ -65,8 +65,8 @@ func (g *ingest) storedName(subj string) (string, *api.Error) {
 	return name, nil
 }
 
-// checkRollup refuses a rollup that would remove messages on subjects that the sender may not publish to. sent is the
-// subject of the message and name the one that it is stored under.
+// checkRollup refuses a rollup that would remove messages on subjects that the sender may not publish to. The message
+// was published to the subject in sent, and is stored under the subject in name.
 func checkRollup(by *client, sent, name string, all bool, cfg *api.StreamConfig) *api.Error {
 	var removes []string
 	switch {

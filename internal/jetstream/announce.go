@@ -78,7 +78,7 @@ func (a *announcer) consumersLeaderless(cs *cluster.Stream) {
 	}
 }
 
-// checkDisk announces that this server's disk has become full. It is called periodically.
+// checkDisk is called periodically. It publishes an advisory if this server's disk has become full since the last call.
 func (a *announcer) checkDisk() {
 	room, ok := a.svc.cluster.Room()
 	if full := ok && room == 0; a.full.Swap(full) == full || !full {

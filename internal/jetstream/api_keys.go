@@ -43,7 +43,8 @@ type keysCall struct {
 	prefix string // of the keys' subjects; in a mirror it names the origin
 }
 
-// keyHandler resolves the stream and the filter in the subject of a request.
+// keyHandler wraps the handler of a multi-key request. The wrapper takes the stream name and key filter from the
+// request's subject, and checks the sender's permissions.
 func keyHandler(handle func(keysCall)) func(*call) {
 	return func(c *call) {
 		name, tokens := c.tokens[2], c.tokens[3:]

@@ -127,8 +127,8 @@ func (c clusterCall) moved(cs *cluster.Stream, err error) {
 	})
 }
 
-// anyStream calls fn with the stream that the subject's last two tokens name. Only the system account may name a stream
-// of another account.
+// anyStream looks up the stream that a request names, and passes it to fn. The subject's last two tokens are the
+// account and the stream name. Only the system account may name a stream of another account.
 func (c clusterCall) anyStream(fn func(*cluster.Stream)) {
 	account := c.tokens[len(c.tokens)-2]
 	if !c.clustered() {
@@ -150,7 +150,8 @@ func (c clusterCall) anyStream(fn func(*cluster.Stream)) {
 	})
 }
 
-// accountMove moves one replica of a stream to another server. The request may name the server to leave.
+// accountMove moves one replica of a stream to another server. The request may name the server from which the replica
+// is moved.
 func (c clusterCall) accountMove() {
 	var req api.StreamMoveRequest
 	if !c.decodeOptional(&req) {

@@ -109,7 +109,8 @@ func (c clusterCall) serverEvacuate() {
 	})
 }
 
-// layout describes the servers and where the streams are: all streams for the system account, otherwise the account's.
+// layout replies with the cluster's servers and the placement of its streams. The system account sees all streams, and
+// any other account sees only its own.
 func (c clusterCall) layout() {
 	if !c.clustered() || !c.empty() {
 		return

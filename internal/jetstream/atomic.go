@@ -10,7 +10,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Limits on atomic batches. They match nats-server's, and add a limit on bytes because a batch is one log entry.
+// Limits on atomic batches. They match nats-server's, except for the limits on bytes, which cleat adds because a batch
+// is one Raft log entry.
 const (
 	batchMembersMax  = 1000
 	batchBodyMax     = 16 << 20
@@ -70,7 +71,8 @@ func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 }
 
 // add appends a message to its batch. It returns the complete batch if the message commits it, or an error if the
-// message is refused. why is as for take. over reports whether this message caused the batch to be abandoned.
+// message is refused. The why parameter is the error from ingest.admit, if any. The last result reports whether this
+// message caused the batch to be abandoned.
 func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *atomicBatch, refused *api.Error, over bool) {
 	at, refused := positionOf(m.Header)
 	commit := string(stream.HeaderValue(m.Header, stream.HdrBatchCommit))

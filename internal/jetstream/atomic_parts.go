@@ -53,7 +53,8 @@ type joined struct {
 	data    []byte
 }
 
-// expects reports whether a message at that position is the next one.
+// expects reports whether a message with the given subject and position is the next part of the value being
+// reassembled.
 func (j *joined) expects(subject string, at position) bool {
 	if j.subject == "" {
 		return at.offset == 0

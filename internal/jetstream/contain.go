@@ -44,7 +44,7 @@ func (c *call) containError(fn func() error) (err error) {
 	return fn()
 }
 
-// contain recovers from a panic while a publish is parsed or admitted, and replies with an error.
+// contain recovers from a panic during the parsing or validation of a published message, and replies with an error.
 func (g *ingest) contain(m *broker.Msg) {
 	if p := recover(); p != nil {
 		g.h.svc.logPanic(g.h.account.Name(), m.Subject, p)
@@ -52,7 +52,8 @@ func (g *ingest) contain(m *broker.Msg) {
 	}
 }
 
-// notify calls a method of each part of a stream. A panic in one part skips neither the others nor the stream's deletion.
+// notify calls the given method on each component (part) of a stream. It recovers from a panic in one component, so
+// that the others are still called and a deletion of the stream still completes.
 func (h *hosted) notify(method func(part)) {
 	for _, p := range h.parts {
 		h.notifyOne(p, method)

@@ -13,7 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Limits on fast batches. They match nats-server's, and add a limit on the bytes that this server buffers.
+// Limits on fast batches. They match nats-server's, except for the limit on buffered bytes, which cleat adds.
 const (
 	fastMax       = 1000 // open batches per stream
 	fastServerMax = 50_000

@@ -96,7 +96,7 @@ func (s *sessionCensus) take(leases []stream.Lease) (held map[string]bool, binds
 	return held, binds
 }
 
-// ask returns the connections of all servers that have one of the names.
+// ask queries all servers for the client connections that have one of the given name hashes, and returns them by hash.
 func (s *sessionCensus) ask(names []uint64) map[uint64][]sighting {
 	type report struct {
 		found    []broker.Presence

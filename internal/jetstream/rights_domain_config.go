@@ -22,10 +22,10 @@ type streamAccess struct {
 	Republish *api.SubjectTransform `json:"republish"`
 }
 
-// DeniedConfigInOtherDomain reports whether a request would configure a stream or consumer in another JetStream domain
-// to read or write subjects that the sender may not. It applies the rules of mayConfigure on the sender's server,
-// because the other domain knows only the permissions of the leaf connection. For an update it checks all settings, not
-// just the changed ones, because the stream's current configuration is unknown here.
+// DeniedConfigInOtherDomain reports whether a request must be denied because it configures a stream or consumer, in
+// another JetStream domain, to read or write subjects that are forbidden to the sender. The sender's server has to
+// check this, because the other domain knows only the permissions of the leaf connection. For an update it checks all
+// settings, not just the changed ones, because the stream's current configuration is unknown here.
 func DeniedConfigInOtherDomain(p *auth.Permissions, a *broker.Account, subj string, body []byte) bool {
 	rest, ok := strings.CutPrefix(subj, "$JS.")
 	if !ok {

@@ -122,8 +122,9 @@ func nextInLogTime(header []byte, at, now int64, offset time.Duration) int64 {
 	return 0
 }
 
-// nextOf returns when a schedule is next due after at, or when it is first due if at is 0. It returns 0 if the schedule
-// will not run again. Several occurrences that were missed during downtime result in one run.
+// nextOf returns a schedule's next due time. The at parameter is its previous due time, or 0 if it has never run. The
+// result is 0 if the schedule will not run again. Several occurrences that were missed during downtime result in one
+// run.
 func nextOf(header []byte, at, now int64) int64 {
 	p, refused := parseSchedule(header)
 	switch {

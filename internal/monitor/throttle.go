@@ -26,8 +26,8 @@ type throttle struct {
 
 func newThrottle() *throttle { return &throttle{turn: make(chan struct{}, 1)} }
 
-// do runs work within the budget, and reports whether it did. Writing to the client is not part of the work, so that a
-// slow reader blocks nobody.
+// do runs the work function within the time budget, and reports whether it ran. The function must not write to the
+// client, because a slow reader would then block other requests.
 func (t *throttle) do(r *http.Request, work func()) bool {
 	defer t.waiting.Add(-1)
 	if t.waiting.Add(1) > throttleQueue {

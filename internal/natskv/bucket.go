@@ -90,7 +90,8 @@ func (b *Bucket) Conn() *nats.Conn { return b.js.Conn() }
 // ReadSubject returns the subject under which the bucket stores a key.
 func (b *Bucket) ReadSubject(key string) string { return b.readPrefix + key }
 
-// Last returns the latest entry of a key, which may be a marker or have revision 0.
+// Last returns the latest entry of a key, which may be a delete marker. If the bucket has no entry for the key, the
+// returned entry has revision 0.
 func (b *Bucket) Last(ctx context.Context, key string) (*Entry, error) {
 	m, err := b.stream.GetLastMsgForSubject(ctx, b.readPrefix+key)
 	if errors.Is(err, jetstream.ErrMsgNotFound) {
@@ -103,7 +104,7 @@ func (b *Bucket) Last(ctx context.Context, key string) (*Entry, error) {
 }
 
 // Write stores an entry's key, value, header and operation, and returns the new revision. If expected is not nil, the
-// key must be at that revision. Unless Rejected reports true for an error, the outcome is unknown.
+// key must be at that revision. After an error, the write may still have been applied, unless Rejected(err) is true.
 func (b *Bucket) Write(ctx context.Context, e *Entry, expected *uint64) (uint64, error) {
 	m := nats.NewMsg(b.writePrefix + e.Key)
 	m.Data = e.Value

@@ -62,8 +62,8 @@ func Request(ctx context.Context, nc *nats.Conn, prefix, subject, stream string,
 		case responsive:
 			return nil, errIgnored
 		}
-		// Send the probe twice, because the first may be lost in a reconnect. After the second, also request the stream
-		// info, which shows whether the server responds at all.
+		// Send the probe (see Request) twice, because the first may be lost in a reconnect. After the second, also
+		// request the stream info, which shows whether the server responds at all.
 		if pauses++; pauses <= 2 {
 			if err = probe(subject, "probe"); err == nil && pauses == 2 {
 				err = probe("STREAM.INFO."+stream, "info")

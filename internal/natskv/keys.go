@@ -50,7 +50,8 @@ func (b *Bucket) Page(ctx context.Context, o PageOptions) (keys []api.RangeKey, 
 	}
 }
 
-// scanPage is Page at a cost proportional to all matching keys. It holds at most two pages in memory.
+// scanPage is the fallback for Page: it builds one page by scanning all matching keys. It holds at most two pages in
+// memory.
 func (b *Bucket) scanPage(ctx context.Context, o PageOptions) (keys []api.RangeKey, more bool, err error) {
 	trim := func() {
 		slices.SortFunc(keys, func(a, b api.RangeKey) int { return strings.Compare(a.Key, b.Key) })
@@ -70,8 +71,9 @@ func (b *Bucket) scanPage(ctx context.Context, o PageOptions) (keys []api.RangeK
 	return keys, more, err
 }
 
-// DeleteKeys deletes or counts the keys that match a filter, and returns their number. Keys written after the returned
-// revision are not included. After an error, keys counts only those that are known to be deleted.
+// DeleteKeys deletes the keys that match a filter, or only counts them in a dry run, and returns their number. Keys
+// written after the returned revision are not included. After an error, the number covers only the keys that are known
+// to be deleted.
 func (b *Bucket) DeleteKeys(ctx context.Context, filter string, req api.DeleteKeysRequest) (keys, revision uint64, err error) {
 	if !kv.ValidPattern(filter) {
 		return 0, 0, jetstream.ErrInvalidKey

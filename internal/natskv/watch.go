@@ -158,8 +158,8 @@ func (w *Watcher) Stop() {
 	}
 }
 
-// Scan calls fn for the latest entry of each matching key, including markers, from one consistent view. If it fails,
-// the entries so far are not a consistent view.
+// Scan calls fn for the latest entry of each matching key, including delete markers. The entries form one consistent
+// view of the bucket, unless Scan returns an error.
 func (b *Bucket) Scan(ctx context.Context, o WatchOptions, fn func(*Entry)) error {
 	w, err := b.Watch(ctx, o)
 	if err != nil {
@@ -175,8 +175,9 @@ func (b *Bucket) Scan(ctx context.Context, o WatchOptions, fn func(*Entry)) erro
 	}
 }
 
-// Follow watches until ctx is done or the connection is closed for good, and starts over with a new initial view
-// after every interruption. It calls fn with each result of Watcher.Next and with each failure to start.
+// Follow watches the bucket until ctx is done or the connection is closed for good. After an interruption it starts a
+// new watch, which delivers the initial values again. fn receives each result of Watcher.Next, and the error if a watch
+// fails to start.
 func (b *Bucket) Follow(ctx context.Context, o WatchOptions, fn func(*Entry, error)) {
 	const pauseMin, pauseMax = 100 * time.Millisecond, 2 * time.Second
 	for pause := pauseMin; !b.Conn().IsClosed(); pause = min(2*pause, pauseMax) {

@@ -11,8 +11,8 @@ import (
 	"github.com/cleatkv/cleat/internal/config"
 )
 
-// claimedLimits returns the JetStream limits in an account's JWT. For an account with tiered limits they are all
-// unlimited; see accounts.tiers.
+// claimedLimits returns the JetStream limits in an account's JWT. If the JWT sets its limits per replica count (tiers),
+// the result is unlimited, and accounts.tiers supplies the real limits.
 func claimedLimits(a *operator.Account) (limits api.AccountLimits, ok bool) {
 	if a == nil || !a.Claims.Limits.IsJSEnabled() || a.Claims.Expires != 0 && a.Claims.Expires <= time.Now().Unix() {
 		return limits, false
@@ -27,7 +27,8 @@ func isTiered(l *jwt.OperatorLimits) bool {
 	return l.DiskStorage == 0 && l.MemoryStorage == 0 && len(l.JetStreamTieredLimits) > 0
 }
 
-// tiers returns the limits of an account by number of replicas, or nil if they do not depend on it. It does not block.
+// tiers returns an account's limits for each replica count, or nil if its limits do not depend on the replica count. It
+// does not block.
 func (a *accounts) tiers(name string) map[int]api.AccountLimits {
 	op := a.operator.Load()
 	if op == nil {

@@ -23,7 +23,8 @@ const (
 	consoleSocket = consolePath + "socket"
 )
 
-// offerConsole adds the console to the monitoring server. The caller calls stop after the last connection has ended.
+// offerConsole adds the console to the monitoring server. The caller must call the returned function after the last
+// connection has ended.
 func offerConsole(m *monitor.Monitor, pages http.Handler, d *consoleGuard) (stop func()) {
 	ctx, stop := context.WithCancel(context.Background())
 	m.Offer(consolePath, "Console", pages)
@@ -86,8 +87,8 @@ func refusal(c *config.Config, guarded bool, r *http.Request) string {
 	return ""
 }
 
-// consoleAccess returns a description, for the log, of who can use the console. Its cases must match those in the
-// refusal function.
+// consoleAccess describes, for the log, who can use the console. Keep its cases in step with the function refusal,
+// which enforces these rules.
 func consoleAccess(c *config.Config, guarded bool) string {
 	encrypted, certified := consoleTLS(c)
 	credentials := "with a client's credentials"

@@ -13,7 +13,7 @@ import (
 // tcpListen is the state of a listening socket in /proc/net/tcp.
 const tcpListen = 10
 
-// relayCheck makes unauthenticated requests read the socket table one at a time.
+// relayCheck serializes reads of the kernel's socket table, which unauthenticated requests can trigger.
 var relayCheck sync.Mutex
 
 // relaysOtherHosts reports whether the local process at the other end of a connection also serves a connection from

@@ -31,7 +31,7 @@ const (
 	encryptRetry = 10 * time.Minute
 )
 
-// dataDir is the store_dir, with the file system that encrypts it if there is a key.
+// dataDir is the server's store_dir. If an encryption key is configured, its file system encrypts the files.
 type dataDir struct {
 	fs     vfs.FS
 	path   string

@@ -61,7 +61,8 @@ func (n *node) startHTTPAPI() error {
 	return nil
 }
 
-// dialInProcess opens a client connection that has the address and the certificates of a request's sender.
+// dialInProcess opens an in-process client connection for an HTTP request. The server sees it as coming from the HTTP
+// client's address, with that client's TLS certificates.
 func (n *node) dialInProcess(r *http.Request) (net.Conn, error) {
 	remote, err := netip.ParseAddrPort(r.RemoteAddr)
 	if err != nil {

@@ -150,7 +150,8 @@ func (ln *leafNodes) stats() (all []monitor.Leaf) {
 	return all
 }
 
-// defaultDomain maps the JetStream subjects of an account without local JetStream to its default_js_domain.
+// defaultDomain returns the subject mappings that send an account's JetStream requests to its default_js_domain. It
+// returns nil if the account has JetStream on this server or has no default domain.
 func defaultDomain(c *config.Config, a *config.Account) (all []broker.Mapping) {
 	domain := c.LeafNodes.DefaultDomains[a.Name]
 	if domain == "" || c.JetStream.Enabled && a.JetStream != nil {

@@ -41,7 +41,8 @@ func (l *routeLogin) Credentials(address string) (user, password string) {
 	return found.Username(), password
 }
 
-// checkInbound makes t check the names in the certificates of inbound routes. Outbound routes verify the dialed host.
+// checkInbound adds a check to the TLS configuration t: the certificate of an inbound route must have an accepted name.
+// Outbound routes do not need this, because TLS verifies the host name that was dialed.
 func (l *routeLogin) checkInbound(t *tls.Config, log *slog.Logger) {
 	if !l.ChecksCertificate() {
 		return

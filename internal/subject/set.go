@@ -7,7 +7,7 @@ import (
 	"weak"
 )
 
-// FewPatterns is the length up to which trying each pattern of a list is cheaper than a trie.
+// FewPatterns is the largest number of patterns for which trying each one is cheaper than using a trie.
 const FewPatterns = 8
 
 // Set matches subjects against a list of patterns, at a cost that does not grow with the length of the list. It is
@@ -26,7 +26,7 @@ type compiled struct {
 // weak, so the cache retains no memory. Results do not depend on it.
 var recentSets [256]atomic.Pointer[weak.Pointer[compiled]]
 
-// NewSet returns the set of the patterns, which must not be modified while it is in use.
+// NewSet returns a Set of the given patterns. The caller must not modify the slice while the Set is in use.
 func NewSet(patterns []string) Set {
 	if len(patterns) <= FewPatterns {
 		return Set{few: patterns}

@@ -144,8 +144,9 @@ func (c *conn) connectLine(u *url.URL) ([]byte, error) {
 	return fmt.Appendf(nil, "CONNECT %s\r\n", b), nil
 }
 
-// loadKey returns the key that signs the nonce, or nil, and puts its JWT or public key into connect. The credentials
-// file is read on each attempt because it may have been rotated.
+// loadKey returns the key with which to sign the remote's nonce, or nil if none is configured. It also puts the user's
+// JWT or public key into the CONNECT message. The credentials file is read on each attempt, because it may have been
+// rotated.
 func (r *Remote) loadKey(connect *wire.LeafConnectJSON) (nkeys.KeyPair, error) {
 	switch {
 	case r.Credentials != "":

@@ -199,8 +199,8 @@ func (e *entryElection) resign() {
 	e.claim = nil
 }
 
-// active reports whether this connection is the entry, the one that carries the hub's writes into the cluster. If its
-// lease on that role has expired, active closes the connection.
+// active reports whether this connection holds the entry role, which means that it carries the hub's writes into this
+// cluster. If the lease on that role has expired, the method also closes the connection.
 func (e *entryElection) active() bool {
 	end := time.Duration(e.leaseEnd.Load())
 	if end != 0 && time.Since(e.started) >= end {

@@ -79,8 +79,8 @@ func (c *conn) subscribe(subj, queue string) error {
 		}
 	default:
 		if strings.HasPrefix(queue, broker.ClusterQueuePrefix) {
-			// This connection carries the writes into the remote cluster, so ping it more often. If it dies, writes
-			// keep going to it, instead of to its replacement, until the failure is detected.
+			// This connection carries the writes into the remote cluster, so ping it more often to detect a failure
+			// sooner. Until the failure is detected, writes would keep going to the dead connection.
 			c.pinger.speedUp()
 		}
 		c.remoteSubs.add(key, c.client.Account().SubscribeLeaf(subj, queue, c, c.beyond))
@@ -138,7 +138,8 @@ func (c *conn) announcedQueue(i *broker.Interest) (queue string, ok bool) {
 	case !c.beyond.Hub:
 		return i.Queue, true
 	}
-	// Each server of an edge cluster tells the hub only about the interest of its own clients and its own leaf nodes.
+	// Each server of a leaf cluster tells the hub only about the subscriptions of its own clients and its own leaf
+	// nodes.
 	switch i.Whose {
 	case broker.OfPeer:
 		return "", false

@@ -34,7 +34,8 @@ type Options struct {
 	// HoldsWrites reports whether this server has accepted writes that are waiting for a leader. nil means never.
 	HoldsWrites func() bool
 
-	// Report, if not nil, is called when a connection is established, and with a reason when it has closed.
+	// Report, if not nil, is called twice per connection: with an empty closeReason when it is established, and with
+	// the reason when it has closed.
 	Report func(i Info, closeReason string)
 
 	// APISharing lists the accounts whose JetStream subjects cross leaf connections without a domain.

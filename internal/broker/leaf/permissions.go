@@ -12,7 +12,8 @@ import (
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
-// loopPrefix starts the subjects for loop detection. They carry interest only, never messages.
+// loopPrefix is the prefix of the subjects that detect cycles of leaf connections. Servers subscribe to these subjects
+// but never publish to them.
 const loopPrefix = "$LDS."
 
 // Subjects that never cross a leaf connection, regardless of permissions. JetStream subjects without a domain address
@@ -50,7 +51,8 @@ func (p *permissions) setLocalSubjects(system bool, sharing APISharing) {
 	}
 }
 
-// maySubscribe reports whether the remote's subscription could match a message that may be sent to it.
+// maySubscribe reports whether to accept a subscription from the remote server. It is accepted if the remote is allowed
+// to receive some subject that matches the pattern.
 func (p *permissions) maySubscribe(pattern, queue string) bool {
 	if !p.localSend.overlaps(pattern) {
 		return false
@@ -62,7 +64,8 @@ func (p *permissions) maySubscribe(pattern, queue string) bool {
 	return strings.HasPrefix(pattern, loopPrefix) || broker.IsServerReply(pattern) || p.send.overlaps(pattern)
 }
 
-// mayAnnounce reports whether a local subscription could match a message that the remote may publish.
+// mayAnnounce reports whether a local subscription may be announced to the remote server. It may if the remote is
+// allowed to publish to some subject that matches the pattern.
 func (p *permissions) mayAnnounce(pattern string) bool {
 	return p.localReceive.overlaps(pattern) && (broker.IsServerReply(pattern) || p.receive.overlaps(pattern))
 }
@@ -89,7 +92,8 @@ func (p *permissions) needsPrivateReply(reply string) bool {
 	return p.user != nil && broker.IsServerReply(reply) && !strings.HasPrefix(reply, broker.AckPrefix) && !p.send.allows(reply)
 }
 
-// mayPublish reports whether the remote may publish to subj, which the account's mappings resolve to resolved.
+// mayPublish reports whether the remote may publish to subj. The last argument is the same subject after the account's
+// mappings have been applied.
 func (p *permissions) mayPublish(c *broker.Client, subj, resolved string) bool {
 	switch {
 	case !p.localReceive.allows(subj):

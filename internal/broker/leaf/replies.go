@@ -11,13 +11,15 @@ import (
 // node's clients. A leaf node therefore accepts larger replies from its hub, and sends the hub an error instead of a
 // reply that exceeds the hub's limit.
 
-// replySlack is how much a reply may exceed twice max_payload. It covers the largest page of a key range.
+// replySlack is added to twice max_payload to give the size limit of a reply on a leaf connection. It leaves room for
+// the largest page of a range read.
 const replySlack = 16 << 20
 
 // replyTooLarge is the header of the empty message that replaces an oversized reply.
 const replyTooLarge = "NATS/1.0 413 Reply Exceeds Maximum Payload Of Leafnode Connection\r\n\r\n"
 
-// isReply reports whether a message goes to a client's inbox, directly or through a service import, and expects no answer.
+// isReply reports whether a message is a reply: it has no reply subject of its own, and it is addressed to a client's
+// inbox or to the reply subject of a service import.
 func isReply(subject, reply string) bool {
 	return reply == "" && (strings.HasPrefix(subject, "_INBOX") || strings.HasPrefix(subject, "_R_."))
 }

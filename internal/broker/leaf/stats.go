@@ -50,7 +50,7 @@ func (c *conn) report(closeReason string) {
 	}
 }
 
-// Totals are the counts of an account's connections, open and closed.
+// Totals holds the statistics of an account's leaf connections, summed over open and closed ones.
 type Totals struct {
 	InMsgs, InBytes, OutMsgs, OutBytes int64
 	SlowConsumers, StaleConnections    int64
@@ -67,7 +67,8 @@ func (s *Service) Totals() map[string]Totals {
 	return all
 }
 
-// addTotals adds the counts of a connection, and the reason if it is closed.
+// addTotals adds a connection's traffic counts to its account's totals. If the connection was closed as slow or stale,
+// that is counted too.
 func addTotals(all map[string]Totals, c *conn, reason string) {
 	if !c.established.Load() {
 		return

@@ -55,7 +55,8 @@ func (c *conn) closeDuplicates() {
 	}
 }
 
-// takeOver closes the remote process's previous connection to this cluster and waits until it has drained.
+// takeOver closes the remote server's previous connection to this cluster, and waits until the writes received on that
+// connection have reached their stream leaders.
 func (c *conn) takeOver(remoteID string) {
 	o := c.svc.options()
 	if o.Cluster == "" || c.peerKey == "" || remoteID == "" {

@@ -31,7 +31,8 @@ func (c *conn) startTLS(t *TLS, role func(net.Conn, *tls.Config) *tls.Conn, conf
 	return nc.SetDeadline(time.Time{})
 }
 
-// tlsConfig returns the client configuration for u. A discovered IP address is verified against a configured host name.
+// tlsConfig returns the TLS client configuration for u. If u has an IP address, as a discovered URL often does, the
+// server's certificate is verified against the first host name among the configured URLs.
 func (r *Remote) tlsConfig(u *url.URL) *tls.Config {
 	c := new(tls.Config)
 	if r.TLS != nil {

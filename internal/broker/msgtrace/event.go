@@ -9,7 +9,7 @@ const (
 	Leaf   = 4
 )
 
-// Event is one server's report of a message's path. The sender adds the server's identity.
+// Event is one server's report of a message's path. The server's identity is added when the event is published.
 type Event struct {
 	Request Request `json:"request"`
 	Hops    int     `json:"hops,omitempty"` // the number of servers it was forwarded to, each of which sends its own event

@@ -98,8 +98,8 @@ func (t *Trace) Sent(to Peer, account, subject, queue, why string) {
 	t.add(d)
 }
 
-// Forward records that the message is sent to another server. able says whether that server supports tracing and will
-// send its own event. Forward returns the header to send, or false if the message must not be sent.
+// Forward records that the message is sent to another server. The able parameter is true if that server supports
+// tracing and will send its own event. Forward returns the header to send, or false if the message must not be sent.
 func (t *Trace) Forward(to Peer, able bool, block []byte) ([]byte, bool) {
 	d := &departure{step: now("eg"), Peer: to}
 	defer t.add(d)

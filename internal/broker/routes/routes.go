@@ -38,7 +38,7 @@ type Routes struct {
 // For a subscription from a leaf connection, it names the remote cluster.
 type interest struct{ account, subject, queue, cluster string }
 
-// addresses holds the URLs that the servers advertise to clients or to leaf nodes. r.mu guards it.
+// addresses holds the URLs that the servers advertise to clients or to leaf nodes. It is guarded by Routes.mu.
 type addresses struct {
 	kind  peer.Kind
 	own   []string
@@ -56,7 +56,8 @@ type far struct {
 	subs map[interest]*broker.Sub // the interest that it has announced
 }
 
-// New registers with the cluster; it must be called before the cluster starts.
+// New creates the routes of a broker and registers their message handlers with the cluster. It must be called before
+// the cluster starts.
 func New(b *broker.Broker, c *cluster.Cluster) *Routes {
 	r := &Routes{broker: b, cluster: c, local: make(map[interest]bool), far: make(map[uint64]*far)}
 	r.clients = addresses{kind: peer.KindClientURLs, known: make(map[uint64][]string)}
@@ -184,8 +185,8 @@ func (r *Routes) changed(i interest, on bool) {
 		if !f.synced || i.cluster != "" && !r.supportsLeaves(f.server) {
 			continue
 		}
-		// An unreachable peer requests the full interest when it reconnects. A peer whose queue is full has missed this
-		// update, so it is sent the full interest at the next change.
+		// If the send fails, the peer has missed this update, so try to send it all subscriptions instead. If that fails
+		// too, the peer gets no more updates until it requests all subscriptions, which it does when it reconnects.
 		if !r.send(f.server, peer.KindInterest, func(b []byte) []byte { return appendInterest(b, i, on) }) {
 			f.synced = false
 			r.tellAllLocked(f)

@@ -10,8 +10,8 @@ import (
 // readyWait is how long to wait for a cluster that was started from its store directories to make progress.
 const readyWait = time.Minute
 
-// awaitStreams waits until a restarted cluster serves the wanted streams, or all streams. It returns the servers of
-// each stream with file storage.
+// awaitStreams waits until a restarted cluster serves the wanted streams, or all streams if none are named. For each
+// stream that uses file storage, it returns the servers that hold the stream.
 func (s *Side) awaitStreams(ctx context.Context, wanted []string) (servers map[string][]string, err error) {
 	var names []string
 	err = s.poll(ctx, func() error {
@@ -54,8 +54,8 @@ func (s *Side) poll(ctx context.Context, do func() error) error {
 	}
 }
 
-// replicas returns the names of the servers that hold a stream. It fails unless a majority of them is caught up with
-// the leader.
+// replicas returns the names of the servers that hold a stream, and whether the stream uses file storage. It fails
+// unless a majority of those servers is caught up with the leader.
 func (s *Side) replicas(ctx context.Context, name string) (all []string, inFiles bool, err error) {
 	var i struct {
 		Config  config `json:"config"`

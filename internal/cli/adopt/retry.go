@@ -42,7 +42,8 @@ func (m *Migration) each(ctx context.Context, moves []*Move, step func(ctx conte
 	return errors.Join(errs...)
 }
 
-// collect is Each for a step with a result. It returns the non-nil results of the steps that succeeded, in order.
+// collect is like Migration.Each, for a step that returns a result. It returns the non-nil results of the steps that
+// succeeded, in order.
 func collect[T any](ctx context.Context, m *Migration, moves []*Move, step func(*Move, context.Context) (*T, error)) ([]*T, error) {
 	results := make([]*T, len(moves))
 	err := m.each(ctx, moves, func(ctx context.Context, i int) error {

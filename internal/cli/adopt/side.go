@@ -107,7 +107,8 @@ type info struct {
 	State  api.StreamState `json:"state"`
 }
 
-// info returns the stream, or nil if it does not exist. With deleted, the state lists the deleted sequences.
+// info returns a stream's info, or nil if the stream does not exist. If the deleted parameter is true, the info also
+// lists the deleted sequences.
 func (s *Side) info(ctx context.Context, name string, deleted bool) (*info, error) {
 	i := new(info)
 	err := s.request(ctx, "STREAM.INFO."+name, map[string]bool{"deleted_details": deleted}, i)

@@ -96,7 +96,8 @@ func s3Transport(secure bool) (*http.Transport, error) {
 	return transport, nil
 }
 
-// stallConn limits inactivity instead of a request's duration, because files can have any size.
+// stallConn is a connection that times out when no data moves. A limit on a request's total duration would not work,
+// because backup files can have any size.
 type stallConn struct{ net.Conn }
 
 func (c stallConn) Read(b []byte) (int, error) {

@@ -55,7 +55,7 @@ type tail struct {
 	}
 }
 
-// startTail starts to receive the stream's revisions that are greater than after. The caller must stop the tail.
+// startTail starts to receive the stream's revisions that follow the given one. The caller must stop the returned tail.
 func startTail(ctx context.Context, s source, stream string, after uint64, buffered *atomic.Int64) (*tail, error) {
 	t := &tail{source: s, stream: stream, name: "cleat-backup-" + nuid.Next(), buffered: buffered,
 		arrived: make(chan struct{}, 1), taken: make(chan struct{}, 1), stopped: make(chan struct{})}

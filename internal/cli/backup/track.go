@@ -99,8 +99,8 @@ func (t *track) close() {
 	}
 }
 
-// copyStream takes a full copy of a stream. In a continuous backup, the returned track is already receiving the
-// revisions after the copy.
+// copyStream takes a full copy of a stream, and returns the stream's backup state (a track). In a continuous backup,
+// the track is already receiving the revisions that were written after the copy.
 func (w *writer) copyStream(ctx context.Context, name string) (_ *track, err error) {
 	info, err := w.source.info(ctx, name)
 	if err != nil {

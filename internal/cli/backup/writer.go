@@ -225,7 +225,8 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo) (
 		o.err = errors.New("the stream has no leader")
 		return o
 	case o.track == nil && info != nil && !h.To.IsZero() && info.Created.After(h.To) && hasIncrements(&info.Config):
-		// Follow a new stream from its first revision, so that the backup has no gap right after the stream's creation.
+		// The stream is new, so back it up incrementally from its first revision. A full copy would leave a period
+		// after the stream's creation to which it could not be restored.
 		b := &base{Config: storedConfig(info.Config), Created: info.Created, Time: info.Created}
 		o.track = &track{base: b, through: b.Time, model: newModel(&b.Config), consumers: noConsumers}
 	}

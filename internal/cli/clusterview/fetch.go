@@ -246,7 +246,8 @@ func (v *View) addStreams(held []reply[monitor.Jsz]) {
 	}
 }
 
-// fetchAccount fills the view of one account from the server pings and the stream list.
+// fetchAccount fills the view for a user outside the system account, from the servers' replies to a CONNZ request and
+// the account's stream list.
 func (v *View) fetchAccount(ctx context.Context, c Client) error {
 	servers, err := askServers[monitor.Connz](c.asker(ctx), "$SYS.REQ.SERVER.PING.CONNZ", `{"limit":1,"auth":true}`, 0)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 )
 
-// metaVotersMax is the most servers that vote in the meta group. The others are learners.
+// metaVotersMax is the maximum number of voters in the meta group. Any further servers are learners.
 const metaVotersMax = 5
 
 // StopReport says what would happen if a server stopped now.

@@ -87,7 +87,8 @@ func (v *View) Problems(want Expectations) []Problem {
 	return all
 }
 
-// offlineReplicas counts the offline replicas per server, so that they are reported once, with their server.
+// offlineReplicas counts the offline replicas on each server, so that a failed server is reported as one problem
+// instead of one per replica.
 func (v *View) offlineReplicas() map[string]int {
 	n := make(map[string]int)
 	for _, g := range v.Groups {

@@ -29,8 +29,8 @@ type ReplicaMove struct {
 func (m *ReplicaMove) Title() string { return m.title }
 
 // BalanceReplicas moves replicas, one at a time, until they satisfy the placement rules and are spread evenly by count
-// and bytes. It calls moved after each move, or with dryRun for each step of the plan.
-// It then calls stuck for each replica that has to leave its server and cannot.
+// and bytes. Each move is reported to the moved callback; with dryRun, the moves are only reported. The stuck callback
+// then receives each replica that has to leave its server and cannot.
 func (c Client) BalanceReplicas(ctx context.Context, v *View, dryRun bool, moved, stuck func(ReplicaMove)) error {
 	if v.Name == "" {
 		return errors.New("this server is standalone, so there is no other server to move replicas to")
@@ -100,7 +100,8 @@ func (c Client) moveReplica(ctx context.Context, m placement.Move) error {
 	}
 }
 
-// moveOutcome reports whether a move has ended or cannot end, and with which error.
+// moveOutcome reports whether to stop waiting for a replica move. The error is nil if the move has completed, and
+// otherwise says why it cannot complete.
 func moveOutcome(l placement.Layout, m placement.Move) (done bool, err error) {
 	i := slices.IndexFunc(l.Streams, func(s api.LayoutStream) bool { return s.Account == m.Stream.Account && s.Name == m.Stream.Name })
 	if i < 0 {

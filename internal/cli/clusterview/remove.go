@@ -73,7 +73,8 @@ func (v *View) removal(name string) api.ServerRemoveRequest {
 	return req
 }
 
-// losses lists the data and quorums that removing a server would lose.
+// losses describes what removing the named server would cost: the Raft groups that would lose their quorum, and the
+// streams that would lose their only replica.
 func (v *View) losses(name string) []string {
 	var all []string
 	if others := v.OnlineServers(); v.Meta.Leader == "" {

@@ -24,7 +24,8 @@ type View struct {
 	Servers []*Server // by name
 	Groups  []*Group  // by account and name
 
-	// Unconfigured lists, by account, the stored streams of accounts that some server does not have configured.
+	// Unconfigured maps an account name to its stored streams, for each account that is missing from the configuration
+	// of at least one server.
 	Unconfigured map[string][]string
 }
 

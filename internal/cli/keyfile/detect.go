@@ -56,8 +56,8 @@ func detect(text string, named Format, flatten bool) (*File, error) {
 	case named == "" && tableHeader.MatchString(first) && !json.Valid([]byte(text)):
 		return parse(text, TOML, flatten)
 	}
-	// Text that looks like JSON must be valid JSON: the YAML parser would accept many mistakes and misread them. A .json
-	// file may still hold YAML, because that is what `export > keys.json` writes.
+	// Text that looks like JSON must be valid JSON, because the YAML parser would accept many mistakes and misread
+	// them. A file named .json may still hold YAML, because `cleat kv export > keys.json` writes YAML.
 	isJSON := named != YAML && (startsAsJSON(first) || strings.HasPrefix(first, "//") || strings.HasPrefix(first, "/* ")) && !isYAMLKey(first) ||
 		named == JSON && !yamlStart.MatchString(text) && !isYAMLKey(first) || json.Valid([]byte(text))
 	docs, err := parseTree(text, isJSON)
@@ -79,8 +79,9 @@ var yamlKey = regexp.MustCompile(`^(\? |([\w/=.-]+|'[^']*'):(\s|$)|"[^"]*":$|"[^
 
 func isYAMLKey(line string) bool { return yamlKey.MatchString(line) }
 
-// formatOfTree recognizes the output of other tools. A file that `export` wrote never matches, because it has no lists
-// and no nested mappings other than binary values.
+// formatOfTree detects whether parsed documents are a Consul or etcd export, a Kubernetes ConfigMap, or plain JSON or
+// YAML. A file from `cleat kv export` always counts as plain, because it has no lists and no nested mappings other than
+// binary values.
 func formatOfTree(docs []*yaml.Node, isJSON bool) Format {
 	root := docs[0]
 	nested := func(name string) bool {

@@ -27,8 +27,8 @@ const (
 
 var unmask = strings.NewReplacer(maskDollar, "$", maskBackslash, `\`, maskQuote, `"`)
 
-// readEnv reads a .env file. It passes one statement at a time to the parser, which reports neither lines nor
-// duplicates.
+// readEnv reads a .env file. It passes one statement at a time to the parser, because the parser reports neither line
+// numbers nor duplicate keys.
 func (f *File) readEnv(text string) error {
 	lines := lineCounter{text: text}
 	for rest := text; rest != ""; {
@@ -90,7 +90,7 @@ func cutEnvValue(text string) (raw, rest, problem string) {
 
 var typographicQuotes = regexp.MustCompile(`^[“„‘].*[”“’]$`)
 
-// TypographicQuotes reports whether a word processor has replaced the quotes around a value.
+// TypographicQuotes reports whether a value is enclosed in curly quotes, such as a word processor inserts.
 func TypographicQuotes(value string) bool { return typographicQuotes.MatchString(value) }
 
 func maskEnvValue(raw string) string {

@@ -14,8 +14,8 @@ var (
 	parserLine       = regexp.MustCompile(`^properties: Line \d+: `)
 )
 
-// readProperties reads a Java .properties file. It passes one logical line at a time to the parser, which reports
-// neither the lines of keys nor duplicates.
+// readProperties reads a Java .properties file. It passes one logical line at a time to the parser, because the parser
+// reports neither line numbers nor duplicate keys.
 func (f *File) readProperties(text string) error {
 	lines := strings.Split(text, "\n")
 	for i := 0; i < len(lines); i++ {

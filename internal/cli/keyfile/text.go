@@ -13,8 +13,8 @@ import (
 
 var errEncoding = errors.New("invalid text encoding: save the file as UTF-8")
 
-// Decode returns the text of a file in UTF-8, or in UTF-16 with a byte order mark, which Windows PowerShell writes.
-// The text contains no NUL.
+// Decode converts a file's content to text. It accepts UTF-8, and UTF-16 with a byte order mark, which Windows
+// PowerShell writes. It rejects a file that contains a NUL character.
 func Decode(data []byte) (string, error) {
 	text := string(bytes.TrimPrefix(data, []byte("\ufeff")))
 	if bytes.HasPrefix(data, []byte{0xff, 0xfe}) {

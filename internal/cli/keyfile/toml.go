@@ -53,7 +53,8 @@ func (r *tomlReader) keyParts(n *unstable.Node) (parts []string) {
 	return parts
 }
 
-// table returns the key prefix of a table header. A header inside an array of tables refers to its latest element.
+// table returns the key prefix for a TOML table header. If the header's path passes through an array of tables, the
+// prefix has the index of that array's latest element.
 func (r *tomlReader) table(header *unstable.Node) (prefix string, err error) {
 	parts := r.keyParts(header)
 	for i, part := range parts {

@@ -109,7 +109,8 @@ var (
 	controlByte   = regexp.MustCompile(`[\x01-\x08\x0b\x0c\x0e-\x1f\x7f\x{80}-\x{84}\x{86}-\x{9f}]`)
 )
 
-// explainYAML adds the line, where the parser omits it, and the fix for common mistakes.
+// explainYAML improves an error from the YAML parser. It adds the line number if that is missing, and advice on how to
+// fix common mistakes.
 func explainYAML(text string, err error) error {
 	message := strings.TrimPrefix(err.Error(), "yaml: ")
 	if !yamlLine.MatchString(message) {

@@ -27,7 +27,8 @@ const (
 	nonstandardField = "nonstandard_key"
 )
 
-// Storable reports whether a file can hold the key and a client can publish it.
+// Storable reports whether a key can be written to an export file and imported again. It must be valid UTF-8 and a
+// valid subject without wildcards.
 func Storable(key string) bool {
 	return utf8.ValidString(key) && !strings.ContainsAny(key, " \t\r\n\f\x00") && subject.ValidLiteral(key)
 }

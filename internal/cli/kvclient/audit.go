@@ -69,7 +69,8 @@ func PurgeTTL(ttl time.Duration) jetstream.KVDeleteOpt {
 	return writeOption{KVDeleteOpt: jetstream.PurgeTTL(ttl), ttl: ttl}
 }
 
-// annotated is a bucket that adds the client's change message and lease to the headers of each write.
+// annotated is a bucket that adds headers to each write: the user's description of the change, and the lease to which
+// the key is attached.
 type annotated struct {
 	jetstream.KeyValue
 	client Client

@@ -84,8 +84,8 @@ func (c Client) BucketNames(ctx context.Context) ([]string, error) {
 	return names, lister.Err()
 }
 
-// ReadInitial calls fn for each of a watcher's initial values and then stops it. It fails if the server is silent for
-// longer than the timeout.
+// ReadInitial calls fn for each of a watcher's initial values, and then stops the watcher. It fails if the server is
+// silent for longer than the timeout.
 func (c Client) ReadInitial(ctx context.Context, w jetstream.KeyWatcher, fn func(jetstream.KeyValueEntry) error) error {
 	defer w.Stop()
 	silence := time.NewTimer(c.Timeout)

@@ -17,7 +17,8 @@ import (
 // writersMax is the number of concurrent writes of an import. Concurrent writes share an fsync.
 const writersMax = 32
 
-// Entries returns the latest entry of each key that matches pattern. With markers it includes deleted keys.
+// Entries returns the latest entry of each key that matches pattern. Delete markers are included only if the last
+// argument is true.
 func (c Client) Entries(ctx context.Context, bucket, pattern string, markers bool) (map[string]jetstream.KeyValueEntry, error) {
 	b, err := c.JS.KeyValue(ctx, bucket)
 	if err != nil {

@@ -25,7 +25,8 @@ func CheckLeaseID(id string) error {
 	return nil
 }
 
-// leaseRequest sends CLEAT.LEASE.<verb>.<bucket>, with the id after it if there is one.
+// leaseRequest sends a request to CLEAT.LEASE.<verb>.<bucket> and decodes the reply. A non-empty lease id is appended
+// to the subject.
 func (c Client) leaseRequest(ctx context.Context, verb, bucket, id string, request, reply any) (err error) {
 	if !kv.ValidBucket(bucket) {
 		return Explain(jetstream.ErrInvalidBucketName, bucket, "")

@@ -173,7 +173,7 @@ func (c Past) explainRoll(err error, large []member) error {
 	return e
 }
 
-// batch returns the messages for as many leading changes as fit into one transaction.
+// batch returns the messages of one transaction. It takes as many changes from the start of the list as fit.
 func (plan *Rollback) batch(changes []Change) (batch []member, err error) {
 	size := 0
 	for _, change := range changes[:min(len(changes), rollbackChangesMax)] {

@@ -110,7 +110,8 @@ var (
 	singleQuoted    = regexp.MustCompile(`^'.*'$`)
 )
 
-// parseValue reads the rest of a line as a value. It rejects unquoted text that the author may have meant as syntax.
+// parseValue reads the rest of a line as a value. It rejects unquoted text that looks like a mistake, such as a leading
+// "=" or a trailing comment.
 func parseValue(text string) ([]byte, error) {
 	const quoteIt = "; to store this text, put it in double quotes"
 	switch first, _ := cutWord(text); {

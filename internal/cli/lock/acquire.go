@@ -211,7 +211,8 @@ func (c *contender) transient(err error) bool {
 	return true
 }
 
-// turnAt returns when this contender may try to take the lock, unless the lock's keys change first.
+// turnAt returns the earliest time at which this contender may try to take the lock. The result is valid until one of
+// the lock's keys changes.
 func (c *contender) turnAt() time.Time {
 	if c.currentLease().ID == c.id { // An earlier attempt took the lease but did not finish the claim.
 		return c.start
@@ -286,9 +287,9 @@ func (c *contender) writeValue(ctx context.Context, token uint64) error {
 	return c.swap(ctx, &natskv.Entry{Key: c.Key, Value: c.Value, Header: header})
 }
 
-// valueExpires reports whether the bucket's TTL applies to the lock's key. In a bucket with history, the key is never
-// exempted from the TTL: an exempt value would outlive the delete marker that released the lock, and the lock would
-// appear to be held again.
+// valueExpires reports whether the bucket's TTL applies to the lock's key. Where possible, the key is written with an
+// exemption from the TTL. That is unsafe in a bucket with history: the exempt value would outlive the delete marker
+// that released the lock, and the lock would appear to be held again.
 func (c *contender) valueExpires() bool {
 	cfg := &c.bucket.Info.Config
 	return cfg.MaxAge > 0 && (!cfg.AllowMsgTTL || cfg.MaxMsgsPerSubject > 1)

@@ -64,7 +64,7 @@ func (l *Lock) renewed() time.Time {
 	return l.mu.renewed
 }
 
-// Release stops the renewals and frees the lock. If it fails, the lock expires.
+// Release stops the renewals and frees the lock. If Release fails, the lock is freed when its TTL expires.
 func (l *Lock) Release() error {
 	l.stop()
 	<-l.stopped

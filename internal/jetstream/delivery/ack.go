@@ -5,10 +5,10 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// onAck handles an acknowledgement. If the client asked for a reply, it is sent only once the message can no longer be
-// redelivered. For a replicated consumer, that is when the acknowledgement is committed to the Raft log. An
-// acknowledgement of a delivery that a former leader made may be unknown here. It gets no reply, and the message is
-// redelivered.
+// onAck handles an acknowledgement. If the client asked for a reply, the reply is sent only once the message can no
+// longer be redelivered. For a replicated consumer, that is when the acknowledgement is committed to the Raft log. If a
+// former leader delivered the message, this server may not know of the delivery. The acknowledgement then gets no
+// reply, and the message is redelivered.
 func (c *Consumer) onAck(m *broker.Msg) {
 	defer c.contain()
 	a, ok := consumer.ParseAck(m.Subject, m.Data)

@@ -87,7 +87,7 @@ func (s *Set) adviseAction(name, token, action string) {
 	s.publishAdvisory(nil, token, "consumer_action", &consumerAdvisory{Consumer: name, Action: action})
 }
 
-// adviseCreated reports a new consumer, and its pause if it starts with one.
+// adviseCreated publishes the advisory for a new consumer, and also a pause advisory if the consumer starts paused.
 func (s *Set) adviseCreated(cfg *api.ConsumerConfig) {
 	s.adviseAction(cfg.Name, "CREATED", "create")
 	if until := cfg.PauseUntil; until != nil && api.Nanos(*until) > s.sched.clock.now() {

@@ -204,8 +204,8 @@ func (c *Consumer) subscribe() {
 	own := c.set.group.Name() + "." + c.name
 	var subs []*broker.Sub
 	var unwatch func()
-	// A push consumer subscribes to pull requests only in order to reject them. KV watchers do not, because a
-	// subscription for each of many watchers would cost too much.
+	// Pull consumers subscribe to pull requests. So do most push consumers, in order to reject such requests. KV
+	// watchers do not, because there can be very many of them and each subscription has a cost.
 	if cfg.DeliverSubject == "" || cfg.AckPolicy != api.AckNone || c.replicated {
 		subs = append(subs, a.SubscribeWide(nextPrefix+own, "", c.onNext))
 	}

@@ -41,8 +41,8 @@ func (c *Consumer) Info() *api.ConsumerInfo {
 	return i
 }
 
-// Pause suspends delivery until a time, or resumes it if that is nil, and publishes an advisory. For a replicated
-// consumer the caller commits the change first.
+// Pause suspends delivery until the given time, or resumes delivery if the time is nil. It also publishes an advisory.
+// For a replicated consumer, the caller must first commit the change to the Raft log.
 func (c *Consumer) Pause(until *time.Time) {
 	c.locked(func() { c.machine.Pause(until) })
 	c.wake()

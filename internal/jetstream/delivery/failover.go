@@ -156,8 +156,8 @@ func (f *failover) close() {
 	f.group.Wait()
 }
 
-// FailsOver reports whether a configuration is that of an ordered consumer, whose client resumes by itself when it
-// sees a gap.
+// FailsOver reports whether a consumer with this configuration is recreated on another server when its server fails.
+// Only ordered consumers are, because their clients recover by themselves from a gap in the sequences.
 func FailsOver(cfg *api.ConsumerConfig) bool {
 	if cfg.AckPolicy != api.AckNone || cfg.Durable != "" {
 		return false

@@ -35,7 +35,7 @@ type Options struct {
 	Consumers  int          // per stream, if neither it nor its account has a limit; 0 or less: unlimited
 	WallClock  func() int64 // in Unix nanoseconds; nil: the host's clock
 
-	// ChangeLogBytes bounds the memory of all change logs; 0: changelog.DefaultBytes.
+	// ChangeLogBytes bounds the total memory of all change logs. Zero selects changelog.DefaultBytes.
 	ChangeLogBytes int64
 
 	// CheckLevel refuses a request that requires a higher API level than the cluster has.

@@ -69,8 +69,8 @@ func transactionOf(m *storage.Message) (t transaction, commits bool) {
 // messages had a sequence gap, so transactions are buffered until the mirror has caught up.
 func (a *assembler) reset(after uint64) { *a = assembler{emit: a.emit, last: after, gap: after > 0} }
 
-// add buffers the origin's next message. It returns true if the mirror turns out to have caught up before m. That
-// happens when the previous message was the origin's newest, and m shows that its transaction had ended.
+// add buffers the origin's next message, m. It returns true if m reveals that the mirror had caught up just before m.
+// That is the case if the previous message was then the origin's newest, and m is not part of the same transaction.
 func (a *assembler) add(m *storage.Message, now time.Time) (wasCurrent bool) {
 	t, commits := transactionOf(m)
 	member, follows := t != transaction{}, m.Seq == a.last+1

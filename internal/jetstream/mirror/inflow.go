@@ -70,11 +70,11 @@ func isFlow(subj string) bool {
 	return strings.HasPrefix(subj, flowPrefix) && subject.ValidLiteral(subj)
 }
 
-// begin resets the buffer for a consumer that starts after the given sequence.
+// begin resets the buffer for a new consumer, which delivers the messages that follow the given sequence.
 func (f *inflow) begin(after uint64, named bool) { *f = inflow{named: named, base: after, end: after} }
 
-// starts records the start position from the reply to the consumer create request: the consumer delivers the messages
-// that follow sequence after. named is set if the consumer is durable.
+// starts records where the origin's consumer starts, as given in the reply to its create request. The consumer delivers
+// the messages that follow the given sequence. The named parameter is true for a durable consumer.
 func (f *inflow) starts(after uint64, named bool) {
 	f.named = named
 	if f.count == 0 && after > f.end {

@@ -229,8 +229,8 @@ func (p *pruner) list(target *stream.Stream, origin, limit uint64) (stale []stal
 	}
 }
 
-// open returns a reader that lists the origin stream's sequences. group returns the origin's current id, which changes
-// if the stream is deleted and created again.
+// open returns a reader that lists the origin stream's sequences. The returned group function gives the origin's
+// current id, which changes if the stream is deleted and created again.
 func (p *pruner) open(origin uint64) (from originReader, group func() uint64, closeOrigin func(), err error) {
 	c := p.c
 	if !c.source.Here() {
@@ -251,7 +251,8 @@ func (p *pruner) open(origin uint64) (from originReader, group func() uint64, cl
 	return from, func() uint64 { return cs.Assignment().Group }, func() {}, nil
 }
 
-// appendStale appends the keys whose newest revision is in [from, through] and is not among the origin's messages.
+// appendStale appends to stale the mirror's keys whose newest revision is missing from the origin's messages. It
+// considers only revisions in the range [from, through].
 func appendStale(stale []staleKey, target *stream.Stream, origin []storage.Message, from, through uint64) ([]staleKey, error) {
 	for from <= through && len(stale) < pruneKeysMax {
 		err := target.View(func(r storage.Reader) {

@@ -274,7 +274,8 @@ type consumerAnswer struct {
 	Pending   uint64           `json:"num_pending"`
 }
 
-// begin creates a consumer, or resets the one that the configuration names.
+// begin creates a consumer on the origin stream. If the mirror or source is configured to use an existing consumer, it
+// resets that one instead.
 func (o *pushedOrigin) begin(from uint64, at *time.Time) error {
 	var subj string
 	var body []byte

@@ -17,7 +17,7 @@ const (
 	prefetchMax = 16 * cacheLine
 	// prefetchLanes is the number of lookups that descend a tree together, so that their cache misses overlap.
 	prefetchLanes = storage.PrefetchMax
-	// prefetchFrom is the number of subjects below which the whole index fits in the CPU cache.
+	// prefetchFrom is the number of subjects at which prefetching starts. A smaller index fits in the CPU cache anyway.
 	prefetchFrom = 8192
 )
 

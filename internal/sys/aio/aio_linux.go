@@ -135,8 +135,9 @@ func (c *context) sync(fd uintptr, dataOnly bool) error {
 	return c.result
 }
 
-// advance starts the fsync on its first call, and checks for completion each time the kernel signals. It must be called
-// from within the Go poller's wait, because that wait discards signals that arrived before it began.
+// advance starts the fsync on its first call. Later calls, one per notification from the kernel, check for completion.
+// It must run as the Go poller's read callback, because the poller discards notifications that arrive before it starts
+// to wait.
 func (c *context) advance(uintptr) (done bool) {
 	if c.inflight {
 		done, c.result = c.poll()

@@ -30,8 +30,8 @@ func (r *Receiver) Prepare(fd uintptr) {
 	r.told = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, tcpInq, 1) == nil
 }
 
-// Receive reads once without blocking. It returns 0 and no error if no data is available. more is false only if the
-// socket is now empty. A connection reset is reported by the next read or write.
+// Receive reads once without blocking. It returns 0 and no error if no data is available. The more result is false only
+// if the socket is now empty. A connection reset is reported by the next read or write.
 func (r *Receiver) Receive(fd uintptr, p []byte) (n int, more bool, err error) {
 	r.part.Base = unsafe.SliceData(p)
 	r.part.SetLen(len(p))
