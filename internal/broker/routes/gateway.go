@@ -42,9 +42,10 @@ type service struct {
 
 // gateway serves the relays of a cluster.
 type gateway struct {
-	broker  *broker.Broker
-	cluster *cluster.Cluster
-	senders senderCache
+	broker   *broker.Broker
+	cluster  *cluster.Cluster
+	senders  senderCache
+	resender resender
 
 	// mu is held while announcements are queued, so that they arrive in order.
 	mu       sync.Mutex
@@ -122,7 +123,13 @@ func (g *gateway) sendAll(server uint64) {
 }
 
 func (g *gateway) send(server uint64, build func([]byte) []byte) bool {
-	return g.cluster.SendPeer(server, peer.LaneRequests, peer.KindServices, build) == nil
+	return g.resender.sent(server, g.cluster.SendPeer(server, peer.LaneRequests, peer.KindServices, build), func() {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		if synced, connected := g.relays[server]; connected && !synced {
+			g.sendAll(server)
+		}
+	})
 }
 
 // deliver handles a message from a server without JetStream, and passes it to the matching streams or API handlers. See

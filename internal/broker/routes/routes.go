@@ -8,6 +8,7 @@ package routes
 
 import (
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"slices"
 	"sync"
@@ -22,16 +23,28 @@ import (
 
 // Routes connects one broker to the other servers of its cluster.
 type Routes struct {
-	broker  *broker.Broker
-	cluster *cluster.Cluster
-	gateway *gateway // nil on a server without JetStream
-	dropped atomic.Uint64
+	broker   *broker.Broker
+	cluster  servers
+	gateway  *gateway // nil on a server without JetStream
+	dropped  atomic.Uint64
+	resender resender
 
 	// mu is held while announcements are queued, so that peers receive them in order.
 	mu              sync.Mutex
 	local           map[interest]bool // the subscriptions of this server's clients
 	far             map[uint64]*far
 	clients, leaves addresses
+}
+
+// servers is the part of cluster.Cluster that connects this server to the others.
+type servers interface {
+	Handle(kind peer.Kind, f func(from uint64, payload []byte) error)
+	WatchPeers(f func(server uint64, name string, up bool))
+	Tell(name string, value any)
+	Told(server uint64, name string) json.RawMessage
+	PeerName(server uint64) string
+	Reachable(server uint64) bool
+	SendPeer(server uint64, lane peer.Lane, kind peer.Kind, build func([]byte) []byte) error
 }
 
 // interest describes a subscription that is announced to other servers. cluster is empty for a client's subscription.
@@ -126,18 +139,17 @@ func (r *Routes) advertise(a *addresses, urls []string, heard func([]string)) {
 	r.mu.Lock()
 	a.own, a.heard = urls, heard
 	for _, f := range r.far { // order: each server is notified independently
-		r.sendURLs(a, f.server)
+		r.sendURLs(a, f)
 	}
 	r.mu.Unlock()
 	r.tellURLs(a)
 }
 
-func (r *Routes) sendURLs(a *addresses, server uint64) {
-	if a.kind == peer.KindLeafURLs && !r.supportsLeaves(server) {
+func (r *Routes) sendURLs(a *addresses, f *far) {
+	if a.kind == peer.KindLeafURLs && !r.supportsLeaves(f.server) {
 		return
 	}
-	// A failed send is ignored, because the peer requests the URLs when it is reachable again.
-	r.send(server, a.kind, func(b []byte) []byte { return appendStrings(b, a.own...) })
+	r.announce(f, a.kind, func(b []byte) []byte { return appendStrings(b, a.own...) })
 }
 
 func (r *Routes) learnURLs(a *addresses, from uint64, payload []byte) error {
@@ -185,27 +197,31 @@ func (r *Routes) changed(i interest, on bool) {
 		if !f.synced || i.cluster != "" && !r.supportsLeaves(f.server) {
 			continue
 		}
-		// If the send fails, the peer has missed this update, so try to send it all subscriptions instead. If that fails
-		// too, the peer gets no more updates until it requests all subscriptions, which it does when it reconnects.
-		if !r.send(f.server, peer.KindInterest, func(b []byte) []byte { return appendInterest(b, i, on) }) {
-			f.synced = false
-			r.tellAllLocked(f)
-		}
+		f.synced = r.announce(f, peer.KindInterest, func(b []byte) []byte { return appendInterest(b, i, on) })
 	}
+}
+
+// announce sends a frame that the peer must not miss. If the send queue is full, the peer is sent everything later.
+func (r *Routes) announce(f *far, kind peer.Kind, build func([]byte) []byte) bool {
+	return r.resender.sent(f.server, r.cluster.SendPeer(f.server, peer.LaneRequests, kind, build), func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if f := r.far[f.server]; f != nil {
+			r.announceAllLocked(f)
+		}
+	})
 }
 
 // sendInterest sends this server's full interest to a peer.
 func (r *Routes) sendInterest(server uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.tellAllLocked(r.farLocked(server))
-	r.sendURLs(&r.clients, server)
-	r.sendURLs(&r.leaves, server)
+	r.announceAllLocked(r.farLocked(server))
 }
 
-func (r *Routes) tellAllLocked(f *far) {
+func (r *Routes) announceAllLocked(f *far) {
 	leaves := r.supportsLeaves(f.server)
-	f.synced = r.send(f.server, peer.KindInterest, func(b []byte) []byte {
+	f.synced = r.announce(f, peer.KindInterest, func(b []byte) []byte {
 		b = append(b, opReset)
 		for i := range r.local { // order: a set
 			if i.cluster == "" || leaves {
@@ -214,6 +230,8 @@ func (r *Routes) tellAllLocked(f *far) {
 		}
 		return b
 	})
+	r.sendURLs(&r.clients, f)
+	r.sendURLs(&r.leaves, f)
 }
 
 func (r *Routes) farLocked(server uint64) *far {

@@ -1,0 +1,42 @@
+package routes
+
+import (
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cluster/peer"
+)
+
+const resendAfter = 100 * time.Millisecond
+
+// resender repeats announcements that did not fit into a peer's send queue. Core messages of any account can fill that
+// queue, and a peer that has missed a subscription would not forward its messages until it reconnects.
+type resender struct {
+	mu      sync.Mutex
+	pending map[uint64]bool // by server
+}
+
+// sent reports whether a send succeeded. If the queue was full, it schedules resend, unless that is already scheduled.
+// An unreachable peer needs no retry, because it is sent everything when it reconnects.
+func (r *resender) sent(server uint64, err error, resend func()) bool {
+	if !errors.Is(err, peer.ErrFull) {
+		return err == nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.pending[server] {
+		return false
+	}
+	if r.pending == nil {
+		r.pending = make(map[uint64]bool)
+	}
+	r.pending[server] = true
+	time.AfterFunc(resendAfter, func() {
+		r.mu.Lock()
+		delete(r.pending, server)
+		r.mu.Unlock()
+		resend()
+	})
+	return false
+}
