@@ -199,7 +199,7 @@ func (s *offlineServers) awaitCluster(ctx context.Context, side *Side, wanted []
 			}
 		}
 		if 2*found <= len(servers) {
-			return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("stream %s had replicas on servers %s, but the --from-dir directories given for those servers do not contain it", stream, strings.Join(servers, ", ")),
+			return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("stream %s was on %s, but the --from-dir directories given for those servers do not contain it", stream, strings.Join(servers, ", ")),
 				Hints: []string{"check that in each --from-dir NAME=DIR, NAME is the server_name that used DIR"}}
 		}
 	}
