@@ -11,8 +11,8 @@ func (a *Account) WatchServices(fn func(subj string, on bool)) (cancel func()) {
 	return a.services.watch(func(i interest, on bool) { fn(i.subject, on) })
 }
 
-// countService updates the subject's count when a stream or JetStream API subscription is added (by is 1) or removed
-// (by is -1). It ignores other subscriptions.
+// countService counts, per subject, the internal subscriptions that serve streams and the JetStream API. It is called
+// with 1 for an added subscription and -1 for a removed one.
 func (a *Account) countService(s *Sub, by int) {
 	if !s.isService() {
 		return

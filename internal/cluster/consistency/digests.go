@@ -58,10 +58,9 @@ type checkReport struct {
 	History     *history `json:"history,omitempty"`
 	ForkAt      uint64   `json:"fork_at,omitempty"` // notice that Member's history differs from the receiver's at this index
 
-	// These fields carry the leader's verdict, which tells the member to stop. Why is the reason. Lost is set if only
-	// this member is faulty.
-	Why    string `json:"why,omitempty"`
-	Lost   bool   `json:"lost,omitempty"`
+	// These fields carry the leader's verdict, which tells the member to stop.
+	Why    string `json:"why,omitempty"`   // the reason, for the operator
+	Lost   bool   `json:"lost,omitempty"`  // only this member is faulty, so its replica counts as lost
 	Forked bool   `json:"apart,omitempty"` // the histories differ
 }
 
