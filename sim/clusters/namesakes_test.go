@@ -55,7 +55,9 @@ func (w *world) guardPlace(h *host, span time.Duration) {
 			}
 			m := p.cluster.Meta()
 			s := m.Server(own.cluster.ServerID())
-			if s != nil && slices.ContainsFunc(m.Servers(), func(o *meta.Server) bool { return o.Name == s.Name && o.Joined > s.Joined }) {
+			// An intruder at another address may take the name of a removed server; intrude checks that case.
+			displaces := func(o *meta.Server) bool { return o.Name == s.Name && o.Route == s.Route && o.Joined > s.Joined }
+			if s != nil && slices.ContainsFunc(m.Servers(), displaces) {
 				w.violated(fmt.Errorf("%s was displaced by a server that ran there before it", h.name))
 			}
 		}
