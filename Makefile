@@ -7,6 +7,8 @@ SERVERS     ?= 1
 FROM        ?= 89e7a00
 UPGRADE_TESTS ?= TestRollingUpgrade$(if $(filter 89e7a00,$(FROM)),|TestHeldUpgrade)
 FUZZTIME    ?= 30s
+# Packages tested at a time: one more than there are processors, because the tests with real servers mostly wait.
+TEST_JOBS   ?= $(shell echo $$(( $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1 )))
 # Chaos tests that take too long for "make test". "make chaos SUITE=all" runs them.
 LONG_TESTS  := ^Test(Chaos(Damage|TwoStatesLost|GarbageTails?|Links|Outsiders|Partition|Rebirth|RollingReplacement|Rest|Scale|ScaleThenKill|SnapshotResume|Workers)|LinearizableMix|IsolatedServersOneOutcome)$$
 # Simulations that take too long for "make test". "make sim SUITE=long" runs them.
@@ -38,7 +40,7 @@ check: build ## A few minutes: the server and the tool without clusters, and the
 
 test: build deps ## Vet, the Go tests with assertions on (without the long chaos tests and simulations), and the Go, JavaScript and C clients.
 	go vet -tags invariants,faults ./...
-	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -tags invariants -timeout 20m -skip '$(LONG_TESTS)|$(LONG_SIMS)' ./...
+	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p $(TEST_JOBS) -tags invariants -timeout 20m -skip '$(LONG_TESTS)|$(LONG_SIMS)' ./...
 
 lint: ## Formatting and static analysis.
 	go run $(GOLANGCI) run
