@@ -105,6 +105,7 @@ func TestClusterAdvisories(t *testing.T) {
 	listener := servers[1].Connect(t, nats.IgnoreDiscoveredServers())
 	events := listen(t, listener, advisories+">")
 	spread(t, listener, servers)
+	events.names(0) // Discard a late advisory for the readiness probe.
 
 	for _, replicas := range []int{1, 3} {
 		b := fmt.Sprint("b", replicas)
@@ -182,11 +183,13 @@ func TestClusterAdvisories(t *testing.T) {
 
 // An audit tells who asked for what, and what the answer was.
 func TestAudit(t *testing.T) {
-	s := process.New(t, `accounts { A { users: [{user: ann, password: x}], jetstream: enabled }, B { users: [{user: bob, password: x}], jetstream: enabled } }
-no_auth_user: bob`)
+	// The readiness probe has its own account, because the advisory for its request can arrive after a test subscribes.
+	s := process.New(t, `accounts { A { users: [{user: ann, password: x}], jetstream: enabled }, B { users: [{user: bob, password: x}], jetstream: enabled }
+  PROBE { users: [{user: probe, password: x}], jetstream: enabled } }
+no_auth_user: probe`)
 	ann := s.Connect(t, nats.UserInfo("ann", "x"), nats.Name("tool"))
 	events := listen(t, ann, advisories+"API")
-	others := listen(t, s.Connect(t), advisories+">")
+	others := listen(t, s.Connect(t, nats.UserInfo("bob", "x")), advisories+">")
 	m, err := ann.Request("$JS.API.STREAM.DELETE.none", nil, wait)
 	must(t, err)
 	eventually(t, "the audit comes", func() bool { events.mu.Lock(); defer events.mu.Unlock(); return len(events.all) == 1 })
