@@ -47,7 +47,8 @@ func (c config) forReplay(last uint64) config {
 // replayWindow is the shortest duplicate window that nats-server accepts.
 const replayWindow = 100 * time.Millisecond
 
-// replay publishes the messages that only cleat has to the old server, and returns the number of sequences stored.
+// replay copies the messages that the old server lacks from cleat to that server. It returns the number of sequences
+// stored.
 //
 // nats-server may wrongly drop a message as a duplicate, because its timer for expiring message ids can run late. No
 // later message is stored in that case, so replay resumes from the dropped message.

@@ -40,8 +40,8 @@ func (c *Checker) sendHistory(g *Member) {
 	c.send(g.Leader(), &mine)
 }
 
-// readHistory returns a checksum for each recent log entry up to index last, which must be applied. If an entry is
-// unreadable, the result covers only the entries after it.
+// readHistory returns a checksum for each recent log entry up to index last. The replica must already have applied
+// that index. If an entry is unreadable, the result covers only the entries after it.
 func readHistory(log *wal.Log, id wal.GroupID, last uint64) *history {
 	st, _ := log.State(id)
 	h := &history{First: max(st.First, last-min(last, historyEntries-1))}

@@ -70,7 +70,7 @@ const (
 const identityBits = 48
 
 // group returns the id by which the destination stream identifies the origin stream. recorded is the id that the
-// destination has stored, or 0. If the origin was deleted and created again since, group returns a higher id.
+// destination has stored, or 0. If the origin has since been deleted and recreated, the result is a higher id.
 func (o *pushedOrigin) group(recorded uint64) uint64 {
 	const identity = 1<<identityBits - 1
 	o.recorded = recorded
