@@ -141,7 +141,8 @@ func (s *Stream) ReadNewest(filter string, done func(error)) {
 }
 
 // ReadKey is like ReadNewest, but does not remove expired messages first. The caller checks the message that it reads
-// with Expired, and calls ExpireKey if the message has expired.
+// with Expired, and calls ExpireKey if the message has expired. Unless the filter is empty, done must only hand the read
+// to a worker; see replica.Replica.ReadKey.
 func (s *Stream) ReadKey(filter string, done func(error)) {
 	r := s.rep.Load()
 	if r == nil || r.LogOnly() {

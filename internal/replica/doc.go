@@ -12,7 +12,8 @@
 //	  -> apply what is committed, answer waiters
 //
 // Only the acknowledgements and votes that waited for a sync are sent outside a turn, by the log's
-// goroutine: see writes.go.
+// goroutine: see writes.go. While the shard is idle, a turn that only confirms reads may run on the
+// goroutine that brought its event: see inline.go.
 //
 // What the package promises: a waiter hears a result only after its command was committed and
 // applied here; a definite error only if the command was not and never will be executed; and

@@ -26,7 +26,7 @@ const (
 type event struct {
 	kind    eventKind
 	r       *Replica
-	read    func(error)
+	read    pendingRead
 	message *pb.Message
 	write   uint64        // sequence number of the log write
 	took    time.Duration // from its submission until it was durable; 0 if it was not timed
@@ -107,6 +107,13 @@ func (in *inbox) close() []event {
 	in.closed = true
 	in.Unlock()
 	return in.take(nil)
+}
+
+// idle reports whether the inbox is open and holds no event for which the shard's goroutine has been woken.
+func (in *inbox) idle() bool {
+	in.Lock()
+	defer in.Unlock()
+	return !in.due && !in.closed
 }
 
 func (in *inbox) isClosed() bool {

@@ -56,12 +56,16 @@ type leaseHolder struct {
 // ReadKey is ReadIndex for a read of one key, in the form that LeaseScope.Affects reports. The empty key stands for the
 // whole state. With a read lease, it calls done immediately unless an unapplied entry affects the key. Any goroutine
 // may call it.
+//
+// If a key is given, done may run on the goroutine of a peer connection, so it must only hand the read to a worker.
 func (h *leaseHolder) ReadKey(key string, done func(error)) {
 	if h.r.localReads.Load() || h.covers(key) {
 		done(nil)
 		return
 	}
-	h.r.shard.push(event{kind: evRead, r: h.r, read: done})
+	if read := (pendingRead{done: done, brief: key != ""}); !h.r.shard.readInline(h.r, read) {
+		h.r.shard.push(event{kind: evRead, r: h.r, read: read})
+	}
 }
 
 // covers reports whether the lease proves that the state machine has every committed write to a key.

@@ -27,12 +27,23 @@ type readQueue struct {
 	pipeline pipeline
 }
 
+// pendingRead is a read that waits for its confirmation.
+type pendingRead struct {
+	done  func(error)
+	brief bool // done only hands the read on, so it may run in an inline turn
+}
+
 type readBatch struct {
 	done     []func(error)
+	lengthy  bool          // not all of done are brief
 	first    uint64        // id of the first request sent for it
 	started  time.Duration // when that was, by the shard's clock
 	index    uint64
 	bornTick uint64
+}
+
+func (b *readBatch) add(read pendingRead) {
+	b.done, b.lengthy = append(b.done, read.done), b.lengthy || !read.brief
 }
 
 func (b *readBatch) finish(err error) {
@@ -51,28 +62,35 @@ func (q *readQueue) failAll(err error) {
 }
 
 // addRead puts a read into the queue.
-func (q *readQueue) addRead(done func(error)) {
+func (q *readQueue) addRead(read pendingRead) {
 	if q.r.failed != nil {
-		done(ErrStopped)
+		read.done(ErrStopped)
 		return
 	}
 	if q.r.cfg.LogOnly || removed(q.r.conf, q.r.cfg.ID) {
-		done(ErrUnavailable)
+		read.done(ErrUnavailable)
 		return
 	}
 	if index, ok := q.r.leaseHolder.noteUncovered(); ok {
-		q.known = append(q.known, &readBatch{done: []func(error){done}, index: index, bornTick: q.r.ticks})
+		b := &readBatch{index: index, bornTick: q.r.ticks}
+		b.add(read)
+		q.known = append(q.known, b)
 		return
 	}
 	if planted.ReadJoinsAsked.On() && len(q.asked) > 0 {
-		b := q.asked[len(q.asked)-1]
-		b.done = append(b.done, done)
+		q.asked[len(q.asked)-1].add(read)
 		return
 	}
 	if len(q.waiting) == 0 {
 		q.waiting = append(q.waiting, &readBatch{bornTick: q.r.ticks})
 	}
-	q.waiting[0].done = append(q.waiting[0].done, done)
+	q.waiting[0].add(read)
+}
+
+// allBrief reports whether every read that a confirmation could release is brief.
+func (q *readQueue) allBrief() bool {
+	lengthy := func(b *readBatch) bool { return b.lengthy }
+	return !slices.ContainsFunc(q.asked, lengthy) && !slices.ContainsFunc(q.known, lengthy)
 }
 
 // askReads starts the next round if the pipeline admits it. A group of one must have applied an

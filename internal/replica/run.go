@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"runtime"
+	"sync/atomic"
 	"time"
 )
 
@@ -16,8 +17,8 @@ const missedTicksMax = 3
 // lateAfter is how long the news of a commit waits for entries to travel with.
 const lateAfter = time.Millisecond
 
-// Run drives the shard until ctx is done, then closes its replicas. It is the only goroutine that
-// changes them.
+// Run drives the shard until ctx is done, then closes its replicas. Only its goroutine writes their logs and
+// applies commands.
 func (s *Shard) Run(ctx context.Context) {
 	ticker := time.NewTicker(TickInterval)
 	defer ticker.Stop()
@@ -30,12 +31,13 @@ func (s *Shard) Run(ctx context.Context) {
 	began := time.Now()
 	s.clock = func() time.Duration { return time.Since(began) }
 	last := began
-	armed := true
-	for {
-		if s.Late() && !armed {
+	var armed atomic.Bool
+	s.AllowInline(func() {
+		if !armed.Swap(true) {
 			late.Reset(lateAfter)
-			armed = true
 		}
+	})
+	for {
 		tick := false
 		select {
 		case <-ctx.Done():
@@ -43,7 +45,7 @@ func (s *Shard) Run(ctx context.Context) {
 		case <-ticker.C:
 			tick = true
 		case <-late.C:
-			armed = false
+			armed.Store(false)
 			s.SendLate()
 			continue
 		case <-s.inbox.wake:

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -35,7 +36,8 @@ type Env interface {
 	Install(r *Replica, token []byte, done func(error))
 }
 
-// Shard owns a set of replicas and drives them from one goroutine.
+// Shard owns a set of replicas and drives them from one goroutine. While that is idle, other goroutines may take its
+// place to confirm a read; see inline.go.
 type Shard struct {
 	env    Env
 	log    *wal.Log
@@ -43,8 +45,10 @@ type Shard struct {
 
 	inbox inbox
 
-	// The rest belongs to the owner.
+	// turn is held during a turn. The goroutine that holds it is the owner, and the rest belongs to it.
+	turn         sync.Mutex
 	yield        func() // lets the writer of the log begin; may be nil
+	scheduleLate func() // see AllowInline
 	replicas     map[wal.GroupID]*Replica
 	order        []*Replica    // of replicas, by opening
 	ticks        atomic.Uint64 // written by the owner alone
@@ -57,7 +61,7 @@ type Shard struct {
 	spareDirty   []*Replica
 	out          turnOutput
 	failed       error
-	crowdedUntil uint64 // tick
+	crowdedUntil atomic.Uint64 // tick; Run also reads it between turns
 	writes       writes
 	bulk         bulkWindow
 	clock        func() time.Duration // times rounds and fsyncs, also on the log's goroutine; stands still without Run
@@ -89,7 +93,7 @@ func (s *Shard) push(ev event) {
 	}
 	switch ev.kind {
 	case evRead:
-		ev.read(ErrStopped)
+		ev.read.done(ErrStopped)
 	case evCall:
 		<-s.ended // The owner is gone for good: nothing runs beside the call.
 		ev.call()
@@ -105,9 +109,21 @@ type Incoming struct {
 	Message *pb.Message
 }
 
-// ReceiveAll queues Raft messages that came together, so that one turn handles them all and what they are answered
-// leaves together, too. Any goroutine.
-func (s *Shard) ReceiveAll(all []Incoming) { s.inbox.receive(all) }
+// ReceiveAll passes on Raft messages that arrived together, so that one turn handles them all and the responses leave
+// together too. It may run that turn itself, including the callbacks of reads, so the caller must hold no lock.
+func (s *Shard) ReceiveAll(all []Incoming) {
+	if !s.receiveInline(all) {
+		s.inbox.receive(all)
+	}
+}
+
+// AllowInline lets other goroutines confirm reads while the shard is idle. The driver of the shard does not see those
+// turns, so every turn that defers work calls scheduleLate, which must arrange for a call of SendLate.
+func (s *Shard) AllowInline(scheduleLate func()) {
+	s.turn.Lock()
+	defer s.turn.Unlock()
+	s.scheduleLate = scheduleLate
+}
 
 // Call runs f on the owner's goroutine, between turns. Any goroutine.
 func (s *Shard) Call(f func()) { s.push(event{kind: evCall, call: f}) }
@@ -149,12 +165,12 @@ func (s *Shard) Close(r *Replica) {
 // noteRound records how many commands, or reads, share a round.
 func (s *Shard) noteRound(requests int) {
 	if requests > 1 {
-		s.crowdedUntil = s.ticks.Load() + 1
+		s.crowdedUntil.Store(s.ticks.Load() + 1)
 	}
 }
 
 // crowded reports whether requests have come side by side in this tick.
-func (s *Shard) crowded() bool { return s.ticks.Load() < s.crowdedUntil }
+func (s *Shard) crowded() bool { return s.ticks.Load() < s.crowdedUntil.Load() }
 
 // touch makes the turn look at the replica.
 func (s *Shard) touch(r *Replica) {
@@ -167,6 +183,9 @@ func (s *Shard) touch(r *Replica) {
 // Turn does one round: everything that is queued, and a tick if one is due. It does not block on
 // disk or network.
 func (s *Shard) Turn(tick bool) {
+	s.turn.Lock()
+	defer s.turn.Unlock()
+	defer s.noteLate()
 	events := s.inbox.take(s.spare)
 	s.now = s.clock()
 	for i := range events {
@@ -225,13 +244,25 @@ func (s *Shard) late(r *Replica) {
 	}
 }
 
-// Late reports whether SendLate has something to do.
+// Late reports whether SendLate has something to do. Owner only.
 func (s *Shard) Late() bool { return len(s.lates) > 0 }
+
+// noteLate ends a turn by asking for a call of SendLate, if that has something to do.
+func (s *Shard) noteLate() {
+	if s.Late() && s.scheduleLate != nil {
+		s.scheduleLate()
+	}
+}
 
 // SendLate flushes deferred messages: commit updates that had no append to ride on, and appends and heartbeats that have
 // waited long enough. It also schedules a turn for paused rounds. The shard's driver calls it a moment after a turn, and
-// each tick flushes everything. Owner only.
-func (s *Shard) SendLate() { s.sendLate(false) }
+// each tick flushes everything.
+func (s *Shard) SendLate() {
+	s.turn.Lock()
+	defer s.turn.Unlock()
+	s.sendLate(false)
+	s.noteLate()
+}
 
 func (s *Shard) sendLate(all bool) {
 	lates := s.lates
@@ -346,11 +377,13 @@ func (s *Shard) stop(err error) {
 
 // closeAll answers everybody and takes no more events.
 func (s *Shard) closeAll() {
+	s.turn.Lock()
+	defer s.turn.Unlock()
 	events := s.inbox.close()
 	for i := range events {
 		switch ev := &events[i]; ev.kind {
 		case evRead:
-			ev.read(ErrStopped)
+			ev.read.done(ErrStopped)
 		case evCall:
 			ev.call()
 		}

@@ -268,6 +268,9 @@ func (w *world) read(n *node) {
 	}
 	before, life := len(w.acked), n.lives
 	ask := n.rep.ReadIndex
+	if w.inline {
+		ask = func(done func(error)) { n.rep.ReadKey("key", done) }
+	}
 	if w.plant == "reads without asking" {
 		ask = func(done func(error)) { done(nil) }
 	}

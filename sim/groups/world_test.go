@@ -105,6 +105,7 @@ type world struct {
 
 	learners  []uint64
 	pipelined bool // see pipeline_test.go
+	inline    bool // see inline_test.go
 
 	now   int64
 	trace uint64
@@ -228,6 +229,9 @@ func (n *node) openLog() {
 		n.w.failf("node %d: open the log: %v", n.id, err)
 	}
 	n.shard = replica.NewShard(n, n.log, slog.New(slog.DiscardHandler))
+	if n.w.inline {
+		n.shard.AllowInline(func() {}) // Ticks flush the deferred messages.
+	}
 	n.installs = map[string]*ledger{}
 }
 
@@ -387,6 +391,6 @@ func (w *world) deliver(i int, repeat bool) {
 	case p.m == nil:
 		n.shard.Alive(p.from.id)
 	default:
-		n.shard.Receive(n.rep, p.m)
+		n.shard.ReceiveAll([]replica.Incoming{{To: n.rep, Message: p.m}})
 	}
 }
