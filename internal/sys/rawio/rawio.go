@@ -18,6 +18,8 @@ type Conn struct {
 	net.Conn
 	raw syscall.RawConn
 
+	reads uint // that returned data
+
 	// Arguments and results of the raw calls, whose closures are made once.
 	read, write struct {
 		p   []byte
@@ -26,6 +28,11 @@ type Conn struct {
 		fn  func(fd uintptr) bool
 	}
 }
+
+// delayAcksEvery is the number of reads after which a connection asks again for delayed TCP acknowledgements. Linux
+// sends a packet for each small message that arrives on a connection whose data flows in one direction, as it does
+// between servers. With delayed acknowledgements it sends half as many, but it forgets the setting after each pause.
+const delayAcksEvery = 64
 
 // Wrap returns nil if the connection is not a plain socket, or the system does not allow it.
 func Wrap(nc net.Conn) *Conn {
@@ -39,7 +46,11 @@ func Wrap(nc net.Conn) *Conn {
 	}
 	c := &Conn{Conn: nc, raw: raw}
 	c.read.fn = func(fd uintptr) bool {
-		c.read.n, c.read.err = Read(fd, c.read.p)
+		if c.read.n, c.read.err = Read(fd, c.read.p); c.read.n > 0 {
+			if c.reads++; c.reads%delayAcksEvery == 0 {
+				delayAcks(fd)
+			}
+		}
 		return c.read.n > 0 || c.read.err != nil
 	}
 	c.write.fn = func(fd uintptr) bool {

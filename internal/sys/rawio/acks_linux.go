@@ -1,0 +1,9 @@
+package rawio
+
+import "syscall"
+
+// delayAcks makes a TCP socket delay its acknowledgements until its delayed-ACK timer next expires. An error only costs
+// packets.
+func delayAcks(fd uintptr) {
+	_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_QUICKACK, 0)
+}
