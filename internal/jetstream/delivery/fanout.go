@@ -11,7 +11,7 @@ import (
 const (
 	fanOutFrom       = 16                     // the number of watchers woken by one change from which they may be delayed
 	fanOutPerWatcher = 200 * time.Microsecond // between two passes; over ten times the CPU time of a delivery
-	fanOutPauseMax   = 8 * time.Millisecond
+	fanOutPauseMax   = 10 * time.Millisecond
 )
 
 // fanOut limits how often changes are delivered to a stream's watchers, so that each round of socket writes (a pass)
