@@ -102,13 +102,15 @@ func (f *flow) throttleHeartbeat(p *memberFlow, m *pb.Message) bool {
 	return false
 }
 
-// sendLate flushes deferred messages. Unless all is set, it skips appends that may wait longer. It reports whether any
-// message is still deferred.
+// sendLate flushes deferred messages. Unless all is set, it skips appends that may wait longer, and commit updates that
+// the round being gathered will carry. It reports whether any message is still deferred.
 func (f *flow) sendLate(out *turnOutput, all bool) (left bool) {
+	roundExpected := !f.r.inflight.roundInFlight() && f.r.inflight.gathering.expects(f.r.shard.now)
 	for i := range f.members {
 		p := &f.members[i]
 		left = f.flushHeartbeat(p, out, all) || left
-		if p.turns++; len(p.behind) > 0 && p.turns < delayTurns && !all {
+		p.turns++
+		if !all && (len(p.behind) > 0 && p.turns < delayTurns || len(p.behind) == 0 && p.commitUpdate != nil && roundExpected) {
 			left = true
 			continue
 		}

@@ -52,8 +52,11 @@ func (g *gathering) completed(now, sync time.Duration, answered, pending int) {
 
 // waits reports whether the next round is to wait for more commands.
 func (g *gathering) waits(now time.Duration, pending *pendingProposals) bool {
-	return g.want > 0 && now < g.deadline && pending.await(g.want)
+	return g.expects(now) && pending.await(g.want)
 }
+
+// expects reports whether the clients of the last round are still expected to send the commands of the next one.
+func (g *gathering) expects(now time.Duration) bool { return g.want > 0 && now < g.deadline }
 
 // completeRound records the end of the round whose last batch is p, before its waiters are notified.
 func completeRound(r *Replica, p *pack) {

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	pb "go.etcd.io/raft/v3/raftpb"
 )
 
 const cloudSync = 5 * time.Millisecond
@@ -73,5 +75,31 @@ func TestGatheringEndsAtDeadline(t *testing.T) {
 	}
 	if took := g.offer(1, 0, g.put); took > 2*cloudSync+2*lateAfter {
 		t.Errorf("a lone put took %s", took)
+	}
+}
+
+// Each commit update costs every follower a wake-up and a response, so the next round carries it if that is imminent.
+func TestGatheredRoundCarriesTheCommitUpdate(t *testing.T) {
+	g := newTimedTrio(t, 2*timedStep, cloudSync)
+	g.offer(64, 0, g.put)
+	updates := 0
+	g.lose = func(m *pb.Message) bool {
+		if m.GetType() == pb.MsgApp && len(m.GetEntries()) == 0 {
+			updates++
+		}
+		return false
+	}
+	deadline := g.leader.inflight.gathering.deadline
+	for g.now+timedStep < deadline {
+		g.step()
+	}
+	if updates > 0 {
+		t.Fatalf("%d commit updates were sent while a round was expected", updates)
+	}
+	for g.now < deadline+2*lateAfter {
+		g.step()
+	}
+	if g.follower.applied != g.leader.applied {
+		t.Errorf("after the deadline, the follower has applied entry %d of %d", g.follower.applied, g.leader.applied)
 	}
 }

@@ -260,6 +260,7 @@ func (s *Shard) noteLate() {
 func (s *Shard) SendLate() {
 	s.turn.Lock()
 	defer s.turn.Unlock()
+	s.now = s.clock()
 	s.sendLate(false)
 	s.noteLate()
 }

@@ -26,9 +26,16 @@ type outbox struct {
 	plain   *rawio.Conn // the connection, if it can be written without blocking
 
 	frames, bytes int64 // see Traffic
+
+	gathering gathering
+	expire    func() // endGathering, bound once
 }
 
-func newOutbox(bound int) *outbox { return &outbox{bound: bound, wake: make(chan struct{}, 1)} }
+func newOutbox(bound int) *outbox {
+	o := &outbox{bound: bound, wake: make(chan struct{}, 1)}
+	o.expire = o.endGathering
+	return o
+}
 
 // begin makes the outbox take frames for a connection, unless another one has it.
 func (o *outbox) begin(conn net.Conn) bool {
@@ -50,12 +57,44 @@ func (o *outbox) end() {
 	o.epoch++
 	o.open, o.writing, o.plain = false, false, nil
 	o.buf, o.spare, o.rest = nil, nil, nil
+	o.gathering.stop()
+	o.gathering.unanswered = 0
 }
 
 // append queues one frame, if there is room.
 func (o *outbox) append(kind Kind, build func([]byte) []byte) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	return o.appendLocked(kind, build)
+}
+
+// send queues one frame and has the connection's goroutine write it, unless it is a command that may wait for more.
+func (o *outbox) send(kind Kind, build func([]byte) []byte) error {
+	o.mu.Lock()
+	err := o.appendLocked(kind, build)
+	held := err == nil && (kind == KindFenced || kind == KindCommand) && o.gathering.hold(len(o.buf), o.expire)
+	o.mu.Unlock()
+	if !held {
+		o.signal()
+	}
+	return err
+}
+
+// answered records that the peer has sent a burst of outcomes.
+func (o *outbox) answered(outcomes int) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.gathering.answered(outcomes)
+}
+
+func (o *outbox) endGathering() {
+	o.mu.Lock()
+	o.gathering.expired()
+	o.mu.Unlock()
+	o.flush()
+}
+
+func (o *outbox) appendLocked(kind Kind, build func([]byte) []byte) error {
 	if !o.open {
 		return ErrUnreachable
 	}

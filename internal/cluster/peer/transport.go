@@ -195,9 +195,7 @@ func (t *Transport) Send(server uint64, lane Lane, kind Kind, build func([]byte)
 	if o == nil {
 		return ErrUnreachable
 	}
-	err := o.append(kind, build)
-	o.signal()
-	return err
+	return o.send(kind, build)
 }
 
 // Ask is Send for a frame that wants an answer. Each server sends over the connections that it has opened, so one that has just been reached may
@@ -325,6 +323,7 @@ func (t *Transport) serve(raw net.Conn) {
 	c.enlarge()
 	in := t.inboundFrom(from.Server)
 	defer t.handler.TurnEnd()
+	outcomes := 0 // in this turn
 	for t.ctx.Err() == nil {
 		if !c.ready() {
 			conn.SetReadDeadline(time.Now().Add(silenceMax))
@@ -340,6 +339,9 @@ func (t *Transport) serve(raw net.Conn) {
 				return
 			}
 		case kind >= KindFirst:
+			if kind == KindOutcome {
+				outcomes++
+			}
 			in.frames.Add(1)
 			in.bytes.Add(int64(len(payload)))
 			if err := t.handler.Frame(from.Server, kind, payload); err != nil {
@@ -348,8 +350,20 @@ func (t *Transport) serve(raw net.Conn) {
 			}
 		}
 		if !c.ready() {
+			t.noteOutcomes(from.Server, outcomes)
+			outcomes = 0
 			t.handler.TurnEnd()
 		}
+	}
+}
+
+// noteOutcomes tells the outbox of a server's commands how many of them were just answered.
+func (t *Transport) noteOutcomes(server uint64, outcomes int) {
+	if outcomes == 0 {
+		return
+	}
+	if o := t.outbox(server, LaneRequests); o != nil {
+		o.answered(outcomes)
 	}
 }
 
