@@ -97,11 +97,12 @@ func (c leaseCall) forwardable(scope subject.Scope) leaseCall {
 }
 
 func (c leaseCall) renew() {
-	if _, ok := api.ParseLeaseID(c.name()); !ok {
+	ttl, ok := api.ParseLeaseID(c.name())
+	if !ok {
 		c.refuse(errMalformedLease)
 		return
 	}
-	r := renewal{id: c.name(), scope: c.scope(), call: c.call}
+	r := renewal{id: c.name(), ttl: ttl, scope: c.scope(), call: c.call}
 	if h := c.svc.of(c.cs); h != nil && c.via == nil {
 		h.leases.queue.add(h, r)
 	} else {

@@ -2,8 +2,8 @@ package jetstream
 
 import (
 	"encoding/binary"
-	"encoding/json"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -32,7 +32,8 @@ var renewalErrors = []*api.Error{nil, api.ErrUnavailable, api.ErrLeaseNotFound, 
 type renewal struct {
 	id    string
 	scope subject.Scope
-	call  *call // nil if it came in a batch from another server
+	ttl   time.Duration // as the id states it; set only if call is
+	call  *call         // nil if it came in a batch from another server
 
 	err  *api.Error
 	keys int
@@ -43,6 +44,10 @@ const (
 	gatherMax   = 64 * time.Millisecond
 	gatherProbe = 250 * time.Millisecond // interval between two attempts to switch batching on
 	renewalsMax = 1024                   // in one batch
+
+	// Typical sizes, for allocating buffers.
+	renewalBytes = 22  // of a renewal in a request to the leader
+	renewedBytes = 160 // of the reply to a client
 )
 
 // renewalQueue batches the lease renewals for one bucket that arrive at this server. A batch shares one request to the
@@ -110,7 +115,7 @@ func (h *hosted) renew(batch []renewal) {
 		}
 		return
 	}
-	var body []byte
+	body := make([]byte, 0, len(batch)*renewalBytes)
 	for _, r := range batch {
 		body = fields.AppendBytes(fields.AppendBytes(body, r.id), string(r.scope))
 	}
@@ -148,7 +153,7 @@ func (c leaseCall) renewAtLeader(r renewal) {
 
 // renewals serves renewalsRoute.
 func (c leaseCall) renewals() {
-	var batch []renewal
+	batch := make([]renewal, 0, min(len(c.body)/renewalBytes+1, renewalsMax))
 	for d := (fields.Reader{B: c.body}); len(d.B) > 0; {
 		if batch = append(batch, renewal{id: string(d.Bytes()), scope: subject.Scope(d.Bytes())}); d.Bad {
 			c.refuse(api.ErrBadRequest)
@@ -157,7 +162,7 @@ func (c leaseCall) renewals() {
 	}
 	c.atKeeper(func(k *leaseKeeper, _ *stream.Stream) {
 		k.renew(batch, func() {
-			var reply []byte
+			reply := make([]byte, 0, 2*len(batch))
 			for _, r := range batch {
 				reply = binary.AppendUvarint(binary.AppendUvarint(reply, uint64(slices.Index(renewalErrors, r.err))), uint64(r.keys))
 			}
@@ -183,15 +188,17 @@ func decodeRenewed(reply []byte, batch []renewal) bool {
 func answerRenewals(batch []renewal) {
 	var out broker.Batch
 	defer out.Flush()
+	kind := batch[0].call.header().Type
+	replies := make([]byte, 0, len(batch)*renewedBytes)
 	for _, r := range batch {
 		c := r.call
 		if r.err != nil {
 			c.refuse(r.err)
 			continue
 		}
-		ttl, _ := api.ParseLeaseID(r.id)
-		reply := &api.LeaseResponse{Header: c.header(), LeaseInfo: api.LeaseInfo{ID: r.id, TTL: ttl, Remaining: ttl, Keys: r.keys}}
-		b, _ := json.Marshal(reply) // Strings and numbers always encode.
+		start := len(replies)
+		replies = appendRenewed(replies, kind, &r)
+		b := slices.Clip(replies[start:])
 		if c.via != nil {
 			c.respondFar(b)
 			continue
@@ -201,6 +208,17 @@ func answerRenewals(batch []renewal) {
 		}
 		c.audit(b)
 	}
+}
+
+// appendRenewed appends the JSON of the api.LeaseResponse for a successful renewal. It avoids reflection, which would be the
+// largest cost of a renewal in this package. The id is a valid lease id, so it needs no escaping.
+func appendRenewed(b []byte, kind string, r *renewal) []byte {
+	b = append(append(b, `{"type":"`...), kind...)
+	b = append(append(b, `","id":"`...), r.id...)
+	b = strconv.AppendInt(append(b, `","ttl":`...), int64(r.ttl), 10)
+	b = strconv.AppendInt(append(b, `,"remaining":`...), int64(r.ttl), 10)
+	b = strconv.AppendInt(append(b, `,"keys":`...), int64(r.keys), 10)
+	return append(b, '}')
 }
 
 // renew restarts the TTLs of a batch of leases and records each outcome. It calls done once the renewals are safe:

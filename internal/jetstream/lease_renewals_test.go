@@ -1,0 +1,20 @@
+package jetstream
+
+import (
+	"encoding/json"
+	"testing"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+)
+
+func TestRenewalReplyMatchesItsType(t *testing.T) {
+	header := api.ReplyHeader("lease_response")
+	for keys, ttl := range []time.Duration{time.Second, time.Minute, api.LeaseTTLMax} {
+		r := renewal{id: api.LeaseID(0xc0ffee, ttl), ttl: ttl, keys: keys}
+		want, err := json.Marshal(&api.LeaseResponse{Header: header, LeaseInfo: api.LeaseInfo{ID: r.id, TTL: ttl, Remaining: ttl, Keys: keys}})
+		if got := appendRenewed(nil, header.Type, &r); err != nil || string(got) != string(want) {
+			t.Errorf("got %s, want %s, error %v", got, want, err)
+		}
+	}
+}
