@@ -76,8 +76,10 @@ func measure(name string) (err error) {
 	if err := load(s); err != nil {
 		return err
 	}
-	var cost [2]time.Duration
-	for i, values := range []bool{false, true} {
+	loading := process.CPU(s.pid()) / time.Duration(*keys)
+	// The first pass only warms the server's caches, so that neither measurement depends on the order of the two.
+	var cost [3]time.Duration
+	for i, values := range []bool{true, false, true} {
 		random, before := rand.New(rand.NewPCG(2, uint64(i))), process.CPU(s.pid())
 		for range *pages {
 			if n, err := s.page(random.IntN(*keys-*pageKeys), values); err != nil || n != *pageKeys {
@@ -86,7 +88,9 @@ func measure(name string) (err error) {
 		}
 		cost[i] = (process.CPU(s.pid()) - before) / time.Duration(*pages)
 	}
-	fmt.Printf("%-8s keys only %5d µs, with values %5d µs\n", name, cost[0].Microseconds(), cost[1].Microseconds())
+	_, memory := process.RSS(s.pid())
+	fmt.Printf("%-8s keys only %5d µs, with values %5d µs; loading %s per key, peak memory %d MiB\n",
+		name, cost[1].Microseconds(), cost[2].Microseconds(), loading, memory>>20)
 	return nil
 }
 
