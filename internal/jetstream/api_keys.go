@@ -104,7 +104,7 @@ func (c keysCall) page() {
 	c.scan(func(m *stream.Stream) (any, error) {
 		limit, room := cmp.Or(req.Limit, api.RangeLimitDefault), cmp.Or(req.MaxBytes, api.RangeBytesDefault)
 		resp := &api.RangeResponse{Header: c.header(), Keys: make([]api.RangeKey, 0, min(limit, api.RangeLimitDefault))}
-		q := stream.KeyRange{Filter: c.filter, After: c.prefix + req.After, Values: req.Values, ExaminedMax: keysExaminedMax}
+		q := stream.KeyRange{Filter: c.filter, After: c.prefix + req.After, Values: req.Values, Expected: limit + 1, ExaminedMax: keysExaminedMax}
 		last, next, err := m.Range(q, func(msg *storage.Message) bool {
 			key := api.RangeKey{Key: msg.Subject[len(c.prefix):], Revision: msg.Seq, Created: time.Unix(0, msg.Time).UTC()}
 			if req.Values {
@@ -177,7 +177,7 @@ func (c keysCall) checkRemove(req *api.DeleteKeysRequest) *api.Error {
 func (c keysCall) count(req *api.DeleteKeysRequest) {
 	c.scan(func(m *stream.Stream) (any, error) {
 		resp := &api.DeleteKeysResponse{Header: c.header()}
-		q := stream.KeyRange{Filter: c.filter, After: c.prefix + req.After, ExaminedMax: keysExaminedMax}
+		q := stream.KeyRange{Filter: c.filter, After: c.prefix + req.After, Expected: keysExaminedMax, ExaminedMax: keysExaminedMax}
 		last, next, err := m.Range(q, func(msg *storage.Message) bool {
 			if req.Revision == 0 || msg.Seq <= req.Revision {
 				resp.Keys++

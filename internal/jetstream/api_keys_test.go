@@ -67,11 +67,43 @@ func TestKeyRequestsMatchAModel(t *testing.T) {
 							t.Fatalf("%s step %d: %+v gives %+v", engine, step, req, page)
 						}
 					}
+					names := askKeys[api.RangeResponse](s, api.RangeSubject, filter, api.RangeRequest{After: req.After, Limit: len(page.Keys)})
+					same := func(a, b api.RangeKey) bool {
+						return a.Key == b.Key && a.Revision == b.Revision && a.Created.Equal(b.Created)
+					}
+					if !slices.EqualFunc(names.Keys, page.Keys, same) {
+						t.Fatalf("%s step %d: %+v gives %+v, but without values %+v", engine, step, req, page, names)
+					}
 					req.After = page.Next
 				}
 				if want := slices.DeleteFunc(matching, func(k string) bool { return k <= key }); !slices.Equal(got, want) {
 					t.Fatalf("%s step %d: %s after %s gives %v, want %v", engine, step, filter, key, got, want)
 				}
+			}
+		}
+	}
+}
+
+// A watcher of few keys among many gets its initial values from batch loads on this engine.
+func TestSparseWatcherOnRocksDB(t *testing.T) {
+	s := startServer(t, nil)
+	s.create(keyBucket("b", `"metadata":{"cleat.storage":"rocksdb"},`))
+	const keys, every = 1500, 10
+	for i := range keys {
+		s.request(fmt.Sprintf("$KV.b.%d.%d", i%every, i), "", fmt.Sprint(i))
+	}
+	for _, headersOnly := range []bool{false, true} {
+		name := fmt.Sprint(headersOnly)
+		messages, _ := s.listen(name)
+		s.consumer(name, fmt.Sprintf(`{"deliver_policy":"last_per_subject","filter_subject":"$KV.b.0.*","deliver_subject":%q,"headers_only":%s}`, name, name))
+		for i := 0; i < keys; i += every {
+			m, value := next(t, messages), fmt.Sprint(i)
+			ok := m.data == value
+			if headersOnly {
+				ok = m.data == "" && strings.Contains(m.header, fmt.Sprintf("Nats-Msg-Size: %d\r\n", len(value)))
+			}
+			if !ok || m.subject != "$KV.b.0."+value {
+				t.Fatalf("headers only %v: key %d is %+v", headersOnly, i, m)
 			}
 		}
 	}

@@ -10,9 +10,24 @@ type Scanner interface {
 	Scan(filters []string, from uint64, want int, fn func(m *Message) bool) error
 }
 
+// BatchLoader is a Reader that loads scattered messages faster together than with one Load each.
+type BatchLoader interface {
+	// LoadBatch calls fn with the message of each sequence, until fn returns false. The sequences must be ascending.
+	// Those without a message are skipped. The message is valid until fn returns, and its slices stay valid.
+	LoadBatch(seqs []uint64, fn func(m *Message) bool) error
+}
+
+// KeyLister is a Reader whose subject index can describe most messages well enough for a key listing.
+type KeyLister interface {
+	// ListKeys is like Subjects, but passes the sequence of each subject's newest message. If plainTime is not 0, it is
+	// the time of that message, and the message has no header. Otherwise the caller must load the message to find out.
+	ListKeys(filter, after string, fn func(subject string, seq uint64, plainTime int64) bool)
+}
+
 // HeaderReader is a Frozen that can tell much of its messages without reading them, which is all that a list of keys needs.
 type HeaderReader interface {
-	// HeadersOnly lets Load and Scan leave out the data from now on, where that saves a read. Message.Omitted says how much.
+	// HeadersOnly lets Load, LoadBatch and Scan omit the data from now on, where that saves work. Message.Omitted has
+	// its length.
 	HeadersOnly()
 }
 

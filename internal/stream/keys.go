@@ -2,7 +2,6 @@ package stream
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -101,38 +100,4 @@ func deleteKey(a *apply, name string, header []byte, r *Result) (*api.Error, err
 	r.Purged++
 	r.Republish = append(r.Republish, stored.Republish...)
 	return nil, err
-}
-
-// KeyRange selects the subjects that match Filter and sort after After.
-type KeyRange struct {
-	Filter, After string
-	Values        bool // otherwise the data of a message may be omitted
-	ExaminedMax   int  // bounds the work, including the deleted keys that are skipped
-}
-
-// Range calls take with the newest message of each key that has a value, in byte order, until take returns false. All
-// keys are read from one consistent view. Range returns that view's last sequence, and the subject after which to
-// continue, or "" at the end. take must accept the first message. Any goroutine may call Range.
-func (s *Stream) Range(q KeyRange, take func(*storage.Message) bool) (last uint64, next string, err error) {
-	held := s.Freeze()
-	defer held.Release()
-	if h, ok := held.(storage.HeaderReader); ok && !q.Values {
-		h.HeadersOnly()
-	}
-	var m storage.Message
-	done, examined := q.After, 0
-	held.Subjects([]string{q.Filter}, q.After, func(name string, state storage.SubjectState) bool {
-		if m, err = held.Load(state.Last); err != nil {
-			return false
-		}
-		if examined == q.ExaminedMax || !isMarker(m.Header) && !take(&m) {
-			next = done
-			return false
-		}
-		done = name
-		examined++
-		return true
-	})
-	last, _ = held.Last()
-	return last, next, errors.Join(err, s.Err(), held.Err())
 }

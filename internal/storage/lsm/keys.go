@@ -14,7 +14,7 @@ import (
 //
 //	state 'Z'    |                                        -> state, see encodeState
 //	message 'M'  | seq 8, big endian                      -> time 8 | expires 8 | subject uv ... | header uv (0: nil, else length+1) ... | data ...
-//	subject 'S'  | subject                                -> first uv | last uv | msgs uv
+//	subject 'S'  | subject                                -> first uv | last uv | msgs uv | optional: time 8, see subjectRecord
 //	history 'H'  | length of subject 4, big endian | subject | seq 8, big endian   -> nothing; for subjects of more than two messages
 //	expiry 'E'   | expires 8, big endian | seq 8, big endian                       -> nothing
 //	aux 'A'      | key                                    -> value
@@ -106,15 +106,32 @@ func decodeSubject(v []byte) ([]byte, bool) {
 	return s, !d.Bad
 }
 
-func encodeSubjectState(s storage.SubjectState) []byte {
-	b := binary.AppendUvarint(make([]byte, 0, 24), s.First)
-	b = binary.AppendUvarint(b, s.Last)
-	return binary.AppendUvarint(b, s.Msgs)
+// subjectRecord is the value of a subject's key.
+type subjectRecord struct {
+	storage.SubjectState
+
+	// plainTime is the time of the newest message if that has no header, so that a key listing need not load it. It is
+	// 0 otherwise, and may be 0 in any case. Older releases ignore the field and drop it whenever they change the
+	// subject, so it is never stale.
+	plainTime int64
 }
 
-func decodeSubjectState(v []byte) (s storage.SubjectState, ok bool) {
+func encodeSubjectRecord(s subjectRecord) []byte {
+	b := binary.AppendUvarint(make([]byte, 0, 32), s.First)
+	b = binary.AppendUvarint(b, s.Last)
+	b = binary.AppendUvarint(b, s.Msgs)
+	if s.plainTime != 0 {
+		b = binary.LittleEndian.AppendUint64(b, uint64(s.plainTime))
+	}
+	return b
+}
+
+func decodeSubjectRecord(v []byte) (s subjectRecord, ok bool) {
 	d := fields.Reader{B: v}
 	s.First, s.Last, s.Msgs = d.Uvarint(), d.Uvarint(), d.Uvarint()
+	if len(d.B) > 0 {
+		s.plainTime = int64(d.Uint64())
+	}
 	return s, !d.Bad && s.Msgs > 0
 }
 

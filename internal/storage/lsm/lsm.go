@@ -34,7 +34,8 @@ type Engine struct {
 	name    string
 	onClose func()
 
-	snapshot *pebble.Snapshot // what all reads see, if not the newest state: see frozen
+	snapshot    *pebble.Snapshot // what all reads see, if not the newest state: see frozen
+	headersOnly bool             // see storage.HeaderReader; set only in a frozen
 
 	current atomic.Pointer[generation]
 	dirty   atomic.Int64
@@ -100,7 +101,7 @@ func (e *Engine) read() (*generation, *view) {
 	for {
 		g := e.current.Load()
 		if g.users.retain() {
-			v := &view{keyed: g.keyed, db: e.db, r: e.db.DB}
+			v := &view{keyed: g.keyed, db: e.db, r: e.db.DB, headersOnly: e.headersOnly}
 			if e.snapshot != nil {
 				v.r = e.snapshot
 			}
@@ -153,7 +154,7 @@ func (e *Engine) Load(seq uint64) (storage.Message, error) {
 func (e *Engine) Subject(subject string) (storage.SubjectState, bool) {
 	g, v := e.read()
 	s, ok := v.subject(subject)
-	return s, e.end(g, v) == nil && ok
+	return s.SubjectState, e.end(g, v) == nil && ok
 }
 
 // Subjects implements storage.Reader.

@@ -1,8 +1,6 @@
 package lsm
 
 import (
-	"bytes"
-
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/search"
 )
@@ -18,18 +16,14 @@ func (e *Engine) Scan(filters []string, from uint64, _ int, fn func(m *storage.M
 }
 
 func (v *view) scan(filters []string, from uint64, fn func(m *storage.Message) bool) {
+	var m storage.Message
 	matches := search.Matcher(filters)
 	c := &seqCursor{v: v, it: v.over(kindMessage)}
 	for ok := c.Seek(from); ok && v.err == nil; ok = c.Next() {
 		if !matches(c.Subject()) {
 			continue
 		}
-		m, decoded := decodeMessage(c.Seq(), bytes.Clone(c.value()))
-		if !decoded {
-			v.damaged(c.it.Key(), "a message")
-			return
-		}
-		if !fn(&m) {
+		if !v.copyMessage(&m, c.Seq(), c.value()) || !fn(&m) {
 			return
 		}
 	}

@@ -26,7 +26,7 @@ type writing struct {
 	looked struct {
 		known   bool
 		subject string
-		state   storage.SubjectState
+		state   subjectRecord
 		ok      bool
 	}
 
@@ -74,7 +74,7 @@ func (t *writing) Append(m storage.Message) error {
 		t.set(t.expiry(m.Expires, m.Seq), nil)
 		t.st.expiry.add(m.Expires, m.Seq)
 	}
-	t.remember(m.Subject, m.Seq)
+	t.remember(&m)
 	if t.st.Msgs == 0 {
 		t.st.FirstSeq, t.st.FirstTime = m.Seq, m.Time
 	}
@@ -86,8 +86,9 @@ func (t *writing) Append(m storage.Message) error {
 
 // remember adds a sequence to its subject. First and last stand in the subject's state; a history
 // is kept only while there are more.
-func (t *writing) remember(subject string, seq uint64) {
-	s, ok := t.Subject(subject)
+func (t *writing) remember(m *storage.Message) {
+	subject, seq := m.Subject, m.Seq
+	s, ok := t.subject(subject)
 	prefix := t.history(subject)
 	switch {
 	case !ok:
@@ -100,19 +101,25 @@ func (t *writing) remember(subject string, seq uint64) {
 	case s.Msgs > 2:
 		t.set(binary.BigEndian.AppendUint64(prefix, seq), nil)
 	}
-	s.Last = seq
+	s.Last, s.plainTime = seq, 0
+	if m.Header == nil {
+		s.plainTime = m.Time
+	}
 	s.Msgs++
 	t.setSubject(subject, s)
 }
 
 // forget takes a sequence from its subject.
 func (t *writing) forget(subject string, seq uint64) {
-	s, ok := t.Subject(subject)
+	s, ok := t.subject(subject)
 	if !ok {
 		t.fail(&storage.CorruptError{Path: t.db.dir, Detail: fmt.Sprintf("message %d has an unknown subject: %s", seq, subject)})
 		return
 	}
 	prefix := t.history(subject)
+	if seq == s.Last {
+		s.plainTime = 0
+	}
 	s.Msgs--
 	switch {
 	case s.Msgs == 0:
@@ -231,6 +238,11 @@ func (t *writing) release() error { return t.batch.Close() }
 
 // Subject looks up a subject within the change.
 func (t *writing) Subject(subject string) (storage.SubjectState, bool) {
+	s, ok := t.subject(subject)
+	return s.SubjectState, ok
+}
+
+func (t *writing) subject(subject string) (subjectRecord, bool) {
 	if l := &t.looked; l.known && l.subject == subject {
 		return l.state, l.ok
 	}
@@ -243,19 +255,19 @@ func (t *writing) Subject(subject string) (storage.SubjectState, bool) {
 	return s, ok
 }
 
-func (t *writing) look(subject string, s storage.SubjectState, ok bool) {
+func (t *writing) look(subject string, s subjectRecord, ok bool) {
 	l := &t.looked
 	l.known, l.subject, l.state, l.ok = true, subject, s, ok
 }
 
-func (t *writing) setSubject(subject string, s storage.SubjectState) {
-	t.set(t.text(kindSubject, subject), encodeSubjectState(s))
+func (t *writing) setSubject(subject string, s subjectRecord) {
+	t.set(t.text(kindSubject, subject), encodeSubjectRecord(s))
 	t.look(subject, s, true)
 }
 
 func (t *writing) deleteSubject(subject string) {
 	t.delete(t.text(kindSubject, subject))
-	t.look(subject, storage.SubjectState{}, false)
+	t.look(subject, subjectRecord{}, false)
 }
 
 // tx is a change to an engine.

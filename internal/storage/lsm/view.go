@@ -24,6 +24,8 @@ type view struct {
 	iters []*pebble.Iterator
 	point *pebble.Iterator // over all keys, for look-ups
 	err   error
+
+	headersOnly bool // copyMessage omits the data
 }
 
 var _ search.Source = (*view)(nil)
@@ -175,20 +177,21 @@ func (v *view) message(seq uint64) *storage.Message {
 // Subject looks up a subject as of the operation's state.
 func (v *view) Subject(subject string) (storage.SubjectState, bool) {
 	key := v.text(kindSubject, subject)
-	return v.subjectState(key, v.find(key))
+	s, ok := v.subjectRecord(key, v.find(key))
+	return s.SubjectState, ok
 }
 
 // subject is Subject by a get.
-func (v *view) subject(subject string) (storage.SubjectState, bool) {
+func (v *view) subject(subject string) (subjectRecord, bool) {
 	key := v.text(kindSubject, subject)
-	return v.subjectState(key, v.get(key))
+	return v.subjectRecord(key, v.get(key))
 }
 
-func (v *view) subjectState(key, value []byte) (storage.SubjectState, bool) {
+func (v *view) subjectRecord(key, value []byte) (subjectRecord, bool) {
 	if value == nil {
-		return storage.SubjectState{}, false
+		return subjectRecord{}, false
 	}
-	s, ok := decodeSubjectState(value)
+	s, ok := decodeSubjectRecord(value)
 	if !ok {
 		v.damaged(key, "a subject's state")
 	}
@@ -334,11 +337,13 @@ func (c *seqCursor) time() int64 {
 
 // subjectCursor walks the subjects. After an error it is at none.
 type subjectCursor struct {
-	v  *view
-	it *pebble.Iterator // nil after an error
+	v   *view
+	it  *pebble.Iterator // nil after an error
+	key string           // the current subject, once Key has copied it
 }
 
 func (c *subjectCursor) at(ok bool) bool {
+	c.key = ""
 	if !ok {
 		c.v.fail(c.it.Error())
 	}
@@ -349,13 +354,21 @@ func (c *subjectCursor) Seek(key string) bool {
 	return c.it != nil && c.at(c.it.SeekGE(c.v.text(kindSubject, key)))
 }
 
-func (c *subjectCursor) Next() bool  { return c.at(c.it.Next()) }
-func (c *subjectCursor) Key() string { return string(c.it.Key()[9:]) }
+func (c *subjectCursor) Next() bool { return c.at(c.it.Next()) }
 
-func (c *subjectCursor) State() storage.SubjectState {
+func (c *subjectCursor) Key() string {
+	if c.key == "" {
+		c.key = string(c.it.Key()[9:])
+	}
+	return c.key
+}
+
+func (c *subjectCursor) State() storage.SubjectState { return c.record().SubjectState }
+
+func (c *subjectCursor) record() subjectRecord {
 	value, err := c.it.ValueAndErr()
 	c.v.fail(err)
-	s, ok := decodeSubjectState(value)
+	s, ok := decodeSubjectRecord(value)
 	if !ok {
 		c.v.damaged(c.it.Key(), "a subject's state")
 	}

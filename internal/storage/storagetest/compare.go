@@ -2,9 +2,11 @@ package storagetest
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 
 	"github.com/cleatkv/cleat/internal/storage"
 )
@@ -78,6 +80,9 @@ func differenceAt(want, got storage.Reader, rng *rand.Rand) string {
 		return d
 	}
 	filter := randomFilter(rng)
+	if d := cmp.Or(sameBatch(want, got, seq, limit), sameKeys(want, got, filter, after, limit)); d != "" {
+		return d
+	}
 	ws, wok = want.LastSeq(filter, seq)
 	gs, gok = got.LastSeq(filter, seq)
 	if wok != gok || wok && ws != gs {
@@ -153,6 +158,58 @@ func sameScan(want, got storage.Reader, filters []string, from uint64, limit int
 	}
 	if err != nil {
 		return fmt.Sprintf("Scan(%q): %v", filters, err)
+	}
+	return wrong
+}
+
+// sameBatch compares LoadBatch with Load, for ever more distant sequences and at most limit messages.
+func sameBatch(want, got storage.Reader, from uint64, limit int) string {
+	l, ok := got.(storage.BatchLoader)
+	if !ok {
+		return ""
+	}
+	var seqs []uint64
+	var wanted, loaded []storage.Message
+	for step := range uint64(20) {
+		from += step/2 + 1
+		seqs = append(seqs, from-1)
+		if m, err := want.Load(from - 1); err == nil && len(wanted) < limit {
+			wanted = append(wanted, m)
+		}
+	}
+	err := l.LoadBatch(seqs, func(m *storage.Message) bool {
+		loaded = append(loaded, *m)
+		return len(loaded) < limit
+	})
+	same := func(w, g storage.Message) bool {
+		return brief(w) == brief(g) && bytes.Equal(w.Header, g.Header) && bytes.Equal(w.Data, g.Data)
+	}
+	if err != nil || !slices.EqualFunc(wanted, loaded, same) {
+		return fmt.Sprintf("LoadBatch(%v): want %v, got %v, error %v", seqs, wanted, loaded, err)
+	}
+	return ""
+}
+
+// sameKeys compares ListKeys with Subjects and Load, for at most limit subjects.
+func sameKeys(want, got storage.Reader, filter, after string, limit int) (wrong string) {
+	l, ok := got.(storage.KeyLister)
+	if !ok {
+		return ""
+	}
+	var wanted, listed []string
+	want.Subjects([]string{filter}, after, func(subject string, s storage.SubjectState) bool {
+		wanted = append(wanted, fmt.Sprint(subject, "@", s.Last))
+		return len(wanted) < limit
+	})
+	l.ListKeys(filter, after, func(subject string, seq uint64, plainTime int64) bool {
+		if m, err := want.Load(seq); err == nil && plainTime != 0 && (m.Time != plainTime || m.Header != nil) {
+			wrong = fmt.Sprintf("ListKeys(%q, %q): time %d for %v with header %q", filter, after, plainTime, brief(m), m.Header)
+		}
+		listed = append(listed, fmt.Sprint(subject, "@", seq))
+		return len(listed) < limit
+	})
+	if !slices.Equal(wanted, listed) {
+		return fmt.Sprintf("ListKeys(%q, %q): want %v, got %v", filter, after, wanted, listed)
 	}
 	return wrong
 }

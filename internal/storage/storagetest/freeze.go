@@ -132,6 +132,20 @@ func readAll(t *testing.T, r storage.Reader) string {
 			t.Fatal(err)
 		}
 	}
+	if l, ok := r.(storage.BatchLoader); ok {
+		if err := l.LoadBatch([]uint64{st.FirstSeq, st.LastSeq, st.LastSeq + 1}, func(m *storage.Message) bool {
+			fmt.Fprint(&b, m.Seq, m.Subject, len(m.Data), " ")
+			return true
+		}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if l, ok := r.(storage.KeyLister); ok {
+		l.ListKeys("k.*", "k.2", func(subject string, seq uint64, plainTime int64) bool {
+			fmt.Fprintln(&b, subject, seq, plainTime)
+			return true
+		})
+	}
 	if err := r.Err(); err != nil {
 		t.Fatal(err)
 	}

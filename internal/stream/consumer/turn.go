@@ -133,6 +133,15 @@ func (t *Turn) readAhead(r storage.Reader, c *Cursor) {
 // readPlanned loads those of the sequences that are in the stream.
 func (t *Turn) readPlanned(r storage.Reader, plan []uint64) {
 	bytes := 0
+	if l, ok := r.(storage.BatchLoader); ok && len(plan) > 1 {
+		// An error is reported when the first missing message is loaded alone.
+		_ = l.LoadBatch(plan, func(m *storage.Message) bool {
+			t.ahead = append(t.ahead, *m)
+			bytes += len(m.Data)
+			return bytes < aheadBytes
+		})
+		return
+	}
 	for _, seq := range plan {
 		m, err := t.load(r, seq)
 		if errors.Is(err, storage.ErrNotFound) {
