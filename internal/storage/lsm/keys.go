@@ -2,6 +2,7 @@ package lsm
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"github.com/cleatkv/cleat/internal/fields"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -71,6 +72,7 @@ func (k keyed) all() (lower, upper []byte) {
 func lastSeqOf(key []byte) uint64 { return binary.BigEndian.Uint64(key[len(key)-8:]) }
 
 func encodeMessage(b []byte, m *storage.Message) []byte {
+	b = slices.Grow(b, 16+2*binary.MaxVarintLen32+len(m.Subject)+len(m.Header)+len(m.Data))
 	b = binary.LittleEndian.AppendUint64(b, uint64(m.Time))
 	b = binary.LittleEndian.AppendUint64(b, uint64(m.Expires))
 	b = binary.AppendUvarint(b, uint64(len(m.Subject)))
