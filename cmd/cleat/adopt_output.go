@@ -16,7 +16,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli/adopt"
 )
 
-// adoptRecord is a stream in the output of check and follow.
+// adoptRecord describes one stream in the structured output of `cleat adopt check` and `cleat adopt follow`.
 type adoptRecord struct {
 	Stream    string   `json:"stream"`
 	Phase     string   `json:"phase"`
@@ -227,7 +227,7 @@ func (a *adoptRun) showResults(ctx context.Context, results []*adopt.Result, fro
 		cli.Render(a.out, t)
 		a.out.Printf("Both sides are equal. Move the clients now, to %s\n", to.URL())
 	}
-	// Flush first, because writers are waiting for this result and listing the clients takes a moment.
+	// Print the result now, because clients cannot write until the user moves them, and listing them takes a moment.
 	if err := a.out.Flush(); err != nil {
 		return err
 	}

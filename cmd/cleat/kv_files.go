@@ -92,7 +92,8 @@ func exportFormat(f cli.Format, file string) (keyfile.Format, error) {
 	return "", cli.Usagef("export writes yaml or json, not %s", f)
 }
 
-// export writes keys to a file, or to standard output if file is "". It fails after writing if it had to omit keys.
+// export writes keys to a file, or to standard output if file is "". If the file format cannot represent some key
+// names, it writes the other keys and then returns an error.
 func (r *clientRun) export(bucket string, keys keyfile.Keys, format keyfile.Format, file string) error {
 	var omitted, nonstandard []string
 	for _, key := range slices.Sorted(maps.Keys(keys)) {

@@ -28,7 +28,7 @@ type lifetimeFlags struct {
 	sessionTTL time.Duration
 }
 
-// lifetimeMetadata are the metadata keys behind lifetimeFlags.
+// lifetimeMetadata lists the bucket metadata keys that store --keep-ttl, --ephemeral and --session-ttl.
 var lifetimeMetadata = []string{api.MetadataKeepTTL, api.MetadataEphemeral, api.MetadataSessionTTL}
 
 func (l *lifetimeFlags) addFlags(fs *pflag.FlagSet) {
@@ -50,8 +50,8 @@ func (l *lifetimeFlags) check() error {
 	return nil
 }
 
-// apply returns the bucket's new metadata. It merges three sources, and later ones take precedence: the expiry settings
-// in the old metadata (the second argument), the first argument, and the flags that were given.
+// apply returns the bucket's new metadata. It starts with the expiry settings in was, the bucket's old metadata.
+// Entries in metadata override those, and the flags that the user gave override both.
 func (l *lifetimeFlags) apply(metadata, was map[string]string) map[string]string {
 	m := make(map[string]string)
 	for _, key := range lifetimeMetadata {

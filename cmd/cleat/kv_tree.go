@@ -17,7 +17,7 @@ type branch struct {
 	below []*branch
 }
 
-// newTree makes a tree of keys that are sorted by their tokens.
+// newTree builds the tree of the given keys, which must be sorted by their dot-separated tokens.
 func newTree(keys []string) *branch {
 	root := new(branch)
 	for _, key := range keys {

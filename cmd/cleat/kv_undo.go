@@ -35,8 +35,8 @@ func (f *retainFlags) addFlags(fs *pflag.FlagSet) {
 	fs.Var(cli.NewSize(&f.bytes, math.MaxInt64), "retain-bytes", "maximum size of the retained values (default 1GiB; unlimited on rocksdb)")
 }
 
-// apply returns the bucket's new metadata. It merges three sources, and later ones take precedence: the retention
-// settings in the old metadata (the second argument), the first argument, and the flags that were given.
+// apply returns the bucket's new metadata. It starts with the retention settings in was, the bucket's old metadata.
+// Entries in metadata override those, and the flags that the user gave override both.
 func (f *retainFlags) apply(metadata, was map[string]string) map[string]string {
 	m := make(map[string]string)
 	for _, key := range []string{api.MetadataRetain, api.MetadataRetainBytes} {
@@ -218,7 +218,7 @@ func showRollback(r *clientRun, plan *kvclient.Rollback) {
 	}
 }
 
-// rollBack carries out a plan and reports the changes that were made.
+// rollBack applies a plan that restores keys to their past values, and prints the changes that were made.
 func rollBack(ctx context.Context, r *clientRun, past kvclient.Past, filter string, plan *kvclient.Rollback) error {
 	results, err := past.Roll(ctx, plan)
 	reportErr := reportImport(r, past.Bucket, plan.Changes[:len(results)], results)

@@ -19,7 +19,7 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/child"
 )
 
-// The exit codes of a shell for a command that cannot be run.
+// Exit codes for a command that cannot be run. They are the ones that a shell uses.
 const (
 	exitNotExecutable = 126
 	exitNoCommand     = 127

@@ -11,12 +11,12 @@ const (
 	// keeps the current setting, so only "false" turns auditing off.
 	MetadataAudit = "cleat.audit"
 
-	// HeaderWriter holds a Writer as JSON. Only the server sets it in a bucket.
+	// HeaderWriter records who wrote a message, as a Writer in JSON. In a bucket, only the server can set this header.
 	HeaderWriter = "Cleat-Writer"
 	// HeaderMessage holds the client's description of why it made a change, like a commit message.
 	HeaderMessage = "Cleat-Message"
 
-	// MessageBytesMax is the length up to which a HeaderMessage does not count against the bucket's maximum value size.
+	// MessageBytesMax is the longest HeaderMessage value that is exempt from the bucket's maximum value size.
 	MessageBytesMax = 1024
 
 	// WriterBytesMax bounds an encoded Writer: three names in which every byte may need a six-byte escape.
@@ -24,7 +24,8 @@ const (
 	writerNameMax  = 256
 )
 
-// ValidMessage reports whether the server may store a text as HeaderMessage.
+// ValidMessage reports whether text is a valid HeaderMessage value: at most MessageBytesMax bytes, with no control
+// characters.
 func ValidMessage(text string) bool {
 	return len(text) <= MessageBytesMax && !strings.ContainsFunc(text, unicode.IsControl)
 }

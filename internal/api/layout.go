@@ -44,7 +44,7 @@ type ReplicaMoveRequest struct {
 	To   string `json:"to"`
 }
 
-// RemovalRequest is the body of SERVER.REMOVE, with cleat's extension.
+// RemovalRequest is the body of SERVER.REMOVE. It extends nats-server's request with AcceptDataLoss.
 type RemovalRequest struct {
 	ServerRemoveRequest
 	// AcceptDataLoss removes the server even if streams lose their quorum or their only replica.

@@ -20,8 +20,8 @@ const (
 	HeaderLeaseEnd = "Cleat-Lease-End"
 )
 
-// Limits on leases and sessions. The keys per lease are limited because a single log entry deletes them all when the
-// lease ends.
+// Limits on leases and sessions. The number of keys per lease is limited because a single log entry deletes all of them
+// when the lease ends.
 const (
 	LeaseTTLMax  = 365 * 24 * time.Hour
 	LeasesMax    = 100_000 // in one bucket
@@ -93,7 +93,8 @@ func LeaseID(random uint64, ttl time.Duration) string {
 	return string(appendLeaseID(nil, random, ttl))
 }
 
-// appendLeaseID appends an id such as 00c0ffee00c0ffee-10s. It avoids fmt, because every renewal parses an id.
+// appendLeaseID appends an id such as 00c0ffee00c0ffee-10s. It avoids fmt for speed: ParseLeaseID calls it to validate
+// the id of every lease renewal.
 func appendLeaseID(b []byte, random uint64, ttl time.Duration) []byte {
 	var raw [8]byte
 	binary.BigEndian.PutUint64(raw[:], random)
@@ -101,7 +102,7 @@ func appendLeaseID(b []byte, random uint64, ttl time.Duration) []byte {
 	return append(strconv.AppendInt(b, int64(ttl/time.Second), 10), 's')
 }
 
-// ParseLeaseID returns the TTL in an id that LeaseID made.
+// ParseLeaseID returns the TTL that is encoded in a lease id (see LeaseID). ok is false if the id is invalid.
 func ParseLeaseID(id string) (ttl time.Duration, ok bool) {
 	digits, seconds, _ := strings.Cut(id, "-")
 	random, _ := strconv.ParseUint(digits, 16, 64) // A malformed part fails the comparison below.

@@ -8,9 +8,9 @@ import (
 )
 
 const (
-	// MetadataRetain is the length of a bucket's retention window, such as "24h" or "7d".
+	// MetadataRetain sets a bucket's retention window: how long past revisions stay readable, such as "24h" or "7d".
 	MetadataRetain = "cleat.retain"
-	// MetadataRetainBytes bounds the bytes of the retained revisions. The window is shorter while they exceed it.
+	// MetadataRetainBytes limits the total size of the retained revisions. The retention window shrinks to fit it.
 	MetadataRetainBytes = "cleat.retain_bytes"
 
 	// retainBytesDefault is the default size limit of the retention window for storage engines that keep retained
@@ -88,12 +88,13 @@ type ReadAtResponse struct {
 	Entries  []PastEntry `json:"entries"`
 	Next     string      `json:"next,omitempty"` // absent on the last page
 
-	// OldestRevision is the first revision in the retention window. It may not have been written yet.
+	// OldestRevision is the first revision in the retention window. If the window holds no revisions, it is a revision
+	// that has not been written yet.
 	OldestRevision uint64    `json:"oldest_revision"`
 	OldestTime     time.Time `json:"oldest_time"`
 }
 
-// PastEntry is the newest entry that a key had at a moment. It may be a delete marker.
+// PastEntry is the newest entry that a key had at a past revision or time. It may be a delete marker.
 type PastEntry struct {
 	Key      string    `json:"key"`
 	Revision uint64    `json:"revision"`

@@ -8,8 +8,8 @@ import (
 // Listener identifies the port on which a connection arrived.
 type Listener uint8
 
-// The listeners of a server. The console has no entry because it uses the client port's rules, so that it can never
-// admit a connection with weaker credentials.
+// The listeners of a server. The console is not listed because it uses the client port's rules, so it never accepts
+// weaker credentials than that port does.
 const (
 	ClientListener Listener = iota
 	WebSocketListener
@@ -23,7 +23,7 @@ type ListenerOptions struct {
 	// If any of these four is set, all four replace the server-wide settings.
 	Token, Username, Password, NoAuthUser string
 
-	// If either list is not empty, the port admits these users only.
+	// If Users or NKeys is not empty, the port admits only the users that they list.
 	Users []User
 	NKeys []NKey
 

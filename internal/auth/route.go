@@ -18,7 +18,7 @@ type RoutePolicy struct {
 	KnownHosts []string
 	CheckHosts bool
 
-	// MapUser admits certificates that name User (verify_and_map).
+	// MapUser admits a certificate if one of its names equals the policy's User (verify_and_map).
 	MapUser bool
 }
 

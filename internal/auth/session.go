@@ -137,8 +137,8 @@ func (all *Sessions) register(s *Session) (*Session, error) {
 	return s, nil
 }
 
-// rivals counts the sessions in members that count against the connection limit when s connects. It excludes earlier
-// connections of the same peer, because s replaces them.
+// rivals returns how many sessions in members count against the connection limit when s connects. Earlier connections
+// from the same remote server do not count, because s replaces them.
 func (s *Session) rivals(members map[*Session]struct{}) int {
 	n := len(members)
 	if s.peerKey != "" {
@@ -192,8 +192,8 @@ func (all *Sessions) revalidate(selected func(pool) bool) {
 	}
 }
 
-// revalidate checks the session against the current authenticator. No lock is held during the check, because an
-// account lookup can find an update and start another revalidation.
+// revalidate checks the session against the current authenticator. It holds no lock during the check, because looking
+// up the account may reveal that the account was updated, which starts another revalidation.
 func (s *Session) revalidate() (id Identity, valid bool) {
 	a, generation := s.all.current()
 	s.mu.Lock()

@@ -54,7 +54,7 @@ type workWaiter struct {
 	resume   chan struct{}
 }
 
-// throttle pauses a publisher until a WorkQueue has finished its work up to the given position.
+// throttle records that a publisher must pause until a WorkQueue's running total of finished work reaches position.
 type throttle struct {
 	queue    *WorkQueue
 	position int64
@@ -90,7 +90,7 @@ func (q *WorkQueue) Finish(work int64, processed bool) {
 	}
 }
 
-// resumeDue resumes the waiters whose position has been reached. q.mu is held.
+// resumeDue resumes each throttled publisher whose awaited work has finished. The caller holds q.mu.
 func (q *WorkQueue) resumeDue() {
 	for ; len(q.waiters) > 0; q.waiters = q.waiters[1:] {
 		first := q.waiters[0]

@@ -55,15 +55,14 @@ const ClusterQueuePrefix = "cleat:"
 // found.
 var leafSerial atomic.Uint64
 
-// SubscribeLeaf adds a subscription for the remote interest of one of this server's leaf connections.
+// SubscribeLeaf adds a subscription on behalf of the remote end of one of this server's leaf connections.
 func (a *Account) SubscribeLeaf(subj, queue string, r Gate, b *Beyond) *Sub {
 	s := &Sub{account: a, subject: subj, queue: queue, remote: r, beyond: b, direct: true, serial: leafSerial.Add(1)}
 	a.insert(s)
 	return s
 }
 
-// SubscribeRemoteLeaf adds a subscription for the remote interest of a leaf connection on another server of the
-// cluster.
+// SubscribeRemoteLeaf adds a subscription on behalf of a leaf connection that ends at another server of this cluster.
 func (a *Account) SubscribeRemoteLeaf(subj, queue string, r Remote, cluster string) *Sub {
 	s := &Sub{account: a, subject: subj, queue: queue, remote: r, beyond: &Beyond{Cluster: cluster}, serial: leafSerial.Add(1)}
 	a.insert(s)
@@ -110,9 +109,9 @@ type Arrival struct {
 // Arrive routes a message that was received on the leaf connection r, which client c represents.
 //
 // The hub may send one message to several servers of this cluster, but only one of them may store or answer it. The
-// servers therefore announce the subjects of streams and the JetStream API in the queue group named shared. Only the
-// server that the hub chose from that group stores or answers the message. shared is empty on a standalone server and
-// on a hub.
+// servers therefore announce the subjects of streams and the JetStream API in a queue group, and only the member that
+// the hub chose stores or answers the message. The shared parameter names that group. It is empty on a standalone
+// server and on a hub.
 //
 // If the subject is mapped and nothing subscribes to the result, missed is the mapped subject.
 func (c *Client) Arrive(out *Batch, r Remote, b *Beyond, shared string, m *Arrival) (missed string) {
@@ -148,9 +147,9 @@ func (c *Client) Arrive(out *Batch, r Remote, b *Beyond, shared string, m *Arriv
 	return ""
 }
 
-// arrive is like route, for a message whose queue groups another server has already chosen. The arrived parameter means
-// that the hub sends each server its own copy, so the message is not forwarded within this cluster. In that case, local
-// streams and API handlers receive the message only if the serves parameter is also true.
+// arrive is like route, for a message whose queue groups another server has already chosen. Set arrived if the hub
+// sends each server of this cluster its own copy. The message is then not forwarded within the cluster, and it reaches
+// local streams and API handlers only if serves is also set.
 func (o *Batch) arrive(a *Account, from *Client, to string, queues []string, m Msg, arrived, serves bool) (delivered int) {
 	f := o.push()
 	defer o.pop(f)
@@ -202,8 +201,8 @@ func (c *Client) MayAnswer(subj string) bool {
 // restriction (see Reach) in hexadecimal. seal is an HMAC of reach and subject, with a key that only this server has,
 // so the other cluster cannot alter the substitute to reach a different subject.
 
-// hiddenReplies creates the subjects that replace an account's real reply subjects in messages sent to a leaf node.
-// prefix is nil until the first such subject is needed.
+// hiddenReplies creates the subjects that replace an account's real reply subjects in messages sent over a leaf
+// connection. prefix is nil until Account.HideReplies is called.
 type hiddenReplies struct {
 	mu     sync.Mutex
 	prefix atomic.Pointer[string]
@@ -299,7 +298,8 @@ func (s *Sub) interest() Interest {
 	return i
 }
 
-// observers are notified of all subscription changes in an account. They cost nothing while there are none.
+// observers holds the callbacks that are notified of every subscription change in an account. An account with no
+// callbacks pays nothing for this.
 type observers struct {
 	mu    sync.Mutex // held while fns are called, so that they see changes in order
 	fns   []*func(Interest, bool)

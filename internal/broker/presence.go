@@ -22,7 +22,7 @@ type Presence struct {
 	Ended time.Duration // since it was closed; 0 while it is open
 }
 
-// endedKept is how long a closed connection that wrote ephemeral keys is still reported.
+// endedKept is how long Broker.Present still returns a closed connection that wrote ephemeral keys.
 const endedKept = 3 * time.Second
 
 // presence is a connection's entry in the server's connection directory. The directory's lock guards ended and owner;
@@ -47,9 +47,10 @@ func sharedName(name string) bool {
 	return name == "" || name == "cleat CLI" || name == "HTTP API" || strings.HasPrefix(name, "NATS CLI")
 }
 
-// arrive creates the client's presence (its identity as an owner of ephemeral keys) when the client is bound to an
-// account. It can run twice, because without authentication the client is bound before CONNECT supplies its name. The
-// second call keeps a presence that is already in the directory, because ephemeral keys may refer to it. c.mu is held.
+// arrive creates the client's presence, which identifies it as an owner of ephemeral keys. It runs when the client is
+// bound to an account. Without authentication that happens twice: before CONNECT, and again when CONNECT supplies the
+// client's name. The second call keeps a presence that is already in the directory, because ephemeral keys may refer to
+// it. The caller holds c.mu.
 func (c *Client) arrive(a *Account, user, name string) {
 	d := &a.broker.present
 	d.mu.Lock()

@@ -12,9 +12,9 @@ import (
 // a service import always strips a value that the sender supplied.
 const headerRequestInfo = "Nats-Request-Info"
 
-// withRequestInfo sets headerRequestInfo on a request that this import forwards. The last argument is the request's
-// subject in the exporting account. The header is not added for streams and the JetStream API, because they already
-// know the sender and must not store the header.
+// withRequestInfo sets headerRequestInfo on a request that this import forwards. The to parameter is the request's
+// subject in the exporting account. Requests to streams and the JetStream API do not get the header, because those
+// already know the sender, and a stream must not store the header.
 func (im *serviceImport) withRequestInfo(header []byte, from *Client, to string) []byte {
 	header = withoutHeader(header, headerRequestInfo)
 	if im.there.Captures(to) || to[0] == '$' {

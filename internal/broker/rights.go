@@ -15,7 +15,7 @@ func (c *Client) Imports(from *Account, pattern string) bool {
 	return st.account.importsService(from, pattern, st.identity.Permissions.CanPublish, importChainMax)
 }
 
-// importChainMax bounds the chain of imports that Imports follows.
+// importChainMax is the longest chain of service imports, from account to account, that Client.Imports follows.
 const importChainMax = 3
 
 // importsService reports whether this account imports every subject of pattern from another account (from), directly or
@@ -45,9 +45,9 @@ func (c *Client) ImportsWithin(from *Account, pattern string) auth.Subjects {
 	return st.account.importedWithin(from, pattern, own, importChainMax)
 }
 
-// importedWithin returns the subjects of pattern that this account imports from another account (from) and may publish
-// to. The allowed callback narrows a local pattern to its permitted subjects. Unlike importsService, importedWithin
-// does not require the whole pattern to be imported.
+// importedWithin returns the subjects matching pattern that this account may publish to in the exporting account, from,
+// through service imports. The allowed callback narrows a local pattern to its permitted subjects. Unlike
+// importsService, importedWithin does not require the whole pattern to be imported.
 func (a *Account) importedWithin(from *Account, pattern string, allowed func(string) auth.Subjects, depth int) (all auth.Subjects) {
 	a.imports.mu.Lock()
 	services := a.imports.services
@@ -79,7 +79,7 @@ func (a *Account) importedWithin(from *Account, pattern string, allowed func(str
 }
 
 // Captures reports whether a stream, the JetStream API or a service import receives messages on any subject of the
-// pattern. Unlike Acts, it ignores the inboxes on which the server waits for replies.
+// pattern. Unlike Account.Acts, it does not count the inboxes on which the server waits for replies.
 func (a *Account) Captures(pattern string) (captures bool) {
 	a.subs.Overlapping(pattern, func(s *Sub) { captures = captures || s.remote == nil && s.shadowOf == nil && !s.announced() })
 	return captures

@@ -12,7 +12,7 @@ type Series struct {
 	sole      *Sub // nil: each message is routed
 }
 
-// SeriesTo begins a series; see Account.Deliver for the arguments.
+// SeriesTo starts a Series of messages to one subject and queue group. The arguments are those of Account.Deliver.
 func (a *Account) SeriesTo(out *Batch, to, queue string) Series {
 	s := Series{account: a, out: out, to: to, queue: queue}
 	subj, reach := SplitAddress(to)
@@ -36,7 +36,7 @@ func (s *Series) Reaches(to, queue string) bool {
 	return s.out != nil && s.to == to && s.queue == queue
 }
 
-// Deliver is Account.Deliver for the address of the series.
+// Deliver sends the next message of the series. It acts like Account.Deliver with the series' subject and queue group.
 func (s *Series) Deliver(subj, reply string, hdr, data []byte) {
 	if s.sole == nil || s.sole.closed.Load() {
 		s.account.Deliver(s.out, s.to, s.queue, subj, reply, hdr, data)

@@ -14,7 +14,7 @@ const (
 	gatewayPrefix = "_GR_." // from nats-server super-clusters
 )
 
-// serverReplyPrefix returns the reserved prefix of a subject, or "".
+// serverReplyPrefix returns the prefix that marks subj as a server-generated reply subject, or "" if it has none.
 func serverReplyPrefix(subj string) string {
 	for _, prefix := range [...]string{answerPrefix, AckPrefix, gatewayPrefix} {
 		if strings.HasPrefix(subj, prefix) {
@@ -64,7 +64,7 @@ type Crossing struct {
 	// remote. That is, the remote has subscribed to it specifically, and no server of this cluster is waiting on it.
 	RemoteReply bool
 
-	// ForUser is set if the message is addressed to the remote's user only.
+	// ForUser is set if the message may be delivered only to the user that the remote server logged in as.
 	ForUser bool
 }
 

@@ -6,7 +6,8 @@ package broker
 
 func (s *Sub) isService() bool { return s.fn != nil && s.queue == "" && !s.announced() }
 
-// WatchServices is WatchLocal for the subjects of services.
+// WatchServices reports to fn the subjects that streams and the JetStream API listen on, first the current ones and
+// then each change. The rules for fn are those of WatchLocal.
 func (a *Account) WatchServices(fn func(subj string, on bool)) (cancel func()) {
 	return a.services.watch(func(i interest, on bool) { fn(i.subject, on) })
 }
@@ -42,9 +43,9 @@ func NewStandIn(a *Account, id Identity, t Traits, leaf bool) *Client {
 	return c
 }
 
-// DeliverToServices takes a message that another server has relayed, and delivers it to the matching stream and
-// JetStream API subscriptions. It returns how many received it. The last argument filters the subscriptions by their
-// subjects. Only the exported fields of m are used.
+// DeliverToServices delivers a message that another server has relayed to the matching stream and JetStream API
+// subscriptions, and returns how many received it. It skips a subscription if the selected callback rejects that
+// subscription's subject. Only the exported fields of m are used.
 func (a *Account) DeliverToServices(out *Batch, m *Msg, selected func(subj string) bool) (delivered int) {
 	f := out.push()
 	defer out.pop(f)

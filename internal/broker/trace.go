@@ -124,7 +124,8 @@ func (d *delivery) sendTraced(s *Sub) bool {
 	return taken
 }
 
-// wouldRefuse returns the trace's reason why the client would not receive a message, or "" if it would.
+// wouldRefuse returns the reason why the client would not receive a message, for use in a trace event. It returns "" if
+// the client would receive the message.
 func (c *Client) wouldRefuse(d *delivery, s *Sub) string {
 	st := c.state.Load()
 	limit := s.max.Load()
@@ -154,8 +155,8 @@ func (im *streamImport) traceOn(d *delivery, s *Sub) bool {
 	return !t.Only()
 }
 
-// redirectedFor is how long this server relays the trace events of other servers back to the original account, after a
-// traced message has crossed into another account.
+// redirectedFor is how long this server relays trace events after a traced message has crossed into another account.
+// Other servers publish their events in that account, and this server passes them back to the publisher's account.
 const redirectedFor = 10 * time.Second
 
 // traceOn records in the trace that a request crosses into another account, and reports whether to deliver the request.

@@ -56,7 +56,7 @@ func (c *conn) acceptHandshake() (err error) {
 	return nil
 }
 
-// sendFirstInfo sends INFO and sets up TLS, in the configured order.
+// sendFirstInfo sends INFO and runs the TLS handshake, if there is one. INFO comes first unless HandshakeFirst is set.
 func (c *conn) sendFirstInfo(l *Listen) error {
 	c.nonce = rand.Text()
 	c.sock.SetDeadline(time.Now().Add(l.AuthTimeout))

@@ -150,7 +150,7 @@ func (c *conn) Authorize(id auth.Identity) {
 // Evict implements auth.Conn.
 func (c *conn) Evict(reason error) { c.fail(reason.Error(), reason.Error()) }
 
-// PayloadMax returns the lower of the server's and the identity's payload limit.
+// PayloadMax returns the server's payload limit, or the limit of the connection's user if that is lower.
 func (c *conn) PayloadMax() int {
 	limit := c.svc.options().PayloadMax
 	if id := c.identity.Load(); id != nil && id.Limits.Payload != 0 {
@@ -164,7 +164,8 @@ const (
 	idleBufferMax = 256 << 10
 )
 
-// readOp reads the next operation during the handshake. The caller must discard its n bytes afterwards.
+// readOp reads the next protocol operation during the handshake. The operation occupies the first n bytes of the read
+// buffer, which the caller must discard afterwards.
 func (c *conn) readOp(op *wire.LeafOp) (n int, err error) {
 	for {
 		n, need, err := wire.NextLeaf(c.buf[:c.buffered], c.PayloadMax(), op)
@@ -283,7 +284,8 @@ func (c *conn) sendNow(line string) {
 // Offer implements broker.Conn. It declines to write directly, because the writer goroutine does all writes.
 func (c *conn) Offer([]byte) (int, bool, error) { return 0, false, nil }
 
-// StartWriter implements broker.Conn. The reader goroutine is still running, so adding to the wait group is safe.
+// StartWriter implements broker.Conn. Adding the writer goroutine to the service's wait group is safe, because the
+// connection's reader goroutine still keeps that group's counter above zero.
 func (c *conn) StartWriter() {
 	c.svc.running.Go(func() { c.client.Drain(c.write) })
 }

@@ -59,7 +59,7 @@ func (c *conn) dialHandshake(u *url.URL) (err error) {
 	return nil
 }
 
-// readFirstInfo reads INFO and sets up TLS, in the configured order.
+// readFirstInfo reads INFO and runs the TLS handshake, if there is one. INFO comes first unless HandshakeFirst is set.
 func (c *conn) readFirstInfo(u *url.URL) (*wire.LeafInfoJSON, error) {
 	r := &c.dialer.remote
 	tlsFirst := r.TLS != nil && r.TLS.HandshakeFirst

@@ -70,7 +70,7 @@ type entryElection struct {
 
 func newEntryElection(c *conn) *entryElection {
 	o := c.svc.options()
-	// The election key includes whether JetStream is enabled. A server without JetStream cannot announce JetStream
+	// Servers with and without JetStream hold separate elections. A server without JetStream cannot announce JetStream
 	// subjects to the hub, so it must not win against a server that can.
 	key := subjectToken(c.client.Account().Name(), c.beyond.Cluster, c.remoteAccount, strconv.FormatBool(o.JetStream))
 	return &entryElection{
@@ -108,7 +108,8 @@ func (e *entryElection) start() {
 
 func (e *entryElection) system() *broker.Account { return e.conn.svc.options().Broker.System() }
 
-// observe tracks the election's subscriptions. The broker calls it under a lock.
+// observe updates the election's candidates and claims, each of which is a subscription in the system account. The
+// broker calls it under a lock.
 func (e *entryElection) observe(i broker.Interest, on bool) {
 	rest, ok := strings.CutPrefix(i.Subject, e.prefix)
 	if !ok {
@@ -134,7 +135,8 @@ func (e *entryElection) observe(i broker.Interest, on bool) {
 	}
 }
 
-// step claims, renews or resigns the entry role for this connection, and returns the time until the next step.
+// step runs one round of the election for the entry role (carrying the hub's writes into this cluster). It claims,
+// renews or resigns the role for this connection, and returns the time until the next round.
 func (e *entryElection) step() time.Duration {
 	if e.claim != nil && !e.active() {
 		return electionTick // The lease has expired and the connection is closing.
@@ -187,8 +189,9 @@ func (e *entryElection) setCandidate(on bool) {
 
 func (e *entryElection) renewLease() { e.leaseEnd.Store(int64(time.Since(e.started) + entryLease)) }
 
-// resign gives up the entry role. The connection stops accepting the hub's writes immediately. Its claim is withdrawn,
-// allowing a successor, only after the accepted writes have reached their stream leaders.
+// resign makes this connection stop accepting the hub's writes immediately. It withdraws the connection's claim to the
+// entry role only after the accepted writes have reached their stream leaders, so that a successor's writes cannot
+// overtake them.
 func (e *entryElection) resign() {
 	if e.claim == nil {
 		return

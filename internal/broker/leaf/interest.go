@@ -126,7 +126,7 @@ func (c *conn) startAnnouncing() {
 	c.client.Flush()
 }
 
-// announcedQueue reports whether local interest is announced to the remote, and in which queue group.
+// announcedQueue reports whether to announce the subscription i to the remote server, and in which queue group.
 func (c *conn) announcedQueue(i *broker.Interest) (queue string, ok bool) {
 	switch {
 	case i.Via == broker.Remote(c), i.Beyond != nil && i.Beyond.Cluster == c.beyond.Cluster:
@@ -186,8 +186,8 @@ func (c *conn) countInterest(key interestKey, delta int) {
 	}
 }
 
-// setEntry announces the cluster's JetStream subjects to the hub when this connection gains the entry role, and
-// withdraws them when it loses the role.
+// setEntry announces the cluster's JetStream subjects to the hub when this connection is elected to carry the hub's
+// writes (see entry.go). It withdraws them when the connection loses that role.
 func (c *conn) setEntry(on bool) {
 	a := &c.announced
 	a.mu.Lock()

@@ -36,7 +36,8 @@ func (c *conn) receive(op *wire.LeafOp) {
 	c.routeOrDefer(&m)
 }
 
-// route hands a message to the broker. It returns false if the subject was mapped and no subscription took the message.
+// route hands a message to the broker. It returns false if a mapping rewrote the subject and nothing subscribes to the
+// new subject.
 func (c *conn) route(out *broker.Batch, m *broker.Arrival) bool {
 	queue := c.clusterQueue()
 	if i := slices.Index(m.Queues, queue); i >= 0 && c.entry != nil && !c.entry.active() {
@@ -64,7 +65,7 @@ func (c *conn) mayTraceTo(dest string) bool {
 	return p.localReceive.allows(dest) && p.receive.allows(dest) && !p.user.DeniesPublish(c.client.Account().Resolve(dest))
 }
 
-// tracingProtocol is the version of the leaf protocol from which a server adds its own events to a trace.
+// tracingProtocol is the first version of the leaf protocol in which a server adds its own events to a message trace.
 const tracingProtocol = 3
 
 // Peer implements broker.TracingRemote.

@@ -16,8 +16,9 @@ import (
 // but never publish to them.
 const loopPrefix = "$LDS."
 
-// Subjects that never cross a leaf connection, regardless of permissions. JetStream subjects without a domain address
-// the client's own cluster. $SYS requests are answered locally. Auth callout requests contain passwords.
+// Subjects that never cross a leaf connection, regardless of permissions. JetStream subjects without a domain stay
+// local because they refer to the client's own cluster, $SYS requests because they are answered locally, and auth
+// callout requests because they contain passwords.
 var (
 	localSubjects       = filter{deny: []string{"$JS.API.>", kv.AllBuckets, "$OBJ.>", "$SYS.>"}}
 	sharedAPISubjects   = filter{deny: []string{"$SYS.>"}}
@@ -85,15 +86,15 @@ func (p *permissions) maySend(m broker.Crossing) bool {
 	return m.RemoteReply && (p.user == nil || m.ForUser || p.send.allows(m.Subject))
 }
 
-// needsPrivateReply reports whether the reply to a remote server's request may be delivered only to the user that the
-// remote logged in as. This applies if that user's permissions do not cover the reply subject. The remote's
-// subscription to the subject does not prove ownership, because the subject could belong to another user.
+// needsPrivateReply reports whether the reply to a remote server's request must be delivered only to the user that the
+// remote logged in as. That is the case if the reply subject is server-generated, is not an ack subject, and is outside
+// that user's permissions. The remote may have subscribed to such a subject although it belongs to another user.
 func (p *permissions) needsPrivateReply(reply string) bool {
 	return p.user != nil && broker.IsServerReply(reply) && !strings.HasPrefix(reply, broker.AckPrefix) && !p.send.allows(reply)
 }
 
-// mayPublish reports whether the remote may publish to subj. The last argument is the same subject after the account's
-// mappings have been applied.
+// mayPublish reports whether the remote may publish to subj. resolved is subj after the account's subject mappings have
+// been applied.
 func (p *permissions) mayPublish(c *broker.Client, subj, resolved string) bool {
 	switch {
 	case !p.localReceive.allows(subj):
@@ -116,8 +117,9 @@ func (p *permissions) mayPublish(c *broker.Client, subj, resolved string) bool {
 // Acknowledgements for a consumer that was evicted from this set are dropped, so its messages are redelivered.
 const ackGrantsMax = 16 << 10
 
-// grantAck allows a remote with restricted permissions to acknowledge the messages of the consumer that reply names. It
-// is called on delivery, so that the remote cannot acknowledge or pull the messages of other consumers.
+// grantAck allows a remote server with restricted permissions to acknowledge messages of the consumer named in the ack
+// subject reply. It is called only when one of that consumer's messages is delivered to the remote, so the remote
+// cannot acknowledge or pull the messages of other consumers.
 func (p *permissions) grantAck(reply string) {
 	if p.user == nil || !strings.HasPrefix(reply, broker.AckPrefix) {
 		return
@@ -168,7 +170,7 @@ func filterFromWire(s *wire.LeafSubjects) filter {
 	return filter{allow: s.Allow, deny: s.Deny}
 }
 
-// toWire returns the filter for INFO, or nil if it allows everything.
+// toWire converts the filter to its form in an INFO message. It returns nil if the filter allows everything.
 func (f filter) toWire() *wire.LeafSubjects {
 	if f.allow == nil && f.deny == nil {
 		return nil
@@ -206,7 +208,7 @@ func userFilters(p *auth.Permissions) (publish, subscribe filter) {
 	return publish, filter{allow: withoutQueueRules(r.Subscribe.Allow), deny: withoutQueueRules(r.Subscribe.Deny)}
 }
 
-// withoutQueueRules removes the entries of the form "subject queue".
+// withoutQueueRules returns a permission list without its queue group rules, which have the form "subject queue".
 func withoutQueueRules(list []string) []string {
 	return slices.DeleteFunc(slices.Clone(list), func(s string) bool { return strings.Contains(s, " ") })
 }

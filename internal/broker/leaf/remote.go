@@ -101,7 +101,7 @@ func (d *dialer) run(ctx context.Context) {
 		if err == nil && time.Since(began) > reconnect {
 			lastError, attempts = "", 0
 		}
-		// The next address is tried almost immediately. The jitter keeps all leaves from reconnecting together.
+		// Try the next address almost immediately. The jitter keeps leaf nodes from all reconnecting at the same time.
 		delay := rand.N(min(reconnect, time.Second) / 4)
 		if attempts++; attempts >= len(urls) {
 			attempts, delay = 0, reconnect+delay
@@ -160,7 +160,7 @@ func (d *dialer) connect(ctx context.Context, u *url.URL) error {
 	return nil
 }
 
-// updateInfo handles an INFO on an established connection.
+// updateInfo learns the remote cluster's current leaf URLs from an INFO that arrives on an established connection.
 func (d *dialer) updateInfo(data []byte) {
 	var info wire.LeafInfoJSON
 	if json.Unmarshal(data, &info) == nil {

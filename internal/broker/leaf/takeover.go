@@ -42,7 +42,8 @@ func subjectToken(names ...string) string {
 	return hex.EncodeToString(sum[:12])
 }
 
-// closeDuplicates closes this server's older connections from a remote with the same name, which may have restarted.
+// closeDuplicates closes this server's older connections from a remote server with the same name as c's. Such
+// connections can be left over after the remote has restarted.
 func (c *conn) closeDuplicates() {
 	if c.peerKey == "" {
 		return

@@ -31,8 +31,8 @@ type Options struct {
 	Hop    string
 	Accept string // encodings of the event, in lower case
 
-	// Void is set if the message must not be traced despite its headers. If Only is set too, the message is still not
-	// delivered.
+	// Void is set if the message must not be traced despite its headers. Void does not cancel Only: if both are set,
+	// the message is neither traced nor delivered.
 	Void bool
 
 	header map[string][]string
@@ -90,7 +90,7 @@ func sampled(value string) bool {
 	return err == nil && flags&1 != 0
 }
 
-// Off returns a copy of a header block that no later recipient will trace.
+// Off returns a copy of a header block with tracing disabled, so that no later recipient traces the message.
 func Off(block []byte) []byte { return with(block, HeaderDest, off) }
 
 // with returns a copy of the block in which the header has only this value.

@@ -128,7 +128,8 @@ func Redirect(block []byte, dest string) []byte { return with(block, HeaderDest,
 // storedWithin is the longest time that a trace event waits for a stream to report whether it stored the message.
 const storedWithin = 2 * time.Second
 
-// Storing records that a stream has received the message. The event then waits for Stored or NotStored.
+// Storing records that a stream has received the message. The trace event is then held back until Stored or NotStored
+// reports the outcome, or until storedWithin has passed.
 func (t *Trace) Storing(stream string) {
 	s := &storing{step: now("js"), Stream: stream}
 	s.late = time.AfterFunc(storedWithin, func() { t.finish(stream, func(*storing) {}) })

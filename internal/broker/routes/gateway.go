@@ -70,7 +70,8 @@ func newGateway(b *broker.Broker, c *cluster.Cluster) *gateway {
 	return g
 }
 
-// OfferJetStream lets servers without JetStream use this server as their gateway. Call it once streams are served.
+// OfferJetStream lets servers without JetStream relay their JetStream messages to this server. Call it once this server
+// is ready to serve streams.
 func (r *Routes) OfferJetStream(aliases []broker.Mapping) error {
 	text, err := json.Marshal(aliases)
 	if err != nil {

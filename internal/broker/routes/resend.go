@@ -17,8 +17,9 @@ type resender struct {
 	pending map[uint64]bool // by server
 }
 
-// sent reports whether a send succeeded. If the queue was full, it schedules resend, unless that is already scheduled.
-// An unreachable peer needs no retry, because it is sent everything when it reconnects.
+// sent reports whether the send that returned err succeeded. If the peer's queue was full, it schedules a call to
+// resend, unless one is already scheduled. An unreachable peer needs no retry, because it receives all announcements
+// again when it reconnects.
 func (r *resender) sent(server uint64, err error, resend func()) bool {
 	if !errors.Is(err, peer.ErrFull) {
 		return err == nil

@@ -201,7 +201,8 @@ func (r *Routes) changed(i interest, on bool) {
 	}
 }
 
-// announce sends a frame that the peer must not miss. If the send queue is full, the peer is sent everything later.
+// announce sends a frame that the peer must not miss. If the send queue is full, it arranges for all of this server's
+// announcements to be sent to the peer again later.
 func (r *Routes) announce(f *far, kind peer.Kind, build func([]byte) []byte) bool {
 	return r.resender.sent(f.server, r.cluster.SendPeer(f.server, peer.LaneRequests, kind, build), func() {
 		r.mu.Lock()
@@ -247,8 +248,9 @@ func (r *Routes) send(server uint64, kind peer.Kind, build func([]byte) []byte) 
 	return r.cluster.SendPeer(server, peer.LaneRequests, kind, build) == nil
 }
 
-// An interest frame is a sequence of operations. Except for a reset, each is followed by a length-prefixed account,
-// subject and queue. Interest behind a leaf connection also has the name of the remote cluster.
+// An interest frame tells a peer about this server's subscriptions. It is a sequence of these operations. Except for a
+// reset, each is followed by a length-prefixed account, subject and queue. The two leaf operations also carry the name
+// of the cluster at the other end of the leaf connection.
 const (
 	opReset = iota
 	opOn
@@ -359,7 +361,7 @@ func (r *Routes) supportsLeaves(server uint64) bool {
 	return r.cluster.Told(server, leafCapability) != nil
 }
 
-// traces is the handshake capability of servers that accept peer.KindTraced.
+// traces is the capability that a server announces in the handshake if it accepts traced messages (peer.KindTraced).
 const traces = "traces"
 
 // Peer identifies the server and reports whether it supports tracing. See broker.TracingRemote.

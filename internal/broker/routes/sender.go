@@ -23,7 +23,8 @@ type sender struct {
 // sendersMax bounds a senderCache, which is emptied when it is full.
 const sendersMax = 1024
 
-// senderCache avoids encoding and compiling permissions for each message.
+// senderCache caches the senders of relayed messages, so that their permissions are not encoded or compiled again for
+// each message.
 type senderCache struct {
 	mu      sync.Mutex
 	encoded map[sender][]byte

@@ -58,7 +58,8 @@ func (c config) has(name string) bool {
 	return true
 }
 
-// rollbackObstacle returns the reason why writes after the switch cannot be rolled back, or "".
+// rollbackObstacle returns the reason why a rollback cannot copy cleat's writes back to the old server, or "" if it
+// can.
 func (c config) rollbackObstacle() string {
 	switch {
 	case c.hasSources():

@@ -44,8 +44,8 @@ func (s *Side) durables(ctx context.Context, name string) (all []*consumerInfo, 
 // deadline, instead of replacing it, allows a deadline that the user set to be restored.
 const fencePause = 100 * 365 * 24 * time.Hour
 
-// pausedByFence reports whether the migration has paused a consumer. The migration adds 100 years (fencePause) to the
-// pause deadline, so any deadline more than ten years away counts as its own.
+// pausedByFence reports whether a consumer was paused by the migration rather than by the user. The migration adds 100
+// years (fencePause) to the pause deadline, so any deadline more than ten years away is taken to be the migration's.
 func pausedByFence(until *time.Time) bool { return until != nil && time.Until(*until) > fencePause/10 }
 
 // pausedByUser returns the pause deadline that the user set, or nil.
@@ -121,8 +121,8 @@ func (s *Side) consumers(ctx context.Context, name string) (all []*backup.Consum
 	return all, nil
 }
 
-// consumerStates reads the states of n consumers from a stream backup. Once it has all n, it stops reading at the first
-// stream message.
+// consumerStates reads the states of n consumers from a stream backup. Once it has all n, it stops at the next stream
+// message and skips the rest of the backup.
 func (s *Side) consumerStates(ctx context.Context, name string, n int) (map[string]backup.ConsumerState, error) {
 	states := make(map[string]backup.ConsumerState)
 	err := s.snapshot(ctx, name, visitor{

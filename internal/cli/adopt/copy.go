@@ -56,8 +56,8 @@ func (m *Move) catchUp(ctx context.Context, s *Status) (last uint64, err error) 
 	return state.LastSeq, m.send(ctx, s, api.RestorePart{After: after}, nil, read)
 }
 
-// send uploads messages to cleat. The read callback supplies them, up to the old stream's last sequence as recorded in
-// s.
+// send uploads the messages that the read callback supplies to cleat. It stops at the last sequence that s records for
+// the old stream.
 func (m *Move) send(ctx context.Context, s *Status, p api.RestorePart, consumers []*backup.Consumer, read func(func(*storage.Message) error) error) error {
 	cfg, state := s.Config.forTarget(m.Replicas), s.old.State
 	if p.Last {

@@ -10,7 +10,7 @@ import (
 // Phase is the stage that a stream has reached. The package comment describes the phases.
 type Phase string
 
-// The values appear in structured output and must not change.
+// The phases of a stream's migration. Their values appear in structured output and must not change.
 const (
 	New       Phase = "new"
 	Following Phase = "following"

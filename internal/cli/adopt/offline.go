@@ -22,7 +22,7 @@ import (
 // errRoutePort is returned when another process took a route port between its selection and the start of the server.
 var errRoutePort = errors.New("the route port chosen for the temporary nats-server is in use")
 
-// startAttempts bounds the attempts to start the servers, each with new route ports.
+// startAttempts bounds the attempts to start the temporary nats-server processes. Each attempt picks new route ports.
 const startAttempts = 3
 
 // offlineServers runs the user's nats-server on a temporary copy of each store directory. The servers listen on

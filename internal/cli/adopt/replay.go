@@ -50,8 +50,9 @@ const replayWindow = 100 * time.Millisecond
 // replay copies the messages that the old server lacks from cleat to that server. It returns the number of sequences
 // stored.
 //
-// nats-server may wrongly drop a message as a duplicate, because its timer for expiring message ids can run late. No
-// later message is stored in that case, so replay resumes from the dropped message.
+// nats-server may wrongly drop a message as a duplicate, because its timer for expiring message ids can run late. It
+// then rejects all later messages too, because each requires its predecessor's sequence. replay can therefore resume
+// from the dropped message.
 func (m *Move) replay(ctx context.Context) (n uint64, err error) {
 	for moved := time.Now(); ; time.Sleep(replayWindow) {
 		stored, err := m.replayOnce(ctx)
@@ -185,7 +186,7 @@ func (p *replayer) awaitIDExpiry(ctx context.Context, id string) error {
 	return nil
 }
 
-// idsMax bounds the message ids that a replayer remembers.
+// idsMax bounds the number of Nats-Msg-Id values that a replayer remembers in order to detect repeated ids.
 const idsMax = 100_000
 
 // awaitAcks waits until at most outstanding messages are unacknowledged.

@@ -116,8 +116,9 @@ func (m *Move) syncOldSide(ctx context.Context, from uint64) (compared uint64, e
 	return 0, m.errStillChanging()
 }
 
-// fenceRestarted fences the old stream before a rollback. It is needed if the stream was migrated from a copy of its
-// store directory, which left the original unfenced. It fails if the original has accepted writes since the migration.
+// fenceRestarted blocks writes to the old stream before a rollback, unless they are blocked already. A migration with
+// --from-dir reads a copy of the store directory, so it never fences the original stream. fenceRestarted fails if the
+// original has accepted writes since the migration.
 func (m *Move) fenceRestarted(ctx context.Context, s *Status) (*Status, error) {
 	if _, fenced, err := s.old.Config.unfenced(); fenced || err != nil {
 		return s, err

@@ -34,15 +34,16 @@ func (m *Move) prepare(ctx context.Context) (*prepared, error) {
 	return p, err
 }
 
-// quiesceAttempts bounds the rounds spent waiting for a fenced stream to stop changing. Acknowledgements still remove
-// messages from a fenced work queue.
+// quiesceAttempts bounds the rounds spent waiting for a stream to stop changing after its writes are blocked. A work
+// queue can keep changing, because acknowledgements still remove its messages.
 const quiesceAttempts = 50
 
 func (m *Move) errStillChanging() error {
 	return fmt.Errorf("stream %s keeps changing although writes to it are blocked: stop the clients that remove its messages, then retry", m.Name)
 }
 
-// restartsMax bounds how often an incomplete copy is deleted and restarted.
+// restartsMax bounds how often a switch deletes cleat's copy of a stream and starts over because the copy lacks
+// messages.
 const restartsMax = 3
 
 // fenceAndSwitch stops writes to the old stream, completes and verifies the copy in cleat, and makes the copy writable.
@@ -153,7 +154,7 @@ func (m *Move) recreateMirror(ctx context.Context) (*Result, error) {
 	return &Result{Name: m.Name, Last: s.Old.LastSeq}, nil
 }
 
-// prepared records how many messages prepare compared, and up to which sequence.
+// prepared is the result of Move.prepare: the number of messages that it compared, and the last sequence among them.
 type prepared struct{ Compared, Last uint64 }
 
 // switchOver makes cleat serve a stream that prepare has copied. It is safe to retry after any failure. The result is

@@ -81,7 +81,7 @@ func (c *catalog) committed() []*head {
 	return heads
 }
 
-// parentOf returns the head of the backup that h continues. h must have a parent.
+// parentOf returns the commit record (head) of the earlier backup that h continues. h must have a parent.
 func (c *catalog) parentOf(h *head) (*head, error) {
 	p := c.find(h.Parent.ID)
 	switch d := c.damaged[h.Parent.ID]; {
@@ -265,7 +265,7 @@ func (h *head) summary() Summary {
 	return s
 }
 
-// List describes the backups in the target, oldest first. It reads only their heads.
+// List returns a summary of each backup in the target, oldest first. It reads only each backup's commit record (head).
 func (s *Store) List(ctx context.Context) ([]Summary, error) {
 	c, err := s.catalog(ctx)
 	if err != nil {
@@ -320,5 +320,5 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// Timestamp formats a time exactly, as --to-time reads it.
+// Timestamp formats a time with nanosecond precision, in a form that --to-time accepts.
 func Timestamp(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }

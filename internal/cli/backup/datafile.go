@@ -153,8 +153,8 @@ func (v *visitor) Consumer(c *archive.Consumer) error {
 	return nil
 }
 
-// Removed always fails. Only nats-server 2.14 and older put records of removed messages in an archive, and backups do
-// not support their format.
+// Removed rejects an archive's record of a removed message. Only nats-server 2.14 and older write such records, and
+// backups do not support their archive format.
 func (v *visitor) Removed(uint64) error {
 	return errors.New("the server sent an archive in an old format: back up cleat servers only")
 }
@@ -175,7 +175,8 @@ func (s *Store) readFile(ctx context.Context, f *file, stream string, v *visitor
 			return v.err
 		}
 	}
-	// Check the checksum first, because a corrupt file also causes decryption and decoding errors.
+	// Report a bad size or checksum in preference to a decryption or decoding error, because a corrupt file causes
+	// both.
 	switch _, err := io.Copy(io.Discard, source); {
 	case err != nil:
 		return fmt.Errorf("read %s: %w", f.Name, err)

@@ -89,7 +89,7 @@ func (f *Follower) Run(ctx context.Context) error {
 	}
 }
 
-// refresh reads the time of the last complete checkpoint from the target.
+// refresh reads the target to learn when the last complete checkpoint was written, possibly by another follower.
 func (f *Follower) refresh(ctx context.Context) error {
 	c, err := f.Store.catalog(ctx)
 	if err != nil {
@@ -182,7 +182,8 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 			next.close()
 		}
 	}()
-	// Half of the interval is left for writing the checkpoint.
+	// The backup may lag by at most f.Interval. Tick twice as often, which leaves half of that time to write a
+	// checkpoint.
 	tick := time.NewTicker(f.Interval / 2)
 	defer tick.Stop()
 	var failure string

@@ -13,7 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// point is the restore point of one stream: a time within one of its segments.
+// point is the time to which one stream is restored, with the segment (a full copy and its increments) that covers it.
 type point struct {
 	name    string
 	backup  string
@@ -98,7 +98,8 @@ func (s *Store) candidates(c *catalog, o *RestoreOptions) ([]*head, error) {
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(c.damaged)) {
-		// The damaged backup may be the newest one, and a restore must not silently use an older one instead.
+		// Fail if the damaged backup may be the newest one, because a restore must not silently use an older one
+		// instead.
 		if len(heads) == 0 || o.Backup == "" && id > heads[0].ID {
 			return nil, c.damaged[id]
 		}

@@ -221,7 +221,8 @@ func (j *job) renamer() func(string) string {
 	}
 }
 
-// send uploads a stream as one archive. The server deletes the stream unless the archive ends properly.
+// send uploads a stream to the server as one archive. If the archive is incomplete, the server deletes the partly
+// restored stream.
 func (s *Store) send(ctx context.Context, server source, j *job, notify func(string)) (sent uint64, err error) {
 	var to struct {
 		Subject string `json:"deliver_subject"`

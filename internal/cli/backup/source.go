@@ -41,7 +41,7 @@ func (s source) info(ctx context.Context, name string) (*api.StreamInfo, error) 
 	return info, s.request(ctx, "STREAM.INFO."+name, struct{}{}, info)
 }
 
-// selects reports whether a selection includes a stream, by its own name or by that of its bucket.
+// selects reports whether a stream is among those selected for backup. The selection may name the stream or its bucket.
 func selects(selection []string, stream string) bool {
 	if len(selection) == 0 {
 		return stream != kv.StreamName(LockBucket)
@@ -191,7 +191,7 @@ func (s *snapshot) next() ([]byte, error) {
 	return nil, io.EOF
 }
 
-// refusal returns the server's error if retrying will not change it.
+// refusal returns the JetStream API error in err if it is permanent. It returns nil for all other errors.
 func refusal(err error) *jetstream.APIError {
 	if e, ok := errors.AsType[*jetstream.APIError](err); ok && e.ErrorCode != jetstream.ErrorCode(api.ErrUnavailable.ErrCode) &&
 		e.ErrorCode != jetstream.ErrorCode(api.ErrTooManyRequests.ErrCode) {

@@ -31,7 +31,8 @@ type track struct {
 	broken    error             // why the stream needs a new full copy
 
 	tail *tail
-	// The incremental file that is being written. It stays open across a checkpoint that could not read the stream.
+	// out is the incremental file that is being written. If a checkpoint cannot read the stream, out stays open for the
+	// next checkpoint.
 	out     *fileWriter
 	archive *archive.Writer
 }
@@ -39,7 +40,8 @@ type track struct {
 // breakError says why a stream's backup cannot continue incrementally and needs a new full copy.
 type breakError struct{ error }
 
-// targetError is a failure to write to the target. It ends the backup, unlike the failure of one stream.
+// targetError is a failure to write to the backup target. It aborts the whole backup, whereas other errors affect only
+// one stream.
 type targetError struct{ error }
 
 func (e targetError) Unwrap() error { return e.error }

@@ -49,8 +49,8 @@ func (m balanceMove) record(ofAll bool) Transfer {
 	return r
 }
 
-// planBalance repeatedly moves a leader to a server that leads at least two streams fewer. Each move lowers the sum of
-// squared leader counts, so the loop ends. No stream moves twice.
+// planBalance repeatedly moves a stream's leadership to a replica whose server leads at least two fewer streams than
+// the current leader's. Each move lowers the sum of squared leader counts, so the loop ends. No stream moves twice.
 func planBalance(groups []*Group) []balanceMove {
 	leads := map[string]int{}
 	for _, g := range groups {

@@ -37,7 +37,7 @@ func pause(ctx context.Context) error {
 	}
 }
 
-// titleIn returns the stream's Title, with its account if the view covers several accounts.
+// titleIn returns the stream's display name (see Title), with its account if the view covers several accounts.
 func (v *View) titleIn(s *api.LayoutStream) string {
 	if v.System && s.Account != "$G" {
 		return Title(s.Name) + " of account " + s.Account
@@ -69,8 +69,8 @@ type Risk struct {
 // because the meta group has no leader or the user lacks the permission.
 const riskTimeout = time.Second
 
-// Risks lists the streams that one server or one zone can take down. It returns nil if that is unknown, and for a
-// standalone server.
+// Risks lists the streams that would become unavailable if a single server or zone failed. It returns nil for a
+// standalone server, and if the replica placement cannot be read.
 func (c Client) Risks(ctx context.Context, v *View) []Risk {
 	if v.Name == "" {
 		return nil
@@ -114,8 +114,8 @@ func (c Client) AwaitDrain(ctx context.Context, v *View, name string, limit time
 		d := l.Drain(id)
 		switch {
 		case err != nil:
-			// Tolerate one failure, which may be due to an election. After more, reconnect, because the client may be
-			// connected to the removed server, which never answers.
+			// Tolerate one failure, which may be due to an election. Before retrying, reconnect if the client is
+			// connected to the removed server, because that server never answers.
 			if failures++; failures > 1 {
 				return d, err
 			}
