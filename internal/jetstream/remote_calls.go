@@ -12,7 +12,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// forwardedRoutes is built once, because lease renewals are forwarded thousands of times a second.
+// forwardedRoutes returns the table of API handlers for requests that other servers forward. It is built once, because
+// lease renewals are forwarded thousands of times a second.
 var forwardedRoutes = sync.OnceValue(routes)
 
 // serveFor handles a request that another server has forwarded. If this server cannot serve it either, it refers the

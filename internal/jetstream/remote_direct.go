@@ -144,8 +144,8 @@ func (d *directFrame) refuse() {
 	out.Flush()
 }
 
-// orForward calls fn if the local replica is readable. If there is none, or it is stopped, empty or lagging, the request
-// goes to another server with a replica.
+// orForward wraps fn, a handler of direct gets, so that it runs if the local replica is readable. If that replica is
+// missing, stopped, empty or lagging, the request goes to another server with a replica.
 func (d *direct) orForward(fn func(*broker.Msg)) func(*broker.Msg) {
 	return func(m *broker.Msg) {
 		cs, far := d.h.stream, d.h.svc.forwarder

@@ -13,7 +13,7 @@ type sharedPool struct {
 	held  map[string]int64 // by account
 }
 
-// take reserves n for an account, if that is within its share.
+// take reserves n units of the pool for an account, and reports whether they were within the account's share.
 func (p *sharedPool) take(account string, n int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -46,7 +46,7 @@ func (s *Service) RequestsOf(account string) (total, errors uint64) {
 	return a.total.Load(), a.errors.Load()
 }
 
-// Consumers describes the consumers of a stream that this server runs, in order of name.
+// Consumers returns the info of a stream's consumers that run on this server, sorted by name.
 func (s *Service) Consumers(cs *cluster.Stream) []api.ConsumerInfo {
 	h := s.of(cs)
 	if h == nil {
@@ -59,7 +59,7 @@ func (s *Service) Consumers(cs *cluster.Stream) []api.ConsumerInfo {
 	return all
 }
 
-// NumConsumers counts the consumers that Consumers describes.
+// NumConsumers returns the number of a stream's consumers that run on this server.
 func (s *Service) NumConsumers(cs *cluster.Stream) int {
 	if h := s.of(cs); h != nil {
 		return h.consumers.Len()

@@ -22,8 +22,8 @@ func (c streamCall) currentMetadata() map[string]string {
 // for an update without any metadata, which would otherwise remove the window and discard those revisions for good.
 // Such an update was not based on the current configuration, because that always has some metadata.
 //
-// The other removableSettings are not copied. Programs rely on such an update to turn them off, and would otherwise
-// lose keys that they expect to stay.
+// The other removableSettings are not copied, because programs rely on such an update to turn them off. If those
+// settings stayed on, the programs would lose keys that they expect to keep.
 func (c streamCall) keepRetention(cfg *api.StreamConfig) {
 	was := api.StreamConfig{Metadata: c.currentMetadata()}
 	if was.Retain() == 0 || !isBucket(cfg.Name) || cfg.Retention != api.LimitsRetention || !c.svc.cluster.Understands(meta.FormatRetain) {

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// The monitoring port needs no credentials, so the time spent serving it is bounded. Requests of one class run one at a
-// time and share a time budget. When the budget is used up they wait, and when too many are waiting they get status
-// 429.
+// The monitoring port needs no credentials, so the time spent serving it is bounded. There are two classes of requests:
+// those for replica digests, and the rest. Requests of one class run one at a time and share a time budget. When the
+// budget is used up they wait, and when too many are waiting they get status 429.
 const (
 	throttleShare   = 10              // a class may use 1/throttleShare of the elapsed time
 	throttleBurst   = 5 * time.Second // unused budget that a class may accumulate

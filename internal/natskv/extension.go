@@ -12,10 +12,11 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// errIgnored is returned for a request that the server is known to ignore. It wraps nats.ErrNoResponders.
+// errIgnored is returned if the server ignores a cleat-specific request but answers other requests, as nats-server
+// does. It wraps nats.ErrNoResponders.
 var errIgnored = fmt.Errorf("the server does not support cleat's API extensions: %w", nats.ErrNoResponders)
 
-// probePause is how long Request waits for a reply before it sends each probe that checks whether the server is cleat.
+// probePause is how long Request waits for a reply before each probe. The probes check whether the server is cleat.
 const probePause = 250 * time.Millisecond
 
 // Request sends a cleat-specific API request about a stream, and returns the reply. subject is relative to the API

@@ -18,8 +18,9 @@ const (
 // Failover reconnects to another server if err suggests that the connected one is paused or partitioned, and reports
 // whether it reconnected. The connection's own pings would take minutes to notice.
 //
-// A timeout can also mean that the bucket's leader has failed, and reconnecting might then select that very server. So
-// if the connected server answers a ping, Failover keeps it, unless persistent says that the failures keep recurring.
+// A timeout can also mean that the bucket's leader has failed, and a reconnect might then pick the failed server. So
+// Failover stays with a server that answers a ping, unless the caller sets persistent because the errors keep
+// recurring.
 func (b *Bucket) Failover(err error, persistent bool) bool {
 	nc := b.Conn()
 	if !nc.IsConnected() || len(nc.Servers()) < 2 {

@@ -7,7 +7,8 @@ import (
 	"github.com/cleatkv/cleat/internal/config"
 )
 
-// boundPorts holds the ports that the listeners opened. They differ from the configuration where it says -1.
+// boundPorts holds the ports that the listeners opened. They differ from the configured ones only if those are -1,
+// which selects a random port.
 type boundPorts struct {
 	monitor, cluster, leaf, webSocket boundPort
 }

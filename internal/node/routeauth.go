@@ -11,7 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/config"
 )
 
-// routeLogin implements peer.Login from the cluster block.
+// routeLogin implements peer.Login with the route credentials in the configuration's cluster block.
 type routeLogin struct {
 	auth.RoutePolicy
 	routes []*url.URL

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// How often the accounts of stored streams are looked up. In operator mode a lookup may go to a remote resolver.
+// The intervals between checks for streams whose account is no longer configured. The longer one applies in operator
+// mode, where a lookup may go to a remote resolver.
 const (
 	configuredEvery = time.Second
 	resolvedEvery   = 30 * time.Second
@@ -26,7 +27,8 @@ func (u *unconfiguredAccounts) get() map[string][]string {
 	return nil
 }
 
-// watchUnconfigured keeps n.unconfigured current, and logs each account when it enters the set.
+// watchUnconfigured periodically updates n.unconfigured, the accounts that own streams but are missing from the
+// configuration or have JetStream disabled. It logs each account when it is added.
 func (n *node) watchUnconfigured() error {
 	if n.streams == nil {
 		return nil

@@ -14,7 +14,8 @@ type Budget struct {
 	used  atomic.Int64
 }
 
-// Fits reports whether a command of the given size may join a queue that holds queued bytes.
+// Fits reports whether the budget has room for a command of size bytes. queued is the number of bytes that are already
+// in the command's queue.
 func (b *Budget) Fits(queued, size int) bool {
 	return b == nil || queued+size <= budgetStep || b.used.Load()+int64(size) <= b.Limit
 }

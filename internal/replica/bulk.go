@@ -11,8 +11,8 @@ const (
 	// limit is proposed when no other is in flight.
 	bulkWindowBytes = 1 << 20
 
-	// bulkMinBytes is the total size of pending commands from which a replication round counts against bulkWindowBytes.
-	// Smaller rounds never wait.
+	// bulkMinBytes is the threshold for a large proposal. If a replica's pending commands total less than this, they
+	// never wait and do not count against bulkWindowBytes.
 	bulkMinBytes = 32 << 10
 
 	// bulkStallTicks is the longest time for which a batch counts against bulkWindowBytes. Without it, the batches of a
@@ -58,7 +58,8 @@ func (w *bulkWindow) admit(r *Replica) (limit int, bulk bool) {
 	return max(room, first), true
 }
 
-// add records proposed batches, which occupy the window until remove.
+// add counts proposed batches against bulkWindowBytes. They count until remove is called, or for at most
+// bulkStallTicks.
 func (w *bulkWindow) add(batches []*pack, tick uint64) {
 	for _, p := range batches {
 		p.window, p.windowTick = w, tick
@@ -73,7 +74,7 @@ func (w *bulkWindow) remove(p *pack) {
 	}
 }
 
-// leave gives up a replica's place in the queue, if it has one.
+// leave removes a replica from the queue of leaders that are waiting to make a large proposal, if it is queued.
 func (w *bulkWindow) leave(r *Replica) {
 	if r.awaitsBulk {
 		i := slices.Index(w.waiting, r)

@@ -29,7 +29,8 @@ type confirmations struct {
 	waited            int         // calls of Shard.SendLate since it was deferred
 }
 
-// roundOf returns the read round that a heartbeat or heartbeat response confirms, or 0.
+// roundOf returns the number of the round (batch) of reads that a heartbeat or its response confirms, or 0 if there is
+// none.
 func roundOf(m *pb.Message) uint64 {
 	if c := m.GetContext(); len(c) == 8 {
 		return binary.LittleEndian.Uint64(c)
@@ -37,7 +38,8 @@ func roundOf(m *pb.Message) uint64 {
 	return 0
 }
 
-// deferHeartbeat defers a read heartbeat if the member is not needed for the quorum, and reports whether it did.
+// deferHeartbeat defers a heartbeat that confirms reads if the member is not needed for the quorum, and reports whether
+// it did.
 func (f *flow) deferHeartbeat(p *memberFlow, m *pb.Message) bool {
 	round := roundOf(m)
 	if round == 0 || round == p.asked { // A periodic heartbeat.
@@ -56,7 +58,8 @@ func (f *flow) deferHeartbeat(p *memberFlow, m *pb.Message) bool {
 	return true
 }
 
-// noteConfirmation records a response to a heartbeat. Later rounds may be in flight already.
+// noteConfirmation records a response to a heartbeat that confirms a round of reads. Once a quorum has responded, it
+// drops the deferred heartbeats of that round, but keeps those of later rounds.
 func (f *flow) noteConfirmation(m *pb.Message) {
 	p, round := f.to(m.GetFrom()), roundOf(m)
 	if round == 0 || m.GetTerm() != f.r.term || f.hasAnswered(p, round) {
@@ -85,8 +88,8 @@ func (f *flow) hasAnswered(p *memberFlow, round uint64) bool {
 	return p.answeredTerm == f.r.term && p.answered >= round
 }
 
-// flushHeartbeat sends the deferred heartbeat if it has waited long enough or now is set. It reports whether the
-// heartbeat is still deferred.
+// flushHeartbeat sends a member's deferred heartbeat once it has waited long enough, or immediately if the argument now
+// is true. It reports whether the heartbeat is still deferred.
 func (f *flow) flushHeartbeat(p *memberFlow, out *turnOutput, now bool) bool {
 	m := p.deferredHeartbeat
 	if m == nil {

@@ -70,7 +70,8 @@ func (f *flow) noteAck(m *pb.Message) {
 // noteRead records that a member has requested a read index.
 func (f *flow) noteRead(member uint64) { f.to(member).readUntil = f.r.ticks + delayReads }
 
-// delay defers an append with entries if possible, and reports whether it did.
+// delay holds back an append message with entries, so that it can be sent together with later ones. It reports whether
+// it did.
 func (f *flow) delay(p *memberFlow, m *pb.Message) bool {
 	t := &p.delayed
 	t.appends.count(f.r.ticks, cmp.Or(f.r.cfg.DelayFrom, delayFrom))

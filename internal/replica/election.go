@@ -51,7 +51,8 @@ func (c *candidate) forgetRemovedLeader() {
 	}
 }
 
-// deferCampaign keeps a request to campaign that Raft may have dropped because of an unapplied membership change.
+// deferCampaign saves a request to campaign, so that resumeCampaign can repeat it. Raft drops such a request while a
+// committed membership change is unapplied.
 func (c *candidate) deferCampaign(m *pb.Message) {
 	b := c.r.raft.BasicStatus()
 	stale := m.GetType() == pb.MsgTimeoutNow && m.GetTerm() != b.GetTerm()
@@ -60,7 +61,8 @@ func (c *candidate) deferCampaign(m *pb.Message) {
 	}
 }
 
-// resumeCampaign repeats the deferred request once all committed entries are applied. To Raft it is a delayed message.
+// resumeCampaign repeats the request to campaign that deferCampaign saved, once all committed entries are applied. Raft
+// sees it as a message that arrived late.
 func (c *candidate) resumeCampaign() {
 	if c.deferred == nil || c.r.failed != nil {
 		return
@@ -97,7 +99,8 @@ const campaignStagger = 3
 // reject the pre-vote.
 const openedDelay = 3
 
-// rank returns the number of voters whose id is lower than this member's. The voter with the id without is not counted.
+// rank returns the number of voters whose id is lower than this member's. The argument is the id of a voter to leave
+// out, or 0.
 func (c *candidate) rank(without uint64) (n uint64) {
 	for _, id := range c.r.conf.GetVoters() {
 		if id != without && id < c.r.cfg.ID {
@@ -107,7 +110,8 @@ func (c *candidate) rank(without uint64) (n uint64) {
 	return n
 }
 
-// slot returns this member's campaign delay in ticks. The order is rotated by group, to spread leaders across servers.
+// slot returns how many ticks this member waits before it campaigns. Voters campaign one after another, and their order
+// is rotated by group id to spread leaders across servers.
 func (c *candidate) slot() uint64 {
 	n := uint64(len(c.r.conf.GetVoters()))
 	return (c.rank(0) + uint64(c.r.cfg.Group)) % max(n, 1) * campaignStagger

@@ -102,8 +102,8 @@ func (f *flow) throttleHeartbeat(p *memberFlow, m *pb.Message) bool {
 	return false
 }
 
-// sendLate flushes deferred messages. Unless all is set, it skips appends that may wait longer, and commit updates that
-// the round being gathered will carry. It reports whether any message is still deferred.
+// sendLate flushes deferred messages, and reports whether any remain. Unless all is set, it keeps appends that may wait
+// longer. It also keeps commit updates if a replication round is about to start, because its appends will carry them.
 func (f *flow) sendLate(out *turnOutput, all bool) (left bool) {
 	roundExpected := !f.r.inflight.roundInFlight() && f.r.inflight.gathering.expects(f.r.shard.now)
 	for i := range f.members {
@@ -128,9 +128,9 @@ func (f *flow) flushMember(p *memberFlow, out *turnOutput) {
 	p.commitUpdate = nil
 }
 
-// announceTerm tells the members that have not answered this new leader yet that its first entry is committed. Raft
-// would wait for their responses first. A former leader that is removed from the group in the meantime would then never
-// learn the outcome of its last commands.
+// announceTerm announces that this new leader's first entry is committed to the members that have not answered it yet.
+// Raft would wait for their responses first. If a former leader were removed from the group during that wait, it would
+// never learn the outcome of its last commands.
 func (f *flow) announceTerm(first Entry) {
 	r := f.r
 	for _, m := range r.listMembers() {

@@ -30,8 +30,9 @@ type gathering struct {
 	paused int // rounds without a wait that are left
 }
 
-// completed is called when a round ends. It evaluates the wait that preceded the round, and plans the next wait.
-// answered is the number of commands in the round, and pending is the number queued for the next one.
+// completed is called when a replication round ends. It checks whether delaying that round paid off, and decides
+// whether to delay the next one. answered is the number of commands in the round, and pending is the number queued for
+// the next one.
 func (g *gathering) completed(now, sync time.Duration, answered, pending int) {
 	switch {
 	case g.want == 0:
@@ -50,15 +51,17 @@ func (g *gathering) completed(now, sync time.Duration, answered, pending int) {
 	}
 }
 
-// waits reports whether the next round is to wait for more commands.
+// waits reports whether the leader should delay its next replication round so that more commands can join it.
 func (g *gathering) waits(now time.Duration, pending *pendingProposals) bool {
 	return g.expects(now) && pending.await(g.want)
 }
 
-// expects reports whether the clients of the last round are still expected to send the commands of the next one.
+// expects reports whether the leader still expects more commands from the clients that it acknowledged in the last
+// replication round.
 func (g *gathering) expects(now time.Duration) bool { return g.want > 0 && now < g.deadline }
 
-// completeRound records the end of the round whose last batch is p, before its waiters are notified.
+// completeRound records that a replication round has ended. p is the round's last batch. It is called before the
+// proposers are notified.
 func completeRound(r *Replica, p *pack) {
 	f, now, sync := &r.inflight, r.shard.now, r.shard.writes.sync.value()
 	f.pipeline.completed(now, p.started, sync)

@@ -16,11 +16,13 @@ import (
 // An inline turn therefore never proposes, and takes only events that can neither commit an entry nor change a role.
 // Every other event is queued. See docs/adr/0019-fewer-wake-ups.md.
 
-// inlineMessagesMax bounds the work of an inline turn. A larger batch is worth a wake-up.
+// inlineMessagesMax is the most messages that a connection's goroutine handles itself. A larger batch is worth waking
+// the shard's goroutine.
 const inlineMessagesMax = 8
 
-// enter makes the calling goroutine the owner if the shard is idle. If it returns true, the caller must unlock s.turn.
-// Queued events go first, which keeps a peer's messages in order.
+// enter lets the calling goroutine do the shard's work, and reports whether it may. If so, the caller must unlock
+// s.turn. enter fails if the shard is busy or has queued events to handle first, which keeps a peer's messages in
+// order.
 func (s *Shard) enter() bool {
 	if !s.turn.TryLock() {
 		return false
@@ -55,8 +57,8 @@ func (s *Shard) receiveInline(all []Incoming) bool {
 	return true
 }
 
-// readInline adds a read to the next round, starts that round if the pipeline admits it, and reports whether it took
-// the read. It runs no callback, so the caller may hold locks.
+// readInline queues a read on the caller's goroutine, without waking the shard, and reports whether it could. It also
+// starts the next round of read confirmations if that may start now. It runs no callback, so the caller may hold locks.
 func (s *Shard) readInline(r *Replica, read pendingRead) bool {
 	if !s.enter() {
 		return false
@@ -100,7 +102,8 @@ func steady(r *Replica) bool {
 	return r.lead != 0 && r.appliedTerm == r.term && st.Term == r.term && len(voters) > 1 && slices.Contains(voters, r.cfg.ID)
 }
 
-// isReadMessage reports whether a message is part of a read round.
+// isReadMessage reports whether a message is a ReadIndex request or response, or a heartbeat or heartbeat response that
+// confirms reads.
 func isReadMessage(m *pb.Message) bool {
 	switch m.GetType() {
 	case pb.MsgHeartbeat, pb.MsgHeartbeatResp:
@@ -111,7 +114,8 @@ func isReadMessage(m *pb.Message) bool {
 	return false
 }
 
-// confirmsOnly reports whether a message of a read round has no other effect on a steady replica.
+// confirmsOnly reports whether a ReadIndex message or heartbeat does nothing but confirm reads, so that handling it
+// neither commits an entry nor reads the log. The replica must be steady; see that function.
 func confirmsOnly(r *Replica, m *pb.Message) bool {
 	committed, leads := r.status.Load().Committed, r.lead == r.cfg.ID
 	switch m.GetType() {

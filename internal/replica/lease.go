@@ -22,8 +22,8 @@ const (
 	// leaseDuration is how long a holder uses a lease, by its own clock.
 	leaseDuration = 500 * time.Millisecond
 
-	// LeaseWait is how long the others respect a lease, by their clocks. Leases are safe as long as no member's clock
-	// runs more than 10 % faster than another's.
+	// LeaseWait is how long the other members assume that a read lease is in use, by their own clocks. It exceeds
+	// leaseDuration, so leases are safe as long as no member's clock runs more than 10 % faster than another's.
 	LeaseWait = leaseDuration + leaseDuration/10
 
 	leaseRenewTicks = 2
@@ -35,7 +35,7 @@ type LeaseConfig struct {
 	// Scope is nil for a log-only member.
 	Scope LeaseScope
 
-	// Clock is monotonic and never negative. Any goroutine calls it.
+	// Clock is monotonic and never negative. It must be safe for concurrent use.
 	Clock func() time.Duration
 
 	// CountsSuspend is true if Clock keeps running while the host is suspended. If it is false, the member honors other
@@ -55,8 +55,8 @@ type LeaseScope interface {
 	// Enables reports whether a command may enable read leases.
 	Enables(command []byte) bool
 
-	// Affects calls key for each key that a command may change. It returns true if the command may change other keys too,
-	// or the Revision.
+	// Affects calls key for each key that a command may change. It returns true if the command may also change other
+	// keys, or the result of Revision.
 	Affects(command []byte, key func([]byte)) (all bool)
 }
 

@@ -198,7 +198,8 @@ func (g *leaseGrantor) noteVote(m *pb.Message) {
 	g.votersUntil = max(g.votersUntil, g.r.cfg.Leases.Clock()+remaining)
 }
 
-// noteRole is called when this member's role changes, before a new leader sends anything.
+// noteRole resets the grantor when this member's Raft role changes. In a new leader, it also starts the wait for the
+// read leases of earlier terms to expire. It must run before that leader sends anything.
 func (g *leaseGrantor) noteRole(leader bool) {
 	g.term, g.waitUntil, g.holders, g.withheld = 0, 0, nil, nil
 	c := g.r.cfg.Leases

@@ -146,7 +146,7 @@ func (h *leaseHolder) request() {
 	r.shard.out.messages = append(r.shard.out.messages, Outgoing{From: r, Message: q.message(r.cfg.ID, b.Lead)})
 }
 
-// tickLease renews the lease, or gives it up if it is idle.
+// tickLease runs on each tick. It renews the read lease, or gives it up if there was no read for leaseIdleTicks.
 func (h *leaseHolder) tickLease() {
 	l := h.lease.Load()
 	if l == nil {
@@ -205,7 +205,8 @@ func (h *leaseHolder) noteEntries(entries []*pb.Entry) {
 	}
 }
 
-// noteApplied is called when the state machine has advanced, and when the replica opens.
+// noteApplied updates the read lease after entries were applied, and when the replica opens. It drops the lease if
+// LeaseScope.Revision has changed.
 func (h *leaseHolder) noteApplied() {
 	c := h.r.cfg.Leases
 	if c == nil || c.Scope == nil {

@@ -18,7 +18,8 @@ type Remains struct {
 	// Lost means that the member has lost an unknown part of its log and is permanently quarantined. Only Commit is
 	// valid then.
 	Lost bool `json:"lost,omitempty"`
-	// Waits explains why the member is neither lost nor intact: it may still receive its missing data from others.
+	// Waits is set if the member is not intact but may still recover, for example by copying missing data from other
+	// members. It holds the reason as text.
 	Waits string `json:"waits,omitempty"`
 	// Frozen means that the member's log and state are intact, and that it has durably promised never to run under this
 	// id again. The fields below are then final.

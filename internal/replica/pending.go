@@ -24,8 +24,8 @@ type pendingProposals struct {
 	reserved atomic.Int64 // see Replica.Reserve; includes the batches in flight
 }
 
-// add queues a command if the replica is the leader (in term, unless term is 0), and reports whether the owner must be
-// woken.
+// add queues a command if the replica is the leader. If term is not 0, it must be the leader in that term. add reports
+// whether the caller must wake the goroutine that owns the replica.
 func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, size int, reserved int64, encode func([]byte) []byte, w Waiter) (wake bool, err error) {
 	in.Lock()
 	defer in.Unlock()

@@ -27,7 +27,8 @@ const (
 	silentTicks  = 3 * LivenessTicks
 	quiesceRound = quiesceSlices * quiesceStep
 
-	// One slice of the quiesced replicas is checked every quiesceStep ticks.
+	// The replicas are divided into quiesceSlices sets. Every quiesceStep ticks, the quiesced ones in the next set are
+	// checked.
 	quiesceSlices = 8
 	quiesceStep   = 16
 )
@@ -58,7 +59,8 @@ func quiesceContext(what byte, round uint64) []byte {
 	return binary.LittleEndian.AppendUint64([]byte{what}, round)
 }
 
-// quiesceRoundOf returns the round of an offer or agreement, or false if the message is not of the given kind.
+// quiesceRoundOf returns the round number in a leader's offer to quiesce or in a follower's agreement. ok is false
+// unless the message has type typ and its context begins with the byte what.
 func quiesceRoundOf(m *pb.Message, typ pb.MessageType, what byte) (round uint64, ok bool) {
 	c := m.GetContext()
 	if m.GetType() != typ || len(c) != 9 || c[0] != what {
@@ -81,7 +83,8 @@ func (s *Shard) Alive(server uint64) { s.push(event{kind: evAlive, server: serve
 // may call it.
 func (s *Shard) Lost(server uint64) { s.push(event{kind: evLost, server: server}) }
 
-// Ticks returns the number of ticks so far, by which the server detects a hung shard. Any goroutine may call it.
+// Ticks returns the number of ticks so far. The server watches this count to detect a hung shard. Any goroutine may
+// call it.
 func (s *Shard) Ticks() uint64 { return s.ticks.Load() }
 
 func (s *Shard) home(server uint64) *home {
@@ -169,7 +172,8 @@ func (s *Shard) tickFromNowOn(r *Replica) {
 	}
 }
 
-// mark is called when there is work for the replica. A quiesced follower wakes its leader.
+// mark schedules a replica that has work to do, and restarts its idle time. If the replica is quiesced, mark wakes it
+// and its leader.
 func (s *Shard) mark(r *Replica) {
 	if r.quiescence.quiesced && r.failed == nil {
 		s.wake(r)
@@ -316,7 +320,8 @@ func (q *quiescence) mayQuiesce() bool {
 	return all
 }
 
-// mayFollow reports whether this member is an idle follower of the offer's sender and has its whole log.
+// mayFollow reports whether this member may accept m, a leader's offer to quiesce. It must be an idle follower of that
+// leader and have the leader's whole log.
 func (q *quiescence) mayFollow(m *pb.Message) bool {
 	last, ok := q.isIdle()
 	b := q.r.raft.BasicStatus()
@@ -350,7 +355,8 @@ func (q *quiescence) isLive(member uint64) bool {
 	return false
 }
 
-// checkQuiesced is called on each tick, and checks one slice of the quiesced replicas every quiesceStep ticks.
+// checkQuiesced is called on each tick. Every quiesceStep ticks, it runs checkOne on the next 1/quiesceSlices of the
+// quiesced replicas, which spreads the work over time.
 func (s *Shard) checkQuiesced() {
 	now := s.ticks.Load()
 	if now%quiesceStep != 0 {

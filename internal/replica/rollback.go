@@ -24,12 +24,13 @@ import (
 // An undetected rollback can elect a leader that lacks committed entries. A follower never acknowledges such a leader,
 // and the leader stops when it is shown the proof.
 
-// leftBehindTicks is how long a leader must last to prove that it has a quorum: Raft deposes one without a quorum
-// within two election timeouts.
+// leftBehindTicks is how long a leader must stay in office to prove that it has a quorum. Raft deposes a leader without
+// a quorum within two election timeouts.
 const leftBehindTicks = 2*electionTicks + 2*heartbeatTicks
 
-// conflictContext begins the context of a conflict report; the log index follows. Earlier releases treat the report as
-// a heartbeat response.
+// conflictContext is the first byte of the context with which a follower tells its leader that the leader lacks a
+// committed entry. The entry's index follows. The report travels in a heartbeat response, and earlier releases treat it
+// as an ordinary one.
 const conflictContext = 'x'
 
 // guard detects rolled-back disks and keeps a rolled-back member from voting. Only the goroutine that owns the replica
@@ -54,7 +55,8 @@ type guard struct {
 	ignoredSince uint64       // tick
 }
 
-// RolledBack reports whether the member still abstains because of Config.RolledBack. Any goroutine may call it.
+// RolledBack reports whether this member's disk was restored from a snapshot (Config.RolledBack) and the member has not
+// recovered yet. Any goroutine may call it.
 func (g *guard) RolledBack() bool { return g.rolledBack.Load() }
 
 // RefutesLeader reports whether this member has told its last leader that the leader lacks a committed entry, which
@@ -134,6 +136,7 @@ func (g *guard) screenLeader(m *pb.Message) bool {
 		g.outlast(m, fmt.Sprintf("the leader lacks its committed log entry %d", g.conflict.Index))
 	case soleVoter(g.r.conf, g.r.cfg.ID):
 		// As the sole voter, this member committed its entries alone, so they do not prove that the leader is wrong.
+		// Its own membership may be outdated, so it must be confirmed again; see Config.Confirm.
 		g.confirmed = false
 	default:
 		g.refuting.Store(!g.outlasted(m)) // Earlier releases ignore the report.
@@ -223,7 +226,8 @@ func (g *guard) isConfirmed() bool {
 	return g.confirmed || g.r.cfg.Confirm == nil || g.r.cfg.Confirm(slices.Concat(g.r.conf.GetVoters(), g.r.conf.GetVotersOutgoing()))
 }
 
-// mayLead reports whether the member may go beyond a pre-vote.
+// mayLead reports whether this member may start a real election after it wins a pre-vote. Only a sole voter or a member
+// whose disk was rolled back can be refused.
 func (g *guard) mayLead() bool {
 	if !g.rolledBack.Load() {
 		return !soleVoter(g.r.conf, g.r.cfg.ID) || g.isConfirmed()

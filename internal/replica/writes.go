@@ -35,7 +35,8 @@ func (s *Shard) submit() {
 	}
 	w.begun++
 	number, clock, submitted := w.begun, s.clock, s.clock()
-	// Only writes of entries are timed, because an empty update needs no fsync and would pass for a fast disk.
+	// Only writes of entries are timed. An update without entries needs no fsync, so it would make the disk look faster
+	// than it is.
 	timed := slices.ContainsFunc(s.out.updates, func(u wal.Update) bool { return len(u.Entries) > 0 })
 	s.log.Submit(s.out.updates, func(err error) {
 		var took time.Duration
@@ -50,8 +51,8 @@ func (s *Shard) submit() {
 	s.out.updates, s.out.writers = nil, nil
 }
 
-// acknowledge sends the Raft responses that waited for a log write to the other members. Responses addressed to the
-// local member stay in writers. It runs on the write-ahead log's goroutine.
+// acknowledge sends other members the Raft responses that had to wait for a log write. Responses addressed to the local
+// member stay in writers. It runs on the write-ahead log's goroutine.
 func (s *Shard) acknowledge(writers []writer) {
 	var out []Outgoing
 	for i := range writers {

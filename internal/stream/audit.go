@@ -12,11 +12,12 @@ import (
 // block before it.
 const writerPrefix = HeaderLine + api.HeaderWriter + ": "
 
-// errNoWriter rejects a write from a server that has not yet learned that the stream is audited.
+// errNoWriter rejects a write to an audited stream that does not name its writer. The proposing server adds the writer,
+// and omits it only if it has not yet learned that the stream is audited, so the error is temporary.
 var errNoWriter = api.ErrUnavailable
 
-// WithWriter returns a header block in which the only api.HeaderWriter has the given value. If the value is empty, it
-// removes that header, and returns a block that has none unchanged.
+// WithWriter returns a header block with api.HeaderWriter set to writer, replacing any existing value. If writer is
+// empty, it only removes that header.
 func WithWriter(block []byte, writer string) []byte {
 	if writer == "" && !hasHeader(block, api.HeaderWriter) {
 		return block
@@ -63,7 +64,8 @@ func hasHeader(text []byte, name string) bool {
 	return false
 }
 
-// AuditBytes returns the bytes of a header block that record the writer and the reason. It is 0 without a writer.
+// AuditBytes returns how many bytes of a header block record who made the change (api.HeaderWriter) and why
+// (api.HeaderMessage). It is 0 if the block names no writer.
 func AuditBytes(block []byte) int {
 	rest, ok := bytes.CutPrefix(block, []byte(writerPrefix))
 	end := bytes.IndexByte(rest, '\n')
@@ -80,10 +82,10 @@ func AuditBytes(block []byte) int {
 	return n
 }
 
-// audits reports whether every new message must have a writer.
+// audits reports whether the stream is audited, so that every new message must record who wrote it.
 func (set *settings) audits() bool { return set.Writers && set.Config.Audits() }
 
-// lacksWriter reports whether a header is missing the writer that the stream requires.
+// lacksWriter reports whether the stream is audited and a header block does not begin with api.HeaderWriter.
 func (set *settings) lacksWriter(header []byte) bool {
 	return set.audits() && !bytes.HasPrefix(header, []byte(writerPrefix))
 }

@@ -9,7 +9,7 @@ const KindBareBatch Kind = 45
 // KindBareBatch.
 const ttlLineMax = 32
 
-// EncodeBareBatch is EncodeBatch for a body with bare members.
+// EncodeBareBatch is like EncodeBatch, but the body may hold messages without a batch id header; see KindBareBatch.
 func EncodeBareBatch(body []byte) []byte { return append([]byte{byte(KindBareBatch)}, body...) }
 
 // withoutConditions removes the precondition headers of a bare batch message, which are not stored; see KindBareBatch.

@@ -23,7 +23,7 @@ func AppendMember(b []byte, subject string, header, data []byte) []byte {
 	return appendMessage(binary.AppendUvarint(b, uint64(size)), subject, header, data)
 }
 
-// EncodeBatch returns the command that stores all messages of a body or none.
+// EncodeBatch returns the command that stores the messages in body atomically. AppendMember builds the body.
 func EncodeBatch(body []byte) []byte { return append([]byte{byte(KindBatch)}, body...) }
 
 func decodeBatch(b []byte) (all []publishParts, err error) {

@@ -9,8 +9,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// OpenChangeLog starts to record the stream's changes within a memory budget. The caller closes the log, and reads it
-// only in a View or an observer call.
+// OpenChangeLog starts to record the stream's changes within a memory budget. The caller must close the log, and may
+// read it only inside Stream.View or an Observer callback.
 func (s *Stream) OpenChangeLog(b *changelog.Budget) *changelog.Log {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -45,7 +45,7 @@ type stagedChange struct {
 	purge   string // filter
 }
 
-// stagedKept bounds the memory that a recorder keeps between log entries.
+// stagedKept is the largest capacity of recorder.staged that is reused for the next log entry. A larger slice is freed.
 const stagedKept = 512
 
 // store stages a new message for the change log. Until stored is called, any removed message with the same subject
@@ -75,7 +75,7 @@ func (rec *recorder) store(p *publish, m *storage.Message) {
 	rec.staged = append(rec.staged, stagedChange{stored: *m, prev: prev, kind: kind, shared: shared})
 }
 
-// sharedValueBytes is the value size from which the change log references the value inside its Raft log entry instead
+// sharedValueBytes is the size of the smallest value that the change log references inside its Raft log entry instead
 // of copying it. The reference keeps the whole entry in memory. An entry with several commands has at most 64 KiB, so
 // the overhead is at most a third.
 const sharedValueBytes = 48 << 10
@@ -168,7 +168,7 @@ func (rec *recorder) discard() {
 	}
 }
 
-// reset empties the log after the state was replaced. The stream's write lock is held.
+// reset empties the change log after the stream's state was replaced. The caller holds the stream's write lock.
 func (rec *recorder) reset(r storage.Reader) {
 	rec.discard()
 	if log := rec.log.Load(); log != nil {

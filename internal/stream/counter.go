@@ -49,7 +49,8 @@ type tally struct {
 // hdrCounterSources stores seen as JSON.
 const hdrCounterSources = "Nats-Counter-Sources"
 
-// seenBytesMax bounds seen, so that there is room for other headers.
+// seenBytesMax limits the header that stores the last total of each source (tally.seen), so that there is room for
+// other headers.
 const seenBytesMax = headerBytesMax / 2
 
 // readTally returns the state of a counter. A read error is returned as err, which stops this replica. Rejecting the
@@ -132,7 +133,7 @@ func (c *tally) since(p *publish) (*big.Int, bool) {
 	return stands.Sub(stands, before), true
 }
 
-// count converts an increment into a message with the new total.
+// count turns a publish that increments a counter into a message that holds the counter's new total.
 func (p *publish) count(tx storage.Reader, r *Result) error {
 	c, refused, err := readTally(tx, p.name)
 	if r.Err = refused; err != nil || refused != nil {

@@ -5,7 +5,8 @@ import "github.com/cleatkv/cleat/internal/api"
 // A fast batch (NATS ADR-50) carries several ordinary messages in one command. After a message is rejected, the rest
 // are not stored, unless the publisher allows gaps.
 
-// EncodeFast returns the command that stores each message of a body independently; see AppendMember.
+// EncodeFast returns the command for a fast batch, which is not atomic. AppendMember builds the body. If gaps is set,
+// the messages after a rejected one are still stored.
 func EncodeFast(gaps bool, body []byte) []byte {
 	b := append(make([]byte, 0, 2+len(body)), byte(KindFast), 0)
 	if gaps {
@@ -14,7 +15,7 @@ func EncodeFast(gaps bool, body []byte) []byte {
 	return append(b, body...)
 }
 
-// Refused is a member of a fast batch that was not stored.
+// Refused identifies a message of a fast batch that was not stored, and the reason.
 type Refused struct {
 	At  uint64 // its position in the command, from 0
 	Err *api.Error

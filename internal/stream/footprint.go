@@ -44,8 +44,8 @@ func (p *Proposal) Size() (bytes int64) {
 
 func (p *Proposal) is(k Kind) bool { return len(p.Encoded) > 0 && Kind(p.Encoded[0]) == k }
 
-// Growth estimates the bytes that applying the command stores beyond those that it carries: the message of a schedule,
-// or longer subjects after the stream's transform. Any goroutine may call it.
+// Growth estimates how many bytes a command will store in addition to Proposal.Size. They come from the message that a
+// schedule publishes, or from subjects that the stream's transform makes longer. Any goroutine may call it.
 func (s *Stream) Growth(p *Proposal) (bytes int64) {
 	set := s.settings.Load()
 	switch {
@@ -85,9 +85,9 @@ func (s *Stream) ScheduledSize(seq uint64) int64 {
 	return size(&m)
 }
 
-// CounterGrowth estimates the bytes of the counter totals that a command's increments will store. An increment that is
-// not applied yet can lengthen later totals, so the estimate depends on the longest increment so far. The caller passes
-// its length as inFlight, and keeps the updated length, widest, for the next call.
+// CounterGrowth estimates the bytes of the counter totals that a command's increments will store. An earlier increment
+// that is not applied yet may add digits to those totals, so the estimate uses the length of the longest increment so
+// far. The caller passes that length as inFlight, and passes the returned widest in the next call.
 func (s *Stream) CounterGrowth(p *Proposal, inFlight int64) (bytes, widest int64) {
 	const wrapping = int64(len(`{"val":"-0"}`))
 	widest = inFlight

@@ -27,7 +27,8 @@ func inheritTTL(a *apply, p *publish) error {
 	return nil
 }
 
-// WithHeader returns a copy of a canonical block (nil: none) in which the header has this value and no other.
+// WithHeader returns a copy of a header block with the named header set to value, replacing any existing values. The
+// block must be nil or in the form that canonicalHeader returns.
 func WithHeader(block []byte, name, value string) []byte {
 	return append(AppendLine(AppendWithin(nil, WithoutHeaders(block, name)), name, value), "\r\n"...)
 }
@@ -46,5 +47,6 @@ func WithoutHeaders(block []byte, name string) []byte {
 	return append(kept, "\r\n"...)
 }
 
-// HasHeader reports whether a canonical block has a header of that name, even one without a value.
+// HasHeader reports whether a header block has a header of that name, even one without a value. The block must be in
+// the form that canonicalHeader returns.
 func HasHeader(block []byte, name string) bool { return bytes.Contains(block, []byte("\n"+name+":")) }

@@ -192,7 +192,8 @@ func (a leasing) leaseOf(header []byte) (id string, l Lease, ok bool) {
 	return l.ID, l, ok && l.Session() == session
 }
 
-// check refuses a published message whose lease does not exist, is not the sender's, or is full.
+// check refuses a published message if the lease that it names does not exist, may not be used by the sender, or has
+// too many keys.
 func (a leasing) check(p *publish) *api.Error {
 	id, l, ok := a.leaseOf(p.header)
 	if id == "" {
@@ -262,8 +263,8 @@ func (a leasing) release(subj string, e *leaseEntry) {
 	}
 }
 
-// sessionHeaderBytes returns the size that the server has added to the header of an ephemeral key. It does not count
-// against the maximum value size.
+// sessionHeaderBytes returns how many header bytes the server added to tie an ephemeral key to its connection. They do
+// not count against the maximum value size.
 func (a leasing) sessionHeaderBytes(header []byte) int {
 	id, l, ok := a.leaseOf(header)
 	if !ok || !l.Session() {

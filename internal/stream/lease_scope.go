@@ -12,8 +12,8 @@ import (
 // command carries a scope: the subjects that its sender may write. When the command is applied, the scope is checked
 // against the lease's current keys.
 
-// KindLeaseRevokeAs is KindLeaseRevoke for a sender who must be allowed to write every key. It needs
-// meta.FormatLeaseScopes.
+// KindLeaseRevokeAs is KindLeaseRevoke with a permission check: the sender must be allowed to write every key of the
+// lease. It needs meta.FormatLeaseScopes.
 //
 //	| id | scope | writer | message |    each with a length uvarint
 const KindLeaseRevokeAs Kind = 44
@@ -63,7 +63,8 @@ func (p *publish) takeScope() {
 }
 
 // usableBy reports whether a sender may renew the lease and attach keys to it. Write permission on one of its keys is
-// enough. Otherwise a more privileged user could lock the holder out by attaching a key.
+// enough. If all keys were required, a more privileged user could lock the holder out by attaching a key that the
+// holder may not write.
 func (e *leaseEntry) usableBy(scope subject.Scope) bool {
 	return scope == "" || len(e.keys) == 0 || e.hasKey(scope, true)
 }

@@ -20,13 +20,15 @@ type LogTime struct {
 }
 
 // EncodeLogTime returns the command that records the offset of log time from wall time. The first such command also
-// makes later writes expire the keys that they depend on (see expireForWrite). It may therefore be proposed only when
-// all servers understand meta.FormatLogTime.
+// changes how writes are applied: from then on, a write first removes the expired keys that it depends on (see
+// expireForWrite). All replicas must do the same, so it may be proposed only when all servers understand
+// meta.FormatLogTime.
 func EncodeLogTime(offset int64) []byte {
 	return binary.AppendUvarint([]byte{byte(KindLogTime)}, uint64(max(offset, 0)))
 }
 
-// LogTime returns the recorded offset, or nil if none was recorded yet. Any goroutine may call it.
+// LogTime returns the recorded offset between the stream's log time and the wall clock, or nil if none was recorded
+// yet. Any goroutine may call it.
 func (s *Stream) LogTime() *LogTime { return s.logTime.Load() }
 
 func (a *apply) recordLogTime(body []byte) error {

@@ -7,8 +7,8 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// AppendMirroredMember appends a message to the command that stores several messages of a mirror's origin, all or none. An empty
-// b starts the command:
+// AppendMirroredMember appends a message to b, a command that atomically stores messages copied from a mirror's origin.
+// If b is empty, it starts a new command. The messages are encoded as follows:
 //
 //	| length 4, big endian | as Mirrored, with its kind | ... for each message
 func AppendMirroredMember(b []byte, m *Mirrored) []byte {

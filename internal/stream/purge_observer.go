@@ -5,9 +5,11 @@ import "github.com/cleatkv/cleat/internal/storage"
 // PurgeObserver is an Observer that can ask to be notified of every purge, even one that removes none of the messages
 // that it observes.
 type PurgeObserver interface {
-	// FollowsPurges is called once, when the observer is registered.
+	// FollowsPurges reports whether the observer wants calls of Purged. It is called once, when the observer is
+	// registered.
 	FollowsPurges() bool
-	// Purged is called after Changed, under the same rules. An empty filter stands for the whole stream.
+	// Purged reports a purge of the subjects that match filter, or of the whole stream if filter is empty. It is called
+	// after Observer.Changed, and the same restrictions apply.
 	Purged(r storage.Reader, filter string)
 }
 

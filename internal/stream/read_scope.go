@@ -59,7 +59,7 @@ func (set *settings) affects(p publishParts, key func([]byte)) (all bool) {
 	key(p.subject)
 	c := &set.Config
 	evicts := c.Discard == api.DiscardOld && (c.MaxMsgs > 0 || c.MaxBytes > 0)
-	// A subject with wildcards rolls up or expires the keys that it matches.
+	// A message whose subject has wildcards can remove every key that it matches, by a rollup or by expiry.
 	if evicts || set.transform != nil || c.AllowMsgSchedules || subject.HasWildcard(string(p.subject)) {
 		return true
 	}

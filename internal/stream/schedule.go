@@ -35,7 +35,7 @@ const (
 	auxSchedule = "schedule/" // + subject: sequence uvarint | due varint
 )
 
-// scheduleAgain is the delay before a schedule's last occurrence is retried after the stream rejected it.
+// scheduleAgain is the delay before a retry if the stream rejects the final message that a schedule publishes.
 const scheduleAgain = time.Minute
 
 // Schedule is the replicated state of one schedule.
@@ -132,7 +132,7 @@ func (s *schedules) get(subject string) Schedule {
 	return s.all[subject]
 }
 
-// due returns up to "most" due schedules, and the next due time, which is 0 if there is none.
+// due implements Stream.DueSchedules.
 func (s *schedules) due(now int64, most int) (all []Schedule, next int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -185,8 +185,8 @@ func (h *dueHeap) Pop() any {
 	return last
 }
 
-// DueSchedules returns up to "most" due schedules, and the next due time, which is 0 if there is none. Any goroutine
-// may call it.
+// DueSchedules returns the schedules that are due, limited to most entries. It also returns the next due time, or 0 if
+// there is none. Any goroutine may call it.
 func (s *Stream) DueSchedules(now int64, most int) (all []Schedule, next int64) {
 	return s.schedules.due(now, most)
 }
@@ -212,8 +212,8 @@ func (a *apply) schedule(subject string) Schedule {
 	return now
 }
 
-// checkEnds rejects a message that cancels a schedule if the named subject holds an ordinary message, which the
-// cancellation would remove.
+// checkEnds rejects a request to cancel a schedule if the subject that it names holds an ordinary message instead. The
+// cancellation would remove that message.
 func checkEnds(a *apply, p *publish) *api.Error {
 	if !a.set.Config.AllowMsgSchedules || len(p.header) == 0 {
 		return nil

@@ -8,8 +8,8 @@ const (
 	HdrExpectedLastSubjectSequence = hdrExpectedSubjSeq
 )
 
-// EncodeTrial returns the command that validates a message without storing it. Its result is the one that the message
-// would get. The sequence is 0 if an interest stream would drop the message.
+// EncodeTrial returns the command for a dry run of a publish: it returns the result that the publish would have, but
+// stores nothing. The result's sequence is 0 if an interest stream would drop the message.
 func EncodeTrial(subject string, header, data []byte) []byte {
 	return appendMessage([]byte{byte(KindTrial)}, subject, header, data)
 }

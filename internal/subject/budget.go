@@ -5,7 +5,7 @@ package subject
 // machine may base decisions on it. A nil Budget is unlimited.
 type Budget struct{ left int }
 
-// bytesPerStep is how much text a step compares or hashes.
+// bytesPerStep is how many bytes of a pattern can be compared or hashed for one step of a Budget.
 const bytesPerStep = 16
 
 // NewBudget returns a budget of that many steps.

@@ -269,7 +269,8 @@ const ackPrefix = "$JS.ACK."
 // A consumer's delivery keeps its stored subject but is routed on the deliver subject. On a leaf connection, the stored
 // subject is appended to the reply subject after an @.
 
-// JoinDelivered appends the stored subject of a delivery to its reply subject.
+// JoinDelivered appends an @ and a message's stored subject to the reply subject of a consumer's delivery, for sending
+// over a leaf connection. Other reply subjects are returned unchanged.
 func JoinDelivered(reply, subject string) string {
 	if !strings.HasPrefix(reply, ackPrefix) {
 		return reply

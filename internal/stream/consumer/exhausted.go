@@ -18,13 +18,13 @@ func (a *Acks) giveUp(seq uint64) {
 
 func (a *Acks) usedUp(u unacked) bool { return a.rule.MaxDeliver > 0 && u.count >= a.rule.MaxDeliver }
 
-// tracks reports whether a message is outstanding or exhausted.
+// tracks reports whether a message awaits an ack or has used up max_deliver without one.
 func (a *Acks) tracks(seq uint64) bool {
 	_, outstanding := a.pending.Get(seq)
 	return outstanding || a.exhausted.Contains(seq)
 }
 
-// trackedThrough lists the outstanding and the exhausted messages up to a sequence.
+// trackedThrough lists the sequences, up to last, of the messages that await an ack or have used up max_deliver.
 func (a *Acks) trackedThrough(last uint64) (seqs []uint64) {
 	add := func(seq uint64) bool {
 		if seq <= last {

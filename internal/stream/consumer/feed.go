@@ -33,7 +33,8 @@ type feed struct {
 	holesFrom  uint64 // holes in the log before this revision are counted, or precede the watcher
 }
 
-// Gap is a range of revisions of which a watcher receives only those that are still stored. The zero Gap is empty.
+// Gap is a range of revisions that a watcher may have missed: it receives only those that are still stored. The zero
+// Gap is empty.
 type Gap struct{ From, Through uint64 }
 
 // follow connects a watcher to the change log, starting at the position of the cursor start. It recomputes the cursor's
@@ -140,8 +141,8 @@ func (f *feed) countHole() {
 	}
 }
 
-// seekArchive returns the feed's next change from the archive, for a position older than the in-memory change log.
-// inside is false if the position is older than the archive too.
+// seekArchive returns the feed's next change from the archive of retained revisions on disk. It is used for a position
+// that is older than the in-memory change log. inside is false if the position is older than the archive too.
 func (f *feed) seekArchive(r storage.Reader) (m storage.Message, inside bool) {
 	a := changelog.OpenArchive(r)
 	if a == nil {
@@ -162,9 +163,9 @@ func (f *feed) seekArchive(r storage.Reader) (m storage.Message, inside bool) {
 	return m, true
 }
 
-// leaveWindow switches a watcher that fell out of the change log's window to the engine cursor, for everything stored
-// so far. The watcher skips to the newest values and rejoins the log at its end. lost is true if the engine no longer
-// has every revision in that range.
+// leaveWindow handles a watcher whose next change is no longer in the change log. The watcher catches up from the
+// storage engine, skipping revisions that are no longer stored, and then rejoins the change log at its current end. The
+// caller sets lost if any revision may be skipped.
 func (s *source) leaveWindow(r storage.Reader, lost bool) {
 	f, end := s.feed, r.State().LastSeq+1
 	if s.cursor.pending == 0 {
@@ -224,7 +225,7 @@ func intact(r storage.Reader, from, end uint64) bool {
 	return r.Count(nil, from, false)-r.Count(nil, end, false) == end-from
 }
 
-// Window connects a watcher to the change log of its bucket.
+// Window specifies the change log that a watcher reads and, for a resumed watch, where it starts.
 type Window struct {
 	Log     *changelog.Log // nil: the consumer reads the engine only
 	From    uint64         // of a resume: the first revision to read from the log; 0: the first one stored from now on
@@ -237,8 +238,8 @@ func IsWatcher(cfg *api.ConsumerConfig) bool {
 	return cfg.AckPolicy == api.AckNone && !cfg.Direct && !cfg.Sourcing
 }
 
-// ResumePoint returns the first revision that a consumer asks for, or 0 if its deliver policy is not a resume. log
-// may be nil.
+// ResumePoint returns the first revision that a consumer asks for, or 0 unless its deliver policy gives a start
+// sequence or a start time. log may be nil.
 func ResumePoint(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) uint64 {
 	switch cfg.DeliverPolicy {
 	case api.DeliverByStartSequence:
@@ -269,9 +270,9 @@ func ResumePoint(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) 
 	return 0
 }
 
-// PlanResume plans the resume of a watcher at revision from. The watcher misses nothing if every revision since then is
-// in the change log, in the retention window or still in the engine. Otherwise the result reports a gap regardless of
-// the watcher's filters, because the subjects of the missing revisions are unknown. log may be nil.
+// PlanResume decides how a watcher resumes at revision from. The watcher misses nothing if every revision since then is
+// in the change log, in the archive of retained revisions or still in the engine. Otherwise the result reports a gap
+// regardless of the watcher's filters, because the subjects of the missing revisions are unknown. log may be nil.
 func PlanResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, from uint64) Window {
 	end := r.State().LastSeq + 1
 	w := Window{Log: log, From: end}

@@ -25,12 +25,12 @@ type first struct {
 	expiry int64  // when the view is released, in Unix nanoseconds
 }
 
-// firstMax is how long the frozen view is kept for a slow client. The remaining values then come from the current
-// stream.
+// firstMax is how long a slow client may take to read its initial values from the frozen view of the stream. After
+// that, the view is released and the remaining values come from the current stream.
 const firstMax = 5 * time.Minute
 
-// HoldsFirst reports whether an unshared consumer needs a frozen view of the stream from which to read its initial
-// values. A watch of one key does not, because it has only one initial value.
+// HoldsFirst reports whether an unreplicated consumer must read its initial values from a frozen (point-in-time) view
+// of the stream. A watch of one key need not, because it has only one initial value.
 func HoldsFirst(cfg *api.ConsumerConfig) bool {
 	if cfg.AckPolicy != api.AckNone || cfg.DeliverPolicy == api.DeliverNew {
 		return false
@@ -54,7 +54,8 @@ func (s *source) stored(seq uint64) {
 	}
 }
 
-// removed reports that a matching message has left the engine.
+// removed updates the pending count after a message that matches the consumer's filters was removed from the storage
+// engine.
 func (s *source) removed(r storage.Reader, seq uint64, subject string) {
 	before := s.cursor.pending
 	s.cursor.Removed(r, seq, subject)

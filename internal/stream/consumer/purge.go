@@ -7,8 +7,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Purged moves the delivered position and the ack floor past the messages that a purge removed. An empty filter stands for the
-// whole stream. The removals have been reported before.
+// Purged moves the delivered position and the ack floor past the messages that a purge removed. An empty filter stands
+// for the whole stream. The consumer has already been notified of the individual removals.
 func (c *Consumer) Purged(r storage.Reader, filter string) {
 	own := c.Filters()
 	if filter != "" && len(own) > 0 && !overlap(own, []string{filter}) || c.source.first != nil || c.source.feed != nil {

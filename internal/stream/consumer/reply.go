@@ -21,7 +21,8 @@ type replyEncoder struct {
 
 const replyBlockBytes = 2 << 10
 
-// encodedChange holds the tokens of one message, each between dots.
+// encodedChange caches a message's stream sequence and timestamp as reply subject tokens, each with a dot on both
+// sides.
 type encodedChange struct {
 	seq               uint64
 	time              int64

@@ -30,7 +30,7 @@ var idle = sync.OnceValues(func() (chan *context, error) {
 	return all, nil
 })
 
-// Check returns why the system offers no asynchronous syncs, or nil.
+// Check returns nil if the system supports asynchronous fsync, and otherwise an error that says why not.
 func Check() error {
 	_, err := idle()
 	return err

@@ -2,7 +2,7 @@
 
 package aio
 
-// Check returns why the system offers no asynchronous syncs.
+// Check always returns ErrRefused, because asynchronous fsync is not supported on this platform.
 func Check() error { return ErrRefused }
 
 // Sync is always refused here.

@@ -12,7 +12,8 @@ import (
 // Group is unavailable on this platform, which has no process groups. NewGroup always fails.
 type Group struct{}
 
-// NewGroup fails, because a command's children could outlive the deadline.
+// NewGroup always fails on this platform. Without process groups, a command's children could keep running past the
+// deadline.
 func NewGroup() (*Group, error) {
 	return nil, errors.New("running a command under a lock is not supported on this platform: use Linux, macOS or WSL")
 }

@@ -37,7 +37,7 @@ func NewGroup() (*Group, error) {
 	}
 	g := &Group{watchdog: exec.Command(exe, WatchdogArg), exited: make(chan struct{})}
 	g.watchdog.Args[0] = os.Args[0]
-	// A new session keeps signals to this process's group from reaching the watchdog.
+	// The watchdog runs in its own session, so that it does not receive signals sent to this process's group.
 	g.watchdog.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if g.orders, err = g.watchdog.StdinPipe(); err == nil {
 		err = g.watchdog.Start()
@@ -48,7 +48,8 @@ func NewGroup() (*Group, error) {
 	return g, nil
 }
 
-// Start starts the command. If this process has the terminal, the command gets it, so that it can read input.
+// Start starts the command. If this process is the terminal's foreground job, the command takes its place, so that it
+// can read input.
 func (g *Group) Start(cmd *exec.Cmd, deadline time.Time) error {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	exitWithParent(cmd.SysProcAttr)
@@ -108,7 +109,7 @@ func (g *Group) Stop(deadline time.Time) {
 	<-g.exited
 }
 
-// Close dismisses the watchdog and takes the terminal back.
+// Close kills the watchdog process. If the command had the terminal, this process becomes the foreground job again.
 func (g *Group) Close() {
 	_ = g.watchdog.Process.Kill() // It may have exited.
 	_ = g.watchdog.Wait()
