@@ -108,8 +108,9 @@ func (st *stores) replicasExcept(known map[wal.GroupID]bool, database bool) (all
 	return all, nil
 }
 
-// quarantine applies the orphan's log to its storage, so that the log is no longer needed, and moves the storage to
-// damagedDir. It returns the name of the stream, if the storage has one.
+// quarantine moves the storage of a replica that the meta group does not know to damagedDir. It first applies the
+// replica's log to the storage, so that the log is no longer needed. It returns the name of the stream, if the storage
+// has one.
 func (st *stores) quarantine(o orphan) (name string, err error) {
 	if log, ok := st.host.log.State(o.group); ok && log.Last > 0 {
 		if name, err = st.applyLog(o, log.First); err != nil && !isLoss(err) {

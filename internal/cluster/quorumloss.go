@@ -12,8 +12,9 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// The members of a leaderless stream exchange log reports, so that each server's log and health check can explain the
-// cause and name the server to recover from. Forcing a new group is an operator's decision; see Recover.
+// The members of a leaderless stream exchange log reports, which describe what is left of each member's Raft log. Each
+// server can then explain the cause in its server log and health check, and name the server to recover from. Only an
+// operator may force a new Raft group from the surviving data; see Recover.
 const (
 	quorumLossAfter = 5 * time.Second // default for Options.quorumLossAfter
 	surveyEvery     = 2 * time.Second // capped at quorumLossAfter
@@ -79,7 +80,8 @@ func (d *quorumDiagnoser) forget(s *Stream) {
 	s.leaderless.Store(nil)
 }
 
-// diagnose sends this server's log reports, and explains the reports received so far.
+// diagnose tells the other members what is left of this server's log for the stream. From the reports received so far,
+// it then works out why the stream has no leader; see explain.
 func (d *quorumDiagnoser) diagnose(s *Stream, v *survey) (why, text string) {
 	if silent := d.unreachable(s); len(silent) > 0 {
 		why = "no leader, and these servers with a replica do not answer: " + strings.Join(silent, ", ")
@@ -127,7 +129,7 @@ func (d *quorumDiagnoser) lostLocalMembers(s *Stream) (all []replica.Remains) {
 	return all
 }
 
-// localReport returns the local replica's log report, or nil if it is unavailable.
+// localReport describes what is left of the local replica's log. It returns nil if that cannot be determined now.
 func (d *quorumDiagnoser) localReport(s *Stream) *replica.Remains {
 	st, _ := d.host.log.State(s.id)
 	switch h := s.health.get(); {

@@ -48,7 +48,8 @@ func (u usage) sum(of func(*local) int64) (bytes int64) {
 	return bytes
 }
 
-// updateQuota updates the ledger, and lets a log that is waiting for disk space retry.
+// updateQuota refreshes the measured storage use and free disk space, and lets a write-ahead log that is out of space
+// retry.
 func (u *upkeep) updateQuota(now time.Time, thorough bool) {
 	if u.c.log.NoSpace() {
 		u.c.log.LookForSpace()
@@ -59,8 +60,8 @@ func (u *upkeep) updateQuota(now time.Time, thorough bool) {
 // tight reports whether space has to be reclaimed without delay.
 func (u *upkeep) tight() bool { return u.room.Tight() }
 
-// checkpointBytes returns how many dirty bytes trigger a checkpoint. The threshold is lower on a small disk, where dirty
-// data and its log would take a large share.
+// checkpointBytes returns how much unwritten data in memory triggers a checkpoint. The threshold is lower on a small
+// disk, where that data and its log entries would take a large share of the space.
 func (u *upkeep) checkpointBytes() int64 {
 	if size := u.room.DiskBytes(); size > 0 {
 		return min(checkpointBytes, max(size/32, 256<<10))
@@ -69,8 +70,8 @@ func (u *upkeep) checkpointBytes() int64 {
 }
 
 // reserve checks that this server has space for a write. Only the leader charges the write to its storage quota, so
-// forwarding and retries do not count it twice. The leader also notes the bytes on the replica, whether or not they
-// fit, so that a usage measurement includes the write before it is applied.
+// forwarding and retries do not count it twice. The leader also adds the write's size to the replica's reserved bytes,
+// even if the write does not fit, so that a usage measurement includes the write before it is applied.
 func (u *upkeep) reserve(g *group, r *replica.Replica, p *stream.Proposal) (reserved int64, fits bool) {
 	s := g.stream
 	if s == nil || !p.Stores() {

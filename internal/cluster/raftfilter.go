@@ -6,9 +6,10 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// admitRaft filters incoming Raft messages and returns the local replica to deliver to, or nil. It accepts only
-// member-to-member message types, from the server that hosts the sender, addressed to the local member. Unfiltered, Raft
-// would accept its internal storage messages from any peer.
+// admitRaft returns the local replica that should receive an incoming Raft message, or nil to drop the message. The
+// message must be of a type that members exchange, come from the server that hosts the sending member, and be addressed
+// to the local member. Without this filter, any peer could send Raft the messages that are meant to come from local
+// storage.
 func (p *peers) admitRaft(g *group, from uint64, m *pb.Message) *replica.Replica {
 	r := g.rep.Load()
 	if r == nil || m.GetTo() != r.ID() || raft.IsLocalMsgTarget(m.GetFrom()) {

@@ -31,7 +31,7 @@ func ReadLeaseWait(s *meta.Stream) time.Duration {
 }
 
 // leaseConfig returns the read lease configuration of a stream's replica. Every replica has one, because leases can be
-// enabled at any time. m is nil for a log-only replica.
+// enabled at any time. m is nil for a replica that has its Raft log but no state machine.
 func leaseConfig(h *host, m replica.Machine) *replica.LeaseConfig {
 	c := &replica.LeaseConfig{Clock: h.opts.LeaseClock, CountsSuspend: true, Stats: &h.leaseStats}
 	if c.Clock == nil {

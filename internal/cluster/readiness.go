@@ -22,8 +22,8 @@ var (
 	errCatchingUp     = errors.New("the local replica is catching up with the leader")
 )
 
-// checkMetaMembership returns an error until this server has caught up with the meta group and has taken its place as a
-// member.
+// checkMetaMembership returns an error until this server has caught up with the meta group and is a voter in it. Being
+// a learner is enough if the cluster has more than meta.VotersMax servers.
 func checkMetaMembership(c *Cluster) error {
 	switch {
 	case !c.Clustered() || planted.HealthyTooEarly.On():
@@ -133,7 +133,8 @@ func (c *catchUp) review(r *replica.Replica) {
 	c.probe(r)
 }
 
-// Readable reports whether this server has a running replica with a state. Otherwise reads go to another server.
+// Readable reports whether this server has a running replica that holds the stream's data, and not just its Raft log.
+// Otherwise reads go to another server.
 func (s *Stream) Readable() bool {
 	r := s.rep.Load()
 	if r == nil || s.Machine() == nil {

@@ -88,7 +88,8 @@ func (reg *registry) ProposeMeta(command []byte, w Waiter) {
 	reg.metaGroup.route.Propose(stream.Proposal{Encoded: command}, containedWaiter{w, reg.host.opts.Logger})
 }
 
-// ReadMeta calls done(nil) once Meta shows every decision that was acknowledged before the call.
+// ReadMeta calls done(nil) once this server's copy of the meta group state includes every change that was acknowledged
+// before the call.
 func (reg *registry) ReadMeta(done func(error)) {
 	if reg.host.Meta() == nil {
 		done(ErrUnavailable)
@@ -105,7 +106,8 @@ func (reg *registry) ReadMeta(done func(error)) {
 	})
 }
 
-// metaOutcome returns a waiter that passes a meta command's error or refusal to done.
+// metaOutcome returns a waiter for a meta group command. The waiter calls done with the error from proposing or
+// applying the command, or with nil.
 func metaOutcome(done func(error)) Waiter {
 	return WaiterFunc(func(result any, err error) {
 		if r, ok := result.(*meta.Result); err == nil && ok && r.Err != nil {

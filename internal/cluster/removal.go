@@ -13,14 +13,16 @@ import (
 //
 //	the guarded command marks the server removed -> the meta leader takes its vote -> an entry commits after that change
 //
-// The caller gets its reply after the third step. The server's replicas are then rebuilt in the background from the
-// remaining replicas, which the first step has checked to be a quorum.
+// The third step makes the loss of the vote survive restarts, so the caller gets its reply only then. The server's
+// replicas are rebuilt in the background from the remaining replicas. The first step has checked that those form a
+// quorum.
 const (
 	removalTimeout = 8 * time.Second // below forward.ReplyTimeout
 	removalPoll    = 10 * time.Millisecond
 )
 
-// CheckRemoval returns the refusal that a removal would get according to this server's copy of the meta group.
+// CheckRemoval returns the error with which the server's removal would be refused, or nil. It consults only this
+// server's copy of the meta group state.
 func (c *Cluster) CheckRemoval(server uint64, force bool) *api.Error {
 	return c.Meta().CheckRemoval(server, c.placer.guard(force))
 }
@@ -60,9 +62,9 @@ func (c *Cluster) Remove(server uint64, force bool, done func(error)) {
 // GuardsRemovals reports whether the given server's build checks for a loss of quorum before it removes a server.
 func (c *Cluster) GuardsRemovals(server uint64) bool { return !c.lacks(server, meta.FormatMembership) }
 
-// RemoveThrough checks that a server can be removed without a loss of quorum, when the removal itself is left to an
-// older server that lacks this check. If the check fails, the refused callback gets the error. Otherwise the delegate
-// callback forwards the removal, and other removals wait until it calls end.
+// RemoveThrough is for a removal that is delegated to an older server, which does not check for a loss of quorum. It
+// makes that check here, and calls refused if the check fails. Otherwise it calls delegate to forward the removal.
+// Other removals wait until delegate calls end.
 func (c *Cluster) RemoveThrough(server uint64, delegate func(end func(error)), refused func(error)) {
 	if c.ctx.Err() != nil {
 		refused(ErrUnavailable)
@@ -100,8 +102,9 @@ func (pl *placer) markRemoved(server uint64, force bool) error {
 	})
 }
 
-// guarded calls remove if the removal passes the quorum check, one removal at a time. Below FormatMembership this is
-// the only check, because the command cannot carry a meta.RemovalGuard.
+// guarded calls remove if removing the server would not cause a loss of quorum. It handles one removal at a time. While
+// the cluster format is below meta.FormatMembership, this is the only check, because the command cannot carry a
+// meta.RemovalGuard for the meta group to check again.
 func (pl *placer) guarded(server uint64, force bool, remove func(*meta.RemovalGuard) error) error {
 	select {
 	case pl.removing <- struct{}{}:

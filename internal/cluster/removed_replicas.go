@@ -57,7 +57,8 @@ func (rc *reconciler) deleteRemoved() {
 	})
 }
 
-// isReconciled reports whether this server has carried out every meta group decision that it has applied.
+// isReconciled reports whether this server has acted on every change in its copy of the meta group state, including the
+// deletion of removed replicas.
 func (rc *reconciler) isReconciled() bool {
 	return !rc.c.Meta().HasChanges() && rc.removed.done.Load() == rc.removed.round.Load()
 }

@@ -78,7 +78,7 @@ func newRepairer(h *host, p *peers, reg *registry, st *stores, sn *snapshots, le
 	return rp
 }
 
-// job returns the job for a replica's current state, or nil if the replica is healthy.
+// job returns the repair job for the local replica's current health state, or nil if the replica is healthy.
 func (rp *repairer) job(s *Stream) *repairJob {
 	switch h, j := s.health.get(), rp.jobs[s.id]; {
 	case h.State == repair.Sound:
@@ -153,7 +153,8 @@ func (rp *repairer) markLost(s *Stream, id uint64, cause error) {
 	_ = rp.handle(s, repair.Event{Kind: repair.LogLost, Replica: id, Cause: cause}) // Retried by tick.
 }
 
-// diverged records that a group's local member must stay stopped until an operator chooses a replica.
+// diverged records that a group's local member has diverged from the others. The member stays stopped until an operator
+// chooses the correct replica.
 func (rp *repairer) diverged(g *group, member uint64, why error) {
 	if g.stream != nil {
 		_ = rp.handle(g.stream, repair.Event{Kind: repair.Differs, Replica: member, Cause: why}) // Retried by tick.
@@ -251,9 +252,9 @@ func (rp *repairer) act(s *Stream, h *repair.Health, a repair.Action) error {
 	return nil
 }
 
-// forceNewGroup makes the local replica the only member of its Raft group. It finishes a recovery from quorum loss that
-// an earlier release began by freezing the replica. It fails if the log now ends before the index that the replica had
-// reported to the other members.
+// forceNewGroup makes the local replica the only member of its Raft group. Earlier releases began a recovery from
+// quorum loss by stopping the replica for good (repair.Frozen), and forceNewGroup finishes such a recovery. It fails if
+// the log now ends before the index that the replica had reported to the other members.
 func (rp *repairer) forceNewGroup(s *Stream, l *local, reported uint64) (err error) {
 	defer func() {
 		if l.engine != nil {

@@ -18,7 +18,7 @@ type repairFrame struct {
 	LogOnly bool `json:"blind,omitempty"` // the sender has its log but no state
 	State   bool `json:"state,omitempty"` // the sender requests a snapshot; echoed in the answer
 
-	// Remains is the member's log report for a leaderless group; see quorumloss.go.
+	// Remains describes what is left of the member's log. It is sent while the group has no leader; see quorumloss.go.
 	Remains *replica.Remains `json:"remains,omitempty"`
 	// Poll requests or returns a member's Raft membership and log position, to decide whether an in-memory stream can
 	// regain a quorum; see stranded.go.

@@ -9,9 +9,10 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// reserve prepares the limits for a command that creates or updates a stream. It returns the limits in the form that
-// the cluster's format supports, and the servers that have no space for the stream. Until all servers can check limits
-// when they apply the command, only the proposing server checks them, so concurrent requests can exceed them.
+// reserve prepares the storage limits that a command to create or update a stream carries. It returns them in the form
+// that the cluster format supports, along with the servers that have no space for the stream. Once the cluster has
+// meta.FormatAdmission, the meta group checks the limits when it applies the command. Before that, only the proposing
+// server checks them, so concurrent requests can exceed them.
 func (c *Cluster) reserve(account string, cfg *api.StreamConfig, l meta.Limits) (_ meta.Limits, full fullServers, refused *api.Error) {
 	m, r := c.Meta(), l.Reserve
 	l.Filtered = len(cfg.Origins()) > 0 && c.Understands(meta.FormatConsumers)

@@ -35,7 +35,8 @@ type rollbacks struct {
 	stopping bool                // a rollback was found while replicas were running
 }
 
-// open loads the timeline. It runs after the log is opened and before anything is written to it.
+// open loads the timeline file, which records the server's starts so that a disk rollback can be detected. It runs
+// after the log is opened and before anything is written to the log.
 func (rb *rollbacks) open(id identity) (err error) {
 	c := rb.c
 	if !c.Clustered() {
@@ -75,7 +76,7 @@ func (rb *rollbacks) recordRun() {
 	}
 }
 
-// replace saves a new timeline. The caller holds the lock.
+// replace writes t to the timeline file and makes it the current timeline. The caller holds the lock.
 func (rb *rollbacks) replace(t timeline) error {
 	if err := t.save(rb.c.opts.FS, rb.c.opts.Dir); err != nil {
 		return err
@@ -137,7 +138,8 @@ func (rb *rollbacks) check(server uint64, p progress) error {
 		rb.c.PeerName(server), p.Run, p.Batches)
 }
 
-// suspect handles the error with which a replica has stopped, which may be evidence of a rollback.
+// suspect checks whether the error that stopped a replica shows that this server's disk was rolled back, and if so
+// calls stop.
 func (rb *rollbacks) suspect(group string, stopped error) {
 	if errors.Is(stopped, replica.ErrRolledBack) && rb.c.Clustered() && !planted.RollbackIgnored.On() {
 		rb.mu.Lock()
@@ -146,9 +148,9 @@ func (rb *rollbacks) suspect(group string, stopped error) {
 	}
 }
 
-// checkRecipient looks for evidence of a disk rollback in a dropped Raft message. A message to a newer meta group
-// member id than the one on disk is such evidence. Only this server can have requested that id, so its disk has
-// forgotten the request.
+// checkRecipient looks for evidence of a disk rollback in a dropped Raft message. A server gets a higher meta group
+// member id only by requesting one. If a message is addressed to a higher id than the one on disk, the disk has
+// therefore lost the record of that request.
 func (rb *rollbacks) checkRecipient(g *group, to uint64) {
 	if r := g.rep.Load(); g.stream == nil && r != nil && to > r.ID() {
 		rb.seat.Store(to)
@@ -165,7 +167,7 @@ func (rb *rollbacks) superseded() error {
 	return fmt.Errorf("%w: this server has since rejoined as member %d", replica.ErrRolledBack, seat)
 }
 
-// record makes a rollback durable. The caller holds the lock.
+// record logs a detected disk rollback and saves it in the timeline file. The caller holds the lock.
 func (rb *rollbacks) record(cause error, p progress) error {
 	c := rb.c
 	c.opts.Logger.Error("Data directory was rolled back", "dir", c.opts.Dir, "evidence", cause.Error())
@@ -197,8 +199,8 @@ func (rb *rollbacks) stop(cause error, p progress) {
 }
 
 // guardMeta enables disk rollback protection for the local meta group member. If that member diverges, it adopts the
-// majority's history, and its own state is kept for inspection. Streams that only it knew of are quarantined. The
-// alternative would be a stopped meta group, which blocks all changes in the cluster.
+// majority's history instead of stopping, because a stopped meta group would block all changes in the cluster. Its own
+// state is kept for inspection, and streams that only it knew of are quarantined.
 func (rb *rollbacks) guardMeta(cfg replica.Config) replica.Config {
 	cfg.MajorityWins = true
 	if r := rb.pending.Load(); r != nil && r.Member == cfg.ID {
@@ -221,7 +223,7 @@ func (rb *rollbacks) guardStream(s *Stream, cfg *replica.Config) {
 	}
 }
 
-// affects reports whether a replica of a stream has yet to recover from a rollback.
+// affects reports whether the stream replica with the given Raft id has yet to recover from a disk rollback.
 func (rb *rollbacks) affects(member uint64) bool {
 	r := rb.pending.Load()
 	return r != nil && !rb.c.reconciler.isNew(member) && (len(r.Replicas) == 0 || slices.Contains(r.Replicas, member))
@@ -234,7 +236,8 @@ func confirms(a *meta.Stream, voters []uint64, rolledBack bool) bool {
 	if !slices.ContainsFunc(a.Replicas, func(r meta.Replica) bool { return unknown(r.ID) }) || !slices.ContainsFunc(a.Target(), unknown) {
 		return true
 	}
-	// The voters may be the result of an earlier membership change that the current plan has superseded.
+	// The voters match neither the stream's replicas nor the target of its pending membership change (a.Plan). They may
+	// still be valid, as the result of an earlier change that the pending one has superseded.
 	return !rolledBack && a.Plan != nil && !a.Plan.Absent
 }
 
@@ -249,7 +252,7 @@ func (rb *rollbacks) lost(s *Stream, l *local) error {
 	switch sole := len(a.Members()) == 1; {
 	case l.kind == storeMemory && !sole: // Its log is its only data, so the others must count it as lost.
 		return fmt.Errorf("%w: its log was rolled back", replica.ErrLost)
-	// The only replica would wrongly open as an empty stream.
+	// The stream has a single replica, and the restored disk predates it. It would wrongly open as an empty stream.
 	case l.kind != storeMemory && sole && !logged && a.Created <= r.Detected:
 		return fmt.Errorf("%w: the disk was restored from a snapshot that is older than the stream, and %w", replica.ErrLost, errSoleLost)
 	}

@@ -36,7 +36,7 @@ func (l requestLane) Ask(to uint64, kind peer.Kind, head, body []byte) error {
 }
 
 func (l requestLane) Reply(to uint64, kind peer.Kind, head, body []byte) {
-	// The requester reports a missing reply as an unknown outcome.
+	// A failure to send is ignored: the requester gets no reply, and reports that the outcome is unknown.
 	_ = l.transport.Queue(to, peer.LaneRequests, kind, func(b []byte) []byte { return append(append(b, head...), body...) })
 }
 
@@ -80,8 +80,8 @@ func (g routed) Propose(term uint64, p stream.Proposal, w replica.Waiter) error 
 	return err
 }
 
-// reserve reserves the disk space of a command. It recovers from panics, because it parses the command while the locks
-// that keep commands in order are held.
+// reserve reserves disk space for a command. It parses the command while the caller holds the locks that keep commands
+// in order, so it returns a panic as an error instead of unwinding through them.
 func (g routed) reserve(r *replica.Replica, p *stream.Proposal) (reserved int64, err error) {
 	defer panics.ContainAnd(g.c.opts.Logger, "admission", func() { err = errAdmissionPanicked })
 	reserved, fits := g.c.upkeep.reserve(g.group, r, p)

@@ -48,7 +48,7 @@ func (a *absence) servers(now time.Time) map[uint64]bool {
 	return absent
 }
 
-// planMeta takes one step toward the membership that the meta group should have, if this server leads it.
+// planMeta makes the next change to the meta group's voters and learners, if this server is the meta group's leader.
 func (pl *placer) planMeta(now time.Time) {
 	m, g := pl.host.Meta(), pl.registry.metaGroup
 	pl.absence.update(m.Servers(), pl.live, now)
@@ -64,8 +64,9 @@ func (pl *placer) planMeta(now time.Time) {
 	}
 	var learners []uint64
 	for _, s := range m.AllServers() {
-		// A removed server stays a learner of the meta group only while streams need it for a quorum. It then stops
-		// receiving updates, so it never deletes its replicas, and "cleat cluster recover" can still use them.
+		// A removed server stays a learner of the meta group only while it is up and streams need it for a quorum. Once
+		// it is dropped, it receives no more updates. It therefore never deletes its replicas, and "cleat cluster
+		// recover" can still use them.
 		if !slices.Contains(voters, s.Member) && (!s.Removed || pl.peers.isUp(s.ID) && len(pl.dependents(s)) > 0) {
 			learners = append(learners, s.Member)
 		}
@@ -73,9 +74,9 @@ func (pl *placer) planMeta(now time.Time) {
 	pl.change(g, r, voters, learners)
 }
 
-// chooseVoters returns up to meta.VotersMax members: live servers first, spread over the zones. Ties go to the leader
-// and then to the current voters, so the choice is stable. A learner is considered only once it has caught up, because
-// a change waits for every learner that it promotes.
+// chooseVoters picks up to meta.VotersMax voters for the meta group: live servers first, spread over the zones. Ties go
+// to the leader and then to the current voters, so the choice is stable. A learner is considered only once it has
+// caught up, because a membership change waits for every learner that it promotes.
 func (pl *placer) chooseVoters(st *replica.Status, absent map[uint64]bool) (voters []uint64) {
 	seniority := func(s *meta.Server) int {
 		switch {

@@ -26,7 +26,8 @@ type strandedWatch struct {
 	polls      map[wal.GroupID]*poll
 }
 
-// poll holds the members' answers for one epoch of a stream.
+// poll holds the members' reports of their Raft membership and log position. It is valid for one epoch, that is, one
+// version of the stream's replica assignment.
 type poll struct {
 	epoch   uint64
 	began   time.Time
@@ -40,7 +41,7 @@ type pollAnswer struct {
 	at   time.Time
 }
 
-// pollFrame is the part of a repairFrame that carries views.
+// pollFrame is the part of a repairFrame that carries a member's Raft membership and log position.
 type pollFrame struct {
 	Epoch uint64       `json:"epoch"` // of the requester's assignment
 	View  replica.View `json:"view"`  // in a query, the latest view that the requester knows
@@ -110,7 +111,8 @@ func (w *strandedWatch) census(a *meta.Stream, p *poll, now time.Time) (c *meta.
 	return c, left
 }
 
-// reset proposes recreating the stream empty. The meta group refuses if the assignment is outdated.
+// reset asks the meta group to recreate an in-memory stream without its data. The meta group refuses if the stream's
+// replica assignment is no longer a.
 func (w *strandedWatch) reset(s *Stream, a *meta.Stream) {
 	command := meta.Encode(meta.KindRefound, &meta.Refound{Account: a.Account, Name: a.Config.Name, Group: a.Group, Epoch: a.Epoch})
 	w.registry.ProposeMeta(command, metaOutcome(func(err error) {
@@ -133,7 +135,8 @@ func (w *strandedWatch) explain(s *Stream, unreachable []string) {
 	}
 }
 
-// answerPoll replies with the view of the local replica, if it has one. Any goroutine may call it; reply must not block.
+// answerPoll replies with the local replica's Raft membership and log position, if they are available. Any goroutine
+// may call it; reply must not block.
 func answerPoll(g *group, question *repairFrame, reply func(*repairFrame)) {
 	r := g.rep.Load()
 	if r == nil {

@@ -10,8 +10,8 @@ import (
 // progress is how far a server has written its log. Each server reports its progress to its peers, which remember it
 // and send it back in every handshake. If the server's disk has less than a peer remembers, the disk was rolled back.
 //
-// Below meta.FormatIncarnations no timeline is written. Run is then 0, RunID identifies the process, and peers keep the
-// report in memory only.
+// While the cluster format is below meta.FormatIncarnations, no timeline file is written. Run is then 0, RunID
+// identifies the process, and peers keep the report in memory only.
 type progress struct {
 	Run     uint64 `json:"run"`     // counts the server's starts, from 1
 	RunID   uint64 `json:"run_id"`  // random, because a restored disk counts the same starts again
@@ -36,8 +36,8 @@ type timeline struct {
 	// because it is too old to check or reveals a rollback that was already handled.
 	Settled uint64        `json:"settled"`
 	Runs    []timelineRun `json:"runs"`
-	// Dismissed lists the RunIDs of peer reports whose rollback was already handled. It is needed only for reports
-	// without a run number (see progress), which Settled cannot cover.
+	// Dismissed lists the RunIDs of server starts for which a disk rollback was already handled. It is needed only if a
+	// peer's report has no run number (see progress), because such a report cannot be compared with Settled.
 	Dismissed []uint64 `json:"dismissed,omitempty"`
 
 	Rollback *rollback `json:"rollback,omitempty"`
@@ -48,7 +48,7 @@ type timelineRun struct {
 	Start uint64 `json:"start"` // the last batch before the run
 }
 
-// rollback is a detected rollback from which some replicas have not recovered yet.
+// rollback records that this server's disk was restored from a snapshot. It is kept until all replicas have recovered.
 type rollback struct {
 	Cause    string `json:"cause"`
 	Detected int64  `json:"detected"` // Unix nanoseconds

@@ -68,15 +68,15 @@ func (p *peers) offeredFormat() int {
 	return meta.FormatHeld
 }
 
-// anyLacks reports whether some server runs a build that does not support the format. In that case the cluster cannot
-// have used the format yet, so a server that restarts with -hold_format may still go back to an older one.
+// anyLacks reports whether some server runs a build that does not support the cluster format. If so, the cluster cannot
+// have used that format yet, and a server that restarts with -hold_format may safely return to an older format.
 func (p *peers) anyLacks(format int) bool {
 	return slices.ContainsFunc(p.host.Meta().Servers(), func(s *meta.Server) bool { return p.lacks(s.ID, format) })
 }
 
-// formatToAdmit returns the data format to record for a joining server. The cluster runs at the lowest recorded format,
-// so a lower record would disable the features of newer formats. The server therefore gets the cluster's current format
-// if its build supports that, even if it was started with -hold_format.
+// formatToAdmit returns the cluster format that the meta group records for a joining server. The cluster runs at the
+// lowest format recorded for any server, so recording a lower one would disable features that are in use. The server
+// therefore gets the cluster's current format if its build supports it, even if it was started with -hold_format.
 func (p *peers) formatToAdmit(server uint64) int {
 	g := p.greetingOf(server)
 	format := max(meta.FormatBase, g.MetaLatest)
@@ -118,7 +118,8 @@ func (c *Cluster) proposeFormat(known *meta.Server, format int, done func(error)
 	}))
 }
 
-// UpgradeStatus describes the cluster's format and what keeps it from rising.
+// UpgradeStatus returns the current cluster format and each server's format, which shows the servers that hold back an
+// upgrade.
 func (c *Cluster) UpgradeStatus() api.UpgradeStatus {
 	status := api.UpgradeStatus{Latest: meta.Format, Inactive: []string{}}
 	for status.Format = meta.Format; status.Format > 0 && !c.Understands(status.Format); {

@@ -36,7 +36,8 @@ type witness struct {
 	synced   time.Time
 }
 
-// witnessGreeting is the witness's part of the handshake. A server that sends it accepts KindProgress frames.
+// witnessGreeting is the part of the peer handshake that helps to detect restored disks and cloned servers. A server
+// that sends it accepts KindProgress frames.
 type witnessGreeting struct {
 	Process uint64              `json:"process"`
 	Seen    map[uint64]progress `json:"seen,omitempty"`
@@ -139,9 +140,9 @@ func (w *witness) admitProcess(server, process uint64) error {
 	return nil
 }
 
-// refusedAsDuplicate handles a peer's refusal because another live process uses this server's id. If the refusals
-// persist, it stops this server as the clone. A server that has caught up with the cluster and still has peers keeps
-// running, because the other process is then the clone.
+// refusedAsDuplicate is called when a peer refuses this server because another live process has the same server id. One
+// of the two runs on a cloned data directory. If the refusals persist, this server assumes that it is the clone and
+// stops, unless it has caught up with the cluster and still has peers.
 func (w *witness) refusedAsDuplicate(by string) {
 	w.mu.Lock()
 	lasted := w.duplicate.extend(time.Now())
@@ -152,7 +153,8 @@ func (w *witness) refusedAsDuplicate(by string) {
 	}
 }
 
-// answers reports whether a server is this one, or answers the pings of this server or of a peer.
+// answers reports whether a server is alive: it is this server, or it responds to pings from this server or from a
+// peer.
 func (w *witness) answers(server uint64) bool {
 	return w.c.isUp(server) || w.reported(server, func(uint64) bool { return true })
 }
@@ -197,7 +199,8 @@ func (w *witness) reportsLost(r meta.Replica) bool {
 	return r.Server != w.c.ServerID() && slices.Contains(w.lost[r.Server], r.ID)
 }
 
-// noteLost sets the local sole replicas that are reported as lost.
+// noteLost records the Raft ids of this server's lost replicas that were their stream's only replica. They are included
+// in its reports to peers.
 func (w *witness) noteLost(replicas []uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -214,7 +217,8 @@ func (w *witness) reportOnceSynced() {
 	})
 }
 
-// run reports this server's progress to its peers, and stores theirs.
+// run periodically tells the peers how far this server has written its log, and saves what they report about their
+// logs.
 func (w *witness) run() {
 	defer w.store(0)
 	ticker := time.NewTicker(progressEvery)
@@ -287,11 +291,12 @@ func (w *witness) store(interval time.Duration) {
 // streak is a series of refusals without a long gap.
 type streak struct{ first, last time.Time }
 
-// streakGap is the pause after which a refusal starts a new streak. It exceeds the interval between attempts to connect
-// or join, so consecutive attempts count as one streak.
+// streakGap is the longest gap between two refused attempts to connect or join that still count as one streak. It
+// exceeds the retry interval, so consecutive attempts always do.
 const streakGap = 4 * time.Second
 
-// extend adds a refusal, and returns how long the series has lasted.
+// extend records that a connection or join attempt was refused, and returns how long attempts have been refused in a
+// row.
 func (s *streak) extend(now time.Time) time.Duration {
 	if now.Sub(s.last) > streakGap {
 		s.first = now

@@ -274,7 +274,7 @@ func (n *LeafNodes) setDefaults() {
 	}
 }
 
-// checkLeafNodes verifies that the accounts named in the block exist.
+// checkLeafNodes validates the leafnodes block and default_js_domain, including the accounts that they name.
 func (c *Config) checkLeafNodes() error {
 	n := &c.LeafNodes
 	if err := checkAdvertise("leafnodes.advertise", n.Advertise); err != nil {

@@ -11,7 +11,7 @@ const (
 
 const splitStoreRisk = "a bucket with the same name can exist in both, and both can grant the same lock"
 
-// SplitStoreWarning explains the consequence of a setting in Config.SplitStore.
+// SplitStoreWarning returns the warning that a setting in Config.SplitStore does not join the clusters' data.
 func SplitStoreWarning(setting string) string {
 	switch setting {
 	case settingGateway:
@@ -24,7 +24,7 @@ func SplitStoreWarning(setting string) string {
 	return setting + " is not implemented, so the clusters that it should join stay separate stores"
 }
 
-// splitStore reports a setting that leaves separate stores.
+// splitStore warns about an unimplemented setting that would have joined several clusters into one JetStream.
 func (r *reader) splitStore(v value, setting string) {
 	r.splitStores = append(r.splitStores, setting)
 	r.warn(v, "%s", SplitStoreWarning(setting))

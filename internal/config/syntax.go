@@ -123,7 +123,8 @@ type relocated struct {
 func (r relocated) Value() any         { return r.value }
 func (r relocated) SourceFile() string { return r.file }
 
-// relocate replaces the file names in a parsed value, at every depth.
+// relocate rewrites the source file names that a parsed value and its nested values carry, so that errors name the
+// original files instead of their temporary copies.
 func relocate(v any, names *strings.Replacer) any {
 	switch v := v.(type) {
 	case placed:

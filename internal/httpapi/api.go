@@ -41,7 +41,8 @@ type Handler struct {
 	Dial func(*http.Request) (net.Conn, error)
 	// AuthDemanded reports whether the server refuses clients without credentials.
 	AuthDemanded func() bool
-	// Operator reports whether Bearer credentials are user JWTs instead of tokens.
+	// Operator reports whether the server runs in NATS operator mode, where Bearer credentials are user JWTs instead of
+	// tokens.
 	Operator func() bool
 
 	AllowedOrigins []string
@@ -111,7 +112,8 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request) error {
 	return err
 }
 
-// route validates the request and returns its action. It returns neither an action nor an error if it has responded.
+// route validates the request and returns the function that serves it. It answers an OPTIONS request itself, and then
+// returns nil, nil.
 func (c *call) route() (action func() error, err error) {
 	if c.query, err = url.ParseQuery(c.r.URL.RawQuery); err != nil {
 		return nil, failf(http.StatusBadRequest, "invalid query: %v", err)
@@ -155,8 +157,8 @@ func (c *call) route() (action func() error, err error) {
 	return action, nil
 }
 
-// checkOrigin refuses requests that a web page makes, unless its origin is allowed. The API serves no pages, so every
-// origin is foreign.
+// checkOrigin refuses a request from a web page unless the page's origin is in AllowedOrigins. The API serves no pages
+// itself, so every such request is cross-origin.
 func (h *Handler) checkOrigin(w http.ResponseWriter, r *http.Request) error {
 	const hint = "add it to http_allowed_origins in the kv block of the configuration"
 	origin, site := r.Header.Get("Origin"), r.Header.Get("Sec-Fetch-Site")

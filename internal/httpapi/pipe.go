@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// queuedWrites is the capacity of the send buffer. It holds a login, which is two writes, and the requests that follow
-// it.
+// queuedWrites is the capacity of the send buffer, in Write calls. It leaves room for the two writes of a login and for
+// the requests that follow.
 const queuedWrites = 8
 
 // pipe gives an in-process connection a send buffer, as a socket has. Without one, a refused login deadlocks: the

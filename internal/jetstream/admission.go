@@ -65,8 +65,8 @@ func (g *ingest) storedName(subj string) (string, *api.Error) {
 	return name, nil
 }
 
-// checkRollup refuses a rollup that would remove messages on subjects that the sender may not publish to. The message
-// was published to the subject in sent, and is stored under the subject in name.
+// checkRollup refuses a rollup that would remove messages on subjects that the sender may not publish to. sent is the
+// subject that the message was published to, and name is the subject under which it is stored.
 func checkRollup(by *client, sent, name string, all bool, cfg *api.StreamConfig) *api.Error {
 	var removes []string
 	switch {

@@ -194,7 +194,8 @@ func (c clusterCall) accountPurge() {
 	})
 }
 
-// rescue refuses META.RESCUE. Letting a minority elect a leader could silently lose acknowledged writes.
+// rescue refuses the META.RESCUE API request, which would let a minority of servers elect a leader. That could silently
+// lose acknowledged writes.
 func (c clusterCall) rescue() {
 	c.refuse(api.ErrRescueNotApplied.With("a minority cannot elect a leader; if the other servers are permanently lost, run: cleat cluster recover"))
 }

@@ -65,8 +65,8 @@ func (c clusterCall) serverRemove() {
 	})
 }
 
-// delegateRemoval asks another server to remove this one, because a removed server may never learn the outcome. It
-// reports whether it has handled the request.
+// delegateRemoval forwards a request to remove this server to another server, because this one, once removed, may never
+// learn the outcome. It reports whether it has handled the request.
 func (c clusterCall) delegateRemoval(req *api.RemovalRequest) bool {
 	cl := c.svc.cluster
 	if c.via != nil || req.AcceptDataLoss && !cl.Understands(meta.FormatMembership) { // Earlier versions reject the field.

@@ -62,7 +62,7 @@ func (j *joined) expects(subject string, at position) bool {
 	return at.part && subject == j.subject && at.size == j.size && at.offset == uint64(len(j.data))
 }
 
-// checkPart validates a message that carries a part of a value.
+// checkPart validates a batch message that carries one part of a value that is too large for a single message.
 func (b *atomicBatches) checkPart(m *broker.Msg, at position, commit string) *api.Error {
 	limit := len(m.Header) + len(m.Data) // The limit of a relayed message's sender is not known.
 	if m.Client != nil {
@@ -92,7 +92,7 @@ func (b *atomicBatch) addPart(m *broker.Msg, at position) {
 	}
 }
 
-// bareHeader returns the header of a part without the headers that address the batch.
+// bareHeader returns a message's header without the fields that only control the atomic batch, such as its id.
 func bareHeader(header []byte) []byte {
 	for _, name := range []string{stream.HdrBatchID, stream.HdrBatchCommit, api.HeaderBatchPart, api.RequiredLevelHeader} {
 		header = stream.WithoutHeaders(header, name)

@@ -8,7 +8,8 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 )
 
-// unlessConsumersExceed calls fn unless the update would set consumer limits that an existing consumer exceeds.
+// unlessConsumersExceed refuses a stream update if an existing consumer exceeds the consumer limits in cfg. Otherwise
+// it calls fn.
 func (c streamCall) unlessConsumersExceed(cfg *api.StreamConfig, fn func()) {
 	cs, limits := c.svc.cluster.Stream(c.account.broker.Name(), cfg.Name), cfg.ConsumerLimits
 	if cs == nil || limits == cs.Config().ConsumerLimits || limits.InactiveThreshold <= 0 && limits.MaxAckPending <= 0 {

@@ -10,7 +10,8 @@ import (
 // A panic while a request is handled fails that request and not the server, which other accounts depend on. Each
 // contain method must be deferred directly, or recover does not see the panic.
 
-// errPanicked does not claim that the request had no effect, because the handler may have proposed a command.
+// errPanicked is the reply to a request whose handler has panicked. It calls the outcome unknown, because the handler
+// may already have proposed a command.
 var errPanicked = api.ErrStreamGeneral.With("internal error: the outcome of the request is unknown; see the server's log")
 
 func (s *Service) logPanic(account, subject string, value any) {

@@ -24,7 +24,7 @@ func (q *query) many() bool {
 	return q.request != nil && (len(q.request.MultiLast) > 0 || q.request.Batch > 0)
 }
 
-// scans reports whether the cost of the query grows with the stream.
+// scans reports whether the query may have to scan many messages, so that its cost grows with the stream's size.
 func (q *query) scans() bool {
 	if q.request == nil {
 		return subject.HasWildcard(q.last)

@@ -155,7 +155,8 @@ type fastGroup struct {
 	numbers []uint64
 }
 
-// take handles a message whose reply subject marks it as part of a fast batch.
+// take handles a message whose reply subject marks it as part of a fast batch; see fastBatches. why is the error if
+// ingest.admit has rejected the message.
 func (b *fastBatches) take(m *broker.Msg, why *api.Error) {
 	f, ok := parseFast(m.Reply)
 	cfg := b.h.stream.Config()
@@ -269,7 +270,8 @@ func (b *fastBatches) member(one *fastBatch, f *fastMember, m *broker.Msg, why *
 	b.propose(one)
 }
 
-// ping reports a batch's progress, and detects whether its latest messages were lost.
+// ping answers a publisher's ping with the batch's progress. The ping carries the number of the last message sent,
+// which shows whether any were lost.
 func (b *fastBatches) ping(one *fastBatch, f *fastMember) {
 	acked := one.acked
 	if f.number > one.last && !one.ends {
@@ -286,7 +288,8 @@ func (b *fastBatches) ping(one *fastBatch, f *fastMember) {
 	}
 }
 
-// refused reports that a message was rejected. That ends the batch unless it allows gaps.
+// refused tells the publisher that a message was rejected. That ends the batch, unless the publisher has chosen to
+// tolerate missing messages (one.gaps).
 func (b *fastBatches) refused(one *fastBatch, number uint64, why *api.Error) {
 	if !one.gaps && number == 1 { // Nothing has been stored yet.
 		b.answer(one, &api.PubAck{Err: why})
@@ -307,7 +310,7 @@ func (b *fastBatches) refused(one *fastBatch, number uint64, why *api.Error) {
 	}
 }
 
-// hold accounts for the bytes that a batch buffers until they are stored.
+// hold adds bytes, which may be negative, to the buffered bytes of the batch and of its account.
 func (b *fastBatches) hold(one *fastBatch, bytes int) {
 	one.held += int64(bytes)
 	b.h.svc.shares.batchBytes.add(b.h.account.Name(), int64(bytes))
@@ -410,8 +413,9 @@ func (b *fastBatches) settle(one *fastBatch) {
 	b.drop(one)
 }
 
-// flow acknowledges the batch's progress once enough messages have been stored. The acknowledgement tells the publisher
-// how many messages the next one will cover. That number shrinks when many batches are open, to limit buffering.
+// flow acknowledges the batch's progress once enough messages have been stored. Each acknowledgement also tells the
+// publisher after how many messages to expect another. That interval shrinks when many batches are open, to limit
+// buffering.
 func (b *fastBatches) flow(one *fastBatch) {
 	every := uint64(one.every)
 	if one.done < one.acked+every {

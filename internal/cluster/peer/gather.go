@@ -2,9 +2,9 @@ package peer
 
 import "time"
 
-// A leader answers a round's forwarded commands together. If their clients wait for each acknowledgement, about as many
-// new commands follow moments later, one at a time, and each would cost a socket write here and a wake-up at the leader.
-// The leader delays its next round until they have all arrived, so they lose nothing by traveling in one write. See
+// A leader answers forwarded commands in batches. If clients wait for each acknowledgement, about as many new commands
+// follow moments later, one at a time, and each would cost a socket write here and a wake-up at the leader. Sending
+// them in one write adds no latency, because the leader delays its next batch until all have arrived. See
 // docs/adr/0036-gathering-and-backpressure.md.
 const (
 	gatherFrom     = 4                // outcomes; lighter traffic is never delayed
@@ -14,8 +14,8 @@ const (
 	gatherPauseMax = 256              // bursts without a wait, after repeated failures
 )
 
-// gathering decides whether forwarded commands wait in an outbox for more. A wait that times out has failed, and waits
-// are then tried exponentially less often. The outbox's lock guards it.
+// gathering delays commands that are forwarded to a leader, so that several share one socket write. If the expected
+// commands do not arrive in time, it backs off exponentially. The outbox's lock guards it.
 type gathering struct {
 	unanswered int // commands that were sent and have no outcome yet
 	want       int // commands that end the wait; 0 if there is none
@@ -26,8 +26,8 @@ type gathering struct {
 	paused int // bursts without a wait that are left
 }
 
-// answered records a burst of outcomes, before their clients are acknowledged, and plans the next wait. Commands that
-// remain unanswered show that clients do not move in step with the leader's rounds.
+// answered records a burst of answers from the leader, before the clients get them, and sets how many new commands to
+// wait for. If many remain unanswered, clients are not in step with the leader's batches, so nothing is delayed.
 func (g *gathering) answered(outcomes int) {
 	g.unanswered = max(g.unanswered-outcomes, 0)
 	switch {
@@ -42,7 +42,7 @@ func (g *gathering) answered(outcomes int) {
 	}
 }
 
-// hold records a queued command and reports whether it may wait. expire is called if the wait times out.
+// hold counts a queued command and reports whether to delay it until more arrive. expire is called on a timeout.
 func (g *gathering) hold(queuedBytes int, expire func()) bool {
 	g.unanswered++
 	if g.want == 0 {
@@ -64,7 +64,7 @@ func (g *gathering) hold(queuedBytes int, expire func()) bool {
 	return true
 }
 
-// expired records that the expected commands did not arrive in time.
+// expired ends a wait for more forwarded commands that has timed out, and backs off.
 func (g *gathering) expired() {
 	if g.holding {
 		g.paused, g.pause = g.pause, min(2*g.pause+1, gatherPauseMax)

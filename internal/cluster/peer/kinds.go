@@ -17,7 +17,7 @@ const (
 	KindFirst Kind = 16
 )
 
-// Frames of package cluster. 17 was used by an earlier release.
+// Frame kinds used by package cluster. Do not reuse 17, which an earlier release used.
 const (
 	KindRaft     Kind = 16 // a sequence of Raft messages
 	KindGenesis  Kind = 19 // a bootstrap step

@@ -9,7 +9,7 @@ const (
 	RefusedDuplicate RefusalCode = "duplicate" // another process with its id is connected
 )
 
-// Refusal is an error of Handler.Greet whose code is sent along with its text.
+// Refusal is an error with which Handler.Greet rejects a peer's handshake. The peer is sent both its code and its text.
 type Refusal struct {
 	Code   RefusalCode
 	Reason string

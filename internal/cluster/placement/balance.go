@@ -94,8 +94,8 @@ func (b *balancer) add(s *api.LayoutStream, size uint64) {
 	}
 }
 
-// findDestinations lists, for each replica, the servers that it may move to without sharing a zone with more replicas
-// than it does now.
+// findDestinations lists the servers that each replica of a stream may move to. A replica must not end up sharing a
+// zone with more of the stream's replicas than it does now, unless its current server's tags rule that server out.
 func (b *balancer) findDestinations(m *movable) {
 	m.allowed = m.allowed[:0]
 	r := b.rules(m.LayoutStream)
@@ -168,8 +168,8 @@ func (b *balancer) even() bool {
 	return best != nil
 }
 
-// gain scores how much a move improves the balance. It is half the decrease in the sum of squares of the servers'
-// shares of replicas and bytes.
+// gain scores how much a move improves the balance. The imbalance is a sum of squares, over each server's fraction of
+// all replicas and its fraction of all bytes. The score is half the amount by which the move lowers that sum.
 func (b *balancer) gain(m *movable, from, to int) float64 {
 	size := float64(m.size)
 	return (b.count[from]-b.count[to]-1)/(b.countTotal*b.countTotal) + size*(b.bytes[from]-b.bytes[to]-size)/(b.bytesTotal*b.bytesTotal)

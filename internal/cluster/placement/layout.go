@@ -12,7 +12,7 @@ type Layout struct {
 	index map[string]int // of Servers, by id
 }
 
-// NewLayout indexes a layout. It keeps l and does not modify it.
+// NewLayout wraps l and indexes its servers by id. It retains l but does not modify it.
 func NewLayout(l *api.Layout) Layout {
 	index := make(map[string]int, len(l.Servers))
 	for i, s := range l.Servers {

@@ -22,7 +22,8 @@ type Server struct {
 type Rules struct {
 	// UniqueTag is the prefix of the server tag that names a zone, such as "az:". Empty means that there are no zones.
 	UniqueTag string
-	// Tags are the stream's placement tags. A server needs all of them, and none of those that start with "!".
+	// Tags are the stream's placement tags. A server must have each tag, except that "!x" means that it must not have
+	// x.
 	Tags []string
 }
 
@@ -74,9 +75,9 @@ func (r Rules) Pick(candidates, holders []Server) []int {
 }
 
 // Replacements returns the indexes of the candidates that may take over the leaving server's replica, best first.
-// holders are the servers with the stream's other replicas. Candidates in the leaving server's zone are a last resort
-// even if that zone has another replica. Without this exception, a stream that was placed before zones were enforced
-// might never be repaired.
+// holders are the servers with the stream's other replicas. As a last resort, a candidate in the leaving server's zone
+// is allowed even if that zone already has another replica. Without this exception, a stream that was placed before
+// zones were enforced might never be repaired.
 func (r Rules) Replacements(candidates, holders []Server, leaving Server) []int {
 	if planted.ZoneIgnored.On() {
 		holders = nil

@@ -60,7 +60,8 @@ const earlyShare = 8
 // NewAccount returns an account without limits. wake is called to request an early recount of the account's usage.
 func NewAccount(wake func()) *Account { return &Account{wake: wake, pools: make(map[poolKey]*pool)} }
 
-// SetLimits replaces the limits. If they are per replica count, streams with an unlisted count may store nothing.
+// SetLimits replaces the account's limits. If limits are set per replica count, a stream whose replica count has no
+// entry cannot store anything.
 func (a *Account) SetLimits(limits Tiers) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -158,7 +159,8 @@ func (a *Account) quote(w Write) (c Charge, fits bool) {
 	return c, fits
 }
 
-// poolOf returns the pool that a write is charged to, the number of copies that count against it, and its limit.
+// poolOf returns the usage counters (pool) that a write is charged to, how many replicas of the write count against
+// them, and the account's limit for that pool.
 func (a *Account) poolOf(w Write) (p *pool, copies, limit int64) {
 	key, copies := poolKey{AnyReplicas, w.Storage}, int64(max(w.Replicas, 1))
 	limits, untiered := a.limits[AnyReplicas]
@@ -181,7 +183,8 @@ func (a *Account) pool(key poolKey) *pool {
 // Bytes is what was reserved for one replica.
 func (c Charge) Bytes() int64 { return c.bytes }
 
-// Settle ends the reservation. grown is the number of bytes by which one replica grew; it may be negative.
+// Settle releases the quota that Account.Charge reserved, and records the write's actual effect. grown is the number of
+// bytes by which one replica grew; it may be negative.
 func (c Charge) Settle(grown int64) {
 	a := c.account
 	a.mu.Lock()

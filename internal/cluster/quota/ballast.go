@@ -38,7 +38,8 @@ type ballast struct {
 	pieces atomic.Int64
 	began  time.Time // when the ballast started to grow
 
-	// files is held while files are created or removed, which can block on the disk, so callers never wait for it.
+	// files is locked while ballast files are created or removed. That can block on the disk, so it is only acquired
+	// with TryLock.
 	files sync.Mutex
 	given time.Time // when files were last released; guarded by files
 }

@@ -75,7 +75,8 @@ func (l *Ledger) Bars(storage api.StorageKind) bool {
 	return l.Full() || l.opts.Stores.LogFull() || l.limits.of(storage).Load() <= 0
 }
 
-// takeDisk charges a command twice, for the log and for the engine, plus their overhead.
+// takeDisk deducts a command of n bytes from the free disk space, and reports whether it fits. The bytes count twice,
+// because both the log and the storage engine write them, and a fixed overhead is added.
 func (l *Ledger) takeDisk(n int64) bool {
 	if l.disk.take(2*n + 2<<10) {
 		return true

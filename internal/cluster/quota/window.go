@@ -14,8 +14,9 @@ const (
 	heldBytesMax = 64 << 20
 	heldOverhead = 256 // bytes of memory per held command, beyond its encoding
 
-	// stallMax is how long commands may wait for the window without progress before they are let through anyway. Writes
-	// to a stream without a quorum keep the window full, and must not block the account's other streams.
+	// stallMax is how long the queue of held commands may go without progress before they are let through anyway.
+	// Writes to a stream without a quorum stay in flight and fill the window, but must not block the account's other
+	// streams.
 	stallMax = 2 * time.Second
 )
 
@@ -40,14 +41,16 @@ type heldCommand struct {
 	run   func(Pass)
 }
 
-// Pass is a command's reservation in the quota window. It must be released with Done or Cancel.
+// Pass is a command's share of the bytes that this server may accept between two measurements of the account's usage;
+// see Enter. It must be released with Done or Cancel.
 type Pass struct {
 	account     *Account
 	window      *window
 	bytes, size int64
 }
 
-// SetServers sets the number of servers that accept writes for the account. A single server needs no window.
+// SetServers sets the number of servers that accept writes for the account. A single server sees all writes, so Enter
+// does not limit it.
 func (a *Account) SetServers(n int) { a.servers.Store(int64(n)) }
 
 // Paced reports whether commands must pass Enter before they are proposed, to keep several servers from exceeding the
@@ -83,8 +86,8 @@ func (a *Account) enter(w Write, force bool) (Pass, bool) {
 	return p, true
 }
 
-// Hold queues a command that uses the given bytes of memory, and reports whether the queue had room. Release later
-// calls run, in queue order.
+// Hold queues a command that Enter did not accept, and reports whether the queue had room. bytes is the memory that the
+// command uses. Release later calls run, in queue order.
 func (a *Account) Hold(w Write, bytes int, run func(Pass)) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -101,8 +104,8 @@ func (a *Account) Hold(w Write, bytes int, run func(Pass)) bool {
 	return true
 }
 
-// Release runs the waiting commands that now fit in the quota window, or all of them if the queue has stalled. It is
-// called after each count of the account's usage, and periodically.
+// Release runs the commands that Hold has queued, as far as Enter's limit now allows. If the queue has not advanced for
+// stallMax, it runs all of them. It is called after each count of the account's usage, and periodically.
 func (a *Account) Release() {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -62,10 +62,10 @@ type Event struct {
 	Cause   error  // the reason for a deterioration
 }
 
-// Action is a step for the caller to take. Each may be repeated.
+// Action is a step that the health state machine asks its caller to perform. Every action must be safe to repeat.
 type Action uint8
 
-// The actions. All but RemoveLog are durable when they succeed.
+// The actions. The effect of a successful action is durable, except that RemoveLog needs a following SyncLog.
 const (
 	None          Action = iota
 	WriteRecord          // store Health.Record
@@ -101,15 +101,15 @@ type transition struct {
 
 // transitions is the table of the health state machine. An event without a row changes nothing.
 //
-// Invariant: a replica goes directly from one persisted state to another only if the new state is Lost. Records can
-// therefore treat a replica with two record files as Lost.
+// Invariant: a replica goes directly from one persisted state to another only if the new state is Lost. A crash during
+// such a transition can leave both states' record files, so Records treats a replica with two files as Lost.
 var transitions = []transition{
 	{[]State{Sound, Failed}, Stopped, Failed, nil},
 	{[]State{Sound, Failed}, StateLost, LogOnly, nil},
 	{[]State{Sound, Failed}, EntriesLost, Suspect, nil},
 	{[]State{Sound, Failed}, Differs, Diverged, nil},
 	{[]State{Sound, Failed, LogOnly, Suspect}, LogLost, Lost, nil},
-	// A replica with both a corrupt log and a lost state is Lost, because repairing either one needs the other.
+	// A replica with both a corrupt log and lost storage is Lost, because repairing either one needs the other.
 	{[]State{LogOnly}, EntriesLost, Lost, nil},
 	{[]State{Suspect}, StateLost, Lost, nil},
 
@@ -121,9 +121,9 @@ var transitions = []transition{
 	{[]State{Suspect}, EntriesFound, Sound, []Action{RemoveRecord, WriteEntries}},
 	{[]State{Frozen}, Chosen, Sound, []Action{ForceNewGroup, RemoveRecord}},
 
-	// A removed replica keeps its health record unless its log is durably deleted, because the meta group may replay an
-	// old assignment after a restart and reopen the replica. The rows for Replaced that keep the record also keep the
-	// log, because the log may now belong to the replacement replica.
+	// A removed replica keeps its health record unless its log is durably deleted. After a restart, the meta group may
+	// replay an old assignment and reopen the replica, which must then still be marked as damaged. Where a Replaced row
+	// keeps the record, it also keeps the log, because the log may now belong to the replacement replica.
 	{[]State{Failed}, Replaced, Sound, nil},
 	{[]State{Suspect, Lost, Diverged}, Replaced, Sound, []Action{KeepStorage}},
 	{[]State{LogOnly}, Replaced, Sound, []Action{StopMember, RemoveLog, DropStorage, SyncLog, RemoveRecord}},
@@ -152,8 +152,8 @@ func Restore(replica uint64, r Record, cause error) Health {
 	return Health{Record: r, Replica: replica, Cause: cause, recorded: true}.establish()
 }
 
-// Established reports whether all entry actions of the state have completed. Only then may a repair start, or other
-// servers rely on the state.
+// Established reports whether the actions for entering the current health state, such as writing its record, have
+// completed. Only then may a repair start, or other servers rely on the state.
 func (h Health) Established() bool { return len(h.todo) == 0 }
 
 // Step handles an event, and returns the new health and the next action. If the action is not None, the next event must

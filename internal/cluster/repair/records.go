@@ -22,8 +22,8 @@ type Record struct {
 	Text  string // the cause, for operators; JSON for Frozen
 }
 
-// endings are the file extensions of the states. They must never change, because earlier releases look for them and
-// operators rename them.
+// endings maps each persisted health state to the extension of its record file. The extensions must never change,
+// because earlier releases look for them and operators rename the files by hand.
 var endings = []struct {
 	state State
 	text  string
@@ -124,7 +124,7 @@ func (rs *Records) Names(states ...State) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(rs.all)), func(name string) bool { return !slices.Contains(states, rs.all[name].State) })
 }
 
-// Write durably replaces the record of a replica. A lost replica stays lost.
+// Write durably replaces the health record of a replica. If the recorded state is Lost, it stays Lost whatever r says.
 func (rs *Records) Write(name string, r Record) error {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -182,7 +182,7 @@ func (rs *Records) remove(files ...string) error {
 	return nil
 }
 
-// Trusted reports whether an operator has made a replica the reference for the others.
+// Trusted reports whether an operator has marked this replica as the correct one among diverged replicas.
 func (rs *Records) Trusted(name string) bool {
 	_, err := rs.fs.Stat(rs.fs.PathJoin(rs.dir, name+trustedEnding))
 	return err == nil

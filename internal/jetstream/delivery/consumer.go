@@ -240,7 +240,8 @@ func both(a, b func()) func() {
 	}
 }
 
-// listenForFlow subscribes to flow control replies. Most watchers never need it, so it is done on demand.
+// listenForFlow subscribes to the client's flow control replies. Most watchers never need flow control, so the
+// subscription is created on demand.
 func (c *Consumer) listenForFlow() {
 	sub := c.set.account.SubscribeWide("$JS.FC."+c.set.group.Name()+"."+c.name+".*", "", c.onFlow)
 	c.mu.Lock()

@@ -69,7 +69,8 @@ func (c *Consumer) Reset(seq uint64) (at uint64, err *api.Error) {
 	return at, err
 }
 
-// Unpin lets another client of a priority group be pinned.
+// Unpin releases the client that a priority group is pinned to, so that another client can receive the group's
+// messages.
 func (c *Consumer) Unpin(group string) {
 	t := consumer.Turn{Now: c.set.sched.clock.now()}
 	c.locked(func() { c.machine.Unpin(group, &t) })

@@ -89,7 +89,8 @@ type watcherState struct {
 	Pull      *pullClient        `json:"Pull,omitempty"` // requires meta.FormatChangeLog
 }
 
-// clientAddress returns the address that the watcher's client subscribes to.
+// clientAddress returns where the watcher's client receives messages: the reply subject of its pull requests, or else
+// the deliver subject.
 func (w *watcherState) clientAddress() string {
 	if w.Pull != nil {
 		return w.Pull.Reply
@@ -97,7 +98,7 @@ func (w *watcherState) clientAddress() string {
 	return w.Config.DeliverAddress()
 }
 
-// stateOf returns the state of a local watcher as a list of one, or nil if the consumer has panicked.
+// stateOf returns a slice that holds just the failover state of a local watcher, or nil if the consumer has panicked.
 func stateOf(c *Consumer) (one []watcherState) {
 	c.locked(func() {
 		w := watcherState{Config: *c.machine.Config(), Pull: c.puller.client}
@@ -337,7 +338,8 @@ func (f *failover) check(now time.Time) {
 	f.passToLeaders(due)
 }
 
-// due returns the lost watchers that may be recreated now, and forgets those whose clients have not come back.
+// due returns the watchers of lost servers whose failover delay has passed. It forgets those that could not be
+// recreated within forgetAfter.
 func (f *failover) due(now time.Time) map[watcherKey]*remoteWatcher {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -190,8 +190,9 @@ func (f *failover) stateOf(w *remoteWatcher) watcherState {
 	return w.state()
 }
 
-// markPassed reports whether a lost watcher must be sent to the stream's leader, and if so records it as sent. It
-// returns false if there is no leader, if that leader was already sent the watcher, or if w is out of date.
+// markPassed reports whether a lost server's watcher must be sent to the stream's leader, and if so records it as sent.
+// It returns false if there is no leader, if that leader was already sent the watcher, or if w is no longer in
+// f.remote.
 func (f *failover) markPassed(k watcherKey, w *remoteWatcher, leader uint64) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -50,7 +50,8 @@ type puller struct {
 const (
 	// reannounceEvery is the minimum interval between two announcements of a pull watcher's progress to peers.
 	reannounceEvery = time.Second
-	// interestDelay lets the subscription of a recreated consumer reach the client's server before the client pulls.
+	// interestDelay is how long a recreated consumer waits before it prompts its client to pull again. Its subscription
+	// to pull requests must first reach the client's server.
 	interestDelay = 50 * time.Millisecond
 )
 
@@ -88,8 +89,8 @@ func (c *Consumer) announcePuller(client *pullClient, now int64) {
 	c.set.svc.failover.announceNow(c)
 }
 
-// endStatus returns the status that ends the open pull requests of a consumer. It is empty if the client should keep
-// waiting, because another server will take over.
+// endStatus returns the status to send to the open pull requests of a consumer that is ending. It returns "" if the
+// client should keep waiting, because another server will take over.
 func (c *Consumer) endStatus(status string) string {
 	if !c.puller.failsOver || status != consumer.EndShutdown && status != consumer.EndLeader {
 		return status
@@ -112,7 +113,8 @@ func (c *Consumer) trackDelivery() {
 	}
 }
 
-// resumePulls makes the client of a recreated pull watcher pull again.
+// resumePulls ends the pull request that was open before a failover with a timeout status, so that the client pulls
+// again from the recreated consumer.
 func (c *Consumer) resumePulls(client *pullClient) {
 	sched := c.set.sched
 	c.announcePuller(client, sched.clock.now())

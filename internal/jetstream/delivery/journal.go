@@ -25,7 +25,8 @@ type journal struct {
 	broken bool
 }
 
-// replyWhenApplied defers a reply until everything journaled so far is applied.
+// replyWhenApplied defers a reply until all of the consumer's progress so far has been committed to the Raft log and
+// applied.
 func (j *journal) replyWhenApplied(reply string) {
 	if len(j.next) > 0 {
 		j.nextReplies = append(j.nextReplies, reply)
@@ -34,7 +35,7 @@ func (j *journal) replyWhenApplied(reply string) {
 	}
 }
 
-// collect moves the state machine's new progress into the journal. c.mu is held.
+// collect moves a replicated consumer's new progress into the journal, to be proposed to Raft. c.mu is held.
 func (c *Consumer) collect() {
 	if !c.replicated {
 		return
@@ -67,7 +68,7 @@ func (c *Consumer) propose() {
 	c.set.group.ProposeIn(c.term, command, cluster.WaiterFunc(c.proposed))
 }
 
-// proposed receives the outcome of a journal batch. It runs on the shard goroutine.
+// proposed receives the outcome of proposing the consumer's progress to Raft. It runs on the shard goroutine.
 func (c *Consumer) proposed(result any, err error) {
 	if r, ok := result.(*stream.Result); err == nil && ok && r.Err != nil {
 		err = r.Err // The batch was superseded.

@@ -114,7 +114,7 @@ func (s *Set) restart() {
 	s.reconcileSoon()
 }
 
-// startReplicated starts to deliver for a replicated consumer.
+// startReplicated starts to run a replicated consumer on this server, from its record in the stream's state machine.
 func (s *Set) startReplicated(source *stream.Stream, e *consumer.Entry) {
 	c := &Consumer{set: s, source: source, name: e.Name(), created: e.Created, replicated: true, term: s.term}
 	if !s.begin(c, &e.Config, func(r storage.Reader) *consumer.Consumer {

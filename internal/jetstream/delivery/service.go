@@ -64,9 +64,9 @@ type Group interface {
 
 // Host provides the consumers of a stream with cluster information, and receives their events.
 type Host interface {
-	// ClusterOf returns the cluster block of a consumer's info, or nil if there is none.
+	// ClusterOf returns the "cluster" field of a consumer info reply, or nil if there is none.
 	ClusterOf(replicated bool, created int64) *api.ClusterInfo
-	// Elected is called when this server starts to deliver for a durable consumer.
+	// Elected is called when a durable consumer starts to run on this server.
 	Elected(consumer string)
 }
 
@@ -161,8 +161,8 @@ func (s *Service) Drain() {
 	}
 }
 
-// Leave stops the exchange of watchers with peers. It must be called before the streams stop, or the peers would forget
-// the watchers instead of taking them over.
+// Leave stops sending watcher updates to peers. It must be called before the streams stop. Otherwise the peers would be
+// told that the watchers have ended, and would not take them over.
 func (s *Service) Leave() {
 	if s.failover != nil {
 		s.failover.close()

@@ -81,7 +81,8 @@ func (s *Set) Updated() {
 // LeaderChanged is called when the local replica may have gained or lost leadership.
 func (s *Set) LeaderChanged() { s.reconcileSoon() }
 
-// Stop is called when the stream is no longer served here.
+// Stop ends the stream's consumers and closes its change log. It is called when this server no longer serves the
+// stream.
 func (s *Set) Stop() {
 	s.svc.forget(s.group)
 	had := s.List()
@@ -125,10 +126,10 @@ func (s *Set) load(r storage.Reader, seq uint64) (storage.Message, error) {
 	return m, err
 }
 
-// inlineMax is the number of watchers that are sent a change before its writer is acknowledged. That order helps
-// programs that write and only then start to wait for the change, and would miss one that arrives at that very moment.
-// These watchers run on the goroutine that applies the Raft log. More of them would delay acks, and a lagging one could
-// block that goroutine on a disk read.
+// inlineMax is how many watchers are sent a change before the write is acknowledged. That order helps a program that
+// starts to wait for its own change only after the write returns, and would miss a change that arrives at that very
+// moment. These watchers run on the goroutine that applies the Raft log. More of them would delay acks, and a lagging
+// one could block that goroutine on a disk read.
 const inlineMax = 4
 
 func (s *Set) wakeLater(c *Consumer) {
@@ -147,7 +148,8 @@ func (s *Set) wakeLater(c *Consumer) {
 	}
 }
 
-// Applied is called after a change of the stream and before its writers are acknowledged.
+// Applied wakes the consumers that a change of the stream affects. It is called before the change's writers are
+// acknowledged.
 func (s *Set) Applied() {
 	s.trackReplica()
 	s.wakes.Lock()
@@ -181,7 +183,7 @@ func (s *Set) Applied() {
 	}
 }
 
-// Get returns the consumer with that name, or nil if this server does not deliver for it.
+// Get returns the consumer with that name, or nil if it does not run on this server.
 func (s *Set) Get(name string) *Consumer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -263,8 +265,9 @@ func (s *Set) expire(c *Consumer) {
 	s.sched.wakeAt(c, s.sched.clock.in(5*time.Second)) // Retry if the proposal fails.
 }
 
-// begin creates a consumer's state machine, atomically with its registration as an observer of the stream, and adds the
-// consumer. It returns false if the name is taken or the stream cannot be read.
+// begin creates a consumer's state machine and adds the consumer to the set. The consumer starts to observe the stream
+// atomically with that creation, so it misses no change. begin returns false if the name is taken or the stream cannot
+// be read.
 func (s *Set) begin(c *Consumer, cfg *api.ConsumerConfig, create func(storage.Reader) *consumer.Consumer) bool {
 	defer c.contain() // The stream's other consumers must still start.
 	if s.Get(c.name) != nil {

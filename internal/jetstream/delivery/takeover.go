@@ -11,7 +11,8 @@ import (
 // gap, and responds by creating a new consumer after the last revision that it received.
 const sequenceJump = 1 << 32
 
-// takeOver recreates a lost watcher at its announced position, unless its name has been taken meanwhile. See failover.
+// takeOver recreates a watcher whose server was lost, at the last position that server announced. It does nothing if
+// another consumer now has the name. See failover.
 func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 	log := s.changeLog(source)
 	plan := func(r storage.Reader) consumer.Spec {

@@ -65,12 +65,14 @@ func transactionOf(m *storage.Message) (t transaction, commits bool) {
 	return transaction{string(id), m.Seq - n}, len(stream.HeaderValue(m.Header, stream.HdrBatchCommit)) > 0
 }
 
-// reset drops the buffered messages and continues after the given sequence. To be safe, it assumes that the earlier
-// messages had a sequence gap, so transactions are buffered until the mirror has caught up.
+// reset drops the buffered messages and continues after the given sequence. It cannot know whether earlier messages
+// were missing from the origin, so it assumes that some were. Transactions are then buffered until the mirror has
+// caught up.
 func (a *assembler) reset(after uint64) { *a = assembler{emit: a.emit, last: after, gap: after > 0} }
 
-// add buffers the origin's next message, m. It returns true if m reveals that the mirror had caught up just before m.
-// That is the case if the previous message was then the origin's newest, and m is not part of the same transaction.
+// add buffers the origin's next message, m. It returns true if the mirror turns out to have been caught up before m.
+// That happens if the previous message was the origin's newest but left a transaction open, and m is not part of that
+// transaction.
 func (a *assembler) add(m *storage.Message, now time.Time) (wasCurrent bool) {
 	t, commits := transactionOf(m)
 	member, follows := t != transaction{}, m.Seq == a.last+1
@@ -103,7 +105,8 @@ func (a *assembler) add(m *storage.Message, now time.Time) (wasCurrent bool) {
 	return wasCurrent
 }
 
-// closeUnit marks a transaction boundary after the held messages.
+// closeUnit records that the buffered messages end at a transaction boundary, and releases them if it can. complete is
+// true if they end with a transaction that has all its messages.
 func (a *assembler) closeUnit(complete bool) {
 	a.open, a.boundary = transaction{}, len(a.held)
 	if complete {

@@ -90,7 +90,7 @@ func newCopier(to *Stream, source *api.StreamSource, mirror bool) *copier {
 
 func (c *copier) kick() { signal(c.wake) }
 
-// signal wakes the goroutine that waits on a channel with a buffer of one.
+// signal sends a wake-up on a channel of capacity one. It does not block if a wake-up is already pending.
 func signal(wake chan<- struct{}) {
 	select {
 	case wake <- struct{}{}:
@@ -148,7 +148,8 @@ func (c *copier) loop() {
 	}
 }
 
-// leave releases the copier's registration or consumer at the origin.
+// leave detaches the copier from the origin stream: it stops the wake-ups from a local replica, and closes the consumer
+// if there is one.
 func (c *copier) leave() {
 	c.follow(nil)
 	if o := c.pushed.Load(); o != nil {
@@ -468,7 +469,7 @@ func (c *copier) offer(seq uint64) {
 	}
 }
 
-// subject returns the message's subject after the transform.
+// subject returns the message's subject after applying the subject transform of the mirror or source, if any.
 func (c *copier) subject(m *storage.Message) string {
 	for _, mp := range c.maps {
 		if !subject.Match(mp.filter, m.Subject) {

@@ -70,7 +70,8 @@ func isFlow(subj string) bool {
 	return strings.HasPrefix(subj, flowPrefix) && subject.ValidLiteral(subj)
 }
 
-// begin resets the buffer for a new consumer, which delivers the messages that follow the given sequence.
+// begin resets the buffer for a new consumer, which delivers the messages that follow the given sequence. named is true
+// for a durable consumer.
 func (f *inflow) begin(after uint64, named bool) { *f = inflow{named: named, base: after, end: after} }
 
 // starts records where the origin's consumer starts, as given in the reply to its create request. The consumer delivers
@@ -229,5 +230,5 @@ func (f *inflow) settled(stored, read uint64) (answers []flowRequest) {
 	return answers
 }
 
-// lag returns the number of messages that the copy has not stored yet.
+// lag returns the number of the origin's messages that the destination stream has not stored yet.
 func (f *inflow) lag() uint64 { return f.behind + uint64(len(f.msgs)) }

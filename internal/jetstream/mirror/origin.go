@@ -172,7 +172,8 @@ func (o *remoteOrigin) ask(q *PageRequest) (r PageResponse, err error) {
 // PageSubject is the prefix of the subject of a PageRequest between servers. The stream's name follows it.
 const PageSubject = "$JS.API.STREAM.PAGE."
 
-// Ready reports whether the replica has messages for the request. If not, the caller waits for up to PageWait.
+// Ready reports whether the request can be answered now, because it asks for a time or the replica has reached q.From.
+// If not, the caller waits for up to PageWait.
 func (q *PageRequest) Ready(m *stream.Stream) bool {
 	return q.Time != nil || m.State().LastSeq >= q.From
 }

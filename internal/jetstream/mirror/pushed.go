@@ -220,7 +220,7 @@ func (o *pushedOrigin) checkAlive() error {
 	case !o.mu.heard.Equal(heard): // Data arrived ahead of the reply.
 	case result == probeAnswered, silence > pushGiveUp<<o.backoff:
 		// The consumer is now treated as lost, but it may only be slow: between clusters, the probe's reply can take
-		// another link and overtake the messages. If it has delivered nothing, give its replacement more time.
+		// another link and overtake the messages. If the consumer has delivered nothing, give the next one more time.
 		if o.mu.inflow.count == 0 {
 			o.backoff = min(o.backoff+1, backoffMax)
 		}

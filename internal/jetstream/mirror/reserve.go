@@ -10,7 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 )
 
-// reserveFor bounds the delay that Reserve adds to a reply.
+// reserveFor bounds how long Service.Reserve may delay the reply to the client that has configured a stream.
 const reserveFor = 2 * time.Second
 
 // needsConsumer reports whether a mirror or source must read an origin in the same account through a consumer, instead
