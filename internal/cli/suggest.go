@@ -99,7 +99,8 @@ func (t Target) WithoutLogin() Target {
 	return out
 }
 
-// IsInlineSecret reports whether the value of a file flag such as --creds is the secret itself instead of a reference.
+// IsInlineSecret reports whether the value of a flag such as --creds is the secret itself, rather than a file name or
+// another reference to the secret.
 func IsInlineSecret(ref string) bool {
 	scheme, _ := splitScheme(ref)
 	return scheme == "data" || strings.Contains(ref, "\n") || nkeySeed.MatchString(ref)

@@ -42,8 +42,8 @@ type announcedAddress struct {
 	messagesOnly bool
 }
 
-// sentRoutes is the last address list that was queued for a peer, and the time at which the connection that carried the
-// list was established.
+// sentRoutes is the last address list that was queued for a peer. It also records when the connection to the peer was
+// established, so that the list is sent again after a reconnect.
 type sentRoutes struct {
 	routes map[uint64]string
 	since  time.Time
@@ -131,8 +131,8 @@ func (b *addressBook) dialMessagesOnly() {
 	}
 }
 
-// known returns copies of the addresses from handshakes and of the address lists that peers have reported. The lists
-// themselves are shared and must not be modified.
+// known returns the addresses from handshakes, and the address list that each peer has reported. Both maps are copies,
+// but the lists inside the second are shared and must not be modified.
 func (b *addressBook) known() (map[uint64]announcedAddress, map[uint64]map[uint64]string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -171,7 +171,8 @@ func (b *addressBook) wanted(now time.Time) []string {
 	return slices.Compact(all)
 }
 
-// forget drops a server's addresses, unless the server has completed another handshake since the caller read seen.
+// forget drops the addresses learned from a server. seen is the handshake record that the caller examined; if the
+// server has completed a newer handshake since, forget does nothing.
 func (b *addressBook) forget(server uint64, seen announcedAddress) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -21,9 +21,9 @@ type admission struct {
 	counted atomic.Int64 // the size of the local replica that the account's usage includes
 	widest  atomic.Int64 // the longest increment of a counter so far
 
-	// hidden counts the delete markers that were admitted over quota, by the sequence number of the value that they
-	// delete. It limits a burst of deletes of one key: until the first delete is applied, each of the others still
-	// finds the value and would be admitted too.
+	// hidden counts the delete markers admitted over quota, keyed by the sequence number of the value that they delete.
+	// The count caps a burst of deletes of one key. Until the first delete is applied, the key still has its value, so
+	// all the others would be admitted too.
 	hidden struct {
 		sync.Mutex
 		markers map[uint64]int
@@ -109,8 +109,8 @@ func (s *Stream) grown(c quota.Charge, result any, err error) int64 {
 	return now - s.admission.counted.Swap(now)
 }
 
-// CountBytes returns the size of the local replica, or 0 if there is none, for a recount of the account's usage. The
-// growth caused by later writes is measured from that size.
+// CountBytes is called when the account's usage is recounted. It returns the size of the local replica, or 0 if there
+// is none, and saves that size as the baseline for measuring the growth caused by later writes.
 func (s *Stream) CountBytes() uint64 {
 	var bytes uint64
 	if m := s.Machine(); m != nil {
@@ -128,8 +128,8 @@ func onlyMarkers(p *stream.Proposal) bool {
 }
 
 // deletes reports whether each delete or purge marker in a command removes or supersedes a stored message. Such a
-// command is admitted even over quota, because the stored messages bound the number of such markers. Only the leader
-// has the current state, so other servers return true and leave the check to it.
+// command is admitted even over quota. It cannot grow the stream without bound, because each marker needs an existing
+// message to delete. Only the leader has the current state, so other servers return true and leave the check to it.
 func (s *Stream) deletes(p *stream.Proposal) bool {
 	machine := s.Machine()
 	if machine == nil || !s.IsLeader() {

@@ -21,7 +21,8 @@ type readyWait struct {
 	done     func(*Stream, error)
 }
 
-// await registers w and checks immediately whether it is already fulfilled.
+// await registers a request that waits for a change of the stream k to take effect on this server. If the change
+// already has, the request completes immediately.
 func (rc *reconciler) await(k meta.Key, w *readyWait) {
 	w.until = time.Now().Add(readyTimeout)
 	done := w.done
@@ -49,8 +50,8 @@ func (rc *reconciler) checkReady(s *Stream) {
 
 func (rc *reconciler) checkKey(k meta.Key) {
 	m := rc.c.Meta()
-	// Read the id counter before looking up the stream. A stream whose id was already issued, but which the lookup does
-	// not find, must then have been deleted.
+	// Read the counter that issues stream ids before looking up the stream. If the counter shows that the stream was
+	// already created and the lookup then fails to find it, the stream must have been deleted.
 	known := m.Issued()
 	decided := m.Stream(k)
 	rc.c.registry.mu.Lock()
@@ -92,8 +93,8 @@ func (rc *reconciler) setWaiting(k meta.Key, ws []*readyWait) {
 	}
 }
 
-// expireWaits fails overdue waits with ErrUnknown, because the meta group has committed the change but it has not taken
-// effect on this server.
+// expireWaits fails the requests that have waited longer than readyTimeout. Their error is ErrUnknown rather than a
+// refusal, because the meta group has committed the change even though it has not taken effect on this server.
 func (rc *reconciler) expireWaits(now time.Time) {
 	var late []*readyWait
 	rc.c.registry.mu.Lock()

@@ -51,7 +51,7 @@ const (
 
 func newBootstrapper(c *Cluster) *bootstrapper { return &bootstrapper{c: c, runID: randomID()} }
 
-// load reads the proposal that this server accepted before it restarted, if any.
+// load reads the proposal to bootstrap a cluster that this server accepted before it restarted, if there is one.
 func (f *bootstrapper) load() (err error) {
 	f.accepted, err = f.loadGenesis()
 	return err
@@ -136,7 +136,7 @@ func (f *bootstrapper) do(e bootstrap.Effects, step bool) {
 	}
 }
 
-// otherInitialMembers lists the other initial members for the log.
+// otherInitialMembers returns the names of the initial members other than self, for use in a log message.
 func otherInitialMembers(g *genesis, self uint64) string {
 	var names []string
 	for _, s := range g.Servers {
@@ -233,7 +233,8 @@ const (
 	waitLogInterval = 300 // a minute
 )
 
-// next is called at each step. It returns the text to log and whether it is due.
+// next takes the current reason for waiting, once per bootstrap step. It returns the text to log and whether to log it
+// now.
 func (w *waitLog) next(line string) (string, bool) {
 	if line != w.line {
 		*w = waitLog{line: line}
@@ -335,8 +336,8 @@ func (f *bootstrapper) metaInitialState(id identity, first []meta.Server, e stor
 	return first, genesisEntry(members), nil
 }
 
-// initialMembers returns the cluster's initial members. Every start needs them until the meta group has a checkpoint. A
-// server that started standalone has no bootstrap record, and is itself the only initial member.
+// initialMembers returns the cluster's initial members. Until the meta group has a checkpoint, the server needs this list
+// each time it starts. A server that started standalone has no bootstrap record, and is itself the only initial member.
 func (f *bootstrapper) initialMembers(id identity) []meta.Server {
 	if f := f.accepted; f != nil && f.Cluster == id.cluster {
 		return f.Servers

@@ -8,12 +8,12 @@ import (
 // limits its rate of small checkpoints (ADR 35). While a stream waits for its checkpoint, its changes remain durable in
 // the Raft log.
 const (
-	// smallCheckpointBytes is the amount of unsaved data below which a checkpoint waits for the budget.
+	// smallCheckpointBytes is the amount of unsaved data below which a checkpoint counts as small and is rate-limited.
 	smallCheckpointBytes = 256 << 10
 
-	// One more small checkpoint is allowed for every logBytesPerCheckpoint bytes written to the Raft log. A stream that
-	// waits for a checkpoint prevents log truncation. This ratio therefore limits the retained log, and the replay
-	// after a crash, to logBytesPerCheckpoint per waiting stream.
+	// Under load, one small checkpoint is allowed for every logBytesPerCheckpoint bytes written to the Raft log. The
+	// log cannot be truncated while a stream waits for its checkpoint. This rate keeps the retained log, and so the
+	// replay after a crash, within logBytesPerCheckpoint per waiting stream.
 	logBytesPerCheckpoint = 64 << 10
 
 	// Each maintenance round allows at least this many small checkpoints: busyCheckpoints if the Raft log was written

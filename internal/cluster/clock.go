@@ -14,7 +14,7 @@ import (
 const (
 	// clockTolerance is how far this server's wall clock may be from the majority's and still be used.
 	clockTolerance = 500 * time.Millisecond
-	// clockWindow is the length of the periods over which samples of a peer's clock are combined; see peerClock.
+	// clockWindow is the period over which the highest sample of a peer's clock is taken; see peerClock.
 	clockWindow = 2 * time.Second
 	// clockMemory is how long the clock of an unreachable peer still counts toward the median.
 	clockMemory = 10 * time.Minute

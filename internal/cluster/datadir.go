@@ -30,7 +30,8 @@ type dirWatch struct {
 	counted bool // the file system counts links
 }
 
-// checkSynced runs between each sync of the log and its acknowledgements; see wal.Options.CheckSynced.
+// checkSynced returns errDirGone if the log segment or the data directory has been deleted. It runs after each fsync of
+// the log, before the writes are acknowledged; see wal.Options.CheckSynced.
 func (d *dirWatch) checkSynced(segment vfs.File) error {
 	if now := time.Now(); now.Sub(d.checked) >= linkCheckEvery {
 		d.checked = now

@@ -9,7 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// isLinked reports whether an open file is known to have a name.
+// isLinked reports whether an open file still has a directory entry. It returns true if the system call fails.
 func isLinked(f vfs.File) bool {
 	if f.Fd() == vfs.InvalidFd {
 		return false

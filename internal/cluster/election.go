@@ -78,7 +78,8 @@ func (e *elections) run() {
 	}
 }
 
-// campaign starts the campaigns that are due, and reports whether any candidacy remains.
+// campaign starts a Raft election in each group whose next attempt is due, and reports whether any group is still
+// waiting for a leader.
 func (e *elections) campaign(now time.Time) (more bool) {
 	up := e.peers.PeerIDs()
 	e.mu.Lock()

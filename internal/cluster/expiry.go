@@ -40,7 +40,7 @@ func (t *timed) note(s *Stream) {
 	t.all[s] = true
 }
 
-// list returns the timed streams and drops the others from the set.
+// list returns the streams that still need periodic ticks, and drops the others from the set.
 func (t *timed) list() (all []*Stream) {
 	var dropped []*Stream
 	t.mu.Lock()
@@ -60,7 +60,7 @@ func (t *timed) list() (all []*Stream) {
 	return all
 }
 
-// tick advances log time in the streams that this server leads.
+// tick removes expired messages from the streams that this server leads, and replicates their log time offsets if needed.
 func (t *timed) tick() {
 	for _, s := range t.list() {
 		if !s.leads() {
@@ -83,7 +83,7 @@ type expiry struct {
 	elected chan struct{} // closed at the next change of leader; nil if no one has asked
 }
 
-// expiryAttemptsMax bounds how often one expiry is proposed; see Stream.drain.
+// expiryAttemptsMax bounds the attempts to commit one expiry command; see Stream.drain.
 const expiryAttemptsMax = 3
 
 // nextLeader returns a channel that is closed at the next change of leader.
@@ -128,8 +128,8 @@ func (s *Stream) Expired(m *stream.Stream, msg *storage.Message) bool {
 // done(ErrNoReplica).
 func (s *Stream) ReadIndex(done func(error)) { s.ReadNewest("", done) }
 
-// ReadNewest is like ReadIndex, but prepares only a read of the newest message that matches filter. With a read lease,
-// it therefore need not wait for writes to other keys. An empty filter matches the whole stream.
+// ReadNewest is like ReadIndex, but prepares only a read of the newest message that matches filter. A replica that holds a
+// read lease can then answer without waiting for writes to other keys. An empty filter matches the whole stream.
 func (s *Stream) ReadNewest(filter string, done func(error)) {
 	s.ReadKey(filter, func(err error) {
 		if err != nil || !s.overdue() {
@@ -141,8 +141,8 @@ func (s *Stream) ReadNewest(filter string, done func(error)) {
 }
 
 // ReadKey is like ReadNewest, but does not remove expired messages first. The caller checks the message that it reads
-// with Expired, and calls ExpireKey if the message has expired. Unless the filter is empty, done must only hand the read
-// to a worker; see replica.Replica.ReadKey.
+// with Expired, and calls ExpireKey if the message has expired. With a non-empty filter, done may run on a peer
+// connection's goroutine, so it must pass the read to a worker goroutine; see replica.Replica.ReadKey.
 func (s *Stream) ReadKey(filter string, done func(error)) {
 	r := s.rep.Load()
 	if r == nil || r.LogOnly() {
@@ -165,7 +165,8 @@ func (s *Stream) ExpireKey(filter string, done func(error)) {
 	s.drain(stream.EncodeExpireNewest(filter), func(err error) { s.readAfter(err, done) })
 }
 
-// expire removes all messages whose TTL has ended. read, if not nil, is the callback of a waiting read, which runs afterwards.
+// expire removes all messages whose TTL has ended. It then calls read, if not nil, to resume a read that was waiting
+// for the removal.
 func (s *Stream) expire(read func(error)) {
 	e := &s.expiry
 	e.mu.Lock()

@@ -73,7 +73,8 @@ func (h peerHandler) Greet(from peer.Hello) error {
 	return nil
 }
 
-// Refused checks whether a peer's refusal means that this server was removed, excluded by a recovery, or cloned.
+// Refused is called when a peer rejects this server's handshake. It checks whether the reason is that this server was
+// removed, was excluded by a cluster recovery, or has the same id as another running server.
 func (h peerHandler) Refused(by peer.Hello) {
 	var g greeting
 	if err := json.Unmarshal(by.Extra, &g); err == nil {
@@ -132,7 +133,8 @@ func (h peerHandler) requestFrame(from uint64, kind peer.Kind, payload []byte) e
 	return fmt.Errorf("frame of unknown kind %d", kind)
 }
 
-// TurnEnd sends the forwarded commands and replies that were buffered while a batch of peer frames was handled.
+// TurnEnd is called after a batch of peer frames was handled. It flushes the buffered replies to other servers and to
+// clients.
 func (h peerHandler) TurnEnd() { env(h).TurnEnd() }
 
 // Up handles a new connection.

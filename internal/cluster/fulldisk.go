@@ -65,7 +65,8 @@ func (f *fullDisks) update(full bool, now time.Time) (shed bool) {
 // DiskFull reports whether this server's disk has no space for writes.
 func (c *Cluster) DiskFull() bool { return c.full.local.Load() }
 
-// checkFullDisk notifies the peers and transfers leadership to them while this server's disk is full.
+// checkFullDisk checks whether this server's disk is full. While it is, the server tells its peers so and transfers the
+// leadership of its groups to servers that have space.
 func checkFullDisk(c *Cluster, now time.Time) {
 	shed := c.full.update(c.upkeep.room.Full() || c.log.NoSpace(), now)
 	if !c.DiskFull() {
@@ -113,7 +114,8 @@ func votersWithSpace(g *group, st *replica.Status) []uint64 {
 	return voters
 }
 
-// othersHaveSpace reports whether a follower should forward a write although its own disk is full.
+// othersHaveSpace reports whether this server's disk is full but a majority of the group's voters has space. A follower
+// then forwards a write to the leader instead of refusing it.
 func othersHaveSpace(g *group, r *replica.Replica) bool {
 	st := r.Status()
 	return g.c.DiskFull() && votersWithSpace(g, &st) != nil

@@ -103,7 +103,8 @@ func (h *host) createLog(g wal.GroupID, e storage.Engine, begin replica.Entry, w
 	case ok:
 		return nil // The replica detects any corruption when it opens.
 	case st.Damage != nil:
-		// The corrupt part may have held this group, and a new log would forget its votes.
+		// The server's log is partly corrupt, and this group's records may have been in that part. With a new log, the
+		// replica would forget the votes that it has cast.
 		return fmt.Errorf("%s cannot create its log: %w", what, st.Damage)
 	}
 	if at := e.Applied(); at.Index > begin.Index {

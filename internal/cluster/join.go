@@ -28,7 +28,7 @@ type joinRequest struct {
 	Lost     uint64       `json:"lost,omitempty"`     // its previous member id, which must not be reused
 	Replaces uint64       `json:"replaces,omitempty"` // the latest server with its name, from an earlier answer
 	Removed  bool         `json:"removed,omitempty"`  // it was removed under an earlier id, and may have been replaced
-	// Run identifies the requesting process, and is echoed in the answer. Earlier versions set neither Run nor Replaces.
+	// Run is a random id of the requesting process, which the answer echoes. Older releases set neither Run nor Replaces.
 	Run    uint64      `json:"run,omitempty"`
 	Answer *joinAnswer `json:"answer,omitempty"`
 }
@@ -43,8 +43,9 @@ type joinAnswer struct {
 	NameInUse bool `json:"name_in_use,omitempty"` // with Err: a live server has the name
 }
 
-// holderGrace is how long a joining server waits before it asks to replace a member with the same name, after it was
-// last refused because that member was live. It is longer than a restart takes, so a restarting member is not replaced.
+// holderGrace delays the replacement of a member by a joining server with the same name. The joining server is refused
+// while the member is live, and waits this long after the last refusal before it asks to replace the member. The delay
+// is longer than a restart takes, so a member that is only restarting is not replaced.
 const holderGrace = 10 * time.Second
 
 // requestJoin sends a join request. The caller holds the lock.
@@ -193,8 +194,8 @@ func (f *bootstrapper) handleJoinAnswer(from uint64, a *joinAnswer) {
 
 const awaitStateEvery = 2 * time.Second
 
-// awaitState repeats the join request until the meta group's snapshot arrives. A server that is removed before then
-// receives nothing and would otherwise wait forever.
+// awaitState repeats the join request until the meta group's snapshot arrives. If this server is removed before then,
+// the snapshot never comes, and the answer to a repeated request tells the server of its removal.
 func (f *bootstrapper) awaitState() {
 	for {
 		select {

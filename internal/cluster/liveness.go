@@ -54,7 +54,8 @@ func (p *peers) receiveLiveness(server uint64) {
 	p.host.eachShard(func(s *replica.Shard) { s.Alive(server) })
 }
 
-// lostServer is called when the connection to a server is lost, so that no group waits for a timeout.
+// lostServer tells every shard that the connection to a server is lost, so that their Raft groups can react without
+// waiting for a timeout.
 func (p *peers) lostServer(server uint64) {
 	p.host.eachShard(func(s *replica.Shard) { s.Lost(server) })
 }

@@ -17,11 +17,11 @@ const (
 	// offsetError is how far the offset of log time from wall time may drift from its replicated value before the
 	// leader replicates it again.
 	offsetError = 250 * time.Millisecond
-	// caughtUpWithin is how close to the last log time the wall clock must be to count as having caught up.
+	// caughtUpWithin is how far the wall clock may lag behind a stream's log time and still count as having caught up.
 	caughtUpWithin = time.Second
 
-	// While log time is ahead of the wall clock, it runs slower until the wall clock has caught up. It loses one part
-	// in slewTimed if the stream has a TTL or a schedule, and one part in slewIdle otherwise.
+	// While log time is ahead of the wall clock, it runs slow until the wall clock has caught up. It is slower by
+	// 1/slewTimed if the stream has a TTL or a schedule, and by 1/slewIdle otherwise.
 	slewTimed = 1000
 	slewIdle  = 10
 )
@@ -37,7 +37,8 @@ type logClock struct {
 	at   time.Time // when that was, by the monotonic clock
 }
 
-// LogTime is the stream's log time in Unix nanoseconds: exact on the leader, an estimate on other replicas.
+// LogTime returns the time, in Unix nanoseconds, on the clock that timestamps the stream's commands and measures its
+// TTLs. It is exact on the leader and an estimate on other replicas.
 func (s *Stream) LogTime() int64 { return s.logTime(s.c.clock.now()) }
 
 // LogOffset is how far log time is ahead of the wall clock, or 0 if that is within normal clock skew.
@@ -60,9 +61,9 @@ func (s *Stream) logTime(wall int64) int64 {
 	return s.clock.read(m, term, wall)
 }
 
-// replicatedLogTime derives log time from the replicated state and the wall clock. It ignores the replicated offset
-// once the wall clock has caught up with the last log time. In that case the offset came from a slow wall clock that
-// has since been corrected, and adding it would expire keys early.
+// replicatedLogTime computes log time as the wall clock plus the replicated offset, but never earlier than the stream's
+// latest timestamp. It leaves out the offset once the wall clock has caught up with that timestamp. The offset then
+// compensates for a slow clock that has since been corrected, so adding it would expire keys early.
 func replicatedLogTime(m *stream.Stream, wall int64) int64 {
 	last := lastLogTime(m)
 	if rec := m.LogTime(); rec != nil && wall < last-int64(caughtUpWithin) {
@@ -118,8 +119,9 @@ func (s *Stream) recordLogTime() {
 	wall := s.c.clock.now()
 	now := s.clock.read(m, term, wall)
 	offset, rec := now-wall, m.LogTime()
-	// Other replicas ignore the offset once the wall clock reaches the stream's latest timestamp (see
-	// replicatedLogTime). Replicate the offset again before then, which advances that timestamp.
+	// Other replicas stop adding the offset once the wall clock reaches the stream's latest timestamp (see
+	// replicatedLogTime). Prevent that by replicating the offset again when the wall clock is halfway there, because
+	// the new log entry advances the timestamp.
 	stale := measuresTime(m) && offset > 2*int64(caughtUpWithin) && now-lastLogTime(m) > (offset-int64(caughtUpWithin))/2
 	if rec != nil && !stale && !s.clock.unrecorded.Load() {
 		return

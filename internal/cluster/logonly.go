@@ -166,7 +166,7 @@ func (rp *repairer) rebuild(x *arrivedState) {
 	})
 }
 
-// installSnapshot creates durable storage from a snapshot file.
+// installSnapshot replaces a replica's storage with the state in a snapshot file.
 func (rp *repairer) installSnapshot(s *Stream, l *local, store storage.Store, path string) error {
 	err := store.Drop(l.name)
 	if err != nil {

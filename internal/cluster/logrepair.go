@@ -11,16 +11,16 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// A replica whose log is corrupt (suspect) or lost queries the other members. A corrupt log is repaired from their
+// A replica whose log is corrupt (state Suspect) or lost queries the other members. A corrupt log is repaired from their
 // entries if possible (see replica.LogRepair). Otherwise the replica waits until another member reports that it leads,
-// which proves that the group has a majority without this replica. It then asks the meta group for a replacement: an
-// empty replica with a new id. Its files stay in place until then, because a recovery may need them.
+// which proves that the group has a majority without this replica. The replica then asks the meta group to replace it with
+// an empty replica that has a new id. The old files stay in place until then, because a recovery may need them.
 const (
 	repairFor    = 3 * time.Second // log repair is tried this long before the replica is replaced
 	replaceRetry = 5 * time.Second // interval between requests for a replacement
 )
 
-// beginRepair reads the intact part of a suspect replica's log.
+// beginRepair starts the repair of a replica's corrupt log by reading the part that is still intact.
 func (rp *repairer) beginRepair(s *Stream, j *repairJob) {
 	l := s.local.Load()
 	if l == nil {
@@ -113,7 +113,8 @@ func (rp *repairer) answer(g *group, from uint64, f *repairFrame) {
 		return
 	}
 	answer.Ask, answer.Lacks, answer.Conf = f.Ask, true, replica.EncodeConf(conf)
-	// Fsync the log first, because the answer relies on its current state.
+	// The answer says that this replica never had the requested entry. That counts only once all earlier writes to the
+	// log are durable, so fsync the log first.
 	rp.host.log.Submit(nil, func(err error) {
 		if err == nil {
 			answer.send(rp.peers, from)
@@ -188,7 +189,8 @@ func (rp *repairer) finishRepair(s *Stream, j *repairJob) {
 	}
 }
 
-// replace asks the meta group to replace this replica, repeatedly until the assignment changes.
+// replace asks the meta group to replace this replica with an empty one. The request is repeated until the meta group
+// changes the stream's replicas.
 func (rp *repairer) replace(s *Stream, j *repairJob) {
 	a := s.Assignment()
 	inMemory := storeOf(&a.Config) == storeMemory

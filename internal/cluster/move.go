@@ -11,7 +11,7 @@ import (
 
 // This file implements operator-requested moves: moving one replica, evacuating a server, and canceling a move.
 
-// withTags returns a copy of the assignment whose placement also requires tags.
+// withTags returns a copy of a stream's record whose placement rules also require the given server tags.
 func withTags(a *meta.Stream, tags []string) *meta.Stream {
 	if len(tags) == 0 {
 		return a
@@ -25,7 +25,8 @@ func withTags(a *meta.Stream, tags []string) *meta.Stream {
 	return &more
 }
 
-// Evacuate moves every stream replica that can be placed elsewhere off a server, a few at a time. It returns immediately.
+// Evacuate starts moving a server's stream replicas to other servers, a few at a time, and returns immediately. A
+// replica that cannot be placed elsewhere stays.
 func (c *Cluster) Evacuate(server uint64) {
 	on := func(a *meta.Stream) bool {
 		return a != nil && !a.GivenUp && slices.ContainsFunc(a.Replicas, func(r meta.Replica) bool { return r.Server == server })
@@ -80,7 +81,7 @@ func (c *Cluster) awaitMoves() bool {
 }
 
 // RemovePeer moves the stream's replica from a server to another that satisfies the stream's placement and has all the
-// given tags. done is called when the move is decided; it then proceeds in the background.
+// given tags. done is called once the meta group has recorded the move; the data then moves in the background.
 func (s *Stream) RemovePeer(server string, tags []string, done func(error)) {
 	a := s.Assignment()
 	i := slices.IndexFunc(a.Replicas, func(r meta.Replica) bool { return s.c.PeerName(r.Server) == server })
@@ -89,8 +90,8 @@ func (s *Stream) RemovePeer(server string, tags []string, done func(error)) {
 		return
 	}
 	if lost := replicaToMove(s.c.Meta(), a, nil); lost != 0 && lost != a.Replicas[i].ID {
-		// The lost replica must be replaced first. Moving a healthy one first would leave a two-member group that depends
-		// on a single server.
+		// Another replica is on a removed server and must be replaced first. Moving a healthy one first would leave a
+		// two-member group that depends on a single server.
 		refusal := *api.ErrPeerRemap
 		refusal.Description += ": the replica of a removed server must be replaced first"
 		done(&refusal)
@@ -105,7 +106,7 @@ func (s *Stream) RemovePeer(server string, tags []string, done func(error)) {
 }
 
 // MoveReplica moves the stream's replica from one server to another, which must satisfy the placement rules. done is
-// called when the move is decided; it then proceeds in the background.
+// called once the meta group has recorded the move; the data then moves in the background.
 func (s *Stream) MoveReplica(from, to uint64, done func(error)) {
 	a := s.c.Meta().Stream(s.key)
 	if a == nil {
@@ -126,10 +127,11 @@ func (s *Stream) MoveReplica(from, to uint64, done func(error)) {
 	}
 }
 
-// UniqueTag returns the prefix of the server tags that name zones, or "".
+// UniqueTag returns the prefix that marks a server tag as the name of the server's zone, or "" if none is configured.
 func (c *Cluster) UniqueTag() string { return c.placer.rules(nil).UniqueTag }
 
-// CancelMove cancels a move in progress, leaving the replicas where they are. done is called when that is decided.
+// CancelMove cancels a replica move in progress, so that the replicas stay on their original servers. done is called
+// once the meta group has recorded or refused the cancellation.
 func (s *Stream) CancelMove(done func(error)) {
 	s.c.ReadMeta(func(err error) {
 		a := s.Assignment()

@@ -35,8 +35,8 @@ func (f WaiterFunc) Done(result any, err error) { f(result, err) }
 
 // Hooks are called when something happens to a stream. None may block.
 type Hooks interface {
-	// StreamStarted, StreamUpdated and StreamStopped follow the meta group's decisions, in order for each stream. They
-	// run on the reconciler's goroutine.
+	// StreamStarted, StreamUpdated and StreamStopped are called as this server carries out the meta group's changes to
+	// a stream. For each stream they are called in order, on the reconciler's goroutine.
 	StreamStarted(*Stream)
 	StreamUpdated(*Stream)
 	StreamStopped(*Stream)
@@ -80,11 +80,13 @@ type Options struct {
 	// LeaseClock times read leases. It must be monotonic and count suspended time; nil means the system's uptime.
 	LeaseClock func() time.Duration
 
-	// TrustLocalData is the operator's override of the rollback protection: replicas vote and serve with what they have,
-	// and a sole voter does not wait for the meta group.
+	// TrustLocalData turns off the protection against a disk that was restored from an older snapshot. Replicas then
+	// vote and serve with the data that they have, and a stream's only voter does not wait for the meta group to
+	// confirm that it is still a member.
 	TrustLocalData bool
 
-	// HoldFormat keeps this server from raising the cluster's format, so that a rollback stays possible.
+	// HoldFormat keeps this server from raising the cluster's format, so that a rollback to the previous release stays
+	// possible.
 	HoldFormat bool
 
 	// Republish publishes the markers of expired messages, for a stream that has the republish setting. It must not
@@ -102,7 +104,7 @@ type Options struct {
 	quorumLossAfter time.Duration // see quorumloss.go; 0: quorumLossAfter
 	repairEvery     time.Duration // see repair.go; 0: repairEvery
 
-	// OnFatal is called once if the server must stop because its log can no longer be trusted. It must not block.
+	// OnFatal is called once if the server must stop, for example because its log has failed. It must not block.
 	OnFatal func(error)
 }
 

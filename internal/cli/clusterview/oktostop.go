@@ -90,8 +90,8 @@ func (g *Group) on(server string) bool {
 }
 
 // quorumWithout explains why a Raft group would have no caught-up quorum without server, or returns "" if it would have
-// one. voters is the group's configured number of voters. learners is true if additional members are permanent
-// learners, and false if they mean that a membership change is in progress.
+// one. voters is the group's configured number of voters. If the group has more members than that, learners says why:
+// true means that they are permanent learners, and false that a membership change is in progress.
 //
 // Servers do not report which members vote during a membership change, so both the old and the new voters must keep a
 // quorum.

@@ -39,8 +39,8 @@ func (v *View) CheckRemoval(name string, acceptLoss bool) error {
 // Remove removes a server of v from the cluster. It returns once the server has lost its vote in the meta group.
 func (c Client) Remove(ctx context.Context, v *View, name string, acceptLoss bool) error {
 	const subject = jetstream.DefaultAPIPrefix + "SERVER.REMOVE"
-	// Send the first request without AcceptDataLoss, because earlier versions reject that field. They do not check for
-	// data loss, so they do not need it.
+	// Set AcceptDataLoss only in a second request, after the server has refused the removal as unsafe. Older servers
+	// reject that field, but they do not check for data loss, so they never need the second request.
 	req := api.RemovalRequest{ServerRemoveRequest: v.removal(name)}
 	err := c.change(ctx, subject, req)
 	if stillNeeded(err) && acceptLoss {

@@ -158,7 +158,7 @@ func (f *File) readScalar(line int, key string, n *yaml.Node) error {
 	return f.add(line, key, []byte(n.Value))
 }
 
-// isBinary reports whether n is {base64: ...}, optionally followed by the marker of a nonstandard key.
+// isBinary reports whether n is a binary value: a mapping {base64: ...}, which may also set nonstandard_key to true.
 func isBinary(n *yaml.Node) bool {
 	return n.Kind == yaml.MappingNode && len(n.Content) >= 2 && n.Content[0].Value == base64Field &&
 		(len(n.Content) == 2 || len(n.Content) == 4 && textField(n, nonstandardField) == "true")

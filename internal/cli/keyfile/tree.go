@@ -141,8 +141,8 @@ var standardTags = map[string]bool{
 	"!!null": true, "!!map": true, "!!seq": true, "!!merge": true,
 }
 
-// checkProperties rejects unknown tags and unused anchors on values. The parser strips both from the value, so
-// `password: !secret` or `text: &more words` would otherwise lose text.
+// checkProperties rejects values with an unknown YAML tag (!name) or an unused anchor (&name). The parser strips both
+// from the value, so `password: !secret` or `text: &more words` would otherwise silently lose text.
 func checkProperties(docs []*yaml.Node, lines []string) error {
 	used := map[*yaml.Node]bool{}
 	var anchored []*yaml.Node

@@ -174,9 +174,9 @@ func (c AsOf) Keys(ctx context.Context, filter string, opts ...jetstream.WatchOp
 	return all, nil
 }
 
-// checkComplete verifies that the bucket's state at the requested revision can still be reconstructed. It always can
-// for the latest revision. For an older one, it can only if no earlier value has been removed, because the server does
-// not record whether a removal happened before or after that revision.
+// checkComplete verifies that the bucket's state at the requested revision can still be reconstructed. The latest
+// revision always passes. An older one fails if any value up to that revision has been removed. The server does not
+// record the time of a removal, so the removed value may still have been current at the requested revision.
 func (c AsOf) checkComplete(ctx context.Context) error {
 	bucket, revision := c.Bucket, c.Revision
 	s, err := c.JS.Stream(ctx, kv.StreamName(bucket))

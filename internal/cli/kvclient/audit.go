@@ -64,7 +64,7 @@ func KeyTTL(ttl time.Duration) jetstream.KVCreateOpt {
 	return writeOption{KVCreateOpt: jetstream.KeyTTL(ttl), ttl: ttl}
 }
 
-// PurgeTTL is jetstream.PurgeTTL for a bucket from Writable.
+// PurgeTTL returns the jetstream.PurgeTTL option in a form that a bucket opened with Writable can also read.
 func PurgeTTL(ttl time.Duration) jetstream.KVDeleteOpt {
 	return writeOption{KVDeleteOpt: jetstream.PurgeTTL(ttl), ttl: ttl}
 }
@@ -178,8 +178,8 @@ type WatchOptions struct {
 	From                              uint64 // a revision, or 0
 }
 
-// Watch watches a key or a pattern of keys. audited reports whether the entries are of type *AuditedEntry. They are if
-// the bucket is or was audited, or mirrors an audited bucket.
+// Watch watches a key or a pattern of keys. If the bucket is or was audited, or mirrors an audited bucket, the entries
+// are of type *AuditedEntry and audited is true.
 func (c Client) Watch(ctx context.Context, store jetstream.KeyValue, filter string, o WatchOptions) (w jetstream.KeyWatcher, audited bool, err error) {
 	b, err := natskv.Open(ctx, c.JS, store.Bucket())
 	if err != nil {
@@ -206,7 +206,8 @@ func (c Client) Watch(ctx context.Context, store jetstream.KeyValue, filter stri
 	return w, false, err
 }
 
-// originTimeout bounds the look-up of a mirror's origin, which may be offline or denied to the user.
+// originTimeout bounds the lookup of the stream that a mirror copies. That stream may be offline, or the user may lack
+// permission to see it.
 const originTimeout = time.Second
 
 func (c Client) hasWriters(ctx context.Context, b *natskv.Bucket) bool {

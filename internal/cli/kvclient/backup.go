@@ -197,7 +197,8 @@ func (c Client) nextChunk(ctx context.Context, sub *nats.Subscription) (*nats.Ms
 	return sub.NextMsgWithContext(ctx)
 }
 
-// openArchive opens the archive, under the name that older or newer versions of the nats tool give it.
+// openArchive opens a backup's archive. It tries two file names, because the name depends on the version of the nats
+// tool that wrote the backup.
 func openArchive(dir string) (*os.File, error) {
 	f, err := os.Open(filepath.Join(dir, backupArchive))
 	if errors.Is(err, os.ErrNotExist) {

@@ -37,8 +37,8 @@ func (c Client) APIPrefix() string {
 	return jetstream.DefaultAPIPrefix
 }
 
-// putSubject returns the subject on which a key is written. As in nats.go, it has a prefix only with a domain or a
-// custom API prefix.
+// putSubject returns the subject on which a key is written. As in nats.go, the subject starts with the API prefix only
+// if the connection uses a JetStream domain or a custom API prefix.
 func (c Client) putSubject(bucket, key string) string {
 	if prefix := c.APIPrefix(); prefix != jetstream.DefaultAPIPrefix {
 		return prefix + kv.Subject(bucket, key)

@@ -138,9 +138,8 @@ func (f *Follower) run(ctx context.Context, b *natskv.Bucket, tick <-chan time.T
 	}
 }
 
-// watch calls changed for every change, until an error that cannot be retried. After an interruption, it compares the
-// bucket's current keys with those that it saw before. Changes during the outage are thus reported, but an outage
-// without changes is not.
+// watch calls changed for every change, until it meets an error that cannot be retried. After an outage, it compares
+// the bucket's current keys with those that it saw before, and calls changed only if they differ.
 func (f *Follower) watch(ctx context.Context, b *natskv.Bucket, changed func(revision uint64)) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

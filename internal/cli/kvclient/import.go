@@ -17,7 +17,7 @@ import (
 // writersMax is the number of concurrent writes of an import. Concurrent writes share an fsync.
 const writersMax = 32
 
-// Entries returns the latest entry of each key that matches pattern. Delete markers are included only if the last
+// Entries returns the latest entry of each key that matches pattern. It includes delete markers only if the markers
 // argument is true.
 func (c Client) Entries(ctx context.Context, bucket, pattern string, markers bool) (map[string]jetstream.KeyValueEntry, error) {
 	b, err := c.JS.KeyValue(ctx, bucket)
@@ -127,7 +127,7 @@ func (c Client) Apply(ctx context.Context, bucket string, changes []Change) ([]C
 	return results, nil
 }
 
-// SortedKeys lists the keys that match pattern, sorted token by token.
+// SortedKeys lists the keys that match pattern, sorted by their dot-separated tokens.
 func (c Client) SortedKeys(ctx context.Context, bucket, pattern string) ([]string, error) {
 	b, err := c.JS.KeyValue(ctx, bucket)
 	if err != nil {
@@ -149,7 +149,7 @@ func (c Client) SortedKeys(ctx context.Context, bucket, pattern string) ([]strin
 	return keys, Explain(err, bucket, pattern)
 }
 
-// write makes a change if the key still has the revision that it had when the change was planned.
+// write puts or deletes one key with compare-and-swap, so it fails if the key was modified after the change was planned.
 func (c Client) write(ctx context.Context, b jetstream.KeyValue, change *Change) (uint64, error) {
 	var revision uint64
 	if change.Before != nil {

@@ -67,7 +67,7 @@ func (c Past) PlanRollback(ctx context.Context, filter string) (*Rollback, error
 
 // plan computes the changes.
 func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Rollback {
-	// With keep_ttl, a write without a TTL inherits the TTL of the value that it replaces.
+	// In a bucket with the keep_ttl setting, a write without a TTL inherits the TTL of the value that it replaces.
 	inherits := cfg.Metadata[api.MetadataKeepTTL] == "true" && cfg.MaxAge == 0
 	ephemeral := (&api.StreamConfig{Metadata: cfg.Metadata}).EphemeralFilters()
 	pairs := make(map[string][2]*api.PastEntry, len(now))
@@ -114,8 +114,8 @@ func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Roll
 	return plan
 }
 
-// Roll writes the changes of a plan in as few transactions as possible, each key with compare-and-swap. It stops at the
-// first failure, and returns the results of the changes before it.
+// Roll carries out a rollback plan in as few transactions as possible, writing each key with compare-and-swap. It stops
+// at the first failure, and returns the results of the changes made until then.
 func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult, err error) {
 	if _, err := c.allowTransactions(ctx, c.Bucket); err != nil {
 		return nil, Explain(err, c.Bucket, "")

@@ -79,7 +79,7 @@ func newest(ctx context.Context, store jetstream.KeyValue, key string) (jetstrea
 	return all[len(all)-1], nil
 }
 
-// tooLarge reports whether a change is larger than the bucket or the server allows.
+// tooLarge reports whether err means that a write exceeded the size limit of the bucket or the server.
 func tooLarge(err error) bool {
 	var api *jetstream.APIError
 	return errors.Is(err, nats.ErrMaxPayload) || errors.As(err, &api) && api.ErrorCode == 10054

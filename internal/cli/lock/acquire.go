@@ -27,8 +27,8 @@ const (
 	retryPause = 100 * time.Millisecond
 	attemptMin = 400 * time.Millisecond
 
-	// turn is how long a waiter delays its attempt to take a free lock, for each waiter ahead of it in the queue. It
-	// waits at most turnsMax turns, because the waiters ahead may be dead.
+	// turn is the delay that each waiter ahead in the queue adds to a contender's attempt to take a free lock. The
+	// total delay is capped at turnsMax turns, because those waiters may be dead.
 	turn     = 500 * time.Millisecond
 	turnsMax = 4
 	queueMax = 64
@@ -194,7 +194,7 @@ func (c *contender) sleep(ctx context.Context, wake time.Time) bool {
 	return false
 }
 
-// transient reports whether a request may succeed later, as after a failover.
+// transient reports whether a request that failed with err may succeed if it is retried, for example after a failover.
 func (c *contender) transient(err error) bool {
 	var api *jetstream.APIError
 	switch {
@@ -229,8 +229,8 @@ func (c *contender) turnAt() time.Time {
 }
 
 // abandoned reports whether the server's timestamps suggest that the lock's holder is dead. If so, the contender waits
-// one TTL and takes over, even with --no-wait. Without this exception, no --no-wait attempt could ever take the lock
-// from a crashed holder.
+// out the lease's TTL and takes over, even with --no-wait. Otherwise a --no-wait attempt could never take the lock from
+// a crashed holder, because a contender must itself see a lease unchanged for one TTL before replacing it.
 func (c *contender) abandoned() bool {
 	ttl := c.currentLease().TTL
 	if c.foreign() || ttl == 0 {
@@ -287,9 +287,9 @@ func (c *contender) writeValue(ctx context.Context, token uint64) error {
 	return c.swap(ctx, &natskv.Entry{Key: c.Key, Value: c.Value, Header: header})
 }
 
-// valueExpires reports whether the bucket's TTL applies to the lock's key. Where possible, the key is written with an
-// exemption from the TTL. That is unsafe in a bucket with history: the exempt value would outlive the delete marker
-// that released the lock, and the lock would appear to be held again.
+// valueExpires reports whether the bucket's TTL can remove the lock's key. Normally the key is written with a per-message
+// TTL of "never". That is impossible if the bucket disallows per-message TTLs, and unsafe if it keeps history: the value
+// would outlive the delete marker that released the lock, and the lock would appear to be held again.
 func (c *contender) valueExpires() bool {
 	cfg := &c.bucket.Info.Config
 	return cfg.MaxAge > 0 && (!cfg.AllowMsgTTL || cfg.MaxMsgsPerSubject > 1)
@@ -305,7 +305,8 @@ func (c *contender) enqueue(ctx context.Context) {
 	})
 }
 
-// editQueue adds or removes waiters. A failure costs only fairness, so it is not reported.
+// editQueue adds or removes waiters in the lock's queue. It ignores failures, because the queue affects only the order
+// in which waiters get the lock, not mutual exclusion.
 func (c *contender) editQueue(ctx context.Context, edit func([]string) []string) {
 	ctx, cancel := context.WithTimeout(ctx, min(c.session.Timeout, c.TTL/renewalsPerTTL))
 	defer cancel()

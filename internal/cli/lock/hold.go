@@ -51,11 +51,12 @@ func (l *Lock) Lost() <-chan struct{} { return l.lost.Done() }
 // Err returns nil until the lock is lost.
 func (l *Lock) Err() error { return context.Cause(l.lost) }
 
-// Deadline returns the time by which all work must have ended. The last tenth of the TTL is a margin for scheduling
-// delays and for clocks that run at different rates.
+// Deadline returns the time by which the holder must have stopped all work unless the lease is renewed: 90% of the TTL
+// after the last renewal. The other 10% is a margin for scheduling delays and for clocks that run at different rates.
 func (l *Lock) Deadline() time.Time { return l.renewed().Add(l.c.TTL / 10 * 9) }
 
-// giveUpAt returns when the lock counts as lost, which leaves some time before the deadline for an orderly stop.
+// giveUpAt returns the time at which the lock counts as lost unless its lease is renewed. It is earlier than Deadline,
+// so that the holder has time to stop in an orderly way.
 func (l *Lock) giveUpAt() time.Time { return l.renewed().Add(l.c.TTL / 4 * 3) }
 
 func (l *Lock) renewed() time.Time {
@@ -74,7 +75,7 @@ func (l *Lock) Release() error {
 // keep renews the lock until ctx is done or the lock is lost.
 func (l *Lock) keep(ctx context.Context) {
 	c := l.c
-	// A timer reports the loss, so that no blocked call can delay it.
+	// Declare the lock lost from a timer, so that a blocked renewal request cannot delay the notification.
 	giveUp := time.AfterFunc(time.Until(l.giveUpAt()), func() { l.lose(l.expired()) })
 	defer giveUp.Stop()
 
@@ -104,7 +105,7 @@ func (l *Lock) keep(ctx context.Context) {
 	}
 }
 
-// expired is the error of a lock that could not be renewed.
+// expired returns the error for a lock that was lost because its lease could not be renewed in time.
 func (l *Lock) expired() error {
 	return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("lost %s: it could not be renewed in time", l.c.name()),
 		Hints: []string{"a longer --ttl survives longer outages"}}
@@ -120,8 +121,8 @@ func (l *Lock) extend(renewed time.Time) {
 	}
 }
 
-// renew makes one attempt to renew the lease. If the write times out but is applied later, the watch or a conflict on
-// the next attempt reveals that.
+// renew makes one attempt to renew the lease. A write that times out may still be applied. The holder then learns of it
+// from its watch, or from a conflict on the next attempt.
 func (l *Lock) renew(ctx context.Context) error {
 	c := l.c
 	// Rewrite the lock's key if the bucket's TTL could remove it before the new lease ends.

@@ -13,7 +13,7 @@ import (
 const strayGrace = time.Second
 
 // Run runs a command under the lock, forwards signals to it, and returns its exit code. The command and its children
-// have been stopped when Run returns. If the lock is lost first, Run returns Err.
+// have been stopped when Run returns. If the lock is lost before the command exits, Run returns the reason (l.Err).
 func (l *Lock) Run(cmd *exec.Cmd, signals <-chan os.Signal) (int, error) {
 	cmd.Env = append(cmd.Environ(), "CLEAT_FENCING_TOKEN="+strconv.FormatUint(l.Token, 10))
 	group, err := child.NewGroup()

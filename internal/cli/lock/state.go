@@ -209,12 +209,12 @@ func (s *state) expiry() time.Time {
 		return s.lease.since.Add(l.TTL)
 	}
 	if s.bucket.Info.Config.MaxAge > 0 {
-		// A missing lease key was removed by the bucket's TTL. That TTL is at least the lease's TTL, so the lease has
-		// expired.
+		// The lease key is missing, so the bucket's TTL has removed it. The bucket's TTL is never shorter than a
+		// lease's, so the lease has already expired.
 		return s.lease.since
 	}
-	// The lease key is missing, but the holder may be alive, because compacting the bucket removes that key. Wait one
-	// TTL.
+	// The lease key is missing, but the holder may be alive: the lease is stored as a delete marker, and compacting the
+	// bucket removes those. Wait one TTL.
 	return later(s.lease.since, s.value.since).Add(claimOf(s.value.Entry).ttl)
 }
 

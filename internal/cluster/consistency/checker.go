@@ -59,8 +59,8 @@ func New(o Options) *Checker {
 	}
 }
 
-// Open gives the checker the Raft log. It must be called before the first Add. trusted means that the meta group's
-// replicas have diverged and an operator has chosen this server's replica as the correct one.
+// Open gives the checker the Raft log. It must be called before the first Add. The caller sets trusted if the meta
+// group's replicas have diverged and an operator has chosen this server's replica as the correct one.
 func (c *Checker) Open(log *wal.Log, trusted bool) {
 	c.log = log
 	c.trusted.Store(trusted)

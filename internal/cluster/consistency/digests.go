@@ -43,7 +43,8 @@ type checkJob struct {
 	frozen storage.Frozen
 }
 
-// checkReport is a member's digest report to the leader, or the leader's request or verdict to a member.
+// checkReport is a message of the digest check. A member sends one to report its digest. The leader sends one to
+// request a member's log history, to report a fork, or to tell a member to stop (a verdict).
 type checkReport struct {
 	Group  uint64        `json:"group"`
 	Member uint64        `json:"member"`
@@ -146,7 +147,7 @@ func (c *Checker) Applied(r *replica.Replica) {
 		return
 	}
 	job := &checkJob{g: c.Member(r.Group()), member: r.ID(), frozen: f.Frozen}
-	// Skip an old Compare command, which is being replayed after a restart.
+	// Compute a digest only for a recent Compare command. An old one is being replayed from the log after a restart.
 	if job.g != nil && time.Duration(c.opts.WallClock()-f.Stamp) < checkStale {
 		select {
 		case c.jobs <- job:
@@ -170,7 +171,7 @@ func (c *Checker) digestLoop(ctx context.Context) {
 	}
 }
 
-// Drain releases the queued states. Call it after all replicas have stopped.
+// Drain releases the frozen replica states that still wait for a digest. Call it after all replicas have stopped.
 func (c *Checker) Drain() {
 	for {
 		select {
@@ -260,7 +261,8 @@ func (c *Checker) handleReport(from uint64, m *checkReport) {
 	}
 }
 
-// evaluate handles a member's report on the leader, and sends verdicts once enough reports have arrived.
+// evaluate runs on the leader and handles a member's digest report. Once enough reports have arrived, it tells the
+// members whose digests differ to stop.
 func (c *Checker) evaluate(g *Member, m *checkReport) {
 	r := g.Replica()
 	if r == nil || !r.Status().Leading {
@@ -364,7 +366,7 @@ func minority(sums map[uint64]string, voters []uint64) (lost []uint64, undecided
 	return nil, reported == len(voters) && len(count) > 1
 }
 
-// differing returns the sorted members whose digest is not right.
+// differing returns the sorted members whose digest differs from the reference digest, right.
 func differing(sums map[uint64]string, right string) (ids []uint64) {
 	for id, sum := range sums { // order: sorted below
 		if sum != right {

@@ -26,7 +26,7 @@ import (
 
 const trustedEvery = time.Second // interval between steps while converging on the trusted replica
 
-// trusts reports whether an operator has chosen this server's replica as the reference.
+// trusts reports whether g is the meta group and an operator has chosen this server's replica of it as the correct one.
 func (c *Checker) trusts(g *Member) bool { return g.isMeta() && c.trusted.Load() }
 
 // clearTrust ends the recovery of a diverged meta group once all replicas match. It removes the record that marks this

@@ -52,7 +52,7 @@ type positions struct {
 	}
 }
 
-// exchange updates the positions of the local members and sends them to their peers.
+// exchange refreshes the log position of this server's replica in each group, and sends it to the group's other members.
 func (c *Checker) exchange(now time.Time, groups []*Member) {
 	every := c.opts.Every
 	if every < 0 || now.Sub(c.exchanged) < min(every, positionEvery) {
@@ -134,7 +134,7 @@ func (g *Member) updatePosition(now time.Time) bool {
 	return true
 }
 
-// isAt reports whether two reports have the same member, role, term, leader and index.
+// isAt reports whether two log position reports have the same member, epoch, role, term, leader and index.
 func (s *Position) isAt(o *Position) bool {
 	return s.Member == o.Member && s.Epoch == o.Epoch && s.Learner == o.Learner && s.Term == o.Term && s.Leader == o.Leader && s.Index == o.Index
 }
@@ -161,9 +161,10 @@ func (g *Member) lastEntries(index uint64) (term, first, sum uint64) {
 	return term, first, g.sum(first, index)
 }
 
-// suffixWithin shortens the entry range [first, last] from the front until it fits a byte limit or has one entry left,
-// and returns the new first index. The fit callback reads from an index and returns how many entries fit. Each attempt
-// at least halves the range, because dropping large entries one by one would read megabytes from disk.
+// suffixWithin drops entries from the front of the range [first, last] until it fits a byte limit or has one entry
+// left, and returns the new first index. The fit callback reads the entries from a given index and returns how many are
+// within the limit. Each attempt at least halves the range, because rereading it after every dropped entry could read
+// megabytes from disk.
 func suffixWithin(first, last uint64, fit func(first uint64) (int, error)) (uint64, error) {
 	for first < last {
 		n, err := fit(first)
@@ -249,7 +250,8 @@ func (c *Checker) ReceivePositions(from uint64, payload []byte) error {
 	return nil
 }
 
-// handleDivergence checks whether the local member has diverged from others, and acts on the verdict.
+// handleDivergence checks whether the local member's log has diverged from the others'. It stops the member if a
+// majority disagrees with it or no majority is possible, and reports any other divergence.
 func (g *Member) handleDivergence(r *replica.Replica, own *Position, peers map[uint64]*Position) {
 	members := g.assignedMembers()
 	all := map[uint64]*Position{own.Member: own}
@@ -269,8 +271,8 @@ func (g *Member) handleDivergence(r *replica.Replica, own *Position, peers map[u
 		g.setDivergence(nil, what+". A membership change is in progress; the check repeats when it completes")
 	case p.outvoted && g.isMeta():
 		g.stopDiverged(r, fmt.Errorf("%w: %s", replica.ErrLost, what))
-	// A member keeps running if it has shown that its leader lacks a committed entry. That stops the leader, so the
-	// majority that outvoted this member no longer exists.
+	// A member that disagrees with the majority stops, unless it has told its leader that the leader lacks a committed
+	// entry. In that case the leader stops instead, and the remaining members may no longer be a majority against it.
 	case p.outvoted && !r.RefutesLeader():
 		g.stopDiverged(r, errors.New(g.outvotedText(own.Member, &p)))
 	case p.undecidable:
@@ -290,7 +292,7 @@ func (g *Member) handleDivergence(r *replica.Replica, own *Position, peers map[u
 }
 
 // reconverged reports whether each diverged member's log matches the local log again at an index after the fork. That
-// happens when they have all since followed one leader that did not notice the fork.
+// happens when the members have since followed the same leader, and that leader did not notice the fork.
 func (g *Member) reconverged(own *Position, p *divergence, all map[uint64]*Position) bool {
 	return !slices.ContainsFunc(p.from, func(id uint64) bool { return g.positions.equal[id] <= differAt(own, all[id]) })
 }

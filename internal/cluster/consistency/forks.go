@@ -9,10 +9,10 @@ import (
 )
 
 // Digests differ when a replica's state is corrupt, but also when the replicas' logs have forked (split brain). A
-// forked replica must not be discarded, because it may hold the only copy of acknowledged writes. Position reports
-// cannot rule out a fork, because they cover only the latest log entries and may arrive after the digests. A leader
-// that sees different digests therefore first requests checksums of every member's log. It stops a forked member but
-// keeps its data, as the position check would.
+// forked replica must not be discarded, because it may hold the only copy of acknowledged writes. The log positions
+// that members exchange (exchange.go) cannot rule out a fork, because they cover only the latest entries and may arrive
+// after the digests. A leader that sees different digests therefore first requests checksums of every member's log. If
+// a member's log has forked, the member is stopped but its data is kept.
 
 // historyEntries bounds the log entries in a history.
 const historyEntries = 1 << 16
@@ -24,8 +24,8 @@ type history struct {
 	Differs map[uint64]uint64 `json:"differs,omitempty"` // as in Position; survives log compaction
 }
 
-// sendHistory resends the local replica's last digest report together with its recent log history, so that peers can
-// tell corruption from divergence. It runs on Run's goroutine.
+// sendHistory resends the local replica's last digest report, with checksums of its recent log entries. The leader uses
+// them to distinguish a corrupt state from a forked log. It runs on Run's goroutine.
 func (c *Checker) sendHistory(g *Member) {
 	g.digests.mu.Lock()
 	mine := g.digests.mine
@@ -58,7 +58,8 @@ func readHistory(log *wal.Log, id wal.GroupID, last uint64) *history {
 	return h
 }
 
-// histories returns the histories of the members that reported digests at index. It requests each missing history once.
+// histories returns the log histories of the members that reported digests at index, and whether all have arrived. It
+// requests each missing history once.
 func (c *Checker) histories(g *Member, index uint64, sums map[uint64]string) (all map[uint64]*history, complete bool) {
 	all, complete = make(map[uint64]*history), true
 	var ask []uint64
@@ -114,7 +115,8 @@ func (g *Member) noteFork(member, index uint64) {
 	s.forks[member] = index
 }
 
-// knownFork returns the local member's divergence according to the position reports received so far.
+// knownFork returns the members whose logs are known to differ from the local member's, according to the log position
+// reports received so far.
 func (g *Member) knownFork(member uint64) (p divergence) {
 	epoch, s := g.Epoch(), &g.positions.mu
 	s.Lock()
@@ -130,9 +132,9 @@ func (g *Member) knownFork(member uint64) (p divergence) {
 	return p
 }
 
-// amendVerdict is called when the leader finds that a replica's digest differs because its log has forked, not because
-// it is corrupt. The new verdict stops the replica and keeps its data instead of replacing it. A meta group member is
-// replaced and its files are kept in either case, so only the explanation changes for it.
+// amendVerdict changes the verdict on a replica whose digest differs because its log has forked, not because its state
+// is corrupt. A stream replica is then stopped with its data kept, instead of being replaced. A meta group member is
+// replaced and its files are kept in either case, so only the explanation changes.
 func (g *Member) amendVerdict(v *checkReport, p *divergence) {
 	if g.isMeta() {
 		v.Why = g.describe(v.Member, p)

@@ -36,8 +36,8 @@ type Peer struct {
 	ChecksMeta, Positions bool
 }
 
-// Wants reports whether the peer must be sent a log position. That is the case if the position has changed or the peer
-// has connected since lastRound.
+// Wants reports whether the peer must be sent a log position, which last changed at the given time. It must if the
+// position has changed, or the peer has connected, since positions were last sent (lastRound).
 func (p Peer) Wants(changed, lastRound time.Time) bool {
 	return p.Positions && (!changed.Before(lastRound) || !p.Since.Before(lastRound))
 }

@@ -16,7 +16,8 @@ import (
 
 var le = binary.LittleEndian
 
-// Fences is the handshake feature name of a server that supports peer.KindFenced.
+// Fences is the handshake feature name of a server that accepts peer.KindFenced: a forwarded command that only the
+// leader of the Raft term it names may propose.
 const Fences = "fences"
 
 // anyTerm marks a command that the leader of any Raft term may propose. It is used for local commands, and with older
@@ -24,7 +25,8 @@ const Fences = "fences"
 const anyTerm = 0
 
 // commandHeader precedes a command that is forwarded to the leader. It gives the command's position in the sender's
-// order (see epochs.go). The fields in brackets appear only in peer.KindFenced commands and in the replies to them.
+// order (see epochs.go). The layouts below give field sizes in bytes. The fields in brackets appear only in
+// peer.KindFenced commands and in the replies to them.
 //
 //	command: | id 8 | group 8 | incarnation 8 | epoch 8 | unreached 8 | [term 8 | order 8] | command |
 //	outcome: | id 8 | status 1 | result, or after errNoLeader: leader 8 | [term 8] |

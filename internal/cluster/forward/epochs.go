@@ -11,9 +11,9 @@ import (
 // The timeout is needed because a stopped or partitioned server never replies, whereas a live one refuses immediately.
 const drainTimeout = 250 * time.Millisecond
 
-// epochMin rate-limits redirects, because servers may redirect commands to each other until they learn the leader.
-// After a redirect within epochMin of the previous one, commands wait for the router's next tick, unless the redirect
-// names a later term.
+// epochMin rate-limits the resending of redirected commands, because servers that do not yet know the leader may
+// redirect them back and forth. Commands that are redirected within epochMin of the start of their epoch wait for the
+// router's next tick, unless the redirect names a later Raft term.
 const epochMin = 25 * time.Millisecond
 
 // A client's commands are stored in the order it sent them, even if it pipelines them and the network delays some. Three
@@ -53,7 +53,8 @@ func (e *sentEpoch) drained() bool {
 	return e.drainedLocked(time.Now())
 }
 
-// drainedLocked reports whether no commands are in flight. It abandons the epoch after drainTimeout.
+// drainedLocked reports whether no commands are in flight. After waiting drainTimeout for their replies, it abandons
+// the epoch and returns true; those commands are then never resent.
 func (e *sentEpoch) drainedLocked(now time.Time) bool {
 	if e.count.Load() == 0 {
 		return true
@@ -69,7 +70,8 @@ func (e *sentEpoch) drainedLocked(now time.Time) bool {
 	return true
 }
 
-// overtaken reports whether a command later than order may already be stored.
+// overtaken reports whether the command at the given position in the send order must not be resent, because it or a
+// later command may already be stored.
 func (e *sentEpoch) overtaken(order int64) bool {
 	if order == 0 {
 		return false
@@ -79,8 +81,8 @@ func (e *sentEpoch) overtaken(order int64) bool {
 	return order <= e.floor
 }
 
-// add counts a command as in flight, starting a new epoch if needed. It returns false if the command must wait for the
-// current epoch to drain. The caller holds the lock.
+// add counts a command as in flight. It starts a new epoch if the current one has ended or has another destination. It
+// returns false if the command must first wait for the replies to the current epoch's commands. The caller holds the lock.
 func (e *sentEpoch) add(w destination, now time.Time) bool {
 	if e.epoch == 0 || e.ended || e.dest != w {
 		if !e.drainedLocked(now) {
@@ -94,16 +96,16 @@ func (e *sentEpoch) add(w destination, now time.Time) bool {
 	return true
 }
 
-// current reports whether commands sent in epoch may still be resent.
+// current reports whether epoch is the latest one and has not been abandoned. Only then may its commands be resent.
 func (e *sentEpoch) current(epoch uint64) bool {
 	e.Lock()
 	defer e.Unlock()
 	return e.epoch == epoch && e.count.Load() > 0
 }
 
-// done records a command's outcome, and reports whether the epoch has no more commands in flight. If the command may
-// have been stored, the caller passes its position in the send order as stored, and otherwise 0. Setting over closes
-// the epoch to new commands.
+// done records a command's outcome, and reports whether the epoch has no more commands in flight. The stored argument
+// is the command's position in the send order if it may have been stored, and 0 otherwise. If over is true, the epoch
+// accepts no new commands.
 func (e *sentEpoch) done(epoch uint64, stored int64, over bool) (last bool) {
 	e.Lock()
 	defer e.Unlock()
@@ -143,7 +145,8 @@ type receivedEpoch struct {
 	rejected     bool // a command of this epoch was returned
 }
 
-// admit reports whether a command may be proposed. The caller holds the lock.
+// admit reports whether a forwarded command may be proposed. It returns false if a later command from the same sender
+// has already arrived, or if an earlier one of the same epoch was returned to the sender. The caller holds the lock.
 func (e *receivedEpochs) admit(from uint64, h *commandHeader, g Group) bool {
 	was := e.bySender[h.incarnation]
 	switch {
@@ -156,8 +159,9 @@ func (e *receivedEpochs) admit(from uint64, h *commandHeader, g Group) bool {
 	return true
 }
 
-// begin starts tracking the command order of a new sending process. It also forgets senders whose last command was for
-// an earlier Raft term. Older releases send no term, so such a sender is forgotten when its server restarts.
+// begin starts tracking the command order of a server process that has not sent commands before. It also forgets
+// senders whose last command was for an earlier Raft term. A sender that runs an older release names no term, so it is
+// forgotten when a new process on the same server starts sending.
 func (e *receivedEpochs) begin(from, incarnation, term uint64) *receivedEpoch {
 	if e.bySender == nil {
 		e.bySender = make(map[uint64]*receivedEpoch)

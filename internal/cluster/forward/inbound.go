@@ -54,8 +54,8 @@ func (s *inbound) propose(p stream.Proposal) error {
 		s.router.unrouted.reject(epoch, time.Now())
 		return errNoLeader
 	}
-	// Hold the lock until the command is queued. Otherwise an earlier command could be returned meanwhile, rejecting the
-	// epoch, and this one would overtake it.
+	// Hold the lock until the command is queued. Otherwise an earlier command from the same sender could be returned
+	// for resending in the meantime, and this one would be stored ahead of it.
 	rt.received.Lock()
 	defer rt.received.Unlock()
 	if !rt.received.admit(s.from, &s.commandHeader, rt.group) || s.router.unrouted.isRejected(epoch) {
@@ -92,7 +92,8 @@ func (s *inbound) relay(p stream.Proposal) error {
 	return nil
 }
 
-// relayed waits for the leader's reply and passes it to the sender unchanged.
+// relayed is a command that this server has passed on to the leader for another server. The leader's reply is returned
+// to that server unchanged.
 type relayed struct{ *inbound }
 
 func (r relayed) lost(uint64) { r.Done(nil, replica.ErrUnknown) }
@@ -159,7 +160,8 @@ func (u *unflushed) add(server uint64) {
 	u.newest.Store(server)
 }
 
-// take moves the set to dst. It must be called before the flush.
+// take empties the set and appends its servers to dst. Call it before flushing those servers, so that an outcome queued
+// during the flush is not missed.
 func (u *unflushed) take(dst []uint64) []uint64 {
 	if u.newest.Load() == 0 {
 		return dst

@@ -22,7 +22,7 @@ type forwarded struct {
 	frame []byte
 }
 
-// forwardedPool recycles completed commands with small buffers.
+// forwardedPool recycles the forwarded values of completed commands, unless their frame buffer is large.
 var forwardedPool = sync.Pool{New: func() any { return new(forwarded) }}
 
 const commandHeaderMax = 7 * 8 // encoded bytes
@@ -99,7 +99,8 @@ func (f *forwarded) answered(from uint64, body []byte) error {
 	return nil
 }
 
-// redirect records the leader hint and requeues the command, which was definitely not proposed.
+// redirect handles a command that another server returned without proposing it. It records the leader that the server
+// named, and queues the command to be sent again.
 func (f *forwarded) redirect(from uint64, l leadership) {
 	rt, now := f.route, time.Now()
 	rt.hint.Store(&l)

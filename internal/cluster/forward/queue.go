@@ -13,8 +13,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Limits on the commands waiting for one group's leader. They must fit everything that clients pipeline during the round
-// trip needed to discover the leader.
+// Limits on the commands waiting for one group's leader. The queue must be large enough for everything that clients
+// pipeline during the round trip needed to discover the leader.
 const (
 	queueMax      = 128 << 10
 	queueBytesMax = 64 << 20
@@ -30,8 +30,8 @@ var errNoLeader = errors.New("forward: no leader is known")
 //
 // Commands leave in arrival order. A command returned by a former leader precedes later ones.
 type proposalQueue struct {
-	// offer returns nil if the waiter will receive the outcome, errNoLeader if the command must wait, or a definite
-	// refusal.
+	// offer tries to pass a command to the leader. It returns nil if the waiter will receive the outcome, errNoLeader
+	// if the command must stay queued, and any other error if the command was definitely refused.
 	offer      func(command) error
 	setWaiting func(bool) // called under the lock when the queue becomes empty or non-empty
 
@@ -125,7 +125,8 @@ func (q *proposalQueue) addBytes(n int) {
 	q.budget.Add(n)
 }
 
-// checkCapacity returns an error if a command of the given size cannot join count others. The caller holds the lock.
+// checkCapacity returns an error if a queue that holds count commands cannot take another one of the given size. The
+// caller holds the lock.
 func (q *proposalQueue) checkCapacity(count, bytes int) error {
 	switch {
 	case q.closed:
@@ -196,7 +197,8 @@ func (q *proposalQueue) flush() {
 	refuseAll(refused)
 }
 
-// updateCount publishes the queue length. The caller holds the lock.
+// updateCount copies the queue length to q.count, and calls setWaiting if the queue has become empty or non-empty. The
+// caller holds the lock.
 func (q *proposalQueue) updateCount() {
 	n := int32(len(q.commands))
 	if n == 0 {

@@ -54,8 +54,8 @@ func (q *Request) try() bool {
 	return true
 }
 
-// timeout returns how long to wait for a reply. A read stops waiting LeaderTimeout before its deadline if it can, which
-// leaves time to retry it.
+// timeout returns how long to wait for a reply. A read stops waiting early, so that LeaderTimeout remains before its
+// deadline for a retry. If less time than that is left, it does not stop early.
 func (q *Request) timeout(now time.Time) time.Duration {
 	if !q.Reads {
 		return ReplyTimeout
@@ -78,7 +78,7 @@ func (q *Request) handleOutcome(o Outcome) {
 		q.Route.NotLeading(o.From) // A server that dropped its replica will never name a leader.
 		q.Route.LeaderHint(o.Leader)
 	}
-	// Back off, because the server needs a moment to learn the leader.
+	// Wait before retrying, because the server that was asked may need a moment to learn who the leader is.
 	again := time.Now().Add(RetryGap)
 	q.requests.Retry(q.owner(), q.Until, q.Failed, func() bool { return time.Now().After(again) && q.try() })
 }

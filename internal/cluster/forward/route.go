@@ -34,7 +34,7 @@ type Status struct {
 	Gone    bool   // the group was deleted
 }
 
-// leadership is a server and the term for which it was elected. Either is 0 if it is not known.
+// leadership identifies a leader by its server and the Raft term in which it was elected. A field is 0 if it is unknown.
 type leadership struct{ server, term uint64 }
 
 func (st Status) leadership() leadership {
@@ -44,8 +44,9 @@ func (st Status) leadership() leadership {
 	return leadership{st.Leader, st.Term}
 }
 
-// firstTerm is the Raft term that a forwarded command names while the sender knows no term. It is correct for a new
-// group. For any other group it is safe, because a leader of a later term returns the command.
+// firstTerm is the Raft term that a forwarded command names when the sender does not know the group's term. It is the
+// term of a new group's first leader. For an older group the guess is harmless, because the leader returns the command
+// unproposed and names its own term.
 const firstTerm = replica.GenesisTerm + 1
 
 // destination is where commands are sent.
@@ -81,7 +82,8 @@ func (r *Router) NewRoute(id uint64, g Group) *Route {
 	return rt
 }
 
-// SetBudget charges the commands that wait for a leader to b. It must be called before the first proposal.
+// SetBudget sets the memory budget that commands are charged to while they wait for a leader. It must be called before
+// the first proposal.
 func (rt *Route) SetBudget(b *replica.Budget) { rt.queue.budget = b }
 
 // Propose offers a command to the local or remote leader, waiting for an election if needed. It copies the command. The
@@ -94,8 +96,8 @@ func (rt *Route) LeaderChanged() { rt.queue.flush() }
 // Close refuses the commands that are waiting for a leader, and any that would have to wait later.
 func (rt *Route) Close() { rt.queue.close() }
 
-// InTerm marks the waiter of a command that is valid only in the current term, and so must fail instead of being passed
-// to the next leader.
+// InTerm wraps the waiter of a command that is valid only in the current Raft term. If the local replica returns such a
+// command unproposed, it fails instead of being passed to the next leader.
 type InTerm struct{ replica.Waiter }
 
 // Requeue takes the commands that the local replica returns unproposed; see replica.Config.Requeue. Local commands wait
@@ -214,8 +216,9 @@ func (rt *Route) NearestExcept(not uint64) uint64 {
 	return to
 }
 
-// memberAfter returns the server of the next responsive member after last, or else of the next reachable one. Callers
-// rotate through the members, because a member that is partitioned from the others does not know the leader.
+// memberAfter picks another member's server in round-robin order, starting after last. It prefers a responsive server
+// to one that is merely reachable. Callers rotate through the members, because any one of them may be partitioned from
+// the others and so not know the leader.
 func (rt *Route) memberAfter(last uint64) uint64 {
 	net, servers := rt.router.net, rt.group.Servers()
 	first := 1 + slices.Index(servers, last)

@@ -30,7 +30,8 @@ var (
 	// ErrNoSpace is a definite refusal: the disk is full, or the server's storage limit is reached.
 	ErrNoSpace = errors.New("cluster: no space left for more messages")
 
-	// ErrGone means that the stream was deleted before the outcome was known, along with any effect of the command.
+	// ErrGone means that the stream was deleted before the command's outcome was known. Any effect of the command was
+	// deleted with it.
 	ErrGone = errors.New("cluster: the stream was deleted")
 )
 
@@ -49,7 +50,7 @@ const (
 	tickEvery = 100 * time.Millisecond
 )
 
-// Network connects this server with the others. A frame is its head followed by its body, and is copied.
+// Network connects this server with the others. Ask and Reply copy head and body and send them as one frame.
 type Network interface {
 	Self() uint64
 	Reachable(server uint64) bool
@@ -164,8 +165,8 @@ func (r *Router) Lost(server uint64) { r.abandon(func(p pending) bool { return p
 // Close reports an unknown outcome for every call in flight.
 func (r *Router) Close() { r.abandon(func(pending) bool { return true }) }
 
-// send sends a frame with a new id in the first eight bytes of head. If it returns an error, nothing was sent; otherwise
-// the call will be completed.
+// send writes a new call id into the first eight bytes of head and sends the frame. If it returns an error, nothing was
+// sent. Otherwise p.call will later receive either the reply or an unknown outcome.
 func (r *Router) send(p pending, kind peer.Kind, head, body []byte) error {
 	r.mu.Lock()
 	r.last++
@@ -176,7 +177,8 @@ func (r *Router) send(p pending, kind peer.Kind, head, body []byte) error {
 	}
 	r.mu.Unlock()
 	le.PutUint64(head, id)
-	// If take returns nil, Lost has already completed the call.
+	// If sending fails but the call is no longer pending, it has already been completed with an unknown outcome, for
+	// example by Lost. The error must not be reported as well.
 	if err := r.net.Ask(p.to, kind, head, body); err != nil && r.take(id) != nil {
 		return err
 	}

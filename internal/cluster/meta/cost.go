@@ -12,9 +12,9 @@ const checkStepsMax = 1 << 20
 
 var errTooComplex = api.ErrInvalidConfig.With("too many wildcard subjects or sources to check against the account's other streams; use fewer")
 
-// CheckCost refuses a stream configuration that would take more than checkStepsMax steps to validate. Calling it before
-// the proposal spares the other servers that work. It also protects a cluster whose format is too old to enforce the
-// bound when the command is applied.
+// CheckCost refuses a stream configuration that would take more than checkStepsMax steps to validate. Call it before
+// proposing the configuration, so that the other servers never start that validation. It also protects a cluster whose
+// format is too old to enforce the bound when the command is applied.
 func (m *Machine) CheckCost(account string, c *api.StreamConfig, filtered bool) *api.Error {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

@@ -6,8 +6,9 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// Format is the newest format that this build supports. Raise it for every change that makes the same commands produce
-// different records. That includes a new field in a command, because older servers drop the field. See also FormatBase.
+// Format is the newest cluster format that this build supports. Raise it for every change that makes the same commands
+// produce different records. That includes a new field in a command, because older servers drop the field. See also
+// FormatBase. The list below shows what each format added; a plan is a pending change of a stream's replicas.
 //
 //	3  plans can be redirected
 //	4  servers record their format; atomic batches and counters
@@ -17,8 +18,8 @@ import (
 //	7  and later: see the constants below
 const Format = 10
 
-// FormatBase is the oldest format whose state machines turn the same commands into the same records as this build, so
-// replicas can be compared across those formats. A feature of a later format is used only once the meta group has
+// FormatBase is the oldest cluster format that is compatible with this build: its state machines turn the same commands
+// into the same records, so replicas can be compared. A feature of a later format is used only once the meta group has
 // recorded that every server supports it.
 const FormatBase = 5
 
@@ -55,16 +56,18 @@ const (
 	FormatBareMembers = 10 // a transaction can hold a value at the size limit; see stream.KindBareBatch
 )
 
-// FormatHeld is the oldest format at which -hold_format can keep a cluster. It is the format of release 89e7a00.
+// FormatHeld is the oldest cluster format at which --hold-format can keep a cluster during an upgrade. docs/upgrade.md
+// lists the build (89e7a00) that has this format.
 const FormatHeld = 6
 
-// Protection is a safeguard that is inactive until the cluster reaches its format.
+// Protection is a safety feature that stays inactive until the cluster is upgraded to the given format.
 type Protection struct {
 	Format int
 	Name   string
 }
 
-// Protections are listed by "cleat cluster upgrade status" while they are inactive.
+// Protections lists the safety features that need a newer cluster format. "cleat cluster upgrade status" shows those
+// that are still inactive.
 var Protections = []Protection{
 	{FormatIncarnations, "stream ids that keep a restored disk from serving another stream's data"},
 	{FormatIncarnations, "detection of a restored disk in the handshake, before it votes"},

@@ -8,11 +8,12 @@ import "github.com/cleatkv/cleat/internal/storage"
 //
 //	| issued id 32 | random 32 |
 //
-// The issued part keeps ids increasing, which lets a stream with sources distinguish a recreated origin from the
-// deleted one.
+// The part from the counter keeps ids increasing. A stream that copies from another stream relies on that to notice
+// that the other stream was deleted and recreated.
 const randomBits = 32
 
-// Incarnation is the stream's random id, or 0 if the stream was created before FormatIncarnations.
+// Incarnation returns the stream's group id if the id has a random part. It returns 0 for a stream that was created
+// before FormatIncarnations.
 func (s *Stream) Incarnation() uint64 {
 	if s.Group>>randomBits == 0 {
 		return 0
@@ -29,7 +30,8 @@ func (s *Stream) IssuedAt() uint64 {
 	return s.Group >> randomBits
 }
 
-// newGroup returns the id of a new group, with the low bits of seed as its random part. With seed 0 it has none.
+// newGroup issues the id of a new Raft group. The low bits of seed become the id's random part; if seed is 0, the id
+// has no random part.
 func (m *Machine) newGroup(tx storage.Tx, seed uint64) uint64 {
 	issued := m.issue(tx)
 	if seed == 0 {

@@ -11,8 +11,9 @@ import (
 // amount means no limit, and zero allows nothing. From FormatAdmission on, meta group members check them when they
 // apply the command.
 type Reservations struct {
-	// Tiered is true if the account has separate limits for each replica count (tier), and these are the limits of this
-	// stream's tier. Each stream in the tier then counts once. Otherwise every replica of every stream counts.
+	// Tiered is true if the account has separate limits for each replica count (tier). The limits below then apply only
+	// to the streams in this stream's tier, and each stream's bytes count once. Otherwise the limits apply to all
+	// streams, and a stream's bytes count once per replica.
 	Tiered  bool  `json:"tiered,omitempty"`
 	Streams int   `json:"streams,omitempty"` // zero or less: no limit
 	Account int64 `json:"account"`           // bytes in the stream's kind of storage
@@ -46,8 +47,8 @@ func (t tiers) add(c *api.StreamConfig, sign int) {
 	}
 }
 
-// total returns the number of streams and the sum of their max_bytes, leaving out the stream configured by old. Each
-// max_bytes is multiplied by weight(replica count), and streams with a weight of 0 are not counted.
+// total returns the number of streams and the sum of their max_bytes, leaving out the stream whose configuration is old.
+// Each max_bytes is multiplied by the weight of the stream's replica count. Streams with a weight of 0 are not counted.
 func (t tiers) total(old *api.StreamConfig, storage api.StorageKind, weight func(replicas int) int) (streams int, reserved *big.Int) {
 	reserved = new(big.Int)
 	for n, u := range t { // order: a sum

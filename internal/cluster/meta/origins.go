@@ -7,14 +7,16 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// loopStepsMax bounds the search for a loop. A graph that needs more steps is refused.
+// loopStepsMax bounds the search for a cycle among the streams that copy from each other as mirrors or sources. A
+// configuration that needs more steps is refused.
 const loopStepsMax = 100_000
 
-// loops reports whether a message of the stream could be copied back into it. Streams may copy from each other, as in an
-// active-active pair, if the filters on the way have no subject in common.
+// loops reports whether a message of the stream c could be copied back into it through mirrors or sources. Streams may
+// still copy from each other, as in an active-active pair, if no subject passes all the filters along the cycle.
 func loops(streams map[Key]*Stream, account string, c *api.StreamConfig, b *subject.Budget) bool {
 	steps := 0
-	// path holds the streams visited so far. filters holds the filter of each copy since the last subject transform.
+	// path holds the streams visited so far. filters holds the subject filters of each mirror or source on that path,
+	// starting from the last subject transform.
 	var search func(at *api.StreamConfig, path []string, filters [][]string) bool
 	search = func(at *api.StreamConfig, path []string, filters [][]string) bool {
 		for _, o := range at.Origins() {

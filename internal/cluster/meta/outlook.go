@@ -8,7 +8,8 @@ import (
 
 // Outlook says whether an in-memory stream's group can regain a quorum.
 //
-// Invariant: a group is reset only if no membership that may be in force has a quorum among the surviving members.
+// If it cannot, the stream is reset to empty (see Refound). Invariant: a reset happens only if the surviving members
+// have no quorum in any Raft configuration that may be in force.
 type Outlook uint8
 
 // The outlooks, from the best to the worst.
@@ -18,15 +19,15 @@ const (
 	// Stalled means that the newest Raft configuration known to any member has lost its quorum. The group may still
 	// recover, because messages that the lost members sent before they failed could commit another configuration.
 	Stalled
-	// Dead means that no membership that the group may have reached has a quorum left.
+	// Dead means that the remaining members have no quorum in any Raft configuration that the group may have reached.
 	Dead
 )
 
 // Census is what is known of the members of a group.
 type Census struct {
-	// Views holds each member's report of its Raft state, by Raft id. The reports must be requested after the stream's
-	// assignment was read, so that they are newer than every loss that it records. A member that has not answered
-	// counts as intact.
+	// Views holds each member's report of its Raft state, by Raft id. The caller must read the stream's record in the
+	// meta group first and request the reports afterwards, so that no report predates a replica loss in that record. A
+	// member that has not answered counts as intact.
 	Views map[uint64]replica.View
 	// Departed lists the Raft ids of members whose server has both been removed from the cluster and disconnected.
 	Departed []uint64
@@ -87,16 +88,16 @@ func (s *Stream) mayHaveQuorum(latest replica.View, holders []uint64) bool {
 		return true
 	}
 	return slices.ContainsFunc(append([][]uint64{s.Target()}, s.Plan.Earlier...), func(voters []uint64) bool {
-		// Half of the target voters may be enough with one more member, because a leader that is being removed remains
-		// a voter until it has transferred leadership; see replica.Status.Towards.
+		// Exactly half of the new voters may be a quorum if one other member also survives. That member may be a leader
+		// that is being removed, which remains a voter until it has transferred leadership; see replica.Status.Towards.
 		n := common(voters, holders)
 		return 2*n > len(voters) || 2*n == len(voters) && len(holders) > n
 	})
 }
 
-// earlier computes Plan.Earlier when the membership change of s supersedes that of old. The result lists the target
-// voter sets of all superseded changes. To keep the list short, it omits a set if any surviving majority of that set
-// would also be a majority of the new target.
+// earlier computes Plan.Earlier when a new membership change, in s, supersedes the unfinished one in old. The result
+// lists the voters that each superseded change aimed for. To keep the list short, it omits a voter set if any majority
+// formed by its surviving members would also be a majority of the new change's voters.
 func (s *Stream) earlier(old *Stream) [][]uint64 {
 	target := s.Target()
 	return slices.DeleteFunc(append(slices.Clone(old.Plan.Earlier), old.Target()), func(voters []uint64) bool {

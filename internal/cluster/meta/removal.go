@@ -18,13 +18,14 @@ type RemoveServer struct {
 	Guard *RemovalGuard `json:"guard,omitempty"`
 }
 
-// RemovalGuard holds the inputs of a removal's quorum check that the replicated state does not contain.
+// RemovalGuard makes a server's removal conditional on a quorum check. It carries the inputs of that check that are not
+// part of the replicated state.
 type RemovalGuard struct {
 	Live       []uint64 `json:"live"`                  // servers that the proposer can reach, including itself
 	AcceptLoss bool     `json:"accept_loss,omitempty"` // streams may lose their quorum; the meta group never may
 }
 
-// CheckRemoval returns the refusal that a guarded removal would get now, or nil.
+// CheckRemoval returns the error with which a RemoveServer command with guard g would be refused now, or nil.
 func (m *Machine) CheckRemoval(server uint64, g *RemovalGuard) *api.Error {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
@@ -41,7 +42,7 @@ func (m *Machine) removeServer(tx storage.Tx, c *RemoveServer) *Result {
 	return &Result{Server: &gone}
 }
 
-// dependentsShown bounds the streams that a refusal names.
+// dependentsShown is the maximum number of streams listed in the error that refuses a server's removal.
 const dependentsShown = 5
 
 func (t serverTable) checkRemoval(streams map[Key]*Stream, server uint64, g *RemovalGuard) *api.Error {
@@ -134,8 +135,8 @@ func (s *Stream) dependsOn(server uint64, remains func(server uint64) bool) bool
 	case inBefore || inAfter:
 		return inBefore && !majority(before, others) || inAfter && !majority(after, others)
 	}
-	// The replica was added by a membership change that was since canceled or replaced. It may still be a voter in a
-	// membership that the meta group no longer records.
+	// The server's replica is in neither the old nor the new voter set, so it was added by a membership change that has
+	// since been canceled or replaced. It may still be a voter in a configuration that the meta group no longer records.
 	return len(before) < 3 || len(others)+len(here) < len(s.Members())
 }
 

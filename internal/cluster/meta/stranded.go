@@ -8,7 +8,7 @@ import (
 )
 
 // Refound is the command that resets an in-memory stream to empty, because its Raft group can never regain a quorum;
-// see Outlook. It applies only if the stream is still in the given epoch.
+// see Outlook. It applies only if the stream's Epoch still matches, so it is refused after a new membership change.
 type Refound struct {
 	Account string `json:"account"`
 	Name    string `json:"name"`
@@ -16,8 +16,8 @@ type Refound struct {
 	Epoch   uint64 `json:"epoch"`
 }
 
-// memoryLost records that a replica of an in-memory stream is lost. That includes a replica that is being removed from
-// the group, because it may still be a voter.
+// memoryLost records that a replica of an in-memory stream is lost. It does so even if the replica is being removed
+// from the group, because that replica may still be a voter.
 func (m *Machine) memoryLost(tx storage.Tx, c *ReplicaLost) *Result {
 	old := m.mu.streams[Key{c.Account, c.Name}]
 	if old == nil || old.Group != c.Group {
@@ -75,14 +75,14 @@ func (m *Machine) recordEarlier(old, s *Stream) {
 	s.Plan = &p
 }
 
-// Stranded is the fallback for Outlook and Refound while some server is below FormatRefound.
+// Stranded returns the commands that reset an in-memory stream if a majority of its replicas is permanently gone. It is
+// used instead of Outlook and Refound while some server is below FormatRefound.
 //
-// It returns the commands that reset an in-memory stream if a majority of its replicas is permanently gone. s must be
-// current. lost is a replica that the caller knows to be lost, or 0. up reports whether a server is connected; a
+// s must be current. lost is a replica that the caller knows to be lost, or 0. up reports whether a server is connected; a
 // removed server serves its groups until it disconnects, so its replicas can still be moved with their data.
 //
-// It counts the replicas from before the plan. Replicas that the plan adds may already be voters and complete a quorum.
-// Only the group knows that, so the caller must first make sure that it has no leader.
+// Stranded ignores the replicas that a pending membership change adds, although they may already be voters and complete
+// a quorum. Only the Raft group knows that, so the caller must first make sure that the group has no leader.
 //
 // The usual ReplicaLost reports are not enough to cause a reset: no server reports a replica on a removed server, and
 // the report of a replica that is being moved away is not counted. The returned commands therefore report the remaining
