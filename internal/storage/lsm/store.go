@@ -118,7 +118,7 @@ func (d *database) options(o options) *pebble.Options {
 // engine: what a crash left of an InstallSnapshot or a Drop.
 func OpenStore(fs vfs.FS, dir string, opts ...Option) (*Store, error) {
 	o := options{
-		cacheBytes:    256 << 20, // Two memtables count against it. The rest holds about a million small messages.
+		cacheBytes:    160 << 20, // Memtables, two of them while one is flushed, take their part of it.
 		memTableBytes: 32 << 20,
 		fatal:         func(err error) { slog.Error("Storage database failed", "dir", dir, "error", err) },
 		report:        func(text string) { slog.Error("Storage background operation failed", "dir", dir, "error", text) },
