@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -131,28 +132,33 @@ func (s *Stream) ReadIndex(done func(error)) { s.ReadNewest("", done) }
 // ReadNewest is like ReadIndex, but prepares only a read of the newest message that matches filter. A replica that holds a
 // read lease can then answer without waiting for writes to other keys. An empty filter matches the whole stream.
 func (s *Stream) ReadNewest(filter string, done func(error)) {
-	s.ReadKey(filter, func(err error) {
+	startRead(s, replica.Read{Key: filter, Done: func(err error) {
 		if err != nil || !s.overdue() {
 			done(err)
 			return
 		}
 		s.expire(done)
-	})
+	}})
 }
 
 // ReadKey is like ReadNewest, but does not remove expired messages first. The caller checks the message that it reads
 // with Expired, and calls ExpireKey if the message has expired. With a non-empty filter, done may run on a peer
-// connection's goroutine, so it must pass the read to a worker goroutine; see replica.Replica.ReadKey.
+// connection's goroutine, so it must pass the read to a worker goroutine; see replica.Read.
 func (s *Stream) ReadKey(filter string, done func(error)) {
+	startRead(s, replica.Read{Key: filter, Done: done, Brief: filter != ""})
+}
+
+// startRead passes a read, whose key may be a filter, to the local replica.
+func startRead(s *Stream, read replica.Read) {
 	r := s.rep.Load()
 	if r == nil || r.LogOnly() {
-		done(ErrNoReplica)
+		read.Done(ErrNoReplica)
 		return
 	}
-	if subject.HasWildcard(filter) {
-		filter = ""
+	if subject.HasWildcard(read.Key) {
+		read.Key = ""
 	}
-	r.ReadKey(filter, done)
+	r.ReadKey(read)
 }
 
 // ExpireKey removes the newest message that matches a filter if it has expired, and calls done once the local replica

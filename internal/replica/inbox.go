@@ -26,7 +26,7 @@ const (
 type event struct {
 	kind    eventKind
 	r       *Replica
-	read    pendingRead
+	read    Read
 	message *pb.Message
 	write   uint64        // sequence number of the log write
 	took    time.Duration // from its submission until it was durable; 0 if it was not timed

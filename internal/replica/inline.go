@@ -59,7 +59,7 @@ func (s *Shard) receiveInline(all []Incoming) bool {
 
 // readInline queues a read on the caller's goroutine, without waking the shard, and reports whether it could. It also
 // starts the next round of read confirmations if that may start now. It runs no callback, so the caller may hold locks.
-func (s *Shard) readInline(r *Replica, read pendingRead) bool {
+func (s *Shard) readInline(r *Replica, read Read) bool {
 	if !s.enter() {
 		return false
 	}

@@ -39,9 +39,10 @@ func (g *inlineTrio) relay() {
 	}
 }
 
+// get starts a read, which is brief if it has a key.
 func get(r *Replica, key string) *outcome {
 	o := &outcome{}
-	r.ReadKey(key, func(err error) { o.Done(nil, err) })
+	r.ReadKey(Read{Key: key, Done: func(err error) { o.Done(nil, err) }, Brief: key != ""})
 	return o
 }
 
@@ -75,7 +76,7 @@ func TestInlineTurnSchedulesDeferredHeartbeats(t *testing.T) {
 	}
 }
 
-// The callback of a read without a key may do any work, so a peer connection must not run it.
+// A callback that is not brief may do any work, so a peer connection must not run it.
 func TestLengthyReadIsReleasedByTheShard(t *testing.T) {
 	g := newInlineTrio(t)
 	for _, r := range g.reps {

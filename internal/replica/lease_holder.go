@@ -53,17 +53,13 @@ type leaseHolder struct {
 	counted   bool // in LeaseStats.Held
 }
 
-// ReadKey is ReadIndex for a read of one key, in the form that LeaseScope.Affects reports. The empty key stands for the
-// whole state. With a read lease, it calls done immediately unless an unapplied entry affects the key. Any goroutine
-// may call it.
-//
-// If a key is given, done may run on the goroutine of a peer connection, so it must only hand the read to a worker.
-func (h *leaseHolder) ReadKey(key string, done func(error)) {
-	if h.r.localReads.Load() || h.covers(key) {
-		done(nil)
-		return
-	}
-	if read := (pendingRead{done: done, brief: key != ""}); !h.r.shard.readInline(h.r, read) {
+// ReadKey is ReadIndex for a read that may be limited to one key. With a read lease, it calls read.Done immediately
+// unless an unapplied entry affects the key. Any goroutine may call it.
+func (h *leaseHolder) ReadKey(read Read) {
+	switch {
+	case h.r.localReads.Load() || h.covers(read.Key):
+		read.Done(nil)
+	case !h.r.shard.readInline(h.r, read):
 		h.r.shard.push(event{kind: evRead, r: h.r, read: read})
 	}
 }

@@ -127,4 +127,4 @@ func (r *Replica) full() bool {
 // ReadIndex calls done(nil) once the local machine shows every write that was acknowledged
 // before the call: at once, on the caller's goroutine, if this is a group of one or a read lease
 // covers the read; else on the owner's goroutine. Any goroutine may call it.
-func (r *Replica) ReadIndex(done func(error)) { r.ReadKey("", done) }
+func (r *Replica) ReadIndex(done func(error)) { r.ReadKey(Read{Done: done}) }

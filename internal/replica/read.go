@@ -27,10 +27,14 @@ type readQueue struct {
 	pipeline pipeline
 }
 
-// pendingRead is a read that waits for its confirmation.
-type pendingRead struct {
-	done  func(error)
-	brief bool // done only hands the read on, so it may run in an inline turn
+// Read is a linearizable read that waits for its confirmation.
+type Read struct {
+	Key  string // in the form that LeaseScope.Affects reports; empty for the whole state
+	Done func(error)
+
+	// Brief says that Done only hands the read to a worker, and takes no lock of the state machine. Done may then run on
+	// the goroutine of a peer connection; see inline.go.
+	Brief bool
 }
 
 type readBatch struct {
@@ -42,8 +46,8 @@ type readBatch struct {
 	bornTick uint64
 }
 
-func (b *readBatch) add(read pendingRead) {
-	b.done, b.lengthy = append(b.done, read.done), b.lengthy || !read.brief
+func (b *readBatch) add(read Read) {
+	b.done, b.lengthy = append(b.done, read.Done), b.lengthy || !read.Brief
 }
 
 func (b *readBatch) finish(err error) {
@@ -62,13 +66,13 @@ func (q *readQueue) failAll(err error) {
 }
 
 // addRead puts a read into the queue.
-func (q *readQueue) addRead(read pendingRead) {
+func (q *readQueue) addRead(read Read) {
 	if q.r.failed != nil {
-		read.done(ErrStopped)
+		read.Done(ErrStopped)
 		return
 	}
 	if q.r.cfg.LogOnly || removed(q.r.conf, q.r.cfg.ID) {
-		read.done(ErrUnavailable)
+		read.Done(ErrUnavailable)
 		return
 	}
 	if index, ok := q.r.leaseHolder.noteUncovered(); ok {

@@ -93,7 +93,7 @@ func (s *Shard) push(ev event) {
 	}
 	switch ev.kind {
 	case evRead:
-		ev.read.done(ErrStopped)
+		ev.read.Done(ErrStopped)
 	case evCall:
 		<-s.ended // The owner is gone for good: nothing runs beside the call.
 		ev.call()
@@ -384,7 +384,7 @@ func (s *Shard) closeAll() {
 	for i := range events {
 		switch ev := &events[i]; ev.kind {
 		case evRead:
-			ev.read.done(ErrStopped)
+			ev.read.Done(ErrStopped)
 		case evCall:
 			ev.call()
 		}

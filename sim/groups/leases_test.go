@@ -181,7 +181,7 @@ func (w *world) readKey(n *node, key string) (local bool) {
 		return false
 	}
 	revealed, life, answered := w.leasing.revealed, n.lives, false
-	n.rep.ReadKey(key, func(err error) {
+	n.rep.ReadKey(replica.Read{Key: key, Done: func(err error) {
 		if err != nil || !n.up || n.lives != life {
 			return
 		}
@@ -191,7 +191,7 @@ func (w *world) readKey(n *node, key string) (local bool) {
 				w.failf("a stale read of key %q at node %d: %s was applied elsewhere before it began", key, n.id, c)
 			}
 		}
-	})
+	}})
 	return answered
 }
 

@@ -269,7 +269,7 @@ func (w *world) read(n *node) {
 	before, life := len(w.acked), n.lives
 	ask := n.rep.ReadIndex
 	if w.inline {
-		ask = func(done func(error)) { n.rep.ReadKey("key", done) }
+		ask = func(done func(error)) { n.rep.ReadKey(replica.Read{Done: done, Brief: true}) }
 	}
 	if w.plant == "reads without asking" {
 		ask = func(done func(error)) { done(nil) }
