@@ -109,8 +109,8 @@ func (f *directForwarder) receiveTry(from uint64, payload []byte) error {
 }
 
 // receiveReturned handles a direct get that another server could not answer, by forwarding it to the next server with a
-// replica. If all have been tried, an election may be in progress. It then starts over after a short delay, for as long
-// as the client is likely to wait.
+// replica. If all have been tried, an election may be in progress, so receiveReturned starts over after a short delay,
+// for as long as the client is likely to wait.
 func (f *directForwarder) receiveReturned(from uint64, payload []byte) error {
 	d, ok := f.open(payload)
 	if !ok {

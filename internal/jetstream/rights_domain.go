@@ -11,7 +11,8 @@ import (
 
 // DeniedInOtherDomain reports whether a message to a bucket in another JetStream domain acts on keys that the sender
 // may not write or read. The sender's server has to check this, because the other domain knows only the permissions of
-// the leaf connection. Subject mappings have already been applied to subj, so a domain in it is never the local one.
+// the leaf connection. Subject mappings have already removed the local domain from subj, so any domain in it is another
+// one.
 func DeniedInOtherDomain(p *auth.Permissions, subj string, header []byte) bool {
 	rest, ok := strings.CutPrefix(subj, "$JS.")
 	if !ok {

@@ -2,9 +2,9 @@ package jetstream
 
 import "sync"
 
-// sharedPool divides a server-wide resource between accounts (ADR 29). The pool's capacity is twice limit. A request is
-// granted if the account's usage afterward is no more than the pool's free capacity. So the first account can use up to
-// limit, the second up to half of limit, and so on. Usage up to minimum is always granted.
+// sharedPool divides a server-wide resource between accounts (ADR 29). The pool's capacity is 2*limit. A request is
+// granted if it leaves at least as much free as the account then holds. So the first account can use up to limit, the
+// second up to half of limit, and so on. Usage up to minimum is always granted.
 type sharedPool struct {
 	limit, minimum int64
 

@@ -15,8 +15,8 @@ import (
 // formatOfLevel is the lowest cluster format that supports all features of JetStream API level api.Level.
 const formatOfLevel = max(meta.FormatBatches, meta.FormatSchedules, meta.FormatExternal, meta.FormatFast, meta.FormatCancel)
 
-// Level returns the JetStream API level that is announced to clients. All servers announce the same level, because they
-// all refuse newer features while any server runs an earlier version.
+// Level returns the JetStream API level that is announced to clients. It is the older level until the cluster format
+// supports the newer features, because all servers refuse those features until then.
 func (s *Service) Level() int {
 	if s.opts.Clustered && !s.cluster.Understands(formatOfLevel) {
 		return api.LevelBefore

@@ -19,8 +19,8 @@ func (c streamCall) currentMetadata() map[string]string {
 }
 
 // keepRetention copies a bucket's current retention window (how long past revisions are kept) into cfg. It is called
-// for an update without any metadata, which would otherwise remove the window and discard those revisions for good.
-// Such an update was not based on the current configuration, because that always has some metadata.
+// for an update without any metadata, which would otherwise remove the window and discard those revisions for good. A
+// stored configuration always has some metadata, so the sender cannot have read it and removed the window on purpose.
 //
 // The other removableSettings are not copied, because programs rely on such an update to turn them off. If those
 // settings stayed on, the programs would lose keys that they expect to keep.

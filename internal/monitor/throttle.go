@@ -26,8 +26,9 @@ type throttle struct {
 
 func newThrottle() *throttle { return &throttle{turn: make(chan struct{}, 1)} }
 
-// do runs the work function within the time budget, and reports whether it ran. The function must not write to the
-// client, because a slow reader would then block other requests.
+// do calls work once no other request of this class is running and the class is within its share of the server's time
+// (see throttleShare). It returns false without calling work if too many requests are waiting, the wait is too long, or
+// r is canceled. work must not write to the client, because a slow reader would then block other requests.
 func (t *throttle) do(r *http.Request, work func()) bool {
 	defer t.waiting.Add(-1)
 	if t.waiting.Add(1) > throttleQueue {

@@ -144,8 +144,9 @@ func loopback(host string) bool {
 }
 
 // ownOrigin reports whether the request comes from the server's own page or from an allowed origin. Without this check,
-// any website could open a connection through a visitor's browser. If clients need no password, a website could also
-// point its own name at this server (DNS rebinding), so only IP addresses and localhost count as the server's own.
+// any website could open a connection through a visitor's browser. A website could also point its own name at this
+// server (DNS rebinding). So if clients need no password (guarded is false), only an IP address or localhost counts as
+// the server's own host.
 func ownOrigin(c *config.Config, guarded bool, r *http.Request) bool {
 	w := &c.WebSocket
 	if len(w.AllowedOrigins) > 0 {
@@ -187,8 +188,8 @@ func forwarded(r *http.Request) bool {
 		func(name string) bool { return r.Header.Get(name) != "" })
 }
 
-// proxied reports whether a request came through a proxy on this host. A TCP proxy adds no forwarding header, but the
-// request's Host header still shows the proxy's address.
+// proxied reports whether a request came through a proxy on this host. A TCP proxy adds no forwarding header, so
+// proxied also checks whether the Host header names an address other than this server's.
 func proxied(r *http.Request) bool {
 	local, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
 	remote, err := netip.ParseAddrPort(r.RemoteAddr)

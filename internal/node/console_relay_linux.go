@@ -17,8 +17,8 @@ const tcpListen = 10
 var relayCheck sync.Mutex
 
 // relaysOtherHosts reports whether the local process at the other end of a connection also serves a connection from
-// another host, as a TCP proxy does while it forwards. A remote caller can omit a forwarding header, but cannot hide
-// that socket. Without /proc it returns false.
+// another host, as a TCP proxy does while it forwards. A forwarded request may have no forwarding header, but the
+// remote caller cannot hide the proxy's socket. Without /proc it returns false.
 func relaysOtherHosts(peer, local netip.AddrPort) bool {
 	relayCheck.Lock()
 	defer relayCheck.Unlock()

@@ -3,8 +3,8 @@ package replica
 import "sync/atomic"
 
 // budgetStep is the unit in which batches are charged to a Budget, so most commands never touch the shared counter. A
-// queue may always hold this many bytes, so that a flood of writes to one Raft group does not block small writes to
-// another.
+// group may always queue this many bytes, even if the Budget is used up, so that a flood of writes to one Raft group
+// does not block small writes to another.
 const budgetStep = 4 << 10
 
 // Budget bounds the memory of the commands that the groups of one account have accepted and not yet applied. Concurrent

@@ -39,8 +39,9 @@ func (c *candidate) PeerGone(member uint64) {
 }
 
 // forgetRemovedLeader starts an election when the leader has committed its own removal. Raft makes such a leader step
-// down silently, so the followers would otherwise wait for an election timeout. It acts only on a configuration from
-// the leader's own term, because an older one may simply predate the leader's joining.
+// down silently, so the followers would otherwise wait for an election timeout. It acts only if this member has applied
+// an entry of the leader's term, because an older membership may lack the leader simply because the leader joined
+// later.
 func (c *candidate) forgetRemovedLeader() {
 	r := c.r
 	if r.cfg.LogOnly || slices.Contains(r.conf.GetVoters(), r.lead) || len(r.conf.GetVotersOutgoing()) > 0 {
@@ -174,8 +175,8 @@ func (c *candidate) campaignInstead(m *pb.Message) {
 }
 
 // leaveIfCutOff handles a one-way partition: the leader receives nothing from a majority, but its heartbeats may still
-// arrive and keep the followers from campaigning. The leader asks each member in turn to campaign. Raft alone would
-// step down only after two quorum checks, and the followers would then wait for another timeout.
+// arrive and keep the followers from campaigning. The leader asks each member in turn to campaign. Without this, the
+// leader would step down only after two of Raft's quorum checks, and the followers would then wait for another timeout.
 func (c *candidate) leaveIfCutOff() {
 	if c.r.lead != c.r.cfg.ID || c.r.ticks-c.heardLead <= electionTicks || c.r.ticks%heartbeatTicks != 0 {
 		return

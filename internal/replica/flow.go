@@ -128,7 +128,7 @@ func (f *flow) flushMember(p *memberFlow, out *turnOutput) {
 	p.commitUpdate = nil
 }
 
-// announceTerm announces that this new leader's first entry is committed to the members that have not answered it yet.
+// announceTerm notifies the members that have not yet responded to this new leader that its first entry is committed.
 // Raft would wait for their responses first. If a former leader were removed from the group during that wait, it would
 // never learn the outcome of its last commands.
 func (f *flow) announceTerm(first Entry) {

@@ -85,7 +85,8 @@ func (f *inflight) noteAppended(entries []*pb.Entry) {
 	}
 }
 
-// refuseSkipped fails the batches whose log positions a snapshot covers, because the entries committed there are unknown.
+// refuseSkipped fails the batches at or below index with ErrUnknown. A snapshot has replaced that part of the log, so
+// this member cannot tell whether they were committed.
 func (f *inflight) refuseSkipped(index uint64) {
 	f.refuse(ErrUnknown, func(p *pack) bool { return p.index != 0 && p.index <= index })
 }

@@ -10,14 +10,15 @@ import (
 
 // Confirming a read takes three steps on two servers: request, response and release. Each step is a few microseconds of
 // work, and waking the shard's goroutine for it costs several times that. The goroutine that brings such an event
-// therefore handles it inline if the shard is idle. It holds Shard.turn meanwhile, which makes it the owner.
+// therefore handles it inline if the shard is idle. It holds Shard.turn meanwhile, which gives it exclusive use of the
+// shard's replicas.
 //
 // That goroutine reads a connection, which other groups may share, so it must not wait for a state machine or a disk.
 // An inline turn therefore never proposes, and takes only events that can neither commit an entry nor change a role.
 // Every other event is queued. See docs/adr/0019-fewer-wake-ups.md.
 
-// inlineMessagesMax is the most messages that a connection's goroutine handles itself. A larger batch is worth waking
-// the shard's goroutine.
+// inlineMessagesMax is the most messages that a connection's goroutine handles itself. A larger batch goes to the
+// shard's goroutine, because it justifies the cost of a wake-up.
 const inlineMessagesMax = 8
 
 // enter lets the calling goroutine do the shard's work, and reports whether it may. If so, the caller must unlock

@@ -9,11 +9,12 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// A read lease lets a voter answer linearizable reads without a message; see docs/adr/0034-read-leases.md.
+// A read lease lets a voter answer linearizable reads without contacting another member; see
+// docs/adr/0034-read-leases.md.
 //
-// Invariant: while a lease lasts, no leader's commit index passes an entry that the holder does not have. Only committed
-// entries are applied, so nothing can reveal such an entry. A holder may therefore read its own state machine, unless
-// one of its unapplied entries affects the read.
+// Invariant: while a lease lasts, no leader commits an entry that the holder does not have. Only committed entries are
+// applied, so no client can see a write that is missing from the holder's log. The holder may therefore read its own
+// state machine, unless an entry that it has not applied yet affects the read.
 //
 //	holder      requests the lease as a read index, and counts its duration from before the request   lease_holder.go
 //	leader      withholds acknowledgements from Raft until every holder has sent its own              lease_grantor.go
@@ -48,15 +49,15 @@ type LeaseConfig struct {
 // LeaseScope is implemented by a state machine to report which reads its commands affect. Only the goroutine that owns
 // the replica calls it.
 type LeaseScope interface {
-	// Revision is 0 while the applied state disables read leases. Otherwise it changes whenever Affects may start to
-	// return different results.
+	// Revision returns 0 if read leases are disabled in the applied state. Otherwise it returns a number that changes
+	// whenever Affects may start to return different results for the same command.
 	Revision() uint64
 
 	// Enables reports whether a command may enable read leases.
 	Enables(command []byte) bool
 
 	// Affects calls key for each key that a command may change. It returns true if the command may also change other
-	// keys, or the result of Revision.
+	// keys, or may change the value that Revision returns.
 	Affects(command []byte, key func([]byte)) (all bool)
 }
 

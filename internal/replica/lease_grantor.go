@@ -36,8 +36,8 @@ type holder struct {
 	owed      uint64        // the leader's last index at that time, which the member must acknowledge to renew
 }
 
-// withheldAck is a member's highest append acknowledgement, which the leader has so far passed to Raft only up to a
-// lower index.
+// withheldAck is a member's highest append acknowledgement. The leader is holding it back from Raft, which has so far
+// seen only a lower index.
 type withheldAck struct {
 	member uint64
 	index  uint64
@@ -54,7 +54,7 @@ func (g *leaseGrantor) grant(member uint64, q leaseRequest) {
 		return
 	}
 	// The member must apply the log up to q.floor before it uses the lease. The lease cannot protect those entries:
-	// they may commit without the member, or may have reached it before it began to track which keys entries write.
+	// they may commit without the member, or the member may have received them before it began to track written keys.
 	st, _ := r.cfg.Log.State(r.cfg.Group)
 	q.floor = st.Last
 	if member != r.cfg.ID && !g.register(member, b.GetCommit(), st.Last) {
@@ -66,9 +66,9 @@ func (g *leaseGrantor) grant(member uint64, q leaseRequest) {
 	}
 }
 
-// register records a member's lease unless the member lags: it must have acknowledged all entries that the leader had
-// at the member's previous request. A holder whose disk stalls therefore loses its lease as if it had crashed, and gets
-// no new one until it has caught up.
+// register records a member's read lease, and reports whether it did. It refuses unless the member has acknowledged
+// every entry that was in the leader's log when the member last requested a lease. A holder whose disk stalls therefore
+// loses its lease as if it had crashed, and gets no new one until it has caught up.
 func (g *leaseGrantor) register(member, commit, last uint64) bool {
 	i := slices.IndexFunc(g.holders, func(h holder) bool { return h.member == member })
 	if i < 0 {
@@ -163,9 +163,9 @@ func (g *leaseGrantor) expire(now time.Duration) {
 	g.holders = slices.DeleteFunc(g.holders, func(h holder) bool { return now >= h.requested+LeaseWait })
 }
 
-// noteSupport records that this member may have helped to confirm a read lease, which it must then respect for
-// LeaseWait. It is also called when leases are enabled or reconfigured, because the member may have confirmed one
-// before it applied that change.
+// noteSupport records that this member may have been part of the quorum that confirmed a read lease. It must then
+// assume for LeaseWait that the lease is in use. noteSupport is also called when leases are enabled or reconfigured,
+// because the member may have confirmed a lease before it applied that change.
 func (g *leaseGrantor) noteSupport() {
 	if g.r.leaseHolder.revision != 0 {
 		g.supportedUntil = g.r.cfg.Leases.Clock() + LeaseWait

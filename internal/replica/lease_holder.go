@@ -94,9 +94,9 @@ func (h *leaseHolder) valid(l *lease) bool {
 	return h.r.cfg.Leases.Clock() < expires
 }
 
-// noteUncovered is called for a read that the lease could not serve. It requests a lease if there is none. ok is set if
-// this member is the leader and has a valid lease. Its commit index is then known to be the latest, so the read only
-// waits until index is applied and needs no quorum round trip.
+// noteUncovered is called for a read that the lease could not serve. It requests a lease if there is none. ok is true
+// if this member is the leader and has a valid lease. index is then its commit index, which is known to be the latest.
+// The read only has to wait until index is applied, and needs no quorum round trip.
 func (h *leaseHolder) noteUncovered() (index uint64, ok bool) {
 	r := h.r
 	if h.revision == 0 {

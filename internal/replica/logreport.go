@@ -61,9 +61,9 @@ func RemainsOf(log *wal.Log, group wal.GroupID, id uint64, at Entry) (Remains, e
 // Diagnose explains why a group with these voters cannot elect a leader, given what its members report. why is empty if
 // a majority is intact. best is the intact voter with the most recent log, which is the one to recover from, or 0.
 //
-// With N voters and quorums of Q, every quorum includes one of any N-Q+1 voters. If that many are intact, the most
-// recent of their logs has every committed entry, by the argument for Raft's election rule. A corrupt log is never
-// compared, because a truncated log can appear older than that of a deposed leader.
+// With N voters and a quorum size of Q, any N-Q+1 voters overlap every quorum. So if that many are intact, the most
+// recent of their logs has every committed entry, as in a Raft election. A corrupt log is never compared, because a
+// truncated log can appear older than that of a deposed leader.
 func Diagnose(voters []uint64, all []Remains) (why string, best uint64) {
 	var intact []Remains
 	var lost []string

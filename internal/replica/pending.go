@@ -59,8 +59,8 @@ func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, siz
 
 // take removes and returns the oldest pending batches that fit into limit bytes, and at least one. If leadership was
 // lost and the batches must be requeued, it returns all of them, and new proposals fail with ErrReturning until unblock
-// is called. After a non-empty take, new commands do not wake the shard until resume is called, because they cannot be
-// proposed before the next round may start.
+// is called. Once take has returned a batch, new commands do not wake the shard until resume is called, because they
+// must wait for the next replication round anyway.
 func (in *pendingProposals) take(limit int) (batches []*pack, returning bool) {
 	in.Lock()
 	defer in.Unlock()

@@ -57,10 +57,10 @@ const (
 	admitAfterRound           // once a round completes
 )
 
-// admit reports when a round may start, given the number of rounds in flight.
+// admit reports whether the next round may start now, after a pause, or only after a round in flight has finished.
 //
 // With only a limit of depth rounds in flight, the rounds would start in bursts, and a request that just missed a burst
-// would wait for most of a round trip. To close those gaps, up to depth extra rounds may start, evenly spaced.
+// would wait for most of a round trip. To shorten that wait, up to depth extra rounds may start, evenly spaced.
 func (p *pipeline) admit(now time.Duration, inFlight int) admission {
 	switch {
 	case inFlight < max(p.depth, 1):
@@ -107,7 +107,8 @@ func (s *Shard) retryAfterPause(r *Replica) {
 	s.late(r)
 }
 
-// admitAppends reports when a leader may propose its next round.
+// admitAppends reports whether a leader may start its next replication round now, after a pause, or only after a round
+// in flight has finished.
 func admitAppends(r *Replica) admission {
 	if !r.inflight.roundInFlight() {
 		if r.inflight.gathering.waits(r.shard.now, &r.pending) {
@@ -123,7 +124,7 @@ func admitAppends(r *Replica) admission {
 }
 
 // resumeProposals is called for a replica that is holding back its proposals. If the next replication round may start,
-// it schedules the pending proposals. If the round only has to wait for a pause, it schedules a retry.
+// it schedules the pending proposals. If the round is only waiting for a delay to pass, it schedules a retry.
 func (s *Shard) resumeProposals(r *Replica) {
 	switch {
 	case r.awaitsBulk: // The window wakes it.

@@ -109,7 +109,8 @@ func (s *Shard) lost(server uint64) {
 	}
 }
 
-// listen wakes the replicas that depend on a server that has become silent.
+// listen checks for servers that have sent no liveness message for silentTicks, and wakes the quiesced replicas whose
+// leader or followers are on them.
 func (s *Shard) listen() {
 	for i := range s.homes {
 		if h := &s.homes[i]; !h.silent && s.ticks.Load()-h.heard > silentTicks {
@@ -143,8 +144,8 @@ func (q *quiescence) dependsOn(server uint64) bool {
 	return false
 }
 
-// advanceTimer advances the election timer of a replica that wakes from quiescence. ticks is how long the server that
-// it depends on has been silent.
+// advanceTimer advances the election timer of a replica that wakes because another member's server has gone silent.
+// ticks is the length of that silence, which counts toward the election timeout.
 func (q *quiescence) advanceTimer(ticks uint64) {
 	defer q.r.rescue()
 	q.r.ticks += ticks
@@ -280,7 +281,8 @@ func (s *Shard) agreed(r *Replica, member, round uint64) {
 	r.quiescence.quiesced = true
 }
 
-// considerQuiescing decides on each tick whether a leader's heartbeats should be offers to quiesce.
+// considerQuiescing runs on each tick. Once a leader has been idle long enough, it starts to offer quiescence to the
+// followers in its heartbeats. A sole voter quiesces as soon as it is idle.
 func (q *quiescence) considerQuiescing() {
 	alone := soleVoter(q.r.conf, q.r.cfg.ID) // Waking a sole voter costs nothing, so it need not wait.
 	if q.r.lead != q.r.cfg.ID || !alone && q.r.ticks-q.busy <= quiesceAfter || !q.mayQuiesce() {

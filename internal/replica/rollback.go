@@ -60,7 +60,8 @@ type guard struct {
 func (g *guard) RolledBack() bool { return g.rolledBack.Load() }
 
 // RefutesLeader reports whether this member has told its last leader that the leader lacks a committed entry, which
-// makes that leader stop. It returns false if the leader kept running, as older versions do. Any goroutine may call it.
+// makes that leader stop. It returns false if the leader kept running, because earlier releases ignore the report. Any
+// goroutine may call it.
 func (g *guard) RefutesLeader() bool { return g.refuting.Load() }
 
 // screen reports whether a message from another member may reach Raft.
@@ -87,8 +88,9 @@ func (g *guard) screen(m *pb.Message) bool {
 
 func (g *guard) leadsIn(term uint64) bool { return g.r.lead == g.r.cfg.ID && g.r.term == term }
 
-// screenAck rejects an acknowledgement beyond the end of the leader's log. Raft would count it for entries that the
-// leader has yet to write, and commit them on one disk.
+// screenAck reports whether an append acknowledgement may reach Raft. It rejects one for an index beyond the end of the
+// leader's log. Raft would count it toward entries that the leader appends later, and commit them although the follower
+// does not have them.
 func (g *guard) screenAck(m *pb.Message) bool {
 	if m.GetIndex() <= g.r.applied || !g.leadsIn(m.GetTerm()) {
 		return true
@@ -100,8 +102,8 @@ func (g *guard) screenAck(m *pb.Message) bool {
 	return false
 }
 
-// lacksCommitted stops this leader after the member witness has reported a committed entry, at index, that the leader
-// lacks. It does nothing if Config.MajorityWins is set.
+// lacksCommitted stops this leader because its log lacks the committed entry at index. witness is the member that
+// reported the entry. It does nothing if Config.MajorityWins is set.
 func (g *guard) lacksCommitted(witness, index uint64) {
 	if !g.r.cfg.MajorityWins {
 		g.r.Fail(fmt.Errorf("%w: replica %d has committed log entry %d, which this leader lacks; a disk of the group was rolled back",
@@ -135,8 +137,9 @@ func (g *guard) screenLeader(m *pb.Message) bool {
 	case g.r.cfg.MajorityWins:
 		g.outlast(m, fmt.Sprintf("the leader lacks its committed log entry %d", g.conflict.Index))
 	case soleVoter(g.r.conf, g.r.cfg.ID):
-		// As the sole voter, this member committed its entries alone, so they do not prove that the leader is wrong.
-		// Its own membership may be outdated, so it must be confirmed again; see Config.Confirm.
+		// This member believes that it is the sole voter, so it committed its entries without any other member. They do
+		// not prove that the leader is wrong. That belief may be outdated, so the membership must be confirmed again;
+		// see Config.Confirm.
 		g.confirmed = false
 	default:
 		g.refuting.Store(!g.outlasted(m)) // Earlier releases ignore the report.

@@ -17,9 +17,9 @@ import (
 const (
 	// stallTicks is the number of ticks without a completed write after which the disk counts as stalled.
 	stallTicks = 10
-	// slowMax is the value of slowTicks above which leadership is transferred. slowTicks rises by one in each tick in
-	// which a committed entry is not on the leader's disk, and falls by slowBack in every other tick. The limit is
-	// therefore reached if the leader's disk is usually the slowest, but not if three disks are equally fast.
+	// Leadership is transferred when slowTicks exceeds slowMax. slowTicks rises by one in each tick in which a
+	// committed entry is not on the leader's disk, and otherwise falls by slowBack. It therefore grows only if the
+	// leader's disk is usually the slowest, not if three disks are equally fast.
 	slowMax  = 20
 	slowBack = 2
 )

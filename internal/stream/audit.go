@@ -12,8 +12,9 @@ import (
 // block before it.
 const writerPrefix = HeaderLine + api.HeaderWriter + ": "
 
-// errNoWriter rejects a write to an audited stream that does not name its writer. The proposing server adds the writer,
-// and omits it only if it has not yet learned that the stream is audited, so the error is temporary.
+// errNoWriter is the error for a write that lacks the writer's name, which an audited stream requires. The proposing
+// server adds that name unless it has not yet learned that the stream is audited. It soon will, so the client may
+// retry.
 var errNoWriter = api.ErrUnavailable
 
 // WithWriter returns a header block with api.HeaderWriter set to writer, replacing any existing value. If writer is
@@ -116,8 +117,9 @@ func (set *settings) ofSchedule(header, schedule []byte) []byte {
 	return WithWriter(appendWithout(out, header, api.HeaderMessage), writer)
 }
 
-// ofSource sets the writer of a message that an audited stream copies from a source: it records the source's name. The
-// original writer header is not trusted, because the source may be on a server that lets any client set it.
+// ofSource returns the header for a message that is copied from a source stream. In an audited stream, it names the
+// source as the writer. The original writer header is not trusted, because the source may be on a server that lets any
+// client set it.
 func (set *settings) ofSource(header []byte, key string) []byte {
 	if !set.audits() {
 		return header

@@ -75,9 +75,9 @@ func (rec *recorder) store(p *publish, m *storage.Message) {
 	rec.staged = append(rec.staged, stagedChange{stored: *m, prev: prev, kind: kind, shared: shared})
 }
 
-// sharedValueBytes is the size of the smallest value that the change log references inside its Raft log entry instead
-// of copying it. The reference keeps the whole entry in memory. An entry with several commands has at most 64 KiB, so
-// the overhead is at most a third.
+// sharedValueBytes is the threshold for sharing a value. The change log copies a smaller value, but points into the
+// Raft log entry for one of at least this size. The pointer keeps the whole entry in memory. An entry with several
+// commands has at most 64 KiB, so the extra memory is at most a third of the value's size.
 const sharedValueBytes = 48 << 10
 
 func (rec *recorder) stored() { rec.storing = "" }
@@ -92,9 +92,9 @@ func endsLease(header []byte) bool {
 	return HeaderValue(header, api.HeaderLeaseEnd) != nil && string(HeaderValue(header, hdrKVOperation)) == "DEL"
 }
 
-// compacting makes the change log and the archive treat removals as a compaction ("kv compact") of the delete marker at
-// revision marker, until end is called. Unlike a purge, a compaction leaves the key's earlier changes visible to
-// watchers.
+// compacting marks the start of a compaction ("kv compact") of the delete marker at revision marker. Until end is
+// called, the change log and the archive treat removals as part of that compaction. Unlike a purge, a compaction leaves
+// the key's earlier changes visible to watchers.
 func compacting(a *apply, marker uint64) (end func()) {
 	set := func(seq uint64) {
 		if a.s.observers.changes.newest = seq; a.retainer != nil {
@@ -134,8 +134,9 @@ func (rec *recorder) purge(r storage.Reader, filter string) {
 
 func (rec *recorder) purged() { rec.newest = 0 }
 
-// commit moves the staged changes into the change log. For each change that this hides from watchers, it appends a
-// Withdrawn event to events. r is the state after the Raft entry. The caller holds the stream's write lock.
+// commit moves the staged changes into the change log. If a staged removal or purge withdraws a change from that log,
+// commit appends a Withdrawn event to events. r is the state after the Raft entry. The caller holds the stream's write
+// lock.
 func (rec *recorder) commit(r storage.Reader, events []Event) []Event {
 	log := rec.log.Load()
 	if rec.missed {

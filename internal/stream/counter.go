@@ -40,9 +40,9 @@ func (p *publish) checkCounter(allowed bool) *api.Error {
 // tally is the state of a counter, read from its newest message.
 type tally struct {
 	total *big.Int
-	// seen holds the last total that was received from each source's counter, by source and subject. The next message
-	// from that source adds the difference to that total, so missed messages do not matter. An entry is kept after its
-	// source is removed.
+	// seen holds the last total that was received from each source's counter, by source and subject. When the source
+	// sends a new total, the counter grows by the difference between the two, so missed messages do not matter. An
+	// entry is kept after its source is removed.
 	seen map[string]map[string]string
 }
 
@@ -109,7 +109,8 @@ func (c *tally) increment(p *publish, r *Result) *api.Error {
 	return nil
 }
 
-// since returns how much a source's counter has changed since it was last seen.
+// since returns how much a source stream's counter has changed: the total in p minus the last total received from that
+// source. It records the new total in c.seen.
 func (c *tally) since(p *publish) (*big.Int, bool) {
 	stands, ok := counterTotal(p.data)
 	from := strings.Fields(string(p.marks.streamSource))

@@ -21,7 +21,8 @@ type Refused struct {
 	Err *api.Error
 }
 
-// applyFast stores the messages up to the first rejected one. If gaps are allowed, it stores all that are not rejected.
+// applyFast stores the messages of a fast (non-atomic) batch in order. It stops at the first rejected message, unless
+// the publisher allows gaps.
 func applyFast(a *apply, b []byte, r *Result) error {
 	if len(b) < 2 || b[0] > 1 {
 		return errCommand

@@ -85,9 +85,9 @@ func (s *Stream) ScheduledSize(seq uint64) int64 {
 	return size(&m)
 }
 
-// CounterGrowth estimates the bytes of the counter totals that a command's increments will store. An earlier increment
-// that is not applied yet may add digits to those totals, so the estimate uses the length of the longest increment so
-// far. The caller passes that length as inFlight, and passes the returned widest in the next call.
+// CounterGrowth estimates the bytes of the counter totals that a command's increments will store. Increments that are
+// proposed but not applied yet may make those totals longer, so the estimate allows for the longest increment seen so
+// far. inFlight is that length in bytes. widest is the updated length, to pass as inFlight in the next call.
 func (s *Stream) CounterGrowth(p *Proposal, inFlight int64) (bytes, widest int64) {
 	const wrapping = int64(len(`{"val":"-0"}`))
 	widest = inFlight

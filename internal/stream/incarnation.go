@@ -21,8 +21,8 @@ type Identity struct {
 const createdSlack = 100 * time.Millisecond
 
 // Expect makes the state machine refuse the data of any other stream. It checks the stored configuration now, and later
-// every configuration that is applied or installed. That is sufficient because a log always has a configuration before
-// any message. Call it before the first Apply.
+// every configuration that is applied or installed. Messages need no check, because a configuration always precedes
+// them in the log. Call it before the first Apply.
 func (s *Stream) Expect(id Identity) error {
 	s.identity = &id
 	if set := s.settings.Load(); set != nil {

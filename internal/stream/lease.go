@@ -214,9 +214,9 @@ func (a leasing) check(p *publish) *api.Error {
 }
 
 // storing attaches a key to the lease named in the header of its new revision, or detaches the key if no lease is
-// named. A message restored from a backup recreates its lease. Two kinds of message get no lease: one copied from
-// another stream, because that stream's delete markers are copied too; and one whose subject has wildcards, because its
-// delete marker could remove other keys.
+// named. A message restored from a backup recreates its lease. A message copied from another stream gets no lease,
+// because the origin deletes the key when the lease ends, and that delete marker is copied too. A message whose subject
+// has wildcards gets none either, because its delete marker could remove other keys.
 func (a leasing) storing(p *publish) {
 	t := a.table()
 	var l Lease

@@ -40,7 +40,8 @@ type Lease struct {
 	Until      int64
 
 	// Name and Conn identify the connection that holds a session; see broker.Presence. That connection was still open
-	// at the log time Since, so a connection opened before Since cannot be the same client reconnecting.
+	// at the log time Since. Another connection that was opened before Since overlapped with it, so it cannot be the
+	// same client reconnecting.
 	Name, Conn uint64
 	Since      int64
 }

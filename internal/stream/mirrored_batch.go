@@ -64,8 +64,8 @@ func applyMirroredBatch(a *apply, body []byte, r *Result) error {
 }
 
 // checkMirroredRoom checks that a whole mirrored batch fits within the stream's limits, and returns the error that
-// checkRoom would give. It credits the revisions that the batch replaces, because a mirror cannot skip a batch, so a
-// needless refusal would block it.
+// checkRoom would give. It counts the space of the revisions that the batch replaces as free. The check must not be too
+// strict, because a mirror cannot skip a refused batch and would stop copying.
 func checkMirroredRoom(a *apply, all []*mirroredParts) (*api.Error, error) {
 	c := &a.set.Config
 	if c.Discard != api.DiscardNew || c.MaxMsgs <= 0 && c.MaxBytes <= 0 && !c.DiscardNewPerSubject {

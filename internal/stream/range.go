@@ -98,7 +98,8 @@ func (b *rangeBatch) reset() {
 	b.msgs = slices.Grow(b.msgs[:0], b.size)
 }
 
-// add adds a key as storage.KeyLister describes it, and reports whether the batch is full.
+// add adds a key to the batch, and reports whether the batch is full. Its arguments come from
+// storage.KeyLister.ListKeys.
 func (b *rangeBatch) add(subject string, seq uint64, plainTime int64) (full bool) {
 	m := storage.Message{Seq: seq}
 	if plainTime != 0 {
@@ -128,8 +129,8 @@ func (b *rangeBatch) deliver(fn func(*storage.Message) bool) bool {
 	return true
 }
 
-// readAhead loads the missing messages. It stops after rangeBatchBytes, because a page of large values ends after a few
-// of them.
+// readAhead loads the batch's messages that are not loaded yet. It stops after rangeBatchBytes, because only a few
+// large values fit into one page of results.
 func (b *rangeBatch) readAhead() error {
 	if len(b.msgs) < 2 {
 		return nil

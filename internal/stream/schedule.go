@@ -14,10 +14,10 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// A schedule is a message that specifies when to publish another message, and to which subject (NATS ADR-51). A
-// subject's newest message is its schedule. When a schedule is due, the leader proposes a command that also carries the
-// time of the next occurrence. The state machine does not compute that time, because time zone rules can differ between
-// servers.
+// A schedule is a message that specifies when to publish another message, and to which subject (NATS ADR-51). A subject
+// has at most one schedule, which a newer message on that subject replaces. When a schedule is due, the leader proposes
+// a command that also carries the time of the next occurrence. The state machine does not compute that time, because
+// time zone rules can differ between servers.
 const (
 	HdrSchedule         = hdrSchedule
 	HdrScheduleTarget   = "Nats-Schedule-Target"
@@ -212,8 +212,8 @@ func (a *apply) schedule(subject string) Schedule {
 	return now
 }
 
-// checkEnds rejects a request to cancel a schedule if the subject that it names holds an ordinary message instead. The
-// cancellation would remove that message.
+// checkEnds rejects a request to cancel a schedule if the named subject holds an ordinary message instead of a
+// schedule. The cancellation would otherwise remove that message.
 func checkEnds(a *apply, p *publish) *api.Error {
 	if !a.set.Config.AllowMsgSchedules || len(p.header) == 0 {
 		return nil

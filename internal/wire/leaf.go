@@ -266,8 +266,9 @@ type LeafConnectJSON struct {
 // ackPrefix begins the reply subject of a message that a consumer delivers.
 const ackPrefix = "$JS.ACK."
 
-// A consumer's delivery keeps its stored subject but is routed on the deliver subject. On a leaf connection, the stored
-// subject is appended to the reply subject after an @.
+// A message that a consumer delivers has two subjects: it is routed on the consumer's deliver subject, but the client
+// sees the subject under which it was stored. On a leaf connection, the stored subject is appended to the reply subject
+// after an @.
 
 // JoinDelivered appends an @ and a message's stored subject to the reply subject of a consumer's delivery, for sending
 // over a leaf connection. Other reply subjects are returned unchanged.

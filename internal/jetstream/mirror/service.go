@@ -43,7 +43,7 @@ func New(o Options) *Service {
 	return &Service{opts: o, started: make(chan struct{}), streams: make(map[*cluster.Stream]*Stream)}
 }
 
-// Start begins to copy. r is nil if there are no other servers.
+// Start lets the copiers begin. r sends requests to other servers, and is nil if there are none.
 func (s *Service) Start(c *cluster.Cluster, r *forward.Requests) {
 	s.cluster, s.requests = c, r
 	close(s.started)

@@ -130,9 +130,9 @@ func (s *source) seekFeed(r storage.Reader) (m storage.Message, ok bool) {
 	return m, true
 }
 
-// countHole records that the watcher may have skipped changes, if the bucket is a mirror that has missed revisions of
-// its origin. The keys of those revisions are unknown. It is enough to call it when a change is pending, because a
-// missed revision of a watched key is always followed by the change that superseded it.
+// countHole records that the watcher may have skipped changes because the bucket is a mirror that missed some revisions
+// of its origin. The keys of those revisions are unknown, so any watcher may be affected. It need only be called when a
+// change is pending: if a watched key missed a revision, a newer change of that key always follows.
 func (f *feed) countHole() {
 	if hole := f.log.Hole(); hole >= f.holesFrom {
 		catchingUp := f.catchingUp // A loss from the cursor's range is still to be counted.
@@ -164,8 +164,8 @@ func (f *feed) seekArchive(r storage.Reader) (m storage.Message, inside bool) {
 }
 
 // leaveWindow handles a watcher whose next change is no longer in the change log. The watcher catches up from the
-// storage engine, skipping revisions that are no longer stored, and then rejoins the change log at its current end. The
-// caller sets lost if any revision may be skipped.
+// storage engine, skipping revisions that are no longer stored, and then rejoins the change log at its current end. If
+// lost is set, it also records that the watcher may have missed changes.
 func (s *source) leaveWindow(r storage.Reader, lost bool) {
 	f, end := s.feed, r.State().LastSeq+1
 	if s.cursor.pending == 0 {
@@ -271,8 +271,9 @@ func ResumePoint(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) 
 }
 
 // PlanResume decides how a watcher resumes at revision from. The watcher misses nothing if every revision since then is
-// in the change log, in the archive of retained revisions or still in the engine. Otherwise the result reports a gap
-// regardless of the watcher's filters, because the subjects of the missing revisions are unknown. log may be nil.
+// in the change log, in the archive of retained revisions or still in the engine. Otherwise the result reports a gap.
+// It does so whatever the watcher's filters are, because the subjects of the missing revisions are unknown. log may be
+// nil.
 func PlanResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, from uint64) Window {
 	end := r.State().LastSeq + 1
 	w := Window{Log: log, From: end}
@@ -289,8 +290,9 @@ func PlanResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, f
 		return w
 	}
 	if cfg.HeadersOnly {
-		// This may be an interrupted key listing. Clients detect the end of a listing by counting messages, so
-		// delivering superseded revisions would end it too early.
+		// A headers-only consumer may be resuming a key listing. Clients detect the end of a listing by counting
+		// messages, so superseded revisions would end it too early. Bypass the change log and deliver only stored
+		// revisions.
 		w.From = end
 	}
 	w.Skipped = Gap{from, w.From - 1}

@@ -11,9 +11,10 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// first holds a frozen view of the stream from the consumer's creation, from which a watch gets its initial values.
-// Without the view, a key that is overwritten before its delivery could be missing from them. The client counts
-// deliveries to find the end of the initial values, and would count a later message in its place.
+// first holds a frozen (point-in-time) view of the stream, taken when the consumer was created. A watch reads its
+// initial values from this view. Otherwise a key that is overwritten before its delivery could be missing from them:
+// the client counts deliveries to find the end of the initial values, and would count a later message instead of that
+// key.
 //
 //	        next              until
 //	|.......|################|+++++++++++++++++>
@@ -38,7 +39,8 @@ func HoldsFirst(cfg *api.ConsumerConfig) bool {
 	return cfg.DeliverPolicy != api.DeliverLastPerSubject || len(cfg.FilterSubjects) > 1 || subject.HasWildcard(cmp.Or(cfg.FilterSubject, ">"))
 }
 
-// source yields a consumer's messages: the frozen initial view, then the engine, then a watcher's change log.
+// source supplies a consumer's messages. It reads from up to three places, in this order: a frozen (point-in-time) view
+// with the initial values, the storage engine, and, for a watcher, the change log.
 type source struct {
 	first  *first // nil: there is no frozen view, or it has been delivered
 	cursor Cursor
@@ -92,7 +94,7 @@ func (s *source) replaced(r storage.Reader) {
 	f.next = max(f.next, next)
 }
 
-// skipTo moves a source with nothing pending past last, the stream's last sequence.
+// skipTo advances the read position of a caught-up consumer past last, the stream's last sequence.
 func (s *source) skipTo(last uint64) {
 	if f := s.feed; f == nil {
 		s.cursor.SkipTo(last)
@@ -129,7 +131,8 @@ func (s *source) reset(r storage.Reader, seq, snap uint64) {
 	s.cursor.Recount(r)
 }
 
-// hold makes the source deliver the frozen view first, and then later messages. Call it before the first delivery.
+// hold makes the consumer read its initial values from held, a frozen (point-in-time) view of the stream. Later
+// messages come from the current stream. Call it before the first delivery.
 func (s *source) hold(held storage.Frozen, now int64) {
 	from, end := s.cursor.next, cmp.Or(s.cursor.end, held.State().LastSeq+1)
 	if from >= end || s.cursor.pending == 0 {
@@ -164,7 +167,7 @@ func (s *source) thaw(r storage.Reader) {
 	}
 }
 
-// settle frees the frozen view once it has been delivered or has expired.
+// settle releases the frozen view of the initial values once they have all been delivered, or after firstMax.
 func (s *source) settle(r storage.Reader, now int64) {
 	switch {
 	case s.first == nil:

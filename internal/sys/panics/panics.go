@@ -9,8 +9,8 @@ import (
 	"runtime/debug"
 )
 
-// Contain recovers from a panic and logs it. It must be deferred directly. The last argument describes the work that
-// failed. If log is nil, the default logger is used.
+// Contain recovers from a panic and logs it. It must be deferred directly. The argument in names the work that failed,
+// for the log. If log is nil, the default logger is used.
 func Contain(log *slog.Logger, in string) {
 	if p := recover(); p != nil {
 		report(log, in, p)
