@@ -227,7 +227,8 @@ func (a *adoptRun) showResults(ctx context.Context, results []*adopt.Result, fro
 		cli.Render(a.out, t)
 		a.out.Printf("Both sides are equal. Move the clients now, to %s\n", to.URL())
 	}
-	// Print the result now, because clients cannot write until the user moves them, and listing them takes a moment.
+	// Flush before the slow listing of clients below. Clients cannot write until the user sees this result and points
+	// them at the other server.
 	if err := a.out.Flush(); err != nil {
 		return err
 	}

@@ -19,8 +19,8 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/child"
 )
 
-// addDebounceFlag adds --debounce to `kv watch` or `kv export`. --debounce works only together with another flag, which
-// the with parameter names for the help text.
+// addDebounceFlag adds --debounce to `kv watch` or `kv export`. with names the flag that --debounce requires, for the
+// help text.
 func addDebounceFlag(cmd *cobra.Command, d *time.Duration, with string) {
 	cmd.Flags().Var(cli.NewDuration(d, 250*time.Millisecond), "debounce", "with "+with+", wait until the keys have been unchanged for this long")
 }

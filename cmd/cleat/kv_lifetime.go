@@ -78,8 +78,8 @@ func (l *lifetimeFlags) apply(metadata, was map[string]string) map[string]string
 }
 
 // markerTTL returns the TTL for the bucket's delete markers, which is normally the value that the user gave. If the
-// user gave none and --keep-ttl is set, it returns one second, because watchers need markers to see keys expire. It
-// picks the smallest allowed value because a key with history cannot have a TTL below the marker TTL.
+// user gave none and --keep-ttl is set, markers are still needed so that watchers see keys expire. markerTTL then
+// returns the minimum, one second, because a key with history cannot have a TTL below the marker TTL.
 func (l *lifetimeFlags) markerTTL(given time.Duration) time.Duration {
 	if l.keepTTL && given == 0 {
 		return time.Second

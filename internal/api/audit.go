@@ -16,7 +16,8 @@ const (
 	// HeaderMessage holds the client's description of why it made a change, like a commit message.
 	HeaderMessage = "Cleat-Message"
 
-	// MessageBytesMax is the longest HeaderMessage value that is exempt from the bucket's maximum value size.
+	// MessageBytesMax limits a change description (HeaderMessage). A description within this limit does not count
+	// toward the bucket's maximum value size.
 	MessageBytesMax = 1024
 
 	// WriterBytesMax bounds an encoded Writer: three names in which every byte may need a six-byte escape.

@@ -1,8 +1,8 @@
 package api
 
-// HeaderBatchPart replaces Nats-Batch-Sequence in a message that carries a part of a batch member's value. It holds
-// "SEQUENCE OFFSET SIZE": the member's number in the batch, the position of the part, and the size of the whole value.
-// A server that does not know the header rejects the message, so it never stores a part as a value.
+// HeaderBatchPart marks a message of an atomic batch that carries only part of a value. It replaces Nats-Batch-Sequence
+// and holds "SEQUENCE OFFSET SIZE": the write's number in the batch, the offset of the part, and the size of the whole
+// value. A server that does not know the header rejects the message, so it never stores a part as a value.
 const HeaderBatchPart = "Cleat-Batch-Part"
 
 // Errors of batch members that are sent in parts.

@@ -87,8 +87,8 @@ func ValidLeaseTTL(ttl time.Duration) bool {
 	return ttl >= time.Second && ttl <= LeaseTTLMax && ttl%time.Second == 0
 }
 
-// LeaseID returns the id of a lease. It contains the TTL, so that a restore can rebuild the lease from the header of
-// any of its keys.
+// LeaseID returns the id of a lease. The id contains the TTL, so that a restore from a backup can rebuild the lease
+// from the HeaderLease of any of its keys.
 func LeaseID(random uint64, ttl time.Duration) string {
 	return string(appendLeaseID(nil, random, ttl))
 }

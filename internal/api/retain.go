@@ -88,8 +88,8 @@ type ReadAtResponse struct {
 	Entries  []PastEntry `json:"entries"`
 	Next     string      `json:"next,omitempty"` // absent on the last page
 
-	// OldestRevision is the first revision in the retention window. If the window holds no revisions, it is a revision
-	// that has not been written yet.
+	// OldestRevision is the oldest revision that can still be read in the retention window. If the window is empty, it
+	// is higher than any revision written so far.
 	OldestRevision uint64    `json:"oldest_revision"`
 	OldestTime     time.Time `json:"oldest_time"`
 }

@@ -19,7 +19,7 @@ const (
 	// many streams could exhaust memory and saturate the links between servers.
 	accountWorkMax = 2 * workMax
 
-	// messageOverhead is about the memory that a message in flight uses beyond its own bytes.
+	// messageOverhead estimates the memory that a message in flight uses beyond its own bytes.
 	messageOverhead = 1 << 10
 
 	// workStalledAfter is how long throttled publishers wait if the receiver finishes no message at all. The receiver
@@ -31,8 +31,8 @@ const (
 // in roughly their order of arrival. While too much work is unfinished, the server stops reading from the connections
 // that add to it. The backlog then stays in the clients and costs the server neither memory nor CPU time.
 //
-// A connection waits only for messages that arrived before its own. Connections therefore resume in order, and a client
-// that waits for each reply is not delayed.
+// Paused connections resume in order as the backlog drains. A client that waits for each reply is not delayed, because
+// its connection resumes by the time its own message is processed.
 //
 // If the receiver stalls, as a stream without a leader does, throttling stops, because the connections also carry other
 // traffic. The receiver's own limits apply then.
@@ -54,14 +54,14 @@ type workWaiter struct {
 	resume   chan struct{}
 }
 
-// throttle records that a publisher must pause until a WorkQueue's running total of finished work reaches position.
+// throttle records how long a publisher must pause: until the queue has finished position bytes of work in total.
 type throttle struct {
 	queue    *WorkQueue
 	position int64
 }
 
-// Add counts a message of the given size as unfinished work, and may throttle the connection that owns out. The caller
-// must pass the result to Finish.
+// Add counts a message of the given size as unfinished work. If the backlog is too large, the publisher pauses at its
+// next call to out.Throttle. The caller must pass the result to Finish.
 func (q *WorkQueue) Add(out *Batch, bytes int) (work int64) {
 	work = int64(bytes) + messageOverhead
 	position := q.added.Add(work)
@@ -106,8 +106,9 @@ func (q *WorkQueue) resumeDue() {
 	q.wakeAt.Store(0)
 }
 
-// Throttle blocks while more than workMax bytes of unfinished work are ahead of this batch's messages in a WorkQueue.
-// It reports whether it blocked. Only a client connection's reader goroutine calls it, between two socket reads.
+// Throttle pauses a publisher whose messages in this batch joined an overloaded WorkQueue, until enough of the backlog
+// has drained. It reports whether it blocked. Only a client connection's reader goroutine calls it, between two socket
+// reads.
 func (o *Batch) Throttle() (waited bool) {
 	q, position := o.throttle.queue, o.throttle.position
 	o.throttle = throttle{}

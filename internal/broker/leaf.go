@@ -46,9 +46,9 @@ type Gate interface {
 	Passes(Crossing) bool
 }
 
-// ClusterQueuePrefix starts the name of a special queue group. A cluster of leaf nodes uses it to announce the subjects
-// of its streams and JetStream API to the hub. Messages go to the oldest member of such a group instead of a random
-// one, because they must stay in order.
+// ClusterQueuePrefix starts the name of the queue group in which a cluster of leaf nodes announces the subjects of its
+// streams and JetStream API to the hub. The hub sends every message to the group's oldest member instead of a random
+// one, because messages stay in order only on a single connection.
 const ClusterQueuePrefix = "cleat:"
 
 // leafSerial numbers the subscriptions of leaf connections in the order of their creation, so that the oldest can be
@@ -73,7 +73,8 @@ func (a *Account) SubscribeRemoteLeaf(subj, queue string, r Remote, cluster stri
 // client or a leaf connection.
 func (s *Sub) leads() bool { return s.remote != nil && s.beyond == nil }
 
-// passes reports whether the message may be forwarded to a remote subscription.
+// passes reports whether the message may be forwarded to s, a subscription of another server. It refuses a message that
+// would loop, arrive twice, or violate a leaf connection's permissions.
 func (d *delivery) passes(s *Sub) bool {
 	from := &d.msg.origin
 	switch {
@@ -148,8 +149,8 @@ func (c *Client) Arrive(out *Batch, r Remote, b *Beyond, shared string, m *Arriv
 }
 
 // arrive is like route, for a message whose queue groups another server has already chosen. Set arrived if the hub
-// sends each server of this cluster its own copy. The message is then not forwarded within the cluster, and it reaches
-// local streams and API handlers only if serves is also set.
+// sends its own copy to each server of this cluster, so that the message is not forwarded within the cluster. In that
+// case, set serves only on the one server whose streams and API handlers should receive it.
 func (o *Batch) arrive(a *Account, from *Client, to string, queues []string, m Msg, arrived, serves bool) (delivered int) {
 	f := o.push()
 	defer o.pop(f)
@@ -192,8 +193,8 @@ func (c *Client) MayAnswer(subj string) bool {
 }
 
 // A reply from another cluster arrives as an ordinary message, and its sender may have permission to publish anywhere.
-// A client could abuse that by naming a subject that is forbidden to it as its reply subject. So if a client may not
-// publish to its own reply subject, the other cluster is given a substitute reply subject:
+// A client could therefore reach a forbidden subject by naming it as the reply subject of a request. To prevent that,
+// if a client may not publish to its own reply subject, the other cluster is given a substitute:
 //
 //	_R_.server.seal.reach.subject
 //
@@ -233,9 +234,9 @@ func (a *Account) HideReplies() {
 	}
 }
 
-// HiddenReply returns the reply subject to send to another cluster in place of address. If address restricts who may
-// receive the reply (see Reach), the result is a substitute subject that encodes the restriction and is signed against
-// tampering.
+// HiddenReply returns the reply subject to send to another cluster. address is a reply subject that may carry a
+// restriction on who receives the reply (see Reach). If it does, the result is a substitute subject that encodes the
+// restriction and is signed against tampering.
 func (a *Account) HiddenReply(address string) string {
 	subj, reach := SplitAddress(address)
 	if reach == ReachAll || subj == "" {
@@ -396,7 +397,8 @@ func (a *Account) renamed() {
 	tell(was, o.named, false)
 }
 
-// sendToLeaf sends a message from another account to a subscription behind a leaf connection.
+// sendToLeaf sends a message that was imported from another account to s, a subscription of a leaf connection's remote
+// end.
 func (d *delivery) sendToLeaf(s *Sub) bool {
 	if !d.passes(s) || s.closed.Load() {
 		return false

@@ -48,9 +48,9 @@ func sharedName(name string) bool {
 }
 
 // arrive creates the client's presence, which identifies it as an owner of ephemeral keys. It runs when the client is
-// bound to an account. Without authentication that happens twice: before CONNECT, and again when CONNECT supplies the
-// client's name. The second call keeps a presence that is already in the directory, because ephemeral keys may refer to
-// it. The caller holds c.mu.
+// bound to an account. Without authentication it runs twice: before CONNECT, and again when CONNECT supplies the
+// client's name. If the first presence is already in the directory, the second call keeps it, because ephemeral keys
+// may refer to it. The caller holds c.mu.
 func (c *Client) arrive(a *Account, user, name string) {
 	d := &a.broker.present
 	d.mu.Lock()

@@ -45,9 +45,9 @@ func (c *Client) ImportsWithin(from *Account, pattern string) auth.Subjects {
 	return st.account.importedWithin(from, pattern, own, importChainMax)
 }
 
-// importedWithin returns the subjects matching pattern that this account may publish to in the exporting account, from,
-// through service imports. The allowed callback narrows a local pattern to its permitted subjects. Unlike
-// importsService, importedWithin does not require the whole pattern to be imported.
+// importedWithin returns the subjects of the account from that match pattern and that this account can reach through
+// service imports. Unlike importsService, it does not require the whole pattern to be imported. allowed receives a
+// pattern as named in this account, and returns the part of it that the publisher is permitted to use.
 func (a *Account) importedWithin(from *Account, pattern string, allowed func(string) auth.Subjects, depth int) (all auth.Subjects) {
 	a.imports.mu.Lock()
 	services := a.imports.services

@@ -3,8 +3,9 @@ package broker
 import "github.com/cleatkv/cleat/internal/subject"
 
 // Series sends consecutive messages to one subject. If the only subscriber is a client of this server, as is usual for
-// a watcher, the subscriber is looked up once instead of for each message. A subscription that is added later misses
-// the rest of the series, so a Series must only carry messages that existed when it was created.
+// a watcher, the subscriber is looked up once instead of for each message. A subscription that is added later then
+// misses the rest of the series. A Series must therefore carry only messages that existed when it was created, which a
+// later subscriber cannot expect to receive.
 type Series struct {
 	account   *Account
 	out       *Batch

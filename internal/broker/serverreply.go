@@ -27,8 +27,9 @@ func serverReplyPrefix(subj string) string {
 // IsServerReply reports whether a subject or pattern is a service reply or a JetStream ack subject.
 func IsServerReply(subj string) bool { return serverReplyPrefix(subj) != "" }
 
-// collectsReplies reports whether the subscription appears to be a server's own reply inbox. Such a subject starts with
-// a reserved reply prefix, followed by a literal token instead of a wildcard.
+// collectsReplies reports whether the subscription appears to be the inbox on which a server waits for replies. The
+// subject of such an inbox is a reserved reply prefix (see serverReplyPrefix) followed by a literal token, not by a
+// wildcard.
 func (s *Sub) collectsReplies() bool {
 	prefix := serverReplyPrefix(s.subject)
 	rest := s.subject[len(prefix):]
@@ -68,8 +69,8 @@ type Crossing struct {
 	ForUser bool
 }
 
-// crossing returns what a leaf connection needs to know to check its permissions for this delivery. s is the
-// connection's matching subscription.
+// crossing describes this delivery so that a leaf connection can check it against its permissions. s is that
+// connection's subscription that matched the message.
 func (d *delivery) crossing(s *Sub) Crossing {
 	c := Crossing{Subject: d.to}
 	if IsServerReply(d.to) {

@@ -43,9 +43,9 @@ func NewStandIn(a *Account, id Identity, t Traits, leaf bool) *Client {
 	return c
 }
 
-// DeliverToServices delivers a message that another server has relayed to the matching stream and JetStream API
-// subscriptions, and returns how many received it. It skips a subscription if the selected callback rejects that
-// subscription's subject. Only the exported fields of m are used.
+// DeliverToServices takes a message that another server has relayed and delivers it to the matching stream and
+// JetStream API subscriptions. It returns how many received it. A subscription is skipped if selected returns false for
+// its subject. Only the exported fields of m are used.
 func (a *Account) DeliverToServices(out *Batch, m *Msg, selected func(subj string) bool) (delivered int) {
 	f := out.push()
 	defer out.pop(f)

@@ -52,8 +52,8 @@ func (c *Client) Asks(hdr []byte) bool {
 	return msgtrace.Asks(hdr) || c.state.Load().account.traceTo.Load() != nil
 }
 
-// Trace starts a trace if the message requests one. The caller must pass the trace to Publish and then end it. The
-// other results are the header to send and whether to deliver the message.
+// Trace starts a trace if the message requests one. The caller must hand the trace to Publish and then end it. header
+// is the header block to send, and pass reports whether to deliver the message.
 func (c *Client) Trace(out *Batch, subj, hdr, data []byte) (t *msgtrace.Trace, header []byte, pass bool) {
 	w, ok := msgtrace.Read(hdr)
 	if !ok {

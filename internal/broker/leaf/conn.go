@@ -290,8 +290,8 @@ func (c *conn) StartWriter() {
 	c.svc.running.Go(func() { c.client.Drain(c.write) })
 }
 
-// writeChunk is how many bytes must be written within one write deadline. Larger messages are written in chunks, so
-// that their size does not cause a timeout.
+// writeChunk is the number of bytes written under one write deadline. Larger messages are written in chunks, each with
+// a new deadline, so that their size does not cause a timeout.
 const writeChunk = 64 << 10
 
 func (c *conn) write(p []byte) error {

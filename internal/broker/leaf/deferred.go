@@ -31,7 +31,8 @@ type deferredMsg struct {
 	deadline time.Time
 }
 
-// orderKey returns a key that is equal for messages that must stay in order.
+// orderKey groups the messages that must stay in order. Subjects of one bucket or object store share a key, and any
+// other subject is its own key.
 func orderKey(subj string) string {
 	for _, prefix := range [...]string{"$KV.", "$OBJ."} {
 		if rest, ok := strings.CutPrefix(subj, prefix); ok {
@@ -42,7 +43,8 @@ func orderKey(subj string) string {
 	return subj
 }
 
-// routeOrDefer routes a message with a mapped subject, or defers it if it has no subscriber yet.
+// routeOrDefer routes a message whose subject was rewritten by a mapping. It defers the message if the new subject has
+// no subscriber yet, or if the message must stay behind one that is already deferred.
 func (c *conn) routeOrDefer(m *broker.Arrival) {
 	key := orderKey(m.Resolved)
 	if c.deferred.push(key, m, false) {

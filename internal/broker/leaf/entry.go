@@ -11,10 +11,10 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 )
 
-// Every server of an edge cluster has its own connection to the hub, and each could store a message or answer an API
-// request. If the hub spread one client's writes over several connections, they would overtake each other. The edge
-// servers therefore elect one connection per account and hub, the entry. Only the entry announces the subjects that
-// the cluster serves. See docs/adr/0027-order-across-leaf-connections.md.
+// Every server of a leaf cluster has its own connection to the hub, and each could store a message or answer an API
+// request. If the hub spread one client's writes over several connections, the writes could be reordered. The leaf
+// servers therefore elect one connection per account and hub, called the entry. Only the entry announces the subjects
+// that the cluster serves. See docs/adr/0027-order-across-leaf-connections.md.
 //
 // The election's state is a set of subscriptions in the system account. The cluster already replicates those, and
 // removes them when their server becomes unreachable:
@@ -22,13 +22,14 @@ import (
 //	$NRG.LEAF.ENTRY.<key>.candidate.<id>     the connection is up and its server has a quorum
 //	$NRG.LEAF.ENTRY.<key>.claim.<time>-<id>  the connection is the entry, or is draining
 //
-// If there is no claim, the lowest candidate makes one. If there are several, all but the oldest are withdrawn.
+// If there is no claim, the candidate with the lowest ID makes one. If there are several claims, all but the oldest are
+// withdrawn. A server without a quorum becomes a candidate only after minorityDelay.
 
 const (
 	electionTick = 500 * time.Millisecond
 
-	// vacancyDelay is how long the entry role (see the top of this file) stays vacant after its holder crashed. It
-	// gives the holder's last writes time to reach their stream leaders before a successor starts.
+	// vacancyDelay is how long the election waits after the elected connection's claim has disappeared, for example in
+	// a crash. It lets that connection's last writes reach their stream leaders before a successor starts.
 	vacancyDelay = 100 * time.Millisecond
 
 	// minorityDelay is how long a server without a quorum waits before it offers to carry the hub's writes into this
@@ -82,9 +83,9 @@ func newEntryElection(c *conn) *entryElection {
 	}
 }
 
-// start takes part in the election of the entry connection until this connection closes. The first step runs
-// synchronously. If there is no other candidate, this connection therefore wins in time to include the cluster's
-// JetStream subjects in the initial interest that it sends to the hub.
+// start enters this connection in the election for carrying the hub's writes, until the connection closes. The first
+// round runs synchronously, so that a sole candidate has already won when it sends its initial subscriptions to the
+// hub, and can include the cluster's JetStream subjects.
 func (e *entryElection) start() {
 	c := e.conn
 	stopObserving := e.system().Observe(e.observe)

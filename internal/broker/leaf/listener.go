@@ -93,7 +93,8 @@ func (s *Service) OwnURLs() []string {
 	return urls
 }
 
-// SetPeerURLs sets the OwnURLs of the other servers in the cluster and sends any change to the connected leaf nodes.
+// SetPeerURLs records the leaf addresses that the cluster's other servers advertise (their OwnURLs). If the list has
+// changed, it notifies the connected leaf nodes.
 func (s *Service) SetPeerURLs(urls []string) {
 	s.mu.Lock()
 	same := slices.Equal(s.mu.peerURLs, urls)

@@ -41,8 +41,8 @@ func (c *conn) receive(op *wire.LeafOp) {
 func (c *conn) route(out *broker.Batch, m *broker.Arrival) bool {
 	queue := c.clusterQueue()
 	if i := slices.Index(m.Queues, queue); i >= 0 && c.entry != nil && !c.entry.active() {
-		// Another connection may now carry the hub's writes into this cluster. Do not store this message, because it
-		// could be reordered with those writes.
+		// This connection is no longer the one elected to carry the hub's writes (see entry.go). Do not store this
+		// message, because it could be reordered with writes on the successor.
 		m.Queues = slices.Delete(m.Queues, i, i+1)
 	}
 	if len(m.Header) > 0 && c.client.Asks(m.Header) {

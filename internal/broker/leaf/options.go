@@ -55,8 +55,8 @@ type Options struct {
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 }
 
-// APISharing says how an account's JetStream API requests cross leaf connections. It applies if default_js_domain maps
-// the account to the empty domain.
+// APISharing says whether an account serves or forwards JetStream API requests that name no domain. Such requests cross
+// leaf connections only if the default_js_domain setting maps the account to the empty domain.
 type APISharing uint8
 
 // An account either serves or forwards JetStream API requests, never both, so that two JetStream clusters cannot answer

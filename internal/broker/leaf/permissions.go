@@ -27,9 +27,9 @@ var (
 
 // permissions decide which messages and subscriptions cross a leaf connection.
 //
-// Server-generated reply subjects (see broker.IsServerReply) need no permission, because operators do not list them in
-// their configurations. This exemption covers only replies to the remote server's requests, and the remote server's
-// replies to messages that it has received.
+// Server-generated reply subjects (see broker.IsServerReply) are exempt from the configured permissions, because
+// operators do not list them. The exemption covers only two cases: a reply to a request from the remote server, and the
+// remote server's reply to a message that it received.
 type permissions struct {
 	send, receive           filter
 	localSend, localReceive *filter           // see localSubjects
@@ -88,7 +88,8 @@ func (p *permissions) maySend(m broker.Crossing) bool {
 
 // needsPrivateReply reports whether the reply to a remote server's request must be delivered only to the user that the
 // remote logged in as. That is the case if the reply subject is server-generated, is not an ack subject, and is outside
-// that user's permissions. The remote may have subscribed to such a subject although it belongs to another user.
+// that user's permissions. Such a subject may belong to another user, so the remote's subscription to it does not prove
+// that the remote may receive everything sent there.
 func (p *permissions) needsPrivateReply(reply string) bool {
 	return p.user != nil && broker.IsServerReply(reply) && !strings.HasPrefix(reply, broker.AckPrefix) && !p.send.allows(reply)
 }

@@ -11,8 +11,8 @@ import (
 const (
 	firstPingDelay = time.Second // early, so that monitoring has a round-trip time soon
 
-	// fastPingInterval caps ping_interval on outbound connections and on those that may carry a hub's writes into a leaf
-	// cluster. Such a connection is replaced only after pings have detected its failure.
+	// fastPingInterval caps ping_interval on outbound connections and on those that may carry a hub's writes into a
+	// leaf cluster. These need fast failure detection, because a dead one is not replaced until its pings time out.
 	fastPingInterval = 5 * time.Second
 	fastPingMax      = 3
 
@@ -88,9 +88,9 @@ func (p *pinger) tick() {
 	c.sendNow(wire.Ping)
 }
 
-// keepAlive is called while a message is only partly received. On a slow link, the remote's pings are queued behind
-// that message and cannot be answered. keepAlive sends unsolicited traffic instead, so that the remote does not close
-// the connection as stale.
+// keepAlive pings the remote while a message from it is still arriving. On a slow link, the remote's own pings are
+// queued behind that message, so this server cannot answer them. Without other traffic, the remote would close the
+// connection as stale.
 func (p *pinger) keepAlive() {
 	if time.Since(p.lastKeepAlive) >= keepAliveInterval {
 		p.lastKeepAlive = time.Now()

@@ -11,8 +11,8 @@ import (
 // node's clients. A leaf node therefore accepts larger replies from its hub, and sends the hub an error instead of a
 // reply that exceeds the hub's limit.
 
-// replySlack leaves room for the largest page of a range read. A reply that arrives on an outbound leaf connection may
-// be as large as twice max_payload plus replySlack.
+// replySlack is part of the size limit for replies that arrive on an outbound leaf connection: twice max_payload plus
+// replySlack. It leaves room for the largest page of a range read.
 const replySlack = 16 << 20
 
 // replyTooLarge is the header of the empty message that replaces an oversized reply.

@@ -98,7 +98,7 @@ func (s *Service) add(c *conn) bool {
 	return true
 }
 
-// remove unregisters a closed connection and keeps its counts.
+// remove unregisters a closed connection and adds its traffic counts to its account's totals.
 func (s *Service) remove(c *conn, reason string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -26,8 +26,8 @@ const (
 	// first.
 	drainTime = 250 * time.Millisecond
 
-	// drainMax is the longest time that a replacement leaf connection waits for the old connection's writes to find a
-	// stream leader. By then, this server has rejected any write that is still waiting.
+	// drainMax is the longest time that a replacement leaf connection waits while writes from the old connection are
+	// held up because their stream has no leader. By then, this server has rejected any such write.
 	drainMax = 3500 * time.Millisecond
 
 	// takeoverTimeout bounds how long a new connection waits for another server of this cluster to close the remote's

@@ -50,7 +50,7 @@ func (r *Remote) tlsConfig(u *url.URL) *tls.Config {
 	return c
 }
 
-// prefixedConn returns bytes that were already read before it reads from the connection.
+// prefixedConn is a connection whose Read first returns bytes that were consumed from it earlier.
 type prefixedConn struct {
 	net.Conn
 	prefix []byte

@@ -28,8 +28,9 @@ const (
 	isRelay   = "relay"
 )
 
-// A relay always forwards all JetStream API subjects, without waiting for a gateway to announce them. In operator mode,
-// a gateway loads an account only on first use, so it has nothing to announce before the account's first request.
+// A server without JetStream always relays all JetStream API subjects, without waiting for its gateway (a peer with
+// JetStream) to announce them. In operator mode, a gateway loads an account only on first use, so it has nothing to
+// announce before the account's first request.
 const (
 	apiPrefix   = "$JS.API."
 	apiSubjects = apiPrefix + ">"
@@ -155,8 +156,8 @@ func (g *gateway) deliver(_ uint64, payload []byte) error {
 	taken := a.DeliverToServices(&out, &m, func(subject string) bool {
 		return subject == subscribed || subscribed == apiSubjects && strings.HasPrefix(subject, apiPrefix)
 	})
-	// The gateway must send the "no responders" status. The requester's own server never does, because it counts its
-	// relay subscription as a responder.
+	// Send the "no responders" status from here. The requester's own server never sends it, because there the
+	// subscription that relayed the request counts as a responder.
 	if taken == 0 && m.Reply != "" && m.Client != nil && m.Client.Traits().NoResponders && !a.Interest(m.Subject, "") {
 		a.Publish(&out, m.Reply, "", wire.NoResponders(m.Subject), nil)
 	}

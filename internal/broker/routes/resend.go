@@ -10,8 +10,9 @@ import (
 
 const resendAfter = 100 * time.Millisecond
 
-// resender repeats announcements that did not fit into a peer's send queue. Core messages of any account can fill that
-// queue, and a peer that has missed a subscription would not forward its messages until it reconnects.
+// resender repeats announcements, such as new subscriptions, that did not fit into a peer's send queue. Core messages
+// of any account can fill that queue. Without a resend, the peer would forward no messages for the missed subscription
+// until it reconnects.
 type resender struct {
 	mu      sync.Mutex
 	pending map[uint64]bool // by server

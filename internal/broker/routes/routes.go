@@ -107,8 +107,9 @@ func (r *Routes) Dropped() uint64 { return r.dropped.Load() }
 // peerChanged is called when a server becomes reachable or unreachable.
 func (r *Routes) peerChanged(server uint64, _ string, up bool) {
 	if up {
-		// Request the peer's subscriptions, which were forgotten when it disconnected. Also send this server's, because
-		// the peer's request for them may have arrived before this server could reply.
+		// Request the peer's subscriptions, which this server discarded when the peer disconnected. Also send this
+		// server's subscriptions unasked, because the peer may have requested them before this server was able to
+		// reply.
 		r.send(server, peer.KindAskInterest, func(b []byte) []byte { return b })
 		r.sendInterest(server)
 		return

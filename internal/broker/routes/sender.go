@@ -9,8 +9,9 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 )
 
-// sender is the client behind a relayed message. JetStream checks its permissions again when a request would make the
-// server read or publish on its behalf. The JSON keys are part of the protocol between servers.
+// sender identifies the client that published a message which a server without JetStream has relayed. JetStream checks
+// that client's permissions again when a request would make the server read or publish on its behalf. The JSON keys are
+// part of the protocol between servers.
 type sender struct {
 	Account      string      `json:"account"`
 	User         string      `json:"user,omitempty"`

@@ -21,9 +21,9 @@ const (
 	// metaAdopted is the metadata key that marks a stream as switched to cleat, with rollback still possible. Its value
 	// names the old server.
 	metaAdopted = "cleat.adopt.from"
-	// metaSwitched is the metadata key for the old stream's last sequence when clients were switched to cleat.
+	// metaSwitched is the metadata key that records the last sequence that the old stream had at the switch to cleat.
 	metaSwitched = "cleat.adopt.at"
-	// metaReturning is the metadata key for the old stream's last sequence when the rollback began.
+	// metaReturning is the metadata key that records the last sequence that the old stream had when the rollback began.
 	metaReturning = "cleat.adopt.returning"
 
 	serverMetadata = "_nats."
@@ -95,8 +95,8 @@ func (c config) with(key, value string) config {
 // longer reach the stream. Only this program publishes to it.
 func fenceSubject(name string) string { return "cleat_adopt." + name }
 
-// fenced returns the configuration of the fenced stream: it accepts no writes, expires nothing, and adds no delete
-// markers.
+// fenced returns the configuration that freezes a stream during a migration: the stream accepts no client writes, has
+// no maximum age, and adds no delete markers.
 func (c config) fenced() config {
 	f := maps.Clone(c).with(metaFenced, string(c.encode()))
 	f.set("subjects", []string{fenceSubject(c.name())})

@@ -40,8 +40,8 @@ func (s *Side) durables(ctx context.Context, name string) (all []*consumerInfo, 
 	}
 }
 
-// fencePause is added to a consumer's pause deadline to pause the consumer while its stream is fenced. Adding to the
-// deadline, instead of replacing it, allows a deadline that the user set to be restored.
+// fencePause is added to a consumer's pause deadline to pause it while a migration blocks writes to its stream. The
+// deadline is extended instead of replaced, so that one that the user set can be recovered by subtraction.
 const fencePause = 100 * 365 * 24 * time.Hour
 
 // pausedByFence reports whether a consumer was paused by the migration rather than by the user. The migration adds 100

@@ -12,8 +12,8 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// snapshotThreshold is the size of a sequence range above which reading a stream backup is faster than requesting each
-// message.
+// snapshotThreshold is the number of sequences above which a range is read from a stream backup, because that is faster
+// than requesting each message.
 const snapshotThreshold = 20_000
 
 // Follow copies the old stream's new messages to cleat once, if there are any and the stream can be migrated. It
@@ -56,8 +56,8 @@ func (m *Move) catchUp(ctx context.Context, s *Status) (last uint64, err error) 
 	return state.LastSeq, m.send(ctx, s, api.RestorePart{After: after}, nil, read)
 }
 
-// send uploads the messages that the read callback supplies to cleat. It stops at the last sequence that s records for
-// the old stream.
+// send uploads messages to cleat. The read callback supplies them. The upload stops at the old stream's last sequence
+// as recorded in s.
 func (m *Move) send(ctx context.Context, s *Status, p api.RestorePart, consumers []*backup.Consumer, read func(func(*storage.Message) error) error) error {
 	cfg, state := s.Config.forTarget(m.Replicas), s.old.State
 	if p.Last {

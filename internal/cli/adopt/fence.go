@@ -30,8 +30,8 @@ func (s *Side) fence(ctx context.Context, name string) error {
 	return s.pause(ctx, name, true)
 }
 
-// unfence reverses fence, so the stream accepts writes again. It resumes the consumers before it removes the fence. If
-// it is interrupted, the remaining fence tells the next run that there is work to finish.
+// unfence reverses fence, so the stream accepts writes again. It resumes the consumers first, so that after an
+// interruption the stream is still marked as fenced and the next run repeats both steps.
 func (s *Side) unfence(ctx context.Context, name string) error {
 	i, err := s.info(ctx, name, false)
 	if err != nil || i == nil {

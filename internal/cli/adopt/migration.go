@@ -63,8 +63,8 @@ type Migration struct {
 }
 
 // Open connects to the old side, the nats-server to migrate from. If o names store directories instead of a server,
-// Open first starts nats-server on them. connection supplies the general connection settings, but not the server or the
-// user. The caller must Close the migration.
+// Open first starts nats-server on copies of them. The old server's address and credentials come from o, and the other
+// connection settings from connection. The caller must Close the migration.
 func Open(ctx context.Context, o Options, connection *cli.Options, to *cli.Session) (_ *Migration, err error) {
 	m := &Migration{Options: o, New: newSide(to), newSession: to}
 	defer func() {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// readyWait is how long to wait for a cluster that was started from its store directories to make progress.
+// readyWait limits each wait for the temporary nats-server cluster that is started from --from-dir directories.
 const readyWait = time.Minute
 
 // awaitStreams waits until a restarted cluster serves the wanted streams, or all streams if none are named. For each

@@ -21,9 +21,9 @@ var errDuplicate = errors.New("the old server dropped the replayed message as a 
 // so that later messages keep their sequence numbers. The fillers are purged afterwards.
 const gapSubject = "cleat_adopt_gap"
 
-// forReplay returns the configuration of the old, fenced stream during a rollback. With it, cleat's messages can be
-// replayed as plain publishes, which every nats-server version supports. The stream's limits are lifted, because they
-// would count filler messages (see gapSubject) and messages that cleat has already removed.
+// forReplay returns the configuration that the old stream has during a rollback. Clients still cannot write, but
+// cleat's messages can be replayed as plain publishes, which every nats-server version supports. The stream's limits
+// are lifted, because they would count filler messages (see gapSubject) and messages that cleat has already removed.
 func (c config) forReplay(last uint64) config {
 	i := maps.Clone(c)
 	if c.metadata()[metaReturning] == "" {
@@ -44,15 +44,15 @@ func (c config) forReplay(last uint64) config {
 	return i
 }
 
-// replayWindow is the shortest duplicate window that nats-server accepts.
+// replayWindow is the old stream's duplicate window during a rollback. It is the shortest that nats-server accepts.
 const replayWindow = 100 * time.Millisecond
 
 // replay copies the messages that the old server lacks from cleat to that server. It returns the number of sequences
 // stored.
 //
-// nats-server may wrongly drop a message as a duplicate, because its timer for expiring message ids can run late. It
-// then rejects all later messages too, because each requires its predecessor's sequence. replay can therefore resume
-// from the dropped message.
+// nats-server may wrongly drop a message as a duplicate, because its timer for expiring message ids can run late.
+// replay then retries from the dropped message. That is safe because no later message can have been stored: each is
+// published on the condition that its predecessor is the stream's last message.
 func (m *Move) replay(ctx context.Context) (n uint64, err error) {
 	for moved := time.Now(); ; time.Sleep(replayWindow) {
 		stored, err := m.replayOnce(ctx)
@@ -165,8 +165,9 @@ func (p *replayer) publish(ctx context.Context, subject string, m *storage.Messa
 	return p.awaitAcks(ctx, outstanding)
 }
 
-// awaitIDExpiry waits, if id was already replayed, until it has left the old server's duplicate window. cleat may
-// legitimately hold two messages with one id, and a fast replay would make the second look like a duplicate.
+// awaitIDExpiry delays a message whose Nats-Msg-Id was already replayed, until that id has left the old server's
+// duplicate window. cleat may legitimately hold two messages with one id, and a fast replay would make the second look
+// like a duplicate.
 func (p *replayer) awaitIDExpiry(ctx context.Context, id string) error {
 	if id == "" {
 		return nil

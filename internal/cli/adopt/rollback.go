@@ -41,9 +41,9 @@ func (m *Move) rollback(ctx context.Context) (*Result, error) {
 	}
 	cfg := s.old.Config.forReplay(s.Old.LastSeq)
 	if was, fenced, err := cfg.unfenced(); err == nil && fenced && s.new.Config.has("allow_msg_ttl") && !was.has("allow_msg_ttl") {
-		// Per-key TTLs were enabled in cleat after the migration, so the old stream must allow them to accept the
-		// messages copied back. The setting cannot be disabled again, so also enable it in the saved configuration that
-		// is restored at the end of the rollback.
+		// Per-key TTLs were enabled in cleat after the migration, so the old stream needs them too or it would reject
+		// the messages copied back. The setting cannot be disabled again, so also enable it in the saved configuration
+		// that is restored at the end of the rollback.
 		was.set("allow_msg_ttl", true)
 		cfg = cfg.with(metaFenced, string(was.encode()))
 		cfg.set("allow_msg_ttl", true)
@@ -116,9 +116,9 @@ func (m *Move) syncOldSide(ctx context.Context, from uint64) (compared uint64, e
 	return 0, m.errStillChanging()
 }
 
-// fenceRestarted blocks writes to the old stream before a rollback, unless they are blocked already. A migration with
-// --from-dir reads a copy of the store directory, so it never fences the original stream. fenceRestarted fails if the
-// original has accepted writes since the migration.
+// fenceRestarted blocks writes to the old stream before a rollback, unless they are blocked already. It is needed after
+// a migration with --from-dir, which reads a copy of the store directory and leaves the original stream writable. It
+// fails if the original has accepted writes since the migration.
 func (m *Move) fenceRestarted(ctx context.Context, s *Status) (*Status, error) {
 	if _, fenced, err := s.old.Config.unfenced(); fenced || err != nil {
 		return s, err

@@ -141,7 +141,7 @@ func (m *Move) finish(ctx context.Context) error {
 	return m.To.request(ctx, "STREAM.UPDATE."+m.Name, cfg, nil)
 }
 
-// recreateMirror creates a mirror on the new side, which then fills itself from its origin.
+// recreateMirror migrates a mirror by creating it empty in cleat, where it then copies its origin stream by itself.
 func (m *Move) recreateMirror(ctx context.Context) (*Result, error) {
 	s, err := m.Status(ctx)
 	if err != nil || s.Phase != New {

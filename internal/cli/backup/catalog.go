@@ -179,7 +179,8 @@ func (s *Store) timeline(ctx context.Context, c *catalog, h *head) (*timeline, e
 	return t, nil
 }
 
-// current returns the latest segment of a stream, or nil if the stream is unknown or deleted.
+// current returns a stream's latest segment (a full copy and its increments), or nil if the stream is unknown or
+// deleted.
 func (t *timeline) current(name string) *segment {
 	if all := t.segments[name]; len(all) > 0 && all[len(all)-1].deleted.IsZero() {
 		return all[len(all)-1]

@@ -296,8 +296,8 @@ func (f *Follower) takeOver(ctx context.Context) (*writer, error) {
 	return w, nil
 }
 
-// resume makes w continue backup h. It reads h and its ancestors to rebuild each stream's model, which also verifies
-// their files.
+// resume makes w continue backup h. It reads and verifies the files of h and its ancestors, in order to work out which
+// revisions each stream still stores (see model).
 func (w *writer) resume(ctx context.Context, c *catalog, h *head) error {
 	line, err := w.store.timeline(ctx, c, h)
 	if err != nil {

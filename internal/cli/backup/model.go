@@ -53,8 +53,8 @@ func (m *model) load(msg *storage.Message) {
 	m.link(entry{seq: msg.Seq, subject: xxh3.HashString(msg.Subject), due: m.due(msg), size: uint32(msg.Size())})
 }
 
-// apply adds the next revision and removes the messages that it displaces. It returns false for a rollup of a wildcard
-// subject, whose effect the model cannot compute.
+// apply adds the next revision and removes the messages that the stream's limits or a rollup would remove. It returns
+// false for a rollup of a wildcard subject, whose effect the model cannot compute.
 func (m *model) apply(msg *storage.Message) bool {
 	c, key := m.config, xxh3.HashString(msg.Subject)
 	m.expire(msg.Time)
@@ -87,8 +87,8 @@ func (m *model) expire(now int64) {
 	}
 }
 
-// matches reports whether the server's message count at the given time agrees with the model. A higher count is
-// accepted if messages can expire, because the server may remove them late.
+// matches reports whether the server's message count at the given time equals the count that the model predicts. A
+// higher count on the server is accepted if messages can expire, because the server may remove them late.
 func (m *model) matches(state *api.StreamState, at time.Time) bool {
 	m.expire(at.UnixNano())
 	return state.Msgs == m.count || state.Msgs > m.count && (m.config.MaxAge > 0 || m.config.AllowMsgTTL)

@@ -218,8 +218,8 @@ func (p *point) files() (files []*file) {
 		files = append(files, p.segment.Full)
 	}
 	for _, c := range p.segment.changes {
-		// Also include a file that was checkpointed after the cutoff if its first message was written by the cutoff.
-		// Such a message was still in flight during the previous checkpoint.
+		// The cutoff is the time to restore to. A file from a later checkpoint is still needed if its first message is
+		// no later than the cutoff. Such a message was still in flight during the previous checkpoint.
 		if p.cutoff.IsZero() || !c.checkpoint.After(p.cutoff) || c.Messages > 0 && !c.FirstTime.After(p.cutoff) {
 			files = append(files, c.file)
 		}
@@ -235,8 +235,8 @@ type state struct {
 	lastTime  int64 // 0 if the last revision is in the full copy
 }
 
-// replay reads and verifies the data files of a restore point. It builds a model of the stored revisions if there are
-// incremental files, or if needModel is set.
+// replay reads and verifies the data files of a restore point. If there are incremental files, or if needModel is set,
+// it also builds a model, which computes the revisions that the stream still stored at that point.
 func (s *Store) replay(ctx context.Context, p *point, needModel bool) (*state, error) {
 	st, seg, files := new(state), p.segment, p.files()
 	if needModel || seg.Full == nil || len(files) > 1 {

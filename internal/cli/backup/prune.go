@@ -15,8 +15,8 @@ import (
 // activeFor is how long after its last update a backup is assumed to be still in use by a writer.
 const activeFor = 24 * time.Hour
 
-// Prune deletes the backups that ended more than keep before now, and returns them. It never deletes the newest
-// complete backup of each set of selected streams, a backup that may still be being written, or a backup on which a
+// Prune deletes the backups whose last checkpoint is older than keep, and returns them. It always keeps the newest
+// complete backup for each selection of streams, any backup that may still be in progress, and any backup on which a
 // kept one depends.
 func (s *Store) Prune(ctx context.Context, now time.Time, keep time.Duration, dryRun bool) ([]Summary, error) {
 	c, err := s.catalog(ctx)

@@ -167,8 +167,8 @@ func (s *Store) prepare(ctx context.Context, server source, o *RestoreOptions) (
 	return append(jobs, mirrors...), nil
 }
 
-// bump sets the restored stream's last revision above the highest revision in any backup, because revisions written
-// after the backup may have been issued as fencing tokens.
+// bump advances the restored stream's last revision to the highest revision in any backup plus by. The gap avoids
+// reusing revisions that were written after the backup, which clients may hold as fencing tokens.
 func (j *job) bump(c *catalog, by uint64) error {
 	if by == 0 {
 		return nil

@@ -131,7 +131,7 @@ func (s source) consumers(ctx context.Context, name string, last uint64) (all []
 	}
 }
 
-// snapshot reads a consistent copy of a stream as the server sends it.
+// snapshot is a reader for a consistent copy of a stream, which the server sends in chunks.
 type snapshot struct {
 	Config api.StreamConfig `json:"config"`
 	State  api.StreamState  `json:"state"`

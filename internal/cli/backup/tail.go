@@ -143,8 +143,9 @@ func wake(c chan struct{}) {
 	}
 }
 
-// next returns the next revision. The caller must know that this revision was written. next fails with errSkipped if
-// the server no longer has it. After any error, the tail must not be used again.
+// next waits for the stream's next revision and returns it. Call it only if that revision is known to have been
+// written. It fails with errSkipped if the server no longer has the revision. After any error, the tail must not be
+// used again.
 func (t *tail) next(ctx context.Context) (*storage.Message, error) {
 	for silences := 0; ; {
 		t.mu.Lock()

@@ -118,8 +118,8 @@ type outcome struct {
 	err     error
 }
 
-// checkpoint backs up every stream to the state recorded in v, and commits the result. failures has an error for each
-// stream that could not be backed up. If err is set, the writer must not be used again.
+// checkpoint backs up each stream in v up to the last revision that v records for it, and commits the result. failures
+// has an error for each stream that could not be backed up. If err is set, the writer must not be used again.
 func (w *writer) checkpoint(ctx context.Context, v *survey) (failures []error, err error) {
 	h := w.head
 	if !w.begun {
@@ -225,8 +225,8 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo) (
 		o.err = errors.New("the stream has no leader")
 		return o
 	case o.track == nil && info != nil && !h.To.IsZero() && info.Created.After(h.To) && hasIncrements(&info.Config):
-		// The stream is new, so back it up incrementally from its first revision. A full copy would leave a period
-		// after the stream's creation to which it could not be restored.
+		// The stream was created after the last checkpoint, so back it up incrementally from its first revision. With a
+		// full copy, it could not be restored to any time between its creation and that copy.
 		b := &base{Config: storedConfig(info.Config), Created: info.Created, Time: info.Created}
 		o.track = &track{base: b, through: b.Time, model: newModel(&b.Config), consumers: noConsumers}
 	}

@@ -62,7 +62,8 @@ func (c Client) await(ctx context.Context, done func() (bool, error)) error {
 	}
 }
 
-// systemOnly explains the failure of a request that only the system account may send.
+// systemOnly converts the error of a request that only the system account may send. It takes "no responders" to mean
+// that the user is not in that account.
 func systemOnly(err error) error {
 	if errors.Is(err, nats.ErrNoResponders) {
 		return notSystem()

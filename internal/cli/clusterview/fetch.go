@@ -197,7 +197,7 @@ func allButLeader(peers []*api.PeerInfo, leader, reporter string) []*api.PeerInf
 	return peers
 }
 
-// addUnreachable adds the servers that their peers report but that did not reply.
+// addUnreachable adds to the view the servers that did not reply but are listed in peers.
 func (v *View) addUnreachable(peers []*api.PeerInfo) {
 	for _, p := range peers {
 		if p.Name != "" && v.Server(p.Name) == nil {

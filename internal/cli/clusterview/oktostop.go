@@ -90,11 +90,11 @@ func (g *Group) on(server string) bool {
 }
 
 // quorumWithout explains why a Raft group would have no caught-up quorum without server, or returns "" if it would have
-// one. voters is the group's configured number of voters. If the group has more members than that, learners says why:
-// true means that they are permanent learners, and false that a membership change is in progress.
+// one. voters is the group's configured number of voters. Any members beyond that number are permanent learners if
+// learners is set. Otherwise they indicate a membership change in progress.
 //
-// Servers do not report which members vote during a membership change, so both the old and the new voters must keep a
-// quorum.
+// A membership change needs a quorum of both the old and the new voters. Servers do not report which members belong to
+// which set, so quorumWithout assumes the worst case.
 func (v *View) quorumWithout(server, leader string, others []*api.PeerInfo, voters int, learners bool) string {
 	if leader == "" {
 		return "has no leader"

@@ -75,8 +75,8 @@ func (c Client) BalanceReplicas(ctx context.Context, v *View, dryRun bool, moved
 // layoutFailuresMax is how many polls in a row may fail while a replica moves, for example during an election.
 const layoutFailuresMax = 5
 
-// moveReplica starts a move and waits until it is complete. A move takes as long as its data needs, so the wait ends
-// early only if the move cannot finish.
+// moveReplica starts a replica move and waits until it completes or can no longer complete. The wait has no timeout of
+// its own, because the duration depends on the amount of data.
 func (c Client) moveReplica(ctx context.Context, m placement.Move) error {
 	subject := c.APIPrefix() + api.ReplicaMoveSubject + "." + m.Stream.Account + "." + m.Stream.Name
 	if err := c.change(ctx, subject, api.ReplicaMoveRequest{From: m.From.ID, To: m.To.ID}); err != nil {
