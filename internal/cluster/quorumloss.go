@@ -48,8 +48,9 @@ func newQuorumDiagnoser(h *host, p *peers) *quorumDiagnoser {
 	return &quorumDiagnoser{host: h, peers: p, after: cmp.Or(h.opts.quorumLossAfter, quorumLossAfter), surveys: make(map[wal.GroupID]*survey)}
 }
 
-// check diagnoses a stream on disk that has had no leader for a while. A quarantined local replica does not run Raft,
-// so for it the caller passes the last time at which another member claimed to lead (led).
+// check finds out why a file-backed stream has had no leader for a while. A quarantined local replica does not run Raft
+// and cannot see the leader itself. In that case, led is the last time at which another member claimed to be the
+// leader.
 func (d *quorumDiagnoser) check(s *Stream, led time.Time) {
 	a, st := s.Assignment(), s.status()
 	if st.Leader != 0 && !st.CutOff || time.Since(led) < d.after || len(a.Members()) == 1 || s.hasNoReplica() || a.GivenUp {

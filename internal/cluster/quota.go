@@ -71,7 +71,8 @@ func (u *upkeep) checkpointBytes() int64 {
 
 // reserve checks that this server has space for a write. Only the leader charges the write to its storage quota, so
 // forwarding and retries do not count it twice. The leader also adds the write's size to the replica's reserved bytes,
-// even if the write does not fit, so that a usage measurement includes the write before it is applied.
+// so that a measurement of the storage in use includes the write before it is applied. It does so even if the write
+// does not fit.
 func (u *upkeep) reserve(g *group, r *replica.Replica, p *stream.Proposal) (reserved int64, fits bool) {
 	s := g.stream
 	if s == nil || !p.Stores() {

@@ -21,8 +21,8 @@ func readLeaseStats(s *replica.LeaseStats) ReadLeaseStats {
 }
 
 // ReadLeaseWait returns how long a replica may still serve reads under a read lease after a majority of the stream's
-// replicas has stopped. The wait also applies to a stream whose leases were disabled (which leaves an empty metadata
-// value), because its replicas may not have applied that change yet.
+// replicas has stopped. The wait applies even after a stream's read leases were disabled, because its replicas may not
+// have applied that change yet. Such a stream still has the api.MetadataReads key, with an empty value.
 func ReadLeaseWait(s *meta.Stream) time.Duration {
 	if _, set := s.Config.Metadata[api.MetadataReads]; !set || s.Config.StaleReads() || len(s.Members()) < 2 {
 		return 0

@@ -9,13 +9,15 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// A removal has three steps, see docs/adr/0021-membership-and-placement.md:
+// Removing a server takes three steps; see docs/adr/0021-membership-and-placement.md:
 //
-//	the guarded command marks the server removed -> the meta leader takes its vote -> an entry commits after that change
+//  1. A meta group command checks for a loss of quorum and marks the server as removed.
+//  2. The meta group's leader removes the server from the voters.
+//  3. Another entry is committed after that membership change.
 //
-// The third step makes the loss of the vote survive restarts, so the caller gets its reply only then. The server's
-// replicas are rebuilt in the background from the remaining replicas. The first step has checked that those form a
-// quorum.
+// Without the third step, a restart could undo the loss of the vote, so the caller gets its reply only after that step.
+// The server's replicas are rebuilt in the background from the remaining replicas. The first step has checked that
+// those form a quorum.
 const (
 	removalTimeout = 8 * time.Second // below forward.ReplyTimeout
 	removalPoll    = 10 * time.Millisecond
@@ -34,7 +36,7 @@ func (c *Cluster) Removing(s *meta.Server) bool { return s.Removed && c.placer.v
 // have been meant for the previous server with that name.
 const ambiguousFor = time.Minute
 
-// JustReplaced reports whether a live server has recently taken over the name of another one.
+// JustReplaced reports whether s is a live server that has recently replaced another server with the same name.
 func (c *Cluster) JustReplaced(s *meta.Server) bool {
 	predecessor := func(old *meta.Server) bool { return old.Removed && old.ID != s.ID && old.Name == s.Name }
 	age := time.Duration(c.clock.now() - s.Joined)
@@ -62,9 +64,9 @@ func (c *Cluster) Remove(server uint64, force bool, done func(error)) {
 // GuardsRemovals reports whether the given server's build checks for a loss of quorum before it removes a server.
 func (c *Cluster) GuardsRemovals(server uint64) bool { return !c.lacks(server, meta.FormatMembership) }
 
-// RemoveThrough is for a removal that is delegated to an older server, which does not check for a loss of quorum. It
-// makes that check here, and calls refused if the check fails. Otherwise it calls delegate to forward the removal.
-// Other removals wait until delegate calls end.
+// RemoveThrough removes a server by way of a peer that runs an older build. That peer does not check for a loss of
+// quorum, so RemoveThrough checks first, and calls refused if the check fails. Otherwise it calls delegate to forward
+// the removal to the peer. Other removals wait until delegate calls end.
 func (c *Cluster) RemoveThrough(server uint64, delegate func(end func(error)), refused func(error)) {
 	if c.ctx.Err() != nil {
 		refused(ErrUnavailable)
@@ -102,9 +104,9 @@ func (pl *placer) markRemoved(server uint64, force bool) error {
 	})
 }
 
-// guarded calls remove if removing the server would not cause a loss of quorum. It handles one removal at a time. While
-// the cluster format is below meta.FormatMembership, this is the only check, because the command cannot carry a
-// meta.RemovalGuard for the meta group to check again.
+// guarded calls remove if removing the server would not cause a loss of quorum. It handles one removal at a time. From
+// cluster format meta.FormatMembership on, the removal command carries a meta.RemovalGuard, and the meta group repeats
+// the check when it applies the command. In older formats this is the only check.
 func (pl *placer) guarded(server uint64, force bool, remove func(*meta.RemovalGuard) error) error {
 	select {
 	case pl.removing <- struct{}{}:
@@ -178,8 +180,8 @@ func (pl *placer) dependents(s *meta.Server) []*meta.Stream {
 }
 
 // readmits reports whether a removed server may connect again. It may if a stream on disk needs it for a quorum, so
-// that the stream can be moved off it. In-memory streams do not count, because they are reset to empty once the server
-// has disconnected.
+// that the stream can be moved off it. In-memory streams do not count, because they are reset to empty instead once the
+// removed server has disconnected.
 func (pl *placer) readmits(s *meta.Server) bool {
 	return slices.ContainsFunc(pl.dependents(s), func(a *meta.Stream) bool { return a.Config.Storage != api.MemoryStorage })
 }

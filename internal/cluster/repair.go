@@ -173,9 +173,9 @@ func (rp *repairer) removed(s *Stream, how repair.Kind) {
 }
 
 // staysVoter reports whether a failed replica keeps voting while its state is rebuilt, which requires an intact log. An
-// in-memory replica is normally replaced instead, so that the meta group learns of the loss. The exception is a group
-// that may have an even number of voters: if half of them restart, the other half still has the data, but lacks the
-// majority needed to replace them.
+// in-memory replica is normally replaced instead, so that the meta group learns of the loss. It stays a voter only if
+// its group may have an even number of voters. If half of those restart, the other half still has the data, but is not
+// a majority and could not commit a replacement.
 func (rp *repairer) staysVoter(s *Stream, err error) bool {
 	var log *wal.DamageError
 	var engine *storage.CorruptError

@@ -9,10 +9,10 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// reserve prepares the storage limits that a command to create or update a stream carries. It returns them in the form
-// that the cluster format supports, along with the servers that have no space for the stream. Once the cluster has
-// meta.FormatAdmission, the meta group checks the limits when it applies the command. Before that, only the proposing
-// server checks them, so concurrent requests can exceed them.
+// reserve prepares the storage limits to include in a command that creates or updates a stream. It returns them in the
+// form that the cluster format supports, along with the servers that have no space for the stream. From cluster format
+// meta.FormatAdmission on, the meta group checks the limits when it applies the command. In older formats only the
+// proposing server checks them, so concurrent requests can exceed them.
 func (c *Cluster) reserve(account string, cfg *api.StreamConfig, l meta.Limits) (_ meta.Limits, full fullServers, refused *api.Error) {
 	m, r := c.Meta(), l.Reserve
 	l.Filtered = len(cfg.Origins()) > 0 && c.Understands(meta.FormatConsumers)

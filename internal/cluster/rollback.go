@@ -148,17 +148,18 @@ func (rb *rollbacks) suspect(group string, stopped error) {
 	}
 }
 
-// checkRecipient looks for evidence of a disk rollback in a dropped Raft message. A server gets a higher meta group
-// member id only by requesting one. If a message is addressed to a higher id than the one on disk, the disk has
-// therefore lost the record of that request.
+// checkRecipient looks for evidence of a disk rollback in a dropped Raft message that was addressed to member id to. A
+// server's member id in the meta group increases only when the server itself requests a new one. So if the message is
+// for a higher id than the one on disk, the disk has lost the record of that request.
 func (rb *rollbacks) checkRecipient(g *group, to uint64) {
 	if r := g.rep.Load(); g.stream == nil && r != nil && to > r.ID() {
 		rb.seat.Store(to)
 	}
 }
 
-// superseded returns an error if the meta group knows this server by a later member id than the one on disk. The local
-// Raft member cannot detect this, because no messages are addressed to it.
+// superseded returns an error if the meta group knows this server by a later Raft member id than the one on disk, which
+// shows that the disk was rolled back. The local Raft member cannot detect this, because peers send their messages to
+// the later id and it receives none.
 func (rb *rollbacks) superseded() error {
 	seat := rb.seat.Load()
 	if seat == 0 {
@@ -199,8 +200,8 @@ func (rb *rollbacks) stop(cause error, p progress) {
 }
 
 // guardMeta enables disk rollback protection for the local meta group member. If that member diverges, it adopts the
-// majority's history instead of stopping, because a stopped meta group would block all changes in the cluster. Its own
-// state is kept for inspection, and streams that only it knew of are quarantined.
+// majority's history instead of stopping, because a stopped meta group would block all changes in the cluster. The
+// member's previous state is kept for inspection, and streams that exist only in that state are quarantined.
 func (rb *rollbacks) guardMeta(cfg replica.Config) replica.Config {
 	cfg.MajorityWins = true
 	if r := rb.pending.Load(); r != nil && r.Member == cfg.ID {
@@ -252,7 +253,8 @@ func (rb *rollbacks) lost(s *Stream, l *local) error {
 	switch sole := len(a.Members()) == 1; {
 	case l.kind == storeMemory && !sole: // Its log is its only data, so the others must count it as lost.
 		return fmt.Errorf("%w: its log was rolled back", replica.ErrLost)
-	// The stream has a single replica, and the restored disk predates it. It would wrongly open as an empty stream.
+	// The stream has a single replica, and the disk was restored from a snapshot that is older than the stream. Without
+	// an error, the replica would open as an empty stream.
 	case l.kind != storeMemory && sole && !logged && a.Created <= r.Detected:
 		return fmt.Errorf("%w: the disk was restored from a snapshot that is older than the stream, and %w", replica.ErrLost, errSoleLost)
 	}

@@ -80,8 +80,8 @@ func (g routed) Propose(term uint64, p stream.Proposal, w replica.Waiter) error 
 	return err
 }
 
-// reserve reserves disk space for a command. It parses the command while the caller holds the locks that keep commands
-// in order, so it returns a panic as an error instead of unwinding through them.
+// reserve reserves disk space for a command, which it has to parse. The caller holds the locks that keep commands in
+// order, so reserve recovers from a panic and returns an error instead of leaving them locked.
 func (g routed) reserve(r *replica.Replica, p *stream.Proposal) (reserved int64, err error) {
 	defer panics.ContainAnd(g.c.opts.Logger, "admission", func() { err = errAdmissionPanicked })
 	reserved, fits := g.c.upkeep.reserve(g.group, r, p)

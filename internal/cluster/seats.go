@@ -65,8 +65,8 @@ func (pl *placer) planMeta(now time.Time) {
 	var learners []uint64
 	for _, s := range m.AllServers() {
 		// A removed server stays a learner of the meta group only while it is up and streams need it for a quorum. Once
-		// it is dropped, it receives no more updates. It therefore never deletes its replicas, and "cleat cluster
-		// recover" can still use them.
+		// it is no longer a learner, it gets no updates from the meta group, so it is never told to delete its
+		// replicas. "cleat cluster recover" can then still use them.
 		if !slices.Contains(voters, s.Member) && (!s.Removed || pl.peers.isUp(s.ID) && len(pl.dependents(s)) > 0) {
 			learners = append(learners, s.Member)
 		}

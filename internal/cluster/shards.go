@@ -100,9 +100,9 @@ func (h *host) eachShard(f func(*replica.Shard)) {
 }
 
 // hungAfter is the number of liveness intervals for which one shard may be blocked before this server stops sending
-// liveness messages. Those replace the Raft heartbeats of idle groups, so stopping them causes elections. The limit is
-// high because a blocked shard is usually running one account's expensive command, which must not affect other
-// accounts.
+// liveness messages. Those messages stand in for the Raft heartbeats of idle groups, so stopping them causes elections.
+// The limit is high because a blocked shard is usually just running one account's expensive command, which must not
+// cause elections for other accounts.
 const hungAfter = 25
 
 // shardWatch tracks the progress of each shard, so that a server with hung shards stops sending liveness messages.

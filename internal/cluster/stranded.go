@@ -16,9 +16,9 @@ const (
 	answerTTL     = 2 * time.Second // how long a member's answer is valid
 )
 
-// strandedWatch resets an in-memory stream whose group can never regain a quorum. The meta group knows which members
-// are lost, but only the members know which of them are voters. Each member without a leader therefore polls the
-// others, and meta.Stream.Outlook evaluates the answers. It runs on the reconciler's goroutine.
+// strandedWatch resets an in-memory stream to empty if its Raft group can never regain a quorum. The meta group knows
+// which members are lost, but only the members know which of them are voters. Each member without a leader therefore
+// polls the others, and meta.Stream.Outlook evaluates the answers. strandedWatch runs on the reconciler's goroutine.
 type strandedWatch struct {
 	peers      *peers
 	registry   *registry
@@ -168,9 +168,9 @@ func (w *strandedWatch) forget(s *Stream) {
 }
 
 // checkByCount decides whether to reset an in-memory stream that has lost its quorum. It is the fallback for clusters
-// with older servers, which do not report their Raft configuration, so it counts lost replicas instead; see
-// meta.Machine.Stranded. Before a reset, every remaining member must keep answering for strandedAfter that it does not
-// lead.
+// with older servers, which do not report their Raft configuration. It decides from the number of lost replicas
+// instead; see meta.Machine.Stranded. The stream is reset only after every remaining member has reported, for a period
+// of strandedAfter, that it is not the leader.
 func (w *strandedWatch) checkByCount(s *Stream, p *poll, question *repairFrame, now time.Time) {
 	a, m := s.Assignment(), w.registry.host.Meta()
 	var lost uint64

@@ -91,9 +91,9 @@ func (t timeline) withRun(r timelineRun) timeline {
 	return t
 }
 
-// withRollback returns a copy of the timeline that records a disk rollback. p is the log progress that a peer
-// remembered and the disk lacks. The new timeline ignores further reports about that server start and earlier ones, so
-// that the same rollback is not detected twice.
+// withRollback returns a copy of the timeline that records a disk rollback. p is the evidence: log progress that a peer
+// remembers but the disk lacks. The new timeline ignores further reports about the server start that p belongs to, and
+// about earlier starts, so that the same rollback is not detected twice.
 func (t timeline) withRollback(r *rollback, p progress) timeline {
 	t.Settled, t.Runs, t.Rollback = max(t.lastRun(), p.Run), nil, r
 	if p.Run == 0 && p.RunID != 0 {

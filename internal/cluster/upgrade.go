@@ -9,9 +9,9 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// The cluster's format is the lowest format that the meta group has recorded for any server. An upgraded server raises
-// its own record, unless it runs with -hold_format (ADR 24). Finalizing the upgrade raises the records of those servers
-// too.
+// The meta group records a format for each server, and the cluster's format is the lowest of them. An upgraded server
+// raises its own recorded format, unless it runs with -hold_format (ADR 24). Finalizing the upgrade raises it for the
+// servers with -hold_format too.
 
 // Understands reports whether all servers, including unreachable ones, support a format according to the meta group. It
 // also returns false if a server's handshake shows that it has been downgraded since.
@@ -54,8 +54,8 @@ func checkDowngrade(m *meta.Machine, server uint64, supported int) error {
 	return nil
 }
 
-// offeredFormat returns the data format that this server asks the meta group to record for it. That is the build's
-// newest format, unless -hold_format keeps an older one.
+// offeredFormat returns the cluster format that this server asks the meta group to record as supported by it. That is
+// the build's newest format, or an older one if the server runs with -hold_format.
 func (p *peers) offeredFormat() int {
 	if !p.host.opts.HoldFormat {
 		return meta.Format

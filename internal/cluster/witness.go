@@ -15,8 +15,8 @@ import (
 )
 
 // witness records facts about the other servers in order to detect three operator errors. A server's log progress
-// reveals a disk that was restored from a snapshot. Its process id reveals a cloned data directory. The connections
-// that peers report reveal an empty server that uses the name of a live one.
+// reveals a disk that was restored from a snapshot. Its process id reveals a cloned data directory. The peers' lists of
+// connected servers reveal a server that starts with an empty data directory under the name of a live one.
 type witness struct {
 	c       *Cluster
 	process uint64        // random; identifies this process
@@ -164,8 +164,8 @@ func (w *witness) contested(server uint64) bool {
 	return w.reported(server, func(process uint64) bool { return process != 0 && process != w.processes[server] })
 }
 
-// reported reports whether any peer has recently said that it is connected to the server, with a process id that match
-// accepts. match is called with the lock held.
+// reported reports whether any peer has recently said that it is connected to the given server. match is called with
+// the process id that the peer sees for that server, with the lock held, and must return true for the peer to count.
 func (w *witness) reported(server uint64, match func(process uint64) bool) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -291,8 +291,8 @@ func (w *witness) store(interval time.Duration) {
 // streak is a series of refusals without a long gap.
 type streak struct{ first, last time.Time }
 
-// streakGap is the longest gap between two refused attempts to connect or join that still count as one streak. It
-// exceeds the retry interval, so consecutive attempts always do.
+// streakGap is the longest gap between two refused attempts to connect or join that still count as consecutive (one
+// streak). It is longer than the retry interval, so ordinary retries do not break a streak.
 const streakGap = 4 * time.Second
 
 // extend records that a connection or join attempt was refused, and returns how long attempts have been refused in a

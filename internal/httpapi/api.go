@@ -198,7 +198,7 @@ func (h *Handler) connect(r *http.Request, deny func(error)) (jetstream.JetStrea
 		nats.Name("HTTP API"), nats.NoReconnect(), nats.Timeout(h.Timeout), nats.SkipHostLookup(),
 		nats.IgnoreDiscoveredServers(), // A refused login would be retried for each peer, on the closed pipe.
 		nats.ErrorHandler(func(_ *nats.Conn, _ *nats.Subscription, err error) {
-			// Ignore a denied range request, because the key listing then falls back to a consumer.
+			// Ignore a permission violation for a range read, because listing the keys then falls back to a consumer.
 			if errors.Is(err, nats.ErrPermissionViolation) && !strings.Contains(err.Error(), `"`+jetstream.DefaultAPIPrefix+api.RangeSubject) {
 				deny(err)
 			}

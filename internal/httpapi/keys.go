@@ -112,9 +112,9 @@ func (c *call) write(e *natskv.Entry) error {
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, c.h.Timeout)
 	defer cancel()
-	// "If-Match: *" and "If-None-Match: *" test whether the key exists, so they read its latest entry, which may be a
-	// delete marker, and compare-and-swap on that revision. "If-None-Match: *" skips the read on the first attempt,
-	// because a key that was never written has revision 0.
+	// "If-Match: *" and "If-None-Match: *" test whether the key exists. Both read the key's latest entry, which may be
+	// a delete marker, and then compare-and-swap on its revision. On the first attempt, "If-None-Match: *" skips the
+	// read and expects revision 0, which is that of a key that was never written.
 	for read := match.given && match.revision == 0; ; read = true {
 		if read {
 			current, err := c.bucket.Last(ctx, c.key)

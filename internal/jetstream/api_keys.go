@@ -29,8 +29,8 @@ const (
 func keyRoutes() []route {
 	return []route{
 		{subject: api.RangeSubject + "*.>", kind: "key_range_response", handle: keyHandler(keysCall.page), reads: true},
-		// reads marks this route as safe to forward again after a failure. That holds because only a dry run is ever
-		// forwarded; a real delete is proposed through Raft.
+		// reads marks a route as safe to forward again after a failure. This route is safe although it deletes keys,
+		// because only a dry run is ever forwarded; a real delete is proposed through Raft.
 		{subject: api.DeleteKeysSubject + "*.>", kind: "key_delete_response", handle: keyHandler(keysCall.remove), reads: true},
 	}
 }
@@ -56,7 +56,8 @@ func keyHandler(handle func(keysCall)) func(*call) {
 		case !isBucket(name) || k.prefix == "" || !strings.HasPrefix(k.filter, k.prefix) || !subject.Valid(k.filter):
 			c.refuse(api.ErrKeysRequest.With("the subject must end in KV_BUCKET.$KV.BUCKET.FILTER"))
 		// Check that the sender may publish to every subject that the request's wildcards match. The permission check
-		// at publish time is not enough, because a service import that allows one token (*) also lets a > through.
+		// at publish time is not enough, because it treats the wildcard ">" as an ordinary token: a service import that
+		// allows only one token ("*") lets it through.
 		case !c.by.canPublish(c.subject()):
 			c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the request needs permission for all of %q", c.subject())))
 		default:

@@ -27,7 +27,8 @@ const (
 	futureSlack = 5 * time.Second
 )
 
-// leaseHeaders mark a value that lives only as long as its owner: a lease, a session or a lock.
+// leaseHeaders are the headers that mark a value as owned by a lease, a session or a lock. Such a value lives only as
+// long as its owner.
 var leaseHeaders = []string{api.HeaderLease, api.HeaderSession, "Cleat-Lock"}
 
 func pastRoutes() []route {

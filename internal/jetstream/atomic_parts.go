@@ -10,9 +10,10 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Batch headers count against max_payload and max_msg_size, so an ordinary batch message cannot hold a value that is
-// close to either limit. Such a value is sent in parts (api.HeaderBatchPart) and stored without the batch headers
-// (stream.KindBareBatch). Both limits then apply to the reassembled message, as they would to a plain put.
+// The headers that make a message part of an atomic batch count against max_payload and max_msg_size, so a value close
+// to either limit does not fit in one batch message. Such a value is sent in parts (api.HeaderBatchPart), reassembled,
+// and stored without the batch headers (stream.KindBareBatch). The limits then apply to the reassembled message, as
+// they would to a plain put.
 
 // position is the place of a message in its batch.
 type position struct {

@@ -8,9 +8,9 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// attribute returns the message with the Cleat-Writer header, which names the sender, set if the stream is audited. In
-// a bucket that is not audited, it removes any client-supplied Cleat-Writer header, so that a forged one cannot look
-// real if auditing is enabled later.
+// attribute returns the message with the correct Cleat-Writer header. If the stream is audited, it sets that header to
+// name the sender. In a bucket that is not audited, it removes any client-supplied Cleat-Writer header, so that a
+// forged one cannot look real if auditing is enabled later.
 func (g *ingest) attribute(m *broker.Msg, cfg *api.StreamConfig) *broker.Msg {
 	writer := g.h.svc.writerFor(g.h.stream, cfg, m.Client)
 	if writer == "" && (!g.h.bucket || len(m.Header) == 0) {

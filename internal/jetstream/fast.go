@@ -88,8 +88,8 @@ type fastBatches struct {
 	mu  sync.Mutex
 	all map[string]*fastBatch
 
-	// Replies and proposals that were queued under mu and must be sent without it. Only one goroutine sends them at a
-	// time, which keeps them in order.
+	// Replies and proposals that were queued while mu was held, to be sent after it is released. Only one goroutine
+	// sends them at a time, which keeps them in order.
 	answers []fastAnswer
 	offers  []fastOffer
 	busy    bool
@@ -130,7 +130,8 @@ func (b *fastBatches) unlock() {
 	b.mu.Unlock()
 }
 
-// fastBatch is one open batch. Its message numbers are the publisher's, not stream sequences.
+// fastBatch is one open batch. Its messages are identified by the numbers that the publisher gives them, not by stream
+// sequences.
 type fastBatch struct {
 	fastMember        // from the first message; number and op are unused
 	reply      string // of the newest message

@@ -68,8 +68,8 @@ func (g *leaseGate) admit(h *hosted, m *broker.Msg, name string) (*broker.Msg, *
 		case scope == "":
 		case h.svc.cluster.Understands(meta.FormatLeaseScopes):
 			header = stream.WithLeaseScope(header, id, scope)
-		// In cluster format 8, the Raft command cannot carry the sender's key permissions. They can only be checked
-		// here, against the local replica if there is one.
+		// Before cluster format meta.FormatLeaseScopes (9), the Raft command cannot carry the sender's key permissions.
+		// They can only be checked here, against the local replica if there is one.
 		case local != nil && !local.Leases().Usable(id, scope):
 			return m, api.ErrLeaseUseDenied
 		}

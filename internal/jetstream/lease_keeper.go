@@ -17,8 +17,9 @@ const (
 	// leaseRound is the pause between two checks of a bucket's leases.
 	leaseRound = 200 * time.Millisecond
 
-	// leaseStall is the longest interval between two leadership confirmations that counts fully against lease TTLs. A
-	// longer interval means that this server was paused or had no quorum, so the holders had no chance to renew.
+	// leaseStall is the longest normal interval between two confirmations that this server is still the leader. After a
+	// longer one, the deadlines of the leases are extended, because this server was paused or had no quorum and the
+	// holders had no chance to renew.
 	leaseStall = time.Second
 
 	// leaseBatch bounds the number of leases in one Raft command. It also bounds their total number of keys, unless the
@@ -67,8 +68,8 @@ func (k *leaseKeeper) LeaderChanged() {
 	k.wake()
 }
 
-// enter reports whether this server is the leader in term, and discards the deadlines of any earlier term. k.mu is
-// held.
+// enter reports whether this server is the leader in the given Raft term, and discards lease deadlines from any earlier
+// term. k.mu is held.
 func (k *leaseKeeper) enter(term uint64, m *stream.Stream) bool {
 	if term != k.h.stream.Term() {
 		return false

@@ -19,8 +19,8 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// renewalsRoute, followed by a bucket, is the request by which a server passes renewals to the leader. It needs
-// meta.FormatLeaseScopes.
+// renewalsRoute, followed by a bucket name, is the subject on which a server forwards a batch of lease renewals to the
+// bucket's leader. It requires cluster format meta.FormatLeaseScopes.
 //
 //	request: | id | scope | ...                 each with a length uvarint
 //	reply:   | error uvarint | keys uvarint | ...    the error is an index of renewalErrors
@@ -54,9 +54,9 @@ const (
 // leader, one leadership confirmation, and one socket write per client. The goroutine wake-ups for those steps are most
 // of a renewal's cost.
 //
-// Batching helps only if more renewals arrive during the batching window. A client that renews many leases one at a
-// time would instead be slowed down until its leases expired. Batching is therefore switched off if renewals stop
-// arriving early in the window.
+// Batching delays a renewal briefly, which helps only if more renewals arrive meanwhile. A client that renews many
+// leases one after another would pay that delay for each, until its leases expired. The delay is therefore halved, and
+// eventually dropped, whenever no renewal arrives in its second half.
 type renewalQueue struct {
 	mu      sync.Mutex
 	waiting []renewal
@@ -273,8 +273,9 @@ func (k *leaseKeeper) extend(m *stream.Stream, term uint64, batch []renewal) (lo
 			d.at = now.Add(l.TTL)
 		default:
 			d.at, d.renewed = now.Add(l.TTL), true
-			// A new leader restarts a lease's TTL only stream.LeaseExtensionsMax times. This lease has reached that
-			// limit, so the renewal must be committed to the Raft log or a failover would lose it.
+			// Renewals are normally kept only in memory, which is safe because a new leader restarts every lease's TTL.
+			// But that happens at most stream.LeaseExtensionsMax times per lease. This lease has reached the limit, so
+			// the renewal must be committed to the Raft log or a failover would lose it.
 			if l.Extensions >= stream.LeaseExtensionsMax || l.Extensions == stream.LeaseExtensionsMax-1 && !k.tookOver {
 				logged = append(logged, r.id)
 			}

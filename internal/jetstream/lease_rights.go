@@ -14,7 +14,8 @@ import (
 // restrict permissions, so it needs no authentication. It is never stored.
 const hdrScope = "Cleat-Scope"
 
-// scopeIn returns the scope in a header, which is empty if there is none.
+// scopeIn returns the set of writable keys in a message's hdrScope header. Without that header, it returns the empty
+// scope, which means all keys.
 func scopeIn(header []byte) subject.Scope {
 	return subject.Scope(stream.HeaderValue(header, hdrScope)).FirstClause()
 }

@@ -60,8 +60,8 @@ func decodePresence(b []byte) (all []broker.Presence) {
 	return all
 }
 
-// sighting is a client connection that a server has reported. opened and aliveAt are on the stream's clock. Both are
-// estimates, and err toward a shorter connection lifetime.
+// sighting is a client connection that a server has reported. opened and aliveAt are estimated times on the stream's
+// clock. They are chosen to underestimate how long the connection was open.
 type sighting struct {
 	conn            uint64
 	opened, aliveAt int64

@@ -63,7 +63,8 @@ type Drain struct {
 	Needed     int // of both kinds: the stream has a quorum only while the removed server runs
 }
 
-// Drain describes the replicas on the removed server with that id.
+// Drain counts the replicas that are still on the removed server with that id, by whether they can be rebuilt
+// elsewhere.
 func (l Layout) Drain(id string) (d Drain) {
 	from, ok := l.index[id]
 	if !ok {

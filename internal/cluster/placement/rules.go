@@ -61,12 +61,12 @@ func (r Rules) Matches(tags []string) bool {
 	})
 }
 
-// Accepts reports whether a server with these tags may get a new replica, leaving zones aside.
+// Accepts reports whether a server with these tags may get a new replica. It does not check the zone rules.
 func (r Rules) Accepts(tags []string) bool { return r.Matches(tags) && !HasTag(tags, ExcludeTag) }
 
 // Pick returns the indexes of the candidates that may get a new replica, best first. holders are the servers that
-// already have one. Every prefix of the result satisfies the rules. Online servers come first, then those in zones with
-// fewer replicas, and ties keep the order of the candidates.
+// already have one. For any n, placing replicas on the first n results satisfies the rules. Online servers come first,
+// then those in zones with fewer replicas, and ties keep the order of the candidates.
 func (r Rules) Pick(candidates, holders []Server) []int {
 	strict := r.Strict()
 	return r.spread(candidates, holders, func(s Server, zone string, taken int) bool {

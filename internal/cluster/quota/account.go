@@ -16,8 +16,8 @@ type Tiers map[int]Bytes
 // Every replica counts against that limit. A limit for a specific replica count counts each stream's bytes only once.
 const AnyReplicas = 0
 
-// graceBytes is how far delete markers may exceed an account's limit even if they delete nothing, so that deleting a
-// missing key does not fail at the limit.
+// graceBytes is the number of bytes by which delete markers may exceed an account's limit, even if they free no space.
+// Without it, deleting a missing key would fail when the account is at its limit.
 const graceBytes = 16 << 10
 
 // Account keeps the streams of one account within its storage limits. Usage is measured periodically across the whole
@@ -53,8 +53,9 @@ type pool struct {
 	window   window
 }
 
-// A server recounts the account's usage early once its own writes have filled 1/earlyShare of the remaining quota.
-// Other servers learn of its writes from that recount, so their view gets fresher as the account nears its limit.
+// A server measures the account's usage ahead of schedule once its own writes have filled 1/earlyShare of the remaining
+// quota. That measurement is how other servers learn of its writes, so they are updated more often as the account nears
+// its limit.
 const earlyShare = 8
 
 // NewAccount returns an account without limits. wake is called to request an early recount of the account's usage.

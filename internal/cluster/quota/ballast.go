@@ -97,7 +97,8 @@ func (b *ballast) write(path string) error {
 	return err
 }
 
-// release removes some files, newest first, and returns the bytes freed. It removes none while a file is being created.
+// release removes some of the ballast files that reserve disk space, newest first, and returns the bytes freed. It
+// removes none while a file is being created.
 func (b *ballast) release(diskBytes int64, now time.Time) (freed int64, err error) {
 	if !b.files.TryLock() {
 		return 0, nil

@@ -18,7 +18,8 @@ const (
 	keptFreeShare = 5
 	keptFreeMax   = 256 << 20
 
-	// With ampleBytes of spare disk space, the amount of unwritten data in memory need not be measured on every check.
+	// ampleBytes is the spare disk space above which checks for free space need not always measure how much data in
+	// memory has yet to be written.
 	ampleBytes = 4 << 30
 )
 

@@ -15,8 +15,8 @@ const (
 	heldOverhead = 256 // bytes of memory per held command, beyond its encoding
 
 	// stallMax is how long the queue of held commands may go without progress before they are let through anyway.
-	// Writes to a stream without a quorum stay in flight and fill the window, but must not block the account's other
-	// streams.
+	// Writes to a stream without a quorum stay in flight and can use up all the bytes that this server may accept (its
+	// window), but they must not block the account's other streams.
 	stallMax = 2 * time.Second
 )
 
@@ -49,8 +49,8 @@ type Pass struct {
 	bytes, size int64
 }
 
-// SetServers sets the number of servers that accept writes for the account. A single server sees all writes, so Enter
-// does not limit it.
+// SetServers sets the number of servers that accept writes for the account. If there is only one, it sees all writes,
+// so Enter never makes a write wait.
 func (a *Account) SetServers(n int) { a.servers.Store(int64(n)) }
 
 // Paced reports whether commands must pass Enter before they are proposed, to keep several servers from exceeding the
@@ -104,8 +104,9 @@ func (a *Account) Hold(w Write, bytes int, run func(Pass)) bool {
 	return true
 }
 
-// Release runs the commands that Hold has queued, as far as Enter's limit now allows. If the queue has not advanced for
-// stallMax, it runs all of them. It is called after each count of the account's usage, and periodically.
+// Release runs the commands that Hold has queued, until the next one would exceed the limit that Enter enforces. If the
+// queue has not advanced for stallMax, it runs all of them. It is called periodically, and after each measurement of
+// the account's usage.
 func (a *Account) Release() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -136,7 +137,8 @@ func (a *Account) Release() {
 	}
 }
 
-// Done reports that the command has completed. The next usage count frees its reservation.
+// Done records that the command has completed. Its bytes stay reserved until the next measurement of the account's
+// usage.
 func (p Pass) Done() {
 	if p.bytes == 0 {
 		return

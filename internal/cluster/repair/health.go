@@ -23,7 +23,7 @@ func (s State) String() string {
 // NeedsLog reports whether the replica lacks part of its log, and must be replaced unless that is recovered.
 func (s State) NeedsLog() bool { return s == Suspect || s == Lost }
 
-// MayRun reports whether the replica may be started as a full member.
+// MayRun reports whether the replica may be started normally, with both its Raft log and its state machine.
 func (s State) MayRun() bool { return s == Sound || s == Failed }
 
 // MayOpen reports whether the replica's storage may be opened. That includes a replica with a corrupt log, because log
@@ -65,7 +65,8 @@ type Event struct {
 // Action is a step that the health state machine asks its caller to perform. Every action must be safe to repeat.
 type Action uint8
 
-// The actions. The effect of a successful action is durable, except that RemoveLog needs a following SyncLog.
+// The actions of the health state machine. The effect of a successful action is durable, except that RemoveLog becomes
+// durable only with a later SyncLog.
 const (
 	None          Action = iota
 	WriteRecord          // store Health.Record
@@ -116,14 +117,14 @@ var transitions = []transition{
 	{[]State{Failed}, Opened, Sound, nil},
 	{[]State{LogOnly}, StateRebuilt, Sound, []Action{StopMember, RemoveRecord}},
 	// Remove the health record before writing the repaired entries. After a crash in between, the corruption is simply
-	// found again. In the opposite order, a crash would leave a Suspect record with an intact log, which counts as
-	// Lost.
+	// found again. In the opposite order, a crash would leave a Suspect record with an intact log, and such a replica
+	// is treated as Lost.
 	{[]State{Suspect}, EntriesFound, Sound, []Action{RemoveRecord, WriteEntries}},
 	{[]State{Frozen}, Chosen, Sound, []Action{ForceNewGroup, RemoveRecord}},
 
-	// A removed replica keeps its health record unless its log is durably deleted. After a restart, the meta group may
-	// replay an old assignment and reopen the replica, which must then still be marked as damaged. Where a Replaced row
-	// keeps the record, it also keeps the log, because the log may now belong to the replacement replica.
+	// A removed replica keeps its health record unless its log is durably deleted. After a restart, replaying the meta
+	// group's log may reopen the replica, which must then still be marked as damaged. The Replaced rows that keep the
+	// record do not delete the log, because the replacement replica may now be using it.
 	{[]State{Failed}, Replaced, Sound, nil},
 	{[]State{Suspect, Lost, Diverged}, Replaced, Sound, []Action{KeepStorage}},
 	{[]State{LogOnly}, Replaced, Sound, []Action{StopMember, RemoveLog, DropStorage, SyncLog, RemoveRecord}},

@@ -33,9 +33,8 @@ var endings = []struct {
 // That replica then counts as healthy.
 const trustedEnding = ".trusted"
 
-// Records stores the health records of a server's replicas. Each record is one file, named after the replica and its
-// state. Because the state is in the name, a record with unreadable content still counts, and earlier releases
-// recognize it.
+// Records stores the health records of a server's replicas. Each record is one file, whose name contains the replica
+// and its state. The state is therefore known even if the content is unreadable, and earlier releases recognize it too.
 //
 // A replica that has several files counts as Lost. A crash during the transition to Lost leaves several files, and
 // earlier releases always left several in that state.

@@ -14,8 +14,8 @@ import (
 // Replicated reports whether the consumer is recorded in the stream's log rather than in this server's memory.
 func (c *Consumer) Replicated() bool { return c.replicated }
 
-// Err returns the error that keeps the stream from being read, or nil. After an error the consumer's counts are
-// invalid.
+// Err returns the storage error that prevents reading the stream, or nil. After such an error, the message counts that
+// Info reports are invalid.
 func (c *Consumer) Err() error { return c.source.Err() }
 
 // Config returns a copy of the consumer's configuration.

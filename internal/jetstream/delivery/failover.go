@@ -98,7 +98,7 @@ func (w *watcherState) clientAddress() string {
 	return w.Config.DeliverAddress()
 }
 
-// stateOf returns a slice that holds just the failover state of a local watcher, or nil if the consumer has panicked.
+// stateOf returns the failover state of a local watcher as a slice of one element, or nil if the consumer has panicked.
 func stateOf(c *Consumer) (one []watcherState) {
 	c.locked(func() {
 		w := watcherState{Config: *c.machine.Config(), Pull: c.puller.client}
@@ -405,8 +405,8 @@ func (f *failover) responsible(set *Set, w *remoteWatcher, client string, now ti
 		return leads // The leader counts them.
 	}
 	if subj, _ := broker.SplitAddress(client); !set.account.Far(subj) {
-		// The client is connected to this server. If this server is a follower, it recreates the watcher only once all
-		// servers are upgraded, because a leader with an older version would recreate it too.
+		// The client is connected to this server. A follower recreates the watcher only once all servers are upgraded,
+		// because a leader with an older version would create a duplicate.
 		return leads || set.group.Leader() != 0 && f.svc.opts.Understands(meta.FormatChangeLog)
 	}
 	if !leads {

@@ -27,7 +27,7 @@ type pullClient struct {
 	MaxBytes int `json:"max_bytes,omitempty"`
 }
 
-// after returns a copy of c updated with pull request p. c may be nil.
+// after returns a copy of c that is updated with the client's latest pull request, p. c may be nil.
 func (c *pullClient) after(p *consumer.Pull) pullClient {
 	next := pullClient{Reply: p.Reply, Batch: max(p.Batch, 1), MaxBytes: p.MaxBytes}
 	if c != nil && c.Reply == p.Reply {
@@ -104,8 +104,8 @@ func (c *Consumer) endStatus(status string) string {
 	return status
 }
 
-// trackDelivery sends a pull watcher's state to the other replicas again after its first delivery, because failover
-// treats a watcher differently once it has received a message; see takeOver.
+// trackDelivery sends a pull watcher's state to the other replicas again after its first delivery. They need to know of
+// that delivery, because a failover must then force the client to create a new consumer; see takeOver.
 func (c *Consumer) trackDelivery() {
 	if c.puller.undelivered.Load() {
 		c.puller.undelivered.Store(false)
@@ -123,8 +123,9 @@ func (c *Consumer) resumePulls(client *pullClient) {
 	sched.wakeAt(&job{fn: func(w *worker) { c.set.account.Publish(&w.out, client.Reply, "", status, nil) }}, sched.clock.in(interestDelay))
 }
 
-// standby subscribes to the pull requests of a watcher that runs, or ran, on another server. It only records them, so
-// that this server's clients do not get "no responders" during a failover.
+// standby subscribes to the pull requests of a watcher that runs, or ran, on another server. The subscription keeps
+// this server's clients from getting "no responders" during a failover. It records the requests but does not serve
+// them.
 type standby struct {
 	sub    *broker.Sub
 	client atomic.Pointer[pullClient] // newer than the announced one if a request has arrived since

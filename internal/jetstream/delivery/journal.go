@@ -49,8 +49,8 @@ func (c *Consumer) collect() {
 }
 
 // propose proposes the consumer's buffered progress to Raft, unless there is none or a batch is in flight. The proposal
-// is valid only in the term in which this consumer started. The next leader resumes the consumer from the log, so a
-// batch from an earlier term must not commit after that.
+// is valid only in the term in which this consumer started, because a later leader restarts the consumer from the log
+// and must not see old progress commit afterward.
 func (c *Consumer) propose() {
 	if !c.replicated || c.set.group.Term() != c.term {
 		return

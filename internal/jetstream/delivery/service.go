@@ -38,7 +38,7 @@ type Options struct {
 	// ChangeLogBytes bounds the total memory of all change logs. Zero selects changelog.DefaultBytes.
 	ChangeLogBytes int64
 
-	// CheckLevel refuses a request that requires a higher API level than the cluster has.
+	// CheckLevel refuses a request that requires a higher JetStream API level than the cluster supports.
 	CheckLevel func(*broker.Msg) *api.Error
 	// Understands reports whether all servers support a cluster format, which is one of the meta.Format constants.
 	Understands func(format int) bool

@@ -126,10 +126,10 @@ func (s *Set) load(r storage.Reader, seq uint64) (storage.Message, error) {
 	return m, err
 }
 
-// inlineMax is how many watchers are sent a change before the write is acknowledged. That order helps a program that
-// starts to wait for its own change only after the write returns, and would miss a change that arrives at that very
-// moment. These watchers run on the goroutine that applies the Raft log. More of them would delay acks, and a lagging
-// one could block that goroutine on a disk read.
+// inlineMax is how many watchers are sent a change before the write is acknowledged. Some programs write a key and only
+// then start to wait for the watcher to report it; they would miss a change that arrives just as the write returns.
+// These watchers run on the goroutine that applies the Raft log. More of them would delay acks, and a lagging one could
+// block that goroutine on a disk read.
 const inlineMax = 4
 
 func (s *Set) wakeLater(c *Consumer) {

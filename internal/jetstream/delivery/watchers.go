@@ -84,9 +84,9 @@ func (b *bucketLog) drop() {
 	}
 }
 
-// planStart decides where a new unreplicated consumer starts, given the stream state in r. refused is set if the stream
-// is configured for strict resumes and some changes that the watcher asks for are gone. The caller must then not start
-// the consumer.
+// planStart decides where a new unreplicated consumer starts, given the stream state in r. If the consumer is a watcher
+// that resumes from changes that are no longer stored, and the stream is configured to forbid such gaps (strict
+// resume), refused is set. The caller must then not start the consumer.
 func (s *Set) planStart(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) (spec consumer.Spec, refused *api.Error) {
 	spec = consumer.Spec{Config: *cfg, Start: consumer.StartOf(r, cfg)}
 	config := s.group.Config()

@@ -65,14 +65,14 @@ func transactionOf(m *storage.Message) (t transaction, commits bool) {
 	return transaction{string(id), m.Seq - n}, len(stream.HeaderValue(m.Header, stream.HdrBatchCommit)) > 0
 }
 
-// reset drops the buffered messages and continues after the given sequence. It cannot know whether earlier messages
-// were missing from the origin, so it assumes that some were. Transactions are then buffered until the mirror has
-// caught up.
+// reset drops the buffered messages and continues after the given sequence. It cannot know whether the earlier
+// sequences had a gap, so it assumes one. As after any gap, transactions are then buffered until the mirror has caught
+// up; see assembler.
 func (a *assembler) reset(after uint64) { *a = assembler{emit: a.emit, last: after, gap: after > 0} }
 
-// add buffers the origin's next message, m. It returns true if the mirror turns out to have been caught up before m.
-// That happens if the previous message was the origin's newest but left a transaction open, and m is not part of that
-// transaction.
+// add buffers the origin's next message, m. wasCurrent is true if m reveals that the mirror had caught up just before
+// m. That is the case if the previous message was the origin's newest and its transaction still looked open, but m does
+// not continue that transaction.
 func (a *assembler) add(m *storage.Message, now time.Time) (wasCurrent bool) {
 	t, commits := transactionOf(m)
 	member, follows := t != transaction{}, m.Seq == a.last+1

@@ -319,9 +319,9 @@ func (c *copier) follow(origin *Stream) {
 	}
 }
 
-// ready reports whether the copier may continue. After a proposal has failed or the origin's id (group) has changed,
-// the copier must wait until no proposal is in flight. needsAlign is true after a failed proposal: the copier must then
-// resume from the position that the destination has recorded.
+// ready reports whether the copier may continue. group is the origin stream's current id. If that id has changed or a
+// proposal has failed, the copier must wait until no proposal is in flight. needsAlign is true after a failed proposal:
+// the copier must then resume from the position that the destination has recorded.
 func (c *copier) ready(group uint64) (needsAlign, ready bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -195,10 +195,10 @@ func (f *inflow) page(from uint64) page {
 	return pg
 }
 
-// settled drops the stored messages from the buffer; see originReader.settled for the parameters. It returns the flow
-// control requests that can now be answered, which are those that the copier has read past. Waiting until the messages
-// are stored could deadlock, because a transaction can be larger than the flow control window. Each reply still
-// acknowledges only stored messages.
+// settled drops from the buffer the messages that the destination has stored; see originReader.settled for the
+// parameters. It returns the flow control requests to answer now: those whose preceding messages the copier has read.
+// Waiting until they are stored could deadlock, because a transaction can be larger than the amount that the origin
+// sends without a reply. Each reply still acknowledges only stored messages.
 func (f *inflow) settled(stored, read uint64) (answers []flowRequest) {
 	n := 0
 	for n < len(f.msgs) && f.msgs[n].Seq <= stored {

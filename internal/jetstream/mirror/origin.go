@@ -102,8 +102,8 @@ const (
 	pageFor  = 5 * time.Second
 )
 
-// PageRequest asks another server for a page of a stream's messages. If a time is set, it asks for the sequence at that
-// time instead.
+// PageRequest asks another server for a page of a stream's messages. If Time is set, it asks instead for the first
+// sequence stored at or after that time.
 type PageRequest struct {
 	Group   uint64     `json:"group"` // distinguishes a recreated stream of the same name
 	Filters []string   `json:"filters,omitempty"`
@@ -172,8 +172,8 @@ func (o *remoteOrigin) ask(q *PageRequest) (r PageResponse, err error) {
 // PageSubject is the prefix of the subject of a PageRequest between servers. The stream's name follows it.
 const PageSubject = "$JS.API.STREAM.PAGE."
 
-// Ready reports whether the request can be answered now, because it asks for a time or the replica has reached q.From.
-// If not, the caller waits for up to PageWait.
+// Ready reports whether the request can be answered now: either it only looks up a sequence by time, or the replica has
+// reached sequence q.From. If not, the caller waits for up to PageWait.
 func (q *PageRequest) Ready(m *stream.Stream) bool {
 	return q.Time != nil || m.State().LastSeq >= q.From
 }

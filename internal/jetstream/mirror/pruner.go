@@ -28,7 +28,8 @@ const (
 // revision is not in that list was either deleted or overwritten. The pruner waits until the mirror has caught up, so
 // that any overwrite is copied, and then removes the keys that are still at the missing revision.
 //
-// It compares twice, because an origin that is itself a mirror may not have pruned its own keys yet.
+// The pruner repeats the comparison once after a delay, because an origin that is itself a mirror may not have pruned
+// its own keys the first time.
 type pruner struct {
 	c    *copier
 	wake chan struct{}

@@ -64,7 +64,7 @@ const (
 )
 
 // An origin stream that was deleted and created again is a different stream, with its own sequences. The destination
-// stream records each such incarnation under a higher id:
+// stream tells these incarnations apart by an id, which increases with each one. Its low bits come from HdrIdentity:
 //
 //	| number of incarnations, 16 bits | identity, 48 bits |
 const identityBits = 48
@@ -220,7 +220,8 @@ func (o *pushedOrigin) checkAlive() error {
 	case !o.mu.heard.Equal(heard): // Data arrived ahead of the reply.
 	case result == probeAnswered, silence > pushGiveUp<<o.backoff:
 		// The consumer is now treated as lost, but it may only be slow: between clusters, the probe's reply can take
-		// another link and overtake the messages. If the consumer has delivered nothing, give the next one more time.
+		// another link and overtake the messages. If this consumer has delivered nothing, wait longer for its
+		// replacement.
 		if o.mu.inflow.count == 0 {
 			o.backoff = min(o.backoff+1, backoffMax)
 		}

@@ -62,9 +62,9 @@ func (p *pruner) pollRemovals(poll *removalPoll, current uint64) {
 	}
 }
 
-// pollInterval returns how often to poll the origin for removed messages. The interval is short if a key may soon
-// disappear from the origin without a delete marker, and the mirror would not expire that key by itself. info describes
-// the origin, and own is the mirror's configuration.
+// pollInterval returns how often to poll the origin for removed messages. Only polling finds a key that leaves the
+// origin without a delete marker, so the interval is short if that may happen soon and the mirror would not expire the
+// key by itself. info describes the origin, and own is the mirror's configuration.
 func pollInterval(info *api.StreamInfo, own *api.StreamConfig) time.Duration {
 	switch origin := &info.Config; {
 	case origin.Mirror != nil:
