@@ -29,7 +29,7 @@ func (e escaper) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// plainArgs makes formatting arguments escape their text, whatever their type. Only Colored text is exempt.
+// plainArgs wraps fmt arguments of any type so that their control characters print escaped. Colored text is exempt.
 func plainArgs(args []any) []any {
 	out := make([]any, len(args))
 	for i, a := range args {

@@ -22,8 +22,8 @@ type admission struct {
 	widest  atomic.Int64 // the longest increment of a counter so far
 
 	// hidden counts the delete markers admitted over quota, keyed by the sequence number of the value that they delete.
-	// The count caps a burst of deletes of one key. Until the first delete is applied, the key still has its value, so
-	// all the others would be admitted too.
+	// A marker is admitted if its key has a value, and the key keeps that value until the first delete is applied.
+	// Without a cap on this count, a burst of deletes of one key could add any number of markers.
 	hidden struct {
 		sync.Mutex
 		markers map[uint64]int
@@ -129,7 +129,7 @@ func onlyMarkers(p *stream.Proposal) bool {
 
 // deletes reports whether each delete or purge marker in a command removes or supersedes a stored message. Such a
 // command is admitted even over quota. It cannot grow the stream without bound, because each marker needs an existing
-// message to delete. Only the leader has the current state, so other servers return true and leave the check to it.
+// message to delete. Only the leader has the current state, so on other servers deletes always returns true.
 func (s *Stream) deletes(p *stream.Proposal) bool {
 	machine := s.Machine()
 	if machine == nil || !s.IsLeader() {

@@ -100,8 +100,8 @@ func (f *bootstrapper) outcome() (id identity, first []meta.Server, ok bool, err
 	return id, nil, false, nil
 }
 
-// do carries out the actions that the bootstrap state machine has requested, in order. The periodic caller sets step,
-// which makes do also log why the cluster has not formed yet. The caller holds f.mu.
+// do carries out the actions that the bootstrap state machine has requested, in order. If step is true, as it is on the
+// periodic call, do also logs why the cluster has not formed yet. The caller holds f.mu.
 func (f *bootstrapper) do(e bootstrap.Effects, step bool) {
 	if e.Write {
 		if err := f.accept(f.machine.Held()); err != nil {
@@ -233,8 +233,8 @@ const (
 	waitLogInterval = 300 // a minute
 )
 
-// next takes the current reason for waiting, once per bootstrap step. It returns the text to log and whether to log it
-// now.
+// next records why the server is still waiting for a cluster, and is called once per bootstrap step. It returns the
+// text to log and whether to log it now.
 func (w *waitLog) next(line string) (string, bool) {
 	if line != w.line {
 		*w = waitLog{line: line}
@@ -292,7 +292,7 @@ func (f *bootstrapper) startSingle() error {
 	return f.openAsMember(id, []meta.Server{self})
 }
 
-// joinOrBootstrap waits until this server belongs to a cluster, and opens it.
+// joinOrBootstrap waits until this server belongs to a cluster, and then opens its log and the meta group.
 func (f *bootstrapper) joinOrBootstrap() {
 	id, first, err := f.run()
 	if err == nil {

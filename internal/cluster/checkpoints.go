@@ -12,8 +12,8 @@ const (
 	smallCheckpointBytes = 256 << 10
 
 	// Under load, one small checkpoint is allowed for every logBytesPerCheckpoint bytes written to the Raft log. The
-	// log cannot be truncated while a stream waits for its checkpoint. This rate keeps the retained log, and so the
-	// replay after a crash, within logBytesPerCheckpoint per waiting stream.
+	// log cannot be truncated while a stream waits for its checkpoint, and a longer log takes longer to replay after a
+	// crash. At this rate, each waiting stream adds at most logBytesPerCheckpoint to the retained log.
 	logBytesPerCheckpoint = 64 << 10
 
 	// Each maintenance round allows at least this many small checkpoints: busyCheckpoints if the Raft log was written

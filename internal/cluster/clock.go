@@ -14,7 +14,7 @@ import (
 const (
 	// clockTolerance is how far this server's wall clock may be from the majority's and still be used.
 	clockTolerance = 500 * time.Millisecond
-	// clockWindow is the period over which the highest sample of a peer's clock is taken; see peerClock.
+	// clockWindow is how long samples of a peer's clock are collected. The highest sample is kept; see peerClock.
 	clockWindow = 2 * time.Second
 	// clockMemory is how long the clock of an unreachable peer still counts toward the median.
 	clockMemory = 10 * time.Minute
@@ -45,7 +45,8 @@ type clusterClock struct {
 }
 
 // peerClock estimates the offset (base) of a peer's wall clock from the local monotonic clock. Network delay can only
-// lower a sample, so the estimate is the highest sample of the current and the previous clockWindow.
+// make the peer's clock appear earlier, so the estimate is the highest sample of the current and the previous
+// clockWindow.
 type peerClock struct {
 	current, previous int64
 	windowAt, heardAt time.Duration
@@ -69,8 +70,8 @@ func (c *clusterClock) now() int64 {
 	return wall
 }
 
-// latest returns the highest wall time among this server and its peers. Unlike now, it needs no majority, so a single
-// peer is enough to overrule a local clock that a restored VM snapshot has set back.
+// latest returns the highest wall time among this server and its peers. Unlike clusterClock.now, it needs no majority.
+// If restoring a VM snapshot has set the local clock back, one peer is enough to correct the result.
 func (c *clusterClock) latest() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -146,8 +147,8 @@ func (c *clusterClock) vote() {
 		return
 	}
 	slices.Sort(bases)
-	// With an even number of clocks there are two medians. Prefer the one closer to the previous median. If there is no
-	// confirmed previous median, prefer the earlier time, so that no key expires too soon.
+	// With an even number of clocks there are two medians. Prefer the one closer to the previous median. If no two
+	// clocks have ever agreed on a median, prefer the earlier time, so that no key expires too soon.
 	median, upper := bases[(len(bases)-1)/2], bases[len(bases)/2]
 	if last := c.median.Load(); last != nil && c.confirmed && distance(upper, *last) < distance(median, *last) {
 		median = upper

@@ -74,7 +74,8 @@ func (t *timed) tick() {
 	}
 }
 
-// expiry runs a stream's Expire commands, one round at a time. Concurrent reads that wait for expiry share a round.
+// expiry serializes the removal of a stream's expired messages. Reads that arrive during one removal all share the
+// next.
 type expiry struct {
 	recording atomic.Bool // a LogTime command is in flight
 
@@ -141,9 +142,9 @@ func (s *Stream) ReadNewest(filter string, done func(error)) {
 	}})
 }
 
-// ReadKey is like ReadNewest, but does not remove expired messages first. The caller checks the message that it reads
-// with Expired, and calls ExpireKey if the message has expired. With a non-empty filter, done may run on a peer
-// connection's goroutine, so it must pass the read to a worker goroutine; see replica.Read.
+// ReadKey is like ReadNewest, but does not remove expired messages first. The caller must test the message with
+// Expired, and call ExpireKey if it has expired. With a non-empty filter, done may run on a peer connection's
+// goroutine, so done must only hand the read to a worker goroutine; see replica.Read.
 func (s *Stream) ReadKey(filter string, done func(error)) {
 	startRead(s, replica.Read{Key: filter, Done: done, Brief: filter != ""})
 }

@@ -50,7 +50,8 @@ func (f *fullDisks) has(server uint64) bool {
 	return time.Since(f.reported[server]) < fullReportTTL
 }
 
-// update records the state of the local disk and reports whether it is time to transfer leadership.
+// update records whether the local disk is full. It returns true once per shedEvery while the disk stays full, to make
+// the caller transfer leadership to servers that have space.
 func (f *fullDisks) update(full bool, now time.Time) (shed bool) {
 	if was := f.local.Swap(full); !full || !was {
 		f.next = now.Add(shedEvery)
@@ -101,8 +102,8 @@ func shedLeadership(c *Cluster) {
 }
 
 // votersWithSpace returns the voters on other reachable servers that have free disk space, or nil if those voters are
-// not a majority. Without such a majority, writes must be refused, because they would use up the space that is reserved
-// for deletes.
+// not a majority. Without such a majority, a write could commit only by using the space that a full disk reserves for
+// deletes, so it must be refused.
 func votersWithSpace(g *group, st *replica.Status) []uint64 {
 	voters := slices.DeleteFunc(slices.Clone(st.Conf.GetVoters()), func(id uint64) bool {
 		server := g.server(id)

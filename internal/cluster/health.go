@@ -78,7 +78,8 @@ func isRepairable(err error) bool {
 	return errors.As(err, &d) && !d.Unknown
 }
 
-// frozenRecord is the health record of a replica that an earlier release froze after its group lost quorum.
+// frozenRecord is the health record of a frozen replica: one that an earlier release stopped when its group lost
+// quorum.
 type frozenRecord struct {
 	Epoch   uint64          `json:"epoch"` // of the assignment in which it was frozen
 	Remains replica.Remains `json:"remains"`

@@ -54,8 +54,8 @@ func (f *bootstrapper) requestJoin(server, lost uint64) {
 	f.sendJSON(server, peer.KindJoin, joinRequest{Server: &self, Lost: lost, Replaces: f.replaces, Removed: errors.Is(f.identityLoss, errRemovedEarly), Run: f.runID})
 }
 
-// requestJoinAll sends a join request to every reachable server, and reports whether any of them is a cluster member. A
-// server that is rejoining passes the meta group member id whose data it lost; a new server passes 0.
+// requestJoinAll sends a join request to every reachable server, and reports whether any of them is a cluster member.
+// If this server is rejoining after losing its meta group data, lost is its former member id; a new server passes 0.
 func (f *bootstrapper) requestJoinAll(lost uint64) (asked bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -25,7 +25,7 @@ func (p *peers) livenessLoop() {
 			continue
 		}
 		for _, server := range p.livenessPeers() {
-			// Ignore errors: the peer should count a message that cannot be sent as missed.
+			// Ignore errors: if the message cannot be sent, the peer is right to treat it as a missed heartbeat.
 			_ = p.transport.Queue(server, peer.LaneRaft, peer.KindAlive, p.host.clock.appendSample)
 			p.transport.Flush(server, peer.LaneRaft)
 		}

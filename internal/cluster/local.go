@@ -56,9 +56,9 @@ func engineOptions(cfg *api.StreamConfig) storage.Options {
 const compactStep = 16 << 20
 
 // compact reclaims disk space in proportion to the bytes written, so that wasted space stays bounded under any load and
-// a large purge is reclaimed gradually. It scans four bytes per byte written. Two are needed to keep pace: a write
-// makes at most its own size obsolete, and the scanned blocks may be only half garbage. The other two clear any
-// backlog.
+// a large purge is reclaimed gradually. Each byte written makes at most one byte obsolete. Reclaiming that byte takes
+// up to two bytes of scanning, because the scanned blocks may be only half garbage. compact scans twice that, four
+// bytes per byte written, so that it also clears any backlog.
 func (l *local) compact(written int64) (more bool, err error) {
 	for steps := 1 + 4*written/compactStep; steps > 0; steps-- {
 		if more, err = l.engine.Compact(); err != nil || !more {

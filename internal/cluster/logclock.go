@@ -20,8 +20,8 @@ const (
 	// caughtUpWithin is how far the wall clock may lag behind a stream's log time and still count as having caught up.
 	caughtUpWithin = time.Second
 
-	// While log time is ahead of the wall clock, it runs slow until the wall clock has caught up. It is slower by
-	// 1/slewTimed if the stream has a TTL or a schedule, and by 1/slewIdle otherwise.
+	// While log time is ahead of the wall clock, it runs slow until the wall clock has caught up. It loses one second
+	// in every slewTimed seconds if the stream has a TTL or a schedule, and one in every slewIdle seconds otherwise.
 	slewTimed = 1000
 	slewIdle  = 10
 )
@@ -62,8 +62,8 @@ func (s *Stream) logTime(wall int64) int64 {
 }
 
 // replicatedLogTime computes log time as the wall clock plus the replicated offset, but never earlier than the stream's
-// latest timestamp. It leaves out the offset once the wall clock has caught up with that timestamp. The offset then
-// compensates for a slow clock that has since been corrected, so adding it would expire keys early.
+// latest timestamp. It ignores the offset once the wall clock has caught up with that timestamp. In that case the
+// offset was recorded for a slow clock that has since been corrected, and adding it would expire keys early.
 func replicatedLogTime(m *stream.Stream, wall int64) int64 {
 	last := lastLogTime(m)
 	if rec := m.LogTime(); rec != nil && wall < last-int64(caughtUpWithin) {
@@ -120,8 +120,8 @@ func (s *Stream) recordLogTime() {
 	now := s.clock.read(m, term, wall)
 	offset, rec := now-wall, m.LogTime()
 	// Other replicas stop adding the offset once the wall clock reaches the stream's latest timestamp (see
-	// replicatedLogTime). Prevent that by replicating the offset again when the wall clock is halfway there, because
-	// the new log entry advances the timestamp.
+	// replicatedLogTime). To prevent that, replicate the offset again once the wall clock has closed half of the gap.
+	// The new log entry moves the latest timestamp forward.
 	stale := measuresTime(m) && offset > 2*int64(caughtUpWithin) && now-lastLogTime(m) > (offset-int64(caughtUpWithin))/2
 	if rec != nil && !stale && !s.clock.unrecorded.Load() {
 		return

@@ -19,7 +19,7 @@ import (
 // corruption on most of its replicas, if the logs and one copy of the state are intact.
 //
 //	write the health record -> close and quarantine the storage -> open log-only -> ask each member in turn
-//	-> install the snapshot into new storage -> remove the record -> reopen
+//	for a snapshot -> install it into new storage -> remove the record -> reopen
 //
 // While the record exists, the storage is ignored, so after a crash the replica requests a snapshot again.
 const (

@@ -11,10 +11,11 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// A replica whose log is corrupt (state Suspect) or lost queries the other members. A corrupt log is repaired from their
-// entries if possible (see replica.LogRepair). Otherwise the replica waits until another member reports that it leads,
-// which proves that the group has a majority without this replica. The replica then asks the meta group to replace it with
-// an empty replica that has a new id. The old files stay in place until then, because a recovery may need them.
+// A replica whose log is corrupt (state Suspect) or lost queries the other members. A corrupt log is repaired from
+// their entries if possible (see replica.LogRepair). Otherwise the replica waits until another member reports that it
+// is the leader, which proves that the group has a majority without this replica. The replica then asks the meta group
+// to replace it with an empty replica that has a new id. The old files are kept until then, because a recovery may need
+// them.
 const (
 	repairFor    = 3 * time.Second // log repair is tried this long before the replica is replaced
 	replaceRetry = 5 * time.Second // interval between requests for a replacement
@@ -113,8 +114,8 @@ func (rp *repairer) answer(g *group, from uint64, f *repairFrame) {
 		return
 	}
 	answer.Ask, answer.Lacks, answer.Conf = f.Ask, true, replica.EncodeConf(conf)
-	// The answer says that this replica never had the requested entry. That counts only once all earlier writes to the
-	// log are durable, so fsync the log first.
+	// The answer claims that this replica never had the requested entry. The claim must still hold after a crash, so
+	// send it only once all earlier writes to the log are durable.
 	rp.host.log.Submit(nil, func(err error) {
 		if err == nil {
 			answer.send(rp.peers, from)

@@ -106,9 +106,9 @@ func (rc *reconciler) shareLosses() {
 	rc.c.witness.noteLost(lost)
 }
 
-// outlivesPlan is called for a stream with a pending replica move (Plan) whose old replicas have lost their quorum to
-// server removals. It reports whether the stream is still available: it has a leader on a remaining server, or a quorum
-// in its current Raft configuration.
+// outlivesPlan reports whether a stream is still available although server removals have left its old replicas without
+// a quorum during a replica move (Plan). It is available if it has a leader on a remaining server, or a quorum in its
+// current Raft configuration.
 func (s *Stream) outlivesPlan(a *meta.Stream) bool {
 	gone := func(server uint64) bool { return server == 0 || s.c.Meta().Departed(server, s.c.isUp) }
 	if !gone(s.leader()) {

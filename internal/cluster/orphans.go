@@ -31,9 +31,9 @@ func identityOf(a *meta.Stream, member uint64) stream.Identity {
 	return id
 }
 
-// quarantineOrphans moves the data of groups that the meta group does not know to damagedDir. It runs once after each
-// start. Such a group was either created after the snapshot that the meta group was restored from, or deleted while
-// this server had no meta group data. The two cases are indistinguishable, so the data is kept.
+// quarantineOrphans finds local data of Raft groups that the meta group has no record of, and moves it to damagedDir.
+// It runs once after each start. Either the meta group was restored from a snapshot that predates the group, or the
+// group was deleted while this server had no meta group data. The two cases look the same, so the data is kept.
 func (rc *reconciler) quarantineOrphans() {
 	c := rc.c
 	if rc.swept || !rc.caughtUp.Load() || len(rc.removed.all) > 0 || c.ctx.Err() != nil {
@@ -108,9 +108,9 @@ func (st *stores) replicasExcept(known map[wal.GroupID]bool, database bool) (all
 	return all, nil
 }
 
-// quarantine moves the storage of a replica that the meta group does not know to damagedDir. It first applies the
-// replica's log to the storage, so that the log is no longer needed. It returns the name of the stream, if the storage
-// has one.
+// quarantine moves a replica's storage to damagedDir when the meta group has no record of the replica. It first applies
+// the replica's log to the storage, so that the log is no longer needed. It returns the name of the stream, if the
+// storage has one.
 func (st *stores) quarantine(o orphan) (name string, err error) {
 	if log, ok := st.host.log.State(o.group); ok && log.Last > 0 {
 		if name, err = st.applyLog(o, log.First); err != nil && !isLoss(err) {

@@ -23,7 +23,7 @@ func (c Client) UpgradeStatus(ctx context.Context) (*api.UpgradeStatus, error) {
 	return status, kvclient.Explain(err, "", "")
 }
 
-// FinalizeUpgrade raises the cluster format, overriding the servers' -hold_format flag, and returns the new status.
+// FinalizeUpgrade raises the cluster format, overriding the servers' --hold-format flag, and returns the new status.
 func (c Client) FinalizeUpgrade(ctx context.Context) (*api.UpgradeStatus, error) {
 	status, err := c.upgrade(ctx, "FINALIZE")
 	return status, systemOnly(err)

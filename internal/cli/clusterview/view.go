@@ -156,7 +156,7 @@ func (v *View) Summary() string {
 	return strings.Join(append(parts, cli.Plural(len(v.Groups), "stream")), ", ")
 }
 
-// State describes the state of a server for the status table.
+// State returns a server's state as the status table shows it, such as "online" or "OFFLINE".
 func (v *View) State(s *Server) string {
 	switch {
 	case !s.Online && s.Silent > 0:

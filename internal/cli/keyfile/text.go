@@ -31,8 +31,8 @@ func Decode(data []byte) (string, error) {
 	return text, nil
 }
 
-// fromUTF16 converts text to UTF-8. It ends the result with an invalid byte at the first malformed character, so that
-// Decode reports the line.
+// fromUTF16 converts UTF-16 text to UTF-8. At the first malformed character it appends an invalid UTF-8 byte and stops,
+// so that Decode rejects the text and reports that line.
 func fromUTF16(data []byte, order binary.ByteOrder) string {
 	var text []byte
 	for ; len(data) >= 2; data = data[2:] {

@@ -108,7 +108,7 @@ func valueNode(key string, value []byte) *yaml.Node {
 // yaml11Booleans are the strings that YAML 1.1 parsers read as booleans unless they are quoted.
 var yaml11Booleans = []string{"y", "n", "yes", "no", "on", "off"}
 
-// textNode uses a literal block for multi-line text where that preserves every byte.
+// textNode returns the YAML node for a string. Multi-line text becomes a literal block if that preserves every byte.
 func textNode(s string) *yaml.Node {
 	n := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Value: s}
 	multiline := strings.Contains(s, "\n")

@@ -175,8 +175,8 @@ func (c AsOf) Keys(ctx context.Context, filter string, opts ...jetstream.WatchOp
 }
 
 // checkComplete verifies that the bucket's state at the requested revision can still be reconstructed. The latest
-// revision always passes. An older one fails if any value up to that revision has been removed. The server does not
-// record the time of a removal, so the removed value may still have been current at the requested revision.
+// revision always passes. An older one fails if any value up to that revision has been removed: the value may have been
+// part of that state, and the server does not record when it was removed.
 func (c AsOf) checkComplete(ctx context.Context) error {
 	bucket, revision := c.Bucket, c.Revision
 	s, err := c.JS.Stream(ctx, kv.StreamName(bucket))

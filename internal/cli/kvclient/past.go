@@ -30,7 +30,8 @@ func (m *Moment) Given() bool { return m.text != "" }
 // Type implements pflag.Value.
 func (m *Moment) Type() string { return "TIME|REVISION" }
 
-// String returns the moment in a form that Set accepts. After a read, that is never a relative time.
+// String returns the moment in a form that Set accepts. Once the moment has been used to read a bucket, a relative time
+// such as "10m ago" is shown as an absolute one.
 func (m *Moment) String() string {
 	if m.req.Time != nil {
 		return m.req.Time.Format(time.RFC3339Nano)
@@ -132,7 +133,7 @@ func (c Past) Get(ctx context.Context, keys []string) ([]jetstream.KeyValueEntry
 }
 
 // Entries returns the past entries of the keys that match filter, sorted by key. The entries include their values only
-// if values is set. Keys whose past value has been erased are listed in erased instead.
+// if the values argument is true. Keys whose past value has been erased are listed in erased instead.
 func (c Past) Entries(ctx context.Context, filter string, values bool) (found []jetstream.KeyValueEntry, erased []string, err error) {
 	b, err := c.open(ctx)
 	if err != nil {

@@ -2,8 +2,9 @@ package kvclient
 
 import "slices"
 
-// checkSuffix is appended to a checked key to form a reserved key. A revision check must travel on a write, so if a
-// transaction has no suitable write, the check travels on a delete marker for the reserved key.
+// checkSuffix is appended to a key to form a reserved key for checking its revision. The server checks a revision only
+// as a condition of a write. If a transaction has no write that can carry the condition, the client adds a delete
+// marker for the reserved key to carry it.
 const checkSuffix = "._cleat.check"
 
 // member is one message of an atomic batch.

@@ -27,8 +27,8 @@ const (
 	retryPause = 100 * time.Millisecond
 	attemptMin = 400 * time.Millisecond
 
-	// turn is the delay that each waiter ahead in the queue adds to a contender's attempt to take a free lock. The
-	// total delay is capped at turnsMax turns, because those waiters may be dead.
+	// turn staggers the attempts to take a free lock: a contender waits one turn for each waiter ahead of it in the
+	// queue. It waits at most turnsMax turns, because those waiters may be dead.
 	turn     = 500 * time.Millisecond
 	turnsMax = 4
 	queueMax = 64
@@ -228,9 +228,9 @@ func (c *contender) turnAt() time.Time {
 	return c.expiry().Add(time.Duration(min(ahead, turnsMax)) * turn)
 }
 
-// abandoned reports whether the server's timestamps suggest that the lock's holder is dead. If so, the contender waits
-// out the lease's TTL and takes over, even with --no-wait. Otherwise a --no-wait attempt could never take the lock from
-// a crashed holder, because a contender must itself see a lease unchanged for one TTL before replacing it.
+// abandoned reports whether the server's timestamps suggest that the lock's holder is dead. A contender may replace a
+// lease only after watching it stay unchanged for one TTL. For an abandoned lock it waits that long even with
+// --no-wait, which could otherwise never take the lock from a crashed holder.
 func (c *contender) abandoned() bool {
 	ttl := c.currentLease().TTL
 	if c.foreign() || ttl == 0 {

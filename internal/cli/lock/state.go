@@ -8,11 +8,11 @@
 //
 // The last two are delete markers with a body, so listings and exports omit them.
 //
-// Mutual exclusion rests on the lease alone, and every write to it is a compare-and-swap. The holder trusts a lease
-// for one TTL from the moment before it sent the write. A contender replaces a lease only after it has itself seen the
-// same revision for one TTL. Both intervals are measured on local monotonic clocks, and the second cannot start before
-// the first, so no clocks are compared. A stale watch or read can delay a contender but cannot make its write succeed.
-// The queue only decides who tries first.
+// Mutual exclusion rests on the lease alone, and every write to it is a compare-and-swap. The holder trusts a lease for
+// one TTL from the moment before it sent the write. A contender replaces a lease only after it has itself seen the same
+// revision for one TTL. The contender cannot see a write before it was sent, so its TTL never starts before the
+// holder's. Each uses its own monotonic clock, and no clocks are compared. A stale watch or read can delay a contender
+// but cannot make its write succeed. The queue only decides who tries first.
 package lock
 
 import (
@@ -213,8 +213,8 @@ func (s *state) expiry() time.Time {
 		// lease's, so the lease has already expired.
 		return s.lease.since
 	}
-	// The lease key is missing, but the holder may be alive: the lease is stored as a delete marker, and compacting the
-	// bucket removes those. Wait one TTL.
+	// The lease key is missing, but the holder may be alive. The lease is stored in the body of a delete marker, and
+	// compacting the bucket removes delete markers. Wait one TTL.
 	return later(s.lease.since, s.value.since).Add(claimOf(s.value.Entry).ttl)
 }
 

@@ -65,7 +65,7 @@ type checkReport struct {
 	Forked bool   `json:"apart,omitempty"` // the histories differ
 }
 
-// digestState is the state of one group's digest check. Run owns the fields that mu does not guard.
+// digestState is the state of one group's digest check. Only the Checker.Run goroutine uses the fields above mu.
 type digestState struct {
 	next    time.Time
 	claimed time.Time // when leadership was last requested
@@ -135,8 +135,8 @@ func (g *Member) EqualAt() uint64 {
 	return g.digests.equal
 }
 
-// Applied queues a digest computation if the replica has just applied a Compare command, which freezes a view of its
-// state. It runs on the goroutine that owns the replica.
+// Applied queues a digest computation if the replica has just applied a Compare command. That command takes a read-only
+// snapshot of the replica's state for the digest. Applied runs on the goroutine that owns the replica.
 func (c *Checker) Applied(r *replica.Replica) {
 	m, ok := r.Machine().(interface{ TakeFrozen() storage.Held })
 	if !ok {
@@ -171,7 +171,7 @@ func (c *Checker) digestLoop(ctx context.Context) {
 	}
 }
 
-// Drain releases the frozen replica states that still wait for a digest. Call it after all replicas have stopped.
+// Drain releases the state snapshots whose digests have not been computed yet. Call it after all replicas have stopped.
 func (c *Checker) Drain() {
 	for {
 		select {

@@ -12,17 +12,18 @@ import (
 // When replicas differ and no majority agrees, the correct state is unknown. The group stops on all servers, and a record
 // on each keeps it stopped across restarts. An operator must choose a replica.
 //
-// For a stream, the operator removes the .tie record of the chosen replica, and renames the others to .blind. That
-// makes the other replicas log-only (see package repair): their state is discarded, but their acknowledgements and
-// votes still count. An in-memory stream has no record, because a restart clears its state.
+// For a stream, the record is a .tie file. The operator removes it on the chosen replica, and renames it to .blind on
+// the others. That makes the others log-only (see package repair): their state is discarded, but their acknowledgements
+// and votes still count. An in-memory stream has no record, because a restart clears its state.
 //
-//	differ, no majority -> .tie everywhere -> nothing at one, .blind at the others -> they receive its snapshot
+//	.tie on all -> no file on the chosen replica, .blind on the others -> the others receive its snapshot
 //
-// Meta group members cannot be log-only, so the operator renames the chosen member's record and removes the others. The
-// chosen member takes leadership and starts comparisons. Differing members rejoin under new ids one at a time, so a
-// majority is always available to admit them. The choice is cleared when all members match.
+// Meta group members cannot be log-only, so the operator renames the chosen member's file to .trusted and removes the
+// other members' files. The chosen member takes leadership and starts digest comparisons. Differing members rejoin
+// under new ids one at a time, so a majority is always available to admit them. The .trusted file is removed when all
+// members match.
 //
-//	differ, no majority -> .tie everywhere -> .trusted at one, nothing at the others -> one by one replaced -> equal
+//	.tie on all -> .trusted on the chosen member, no file on the others -> differing members are replaced
 
 const trustedEvery = time.Second // interval between steps while converging on the trusted replica
 

@@ -19,9 +19,9 @@ import (
 )
 
 // Servers exchange log positions (see position.go) for the groups they share. Only changed positions are sent, so idle
-// groups cost almost nothing. Each member decides for itself:
+// groups cost almost nothing. A member that finds that the logs differ decides for itself what to do:
 //
-//	no possible majority includes it   -> it stops and keeps its data for an operator, because it may hold
+//	no majority can agree with it      -> it stops and keeps its data for an operator, because it may hold
 //	                                      the only copy of acknowledged writes
 //	no majority is possible            -> all members stop; see divergence.go
 //	the logs match again later         -> a digest comparison decides; see forks.go
@@ -35,7 +35,8 @@ const (
 	summedBytes   = 256 << 10
 )
 
-// positions holds the reports that a member has sent and received. Run owns the fields that mu does not guard.
+// positions holds the log position reports that a member has sent and received. Only the Checker.Run goroutine uses the
+// fields outside mu.
 type positions struct {
 	own    *Position         // the latest local position
 	since  time.Time         // when it last changed
@@ -93,8 +94,8 @@ func (g *Member) updatePosition(now time.Time) bool {
 		return false
 	}
 	st := r.Status()
-	// A member whose disk was restored from an old snapshot does not vote in Raft, so its log must not count against
-	// another member's log either.
+	// Report no position if this member's disk was restored from an old snapshot. Such a member does not vote in Raft,
+	// so it must not help to outvote another member when logs are compared.
 	if st.Stopped != nil || st.LogOnly || st.Applied == 0 || r.RolledBack() {
 		return false
 	}
@@ -271,8 +272,8 @@ func (g *Member) handleDivergence(r *replica.Replica, own *Position, peers map[u
 		g.setDivergence(nil, what+". A membership change is in progress; the check repeats when it completes")
 	case p.outvoted && g.isMeta():
 		g.stopDiverged(r, fmt.Errorf("%w: %s", replica.ErrLost, what))
-	// A member that disagrees with the majority stops, unless it has told its leader that the leader lacks a committed
-	// entry. In that case the leader stops instead, and the remaining members may no longer be a majority against it.
+	// A member that disagrees with the majority stops, unless it has found that its leader lacks a committed entry. In
+	// that case the leader stops instead, and without the leader the disagreeing members may no longer be a majority.
 	case p.outvoted && !r.RefutesLeader():
 		g.stopDiverged(r, errors.New(g.outvotedText(own.Member, &p)))
 	case p.undecidable:

@@ -103,8 +103,8 @@ func (h *history) differsAt(o *history) uint64 {
 	return 0
 }
 
-// noteFork records the index at which the leader found another member's log to differ from the local one. DivergedAt
-// returns it, so that this server still knows of the fork if it becomes the leader.
+// noteFork records the index at which another member's log differs from the local one, as reported by the leader. This
+// server needs the index if it later becomes the leader; see DivergedAt.
 func (g *Member) noteFork(member, index uint64) {
 	s := &g.positions.mu
 	s.Lock()
@@ -132,9 +132,9 @@ func (g *Member) knownFork(member uint64) (p divergence) {
 	return p
 }
 
-// amendVerdict changes the verdict on a replica whose digest differs because its log has forked, not because its state
-// is corrupt. A stream replica is then stopped with its data kept, instead of being replaced. A meta group member is
-// replaced and its files are kept in either case, so only the explanation changes.
+// amendVerdict adjusts the leader's order to stop a replica (v) when the replica's digest differs because of a forked
+// log rather than corruption. A stream replica is then stopped with its data kept, instead of being replaced. For a
+// meta group member only the explanation changes, because it is always replaced and its files are always kept.
 func (g *Member) amendVerdict(v *checkReport, p *divergence) {
 	if g.isMeta() {
 		v.Why = g.describe(v.Member, p)

@@ -30,14 +30,14 @@ type Servers interface {
 	SendPositions(server uint64, payload []byte)
 }
 
-// Peer lists the checks that another server supports. It is zero for an unreachable server.
+// Peer says which consistency checks another server supports. It is zero for an unreachable server.
 type Peer struct {
 	Since                 time.Time // when it became reachable
 	ChecksMeta, Positions bool
 }
 
-// Wants reports whether the peer must be sent a log position, which last changed at the given time. It must if the
-// position has changed, or the peer has connected, since positions were last sent (lastRound).
+// Wants reports whether the peer needs a log position that last changed at the given time. Positions were last sent at
+// lastRound, so the peer needs this one if it has changed or the peer has connected since then.
 func (p Peer) Wants(changed, lastRound time.Time) bool {
 	return p.Positions && (!changed.Before(lastRound) || !p.Since.Before(lastRound))
 }

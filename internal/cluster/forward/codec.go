@@ -16,17 +16,18 @@ import (
 
 var le = binary.LittleEndian
 
-// Fences is the handshake feature name of a server that accepts peer.KindFenced: a forwarded command that only the
-// leader of the Raft term it names may propose.
+// Fences is the handshake feature name of a server that accepts peer.KindFenced. Such a frame carries a forwarded
+// command and a Raft term, and only the leader of that term may propose the command.
 const Fences = "fences"
 
 // anyTerm marks a command that the leader of any Raft term may propose. It is used for local commands, and with older
 // servers that do not support peer.KindFenced.
 const anyTerm = 0
 
-// commandHeader precedes a command that is forwarded to the leader. It gives the command's position in the sender's
-// order (see epochs.go). The layouts below give field sizes in bytes. The fields in brackets appear only in
-// peer.KindFenced commands and in the replies to them.
+// commandHeader precedes a command that is forwarded to the leader. incarnation identifies the sending process, and
+// epoch and order give the command's position in its send order (see epochs.go). unreached, if not 0, is a leader that
+// the sender cannot reach and wants the command relayed to. Field sizes below are in bytes. The fields in brackets
+// appear only in peer.KindFenced commands and their replies.
 //
 //	command: | id 8 | group 8 | incarnation 8 | epoch 8 | unreached 8 | [term 8 | order 8] | command |
 //	outcome: | id 8 | status 1 | result, or after errNoLeader: leader 8 | [term 8] |

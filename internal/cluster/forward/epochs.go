@@ -12,8 +12,8 @@ import (
 const drainTimeout = 250 * time.Millisecond
 
 // epochMin rate-limits the resending of redirected commands, because servers that do not yet know the leader may
-// redirect them back and forth. Commands that are redirected within epochMin of the start of their epoch wait for the
-// router's next tick, unless the redirect names a later Raft term.
+// redirect them back and forth. If sending to a server began less than epochMin ago, the commands that it redirects
+// wait for the router's next tick. A redirect that names a later Raft term is followed immediately.
 const epochMin = 25 * time.Millisecond
 
 // A client's commands are stored in the order it sent them, even if it pipelines them and the network delays some. Three
@@ -53,8 +53,8 @@ func (e *sentEpoch) drained() bool {
 	return e.drainedLocked(time.Now())
 }
 
-// drainedLocked reports whether no commands are in flight. After waiting drainTimeout for their replies, it abandons
-// the epoch and returns true; those commands are then never resent.
+// drainedLocked reports whether no commands are in flight. Once their replies have been awaited for drainTimeout, it
+// gives up on them and returns true; those commands are then never resent.
 func (e *sentEpoch) drainedLocked(now time.Time) bool {
 	if e.count.Load() == 0 {
 		return true
@@ -81,8 +81,8 @@ func (e *sentEpoch) overtaken(order int64) bool {
 	return order <= e.floor
 }
 
-// add counts a command as in flight. It starts a new epoch if the current one has ended or has another destination. It
-// returns false if the command must first wait for the replies to the current epoch's commands. The caller holds the lock.
+// add counts a command as in flight to w. If the current epoch (see sentEpoch) has ended or has another destination,
+// add starts a new one, but returns false while the old one still awaits replies. The caller holds the lock.
 func (e *sentEpoch) add(w destination, now time.Time) bool {
 	if e.epoch == 0 || e.ended || e.dest != w {
 		if !e.drainedLocked(now) {
@@ -96,7 +96,8 @@ func (e *sentEpoch) add(w destination, now time.Time) bool {
 	return true
 }
 
-// current reports whether epoch is the latest one and has not been abandoned. Only then may its commands be resent.
+// current reports whether the given epoch (see sentEpoch) is the latest one and still has commands in flight. Only then
+// may its commands be resent.
 func (e *sentEpoch) current(epoch uint64) bool {
 	e.Lock()
 	defer e.Unlock()
@@ -137,7 +138,7 @@ type receivedEpochs struct {
 	bySender map[uint64]*receivedEpoch // by incarnation
 }
 
-// receivedEpoch is the latest epoch received from one process.
+// receivedEpoch is the position, in send order, of the latest command received from one process.
 type receivedEpoch struct {
 	from         uint64 // the server that delivered its first command
 	term         uint64 // the highest term it has named
@@ -159,9 +160,9 @@ func (e *receivedEpochs) admit(from uint64, h *commandHeader, g Group) bool {
 	return true
 }
 
-// begin starts tracking the command order of a server process that has not sent commands before. It also forgets
-// senders whose last command was for an earlier Raft term. A sender that runs an older release names no term, so it is
-// forgotten when a new process on the same server starts sending.
+// begin starts tracking the command order of a new sending process. It also drops the records of senders whose last
+// command was for an earlier Raft term. Older releases send no term, so their record is dropped when a new process on
+// the same server starts sending.
 func (e *receivedEpochs) begin(from, incarnation, term uint64) *receivedEpoch {
 	if e.bySender == nil {
 		e.bySender = make(map[uint64]*receivedEpoch)

@@ -53,7 +53,7 @@ type command struct {
 	order    int64     // position among the group's commands on this server; 0 until queued or forwarded
 }
 
-// commandHeap is a min-heap by order. A sorted slice is a valid heap.
+// commandHeap is a min-heap of commands, keyed by their order field. A sorted slice is already a valid heap.
 type commandHeap []*command
 
 func (h *commandHeap) Len() int           { return len(*h) }

@@ -54,8 +54,8 @@ func (q *Request) try() bool {
 	return true
 }
 
-// timeout returns how long to wait for a reply. A read stops waiting early, so that LeaderTimeout remains before its
-// deadline for a retry. If less time than that is left, it does not stop early.
+// timeout returns how long to wait for a reply. A read stops waiting LeaderTimeout before its deadline, to leave time
+// for a retry. If the deadline is already closer than that, the read uses all the remaining time.
 func (q *Request) timeout(now time.Time) time.Duration {
 	if !q.Reads {
 		return ReplyTimeout

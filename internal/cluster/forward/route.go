@@ -44,9 +44,9 @@ func (st Status) leadership() leadership {
 	return leadership{st.Leader, st.Term}
 }
 
-// firstTerm is the Raft term that a forwarded command names when the sender does not know the group's term. It is the
-// term of a new group's first leader. For an older group the guess is harmless, because the leader returns the command
-// unproposed and names its own term.
+// firstTerm is the term of a new Raft group's first leader. A forwarded command names this term when the sender does
+// not know the actual one. A wrong guess is harmless, because the leader then rejects the command without proposing it
+// and replies with the current term.
 const firstTerm = replica.GenesisTerm + 1
 
 // destination is where commands are sent.
@@ -100,8 +100,8 @@ func (rt *Route) Close() { rt.queue.close() }
 // command unproposed, it fails instead of being passed to the next leader.
 type InTerm struct{ replica.Waiter }
 
-// Requeue takes the commands that the local replica returns unproposed; see replica.Config.Requeue. Local commands wait
-// for the next leader, and forwarded ones return to their senders.
+// Requeue receives the commands that the local replica did not propose; see replica.Config.Requeue. This server's own
+// commands wait for the next leader, and forwarded ones go back to the servers that sent them.
 func (rt *Route) Requeue(commands [][]byte, waiters []replica.Waiter) {
 	var own []command
 	for i, w := range waiters {
@@ -167,8 +167,8 @@ func (rt *Route) leader(st Status) leadership {
 	return hint
 }
 
-// LocalLeader returns the leader according to the local replica, or 0. Other servers are told only this, never a leader
-// learned secondhand. Otherwise two servers with stale hints could redirect a third between them forever.
+// LocalLeader returns the leader according to the local replica, or 0. Redirects name only this leader, never one that
+// another server has hinted at. Otherwise two servers with stale hints could redirect a third between them forever.
 func (rt *Route) LocalLeader() uint64 { return rt.group.Status().Leader }
 
 // LeaderHint records the leader that another server has named.

@@ -41,8 +41,8 @@ const (
 	LeaderTimeout = 3 * time.Second  // for a leader, or another server that can serve the request
 	GatherTimeout = time.Second      // for an optional reply
 
-	// ReadRetryAfter is the delay after which an unanswered read is resent. It is short enough for both attempts to end
-	// within five seconds, the default timeout of most clients.
+	// ReadRetryAfter is the delay after which an unanswered read is resent. The retry may take LeaderTimeout, and the
+	// sum must stay below five seconds, the default timeout of most clients.
 	ReadRetryAfter = 1500 * time.Millisecond
 	// RetryGap is the delay before retrying a server that could not serve a request.
 	RetryGap = 25 * time.Millisecond

@@ -6,8 +6,8 @@ import (
 )
 
 // checkStepsMax bounds the work of checking a stream's configuration against the account's other streams. The check
-// runs in the meta group, where it delays all accounts. The bound affects the result of commands, so changing it or the
-// definition of a step needs a new cluster format.
+// runs in the meta group, so a slow one delays all accounts. All servers must refuse the same configurations, so
+// changing the bound or the definition of a step needs a new cluster format.
 const checkStepsMax = 1 << 20
 
 var errTooComplex = api.ErrInvalidConfig.With("too many wildcard subjects or sources to check against the account's other streams; use fewer")

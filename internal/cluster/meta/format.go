@@ -8,7 +8,8 @@ import (
 
 // Format is the newest cluster format that this build supports. Raise it for every change that makes the same commands
 // produce different records. That includes a new field in a command, because older servers drop the field. See also
-// FormatBase. The list below shows what each format added; a plan is a pending change of a stream's replicas.
+// FormatBase. The list below shows what each format added. A plan is a pending change of a stream's replicas, and
+// redirecting it gives it a new target before it completes.
 //
 //	3  plans can be redirected
 //	4  servers record their format; atomic batches and counters
@@ -18,9 +19,9 @@ import (
 //	7  and later: see the constants below
 const Format = 10
 
-// FormatBase is the oldest cluster format that is compatible with this build: its state machines turn the same commands
-// into the same records, so replicas can be compared. A feature of a later format is used only once the meta group has
-// recorded that every server supports it.
+// FormatBase is the oldest cluster format that is compatible with this build. Given the same commands, a server of that
+// format stores the same records as this build, so their replicas can be compared. A feature of a later format is used
+// only once the meta group has recorded that every server supports it.
 const FormatBase = 5
 
 // The format that each feature requires.
@@ -57,7 +58,7 @@ const (
 )
 
 // FormatHeld is the oldest cluster format at which --hold-format can keep a cluster during an upgrade. docs/upgrade.md
-// lists the build (89e7a00) that has this format.
+// lists the format of each release.
 const FormatHeld = 6
 
 // Protection is a safety feature that stays inactive until the cluster is upgraded to the given format.

@@ -2,11 +2,12 @@ package meta
 
 import "github.com/cleatkv/cleat/internal/storage"
 
-// Stream ids come from a counter, which issues the same id twice if the meta group is restored from a disk snapshot.
-// Since FormatIncarnations, the id of a stream's Raft group therefore also has a random part. The id names the stream's
-// log and engine and is part of every message about the stream, so the data of two streams cannot be confused.
+// Stream ids come from a counter, which can issue the same id twice if the meta group is restored from a disk snapshot.
+// From FormatIncarnations on, the id of a stream's Raft group therefore also has a random part. The id names the
+// stream's log and storage and is part of every message about the stream, so the data of two streams cannot be
+// confused.
 //
-//	| issued id 32 | random 32 |
+//	| counter, 32 bits | random, 32 bits |
 //
 // The part from the counter keeps ids increasing. A stream that copies from another stream relies on that to notice
 // that the other stream was deleted and recreated.

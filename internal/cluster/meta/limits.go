@@ -47,8 +47,9 @@ func (t tiers) add(c *api.StreamConfig, sign int) {
 	}
 }
 
-// total returns the number of streams and the sum of their max_bytes, leaving out the stream whose configuration is old.
-// Each max_bytes is multiplied by the weight of the stream's replica count. Streams with a weight of 0 are not counted.
+// total returns the number of streams and the sum of their max_bytes. The argument old, if not nil, is the
+// configuration of a stream to leave out. Each max_bytes is multiplied by weight(replicas), and a stream whose weight
+// is 0 is not counted.
 func (t tiers) total(old *api.StreamConfig, storage api.StorageKind, weight func(replicas int) int) (streams int, reserved *big.Int) {
 	reserved = new(big.Int)
 	for n, u := range t { // order: a sum

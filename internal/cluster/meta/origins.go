@@ -15,8 +15,8 @@ const loopStepsMax = 100_000
 // still copy from each other, as in an active-active pair, if no subject passes all the filters along the cycle.
 func loops(streams map[Key]*Stream, account string, c *api.StreamConfig, b *subject.Budget) bool {
 	steps := 0
-	// path holds the streams visited so far. filters holds the subject filters of each mirror or source on that path,
-	// starting from the last subject transform.
+	// path holds the streams visited so far. filters holds the subject filters of each mirror or source on that path. A
+	// subject transform clears filters, because filters before and after it apply to different subjects.
 	var search func(at *api.StreamConfig, path []string, filters [][]string) bool
 	search = func(at *api.StreamConfig, path []string, filters [][]string) bool {
 		for _, o := range at.Origins() {

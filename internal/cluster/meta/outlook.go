@@ -25,8 +25,8 @@ const (
 
 // Census is what is known of the members of a group.
 type Census struct {
-	// Views holds each member's report of its Raft state, by Raft id. The caller must read the stream's record in the
-	// meta group first and request the reports afterwards, so that no report predates a replica loss in that record. A
+	// Views holds each member's report of its Raft state, by Raft id. The caller must request the reports after reading
+	// the stream's record from the meta group, so that they are newer than any replica loss that the record lists. A
 	// member that has not answered counts as intact.
 	Views map[uint64]replica.View
 	// Departed lists the Raft ids of members whose server has both been removed from the cluster and disconnected.
@@ -61,8 +61,8 @@ func (s *Stream) Outlook(c *Census) Outlook {
 			holders = append(holders, r.ID)
 		}
 	}
-	// If even the most advanced member has lost its state, latest lists no voters and the first case is false. That is
-	// correct, because every member then lacks a committed entry and none can lead.
+	// If the member with the highest log index has lost its state, latest.Voters is empty and the first case below is
+	// false. That is correct: every other member lacks an entry that this one had committed, so none can lead.
 	switch {
 	case majority(latest.Voters, holders) && (len(latest.Outgoing) == 0 || majority(latest.Outgoing, holders)):
 		return Viable
@@ -88,16 +88,17 @@ func (s *Stream) mayHaveQuorum(latest replica.View, holders []uint64) bool {
 		return true
 	}
 	return slices.ContainsFunc(append([][]uint64{s.Target()}, s.Plan.Earlier...), func(voters []uint64) bool {
-		// Exactly half of the new voters may be a quorum if one other member also survives. That member may be a leader
-		// that is being removed, which remains a voter until it has transferred leadership; see replica.Status.Towards.
+		// Exactly half of the new voters can still form a quorum together with one other surviving member. That member
+		// may be a leader that is being removed, because it stays a voter until it has transferred leadership; see
+		// replica.Status.Towards.
 		n := common(voters, holders)
 		return 2*n > len(voters) || 2*n == len(voters) && len(holders) > n
 	})
 }
 
 // earlier computes Plan.Earlier when a new membership change, in s, supersedes the unfinished one in old. The result
-// lists the voters that each superseded change aimed for. To keep the list short, it omits a voter set if any majority
-// formed by its surviving members would also be a majority of the new change's voters.
+// lists the target voter set of each superseded change. A set is omitted as redundant if it is as large as the new
+// target and all its surviving members are in the new target.
 func (s *Stream) earlier(old *Stream) [][]uint64 {
 	target := s.Target()
 	return slices.DeleteFunc(append(slices.Clone(old.Plan.Earlier), old.Target()), func(voters []uint64) bool {

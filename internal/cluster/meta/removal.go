@@ -13,8 +13,8 @@ import (
 // RemoveServer removes a server from the cluster. Repeating it changes nothing.
 type RemoveServer struct {
 	ID uint64 `json:"id"`
-	// Guard makes the removal conditional. It is checked in log order, so that two removals that are each safe cannot
-	// both pass if they are unsafe together. It requires FormatMembership.
+	// Guard, if set, makes the removal conditional on a quorum check. The check runs when the command is applied, so
+	// two concurrent removals cannot both pass if together they would break a quorum. It requires FormatMembership.
 	Guard *RemovalGuard `json:"guard,omitempty"`
 }
 
@@ -136,13 +136,14 @@ func (s *Stream) dependsOn(server uint64, remains func(server uint64) bool) bool
 		return inBefore && !majority(before, others) || inAfter && !majority(after, others)
 	}
 	// The server's replica is in neither the old nor the new voter set, so it was added by a membership change that has
-	// since been canceled or replaced. It may still be a voter in a configuration that the meta group no longer records.
+	// since been canceled or replaced. It may still be a voter in a configuration that the meta group no longer
+	// records. Assume that it is needed if the group has fewer than three replicas or another member is unavailable.
 	return len(before) < 3 || len(others)+len(here) < len(s.Members())
 }
 
 // checkNotRemoved refuses to place a stream on these servers if its quorum would depend on a removed server. That
-// happens when the placement races with a server removal, and the client may retry. Servers below FormatMembership
-// accept such a placement, so the check applies only once all servers have that format.
+// happens when the placement races with a server removal, and the client may retry. The check is skipped until all
+// servers support FormatMembership, because older servers would accept the placement and so diverge.
 func (t serverTable) checkNotRemoved(servers []uint64) *api.Error {
 	removed := 0
 	for _, s := range t { // order: counted

@@ -8,7 +8,7 @@ import (
 )
 
 // Refound is the command that resets an in-memory stream to empty, because its Raft group can never regain a quorum;
-// see Outlook. It applies only if the stream's Epoch still matches, so it is refused after a new membership change.
+// see Outlook. It is refused if the stream's membership has changed in the meantime, which shows as a different Epoch.
 type Refound struct {
 	Account string `json:"account"`
 	Name    string `json:"name"`
@@ -78,15 +78,16 @@ func (m *Machine) recordEarlier(old, s *Stream) {
 // Stranded returns the commands that reset an in-memory stream if a majority of its replicas is permanently gone. It is
 // used instead of Outlook and Refound while some server is below FormatRefound.
 //
-// s must be current. lost is a replica that the caller knows to be lost, or 0. up reports whether a server is connected; a
-// removed server serves its groups until it disconnects, so its replicas can still be moved with their data.
+// s must be current. lost is a replica that the caller knows to be lost, or 0. up reports whether a server is
+// connected. A removed server's replicas count as gone only once it disconnects, because until then their data can
+// still be moved.
 //
 // Stranded ignores the replicas that a pending membership change adds, although they may already be voters and complete
 // a quorum. Only the Raft group knows that, so the caller must first make sure that the group has no leader.
 //
-// The usual ReplicaLost reports are not enough to cause a reset: no server reports a replica on a removed server, and
-// the report of a replica that is being moved away is not counted. The returned commands therefore report the remaining
-// replicas as lost too, which all releases apply in the same way.
+// A stream is reset once a majority of its replicas is reported lost, but the usual ReplicaLost reports may never reach
+// that majority: no server reports a replica on a removed server, and a replica that is being moved away is not
+// counted. The returned commands therefore report the remaining replicas as lost too. All releases apply them alike.
 func (m *Machine) Stranded(s *Stream, lost uint64, up func(server uint64) bool) (reports []*ReplicaLost) {
 	if s.Config.Storage != api.MemoryStorage {
 		return nil

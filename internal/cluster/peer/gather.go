@@ -26,8 +26,9 @@ type gathering struct {
 	paused int // bursts without a wait that are left
 }
 
-// answered records a burst of answers from the leader, before the clients get them, and sets how many new commands to
-// wait for. If many remain unanswered, clients are not in step with the leader's batches, so nothing is delayed.
+// answered records a batch of replies from the leader, before the clients get them. Each client will probably send its
+// next command, so answered sets the number of commands to collect for one socket write. If many commands are still
+// unanswered, the clients are not waiting for each reply, and nothing is delayed.
 func (g *gathering) answered(outcomes int) {
 	g.unanswered = max(g.unanswered-outcomes, 0)
 	switch {
@@ -42,7 +43,8 @@ func (g *gathering) answered(outcomes int) {
 	}
 }
 
-// hold counts a queued command and reports whether to delay it until more arrive. expire is called on a timeout.
+// hold counts a command that was queued for the leader, and reports whether to delay the socket write until more
+// commands arrive. If they do not arrive within gatherWait, expire is called.
 func (g *gathering) hold(queuedBytes int, expire func()) bool {
 	g.unanswered++
 	if g.want == 0 {
@@ -64,7 +66,8 @@ func (g *gathering) hold(queuedBytes int, expire func()) bool {
 	return true
 }
 
-// expired ends a wait for more forwarded commands that has timed out, and backs off.
+// expired is called when the expected commands have not arrived within gatherWait. It stops delaying the queued
+// commands, and turns the delay off for an exponentially growing number of the leader's next reply batches.
 func (g *gathering) expired() {
 	if g.holding {
 		g.paused, g.pause = g.pause, min(2*g.pause+1, gatherPauseMax)

@@ -94,8 +94,9 @@ func (b *balancer) add(s *api.LayoutStream, size uint64) {
 	}
 }
 
-// findDestinations lists the servers that each replica of a stream may move to. A replica must not end up sharing a
-// zone with more of the stream's replicas than it does now, unless its current server's tags rule that server out.
+// findDestinations lists the servers that each replica of a stream may move to. A move must not put a replica in a zone
+// with more of the stream's other replicas than its current zone has. The exception is a replica that has to move
+// because its server's tags violate the placement rules.
 func (b *balancer) findDestinations(m *movable) {
 	m.allowed = m.allowed[:0]
 	r := b.rules(m.LayoutStream)
@@ -108,8 +109,7 @@ func (b *balancer) findDestinations(m *movable) {
 	}
 }
 
-// crowding counts the stream's other replicas that would share a zone with the replica on server from, if it moved to
-// server at.
+// crowding counts the stream's replicas in the zone of server b.Servers[at], other than the one on b.Servers[from].
 func (b *balancer) crowding(m *movable, from, at int) (n int) {
 	r := b.rules(m.LayoutStream)
 	zone := r.Zone(b.Servers[at].Tags)
