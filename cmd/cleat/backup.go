@@ -267,7 +267,7 @@ func printBackupNotes(out *cli.Printer, s *backup.Summary) {
 func (b *backupCommand) verifyCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:         "verify <target>",
-		Short:       "Read every backup and name missing, truncated and altered files",
+		Short:       "Check every backup for missing, truncated or altered files",
 		Annotations: offline,
 		Args:        cli.Args("<target>"),
 		RunE: b.offline(func(ctx context.Context, store *backup.Store, out *cli.Printer) error {

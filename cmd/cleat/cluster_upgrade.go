@@ -34,7 +34,7 @@ Servers started with --hold-format (or CLEAT_HOLD_FORMAT=true) keep the earlier 
 	var force bool
 	finalize := &cobra.Command{
 		Use:   "finalize",
-		Short: "Raise a held format; rollback is no longer possible",
+		Short: "Finish an upgrade held by --hold-format; rollback is no longer possible",
 		Long: `Raises the format although servers were started with --hold-format. Every server must be upgraded and reachable.
 Afterward no server can be rolled back. This command requires a user of the system account; without one, restart
 each server without --hold-format instead.`,

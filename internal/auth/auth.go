@@ -220,7 +220,7 @@ func New(opts Options) (*Authenticator, error) {
 		a.keys[k.Public] = e
 	}
 	if n := opts.NoAuthUser; n != "" && opts.Operator == nil && a.users[n] == nil && a.keys[n] == nil {
-		return nil, fmt.Errorf("auth: no_auth_user %q is not a user", n)
+		return nil, fmt.Errorf("auth: no_auth_user %q is not a configured user or nkey", n)
 	}
 	if err := opts.Operator.validate(); err != nil {
 		return nil, err

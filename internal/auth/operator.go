@@ -100,7 +100,7 @@ func (a *Authenticator) judgeJWT(token string, r *Request, addr netip.Addr, ctyp
 		return Identity{}, fmt.Errorf("%w: %w: user %s: account %s is unknown, expired, not yet valid, not pinned, or not signed by the operator",
 			ErrViolation, ErrAccountExpired, user.Name, issuer)
 	case account.IsClaimRevoked(user):
-		return Identity{}, fmt.Errorf("%w: %w: user %s (%s) by account %s", ErrViolation, ErrRevoked, user.Name, user.Subject, account.Name)
+		return Identity{}, fmt.Errorf("%w: %w: user %s (%s) was revoked by account %s", ErrViolation, ErrRevoked, user.Name, user.Subject, account.Name)
 	case user.Issuer == account.Subject && !a.opts.Operator.mayIssue(account):
 		return against("signed by the identity key of account %s, but the operator requires a signing key", account.Name)
 	case user.Issuer != account.Subject && !a.signedByKey(account, user):

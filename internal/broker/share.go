@@ -178,7 +178,7 @@ func newMapping(im Import) (m mapping, err error) {
 		}
 		k := slices.Index(m.order, wild)
 		if k < 0 {
-			return m, fmt.Errorf("wildcard %d of %q is missing in %q", wild+1, m.there, to)
+			return m, fmt.Errorf("wildcard %d of subject %q is not used in the local subject %q", wild+1, m.there, to)
 		}
 		back[i] = "$" + strconv.Itoa(k+1)
 		wild++

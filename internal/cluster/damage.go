@@ -37,9 +37,9 @@ func (st *stores) storagePath(l *local) string {
 func (st *stores) refusedBy(l *local, replicas int, err error) error {
 	var corrupt *storage.CorruptError
 	if !errors.As(err, &corrupt) {
-		return fmt.Errorf("cannot open its storage: %w", err)
+		return fmt.Errorf("cannot open the replica's storage: %w", err)
 	}
-	return fmt.Errorf("out of service on this server (other streams continue): cannot open its storage: %w. %s", err, st.advice(l, replicas))
+	return fmt.Errorf("out of service on this server (other streams continue): cannot open the replica's storage: %w. %s", err, st.advice(l, replicas))
 }
 
 // keepAside moves what a lost replica held out of the way, in place of removing it.

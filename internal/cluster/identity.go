@@ -112,7 +112,7 @@ func loadIdentity(fsys vfs.FS, dir string, log *slog.Logger) (identity, error) {
 		return id, fmt.Errorf("check for existing data: %w", err)
 	}
 	if len(has) > 0 {
-		err := fmt.Errorf("%w: there is %s, but no %s", errIdentityLost, filepath.Join(dir, has[0]), identityFile)
+		err := fmt.Errorf("%w: %s exists, but the identity file %s is missing", errIdentityLost, filepath.Join(dir, has[0]), identityFile)
 		if doubt != nil {
 			err = fmt.Errorf("%w (%w)", err, doubt)
 		}

@@ -41,7 +41,7 @@ func (rp *repairer) advanceLogOnly(s *Stream, j *repairJob) {
 	}
 	switch {
 	case err != nil && isLoss(err):
-		rp.markLost(s, j.id, fmt.Errorf("%w: its log: %v; its state: %v", replica.ErrLost, err, s.health.get().Cause))
+		rp.markLost(s, j.id, fmt.Errorf("%w: the replica's log is unusable (%v), and so is its stored state (%v)", replica.ErrLost, err, s.health.get().Cause))
 		return
 	case err != nil:
 		return // The server is shutting down or cannot write its log.

@@ -264,7 +264,7 @@ func (r *recovery) openReplica(s *Stream, l *local) error {
 		return err
 	}
 	if st, _ := r.c.log.State(s.id); l.machine.Applied().Index+1 < st.First {
-		return fmt.Errorf("%w: its storage ends at log entry %d and its log begins at %d", replica.ErrLost, l.machine.Applied().Index, st.First)
+		return fmt.Errorf("%w: log entries are missing: the stored state ends at entry %d, but the log begins at %d", replica.ErrLost, l.machine.Applied().Index, st.First)
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 )
 
 // ErrRestart marks a fatal error after which the server should be started again immediately, without an operator.
-var ErrRestart = errors.New("the server restarts to recover")
+var ErrRestart = errors.New("the server must restart to recover")
 
 // rollbacks detects that this server's disk was restored from a snapshot, and tracks the recovery. Evidence from any
 // group or peer affects every replica, because all share the disk. A detected rollback is recorded in the timeline
@@ -134,7 +134,7 @@ func (rb *rollbacks) check(server uint64, p progress) error {
 	if covered || planted.RollbackIgnored.On() {
 		return nil
 	}
-	return fmt.Errorf("server %q remembers writes of this server (run %d, log batch %d) that the data directory does not have",
+	return fmt.Errorf("server %q saw this server's log reach a position (run %d, log batch %d) that the data directory does not contain",
 		rb.c.PeerName(server), p.Run, p.Batches)
 }
 
@@ -300,10 +300,10 @@ func (rb *rollbacks) updateRecovery() {
 		return
 	}
 	for _, s := range sole {
-		c.opts.Logger.Warn("The stream's only replica was rolled back; writes after the snapshot are lost", "account", s.Account(), "stream", s.Name())
+		c.opts.Logger.Warn("The stream's only replica was rolled back; writes made after the disk snapshot are lost", "account", s.Account(), "stream", s.Name())
 	}
 	if now == nil {
-		c.opts.Logger.Info("Recovered from the rollback", "duration", time.Duration(c.clock.latest()-was.Detected).Round(time.Millisecond))
+		c.opts.Logger.Info("Recovered from the rollback of the data directory", "duration", time.Duration(c.clock.latest()-was.Detected).Round(time.Millisecond))
 	}
 }
 

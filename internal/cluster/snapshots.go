@@ -184,7 +184,7 @@ func (s *snapshots) transmit(g *group, r *replica.Replica, to uint64, m *pb.Mess
 		ID: rand.Uint64(), To: to, Label: label(g.id, m.GetTo()),
 		Wanted: func() error {
 			if known := s.host.Meta().Server(to); known != nil && known.Removed {
-				return errors.New("that server was removed from the cluster") // It would stand in the way of others.
+				return errors.New("the snapshot's recipient was removed from the cluster") // It would stand in the way of others.
 			}
 			return wanted()
 		},

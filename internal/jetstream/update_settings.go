@@ -48,7 +48,7 @@ func (c streamCall) logRemovedSettings(was, is map[string]string) {
 		}
 	}
 	if len(removed) > 0 {
-		c.svc.log.Warn("Stream update removed settings that its metadata omits",
+		c.svc.log.Warn("Stream update removed settings because the request omitted them from the metadata",
 			"account", c.account.broker.Name(), "stream", c.name(), "settings", strings.Join(removed, " "))
 	}
 }

@@ -42,7 +42,7 @@ func Fits(log *wal.Log, group wal.GroupID, at Entry) error {
 	case st.Damage != nil:
 		return st.Damage
 	case at.Index+1 < st.First:
-		return fmt.Errorf("%w: the state ends at log entry %d and the log begins at %d", ErrStateLost, at.Index, st.First)
+		return fmt.Errorf("%w: log entries are missing: the stored state ends at entry %d, but the log begins at %d", ErrStateLost, at.Index, st.First)
 	}
 	return nil
 }

@@ -51,7 +51,7 @@ func NewLogRepair(log *wal.Log, group wal.GroupID, id uint64, at Entry) (*LogRep
 		return nil, fmt.Errorf("%w: the extent of its log corruption is unknown", ErrLost)
 	}
 	if at.Index+1 < st.First {
-		return nil, fmt.Errorf("%w: the state ends at log entry %d and the log begins at %d", ErrLost, at.Index, st.First)
+		return nil, fmt.Errorf("%w: log entries are missing: the stored state ends at entry %d, but the log begins at %d", ErrLost, at.Index, st.First)
 	}
 	m := &LogRepair{group: group, id: id, at: at, hard: st.Hard, folds: st.Damage.Lost, nacks: make(map[uint64]bool)}
 	for next := at.Index + 1; next <= st.Last; {

@@ -185,11 +185,11 @@ func (s *Shard) open(cfg Config) (_ *Replica, err error) {
 	}
 	at := startOf(&cfg, &st)
 	if at.Index+1 < st.First {
-		return nil, fmt.Errorf("replica %s: %w: the state ends at log entry %d and the log begins at %d: entries between are missing", cfg.Name, ErrStateLost, at.Index, st.First)
+		return nil, fmt.Errorf("replica %s: %w: log entries are missing: the stored state ends at entry %d, but the log begins at %d", cfg.Name, ErrStateLost, at.Index, st.First)
 	}
 	conf, err := DecodeConf(at.Conf)
 	if err != nil || len(at.Conf) == 0 && at.Index > 0 && !cfg.LogOnly {
-		return nil, fmt.Errorf("replica %s: no membership at log entry %d: %v", cfg.Name, at.Index, err)
+		return nil, fmt.Errorf("replica %s: the Raft membership stored at log entry %d is missing or malformed: %v", cfg.Name, at.Index, err)
 	}
 	if !follows(cfg.Log, cfg.Group, at, &st) && !planted.LogNotReset.On() {
 		// A snapshot was installed in the machine and the crash fell before the log was reset. The log

@@ -26,7 +26,7 @@ func ForceSingle(log *wal.Log, group wal.GroupID, id uint64, m Machine, end func
 		return wal.Update{}, fmt.Errorf("group %d has no log", group)
 	}
 	if at.Index+1 < st.First {
-		return wal.Update{}, fmt.Errorf("%w: the state ends at log entry %d and the log begins at %d", ErrLost, at.Index, st.First)
+		return wal.Update{}, fmt.Errorf("%w: log entries are missing: the stored state ends at entry %d, but the log begins at %d", ErrLost, at.Index, st.First)
 	}
 	term := max(st.Hard.Term, at.Term)
 	if ok && follows(log, group, at, &st) {

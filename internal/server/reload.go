@@ -8,7 +8,7 @@ import (
 )
 
 // errReload tells that an option cannot be changed while the server runs.
-var errReload = errors.New("server: reload cannot change")
+var errReload = errors.New("server: this setting cannot be changed without a restart")
 
 // Reload replaces the options. Connections keep going if their users still stand, with the rights
 // they have now; the others are closed. What names the server or its listener cannot change.
@@ -22,11 +22,11 @@ func (s *Server) Reload(o Options) error {
 	def(&o.Name, old.Name)
 	switch {
 	case o.Name != old.Name:
-		return fmt.Errorf("%w server_name", errReload)
+		return fmt.Errorf("%w: server_name", errReload)
 	case o.Host != old.Host || o.Port != old.Port:
-		return fmt.Errorf("%w the address of the listener", errReload)
+		return fmt.Errorf("%w: listen address", errReload)
 	case o.Cluster != old.Cluster:
-		return fmt.Errorf("%w the name of the cluster", errReload)
+		return fmt.Errorf("%w: cluster name", errReload)
 	}
 	s.opts.Store(&o)
 	s.mu.Lock()

@@ -142,7 +142,7 @@ func (p *planner) consult(h *head, line *timeline) error {
 	for _, name := range line.missed {
 		if p.wants(name) && p.problems[name] == nil {
 			p.problems[name] = &cli.Error{Code: cli.ExitNotFound,
-				Err:   fmt.Errorf("backup %s is partial, and no backup%s contains %s", h.ID, p.when(), Label(name)),
+				Err:   fmt.Errorf("cannot restore %s%s: partial backup %s lacks it, and no other usable backup contains it", Label(name), p.when(), h.ID),
 				Hints: []string{"restore the others by name: --bucket NAME or --stream NAME"}}
 		}
 	}

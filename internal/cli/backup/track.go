@@ -188,7 +188,7 @@ func (w *writer) advance(ctx context.Context, t *track, info *api.StreamInfo) (*
 	case t.base.Config.Mirror != nil:
 		return nil, nil
 	case state.LastSeq < t.last:
-		return nil, breakError{errors.New("the last revision went backward")}
+		return nil, breakError{errors.New("the stream now ends at an earlier revision than its backup")}
 	case state.LastSeq > t.last && !hasIncrements(&t.base.Config):
 		return nil, breakError{errors.New("the stream has no increments")}
 	}
@@ -197,7 +197,7 @@ func (w *writer) advance(ctx context.Context, t *track, info *api.StreamInfo) (*
 	}
 	switch {
 	case t.lastTime != 0 && t.lastTime != state.LastTime.UnixNano() && state.Msgs > 0:
-		return nil, breakError{errors.New("the last revision differs from the one in the backup")}
+		return nil, breakError{errors.New("the stream's last revision has a different timestamp in the backup")}
 	case !t.model.matches(state, info.TimeStamp):
 		return nil, breakError{errors.New("messages were removed without a marker, as by a purge or a compaction")}
 	}

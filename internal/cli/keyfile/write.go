@@ -38,7 +38,7 @@ func Storable(key string) bool {
 func Marshal(keys Keys, format Format) ([]byte, error) {
 	names := slices.Sorted(maps.Keys(keys))
 	if i := slices.IndexFunc(names, func(key string) bool { return !Storable(key) }); i >= 0 {
-		return nil, fmt.Errorf("key %q cannot be exported", names[i])
+		return nil, fmt.Errorf("key %q cannot be exported: its name must be valid UTF-8 and a subject without wildcards", names[i])
 	}
 	var b bytes.Buffer
 	var err error

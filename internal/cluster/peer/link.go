@@ -292,7 +292,8 @@ func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 		return errors.New(h.Refused)
 	}
 	if h.Lane != lane || h.Cluster != t.opts.Cluster {
-		return fmt.Errorf("%s answered as cluster %q", tg.address, h.Cluster)
+		return fmt.Errorf("the handshake reply from %s is for cluster %q and lane %v, expected cluster %q and lane %v",
+			tg.address, h.Cluster, h.Lane, t.opts.Cluster, lane)
 	}
 	if err := t.handler.Greet(h); err != nil { // On every lane: two processes may claim the id.
 		return err

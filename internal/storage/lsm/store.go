@@ -476,7 +476,7 @@ func (s *Store) claim(name string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.open[name] {
-		return fmt.Errorf("storage: engine %s of %s is open", name, s.db.dir)
+		return fmt.Errorf("storage: cannot open or delete engine %s of %s, because it is in use", name, s.db.dir)
 	}
 	s.mu.open[name] = true
 	return nil

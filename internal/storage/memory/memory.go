@@ -65,7 +65,7 @@ func (s *Store) Drop(name string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.engines[name] != nil {
-		return fmt.Errorf("storage: memory engine %s is open", name)
+		return fmt.Errorf("storage: cannot delete memory engine %s, because it is in use", name)
 	}
 	return nil
 }
