@@ -45,6 +45,16 @@ type Overwriter interface {
 	Overwrite(m Message) error
 }
 
+// Exchanger is a Tx that can return the message that it overwrites, for less than a Load and an Overwrite cost.
+type Exchanger interface {
+	// Exchange is Overwrite that also returns the removed message, as Load would have.
+	Exchange(m Message) (old Message, err error)
+
+	// ExpectLoads is a hint that this change and the next ones read the messages that they remove, so the engine may
+	// keep more of them in memory. No answer depends on it.
+	ExpectLoads()
+}
+
 // Prefetcher is a Tx that finds subjects sooner if it is told several in advance. No answer depends on that.
 type Prefetcher interface {
 	// Prefetch takes up to PrefetchMax subjects, and keeps none.

@@ -45,7 +45,10 @@ type retainer struct {
 // if w is nil.
 func retain(a *apply, w *changelog.Window) {
 	if w != nil {
-		a.retainer = &retainer{Tx: a.tx, a: a, archive: changelog.NewWriter(a.tx, *w)}
+		if tx, ok := a.tx.(storage.Exchanger); ok && w.Recording {
+			tx.ExpectLoads()
+		}
+		a.retainer = &retainer{Tx: a.tx, a: a, archive: changelog.NewWriter(a.tx, w)}
 		a.tx = a.retainer
 	}
 	a.s.observers.changes.retainer = a.retainer
@@ -73,27 +76,24 @@ func (t *retainer) Append(m storage.Message) error {
 	return t.Tx.Append(m)
 }
 
-// Overwrite implements storage.Overwriter. If the wrapped transaction does not, it appends the new message and removes
-// the old one.
+// Overwrite implements storage.Overwriter. If the wrapped transaction is not a storage.Exchanger, it appends the new
+// message and removes the old one.
 func (t *retainer) Overwrite(m storage.Message) error {
-	key, _ := t.Subject(m.Subject)
-	tx, ok := t.Tx.(storage.Overwriter)
+	tx, ok := t.Tx.(storage.Exchanger)
 	if !ok || !t.archive.Recording || m.Header != nil && isExplicitPurge(m.Header) {
+		key, _ := t.Subject(m.Subject)
 		if err := t.Append(m); err != nil {
 			return err
 		}
 		_, err := t.Remove(key.Last)
 		return err
 	}
-	old, err := t.Load(key.Last)
+	old, err := tx.Exchange(m)
 	if err != nil {
 		return err
 	}
-	if err := tx.Overwrite(m); err != nil {
-		return err
-	}
 	t.storing = m.Subject
-	t.record(&old, changelog.Oldest)
+	t.record(&old, changelog.Oldest, m.Seq, m.Time)
 	return nil
 }
 
@@ -168,17 +168,17 @@ func (t *retainer) remove(seq uint64, remove func(uint64) (bool, error), flags c
 	if key, _ := t.Subject(m.Subject); key.First == seq {
 		flags |= changelog.Oldest
 	}
-	t.record(&m, flags) // Record the message first, because an erasure may overwrite the loaded bytes.
+	st := t.State()
+	t.record(&m, flags, st.LastSeq, st.LastTime) // Record the message first, because an erasure may overwrite the loaded bytes.
 	return remove(seq)
 }
 
-// record adds a message that leaves the engine to the archive.
-func (t *retainer) record(m *storage.Message, flags changelog.Flags) {
-	st := t.State()
-	rec := changelog.Record{Message: *m, Flags: flags, After: st.LastSeq, Removed: t.a.now()}
+// record adds a message that leaves the engine to the archive. lastSeq and lastTime are those of the engine's State.
+func (t *retainer) record(m *storage.Message, flags changelog.Flags, lastSeq uint64, lastTime int64) {
+	rec := changelog.Record{Message: *m, Flags: flags, After: lastSeq, Removed: max(t.a.stamp, lastTime)}
 	if t.storing != "" {
 		rec.Flags |= changelog.Displaced
-		rec.Removed = st.LastTime
+		rec.Removed = lastTime
 	} else if due := t.a.set.expiresAt(m); due != 0 && due <= t.a.stamp {
 		rec.Flags |= changelog.Expired
 		rec.Removed = max(due, t.archive.Configured) // A shorter TTL does not apply to the time before it was set.
@@ -208,7 +208,9 @@ func (t *retainer) finish() (*changelog.Window, error) {
 	if t == nil {
 		return nil, nil
 	}
-	return t.archive.Finish(t.a.stamp-int64(t.a.set.retainFor), t.a.set.retainBytes)
+	archive := t.archive
+	t.archive = nil
+	return archive.Finish(t.a.stamp-int64(t.a.set.retainFor), t.a.set.retainBytes)
 }
 
 // retentionDeadline returns the earlier of a deadline (0: none) and the time at which the window needs trimming.

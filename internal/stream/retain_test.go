@@ -2,7 +2,6 @@ package stream
 
 import (
 	"bytes"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -513,43 +512,6 @@ func TestPurgeOfLongHistory(t *testing.T) {
 		apply(EncodeExpire())
 		if apply(EncodeExpire()); w.s.StoredBytes() != w.engine.State().Bytes {
 			t.Errorf("%d bytes are counted after the window", w.s.StoredBytes()-w.engine.State().Bytes)
-		}
-	}
-}
-
-// BenchmarkRetainedPut overwrites random keys in log entries of 32 puts, a millisecond apart.
-func BenchmarkRetainedPut(b *testing.B) {
-	const keys, perEntry = 50_000, 32
-	for _, kind := range retainEngines {
-		for _, window := range []string{"none", "format8", "24h", "1s"} {
-			b.Run(kind+"/"+window, func(b *testing.B) {
-				store, err := map[string]func() (storage.Store, error){
-					"memory":  func() (storage.Store, error) { return memory.NewStore(), nil },
-					"file":    func() (storage.Store, error) { return filelog.OpenStore(vfs.Default, b.TempDir()) },
-					"rocksdb": func() (storage.Store, error) { return lsm.OpenStore(vfs.Default, b.TempDir()) },
-				}[kind]()
-				must(b, err)
-				w := &retainWorld{t: b, twin: newWorld(b), stores: map[string]storage.Store{kind: store}, links: window != "format8",
-					config: retainConfig(1, strings.Replace(window, "format8", "24h", 1))}
-				w.open(kind)
-				w.configure()
-				random, value, commands := rand.New(rand.NewPCG(1, 1)), make([]byte, 128), make([][]byte, perEntry)
-				for n := -keys; n < b.N; n += perEntry {
-					for i := range commands {
-						key := random.IntN(keys)
-						if n+i < 0 {
-							key = -(n + i) - 1
-						}
-						commands[i] = AppendPublish(commands[i][:0], fmt.Sprint("k.", key), nil, value)
-					}
-					w.twin.index++
-					_, err := w.s.Apply(replica.Entry{Index: w.twin.index, Term: 1}, int64(w.twin.index)*int64(time.Millisecond), commands)
-					if must(b, err); n < 0 {
-						b.ResetTimer()
-					}
-				}
-				must(b, errors.Join(w.engine.Checkpoint(), w.engine.Close(), store.Close()))
-			})
 		}
 	}
 }

@@ -25,6 +25,7 @@ type block struct {
 	size   int64 // bytes assigned to records, the header's among them
 	live   int64 // bytes of live records
 	copies []staleCopy
+	recent []extent // by ascending offset; see recent
 
 	written atomic.Int64 // bytes in the file
 	durable atomic.Int64 // bytes synced

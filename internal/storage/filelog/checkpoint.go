@@ -50,7 +50,7 @@ func (e *Engine) checkpoint() error {
 	e.dirty.Add(-c.dirty)
 	if err := c.erase(); err != nil {
 		e.change.Lock()
-		e.since.merge(changes{erase: c.took.erase, upTo: e.since.upTo})
+		e.since.merge(changes{erase: c.took.erase, upTo: e.since.upTo, auxUpTo: e.since.auxUpTo})
 		e.change.Unlock()
 		return err
 	}
@@ -96,7 +96,7 @@ func (e *Engine) take() *checkpoint {
 		}
 		c.m.blocks = append(c.m.blocks, manifestBlock{b.number, b.size, b.live})
 	}
-	e.since = changes{upTo: st.LastSeq}
+	e.since = changes{upTo: st.LastSeq, auxUpTo: v.AuxClock()}
 	return c
 }
 
@@ -106,7 +106,11 @@ func (e *Engine) rest() {
 	e.change.Lock()
 	v := e.Borrow() // To take it would make a busy stream copy every node that it changes next.
 	e.Return()      // Nothing changes while we hold the lock.
-	if v.version != e.saved || len(v.tail) == 0 || v.tail.unwritten() > 0 {
+	idle := v.version == e.saved && v.tail.unwritten() == 0
+	if idle {
+		e.recent.rest(v.tail)
+	}
+	if !idle || len(v.tail) == 0 {
 		e.change.Unlock()
 		return
 	}
@@ -156,7 +160,7 @@ func (c *checkpoint) save() error {
 	if err := c.e.dir.switchManifest(); err != nil {
 		return err // The new index file may be that of the manifest, so it stays.
 	}
-	x.size = x.end
+	x.size, x.aux = x.end, c.v.AuxBytes()
 	if old := c.e.index; fresh && old != nil {
 		old.remove()
 	}
@@ -175,10 +179,9 @@ func (c *checkpoint) abandon(x *indexFile) {
 }
 
 // saveIndex writes what changed in the index behind the file it is in, or all of it to a new one.
-// The new one is due when the changes have come to a third of the size of what they change.
 func (c *checkpoint) saveIndex() (x *indexFile, err error) {
 	x = c.e.index
-	if x == nil || c.took.all || c.e.renew || x.size-x.base > max(c.e.tuning.baseBytesMin, x.base/3) {
+	if x == nil || c.took.all || c.e.renew || c.outgrown(x) {
 		return c.saveBase()
 	}
 	x.end = x.size // Overwrites what an earlier checkpoint did not finish.
@@ -192,13 +195,20 @@ func (c *checkpoint) saveIndex() (x *indexFile, err error) {
 	return x, nil
 }
 
+// outgrown reports whether the deltas in an index file have reached a third of the size of its base. Growth of the
+// auxiliary records counts as part of the base, because a new base would only repeat those records.
+func (c *checkpoint) outgrown(x *indexFile) bool {
+	base := x.base + max(0, min(x.aux, c.v.AuxBytes())-x.baseAux)
+	return x.size-base > max(c.e.tuning.baseBytesMin, base/3)
+}
+
 func (c *checkpoint) saveBase() (*indexFile, error) {
 	x, err := newIndexFile(c.e.dir)
 	if err != nil {
 		return nil, err
 	}
 	if err = c.v.EncodeBase(x.emit); err == nil {
-		x.base = x.end
+		x.base, x.baseAux = x.end, c.v.AuxBytes()
 		err = x.sync()
 	}
 	if err != nil {
@@ -219,7 +229,10 @@ func (c *checkpoint) saveDelta(x *indexFile) error {
 	if err := c.v.EncodeRows(before+1, x.emit); err != nil {
 		return err
 	}
-	return c.v.EncodeAuxKeys(slices.Sorted(maps.Keys(c.took.aux)), x.emit)
+	if err := index.EncodeDeleted(c.took.deleted, x.emit); err != nil {
+		return err
+	}
+	return c.v.EncodeAux(c.took.auxUpTo, x.emit)
 }
 
 // upTo returns the sequences that are at most last, ascending, each once.
@@ -264,6 +277,9 @@ func (e *Engine) drop(blocks []*block) {
 	v.blocks = slices.DeleteFunc(slices.Clone(v.blocks), gone)
 	v.tail = slices.DeleteFunc(slices.Clone(v.tail), func(s span) bool { return gone(s.block) })
 	e.Publish(&v)
+	for _, b := range blocks {
+		e.recent.drop(b)
+	}
 	e.change.Unlock()
 	for _, b := range blocks {
 		b.doomed.Store(true)

@@ -1,6 +1,7 @@
 package filelog
 
 import (
+	"bytes"
 	"fmt"
 
 	"github.com/cleatkv/cleat/internal/storage/index"
@@ -140,7 +141,7 @@ func (e *Engine) compact(c *compaction) (done bool, err error) {
 		if err := out.writeAt(buf, offset); err != nil {
 			return false, err
 		}
-		e.publishMoves(out, offset+int64(len(buf)), moves)
+		e.publishMoves(out, offset, buf, moves)
 	}
 	if err != nil {
 		err = e.skipDead(c, err)
@@ -179,7 +180,7 @@ func (e *Engine) output(v *view) (*block, int64, error) {
 
 // publishMoves makes the moved records found where they are now, but for those that were removed
 // in the meantime.
-func (e *Engine) publishMoves(out *block, size int64, moves []move) {
+func (e *Engine) publishMoves(out *block, offset int64, written []byte, moves []move) {
 	e.change.Lock()
 	defer e.change.Unlock()
 	v := *e.View()
@@ -199,7 +200,10 @@ func (e *Engine) publishMoves(out *block, size int64, moves []move) {
 		}
 	}
 	e.since.bound()
-	out.size = size
+	out.size = offset + int64(len(written))
+	if e.recent.limit > 0 {
+		e.recent.add(out, uint32(offset), bytes.Clone(written))
+	}
 	if v.block(out.number) == nil {
 		v.blocks = v.with(out)
 	}

@@ -64,6 +64,7 @@ type Engine struct {
 	active  *block // takes what is appended; nil before the first message
 	limit   int64  // at which the active block is full
 	since   changes
+	recent  recent
 	scratch []byte // to compress in; nil if records are not compressed
 }
 
@@ -110,13 +111,17 @@ type changes struct {
 	upTo    uint64   // the last sequence then; what is younger needs no listing
 	removed []uint64 // sequences
 	moved   []uint64
-	aux     map[string]struct{}
-	all     bool // too much to list
+	auxUpTo uint64     // the index's AuxClock then
+	deleted index.Keys // auxiliary records
+	all     bool       // too much to list
 	erase   []place
 }
 
-// removedMax bounds the list of removed sequences; beyond it the index is saved as a whole.
-const removedMax = 4 << 20
+// Bounds on the lists of changes. Beyond them the index is saved as a whole.
+const (
+	removedMax      = 4 << 20 // sequences
+	deletedBytesMax = 64 << 20
+)
 
 func newEngine(d *dir, opts storage.Options, t tuning) *Engine {
 	e := &Engine{dir: d, opts: opts, tuning: t, report: func(string) {}, onClose: func() {}}
@@ -190,10 +195,15 @@ func (v *view) read(en *index.Entry) (storage.Message, error) {
 
 // message decodes a record of the block, which is to be that of the entry.
 func (b *block) message(rec []byte, en *index.Entry) (storage.Message, error) {
+	return b.messageOf(rec, en, "")
+}
+
+// messageOf is message for a caller that already has the subject as a string; see decodeRecordOf.
+func (b *block) messageOf(rec []byte, en *index.Entry, subject string) (storage.Message, error) {
 	if wrong := checkRecord(rec, b.number, en.Loc.Offset); wrong != "" {
 		return storage.Message{}, b.corrupt(int64(en.Loc.Offset), wrong)
 	}
-	m, ok := decodeRecord(rec)
+	m, ok := decodeRecordOf(rec, subject)
 	switch {
 	case !ok:
 		return storage.Message{}, b.corrupt(int64(en.Loc.Offset), "cannot decode the record")

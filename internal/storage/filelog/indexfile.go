@@ -42,13 +42,15 @@ func appendIndexHeader(b []byte, number, engine uint32) []byte {
 // indexFile is the index file of the last checkpoint, or the next. It is open while a checkpoint
 // writes to it.
 type indexFile struct {
-	dir    *dir
-	number uint32
-	file   vfs.File // nil: not open
-	size   int64    // end of what a manifest vouches for
-	end    int64    // end of what was written
-	base   int64
-	buf    []byte
+	dir     *dir
+	number  uint32
+	file    vfs.File // nil: not open
+	size    int64    // end of what a manifest vouches for
+	end     int64    // end of what was written
+	base    int64
+	baseAux int64 // bytes of live auxiliary records as of base
+	aux     int64 // the same as of size
+	buf     []byte
 }
 
 // newIndexFile creates a file with nothing but its header.

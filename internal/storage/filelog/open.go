@@ -74,7 +74,7 @@ func (e *Engine) load(m *manifest) error {
 		return err
 	}
 	e.manifest = m
-	e.since.upTo = m.lastSeq
+	e.since.upTo, e.since.auxUpTo = m.lastSeq, e.View().AuxClock()
 	applied := m.applied
 	e.durable.Store(&applied)
 	return nil
@@ -144,6 +144,9 @@ func (e *Engine) loadIndex(m *manifest) error {
 	}
 	for number := range uses { // order: one is enough to report
 		return &storage.CorruptError{Path: path, Detail: fmt.Sprintf("found messages in block %d, which is not in the manifest", number)}
+	}
+	if e.index != nil {
+		e.index.baseAux, e.index.aux = idx.AuxBytes(), idx.AuxBytes() // The manifest does not record the former.
 	}
 	idx.Freeze()
 	v.Index = idx

@@ -140,12 +140,18 @@ func checkRecord(rec []byte, number, offset uint32) string {
 
 // decodeRecord decodes a record whose frame is good. The message's slices point into rec, unless
 // it was compressed. It returns false if the record was erased or does not decode.
-func decodeRecord(rec []byte) (m storage.Message, ok bool) {
+func decodeRecord(rec []byte) (m storage.Message, ok bool) { return decodeRecordOf(rec, "") }
+
+// decodeRecordOf is decodeRecord that reuses the string subject if that is the record's subject.
+func decodeRecordOf(rec []byte, subject string) (m storage.Message, ok bool) {
 	d := fields.Reader{B: rec[5 : len(rec)-4]}
 	m.Seq = d.Uvarint()
 	m.Time = int64(d.Uint64())
 	m.Expires = int64(d.Uint64())
-	m.Subject = string(d.Take(d.Uvarint()))
+	m.Subject = subject
+	if stored := d.Take(d.Uvarint()); string(stored) != subject {
+		m.Subject = string(stored)
+	}
 	body := d.B
 	switch {
 	case d.Bad || rec[4] == kindErased:

@@ -103,6 +103,7 @@ func (e *Engine) become(fresh *Engine, swap func(publish func())) error {
 		erase = e.since.erase
 		e.active, e.limit, e.since = fresh.active, fresh.limit, fresh.since
 		e.moving = nil
+		e.recent.reset()
 		e.Publish(&v)
 		e.Whole()
 		e.damage.Store(nil) // What was damaged is no longer a part of the state.

@@ -29,7 +29,8 @@ type tx struct {
 	ownTail bool
 	removed []uint64
 	erase   []place
-	aux     []string
+	deleted index.Keys
+	loads   bool // see ExpectLoads
 	written int64
 	done    bool
 }
@@ -43,6 +44,7 @@ type use struct {
 var (
 	_ storage.Tx         = (*tx)(nil)
 	_ storage.Overwriter = (*tx)(nil)
+	_ storage.Exchanger  = (*tx)(nil)
 	_ storage.Prefetcher = (*tx)(nil)
 )
 
@@ -92,6 +94,46 @@ func (t *tx) Overwrite(m storage.Message) error {
 	})
 }
 
+// Exchange implements storage.Exchanger.
+func (t *tx) Exchange(m storage.Message) (storage.Message, error) {
+	var old index.Entry
+	err := t.append(&m, func(en index.Entry) (err error) {
+		old, err = t.Index.Overwrite(en)
+		return err
+	})
+	if err != nil {
+		return storage.Message{}, err
+	}
+	t.bury(&old)
+	old.Subject = m.Subject
+	return t.load(&old)
+}
+
+// ExpectLoads implements storage.Exchanger.
+func (t *tx) ExpectLoads() { t.loads = true }
+
+// load reads the message of an entry, from memory if it is among the recent records.
+func (t *tx) load(en *index.Entry) (m storage.Message, err error) {
+	b := t.block(en.Loc.Block)
+	rec := b.findRecent(en.Loc)
+	if rec == nil {
+		rec = t.tail.find(en.Loc)
+	}
+	if rec != nil {
+		m, err = b.messageOf(rec, en, en.Subject)
+	} else {
+		m, err = t.read(en)
+	}
+	return m, t.e.noted(err)
+}
+
+// trimTail gives the transaction its own copy of the tail, without the oldest spans.
+func (t *tx) trimTail() {
+	kept := t.tail.trim(tailBytes)
+	t.e.recent.addSpans(t.tail[:len(t.tail)-len(kept)])
+	t.tail, t.ownTail = slices.Clone(kept), true
+}
+
 // append puts a record at the end of the log, if enter takes it into the index.
 func (t *tx) append(m *storage.Message, enter func(index.Entry) error) error {
 	n := recordBytesMax(m)
@@ -99,8 +141,7 @@ func (t *tx) append(m *storage.Message, enter func(index.Entry) error) error {
 		return fmt.Errorf("storage: a message of %d bytes is too large", n)
 	}
 	if !t.ownTail {
-		t.tail = slices.Clone(t.tail.trim(tailBytes))
-		t.ownTail = true
+		t.trimTail()
 	}
 	if t.active == nil || t.size+int64(n) > t.limit && t.size > blockHeaderBytes {
 		t.roll(n)
@@ -168,8 +209,11 @@ func (t *tx) Err() error { return t.e.Err() }
 
 // Load implements storage.Reader.
 func (t *tx) Load(seq uint64) (storage.Message, error) {
-	m, err := t.view.Load(seq)
-	return m, t.e.noted(err)
+	en, ok := t.Get(seq)
+	if !ok {
+		return storage.Message{}, storage.ErrNotFound
+	}
+	return t.load(&en)
 }
 
 // Remove implements storage.Tx.
@@ -216,15 +260,15 @@ func (t *tx) SkipTo(seq uint64) error { return t.Index.SkipTo(seq) }
 
 // SetAux implements storage.Tx.
 func (t *tx) SetAux(key string, value []byte) {
-	t.Index.SetAux(key, append([]byte{}, value...))
-	t.aux = append(t.aux, key)
+	t.Index.SetAux(key, value)
 	t.written += int64(len(key) + len(value))
 }
 
 // DeleteAux implements storage.Tx.
 func (t *tx) DeleteAux(key string) {
-	t.Index.DeleteAux(key)
-	t.aux = append(t.aux, key)
+	if t.Index.DeleteAux(key) {
+		t.deleted.Add(key)
+	}
 }
 
 // Commit implements storage.Tx.
@@ -245,6 +289,11 @@ func (t *tx) Commit(at storage.Applied) error {
 		e.limit = t.limit
 	}
 	e.since.add(t)
+	if e.recent.idle = false; t.loads {
+		e.recent.limit = recentLimit(int64(t.State().Bytes), t.AuxBytes())
+	} else if e.recent.limit > 0 && t.ownTail {
+		e.recent.reset() // A message was stored without the hint, so the retention window is off.
+	}
 	at.Conf = bytes.Clone(at.Conf)
 	t.SetApplied(at)
 	t.Freeze()
@@ -281,12 +330,7 @@ func (c *changes) add(t *tx) {
 			c.removed = append(c.removed, seq)
 		}
 	}
-	if len(t.aux) > 0 && c.aux == nil {
-		c.aux = make(map[string]struct{})
-	}
-	for _, key := range t.aux {
-		c.aux[key] = struct{}{}
-	}
+	c.deleted = append(c.deleted, t.deleted...)
 	c.bound()
 }
 
@@ -295,21 +339,16 @@ func (c *changes) merge(older changes) {
 	c.erase = append(older.erase, c.erase...)
 	c.removed = append(older.removed, c.removed...)
 	c.moved = append(older.moved, c.moved...)
-	if older.aux != nil {
-		for key := range c.aux {
-			older.aux[key] = struct{}{}
-		}
-		c.aux = older.aux
-	}
+	c.deleted = append(older.deleted, c.deleted...)
 	c.all = c.all || older.all
-	c.upTo = older.upTo
+	c.upTo, c.auxUpTo = older.upTo, older.auxUpTo
 	c.bound()
 }
 
 // bound gives up a list that got too long.
 func (c *changes) bound() {
-	if c.all || len(c.removed)+len(c.moved) > removedMax {
-		c.all, c.removed, c.moved = true, nil, nil
+	if c.all || len(c.removed)+len(c.moved) > removedMax || len(c.deleted) > deletedBytesMax {
+		c.all, c.removed, c.moved, c.deleted = true, nil, nil, nil
 	}
 }
 

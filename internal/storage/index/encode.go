@@ -167,36 +167,34 @@ func (x *Index) EncodeMoved(seqs []uint64, emit Emit) error {
 	return f.err
 }
 
-// encodeAux emits all auxiliary records.
-func (x *Index) encodeAux(emit Emit) error {
+// EncodeAux emits the auxiliary records that were set after AuxClock had the given value.
+func (x *Index) EncodeAux(after uint64, emit Emit) error {
 	f := framer{kind: FrameSet, emit: emit}
-	x.AuxRange("", func(key string, value []byte) bool {
+	x.aux.ascend("", after, func(it auxItem) bool {
 		f.full()
-		f.bytes([]byte(key))
-		f.bytes(value)
+		f.buf = append(f.buf, it...)
 		return f.err == nil
 	})
 	f.flush()
 	return f.err
 }
 
-// EncodeAuxKeys emits the auxiliary records with these keys as they are now: set, or deleted.
-func (x *Index) EncodeAuxKeys(keys []string, emit Emit) error {
-	set := framer{kind: FrameSet, emit: emit}
-	deleted := framer{kind: FrameDeleted, emit: emit}
-	for _, key := range keys {
-		if value, ok := x.Aux(key); ok {
-			set.full()
-			set.bytes([]byte(key))
-			set.bytes(value)
-		} else {
-			deleted.full()
-			deleted.bytes([]byte(key))
-		}
+// Keys is a list of keys of auxiliary records, encoded as in a FrameDeleted. Two lists may be concatenated.
+type Keys []byte
+
+// Add appends a key to the list.
+func (k *Keys) Add(key string) { *k = fields.AppendBytes(*k, key) }
+
+// EncodeDeleted emits the keys as deleted. In a delta they must precede the records of EncodeAux, because a key may
+// have been set again.
+func EncodeDeleted(keys Keys, emit Emit) error {
+	f := framer{kind: FrameDeleted, emit: emit}
+	for d := (fields.Reader{B: keys}); len(d.B) > 0 && !d.Bad; {
+		f.full()
+		f.bytes(d.Bytes())
 	}
-	set.flush()
-	deleted.flush()
-	return errors.Join(set.err, deleted.err)
+	f.flush()
+	return f.err
 }
 
 var errFrame = errors.New("cannot decode an index frame")
@@ -215,8 +213,8 @@ func (x *Index) decode(kind byte, payload []byte) error {
 		apply = x.decodeMoved
 	case FrameSet:
 		apply = func(d *reader) error {
-			key := string(d.Bytes())
-			x.SetAux(key, append([]byte{}, d.Bytes()...))
+			key := bytesAsString(d.Bytes())
+			x.SetAux(key, d.Bytes())
 			return nil
 		}
 	case FrameDeleted:

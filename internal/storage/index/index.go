@@ -37,16 +37,16 @@ type Index struct {
 	seqs     seqTree
 	subjects subjectTree
 	expiry   expiryTree
-	aux      auxTree
+	aux      auxRecords
 
 	bytes    uint64
 	lastSeq  uint64
 	lastTime int64
 	applied  storage.Applied
 
-	ownExpiry, ownAux bool   // whether that tree was cloned: most changes touch neither
-	hint              hint   // what subjects points to during a change
-	key               []byte // scratch memory for changes
+	ownExpiry bool   // whether that tree was cloned: most changes do not touch it
+	hint      hint   // what subjects points to during a change
+	key       []byte // scratch memory for changes
 }
 
 // owners numbers the indexes that may change nodes; a number says no more than "mine or not".
@@ -59,7 +59,7 @@ func New() *Index {
 		seqs:     newSeqTree(owner),
 		subjects: newSubjectTree(owner),
 		expiry:   newExpiryTree(),
-		aux:      newAuxTree(),
+		aux:      newAuxRecords(owner),
 	}
 }
 
@@ -72,7 +72,8 @@ func (x *Index) Clone() *Index {
 	c.subjects = x.subjects.clone(owner)
 	c.hint = hint{}
 	c.subjects.hint = &c.hint
-	c.ownExpiry, c.ownAux = false, false
+	c.aux.bulk.owner, c.aux.rest.owner = owner, owner
+	c.ownExpiry = false
 	c.key = nil
 	return &c
 }
@@ -190,25 +191,24 @@ func (x *Index) Applied() storage.Applied { return x.applied }
 // Err is nil: looking something up in memory does not fail.
 func (x *Index) Err() error { return nil }
 
-// SetAux stores an auxiliary record. The caller does not change value afterwards.
-func (x *Index) SetAux(key string, value []byte) { x.auxiliary().set(key, value) }
+// SetAux stores a copy of an auxiliary record.
+func (x *Index) SetAux(key string, value []byte) { x.aux.set(key, value) }
 
-// DeleteAux removes an auxiliary record.
-func (x *Index) DeleteAux(key string) { x.auxiliary().delete(key) }
+// DeleteAux removes an auxiliary record and reports whether it existed.
+func (x *Index) DeleteAux(key string) bool { return x.aux.tree(key).delete(key) }
 
-// expiring and auxiliary return the trees for changes.
+// AuxBytes returns the encoded size of all auxiliary records.
+func (x *Index) AuxBytes() int64 { return x.aux.bulk.bytes + x.aux.rest.bytes }
+
+// AuxClock returns a number that grows with every SetAux; see EncodeAux.
+func (x *Index) AuxClock() uint64 { return x.aux.clock }
+
+// expiring returns the expiry tree for a change.
 func (x *Index) expiring() expiryTree {
 	if !x.ownExpiry {
 		x.expiry, x.ownExpiry = x.expiry.clone(), true
 	}
 	return x.expiry
-}
-
-func (x *Index) auxiliary() auxTree {
-	if !x.ownAux {
-		x.aux, x.ownAux = x.aux.clone(), true
-	}
-	return x.aux
 }
 
 // State implements storage.Reader.

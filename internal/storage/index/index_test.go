@@ -322,7 +322,8 @@ func TestFramesRoundTrip(t *testing.T) {
 
 	x = base.Clone()
 	var removed, moved []uint64
-	var keys []string
+	var deleted Keys
+	clock := x.AuxClock()
 	for seq := uint64(1); seq < 40_000; seq += 2 {
 		switch e, _ := x.Get(seq); rng.IntN(4) {
 		case 0:
@@ -335,9 +336,9 @@ func TestFramesRoundTrip(t *testing.T) {
 	}
 	for i := range 500 {
 		key := fmt.Sprintf("key %d", i*7)
-		keys = append(keys, key)
 		if i%2 == 0 {
 			x.DeleteAux(key)
+			deleted.Add(key)
 		} else {
 			x.SetAux(key, []byte("new"))
 		}
@@ -349,7 +350,8 @@ func TestFramesRoundTrip(t *testing.T) {
 		EncodeRemoved(removed, l.Frame),
 		x.EncodeMoved(moved, l.Frame),
 		x.EncodeRows(40_001, l.Frame),
-		x.EncodeAuxKeys(keys, l.Frame),
+		EncodeDeleted(deleted, l.Frame),
+		x.EncodeAux(clock, l.Frame),
 	} {
 		if err != nil {
 			t.Fatal(err)

@@ -28,7 +28,7 @@ func (x *Index) EncodeBase(emit Emit) error {
 	if f.err != nil {
 		return f.err
 	}
-	return x.encodeAux(emit)
+	return x.EncodeAux(0, emit)
 }
 
 func (f *framer) seqs(n *seqInner) {

@@ -108,14 +108,15 @@ func (x *Index) NextExpiry() (uint64, int64, bool) {
 }
 
 // Aux returns an auxiliary record.
-func (x *Index) Aux(key string) ([]byte, bool) { return x.aux.get(key) }
+func (x *Index) Aux(key string) ([]byte, bool) { return x.aux.tree(key).get(key) }
 
 // AuxRange calls fn for the auxiliary records with a prefix.
 func (x *Index) AuxRange(prefix string, fn func(string, []byte) bool) { x.AuxFrom(prefix, "", fn) }
 
 // AuxFrom is AuxRange for the keys at or above from.
 func (x *Index) AuxFrom(prefix, from string, fn func(string, []byte) bool) {
-	x.aux.t.Ascend(newAuxItem(max(prefix, from), nil), func(it auxItem) bool {
-		return strings.HasPrefix(it.key, prefix) && fn(it.key, it.value)
+	x.aux.ascend(max(prefix, from), 0, func(it auxItem) bool {
+		key := it.key()
+		return strings.HasPrefix(key, prefix) && fn(key, it.value())
 	})
 }

@@ -32,6 +32,7 @@ type use struct {
 var (
 	_ storage.Tx         = (*tx)(nil)
 	_ storage.Overwriter = (*tx)(nil)
+	_ storage.Exchanger  = (*tx)(nil)
 	_ storage.Prefetcher = (*tx)(nil)
 )
 
@@ -68,13 +69,31 @@ func (t *tx) Append(m storage.Message) error { return t.append(&m, t.Index.Appen
 
 // Overwrite implements storage.Overwriter.
 func (t *tx) Overwrite(m storage.Message) error {
-	return t.append(&m, func(en index.Entry) error {
-		old, err := t.Index.Overwrite(en)
-		if err == nil {
+	_, err := t.overwrite(&m)
+	return err
+}
+
+// Exchange implements storage.Exchanger.
+func (t *tx) Exchange(m storage.Message) (storage.Message, error) {
+	old, err := t.overwrite(&m)
+	if err != nil {
+		return storage.Message{}, err
+	}
+	old.Subject = m.Subject
+	return t.message(&old), nil
+}
+
+// ExpectLoads implements storage.Exchanger. All messages are in memory anyway.
+func (t *tx) ExpectLoads() {}
+
+func (t *tx) overwrite(m *storage.Message) (old index.Entry, err error) {
+	err = t.append(m, func(en index.Entry) (err error) {
+		if old, err = t.Index.Overwrite(en); err == nil {
 			t.uses = append(t.uses, use{old.Loc.Block, -int64(old.Loc.Len)})
 		}
 		return err
 	})
+	return old, err
 }
 
 // append puts a record at the end of the log, if enter takes it into the index.
@@ -137,7 +156,7 @@ func (t *tx) SkipTo(seq uint64) error { return t.Index.SkipTo(seq) }
 
 // SetAux implements storage.Tx.
 func (t *tx) SetAux(key string, value []byte) {
-	t.Index.SetAux(key, bytes.Clone(value))
+	t.Index.SetAux(key, value)
 	t.written += int64(len(key) + len(value))
 }
 

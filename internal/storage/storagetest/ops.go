@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"reflect"
 	"strings"
 
 	"github.com/cleatkv/cleat/internal/storage"
@@ -194,8 +195,20 @@ func (w *writer) append(tx storage.Tx, m *model) error {
 	return err
 }
 
-// overwrite replaces the only message of a subject, by the short way if the engine has one.
+// overwrite replaces the only message of a subject, by the short ways if the engine has them.
 func overwrite(tx storage.Tx, old uint64, msg storage.Message) error {
+	if x, ok := tx.(storage.Exchanger); ok && msg.Seq%2 == 0 {
+		x.ExpectLoads()
+		want, err := tx.Load(old)
+		if err != nil {
+			return err
+		}
+		got, err := x.Exchange(msg)
+		if err == nil && !reflect.DeepEqual(got, want) {
+			return fmt.Errorf("Exchange returned %+v, want %+v", got, want)
+		}
+		return err
+	}
 	if o, ok := tx.(storage.Overwriter); ok {
 		return o.Overwrite(msg)
 	}

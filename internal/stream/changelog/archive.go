@@ -12,7 +12,7 @@ import (
 // Auxiliary records of an archive. Numbers in keys are 8 bytes, big endian.
 const (
 	auxWindow = "retain/window" // see Window.encode
-	auxRecord = "retain/r/"     // + revision: see Record.encode
+	auxRecord = storage.AuxBulk // + revision: see Record.encode
 	auxKey    = "retain/k/"     // + escaped subject | 0 | inverted revision: empty; the key index, newest first
 	auxQueue  = "retain/q/"     // + position: revision uvarint; the queue before the archive was Linked
 	auxBatch  = "retain/b/"     // + after | position, both of the last removal: see batch.encode
@@ -81,8 +81,9 @@ func (w *Window) FirstRevision() uint64 {
 	return w.Seq
 }
 
-func (w *Window) encode() []byte {
-	b := make([]byte, 1, 64)
+// encode returns the window's record. It reuses the memory of b.
+func (w *Window) encode(b []byte) []byte {
+	b = append(b[:0], 0)
 	if w.Recording {
 		b[0] |= 1
 	}

@@ -122,5 +122,11 @@ var (
 	unescaper = strings.NewReplacer("\x01\x01", "\x00", "\x01\x02", "\x01")
 )
 
-func escape(subj string) string    { return escaper.Replace(subj) }
+func escape(subj string) string {
+	if strings.IndexByte(subj, 0) < 0 && strings.IndexByte(subj, 1) < 0 {
+		return subj
+	}
+	return escaper.Replace(subj)
+}
+
 func keyPrefix(subj string) string { return auxKey + escape(subj) + "\x00" }

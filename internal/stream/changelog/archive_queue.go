@@ -30,7 +30,12 @@ func (b *batch) end() uint64 { return b.first + uint64(len(b.removals)) }
 // position. Both only grow, so a batch can be looked up by either.
 func (b *batch) key() string { return batchKey(b.removals[len(b.removals)-1].after, b.end()-1) }
 
-func batchKey(after, position uint64) string { return numbered(numbered(auxBatch, after), position) }
+func batchKey(after, position uint64) string {
+	var b [16]byte
+	binary.BigEndian.PutUint64(b[:], after)
+	binary.BigEndian.PutUint64(b[8:], position)
+	return auxBatch + string(b[:])
+}
 
 // encode appends the batch's removals to out. For each, it writes these values as varints: after, after-seq, time and
 // linked. The fields after and time are stored as differences from the previous removal.

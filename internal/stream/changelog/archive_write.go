@@ -2,8 +2,11 @@ package changelog
 
 import (
 	"bytes"
+	"encoding/binary"
 	"fmt"
 	"slices"
+	"sync"
+	"unsafe"
 
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -17,18 +20,37 @@ const trimMax = 8192
 type Writer struct {
 	Archive
 	tx     storage.Tx
-	before Window
+	before *Window
 	buf    []byte
+	key    []byte // see recordKey
 
 	oldest      batch // has the head of the queue, once peek has loaded it
 	eraseBudget int
 }
 
-// NewWriter starts a change to the archive whose current window is w.
-func NewWriter(tx storage.Tx, w Window) *Writer {
-	writer := &Writer{Archive: Archive{Window: w, r: tx}, tx: tx, before: w, eraseBudget: eraseMax}
+// writers holds finished Writers for their buffers. A log entry often has only a few puts, so growing new buffers for
+// each entry would be a large part of the cost.
+var writers = sync.Pool{New: func() any { return new(Writer) }}
+
+// pooledBytesMax bounds the buffers that a finished Writer keeps.
+const pooledBytesMax = 64 << 10
+
+// NewWriter starts a change to the archive whose current window is w. It does not modify w.
+func NewWriter(tx storage.Tx, w *Window) *Writer {
+	writer := writers.Get().(*Writer)
+	writer.Window, writer.before, writer.r, writer.tx, writer.eraseBudget = *w, w, tx, tx, eraseMax
 	writer.erasures = slices.Clone(w.erasures)
 	return writer
+}
+
+// release clears the Writer, except for its empty buffers, and returns it to the pool.
+func (w *Writer) release() {
+	buf, key, unsaved, oldest := w.buf, w.key, w.unsaved.removals[:0], w.oldest.removals[:0]
+	if *w = (Writer{}); cap(buf)+cap(key) <= pooledBytesMax {
+		w.buf, w.key = buf, key
+	}
+	w.unsaved.removals, w.oldest.removals = unsaved, oldest
+	writers.Put(w)
 }
 
 // Configure turns retention on or off, as given by record. Turning it on starts the retention window at the time now.
@@ -68,7 +90,7 @@ func (w *Writer) Add(rec *Record, consecutive bool) {
 	if w.Linked && consecutive && !isAnchor(rec.Seq) {
 		r.linked = rec.bytes()
 	} else {
-		w.tx.SetAux(numbered(keyPrefix(rec.Subject), ^rec.Seq), nil)
+		w.tx.SetAux(w.indexKey(rec.Subject, rec.Seq), nil)
 	}
 	if w.enqueue(r); !sweep {
 		return
@@ -90,9 +112,23 @@ func (rec *Record) sweep() {
 	}
 }
 
+// recordKey returns the key of a record. To save an allocation per put, the string is valid only until the next call of
+// recordKey or indexKey.
+func (w *Writer) recordKey(seq uint64) string {
+	w.key = binary.BigEndian.AppendUint64(append(w.key[:0], auxRecord...), seq)
+	return unsafe.String(&w.key[0], len(w.key))
+}
+
+// indexKey is like recordKey for the record's entry in the key index.
+func (w *Writer) indexKey(subj string, seq uint64) string {
+	w.key = append(append(w.key[:0], auxKey...), escape(subj)...)
+	w.key = binary.BigEndian.AppendUint64(append(w.key, 0), ^seq)
+	return unsafe.String(&w.key[0], len(w.key))
+}
+
 func (w *Writer) put(rec *Record) {
 	w.buf = rec.encode(w.buf[:0])
-	w.tx.SetAux(numbered(auxRecord, rec.Seq), w.buf)
+	w.tx.SetAux(w.recordKey(rec.Seq), w.buf)
 	w.Bytes += rec.bytes()
 }
 
@@ -108,8 +144,9 @@ func (w *Writer) rewrite(rec *Record, done Flags, change func(*Record)) {
 
 // Finish completes the changes for one Raft log entry. It continues unfinished purges and drops the oldest records:
 // those removed at or before the time horizon, and any more needed to fit into bytesMax. It stores and returns the new
-// Window, or returns nil if retention is off and no records are left.
+// Window, or returns nil if retention is off and no records are left. The Writer must not be used afterwards.
 func (w *Writer) Finish(horizon int64, bytesMax uint64) (*Window, error) {
+	defer w.release()
 	w.saveBatch()
 	w.continueErasures()
 	// Drop the records from before retention was last turned on. Their links may be broken, so a purge would not find
@@ -131,8 +168,8 @@ func (w *Writer) Finish(horizon int64, bytesMax uint64) (*Window, error) {
 		return nil, nil
 	}
 	after := w.Window
-	if b := after.encode(); after.tail != w.before.tail || !bytes.Equal(b, w.before.encode()) {
-		w.tx.SetAux(auxWindow, b)
+	if w.buf = after.encode(w.buf); after.tail != w.before.tail || !bytes.Equal(w.buf, w.before.encode(nil)) {
+		w.tx.SetAux(auxWindow, w.buf)
 	}
 	return &after, nil
 }
@@ -150,10 +187,10 @@ func (w *Writer) dropHead() bool {
 			return false
 		}
 		if size, displaced = rec.bytes(), rec.Is(Displaced); r.linked == 0 {
-			w.tx.DeleteAux(numbered(keyPrefix(rec.Subject), ^r.seq))
+			w.tx.DeleteAux(w.indexKey(rec.Subject, r.seq))
 		}
 	}
-	w.tx.DeleteAux(numbered(auxRecord, r.seq))
+	w.tx.DeleteAux(w.recordKey(r.seq))
 	w.Bytes -= size
 	w.Time, w.Resume = max(w.Time, r.time), max(w.Resume, r.seq+1)
 	if r.after >= w.Seq {

@@ -1,0 +1,90 @@
+//go:build unix
+
+package stream
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/storage/filelog"
+	"github.com/cleatkv/cleat/internal/storage/lsm"
+	"github.com/cleatkv/cleat/internal/storage/memory"
+)
+
+// BenchmarkRetainedPut overwrites random keys with and without a retention window. cpu-ns/op includes checkpoints,
+// compaction and garbage collection, so use a fixed number of puts, such as -benchtime 1000000x. A window of 2s is full
+// after 32,000 puts.
+func BenchmarkRetainedPut(b *testing.B) {
+	for _, kind := range retainEngines {
+		for _, keys := range []int{20_000, 500_000} {
+			for _, window := range []string{"none", "format8", "24h", "2s"} {
+				b.Run(fmt.Sprintf("%s/keys=%d/%s", kind, keys, window), func(b *testing.B) {
+					benchmarkRetainedPut(b, kind, keys, window)
+				})
+			}
+		}
+	}
+}
+
+func benchmarkRetainedPut(b *testing.B, kind string, keys int, window string) {
+	const (
+		perEntry        = 16
+		maintainEvery   = 1024     // entries
+		checkpointBytes = 16 << 20 // as in a server
+	)
+	store, err := map[string]func() (storage.Store, error){
+		"memory":  func() (storage.Store, error) { return memory.NewStore(), nil },
+		"file":    func() (storage.Store, error) { return filelog.OpenStore(vfs.Default, b.TempDir()) },
+		"rocksdb": func() (storage.Store, error) { return lsm.OpenStore(vfs.Default, b.TempDir()) },
+	}[kind]()
+	must(b, err)
+	w := &retainWorld{t: b, twin: newWorld(b), stores: map[string]storage.Store{kind: store}, links: window != "format8",
+		config: retainConfig(1, strings.Replace(window, "format8", "24h", 1))}
+	w.open(kind)
+	w.configure()
+	source := rand.NewChaCha8([32]byte{})
+	random, value, commands := rand.New(source), make([]byte, 128), make([][]byte, perEntry)
+	write := func(n int, key func(i int) int) {
+		for done := 0; done < n; done += perEntry {
+			for i := range commands {
+				_, _ = source.Read(value) // It never fails.
+				commands[i] = AppendPublish(commands[i][:0], "$KV.B.key."+strconv.Itoa(key(done+i)), nil, value)
+			}
+			w.twin.index++
+			stamp := int64(w.twin.now) + int64(w.twin.index)*int64(time.Millisecond)
+			_, err := w.s.Apply(replica.Entry{Index: w.twin.index, Term: 1}, stamp, commands)
+			if must(b, err); w.twin.index%maintainEvery != 0 {
+				continue
+			}
+			if w.engine.Dirty() >= checkpointBytes {
+				must(b, w.engine.Checkpoint())
+			}
+			_, err = w.engine.Compact()
+			must(b, err)
+		}
+	}
+	write(keys, func(i int) int { return i })
+	b.ReportAllocs()
+	b.ResetTimer()
+	start := processCPU(b)
+	write(b.N, func(int) int { return random.IntN(keys) })
+	b.ReportMetric(float64(processCPU(b)-start)/float64(b.N), "cpu-ns/op")
+	b.StopTimer()
+	must(b, errors.Join(w.engine.Close(), store.Close()))
+}
+
+func processCPU(b *testing.B) time.Duration {
+	var usage syscall.Rusage
+	must(b, syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
+	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
