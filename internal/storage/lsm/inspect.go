@@ -17,6 +17,7 @@ import (
 // returned apart. aux are the auxiliary records to return of each.
 func Inspect(fs vfs.FS, dir string, aux ...string) (engines []*storage.Inspection, damage []*storage.CorruptError, err error) {
 	d := &database{fs: fs, dir: dir, cache: pebble.NewCache(8 << 20), floor: newFloor(fs, dir), end: newEnding(func(error) {})}
+	d.bulk = newBulkSpans(0)
 	defer d.cache.Unref()
 	note := func(err error) error {
 		var corrupt *storage.CorruptError

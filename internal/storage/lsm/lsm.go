@@ -510,7 +510,7 @@ func (e *Engine) fill(k keyed, r io.Reader) (*state, error) {
 
 // fill takes a part of a snapshot into a change, and reports whether it was the last.
 func (t *writing) fill(sr *storage.SnapshotReader, s storage.SnapshotState) (done bool, err error) {
-	for t.batch.Len() < fillBytes {
+	for t.size() < fillBytes {
 		it, err := sr.Next()
 		switch {
 		case errors.Is(err, io.EOF):

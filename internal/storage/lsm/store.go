@@ -43,6 +43,7 @@ type database struct {
 	damaged atomic.Pointer[string]
 	end     *ending
 	retries retries
+	bulk    *bulkSpans
 
 	mu struct {
 		sync.Mutex
@@ -82,27 +83,29 @@ const format = pebble.FormatValueSeparation
 
 func (d *database) options(o options) *pebble.Options {
 	opts := &pebble.Options{
-		FS:                          endingFS{backoffFS{namesFirst{d.fs}, &d.retries}, d.end},
+		FS:                          endingFS{backoffFS{bufferedFS{namesFirst{d.fs}}, &d.retries}, d.end},
 		Cache:                       d.cache,
 		DisableWAL:                  true, // The Raft log is the redo log.
 		FormatMajorVersion:          format,
 		MemTableSize:                o.memTableBytes,
 		MemTableStopWritesThreshold: 4,
-		L0CompactionThreshold:       2,
+		L0CompactionThreshold:       4, // Compact after every second flush.
 		L0StopWritesThreshold:       1000,
-		LBaseMaxBytes:               64 << 20,
+		LBaseMaxBytes:               16 << 20, // A compaction of L0 may rewrite all of this level.
 		Logger:                      logger{end: d.end, report: o.report},
 		EventListener: &pebble.EventListener{
 			FlushEnd: func(info pebble.FlushInfo) {
 				d.retries.flush.note(info.Err)
 				if info.Err == nil && d.end.reason() == nil {
 					d.flushes.Add(1)
+					d.bulk.flushed()
 				}
 			},
 			CompactionEnd:  func(info pebble.CompactionInfo) { d.retries.compaction.note(info.Err) },
 			DataCorruption: func(info pebble.DataCorruptionInfo) { d.damaged.Store(&info.Path) },
 		},
 	}
+	opts.Experimental.SpanPolicyFunc = d.bulk.policy
 	for i := range opts.Levels {
 		l := &opts.Levels[i]
 		l.BlockSize = 8 << 10 // A get that misses the cache decompresses a whole block for one message.
@@ -130,6 +133,7 @@ func OpenStore(fs vfs.FS, dir string, opts ...Option) (*Store, error) {
 		return nil, err
 	}
 	d := &database{fs: fs, dir: dir, cache: pebble.NewCache(o.cacheBytes), floor: newFloor(fs, dir), end: newEnding(o.fatal)}
+	d.bulk = newBulkSpans(o.memTableBytes)
 	defer d.cache.Unref() // The database holds it from here on.
 	if err := d.check(o); err != nil {
 		return nil, err

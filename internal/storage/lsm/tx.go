@@ -18,6 +18,8 @@ type writing struct {
 	keyed
 	db    *database
 	batch *pebble.Batch
+	aux   *auxWrites // not in batch yet; nil until the first one
+	bulk  int64      // bytes written below storage.AuxBulk
 	st    *state
 	err   error
 
@@ -217,12 +219,6 @@ func (t *writing) setLast(seq uint64, time int64) {
 	}
 }
 
-// SetAux stores an auxiliary record.
-func (t *writing) SetAux(key string, value []byte) { t.set(t.text(kindAux, key), value) }
-
-// DeleteAux removes an auxiliary record.
-func (t *writing) DeleteAux(key string) { t.delete(t.text(kindAux, key)) }
-
 // write writes the change, with its position, to the database.
 func (t *writing) write(at storage.Applied) error {
 	at.Conf = bytes.Clone(at.Conf)
@@ -231,10 +227,17 @@ func (t *writing) write(at storage.Applied) error {
 	if t.err != nil {
 		return t.err
 	}
+	if t.aux != nil {
+		return t.applyWithAux()
+	}
 	return t.db.apply(t.batch)
 }
 
-func (t *writing) release() error { return t.batch.Close() }
+func (t *writing) release() error {
+	t.aux.release()
+	t.aux = nil
+	return t.batch.Close()
+}
 
 // Subject looks up a subject within the change.
 func (t *writing) Subject(subject string) (storage.SubjectState, bool) {
@@ -304,7 +307,7 @@ func (t *tx) Commit(at storage.Applied) error {
 	if err := errors.Join(t.err, e.Err()); err != nil {
 		return err
 	}
-	size := int64(t.batch.Len())
+	size := int64(t.size())
 	if err := t.write(at); err != nil {
 		return err
 	}
@@ -401,6 +404,7 @@ func (t *tx) NextExpiry() (uint64, int64, bool) {
 }
 
 func (t *tx) Aux(key string) ([]byte, bool) {
+	t.showAux(key)
 	v := t.view()
 	value := v.get(t.text(kindAux, key))
 	return value, t.done(v) == nil && value != nil
@@ -409,6 +413,7 @@ func (t *tx) Aux(key string) ([]byte, bool) {
 func (t *tx) AuxRange(prefix string, fn func(string, []byte) bool) { t.AuxFrom(prefix, "", fn) }
 
 func (t *tx) AuxFrom(prefix, from string, fn func(string, []byte) bool) {
+	t.showAux(prefix)
 	v := t.view()
 	defer t.done(v)
 	v.auxRange(prefix, from, fn)
