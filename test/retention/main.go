@@ -1,14 +1,16 @@
 // Command retention measures what a retention window costs. It overwrites random keys of a bucket with and without a
-// window, on new servers each time, and prints the servers' CPU time per put and their memory.
+// window, and prints the servers' CPU time per put and their memory. Each bucket has its own servers, which are new in
+// every round. The buckets take turns of a few thousand puts, so that changes in the speed of a shared host affect all
+// of them alike.
 //
 //	go run ./test/retention
-//	go run ./test/retention -servers 1 -engines rocksdb -windows 0,24h -puts 5000000 -rounds 1
+//	go run ./test/retention -servers 1 -engines rocksdb -windows 0,24h -puts 5000000 -rounds 1 -samples 10
 //
 // A window that is shorter than the run shows the steady state, in which every put also drops a retained revision.
+// With -samples, it also prints how the servers' memory develops as the retained revisions grow.
 package main
 
 import (
-	"context"
 	"errors"
 	"flag"
 	"fmt"
@@ -16,13 +18,8 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
-	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
-
-	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -34,8 +31,12 @@ var (
 	keys    = flag.Int("keys", 100_000, "number of keys")
 	puts    = flag.Int("puts", 300_000, "measured puts")
 	size    = flag.Int("size", 128, "bytes of a value")
+	samples = flag.Int("samples", 0, "print the memory this many times during each run")
 	rounds  = flag.Int("rounds", 3, "rounds, of which the median is printed")
 )
+
+// turnPuts is the number of puts that one bucket receives before the next one has its turn.
+const turnPuts = 6400
 
 // cost is one measurement, summed over the servers.
 type cost struct {
@@ -55,116 +56,79 @@ func main() {
 
 func compare(engine string, windows []string) error {
 	costs := make([][]cost, len(windows))
+	ratios := make([][]float64, len(windows))
 	for range *rounds {
-		for i, window := range windows {
-			c, err := measure(engine, window)
-			if err != nil {
-				return err
-			}
-			costs[i] = append(costs[i], c)
+		round, err := measure(engine, windows)
+		if err != nil {
+			return err
+		}
+		for i, c := range round {
+			costs[i], ratios[i] = append(costs[i], c), append(ratios[i], float64(c.cpu)/float64(round[0].cpu))
 		}
 	}
 	for i, all := range costs {
 		slices.SortFunc(all, func(a, b cost) int { return int(a.cpu - b.cpu) })
-		c, base := all[len(all)/2], costs[0][len(all)/2]
-		fmt.Printf("%-8s window %-4s %5.1f us of CPU per put (%.2fx), %d MiB\n", engine, windows[i],
-			float64(c.cpu)/1000, float64(c.cpu)/float64(base.cpu), c.memory>>20)
+		slices.Sort(ratios[i])
+		c := all[len(all)/2]
+		fmt.Printf("%-8s window %-4s %5.1f us of CPU per put, %d MiB, %.2fx (%.2fx to %.2fx)\n", engine, windows[i],
+			float64(c.cpu)/1000, c.memory>>20, ratios[i][len(all)/2], ratios[i][0], ratios[i][len(all)-1])
 	}
 	return nil
 }
 
-func measure(engine, window string) (c cost, err error) {
-	dir, err := os.MkdirTemp("", "retention")
-	if err != nil {
-		return c, err
+// measure runs one round, and returns the cost for each window.
+func measure(engine string, windows []string) (costs []cost, err error) {
+	buckets := make([]*bucket, len(windows))
+	defer func() {
+		for _, b := range buckets {
+			err = errors.Join(err, b.close())
+		}
+	}()
+	for i, window := range windows {
+		buckets[i] = new(bucket)
+		if err := buckets[i].open(engine, window); err != nil {
+			return nil, err
+		}
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	all, err := start(dir)
-	for _, s := range all {
-		defer s.Kill()
+	costs = make([]cost, len(windows))
+	for i, b := range buckets {
+		if err := b.load(*keys, func(_ *rand.Rand, i int) int { return i }); err != nil {
+			return nil, err
+		}
+		costs[i].cpu = -b.cpu()
 	}
-	if err != nil {
-		return c, err
+	parts := max(*samples, 1)
+	for part := range parts {
+		done := *puts * (part + 1) / parts
+		if err := overwrite(buckets, done-*puts*part/parts); err != nil {
+			return nil, err
+		}
+		for i := 0; i < len(buckets) && *samples > 0; i++ {
+			m, err := sampleMemory(buckets[i].servers)
+			if err != nil {
+				return nil, err
+			}
+			fmt.Printf("%-8s window %-4s %9d puts: %4d MiB resident, %4d MiB heap goal, %5d MiB on disk\n", engine, windows[i],
+				done, m.resident>>20, m.heap>>20, m.disk>>20)
+		}
 	}
-	if err := create(all[0], engine, window); err != nil {
-		return c, err
+	for i, b := range buckets {
+		costs[i].cpu = (costs[i].cpu + b.cpu()) / time.Duration(*puts)
+		for _, s := range b.servers {
+			resident, _ := process.RSS(s.Pid())
+			costs[i].memory += resident
+		}
 	}
-	if err := load(all, *keys, func(_ *rand.Rand, i int) int { return i }); err != nil {
-		return c, err
-	}
-	for _, s := range all {
-		c.cpu -= process.CPU(s.Pid())
-	}
-	if err := load(all, *puts, func(random *rand.Rand, _ int) int { return random.IntN(*keys) }); err != nil {
-		return c, err
-	}
-	for _, s := range all {
-		resident, _ := process.RSS(s.Pid())
-		c.cpu, c.memory = c.cpu+process.CPU(s.Pid()), c.memory+resident
-	}
-	c.cpu /= time.Duration(*puts)
-	return c, nil
+	return costs, nil
 }
 
-func start(dir string) ([]*process.Server, error) {
-	if *servers > 1 {
-		return process.OpenCluster(dir, *servers, "", nil)
-	}
-	s, err := process.Open(dir, "")
-	if err != nil {
-		return nil, err
-	}
-	return []*process.Server{s}, nil
-}
-
-func create(s *process.Server, engine, window string) error {
-	nc, err := nats.Connect(s.URL())
-	if err != nil {
-		return err
-	}
-	defer nc.Close()
-	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))
-	if err != nil {
-		return err
-	}
-	config := jetstream.KeyValueConfig{Bucket: "B", Replicas: *servers, Metadata: map[string]string{api.MetadataStorage: engine}}
-	if engine == "memory" {
-		config.Storage = jetstream.MemoryStorage
-	}
-	if window != "0" {
-		config.Metadata[api.MetadataRetain] = window
-	}
-	_, err = js.CreateKeyValue(context.Background(), config)
-	return err
-}
-
-// load writes n random values. key chooses the key of the i-th one.
-func load(all []*process.Server, n int, key func(random *rand.Rand, i int) int) error {
-	var writers sync.WaitGroup
-	errs := make([]error, *clients)
-	for client := range errs {
-		writers.Go(func() { errs[client] = write(all[client%len(all)], client, n, key) })
-	}
-	writers.Wait()
-	return errors.Join(errs...)
-}
-
-func write(s *process.Server, client, n int, key func(*rand.Rand, int) int) error {
-	nc, err := nats.Connect(s.URL())
-	if err != nil {
-		return err
-	}
-	defer nc.Close()
-	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))
-	if err != nil {
-		return err
-	}
-	source := rand.NewChaCha8([32]byte{byte(client), byte(client >> 8)})
-	random, value := rand.New(source), make([]byte, *size)
-	for i := client; i < n; i += *clients {
-		_, _ = source.Read(value) // It never fails.
-		if _, err := js.Publish(context.Background(), fmt.Sprint("$KV.B.key.", key(random, i)), value); err != nil {
-			return err
+// overwrite makes n puts to random keys of each bucket, in turns.
+func overwrite(buckets []*bucket, n int) error {
+	for ; n > 0; n -= turnPuts {
+		for _, b := range buckets {
+			if err := b.load(min(n, turnPuts), func(random *rand.Rand, _ int) int { return random.IntN(*keys) }); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
