@@ -4,7 +4,7 @@
 // of them alike.
 //
 //	go run ./test/retention
-//	go run ./test/retention -servers 1 -engines rocksdb -windows 0,24h -puts 5000000 -rounds 1 -samples 10
+//	go run ./test/retention -servers 1 -engines rocksdb -windows 0,24h -keys 20000 -puts 2100000 -rounds 1 -samples 7
 //
 // A window that is shorter than the run shows the steady state, in which every put also drops a retained revision.
 // With -samples, it also prints how the servers' memory develops as the retained revisions grow.
