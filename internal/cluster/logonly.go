@@ -82,7 +82,8 @@ func (rp *repairer) replayFromGenesis(s *Stream, j *repairJob) bool {
 	return true
 }
 
-// requestSnapshot notifies all members that this replica is log-only, and requests a snapshot from one of them.
+// requestSnapshot tells all members that this replica has its Raft log but has lost its state, and requests a snapshot
+// from one of them.
 func (rp *repairer) requestSnapshot(s *Stream, j *repairJob, r *replica.Replica) {
 	if time.Since(j.sourceSeen) > sourceTimeout {
 		j.from = 0

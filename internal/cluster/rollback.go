@@ -181,7 +181,7 @@ func (rb *rollbacks) record(cause error, p progress) error {
 }
 
 // stop handles a disk rollback that was detected while replicas are running. It stops the replicas, records the
-// rollback and restarts the server. With TrustLocalData, the server keeps running. The caller holds the lock.
+// rollback and restarts the server. With TrustLocalData, it only records the rollback. The caller holds the lock.
 func (rb *rollbacks) stop(cause error, p progress) {
 	c := rb.c
 	if !c.opts.TrustLocalData {

@@ -185,8 +185,8 @@ func (g *leaseGrantor) annotateVotes(responses []*pb.Message) {
 	}
 }
 
-// noteVote records how long a member that voted for this one may still be bound by a read lease. A vote without that
-// information counts as the full LeaseWait, because the voter may have confirmed a lease at any time.
+// noteVote records from a granted vote how long read leases of earlier leaders may still be valid, so that this member
+// can wait them out once elected. If the vote does not say, it assumes the longest possible time, LeaseWait.
 func (g *leaseGrantor) noteVote(m *pb.Message) {
 	if g.r.cfg.Leases == nil || m.GetReject() {
 		return

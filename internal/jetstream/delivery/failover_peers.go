@@ -59,8 +59,8 @@ func (f *failover) sendUpdates(now int64) {
 	}
 }
 
-// announce sends the state of local watchers to the other replicas of their streams. If only is not nil, it sends to
-// just the servers in that list.
+// announce sends the state of local watchers to the other replicas of their streams. A list of servers, if given,
+// limits the recipients.
 func (f *failover) announce(watchers []*Consumer, only []uint64) {
 	states := make(map[Group][]watcherState)
 	send := func(g Group) {
