@@ -15,7 +15,7 @@ type ServerFormat struct {
 	Online    bool   `json:"online"`
 	Recorded  int    `json:"recorded,omitempty"`  // the format recorded in the meta group, if any
 	Supported int    `json:"supported,omitempty"` // the newest format that its build supports; absent if unknown
-	Held      bool   `json:"held"`                // it was started with -hold_format
+	Held      bool   `json:"held"`                // it was started with --hold-format
 }
 
 // UpgradeResponse answers CLEAT.UPGRADE.STATUS and CLEAT.UPGRADE.FINALIZE.

@@ -10,8 +10,8 @@ import (
 )
 
 // The meta group records a format for each server, and the cluster's format is the lowest of them. An upgraded server
-// raises its own recorded format, unless it runs with -hold_format (ADR 24). Finalizing the upgrade raises it for the
-// servers with -hold_format too.
+// raises its own recorded format, unless it runs with --hold-format (ADR 24). Finalizing the upgrade raises it for the
+// servers with --hold-format too.
 
 // Understands reports whether all servers, including unreachable ones, support a format according to the meta group. It
 // also returns false if a server's handshake shows that it has been downgraded since.
@@ -55,7 +55,7 @@ func checkDowngrade(m *meta.Machine, server uint64, supported int) error {
 }
 
 // offeredFormat returns the cluster format that this server asks the meta group to record as supported by it. That is
-// the build's newest format, or an older one if the server runs with -hold_format.
+// the build's newest format, or an older one if the server runs with --hold-format.
 func (p *peers) offeredFormat() int {
 	if !p.host.opts.HoldFormat {
 		return meta.Format
@@ -69,14 +69,14 @@ func (p *peers) offeredFormat() int {
 }
 
 // anyLacks reports whether some server runs a build that does not support the cluster format. If so, the cluster cannot
-// have used that format yet, and a server that restarts with -hold_format may safely return to an older format.
+// have used that format yet, and a server that restarts with --hold-format may safely return to an older format.
 func (p *peers) anyLacks(format int) bool {
 	return slices.ContainsFunc(p.host.Meta().Servers(), func(s *meta.Server) bool { return p.lacks(s.ID, format) })
 }
 
 // formatToAdmit returns the cluster format that the meta group records for a joining server. The cluster runs at the
 // lowest format recorded for any server, so recording a lower one would disable features that are in use. The server
-// therefore gets the cluster's current format if its build supports it, even if it was started with -hold_format.
+// therefore gets the cluster's current format if its build supports it, even if it was started with --hold-format.
 func (p *peers) formatToAdmit(server uint64) int {
 	g := p.greetingOf(server)
 	format := max(meta.FormatBase, g.MetaLatest)
@@ -93,7 +93,7 @@ func (p *peers) greetingOf(server uint64) greeting {
 }
 
 // recordOwnFormat saves a standalone server's current data format in the meta group, so that a later start with
-// -hold_format keeps that format instead of falling back to an older one.
+// --hold-format keeps that format instead of falling back to an older one.
 func (c *Cluster) recordOwnFormat() {
 	own := c.Meta().Server(c.id.server)
 	if format := c.offeredFormat(); own != nil && own.Format < format && format > meta.FormatHeld {
@@ -143,7 +143,7 @@ func (c *Cluster) UpgradeStatus() api.UpgradeStatus {
 	return status
 }
 
-// FinalizeUpgrade raises the cluster's format to this build's, overriding -hold_format. Rollback is then no longer
+// FinalizeUpgrade raises the cluster's format to this build's, overriding --hold-format. Rollback is then no longer
 // possible. Every server must be reachable and run a build that supports the format. It is safe to repeat after a
 // failure.
 func (c *Cluster) FinalizeUpgrade(done func(error)) {

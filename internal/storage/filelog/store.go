@@ -113,7 +113,7 @@ func (s *Store) claim(name string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.open[name] {
-		return fmt.Errorf("storage: engine %s is open", s.fs.PathJoin(s.root, name))
+		return fmt.Errorf("storage: engine %s is already in use", s.fs.PathJoin(s.root, name))
 	}
 	s.mu.open[name] = true
 	return nil
