@@ -14,9 +14,9 @@ import (
 //
 // Writing zeros is cheaper for small batches and preallocating for large ones, so the recent batch size decides.
 const (
-	// largeBatchBytes is the smallest batch size at which preallocating is cheaper than writing zeros. Writing this
-	// much takes about as long as a commit of the file system's journal.
-	largeBatchBytes = 128 << 10
+	// largeBatchBytes is the smallest batch size at which preallocating is cheaper than writing zeros. Pipelined
+	// writers exceed it, and clients that wait for each small put do not.
+	largeBatchBytes = 48 << 10
 
 	// zeroAheadBytes is how much of a preallocated segment the writer zeroes at a time once batches are small again.
 	zeroAheadBytes = 256 << 10
