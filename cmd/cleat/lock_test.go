@@ -115,6 +115,14 @@ func TestLockIsLostInOutage(t *testing.T) {
 	s.exits(holder, 5)
 }
 
+func TestLockReportsARejectedRenewal(t *testing.T) {
+	s := newStage(t, jetstream.KeyValueConfig{})
+	holder, _ := s.holdStubbornly()
+	s.exits(s.start("edit", "kv", "edit", "B", "--max-value-size", "1"), 0)
+	s.await("holder", "the server rejected its renewal")
+	s.exits(holder, 5)
+}
+
 // Renewals keep the lock beyond its TTL, and the token remains valid for fenced writes.
 func TestLockRenews(t *testing.T) {
 	for name, bucket := range map[string]jetstream.KeyValueConfig{

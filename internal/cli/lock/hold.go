@@ -2,10 +2,13 @@ package lock
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/natskv"
@@ -29,6 +32,7 @@ type Lock struct {
 	mu struct {
 		sync.Mutex
 		renewed time.Time
+		refusal error // the server's reason for rejecting the last renewal, unless that was an outage
 	}
 }
 
@@ -99,14 +103,32 @@ func (l *Lock) keep(ctx context.Context) {
 		if c.sleep(ctx, later(retryAt, l.renewed().Add(c.TTL/renewalsPerTTL))) || ctx.Err() != nil {
 			continue
 		}
-		if err := c.attempt(ctx, l.renew); err != nil {
+		err := c.attempt(ctx, l.renew)
+		l.noteRefusal(err)
+		if err != nil {
 			retryAt = time.Now().Add(min(retryPause, c.TTL/20))
 		}
 	}
 }
 
+// noteRefusal records the outcome of a renewal for the error that reports a lost lock.
+func (l *Lock) noteRefusal(err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.mu.refusal = nil
+	if refused, ok := errors.AsType[*jetstream.APIError](err); ok && refused.ErrorCode != natskv.CodeUnavailable && !natskv.Conflict(err) {
+		l.mu.refusal = err
+	}
+}
+
 // expired returns the error for a lock that was lost because its lease could not be renewed in time.
 func (l *Lock) expired() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.mu.refusal != nil {
+		return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("lost %s: the server rejected its renewal: %w", l.c.name(), l.mu.refusal),
+			Hints: []string{"each renewal is a write, so it must fit the bucket's limits and the account's storage quota"}}
+	}
 	return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("lost %s: it could not be renewed in time", l.c.name()),
 		Hints: []string{"a longer --ttl survives longer outages"}}
 }
