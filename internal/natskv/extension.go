@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/api"
 )
@@ -26,7 +27,19 @@ const probePause = 250 * time.Millisecond
 // a probe after a pause: the same request with a required API level that no server has. cleat rejects the probe
 // immediately and without any effect. If the probe gets no reply but a later stream info request does, the server is
 // not cleat, and the error wraps nats.ErrNoResponders.
-func Request(ctx context.Context, nc *nats.Conn, prefix, subject, stream string, body []byte) ([]byte, error) {
+func Request(ctx context.Context, js jetstream.JetStream, prefix, subject, stream string, body []byte) ([]byte, error) {
+	trace := js.Options().ClientTrace
+	if trace != nil && trace.RequestSent != nil {
+		trace.RequestSent(prefix+subject, body)
+	}
+	reply, err := requestWithProbes(ctx, js.Conn(), prefix, subject, stream, body)
+	if err == nil && trace != nil && trace.ResponseReceived != nil {
+		trace.ResponseReceived(prefix+subject, reply, nil)
+	}
+	return reply, err
+}
+
+func requestWithProbes(ctx context.Context, nc *nats.Conn, prefix, subject, stream string, body []byte) ([]byte, error) {
 	inbox := nc.NewInbox() + "."
 	sub, err := nc.SubscribeSync(inbox + "*")
 	if err != nil {

@@ -112,7 +112,7 @@ func (b *Bucket) request(ctx context.Context, kind, filter string, req, reply an
 	ctx, cancel := context.WithTimeout(ctx, b.js.Options().DefaultTimeout)
 	defer cancel()
 	stream, prefix := b.Info.Config.Name, cmp.Or(apiPrefix(b.js.Options()), jetstream.DefaultAPIPrefix)
-	data, err := Request(ctx, b.Conn(), prefix, kind+stream+"."+b.readPrefix+filter, stream, body)
+	data, err := Request(ctx, b.js, prefix, kind+stream+"."+b.readPrefix+filter, stream, body)
 	if err != nil {
 		return err
 	}

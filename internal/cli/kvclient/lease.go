@@ -43,7 +43,7 @@ func (c Client) leaseRequest(ctx context.Context, verb, bucket, id string, reque
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
-	data, err := natskv.Request(ctx, c.Conn, c.APIPrefix(), subject, kv.StreamName(bucket), body)
+	data, err := natskv.Request(ctx, c.JS, c.APIPrefix(), subject, kv.StreamName(bucket), body)
 	if err == nil {
 		err = DecodeReply(data, reply)
 	}
