@@ -130,8 +130,15 @@ func (f *bootstrapper) refuseNameClash(m *joinRequest, holder *meta.Server) {
 // admit proposes a joining server to the meta group and sends it the result.
 func (f *bootstrapper) admit(m *joinRequest, prior *meta.Server) {
 	s := *m.Server
+	g, greeted := f.c.greetingOf(s.ID)
+	if !greeted {
+		// The sender has disconnected, and a server with the same name has connected since. Without the sender's
+		// handshake its format is unknown, and recording the lowest one would switch off features that are in use.
+		f.answer(m, &joinAnswer{Err: ErrUnavailable.Error()})
+		return
+	}
 	if s.Format = 0; f.c.Understands(meta.FormatBase) && !f.c.lacks(s.ID, meta.FormatBase) {
-		s.Format = f.c.formatToAdmit(s.ID) // Otherwise it reports its format itself, once all servers support that.
+		s.Format = f.c.formatToAdmit(g) // Otherwise it reports its format itself, once all servers support that.
 	}
 	f.c.ProposeMeta(f.c.joinCommand(meta.JoinServer{Server: s, Lost: m.Lost, Prior: prior}), WaiterFunc(func(result any, err error) {
 		switch r, _ := result.(*meta.Result); {

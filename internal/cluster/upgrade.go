@@ -77,8 +77,7 @@ func (p *peers) anyLacks(format int) bool {
 // formatToAdmit returns the cluster format that the meta group records for a joining server. The cluster runs at the
 // lowest format recorded for any server, so recording a lower one would disable features that are in use. The server
 // therefore gets the cluster's current format if its build supports it, even if it was started with --hold-format.
-func (p *peers) formatToAdmit(server uint64) int {
-	g := p.greetingOf(server)
+func (p *peers) formatToAdmit(g greeting) int {
 	format := max(meta.FormatBase, g.MetaLatest)
 	for format < g.format() && p.Understands(format+1) {
 		format++
@@ -86,10 +85,11 @@ func (p *peers) formatToAdmit(server uint64) int {
 	return format
 }
 
-func (p *peers) greetingOf(server uint64) greeting {
+func (p *peers) greetingOf(server uint64) (g greeting, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.extra[server]
+	g, ok = p.extra[server]
+	return g, ok
 }
 
 // recordOwnFormat saves a standalone server's current data format in the meta group, so that a later start with
@@ -130,7 +130,7 @@ func (c *Cluster) UpgradeStatus() api.UpgradeStatus {
 		if s.ID == c.id.server {
 			one.Name, one.Supported, one.Held = c.opts.Name, meta.Format, c.opts.HoldFormat
 		} else {
-			g := c.greetingOf(s.ID)
+			g, _ := c.greetingOf(s.ID)
 			one.Supported, one.Held = g.format(), g.MetaHeld != 0
 		}
 		status.Servers = append(status.Servers, one)

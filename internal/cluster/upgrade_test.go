@@ -44,6 +44,21 @@ func TestDowngradeIsRefusedOnceTheFormatIsUsed(t *testing.T) {
 	}
 }
 
+// A join request can outlive its sender's handshake, which is forgotten when a server with the same name connects. A
+// lower format would switch off retention and leases in every bucket that is configured meanwhile.
+func TestJoinWithoutHandshakeKeepsTheFormat(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newTrio(t, 3)
+		c.formatRecorded()
+		s := c.servers[0]
+		s.bootstrapper.validateJoin(&joinRequest{Server: &meta.Server{ID: 12345, Name: "gone", Route: "10.9.9.9:6222"}})
+		time.Sleep(5 * time.Second)
+		if !s.Understands(meta.Format) {
+			t.Errorf("the format fell to %d", s.UpgradeStatus().Format)
+		}
+	})
+}
+
 func TestDowngradeIsRefusedWithTransactions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newTrio(t, 3)
