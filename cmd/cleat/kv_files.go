@@ -59,7 +59,7 @@ transactions only. During an outage the file keeps its last content.`,
 				return exportOnChange(ctx, &kvclient.Follower{Client: r.Client, Bucket: args[0], Filter: patternOf(args),
 					Debounce: debounce, Notify: note}, format, file)
 			}
-			entries, err := entriesAt(ctx, r, args[0], patternOf(args), &at)
+			entries, _, err := entriesAt(ctx, r, args[0], patternOf(args), &at)
 			if err != nil {
 				return err
 			}
@@ -373,7 +373,7 @@ import reads. With --at, the first bucket is read as it was at that moment, and 
 			if file == "" && (input.Format != "" || input.Flatten) {
 				return cli.Usagef("--format and --flatten require --file")
 			}
-			entries, err := entriesAt(ctx, r, args[0], pattern, &at)
+			entries, erased, err := entriesAt(ctx, r, args[0], pattern, &at)
 			if err != nil {
 				return err
 			}
@@ -390,6 +390,9 @@ import reads. With --at, the first bucket is read as it was at that moment, and 
 			}
 			if err != nil {
 				return err
+			}
+			for _, key := range erased { // Its old value is unknown, so it must not appear as added.
+				delete(after, key)
 			}
 			n, err := showDiff(r.out, nameAt(args[0], &at), kvclient.Values(entries), name, after)
 			if err == nil && n > 0 && exitCode {

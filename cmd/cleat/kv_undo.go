@@ -112,20 +112,20 @@ func getAt(ctx context.Context, r *clientRun, bucket string, keys []string, at *
 	return err
 }
 
-// pastEntries returns the values that keys had at a past revision or time. It warns about values that have been erased
-// since.
-func pastEntries(ctx context.Context, past kvclient.Past, filter string, values bool) ([]jetstream.KeyValueEntry, error) {
-	found, erased, err := past.Entries(ctx, filter, values)
+// pastEntries returns the values that keys had at a past revision or time, and the keys whose values have been erased
+// since. It warns about those.
+func pastEntries(ctx context.Context, past kvclient.Past, filter string, values bool) (found []jetstream.KeyValueEntry, erased []string, err error) {
+	found, erased, err = past.Entries(ctx, filter, values)
 	if len(erased) > 0 {
 		fmt.Fprintf(cli.Stderr, "cleat: warning: omitting %s that a purge has erased: %s\n",
 			cli.Plural(len(erased), "key"), strings.Join(firstLines(erased), ", "))
 	}
-	return found, err
+	return found, erased, err
 }
 
 // listAt lists the keys that a bucket had at a past revision or time, either in revision order or sorted by name.
 func listAt(ctx context.Context, r *clientRun, bucket, filter string, f lsFlags) error {
-	found, err := pastEntries(ctx, kvclient.Past{Client: r.Client, Bucket: bucket, At: &f.at}, filter, f.verbose && f.values)
+	found, _, err := pastEntries(ctx, kvclient.Past{Client: r.Client, Bucket: bucket, At: &f.at}, filter, f.verbose && f.values)
 	if err != nil {
 		return err
 	}
@@ -134,17 +134,18 @@ func listAt(ctx context.Context, r *clientRun, bucket, filter string, f lsFlags)
 }
 
 // entriesAt returns the values of the keys that match a pattern: their past values if --at was given, and otherwise
-// their current values.
-func entriesAt(ctx context.Context, r *clientRun, bucket, pattern string, at *kvclient.Moment) (map[string]jetstream.KeyValueEntry, error) {
+// their current values. erased lists the keys whose past values a purge has erased.
+func entriesAt(ctx context.Context, r *clientRun, bucket, pattern string, at *kvclient.Moment) (entries map[string]jetstream.KeyValueEntry, erased []string, err error) {
 	if !at.Given() {
-		return r.Entries(ctx, bucket, pattern, false)
+		entries, err = r.Entries(ctx, bucket, pattern, false)
+		return entries, nil, err
 	}
-	found, err := pastEntries(ctx, kvclient.Past{Client: r.Client, Bucket: bucket, At: at}, pattern, true)
-	entries := make(map[string]jetstream.KeyValueEntry, len(found))
+	found, erased, err := pastEntries(ctx, kvclient.Past{Client: r.Client, Bucket: bucket, At: at}, pattern, true)
+	entries = make(map[string]jetstream.KeyValueEntry, len(found))
 	for _, e := range found {
 		entries[e.Key()] = e
 	}
-	return entries, err
+	return entries, erased, err
 }
 
 // nameAt labels one side of a diff.
