@@ -67,7 +67,7 @@ func (r *clusterRun) showUpgrade(s *api.UpgradeStatus) error {
 	}
 	switch {
 	case s.Format >= s.Latest:
-		r.out.Printf("Format %d is active. The upgrade is complete, and rollback is not possible.\n", s.Format)
+		r.out.Printf("Format %d is active. The upgrade is complete, and rollback is not possible to builds with an older format.\n", s.Format)
 	case slices.ContainsFunc(s.Servers, func(one api.ServerFormat) bool { return one.Held }):
 		r.out.Printf("Format %s is held; this build supports %d. Rollback is possible until the upgrade is finalized.\n", format(s.Format), s.Latest)
 	default:
