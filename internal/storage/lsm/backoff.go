@@ -1,6 +1,8 @@
 package lsm
 
 import (
+	"errors"
+	"io"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -8,7 +10,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Pebble retries a failed flush or compaction immediately, so a full disk would keep a processor busy and flood the log.
+// Pebble retries a failed flush or compaction immediately, so a full disk or a bad sector would keep a processor busy
+// and flood the log.
 const (
 	immediateRetries = 4 // a transient error costs no delay
 	retryDelayMin    = 10 * time.Millisecond
@@ -56,6 +59,35 @@ func (fs backoffFS) Create(name string, category vfs.DiskWriteCategory) (vfs.Fil
 		time.Sleep(b.delay())
 	}
 	return fs.FS.Create(name, category)
+}
+
+// Open implements vfs.FS. A compaction whose input is unreadable fails before it creates a table, so it is delayed at
+// the failure instead. Reads that succeed are never delayed.
+func (fs backoffFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
+	f, err := fs.FS.Open(name, opts...)
+	switch {
+	case !strings.HasSuffix(name, ".sst"):
+		return f, err
+	case err != nil:
+		time.Sleep(fs.retries.compaction.delay())
+		return nil, err
+	}
+	return backoffTable{f, &fs.retries.compaction}, nil
+}
+
+// backoffTable is a table that is open for reading; see backoffFS.Open.
+type backoffTable struct {
+	vfs.File
+	compaction *backoff
+}
+
+// ReadAt implements vfs.File.
+func (f backoffTable) ReadAt(p []byte, offset int64) (int, error) {
+	n, err := f.File.ReadAt(p, offset)
+	if err != nil && !errors.Is(err, io.EOF) {
+		time.Sleep(f.compaction.delay())
+	}
+	return n, err
 }
 
 const flushCategory vfs.DiskWriteCategory = "pebble-memtable-flush"
