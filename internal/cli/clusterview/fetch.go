@@ -147,6 +147,9 @@ func (v *View) fetchSystem(ask Ask, servers []reply[monitor.Varz]) error {
 	v.addMeta(held)
 	v.addStreams(held)
 	v.addWarnings(held)
+	for _, s := range v.Servers {
+		s.streamsUnknown = !slices.ContainsFunc(held, func(h reply[monitor.Jsz]) bool { return h.Server.Name == s.Name })
+	}
 	return nil
 }
 

@@ -69,6 +69,9 @@ func (v *View) OKToStop(name string, forGood bool) (*StopReport, error) {
 			r.Blockers = append(r.Blockers, "the meta group "+why)
 		}
 	}
+	if forGood && v.mayHideStreams(name) {
+		r.Blockers = append(r.Blockers, name+" did not report its streams, so it may hold the only replica of one")
+	}
 	for _, g := range v.Groups {
 		switch {
 		case g.Lost != "":
@@ -82,6 +85,13 @@ func (v *View) OKToStop(name string, forGood bool) (*StopReport, error) {
 	}
 	r.OK = len(r.Blockers) == 0 && (!forGood || len(r.Offline) == 0)
 	return r, nil
+}
+
+// mayHideStreams reports whether a server may have one-replica streams that the view lacks. Only the server itself
+// reports those, until its peers consider it offline.
+func (v *View) mayHideStreams(name string) bool {
+	online := func(p *api.PeerInfo) bool { return p.Name == name && !p.Offline }
+	return v.Server(name).streamsUnknown && v.Meta != nil && (v.Meta.Leader == name || slices.ContainsFunc(v.Meta.Others, online))
 }
 
 // on reports whether a server has a replica of the group.

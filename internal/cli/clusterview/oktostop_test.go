@@ -23,6 +23,8 @@ func TestOKToStop(t *testing.T) {
 		"healthy":                  {func(*View) {}, "n1", true, true, "[] []"},
 		"one replica":              {func(*View) {}, "n3", false, true, "stream one of account A"},
 		"one replica for good":     {func(*View) {}, "n3", true, false, "stream one of account A"},
+		"streams unknown":          {func(v *View) { v.Server("n2").streamsUnknown = true }, "n2", true, false, "n2 did not report its streams"},
+		"streams unknown, returns": {func(v *View) { v.Server("n2").streamsUnknown = true }, "n2", false, true, "[] []"},
 		"lost already":             {func(v *View) { v.Groups[1].Lost = "gone" }, "n3", true, true, "[] []"},
 		"another lags":             {bucket(current("n2"), &api.PeerInfo{Name: "n3"}), "n2", false, false, "bucket b would have 1 caught-up replica and needs 2"},
 		"itself lags":              {bucket(&api.PeerInfo{Name: "n2"}, current("n3")), "n2", false, true, "[] []"},

@@ -58,6 +58,8 @@ type Server struct {
 	Leaders int    // streams that it leads
 	Behind  int    // its replicas that are not current
 	Lag     uint64 // the largest lag among its replicas
+
+	streamsUnknown bool // it did not answer the request for its streams
 }
 
 // Group is a stream and its replicas.
