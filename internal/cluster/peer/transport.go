@@ -188,8 +188,8 @@ func (t *Transport) Close() error {
 	return err
 }
 
-// Send queues one frame to a server and has it written soon. build appends the payload; it is called
-// before Send returns.
+// Send queues one frame to a server and has it written soon; a forwarded command may wait up to gatherWait for others.
+// build appends the payload; it is called before Send returns.
 func (t *Transport) Send(server uint64, lane Lane, kind Kind, build func([]byte) []byte) error {
 	o := t.outbox(server, lane)
 	if o == nil {

@@ -65,8 +65,8 @@ type Event struct {
 // Action is a step that the health state machine asks its caller to perform. Every action must be safe to repeat.
 type Action uint8
 
-// The actions of the health state machine. The effect of a successful action is durable, except that RemoveLog becomes
-// durable only with a later SyncLog.
+// The actions that the health state machine asks its caller to perform. An action that succeeds survives a crash. The
+// exception is RemoveLog, which does so only after a later SyncLog.
 const (
 	None          Action = iota
 	WriteRecord          // store Health.Record

@@ -4,7 +4,8 @@
 // it blocks. That costs more than a small read or write of a socket itself: each announcement after a
 // moment of rest wakes the thread that watches, and that thread then looks around every 20 us. Calls
 // on non-blocking descriptors never block, so nobody has to watch. Read and Write are for such
-// descriptors only; waiting for a socket stays with package net.
+// descriptors only; waiting for a socket stays with package net. On Linux, a Conn also asks for
+// delayed TCP acknowledgements; see delayAcksEvery.
 package rawio
 
 import (
