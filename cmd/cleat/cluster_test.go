@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -17,7 +18,6 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -42,6 +42,18 @@ func (c tool) run(args ...string) (out string, code int) {
 		code = exit.ExitCode()
 	}
 	return string(b), code
+}
+
+// version returns the version that the binary reports. It can differ from the test's own config.Version, because go
+// build stamps a binary with the repository's state and go test does not.
+func (c tool) version() string {
+	c.t.Helper()
+	out, err := exec.Command(c.exe, "--version").Output()
+	match := regexp.MustCompile(`^cleat: v(\S+) `).FindSubmatch(out)
+	if err != nil || match == nil {
+		c.t.Fatalf("cleat --version printed %q: %v", out, err)
+	}
+	return string(match[1])
 }
 
 // expect runs a command once, and requires its exit code and all of the words in its output.
@@ -215,8 +227,9 @@ no_auth_user: main`)
 	user.expect(0, nil, "kv", "del", "FRESH", "--force")
 
 	sys.await(0, []string{"OK: ", "4 streams"}, "cluster", "check")
-	sys.expect(0, []string{"Cluster C", "n0", "n1", "n2", config.Version, "meta leader", "3 servers of 3 online", "4 streams", "No problems"}, "cluster", "status")
-	user.expect(0, []string{"Cluster C", "n0", "n1", "n2", config.Version, "Showing account MAIN"}, "cluster", "status")
+	version := sys.version()
+	sys.expect(0, []string{"Cluster C", "n0", "n1", "n2", version, "meta leader", "3 servers of 3 online", "4 streams", "No problems"}, "cluster", "status")
+	user.expect(0, []string{"Cluster C", "n0", "n1", "n2", version, "Showing account MAIN"}, "cluster", "status")
 	user.expect(0, []string{"OK: 3 servers, 4 streams"}, "cluster", "check")
 	sys.expect(0, []string{"OK: 3 servers, meta leader n", "4 streams"}, "cluster", "check", "--servers", "3")
 	sys.expect(1, []string{"WARNING: 3 servers online, expected 5"}, "cluster", "check", "--servers", "5")
