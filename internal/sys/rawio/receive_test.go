@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// pair is both ends of a connection, the second one to be read.
-func pair(t *testing.T) (*net.TCPConn, syscall.RawConn) {
+// connect returns both ends of a loopback connection.
+func connect(t *testing.T) (*net.TCPConn, *net.TCPConn) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -27,11 +27,18 @@ func pair(t *testing.T) (*net.TCPConn, syscall.RawConn) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { out.Close(); in.Close() })
-	raw, err := in.(*net.TCPConn).SyscallConn()
+	return out.(*net.TCPConn), in.(*net.TCPConn)
+}
+
+// pair is both ends of a connection, the second one to be read.
+func pair(t *testing.T) (*net.TCPConn, syscall.RawConn) {
+	t.Helper()
+	out, in := connect(t)
+	raw, err := in.SyscallConn()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return out.(*net.TCPConn), raw
+	return out, raw
 }
 
 // A reader would wait forever if the socket were reported empty while unread data or the end of the stream was pending.
