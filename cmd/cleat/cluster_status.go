@@ -58,7 +58,11 @@ func (r *clusterRun) showStatusOf(v *clusterview.View) {
 		r.out.Printf("%s of %d online, quorum %d, %s. %s.\n", cli.Plural(v.OnlineServers(), "server"), m.Size, m.Quorum, leader, cli.Plural(len(v.Groups), "stream"))
 	}
 	if !v.System {
-		r.out.Printf("Showing account %s. Connect as a system account user to see all accounts and the meta leader.\n", v.Account)
+		account := "account " + v.Account
+		if v.Account == "" { // The request for its name failed or was denied.
+			account = "this user's account"
+		}
+		r.out.Printf("Showing %s. Connect as a system account user to see all accounts and the meta leader.\n", account)
 	}
 	problems := v.Problems(clusterview.Expectations{Lag: clusterview.LagMax})
 	if len(problems) == 0 {

@@ -46,7 +46,7 @@ func TestExportWatch(t *testing.T) {
 	s.check(os.Chmod(filepath.Join(s.dir, "app.json"), 0o640))
 
 	const keys, rounds = 40, 30
-	client := kvclient.Client{Session: &cli.Session{Conn: s.js.Conn(), JS: s.js, Timeout: s.js.Options().DefaultTimeout}}
+	client := kvclient.Client{Session: &cli.Session{Conn: &cli.Conn{Conn: s.js.Conn()}, JS: s.js, Timeout: s.js.Options().DefaultTimeout}}
 	written := make(chan error, 1)
 	go func() {
 		var err error

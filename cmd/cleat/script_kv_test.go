@@ -39,6 +39,7 @@ func TestMain(m *testing.M) {
 //	server stop                    kill it
 //	exits CODE program [arg...]    run a program, require its exit code; files out and err then hold what
 //	                               it wrote, with what differs from run to run masked
+//	promptly CODE program [arg...] exits, and require that the program ends within 15 seconds
 //	types FILE CODE program [arg...]       run a program at a terminal on which the file is typed, require its
 //	                               exit code; file screen then holds what the terminal showed
 //	follow start BUCKET program [arg...]   start a program and wait until it watches the bucket
@@ -61,10 +62,11 @@ func TestScripts(t *testing.T) {
 			return nil
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
-			"server": cmdServer,
-			"exits":  cmdExits,
-			"types":  cmdTypes,
-			"follow": cmdFollow,
+			"server":   cmdServer,
+			"exits":    cmdExits,
+			"promptly": cmdPromptly,
+			"types":    cmdTypes,
+			"follow":   cmdFollow,
 		},
 	})
 }
@@ -163,6 +165,14 @@ func cmdExits(ts *testscript.TestScript, neg bool, args []string) {
 	requireCode(ts, err, args[0])
 	writeMasked(ts, "out", ts.ReadFile("stdout"))
 	writeMasked(ts, "err", ts.ReadFile("stderr"))
+}
+
+func cmdPromptly(ts *testscript.TestScript, neg bool, args []string) {
+	begun := time.Now()
+	cmdExits(ts, neg, args)
+	if took := time.Since(begun); took > 15*time.Second {
+		ts.Fatalf("the program ran for %v", took)
+	}
 }
 
 // cmdTypes stands in for testscript's ttyin and ttyout, which close the terminal before they have read all that it shows.

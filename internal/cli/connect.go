@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/url"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,7 +23,7 @@ import (
 
 // Session is a connection and what a command needs to know about it.
 type Session struct {
-	Conn    *nats.Conn
+	Conn    *Conn
 	JS      jetstream.JetStream
 	Context string // name of the context in use, "" if none
 	URL     string // where it was asked to connect
@@ -30,8 +31,8 @@ type Session struct {
 	Timeout time.Duration
 	Target  Target // for suggested commands
 
-	// denied is the last permission violation. The server reports it out of band, and the request it
-	// concerns simply times out; Explain puts the two together.
+	// denied is the last permission violation. The server reports it out of band, and the request that it concerns
+	// ends with a timeout (see ErrDenied); Explain puts the two together.
 	denied atomic.Pointer[error]
 }
 
@@ -43,11 +44,15 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 		return nil, err
 	}
 	s := &Session{
+		Conn:    new(Conn),
 		Context: name,
 		URL:     firstOf(settings.URL, nats.DefaultURL),
 		Colors:  settings.ColorScheme,
 		Timeout: o.Timeout,
 		Target:  o.target(settings, name),
+	}
+	if settings.JSAPIPrefix != "" {
+		s.Conn.apiPrefix = strings.TrimSuffix(settings.JSAPIPrefix, ".") + "."
 	}
 	log = Escaping(log)
 	opts, err := settings.natsOptions()
@@ -61,6 +66,7 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 	opts = append(opts, nats.SetCustomDialer(dialer), nats.Name(o.ConnectionName), nats.Timeout(o.Timeout), nats.MaxReconnects(-1),
 		nats.ErrorHandler(s.asyncError),
 		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) {
+			s.Conn.disconnected()
 			if err != nil {
 				fmt.Fprintf(log, "cleat: disconnected: %s, will reconnect\n", message(err))
 			}
@@ -68,7 +74,7 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 		nats.ReconnectHandler(func(nc *nats.Conn) {
 			fmt.Fprintf(log, "cleat: reconnected to %s\n", StripURLs(nc.ConnectedUrl()))
 		}))
-	s.Conn, err = nats.Connect(s.URL, opts...)
+	s.Conn.Conn, err = nats.Connect(s.URL, opts...)
 	dialer.connected()
 	if err != nil {
 		if ctx.Err() != nil {
@@ -76,19 +82,22 @@ func (o *Options) Connect(ctx context.Context, log io.Writer) (*Session, error) 
 		}
 		return nil, connectError(err, s.URL, settings.URL != "")
 	}
-	if s.JS, err = newJetStream(s.Conn, settings, o, log); err != nil {
+	js, err := newJetStream(s.Conn.Conn, settings, o, log)
+	if err != nil {
 		s.Conn.Close()
 		return nil, err
 	}
+	s.JS = awaitingJS{js, s.Conn}
 	return s, nil
 }
 
 // Close ends the connection. Nothing is pending: every command waits for its answers.
 func (s *Session) Close() { s.Conn.Close() }
 
-func (s *Session) asyncError(_ *nats.Conn, _ *nats.Subscription, err error) {
+func (s *Session) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
 	if errors.Is(err, nats.ErrPermissionViolation) || errors.Is(err, nats.ErrAuthorization) {
-		s.denied.Store(&err)
+		s.denied.Store(&err) // First, so that Explain finds it when a wait ends.
+		s.Conn.deny(nc, err)
 	}
 }
 

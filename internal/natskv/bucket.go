@@ -84,6 +84,20 @@ func apiPrefix(o jetstream.JetStreamOptions) string {
 	return ""
 }
 
+// awaiter is implemented by a JetStream whose connection can end a wait early, when the server denies the subscription
+// to inbox or a publish to one of the subjects. An empty inbox stands for the one that nats.go shares among requests.
+type awaiter interface {
+	Await(ctx context.Context, inbox string, subjects ...string) (context.Context, context.CancelFunc)
+}
+
+// await returns the context for a request that is sent directly on js's connection.
+func await(ctx context.Context, js jetstream.JetStream, inbox string, subjects ...string) (context.Context, context.CancelFunc) {
+	if a, ok := js.(awaiter); ok {
+		return a.Await(ctx, inbox, subjects...)
+	}
+	return ctx, func() {}
+}
+
 // Conn returns the bucket's connection.
 func (b *Bucket) Conn() *nats.Conn { return b.js.Conn() }
 
@@ -115,6 +129,8 @@ func (b *Bucket) Write(ctx context.Context, e *Entry, expected *uint64) (uint64,
 	if expected != nil {
 		m.Header.Set(jetstream.ExpectedLastSubjSeqHeader, strconv.FormatUint(*expected, 10))
 	}
+	ctx, cancel := await(ctx, b.js, "", m.Subject)
+	defer cancel()
 	reply, err := b.Conn().RequestMsgWithContext(ctx, m)
 	if err != nil {
 		return 0, err

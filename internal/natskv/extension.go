@@ -32,15 +32,18 @@ func Request(ctx context.Context, js jetstream.JetStream, prefix, subject, strea
 	if trace != nil && trace.RequestSent != nil {
 		trace.RequestSent(prefix+subject, body)
 	}
-	reply, err := requestWithProbes(ctx, js.Conn(), prefix, subject, stream, body)
+	reply, err := requestWithProbes(ctx, js, prefix, subject, stream, body)
 	if err == nil && trace != nil && trace.ResponseReceived != nil {
 		trace.ResponseReceived(prefix+subject, reply, nil)
 	}
 	return reply, err
 }
 
-func requestWithProbes(ctx context.Context, nc *nats.Conn, prefix, subject, stream string, body []byte) ([]byte, error) {
+func requestWithProbes(ctx context.Context, js jetstream.JetStream, prefix, subject, stream string, body []byte) ([]byte, error) {
+	nc := js.Conn()
 	inbox := nc.NewInbox() + "."
+	ctx, stop := await(ctx, js, inbox+"*") // A denied publish is detected below, on any connection.
+	defer stop()
 	sub, err := nc.SubscribeSync(inbox + "*")
 	if err != nil {
 		return nil, err

@@ -36,13 +36,17 @@ func (s *Side) Clients(ctx context.Context) (clients []Client, total int, err er
 	if err != nil {
 		return nil, 0, err
 	}
-	sub, err := s.Conn.SubscribeSync(s.Conn.NewInbox())
+	const subject = "$SYS.REQ.SERVER.PING.CONNZ"
+	inbox := s.Conn.NewInbox()
+	ctx, cancel := s.Conn.Await(ctx, inbox, subject)
+	defer cancel()
+	sub, err := s.Conn.SubscribeSync(inbox)
 	if err != nil {
 		return nil, 0, err
 	}
 	defer func() { _ = sub.Unsubscribe() }()
 	// For an ordinary user, the servers answer this request with the connections of the user's account.
-	if err := s.Conn.PublishRequest("$SYS.REQ.SERVER.PING.CONNZ", sub.Subject, nil); err != nil {
+	if err := s.Conn.PublishRequest(subject, inbox, nil); err != nil {
 		return nil, 0, err
 	}
 	for timeout := clientsWait; ; timeout = clientsQuiet {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/cleatkv/cleat/internal/cli"
 )
 
 // readyWait limits each wait for the temporary nats-server cluster that is started from --from-dir directories.
@@ -40,11 +42,11 @@ func (s *Side) awaitStreams(ctx context.Context, wanted []string) (servers map[s
 	return servers, nil
 }
 
-// poll repeats do until it succeeds or readyWait has passed.
+// poll repeats do until it succeeds, is denied, or readyWait has passed.
 func (s *Side) poll(ctx context.Context, do func() error) error {
 	for begun := time.Now(); ; {
 		err := do()
-		if err == nil || ctx.Err() != nil || time.Since(begun) > readyWait {
+		if err == nil || errors.Is(err, cli.ErrDenied) || ctx.Err() != nil || time.Since(begun) > readyWait {
 			return errors.Join(err, ctx.Err())
 		}
 		select {

@@ -80,17 +80,19 @@ func (m *Move) replayOnce(ctx context.Context) (stored uint64, err error) {
 		return 0, err
 	}
 	defer p.close()
+	acks, cancel := m.From.Conn.Await(ctx, p.sub.Subject, fenceSubject(m.Name)+".>")
+	defer cancel()
 	err = m.To.readRange(ctx, m.Name, at+1, last, func(msg *storage.Message) error {
-		if err := p.fill(ctx, msg.Seq-1); err != nil {
+		if err := p.fill(acks, msg.Seq-1); err != nil {
 			return err
 		}
-		return p.publish(ctx, msg.Subject, msg)
+		return p.publish(acks, msg.Subject, msg)
 	})
 	if err == nil {
-		err = p.fill(ctx, last)
+		err = p.fill(acks, last)
 	}
 	if err == nil {
-		err = p.awaitAcks(ctx, 0)
+		err = p.awaitAcks(acks, 0)
 	}
 	return p.acked - at, err
 }

@@ -7,6 +7,8 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
+
+	"github.com/cleatkv/cleat/internal/cli"
 )
 
 // sideWith starts a nats-server whose stream S accepts replayed messages and has the given duplicate window.
@@ -23,7 +25,7 @@ func sideWith(t *testing.T, window time.Duration) *Side {
 		t.Fatal(err)
 	}
 	t.Cleanup(nc.Close)
-	side, cfg := &Side{Conn: nc, Prefix: "$JS.API.", Timeout: 20 * time.Second}, config{}
+	side, cfg := &Side{Conn: &cli.Conn{Conn: nc}, Prefix: "$JS.API.", Timeout: 20 * time.Second}, config{}
 	cfg.set("name", "S")
 	cfg.set("storage", "memory")
 	cfg = cfg.forReplay(0)

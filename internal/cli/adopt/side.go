@@ -17,7 +17,7 @@ import (
 // Side is one end of a migration: an account on the old nats-server, or on cleat (the new side). Either may be a
 // cluster.
 type Side struct {
-	Conn    *nats.Conn
+	Conn    *cli.Conn
 	Prefix  string        // of the JetStream API, including the final dot
 	Timeout time.Duration // for one reply
 	Target  cli.Target    // for suggested commands

@@ -49,7 +49,7 @@ func newRig(t *testing.T) *rig {
 	server := must(embedded.Start())
 	nc := must(nats.Connect(server.URL()))
 	r := &rig{T: t, ctx: t.Context(), js: must(jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))), dir: t.TempDir()}
-	r.session, r.store = &cli.Session{Conn: nc, JS: r.js, Timeout: time.Minute}, &Store{Target: directory(r.dir)}
+	r.session, r.store = &cli.Session{Conn: &cli.Conn{Conn: nc}, JS: r.js, Timeout: time.Minute}, &Store{Target: directory(r.dir)}
 	t.Cleanup(func() {
 		nc.Close()
 		r.ok(server.Close())

@@ -298,7 +298,7 @@ func (j *job) adapt(c *archive.Consumer, rename func(string) string) *archive.Co
 // chunkWriter sends an archive to the server and waits for the acknowledgement of each chunk.
 type chunkWriter struct {
 	ctx     context.Context
-	conn    *nats.Conn
+	conn    *cli.Conn
 	subject string
 }
 

@@ -51,8 +51,11 @@ func (c Client) await(ctx context.Context, done func() (bool, error)) error {
 	defer cancel()
 	for {
 		ok, err := done()
-		if ok {
+		switch {
+		case ok:
 			return nil
+		case errors.Is(err, cli.ErrDenied):
+			return err
 		}
 		select {
 		case <-ctx.Done():

@@ -60,6 +60,8 @@ func askServers[T any](ask Ask, subject, body string, expect int) ([]reply[T], e
 
 func (c Client) ask(ctx context.Context, subject, body string, expect int) ([][]byte, error) {
 	inbox := c.Conn.NewRespInbox()
+	ctx, stop := c.Conn.Await(ctx, inbox, subject)
+	defer stop()
 	sub, err := c.Conn.SubscribeSync(inbox)
 	if err != nil {
 		return nil, err

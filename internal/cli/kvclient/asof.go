@@ -93,13 +93,15 @@ func (c AsOf) lastOf(ctx context.Context, keys []string) (map[string]*storedEntr
 	if err != nil {
 		return nil, err
 	}
-	inbox := c.Conn.NewInbox()
+	inbox, subject := c.Conn.NewInbox(), c.APIPrefix()+"DIRECT.GET."+kv.StreamName(c.Bucket)
+	ctx, stop := c.Conn.Await(ctx, inbox, subject)
+	defer stop()
 	answers, err := c.Conn.SubscribeSync(inbox)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = answers.Unsubscribe() }() // The connection ends soon.
-	if err := c.Conn.PublishRequest(c.APIPrefix()+"DIRECT.GET."+kv.StreamName(c.Bucket), inbox, body); err != nil {
+	if err := c.Conn.PublishRequest(subject, inbox, body); err != nil {
 		return nil, err
 	}
 	all := make(map[string]*storedEntry)

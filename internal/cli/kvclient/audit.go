@@ -263,13 +263,15 @@ func (c Client) watchAudited(ctx context.Context, b *natskv.Bucket, filter strin
 		start = nats.DeliverAll()
 	}
 	ctx, stop := context.WithCancel(ctx)
+	creating, started := c.Conn.AwaitStart(ctx, "CONSUMER.CREATE."+b.Info.Config.Name+".>")
+	defer started()
 	messages := make(chan *nats.Msg)
 	sub, err := js.Subscribe(b.ReadSubject(filter), func(m *nats.Msg) {
 		select {
 		case messages <- m:
 		case <-ctx.Done():
 		}
-	}, nats.BindStream(b.Info.Config.Name), nats.OrderedConsumer(), start)
+	}, nats.BindStream(b.Info.Config.Name), nats.OrderedConsumer(), nats.Context(creating), start)
 	if err != nil {
 		stop()
 		var refused *nats.APIError

@@ -74,6 +74,8 @@ func DecodeReply(b []byte, into any) error {
 // BucketNames lists the buckets, sorted by name.
 func (c Client) BucketNames(ctx context.Context) ([]string, error) {
 	var names []string
+	ctx, cancel := c.Conn.Await(ctx, cli.SharedInbox, "STREAM.NAMES")
+	defer cancel()
 	lister := c.JS.StreamNames(ctx)
 	for stream := range lister.Name() {
 		if name, ok := kv.BucketName(stream); ok {

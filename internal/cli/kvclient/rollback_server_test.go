@@ -50,7 +50,7 @@ func connectEmbedded(t *testing.T, options ...embedded.Option) *retainedBucket {
 	t.Cleanup(nc.Close)
 	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))
 	b.check(err)
-	b.Client = Client{Session: &cli.Session{Conn: nc, JS: js, Timeout: time.Minute}}
+	b.Client = Client{Session: &cli.Session{Conn: &cli.Conn{Conn: nc}, JS: js, Timeout: time.Minute}}
 	return b
 }
 
