@@ -57,7 +57,7 @@ func (w *undoWorld) must(err error) {
 // connect moves the client to a server. That server's replica answers the reads.
 func (w *undoWorld) connect(server int) {
 	nc, js := w.cluster.connect(server)
-	w.client = kvclient.Client{Session: &cli.Session{Conn: nc, JS: js, Timeout: 5 * time.Second}}
+	w.client = kvclient.Client{Session: &cli.Session{Conn: &cli.Conn{Conn: nc}, JS: js, Timeout: 5 * time.Second}}
 	var err error
 	w.bucket, err = js.KeyValue(w.Context(), "b")
 	w.must(err)
