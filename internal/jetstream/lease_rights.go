@@ -37,6 +37,11 @@ func (c *client) writable(bucket string) subject.Scope {
 	return subject.NewScope(s.Allow, s.Deny)
 }
 
+// namesKeys reports whether any of the sender's publish permissions is about keys of a bucket.
+func (c *client) namesKeys(bucket string) bool {
+	return c.writable(bucket) != subject.NewScope(nil, nil)
+}
+
 // ScopedForOtherDomain returns the header for a message that uses a lease in another JetStream domain. It adds the set
 // of keys that the sender may write, because the servers of that domain know only the permissions of the leaf
 // connection.

@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -124,8 +125,11 @@ func (c *client) maySend(pattern string) bool {
 
 // mayDeliver reports whether the client may have an origin deliver below a prefix. It needs no permission for subjects
 // that nothing captures, because the server reads the deliveries itself.
-func (c *client) mayDeliver(prefix string) bool {
-	pattern := prefix + ".>"
+func (c *client) mayDeliver(prefix string) bool { return c.mayReach(prefix + ".>") }
+
+// mayReach reports whether the client may cause messages on the subjects of a pattern. That needs permission only if
+// the subjects are denied, or if a stream or the API would receive the messages.
+func (c *client) mayReach(pattern string) bool {
 	return c.canPublish(pattern) || !c.denied(pattern) && !c.in.Captures(pattern)
 }
 
@@ -138,10 +142,11 @@ func (c streamCall) mayConfigure(cfg *api.StreamConfig) *api.Error {
 	if by.rights == nil && !by.relayed && !by.foreign() {
 		return nil
 	}
-	old := new(api.StreamConfig)
+	var existing *api.StreamConfig
 	if cs := c.svc.cluster.Stream(a.Name(), cfg.Name); cs != nil {
-		old = cs.Config()
+		existing = cs.Config()
 	}
+	old := cmp.Or(existing, new(api.StreamConfig))
 	refuse := func(format string, args ...any) *api.Error {
 		text, user := fmt.Sprintf(format, args...), ""
 		if by.Client != nil {
@@ -187,6 +192,9 @@ func (c streamCall) mayConfigure(cfg *api.StreamConfig) *api.Error {
 		if !had[s] && s != kv.Subject(bucket, ">") && !by.foreign() && by.rights.Filtered(s) {
 			return refuse("may not subscribe to all of %q, which the stream would store", s)
 		}
+	}
+	if missing := missingRight(by, cfg, existing, c.tokens[1] != "UPDATE"); missing != "" {
+		return refuse("%s", missing)
 	}
 	return nil
 }

@@ -19,7 +19,9 @@ type streamAccess struct {
 	Subjects  []string              `json:"subjects"`
 	Mirror    *api.StreamSource     `json:"mirror"`
 	Sources   []*api.StreamSource   `json:"sources"`
-	Republish *api.SubjectTransform `json:"republish"`
+	Transform *api.SubjectTransform `json:"subject_transform"`
+	Republish *api.Republish        `json:"republish"`
+	Metadata  map[string]string     `json:"metadata"`
 }
 
 // DeniedConfigInOtherDomain reports whether a request must be denied because it configures a stream or consumer, in
@@ -43,11 +45,11 @@ func DeniedConfigInOtherDomain(p *auth.Permissions, a *broker.Account, subj stri
 	case strings.HasPrefix(rest, "STREAM.CREATE."), strings.HasPrefix(rest, "STREAM.UPDATE."):
 		var cfg streamAccess
 		decode(&cfg)
-		return !d.mayConfigure(&cfg)
+		return !d.mayConfigure(subject.Token(rest, 3), &cfg, strings.HasPrefix(rest, "STREAM.CREATE."))
 	case strings.HasPrefix(rest, "STREAM.RESTORE."):
 		var req struct{ Config streamAccess }
 		decode(&req)
-		return !d.mayConfigure(&req.Config)
+		return !d.mayConfigure(subject.Token(rest, 3), &req.Config, true)
 	case strings.HasPrefix(rest, "CONSUMER.CREATE."), strings.HasPrefix(rest, "CONSUMER.DURABLE.CREATE."):
 		var req struct {
 			Config struct {
@@ -94,7 +96,34 @@ func (d otherDomain) mayDeliver(there string) bool {
 	return !reserved || d.rights.CanPublish(name)
 }
 
-func (d otherDomain) mayConfigure(cfg *streamAccess) bool {
+func (d otherDomain) denied(there string) bool {
+	name, _ := d.nameOf(there)
+	return d.rights.DeniesPublish(name)
+}
+
+func (d otherDomain) manages() bool { return d.rights.CanPublish(d.prefix + ">") }
+
+func (d otherDomain) mayReach(there string) bool { return d.mayDeliver(there) && !d.denied(there) }
+
+func (d otherDomain) namesKeys(bucket string) bool {
+	s := d.rights.PublishWithin(d.prefix, kv.Subject(bucket, ">"))
+	return len(s.Allow)+len(s.Deny) > 0
+}
+
+func (d otherDomain) mayRead(o *api.StreamSource, filter string) bool {
+	mayAsk := func(request string) bool { return d.canPublish(o.API() + "." + request) }
+	if o.Consumer != nil {
+		return mayAsk("CONSUMER.RESET." + o.Name + "." + o.Consumer.Name)
+	}
+	return slices.ContainsFunc(readRequests(o.Name, filter, o.External != nil), mayAsk)
+}
+
+// mayConfigure checks a request to the given stream. creates is false for an update.
+func (d otherDomain) mayConfigure(name string, req *streamAccess, creates bool) bool {
+	cfg := &api.StreamConfig{
+		Name: name, Subjects: req.Subjects, Mirror: req.Mirror, SubjectTransform: req.Transform, Republish: req.Republish,
+		Sources: slices.DeleteFunc(req.Sources, func(o *api.StreamSource) bool { return o == nil }), Metadata: req.Metadata,
+	}
 	if r := cfg.Republish; r != nil && !d.mayRepublish(r) {
 		return false
 	}
@@ -102,33 +131,24 @@ func (d otherDomain) mayConfigure(cfg *streamAccess) bool {
 	if slices.ContainsFunc(cfg.Subjects, func(s string) bool { return s != kv.Subject(bucket, ">") && d.rights.Filtered(s) }) {
 		return false
 	}
-	for _, o := range append(cfg.Sources, cfg.Mirror) {
+	for _, o := range append(slices.Clip(cfg.Sources), cfg.Mirror) {
 		if o == nil {
 			continue
 		}
 		if e := o.External; e != nil && e.DeliverPrefix != "" && !d.mayDeliver(e.DeliverPrefix+".>") {
 			return false
 		}
-		mayAsk := func(request string) bool { return d.canPublish(o.API() + "." + request) }
-		if o.Consumer != nil {
-			if !mayAsk("CONSUMER.RESET." + o.Name + "." + o.Consumer.Name) {
-				return false
-			}
-			continue
-		}
-		for _, f := range o.Filters() {
-			if !slices.ContainsFunc(readRequests(o.Name, f, o.External != nil), mayAsk) {
-				return false
-			}
+		if slices.ContainsFunc(o.Filters(), func(filter string) bool { return !d.mayRead(o, filter) }) {
+			return false
 		}
 	}
-	return true
+	return missingRight(d, cfg, nil, creates) == ""
 }
 
 // mayRepublish reports whether the user may configure this republish setting in the other domain. The user needs
 // permission to publish to the destination. As in client.maySend, a user with access to the domain's whole API may also
 // republish to ordinary subjects, unless a deny rule covers them.
-func (d otherDomain) mayRepublish(r *api.SubjectTransform) bool {
+func (d otherDomain) mayRepublish(r *api.Republish) bool {
 	t, err := subject.NewTransform(r.Source, r.Destination)
 	if err != nil {
 		return d.rights.CanPublish(d.prefix + ">")

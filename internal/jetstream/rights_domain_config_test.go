@@ -19,6 +19,7 @@ func TestConfigForOtherDomainNeedsPermissions(t *testing.T) {
 	owner := compile(auth.Rules{
 		Publish: auth.Subjects{Allow: []string{
 			hub + "STREAM.*.KV_mine", hub + "CONSUMER.CREATE.KV_open.>", hub + "$KV.mine.>", "$JS.API.CONSUMER.CREATE.KV_local.>", "out.>",
+			hub + "DIRECT.GET.KV_mine.$KV.mine.>",
 		}},
 		Subscribe: auth.Subjects{Deny: []string{"secret.>"}},
 	})

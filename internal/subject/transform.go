@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -34,6 +35,7 @@ type part struct {
 	n     int   // number argument
 	delim string
 	many  bool // the function may yield several tokens
+	plain bool // the function yields a wildcard's token unchanged
 }
 
 type function func(p *part, token func(wildcard int) string, salt uint64) string
@@ -93,19 +95,44 @@ func CheckTransform(source, destination string) error {
 
 // Range returns a pattern that matches every subject that the transform can produce. It is derived from the compiled
 // transform, so it does not depend on how a wildcard was spelled.
-func (t *Transform) Range() string {
+func (t *Transform) Range() string { return t.rangeOf(nil) }
+
+// Map returns the pattern of the subjects that match both the given pattern and the transform's source, and a pattern
+// that matches every subject that they are mapped to. ok is false if there are no such subjects.
+func (t *Transform) Map(pattern string) (from, to string, ok bool) {
+	if !Valid(pattern) {
+		return "", "", false
+	}
+	if from, ok = Intersect(t.source, pattern); !ok {
+		return "", "", false
+	}
+	return from, t.rangeOf(strings.SplitN(from, ".", t.tokens+1)), true
+}
+
+// Splits reports whether the transform can split a token into several, or into none.
+func (t *Transform) Splits() bool {
+	return slices.ContainsFunc(t.parts, func(p part) bool { return p.many })
+}
+
+// rangeOf is Range for the part of the source that has the given tokens, of which the last holds the rest. nil stands
+// for the whole source.
+func (t *Transform) rangeOf(from []string) string {
 	tokens := make([]string, 0, len(t.parts)+1)
 	for i := range t.parts {
 		switch p := &t.parts[i]; {
 		case p.many:
 			return strings.Join(append(tokens, tail), ".")
+		case p.plain && from != nil:
+			tokens = append(tokens, from[t.wildcards[p.args[0]-1]])
 		case p.fn != nil:
 			tokens = append(tokens, star)
 		default:
 			tokens = append(tokens, p.text)
 		}
 	}
-	if t.rest {
+	if t.rest && from != nil {
+		tokens = append(tokens, from[t.tokens])
+	} else if t.rest {
 		tokens = append(tokens, tail)
 	}
 	return strings.Join(tokens, ".")
@@ -161,7 +188,7 @@ func splitDestination(s string) (tokens []string) {
 
 func (t *Transform) parsePart(tok string) (part, error) {
 	if n, err := strconv.Atoi(strings.TrimPrefix(tok, "$")); err == nil && strings.HasPrefix(tok, "$") {
-		p := part{fn: wildcard, args: []int{n}}
+		p := part{fn: wildcard, args: []int{n}, plain: true}
 		return p, t.checkArgs(&p, tok)
 	}
 	if strings.HasPrefix(tok, "{{") && strings.HasSuffix(tok, "}}") {
@@ -203,7 +230,7 @@ func (t *Transform) parseFunction(tok string) (part, error) {
 	}
 	args := strings.Split(strings.TrimSuffix(list, ")"), ",")
 	name = strings.ToLower(strings.TrimSpace(name))
-	p := part{fn: f.fn, many: strings.HasPrefix(name, "split") || strings.HasPrefix(name, "slice")}
+	p := part{fn: f.fn, plain: name == "wildcard", many: strings.HasPrefix(name, "split") || strings.HasPrefix(name, "slice")}
 	kinds := f.args
 	if len(args) > len(kinds) && !strings.HasSuffix(kinds, "*") {
 		return p, fmt.Errorf("too many arguments passed to the function in %s", tok)

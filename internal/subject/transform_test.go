@@ -71,3 +71,23 @@ func TestRandomFollowsSalt(t *testing.T) {
 		t.Errorf("100 draws of 1000 gave only %d values", len(seen))
 	}
 }
+
+func TestTransformMap(t *testing.T) {
+	for _, c := range [][5]string{ // source, destination, pattern, from, to
+		{">", "out.>", "a.*.>", "a.*.>", "out.a.*.>"},
+		{"*.*", "$2.{{wildcard(1)}}", "a.>", "a.*", "*.a"},
+		{"a.*.>", "{{left(1,1)}}.>", "*.bb.c", "a.bb.c", "*.c"},
+		{"a.*.>", "b.$1.>", ">", "a.*.>", "b.*.>"},
+		{"a.*", "b.{{split(1,-)}}.c", "a.x", "a.x", "b.>"},
+		{"a.*", "b.$1", "c.>", "", ""},
+		{"a.*", "b.$1", "a.", "", ""},
+	} {
+		transform, err := NewTransform(c[0], c[1])
+		if err != nil {
+			t.Fatal(err)
+		}
+		if from, to, ok := transform.Map(c[2]); from != c[3] || to != c[4] || ok != (c[3] != "") {
+			t.Errorf("%q: got %q, %q, %t", c, from, to, ok)
+		}
+	}
+}
