@@ -196,6 +196,12 @@ func (c *copier) turn() (time.Duration, *api.Error) {
 			return copyRetry, unreadable(err)
 		}
 		c.report(nil) // The next page may take long.
+		if far, ok := from.(*remoteOrigin); ok {
+			far.backlog.add(c.next, &pg)
+			if stored, err := c.position(target, c.group); err == nil {
+				far.backlog.drop(stored) // A busy copier may never settle.
+			}
+		}
 		c.takePage(&pg)
 		if len(pg.msgs) == 0 {
 			c.settle(from) // Held messages have no proposal whose outcome would start another turn.
@@ -546,21 +552,21 @@ func (c *copier) describeLag(i *api.StreamSourceInfo) {
 		i.Lag, i.Active = o.lag()
 		return
 	}
-	if far := c.far.Load(); far != nil {
-		i.Lag = far.pending.Load()
-		return
-	}
 	target := c.to.stream.Machine()
 	cs := c.to.svc.cluster.Stream(c.to.stream.Account(), c.source.Name)
 	if target == nil || cs == nil {
 		return
 	}
-	origin := cs.Machine()
-	if origin == nil {
-		return
-	}
 	seq, err := c.position(target, cs.Assignment().Group)
 	if err != nil {
+		return
+	}
+	if far := c.far.Load(); far != nil {
+		i.Lag = far.backlog.lag(seq)
+		return
+	}
+	origin := cs.Machine()
+	if origin == nil {
 		return
 	}
 	if lag, err := origin.CountOf(c.source.Filters(), max(seq+1, c.source.OptStartSeq)); err == nil {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"errors"
-	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -33,6 +32,7 @@ type page struct {
 	through uint64 // there are no other messages up to this sequence; at least the one before the requested start
 	current bool   // the origin had nothing after through, and no transaction in progress
 	newest  uint64 // the origin had nothing after this message when it sent it; 0 if there is no such message
+	pending uint64 // the messages after through; only a remoteOrigin counts them
 	blocked bool   // the origin sends no more until further messages are acknowledged
 }
 
@@ -89,7 +89,7 @@ type remoteOrigin struct {
 	svc     *Service
 	stream  *cluster.Stream
 	done    chan struct{} // of the copier
-	pending atomic.Uint64 // messages that followed the last page when it was read
+	backlog backlog       // maintained by the copier
 
 	keysOnly bool // see localOrigin
 }
@@ -126,8 +126,7 @@ func (o *remoteOrigin) page(filters []string, from uint64) (page, error) {
 	if err != nil {
 		return page{}, err
 	}
-	o.pending.Store(r.Pending)
-	pg := page{through: r.Through, current: r.Current || r.Pending == 0 && r.Through >= from}
+	pg := page{through: r.Through, pending: r.Pending, current: r.Current || r.Pending == 0 && r.Through >= from}
 	for _, m := range r.Messages {
 		pg.msgs = append(pg.msgs, storage.Message{Seq: m.Seq, Time: m.Time.UnixNano(), Subject: m.Subject, Header: m.Header, Data: m.Data})
 	}
@@ -140,7 +139,8 @@ func (o *remoteOrigin) seqAtTime(t time.Time) (uint64, error) {
 }
 
 func (o *remoteOrigin) idle() time.Duration { return 0 } // The other server has already waited for messages.
-func (o *remoteOrigin) settled(_, _ uint64) {}
+
+func (o *remoteOrigin) settled(stored, _ uint64) { o.backlog.drop(stored) }
 
 // ask sends a request to a server with a replica and waits for the answer.
 func (o *remoteOrigin) ask(q *PageRequest) (r PageResponse, err error) {
