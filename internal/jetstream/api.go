@@ -269,10 +269,15 @@ func (c *call) find(name string) *cluster.Stream {
 // propose offers a command to a stream's leader; done gets its result unless that is a refusal or
 // there is none, which are answered.
 func (c *call) propose(cs *cluster.Stream, command []byte, done func(*stream.Result)) {
+	c.proposeOr(cs, command, done, func(err error) { c.failedBy(cs, err) })
+}
+
+// proposeOr is propose with a function that answers if the command has no result.
+func (c *call) proposeOr(cs *cluster.Stream, command []byte, done func(*stream.Result), failed func(error)) {
 	cs.Propose(command, cluster.WaiterFunc(func(result any, err error) {
 		defer c.contain()
 		if err != nil {
-			c.failedBy(cs, err)
+			failed(err)
 			return
 		}
 		r := result.(*stream.Result)

@@ -143,7 +143,7 @@ func (c keysCall) remove() {
 	}
 	header = stream.WithWriter(header, c.svc.writerFor(c.cs, c.cs.Config(), c.by.Client))
 	keys := &stream.Purge{Filter: c.filter, After: c.prefix + req.After, Seq: req.Revision, Most: keysDeletedMax}
-	c.propose(c.cs, stream.EncodeDeleteKeys(keys, header), func(r *stream.Result) {
+	c.proposeMarkers(c.cs, c.deleteCommand(keys, header), func(r *stream.Result) {
 		if r.Republish != nil {
 			c.svc.replies.republish(c.account.broker, r.Republish)
 		}
@@ -152,6 +152,35 @@ func (c keysCall) remove() {
 			resp.Next = strings.TrimPrefix(r.Rest.After, c.prefix)
 		}
 		c.respond(resp)
+	})
+}
+
+// deleteCommand returns the command for one batch of a delete by filter. A batch with large markers is charged for all
+// the keys that it may delete, however few match. It is therefore made smaller until that charge leaves most of the
+// account's free quota to other writes.
+func (c keysCall) deleteCommand(keys *stream.Purge, header []byte) []byte {
+	const headroom = 4
+	for ; ; keys.Most /= 2 {
+		p := &stream.Proposal{Encoded: stream.EncodeDeleteKeys(keys, header)}
+		if growth := p.FilterGrowth(); growth == 0 || keys.Most == 1 || c.cs.Fits(p, headroom*int(growth)) {
+			return p.Encoded
+		}
+	}
+}
+
+// proposeMarkers is propose for a command that stores a marker for each of many keys. A full account or server refuses
+// it only if the markers are large, so the error says how to proceed.
+func (c *call) proposeMarkers(cs *cluster.Stream, command []byte, done func(*stream.Result)) {
+	c.proposeOr(cs, command, done, func(err error) {
+		refused := refusal(err)
+		full := refused != nil && (refused.Is(api.ErrAccountResourcesExceeded) || refused.Is(api.ErrInsufficientResources))
+		if !full || !(&stream.Proposal{Encoded: command}).Stores() {
+			c.failedBy(cs, err)
+			return
+		}
+		hinted := *refused
+		hinted.Description += ": the delete markers do not fit; use a shorter message or none"
+		c.refuse(&hinted)
 	})
 }
 

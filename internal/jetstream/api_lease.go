@@ -132,7 +132,7 @@ func (c leaseCall) revoke() {
 		c.refuse(api.ErrLeaseInvalid.With(fmt.Sprintf("the message must be one line of at most %d bytes", api.MessageBytesMax)))
 	case c.svc.cluster.Understands(meta.FormatLeaseScopes):
 		v := stream.Revocation{ID: id, Scope: scope, Writer: c.svc.writerFor(c.cs, c.cs.Config(), c.by.Client), Message: req.Message}
-		c.propose(c.cs, v.Encode(), revoked)
+		c.proposeMarkers(c.cs, v.Encode(), revoked)
 	case req.Message != "":
 		c.refuse(api.ErrLeaseInvalid.With("revoking a lease with a message needs cluster format 9: upgrade all servers and finalize the upgrade"))
 	case scope == "":

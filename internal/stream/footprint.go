@@ -1,9 +1,6 @@
 package stream
 
-import (
-	"github.com/cleatkv/cleat/internal/storage"
-	"github.com/cleatkv/cleat/internal/subject"
-)
+import "github.com/cleatkv/cleat/internal/storage"
 
 // Message is one message of a command. It aliases the command.
 type Message struct {
@@ -45,7 +42,8 @@ func (p *Proposal) Size() (bytes int64) {
 func (p *Proposal) is(k Kind) bool { return len(p.Encoded) > 0 && Kind(p.Encoded[0]) == k }
 
 // Growth estimates how many bytes a command will store in addition to Proposal.Size. They come from the message that a
-// schedule publishes, or from subjects that the stream's transform makes longer. Any goroutine may call it.
+// schedule publishes, from large markers for many keys, or from subjects that the stream's transform makes longer. Any
+// goroutine may call it.
 func (s *Stream) Growth(p *Proposal) (bytes int64) {
 	set := s.settings.Load()
 	switch {
@@ -57,6 +55,8 @@ func (s *Stream) Growth(p *Proposal) (bytes int64) {
 			}
 			return s.ScheduledSize(c.Seq)
 		}
+	case p.is(KindDeleteKeys), p.is(KindLeaseRevokeAs):
+		return p.bulkMarkers().growth(&s.leases)
 	case set.transform != nil:
 		p.EachMessage(func(m Message) bool {
 			bytes += int64(max(0, len(set.transform.apply(m.Subject, 0))-len(m.Subject)))
@@ -107,28 +107,6 @@ func (s *Stream) StoredName(subj string) string {
 	}
 	return subj
 }
-
-// Replaces reports whether storing a message would remove at least one other message, by a rollup or because the
-// stream keeps one message per subject.
-func (s *Stream) Replaces(m Message) bool {
-	cfg, h, name := s.Config(), ParseHeader(m.Header), s.StoredName(m.Subject)
-	switch rollup := cfg != nil && cfg.AllowRollup && len(h.Rollup) > 0; {
-	case repeatsMarker(s, m):
-		return false
-	case rollup && h.RollsUpAll():
-		return s.engine.State().Msgs > 0
-	case rollup && subject.HasWildcard(name):
-		_, ok := s.engine.LastSeq(name, 0)
-		return ok
-	case rollup, cfg != nil && cfg.MaxMsgsPerSubject == 1:
-		state, _ := s.engine.Subject(name)
-		return state.Msgs > 0
-	}
-	return false
-}
-
-// Hides returns the message that storing m would supersede: the newest one on the subject that m would be stored under.
-func (s *Stream) Hides(m Message) (storage.Message, bool) { return s.newest(s.StoredName(m.Subject)) }
 
 func (s *Stream) newest(name string) (storage.Message, bool) {
 	state, ok := s.engine.Subject(name)

@@ -139,10 +139,7 @@ func (a leasing) end(e *leaseEntry, by *Revocation, r *Result) error {
 	if by == nil {
 		reason, by = "expired", new(Revocation)
 	}
-	header := AppendLine(AppendLine([]byte(HeaderLine), hdrKVOperation, "DEL"), api.HeaderLeaseEnd, reason)
-	if by.Message != "" {
-		header = AppendLine(header, api.HeaderMessage, by.Message)
-	}
+	header := by.markerLines(reason)
 	marker := publish{marks: new(marks)}
 	if ttl := cfg.SubjectDeleteMarkerTTL; ttl > 0 {
 		marker.ttl.after = ttl

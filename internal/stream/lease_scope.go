@@ -30,11 +30,25 @@ func (v *Revocation) Encode() []byte {
 	return EncodeLeases(KindLeaseRevokeAs, v.ID, string(v.Scope), v.Writer, v.Message)
 }
 
-func (a leasing) revokeAs(body []byte, r *Result) error {
+func decodeRevocation(body []byte) (v Revocation, ok bool) {
 	d := fields.Reader{B: body}
-	v := Revocation{ID: string(d.Bytes()), Scope: subject.Scope(d.Bytes()), Writer: string(d.Bytes()), Message: string(d.Bytes())}
+	v = Revocation{ID: string(d.Bytes()), Scope: subject.Scope(d.Bytes()), Writer: string(d.Bytes()), Message: string(d.Bytes())}
+	return v, !d.Bad && len(d.B) == 0
+}
+
+// markerLines returns the first header lines of the markers for the lease's keys.
+func (v *Revocation) markerLines(reason string) []byte {
+	header := AppendLine(AppendLine([]byte(HeaderLine), hdrKVOperation, "DEL"), api.HeaderLeaseEnd, reason)
+	if v.Message != "" {
+		header = AppendLine(header, api.HeaderMessage, v.Message)
+	}
+	return header
+}
+
+func (a leasing) revokeAs(body []byte, r *Result) error {
+	v, ok := decodeRevocation(body)
 	switch e := a.table().byID[v.ID]; {
-	case d.Bad || len(d.B) > 0:
+	case !ok:
 		return errCommand
 	case e == nil:
 		r.Err = api.ErrLeaseNotFound

@@ -35,12 +35,13 @@ func (p *Proposal) Stores() bool {
 		return true
 	}
 	switch Kind(p.Encoded[0]) {
-	case KindLeasesOn, KindLeaseGrant, KindLeaseRevoke, KindLeaseRevokeAs, KindLeaseExpire, KindLeaseTakeover, KindLeaseRenewed, KindSessionBind:
+	case KindLeasesOn, KindLeaseGrant, KindLeaseRevoke, KindLeaseExpire, KindLeaseTakeover, KindLeaseRenewed, KindSessionBind:
 		// Lease commands skip the disk space checks, because a lease must be able to end on a full disk. That is safe
 		// because the number of leases and of their delete markers is limited.
 		return false
+	case KindDeleteKeys, KindLeaseRevokeAs:
+		return p.bulkMarkers().each > 0 // Small markers are bounded by the keys that are stored.
 	case KindDelete, KindPurge, KindPurgeSome, KindPurgeAhead, KindExpire, KindConfigure, KindCompare, KindConsumer, KindConsumerGone, KindConsumerState,
-		KindDeleteKeys, // Its markers are bounded by the keys that are stored.
 		KindLogTime, KindExpireNewest:
 		return false
 	}

@@ -243,13 +243,3 @@ func (s *Stream) StoredBytes() uint64 {
 	}
 	return bytes
 }
-
-// repeatsMarker reports whether a delete or purge marker is for a key that is already deleted, in a bucket with a
-// retention window. Such a marker frees no space and only adds to the window.
-func repeatsMarker(s *Stream, m Message) bool {
-	if s.window.Load() == nil {
-		return false
-	}
-	last, ok := s.Hides(m)
-	return ok && isMarker(last.Header) && (isExplicitPurge(last.Header) || !isExplicitPurge(m.Header))
-}
