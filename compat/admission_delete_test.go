@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/test/process"
 )
 
 // This file has the row of deletes by filter in the admission table.
@@ -15,11 +16,16 @@ import (
 func init() {
 	const (
 		name      = "delete by filter"
-		onlyMarks = "A delete by filter stores at most one delete marker per key. Like any delete, it must work when storage is full."
+		onlyMarks = "A delete by filter stores only delete markers, which have no value."
 	)
 	exempt := exemptions(ofBatches, guardPayload, onlyMarks, guardMessageSize, onlyMarks)
-	for _, guard := range []string{"account max_file", "account max_mem", "server max_file", "server max_mem"} {
-		exempt[guard] = onlyMarks
+	for limit, storage := range map[string]string{"max_file": "file", "max_mem": "memory"} {
+		for guard, config := range map[string]string{
+			"account ": "accounts { A { users: [{user: a, password: a}], jetstream { %s: 100KB } } }\nno_auth_user: a",
+			"server ":  "jetstream { %s: 100KB }",
+		} {
+			admissionCell(name, guard+limit, func(t *testing.T) { testDeleteByFilterOverQuota(t, fmt.Sprintf(config, limit), storage) })
+		}
 	}
 	waysIn = append(waysIn, &wayIn{name: name, covers: []string{"KindDeleteKeys"}, exempt: exempt})
 	admissionCell(name, guardPublish, testDeleteByFilterPermission)
@@ -47,6 +53,21 @@ func testDeleteByFilterPermission(t *testing.T) {
 			t.Errorf("%s: the remaining keys are %s", w.name, keys)
 		}
 	}
+}
+
+// testDeleteByFilterOverQuota deletes in full storage, which accepts only small markers.
+func testDeleteByFilterOverQuota(t *testing.T, config, storage string) {
+	nc := process.New(t, config).Connect(t)
+	eventually(t, "the bucket is created", func() bool {
+		return succeeds(nc, "$JS.API.STREAM.CREATE.KV_t", map[string]any{"name": "KV_t", "subjects": []string{"$KV.t.>"}, "storage": storage})
+	})
+	keys := 0
+	for ; keys < 2000 && succeeds(nc, fmt.Sprint("$KV.t.k", keys), strings.Repeat("v", 500)); keys++ {
+	}
+	equal(t, "the storage is full", keys > 0 && keys < 2000, true)
+	request := "$JS.API." + deleteFromT + ">"
+	equal(t, "delete with a long message", succeeds(nc, request, api.DeleteKeysRequest{Message: strings.Repeat("m", api.MessageBytesMax)}), false)
+	equal(t, "delete with a short message", succeeds(nc, request, api.DeleteKeysRequest{Message: "short"}), true)
 }
 
 func testDeleteByFilterInFullBucket(t *testing.T) {
