@@ -242,6 +242,9 @@ func (s *Stream) start(cfg replica.Config) error {
 	cfg.Incarnation, cfg.Owner, cfg.Requeue, cfg.Home = rand.Uint64(), s.group, s.route.Requeue, s.group.server
 	cfg.Budget = &s.c.intakes.of(s.key.Account).streams
 	cfg.Leases = leaseConfig(s.c.host, cfg.Machine)
+	if m, ok := cfg.Machine.(*stream.Stream); ok {
+		cfg.Watched = m.Observed
+	}
 	s.c.rollbacks.guardStream(s, &cfg)
 	opened := make(chan error, 1)
 	s.shard.Call(func() {

@@ -14,7 +14,14 @@ const (
 	delayTurns  = 4        // calls of Shard.SendLate; a tick also ends the delay
 	delayFrom   = 32       // rounds per tick above which appends are deferred; at lower rates there is rarely a second one to batch
 	delayReads  = 10       // ticks after a member's read during which its appends are not deferred
+
+	// unwatchedFactor multiplies delayRounds and delayTurns for a member without watchers, as long as the other members
+	// keep committing.
+	unwatchedFactor = 3
 )
+
+// unwatchedContext marks the append acknowledgements of a member without watchers. Raft ignores it.
+const unwatchedContext = "u"
 
 // delayed holds the appends that are sent to one member as a batch.
 //
@@ -28,6 +35,10 @@ type delayed struct {
 	behind []*pb.Message // the deferred appends, in order
 	bytes  int
 	turns  int // calls of SendLate since the first one was deferred
+
+	unwatched bool   // the member's last acknowledgement said that it has no watchers
+	committed uint64 // the leader's commit index at the last call of SendLate
+	stalled   int    // calls of SendLate that have seen this commit index
 
 	acked, ackedTerm uint64 // the last index that the member has fsynced, and the leader's term at that time
 	readUntil        uint64 // the tick until which the member counts as serving reads
@@ -65,6 +76,35 @@ func (f *flow) noteAck(m *pb.Message) {
 		t.acked, t.ackedTerm = 0, f.r.term
 	}
 	t.acked = max(t.acked, m.GetIndex())
+	t.unwatched = string(m.GetContext()) == unwatchedContext
+}
+
+// markUnwatched tells the leader, in the acknowledgements among responses, if this member has no watchers.
+func (f *flow) markUnwatched(responses []*pb.Message) {
+	for _, m := range responses {
+		if watched := f.r.cfg.Watched; m.GetType() == pb.MsgAppResp && m.GetTo() != f.r.cfg.ID && watched != nil && !watched() {
+			m.Context = []byte(unwatchedContext)
+		}
+	}
+}
+
+// limit scales delayRounds or delayTurns for this member.
+func (t *delayed) limit(n int) int {
+	if t.unwatched {
+		return n * unwatchedFactor
+	}
+	return n
+}
+
+// overdue counts a call of SendLate, and reports whether the deferred appends must be sent now. If the commit index has
+// stopped advancing, either the writes have ended or the majority needs this member.
+func (t *delayed) overdue(committed uint64) bool {
+	if committed != t.committed {
+		t.committed, t.stalled = committed, 0
+	}
+	t.turns++
+	t.stalled++
+	return t.turns >= t.limit(delayTurns) || min(t.turns, t.stalled) >= delayTurns
 }
 
 // noteRead records that a member has requested a read index.
@@ -79,7 +119,7 @@ func (f *flow) delay(p *memberFlow, m *pb.Message) bool {
 	for _, e := range m.GetEntries() {
 		size += len(e.GetData())
 	}
-	if len(t.behind) == delayRounds || t.bytes+size > delayBytes || !f.mayDelay(p) {
+	if len(t.behind) >= t.limit(delayRounds) || t.bytes+size > delayBytes || !f.mayDelay(p) {
 		f.sendDelayed(p, &f.r.shard.out)
 		return false
 	}

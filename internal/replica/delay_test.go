@@ -204,3 +204,41 @@ func TestSuccessorOfADeadLeaderDoesNotWaitForItsTurn(t *testing.T) {
 
 // lag is how many log entries the member that is delayed lacks.
 func (b *busyTrio) lag() int { return int(b.last(b.leader) - b.last(b.slow)) }
+
+// A member without watchers gets larger batches, but takes over as quickly if the majority needs it.
+func TestUnwatchedMemberGetsLargerBatches(t *testing.T) {
+	b := newBusyTrio(t)
+	watched := false
+	b.slow.cfg.Watched = func() bool { return watched }
+	largestLag := func() (most uint64) {
+		for i := range 6 * unwatchedFactor * delayTurns {
+			b.write()
+			b.bench(b.leader).shard.SendLate()
+			if b.deliver(); i >= 3*unwatchedFactor*delayTurns { // The leader has had an acknowledgement by now.
+				most = max(most, uint64(b.lag()))
+			}
+		}
+		return most
+	}
+	if lag := largestLag(); lag != unwatchedFactor*delayTurns-1 {
+		t.Errorf("without watchers, it lacked up to %d rounds", lag)
+	}
+	watched = true
+	if lag := largestLag(); lag != delayTurns-1 {
+		t.Errorf("with watchers, it lacked up to %d rounds", lag)
+	}
+
+	watched = false
+	largestLag()
+	for b.lag() > 0 {
+		b.write()
+	}
+	b.dead[b.quick.ID()-1] = true
+	o := b.offer()
+	for range delayTurns {
+		b.bench(b.leader).shard.SendLate()
+	}
+	if b.deliver(); o.called != 1 || o.err != nil {
+		t.Fatalf("the delayed member did not take over: %+v", *o)
+	}
+}

@@ -1,6 +1,10 @@
 package replica
 
 import (
+	"slices"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/wal"
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
@@ -19,7 +23,8 @@ const heartbeatsMax = 16
 type memberFlow struct {
 	member uint64
 
-	commitUpdate *pb.Message // a deferred append without entries
+	commitUpdate *pb.Message   // a deferred append without entries
+	commitDue    time.Duration // by the shard's clock; until then commitUpdate waits for an append
 	delayed
 	confirmations
 
@@ -41,6 +46,8 @@ type flow struct {
 	r       *Replica
 	members []memberFlow
 	waits   bool // some member has deferred messages
+
+	lastAck wal.Position // the index that this member acknowledged last, and the leader's term at that time
 }
 
 // noteReceived records that a message from a member has arrived.
@@ -73,8 +80,7 @@ func (f *flow) holdBack(m *pb.Message) bool {
 	case pb.MsgApp:
 		p := f.to(m.GetTo())
 		if len(m.GetEntries()) == 0 {
-			p.commitUpdate = m
-			f.r.shard.late(f.r)
+			f.deferCommitUpdate(p, m)
 			return true
 		}
 		if p.probe == m.GetIndex() && p.probeTerm == m.GetTerm() && f.r.ticks-p.probeTick < heartbeatTicks {
@@ -87,6 +93,38 @@ func (f *flow) holdBack(m *pb.Message) bool {
 		f.flushMember(f.to(m.GetTo()), &f.r.shard.out) // The reader needs the commit update.
 	}
 	return false
+}
+
+// deferCommitUpdate holds back an append without entries. It waits for at least lateAfter, because Shard.SendLate
+// tends to run just before the next proposal: the runtime fires timers when a request wakes it. The exception is a
+// member that serves reads, because its reads may be waiting for the update.
+func (f *flow) deferCommitUpdate(p *memberFlow, m *pb.Message) {
+	s := f.r.shard
+	if p.commitUpdate == nil {
+		p.commitDue = 0
+		if timed := s.now > 0; timed && f.r.ticks >= p.readUntil {
+			p.commitDue = s.now + lateAfter
+		}
+	}
+	p.commitUpdate = m
+	s.late(f.r)
+}
+
+// withoutRepeatedAcks returns the responses of a log write. If the write advances the commit index, it omits
+// acknowledgements that only repeat an earlier one, so that a commit update costs one message instead of two. A leader
+// that has missed the earlier acknowledgement probes again after its next heartbeat. That probe does not advance the
+// commit index, so it is answered.
+func (f *flow) withoutRepeatedAcks(write *pb.Message) []*pb.Message {
+	commits := write.GetCommit() > f.r.status.Load().Committed
+	return slices.DeleteFunc(write.GetResponses(), func(m *pb.Message) bool {
+		if m.GetType() != pb.MsgAppResp || m.GetReject() || m.GetTo() == f.r.cfg.ID {
+			return false
+		}
+		ack := wal.Position{Index: m.GetIndex(), Term: m.GetTerm()}
+		repeated := ack == f.lastAck
+		f.lastAck = ack
+		return repeated && commits
+	})
 }
 
 // throttleHeartbeat counts a heartbeat, and reports whether it must be withheld because too many are unanswered.
@@ -103,14 +141,19 @@ func (f *flow) throttleHeartbeat(p *memberFlow, m *pb.Message) bool {
 }
 
 // sendLate flushes deferred messages, and reports whether any remain. Unless all is set, it keeps appends that may wait
-// longer. It also keeps commit updates if a replication round is about to start, because its appends will carry them.
+// longer. It also keeps commit updates that are recent, or if a replication round is about to start, because the next
+// appends will carry them.
 func (f *flow) sendLate(out *turnOutput, all bool) (left bool) {
-	roundExpected := !f.r.inflight.roundInFlight() && f.r.inflight.gathering.expects(f.r.shard.now)
+	now, committed := f.r.shard.now, f.r.status.Load().Committed
+	roundExpected := !f.r.inflight.roundInFlight() && f.r.inflight.gathering.expects(now)
 	for i := range f.members {
 		p := &f.members[i]
 		left = f.flushHeartbeat(p, out, all) || left
-		p.turns++
-		if !all && (len(p.behind) > 0 && p.turns < delayTurns || len(p.behind) == 0 && p.commitUpdate != nil && roundExpected) {
+		waits := !p.overdue(committed)
+		if len(p.behind) == 0 {
+			waits = p.commitUpdate != nil && (roundExpected || now < p.commitDue)
+		}
+		if waits && !all {
 			left = true
 			continue
 		}

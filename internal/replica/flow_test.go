@@ -144,3 +144,74 @@ func TestNewsOfCommitTravelsWithEntries(t *testing.T) {
 		t.Error("told twice")
 	}
 }
+
+// probeOf returns an append without entries, for a follower that has the leader's whole log.
+func probeOf(leader, follower *Replica) *pb.Message {
+	st := leader.Status()
+	return &pb.Message{
+		Type: pb.MsgApp.Enum(), From: new(leader.ID()), To: new(follower.ID()),
+		Term: &st.Term, LogTerm: &st.Term, Index: &st.Committed, Commit: &st.Committed,
+	}
+}
+
+func TestCommitUpdateIsNotAcknowledged(t *testing.T) {
+	g := newTimedTrio(t, 2*timedStep, timedStep)
+	acks := 0
+	g.lose = func(m *pb.Message) bool {
+		if m.GetType() == pb.MsgAppResp && m.GetFrom() == g.follower.ID() {
+			acks++
+		}
+		return false
+	}
+	settle := func() {
+		for range 4 * lateAfter / timedStep {
+			g.step()
+		}
+	}
+	settle()
+	acks = 0
+	g.offer(1, 0, g.put)
+	settle()
+	if applied, want := g.follower.Status().Applied, g.leader.Status().Applied; acks != 1 || applied != want {
+		t.Fatalf("the follower sent %d acknowledgements for one put, and applied %d of %d entries", acks, applied, want)
+	}
+	g.follower.shard.Receive(g.follower, probeOf(g.leader, g.follower))
+	if settle(); acks != 2 {
+		t.Error("a probe was not answered")
+	}
+}
+
+// The leader must learn how far a follower's log reaches even if the only acknowledgement was lost.
+func TestLostAcknowledgementIsRepeated(t *testing.T) {
+	g := newTimedTrio(t, 2*timedStep, timedStep)
+	g.offer(1, 0, g.put)
+	last, lost := g.leader.Status().Committed+1, false
+	g.lose = func(m *pb.Message) bool {
+		first := !lost && m.GetType() == pb.MsgAppResp && m.GetFrom() == g.follower.ID() && m.GetIndex() == last
+		lost = lost || first
+		return first
+	}
+	g.offer(1, 0, g.put)
+	for end := g.now + (heartbeatTicks+1)*TickInterval; g.now < end; {
+		g.step()
+	}
+	if acked := g.leader.flow.acked(g.leader.flow.to(g.follower.ID())); !lost || acked != last {
+		t.Errorf("the leader knows that the follower has %d of %d entries (lost: %v)", acked, last, lost)
+	}
+}
+
+// A client that puts one value after another causes no separate commit updates, whenever the shard's timer fires.
+func TestCommitUpdateWaitsForNextAppend(t *testing.T) {
+	g := newTimedTrio(t, 2*timedStep, timedStep)
+	g.offer(1, 0, g.put)
+	updates := 0
+	g.lose = func(m *pb.Message) bool {
+		if m.GetType() == pb.MsgApp && len(m.GetEntries()) == 0 {
+			updates++
+		}
+		return false
+	}
+	if g.offer(delayFrom/2, 7*timedStep, g.put); updates > 0 {
+		t.Errorf("%d commit updates were sent separately", updates)
+	}
+}

@@ -52,7 +52,7 @@ func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, siz
 	p.commandBytes += size
 	in.bytes += size
 	in.commands++
-	wake = !in.queued || in.commands == in.wakeAt
+	wake = !in.queued || in.commands == in.wakeAt || in.bytes >= largeRoundBytes && in.bytes-size < largeRoundBytes
 	in.queued = true
 	return wake, nil
 }

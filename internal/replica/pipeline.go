@@ -15,6 +15,13 @@ const (
 	floorWindow  = 5 * time.Second
 )
 
+// The fixed cost of a large round is negligible, so it waits neither for more commands nor for the previous round. The
+// CPU then copies one round while the disk writes another.
+const (
+	largeRoundBytes = 256 << 10
+	largeRoundsMax  = 3 // in flight
+)
+
 // floor estimates how long an operation takes without queueing: the smallest sample in the last two non-empty time
 // windows.
 type floor struct {
@@ -110,13 +117,18 @@ func (s *Shard) retryAfterPause(r *Replica) {
 // admitAppends reports whether a leader may start its next replication round now, after a pause, or only after a round
 // in flight has finished.
 func admitAppends(r *Replica) admission {
+	_, pending := r.pending.sizes()
+	large := pending >= largeRoundBytes
 	if !r.inflight.roundInFlight() {
-		if r.inflight.gathering.waits(r.shard.now, &r.pending) {
+		if !large && r.inflight.gathering.waits(r.shard.now, &r.pending) {
 			return admitAfterPause
 		}
 		return admitNow
 	}
 	a := r.inflight.pipeline.admit(r.shard.now, r.inflight.rounds)
+	if large && r.inflight.rounds < largeRoundsMax {
+		a = admitNow
+	}
 	if a != admitAfterRound && r.raft.BasicStatus().LeadTransferee != 0 {
 		return admitAfterRound // Raft would drop the round, and its requeued commands must not overtake those in flight.
 	}

@@ -185,13 +185,16 @@ func TestSlowDiskBatchesOnlyAppends(t *testing.T) {
 	}
 }
 
-// A follower's response to a commit update passes through its log without an fsync.
+// A follower's response to a probe passes through its log without an fsync.
 func TestEmptyWriteIsNotTimed(t *testing.T) {
 	g := newTimedTrio(t, 4*timedStep, 5*time.Millisecond)
 	g.offer(3, 20*time.Millisecond, g.put)
+	for range 100 {
+		g.step()
+	}
 	b := g.nodes[g.follower.ID()-1]
 	writes := b.shard.writes.begun
-	g.nodes[g.leader.ID()-1].shard.SendLate()
+	b.shard.Receive(g.follower, probeOf(g.leader, g.follower))
 	for end := g.now + 10*time.Millisecond; g.now < end; b.sync() {
 		g.step()
 		g.now += timedStep
@@ -280,5 +283,17 @@ func TestTransferDrainsPipeline(t *testing.T) {
 	}
 	if len(results) != 2 || results[0] != nil || results[1] == nil {
 		t.Errorf("the put before the transfer and the one during it ended with %v", results)
+	}
+}
+
+func TestLargeRoundsOverlap(t *testing.T) {
+	g := newTimedTrio(t, 2*timedStep, 20*timedStep)
+	g.offer(20, 4*timedStep, func(done func(error)) {
+		if err := g.leader.Propose(make([]byte, largeRoundBytes), waiterFunc(done)); err != nil {
+			t.Fatal(err)
+		}
+	})
+	if g.peakRounds < 2 || g.peakRounds > largeRoundsMax {
+		t.Errorf("%d rounds were in flight, want 2 to %d", g.peakRounds, largeRoundsMax)
 	}
 }

@@ -62,12 +62,14 @@ func (r *Replica) write(m *pb.Message, reset *wal.Position, out *turnOutput) {
 	}
 	r.inflight.noteAppended(m.GetEntries())
 	r.leaseHolder.noteEntries(m.GetEntries())
-	r.grantor.annotateVotes(m.GetResponses())
+	responses := r.flow.withoutRepeatedAcks(m)
+	r.flow.markUnwatched(responses)
+	r.grantor.annotateVotes(responses)
 	// All three fields are set together, or none.
 	if m.Term != nil {
 		r.unwritten = &wal.HardState{Term: m.GetTerm(), Vote: m.GetVote(), Commit: m.GetCommit()}
 	}
-	if u.Reset == nil && len(u.Entries) == 0 && len(m.GetResponses()) == 0 && r.sameVote(r.unwritten) {
+	if u.Reset == nil && len(u.Entries) == 0 && len(responses) == 0 && r.sameVote(r.unwritten) {
 		// Only the commit index moved. It needs no write of its own, and goes with the next one. Raft does not
 		// repeat it, and it must not be lost: see membership.go.
 		if planted.CommitDropped.On() {
@@ -80,7 +82,7 @@ func (r *Replica) write(m *pb.Message, reset *wal.Position, out *turnOutput) {
 	}
 	r.appends++
 	out.updates = append(out.updates, u)
-	out.writers = append(out.writers, writer{r: r, responses: m.GetResponses()})
+	out.writers = append(out.writers, writer{r: r, responses: responses})
 }
 
 func (r *Replica) sameVote(h *wal.HardState) bool {

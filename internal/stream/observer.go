@@ -3,6 +3,7 @@ package stream
 import (
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -40,6 +41,7 @@ type observers struct {
 	match     subject.Result[*audience] // reused
 	touched   []*audience               // by the change in progress
 	purges    purgeObservers
+	count     atomic.Int32 // of all, for readers without the stream's lock
 
 	changes recorder // feeds the change log, before any observer is called
 }
@@ -84,6 +86,9 @@ func (s *Stream) Unobserve(o Observer) {
 	s.observers.remove(o)
 }
 
+// Observed reports whether any observer is registered. It takes no lock.
+func (s *Stream) Observed() bool { return s.observers.count.Load() > 0 }
+
 // View runs fn while no change takes effect: what fn reads in several steps belongs together, and
 // observers are not called meanwhile. Several views run at the same time. fn must be short and
 // must not call back into the Stream. With an error what fn has read is worthless.
@@ -117,6 +122,7 @@ func (s *observers) add(o Observer, filters []string) {
 		}
 	}
 	s.all[o] = seat{a, len(a.members)}
+	s.count.Add(1)
 	a.members = append(a.members, o)
 }
 
@@ -130,6 +136,7 @@ func (s *observers) remove(o Observer) {
 	s.all[a.members[last]] = at
 	a.members = slices.Delete(a.members, last, last+1)
 	delete(s.all, o)
+	s.count.Add(-1)
 	delete(s.purges, o)
 	if last > 0 {
 		return
