@@ -85,7 +85,7 @@ func (c *logClock) read(m *stream.Stream, term uint64, wall int64) int64 {
 	at := time.Now()
 	if term == c.term {
 		passed, slew := int64(at.Sub(c.at)), int64(slewIdle)
-		if measuresTime(m) {
+		if c.last+passed-passed/slewTimed > wall && measuresTime(m) { // Otherwise the wall clock decides at either rate.
 			slew = slewTimed
 		}
 		c.last = max(wall, c.last+passed-passed/slew, m.NewestTime())
