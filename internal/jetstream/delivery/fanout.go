@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -16,54 +17,75 @@ const (
 
 // fanOut limits how often changes are delivered to a stream's watchers, so that each round of socket writes (a pass)
 // carries several changes. It is also the scheduler task that wakes the delayed watchers.
+//
+// A change in the last quarter of a pause ends the pause. A follower often receives changes in batches, and a batch
+// that just missed a timer would wait for a whole pause on top of its own delay.
 type fanOut struct {
 	task
 
+	holding atomic.Bool // held is not empty
+
 	mu        sync.Mutex
 	notBefore int64    // earliest time of the next pass, by the scheduler's clock
+	deadline  int64    // latest time of that pass
 	held      []runner // marked as queued, so that further changes skip them, but not in the run queue yet
 }
 
-// hold delays the watchers that a change has woken, if the previous round of deliveries was very recent. The next round
-// can then send several changes in one socket write. hold reports whether it delayed the watchers.
-func (f *fanOut) hold(s *scheduler, inline, others []runner) bool {
+// hold is called for each change with the watchers that it has woken, and reports whether fanOut has taken them over.
+// It does so if they are many and the previous pass was very recent.
+func (f *fanOut) hold(s *scheduler, inline, others []runner) (taken bool) {
 	woken := len(inline) + len(others)
-	if woken < fanOutFrom {
+	if woken < fanOutFrom && !f.holding.Load() {
 		return false
 	}
 	now := s.clock.now()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if now >= f.notBefore {
+	switch {
+	case now >= f.notBefore && len(f.held) > 0:
+		s.cancelTimer(f)
+		f.release(s, now, woken, 0)
+	case woken < fanOutFrom:
+	case now >= f.notBefore:
 		f.passed(now, woken)
-		return false
-	}
-	for _, list := range [...][]runner{inline, others} {
-		for _, r := range list {
-			if r.base().enqueue() {
-				f.held = append(f.held, r)
+	default:
+		for _, list := range [...][]runner{inline, others} {
+			for _, r := range list {
+				if r.base().enqueue() {
+					f.held = append(f.held, r)
+				}
 			}
 		}
+		f.holding.Store(len(f.held) > 0)
+		s.wakeAt(f, f.deadline)
+		return true
 	}
-	s.wakeAt(f, f.notBefore)
-	return true
+	return false
 }
 
-// passed records that a round of deliveries to the given number of watchers has started, and sets the earliest time for
-// the next round. f.mu is held.
+// passed records that a pass to the given number of watchers has started, and schedules the next one. f.mu is held.
 func (f *fanOut) passed(now int64, watchers int) {
-	f.notBefore = now + int64(min(time.Duration(watchers)*fanOutPerWatcher, fanOutPauseMax))
+	pause := int64(min(time.Duration(watchers)*fanOutPerWatcher, fanOutPauseMax))
+	f.notBefore, f.deadline = now+pause*3/4, now+pause
+}
+
+// release starts a pass to the held watchers, and to others that the caller wakes itself. awake is the number of
+// workers that will look at the run queue without being woken. f.mu is held.
+func (f *fanOut) release(s *scheduler, now int64, others, awake int) {
+	f.passed(now, len(f.held)+others)
+	s.requeue(f.held)
+	s.mu.Lock()
+	s.unlockAndCall((len(f.held)+takeMax-1)/takeMax - awake)
+	clear(f.held)
+	f.held = f.held[:0]
+	f.holding.Store(false)
 }
 
 func (f *fanOut) run(w *worker) (again bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	s := w.sched
-	f.passed(s.clock.now(), len(f.held))
-	s.requeue(f.held)
-	s.mu.Lock()
-	s.unlockAndCall((len(f.held) - 1) / takeMax) // Wake extra workers; this worker runs the first batch of watchers.
-	clear(f.held)
-	f.held = f.held[:0]
+	if len(f.held) > 0 {
+		f.release(w.sched, w.sched.clock.now(), 0, 1)
+	}
 	return false
 }

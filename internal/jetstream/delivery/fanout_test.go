@@ -53,5 +53,17 @@ func TestFanOutBatchesFrequentChanges(t *testing.T) {
 		time.Sleep(fanOutPauseMax)
 		g.put("k")
 		expect("after a quiet period", 4, crowd...)
+
+		const pause = 3 * fanOutFrom * fanOutPerWatcher
+		g.put("k")
+		time.Sleep(pause * 7 / 8)
+		expect("late in the pause", 4, crowd...)
+		g.put("k")
+		expect("after a put late in the pause", 6, crowd...)
+		g.put("k")
+		time.Sleep(pause / 2)
+		expect("during the next pause", 6, crowd...)
+		time.Sleep(pause / 2)
+		expect("after the next pause", 7, crowd...)
 	})
 }
