@@ -7,6 +7,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -59,6 +60,15 @@ func flood(ctx context.Context, nc *nats.Conn) {
 	}
 }
 
+// grow sends large values to new keys of one bucket without waiting for the acknowledgements, so that every checkpoint
+// has much to write.
+func grow(ctx context.Context, nc *nats.Conn) {
+	value, prefix := bytes.Repeat([]byte("x"), 1_000_000), rand.Text()
+	for i := 0; ctx.Err() == nil; i++ {
+		_ = nc.Publish(fmt.Sprintf("$KV.f0.%s.%d", prefix, i), value)
+	}
+}
+
 // fanOut changes a key that has many watchers.
 func fanOut(ctx context.Context, nc *nats.Conn) {
 	inbox := nats.NewInbox()
@@ -96,6 +106,7 @@ func loads() []load {
 		{name: "1,000-digit counter increments", subject: "counter", header: nats.Header{"Nats-Incr": {strings.Repeat("9", 1000)}}},
 		{name: "puts of 1 MB", subject: "$KV.b.large", body: bytes.Repeat([]byte("x"), 1_000_000)},
 		{name: "pipelined 1 MB puts to 16 buckets", run: flood},
+		{name: "pipelined 1 MB puts to new keys", run: grow},
 		{name: "puts to 500 watchers per connection", run: fanOut},
 	}
 }

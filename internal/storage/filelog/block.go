@@ -156,7 +156,21 @@ func (b *block) writeLocked(p []byte, offset int64) error {
 	})
 }
 
-// sync makes durable what was written.
+// writeBackBytes is how much of a block a sync passes to the disk at a time. The Raft log's fsyncs queue behind those
+// writes, so passing a whole block at once would stall the writes of every stream.
+const writeBackBytes = 1 << 20
+
+// writeBack writes the dirty pages of a range in steps, and leaves the last step to the fsync that must follow.
+func writeBack(f vfs.File, from, to int64) error {
+	for at := from + writeBackBytes; at < to; at += writeBackBytes {
+		if full, err := f.SyncTo(at); full || err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// sync makes the written bytes durable.
 func (b *block) sync() error {
 	written := b.written.Load()
 	if b.durable.Load() >= written {
@@ -166,7 +180,11 @@ func (b *block) sync() error {
 	defer b.writing.Unlock()
 	written = b.written.Load()
 	return b.use(true, func(f vfs.File) error {
-		if err := b.dir.synced(f.Sync()); err != nil {
+		err := writeBack(f, b.durable.Load(), written) // Linux reports a write error only once, and it may be here.
+		if err == nil {
+			err = f.Sync()
+		}
+		if b.dir.synced(err) != nil {
 			return fmt.Errorf("storage: sync %s: %w", b.path(), err)
 		}
 		b.durable.Store(written)
