@@ -253,8 +253,8 @@ func (w *witness) run() {
 }
 
 // store saves the peers' log progress in two files. The first is written on every change without fsync, so that a
-// snapshot of this disk includes the latest values. The second is fsynced at most once per interval, so that some of
-// the data survives a power cut.
+// restarted process or a snapshot of the file system has the latest values. The second is fsynced at most once per
+// interval, which bounds what a power cut, or a snapshot of the block device, can miss.
 func (w *witness) store(interval time.Duration) {
 	c, m := w.c, w.c.Meta()
 	var members []string

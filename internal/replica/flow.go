@@ -112,8 +112,8 @@ func (f *flow) deferCommitUpdate(p *memberFlow, m *pb.Message) {
 
 // withoutRepeatedAcks returns the responses of a log write. If the write advances the commit index, it omits
 // acknowledgements that only repeat an earlier one, so that a commit update costs one message instead of two. A leader
-// that has missed the earlier acknowledgement probes again after its next heartbeat. That probe does not advance the
-// commit index, so it is answered.
+// that has missed the earlier acknowledgement probes again after each heartbeat, and gets an answer as soon as a
+// probe brings no new commit index.
 func (f *flow) withoutRepeatedAcks(write *pb.Message) []*pb.Message {
 	commits := write.GetCommit() > f.r.status.Load().Committed
 	return slices.DeleteFunc(write.GetResponses(), func(m *pb.Message) bool {

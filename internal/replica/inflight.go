@@ -11,6 +11,9 @@ import (
 const (
 	inflightBytesMax = 8 << 20 // batches proposed and not yet applied
 	inflightTicksMax = 100     // waiters of a batch that vanished in a leader change get ErrUnknown after this many ticks
+
+	// uncommittedBytesMax is Raft's limit. It drops a proposal that exceeds it, unless nothing else is uncommitted.
+	uncommittedBytesMax = 64 << 20
 )
 
 // inflight holds the proposal batches whose outcome is not known yet.

@@ -117,13 +117,16 @@ func (s *Shard) retryAfterPause(r *Replica) {
 // admitAppends reports whether a leader may start its next replication round now, after a pause, or only after a round
 // in flight has finished.
 func admitAppends(r *Replica) admission {
-	_, pending := r.pending.sizes()
+	first, pending := r.pending.sizes()
 	large := pending >= largeRoundBytes
 	if !r.inflight.roundInFlight() {
 		if !large && r.inflight.gathering.waits(r.shard.now, &r.pending) {
 			return admitAfterPause
 		}
 		return admitNow
+	}
+	if r.inflight.bytes+first > uncommittedBytesMax {
+		return admitAfterRound
 	}
 	a := r.inflight.pipeline.admit(r.shard.now, r.inflight.rounds)
 	if large && r.inflight.rounds < largeRoundsMax {

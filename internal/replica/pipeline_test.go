@@ -297,3 +297,32 @@ func TestLargeRoundsOverlap(t *testing.T) {
 		t.Errorf("%d rounds were in flight, want 2 to %d", g.peakRounds, largeRoundsMax)
 	}
 }
+
+// Raft drops a proposal that would exceed its limit on uncommitted bytes, unless nothing else is uncommitted.
+func TestBacklogBehindRoundIsNotDropped(t *testing.T) {
+	for _, size := range []int{1 << 20, pendingBytesMax} {
+		g := newTimedTrio(t, 2*timedStep, 5*timedStep)
+		waiting := 0
+		propose := func(size int) {
+			waiting++
+			err := g.leader.Propose(make([]byte, size), waiterFunc(func(err error) {
+				if waiting--; err != nil {
+					t.Fatalf("a command of %d bytes failed: %v", size, err)
+				}
+			}))
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		propose(1 << 20)
+		g.step()
+		for range pendingBytesMax / size {
+			propose(size)
+		}
+		for end := g.now + time.Second; waiting > 0; g.step() {
+			if g.now > end {
+				t.Fatalf("%d commands of %d bytes did not finish", waiting, size)
+			}
+		}
+	}
+}

@@ -51,6 +51,9 @@ func (r *Replica) proposePacks(now int64) {
 	if r.held = limit == 0; r.held {
 		return
 	}
+	if r.inflight.bytes > 0 {
+		limit = min(limit, inflightBytesMax) // Stay well below uncommittedBytesMax.
+	}
 	packs, returning := r.pending.take(limit)
 	if len(packs) == 0 {
 		return

@@ -225,7 +225,7 @@ func (s *Shard) open(cfg Config) (_ *Replica, err error) {
 		PreVote: true, CheckQuorum: true, AsyncStorageWrites: true,
 		ReadOnlyOption: raft.ReadOnlySafe, DisableProposalForwarding: true, StepDownOnRemoval: true,
 		MaxSizePerMsg: 1 << 20, MaxInflightMsgs: 256, MaxInflightBytes: 16 << 20,
-		MaxUncommittedEntriesSize: 64 << 20, MaxCommittedSizePerReady: 4 << 20,
+		MaxUncommittedEntriesSize: uncommittedBytesMax, MaxCommittedSizePerReady: 4 << 20,
 		Logger: raftLogger{cfg.Logger, cfg.Name},
 	})
 	if err != nil {
