@@ -108,7 +108,14 @@ func (a *actor) rebirth() {
 			return err
 		})
 	}
-	had := a.w.holders(b)
+	// Servers that have restarted without a quorum may not know of the bucket yet, and letGo would then wait for nobody.
+	var had map[uint64]string
+	a.w.within(longest, "find the replicas of "+b.Name, func() error {
+		if had = a.w.holders(b); len(had) == 0 {
+			return errors.New("no running server knows of the bucket")
+		}
+		return nil
+	})
 	repeat("STREAM.DELETE.", notFound, nil)
 	a.w.letGo(b, had)
 	a.pause(time.Second)
