@@ -1,7 +1,6 @@
 package jetstream
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -125,90 +124,80 @@ func (c *client) maySend(pattern string) bool {
 
 // mayDeliver reports whether the client may have an origin deliver below a prefix. It needs no permission for subjects
 // that nothing captures, because the server reads the deliveries itself.
-func (c *client) mayDeliver(prefix string) bool { return c.mayReach(prefix + ".>") }
-
-// mayReach reports whether the client may cause messages on the subjects of a pattern. That needs permission only if
-// the subjects are denied, or if a stream or the API would receive the messages.
-func (c *client) mayReach(pattern string) bool {
+func (c *client) mayDeliver(prefix string) bool {
+	pattern := prefix + ".>"
 	return c.canPublish(pattern) || !c.denied(pattern) && !c.in.Captures(pattern)
 }
 
 func (c *client) denied(pattern string) bool { return !c.foreign() && c.rights.DeniesPublish(pattern) }
 
-// mayConfigure refuses a configuration by which the client would read or write, through a stream, what it may not. What
-// the stream has already, somebody else has decided.
+// mayConfigure refuses a configuration by which the client would read or write, through a stream, what it may not. An
+// update that leaves the flow of messages unchanged needs no permission for it, because it was authorized earlier.
 func (c streamCall) mayConfigure(cfg *api.StreamConfig) *api.Error {
 	by, a := &c.by, c.account.broker
 	if by.rights == nil && !by.relayed && !by.foreign() {
 		return nil
 	}
-	var existing *api.StreamConfig
-	if cs := c.svc.cluster.Stream(a.Name(), cfg.Name); cs != nil {
-		existing = cs.Config()
-	}
-	old := cmp.Or(existing, new(api.StreamConfig))
-	refuse := func(format string, args ...any) *api.Error {
-		text, user := fmt.Sprintf(format, args...), ""
+	refuse := func(missing string) *api.Error {
+		user := ""
 		if by.Client != nil {
 			user = by.User()
 		}
-		c.svc.log.Warn("Stream configuration refused", "account", a.Name(), "stream", cfg.Name, "user", user, "reason", "the user "+text)
-		return api.ErrInvalidConfig.With("permissions violation: the user " + text)
+		c.svc.log.Warn("Stream configuration refused", "account", a.Name(), "stream", cfg.Name, "user", user, "reason", "the user "+missing)
+		return api.ErrInvalidConfig.With("permissions violation: the user " + missing)
 	}
 	if by.relayed {
 		return refuse("is unknown, because the server relayed the request; send it from a client")
 	}
-	if r := cfg.Republish; r != nil && (old.Republish == nil || *old.Republish != *r) {
+	var old *api.StreamConfig
+	if cs := c.svc.cluster.Stream(a.Name(), cfg.Name); cs != nil {
+		old = cs.Config()
+	}
+	creates, missing := c.tokens[1] != "UPDATE", ""
+	if old == nil || !sameFlow(old, cfg) {
+		missing = by.missingOutside(cfg)
+	}
+	if missing == "" {
+		missing = missingRight(by, cfg, old, creates)
+	}
+	switch {
+	case missing == "":
+		return nil
+	case old == nil && !creates:
+		return api.ErrStreamNotFound // Clients then try to create the stream, which needs fewer permissions.
+	}
+	return refuse(missing)
+}
+
+// missingOutside is like missingRight for the subjects and streams outside of the configured stream: those that it
+// receives messages from, and those that it sends messages to.
+func (c *client) missingOutside(cfg *api.StreamConfig) string {
+	if r := cfg.Republish; r != nil {
 		t, err := subject.NewTransform(r.Source, r.Destination)
 		if err != nil {
-			return api.ErrInvalidConfig.With(err)
+			return "has configured an invalid republish: " + err.Error()
 		}
-		if to := t.Range(); !by.maySend(to) {
-			return refuse("may not publish to %q, to which the stream would republish", to)
+		if to := t.Range(); !c.maySend(to) {
+			return fmt.Sprintf("may not publish to %q, to which the stream would republish", to)
 		}
-	}
-	had := make(map[string]bool)
-	for _, o := range old.Origins() {
-		had[accessOf(o)] = true
 	}
 	for _, o := range cfg.Origins() {
-		if had[accessOf(o)] {
-			continue
-		}
 		for _, f := range o.Filters() {
-			if !by.mayRead(o, f) {
-				return refuse("may not read %q of stream %s, which the stream would copy", f, o.Name)
+			if !c.mayRead(o, f) {
+				return fmt.Sprintf("may not read %q of stream %s, which the stream would copy", f, o.Name)
 			}
 		}
-		if e := o.External; e != nil && e.DeliverPrefix != "" && !by.mayDeliver(e.DeliverPrefix) {
-			return refuse("may not publish below %q, where stream %s would deliver", e.DeliverPrefix, o.Name)
+		if e := o.External; e != nil && e.DeliverPrefix != "" && !c.mayDeliver(e.DeliverPrefix) {
+			return fmt.Sprintf("may not publish below %q, where stream %s would deliver", e.DeliverPrefix, o.Name)
 		}
-	}
-	for _, s := range old.Subjects {
-		had[s] = true
 	}
 	bucket, _ := kv.BucketName(cfg.Name)
 	for _, s := range cfg.Subjects {
-		if !had[s] && s != kv.Subject(bucket, ">") && !by.foreign() && by.rights.Filtered(s) {
-			return refuse("may not subscribe to all of %q, which the stream would store", s)
+		if s != kv.Subject(bucket, ">") && !c.foreign() && c.rights.Filtered(s) {
+			return fmt.Sprintf("may not subscribe to all of %q, which the stream would store", s)
 		}
 	}
-	if missing := missingRight(by, cfg, existing, c.tokens[1] != "UPDATE"); missing != "" {
-		return refuse("%s", missing)
-	}
-	return nil
-}
-
-// accessOf identifies everything about an origin that permissions apply to.
-func accessOf(o *api.StreamSource) string {
-	key := o.Key()
-	if o.Consumer != nil {
-		key += " " + o.Consumer.DeliverSubject
-	}
-	if o.External != nil {
-		key += " " + o.External.DeliverPrefix
-	}
-	return key
+	return ""
 }
 
 // confine notes in the configuration of a consumer who may get what it delivers. Whatever a client says of it itself

@@ -103,8 +103,6 @@ func (d otherDomain) denied(there string) bool {
 
 func (d otherDomain) manages() bool { return d.rights.CanPublish(d.prefix + ">") }
 
-func (d otherDomain) mayReach(there string) bool { return d.mayDeliver(there) && !d.denied(there) }
-
 func (d otherDomain) namesKeys(bucket string) bool {
 	s := d.rights.PublishWithin(d.prefix, kv.Subject(bucket, ">"))
 	return len(s.Allow)+len(s.Deny) > 0

@@ -1,7 +1,9 @@
 package jetstream
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -12,6 +14,9 @@ import (
 // Messages flow through a stream in three steps: they arrive on its subjects or from its origins, its transform renames
 // them, and its republish setting sends them on. Each step runs without a user, so the user who configures it must be
 // allowed to read the messages that enter the step and to write the subjects that leave it.
+//
+// An update that changes any step is checked in full, including the settings that it keeps. The steps feed each other,
+// so checking only the differences would let a user assemble a forbidden flow from several harmless updates.
 
 // grants are a user's permissions on subjects, which are named as in the stream's own account and domain.
 type grants interface {
@@ -20,13 +25,14 @@ type grants interface {
 	manages() bool              // the user may use the whole API
 	namesKeys(bucket string) bool
 	mayRead(o *api.StreamSource, filter string) bool
-	mayReach(pattern string) bool
 }
 
 // flowComparisonsMax bounds the comparisons between a configuration's inputs and its own subjects.
 const flowComparisonsMax = 1 << 20
 
-// flowCheck checks the flows that a configuration adds to a stream. Existing flows were authorized earlier.
+const tooManyFlows = "has configured too many subjects and sources for their permissions to be checked"
+
+// flowCheck checks all flows of a configuration.
 type flowCheck struct {
 	by       grants
 	cfg, old *api.StreamConfig
@@ -43,7 +49,42 @@ type flow struct {
 	subjects string            // a pattern
 	origin   *api.StreamSource // nil if clients publish the messages
 	filter   string            // selects the messages in the origin
-	added    bool              // the existing configuration lacks this flow
+}
+
+// sameFlow reports whether two configurations move the same messages in the same way. The order of subjects and sources
+// does not matter.
+func sameFlow(a, b *api.StreamConfig) bool { return maps.Equal(flowSettings(a), flowSettings(b)) }
+
+// flowSettings returns the set of a configuration's settings that move messages. It does not identify an origin by
+// StreamSource.Key, which is the same for some different transforms.
+func flowSettings(cfg *api.StreamConfig) map[any]bool {
+	type origin struct {
+		mirror                   bool
+		name, filter, transforms string
+		external                 api.ExternalStream
+		consumer                 api.StreamSourceConsumer
+	}
+	settings := make(map[any]bool)
+	for _, s := range cfg.Subjects {
+		settings[s] = true
+	}
+	for _, o := range cfg.Origins() {
+		key := origin{mirror: o == cfg.Mirror, name: o.Name, filter: o.FilterSubject, transforms: fmt.Sprintf("%q", o.SubjectTransforms)}
+		if o.External != nil {
+			key.external = *o.External
+		}
+		if o.Consumer != nil {
+			key.consumer = *o.Consumer
+		}
+		settings[key] = true
+	}
+	if t := cfg.SubjectTransform; t != nil && t.Destination != "" {
+		settings[*t] = true
+	}
+	if r := cfg.Republish; r != nil {
+		settings[*r] = true
+	}
+	return settings
 }
 
 // missingRight returns the permission that the user lacks for a configuration, as a phrase that follows "the user". It
@@ -63,13 +104,13 @@ func missingRight(by grants, cfg, old *api.StreamConfig, creates bool) string {
 	if c.bucket != "" {
 		own = append(own, c.keys)
 	}
-	c.closed = slices.DeleteFunc(slices.Clone(own), c.mayStore)
-	if missing := c.checkTakeover(own); missing != "" {
+	if missing := c.checkRestoring(own); missing != "" || old != nil && sameFlow(old, cfg) {
 		return missing
 	}
+	c.closed = slices.DeleteFunc(own, c.mayStore)
 	flows := c.inputs()
 	for _, f := range flows {
-		if f.added && f.origin != nil && cfg.Mirror == nil { // A mirror has no other writer whose keys it could change.
+		if f.origin != nil && cfg.Mirror == nil { // A mirror has no other writer whose keys it could change.
 			if missing := c.checkStore(f.subjects, "source "+f.origin.Name); missing != "" {
 				return missing
 			}
@@ -79,27 +120,64 @@ func missingRight(by grants, cfg, old *api.StreamConfig, creates bool) string {
 	if missing != "" {
 		return missing
 	}
-	return c.checkRepublish(append(flows, renamed...))
+	if missing := c.checkRepublish(append(flows, renamed...)); missing != "" || creates {
+		return missing
+	}
+	return cmp.Or(c.checkReleased(), c.checkRunningSources())
 }
 
-// checkTakeover checks the updates that expose a whole stream. Once a bucket releases its subjects, another stream can
-// capture the puts of any key. Once a stream is marked as restoring, a restore can add any message or consumer to it.
-func (c *flowCheck) checkTakeover(own []string) string {
-	covers := func(s string) bool { return subject.Subset(c.keys, s) }
-	var change string
-	switch {
-	case c.creates:
-		return ""
-	case c.cfg.Restoring() && c.cfg.Metadata[api.MetadataRestoring] != c.old.Metadata[api.MetadataRestoring]:
-		change = "set " + api.MetadataRestoring
-	case c.bucket != "" && slices.ContainsFunc(c.old.Subjects, covers) && !slices.ContainsFunc(c.cfg.Subjects, covers):
-		change, own = "remove the bucket's subject", []string{c.keys}
-	default:
+// checkRestoring checks an update that marks a stream as restoring, after which a restore can add any message or
+// consumer to it.
+func (c *flowCheck) checkRestoring(own []string) string {
+	if c.creates || !c.cfg.Restoring() || c.cfg.Metadata[api.MetadataRestoring] == c.old.Metadata[api.MetadataRestoring] {
 		return ""
 	}
 	for _, s := range own {
 		if !c.mayStore(s) || !c.mayRead(flow{}, s) {
-			return fmt.Sprintf("may not read and write all of %q, which is required to %s", s, change)
+			return fmt.Sprintf("may not read and write all of %q, which is required to set %s", s, api.MetadataRestoring)
+		}
+	}
+	return ""
+}
+
+// checkReleased checks the subjects that an update removes. Another stream could then capture their messages, and
+// checkStore would no longer protect them in a stream that is not a bucket.
+func (c *flowCheck) checkReleased() string {
+	for _, s := range c.old.Subjects {
+		if keys, ok := subject.Intersect(s, c.keys); c.bucket != "" && ok {
+			s = keys
+			if c.mayStore(s) && c.mayRead(flow{}, s) {
+				continue
+			}
+		} else if !c.by.denied(s) {
+			continue
+		}
+		if c.comparisons += len(c.cfg.Subjects); c.comparisons > flowComparisonsMax {
+			return tooManyFlows
+		}
+		if !slices.ContainsFunc(c.cfg.Subjects, func(kept string) bool { return subject.Subset(s, kept) }) {
+			return fmt.Sprintf("may not read and write all of %q, which is required to remove that subject", s)
+		}
+	}
+	return ""
+}
+
+// checkRunningSources refuses to change what a source writes without changing its key. The running copier is identified
+// by that key, so it would continue to write subjects that were not checked against the new configuration.
+func (c *flowCheck) checkRunningSources() string {
+	writes := func(o *api.StreamSource) (subjects []string) {
+		for i, filter := range o.Filters() {
+			subjects = append(subjects, copiedAs(o, i, filter)...)
+		}
+		return subjects
+	}
+	running := make(map[string][]string)
+	for _, o := range c.old.Sources {
+		running[o.Key()] = writes(o)
+	}
+	for _, o := range c.cfg.Sources {
+		if was, ok := running[o.Key()]; ok && !slices.Equal(was, writes(o)) {
+			return fmt.Sprintf("may not change the transform of source %s in place; remove the source, then add it again", o.Name)
 		}
 	}
 	return ""
@@ -107,24 +185,16 @@ func (c *flowCheck) checkTakeover(own []string) string {
 
 // inputs returns the flows that enter the stream.
 func (c *flowCheck) inputs() (flows []flow) {
-	had, hadOrigin := make(map[string]bool), make(map[string]bool)
-	for _, s := range c.old.Subjects {
-		had[s] = true
-	}
-	for _, o := range c.old.Origins() {
-		hadOrigin[accessOf(o)] = true
-	}
 	for _, s := range c.cfg.Subjects {
-		flows = append(flows, flow{subjects: s, added: !had[s]})
+		flows = append(flows, flow{subjects: s})
 	}
-	if c.bucket != "" && c.cfg.Mirror == nil { // Adding the bucket's own subject later needs no permission.
+	if c.bucket != "" && c.cfg.Mirror == nil { // A delete by filter stores markers even if the bucket lacks this subject.
 		flows = append(flows, flow{subjects: c.keys})
 	}
 	for _, o := range c.cfg.Origins() {
-		added := !hadOrigin[accessOf(o)]
 		for i, filter := range o.Filters() {
 			for _, s := range copiedAs(o, i, filter) {
-				flows = append(flows, flow{subjects: s, origin: o, filter: filter, added: added})
+				flows = append(flows, flow{subjects: s, origin: o, filter: filter})
 			}
 		}
 	}
@@ -178,64 +248,41 @@ func (c *flowCheck) checkTransform(flows []flow) (renamed []flow, missing string
 	if t == nil || t.Destination == "" {
 		return nil, ""
 	}
-	changed := c.promotes() || c.old.SubjectTransform == nil || *c.old.SubjectTransform != *t
 	missing = through(flows, t.Source, t.Destination, func(f flow, from, to string) string {
-		added := changed || c.widens(f, from)
-		renamed = append(renamed, flow{subjects: to, origin: f.origin, filter: f.filter, added: added})
-		if changed {
-			diverted, ok := subject.Intersect(from, c.keys)
-			switch {
-			case !c.mayStore(to):
-				return fmt.Sprintf("may not publish to %q, which the subject transform would write", to)
-			case c.bucket != "" && ok && !c.mayStore(diverted):
-				return fmt.Sprintf("may not publish to %q, whose writes the subject transform would divert", diverted)
-			case !c.mayRead(f, from):
-				return fmt.Sprintf("may not read %q, which the subject transform would store under another subject", from)
-			}
+		renamed = append(renamed, flow{subjects: to, origin: f.origin, filter: f.filter})
+		diverted, ok := subject.Intersect(from, c.keys)
+		switch {
+		case c.by.denied(to), c.bucket != "" && !c.mayStore(to):
+			return fmt.Sprintf("may not publish to %q, which the subject transform would write", to)
+		case c.bucket != "" && ok && !c.mayStore(diverted):
+			return fmt.Sprintf("may not publish to %q, whose writes the subject transform would divert", diverted)
+		case !c.mayRead(f, from):
+			return fmt.Sprintf("may not read %q, which the subject transform would store under another subject", from)
 		}
-		if added {
-			return c.checkStore(to, "the subject transform")
-		}
-		return ""
+		return c.checkStore(to, "the subject transform")
 	})
 	return renamed, missing
 }
 
-// checkRepublish checks the messages that the stream would republish. The caller of missingRight checks a changed
-// destination.
+// checkRepublish checks the messages that the stream would republish. The caller of missingRight checks the destination.
 func (c *flowCheck) checkRepublish(flows []flow) string {
 	r := c.cfg.Republish
 	if r == nil {
 		return ""
 	}
-	changed := c.promotes() || c.old.Republish == nil || *c.old.Republish != *r
-	return through(flows, r.Source, r.Destination, func(f flow, from, to string) string {
-		switch {
-		case changed && !c.mayRead(f, from):
+	return through(flows, r.Source, r.Destination, func(f flow, from, _ string) string {
+		if !c.mayRead(f, from) {
 			return fmt.Sprintf("may not read %q, which the stream would republish", from)
-		case !changed && c.widens(f, from) && !c.by.mayReach(to) && (!c.by.manages() || c.by.denied(to)):
-			return fmt.Sprintf("may not publish to %q, to which the stream would republish %q", to, from)
 		}
 		return ""
 	})
-}
-
-// promotes reports whether a mirror becomes a bucket of its own. Its settings then apply to keys for which they were
-// never checked.
-func (c *flowCheck) promotes() bool {
-	return c.bucket != "" && c.old.Mirror != nil && c.cfg.Mirror == nil
-}
-
-// widens reports whether a flow feeds an existing setting with new subjects. A bucket's keys are never new.
-func (c *flowCheck) widens(f flow, subjects string) bool {
-	return f.added && (c.bucket == "" || !subject.Subset(subjects, c.keys))
 }
 
 // checkStore checks that a setting stores messages only under those of the stream's own subjects that the user may
 // write. Other subjects are harmless, because no client writes them through this stream.
 func (c *flowCheck) checkStore(pattern, setting string) string {
 	if c.comparisons += len(c.closed); c.comparisons > flowComparisonsMax {
-		return "has configured too many subjects and sources for their permissions to be checked"
+		return tooManyFlows
 	}
 	for _, own := range c.closed {
 		if both, ok := subject.Intersect(pattern, own); ok && !c.mayStore(both) {
@@ -246,9 +293,10 @@ func (c *flowCheck) checkStore(pattern, setting string) string {
 }
 
 // mayStore reports whether the user may have the stream store messages under all subjects of a pattern. An
-// administrator needs no publish permission, unless the permissions limit that user to some of the bucket's keys.
+// administrator needs no publish permission, nor does the creator, whose stream has no messages to overwrite. Deny
+// entries still apply to both, and so do permissions that limit the user to some of the bucket's keys.
 func (c *flowCheck) mayStore(pattern string) bool {
-	return c.by.canPublish(pattern) || c.by.manages() && !c.by.denied(pattern) &&
+	return c.by.canPublish(pattern) || (c.creates || c.by.manages()) && !c.by.denied(pattern) &&
 		(c.bucket == "" || !subject.Overlap(pattern, c.keys) || !c.by.namesKeys(c.bucket))
 }
 

@@ -139,6 +139,7 @@ func TestSettingsInOtherDomainNeedRightsOnKeys(t *testing.T) {
 // An update can reach a denied key without changing a transform or a republish setting.
 func TestUpdatesNeedRightsOnKeys(t *testing.T) {
 	const (
+		harmless  = `"subject_transform":{"src":"$KV.shop.cart.x","dest":"$KV.shop.cart.y"}`
 		transform = `"subject_transform":{"src":"open.*","dest":"$KV.shop.$1"}`
 		republish = `"republish":{"src":"open.*","dest":"$KV.other.$1"}`
 	)
@@ -149,11 +150,12 @@ func TestUpdatesNeedRightsOnKeys(t *testing.T) {
 		name, before, after string
 		allowed             bool
 	}{
-		{"a subject is added", transform, subjects(`"$KV.shop.>","in.x"`, transform), true},
+		{"a subject is added", harmless, subjects(`"$KV.shop.>","in.x"`, harmless), true},
+		{"a subject is added beside a forbidden transform", transform, subjects(`"$KV.shop.>","in.x"`, transform), false},
 		{"a subject feeds the transform", transform, subjects(`"$KV.shop.>","open.secret"`, transform), false},
 		{"a source feeds the transform", transform, shopWith(transform + `,"sources":[{"name":"OPEN","filter_subject":"open.>"}]`), false},
 		{"a subject feeds the republish", republish, subjects(`"$KV.shop.>","open.k"`, republish), false},
-		{"the keys are released", transform, subjects(`"$KV.shop.cart.>"`, transform), false},
+		{"the keys are released", harmless, subjects(`"$KV.shop.cart.>"`, harmless), false},
 		{"a restore is reopened", transform, shopWith(transform + `,"metadata":{"cleat.restoring":"parts"}`), false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
