@@ -3,6 +3,7 @@ package jetstream
 import (
 	"encoding/json"
 	"fmt"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -229,4 +230,21 @@ func TestMirrorBecomesSource(t *testing.T) {
 	s.ok("$JS.API.STREAM.UPDATE.M", `{"name":"M","subjects":["m"],"sources":[{"name":"O","opt_start_seq":2}]}`)
 	s.request("o", "", "v")
 	s.await("M", hasMsgs(2))
+}
+
+// A filter and a transform to ">" have the same key; see api.StreamSource.Key.
+func TestSourceFollowsChangedTransform(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startServer(t, nil)
+		s.create(`{"name":"O","subjects":["x.>"]}`)
+		s.create(`{"name":"A","sources":[{"name":"O","filter_subject":"x.>"}]}`)
+		s.request("x.one", "", "v")
+		s.await("A", hasMsgs(1))
+		s.request("$JS.API.STREAM.UPDATE.A", "", `{"name":"A","sources":[{"name":"O","subject_transforms":[{"src":"x.>","dest":">"}]}]}`)
+		s.request("x.two", "", "v")
+		s.await("A", hasMsgs(2))
+		if reply := s.request("$JS.API.STREAM.MSG.GET.A", "", `{"seq":2}`); !strings.Contains(reply.data, `"subject":"two"`) {
+			t.Errorf("the second message was stored as %s", reply.data)
+		}
+	})
 }

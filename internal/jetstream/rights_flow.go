@@ -162,8 +162,8 @@ func (c *flowCheck) checkReleased() string {
 	return ""
 }
 
-// checkRunningSources refuses to change what a source writes without changing its key. The running copier is identified
-// by that key, so it would continue to write subjects that were not checked against the new configuration.
+// checkRunningSources refuses to change what a source writes without changing its key. A leader that runs an earlier
+// release would keep its copier, and continue to write subjects that were not checked against the new configuration.
 func (c *flowCheck) checkRunningSources() string {
 	writes := func(o *api.StreamSource) (subjects []string) {
 		for i, filter := range o.Filters() {

@@ -42,7 +42,8 @@ func (s *Stream) reconcile() {
 	}
 	mirror := cfg.Mirror != nil
 	for key, c := range s.copiers { // order: each by itself
-		if wanted[key] == nil || c.mirror != mirror || s.stopped {
+		// Different transforms can have the same key.
+		if w := wanted[key]; w == nil || !slices.Equal(w.SubjectTransforms, c.source.SubjectTransforms) || c.mirror != mirror || s.stopped {
 			close(c.done)
 			delete(s.copiers, key)
 		}
