@@ -68,7 +68,7 @@ func (b *bucketFlags) addFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&b.republish.Source, "republish-source", "", "republish messages on `SUBJECT` to --republish-destination")
 	fs.StringVar(&b.republish.Destination, "republish-destination", "", "republish `SUBJECT` for messages in --republish-source")
 	fs.BoolVar(&b.republish.HeadersOnly, "republish-headers", false, "republish only message headers, no bodies")
-	fs.StringArrayVar(&b.sources, "source", nil, "copy keys from another `BUCKET`; may be repeated")
+	fs.StringArrayVar(&b.sources, "source", nil, "add another `BUCKET` to the sources whose keys are copied; may be repeated")
 }
 
 // check is what can be said of the flags without a server.

@@ -104,13 +104,16 @@ func (s *Session) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
 // Explain replaces a timeout, a closed connection or an incomplete batch with its cause, if the server has reported one
 // separately.
 func (s *Session) Explain(err error) error {
-	if errors.Is(err, nats.ErrConnectionClosed) {
-		if last := s.Conn.LastError(); last != nil && strings.Contains(strings.ToLower(last.Error()), "maximum control line exceeded") {
-			return &Error{Code: ExitGeneral, Err: errors.New("the server refused the request: maximum control line exceeded"), Hints: []string{
-				"the key or filter is too long; the server's max_control_line (4 KiB by default) limits its length"}}
-		}
+	last := s.Conn.LastError()
+	if errors.Is(err, nats.ErrConnectionClosed) && last != nil && strings.Contains(strings.ToLower(last.Error()), "maximum control line exceeded") {
+		return &Error{Code: ExitGeneral, Err: errors.New("the server refused the request: maximum control line exceeded"), Hints: []string{
+			"the key or filter is too long; the server's max_control_line (4 KiB by default) limits its length"}}
 	}
-	if denied := s.denied.Load(); denied != nil && (ExitCode(err) == ExitUnavailable || isIncompleteBatch(err)) {
+	denied := s.denied.Load()
+	if errors.Is(last, nats.ErrPermissionViolation) {
+		denied = &last // The reply to a batch can overtake the call of asyncError.
+	}
+	if denied != nil && (ExitCode(err) == ExitUnavailable || isIncompleteBatch(err)) {
 		return &Error{Code: ExitAuth, Err: *denied, Hints: []string{
 			"connect as a user with this permission: --user, --creds, --nkey or --context"}}
 	}
