@@ -165,6 +165,8 @@ func (c streamCall) mayConfigure(cfg *api.StreamConfig) *api.Error {
 		return nil
 	case old == nil && !creates:
 		return api.ErrStreamNotFound // Clients then try to create the stream, which needs fewer permissions.
+	case old != nil && !sameFlow(old, cfg):
+		missing += " (a change of subjects, transform, sources, mirror or republish needs permission for all of them)"
 	}
 	return refuse(missing)
 }
