@@ -55,8 +55,8 @@ type flow struct {
 // does not matter.
 func sameFlow(a, b *api.StreamConfig) bool { return maps.Equal(flowSettings(a), flowSettings(b)) }
 
-// flowSettings returns the set of a configuration's settings that move messages. It does not identify an origin by
-// StreamSource.Key, which is the same for some different transforms.
+// flowSettings returns a configuration's subjects, sources, mirror, transform and republish as a comparable set. It
+// compares the fields of a source, because two sources with different transforms can have the same StreamSource.Key.
 func flowSettings(cfg *api.StreamConfig) map[any]bool {
 	type origin struct {
 		mirror                   bool

@@ -20,7 +20,8 @@ const (
 	unwatchedFactor = 3
 )
 
-// unwatchedContext marks the append acknowledgements of a member without watchers. Raft ignores it.
+// unwatchedContext is the Context field of a follower's MsgAppResp if no watcher or other consumer runs on that
+// follower. The leader may then send it larger batches. The Raft library and earlier releases ignore the field.
 const unwatchedContext = "u"
 
 // delayed holds the appends that are sent to one member as a batch.

@@ -9,7 +9,7 @@ import "time"
 // docs/adr/0011-rounds-and-monitor-thread.md. Timing only decides when a round starts, so a wrong estimate costs
 // latency or CPU time, never consistency.
 const (
-	pipelineFrom = 750 * time.Microsecond // below this network round-trip time, rounds are not pipelined
+	pipelineFrom = 750 * time.Microsecond // below this network round-trip time, only large rounds overlap
 	spacingMin   = 150 * time.Microsecond // about the CPU time of a round on all members
 	depthMax     = 16                     // rounds that may start back to back
 	floorWindow  = 5 * time.Second

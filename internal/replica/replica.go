@@ -65,8 +65,8 @@ type Config struct {
 	// reads: see delay.go and confirm.go. 0: as many as suit production, -1: none.
 	DelayFrom int
 
-	// Watched reports whether clients are waiting for this member's changes. If not, a busy leader may send it entries
-	// in larger batches; see delay.go. Nil means that they are. It runs on the owner's goroutine.
+	// Watched reports whether a watcher or other consumer runs on this replica. If none does, a busy leader may send
+	// it entries in larger batches; see delay.go. A nil function counts as true. It runs on the owner's goroutine.
 	Watched func() bool
 
 	// PipelineDepth is the depth of both pipelines until a round has been timed, see pipeline.go. It lets a simulator
