@@ -156,6 +156,22 @@ func testAuthentication(t *testing.T, way string) {
 		check(p, login{user: "alice", password: "wrong"}, unreachable)
 		check(p, login{}, unreachable)
 	}
+	// The name of a user that another port selects by certificate is not a credential.
+	for _, mapping := range []string{"WebSocket", "leaf"} {
+		if mapping == way || mapping == "WebSocket" && way == "console" { // That closes the console.
+			continue
+		}
+		dir, tlsOptions := t.TempDir(), ""
+		certificates(t, dir)
+		if way == "TLS" {
+			tlsOptions = "timeout: 10"
+		}
+		block := map[string]string{"WebSocket": "websocket", "leaf": "leafnodes"}[mapping]
+		port := fmt.Sprintf("\n%s { listen: %q\n%s }", block, freeAddress(t), tlsBlock(dir, "server", "verify_and_map: true"))
+		p := newAccessPort(t, way, tlsOptions, accounts+port)
+		check(p, login{user: "CN=bob"}, unreachable)
+		check(p, login{user: "alice", password: "pw"}, alice)
+	}
 	switch way {
 	case "TLS", "WebSocket", "leaf":
 		p := newAccessPort(t, way, "verify_and_map: true", accounts)

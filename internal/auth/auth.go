@@ -173,9 +173,12 @@ type Authenticator struct {
 	listeners map[Listener]*Authenticator
 	timeout   time.Duration
 
-	// certUsers is set on a port without TLSMap if the client port has it. Users without a password then stand for
-	// certificates, so their name alone must not authenticate them.
+	// certUsers is set on a port without TLSMap if the client port has it. A certificate then selects its user on this
+	// port too.
 	certUsers bool
+
+	// mappedTypes holds the connection types of the other ports that select these users by certificate.
+	mappedTypes []string
 }
 
 // entry is a user or nkey with what was prepared for it.
@@ -184,6 +187,11 @@ type entry struct {
 	account      string
 	perms        *Permissions
 	types        []string
+}
+
+// allows reports whether the user may use a connection type.
+func (e *entry) allows(ctype string) bool {
+	return len(e.types) == 0 || slices.Contains(e.types, ctype)
 }
 
 // New checks and prepares the options.
@@ -320,8 +328,8 @@ func (a *Authenticator) find(r *Request) (id Identity, ok bool) {
 		return id, false
 	}
 	if e := a.users[r.User]; e != nil {
-		if a.certUsers && e.secret == "" {
-			if a.certUser(r.TLS) != e {
+		if a.needsCertificate(e) {
+			if !a.certUsers || a.certUser(r.TLS) != e {
 				return id, false
 			}
 			return a.admit(e, proof{kind: byCert, name: e.name}, r.Type)
@@ -343,7 +351,7 @@ func (a *Authenticator) single(name string, p proof) Identity {
 }
 
 func (a *Authenticator) admit(e *entry, p proof, ctype string) (Identity, bool) {
-	if len(e.types) > 0 && !slices.Contains(e.types, ctype) {
+	if !e.allows(ctype) {
 		return Identity{}, false
 	}
 	return a.identity(e, p), true
@@ -389,8 +397,7 @@ func (a *Authenticator) renew(p proof) (id Identity, ok bool) {
 		return id, err == nil
 	case byPassword:
 		e = a.users[p.name]
-		// A name without a password is no longer sufficient once certificates select users.
-		ok = e != nil && e.secret == p.secret && !o.TLSMap && (e.secret != "" || !a.certUsers)
+		ok = e != nil && e.secret == p.secret && !o.TLSMap && !a.needsCertificate(e)
 	case byKey:
 		e = a.keys[p.name]
 		ok = e != nil

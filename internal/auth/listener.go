@@ -2,6 +2,7 @@ package auth
 
 import (
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -30,13 +31,24 @@ type ListenerOptions struct {
 	Timeout time.Duration // to authenticate; zero means the caller's default
 }
 
+// ownUsers reports whether the port has its own list of users.
+func (l *ListenerOptions) ownUsers() bool { return len(l.Users)+len(l.NKeys) > 0 }
+
+// connectionTypes holds the type of the connections that each port accepts.
+var connectionTypes = map[Listener]string{ClientListener: Standard, WebSocketListener: WebSocket, LeafListener: LeafNode}
+
 // newListeners builds the authenticator of each port that has its own options.
 func (a *Authenticator) newListeners() error {
 	a.listeners = make(map[Listener]*Authenticator)
+	for listener, l := range a.opts.Listeners { // order: a set
+		if l.TLSMap && !l.ownUsers() {
+			a.mappedTypes = append(a.mappedTypes, connectionTypes[listener])
+		}
+	}
 	for listener, l := range a.opts.Listeners { // order: independent entries
 		o := a.opts
 		switch {
-		case len(l.Users)+len(l.NKeys) > 0:
+		case l.ownUsers():
 			o = Options{Users: l.Users, NKeys: l.NKeys, Accounts: o.Accounts, Now: o.Now}
 		case l.Token != "" || l.Username != "" || l.NoAuthUser != "":
 			o.Token, o.Username, o.Password, o.NoAuthUser = l.Token, l.Username, l.Password, l.NoAuthUser
@@ -48,9 +60,21 @@ func (a *Authenticator) newListeners() error {
 			return err
 		}
 		own.certUsers, own.timeout = mappedElsewhere, l.Timeout
+		if !l.ownUsers() {
+			own.mappedTypes = a.mappedTypes
+		}
 		a.listeners[listener] = own
 	}
 	return nil
+}
+
+// needsCertificate reports whether a user's name alone must not authenticate it. A user without a password stands for a
+// certificate if any port can select it by one. The port's no_auth_user is exempt, because it needs no credentials.
+func (a *Authenticator) needsCertificate(e *entry) bool {
+	if e.secret != "" || e.name == a.opts.NoAuthUser {
+		return false
+	}
+	return a.certUsers || slices.ContainsFunc(a.mappedTypes, e.allows)
 }
 
 // For returns the authenticator of a port.

@@ -1,9 +1,11 @@
 package auth
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -150,4 +152,51 @@ func TestRouteCertificateNames(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+}
+
+// A user without a password stands for a certificate as soon as any port can select it by one.
+func TestNameAloneOnEveryPairOfPorts(t *testing.T) {
+	types := map[Listener]string{ClientListener: Standard, WebSocketListener: WebSocket, LeafListener: LeafNode}
+	users := []User{{Name: "alice"}, {Name: "guest"}, {Name: "web", Password: "pw"}}
+	options := func(mapping ...Listener) Options {
+		return Options{Users: users, NoAuthUser: "guest", TLSMap: slices.Contains(mapping, ClientListener), Listeners: map[Listener]ListenerOptions{
+			WebSocketListener: {TLSMap: slices.Contains(mapping, WebSocketListener)},
+			LeafListener:      {TLSMap: slices.Contains(mapping, LeafListener)},
+		}}
+	}
+	before := mustNew(t, options())
+	for mapping := range types {
+		a := mustNew(t, options(mapping))
+		for port, ctype := range types {
+			if port == mapping {
+				continue
+			}
+			for _, c := range []struct{ user, pass, want string }{{"alice", "", ""}, {"guest", "", "guest"}, {"", "", "guest"}, {"web", "pw", "web"}} {
+				r := Request{Listener: port, Type: ctype, User: c.user, Pass: c.pass}
+				check(t, a, r, c.want)
+				if _, ok := a.Renew(check(t, before, r, cmp.Or(c.user, "guest"))); ok != (c.want != "") {
+					t.Errorf("%q on %s is valid after %s maps certificates: %v", c.user, ctype, types[mapping], ok)
+				}
+			}
+		}
+	}
+
+	// The client port may trust another CA, so its certificates do not stand in for those of the mapping port.
+	alice := &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{DNSNames: []string{"alice"}}}}
+	check(t, mustNew(t, options(LeafListener)), Request{Type: Standard, User: "alice", TLS: alice}, "")
+
+	// These mapping ports cannot select the user.
+	o := options(LeafListener)
+	o.Users = []User{{Name: "alice", ConnectionTypes: []string{Standard}}, {Name: "guest"}}
+	check(t, mustNew(t, o), Request{Type: Standard, User: "alice"}, "alice")
+	o = options()
+	o.Listeners[LeafListener] = ListenerOptions{TLSMap: true, Users: []User{{Name: "alice"}}}
+	check(t, mustNew(t, o), Request{Type: Standard, User: "alice"}, "alice")
+
+	// The exemption of no_auth_user applies only on the ports where it is in effect.
+	o = options(LeafListener)
+	o.Listeners[WebSocketListener] = ListenerOptions{NoAuthUser: "alice"}
+	check(t, mustNew(t, o), Request{Listener: WebSocketListener, Type: WebSocket, User: "alice"}, "alice")
+	check(t, mustNew(t, o), Request{Listener: WebSocketListener, Type: WebSocket, User: "guest"}, "")
+	check(t, mustNew(t, o), Request{Type: Standard, User: "alice"}, "")
 }
