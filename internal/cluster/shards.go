@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/wal"
@@ -29,6 +30,8 @@ type streamShards struct {
 
 	mu        sync.Mutex
 	byAccount map[string][]*replica.Shard // by slot; nil until a group needs the slot
+	bulk      *replica.BulkLimiter
+	windows   map[*replica.Shard]*replica.BulkWindow // of the account for which the shard was started
 }
 
 // shardsPerAccount leaves one CPU for client connections. It is capped at 16, because more shards would only wait for
@@ -52,6 +55,11 @@ func (c *Cluster) shardOf(account string, group wal.GroupID) *replica.Shard {
 		slots = make([]*replica.Shard, shardsPerAccount())
 		if ss.byAccount == nil {
 			ss.byAccount = make(map[string][]*replica.Shard)
+			ss.windows = make(map[*replica.Shard]*replica.BulkWindow)
+			began := time.Now()
+			ss.bulk = replica.NewBulkLimiter(len(slots),
+				func() time.Duration { return time.Since(began) },
+				func() time.Duration { return c.log.Stats().LargeTime })
 		}
 		ss.byAccount[account] = slots
 	}
@@ -68,11 +76,16 @@ func (c *Cluster) shardOf(account string, group wal.GroupID) *replica.Shard {
 		c.wg.Go(func() { shard.Run(c.ctx) })
 		all = append(slices.Clip(all), shard)
 		ss.all.Store(&all)
+		if own >= 0 {
+			ss.windows[shard] = ss.windows[slots[own]]
+		} else {
+			ss.windows[shard] = ss.bulk.NewWindow()
+		}
 		slots[slot] = shard
 	}
 	if len(ss.byAccount) > 1 { // A single account may use all log and network bandwidth; several must share it.
 		for _, s := range all {
-			s.LimitBulk()
+			s.LimitBulk(ss.windows[s])
 		}
 	}
 	return slots[slot]

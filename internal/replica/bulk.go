@@ -3,89 +3,275 @@ package replica
 import (
 	"math"
 	"slices"
+	"sync"
 	"sync/atomic"
+	"time"
 )
 
 const (
-	// bulkWindowBytes limits the bytes of large proposals that one shard may have in flight. A batch that exceeds the
-	// limit is proposed when no other is in flight.
+	// bulkWindowBytes limits the bytes of large proposals that an account may have in flight: per shard, or in total
+	// while another account is writing. A batch that exceeds the limit is proposed when no other is in flight.
 	bulkWindowBytes = 1 << 20
 
-	// bulkMinBytes is the threshold for a large proposal. If a replica's pending commands total less than this, they
-	// never wait and do not count against bulkWindowBytes.
-	bulkMinBytes = 32 << 10
+	// bulkNearBytes replaces bulkWindowBytes while another account is writing, unless network latency dominates. The
+	// bytes in flight are then all work that the other account's writes queue behind.
+	bulkNearBytes = 256 << 10
 
-	// bulkStallTicks is the longest time for which a batch counts against bulkWindowBytes. Without it, the batches of a
+	// bulkFreeBytes is how much an account may have in flight outside its window. It lets small writes overtake the
+	// account's own large ones. Beyond it, small proposals count as large, because many of them are as heavy.
+	bulkFreeBytes = 32 << 10
+
+	// The fixed costs of a batch and of a command, as bytes of payload that cost about as much.
+	bulkBatchBytes   = 4 << 10
+	bulkCommandBytes = 256
+
+	// bulkStall is the longest time for which a batch counts against bulkWindowBytes. Without it, the batches of a
 	// group that has no quorum would block the other groups.
-	bulkStallTicks = 3
+	bulkStall = 3 * TickInterval
+
+	// bulkRivalFor is how long after its last log write an account counts as writing.
+	bulkRivalFor = 2 * time.Second
+
+	// bulkDebtMax caps the pause per bulkWindowBytes, and bulkPauseMax caps a single pause. They guarantee progress
+	// when the server is busy with writes that other servers lead.
+	bulkDebtMax  = 100 * time.Millisecond
+	bulkPauseMax = 500 * time.Millisecond
 )
 
-// bulkWindow limits a shard's large proposals in flight, so that one account's large writes do not delay other
-// accounts. The log writer and the peer connections serve all shards in order of arrival, so a backlog must wait in its
-// own shard instead of in those shared queues (ADR 29).
-type bulkWindow struct {
-	enabled atomic.Bool
-	batches []*pack    // in flight, oldest first
-	waiting []*Replica // leaders with bulk to propose, in order of arrival
+// BulkLimiter keeps one account's large writes from delaying other accounts on a server. The log writer and the peer
+// connections serve all shards in order of arrival, so a backlog must wait in its account's BulkWindow instead of in
+// those shared queues (ADR 29).
+//
+// While several accounts are writing, the limiter also keeps large batches to half of the log's time, and each account
+// to half of the CPUs that run shards, because latency rises steeply on a saturated disk or CPU. An account pauses after
+// a large write, in proportion to its size, so only accounts that write continuously are slowed down.
+type BulkLimiter struct {
+	cpus      int
+	now       func() time.Duration
+	largeTime func() time.Duration
+
+	mu      sync.Mutex // also guards the windows
+	windows []*BulkWindow
+	log     debt
 }
 
-// LimitBulk makes the shard pace its large proposals from now on. Any goroutine may call it.
-func (s *Shard) LimitBulk() { s.bulk.enabled.Store(true) }
+// debt is the time for which a resource was busy beyond its share of one half. It is also the pause per
+// bulkWindowBytes, so it settles at the pause that keeps the resource at its share.
+type debt struct{ owed, at, busy time.Duration }
+
+// update returns the debt at now. busy is the total time for which the resource has been busy.
+func (d *debt) update(now, busy time.Duration) time.Duration {
+	*d = debt{owed: min(max(d.owed+busy-d.busy-(now-d.at)/2, 0), bulkDebtMax), at: now, busy: busy}
+	return d.owed
+}
+
+// NewBulkLimiter returns the limiter of a server on which an account's shards can use this many CPUs. now is a
+// monotonic clock, and largeTime returns the total time that the log has spent on large batches.
+func NewBulkLimiter(cpus int, now, largeTime func() time.Duration) *BulkLimiter {
+	return &BulkLimiter{cpus: cpus, now: now, largeTime: largeTime, log: debt{at: now(), busy: largeTime()}}
+}
+
+// NewWindow returns the window for an account's shards.
+func (l *BulkLimiter) NewWindow() *BulkWindow {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	w := &BulkWindow{limiter: l, cpu: debt{at: l.now()}}
+	l.windows = append(l.windows, w)
+	return w
+}
+
+// BulkWindow tracks the large proposals of one account. Its replicas take turns in order of arrival.
+type BulkWindow struct {
+	limiter     *BulkLimiter
+	writesUntil atomic.Int64 // by the limiter's clock; see bulkRivalFor
+	free        atomic.Int64 // bytes in flight outside the window; see bulkFreeBytes
+	turnTime    atomic.Int64 // total of all its shards, as leaders and as followers
+
+	shards    int
+	batches   []bulkBatch // in flight, oldest first
+	bytes     int         // of batches
+	waiting   []*Replica  // leaders with bulk to propose
+	cpu       debt
+	notBefore time.Duration
+}
+
+// bulkBatch is a large batch in flight. Other shards read it, so it has copies of what they need from the pack.
+type bulkBatch struct {
+	pack     *pack
+	size     int
+	proposed time.Duration
+}
+
+// LimitBulk makes the shard pace its large proposals from now on. Only the first call has an effect. Any goroutine may
+// call it.
+func (s *Shard) LimitBulk(w *BulkWindow) {
+	w.limiter.mu.Lock()
+	defer w.limiter.mu.Unlock()
+	if s.bulk.CompareAndSwap(nil, w) {
+		w.shards++
+	}
+}
+
+// proposeBulk lets the shard's queued leaders propose in this turn, for as long as one of them is first in line and
+// fits into the window. They then share a log write and a frame.
+func (s *Shard) proposeBulk(now int64) {
+	var last *Replica
+	for s.bulkWaiters > 0 {
+		r := s.bulk.Load().first()
+		if r.shard != s || r == last {
+			return
+		}
+		last = r
+		s.mark(r)
+		r.proposePacks(now)
+		r.collect(&s.out)
+	}
+}
+
+func (w *BulkWindow) first() *Replica {
+	w.limiter.mu.Lock()
+	defer w.limiter.mu.Unlock()
+	return w.waiting[0]
+}
+
+// noteWrite records that the account has appended entries to the log, as a leader or as a follower.
+func (w *BulkWindow) noteWrite() {
+	if w != nil {
+		w.writesUntil.Store(int64(w.limiter.now() + bulkRivalFor))
+	}
+}
+
+// noteTurn charges the account for the turn that is ending.
+func (s *Shard) noteTurn() {
+	if w := s.bulk.Load(); w != nil {
+		w.turnTime.Add(int64(s.clock() - s.now))
+	}
+}
+
+// contended reports whether another account is writing.
+func (w *BulkWindow) contended(now time.Duration) bool {
+	return slices.ContainsFunc(w.limiter.windows, func(o *BulkWindow) bool { return o != w && int64(now) < o.writesUntil.Load() })
+}
 
 // admit returns how many pending bytes a leader may propose now. If it returns 0, the leader is queued, and is woken
-// when it may try again.
-func (w *bulkWindow) admit(r *Replica) (limit int, bulk bool) {
-	if !w.enabled.Load() {
-		return math.MaxInt, false
+// when it may try again. A nil window admits everything.
+func (w *BulkWindow) admit(r *Replica) (limit int) {
+	if w == nil {
+		return math.MaxInt
 	}
 	first, total := r.pending.sizes()
-	if total < bulkMinBytes {
+	if total == 0 || !r.awaitsBulk && int(w.free.Load())+total <= bulkFreeBytes {
 		w.leave(r)
-		return math.MaxInt, false
+		return bulkFreeBytes
 	}
+	w.limiter.mu.Lock()
+	defer w.limiter.mu.Unlock()
 	if !r.awaitsBulk {
 		r.awaitsBulk, w.waiting = true, append(w.waiting, r)
+		r.shard.bulkWaiters++
 	}
-	w.batches = slices.DeleteFunc(w.batches, func(p *pack) bool { return r.shard.ticks.Load() > p.windowTick+bulkStallTicks })
+	if w.waiting[0] != r {
+		return 0
+	}
+	now := w.limiter.now()
+	if now < w.notBefore {
+		r.shard.retryAfterPause(r)
+		return 0
+	}
+	for len(w.batches) > 0 && now > w.batches[0].proposed+bulkStall {
+		w.drop(0)
+	}
 	room := bulkWindowBytes
-	for _, p := range w.batches {
-		room -= p.size
+	switch {
+	case !w.contended(now):
+		room *= w.shards
+	case !r.inflight.pipeline.open():
+		room = bulkNearBytes
 	}
-	if w.waiting[0] != r || first > room && len(w.batches) > 0 {
-		return 0, true
+	if room -= w.bytes; first > room && len(w.batches) > 0 {
+		return 0
 	}
-	w.leave(r)
-	return max(room, first), true
+	return max(min(room, bulkWindowBytes), first)
 }
 
-// add counts proposed batches against bulkWindowBytes. They count until remove is called, or for at most
-// bulkStallTicks.
-func (w *bulkWindow) add(batches []*pack, tick uint64) {
+// add counts the batches that an admitted leader has proposed, and ends its turn. They count until remove is called, but
+// in the window for at most bulkStall.
+func (w *BulkWindow) add(r *Replica, batches []*pack) {
+	if w == nil {
+		return
+	}
+	if !r.awaitsBulk {
+		for _, p := range batches {
+			p.window = w
+			w.free.Add(int64(p.size))
+		}
+		return
+	}
+	w.limiter.mu.Lock()
+	now := w.limiter.now()
 	for _, p := range batches {
-		p.window, p.windowTick = w, tick
+		p.window, p.bulk = w, true
+		w.batches = append(w.batches, bulkBatch{pack: p, size: p.size + bulkBatchBytes, proposed: now})
+		w.bytes += p.size + bulkBatchBytes
 	}
-	w.batches = append(w.batches, batches...)
+	w.limiter.mu.Unlock()
+	w.leave(r)
 }
 
-func (w *bulkWindow) remove(p *pack) {
-	if i := slices.Index(w.batches, p); i >= 0 {
-		w.batches = slices.Delete(w.batches, i, i+1)
-		w.wakeFirst()
+// remove ends a batch, and starts the account's pause.
+func (w *BulkWindow) remove(p *pack) {
+	if !p.bulk {
+		w.free.Add(-int64(p.size))
+		return
 	}
+	w.limiter.mu.Lock()
+	defer w.limiter.mu.Unlock()
+	now, took := w.limiter.now(), bulkStall
+	if i := slices.IndexFunc(w.batches, func(b bulkBatch) bool { return b.pack == p }); i >= 0 {
+		took = now - w.batches[i].proposed
+		w.drop(i)
+	}
+	if w.contended(now) {
+		l := w.limiter
+		owed := max(l.log.update(now, l.largeTime()), w.cpu.update(now, time.Duration(w.turnTime.Load())/time.Duration(l.cpus)))
+		pause := owed * time.Duration(p.size+bulkBatchBytes+len(p.waiters)*bulkCommandBytes) / bulkWindowBytes
+		if p.size > 2*bulkWindowBytes {
+			// An entry cannot be split, so other accounts have waited for all of it. Receiving and forwarding the next one
+			// takes about as long again.
+			pause = max(pause, 2*took)
+		}
+		w.notBefore = min(max(w.notBefore, now)+pause, now+bulkPauseMax)
+	}
+	w.wakeFirst()
+}
+
+func (w *BulkWindow) drop(i int) {
+	w.bytes -= w.batches[i].size
+	w.batches = deleteEarly(w.batches, i)
 }
 
 // leave removes a replica from the queue of leaders that are waiting to make a large proposal, if it is queued.
-func (w *bulkWindow) leave(r *Replica) {
-	if r.awaitsBulk {
-		i := slices.Index(w.waiting, r)
-		r.awaitsBulk, w.waiting = false, slices.Delete(w.waiting, i, i+1)
-		w.wakeFirst()
+func (w *BulkWindow) leave(r *Replica) {
+	if !r.awaitsBulk {
+		return
 	}
+	w.limiter.mu.Lock()
+	defer w.limiter.mu.Unlock()
+	r.awaitsBulk, w.waiting = false, deleteEarly(w.waiting, slices.Index(w.waiting, r))
+	r.shard.bulkWaiters--
+	w.wakeFirst()
 }
 
-func (w *bulkWindow) wakeFirst() {
+func (w *BulkWindow) wakeFirst() {
 	if len(w.waiting) > 0 {
 		r := w.waiting[0]
 		r.shard.push(event{kind: evProposals, r: r})
 	}
+}
+
+// deleteEarly deletes s[i] in time proportional to i.
+func deleteEarly[T any](s []T, i int) []T {
+	copy(s[1:], s[:i])
+	clear(s[:1])
+	return s[1:]
 }

@@ -38,7 +38,7 @@ func (r *Replica) proposePacks(now int64) {
 	if r.failed != nil {
 		return
 	}
-	window, limit, bulk := &r.shard.bulk, math.MaxInt, false
+	window, limit := r.shard.bulk.Load(), math.MaxInt
 	switch {
 	case r.lead != r.cfg.ID:
 		window.leave(r)
@@ -46,7 +46,7 @@ func (r *Replica) proposePacks(now int64) {
 		window.leave(r)
 		limit = 0
 	default:
-		limit, bulk = window.admit(r)
+		limit = window.admit(r)
 	}
 	if r.held = limit == 0; r.held {
 		return
@@ -70,9 +70,7 @@ func (r *Replica) proposePacks(now int64) {
 		m.Entries = append(m.Entries, &pb.Entry{Data: p.data})
 	}
 	r.inflight.startRound(r.shard.now)
-	if bulk {
-		window.add(packs, r.shard.ticks.Load())
-	}
+	window.add(r, packs)
 	// What is returning was taken in a term that is over, even if this replica leads again. What Raft drops is not in the log.
 	if returning || r.raft.Step(m) != nil {
 		r.requeue(packs)

@@ -147,7 +147,7 @@ type Replica struct {
 	grantor leaseGrantor
 
 	dirty       bool
-	awaitsBulk  bool // it is in the queue of the shard's bulkWindow
+	awaitsBulk  bool // it is in the queue of its shard's BulkWindow
 	failed      error
 	ticks       uint64
 	unwritten   *wal.HardState // what Raft wants kept, if the log has not been given it
@@ -332,7 +332,7 @@ func (r *Replica) close(cause error) {
 	r.quiescence.wakeMembers()
 	r.localReads.Store(false)
 	r.leaseHolder.dropLease()
-	r.shard.bulk.leave(r)
+	r.shard.bulk.Load().leave(r)
 	for _, p := range r.pending.close(ErrUnavailable) {
 		p.refuse(ErrUnavailable)
 	}

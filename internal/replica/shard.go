@@ -63,9 +63,10 @@ type Shard struct {
 	failed       error
 	crowdedUntil atomic.Uint64 // tick; Run also reads it between turns
 	writes       writes
-	bulk         bulkWindow
-	clock        func() time.Duration // times rounds and fsyncs, also on the log's goroutine; stands still without Run
-	now          time.Duration        // by clock, when the turn began
+	bulk         atomic.Pointer[BulkWindow] // nil while the server has one account
+	bulkWaiters  int                        // replicas of this shard in the window's queue
+	clock        func() time.Duration       // times rounds and fsyncs, also on the log's goroutine; stands still without Run
+	now          time.Duration              // by clock, when the turn began
 
 	ended chan struct{} // closed when the owner has closed everything
 }
@@ -207,6 +208,7 @@ func (s *Shard) Turn(tick bool) {
 		r.reads.askReads()
 		r.collect(&s.out)
 	}
+	s.proposeBulk(now)
 	// Write first, so that the disk works while we apply and answer.
 	writes := s.writes.begun
 	if s.flush(); s.writes.begun > writes && s.yield != nil {
@@ -214,6 +216,7 @@ func (s *Shard) Turn(tick bool) {
 	}
 	s.settle()
 	s.env.TurnEnd()
+	s.noteTurn()
 }
 
 // tick advances the clocks of all that do not rest.

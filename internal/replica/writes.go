@@ -38,6 +38,9 @@ func (s *Shard) submit() {
 	// Only writes of entries are timed. An update without entries needs no fsync, so it would make the disk look faster
 	// than it is.
 	timed := slices.ContainsFunc(s.out.updates, func(u wal.Update) bool { return len(u.Entries) > 0 })
+	if timed {
+		s.bulk.Load().noteWrite()
+	}
 	s.log.Submit(s.out.updates, func(err error) {
 		var took time.Duration
 		if timed {

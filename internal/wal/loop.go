@@ -20,7 +20,7 @@ type clock struct {
 	epoch time.Time    // zero in a stepped log, which knows no time
 	since atomic.Int64 // nanoseconds from epoch, 0 if nothing is under way
 
-	batches, submissions, bytes, nanoseconds atomic.Int64 // written since the log was opened
+	batches, submissions, bytes, nanoseconds, largeNanoseconds atomic.Int64 // written since the log was opened
 }
 
 // Stats say what a log has written since it was opened.
@@ -29,6 +29,7 @@ type Stats struct {
 	Submissions int64 // that shared them
 	Bytes       int64
 	Time        time.Duration // of writing and syncing
+	LargeTime   time.Duration // the part of Time that went to batches of at least 256 KiB
 }
 
 // Stats may be asked by any goroutine.
@@ -36,7 +37,7 @@ func (l *Log) Stats() Stats {
 	c := &l.clock
 	return Stats{
 		Batches: c.batches.Load(), Submissions: c.submissions.Load(), Bytes: c.bytes.Load(),
-		Time: time.Duration(c.nanoseconds.Load()),
+		Time: time.Duration(c.nanoseconds.Load()), LargeTime: time.Duration(c.largeNanoseconds.Load()),
 	}
 }
 
@@ -45,7 +46,11 @@ func (c *clock) count(submissions, bytes int) {
 	c.batches.Add(1)
 	c.submissions.Add(int64(submissions))
 	c.bytes.Add(int64(bytes))
-	c.nanoseconds.Add(int64(c.age()))
+	took := int64(c.age())
+	c.nanoseconds.Add(took)
+	if bytes >= uncachedBatchBytes {
+		c.largeNanoseconds.Add(took)
+	}
 }
 
 func (c *clock) start() {
