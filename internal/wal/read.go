@@ -44,6 +44,33 @@ func (l *Log) Entries(dst []Entry, id GroupID, lo, hi, maxBytes uint64) ([]Entry
 	return dst, nil
 }
 
+// Suffix returns the first index of the longest suffix of the entries [lo, last] whose payloads total at most maxBytes,
+// of which at most diskBytes are not cached. The suffix has at least the last entry. Suffix does not read the disk, so
+// an entry that is not cached counts as large as all entries that were written with it.
+func (l *Log) Suffix(id GroupID, lo, last uint64, maxBytes, diskBytes int) (first uint64) {
+	g := l.group(id)
+	if g == nil {
+		return last
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	cached := g.last + 1 - uint64(len(g.tail))
+	for first = last + 1; first > max(lo, g.start.Index+1) && last <= g.last; {
+		next, size := first-1, 0
+		if next >= cached {
+			size = len(g.tail[next-cached].Data)
+		} else if r := g.runOf(next); r != nil {
+			next, size = max(lo, r.first, g.start.Index+1), int(r.payloadLen)
+			diskBytes -= size
+		}
+		if maxBytes -= size; maxBytes < 0 || diskBytes < 0 {
+			break
+		}
+		first = next
+	}
+	return min(first, last)
+}
+
 // budget counts the payload bytes that Entries may still return.
 type budget struct {
 	bytes uint64

@@ -31,8 +31,9 @@ const (
 	positionsPerFrame = 500 // maximum positions per frame
 
 	// Limits on the log entries that one checksum covers.
-	summedEntries = 64
-	summedBytes   = 256 << 10
+	summedEntries   = 64
+	summedBytes     = 256 << 10
+	summedDiskBytes = 16 << 10 // of entries that are not cached, because every active group is checked in every round
 )
 
 // positions holds the log position reports that a member has sent and received. Only the Checker.Run goroutine uses the
@@ -152,30 +153,8 @@ func (g *Member) lastEntries(index uint64) (term, first, sum uint64) {
 		return 0, 0, 0
 	}
 	st, _ := g.checker.log.State(g.id)
-	first, err = suffixWithin(max(st.First, index-min(index, summedEntries-1)), index, func(first uint64) (int, error) {
-		entries, err := g.checker.log.Entries(nil, g.id, first, index+1, summedBytes)
-		return len(entries), err
-	})
-	if err != nil {
-		return term, 0, 0
-	}
+	first = g.checker.log.Suffix(g.id, max(st.First, index-min(index, summedEntries-1)), index, summedBytes, summedDiskBytes)
 	return term, first, g.sum(first, index)
-}
-
-// suffixWithin drops entries from the front of the range [first, last] until it fits a byte limit or has one entry
-// left, and returns the new first index. The fit callback reads the entries from a given index and returns how many are
-// within the limit. Each attempt at least halves the range, because rereading it after every dropped entry could read
-// megabytes from disk.
-func suffixWithin(first, last uint64, fit func(first uint64) (int, error)) (uint64, error) {
-	for first < last {
-		n, err := fit(first)
-		count := last - first + 1
-		if err != nil || uint64(n) == count {
-			return first, err
-		}
-		first = last + 1 - max(1, min(uint64(n), count/2))
-	}
-	return first, nil
 }
 
 // sum checksums the log entries from first to last. It returns 0 if any is missing.
