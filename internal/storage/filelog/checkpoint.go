@@ -109,6 +109,7 @@ func (e *Engine) rest() {
 	idle := v.version == e.saved && v.tail.unwritten() == 0
 	if idle {
 		e.recent.rest(v.tail)
+		e.tailShare.release()
 	}
 	if !idle || len(v.tail) == 0 {
 		e.change.Unlock()

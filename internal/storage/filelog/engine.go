@@ -42,6 +42,8 @@ type Engine struct {
 	report  func(string)
 	onClose func()
 
+	tailShare tailShare
+
 	durable atomic.Pointer[storage.Applied]
 	dirty   atomic.Int64
 	closed  atomic.Bool
@@ -125,6 +127,7 @@ const (
 
 func newEngine(d *dir, opts storage.Options, t tuning) *Engine {
 	e := &Engine{dir: d, opts: opts, tuning: t, report: func(string) {}, onClose: func() {}}
+	e.tailShare.engines = new(atomic.Int64)
 	if opts.Compress {
 		e.scratch = make([]byte, 1<<10)
 	}
@@ -286,6 +289,7 @@ func (e *Engine) Close() error {
 	for _, b := range e.View().blocks {
 		b.release()
 	}
+	e.tailShare.release()
 	e.onClose()
 	return nil
 }

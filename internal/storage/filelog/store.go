@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -18,6 +19,7 @@ type Store struct {
 	root   string
 	tuning tuning
 	report func(string)
+	tails  atomic.Int64 // see tailShare
 
 	mu struct {
 		sync.Mutex
@@ -100,7 +102,7 @@ func (s *Store) Open(name string, opts storage.Options) (storage.Engine, error) 
 		return nil, err
 	}
 	e := newEngine(newDir(s.fs, s.root, name), opts, s.tuning)
-	e.report = s.report
+	e.report, e.tailShare.engines = s.report, &s.tails
 	e.onClose = func() { s.unclaim(name) }
 	if err := e.open(); err != nil {
 		s.unclaim(name)

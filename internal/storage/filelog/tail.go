@@ -3,6 +3,7 @@ package filelog
 import (
 	"bytes"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/storage/index"
 	"github.com/cleatkv/cleat/internal/sys/bufpool"
@@ -10,11 +11,31 @@ import (
 
 const (
 	chunkBytesMin = 4 << 10
-	chunkBytesMax = 256 << 10
-	tailBytes     = 1 << 20  // newest bytes kept in memory, written or not
+	tailBytes     = 1 << 20  // newest bytes that an engine keeps in memory, written or not
+	allTailsBytes = 64 << 20 // the same for all engines of a store together; see tailShare
 	unwrittenMax  = 64 << 20 // a commit fails once so much could not be written
 	flushBytes    = 64 << 10 // a commit writes once there is so much to write
 )
+
+// tailShare is an engine's share of allTailsBytes. Without it, writes to thousands of streams would hold tailBytes each.
+type tailShare struct {
+	engines *atomic.Int64 // of the store that have a tail
+	counted atomic.Bool
+}
+
+// bytes returns how much the engine may keep, and counts it among those with a tail.
+func (s *tailShare) bytes() int {
+	if !s.counted.Load() && !s.counted.Swap(true) {
+		s.engines.Add(1)
+	}
+	return min(tailBytes, allTailsBytes/int(max(1, s.engines.Load())))
+}
+
+func (s *tailShare) release() {
+	if s.counted.Swap(false) {
+		s.engines.Add(-1)
+	}
+}
 
 // chunk is a stretch of a block in memory. Bytes that a published span covers never change.
 type chunk struct {
@@ -83,8 +104,8 @@ func (t tail) find(loc index.Loc) []byte {
 }
 
 // room returns memory for at most n bytes at offset size of the block, in a new chunk if need be.
-// The caller owns the tail and moves the last span's end when it has filled the memory.
-func (t tail) room(b *block, size int64, n int) (tail, []byte) {
+// The caller owns the tail and moves the last span's end when it has filled the memory. keep is the size of the tail.
+func (t tail) room(b *block, size int64, n, keep int) (tail, []byte) {
 	if n >= bufpool.MinBytes {
 		c := &chunk{block: b, start: uint32(size), buf: bufpool.Get(n), loan: new(loan)}
 		return append(t, span{chunk: c, end: c.start}), c.buf[:0]
@@ -96,7 +117,7 @@ func (t tail) room(b *block, size int64, n int) (tail, []byte) {
 		if last.block == b && used+n <= len(last.buf) {
 			return t, last.buf[used:used:len(last.buf)]
 		}
-		length = min(2*len(last.buf), chunkBytesMax)
+		length = min(2*len(last.buf), max(keep/4, chunkBytesMin))
 	}
 	c := &chunk{block: b, start: uint32(size), buf: make([]byte, max(n, length))}
 	return append(t, span{chunk: c, end: c.start}), c.buf[:0]

@@ -27,6 +27,7 @@ type tx struct {
 	uses   []use // bytes that became live, or dead if negative
 
 	ownTail bool
+	keep    int // bytes of the tail; set with ownTail
 	removed []uint64
 	erase   []place
 	deleted index.Keys
@@ -129,7 +130,8 @@ func (t *tx) load(en *index.Entry) (m storage.Message, err error) {
 
 // trimTail gives the transaction its own copy of the tail, without the oldest spans.
 func (t *tx) trimTail() {
-	kept := t.tail.trim(tailBytes)
+	t.keep = t.e.tailShare.bytes()
+	kept := t.tail.trim(t.keep)
 	t.e.recent.addSpans(t.tail[:len(t.tail)-len(kept)])
 	t.tail, t.ownTail = slices.Clone(kept), true
 }
@@ -147,7 +149,7 @@ func (t *tx) append(m *storage.Message, enter func(index.Entry) error) error {
 		t.roll(n)
 	}
 	var buf []byte
-	t.tail, buf = t.tail.room(t.active, t.size, n)
+	t.tail, buf = t.tail.room(t.active, t.size, n, t.keep)
 	offset := uint32(t.size)
 	rec, scratch := appendRecord(buf, m, t.active.number, offset, t.e.scratch)
 	t.e.scratch = scratch
@@ -192,7 +194,7 @@ func (t *tx) roll(n int) {
 	t.size = 0
 	t.blocks = t.with(t.active)
 	var buf []byte
-	t.tail, buf = t.tail.room(t.active, 0, blockHeaderBytes+n)
+	t.tail, buf = t.tail.room(t.active, 0, blockHeaderBytes+n, t.keep)
 	appendBlockHeader(buf, t.active.number, t.e.dir.id)
 	t.grow(blockHeaderBytes)
 }
