@@ -162,7 +162,8 @@ func (h peerHandler) receiveRaft(from uint64, payload []byte) error {
 		messages []replica.Incoming
 	}
 	var batches []batch
-	recycle := len(payload) >= bufpool.MinBytes
+	frameBytes := len(payload)
+	recycle := frameBytes >= bufpool.MinBytes
 	if recycle {
 		defer bufpool.Put(payload)
 	}
@@ -171,7 +172,9 @@ func (h peerHandler) receiveRaft(from uint64, payload []byte) error {
 		if err != nil {
 			return err
 		}
-		if payload = rest; recycle {
+		// A message that fills most of a frame too large to recycle keeps the frame instead of copying it.
+		keeps := frameBytes > bufpool.MaxBytes && len(m.Entries) == 1 && len(m.Entries[0].Data) > frameBytes*7/8
+		if payload = rest; recycle && !keeps {
 			peer.Detach(m)
 		}
 		g := h.c.group(wal.GroupID(id))

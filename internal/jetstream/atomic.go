@@ -33,7 +33,7 @@ type atomicBatches struct {
 
 // atomicBatch is one open batch.
 type atomicBatch struct {
-	body    []byte // see stream.AppendMember
+	body    batchBody
 	members uint64
 	held    int64 // of batchesBytesMax
 	idle    *time.Timer
@@ -44,6 +44,25 @@ type atomicBatch struct {
 	// batch is then emptied, and is kept only to return this error to the next message with a reply subject, usually
 	// the commit.
 	failed *api.Error
+}
+
+// batchPieceBytes is the usual size of a piece of a batchBody.
+const batchPieceBytes = 32 << 10
+
+// batchBody holds the encoded messages of a batch in pieces, because one growing buffer would be copied many times.
+type batchBody struct {
+	pieces [][]byte
+	size   int
+}
+
+func (b *batchBody) add(subject string, header, data []byte) {
+	if n := len(b.pieces); n == 0 || len(b.pieces[n-1])+len(data) > batchPieceBytes {
+		b.pieces = append(b.pieces, nil)
+	}
+	last := &b.pieces[len(b.pieces)-1]
+	b.size -= len(*last)
+	*last = stream.AppendMember(*last, subject, header, data)
+	b.size += len(*last)
 }
 
 // take handles a message of the atomic batch id. why is the error if ingest.admit has rejected the message, and
@@ -62,7 +81,7 @@ func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 		if b.h.bucket {
 			w.op, w.begun = opPut, sinceEpoch()
 		}
-		w.work = b.h.writes.Add(m.Out, len(one.body))
+		w.work = b.h.writes.Add(m.Out, one.body.size)
 		b.h.stream.Propose(one.command(), w)
 	default:
 		tracedMessageOf(m).done(b.h, nil, nil)
@@ -104,7 +123,7 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 		}
 		if refused != nil && !last {
 			b.h.svc.shares.batchBytes.add(b.h.account.Name(), -one.held)
-			one.failed, one.body, one.joining, one.held = refused, nil, joined{}, 0
+			one.failed, one.body, one.joining, one.held = refused, batchBody{}, joined{}, 0
 			return nil, refused, true
 		}
 	}
@@ -116,7 +135,7 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 		one.addPart(m, at)
 	} else if commit != "eob" { // An "eob" message ends the batch without being stored.
 		one.members++
-		one.body = stream.AppendMember(one.body, m.Subject, stream.WithoutHeader(m.Header, api.RequiredLevelHeader), m.Data)
+		one.body.add(m.Subject, stream.WithoutHeader(m.Header, api.RequiredLevelHeader), m.Data)
 	}
 	if commit == "" {
 		one.idle.Reset(batchIdleFor)
@@ -128,7 +147,7 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 
 // hold reserves buffer space for a message until its batch is complete.
 func (b *atomicBatches) hold(one *atomicBatch, m *broker.Msg) *api.Error {
-	if !b.h.stream.Fits(proposalOf(m), len(one.body)+len(one.joining.data)) {
+	if !b.h.stream.Fits(proposalOf(m), one.body.size+len(one.joining.data)) {
 		return api.ErrAccountResourcesExceeded
 	}
 	n := int64(len(m.Subject) + len(m.Header) + len(m.Data))
@@ -179,7 +198,7 @@ func (b *atomicBatches) find(id string, at position) (*atomicBatch, *api.Error) 
 
 // admit returns an error if a message is out of order, has an invalid commit header, or makes the batch too large.
 func (b *atomicBatch) admit(m *broker.Msg, at position, commit string) *api.Error {
-	size := len(b.body) + len(b.joining.data) + len(m.Subject) + len(m.Header) + len(m.Data)
+	size := b.body.size + len(b.joining.data) + len(m.Subject) + len(m.Header) + len(m.Data)
 	switch {
 	case commit != "" && commit != "1" && (commit != "eob" || at.part):
 		return api.ErrAtomicCommitInvalid

@@ -88,7 +88,8 @@ func (b *atomicBatch) addPart(m *broker.Msg, at position) {
 	j.subject, j.size, j.data = m.Subject, at.size, append(j.data, m.Data...)
 	if uint64(len(j.data)) == j.size {
 		b.members++
-		b.body, b.bare = stream.AppendMember(b.body, m.Subject, bareHeader(m.Header), j.data), true
+		b.body.add(m.Subject, bareHeader(m.Header), j.data)
+		b.bare = true
 		*j = joined{}
 	}
 }
@@ -104,7 +105,7 @@ func bareHeader(header []byte) []byte {
 // command returns the command that stores the batch.
 func (b *atomicBatch) command() []byte {
 	if b.bare {
-		return stream.EncodeBareBatch(b.body)
+		return stream.EncodeBareBatch(b.body.pieces...)
 	}
-	return stream.EncodeBatch(b.body)
+	return stream.EncodeBatch(b.body.pieces...)
 }

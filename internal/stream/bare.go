@@ -10,7 +10,7 @@ const KindBareBatch Kind = 45
 const ttlLineMax = 32
 
 // EncodeBareBatch is like EncodeBatch, but the body may hold messages without a batch id header; see KindBareBatch.
-func EncodeBareBatch(body []byte) []byte { return append([]byte{byte(KindBareBatch)}, body...) }
+func EncodeBareBatch(body ...[]byte) []byte { return encodeBatch(KindBareBatch, body) }
 
 // withoutConditions removes the precondition headers of a bare batch message, which are not stored; see KindBareBatch.
 func withoutConditions(block []byte) []byte {

@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 
@@ -23,8 +24,13 @@ func AppendMember(b []byte, subject string, header, data []byte) []byte {
 	return appendMessage(binary.AppendUvarint(b, uint64(size)), subject, header, data)
 }
 
-// EncodeBatch returns the command that stores the messages in body atomically. AppendMember builds the body.
-func EncodeBatch(body []byte) []byte { return append([]byte{byte(KindBatch)}, body...) }
+// EncodeBatch returns the command that stores the messages in body atomically. AppendMember builds the body,
+// which may be in several pieces.
+func EncodeBatch(body ...[]byte) []byte { return encodeBatch(KindBatch, body) }
+
+func encodeBatch(kind Kind, body [][]byte) []byte {
+	return bytes.Join(append([][]byte{{byte(kind)}}, body...), nil)
+}
 
 func decodeBatch(b []byte) (all []publishParts, err error) {
 	for len(b) > 0 {

@@ -64,22 +64,17 @@ func readFrame(r *bufio.Reader, most uint32) (Kind, []byte, error) {
 	return kind, payload, nil
 }
 
-// readAtMost reads n bytes. The length is not covered by a checksum yet, so memory grows with the data that arrives.
+// readAtMost reads n bytes. The length is not covered by a checksum yet, so memory for a large frame is allocated only
+// after its start has arrived.
 func readAtMost(r io.Reader, n int) ([]byte, error) {
-	const step = 2 << 20
-	body := bufpool.Get(min(n, step))[:0]
-	for len(body) < n {
-		k := min(step, n-len(body))
-		at := len(body)
-		if cap(body) < at+k {
-			grown := make([]byte, at, min(n, 2*cap(body)+k))
-			copy(grown, body)
-			body = grown
-		}
-		body = body[:at+k]
-		if _, err := io.ReadFull(r, body[at:]); err != nil {
-			return nil, err
-		}
+	const start = 2 << 20
+	body := bufpool.Get(min(n, start))
+	if _, err := io.ReadFull(r, body); err != nil || n <= start {
+		return body, err
 	}
-	return body, nil
+	whole := bufpool.Get(n)
+	copy(whole, body)
+	bufpool.Put(body)
+	_, err := io.ReadFull(r, whole[start:])
+	return whole, err
 }

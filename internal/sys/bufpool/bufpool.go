@@ -12,6 +12,9 @@ import (
 // MinBytes is the capacity of the smallest recycled buffer. The runtime serves smaller ones cheaply.
 const MinBytes = 1 << minShift
 
+// MaxBytes is the capacity of the largest recycled buffer.
+const MaxBytes = 1 << maxShift
+
 // Each doubling of the capacity has four size classes, so at most a fifth of a buffer is unused.
 const (
 	minShift = 15
@@ -24,7 +27,7 @@ var pools [(maxShift-minShift)*steps + 1]sync.Pool
 // class returns the smallest size class that holds n bytes, and its capacity. ok is false if such buffers are not
 // recycled.
 func class(n int) (index, capacity int, ok bool) {
-	if n < MinBytes || n > 1<<maxShift {
+	if n < MinBytes || n > MaxBytes {
 		return 0, 0, false
 	}
 	shift := bits.Len(uint(n)) - 1
