@@ -5,10 +5,7 @@
 package main
 
 import (
-	"bytes"
 	"context"
-	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -36,81 +33,6 @@ accounts {
   QUIET { jetstream: enabled, users: [{user: quiet, password: pw}] }
 }`
 
-// load is one kind of request. A refusal or a time-out of it is not an error of the benchmark.
-type load struct {
-	name    string
-	subject string
-	header  nats.Header
-	body    []byte
-
-	// run, if not nil, replaces the loop of requests for one connection.
-	run func(ctx context.Context, nc *nats.Conn)
-}
-
-const (
-	floodedBuckets  = 16
-	watchersPerConn = 500
-)
-
-// flood sends large values to many buckets without waiting for the acknowledgements.
-func flood(ctx context.Context, nc *nats.Conn) {
-	value := bytes.Repeat([]byte("x"), 1_000_000)
-	for i := 0; ctx.Err() == nil; i++ {
-		_ = nc.Publish(fmt.Sprintf("$KV.f%d.k", i%floodedBuckets), value)
-	}
-}
-
-// grow sends large values to new keys of one bucket without waiting for the acknowledgements, so that every checkpoint
-// has much to write.
-func grow(ctx context.Context, nc *nats.Conn) {
-	value, prefix := bytes.Repeat([]byte("x"), 1_000_000), rand.Text()
-	for i := 0; ctx.Err() == nil; i++ {
-		_ = nc.Publish(fmt.Sprintf("$KV.f0.%s.%d", prefix, i), value)
-	}
-}
-
-// fanOut changes a key that has many watchers.
-func fanOut(ctx context.Context, nc *nats.Conn) {
-	inbox := nats.NewInbox()
-	_, _ = nc.Subscribe(inbox+".*", func(*nats.Msg) {})
-	for i := range watchersPerConn {
-		body := fmt.Appendf(nil, `{"stream_name":"KV_b","config":{"deliver_subject":"%s.%d","filter_subject":"$KV.b.hot","ack_policy":"none"}}`, inbox, i)
-		_, _ = nc.RequestWithContext(ctx, "$JS.API.CONSUMER.CREATE.KV_b", body)
-	}
-	for ctx.Err() == nil {
-		_, _ = nc.RequestWithContext(ctx, "$KV.b.hot", []byte("v"))
-	}
-}
-
-func loads() []load {
-	filters := make([]string, 1024)
-	for i := range filters {
-		filters[i] = fmt.Sprint("*.*.*.*.y", i)
-	}
-	asJSON := func(v map[string]any) []byte {
-		b, _ := json.Marshal(v) // Plain values always encode.
-		return b
-	}
-	const api = "$JS.API."
-	return []load{
-		{name: "none"},
-		{name: "get with 1,024 wildcard filters", subject: api + "DIRECT.GET.KV_b", body: asJSON(map[string]any{"multi_last": filters})},
-		{name: "get by wildcard without a match", subject: api + "DIRECT.GET.KV_b", body: asJSON(map[string]any{"last_by_subj": filters[0]})},
-		{name: "batch get of all keys", subject: api + "DIRECT.GET.KV_b", body: asJSON(map[string]any{"seq": 1, "batch": *keys})},
-		{name: "info with all subjects", subject: api + "STREAM.INFO.KV_b", body: asJSON(map[string]any{"subjects_filter": "*.*.*.*.x", "deleted_details": true})},
-		{name: "consumer with 64 wildcard filters", subject: api + "CONSUMER.CREATE.KV_b", body: asJSON(map[string]any{"stream_name": "KV_b", "config": map[string]any{
-			"filter_subjects": filters[:64], "deliver_policy": "last_per_subject", "ack_policy": "none", "inactive_threshold": time.Second}})},
-		{name: "purge by wildcard with keep", subject: api + "STREAM.PURGE.KV_b", body: asJSON(map[string]any{"filter": filters[0], "keep": 1})},
-		{name: "compare-and-swap on a wildcard", subject: "$KV.b.cas", header: nats.Header{
-			"Nats-Expected-Last-Subject-Sequence": {"1"}, "Nats-Expected-Last-Subject-Sequence-Subject": {filters[0]}}},
-		{name: "1,000-digit counter increments", subject: "counter", header: nats.Header{"Nats-Incr": {strings.Repeat("9", 1000)}}},
-		{name: "puts of 1 MB", subject: "$KV.b.large", body: bytes.Repeat([]byte("x"), 1_000_000)},
-		{name: "pipelined 1 MB puts to 16 buckets", run: flood},
-		{name: "pipelined 1 MB puts to new keys", run: grow},
-		{name: "puts to 500 watchers per connection", run: fanOut},
-	}
-}
-
 func main() {
 	flag.Parse()
 	run := run
@@ -124,7 +46,7 @@ func main() {
 }
 
 func run() error {
-	fmt.Printf("%-36s %10s %10s %10s\n", "noisy account", "put p99", "get p99", "peak RSS")
+	fmt.Printf("%-40s %10s %10s %10s\n", "noisy account", "put p99", "get p99", "peak RSS")
 	for _, l := range loads() {
 		if strings.Contains(l.name, *only) {
 			if err := measure(l); err != nil {
@@ -156,7 +78,7 @@ func measure(l load) (err error) {
 		return err
 	}
 	defer quiet.Conn().Close()
-	if err := fill(all[0]); err != nil {
+	if err := fill(all[0], l); err != nil {
 		return err
 	}
 
@@ -176,7 +98,7 @@ func measure(l load) (err error) {
 		_, most := process.RSS(s.Pid())
 		peak = max(peak, most)
 	}
-	fmt.Printf("%-36s %10s %10s %7d MB\n", l.name, p99(puts), p99(gets), peak>>20)
+	fmt.Printf("%-40s %10s %10s %7d MB\n", l.name, p99(puts), p99(gets), peak>>20)
 	return nil
 }
 
@@ -204,8 +126,8 @@ func openBucket(s *process.Server, user string) (jetstream.JetStream, jetstream.
 	return js, bucket, err
 }
 
-// fill gives the noisy account its keys, further buckets and a counter.
-func fill(s *process.Server) error {
+// fill gives the noisy account its keys, the buckets of the load, a counter and a stream for transactions.
+func fill(s *process.Server, l load) error {
 	js, _, err := openBucket(s, "noisy")
 	if err != nil {
 		return err
@@ -217,13 +139,19 @@ func fill(s *process.Server) error {
 		}
 	}
 	<-js.PublishAsyncComplete()
-	for i := range floodedBuckets {
+	for i := range l.buckets {
 		if _, err := js.CreateKeyValue(context.Background(), jetstream.KeyValueConfig{Bucket: fmt.Sprint("f", i), Replicas: *servers}); err != nil {
 			return err
 		}
 	}
 	_, err = js.CreateStream(context.Background(), jetstream.StreamConfig{
 		Name: "counter", Subjects: []string{"counter"}, AllowMsgCounter: true, MaxMsgsPerSubject: 1, Replicas: *servers,
+	})
+	if err != nil {
+		return err
+	}
+	_, err = js.CreateStream(context.Background(), jetstream.StreamConfig{
+		Name: "txn", Subjects: []string{"txn.*"}, AllowAtomicPublish: true, MaxMsgsPerSubject: 1, Replicas: *servers,
 	})
 	return err
 }
