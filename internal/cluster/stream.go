@@ -118,9 +118,15 @@ func (s *Stream) Publish(p *stream.Proposal, w Waiter) {
 		w.Done(nil, ErrUnavailable)
 		return
 	}
-	if account := s.admission.account.Load(); account != nil && account.Paced() {
-		s.publishPaced(account, p, w)
-		return
+	if account := s.admission.account.Load(); account != nil {
+		if why := account.Suspended(); why != nil && p.Stores() {
+			w.Done(nil, why)
+			return
+		}
+		if account.Paced() {
+			s.publishPaced(account, p, w)
+			return
+		}
 	}
 	settle, refused := s.admit(p)
 	if refused != nil {

@@ -31,6 +31,8 @@ type Account struct {
 	servers atomic.Int64
 	holding atomic.Bool // the backlog has commands or is running one; changed under mu
 
+	suspended atomic.Pointer[api.Error] // see Suspend
+
 	mu      sync.Mutex
 	limits  Tiers
 	pools   map[poolKey]*pool
