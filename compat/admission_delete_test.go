@@ -28,6 +28,7 @@ func init() {
 		}
 	}
 	waysIn = append(waysIn, &wayIn{name: name, covers: []string{"KindDeleteKeys"}, exempt: exempt})
+	admissionCell(name, guardDisabled, testDeleteByFilterWithoutJetStream)
 	admissionCell(name, guardPublish, testDeleteByFilterPermission)
 	admissionCell(name, "max_bytes", testDeleteByFilterInFullBucket)
 }
@@ -68,6 +69,17 @@ func testDeleteByFilterOverQuota(t *testing.T, config, storage string) {
 	request := "$JS.API." + deleteFromT + ">"
 	equal(t, "delete with a long message", succeeds(nc, request, api.DeleteKeysRequest{Message: strings.Repeat("m", api.MessageBytesMax)}), false)
 	equal(t, "delete with a short message", succeeds(nc, request, api.DeleteKeysRequest{Message: "short"}), true)
+}
+
+func testDeleteByFilterWithoutJetStream(t *testing.T) {
+	s := process.New(t, "accounts { A { jetstream: enabled, users: [{user: a, password: a}] } }\nno_auth_user: a")
+	nc := s.Connect(t)
+	createBucketT(t, nc)
+	equal(t, "put", succeeds(nc, "$KV.t.k", 1), true)
+	reconfigure(t, s, "A { jetstream: enabled,", "A {")
+	equal(t, "delete", succeeds(nc, "$JS.API."+deleteFromT+">", struct{}{}), false)
+	reconfigure(t, s, "A {", "A { jetstream: enabled,")
+	equal(t, "a marker is stored", succeeds(nc, "$JS.API.STREAM.MSG.GET.KV_t", map[string]any{"seq": 2}), false)
 }
 
 func testDeleteByFilterInFullBucket(t *testing.T) {

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"maps"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -31,6 +33,7 @@ type admissionGuard struct {
 const (
 	guardAuthentication = "authentication"
 	guardRevocation     = "revocation"
+	guardDisabled       = "JetStream disabled"
 	guardPublish        = "publish permission"
 	guardSubscribe      = "subscribe permission"
 	guardStreams        = "max_streams"
@@ -48,6 +51,7 @@ const (
 var admissionGuards = []*admissionGuard{
 	{name: guardAuthentication},
 	{name: guardRevocation},
+	{name: guardDisabled, probe: probeDisabled},
 	{name: guardPublish, probe: probeWrite(smallValue), denyPublish: []string{"$KV.t.bad", "$JS.API.STREAM.RESTORE.T_bad"}},
 	{name: guardSubscribe, probe: probeSubscribe, denySubscribe: []string{"news.bad"}},
 	{name: "account max_file", probe: probeWrite(largeValue), account: "max_file: 64KB", sums: true},
@@ -76,6 +80,31 @@ func probeWrite(size int) func(*guardCell) {
 		if c.awaitKey("bad") {
 			c.t.Error("the message was stored")
 		}
+	}
+}
+
+// probeDisabled sends a message while the account has no JetStream, and looks for it once the account has it again.
+func probeDisabled(c *guardCell) {
+	eventually(c.t, "an allowed message is stored", func() bool {
+		c.way.send(c, "good", smallValue)
+		return c.awaitKey("good")
+	})
+	swap := func(from, to string) {
+		c.reloading.Lock()
+		defer c.reloading.Unlock()
+		reconfigure(c.t, c.hub, from, to)
+	}
+	disabled := fmt.Sprintf("A%d { ", slices.Index(waysIn, c.way))
+	enabled := disabled + "jetstream: {}, "
+	swap(enabled, disabled)
+	c.way.send(c, "bad", smallValue)
+	time.Sleep(2*time.Second + 2*settle) // A hub keeps a leaf node's write for two seconds, in case its stream is new.
+	swap(disabled, enabled)
+	if c.awaitKey("bad") {
+		c.t.Error("the message was stored")
+	}
+	if !c.awaitKey("good") {
+		c.t.Error("the earlier message is lost")
 	}
 }
 
@@ -143,7 +172,8 @@ type guardSite struct {
 	guard          *admissionGuard
 	hub, edge      *process.Server
 	dir, websocket string
-	api            string // address of the HTTP API
+	api            string     // address of the HTTP API
+	reloading      sync.Mutex // held while the hub's configuration changes
 }
 
 func newGuardSite(t *testing.T, g *admissionGuard) *guardSite {

@@ -6,11 +6,14 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
 )
 
 func accountRoutes() []route {
 	return []route{{
 		subject: "INFO", kind: "account_info_response", handle: (*call).accountInfo,
+	}, {
+		subject: grantSubject, handle: (*call).accountGrant, reads: true, servers: true,
 	}}
 }
 
@@ -118,6 +121,13 @@ func (a *account) usage(m *meta.Machine, size func(*meta.Stream) uint64) *api.Ac
 		r.Tiers = make(map[string]api.AccountTier)
 		for replicas, l := range tiers { // order: a copy
 			r.Tiers[api.TierName(replicas)] = api.AccountTier{Limits: l}
+		}
+	} else if adopted := a.svc.enablement.adopted(a.broker.Name()); adopted != nil {
+		if _, untiered := adopted[quota.AnyReplicas]; !untiered {
+			r.Tiers = make(map[string]api.AccountTier)
+			for replicas := range adopted { // order: a set
+				r.Tiers[api.TierName(replicas)] = api.AccountTier{}
+			}
 		}
 	}
 	for _, ms := range m.Streams(a.broker.Name()) {

@@ -41,7 +41,7 @@ func newDirect(h *hosted) part {
 // Updated listens if the configuration allows direct gets. Where there is no replica they are passed
 // on to a server that has one.
 func (d *direct) Updated() {
-	switch wanted := d.h.stream.Config().AllowDirect; {
+	switch wanted := d.h.stream.Config().AllowDirect && !d.h.disabled(); {
 	case wanted && d.subs == nil:
 		a := d.h.account
 		d.subs = []*broker.Sub{

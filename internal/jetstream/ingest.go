@@ -46,6 +46,9 @@ func (g *ingest) Updated() {
 		}
 	}
 	want := cfg.Subjects
+	if g.h.disabled() {
+		want = nil
+	}
 	var kept []*broker.Sub
 	for _, sub := range g.subs {
 		if slices.Contains(want, sub.Subject()) {

@@ -68,6 +68,15 @@ func (q *quotas) of(account string) *quota.Account {
 }
 
 func (q *quotas) limits(account string) quota.Tiers {
+	own := q.ownLimits(account) // Read first, so that an account that is being disabled never appears unlimited.
+	if adopted := q.svc.enablement.adopted(account); adopted != nil {
+		return adopted
+	}
+	return own
+}
+
+// ownLimits returns an account's quota according to this server's configuration or resolver.
+func (q *quotas) ownLimits(account string) quota.Tiers {
 	opts := &q.svc.opts
 	if tiers := q.svc.tiers(account); tiers != nil {
 		all := make(quota.Tiers)

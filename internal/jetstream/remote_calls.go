@@ -33,8 +33,7 @@ func (s *Service) serveFor(by forward.Origin, name, subj string, body []byte) bo
 		svc: a.svc, account: a, route: &all[i], via: &by, body: body,
 		tokens: strings.Split(rest, "."),
 	}
-	c.limits, _ = a.limits()
-	c.again()
+	c.withLimits()
 	return true
 }
 

@@ -58,9 +58,9 @@ func (s *schedules) look() {
 }
 
 // mayRun reports whether this server should run the schedules. They pause during a restore, because a scheduled message
-// would take the sequence of a message that is still to be restored.
+// would take the sequence of a message that is still to be restored. They also pause while the account is suspended.
 func (s *schedules) mayRun() bool {
-	return s.h.stream.IsLeader() && s.inflight.Load() == 0 && !s.h.stream.Config().Restoring()
+	return s.h.stream.IsLeader() && s.inflight.Load() == 0 && !s.h.stream.Config().Restoring() && s.h.quota.Suspended() == nil
 }
 
 // run proposes a Raft command for each message schedule that is due. If it panics, it returns the panic as an error,

@@ -43,6 +43,9 @@ type Options struct {
 	// Account gives the JetStream limits of an account; false: JetStream is not for it.
 	Account func(name string) (api.AccountLimits, bool)
 
+	// Status reports whether an account has JetStream on this server. It must not block. nil: every account has.
+	Status func(account string) AccountStatus
+
 	// Quota is how many bytes the streams of an account may hold in each storage, below 0: as many as the servers
 	// hold. It may change. nil: no account has any.
 	Quota func(account string) (memory, file int64)
@@ -100,6 +103,7 @@ type Service struct {
 	shares     *shares
 	backups    *backups
 	quotas     *quotas
+	enablement *enablement
 	announce   announcer
 
 	mu       sync.RWMutex
@@ -167,6 +171,7 @@ func New(o Options) *Service {
 	})
 	s.announce.svc = s
 	s.quotas = newQuotas(s)
+	s.enablement = newEnablement(s)
 	s.mirror = mirror.New(mirror.Options{Logger: s.log, Domain: o.Domain, Republish: s.replies.republish})
 	s.makers = []func(*hosted) part{newIngest, newDirect, newConsumers, newCopies, newSchedules, newLeaseKeeper}
 	return s
@@ -190,6 +195,7 @@ func (s *Service) Start(c *cluster.Cluster) {
 	s.mirror.Start(c, s.remote)
 	s.delivery.Start(c)
 	s.quotas.start()
+	s.enablement.start()
 	s.opts.Broker.WatchAccounts(func(a *broker.Account) { s.openAccount(a) })
 }
 
@@ -197,6 +203,7 @@ func (s *Service) Start(c *cluster.Cluster) {
 // it listens to clients: until then a publish to a stream may find nobody who takes it.
 func (s *Service) Ready(ctx context.Context) error {
 	defer s.quotas.countAll(true, true) // The first write must not find an account empty.
+	defer s.enablement.ready()
 	wait := func(begin func(done func(error))) error {
 		c := make(chan error, 1)
 		begin(func(err error) { c <- err })
@@ -230,6 +237,7 @@ func (s *Service) Close() {
 	streams, accounts := s.hosted, s.accounts
 	s.hosted, s.accounts = nil, nil
 	s.mu.Unlock()
+	s.enablement.close()
 	s.delivery.Leave()
 	for _, a := range accounts {
 		a.close()
@@ -253,6 +261,7 @@ func (s *Service) Close() {
 func (s *Service) StreamStarted(cs *cluster.Stream) {
 	h := &hosted{svc: s, stream: cs, account: s.opts.Broker.Account(cs.Account()), quota: s.quotas.of(cs.Account()), bucket: isBucket(cs.Name())}
 	h.writes.Account = h.account
+	s.enablement.track(cs.Account(), h.quota)
 	cs.SetQuota(h.quota)
 	for _, newPart := range s.makers {
 		h.parts = append(h.parts, newPart(h))

@@ -9,18 +9,41 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth/operator"
 	"github.com/cleatkv/cleat/internal/config"
+	"github.com/cleatkv/cleat/internal/jetstream"
 )
 
 // claimedLimits returns the JetStream limits in an account's JWT. If the JWT sets its limits per replica count (tiers),
-// the result is unlimited, and accounts.tiers supplies the real limits.
+// the result is unlimited, and accounts.tiers supplies the real limits. It ignores expiry.
 func claimedLimits(a *operator.Account) (limits api.AccountLimits, ok bool) {
-	if a == nil || !a.Claims.Limits.IsJSEnabled() || a.Claims.Expires != 0 && a.Claims.Expires <= time.Now().Unix() {
+	if a == nil || !a.Claims.Limits.IsJSEnabled() {
 		return limits, false
 	}
 	if isTiered(&a.Claims.Limits) {
 		return api.Unlimited, true
 	}
 	return limitsOfJWT(a.Claims.Limits.JetStreamLimits), true
+}
+
+func expired(a *operator.Account) bool {
+	return a != nil && a.Claims.Expires != 0 && a.Claims.Expires <= time.Now().Unix()
+}
+
+// status reports whether an account has JetStream on this server. It does not block. As on nats-server, an expired
+// account loses its clients, but its schedules and sources continue within its quota.
+func (a *accounts) status(name string) jetstream.AccountStatus {
+	op := a.operator.Load()
+	if op == nil {
+		account := a.cfg().Account(name)
+		return jetstream.AccountStatus{Enabled: account != nil && account.JetStream != nil}
+	}
+	if account := op.accounts.Known(name); account != nil {
+		return jetstream.AccountStatus{Enabled: account.Claims.Limits.IsJSEnabled(), Issued: account.Claims.IssuedAt}
+	}
+	status := jetstream.AccountStatus{Unresolved: true}
+	if at := op.accounts.DeletedAt(name); !at.IsZero() {
+		status.Issued = at.Unix()
+	}
+	return status
 }
 
 func isTiered(l *jwt.OperatorLimits) bool {

@@ -11,6 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/auth/operator"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/config"
+	"github.com/cleatkv/cleat/internal/jetstream"
 	"github.com/cleatkv/cleat/internal/server"
 )
 
@@ -19,6 +20,7 @@ type accounts struct {
 	cfg      func() *config.Config
 	broker   *broker.Broker
 	front    *server.Server
+	streams  *jetstream.Service // nil without JetStream
 	log      *slog.Logger
 	operator atomic.Pointer[operatorMode] // nil without operator mode
 }
@@ -47,8 +49,16 @@ func (a *accounts) serve(m *operatorMode) {
 	}
 	m.service = operator.Serve(m.accounts, operator.ServiceOptions{
 		Broker: a.broker, Cluster: a.cfg().Cluster.Name, Interval: a.cfg().Operator.ResolverInterval, Logger: a.log,
-		Describe: func() any { return a.front.Describe() }, Renew: a.front.RenewAccount,
+		Describe: func() any { return a.front.Describe() }, Renew: a.changed,
 	})
+}
+
+// changed applies a new or deleted JWT to the account's streams and connections.
+func (a *accounts) changed(name string) {
+	if a.streams != nil {
+		a.streams.AccountChanged(name)
+	}
+	a.front.RenewAccount(name)
 }
 
 // nextOperator is operator mode by a changed configuration. What was pushed to servers without a directory stays unless
@@ -78,30 +88,43 @@ func (a *accounts) replaceOperator(next *operatorMode, certs *certificates) {
 
 // ownLimits reports whether an account has JetStream, and within which limits of its own.
 func (a *accounts) ownLimits(name string) (limits api.AccountLimits, ok bool) {
-	c := a.cfg()
-	if op := a.operator.Load(); op != nil {
-		limits, ok = claimedLimits(op.accounts.Find(name))
-	} else if account := c.Account(name); account != nil && account.JetStream != nil {
-		j := account.JetStream
-		limits, ok = api.AccountLimits{
-			MaxMemory: j.MaxMemory, MaxStorage: j.MaxFile, MaxStreams: int(j.MaxStreams), MaxConsumers: int(j.MaxConsumers),
-			MaxAckPending: int(j.MaxAckPending), MemoryMaxStreamBytes: j.MemoryMaxStreamBytes,
-			StoreMaxStreamBytes: j.MaxStreamBytes, MaxBytesRequired: j.MaxBytesRequired,
-		}, true
+	op := a.operator.Load()
+	if op == nil {
+		return configuredLimits(a.cfg().Account(name))
 	}
-	return limits, ok
+	if account := op.accounts.Find(name); !expired(account) {
+		return claimedLimits(account)
+	}
+	return limits, false
+}
+
+// configuredLimits returns the JetStream limits of an account in the configuration file, and whether it has JetStream.
+func configuredLimits(account *config.Account) (limits api.AccountLimits, ok bool) {
+	if account == nil || account.JetStream == nil {
+		return limits, false
+	}
+	j := account.JetStream
+	return api.AccountLimits{
+		MaxMemory: j.MaxMemory, MaxStorage: j.MaxFile, MaxStreams: int(j.MaxStreams), MaxConsumers: int(j.MaxConsumers),
+		MaxAckPending: int(j.MaxAckPending), MemoryMaxStreamBytes: j.MemoryMaxStreamBytes,
+		StoreMaxStreamBytes: j.MaxStreamBytes, MaxBytesRequired: j.MaxBytesRequired,
+	}, true
 }
 
 // quota is how much the streams of an account may hold, if it has limits of its own. It does not block, so an account
 // that has yet to be looked up has none.
 func (a *accounts) quota(name string) (memory, file int64) {
-	if op := a.operator.Load(); op != nil && op.accounts.Known(name) == nil {
+	var limits api.AccountLimits
+	var ok bool
+	if op := a.operator.Load(); op != nil {
+		limits, ok = claimedLimits(op.accounts.Known(name))
+	} else {
+		limits, ok = configuredLimits(a.cfg().Account(name))
+	}
+	if !ok {
 		return -1, -1
 	}
-	if limits, ok := a.ownLimits(name); ok {
-		return limits.MaxMemory, limits.MaxStorage
-	}
-	return -1, -1
+	return limits.MaxMemory, limits.MaxStorage
 }
 
 // limits reports whether an account has JetStream, and within which limits.

@@ -52,6 +52,9 @@ func (n *node) reload() error {
 	unused = n.certificates.Swap(certs)
 	n.leaf.Reload(n.leaf.options(next))
 	n.accounts.replaceOperator(op, certs)
+	if n.streams != nil {
+		n.streams.AccountsChanged()
+	}
 	n.log.Info(fmt.Sprintf("Reloaded server configuration (%s)", next.Digest))
 	return nil
 }

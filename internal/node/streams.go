@@ -46,6 +46,7 @@ func (n *node) makeStreams() error {
 		}
 		o.FS, o.Dir = n.data.fs, n.data.path
 		n.streams = jetstream.New(n.streamOptions(c))
+		n.accounts.streams = n.streams
 		o.Hooks, o.Republish = n.streams, n.streams.Republish
 	}
 	n.cluster = cluster.New(o)
@@ -62,7 +63,7 @@ func (n *node) streamOptions(c *config.Config) jetstream.Options {
 	return jetstream.Options{
 		Broker: n.broker, Logger: n.log.Logger, Version: config.ProtocolVersion, Domain: c.JetStream.Domain,
 		Clustered: c.Cluster.Enabled(), WallClock: n.world.WallClock, Account: n.accounts.limits, Quota: n.accounts.quota, Client: n.describeClient,
-		Tiers: n.accounts.tiers, Restricted: n.accounts.restricted,
+		Status: n.accounts.status, Tiers: n.accounts.tiers, Restricted: n.accounts.restricted,
 		Allowance: func() (memory, file int64) {
 			js := &n.cfg.Load().JetStream
 			return js.MaxMemory, js.MaxFile

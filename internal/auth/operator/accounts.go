@@ -189,6 +189,16 @@ func (s *Accounts) Known(name string) *Account {
 	return s.all[name]
 }
 
+// DeletedAt returns when an account was deleted, or the zero time if this server knows of no deletion.
+func (s *Accounts) DeletedAt(name string) time.Time {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if f := s.deleted[name]; f != nil {
+		return f.at
+	}
+	return time.Time{}
+}
+
 // Names lists the accounts that this server has.
 func (s *Accounts) Names() []string {
 	s.mu.RLock()

@@ -1,0 +1,360 @@
+package jetstream
+
+import (
+	"encoding/json"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
+)
+
+// AccountStatus is what a server's own configuration or resolver says about an account.
+type AccountStatus struct {
+	Enabled    bool  // the account has JetStream
+	Unresolved bool  // its JWT is not on this server, so Options.Account may block to fetch it
+	Issued     int64 // when its JWT was issued or deleted, in Unix seconds; 0 without a JWT
+}
+
+const (
+	// grantSubject asks another server whether an account has JetStream there. Earlier versions do not serve it.
+	grantSubject = "CLEAT.ACCOUNT.GRANT"
+
+	// grantsEvery is how often the other servers are asked about an account that lacks JetStream on this server.
+	grantsEvery = time.Second
+
+	// changeWait is how long a start, a reload or a JWT update waits for its accounts. The work continues afterwards.
+	changeWait = 2 * forward.GatherTimeout
+)
+
+// grant is the reply to grantSubject. It reports only the server's own AccountStatus, so two servers cannot keep an
+// account enabled by quoting each other.
+type grant struct {
+	Enabled bool        `json:"enabled"`
+	Issued  int64       `json:"issued,omitempty"`
+	Limits  quota.Tiers `json:"limits,omitempty"`
+}
+
+// enablement suspends the streams of accounts that have no JetStream. A suspended stream keeps its data and its replicas,
+// but this server proposes no messages for it, and does not listen for its puts and direct gets.
+//
+// Servers can disagree about an account, during a rolling configuration change or while one of them lacks the JWT. A
+// server therefore asks the others before it suspends an account, and adopts the quota of one that has it enabled. The
+// decision is local and precedes the proposal, so replicas never depend on it.
+type enablement struct {
+	svc   *Service
+	early chan struct{}
+	done  chan struct{}
+	group sync.WaitGroup
+
+	mu              sync.Mutex
+	accounts        map[string]*enabledAccount // those that have had a stream
+	started, closed bool
+}
+
+// enabledAccount is the state of one account. The mutex of enablement guards it.
+type enabledAccount struct {
+	quota           *quota.Account
+	own             bool        // it was enabled on this server at the last check
+	limits          quota.Tiers // its own or adopted quota; nil while it is suspended
+	asked, answered uint64      // rounds of questions to the other servers
+}
+
+func newEnablement(s *Service) *enablement {
+	return &enablement{svc: s, early: make(chan struct{}, 1), done: make(chan struct{}), accounts: make(map[string]*enabledAccount)}
+}
+
+// AccountChanged applies a change of an account's JWT.
+func (s *Service) AccountChanged(name string) {
+	e := s.enablement
+	if changed, _ := e.checkOwn(name); changed {
+		e.forEach([]string{name}, e.notify)
+	}
+	e.wake()
+}
+
+// AccountsChanged applies a configuration reload. It waits for the answers of the other servers.
+func (s *Service) AccountsChanged() {
+	e := s.enablement
+	e.forEach(e.names(true), e.check)
+}
+
+func (s *Service) status(account string) AccountStatus {
+	if s.opts.Status == nil {
+		return AccountStatus{Enabled: true}
+	}
+	return s.opts.Status(account)
+}
+
+// disabled reports whether the stream's account is known to have no JetStream.
+func (h *hosted) disabled() bool { return h.quota.Suspended() == api.ErrNotEnabledForAccount }
+
+// track registers the account of a stream that is about to be served. If the account has no JetStream on this server, its
+// writes fail as temporarily unavailable until the first check.
+func (e *enablement) track(name string, q *quota.Account) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.accounts[name] != nil {
+		return
+	}
+	a := &enabledAccount{quota: q, own: e.svc.status(name).Enabled}
+	if e.accounts[name] = a; a.own {
+		a.limits = e.svc.quotas.ownLimits(name)
+		return
+	}
+	q.Suspend(api.ErrUnavailable)
+	e.wake()
+}
+
+// adopted returns the quota of an account that has no JetStream on this server but is not suspended, or else nil.
+func (e *enablement) adopted(name string) quota.Tiers {
+	if e.svc.status(name).Enabled {
+		return nil
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if a := e.accounts[name]; a != nil {
+		return a.limits
+	}
+	return nil
+}
+
+func (e *enablement) start() {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.started = true; e.svc.opts.Status != nil && !e.closed {
+		e.group.Go(e.run)
+	}
+}
+
+// ready decides about all accounts before clients connect. It first fetches the JWTs that this server lacks.
+func (e *enablement) ready() {
+	unresolved := slices.DeleteFunc(e.names(true), func(name string) bool { return !e.svc.status(name).Unresolved })
+	e.forEach(unresolved, func(name string, done func()) {
+		e.spawn(func() { e.svc.opts.Account(name) }, done)
+	})
+	e.svc.AccountsChanged()
+}
+
+func (e *enablement) close() {
+	e.mu.Lock()
+	if !e.closed {
+		e.closed = true
+		close(e.done)
+	}
+	e.mu.Unlock()
+	e.group.Wait()
+}
+
+func (e *enablement) wake() {
+	select {
+	case e.early <- struct{}{}:
+	default:
+	}
+}
+
+func (e *enablement) run() {
+	ticker := time.NewTicker(grantsEvery)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-e.done:
+			return
+		case <-ticker.C:
+		case <-e.early:
+		}
+		for _, name := range e.names(false) {
+			e.check(name, func() {})
+		}
+	}
+}
+
+// names returns the accounts that have no JetStream on this server, or all accounts.
+func (e *enablement) names(all bool) (names []string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for name, a := range e.accounts { // order: each is independent
+		if all || !a.own {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// check brings an account up to date, and calls done when its streams have followed. It does not block.
+func (e *enablement) check(name string, done func()) {
+	changed, round := e.checkOwn(name)
+	finish := func(changed bool) {
+		if changed {
+			e.notify(name, done)
+		} else {
+			done()
+		}
+	}
+	if round == 0 {
+		finish(changed)
+		return
+	}
+	if changed {
+		e.notify(name, func() {})
+	}
+	answered := func(replies []forward.Outcome) { finish(e.adopt(name, round, replies)) }
+	if e.svc.remote == nil {
+		answered(nil)
+		return
+	}
+	e.svc.remote.Gather(e.svc.cluster.PeerIDs(), name, apiPrefix+grantSubject, nil, answered)
+}
+
+// checkOwn applies this server's own status of an account. It reports whether the account was suspended or resumed. If
+// the other servers have to be asked, it also returns the number of that round.
+func (e *enablement) checkOwn(name string) (changed bool, round uint64) {
+	e.mu.Lock()
+	a, started := e.accounts[name], e.started
+	e.mu.Unlock()
+	if a == nil {
+		return false, 0
+	}
+	if e.svc.status(name).Enabled && e.svc.quotas.of(name).Limited() && started && a.quota.Suspended() != nil {
+		e.svc.quotas.count(name, a.quota) // The first write must not find the account empty.
+	}
+
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	status, was := e.svc.status(name), a.own
+	if a.own = status.Enabled; a.own {
+		a.answered = a.asked // Outstanding answers are obsolete.
+		return a.set(e.svc.quotas.ownLimits(name)), 0
+	}
+	if was && status.Issued != 0 { // A new JWT reaches all servers, so there is no reason to wait for them.
+		changed = a.set(nil)
+	}
+	if !started {
+		return changed, 0
+	}
+	a.asked++
+	return changed, a.asked
+}
+
+// adopt applies the other servers' replies, and reports whether the account was suspended or resumed. A server that has
+// a JWT accepts only the grant of a newer one.
+func (e *enablement) adopt(name string, round uint64, replies []forward.Outcome) (changed bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	a, status := e.accounts[name], e.svc.status(name)
+	if round <= a.answered || status.Enabled {
+		return false
+	}
+	a.answered = round
+	var best grant
+	var from uint64
+	for _, o := range replies {
+		var g grant
+		if json.Unmarshal(o.Body, &g) != nil || !g.Enabled || status.Issued != 0 && g.Issued <= status.Issued {
+			continue
+		}
+		if !best.Enabled || g.Issued > best.Issued || g.Issued == best.Issued && o.From < from {
+			best, from = g, o.From
+		}
+	}
+	return a.set(best.Limits)
+}
+
+// set gives the account a quota, or suspends it if limits is nil. It reports whether the account was suspended or resumed.
+func (a *enabledAccount) set(limits quota.Tiers) (changed bool) {
+	why := api.ErrNotEnabledForAccount
+	if a.limits = limits; limits != nil {
+		a.quota.SetLimits(limits)
+		why = nil
+	}
+	if changed = a.quota.Suspended() != why; changed {
+		a.quota.Suspend(why)
+		a.quota.Invalidate()
+	}
+	return changed
+}
+
+// notify makes the streams of an account follow its suspension or resumption, and then calls done. It uses another
+// goroutine, because the caller may be working for one of those streams.
+func (e *enablement) notify(name string, done func()) {
+	e.spawn(func() {
+		for _, h := range e.svc.hostedOf(name) {
+			h.updated()
+		}
+	}, done)
+}
+
+// spawn runs work on a new goroutine, unless the service is closed, and then calls done.
+func (e *enablement) spawn(work, done func()) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.closed {
+		done()
+		return
+	}
+	e.group.Go(func() {
+		defer done()
+		work()
+	})
+}
+
+// forEach starts an operation for each account, and waits at most changeWait for all of them to call done.
+func (e *enablement) forEach(names []string, start func(name string, done func())) {
+	finished := make(chan struct{}, len(names))
+	for _, name := range names {
+		start(name, func() { finished <- struct{}{} })
+	}
+	late := time.NewTimer(changeWait)
+	defer late.Stop()
+	for range names {
+		select {
+		case <-finished:
+		case <-late.C:
+			return
+		case <-e.done:
+			return
+		}
+	}
+}
+
+// hostedOf returns the streams of an account.
+func (s *Service) hostedOf(account string) (all []*hosted) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	for cs, h := range s.hosted { // order: each is independent
+		if cs.Account() == account {
+			all = append(all, h)
+		}
+	}
+	return all
+}
+
+// accountGrant answers grantSubject.
+func (c *call) accountGrant() {
+	name := c.account.broker.Name()
+	status := c.svc.status(name)
+	g := grant{Enabled: status.Enabled, Issued: status.Issued}
+	if g.Enabled {
+		g.Limits = c.svc.quotas.ownLimits(name)
+	}
+	c.respond(&g)
+}
+
+// withLimits loads the account's limits into a forwarded request and then handles it. If the account's JWT must be
+// fetched first, that happens on a worker, because the JWT may arrive on the connection that delivered the request.
+func (c *call) withLimits() {
+	load := func() {
+		c.limits, _ = c.account.limits()
+		c.again()
+	}
+	switch {
+	case c.route.subject == grantSubject:
+		c.again()
+	case c.svc.status(c.account.broker.Name()).Unresolved:
+		c.later(load)
+	default:
+		load()
+	}
+}
