@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -46,6 +47,40 @@ func TestSecurityRouteCredentials(t *testing.T) {
 	eventually(t, "the wrong password is refused", func() bool { return strings.Contains(servers[2].LogTail(50), "route credentials") })
 }
 
+// TestSecurityRoutePasswordRotation follows the procedure in docs/configuration.md.
+func TestSecurityRoutePasswordRotation(t *testing.T) {
+	servers := routedServers(t, 2, func(_ int, routes []string) string {
+		return fmt.Sprintf("authorization { user: r, password: old }\nroutes: [\"nats://r:old@%s\"]", strings.Join(routes, `", "nats://r:old@`))
+	})
+	nc := servers[0].Connect(t, nats.Token("t"))
+	spread(t, nc, servers, nats.Token("t"))
+	for _, s := range servers {
+		reconfigure(t, s, "r:old@", "r:new@")
+	}
+	for _, s := range servers {
+		text, err := os.ReadFile(filepath.Join(s.Dir, "server.conf"))
+		must(t, err)
+		reconfigure(t, s, string(text), strings.NewReplacer("r:new@", "r:old@", "password: old", "password: new").Replace(string(text)))
+		eventually(t, "a route with only the old password is closed", func() bool { return strings.Contains(s.LogTail(50), "no longer valid") })
+		spread(t, nc, servers, nats.Token("t"))
+	}
+	for _, s := range servers {
+		reconfigure(t, s, "r:old@", "r:new@")
+		if log := s.LogTail(100); strings.Contains(log, "route credentials are wrong") {
+			t.Errorf("a handshake failed during the rotation:\n%s", log)
+		}
+	}
+	reconfigure(t, servers[0], "password: new", "password: other")
+	eventually(t, "the replaced password is refused", func() bool { return strings.Contains(servers[1].LogTail(50), "both directions") })
+}
+
+func TestSecurityConsoleAccessAfterReload(t *testing.T) {
+	s := process.New(t, "# users")
+	reconfigure(t, s, "# users", "authorization { user: a, password: pw }")
+	reconfigure(t, s, "password: pw", "password: other")
+	equal(t, "log entries", strings.Count(s.LogTail(100), "Web console access changed"), 1)
+}
+
 func TestSecurityRouteCertificates(t *testing.T) {
 	dir := t.TempDir()
 	ca := newAuthority(t, dir, "ca")
@@ -53,16 +88,21 @@ func TestSecurityRouteCertificates(t *testing.T) {
 	ca.sign(t, dir, "other", &x509.Certificate{
 		DNSNames: []string{"other.example"}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	})
-	for name, c := range map[string]struct{ tls, more string }{
-		"known URLs": {"verify_cert_and_check_known_urls: true", ""},
-		"map":        {"verify_and_map: true", `authorization { user: "CN=member" }`},
+	const member = `authorization { user: "CN=member" }`
+	for name, c := range map[string]struct {
+		tls  string
+		more [2]string
+	}{
+		"known URLs":        {"verify_cert_and_check_known_urls: true", [2]string{}},
+		"map":               {"verify_and_map: true", [2]string{member, member}},
+		"map on one server": {"verify_and_map: true", [2]string{member, ""}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var address string
-			servers := routedServers(t, 2, func(_ int, routes []string) string {
+			servers := routedServers(t, 2, func(i int, routes []string) string {
 				address = routes[0]
 				urls := strings.ReplaceAll(strings.Join(routes, `", "nats://`), "127.0.0.1", "localhost")
-				return fmt.Sprintf("routes: [\"nats://%s\"]\n%s\n%s", urls, tlsBlock(dir, "member", c.tls), c.more)
+				return fmt.Sprintf("routes: [\"nats://%s\"]\n%s\n%s", urls, tlsBlock(dir, "member", c.tls), c.more[i])
 			})
 			spread(t, servers[0].Connect(t, nats.Token("t")), servers, nats.Token("t"))
 

@@ -200,3 +200,19 @@ func TestNameAloneOnEveryPairOfPorts(t *testing.T) {
 	check(t, mustNew(t, o), Request{Listener: WebSocketListener, Type: WebSocket, User: "guest"}, "")
 	check(t, mustNew(t, o), Request{Type: Standard, User: "alice"}, "")
 }
+
+// A mapped certificate replaces the route's user name, but never its password.
+func TestRouteCredentialsWithMappedCertificate(t *testing.T) {
+	for _, c := range []struct {
+		policy RoutePolicy
+		want   bool
+	}{
+		{RoutePolicy{User: "r", MapUser: true}, true},
+		{RoutePolicy{User: "r"}, false},
+		{RoutePolicy{User: "r", Password: "pw", MapUser: true}, false},
+	} {
+		if got := c.policy.Accepts("", ""); got != c.want {
+			t.Errorf("%+v accepts a peer without credentials: %v", c.policy, got)
+		}
+	}
+}

@@ -29,8 +29,8 @@ func offerConsole(m *monitor.Monitor, pages http.Handler, d *consoleGuard) (stop
 	ctx, stop := context.WithCancel(context.Background())
 	m.Offer(consolePath, "Console", pages)
 	m.Handle(consoleSocket, d.handler(ctx))
-	access := consoleAccess(d.cfg(), d.front.AuthDemanded())
-	d.log.Info("Web console enabled", "path", consolePath, "access", access)
+	d.access = consoleAccess(d.cfg(), d.front.AuthDemanded())
+	d.log.Info("Web console enabled", "path", consolePath, "access", d.access)
 	return stop
 }
 
@@ -41,6 +41,16 @@ type consoleGuard struct {
 	front *server.Server
 	cfg   func() *config.Config
 	log   *slog.Logger
+
+	access string // as last logged; used only by the goroutine that starts and reloads the server
+}
+
+// logChangedAccess logs who can use the console, if a reload has changed that.
+func (d *consoleGuard) logChangedAccess() {
+	if access := consoleAccess(d.cfg(), d.front.AuthDemanded()); access != d.access {
+		d.access = access
+		d.log.Info("Web console access changed", "path", consolePath, "access", access)
+	}
 }
 
 func (d *consoleGuard) handler(ctx context.Context) http.Handler {

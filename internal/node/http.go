@@ -40,7 +40,8 @@ func (n *node) startMonitor() error {
 	n.log.Info(fmt.Sprintf("Starting %s monitor on %s", scheme, server.Shown(c.Monitor.Host, l.Addr())))
 	stopConsole := func() {}
 	if n.console != nil && n.streams != nil && c.Monitor.Console != config.ConsoleOff {
-		stopConsole = offerConsole(n.monitor, n.console, &consoleGuard{front: n.front, cfg: n.cfg.Load, log: n.log.Logger})
+		n.consoleGuard = &consoleGuard{front: n.front, cfg: n.cfg.Load, log: n.log.Logger}
+		stopConsole = offerConsole(n.monitor, n.console, n.consoleGuard)
 	}
 	if scheme == "https" {
 		l = secureListener{l, func() *tls.Config { return n.certificates.Load().monitor }}

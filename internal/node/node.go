@@ -126,6 +126,7 @@ type node struct {
 	bound    boundPorts
 
 	unconfigured unconfiguredAccounts
+	consoleGuard *consoleGuard // nil if the console is not served
 
 	leaving bool           // lame duck mode has begun; of wait alone
 	stops   []func() error // how to stop what has started, in the order of starting

@@ -55,6 +55,9 @@ func (n *node) reload() error {
 	if n.streams != nil {
 		n.streams.AccountsChanged()
 	}
+	if n.consoleGuard != nil {
+		n.consoleGuard.logChangedAccess()
+	}
 	n.log.Info(fmt.Sprintf("Reloaded server configuration (%s)", next.Digest))
 	return nil
 }
@@ -69,7 +72,7 @@ func unreloadable(old, next *config.Config) error {
 		{"host", old.Host, next.Host},
 		{"port", old.Port, next.Port},
 		{"jetstream", fixedJetStream(old), fixedJetStream(next)},
-		{"cluster routes", old.Cluster.Routes, next.Cluster.Routes},
+		{"cluster routes", routeAddresses(old), routeAddresses(next)},
 		{"cluster tls, if it is added or removed", old.Cluster.TLS != nil, next.Cluster.TLS != nil},
 		{"kv replace_after", old.Cluster.ReplaceAfter, next.Cluster.ReplaceAfter},
 		{"kv transfer_rate", old.Cluster.TransferRate, next.Cluster.TransferRate},
@@ -78,6 +81,7 @@ func unreloadable(old, next *config.Config) error {
 		{"websocket", fixedWebSocket(old.WebSocket), fixedWebSocket(next.WebSocket)},
 		{"leafnodes tls, if it is added or removed", old.LeafNodes.TLS != nil, next.LeafNodes.TLS != nil},
 		{"the leafnodes address", leafAddress(old), leafAddress(next)},
+		{"kv console", old.Monitor.Console, next.Monitor.Console},
 		{"http", old.Monitor, next.Monitor},
 		{"prof_port", old.ProfPort, next.ProfPort},
 		{"system_account", old.SystemAccount, next.SystemAccount},
@@ -102,9 +106,11 @@ func fixedJetStream(c *config.Config) config.JetStream {
 	return js
 }
 
-// fixedCluster is what of the links between servers cannot change: their certificates can.
+// fixedCluster returns the cluster settings that cannot change. Certificates and credentials can, and the addresses of
+// the routes are compared separately.
 func fixedCluster(c config.Cluster) config.Cluster {
 	c.TLS, c.AuthTimeout = nil, 0
+	c.User, c.Password, c.Routes = "", "", nil
 	return c
 }
 

@@ -26,6 +26,7 @@ func TestUnreloadable(t *testing.T) {
 		"kv transfer_rate": func(c *config.Config) { c.Cluster.TransferRate = 1 },
 		"websocket tls":    func(c *config.Config) { c.WebSocket.TLS = nil },
 		"websocket":        func(c *config.Config) { c.WebSocket.SameOrigin = true },
+		"kv console":       func(c *config.Config) { c.Monitor.Console = config.ConsoleOn },
 		"server_name":      func(c *config.Config) { c.ServerName = "other" },
 	} {
 		err := unreloadable(load(func(*config.Config) {}), load(change))

@@ -11,7 +11,23 @@ import (
 	"github.com/cleatkv/cleat/internal/config"
 )
 
-// routeLogin implements peer.Login with the route credentials in the configuration's cluster block.
+// currentLogin implements peer.Login with the current configuration, so that a reload can change route credentials.
+type currentLogin func() *config.Config
+
+func (cfg currentLogin) Own() (user, password string) {
+	c := &cfg().Cluster
+	return c.User, c.Password
+}
+
+func (cfg currentLogin) Credentials(address string) (user, password string) {
+	return newRouteLogin(&cfg().Cluster).Credentials(address)
+}
+
+func (cfg currentLogin) Accepts(user, password string) bool {
+	return newRouteLogin(&cfg().Cluster).Accepts(user, password)
+}
+
+// routeLogin holds the route credentials of one configuration's cluster block.
 type routeLogin struct {
 	auth.RoutePolicy
 	routes []*url.URL

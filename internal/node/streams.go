@@ -24,6 +24,7 @@ func (n *node) makeStreams() error {
 	}
 	route := routeOptions(c)
 	if route != nil {
+		route.Login = currentLogin(n.cfg.Load)
 		route.ListenOn, route.Dial = n.world.peersOn, n.world.Dial
 		if c.Cluster.TLS != nil {
 			route.TLS = func() *tls.Config { return n.certificates.Load().peers }
@@ -214,16 +215,18 @@ func routeOptions(c *config.Config) *cluster.Route {
 	if !c.Cluster.Enabled() {
 		return nil
 	}
-	r := &cluster.Route{
+	return &cluster.Route{
 		Cluster: c.Cluster.Name, Listen: net.JoinHostPort(c.Cluster.Host, strconv.Itoa(max(c.Cluster.Port, 0))),
-		Advertise: c.Cluster.Advertise, User: c.Cluster.User, Password: c.Cluster.Password, Login: newRouteLogin(&c.Cluster),
-		Tags:      c.ServerTags,
-		UniqueTag: c.JetStream.UniqueTag,
+		Advertise: c.Cluster.Advertise, Tags: c.ServerTags,
+		UniqueTag: c.JetStream.UniqueTag, Seeds: routeAddresses(c),
 	}
+}
+
+func routeAddresses(c *config.Config) (all []string) {
 	for _, u := range c.Cluster.Routes {
-		r.Seeds = append(r.Seeds, routeAddress(u))
+		all = append(all, routeAddress(u))
 	}
-	return r
+	return all
 }
 
 func routeAddress(u *url.URL) string {

@@ -297,6 +297,7 @@ func (t *Transport) serve(raw net.Conn) {
 		return
 	}
 	from.locate(raw)
+	checked := t.ownCredentials()
 	reason := t.judge(from)
 	answer := t.hello(from.Lane)
 	answer.User, answer.Password = "", "" // The caller has to know them.
@@ -334,6 +335,10 @@ func (t *Transport) serve(raw net.Conn) {
 		}
 		switch {
 		case kind == kindPing:
+			if !t.stillAuthenticates(from, &checked) {
+				t.warn("Closed a route whose credentials are no longer valid", "server", from.Name)
+				return
+			}
 			conn.SetWriteDeadline(time.Now().Add(silenceMax))
 			if _, err := conn.Write(appendFrame(nil, kindPong, func(b []byte) []byte { return b })); err != nil {
 				return
@@ -404,7 +409,7 @@ func (t *Transport) judge(h Hello) error {
 	case h.Cluster != t.opts.Cluster:
 		return fmt.Errorf("the connecting server belongs to cluster %q, but the accepting server belongs to %q", h.Cluster, t.opts.Cluster)
 	case !t.authenticates(h):
-		return errors.New("the connecting server's route credentials are wrong")
+		return errCredentials
 	case h.Lane >= laneCount:
 		return errors.New("unknown lane")
 	case h.Server == t.opts.Server:
@@ -417,8 +422,9 @@ func (t *Transport) judge(h Hello) error {
 var errSelf = errors.New("it is this server itself")
 
 func (t *Transport) hello(lane Lane) Hello {
+	own := t.ownCredentials()
 	return Hello{
 		Protocol: protocolNumber, Cluster: t.opts.Cluster, Server: t.opts.Server, Name: t.opts.Name, Lane: lane,
-		User: t.opts.User, Password: t.opts.Password, Extra: t.handler.Hello(),
+		User: own.user, Password: own.password, Extra: t.handler.Hello(),
 	}
 }
