@@ -127,6 +127,11 @@ func (a *apply) copied(c *copiedParts, r *Result) error {
 
 // advance records that the message has been dealt with.
 func (a *apply) advance(c *copiedParts) {
+	if c.prev == 0 { // Any later message continues from a stored position.
+		if _, ok := a.tx.Aux(auxSource + c.source); !ok {
+			a.s.sizes.positions.Add(positionBytes(c.source))
+		}
+	}
 	b := binary.AppendUvarint(nil, c.origin)
 	a.tx.SetAux(auxSource+c.source, binary.AppendUvarint(b, c.seq))
 }

@@ -44,9 +44,10 @@ type Stream struct {
 	consumers consumer.Registry
 	schedules schedules
 	leases    LeaseTable
+	dedup     dedup
+	sizes     recordSizes
 
 	// The rest belongs to the owner alone.
-	dedup   dedup
 	lastID  []byte
 	ageHead ageHead
 	events  []Event // of the change in progress
@@ -108,7 +109,7 @@ func (s *Stream) load() (err error) {
 		return err
 	}
 	if planted.DedupForgotten.On() {
-		s.dedup = dedup{}
+		s.dedup.reset()
 	}
 	s.ageHead = ageHead{}
 	deadline, err := s.nextDeadline(s.engine, s.settings.Load())
@@ -129,6 +130,7 @@ func (s *Stream) load() (err error) {
 	if err := s.consumers.Load(s.engine); err != nil {
 		return err
 	}
+	s.sizes.load(s.engine, &s.consumers)
 	// A record that could not be read is not one that is missing.
 	return s.engine.Err()
 }

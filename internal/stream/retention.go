@@ -28,6 +28,7 @@ func (a *apply) consumerCommand(kind Kind, body []byte, r *Result) error {
 		if r.Err = refused; refused != nil {
 			return nil
 		}
+		a.s.sizes.setConsumer(e)
 		if r.Created = e.Created; narrows {
 			return a.removeSettled()
 		}
@@ -36,6 +37,7 @@ func (a *apply) consumerCommand(kind Kind, body []byte, r *Result) error {
 		if r.Err = refused; refused != nil {
 			return nil
 		}
+		a.s.sizes.dropConsumer(e.Name())
 		r.Created = e.Created
 		if a.set.Config.Retention == api.InterestRetention {
 			return a.removeSettled()

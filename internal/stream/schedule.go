@@ -2,11 +2,15 @@ package stream
 
 import (
 	"bytes"
+	"cmp"
 	"container/heap"
 	"encoding/binary"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -106,24 +110,60 @@ func decodeScheduled(b []byte) (c Scheduled, err error) {
 
 // schedules indexes the stream's schedules. The state machine's owner changes it, and any goroutine may read it.
 type schedules struct {
-	mu   sync.Mutex
-	all  map[string]Schedule
-	next dueHeap // by due time; entries that differ from all are stale and are skipped
+	bytes atomic.Int64 // see Auxiliary.Bytes
+
+	mu    sync.Mutex
+	all   map[string]Schedule
+	next  dueHeap // by due time; entries that differ from all are stale and are skipped
+	stale int64   // bytes of the entries that have become stale since the last rebuild
 }
+
+// staleSlack is how many bytes of stale entries the index may hold beyond the size of the live ones.
+const staleSlack = 64 << 10
 
 // set replaces the schedule of a subject. A schedule with sequence 0 removes it.
 func (s *schedules) set(c Schedule) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if c.Seq == 0 {
+	size := scheduleBytes(c.Subject)
+	if _, ok := s.all[c.Subject]; ok {
 		delete(s.all, c.Subject)
-		return
+		s.bytes.Add(-size)
+		s.stale += size
 	}
-	if s.all == nil {
-		s.all = make(map[string]Schedule)
+	if c.Seq != 0 {
+		if s.all == nil {
+			s.all = make(map[string]Schedule)
+		}
+		s.all[c.Subject] = c
+		s.bytes.Add(size)
+		heap.Push(&s.next, c)
 	}
-	s.all[c.Subject] = c
-	heap.Push(&s.next, c)
+	if s.stale > s.bytes.Load()+staleSlack {
+		s.rebuild()
+	}
+}
+
+// rebuild drops the stale entries. due drops them only at the top of the heap, which they never reach on a follower or
+// behind an earlier schedule.
+func (s *schedules) rebuild() {
+	s.next, s.stale = slices.SortedFunc(maps.Values(s.all), bySeq), 0
+	s.all = make(map[string]Schedule, len(s.next)) // A map never shrinks by itself.
+	for _, c := range s.next {
+		s.all[c.Subject] = c
+	}
+	heap.Init(&s.next)
+}
+
+func bySeq(a, b Schedule) int { return cmp.Compare(a.Seq, b.Seq) }
+
+// list returns all schedules, oldest first.
+func (s *schedules) list() []Schedule {
+	s.mu.Lock()
+	all := slices.Collect(maps.Values(s.all)) // order: sorted below
+	s.mu.Unlock()
+	slices.SortFunc(all, bySeq)
+	return all
 }
 
 func (s *schedules) get(subject string) Schedule {
@@ -156,7 +196,8 @@ func (s *schedules) due(now int64, most int) (all []Schedule, next int64) {
 // load rebuilds the index from the engine.
 func (s *schedules) load(r storage.Reader) (err error) {
 	s.mu.Lock()
-	s.all, s.next = nil, nil
+	s.all, s.next, s.stale = nil, nil, 0
+	s.bytes.Store(0)
 	s.mu.Unlock()
 	r.AuxRange(auxSchedule, func(key string, value []byte) bool {
 		seq, n := binary.Uvarint(value)

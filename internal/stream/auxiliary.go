@@ -1,0 +1,183 @@
+package stream
+
+import (
+	"encoding/json"
+	"sync/atomic"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
+)
+
+// Auxiliary state is the replicated state that can grow while the stream's messages do not: message ids, leases,
+// schedules, consumer configurations and source positions. This file measures it for quotas. Nothing in it affects how
+// a command is applied.
+
+// The bytes that one record counts as, in addition to its text.
+const (
+	// idOverhead is less than the overhead of a message with a Nats-Msg-Id, so the ids of messages that are still
+	// stored never count as more than those messages.
+	idOverhead       = 48
+	leaseOverhead    = 512
+	scheduleOverhead = 128
+	consumerOverhead = 1024
+	positionOverhead = 128
+)
+
+// Auxiliary measures the auxiliary state of a stream. Any goroutine may call its methods.
+type Auxiliary struct{ s *Stream }
+
+// Auxiliary returns the measure of the stream's auxiliary state.
+func (s *Stream) Auxiliary() Auxiliary { return Auxiliary{s} }
+
+// Bytes returns the size of the auxiliary state.
+func (x Auxiliary) Bytes() int64 {
+	s := x.s
+	return s.dedup.bytes.Load() + int64(s.leases.Len())*leaseOverhead + s.schedules.bytes.Load() +
+		s.sizes.consumers.Load() + s.sizes.positions.Load()
+}
+
+// Growth estimates how much a command adds to Bytes. A record that exists already adds nothing, so a full account can
+// still acknowledge a duplicate, replace a schedule or look up a consumer by creating it again. cfg is the newest
+// configuration, which the stream may not have applied yet.
+func (x Auxiliary) Growth(p *Proposal, cfg *api.StreamConfig) (bytes int64) {
+	if len(p.Encoded) == 0 {
+		return x.messageGrowth(Message{p.Subject, p.Header, nil}, cfg)
+	}
+	switch body := p.Encoded[1:]; Kind(p.Encoded[0]) {
+	case KindLeaseGrant:
+		return leaseOverhead
+	case KindConsumer:
+		return x.consumerGrowth(body)
+	case KindTrial:
+		return 0
+	case KindCopied:
+		d := fields.Reader{B: body}
+		bytes = x.positionGrowth(string(d.Bytes()))
+	case KindMirrored, KindMirroredBatch:
+		if cfg.Mirror != nil {
+			bytes = x.positionGrowth(cfg.Mirror.Key())
+		}
+	}
+	p.EachMessage(func(m Message) bool {
+		bytes += x.messageGrowth(m, cfg)
+		return true
+	})
+	return bytes
+}
+
+func (x Auxiliary) messageGrowth(m Message, cfg *api.StreamConfig) (bytes int64) {
+	if len(m.Header) == 0 {
+		return 0
+	}
+	var h marks
+	h.scan(withoutStatus(m.Header))
+	if len(h.msgID) > 0 && cfg.DuplicateWindow > 0 && !x.s.dedup.has(h.msgID) {
+		bytes += idBytes(len(h.msgID))
+	}
+	if len(h.schedule) > 0 && cfg.AllowMsgSchedules {
+		// A transform may choose another subject when the command is applied.
+		if name := x.s.StoredName(m.Subject); cfg.SubjectTransform != nil || x.s.schedules.get(name).Seq == 0 {
+			bytes += scheduleBytes(name)
+		}
+	}
+	return bytes
+}
+
+func (x Auxiliary) consumerGrowth(body []byte) int64 {
+	var c consumer.Create
+	if json.Unmarshal(body, &c) != nil {
+		return 0 // It is refused when it is applied.
+	}
+	bytes := consumerBytes(&c.Config)
+	if old, ok := x.s.consumers.Get(c.Config.Name); ok {
+		bytes -= consumerBytes(&old.Config)
+	}
+	return max(0, bytes)
+}
+
+func (x Auxiliary) positionGrowth(source string) int64 {
+	if _, ok := x.s.engine.Aux(auxSource + source); ok {
+		return 0
+	}
+	return positionBytes(source)
+}
+
+// HasExpiredIDs reports whether the stream holds message ids that had left the duplicate window at the given log time.
+// Applying any command drops them.
+func (x Auxiliary) HasExpiredIDs(now int64) bool {
+	oldest, cfg := x.s.dedup.oldest.Load(), x.s.Config()
+	return x.s.dedup.bytes.Load() > 0 && cfg != nil && oldest <= now-int64(cfg.DuplicateWindow)
+}
+
+// HasSchedules reports whether the stream has any schedule.
+func (x Auxiliary) HasSchedules() bool { return x.s.schedules.bytes.Load() > 0 }
+
+// OrphanedSchedules returns the schedules whose message has been removed. Such a schedule publishes nothing, but stays
+// until it is due or a Scheduled command ends it. The call takes one lookup per schedule.
+func (x Auxiliary) OrphanedSchedules() (orphans []Schedule) {
+	for _, c := range x.s.schedules.list() {
+		// The index is updated after the commit, so the message of a listed schedule has been stored.
+		if at, _, ok := x.s.engine.NextSeq(nil, c.Seq); !ok || at != c.Seq {
+			orphans = append(orphans, c)
+		}
+	}
+	if x.s.engine.Err() != nil {
+		return nil // A message that could not be read is not one that is missing.
+	}
+	return orphans
+}
+
+func idBytes(length int) int64           { return int64(idOverhead + length) }
+func scheduleBytes(subject string) int64 { return int64(scheduleOverhead + len(subject)) }
+func positionBytes(source string) int64  { return int64(positionOverhead + len(source)) }
+
+// consumerBytes counts the parts of a consumer's configuration that can be long.
+func consumerBytes(c *api.ConsumerConfig) int64 {
+	const element = 16 // a string header or a duration
+	n := consumerOverhead + len(c.Name) + len(c.Description) + len(c.FilterSubject) + len(c.DeliverSubject) + len(c.DeliverGroup) +
+		len(c.SampleFrequency) + element*len(c.BackOff)
+	for _, list := range [...][]string{c.FilterSubjects, c.PriorityGroups} {
+		for _, text := range list {
+			n += element + len(text)
+		}
+	}
+	for key, value := range c.Metadata { // order: a sum
+		n += 2*element + len(key) + len(value)
+	}
+	return int64(n)
+}
+
+// recordSizes holds the sizes of the consumer configurations and source positions. The stream's owner changes it, and
+// any goroutine may read the totals.
+type recordSizes struct {
+	consumers, positions atomic.Int64
+	byConsumer           map[string]int64
+}
+
+func (z *recordSizes) load(r storage.Reader, consumers *consumer.Registry) {
+	var ofConsumers, ofPositions int64
+	z.byConsumer = make(map[string]int64)
+	for _, e := range consumers.List() {
+		z.byConsumer[e.Name()] = consumerBytes(&e.Config)
+		ofConsumers += z.byConsumer[e.Name()]
+	}
+	r.AuxRange(auxSource, func(key string, _ []byte) bool {
+		ofPositions += positionBytes(key[len(auxSource):])
+		return true
+	})
+	z.consumers.Store(ofConsumers)
+	z.positions.Store(ofPositions)
+}
+
+func (z *recordSizes) setConsumer(e *consumer.Entry) {
+	bytes := consumerBytes(&e.Config)
+	z.consumers.Add(bytes - z.byConsumer[e.Name()])
+	z.byConsumer[e.Name()] = bytes
+}
+
+func (z *recordSizes) dropConsumer(name string) {
+	z.consumers.Add(-z.byConsumer[name])
+	delete(z.byConsumer, name)
+}
