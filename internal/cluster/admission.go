@@ -20,6 +20,7 @@ type admission struct {
 	account atomic.Pointer[quota.Account]
 	counted atomic.Int64 // the size of the local replica that the account's usage includes
 	widest  atomic.Int64 // the longest increment of a counter so far
+	aux     auxiliary
 
 	// hidden counts the delete markers admitted over quota, keyed by the sequence number of the value that they delete.
 	// A marker is admitted if its key has a value, and the key keeps that value until the first delete is applied.
@@ -62,7 +63,18 @@ func (s *Stream) admit(p *stream.Proposal) (settle func(result any, err error), 
 	if !ok {
 		return nil, api.ErrAccountResourcesExceeded
 	}
-	return func(result any, err error) { charge.Settle(s.grown(charge, result, err)) }, nil
+	aux, ok := chargeAuxiliary(s, account, p, w.Markers)
+	if !ok {
+		charge.Cancel()
+		return nil, errAuxiliaryExceeded
+	}
+	if aux.Bytes() == 0 {
+		return func(result any, err error) { charge.Settle(s.grown(charge, false, result, err)) }, nil
+	}
+	return func(result any, err error) {
+		charge.Settle(s.grown(charge, false, result, err))
+		aux.Settle(s.grown(aux, true, result, err))
+	}, nil
 }
 
 // Fits reports whether the account's quota allows adding a message to a batch of batchBytes. It charges nothing,
@@ -93,8 +105,8 @@ func (s *Stream) writeOf(p *stream.Proposal) quota.Write {
 	return w
 }
 
-// grown returns the bytes by which a completed command has changed the size of one replica.
-func (s *Stream) grown(c quota.Charge, result any, err error) int64 {
+// grown returns the bytes by which a completed command has changed the size of one replica, or of its auxiliary state.
+func (s *Stream) grown(c quota.Charge, auxiliary bool, result any, err error) int64 {
 	r, _ := result.(*stream.Result)
 	m := s.Machine()
 	switch {
@@ -104,20 +116,23 @@ func (s *Stream) grown(c quota.Charge, result any, err error) int64 {
 		return 0
 	case r.Far || m == nil:
 		return c.Bytes()
+	case auxiliary:
+		now := m.Auxiliary().Bytes()
+		return now - s.admission.aux.counted.Swap(now)
 	}
 	now := int64(m.StoredBytes()) // The local replica has applied the command, so its size also reflects replaced messages.
 	return now - s.admission.counted.Swap(now)
 }
 
-// CountBytes is called when the account's usage is recounted. It returns the size of the local replica, or 0 if there
-// is none, and saves that size as the baseline for measuring the growth caused by later writes.
-func (s *Stream) CountBytes() uint64 {
-	var bytes uint64
+// CountBytes is called when the account's usage is recounted. It returns the sizes of the local replica and of its
+// auxiliary state, or 0 if there is no replica. It saves them as the baseline for measuring the growth caused by later
+// writes.
+func (s *Stream) CountBytes() (bytes uint64, auxiliary int64) {
 	if m := s.Machine(); m != nil {
 		bytes = m.StoredBytes()
 	}
 	s.admission.counted.Store(int64(bytes))
-	return bytes
+	return bytes, countAuxiliary(s)
 }
 
 // onlyMarkers reports whether a command stores nothing but small delete and purge markers.

@@ -15,7 +15,8 @@ type usage struct{ c *Cluster }
 func (u usage) LogFull() bool { return u.c.log.NoSpace() }
 
 func (u usage) Held() (held quota.Bytes) {
-	for _, s := range u.c.Streams() {
+	streams := u.c.Streams()
+	for _, s := range streams {
 		var bytes int64
 		if r := s.rep.Load(); r != nil {
 			bytes = r.Reserve(0) // Read first, so a write that is applied meanwhile is counted twice rather than missed.
@@ -28,7 +29,8 @@ func (u usage) Held() (held quota.Bytes) {
 			held.File += bytes + int64(m.StoredBytes())
 		}
 	}
-	return held
+	aux := auxiliaryHeld(streams)
+	return quota.Bytes{Memory: held.Memory + aux.Memory, File: held.File + aux.File}
 }
 
 func (u usage) Dirty() int64 {
@@ -75,6 +77,9 @@ func (u *upkeep) checkpointBytes() int64 {
 // does not fit.
 func (u *upkeep) reserve(g *group, r *replica.Replica, p *stream.Proposal) (reserved int64, fits bool) {
 	s := g.stream
+	if s != nil && auxiliaryBarred(s, u.room, p) {
+		return 0, false
+	}
 	if s == nil || !p.Stores() {
 		return 0, true
 	}

@@ -31,7 +31,7 @@ func (c *call) accountInfo() {
 		} else {
 			part := usagePart{AccountInfoResponse: c.completeUsage(a.usage(m, a.bytesLedHere))}
 			if own.Limited() {
-				part.Unreplicated = a.unreplicatedHere(m)
+				part.Unreplicated, part.Auxiliary = a.unreplicatedHere(m), a.auxiliaryLedHere(m)
 			}
 			c.respond(&part)
 		}
@@ -52,6 +52,9 @@ type usagePart struct {
 
 	// Unreplicated has the sizes of the streams that exist only on that server, by group. Earlier versions omit it.
 	Unreplicated map[uint64]uint64 `json:"cleat_unreplicated,omitempty"`
+
+	// Auxiliary is the auxiliary state of the streams that the server leads. Earlier versions omit it.
+	Auxiliary auxiliaryUsage `json:"cleat_auxiliary,omitzero"`
 }
 
 // addUsage adds the parts that other servers have reported, and returns their unreplicated streams by server.

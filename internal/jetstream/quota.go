@@ -126,6 +126,9 @@ func (q *quotas) run() {
 			if round%countAllEvery == 1 {
 				q.lookUpAccounts()
 			}
+			for _, one := range q.accounts() { // order: each is independent
+				one.Tick()
+			}
 			q.countAll(round%limitsEvery == 0, round%countAllEvery == 0)
 			round++
 		case <-q.early:
@@ -198,12 +201,15 @@ func (q *quotas) count(name string, one *quota.Account) {
 	one.SetServers(1 + len(peers))
 	report := one.BeginCount()
 	// A stream without a leader is reported by nobody, so the local replica stands in for it.
+	var aux auxiliaryUsage
 	total := a.usage(m, func(ms *meta.Stream) uint64 {
 		cs := q.svc.cluster.Stream(ms.Account, ms.Config.Name)
 		if cs == nil {
 			return 0
 		}
-		if bytes := cs.CountBytes(); cs.IsLeader() || cs.Leader() == 0 || !q.svc.cluster.Reachable(cs.Leader()) {
+		bytes, auxBytes := cs.CountBytes()
+		if cs.IsLeader() || cs.Leader() == 0 || !q.svc.cluster.Reachable(cs.Leader()) {
+			aux.add(ms.Config.Storage, auxBytes)
 			return bytes
 		}
 		return 0
@@ -226,8 +232,48 @@ func (q *quotas) count(name string, one *quota.Account) {
 			t := total.Tiers[api.TierName(replicas)]
 			held[replicas] = quota.Bytes{Memory: int64(t.Memory) / int64(replicas), File: int64(t.Storage) / int64(replicas)}
 		}
+		held[quota.AuxiliaryTier] = aux.with(parts)
 		report(held)
 	})
+}
+
+// auxiliaryUsage is the size of an account's auxiliary state; see stream.Auxiliary. Only servers exchange it, so the
+// usage that clients see stays comparable with nats-server's.
+type auxiliaryUsage struct {
+	Memory int64 `json:"memory,omitempty"`
+	File   int64 `json:"file,omitempty"`
+}
+
+func (u *auxiliaryUsage) add(storage api.StorageKind, bytes int64) {
+	if storage == api.MemoryStorage {
+		u.Memory += bytes
+	} else {
+		u.File += bytes
+	}
+}
+
+// with returns the sum of u and the parts that other servers have reported.
+func (u *auxiliaryUsage) with(parts []forward.Outcome) quota.Bytes {
+	sum := quota.Bytes(*u)
+	for _, o := range parts {
+		part := usagePart{AccountInfoResponse: new(api.AccountInfoResponse)}
+		if api.DecodeLenient(o.Body, &part) == nil {
+			sum.Memory, sum.File = sum.Memory+part.Auxiliary.Memory, sum.File+part.Auxiliary.File
+		}
+	}
+	return sum
+}
+
+// auxiliaryLedHere returns the auxiliary state of the account's streams that this server leads.
+func (a *account) auxiliaryLedHere(m *meta.Machine) (u auxiliaryUsage) {
+	for _, ms := range m.Streams(a.broker.Name()) {
+		if cs := a.svc.cluster.Stream(ms.Account, ms.Config.Name); cs != nil && cs.IsLeader() {
+			if local := cs.Machine(); local != nil {
+				u.add(ms.Config.Storage, local.Auxiliary().Bytes())
+			}
+		}
+	}
+	return u
 }
 
 // absent records the unreplicated streams that servers have reported for an account. It returns the last reports of the

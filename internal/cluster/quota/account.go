@@ -26,8 +26,9 @@ const graceBytes = 16 << 10
 type Account struct {
 	wake    func() // asks for a count; must not block
 	limited atomic.Bool
-	stale   atomic.Bool // usage may have changed since the last count began
-	wrote   atomic.Bool // see TakeWrote
+	stale   atomic.Bool  // usage may have changed since the last count began
+	wrote   atomic.Bool  // see TakeWrote
+	repeats atomic.Int32 // see Tick
 	servers atomic.Int64
 	holding atomic.Bool // the backlog has commands or is running one; changed under mu
 
@@ -91,7 +92,20 @@ func (a *Account) TakeWrote() bool { return a.wrote.Swap(false) }
 func (a *Account) Invalidate() {
 	if a.Limited() {
 		a.stale.Store(true)
+		a.repeats.Store(invalidRepeats)
 		a.wake()
+	}
+}
+
+// invalidRepeats is the number of regular rounds after Invalidate in which the usage is recounted again.
+const invalidRepeats = 3
+
+// Tick is called before each regular round of counts. It repeats the recount that Invalidate has requested, because the
+// change may not have been applied by then: a shorter retention or duplicate window frees space only after the update.
+func (a *Account) Tick() {
+	if a.repeats.Load() > 0 {
+		a.repeats.Add(-1)
+		a.stale.Store(true)
 	}
 }
 
@@ -102,6 +116,8 @@ type Write struct {
 	Bytes    int64 // upper bound on the bytes added to one replica
 	Markers  bool  // it stores only delete markers
 	Force    bool  // it is charged even if there is no room
+
+	Auxiliary bool // Bytes is auxiliary state, which has its own allowance
 }
 
 // Charge is the reservation of a write that is in flight.
@@ -153,7 +169,9 @@ func (a *Account) quote(w Write) (c Charge, fits bool) {
 	c = Charge{account: a, bytes: w.Bytes}
 	c.pool, c.copies, c.limit = a.poolOf(w)
 	need := c.pool.base + c.pool.written + c.pool.inFlight + c.copies*c.bytes
-	if w.Markers {
+	if w.Markers && w.Auxiliary {
+		need -= auxiliaryGrace
+	} else if w.Markers {
 		need -= graceBytes
 	}
 	if fits = w.Force || w.Bytes == 0 || c.limit < 0 || need <= c.limit; !fits {
@@ -165,6 +183,9 @@ func (a *Account) quote(w Write) (c Charge, fits bool) {
 // poolOf returns the usage counters (pool) that a write is charged to, how many replicas of the write count against
 // them, and the account's limit for that pool.
 func (a *Account) poolOf(w Write) (p *pool, copies, limit int64) {
+	if w.Auxiliary {
+		return a.pool(poolKey{AuxiliaryTier, w.Storage}), 1, a.auxiliaryLimit(w.Storage)
+	}
 	key, copies := poolKey{AnyReplicas, w.Storage}, int64(max(w.Replicas, 1))
 	limits, untiered := a.limits[AnyReplicas]
 	if !untiered {
@@ -185,6 +206,13 @@ func (a *Account) pool(key poolKey) *pool {
 
 // Bytes is what was reserved for one replica.
 func (c Charge) Bytes() int64 { return c.bytes }
+
+// Cancel releases the reservation of a write that was not proposed.
+func (c Charge) Cancel() {
+	c.account.mu.Lock()
+	defer c.account.mu.Unlock()
+	c.pool.inFlight -= c.copies * c.bytes
+}
 
 // Settle releases the quota that Account.Charge reserved, and records the write's actual effect. grown is the number of
 // bytes by which one replica grew; it may be negative.

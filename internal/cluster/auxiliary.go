@@ -1,0 +1,168 @@
+package cluster
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/panics"
+)
+
+// auxiliary is a stream's state for bounding its auxiliary state; see stream.Auxiliary.
+type auxiliary struct {
+	counted atomic.Int64 // the size on the local replica that the account's usage includes
+	charged atomic.Bool  // the account has so much on this server that the server's limit counts it
+
+	sweeping atomic.Bool
+	// The rest belongs to the goroutine that has set sweeping.
+	nextSweep time.Time
+	removed   uint64 // how many messages the stream had removed at the last complete sweep
+}
+
+const (
+	// idSlack is how long expired message ids may wait for a write to drop them, before the leader proposes a command.
+	idSlack = int64(time.Second)
+
+	sweepBatch = 256 // schedules that are ended at a time
+	sweepPause = 10  // the pause after a sweep, as a multiple of its duration
+)
+
+// errAuxiliaryExceeded explains the refusal, because the usage that the API reports does not include auxiliary state.
+var errAuxiliaryExceeded = func() *api.Error {
+	e := *api.ErrAccountResourcesExceeded
+	e.Description += ": too many message ids, leases, schedules or consumers; shorten a duplicate window, revoke leases, or delete schedules or consumers"
+	return &e
+}()
+
+// chargeAuxiliary charges the auxiliary state that a command adds to the account's allowance for it. The Charge is
+// empty if the command adds none, or if there is no local replica: the leader then makes the check.
+func chargeAuxiliary(s *Stream, account *quota.Account, p *stream.Proposal, markers bool) (_ quota.Charge, ok bool) {
+	m, cfg := s.Machine(), s.Config()
+	if m == nil {
+		return quota.Charge{}, true
+	}
+	bytes := m.Auxiliary().Growth(p, cfg)
+	if bytes == 0 {
+		return quota.Charge{}, true
+	}
+	return account.Charge(quota.Write{Storage: cfg.Storage, Bytes: bytes, Markers: markers, Auxiliary: true})
+}
+
+// countAuxiliary is the part of Stream.CountBytes for auxiliary state. On the leader, it also starts to remove the
+// records that are no longer needed.
+func countAuxiliary(s *Stream) (bytes int64) {
+	account := s.admission.account.Load()
+	reclaimAuxiliary(s, account != nil && account.AuxiliaryTight(s.Config().Storage))
+	if m := s.Machine(); m != nil {
+		bytes = m.Auxiliary().Bytes()
+	}
+	s.admission.aux.counted.Store(bytes)
+	return bytes
+}
+
+// reclaimAuxiliary has the leader remove expired message ids and, if space is tight, orphaned schedules. A stream drops
+// ids only when it applies a command, so an account whose writes are all refused would otherwise stay full forever.
+func reclaimAuxiliary(s *Stream, tight bool) {
+	m := s.Machine()
+	if m == nil || !s.leads() || s.Config().Restoring() || s.c.ctx.Err() != nil {
+		return
+	}
+	x, aux := m.Auxiliary(), &s.admission.aux
+	if x.Bytes() > 0 && x.HasExpiredIDs(s.LogTime()-idSlack) {
+		s.expire(nil)
+	}
+	if !tight || !x.HasSchedules() || !aux.sweeping.CompareAndSwap(false, true) {
+		return
+	}
+	st := m.State()
+	removed := st.LastSeq - st.Msgs
+	if removed == aux.removed || time.Now().Before(aux.nextSweep) {
+		aux.sweeping.Store(false)
+		return
+	}
+	s.c.wg.Go(func() {
+		defer aux.sweeping.Store(false)
+		defer panics.Contain(s.c.opts.Logger, "schedule sweep")
+		begun := time.Now()
+		orphans := orphanedSchedules(s)
+		aux.nextSweep = time.Now().Add(max(time.Second, sweepPause*time.Since(begun)))
+		if endSchedules(s, orphans) {
+			aux.removed = removed
+		}
+	})
+}
+
+func orphanedSchedules(s *Stream) []stream.Schedule {
+	s.maint.Lock() // It keeps the engine open.
+	defer s.maint.Unlock()
+	if l := s.local.Load(); l != nil && !l.closed {
+		return l.machine.Auxiliary().OrphanedSchedules()
+	}
+	return nil
+}
+
+// endSchedules proposes the command that would end each orphaned schedule when it is due, and reports whether all of
+// them were applied. The commands store nothing, so they bypass the storage limits.
+func endSchedules(s *Stream, orphans []stream.Schedule) bool {
+	defer env{s.c}.TurnEnd()
+	term, outcomes := s.Term(), make(chan error, sweepBatch)
+	for batch := range slices.Chunk(orphans, sweepBatch) {
+		for _, one := range batch {
+			s.ProposeIn(term, stream.EncodeScheduled(&stream.Scheduled{Schedule: one}), WaiterFunc(func(_ any, err error) { outcomes <- err }))
+		}
+		for range batch {
+			select {
+			case err := <-outcomes:
+				if err != nil {
+					return false
+				}
+			case <-s.c.ctx.Done():
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// auxiliaryHeld returns the auxiliary state that counts toward this server's storage limits: for each account, the part
+// beyond quota.AuxiliaryFree. Counting all of it would let ordinary message ids fill a server with a small limit.
+func auxiliaryHeld(streams []*Stream) (held quota.Bytes) {
+	type owner struct {
+		account string
+		memory  bool
+	}
+	ownerOf := func(s *Stream) owner { return owner{s.Account(), s.Config().Storage == api.MemoryStorage} }
+	totals := make(map[owner]int64)
+	for _, s := range streams {
+		if m := s.Machine(); m != nil {
+			totals[ownerOf(s)] += m.Auxiliary().Bytes()
+		}
+	}
+	for o, bytes := range totals { // order: a sum
+		if excess := max(0, bytes-quota.AuxiliaryFree); o.memory {
+			held.Memory += excess
+		} else {
+			held.File += excess
+		}
+	}
+	for _, s := range streams {
+		charged := totals[ownerOf(s)] > quota.AuxiliaryFree
+		if s.admission.aux.charged.Store(charged); charged {
+			reclaimAuxiliary(s, true)
+		}
+	}
+	return held
+}
+
+// auxiliaryBarred reports whether a command would add auxiliary state that this server has no space for. It covers the
+// commands that are otherwise exempt from the server's limits, such as lease grants and deletes with a message id.
+func auxiliaryBarred(s *Stream, room *quota.Ledger, p *stream.Proposal) bool {
+	if !s.admission.aux.charged.Load() {
+		return false
+	}
+	m, cfg := s.Machine(), s.Config()
+	return m != nil && s.leads() && room.Bars(cfg.Storage) && m.Auxiliary().Growth(p, cfg) > 0
+}
