@@ -164,9 +164,20 @@ func (s *StreamSource) consumerValid() bool {
 
 // checkExternal judges the prefixes by which origins are reached.
 func (c *StreamConfig) checkExternal(bool) *Error {
+	var own *subject.List
+	// checkDelivery refuses to store what an origin sends a second time, as a message to the stream's own subjects.
+	checkDelivery := func(prefix, pattern string) *Error {
+		if own == nil {
+			own = subject.NewList(c.Subjects)
+		}
+		if i := own.FirstOverlap(pattern); i >= 0 {
+			return ErrExternalDeliveryOverlap.With(prefix, c.Subjects[i])
+		}
+		return nil
+	}
 	for _, o := range c.Origins() {
 		if o.Consumer != nil {
-			if err := c.checkDelivery(o.Consumer.DeliverSubject, o.Consumer.DeliverSubject); err != nil {
+			if err := checkDelivery(o.Consumer.DeliverSubject, o.Consumer.DeliverSubject); err != nil {
 				return err
 			}
 		}
@@ -177,7 +188,7 @@ func (c *StreamConfig) checkExternal(bool) *Error {
 			if !subject.ValidLiteral(prefix) {
 				return ErrExternalDeliveryWildcards.With(prefix)
 			}
-			if err := c.checkDelivery(prefix, prefix+".>"); err != nil {
+			if err := checkDelivery(prefix, prefix+".>"); err != nil {
 				return err
 			}
 		}
@@ -187,16 +198,6 @@ func (c *StreamConfig) checkExternal(bool) *Error {
 			return invalid("stream external api prefix %q must be a valid subject without wildcards", prefix)
 		case prefix == apiPrefix:
 			return ErrExternalAPIOverlap.With(prefix, apiPrefix)
-		}
-	}
-	return nil
-}
-
-// checkDelivery refuses to store what an origin sends a second time, as a message to the stream's own subjects.
-func (c *StreamConfig) checkDelivery(prefix, pattern string) *Error {
-	for _, own := range c.Subjects {
-		if subject.Overlap(own, pattern) {
-			return ErrExternalDeliveryOverlap.With(prefix, own)
 		}
 	}
 	return nil

@@ -38,16 +38,11 @@ func (b *Budget) AnyOverlap(xs, ys []string) bool {
 }
 
 // Disjoint finds overlaps within a list of patterns without comparing every pair. The zero value is an empty list.
-type Disjoint struct{ positions Trie[int] }
+type Disjoint struct{ list List }
 
 // Add appends a valid pattern. It returns the position of the first earlier pattern that overlaps it, or -1.
 func (d *Disjoint) Add(pattern string) (first int) {
-	first = -1
-	d.positions.Overlapping(pattern, func(i int) {
-		if first < 0 || i < first {
-			first = i
-		}
-	})
-	d.positions.Insert(pattern, "", d.positions.Len())
+	first = d.list.FirstOverlap(pattern)
+	d.list.Add(pattern)
 	return first
 }

@@ -62,12 +62,3 @@ func (s Set) Match(subject string) bool {
 	}
 	return false
 }
-
-// Overlaps reports whether some subject matches both the pattern and the set.
-func (s Set) Overlaps(pattern string) (found bool) {
-	if s.many != nil {
-		s.many.trie.Overlapping(pattern, func(struct{}) { found = true })
-		return found
-	}
-	return slices.ContainsFunc(s.few, func(p string) bool { return Overlap(p, pattern) })
-}

@@ -192,7 +192,7 @@ func checkPush(cfg *api.ConsumerConfig, stream *api.StreamConfig, _ Limits) *api
 		return api.ErrDeliverWildcards
 	case !subject.ValidLiteral(cfg.DeliverSubject):
 		return api.ErrInvalidDeliverSubject
-	case overlap([]string{cfg.DeliverSubject}, stream.Subjects):
+	case api.SubjectsOverlap([]string{cfg.DeliverSubject}, stream.Subjects):
 		return api.ErrDeliverCycle
 	case cfg.MaxWaiting != 0:
 		return api.ErrPushMaxWaiting
@@ -255,25 +255,19 @@ func checkFilters(cfg *api.ConsumerConfig, _ *api.StreamConfig, _ Limits) *api.E
 	if cfg.FilterSubject != "" && !subject.Valid(cfg.FilterSubject) {
 		return api.ErrInvalidConfig.With("invalid subject")
 	}
-	var earlier subject.Trie[string]
+	var earlier subject.List
 	for _, f := range cfg.FilterSubjects {
 		switch {
 		case f == "":
 			return api.ErrEmptyFilter
 		case !subject.Valid(f):
 			return api.ErrInvalidConfig.With("invalid subject")
-		case nests(&earlier, f):
+		case earlier.Nests(f):
 			return api.ErrFiltersOverlap // A partial overlap is allowed; a message is delivered once.
 		}
-		earlier.Insert(f, "", f)
+		earlier.Add(f)
 	}
 	return nil
-}
-
-// nests reports whether a filter contains one of the others, or is contained in one.
-func nests(others *subject.Trie[string], f string) (found bool) {
-	others.Overlapping(f, func(g string) { found = found || subject.Subset(f, g) || subject.Subset(g, f) })
-	return found
 }
 
 // FiltersCross reports whether some subject matches more than one of the consumer's filters.

@@ -3,6 +3,7 @@ package consumer
 import (
 	"slices"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -11,7 +12,7 @@ import (
 // for the whole stream. The consumer has already been notified of the individual removals.
 func (c *Consumer) Purged(r storage.Reader, filter string) {
 	own := c.Filters()
-	if filter != "" && len(own) > 0 && !overlap(own, []string{filter}) || c.source.first != nil || c.source.feed != nil {
+	if filter != "" && len(own) > 0 && !api.SubjectsOverlap(own, []string{filter}) || c.source.first != nil || c.source.feed != nil {
 		return
 	}
 	c.deleted = nil // A purge is not reported message by message.

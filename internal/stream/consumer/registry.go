@@ -68,6 +68,8 @@ type Entry struct {
 	Created int64 // Unix nanoseconds; together with the name it tells consumers apart
 	Start   Start
 	acks    *Acks // changed under the registry's lock only
+
+	filters atomic.Pointer[subject.Set] // compiled on first use; see matches
 }
 
 // Name is the consumer's name.
@@ -246,6 +248,7 @@ func (g *Registry) checkWorkQueue(cmd *Create, stream *api.StreamConfig) *api.Er
 		return api.ErrWorkQueueDeliverAll
 	}
 	mine := Filters(cfg)
+	list := subject.NewList(mine)
 	var err *api.Error
 	g.entries.Scan(func(_ string, e *Entry) bool {
 		theirs := Filters(&e.Config)
@@ -253,15 +256,13 @@ func (g *Registry) checkWorkQueue(cmd *Create, stream *api.StreamConfig) *api.Er
 		case e.Name() == cfg.Name:
 		case len(mine) == 0:
 			err = api.ErrWorkQueueMultipleUnfiltered
-		case len(theirs) == 0 || overlap(mine, theirs):
+		case len(theirs) == 0 || slices.ContainsFunc(theirs, list.Overlaps):
 			err = api.ErrWorkQueueNotUnique
 		}
 		return err == nil
 	})
 	return err
 }
-
-func overlap(a, b []string) bool { return slices.ContainsFunc(b, subject.NewSet(a).Overlaps) }
 
 // Gone executes that command.
 func (g *Registry) Gone(tx storage.Tx, body []byte) (*Entry, *api.Error) {
@@ -374,7 +375,15 @@ func (g *Registry) Settled(seq uint64, subj string) bool {
 
 func (e *Entry) matches(subj string) bool {
 	filters := Filters(&e.Config)
-	return len(filters) == 0 || subject.NewSet(filters).Match(subj)
+	if len(filters) <= subject.FewPatterns {
+		return len(filters) == 0 || subject.NewSet(filters).Match(subj)
+	}
+	set := e.filters.Load()
+	if set == nil { // NewSet reads the whole list, which is too slow for every message.
+		set = new(subject.NewSet(filters))
+		e.filters.Store(set)
+	}
+	return set.Match(subj)
 }
 
 func (e *Entry) settled(seq uint64) bool {
