@@ -49,21 +49,33 @@ func (g *ingest) Updated() {
 	if g.h.disabled() {
 		want = nil
 	}
-	var kept []*broker.Sub
+	g.listen(want)
+}
+
+// listen subscribes to the subjects, and closes the other subscriptions. It runs on a goroutine that configures the
+// streams of all accounts, so it must take linear time.
+func (g *ingest) listen(subjects []string) {
+	if slices.EqualFunc(g.subs, subjects, func(sub *broker.Sub, subj string) bool { return sub.Subject() == subj }) {
+		return
+	}
+	wanted := make(map[string]*broker.Sub, len(subjects))
+	for _, subj := range subjects {
+		wanted[subj] = nil
+	}
 	for _, sub := range g.subs {
-		if slices.Contains(want, sub.Subject()) {
-			kept = append(kept, sub)
+		if _, ok := wanted[sub.Subject()]; ok {
+			wanted[sub.Subject()] = sub
 		} else {
 			sub.Close()
 		}
 	}
-	for _, subj := range want {
-		has := func(s *broker.Sub) bool { return s.Subject() == subj }
-		if !slices.ContainsFunc(kept, has) {
-			kept = append(kept, g.h.account.SubscribeTraced(subj, "", g.publish))
+	g.subs = make([]*broker.Sub, len(subjects))
+	for i, subj := range subjects {
+		if wanted[subj] == nil {
+			wanted[subj] = g.h.account.SubscribeTraced(subj, "", g.publish)
 		}
+		g.subs[i] = wanted[subj]
 	}
-	g.subs = kept
 }
 
 func (g *ingest) LeaderChanged() {}

@@ -30,6 +30,10 @@ type grants interface {
 // flowComparisonsMax bounds the comparisons between a configuration's inputs and its own subjects.
 const flowComparisonsMax = 1 << 20
 
+// flowBytesPerComparison is how many bytes of a derived pattern count as one comparison. A long transform or subject
+// makes a long pattern for every input that it matches.
+const flowBytesPerComparison = 64
+
 const tooManyFlows = "has configured too many subjects and sources for their permissions to be checked"
 
 // flowCheck checks all flows of a configuration.
@@ -221,7 +225,7 @@ func copiedAs(o *api.StreamSource, i int, filter string) []string {
 
 // through calls fn for each flow that matches a transform's source, with the subjects that enter and leave the
 // transform, until fn returns a missing permission. If no flow matches yet, the whole source counts as one.
-func through(flows []flow, source, destination string, fn func(f flow, from, to string) string) string {
+func (c *flowCheck) through(flows []flow, source, destination string, fn func(f flow, from, to string) string) string {
 	t, err := subject.NewTransform(source, destination)
 	if err != nil {
 		return "" // The configuration is refused as invalid.
@@ -229,6 +233,9 @@ func through(flows []flow, source, destination string, fn func(f flow, from, to 
 	matched := false
 	for _, f := range flows {
 		if from, to, ok := t.Map(f.subjects); ok {
+			if c.comparisons += (len(from) + len(to)) / flowBytesPerComparison; c.comparisons > flowComparisonsMax {
+				return tooManyFlows
+			}
 			matched = true
 			if missing := fn(f, from, to); missing != "" {
 				return missing
@@ -248,7 +255,7 @@ func (c *flowCheck) checkTransform(flows []flow) (renamed []flow, missing string
 	if t == nil || t.Destination == "" {
 		return nil, ""
 	}
-	missing = through(flows, t.Source, t.Destination, func(f flow, from, to string) string {
+	missing = c.through(flows, t.Source, t.Destination, func(f flow, from, to string) string {
 		renamed = append(renamed, flow{subjects: to, origin: f.origin, filter: f.filter})
 		diverted, ok := subject.Intersect(from, c.keys)
 		switch {
@@ -270,7 +277,7 @@ func (c *flowCheck) checkRepublish(flows []flow) string {
 	if r == nil {
 		return ""
 	}
-	return through(flows, r.Source, r.Destination, func(f flow, from, _ string) string {
+	return c.through(flows, r.Source, r.Destination, func(f flow, from, _ string) string {
 		if !c.mayRead(f, from) {
 			return fmt.Sprintf("may not read %q, which the stream would republish", from)
 		}
@@ -285,7 +292,8 @@ func (c *flowCheck) checkStore(pattern, setting string) string {
 		return tooManyFlows
 	}
 	for _, own := range c.closed {
-		if both, ok := subject.Intersect(pattern, own); ok && !c.mayStore(both) {
+		both, ok := subject.Intersect(pattern, own)
+		if c.comparisons += len(both) / flowBytesPerComparison; ok && !c.mayStore(both) {
 			return fmt.Sprintf("may not publish to %q, which %s would write", both, setting)
 		}
 	}
