@@ -81,6 +81,7 @@ const policy = `
 	cli/kvclient, cli/lock < cli/backup < cmd/cleat;
 	cli/kvclient, monitor < cli/clusterview;
 	config, sys/escape < node/logging, cli;
+	sys/escape < monitor;
 	monitor/console, cli/inspect, cli/adopt, cli/clusterview, node, node/logging < cmd/cleat;
 `
 

@@ -3,11 +3,11 @@ package monitor
 import (
 	"encoding/json"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
-	"unicode/utf8"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -15,6 +15,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/sys/escape"
 )
 
 // Names are those of the Prometheus exporter for NATS, so that its dashboards work without it; what
@@ -68,10 +69,7 @@ func (c *described) Collect(ch chan<- prometheus.Metric) {
 		if strings.HasSuffix(name, "_total") {
 			kind = prometheus.CounterValue
 		}
-		m, err := prometheus.NewConstMetric(d.(*prometheus.Desc), kind, v, values...)
-		if err != nil { // Label values come from users and configurations, and must be UTF-8.
-			m, err = prometheus.NewConstMetric(d.(*prometheus.Desc), kind, v, escapeLabels(values)...)
-		}
+		m, err := prometheus.NewConstMetric(d.(*prometheus.Desc), kind, v, escapeLabels(values)...)
 		if err != nil {
 			m = prometheus.NewInvalidMetric(d.(*prometheus.Desc), err)
 		}
@@ -79,15 +77,31 @@ func (c *described) Collect(ch chan<- prometheus.Metric) {
 	})
 }
 
-// escapeLabels quotes the values that are not valid UTF-8. Distinct values stay distinct.
+// escapeLabels applies escapeLabel to the values. It does not modify them.
 func escapeLabels(values []string) []string {
+	if !slices.ContainsFunc(values, needsQuotes) {
+		return values
+	}
 	escaped := make([]string, len(values))
 	for i, v := range values {
-		if escaped[i] = v; !utf8.ValidString(v) {
-			escaped[i] = strconv.Quote(v)
-		}
+		escaped[i] = escapeLabel(v)
 	}
 	return escaped
+}
+
+// escapeLabel quotes a label value that Prometheus would reject, or that a terminal would act on. Users choose these
+// values. Distinct values stay distinct, because duplicate label sets make the whole scrape fail.
+func escapeLabel(v string) string {
+	if needsQuotes(v) {
+		return strconv.Quote(v)
+	}
+	return v
+}
+
+// needsQuotes is also true for a value that could equal the quoted form of another one. The exposition format escapes
+// newlines itself.
+func needsQuotes(v string) bool {
+	return escape.Text(v) != v || strings.HasPrefix(v, `"`) && strings.Contains(v, `\`)
 }
 
 // collector makes the metrics of a monitor.

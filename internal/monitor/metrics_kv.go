@@ -52,7 +52,7 @@ func (o operations) collectWatches(ch chan<- prometheus.Metric) {
 	ch <- prometheus.MustNewConstMetric(changeLogBytes, prometheus.GaugeValue, float64(s.Bytes), id)
 	ch <- prometheus.MustNewConstMetric(changeLogLimit, prometheus.GaugeValue, float64(s.BytesMax), id)
 	for _, b := range s.Buckets {
-		ch <- prometheus.MustNewConstMetric(bucketSkipsTotal, prometheus.CounterValue, float64(b.Skips), id, b.Account, b.Bucket)
+		ch <- prometheus.MustNewConstMetric(bucketSkipsTotal, prometheus.CounterValue, float64(b.Skips), id, escapeLabel(b.Account), escapeLabel(b.Bucket))
 	}
 }
 
