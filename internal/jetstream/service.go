@@ -166,8 +166,8 @@ func New(o Options) *Service {
 	s.advisories = &advisory.Publisher{Broker: o.Broker, Log: s.log}
 	s.delivery = delivery.New(delivery.Options{
 		Logger: s.log, Advisories: s.advisories, Domain: o.Domain, Consumers: o.Limits.MaxConsumers, WallClock: o.WallClock,
-		ChangeLogBytes: o.ChangeLogBytes,
-		CheckLevel:     s.checkLevel, Understands: func(format int) bool { return s.cluster.Understands(format) },
+		ChangeLogBytes: o.ChangeLogBytes, PullBytes: deliveryPool{&s.shares.pullBytes},
+		CheckLevel: s.checkLevel, Understands: func(format int) bool { return s.cluster.Understands(format) },
 	})
 	s.announce.svc = s
 	s.quotas = newQuotas(s)

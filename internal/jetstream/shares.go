@@ -53,11 +53,21 @@ func (p *sharedPool) addLocked(account string, n int64) {
 	}
 }
 
-// shares are the server-wide pools of batches.
+// deliveryPool is a sharedPool as a delivery.Pool.
+type deliveryPool struct{ pool *sharedPool }
+
+func (p deliveryPool) Fits(account string, n int64) bool { return p.pool.fits(account, n) }
+func (p deliveryPool) Add(account string, n int64)       { p.pool.add(account, n) }
+
+// pullBytesMax bounds the memory of an account's waiting pull requests, whatever max_waiting its consumers have.
+const pullBytesMax = 64 << 20
+
+// shares are the server-wide pools of batches and pull requests.
 type shares struct {
 	transactions sharedPool // atomic batches that are not committed yet
 	fastBatches  sharedPool
 	batchBytes   sharedPool // of the messages of both
+	pullBytes    sharedPool
 }
 
 func newShares() *shares {
@@ -65,5 +75,6 @@ func newShares() *shares {
 		transactions: sharedPool{limit: batchesServerMax, minimum: 10},
 		fastBatches:  sharedPool{limit: fastServerMax, minimum: 10},
 		batchBytes:   sharedPool{limit: batchesBytesMax, minimum: 4 << 20},
+		pullBytes:    sharedPool{limit: pullBytesMax, minimum: 4 << 20},
 	}
 }

@@ -40,6 +40,8 @@ type Consumer struct {
 	unwatch func()
 	puller  puller
 
+	pullBytes int64 // charged to the account for the waiting pull requests; guarded by mu
+
 	// The remaining fields belong to the worker that runs the consumer.
 	pause       time.Duration // how long it last waited for a slow client
 	pausedUntil int64
@@ -158,6 +160,7 @@ func (c *Consumer) step(t *consumer.Turn) (d turnResult) {
 		return d
 	}
 	d.more = c.machine.Run(t)
+	c.chargePulls(c.machine.PullMemory())
 	d.expired = c.machine.Expired(t.Now)
 	d.deadline = c.machine.Deadline()
 	d.askFlow = c.machine.AwaitsFlow() && c.flowSub == nil
@@ -302,6 +305,7 @@ func (c *Consumer) end(out *broker.Batch, status string) {
 	c.closed = true
 	t := consumer.Turn{Now: c.set.sched.clock.now()}
 	c.releaseMachine(&t, status)
+	c.chargePulls(0)
 	subs, unwatch, flow := c.subs, c.unwatch, c.flowSub
 	c.subs, c.unwatch, c.flowSub = nil, nil, nil
 	c.mu.Unlock()

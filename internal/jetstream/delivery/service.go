@@ -38,6 +38,9 @@ type Options struct {
 	// ChangeLogBytes bounds the total memory of all change logs. Zero selects changelog.DefaultBytes.
 	ChangeLogBytes int64
 
+	// PullBytes bounds the memory of waiting pull requests. nil is unlimited.
+	PullBytes Pool
+
 	// CheckLevel refuses a request that requires a higher JetStream API level than the cluster supports.
 	CheckLevel func(*broker.Msg) *api.Error
 	// Understands reports whether all servers support a cluster format, which is one of the meta.Format constants.

@@ -45,6 +45,7 @@ type Consumer struct {
 	pulls  pulls
 	flow   flow
 	pins   pins
+	groups []string // cfg.PriorityGroups in sorted order; nil until hasGroup needs them
 
 	ackPrefix string // of the reply subjects of messages
 	bound     bool   // the deliver subject has interest
@@ -421,7 +422,7 @@ func (c *Consumer) Update(r storage.Reader, cfg api.ConsumerConfig) {
 	c.cfg, c.deliverTo, c.updated = cfg, cfg.DeliverAddress(), true
 	c.source.setFilters(r, Filters(&cfg))
 	c.bound = false // The deliver subject may be another one; the next turn looks.
-	c.pulls.max = cfg.MaxWaiting
+	c.pulls.max, c.groups = cfg.MaxWaiting, nil
 }
 
 // ResetPoint is where a reset to a sequence leads, 0 standing for the floor of acknowledgements. A

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/tidwall/btree"
+
 	"github.com/cleatkv/cleat/internal/api"
 )
 
@@ -14,9 +16,10 @@ import (
 // say how much must be waiting before it wants any; with prioritized, lower numbers go first; with
 // pinned_client one client gets everything until it stays away for too long.
 
-// pins are the pinned clients of a consumer's groups.
+// pins are the pinned clients of a consumer's groups. A group without a pinned client has no entry.
 type pins struct {
-	groups   []pin
+	byGroup  map[string]*pin
+	byExpiry *btree.BTreeG[*pin]
 	issued   uint64
 	deadline int64 // when the earliest pin runs out, 0: never
 }
@@ -28,21 +31,44 @@ type pin struct {
 	until int64
 }
 
-func (p *pins) of(group string) *pin {
-	for i := range p.groups {
-		if p.groups[i].group == group {
-			return &p.groups[i]
-		}
+func expiresBefore(a, b *pin) bool {
+	return a.until < b.until || a.until == b.until && a.group < b.group
+}
+
+// idOf returns the pin id of a group's client, or "" if none is pinned.
+func (p *pins) idOf(group string) string {
+	if one := p.byGroup[group]; one != nil {
+		return one.id
 	}
-	p.groups = append(p.groups, pin{group: group})
-	return &p.groups[len(p.groups)-1]
+	return ""
+}
+
+// hold records a new pin, or prolongs one.
+func (p *pins) hold(one *pin, until int64) {
+	if p.byGroup == nil {
+		p.byGroup, p.byExpiry = make(map[string]*pin), btree.NewBTreeGOptions(expiresBefore, btree.Options{NoLocks: true})
+	}
+	p.byExpiry.Delete(one)
+	one.until = until
+	p.byGroup[one.group] = one
+	p.byExpiry.Set(one)
+	p.schedule()
 }
 
 func (p *pins) schedule() {
 	p.deadline = 0
-	for i := range p.groups {
-		p.deadline = earlier(p.deadline, p.groups[i].until)
+	if one, ok := p.byExpiry.Min(); ok {
+		p.deadline = one.until
 	}
+}
+
+// hasGroup reports whether the consumer has a priority group of that name.
+func (c *Consumer) hasGroup(name string) bool {
+	if c.groups == nil {
+		c.groups = slices.Sorted(slices.Values(c.cfg.PriorityGroups))
+	}
+	_, found := slices.BinarySearch(c.groups, name)
+	return found
 }
 
 // groupRefusal is the status for a request whose group members do not fit the consumer, empty if
@@ -60,7 +86,7 @@ func (c *Consumer) groupRefusal(p *Pull) string {
 		return ""
 	case p.Group == "":
 		return "400 Bad Request - Priority Group missing"
-	case !slices.Contains(c.cfg.PriorityGroups, p.Group):
+	case !c.hasGroup(p.Group):
 		return "400 Bad Request - Invalid Priority Group"
 	}
 	return ""
@@ -71,13 +97,11 @@ func (p *pins) admit(w *waiting, cfg *api.ConsumerConfig, t *Turn) bool {
 	if cfg.PriorityPolicy != api.PriorityPinnedClient || w.PinID == "" {
 		return true
 	}
-	one := p.of(w.Group)
-	if one.id != w.PinID {
+	if p.idOf(w.Group) != w.PinID {
 		t.status(w.Reply, "423 Nats-Pin-Id mismatch", nil)
 		return false
 	}
-	one.until = t.Now + int64(cfg.PriorityTimeout)
-	p.schedule()
+	p.hold(p.byGroup[w.Group], t.Now+int64(cfg.PriorityTimeout))
 	return true
 }
 
@@ -96,7 +120,7 @@ func (c *Consumer) choose(t *Turn) *waiting {
 				continue
 			case pinWrong:
 				t.status(w.Reply, "423 Nats-Wrong-Pin-Id", w)
-				c.pulls.list = slices.Delete(c.pulls.list, i, i+1)
+				c.pulls.remove(w)
 				i--
 				continue
 			}
@@ -128,7 +152,7 @@ func (p *pins) match(w *waiting) pinMatch {
 	switch {
 	case w.Plain && p.deadline != 0:
 		return pinOther
-	case w.Plain, p.of(w.Group).id == w.PinID:
+	case w.Plain, p.idOf(w.Group) == w.PinID:
 		return pinOwn
 	case w.PinID == "":
 		return pinOther
@@ -142,11 +166,11 @@ func (p *pins) claim(w *waiting, c *Consumer, t *Turn) string {
 	if c.cfg.PriorityPolicy != api.PriorityPinnedClient || w.Plain {
 		return ""
 	}
-	if one := p.of(w.Group); one.id == "" {
+	if p.byGroup[w.Group] == nil {
 		p.issued++
-		one.id, one.since, one.until = newPin(c, p.issued, t.Now), t.Now, t.Now+int64(c.cfg.PriorityTimeout)
+		one := &pin{group: w.Group, id: newPin(c, p.issued, t.Now), since: t.Now}
+		p.hold(one, t.Now+int64(c.cfg.PriorityTimeout))
 		w.PinID = one.id
-		p.schedule()
 		t.advise(Advisory{Kind: AdvisoryPinned, Group: w.Group, PinID: one.id})
 	}
 	return w.PinID
@@ -161,28 +185,24 @@ func newPin(c *Consumer, issued uint64, now int64) string {
 
 // expire lets go of clients that stayed away for too long.
 func (p *pins) expire(t *Turn) {
-	if p.deadline == 0 || p.deadline > t.Now {
-		return
+	for p.deadline != 0 && p.deadline <= t.Now {
+		one, _ := p.byExpiry.Min()
+		p.drop(one, "timeout", t)
 	}
-	for i := range p.groups {
-		if one := &p.groups[i]; one.id != "" && one.until <= t.Now {
-			one.drop("timeout", t)
-		}
-	}
-	p.schedule()
 }
 
 // Unpin lets go of a group's pinned client.
 func (c *Consumer) Unpin(group string, t *Turn) {
-	if p := c.pins.of(group); p.id != "" {
-		p.drop("admin", t)
-		c.pins.schedule()
+	if one := c.pins.byGroup[group]; one != nil {
+		c.pins.drop(one, "admin", t)
 	}
 }
 
-func (p *pin) drop(why string, t *Turn) {
-	t.advise(Advisory{Kind: AdvisoryUnpinned, Group: p.group, Reason: why})
-	*p = pin{group: p.group}
+func (p *pins) drop(one *pin, why string, t *Turn) {
+	t.advise(Advisory{Kind: AdvisoryUnpinned, Group: one.group, Reason: why})
+	delete(p.byGroup, one.group)
+	p.byExpiry.Delete(one)
+	p.schedule()
 }
 
 // describe is what is reported of the groups.
@@ -193,7 +213,7 @@ func (p *pins) describe(cfg *api.ConsumerConfig) []api.PriorityGroupState {
 	var list []api.PriorityGroupState
 	for _, group := range cfg.PriorityGroups {
 		s := api.PriorityGroupState{Group: group}
-		if one := p.of(group); one.id != "" {
+		if one := p.byGroup[group]; one != nil {
 			since := time.Unix(0, one.since).UTC()
 			s.PinnedClientID, s.PinnedTime = one.id, &since
 		}

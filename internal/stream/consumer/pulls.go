@@ -32,9 +32,16 @@ type waiting struct {
 	batch     int   // messages still to come
 	bytes     int   // bytes still to come, if MaxBytes is set
 	sent      int   // messages delivered so far
+	held      int   // Pull.memory when the request arrived
 	expires   int64 // Unix nanoseconds, 0: never
 	heartbeat int64 // when the next heartbeat is due, 0: none wanted
 }
+
+// waitingOverhead is the memory of a waiting request apart from its strings.
+const waitingOverhead = 192
+
+// memory is the number of bytes that the request takes while it waits.
+func (p *Pull) memory() int { return waitingOverhead + len(p.Reply) + len(p.Group) + len(p.PinID) }
 
 // beat puts the next heartbeat off after something was sent.
 func (w *waiting) beat(now int64) {
@@ -47,22 +54,40 @@ func (w *waiting) beat(now int64) {
 // within a prioritized group those with the lower number go first. It is not replicated: after a
 // change of leader clients get a status that makes them ask again.
 type pulls struct {
-	list []*waiting
-	max  int
+	list   []*waiting
+	max    int
+	memory int // of the requests in list
+	noWait int // requests in list that have NoWait
+
+	// A sweep looks at every request, so a long queue is not swept on every turn.
+	sweepAt int64 // no sweep before this time; 0: any time
+	unswept bool  // a sweep was skipped, so the list may have requests that have ended
 }
+
+// sweepPausePerByte, times the memory of a long queue, is the pause between its sweeps. It is about ten times the
+// duration of a sweep. Timeouts and heartbeats can be that late: 2 ms with 1,000 ordinary requests.
+const sweepPausePerByte = 8 * time.Nanosecond
 
 func (q *pulls) len() int { return len(q.list) }
 
-// asked is the number of messages that the waiting requests ask for in total.
-func (q *pulls) asked() int {
-	n := 0
-	for _, w := range q.list {
-		n += w.batch
+// asksFor reports whether the waiting requests ask for at least n messages in total.
+func (q *pulls) asksFor(n int) bool {
+	for i := 0; n > 0 && i < len(q.list); i++ {
+		n -= q.list[i].batch
 	}
-	return n
+	return n <= 0
+}
+
+// count updates the totals for a request that enters (1) or leaves (-1) the list.
+func (q *pulls) count(w *waiting, sign int) {
+	q.memory += sign * w.held
+	if w.NoWait {
+		q.noWait += sign
+	}
 }
 
 func (q *pulls) add(w *waiting, prioritized bool) {
+	q.count(w, 1)
 	if !prioritized {
 		q.list = append(q.list, w)
 		return
@@ -75,8 +100,29 @@ func (q *pulls) add(w *waiting, prioritized bool) {
 }
 
 func (q *pulls) remove(w *waiting) {
-	if i := slices.Index(q.list, w); i >= 0 {
+	i := slices.Index(q.list, w)
+	switch {
+	case i < 0:
+		return
+	case i == 0 && len(q.list) > maxWaitingDefault: // Moving a long list for every message would take quadratic time.
+		q.list[0], q.list = nil, q.list[1:]
+	default:
 		q.list = slices.Delete(q.list, i, i+1)
+	}
+	q.count(w, -1)
+}
+
+// removeFunc removes the requests for which ended returns true. It calls ended once for each request, in order.
+func (q *pulls) removeFunc(ended func(*waiting) bool) {
+	q.list = slices.DeleteFunc(q.list, func(w *waiting) bool {
+		if !ended(w) {
+			return false
+		}
+		q.count(w, -1)
+		return true
+	})
+	if cap(q.list) > 4*max(len(q.list), maxWaitingDefault) {
+		q.list = append([]*waiting(nil), q.list...)
 	}
 }
 
@@ -90,6 +136,9 @@ func (q *pulls) yield(w *waiting, prioritized bool) {
 
 // deadline is when the queue has to be looked at next, 0 if never.
 func (q *pulls) deadline() int64 {
+	if q.unswept {
+		return q.sweepAt
+	}
 	d := int64(0)
 	for _, w := range q.list {
 		d = earlier(d, w.expires)
@@ -114,7 +163,7 @@ func (c *Consumer) Ask(p Pull, t *Turn) {
 		return
 	}
 	c.lastAsked = t.Now
-	w := &waiting{Pull: p, batch: max(p.Batch, 1), bytes: p.MaxBytes}
+	w := &waiting{Pull: p, batch: max(p.Batch, 1), bytes: p.MaxBytes, held: p.memory()}
 	if p.Expires != 0 { // What its client waits for no longer, if below.
 		w.expires = t.Now + int64(p.Expires)
 	}
@@ -125,10 +174,10 @@ func (c *Consumer) Ask(p Pull, t *Turn) {
 	if p.NoWait && !c.worthWaiting(w, t) {
 		return
 	}
-	if c.pulls.len() >= c.pulls.max {
+	if !c.pulls.fits(w, t) {
 		c.expirePulls(t)
 	}
-	if c.pulls.len() >= c.pulls.max {
+	if !c.pulls.fits(w, t) {
 		if p.IdleHeartbeat == 0 {
 			t.status(p.Reply, "409 Exceeded MaxWaiting", nil)
 		}
@@ -136,6 +185,14 @@ func (c *Consumer) Ask(p Pull, t *Turn) {
 	}
 	c.pulls.add(w, c.cfg.PriorityPolicy == api.PriorityPrioritized)
 }
+
+// fits reports whether the queue has room for another request.
+func (q *pulls) fits(w *waiting, t *Turn) bool {
+	return len(q.list) < q.max && (t.MayHold == nil || t.MayHold(q.memory+w.held))
+}
+
+// PullMemory returns the number of bytes that the waiting pull requests take.
+func (c *Consumer) PullMemory() int { return c.pulls.memory }
 
 // worthWaiting reports whether a request that does not want to wait has something to hope for, and
 // answers it if not.
@@ -154,7 +211,7 @@ func (c *Consumer) worthWaiting(w *waiting, t *Turn) bool {
 		t.status(w.Reply, "404 No Messages", nil)
 		return false
 	}
-	if available <= c.pulls.asked() {
+	if c.pulls.asksFor(available) {
 		t.status(w.Reply, "408 Requests Pending", nil)
 		return false
 	}
@@ -182,23 +239,34 @@ func (c *Consumer) refusal(p *Pull) string {
 // expirePulls ends the requests whose time has come or whose client has gone, and sends the
 // heartbeats that are due.
 func (c *Consumer) expirePulls(t *Turn) {
-	for i := 0; i < len(c.pulls.list); {
-		w := c.pulls.list[i]
-		switch {
-		case w.expires != 0 && w.expires <= t.Now:
-			t.status(w.Reply, "408 Request Timeout", w)
-		case !t.Interest(w.Reply, ""):
-			t.status(w.Reply, "408 Interest Expired", w)
-		default:
-			if w.heartbeat != 0 && w.heartbeat <= t.Now {
-				t.heartbeat(w.Reply, "", c, "")
-				w.beat(t.Now)
-			}
-			i++
-			continue
-		}
-		c.pulls.list = slices.Delete(c.pulls.list, i, i+1)
+	q := &c.pulls
+	if q.unswept = q.len() > maxWaitingDefault && t.Now < q.sweepAt; q.unswept {
+		return
 	}
+	q.removeFunc(func(w *waiting) bool {
+		if w.expire(t) {
+			return true
+		}
+		if w.heartbeat != 0 && w.heartbeat <= t.Now {
+			t.heartbeat(w.Reply, "", c, "")
+			w.beat(t.Now)
+		}
+		return false
+	})
+	q.sweepAt = t.Now + int64(q.memory)*int64(sweepPausePerByte)
+}
+
+// expire answers the request and returns true if its time has come or its client has gone.
+func (w *waiting) expire(t *Turn) bool {
+	switch {
+	case w.expires != 0 && w.expires <= t.Now:
+		t.status(w.Reply, "408 Request Timeout", w)
+	case !t.Interest(w.Reply, ""):
+		t.status(w.Reply, "408 Interest Expired", w)
+	default:
+		return false
+	}
+	return true
 }
 
 // servePulls delivers to the waiting requests while there is something to deliver.
@@ -211,6 +279,10 @@ func (c *Consumer) servePulls(t *Turn) {
 		w := c.choose(t)
 		if w == nil {
 			return // Nobody who waits may have it.
+		}
+		if c.pulls.unswept && w.expire(t) {
+			c.pulls.remove(w)
+			continue
 		}
 		if w.MaxBytes > 0 && c.size(d, t) > w.bytes {
 			t.status(w.Reply, "409 Message Size Exceeds MaxBytes", w)
@@ -250,15 +322,16 @@ func (c *Consumer) endNoWait(t *Turn) {
 	if _, more := c.peek(t); more || t.Err != nil {
 		return // What could not be read is not what is not there.
 	}
-	for i := 0; i < len(c.pulls.list); {
-		w := c.pulls.list[i]
+	if c.pulls.noWait == 0 {
+		return
+	}
+	c.pulls.removeFunc(func(w *waiting) bool {
 		if !w.NoWait || w.sent == 0 && w.expires != 0 {
-			i++
-			continue
+			return false
 		}
 		t.status(w.Reply, "408 Request Timeout", w)
-		c.pulls.list = slices.Delete(c.pulls.list, i, i+1)
-	}
+		return true
+	})
 }
 
 // Why all waiting requests end at once.
@@ -277,7 +350,7 @@ func (c *Consumer) EndPulls(t *Turn, why string) {
 			t.status(w.Reply, why, nil)
 		}
 	}
-	c.pulls.list = nil
+	c.pulls = pulls{max: c.pulls.max}
 }
 
 // PullOf makes a pull request of its JSON form.

@@ -18,6 +18,9 @@ type Turn struct {
 	MsgsMax  int   // messages to deliver at most
 	BytesMax int   // stop after the message that makes it that many bytes
 
+	// MayHold reports whether the consumer's waiting pull requests may take that many bytes in total. nil: no limit.
+	MayHold func(bytes int) bool
+
 	Out []Out // appended to
 	Gap Gap   // revisions that a watcher skips; it precedes Out
 	Err error // the stream could not be read: nothing may be concluded from what was not delivered

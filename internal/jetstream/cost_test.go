@@ -1,0 +1,78 @@
+package jetstream
+
+import (
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+)
+
+// repeated returns the elements of a JSON array, which are the format with the numbers from 0 to n-1.
+func repeated(format string, n int) string {
+	all := make([]string, n)
+	for i := range all {
+		all[i] = fmt.Sprintf(format, i)
+	}
+	return strings.Join(all, ",")
+}
+
+func TestUpdateChangesOnlyTheAffectedSubscriptions(t *testing.T) {
+	s := startServer(t, nil)
+	s.create(`{"name":"T","subjects":["old",` + repeated(`"t.%d"`, 20_000) + `]}`)
+	changes := make(map[string]bool)
+	cancel := s.account.WatchServices(func(subj string, on bool) { changes[subj] = on })
+	clear(changes)
+	s.request("$JS.API.STREAM.UPDATE.T", "", `{"name":"T","subjects":[`+repeated(`"t.%d"`, 20_000)+`,"new"]}`)
+	cancel()
+	if on, changed := changes["old"]; len(changes) != 2 || !changes["new"] || on || !changed {
+		t.Errorf("%d subscriptions changed", len(changes))
+	}
+}
+
+func TestWaitingPullsStayWithinTheAccountsShare(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startServer(t, nil)
+		pool := &s.service.shares.pullBytes
+		pool.limit, pool.minimum = 100<<10, 0
+		s.create(`{"name":"E"}`)
+		waiting := func(name string, pulls int) int {
+			s.request("$JS.API.CONSUMER.CREATE.E."+name, "",
+				`{"stream_name":"E","config":{"durable_name":"`+name+`","ack_policy":"explicit","max_waiting":1000000000}}`)
+			for range pulls {
+				s.account.Publish(nil, "$JS.API.CONSUMER.MSG.NEXT.E."+name, "_INBOX."+strings.Repeat("x", 3000), nil, nil)
+			}
+			synctest.Wait()
+			refused := 0
+			for len(s.inbox) > 0 {
+				if m := <-s.inbox; strings.Contains(m.header, "409 Exceeded MaxWaiting") {
+					refused++
+				}
+			}
+			var info struct {
+				Waiting int `json:"num_waiting"`
+			}
+			if err := json.Unmarshal([]byte(s.request("$JS.API.CONSUMER.INFO.E."+name, "", "").data), &info); err != nil {
+				t.Fatal(err)
+			}
+			if info.Waiting+refused != pulls {
+				t.Fatalf("of %d requests, %d wait and %d were refused", pulls, info.Waiting, refused)
+			}
+			return info.Waiting
+		}
+		if n := waiting("greedy", 100); n < 30 || n > 34 {
+			t.Errorf("%d requests of 3 KB wait in a share of 100 KiB", n)
+		}
+		if n := waiting("modest", 1); n != 1 {
+			t.Error("a consumer's only request was refused")
+		}
+		s.request("$JS.API.CONSUMER.DELETE.E.greedy", "", "")
+		s.request("E", "", "v")
+		synctest.Wait()
+		pool.mu.Lock()
+		defer pool.mu.Unlock()
+		if pool.total != 0 {
+			t.Errorf("%d bytes are charged although no request waits", pool.total)
+		}
+	})
+}
