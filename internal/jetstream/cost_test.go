@@ -3,9 +3,13 @@ package jetstream
 import (
 	"encoding/json"
 	"fmt"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
 )
 
 // repeated returns the elements of a JSON array, which are the format with the numbers from 0 to n-1.
@@ -75,4 +79,55 @@ func TestWaitingPullsStayWithinTheAccountsShare(t *testing.T) {
 			t.Errorf("%d bytes are charged although no request waits", pool.total)
 		}
 	})
+}
+
+func TestIdleSourcesHaveNoGoroutine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const n = 2000
+		s := startServer(t, nil)
+		s.create(`{"name":"O","subjects":["o.*"]}`)
+		before := runtime.NumGoroutine()
+		s.create(`{"name":"A","sources":[` + repeated(`{"name":"N%[1]d"},{"name":"O","filter_subject":"o.%[1]d"},`+
+			`{"name":"X","external":{"api":"far%[1]d"}}`, n) + `]}`)
+		time.Sleep(3 * time.Second)
+		synctest.Wait()
+		if more := runtime.NumGoroutine() - before; more > n/10 {
+			t.Errorf("%d idle sources have %d goroutines", 3*n, more)
+		}
+		s.request("o.7", "", "v")
+		s.create(`{"name":"N7"}`)
+		s.request("N7", "", "v")
+		for _, source := range s.await("A", hasMsgs(2)).Sources {
+			if missing := source.Name != "O" && source.Name != "N7"; missing != (source.Error != nil) || source.Lag != 0 {
+				t.Fatalf("%+v", source)
+			}
+		}
+	})
+}
+
+// A stream that holds copies made by another server resumes after them, also if its sources share one search.
+func TestManySourcesResumeAfterMarkedCopies(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startServer(t, nil)
+		s.create(`{"name":"O","subjects":["o"]}`)
+		for range 5 {
+			s.request("o", "", "v")
+		}
+		s.create(`{"name":"A","subjects":["a"]}`)
+		s.request("a", "Nats-Stream-Source: O 2 > > o", "v")
+		s.request("a", "Nats-Stream-Source: O 3 > > o", "v")
+		s.request("a", "Nats-Stream-Source: N1 4 > > o", "v")
+		s.request("$JS.API.STREAM.UPDATE.A", "", `{"name":"A","subjects":["a"],"sources":[{"name":"O"},`+repeated(`{"name":"N%d"}`, 20)+`]}`)
+		s.await("A", hasMsgs(3+2))
+	})
+}
+
+func TestPermissionCheckCountsLongPatterns(t *testing.T) {
+	cfg := &api.StreamConfig{Name: "T", SubjectTransform: &api.SubjectTransform{Source: ">", Destination: strings.Repeat("x", 60_000) + ".>"}}
+	for i := range 5000 {
+		cfg.Subjects = append(cfg.Subjects, fmt.Sprint("t.", i))
+	}
+	if missing := missingRight(&client{}, cfg, nil, true); missing != tooManyFlows {
+		t.Errorf("300 MB of derived patterns: %q", missing)
+	}
 }

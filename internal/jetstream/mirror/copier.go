@@ -22,33 +22,37 @@ const (
 	copyBufferMax = 64 << 10 // the largest buffer that is reused
 	copyRetry     = 250 * time.Millisecond
 	copyHeartbeat = time.Second
+	turnPagesMax  = 4    // then the account's other copiers get a turn
+	shortScanMax  = 4096 // messages that a turn may search while it occupies a worker
 )
 
 // copier reads one origin (the stream that is mirrored or sourced) and proposes its messages to the destination stream.
 // The destination's state machine rejects a message that is out of order. After any rejection or unknown outcome, the
 // copier restarts from the position that the destination has recorded.
 type copier struct {
-	to     *Stream // the destination stream
-	source *api.StreamSource
-	key    string
-	mirror bool // messages keep the origin's sequences
-	maps   []mapping
-	wake   chan struct{}
-	done   chan struct{}
+	task    task
+	to      *Stream // the destination stream
+	source  *api.StreamSource
+	key     string
+	mirror  bool // messages keep the origin's sequences
+	filters []string
+	maps    []mapping
+	done    chan struct{}
 
 	far    atomic.Pointer[remoteOrigin] // set while this server has no replica of the origin
 	pushed atomic.Pointer[pushedOrigin] // set while the origin is read through a consumer
 	failed atomic.Bool                  // it has panicked; see contain
 	pruner *pruner                      // nil unless a bucket mirrors a bucket
 
-	// Owned by the copier's goroutine.
-	origin  *Stream   // followed
-	group   uint64    // of the origin
-	aligned bool      // prev and next are known
-	prev    uint64    // the last message proposed
-	next    uint64    // the next sequence to read from the origin
-	current uint64    // the origin's last sequence when the copier last caught up
-	units   assembler // of a mirror
+	// Owned by the turn that is running.
+	pruning chan struct{} // closed when the pruner has exited; nil before it starts
+	left    bool          // it has closed its consumer after a panic
+	group   uint64        // of the origin
+	aligned bool          // prev and next are known
+	prev    uint64        // the last message proposed
+	next    uint64        // the next sequence to read from the origin
+	current uint64        // the origin's last sequence when the copier last caught up
+	units   assembler     // of a mirror
 	buf     []byte
 
 	mu struct {
@@ -56,8 +60,9 @@ type copier struct {
 		messages, bytes int  // proposed, with no outcome yet
 		needsAlign      bool // a proposal has failed
 		active          time.Time
-		err             *api.Error // why the origin cannot be read
-		refused         *api.Error // why the destination rejects the messages
+		stored          struct{ group, seq uint64 } // the origin has nothing to copy up to seq; zero if unknown
+		err             *api.Error                  // why the origin cannot be read
+		refused         *api.Error                  // why the destination rejects the messages
 	}
 }
 
@@ -68,16 +73,17 @@ type mapping struct {
 }
 
 func newCopier(to *Stream, source *api.StreamSource, mirror bool) *copier {
-	c := &copier{to: to, source: source, key: source.Key(), mirror: mirror, wake: make(chan struct{}, 1), done: make(chan struct{})}
+	c := &copier{to: to, source: source, key: source.Key(), mirror: mirror, filters: source.Filters(), done: make(chan struct{})}
+	c.task = task{step: c.step, cost: 1 + len(c.key)/keyBytesPerTurn}
 	if !source.Here() {
-		c.pushed.Store(&pushedOrigin{c: c, wake: c.wake})
+		c.pushed.Store(&pushedOrigin{c: c, wake: c.kick})
 	}
 	c.units.emit = c.proposeUnit
 	_, fromBucket := kv.BucketName(source.Name)
 	if _, bucket := kv.BucketName(to.stream.Name()); mirror && bucket && fromBucket && source.Consumer == nil {
 		c.pruner = &pruner{c: c, wake: make(chan struct{}, 1)}
 	}
-	for i, filter := range source.Filters() {
+	for i, filter := range c.filters {
 		m := mapping{filter: filter}
 		if i < len(source.SubjectTransforms) && source.SubjectTransforms[i].Destination != "" {
 			// The transform was validated with the configuration.
@@ -88,7 +94,32 @@ func newCopier(to *Stream, source *api.StreamSource, mirror bool) *copier {
 	return c
 }
 
-func (c *copier) kick() { signal(c.wake) }
+func (c *copier) kick() { c.to.sched.wake(&c.task, false) }
+
+// start schedules the copier's turns, until close.
+func (c *copier) start() {
+	origin := ""
+	if c.source.Here() {
+		origin = c.source.Name
+	}
+	c.to.svc.copiers.Add(1)
+	c.to.sched.add(&c.task, origin)
+}
+
+func (c *copier) close() {
+	close(c.done)
+	c.to.sched.wake(&c.task, true)
+}
+
+var errTooManyWaiting = errors.New("too many mirrors and sources of the account are waiting; this one is retried")
+
+// detach must precede anything in a turn that can block for long.
+func (c *copier) detach(reason waitReason) error {
+	if !c.to.sched.detach(&c.task, reason) {
+		return errTooManyWaiting
+	}
+	return nil
+}
 
 // signal sends a wake-up on a channel of capacity one. It does not block if a wake-up is already pending.
 func signal(wake chan<- struct{}) {
@@ -98,62 +129,61 @@ func signal(wake chan<- struct{}) {
 	}
 }
 
-// run copies until the copier is closed.
-func (c *copier) run() {
+// step runs one turn, or ends a copier that is closed.
+func (c *copier) step() (n next) {
+	select {
+	case <-c.done:
+		if c.pruning == nil {
+			c.exit()
+		} else {
+			go c.exit() // The pruner may be in the middle of a comparison.
+		}
+		return next{kind: nextNever}
+	default:
+	}
+	n.kind = nextWoken // Also the result after a panic.
 	select {
 	case <-c.to.svc.started: // Once the service has started, a standalone server knows all streams.
-	case <-c.done:
-		return
+	default:
+		return n
+	}
+	if c.failed.Load() {
+		if !c.left { // Once only, because a panic in leave wakes the copier again.
+			c.left = true
+			c.leave()
+		}
+		return n
 	}
 	defer c.contain()
-	defer c.leave()
-	if c.pruner != nil {
-		var pruning sync.WaitGroup
-		pruning.Go(func() {
+	if c.pruner != nil && c.pruning == nil {
+		c.pruning = make(chan struct{})
+		go func() {
+			defer close(c.pruning)
 			defer c.contain()
 			c.pruner.run()
-		})
-		defer pruning.Wait()
+		}()
 	}
-	c.loop()
+	n, err := c.turn()
+	c.report(err)
+	if c.far.Load() != nil {
+		n.cost++ // The request costs another server as much again.
+	}
+	return n
 }
 
-func (c *copier) loop() {
-	defer c.contain()
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	for {
-		select {
-		case <-c.done:
-			return
-		case <-c.wake:
-		case <-timer.C:
-		}
-		if c.failed.Load() {
-			return
-		}
-		pause, err := c.turn()
-		c.report(err)
-		timer.Reset(pause)
-		if pause == copyRetry {
-			// After an error, wait for the full retry delay. New messages in the origin do not end the wait, because
-			// they do not fix the error.
-			select {
-			case <-c.done:
-				return
-			case <-timer.C:
-				timer.Reset(0)
-			}
-		}
+func (c *copier) exit() {
+	defer c.to.svc.copiers.Done()
+	if c.pruning != nil {
+		<-c.pruning
 	}
+	c.leave()
 }
 
-// leave detaches the copier from the origin stream: it stops the wake-ups from a local replica, and closes the consumer
-// if there is one.
+// leave closes the consumer on the origin stream, if there is one.
 func (c *copier) leave() {
-	c.follow(nil)
+	defer c.contain()
 	if o := c.pushed.Load(); o != nil {
-		o.close(!c.to.wants(c.key))
+		o.close(o.durable && !c.to.wants(c.key))
 	}
 }
 
@@ -166,34 +196,41 @@ func (c *copier) report(err *api.Error) {
 	}
 }
 
-// turn proposes as many available messages as the limits allow, and returns the delay until the next turn.
-func (c *copier) turn() (time.Duration, *api.Error) {
+// turn proposes as many available messages as the limits allow, and returns when the next turn is due.
+func (c *copier) turn() (next, *api.Error) {
+	retry := next{kind: nextRetry, after: copyRetry}
 	target := c.to.stream.Machine()
 	if target == nil {
-		return copyRetry, nil
+		return retry, nil
 	}
 	known, _, failed := target.SourcePosition(c.key)
 	group, from, err := c.find(known)
+	if err == api.ErrStreamNotFound {
+		retry.kind = nextMissing
+	}
 	if err != nil {
-		return copyRetry, err
+		return retry, err
 	}
 	if needsAlign, ready := c.ready(group); !ready || needsAlign {
-		return copyRetry, nil
+		return retry, nil
 	}
 	if failed == nil && c.mirror && known != 0 && known != c.group {
-		return copyRetry, stream.ErrOriginReplaced
+		return retry, stream.ErrOriginReplaced
 	}
 	if failed == nil && !c.aligned {
 		failed = c.align(target, from)
 	}
 	if failed != nil {
-		return copyRetry, unreadable(failed)
+		return retry, unreadable(failed)
 	}
 	c.settle(from)
-	for c.hasRoom() {
-		pg, err := from.page(c.source.Filters(), c.next)
+	for pages := 0; c.hasRoom(); pages++ {
+		if pages == turnPagesMax {
+			return next{kind: nextNow}, nil
+		}
+		pg, err := from.page(c.filters, c.next)
 		if err != nil {
-			return copyRetry, unreadable(err)
+			return retry, unreadable(err)
 		}
 		c.report(nil) // The next page may take long.
 		if far, ok := from.(*remoteOrigin); ok {
@@ -205,10 +242,10 @@ func (c *copier) turn() (time.Duration, *api.Error) {
 		c.takePage(&pg)
 		if len(pg.msgs) == 0 {
 			c.settle(from) // Held messages have no proposal whose outcome would start another turn.
-			return from.idle(), nil
+			return next{after: from.idle()}, nil
 		}
 	}
-	return copyHeartbeat, nil
+	return next{after: copyHeartbeat}, nil
 }
 
 // settle tells the origin reader and the pruner how far the destination has stored the origin's messages. It does
@@ -221,6 +258,9 @@ func (c *copier) settle(from originReader) {
 	if len(c.units.held) > 0 {
 		stored = c.units.held[0].Seq - 1
 	}
+	c.mu.Lock()
+	c.mu.stored.group, c.mu.stored.seq = c.group, stored
+	c.mu.Unlock()
 	from.settled(stored, c.next-1)
 	if o := c.pushed.Load(); o != nil && o.durable {
 		c.pruner.cancel() // This origin removes messages once they are copied, so their absence is not a delete.
@@ -283,8 +323,7 @@ func unreadable(err error) *api.Error {
 }
 
 // find returns the id of the origin stream's Raft group and a reader for the origin. known is the id recorded for the
-// messages copied so far. If the origin has a local replica, find also registers the copier to be woken by new
-// messages.
+// messages copied so far.
 func (c *copier) find(known uint64) (uint64, originReader, *api.Error) {
 	o := c.pushed.Load()
 	if !c.source.Here() {
@@ -297,32 +336,17 @@ func (c *copier) find(known uint64) (uint64, originReader, *api.Error) {
 		c.pushed.Store(nil)
 	}
 	if cs == nil {
-		c.follow(nil)
 		return 0, nil, api.ErrStreamNotFound
 	}
 	if needsConsumer(cs) {
 		if o == nil {
-			o = &pushedOrigin{c: c, wake: c.wake, local: cs}
+			o = &pushedOrigin{c: c, wake: c.kick, local: cs}
 			c.pushed.Store(o)
 		}
-		c.follow(nil)
 		return cs.Assignment().Group, o, nil
 	}
-	c.follow(c.to.svc.of(cs))
 	from, err := c.originOf(cs)
 	return cs.Assignment().Group, from, err
-}
-
-func (c *copier) follow(origin *Stream) {
-	if origin == c.origin {
-		return
-	}
-	if c.origin != nil {
-		c.origin.follow(c, false)
-	}
-	if c.origin = origin; origin != nil {
-		origin.follow(c, true)
-	}
 }
 
 // ready reports whether the copier may continue. group is the origin stream's current id. If that id has changed or a
@@ -332,7 +356,7 @@ func (c *copier) ready(group uint64) (needsAlign, ready bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.needsAlign || group != c.group {
-		c.aligned = false
+		c.aligned, c.mu.stored.group = false, 0
 	}
 	if c.aligned {
 		return false, true
@@ -355,7 +379,12 @@ func (c *copier) align(target *stream.Stream, from originReader) error {
 	if known, _, err := target.SourcePosition(c.key); err != nil {
 		return err
 	} else if known == 0 && !c.mirror {
-		copied, err := target.CopiedElsewhere(c.key)
+		if target.State().Msgs > shortScanMax {
+			if err := c.detach(waitScan); err != nil {
+				return err
+			}
+		}
+		copied, err := c.to.copiedElsewhere(target, c.key)
 		if err != nil {
 			return err
 		}
@@ -569,7 +598,13 @@ func (c *copier) describeLag(i *api.StreamSourceInfo) {
 	if origin == nil {
 		return
 	}
-	if lag, err := origin.CountOf(c.source.Filters(), max(seq+1, c.source.OptStartSeq)); err == nil {
+	c.mu.Lock()
+	stored := c.mu.stored
+	c.mu.Unlock()
+	if stored.group == cs.Assignment().Group && stored.seq >= origin.State().LastSeq {
+		return // Counting would search the origin once for each source whose filter matches nothing recent.
+	}
+	if lag, err := origin.CountOf(c.filters, max(seq+1, c.source.OptStartSeq)); err == nil {
 		i.Lag = lag
 	}
 }

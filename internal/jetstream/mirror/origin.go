@@ -90,6 +90,7 @@ type remoteOrigin struct {
 	stream  *cluster.Stream
 	done    chan struct{} // of the copier
 	backlog backlog       // maintained by the copier
+	copier  *copier       // whose turns make the requests; nil for a pruner, which has its own goroutine
 
 	keysOnly bool // see localOrigin
 }
@@ -147,6 +148,11 @@ func (o *remoteOrigin) ask(q *PageRequest) (r PageResponse, err error) {
 	to := o.stream.Route().Nearest()
 	if to == 0 {
 		return r, errOriginSilent
+	}
+	if o.copier != nil {
+		if err := o.copier.detach(waitPage); err != nil {
+			return r, err
+		}
 	}
 	q.Group = o.stream.Assignment().Group
 	body, err := json.Marshal(q)
@@ -210,7 +216,7 @@ func (c *copier) originOf(cs *cluster.Stream) (originReader, *api.Error) {
 	}
 	far := c.far.Load()
 	if far == nil || far.stream != cs {
-		far = &remoteOrigin{svc: c.to.svc, stream: cs, done: c.done}
+		far = &remoteOrigin{svc: c.to.svc, stream: cs, done: c.done, copier: c}
 		c.far.Store(far)
 	}
 	return far, nil

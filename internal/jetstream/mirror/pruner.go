@@ -235,7 +235,7 @@ func (p *pruner) list(target *stream.Stream, origin, limit uint64) (stale []stal
 func (p *pruner) open(origin uint64) (from originReader, group func() uint64, closeOrigin func(), err error) {
 	c := p.c
 	if !c.source.Here() {
-		o := &pushedOrigin{c: c, wake: p.wake, keysOnly: true, recorded: origin}
+		o := &pushedOrigin{c: c, wake: func() { signal(p.wake) }, keysOnly: true, recorded: origin}
 		return o, func() uint64 { return o.group(origin) }, func() { o.close(true) }, nil
 	}
 	cs := c.to.svc.cluster.Stream(c.to.stream.Account(), c.source.Name)

@@ -22,7 +22,7 @@ import (
 // gone, it creates a new consumer that starts after the last copied message.
 type pushedOrigin struct {
 	c        *copier
-	wake     chan struct{}   // signals the goroutine that reads
+	wake     func()          // wakes the copier or pruner that reads
 	local    *cluster.Stream // the origin, if it is an interest stream of the same account
 	keysOnly bool            // the consumer omits the values
 
@@ -177,6 +177,11 @@ func (o *pushedOrigin) ensure(from uint64, at *time.Time) (began bool, err error
 	if time.Now().Before(o.retry) {
 		return false, o.failed
 	}
+	if !o.keysOnly { // A pruner has its own goroutine.
+		if err := o.c.detach(waitConsumer); err != nil {
+			return false, err
+		}
+	}
 	if err := o.begin(from, at); err != nil {
 		o.end()
 		return false, o.fail(err)
@@ -205,7 +210,7 @@ func (o *pushedOrigin) checkAlive() error {
 		return nil
 	}
 	if o.probe == nil {
-		o.probe, o.probedAt = newProbe(o.c, o.info, o.request, func() { signal(o.wake) }), about
+		o.probe, o.probedAt = newProbe(o.c, o.info, o.request, o.wake), about
 	}
 	result := o.probe.poll()
 	o.mu.Lock()
@@ -255,7 +260,7 @@ func (o *pushedOrigin) end() {
 func (o *pushedOrigin) listen(subj string) {
 	o.subs = append(o.subs, o.c.to.account.SubscribeWide(subj, "", func(m *broker.Msg) {
 		defer o.c.contain()
-		defer signal(o.wake)
+		defer o.wake()
 		o.mu.Lock()
 		defer o.mu.Unlock()
 		o.mu.inflow.take(m.Bears, m.Reply, m.Header, m.Data)

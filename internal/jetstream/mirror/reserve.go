@@ -13,6 +13,9 @@ import (
 // reserveFor bounds how long Service.Reserve may delay the reply to the client that has configured a stream.
 const reserveFor = 2 * time.Second
 
+// reservesMax is how many consumers one call of Service.Reserve creates concurrently.
+const reservesMax = 64
+
 // needsConsumer reports whether a mirror or source must read an origin in the same account through a consumer, instead
 // of from its replica. An interest stream requires that, because it stores a message only while a consumer wants it.
 func needsConsumer(origin *cluster.Stream) bool {
@@ -51,8 +54,13 @@ func (s *Service) Reserve(cs *cluster.Stream, done func()) {
 	}
 	go func() { // It ends after reserveFor at the latest.
 		var all sync.WaitGroup
-		for _, o := range origins {
-			all.Go(o.reserve)
+		deadline := time.Now().Add(reserveFor)
+		for first := range min(len(origins), reservesMax) {
+			all.Go(func() {
+				for i := first; i < len(origins) && time.Now().Before(deadline); i += reservesMax {
+					origins[i].reserve(deadline)
+				}
+			})
 		}
 		all.Wait()
 		done()
@@ -61,7 +69,7 @@ func (s *Service) Reserve(cs *cluster.Stream, done func()) {
 
 // reserve creates the copier's consumer on the origin stream ahead of time, without reading from it; see
 // Service.Reserve.
-func (o *pushedOrigin) reserve() {
+func (o *pushedOrigin) reserve(deadline time.Time) {
 	source, a := o.c.source, o.c.to.account
 	subj, body := o.creation(o.config(source.OptStartSeq, source.OptStartTime), api.ActionCreate)
 	inbox, replied := "$JSC.R."+rand.Text(), make(chan struct{}, 1)
@@ -71,6 +79,6 @@ func (o *pushedOrigin) reserve() {
 	}
 	select {
 	case <-replied:
-	case <-time.After(reserveFor):
+	case <-time.After(time.Until(deadline)):
 	}
 }

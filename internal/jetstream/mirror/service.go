@@ -8,6 +8,7 @@ package mirror
 
 import (
 	"log/slog"
+	"maps"
 	"sync"
 
 	"github.com/cleatkv/cleat/internal/broker"
@@ -34,19 +35,26 @@ type Service struct {
 	cluster  *cluster.Cluster  // used to find origins
 	requests *forward.Requests // to the other servers; nil if there are none
 
-	mu      sync.RWMutex
-	streams map[*cluster.Stream]*Stream
+	mu         sync.RWMutex
+	streams    map[*cluster.Stream]*Stream
+	schedulers map[string]*scheduler // by account
 }
 
 // New returns a Service. It copies nothing until Start is called.
 func New(o Options) *Service {
-	return &Service{opts: o, started: make(chan struct{}), streams: make(map[*cluster.Stream]*Stream)}
+	return &Service{opts: o, started: make(chan struct{}), streams: make(map[*cluster.Stream]*Stream), schedulers: make(map[string]*scheduler)}
 }
 
 // Start lets the copiers begin. r sends requests to other servers, and is nil if there are none.
 func (s *Service) Start(c *cluster.Cluster, r *forward.Requests) {
 	s.cluster, s.requests = c, r
 	close(s.started)
+	s.mu.RLock()
+	streams := maps.Clone(s.streams)
+	s.mu.RUnlock()
+	for _, one := range streams { // order: each is independent
+		one.wakeCopiers()
+	}
 }
 
 // Close waits for the copiers to exit. The caller must have stopped their streams.
@@ -57,8 +65,13 @@ func (s *Service) Close() { s.copiers.Wait() }
 func (s *Service) Open(cs *cluster.Stream, a *broker.Account) *Stream {
 	one := &Stream{svc: s, stream: cs, account: a, copiers: make(map[string]*copier)}
 	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.schedulers[cs.Account()] == nil {
+		s.schedulers[cs.Account()] = newScheduler()
+	}
+	one.sched = s.schedulers[cs.Account()]
+	one.followers = one.sched.opened(cs.Name())
 	s.streams[cs] = one
-	s.mu.Unlock()
 	return one
 }
 

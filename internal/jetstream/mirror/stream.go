@@ -3,25 +3,42 @@ package mirror
 import (
 	"slices"
 	"sync"
-	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/stream"
 )
 
 // Stream is the side of a stream that copies from other streams, and that others copy from. Where
 // the local replica leads there is one copier for each source.
 type Stream struct {
-	svc     *Service
-	stream  *cluster.Stream
-	account *broker.Account
+	svc       *Service
+	stream    *cluster.Stream
+	account   *broker.Account
+	sched     *scheduler // of the account
+	followers *audience  // the copiers of other streams that read this one
 
-	mu        sync.Mutex
-	stopped   bool
-	copiers   map[string]*copier        // by key of the source
-	followers atomic.Pointer[[]*copier] // of other streams, to be woken; replaced under mu
+	mu      sync.Mutex
+	stopped bool
+	copiers map[string]*copier // by key of the source
+	keyed   *api.StreamConfig  // the configuration that keys describes
+	keys    map[string]bool
+
+	marked markedCopies
 }
+
+// markedCopies caches stream.Stream.CopiedElsewhere for all sources of one configuration.
+type markedCopies struct {
+	sync.Mutex
+	config *api.StreamConfig
+	target *stream.Stream
+	next   uint64            // the first sequence that has not been searched
+	seqs   map[string]uint64 // by key of the source
+}
+
+// fewSources is the number of sources up to which each one searches the stream for its own copies.
+const fewSources = 8
 
 // Updated is called when the configuration may have changed.
 func (s *Stream) Updated() { s.reconcile() }
@@ -44,7 +61,7 @@ func (s *Stream) reconcile() {
 	for key, c := range s.copiers { // order: each by itself
 		// Different transforms can have the same key.
 		if w := wanted[key]; w == nil || !slices.Equal(w.SubjectTransforms, c.source.SubjectTransforms) || c.mirror != mirror || s.stopped {
-			close(c.done)
+			c.close()
 			delete(s.copiers, key)
 		}
 	}
@@ -55,54 +72,70 @@ func (s *Stream) reconcile() {
 		if s.copiers[key] == nil {
 			c := newCopier(s, source, mirror)
 			s.copiers[key] = c
-			s.svc.copiers.Go(c.run)
+			c.start()
 		}
 	}
 }
 
 // wants reports whether the stream still copies a source, here or on another server.
-func (s *Stream) wants(key string) bool {
-	return !s.stream.Gone() && slices.ContainsFunc(s.stream.Config().Origins(), func(o *api.StreamSource) bool { return o.Key() == key })
+func (s *Stream) wants(key string) bool { return !s.stream.Gone() && s.keysOf(s.stream.Config())[key] }
+
+// keysOf returns the keys of a configuration's origins. The caller must not modify them.
+func (s *Stream) keysOf(cfg *api.StreamConfig) map[string]bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.keyed != cfg {
+		s.keyed, s.keys = cfg, make(map[string]bool)
+		for _, o := range cfg.Origins() {
+			s.keys[o.Key()] = true
+		}
+	}
+	return s.keys
+}
+
+// copiedElsewhere is target.CopiedElsewhere. Many sources share one search, because each would read the whole stream.
+func (s *Stream) copiedElsewhere(target *stream.Stream, key string) (seq uint64, err error) {
+	cfg := s.stream.Config()
+	if len(cfg.Sources) <= fewSources {
+		return target.CopiedElsewhere(key)
+	}
+	keys, m := s.keysOf(cfg), &s.marked
+	m.Lock()
+	defer m.Unlock()
+	if m.config != cfg || m.target != target {
+		m.config, m.target, m.next, m.seqs = cfg, target, 1, make(map[string]uint64)
+	}
+	m.next, err = target.ScanCopies(m.next, func(key string, seq uint64) {
+		if keys[key] {
+			m.seqs[key] = seq
+		}
+	})
+	return m.seqs[key], err
 }
 
 // Stop is called when the stream is no longer served here.
 func (s *Stream) Stop() {
 	s.svc.forget(s.stream)
 	s.mu.Lock()
+	was := s.stopped
 	s.stopped = true
 	s.mu.Unlock()
+	if !was {
+		s.sched.closed(s.followers)
+	}
 	s.reconcile()
 }
 
 // Applied wakes those who copy from this stream.
-func (s *Stream) Applied() {
-	if f := s.followers.Load(); f != nil {
-		for _, c := range *f {
-			c.kick()
-		}
-	}
-}
+func (s *Stream) Applied() { s.sched.wakeAll(s.followers) }
 
-// follow has a copier woken, from now on, when something is applied to this stream.
-func (s *Stream) follow(c *copier, on bool) {
+// wakeCopiers wakes the copiers that write to this stream.
+func (s *Stream) wakeCopiers() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var all []*copier
-	if f := s.followers.Load(); f != nil {
-		for _, other := range *f {
-			if other != c {
-				all = append(all, other)
-			}
-		}
+	for _, c := range s.copiers { // order: each is independent
+		c.kick()
 	}
-	if on {
-		all = append(all, c)
-	}
-	if len(all) == 0 {
-		s.followers.Store(nil)
-		return
-	}
-	s.followers.Store(&all)
 }
 
 // Describe adds the progress of the copies to the description of the stream.
