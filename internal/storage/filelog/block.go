@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/sys/disk"
 )
 
 // errGone is returned when a block file was given up: the reader had an old view.
@@ -218,6 +219,9 @@ func (b *block) read(p []byte, offset int64) error {
 	}
 	defer b.release()
 	err := b.use(false, func(f vfs.File) error {
+		if c, ok := f.(disk.CachedReader); ok && c.ReadCached(p, offset) {
+			return nil
+		}
 		n, err := f.ReadAt(p, offset)
 		switch {
 		case n == len(p):

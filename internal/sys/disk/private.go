@@ -61,7 +61,7 @@ func (p private) open(name string, category vfs.DiskWriteCategory, opts ...vfs.O
 	if err != nil {
 		return nil, err
 	}
-	return &writable{f, name}, nil
+	return &writable{readable{File: f}, name}, nil
 }
 
 // Lock implements vfs.FS.

@@ -5,15 +5,13 @@ import (
 	"io/fs"
 	"runtime"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"github.com/cleatkv/cleat/internal/sys/aio"
 )
 
 // writable is an operating system file that is open for writing. It can fsync asynchronously, so that a server with one
 // CPU keeps running during the fsync.
 type writable struct {
-	vfs.File
+	readable
 	name string
 }
 

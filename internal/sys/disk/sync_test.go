@@ -35,7 +35,7 @@ func TestOneSyncByEitherPath(t *testing.T) {
 		runtime.GOMAXPROCS(c.processors)
 		syncAsync = func(uintptr, bool) error { return c.async }
 		f := &countedSyncs{}
-		if err := (&writable{f, "log"}).SyncData(); !errors.Is(err, c.want) || f.plain != c.plain {
+		if err := (&writable{readable{File: f}, "log"}).SyncData(); !errors.Is(err, c.want) || f.plain != c.plain {
 			t.Errorf("%+v: %v, %d plain syncs", c, err, f.plain)
 		}
 	}
