@@ -35,6 +35,7 @@ type upkeep struct {
 	stall diskStall
 	timed timed
 	small checkpointQueue
+	slack compactionSlack
 }
 
 func newUpkeep(c *Cluster) *upkeep {
@@ -135,6 +136,9 @@ func (u *upkeep) maintain(s *Stream, now time.Time) (unfinished bool) {
 		if e, ok := l.engine.(storage.Squeezer); ok {
 			s.report(e.Squeeze())
 		}
+	}
+	if u.slack.postpone(l.engine, written, u.room.DiskBytes(), now) {
+		return true
 	}
 	more, err := l.compact(written)
 	s.report(err)

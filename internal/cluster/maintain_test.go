@@ -18,8 +18,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// However fast keys are overwritten, maintenance keeps the space bounded: twice what is live and a block,
-// besides what was written since the last round and waits for a checkpoint.
+// However fast keys are overwritten, maintenance bounds the disk space: the live bytes, the slack and a block, plus what
+// waits for a checkpoint. When the writes end, the slack is reclaimed.
 func TestMaintenanceBoundsSpace(t *testing.T) { synctest.Test(t, testMaintenanceBoundsSpace) }
 
 func testMaintenanceBoundsSpace(t *testing.T) {
@@ -70,8 +70,8 @@ func testMaintenanceBoundsSpace(t *testing.T) {
 		t.Errorf("after %d rounds %d bytes wait, %d can be given back, and there is more to compact: %v, %v", rounds, e.Dirty(), e.Reclaimable(), more, err)
 	}
 	t.Logf("at most %d MiB of blocks, %d MiB live", most>>20, live>>20)
-	if most > 2*live+block+waiting {
-		t.Errorf("%d MiB of blocks, %d MiB live", most>>20, live>>20)
+	if idle := blockBytes(t, fs, "data/e"); most > (1+slackPerLive)*live+block+waiting || idle > 2*live+block {
+		t.Errorf("%d MiB of blocks under load and %d MiB afterwards, %d MiB live", most>>20, idle>>20, live>>20)
 	}
 	if err := s.closeEngine(s.local.Load()); err != nil {
 		t.Error(err)

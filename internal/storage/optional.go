@@ -78,6 +78,12 @@ type Postponer interface {
 	MayPostpone() bool
 }
 
+// Compactor is an Engine whose Compact copies live messages, so that it costs less the more of them have been replaced.
+type Compactor interface {
+	// Garbage returns the bytes on disk that only Compact can reclaim, and the bytes that are live.
+	Garbage() (garbage, live int64)
+}
+
 // Scrubber is an Engine that can look for damage before anybody reads what is damaged.
 type Scrubber interface {
 	// Scrub reads about limit bytes of what lies on disk, going on where the last call ended, and

@@ -74,6 +74,20 @@ func (e *Engine) Reclaimable() (bytes int64) {
 	return bytes
 }
 
+// Garbage implements storage.Compactor.
+func (e *Engine) Garbage() (garbage, live int64) {
+	e.change.Lock()
+	defer e.change.Unlock()
+	v := e.Borrow()
+	defer e.Return()
+	for _, b := range v.blocks {
+		if !e.empty(b) {
+			garbage, live = garbage+b.size-b.live, live+b.live
+		}
+	}
+	return garbage, live
+}
+
 // empty reports whether a block goes with the next checkpoint. e.change is held.
 func (e *Engine) empty(b *block) bool { return b.live == 0 && b != e.active && b != e.moving }
 

@@ -75,6 +75,7 @@ var (
 	_ storage.Scrubber  = (*Engine)(nil)
 	_ storage.InPlacer  = (*Engine)(nil)
 	_ storage.Postponer = (*Engine)(nil)
+	_ storage.Compactor = (*Engine)(nil)
 )
 
 // tuning holds what tests make smaller.
