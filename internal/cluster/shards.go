@@ -73,6 +73,9 @@ func (c *Cluster) shardOf(account string, group wal.GroupID) *replica.Shard {
 		slots[slot] = all[slotOf(account, len(all))]
 	default:
 		shard := replica.NewShard(env{c}, c.log, c.opts.Logger)
+		if !c.Clustered() {
+			shard.WriteInline()
+		}
 		c.wg.Go(func() { shard.Run(c.ctx) })
 		all = append(slices.Clip(all), shard)
 		ss.all.Store(&all)

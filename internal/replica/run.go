@@ -38,6 +38,7 @@ func (s *Shard) Run(ctx context.Context) {
 		}
 	})
 	for {
+		s.writeQueued()
 		tick := false
 		select {
 		case <-ctx.Done():

@@ -209,6 +209,10 @@ func (s *Shard) Turn(tick bool) {
 		r.collect(&s.out)
 	}
 	s.proposeBulk(now)
+	if s.mayWriteInline() {
+		s.submit(s.log.Queue)
+		s.writes.queued = true
+	}
 	// Write first, so that the disk works while we apply and answer.
 	writes := s.writes.begun
 	if s.flush(); s.writes.begun > writes && s.yield != nil {
@@ -331,7 +335,7 @@ func (s *Shard) settle() {
 // flush submits the log writes and sends the messages gathered so far.
 func (s *Shard) flush() {
 	if len(s.out.updates) > 0 {
-		s.submit()
+		s.submit(s.log.Submit)
 	}
 	if len(s.out.messages) > 0 {
 		s.env.Send(s.out.messages)

@@ -19,6 +19,34 @@ type writes struct {
 	awaited     uint64 // the owner's copy of inbox.awaited
 	progress    uint64 // tick of the last completion, or of the first submission after an idle period
 	sync        floor  // of the time from a submission until it is durable
+
+	inline bool // see WriteInline
+	queued bool // the turn has left a submission for Run to write
+}
+
+// WriteInline makes the shard fsync a small round on its own goroutine, instead of waking the log's writer and being woken
+// in turn. A slow disk then blocks the shard, so this is only for a standalone server, whose shards neither send
+// heartbeats nor serve reads. It must be called before Run.
+func (s *Shard) WriteInline() { s.writes.inline = true }
+
+// inlineBytesMax is the largest round that is written inline. Larger ones may be overlapped by the next round.
+const inlineBytesMax = 32 << 10
+
+// mayWriteInline reports whether the turn has one small round to write, and nothing else to do during its fsync.
+func (s *Shard) mayWriteInline() bool {
+	if w := &s.writes; !w.inline || w.begun != w.done || len(s.dirty) != 1 || len(s.out.updates) == 0 {
+		return false
+	}
+	r := s.dirty[0]
+	return len(r.applies) == 0 && r.inflight.rounds == 1 && r.inflight.bytes <= inlineBytesMax
+}
+
+// writeQueued writes the submission that the last turn has queued, if any. It runs between turns.
+func (s *Shard) writeQueued() {
+	if s.writes.queued {
+		s.writes.queued = false
+		s.log.WriteQueued()
+	}
 }
 
 // writer is a replica waiting for a log write, with the responses that Raft wants delivered afterwards.
@@ -27,8 +55,8 @@ type writer struct {
 	responses []*pb.Message
 }
 
-// submit passes the turn's updates to the log.
-func (s *Shard) submit() {
+// submit passes the turn's updates to the log, with wal.Log.Submit or wal.Log.Queue.
+func (s *Shard) submit(to func([]wal.Update, func(error))) {
 	w, writers := &s.writes, s.out.writers
 	if w.begun == w.done {
 		w.progress = s.ticks.Load()
@@ -41,7 +69,7 @@ func (s *Shard) submit() {
 	if timed {
 		s.bulk.Load().noteWrite()
 	}
-	s.log.Submit(s.out.updates, func(err error) {
+	to(s.out.updates, func(err error) {
 		var took time.Duration
 		if timed {
 			took = clock() - submitted

@@ -129,3 +129,35 @@ func TestNothingWaitsForATick(t *testing.T) {
 		}
 	}
 }
+
+// A standalone shard writes a small round itself, but only if it has nothing else to do meanwhile.
+func TestWriteInline(t *testing.T) {
+	for _, c := range []struct {
+		name         string
+		standalone   bool
+		groups, size int
+		inline       bool
+	}{
+		{"one small round", true, 1, 100, true},
+		{"a large round", true, 1, inlineBytesMax, false},
+		{"several groups", true, 2, 100, false},
+		{"in a cluster", false, 1, 100, false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			b, all := bulkBench(t, new(bulkClocks).limiter().NewWindow(), c.groups)
+			b.until("the log is idle", func() bool { return b.shard.writes.begun == b.shard.writes.done })
+			if c.standalone {
+				b.shard.WriteInline()
+			}
+			var last *outcome
+			for _, r := range all {
+				last = b.propose(r, string(make([]byte, c.size)))
+			}
+			if b.shard.Turn(false); b.shard.writes.queued != c.inline || last.called > 0 {
+				t.Fatalf("queued is %t, and the write was answered %d times", b.shard.writes.queued, last.called)
+			}
+			b.shard.writeQueued()
+			b.until("answered", func() bool { return last.called == 1 && last.err == nil })
+		})
+	}
+}

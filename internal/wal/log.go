@@ -88,6 +88,7 @@ type Log struct {
 	findings []Finding
 	doubt    *DamageError // of groups that are not known
 
+	writing sync.Mutex // held by Run and WriteQueued while they are the writer
 	wake    chan struct{}
 	stopped chan struct{}
 	clock   clock
@@ -201,6 +202,12 @@ func (l *Log) group(id GroupID) *group {
 //
 // After an error nothing of this or a later submission may be counted on: the server stops.
 func (l *Log) Submit(updates []Update, done func(error)) {
+	l.Queue(updates, done)
+	l.signal()
+}
+
+// Queue is Submit without waking the writer. The caller must call WriteQueued next.
+func (l *Log) Queue(updates []Update, done func(error)) {
 	q := &l.queue
 	q.Lock()
 	if q.err != nil || q.closed {
@@ -227,7 +234,6 @@ func (l *Log) Submit(updates []Update, done func(error)) {
 	q.subs = append(q.subs, s)
 	l.trimCache()
 	q.Unlock()
-	l.signal()
 }
 
 // forUpdate returns the group that u is about: a new one if need be, nil if it removes what is not

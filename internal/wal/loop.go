@@ -82,15 +82,41 @@ func (l *Log) Run() {
 	again := time.AfterFunc(spaceRetry, l.signal)
 	defer again.Stop()
 	for range l.wake {
+		l.writing.Lock()
 		for l.Step() {
 		}
-		if l.queue.isClosed() && !l.w.waiting() {
+		closed, waiting := l.queue.isClosed(), l.w.waiting()
+		l.writing.Unlock()
+		switch {
+		case waiting:
+			again.Reset(spaceRetry)
+		case closed:
 			return
 		}
-		if l.w.waiting() {
-			again.Reset(spaceRetry)
-		}
 	}
+}
+
+// WriteQueued writes and fsyncs one batch on the caller's goroutine, which saves two thread switches. It leaves the work
+// to the writer if that is busy or more remains. The batch may include submissions of other goroutines.
+func (l *Log) WriteQueued() {
+	if !l.writing.TryLock() {
+		l.signal()
+		return
+	}
+	if !l.closing() {
+		l.Step()
+	}
+	more := l.w.waiting() || !l.queue.isEmpty()
+	l.writing.Unlock()
+	if more {
+		l.signal()
+	}
+}
+
+func (q *queue) isEmpty() bool {
+	q.Lock()
+	defer q.Unlock()
+	return len(q.subs) == 0
 }
 
 // spaceRetry is how often a writer without room looks whether there is some.
