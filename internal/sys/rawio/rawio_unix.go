@@ -13,7 +13,7 @@ const Supported = true
 
 // Read tries once. Zero and no error mean that nothing is there now.
 func Read(fd uintptr, p []byte) (int, error) {
-	n, err := call(syscall.SYS_READ, fd, p)
+	n, err := call(readCall, fd, p)
 	if n == 0 && err == nil {
 		return 0, io.EOF
 	}
@@ -21,7 +21,7 @@ func Read(fd uintptr, p []byte) (int, error) {
 }
 
 // Write tries once. Less than len(p) and no error mean that the socket takes no more now.
-func Write(fd uintptr, p []byte) (int, error) { return check(call(syscall.SYS_WRITE, fd, p)) }
+func Write(fd uintptr, p []byte) (int, error) { return check(call(writeCall, fd, p)) }
 
 func check(n int, err error) (int, error) {
 	if err == syscall.EAGAIN {
@@ -32,7 +32,7 @@ func check(n int, err error) (int, error) {
 
 func call(trap, fd uintptr, p []byte) (int, error) {
 	for {
-		n, _, e := syscall.RawSyscall(trap, fd, uintptr(unsafe.Pointer(unsafe.SliceData(p))), uintptr(len(p)))
+		n, _, e := syscall.RawSyscall6(trap, fd, uintptr(unsafe.Pointer(unsafe.SliceData(p))), uintptr(len(p)), 0, 0, 0)
 		switch e {
 		case 0:
 			return int(n), nil
