@@ -146,7 +146,7 @@ func (l *Log) confirm(last *item) error {
 func (l *Log) wipe(it *item) error {
 	s := l.files.open[it.at.segment]
 	name := segmentName(it.at.segment)
-	if err := writeZeros(s.f, it.at.offset(), it.next().offset()); err != nil {
+	if err := writeZeros(s.f, it.at.offset(), it.next().offset(), pageBytes); err != nil {
 		return fmt.Errorf("wal: truncate %s at %d: %w", name, it.at.offset(), err)
 	}
 	if err := s.f.SyncData(); err != nil {

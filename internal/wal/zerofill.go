@@ -41,10 +41,19 @@ func (b *batchSize) large() bool { return b.average.Load() >= largeBatchBytes }
 // zeroing.
 func (b *batchSize) small() bool { return b.average.Load() < largeBatchBytes/4 }
 
+// zeroUnit returns how many zeros to write per call; see writeZeros. It is at most half of the average batch.
+func (b *batchSize) zeroUnit() int64 {
+	unit := int64(pageBytes)
+	for 4*unit <= min(b.average.Load(), largeBatchBytes) {
+		unit *= 2
+	}
+	return unit
+}
+
 // reserve allocates the disk space of a new segment. If preallocation fails for any reason, it falls back to writing
 // zeros, which either succeeds or reports the real cause.
-func (s *segment) reserve(preallocate bool) error {
-	if preallocate && s.f.Preallocate(0, s.size) == nil {
+func (s *segment) reserve(batches *batchSize) error {
+	if batches.large() && s.f.Preallocate(0, s.size) == nil {
 		s.unwrittenFrom = sectorSize
 		return nil
 	}
@@ -55,7 +64,7 @@ func (s *segment) reserve(preallocate bool) error {
 				return err
 			}
 		}
-		if err := writeZeros(s.f, at, min(at+zeroSyncBytes, s.size)); err != nil {
+		if err := writeZeros(s.f, at, min(at+zeroSyncBytes, s.size), batches.zeroUnit()); err != nil {
 			return err
 		}
 	}
@@ -69,17 +78,17 @@ func (s *segment) zeroAhead(batchEnd int64) error {
 		return nil
 	}
 	s.unwrittenFrom = min((batchEnd+zeroAheadBytes)/pageBytes*pageBytes, int64(s.end())*sectorSize)
-	return writeZeros(s.f, batchEnd, s.unwrittenFrom)
+	return writeZeros(s.f, batchEnd, s.unwrittenFrom, pageBytes)
 }
 
-// writeZeros zeroes [from, to), one page per write call. The kernel caches the data of one call as one unit, and marks
+// writeZeros zeroes [from, to), one unit per write call. The kernel caches the data of one call as one unit, and marks
 // the whole unit dirty when any byte of it is written later. With 1 MiB calls, each later 512-byte batch would be
 // accounted as 1 MiB written by this process.
-func writeZeros(f vfs.File, from, to int64) error {
-	page := make([]byte, pageBytes)
+func writeZeros(f vfs.File, from, to, unit int64) error {
+	zeros := make([]byte, unit)
 	for from < to {
-		n := min(pageBytes-from%pageBytes, to-from)
-		if _, err := f.WriteAt(page[:n], from); err != nil {
+		n := min(unit-from%unit, to-from)
+		if _, err := f.WriteAt(zeros[:n], from); err != nil {
 			return err
 		}
 		from += n
