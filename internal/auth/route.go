@@ -24,8 +24,8 @@ type RoutePolicy struct {
 
 // Accepts reports whether a peer's user and password are valid. A policy without credentials accepts all.
 func (p *RoutePolicy) Accepts(user, password string) bool {
-	// With MapUser, the certificate has proved the user during the TLS handshake. Only a password adds to that.
-	if p.Password == "" && (p.User == "" || p.MapUser) {
+	// With MapUser alone, the certificate has proved the user during the TLS handshake. Only a password adds to that.
+	if p.Password == "" && (p.User == "" || p.MapUser && !p.CheckHosts) {
 		return true
 	}
 	// A peer sends the password from its own cluster.authorization verbatim, even if that is a hash. So accept the

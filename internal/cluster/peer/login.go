@@ -38,8 +38,10 @@ func (t *Transport) stillAuthenticates(h Hello, checked *credentials) bool {
 	if now == *checked {
 		return true
 	}
+	// Without a password, the user may have been proved by the certificate, which only a new TLS handshake checks.
+	renamed := now.password == "" && now.user != "" && now.user != checked.user
 	*checked = now
-	return t.authenticates(h)
+	return !renamed && t.authenticates(h)
 }
 
 // helloTo returns the handshake for an outbound connection.
