@@ -75,9 +75,14 @@ func (s *Service) AccountChanged(name string) {
 	e.wake()
 }
 
-// AccountsChanged applies a configuration reload. It waits for the answers of the other servers.
+// AccountsChanged applies a configuration reload. It waits for the JWTs that this server lacks, and then for the answers
+// of the other servers.
 func (s *Service) AccountsChanged() {
 	e := s.enablement
+	unresolved := slices.DeleteFunc(e.names(true), func(name string) bool { return !s.status(name).Unresolved })
+	e.forEach(unresolved, func(name string, done func()) {
+		e.spawn(func() { s.opts.Account(name) }, done)
+	})
 	e.forEach(e.names(true), e.check)
 }
 
@@ -129,14 +134,8 @@ func (e *enablement) start() {
 	}
 }
 
-// ready decides about all accounts before clients connect. It first fetches the JWTs that this server lacks.
-func (e *enablement) ready() {
-	unresolved := slices.DeleteFunc(e.names(true), func(name string) bool { return !e.svc.status(name).Unresolved })
-	e.forEach(unresolved, func(name string, done func()) {
-		e.spawn(func() { e.svc.opts.Account(name) }, done)
-	})
-	e.svc.AccountsChanged()
-}
+// ready decides about all accounts before clients connect.
+func (e *enablement) ready() { e.svc.AccountsChanged() }
 
 func (e *enablement) close() {
 	e.mu.Lock()
@@ -165,8 +164,16 @@ func (e *enablement) run() {
 		case <-ticker.C:
 		case <-e.early:
 		}
-		for _, name := range e.names(false) {
-			e.check(name, func() {})
+		names := e.names(false)
+		if len(names) == 0 {
+			continue
+		}
+		hosting := e.svc.accountsWithStreams()
+		for _, name := range names {
+			// A suspended account without streams has nothing to resume.
+			if hosting[name] || e.svc.quotas.of(name).Suspended() != api.ErrNotEnabledForAccount {
+				e.check(name, func() {})
+			}
 		}
 	}
 }
@@ -329,6 +336,17 @@ func (s *Service) hostedOf(account string) (all []*hosted) {
 		}
 	}
 	return all
+}
+
+// accountsWithStreams returns the set of accounts that have a stream.
+func (s *Service) accountsWithStreams() map[string]bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	set := make(map[string]bool)
+	for cs := range s.hosted { // order: builds a set
+		set[cs.Account()] = true
+	}
+	return set
 }
 
 // accountGrant answers grantSubject.
