@@ -45,6 +45,11 @@ func tlsBlock(dir, name, extra string) string {
 
 // newAccessPort starts a server in the domain hub. If tlsOptions is not empty, the port under test uses TLS.
 func newAccessPort(t *testing.T, way, tlsOptions, config string) *accessPort {
+	return newAccessPortOf(t, nil, way, tlsOptions, config)
+}
+
+// newAccessPortOf is newAccessPort for another server program. A nil command runs cleat.
+func newAccessPortOf(t *testing.T, command []string, way, tlsOptions, config string) *accessPort {
 	p := &accessPort{way: way, dir: t.TempDir(), address: freeAddress(t), tls: tlsOptions != ""}
 	ca := newAuthority(t, p.dir, "ca")
 	for _, name := range []string{"hub", "bob", "stranger"} {
@@ -62,7 +67,7 @@ func newAccessPort(t *testing.T, way, tlsOptions, config string) *accessPort {
 	case "leaf":
 		leafnodes = fmt.Sprintf("listen: %q\n%s", p.address, secure)
 	}
-	p.Server = leafServer(t, "hub", nil, leafnodes, config)
+	p.Server = leafServer(t, "hub", command, leafnodes, config)
 	return p
 }
 
@@ -251,6 +256,26 @@ func TestSecurityWebSocketAuthorization(t *testing.T) {
 				}
 				equal(t, fmt.Sprintf("%q on %s with %q", user, p.way, main), p.connect(t, login{user: user, password: "pw"}) != nil, want)
 			}
+		}
+	}
+}
+
+// TestSecurityMappedUserWithPassword checks on both servers that a mapped certificate does not replace a password.
+func TestSecurityMappedUserWithPassword(t *testing.T) {
+	const accounts = `accounts { BOB { jetstream: enabled, users: [{user: "CN=bob", password: pw}] } }`
+	for _, server := range []string{"cleat", "nats-server"} {
+		for _, way := range []string{"TLS", "WebSocket", "leaf"} {
+			t.Run(server+"/"+way, func(t *testing.T) {
+				var command []string
+				if server != "cleat" {
+					command = []string{reference(t)}
+				}
+				p := newAccessPortOf(t, command, way, "verify_and_map: true, timeout: 10", accounts)
+				for _, l := range []login{{}, {user: "any", password: "wrong"}, {user: "any", password: "pw"}} {
+					l.certificate = "bob"
+					equal(t, fmt.Sprintf("%+v is admitted", l), p.connect(t, l) != nil, l.password == "pw")
+				}
+			})
 		}
 	}
 }

@@ -296,8 +296,9 @@ func (a *Authenticator) find(r *Request) (id Identity, ok bool) {
 	o := &a.opts
 	mapped := o.TLSMap && len(a.users) > 0 && a.keys[r.NKey] == nil
 	if mapped || a.certUsers && r.bare() {
-		if e := a.certUser(r.TLS); e != nil {
-			return a.admit(e, proof{kind: byCert, name: e.name}, r.Type)
+		// The certificate replaces the user's name, but not its password.
+		if e := a.certUser(r.TLS); e != nil && (e.secret == "" || secretMatches(e.secret, r.Pass)) {
+			return a.admit(e, proof{kind: byCert, name: e.name, secret: e.secret}, r.Type)
 		}
 	}
 	if mapped {
@@ -403,7 +404,7 @@ func (a *Authenticator) renew(p proof) (id Identity, ok bool) {
 		ok = e != nil
 	case byCert:
 		e = a.users[p.name]
-		ok = e != nil && (o.TLSMap || a.certUsers)
+		ok = e != nil && (o.TLSMap || a.certUsers) && (e.secret == "" || e.secret == p.secret)
 	case byDefault:
 		if e = a.users[p.name]; e == nil {
 			e = a.keys[p.name]

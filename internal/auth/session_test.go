@@ -216,3 +216,29 @@ func TestRouteCredentialsWithMappedCertificate(t *testing.T) {
 		}
 	}
 }
+
+// A certificate selects its user, but does not replace that user's password.
+func TestMappedUserNeedsItsPassword(t *testing.T) {
+	bob := &tls.ConnectionState{PeerCertificates: []*x509.Certificate{{DNSNames: []string{"bob"}}}}
+	with := func(password string) *Authenticator {
+		return mustNew(t, Options{TLSMap: true, Users: []User{{Name: "bob", Password: password}, {Name: "alice", Password: "other"}},
+			Listeners: map[Listener]ListenerOptions{WebSocketListener: {}, LeafListener: {TLSMap: true}}})
+	}
+	a := with("pw")
+	for _, port := range []Listener{ClientListener, WebSocketListener, LeafListener} {
+		check(t, a, Request{Listener: port, TLS: bob}, "")
+		check(t, a, Request{Listener: port, TLS: bob, User: "bob", Pass: "other"}, "")
+		id := check(t, a, Request{Listener: port, TLS: bob, User: "bob", Pass: "pw"}, "bob")
+		if _, ok := with("pw").Renew(id); !ok {
+			t.Errorf("port %d: the login does not survive a reload", port)
+		}
+		if _, ok := with("new").Renew(id); ok {
+			t.Errorf("port %d: the login survives a change of the password", port)
+		}
+		if _, ok := a.Renew(check(t, with(""), Request{Listener: port, TLS: bob}, "bob")); ok {
+			t.Errorf("port %d: the login survives the addition of a password", port)
+		}
+	}
+	check(t, a, Request{TLS: bob, Pass: "pw"}, "bob")
+	check(t, a, Request{TLS: bob, User: "alice", Pass: "other"}, "")
+}
