@@ -53,6 +53,9 @@ func Explain(err error, bucket, key string) error {
 			"the outcome of a write is unknown; to wait longer, pass --timeout 30s"}}
 	}
 	var api *jetstream.APIError
+	if errors.As(err, &api) && api.ErrorCode == 10002 && strings.Contains(api.Description, auxiliaryCause) {
+		return advise(cli.ExitCode(err), err.Error(), auxiliaryHint)
+	}
 	if errors.As(err, &api) && apiHints[api.ErrorCode] != "" {
 		return advise(cli.ExitCode(err), err.Error(), strings.ReplaceAll(apiHints[api.ErrorCode], "BUCKET", cli.Words(cmp.Or(bucket, "BUCKET"))))
 	}
@@ -64,6 +67,13 @@ func answered(err error) bool {
 	var api *jetstream.APIError
 	return errors.As(err, &api)
 }
+
+// Error 10002 also reports a full allowance for auxiliary state. Only its description tells the two causes apart.
+const (
+	auxiliaryCause = "too many message ids"
+	auxiliaryHint  = "nothing was written; these records have their own allowance, and purging keys does not free it: " +
+		"remove some as the error says, or raise the account's max_file or max_mem above 64 MiB and above its current value"
+)
 
 // apiHints maps API error codes to advice. BUCKET stands for the bucket's name.
 var apiHints = map[jetstream.ErrorCode]string{

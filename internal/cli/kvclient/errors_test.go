@@ -1,0 +1,25 @@
+package kvclient
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/cli"
+)
+
+func TestHintNamesTheExceededLimit(t *testing.T) {
+	const exceeded = "resource limits exceeded for account"
+	for description, want := range map[string]string{
+		exceeded: "purge keys",
+		exceeded + ": too many message ids, leases, schedules or consumers; shorten a duplicate window": "purging keys does not free",
+	} {
+		var e *cli.Error
+		err := Explain(&jetstream.APIError{Code: 400, ErrorCode: 10002, Description: description}, "b", "k")
+		if !errors.As(err, &e) || !strings.Contains(strings.Join(e.Hints, "\n"), want) {
+			t.Errorf("%s: got %#v, want a hint with %q", description, err, want)
+		}
+	}
+}
