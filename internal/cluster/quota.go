@@ -59,6 +59,10 @@ func (u *upkeep) updateQuota(now time.Time, thorough bool) {
 	u.c.report("disk", u.room.Count(now, thorough))
 }
 
+// CountStorage measures the storage that this server's max_file and max_mem apply to. It is called once the streams are
+// open, because earlier measurements miss some of them.
+func (c *Cluster) CountStorage() { c.upkeep.room.CountHeld() }
+
 // tight reports whether space has to be reclaimed without delay.
 func (u *upkeep) tight() bool { return u.room.Tight() }
 

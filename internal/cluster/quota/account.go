@@ -24,13 +24,14 @@ const graceBytes = 16 << 10
 // cluster. Between two measurements ("counts"), Account adds the writes that this server has completed or has in
 // flight. It learns of writes on other servers only from the next count; window.go bounds the resulting error.
 type Account struct {
-	wake    func() // asks for a count; must not block
-	limited atomic.Bool
-	stale   atomic.Bool  // usage may have changed since the last count began
-	wrote   atomic.Bool  // see TakeWrote
-	repeats atomic.Int32 // see Tick
-	servers atomic.Int64
-	holding atomic.Bool // the backlog has commands or is running one; changed under mu
+	wake      func() // asks for a count; must not block
+	limited   atomic.Bool
+	stale     atomic.Bool  // usage may have changed since the last count began
+	wrote     atomic.Bool  // see TakeWrote
+	repeats   atomic.Int32 // see Tick
+	servers   atomic.Int64
+	holding   atomic.Bool // the backlog has commands or is running one; changed under mu
+	uncounted atomic.Bool // writes wait for a valid count; changed under mu
 
 	suspended atomic.Pointer[api.Error] // see Suspend
 
@@ -40,6 +41,10 @@ type Account struct {
 	begun   uint64 // number of usage counts started
 	settled uint64 // the newest count that has reported
 	backlog backlog
+
+	// See start.go.
+	awaitsCounts, starting, serverLimited bool
+	validAfter                            uint64 // counts up to this number do not clear uncounted
 }
 
 type poolKey struct {
@@ -74,7 +79,9 @@ func (a *Account) SetLimits(limits Tiers) {
 	}
 	a.limits = limits
 	l, untiered := limits[AnyReplicas]
-	a.limited.Store(!untiered || l.Memory >= 0 || l.File >= 0)
+	if limited := !untiered || l.Memory >= 0 || l.File >= 0; a.limited.Swap(limited) != limited && a.awaitsCounts {
+		a.requireCount()
+	}
 	a.stale.Store(true)
 }
 
@@ -248,6 +255,9 @@ func (a *Account) BeginCount() (report func(held Tiers)) {
 			return
 		}
 		a.settled = number
+		if number > a.validAfter && !a.starting {
+			a.uncounted.Store(false)
+		}
 		for tier := range held { // order: a set
 			a.pool(poolKey{tier, api.MemoryStorage})
 			a.pool(poolKey{tier, api.FileStorage})

@@ -3,6 +3,7 @@ package quota
 import (
 	"log/slog"
 	"math"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -42,9 +43,10 @@ type Options struct {
 
 // Ledger tracks a server's storage quota and free disk space. One goroutine calls Count; any may call the other methods.
 type Ledger struct {
-	opts    Options
-	limits  *budget
-	reached bool // a limit was reached at the last count
+	opts     Options
+	limits   *budget
+	reached  atomic.Bool // a limit was reached at the last count
+	counting sync.Mutex  // serializes CountHeld
 
 	disk    balance
 	full    atomic.Bool // at the last count
@@ -113,27 +115,32 @@ func (l *Ledger) DiskBytes() int64 { return l.size.Load() }
 // Count measures the stored bytes and the free disk space, and corrects the ledger's estimates. Measuring requires a
 // scan of all streams. Unless thorough is set, Count skips a scan that is unlikely to change which writes are admitted.
 func (l *Ledger) Count(now time.Time, thorough bool) error {
-	if l.opts.Limits != nil && (thorough || l.reached || l.limits.Drawn()) {
-		l.countHeld()
+	if thorough || l.reached.Load() || l.limits.Drawn() {
+		l.CountHeld()
 	}
 	return l.countDisk(now, thorough)
 }
 
-func (l *Ledger) countHeld() {
+// CountHeld is the part of Count that measures the stored bytes.
+func (l *Ledger) CountHeld() {
+	if l.opts.Limits == nil {
+		return
+	}
+	l.counting.Lock()
+	defer l.counting.Unlock()
 	var limits, held Bytes
 	limits.Memory, limits.File = l.opts.Limits()
 	l.limits.Recount(limits, func(report func(Bytes)) {
 		held = l.opts.Stores.Held()
 		report(held)
 	})
-	was := l.reached
-	l.reached = limits.Memory >= 0 && held.Memory >= limits.Memory || limits.File >= 0 && held.File >= limits.File
-	switch {
-	case l.reached && !was:
+	reached := limits.Memory >= 0 && held.Memory >= limits.Memory || limits.File >= 0 && held.File >= limits.File
+	switch was := l.reached.Swap(reached); {
+	case reached && !was:
 		l.opts.Logger.Warn("Storage limit reached; refusing writes until data is deleted or the limit is raised",
 			"max_mem", limits.Memory, "max_file", limits.File,
 			"mem_left", max(0, l.limits.memory.Load()), "file_left", max(0, l.limits.file.Load()))
-	case was && !l.reached:
+	case was && !reached:
 		l.opts.Logger.Info("Storage usage is below the limit again")
 	}
 }

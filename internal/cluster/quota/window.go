@@ -54,8 +54,10 @@ type Pass struct {
 func (a *Account) SetServers(n int) { a.servers.Store(int64(n)) }
 
 // Paced reports whether commands must pass Enter before they are proposed, to keep several servers from exceeding the
-// account's limit together.
-func (a *Account) Paced() bool { return a.Limited() && a.servers.Load() > 1 || a.Holding() }
+// account's limit together, or because the usage has not been counted yet.
+func (a *Account) Paced() bool {
+	return a.Limited() && a.servers.Load() > 1 || a.Holding() || a.uncounted.Load()
+}
 
 // Holding reports whether any commands are waiting for the next measurement of the account's usage; see Hold.
 func (a *Account) Holding() bool { return a.holding.Load() }
@@ -65,7 +67,8 @@ func (a *Account) Holding() bool { return a.holding.Load() }
 func (a *Account) Enter(w Write) (p Pass, ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.Holding() {
+	// The server's start may depend on commands that store nothing, so they overtake the waiting writes.
+	if a.Holding() && !(a.starting && w.Bytes == 0) {
 		return p, false
 	}
 	return a.enter(w, false)
@@ -75,6 +78,9 @@ func (a *Account) enter(w Write, force bool) (Pass, bool) {
 	pool, copies, limit := a.poolOf(w)
 	servers := a.servers.Load()
 	p := Pass{account: a, window: &pool.window}
+	if w.Bytes > 0 && a.uncounted.Load() && (a.starting || !force) {
+		return Pass{}, false
+	}
 	if limit < 0 || servers <= 1 || w.Bytes == 0 {
 		return p, true
 	}
