@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
@@ -32,6 +33,7 @@ func (c *call) accountInfo() {
 			part := usagePart{AccountInfoResponse: c.completeUsage(a.usage(m, a.bytesLedHere))}
 			if own.Limited() {
 				part.Unreplicated, part.Auxiliary = a.unreplicatedHere(m), a.auxiliaryLedHere(m)
+				part.Deliveries = a.deliveriesHere(m, (*cluster.Stream).IsLeader)
 			}
 			c.respond(&part)
 		}
@@ -55,6 +57,9 @@ type usagePart struct {
 
 	// Auxiliary is the auxiliary state of the streams that the server leads. Earlier versions omit it.
 	Auxiliary auxiliaryUsage `json:"cleat_auxiliary,omitzero"`
+
+	// Deliveries is the size of the unacknowledged deliveries of the server's consumers. Earlier versions omit it.
+	Deliveries auxiliaryUsage `json:"cleat_deliveries,omitzero"`
 }
 
 // addUsage adds the parts that other servers have reported, and returns their unreplicated streams by server.

@@ -3,10 +3,12 @@ package jetstream
 import (
 	"context"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
@@ -19,6 +21,14 @@ const (
 	countPauseMin = 2 * time.Millisecond  // while writes wait for a count
 	limitsEvery   = 4                     // rounds between looks at the limits, which a reload or a new JWT changes
 	countAllEvery = 16                    // rounds between counts of idle accounts
+)
+
+const (
+	// startRoundsMax bounds how long writes wait for the streams of a clustered server to open. A stream without a
+	// quorum delays Service.Ready, but must not block the other streams for that long.
+	startRoundsMax = 20
+
+	replayWait = 2 * time.Second
 )
 
 // serversAssumed sizes the write window of an account in a cluster until its first count.
@@ -36,8 +46,9 @@ type quotas struct {
 	group  sync.WaitGroup
 	early  chan struct{}
 
-	mu  sync.Mutex
-	all map[string]*quota.Account
+	mu      sync.Mutex
+	all     map[string]*quota.Account
+	started bool // the streams that were stored here are open; see ready
 
 	// unreplicated holds each server's last report of its unreplicated streams: account, server, group, bytes. No
 	// other replica can report such a stream while its server is down.
@@ -59,6 +70,12 @@ func (q *quotas) of(account string) *quota.Account {
 		one = quota.NewAccount(q.wake)
 		if q.svc.opts.Clustered {
 			one.SetServers(serversAssumed)
+		}
+		if q.svc.opts.Quota != nil {
+			one.AwaitCounts()
+			if !q.started {
+				one.Starting(q.serverLimited())
+			}
 		}
 		q.all[account] = one
 	}
@@ -105,12 +122,63 @@ func (q *quotas) start() {
 	}
 }
 
+func (q *quotas) serverLimited() bool {
+	if q.svc.opts.Allowance == nil {
+		return false
+	}
+	memory, file := q.svc.opts.Allowance()
+	return memory >= 0 || file >= 0
+}
+
+// ready is called when the server has opened its streams. It counts their usage, and so admits the writes that have
+// waited for that.
+func (q *quotas) ready() {
+	q.awaitReplay()
+	q.endStart()
+	q.countAll(true, true)
+}
+
+// awaitReplay waits briefly until the local replicas that a limit applies to have applied their logs. After a crash,
+// their engines lack the newest messages until then.
+func (q *quotas) awaitReplay() {
+	all, accounts := q.serverLimited(), q.accounts()
+	streams := slices.DeleteFunc(q.svc.cluster.Streams(), func(cs *cluster.Stream) bool {
+		one := accounts[cs.Account()]
+		return !all && (one == nil || !one.Limited())
+	})
+	replayed := make(chan struct{}, len(streams))
+	for _, cs := range streams {
+		cs.ReadKey("", func(error) { replayed <- struct{}{} })
+	}
+	late := time.NewTimer(replayWait)
+	defer late.Stop()
+	for range streams {
+		select {
+		case <-replayed:
+		case <-late.C:
+			return
+		case <-q.svc.cluster.Done():
+			return
+		}
+	}
+}
+
+// endStart counts the server's usage, and makes the next count of each account valid.
+func (q *quotas) endStart() {
+	q.svc.cluster.CountStorage()
+	q.mu.Lock()
+	q.started = true
+	q.mu.Unlock()
+	for _, one := range q.accounts() { // order: each is independent
+		one.Started()
+	}
+}
+
 func (q *quotas) close() {
 	q.cancel()
 	q.group.Wait()
 	for _, one := range q.accounts() { // order: each is independent
-		one.SetServers(1) // No further count will release the held writes.
-		one.Release()
+		one.Close()
 	}
 }
 
@@ -123,6 +191,9 @@ func (q *quotas) run() {
 			return
 		case <-ticker.C:
 			q.svc.announce.checkDisk()
+			if round == startRoundsMax && q.svc.opts.Clustered {
+				q.endStart()
+			}
 			if round%countAllEvery == 1 {
 				q.lookUpAccounts()
 			}
@@ -130,6 +201,7 @@ func (q *quotas) run() {
 				one.Tick()
 			}
 			q.countAll(round%limitsEvery == 0, round%countAllEvery == 0)
+			q.svc.delivery.WakeThrottled()
 			round++
 		case <-q.early:
 			q.countAll(false, false)
@@ -201,6 +273,10 @@ func (q *quotas) count(name string, one *quota.Account) {
 	one.SetServers(1 + len(peers))
 	report := one.BeginCount()
 	// A stream without a leader is reported by nobody, so the local replica stands in for it.
+	countedHere := func(cs *cluster.Stream) bool {
+		return cs.IsLeader() || cs.Leader() == 0 || !q.svc.cluster.Reachable(cs.Leader())
+	}
+	deliveries := a.deliveriesHere(m, countedHere)
 	var aux auxiliaryUsage
 	total := a.usage(m, func(ms *meta.Stream) uint64 {
 		cs := q.svc.cluster.Stream(ms.Account, ms.Config.Name)
@@ -208,7 +284,7 @@ func (q *quotas) count(name string, one *quota.Account) {
 			return 0
 		}
 		bytes, auxBytes := cs.CountBytes()
-		if cs.IsLeader() || cs.Leader() == 0 || !q.svc.cluster.Reachable(cs.Leader()) {
+		if countedHere(cs) {
 			aux.add(ms.Config.Storage, auxBytes)
 			return bytes
 		}
@@ -232,7 +308,7 @@ func (q *quotas) count(name string, one *quota.Account) {
 			t := total.Tiers[api.TierName(replicas)]
 			held[replicas] = quota.Bytes{Memory: int64(t.Memory) / int64(replicas), File: int64(t.Storage) / int64(replicas)}
 		}
-		held[quota.AuxiliaryTier] = aux.with(parts)
+		held[quota.AuxiliaryTier], held[quota.DeliveriesTier] = addAuxiliary(aux, deliveries, parts)
 		report(held)
 	})
 }
@@ -252,16 +328,32 @@ func (u *auxiliaryUsage) add(storage api.StorageKind, bytes int64) {
 	}
 }
 
-// with returns the sum of u and the parts that other servers have reported.
-func (u *auxiliaryUsage) with(parts []forward.Outcome) quota.Bytes {
-	sum := quota.Bytes(*u)
+// addAuxiliary adds the parts that other servers have reported to this server's auxiliary state and deliveries.
+func addAuxiliary(aux, deliveries auxiliaryUsage, parts []forward.Outcome) (_, _ quota.Bytes) {
 	for _, o := range parts {
 		part := usagePart{AccountInfoResponse: new(api.AccountInfoResponse)}
 		if api.DecodeLenient(o.Body, &part) == nil {
-			sum.Memory, sum.File = sum.Memory+part.Auxiliary.Memory, sum.File+part.Auxiliary.File
+			aux.Memory, aux.File = aux.Memory+part.Auxiliary.Memory, aux.File+part.Auxiliary.File
+			deliveries.Memory, deliveries.File = deliveries.Memory+part.Deliveries.Memory, deliveries.File+part.Deliveries.File
 		}
 	}
-	return sum
+	return quota.Bytes(aux), quota.Bytes(deliveries)
+}
+
+// deliveriesHere returns the size of the account's unacknowledged deliveries on this server. It includes a stream's
+// replicated consumers only if counts returns true, so that one replica reports them.
+func (a *account) deliveriesHere(m *meta.Machine, counts func(*cluster.Stream) bool) (u auxiliaryUsage) {
+	for _, ms := range m.Streams(a.broker.Name()) {
+		cs := a.svc.cluster.Stream(ms.Account, ms.Config.Name)
+		if h := a.svc.of(cs); h != nil {
+			replicated, n := h.consumers.Tracked()
+			if replicated > 0 && counts(cs) {
+				n += replicated
+			}
+			u.add(ms.Config.Storage, n*quota.DeliveryBytes)
+		}
+	}
+	return u
 }
 
 // auxiliaryLedHere returns the auxiliary state of the account's streams that this server leads.

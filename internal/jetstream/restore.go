@@ -297,13 +297,24 @@ func (r *restore) consumer(bc *backup.Consumer) error {
 			return fmt.Errorf("consumer %q has more than %d unacknowledged deliveries", q.Config.Name, restoredDeliveriesMax)
 		}
 	}
-	for _, journal := range consumer.Resume(pending, bc.State.Delivered.Stream) {
-		command := append([]byte{byte(stream.KindConsumerState)}, consumer.EncodeState(q.Config.Name, created, journal)...)
+	return r.resume(q.Config.Name, created, pending, bc.State.Delivered.Stream)
+}
+
+// resume restores a consumer's unacknowledged deliveries, if they fit in the account's allowance.
+func (r *restore) resume(name string, created int64, pending []consumer.Unsettled, last uint64) error {
+	charge, ok := r.c.svc.quotas.of(r.cs.Account()).ChargeRestoredDeliveries(r.cfg.Storage, len(pending))
+	if !ok {
+		return fmt.Errorf("consumer %q: the account has no room for %d more unacknowledged deliveries; "+
+			"raise its storage limit, or back up the stream without consumers", name, len(pending))
+	}
+	defer charge.Settle(charge.Bytes())
+	for _, journal := range consumer.Resume(pending, last) {
+		command := append([]byte{byte(stream.KindConsumerState)}, consumer.EncodeState(name, created, journal)...)
 		if err := r.offer(command, anyRefusal); err != nil {
 			return err
 		}
 	}
-	return nil
+	return r.wait(func() bool { return r.mu.messages == 0 }) // A count sees the deliveries only once they are applied.
 }
 
 // outstanding lists what a consumer of a backup had not acknowledged, by sequence.

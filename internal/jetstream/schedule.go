@@ -25,8 +25,9 @@ type schedules struct {
 }
 
 const (
-	schedulesAtOnce = 256
-	scheduleWaitMax = 5 * time.Second
+	schedulesAtOnce   = 256
+	scheduleWaitMax   = 5 * time.Second
+	scheduleStartWait = 50 * time.Millisecond
 )
 
 func newSchedules(h *hosted) part {
@@ -70,6 +71,10 @@ func (s *schedules) run() (panicked error) {
 	defer replica.Contain(&panicked)
 	m := s.h.stream.Machine()
 	if m == nil || !s.mayRun() {
+		return nil
+	}
+	if !s.h.svc.started.Load() { // On a standalone server, a replica can lead before the service knows its cluster.
+		s.timer.Set(s.h.svc.delivery.Now() + int64(scheduleStartWait))
 		return nil
 	}
 	now, offset := s.h.stream.LogTime(), s.h.stream.LogOffset()

@@ -105,6 +105,7 @@ type Service struct {
 	quotas     *quotas
 	enablement *enablement
 	announce   announcer
+	started    atomic.Bool // Start has set cluster
 
 	mu       sync.RWMutex
 	hosted   map[*cluster.Stream]*hosted
@@ -167,6 +168,7 @@ func New(o Options) *Service {
 	s.delivery = delivery.New(delivery.Options{
 		Logger: s.log, Advisories: s.advisories, Domain: o.Domain, Consumers: o.Limits.MaxConsumers, WallClock: o.WallClock,
 		ChangeLogBytes: o.ChangeLogBytes, PullBytes: deliveryPool{&s.shares.pullBytes},
+		Allowance:  func(account string) delivery.Allowance { return s.quotas.of(account) },
 		CheckLevel: s.checkLevel, Understands: func(format int) bool { return s.cluster.Understands(format) },
 	})
 	s.announce.svc = s
@@ -192,6 +194,7 @@ func (s *Service) Start(c *cluster.Cluster) {
 	if s.cluster == nil {
 		s.cluster = c
 	}
+	s.started.Store(true)
 	s.mirror.Start(c, s.remote)
 	s.delivery.Start(c)
 	s.quotas.start()
@@ -202,7 +205,7 @@ func (s *Service) Start(c *cluster.Cluster) {
 // Ready waits until every stream that exists serves. A server should wait for it, for a while, before
 // it listens to clients: until then a publish to a stream may find nobody who takes it.
 func (s *Service) Ready(ctx context.Context) error {
-	defer s.quotas.countAll(true, true) // The first write must not find an account empty.
+	defer s.quotas.ready()
 	defer s.enablement.ready()
 	wait := func(begin func(done func(error))) error {
 		c := make(chan error, 1)

@@ -29,6 +29,7 @@ type server struct {
 	inbox   chan message
 	n       int
 	pause   time.Duration  // between the start of the streams and that of the service
+	unready time.Duration  // between the start of the service and Ready
 	prepare func(*Service) // called before each start
 }
 
@@ -59,13 +60,14 @@ func (s *server) open() {
 	if s.prepare != nil {
 		s.prepare(s.service)
 	}
-	s.cluster = cluster.New(cluster.Options{FS: s.fs, Dir: "data", Name: "S1", Hooks: s.service, Logger: s.service.log})
+	s.cluster = cluster.New(cluster.Options{FS: s.fs, Dir: "data", Name: "S1", Hooks: s.service, Logger: s.service.log, Allowance: s.opts.Allowance})
 	if err := s.cluster.Start(); err != nil {
 		s.t.Fatal(err)
 	}
 	s.account = s.opts.Broker.Account("$G")
 	time.Sleep(s.pause)
 	s.service.Start(s.cluster)
+	time.Sleep(s.unready)
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	if err := s.service.Ready(ctx); err != nil {

@@ -19,11 +19,12 @@ import (
 // The stream's lock is taken before the consumer's. Nothing is sent while either is held.
 type Consumer struct {
 	task
-	set         *Set
-	source      *stream.Stream // the local replica
-	name        string
-	created     int64
-	pushWatcher bool // unreplicated push consumer without acknowledgements
+	set          *Set
+	source       *stream.Stream // the local replica
+	name         string
+	created      int64
+	pushWatcher  bool // unreplicated push consumer without acknowledgements
+	acknowledged bool // its ack policy is not none
 
 	replicated bool   // its progress is recorded in the stream's log; see journal
 	term       uint64 // the Raft term in which a replicated consumer started; it ends with that term
@@ -41,6 +42,8 @@ type Consumer struct {
 	puller  puller
 
 	pullBytes int64 // charged to the account for the waiting pull requests; guarded by mu
+	tracked   int   // messages included in set.tracking; guarded by mu
+	throttled bool  // it is listed in Service.throttled; guarded by mu
 
 	// The remaining fields belong to the worker that runs the consumer.
 	pause       time.Duration // how long it last waited for a slow client
@@ -159,7 +162,11 @@ func (c *Consumer) step(t *consumer.Turn) (d turnResult) {
 	if c.closed || c.held || c.journal.broken || c.failed.Load() {
 		return d
 	}
+	if c.acknowledged {
+		c.limitTracked()
+	}
 	d.more = c.machine.Run(t)
+	c.setThrottled(c.acknowledged && consumer.TrackingOf(c.machine).Throttled())
 	c.chargePulls(c.machine.PullMemory())
 	d.expired = c.machine.Expired(t.Now)
 	d.deadline = c.machine.Deadline()
@@ -306,6 +313,7 @@ func (c *Consumer) end(out *broker.Batch, status string) {
 	t := consumer.Turn{Now: c.set.sched.clock.now()}
 	c.releaseMachine(&t, status)
 	c.chargePulls(0)
+	c.releaseTracked()
 	subs, unwatch, flow := c.subs, c.unwatch, c.flowSub
 	c.subs, c.unwatch, c.flowSub = nil, nil, nil
 	c.mu.Unlock()

@@ -35,8 +35,10 @@ func (j *journal) replyWhenApplied(reply string) {
 	}
 }
 
-// collect moves a replicated consumer's new progress into the journal, to be proposed to Raft. c.mu is held.
+// collect charges the consumer's new progress to its account. If the consumer is replicated, it also moves the progress
+// into the journal, to be proposed to Raft. c.mu is held.
 func (c *Consumer) collect() {
+	c.chargeTracked()
 	if !c.replicated {
 		return
 	}

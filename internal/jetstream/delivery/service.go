@@ -41,6 +41,9 @@ type Options struct {
 	// PullBytes bounds the memory of waiting pull requests. nil is unlimited.
 	PullBytes Pool
 
+	// Allowance returns the bound on an account's unacknowledged deliveries. If it is nil, no account has one.
+	Allowance func(account string) Allowance
+
 	// CheckLevel refuses a request that requires a higher JetStream API level than the cluster supports.
 	CheckLevel func(*broker.Msg) *api.Error
 	// Understands reports whether all servers support a cluster format, which is one of the meta.Format constants.
@@ -81,6 +84,8 @@ type Service struct {
 	budget   *changelog.Budget
 	skips    atomic.Uint64
 
+	throttled throttled
+
 	mu         sync.RWMutex
 	sets       map[Group]*Set
 	schedulers map[string]*scheduler // by account
@@ -92,6 +97,7 @@ func New(o Options) *Service {
 	return &Service{
 		opts: o, clock: clock{wall: o.WallClock}, budget: newBudget(o.ChangeLogBytes),
 		sets: make(map[Group]*Set), schedulers: make(map[string]*scheduler),
+		throttled: throttled{sets: make(map[*Set]map[*Consumer]struct{})},
 	}
 }
 
@@ -128,6 +134,9 @@ func (s *Service) Start(c *cluster.Cluster) {
 // Open runs the consumers of a stream until the returned Set is stopped.
 func (s *Service) Open(g Group, a *broker.Account, h Host) *Set {
 	set := newSet(s, g, a, h)
+	if s.opts.Allowance != nil {
+		set.tracking.allowance, set.tracking.storage = s.opts.Allowance(g.Account()), g.Config().Storage
+	}
 	s.mu.Lock()
 	s.sets[g] = set
 	s.mu.Unlock()

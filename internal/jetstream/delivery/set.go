@@ -48,8 +48,9 @@ type Set struct {
 		crowd       []runner // the current push watchers beyond those; see fanOut
 	}
 
-	fanOut  fanOut
-	changes bucketLog
+	fanOut   fanOut
+	changes  bucketLog
+	tracking tracking
 
 	// recent caches the newest messages, so that consumers that do not use the change log share one read of each
 	// message.
@@ -212,6 +213,7 @@ func (s *Set) add(c *Consumer) bool {
 	s.all[c.name] = c
 	c.mu.Lock()
 	c.held = s.held[c.name] > 0
+	c.setTracked(consumer.TrackingOf(c.machine).Len()) // The account's usage already includes the deliveries in the log.
 	c.mu.Unlock()
 	return true
 }
@@ -273,6 +275,7 @@ func (s *Set) begin(c *Consumer, cfg *api.ConsumerConfig, create func(storage.Re
 	if s.Get(c.name) != nil {
 		return false
 	}
+	c.acknowledged = cfg.AckPolicy != api.AckNone
 	if err := c.source.Observe(c, consumer.Filters(cfg), func(r storage.Reader) { c.machine = create(r) }); err != nil {
 		c.machine.Release()
 		s.svc.opts.Logger.Error("Failed to start consumer", "account", s.group.Account(), "stream", s.group.Name(), "consumer", c.name, "error", err)

@@ -73,6 +73,7 @@ type Acks struct {
 
 	swept      int64       // the time of the last sweep; not replicated
 	mayExhaust func() bool // see Spec.MayExhaust
+	trackedMax int         // see Tracking.Limit; not replicated
 
 	journaling bool
 	journal    []byte
@@ -131,7 +132,7 @@ func (a *Acks) Redelivered() int {
 
 // Full reports whether nothing new may be delivered until something is acknowledged.
 func (a *Acks) Full() bool {
-	return a.rule.Policy != api.AckNone && a.rule.MaxPending > 0 && a.pending.Len() >= a.rule.MaxPending
+	return a.rule.Policy != api.AckNone && (a.rule.MaxPending > 0 && a.pending.Len() >= a.rule.MaxPending || a.atTrackedMax())
 }
 
 // Deliver records that a message is sent now, for the first time or again, and returns the

@@ -30,6 +30,7 @@ type Registry struct {
 	mu      sync.RWMutex // for the entries and their acks
 	entries btree.Map[string, *Entry]
 	version atomic.Uint64
+	tracked atomic.Int64       // see Tracked
 	changes [changesMax]string // names; that of version v at v modulo changesMax
 }
 
@@ -137,6 +138,11 @@ func (g *Registry) Load(r storage.Reader) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.entries = entries
+	var tracked int64
+	for _, e := range entries.Values() {
+		tracked += int64(e.acks.tracked())
+	}
+	g.tracked.Store(tracked)
 	g.version.Add(changesMax + 1) // Everything may be another one.
 	return nil
 }
@@ -277,6 +283,7 @@ func (g *Registry) Gone(tx storage.Tx, body []byte) (*Entry, *api.Error) {
 		return nil, api.ErrConsumerNotFound
 	}
 	e.erase(tx)
+	g.tracked.Add(-int64(e.acks.tracked()))
 	g.entries.Delete(cmd.Name)
 	g.changed(cmd.Name)
 	return e, nil
@@ -303,6 +310,8 @@ func (g *Registry) Apply(tx storage.Tx, body []byte) (acked []uint64, err error)
 	if o, _, err := nextOp(ops); err == nil && o.kind == opBase && o.seq != e.acks.delivered.Consumer+1 {
 		return nil, ErrSuperseded
 	}
+	before := e.acks.tracked()
+	defer func() { g.tracked.Add(int64(e.acks.tracked() - before)) }()
 	settled := func(seq uint64) { acked = append(acked, seq) }
 	for len(ops) > 0 {
 		var o op
