@@ -52,19 +52,22 @@ func (a *Account) Subscribe(subj, queue string, fn func(*Msg)) *Sub {
 }
 
 // insert and remove keep the trie and tell the watches that look at the subject.
-func (a *Account) insert(s *Sub) {
+func (a *Account) insert(s *Sub) { a.insertWith(s, a.interestChanged) }
+func (a *Account) remove(s *Sub) { a.removeWith(s, a.interestChanged) }
+
+func (a *Account) insertWith(s *Sub, changed func(subj string)) {
 	a.subs.Insert(s.subject, s.queue, s)
 	a.broker.counters.inserts.Add(1)
 	a.announce(s, 1)
 	a.countService(s, 1)
 	a.observe(s, true)
-	a.interestChanged(s.subject)
+	changed(s.subject)
 	if a.imports.any.Load() {
 		a.shadow(s)
 	}
 }
 
-func (a *Account) remove(s *Sub) {
+func (a *Account) removeWith(s *Sub, changed func(subj string)) {
 	if !a.subs.Remove(s.subject, s.queue, s) {
 		return
 	}
@@ -72,7 +75,7 @@ func (a *Account) remove(s *Sub) {
 	a.announce(s, -1)
 	a.countService(s, -1)
 	a.observe(s, false)
-	a.interestChanged(s.subject)
+	changed(s.subject)
 	if a.imports.any.Load() {
 		a.unshadow(s)
 	}

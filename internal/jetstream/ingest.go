@@ -58,6 +58,8 @@ func (g *ingest) listen(subjects []string) {
 	if slices.EqualFunc(g.subs, subjects, func(sub *broker.Sub, subj string) bool { return sub.Subject() == subj }) {
 		return
 	}
+	bulk := g.h.account.Bulk()
+	defer bulk.End()
 	wanted := make(map[string]*broker.Sub, len(subjects))
 	for _, subj := range subjects {
 		wanted[subj] = nil
@@ -66,13 +68,13 @@ func (g *ingest) listen(subjects []string) {
 		if _, ok := wanted[sub.Subject()]; ok {
 			wanted[sub.Subject()] = sub
 		} else {
-			sub.Close()
+			bulk.Close(sub)
 		}
 	}
 	g.subs = make([]*broker.Sub, len(subjects))
 	for i, subj := range subjects {
 		if wanted[subj] == nil {
-			wanted[subj] = g.h.account.SubscribeTraced(subj, "", g.publish)
+			wanted[subj] = bulk.SubscribeTraced(subj, g.publish)
 		}
 		g.subs[i] = wanted[subj]
 	}
@@ -84,10 +86,7 @@ func (g *ingest) Applied()       {}
 func (g *ingest) Stop() {
 	g.batches.stop()
 	g.fast.stop()
-	for _, sub := range g.subs {
-		sub.Close()
-	}
-	g.subs = nil
+	g.listen(nil)
 }
 
 // publish runs on the publisher's goroutine.
