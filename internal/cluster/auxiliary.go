@@ -14,7 +14,7 @@ import (
 // auxiliary is a stream's state for bounding its auxiliary state; see stream.Auxiliary.
 type auxiliary struct {
 	counted atomic.Int64 // the size on the local replica that the account's usage includes
-	charged atomic.Bool  // the account has so much on this server that the server's limit counts it
+	barred  atomic.Bool  // see barAuxiliary
 
 	sweeping atomic.Bool
 	// The rest belongs to the goroutine that has set sweeping.
@@ -127,9 +127,11 @@ func endSchedules(s *Stream, orphans []stream.Schedule) bool {
 	return true
 }
 
-// auxiliaryHeld returns the auxiliary state that counts toward this server's storage limits: for each account, the part
-// beyond quota.AuxiliaryFree. Counting all of it would let ordinary message ids fill a server with a small limit.
-func auxiliaryHeld(streams []*Stream) (held quota.Bytes) {
+// barAuxiliary stops accounts from adding auxiliary state that this server has no space for. messages are the bytes
+// that its streams store. Only the part of each account's state beyond quota.AuxiliaryFree counts, so that ordinary
+// message ids cannot fill a server with a small limit. Messages are never refused because of it, since the usage that
+// the API reports would not explain that.
+func barAuxiliary(c *Cluster, streams []*Stream, messages quota.Bytes) {
 	type owner struct {
 		account string
 		memory  bool
@@ -141,6 +143,7 @@ func auxiliaryHeld(streams []*Stream) (held quota.Bytes) {
 			totals[ownerOf(s)] += m.Auxiliary().Bytes()
 		}
 	}
+	held := messages
 	for o, bytes := range totals { // order: a sum
 		if excess := max(0, bytes-quota.AuxiliaryFree); o.memory {
 			held.Memory += excess
@@ -148,21 +151,30 @@ func auxiliaryHeld(streams []*Stream) (held quota.Bytes) {
 			held.File += excess
 		}
 	}
+	maxMemory, maxFile := c.opts.Allowance()
+	logged := make(map[owner]bool)
 	for _, s := range streams {
-		charged := totals[ownerOf(s)] > quota.AuxiliaryFree
-		if s.admission.aux.charged.Store(charged); charged {
+		o, full := ownerOf(s), maxFile >= 0 && held.File >= maxFile
+		if o.memory {
+			full = maxMemory >= 0 && held.Memory >= maxMemory
+		}
+		barred := full && totals[o] > quota.AuxiliaryFree
+		if was := s.admission.aux.barred.Swap(barred); barred && !was && !logged[o] {
+			logged[o] = true
+			c.opts.Logger.Warn("Storage limit reached; refusing an account's new message ids, leases, schedules and consumers",
+				"account", o.account, "bytes", totals[o], "max_mem", maxMemory, "max_file", maxFile)
+		}
+		if barred {
 			reclaimAuxiliary(s, true)
 		}
 	}
-	return held
 }
 
-// auxiliaryBarred reports whether a command would add auxiliary state that this server has no space for. It covers the
-// commands that are otherwise exempt from the server's limits, such as lease grants and deletes with a message id.
-func auxiliaryBarred(s *Stream, room *quota.Ledger, p *stream.Proposal) bool {
-	if !s.admission.aux.charged.Load() {
+// auxiliaryBarred reports whether a command would add auxiliary state that this server has no space for.
+func auxiliaryBarred(s *Stream, p *stream.Proposal) bool {
+	if !s.admission.aux.barred.Load() {
 		return false
 	}
-	m, cfg := s.Machine(), s.Config()
-	return m != nil && s.leads() && room.Bars(cfg.Storage) && m.Auxiliary().Growth(p, cfg) > 0
+	m := s.Machine()
+	return m != nil && s.leads() && m.Auxiliary().Growth(p, s.Config()) > 0
 }

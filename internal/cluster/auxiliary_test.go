@@ -38,7 +38,7 @@ func TestServerLimitCountsAuxiliaryState(t *testing.T) {
 			return propose(command)
 		}
 		for write("", idLen) == nil {
-			if n*idLen > quota.AuxiliaryFree+limit+idLen {
+			if n*idLen > quota.AuxiliaryFree+2*limit+idLen { // One more limit fits between two counts.
 				t.Fatal("the server is never full")
 			}
 		}
@@ -49,6 +49,9 @@ func TestServerLimitCountsAuxiliaryState(t *testing.T) {
 			if time.Sleep(10 * time.Millisecond); i > 1000 {
 				t.Fatal("a full server grants leases")
 			}
+		}
+		if err := propose(stream.AppendPublish(nil, "$KV.a.other", nil, make([]byte, limit/4))); err != nil {
+			t.Errorf("a write without an id: %v", err)
 		}
 		if err := write("KV-Operation: DEL\r\n", 100); !errors.Is(err, ErrNoSpace) {
 			t.Errorf("a delete with a new id: %v", err)

@@ -29,8 +29,8 @@ func (u usage) Held() (held quota.Bytes) {
 			held.File += bytes + int64(m.StoredBytes())
 		}
 	}
-	aux := auxiliaryHeld(streams)
-	return quota.Bytes{Memory: held.Memory + aux.Memory, File: held.File + aux.File}
+	barAuxiliary(u.c, streams, held)
+	return held
 }
 
 func (u usage) Dirty() int64 {
@@ -81,7 +81,7 @@ func (u *upkeep) checkpointBytes() int64 {
 // does not fit.
 func (u *upkeep) reserve(g *group, r *replica.Replica, p *stream.Proposal) (reserved int64, fits bool) {
 	s := g.stream
-	if s != nil && auxiliaryBarred(s, u.room, p) {
+	if s != nil && auxiliaryBarred(s, p) {
 		return 0, false
 	}
 	if s == nil || !p.Stores() {
