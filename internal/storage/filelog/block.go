@@ -10,7 +10,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/internal/storage"
-	"github.com/cleatkv/cleat/internal/sys/disk"
 )
 
 // errGone is returned when a block file was given up: the reader had an old view.
@@ -212,6 +211,11 @@ func (b *block) erase(places []place) error {
 	})
 }
 
+// cachedReader is a file with a cheaper way to read cached data; see disk.CachedReader.
+type cachedReader interface {
+	ReadCached(p []byte, offset int64) bool
+}
+
 // read reads bytes from the file. It returns errGone if the engine gave the block up.
 func (b *block) read(p []byte, offset int64) error {
 	if !b.retain() {
@@ -219,7 +223,7 @@ func (b *block) read(p []byte, offset int64) error {
 	}
 	defer b.release()
 	err := b.use(false, func(f vfs.File) error {
-		if c, ok := f.(disk.CachedReader); ok && c.ReadCached(p, offset) {
+		if c, ok := f.(cachedReader); ok && c.ReadCached(p, offset) {
 			return nil
 		}
 		n, err := f.ReadAt(p, offset)

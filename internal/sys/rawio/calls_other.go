@@ -1,4 +1,4 @@
-//go:build linux && !amd64 && !arm64 || darwin || freebsd
+//go:build (linux && !amd64 && !arm64) || darwin || freebsd
 
 package rawio
 
