@@ -68,7 +68,7 @@ const (
 type answers struct {
 	mu      sync.Mutex
 	prefix  string // Empty until the first request.
-	waiting map[string]*waiting
+	waiting pendingMap[waiting]
 }
 
 type waiting struct {
@@ -77,6 +77,8 @@ type waiting struct {
 	many    bool
 	since   time.Time
 }
+
+func (w *waiting) expired() bool { return time.Since(w.since) > answerTimeMax }
 
 // FastBatchSuffix ends the reply subject of a message in a fast batch. The tokens before it are the stream's only
 // information about the batch, so they must survive an import:
@@ -105,10 +107,6 @@ func (r *answers) expect(here, asker *Account, reply string, many bool) string {
 	first := r.prefix == ""
 	if first {
 		r.prefix = answerPrefix + rand.Text() + "."
-		r.waiting = make(map[string]*waiting)
-	}
-	if len(r.waiting) >= answersMax {
-		r.prune()
 	}
 	id := rand.Text() // Leaf nodes may answer without a permission, so the subject must not be guessable.
 	inbox, batch, tail, fast := splitFastReply(reply)
@@ -118,27 +116,13 @@ func (r *answers) expect(here, asker *Account, reply string, many bool) string {
 		id, many = hex.EncodeToString(sum[:sealSize]), true
 	}
 	subj := r.prefix + id
-	r.waiting[subj] = &waiting{account: asker, reply: reply, many: many, since: time.Now()}
+	r.waiting.put(subj, waiting{account: asker, reply: reply, many: many, since: time.Now()}, answersMax, (*waiting).expired)
 	prefix := r.prefix
 	r.mu.Unlock()
 	if first {
 		here.insert(&Sub{account: here, subject: prefix + ">", relay: r.answer, wide: true})
 	}
 	return subj + tail
-}
-
-// prune drops those that waited too long, and should there be none, any one. r.mu is held.
-func (r *answers) prune() {
-	victim := ""
-	for subj, w := range r.waiting {
-		if time.Since(w.since) > answerTimeMax {
-			delete(r.waiting, subj)
-		}
-		victim = subj
-	}
-	if len(r.waiting) >= answersMax {
-		delete(r.waiting, victim)
-	}
 }
 
 // answerKey returns the key in answers.waiting of a subject that expect returned.
@@ -151,16 +135,16 @@ func answerKey(subj string) string {
 
 func (r *answers) forget(subj string) {
 	r.mu.Lock()
-	delete(r.waiting, answerKey(subj))
+	r.waiting.delete(answerKey(subj))
 	r.mu.Unlock()
 }
 
 // answer passes an answer on to the account that waits for it.
 func (r *answers) answer(d *delivery) bool {
 	r.mu.Lock()
-	w := r.waiting[answerKey(d.to)]
+	w := r.waiting.get(answerKey(d.to))
 	if w != nil && !w.many {
-		delete(r.waiting, d.to)
+		r.waiting.delete(d.to)
 	}
 	r.mu.Unlock()
 	if w == nil {

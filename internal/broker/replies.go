@@ -14,7 +14,7 @@ const repliesMax = 64 << 10
 // replies are the reply subjects a client with allow_responses may publish to.
 type replies struct {
 	mu    sync.Mutex
-	known map[string]*right
+	known pendingMap[right]
 }
 
 // right is what is left of the right to answer one message.
@@ -23,44 +23,26 @@ type right struct {
 	until time.Time // Zero: no bound.
 }
 
+func (r *right) expired() bool { return !r.until.IsZero() && time.Now().After(r.until) }
+
 func (r *replies) note(reply string, rule *auth.Responses) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.known == nil {
-		r.known = make(map[string]*right)
-	}
-	if len(r.known) >= repliesMax {
-		r.prune()
-	}
-	fresh := &right{left: -1}
+	fresh := right{left: -1}
 	if rule.Max > 0 {
 		fresh.left = rule.Max
 	}
 	if rule.TTL > 0 {
 		fresh.until = time.Now().Add(rule.TTL)
 	}
-	r.known[strings.Clone(reply)] = fresh
-}
-
-// prune drops what has expired, and should nothing have, any one. r.mu is held.
-func (r *replies) prune() {
-	now, victim := time.Now(), ""
-	for reply, have := range r.known {
-		if !have.until.IsZero() && now.After(have.until) {
-			delete(r.known, reply)
-		}
-		victim = reply
-	}
-	if len(r.known) >= repliesMax {
-		delete(r.known, victim)
-	}
+	r.known.put(strings.Clone(reply), fresh, repliesMax, (*right).expired)
 }
 
 // has reports whether there is a right to answer, without using it up.
 func (r *replies) has(reply string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	have := r.known[reply]
+	have := r.known.get(reply)
 	return have != nil && (have.until.IsZero() || time.Now().Before(have.until))
 }
 
@@ -68,17 +50,17 @@ func (r *replies) has(reply string) bool {
 func (r *replies) allow(reply string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	have := r.known[reply]
+	have := r.known.get(reply)
 	if have == nil {
 		return false
 	}
-	if !have.until.IsZero() && time.Now().After(have.until) {
-		delete(r.known, reply)
+	if have.expired() {
+		r.known.delete(reply)
 		return false
 	}
 	if have.left > 0 {
 		if have.left--; have.left == 0 {
-			delete(r.known, reply)
+			r.known.delete(reply)
 		}
 	}
 	return true

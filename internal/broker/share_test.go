@@ -42,7 +42,7 @@ func TestServiceImport(t *testing.T) {
 	expect(t, f, "MSG ORDERS 1 ack.1 1|x|MSG ORDERS 1 ack.2 1|y|")
 	publish(c, "from.js.NOTHING", "inbox.c", "")
 	expect(t, f, "HMSG inbox.c 1 47 47|NATS/1.0 503|Nats-Subject: from.js.NOTHING|||")
-	if n := len(js.answers.waiting); n != 1 { // That of "pull", which may have more answers.
+	if n := len(js.answers.waiting.entries); n != 1 { // That of "pull", which may have more answers.
 		t.Errorf("%d answers are waited for", n)
 	}
 	share(t, b, nil)
