@@ -16,6 +16,7 @@ type Account struct {
 	watches subject.Trie[*watch] // Keyed by the watched subject.
 	clients atomic.Int64
 	work    atomic.Int64 // unfinished, in all of the account's WorkQueues
+	unread  unreadBudget
 	imports imports
 	answers answers
 	names   struct{ mapped, aliases atomic.Pointer[[]mappingTo] } // See Map and Alias.

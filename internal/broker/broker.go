@@ -46,7 +46,12 @@ type Broker struct {
 	// DeniedBody is like DeniedHeader, for the body of a request.
 	DeniedBody func(p *auth.Permissions, a *Account, subj string, body []byte) bool
 
-	// Logger reports the panics of internal subscriptions. It must be set before the first client connects.
+	// HasQuota, if set, reports whether an account has a storage quota. The connections of such an account share a budget
+	// for unread output. It must not block, and must be set as DeniedHeader is.
+	HasQuota func(account string) bool
+
+	// Logger reports the panics of internal subscriptions, and the connections that are closed because of that budget.
+	// It must be set before the first client connects.
 	Logger *slog.Logger
 
 	sharing struct {

@@ -49,6 +49,8 @@ type outbox struct {
 	limit int // More bytes than this mean that the client is too slow.
 	msgs  int64
 	sent  int64 // Payload bytes, for the statistics.
+
+	charge unreadCharge
 }
 
 // chunk is a piece of output. Small and large ones are pooled; a single message that is larger
@@ -121,11 +123,12 @@ func (c *Client) added(n int, b *Batch) {
 		b.clients = append(b.clients, c)
 	}
 	if o.bytes > o.limit {
-		o.drop()
+		c.drop()
 		c.conn.Abort(true, nil)
 		o.mu.Unlock()
 		return
 	}
+	c.countUnread(0)
 	due := o.bytes > flushAt && !o.busy
 	o.mu.Unlock()
 	if due {
@@ -133,14 +136,16 @@ func (c *Client) added(n int, b *Batch) {
 	}
 }
 
-// drop forgets what waits. o.mu is held.
-func (o *outbox) drop() {
+// drop discards the pending output. c.out.mu is held.
+func (c *Client) drop() {
+	o := &c.out
 	o.closing, o.dead = true, true
 	for _, k := range o.queue {
 		release(k)
 	}
 	clear(o.queue)
 	o.queue = nil
+	c.countUnread(0)
 }
 
 // flush offers what waits to the socket and returns how much it left over.
@@ -161,6 +166,7 @@ func (c *Client) flush(b *Batch) (left int) {
 		n, clear, err := c.conn.Offer(k.b[k.off:])
 		o.mu.Lock()
 		o.bytes -= n
+		c.countUnread(n)
 		k.off += n
 		if err != nil {
 			o.busy = false
@@ -187,7 +193,7 @@ func (c *Client) flush(b *Batch) (left int) {
 // fail drops the output of a broken socket. o.mu is held; Abort does not block.
 func (c *Client) fail(err error) {
 	if !c.out.dead {
-		c.out.drop()
+		c.drop()
 		c.conn.Abort(false, err)
 	}
 }
@@ -204,9 +210,10 @@ func (c *Client) Drain(write func(p []byte) error) {
 	for k != nil && !o.dead {
 		rest := k.b[k.off:]
 		o.mu.Unlock()
-		err := write(rest)
+		last, err := c.writeWithProgress(rest, write)
 		o.mu.Lock()
 		o.bytes -= len(rest)
+		c.countUnread(last)
 		release(k)
 		k = nil
 		if err != nil {
@@ -258,7 +265,7 @@ func (c *Client) Leave(late func(m *Msg, far bool)) {
 // Kill drops what waits: the socket is closed or about to be.
 func (c *Client) Kill() {
 	c.out.mu.Lock()
-	c.out.drop()
+	c.drop()
 	c.out.mu.Unlock()
 }
 

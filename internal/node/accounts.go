@@ -127,6 +127,12 @@ func (a *accounts) quota(name string) (memory, file int64) {
 	return limits.MaxMemory, limits.MaxStorage
 }
 
+// hasQuota reports whether an account has a limit of its own on either kind of storage. It does not block.
+func (a *accounts) hasQuota(name string) bool {
+	memory, file := a.quota(name)
+	return memory >= 0 || file >= 0 || a.tiers(name) != nil
+}
+
 // limits reports whether an account has JetStream, and within which limits.
 func (a *accounts) limits(name string) (limits api.AccountLimits, ok bool) {
 	limits, ok = a.ownLimits(name)

@@ -267,6 +267,7 @@ func (n *node) makeFront() error {
 	}
 	n.accounts = &accounts{cfg: n.cfg.Load, broker: n.broker, front: n.front, log: n.log.Logger}
 	n.accounts.operator.Store(op)
+	n.broker.HasQuota = n.accounts.hasQuota
 	if err := n.accounts.connect(c); err != nil {
 		return err
 	}
