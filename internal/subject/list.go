@@ -1,6 +1,7 @@
 package subject
 
 import (
+	"hash/maphash"
 	"math/bits"
 	"strings"
 )
@@ -15,8 +16,9 @@ type List struct {
 	patterns []string
 	trie     Trie[int]
 
-	columns map[cell][]block // the patterns that have each cell; built on demand
-	indexed int              // the number of patterns in columns
+	tokens  int       // in all patterns
+	cells   cellIndex // built on demand
+	indexed int       // the number of patterns in cells
 	scratch []uint64
 
 	steps int // the work done so far, for tests
@@ -39,10 +41,66 @@ const (
 	cellLast // the last token, unless it is ">"
 )
 
+// cellIndex finds the patterns that have a cell. It is a hash table that stores no keys, so that it needs only about 20
+// bytes per token. Cells with the same hash share a set, so the caller must verify each pattern that it finds.
+type cellIndex struct {
+	heads []int32 // by hash, the newest block of a set; 0 if the set is empty
+	// tails is heads for cellTail, by position. It is exact, because a search reads it at every position, and false
+	// candidates would accumulate.
+	tails  map[int]int32
+	blocks []block // blocks[0] is unused
+}
+
 // block is a word of a sparse bit set. Bit i stands for the pattern at 64*index + i.
 type block struct {
-	index int
-	bits  uint64
+	bits     uint64
+	index    int32
+	previous int32 // the set's next older block, or 0
+}
+
+// cellSeed is random, so that a client cannot choose tokens that collide. Results do not depend on it.
+var cellSeed = maphash.MakeSeed()
+
+func (x *cellIndex) slot(c cell) *int32 {
+	return &x.heads[maphash.Comparable(cellSeed, c)%uint64(len(x.heads))]
+}
+
+// mark records that a pattern has the cell. Patterns must be marked in ascending order.
+func (x *cellIndex) mark(c cell, pattern int) {
+	if c.kind == cellTail {
+		x.tails[c.position] = x.add(x.tails[c.position], pattern)
+		return
+	}
+	head := x.slot(c)
+	*head = x.add(*head, pattern)
+}
+
+// add adds a pattern to a set and returns the set's newest block.
+func (x *cellIndex) add(head int32, pattern int) int32 {
+	index := int32(pattern / 64)
+	if head == 0 || x.blocks[head].index != index {
+		x.blocks = append(x.blocks, block{index: index, previous: head})
+		head = int32(len(x.blocks) - 1)
+	}
+	x.blocks[head].bits |= 1 << (pattern % 64)
+	return head
+}
+
+// filter copies the patterns that may have the cell from one bit set to another, and reports whether there were any.
+func (x *cellIndex) filter(c cell, from, to []uint64) bool {
+	var head int32
+	if c.kind == cellTail {
+		head = x.tails[c.position]
+	} else {
+		head = *x.slot(c)
+	}
+	var kept uint64
+	for ; head != 0; head = x.blocks[head].previous {
+		b := &x.blocks[head]
+		to[b.index] |= from[b.index] & b.bits
+		kept |= from[b.index] & b.bits
+	}
+	return kept != 0
 }
 
 // relation is how the patterns that a search finds relate to the given one.
@@ -53,6 +111,17 @@ const (
 	contains
 	containedIn
 )
+
+// holds reports whether a pattern of the list has the relation to the given one.
+func (r relation) holds(listed, given string) bool {
+	switch r {
+	case contains:
+		return Subset(given, listed)
+	case containedIn:
+		return Subset(listed, given)
+	}
+	return Overlap(listed, given)
+}
 
 // NewList returns a list of the patterns.
 func NewList(patterns []string) *List {
@@ -67,6 +136,7 @@ func NewList(patterns []string) *List {
 func (l *List) Add(pattern string) {
 	l.trie.Insert(pattern, "", len(l.patterns))
 	l.patterns = append(l.patterns, pattern)
+	l.tokens += 1 + strings.Count(pattern, ".")
 }
 
 // FirstOverlap returns the position of the first pattern that overlaps the given one, or -1.
@@ -120,92 +190,82 @@ func cellOf(position int, token string, more bool) cell {
 	return cell{position: position, token: token}
 }
 
-// index adds the newest patterns to the columns.
+// index adds the newest patterns to the cell index. It rebuilds an index that has become too small.
 func (l *List) index() {
-	if l.columns == nil {
-		l.columns = make(map[cell][]block)
+	if l.tokens >= len(l.cells.heads) {
+		l.cells = cellIndex{heads: make([]int32, 2*l.tokens+1), tails: make(map[int]int32), blocks: append(l.cells.blocks[:0], block{})}
+		l.indexed = 0
 	}
 	for ; l.indexed < len(l.patterns); l.indexed++ {
 		for position, rest, more := 0, l.patterns[l.indexed], true; more; position++ {
 			var token string
 			token, rest, more = strings.Cut(rest, ".")
 			c := cellOf(position, token, more)
-			l.mark(c)
-			l.mark(cell{position: position, kind: cellAny})
+			l.cells.mark(c, l.indexed)
+			l.cells.mark(cell{position: position, kind: cellAny}, l.indexed)
 			if !more && c.kind != cellTail {
-				l.mark(cell{position: position, kind: cellLast})
+				l.cells.mark(cell{position: position, kind: cellLast}, l.indexed)
 			}
 		}
 	}
 }
 
-// mark records that the pattern at l.indexed has the cell.
-func (l *List) mark(c cell) {
-	set, index, bit := l.columns[c], l.indexed/64, uint64(1)<<(l.indexed%64)
-	if n := len(set); n > 0 && set[n-1].index == index {
-		set[n-1].bits |= bit
-		return
-	}
-	l.columns[c] = append(set, block{index, bit})
-}
-
 // search returns the position of the first pattern that has the relation to the given one, or -1.
 func (l *List) search(pattern string, r relation) int {
+	for index, word := range l.candidates(pattern, r) {
+		for ; word != 0; word &= word - 1 {
+			l.steps++
+			if i := 64*index + bits.TrailingZeros64(word); r.holds(l.patterns[i], pattern) {
+				return i
+			}
+		}
+	}
+	return -1
+}
+
+// candidates returns a bit set of the patterns that have the relation to the given one, and of a few others. The set is
+// valid until the next call.
+func (l *List) candidates(pattern string, r relation) []uint64 {
 	l.index()
 	words := (len(l.patterns) + 63) / 64
-	if len(l.scratch) < 2*words {
-		l.scratch = make([]uint64, 4*words)
+	if len(l.scratch) < 3*words {
+		l.scratch = make([]uint64, 6*words)
 	}
 	alive, next := l.scratch[:words], l.scratch[words:2*words] // the patterns that fit the tokens so far
 	for i := range alive {
 		alive[i] = ^uint64(0)
 	}
-	first := -1
-	accept := func(position int, kind cellKind) {
-		for _, b := range l.columns[cell{position: position, kind: kind}] {
-			if found := alive[b.index] & b.bits; found != 0 {
-				first = lower(first, 64*b.index+bits.TrailingZeros64(found))
-				return
-			}
-		}
-	}
-	keep := func(c cell) (kept uint64) {
-		for _, b := range l.columns[c] {
-			found := alive[b.index] & b.bits
-			next[b.index] |= found
-			kept |= found
-		}
-		return kept
-	}
+	found := l.scratch[2*words : 3*words]
+	clear(found)
 	for position, more := 0, true; more; position++ {
 		l.steps += words
 		var token string
 		token, pattern, more = strings.Cut(pattern, ".")
 		c := cellOf(position, token, more)
 		if r != containedIn {
-			accept(position, cellTail)
+			l.cells.filter(cell{position: position, kind: cellTail}, alive, found)
 		}
 		switch {
 		case c.kind == cellTail:
 			if r != contains {
-				accept(position, cellAny)
+				l.cells.filter(cell{position: position, kind: cellAny}, alive, found)
 			}
-			return first
+			return found
 		case c.kind == cellStar && r != contains: // Every token fits. A pattern that has ended has no later cells.
 		default:
 			clear(next)
-			kept := keep(c)
+			kept := l.cells.filter(c, alive, next)
 			if c.kind == cellLiteral && r != containedIn {
-				kept |= keep(cell{position: position, kind: cellStar})
+				kept = l.cells.filter(cell{position: position, kind: cellStar}, alive, next) || kept
 			}
-			if kept == 0 {
-				return first
+			if !kept {
+				return found
 			}
 			alive, next = next, alive
 		}
 		if !more {
-			accept(position, cellLast)
+			l.cells.filter(cell{position: position, kind: cellLast}, alive, found)
 		}
 	}
-	return first
+	return found
 }

@@ -13,6 +13,9 @@ import (
 // Lists of values are never changed in place once readers may hold them: an insert appends behind
 // the length that readers know, a removal makes a new list. A Result therefore stays readable
 // after the lock is gone.
+//
+// Tokens between which no pattern ends or branches share one node (path compression). A pattern therefore adds its own
+// bytes and at most three nodes, however many tokens it has.
 type Trie[T comparable] struct {
 	mu    sync.RWMutex
 	root  level[T]
@@ -26,11 +29,13 @@ type level[T comparable] struct {
 	tail    *node[T]
 }
 
-// node is one token at its place. next is nil for ">" and where nothing follows.
+// node is one token at its place, and the chain of tokens after it. The values and next belong to the end of the chain.
 type node[T comparable] struct {
+	// chain has a dot before each token, as in ".a.*.b". It never includes the final ">" of a pattern.
+	chain  string
+	next   *level[T] // nil for ">" and where nothing follows
 	plain  []T
 	groups []Group[T]
-	next   *level[T]
 }
 
 // Group is the members of one queue group that a subject reaches.
@@ -92,42 +97,68 @@ func (t *Trie[T]) Insert(pattern, queue string, v T) {
 	t.count++
 	l := &t.root
 	for {
-		tok, rest, more := strings.Cut(pattern, ".")
-		n := l.descend(tok, more)
-		if !more {
+		n, rest := l.descend(pattern)
+		if rest == "" {
 			n.add(queue, v)
 			return
 		}
 		if n.next == nil {
 			n.next = &level[T]{}
 		}
-		l, pattern = n.next, rest
+		l, pattern = n.next, rest[1:]
 	}
 }
 
-// descend returns the node of a token, made if need be.
-func (l *level[T]) descend(tok string, more bool) *node[T] {
+// descend returns the node for the first tokens of the pattern, which it creates or splits if necessary. The rest of
+// the pattern is empty or starts with a dot.
+func (l *level[T]) descend(pattern string) (n *node[T], rest string) {
+	tok, _, more := strings.Cut(pattern, ".")
+	rest = pattern[len(tok):]
+	chain := strings.TrimSuffix(rest, "."+tail)
+	if n = l.find(tok, more); n == nil {
+		n = &node[T]{chain: strings.Clone(chain)}
+		l.attach(tok, more, n)
+	} else if shared := sharedTokens(n.chain, chain); shared < len(n.chain) {
+		n.split(shared)
+	}
+	return n, rest[len(n.chain):]
+}
+
+func (l *level[T]) attach(tok string, more bool, n *node[T]) {
 	switch {
 	case tok == star:
-		if l.star == nil {
-			l.star = &node[T]{}
-		}
-		return l.star
+		l.star = n
 	case tok == tail && !more:
-		if l.tail == nil {
-			l.tail = &node[T]{}
-		}
-		return l.tail
-	}
-	n := l.literal[tok]
-	if n == nil {
-		n = &node[T]{}
+		l.tail = n
+	default:
 		if l.literal == nil {
 			l.literal = make(map[string]*node[T])
 		}
 		l.literal[strings.Clone(tok)] = n // A key must not pin the whole pattern.
 	}
-	return n
+}
+
+// split ends the chain after its first bytes, and moves the remainder to a new child.
+func (n *node[T]) split(bytes int) {
+	child := *n
+	var tok string
+	tok, child.chain = cutChain(n.chain[bytes:])
+	*n = node[T]{chain: strings.Clone(n.chain[:bytes]), next: &level[T]{}} // It must not pin the child's tokens.
+	n.next.attach(tok, true, &child)
+}
+
+// merge undoes a split if the node has no values and a single child.
+func (n *node[T]) merge() {
+	l := n.next
+	if l == nil || n.holds() || l.tail != nil || len(l.literal) > 1 || len(l.literal) == 1 && l.star != nil {
+		return
+	}
+	tok, child := star, l.star
+	for t, c := range l.literal { // order: there is at most one
+		tok, child = t, c
+	}
+	child.chain = n.chain + "." + tok + child.chain
+	*n = *child
 }
 
 func (n *node[T]) add(queue string, v T) {
@@ -156,13 +187,13 @@ func (t *Trie[T]) Remove(pattern, queue string, v T) bool {
 }
 
 func (l *level[T]) remove(pattern, queue string, v T) bool {
-	tok, rest, more := strings.Cut(pattern, ".")
-	n := l.find(tok, more)
-	if n == nil {
+	tok, _, more := strings.Cut(pattern, ".")
+	n, rest := l.find(tok, more), pattern[len(tok):]
+	if n == nil || !hasTokens(rest, n.chain) {
 		return false
 	}
-	if more {
-		if n.next == nil || !n.next.remove(rest, queue, v) {
+	if rest = rest[len(n.chain):]; rest != "" {
+		if n.next == nil || !n.next.remove(rest[1:], queue, v) {
 			return false
 		}
 		if n.next.empty() {
@@ -174,6 +205,7 @@ func (l *level[T]) remove(pattern, queue string, v T) bool {
 	if n.empty() {
 		l.prune(tok, n)
 	}
+	n.merge()
 	return true
 }
 
@@ -258,23 +290,41 @@ func (l *level[T]) match(subject string, r *Result[T]) {
 		}
 		i := strings.IndexByte(subject, sep)
 		if i < 0 {
-			if l.star != nil {
+			if l.star != nil && l.star.chain == "" {
 				r.collect(l.star)
 			}
-			if n := l.literal[subject]; n != nil {
+			if n := l.literal[subject]; n != nil && n.chain == "" {
 				r.collect(n)
 			}
 			return
 		}
-		tok, rest := subject[:i], subject[i+1:]
-		if l.star != nil && l.star.next != nil {
-			l.star.next.match(rest, r)
+		if n := l.star; n != nil {
+			switch rest, ok := matchChain(n.chain, subject[i:]); {
+			case !ok:
+			case rest == "":
+				r.collect(n)
+			case n.next != nil:
+				n.next.match(rest[1:], r)
+			}
 		}
-		n := l.literal[tok]
-		if n == nil || n.next == nil {
+		n, rest := l.literal[subject[:i]], subject[i:]
+		if n == nil {
 			return
 		}
-		l, subject = n.next, rest
+		if n.chain != "" {
+			var ok bool
+			if rest, ok = matchChain(n.chain, rest); !ok {
+				return
+			}
+			if rest == "" {
+				r.collect(n)
+				return
+			}
+		}
+		if n.next == nil {
+			return
+		}
+		l, subject = n.next, rest[1:]
 	}
 }
 
@@ -290,18 +340,30 @@ func (l *level[T]) has(subject string) bool {
 		if l.tail != nil {
 			return true
 		}
-		tok, rest, more := strings.Cut(subject, ".")
-		n := l.literal[tok]
-		if !more {
-			return l.star != nil && l.star.holds() || n != nil && n.holds()
+		i := strings.IndexByte(subject, sep)
+		if i < 0 {
+			i = len(subject)
 		}
-		if l.star != nil && l.star.next != nil && l.star.next.has(rest) {
-			return true
+		if n := l.star; n != nil {
+			rest, ok := matchChain(n.chain, subject[i:])
+			if ok && (rest == "" && n.holds() || rest != "" && n.next != nil && n.next.has(rest[1:])) {
+				return true
+			}
 		}
-		if n == nil || n.next == nil {
+		n, rest := l.literal[subject[:i]], subject[i:]
+		if n == nil {
 			return false
 		}
-		l, subject = n.next, rest
+		if n.chain != "" {
+			var ok bool
+			if rest, ok = matchChain(n.chain, rest); !ok {
+				return false
+			}
+		}
+		if rest == "" || n.next == nil {
+			return rest == "" && n.holds()
+		}
+		l, subject = n.next, rest[1:]
 	}
 }
 
@@ -311,7 +373,8 @@ func (n *node[T]) holds() bool { return len(n.plain) > 0 || len(n.groups) > 0 }
 // under the read lock: fn must not call the trie.
 func (t *Trie[T]) Overlapping(pattern string, fn func(v T)) { t.OverlappingWithin(nil, pattern, fn) }
 
-// OverlappingWithin is Overlapping that stops when the budget is exhausted.
+// OverlappingWithin is Overlapping that stops when the budget is exhausted. Replicated verdicts depend on the number of
+// steps, so each token of a chain costs as much as a level with one child.
 func (t *Trie[T]) OverlappingWithin(b *Budget, pattern string, fn func(v T)) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -319,7 +382,7 @@ func (t *Trie[T]) OverlappingWithin(b *Budget, pattern string, fn func(v T)) {
 }
 
 func (l *level[T]) overlapping(b *Budget, pattern string, fn func(T)) {
-	tok, rest, more := strings.Cut(pattern, ".")
+	tok, _, more := strings.Cut(pattern, ".")
 	if !b.Spend(1 + len(tok)/bytesPerStep) {
 		return
 	}
@@ -330,25 +393,48 @@ func (l *level[T]) overlapping(b *Budget, pattern string, fn func(T)) {
 	if l.tail != nil {
 		l.tail.values(fn)
 	}
-	step := func(n *node[T]) {
-		switch {
-		case n == nil:
-		case !more:
-			n.values(fn)
-		case n.next != nil:
-			n.next.overlapping(b, rest, fn)
-		}
-	}
-	step(l.star)
+	rest := pattern[len(tok):]
+	l.star.overlapping(b, rest, fn)
 	if tok != star {
-		step(l.literal[tok])
+		l.literal[tok].overlapping(b, rest, fn)
 		return
 	}
 	if !b.Spend(len(l.literal)) {
 		return
 	}
 	for _, n := range l.literal { // order: none is promised
-		step(n)
+		n.overlapping(b, rest, fn)
+	}
+}
+
+// overlapping continues a search after the node's first token. rest is empty or starts with a dot. n may be nil.
+func (n *node[T]) overlapping(b *Budget, rest string, fn func(T)) {
+	if n == nil {
+		return
+	}
+	for chain := n.chain; chain != ""; {
+		if rest == "" {
+			return
+		}
+		var tok string
+		if tok, rest = cutChain(rest); !b.Spend(1 + len(tok)/bytesPerStep) {
+			return
+		}
+		if tok == tail && rest == "" {
+			n.each(b, chain, fn)
+			return
+		}
+		var own string
+		own, chain = cutChain(chain)
+		if own != star && (tok == star && !b.Spend(1) || tok != star && tok != own) {
+			return
+		}
+	}
+	switch {
+	case rest == "":
+		n.values(fn)
+	case n.next != nil:
+		n.next.overlapping(b, rest[1:], fn)
 	}
 }
 
@@ -363,19 +449,31 @@ func (l *level[T]) each(b *Budget, fn func(T)) {
 	if !b.Spend(1 + len(l.literal)) {
 		return
 	}
-	visit := func(n *node[T]) {
-		if n == nil {
-			return
-		}
-		n.values(fn)
-		if n.next != nil {
-			n.next.each(b, fn)
+	for _, n := range [...]*node[T]{l.star, l.tail} {
+		if n != nil {
+			n.each(b, n.chain, fn)
 		}
 	}
-	visit(l.star)
-	visit(l.tail)
 	for _, n := range l.literal { // order: none is promised
-		visit(n)
+		n.each(b, n.chain, fn)
+	}
+}
+
+// each visits the values of the node and its descendants. chain is the part of its chain that is not yet paid for.
+func (n *node[T]) each(b *Budget, chain string, fn func(T)) {
+	for b != nil && chain != "" {
+		var tok string
+		steps := 2
+		if tok, chain = cutChain(chain); tok == star {
+			steps = 1
+		}
+		if !b.Spend(steps) {
+			return
+		}
+	}
+	n.values(fn)
+	if n.next != nil {
+		n.next.each(b, fn)
 	}
 }
 
