@@ -42,6 +42,8 @@ type Account struct {
 	settled uint64 // the newest count that has reported
 	backlog backlog
 
+	watcherBytes map[api.StorageKind]int64 // see watchers.go
+
 	// See start.go.
 	awaitsCounts, starting, serverLimited bool
 	validAfter                            uint64 // counts up to this number do not clear uncounted
@@ -67,7 +69,9 @@ type pool struct {
 const earlyShare = 8
 
 // NewAccount returns an account without limits. wake is called to request an early recount of the account's usage.
-func NewAccount(wake func()) *Account { return &Account{wake: wake, pools: make(map[poolKey]*pool)} }
+func NewAccount(wake func()) *Account {
+	return &Account{wake: wake, pools: make(map[poolKey]*pool), watcherBytes: make(map[api.StorageKind]int64)}
+}
 
 // SetLimits replaces the account's limits. If limits are set per replica count, a stream whose replica count has no
 // entry cannot store anything.

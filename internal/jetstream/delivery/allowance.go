@@ -13,7 +13,8 @@ import (
 // allowance. A consumer that acknowledges therefore keeps making progress when another one does not.
 const trackedMin = 16
 
-// Allowance bounds the unacknowledged deliveries of one account. See quota.Account.
+// Allowance bounds the unacknowledged deliveries of one account, and the configurations of its unreplicated consumers.
+// See quota.Account.
 type Allowance interface {
 	// DeliveriesLeft returns how many more deliveries may be unacknowledged, which can be negative.
 	DeliveriesLeft(storage api.StorageKind) (left int, limited bool)
@@ -21,6 +22,11 @@ type Allowance interface {
 	AddDeliveries(storage api.StorageKind, n int)
 	// Invalidate requests a recount.
 	Invalidate()
+
+	// ReserveWatcherBytes adds n bytes of configurations, unless they exceed the allowance.
+	ReserveWatcherBytes(storage api.StorageKind, n int64) bool
+	// AddWatcherBytes records a change in their size, regardless of the allowance.
+	AddWatcherBytes(storage api.StorageKind, n int64)
 }
 
 // tracking applies the account's Allowance to the consumers of one stream. It counts the messages that they track; see

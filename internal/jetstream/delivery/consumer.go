@@ -41,9 +41,10 @@ type Consumer struct {
 	unwatch func()
 	puller  puller
 
-	pullBytes int64 // charged to the account for the waiting pull requests; guarded by mu
-	tracked   int   // messages included in set.tracking; guarded by mu
-	throttled bool  // it is listed in Service.throttled; guarded by mu
+	pullBytes   int64 // charged to the account for the waiting pull requests; guarded by mu
+	configBytes int64 // charged to the account for the configuration; guarded by mu
+	tracked     int   // messages included in set.tracking; guarded by mu
+	throttled   bool  // it is listed in Service.throttled; guarded by mu
 
 	// The remaining fields belong to the worker that runs the consumer.
 	pause       time.Duration // how long it last waited for a slow client
@@ -285,7 +286,10 @@ func (c *Consumer) update(cfg *api.ConsumerConfig) {
 		return
 	}
 	err := c.source.Observe(c, consumer.Filters(cfg), func(r storage.Reader) {
-		c.locked(func() { c.machine.Update(r, *cfg) })
+		c.locked(func() {
+			c.machine.Update(r, *cfg)
+			c.chargeConfig()
+		})
 	})
 	if err != nil {
 		return // Send nothing; the caller reports the stream's read error.
@@ -313,6 +317,7 @@ func (c *Consumer) end(out *broker.Batch, status string) {
 	t := consumer.Turn{Now: c.set.sched.clock.now()}
 	c.releaseMachine(&t, status)
 	c.chargePulls(0)
+	c.chargeConfig()
 	c.releaseTracked()
 	subs, unwatch, flow := c.subs, c.unwatch, c.flowSub
 	c.subs, c.unwatch, c.flowSub = nil, nil, nil

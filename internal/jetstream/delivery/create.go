@@ -42,6 +42,11 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 		return nil, api.ErrMaximumConsumers
 	}
 	defer s.unreserve(cfg.Name)
+	charge := configCharge(&cfg)
+	if !s.tracking.reserveConfig(charge) {
+		return nil, errConfigBytes
+	}
+	defer s.tracking.addConfig(-charge)
 	log := s.changeLog(source)
 	var refused *api.Error
 	c, info := s.beginLocal(source, now, func(r storage.Reader) (spec consumer.Spec) {
@@ -91,6 +96,12 @@ func (s *Set) updateLocal(c *Consumer, cfg *api.ConsumerConfig) (*api.ConsumerIn
 	if c.replicated {
 		return nil, api.ErrConsumerNameInUse
 	}
+	old := c.Config()
+	growth := max(0, configCharge(cfg)-configCharge(&old))
+	if !s.tracking.reserveConfig(growth) {
+		return nil, errConfigBytes
+	}
+	defer s.tracking.addConfig(-growth)
 	c.update(cfg)
 	if c.source.Err() != nil {
 		return nil, api.ErrUnavailable

@@ -41,7 +41,7 @@ type Options struct {
 	// PullBytes bounds the memory of waiting pull requests. nil is unlimited.
 	PullBytes Pool
 
-	// Allowance returns the bound on an account's unacknowledged deliveries. If it is nil, no account has one.
+	// Allowance returns the bounds on an account's consumers. If it is nil, no account has any.
 	Allowance func(account string) Allowance
 
 	// CheckLevel refuses a request that requires a higher JetStream API level than the cluster supports.

@@ -213,6 +213,7 @@ func (s *Set) add(c *Consumer) bool {
 	s.all[c.name] = c
 	c.mu.Lock()
 	c.held = s.held[c.name] > 0
+	c.chargeConfig()
 	c.setTracked(consumer.TrackingOf(c.machine).Len()) // The account's usage already includes the deliveries in the log.
 	c.mu.Unlock()
 	return true
