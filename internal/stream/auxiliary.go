@@ -133,21 +133,7 @@ func idBytes(length int) int64           { return int64(idOverhead + length) }
 func scheduleBytes(subject string) int64 { return int64(scheduleOverhead + len(subject)) }
 func positionBytes(source string) int64  { return int64(positionOverhead + len(source)) }
 
-// consumerBytes counts the parts of a consumer's configuration that can be long.
-func consumerBytes(c *api.ConsumerConfig) int64 {
-	const element = 16 // a string header or a duration
-	n := consumerOverhead + len(c.Name) + len(c.Description) + len(c.FilterSubject) + len(c.DeliverSubject) + len(c.DeliverGroup) +
-		len(c.SampleFrequency) + element*len(c.BackOff)
-	for _, list := range [...][]string{c.FilterSubjects, c.PriorityGroups} {
-		for _, text := range list {
-			n += element + len(text)
-		}
-	}
-	for key, value := range c.Metadata { // order: a sum
-		n += 2*element + len(key) + len(value)
-	}
-	return int64(n)
-}
+func consumerBytes(c *api.ConsumerConfig) int64 { return consumerOverhead + c.VariableBytes() }
 
 // recordSizes holds the sizes of the consumer configurations and source positions. The stream's owner changes it, and
 // any goroutine may read the totals.

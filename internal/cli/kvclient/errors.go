@@ -53,7 +53,7 @@ func Explain(err error, bucket, key string) error {
 			"the outcome of a write is unknown; to wait longer, pass --timeout 30s"}}
 	}
 	var api *jetstream.APIError
-	if errors.As(err, &api) && api.ErrorCode == 10002 && strings.Contains(api.Description, auxiliaryCause) {
+	if errors.As(err, &api) && api.ErrorCode == 10002 && (strings.Contains(api.Description, auxiliaryCause) || strings.Contains(api.Description, watchersCause)) {
 		return advise(cli.ExitCode(err), err.Error(), auxiliaryHint)
 	}
 	if errors.As(err, &api) && apiHints[api.ErrorCode] != "" {
@@ -68,9 +68,10 @@ func answered(err error) bool {
 	return errors.As(err, &api)
 }
 
-// Error 10002 also reports a full allowance for auxiliary state. Only its description tells the two causes apart.
+// Error 10002 also reports a full allowance for auxiliary state or watchers. Only its description tells the causes apart.
 const (
 	auxiliaryCause = "too many message ids"
+	watchersCause  = "the configurations of its watchers"
 	auxiliaryHint  = "nothing was written; these records have their own allowance, and purging keys does not free it: " +
 		"remove some as the error says, or raise the account's max_file or max_mem above 64 MiB and above its current value"
 )

@@ -15,6 +15,7 @@ func TestHintNamesTheExceededLimit(t *testing.T) {
 	for description, want := range map[string]string{
 		exceeded: "purge keys",
 		exceeded + ": too many message ids, leases, schedules or consumers; shorten a duplicate window": "purging keys does not free",
+		exceeded + ": the configurations of its watchers are too large":                                 "purging keys does not free",
 	} {
 		var e *cli.Error
 		err := Explain(&jetstream.APIError{Code: 400, ErrorCode: 10002, Description: description}, "b", "k")

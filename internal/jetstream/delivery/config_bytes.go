@@ -14,20 +14,7 @@ var errConfigBytes = func() *api.Error {
 }()
 
 // configCharge returns what the configuration of an unreplicated consumer counts toward its account's allowance.
-func configCharge(c *api.ConsumerConfig) int64 {
-	const element = 16 // a string header or a duration
-	n := len(c.Name) + len(c.Description) + len(c.FilterSubject) + len(c.DeliverSubject) + len(c.DeliverGroup) +
-		len(c.SampleFrequency) + element*len(c.BackOff)
-	for _, list := range [...][]string{c.FilterSubjects, c.PriorityGroups} {
-		for _, text := range list {
-			n += element + len(text)
-		}
-	}
-	for key, value := range c.Metadata { // order: a sum
-		n += 2*element + len(key) + len(value)
-	}
-	return int64(max(0, n-configBytesFree))
-}
+func configCharge(c *api.ConsumerConfig) int64 { return max(0, c.VariableBytes()-configBytesFree) }
 
 // reserveConfig reserves n bytes of the allowance while a consumer is created or updated, so that concurrent requests
 // cannot exceed it. If it returns true, the caller must call addConfig(-n) afterward.
