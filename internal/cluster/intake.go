@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"sync"
+	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/replica"
 )
@@ -13,7 +14,10 @@ const (
 )
 
 // intake holds one account's memory budgets for commands that are accepted but not yet applied.
-type intake struct{ streams, meta replica.Budget }
+type intake struct {
+	streams, meta replica.Budget
+	window        atomic.Pointer[metaWindow] // created on first use
+}
 
 // intakes holds the budgets of all accounts.
 type intakes struct{ byAccount sync.Map }
@@ -30,14 +34,26 @@ func (all *intakes) of(account string) *intake {
 
 // proposeMetaFor is ProposeMeta for a command that an account has requested.
 func (reg *registry) proposeMetaFor(account string, command []byte, w Waiter) {
-	budget, size := &reg.intakes.of(account).meta, len(command)
+	in := reg.intakes.of(account)
+	budget, size := &in.meta, len(command)
 	if !budget.Fits(int(budget.Used()), size) {
 		w.Done(nil, ErrOverloaded)
 		return
 	}
 	budget.Add(size)
-	reg.ProposeMeta(command, WaiterFunc(func(result any, err error) {
+	if in.window.Load() == nil {
+		shared := func() bool { return reg.host.streamShards.servesOthers(account) }
+		in.window.CompareAndSwap(nil, &metaWindow{propose: reg.ProposeMeta, shared: shared})
+	}
+	in.window.Load().add(command, WaiterFunc(func(result any, err error) {
 		budget.Add(-size)
 		w.Done(result, err)
 	}))
+}
+
+// servesOthers reports whether an account other than the given one has had a stream since this server started.
+func (ss *streamShards) servesOthers(account string) bool {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	return len(ss.byAccount) > 1 || len(ss.byAccount) == 1 && ss.byAccount[account] == nil
 }

@@ -36,7 +36,7 @@ func (f WaiterFunc) Done(result any, err error) { f(result, err) }
 // Hooks are called when something happens to a stream. None may block.
 type Hooks interface {
 	// StreamStarted, StreamUpdated and StreamStopped are called as this server carries out the meta group's changes to
-	// a stream. For each stream they are called in order, on the reconciler's goroutine.
+	// a stream. For each account they are called in order. Calls for different accounts can overlap; see runHook.
 	StreamStarted(*Stream)
 	StreamUpdated(*Stream)
 	StreamStopped(*Stream)

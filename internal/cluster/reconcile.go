@@ -27,6 +27,9 @@ type reconciler struct {
 	caughtUp  atomic.Bool   // and the streams here match that
 	recorded  bool          // and what the log had lost is in their records
 	postponed []meta.Key    // streams that wait for that, see isSole and openLocal
+	changes   changeQueue
+	busy      []string    // accounts that wait for a hook, see runHook
+	backlog   atomic.Bool // changes were taken from the meta group and may not be reconciled yet
 	removed   removedReplicas
 	swept     bool // see quarantineOrphans
 
@@ -77,18 +80,22 @@ func (rc *reconciler) reconcileLoop() {
 		}
 		current := rc.current.Load() // Before the changes are taken, so that they are complete.
 		rc.removed.take(rc.c.Meta()) // First: what is open of them is dropped with the changes.
-		changes := rc.c.Meta().TakeChanges()
+		rc.takeChanges()
 		if current {
-			changes, rc.postponed = append(changes, rc.postponed...), nil
+			rc.changes.add(rc.postponed)
+			rc.postponed = nil
 		}
-		for _, k := range changes {
+		rc.changes.beginRound()
+		for rc.changes.due > 0 {
 			if rc.c.ctx.Err() != nil {
 				return
 			}
-			if err := rc.reconcile(k); err != nil {
-				rc.c.opts.Logger.Error("Failed to reconcile stream", "account", k.Account, "stream", k.Name, "error", err)
-			}
-			rc.checkKey(k)
+			rc.reconcileNext()
+		}
+		if rc.changes.empty() {
+			rc.backlog.Store(false)
+		} else {
+			rc.wake()
 		}
 		rc.caughtUp.Store(current)
 		rc.releaseEvidence()
@@ -122,9 +129,9 @@ func (rc *reconciler) reconcile(k meta.Key) error {
 	case have == nil:
 		return errors.Join(dropped, rc.addStream(want))
 	}
-	have.assign.Store(want)
+	was := have.assign.Swap(want)
 	err := rc.matchReplica(have)
-	rc.c.opts.Hooks.StreamUpdated(have)
+	rc.runHook(rc.c.opts.Hooks.StreamUpdated, have, len(was.Config.Subjects)+len(want.Config.Subjects))
 	have.configure()
 	return err
 }
@@ -137,7 +144,7 @@ func (rc *reconciler) addStream(a *meta.Stream) error {
 	err := rc.openLocal(s)
 	// Before the replica runs: what subscribes to the stream's subjects must not miss its start. And before the stream can be found here:
 	// a client that has found it must be able to reach it. Also without a replica: clients of this server reach the stream through others.
-	rc.c.opts.Hooks.StreamStarted(s)
+	rc.runHook(rc.c.opts.Hooks.StreamStarted, s, len(a.Config.Subjects))
 	rc.c.checker.Add(s.id, groupView{s.group})
 	rc.c.register(s.group)
 	if err != nil {
@@ -285,7 +292,7 @@ func (rc *reconciler) openReplica(s *Stream) error {
 // drop stops a stream that the meta group has deleted and removes all that it held.
 func (rc *reconciler) drop(s *Stream) error {
 	s.gone.Store(true)
-	rc.c.opts.Hooks.StreamStopped(s)
+	rc.runHook(rc.c.opts.Hooks.StreamStopped, s, len(s.Assignment().Config.Subjects))
 	s.route.Close()
 	err := rc.dropLocal(s)
 	rc.c.repairer.removed(s, repair.Deleted)

@@ -60,7 +60,7 @@ func (rc *reconciler) deleteRemoved() {
 // isReconciled reports whether this server has acted on every change in its copy of the meta group state, including the
 // deletion of removed replicas.
 func (rc *reconciler) isReconciled() bool {
-	return !rc.c.Meta().HasChanges() && rc.removed.done.Load() == rc.removed.round.Load()
+	return !rc.c.Meta().HasChanges() && !rc.backlog.Load() && rc.removed.done.Load() == rc.removed.round.Load()
 }
 
 // deleteReplicas takes a stream's previous assignment, and deletes the data of each local replica in it that the

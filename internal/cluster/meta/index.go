@@ -30,11 +30,13 @@ func newIndex() index {
 
 // replace updates the index when a stream changes. Either version may be nil.
 func (x *index) replace(old, now *Stream) {
-	if old != nil {
-		x.count(old, -1)
-	}
+	// Most updates keep the subjects. The new version is counted first, so that the account's index stays.
+	subjects := old == nil || now == nil || !slices.Equal(old.Config.Subjects, now.Config.Subjects)
 	if now != nil {
-		x.count(now, 1)
+		x.count(now, 1, subjects)
+	}
+	if old != nil {
+		x.count(old, -1, subjects)
 	}
 	switch {
 	case x.newest == nil:
@@ -45,8 +47,9 @@ func (x *index) replace(old, now *Stream) {
 	}
 }
 
-// count adds a stream to the totals if sign is 1, and subtracts it if sign is -1.
-func (x *index) count(s *Stream, sign int) {
+// count adds a stream to the totals if sign is 1, and subtracts it if sign is -1. Its subjects are included only if
+// subjects is set.
+func (x *index) count(s *Stream, sign int, subjects bool) {
 	a := x.accounts[s.Account]
 	if a == nil {
 		a = &accountIndex{reserved: make(map[api.StorageKind]int64), tiers: make(tiers)}
@@ -55,6 +58,9 @@ func (x *index) count(s *Stream, sign int) {
 	a.reserved[s.Config.Storage] += int64(sign) * max(0, s.Config.MaxBytes)
 	a.tiers.add(&s.Config, sign)
 	for _, pattern := range s.Config.Subjects {
+		if !subjects {
+			break
+		}
 		if sign > 0 {
 			a.subjects.Insert(pattern, "", s.Config.Name)
 		} else {
