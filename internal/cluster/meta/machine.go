@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -82,6 +83,8 @@ type Machine struct {
 		changed []Key             // since the last TakeChanges, in log order
 		left    []*Stream         // see TakeLeft
 	}
+	servers atomic.Pointer[serverView]
+
 	next  uint64 // the last id issued
 	stamp int64  // the leader's time when it proposed the command that is being executed
 
@@ -94,6 +97,7 @@ type Machine struct {
 // a snapshot.
 func New(engine storage.Engine, genesis replica.Entry, first []Server) (*Machine, error) {
 	m := &Machine{engine: engine}
+	m.servers.Store(new(serverView))
 	m.mu.index = newIndex()
 	if engine.Applied().Index == 0 {
 		if genesis.Index == 0 {
@@ -119,6 +123,7 @@ func (m *Machine) load() error {
 	defer m.mu.Unlock()
 	m.mu.streams, m.mu.index = make(map[Key]*Stream), newIndex()
 	m.mu.servers = make(map[uint64]*Server)
+	defer m.mu.servers.publish(&m.servers)
 	b, ok := m.engine.Aux(auxNext)
 	if !ok || len(b) != 8 {
 		return fmt.Errorf("meta: the stored counter for group and replica ids is missing or malformed")
@@ -223,6 +228,7 @@ func (m *Machine) replace(old, now *Stream) {
 func (m *Machine) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	defer m.mu.servers.publish(&m.servers)
 	tx := m.engine.Begin()
 	m.freeze, m.stamp = false, stamp
 	results := make([]any, len(commands))

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -46,34 +48,34 @@ type JoinServer struct {
 	Prior *Server `json:"prior,omitempty"`
 }
 
-// Server returns a server by id, or nil.
-func (m *Machine) Server(id uint64) *Server {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	return m.mu.servers[id]
+// serverView is an immutable copy of the serverTable. The goroutines that read peer connections use it, and must not
+// wait for the machine's lock while one account's large command is applied.
+type serverView struct {
+	byID   serverTable
+	sorted []*Server // by name
 }
+
+// publish replaces the view. The caller holds the machine's write lock, so the view is never older than the streams.
+func (t serverTable) publish(view *atomic.Pointer[serverView]) {
+	if v := view.Load(); v != nil && maps.Equal(v.byID, t) {
+		return
+	}
+	sorted := slices.SortedFunc(maps.Values(t), func(a, b *Server) int { // order: sorted
+		return cmp.Or(strings.Compare(a.Name, b.Name), cmp.Compare(a.Joined, b.Joined))
+	})
+	view.Store(&serverView{byID: maps.Clone(t), sorted: sorted})
+}
+
+// Server returns a server by id, or nil.
+func (m *Machine) Server(id uint64) *Server { return m.servers.Load().byID[id] }
 
 // Servers returns all servers that were not removed, sorted by name.
 func (m *Machine) Servers() []*Server {
 	return slices.DeleteFunc(m.AllServers(), func(s *Server) bool { return s.Removed })
 }
 
-// AllServers returns the removed ones too.
-func (m *Machine) AllServers() []*Server {
-	m.mu.RLock()
-	all := make([]*Server, 0, len(m.mu.servers))
-	for _, s := range m.mu.servers { // order: sorted below
-		all = append(all, s)
-	}
-	m.mu.RUnlock()
-	slices.SortFunc(all, func(a, b *Server) int {
-		if c := strings.Compare(a.Name, b.Name); c != 0 {
-			return c
-		}
-		return int(a.Joined - b.Joined)
-	})
-	return all
-}
+// AllServers is like Servers, but includes the removed ones.
+func (m *Machine) AllServers() []*Server { return slices.Clone(m.servers.Load().sorted) }
 
 // Prior is the record that a JoinServer for s would supersede: its own, else that of the server that has or last had its name, else an empty one.
 func (m *Machine) Prior(s *Server) *Server {
