@@ -80,6 +80,20 @@ func churn(ctx context.Context, nc *nats.Conn) {
 	}
 }
 
+// reconfigure replaces all subjects of a stream that has as many as fit into a request.
+func reconfigure(ctx context.Context, nc *nats.Conn) {
+	name, verb := rand.Text()[:4], "CREATE"
+	subjects := make([]string, 60_000)
+	for round := 0; ctx.Err() == nil; round++ {
+		for i := range subjects {
+			subjects[i] = fmt.Sprint(name, ".", round%2, ".", i)
+		}
+		config, _ := json.Marshal(map[string]any{"name": name, "num_replicas": *servers, "subjects": subjects}) // Plain values always encode.
+		_, _ = nc.RequestWithContext(ctx, "$JS.API.STREAM."+verb+"."+name, config)
+		verb = "UPDATE"
+	}
+}
+
 // grow sends large values to new keys of one bucket without waiting for the acknowledgements, so that every checkpoint
 // has much to write.
 func grow(ctx context.Context, nc *nats.Conn) {
@@ -132,6 +146,7 @@ func loads() []load {
 		flood("pipelined empty puts to 16 buckets", 16, 0),
 		{name: "pipelined 1 MB puts to new keys", buckets: 1, run: grow},
 		{name: "transactions of 16 MB", run: transact},
+		{name: "updates with 60,000 subjects", run: reconfigure},
 		{name: "backups", run: backUp},
 		{name: "mirrors created and deleted", run: churn},
 		{name: "puts to 500 watchers per connection", run: fanOut},
