@@ -19,9 +19,10 @@ const (
 	metaWindowRefused = 8 << 10  // instead of metaWindowShared after a refusal, because refusals can be repeated without end
 
 	// After a large command, the next one waits metaPauseFactor times as long as that took. The pause leaves the meta
-	// group to other accounts, also when the account sends large commands through several servers.
-	metaPauseFactor = 3
-	metaPauseMax    = time.Second
+	// group to other accounts, also when the account sends large commands through several servers. It also covers the
+	// work that follows on every server, such as subscribing to the subjects.
+	metaPauseFactor = 10
+	metaPauseMax    = 3 * time.Second
 )
 
 // metaWindow proposes one account's commands to the meta group in order of arrival, and limits those in flight.

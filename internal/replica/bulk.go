@@ -35,7 +35,7 @@ const (
 	// bulkDebtMax caps the pause per bulkWindowBytes, and bulkPauseMax caps a single pause. They guarantee progress
 	// when the server is busy with writes that other servers lead.
 	bulkDebtMax  = 100 * time.Millisecond
-	bulkPauseMax = 500 * time.Millisecond
+	bulkPauseMax = 750 * time.Millisecond
 )
 
 // BulkLimiter keeps one account's large writes from delaying other accounts on a server. The log writer and the peer
@@ -237,8 +237,8 @@ func (w *BulkWindow) remove(p *pack) {
 		pause := owed * time.Duration(p.size+bulkBatchBytes+len(p.waiters)*bulkCommandBytes) / bulkWindowBytes
 		if p.size > 2*bulkWindowBytes {
 			// An entry cannot be split, so other accounts have waited for all of it. Receiving and forwarding the next one
-			// takes about as long again.
-			pause = max(pause, 2*took)
+			// takes about as long again, so three times that leaves them half of the time.
+			pause = max(pause, 3*took)
 		}
 		w.notBefore = min(max(w.notBefore, now)+pause, now+bulkPauseMax)
 	}

@@ -161,7 +161,7 @@ func TestBulkSharesTheServer(t *testing.T) {
 		{"contended, with one CPU busy", 1_000_000, 0, 10 * time.Millisecond, 10 * time.Millisecond, true, 1, 1},
 		{"contended, with both CPUs busy", 1_000_000, 0, 10 * time.Millisecond, 20 * time.Millisecond, true, 0.45, 0.55},
 		{"contended, on a disk that stalls", 1_000_000, 400 * time.Millisecond, 0, 0, true, 0.75, 0.85},
-		{"contended, with entries beyond the window", 4_000_000, 10 * time.Millisecond, 30 * time.Millisecond, 0, true, 0.3, 0.4},
+		{"contended, with entries beyond the window", 4_000_000, 10 * time.Millisecond, 30 * time.Millisecond, 0, true, 0.2, 0.3},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			const writes = 30

@@ -83,13 +83,16 @@ func churn(ctx context.Context, nc *nats.Conn) {
 // reconfigure replaces all subjects of a stream that has as many as fit into a request.
 func reconfigure(ctx context.Context, nc *nats.Conn) {
 	name, verb := rand.Text()[:4], "CREATE"
-	subjects := make([]string, 60_000)
-	for round := 0; ctx.Err() == nil; round++ {
+	var configs [2][]byte
+	for n := range configs {
+		subjects := make([]string, 60_000)
 		for i := range subjects {
-			subjects[i] = fmt.Sprint(name, ".", round%2, ".", i)
+			subjects[i] = fmt.Sprint(name, ".", n, ".", i)
 		}
-		config, _ := json.Marshal(map[string]any{"name": name, "num_replicas": *servers, "subjects": subjects}) // Plain values always encode.
-		_, _ = nc.RequestWithContext(ctx, "$JS.API.STREAM."+verb+"."+name, config)
+		configs[n], _ = json.Marshal(map[string]any{"name": name, "num_replicas": *servers, "subjects": subjects}) // Plain values always encode.
+	}
+	for round := 0; ctx.Err() == nil; round++ {
+		_, _ = nc.RequestWithContext(ctx, "$JS.API.STREAM."+verb+"."+name, configs[round%2])
 		verb = "UPDATE"
 	}
 }
