@@ -27,8 +27,8 @@ var machines = []string{
 	"cluster/meta", "cluster/bootstrap", "cluster/repair",
 }
 
-// loops are the files of machine packages that hold a loop rather than a machine: what is
-// forbidden, and why it is all right there. The simulator does not run these files.
+// loops are the files of machine packages that are exempt from a rule, with the reason. Most hold an event loop, which
+// the simulator does not run.
 var loops = map[string]map[string]string{
 	"internal/wal/loop.go": {
 		"go":    "the writer and the keeper of an open log; a stepped log, as in simulation, has neither",
@@ -37,6 +37,7 @@ var loops = map[string]map[string]string{
 	"internal/storage/filelog/salvage.go": {"go": "an offline tool, never part of a server: what is read goes through a pipe to what is written"},
 	"internal/storage/lsm/backoff.go":     {"clock": "it only delays the retries of Pebble's background jobs, and decides nothing that is stored"},
 	"internal/storage/lsm/store.go":       {"select": "both ends of a flush are final, and whichever is seen first, reason tells the same"},
+	"internal/subject/list.go":            {"clock": "the seed of a hash table, like that of a Go map; every candidate is verified, so no result depends on it"},
 	"internal/replica/run.go":             {"clock": "the loop around a shard; it hands the time to Turn", "select": "the loop around a shard"},
 }
 
