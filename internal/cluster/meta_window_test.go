@@ -38,15 +38,20 @@ func TestMetaWindow(t *testing.T) {
 				}}
 				expect := func(want int) {
 					t.Helper()
-					if synctest.Wait(); len(flying) != want {
+					synctest.Wait()
+					mu.Lock()
+					defer mu.Unlock()
+					if len(flying) != want {
 						t.Fatalf("%d commands are in flight, want %d", len(flying), want)
 					}
 				}
 				var order []int
 				completeAll := func() {
 					synctest.Wait()
+					mu.Lock()
 					all := flying
 					flying = nil
+					mu.Unlock()
 					for _, w := range all {
 						w.Done(c.result, c.err)
 					}
