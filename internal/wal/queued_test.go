@@ -4,6 +4,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -59,6 +60,7 @@ func TestWriteQueuedOnAFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+	time.Sleep(2 * spaceRetry) // The writer's first timer would wake it even if WriteQueued did not.
 	fs.SetCapacity(16 << 10)
 	var submitted, acked atomic.Uint64
 	for submitted.Load() < 100 && (acked.Load() == submitted.Load() || !l.NoSpace()) {
