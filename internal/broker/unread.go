@@ -44,8 +44,8 @@ type unreadCharge struct {
 	written  int       // since then
 }
 
-// countUnread updates the account's budget after a change of the outbox, of which the socket has taken written bytes.
-// c.out.mu is held.
+// countUnread updates the account's budget after the outbox has changed. written is the number of bytes that the socket
+// has just accepted. c.out.mu is held.
 func (c *Client) countUnread(written int) {
 	if c.out.bytes > unreadFree || c.out.charge.bytes > 0 {
 		c.chargeUnread(written)

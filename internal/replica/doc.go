@@ -21,7 +21,8 @@
 // every write acknowledged before the read began.
 //
 // Read leases let a member serve such reads without a message (lease.go). When accounts share a server, a shard limits
-// its large proposals in flight (bulk.go).
+// its large proposals in flight (bulk.go). On a standalone server, a shard may fsync a small round itself between turns
+// (Shard.WriteInline).
 //
 // It leaves to others: which groups exist and who their members are (meta, cluster), how messages
 // travel (peer), what commands mean (stream, meta).

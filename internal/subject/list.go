@@ -65,7 +65,8 @@ func (x *cellIndex) slot(c cell) *int32 {
 	return &x.heads[maphash.Comparable(cellSeed, c)%uint64(len(x.heads))]
 }
 
-// mark records that a pattern has the cell. Patterns must be marked in ascending order.
+// mark adds a pattern, given by its position in the list, to the set of patterns that have the property c. Positions
+// must not decrease between calls.
 func (x *cellIndex) mark(c cell, pattern int) {
 	if c.kind == cellTail {
 		x.tails[c.position] = x.add(x.tails[c.position], pattern)

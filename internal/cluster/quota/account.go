@@ -111,8 +111,8 @@ func (a *Account) Invalidate() {
 // invalidRepeats is the number of regular rounds after Invalidate in which the usage is recounted again.
 const invalidRepeats = 3
 
-// Tick is called before each regular round of counts. It repeats the recount that Invalidate has requested, because the
-// change may not have been applied by then: a shorter retention or duplicate window frees space only after the update.
+// Tick is called before each regular round of counts. It repeats a recount that Invalidate has requested, because the
+// first one may run too early. For example, a shorter retention window frees space only once the stream has applied it.
 func (a *Account) Tick() {
 	if a.repeats.Load() > 0 {
 		a.repeats.Add(-1)

@@ -55,7 +55,8 @@ func (s *Set) Tracked() (replicated, unreplicated int64) {
 	return replicated, s.tracking.unreplicated.Load()
 }
 
-// limitTracked gives the state machine its share of the allowance for the next turn. c.mu is held.
+// limitTracked tells the consumer's state machine how many deliveries may be unacknowledged in its next turn, given what
+// is left of the account's allowance. c.mu is held.
 func (c *Consumer) limitTracked() {
 	limit := 0
 	if t := &c.set.tracking; t.allowance != nil {
