@@ -180,8 +180,8 @@ func (e *sectorError) Error() string {
 	return fmt.Sprintf("%s at offset %d: %s", segmentName(e.at.segment), e.at.offset(), e.reason)
 }
 
-// diskReader reads parts of batches for one call of Entries. Runs that follow each other lie close
-// together, so from the second read on it reads ahead.
+// diskReader reads parts of batches for one call of Entries. Consecutive runs are close together on disk, so it reads
+// ahead from the second read on.
 type diskReader struct {
 	l      *Log
 	s      *segment
@@ -216,7 +216,7 @@ func (d *diskReader) read(batch place, at, n uint32) ([]byte, error) {
 	return gather(make([]byte, 0, n), d.buf[(first-d.first)*sectorSize:], lo, lo+int(n)), nil
 }
 
-// fill makes sure that sectors first to last of a segment are in the buffer.
+// fill loads sectors first to last of a segment into the buffer, unless they are there.
 func (d *diskReader) fill(number uint64, first, last uint32) error {
 	have := d.first + uint32(len(d.stamps))
 	if d.s != nil && d.s.number == number && d.first <= first && last < have {
@@ -226,12 +226,14 @@ func (d *diskReader) fill(number uint64, first, last uint32) error {
 	if d.s = d.l.files.acquire(number); d.s == nil {
 		return &sectorError{place{number, first}, "segment is missing"}
 	}
+	// Read-ahead must stop at the head of the log: the writer may fill the sectors beyond it while this reader runs, and
+	// their stale zeros would then look like damage.
 	need := last + 1 - first
-	n := min(max(need, d.ahead), d.s.end()-first)
+	n := max(last+1, min(first+d.ahead, d.l.files.stableEnd(d.s))) - first
 	d.first, d.ahead = first, readAhead
 	err := d.load(n)
 	if err != nil && n > need {
-		err = d.load(need) // What lies behind is nobody's concern now.
+		err = d.load(need) // An unreadable sector that is not needed must not fail this read.
 	}
 	if err != nil {
 		d.close()
