@@ -38,8 +38,7 @@ func (rc *reconciler) await(k meta.Key, w *readyWait) {
 }
 
 // checkReady completes the requests that were waiting for the stream's latest change (see readyWait). It runs each time
-// the replica has applied entries. Unless a request waits for this stream, it must not take the meta group's lock, which
-// another account's large command can hold for a long time.
+// the replica has applied entries.
 func (rc *reconciler) checkReady(s *Stream) {
 	rc.c.registry.mu.RLock()
 	n := len(rc.waiting[s.key])

@@ -84,6 +84,7 @@ type Machine struct {
 		left    []*Stream         // see TakeLeft
 	}
 	servers atomic.Pointer[serverView]
+	streams streamView
 
 	next  uint64 // the last id issued
 	stamp int64  // the leader's time when it proposed the command that is being executed
@@ -123,6 +124,7 @@ func (m *Machine) load() error {
 	defer m.mu.Unlock()
 	m.mu.streams, m.mu.index = make(map[Key]*Stream), newIndex()
 	m.mu.servers = make(map[uint64]*Server)
+	defer func() { m.streams.publish(m.mu.streams, append(m.streams.keys(), m.mu.changed...), m.next) }()
 	defer m.mu.servers.publish(&m.servers)
 	b, ok := m.engine.Aux(auxNext)
 	if !ok || len(b) != 8 {
@@ -158,13 +160,6 @@ func (m *Machine) load() error {
 		return err
 	}
 	return m.loadFormer()
-}
-
-// Stream returns a stream, or nil.
-func (m *Machine) Stream(k Key) *Stream {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	return m.mu.streams[k]
 }
 
 // Streams returns the streams of an account sorted by name; with account "" those of all, sorted
@@ -228,6 +223,8 @@ func (m *Machine) replace(old, now *Stream) {
 func (m *Machine) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	earlier := len(m.mu.changed)
+	defer func() { m.streams.publish(m.mu.streams, m.mu.changed[earlier:], m.next) }()
 	defer m.mu.servers.publish(&m.servers)
 	tx := m.engine.Begin()
 	m.freeze, m.stamp = false, stamp
@@ -337,13 +334,6 @@ func (m *Machine) put(tx storage.Tx, s *Stream) {
 }
 
 func auxKey(k Key) string { return auxStream + k.Account + "\x00" + k.Name }
-
-// Issued is the last id that was issued.
-func (m *Machine) Issued() uint64 {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	return m.next
-}
 
 // issue gives an id that was never given before.
 func (m *Machine) issue(tx storage.Tx) uint64 {

@@ -24,3 +24,18 @@ func TestServersAreReadableWhileACommandIsApplied(t *testing.T) {
 		t.Errorf("the servers are %v", all)
 	}
 }
+
+// Shards look up streams after applying entries, so a long command must not block that either.
+func TestStreamsAreReadableWhileACommandIsApplied(t *testing.T) {
+	m := open(t, memory.NewStore(), "m")
+	for _, name := range []string{"kept", "deleted"} {
+		do(t, m, KindCreateStream, &CreateStream{Account: "A", Config: config(name, name), Servers: []uint64{7}})
+	}
+	do(t, m, KindDeleteStream, &DeleteStream{Account: "A", Name: "deleted"})
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	kept := Key{"A", "kept"}
+	if s := m.Stream(kept); s == nil || s != m.mu.streams[kept] || m.Stream(Key{"A", "deleted"}) != nil || m.Issued() != m.next {
+		t.Errorf("stream %v, deleted stream %v, issued %d of %d", s, m.Stream(Key{"A", "deleted"}), m.Issued(), m.next)
+	}
+}
