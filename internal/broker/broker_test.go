@@ -34,6 +34,7 @@ func (f *fakeConn) Offer(p []byte) (int, bool, error) {
 	return n, true, nil
 }
 
+func (f *fakeConn) Acknowledged() uint64     { return 0 }
 func (f *fakeConn) StartWriter()             { f.writers++ }
 func (f *fakeConn) Abort(slow bool, _ error) { f.slow, f.aborted = slow, true }
 func (f *fakeConn) Flushed()                 { f.flushed = true }

@@ -11,6 +11,9 @@ type Conn interface {
 	// held back within the connection. It is never called twice at a time.
 	Offer(p []byte) (n int, clear bool, err error)
 
+	// Acknowledged returns how many bytes the peer has received, or 0 if that is unknown.
+	Acknowledged() uint64
+
 	// StartWriter starts a goroutine that calls Client.Drain, since the socket is full. It is not
 	// called after Kill or Abort.
 	StartWriter()

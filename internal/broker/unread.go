@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"sync"
@@ -16,9 +17,17 @@ const (
 	// unreadBudgetFactor is the size of an account's budget, as a multiple of the limit of one connection.
 	unreadBudgetFactor = 4
 
-	// A connection is stalled if its socket has taken less than unreadProgress bytes in unreadStall.
+	// A connection is stalled if it has taken less than unreadProgress bytes in unreadStall.
 	unreadProgress = 256 << 10
 	unreadStall    = 500 * time.Millisecond
+
+	// A connection is lagging if it has more than unreadLagBytes unread and has been charged for unreadLag. The server
+	// paces deliveries and batched gets at half that size, so they alone never make a connection lag.
+	unreadLagBytes = 8 << 20
+	unreadLag      = 2 * time.Second
+
+	// unreadLagFactor is the multiple of the budget beyond which lagging connections are closed too.
+	unreadLagFactor = 2
 
 	unreadCheckEvery = 25 * time.Millisecond
 )
@@ -27,7 +36,7 @@ const (
 // account, so that a quota applies as soon as it is configured.
 //
 // The connection that exceeds the budget may be a fast reader, and a backlog that has just formed does not show whether
-// its client reads. So a timer enforces the budget, and closes only stalled connections.
+// its client reads. So a timer enforces the budget. It closes stalled connections, and lagging ones only as a last resort.
 type unreadBudget struct {
 	bytes    atomic.Int64
 	checking atomic.Bool // a call of Account.checkUnread is scheduled or running
@@ -40,8 +49,13 @@ type unreadBudget struct {
 type unreadCharge struct {
 	account  *Account // nil if bytes is 0
 	bytes    int
-	progress time.Time // when the charge began, or written last reached unreadProgress
-	written  int       // since then
+	began    time.Time
+	progress time.Time // when the charge began, or the connection last took unreadProgress bytes
+
+	// Either measure proves progress. Writes are known for every connection, but a blocked one continues only in steps of
+	// up to a few MiB, and with TLS it counts only after a whole message.
+	written      int    // since the last progress
+	acknowledged uint64 // Conn.Acknowledged at the last progress that it proved
 }
 
 // countUnread updates the account's budget after the outbox has changed. written is the number of bytes that the socket
@@ -73,7 +87,8 @@ func (c *Client) chargeUnread(written int) {
 		}
 		a.unread.clients[c] = struct{}{}
 		a.unread.mu.Unlock()
-		charge.account, charge.progress = a, time.Now()
+		now := time.Now()
+		*charge = unreadCharge{account: a, began: now, progress: now, acknowledged: c.conn.Acknowledged()}
 	} else if charge.written += written; charge.written >= unreadProgress {
 		charge.progress, charge.written = time.Now(), 0
 	}
@@ -82,8 +97,9 @@ func (c *Client) chargeUnread(written int) {
 	a.watchUnread(o.limit)
 }
 
-func (u *unreadBudget) exceeded(pendingMax int) bool {
-	return u.bytes.Load()/unreadBudgetFactor > int64(pendingMax)
+// exceeds reports whether the account has more than the given multiple of its budget unread.
+func (u *unreadBudget) exceeds(budgets int64, pendingMax int) bool {
+	return u.bytes.Load()/(budgets*unreadBudgetFactor) > int64(pendingMax)
 }
 
 func (a *Account) hasQuota() bool {
@@ -92,61 +108,88 @@ func (a *Account) hasQuota() bool {
 
 // watchUnread schedules a check if the budget is exceeded. pendingMax is the limit of one connection.
 func (a *Account) watchUnread(pendingMax int) {
-	if u := &a.unread; u.exceeded(pendingMax) && !u.checking.Load() && u.checking.CompareAndSwap(false, true) {
+	if u := &a.unread; u.exceeds(1, pendingMax) && !u.checking.Load() && u.checking.CompareAndSwap(false, true) {
 		time.AfterFunc(unreadCheckEvery, func() { a.checkUnread(pendingMax) })
 	}
 }
 
-// checkUnread closes stalled connections, the longest stalled first, until the account is within its budget.
+// checkUnread closes stalled connections, the longest stalled first, until the account is within its budget. It then
+// closes lagging ones, the largest backlog first, until the account is within unreadLagFactor budgets.
 func (a *Account) checkUnread(pendingMax int) {
 	if a.hasQuota() {
-		for _, s := range a.unread.stalled() {
-			if !a.unread.exceeded(pendingMax) {
-				break
-			}
-			s.close(a, pendingMax)
-		}
+		stalled, lagging := a.unread.candidates()
+		a.shed(stalled, (*unreadCharge).stalled, 1, pendingMax)
+		a.shed(lagging, (*unreadCharge).lagging, unreadLagFactor, pendingMax)
 	}
 	a.unread.checking.Store(false)
 	a.watchUnread(pendingMax)
 }
 
-type stalledClient struct {
-	client *Client
-	since  time.Time
+func (u *unreadCharge) stalled() bool { return u.bytes > 0 && time.Since(u.progress) >= unreadStall }
+
+func (u *unreadCharge) lagging() bool {
+	return u.bytes+unreadFree > unreadLagBytes && time.Since(u.began) >= unreadLag
 }
 
-// stalled returns the stalled connections, the longest stalled first.
-func (u *unreadBudget) stalled() (list []stalledClient) {
+// chargedClient is a connection with a copy of its charge.
+type chargedClient struct {
+	client *Client
+	unreadCharge
+}
+
+// candidates returns the stalled and the lagging connections, each in the order in which to close them.
+func (u *unreadBudget) candidates() (stalled, lagging []chargedClient) {
 	u.mu.Lock()
 	clients := slices.Collect(maps.Keys(u.clients)) // order: sorted below
 	u.mu.Unlock()
 	for _, c := range clients {
-		c.out.mu.Lock()
-		charge := c.out.charge
-		c.out.mu.Unlock()
-		if charge.bytes > 0 && time.Since(charge.progress) >= unreadStall {
-			list = append(list, stalledClient{c, charge.progress})
+		charged := chargedClient{c, c.sampleCharge()}
+		if charged.stalled() {
+			stalled = append(stalled, charged)
+		}
+		if charged.lagging() {
+			lagging = append(lagging, charged)
 		}
 	}
-	slices.SortFunc(list, func(a, b stalledClient) int { return a.since.Compare(b.since) })
-	return list
+	slices.SortFunc(stalled, func(a, b chargedClient) int { return a.progress.Compare(b.progress) })
+	slices.SortFunc(lagging, func(a, b chargedClient) int { return cmp.Compare(b.bytes, a.bytes) })
+	return stalled, lagging
 }
 
-// close ends the connection as a slow consumer, unless it has made progress or ended in the meantime.
-func (s stalledClient) close(a *Account, pendingMax int) {
-	c, o := s.client, &s.client.out
-	o.mu.Lock()
-	unread, stalled := o.bytes, o.charge.account == a && o.charge.progress.Equal(s.since)
-	if stalled {
-		c.drop()
-		c.conn.Abort(true, nil)
+// sampleCharge returns the connection's charge. Before it returns a stalled one, it credits what the peer has
+// acknowledged.
+func (c *Client) sampleCharge() unreadCharge {
+	c.out.mu.Lock()
+	defer c.out.mu.Unlock()
+	charge := &c.out.charge
+	if charge.stalled() {
+		if now := c.conn.Acknowledged(); now >= charge.acknowledged+unreadProgress {
+			charge.progress, charge.acknowledged = time.Now(), now
+		}
 	}
-	o.mu.Unlock()
-	if log := a.broker.Logger; stalled && log != nil {
-		log.Warn("Closed a slow consumer because its account has too much unread data",
-			"account", a.name, "cid", c.id, "user", c.User(), "name", c.Traits().Name, "unread", unread,
-			"stalled", time.Since(s.since).Round(time.Millisecond), "budget", unreadBudgetFactor*int64(pendingMax), "setting", "max_pending")
+	return *charge
+}
+
+// shed closes connections as slow consumers while the account exceeds the given multiple of its budget. It skips those
+// that no longer qualify.
+func (a *Account) shed(list []chargedClient, qualifies func(*unreadCharge) bool, budgets int64, pendingMax int) {
+	for _, candidate := range list {
+		if !a.unread.exceeds(budgets, pendingMax) {
+			return
+		}
+		c, o := candidate.client, &candidate.client.out
+		o.mu.Lock()
+		unread, progress, closed := o.bytes, o.charge.progress, o.charge.account == a && qualifies(&o.charge)
+		if closed {
+			c.drop()
+			c.conn.Abort(true, nil)
+		}
+		o.mu.Unlock()
+		if log := a.broker.Logger; closed && log != nil {
+			log.Warn("Closed a slow consumer because its account has too much unread data",
+				"account", a.name, "cid", c.id, "user", c.User(), "name", c.Traits().Name, "unread", unread,
+				"stalled", time.Since(progress).Round(time.Millisecond), "budget", unreadBudgetFactor*int64(pendingMax), "setting", "max_pending")
+		}
 	}
 }
 

@@ -21,7 +21,10 @@ type pacedConn struct {
 	perMiB  time.Duration
 	closed  chan struct{}
 	slow    atomic.Bool
+	acked   atomic.Uint64
 }
+
+func (p *pacedConn) Acknowledged() uint64 { return p.acked.Load() }
 
 func (p *pacedConn) Offer([]byte) (int, bool, error) { return 0, false, nil }
 func (p *pacedConn) Abort(slow bool, _ error)        { p.slow.Store(slow) }
@@ -46,6 +49,7 @@ type unreadWorld struct {
 	t      *testing.T
 	broker *Broker
 	lastID uint64
+	limit  int // max_pending of new connections
 
 	mu  sync.Mutex
 	log bytes.Buffer
@@ -59,7 +63,7 @@ func (w *unreadWorld) Write(p []byte) (int, error) {
 
 func testUnread(t *testing.T, test func(*testing.T, *unreadWorld)) {
 	synctest.Test(t, func(t *testing.T) {
-		w := &unreadWorld{t: t, broker: New()}
+		w := &unreadWorld{t: t, broker: New(), limit: testPendingMax}
 		w.broker.Logger = slog.New(slog.NewTextHandler(w, nil))
 		w.broker.HasQuota = func(account string) bool { return account == "LIMITED" }
 		t.Cleanup(func() {
@@ -79,7 +83,7 @@ func (w *unreadWorld) backlogs(account string, n, bytes int, perMiB time.Duratio
 	for range n {
 		w.lastID++
 		p := &pacedConn{subject: strconv.FormatUint(w.lastID, 10), perMiB: perMiB, closed: make(chan struct{})}
-		p.client = w.broker.NewClient(w.lastID, p, testPendingMax)
+		p.client = w.broker.NewClient(w.lastID, p, w.limit)
 		p.client.Bind(w.broker.Account(account), Identity{}, Traits{})
 		subscribe(w.t, p.client, p.subject, "", "1")
 		w.t.Cleanup(func() {
@@ -133,6 +137,53 @@ func TestUnreadBudgetSparesReaders(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		expectSlow(t, readers, 0)
 		expectSlow(t, stalled, 2)
+	})
+}
+
+// A blocked write says nothing about a client that reads a large TLS message, or drains a large socket buffer.
+func TestUnreadBudgetCountsAcknowledgementsAsProgress(t *testing.T) {
+	testUnread(t, func(t *testing.T, w *unreadWorld) {
+		readers := w.backlogs("LIMITED", 8, 7<<20, 0)
+		trickling := w.backlogs("LIMITED", 2, 7<<20, 0)
+		for range 50 {
+			for _, p := range readers {
+				p.acked.Add(64 << 10)
+			}
+			for _, p := range trickling {
+				p.acked.Add(8 << 10)
+			}
+			time.Sleep(100 * time.Millisecond)
+		}
+		expectSlow(t, readers, 0)
+		expectSlow(t, trickling, 2)
+
+		time.Sleep(2 * time.Second) // The readers stop.
+		if got := w.broker.Account("LIMITED").unread.bytes.Load(); got > unreadBudgetFactor*testPendingMax {
+			t.Errorf("%d bytes are unread after the readers stopped", got)
+		}
+	})
+}
+
+func TestUnreadBudgetClosesLaggingReadersLast(t *testing.T) {
+	testUnread(t, func(t *testing.T, w *unreadWorld) {
+		w.limit = 16 << 20 // Lagging readers are closed beyond 128 MiB.
+		const perMiB = time.Second
+		burst := w.backlogs("LIMITED", 10, 15<<20, 50*time.Millisecond)
+		time.Sleep(5 * time.Second)
+		expectSlow(t, burst, 0)
+
+		// These count as 28 + 55 + 66 MiB.
+		largest := w.backlogs("LIMITED", 2, 15<<20, perMiB)
+		large := w.backlogs("LIMITED", 5, 12<<20, perMiB)
+		paced := w.backlogs("LIMITED", 11, 7<<20, perMiB)
+		time.Sleep(15 * time.Second)
+		expectSlow(t, largest, 2)
+		expectSlow(t, large, 0)
+		expectSlow(t, paced, 0)
+
+		paced = w.backlogs("LIMITED", 30, 7<<20, perMiB)
+		time.Sleep(15 * time.Second)
+		expectSlow(t, paced, 0)
 	})
 }
 

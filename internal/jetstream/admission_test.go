@@ -20,9 +20,10 @@ func (s *socket) Offer(p []byte) (int, bool, error) {
 	n, err := s.Write(p)
 	return n, true, err
 }
-func (*socket) StartWriter()      {}
-func (*socket) Abort(bool, error) {}
-func (*socket) Flushed()          {}
+func (*socket) Acknowledged() uint64 { return 0 }
+func (*socket) StartWriter()         {}
+func (*socket) Abort(bool, error)    {}
+func (*socket) Flushed()             {}
 
 // user is a client with permissions. It works in a synctest bubble only.
 type user struct {

@@ -30,6 +30,7 @@ func TestGetFromReplicaThatHasGone(t *testing.T) {
 type stuck struct{}
 
 func (stuck) Offer([]byte) (int, bool, error) { return 0, true, nil }
+func (stuck) Acknowledged() uint64            { return 0 }
 func (stuck) StartWriter()                    {}
 func (stuck) Abort(bool, error)               {}
 func (stuck) Flushed()                        {}

@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/sys/panics"
+	"github.com/cleatkv/cleat/internal/sys/rawio"
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
@@ -265,10 +266,11 @@ func (c *conn) note(reason Reason) {
 	}
 }
 
-// Offer, StartWriter, Abort and Flushed are what the broker's output asks of a connection.
-
 // Offer implements broker.Conn.
 func (c *conn) Offer(p []byte) (int, bool, error) { return c.sock.offer(p) }
+
+// Acknowledged implements broker.Conn.
+func (c *conn) Acknowledged() uint64 { return rawio.Acknowledged(c.sock.nc) }
 
 // StartWriter implements broker.Conn. The goroutine ends when the output is empty or the socket
 // fails, which the write deadline bounds. The broker starts none for a connection that is dead, so

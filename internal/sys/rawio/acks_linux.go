@@ -1,9 +1,22 @@
 package rawio
 
-import "syscall"
+import (
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
 
 // delayAcks makes a TCP socket delay its acknowledgements until its delayed-ACK timer next expires. Errors are ignored,
 // because the only consequence is more ACK packets.
 func delayAcks(fd uintptr) {
 	_ = syscall.SetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_QUICKACK, 0)
+}
+
+// acknowledged returns the socket's count of acknowledged bytes, or 0 if it is not a TCP socket.
+func acknowledged(fd uintptr) uint64 {
+	info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
+	if err != nil {
+		return 0
+	}
+	return info.Bytes_acked
 }

@@ -1,6 +1,7 @@
 package rawio
 
 import (
+	"io"
 	"syscall"
 	"testing"
 )
@@ -42,5 +43,31 @@ func TestConnAsksForDelayedAcks(t *testing.T) {
 		}
 		// Reset the option, as the kernel does after a pause.
 		control(func(fd int) error { return syscall.SetsockoptInt(fd, syscall.IPPROTO_TCP, syscall.TCP_QUICKACK, 1) })
+	}
+}
+
+func TestAcknowledged(t *testing.T) {
+	const size = 10_000
+	out, in := connect(t)
+	before := Acknowledged(out)
+	if _, err := out.Write(make([]byte, size)); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := io.ReadFull(in, make([]byte, size)); err != nil {
+		t.Fatal(err)
+	}
+	// The reply carries the acknowledgement.
+	if _, err := in.Write([]byte{1}); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := io.ReadFull(out, make([]byte, 1)); err != nil {
+		t.Fatal(err)
+	}
+	if got := Acknowledged(out) - before; got != size {
+		t.Errorf("%d bytes are acknowledged, want %d", got, size)
+	}
+	out.Close()
+	if got := Acknowledged(out); got != 0 {
+		t.Errorf("a closed connection reports %d bytes", got)
 	}
 }

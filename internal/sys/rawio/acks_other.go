@@ -4,3 +4,5 @@ package rawio
 
 // delayAcks does nothing, because other systems delay TCP acknowledgements by default.
 func delayAcks(uintptr) {}
+
+func acknowledged(uintptr) uint64 { return 0 }

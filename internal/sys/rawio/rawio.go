@@ -61,6 +61,17 @@ func Wrap(nc net.Conn) *Conn {
 	return c
 }
 
+// Acknowledged returns how many bytes the peer of a TCP connection has acknowledged, or 0 if that is unknown. It does not
+// block, and may be called during a read or write.
+func Acknowledged(nc net.Conn) (bytes uint64) {
+	if sc, ok := nc.(syscall.Conn); ok {
+		if raw, err := sc.SyscallConn(); err == nil {
+			_ = raw.Control(func(fd uintptr) { bytes = acknowledged(fd) }) // It fails only on a closed socket.
+		}
+	}
+	return bytes
+}
+
 // Read waits for data, up to the deadline, and reads some.
 func (c *Conn) Read(p []byte) (int, error) {
 	if len(p) == 0 {
