@@ -219,12 +219,14 @@ func (c keysCall) count(req *api.DeleteKeysRequest) {
 	})
 }
 
-// keysDeniedInDomain reports whether the sender lacks the permissions for a range read or a delete by filter in another
-// JetStream domain. The check must run here, because that domain's servers know only the permissions of the leaf
+// keysDeniedInDomain reports whether the sender lacks the permissions for a request that keyHandler serves in
+// another JetStream domain. The check must run here, because that domain's servers know only the permissions of the leaf
 // connection. prefix is that domain's API prefix.
 func keysDeniedInDomain(p *auth.Permissions, prefix, subj string) bool {
-	if rest, ok := strings.CutPrefix(subj, prefix+api.RangeSubject); ok {
-		return p.DeniesPublish(prefix + strings.TrimPrefix(directPrefix, apiPrefix) + rest)
+	for _, read := range []string{api.RangeSubject, api.ReadAtSubject} {
+		if rest, ok := strings.CutPrefix(subj, prefix+read); ok {
+			return p.DeniesPublish(prefix + strings.TrimPrefix(directPrefix, apiPrefix) + rest)
+		}
 	}
 	rest, ok := strings.CutPrefix(subj, prefix+api.DeleteKeysSubject)
 	_, filter, _ := strings.Cut(rest, ".")

@@ -179,7 +179,8 @@ func TestKeyRequestsInOtherDomain(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, kind := range []string{api.RangeSubject, api.DeleteKeysSubject} {
+	for _, r := range append(keyRoutes(), pastRoutes()...) {
+		kind := strings.TrimSuffix(r.subject, "*.>")
 		if subj := hub + kind + "KV_b.$KV.b."; !DeniedInOtherDomain(p, subj+"*", nil) || DeniedInOtherDomain(p, subj+"tmp.>", nil) {
 			t.Errorf("%s does not follow the permissions of the keys", kind)
 		}

@@ -30,7 +30,7 @@ func (c *client) writable(bucket string) subject.Scope {
 	case c.foreign():
 		s = c.ImportsWithin(c.in, all)
 	default:
-		if s = c.rights.PublishWithin("", all); c.IsLeaf() && c.domain != "" {
+		if s = c.rights.PublishWithin("", all); c.usesDomain() {
 			s.Add(c.rights.PublishWithin("$JS."+c.domain+".API.", all))
 		}
 	}

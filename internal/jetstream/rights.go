@@ -53,11 +53,29 @@ func (c *client) canPublish(pattern string) bool {
 		return !c.relayed
 	case c.foreign():
 		return c.Imports(c.in, pattern)
-	case c.IsLeaf() && c.domain != "": // A leaf node reaches buckets and the API only by the domain's names.
-		name := "$JS." + c.domain + ".API." + strings.TrimPrefix(pattern, apiPrefix)
-		return (c.rights.CanPublish(name) || c.rights.CanPublish(pattern)) && !c.rights.DeniesPublish(name) && !c.rights.DeniesPublish(pattern)
+	case c.usesDomain():
+		return (c.rights.CanPublish(c.inDomain(pattern)) || c.rights.CanPublish(pattern)) && !c.denied(pattern)
 	}
 	return c.rights.CanPublish(pattern)
+}
+
+// denied reports whether a deny entry of the sender matches any subject of a resolved pattern, under any name by which
+// the sender reaches it.
+func (c *client) denied(pattern string) bool {
+	switch {
+	case c.rights == nil:
+		return false
+	case c.foreign():
+		return len(c.ImportsWithin(c.in, pattern).Deny) > 0
+	}
+	return c.rights.DeniesPublish(pattern) || c.usesDomain() && c.rights.DeniesPublish(c.inDomain(pattern))
+}
+
+// usesDomain reports whether the sender is a leaf node, which reaches buckets and the API only by the domain's names.
+func (c *client) usesDomain() bool { return c.IsLeaf() && c.domain != "" }
+
+func (c *client) inDomain(pattern string) string {
+	return "$JS." + c.domain + ".API." + strings.TrimPrefix(pattern, apiPrefix)
 }
 
 // manages reports whether the client may use the whole of the API.
@@ -129,7 +147,19 @@ func (c *client) mayDeliver(prefix string) bool {
 	return c.canPublish(pattern) || !c.denied(pattern) && !c.in.Captures(pattern)
 }
 
-func (c *client) denied(pattern string) bool { return !c.foreign() && c.rights.DeniesPublish(pattern) }
+// private reports whether a pattern can match messages that are meant for one recipient: replies and deliveries to an
+// inbox, or requests to JetStream. Storing them needs the permission to subscribe to them. Other subjects need none,
+// because those who provision streams usually may subscribe only to their own inbox.
+func private(pattern string) bool {
+	switch first := subject.Token(pattern, 1); first {
+	case "*", ">", "_R_", "$JSC":
+		return true
+	case "$JS":
+		return subject.Token(pattern, 2) != "EVENT"
+	default:
+		return strings.HasPrefix(first, "_INBOX")
+	}
+}
 
 // mayConfigure refuses a configuration by which the client would read or write, through a stream, what it may not. An
 // update that leaves the flow of messages unchanged needs no permission for it, because it was authorized earlier.
@@ -195,7 +225,8 @@ func (c *client) missingOutside(cfg *api.StreamConfig) string {
 	}
 	bucket, _ := kv.BucketName(cfg.Name)
 	for _, s := range cfg.Subjects {
-		if s != kv.Subject(bucket, ">") && !c.foreign() && c.rights.Filtered(s) {
+		denied := s != kv.Subject(bucket, ">") && !c.foreign() && c.rights.Filtered(s)
+		if denied || private(s) && !c.maySubscribe(s) && !c.manages() {
 			return fmt.Sprintf("may not subscribe to all of %q, which the stream would store", s)
 		}
 	}

@@ -126,8 +126,11 @@ func (d otherDomain) mayConfigure(name string, req *streamAccess, creates bool) 
 		return false
 	}
 	bucket, _ := kv.BucketName(cfg.Name)
-	if slices.ContainsFunc(cfg.Subjects, func(s string) bool { return s != kv.Subject(bucket, ">") && d.rights.Filtered(s) }) {
-		return false
+	for _, s := range cfg.Subjects {
+		denied := s != kv.Subject(bucket, ">") && d.rights.Filtered(s)
+		if denied || private(s) && !d.rights.CanSubscribe(s, "") && !d.manages() {
+			return false
+		}
 	}
 	for _, o := range append(slices.Clip(cfg.Sources), cfg.Mirror) {
 		if o == nil {
