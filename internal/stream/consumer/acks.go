@@ -71,6 +71,7 @@ type Acks struct {
 	again     int // pending messages delivered more than once
 	exhausted btree.Set[uint64]
 
+	withheld   *withheld   // not replicated, so always nil in the Registry
 	swept      int64       // the time of the last sweep; not replicated
 	mayExhaust func() bool // see Spec.MayExhaust
 	trackedMax int         // see Tracking.Limit; not replicated
@@ -183,7 +184,7 @@ func (a *Acks) Ack(seq uint64, now int64) bool {
 	case a.rule.Policy == api.AckAll || a.rule.Policy == api.AckFlowControl:
 		first, _, ok := a.pending.Min()
 		spent, hasSpent := a.exhausted.Min()
-		if (!ok || first > seq) && (!hasSpent || spent > seq) {
+		if (!ok || first > seq) && (!hasSpent || spent > seq) && len(a.withheld.through(seq)) == 0 {
 			return false
 		}
 		a.do(op{kind: opAckAll, seq: seq, at: now})
@@ -368,7 +369,7 @@ func (a *Acks) apply(o op) {
 		if a.due != nil {
 			a.due.Clear()
 		}
-		a.again = 0
+		a.again, a.withheld = 0, nil
 		a.delivered = Mark{Stream: o.seq - 1}
 		a.floor = Mark{Stream: o.seq - 1}
 	}
@@ -401,6 +402,7 @@ func (a *Acks) settle(seq uint64) {
 	u, ok := a.pending.Delete(seq)
 	if !ok {
 		a.exhausted.Delete(seq)
+		a.withheld.delete(seq)
 		return
 	}
 	a.due.Delete(dueKey{u.due, seq})
@@ -423,6 +425,9 @@ func (a *Acks) settleThrough(seq uint64, at int64) {
 	}
 	for first, ok := a.exhausted.Min(); ok && first <= seq; first, ok = a.exhausted.Min() {
 		a.exhausted.Delete(first)
+	}
+	for _, held := range a.withheld.through(seq) {
+		a.withheld.delete(held)
 	}
 	a.floor.Stream = max(a.floor.Stream, seq)
 	a.floor.Active = at

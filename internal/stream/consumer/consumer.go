@@ -2,6 +2,7 @@ package consumer
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -81,7 +82,7 @@ func New(r storage.Reader, spec Spec, acks *Acks, now int64) *Consumer {
 	if acks != nil {
 		acks.mayExhaust = spec.MayExhaust
 		acks.takeOver(now)
-		acks.forgetMissing(r)
+		acks.review(r, Filters(&c.cfg))
 	} else {
 		c.acks = newAcks(ruleOf(&c.cfg), spec.Start.Seq)
 		if spec.Delivered != (Mark{}) {
@@ -201,6 +202,7 @@ func (c *Consumer) run(t *Turn) (more bool) {
 	c.source.settle(t.Reader, t.Now)
 	c.resume(t)
 	c.sweep(t)
+	c.acks.pruneWithheld(t.Reader, t.Now)
 	for _, a := range c.deleted {
 		t.advise(a)
 	}
@@ -418,7 +420,13 @@ func (c *Consumer) Pause(until *time.Time) { c.cfg.PauseUntil = until }
 
 // Update changes the configuration, which has been held against the present one.
 func (c *Consumer) Update(r storage.Reader, cfg api.ConsumerConfig) {
+	review := c.acks.withheld != nil || !slices.Equal(Filters(&cfg), c.Filters())
+	// Reinstate first, because the new rule applies to withheld messages too.
+	c.acks.reinstate()
 	c.acks.changeRule(ruleOf(&cfg), cfg.DeliverSubject != c.cfg.DeliverSubject) // The old subscriber will not acknowledge.
+	if review {
+		c.acks.review(r, Filters(&cfg))
+	}
 	c.cfg, c.deliverTo, c.updated = cfg, cfg.DeliverAddress(), true
 	c.source.setFilters(r, Filters(&cfg))
 	c.bound = false // The deliver subject may be another one; the next turn looks.

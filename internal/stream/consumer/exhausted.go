@@ -1,9 +1,5 @@
 package consumer
 
-import (
-	"github.com/cleatkv/cleat/internal/storage"
-)
-
 // A message that has used up max_deliver is exhausted. It is not delivered again and does not count as outstanding. It was
 // not processed either, so an interest or work queue stream keeps it until it is acknowledged, terminated or removed.
 
@@ -21,7 +17,7 @@ func (a *Acks) usedUp(u unacked) bool { return a.rule.MaxDeliver > 0 && u.count 
 // tracks reports whether a message awaits an ack or has used up max_deliver without one.
 func (a *Acks) tracks(seq uint64) bool {
 	_, outstanding := a.pending.Get(seq)
-	return outstanding || a.exhausted.Contains(seq)
+	return outstanding || a.exhausted.Contains(seq) || a.withheld.contains(seq)
 }
 
 // trackedThrough lists the sequences, up to last, of the messages that await an ack or have used up max_deliver.
@@ -34,7 +30,7 @@ func (a *Acks) trackedThrough(last uint64) (seqs []uint64) {
 	}
 	a.pending.Scan(func(seq uint64, _ unacked) bool { return add(seq) })
 	a.exhausted.Scan(add)
-	return seqs
+	return append(seqs, a.withheld.through(last)...)
 }
 
 // sweep stops redelivering the messages that have reached max_deliver and whose last ack wait has ended since the
@@ -100,15 +96,5 @@ func (a *Acks) changeRule(rule AckRule, redeliver bool) {
 	for _, k := range moved {
 		a.Delay(k.seq, k.at)
 		a.swept = 0
-	}
-}
-
-// forgetMissing stops tracking the unacknowledged messages that are no longer in the stream. They may have been removed
-// while no server was running the consumer.
-func (a *Acks) forgetMissing(r storage.Reader) {
-	for _, seq := range a.trackedThrough(never) {
-		if at, _, ok := r.NextSeq(nil, seq); (!ok || at != seq) && r.Err() == nil {
-			a.Forget(seq)
-		}
 	}
 }

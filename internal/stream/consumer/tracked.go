@@ -4,7 +4,7 @@ package consumer
 // consumers times messages, so a quota can limit them. The limit only decides whether the delivering server sends a new
 // message, and never how a journal is applied.
 
-func (a *Acks) tracked() int { return a.pending.Len() + a.exhausted.Len() }
+func (a *Acks) tracked() int { return a.pending.Len() + a.exhausted.Len() + a.withheld.len() }
 
 func (a *Acks) atTrackedMax() bool { return a.trackedMax > 0 && a.tracked() >= a.trackedMax }
 
