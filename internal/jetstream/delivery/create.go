@@ -106,6 +106,7 @@ func (s *Set) updateLocal(c *Consumer, cfg *api.ConsumerConfig) (*api.ConsumerIn
 	if c.source.Err() != nil {
 		return nil, api.ErrUnavailable
 	}
+	s.svc.failover.updated(c)
 	return c.Info(), nil
 }
 

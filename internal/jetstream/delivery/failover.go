@@ -193,6 +193,19 @@ func (f *failover) created(c *Consumer, cfg *api.ConsumerConfig) {
 	}
 }
 
+// updated announces a watcher again after an update, so that a failover does not bring back its previous filters.
+func (f *failover) updated(c *Consumer) {
+	if f == nil {
+		return
+	}
+	f.mu.Lock()
+	_, announced := f.announced[c]
+	f.mu.Unlock()
+	if announced {
+		f.announceNow(c)
+	}
+}
+
 // announceNow sends the current state of a local watcher to the stream's other replicas, so that they can recreate it
 // if this server fails.
 func (f *failover) announceNow(c *Consumer) {
