@@ -215,6 +215,21 @@ func TestPermissions(t *testing.T) {
 	expect(t, f, `-ERR 'Permissions Violation for Publish to "answer.me"'|`)
 }
 
+// A deny entry that a reload adds also applies to a wildcard subscription that exists already.
+func TestNewDenialFiltersExistingSubscription(t *testing.T) {
+	a := New().Account(GlobalAccount)
+	c, f := connect(t, a, 1, nil)
+	subscribe(t, c, "in.*", "", "1")
+	p, err := auth.Compile(&auth.Rules{Subscribe: auth.Subjects{Deny: []string{"in.secret"}}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Bind(a, Identity{Permissions: p}, c.Traits())
+	a.Publish(nil, "in.secret", "", nil, nil)
+	a.Publish(nil, "in.open", "", nil, nil)
+	expect(t, f, "MSG in.open 1 0||")
+}
+
 func TestOutputContinuesInWriter(t *testing.T) {
 	a := New().Account(GlobalAccount)
 	c, f := connect(t, a, 1, nil)

@@ -123,6 +123,8 @@ func (c *Client) Bind(a *Account, id Identity, t Traits) (ended []*Sub) {
 	for _, s := range c.subs {
 		if s.account != a || !id.Permissions.CanSubscribe(s.subject, s.queue) {
 			ended = append(ended, s)
+		} else {
+			s.filtered.Store(id.Permissions.Filtered(s.subject))
 		}
 	}
 	c.mu.Unlock()
@@ -162,7 +164,6 @@ func (c *Client) Subscribe(subj, queue, sid string) error {
 		return DeniedSubscription(subj, queue)
 	}
 	s := &Sub{account: st.account, subject: subj, queue: queue, client: c, sid: sid}
-	s.filtered = st.identity.Permissions.Filtered(subj)
 	c.mu.Lock()
 	if c.gone || c.subs[sid] != nil {
 		c.mu.Unlock()
@@ -175,6 +176,7 @@ func (c *Client) Subscribe(subj, queue, sid string) error {
 	if c.subs == nil {
 		c.subs = make(map[string]*Sub)
 	}
+	s.filtered.Store(c.Permissions().Filtered(subj)) // Read under the lock, so that a concurrent Bind is not missed.
 	c.subs[sid] = s
 	c.mu.Unlock()
 	st.account.insert(s)
@@ -308,7 +310,7 @@ func (c *Client) deliver(d *delivery, s *Sub) bool {
 	if c == d.from && !st.traits.Echo {
 		return false
 	}
-	if s.filtered && st.identity.Permissions.Denies(m.Subject) {
+	if s.filtered.Load() && st.identity.Permissions.Denies(m.Subject) {
 		return false
 	}
 	ok, last := s.admit()

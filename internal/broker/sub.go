@@ -54,7 +54,7 @@ type Sub struct {
 
 	client   *Client // Client subscriptions only, as all below.
 	sid      string
-	filtered bool         // Messages are held against the client's deny list.
+	filtered atomic.Bool  // Messages are held against the client's deny list.
 	sent     atomic.Int64 // Messages delivered so far.
 	max      atomic.Int64 // Removed when sent reaches it; 0 means no bound.
 	closed   atomic.Bool
