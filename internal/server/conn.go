@@ -47,6 +47,8 @@ type conn struct {
 	refusals   refusals
 	ownPayload atomic.Int64 // The user's bound on the payload; 0: none.
 
+	watchRequests watchRequests // empty unless relayed
+
 	mu struct {
 		sync.Mutex
 		identity  auth.Identity

@@ -90,7 +90,7 @@ func (c *conn) loginFailed(account string, err error) {
 	})
 }
 
-// Authorize implements auth.Conn. It closes the subscriptions that the identity does not permit.
+// Authorize implements auth.Conn. It ends the subscriptions, and the HTTP watch, that the identity does not permit.
 func (c *conn) Authorize(id auth.Identity) {
 	if c.ending.Load() {
 		return
@@ -112,6 +112,7 @@ func (c *conn) Authorize(id auth.Identity) {
 	if len(ended) > 0 {
 		c.client.Flush()
 	}
+	c.endDeniedWatch()
 	c.ownPayload.Store(int64(id.Limits.Payload))
 	if subs != 0 && c.client.NumSubscriptions() > max(subs, 0) {
 		c.fail(broker.ErrTooManySubs, MaxSubscriptionsExceeded) // The limit was lowered.

@@ -112,6 +112,8 @@ func (c *conn) route(op *wire.Op, t *msgtrace.Trace) {
 	}
 	if !c.client.Publish(&c.batch, t, op.Subject, op.Reply, op.Header, op.Data) {
 		c.refused("Publish Violation - Subject", string(op.Subject), "")
+	} else if c.relayed {
+		c.noteWatchRequest(op.Subject)
 	}
 }
 
