@@ -66,7 +66,7 @@ func (j *joined) expects(subject string, at position) bool {
 // checkPart validates a batch message that carries one part of a value that is too large for a single message.
 func (b *atomicBatches) checkPart(m *broker.Msg, at position, commit string) *api.Error {
 	limit := len(m.Header) + len(m.Data) // The limit of a relayed message's sender is not known.
-	if m.Client != nil {
+	if m.Client != nil && m.Client.PayloadMax() != 0 {
 		limit = m.Client.PayloadMax()
 	}
 	switch end := at.offset + uint64(len(m.Data)); {
