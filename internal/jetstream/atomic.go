@@ -22,13 +22,25 @@ const (
 	batchIdleFor     = 10 * time.Second
 )
 
+// batchKey identifies an open atomic or fast batch. Each user has its own ids, so that no user can extend, commit or
+// abort another's batch. The connection is not part of the key, because a client may reconnect during a batch. A leaf
+// connection counts as one user, and messages that the server itself sends have neither an account nor a user.
+type batchKey struct{ account, user, id string }
+
+func batchKeyOf(m *broker.Msg, id string) batchKey {
+	if m.Client == nil {
+		return batchKey{id: id}
+	}
+	return batchKey{m.Client.Account().Name(), m.Client.User(), id}
+}
+
 // atomicBatches buffers the messages of atomic batches on the client's server. No other server sees a batch before its
 // commit. It is then proposed as one command, which stores all messages or none.
 type atomicBatches struct {
 	h *hosted
 
 	mu  sync.Mutex
-	all map[string]*atomicBatch
+	all map[batchKey]*atomicBatch
 }
 
 // atomicBatch is one open batch.
@@ -101,16 +113,17 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 	case refused != nil:
 		return nil, refused, false
 	}
+	key := batchKeyOf(m, id)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	one, refused := b.find(id, at)
+	one, refused := b.find(key, at)
 	if refused != nil {
 		return nil, refused, false
 	}
 	last := commit != "" || m.Reply != ""
 	if one.failed != nil {
 		if last {
-			b.drop(id)
+			b.drop(key)
 		}
 		return nil, one.failed, false
 	}
@@ -128,7 +141,7 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 		}
 	}
 	if refused != nil {
-		b.drop(id)
+		b.drop(key)
 		return nil, refused, true
 	}
 	if at.part {
@@ -141,7 +154,7 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 		one.idle.Reset(batchIdleFor)
 		return nil, nil, false
 	}
-	b.drop(id)
+	b.drop(key)
 	return one, nil, false
 }
 
@@ -159,12 +172,12 @@ func (b *atomicBatches) hold(one *atomicBatch, m *broker.Msg) *api.Error {
 }
 
 // find returns the batch of a message. The first message creates it.
-func (b *atomicBatches) find(id string, at position) (*atomicBatch, *api.Error) {
-	if one := b.all[id]; one != nil {
+func (b *atomicBatches) find(key batchKey, at position) (*atomicBatch, *api.Error) {
+	if one := b.all[key]; one != nil {
 		if one.failed == nil || at.member != 1 || at.offset != 0 {
 			return one, nil
 		}
-		b.drop(id) // The client starts over.
+		b.drop(key) // The client starts over.
 	}
 	switch {
 	case at.member > batchMembersMax:
@@ -179,20 +192,20 @@ func (b *atomicBatches) find(id string, at position) (*atomicBatch, *api.Error) 
 	one := &atomicBatch{}
 	one.idle = time.AfterFunc(batchIdleFor, func() {
 		b.mu.Lock()
-		late := b.all[id] == one
+		late := b.all[key] == one
 		if late {
-			b.drop(id)
+			b.drop(key)
 		}
 		advise := late && one.failed == nil
 		b.mu.Unlock()
 		if advise {
-			b.h.adviseAbandoned(id, "timeout")
+			b.h.adviseAbandoned(key.id, "timeout")
 		}
 	})
 	if b.all == nil {
-		b.all = make(map[string]*atomicBatch)
+		b.all = make(map[batchKey]*atomicBatch)
 	}
-	b.all[id] = one
+	b.all[key] = one
 	return one, nil
 }
 
@@ -211,10 +224,10 @@ func (b *atomicBatch) admit(m *broker.Msg, at position, commit string) *api.Erro
 }
 
 // drop forgets a batch. The caller holds the lock.
-func (b *atomicBatches) drop(id string) {
-	if one := b.all[id]; one != nil {
+func (b *atomicBatches) drop(key batchKey) {
+	if one := b.all[key]; one != nil {
 		one.idle.Stop()
-		delete(b.all, id)
+		delete(b.all, key)
 		b.h.svc.shares.transactions.add(b.h.account.Name(), -1)
 		b.h.svc.shares.batchBytes.add(b.h.account.Name(), -one.held)
 	}
@@ -224,7 +237,7 @@ func (b *atomicBatches) drop(id string) {
 func (b *atomicBatches) stop() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for id := range b.all { // order: each is dropped alone
-		b.drop(id)
+	for key := range b.all { // order: each is dropped alone
+		b.drop(key)
 	}
 }

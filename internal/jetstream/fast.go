@@ -86,7 +86,7 @@ type fastBatches struct {
 	h *hosted
 
 	mu  sync.Mutex
-	all map[string]*fastBatch
+	all map[batchKey]*fastBatch
 
 	// Replies and proposals that were queued while mu was held, to be sent after it is released. Only one goroutine
 	// sends them at a time, which keeps them in order.
@@ -133,6 +133,7 @@ func (b *fastBatches) unlock() {
 // fastBatch is one open batch. Its messages are identified by the numbers that the publisher gives them, not by stream
 // sequences.
 type fastBatch struct {
+	key        batchKey
 	fastMember        // from the first message; number and op are unused
 	reply      string // of the newest message
 
@@ -171,7 +172,7 @@ func (b *fastBatches) take(m *broker.Msg, why *api.Error) {
 	default:
 		b.mu.Lock()
 		defer b.unlock()
-		one, refused := b.find(&f)
+		one, refused := b.find(batchKeyOf(m, f.id), &f)
 		if refused == nil {
 			if refused = b.h.svc.checkLevel(m); refused != nil {
 				b.drop(one)
@@ -188,8 +189,8 @@ func (b *fastBatches) take(m *broker.Msg, why *api.Error) {
 }
 
 // find returns the batch of a message. The first message creates it.
-func (b *fastBatches) find(f *fastMember) (*fastBatch, *api.Error) {
-	if one := b.all[f.id]; one != nil {
+func (b *fastBatches) find(key batchKey, f *fastMember) (*fastBatch, *api.Error) {
+	if one := b.all[key]; one != nil {
 		return one, nil
 	}
 	switch {
@@ -201,11 +202,12 @@ func (b *fastBatches) find(f *fastMember) (*fastBatch, *api.Error) {
 		return nil, api.ErrBatchTooManyInflight
 	}
 	if b.all == nil {
-		b.all = make(map[string]*fastBatch)
+		b.all = make(map[batchKey]*fastBatch)
 	}
-	one := &fastBatch{fastMember: *f, every: min(f.flow, fastFlowMax)}
-	one.id = strings.Clone(f.id)
-	if b.all[one.id] = one; len(b.all) > 1 {
+	key.id = strings.Clone(key.id)
+	one := &fastBatch{key: key, fastMember: *f, every: min(f.flow, fastFlowMax)}
+	one.id = key.id
+	if b.all[one.key] = one; len(b.all) > 1 {
 		one.every = 1 // flow raises this gradually to its share.
 	}
 	one.idle = time.AfterFunc(batchIdleFor, func() { b.expire(one) })
@@ -218,7 +220,7 @@ func (b *fastBatches) expire(one *fastBatch) {
 	defer b.unlock()
 	if left := one.seen + batchIdleFor - sinceEpoch(); left > 0 {
 		one.idle.Reset(left)
-	} else if b.all[one.id] == one && !one.ends {
+	} else if b.all[one.key] == one && !one.ends {
 		b.drop(one)
 	}
 }
@@ -262,7 +264,7 @@ func (b *fastBatches) member(one *fastBatch, f *fastMember, m *broker.Msg, why *
 		one.waiting.numbers = append(one.waiting.numbers, f.number)
 		one.waiting.body = stream.AppendMember(one.waiting.body, m.Subject, stream.WithoutHeader(m.Header, api.RequiredLevelHeader), m.Data)
 		b.hold(one, len(one.waiting.body)-before)
-	} else if b.refused(one, f.number, why); b.all[one.id] != one {
+	} else if b.refused(one, f.number, why); b.all[one.key] != one {
 		return
 	}
 	if f.op == fastCommit {
@@ -284,7 +286,7 @@ func (b *fastBatches) ping(one *fastBatch, f *fastMember) {
 		one.last = f.number
 		b.settle(one)
 	}
-	if b.all[one.id] == one && one.acked == acked {
+	if b.all[one.key] == one && one.acked == acked {
 		b.queueReply(one, one.ack(one.acked))
 	}
 }
@@ -354,7 +356,7 @@ func (w *fastWaiter) Done(result any, err error) {
 		}
 		err = asError(r.Err)
 	}
-	if b.all[one.id] != one {
+	if b.all[one.key] != one {
 		return // The batch was dropped.
 	}
 	if err != nil {
@@ -370,14 +372,14 @@ func (w *fastWaiter) Done(result any, err error) {
 		if m.At < uint64(len(numbers)) {
 			b.refused(one, numbers[m.At], m.Err)
 		}
-		if b.all[one.id] != one {
+		if b.all[one.key] != one {
 			return
 		}
 	}
 	b.hold(one, -len(one.inflight.body))
 	one.inflight.numbers, one.inflight.body = numbers[:0], one.inflight.body[:0]
 	b.propose(one)
-	if b.all[one.id] == one {
+	if b.all[one.key] == one {
 		b.flow(one)
 	}
 }
@@ -459,9 +461,9 @@ func (b *fastBatches) answer(one *fastBatch, p *api.PubAck) {
 
 // drop removes a batch and releases its share of the limits.
 func (b *fastBatches) drop(one *fastBatch) {
-	if b.all[one.id] == one {
+	if b.all[one.key] == one {
 		one.idle.Stop()
-		delete(b.all, one.id)
+		delete(b.all, one.key)
 		b.h.svc.shares.fastBatches.add(b.h.account.Name(), -1)
 		b.h.svc.shares.batchBytes.add(b.h.account.Name(), -one.held)
 	}
