@@ -142,10 +142,10 @@ func newJetStream(nc *nats.Conn, s Settings, o *Options, log io.Writer) (jetstre
 	if o.Trace {
 		opts = append(opts, jetstream.WithClientTrace(&jetstream.ClientTrace{
 			RequestSent: func(subject string, payload []byte) {
-				fmt.Fprintf(log, ">>> %s\n%s\n\n", subject, payload)
+				fmt.Fprintf(log, ">>> %s\n%s\n\n", oneLine(subject), oneLine(string(payload)))
 			},
 			ResponseReceived: func(subject string, payload []byte, _ nats.Header) {
-				fmt.Fprintf(log, "<<< %s: %s\n\n", subject, payload)
+				fmt.Fprintf(log, "<<< %s: %s\n\n", oneLine(subject), oneLine(string(payload)))
 			},
 		}))
 	}

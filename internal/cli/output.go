@@ -70,7 +70,8 @@ func NewPrinter(w io.Writer, f Format) *Printer {
 // Structured reports whether the format is one for programs.
 func (p *Printer) Structured() bool { return p.Format != Table }
 
-// Printf writes formatted text. Control characters are escaped, except in Colored arguments.
+// Printf writes formatted text. Control characters are escaped, except in Colored arguments. So are line feeds in
+// arguments, so that user text cannot forge a line. Use Write for text that may span lines.
 func (p *Printer) Printf(format string, args ...any) {
 	if strings.Contains(format, "cleat ") { // Only the format is searched, because arguments may be user data.
 		format = p.Target.suggest(format, strings.ReplaceAll(Words(p.Target.Flags...), "%", "%%"))

@@ -17,6 +17,9 @@ var Stderr = Escaping(os.Stderr)
 // Plain escapes the characters that a terminal would act on instead of showing. Line feeds and tabs stay.
 func Plain(s string) string { return escape.Text(s) }
 
+// oneLine is Plain for text that must not start a new line, where it could pass for another record. Tabs stay.
+func oneLine(s string) string { return strings.ReplaceAll(Plain(s), "\n", `\n`) }
+
 // Escaping returns a writer that applies Plain to everything written to w. Each write must end on a character boundary.
 func Escaping(w io.Writer) io.Writer { return escaper{w} }
 
@@ -29,7 +32,8 @@ func (e escaper) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// plainArgs wraps fmt arguments of any type so that their control characters print escaped. Colored text is exempt.
+// plainArgs wraps fmt arguments of any type so that their control characters and line feeds print escaped. Colored
+// text is exempt.
 func plainArgs(args []any) []any {
 	out := make([]any, len(args))
 	for i, a := range args {
@@ -54,7 +58,7 @@ func mayHoldText(a any) bool {
 type plainArg struct{ value any }
 
 func (a plainArg) Format(f fmt.State, verb rune) {
-	fmt.Fprint(f, Plain(fmt.Sprintf(fmt.FormatString(f, verb), a.value)))
+	fmt.Fprint(f, oneLine(fmt.Sprintf(fmt.FormatString(f, verb), a.value)))
 }
 
 var signedNumber = regexp.MustCompile(`^[+-](\d+\.?\d*|\.\d+)([eE][+-]?\d+)?$`)

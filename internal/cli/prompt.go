@@ -72,7 +72,7 @@ func (p *Prompter) Select(ctx context.Context, question string, choices []string
 		return "", Usagef("cannot prompt for user input without a terminal")
 	}
 	for i, c := range choices {
-		fmt.Fprintf(Escaping(out), "%4d  %s\n", i+1, c)
+		fmt.Fprintf(Escaping(out), "%4d  %s\n", i+1, oneLine(c))
 	}
 	in := bufio.NewReader(p.In)
 	for {

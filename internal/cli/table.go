@@ -73,7 +73,7 @@ func (s Style) NewTable(title string, headers ...any) table.Writer {
 	style.Title.Align = text.AlignCenter
 	style.Format.Header = text.FormatDefault
 	t.SetStyle(style)
-	t.SetTitle("%s", Plain(title))
+	t.SetTitle("%s", oneLine(title))
 	t.AppendHeader(headers)
 	return plainTable{t}
 }
@@ -91,7 +91,9 @@ func (t plainTable) AppendRow(row table.Row, config ...table.RowConfig) {
 		if format := tableFormat(); format == "csv" || format == "tsv" {
 			text = neutralizeFormula(text)
 		}
-		cells[i] = Plain(text)
+		if cells[i] = Plain(text); i == 0 {
+			cells[i] = oneLine(text) // An empty first cell marks the continuation lines of the other cells.
+		}
 	}
 	t.Writer.AppendRow(cells, config...)
 }
@@ -170,6 +172,7 @@ func (s *Sections) Render(p *Printer, style Style) {
 		}
 		pad := strings.Repeat(" ", longest-utf8.RuneCountInString(r.label)+2)
 		value := strings.ReplaceAll(r.value, "\n", "\n"+strings.Repeat(" ", longest+4)) // A second line is no label.
-		p.Printf("%s%s%s %s\n", pad, escape.Line(r.label), colon, value)
+		p.Printf("%s%s%s ", pad, escape.Line(r.label), colon)
+		fmt.Fprintln(p, value)
 	}
 }
