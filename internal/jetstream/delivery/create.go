@@ -38,7 +38,7 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 	if _, ok := source.Consumers().Get(cfg.Name); ok {
 		return nil, api.ErrConsumerNameInUse
 	}
-	if !s.reserve(cfg.Name, accountMax) {
+	if !s.reserve(cfg.Name, accountMax, 0) {
 		return nil, api.ErrMaximumConsumers
 	}
 	defer s.unreserve(cfg.Name)
@@ -124,19 +124,25 @@ func (c *Consumer) checkUpdate(cfg *api.ConsumerConfig) *api.Error {
 	return nil
 }
 
-// reserve counts a consumer that is being created against the consumer limit, and returns false if the limit is
-// reached. The limit is the lower of the stream's and the account's, or the server's if neither is set. The reservation
-// lasts until unreserve, so that concurrent requests cannot exceed the limit.
-func (s *Set) reserve(consumerName string, accountMax int) bool {
-	limit := s.group.Config().MaxConsumers
+// limit returns the consumer limit and the name of its setting. It is the lower of the stream's and the account's, or
+// the server's if neither is set.
+func (s *Set) limit(accountMax int) (limit int, setting string) {
+	limit = s.group.Config().MaxConsumers
 	if limit <= 0 || accountMax > 0 && accountMax < limit {
 		limit = accountMax
 	}
-	name := "max_consumers of the stream or account"
 	if limit <= 0 {
-		limit, name = s.svc.opts.Consumers, "jetstream { limits { default_max_consumers } }"
+		return s.svc.opts.Consumers, "jetstream { limits { default_max_consumers } }"
 	}
-	if s.takeSlot(consumerName, limit) {
+	return limit, "max_consumers of the stream or account"
+}
+
+// reserve counts a consumer that is being created against the consumer limit, and returns false if the limit is
+// reached. others is the number of consumers that count although they are not in the set. The reservation lasts until
+// unreserve, so that concurrent requests cannot exceed the limit.
+func (s *Set) reserve(consumerName string, accountMax, others int) bool {
+	limit, name := s.limit(accountMax)
+	if s.takeSlot(consumerName, limit, others) {
 		return true
 	}
 	now := s.sched.clock.now()
@@ -147,11 +153,11 @@ func (s *Set) reserve(consumerName string, accountMax int) bool {
 	return false
 }
 
-func (s *Set) takeSlot(name string, limit int) bool {
+func (s *Set) takeSlot(name string, limit, others int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.reserved[name] == 0 && limit > 0 && len(s.all)+len(s.reserved) >= limit {
-		taken := len(s.all)
+	if s.reserved[name] == 0 && limit > 0 && others+len(s.all)+len(s.reserved) >= limit {
+		taken := others + len(s.all)
 		for other := range s.reserved { // order: a count
 			if s.all[other] == nil {
 				taken++
@@ -201,7 +207,7 @@ func (s *Set) CreateReplicated(q *api.ConsumerCreateRequest, accountMax int, ans
 		}
 	}
 	adds := !existed && q.Action != api.ActionUpdate
-	if adds && !s.reserve(name, accountMax) {
+	if adds && !s.reserve(name, accountMax, 0) {
 		answer(nil, api.ErrMaximumConsumers)
 		return
 	}

@@ -39,7 +39,8 @@ type failover struct {
 	syncTo    []uint64               // peers that need all local watchers
 	syncFrom  []uint64               // peers to ask for all of theirs
 	remote    map[watcherKey]*remoteWatcher
-	lost      int // entries of remote that have no server
+	byStream  streamIndex // of remote
+	lost      int         // entries of remote that have no server
 
 	dirty      bool // announced has changed since the file was written
 	finalSaved bool // the file is not written again
@@ -286,6 +287,7 @@ func (f *failover) forget(k watcherKey) {
 	}
 	w.standby.close()
 	delete(f.remote, k)
+	f.byStream.remove(k)
 }
 
 func (f *failover) remember(k watcherKey, w *remoteWatcher) {
@@ -296,6 +298,7 @@ func (f *failover) remember(k watcherKey, w *remoteWatcher) {
 	f.forget(k)
 	if len(f.remote) < remoteMax {
 		f.remote[k] = w
+		f.byStream.add(k, w)
 		f.ensureStandby(k, w)
 	}
 }
