@@ -106,7 +106,12 @@ func (c consumerCall) listConsumers(p *api.Page, done func(infos []*api.Consumer
 	}
 	if set := c.svc.delivery.Of(cs); c.via != nil && set != nil {
 		// Every stream info counts the consumers of the other servers this way, and there may be a fleet of watchers.
-		if n := set.Len(); q.Offset >= n {
+		n := set.Len()
+		if set.Ended() {
+			c.refuse(api.ErrUnavailable)
+			return
+		}
+		if q.Offset >= n {
 			p.Offset, p.Total = n, n
 			done([]*api.ConsumerInfo{}, nil)
 			return

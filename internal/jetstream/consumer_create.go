@@ -63,13 +63,17 @@ func (c consumerCall) createAny(tokens []string, durable bool) {
 		return
 	}
 	c.whereCreated(cs, &q, func() {
-		if q.Config.Name == "" {
+		named := q.Config.Name != ""
+		if !named {
 			q.Config.Name = randomName()
 		}
-		if replicatedIn(&q.Config, cs.Config()) {
+		switch {
+		case c.limited(cs) && set.Get(q.Config.Name) == nil:
+			c.createLimited(cs, set, &q, named, 0)
+		case replicatedIn(&q.Config, cs.Config()):
 			c.createReplicated(cs, set, &q)
-		} else {
-			c.createEphemeral(cs, set, &q)
+		default:
+			c.read(cs, func(source *stream.Stream) { c.createEphemeral(source, set, &q) })
 		}
 	})
 }
@@ -98,15 +102,13 @@ func stayAsItIs(cs *cluster.Stream, set *delivery.Set, q *api.ConsumerCreateRequ
 }
 
 // createEphemeral creates a consumer that only this server knows of.
-func (c consumerCall) createEphemeral(cs *cluster.Stream, set *delivery.Set, q *api.ConsumerCreateRequest) {
-	c.read(cs, func(source *stream.Stream) {
-		set.CreateLocal(source, q, c.limits.MaxConsumers, func(info *api.ConsumerInfo, err *api.Error) {
-			if err != nil {
-				c.refuse(err)
-				return
-			}
-			c.created(info)
-		})
+func (c consumerCall) createEphemeral(source *stream.Stream, set *delivery.Set, q *api.ConsumerCreateRequest) {
+	set.CreateLocal(source, q, c.limits.MaxConsumers, func(info *api.ConsumerInfo, err *api.Error) {
+		if err != nil {
+			c.refuse(err)
+			return
+		}
+		c.created(info)
 	})
 }
 

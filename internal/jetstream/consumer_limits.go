@@ -3,10 +3,92 @@ package jetstream
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/jetstream/delivery"
+	"github.com/cleatkv/cleat/internal/stream"
 )
+
+// A creation at the consumer limit is checked again after recheckAfter, and then after twice as long each time.
+const (
+	recheckAfter   = 100 * time.Millisecond
+	resumeRechecks = 3
+)
+
+// limited reports whether the stream or the account has a max_consumers limit.
+func (c consumerCall) limited(cs *cluster.Stream) bool {
+	return cs.Config().MaxConsumers > 0 || c.limits.MaxConsumers > 0
+}
+
+// createLimited creates a consumer that counts toward max_consumers. It runs on the stream's leader, which asks the
+// other replicas for their consumers: an unreplicated one stays on its server when leadership moves, and can fail over
+// to a follower. named is false if the server has chosen the consumer's name. rechecks counts the earlier attempts.
+func (c consumerCall) createLimited(cs *cluster.Stream, set *delivery.Set, q *api.ConsumerCreateRequest, named bool, rechecks int) {
+	n := delivery.Creation{Name: q.Config.Name, AccountMax: c.limits.MaxConsumers}
+	n.Resumes = delivery.FailsOver(&q.Config) && q.Config.DeliverPolicy == api.DeliverByStartSequence
+	create := func(source *stream.Stream) {
+		if c.svc.remote != nil && !cs.IsLeader() {
+			c.again() // The new leader may have counted this server's consumers already.
+			return
+		}
+		if set.Get(n.Name) == nil && q.Action != api.ActionUpdate {
+			release, ok := set.Reserve(n)
+			if !ok {
+				c.atConsumerLimit(n, rechecks, func() { c.createLimited(cs, set, q, named, rechecks+1) })
+				return
+			}
+			defer release()
+		}
+		if replicatedIn(&q.Config, cs.Config()) {
+			c.createReplicated(cs, set, q)
+		} else {
+			c.createEphemeral(source, set, q)
+		}
+	}
+	c.countElsewhere(cs, func(count int, silent []uint64) {
+		if n.Elsewhere, n.Silent = count, silent; count > 0 && named {
+			c.unlessRemote(cs, n.Name, func() { c.read(cs, create) })
+			return
+		}
+		c.read(cs, create)
+	})
+}
+
+// countElsewhere passes to done the number of a stream's consumers on other servers, and the servers that did not answer.
+func (c consumerCall) countElsewhere(cs *cluster.Stream, done func(count int, silent []uint64)) {
+	c.gather(cs, apiPrefix+"CONSUMER.NAMES."+cs.Name(), countOnly, func(all []forward.Outcome) {
+		count, answered := 0, []uint64{c.svc.cluster.ServerID()}
+		for _, o := range all {
+			var r api.ConsumerNamesResponse
+			if api.DecodeLenient(o.Body, &r) == nil {
+				count, answered = count+r.Total, append(answered, o.From)
+			}
+		}
+		done(count, slices.DeleteFunc(cs.Servers(), func(id uint64) bool { return slices.Contains(answered, id) }))
+	})
+}
+
+// atConsumerLimit refuses a creation, or calls recheck shortly if the count may be about to drop. A consumer that moves
+// between servers is briefly counted twice. A client that replaces its watcher does not wait for the deletion of the old
+// one, and may give up the watch if it is refused.
+func (c consumerCall) atConsumerLimit(n delivery.Creation, rechecks int, recheck func()) {
+	refuse := func() { c.refuse(api.ErrMaximumConsumers) }
+	if c.svc.remote == nil || !(n.Resumes && rechecks < resumeRechecks || n.Elsewhere > 0 && rechecks == 0) {
+		refuse()
+		return
+	}
+	at := time.Now().Add(recheckAfter << rechecks)
+	c.retry(at.Add(time.Second), refuse, func() bool {
+		if time.Now().Before(at) {
+			return false
+		}
+		c.later(recheck)
+		return true
+	})
+}
 
 // unlessConsumersExceed refuses a stream update if an existing consumer exceeds the consumer limits in cfg. Otherwise
 // it calls fn.

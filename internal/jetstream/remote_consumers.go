@@ -203,7 +203,7 @@ func (c consumerCall) forLeader(cs *cluster.Stream, q *api.ConsumerCreateRequest
 	}
 	cfg := q.Config
 	consumer.Normalize(&cfg, cs.Config())
-	if replicatedIn(&cfg, cs.Config()) || cs.Config().MaxConsumers > 0 || c.limits.MaxConsumers > 0 {
+	if replicatedIn(&cfg, cs.Config()) || c.limited(cs) {
 		return true
 	}
 	_, known := m.Consumers().Get(q.Config.Name)
