@@ -3,6 +3,7 @@ package jetstream
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,7 +22,7 @@ func streamRoutes() []route {
 	info := func(h api.Header) any { return &api.StreamInfoResponse{Header: h} }
 	names := func(h api.Header) any { return &api.StreamNamesResponse{Header: h} }
 	list := func(h api.Header) any { return &api.StreamListResponse{Header: h} }
-	return append(keyRoutes(), []route{
+	return slices.Concat(keyRoutes(), replicaClaimRoutes(), []route{
 		{subject: "STREAM.CREATE.*", kind: "stream_create_response", handle: func(c *call) { streamCall{c}.create() }, decides: true},
 		{subject: "STREAM.UPDATE.*", kind: "stream_update_response", handle: func(c *call) { streamCall{c}.update() }, decides: true},
 		{subject: "STREAM.DELETE.*", kind: "stream_delete_response", handle: func(c *call) { streamCall{c}.remove() }, decides: true},
@@ -33,7 +34,7 @@ func streamRoutes() []route {
 		{subject: "STREAM.MSG.DELETE.*", kind: "stream_msg_delete_response", handle: func(c *call) { streamCall{c}.msgDelete() }},
 		{subject: "STREAM.SNAPSHOT.*", kind: "stream_snapshot_response", handle: (*call).streamSnapshot},
 		{subject: "STREAM.RESTORE.*", kind: "stream_restore_response", handle: (*call).streamRestore, decides: true},
-	}...)
+	})
 }
 
 // create makes a stream, or finds that it is there already just as asked for.
@@ -84,8 +85,11 @@ func (c streamCall) update() {
 		c.keepRetention(cfg)
 	}
 	was := c.currentMetadata()
-	propose := func() {
+	propose := func(release func()) {
 		c.svc.cluster.UpdateStream(c.account.broker.Name(), cfg, c.streamLimits(cfg), func(cs *cluster.Stream, err error) {
+			if err == nil || refusal(err) != nil { // Otherwise the update may still be applied.
+				release()
+			}
 			if err == nil {
 				c.logRemovedSettings(was, cfg.Metadata)
 				c.adviseAction(cs.Name(), streamUpdated)
@@ -94,7 +98,7 @@ func (c streamCall) update() {
 		})
 	}
 	c.unlessOffline(cfg.Name, func() {
-		c.unlessConsumersExceed(cfg, func() { c.unlessReplicasExceed(cfg, propose) })
+		c.unlessConsumersExceed(cfg, func() { c.claimReplicas(cfg, propose) })
 	})
 }
 

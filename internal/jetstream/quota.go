@@ -45,6 +45,7 @@ type quotas struct {
 	cancel context.CancelFunc
 	group  sync.WaitGroup
 	early  chan struct{}
+	claims replicaClaims
 
 	mu      sync.Mutex
 	all     map[string]*quota.Account
@@ -383,26 +384,18 @@ func (q *quotas) absent(account string, reported map[uint64]map[uint64]uint64) m
 	return absent
 }
 
-// unlessReplicasExceed calls fn unless an update changes the number of replicas and the account has no room for that.
-// A stream whose size is unknown passes, because changing the replicas may be the way to repair it.
-func (c streamCall) unlessReplicasExceed(cfg *api.StreamConfig, fn func()) {
-	name := c.account.broker.Name()
-	cs, own := c.svc.cluster.Stream(name, cfg.Name), c.svc.quotas.of(name)
-	if cs == nil || !own.Limited() || cs.Config().Replicas == cfg.Replicas {
-		fn()
-		return
-	}
-	old := cs.Config()
-	c.lookUp(cs, infoSubject, forward.GatherTimeout, func(info *api.StreamInfo, known bool) {
-		switch {
-		case !known || own.FitsReplicas(old.Storage, int64(info.State.Bytes), old.Replicas, cfg.Replicas):
-			fn()
-		case old.Storage == api.MemoryStorage:
-			c.refuse(api.ErrMemoryResourcesExceeded)
-		default:
-			c.refuse(api.ErrStorageResourcesExceeded)
+// lastUnreplicated returns the sizes, by group, that the other servers last reported for an account's unreplicated
+// streams.
+func (q *quotas) lastUnreplicated(account string) map[uint64]uint64 {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	all := make(map[uint64]uint64)
+	for _, sizes := range q.unreplicated[account] { // order: a maximum
+		for group, bytes := range sizes { // order: a maximum
+			all[group] = max(all[group], bytes)
 		}
-	})
+	}
+	return all
 }
 
 // tiers returns the limits of an account by number of replicas, or nil if they do not depend on it.
