@@ -7,10 +7,18 @@ import (
 	"github.com/cleatkv/cleat/internal/storage/index"
 )
 
+// An engine's first chunk has chunkBytesMin, and each further one twice as much, up to view.chunkBytes.
 const (
-	chunkBytesMin = 4 << 10   // of an engine's first chunk; each next one is twice as large,
-	chunkBytesMax = 512 << 10 // up to this
+	chunkBytesMin   = 4 << 10
+	chunkBytesSmall = 32 << 10
+	chunkBytesMax   = 512 << 10
 )
+
+// chunkBytes is the largest size of a new chunk, unless one record needs more. It follows the stored bytes, so that a
+// nearly empty engine stays small.
+func (v *view) chunkBytes() int {
+	return int(min(max(v.State().Bytes/2, chunkBytesSmall), chunkBytesMax))
+}
 
 // chunk is a stretch of the log. Bytes below what published indexes point to never change.
 type chunk struct {

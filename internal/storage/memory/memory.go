@@ -97,8 +97,16 @@ type Engine struct {
 	// they publish. It guards what follows.
 	change sync.Mutex
 	live   map[uint32]int64 // bytes in use, for each chunk of the view
-	fill   uint32           // bytes used in the newest chunk, live or not
-	number uint32           // of the newest chunk
+	head   head
+}
+
+// head is the allocation state of the log. A change works on a copy.
+type head struct {
+	open     *chunk // takes new records; nil if the next one starts a chunk
+	fill     uint32 // bytes used in open, live or not
+	number   uint32 // of the last chunk that was made
+	capacity int64  // bytes of all chunks of the view
+	searched uint32 // the number of the chunk after which the search for a sparse one continues
 }
 
 var (
@@ -138,10 +146,15 @@ func (v *view) message(en *index.Entry) storage.Message {
 
 // chunk returns the chunk with that number, which the view has.
 func (v *view) chunk(number uint32) *chunk {
+	return v.chunks[v.position(number)]
+}
+
+// position returns the index of the first chunk with at least that number.
+func (v *view) position(number uint32) int {
 	i, _ := slices.BinarySearchFunc(v.chunks, number, func(c *chunk, n uint32) int {
 		return int(int64(c.number) - int64(n))
 	})
-	return v.chunks[i]
+	return i
 }
 
 // Checkpoint implements storage.Engine: it only moves Durable.
@@ -208,7 +221,7 @@ func (e *Engine) InstallSnapshot(r io.Reader, swap func(publish func())) error {
 	publish := func() {
 		e.change.Lock()
 		defer e.change.Unlock()
-		e.live, e.fill, e.number = fresh.live, fresh.fill, fresh.number
+		e.live, e.head = fresh.live, fresh.head
 		e.dirty.Store(0)
 		e.durable.Store(&s.Applied)
 		e.Publish(fresh.View())

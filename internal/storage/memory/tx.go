@@ -15,10 +15,10 @@ type tx struct {
 
 	e       *Engine
 	sole    bool // made in place
-	fill    uint32
-	number  uint32
+	head    head
 	uses    []use
 	written int64
+	grown   int64 // bytes of the chunks that the change has added
 	done    bool
 }
 
@@ -56,11 +56,10 @@ func (e *Engine) BeginInPlace() storage.Tx {
 
 func (e *Engine) newTx(v *view, sole bool) *tx {
 	return &tx{
-		sole:   sole,
-		view:   view{Index: v.Edit(sole), chunks: v.chunks},
-		e:      e,
-		fill:   e.fill,
-		number: e.number,
+		sole: sole,
+		view: view{Index: v.Edit(sole), chunks: v.chunks},
+		e:    e,
+		head: e.head,
 	}
 }
 
@@ -112,31 +111,36 @@ func (t *tx) append(m *storage.Message, enter func(index.Entry) error) error {
 	}
 	appendRecord(t.chunk(loc.Block).buf[loc.Offset:loc.Offset], m)
 	t.take(loc)
+	t.written += int64(loc.Len)
 	return nil
 }
 
 // room finds n free bytes at the end of the log; take makes them used.
 func (t *tx) room(n int) index.Loc {
-	if len(t.chunks) == 0 || int(t.fill)+n > len(t.newest().buf) {
-		size := chunkBytesMin << min(len(t.chunks), 16)
-		if len(t.chunks) > 0 {
-			t.uses = append(t.uses, use{t.number, 0}) // If it is empty, it is no longer needed.
-		}
-		t.number++
-		t.fill = 0
-		c := &chunk{number: t.number, buf: make([]byte, max(n, min(size, chunkBytesMax)))}
-		// Others hold the old slice: a new one is made, never the spare room of the old used.
-		t.chunks = append(slices.Clip(t.chunks), c)
+	h := &t.head
+	if h.open == nil || int(h.fill)+n > len(h.open.buf) {
+		t.closeChunk()
+		size := max(n, min(chunkBytesMin<<min(len(t.chunks), 16), t.chunkBytes()))
+		h.number++
+		h.open, h.fill = &chunk{number: h.number, buf: make([]byte, size)}, 0
+		h.capacity += int64(size)
+		t.grown += int64(size)
+		t.chunks = append(slices.Clip(t.chunks), h.open) // Published views share the old slice.
 	}
-	return index.Loc{Block: t.number, Offset: t.fill, Len: uint32(n)}
+	return index.Loc{Block: h.number, Offset: h.fill, Len: uint32(n)}
 }
 
-func (t *tx) newest() *chunk { return t.chunks[len(t.chunks)-1] }
+// closeChunk makes the next record start a new chunk.
+func (t *tx) closeChunk() {
+	if c := t.head.open; c != nil {
+		t.head.open = nil
+		t.uses = append(t.uses, use{c.number, 0}) // It is dropped if it is empty.
+	}
+}
 
 func (t *tx) take(loc index.Loc) {
-	t.fill += loc.Len
+	t.head.fill += loc.Len
 	t.uses = append(t.uses, use{loc.Block, int64(loc.Len)})
-	t.written += int64(loc.Len)
 }
 
 // Remove implements storage.Tx.
@@ -170,39 +174,21 @@ func (t *tx) Commit(at storage.Applied) error {
 		t.Discard()
 		return err
 	}
-	for _, u := range t.uses {
-		e.live[u.chunk] += u.n
-	}
-	e.fill, e.number = t.fill, t.number
+	t.settle()
+	t.offsetGrowth()
 	at.Conf = bytes.Clone(at.Conf)
 	t.SetApplied(at)
-	t.dropEmpty()
-	t.Freeze()
-	v := t.view
-	e.Release(&v)
+	t.publish()
 	e.dirty.Add(commitBytes + t.written)
 	t.end()
 	return nil
 }
 
-// dropEmpty lets go of the chunks in which nothing is live any more.
-func (t *tx) dropEmpty() {
-	emptied := false
-	for _, u := range t.uses {
-		emptied = emptied || u.n <= 0 && u.chunk != t.number && t.e.live[u.chunk] == 0
-	}
-	if !emptied {
-		return
-	}
-	kept := make([]*chunk, 0, len(t.chunks))
-	for _, c := range t.chunks {
-		if t.e.live[c.number] > 0 || c.number == t.number {
-			kept = append(kept, c)
-		} else {
-			delete(t.e.live, c.number)
-		}
-	}
-	t.chunks = kept
+func (t *tx) publish() {
+	t.e.head = t.head
+	t.Freeze()
+	v := t.view
+	t.e.Release(&v)
 }
 
 // Discard implements storage.Tx. After Commit it does nothing.
@@ -220,57 +206,4 @@ func (t *tx) Discard() {
 func (t *tx) end() {
 	t.done = true
 	t.e.change.Unlock()
-}
-
-// Reclaimable implements storage.Engine.
-func (e *Engine) Reclaimable() int64 { return 0 }
-
-// Compact implements storage.Engine: it copies what is live in one chunk that is mostly dead to
-// the end of the log.
-func (e *Engine) Compact() (more bool, err error) {
-	e.change.Lock()
-	sparse := e.sparse()
-	if len(sparse) == 0 { // To take the view would make a busy stream copy every node that it changes next.
-		e.change.Unlock()
-		return false, nil
-	}
-	t := e.newTx(e.View(), false)
-	defer t.Discard()
-	c := t.chunk(sparse[0])
-	left := e.live[c.number]
-	t.uses = append(t.uses, use{c.number, 0})
-	for at := uint32(0); left > 0; {
-		r, n := nextRecord(c.buf[at:])
-		from := index.Loc{Block: c.number, Offset: at, Len: uint32(n)}
-		at += uint32(n)
-		en, ok := t.Get(r.seq)
-		if !ok || en.Loc != from {
-			continue
-		}
-		to := t.room(n)
-		copy(t.chunk(to.Block).bytes(to), c.bytes(from))
-		t.take(to)
-		t.Move(r.seq, from, to)
-		t.uses = append(t.uses, use{from.Block, -int64(n)})
-		left -= int64(n)
-	}
-	dirty := e.dirty.Load()
-	if err := t.Commit(t.Applied()); err != nil {
-		return false, err
-	}
-	e.dirty.Store(dirty)
-	return len(sparse) > 1, nil
-}
-
-// sparse lists the chunks less than half full of live bytes, but for the newest. e.change is held.
-func (e *Engine) sparse() []uint32 {
-	v := e.Borrow()
-	defer e.Return()
-	var numbers []uint32
-	for _, c := range v.chunks {
-		if c.number != e.number && int(e.live[c.number]) < len(c.buf)/2 {
-			numbers = append(numbers, c.number)
-		}
-	}
-	return numbers
 }
