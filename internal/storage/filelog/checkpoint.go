@@ -196,9 +196,13 @@ func (c *checkpoint) saveIndex() (x *indexFile, err error) {
 	return x, nil
 }
 
-// outgrown reports whether the deltas in an index file have reached a third of the size of its base. Growth of the
-// auxiliary records counts as part of the base, because a new base would only repeat those records.
+// outgrown reports whether an index file should be rewritten. That is so if the engine has shrunk far below the file's
+// size, or if the deltas have reached a third of the size of the base. Growth of the auxiliary records counts as part of
+// the base, because a new base would only repeat those records.
 func (c *checkpoint) outgrown(x *indexFile) bool {
+	if x.size > 4*(int64(c.v.State().Bytes)+c.v.AuxBytes())+garbageKeptMax {
+		return true
+	}
 	base := x.base + max(0, min(x.aux, c.v.AuxBytes())-x.baseAux)
 	return x.size-base > max(c.e.tuning.baseBytesMin, base/3)
 }

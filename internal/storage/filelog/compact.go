@@ -13,6 +13,43 @@ const (
 	smallBlocksMax   = 8         // small full blocks that are left alone
 )
 
+// A quiet engine may never fill its active block, so that block is closed early if it is mostly garbage.
+const (
+	// garbageKeptMax is the garbage that a quiet engine may keep in its active block, and in its index file.
+	garbageKeptMax = 128 << 10
+
+	// An engine is quiet if its active block has grown by less than 1/quietShare of its garbage during quietCalls calls of
+	// Compact. The engine has no clock, but the server makes a call every 0.5 to 2 s.
+	quietCalls = 4
+	quietShare = 32
+)
+
+// activeWatch measures the growth of the active block. Engine.work guards it.
+type activeWatch struct {
+	b     *block
+	size  int64
+	calls int
+}
+
+// closeQuietBlock lets compaction take the active block if the engine is quiet. The next message starts a new block.
+func (e *Engine) closeQuietBlock() {
+	w := &e.watch
+	if w.calls++; w.calls < quietCalls {
+		return
+	}
+	e.change.Lock()
+	defer e.change.Unlock()
+	b, before := e.active, *w
+	if *w = (activeWatch{b: b}); b == nil {
+		return
+	}
+	w.size = b.size
+	garbage := b.size - b.live
+	if b == before.b && garbage > max(b.live, garbageKeptMax) && b.size-before.size < garbage/quietShare {
+		e.active = nil
+	}
+}
+
 // compaction moves what is live out of one block.
 type compaction struct {
 	b    *block
@@ -40,6 +77,7 @@ func (e *Engine) Compact() (more bool, err error) {
 	if err := e.dir.failed(); err != nil {
 		return false, err
 	}
+	e.closeQuietBlock()
 	for looked := int64(0); looked < e.tuning.compactBytes; {
 		if e.victim == nil {
 			if e.victim = e.choose(); e.victim == nil {

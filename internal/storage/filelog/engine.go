@@ -59,11 +59,12 @@ type Engine struct {
 	victim   *compaction // under way, or nil
 	renew    bool        // the index file is damaged; the next checkpoint writes another
 	scrubber scrubber
+	watch    activeWatch
 	moving   *block // takes what compaction moves; set under change too
 
 	// change is held from Begin to Commit or Discard. It guards what follows.
 	change  sync.Mutex
-	active  *block // takes what is appended; nil before the first message
+	active  *block // takes what is appended; nil if the next message starts a block
 	limit   int64  // at which the active block is full
 	since   changes
 	recent  recent

@@ -1,6 +1,7 @@
 package filelog_test
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -76,14 +77,20 @@ func rested(t *testing.T, fs vfs.FS, e storage.Engine, blockBytes int64) float64
 	return float64(taken-blockBytes) / float64(live)
 }
 
-func blockFiles(t *testing.T, fs vfs.FS) (bytes int64) {
+func blockFiles(t *testing.T, fs vfs.FS) int64 {
+	t.Helper()
+	return filesNamed(t, fs, "block-")
+}
+
+// filesNamed returns the size of the engine's files whose names begin with prefix.
+func filesNamed(t *testing.T, fs vfs.FS, prefix string) (bytes int64) {
 	t.Helper()
 	names, err := fs.List("store/e")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, n := range names {
-		if info, err := fs.Stat("store/e/" + n); err == nil && strings.HasPrefix(n, "block-") {
+		if info, err := fs.Stat("store/e/" + n); err == nil && strings.HasPrefix(n, prefix) {
 			bytes += info.Size()
 		}
 	}
@@ -103,5 +110,65 @@ func removeMost(t *testing.T, e storage.Engine, rng *rand.Rand) {
 	}
 	if err := tx.Commit(storage.Applied{Index: e.Applied().Index + 1}); err != nil {
 		t.Fatal(err)
+	}
+}
+
+// Quotas count live messages, so an engine that has shrunk must not keep its active block or its old index file.
+func TestQuietEngineFreesItsFiles(t *testing.T) {
+	const keys = 20_000
+	for name, kept := range map[string]int{"empty": 0, "nearly empty": 3, "still written": 3} {
+		t.Run(name, func(t *testing.T) {
+			fs := vfs.NewMem()
+			e := open(t, fs)
+			for key := range keys {
+				put(t, e, key)
+			}
+			rested(t, fs, e, 4<<20)
+			tx := e.Begin()
+			for seq := 1; seq <= keys-kept; seq++ {
+				if _, err := tx.Remove(uint64(seq)); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if err := tx.Commit(storage.Applied{Index: keys + 1}); err != nil {
+				t.Fatal(err)
+			}
+			for range 12 {
+				if name == "still written" {
+					put(t, e, keys-1)
+				}
+				rested(t, fs, e, 4<<20)
+			}
+			if n := filesNamed(t, fs, ""); n > 16<<10 {
+				t.Errorf("%d bytes of files, %d of them in blocks, for %d messages", n, blockFiles(t, fs), kept)
+			}
+
+			put(t, e, 0)
+			if err := errors.Join(e.Checkpoint(), e.Close()); err != nil {
+				t.Fatal(err)
+			}
+			e = open(t, fs)
+			defer e.Close()
+			if err := e.Verify(); err != nil || e.State().Msgs != uint64(kept+1) {
+				t.Errorf("%d messages after reopening, error %v", e.State().Msgs, err)
+			}
+		})
+	}
+}
+
+// A new block costs a file and several fsyncs, so an engine that is being overwritten fills its block first.
+func TestBusyEngineKeepsItsBlock(t *testing.T) {
+	fs := vfs.NewMem()
+	e := open(t, fs)
+	defer e.Close()
+	for size := int64(0); size < 1<<20; {
+		for range 300 {
+			put(t, e, 0)
+		}
+		rested(t, fs, e, 4<<20)
+		before := size
+		if size = blockFiles(t, fs); size <= before {
+			t.Fatalf("the blocks went from %d to %d bytes", before, size)
+		}
 	}
 }
