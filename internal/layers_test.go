@@ -35,6 +35,7 @@ const policy = `
 	# The machine: syncs and sockets.
 	sys/aio < sys/disk;
 	sys/rawio < cluster/peer, server, broker/leaf;
+	sys/preauth < cluster/peer, server, broker/leaf;
 	sys/bufpool < storage/filelog, cluster/peer, server;
 	cluster/transfer, sys/uptime < cluster;
 	sys/disk, sys/descriptors < node;
