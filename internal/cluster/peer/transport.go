@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 	"github.com/cleatkv/cleat/internal/sys/rawio"
 )
 
@@ -247,6 +248,7 @@ func (t *Transport) Reachable(server uint64) bool {
 
 // accept takes connections from peers.
 func (t *Transport) accept() {
+	pool := preauth.NewPool("cluster", preauth.Peers, t.opts.Logger)
 	for {
 		conn, err := t.ln.Accept()
 		if err != nil {
@@ -261,12 +263,14 @@ func (t *Transport) accept() {
 			}
 			continue
 		}
+		ticket := pool.Admit(conn)
 		t.mu.Lock()
 		t.mu.inbound[conn] = 0
 		t.mu.Unlock()
 		t.wg.Go(func() {
-			t.serve(conn)
+			t.serve(conn, ticket)
 			conn.Close()
+			ticket.Release()
 			t.mu.Lock()
 			delete(t.mu.inbound, conn)
 			t.mu.Unlock()
@@ -275,11 +279,12 @@ func (t *Transport) accept() {
 }
 
 // serve reads what a peer sends on a connection that it opened. We answer only greetings and pings.
-func (t *Transport) serve(raw net.Conn) {
+func (t *Transport) serve(raw net.Conn, ticket *preauth.Ticket) {
 	conn := raw
 	if plain := rawio.Wrap(raw); plain != nil {
 		conn = plain
 	}
+	conn = ticket.Meter(conn)
 	if t.opts.TLS != nil {
 		conn = tls.Server(conn, t.opts.TLS())
 	}
@@ -313,6 +318,7 @@ func (t *Transport) serve(raw net.Conn) {
 	if err := writeHello(conn, answer); err != nil || reason != nil {
 		return
 	}
+	ticket.Release()
 	t.mu.Lock()
 	t.mu.inbound[raw] = from.Server
 	t.mu.Unlock()
@@ -381,6 +387,9 @@ func (t *Transport) canAnswer(server uint64, more int) {
 	}
 }
 
+// warningsMax bounds the distinct warnings of one minute, because an unauthenticated peer chooses their text.
+const warningsMax = 128
+
 // warn logs identical entries at most once a minute, because a refused peer keeps reconnecting.
 func (t *Transport) warn(msg string, fields ...any) {
 	line := fmt.Sprintln(msg, fields)
@@ -393,7 +402,9 @@ func (t *Transport) warn(msg string, fields ...any) {
 				delete(t.mu.warned, old)
 			}
 		}
-		t.mu.warned[line] = now
+		if due = len(t.mu.warned) < warningsMax; due {
+			t.mu.warned[line] = now
+		}
 	}
 	t.mu.Unlock()
 	if due {
