@@ -15,6 +15,7 @@ import (
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/sys/panics"
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
@@ -22,9 +23,11 @@ import (
 var errProbe = errors.New("leaf: closed before sending data")
 
 // serveInbound runs a connection that another server opened.
-func (c *conn) serveInbound() {
+func (c *conn) serveInbound(ticket *preauth.Ticket) {
+	defer ticket.Release()
 	err := c.acceptHandshake()
 	if err == nil {
+		ticket.Release()
 		err = c.readLoop()
 	} else if !errors.Is(err, errProbe) {
 		c.svc.log().Warn("Leafnode connection refused", "leafnode", c.String(), "error", err)

@@ -184,7 +184,11 @@ func (c *conn) discard(n int) { c.buffered = copy(c.buf, c.buf[n:c.buffered]) }
 // just by declaring a large message size.
 func (c *conn) fill(need int) error {
 	if c.buffered == len(c.buf) {
-		bigger := make([]byte, max(bufferMin, min(need, 4*len(c.buf)), len(c.buf)+1))
+		size := min(need, 4*len(c.buf))
+		if need <= len(c.buf)+1 {
+			size = 2 * len(c.buf) // The length of an unfinished line is unknown, and growing by bytes is quadratic.
+		}
+		bigger := make([]byte, max(bufferMin, size))
 		copy(bigger, c.buf[:c.buffered])
 		c.buf = bigger
 	}

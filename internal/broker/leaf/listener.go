@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
@@ -29,6 +30,7 @@ func (s *Service) listen(l *Listen) error {
 }
 
 func (s *Service) acceptLoop(l net.Listener) {
+	pool := preauth.NewPool("leaf node", preauth.Clients, s.log())
 	for {
 		nc, err := l.Accept()
 		switch {
@@ -41,12 +43,14 @@ func (s *Service) acceptLoop(l net.Listener) {
 			}
 			continue
 		}
+		ticket := pool.Admit(nc)
 		c := s.newConn(nc, nil)
+		c.sock = ticket.Meter(nc)
 		if !s.add(c) {
 			nc.Close()
 			return
 		}
-		s.running.Go(c.serveInbound)
+		s.running.Go(func() { c.serveInbound(ticket) })
 	}
 }
 
