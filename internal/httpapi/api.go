@@ -132,6 +132,7 @@ func (c *call) route() (action func() error, err error) {
 		c.w.Header().Set("Allow", allowed)
 		c.w.Header().Set("Access-Control-Allow-Methods", allowed)
 		c.w.Header().Set("Access-Control-Allow-Headers", "Authorization, Content-Type, If-Match, If-None-Match, Last-Event-ID, "+inboxHeader)
+		limitWrite(c.w)
 		c.w.WriteHeader(http.StatusNoContent)
 		return nil, nil
 	case c.key != "" && !kv.ValidKey(c.key):
