@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"os"
@@ -18,6 +19,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli/backup"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/sys/child"
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 )
 
 // backupCommand holds the flags that the backup commands share.
@@ -201,7 +203,7 @@ func runFollower(ctx context.Context, follower *backup.Follower, metrics string)
 		}
 		mux := http.NewServeMux()
 		mux.Handle("GET /metrics", follower)
-		server := &http.Server{Handler: mux, ReadHeaderTimeout: 10 * time.Second}
+		server := preauth.NewHTTPServer(preauth.HTTPOptions{Port: "metrics", Handler: mux, Logger: slog.Default()})
 		defer func() { _ = server.Close() }()
 		go func() { _ = server.Serve(listener) }() // If Serve fails, scrapes fail too, which raises an alert.
 		note(fmt.Sprintf("serving metrics at http://%s/metrics", listener.Addr()))

@@ -11,16 +11,10 @@ import (
 	"net/http"
 	"runtime/pprof"
 	"sync/atomic"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-)
 
-// How long a client may take; monitoring must not collect connections that do nothing.
-const (
-	readHeaderTimeout = 10 * time.Second
-	writeTimeout      = 30 * time.Second
-	idleTimeout       = 2 * time.Minute
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 )
 
 // Monitor answers questions about a server. Its methods named after a path return what that path
@@ -33,7 +27,7 @@ type Monitor struct {
 	registry *prometheus.Registry
 	mux      *http.ServeMux
 	offered  []link
-	http     *http.Server
+	http     *preauth.HTTPServer
 	done     chan struct{}
 }
 
@@ -152,18 +146,21 @@ func (m *Monitor) Offer(path, title string, h http.Handler) {
 	m.offered = append(m.offered, link{path, title})
 }
 
-// Serve answers on the listener until Close. It returns at once.
+// Serve answers on the listener until Close. It returns immediately.
 func (m *Monitor) Serve(l net.Listener) {
-	m.http = &http.Server{
-		Handler:           m.mux,
-		ReadHeaderTimeout: readHeaderTimeout,
-		WriteTimeout:      writeTimeout,
-		IdleTimeout:       idleTimeout,
-		ErrorLog:          slog.NewLogLogger(m.log.Handler(), slog.LevelDebug),
-	}
+	m.serve(l, func(l net.Listener) net.Listener { return wrongPortListener{l} })
+}
+
+// ServeTLS is Serve for HTTPS. secure adds TLS to the listener.
+func (m *Monitor) ServeTLS(l net.Listener, secure func(net.Listener) net.Listener) {
+	m.serve(l, secure)
+}
+
+func (m *Monitor) serve(l net.Listener, wrap func(net.Listener) net.Listener) {
+	m.http = preauth.NewHTTPServer(preauth.HTTPOptions{Port: "monitoring", Handler: m.mux, Logger: m.log, Wrap: wrap})
 	go func() {
 		defer close(m.done)
-		if err := m.http.Serve(wrongPortListener{l}); !errors.Is(err, http.ErrServerClosed) {
+		if err := m.http.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 			m.log.Error("Monitoring listener failed", "error", err)
 		}
 	}()

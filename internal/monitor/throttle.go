@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"sync/atomic"
 	"time"
+
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 )
 
 // The monitoring port needs no credentials, so the time spent serving it is bounded. There are two classes of requests:
@@ -77,6 +79,7 @@ func throttled(h http.Handler) http.Handler {
 			http.Error(w, "too many expensive monitoring requests; try again later", http.StatusTooManyRequests)
 			return
 		}
+		defer preauth.RequestTicket(r).HoldOutput(reply.body.Cap())()
 		w.WriteHeader(reply.code)
 		_, _ = w.Write(reply.body.Bytes()) // A client that has gone needs no answer.
 	})

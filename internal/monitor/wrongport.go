@@ -1,7 +1,6 @@
 package monitor
 
 import (
-	"crypto/tls"
 	"net"
 	"time"
 )
@@ -19,8 +18,8 @@ type wrongPortListener struct{ net.Listener }
 
 func (l wrongPortListener) Accept() (net.Conn, error) {
 	c, err := l.Listener.Accept()
-	if _, secure := c.(*tls.Conn); err != nil || secure {
-		return c, err
+	if err != nil {
+		return nil, err
 	}
 	return &silentConn{c, time.AfterFunc(silence, func() {
 		// The write error is ignored, because it only means that the client has gone. Otherwise the client replies in
@@ -34,6 +33,9 @@ type silentConn struct {
 	net.Conn
 	silent *time.Timer
 }
+
+// NetConn returns the underlying connection.
+func (c *silentConn) NetConn() net.Conn { return c.Conn }
 
 func (c *silentConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)

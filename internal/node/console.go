@@ -54,13 +54,24 @@ func (d *consoleGuard) logChangedAccess() {
 }
 
 func (d *consoleGuard) handler(ctx context.Context) http.Handler {
+	// A check may scan the host's socket table, so checks run one at a time and a closed connection stops waiting.
+	checking := make(chan struct{}, 1)
+	check := func(c *config.Config, r *http.Request) string {
+		select {
+		case checking <- struct{}{}:
+			defer func() { <-checking }()
+			return refusal(c, d.front.AuthDemanded(), r)
+		case <-r.Context().Done():
+			return "The request was canceled."
+		}
+	}
 	return http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
 		c := d.cfg()
 		if d.front.Addr() == nil {
 			http.Error(rw, "the server is starting", http.StatusServiceUnavailable)
 			return
 		}
-		if why := refusal(c, d.front.AuthDemanded(), r); why != "" {
+		if why := check(c, r); why != "" {
 			d.log.Debug("Refused a console connection", "client", r.RemoteAddr, "reason", why)
 			http.Error(rw, why, http.StatusForbidden)
 			return

@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/monitor"
 	"github.com/cleatkv/cleat/internal/server"
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 )
 
 // startMonitor begins to answer operators: those in the system account, and those who come by HTTP if there
@@ -43,11 +44,12 @@ func (n *node) startMonitor() error {
 		n.consoleGuard = &consoleGuard{front: n.front, cfg: n.cfg.Load, log: n.log.Logger}
 		stopConsole = offerConsole(n.monitor, n.console, n.consoleGuard)
 	}
-	if scheme == "https" {
-		l = secureListener{l, func() *tls.Config { return n.certificates.Load().monitor }}
-	}
 	n.bound.monitor.set(l.Addr())
-	n.monitor.Serve(l)
+	if scheme == "https" {
+		n.monitor.ServeTLS(l, withTLS(func() *tls.Config { return n.certificates.Load().monitor }))
+	} else {
+		n.monitor.Serve(l)
+	}
 	n.onStop(func() error {
 		defer stopConsole() // The front end has closed the connections that came that way.
 		return closeHTTP(n.monitor.Close)
@@ -79,6 +81,9 @@ func (n *node) sources() monitor.Sources {
 	return src
 }
 
+// symbolRequestMax bounds a list of addresses to resolve, because the response is buffered and grows with it.
+const symbolRequestMax = 1 << 20
+
 // startProfile opens the listener for Go profiles, if there shall be one.
 func (n *node) startProfile() error {
 	c := n.cfg.Load()
@@ -93,9 +98,9 @@ func (n *node) startProfile() error {
 	mux.HandleFunc("/debug/pprof/", pprof.Index)
 	mux.HandleFunc("/debug/pprof/cmdline", pprof.Cmdline)
 	mux.HandleFunc("/debug/pprof/profile", pprof.Profile)
-	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
+	mux.Handle("/debug/pprof/symbol", http.MaxBytesHandler(http.HandlerFunc(pprof.Symbol), symbolRequestMax))
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
-	s := &http.Server{Handler: mux, ReadHeaderTimeout: stopTimeout}
+	s := preauth.NewHTTPServer(preauth.HTTPOptions{Port: "profiling", Handler: mux, Logger: n.log.Logger})
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -111,6 +116,11 @@ func (n *node) startProfile() error {
 	})
 	n.ports.Profile = portURLs("http", l.Addr())
 	return nil
+}
+
+// withTLS returns a function that adds TLS to a listener. now is called for each connection.
+func withTLS(now func() *tls.Config) func(net.Listener) net.Listener {
+	return func(l net.Listener) net.Listener { return secureListener{l, now} }
 }
 
 // listen opens a TCP port; config.PortRandom is any free one.

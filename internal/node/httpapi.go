@@ -5,7 +5,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/http"
 	"net/netip"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/httpapi"
 	"github.com/cleatkv/cleat/internal/server"
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 )
 
 // httpTimeout limits an HTTP API request. It exceeds the three seconds for which a request waits for a leader, so that
@@ -30,19 +30,18 @@ func (n *node) startHTTPAPI() error {
 	if err != nil {
 		return fmt.Errorf("cannot listen on the address of the HTTP API (kv.http): %w", err)
 	}
-	scheme := "http"
-	if c.TLS != nil {
-		scheme, l = "https", secureListener{l, func() *tls.Config { return n.certificates.Load().clients.Config }}
-	}
 	stopping, stop := context.WithCancel(context.Background())
-	s := &http.Server{
+	scheme, options := "http", preauth.HTTPOptions{
+		Port: "HTTP API", Logger: n.log.Logger, IdleTimeout: time.Minute,
 		Handler: &httpapi.Handler{
 			Dial: n.dialInProcess, AuthDemanded: n.front.AuthDemanded, Operator: func() bool { return n.cfg.Load().Operator != nil },
 			AllowedOrigins: o.AllowedOrigins, Timeout: httpTimeout, Stopping: stopping,
 		},
-		ReadHeaderTimeout: 2 * httpTimeout, IdleTimeout: time.Minute, MaxHeaderBytes: 64 << 10,
-		ErrorLog: slog.NewLogLogger(n.log.Handler(), slog.LevelDebug),
 	}
+	if c.TLS != nil {
+		scheme, options.Wrap = "https", withTLS(func() *tls.Config { return n.certificates.Load().clients.Config })
+	}
+	s := preauth.NewHTTPServer(options)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -69,7 +68,7 @@ func (n *node) dialInProcess(r *http.Request) (net.Conn, error) {
 		return nil, err
 	}
 	client, pipe := net.Pipe()
-	var conn net.Conn = relayed{pipe, net.TCPAddrFromAddrPort(remote)}
+	var conn net.Conn = relayed{pipe, net.TCPAddrFromAddrPort(remote), preauth.RequestTicket(r)}
 	if r.TLS != nil {
 		conn = encrypted{conn, *r.TLS}
 	}
@@ -83,6 +82,10 @@ func (n *node) dialInProcess(r *http.Request) (net.Conn, error) {
 type relayed struct {
 	net.Conn
 	remote net.Addr
+	ticket *preauth.Ticket
 }
 
 func (r relayed) RemoteAddr() net.Addr { return r.remote }
+
+// Ticket implements preauth.Carrier, so that a login also authenticates the HTTP connection.
+func (r relayed) Ticket() *preauth.Ticket { return r.ticket }

@@ -9,12 +9,14 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"time"
 
 	"github.com/coder/websocket"
 
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/server"
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 )
 
 // startWebSocket opens the listener for browsers, if there shall be one. Behind the upgrade its
@@ -29,15 +31,15 @@ func (n *node) startWebSocket() error {
 		return fmt.Errorf("can't listen to the websocket port: %w", err)
 	}
 	n.front.SetWebSocketAddr(l.Addr().(*net.TCPAddr))
-	scheme := "ws"
-	if w.TLS != nil {
-		scheme, l = "wss", secureListener{l, func() *tls.Config { return n.certificates.Load().webSocket }}
-	}
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &http.Server{
-		Handler: openTo(ctx, &w, n.front, n.log.Logger), ReadHeaderTimeout: w.HandshakeTimeout,
-		ErrorLog: slog.NewLogLogger(n.log.Handler(), slog.LevelDebug),
+	scheme, options := "ws", preauth.HTTPOptions{
+		Port: "WebSocket", Handler: openTo(ctx, &w, n.front, n.log.Logger), Logger: n.log.Logger,
+		HeaderTimeout: w.HandshakeTimeout, IdleTimeout: w.HandshakeTimeout,
 	}
+	if w.TLS != nil {
+		scheme, options.Wrap = "wss", withTLS(func() *tls.Config { return n.certificates.Load().webSocket })
+	}
+	s := preauth.NewHTTPServer(options)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -86,12 +88,31 @@ func upgrade(ctx context.Context, w *config.WebSocket, log *slog.Logger, serve f
 			log.Debug("WebSocket handshake failed", "client", r.RemoteAddr, "error", err)
 			return
 		}
-		nc := websocket.NetConn(ctx, c, websocket.MessageBinary)
+		var nc net.Conn = upgraded{websocket.NetConn(ctx, c, websocket.MessageBinary), preauth.RequestTicket(r), preauth.Aborter(r)}
 		if r.TLS != nil {
 			nc = encrypted{nc, *r.TLS}
 		}
 		serve(nc)
 	})
+}
+
+// closeTimeout bounds the closing handshake of a WebSocket.
+const closeTimeout = 5 * time.Second
+
+// upgraded is a WebSocket connection.
+type upgraded struct {
+	net.Conn
+	ticket *preauth.Ticket
+	abort  func() // closes the socket
+}
+
+// Ticket implements preauth.Carrier.
+func (u upgraded) Ticket() *preauth.Ticket { return u.ticket }
+
+// Close enforces closeTimeout, because the library waits without a deadline for the rest of an unfinished frame.
+func (u upgraded) Close() error {
+	defer time.AfterFunc(closeTimeout, u.abort).Stop()
+	return u.Conn.Close()
 }
 
 // encrypted is a connection over one with TLS, whose certificates say who the client is.
@@ -102,6 +123,9 @@ type encrypted struct {
 
 // ConnectionState is what the server asks a connection for.
 func (e encrypted) ConnectionState() tls.ConnectionState { return e.state }
+
+// Ticket implements preauth.Carrier.
+func (e encrypted) Ticket() *preauth.Ticket { return preauth.TicketOf(e.Conn) }
 
 // allowedOrigin applies the rules about origins. Without any all are welcome, as with nats-server:
 // clients authenticate by what they send, not by what a browser adds. It refuses origins beside the list, and by same_origin those that are not this server

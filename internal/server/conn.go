@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/sys/panics"
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 	"github.com/cleatkv/cleat/internal/sys/rawio"
 	"github.com/cleatkv/cleat/internal/wire"
 )
@@ -29,6 +30,7 @@ type conn struct {
 	client   *broker.Client
 	start    time.Time
 	nonce    string
+	ticket   *preauth.Ticket // Counts the connection until it authenticates. It may be nil.
 
 	// Of the reader goroutine alone.
 	in      input
@@ -84,7 +86,7 @@ type stats struct {
 func (s *Server) newConn(nc net.Conn, kind string) *conn {
 	opts := s.options()
 	c := &conn{srv: s, id: s.lastID.Add(1), kind: kind, sock: newSocket(nc), start: time.Now(),
-		drained: make(chan struct{})}
+		ticket: preauth.TicketOf(nc), drained: make(chan struct{})}
 	if ap, err := netip.ParseAddrPort(nc.RemoteAddr().String()); err == nil {
 		c.remote = netip.AddrPortFrom(ap.Addr().Unmap(), ap.Port())
 	}
@@ -327,6 +329,9 @@ func (c *conn) cleanup() {
 	c.linger()
 	c.sock.nc.Close()
 	c.in.release()
+	if !c.relayed { // The HTTP connection outlives a failed login.
+		c.ticket.Release()
+	}
 	c.tell(false)
 	c.srv.forget(c)
 }

@@ -57,6 +57,9 @@ func (c *conn) login(r *auth.Request, traits broker.Traits) bool {
 	}
 	c.timers.endAt(time.Time{}, nil)
 	c.authed = !c.ending.Load() // The timeout may have fired while a callout service was deciding.
+	if c.authed {
+		c.ticket.Release()
+	}
 	return c.authed
 }
 

@@ -18,6 +18,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 )
 
 // Server is the client front end of one broker.
@@ -189,6 +190,7 @@ const (
 // out.
 func (s *Server) accept(l net.Listener) {
 	defer s.running.Done()
+	pool := preauth.NewPool("client", preauth.Clients, s.log())
 	pause := acceptPauseMin
 	for {
 		nc, err := l.Accept()
@@ -206,7 +208,10 @@ func (s *Server) accept(l net.Listener) {
 			continue
 		}
 		pause = acceptPauseMin
-		s.Serve(nc, auth.Standard)
+		ticket := pool.Admit(nc)
+		c := s.newConn(nc, auth.Standard)
+		c.listener, c.ticket = auth.ClientListener, ticket
+		s.runConn(c)
 	}
 }
 
@@ -247,6 +252,7 @@ func (s *Server) runConn(c *conn) {
 	if s.mu.stopped {
 		s.mu.Unlock()
 		c.sock.nc.Close()
+		c.ticket.Release()
 		return
 	}
 	s.mu.conns[c.id] = c
