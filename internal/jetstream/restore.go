@@ -105,6 +105,7 @@ type restore struct {
 	state  *api.StreamState  // what it was
 	part   *api.RestorePart  // nil: the backup is the whole stream
 	sub    *broker.Sub
+	budget *restoreBudget
 	pieces chan piece
 	bytes  int64 // of the archive so far; of the goroutine that runs
 
@@ -124,10 +125,17 @@ type restore struct {
 	stop  context.CancelFunc
 }
 
+// budgeted is a visitor with a memory budget.
+type budgeted struct {
+	backup.Visitor
+	backup.Budget
+}
+
 // piece is a part of the archive; the last one is empty.
 type piece struct {
-	data  []byte
-	reply string
+	data     []byte
+	reply    string
+	reserved int64 // see restoreBudget.reservePiece
 }
 
 var (
@@ -141,9 +149,15 @@ func newRestore(c *call, cs *cluster.Stream, cfg *api.StreamConfig, req *api.Str
 		r.last = r.part.After
 	}
 	r.ctx, r.stop = context.WithCancel(c.svc.backups.ctx)
+	r.budget = &restoreBudget{r: r, memory: c.svc.backups.memory, account: c.account.broker.Name()}
 	r.sub = c.account.broker.SubscribeWide("$JS.SNAPSHOT.RESTORE."+cs.Name()+"."+id, "", func(m *broker.Msg) {
+		reserved, ok := r.budget.reservePiece(len(m.Data))
+		if !ok {
+			r.fail(errRestoreFlood)
+			return
+		}
 		select {
-		case r.pieces <- piece{data: bytes.Clone(m.Data), reply: m.Reply}:
+		case r.pieces <- piece{data: bytes.Clone(m.Data), reply: m.Reply, reserved: reserved}:
 		default:
 			r.fail(errRestoreFlood)
 		}
@@ -156,6 +170,7 @@ func (r *restore) run() {
 	c := r.c
 	defer c.contain()
 	defer c.svc.backups.end(c.account.broker.Name())
+	defer r.budget.close()
 	defer r.stop()
 	defer r.sub.Close()
 	c.respond(&api.StreamRestoreResponse{Header: c.header(), DeliverSubject: r.sub.Subject(), Part: r.part != nil})
@@ -165,12 +180,15 @@ func (r *restore) run() {
 	in, out := io.Pipe()
 	read := make(chan error, 1)
 	go func() {
-		err := c.containError(func() error { return backup.Read(in, r.cs.Name(), r) })
+		err := c.containError(func() error { return backup.Read(in, r.cs.Name(), budgeted{r, r.budget}) })
 		in.CloseWithError(err) // Who writes on hears of it.
 		read <- err
 	}()
 	reply, err := r.receivePieces(out)
 	out.CloseWithError(err)
+	if err != nil {
+		r.fail(err) // The reader may be waiting for memory.
+	}
 	if failed := <-read; failed != nil {
 		err = failed
 	}
@@ -211,6 +229,7 @@ func (r *restore) receivePieces(out io.Writer) (reply string, err error) {
 			if _, err := out.Write(p.data); err != nil {
 				return p.reply, err
 			}
+			r.budget.releasePiece(p.reserved)
 			r.bytes += int64(len(p.data))
 			if p.reply != "" {
 				r.c.account.broker.Publish(nil, p.reply, "", nil, nil)
@@ -370,14 +389,19 @@ func (r *restore) Consumer(bc *backup.Consumer) error {
 
 // Message implements backup.Visitor.
 func (r *restore) Message(m *storage.Message) error {
-	if m.Seq < r.state.FirstSeq || r.part != nil && m.Seq <= r.part.After {
-		return nil // Removed in a way that left no trace in the archive, or here already.
+	if r.omits(m.Seq) {
+		return nil
 	}
 	if subject.HasEmptyToken(m.Subject) {
 		r.nameless++
 		return nil
 	}
 	return r.propose(&stream.Restored{Prev: r.last, Seq: m.Seq, Time: m.Time, Subject: m.Subject, Header: m.Header, Data: m.Data})
+}
+
+// omits reports whether a message was removed in a way that left no trace in the archive, or is restored already.
+func (r *restore) omits(seq uint64) bool {
+	return seq < r.state.FirstSeq || r.part != nil && seq <= r.part.After
 }
 
 // Removed implements backup.Visitor.

@@ -38,12 +38,13 @@ type backups struct {
 	group  sync.WaitGroup
 	mu     sync.Mutex
 	slots  sharedPool
+	memory *restoreMemory
 	serial uint64 // of the next
 	ended  bool
 }
 
 func newBackups() *backups {
-	b := &backups{slots: sharedPool{limit: backupsMax, minimum: 1}}
+	b := &backups{slots: sharedPool{limit: backupsMax, minimum: 1}, memory: newRestoreMemory()}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	return b
 }

@@ -9,6 +9,7 @@ import (
 	"io"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -34,7 +35,7 @@ var errConsumerState = errors.New("invalid consumer state")
 type tarConsumers map[string]*Consumer
 
 // add takes one file of a consumer.
-func (t tarConsumers) add(consumer, file string, r io.Reader) error {
+func (t tarConsumers) add(consumer, file string, r io.Reader, size int64, budget Budget) error {
 	if file != "meta.inf" && file != "o.dat" {
 		return nil
 	}
@@ -42,14 +43,21 @@ func (t tarConsumers) add(consumer, file string, r io.Reader) error {
 		if len(t) == consumersMax {
 			return damaged("more than %d consumers", consumersMax)
 		}
-		t[consumer] = new(Consumer)
+		if err := budget.ReserveConsumer(consumerBytes + len(consumer)); err != nil {
+			return err
+		}
+		t[strings.Clone(consumer)] = new(Consumer) // The name is part of a path, which can be much longer.
 	}
-	b, err := io.ReadAll(io.LimitReader(r, fileLenMax+1))
+	if size > fileLenMax {
+		return damaged("consumer entry is too large (%d bytes)", size)
+	}
+	growth := stateGrowth
+	if file == "meta.inf" {
+		growth = jsonGrowth
+	}
+	b, err := readConsumerFile(r, int(size), budget, growth)
 	if err != nil {
-		return damaged("%v", early(err))
-	}
-	if len(b) > fileLenMax {
-		return damaged("consumer entry is too large (%d bytes)", len(b))
+		return err
 	}
 	if file == "meta.inf" {
 		err = json.Unmarshal(b, &t[consumer].Config)

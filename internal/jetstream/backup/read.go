@@ -78,6 +78,7 @@ func read(in *bufio.Reader, stream string, v Visitor) error {
 		return damaged("%v", early(err))
 	}
 	var last uint64
+	budget := budgetOf(v)
 	for consumers := 0; ; {
 		e, err := nextEntry(in)
 		if err != nil {
@@ -85,48 +86,54 @@ func read(in *bufio.Reader, stream string, v Visitor) error {
 		}
 		switch {
 		case e.name == "" && e.seq == 0:
-			e.release()
+			if err := discard(in, e.headerLen+e.dataLen); err != nil {
+				return err
+			}
 			return atEnd(in)
 		case e.seq == 0:
 			if consumers++; consumers > consumersMax {
-				e.release()
 				return damaged("more than %d consumers", consumersMax)
 			}
-			err = readFile(e, v)
+			err = readFile(in, e, v, budget)
 		case e.seq <= last:
-			e.release()
 			return damaged("message %d follows message %d", e.seq, last)
 		default:
 			last = e.seq
-			m := &storage.Message{Seq: e.seq, Time: e.time, Subject: e.name, Data: e.data}
-			if len(e.header) > 0 {
-				m.Header = e.header
-			}
-			err = v.Message(m)
+			err = readMessage(in, e, v, budget)
 		}
-		e.release()
 		if err != nil {
 			return err
 		}
 	}
 }
 
-// turns lets one take its turn at a time.
-type turns chan struct{}
-
-// large is for entries that take much memory: an archive of a few bytes may claim any number of them, and many archives
-// may be read at a time.
-var large = make(turns, 1)
-
-const largeFrom = 4 << 20
-
-// hold waits for a turn if n bytes are much, and returns what ends it.
-func (t turns) hold(n int) (release func()) {
-	if n < largeFrom {
-		return func() {}
+func readMessage(in io.Reader, e entry, v Visitor, budget Budget) error {
+	size := e.headerLen + e.dataLen
+	release, err := budget.ReserveMessage(e.seq, size)
+	if errors.Is(err, ErrSkip) {
+		return discard(in, size)
 	}
-	t <- struct{}{}
-	return func() { <-t }
+	if err != nil {
+		return err
+	}
+	defer release()
+	b, err := readBytes(in, size)
+	if err != nil {
+		return damaged("in message %d: %v", e.seq, early(err))
+	}
+	m := &storage.Message{Seq: e.seq, Time: e.time, Subject: e.name, Data: b[e.headerLen:]}
+	if e.headerLen > 0 {
+		m.Header = b[:e.headerLen:e.headerLen]
+	}
+	return v.Message(m)
+}
+
+// discard skips n bytes without buffering them.
+func discard(in io.Reader, n int) error {
+	if _, err := io.CopyN(io.Discard, in, int64(n)); err != nil {
+		return damaged("%v", early(err))
+	}
+	return nil
 }
 
 // early names what io calls the end.
@@ -145,64 +152,62 @@ func atEnd(in *bufio.Reader) error {
 	return nil
 }
 
-func readFile(e *entry, v Visitor) error {
+func readFile(in io.Reader, e entry, v Visitor, budget Budget) error {
 	if !strings.HasPrefix(e.name, consumerPrefix) {
-		return nil // The state of the stream, which follows from its messages, or what a later version adds.
+		// The state of the stream, which follows from its messages, or an entry that a later version adds.
+		return discard(in, e.headerLen+e.dataLen)
+	}
+	if err := discard(in, e.headerLen); err != nil {
+		return err
+	}
+	b, err := readConsumerFile(in, e.dataLen, budget, jsonGrowth)
+	if err != nil {
+		return err
 	}
 	c := new(Consumer)
-	if err := json.Unmarshal(e.data, c); err != nil {
+	if err := json.Unmarshal(b, c); err != nil {
 		return damaged("%s: %v", e.name, err)
 	}
 	return v.Consumer(c)
 }
 
+// entry is the start of an archive entry. Its header and data follow in the input.
 type entry struct {
-	name         string
-	time         int64
-	seq          uint64
-	header, data []byte
-	release      func() // to be called when the entry is no longer needed
+	name               string
+	time               int64
+	seq                uint64
+	headerLen, dataLen int
 }
 
-func nextEntry(in *bufio.Reader) (*entry, error) {
+func nextEntry(in *bufio.Reader) (e entry, err error) {
 	var n [3]uint64 // Lengths of name, header, data.
-	e := new(entry)
-	var err error
 	if n[0], err = binary.ReadUvarint(in); err != nil {
-		return nil, err
+		return e, err
 	}
 	if e.time, err = binary.ReadVarint(in); err != nil {
-		return nil, err
+		return e, err
 	}
 	for _, to := range []*uint64{&e.seq, &n[1], &n[2]} {
 		if *to, err = binary.ReadUvarint(in); err != nil {
-			return nil, err
+			return e, err
 		}
 	}
-	if n[0] > nameLenMax || n[1] > entryLenMax || n[2] > entryLenMax || e.seq == 0 && n[2] > fileLenMax {
-		return nil, fmt.Errorf("entry is too large (lengths %d, %d and %d)", n[0], n[1], n[2])
+	if n[0] > nameLenMax || n[1] > entryLenMax || n[2] > entryLenMax || n[1]+n[2] > entryLenMax || e.seq == 0 && n[2] > fileLenMax {
+		return e, fmt.Errorf("entry is too large (lengths %d, %d and %d)", n[0], n[1], n[2])
 	}
-	e.release = large.hold(int(n[0] + n[1] + n[2]))
-	b, err := readBytes(in, int(n[0]+n[1]+n[2]))
-	if err != nil {
-		e.release()
-		return nil, err
-	}
-	e.name, e.header, e.data = string(b[:n[0]]), b[n[0]:n[0]+n[1]:n[0]+n[1]], b[n[0]+n[1]:]
-	return e, nil
+	name, err := readBytes(in, int(n[0]))
+	e.name, e.headerLen, e.dataLen = string(name), int(n[1]), int(n[2])
+	return e, err
 }
 
-// readBytes reads n bytes. Memory follows what is really there, not what n claims.
+// readBytes reads n bytes. It allocates a large buffer only after the start of its data has arrived.
 func readBytes(in io.Reader, n int) ([]byte, error) {
-	const step = 1 << 20
-	if n <= step {
-		b := make([]byte, n)
-		_, err := io.ReadFull(in, b)
+	const start = 1 << 20
+	b := make([]byte, min(n, start))
+	if _, err := io.ReadFull(in, b); err != nil || n <= start {
 		return b, err
 	}
-	b, err := io.ReadAll(io.LimitReader(in, int64(n)))
-	if err == nil && len(b) < n {
-		err = io.ErrUnexpectedEOF
-	}
-	return b, err
+	whole := make([]byte, n)
+	_, err := io.ReadFull(in, whole[copy(whole, b):])
+	return whole, err
 }

@@ -29,8 +29,9 @@ import (
 // blocks, and the configuration, which a restore names itself.
 
 const (
-	recordFixed = 4 + 8 + 8 + 2
-	hashLen     = 8
+	recordFixed  = 4 + 8 + 8 + 2
+	headerLenLen = 4
+	hashLen      = 8
 )
 
 func readTar(in io.Reader, stream string, v Visitor) error {
@@ -47,7 +48,7 @@ func readTar(in io.Reader, stream string, v Visitor) error {
 		}
 		switch dir, name := path.Split(h.Name); {
 		case strings.HasPrefix(dir, "obs/"):
-			if err := consumers.add(path.Base(dir), name, r); err != nil {
+			if err := consumers.add(path.Base(dir), name, r, h.Size, budgetOf(v)); err != nil {
 				return err
 			}
 		case dir == "msgs/" && strings.HasSuffix(name, ".blk"):
@@ -71,7 +72,7 @@ func readBlock(in *bufio.Reader, key string, last uint64, v Visitor) (uint64, er
 		if _, err := in.Peek(1); err == io.EOF {
 			return last, nil
 		}
-		done, err := readRecord(in, sum, func(m *storage.Message) error {
+		done, err := readRecord(in, sum, budgetOf(v), func(m *storage.Message) error {
 			switch seq := m.Seq &^ (eraseBit | tombstoneBit); {
 			case m.Seq&tombstoneBit != 0:
 				return v.Removed(seq)
@@ -92,9 +93,9 @@ func readBlock(in *bufio.Reader, key string, last uint64, v Visitor) (uint64, er
 	}
 }
 
-// readRecord reads one record and hands it on; done reports whether it came to that. An erased one and a tombstone have no
-// subject.
-func readRecord(in io.Reader, sum hash.Hash64, use func(*storage.Message) error) (done bool, err error) {
+// readRecord reads one record and passes it to use. done reports that an error comes from use or from the budget, not
+// from the archive. An erased or skipped message is passed on as erased. It has no subject, and neither has a tombstone.
+func readRecord(in io.Reader, sum hash.Hash64, budget Budget, use func(*storage.Message) error) (done bool, err error) {
 	var fixed [recordFixed]byte
 	if _, err := io.ReadFull(in, fixed[:]); err != nil {
 		return false, err
@@ -102,19 +103,32 @@ func readRecord(in io.Reader, sum hash.Hash64, use func(*storage.Message) error)
 	length := binary.LittleEndian.Uint32(fixed[:])
 	hasHeader := length&(1<<31) != 0
 	n := int(length &^ (1 << 31))
-	if n < recordFixed+hashLen || n > nameLenMax+2*entryLenMax {
+	if n < recordFixed+hashLen || n > nameLenMax+entryLenMax {
 		return false, fmt.Errorf("invalid record length %d", n)
 	}
-	defer large.hold(n)()
+	m := &storage.Message{Seq: binary.LittleEndian.Uint64(fixed[4:]), Time: int64(binary.LittleEndian.Uint64(fixed[12:]))}
+	if m.Seq&(eraseBit|tombstoneBit) == 0 {
+		release, err := budget.ReserveMessage(m.Seq, max(0, n-recordFixed-hashLen-headerLenLen))
+		switch {
+		case errors.Is(err, ErrSkip):
+			m.Seq |= eraseBit
+		case err != nil:
+			return true, err
+		default:
+			defer release()
+		}
+	}
+	if m.Seq&(eraseBit|tombstoneBit) != 0 {
+		if _, err := io.CopyN(io.Discard, in, int64(n-recordFixed)); err != nil {
+			return false, err
+		}
+		return true, use(m)
+	}
 	rest, err := readBytes(in, n-recordFixed)
 	if err != nil {
 		return false, err
 	}
 	body, check := rest[:len(rest)-hashLen:len(rest)-hashLen], rest[len(rest)-hashLen:]
-	m := &storage.Message{Seq: binary.LittleEndian.Uint64(fixed[4:]), Time: int64(binary.LittleEndian.Uint64(fixed[12:]))}
-	if m.Seq&(eraseBit|tombstoneBit) != 0 {
-		return true, use(m)
-	}
 	subjectLen := int(binary.LittleEndian.Uint16(fixed[20:]))
 	if subjectLen == 0 || subjectLen > len(body) {
 		return false, fmt.Errorf("invalid subject length %d", subjectLen)
