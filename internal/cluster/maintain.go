@@ -7,12 +7,14 @@ import (
 	"io/fs"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/wal"
 )
 
 // When a stream is checkpointed: after this many bytes, or this long after the first write that
@@ -63,7 +65,7 @@ func (u *upkeep) maintainLoop() {
 		u.updateQuota(now, all)
 		u.c.reconciler.expireWaits(now)
 		u.checkMeta()
-		if u.c.reconciler.isReconciled() && u.due(u.c.metaEngine, &metaSince, now) {
+		if u.c.reconciler.isReconciled() && u.due(meta.MetaGroup, u.c.metaEngine, &metaSince, now) {
 			u.c.metaGroup.report(u.c.Meta().Checkpoint())
 			u.c.metaShard.Call(u.c.metaGroup.rep.Load().Compact)
 		}
@@ -81,10 +83,11 @@ func (u *upkeep) maintainLoop() {
 	}
 }
 
-// due reports whether an engine should be checkpointed now, and notes since when it has been dirty.
-func (u *upkeep) due(e storage.Engine, since *time.Time, now time.Time) bool {
+// due reports whether a group's engine should be checkpointed now, and notes since when it has been dirty. A clean engine
+// counts as dirty while the group has stale log entries, because a log is truncated only after a checkpoint.
+func (u *upkeep) due(g wal.GroupID, e storage.Engine, since *time.Time, now time.Time) bool {
 	n, back := e.Dirty(), e.Reclaimable()
-	if n == 0 && back == 0 {
+	if n == 0 && back == 0 && u.c.log.Stale(g) == 0 {
 		*since = time.Time{}
 		return false
 	}
@@ -117,7 +120,7 @@ func (u *upkeep) maintain(s *Stream, now time.Time) (unfinished bool) {
 	written := max(0, l.engine.Dirty()-l.dirty)
 	defer func() { l.dirty = l.engine.Dirty() }()
 	switch {
-	case !u.due(l.engine, &l.since, now):
+	case !u.due(s.id, l.engine, &l.since, now):
 	case u.tight() || !mayWait(l.engine) || u.small.admit():
 		if !checkpoint(s, l) {
 			return true

@@ -11,8 +11,9 @@ import (
 )
 
 const (
-	// keepEntries is how many log entries stay behind the machine's durable position for members that
-	// are a little late, unless Config.LogKept says otherwise.
+	// keepEntries is how many log entries are retained behind the machine's durable position for lagging members, unless
+	// Config.LogKept says otherwise. Stale entries (see wal.Log.Stale) are not retained, because they would keep the
+	// shared log from being truncated.
 	keepEntries = 1024
 	// laggardShare is how many times as many more stay for members that are late, and there: who is later
 	// still, or away, gets a snapshot.
@@ -43,7 +44,8 @@ func (r *Replica) Compact() {
 	}
 	upTo := durable
 	if !soleVoter(r.conf, r.cfg.ID) || len(r.conf.GetLearners()) > 0 {
-		upTo = r.retention.unneeded(upTo - min(upTo, r.retention.logKept()))
+		stale := min(upTo, r.cfg.Log.Stale(r.cfg.Group))
+		upTo = r.retention.unneeded(max(stale, upTo-min(upTo, r.retention.logKept())))
 	}
 	r.retention.compactTo(upTo)
 }

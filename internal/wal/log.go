@@ -396,6 +396,7 @@ func (l *Log) apply(g *group, u *Update, ops []op) []op {
 	}
 	if u.Compact.Index > g.start.Index {
 		g.compact(u.Compact)
+		l.reclaimer.compacted(g)
 	}
 	if len(ops) == first && sync {
 		ops = append(ops, op{g: g})

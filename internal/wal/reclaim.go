@@ -18,12 +18,39 @@ type reclaimer struct {
 	pins   atomic.Int64
 	look   atomic.Bool
 
+	// behind is set while the pinned segment is so old that the groups which need it are relocated.
+	behind atomic.Bool
+
 	held atomic.Bool // no segment may go, see LossesRecorded
 }
 
 // segmentsPinned is how many segments a group may hold back before what it still needs of them is
 // written again at the head of the log.
 const segmentsPinned = 4
+
+// segmentsRetained is how many segments a group that is too large to be relocated should hold back at most; see Stale.
+const segmentsRetained = 16
+
+// Stale returns the last index of the group that lies more than segmentsRetained segments behind the head of the log, or
+// 0 if there is none. Such entries keep all later segments on disk, so their owner should compact them if it can.
+func (l *Log) Stale(id GroupID) (index uint64) {
+	g := l.group(id)
+	if g == nil {
+		return 0
+	}
+	l.files.Lock()
+	head := l.files.synced.segment
+	l.files.Unlock()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, r := range g.runs {
+		if r.at.segment == 0 || r.at.segment+segmentsRetained >= head {
+			break
+		}
+		index = r.last
+	}
+	return index
+}
 
 // oldest is the first segment that the group needs, 0 if it has none yet. A group in doubt needs all.
 // The caller holds g.mu.
@@ -51,6 +78,15 @@ func (r *reclaimer) unpinned(g *group) {
 	}
 	g.pins = false
 	if r.pins.Add(-1) == 0 {
+		r.look.Store(true)
+	}
+}
+
+// compacted is called after a compaction of g. The group's last row may still pin an old segment, but the group may now be
+// small enough to be relocated. That must not wait for the next full segment, because the log may be idle. The caller
+// holds g.mu.
+func (r *reclaimer) compacted(g *group) {
+	if g.pins && r.behind.Load() {
 		r.look.Store(true)
 	}
 }
@@ -86,6 +122,7 @@ func (r *reclaimer) reclaim() {
 		}
 		g.mu.Unlock()
 	}
+	r.behind.Store(w.active.number-first > segmentsPinned)
 	r.pin(groups, first)
 	if first <= w.firstSegment {
 		return
