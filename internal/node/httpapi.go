@@ -32,7 +32,7 @@ func (n *node) startHTTPAPI() error {
 	}
 	stopping, stop := context.WithCancel(context.Background())
 	scheme, options := "http", preauth.HTTPOptions{
-		Port: "HTTP API", Logger: n.log.Logger, IdleTimeout: time.Minute,
+		Port: "HTTP API", Limits: preauth.Clients, Logger: n.log.Logger, IdleTimeout: time.Minute,
 		Handler: &httpapi.Handler{
 			Dial: n.dialInProcess, AuthDemanded: n.front.AuthDemanded, Operator: func() bool { return n.cfg.Load().Operator != nil },
 			AllowedOrigins: o.AllowedOrigins, Timeout: httpTimeout, Stopping: stopping,

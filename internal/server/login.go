@@ -28,6 +28,7 @@ func (c *conn) authenticate() bool {
 		Name: o.Name, Lang: o.Lang, Version: o.Version, Echo: o.Echo,
 		Headers: c.headers(), NoResponders: o.NoResponders && c.headers(),
 	}
+	c.ticket.AwaitVerdict(r.Deadline)
 	if !c.login(r, traits) {
 		return false
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/sys/panics"
-	"github.com/cleatkv/cleat/internal/sys/preauth"
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
@@ -23,11 +22,11 @@ import (
 var errProbe = errors.New("leaf: closed before sending data")
 
 // serveInbound runs a connection that another server opened.
-func (c *conn) serveInbound(ticket *preauth.Ticket) {
-	defer ticket.Release()
+func (c *conn) serveInbound() {
+	defer c.ticket.Release()
 	err := c.acceptHandshake()
 	if err == nil {
-		ticket.Release()
+		c.ticket.Release()
 		err = c.readLoop()
 	} else if !errors.Is(err, errProbe) {
 		c.svc.log().Warn("Leafnode connection refused", "leafnode", c.String(), "error", err)
@@ -144,6 +143,7 @@ func (c *conn) authenticate(connect *wire.LeafConnectJSON) error {
 		state := secure.ConnectionState()
 		r.TLS = &state
 	}
+	c.ticket.AwaitVerdict(r.Deadline)
 	var err error
 	c.session, _, err = o.Sessions.Open(r, c)
 	switch {

@@ -17,6 +17,7 @@ import (
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/sys/panics"
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
@@ -37,6 +38,7 @@ type conn struct {
 	raw    net.Conn
 	sock   net.Conn // raw, or TLS on top of it
 	client *broker.Client
+	ticket *preauth.Ticket // nil for an outbound connection
 
 	// ctx is canceled when the connection starts to close. No message is routed after that.
 	ctx    context.Context

@@ -45,12 +45,12 @@ func (s *Service) acceptLoop(l net.Listener) {
 		}
 		ticket := pool.Admit(nc)
 		c := s.newConn(nc, nil)
-		c.sock = ticket.Meter(nc)
+		c.sock, c.ticket = ticket.Meter(nc), ticket
 		if !s.add(c) {
 			nc.Close()
 			return
 		}
-		s.running.Go(func() { c.serveInbound(ticket) })
+		s.running.Go(c.serveInbound)
 	}
 }
 

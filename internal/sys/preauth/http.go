@@ -26,6 +26,7 @@ const headerLineBytes = 64
 // HTTPOptions describe an HTTP port.
 type HTTPOptions struct {
 	Port          string // its name in the log
+	Limits        Limits // zero: Monitoring
 	Handler       http.Handler
 	Logger        *slog.Logger
 	HeaderTimeout time.Duration // 0: the default
@@ -47,7 +48,7 @@ type connKey struct{}
 
 // NewHTTPServer returns a server for one port.
 func NewHTTPServer(o HTTPOptions) *HTTPServer {
-	return &HTTPServer{pool: NewPool(o.Port, HTTP, o.Logger), wrap: o.Wrap, server: &http.Server{
+	return &HTTPServer{pool: NewPool(o.Port, cmp.Or(o.Limits, Monitoring), o.Logger), wrap: o.Wrap, server: &http.Server{
 		Handler:           o.Handler,
 		MaxHeaderBytes:    headerBytesMax,
 		ReadHeaderTimeout: cmp.Or(o.HeaderTimeout, headerTimeout),
@@ -88,7 +89,7 @@ func RequestTicket(r *http.Request) *Ticket {
 // Aborter returns a function that closes the socket of a request, even after the handler has hijacked it and returned.
 func Aborter(r *http.Request) func() {
 	if c, ok := r.Context().Value(connKey{}).(*httpConn); ok {
-		return func() { c.Close() }
+		return func() { _ = c.Close() }
 	}
 	return func() {}
 }

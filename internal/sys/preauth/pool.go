@@ -27,9 +27,10 @@ type Limits struct {
 
 // The limits of each kind of port.
 var (
-	Clients = Limits{Connections: 4096, InputBytes: 32 << 20, Grace: time.Second} // client and leaf node ports
-	Peers   = Limits{Connections: 1024, InputBytes: 16 << 20, Grace: 250 * time.Millisecond}
-	HTTP    = Limits{Connections: 2048, InputBytes: 16 << 20, Grace: 250 * time.Millisecond}
+	// Clients is for every port on which users log in. Its grace covers TLS, a WebSocket upgrade and CONNECT on a slow link.
+	Clients    = Limits{Connections: 8192, InputBytes: 64 << 20, Grace: 2 * time.Second}
+	Peers      = Limits{Connections: 1024, InputBytes: 16 << 20, Grace: 250 * time.Millisecond}
+	Monitoring = Limits{Connections: 2048, InputBytes: 16 << 20, Grace: 250 * time.Millisecond}
 )
 
 const (
@@ -95,7 +96,7 @@ type Ticket struct {
 
 	// Guarded by pool.mu.
 	element *list.Element // nil once evicted or released
-	since   time.Time
+	safe    time.Time     // until when newer connections cannot evict it
 	used    usage
 	source  *usage
 	unfreed int64 // input at the time of eviction
@@ -129,7 +130,7 @@ func (p *Pool) tryAdmit(t *Ticket) (victim *Ticket, wait time.Duration) {
 	}
 	if p.mu.total[connections] >= p.limit[connections] {
 		victim = p.victim(connections)
-		if wait := p.grace - time.Since(victim.since); wait > 0 {
+		if wait := time.Until(victim.safe); wait > 0 {
 			return nil, wait
 		}
 		p.evict(victim)
@@ -138,7 +139,7 @@ func (p *Pool) tryAdmit(t *Ticket) (victim *Ticket, wait time.Duration) {
 		t.source = new(usage)
 		p.mu.sources[t.addr] = t.source
 	}
-	t.element, t.since = p.mu.tickets.PushBack(t), time.Now()
+	t.element, t.safe = p.mu.tickets.PushBack(t), time.Now().Add(p.grace)
 	t.add(connections, 1)
 	return victim, 0
 }
@@ -267,6 +268,21 @@ func (t *Ticket) HoldOutput(n int) (done func()) {
 	return func() { t.charge(output, -size) }
 }
 
+// AwaitVerdict protects the connection from newer ones until the deadline for checking its credentials. Evicting it would
+// not stop a slow check, so in a reconnect storm the server would check only connections that it has already closed.
+func (t *Ticket) AwaitVerdict(deadline time.Time) {
+	if t == nil || t.released.Load() {
+		return
+	}
+	p := t.pool
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if t.element != nil && deadline.After(t.safe) {
+		t.safe = deadline
+		p.mu.tickets.MoveToBack(t.element)
+	}
+}
+
 // renew treats the connection as new, because it has completed a request.
 func (t *Ticket) renew() {
 	p := t.pool
@@ -274,7 +290,7 @@ func (t *Ticket) renew() {
 	defer p.mu.Unlock()
 	if t.element != nil {
 		t.add(input, -t.used[input])
-		t.since = time.Now()
+		t.safe = time.Now().Add(p.grace)
 		p.mu.tickets.MoveToBack(t.element)
 	}
 }

@@ -3,6 +3,7 @@ package preauth
 import (
 	"log/slog"
 	"net"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -63,6 +64,21 @@ func TestEvictsOldestOfBusiestSourceAfterGrace(t *testing.T) {
 		if p.mu.total != (usage{}) || p.mu.closing != 0 || len(p.mu.sources) != 0 {
 			t.Errorf("left over: %v, %d closing, %d sources", p.mu.total, p.mu.closing, len(p.mu.sources))
 		}
+	})
+}
+
+func TestSlowLoginsAreNotEvicted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, begun := newPool(4), time.Now()
+		var all []*client
+		for i := range 20 { // The checks finish one after another, each slower than the grace period.
+			c := admit(p, "192.0.2.1")[0]
+			c.ticket.AwaitVerdict(time.Now().Add(time.Minute))
+			time.AfterFunc(time.Until(begun.Add(time.Duration(i+1)*3*time.Second)), c.ticket.Release)
+			all = append(all, c)
+		}
+		time.Sleep(time.Minute)
+		wantClosed(t, all, strings.Repeat(".", 20))
 	})
 }
 
