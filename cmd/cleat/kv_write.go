@@ -71,8 +71,8 @@ func (r *clientRun) write(ctx context.Context, bucket, key string, v *valueSourc
 	if r.out.Structured() {
 		return r.out.Object(writeRecord{bucket, key, &revision, "PUT"})
 	}
-	r.out.Printf("%s\n", echo)
-	return nil
+	_, err = fmt.Fprintln(r.out, echo) // Like kv get, it keeps the lines of one value.
+	return err
 }
 
 func (k *kvCommand) putCommand() *cobra.Command {
