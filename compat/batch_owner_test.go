@@ -27,6 +27,23 @@ func atomicMessage(position, format string) batchMessage {
 	}
 }
 
+// commitSplitValue stores one value that is larger than each of its two messages.
+func commitSplitValue(t *testing.T, nc *nats.Conn, id string) {
+	t.Helper()
+	const half = 5000
+	for _, offset := range []int{0, half} {
+		header := nats.Header{"Nats-Batch-Id": {id}, "Cleat-Batch-Part": {fmt.Sprintf("1 %d %d", offset, 2*half)}}
+		if offset > 0 {
+			header.Set("Nats-Batch-Commit", "1")
+		}
+		m, err := nc.RequestMsg(&nats.Msg{Subject: "s.split", Header: header, Data: make([]byte, half)}, wait)
+		must(t, err)
+		if got := string(m.Data); strings.Contains(got, "err_code") || offset > 0 && !strings.Contains(got, `"count":1`) {
+			t.Fatalf("the part at %d: %s", offset, got)
+		}
+	}
+}
+
 func fastMessage(t *testing.T, nc *nats.Conn, subject, id string, n int) string {
 	t.Helper()
 	operation := map[int]int{1: 0, 2: 2, 9: 1}[n]
@@ -96,6 +113,9 @@ func TestSecurityBatchBelongsToItsUser(t *testing.T) {
 				}
 				if got := send(t, second, "s.b", id, 2); !strings.Contains(got, `"count":2`) {
 					t.Errorf("the owner's commit: %s", got)
+				}
+				if kind == "parts" {
+					commitSplitValue(t, first, id+"split")
 				}
 			})
 		}

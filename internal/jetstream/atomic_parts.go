@@ -65,7 +65,10 @@ func (j *joined) expects(subject string, at position) bool {
 
 // checkPart validates a batch message that carries one part of a value that is too large for a single message.
 func (b *atomicBatches) checkPart(m *broker.Msg, at position, commit string) *api.Error {
-	limit := len(m.Header) + len(m.Data) // The limit of a relayed message's sender is not known.
+	limit := len(m.Header) + len(m.Data)
+	if own := b.h.svc.opts.PayloadMax; own != nil {
+		limit = max(limit, own()) // The limit of a relayed message's sender is not known.
+	}
 	if m.Client != nil && m.Client.PayloadMax() != 0 {
 		limit = m.Client.PayloadMax()
 	}

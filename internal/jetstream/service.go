@@ -57,6 +57,9 @@ type Options struct {
 	// Allowance is how many bytes the streams of a server may reserve in each storage; below 0, or nil: no limit.
 	Allowance func() (memory, file int64)
 
+	// PayloadMax returns this server's max_payload. It may be nil.
+	PayloadMax func() int
+
 	// Restricted reports whether some senders have less than full permissions in an account, see client. nil: none has.
 	Restricted func(account string) bool
 

@@ -65,6 +65,7 @@ func (n *node) streamOptions(c *config.Config) jetstream.Options {
 		Broker: n.broker, Logger: n.log.Logger, Version: config.ProtocolVersion, Domain: c.JetStream.Domain,
 		Clustered: c.Cluster.Enabled(), WallClock: n.world.WallClock, Account: n.accounts.limits, Quota: n.accounts.quota, Client: n.describeClient,
 		Status: n.accounts.status, Tiers: n.accounts.tiers, Restricted: n.accounts.restricted,
+		PayloadMax: func() int { return n.cfg.Load().Limits.MaxPayload },
 		Allowance: func() (memory, file int64) {
 			js := &n.cfg.Load().JetStream
 			return js.MaxMemory, js.MaxFile
