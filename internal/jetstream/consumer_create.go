@@ -69,7 +69,7 @@ func (c consumerCall) createAny(tokens []string, durable bool) {
 		}
 		switch {
 		case c.limited(cs) && set.Get(q.Config.Name) == nil:
-			c.createLimited(cs, set, &q, named, 0)
+			c.createLimited(cs, set, &q, named, 0, nil)
 		case replicatedIn(&q.Config, cs.Config()):
 			c.createReplicated(cs, set, &q)
 		default:

@@ -25,8 +25,11 @@ func (c consumerCall) limited(cs *cluster.Stream) bool {
 
 // createLimited creates a consumer that counts toward max_consumers. It runs on the stream's leader, which asks the
 // other replicas for their consumers: an unreplicated one stays on its server when leadership moves, and can fail over
-// to a follower. named is false if the server has chosen the consumer's name. rechecks counts the earlier attempts.
-func (c consumerCall) createLimited(cs *cluster.Stream, set *delivery.Set, q *api.ConsumerCreateRequest, named bool, rechecks int) {
+// to a follower. named is false if the server has chosen the consumer's name. rechecks counts the earlier attempts, and
+// silent lists the servers that did not answer them, so that a request waits for such a server only once.
+func (c consumerCall) createLimited(
+	cs *cluster.Stream, set *delivery.Set, q *api.ConsumerCreateRequest, named bool, rechecks int, silent []uint64,
+) {
 	n := delivery.Creation{Name: q.Config.Name, AccountMax: c.limits.MaxConsumers}
 	n.Resumes = delivery.FailsOver(&q.Config) && q.Config.DeliverPolicy == api.DeliverByStartSequence
 	create := func(source *stream.Stream) {
@@ -37,7 +40,7 @@ func (c consumerCall) createLimited(cs *cluster.Stream, set *delivery.Set, q *ap
 		if set.Get(n.Name) == nil && q.Action != api.ActionUpdate {
 			release, ok := set.Reserve(n)
 			if !ok {
-				c.atConsumerLimit(n, rechecks, func() { c.createLimited(cs, set, q, named, rechecks+1) })
+				c.atConsumerLimit(n, rechecks, func() { c.createLimited(cs, set, q, named, rechecks+1, n.Silent) })
 				return
 			}
 			defer release()
@@ -48,9 +51,9 @@ func (c consumerCall) createLimited(cs *cluster.Stream, set *delivery.Set, q *ap
 			c.createEphemeral(source, set, q)
 		}
 	}
-	c.countElsewhere(cs, func(count int, silent []uint64) {
+	c.countElsewhere(cs, silent, func(count int, silent []uint64) {
 		if n.Elsewhere, n.Silent = count, silent; count > 0 && named {
-			c.unlessRemote(cs, n.Name, func() { c.read(cs, create) })
+			c.unlessRemote(cs, n.Name, func() { c.read(cs, create) }, silent...)
 			return
 		}
 		c.read(cs, create)
@@ -58,8 +61,9 @@ func (c consumerCall) createLimited(cs *cluster.Stream, set *delivery.Set, q *ap
 }
 
 // countElsewhere passes to done the number of a stream's consumers on other servers, and the servers that did not answer.
-func (c consumerCall) countElsewhere(cs *cluster.Stream, done func(count int, silent []uint64)) {
-	c.gather(cs, apiPrefix+"CONSUMER.NAMES."+cs.Name(), countOnly, func(all []forward.Outcome) {
+// The servers in skip are not asked, and count as silent.
+func (c consumerCall) countElsewhere(cs *cluster.Stream, skip []uint64, done func(count int, silent []uint64)) {
+	c.gatherExcept(cs, skip, apiPrefix+"CONSUMER.NAMES."+cs.Name(), countOnly, func(all []forward.Outcome) {
 		count, answered := 0, []uint64{c.svc.cluster.ServerID()}
 		for _, o := range all {
 			var r api.ConsumerNamesResponse

@@ -150,7 +150,13 @@ func (c *call) afterLeaving(cs *cluster.Stream) {
 
 // gather sends a request to all other servers with a replica, and calls done with the successful replies.
 func (c *call) gather(cs *cluster.Stream, subj string, body []byte, done func([]forward.Outcome)) {
-	c.account.gatherFrom(cs.Servers(), subj, body, func(parts []forward.Outcome) {
+	c.gatherExcept(cs, nil, subj, body, done)
+}
+
+// gatherExcept is gather without the given servers.
+func (c *call) gatherExcept(cs *cluster.Stream, skip []uint64, subj string, body []byte, done func([]forward.Outcome)) {
+	servers := slices.DeleteFunc(cs.Servers(), func(id uint64) bool { return slices.Contains(skip, id) })
+	c.account.gatherFrom(servers, subj, body, func(parts []forward.Outcome) {
 		defer c.contain()
 		done(parts)
 	})

@@ -226,10 +226,10 @@ func (c consumerCall) afterFollowing(cs *cluster.Stream, fn func()) {
 	})
 }
 
-// unlessRemote calls fn unless another server has a consumer of that name, which then gets the
-// request.
-func (c consumerCall) unlessRemote(cs *cluster.Stream, name string, fn func()) {
-	c.gather(cs, apiPrefix+"CONSUMER.INFO."+cs.Name()+"."+name, nil, func(all []forward.Outcome) {
+// unlessRemote calls fn unless another server has a consumer of that name, which then gets the request. It does not ask
+// the silent servers.
+func (c consumerCall) unlessRemote(cs *cluster.Stream, name string, fn func(), silent ...uint64) {
+	c.gatherExcept(cs, silent, apiPrefix+"CONSUMER.INFO."+cs.Name()+"."+name, nil, func(all []forward.Outcome) {
 		if len(all) == 0 {
 			fn()
 			return
