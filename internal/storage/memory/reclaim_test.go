@@ -3,6 +3,7 @@ package memory
 import (
 	"bytes"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"testing"
 
@@ -70,13 +71,27 @@ func (b *bucket) expect(limit int) {
 	}
 }
 
+func expectFrozen(t *testing.T, frozen storage.Frozen, want map[string]storage.Message) {
+	t.Helper()
+	found := 0
+	err := frozen.Walk(func(m *storage.Message) error {
+		if found++; m.Seq != want[m.Subject].Seq || !bytes.Equal(m.Data, want[m.Subject].Data) {
+			return fmt.Errorf("key %s has changed", m.Subject)
+		}
+		return nil
+	}, func(string, []byte) error { return nil })
+	if err != nil || found != len(want) {
+		t.Fatalf("the frozen view has %d of %d keys: %v", found, len(want), err)
+	}
+}
+
 // Small messages that stay keep the chunks of overwritten ones alive. Writes must free those themselves, because they
 // can outrun Compact.
 func TestWritesBoundMemory(t *testing.T) {
 	for seed, size := range []int{100, 3000, 30_000, 200_000, 700_000} {
 		t.Run(fmt.Sprint(size), func(t *testing.T) {
 			r, b := rand.New(rand.NewPCG(uint64(seed), 1)), newBucket(t)
-			frozen, peak := b.e.Freeze(), 0
+			frozen, then, peak := b.e.Freeze(), maps.Clone(b.keys), 0
 			for i := range 300 {
 				for written := 0; written < 20_000; written += size {
 					b.put(fmt.Sprint("hot", r.IntN(3)), size/2+r.IntN(size))
@@ -85,10 +100,8 @@ func TestWritesBoundMemory(t *testing.T) {
 				b.put(fmt.Sprint("kept", i), 1)
 				if i%20 == 0 {
 					b.expect(6*peak + 256<<10)
-					if err := frozen.Walk(func(*storage.Message) error { return nil }, func(string, []byte) error { return nil }); err != nil {
-						t.Fatal(err)
-					}
-					frozen = b.e.Freeze()
+					expectFrozen(t, frozen, then)
+					frozen, then = b.e.Freeze(), maps.Clone(b.keys)
 				}
 			}
 		})
