@@ -53,6 +53,9 @@ func TestIdleBucketDoesNotPinTheLog(t *testing.T) {
 			if n := strings.Count(strings.Join(names, " "), ".wal"); err != nil || n > 20 {
 				t.Errorf("server %d has %d log segments: %v", i, n, err)
 			}
+			if st, _ := s.log.State(waitStream(t, s, "KV_idle").id); st.First > st.Last {
+				t.Errorf("server %d retains no entry by which to detect a fork", i)
+			}
 		}
 		c.start(2)
 		c.formed(2)

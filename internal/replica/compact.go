@@ -18,6 +18,8 @@ const (
 	// laggardShare is how many times as many more stay for members that are late, and there: who is later
 	// still, or away, gets a snapshot.
 	laggardShare = 4
+	// staleSuffixBytes bounds the stale entries that are retained; see retention.stale.
+	staleSuffixBytes = 1 << 20
 )
 
 // retention is which log entries stay although the machine holds them: other members may need them.
@@ -44,10 +46,25 @@ func (r *Replica) Compact() {
 	}
 	upTo := durable
 	if !soleVoter(r.conf, r.cfg.ID) || len(r.conf.GetLearners()) > 0 {
-		stale := min(upTo, r.cfg.Log.Stale(r.cfg.Group))
-		upTo = r.retention.unneeded(max(stale, upTo-min(upTo, r.retention.logKept())))
+		upTo = r.retention.unneeded(max(r.retention.stale(upTo), upTo-min(upTo, r.retention.logKept())))
 	}
 	r.retention.compactTo(upTo)
+}
+
+// stale returns the index up to which entries must go because they pin the shared log, or 0. At first it spares a suffix
+// that is small enough for the log to relocate, because replicas detect a fork by comparing their last entries. If that
+// suffix is still stale at the next call, it goes too.
+func (k *retention) stale(durable uint64) uint64 {
+	log, group := k.r.cfg.Log, k.r.cfg.Group
+	upTo := min(durable, log.Stale(group))
+	if upTo == 0 {
+		return 0
+	}
+	st, _ := log.State(group)
+	if suffix := log.Suffix(group, st.First, durable, staleSuffixBytes, staleSuffixBytes); suffix > st.First {
+		return min(upTo, suffix-1)
+	}
+	return upTo
 }
 
 // Outlive is called when log entries can not be read any more. If the machine holds them durably the log goes on
