@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"encoding/json"
 	"errors"
 	"time"
 
@@ -61,11 +62,14 @@ func (c clusterCall) adviseRemoved(name string, id uint64) {
 	}
 }
 
-// audit publishes who has called the API, and what the answer was. A restore is answered once more at its end, which is no
-// call of its own.
+// audit publishes the caller, request and reply of an API call. It omits stored values, because subscribers need no
+// permission on keys. The final reply of a restore has no route and is not a call.
 func (c *call) audit(answer []byte) {
 	if c.route.subject == "" || !c.account.broker.Interest(auditSubject, "") {
 		return
+	}
+	if c.route.values && !c.refused {
+		answer, _ = json.Marshal(c.header()) // Our own type, always encodable.
 	}
 	c.svc.advisories.Publish(nil, c.account.broker, auditSubject, &struct {
 		advisory.Event

@@ -30,7 +30,7 @@ func streamRoutes() []route {
 		{subject: "STREAM.NAMES", kind: "stream_names_response", handle: func(c *call) { streamCall{c}.names() }, failed: names},
 		{subject: "STREAM.LIST", kind: "stream_list_response", handle: func(c *call) { streamCall{c}.listAll() }, failed: list},
 		{subject: "STREAM.PURGE.*", kind: "stream_purge_response", handle: func(c *call) { streamCall{c}.purge() }, failed: purged},
-		{subject: "STREAM.MSG.GET.*", kind: "stream_msg_get_response", handle: func(c *call) { streamCall{c}.msgGet() }, reads: true},
+		{subject: "STREAM.MSG.GET.*", kind: "stream_msg_get_response", handle: func(c *call) { streamCall{c}.msgGet() }, reads: true, values: true},
 		{subject: "STREAM.MSG.DELETE.*", kind: "stream_msg_delete_response", handle: func(c *call) { streamCall{c}.msgDelete() }},
 		{subject: "STREAM.SNAPSHOT.*", kind: "stream_snapshot_response", handle: (*call).streamSnapshot},
 		{subject: "STREAM.RESTORE.*", kind: "stream_restore_response", handle: (*call).streamRestore, decides: true},

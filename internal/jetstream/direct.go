@@ -209,7 +209,7 @@ func (w *answer) message(msg *storage.Message, more func([]byte) []byte) {
 		w.d.failed = nil // The client has a part of its answer.
 	}
 	buf := headerBuffers.Get().(*[]byte)
-	h := stream.AppendWithin((*buf)[:0], msg.Header)
+	h := stream.AppendStored((*buf)[:0], w.d.h.stream.Name(), msg.Header)
 	h = stream.AppendLine(h, stream.HdrStream, w.d.h.stream.Name())
 	h = stream.AppendLine(h, stream.HdrSubject, msg.Subject)
 	h = stream.AppendUintLine(h, stream.HdrSequence, msg.Seq)

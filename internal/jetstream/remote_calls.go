@@ -59,8 +59,7 @@ func (c *call) refer(cs *cluster.Stream) {
 
 // relay passes another server's reply to the client, or to the server that forwarded the request.
 func (c *call) relay(o forward.Outcome) {
-	if c.via != nil {
-		c.refused = o.Refused
+	if c.refused = o.Refused; c.via != nil {
 		c.respondFar(o.Body)
 		return
 	}

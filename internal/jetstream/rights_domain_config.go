@@ -24,8 +24,8 @@ type streamAccess struct {
 	Metadata  map[string]string     `json:"metadata"`
 }
 
-// DeniedConfigInOtherDomain reports whether a request must be denied because it configures a stream or consumer, in
-// another JetStream domain, to read or write subjects that are forbidden to the sender. The sender's server has to
+// DeniedConfigInOtherDomain reports whether a request must be denied because it configures a stream, consumer or backup,
+// in another JetStream domain, to read or write subjects that are forbidden to the sender. The sender's server has to
 // check this, because the other domain knows only the permissions of the leaf connection. For an update it checks all
 // settings, not just the changed ones, because the stream's current configuration is unknown here.
 func DeniedConfigInOtherDomain(p *auth.Permissions, a *broker.Account, subj string, body []byte) bool {
@@ -58,6 +58,10 @@ func DeniedConfigInOtherDomain(p *auth.Permissions, a *broker.Account, subj stri
 		}
 		decode(&req)
 		return req.Config.To != "" && !d.mayDeliver(req.Config.To)
+	case strings.HasPrefix(rest, "STREAM.SNAPSHOT."):
+		var req api.StreamSnapshotRequest
+		decode(&req)
+		return req.DeliverSubject != "" && !d.mayDeliver(req.DeliverSubject)
 	}
 	return false
 }
@@ -88,7 +92,7 @@ func (d otherDomain) canPublish(there string) bool {
 	return d.rights.CanPublish(name)
 }
 
-// mayDeliver reports whether the user may create a consumer in the other domain with this deliver subject. A publish
+// mayDeliver reports whether the user may have the other domain deliver messages or a backup to this subject. A publish
 // permission is required only if that subject belongs to a bucket or to the JetStream API. Requiring it for all
 // subjects would break watchers, because users usually may not publish to their own inboxes.
 func (d otherDomain) mayDeliver(there string) bool {

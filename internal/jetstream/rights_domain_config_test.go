@@ -45,6 +45,9 @@ func TestConfigForOtherDomainNeedsPermissions(t *testing.T) {
 		{"STREAM.CREATE.KV_mine", `{"republish":{"src":"$KV.mine.>","dest":"$KV.secret.>"}}`, true},
 		{"STREAM.CREATE.KV_mine", `{"republish":{"src":"$KV.mine.>","dest":">"}}`, true},
 		{"STREAM.CREATE.KV_mine", `{"subjects":["secret.orders"]}`, true},
+		{"STREAM.SNAPSHOT.KV_mine", `{"deliver_subject":"_INBOX.x"}`, false},
+		{"STREAM.SNAPSHOT.KV_mine", `{"deliver_subject":"$KV.secret.k"}`, true},
+		{"STREAM.SNAPSHOT.KV_mine", `{"deliver_subject":"$JS.API.STREAM.DELETE.KV_secret"}`, true},
 		{"CONSUMER.CREATE.KV_open.c", `{"config":{"deliver_subject":"_INBOX.x"}}`, false},
 		{"CONSUMER.CREATE.KV_open.c", `{"config":{"deliver_subject":"$KV.secret.k"}}`, true},
 	} {

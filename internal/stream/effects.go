@@ -1,7 +1,10 @@
 package stream
 
 import (
+	"bytes"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -27,6 +30,26 @@ func AppendWithin(b, block []byte) []byte {
 		return append(b, block[:n-len("\r\n")]...)
 	}
 	return append(b, HeaderLine...)
+}
+
+// positionHeaders are the headers with which the server tells where a message is stored.
+var positionHeaders = []string{HdrStream, HdrSubject, HdrSequence, HdrTimeStamp, HdrLastSequence, "Nats-Num-Pending"}
+
+// AppendStored is AppendWithin for a message of the named stream to which the caller adds positionHeaders. In a bucket it
+// omits the message's own headers of those names. Clients take an entry's key and revision from them, so a writer could
+// otherwise pass its value off as another key's. Other streams keep them, as on nats-server.
+func AppendStored(b []byte, stream string, block []byte) []byte {
+	if len(block) <= len("\r\n") || !strings.HasPrefix(stream, "KV_") {
+		return AppendWithin(b, block)
+	}
+	for line := range bytes.Lines(block[:len(block)-len("\r\n")]) {
+		name, _, _ := bytes.Cut(line, []byte{':'})
+		name = bytes.TrimSpace(name)
+		if !slices.ContainsFunc(positionHeaders, func(h string) bool { return len(h) == len(name) && strings.EqualFold(h, string(name)) }) {
+			b = append(b, line...)
+		}
+	}
+	return b
 }
 
 // AppendLine appends one header line.
@@ -75,7 +98,7 @@ func (p *republisher) make(m *storage.Message, prior uint64) *Republished {
 		return nil
 	}
 	h := make([]byte, 0, len(m.Header)+len(m.Subject)+192)
-	h = AppendWithin(h, m.Header)
+	h = AppendStored(h, p.stream, m.Header)
 	h = AppendLine(h, HdrStream, p.stream)
 	h = AppendLine(h, HdrSubject, m.Subject)
 	h = AppendUintLine(h, HdrSequence, m.Seq)
