@@ -69,6 +69,7 @@ func TestSecurityAdmissionIsComplete(t *testing.T) {
 		"KindTrial":                true, // It stores nothing.
 		"internal/cluster/peer":    true, // Other servers, which are trusted.
 		"internal/sys/descriptors": true, // It wraps the listeners of others.
+		"internal/sys/preauth":     true, // It wraps the listeners of the HTTP ports, which have their own rows.
 	}
 	for _, w := range waysIn {
 		for _, name := range w.covers {
