@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -48,7 +49,9 @@ func (c leaseCluster) check(err error) {
 func (c leaseCluster) ask(i int, m *nats.Msg, reply any) error {
 	nc, _ := c.connect(i)
 	defer nc.Close()
-	answer, err := nc.RequestMsg(m, 10*time.Second)
+	ctx, cancel := context.WithTimeout(c.t.Context(), 10*time.Second) // RequestMsg uses pooled timers; see ask.
+	defer cancel()
+	answer, err := nc.RequestMsgWithContext(ctx, m)
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"sync"
@@ -46,7 +47,7 @@ func (c *limitedCluster) ask(server int, subject, body string) int {
 			Code int `json:"err_code"`
 		}
 	}
-	m, err := c.conns[server].Request(subject, []byte(body), 5*time.Second)
+	m, err := ask(c.t, c.conns[server], subject, body)
 	if err == nil {
 		err = json.Unmarshal(m.Data, &reply)
 	}
@@ -83,7 +84,7 @@ func (c *limitedCluster) accepted(n, code int, request func(i int) int) int {
 
 func (c *limitedCluster) info(server int, stream string) (info api.StreamInfo) {
 	c.t.Helper()
-	m, err := c.conns[server].Request("$JS.API.STREAM.INFO."+stream, nil, 5*time.Second)
+	m, err := ask(c.t, c.conns[server], "$JS.API.STREAM.INFO."+stream, "")
 	if err != nil || json.Unmarshal(m.Data, &info) != nil || info.Cluster == nil {
 		c.t.Fatalf("no info of stream %s: %v", stream, err)
 	}
@@ -105,7 +106,9 @@ func (c *limitedCluster) watchers(server int, prefix string, n int) int {
 }
 
 func (c *limitedCluster) subscribe(server int, subject string) {
-	if _, err := c.conns[server].SubscribeSync(subject); err != nil || c.conns[server].Flush() != nil {
+	ctx, cancel := context.WithTimeout(c.t.Context(), 5*time.Second) // Flush uses pooled timers; see ask.
+	defer cancel()
+	if _, err := c.conns[server].SubscribeSync(subject); err != nil || c.conns[server].FlushWithContext(ctx) != nil {
 		c.t.Fatal("cannot subscribe", err)
 	}
 }
