@@ -149,20 +149,20 @@ func TestUnauthenticatedConnectionsAreBounded(t *testing.T) {
 	}{
 		{"idle monitoring", "8222", "G", 2200, 2048},
 		{"idle profiling", "6060", "", 2200, 2048},
-		{"idle websocket", "8080", "", 8300, 8192},
-		{"idle api", "8223", "", 8300, 8192},
-		{"idle client", "4222", "", 8300, 8192},
-		{"idle leaf", "7422", "", 8300, 8192},
+		{"idle websocket", "8080", "", 16500, 16384},
+		{"idle api", "8223", "", 16500, 16384},
+		{"idle client", "4222", "", 16500, 16384},
+		{"idle leaf", "7422", "", 16500, 16384},
 		{"idle cluster", "6222", "", 1100, 1024},
 		{"monitoring headers", "8222", header, 400, 280},
-		{"leaf payloads", "7422", "LMSG a 1000000\r\n" + strings.Repeat("x", 900<<10), 100, 80},
+		{"leaf payloads", "7422", "LMSG a 1000000\r\n" + strings.Repeat("x", 900<<10), 200, 160},
 	} {
 		withAllPorts(t, tt.name, func(t *testing.T, dial func(string) net.Conn) {
 			var open atomic.Int64
 			for range tt.dialed {
 				hold(dial(tt.port), tt.text, &open)
 			}
-			time.Sleep(2500 * time.Millisecond) // More than any grace period, and less than any timeout.
+			time.Sleep(1500 * time.Millisecond) // With the grace period, for which dial has waited, less than any timeout.
 			if n := open.Load(); n > tt.most || n < tt.most/2 {
 				t.Errorf("%d connections are open, want at most %d and at least half as many", n, tt.most)
 			}
@@ -210,10 +210,10 @@ func TestAuthenticatedConnectionsSurviveFlood(t *testing.T) {
 			var member, flood atomic.Int64
 			hold(dial(tt.port), tt.text, &member)
 			time.Sleep(time.Second)
-			for range 8300 {
+			for range 16500 {
 				hold(dial(tt.port), "", &flood)
 			}
-			time.Sleep(2500 * time.Millisecond)
+			time.Sleep(1500 * time.Millisecond)
 			if member.Load() != 1 {
 				t.Error("the authenticated connection was closed")
 			}

@@ -27,8 +27,8 @@ type Limits struct {
 
 // The limits of each kind of port.
 var (
-	// Clients is for every port on which users log in. Its grace covers TLS, a WebSocket upgrade and CONNECT on a slow link.
-	Clients    = Limits{Connections: 8192, InputBytes: 64 << 20, Grace: 2 * time.Second}
+	// Clients is for every port on which users log in. Its grace exceeds the default timeouts for TLS and CONNECT together.
+	Clients    = Limits{Connections: 16384, InputBytes: 128 << 20, Grace: 5 * time.Second}
 	Peers      = Limits{Connections: 1024, InputBytes: 16 << 20, Grace: 250 * time.Millisecond}
 	Monitoring = Limits{Connections: 2048, InputBytes: 16 << 20, Grace: 250 * time.Millisecond}
 )
