@@ -38,7 +38,8 @@ type Stream struct {
 	observers observers
 
 	settings  atomic.Pointer[settings]
-	deadline  atomic.Int64 // see NextDeadline; 0 if there is none
+	deadline  atomic.Int64  // see NextDeadline; 0 if there is none
+	written   atomic.Uint64 // see WrittenBytes
 	logTime   atomic.Pointer[LogTime]
 	window    atomic.Pointer[changelog.Window] // nil: there is no retention window
 	consumers consumer.Registry

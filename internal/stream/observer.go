@@ -185,3 +185,7 @@ func (s *observers) replaced(r storage.Reader) {
 		o.Replaced(r)
 	}
 }
+
+// WrittenBytes returns the size of the messages that this replica has stored since it was opened, including those that
+// are gone again.
+func (s *Stream) WrittenBytes() uint64 { return s.written.Load() }

@@ -309,6 +309,7 @@ func (a *apply) store(p *publish, r *Result) error {
 	if err := p.put(a, &msg); err != nil {
 		return err
 	}
+	a.s.written.Add(msg.Size())
 	leasing{a}.storing(p)
 	a.rememberID(p.marks.msgID, &msg)
 	r.Seq = msg.Seq

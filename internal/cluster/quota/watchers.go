@@ -23,3 +23,17 @@ func (a *Account) AddWatcherBytes(storage api.StorageKind, n int64) {
 	defer a.mu.Unlock()
 	a.watcherBytes[storage] += n
 }
+
+// ViewBytes returns how many bytes the frozen views of the account's watchers may keep on this server, or -1 for no
+// limit. One half is for a view of everything that the quota allows, and the other for what has been replaced since.
+func (a *Account) ViewBytes(storage api.StorageKind) int64 {
+	if !a.Limited() {
+		return -1
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if limit := a.auxiliaryLimit(storage); limit >= 0 && limit < unlimited/2 {
+		return 2 * limit
+	}
+	return -1
+}

@@ -27,6 +27,9 @@ type Allowance interface {
 	ReserveWatcherBytes(storage api.StorageKind, n int64) bool
 	// AddWatcherBytes records a change in their size, regardless of the allowance.
 	AddWatcherBytes(storage api.StorageKind, n int64)
+
+	// ViewBytes returns the limit on what the frozen views of watchers keep, or -1.
+	ViewBytes(storage api.StorageKind) int64
 }
 
 // tracking applies the account's Allowance to the consumers of one stream. It counts the messages that they track; see

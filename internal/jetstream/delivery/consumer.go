@@ -46,6 +46,8 @@ type Consumer struct {
 	tracked     int   // messages included in set.tracking; guarded by mu
 	throttled   bool  // it is listed in Service.throttled; guarded by mu
 
+	view *heldView // nil unless its frozen view is charged to the account; guarded by mu
+
 	// The remaining fields belong to the worker that runs the consumer.
 	pause       time.Duration // how long it last waited for a slow client
 	pausedUntil int64
@@ -167,6 +169,7 @@ func (c *Consumer) step(t *consumer.Turn) (d turnResult) {
 		c.limitTracked()
 	}
 	d.more = c.machine.Run(t)
+	c.settleView()
 	c.setThrottled(c.acknowledged && consumer.TrackingOf(c.machine).Throttled())
 	c.chargePulls(c.machine.PullMemory())
 	d.expired = c.machine.Expired(t.Now)
@@ -319,6 +322,7 @@ func (c *Consumer) end(out *broker.Batch, status string) {
 	c.chargePulls(0)
 	c.chargeConfig()
 	c.releaseTracked()
+	c.settleView()
 	subs, unwatch, flow := c.subs, c.unwatch, c.flowSub
 	c.subs, c.unwatch, c.flowSub = nil, nil, nil
 	c.mu.Unlock()

@@ -49,9 +49,11 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 	defer s.tracking.addConfig(-charge)
 	log := s.changeLog(source)
 	var refused *api.Error
+	var view heldView
 	c, info := s.beginLocal(source, now, func(r storage.Reader) (spec consumer.Spec) {
 		if spec, refused = s.planStart(r, log, &cfg); refused == nil && consumer.HoldsFirst(&cfg) {
 			spec.First = source.Freeze()
+			view.size, view.written = int64(source.StoredBytes()), int64(source.WrittenBytes())
 		}
 		return spec
 	}, &cfg)
@@ -65,6 +67,7 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 		s.remove(c, "") // Its create request is unanswered, so it has delivered nothing.
 		return nil, refused
 	}
+	c.chargeView(view)
 	s.svc.failover.created(c, &cfg)
 	s.adviseCreated(&cfg)
 	return info, nil

@@ -78,6 +78,7 @@ func newWorker(s *scheduler) *worker {
 type scheduler struct {
 	clock *clock // for timers and consumers
 	log   *slog.Logger
+	views viewBudgets // of the same account
 
 	mu        sync.Mutex
 	ready     sync.Cond

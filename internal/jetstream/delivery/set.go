@@ -52,6 +52,8 @@ type Set struct {
 	changes  bucketLog
 	tracking tracking
 
+	newestView *heldView // guarded by the mutex of its viewBudget
+
 	// recent caches the newest messages, so that consumers that do not use the change log share one read of each
 	// message.
 	recent [recentMsgs]atomic.Pointer[storage.Message]

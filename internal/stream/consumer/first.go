@@ -39,6 +39,22 @@ func HoldsFirst(cfg *api.ConsumerConfig) bool {
 	return cfg.DeliverPolicy != api.DeliverLastPerSubject || len(cfg.FilterSubjects) > 1 || subject.HasWildcard(cmp.Or(cfg.FilterSubject, ">"))
 }
 
+// FirstView controls a consumer's frozen view of its initial values.
+type FirstView struct{ s *source }
+
+// FirstViewOf returns the FirstView of a consumer.
+func FirstViewOf(c *Consumer) FirstView { return FirstView{&c.source} }
+
+// Held reports whether the consumer has such a view.
+func (v FirstView) Held() bool { return v.s.first != nil }
+
+// Expire makes the consumer release the view in its next turn, as it does after firstMax.
+func (v FirstView) Expire(now int64) {
+	if v.Held() {
+		v.s.first.expiry = now
+	}
+}
+
 // source supplies a consumer's messages. It reads from up to three places, in this order: a frozen (point-in-time) view
 // with the initial values, the storage engine, and, for a watcher, the change log.
 type source struct {

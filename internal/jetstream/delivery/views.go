@@ -1,0 +1,133 @@
+package delivery
+
+import (
+	"container/list"
+	"sync"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
+)
+
+// A watcher reads its initial values from a frozen view, which keeps them in memory or on disk even after they are
+// overwritten. The quota no longer counts them then, so an account's views have a budget of their own. Beyond it, the
+// oldest views expire early.
+
+// viewSlack is the garbage that a view can keep beside its messages, because engines free space in blocks.
+const viewSlack = 8 << 20
+
+// heldView is the frozen view of one consumer.
+type heldView struct {
+	owner   *Consumer
+	size    int64 // of the stream when it was frozen
+	written int64 // stream.Stream.WrittenBytes at that time
+
+	// Guarded by viewBudget.mu.
+	place        *list.Element // nil once it is removed
+	older, newer *heldView     // of the same stream
+	charge       int64
+}
+
+// cost estimates the bytes that the view keeps beyond the older views of its stream. Views share every message that was
+// not written between them, so a fleet of watchers that start together costs one view.
+func (v *heldView) cost() int64 {
+	if v.older == nil {
+		return v.size
+	}
+	return min(max(0, v.written-v.older.written), v.size+viewSlack)
+}
+
+// viewBudget counts the views of one account's streams with one kind of storage. Its lock is taken after a consumer's.
+type viewBudget struct {
+	mu    sync.Mutex
+	views list.List // of *heldView, oldest first
+	bytes int64
+}
+
+// viewBudgets are the budgets of one account.
+type viewBudgets struct{ memory, file viewBudget }
+
+func (b *viewBudgets) of(storage api.StorageKind) *viewBudget {
+	if storage == api.MemoryStorage {
+		return &b.memory
+	}
+	return &b.file
+}
+
+// add counts a new view, and removes and returns the oldest others while the total exceeds limit.
+func (b *viewBudget) add(v *heldView, limit int64) (expired []*heldView) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	set := v.owner.set
+	if v.older, set.newestView = set.newestView, v; v.older != nil {
+		v.older.newer = v
+	}
+	v.place = b.views.PushBack(v)
+	b.recharge(v)
+	for b.bytes > limit && b.views.Front() != v.place {
+		oldest := b.views.Front().Value.(*heldView)
+		b.unlink(oldest)
+		expired = append(expired, oldest)
+	}
+	return expired
+}
+
+func (b *viewBudget) remove(v *heldView) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if v.place != nil {
+		b.unlink(v)
+	}
+}
+
+func (b *viewBudget) unlink(v *heldView) {
+	b.views.Remove(v.place)
+	b.bytes -= v.charge
+	if v.older != nil {
+		v.older.newer = v.newer
+	}
+	if v.newer == nil {
+		v.owner.set.newestView = v.older
+	} else {
+		v.newer.older = v.older
+		b.recharge(v.newer) // It may share messages that were charged to v.
+	}
+	v.place, v.older, v.newer = nil, nil, nil
+}
+
+func (b *viewBudget) recharge(v *heldView) {
+	b.bytes -= v.charge
+	v.charge = v.cost()
+	b.bytes += v.charge
+}
+
+// chargeView counts the view of a consumer that was just created, if it still has one and its account has a quota.
+func (c *Consumer) chargeView(v heldView) {
+	t := &c.set.tracking
+	if t.allowance == nil {
+		return
+	}
+	limit := t.allowance.ViewBytes(t.storage)
+	if limit < 0 {
+		return
+	}
+	var expired []*heldView
+	c.locked(func() {
+		if !c.closed && consumer.FirstViewOf(c.machine).Held() {
+			v.owner, c.view = c, &v
+			expired = c.set.sched.views.of(t.storage).add(&v, limit)
+		}
+	})
+	now := c.set.sched.clock.now()
+	for _, old := range expired {
+		old.owner.locked(func() { consumer.FirstViewOf(old.owner.machine).Expire(now) })
+		old.owner.wake()
+	}
+}
+
+// settleView ends the charge for the consumer's view once it is released. c.mu is held.
+func (c *Consumer) settleView() {
+	if c.view != nil && (c.closed || !consumer.FirstViewOf(c.machine).Held()) {
+		c.set.sched.views.of(c.set.tracking.storage).remove(c.view)
+		c.view = nil
+	}
+}
