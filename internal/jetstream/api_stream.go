@@ -74,8 +74,11 @@ func (c streamCall) exists(cs *cluster.Stream) {
 	})
 }
 
-// update replaces the configuration of a stream.
-func (c streamCall) update() {
+// update replaces the configuration of a stream. What the request keeps, which permissions it needs and how much space
+// it adds all depend on the current configuration, so this server first catches up with the meta group.
+func (c streamCall) update() { c.readMeta(func(*meta.Machine) { c.updateCurrent() }) }
+
+func (c streamCall) updateCurrent() {
 	var req api.StreamConfigRequest
 	cfg, ok := c.config(&req)
 	if !ok {

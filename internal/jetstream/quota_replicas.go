@@ -67,22 +67,15 @@ type streamSizes struct {
 // claimReplicas calls propose unless the account has no space for the replicas in cfg. propose must call release once
 // the update has been applied or has definitely failed.
 func (c streamCall) claimReplicas(cfg *api.StreamConfig, propose func(release func())) {
-	r := c.streamLimits(cfg).Reserve
+	r, cl := c.streamLimits(cfg).Reserve, c.svc.cluster
 	if c.svc.remote == nil || r.Account < 0 || !r.Tiered && cfg.Replicas <= 1 {
 		propose(func() {})
 		return
 	}
 	q := claimRequest{ID: c.svc.quotas.claims.lastID.Add(1), Stream: cfg.Name, Replicas: cfg.Replicas, Tiered: r.Tiered, Limit: r.Account}
-	c.readMeta(func(m *meta.Machine) { // A stale replica count could make an increase look like no change.
-		if s := m.Stream(meta.Key{Account: c.account.broker.Name(), Name: cfg.Name}); s != nil {
-			q.Keeps = cfg.Replicas == s.Config.Replicas || !r.Tiered && cfg.Replicas < s.Config.Replicas
-		}
-		c.submitClaim(cfg, q, propose)
-	})
-}
-
-func (c streamCall) submitClaim(cfg *api.StreamConfig, q claimRequest, propose func(release func())) {
-	cl := c.svc.cluster
+	if old := c.currentConfig(cfg.Name); old != nil {
+		q.Keeps = cfg.Replicas == old.Replicas || !r.Tiered && cfg.Replicas < old.Replicas
+	}
 	if q.Keeps {
 		leader := cl.MetaLeader()
 		sendClaim(c.account, leader, q, func(claimVerdict) {})

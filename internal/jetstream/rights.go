@@ -179,10 +179,7 @@ func (c streamCall) mayConfigure(cfg *api.StreamConfig) *api.Error {
 	if by.relayed {
 		return refuse("is unknown, because the server relayed the request; send it from a client")
 	}
-	var old *api.StreamConfig
-	if cs := c.svc.cluster.Stream(a.Name(), cfg.Name); cs != nil {
-		old = cs.Config()
-	}
+	old := c.currentConfig(cfg.Name)
 	creates, missing := c.tokens[1] != "UPDATE", ""
 	if old == nil || !sameFlow(old, cfg) {
 		missing = by.missingOutside(cfg)

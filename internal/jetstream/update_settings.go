@@ -10,10 +10,20 @@ import (
 // removableSettings are the metadata keys of the settings that an update turns off by omitting them.
 var removableSettings = []string{api.MetadataRetain, api.MetadataRetainBytes, api.MetadataKeepTTL, api.MetadataEphemeral, api.MetadataResume}
 
+// currentConfig returns a stream's configuration in the meta group, or nil. The local replica may not have it yet.
+func (c streamCall) currentConfig(name string) *api.StreamConfig {
+	if m := c.svc.cluster.Meta(); m != nil {
+		if s := m.Stream(meta.Key{Account: c.account.broker.Name(), Name: name}); s != nil {
+			return &s.Config
+		}
+	}
+	return nil
+}
+
 // currentMetadata returns the metadata of the stream that the request names, or nil.
 func (c streamCall) currentMetadata() map[string]string {
-	if cs := c.svc.cluster.Stream(c.account.broker.Name(), c.name()); cs != nil {
-		return cs.Config().Metadata
+	if cfg := c.currentConfig(c.name()); cfg != nil {
+		return cfg.Metadata
 	}
 	return nil
 }
