@@ -79,6 +79,15 @@ func TestSecurityLeafReplyCannotReachHubBuckets(t *testing.T) {
 		m, err := edge.Request(get, nil, wait)
 		return err == nil && string(m.Data) == "hidden"
 	})
+	_, err := hub.Subscribe("service", func(m *nats.Msg) { _ = m.Respond(nil) })
+	must(t, err)
+	eventually(t, "the service is reachable", func() bool {
+		_, err := edge.Request("service", nil, wait)
+		return err == nil
+	})
+	must(t, edge.PublishRequest("service", "$KV.shop.secret", nil))
+	_, err = edge.Request("service", nil, wait)
+	must(t, err)
 	must(t, edge.PublishRequest(get, "$KV.shop.copy", nil))
 	must(t, edge.PublishRequest("$JS.hub.API.$KV.shop.own", "$KV.shop.secret", nil))
 	// Each round trip follows the replies above, and so does any write that they caused.

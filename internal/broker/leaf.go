@@ -105,7 +105,6 @@ type Arrival struct {
 
 	Resolved     string // Account.Resolve of To, if the caller has computed it
 	PrivateReply bool   // Replace Reply by a subject that leads to the remote's user only.
-	LocalReply   bool   // Reply is a subject that never crosses the connection, such as a key of a local bucket.
 }
 
 // Arrive routes a message that was received on the leaf connection r, which client c represents.
@@ -122,8 +121,6 @@ func (c *Client) Arrive(out *Batch, r Remote, b *Beyond, shared string, m *Arriv
 	switch {
 	case m.PrivateReply:
 		msg.Reply = a.HiddenReply(Address(m.Reply, ReachUser(b.User)))
-	case m.LocalReply: // The sender's server checked it as a name in its own domain, where it means something else.
-		msg.answerTo = Address(m.Reply, ReachUser(b.User))
 	case m.Reply != "" && c.Permissions() != nil:
 		msg.answerTo = Address(m.Reply, c.reachOfReply(m.Reply))
 	}

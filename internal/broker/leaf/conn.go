@@ -161,8 +161,9 @@ func (c *conn) PayloadMax() int {
 }
 
 const (
-	bufferMin     = 32 << 10
-	idleBufferMax = 256 << 10
+	bufferMin          = 32 << 10
+	idleBufferMax      = 256 << 10
+	handshakeBufferMin = 2 << 10 // keeps connections cheap until they have authenticated
 )
 
 // readOp reads the next protocol operation during the handshake. The operation occupies the first n bytes of the read
@@ -185,12 +186,16 @@ func (c *conn) discard(n int) { c.buffered = copy(c.buf, c.buf[n:c.buffered]) }
 // fill reads at least one byte. The buffer grows only as data arrives, so a peer cannot make the server allocate memory
 // just by declaring a large message size.
 func (c *conn) fill(need int) error {
-	if c.buffered == len(c.buf) {
+	least := bufferMin
+	if !c.established.Load() {
+		least = handshakeBufferMin
+	}
+	if c.buffered == len(c.buf) || len(c.buf) < least {
 		size := min(need, 4*len(c.buf))
 		if need <= len(c.buf)+1 {
 			size = 2 * len(c.buf) // The length of an unfinished line is unknown, and growing by bytes is quadratic.
 		}
-		bigger := make([]byte, max(bufferMin, size))
+		bigger := make([]byte, max(least, size))
 		copy(bigger, c.buf[:c.buffered])
 		c.buf = bigger
 	}

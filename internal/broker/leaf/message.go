@@ -3,7 +3,6 @@ package leaf
 import (
 	"cmp"
 	"slices"
-	"strings"
 
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/broker/msgtrace"
@@ -26,8 +25,7 @@ func (c *conn) receive(op *wire.LeafOp) {
 	}
 	m.Reply, m.Subject = wire.SplitDelivered(string(op.Reply))
 	m.Subject = cmp.Or(m.Subject, m.To)
-	m.PrivateReply = c.perms.needsPrivateReply(m.Reply)
-	m.LocalReply = strings.HasPrefix(m.Reply, "$") && !c.perms.localReceive.allows(m.Reply)
+	m.PrivateReply = c.perms.needsPrivateReply(m.Reply) || c.perms.isLocalOnly(m.Reply)
 	for _, q := range op.Queues {
 		m.Queues = append(m.Queues, string(q))
 	}

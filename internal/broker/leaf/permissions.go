@@ -94,6 +94,12 @@ func (p *permissions) needsPrivateReply(reply string) bool {
 	return p.user != nil && broker.IsServerReply(reply) && !strings.HasPrefix(reply, broker.AckPrefix) && !p.send.allows(reply)
 }
 
+// isLocalOnly reports whether a reply subject is one that never crosses the connection, such as a key of a bucket. The
+// remote has checked it as a name in its own domain, so a reply must not reach the local stream or API of that name.
+func (p *permissions) isLocalOnly(reply string) bool {
+	return strings.HasPrefix(reply, "$") && !p.localReceive.allows(reply)
+}
+
 // mayPublish reports whether the remote may publish to subj. resolved is subj after the account's subject mappings have
 // been applied.
 func (p *permissions) mayPublish(c *broker.Client, subj, resolved string) bool {
