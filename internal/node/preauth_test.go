@@ -18,6 +18,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/internal/config"
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 )
 
 const allPorts = `
@@ -40,6 +41,8 @@ var httpPorts = map[string]string{"monitoring": "8222", "profiling": "6060", "we
 // withAllPorts runs a test against a server that has every listener, on a simulated network and clock.
 func withAllPorts(t *testing.T, name string, test func(t *testing.T, dial func(port string) net.Conn)) {
 	t.Run(name, func(t *testing.T) {
+		defer func(limits preauth.Limits) { preauth.Clients = limits }(preauth.Clients)
+		preauth.Clients.Connections = 1024 // The real number of connections takes about a gigabyte.
 		path := filepath.Join(t.TempDir(), "conf")
 		text := allPorts
 		if strings.Contains(name, "cluster") {
@@ -149,10 +152,10 @@ func TestUnauthenticatedConnectionsAreBounded(t *testing.T) {
 	}{
 		{"idle monitoring", "8222", "G", 2200, 2048},
 		{"idle profiling", "6060", "", 2200, 2048},
-		{"idle websocket", "8080", "", 16500, 16384},
-		{"idle api", "8223", "", 16500, 16384},
-		{"idle client", "4222", "", 16500, 16384},
-		{"idle leaf", "7422", "", 16500, 16384},
+		{"idle websocket", "8080", "", 1100, 1024},
+		{"idle api", "8223", "", 1100, 1024},
+		{"idle client", "4222", "", 1100, 1024},
+		{"idle leaf", "7422", "", 1100, 1024},
 		{"idle cluster", "6222", "", 1100, 1024},
 		{"monitoring headers", "8222", header, 400, 280},
 		{"leaf payloads", "7422", "LMSG a 1000000\r\n" + strings.Repeat("x", 900<<10), 200, 160},
@@ -210,7 +213,7 @@ func TestAuthenticatedConnectionsSurviveFlood(t *testing.T) {
 			var member, flood atomic.Int64
 			hold(dial(tt.port), tt.text, &member)
 			time.Sleep(time.Second)
-			for range 16500 {
+			for range 1100 {
 				hold(dial(tt.port), "", &flood)
 			}
 			time.Sleep(1500 * time.Millisecond)

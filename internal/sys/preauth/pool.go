@@ -27,7 +27,7 @@ type Limits struct {
 
 // The limits of each kind of port.
 var (
-	// Clients is for every port on which users log in. Its grace exceeds the default timeouts for TLS and CONNECT together.
+	// Clients is for every port on which users log in. Its grace covers the default timeouts for TLS and CONNECT together.
 	Clients    = Limits{Connections: 16384, InputBytes: 128 << 20, Grace: 5 * time.Second}
 	Peers      = Limits{Connections: 1024, InputBytes: 16 << 20, Grace: 250 * time.Millisecond}
 	Monitoring = Limits{Connections: 2048, InputBytes: 16 << 20, Grace: 250 * time.Millisecond}
@@ -283,14 +283,15 @@ func (t *Ticket) AwaitVerdict(deadline time.Time) {
 	}
 }
 
-// renew treats the connection as new, because it has completed a request.
+// renew forgets the input of a completed request. The connection is then the last to be evicted, but has no grace period:
+// otherwise keep-alive connections that repeat a request could block the port for good.
 func (t *Ticket) renew() {
 	p := t.pool
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if t.element != nil {
 		t.add(input, -t.used[input])
-		t.safe = time.Now().Add(p.grace)
+		t.safe = time.Time{}
 		p.mu.tickets.MoveToBack(t.element)
 	}
 }

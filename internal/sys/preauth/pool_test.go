@@ -82,6 +82,21 @@ func TestSlowLoginsAreNotEvicted(t *testing.T) {
 	})
 }
 
+func TestRepeatedRequestsDoNotBlockThePort(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, begun := newPool(4), time.Now()
+		all := admit(p, "192.0.2.1", "192.0.2.1", "192.0.2.1", "192.0.2.1")
+		for _, c := range all {
+			c.ticket.AwaitVerdict(time.Now().Add(time.Minute)) // A login that fails.
+			c.ticket.renew()
+		}
+		admit(p, "192.0.2.2")
+		if wantClosed(t, all, "x..."); time.Since(begun) != 0 {
+			t.Errorf("waited %s", time.Since(begun))
+		}
+	})
+}
+
 func TestAdmitWaitsForEvictedConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPool(1)
