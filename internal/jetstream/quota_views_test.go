@@ -10,34 +10,42 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Each stalled watcher keeps the values that it has yet to read, although they are overwritten and leave the quota.
+// Each watcher keeps the values that it has yet to read, although they are overwritten and leave the quota. Every round
+// overwrites a value of about 1 MiB and starts a watcher.
 func TestFrozenViewsOfWatchersAreBounded(t *testing.T) {
-	const valueBytes, rounds, kept = 1 << 20, 150, 2 * auxFloor >> 20
-	for name, quota := range map[string]int64{"quota": 4 << 20, "no quota": -1} {
-		t.Run(name, func(t *testing.T) {
+	const budget = 2 * auxFloor >> 20 // in rounds
+	for _, c := range []struct {
+		name         string
+		quota        int64
+		pause        time.Duration
+		rounds, kept int
+	}{
+		{"stalled", 4 << 20, 100 * time.Millisecond, budget + 20, budget},
+		{"not yet stalled", 4 << 20, 0, 2*budget + 20, 2 * budget},
+		{"no quota", -1, 100 * time.Millisecond, budget + 20, budget + 20},
+	} {
+		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := startServerOn(t, vfs.NewMem(), func(o *Options) { o.Quota = func(string) (int64, int64) { return quota, quota } })
+				s := startServerOn(t, vfs.NewMem(), func(o *Options) { o.Quota = func(string) (int64, int64) { return c.quota, c.quota } })
 				s.create(`{"name":"KV_b","subjects":["$KV.b.>"],"max_msgs_per_subject":1,"storage":"memory"}`)
 				watch := func(name string) {
 					s.ok(apiPrefix+"CONSUMER.CREATE.KV_b."+name, fmt.Sprintf(`{"stream_name":"KV_b","config":{"name":%q,"ack_policy":"none",
 						"deliver_policy":"last_per_subject","filter_subject":"$KV.b.>","inactive_threshold":%d}}`, name, time.Hour))
 				}
-				// firstValue returns the round in which a watcher's first value was written.
-				firstValue := func(name string) (round int) {
-					_, _ = fmt.Sscan(s.pullOne("KV_b", name), &round)
-					return round
-				}
-				for round := 1; round <= rounds; round++ {
-					s.ok("$KV.b.k", fmt.Sprint(round, " ", strings.Repeat("v", valueBytes-1000)))
+				for round := 1; round <= c.rounds; round++ {
+					s.ok("$KV.b.k", fmt.Sprint(round, " ", strings.Repeat("v", 1<<20-1000)))
 					watch(fmt.Sprint("w", round))
+					time.Sleep(c.pause)
 				}
-				for i := range 2 * kept { // Watchers that start together share one view.
+				for i := range 2 * budget { // Watchers that start together share one view.
 					watch(fmt.Sprint("fleet", i))
 				}
 				time.Sleep(time.Second)
-				for _, round := range []int{1, rounds - kept - 2, rounds - kept + 2, rounds} {
-					got, expired := firstValue(fmt.Sprint("w", round)), quota > 0 && round < rounds-kept
-					if got < round || got > round != expired {
+				lastExpired := c.rounds - c.kept
+				for _, round := range []int{max(1, lastExpired-2), lastExpired + 2, c.rounds} {
+					var got int // the round in which the watcher's first value was written
+					_, _ = fmt.Sscan(s.pullOne("KV_b", fmt.Sprint("w", round)), &got)
+					if got < round || got > round != (round <= lastExpired) {
 						t.Errorf("the watcher of round %d starts with the value of round %d", round, got)
 					}
 				}

@@ -169,7 +169,9 @@ func (c *Consumer) step(t *consumer.Turn) (d turnResult) {
 		c.limitTracked()
 	}
 	d.more = c.machine.Run(t)
-	c.settleView()
+	if c.settleView(); c.view != nil && t.Messages() > 0 {
+		c.view.active.Store(t.Now)
+	}
 	c.setThrottled(c.acknowledged && consumer.TrackingOf(c.machine).Throttled())
 	c.chargePulls(c.machine.PullMemory())
 	d.expired = c.machine.Expired(t.Now)

@@ -49,7 +49,7 @@ func (s *Set) createLocal(source *stream.Stream, q *api.ConsumerCreateRequest, a
 	defer s.tracking.addConfig(-charge)
 	log := s.changeLog(source)
 	var refused *api.Error
-	var view heldView
+	view := new(heldView)
 	c, info := s.beginLocal(source, now, func(r storage.Reader) (spec consumer.Spec) {
 		if spec, refused = s.planStart(r, log, &cfg); refused == nil && consumer.HoldsFirst(&cfg) {
 			spec.First = source.Freeze()

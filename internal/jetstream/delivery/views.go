@@ -3,23 +3,32 @@ package delivery
 import (
 	"container/list"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
 // A watcher reads its initial values from a frozen view, which keeps them in memory or on disk even after they are
-// overwritten. The quota no longer counts them then, so an account's views have a budget of their own. Beyond it, the
-// oldest views expire early.
+// overwritten. The quota no longer counts them then, so an account's views have a budget of their own. Beyond it, views
+// expire early: those of stalled watchers first, and all others, oldest first, only beyond twice the budget.
 
-// viewSlack is the garbage that a view can keep beside its messages, because engines free space in blocks.
-const viewSlack = 8 << 20
+const (
+	// viewSlack is the garbage that a view can keep beside its messages, because engines free space in blocks.
+	viewSlack = 8 << 20
+
+	viewStall     = 2 * time.Second // without a delivery
+	viewsSearched = 64              // the oldest ones, for each new view; it bounds the cost of a creation
+)
 
 // heldView is the frozen view of one consumer.
 type heldView struct {
 	owner   *Consumer
 	size    int64 // of the stream when it was frozen
 	written int64 // stream.Stream.WrittenBytes at that time
+
+	active atomic.Int64 // when it was created or last delivered from
 
 	// Guarded by viewBudget.mu.
 	place        *list.Element // nil once it is removed
@@ -53,8 +62,8 @@ func (b *viewBudgets) of(storage api.StorageKind) *viewBudget {
 	return &b.file
 }
 
-// add counts a new view, and removes and returns the oldest others while the total exceeds limit.
-func (b *viewBudget) add(v *heldView, limit int64) (expired []*heldView) {
+// add counts a new view, and removes and returns the others that must expire.
+func (b *viewBudget) add(v *heldView, limit, now int64) (expired []*heldView) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	set := v.owner.set
@@ -63,10 +72,14 @@ func (b *viewBudget) add(v *heldView, limit int64) (expired []*heldView) {
 	}
 	v.place = b.views.PushBack(v)
 	b.recharge(v)
-	for b.bytes > limit && b.views.Front() != v.place {
-		oldest := b.views.Front().Value.(*heldView)
-		b.unlink(oldest)
-		expired = append(expired, oldest)
+	for e, spared := b.views.Front(), 0; e != v.place && b.bytes > limit && spared < viewsSearched; {
+		old := e.Value.(*heldView)
+		if e = e.Next(); b.bytes/2 <= limit && now-old.active.Load() < int64(viewStall) {
+			spared++
+			continue
+		}
+		b.unlink(old)
+		expired = append(expired, old)
 	}
 	return expired
 }
@@ -101,7 +114,7 @@ func (b *viewBudget) recharge(v *heldView) {
 }
 
 // chargeView counts the view of a consumer that was just created, if it still has one and its account has a quota.
-func (c *Consumer) chargeView(v heldView) {
+func (c *Consumer) chargeView(v *heldView) {
 	t := &c.set.tracking
 	if t.allowance == nil {
 		return
@@ -111,13 +124,14 @@ func (c *Consumer) chargeView(v heldView) {
 		return
 	}
 	var expired []*heldView
+	now := c.set.sched.clock.now()
+	v.active.Store(now)
 	c.locked(func() {
 		if !c.closed && consumer.FirstViewOf(c.machine).Held() {
-			v.owner, c.view = c, &v
-			expired = c.set.sched.views.of(t.storage).add(&v, limit)
+			v.owner, c.view = c, v
+			expired = c.set.sched.views.of(t.storage).add(v, limit, now)
 		}
 	})
-	now := c.set.sched.clock.now()
 	for _, old := range expired {
 		old.owner.locked(func() { consumer.FirstViewOf(old.owner.machine).Expire(now) })
 		old.owner.wake()
