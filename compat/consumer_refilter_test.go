@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"context"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -32,6 +33,8 @@ func TestUpdatedFilterAppliesToRedeliveries(t *testing.T) {
 			var c jetstream.Consumer
 			filter := func(filter string) {
 				untilDone(t, func() (err error) {
+					ctx, cancel := context.WithTimeout(ctx, wait/4) // A request can be lost during a restart.
+					defer cancel()
 					c, err = s.CreateOrUpdateConsumer(ctx, jetstream.ConsumerConfig{Durable: "c", FilterSubject: filter, AckWait: time.Hour})
 					return err
 				})
@@ -101,6 +104,8 @@ func TestUpdatedWatcherKeepsFilterAfterRestart(t *testing.T) {
 	must(t, s.Restart())
 	for _, subject := range []string{"s.secret", "s.cart"} {
 		untilDone(t, func() error {
+			ctx, cancel := context.WithTimeout(ctx, wait/4) // A request can be lost during a restart.
+			defer cancel()
 			_, err := js.Publish(ctx, subject, nil)
 			return err
 		})

@@ -12,8 +12,7 @@ import (
 
 const (
 	// keepEntries is how many log entries are retained behind the machine's durable position for lagging members, unless
-	// Config.LogKept says otherwise. Stale entries (see wal.Log.Stale) are not retained, because they would keep the
-	// shared log from being truncated.
+	// Config.LogKept says otherwise. Fewer are retained if they pin the shared log; see retention.stale.
 	keepEntries = 1024
 	// laggardShare is how many times as many more stay for members that are late, and there: who is later
 	// still, or away, gets a snapshot.
