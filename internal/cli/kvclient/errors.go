@@ -68,7 +68,8 @@ func answered(err error) bool {
 	return errors.As(err, &api)
 }
 
-// Error 10002 also reports a full allowance for auxiliary state or watchers. Only its description tells the causes apart.
+// The server returns error 10002 for a full storage quota, and also when an account has too many message ids or too large
+// watcher configurations. These parts of the error's description identify the latter two causes.
 const (
 	auxiliaryCause = "too many message ids"
 	watchersCause  = "the configurations of its watchers"

@@ -55,7 +55,8 @@ type serverView struct {
 	sorted []*Server // by name
 }
 
-// publish replaces the view. The caller holds the machine's write lock, so the view is never older than the streams.
+// publish makes the table visible to readers that take no lock. It runs before the same command's streams become visible
+// (see streamView), so a reader never finds a stream on an unknown server. The caller holds the machine's write lock.
 func (t serverTable) publish(view *atomic.Pointer[serverView]) {
 	if v := view.Load(); v != nil && maps.Equal(v.byID, t) {
 		return

@@ -10,8 +10,9 @@ import (
 // Budget bounds the memory for reading an archive, which can unpack to a million times its size. Read uses it if the
 // Visitor implements it, and returns its errors unchanged.
 type Budget interface {
-	// ReserveMessage is called with the declared size of a message before the message is read. release is called after
-	// the visitor has returned. If the error is ErrSkip, the message is discarded.
+	// ReserveMessage reserves memory for a message, given the size that the archive declares for it. Read calls it before
+	// it reads the message, and calls release once the visitor has handled it. If the error is ErrSkip, Read discards the
+	// message.
 	ReserveMessage(seq uint64, size int) (release func(), err error)
 	// ReserveConsumer is called before size more bytes are allocated for consumers. They stay in use after Read
 	// returns, for as long as the visitor keeps the consumers.

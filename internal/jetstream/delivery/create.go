@@ -127,8 +127,8 @@ func (c *Consumer) checkUpdate(cfg *api.ConsumerConfig) *api.Error {
 	return nil
 }
 
-// limit returns the consumer limit and the name of its setting. It is the lower of the stream's and the account's, or
-// the server's if neither is set.
+// limit returns the consumer limit and the name of the setting that imposes it. The lower of the stream's and the
+// account's max_consumers applies, or the server's default if neither is set.
 func (s *Set) limit(accountMax int) (limit int, setting string) {
 	limit = s.group.Config().MaxConsumers
 	if limit <= 0 || accountMax > 0 && accountMax < limit {

@@ -10,6 +10,8 @@
 // Readers take or borrow the current view (see index.Current), and wait only while a view that
 // nobody has is changed in place. A change is made to the index or a clone of it, and to free
 // room in the newest chunk, which no published index points to.
+//
+// Commits and Compact free the chunks that are mostly garbage by moving their live messages; see reclaim.go.
 package memory
 
 import (

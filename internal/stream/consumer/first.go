@@ -27,7 +27,8 @@ type first struct {
 }
 
 // firstMax is how long a slow client may take to read its initial values from the frozen view of the stream. After
-// that, the view is released and the remaining values come from the current stream.
+// that, the view is released and the remaining values come from the current stream. An account's quota can end a view
+// earlier; see FirstView.Expire.
 const firstMax = 5 * time.Minute
 
 // HoldsFirst reports whether an unreplicated consumer must read its initial values from a frozen (point-in-time) view

@@ -221,7 +221,8 @@ func (t *Ticket) add(r resource, n int64) {
 	t.pool.mu.total[r] += n
 }
 
-// charge counts n more of r, and evicts connections, possibly this one, until the pool is within its limit.
+// charge adds n to the connection's use of a resource. It then evicts connections, possibly this one, until the pool is
+// within its limit for that resource.
 func (t *Ticket) charge(r resource, n int64) {
 	if t == nil || n == 0 || t.released.Load() {
 		return

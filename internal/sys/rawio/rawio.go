@@ -5,7 +5,8 @@
 // moment of rest wakes the thread that watches, and that thread then looks around every 20 us. Calls
 // on non-blocking descriptors never block, so nobody has to watch. Read and Write are for such
 // descriptors only; waiting for a socket stays with package net. On Linux, a Conn also asks for
-// delayed TCP acknowledgements; see delayAcksEvery.
+// delayed TCP acknowledgements; see delayAcksEvery. Acknowledged reports how much of a socket's output
+// its peer has received.
 package rawio
 
 import (
