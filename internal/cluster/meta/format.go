@@ -17,7 +17,7 @@ import (
 //	6  conditional commands about servers; members decide when to reset an in-memory stream; a redirected plan
 //	   can keep a replica
 //	7  and later: see the constants below
-const Format = 10
+const Format = 11
 
 // FormatBase is the oldest cluster format that is compatible with this build. Given the same commands, a server of that
 // format stores the same records as this build, so their replicas can be compared. A feature of a later format is used
@@ -55,6 +55,14 @@ const (
 	FormatLeaseScopes = 9 // lease commands carry the keys that their sender may write; renewals are forwarded in batches
 
 	FormatBareMembers = 10 // a transaction can hold a value at the size limit; see stream.KindBareBatch
+
+	FormatIdentity = 11 // names are unique, replaced servers are remembered by id, and the format never falls
+
+	FormatGrants = 11 // servers enforce grants by bucket and key
+
+	FormatSettings = 11 // a bucket keeps the settings that an update does not name
+
+	FormatRestore = 11 // a bucket answers nothing until it is restored; promoting a mirror advances its revision
 )
 
 // FormatHeld is the oldest cluster format at which --hold-format can keep a cluster during an upgrade. docs/upgrade.md
