@@ -9,7 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Entries of a data directory, besides the identity files. See docs/data-files.md.
+// Entries of a data directory, besides the identity files. See docs/dev/data-files.md.
 const (
 	walDir      = "wal"
 	metaDir     = "meta"

@@ -14,7 +14,7 @@ import (
 
 // Loss describes a stream that cannot regain a quorum without an operator, because the servers that held its replicas
 // were removed or replaced. It is derived from the meta group's records and never stored, so it ends if such a server
-// returns with its data. See docs/adr/0022-health-and-lost-buckets.md.
+// returns with its data. See docs/dev/adr/0022-health-and-lost-buckets.md.
 type Loss struct {
 	Stream    string
 	Gone      []string // the servers whose replicas are gone

@@ -13,7 +13,7 @@ import (
 
 // A rolling restart or replacement moves on to the next server as soon as this one reports healthy. This server
 // therefore reports healthy only once it has restored the cluster's fault tolerance: its replicas, or those of the
-// server that it replaces, must be caught up and voting again. See docs/adr/0022-health-and-lost-buckets.md.
+// server that it replaces, must be caught up and voting again. See docs/dev/adr/0022-health-and-lost-buckets.md.
 
 var (
 	errMetaBehind     = errors.New("the server has not caught up with the meta group yet")

@@ -9,7 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// Removing a server takes three steps; see docs/adr/0021-membership-and-placement.md:
+// Removing a server takes three steps; see docs/dev/adr/0021-membership-and-placement.md:
 //
 //  1. A meta group command checks for a loss of quorum and marks the server as removed.
 //  2. The meta group's leader removes the server from the voters.

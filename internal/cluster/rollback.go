@@ -20,7 +20,7 @@ var ErrRestart = errors.New("the server must restart to recover")
 // rollbacks detects that this server's disk was restored from a snapshot, and tracks the recovery. Evidence from any
 // group or peer affects every replica, because all share the disk. A detected rollback is recorded in the timeline
 // file. It takes effect when replicas are opened (see replica.Config.RolledBack), so a running server restarts. See
-// docs/adr/0020-rollbacks.md.
+// docs/dev/adr/0020-rollbacks.md.
 type rollbacks struct {
 	c       *Cluster
 	pending atomic.Pointer[rollback] // timeline.Rollback, for readers that must not wait for the disk

@@ -28,7 +28,7 @@ const (
 )
 
 // leaseKeeper holds the deadlines of a bucket's leases while the local replica leads, and ends the leases that are due.
-// Deadlines exist only here, on the monotonic clock, so a renewal writes nothing. See docs/adr/0030-leases.md.
+// Deadlines exist only here, on the monotonic clock, so a renewal writes nothing. See docs/dev/adr/0030-leases.md.
 type leaseKeeper struct {
 	h       *hosted
 	running atomic.Bool // the run goroutine is active

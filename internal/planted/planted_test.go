@@ -23,7 +23,7 @@ func TestFaultsAreThere(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	docs, err := os.ReadFile("../../docs/testing.md")
+	docs, err := os.ReadFile("../../docs/dev/testing.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,7 +52,7 @@ func TestFaultsAreThere(t *testing.T) {
 			by += " -faults \"" + how + "\""
 		}
 		if row := fmt.Sprintf("| `%s` | %s | `%s` | %d |", f, f.Breaks(), by, seeds); !strings.Contains(string(docs), row) {
-			t.Errorf("docs/testing.md lacks %s", row)
+			t.Errorf("docs/dev/testing.md lacks %s", row)
 		}
 	}
 }

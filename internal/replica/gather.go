@@ -5,7 +5,7 @@ import "time"
 // Clients that wait for each acknowledgement before their next put tend to split into two sets. One set has its puts in
 // the current replication round, while the other waits for the next round. Each put then takes the time of two rounds.
 // If the leader delays the next round until the clients that it just acknowledged have sent their next puts, all
-// clients share one round and one fsync (group commit). See docs/adr/0036-gathering-and-backpressure.md.
+// clients share one round and one fsync (group commit). See docs/dev/adr/0036-gathering-and-backpressure.md.
 const (
 	gatherFrom = 8               // commands; lighter traffic is never delayed
 	gatherUpTo = packCommandsMax // larger rounds gain little, and would leave the CPU idle during the fsync

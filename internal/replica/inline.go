@@ -15,7 +15,7 @@ import (
 //
 // That goroutine reads a connection, which other groups may share, so it must not wait for a state machine or a disk.
 // An inline turn therefore never proposes, and takes only events that can neither commit an entry nor change a role.
-// Every other event is queued. See docs/adr/0019-fewer-wake-ups.md.
+// Every other event is queued. See docs/dev/adr/0019-fewer-wake-ups.md.
 
 // inlineMessagesMax is the most messages that a connection's goroutine handles itself. A larger batch goes to the
 // shard's goroutine, because it justifies the cost of a wake-up.

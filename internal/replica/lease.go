@@ -10,7 +10,7 @@ import (
 )
 
 // A read lease lets a voter answer linearizable reads without contacting another member; see
-// docs/adr/0034-read-leases.md.
+// docs/dev/adr/0034-read-leases.md.
 //
 // Invariant: while a lease lasts, no leader commits an entry that the holder does not have. Only committed entries are
 // applied, so no client can see a write that is missing from the holder's log. The holder may therefore read its own

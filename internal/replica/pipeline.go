@@ -6,7 +6,7 @@ import "time"
 // fsyncs, however many requests share it. If the servers are close, that cost dominates, and it is fastest to keep one
 // round in flight while the next batch grows. If they are far apart, network latency dominates, and a request should
 // not wait for the round trip of an earlier round. A pipeline distinguishes the two cases by timing its rounds; see
-// docs/adr/0011-rounds-and-monitor-thread.md. Timing only decides when a round starts, so a wrong estimate costs
+// docs/dev/adr/0011-rounds-and-monitor-thread.md. Timing only decides when a round starts, so a wrong estimate costs
 // latency or CPU time, never consistency.
 const (
 	pipelineFrom = 750 * time.Microsecond // below this network round-trip time, only large rounds overlap

@@ -11,7 +11,7 @@ import (
 )
 
 // Raft assumes that a disk never forgets. A disk that is restored from a snapshot forgets votes and acknowledged
-// entries, and looks intact. The guard filters Raft's messages to limit the harm; see docs/adr/0020-rollbacks.md.
+// entries, and looks intact. The guard filters Raft's messages to limit the harm; see docs/dev/adr/0020-rollbacks.md.
 //
 // A member that is known to be rolled back (Config.RolledBack) neither votes nor follows. It leaves that state in one
 // of two ways:

@@ -17,7 +17,7 @@
 // file of this server (sector.go). A batch is what one sync made durable. It starts on a fresh
 // sector, so that a later write never touches a sector that was acknowledged, and says which groups
 // it holds in a directory, of which the next batch repeats a copy: a batch that is lost can still
-// be named by its successor (batch.go). docs/data-files.md has every byte.
+// be named by its successor (batch.go). docs/dev/data-files.md has every byte.
 //
 // # Order
 //

@@ -14,7 +14,7 @@ import (
 // Every server of a leaf cluster has its own connection to the hub, and each could store a message or answer an API
 // request. If the hub spread one client's writes over several connections, the writes could be reordered. The leaf
 // servers therefore elect one connection per account and hub, called the entry. Only the entry announces the subjects
-// that the cluster serves. See docs/adr/0027-order-across-leaf-connections.md.
+// that the cluster serves. See docs/dev/adr/0027-order-across-leaf-connections.md.
 //
 // The election's state is a set of subscriptions in the system account. The cluster already replicates those, and
 // removes them when their server becomes unreachable:

@@ -8,7 +8,7 @@ import (
 )
 
 // Reform reduces a group that has lost its quorum to one replica, which has every acknowledged write: in that epoch all
-// others are lost or frozen. Only servers of earlier releases propose it; see docs/adr/0012-loss-of-quorum.md.
+// others are lost or frozen. Only servers of earlier releases propose it; see docs/dev/adr/0012-loss-of-quorum.md.
 type Reform struct {
 	Account string `json:"account"`
 	Name    string `json:"name"`

@@ -5,7 +5,7 @@ import "time"
 // A leader answers forwarded commands in batches. If clients wait for each acknowledgement, about as many new commands
 // follow moments later, one at a time, and each would cost a socket write here and a wake-up at the leader. Sending
 // them in one write delays a command by at most gatherWait, during which a busy leader is usually waiting for the rest
-// anyway. See docs/adr/0036-gathering-and-backpressure.md.
+// anyway. See docs/dev/adr/0036-gathering-and-backpressure.md.
 const (
 	gatherFrom     = 4                // outcomes; lighter traffic is never delayed
 	gatherUpTo     = 256              // larger bursts share their writes anyway

@@ -8,7 +8,7 @@ import (
 
 // Most of the cost of a delivery is the socket write, regardless of its size. So if a change wakes many watchers soon
 // after the previous change, they are delayed briefly, and each socket write then carries several changes. The first
-// change after an idle period is never delayed. See docs/adr/0036-gathering-and-backpressure.md.
+// change after an idle period is never delayed. See docs/dev/adr/0036-gathering-and-backpressure.md.
 const (
 	fanOutFrom       = 16                     // the number of watchers woken by one change from which they may be delayed
 	fanOutPerWatcher = 200 * time.Microsecond // between two passes; over ten times the CPU time of a delivery

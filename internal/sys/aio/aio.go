@@ -1,6 +1,6 @@
 // Package aio syncs files through the asynchronous I/O of Linux. The caller waits as it does for a socket, so no thread and
 // no processor of Go's scheduler is held meanwhile. The kernel runs the same code as for fsync and fdatasync, and reports the
-// same errors. See docs/adr/0018-one-processor.md.
+// same errors. See docs/dev/adr/0018-one-processor.md.
 package aio
 
 import "errors"
