@@ -60,6 +60,7 @@ const policy = `
 	broker < jetstream/advisory;
 	cluster, jetstream/advisory < jetstream/delivery;
 	broker, cluster < jetstream/mirror;
+	broker, cluster < jetstream/lease < jetstream;
 	jetstream/backup, jetstream/delivery, jetstream/mirror < jetstream;
 	broker, cluster < broker/routes;
 	broker < auth/operator;

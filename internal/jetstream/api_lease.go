@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/jetstream/lease"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -28,7 +29,7 @@ func leaseRoutes() []route {
 		{subject: "CLEAT.LEASE.REVOKE.*.*", kind: "lease_revoke_response", handle: leaseHandler(leaseCall.revoke), decides: true},
 		{subject: "CLEAT.LEASE.LIST.*", kind: "lease_list_response", handle: leaseHandler(leaseCall.list), decides: true, reads: true},
 		{subject: renewalsRoute + "*", kind: "lease_response", handle: leaseHandler(leaseCall.renewals), decides: true, reads: true, servers: true},
-		{subject: presenceRoute, kind: "presence_response", handle: (*call).presence, reads: true, servers: true},
+		{subject: lease.PresenceRoute, kind: "presence_response", handle: (*call).presence, reads: true, servers: true},
 	}
 }
 
@@ -97,23 +98,21 @@ func (c leaseCall) forwardable(scope subject.Scope) leaseCall {
 }
 
 func (c leaseCall) renew() {
-	ttl, ok := api.ParseLeaseID(c.name())
-	if !ok {
+	if _, ok := api.ParseLeaseID(c.name()); !ok {
 		c.refuse(errMalformedLease)
 		return
 	}
-	r := renewal{id: c.name(), ttl: ttl, scope: c.scope(), call: c.call}
 	if h := c.svc.of(c.cs); h != nil && c.via == nil {
-		h.leases.queue.add(h, r)
+		h.renewals.add(h, c)
 	} else {
-		c.renewAtLeader(r)
+		c.renewAtLeader()
 	}
 }
 
 func (c leaseCall) revoke() {
 	id := c.name()
-	_, lease := api.ParseLeaseID(id)
-	if _, _, session := api.ParseSessionID(id); !lease && !session {
+	_, granted := api.ParseLeaseID(id)
+	if _, _, session := api.ParseSessionID(id); !granted && !session {
 		c.refuse(errMalformedLease)
 		return
 	}
@@ -155,11 +154,11 @@ func (c leaseCall) list() {
 	if !c.decodeOptional(&req) {
 		return
 	}
-	c.atKeeper(func(k *leaseKeeper, _ *stream.Stream) {
+	c.atKeeper(func(k *lease.Keeper) {
 		c.read(c.cs, func(m *stream.Stream) {
 			leases := slices.DeleteFunc(m.Leases().Append(nil), func(l stream.Lease) bool { return l.ID <= req.After })
 			slices.SortFunc(leases, func(a, b stream.Lease) int { return strings.Compare(a.ID, b.ID) })
-			page, ok := k.describe(m, leases[:min(len(leases), leasePage)])
+			page, ok := k.Describe(m, leases[:min(len(leases), leasePage)])
 			if !ok {
 				c.refuse(api.ErrUnavailable)
 				return
@@ -170,13 +169,13 @@ func (c leaseCall) list() {
 }
 
 // atKeeper calls fn if this server leads the bucket, and otherwise forwards the request to the leader.
-func (c leaseCall) atKeeper(fn func(*leaseKeeper, *stream.Stream)) {
+func (c leaseCall) atKeeper(fn func(*lease.Keeper)) {
 	c.atLeader(c.cs, func() {
-		h, m := c.svc.of(c.cs), c.cs.Machine()
-		if h == nil || m == nil {
+		h := c.svc.of(c.cs)
+		if h == nil || c.cs.Machine() == nil {
 			c.refuse(api.ErrUnavailable)
 			return
 		}
-		fn(h.leases, m)
+		fn(h.leases)
 	})
 }

@@ -1,7 +1,6 @@
 package jetstream
 
 import (
-	"encoding/binary"
 	"slices"
 	"strconv"
 	"sync"
@@ -9,45 +8,22 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
-	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/jetstream/lease"
 	"github.com/cleatkv/cleat/internal/kv"
-	"github.com/cleatkv/cleat/internal/planted"
-	"github.com/cleatkv/cleat/internal/stream"
-	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // renewalsRoute, followed by a bucket name, is the subject on which a server forwards a batch of lease renewals to the
-// bucket's leader. It requires cluster format meta.FormatLeaseScopes.
-//
-//	request: | id | scope | ...                 each with a length uvarint
-//	reply:   | error uvarint | keys uvarint | ...    the error is an index of renewalErrors
+// bucket's leader; see lease.EncodeRenewals. It requires cluster format meta.FormatLeaseScopes.
 const renewalsRoute = "CLEAT.LEASE.RENEWALS."
-
-var renewalErrors = []*api.Error{nil, api.ErrUnavailable, api.ErrLeaseNotFound, api.ErrLeaseUseDenied}
-
-// renewal is a request to renew one lease, and then its outcome.
-type renewal struct {
-	id    string
-	scope subject.Scope
-	ttl   time.Duration // as the id states it; set only if call is
-	call  *call         // nil if it came in a batch from another server
-
-	err  *api.Error
-	keys int
-}
 
 const (
 	gatherMin   = 4 * time.Millisecond
 	gatherMax   = 64 * time.Millisecond
 	gatherProbe = 250 * time.Millisecond // interval between two attempts to switch batching on
-	renewalsMax = 1024                   // in one batch
 
-	// Typical sizes, for allocating buffers.
-	renewalBytes = 22  // of a renewal in a request to the leader
-	renewedBytes = 160 // of the reply to a client
+	renewedBytes = 160 // the typical size of the reply to a client, for allocating buffers
 )
 
 // renewalQueue batches the lease renewals for one bucket that arrive at this server. A batch shares one request to the
@@ -59,14 +35,14 @@ const (
 // eventually dropped, whenever no renewal arrives in its second half.
 type renewalQueue struct {
 	mu      sync.Mutex
-	waiting []renewal
+	waiting []leaseCall
 	window  time.Duration // 0: a renewal is sent immediately
 	first   time.Time     // arrival of waiting[0]
 	last    time.Time     // the latest arrival
 	probed  time.Time
 }
 
-func (q *renewalQueue) add(h *hosted, r renewal) {
+func (q *renewalQueue) add(h *hosted, c leaseCall) {
 	now := time.Now()
 	q.mu.Lock()
 	if q.window == 0 && now.Sub(q.last) < gatherMin && now.Sub(q.probed) > gatherProbe {
@@ -75,10 +51,10 @@ func (q *renewalQueue) add(h *hosted, r renewal) {
 	q.last = now
 	if q.window == 0 {
 		q.mu.Unlock()
-		h.renew([]renewal{r})
+		h.renew([]leaseCall{c})
 		return
 	}
-	if q.waiting = append(q.waiting, r); len(q.waiting) == 1 {
+	if q.waiting = append(q.waiting, c); len(q.waiting) == 1 {
 		q.first = now
 		time.AfterFunc(q.window, func() { q.flush(h) })
 	}
@@ -88,112 +64,105 @@ func (q *renewalQueue) add(h *hosted, r renewal) {
 func (q *renewalQueue) flush(h *hosted) {
 	q.mu.Lock()
 	all := q.waiting
-	q.waiting = make([]renewal, 0, min(len(all), renewalsMax))
+	q.waiting = make([]leaseCall, 0, min(len(all), lease.RenewalsMax))
 	if q.last.Sub(q.first) > q.window/2 {
 		q.window = min(2*q.window, gatherMax)
 	} else if q.window /= 2; q.window < gatherMin {
 		q.window = 0
 	}
 	q.mu.Unlock()
-	for batch := range slices.Chunk(all, renewalsMax) {
+	for batch := range slices.Chunk(all, lease.RenewalsMax) {
 		h.renew(batch)
 	}
 }
 
-// renew submits a batch of renewals to the bucket's leader, and replies to the clients.
-func (h *hosted) renew(batch []renewal) {
-	defer batch[0].call.contain()
-	cs, svc := h.stream, h.svc
-	here := func() { h.leases.renew(batch, func() { answerRenewals(batch) }) }
+// renew submits renewals for the bucket to its leader as a batch, and replies to the clients.
+func (h *hosted) renew(calls []leaseCall) {
+	first := calls[0]
+	defer first.contain()
+	cs, svc, batch := h.stream, h.svc, renewalsOf(calls)
+	here := func() { h.leases.Renew(batch, func() { answerRenewals(calls, batch) }) }
 	switch {
 	case svc.remote == nil || leadsHere(cs):
 		here()
 		return
 	case !svc.cluster.Understands(meta.FormatLeaseScopes) || refusalOfLost(cs) != nil:
-		for _, r := range batch {
-			leaseCall{r.call, cs}.renewAtLeader(r)
+		for _, c := range calls {
+			c.renewAtLeader()
 		}
 		return
 	}
-	body := make([]byte, 0, len(batch)*renewalBytes)
-	for _, r := range batch {
-		body = fields.AppendBytes(fields.AppendBytes(body, r.id), string(r.scope))
-	}
 	fail := func(err *api.Error) {
-		for _, r := range batch {
-			r.call.refuse(err)
+		for _, c := range calls {
+			c.refuse(err)
 		}
 	}
 	bucket, _ := kv.BucketName(cs.Name())
 	svc.remote.Do(&forward.Request{
-		Route: cs.Route(), Account: cs.Account(), Subject: apiPrefix + renewalsRoute + bucket, Body: body, Reads: true,
-		Until: time.Now().Add(forward.LeaderTimeout + forward.ReadRetryAfter),
-		Here:  func() bool { return leadsHere(cs) }, Run: batch[0].call.contained(here),
+		Route: cs.Route(), Account: cs.Account(), Subject: apiPrefix + renewalsRoute + bucket, Body: lease.EncodeRenewals(batch),
+		Reads: true, Until: time.Now().Add(forward.LeaderTimeout + forward.ReadRetryAfter),
+		Here: func() bool { return leadsHere(cs) }, Run: first.contained(here),
 		Gone:   func() { fail(api.ErrStreamNotFound) },
 		Failed: func() { fail(api.ErrUnavailable) },
 		Answered: func(o forward.Outcome) {
-			if o.Refused || !decodeRenewed(o.Body, batch) {
+			if o.Refused || !lease.DecodeOutcomes(o.Body, batch) {
 				fail(api.ErrUnavailable)
 				return
 			}
-			answerRenewals(batch)
+			answerRenewals(calls, batch)
 		},
 	})
 }
 
+func renewalsOf(calls []leaseCall) []lease.Renewal {
+	batch := make([]lease.Renewal, len(calls))
+	for i, c := range calls {
+		batch[i] = lease.Renewal{ID: c.name(), Scope: c.scope()}
+	}
+	return batch
+}
+
 // renewAtLeader handles a single renewal, forwarding it unbatched to the leader if necessary.
-func (c leaseCall) renewAtLeader(r renewal) {
-	far := c.forwardable(r.scope)
-	r.call = far.call
-	far.atKeeper(func(k *leaseKeeper, _ *stream.Stream) {
-		batch := []renewal{r}
-		k.renew(batch, func() { answerRenewals(batch) })
+func (c leaseCall) renewAtLeader() {
+	batch := renewalsOf([]leaseCall{c})
+	remote := c.forwardable(batch[0].Scope)
+	remote.atKeeper(func(k *lease.Keeper) {
+		k.Renew(batch, func() { answerRenewals([]leaseCall{remote}, batch) })
 	})
 }
 
 // renewals serves renewalsRoute.
 func (c leaseCall) renewals() {
-	batch := make([]renewal, 0, min(len(c.body)/renewalBytes+1, renewalsMax))
-	for d := (fields.Reader{B: c.body}); len(d.B) > 0; {
-		if batch = append(batch, renewal{id: string(d.Bytes()), scope: subject.Scope(d.Bytes())}); d.Bad {
-			c.refuse(api.ErrBadRequest)
-			return
-		}
+	batch, ok := lease.DecodeRenewals(c.body)
+	if !ok {
+		c.refuse(api.ErrBadRequest)
+		return
 	}
-	c.atKeeper(func(k *leaseKeeper, _ *stream.Stream) {
-		k.renew(batch, func() {
-			reply := make([]byte, 0, 2*len(batch))
-			for _, r := range batch {
-				reply = binary.AppendUvarint(binary.AppendUvarint(reply, uint64(slices.Index(renewalErrors, r.err))), uint64(r.keys))
-			}
-			c.respondFar(reply)
-		})
+	c.atKeeper(func(k *lease.Keeper) {
+		k.Renew(batch, func() { c.respondFar(lease.EncodeOutcomes(batch)) })
 	})
 }
 
-// decodeRenewed reads the outcomes of a batch, and reports whether the reply is well-formed.
-func decodeRenewed(reply []byte, batch []renewal) bool {
-	d := fields.Reader{B: reply}
-	for i := range batch {
-		code := d.Uvarint()
-		if code >= uint64(len(renewalErrors)) {
-			return false
-		}
-		batch[i].err, batch[i].keys = renewalErrors[code], int(d.Uvarint())
+// presence serves lease.PresenceRoute.
+func (c *call) presence() {
+	reply, ok := lease.AnswerPresence(c.svc.opts.Broker, c.body)
+	if c.via == nil || !ok {
+		c.refuse(api.ErrBadRequest)
+		return
 	}
-	return !d.Bad && len(d.B) == 0
+	c.respondFar(reply)
 }
 
 // answerRenewals sends the replies, with one write to each client.
-func answerRenewals(batch []renewal) {
+func answerRenewals(calls []leaseCall, batch []lease.Renewal) {
 	var out broker.Batch
 	defer out.Flush()
-	kind := batch[0].call.header().Type
+	kind := calls[0].header().Type
 	replies := make([]byte, 0, len(batch)*renewedBytes)
-	for _, r := range batch {
-		c := r.call
-		if r.err != nil {
-			c.refuse(r.err)
+	for i, r := range batch {
+		c := calls[i]
+		if r.Err != nil {
+			c.refuse(r.Err)
 			continue
 		}
 		start := len(replies)
@@ -212,74 +181,12 @@ func answerRenewals(batch []renewal) {
 
 // appendRenewed appends the JSON of the api.LeaseResponse for a successful renewal. It avoids reflection, which would be the
 // largest cost of a renewal in this package. The id is a valid lease id, so it needs no escaping.
-func appendRenewed(b []byte, kind string, r *renewal) []byte {
+func appendRenewed(b []byte, kind string, r *lease.Renewal) []byte {
+	ttl, _ := api.ParseLeaseID(r.ID)
 	b = append(append(b, `{"type":"`...), kind...)
-	b = append(append(b, `","id":"`...), r.id...)
-	b = strconv.AppendInt(append(b, `","ttl":`...), int64(r.ttl), 10)
-	b = strconv.AppendInt(append(b, `,"remaining":`...), int64(r.ttl), 10)
-	b = strconv.AppendInt(append(b, `,"keys":`...), int64(r.keys), 10)
+	b = append(append(b, `","id":"`...), r.ID...)
+	b = strconv.AppendInt(append(b, `","ttl":`...), int64(ttl), 10)
+	b = strconv.AppendInt(append(b, `,"remaining":`...), int64(ttl), 10)
+	b = strconv.AppendInt(append(b, `,"keys":`...), int64(r.Keys), 10)
 	return append(b, '}')
-}
-
-// renew restarts the TTLs of a batch of leases and records each outcome. It calls done once the renewals are safe:
-// neither this leader nor a later one can expire a renewed lease before its full TTL has passed.
-func (k *leaseKeeper) renew(batch []renewal, done func()) {
-	cs := k.h.stream
-	m, term := cs.Machine(), cs.Term()
-	finish := func(err error) {
-		for i := range batch {
-			if r := &batch[i]; err != nil {
-				r.err = api.ErrUnavailable
-			} else if l, ok := m.Leases().Get(r.id); !ok {
-				r.err = api.ErrLeaseNotFound
-			} else {
-				r.keys = l.Keys
-			}
-		}
-		done()
-	}
-	switch logged, leads := k.extend(m, term, batch); {
-	case !leads:
-		finish(cluster.ErrUnavailable)
-	case len(logged) > 0:
-		cs.ProposeIn(term, stream.EncodeLeases(stream.KindLeaseRenewed, logged...), cluster.WaiterFunc(func(_ any, err error) { finish(err) }))
-	default:
-		k.confirm(term, finish)
-	}
-}
-
-// extend moves the deadlines of a batch forward. It returns the leases whose renewal must be committed to the Raft log
-// before it is acknowledged.
-func (k *leaseKeeper) extend(m *stream.Stream, term uint64, batch []renewal) (logged []string, leads bool) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if m == nil || !k.enter(term, m) {
-		return nil, false
-	}
-	now := time.Now()
-	for i := range batch {
-		r := &batch[i]
-		l, ok := m.Leases().Get(r.id)
-		if r.err = nil; !ok {
-			continue
-		}
-		switch d := k.deadline(&l, l.TTL, now); {
-		case r.scope != "" && !m.Leases().Usable(r.id, r.scope):
-			r.err = api.ErrLeaseUseDenied
-		case d.ending:
-			r.err = api.ErrUnavailable
-		case planted.RenewalIgnored.On():
-		case planted.RenewalUnrecorded.On():
-			d.at = now.Add(l.TTL)
-		default:
-			d.at, d.renewed = now.Add(l.TTL), true
-			// Renewals are normally kept only in memory, which is safe because a new leader restarts every lease's TTL.
-			// But that happens at most stream.LeaseExtensionsMax times per lease. This lease has reached the limit, so
-			// the renewal must be committed to the Raft log or a failover would lose it.
-			if l.Extensions >= stream.LeaseExtensionsMax || l.Extensions == stream.LeaseExtensionsMax-1 && !k.tookOver {
-				logged = append(logged, r.id)
-			}
-		}
-	}
-	return logged, true
 }

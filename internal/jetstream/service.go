@@ -28,7 +28,9 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
+	"github.com/cleatkv/cleat/internal/jetstream/lease"
 	"github.com/cleatkv/cleat/internal/jetstream/mirror"
+	"github.com/cleatkv/cleat/internal/stream"
 )
 
 // Options say whom the service works for and within which bounds.
@@ -139,7 +141,9 @@ type hosted struct {
 
 	consumers *delivery.Set  // one of the parts
 	copies    *mirror.Stream // another one
-	leases    *leaseKeeper   // a third
+	leases    *lease.Keeper  // a third
+
+	renewals renewalQueue // on every server, whether it leads or not
 
 	ready atomic.Bool // the parts have a configuration
 	led   atomic.Bool // when LeaderChanged was called last
@@ -373,6 +377,15 @@ func (h *hosted) stop() {
 func newConsumers(h *hosted) part {
 	h.consumers = h.svc.delivery.Open(h.stream, h.account, h)
 	return h.consumers
+}
+
+func newLeaseKeeper(h *hosted) part {
+	s := h.svc
+	h.leases = lease.NewKeeper(h.stream, lease.Options{
+		Broker: s.opts.Broker, Remote: s.remote, Peers: func() []uint64 { return s.cluster.PeerIDs() },
+		Republish: func(all []*stream.Republished) { s.replies.republish(h.account, all) },
+	})
+	return h.leases
 }
 
 func newCopies(h *hosted) part {

@@ -1,4 +1,4 @@
-package jetstream
+package lease
 
 import (
 	"cmp"
@@ -10,19 +10,19 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// presenceRoute is the request by which a bucket's leader asks another server about the client connections with given
+// PresenceRoute is the API route by which a bucket's leader asks another server about the client connections with given
 // names.
 //
 //	request: | name 8 | ...
 //	reply:   | name 8 | conn 8 | age 8 | ended 8 | ...    see broker.Presence; little endian
-const (
-	presenceRoute = "CLEAT.PRESENCE"
-	presenceBytes = 32
-)
+const PresenceRoute = "CLEAT.PRESENCE"
+
+const presenceBytes = 32
 
 const (
 	// presenceTimeout is how long a bucket's leader waits for another server to list its client connections. Without a
@@ -33,22 +33,21 @@ const (
 	reconnectOverlap = 100 * time.Millisecond
 )
 
-func (c *call) presence() {
-	if c.via == nil || len(c.body)%8 != 0 {
-		c.refuse(api.ErrBadRequest)
-		return
+// AnswerPresence returns the reply to a request on PresenceRoute, and reports whether the request is well-formed.
+func AnswerPresence(b *broker.Broker, request []byte) (reply []byte, ok bool) {
+	if len(request)%8 != 0 {
+		return nil, false
 	}
 	var names []uint64
-	for b := range slices.Chunk(c.body, 8) {
-		names = append(names, binary.LittleEndian.Uint64(b))
+	for name := range slices.Chunk(request, 8) {
+		names = append(names, binary.LittleEndian.Uint64(name))
 	}
-	var reply []byte
-	for _, p := range c.svc.opts.Broker.Present(names) {
+	for _, p := range b.Present(names) {
 		for _, v := range [...]uint64{p.Name, p.Conn, uint64(p.Age), uint64(p.Ended)} {
 			reply = binary.LittleEndian.AppendUint64(reply, v)
 		}
 	}
-	c.respondFar(reply)
+	return reply, true
 }
 
 func decodePresence(b []byte) (all []broker.Presence) {
@@ -71,7 +70,8 @@ type sighting struct {
 // sessionCensus finds out which of a bucket's sessions (the owners of ephemeral keys) have an open connection on any
 // server.
 type sessionCensus struct {
-	h       *hosted
+	stream  *cluster.Stream
+	opts    *Options
 	stopped <-chan struct{}
 	silent  sync.Map // ids of the servers that did not answer the last request; they are asked, but not waited for
 }
@@ -89,7 +89,7 @@ func (s *sessionCensus) take(leases []stream.Lease) (held map[string]bool, binds
 		return nil, nil
 	}
 	seen := s.ask(slices.Collect(maps.Keys(byName)))
-	held, now := make(map[string]bool, len(byName)), s.h.stream.LogTime()
+	held, now := make(map[string]bool, len(byName)), s.stream.LogTime()
 	for name, sessions := range byName {
 		binds = append(binds, matchSessions(sessions, seen[name], now, held)...)
 	}
@@ -102,11 +102,11 @@ func (s *sessionCensus) ask(names []uint64) map[uint64][]sighting {
 		found    []broker.Presence
 		received int64
 	}
-	svc, cs := s.h.svc, s.h.stream
+	cs := s.stream
 	var peers []uint64
 	var request []byte
-	if svc.remote != nil {
-		peers = svc.cluster.PeerIDs()
+	if s.opts.Remote != nil {
+		peers = s.opts.Peers()
 		for _, name := range names {
 			request = binary.LittleEndian.AppendUint64(request, name)
 		}
@@ -117,7 +117,7 @@ func (s *sessionCensus) ask(names []uint64) map[uint64][]sighting {
 		if !silent {
 			awaited++
 		}
-		svc.remote.Ask(id, cs.Account(), apiPrefix+presenceRoute, request, presenceTimeout, func(o forward.Outcome) {
+		s.opts.Remote.Ask(id, cs.Account(), api.Prefix+PresenceRoute, request, presenceTimeout, func(o forward.Outcome) {
 			var found []broker.Presence
 			if o.Verdict == forward.Answered && !o.Refused {
 				s.silent.Delete(id)
@@ -130,7 +130,7 @@ func (s *sessionCensus) ask(names []uint64) map[uint64][]sighting {
 			}
 		})
 	}
-	reports <- report{svc.opts.Broker.Present(names), cs.LogTime()}
+	reports <- report{s.opts.Broker.Present(names), cs.LogTime()}
 	seen := make(map[uint64][]sighting, len(names))
 	for range awaited {
 		select {

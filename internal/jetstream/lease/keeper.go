@@ -1,4 +1,9 @@
-package jetstream
+// Package lease keeps the deadlines of a bucket's leases and sessions at the bucket's leader. It renews them, asks all
+// servers which sessions still have a connection, and proposes the expiry of those that are due.
+//
+// The leases themselves and their keys are replicated state in package stream. Package jetstream serves the lease API
+// and brings each request to the leader. The read leases of package replica are unrelated.
+package lease
 
 import (
 	"maps"
@@ -8,41 +13,43 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
 const (
-	// leaseRound is the pause between two checks of a bucket's leases.
-	leaseRound = 200 * time.Millisecond
+	// checkEvery is the pause between two checks of a bucket's leases.
+	checkEvery = 200 * time.Millisecond
 
-	// leaseStall is the longest normal interval between two confirmations that this server is still the leader. After a
+	// stallAfter is the longest normal interval between two confirmations that this server is still the leader. After a
 	// longer one, the deadlines of the leases are extended, because this server was paused or had no quorum and the
 	// holders had no chance to renew.
-	leaseStall = time.Second
+	stallAfter = time.Second
 
-	// leaseBatch bounds the number of leases in one Raft command. It also bounds their total number of keys, unless the
+	// commandLeasesMax bounds the number of leases in one Raft command. It also bounds their total number of keys, unless the
 	// command has only one lease.
-	leaseBatch = 4096
+	commandLeasesMax = 4096
 )
 
-// leaseKeeper holds the deadlines of a bucket's leases while the local replica leads, and ends the leases that are due.
+// Keeper holds the deadlines of a bucket's leases while the local replica leads, and ends the leases that are due.
 // Deadlines exist only here, on the monotonic clock, so a renewal writes nothing. See docs/dev/adr/0030-leases.md.
-type leaseKeeper struct {
-	h       *hosted
+type Keeper struct {
+	stream  *cluster.Stream
+	opts    Options
 	running atomic.Bool // the run goroutine is active
 	stopped chan struct{}
 	stop    sync.Once
-	queue   renewalQueue // used on every server, whether it leads or not
 
 	mu        sync.Mutex
 	term      uint64 // the Raft term that the fields below belong to
 	tookOver  bool   // stream.KindLeaseTakeover is applied, or there was no lease to take over
-	deadlines map[string]*leaseDeadline
+	deadlines map[string]*deadline
 }
 
-type leaseDeadline struct {
+type deadline struct {
 	at      time.Time
 	ttl     time.Duration
 	renewed bool // in this term
@@ -50,19 +57,35 @@ type leaseDeadline struct {
 	listed  bool // seen by the check in progress
 }
 
-func newLeaseKeeper(h *hosted) part {
-	h.leases = &leaseKeeper{h: h, stopped: make(chan struct{})}
-	return h.leases
+// Options are what a Keeper needs from its server.
+type Options struct {
+	Broker *broker.Broker    // lists this server's client connections
+	Remote *forward.Requests // reaches the other servers; nil if there are none
+	Peers  func() []uint64   // returns the ids of the other servers
+
+	// Republish publishes the delete markers of expired keys to the bucket's republish subjects.
+	Republish func([]*stream.Republished)
 }
 
-func (k *leaseKeeper) Updated() { k.wake() }
-func (k *leaseKeeper) Applied() { k.wake() }
-func (k *leaseKeeper) Stop()    { k.stop.Do(func() { close(k.stopped) }) }
+// NewKeeper returns the keeper of a bucket. It runs a goroutine only while the local replica leads and has leases.
+func NewKeeper(cs *cluster.Stream, o Options) *Keeper {
+	return &Keeper{stream: cs, opts: o, stopped: make(chan struct{})}
+}
 
-func (k *leaseKeeper) LeaderChanged() {
-	if m := k.h.stream.Machine(); m != nil {
+// Updated follows a change of the configuration.
+func (k *Keeper) Updated() { k.wake() }
+
+// Applied follows applied commands, which may have granted the first lease.
+func (k *Keeper) Applied() { k.wake() }
+
+// Stop ends the keeper.
+func (k *Keeper) Stop() { k.stop.Do(func() { close(k.stopped) }) }
+
+// LeaderChanged discards the deadlines of an earlier term.
+func (k *Keeper) LeaderChanged() {
+	if m := k.stream.Machine(); m != nil {
 		k.mu.Lock()
-		k.enter(k.h.stream.Term(), m)
+		k.enter(k.stream.Term(), m)
 		k.mu.Unlock()
 	}
 	k.wake()
@@ -70,40 +93,40 @@ func (k *leaseKeeper) LeaderChanged() {
 
 // enter reports whether this server is the leader in the given Raft term, and discards lease deadlines from any earlier
 // term. k.mu is held.
-func (k *leaseKeeper) enter(term uint64, m *stream.Stream) bool {
-	if term != k.h.stream.Term() {
+func (k *Keeper) enter(term uint64, m *stream.Stream) bool {
+	if term != k.stream.Term() {
 		return false
 	}
 	if term != k.term {
-		k.term, k.tookOver, k.deadlines = term, m.Leases().Len() == 0, make(map[string]*leaseDeadline)
+		k.term, k.tookOver, k.deadlines = term, m.Leases().Len() == 0, make(map[string]*deadline)
 	}
 	return term != 0
 }
 
 // work returns the bucket's local state machine if this server leads the bucket and has leases to check, and otherwise
 // nil.
-func (k *leaseKeeper) work() *stream.Stream {
-	m := k.h.stream.Machine()
-	if m == nil || m.Leases().Len() == 0 || !k.h.stream.IsLeader() || m.Config().Restoring() || m.Config().Sealed {
+func (k *Keeper) work() *stream.Stream {
+	m := k.stream.Machine()
+	if m == nil || m.Leases().Len() == 0 || !k.stream.IsLeader() || m.Config().Restoring() || m.Config().Sealed {
 		return nil
 	}
 	return m
 }
 
-func (k *leaseKeeper) wake() {
+func (k *Keeper) wake() {
 	if !k.running.Load() && k.work() != nil && !k.running.Swap(true) {
 		go k.run()
 	}
 }
 
-func (k *leaseKeeper) run() {
-	r := leaseCheck{k: k, confirmed: time.Now(), sessions: sessionCensus{h: k.h, stopped: k.stopped}}
+func (k *Keeper) run() {
+	r := check{k: k, confirmed: time.Now(), sessions: sessionCensus{stream: k.stream, opts: &k.opts, stopped: k.stopped}}
 	for m := k.work(); m != nil; m = k.work() {
-		r.run(m, k.h.stream.Term())
+		r.run(m, k.stream.Term())
 		select {
 		case <-k.stopped:
 			return
-		case <-time.After(leaseRound):
+		case <-time.After(checkEvery):
 		}
 	}
 	k.running.Store(false)
@@ -113,12 +136,12 @@ func (k *leaseKeeper) run() {
 // deadline returns when a lease expires. A new leader does not know when the lease was last renewed, so it restarts the
 // TTL. After stream.LeaseExtensionsMax restarts without a renewal, it uses the deadline in the Raft log instead. k.mu
 // is held.
-func (k *leaseKeeper) deadline(l *stream.Lease, ttl time.Duration, now time.Time) *leaseDeadline {
+func (k *Keeper) deadline(l *stream.Lease, ttl time.Duration, now time.Time) *deadline {
 	d := k.deadlines[l.ID]
 	if d == nil {
-		d = &leaseDeadline{at: now.Add(ttl)}
+		d = &deadline{at: now.Add(ttl)}
 		if l.Extensions > stream.LeaseExtensionsMax && !planted.LeaseImmortal.On() {
-			d.at = now.Add(min(time.Duration(l.Until-k.h.stream.LogTime()), ttl))
+			d.at = now.Add(min(time.Duration(l.Until-k.stream.LogTime()), ttl))
 		}
 		k.deadlines[l.ID] = d
 	}
@@ -127,20 +150,20 @@ func (k *leaseKeeper) deadline(l *stream.Lease, ttl time.Duration, now time.Time
 }
 
 // confirm calls done(nil) once a majority has confirmed that this server still leads in the term.
-func (k *leaseKeeper) confirm(term uint64, done func(error)) {
-	k.h.stream.ReadKey("", func(err error) {
-		if err == nil && k.h.stream.Term() != term {
+func (k *Keeper) confirm(term uint64, done func(error)) {
+	k.stream.ReadKey("", func(err error) {
+		if err == nil && k.stream.Term() != term {
 			err = cluster.ErrUnavailable
 		}
 		done(err)
 	})
 }
 
-// describe returns the leases as clients see them. ok is false if this server does not lead.
-func (k *leaseKeeper) describe(m *stream.Stream, leases []stream.Lease) (all []api.LeaseInfo, ok bool) {
+// Describe returns the leases as clients see them. ok is false if this server does not lead.
+func (k *Keeper) Describe(m *stream.Stream, leases []stream.Lease) (all []api.LeaseInfo, ok bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if !k.enter(k.h.stream.Term(), m) {
+	if !k.enter(k.stream.Term(), m) {
 		return nil, false
 	}
 	all = make([]api.LeaseInfo, len(leases))
@@ -154,9 +177,9 @@ func (k *leaseKeeper) describe(m *stream.Stream, leases []stream.Lease) (all []a
 	return all, true
 }
 
-// leaseCheck is the periodic check of a bucket's leases. It belongs to the keeper's goroutine.
-type leaseCheck struct {
-	k         *leaseKeeper
+// check is the periodic check of a bucket's leases. It belongs to the keeper's goroutine.
+type check struct {
+	k         *Keeper
 	confirmed time.Time // when leadership was last confirmed
 	leases    []stream.Lease
 	sessions  sessionCensus
@@ -168,7 +191,7 @@ type leaseCheck struct {
 }
 
 // run checks all leases once. Whatever fails is tried again by the next run.
-func (r *leaseCheck) run(m *stream.Stream, term uint64) {
+func (r *check) run(m *stream.Stream, term uint64) {
 	if !r.takeOver(m, term) {
 		return
 	}
@@ -177,7 +200,7 @@ func (r *leaseCheck) run(m *stream.Stream, term uint64) {
 		if !r.await(confirm) {
 			return
 		}
-		if now := time.Now(); now.Sub(r.confirmed) <= leaseStall {
+		if now := time.Now(); now.Sub(r.confirmed) <= stallAfter {
 			r.confirmed = now
 			return
 		}
@@ -189,15 +212,15 @@ func (r *leaseCheck) run(m *stream.Stream, term uint64) {
 		return
 	}
 	due, renewed := r.review(m, term, held)
-	for some := range slices.Chunk(binds, leaseBatch) {
+	for some := range slices.Chunk(binds, commandLeasesMax) {
 		r.commit(term, stream.EncodeSessionBind(some))
 	}
-	for some := range slices.Chunk(renewed, leaseBatch) {
+	for some := range slices.Chunk(renewed, commandLeasesMax) {
 		r.commit(term, stream.EncodeLeases(stream.KindLeaseRenewed, some...))
 	}
 	for len(due) > 0 {
 		var ids []string
-		for size := 0; len(due) > 0 && (size == 0 || size+due[0].Keys < leaseBatch); due = due[1:] {
+		for size := 0; len(due) > 0 && (size == 0 || size+due[0].Keys < commandLeasesMax); due = due[1:] {
 			ids, size = append(ids, due[0].ID), size+1+due[0].Keys
 		}
 		if !r.commit(term, stream.EncodeLeases(stream.KindLeaseExpire, ids...)) {
@@ -213,7 +236,7 @@ func (r *leaseCheck) run(m *stream.Stream, term uint64) {
 
 // takeOver commits a command that records that a new leader has restarted the TTLs of all leases. It does so once per
 // term, and reports whether the command is committed.
-func (r *leaseCheck) takeOver(m *stream.Stream, term uint64) bool {
+func (r *check) takeOver(m *stream.Stream, term uint64) bool {
 	k := r.k
 	k.mu.Lock()
 	leads, done := k.enter(term, m), k.tookOver
@@ -235,7 +258,7 @@ func (r *leaseCheck) takeOver(m *stream.Stream, term uint64) bool {
 // review checks every lease against its deadline. held contains the ids of the sessions that have an open connection.
 // due lists the expired leases. renewed lists the leases that were renewed after a leader change, so their count of TTL
 // restarts (Extensions) must be reset.
-func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool) (due []stream.Lease, renewed []string) {
+func (r *check) review(m *stream.Stream, term uint64, held map[string]bool) (due []stream.Lease, renewed []string) {
 	k := r.k
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -244,10 +267,10 @@ func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool)
 	}
 	// Add the check interval to the session TTL. The TTL should count from the disconnect, and a client that is
 	// connected now may disconnect just before the next check.
-	now, sessionTTL := time.Now(), m.Config().SessionTTL()+leaseRound
-	if gap := now.Sub(r.confirmed); gap > leaseStall {
+	now, sessionTTL := time.Now(), m.Config().SessionTTL()+checkEvery
+	if gap := now.Sub(r.confirmed); gap > stallAfter {
 		for _, d := range k.deadlines {
-			d.at = now.Add(min(d.at.Sub(now)+gap-leaseRound, d.ttl))
+			d.at = now.Add(min(d.at.Sub(now)+gap-checkEvery, d.ttl))
 		}
 	}
 	r.confirmed, r.idleUntil = now, now.Add(api.LeaseTTLMax)
@@ -274,7 +297,7 @@ func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool)
 	}
 	// Drop the deadlines of leases that this check did not see. That may include a lease that was granted during the
 	// check, which is safe because it then gets a new, later deadline.
-	maps.DeleteFunc(k.deadlines, func(_ string, d *leaseDeadline) bool {
+	maps.DeleteFunc(k.deadlines, func(_ string, d *deadline) bool {
 		gone := !d.listed
 		d.listed = false
 		return gone
@@ -283,15 +306,14 @@ func (r *leaseCheck) review(m *stream.Stream, term uint64, held map[string]bool)
 }
 
 // commit proposes a command that is valid only in the given Raft term, and reports whether it was applied.
-func (r *leaseCheck) commit(term uint64, command []byte) bool {
-	h := r.k.h
+func (r *check) commit(term uint64, command []byte) bool {
 	return r.await(func(done func(error)) {
-		h.stream.ProposeIn(term, command, cluster.WaiterFunc(func(result any, err error) {
+		r.k.stream.ProposeIn(term, command, cluster.WaiterFunc(func(result any, err error) {
 			if applied, ok := result.(*stream.Result); ok && err == nil {
 				if applied.Err != nil {
 					err = applied.Err
 				} else if len(applied.Republish) > 0 {
-					h.svc.replies.republish(h.account, applied.Republish)
+					r.k.opts.Republish(applied.Republish)
 				}
 			}
 			done(err)
@@ -300,7 +322,7 @@ func (r *leaseCheck) commit(term uint64, command []byte) bool {
 }
 
 // await reports whether an asynchronous call succeeded.
-func (r *leaseCheck) await(begin func(done func(error))) bool {
+func (r *check) await(begin func(done func(error))) bool {
 	outcome := make(chan error, 1)
 	begin(func(err error) { outcome <- err })
 	select {

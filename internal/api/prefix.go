@@ -1,0 +1,4 @@
+package api
+
+// Prefix begins the subjects of all JetStream API requests.
+const Prefix = "$JS.API."
