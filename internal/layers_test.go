@@ -61,6 +61,7 @@ const policy = `
 	cluster, jetstream/advisory < jetstream/delivery;
 	broker, cluster < jetstream/mirror;
 	broker, cluster < jetstream/lease < jetstream;
+	broker, stream, kv < jetstream/authz < jetstream;
 	jetstream/backup, jetstream/delivery, jetstream/mirror < jetstream;
 	broker, cluster < broker/routes;
 	broker < auth/operator;

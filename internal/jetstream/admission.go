@@ -6,6 +6,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -67,7 +68,7 @@ func (g *ingest) storedName(subj string) (string, *api.Error) {
 
 // checkRollup refuses a rollup that would remove messages on subjects that the sender may not publish to. sent is the
 // subject that the message was published to, and name is the subject under which it is stored.
-func checkRollup(by *client, sent, name string, all bool, cfg *api.StreamConfig) *api.Error {
+func checkRollup(by *authz.Sender, sent, name string, all bool, cfg *api.StreamConfig) *api.Error {
 	var removes []string
 	switch {
 	case !cfg.AllowRollup: // The stream refuses it.
@@ -77,7 +78,7 @@ func checkRollup(by *client, sent, name string, all bool, cfg *api.StreamConfig)
 		removes = []string{name}
 	}
 	for _, s := range removes {
-		if !by.canPublish(s) {
+		if !by.CanPublish(s) {
 			return api.ErrRollupFailed.With(fmt.Sprintf("rollup not permitted: it needs permission to publish to all of %q", s))
 		}
 	}
@@ -87,13 +88,13 @@ func checkRollup(by *client, sent, name string, all bool, cfg *api.StreamConfig)
 // checkSchedule validates the headers that create or cancel a message schedule. Scheduled messages are later published
 // without permission checks, so the sender must now have permission for every subject that the schedule writes or
 // reads.
-func (g *ingest) checkSchedule(by *client, subj string, h *stream.Header, cfg *api.StreamConfig) *api.Error {
+func (g *ingest) checkSchedule(by *authz.Sender, subj string, h *stream.Header, cfg *api.StreamConfig) *api.Error {
 	s := h.Schedule
 	if s == nil {
 		return nil
 	}
 	if s.Next != "" || s.Scheduler != "" {
-		if s.Next != stream.SchedulePurge || s.Scheduler == subj || !subject.ValidLiteral(s.Scheduler) || cfg.AllowMsgSchedules && !by.canPublish(s.Scheduler) {
+		if s.Next != stream.SchedulePurge || s.Scheduler == subj || !subject.ValidLiteral(s.Scheduler) || cfg.AllowMsgSchedules && !by.CanPublish(s.Scheduler) {
 			return api.ErrSchedulerInvalid
 		}
 	}
@@ -117,9 +118,9 @@ func (g *ingest) checkSchedule(by *client, subj string, h *stream.Header, cfg *a
 		return api.ErrTTLDisabled
 	case s.Rollup != "" && s.Rollup != "sub", len(h.Rollup) > 0 && string(h.Rollup) != "sub":
 		return api.ErrScheduleRollupInvalid
-	case s.Target == subj || !stored(s.Target) || unstorable != nil || !by.canPublish(s.Target):
+	case s.Target == subj || !stored(s.Target) || unstorable != nil || !by.CanPublish(s.Target):
 		return api.ErrScheduleTargetInvalid
-	case s.Source != "" && (s.Source == s.Target || s.Source == subj || !stored(s.Source) || !by.mayRead(&api.StreamSource{Name: cfg.Name}, s.Source)):
+	case s.Source != "" && (s.Source == s.Target || s.Source == subj || !stored(s.Source) || !by.MayRead(&api.StreamSource{Name: cfg.Name}, s.Source)):
 		return api.ErrScheduleSourceInvalid
 	case s.Rollup != "":
 		return checkRollup(by, s.Target, target, false, cfg)

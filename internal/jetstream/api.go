@@ -11,6 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/mirror"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -59,14 +60,14 @@ type call struct {
 	route   *route
 	tokens  []string // of the subject, behind apiPrefix
 	reply   string
-	by      client          // who asks, and is not another server
+	by      authz.Sender    // who asks, and is not another server
 	via     *forward.Origin // the server that sent the request here, which gets the reply; nil for a client of ours
 	body    []byte
 	head    []byte // header of the reply, unless it is a refusal
 	telling bool   // the reply is to tell which stream it is about, see consumerCall.identify
 	refused bool   // the reply is a refusal
 
-	narrowed subject.Scope // see hdrScope
+	narrowed subject.Scope // see authz.HeaderScope
 }
 
 // subscribe listens for requests of the account.
@@ -104,7 +105,7 @@ func (a *account) dispatch(r *route, m *broker.Msg) {
 		by:      a.svc.senderOf(m),
 		telling: stream.HeaderValue(m.Header, mirror.HdrIdentity) != nil,
 
-		narrowed: scopeIn(m.Header),
+		narrowed: authz.ScopeIn(m.Header),
 	}
 	defer c.contain()
 	var enabled bool

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/kv"
@@ -58,7 +57,7 @@ func keyHandler(handle func(keysCall)) func(*call) {
 		// Check that the sender may publish to every subject that the request's wildcards match. The permission check
 		// at publish time is not enough, because it treats the wildcard ">" as an ordinary token: a service import that
 		// allows only one token ("*") lets it through.
-		case !c.by.canPublish(c.subject()):
+		case !c.by.CanPublish(c.subject()):
 			c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the request needs permission for all of %q", c.subject())))
 		default:
 			if k.cs = c.find(name); k.cs != nil {
@@ -98,7 +97,7 @@ func (c keysCall) page() {
 		c.refuse(api.ErrKeysRequest.With(fmt.Sprintf("max_bytes must be 1 to %d", api.RangeBytesMax)))
 		return
 	// Require the direct get permission for every key that matches the filter, so that a range read cannot bypass it.
-	case c.by.denied(directPrefix + c.cs.Name() + "." + c.filter):
+	case c.by.Denied(directPrefix + c.cs.Name() + "." + c.filter):
 		c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the user lacks permission to get some of the keys in %q", c.filter)))
 		return
 	}
@@ -187,7 +186,7 @@ func (c *call) proposeMarkers(cs *cluster.Stream, command []byte, done func(*str
 func (c keysCall) checkRemove(req *api.DeleteKeysRequest) *api.Error {
 	bucket, _ := kv.BucketName(c.cs.Name())
 	switch {
-	case !c.by.canPublish(c.filter):
+	case !c.by.CanPublish(c.filter):
 		return api.ErrKeysDenied.With(fmt.Sprintf("a delete by filter needs permission to publish to all of %q", c.filter))
 	case !c.svc.cluster.Understands(meta.FormatAudit):
 		return api.ErrRequiredAPILevel
@@ -217,18 +216,4 @@ func (c keysCall) count(req *api.DeleteKeysRequest) {
 		resp.Revision, resp.Next = cmp.Or(req.Revision, last), strings.TrimPrefix(next, c.prefix)
 		return resp, err
 	})
-}
-
-// keysDeniedInDomain reports whether the sender lacks the permissions for a request that keyHandler serves in
-// another JetStream domain. The check must run here, because that domain's servers know only the permissions of the leaf
-// connection. prefix is that domain's API prefix.
-func keysDeniedInDomain(p *auth.Permissions, prefix, subj string) bool {
-	for _, read := range []string{api.RangeSubject, api.ReadAtSubject} {
-		if rest, ok := strings.CutPrefix(subj, prefix+read); ok {
-			return p.DeniesPublish(prefix + strings.TrimPrefix(directPrefix, apiPrefix) + rest)
-		}
-	}
-	rest, ok := strings.CutPrefix(subj, prefix+api.DeleteKeysSubject)
-	_, filter, _ := strings.Cut(rest, ".")
-	return ok && !p.CanPublish(prefix+filter)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
@@ -181,7 +182,7 @@ func TestKeyRequestsInOtherDomain(t *testing.T) {
 	}
 	for _, r := range append(keyRoutes(), pastRoutes()...) {
 		kind := strings.TrimSuffix(r.subject, "*.>")
-		if subj := hub + kind + "KV_b.$KV.b."; !DeniedInOtherDomain(p, subj+"*", nil) || DeniedInOtherDomain(p, subj+"tmp.>", nil) {
+		if subj := hub + kind + "KV_b.$KV.b."; !authz.DeniedInOtherDomain(p, subj+"*", nil) || authz.DeniedInOtherDomain(p, subj+"tmp.>", nil) {
 			t.Errorf("%s does not follow the permissions of the keys", kind)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/lease"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -82,9 +83,9 @@ func (c leaseCall) grant() {
 // scope returns the keys that the sender may write.
 func (c leaseCall) scope() subject.Scope {
 	if c.via != nil {
-		return subject.Scope(stream.HeaderValue(c.body, hdrScope)) // See forwardable.
+		return subject.Scope(stream.HeaderValue(c.body, authz.HeaderScope)) // See forwardable.
 	}
-	return c.by.writable(c.tokens[3]).And(c.narrowed)
+	return c.by.Writable(c.tokens[3]).And(c.narrowed)
 }
 
 // forwardable returns a copy of the call to forward to another server. The copy's body carries scope, the set of keys
@@ -92,7 +93,7 @@ func (c leaseCall) scope() subject.Scope {
 func (c leaseCall) forwardable(scope subject.Scope) leaseCall {
 	far := *c.call
 	if far.body = nil; scope != "" {
-		far.body = stream.WithHeader(nil, hdrScope, string(scope))
+		far.body = stream.WithHeader(nil, authz.HeaderScope, string(scope))
 	}
 	return leaseCall{&far, c.cs}
 }

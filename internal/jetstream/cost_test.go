@@ -8,8 +8,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/cleatkv/cleat/internal/api"
 )
 
 // repeated returns the elements of a JSON array, which are the format with the numbers from 0 to n-1.
@@ -120,14 +118,4 @@ func TestManySourcesResumeAfterMarkedCopies(t *testing.T) {
 		s.request("$JS.API.STREAM.UPDATE.A", "", `{"name":"A","subjects":["a"],"sources":[{"name":"O"},`+repeated(`{"name":"N%d"}`, 20)+`]}`)
 		s.await("A", hasMsgs(3+2))
 	})
-}
-
-func TestPermissionCheckCountsLongPatterns(t *testing.T) {
-	cfg := &api.StreamConfig{Name: "T", SubjectTransform: &api.SubjectTransform{Source: ">", Destination: strings.Repeat("x", 60_000) + ".>"}}
-	for i := range 5000 {
-		cfg.Subjects = append(cfg.Subjects, fmt.Sprint("t.", i))
-	}
-	if missing := missingRight(&client{}, cfg, nil, true); missing != tooManyFlows {
-		t.Errorf("300 MB of derived patterns: %q", missing)
-	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -46,7 +47,7 @@ func (g *leaseGate) admit(h *hosted, m *broker.Msg, name string) (*broker.Msg, *
 	if !ephemeral && !bytes.Contains(m.Header, []byte("Cleat-")) && bytes.Equal(header, m.Header) {
 		return m, nil
 	}
-	header = stream.WithoutHeaders(stream.WithoutHeaders(stream.ParseHeader(header).Block, api.HeaderSession), hdrScope)
+	header = stream.WithoutHeaders(stream.WithoutHeaders(stream.ParseHeader(header).Block, api.HeaderSession), authz.HeaderScope)
 	if m.Client == nil { // A republished message names a lease of the bucket that it came from.
 		header = stream.WithoutHeaders(header, api.HeaderLease)
 	}
@@ -64,7 +65,7 @@ func (g *leaseGate) admit(h *hosted, m *broker.Msg, name string) (*broker.Msg, *
 		}
 		bucket, _ := kv.BucketName(h.stream.Name())
 		by := h.svc.senderOf(m)
-		switch scope, local := by.writable(bucket).And(scopeIn(m.Header)), h.stream.Machine(); {
+		switch scope, local := by.Writable(bucket).And(authz.ScopeIn(m.Header)), h.stream.Machine(); {
 		case scope == "":
 		case h.svc.cluster.Understands(meta.FormatLeaseScopes):
 			header = stream.WithLeaseScope(header, id, scope)

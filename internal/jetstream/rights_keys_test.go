@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 )
 
 // keyUsers are users who may configure the bucket "shop" and read the stream OPEN.
@@ -120,7 +121,7 @@ func TestSettingsInOtherDomainNeedRightsOnKeys(t *testing.T) {
 		}
 		limited := name == "prefix" || name == "denied"
 		denied := func(body string) bool {
-			return DeniedConfigInOtherDomain(p, broker.New().Account("$G"), hub+"STREAM.UPDATE.KV_shop", []byte(body))
+			return authz.DeniedConfigInOtherDomain(p, broker.New().Account("$G"), hub+"STREAM.UPDATE.KV_shop", []byte(body))
 		}
 		for _, c := range keySettings {
 			if got := denied(shopWith(c.setting)); got != (c.secret && limited) {

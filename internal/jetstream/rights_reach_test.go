@@ -7,6 +7,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 )
 
 // importAPI lets the account B send these API requests of the account $G, with the prefix "far.".
@@ -78,7 +79,7 @@ func TestStreamsCannotCaptureRepliesOfOthers(t *testing.T) {
 			create("importer", s.user("B", nil, nil), "far.", private)
 			create("administrator", userWith(admin), apiPrefix, false)
 			for p, want := range map[*auth.Permissions]bool{creator: private, admin: false} {
-				if got := DeniedConfigInOtherDomain(p, broker.New().Account("$G"), hub+"STREAM.CREATE.S", []byte(config)); got != want {
+				if got := authz.DeniedConfigInOtherDomain(p, broker.New().Account("$G"), hub+"STREAM.CREATE.S", []byte(config)); got != want {
 					t.Errorf("other domain, %s: denied is %t", subj, got)
 				}
 			}

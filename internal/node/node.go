@@ -40,6 +40,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/jetstream"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/monitor"
 	"github.com/cleatkv/cleat/internal/monitor/system"
 	"github.com/cleatkv/cleat/internal/server"
@@ -235,9 +236,9 @@ func (n *node) writePidFile() error {
 func (n *node) makeFront() error {
 	c := n.cfg.Load()
 	n.broker = broker.New()
-	n.broker.DeniedHeader = jetstream.DeniedInOtherDomain
-	n.broker.ScopedHeader = jetstream.ScopedForOtherDomain
-	n.broker.DeniedBody = jetstream.DeniedConfigInOtherDomain
+	n.broker.DeniedHeader = authz.DeniedInOtherDomain
+	n.broker.ScopedHeader = authz.ScopedForOtherDomain
+	n.broker.DeniedBody = authz.DeniedConfigInOtherDomain
 	n.broker.Logger = n.log.Logger
 	if c.SystemAccount != "" {
 		n.broker.SetSystem(c.SystemAccount)

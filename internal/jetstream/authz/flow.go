@@ -1,4 +1,4 @@
-package jetstream
+package authz
 
 import (
 	"cmp"
@@ -20,11 +20,11 @@ import (
 
 // grants are a user's permissions on subjects, which are named as in the stream's own account and domain.
 type grants interface {
-	canPublish(pattern string) bool
-	denied(pattern string) bool // a deny entry has some subject of the pattern
+	CanPublish(pattern string) bool
+	Denied(pattern string) bool // a deny entry has some subject of the pattern
 	manages() bool              // the user may use the whole API
 	namesKeys(bucket string) bool
-	mayRead(o *api.StreamSource, filter string) bool
+	MayRead(o *api.StreamSource, filter string) bool
 }
 
 // flowComparisonsMax bounds the comparisons between a configuration's inputs and its own subjects.
@@ -153,7 +153,7 @@ func (c *flowCheck) checkReleased() string {
 			if c.mayStore(s) && c.mayRead(flow{}, s) {
 				continue
 			}
-		} else if !c.by.denied(s) {
+		} else if !c.by.Denied(s) {
 			continue
 		}
 		if c.comparisons += len(c.cfg.Subjects); c.comparisons > flowComparisonsMax {
@@ -259,7 +259,7 @@ func (c *flowCheck) checkTransform(flows []flow) (renamed []flow, missing string
 		renamed = append(renamed, flow{subjects: to, origin: f.origin, filter: f.filter})
 		diverted, ok := subject.Intersect(from, c.keys)
 		switch {
-		case c.by.denied(to), c.bucket != "" && !c.mayStore(to):
+		case c.by.Denied(to), c.bucket != "" && !c.mayStore(to):
 			return fmt.Sprintf("may not publish to %q, which the subject transform would write", to)
 		case c.bucket != "" && ok && !c.mayStore(diverted):
 			return fmt.Sprintf("may not publish to %q, whose writes the subject transform would divert", diverted)
@@ -304,7 +304,7 @@ func (c *flowCheck) checkStore(pattern, setting string) string {
 // administrator needs no publish permission, nor does the creator, whose stream has no messages to overwrite. Deny
 // entries still apply to both, and so do permissions that limit the user to some of the bucket's keys.
 func (c *flowCheck) mayStore(pattern string) bool {
-	return c.by.canPublish(pattern) || (c.creates || c.by.manages()) && !c.by.denied(pattern) &&
+	return c.by.CanPublish(pattern) || (c.creates || c.by.manages()) && !c.by.Denied(pattern) &&
 		(c.bucket == "" || !subject.Overlap(pattern, c.keys) || !c.by.namesKeys(c.bucket))
 }
 
@@ -312,8 +312,8 @@ func (c *flowCheck) mayStore(pattern string) bool {
 // origin. The creator of a stream that is not a bucket may, unless that is denied, because the creator also chooses
 // its subjects and origins, and those are checked.
 func (c *flowCheck) mayRead(f flow, filter string) bool {
-	denied := func(request string) bool { return c.by.denied(apiPrefix + request) }
-	return c.by.mayRead(&api.StreamSource{Name: c.cfg.Name}, filter) ||
-		f.origin != nil && c.by.mayRead(f.origin, f.filter) ||
+	denied := func(request string) bool { return c.by.Denied(apiPrefix + request) }
+	return c.by.MayRead(&api.StreamSource{Name: c.cfg.Name}, filter) ||
+		f.origin != nil && c.by.MayRead(f.origin, f.filter) ||
 		c.creates && c.bucket == "" && !slices.ContainsFunc(readRequests(c.cfg.Name, filter, false), denied)
 }

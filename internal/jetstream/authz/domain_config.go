@@ -1,4 +1,4 @@
-package jetstream
+package authz
 
 import (
 	"bytes"
@@ -87,7 +87,7 @@ func (d otherDomain) nameOf(there string) (name string, reserved bool) {
 	return there, false
 }
 
-func (d otherDomain) canPublish(there string) bool {
+func (d otherDomain) CanPublish(there string) bool {
 	name, _ := d.nameOf(there)
 	return d.rights.CanPublish(name)
 }
@@ -100,7 +100,7 @@ func (d otherDomain) mayDeliver(there string) bool {
 	return !reserved || d.rights.CanPublish(name)
 }
 
-func (d otherDomain) denied(there string) bool {
+func (d otherDomain) Denied(there string) bool {
 	name, _ := d.nameOf(there)
 	return d.rights.DeniesPublish(name)
 }
@@ -112,8 +112,8 @@ func (d otherDomain) namesKeys(bucket string) bool {
 	return len(s.Allow)+len(s.Deny) > 0
 }
 
-func (d otherDomain) mayRead(o *api.StreamSource, filter string) bool {
-	mayAsk := func(request string) bool { return d.canPublish(o.API() + "." + request) }
+func (d otherDomain) MayRead(o *api.StreamSource, filter string) bool {
+	mayAsk := func(request string) bool { return d.CanPublish(o.API() + "." + request) }
 	if o.Consumer != nil {
 		return mayAsk("CONSUMER.RESET." + o.Name + "." + o.Consumer.Name)
 	}
@@ -143,7 +143,7 @@ func (d otherDomain) mayConfigure(name string, req *streamAccess, creates bool) 
 		if e := o.External; e != nil && e.DeliverPrefix != "" && !d.mayDeliver(e.DeliverPrefix+".>") {
 			return false
 		}
-		if slices.ContainsFunc(o.Filters(), func(filter string) bool { return !d.mayRead(o, filter) }) {
+		if slices.ContainsFunc(o.Filters(), func(filter string) bool { return !d.MayRead(o, filter) }) {
 			return false
 		}
 	}
@@ -151,7 +151,7 @@ func (d otherDomain) mayConfigure(name string, req *streamAccess, creates bool) 
 }
 
 // mayRepublish reports whether the user may configure this republish setting in the other domain. The user needs
-// permission to publish to the destination. As in client.maySend, a user with access to the domain's whole API may also
+// permission to publish to the destination. As in Sender.maySend, a user with access to the domain's whole API may also
 // republish to ordinary subjects, unless a deny rule covers them.
 func (d otherDomain) mayRepublish(r *api.Republish) bool {
 	t, err := subject.NewTransform(r.Source, r.Destination)

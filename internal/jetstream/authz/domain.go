@@ -1,9 +1,10 @@
-package jetstream
+package authz
 
 import (
 	"slices"
 	"strings"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -37,4 +38,18 @@ func DeniedInOtherDomain(p *auth.Permissions, subj string, header []byte) bool {
 	s := h.Schedule
 	return s != nil && (s.Target != "" && !may(s.Target) || s.Scheduler != "" && !may(s.Scheduler) ||
 		s.Source != "" && !slices.ContainsFunc(readRequests(kv.StreamName(bucket), s.Source, false), may))
+}
+
+// keysDeniedInDomain reports whether the sender lacks the permissions for a request about many keys in
+// another JetStream domain. The check must run here, because that domain's servers know only the permissions of the leaf
+// connection. prefix is that domain's API prefix.
+func keysDeniedInDomain(p *auth.Permissions, prefix, subj string) bool {
+	for _, read := range []string{api.RangeSubject, api.ReadAtSubject} {
+		if rest, ok := strings.CutPrefix(subj, prefix+read); ok {
+			return p.DeniesPublish(prefix + strings.TrimPrefix(directPrefix, apiPrefix) + rest)
+		}
+	}
+	rest, ok := strings.CutPrefix(subj, prefix+api.DeleteKeysSubject)
+	_, filter, _ := strings.Cut(rest, ".")
+	return ok && !p.CanPublish(prefix+filter)
 }

@@ -1,4 +1,4 @@
-package jetstream
+package authz
 
 import (
 	"strings"
@@ -10,21 +10,21 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// hdrScope carries the set of keys that a sender may write from the sender's server to the bucket's server. It can only
+// HeaderScope carries the set of keys that a sender may write from the sender's server to the bucket's server. It can only
 // restrict permissions, so it needs no authentication. It is never stored.
-const hdrScope = "Cleat-Scope"
+const HeaderScope = "Cleat-Scope"
 
-// scopeIn returns the set of writable keys in a message's hdrScope header. Without that header, it returns the empty
+// ScopeIn returns the set of writable keys in a message's HeaderScope header. Without that header, it returns the empty
 // scope, which means all keys.
-func scopeIn(header []byte) subject.Scope {
-	return subject.Scope(stream.HeaderValue(header, hdrScope)).FirstClause()
+func ScopeIn(header []byte) subject.Scope {
+	return subject.Scope(stream.HeaderValue(header, HeaderScope)).FirstClause()
 }
 
-// writable returns the set of keys in a bucket that the sender may write. The empty scope means all keys.
-func (c *client) writable(bucket string) subject.Scope {
+// Writable returns the set of keys in a bucket that the sender may write. The empty scope means all keys.
+func (c *Sender) Writable(bucket string) subject.Scope {
 	var s auth.Subjects
 	switch all := kv.Subject(bucket, ">"); {
-	case c.canPublish(all):
+	case c.CanPublish(all):
 		return ""
 	case c.Client == nil:
 	case c.foreign():
@@ -38,8 +38,8 @@ func (c *client) writable(bucket string) subject.Scope {
 }
 
 // namesKeys reports whether any of the sender's publish permissions is about keys of a bucket.
-func (c *client) namesKeys(bucket string) bool {
-	return c.writable(bucket) != subject.NewScope(nil, nil)
+func (c *Sender) namesKeys(bucket string) bool {
+	return c.Writable(bucket) != subject.NewScope(nil, nil)
 }
 
 // ScopedForOtherDomain returns the header for a message that uses a lease in another JetStream domain. It adds the set
@@ -65,5 +65,5 @@ func ScopedForOtherDomain(p *auth.Permissions, subj string, header []byte) []byt
 		return header
 	}
 	s := p.PublishWithin(prefix, all)
-	return stream.WithHeader(stream.ParseHeader(header).Block, hdrScope, string(subject.NewScope(s.Allow, s.Deny)))
+	return stream.WithHeader(stream.ParseHeader(header).Block, HeaderScope, string(subject.NewScope(s.Allow, s.Deny)))
 }

@@ -1,8 +1,13 @@
-package jetstream
+// Package authz decides what the sender of a message or request may do with streams and buckets. Its functions take
+// values and know nothing of the cluster.
+//
+// Consumers deliver, and streams republish and copy, long after the client that configured them has disconnected, and
+// the server does so in its own name. A configuration is therefore checked against its sender's permissions when it is
+// submitted.
+package authz
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -13,14 +18,14 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// A consumer delivers, a stream republishes and copies, long after the client that configured it has gone, and the server does it
-// in its own name. So what a client asks for is held against what it may do itself, when it asks.
-//
-// Who may use the whole of the API manages the streams of the account, and needs no right to publish to have messages
-// sent to other clients; a deny entry holds for him too.
+// The prefixes of the JetStream API and of direct gets.
+const (
+	apiPrefix    = "$JS.API."
+	directPrefix = apiPrefix + "DIRECT.GET."
+)
 
-// client is the sender of a message or request, with its permissions. The zero value has all permissions.
-type client struct {
+// Sender is the sender of a message or request, with its permissions. The zero value has all permissions.
+type Sender struct {
 	*broker.Client // nil if the server sent the message
 	rights         *auth.Permissions
 	in             *broker.Account // where the message arrived
@@ -31,37 +36,47 @@ type client struct {
 	relayed bool
 }
 
-// senderOf returns the sender of a message.
-func (s *Service) senderOf(m *broker.Msg) client {
-	by := client{Client: m.Client, in: m.Account, domain: s.opts.Domain}
+// Server describes the server at which a message arrived.
+type Server struct {
+	Domain string
+	// Restricted reports whether any user of an account has limited permissions. It may be nil.
+	Restricted func(account string) bool
+}
+
+// SenderOf returns the sender of a message.
+func (s Server) SenderOf(m *broker.Msg) Sender {
+	by := Sender{Client: m.Client, in: m.Account, domain: s.Domain}
 	if m.Client != nil {
 		by.rights = m.Client.Permissions()
-	} else if s.opts.Restricted != nil {
-		by.relayed = s.opts.Restricted(m.Account.Name())
+	} else if s.Restricted != nil {
+		by.relayed = s.Restricted(m.Account.Name())
 	}
 	return by
 }
 
-// foreign reports whether the client belongs to another account, so that exports and imports limit it.
-func (c *client) foreign() bool { return c.Client != nil && c.Account() != c.in }
+// Restricted reports whether anything limits the sender.
+func (c *Sender) Restricted() bool { return c.rights != nil || c.relayed || c.foreign() }
 
-// canPublish reports whether the sender could itself publish to all subjects of a pattern. The pattern is resolved
+// foreign reports whether the client belongs to another account, so that exports and imports limit it.
+func (c *Sender) foreign() bool { return c.Client != nil && c.Account() != c.in }
+
+// CanPublish reports whether the sender could itself publish to all subjects of a pattern. The pattern is resolved
 // already: it has no domain in it.
-func (c *client) canPublish(pattern string) bool {
+func (c *Sender) CanPublish(pattern string) bool {
 	switch {
 	case c.Client == nil:
 		return !c.relayed
 	case c.foreign():
 		return c.Imports(c.in, pattern)
 	case c.usesDomain():
-		return (c.rights.CanPublish(c.inDomain(pattern)) || c.rights.CanPublish(pattern)) && !c.denied(pattern)
+		return (c.rights.CanPublish(c.inDomain(pattern)) || c.rights.CanPublish(pattern)) && !c.Denied(pattern)
 	}
 	return c.rights.CanPublish(pattern)
 }
 
-// denied reports whether a deny entry of the sender matches any subject of a resolved pattern, under any name by which
+// Denied reports whether a deny entry of the sender matches any subject of a resolved pattern, under any name by which
 // the sender reaches it.
-func (c *client) denied(pattern string) bool {
+func (c *Sender) Denied(pattern string) bool {
 	switch {
 	case c.rights == nil:
 		return false
@@ -72,18 +87,18 @@ func (c *client) denied(pattern string) bool {
 }
 
 // usesDomain reports whether the sender is a leaf node, which reaches buckets and the API only by the domain's names.
-func (c *client) usesDomain() bool { return c.IsLeaf() && c.domain != "" }
+func (c *Sender) usesDomain() bool { return c.IsLeaf() && c.domain != "" }
 
-func (c *client) inDomain(pattern string) string {
+func (c *Sender) inDomain(pattern string) string {
 	return "$JS." + c.domain + ".API." + strings.TrimPrefix(pattern, apiPrefix)
 }
 
 // manages reports whether the client may use the whole of the API.
-func (c *client) manages() bool { return c.canPublish(apiPrefix + ">") }
+func (c *Sender) manages() bool { return c.CanPublish(apiPrefix + ">") }
 
-// reach is who may get what is sent to a subject that the client has named for the deliveries of a consumer, or for a
+// Reach is who may get what is sent to a subject that the client has named for the deliveries of a consumer, or for a
 // backup.
-func (c *client) reach(a *broker.Account, to, group string) broker.Reach {
+func (c *Sender) Reach(a *broker.Account, to, group string) broker.Reach {
 	switch {
 	case c.relayed && a.Captures(to):
 		return broker.ReachClients
@@ -102,16 +117,16 @@ func (c *client) reach(a *broker.Account, to, group string) broker.Reach {
 	return broker.ReachUser(c.User())
 }
 
-// mayRead reports whether the client may read all messages of an origin that match the filter, in any way. An origin
+// MayRead reports whether the client may read all messages of an origin that match the filter, in any way. An origin
 // that only its API reaches must be readable by a consumer.
-func (c *client) mayRead(o *api.StreamSource, filter string) bool {
+func (c *Sender) MayRead(o *api.StreamSource, filter string) bool {
 	name := o.Name
 	mayAsk := func(request string) bool {
 		subj := o.API() + "." + request
 		if !o.Here() { // The copier sends the request, and the prefix may be an alias of the local API.
 			subj = c.in.Resolve(subj)
 		}
-		return c.canPublish(subj)
+		return c.CanPublish(subj)
 	}
 	if o.Consumer != nil {
 		return c.maySubscribe(o.Consumer.DeliverSubject) && mayAsk("CONSUMER.RESET."+name+"."+o.Consumer.Name)
@@ -128,7 +143,7 @@ func readRequests(name, filter string, ephemeralOnly bool) []string {
 	return append(requests, "STREAM.MSG.GET."+name, "DIRECT.GET."+name, "DIRECT.GET."+name+"."+filter, "CONSUMER.DURABLE.CREATE."+name+".*")
 }
 
-func (c *client) maySubscribe(subj string) bool {
+func (c *Sender) maySubscribe(subj string) bool {
 	if c.foreign() {
 		return c.manages()
 	}
@@ -136,15 +151,15 @@ func (c *client) maySubscribe(subj string) bool {
 }
 
 // maySend reports whether the client may have a stream republish to all subjects of the pattern.
-func (c *client) maySend(pattern string) bool {
-	return c.canPublish(pattern) || c.manages() && !c.denied(pattern) && !c.in.Acts(pattern)
+func (c *Sender) maySend(pattern string) bool {
+	return c.CanPublish(pattern) || c.manages() && !c.Denied(pattern) && !c.in.Acts(pattern)
 }
 
 // mayDeliver reports whether the client may have an origin deliver below a prefix. It needs no permission for subjects
 // that nothing captures, because the server reads the deliveries itself.
-func (c *client) mayDeliver(prefix string) bool {
+func (c *Sender) mayDeliver(prefix string) bool {
 	pattern := prefix + ".>"
-	return c.canPublish(pattern) || !c.denied(pattern) && !c.in.Captures(pattern)
+	return c.CanPublish(pattern) || !c.Denied(pattern) && !c.in.Captures(pattern)
 }
 
 // private reports whether a pattern can match messages that are meant for one recipient: replies and deliveries to an
@@ -161,46 +176,30 @@ func private(pattern string) bool {
 	}
 }
 
-// mayConfigure refuses a configuration by which the client would read or write, through a stream, what it may not. An
-// update that leaves the flow of messages unchanged needs no permission for it, because it was authorized earlier.
-func (c streamCall) mayConfigure(cfg *api.StreamConfig) *api.Error {
-	by, a := &c.by, c.account.broker
-	if by.rights == nil && !by.relayed && !by.foreign() {
-		return nil
-	}
-	refuse := func(missing string) *api.Error {
-		user := ""
-		if by.Client != nil {
-			user = by.User()
-		}
-		c.svc.log.Warn("Stream configuration refused", "account", a.Name(), "stream", cfg.Name, "user", user, "reason", "the user "+missing)
-		return api.ErrInvalidConfig.With("permissions violation: the user " + missing)
-	}
-	if by.relayed {
-		return refuse("is unknown, because the server relayed the request; send it from a client")
-	}
-	old := c.currentConfig(cfg.Name)
-	creates, missing := c.tokens[1] != "UPDATE", ""
-	if old == nil || !sameFlow(old, cfg) {
-		missing = by.missingOutside(cfg)
+// MissingToConfigure returns the permission that the sender lacks for a configuration, as a phrase that follows "the
+// user", or "" if there is none. old is nil if the stream does not exist. An update that leaves the flow of messages
+// unchanged needs no permission for it, because it was authorized earlier.
+func (c *Sender) MissingToConfigure(old, cfg *api.StreamConfig, creates bool) (missing string) {
+	switch {
+	case !c.Restricted():
+		return ""
+	case c.relayed:
+		return "is unknown, because the server relayed the request; send it from a client"
+	case old == nil || !sameFlow(old, cfg):
+		missing = c.missingOutside(cfg)
 	}
 	if missing == "" {
-		missing = missingRight(by, cfg, old, creates)
+		missing = missingRight(c, cfg, old, creates)
 	}
-	switch {
-	case missing == "":
-		return nil
-	case old == nil && !creates:
-		return api.ErrStreamNotFound // Clients then try to create the stream, which needs fewer permissions.
-	case old != nil && !sameFlow(old, cfg):
+	if missing != "" && old != nil && !sameFlow(old, cfg) {
 		missing += " (a change of subjects, transform, sources, mirror or republish needs permission for all of them)"
 	}
-	return refuse(missing)
+	return missing
 }
 
 // missingOutside is like missingRight for the subjects and streams outside of the configured stream: those that it
 // receives messages from, and those that it sends messages to.
-func (c *client) missingOutside(cfg *api.StreamConfig) string {
+func (c *Sender) missingOutside(cfg *api.StreamConfig) string {
 	if r := cfg.Republish; r != nil {
 		t, err := subject.NewTransform(r.Source, r.Destination)
 		if err != nil {
@@ -212,7 +211,7 @@ func (c *client) missingOutside(cfg *api.StreamConfig) string {
 	}
 	for _, o := range cfg.Origins() {
 		for _, f := range o.Filters() {
-			if !c.mayRead(o, f) {
+			if !c.MayRead(o, f) {
 				return fmt.Sprintf("may not read %q of stream %s, which the stream would copy", f, o.Name)
 			}
 		}
@@ -228,29 +227,4 @@ func (c *client) missingOutside(cfg *api.StreamConfig) string {
 		}
 	}
 	return ""
-}
-
-// confine notes in the configuration of a consumer who may get what it delivers. Whatever a client says of it itself
-// does not count. It reports whether it has changed something.
-func (c consumerCall) confine(cfg *api.ConsumerConfig) (changed bool) {
-	said, reach := cfg.Metadata[api.MetadataReach], broker.ReachAll
-	if cfg.DeliverSubject != "" {
-		reach = c.by.reach(c.account.broker, cfg.DeliverSubject, cfg.DeliverGroup)
-	}
-	if said == string(reach) {
-		return false
-	}
-	if cfg.Metadata = maps.Clone(cfg.Metadata); cfg.Metadata == nil {
-		cfg.Metadata = make(map[string]string)
-	}
-	cfg.Metadata[api.MetadataReach] = string(reach)
-	if reach == broker.ReachAll {
-		delete(cfg.Metadata, api.MetadataReach)
-	}
-	return true
-}
-
-// addressesKnown reports whether every server understands a subject that is marked with who may get what is sent to it.
-func (s *Service) addressesKnown() bool {
-	return !slices.ContainsFunc(s.cluster.PeerIDs(), func(id uint64) bool { return s.cluster.Told(id, broker.KnowsAddresses) == nil })
 }

@@ -1,4 +1,4 @@
-package jetstream
+package authz
 
 import (
 	"testing"
@@ -25,7 +25,9 @@ func TestConfigForOtherDomainNeedsPermissions(t *testing.T) {
 	})
 	admin := compile(auth.Rules{Publish: auth.Subjects{Allow: []string{hub + ">"}}})
 	a := broker.New().Account("$G")
-	a.Alias(domainNames("edge"))
+	a.Alias([]broker.Mapping{
+		{Source: "$JS.edge.API.>", To: []broker.Destination{{Subject: apiPrefix + ">", Weight: 100}}},
+	})
 	for _, c := range []struct {
 		request, body string
 		denied        bool
