@@ -3,13 +3,13 @@ package wal
 import (
 	"fmt"
 	"sync"
+	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// allocator does what the writer must not wait for: it makes the next segment, seals the last one and
-// deletes old ones. Jobs run one at a time, in order, on one goroutine; in a stepped log at the end of
-// the step that asked for them.
+// allocator creates, seals and deletes segments. Once the log is open it is the only code that changes the directory.
+// Jobs run one at a time, in order, on one goroutine; in a stepped log, at the end of the step that queued them.
 type allocator struct {
 	l *Log
 
@@ -31,7 +31,8 @@ func (a *allocator) later(job func() error) {
 func (a *allocator) runJobs(jobs []func() error) {
 	for _, job := range jobs {
 		if a.l.Err() != nil {
-			return // Nothing is written any more.
+			a.l.files.attempted() // Nothing is written any more, so the writer must not wait for a segment.
+			return
 		}
 		if err := job(); err != nil {
 			_ = a.l.fail(err)
@@ -82,67 +83,83 @@ func (a *allocator) createFitting(number uint64, size, least int64) (*segment, e
 	}
 }
 
-// prepare makes the segment that follows s, unless one is ready or being made.
-func (a *allocator) prepare(s *segment) {
+// prepare requests the successor of the active segment, unless it is ready or requested already.
+func (a *allocator) prepare() {
 	f := &a.l.files
 	f.Lock()
 	defer f.Unlock()
-	if f.spare == nil && !f.making {
-		a.make(s.number+1, s.size)
+	a.request()
+}
+
+// request is prepare for a caller that holds l.files.
+func (a *allocator) request() {
+	if f := &a.l.files; !f.making && !f.spareFits() {
+		f.making = true
+		a.later(a.createSpare)
 	}
 }
 
-// make has the allocator make a segment to follow one of size previous. Lack of space is not an error yet:
-// the writer still has the rest of its segment, see NoSpace. The caller holds l.files.
-func (a *allocator) make(number uint64, previous int64) {
-	f := &a.l.files
-	f.making = true
-	a.later(func() error {
-		spare, err := a.createFitting(number, a.segmentSize(previous), segmentBytesLeast)
-		f.Lock()
-		defer f.Unlock()
-		f.making = false
-		f.made.Broadcast()
-		if f.full = vfs.IsNoSpaceError(err); f.full {
-			f.missing, f.previous = number, previous
-			return nil
-		}
-		f.spare = spare
-		return err
-	})
-}
-
-// successor returns a new segment behind s with room for a batch of this many sectors.
-func (a *allocator) successor(s *segment, sectors int) (*segment, error) {
+// createSpare creates the successor of the active segment, and replaces one that is too small for the waiting batch. The
+// writer cannot advance meanwhile, because it advances only by taking the spare. Lack of space is not an error: the
+// writer still has the rest of its segment; see NoSpace.
+func (a *allocator) createSpare() error {
 	f := &a.l.files
 	f.Lock()
-	if a.l.o.Stepped {
-		f.Unlock()
-		a.runPending()
-		f.Lock()
-	}
-	for f.making {
-		f.made.Wait()
-	}
-	spare := f.spare
+	active, small, least := f.active, f.spare, int64(f.wanted+2)*sectorSize
 	f.spare = nil
 	f.Unlock()
-	if spare != nil && int(spare.end())-1 >= sectors {
-		return spare, nil
+	var spare *segment
+	var err error
+	if small != nil {
+		_ = small.f.Close()
+		err = a.removeSegment(small.number)
 	}
-	if spare != nil {
-		_ = spare.f.Close()
-		if err := a.l.o.FS.Remove(a.l.path(segmentName(spare.number))); err != nil {
+	if err == nil {
+		spare, err = a.createFitting(active.number+1, max(a.segmentSize(active.size), least), max(least, segmentBytesLeast))
+	}
+	full := vfs.IsNoSpaceError(err)
+	if err != nil && !full {
+		_ = a.l.fail(err) // Before the writer wakes up.
+	}
+	f.Lock()
+	f.spare, f.full = spare, full
+	f.Unlock()
+	f.attempted()
+	return nil
+}
+
+// successor makes the next segment the active one and returns it. The segment has room for a batch of this many
+// sectors. Only the writer calls it.
+func (a *allocator) successor(sectors int) (*segment, error) {
+	f := &a.l.files
+	for tried := false; ; tried = true {
+		if err := a.l.Err(); err != nil {
 			return nil, err
 		}
+		f.Lock()
+		f.wanted = sectors
+		switch s := f.spare; {
+		case !f.making && f.spareFits():
+			f.active, f.spare, f.wanted = s, nil, 0
+			f.open[s.number] = s
+			f.Unlock()
+			return s, nil
+		case tried && f.full:
+			f.Unlock()
+			return nil, errNoRoom
+		}
+		a.request()
+		for f.making && !a.l.o.Stepped {
+			f.made.Wait()
+		}
+		f.Unlock()
+		if a.l.o.Stepped {
+			a.runPending()
+		}
 	}
-	least := int64(sectors+2) * sectorSize
-	spare, err := a.createFitting(s.number+1, max(a.segmentSize(s.size), least), max(least, segmentBytesLeast))
-	f.Lock()
-	f.full, f.missing, f.previous = vfs.IsNoSpaceError(err), s.number+1, s.size
-	f.Unlock()
-	return spare, err
 }
+
+var errNoRoom = fmt.Errorf("wal: create segment: %w", syscall.ENOSPC)
 
 // seal writes the footer of a full segment and its index file.
 func (a *allocator) seal(s *segment, at uint32, footer []byte) {

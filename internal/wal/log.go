@@ -348,13 +348,12 @@ func (l *Log) NoSpace() bool {
 	return l.files.full
 }
 
-// LookForSpace has the log try again, if NoSpace. Nothing else does while no updates come.
+// LookForSpace retries the creation of the next segment, if NoSpace. An idle log does not retry by itself.
 func (l *Log) LookForSpace() {
-	f := &l.files
-	f.Lock()
-	defer f.Unlock()
-	if f.full && !f.making {
-		l.allocator.make(f.missing, f.previous)
+	l.files.Lock()
+	defer l.files.Unlock()
+	if l.files.full {
+		l.allocator.request()
 	}
 }
 

@@ -61,6 +61,7 @@ func (l *Log) resume(j *recovery, numbers []uint64) error {
 	if err := l.resumeAt(t, numbers); err != nil {
 		return err
 	}
+	l.files.active = w.active
 	w.durable = place{w.active.number, w.next}
 	l.noteSynced()
 	for _, s := range l.files.open { // order: each for itself
