@@ -23,7 +23,7 @@ import (
 // (admission_guards_test.go). A cell is tested by its guard's probe or by a test that admissionCell has registered, or
 // it says why the guard does not apply.
 
-var rewriteTable = flag.Bool("rewrite-admission", false, "write the admission table into docs/security.md")
+var rewriteTable = flag.Bool("rewrite-admission", false, "write the admission table into docs/dev/permissions.md")
 
 type cellName struct{ way, guard string }
 
@@ -135,9 +135,9 @@ func entrancesInSource(t *testing.T) (found []string) {
 	return found
 }
 
-// TestSecurityAdmissionIsDocumented compares the table with the one in docs/security.md.
+// TestSecurityAdmissionIsDocumented compares the table with the one in docs/dev/permissions.md.
 func TestSecurityAdmissionIsDocumented(t *testing.T) {
-	const page = "../docs/security.md"
+	const page = "../docs/dev/permissions.md"
 	text, err := os.ReadFile(page)
 	must(t, err)
 	at := regexp.MustCompile(`(?s)<!-- admission table -->\n(.*)<!-- end of admission table -->`).FindSubmatchIndex(text)

@@ -18,7 +18,7 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-// setup is one way to keep a server safe, as the manual of nats-server shows it: a row of the table in docs/security.md.
+// setup is one way to keep a server safe, as the manual of nats-server shows it: a row of the table in docs/dev/permissions.md.
 // The same checks are made of this server and, where there is one, of nats-server, on the same configuration. To add
 // a row, append to setups from an init function, and write the row.
 type setup struct {
@@ -45,11 +45,11 @@ type setup struct {
 var setups []setup
 
 func TestSecurity(t *testing.T) {
-	text, err := os.ReadFile("../docs/security.md")
+	text, err := os.ReadFile("../docs/dev/permissions.md")
 	must(t, err)
 	for _, s := range setups {
 		if !strings.Contains(string(text), "\n| "+s.name+" |") {
-			t.Errorf("docs/security.md has no row %q", s.name)
+			t.Errorf("docs/dev/permissions.md has no row %q", s.name)
 		}
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()

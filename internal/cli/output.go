@@ -20,7 +20,7 @@ import (
 type Format string
 
 // Table is the text for people, the same as the nats tool's. The others are for programs: their fields
-// are documented in docs/cli.md, always all there, and in the same order.
+// are documented in docs/dev/wire.md, always all there, and in the same order.
 const (
 	Table Format = "table"
 	JSON  Format = "json"  // one indented value

@@ -34,7 +34,7 @@ import (
 const patience = 90 * time.Second
 
 // usual lists the ports that the pages use.
-var usual = []int{4222, 4223, 4224, 4225, 6222, 6223, 6224, 6225, 7422, 8222, 8223, 8224, 8225}
+var usual = []int{1883, 4222, 4223, 4224, 4225, 4226, 4227, 6222, 6223, 6224, 6225, 7222, 7223, 7422, 7423, 8222, 8223, 8224, 8225}
 
 func TestGuide(t *testing.T) {
 	pages, err := filepath.Glob("../../docs/*.md")
@@ -200,7 +200,7 @@ func (r *reader) follow(b block) {
 	}
 }
 
-var portRe = regexp.MustCompile(`\b(?:[468]22[2-5]|7422)\b`)
+var portRe = regexp.MustCompile(`\b(?:[468]22[2-5]|422[67]|7[24]2[23]|1883)\b`)
 
 func (r *reader) shifted(text string) string {
 	return portRe.ReplaceAllStringFunc(text, func(s string) string {

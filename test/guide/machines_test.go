@@ -96,6 +96,7 @@ func (r *reader) machine(name string) string {
 		"systemctl": fmt.Sprintf(`#!/bin/sh
 case $1 in
 stop) pid=$(cat %[1]s/pid); rm %[1]s/pid; kill $pid; while grep -qs '^State:.[^Z]' /proc/$pid/status; do sleep 0.1; done ;;
+reload) kill -HUP $(cat %[1]s/pid) ;;
 *) cd /; env -i %[2]s %[3]s >>%[1]s/journal 2>&1 </dev/null & echo $! >%[1]s/pid ;;
 esac
 `, root, asService, start),

@@ -10,5 +10,5 @@
 //
 // Data is written first, then the manifest, then the head, so an interrupted run commits nothing. A follower that takes
 // over starts a backup that names the previous one as its parent. A backup and its ancestors form a chain.
-// docs/backup.md specifies the format.
+// docs/dev/data-files.md specifies the format.
 package backup

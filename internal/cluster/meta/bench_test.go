@@ -16,7 +16,7 @@ import (
 )
 
 // BenchmarkManyStreams measures the cost of the stream records that every server keeps: holding them in memory, loading
-// them at startup, checkpointing them, listing them and adding one. docs/scale.md uses these figures.
+// them at startup, checkpointing them, listing them and adding one. They bound the number of buckets in a cluster.
 func BenchmarkManyStreams(b *testing.B) {
 	const buckets, servers = 100_000, 100
 	store, err := filelog.OpenStore(vfs.Default, b.TempDir())

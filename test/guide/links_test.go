@@ -1,0 +1,124 @@
+package guide
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+var (
+	codeBlock = regexp.MustCompile("(?ms)^ *```.*?^ *```$")
+	heading   = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	link      = regexp.MustCompile(`\]\(([^)\s]+)\)`)
+	notInSlug = regexp.MustCompile(`[^\w\- ]`)
+)
+
+// eachFile calls f for the repository's files that have one of the extensions.
+func eachFile(t *testing.T, f func(path, text string), extensions ...string) {
+	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		if name := d.Name(); name == "node_modules" || name == ".git" || name == "bin" || name == "dist" {
+			return fs.SkipDir
+		}
+		for _, extension := range extensions {
+			if filepath.Ext(path) == extension {
+				text, err := os.ReadFile(path)
+				f(path, string(text))
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func slug(title string) string {
+	return strings.ReplaceAll(notInSlug.ReplaceAllString(strings.ToLower(title), ""), " ", "-")
+}
+
+// resolves reports whether a file exists, and has a heading with the anchor if there is one.
+func resolves(path, anchor string) bool {
+	if anchor == "" {
+		_, err := os.Stat(path)
+		return err == nil
+	}
+	text, _ := os.ReadFile(path)
+	for _, m := range heading.FindAllStringSubmatch(codeBlock.ReplaceAllString(string(text), ""), -1) {
+		if slug(m[1]) == anchor {
+			return true
+		}
+	}
+	return false
+}
+
+func TestLinks(t *testing.T) {
+	checked := 0
+	eachFile(t, func(page, text string) {
+		for _, m := range link.FindAllStringSubmatch(codeBlock.ReplaceAllString(text, ""), -1) {
+			if strings.Contains(m[1], "://") {
+				continue
+			}
+			checked++
+			file, anchor, _ := strings.Cut(m[1], "#")
+			target := page
+			if file != "" {
+				target = filepath.Join(filepath.Dir(page), file)
+			}
+			if !resolves(target, anchor) {
+				t.Errorf("%s: broken link %s", page, m[1])
+			}
+		}
+	}, ".md")
+	if checked < 100 {
+		t.Errorf("only %d links were found", checked)
+	}
+}
+
+// Messages, comments and alert rules name pages as docs/PAGE.md#ANCHOR, or as "Heading" in docs/PAGE.md.
+func TestSourceNamesExistingPages(t *testing.T) {
+	mention := regexp.MustCompile(`(?:"([A-Z][\w ]+)\\?" in )?\b(docs/[a-z0-9/-]+\.md)(?:#([a-z0-9-]+))?`)
+	eachFile(t, func(path, text string) {
+		for _, m := range mention.FindAllStringSubmatch(text, -1) {
+			if !resolves("../../"+m[2], slug(m[1])+m[3]) {
+				t.Errorf("%s: %s does not exist", path, m[0])
+			}
+		}
+	}, ".go", ".yml", ".sh")
+}
+
+// Released versions print these, and cannot be changed.
+func TestReleasedMessagesFindTheirText(t *testing.T) {
+	for page, texts := range map[string][]string{
+		"recovery.md": {"# Replicas that differ", "# A bucket has lost its quorum", "# Recover from split brain", "# Remove a server",
+			"# Restore a disk snapshot or VM snapshot", "Replicas that went on apart"},
+		"moving-from-nats-server.md": {"checksums do not match"},
+	} {
+		text, _ := os.ReadFile("../../docs/" + page)
+		for _, want := range texts {
+			if !strings.Contains(string(text), want) {
+				t.Errorf("%s lacks %q", page, want)
+			}
+		}
+	}
+}
+
+// A page that the index does not list would not be found.
+func TestIndexListsEveryPage(t *testing.T) {
+	index, err := os.ReadFile("../../docs/README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	pages, _ := filepath.Glob("../../docs/*.md")
+	for _, page := range pages {
+		if name := filepath.Base(page); name != "README.md" && !strings.Contains(string(index), "("+name+")") {
+			t.Errorf("the index does not list %s", name)
+		}
+	}
+}
