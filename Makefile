@@ -8,7 +8,7 @@ FROM        ?= 89e7a00
 UPGRADE_TESTS ?= TestRollingUpgrade$(if $(filter 89e7a00,$(FROM)),|TestHeldUpgrade)
 FUZZTIME    ?= 30s
 # Packages tested at a time: one more than there are processors, because the tests with real servers mostly wait.
-TEST_JOBS   ?= $(shell echo $$(( $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) + 1 )))
+TEST_JOBS   ?= $(shell echo $$(( $$(getconf _NPROCESSORS_ONLN) + 1 )))
 # Chaos tests that take too long for "make test". "make chaos SUITE=all" runs them.
 LONG_TESTS  := ^Test(Chaos(Damage|TwoStatesLost|GarbageTails?|Links|Outsiders|Partition|Rebirth|RollingReplacement|Rest|Scale|ScaleThenKill|SnapshotResume|Workers)|LinearizableMix|IsolatedServersOneOutcome)$$
 # Simulations that take too long for "make test". "make sim SUITE=long" runs them.
@@ -19,17 +19,19 @@ export LONG_SIMS CYCLES MIB KEYS BUCKETS SHORT
 check test lint race fuzz compat upgrade chaos sim pgo: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
 
 .DEFAULT_GOAL := build
-.PHONY: help build run deps check test lint race fuzz compat upgrade chaos sim bench pgo release
+.PHONY: help build run console deps check test lint race fuzz compat upgrade chaos sim bench pgo release
 
 help: ## List the commands.
 	@grep -E '^[a-z-]+:.*## ' Makefile | sed -E 's/:[^#]*## /\t/' | expand -t 10
 
 build: ## Build the one binary, bin/cleat.
-	scripts/console.sh
 	CGO_ENABLED=0 go build -trimpath -o bin/cleat ./cmd/cleat
 
 run: build ## Build and start a server: embedded storage, no configuration.
 	bin/cleat server
+
+console: ## Rebuild the web console after a change to its source. Needs Node.js.
+	scripts/console.sh
 
 deps: ## Install what the tests need: JavaScript packages, and as root on Debian in CI the C client and Chromium.
 	scripts/deps.sh

@@ -3,7 +3,7 @@
 # with JavaScript; and all values again after kill -9 and a restart. CLEAT is the binary to use.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-cleat=$(realpath "${CLEAT:-bin/cleat}")
+cleat=${CLEAT:-bin/cleat}
 work=$(mktemp -d)
 server=
 trap '[ -z "$server" ] || kill -9 "$server" 2>/dev/null; rm -rf "$work"' EXIT

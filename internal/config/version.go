@@ -6,23 +6,19 @@ import (
 	"strings"
 )
 
-// What a release sets, with -ldflags "-X github.com/cleatkv/cleat/internal/config.tag=v1.2.3". In other builds they are empty, and Go
-// itself has noted what it knows: the tag for "go install ...@v1.2.3", tag, commit and time for a build in the repository.
+// "make release" sets these with linker flags. Otherwise the commit and date come from Go's build information.
 var tag, commit, date string
 
 // Version is the version of this product, such as 1.2.3. Commit and Date say which source it was built from, and are empty when the build recorded
 // none.
 var Version, Commit, Date = build(debug.ReadBuildInfo())
 
-// unknownVersion is that of a build of which nothing is known but that it is no release.
-const unknownVersion = "0.0.0-dev"
+// sourceVersion is the version of a build that "make release" has not stamped with a tag.
+const sourceVersion = "0.4.0"
 
 func build(info *debug.BuildInfo, ok bool) (string, string, string) {
-	version, revision, when := tag, commit, date
+	revision, when := commit, date
 	if ok {
-		if info.Main.Version != "(devel)" {
-			version = cmp.Or(version, info.Main.Version)
-		}
 		for _, s := range info.Settings {
 			switch s.Key {
 			case "vcs.revision":
@@ -32,7 +28,7 @@ func build(info *debug.BuildInfo, ok bool) (string, string, string) {
 			}
 		}
 	}
-	return cmp.Or(strings.TrimPrefix(version, "v"), unknownVersion), revision[:min(len(revision), 7)], when
+	return cmp.Or(strings.TrimPrefix(tag, "v"), sourceVersion), revision[:min(len(revision), 7)], when
 }
 
 // The versions of the protocol.

@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"strconv"
 	"strings"
 	"syscall"
@@ -32,6 +33,9 @@ func onLoopback(text string) string {
 // runOn types a block's commands on a machine.
 func (r *reader) runOn(name string, b block) {
 	r.t.Helper()
+	if runtime.GOOS != "linux" {
+		r.t.Skip("the production guide needs Linux, for systemd's paths and several loopback addresses")
+	}
 	root, owner := r.machine(name), fmt.Sprintf("-o %d -g %d", os.Getuid(), serviceGroup())
 	b.text = strings.NewReplacer("/etc/cleat", root+"/etc", "/var/lib/cleat", root+"/lib", "-o root -g cleat", owner,
 		"0.0.0.0", onLoopback(name+".example.com")).Replace(b.text)

@@ -42,7 +42,7 @@ func TestPages(t *testing.T) {
 			t.Errorf("%q was sent twice: %s", name, again.Status)
 		}
 	}
-	for _, name := range []string{"nothing", "source.sha256", "../console.go", "index.js/"} {
+	for _, name := range []string{"nothing", "../console.go", "index.js/"} {
 		if r := get(t, Prefix+name); r.StatusCode != http.StatusNotFound {
 			t.Errorf("%q: %s", name, r.Status)
 		}
