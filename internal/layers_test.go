@@ -60,7 +60,10 @@ const policy = `
 	broker < jetstream/advisory;
 	cluster, jetstream/advisory < jetstream/delivery;
 	broker, cluster < jetstream/mirror;
+	broker < tenant < jetstream/delivery;
+	kv < jetstream/opstats;
 	broker, cluster < jetstream/lease < jetstream;
+	cluster, tenant, jetstream/opstats < jetstream/direct < jetstream;
 	broker, stream, kv < jetstream/authz < jetstream;
 	jetstream/backup, jetstream/delivery, jetstream/mirror < jetstream;
 	broker, cluster < broker/routes;

@@ -17,7 +17,7 @@ type announcer struct {
 	svc     *Service
 	full    atomic.Bool  // the disk was full at the last check
 	dropped atomic.Int64 // API calls since the last advisory about them
-	busyAt  atomic.Int64 // when that was published, see sinceEpoch
+	busyAt  atomic.Int64 // when that was published, as the time since epoch
 }
 
 // elected announces that the local replica has become the leader of a stream or of one of its consumers.
@@ -101,10 +101,13 @@ func (a *announcer) serverEvent(kind, name string, id uint64) any {
 	}{advisory.New(kind), name, PeerID(id), a.svc.cluster.Name(), a.svc.opts.Domain}
 }
 
+// epoch is the origin of monotonic times that are stored atomically.
+var epoch = time.Now()
+
 // callDropped announces that an API request was dropped from a full queue, at most once a second.
 func (a *announcer) callDropped() {
 	dropped := a.dropped.Add(1)
-	now := sinceEpoch()
+	now := time.Since(epoch)
 	if last := time.Duration(a.busyAt.Load()); last != 0 && now-last < time.Second || !a.busyAt.CompareAndSwap(int64(last), int64(now)) {
 		return
 	}

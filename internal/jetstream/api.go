@@ -16,6 +16,7 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 // apiPrefix begins the subjects of all requests.
@@ -221,14 +222,14 @@ func (c *call) refuse(err *api.Error) {
 
 // failed answers a command that has no result, if it may be answered.
 func (c *call) failed(err error) {
-	if refused := refusal(err); refused != nil {
+	if refused := cluster.Refusal(err); refused != nil {
 		c.refuse(refused)
 	}
 }
 
 // failedBy does the same for a command to a stream.
 func (c *call) failedBy(cs *cluster.Stream, err error) {
-	if refused := refusalBy(cs, err); refused != nil {
+	if refused := cs.Refusal(err); refused != nil {
 		c.refuse(refused)
 	}
 }
@@ -297,9 +298,12 @@ func (c *call) broken(cs *cluster.Stream, err error) {
 	c.refuse(api.ErrStreamOffline)
 }
 
+// tenant returns the resources of the caller's account.
+func (c *call) tenant() *tenant.Account { return c.svc.tenants.Get(c.account.broker.Name()) }
+
 // later runs fn on a worker. It may be called by any goroutine.
 func (c *call) later(fn func()) {
-	if !c.svc.jobs.of(c.account.broker).requests.do(len(c.body), func(*broker.Batch) { c.contained(fn)() }) {
+	if !c.tenant().Requests.Do(len(c.body), func(*broker.Batch) { c.contained(fn)() }) {
 		c.svc.announce.callDropped()
 		c.refuse(api.ErrTooManyRequests)
 	}
@@ -338,7 +342,7 @@ func (c *call) readFailed(cs *cluster.Stream) {
 	switch {
 	case cs.Gone():
 		c.again()
-	case c.svc.leaving(cs):
+	case cs.Leaving():
 		c.afterLeaving(cs)
 	default:
 		c.refuse(api.ErrUnavailable) // A read has no effect: it is safe to say so, whatever happened.

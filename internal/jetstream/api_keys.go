@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/jetstream/direct"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -97,7 +98,7 @@ func (c keysCall) page() {
 		c.refuse(api.ErrKeysRequest.With(fmt.Sprintf("max_bytes must be 1 to %d", api.RangeBytesMax)))
 		return
 	// Require the direct get permission for every key that matches the filter, so that a range read cannot bypass it.
-	case c.by.Denied(directPrefix + c.cs.Name() + "." + c.filter):
+	case c.by.Denied(direct.Prefix + c.cs.Name() + "." + c.filter):
 		c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the user lacks permission to get some of the keys in %q", c.filter)))
 		return
 	}
@@ -171,7 +172,7 @@ func (c keysCall) deleteCommand(keys *stream.Purge, header []byte) []byte {
 // it only if the markers are large, so the error says how to proceed.
 func (c *call) proposeMarkers(cs *cluster.Stream, command []byte, done func(*stream.Result)) {
 	c.proposeOr(cs, command, done, func(err error) {
-		refused := refusal(err)
+		refused := cluster.Refusal(err)
 		full := refused != nil && (refused.Is(api.ErrAccountResourcesExceeded) || refused.Is(api.ErrInsufficientResources))
 		if !full || !(&stream.Proposal{Encoded: command}).Stores() {
 			c.failedBy(cs, err)

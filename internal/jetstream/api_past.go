@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/jetstream/direct"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -44,7 +45,7 @@ func (c keysCall) readAt() {
 	case !api.EmptyRequest(c.body) && !c.decode(&req):
 	case req.Ago < 0 || req.Ago > 0 && (req.Revision != nil || req.Time != nil):
 		c.refuse(api.ErrKeysRequest.With("ago must be positive, and cannot be combined with revision or time"))
-	case c.by.Denied(directPrefix + c.cs.Name() + "." + c.filter):
+	case c.by.Denied(direct.Prefix + c.cs.Name() + "." + c.filter):
 		c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the user lacks permission to get some of the keys in %q", c.filter)))
 	case c.cs.Config().Retain() == 0:
 		c.refuse(api.ErrNotRetained)

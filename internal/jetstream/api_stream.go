@@ -67,7 +67,7 @@ func (c streamCall) exists(cs *cluster.Stream) {
 	}
 	c.lookUp(cs, settledSubject, forward.LeaderTimeout, func(info *api.StreamInfo, known bool) {
 		if !known {
-			c.refuse(cmp.Or(refusalOfLost(cs), api.ErrUnavailable))
+			c.refuse(cmp.Or(cs.RefusalIfLost(), api.ErrUnavailable))
 			return
 		}
 		c.respond(&api.StreamCreateResponse{Header: c.header(), StreamInfo: info})
@@ -90,7 +90,7 @@ func (c streamCall) updateCurrent() {
 	was := c.currentMetadata()
 	propose := func(release func()) {
 		c.svc.cluster.UpdateStream(c.account.broker.Name(), cfg, c.streamLimits(cfg), func(cs *cluster.Stream, err error) {
-			if err == nil || refusal(err) != nil { // Otherwise the update may still be applied.
+			if err == nil || cluster.Refusal(err) != nil { // Otherwise the update may still be applied.
 				release()
 			}
 			if err == nil {
@@ -115,7 +115,7 @@ func (c streamCall) config(req *api.StreamConfigRequest) (*api.StreamConfig, boo
 		c.refuse(err)
 		return nil, false
 	}
-	if err := refusalOfLost(c.svc.cluster.Stream(c.account.broker.Name(), cfg.Name)); err != nil {
+	if err := c.svc.cluster.Stream(c.account.broker.Name(), cfg.Name).RefusalIfLost(); err != nil {
 		c.refuse(err)
 		return nil, false
 	}

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
@@ -78,17 +77,6 @@ func (c streamCall) listMissing(resp *api.StreamListResponse, ms *meta.Stream) {
 		}
 	}
 	resp.Missing, resp.Unavailable = append(resp.Missing, name), append(resp.Unavailable, u)
-}
-
-// refusalOfLost returns the error for a request to a stream that is lost for good, and nil for any other stream.
-func refusalOfLost(cs *cluster.Stream) *api.Error {
-	if cs == nil {
-		return nil
-	}
-	if loss := cs.Loss(); loss != nil {
-		return api.ErrStreamOfflineReason.With("it is lost: " + loss.Error())
-	}
-	return nil
 }
 
 // list finds a page of the account's streams, by name, that a request asks for.

@@ -7,19 +7,18 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/jetstream/opstats"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
 // Limits on atomic batches. They match nats-server's, except for the limits on bytes, which cleat adds because a batch
 // is one Raft log entry.
 const (
-	batchMembersMax  = 1000
-	batchBodyMax     = 16 << 20
-	batchIDMax       = 64
-	batchesMax       = 50        // open batches per stream
-	batchesServerMax = 1000      // of one account on one server; see sharedPool
-	batchesBytesMax  = 256 << 20 // bytes buffered for atomic and fast batches together
-	batchIdleFor     = 10 * time.Second
+	batchMembersMax = 1000
+	batchBodyMax    = 16 << 20
+	batchIDMax      = 64
+	batchesMax      = 50 // open batches per stream
+	batchIdleFor    = 10 * time.Second
 )
 
 // batchKey identifies an open atomic or fast batch. Each user has its own ids, so that no user can extend, commit or
@@ -47,7 +46,7 @@ type atomicBatches struct {
 type atomicBatch struct {
 	body    batchBody
 	members uint64
-	held    int64 // of batchesBytesMax
+	held    int64 // of the account's BatchBytes
 	idle    *time.Timer
 	joining joined
 	bare    bool // some member was sent in parts
@@ -91,7 +90,7 @@ func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 		w := publishWaiters.Get().(*publishWaiter)
 		w.h, w.reply, w.batch, w.count, w.trace = b.h, m.Reply, id, one.members, tracedMessageOf(m)
 		if b.h.bucket {
-			w.op, w.begun = opPut, sinceEpoch()
+			w.op = opstats.Begin(opstats.Put)
 		}
 		w.work = b.h.writes.Add(m.Out, one.body.size)
 		b.h.stream.Propose(one.command(), w)
@@ -135,7 +134,7 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 			refused = b.hold(one, m)
 		}
 		if refused != nil && !last {
-			b.h.svc.shares.batchBytes.add(b.h.account.Name(), -one.held)
+			b.h.tenant.BatchBytes.Add(-one.held)
 			one.failed, one.body, one.joining, one.held = refused, batchBody{}, joined{}, 0
 			return nil, refused, true
 		}
@@ -164,7 +163,7 @@ func (b *atomicBatches) hold(one *atomicBatch, m *broker.Msg) *api.Error {
 		return api.ErrAccountResourcesExceeded
 	}
 	n := int64(len(m.Subject) + len(m.Header) + len(m.Data))
-	if !b.h.svc.shares.batchBytes.take(b.h.account.Name(), n) {
+	if !b.h.tenant.BatchBytes.Take(n) {
 		return api.ErrAtomicTooManyInflight
 	}
 	one.held += n
@@ -186,7 +185,7 @@ func (b *atomicBatches) find(key batchKey, at position) (*atomicBatch, *api.Erro
 		return nil, api.ErrAtomicIncomplete
 	case len(b.all) >= batchesMax:
 		return nil, api.ErrAtomicTooManyInflight
-	case !b.h.svc.shares.transactions.take(b.h.account.Name(), 1):
+	case !b.h.tenant.AtomicBatches.Take(1):
 		return nil, api.ErrAtomicTooManyInflight
 	}
 	one := &atomicBatch{}
@@ -228,8 +227,8 @@ func (b *atomicBatches) drop(key batchKey) {
 	if one := b.all[key]; one != nil {
 		one.idle.Stop()
 		delete(b.all, key)
-		b.h.svc.shares.transactions.add(b.h.account.Name(), -1)
-		b.h.svc.shares.batchBytes.add(b.h.account.Name(), -one.held)
+		b.h.tenant.AtomicBatches.Add(-1)
+		b.h.tenant.BatchBytes.Add(-one.held)
 	}
 }
 

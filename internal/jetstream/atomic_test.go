@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 // batched publishes the messages of a batch in this order and returns the replies.
@@ -60,18 +62,19 @@ func TestAtomicBatch(t *testing.T) {
 			t.Errorf("number %d: %s", n, got)
 		}
 	}
-	if n := s.service.shares.transactions.inUse(); n != 0 {
+	own := s.service.tenants.Get("$G")
+	if n := own.AtomicBatches.Held(); n != 0 {
 		t.Errorf("%d batches are still open", n)
 	}
 	// The bytes of open batches are bounded.
-	if n := s.service.shares.batchBytes.inUse(); n != 0 {
+	if n := own.BatchBytes.Held(); n != 0 {
 		t.Errorf("%d bytes of batches are still held", n)
 	}
-	s.service.shares.batchBytes.add("$G", batchesBytesMax)
+	own.BatchBytes.Add(tenant.BatchBytesMax)
 	if got := s.batched("large", "s.a")[0]; !strings.Contains(got, "10210") {
 		t.Errorf("a message for which there is no room: %q", got)
 	}
-	s.service.shares.batchBytes.add("$G", -batchesBytesMax)
+	own.BatchBytes.Add(-tenant.BatchBytesMax)
 	// The number of open batches is bounded.
 	for i := range batchesMax + 1 {
 		got := s.batched(fmt.Sprint("open", i), "s.a")[0]

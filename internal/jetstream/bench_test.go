@@ -11,6 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/jetstream/direct"
 	"github.com/cleatkv/cleat/test/port"
 )
 
@@ -18,7 +19,7 @@ import (
 func BenchmarkKeys(b *testing.B) {
 	run := func(name string, a *broker.Account) {
 		b.Run("put/"+name, func(b *testing.B) { pipeline(b, a, "$KV.b.k", make([]byte, 128), []byte(`{"stream"`)) })
-		b.Run("get/"+name, func(b *testing.B) { pipeline(b, a, directPrefix+"KV_b.$KV.b.k", nil, make([]byte, 128)) })
+		b.Run("get/"+name, func(b *testing.B) { pipeline(b, a, direct.Prefix+"KV_b.$KV.b.k", nil, make([]byte, 128)) })
 	}
 	single := startServer(b, nil)
 	single.create(benchBucket(1))

@@ -70,21 +70,3 @@ func (h *hosted) notifyOne(p part, method func(part)) {
 	}()
 	method(p)
 }
-
-// contain recovers from a panic in a direct get before the read starts, and replies with an error.
-func (d *direct) contain(m *broker.Msg) {
-	if p := recover(); p != nil {
-		d.h.svc.logPanic(d.h.account.Name(), m.Subject, p)
-		w := d.answerOne(m)
-		w.unavailable()
-	}
-}
-
-// contain recovers from a panic during the read of a direct get, and replies with an error. g is not returned to the
-// pool.
-func (g *get) contain() {
-	if p := recover(); p != nil {
-		g.d.h.svc.logPanic(g.d.h.account.Name(), g.asked.Subject, p)
-		g.unavailable()
-	}
-}

@@ -54,7 +54,7 @@ func TestPanicOnSharedGoroutine(t *testing.T) {
 				s.cluster.CreateStream("$G", &cfg, meta.Limits{}, func(*cluster.Stream, bool, error) { panic("in creation") })
 			}},
 			{"in refusal", func() { s.cluster.DeleteStream("$G", "MISSING", func(*meta.Stream, error) { panic("in refusal") }) }},
-			{"in job", func() { s.service.jobs.of(s.account).scans.do(0, func(*broker.Batch) { panic("in job") }) }},
+			{"in job", func() { s.service.tenants.Get("$G").Scans.Do(0, func(*broker.Batch) { panic("in job") }) }},
 			{"in Stop", func() {
 				s.service.makers = append(s.service.makers, func(*hosted) part { return poisonedPart{} })
 				s.create(`{"name":"BAD"}`)

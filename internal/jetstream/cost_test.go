@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 // repeated returns the elements of a JSON array, which are the format with the numbers from 0 to n-1.
@@ -35,8 +37,9 @@ func TestUpdateChangesOnlyTheAffectedSubscriptions(t *testing.T) {
 func TestWaitingPullsStayWithinTheAccountsShare(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startServer(t, nil)
-		pool := &s.service.shares.pullBytes
-		pool.limit, pool.minimum = 100<<10, 0
+		const others = tenant.PullBytesMax - 100<<10 // held by the account's other consumers
+		pool := &s.service.tenants.Get("$G").PullBytes
+		pool.Add(others)
 		s.create(`{"name":"E"}`)
 		waiting := func(name string, pulls int) int {
 			s.request("$JS.API.CONSUMER.CREATE.E."+name, "",
@@ -71,10 +74,8 @@ func TestWaitingPullsStayWithinTheAccountsShare(t *testing.T) {
 		s.request("$JS.API.CONSUMER.DELETE.E.greedy", "", "")
 		s.request("E", "", "v")
 		synctest.Wait()
-		pool.mu.Lock()
-		defer pool.mu.Unlock()
-		if pool.total != 0 {
-			t.Errorf("%d bytes are charged although no request waits", pool.total)
+		if held := pool.Held() - others; held != 0 {
+			t.Errorf("%d bytes are charged although no request waits", held)
 		}
 	})
 }

@@ -8,23 +8,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/stream"
 )
-
-// A get must not use one replica's read index to read from another replica that has replaced it.
-func TestGetFromReplicaThatHasGone(t *testing.T) {
-	s := startServer(t, nil)
-	s.bucket()
-	h := s.service.of(s.cluster.Stream("$G", "KV_b"))
-	for source, want := range map[*stream.Stream]string{new(stream.Stream): statusUnavailable, h.stream.Machine(): statusNotFound} {
-		g := newGet()
-		g.d, g.reply, g.last, g.source = &direct{h: h}, "_INBOX.get", "$KV.b.none", source
-		g.finish(nil)
-		if m := <-s.inbox; !strings.Contains(m.header, want) {
-			t.Errorf("%v, want %s", m, want)
-		}
-	}
-}
 
 // stuck is the socket of a client that reads nothing.
 type stuck struct{}

@@ -15,11 +15,10 @@ import (
 
 // Limits on fast batches. They match nats-server's, except for the limit on buffered bytes, which cleat adds.
 const (
-	fastMax       = 1000 // open batches per stream
-	fastServerMax = 50_000
-	fastBodyMax   = 16 << 20 // bytes of one batch's messages that are not proposed yet
-	fastFlowMax   = 500      // messages per acknowledgement
-	fastFlow      = 10       // the default if the publisher specifies none
+	fastMax     = 1000     // open batches per stream
+	fastBodyMax = 16 << 20 // bytes of one batch's messages that are not proposed yet
+	fastFlowMax = 500      // messages per acknowledgement
+	fastFlow    = 10       // the default if the publisher specifies none
 )
 
 // The operations of a fast batch message.
@@ -146,8 +145,8 @@ type fastBatch struct {
 	duplicate bool   // the last stored message was a duplicate
 
 	waiting, inflight fastGroup
-	held              int64 // of batchesBytesMax
-	seen              time.Duration
+	held              int64 // of the account's BatchBytes
+	seen              time.Time
 	idle              *time.Timer
 }
 
@@ -179,7 +178,7 @@ func (b *fastBatches) take(m *broker.Msg, why *api.Error) {
 			}
 		}
 		if refused == nil {
-			one.reply, one.seen = m.Reply, sinceEpoch()
+			one.reply, one.seen = m.Reply, time.Now()
 			b.member(one, &f, m, why)
 			return
 		}
@@ -198,7 +197,7 @@ func (b *fastBatches) find(key batchKey, f *fastMember) (*fastBatch, *api.Error)
 		return nil, api.ErrBatchIDUnknown
 	case len(b.all) >= fastMax:
 		return nil, api.ErrBatchTooManyInflight
-	case !b.h.svc.shares.fastBatches.take(b.h.account.Name(), 1):
+	case !b.h.tenant.FastBatches.Take(1):
 		return nil, api.ErrBatchTooManyInflight
 	}
 	if b.all == nil {
@@ -218,7 +217,7 @@ func (b *fastBatches) find(key batchKey, f *fastMember) (*fastBatch, *api.Error)
 func (b *fastBatches) expire(one *fastBatch) {
 	b.mu.Lock()
 	defer b.unlock()
-	if left := one.seen + batchIdleFor - sinceEpoch(); left > 0 {
+	if left := batchIdleFor - time.Since(one.seen); left > 0 {
 		one.idle.Reset(left)
 	} else if b.all[one.key] == one && !one.ends {
 		b.drop(one)
@@ -255,7 +254,7 @@ func (b *fastBatches) member(one *fastBatch, f *fastMember, m *broker.Msg, why *
 	switch {
 	case why == nil && before+size > fastBodyMax && before > 0:
 		why = api.ErrTooManyRequests // The publisher is ignoring flow control.
-	case why == nil && !b.h.svc.shares.batchBytes.fits(b.h.account.Name(), int64(size)):
+	case why == nil && !b.h.tenant.BatchBytes.Fits(int64(size)):
 		why = api.ErrTooManyRequests
 	case why == nil && !b.h.stream.Fits(proposalOf(m), before+recordOverhead*len(one.waiting.numbers)):
 		why = api.ErrAccountResourcesExceeded
@@ -316,7 +315,7 @@ func (b *fastBatches) refused(one *fastBatch, number uint64, why *api.Error) {
 // hold adds bytes, which may be negative, to the buffered bytes of the batch and of its account.
 func (b *fastBatches) hold(one *fastBatch, bytes int) {
 	one.held += int64(bytes)
-	b.h.svc.shares.batchBytes.add(b.h.account.Name(), int64(bytes))
+	b.h.tenant.BatchBytes.Add(int64(bytes))
 }
 
 // end completes a batch with the messages received so far.
@@ -360,7 +359,7 @@ func (w *fastWaiter) Done(result any, err error) {
 		return // The batch was dropped.
 	}
 	if err != nil {
-		b.fail(one, refusalBy(b.h.stream, err))
+		b.fail(one, b.h.stream.Refusal(err))
 		return
 	}
 	numbers := one.inflight.numbers
@@ -464,8 +463,8 @@ func (b *fastBatches) drop(one *fastBatch) {
 	if b.all[one.key] == one {
 		one.idle.Stop()
 		delete(b.all, one.key)
-		b.h.svc.shares.fastBatches.add(b.h.account.Name(), -1)
-		b.h.svc.shares.batchBytes.add(b.h.account.Name(), -one.held)
+		b.h.tenant.FastBatches.Add(-1)
+		b.h.tenant.BatchBytes.Add(-one.held)
 	}
 }
 

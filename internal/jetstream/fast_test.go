@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 // fast publishes a member of a fast batch: "BATCH.FLOW.GAPS.SEQUENCE.OPERATION HEADER".
@@ -70,18 +71,19 @@ func TestFastBatch(t *testing.T) {
 			}
 		}
 	}
-	if n := s.service.shares.fastBatches.inUse(); n != 0 {
+	own := s.service.tenants.Get("$G")
+	if n := own.FastBatches.Held(); n != 0 {
 		t.Errorf("%d batches are still open", n)
 	}
-	if n := s.service.shares.batchBytes.inUse(); n != 0 {
+	if n := own.BatchBytes.Held(); n != 0 {
 		t.Errorf("%d bytes of batches are still held", n)
 	}
-	s.service.shares.batchBytes.add("$G", batchesBytesMax)
+	own.BatchBytes.Add(tenant.BatchBytesMax)
 	s.fast("full.9.fail.1.2")
 	if got := s.told(1)[0]; !strings.Contains(got, "429") {
 		t.Errorf("a message for which there is no room: %s", got)
 	}
-	s.service.shares.batchBytes.add("$G", -batchesBytesMax)
+	own.BatchBytes.Add(-tenant.BatchBytesMax)
 	if n := s.info("S").State.Msgs; n != 11 {
 		t.Errorf("%d messages are stored, want 11", n)
 	}

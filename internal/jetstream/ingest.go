@@ -1,16 +1,13 @@
 package jetstream
 
 import (
-	"cmp"
-	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/jetstream/opstats"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -110,7 +107,7 @@ func (g *ingest) publish(m *broker.Msg) {
 	w := publishWaiters.Get().(*publishWaiter)
 	w.h, w.reply, w.trace = g.h, m.Reply, tracedMessageOf(m)
 	if g.h.bucket {
-		w.op, w.begun = writeOp(kv.OperationOf(m.Header)), sinceEpoch()
+		w.op = opstats.Begin(opstats.KindOf(kv.OperationOf(m.Header)))
 	}
 	if refused != nil {
 		w.Done(nil, refused)
@@ -138,8 +135,7 @@ func (h *hosted) refuse(m *broker.Msg, why *api.Error) {
 type publishWaiter struct {
 	h     *hosted
 	reply string
-	op    op
-	begun time.Duration
+	op    opstats.Op
 	batch string // that it has committed, of count messages
 	count uint64
 	trace *tracedMessage
@@ -150,7 +146,7 @@ var publishWaiters = sync.Pool{New: func() any { return new(publishWaiter) }}
 
 // Done gathers the acknowledgement of an outcome; TurnEnd sends it.
 func (w *publishWaiter) Done(result any, err error) {
-	h, reply, op, begun := w.h, w.reply, w.op, w.begun
+	h, reply, op := w.h, w.reply, w.op
 	batch, count, trace := w.batch, w.count, w.trace
 	if w.work != 0 {
 		h.writes.Finish(w.work, err == nil)
@@ -167,8 +163,8 @@ func (w *publishWaiter) Done(result any, err error) {
 	}
 	p := api.PubAck{Stream: h.stream.Name(), Domain: h.svc.opts.Domain}
 	if err != nil {
-		p.Err = refusalBy(h.stream, err)
-		h.svc.ops.done(op, failure(p.Err), begun)
+		p.Err = h.stream.Refusal(err)
+		h.svc.ops.Done(op, opstats.FailureOf(p.Err))
 		if p.Err != nil && reply != "" {
 			// Not within a turn, perhaps.
 			h.account.Publish(nil, reply, "", nil, p.AppendJSON(nil))
@@ -176,7 +172,7 @@ func (w *publishWaiter) Done(result any, err error) {
 		return
 	}
 	r := result.(*stream.Result)
-	h.svc.ops.done(op, writeResult(r.Err), begun)
+	h.svc.ops.Done(op, opstats.ResultOf(r.Err))
 	if reply == "" && r.Republish == nil {
 		return
 	}
@@ -223,35 +219,4 @@ func (h *hosted) acknowledge() {
 	h.svc.replies.addAll(h.account, h.late.waiting)
 	clear(h.late.waiting)
 	h.late.waiting = h.late.waiting[:0]
-}
-
-// refusalBy is refusal for a command to a stream. Once that is deleted it has nothing of the command, whatever became of it.
-func refusalBy(cs *cluster.Stream, err error) *api.Error {
-	why := refusal(err)
-	if why == nil && cs.Gone() {
-		return api.ErrStreamNotFound
-	}
-	if why == api.ErrUnavailable {
-		return cmp.Or(refusalOfLost(cs), why)
-	}
-	return why
-}
-
-// refusal is the answer for a command that has no result: nil if nobody knows whether it will be
-// executed, and so nothing may be answered.
-func refusal(err error) *api.Error {
-	var refused *api.Error
-	switch {
-	case errors.As(err, &refused):
-		return refused
-	case errors.Is(err, cluster.ErrOverloaded):
-		return api.ErrTooManyRequests
-	case errors.Is(err, cluster.ErrNoSpace):
-		return api.ErrInsufficientResources
-	case errors.Is(err, cluster.ErrUnavailable):
-		return api.ErrUnavailable
-	case errors.Is(err, cluster.ErrGone):
-		return api.ErrStreamNotFound
-	}
-	return nil
 }

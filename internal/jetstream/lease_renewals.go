@@ -86,7 +86,7 @@ func (h *hosted) renew(calls []leaseCall) {
 	case svc.remote == nil || leadsHere(cs):
 		here()
 		return
-	case !svc.cluster.Understands(meta.FormatLeaseScopes) || refusalOfLost(cs) != nil:
+	case !svc.cluster.Understands(meta.FormatLeaseScopes) || cs.RefusalIfLost() != nil:
 		for _, c := range calls {
 			c.renewAtLeader()
 		}

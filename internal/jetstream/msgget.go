@@ -5,6 +5,8 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/jetstream/direct"
+	"github.com/cleatkv/cleat/internal/jetstream/opstats"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -19,7 +21,7 @@ func (c streamCall) msgGet() {
 	if !c.decode(&req) {
 		return
 	}
-	if req.Batch != 0 || req.MaxBytes != 0 || conflicting(&req) || !selects(&req) {
+	if req.Batch != 0 || req.MaxBytes != 0 || !direct.SelectsOne(&req) {
 		c.refuse(api.ErrBadRequest)
 		return
 	}
@@ -31,22 +33,22 @@ func (c streamCall) msgGet() {
 }
 
 func (c streamCall) msgGetHere(cs *cluster.Stream, req *api.MsgGetRequest) {
-	kind, begun := opNone, sinceEpoch()
+	var op opstats.Op
 	if isBucket(cs.Name()) {
-		kind = opGet
+		op = opstats.Begin(opstats.Get)
 	}
-	done := func(r opResult) { c.svc.ops.done(kind, r, begun) }
+	done := func(r opstats.Result) { c.svc.ops.Done(op, r) }
 	c.read(cs, func(m *stream.Stream) {
-		msg, ok, err := lookup(m, req)
+		msg, ok, err := direct.Lookup(m, req)
 		switch {
 		case err != nil:
-			done(resultUnavailable)
+			done(opstats.Unavailable)
 			c.broken(cs, err)
 		case !ok:
-			done(resultNotFound)
+			done(opstats.NotFound)
 			c.refuse(api.ErrNoMessageFound)
 		default:
-			done(resultOK)
+			done(opstats.OK)
 			stored := storedMessage(&msg)
 			if req.NoHeaders {
 				stored.Header = nil
@@ -58,35 +60,4 @@ func (c streamCall) msgGetHere(cs *cluster.Stream, req *api.MsgGetRequest) {
 
 func storedMessage(m *storage.Message) *api.StoredMessage {
 	return &api.StoredMessage{Subject: m.Subject, Seq: m.Seq, Header: m.Header, Data: m.Data, Time: time.Unix(0, m.Time).UTC()}
-}
-
-// selects reports whether a request says which message it wants.
-func selects(r *api.MsgGetRequest) bool {
-	return r.Seq != 0 || r.LastFor != "" || r.NextFor != "" || r.StartTime != nil
-}
-
-// conflicting reports whether a request says so in more than one way.
-func conflicting(r *api.MsgGetRequest) bool {
-	last, next, timed := r.LastFor != "", r.NextFor != "", r.StartTime != nil
-	return last && (r.Seq != 0 || next || timed) || timed && r.Seq != 0
-}
-
-// lookup finds the one message that a request asks for.
-func lookup(m *stream.Stream, r *api.MsgGetRequest) (storage.Message, bool, error) {
-	from := r.Seq
-	if r.StartTime != nil {
-		var err error
-		if from, err = m.SeqAtTime(*r.StartTime); err != nil {
-			return storage.Message{}, false, err
-		}
-	}
-	switch {
-	case r.LastFor != "":
-		return m.Last(r.LastFor)
-	case r.NextFor != "":
-		return m.Next(r.NextFor, max(from, 1))
-	case r.StartTime != nil:
-		return m.Next("", from)
-	}
-	return m.Get(r.Seq)
 }

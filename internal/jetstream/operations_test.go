@@ -50,12 +50,3 @@ func TestOperationsAreCounted(t *testing.T) {
 		t.Errorf("counted %v\nnot     %v", fmt.Sprint(got), fmt.Sprint(want))
 	}
 }
-
-func BenchmarkOperationsDone(b *testing.B) {
-	var o operations
-	b.RunParallel(func(pb *testing.PB) {
-		for pb.Next() {
-			o.done(opPut, resultOK, sinceEpoch())
-		}
-	})
-}

@@ -199,7 +199,8 @@ func TestCommitReportsFullAccount(t *testing.T) {
 	if m := s.request("S", "Nats-Batch-Id: b; Nats-Batch-Sequence: 11; Nats-Batch-Commit: 1", ""); !strings.Contains(m.data, "10002") {
 		t.Error(m.data)
 	}
-	if open, held := s.service.shares.transactions.inUse(), s.service.shares.batchBytes.inUse(); open != 0 || held != 0 {
+	own := s.service.tenants.Get("$G")
+	if open, held := own.AtomicBatches.Held(), own.BatchBytes.Held(); open != 0 || held != 0 {
 		t.Errorf("%d batches with %d bytes are still open", open, held)
 	}
 	if n := s.info("S").State.Msgs; n != 0 {

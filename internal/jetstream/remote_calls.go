@@ -107,7 +107,7 @@ func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
 	case c.via != nil && !(c.via.Pass && cs.Machine() != nil):
 		c.refer(cs)
 	default:
-		if err := refusalOfLost(cs); err != nil {
+		if err := cs.RefusalIfLost(); err != nil {
 			c.refuse(err)
 			return
 		}
@@ -129,17 +129,11 @@ func (c *call) again() {
 	c.whenKnown(c.route.stream(), func() { c.route.handle(c) })
 }
 
-// leaving reports whether the stream's replica is being removed from this server. Such a replica no longer participates
-// in its group, so requests that wait for it fail.
-func (s *Service) leaving(cs *cluster.Stream) bool {
-	return s.remote != nil && !slices.Contains(cs.Servers(), s.cluster.ServerID())
-}
-
 // afterLeaving waits until the local replica has been removed, and then restarts the handling of the request, which
 // forwards it to another server.
 func (c *call) afterLeaving(cs *cluster.Stream) {
 	c.retry(time.Now().Add(forward.LeaderTimeout), func() { c.refuse(api.ErrUnavailable) }, func() bool {
-		if cs.Machine() != nil && c.svc.leaving(cs) {
+		if cs.Machine() != nil && cs.Leaving() {
 			return false
 		}
 		c.later(c.again)

@@ -66,7 +66,7 @@ func (c *call) streamRestore() {
 	delete(cfg.Metadata, api.MetadataRestoring)
 	streamCall{c}.complete(&cfg)
 	cfg.KeepUnstamped(&req.Config)
-	id, ok := c.svc.backups.begin(c.account.broker.Name())
+	id, ok := c.svc.backups.begin(c.tenant())
 	if !ok {
 		c.refuse(api.ErrTooManyRequests)
 		return
@@ -81,7 +81,7 @@ func (c *call) streamRestore() {
 			go newRestore(c, cs, &cfg, &req, id).run()
 			return
 		}
-		c.svc.backups.end(c.account.broker.Name())
+		c.svc.backups.end(c.tenant())
 	}
 	account := c.account.broker.Name()
 	if req.Part == nil {
@@ -149,7 +149,7 @@ func newRestore(c *call, cs *cluster.Stream, cfg *api.StreamConfig, req *api.Str
 		r.last = r.part.After
 	}
 	r.ctx, r.stop = context.WithCancel(c.svc.backups.ctx)
-	r.budget = &restoreBudget{r: r, memory: c.svc.backups.memory, account: c.account.broker.Name()}
+	r.budget = &restoreBudget{r: r, tenant: c.tenant(), account: c.account.broker.Name()}
 	r.sub = c.account.broker.SubscribeWide("$JS.SNAPSHOT.RESTORE."+cs.Name()+"."+id, "", func(m *broker.Msg) {
 		reserved, ok := r.budget.reservePiece(len(m.Data))
 		if !ok {
@@ -169,7 +169,7 @@ func newRestore(c *call, cs *cluster.Stream, cfg *api.StreamConfig, req *api.Str
 func (r *restore) run() {
 	c := r.c
 	defer c.contain()
-	defer c.svc.backups.end(c.account.broker.Name())
+	defer c.svc.backups.end(c.tenant())
 	defer r.budget.close()
 	defer r.stop()
 	defer r.sub.Close()
@@ -204,7 +204,7 @@ func (r *restore) run() {
 		return
 	}
 	c.svc.cluster.UpdateStream(c.account.broker.Name(), r.cfg, c.streamLimits(r.cfg), func(cs *cluster.Stream, err error) {
-		switch refused := refusal(err); {
+		switch refused := cluster.Refusal(err); {
 		case err == nil:
 			c.adviseAction(cs.Name(), streamCreated)
 			c.adviseBackup(cs.Name(), "RESTORE_COMPLETE", "restore_complete", &streamAdvisory{Start: &begun, End: now(), Bytes: &r.bytes})

@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/jetstream/backup"
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 const (
@@ -21,7 +22,7 @@ const (
 	restoreLargeFrom = 1 << 20
 
 	// restoreMessageMax is the largest reservation. Two fit in an account's share, and then one more for another account.
-	restoreMessageMax = 64 << 20
+	restoreMessageMax = tenant.RestoreMessagesMax / 2
 
 	// restoreConsumersMin is the memory for consumers that an account with a small quota may use. It covers the
 	// consumers and unacknowledged deliveries that fit in the smallest auxiliary allowance.
@@ -34,47 +35,12 @@ var (
 		"restore fewer streams concurrently, or back up the stream without consumers")
 )
 
-// restoreMemory divides the memory of all restores on a server between accounts.
+// restoreBudget is one restore's part of its account's shares of memory. It implements backup.Budget.
 //
 // Only messages wait for memory, and a restore holds at most one reservation for them, so restores cannot deadlock.
-type restoreMemory struct {
-	messages  sharedPool // large messages, from their declaration until they are applied
-	consumers sharedPool // until the restore ends, because consumers are created last
-	pieces    sharedPool // received and not yet unpacked
-
-	mu    sync.Mutex
-	freed chan struct{} // closed and replaced when messages shrinks
-}
-
-func newRestoreMemory() *restoreMemory {
-	return &restoreMemory{
-		messages:  sharedPool{limit: 2 * restoreMessageMax, minimum: 4 << 20},
-		consumers: sharedPool{limit: 512 << 20, minimum: 4 << 20},
-		pieces:    sharedPool{limit: 64 << 20, minimum: 4 << 20},
-		freed:     make(chan struct{}),
-	}
-}
-
-// takeMessage reserves memory for a message. If it fails, the returned channel is closed when another try may succeed.
-func (m *restoreMemory) takeMessage(account string, n int64) (ok bool, freed <-chan struct{}) {
-	m.mu.Lock()
-	freed = m.freed
-	m.mu.Unlock()
-	return m.messages.take(account, n), freed
-}
-
-func (m *restoreMemory) releaseMessage(account string, n int64) {
-	m.messages.add(account, -n)
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	close(m.freed)
-	m.freed = make(chan struct{})
-}
-
-// restoreBudget is one restore's part of restoreMemory. It implements backup.Budget.
 type restoreBudget struct {
 	r         *restore
-	memory    *restoreMemory
+	tenant    *tenant.Account
 	account   string
 	consumers int64 // reserved bytes; owned by the goroutine that reads the archive
 
@@ -108,7 +74,7 @@ func (b *restoreBudget) ReserveMessage(seq uint64, size int) (release func(), er
 		// The proposal holds a copy until it is applied. The restore's next step reports a failure.
 		_ = b.r.wait(func() bool { return b.r.mu.bytes <= restoringBytesMax })
 		b.r.buf = nil
-		b.memory.releaseMessage(b.account, n)
+		b.tenant.RestoreMessages.Add(-n)
 	}, nil
 }
 
@@ -131,8 +97,8 @@ func (b *restoreBudget) awaitMemory(n int64) error {
 	giveUp := time.NewTimer(restoreStall)
 	defer giveUp.Stop()
 	for {
-		ok, freed := b.memory.takeMessage(b.account, n)
-		if ok {
+		freed := b.tenant.RestoreMessages.Freed()
+		if b.tenant.RestoreMessages.Take(n) {
 			return nil
 		}
 		select {
@@ -148,11 +114,11 @@ func (b *restoreBudget) awaitMemory(n int64) error {
 // ReserveConsumer implements backup.Budget.
 func (b *restoreBudget) ReserveConsumer(size int) error {
 	n := int64(size)
-	if !b.memory.consumers.take(b.account, n) {
+	if !b.tenant.RestoreConsumers.Take(n) {
 		return errRestoreConsumers
 	}
 	b.consumers += n
-	if limit := b.accountQuota(); limit >= 0 && b.memory.consumers.heldBy(b.account)/2 > max(limit, restoreConsumersMin/2) {
+	if limit := b.accountQuota(); limit >= 0 && b.tenant.RestoreConsumers.Held()/2 > max(limit, restoreConsumersMin/2) {
 		return errRestoreConsumers
 	}
 	return nil
@@ -185,7 +151,7 @@ func (b *restoreBudget) reservePiece(size int) (reserved int64, ok bool) {
 	if b.mu.pieces > 0 {
 		reserved = int64(size)
 	}
-	if b.mu.closed || reserved > 0 && !b.memory.pieces.take(b.account, reserved) {
+	if b.mu.closed || reserved > 0 && !b.tenant.RestorePieces.Take(reserved) {
 		return 0, false
 	}
 	b.mu.pieces, b.mu.bytes = b.mu.pieces+1, b.mu.bytes+reserved
@@ -196,21 +162,14 @@ func (b *restoreBudget) releasePiece(reserved int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.mu.pieces, b.mu.bytes = b.mu.pieces-1, b.mu.bytes-reserved
-	b.memory.pieces.add(b.account, -reserved)
+	b.tenant.RestorePieces.Add(-reserved)
 }
 
 // close releases all reservations. The archive's reader must have ended.
 func (b *restoreBudget) close() {
-	b.memory.consumers.add(b.account, -b.consumers)
+	b.tenant.RestoreConsumers.Add(-b.consumers)
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.mu.closed = true
-	b.memory.pieces.add(b.account, -b.mu.bytes)
-}
-
-// heldBy returns an account's usage.
-func (p *sharedPool) heldBy(account string) int64 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.held[account]
+	b.tenant.RestorePieces.Add(-b.mu.bytes)
 }

@@ -113,18 +113,18 @@ func TestRestoreSkipsLargeRemovedMessages(t *testing.T) {
 func TestRestoresShareMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startServer(t, nil)
-		pool := &s.service.backups.memory.messages
+		pool := &s.service.tenants.Get("$G").RestoreMessages
 		for i := range 8 {
 			s.request(s.beginRestore(fmt.Sprint("S", i)), "", compress("NATSARC1"+entryHead("a", 1, 60<<20)))
 		}
 		synctest.Wait()
-		if pool.total != 120<<20 || !pool.fits("other", 64<<20) {
-			t.Errorf("%d MiB are reserved", pool.total>>20)
+		if pool.Held() != 120<<20 || !s.service.tenants.Get("other").RestoreMessages.Fits(64<<20) {
+			t.Errorf("%d MiB are reserved", pool.Held()>>20)
 		}
 		time.Sleep(3 * restoreStall)
 		synctest.Wait()
-		if pool.total != 0 {
-			t.Errorf("%d bytes are reserved after the restores failed", pool.total)
+		if pool.Held() != 0 {
+			t.Errorf("%d bytes are reserved after the restores failed", pool.Held())
 		}
 		large := storage.Message{Time: 1, Subject: "a", Data: make([]byte, 10<<20)}
 		for len(s.inbox) > 0 {

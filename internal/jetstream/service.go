@@ -28,9 +28,13 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
+	"github.com/cleatkv/cleat/internal/jetstream/direct"
 	"github.com/cleatkv/cleat/internal/jetstream/lease"
 	"github.com/cleatkv/cleat/internal/jetstream/mirror"
+	"github.com/cleatkv/cleat/internal/jetstream/opstats"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 // Options say whom the service works for and within which bounds.
@@ -96,16 +100,15 @@ type Service struct {
 	log        *slog.Logger
 	cluster    *cluster.Cluster  // set by Attach or Start, before the first request
 	remote     *forward.Requests // to and from the other servers; nil if there are none
-	forwarder  *directForwarder  // nil if there are no other servers
+	forwarder  *direct.Forwarder // nil if there are no other servers
 	watcher    *groupWatcher     // nil if there are no other servers
 	replies    replies
-	jobs       *jobs
+	tenants    *tenant.Registry
 	delivery   *delivery.Service // of the consumers
 	advisories *advisory.Publisher
 	makers     []func(*hosted) part
 	mirror     *mirror.Service // of the streams with origins
-	ops        operations
-	shares     *shares
+	ops        opstats.Counter
 	backups    *backups
 	quotas     *quotas
 	enablement *enablement
@@ -135,13 +138,17 @@ type hosted struct {
 	svc     *Service
 	stream  *cluster.Stream
 	account *broker.Account
+	tenant  *tenant.Account
+	log     *slog.Logger   // with the account and the stream as fields
 	quota   *quota.Account // of the account
 	bucket  bool           // its messages are keys, which are counted
 	parts   []part
 
-	consumers *delivery.Set  // one of the parts
-	copies    *mirror.Stream // another one
-	leases    *lease.Keeper  // a third
+	// These are among the parts.
+	gets      *direct.Handler
+	consumers *delivery.Set
+	copies    *mirror.Stream
+	leases    *lease.Keeper
 
 	renewals renewalQueue // on every server, whether it leads or not
 
@@ -167,14 +174,13 @@ func New(o Options) *Service {
 		log:      o.Logger,
 		hosted:   make(map[*cluster.Stream]*hosted),
 		accounts: make(map[string]*account),
-		jobs:     newJobs(o.Logger),
+		tenants:  tenant.NewRegistry(o.Logger),
 		backups:  newBackups(),
-		shares:   newShares(),
 	}
 	s.advisories = &advisory.Publisher{Broker: o.Broker, Log: s.log}
 	s.delivery = delivery.New(delivery.Options{
 		Logger: s.log, Advisories: s.advisories, Domain: o.Domain, Consumers: o.Limits.MaxConsumers, WallClock: o.WallClock,
-		ChangeLogBytes: o.ChangeLogBytes, PullBytes: deliveryPool{&s.shares.pullBytes},
+		ChangeLogBytes: o.ChangeLogBytes, Tenants: s.tenants,
 		Allowance:  func(account string) delivery.Allowance { return s.quotas.of(account) },
 		CheckLevel: s.checkLevel, Understands: func(format int) bool { return s.cluster.Understands(format) },
 	})
@@ -191,7 +197,12 @@ func New(o Options) *Service {
 func (s *Service) Attach(c *cluster.Cluster) {
 	s.cluster = c
 	s.remote = c.ServeRequests(s.serveFor)
-	s.forwarder = newDirectForwarder(s)
+	s.forwarder = direct.NewForwarder(c, s.remote, s.opts.Broker, func(cs *cluster.Stream) *direct.Handler {
+		if h := s.of(cs); h != nil {
+			return h.gets
+		}
+		return nil
+	})
 	s.watcher = newGroupWatcher(s)
 	s.delivery.Attach(c)
 }
@@ -263,13 +274,14 @@ func (s *Service) Close() {
 		s.watcher.close()
 	}
 	s.delivery.Close()
-	s.jobs.close()
+	s.tenants.Close()
 	s.TurnEnd()
 }
 
 // StreamStarted begins to serve a stream. See cluster.Hooks.
 func (s *Service) StreamStarted(cs *cluster.Stream) {
 	h := &hosted{svc: s, stream: cs, account: s.opts.Broker.Account(cs.Account()), quota: s.quotas.of(cs.Account()), bucket: isBucket(cs.Name())}
+	h.tenant, h.log = s.tenants.Get(cs.Account()), s.log.With("account", cs.Account(), "stream", cs.Name())
 	h.writes.Account = h.account
 	s.enablement.track(cs.Account(), h.quota)
 	cs.SetQuota(h.quota)
@@ -374,6 +386,15 @@ func (h *hosted) stop() {
 	h.acknowledge()
 }
 
+func newDirect(h *hosted) part {
+	s := h.svc
+	h.gets = direct.New(h.stream, direct.Options{
+		Log: h.log, Account: h.account, Tenant: h.tenant, Ops: &s.ops, Forwarder: s.forwarder,
+		CheckLevel: s.checkLevel, Disabled: h.disabled,
+	})
+	return h.gets
+}
+
 func newConsumers(h *hosted) part {
 	h.consumers = h.svc.delivery.Open(h.stream, h.account, h)
 	return h.consumers
@@ -432,4 +453,10 @@ func (a *account) close() {
 	for _, sub := range a.subs {
 		sub.Close()
 	}
+}
+
+// isBucket reports whether a stream holds keys.
+func isBucket(name string) bool {
+	_, ok := kv.BucketName(name)
+	return ok
 }

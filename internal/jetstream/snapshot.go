@@ -18,6 +18,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 	"github.com/cleatkv/cleat/internal/subject"
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 // Sizes of what a backup is sent in, as clients may ask for them, and how long a client may take
@@ -27,7 +28,6 @@ const (
 	windowBytes, windowBytesMin, windowBytesMax = 8 << 20, 1 << 10, 32 << 20
 	backupStall                                 = 10 * time.Second
 	subscribeWait, subscribePoll                = 500 * time.Millisecond, 2 * time.Millisecond
-	backupsMax                                  = 16 // backups and restores of one account at a time; see sharedPool
 )
 
 // backups are the backups that are on their way out or in. Each has goroutines of its own; they end
@@ -37,23 +37,21 @@ type backups struct {
 	cancel context.CancelFunc
 	group  sync.WaitGroup
 	mu     sync.Mutex
-	slots  sharedPool
-	memory *restoreMemory
 	serial uint64 // of the next
 	ended  bool
 }
 
 func newBackups() *backups {
-	b := &backups{slots: sharedPool{limit: backupsMax, minimum: 1}, memory: newRestoreMemory()}
+	b := new(backups)
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	return b
 }
 
 // begin takes one of the account's slots. The id is unique within this run of the server.
-func (b *backups) begin(account string) (id string, ok bool) {
+func (b *backups) begin(t *tenant.Account) (id string, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.ended || !b.slots.take(account, 1) {
+	if b.ended || !t.Backups.Take(1) {
 		return "", false
 	}
 	b.serial++
@@ -61,8 +59,8 @@ func (b *backups) begin(account string) (id string, ok bool) {
 	return randomName() + strconv.FormatUint(b.serial, 36), true
 }
 
-func (b *backups) end(account string) {
-	b.slots.add(account, -1)
+func (b *backups) end(t *tenant.Account) {
+	t.Backups.Add(-1)
 	b.group.Done()
 }
 
@@ -96,7 +94,7 @@ func (c *call) streamSnapshot() {
 	}
 	c.atReplica(cs, func() {
 		c.read(cs, func(m *stream.Stream) {
-			id, ok := c.svc.backups.begin(c.account.broker.Name())
+			id, ok := c.svc.backups.begin(c.tenant())
 			if !ok {
 				c.refuse(api.ErrTooManyRequests)
 				return
@@ -108,7 +106,7 @@ func (c *call) streamSnapshot() {
 
 func (c *call) sendSnapshot(cs *cluster.Stream, m *stream.Stream, req *api.StreamSnapshotRequest, id string) {
 	defer c.contain()
-	defer c.svc.backups.end(c.account.broker.Name())
+	defer c.svc.backups.end(c.tenant())
 	frozen := m.Freeze()
 	defer frozen.Release()
 	w := newChunks(c, cs.Name(), req, id)

@@ -7,6 +7,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
+	"github.com/cleatkv/cleat/internal/jetstream/opstats"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
@@ -105,12 +106,8 @@ func (s *Service) DescribeCopies(cs *cluster.Stream, info *api.StreamInfo) {
 
 // RequestsQueued returns the number of API requests that wait for a worker.
 func (s *Service) RequestsQueued() (n uint64) {
-	s.jobs.mu.RLock()
-	defer s.jobs.mu.RUnlock()
-	for _, a := range s.jobs.accounts { // order: a sum
-		a.requests.mu.Lock()
-		n += uint64(len(a.requests.queue) - a.requests.head)
-		a.requests.mu.Unlock()
+	for _, t := range s.tenants.All() {
+		n += uint64(t.Requests.Len())
 	}
 	return n
 }
@@ -133,3 +130,9 @@ type WatchStats = delivery.WatchStats
 
 // WatchStats returns the current figures.
 func (s *Service) WatchStats() WatchStats { return s.delivery.WatchStats() }
+
+// Operation is the count of one kind of operation on keys.
+type Operation = opstats.Operation
+
+// Operations returns the counts since the server started.
+func (s *Service) Operations() []Operation { return s.ops.Operations() }

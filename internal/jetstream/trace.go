@@ -69,7 +69,7 @@ func (t *tracedMessage) done(h *hosted, result any, err error) {
 		return
 	}
 	if err != nil {
-		if why := refusalBy(h.stream, err); why != nil {
+		if why := h.stream.Refusal(err); why != nil {
 			t.refused(h, why)
 		}
 		return // Else nobody knows.

@@ -15,6 +15,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage/memory"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 // group is a fake Raft group with one member and no log. As in a replica, proposals are applied on a goroutine that
@@ -38,7 +39,8 @@ func bucketWith(t testing.TB, changeLogBytes int64) *group {
 	b := broker.New()
 	g := &group{t: t, account: b.Account("$G"), turns: make(chan func(), 1<<16)}
 	g.service = New(Options{
-		Logger: slog.New(slog.DiscardHandler), Advisories: &advisory.Publisher{Broker: b}, Understands: func(int) bool { return true },
+		Tenants: tenant.NewRegistry(nil),
+		Logger:  slog.New(slog.DiscardHandler), Advisories: &advisory.Publisher{Broker: b}, Understands: func(int) bool { return true },
 		CheckLevel: func(*broker.Msg) *api.Error { return nil }, ChangeLogBytes: changeLogBytes,
 	})
 	var refused *api.Error

@@ -85,29 +85,21 @@ func (c *Consumer) ask(p consumer.Pull, out *broker.Batch) {
 	c.wake()
 }
 
-// Pool is a server-wide number of bytes, of which each account has a share.
-type Pool interface {
-	// Fits reports whether n more bytes are within the account's share.
-	Fits(account string, n int64) bool
-	// Add increases the account's usage by n, which may be negative.
-	Add(account string, n int64)
-}
-
 // pullBytesFree is the memory for waiting pull requests that each consumer has outside its account's share. Most
 // consumers never need more, so they do not lock the pool, and they keep working when the share is used up.
 const pullBytesFree = 2 << 10
 
 // mayHold reports whether the waiting pull requests may take that many bytes. c.mu is held.
 func (c *Consumer) mayHold(bytes int) bool {
-	pool, more := c.set.svc.opts.PullBytes, int64(bytes-pullBytesFree)-c.pullBytes
-	return more <= 0 || pool == nil || c.machine.PullMemory() == 0 || pool.Fits(c.set.group.Account(), more)
+	more := int64(bytes-pullBytesFree) - c.pullBytes
+	return more <= 0 || c.machine.PullMemory() == 0 || c.set.tenant.PullBytes.Fits(more)
 }
 
 // chargePulls records in the account's share that the waiting pull requests take that many bytes. c.mu is held.
 func (c *Consumer) chargePulls(bytes int) {
 	charge := int64(max(0, bytes-pullBytesFree))
-	if pool := c.set.svc.opts.PullBytes; charge != c.pullBytes && pool != nil {
-		pool.Add(c.set.group.Account(), charge-c.pullBytes)
+	if charge != c.pullBytes {
+		c.set.tenant.PullBytes.Add(charge - c.pullBytes)
 		c.pullBytes = charge
 	}
 }

@@ -25,6 +25,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 	"github.com/cleatkv/cleat/internal/sys/panics"
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 // Options configure a Service.
@@ -38,8 +39,8 @@ type Options struct {
 	// ChangeLogBytes bounds the total memory of all change logs. Zero selects changelog.DefaultBytes.
 	ChangeLogBytes int64
 
-	// PullBytes bounds the memory of waiting pull requests. nil is unlimited.
-	PullBytes Pool
+	// Tenants holds the accounts' shares of the memory for waiting pull requests.
+	Tenants *tenant.Registry
 
 	// Allowance returns the bounds on an account's consumers. If it is nil, no account has any.
 	Allowance func(account string) Allowance

@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 // Set holds the consumers of one stream that this server delivers for: the unreplicated ones that were created here,
@@ -19,6 +20,7 @@ import (
 type Set struct {
 	svc      *Service
 	sched    *scheduler
+	tenant   *tenant.Account
 	group    Group
 	host     Host
 	account  *broker.Account
@@ -63,7 +65,8 @@ const recentMsgs = 128
 
 func newSet(s *Service, g Group, a *broker.Account, h Host) *Set {
 	return &Set{
-		svc: s, sched: s.schedulerOf(g.Account()), group: g, host: h, account: a, interest: a.Interest,
+		tenant: s.opts.Tenants.Get(g.Account()),
+		svc:    s, sched: s.schedulerOf(g.Account()), group: g, host: h, account: a, interest: a.Interest,
 		all: make(map[string]*Consumer), held: make(map[string]int),
 	}
 }

@@ -1,4 +1,4 @@
-package jetstream
+package direct
 
 import (
 	"encoding/binary"
@@ -32,15 +32,21 @@ func (a attempt) appendTo(b []byte) []byte {
 	return append(binary.LittleEndian.AppendUint64(b, uint64(a.begun.UnixNano())), a.tried)
 }
 
-// directForwarder forwards direct gets to servers that have a replica of the stream. It also answers the direct gets
-// that other servers forward to this one.
-type directForwarder struct{ svc *Service }
+// Forwarder forwards direct gets to servers that have a replica of the stream. It also answers the direct gets that
+// other servers forward to this one.
+type Forwarder struct {
+	cluster *cluster.Cluster
+	remote  *forward.Requests
+	broker  *broker.Broker
+	handler func(*cluster.Stream) *Handler
+}
 
-func newDirectForwarder(s *Service) *directForwarder {
-	f := &directForwarder{s}
-	s.cluster.Handle(peer.KindTry, f.receiveTry)
-	s.cluster.Handle(peer.KindReturned, f.receiveReturned)
-	s.cluster.Tell(returnsDirect, true) // Earlier releases send KindTry only to servers that announce it.
+// NewForwarder must be called before the cluster is started. handler returns nil for a stream that is not served here.
+func NewForwarder(c *cluster.Cluster, r *forward.Requests, b *broker.Broker, handler func(*cluster.Stream) *Handler) *Forwarder {
+	f := &Forwarder{c, r, b, handler}
+	c.Handle(peer.KindTry, f.receiveTry)
+	c.Handle(peer.KindReturned, f.receiveReturned)
+	c.Tell(returnsDirect, true) // Earlier releases send KindTry only to servers that announce it.
 	return f
 }
 
@@ -48,13 +54,13 @@ func newDirectForwarder(s *Service) *directForwarder {
 // whether the get was sent. If the reply is lost, the client times out as for any other lost reply.
 //
 //	try, returned: | attempt | length-prefixed account, stream, subject, reply, header | data |
-func (f *directForwarder) forward(cs *cluster.Stream, m *broker.Msg, a attempt) bool {
+func (f *Forwarder) forward(cs *cluster.Stream, m *broker.Msg, a attempt) bool {
 	to := cs.Route().NearestExcept(a.last)
 	reply, reach := broker.SplitAddress(m.Reply)
-	if reach != broker.ReachAll && f.svc.cluster.Told(to, broker.KnowsAddresses) != nil {
+	if reach != broker.ReachAll && f.cluster.Told(to, broker.KnowsAddresses) != nil {
 		reply = m.Reply
 	}
-	return to != 0 && nil == f.svc.cluster.AskPeer(to, peer.LaneRequests, peer.KindTry, func(b []byte) []byte {
+	return to != 0 && nil == f.cluster.AskPeer(to, peer.LaneRequests, peer.KindTry, func(b []byte) []byte {
 		b = a.appendTo(b)
 		for _, s := range []string{cs.Account(), cs.Name(), m.Subject, reply, string(m.Header)} {
 			b = fields.AppendBytes(b, s)
@@ -63,13 +69,13 @@ func (f *directForwarder) forward(cs *cluster.Stream, m *broker.Msg, a attempt) 
 	})
 }
 
-// directFrame holds the forwarded fields of a direct get.
-type directFrame struct {
+// frame holds the forwarded fields of a direct get.
+type frame struct {
 	account, stream string
 	m               broker.Msg
 }
 
-func (f *directForwarder) open(payload []byte) (d directFrame, ok bool) {
+func (f *Forwarder) open(payload []byte) (d frame, ok bool) {
 	if len(payload) < attemptBytes {
 		return d, false
 	}
@@ -81,7 +87,7 @@ func (f *directForwarder) open(payload []byte) (d directFrame, ok bool) {
 	if r.Bad {
 		return d, false
 	}
-	d = directFrame{s[0], s[1], broker.Msg{Account: f.svc.opts.Broker.Account(s[0]), Subject: s[2], Reply: s[3], Data: r.B}}
+	d = frame{s[0], s[1], broker.Msg{Account: f.broker.Account(s[0]), Subject: s[2], Reply: s[3], Data: r.B}}
 	if s[4] != "" {
 		d.m.Header = []byte(s[4])
 	}
@@ -90,20 +96,18 @@ func (f *directForwarder) open(payload []byte) (d directFrame, ok bool) {
 
 // receiveTry serves a direct get that another server forwarded. If this server cannot answer, it returns the request to
 // the forwarding server, which tries another replica.
-func (f *directForwarder) receiveTry(from uint64, payload []byte) error {
+func (f *Forwarder) receiveTry(from uint64, payload []byte) error {
 	d, ok := f.open(payload)
 	if !ok {
 		return forward.ErrMalformed
 	}
-	failed := func() {
+	bounce := func() {
 		// Return the request to the forwarding server. If that fails, the client times out, as for any lost reply.
-		_ = f.svc.cluster.SendPeer(from, peer.LaneRequests, peer.KindReturned, func(b []byte) []byte { return append(b, payload...) })
+		_ = f.cluster.SendPeer(from, peer.LaneRequests, peer.KindReturned, func(b []byte) []byte { return append(b, payload...) })
 	}
 	var out broker.Batch
 	d.m.Out = &out
-	if cs := f.svc.cluster.Stream(d.account, d.stream); cs == nil || !f.serve(cs, &d.m, failed) {
-		failed()
-	}
+	f.serve(f.cluster.Stream(d.account, d.stream), &d.m, bounce)
 	out.Flush()
 	return nil
 }
@@ -111,13 +115,13 @@ func (f *directForwarder) receiveTry(from uint64, payload []byte) error {
 // receiveReturned handles a direct get that another server could not answer, by forwarding it to the next server with a
 // replica. If all have been tried, an election may be in progress, so receiveReturned starts over after a short delay,
 // for as long as the client is likely to wait.
-func (f *directForwarder) receiveReturned(from uint64, payload []byte) error {
+func (f *Forwarder) receiveReturned(from uint64, payload []byte) error {
 	d, ok := f.open(payload)
 	if !ok {
 		return forward.ErrMalformed
 	}
 	a := attempt{begun: time.Unix(0, int64(binary.LittleEndian.Uint64(payload))), tried: payload[8] + 1, last: from}
-	cs := f.svc.cluster.Stream(d.account, d.stream)
+	cs := f.cluster.Stream(d.account, d.stream)
 	if cs == nil {
 		d.refuse()
 		return nil
@@ -127,7 +131,7 @@ func (f *directForwarder) receiveReturned(from uint64, payload []byte) error {
 	if int(a.tried) >= len(cs.Servers()) {
 		a.tried, a.last, not = 0, 0, time.Now().Add(forward.RetryGap)
 	}
-	f.svc.remote.Retry(forward.Owner{Account: d.account, Bytes: len(payload)}, a.begun.Add(returnFor), d.refuse, func() bool {
+	f.remote.Retry(forward.Owner{Account: d.account, Bytes: len(payload)}, a.begun.Add(returnFor), d.refuse, func() bool {
 		return !time.Now().Before(not) && f.forward(cs, &d.m, a)
 	})
 	return nil
@@ -138,7 +142,7 @@ func (f *directForwarder) receiveReturned(from uint64, payload []byte) error {
 const returnFor = 3 * time.Second
 
 // refuse replies that the stream is unavailable.
-func (d *directFrame) refuse() {
+func (d *frame) refuse() {
 	var out broker.Batch
 	d.m.Account.Publish(&out, d.m.Reply, "", []byte("NATS/1.0 "+statusUnavailable+"\r\n\r\n"), nil)
 	out.Flush()
@@ -146,39 +150,28 @@ func (d *directFrame) refuse() {
 
 // orForward wraps fn, a handler of direct gets, so that it runs if the local replica is readable. If that replica is
 // missing, stopped, empty or lagging, the request goes to another server with a replica.
-func (d *direct) orForward(fn func(*broker.Msg)) func(*broker.Msg) {
+func (d *Handler) orForward(fn func(*broker.Msg, func())) func(*broker.Msg) {
 	return func(m *broker.Msg) {
-		cs, far := d.h.stream, d.h.svc.forwarder
+		cs, f := d.stream, d.opts.Forwarder
 		switch {
-		case cs.Readable(), far == nil && cs.Machine() != nil:
-			if far == nil || !cs.Lags() || d.mayBeStale(m) || !far.forward(cs, m, attempt{begun: time.Now()}) {
-				fn(m)
+		case cs.Readable(), f == nil && cs.Machine() != nil:
+			if f == nil || !cs.Lags() || d.mayBeStale(m) || !f.forward(cs, m, attempt{begun: time.Now()}) {
+				fn(m, nil)
 			}
-		case far == nil || !far.forward(cs, m, attempt{begun: time.Now()}):
-			w := d.answerOne(m)
-			w.unavailable()
+		case f == nil || !f.forward(cs, m, attempt{begun: time.Now()}):
+			d.refuse(m, nil)
 		}
 	}
 }
 
-// serve answers a direct get that another server forwarded. It returns false if the local replica is missing or not
-// readable. If the read fails later, failed is called.
-func (f *directForwarder) serve(cs *cluster.Stream, m *broker.Msg, failed func()) bool {
-	h := f.svc.of(cs)
-	if h == nil || !cs.Readable() {
-		return false
+// serve answers a direct get that another server forwarded. It calls bounce if the local replica cannot.
+func (f *Forwarder) serve(cs *cluster.Stream, m *broker.Msg, bounce func()) {
+	switch d := f.handler(cs); {
+	case d == nil || !cs.Readable():
+		bounce()
+	case strings.HasPrefix(m.Subject, d.prefix):
+		d.subjectForm(m, bounce)
+	default:
+		d.wholeForm(m, bounce)
 	}
-	for _, p := range h.parts {
-		d, ok := p.(*direct)
-		if !ok {
-			continue
-		}
-		one := &direct{h: d.h, prefix: d.prefix, failed: failed}
-		if strings.HasPrefix(m.Subject, d.prefix) {
-			one.subjectForm(m)
-		} else {
-			one.wholeForm(m)
-		}
-	}
-	return true
 }

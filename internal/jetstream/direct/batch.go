@@ -1,4 +1,4 @@
-package jetstream
+package direct
 
 import (
 	"errors"
@@ -60,7 +60,7 @@ func (s *sequence) send(msg *storage.Message) (more bool) {
 		s.pending--
 	}
 	if s.req.NoHeaders && len(s.req.MultiLast) == 0 {
-		s.d.h.account.Publish(s.out, s.reply, "", nil, msg.Data)
+		s.d.opts.Account.Publish(s.out, s.reply, "", nil, msg.Data)
 	} else {
 		s.message(msg, func(h []byte) []byte {
 			h = stream.AppendUintLine(h, stream.HdrNumPending, s.pending)
@@ -88,7 +88,7 @@ func (s *sequence) keepsUp() bool {
 	}
 	s.pause = min(max(2*s.pause, batchPauseMin), batchPauseMax)
 	s.paused += s.pause
-	return s.d.h.svc.jobs.of(s.d.h.account).scans.pause(s.pause) && s.paused < batchPausesMax && s.d.h.account.Interest(s.reply, "")
+	return s.d.opts.Tenant.Scans.Pause(s.pause) && s.paused < batchPausesMax && s.d.opts.Account.Interest(s.reply, "")
 }
 
 // end says that the answer is complete.

@@ -1,4 +1,4 @@
-package jetstream
+package direct
 
 import (
 	"bytes"
@@ -8,8 +8,10 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/jetstream/opstats"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
 // query is a parsed direct get.
@@ -72,27 +74,27 @@ func (g *get) release() {
 
 // read answers a query once the local replica has applied every write that was acknowledged before the query arrived.
 // It answers on the calling goroutine if no waiting is needed, and otherwise on a worker.
-func (d *direct) read(m *broker.Msg, q query) {
+func (d *Handler) read(m *broker.Msg, bounce func(), q query) {
 	if m.Reply == "" {
 		return
 	}
 	g := newGet()
-	g.answer, g.query, g.stale = d.answerOne(m), q, d.mayBeStale(m)
+	g.answer, g.query, g.stale = d.answerOne(m, bounce), q, d.mayBeStale(m)
 	g.asked = broker.Msg{Subject: m.Subject, Reply: m.Reply, Header: bytes.Clone(m.Header), Data: bytes.Clone(m.Data)}
 	if q.many() {
-		g.op = opNone
+		g.op = opstats.Op{}
 	}
 	switch {
 	case g.stale:
-	case d.cutOff():
+	case bounce != nil && d.stream.Leader() == 0: // Another replica may know a leader.
 		g.refuse()
 		return
 	case q.request == nil:
-		if d.h.stream.ReadKey(q.last, g.onIndex); !g.met.Swap(true) {
+		if d.stream.ReadKey(q.last, g.onIndex); !g.met.Swap(true) {
 			return
 		}
 	default:
-		if d.h.stream.ReadNewest(q.request.LastFor, g.onIndex); !g.met.Swap(true) {
+		if d.stream.ReadNewest(q.request.LastFor, g.onIndex); !g.met.Swap(true) {
 			return
 		}
 	}
@@ -104,7 +106,7 @@ func (d *direct) read(m *broker.Msg, q query) {
 }
 
 func (g *get) indexed(err error) {
-	g.source, g.err = g.d.h.stream.Machine(), err
+	g.source, g.err = g.d.stream.Machine(), err
 	if g.met.Swap(true) {
 		g.enqueue()
 	}
@@ -112,12 +114,11 @@ func (g *get) indexed(err error) {
 
 func (g *get) enqueue() {
 	g.out = nil // The output batch belongs to the goroutine that received the request.
-	jobs := g.d.h.svc.jobs.of(g.d.h.account)
-	queue := &jobs.gets
+	queue := &g.d.opts.Tenant.Gets
 	if g.scans() {
-		queue = &jobs.scans
+		queue = &g.d.opts.Tenant.Scans
 	}
-	if !queue.do(len(g.asked.Header)+len(g.asked.Data), g.onWorker) {
+	if !queue.Do(len(g.asked.Header)+len(g.asked.Data), g.onWorker) {
 		g.refuse()
 	}
 }
@@ -129,20 +130,20 @@ func (g *get) refuse() {
 
 // finish reads and answers.
 func (g *get) finish(out *broker.Batch) {
-	defer g.contain()
+	defer panics.ContainAnd(g.d.opts.Log, "direct get", g.unavailable) // g is not returned to the pool then.
 	g.out = out
-	switch s := g.d.h.stream.Machine(); {
-	case s == nil, !g.stale && s != g.source, g.err != nil && (g.d.h.svc.leaving(g.d.h.stream) || !g.d.h.stream.Readable()):
+	switch s := g.d.stream.Machine(); {
+	case s == nil, !g.stale && s != g.source, g.err != nil && (g.d.stream.Leaving() || !g.d.stream.Readable()):
 		g.passOn()
 	case g.err != nil:
 		g.unavailable()
 	case g.request == nil:
 		msg, ok, err := s.Last(g.last)
-		if ok && !g.retry && g.d.h.stream.Expired(s, &msg) {
+		if ok && !g.retry && g.d.stream.Expired(s, &msg) {
 			if !g.stale {
 				g.retry = true
 				g.met.Store(true) // The callback owns the get.
-				g.d.h.stream.ExpireKey(g.last, g.onIndex)
+				g.d.stream.ExpireKey(g.last, g.onIndex)
 				return
 			}
 			ok = false
@@ -153,7 +154,7 @@ func (g *get) finish(out *broker.Batch) {
 	case g.request.Batch > 0:
 		g.batch(s, g.request)
 	default:
-		msg, ok, err := lookup(s, g.request)
+		msg, ok, err := Lookup(s, g.request)
 		g.one(&msg, ok, err, g.noHeaders)
 	}
 	g.release()
@@ -161,8 +162,8 @@ func (g *get) finish(out *broker.Batch) {
 
 // passOn sends the get to another server, because the local replica is gone or has stopped.
 func (g *get) passOn() {
-	f := g.d.h.svc.forwarder
-	if g.d.failed != nil || f == nil || !f.forward(g.d.h.stream, &g.asked, attempt{begun: time.Now()}) {
+	f := g.d.opts.Forwarder
+	if g.bounce != nil || f == nil || !f.forward(g.d.stream, &g.asked, attempt{begun: time.Now()}) {
 		g.unavailable()
 	}
 }

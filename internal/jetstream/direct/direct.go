@@ -1,0 +1,249 @@
+// Package direct answers direct gets, whose reply is the stored message itself. Every get of a key is one.
+//
+// A get waits for a read index unless stale reads are allowed, so it shows every write that was acknowledged before it
+// arrived. It never blocks the client's goroutine: one that has to wait continues on a worker of the account. A server
+// without a readable replica forwards the get to one that has one.
+package direct
+
+import (
+	"bytes"
+	"log/slog"
+	"strings"
+	"sync"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/jetstream/opstats"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/panics"
+	"github.com/cleatkv/cleat/internal/tenant"
+)
+
+// Prefix begins the subjects of direct gets.
+const Prefix = api.Prefix + "DIRECT.GET."
+
+// Status answers of direct gets. Clients compare some of these texts.
+const (
+	statusNotFound    = "404 Message Not Found"
+	statusNoResults   = "404 No Results"
+	statusEmpty       = "408 Empty Request"
+	statusBad         = "408 Bad Request"
+	statusMalformed   = "408 Malformed Request"
+	statusLevel       = "412 Required Api Level"
+	statusTooMany     = "413 Too Many Results"
+	statusUnavailable = "503 Temporarily Unavailable"
+)
+
+// Options are what a Handler needs from its server.
+type Options struct {
+	Log       *slog.Logger     // with the account and the stream as fields
+	Account   *broker.Account  // where requests arrive and replies are published
+	Tenant    *tenant.Account  // whose workers finish the gets that have to wait
+	Ops       *opstats.Counter // counts the gets of keys
+	Forwarder *Forwarder       // nil if there are no other servers
+
+	// CheckLevel refuses a request that requires a higher API level than the cluster supports.
+	CheckLevel func(*broker.Msg) *api.Error
+	// Disabled reports whether the account has no JetStream.
+	Disabled func() bool
+}
+
+// Handler answers the direct gets of one stream. Updated and Stop must not be called concurrently.
+type Handler struct {
+	opts   Options
+	stream *cluster.Stream
+	bucket bool          // the stream's messages are keys
+	prefix string        // of the subject form
+	subs   []*broker.Sub // nil while direct gets are not allowed
+}
+
+// New returns the handler of a stream. It subscribes in Updated.
+func New(cs *cluster.Stream, o Options) *Handler {
+	_, bucket := kv.BucketName(cs.Name())
+	return &Handler{opts: o, stream: cs, bucket: bucket, prefix: Prefix + cs.Name() + "."}
+}
+
+// Updated listens if the configuration allows direct gets. Where there is no replica they are passed
+// on to a server that has one.
+func (d *Handler) Updated() {
+	switch wanted := d.stream.Config().AllowDirect && !d.opts.Disabled(); {
+	case wanted && d.subs == nil:
+		a := d.opts.Account
+		d.subs = []*broker.Sub{
+			a.Subscribe(d.prefix+">", "", d.orForward(d.subjectForm)),
+			a.Subscribe(strings.TrimSuffix(d.prefix, "."), "", d.orForward(d.wholeForm)),
+		}
+	case !wanted:
+		d.Stop()
+	}
+}
+
+// LeaderChanged does nothing, because every replica answers gets.
+func (d *Handler) LeaderChanged() {}
+
+// Applied does nothing.
+func (d *Handler) Applied() {}
+
+// Stop unsubscribes.
+func (d *Handler) Stop() {
+	for _, sub := range d.subs {
+		sub.Close()
+	}
+	d.subs = nil
+}
+
+// answer is the destination of the reply to one direct get.
+type answer struct {
+	d     *Handler
+	out   *broker.Batch // of the goroutine that runs the get
+	reply string
+	op    opstats.Op // counted when the one message, or none, is sent
+
+	// bounce returns a forwarded request to the server that sent it, in place of an "unavailable" reply. It is nil for
+	// the request of a local client, and once the client has a part of the reply.
+	bounce func()
+}
+
+// answerOne is for a request for one message.
+func (d *Handler) answerOne(m *broker.Msg, bounce func()) answer {
+	w := answer{d: d, out: m.Out, reply: m.Reply, bounce: bounce}
+	if d.bucket {
+		w.op = opstats.Begin(opstats.Get)
+	}
+	return w
+}
+
+// refuse replies that the stream is unavailable.
+func (d *Handler) refuse(m *broker.Msg, bounce func()) {
+	w := d.answerOne(m, bounce)
+	w.unavailable()
+}
+
+func (w *answer) status(line string) {
+	if w.reply != "" {
+		buf := headerBuffers.Get().(*[]byte)
+		*buf = append(append(append((*buf)[:0], "NATS/1.0 "...), line...), "\r\n\r\n"...)
+		w.d.opts.Account.Publish(w.out, w.reply, "", *buf, nil)
+		headerBuffers.Put(buf)
+	}
+}
+
+// subjectForm serves DIRECT.GET.<stream>.<subject>: the newest message of the subject. It is what
+// every get of a key is.
+func (d *Handler) subjectForm(m *broker.Msg, bounce func()) {
+	defer panics.ContainAnd(d.opts.Log, "direct get", func() { d.refuse(m, bounce) })
+	subj, noHeaders := m.Subject[len(d.prefix):], false
+	if len(m.Data) > 0 || len(m.Header) > 0 {
+		var req api.MsgGetRequest
+		w := &answer{d: d, out: m.Out, reply: m.Reply}
+		if !w.accepts(m, &req) {
+			return
+		}
+		noHeaders, req.NoHeaders, req.MaxBytes = req.NoHeaders, false, 0
+		if !isZero(&req) {
+			w.status(statusBad)
+			return
+		}
+	}
+	d.read(m, bounce, query{last: subj, noHeaders: noHeaders})
+}
+
+// wholeForm serves DIRECT.GET.<stream>, whose body says what is wanted.
+func (d *Handler) wholeForm(m *broker.Msg, bounce func()) {
+	defer panics.ContainAnd(d.opts.Log, "direct get", func() { d.refuse(m, bounce) })
+	w := &answer{d: d, out: m.Out, reply: m.Reply}
+	if len(bytes.TrimSpace(m.Data)) == 0 && d.opts.CheckLevel(m) == nil {
+		w.status(statusEmpty)
+		return
+	}
+	req := new(api.MsgGetRequest)
+	if !w.accepts(m, req) {
+		return
+	}
+	switch {
+	case !selects(req) && len(req.MultiLast) == 0:
+		w.status(statusEmpty)
+	case conflicting(req) || conflictingDirect(req):
+		w.status(statusBad)
+	default:
+		d.read(m, bounce, query{request: req, noHeaders: req.NoHeaders})
+	}
+}
+
+// accepts reads a request, leniently; one that is not accepted is answered.
+func (w *answer) accepts(m *broker.Msg, req *api.MsgGetRequest) bool {
+	if w.d.opts.CheckLevel(m) != nil {
+		w.status(statusLevel)
+		return false
+	}
+	if len(m.Data) > 0 && api.DecodeLenient(m.Data, req) != nil {
+		w.status(statusMalformed)
+		return false
+	}
+	return true
+}
+
+// mayBeStale reports whether the answer need not show every acknowledged write: the bucket says so for
+// all of its reads, or the request for itself.
+func (d *Handler) mayBeStale(m *broker.Msg) bool {
+	return d.stream.Config().StaleReads() || len(m.Header) > 0 && string(stream.HeaderValue(m.Header, api.HeaderReads)) == api.ReadsStale
+}
+
+// one sends the message that was looked up, or says that there is none.
+func (w *answer) one(msg *storage.Message, ok bool, err error, noHeaders bool) {
+	switch {
+	case err != nil:
+		w.broken(err)
+	case !ok:
+		w.done(opstats.NotFound)
+		w.status(statusNotFound)
+	case noHeaders:
+		w.done(opstats.OK)
+		w.d.opts.Account.Publish(w.out, w.reply, "", nil, msg.Data)
+	default:
+		w.done(opstats.OK)
+		w.message(msg, nil)
+	}
+}
+
+// done counts the operation, just before its answer is sent.
+func (w *answer) done(r opstats.Result) { w.d.opts.Ops.Done(w.op, r) }
+
+func (w *answer) unavailable() {
+	if w.bounce != nil {
+		w.bounce()
+		return
+	}
+	w.done(opstats.Unavailable)
+	w.status(statusUnavailable)
+}
+
+func (w *answer) broken(err error) {
+	w.d.opts.Log.Error("Failed to read a message", "error", err)
+	w.unavailable()
+}
+
+// headerBuffers are reused: the broker copies what it sends.
+var headerBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// message sends a stored message with the headers that say what it is; more, if given, appends
+// further ones.
+func (w *answer) message(msg *storage.Message, more func([]byte) []byte) {
+	w.bounce = nil
+	buf := headerBuffers.Get().(*[]byte)
+	h := stream.AppendStored((*buf)[:0], w.d.stream.Name(), msg.Header)
+	h = stream.AppendLine(h, stream.HdrStream, w.d.stream.Name())
+	h = stream.AppendLine(h, stream.HdrSubject, msg.Subject)
+	h = stream.AppendUintLine(h, stream.HdrSequence, msg.Seq)
+	h = stream.AppendTimeLine(h, stream.HdrTimeStamp, msg.Time)
+	if more != nil {
+		h = more(h)
+	}
+	h = append(h, "\r\n"...)
+	w.d.opts.Account.Publish(w.out, w.reply, "", h, msg.Data)
+	*buf = h
+	headerBuffers.Put(buf)
+}

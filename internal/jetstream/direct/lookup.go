@@ -1,0 +1,51 @@
+package direct
+
+import (
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// SelectsOne reports whether a request names one message in exactly one way.
+func SelectsOne(r *api.MsgGetRequest) bool { return selects(r) && !conflicting(r) }
+
+// selects reports whether a request says which message it wants.
+func selects(r *api.MsgGetRequest) bool {
+	return r.Seq != 0 || r.LastFor != "" || r.NextFor != "" || r.StartTime != nil
+}
+
+// conflicting reports whether a request says so in more than one way.
+func conflicting(r *api.MsgGetRequest) bool {
+	last, next, timed := r.LastFor != "", r.NextFor != "", r.StartTime != nil
+	return last && (r.Seq != 0 || next || timed) || timed && r.Seq != 0
+}
+
+// Lookup finds the one message that a request asks for.
+func Lookup(m *stream.Stream, r *api.MsgGetRequest) (storage.Message, bool, error) {
+	from := r.Seq
+	if r.StartTime != nil {
+		var err error
+		if from, err = m.SeqAtTime(*r.StartTime); err != nil {
+			return storage.Message{}, false, err
+		}
+	}
+	switch {
+	case r.LastFor != "":
+		return m.Last(r.LastFor)
+	case r.NextFor != "":
+		return m.Next(r.NextFor, max(from, 1))
+	case r.StartTime != nil:
+		return m.Next("", from)
+	}
+	return m.Get(r.Seq)
+}
+
+// conflictingDirect is conflicting for what direct gets know besides.
+func conflictingDirect(r *api.MsgGetRequest) bool {
+	last, next, multi := r.LastFor != "", r.NextFor != "", len(r.MultiLast) > 0
+	return r.Batch < 0 || r.MaxBytes < 0 || last && (r.Batch > 0 || multi) || next && multi || r.UpToSeq != 0 && r.UpToTime != nil
+}
+
+func isZero(r *api.MsgGetRequest) bool {
+	return !selects(r) && r.Batch == 0 && r.MaxBytes == 0 && len(r.MultiLast) == 0 && r.UpToSeq == 0 && r.UpToTime == nil
+}

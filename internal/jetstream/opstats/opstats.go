@@ -1,0 +1,173 @@
+// Package opstats counts the puts, deletes, purges and gets of keys that this server handles, by result and latency.
+package opstats
+
+import (
+	"errors"
+	"math/rand/v2"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/kv"
+)
+
+// Operation is what this server did for clients to the keys of buckets, of one kind. Each operation is
+// counted once in a cluster: a write by the server that the client is connected to, a get by the one
+// that read the key.
+type Operation struct {
+	Name    string            // put, delete, purge or get
+	Results map[string]uint64 // ok, not_found, conflict, refused, unavailable or unknown
+	Seconds float64           // that all of them took together, from the request to the answer
+	Within  map[float64]uint64
+}
+
+// Count is the number of operations.
+func (o *Operation) Count() (n uint64) {
+	for _, v := range o.Results { // order: a sum
+		n += v
+	}
+	return n
+}
+
+// Kind is a kind of operation.
+type Kind uint8
+
+const (
+	None Kind = iota // not on a bucket
+	Put
+	Delete
+	Purge
+	Get
+	kindCount
+)
+
+var kindNames = [kindCount]string{"", "put", "delete", "purge", "get"}
+
+// Result is the outcome of an operation.
+type Result uint8
+
+const (
+	OK          Result = iota
+	NotFound           // there is no such key, or revision
+	Conflict           // the revision is not the expected one
+	Refused            // by a limit, or because the request is wrong
+	Unavailable        // nobody can answer; nothing was done
+	Unknown            // nobody knows whether it was done
+	resultCount
+)
+
+var resultNames = [resultCount]string{"ok", "not_found", "conflict", "refused", "unavailable", "unknown"}
+
+// bounds are the upper bounds of the histogram of times.
+var bounds = [...]time.Duration{
+	50 * time.Microsecond, 100 * time.Microsecond, 250 * time.Microsecond, 500 * time.Microsecond,
+	time.Millisecond, 2500 * time.Microsecond, 5 * time.Millisecond, 10 * time.Millisecond, 25 * time.Millisecond,
+	50 * time.Millisecond, 100 * time.Millisecond, 250 * time.Millisecond, 500 * time.Millisecond,
+	time.Second, 2500 * time.Millisecond, 5 * time.Second, 10 * time.Second,
+}
+
+// Counter counts without a lock. Each count goes to a random shard, so that many cores seldom
+// write to one cache line.
+type Counter struct {
+	shards [shards]struct {
+		kinds [kindCount]counts
+		_     [64]byte // nothing else on the last cache line
+	}
+}
+
+const shards = 8
+
+type counts struct {
+	results [resultCount]atomic.Uint64
+	nanos   atomic.Int64
+	within  [len(bounds)]atomic.Uint64 // each time in the first bound that it does not exceed
+}
+
+// epoch is the origin of Op.begun. Measuring from it reads only the monotonic clock, which is cheaper than time.Now.
+var epoch = time.Now()
+
+// Op is an operation in progress. The zero value is not counted.
+type Op struct {
+	kind  Kind
+	begun time.Duration
+}
+
+// Begin starts to time an operation.
+func Begin(kind Kind) Op { return Op{kind, time.Since(epoch)} }
+
+// Done counts a finished operation.
+func (o *Counter) Done(op Op, r Result) {
+	if op.kind == None {
+		return
+	}
+	took := time.Since(epoch) - op.begun
+	f := &o.shards[rand.Uint32()%shards].kinds[op.kind]
+	f.results[r].Add(1)
+	f.nanos.Add(int64(took))
+	for i, bound := range bounds {
+		if took <= bound {
+			f.within[i].Add(1)
+			return
+		}
+	}
+}
+
+// Operations reports what was done since the server was started, one entry for each kind.
+func (o *Counter) Operations() []Operation {
+	var out []Operation
+	for kind := Put; kind < kindCount; kind++ {
+		all := Operation{Name: kindNames[kind], Results: make(map[string]uint64), Within: make(map[float64]uint64)}
+		for i := range o.shards {
+			f := &o.shards[i].kinds[kind]
+			all.Seconds += time.Duration(f.nanos.Load()).Seconds()
+			for r := range f.results {
+				all.Results[resultNames[r]] += f.results[r].Load()
+			}
+			for b := range f.within {
+				all.Within[bounds[b].Seconds()] += f.within[b].Load()
+			}
+		}
+		out = append(out, all)
+	}
+	for i := range out { // A bucket of a histogram holds what the smaller ones do, too.
+		sum := uint64(0)
+		for _, bound := range bounds {
+			sum += out[i].Within[bound.Seconds()]
+			out[i].Within[bound.Seconds()] = sum
+		}
+	}
+	return out
+}
+
+// KindOf is the kind of a write to a bucket.
+func KindOf(o kv.Operation) Kind {
+	switch o {
+	case kv.Delete:
+		return Delete
+	case kv.Purge:
+		return Purge
+	}
+	return Put
+}
+
+// ResultOf is the result of a write that was decided: err is nil, or why it was refused.
+func ResultOf(err *api.Error) Result {
+	switch {
+	case err == nil:
+		return OK
+	case errors.Is(err, api.ErrWrongLastSequence):
+		return Conflict
+	}
+	return Refused
+}
+
+// FailureOf is the result of a write that was not decided.
+func FailureOf(answer *api.Error) Result {
+	switch answer {
+	case nil:
+		return Unknown
+	case api.ErrUnavailable:
+		return Unavailable
+	}
+	return Refused
+}

@@ -1,0 +1,160 @@
+package tenant
+
+import (
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/sys/panics"
+)
+
+// Bounds of one queue. A job beyond them is refused.
+const (
+	jobsMax       = 16384
+	jobBytesMax   = 64 << 20 // of the requests of queued jobs
+	jobsPausedMax = 256      // paused jobs whose workers are replaced
+	jobsFlushedBy = 64       // jobs whose answers are flushed together
+)
+
+// job sends its answers with the batch that it is given.
+type job struct {
+	run   func(*broker.Batch)
+	bytes int
+}
+
+// Queue runs work that a connection or a shard must not wait for. It starts workers on demand, up to a limit, and keeps
+// them.
+type Queue struct {
+	registry *Registry
+	limit    int // of workers that are not paused
+
+	mu                    sync.Mutex
+	wake                  sync.Cond
+	queue                 []job
+	head, bytes           int
+	workers, idle, paused int
+	closed                bool
+}
+
+func (q *Queue) init(r *Registry, limit int) {
+	q.registry, q.limit, q.closed, q.wake.L = r, limit, r.closed, &q.mu
+}
+
+func (q *Queue) close() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.closed = true
+	q.wake.Broadcast()
+}
+
+// Do queues a job that holds that many bytes, and reports whether there was room.
+func (q *Queue) Do(bytes int, run func(*broker.Batch)) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if waiting := len(q.queue) - q.head; waiting >= jobsMax || waiting > 0 && q.bytes+bytes > jobBytesMax {
+		return false
+	}
+	q.queue, q.bytes = append(q.queue, job{run, bytes}), q.bytes+bytes
+	q.callWorker()
+	return true
+}
+
+// Len returns the number of jobs that wait for a worker.
+func (q *Queue) Len() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.queue) - q.head
+}
+
+// callWorker wakes or starts a worker. The caller holds mu.
+func (q *Queue) callWorker() {
+	switch {
+	case q.closed:
+	case q.idle > 0:
+		q.idle--
+		q.wake.Signal()
+	case q.workers < q.allowed():
+		q.workers++
+		q.registry.group.Go(q.work)
+	}
+}
+
+func (q *Queue) allowed() int { return q.limit + min(q.paused, jobsPausedMax) }
+
+// Pause lets a job wait for a slow client, and reports whether it may continue. Another worker takes its place
+// meanwhile.
+func (q *Queue) Pause(d time.Duration) bool {
+	q.mu.Lock()
+	if q.paused++; q.head < len(q.queue) {
+		q.callWorker()
+	}
+	q.mu.Unlock()
+	defer func() {
+		q.mu.Lock()
+		q.paused--
+		q.mu.Unlock()
+	}()
+	select {
+	case <-q.registry.done:
+		return false
+	case <-time.After(d):
+		return true
+	}
+}
+
+func (q *Queue) work() {
+	var out broker.Batch
+	for unflushed := 0; ; {
+		run, retire := q.next(unflushed == 0)
+		if run != nil {
+			q.run(run, &out)
+			unflushed++
+		}
+		if run == nil || unflushed == jobsFlushedBy {
+			out.Flush()
+			unflushed = 0
+		}
+		if retire {
+			return
+		}
+	}
+}
+
+func (q *Queue) run(job func(*broker.Batch), out *broker.Batch) {
+	defer panics.Contain(q.registry.log, "job")
+	job(out)
+}
+
+// next takes a job, waiting for one if wait is set. retire tells the worker to end.
+func (q *Queue) next(wait bool) (run func(*broker.Batch), retire bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for {
+		switch {
+		case q.closed:
+			return nil, true
+		case q.workers > q.allowed(): // A pause has ended.
+			if q.workers--; q.head < len(q.queue) {
+				q.callWorker()
+			}
+			return nil, true
+		case q.head < len(q.queue):
+			return q.pop(), false
+		case !wait:
+			return nil, false
+		}
+		q.idle++
+		q.wake.Wait()
+	}
+}
+
+func (q *Queue) pop() func(*broker.Batch) {
+	first := q.queue[q.head]
+	q.queue[q.head], q.bytes = job{}, q.bytes-first.bytes
+	if q.head++; q.head > len(q.queue)/2 {
+		n := copy(q.queue, q.queue[q.head:])
+		clear(q.queue[n:])
+		q.queue, q.head = q.queue[:n], 0
+	}
+	return first.run
+}
