@@ -28,8 +28,13 @@ func Main(root *cobra.Command, options *Options, args []string) int {
 		e.Hints = append(e.Hints, "see "+cmd.CommandPath()+" --help")
 		return e
 	})
-	root.SetArgs(NumericArgs(root, args))
-	if err := root.Execute(); err != nil {
+	args = NumericArgs(root, args)
+	root.SetArgs(args)
+	err := checkFlagValues(root, args)
+	if err == nil {
+		err = root.Execute()
+	}
+	if err != nil {
 		return options.Target().Report(root.ErrOrStderr(), err)
 	}
 	return ExitOK

@@ -89,7 +89,25 @@ func ParseFlags(name string, args []string) (*Flags, error) {
 		return nil, cmp.Or(f.invalid, unknownFlag(fs, err))
 	}
 	f.Args = fs.Args()
-	return f, nil
+	return f, swallowedFlag(fs, args[:len(args)-len(f.Args)])
+}
+
+// swallowedFlag returns an error if a flag has taken the next flag as its value, as in "-sd -js".
+func swallowedFlag(fs *flag.FlagSet, args []string) error {
+	for i := 0; i+1 < len(args); i++ {
+		f := fs.Lookup(strings.TrimLeft(args[i], "-"))
+		if f == nil {
+			continue // It has the form -name=value.
+		}
+		if b, ok := f.Value.(interface{ IsBoolFlag() bool }); ok && b.IsBoolFlag() {
+			continue
+		}
+		i++
+		if next, _, _ := strings.Cut(args[i], "="); strings.HasPrefix(next, "-") && fs.Lookup(strings.TrimLeft(next, "-")) != nil {
+			return fmt.Errorf("%s needs a value, but is followed by the flag %s; if that is the value, write %[1]s=VALUE", args[i-1], next)
+		}
+	}
+	return nil
 }
 
 // unknownFlag adds to the complaint about an option that does not exist the one that was probably meant.
