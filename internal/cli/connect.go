@@ -109,6 +109,10 @@ func (s *Session) Explain(err error) error {
 		return &Error{Code: ExitGeneral, Err: errors.New("the server refused the request: maximum control line exceeded"), Hints: []string{
 			"the key or filter is too long; the server's max_control_line (4 KiB by default) limits its length"}}
 	}
+	if s.awaitsServers(err) {
+		return &Error{Code: ExitUnavailable, Err: fmt.Errorf("cluster %s has not formed yet and is waiting for servers", s.Conn.ConnectedClusterName()),
+			Hints: []string{"start every server in cluster.routes; this server's log names the missing ones"}}
+	}
 	denied := s.denied.Load()
 	if errors.Is(last, nats.ErrPermissionViolation) {
 		denied = &last // The reply to a batch can overtake the call of asyncError.
@@ -118,6 +122,19 @@ func (s *Session) Explain(err error) error {
 			"connect as a user with this permission: --user, --creds, --nkey or --context"}}
 	}
 	return err
+}
+
+// awaitsServers reports whether a request found no responder because the server's cluster has not formed. Such a server
+// announces JetStream, but does not serve its API yet.
+func (s *Session) awaitsServers(err error) bool {
+	if !errors.Is(err, nats.ErrNoResponders) && !errors.Is(err, jetstream.ErrJetStreamNotEnabled) {
+		return false
+	}
+	if enabled, _ := s.Conn.ConnectedServerJetStream(); !enabled || s.Conn.ConnectedClusterName() == "" {
+		return false
+	}
+	_, err = s.Conn.Request(jetstream.DefaultAPIPrefix+"INFO", nil, time.Second)
+	return errors.Is(err, nats.ErrNoResponders)
 }
 
 func connectError(err error, target string, asked bool) error {

@@ -2,13 +2,15 @@ package cli
 
 import (
 	"net/url"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
 )
 
 // Target holds the connection flags of the current command, so that commands suggested in messages can repeat them.
-// Without the flags, a suggested command would run against whichever server is the default in the user's shell.
+// Without the flags, a suggested command would run against whichever server is the default in the user's shell. What
+// the environment and the selected context supply is left out, because they supply it to that command too.
 type Target struct {
 	Flags   []string // connection flags and their values, which both cleat and the nats tool accept; never a secret
 	Secrets []string // the environment variables that must supply the secrets left out of Flags
@@ -27,20 +29,29 @@ func (o *Options) target(resolved Settings, context string) Target {
 	if o.Context != "" && !o.NoContext {
 		context = o.Context // It may be a path.
 	}
+	given := o.Settings
+	if given.User != "" && given.Password == "" { // A user without a password is a token.
+		given.User, given.Token = "", given.User
+		if o.ambient("user") {
+			given.Token = ""
+		}
+	}
+	if o.ambient("context") {
+		context = ""
+	}
+	if o.ambient("server") && (given.URL != "" || context == "") {
+		resolved.URL = ""
+	}
 	var t Target
 	add := func(flag, value string) {
-		if value != "" {
+		if value != "" && value != o.fromEnvironment(envOf[flag]) {
 			t.Flags = append(t.Flags, "--"+flag, value)
 		}
 	}
 	secret := func(variable, value string) {
-		if value != "" && !slices.Contains(t.Secrets, variable) {
+		if value != "" && value != o.fromEnvironment(variable) && !slices.Contains(t.Secrets, variable) {
 			t.Secrets = append(t.Secrets, variable)
 		}
-	}
-	given := o.Settings
-	if given.User != "" && given.Password == "" { // A user without a password is a token.
-		given.User, given.Token = "", given.User
 	}
 	servers, userinfo := splitUserinfo(resolved.URL)
 	if given.URL == "" && userinfo != "" {
@@ -79,6 +90,23 @@ func (o *Options) target(resolved Settings, context string) Target {
 	add("js-api-prefix", given.JSAPIPrefix)
 	add("inbox-prefix", given.InboxPrefix)
 	return t
+}
+
+// fromEnvironment returns the value of a variable, or "" if these options ignore the environment.
+func (o *Options) fromEnvironment(variable string) string {
+	if o.flags == nil {
+		return ""
+	}
+	return os.Getenv(variable)
+}
+
+// ambient reports whether a command would get the same value for a flag without naming it.
+func (o *Options) ambient(flag string) bool {
+	if o.flags == nil {
+		return false
+	}
+	f := o.flags.Lookup(flag)
+	return !f.Changed || f.Value.String() == os.Getenv(envOf[flag])
 }
 
 // WithoutLogin returns the target without credentials, for suggested commands that another user has to run. It keeps

@@ -21,7 +21,7 @@ func targetOf(t *testing.T, args string) Target {
 func TestTargetRepeatsTheConnectionWithoutSecrets(t *testing.T) {
 	writeContexts(t)
 	for args, want := range map[string]string{
-		"":                                      "--server nats://local:1 --context local",
+		"":                                      "",
 		"--no-context":                          "--no-context",
 		"--context prod -s a:1 --js-domain hub": "--server a:1 --context prod --js-domain hub",
 		"--no-context --user u --password s3cr3t":                  "--no-context --user u NATS_PASSWORD",
@@ -36,9 +36,25 @@ func TestTargetRepeatsTheConnectionWithoutSecrets(t *testing.T) {
 			t.Errorf("%s:\n got %s\nwant %s", args, got, want)
 		}
 	}
-	t.Setenv("NATS_URL", "nats://env:1")
-	if got := targetOf(t, "--no-context").Command(); got != "--server nats://env:1 --no-context" {
-		t.Errorf("from the environment: %s", got)
+}
+
+func TestTargetOmitsWhatTheEnvironmentSupplies(t *testing.T) {
+	writeContexts(t)
+	t.Setenv("NATS_URL", "nats://u:s3cr3t@env:1")
+	t.Setenv("NATS_USER", "u")
+	t.Setenv("NATS_PASSWORD", "s3cr3t")
+	t.Setenv("NATS_CA", "ca.pem")
+	for args, want := range map[string]string{
+		"":                                  "",
+		"--context prod":                    "--context prod",
+		"-s nats://u:s3cr3t@env:1 --user u": "",
+		"-s a:1 --tlsca other.pem":          "--server a:1 --tlsca other.pem",
+		"--user v --password other":         "--user v NATS_PASSWORD",
+	} {
+		target := targetOf(t, args)
+		if got := strings.Join(append([]string{target.Command()}, target.Secrets...), " "); got != want {
+			t.Errorf("%s:\n got %s\nwant %s", args, got, want)
+		}
 	}
 }
 
