@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -37,6 +38,7 @@ type client struct {
 	raw     bool
 	message messageFlag
 	lease   leaseFlag
+	ttl     time.Duration
 }
 
 // addOutputFlag adds the choice of how results are written.
@@ -72,7 +74,7 @@ func (k *client) run(do func(ctx context.Context, r *clientRun, args []string) e
 		}
 		defer session.Close()
 		r := &clientRun{
-			Client: kvclient.Client{Session: session, Message: string(k.message), Lease: string(k.lease)},
+			Client: kvclient.Client{Session: session, Message: string(k.message), Lease: string(k.lease), TTL: k.ttl},
 			out:    k.printer(os.Stdout),
 			style:  cli.StyleFor(os.Stdout, session.Colors),
 			ask:    &cli.Prompter{In: os.Stdin, Out: os.Stdout, Context: session.Context},

@@ -81,7 +81,7 @@ type auditedRecord struct {
 }
 
 func newAuditedRecord(e jetstream.KeyValueEntry) auditedRecord {
-	r, a := newEntryRecord(e), e.(*kvclient.AuditedEntry)
+	r, a := newEntryRecord(e), e.(*kvclient.Entry)
 	return auditedRecord{r.Bucket, r.Key, r.Revision, r.Operation, r.Created, r.Length, r.Encoding, r.Value, a.Writer, a.Message}
 }
 
@@ -111,7 +111,7 @@ func writerText(w *api.Writer) string {
 // attribution formats who wrote an entry and why, for the output of `kv watch`. It returns "" if the entry records
 // neither.
 func attribution(e jetstream.KeyValueEntry) string {
-	a, ok := e.(*kvclient.AuditedEntry)
+	a, ok := e.(*kvclient.Entry)
 	switch {
 	case !ok || a.Writer == nil:
 		return ""

@@ -164,6 +164,7 @@ func (k *kvCommand) addCommand() *cobra.Command {
 			}
 			r.settle(ctx, kv)
 			r.warnOfOriginTTL(ctx, b)
+			r.warnOfMarkerTTL(b, &jetstream.StreamConfig{Name: "KV_" + cfg.Bucket, MaxMsgsPerSubject: int64(b.history), SubjectDeleteMarkerTTL: cfg.LimitMarkerTTL})
 			return r.showStatus(ctx, kv)
 		}),
 	}
@@ -276,9 +277,11 @@ func (k *kvCommand) editCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if _, err = r.JS.UpdateStream(ctx, b.edited(args[0], &info.Config)); err != nil {
+			cfg := b.edited(args[0], &info.Config)
+			if _, err = r.JS.UpdateStream(ctx, cfg); err != nil {
 				return kvclient.Explain(err, args[0], "")
 			}
+			r.warnOfMarkerTTL(b, &cfg)
 			return r.showStatus(ctx, kv)
 		}),
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 func (k *kvCommand) getCommand() *cobra.Command {
@@ -29,7 +30,7 @@ func (k *kvCommand) getCommand() *cobra.Command {
 		Long: `Gets the value of a key, or the values of several keys from one consistent view.
 
 With --revision and one key, it shows the value that this revision wrote. With several keys, it shows their values
-when the bucket was at this revision.`,
+when the bucket was at this revision. The revision must be in the history or in the retention window.`,
 		Args:              cli.Args("<bucket> <key> [key...]"),
 		ValidArgsFunction: k.completeKeys,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
@@ -75,88 +76,31 @@ func (r *clientRun) getSeveral(ctx context.Context, bucket string, keys []string
 
 // get reads a key, at a revision if that is not 0.
 func (r *clientRun) get(ctx context.Context, bucket, key string, revision uint64) (jetstream.KeyValueEntry, error) {
-	kv, err := r.JS.KeyValue(ctx, bucket)
+	b, err := r.OpenForKey(ctx, bucket, key)
 	if err != nil {
 		return nil, kvclient.Explain(err, bucket, key)
 	}
+	e, err := r.Get(ctx, b, key, revision)
 	if revision == 0 {
-		e, err := kv.Get(ctx, key)
 		return e, kvclient.Explain(err, bucket, key)
 	}
-	e, err := kv.GetRevision(ctx, key, revision)
 	return e, kvclient.ExplainRevision(err, bucket, key, revision)
 }
 
 func (r *clientRun) showEntry(e jetstream.KeyValueEntry) {
 	r.out.Printf("%s > %s revision: %d created @ %s\n\n", e.Bucket(), e.Key(), e.Revision(), cli.Time(e.Created()))
-	shown := cli.Display(e.Value())
-	if len(shown) > 120 {
-		r.out.Printf("Showing first 120 bytes of %s, use --raw for full data\n\n", cli.Comma(len(shown)))
-		shown = shown[:120]
+	shown, limit := r.style.Display(e.Value()), 120
+	if r.style.Terminal && r.style.IsText(e.Value()) {
+		limit = 4096
 	}
-	r.out.Printf("%s\n\n", shown)
-	if !cli.Printable(e.Value()) {
+	if len(shown) > limit {
+		r.out.Printf("Showing first %s bytes of %s, use --raw for full data\n\n", cli.Comma(limit), cli.Comma(len(shown)))
+		shown = strings.ToValidUTF8(shown[:limit], "")
+	}
+	fmt.Fprintf(r.out, "%s\n\n", shown) // Unlike Printf, this keeps line feeds.
+	if !r.style.IsText(e.Value()) {
 		fmt.Fprintln(cli.Stderr, "cleat: the value is not plain text and is shown in base64, use --raw for the bytes")
 	}
-}
-
-func (k *kvCommand) historyCommand() *cobra.Command {
-	return &cobra.Command{
-		Use:               "history <bucket> <key>",
-		Short:             "Show the history of a key",
-		Args:              cli.Args("<bucket> <key>"),
-		ValidArgsFunction: k.completeKey,
-		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			kv, err := r.JS.KeyValue(ctx, args[0])
-			if err != nil {
-				return kvclient.Explain(err, args[0], args[1])
-			}
-			return r.showHistory(ctx, kv, args[0], args[1])
-		}),
-	}
-}
-
-// entries is every revision kept of a key, oldest first; at least one.
-func (r *clientRun) entries(ctx context.Context, kv jetstream.KeyValue, key string) ([]jetstream.KeyValueEntry, error) {
-	w, _, err := r.Watch(ctx, kv, key, kvclient.WatchOptions{History: true})
-	if err != nil {
-		return nil, err
-	}
-	var all []jetstream.KeyValueEntry
-	err = r.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
-		all = append(all, e)
-		return nil
-	})
-	if err == nil && len(all) == 0 {
-		err = jetstream.ErrKeyNotFound
-	}
-	return all, err
-}
-
-func (r *clientRun) showHistory(ctx context.Context, kv jetstream.KeyValue, bucket, key string) error {
-	history, err := r.entries(ctx, kv, key)
-	if err != nil {
-		return kvclient.Explain(err, bucket, key)
-	}
-	headers := []any{"Key", "Revision", "Op", "Created", "Length", "Value"}
-	switch _, audited := history[0].(*kvclient.AuditedEntry); {
-	case r.out.Structured() && audited:
-		return r.out.List(project(history, newAuditedRecord))
-	case r.out.Structured():
-		return r.out.List(project(history, newEntryRecord))
-	case audited:
-		headers = append(headers, "Writer", "Message")
-	}
-	t := r.style.NewTable(fmt.Sprintf("History for %s > %s", bucket, key), headers...)
-	for _, e := range history {
-		row := []any{e.Key(), e.Revision(), operation(e), cli.Time(e.Created()), cli.Comma(len(e.Value())), cli.Abbreviate(cli.Display(e.Value()))}
-		if a, ok := e.(*kvclient.AuditedEntry); ok {
-			row = append(row, writerText(a.Writer), a.Message)
-		}
-		t.AppendRow(row)
-	}
-	cli.Render(r.out, t)
-	return nil
 }
 
 func (k *kvCommand) watchCommand() *cobra.Command {
@@ -209,17 +153,17 @@ and then after each burst of changes. Runs never overlap. The command gets CLEAT
 
 // watch shows what happens to keys until it is interrupted.
 func (r *clientRun) watch(ctx context.Context, bucket, key string, opts kvclient.WatchOptions) error {
-	kv, err := r.JS.KeyValue(ctx, bucket)
+	b, err := natskv.Open(ctx, r.JS, bucket)
 	if err != nil {
 		return kvclient.Explain(err, bucket, key)
 	}
-	w, audited, err := r.Watch(ctx, kv, key, opts)
+	w, err := r.Watch(ctx, b, key, opts)
 	if err != nil {
 		return kvclient.Explain(err, bucket, key)
 	}
 	defer w.Stop()
 	show := r.showEvent
-	if r.out.Structured() && audited {
+	if r.out.Structured() && r.Audited(ctx, b) {
 		stream := r.out.Stream(reflect.TypeFor[auditedRecord]())
 		show = func(e jetstream.KeyValueEntry) error { return stream.Write(newAuditedRecord(e)) }
 	} else if r.out.Structured() {
@@ -304,30 +248,19 @@ func (k *kvCommand) lsCommand() *cobra.Command {
 
 // listKeys lists the keys of a bucket in the order of their last revisions, or sorted.
 func (r *clientRun) listKeys(ctx context.Context, bucket, filter string, f lsFlags) error {
-	kv, err := r.JS.KeyValue(ctx, bucket)
-	if err != nil {
-		return kvclient.Explain(err, bucket, filter)
-	}
-	opts := []jetstream.WatchOpt{jetstream.IgnoreDeletes()}
-	if !f.verbose || !f.values {
-		opts = append(opts, jetstream.MetaOnly())
-	}
+	values := f.verbose && f.values
 	if f.revision > 0 {
-		all, err := kvclient.AsOf{Client: r.Client, Bucket: bucket, Revision: f.revision}.Keys(ctx, filter, opts[1:]...)
+		all, err := kvclient.AsOf{Client: r.Client, Bucket: bucket, Revision: f.revision}.Keys(ctx, filter, values)
 		if err != nil {
 			return kvclient.Explain(err, bucket, filter)
 		}
 		return r.showList(bucket, project(all, newKeyRecord), f)
 	}
-	w, err := kv.Watch(ctx, filter, opts...)
-	if err != nil {
-		return kvclient.Explain(err, bucket, filter)
-	}
 	// Only the plain list is written as it arrives: the others need all of it, to sort or to align.
 	stream := !f.sort && !f.verbose && !r.out.Structured()
 	var found []keyRecord
 	streamed := false
-	err = r.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
+	err := r.ScanBucket(ctx, bucket, filter, kvclient.WatchOptions{SkipDeletes: true, NoValues: !values}, func(e jetstream.KeyValueEntry) error {
 		if stream {
 			streamed = true
 			r.out.Printf("%s\n", e.Key())
@@ -336,11 +269,8 @@ func (r *clientRun) listKeys(ctx context.Context, bucket, filter string, f lsFla
 		found = append(found, newKeyRecord(e))
 		return nil
 	})
-	if err != nil {
-		return kvclient.Explain(err, bucket, filter)
-	}
-	if streamed {
-		return nil
+	if err != nil || streamed {
+		return err
 	}
 	return r.showList(bucket, found, f)
 }
@@ -389,7 +319,7 @@ func (r *clientRun) showKeys(bucket string, found []keyRecord, f lsFlags) {
 		// Delta is how many revisions a value is behind its key's last: these are the last.
 		row := []any{k.Key, cli.Time(k.Created), 0, k.Revision}
 		if f.values {
-			row = append(row, k.cell())
+			row = append(row, k.cell(r.style))
 		}
 		t.AppendRow(row)
 	}

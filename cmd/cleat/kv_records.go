@@ -84,11 +84,11 @@ func newKeyRecord(e jetstream.KeyValueEntry) keyRecord {
 func (k keyRecord) keyInfoRecord() keyInfoRecord { return keyInfoRecord{k.Key, k.Revision, k.Created} }
 
 // cell is the value as a table can hold it: control characters would break the box.
-func (k keyRecord) cell() string {
+func (k keyRecord) cell(style cli.Style) string {
 	if k.Encoding == "text" && strings.ContainsFunc(k.Value, func(c rune) bool {
 		return unicode.IsControl(c) && c != '\n' && c != '\t'
 	}) {
-		return cli.Display([]byte(k.Value))
+		return style.Display([]byte(k.Value))
 	}
 	return k.Value
 }

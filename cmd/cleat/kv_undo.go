@@ -77,7 +77,7 @@ func shortDuration(d time.Duration) string {
 
 // addAtFlag adds --at, which cannot be combined with the flags named by exclusive.
 func addAtFlag(cmd *cobra.Command, at *kvclient.Moment, exclusive ...string) {
-	cmd.Flags().Var(at, "at", `read the bucket as it was at a revision, an RFC 3339 time, or "10m ago"; needs --retain`)
+	cmd.Flags().Var(at, "at", "read the bucket as it was at a revision or at "+cli.TimeForms+"; needs --retain")
 	check := cmd.Args
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		for _, name := range exclusive {
@@ -176,7 +176,7 @@ a series of transactions. If it is interrupted, run it again to make the remaini
 		ValidArgsFunction: k.completeKey,
 		PreRunE: func(*cobra.Command, []string) error {
 			if !to.Given() {
-				return cli.Usagef("--to is required: a revision, an RFC 3339 time, or a relative time such as '10m ago'")
+				return cli.Usagef("--to is required: a revision, or %s", cli.TimeForms)
 			}
 			return nil
 		},
@@ -187,6 +187,9 @@ a series of transactions. If it is interrupted, run it again to make the remaini
 				return err
 			}
 			showRollback(r, plan)
+			if err := checkRollback(plan, past.Bucket, filter); err != nil {
+				return errors.Join(err, reportImport(r, past.Bucket, nil, nil))
+			}
 			if dry || len(plan.Changes) == 0 {
 				return reportImport(r, past.Bucket, plan.Changes, nil)
 			}
@@ -198,7 +201,7 @@ a series of transactions. If it is interrupted, run it again to make the remaini
 		}),
 	}
 	f := cmd.Flags()
-	f.Var(&to, "to", `the state to return to: a revision, an RFC 3339 time, or "10m ago"`)
+	f.Var(&to, "to", "the state to return to: a revision, or "+cli.TimeForms)
 	f.BoolVarP(&force, "force", "f", false, "act without confirmation")
 	f.BoolVar(&dry, "dry-run", false, "preview the changes without making them")
 	return cmd
@@ -217,6 +220,21 @@ func showRollback(r *clientRun, plan *kvclient.Rollback) {
 	for _, s := range plan.Skipped {
 		fmt.Fprintf(cli.Stderr, "cleat: skipping %s: %s\n", s.Key, s.Reason)
 	}
+	if keys, ttl := plan.TTLsExtended(); len(keys) > 0 {
+		note(fmt.Sprintf("warning: the bucket's marker TTL extends the TTL of these keys to %s: %s", shortDuration(ttl), strings.Join(firstLines(keys), ", ")))
+	}
+}
+
+// checkRollback fails if a rollback has nothing to write although the keys are not known to be in their earlier state.
+func checkRollback(plan *kvclient.Rollback, bucket, filter string) error {
+	hints := []string{"list the changes: cleat kv log " + cli.Words(bucket)}
+	switch {
+	case plan.Matched == 0:
+		return &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("nothing was rolled back: no key of %s matches %s, then or now", bucket, filter), Hints: hints}
+	case len(plan.Changes) == 0 && len(plan.Skipped) > 0:
+		return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("nothing was rolled back: every key that differs was skipped (%s)", cli.Plural(len(plan.Skipped), "key")), Hints: hints}
+	}
+	return nil
 }
 
 // rollBack applies a plan that restores keys to their past values, and prints the changes that were made.

@@ -2,12 +2,10 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/spf13/cobra"
@@ -68,6 +66,7 @@ func (r *clientRun) write(ctx context.Context, bucket, key string, v *valueSourc
 	if err != nil {
 		return kvclient.Explain(err, bucket, key)
 	}
+	r.warnOfExtendedTTL(ctx, bucket)
 	if r.out.Structured() {
 		return r.out.Object(writeRecord{bucket, key, &revision, "PUT"})
 	}
@@ -93,30 +92,26 @@ Without a value, or with "-", the value is read from standard input.`,
 		}),
 	}
 	v.addFlag(cmd.Flags())
+	k.addTTLFlag(cmd, keyTTLUsage)
 	return cmd
 }
 
 func (k *kvCommand) createCommand() *cobra.Command {
 	var v valueSource
-	var ttl time.Duration
 	cmd := &cobra.Command{
 		Use:               "create <bucket> <key> [value]",
 		Short:             "Set the value of a key only if the key does not exist or was deleted",
 		Args:              cli.Args("<bucket> <key> [value]"),
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			var opts []jetstream.KVCreateOpt
-			if ttl > 0 {
-				opts = append(opts, kvclient.KeyTTL(ttl))
-			}
 			return r.write(ctx, args[0], args[1], &v, argument(args, 2),
 				func(kv jetstream.KeyValue, value []byte) (uint64, error) {
-					return kv.Create(ctx, args[1], value, opts...)
+					return kv.Create(ctx, args[1], value)
 				})
 		}),
 	}
 	v.addFlag(cmd.Flags())
-	cmd.Flags().Var(cli.NewDuration(&ttl, 0), "ttl", "the key's TTL; requires a bucket with --marker-ttl")
+	k.addTTLFlag(cmd, keyTTLUsage)
 	return cmd
 }
 
@@ -147,6 +142,7 @@ func (k *kvCommand) updateCommand() *cobra.Command {
 		}),
 	}
 	v.addFlag(cmd.Flags())
+	k.addTTLFlag(cmd, keyTTLUsage)
 	return cmd
 }
 
@@ -196,73 +192,19 @@ deletes them. Watchers see each delete. Keys that are written after the count ar
 
 func (k *kvCommand) purgeCommand() *cobra.Command {
 	var force bool
-	var ttl time.Duration
 	cmd := &cobra.Command{
 		Use:               "purge <bucket> <key>",
 		Short:             "Delete a key and its history, leaving only a marker",
 		Args:              cli.Args("<bucket> <key>"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			var opts []jetstream.KVDeleteOpt
-			if ttl > 0 {
-				opts = append(opts, kvclient.PurgeTTL(ttl))
-			}
 			return r.mark(ctx, args[0], args[1], force, "PURGE", "Purge key %s > %s?", "Skipping purge",
-				func(kv jetstream.KeyValue) error { return kv.Purge(ctx, args[1], opts...) })
+				func(kv jetstream.KeyValue) error { return kv.Purge(ctx, args[1]) })
 		}),
 	}
 	cmd.Flags().BoolVarP(&force, "force", "f", false, "act without confirmation")
-	cmd.Flags().Var(cli.NewDuration(&ttl, 0), "ttl", "the TTL of the purge marker")
+	k.addTTLFlag(cmd, "the TTL of the purge marker")
 	return cmd
-}
-
-func (k *kvCommand) revertCommand() *cobra.Command {
-	var force bool
-	cmd := &cobra.Command{
-		Use:               "revert <bucket> <key> <revision>",
-		Short:             "Restore the value that a key had at an earlier revision",
-		Args:              endingInRevision("<bucket> <key> <revision>"),
-		ValidArgsFunction: k.completeKey,
-		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			revision, err := parseRevision(args[2])
-			if err != nil {
-				return err
-			}
-			return r.revert(ctx, args[0], args[1], revision, force)
-		}),
-	}
-	cli.Negatable(cmd.Flags(), &force, "force", false, "revert without confirmation")
-	return cmd
-}
-
-// revert stores the value of an old revision again, as an update of the newest, so that a write made
-// while the user thinks is not lost.
-func (r *clientRun) revert(ctx context.Context, bucket, key string, revision uint64, force bool) error {
-	kv, err := r.Writable(ctx, bucket)
-	if err != nil {
-		return kvclient.Explain(err, bucket, key)
-	}
-	history, err := r.entries(ctx, kv, key)
-	if err != nil {
-		return kvclient.Explain(err, bucket, key)
-	}
-	if len(history) <= 1 {
-		return errors.New("cannot revert key in a bucket where history=1")
-	}
-	old, err := kv.GetRevision(ctx, key, revision)
-	if err != nil {
-		return kvclient.ExplainRevision(err, bucket, key, revision)
-	}
-	if !force {
-		r.out.Printf("Revision: %d\n\n%s\n\n", old.Revision(), cli.Abbreviate(cli.Display(old.Value())))
-	}
-	if err := r.confirm(ctx, force, "Really revert to revision "+strconv.FormatUint(revision, 10), ""); err != nil {
-		return err
-	}
-	if _, err := kv.Update(ctx, key, old.Value(), history[len(history)-1].Revision()); err != nil {
-		return kvclient.Explain(err, bucket, key)
-	}
-	return r.showHistory(ctx, kv, bucket, key)
 }
 
 // mark asks, then writes a marker over a key.
@@ -278,6 +220,7 @@ func (r *clientRun) mark(ctx context.Context, bucket, key string, force bool, op
 	if err := write(kv); err != nil {
 		return kvclient.Explain(err, bucket, key)
 	}
+	r.warnOfExtendedTTL(ctx, bucket)
 	if r.out.Structured() {
 		return r.out.Object(writeRecord{bucket, key, nil, op})
 	}

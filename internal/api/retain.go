@@ -78,15 +78,29 @@ type ReadAtRequest struct {
 	Ago      time.Duration `json:"ago,omitempty"`
 	After    string        `json:"after,omitempty"` // the Next of the previous page
 	NoValues bool          `json:"no_values,omitempty"`
+
+	// Changes asks for every revision that the bucket or its retention window holds, instead of one state. Time or Ago
+	// then excludes the revisions that were stored earlier.
+	Changes *RevisionRange `json:"changes,omitempty"`
 }
 
-// ReadAtResponse is one page, in byte order of keys.
+// RevisionRange is an inclusive range of revisions. A To of 0 stands for the newest.
+type RevisionRange struct {
+	From uint64 `json:"from"`
+	To   uint64 `json:"to,omitempty"`
+}
+
+// ReadAtResponse is one page, in byte order of keys, or of changes in revision order.
 type ReadAtResponse struct {
 	Header
 	Revision uint64      `json:"revision"`
 	Time     *time.Time  `json:"time,omitempty"` // absent if the request named only a revision
 	Entries  []PastEntry `json:"entries"`
 	Next     string      `json:"next,omitempty"` // absent on the last page
+
+	// Remaining answers a request for Changes with the range of the next page. After the last page, From exceeds To.
+	// Servers before 0.4 omit it.
+	Remaining *RevisionRange `json:"remaining,omitempty"`
 
 	// OldestRevision is the oldest revision that can still be read in the retention window. If the window is empty, it
 	// is higher than any revision written so far.
@@ -106,6 +120,11 @@ type PastEntry struct {
 	Erased  bool          `json:"erased,omitempty"`  // a purge has erased the value
 	Expired bool          `json:"expired,omitempty"` // its TTL has ended since
 	TTL     time.Duration `json:"ttl,omitempty"`     // remaining per-key TTL; -1: it never expires
+
+	// Only a list of changes has these fields.
+	Purge   bool    `json:"purge,omitempty"` // the delete marker is that of a purge or an expiry
+	Writer  *Writer `json:"writer,omitempty"`
+	Message string  `json:"message,omitempty"`
 }
 
 // Errors of point-in-time reads.

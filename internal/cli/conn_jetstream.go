@@ -108,6 +108,12 @@ func (s awaitingStream) GetLastMsgForSubject(ctx context.Context, subject string
 	return s.Stream.GetLastMsgForSubject(ctx, subject)
 }
 
+func (s awaitingStream) GetMsg(ctx context.Context, seq uint64, opts ...jetstream.GetMsgOpt) (*jetstream.RawStreamMsg, error) {
+	ctx, cancel := s.conn.Await(ctx, SharedInbox, "DIRECT.GET."+s.name, "STREAM.MSG.GET."+s.name)
+	defer cancel()
+	return s.Stream.GetMsg(ctx, seq, opts...)
+}
+
 type awaitingKV struct {
 	jetstream.KeyValue
 	conn   *Conn
@@ -135,12 +141,6 @@ func (b awaitingKV) Get(ctx context.Context, key string) (jetstream.KeyValueEntr
 	ctx, cancel := b.conn.Await(ctx, SharedInbox, b.getPatterns(key)...)
 	defer cancel()
 	return b.KeyValue.Get(ctx, key)
-}
-
-func (b awaitingKV) GetRevision(ctx context.Context, key string, revision uint64) (jetstream.KeyValueEntry, error) {
-	ctx, cancel := b.conn.Await(ctx, SharedInbox, "DIRECT.GET."+b.stream, "STREAM.MSG.GET."+b.stream)
-	defer cancel()
-	return b.KeyValue.GetRevision(ctx, key, revision)
 }
 
 func (b awaitingKV) Put(ctx context.Context, key string, value []byte) (uint64, error) {
@@ -190,10 +190,4 @@ func (b awaitingKV) History(ctx context.Context, key string, opts ...jetstream.W
 		return nil, ctx.Err()
 	}
 	return entries, err
-}
-
-func (b awaitingKV) Watch(ctx context.Context, keys string, opts ...jetstream.WatchOpt) (jetstream.KeyWatcher, error) {
-	ctx, started := b.conn.AwaitStart(ctx, b.watchPattern())
-	defer started()
-	return b.KeyValue.Watch(ctx, keys, opts...)
 }

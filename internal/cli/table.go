@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"encoding/base64"
 	"fmt"
 	"maps"
 	"os"
@@ -53,6 +54,23 @@ func (s Style) Color(c text.Color, word string) Colored {
 		return Colored(word)
 	}
 	return Colored(fmt.Sprintf("\x1b[%dm%s\x1b[0m", int(c), word))
+}
+
+// IsText reports whether a value is shown as text rather than in base64. A terminal shows all valid UTF-8. Files and pipes
+// get only printable ASCII as text, because scripts expect the output of the nats tool.
+func (s Style) IsText(value []byte) bool {
+	if s.Terminal {
+		return utf8.Valid(value)
+	}
+	return !slices.ContainsFunc(value, func(b byte) bool { return b < ' ' || b > '~' })
+}
+
+// Display returns a value as text or in base64; see IsText. The Printer escapes its control characters.
+func (s Style) Display(value []byte) string {
+	if s.IsText(value) {
+		return string(value)
+	}
+	return base64.StdEncoding.EncodeToString(value)
 }
 
 // NewTable is a table with a title and column headers.

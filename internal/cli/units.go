@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode"
 	"unicode/utf8"
 )
 
@@ -186,30 +185,13 @@ func (s *Size) Set(text string) (err error) {
 	return err
 }
 
-// Printable reports whether a value is printable ASCII, which is what the text format shows as it is.
-func Printable(value []byte) bool {
-	for _, b := range value {
-		if b > unicode.MaxASCII || !unicode.IsPrint(rune(b)) {
-			return false
-		}
-	}
-	return true
-}
-
-// Display is a value as the text format shows it: itself when it is printable ASCII, else its base64.
-func Display(value []byte) string {
-	if Printable(value) {
-		return string(value)
-	}
-	return base64.StdEncoding.EncodeToString(value)
-}
-
 // Abbreviate shortens a text of over 40 characters to its two ends.
 func Abbreviate(s string) string {
-	if len(s) <= 40 {
+	runes := []rune(s)
+	if len(runes) <= 40 {
 		return s
 	}
-	return s[:15] + "..." + s[len(s)-15:]
+	return string(runes[:15]) + "..." + string(runes[len(runes)-15:])
 }
 
 // Encoded is a value for the structured formats: text when it is valid UTF-8, else base64, and which

@@ -85,7 +85,7 @@ func TestDisplayAndEncoded(t *testing.T) {
 		{"é", "w6k=", "é", "text"},
 		{"\xff\x00", "/wA=", "/wA=", "base64"},
 	} {
-		if got := Display([]byte(c.value)); got != c.display {
+		if got := (Style{}).Display([]byte(c.value)); got != c.display {
 			t.Errorf("Display(%q) = %q, want %q", c.value, got, c.display)
 		}
 		if text, encoding := Encoded([]byte(c.value)); text != c.text || encoding != c.encoding {

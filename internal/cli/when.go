@@ -10,6 +10,9 @@ import (
 // TimeForms describes what ParseTime accepts, for help texts and errors.
 const TimeForms = `a time such as "2026-01-02 15:04:05" (local), 2026-01-02T15:04:05Z or "10m ago"`
 
+// ErrTimeForm is the error for a text that is not a time at all.
+var ErrTimeForm = errors.New("use " + TimeForms)
+
 // When is a time that a user gave: absolute, or relative to a clock that the caller chooses.
 type When struct {
 	Time time.Time // zero if the time is relative
@@ -65,7 +68,7 @@ func parseTime(text string, zone *time.Location) (When, error) {
 		w.Time, err = inZone(wall, zone)
 		return w, err
 	}
-	return When{}, errors.New("use " + TimeForms)
+	return When{}, ErrTimeForm
 }
 
 // inZone returns the instant at which the clocks of a zone show wall. It fails if a change of daylight saving time

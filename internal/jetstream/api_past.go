@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"cmp"
 	"encoding/base64"
 	"fmt"
 	"strings"
@@ -64,7 +65,9 @@ func (c keysCall) readAtHere(m *stream.Stream, req *api.ReadAtRequest) {
 		st := held.State()
 		now := max(c.cs.LogTime(), st.LastTime, a.Time)
 		var at changelog.Moment
-		if at, refused = resolveMoment(a, req, st.LastSeq, now); refused == nil {
+		if req.Changes != nil {
+			resp, refused = c.changesPage(m, a, req, st.LastSeq, now), nil
+		} else if at, refused = resolveMoment(a, req, st.LastSeq, now); refused == nil {
 			resp = c.pastPage(m, a, req, at, now)
 		}
 		err = a.Err()
@@ -146,6 +149,44 @@ func (c keysCall) pastPage(m *stream.Stream, a *changelog.Archive, req *api.Read
 	if len(subjects) < pastKeysMax {
 		resp.Next = ""
 	}
+	return resp
+}
+
+// changesPage lists the revisions of a range that the bucket or its retention window holds.
+func (c keysCall) changesPage(m *stream.Stream, a *changelog.Archive, req *api.ReadAtRequest, last uint64, now int64) *api.ReadAtResponse {
+	left := api.RevisionRange{From: max(req.Changes.From, 1), To: min(cmp.Or(req.Changes.To, last), last)}
+	if req.Time != nil || req.Ago > 0 {
+		since := now - int64(req.Ago)
+		if req.Time != nil {
+			since = api.Nanos(*req.Time)
+		}
+		first, _ := a.SeqAtTime(since)
+		left.From = max(left.From, first)
+	}
+	resp := &api.ReadAtResponse{Header: c.header(), Revision: last, Entries: []api.PastEntry{}, Remaining: &left,
+		OldestRevision: a.FirstRevision(), OldestTime: time.Unix(0, a.Time).UTC()}
+	room, began := api.RangeBytesDefault, time.Now()
+	left.From = a.Changes(c.filter, left.From, left.To, func(rec *changelog.Record) bool {
+		e := pastEntry(strings.TrimPrefix(rec.Subject, c.prefix), rec, m.ExpiresAt(&rec.Message), now)
+		e.Purge = kv.OperationOf(rec.Header) == kv.Purge
+		for line := range strings.Lines(string(rec.Header)) {
+			switch name, value, _ := strings.Cut(line, ":"); name {
+			case api.HeaderWriter:
+				e.Writer = api.ParseWriter(value)
+			case api.HeaderMessage:
+				e.Message = strings.TrimSpace(value)
+			}
+		}
+		if req.NoValues {
+			e.Value = nil
+		}
+		room -= pastEntryOverhead + len(e.Key) + len(rec.Header) + base64.StdEncoding.EncodedLen(len(e.Value))
+		if len(resp.Entries) > 0 && (room < 0 || time.Since(began) > pastPageTime) {
+			return false
+		}
+		resp.Entries = append(resp.Entries, e)
+		return true
+	})
 	return resp
 }
 

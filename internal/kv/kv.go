@@ -49,10 +49,23 @@ func ValidKey(key string) bool {
 	return onlyOf(key, letters+"-/_=.") && subject.ValidLiteral(key)
 }
 
-// ValidPattern reports whether clients accept a pattern of keys, to watch or to list: tokens may be
-// "*", and the last one ">".
+// ValidPattern reports whether pattern is a key or a filter of keys: tokens may be "*", and the last one ">".
 func ValidPattern(pattern string) bool {
-	return onlyOf(pattern, letters+"-/_=.*>") && subject.Valid(pattern)
+	return onlyOf(pattern, letters+"-/_=.*>") && subject.Valid(pattern) && !WildcardInToken(pattern)
+}
+
+// WildcardAdvice explains why a pattern with a wildcard inside a token is invalid.
+const WildcardAdvice = "* and > stand for whole tokens between dots, as in shop.>; slashes do not separate tokens"
+
+// WildcardInToken reports whether a token of a pattern mixes a wildcard with other characters, as in "shop/>". NATS
+// compares such a token literally, so the pattern would silently match nothing.
+func WildcardInToken(pattern string) bool {
+	for token := range strings.SplitSeq(pattern, ".") {
+		if len(token) > 1 && strings.ContainsAny(token, "*>") {
+			return true
+		}
+	}
+	return false
 }
 
 // Matches reports whether a pattern of keys matches a key.

@@ -108,13 +108,32 @@ func (b *Bucket) ReadSubject(key string) string { return b.readPrefix + key }
 // returned entry has revision 0.
 func (b *Bucket) Last(ctx context.Context, key string) (*Entry, error) {
 	m, err := b.stream.GetLastMsgForSubject(ctx, b.readPrefix+key)
-	if errors.Is(err, jetstream.ErrMsgNotFound) {
+	return b.entry(key, m, err)
+}
+
+// Revision is like Last for one revision of a key. It does not read the retention window.
+func (b *Bucket) Revision(ctx context.Context, key string, revision uint64) (*Entry, error) {
+	m, err := b.stream.GetMsg(ctx, revision)
+	return b.entry(key, m, err)
+}
+
+func (b *Bucket) entry(key string, m *jetstream.RawStreamMsg, err error) (*Entry, error) {
+	if errors.Is(err, jetstream.ErrMsgNotFound) || err == nil && m.Subject != b.readPrefix+key {
 		return &Entry{Key: key}, nil
 	} else if err != nil {
 		return nil, err
 	}
 	return &Entry{Key: key, Value: m.Data, Header: m.Header, Revision: m.Sequence, Created: m.Time,
 		Operation: kv.OperationIn(m.Header.Get)}, nil
+}
+
+// ShortestTTL returns the shortest TTL that a key of a bucket can have. As in nats-server, a bucket with history
+// extends shorter ones to its marker TTL.
+func ShortestTTL(c *jetstream.StreamConfig) time.Duration {
+	if c.MaxMsgsPerSubject == 1 {
+		return time.Second
+	}
+	return max(c.SubjectDeleteMarkerTTL, time.Second)
 }
 
 // Write stores an entry's key, value, header and operation, and returns the new revision. If expected is not nil, the

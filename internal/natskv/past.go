@@ -2,6 +2,7 @@ package natskv
 
 import (
 	"context"
+	"errors"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -26,5 +27,38 @@ func (b *Bucket) ReadAt(ctx context.Context, filter string, req *api.ReadAtReque
 		if page.Next == "" {
 			return entries, nil
 		}
+	}
+}
+
+// ErrNoChanges means that the server cannot list the changes in a retention window.
+var ErrNoChanges = errors.New("the server cannot list retained revisions; upgrade all servers to cleat 0.4")
+
+// Retains reports whether the bucket has a retention window.
+func (b *Bucket) Retains() bool { return b.Info.Config.Metadata[api.MetadataRetain] != "" }
+
+// Changes calls fn, in revision order, for the revisions of the matching keys that the bucket or its retention window
+// holds. req.Changes must be set.
+func (b *Bucket) Changes(ctx context.Context, filter string, req api.ReadAtRequest, fn func(*api.PastEntry) error) error {
+	if !kv.ValidPattern(filter) {
+		return jetstream.ErrInvalidKey
+	}
+	for {
+		var page api.ReadAtResponse
+		err := b.request(ctx, api.ReadAtSubject, filter, req, &page)
+		refused, _ := errors.AsType[*jetstream.APIError](err)
+		if Unsupported(err) || refused != nil && uint16(refused.ErrorCode) == api.ErrInvalidJSON.ErrCode || err == nil && page.Remaining == nil {
+			return ErrNoChanges
+		} else if err != nil {
+			return err
+		}
+		for i := range page.Entries {
+			if err := fn(&page.Entries[i]); err != nil {
+				return err
+			}
+		}
+		if page.Remaining.From > page.Remaining.To {
+			return nil
+		}
+		req.Changes, req.Time, req.Ago = page.Remaining, nil, 0
 	}
 }

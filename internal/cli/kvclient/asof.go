@@ -1,10 +1,12 @@
 package kvclient
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,34 +15,18 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// AsOf reads a bucket as it was at a revision, or as it is now if Revision is 0.
+// AsOf reads a bucket as it was at a revision, or as it is now if Revision is 0. If the history no longer has that
+// state, it reads the retention window.
 type AsOf struct {
 	Client
 	Bucket   string
 	Revision uint64
-}
-
-// storedEntry is an entry returned by a direct get.
-type storedEntry struct {
-	bucket, key string
-	value       []byte
-	revision    uint64
-	created     time.Time
-	operation   kv.Operation
-}
-
-func (e *storedEntry) Bucket() string     { return e.bucket }
-func (e *storedEntry) Key() string        { return e.key }
-func (e *storedEntry) Value() []byte      { return e.value }
-func (e *storedEntry) Revision() uint64   { return e.revision }
-func (e *storedEntry) Created() time.Time { return e.created }
-func (e *storedEntry) Delta() uint64      { return 0 }
-func (e *storedEntry) Operation() jetstream.KeyValueOp {
-	return [...]jetstream.KeyValueOp{jetstream.KeyValuePut, jetstream.KeyValueDelete, jetstream.KeyValuePurge}[e.operation]
 }
 
 // Get returns the entries of keys, in the order given, from one consistent view. If some keys do not exist, it returns
@@ -51,19 +37,23 @@ func (c AsOf) Get(ctx context.Context, keys []string) ([]jetstream.KeyValueEntry
 			return nil, Explain(jetstream.ErrInvalidKey, c.Bucket, key)
 		}
 	}
-	if _, err := c.JS.KeyValue(ctx, c.Bucket); err != nil {
+	b, err := natskv.Open(ctx, c.JS, c.Bucket)
+	if err != nil {
 		return nil, Explain(err, c.Bucket, "")
 	}
-	all, err := c.lastOf(ctx, keys)
+	all, err := c.lastOf(ctx, b, keys)
 	if err == nil && c.Revision > 0 {
 		err = c.checkComplete(ctx)
+	}
+	if errors.Is(err, errRemoved) && b.Retains() {
+		return c.past().Get(ctx, keys)
 	}
 	if err != nil {
 		return nil, Explain(err, c.Bucket, "")
 	}
 	found, missing := make([]jetstream.KeyValueEntry, 0, len(keys)), []string(nil)
 	for _, key := range keys {
-		if e := all[key]; e != nil && e.operation == kv.Put {
+		if e := all[key]; e != nil && e.entry.Exists() {
 			found = append(found, e)
 		} else {
 			missing = append(missing, key)
@@ -81,13 +71,13 @@ func (c AsOf) Get(ctx context.Context, keys []string) ([]jetstream.KeyValueEntry
 }
 
 // lastOf returns the latest entry of each key, from one consistent view.
-func (c AsOf) lastOf(ctx context.Context, keys []string) (map[string]*storedEntry, error) {
+func (c AsOf) lastOf(ctx context.Context, b *natskv.Bucket, keys []string) (map[string]*Entry, error) {
 	request := struct {
 		Last []string `json:"multi_last"`
 		UpTo uint64   `json:"up_to_seq,omitempty"`
 	}{UpTo: c.Revision}
 	for _, key := range keys {
-		request.Last = append(request.Last, kv.Subject(c.Bucket, key))
+		request.Last = append(request.Last, b.ReadSubject(key))
 	}
 	body, err := json.Marshal(request)
 	if err != nil {
@@ -104,7 +94,7 @@ func (c AsOf) lastOf(ctx context.Context, keys []string) (map[string]*storedEntr
 	if err := c.Conn.PublishRequest(subject, inbox, body); err != nil {
 		return nil, err
 	}
-	all := make(map[string]*storedEntry)
+	all := make(map[string]*Entry)
 	for {
 		wait, cancel := context.WithTimeout(ctx, c.Timeout)
 		m, err := answers.NextMsgWithContext(wait)
@@ -114,11 +104,11 @@ func (c AsOf) lastOf(ctx context.Context, keys []string) (map[string]*storedEntr
 		}
 		switch status := m.Header.Get("Status"); status {
 		case "":
-			e, err := entryOf(c.Bucket, m)
+			e, err := entryOf(b, m)
 			if err != nil {
 				return nil, err
 			}
-			all[e.key] = e
+			all[e.Key()] = e
 		case "204", "404":
 			return all, nil
 		case "503":
@@ -130,29 +120,25 @@ func (c AsOf) lastOf(ctx context.Context, keys []string) (map[string]*storedEntr
 	}
 }
 
-func entryOf(bucket string, m *nats.Msg) (*storedEntry, error) {
-	key, ok := kv.Key(bucket, m.Header.Get("Nats-Subject"))
+func entryOf(b *natskv.Bucket, m *nats.Msg) (*Entry, error) {
+	key, ok := strings.CutPrefix(m.Header.Get("Nats-Subject"), b.ReadSubject(""))
 	revision, err := strconv.ParseUint(m.Header.Get("Nats-Sequence"), 10, 64)
 	created, errTime := time.Parse(time.RFC3339Nano, m.Header.Get("Nats-Time-Stamp"))
 	if err = errors.Join(err, errTime); !ok || err != nil {
 		return nil, fmt.Errorf("cannot decode the server's reply: subject %q: %w", m.Header.Get("Nats-Subject"), err)
 	}
-	op := kv.OperationIn(m.Header.Get)
-	return &storedEntry{bucket, key, m.Data, revision, created, op}, nil
+	return newEntry(b.Name, &natskv.Entry{Key: key, Value: m.Data, Header: m.Header, Revision: revision, Created: created,
+		Operation: kv.OperationIn(m.Header.Get)}), nil
 }
 
 // Keys returns the entries of the keys that match filter, oldest first.
-func (c AsOf) Keys(ctx context.Context, filter string, opts ...jetstream.WatchOpt) ([]jetstream.KeyValueEntry, error) {
-	store, err := c.JS.KeyValue(ctx, c.Bucket)
-	if err != nil {
-		return nil, err
-	}
-	w, err := store.Watch(ctx, filter, append(opts, jetstream.IncludeHistory())...)
+func (c AsOf) Keys(ctx context.Context, filter string, values bool) ([]jetstream.KeyValueEntry, error) {
+	b, err := natskv.Open(ctx, c.JS, c.Bucket)
 	if err != nil {
 		return nil, err
 	}
 	last := make(map[string]jetstream.KeyValueEntry)
-	err = c.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
+	err = c.Scan(ctx, b, filter, WatchOptions{History: true, NoValues: !values}, func(e jetstream.KeyValueEntry) error {
 		switch {
 		case e.Revision() > c.Revision:
 		case e.Operation() == jetstream.KeyValuePut:
@@ -165,16 +151,23 @@ func (c AsOf) Keys(ctx context.Context, filter string, opts ...jetstream.WatchOp
 	if err == nil {
 		err = c.checkComplete(ctx)
 	}
+	all := slices.Collect(maps.Values(last))
+	if errors.Is(err, errRemoved) && b.Retains() {
+		all, _, err = c.past().Entries(ctx, filter, values)
+	}
 	if err != nil {
 		return nil, err
 	}
-	all := make([]jetstream.KeyValueEntry, 0, len(last))
-	for _, e := range last {
-		all = append(all, e)
-	}
-	slices.SortFunc(all, func(a, b jetstream.KeyValueEntry) int { return int(int64(a.Revision() - b.Revision())) })
+	slices.SortFunc(all, func(a, b jetstream.KeyValueEntry) int { return cmp.Compare(a.Revision(), b.Revision()) })
 	return all, nil
 }
+
+func (c AsOf) past() Past {
+	at := &Moment{text: fmt.Sprint("revision ", c.Revision), req: api.ReadAtRequest{Revision: &c.Revision}}
+	return Past{Client: c.Client, Bucket: c.Bucket, At: at}
+}
+
+var errRemoved = errors.New("can no longer be reconstructed")
 
 // checkComplete verifies that the bucket's state at the requested revision can still be reconstructed. The latest
 // revision always passes. An older one fails if any value up to that revision has been removed: the value may have been
@@ -210,5 +203,5 @@ func (c AsOf) checkComplete(ctx context.Context) error {
 	}
 	hint := fmt.Sprintf("%s keeps %d values per key; to keep more from now on: cleat kv edit %s --history 64", bucket, info.Config.MaxMsgsPerSubject, bucket)
 	return &cli.Error{Code: cli.ExitNotFound, Hints: []string{hint, "show a key's history: cleat kv history " + bucket + " KEY"},
-		Err: fmt.Errorf("revision %d of %s can no longer be reconstructed, because revision %d was removed", revision, bucket, missing)}
+		Err: fmt.Errorf("revision %d of %s %w, because revision %d was removed", revision, bucket, errRemoved, missing)}
 }

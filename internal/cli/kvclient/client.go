@@ -21,8 +21,9 @@ import (
 // Client makes the requests that commands and shell completion share. It never prints or prompts.
 type Client struct {
 	*cli.Session
-	Lease   string // the id of the lease that Writable attaches keys to, or ""
-	Message string // the reason that writes carry; see Writable
+	Lease   string        // the id of the lease that Writable attaches keys to, or ""
+	Message string        // the reason that writes carry; see Writable
+	TTL     time.Duration // of the keys that Writable writes, or 0
 }
 
 // APIPrefix returns the prefix of this connection's JetStream API subjects, with its final dot.
@@ -116,21 +117,13 @@ func (c Client) ReadInitial(ctx context.Context, w jetstream.KeyWatcher, fn func
 // KeysWithPrefix returns up to limit keys that start with prefix, sorted. The server filters by the complete
 // dot-separated tokens of prefix, and the client checks the rest.
 func (c Client) KeysWithPrefix(ctx context.Context, bucket, prefix string, limit int) []string {
-	kv, err := c.JS.KeyValue(ctx, bucket)
-	if err != nil {
-		return nil
-	}
 	filter := ">"
 	if i := strings.LastIndexByte(prefix, '.'); i >= 0 {
 		filter = prefix[:i+1] + ">"
 	}
-	w, err := kv.Watch(ctx, filter, jetstream.IgnoreDeletes(), jetstream.MetaOnly())
-	if err != nil {
-		return nil
-	}
 	var keys []string
 	// Ignore errors: partial shell completions are better than none, and the command itself will report the error.
-	_ = c.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
+	_ = c.ScanBucket(ctx, bucket, filter, WatchOptions{SkipDeletes: true, NoValues: true}, func(e jetstream.KeyValueEntry) error {
 		if strings.HasPrefix(e.Key(), prefix) {
 			keys = append(keys, e.Key())
 		}

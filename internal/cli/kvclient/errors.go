@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
 )
 
 // Explain adds the bucket, the key and advice to an error. It keeps the client library's wording, which scripts match.
@@ -32,6 +33,9 @@ func Explain(err error, bucket, key string) error {
 	case errors.Is(err, jetstream.ErrInvalidBucketName):
 		return advise(cli.ExitUsage, fmt.Sprintf("invalid bucket name: %q", bucket),
 			"use letters, digits, - and _")
+	case errors.Is(err, jetstream.ErrInvalidKey) && kv.WildcardInToken(key):
+		return advise(cli.ExitUsage, fmt.Sprintf("invalid key: %q", key), kv.WildcardAdvice,
+			"to filter keys from Consul or etcd, import them with --slashes-to-dots")
 	case errors.Is(err, jetstream.ErrInvalidKey):
 		return advise(cli.ExitUsage, fmt.Sprintf("invalid key: %q", key),
 			"use letters, digits, - / _ = and single dots between them")
@@ -44,8 +48,8 @@ func Explain(err error, bucket, key string) error {
 		return advise(cli.ExitAuth, err.Error(),
 			"connect as a user of another account, or enable JetStream for this one in the server's configuration")
 	case errors.Is(err, jetstream.ErrJetStreamNotEnabled), errors.Is(err, jetstream.ErrNoStreamResponse):
-		return advise(cli.ExitUnavailable, err.Error(),
-			"JetStream is disabled on the server (nats-server needs -js), or the bucket has no leader")
+		return &cli.Error{Code: cli.ExitUnavailable, Err: err,
+			Hints: []string{"JetStream is disabled on the server (nats-server needs -js), or the bucket has no leader"}}
 	case errors.Is(err, nats.ErrMaxPayload):
 		return advise(cli.ExitGeneral, err.Error(), "the server's max_payload limits the size of a value")
 	case cli.ExitCode(err) == cli.ExitUnavailable && !answered(err):
@@ -89,7 +93,7 @@ var apiHints = map[jetstream.ErrorCode]string{
 	10130: "restore to another server, or permanently delete the existing bucket first: cleat kv del BUCKET",
 	10165: "a TTL must be at least one second",
 	10199: "make the transaction smaller, or store the keys individually: cleat kv import BUCKET FILE",
-	10166: "enable per-key TTLs for this bucket: cleat kv edit BUCKET --marker-ttl 1h",
+	10166: "enable per-key TTLs for this bucket: cleat kv edit BUCKET --marker-ttl 1s",
 }
 
 var sequenceRe = regexp.MustCompile(`wrong last sequence: (\d+)`)

@@ -20,24 +20,12 @@ const writersMax = 32
 // Entries returns the latest entry of each key that matches pattern. It includes delete markers only if the markers
 // argument is true.
 func (c Client) Entries(ctx context.Context, bucket, pattern string, markers bool) (map[string]jetstream.KeyValueEntry, error) {
-	b, err := c.JS.KeyValue(ctx, bucket)
-	if err != nil {
-		return nil, Explain(err, bucket, pattern)
-	}
-	var opts []jetstream.WatchOpt
-	if !markers {
-		opts = append(opts, jetstream.IgnoreDeletes())
-	}
-	w, err := b.Watch(ctx, pattern, opts...)
-	if err != nil {
-		return nil, Explain(err, bucket, pattern)
-	}
 	found := make(map[string]jetstream.KeyValueEntry)
-	err = c.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
+	err := c.ScanBucket(ctx, bucket, pattern, WatchOptions{SkipDeletes: !markers}, func(e jetstream.KeyValueEntry) error {
 		found[e.Key()] = e
 		return nil
 	})
-	return found, Explain(err, bucket, pattern)
+	return found, err
 }
 
 // Values returns the values of the entries that are not delete markers.
@@ -129,16 +117,8 @@ func (c Client) Apply(ctx context.Context, bucket string, changes []Change) ([]C
 
 // SortedKeys lists the keys that match pattern, sorted by their dot-separated tokens.
 func (c Client) SortedKeys(ctx context.Context, bucket, pattern string) ([]string, error) {
-	b, err := c.JS.KeyValue(ctx, bucket)
-	if err != nil {
-		return nil, Explain(err, bucket, pattern)
-	}
-	w, err := b.Watch(ctx, pattern, jetstream.IgnoreDeletes(), jetstream.MetaOnly())
-	if err != nil {
-		return nil, Explain(err, bucket, pattern)
-	}
 	var keys []string
-	err = c.ReadInitial(ctx, w, func(e jetstream.KeyValueEntry) error {
+	err := c.ScanBucket(ctx, bucket, pattern, WatchOptions{SkipDeletes: true, NoValues: true}, func(e jetstream.KeyValueEntry) error {
 		keys = append(keys, e.Key())
 		return nil
 	})
@@ -146,7 +126,7 @@ func (c Client) SortedKeys(ctx context.Context, bucket, pattern string) ([]strin
 	// compare it as NUL.
 	dots := strings.NewReplacer(".", "\x00")
 	slices.SortFunc(keys, func(a, b string) int { return strings.Compare(dots.Replace(a), dots.Replace(b)) })
-	return keys, Explain(err, bucket, pattern)
+	return keys, err
 }
 
 // write puts or deletes one key with compare-and-swap, so it fails if the key was modified after the change was planned.

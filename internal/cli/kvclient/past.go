@@ -21,6 +21,7 @@ import (
 // zero value selects the present.
 type Moment struct {
 	text string
+	when cli.When
 	req  api.ReadAtRequest
 }
 
@@ -39,24 +40,21 @@ func (m *Moment) String() string {
 	return m.text
 }
 
-// Set parses a revision, an RFC 3339 time, or a relative time such as "10m ago".
+// Set parses a revision or a time; see cli.ParseTime.
 func (m *Moment) Set(text string) error {
 	*m = Moment{text: strings.TrimSpace(text)}
 	if revision, err := strconv.ParseUint(m.text, 10, 64); err == nil {
 		m.req.Revision = &revision
 		return nil
 	}
-	if t, err := time.Parse(time.RFC3339Nano, m.text); err == nil {
-		m.req.Time = &t
-		return nil
+	var err error
+	if m.when, err = cli.ParseTime(text); errors.Is(err, cli.ErrTimeForm) {
+		return errors.New("use a revision, or " + cli.TimeForms)
 	}
-	if before, ok := strings.CutSuffix(m.text, "ago"); ok {
-		if d, err := cli.ParseDuration(strings.ReplaceAll(before, " ", "")); err == nil && d >= 0 {
-			m.req.Ago = d
-			return nil
-		}
+	if m.req.Ago = m.when.Ago; !m.when.Time.IsZero() {
+		m.req.Time = new(m.when.At(time.Time{}))
 	}
-	return errors.New(`use a revision, an RFC 3339 time such as 2026-01-02T15:04:05Z, or a relative time such as "10m ago"`)
+	return err
 }
 
 // Past reads a bucket as it was at a time or revision within its retention window.
@@ -68,7 +66,7 @@ type Past struct {
 
 func (c Past) open(ctx context.Context) (*natskv.Bucket, error) {
 	b, err := natskv.Open(ctx, c.JS, c.Bucket)
-	if err == nil && b.Info.Config.Metadata[api.MetadataRetain] == "" {
+	if err == nil && !b.Retains() {
 		err = c.notRetained()
 	}
 	return b, Explain(err, c.Bucket, "")
@@ -93,13 +91,7 @@ func (c Past) read(ctx context.Context, b *natskv.Bucket, filter string) ([]api.
 	return entries, Explain(err, c.Bucket, filter)
 }
 
-func (c Past) entry(e *api.PastEntry) jetstream.KeyValueEntry {
-	op := kv.Put
-	if e.Deleted {
-		op = kv.Delete
-	}
-	return &storedEntry{bucket: c.Bucket, key: e.Key, value: e.Value, revision: e.Revision, created: e.Created, operation: op}
-}
+func (c Past) entry(e *api.PastEntry) jetstream.KeyValueEntry { return pastEntry(c.Bucket, e) }
 
 // Get returns the entries of keys, in the order given. If some keys had no value, it returns the others together with
 // an error.

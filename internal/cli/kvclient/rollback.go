@@ -17,6 +17,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // Size limits for each transaction that a rollback writes. They match the server's limits, which count subjects and
@@ -32,10 +33,22 @@ type Rollback struct {
 	Changes []Change
 	Skipped []SkippedKey
 	Equal   int // keys that already have their earlier value
+	Matched int // keys that match the filter, then or now
 
 	ttls   map[string]time.Duration // by key; see api.PastEntry.TTL
 	made   time.Time
 	config *jetstream.StreamConfig
+}
+
+// TTLsExtended lists the keys whose remaining TTL is shorter than the bucket allows, so that they will expire later.
+func (plan *Rollback) TTLsExtended() (keys []string, to time.Duration) {
+	to = natskv.ShortestTTL(plan.config)
+	for _, c := range plan.Changes {
+		if ttl := plan.ttls[c.Key]; ttl > 0 && ttl+time.Second <= to {
+			keys = append(keys, c.Key)
+		}
+	}
+	return keys, to
 }
 
 // SkippedKey is a key that a rollback does not restore, although it differs from its earlier state.
@@ -78,7 +91,7 @@ func (c Past) plan(then, now []api.PastEntry, cfg *jetstream.StreamConfig) *Roll
 			pairs[entries[i].Key] = pair
 		}
 	}
-	plan := &Rollback{ttls: make(map[string]time.Duration), config: cfg}
+	plan := &Rollback{ttls: make(map[string]time.Duration), config: cfg, Matched: len(pairs)}
 	for _, key := range slices.Sorted(maps.Keys(pairs)) {
 		was, is := pairs[key][0], pairs[key][1]
 		had, has := was != nil && !was.Deleted, is != nil && !is.Deleted

@@ -1,0 +1,54 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+	"github.com/spf13/cobra"
+
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+const keyTTLUsage = "the key's TTL; requires a bucket with --marker-ttl"
+
+// addTTLFlag adds --ttl to a command that writes one key.
+func (k *kvCommand) addTTLFlag(cmd *cobra.Command, usage string) {
+	cmd.Flags().Var(cli.NewDuration(&k.ttl, 0), "ttl", usage)
+	cmd.PreRunE = func(*cobra.Command, []string) error {
+		if k.ttl < 0 {
+			return cli.Usagef("invalid --ttl %v: a TTL cannot be negative; 0 means no expiry", k.ttl)
+		}
+		return nil
+	}
+}
+
+// warnOfExtendedTTL warns if the bucket has replaced the TTL of a write with a longer one.
+func (r *clientRun) warnOfExtendedTTL(ctx context.Context, bucket string) {
+	if r.TTL == 0 {
+		return
+	}
+	b, err := natskv.Open(ctx, r.JS, bucket)
+	if err != nil {
+		return // The write has succeeded, so the command must not fail.
+	}
+	if cfg := r.WriteConfig(ctx, b); cfg != nil && r.TTL < natskv.ShortestTTL(cfg) {
+		r.warnOfShortestTTL(cfg, fmt.Sprintf("the TTL is %s, not %s", shortDuration(natskv.ShortestTTL(cfg)), shortDuration(r.TTL)))
+	}
+}
+
+// warnOfMarkerTTL warns if the flags of `kv add` or `kv edit` make a bucket extend short TTLs.
+func (r *clientRun) warnOfMarkerTTL(b *bucketFlags, cfg *jetstream.StreamConfig) {
+	if shortest := natskv.ShortestTTL(cfg); shortest > time.Second && (b.set.Changed("marker-ttl") || b.set.Changed("history")) {
+		r.warnOfShortestTTL(cfg, "no key can have a TTL below "+shortDuration(shortest))
+	}
+}
+
+func (r *clientRun) warnOfShortestTTL(cfg *jetstream.StreamConfig, effect string) {
+	bucket, _ := kv.BucketName(cfg.Name)
+	fmt.Fprintf(cli.Stderr, "cleat: warning: %s, because a bucket with history extends TTLs to its marker TTL\n  to allow shorter ones: %s\n",
+		effect, r.Target.Command("cleat", "kv", "edit", bucket, "--marker-ttl", "1s"))
+}

@@ -1,0 +1,80 @@
+package kvclient
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+// ChangeOptions select the revisions that Changes lists.
+type ChangeOptions struct {
+	Since    Moment // the first revision or time; the zero value lists all
+	Retained bool   // include the retention window, if the bucket has one
+	NoValues bool
+}
+
+// Changes calls fn, in revision order, for the revisions of the keys that match filter.
+func (c Client) Changes(ctx context.Context, b *natskv.Bucket, filter string, o ChangeOptions, fn func(*Entry) error) error {
+	since := o.Since.when
+	req := api.ReadAtRequest{Changes: new(api.RevisionRange), Ago: since.Ago, NoValues: o.NoValues}
+	if o.Since.req.Revision != nil {
+		req.Changes.From = *o.Since.req.Revision
+	} else if !since.Time.IsZero() {
+		req.Time = &since.Time
+	}
+	if o.Retained && b.Retains() {
+		return b.Changes(ctx, filter, req, func(e *api.PastEntry) error { return fn(pastEntry(b.Name, e)) })
+	}
+	if since.Ago > 0 {
+		since.Time = b.Info.TimeStamp.Add(-since.Ago)
+	}
+	return c.Scan(ctx, b, filter, WatchOptions{History: true, NoValues: o.NoValues}, func(e jetstream.KeyValueEntry) error {
+		if e.Revision() < req.Changes.From || e.Created().Before(since.Time) {
+			return nil
+		}
+		return fn(e.(*Entry))
+	})
+}
+
+// WindowUnreadable reports whether Changes failed because the server cannot list its retention window, or the user may
+// not read it. The bucket's history may still be readable.
+func WindowUnreadable(err error) bool {
+	return errors.Is(err, natskv.ErrNoChanges) || natskv.Denied(err)
+}
+
+// Get returns the value of a key: the latest if revision is 0, and otherwise the one that this revision wrote, from the
+// history or the retention window.
+func (c Client) Get(ctx context.Context, b *natskv.Bucket, key string, revision uint64) (*Entry, error) {
+	read := b.Last
+	if revision > 0 {
+		read = func(ctx context.Context, key string) (*natskv.Entry, error) { return b.Revision(ctx, key, revision) }
+	}
+	stored, err := read(ctx, key)
+	if err != nil {
+		return nil, err
+	}
+	found := newEntry(b.Name, stored)
+	if revision > 0 && stored.Revision == 0 && b.Retains() {
+		req := api.ReadAtRequest{Changes: &api.RevisionRange{From: revision, To: revision}}
+		err := b.Changes(ctx, key, req, func(e *api.PastEntry) error {
+			found = pastEntry(b.Name, e)
+			return nil
+		})
+		if WindowUnreadable(err) {
+			return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("key not found: %s > %s at revision %d", b.Name, key, revision),
+				Hints: []string{"the retention window was not read: " + err.Error()}}
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	if !found.entry.Exists() || found.Erased {
+		return nil, jetstream.ErrKeyNotFound
+	}
+	return found, nil
+}

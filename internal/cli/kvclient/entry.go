@@ -1,0 +1,66 @@
+package kvclient
+
+import (
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+// Entry is one revision of a key, together with who wrote it and why.
+type Entry struct {
+	Writer  *api.Writer // nil if none was recorded
+	Message string
+	Erased  bool // a purge has erased the value from the retention window
+
+	bucket string
+	entry  natskv.Entry
+	delta  uint64
+}
+
+// Bucket implements jetstream.KeyValueEntry.
+func (e *Entry) Bucket() string { return e.bucket }
+
+// Key implements jetstream.KeyValueEntry.
+func (e *Entry) Key() string { return e.entry.Key }
+
+// Value implements jetstream.KeyValueEntry.
+func (e *Entry) Value() []byte { return e.entry.Value }
+
+// Revision implements jetstream.KeyValueEntry.
+func (e *Entry) Revision() uint64 { return e.entry.Revision }
+
+// Created implements jetstream.KeyValueEntry.
+func (e *Entry) Created() time.Time { return e.entry.Created }
+
+// Delta implements jetstream.KeyValueEntry.
+func (e *Entry) Delta() uint64 { return e.delta }
+
+// Operation implements jetstream.KeyValueEntry.
+func (e *Entry) Operation() jetstream.KeyValueOp {
+	switch e.entry.Operation {
+	case kv.Delete:
+		return jetstream.KeyValueDelete
+	case kv.Purge:
+		return jetstream.KeyValuePurge
+	}
+	return jetstream.KeyValuePut
+}
+
+func newEntry(bucket string, e *natskv.Entry) *Entry {
+	return &Entry{Writer: api.ParseWriter(e.Header.Get(api.HeaderWriter)), Message: e.Header.Get(api.HeaderMessage), bucket: bucket, entry: *e}
+}
+
+func pastEntry(bucket string, e *api.PastEntry) *Entry {
+	op := kv.Put
+	if e.Purge {
+		op = kv.Purge
+	} else if e.Deleted {
+		op = kv.Delete
+	}
+	return &Entry{Writer: e.Writer, Message: e.Message, Erased: e.Erased, bucket: bucket,
+		entry: natskv.Entry{Key: e.Key, Value: e.Value, Revision: e.Revision, Created: e.Created, Operation: op}}
+}
