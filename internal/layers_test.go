@@ -78,7 +78,7 @@ const policy = `
 
 	# Tools.
 	natskv < cli/kvclient;
-	cli, natskv, sys/child < cli/lock < cmd/cleat;
+	cli/kvclient, sys/child < cli/lock < cmd/cleat;
 	wal, stream, ENGINES < cli/inspect;
 	kv, config < cli;
 	kv, sys/escape < cli/keyfile;

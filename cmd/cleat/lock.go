@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"reflect"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -58,6 +60,8 @@ func note(text string) { fmt.Fprintln(cli.Stderr, "cleat: "+text) }
 func newLockCommand(options *cli.Options) *cobra.Command {
 	k := &client{options: options, format: cli.Table}
 	var flags lockFlags
+	var list bool
+	var linger time.Duration
 	cmd := &cobra.Command{
 		Use:   "lock <bucket> <key> -- <command> [argument...]",
 		Short: "Run a command while holding a lock",
@@ -65,11 +69,24 @@ func newLockCommand(options *cli.Options) *cobra.Command {
 
 The command gets CLEAT_FENCING_TOKEN, a number that is higher for each new holder. If the lock cannot be renewed, the
 command and its children are stopped before it can expire, and the exit code is 5. If --wait or --no-wait gives up, or
-another client deletes the key, the exit code is 4.`,
+another client deletes the key, the exit code is 4.
+
+The lock is kept until the processes that the command leaves behind have exited, except for daemons. If they are still
+running after --linger, they are killed and cleat lock fails.
+
+cleat lock <bucket> --list shows the bucket's locks with their holders, tokens and waiters.`,
 		Example: `  cleat lock LOCKS backup -- ./backup.sh /data
-  cleat lock LOCKS cron --no-wait --ttl 30s -- sh -c 'echo "token $CLEAT_FENCING_TOKEN"'`,
+  cleat lock LOCKS cron --no-wait --ttl 30s -- sh -c 'echo "token $CLEAT_FENCING_TOKEN"'
+  cleat lock LOCKS --list`,
 		Args: func(cmd *cobra.Command, args []string) error {
-			if cmd.ArgsLenAtDash() == 2 && len(args) > 2 {
+			switch f := cmd.Flags(); {
+			case list && (len(args) != 1 || f.Changed("ttl") || f.Changed("wait") || f.Changed("linger") || flags.noWait):
+				return cli.Usagef("--list takes only a bucket")
+			case !list && (f.Changed("output") || f.Changed("raw")):
+				return cli.Usagef("--output and --raw require --list")
+			case linger < 0:
+				return cli.Usagef("--linger must not be negative")
+			case list, cmd.ArgsLenAtDash() == 2 && len(args) > 2:
 				return nil
 			}
 			e := cli.Usagef("expected a bucket, a key, -- and a command")
@@ -78,6 +95,9 @@ another client deletes the key, the exit code is 4.`,
 		},
 		ValidArgsFunction: k.completeBucket,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if list {
+				return k.run(listLocks)(cmd, args)
+			}
 			host, _ := os.Hostname() // The value only helps people to find the holder.
 			o, err := flags.options(cmd, args[0], args[1], fmt.Sprintf("%s:%d", host, os.Getpid()))
 			if err != nil {
@@ -86,11 +106,9 @@ another client deletes the key, the exit code is 4.`,
 			if _, err := exec.LookPath(args[2]); err != nil {
 				return startError(args[2], err)
 			}
-			command := exec.Command(args[2], args[3:]...)
-			command.Stdin, command.Stdout, command.Stderr = os.Stdin, os.Stdout, os.Stderr
 			code := 0
-			err = k.whileLocked(cmd, o, func(_ *clientRun, l *lock.Lock, signals <-chan os.Signal) (err error) {
-				if code, err = l.Run(command, signals); errors.As(err, new(*fs.PathError)) {
+			err = k.whileLocked(cmd, o, child.JobSignals, func(_ *clientRun, l *lock.Lock, signals <-chan os.Signal) (err error) {
+				if code, err = l.Run(exec.Command(args[2], args[3:]...), signals, linger); errors.As(err, new(*fs.PathError)) {
 					return startError(args[2], err)
 				}
 				return err
@@ -102,7 +120,48 @@ another client deletes the key, the exit code is 4.`,
 		},
 	}
 	flags.add(cmd)
+	k.addOutputFlag(cmd)
+	cmd.Flags().Var(cli.NewDuration(&linger, 20*time.Second), "linger", "wait this long for the processes that the command leaves behind")
+	cmd.Flags().BoolVar(&list, "list", false, "list the bucket's locks instead of taking one")
 	return cmd
+}
+
+// lockRecord is a held lock in structured output. Lease is null for a lock without a lease.
+type lockRecord struct {
+	Bucket  string    `json:"bucket"`
+	Key     string    `json:"key"`
+	Holder  string    `json:"holder"`
+	Token   uint64    `json:"token"`
+	Since   time.Time `json:"since"`
+	Lease   *string   `json:"lease"`
+	Waiters []string  `json:"waiters"`
+}
+
+func listLocks(ctx context.Context, r *clientRun, args []string) error {
+	bucket := args[0]
+	locks, err := lock.List(ctx, r.Session, bucket)
+	switch {
+	case err != nil:
+		return kvclient.Explain(r.Explain(err), bucket, "")
+	case r.out.Structured():
+		return r.out.List(project(locks, func(l lock.Info) lockRecord {
+			record := lockRecord{bucket, l.Key, l.Value, l.Token, l.Since.UTC(), nil, l.Waiters}
+			if l.Lease != "" {
+				record.Lease = &l.Lease
+			}
+			return record
+		}))
+	case len(locks) == 0:
+		r.out.Printf("No locks are held in bucket %s\n", bucket)
+		return nil
+	}
+	t := r.style.NewTable("Locks in "+bucket, "Key", "Holder", "Token", "Since", "Lease", "Waiters")
+	for _, l := range locks {
+		t.AppendRow([]any{l.Key, cli.Abbreviate(cli.Display([]byte(l.Value))), l.Token, cli.Time(l.Since), cmp.Or(l.Lease, "none"),
+			strings.Join(l.Waiters, ", ")})
+	}
+	cli.Render(r.out, t)
+	return nil
 }
 
 func startError(name string, err error) error {
@@ -114,8 +173,8 @@ func startError(name string, err error) error {
 }
 
 // whileLocked acquires a lock, calls fn, and releases the lock. A stop signal that arrives while waiting for the lock
-// cancels the wait. Signals that arrive later are passed to fn.
-func (k *client) whileLocked(cmd *cobra.Command, o lock.Options, fn func(*clientRun, *lock.Lock, <-chan os.Signal) error) error {
+// cancels the wait. Once the lock is held, fn receives the given signals.
+func (k *client) whileLocked(cmd *cobra.Command, o lock.Options, handled []os.Signal, fn func(*clientRun, *lock.Lock, <-chan os.Signal) error) error {
 	return k.run(func(ctx context.Context, r *clientRun, _ []string) error {
 		signals := make(chan os.Signal, 4)
 		signal.Notify(signals, child.StopSignals...)
@@ -126,6 +185,7 @@ func (k *client) whileLocked(cmd *cobra.Command, o lock.Options, fn func(*client
 		if err != nil {
 			return interrupted(ctx, kvclient.Explain(r.Explain(err), o.Bucket, o.Key))
 		}
+		signal.Notify(signals, handled...)
 		err = fn(r, l, signals)
 		if failed := l.Release(); failed != nil && l.Err() == nil {
 			note(fmt.Sprintf("warning: could not release %s > %s, so it expires after its TTL: %v", o.Bucket, o.Key, failed))
@@ -164,7 +224,7 @@ With --observe and no value, it prints the value of the current leader and of ea
 				return cli.Usagef("--observe only watches the election, so it takes no value, --ttl, --wait or --no-wait")
 			case observe:
 				return k.run(func(ctx context.Context, r *clientRun, _ []string) error {
-					err := lock.Observe(ctx, r.Session, bucket, key, r.leaderPrinter(bucket, key))
+					err := lock.Observe(ctx, r.Session, bucket, key, note, r.leaderPrinter(bucket, key))
 					return kvclient.Explain(r.Explain(err), bucket, key)
 				})(cmd, nil)
 			case len(args) < 3:
@@ -174,7 +234,7 @@ With --observe and no value, it prints the value of the current leader and of ea
 			if err != nil {
 				return err
 			}
-			return k.whileLocked(cmd, o, func(r *clientRun, l *lock.Lock, signals <-chan os.Signal) error {
+			return k.whileLocked(cmd, o, child.StopSignals, func(r *clientRun, l *lock.Lock, signals <-chan os.Signal) error {
 				if err := r.leaderPrinter(bucket, key)(lock.Leader{Value: args[2], Token: l.Token}); err != nil {
 					return err
 				}

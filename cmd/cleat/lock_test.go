@@ -3,6 +3,7 @@
 package main
 
 import (
+	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
@@ -13,7 +14,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // lockTTL is short enough to wait for, and long enough for renewals on a loaded machine.
@@ -36,18 +41,35 @@ func (s *stage) holdStubbornly() (holder *exec.Cmd, gone func() bool) {
 	}
 }
 
-// awaitRenewals waits for n more writes of the lease.
+// awaitRenewals waits for n more renewals: requests for a leased lock, and writes of the guard otherwise.
 func (s *stage) awaitRenewals(n int) {
-	w, err := s.kv.Watch(s.Context(), "k._cleat.lease", jetstream.UpdatesOnly())
-	s.check(err)
-	defer w.Stop()
+	renewals := make(chan *nats.Msg, 100)
+	for _, subject := range []string{"$JS.API.CLEAT.LEASE.RENEW.B.*", "$KV.B.k._cleat.lease"} {
+		sub, err := s.js.Conn().ChanSubscribe(subject, renewals)
+		s.check(err)
+		defer sub.Unsubscribe()
+	}
 	for range n {
 		select {
-		case <-w.Updates():
+		case <-renewals:
 		case <-time.After(time.Minute):
 			s.Fatalf("no renewal: %s", s.file("holder"))
 		}
 	}
+}
+
+// leaseOf returns the lease that a key is attached to.
+func (s *stage) leaseOf(key string) string {
+	b, err := natskv.Open(s.Context(), s.js, "B")
+	s.check(err)
+	e, err := b.Last(s.Context(), key)
+	s.check(err)
+	return e.Header.Get(api.HeaderLease)
+}
+
+func (s *stage) revoke(key string) error {
+	_, err := s.js.Conn().Request("$JS.API.CLEAT.LEASE.REVOKE.B."+s.leaseOf(key), nil, time.Minute)
+	return err
 }
 
 func TestLockWaitersTakeTurns(t *testing.T) {
@@ -85,6 +107,11 @@ func TestLockStopsCommand(t *testing.T) {
 		"paused":     {func(_ *stage, p *os.Process) error { return p.Signal(syscall.SIGSTOP) }, 0},
 		"terminated": {func(_ *stage, p *os.Process) error { return p.Signal(syscall.SIGTERM) }, 143},
 		"broken":     {func(s *stage, _ *os.Process) error { return s.kv.Delete(s.Context(), "k") }, 4},
+		"revoked":    {func(s *stage, _ *os.Process) error { return s.revoke("k") }, 4},
+		"paused and deleted": {func(s *stage, p *os.Process) error {
+			s.check(p.Signal(syscall.SIGSTOP))
+			return s.kv.Delete(s.Context(), "k")
+		}, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStage(t, jetstream.KeyValueConfig{})
@@ -96,7 +123,7 @@ func TestLockStopsCommand(t *testing.T) {
 			if !gone() {
 				t.Error("the command's child is still running")
 			}
-			if name == "paused" { // It notices either the expiry or the successor first.
+			if strings.HasPrefix(name, "paused") { // It notices either the expiry or the successor first.
 				s.check(holder.Process.Signal(syscall.SIGCONT))
 				s.await("holder", "lost B > k")
 				return
@@ -116,7 +143,7 @@ func TestLockIsLostInOutage(t *testing.T) {
 }
 
 func TestLockReportsARejectedRenewal(t *testing.T) {
-	s := newStage(t, jetstream.KeyValueConfig{})
+	s := newStage(t, jetstream.KeyValueConfig{TTL: time.Hour}) // Here a renewal is a write.
 	holder, _ := s.holdStubbornly()
 	s.exits(s.start("edit", "kv", "edit", "B", "--max-value-size", "1"), 0)
 	s.await("holder", "the server rejected its renewal")
@@ -147,6 +174,27 @@ func TestLockRenews(t *testing.T) {
 	}
 }
 
+func TestLockList(t *testing.T) {
+	for name, bucket := range map[string]jetstream.KeyValueConfig{"leased": {}, "unleased": {TTL: time.Hour}} {
+		t.Run(name, func(t *testing.T) {
+			s := newStage(t, bucket)
+			s.put("data", "no lock")
+			s.start("a", "elect", "B", "k", "host a", "--ttl", "1m")
+			s.await("a", "host a")
+			s.start("b", "elect", "B", "k", "host b")
+			var locks []lockRecord
+			s.until(func() bool {
+				s.exits(s.start("list", "lock", "B", "--list", "-o", "json"), 0)
+				s.check(json.Unmarshal([]byte(s.file("list")), &locks))
+				return len(locks) == 1 && len(locks[0].Waiters) == 1
+			}, func() string { return s.file("list") })
+			if l := locks[0]; l.Key != "k" || l.Holder != "host a" || l.Token != 3 || l.Waiters[0] != "host b" || (l.Lease != nil) != (name == "leased") {
+				t.Error(s.file("list"))
+			}
+		})
+	}
+}
+
 func TestElectObserve(t *testing.T) {
 	s := newStage(t, jetstream.KeyValueConfig{})
 	s.start("observer", "elect", "B", "k", "--observe")
@@ -160,4 +208,11 @@ func TestElectObserve(t *testing.T) {
 	s.await("observer", "\nb\n")
 	s.check(b.Process.Kill())
 	s.await("observer", "\nb\ncleat: B > k has no leader")
+
+	// The revisions of a recreated bucket start over.
+	s.check(s.js.DeleteKeyValue(t.Context(), "B"))
+	_, err := s.js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B"})
+	s.check(err)
+	s.start("c", "elect", "B", "k", "c")
+	s.await("observer", "\nc\n")
 }

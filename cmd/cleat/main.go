@@ -33,8 +33,8 @@ func dispatch(args []string) int {
 	if exe == serverName {
 		return serverMain(exe, args)
 	}
-	if len(args) == 1 && args[0] == child.WatchdogArg {
-		child.Watchdog()
+	if len(args) == 2 && args[0] == child.WatchdogArg {
+		child.Watchdog(args[1])
 		return 0
 	}
 	options := new(cli.Options)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 )
 
@@ -21,8 +22,7 @@ const (
 // A timeout can also mean that the bucket's leader has failed, and a reconnect might then pick the failed server. So
 // Failover stays with a server that answers a ping, unless the caller sets persistent because the errors keep
 // recurring.
-func (b *Bucket) Failover(err error, persistent bool) bool {
-	nc := b.Conn()
+func Failover(nc *nats.Conn, err error, persistent bool) bool {
 	if !nc.IsConnected() || len(nc.Servers()) < 2 {
 		return false
 	}

@@ -196,7 +196,7 @@ func (b *Bucket) Follow(ctx context.Context, o WatchOptions, fn func(*Entry, err
 			return
 		}
 		fn(nil, err)
-		b.Failover(err, false)
+		Failover(b.Conn(), err, pause > pauseMin)
 		select {
 		case <-ctx.Done():
 			return

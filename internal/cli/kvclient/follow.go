@@ -41,7 +41,7 @@ func (f *Follower) open(ctx context.Context) (*natskv.Bucket, error) {
 	if !kv.ValidPattern(f.Filter) {
 		return nil, Explain(jetstream.ErrInvalidKey, f.Bucket, f.Filter)
 	}
-	b, err := natskv.Open(ctx, f.JS, f.Bucket)
+	b, err := f.OpenPatiently(ctx, f.Bucket, f.Notify)
 	return b, Explain(err, f.Bucket, f.Filter)
 }
 

@@ -25,13 +25,16 @@ func CheckLeaseID(id string) error {
 	return nil
 }
 
-// leaseRequest sends a request to CLEAT.LEASE.<verb>.<bucket> and decodes the reply. A non-empty lease id is appended
-// to the subject.
-func (c Client) leaseRequest(ctx context.Context, verb, bucket, id string, request, reply any) (err error) {
+// LeaseSubject is the start of all lease requests, after the API prefix.
+const LeaseSubject = "CLEAT.LEASE."
+
+// LeaseRequest sends a request to CLEAT.LEASE.<verb>.<bucket> and decodes the reply. A non-empty lease id is appended
+// to the subject. The error wraps nats.ErrNoResponders if the server does not support leases.
+func (c Client) LeaseRequest(ctx context.Context, verb, bucket, id string, request, reply any) (err error) {
 	if !kv.ValidBucket(bucket) {
-		return Explain(jetstream.ErrInvalidBucketName, bucket, "")
+		return jetstream.ErrInvalidBucketName
 	}
-	subject := "CLEAT.LEASE." + verb + "." + bucket
+	subject := LeaseSubject + verb + "." + bucket
 	if id != "" {
 		subject += "." + id
 	}
@@ -44,9 +47,18 @@ func (c Client) leaseRequest(ctx context.Context, verb, bucket, id string, reque
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	data, err := natskv.Request(ctx, c.JS, c.APIPrefix(), subject, kv.StreamName(bucket), body)
-	if err == nil {
-		err = DecodeReply(data, reply)
+	if err != nil {
+		return err
 	}
+	return DecodeReply(data, reply)
+}
+
+// leaseRequest is LeaseRequest with advice for the user.
+func (c Client) leaseRequest(ctx context.Context, verb, bucket, id string, request, reply any) error {
+	return explainLease(c.LeaseRequest(ctx, verb, bucket, id, request, reply), bucket)
+}
+
+func explainLease(err error, bucket string) error {
 	if errors.Is(err, nats.ErrNoResponders) {
 		return &cli.Error{Code: cli.ExitUnavailable, Err: errors.New("the server does not support leases"),
 			Hints: []string{"connect to a cleat server that has JetStream enabled and supports cluster format 8"}}
@@ -74,15 +86,16 @@ func (c Client) RenewLease(ctx context.Context, bucket, id string) (api.LeaseInf
 func (c Client) KeepLease(ctx context.Context, bucket string, lease api.LeaseInfo, failed func(error)) error {
 	const retry = 200 * time.Millisecond
 	interval, failing := lease.TTL/3, false
+	attempts := c.Attempts(lease.TTL)
 	for pause := interval; ; {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(pause):
 		}
-		attempt, cancel := context.WithTimeout(ctx, interval)
-		_, err := c.RenewLease(attempt, bucket, lease.ID)
-		cancel()
+		err := explainLease(attempts.Do(ctx, func(ctx context.Context) error {
+			return c.LeaseRequest(ctx, "RENEW", bucket, lease.ID, nil, new(api.LeaseResponse))
+		}), bucket)
 		switch {
 		case err == nil || ctx.Err() != nil:
 			pause, failing = interval, false

@@ -12,7 +12,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
@@ -25,13 +27,14 @@ const (
 	Forever time.Duration = -1
 
 	retryPause = 100 * time.Millisecond
-	attemptMin = 400 * time.Millisecond
 
 	// turn staggers the attempts to take a free lock: a contender waits one turn for each waiter ahead of it in the
 	// queue. It waits at most turnsMax turns, because those waiters may be dead.
 	turn     = 500 * time.Millisecond
 	turnsMax = 4
 	queueMax = 64
+
+	waiterNameMax = 48 // characters of a waiter's value in the queue
 )
 
 // Options describe a contender.
@@ -47,45 +50,58 @@ type Options struct {
 type contender struct {
 	*state
 	Options
-	session *cli.Session
-	id      string
-	start   time.Time
-	opened  time.Time // when the bucket's information was read
-	failing time.Time // since when attempts have failed on the current server; zero after a success
+	client    kvclient.Client
+	attempts  *kvclient.Attempts
+	id        string
+	start     time.Time
+	opened    time.Time // when the bucket's information was read
+	notBefore time.Time // until then, a holder whose guard this contender overwrote may still be stopping
+
+	unleased bool  // leases cannot serve this lock, so the holder renews the guard
+	lease    lease // zero unless this contender has a lease
 }
 
-// open returns the state of a lock. It rejects a bucket that is a mirror, because a mirror may lag behind its origin.
-func open(ctx context.Context, session *cli.Session, bucket, key string) (*state, error) {
+// open returns the state of a lock. It retries during a failover until a deadline, if that is not zero.
+func open(ctx context.Context, client kvclient.Client, bucket, key string, until time.Time, notify func(string)) (*state, error) {
 	if !kv.ValidKey(key) {
 		return nil, jetstream.ErrInvalidKey
 	}
 	if strings.Contains(key+".", "._cleat.") {
 		return nil, cli.Usagef("invalid key %q: the token _cleat is reserved for the lock's own keys", key)
 	}
-	b, err := natskv.Open(ctx, session.JS, bucket)
-	if err != nil {
-		return nil, err
-	}
-	if m := b.Info.Config.Mirror; m != nil {
-		return nil, &cli.Error{Code: cli.ExitUsage, Err: fmt.Errorf("bucket %s mirrors stream %s and may lag behind it", bucket, m.Name),
+	var s *state
+	err := client.Persist(ctx, "open bucket "+bucket, until, notify, func() error {
+		b, err := openBucket(ctx, client, bucket)
+		if err == nil {
+			s, err = newState(ctx, b, key)
+		}
+		return err
+	})
+	return s, err
+}
+
+// openBucket rejects a bucket that is a mirror, because a mirror may lag behind its origin.
+func openBucket(ctx context.Context, client kvclient.Client, bucket string) (*natskv.Bucket, error) {
+	b, err := natskv.Open(ctx, client.JS, bucket)
+	if err == nil && b.Info.Config.Mirror != nil {
+		return nil, &cli.Error{Code: cli.ExitUsage, Err: fmt.Errorf("bucket %s mirrors stream %s and may lag behind it", bucket, b.Info.Config.Mirror.Name),
 			Hints: []string{"use the origin bucket, with --js-domain DOMAIN if it is in another domain"}}
 	}
-	return newState(ctx, b, key)
+	return b, err
 }
 
 // Acquire waits for a lock and then renews it until Release. It fails with cli.ExitConflict if it gives up.
 func Acquire(ctx context.Context, session *cli.Session, o Options) (*Lock, error) {
-	start := time.Now()
-	s, err := open(ctx, session, o.Bucket, o.Key)
-	for inFailover(session, err) && ctx.Err() == nil && (o.Wait == Forever || time.Since(start) < o.Wait) {
-		o.Notify(fmt.Sprintf("cannot open bucket %s yet, will retry: %v", o.Bucket, err))
-		time.Sleep(retryPause)
-		s, err = open(ctx, session, o.Bucket, o.Key)
+	c := &contender{Options: o, client: kvclient.Client{Session: session}, id: nuid.Next(), start: time.Now()}
+	var until time.Time
+	if o.Wait != Forever {
+		until = c.start.Add(o.Wait)
 	}
+	s, err := open(ctx, c.client, o.Bucket, o.Key, until, o.Notify)
 	if err != nil {
 		return nil, err
 	}
-	c := &contender{state: s, Options: o, session: session, id: nuid.Next(), start: start, opened: time.Now()}
+	c.state, c.opened = s, time.Now()
 	if limit := s.bucket.Info.Config.MaxAge; limit > 0 && limit < c.TTL {
 		if limit < TTLMin {
 			s.stop()
@@ -94,38 +110,12 @@ func Acquire(ctx context.Context, session *cli.Session, o Options) (*Lock, error
 		c.TTL = limit
 		c.Notify(fmt.Sprintf("the lock's TTL is %s, because bucket %s removes keys after that time", limit, o.Bucket))
 	}
+	c.attempts, c.unleased = c.client.Attempts(c.TTL), c.valueExpires()
 	if err := c.wait(ctx); err != nil {
 		_ = c.leave() // Whatever remains expires.
 		return nil, err
 	}
 	return hold(c), nil
-}
-
-// inFailover reports whether an error is one that a failover causes.
-func inFailover(session *cli.Session, err error) bool {
-	var api *jetstream.APIError
-	return errors.As(err, &api) && api.ErrorCode == natskv.CodeUnavailable || errors.Is(err, nats.ErrDisconnected) ||
-		errors.Is(err, context.DeadlineExceeded) && cli.ExitCode(session.Explain(err)) != cli.ExitAuth
-}
-
-// attempt calls fn with a short timeout, because a request to a failed leader is never answered and the holder must
-// reach the next leader within its TTL.
-func (c *contender) attempt(ctx context.Context, fn func(context.Context) error) error {
-	began := time.Now()
-	short, cancel := context.WithTimeout(ctx, min(c.session.Timeout, max(c.TTL/10, attemptMin)))
-	defer cancel()
-	err := fn(short)
-	switch {
-	case err == nil, natskv.Conflict(err), ctx.Err() != nil:
-		c.failing = time.Time{}
-		return err
-	case c.failing.IsZero():
-		c.failing = began
-	}
-	if c.bucket.Failover(err, time.Since(c.failing) >= c.TTL/10*3) {
-		c.failing = time.Time{}
-	}
-	return err
 }
 
 func (c *contender) name() string { return c.Bucket + " > " + c.Key }
@@ -137,7 +127,7 @@ func (c *contender) wait(ctx context.Context) error {
 	for {
 		var err error
 		wake := c.turnAt()
-		free := !c.foreign() && !time.Now().Before(wake)
+		free := !c.occupied() && !time.Now().Before(wake)
 		switch expired := c.Wait != Forever && time.Since(c.start) >= c.Wait; {
 		case ctx.Err() != nil:
 			return ctx.Err()
@@ -156,14 +146,16 @@ func (c *contender) wait(ctx context.Context) error {
 				c.Notify(fmt.Sprintf("waiting for %s, which is %s", c.name(), c.holder()))
 			}
 			c.enqueue(ctx)
-			if c.foreign() { // The value may expire without a marker, which no watch reports.
+			if c.occupied() { // The value may expire without a marker, which no watch reports.
 				wake = time.Now().Add(c.TTL)
 			}
 			if end := c.start.Add(c.Wait); c.Wait != Forever && !expired && end.Before(wake) {
 				wake = end
 			}
 		}
-		if !c.sleep(ctx, wake) && c.foreign() {
+		if changed := c.sleep(ctx, wake); c.interrupted {
+			err = c.refresh(ctx)
+		} else if !changed && c.occupied() {
 			err = c.read(ctx, c.Key)
 		}
 		switch failure = nil; {
@@ -175,7 +167,7 @@ func (c *contender) wait(ctx context.Context) error {
 				warned = true
 				c.Notify(fmt.Sprintf("cannot acquire %s yet, will retry: %v", c.name(), err))
 			}
-			c.bucket.Failover(err, true)
+			natskv.Failover(c.bucket.Conn(), err, true)
 		}
 	}
 }
@@ -196,16 +188,16 @@ func (c *contender) sleep(ctx context.Context, wake time.Time) bool {
 
 // transient reports whether a request that failed with err may succeed if it is retried, for example after a failover.
 func (c *contender) transient(err error) bool {
-	var api *jetstream.APIError
+	var refused *jetstream.APIError
 	switch {
-	case c.session.Conn.IsClosed(), cli.ExitCode(c.session.Explain(err)) == cli.ExitAuth, errors.Is(err, nats.ErrMaxPayload):
+	case c.client.Conn.IsClosed(), cli.ExitCode(c.client.Explain(err)) == cli.ExitAuth, errors.Is(err, nats.ErrMaxPayload):
 		return false
-	case errors.As(err, &api):
-		return api.ErrorCode == natskv.CodeUnavailable
+	case errors.As(err, &refused):
+		return refused.ErrorCode == natskv.CodeUnavailable
 	case errors.Is(err, nats.ErrNoResponders):
-		ctx, cancel := context.WithTimeout(context.Background(), c.session.Timeout)
+		ctx, cancel := context.WithTimeout(context.Background(), c.client.Timeout)
 		defer cancel()
-		_, err := natskv.Open(ctx, c.session.JS, c.Bucket)
+		_, err := natskv.Open(ctx, c.client.JS, c.Bucket)
 		return !errors.Is(err, jetstream.ErrBucketNotFound)
 	}
 	return true
@@ -214,11 +206,11 @@ func (c *contender) transient(err error) bool {
 // turnAt returns the earliest time at which this contender may try to take the lock. The result is valid until one of
 // the lock's keys changes.
 func (c *contender) turnAt() time.Time {
-	if c.currentLease().ID == c.id { // An earlier attempt took the lease but did not finish the claim.
-		return c.start
+	if c.currentGuard().ID == c.id { // An earlier attempt took the guard but did not finish the claim.
+		return later(c.start, c.notBefore)
 	}
 	queue := c.queue()
-	ahead := slices.Index(queue, c.id)
+	ahead := slices.Index(queue, c.waiter())
 	switch {
 	case c.Wait != Forever && time.Since(c.start) >= c.Wait:
 		ahead = 0 // A free lock is never reported as held.
@@ -228,63 +220,107 @@ func (c *contender) turnAt() time.Time {
 	return c.expiry().Add(time.Duration(min(ahead, turnsMax)) * turn)
 }
 
+// owns reports whether the lock's key was written by this contender.
+func (c *contender) owns() bool {
+	return claimOf(c.value.Entry).id == c.id || c.lease.id != "" && c.leaseID() == c.lease.id
+}
+
+// occupied reports whether the lock's key has a value that this contender must not overwrite.
+func (c *contender) occupied() bool { return c.plain() && !c.owns() }
+
 // abandoned reports whether the server's timestamps suggest that the lock's holder is dead. A contender may replace a
-// lease only after watching it stay unchanged for one TTL. For an abandoned lock it waits that long even with
+// guard only after watching it stay unchanged for one TTL. For an abandoned lock it waits that long even with
 // --no-wait, which could otherwise never take the lock from a crashed holder.
 func (c *contender) abandoned() bool {
-	ttl := c.currentLease().TTL
-	if c.foreign() || ttl == 0 {
-		return !c.foreign()
+	g, changed := c.currentGuard(), c.guard.Created
+	if c.occupied() || g.TTL == 0 {
+		return !c.occupied()
+	}
+	if g.Leased {
+		changed = later(changed, c.value.Created)
 	}
 	opened := c.bucket.Info.TimeStamp
 	if opened.IsZero() {
 		opened = c.opened
 	}
-	return opened.Add(time.Since(c.opened)).Sub(c.lease.Created) > ttl
+	return opened.Add(time.Since(c.opened)).Sub(changed) > g.TTL
 }
 
 func (c *contender) holder() string {
 	switch {
-	case c.foreign():
-		return "occupied by a value that cleat lock and cleat elect did not write"
+	case c.plain() && c.leaseID() == "":
+		return "occupied by a value that is not a lock"
 	case c.value.Exists():
 		return fmt.Sprintf("held by %.80q", c.value.Value)
 	}
 	return "held by another process"
 }
 
-// claim takes the lock. It writes the lease key and then the lock's own key, whose new revision is the fencing token.
+// claim takes the lock. It writes the guard and then the lock's own key, whose new revision is the fencing token.
 func (c *contender) claim(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, c.session.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, c.client.Timeout)
 	defer cancel()
-	if err := c.renew(ctx); err != nil {
+	if err := c.obtainLease(ctx); err != nil {
 		return err
 	}
+	previous := c.currentGuard()
 	fresh := func() bool { return time.Since(c.renewed()) < c.TTL/2 }
-	err := c.writeValue(ctx, 0)
-	if natskv.Conflict(err) && !c.foreign() && fresh() { // The watch had not yet reported the previous holder's release.
-		err = c.writeValue(ctx, 0)
+	err := c.writeGuard(ctx)
+	if err == nil {
+		switch err = c.writeValue(ctx, 0); {
+		case !natskv.Conflict(err):
+		case previous.Leased && previous.ID != c.id:
+			// The watch lagged, so the wait for the previous holder has not even begun. Put its guard back.
+			if failed := c.swapMarker(ctx, guardSuffix, previous, c.lasting()); failed != nil {
+				c.notBefore = time.Now().Add(previous.TTL)
+			}
+		case !c.occupied() && fresh(): // The watch had not yet reported the previous holder's release.
+			err = c.writeValue(ctx, 0)
+		}
 	}
-	if err == nil && !fresh() {
-		return errors.New("the server took more than half of the lock's TTL to respond; use a longer --ttl")
+	switch {
+	case natskv.Conflict(err) && !c.owns():
+		_ = c.revokeLease(ctx) // If this fails, the next claim reuses the lease.
+	case leaseEnded(err), err == nil && !fresh():
+		return errSlow
 	}
 	return err
 }
 
-func (c *contender) renew(ctx context.Context) error {
-	return c.swapMarker(ctx, leaseSuffix, lease{ID: c.id, TTL: c.TTL, Sent: time.Since(c.start)})
+var errSlow = errors.New("the server took more than half of the lock's TTL to respond; use a longer --ttl")
+
+func (c *contender) writeGuard(ctx context.Context) error {
+	if c.unleased {
+		return c.swapMarker(ctx, guardSuffix, guard{ID: c.id, TTL: c.TTL, Sent: time.Since(c.start)}, nil)
+	}
+	return c.swapMarker(ctx, guardSuffix, guard{ID: c.id, TTL: c.TTL, Leased: true}, c.lasting())
 }
 
-// renewed returns the time at which this contender sent its last confirmed lease renewal. Call it only while this
-// contender owns the lease.
-func (c *contender) renewed() time.Time { return c.start.Add(c.currentLease().Sent) }
+// renewed returns the time at which this contender sent its last confirmed renewal. Call it only while this contender
+// holds the lock.
+func (c *contender) renewed() time.Time {
+	if c.unleased {
+		return c.start.Add(c.currentGuard().Sent)
+	}
+	return c.lease.renewed
+}
 
 func (c *contender) writeValue(ctx context.Context, token uint64) error {
-	header := claim{c.id, c.TTL, token}.header()
-	if c.bucket.Info.Config.MaxAge > 0 && !c.valueExpires() {
-		header.Set(jetstream.MsgTTLHeader, "never")
+	header := c.lasting()
+	if c.unleased {
+		header.Set(claimHeader, claim{c.id, c.TTL, token}.String())
+	} else {
+		header.Set(api.HeaderLease, c.lease.id)
 	}
 	return c.swap(ctx, &natskv.Entry{Key: c.Key, Value: c.Value, Header: header})
+}
+
+// lasting returns the header of a write that the bucket's TTL should not remove, as far as the bucket allows that.
+func (c *contender) lasting() nats.Header {
+	if c.bucket.Info.Config.MaxAge > 0 && !c.valueExpires() {
+		return nats.Header{jetstream.MsgTTLHeader: {"never"}}
+	}
+	return nats.Header{}
 }
 
 // valueExpires reports whether the bucket's TTL can remove the lock's key. Normally the key is written with a per-message
@@ -295,25 +331,30 @@ func (c *contender) valueExpires() bool {
 	return cfg.MaxAge > 0 && (!cfg.AllowMsgTTL || cfg.MaxMsgsPerSubject > 1)
 }
 
+// waiter returns this contender's entry in the queue; see queueOf.
+func (c *contender) waiter() string {
+	return fmt.Sprintf("%s %.*s", c.id, waiterNameMax, strings.ToValidUTF8(string(c.Value), "?"))
+}
+
 // enqueue joins the queue.
 func (c *contender) enqueue(ctx context.Context) {
 	c.editQueue(ctx, func(ids []string) []string {
-		if len(ids) >= queueMax || slices.Contains(ids, c.id) {
+		if len(ids) >= queueMax || slices.Contains(ids, c.waiter()) {
 			return ids
 		}
-		return append(ids, c.id)
+		return append(ids, c.waiter())
 	})
 }
 
 // editQueue adds or removes waiters in the lock's queue. It ignores failures, because the queue affects only the order
 // in which waiters get the lock, not mutual exclusion.
 func (c *contender) editQueue(ctx context.Context, edit func([]string) []string) {
-	ctx, cancel := context.WithTimeout(ctx, min(c.session.Timeout, c.TTL/renewalsPerTTL))
+	ctx, cancel := context.WithTimeout(ctx, min(c.client.Timeout, c.TTL/renewalsPerTTL))
 	defer cancel()
 	for {
 		before := c.queue()
 		after := edit(slices.Clone(before))
-		if len(after) == len(before) || !natskv.Conflict(c.swapMarker(ctx, queueSuffix, after)) {
+		if len(after) == len(before) || !natskv.Conflict(c.swapMarker(ctx, queueSuffix, after, nil)) {
 			return
 		}
 	}
@@ -322,20 +363,22 @@ func (c *contender) editQueue(ctx context.Context, edit func([]string) []string)
 // leave gives up the lock or the place in the queue, and stops the watches.
 func (c *contender) leave() error {
 	defer c.stop()
-	ctx, cancel := context.WithTimeout(context.Background(), min(c.session.Timeout, c.TTL))
+	ctx, cancel := context.WithTimeout(context.Background(), min(c.client.Timeout, c.TTL))
 	defer cancel()
 	c.editQueue(ctx, func(ids []string) []string {
-		return slices.DeleteFunc(ids, func(id string) bool { return id == c.id })
+		return slices.DeleteFunc(ids, func(id string) bool { return id == c.waiter() })
 	})
 	for {
 		var err error
-		switch l := c.currentLease(); {
-		// Delete the lock's key before releasing the lease, so that the fencing token is invalid before the next holder
+		// Delete the lock's key before releasing the guard, so that the fencing token is invalid before the next holder
 		// starts.
-		case claimOf(c.value.Entry).id == c.id:
-			err = c.attempt(ctx, func(ctx context.Context) error { return c.swap(ctx, &natskv.Entry{Key: c.Key, Operation: kv.Delete}) })
-		case l.ID == c.id && l.TTL != 0:
-			err = c.attempt(ctx, func(ctx context.Context) error { return c.swapMarker(ctx, leaseSuffix, lease{ID: c.id}) })
+		switch g := c.currentGuard(); {
+		case c.lease.id != "" && !c.lease.irrevocable:
+			err = c.attempts.Do(ctx, c.revokeLease)
+		case c.owns():
+			err = c.attempts.Do(ctx, func(ctx context.Context) error { return c.swap(ctx, &natskv.Entry{Key: c.Key, Operation: kv.Delete}) })
+		case g.ID == c.id && g.TTL != 0:
+			err = c.attempts.Do(ctx, func(ctx context.Context) error { return c.swapMarker(ctx, guardSuffix, guard{ID: c.id}, nil) })
 		default:
 			return nil
 		}

@@ -10,11 +10,12 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// renewalsPerTTL is how often a holder renews its lease within one TTL. At this rate, it has more than half of the TTL
+// renewalsPerTTL is how often a holder renews its lock within one TTL. At this rate, it has more than half of the TTL
 // left to retry during a failover.
 const renewalsPerTTL = 5
 
@@ -85,30 +86,50 @@ func (l *Lock) keep(ctx context.Context) {
 
 	// This process got the lock although other waiters were ahead of it, so they may be dead. Remove them from the
 	// queue. Those that are alive add themselves again.
-	c.editQueue(ctx, func(ids []string) []string { return ids[slices.Index(ids, c.id)+1:] })
+	c.editQueue(ctx, func(ids []string) []string { return ids[slices.Index(ids, c.waiter())+1:] })
 
 	var retryAt time.Time
 	for ctx.Err() == nil {
-		switch id := c.currentLease().ID; {
-		case claimOf(c.value.Entry).id != c.id, id != c.id && id != "":
-			l.lose(&cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("lost %s: another client changed or deleted it", c.name())})
+		if err := l.check(); err != nil {
+			l.lose(err)
+			c.restoreGuard()
 			return
-		case id == "":
-			l.lose(&cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("lost %s: its lease was removed from the bucket", c.name())})
-			return
-		case c.renewed().After(l.renewed()) && giveUp.Stop():
+		}
+		if c.renewed().After(l.renewed()) && giveUp.Stop() {
 			l.extend(c.renewed())
 			giveUp.Reset(time.Until(l.giveUpAt()))
 		}
 		if c.sleep(ctx, later(retryAt, l.renewed().Add(c.TTL/renewalsPerTTL))) || ctx.Err() != nil {
 			continue
 		}
-		err := c.attempt(ctx, l.renew)
+		err := c.attempts.Do(ctx, l.renew)
 		l.noteRefusal(err)
 		if err != nil {
 			retryAt = time.Now().Add(min(retryPause, c.TTL/20))
 		}
 	}
+}
+
+// check returns an error if the lock was taken from its holder.
+func (l *Lock) check() error {
+	c := l.c
+	reason := "another client changed or deleted it"
+	switch id := c.currentGuard().ID; {
+	case !c.unleased && c.leaseExpired():
+		return l.expired()
+	case c.lease.ended, c.value.Header.Get(api.HeaderLeaseEnd) != "":
+		reason = "its lease was ended"
+	case !c.owns():
+	case !c.unleased:
+		if !c.lease.detached && c.value.Revision == l.Token {
+			return nil
+		}
+	case id == c.id:
+		return nil
+	case id == "":
+		reason = "its renewals were removed from the bucket"
+	}
+	return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("lost %s: %s", c.name(), reason)}
 }
 
 // noteRefusal records the outcome of a renewal for the error that reports a lost lock.
@@ -126,8 +147,11 @@ func (l *Lock) expired() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.mu.refusal != nil {
-		return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("lost %s: the server rejected its renewal: %w", l.c.name(), l.mu.refusal),
-			Hints: []string{"each renewal is a write, so it must fit the bucket's limits and the account's storage quota"}}
+		e := &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("lost %s: the server rejected its renewal: %w", l.c.name(), l.mu.refusal)}
+		if l.c.unleased {
+			e.Hints = []string{"without a lease, each renewal is a write, so it must fit the bucket's limits and the account's storage quota"}
+		}
+		return e
 	}
 	return &cli.Error{Code: cli.ExitUnavailable, Err: fmt.Errorf("lost %s: it could not be renewed in time", l.c.name()),
 		Hints: []string{"a longer --ttl survives longer outages"}}
@@ -143,17 +167,20 @@ func (l *Lock) extend(renewed time.Time) {
 	}
 }
 
-// renew makes one attempt to renew the lease. A write that times out may still be applied. The holder then learns of it
+// renew makes one attempt to renew the lock. A write that times out may still be applied. The holder then learns of it
 // from its watch, or from a conflict on the next attempt.
 func (l *Lock) renew(ctx context.Context) error {
 	c := l.c
-	// Rewrite the lock's key if the bucket's TTL could remove it before the new lease ends.
+	if !c.unleased {
+		return c.keepLease(ctx)
+	}
+	// Rewrite the lock's key if the bucket's TTL could remove it before the new guard expires.
 	if c.valueExpires() && time.Since(c.value.since)+c.TTL > c.bucket.Info.Config.MaxAge {
 		if err := c.writeValue(ctx, l.Token); err != nil {
 			return err
 		}
 	}
-	if err := c.renew(ctx); !natskv.Conflict(err) {
+	if err := c.writeGuard(ctx); !natskv.Conflict(err) {
 		return err
 	}
 	return nil // The lock's keys have been reread, and keep checks them next.

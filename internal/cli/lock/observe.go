@@ -7,6 +7,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 )
 
 // Leader is the holder of a lock. The zero value means that there is none.
@@ -16,8 +17,8 @@ type Leader struct {
 }
 
 // Observe calls fn with the current leader and with every change, until ctx is done or fn fails.
-func Observe(ctx context.Context, session *cli.Session, bucket, key string, fn func(Leader) error) error {
-	s, err := open(ctx, session, bucket, key)
+func Observe(ctx context.Context, session *cli.Session, bucket, key string, notify func(string), fn func(Leader) error) error {
+	s, err := open(ctx, kvclient.Client{Session: session}, bucket, key, time.Time{}, notify)
 	if err != nil {
 		return err
 	}
@@ -29,11 +30,11 @@ func Observe(ctx context.Context, session *cli.Session, bucket, key string, fn f
 		var leader Leader
 		var expires <-chan time.Time
 		c, left := claimOf(s.value.Entry), time.Until(s.expiry())
-		if s.currentLease().ID != c.id { // The two watches are not in step, so the value may arrive before its lease.
+		if s.currentGuard().ID != c.id { // The two watches are not in step, so the value may arrive before its guard.
 			left = time.Until(s.value.since.Add(c.ttl))
 		}
 		switch {
-		case s.foreign():
+		case s.plain():
 			leader = Leader{string(s.value.Value), s.value.Revision}
 		case c.id != "" && left > 0:
 			leader, expires = Leader{string(s.value.Value), c.token}, time.After(left)
@@ -44,6 +45,9 @@ func Observe(ctx context.Context, session *cli.Session, bucket, key string, fn f
 				return err
 			}
 		}
+		if s.interrupted {
+			expires = time.After(retryPause)
+		}
 		select {
 		case e := <-s.changes:
 			s.see(e)
@@ -52,6 +56,9 @@ func Observe(ctx context.Context, session *cli.Session, bucket, key string, fn f
 			return nats.ErrConnectionClosed
 		case <-ctx.Done():
 			return ctx.Err()
+		}
+		if s.interrupted {
+			_ = s.refresh(ctx) // A failure leaves interrupted set, so it is retried.
 		}
 	}
 }

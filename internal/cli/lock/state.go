@@ -1,18 +1,3 @@
-// Package lock implements locks and elections on any bucket, with compare-and-swap and watches only.
-//
-// A lock named KEY uses three keys:
-//
-//	KEY               the holder's value; its revision is the fencing token
-//	KEY._cleat.lease  rewritten by every renewal, so that KEY keeps its revision and can fence other writes
-//	KEY._cleat.queue  the waiters, in order of arrival
-//
-// The last two are delete markers with a body, so listings and exports omit them.
-//
-// Mutual exclusion rests on the lease alone, and every write to it is a compare-and-swap. The holder trusts a lease for
-// one TTL from the moment before it sent the write. A contender replaces a lease only after it has itself seen the same
-// revision for one TTL. The contender cannot see a write before it was sent, so its TTL never starts before the
-// holder's. Each uses its own monotonic clock, and no clocks are compared. A stale watch or read can delay a contender
-// but cannot make its write succeed. The queue only decides who tries first.
 package lock
 
 import (
@@ -26,25 +11,44 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 const (
-	leaseSuffix = "._cleat.lease"
+	guardSuffix = "._cleat.lease"
 	queueSuffix = "._cleat.queue"
 
-	// claimHeader marks a key's value as a lock. The header contains the holder's ID and TTL. If the holder has
+	// claimHeader marks a key's value as an unleased lock. The header contains the holder's ID and TTL. If the holder has
 	// rewritten the key, which changes its revision, the header also contains the original fencing token.
 	claimHeader = "Cleat-Lock"
 )
 
-// lease is the body of the lease key.
-type lease struct {
-	ID   string        `json:"id"`
-	TTL  time.Duration `json:"ttl,omitempty"`  // 0 after a release
-	Sent time.Duration `json:"sent,omitempty"` // send time on the holder's clock; needed if the write's ack is lost
+// guard is the body of the guard key.
+type guard struct {
+	ID     string        `json:"id"`
+	TTL    time.Duration `json:"ttl,omitempty"`    // 0 after a release
+	Sent   time.Duration `json:"sent,omitempty"`   // send time on an unleased holder's clock; needed if the ack is lost
+	Leased bool          `json:"leased,omitempty"` // the holder renews a lease instead of this key
+}
+
+// guardOf parses the guard key. It returns the zero guard if the entry holds none.
+func guardOf(e *natskv.Entry) (g guard) {
+	if json.Unmarshal(e.Value, &g) != nil {
+		return guard{}
+	}
+	return g
+}
+
+// queueOf parses the queue key. A waiter is an ID, a space and the start of its value. Releases before 0.4 write only
+// the ID.
+func queueOf(e *natskv.Entry) (waiters []string) {
+	if json.Unmarshal(e.Value, &waiters) != nil {
+		return nil
+	}
+	return waiters
 }
 
 // claim is the content of claimHeader.
@@ -54,15 +58,15 @@ type claim struct {
 	token uint64
 }
 
-func (c claim) header() nats.Header {
+func (c claim) String() string {
 	text := c.id + " " + c.ttl.String()
 	if c.token != 0 {
 		text += " " + strconv.FormatUint(c.token, 10)
 	}
-	return nats.Header{claimHeader: {text}}
+	return text
 }
 
-// claimOf parses the claimHeader of an entry. It returns the zero claim if the entry is not a lock.
+// claimOf parses the claimHeader of an entry. It returns the zero claim if the entry is not an unleased lock.
 func claimOf(e *natskv.Entry) claim {
 	fields := strings.Fields(e.Header.Get(claimHeader))
 	if !e.Exists() || len(fields) < 2 {
@@ -89,19 +93,20 @@ type sighting struct {
 type state struct {
 	bucket                *natskv.Bucket
 	key                   string
-	value, lease, waiters sighting
+	value, guard, waiters sighting
+	interrupted           bool // a watch was interrupted since the last refresh
 
-	changes chan *natskv.Entry
+	changes chan *natskv.Entry // nil reports an interruption
 	stop    func()
 }
 
 // newState reads a lock's keys and starts to watch them. The caller must call stop.
 func newState(ctx context.Context, b *natskv.Bucket, key string) (*state, error) {
 	s := &state{bucket: b, key: key, changes: make(chan *natskv.Entry)}
-	if err := s.read(ctx, key+leaseSuffix, key, key+queueSuffix); err != nil {
+	if err := s.refresh(ctx); err != nil {
 		return nil, err
 	}
-	for _, e := range []*natskv.Entry{s.lease.Entry, s.waiters.Entry} {
+	for _, e := range []*natskv.Entry{s.guard.Entry, s.waiters.Entry} {
 		if e.Exists() {
 			return nil, &cli.Error{Code: cli.ExitConflict, Hints: []string{"delete it, or choose another name for the lock"},
 				Err: fmt.Errorf("key %s > %s has a value, but the lock needs that key for itself", b.Name, e.Key)}
@@ -111,12 +116,17 @@ func newState(ctx context.Context, b *natskv.Bucket, key string) (*state, error)
 	var watches sync.WaitGroup
 	for _, filter := range []string{key, key + "._cleat.*"} {
 		watches.Go(func() {
-			b.Follow(ctx, natskv.WatchOptions{Filter: filter}, func(e *natskv.Entry, _ error) {
-				if e != nil {
-					select {
-					case s.changes <- e:
-					case <-ctx.Done():
+			failed := false
+			b.Follow(ctx, natskv.WatchOptions{Filter: filter}, func(e *natskv.Entry, err error) {
+				if e == nil { // Report an interruption when the next watch has delivered its initial values.
+					resumed := failed && err == nil
+					if failed = err != nil; !resumed {
+						return
 					}
+				}
+				select {
+				case s.changes <- e:
+				case <-ctx.Done():
 				}
 			})
 		})
@@ -129,8 +139,8 @@ func (s *state) slot(key string) *sighting {
 	switch key {
 	case s.key:
 		return &s.value
-	case s.key + leaseSuffix:
-		return &s.lease
+	case s.key + guardSuffix:
+		return &s.guard
 	case s.key + queueSuffix:
 		return &s.waiters
 	}
@@ -139,9 +149,18 @@ func (s *state) slot(key string) *sighting {
 
 // see records an entry from a watch or a write, unless a later one is known.
 func (s *state) see(e *natskv.Entry) {
-	if slot := s.slot(e.Key); slot != nil && e.Revision > slot.Revision {
+	if e == nil {
+		s.interrupted = true
+	} else if slot := s.slot(e.Key); slot != nil && e.Revision > slot.Revision {
 		*slot = sighting{e, time.Now()}
 	}
+}
+
+// refresh rereads all keys. It is needed after an interruption, because a recreated bucket has lower revisions.
+func (s *state) refresh(ctx context.Context) error {
+	err := s.read(ctx, s.key+guardSuffix, s.key, s.key+queueSuffix)
+	s.interrupted = s.interrupted && err != nil
+	return err
 }
 
 // read refreshes the cached entries of keys from the server. Unlike a watch, it notices entries that were removed
@@ -152,7 +171,7 @@ func (s *state) read(ctx context.Context, keys ...string) error {
 		if err != nil {
 			return err
 		}
-		if slot := s.slot(key); slot.Entry == nil || e.Revision != slot.Revision {
+		if slot := s.slot(key); slot.Entry == nil || e.Revision != slot.Revision || !slot.Created.IsZero() && !e.Created.Equal(slot.Created) {
 			*slot = sighting{e, time.Now()}
 		}
 	}
@@ -175,47 +194,54 @@ func (s *state) swap(ctx context.Context, e *natskv.Entry) error {
 	return err
 }
 
-// swapMarker is swap for the lease and the queue.
-func (s *state) swapMarker(ctx context.Context, suffix string, body any) error {
+// swapMarker is swap for the guard and the queue.
+func (s *state) swapMarker(ctx context.Context, suffix string, body any, header nats.Header) error {
 	data, err := json.Marshal(body)
 	if err != nil {
 		return err
 	}
-	return s.swap(ctx, &natskv.Entry{Key: s.key + suffix, Value: data, Operation: kv.Delete})
+	return s.swap(ctx, &natskv.Entry{Key: s.key + suffix, Value: data, Header: header, Operation: kv.Delete})
 }
 
-// currentLease returns the last lease seen, or the zero lease if the lease key holds none.
-func (s *state) currentLease() (l lease) {
-	if json.Unmarshal(s.lease.Value, &l) != nil {
-		return lease{}
+func (s *state) currentGuard() guard { return guardOf(s.guard.Entry) }
+
+func (s *state) queue() []string { return queueOf(s.waiters.Entry) }
+
+// plain reports whether the lock's key holds a value without claimHeader: a leased lock, or a value that is no lock.
+// Such a value is never overwritten.
+func (s *state) plain() bool { return s.value.Exists() && claimOf(s.value.Entry).id == "" }
+
+// leaseID returns the lease that the lock's key is attached to, or "".
+func (s *state) leaseID() string { return leaseOf(s.value.Entry) }
+
+func leaseOf(e *natskv.Entry) string {
+	if !e.Exists() {
+		return ""
 	}
-	return l
+	return e.Header.Get(api.HeaderLease)
 }
 
-func (s *state) queue() (ids []string) {
-	if json.Unmarshal(s.waiters.Value, &ids) != nil {
-		return nil
-	}
-	return ids
+// leaseExpired reports whether the lock's key was deleted by the expiry of the guard's lease.
+func (s *state) leaseExpired() bool {
+	return s.value.Header.Get(api.HeaderLeaseEnd) == "expired" && s.value.Revision > s.guard.Revision
 }
 
-// foreign reports whether the lock's key holds an ordinary value instead of a lock. Such a value is never overwritten.
-func (s *state) foreign() bool { return s.value.Exists() && claimOf(s.value.Entry).id == "" }
-
-// expiry returns the time, on this process's clock, by which the current holder's lease has certainly expired unless it
-// is renewed.
+// expiry returns the time, on this process's clock, by which the last holder has certainly stopped, unless it renews
+// the guard or its key is still plain.
 func (s *state) expiry() time.Time {
-	if l := s.currentLease(); l.ID != "" {
-		return s.lease.since.Add(l.TTL)
+	switch g := s.currentGuard(); {
+	case g.Leased && s.leaseExpired():
+		return s.value.since
+	case g.Leased: // The key was taken from its holder, whose renewals have failed since.
+		return later(s.guard.since, s.value.since).Add(g.TTL)
+	case g.ID != "":
+		return s.guard.since.Add(g.TTL)
+	case s.bucket.Info.Config.MaxAge > 0:
+		// The bucket's TTL has removed the guard. It is never shorter than a lock's, so the guard has already expired.
+		return s.guard.since
 	}
-	if s.bucket.Info.Config.MaxAge > 0 {
-		// The lease key is missing, so the bucket's TTL has removed it. The bucket's TTL is never shorter than a
-		// lease's, so the lease has already expired.
-		return s.lease.since
-	}
-	// The lease key is missing, but the holder may be alive. The lease is stored in the body of a delete marker, and
-	// compacting the bucket removes delete markers. Wait one TTL.
-	return later(s.lease.since, s.value.since).Add(claimOf(s.value.Entry).ttl)
+	// The guard is missing, but the holder may be alive, because compacting the bucket removes delete markers.
+	return later(s.guard.since, s.value.since).Add(claimOf(s.value.Entry).ttl)
 }
 
 func later(a, b time.Time) time.Time {

@@ -1,0 +1,122 @@
+package lock
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+// lease is a contender's lease on the server.
+type lease struct {
+	id      string
+	renewed time.Time // when the last confirmed renewal was sent
+
+	ended       bool // a renewal found no such lease
+	detached    bool // a renewal found no key attached
+	irrevocable bool // the user may not revoke it, so it has to expire
+}
+
+// leaseEnded reports whether a request failed because its lease, or the lease's bucket, does not exist.
+func leaseEnded(err error) bool {
+	refused, ok := errors.AsType[*jetstream.APIError](err)
+	return ok && (uint16(refused.ErrorCode) == api.ErrLeaseNotFound.ErrCode || refused.ErrorCode == jetstream.JSErrCodeStreamNotFound)
+}
+
+// leaseRefused reports whether a lease request failed for a reason other than an outage.
+func leaseRefused(err error) bool {
+	if refused, ok := errors.AsType[*jetstream.APIError](err); ok {
+		return refused.ErrorCode != natskv.CodeUnavailable
+	}
+	return errors.Is(err, nats.ErrNoResponders) || errors.Is(err, nats.ErrPermissionViolation) || errors.Is(err, cli.ErrDenied)
+}
+
+// obtainLease gives the contender a lease that it has just renewed, which proves that the user may renew it. If the
+// server refuses, the contender continues unleased.
+func (c *contender) obtainLease(ctx context.Context) (err error) {
+	if c.unleased {
+		return nil
+	}
+	if c.lease.id == "" {
+		var granted api.LeaseResponse
+		ttl := (c.TTL + time.Second - 1).Truncate(time.Second)
+		err = c.client.LeaseRequest(ctx, "GRANT", c.Bucket, "", api.LeaseGrantRequest{TTL: ttl}, &granted)
+		c.lease.id = granted.ID
+	}
+	if err == nil {
+		sent := time.Now()
+		if err = c.client.LeaseRequest(ctx, "RENEW", c.Bucket, c.lease.id, nil, new(api.LeaseResponse)); err == nil {
+			c.lease.renewed = sent
+		} else if leaseEnded(err) {
+			c.lease = lease{}
+			return errSlow
+		}
+	}
+	if leaseRefused(err) {
+		c.unleased = true
+		return nil
+	}
+	return err
+}
+
+// keepLease renews the lease of a held lock. The renewal counts only if the lock's key is still attached, so a holder
+// whose watch lags cannot outlast the TTL that a successor waits after the key's deletion.
+func (c *contender) keepLease(ctx context.Context) error {
+	var reply api.LeaseResponse
+	sent := time.Now()
+	switch err := c.client.LeaseRequest(ctx, "RENEW", c.Bucket, c.lease.id, nil, &reply); {
+	case leaseEnded(err):
+		c.lease.ended = true
+		return nil
+	case err != nil:
+		return err
+	case reply.Keys == 0:
+		c.lease.detached = true
+		return nil
+	}
+	c.lease.renewed = sent
+	// A waiter from before 0.4 counts the TTL from the guard's last write, so it would not wait after a forced takeover.
+	released := func(waiter string) bool { return !strings.Contains(waiter, " ") }
+	if c.currentGuard().ID != c.id || slices.ContainsFunc(c.queue(), released) {
+		_ = c.writeGuard(ctx) // The lease holds the lock, and the next renewal tries again.
+	}
+	return nil
+}
+
+// restoreGuard writes the guard of a lost leased lock again if compacting the bucket has removed it. A contender that
+// starts while the holder is stopping would otherwise find the lock free.
+func (c *contender) restoreGuard() {
+	if c.unleased {
+		return
+	}
+	_ = c.attempts.Do(context.Background(), func(ctx context.Context) error { // The holder has to stop either way.
+		if err := c.read(ctx, c.Key+guardSuffix); err != nil || c.currentGuard().ID != "" {
+			return err
+		}
+		return c.writeGuard(ctx)
+	})
+}
+
+// revokeLease ends the contender's lease, if it has one, and so deletes the lock's key if that is still attached.
+func (c *contender) revokeLease(ctx context.Context) error {
+	if c.lease.id == "" {
+		return nil
+	}
+	switch err := c.client.LeaseRequest(ctx, "REVOKE", c.Bucket, c.lease.id, nil, new(api.LeaseRevokeResponse)); {
+	case err == nil, leaseEnded(err):
+		c.lease = lease{}
+	case leaseRefused(err):
+		c.lease.irrevocable = true
+	default:
+		return err
+	}
+	return nil
+}

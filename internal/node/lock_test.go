@@ -1,0 +1,34 @@
+package node
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/cli/lock"
+)
+
+func TestHeldLockWritesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := leaseCluster{newTestCluster(t)}
+		c.start(1, `jetstream { store_dir: "/data" }`, 1)
+		time.Sleep(10 * time.Second)
+		nc, js := c.connect(1)
+		_, err := js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B"})
+		c.check(err)
+		session := &cli.Session{Conn: &cli.Conn{Conn: nc}, JS: js, Timeout: 5 * time.Second}
+		l, err := lock.Acquire(t.Context(), session, lock.Options{Bucket: "B", Key: "k", TTL: 10 * time.Second, Notify: func(text string) { t.Log(text) }})
+		c.check(err)
+		time.Sleep(time.Hour)
+		bucket, err := js.Stream(t.Context(), "KV_B")
+		c.check(err)
+		if last := bucket.CachedInfo().State.LastSeq; last != l.Token || l.Err() != nil {
+			t.Errorf("after an hour, the bucket is at revision %d and the token is %d: %v", last, l.Token, l.Err())
+		}
+		c.check(l.Release())
+		c.expect(1)
+	})
+}
