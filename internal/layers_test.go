@@ -63,7 +63,9 @@ const policy = `
 	broker < tenant < jetstream/delivery;
 	kv < jetstream/opstats;
 	broker, cluster < jetstream/lease < jetstream;
-	cluster, tenant, jetstream/opstats < jetstream/direct < jetstream;
+	cluster, tenant, jetstream/opstats < jetstream/direct, jetstream/ingest < jetstream;
+	stream < jetstream/schedule;
+	jetstream/authz, jetstream/advisory, jetstream/schedule < jetstream/ingest;
 	broker, stream, kv < jetstream/authz < jetstream;
 	jetstream/backup, jetstream/delivery, jetstream/mirror < jetstream;
 	broker, cluster < broker/routes;

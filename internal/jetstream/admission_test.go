@@ -315,3 +315,7 @@ func TestSourceOfAStreamWithAHugeGap(t *testing.T) {
 	}
 	s.await("S", func(i *api.StreamInfo) bool { return i.State.Msgs == 2 })
 }
+
+func scheduleHeader(lines string) []byte {
+	return []byte("NATS/1.0\r\n" + strings.ReplaceAll(lines, "|", "\r\n") + "\r\n\r\n")
+}

@@ -2,7 +2,6 @@ package jetstream
 
 import (
 	"encoding/json"
-	"errors"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -104,34 +103,4 @@ func (c *call) who() *api.ClientInfo {
 		info.Service = own
 	}
 	return info
-}
-
-// adviseAbandoned announces that an atomic batch is given up before its end.
-func (h *hosted) adviseAbandoned(batch, why string) {
-	if why == "" {
-		return
-	}
-	h.svc.advisories.PublishBoth(h.account, advisory.Prefix+"STREAM.BATCH_ABANDONED."+h.stream.Name(), func(account string) any {
-		return &struct {
-			advisory.Event
-			Account string `json:"account,omitempty"`
-			Stream  string `json:"stream"`
-			Domain  string `json:"domain,omitempty"`
-			Batch   string `json:"batch"`
-			Reason  string `json:"reason"`
-		}{advisory.New("stream_batch_abandoned"), account, h.stream.Name(), h.svc.opts.Domain, batch, why}
-	})
-}
-
-// abandonedFor is the reason that the advisory gives, empty if there is no advisory.
-func abandonedFor(refused *api.Error) string {
-	switch {
-	case errors.Is(refused, api.ErrAtomicTooLarge):
-		return "large"
-	case errors.Is(refused, api.ErrAtomicIncomplete):
-		return "incomplete"
-	case errors.Is(refused, api.ErrAtomicCommitInvalid):
-		return ""
-	}
-	return "unsupported"
 }

@@ -145,7 +145,7 @@ func (c keysCall) remove() {
 	keys := &stream.Purge{Filter: c.filter, After: c.prefix + req.After, Seq: req.Revision, Most: keysDeletedMax}
 	c.proposeMarkers(c.cs, c.deleteCommand(keys, header), func(r *stream.Result) {
 		if r.Republish != nil {
-			c.svc.replies.republish(c.account.broker, r.Republish)
+			c.svc.acks.Republish(c.account.broker, r.Republish)
 		}
 		resp := &api.DeleteKeysResponse{Header: c.header(), Keys: r.Purged, Revision: r.Seq}
 		if r.Rest != nil {

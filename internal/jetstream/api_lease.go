@@ -100,7 +100,7 @@ func (c leaseCall) forwardable(scope subject.Scope) leaseCall {
 
 func (c leaseCall) renew() {
 	if _, ok := api.ParseLeaseID(c.name()); !ok {
-		c.refuse(errMalformedLease)
+		c.refuse(api.ErrLeaseMalformed)
 		return
 	}
 	if h := c.svc.of(c.cs); h != nil && c.via == nil {
@@ -114,7 +114,7 @@ func (c leaseCall) revoke() {
 	id := c.name()
 	_, granted := api.ParseLeaseID(id)
 	if _, _, session := api.ParseSessionID(id); !granted && !session {
-		c.refuse(errMalformedLease)
+		c.refuse(api.ErrLeaseMalformed)
 		return
 	}
 	var req api.LeaseRevokeRequest
@@ -123,7 +123,7 @@ func (c leaseCall) revoke() {
 	}
 	revoked := func(r *stream.Result) {
 		if len(r.Republish) > 0 {
-			c.svc.replies.republish(c.account.broker, r.Republish)
+			c.svc.acks.Republish(c.account.broker, r.Republish)
 		}
 		c.respond(&api.LeaseRevokeResponse{Header: c.header(), Deleted: r.Purged})
 	}

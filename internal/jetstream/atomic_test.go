@@ -76,6 +76,7 @@ func TestAtomicBatch(t *testing.T) {
 	}
 	own.BatchBytes.Add(-tenant.BatchBytesMax)
 	// The number of open batches is bounded.
+	const batchesMax = 50 // as in nats-server
 	for i := range batchesMax + 1 {
 		got := s.batched(fmt.Sprint("open", i), "s.a")[0]
 		if full := i == batchesMax; strings.Contains(got, "10210") != full {

@@ -9,6 +9,6 @@ import (
 // current batch of replies; see cluster.Options.Republish.
 func (s *Service) Republish(cs *cluster.Stream, copies []*stream.Republished) {
 	if h := s.of(cs); h != nil {
-		s.replies.republish(h.account, copies)
+		s.acks.Republish(h.account, copies)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/jetstream/schedule"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
@@ -46,7 +47,7 @@ func TestSchedulesKeepTheirTimesUnderAnOffset(t *testing.T) {
 	wall := time.Date(2026, 1, 1, 0, 10, 0, 0, time.UTC)
 	now := wall.Add(year).UnixNano()
 	for pattern, wait := range map[string]time.Duration{"@every 90s": 90 * time.Second, "@hourly": 50 * time.Minute, "@at 2026-01-01T00:15:00Z": 5 * time.Minute} {
-		if got := time.Duration(nextInLogTime(scheduleHeader("Nats-Schedule: "+pattern), 0, now, year) - now); got != wait {
+		if got := time.Duration(schedule.Next(scheduleHeader("Nats-Schedule: "+pattern), 0, now, year) - now); got != wait {
 			t.Errorf("%s is due in %s, want %s", pattern, got, wait)
 		}
 	}

@@ -96,6 +96,7 @@ func TestFastBatchFlow(t *testing.T) {
 	s.fast("other.1.ok.1.0") // With another batch open, the next one starts slowly.
 	s.told(2)
 	const last = 5000
+	const fastStart, fastAppend, fastCommit = 0, 1, 2
 	for i := 1; i <= last; i++ {
 		op := fastAppend
 		switch i {

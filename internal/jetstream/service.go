@@ -1,15 +1,12 @@
-// Package jetstream is the front of streams and consumers: it answers the requests under
-// $JS.API, turns publishes into commands and their results into acknowledgements, serves direct
-// gets, and sends and takes in backups. It puts together what serves a stream: package delivery runs
-// the consumers, package mirror copies from other streams.
+// Package jetstream serves the requests under $JS.API, including backups, and assembles the components that serve each
+// stream: ingest takes publishes, direct answers gets, delivery runs consumers, mirror copies from other streams, and
+// lease expires leases. None of them imports this package.
 //
-// It promises that what it answers is true: an acknowledgement follows the commit, a refusal
-// says that nothing was changed and never will be, and what is unknown is not answered at all.
-// Default reads show every write that was acknowledged before they began. Nothing here blocks the
-// goroutine of a publisher.
+// An acknowledgement follows the commit, an error means that nothing was or will be changed, and a request with an
+// unknown outcome gets no reply. By default, a read shows every write that was acknowledged before it began. Nothing
+// here blocks a publisher's goroutine.
 //
-// It decides nothing about streams itself: whether a publish fits is judged by package stream when
-// it is applied, whether a stream may exist by package meta.
+// Package stream decides whether a write is valid when it applies it, and package meta whether a stream may exist.
 package jetstream
 
 import (
@@ -27,8 +24,10 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 	"github.com/cleatkv/cleat/internal/jetstream/direct"
+	"github.com/cleatkv/cleat/internal/jetstream/ingest"
 	"github.com/cleatkv/cleat/internal/jetstream/lease"
 	"github.com/cleatkv/cleat/internal/jetstream/mirror"
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
@@ -102,7 +101,7 @@ type Service struct {
 	remote     *forward.Requests // to and from the other servers; nil if there are none
 	forwarder  *direct.Forwarder // nil if there are no other servers
 	watcher    *groupWatcher     // nil if there are no other servers
-	replies    replies
+	acks       ingest.Acks
 	tenants    *tenant.Registry
 	delivery   *delivery.Service // of the consumers
 	advisories *advisory.Publisher
@@ -141,10 +140,10 @@ type hosted struct {
 	tenant  *tenant.Account
 	log     *slog.Logger   // with the account and the stream as fields
 	quota   *quota.Account // of the account
-	bucket  bool           // its messages are keys, which are counted
 	parts   []part
 
 	// These are among the parts.
+	puts      *ingest.Handler
 	gets      *direct.Handler
 	consumers *delivery.Set
 	copies    *mirror.Stream
@@ -154,13 +153,10 @@ type hosted struct {
 
 	ready atomic.Bool // the parts have a configuration
 	led   atomic.Bool // when LeaderChanged was called last
-	late  lateAcks
 	mu    struct {
 		sync.Mutex // held while the parts are updated or stopped
 		stopped    bool
 	}
-
-	writes broker.WorkQueue // publishes that this server has accepted and not answered yet
 }
 
 // New makes the service. Its workers run until Close.
@@ -182,12 +178,12 @@ func New(o Options) *Service {
 		Logger: s.log, Advisories: s.advisories, Domain: o.Domain, Consumers: o.Limits.MaxConsumers, WallClock: o.WallClock,
 		ChangeLogBytes: o.ChangeLogBytes, Tenants: s.tenants,
 		Allowance:  func(account string) delivery.Allowance { return s.quotas.of(account) },
-		CheckLevel: s.checkLevel, Understands: func(format int) bool { return s.cluster.Understands(format) },
+		CheckLevel: s.checkLevel, Understands: s.understands,
 	})
 	s.announce.svc = s
 	s.quotas = newQuotas(s)
 	s.enablement = newEnablement(s)
-	s.mirror = mirror.New(mirror.Options{Logger: s.log, Domain: o.Domain, Republish: s.replies.republish})
+	s.mirror = mirror.New(mirror.Options{Logger: s.log, Domain: o.Domain, Republish: s.acks.Republish})
 	s.makers = []func(*hosted) part{newIngest, newDirect, newConsumers, newCopies, newSchedules, newLeaseKeeper}
 	return s
 }
@@ -280,9 +276,8 @@ func (s *Service) Close() {
 
 // StreamStarted begins to serve a stream. See cluster.Hooks.
 func (s *Service) StreamStarted(cs *cluster.Stream) {
-	h := &hosted{svc: s, stream: cs, account: s.opts.Broker.Account(cs.Account()), quota: s.quotas.of(cs.Account()), bucket: isBucket(cs.Name())}
+	h := &hosted{svc: s, stream: cs, account: s.opts.Broker.Account(cs.Account()), quota: s.quotas.of(cs.Account())}
 	h.tenant, h.log = s.tenants.Get(cs.Account()), s.log.With("account", cs.Account(), "stream", cs.Name())
-	h.writes.Account = h.account
 	s.enablement.track(cs.Account(), h.quota)
 	cs.SetQuota(h.quota)
 	for _, newPart := range s.makers {
@@ -343,11 +338,19 @@ func (s *Service) Applied(cs *cluster.Stream) {
 		h.updated()
 	}
 	h.notify(part.Applied)
-	h.acknowledge()
+	h.puts.ReleaseAcks()
 }
 
 // TurnEnd sends the acknowledgements that were gathered.
-func (s *Service) TurnEnd() { s.replies.send() }
+func (s *Service) TurnEnd() { s.acks.Send() }
+
+// understands is for components that are created before s.cluster is set.
+func (s *Service) understands(format int) bool { return s.cluster.Understands(format) }
+
+// writerFor returns the value of api.HeaderWriter for a write of an API handler; see ingest.WriterFor.
+func (s *Service) writerFor(cs *cluster.Stream, cfg *api.StreamConfig, by *broker.Client) string {
+	return ingest.WriterFor(cs, cfg, by, s.understands)
+}
 
 func (s *Service) of(cs *cluster.Stream) *hosted {
 	s.mu.RLock()
@@ -380,10 +383,16 @@ func (h *hosted) stop() {
 	defer h.mu.Unlock()
 	h.mu.stopped = true
 	h.notify(part.Stop)
-	h.late.Lock()
-	h.late.stopped = true
-	h.late.Unlock()
-	h.acknowledge()
+}
+
+func newIngest(h *hosted) part {
+	s := h.svc
+	h.puts = ingest.New(h.stream, ingest.Options{
+		Log: h.log, Account: h.account, Tenant: h.tenant, Acks: &s.acks, Ops: &s.ops, Advisories: s.advisories,
+		Server: authz.Server{Domain: s.opts.Domain, Restricted: s.opts.Restricted}, PayloadMax: s.opts.PayloadMax,
+		Understands: s.understands, CheckLevel: s.checkLevel, Disabled: h.disabled,
+	})
+	return h.puts
 }
 
 func newDirect(h *hosted) part {
@@ -404,7 +413,7 @@ func newLeaseKeeper(h *hosted) part {
 	s := h.svc
 	h.leases = lease.NewKeeper(h.stream, lease.Options{
 		Broker: s.opts.Broker, Remote: s.remote, Peers: func() []uint64 { return s.cluster.PeerIDs() },
-		Republish: func(all []*stream.Republished) { s.replies.republish(h.account, all) },
+		Republish: func(all []*stream.Republished) { s.acks.Republish(h.account, all) },
 	})
 	return h.leases
 }

@@ -1,4 +1,4 @@
-package jetstream
+package ingest
 
 import (
 	"bytes"
@@ -37,7 +37,7 @@ func (g *leaseGate) configure(cfg *api.StreamConfig) {
 
 // admit validates a message's lease headers, and returns the message with the headers that will be stored. name is the
 // subject under which it will be stored.
-func (g *leaseGate) admit(h *hosted, m *broker.Msg, name string) (*broker.Msg, *api.Error) {
+func (g *leaseGate) admit(h *Handler, m *broker.Msg, name string) (*broker.Msg, *api.Error) {
 	filters := g.ephemeral.Load()
 	ephemeral := filters != nil && slices.ContainsFunc(*filters, func(f string) bool { return subject.Match(f, name) })
 	if !h.bucket {
@@ -58,16 +58,16 @@ func (g *leaseGate) admit(h *hosted, m *broker.Msg, name string) (*broker.Msg, *
 		}
 		id := string(stream.HeaderValue(header, api.HeaderLease))
 		if _, ok := api.ParseLeaseID(id); !ok {
-			return m, errMalformedLease
+			return m, api.ErrLeaseMalformed
 		}
 		if !g.enable(h) {
 			return m, api.ErrLeasesHeld
 		}
 		bucket, _ := kv.BucketName(h.stream.Name())
-		by := h.svc.senderOf(m)
+		by := h.opts.Server.SenderOf(m)
 		switch scope, local := by.Writable(bucket).And(authz.ScopeIn(m.Header)), h.stream.Machine(); {
 		case scope == "":
-		case h.svc.cluster.Understands(meta.FormatLeaseScopes):
+		case h.opts.Understands(meta.FormatLeaseScopes):
 			header = stream.WithLeaseScope(header, id, scope)
 		// Before cluster format meta.FormatLeaseScopes (9), the Raft command cannot carry the sender's key permissions.
 		// They can only be checked here, against the local replica if there is one.
@@ -82,16 +82,14 @@ func (g *leaseGate) admit(h *hosted, m *broker.Msg, name string) (*broker.Msg, *
 	return &own, nil
 }
 
-var errMalformedLease = api.ErrLeaseInvalid.With("the lease id is malformed; use the id that the grant returned")
-
 // enable turns on leases for the stream, and returns false if the cluster format does not support them. A stream that
 // was configured before the cluster supported leases ignores lease headers, so for such a stream enable proposes a
 // stream.KindLeasesOn command ahead of the caller's message.
-func (g *leaseGate) enable(h *hosted) bool {
+func (g *leaseGate) enable(h *Handler) bool {
 	if m := h.stream.Machine(); g.on.Load() || m != nil && m.LeasesOn() {
 		return true
 	}
-	if !h.svc.cluster.Understands(meta.FormatLeases) {
+	if !h.opts.Understands(meta.FormatLeases) {
 		return false
 	}
 	h.stream.Propose(stream.EncodeLeases(stream.KindLeasesOn), cluster.WaiterFunc(func(_ any, err error) {

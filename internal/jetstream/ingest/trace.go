@@ -1,4 +1,4 @@
-package jetstream
+package ingest
 
 import (
 	"errors"
@@ -27,8 +27,8 @@ func tracedMessageOf(m *broker.Msg) *tracedMessage {
 
 // trace records that the stream has received a traced message. It returns the message to store, with tracing disabled
 // so that later readers do not trace it again, or nil for a trace-only message.
-func (g *ingest) trace(m *broker.Msg) *broker.Msg {
-	m.Trace.Storing(g.h.stream.Name())
+func (g *Handler) trace(m *broker.Msg) *broker.Msg {
+	m.Trace.Storing(g.stream.Name())
 	if m.Trace.Only() {
 		g.try(m)
 		return nil
@@ -41,22 +41,22 @@ func (g *ingest) trace(m *broker.Msg) *broker.Msg {
 // try handles a trace-only message, which asks whether the stream would store it. Preconditions such as an expected
 // sequence depend on the stream's state, so try proposes a Raft command that evaluates them and stores nothing. If some
 // server does not support that command, try only validates the message with admit.
-func (g *ingest) try(m *broker.Msg) {
+func (g *Handler) try(m *broker.Msg) {
 	t := tracedMessageOf(m)
-	own, header, refused := g.admit(m, g.h.stream.Config())
+	own, header, refused := g.admit(m, g.stream.Config())
 	switch {
 	case refused != nil:
-		t.refused(g.h, refused)
-	case len(header.BatchID) > 0 || !g.h.svc.cluster.Understands(meta.FormatTrials):
-		t.done(g.h, nil, nil)
+		t.refused(g, refused)
+	case len(header.BatchID) > 0 || !g.opts.Understands(meta.FormatTrials):
+		t.done(g, nil, nil)
 	default:
-		g.h.stream.Propose(stream.EncodeTrial(own.Subject, own.Header, own.Data), &trialWaiter{g.h, t})
+		g.stream.Propose(stream.EncodeTrial(own.Subject, own.Header, own.Data), &trialWaiter{g, t})
 	}
 }
 
 // trialWaiter receives the outcome of a trace-only message.
 type trialWaiter struct {
-	h     *hosted
+	h     *Handler
 	trace *tracedMessage
 }
 
@@ -64,7 +64,7 @@ func (w *trialWaiter) Done(result any, err error) { w.trace.done(w.h, result, er
 
 // done records in the message's trace whether the stream stored it. If result and err are both nil, the message passed
 // validation but was never proposed to Raft.
-func (t *tracedMessage) done(h *hosted, result any, err error) {
+func (t *tracedMessage) done(h *Handler, result any, err error) {
 	if t == nil {
 		return
 	}
@@ -88,7 +88,7 @@ func (t *tracedMessage) done(h *hosted, result any, err error) {
 	}
 }
 
-func (t *tracedMessage) refused(h *hosted, why *api.Error) {
+func (t *tracedMessage) refused(h *Handler, why *api.Error) {
 	if t != nil {
 		t.trace.NotStored(h.stream.Name(), t.explain(why))
 	}
@@ -114,7 +114,7 @@ func (t *tracedMessage) explain(why *api.Error) string {
 }
 
 // unwanted reports whether an interest stream would drop a message on the subject because no consumer wants it.
-func (h *hosted) unwanted(subject string) bool {
-	m := h.stream.Machine()
-	return m != nil && h.stream.Config().Retention == api.InterestRetention && !m.Consumers().Wants(subject)
+func (g *Handler) unwanted(subject string) bool {
+	m := g.stream.Machine()
+	return m != nil && g.stream.Config().Retention == api.InterestRetention && !m.Consumers().Wants(subject)
 }

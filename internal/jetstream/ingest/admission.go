@@ -1,4 +1,4 @@
-package jetstream
+package ingest
 
 import (
 	"fmt"
@@ -7,6 +7,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
+	"github.com/cleatkv/cleat/internal/jetstream/schedule"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -19,11 +20,11 @@ const incrementDigitsMax = 1024
 // and the sender's permissions. It returns the message in the form that is proposed to Raft. Single messages, batch
 // messages and traced messages all go through admit. Quotas are checked later, in cluster.Stream.Publish, so that they
 // also apply to messages that the server generates.
-func (g *ingest) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h stream.Header, refused *api.Error) {
+func (g *Handler) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h stream.Header, refused *api.Error) {
 	m = g.attribute(m, cfg)
 	name, refused := g.storedName(m.Subject)
 	if refused == nil {
-		m, refused = g.leases.admit(g.h, m, name)
+		m, refused = g.leases.admit(g, m, name)
 	}
 	if len(m.Header) == 0 {
 		return m, h, refused
@@ -33,7 +34,7 @@ func (g *ingest) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h s
 		refused = api.ErrCounterIncrementInvalid
 	}
 	if refused == nil && (len(h.Rollup) > 0 || h.Schedule != nil) {
-		by := g.h.svc.senderOf(m)
+		by := g.opts.Server.SenderOf(m)
 		refused = g.checkSchedule(&by, m.Subject, &h, cfg)
 		if s := h.Schedule; s != nil && s.Pattern != "" && len(h.Rollup) == 0 { // A schedule replaces the one before it.
 			h = stream.ParseHeader(append(stream.AppendLine(stream.AppendWithin(nil, h.Block), stream.HdrRollup, "sub"), "\r\n"...))
@@ -50,7 +51,7 @@ func (g *ingest) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h s
 }
 
 // storedName returns the subject under which the stream stores a message.
-func (g *ingest) storedName(subj string) (string, *api.Error) {
+func (g *Handler) storedName(subj string) (string, *api.Error) {
 	name := subj
 	if t := g.transform.Load(); t != nil {
 		if to, ok := t.Apply(subj, 0); ok {
@@ -88,7 +89,7 @@ func checkRollup(by *authz.Sender, sent, name string, all bool, cfg *api.StreamC
 // checkSchedule validates the headers that create or cancel a message schedule. Scheduled messages are later published
 // without permission checks, so the sender must now have permission for every subject that the schedule writes or
 // reads.
-func (g *ingest) checkSchedule(by *authz.Sender, subj string, h *stream.Header, cfg *api.StreamConfig) *api.Error {
+func (g *Handler) checkSchedule(by *authz.Sender, subj string, h *stream.Header, cfg *api.StreamConfig) *api.Error {
 	s := h.Schedule
 	if s == nil {
 		return nil
@@ -107,7 +108,7 @@ func (g *ingest) checkSchedule(by *authz.Sender, subj string, h *stream.Header, 
 	stored := func(subj string) bool {
 		return subject.ValidLiteral(subj) && slices.ContainsFunc(cfg.Subjects, func(s string) bool { return subject.Match(s, subj) })
 	}
-	_, refused := parseSchedule(h.Block)
+	refused := schedule.Validate(h.Block)
 	target, unstorable := g.storedName(s.Target)
 	switch {
 	case refused != nil:

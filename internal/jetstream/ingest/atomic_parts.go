@@ -1,4 +1,4 @@
-package jetstream
+package ingest
 
 import (
 	"strconv"
@@ -66,14 +66,14 @@ func (j *joined) expects(subject string, at position) bool {
 // checkPart validates a batch message that carries one part of a value that is too large for a single message.
 func (b *atomicBatches) checkPart(m *broker.Msg, at position, commit string) *api.Error {
 	limit := len(m.Header) + len(m.Data)
-	if own := b.h.svc.opts.PayloadMax; own != nil {
+	if own := b.h.opts.PayloadMax; own != nil {
 		limit = max(limit, own()) // The limit of a relayed message's sender is not known.
 	}
 	if m.Client != nil && m.Client.PayloadMax() != 0 {
 		limit = m.Client.PayloadMax()
 	}
 	switch end := at.offset + uint64(len(m.Data)); {
-	case !b.h.svc.cluster.Understands(meta.FormatBareMembers):
+	case !b.h.opts.Understands(meta.FormatBareMembers):
 		return api.ErrBatchPartsHeld
 	case end > at.size:
 		return api.ErrBatchPartInvalid.With("this part of a split value extends past the value's declared size")

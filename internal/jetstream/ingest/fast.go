@@ -1,4 +1,4 @@
-package jetstream
+package ingest
 
 import (
 	"errors"
@@ -82,7 +82,7 @@ func parseFast(reply string) (f fastMember, ok bool) {
 // message, but receives periodic acknowledgements. The client's server keeps one command per batch in flight, and
 // collects the messages that arrive meanwhile for the next command.
 type fastBatches struct {
-	h *hosted
+	h *Handler
 
 	mu  sync.Mutex
 	all map[batchKey]*fastBatch
@@ -120,7 +120,7 @@ func (b *fastBatches) unlock() {
 			b.h.stream.Propose(o.command, o.waiter)
 		}
 		for _, a := range answers {
-			b.h.account.Publish(&out, a.reply, "", nil, a.data)
+			b.h.opts.Account.Publish(&out, a.reply, "", nil, a.data)
 		}
 		out.Flush()
 		b.mu.Lock()
@@ -157,7 +157,7 @@ type fastGroup struct {
 }
 
 // take handles a message whose reply subject marks it as part of a fast batch; see fastBatches. why is the error if
-// ingest.admit has rejected the message.
+// Handler.admit has rejected the message.
 func (b *fastBatches) take(m *broker.Msg, why *api.Error) {
 	f, ok := parseFast(m.Reply)
 	cfg := b.h.stream.Config()
@@ -173,7 +173,7 @@ func (b *fastBatches) take(m *broker.Msg, why *api.Error) {
 		defer b.unlock()
 		one, refused := b.find(batchKeyOf(m, f.id), &f)
 		if refused == nil {
-			if refused = b.h.svc.checkLevel(m); refused != nil {
+			if refused = b.h.opts.CheckLevel(m); refused != nil {
 				b.drop(one)
 			}
 		}
@@ -197,7 +197,7 @@ func (b *fastBatches) find(key batchKey, f *fastMember) (*fastBatch, *api.Error)
 		return nil, api.ErrBatchIDUnknown
 	case len(b.all) >= fastMax:
 		return nil, api.ErrBatchTooManyInflight
-	case !b.h.tenant.FastBatches.Take(1):
+	case !b.h.opts.Tenant.FastBatches.Take(1):
 		return nil, api.ErrBatchTooManyInflight
 	}
 	if b.all == nil {
@@ -224,7 +224,7 @@ func (b *fastBatches) expire(one *fastBatch) {
 	}
 }
 
-// member adds a message to its batch. why is the error if ingest.admit has rejected the message, and otherwise nil. The
+// member adds a message to its batch. why is the error if Handler.admit has rejected the message, and otherwise nil. The
 // caller holds the lock, here and in all methods below.
 func (b *fastBatches) member(one *fastBatch, f *fastMember, m *broker.Msg, why *api.Error) {
 	if f.op == fastPing {
@@ -254,7 +254,7 @@ func (b *fastBatches) member(one *fastBatch, f *fastMember, m *broker.Msg, why *
 	switch {
 	case why == nil && before+size > fastBodyMax && before > 0:
 		why = api.ErrTooManyRequests // The publisher is ignoring flow control.
-	case why == nil && !b.h.tenant.BatchBytes.Fits(int64(size)):
+	case why == nil && !b.h.opts.Tenant.BatchBytes.Fits(int64(size)):
 		why = api.ErrTooManyRequests
 	case why == nil && !b.h.stream.Fits(proposalOf(m), before+recordOverhead*len(one.waiting.numbers)):
 		why = api.ErrAccountResourcesExceeded
@@ -315,7 +315,7 @@ func (b *fastBatches) refused(one *fastBatch, number uint64, why *api.Error) {
 // hold adds bytes, which may be negative, to the buffered bytes of the batch and of its account.
 func (b *fastBatches) hold(one *fastBatch, bytes int) {
 	one.held += int64(bytes)
-	b.h.tenant.BatchBytes.Add(int64(bytes))
+	b.h.opts.Tenant.BatchBytes.Add(int64(bytes))
 }
 
 // end completes a batch with the messages received so far.
@@ -351,7 +351,7 @@ func (w *fastWaiter) Done(result any, err error) {
 	if err == nil {
 		r = result.(*stream.Result)
 		if len(r.Republish) > 0 {
-			b.h.svc.replies.republish(b.h.account, r.Republish)
+			b.h.opts.Acks.Republish(b.h.opts.Account, r.Republish)
 		}
 		err = asError(r.Err)
 	}
@@ -453,7 +453,7 @@ func (b *fastBatches) queueReply(one *fastBatch, what []byte) {
 // answer queues the final reply of a batch.
 func (b *fastBatches) answer(one *fastBatch, p *api.PubAck) {
 	if !b.h.stream.Config().NoAck {
-		p.Stream, p.Domain = b.h.stream.Name(), b.h.svc.opts.Domain
+		p.Stream, p.Domain = b.h.stream.Name(), b.h.opts.Server.Domain
 		b.queueReply(one, p.AppendJSON(nil))
 	}
 }
@@ -463,8 +463,8 @@ func (b *fastBatches) drop(one *fastBatch) {
 	if b.all[one.key] == one {
 		one.idle.Stop()
 		delete(b.all, one.key)
-		b.h.tenant.FastBatches.Add(-1)
-		b.h.tenant.BatchBytes.Add(-one.held)
+		b.h.opts.Tenant.FastBatches.Add(-1)
+		b.h.opts.Tenant.BatchBytes.Add(-one.held)
 	}
 }
 

@@ -1,4 +1,4 @@
-package jetstream
+package ingest
 
 import (
 	"github.com/cleatkv/cleat/internal/api"
@@ -11,9 +11,9 @@ import (
 // attribute returns the message with the correct Cleat-Writer header. If the stream is audited, it sets that header to
 // name the sender. In a bucket that is not audited, it removes any client-supplied Cleat-Writer header, so that a
 // forged one cannot look real if auditing is enabled later.
-func (g *ingest) attribute(m *broker.Msg, cfg *api.StreamConfig) *broker.Msg {
-	writer := g.h.svc.writerFor(g.h.stream, cfg, m.Client)
-	if writer == "" && (!g.h.bucket || len(m.Header) == 0) {
+func (g *Handler) attribute(m *broker.Msg, cfg *api.StreamConfig) *broker.Msg {
+	writer := WriterFor(g.stream, cfg, m.Client, g.opts.Understands)
+	if writer == "" && (!g.bucket || len(m.Header) == 0) {
 		return m
 	}
 	header := stream.WithWriter(m.Header, writer)
@@ -25,10 +25,10 @@ func (g *ingest) attribute(m *broker.Msg, cfg *api.StreamConfig) *broker.Msg {
 	return &own
 }
 
-// writerFor returns the value of api.HeaderWriter for a write, or "" if the stream is not audited. by is nil if the
+// WriterFor returns the value of api.HeaderWriter for a write, or "" if the stream is not audited. by is nil if the
 // server itself sent the write.
-func (s *Service) writerFor(cs *cluster.Stream, cfg *api.StreamConfig, by *broker.Client) string {
-	if !cfg.Audits() || !s.cluster.Understands(meta.FormatAudit) {
+func WriterFor(cs *cluster.Stream, cfg *api.StreamConfig, by *broker.Client, understands func(format int) bool) string {
+	if !cfg.Audits() || !understands(meta.FormatAudit) {
 		return ""
 	}
 	if by == nil {

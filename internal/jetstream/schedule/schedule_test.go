@@ -1,12 +1,9 @@
-package jetstream
+package schedule
 
 import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/broker"
 )
 
 func scheduleHeader(lines string) []byte {
@@ -40,44 +37,6 @@ func TestNextOfSchedule(t *testing.T) {
 	} {
 		if got := nextOf(scheduleHeader("Nats-Schedule: "+c.what), at(c.due), at(c.now)); got != at(c.next) {
 			t.Errorf("%s, due %s, at %s: %s, want %s", c.what, c.due, c.now, time.Unix(0, got).UTC(), c.next)
-		}
-	}
-}
-
-func TestCheckSchedule(t *testing.T) {
-	cfg := &api.StreamConfig{Subjects: []string{"a.>"}, AllowMsgTTL: true, AllowMsgSchedules: true}
-	g := &ingest{h: &hosted{svc: new(Service)}}
-	const good = "Nats-Schedule: @hourly|Nats-Schedule-Target: a.t"
-	for _, c := range []struct {
-		header string
-		code   uint16
-	}{
-		{good, 0},
-		{good + "|Nats-Schedule-Source: a.s|Nats-Schedule-TTL: 5s|Nats-Schedule-Rollup: sub|Nats-Schedule-Time-Zone: Asia/Tokyo", 0},
-		{"Nats-Schedule: @every 1ms|Nats-Schedule-Target: a.t", 10189},
-		{"Nats-Schedule: 0 0 0 30 2 *|Nats-Schedule-Target: a.t", 10189},
-		{"Nats-Schedule: @every 5s|Nats-Schedule-Target: a.t|Nats-Schedule-Time-Zone: Asia/Tokyo", 10189},
-		{"Nats-Schedule: TZ=Asia/Tokyo @hourly|Nats-Schedule-Target: a.t", 10189},
-		{"Nats-Schedule: @hourly", 10190},
-		{"Nats-Schedule: @hourly|Nats-Schedule-Target: a.own", 10190},
-		{"Nats-Schedule: @hourly|Nats-Schedule-Target: b.t", 10190},
-		{"Nats-Schedule: @hourly|Nats-Schedule-Target: a.*", 10190},
-		{good + "|Nats-Schedule-TTL: x", 10191},
-		{good + "|Nats-Schedule-Rollup: all", 10192},
-		{good + "|Nats-Rollup: all", 10192},
-		{good + "|Nats-Schedule-Source: a.t", 10203},
-		{good + "|Nats-Schedule-Time-Zone: Nowhere", 10223},
-		{"Nats-Schedule-Next: purge|Nats-Scheduler: a.x", 0},
-		{"Nats-Schedule-Next: 2026-01-01T00:00:00Z|Nats-Scheduler: a.x", 10212},
-		{"Nats-Schedule-Next: purge", 10212},
-	} {
-		m := &broker.Msg{Subject: "a.own", Header: scheduleHeader(c.header)}
-		code := uint16(0)
-		if _, _, refused := g.admit(m, cfg); refused != nil {
-			code = refused.ErrCode
-		}
-		if code != c.code {
-			t.Errorf("%s: %d, want %d", c.header, code, c.code)
 		}
 	}
 }

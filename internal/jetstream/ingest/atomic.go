@@ -1,12 +1,14 @@
-package jetstream
+package ingest
 
 import (
 	"cmp"
+	"errors"
 	"sync"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/jetstream/advisory"
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -36,7 +38,7 @@ func batchKeyOf(m *broker.Msg, id string) batchKey {
 // atomicBatches buffers the messages of atomic batches on the client's server. No other server sees a batch before its
 // commit. It is then proposed as one command, which stores all messages or none.
 type atomicBatches struct {
-	h *hosted
+	h *Handler
 
 	mu  sync.Mutex
 	all map[batchKey]*atomicBatch
@@ -76,7 +78,7 @@ func (b *batchBody) add(subject string, header, data []byte) {
 	b.size += len(*last)
 }
 
-// take handles a message of the atomic batch id. why is the error if ingest.admit has rejected the message, and
+// take handles a message of the atomic batch id. why is the error if Handler.admit has rejected the message, and
 // otherwise nil.
 func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 	one, refused, over := b.add(m, id, why)
@@ -101,7 +103,7 @@ func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 }
 
 // add appends a message to its batch. It returns the complete batch if the message commits it, or an error if the
-// message is refused. The why parameter is the error from ingest.admit, if any. The last result reports whether this
+// message is refused. The why parameter is the error from Handler.admit, if any. The last result reports whether this
 // message caused the batch to be abandoned.
 func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *atomicBatch, refused *api.Error, over bool) {
 	at, refused := positionOf(m.Header)
@@ -126,7 +128,7 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 		}
 		return nil, one.failed, false
 	}
-	if refused = cmp.Or(one.admit(m, at, commit), b.h.svc.checkLevel(m)); refused == nil && commit != "eob" {
+	if refused = cmp.Or(one.admit(m, at, commit), b.h.opts.CheckLevel(m)); refused == nil && commit != "eob" {
 		if refused = why; refused == nil && at.part {
 			refused = b.checkPart(m, at, commit)
 		}
@@ -134,7 +136,7 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 			refused = b.hold(one, m)
 		}
 		if refused != nil && !last {
-			b.h.tenant.BatchBytes.Add(-one.held)
+			b.h.opts.Tenant.BatchBytes.Add(-one.held)
 			one.failed, one.body, one.joining, one.held = refused, batchBody{}, joined{}, 0
 			return nil, refused, true
 		}
@@ -163,7 +165,7 @@ func (b *atomicBatches) hold(one *atomicBatch, m *broker.Msg) *api.Error {
 		return api.ErrAccountResourcesExceeded
 	}
 	n := int64(len(m.Subject) + len(m.Header) + len(m.Data))
-	if !b.h.tenant.BatchBytes.Take(n) {
+	if !b.h.opts.Tenant.BatchBytes.Take(n) {
 		return api.ErrAtomicTooManyInflight
 	}
 	one.held += n
@@ -185,7 +187,7 @@ func (b *atomicBatches) find(key batchKey, at position) (*atomicBatch, *api.Erro
 		return nil, api.ErrAtomicIncomplete
 	case len(b.all) >= batchesMax:
 		return nil, api.ErrAtomicTooManyInflight
-	case !b.h.tenant.AtomicBatches.Take(1):
+	case !b.h.opts.Tenant.AtomicBatches.Take(1):
 		return nil, api.ErrAtomicTooManyInflight
 	}
 	one := &atomicBatch{}
@@ -227,8 +229,8 @@ func (b *atomicBatches) drop(key batchKey) {
 	if one := b.all[key]; one != nil {
 		one.idle.Stop()
 		delete(b.all, key)
-		b.h.tenant.AtomicBatches.Add(-1)
-		b.h.tenant.BatchBytes.Add(-one.held)
+		b.h.opts.Tenant.AtomicBatches.Add(-1)
+		b.h.opts.Tenant.BatchBytes.Add(-one.held)
 	}
 }
 
@@ -239,4 +241,34 @@ func (b *atomicBatches) stop() {
 	for key := range b.all { // order: each is dropped alone
 		b.drop(key)
 	}
+}
+
+// adviseAbandoned announces that an atomic batch is given up before its end.
+func (g *Handler) adviseAbandoned(batch, why string) {
+	if why == "" {
+		return
+	}
+	g.opts.Advisories.PublishBoth(g.opts.Account, advisory.Prefix+"STREAM.BATCH_ABANDONED."+g.stream.Name(), func(account string) any {
+		return &struct {
+			advisory.Event
+			Account string `json:"account,omitempty"`
+			Stream  string `json:"stream"`
+			Domain  string `json:"domain,omitempty"`
+			Batch   string `json:"batch"`
+			Reason  string `json:"reason"`
+		}{advisory.New("stream_batch_abandoned"), account, g.stream.Name(), g.opts.Server.Domain, batch, why}
+	})
+}
+
+// abandonedFor is the reason that the advisory gives, empty if there is no advisory.
+func abandonedFor(refused *api.Error) string {
+	switch {
+	case errors.Is(refused, api.ErrAtomicTooLarge):
+		return "large"
+	case errors.Is(refused, api.ErrAtomicIncomplete):
+		return "incomplete"
+	case errors.Is(refused, api.ErrAtomicCommitInvalid):
+		return ""
+	}
+	return "unsupported"
 }

@@ -1,0 +1,139 @@
+package ingest
+
+import (
+	"sync"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// Acks collects the acknowledgements of all streams during a turn of a shard, so that each connection is flushed once.
+// Any goroutine may use it. The zero value is ready for use.
+type Acks struct {
+	mu   sync.Mutex
+	next *turn   // what Send will send; nil if nothing is queued
+	idle []*turn // to be reused
+}
+
+// turn holds queued acknowledgements. Acks.mu guards it until Send takes it, and that call then owns it.
+type turn struct {
+	out  broker.Batch
+	acks []ack
+	buf  []byte // the bodies of all acks, in order
+}
+
+type ack struct {
+	account   *broker.Account
+	reply     string
+	end       int // of its body in buf, which begins at the previous ack's end
+	republish []*stream.Republished
+}
+
+// add takes one acknowledgement (if reply is not empty) and messages to publish.
+func (r *Acks) add(a *broker.Account, reply string, p *api.PubAck, republish []*stream.Republished) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.addLocked(a, reply, p, republish)
+}
+
+// addAll takes the acknowledgements of one stream's turn.
+func (r *Acks) addAll(a *broker.Account, all []heldAck) {
+	if len(all) == 0 {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for i := range all {
+		r.addLocked(a, all[i].reply, &all[i].ack, all[i].republish)
+	}
+}
+
+func (r *Acks) addLocked(a *broker.Account, reply string, p *api.PubAck, republish []*stream.Republished) {
+	t := r.next
+	if t == nil {
+		t = r.take()
+		r.next = t
+	}
+	if reply != "" {
+		t.buf = p.AppendJSON(t.buf)
+	}
+	t.acks = append(t.acks, ack{account: a, reply: reply, end: len(t.buf), republish: republish})
+}
+
+// Republish queues copies of stored messages for a stream's republish subjects.
+func (r *Acks) Republish(a *broker.Account, all []*stream.Republished) {
+	r.add(a, "", &api.PubAck{}, all)
+}
+
+func (r *Acks) take() *turn {
+	if n := len(r.idle); n > 0 {
+		t := r.idle[n-1]
+		r.idle = r.idle[:n-1]
+		return t
+	}
+	return new(turn)
+}
+
+// Send publishes and flushes everything that is queued.
+func (r *Acks) Send() {
+	r.mu.Lock()
+	t := r.next
+	r.next = nil
+	r.mu.Unlock()
+	if t == nil {
+		return
+	}
+	begin := 0
+	for i := range t.acks {
+		a := &t.acks[i]
+		if a.reply != "" {
+			a.account.Publish(&t.out, a.reply, "", nil, t.buf[begin:a.end])
+		}
+		for _, m := range a.republish {
+			a.account.Publish(&t.out, m.Subject, "", m.Header, m.Data)
+		}
+		begin = a.end
+	}
+	t.out.Flush()
+	clear(t.acks)
+	t.acks, t.buf = t.acks[:0], t.buf[:0]
+	r.mu.Lock()
+	r.idle = append(r.idle, t)
+	r.mu.Unlock()
+}
+
+// heldAck is the acknowledgement of a write that the local replica has applied.
+type heldAck struct {
+	reply     string
+	ack       api.PubAck
+	republish []*stream.Republished
+}
+
+// heldAcks keeps a stream's acknowledgements back until its watchers have been notified of the writes. They cannot wait
+// in Acks, which any other shard may send at any time.
+type heldAcks struct {
+	sync.Mutex
+	waiting []heldAck
+	stopped bool // no notification will follow, so nothing is held
+}
+
+func (g *Handler) hold(a heldAck) {
+	g.held.Lock()
+	g.held.waiting = append(g.held.waiting, a)
+	stopped := g.held.stopped
+	g.held.Unlock()
+	if stopped {
+		g.ReleaseAcks()
+	}
+}
+
+// ReleaseAcks queues the acknowledgements of the writes that the local replica has applied. The caller has notified the
+// stream's watchers.
+func (g *Handler) ReleaseAcks() {
+	g.held.Lock()
+	defer g.held.Unlock()
+	g.opts.Acks.addAll(g.opts.Account, g.held.waiting)
+	clear(g.held.waiting)
+	g.held.waiting = g.held.waiting[:0]
+}
