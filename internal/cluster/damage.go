@@ -91,6 +91,9 @@ func (st *stores) keepSegment(l *local, cause error) error {
 	if !ok || d.File == "" {
 		return nil
 	}
+	if err := durable.MakeDir(st.host.opts.FS, filepath.Join(st.host.opts.Dir, damagedDir)); err != nil {
+		return err
+	}
 	err := vfs.Copy(st.host.opts.FS, filepath.Join(st.host.opts.Dir, walDir, d.File), filepath.Join(st.host.opts.Dir, damagedDir, l.name+"-"+d.File))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // A missing file is the damage.

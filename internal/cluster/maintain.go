@@ -65,6 +65,9 @@ func (u *upkeep) maintainLoop() {
 		u.updateQuota(now, all)
 		u.c.reconciler.expireWaits(now)
 		u.checkMeta()
+		if all && u.c.Understands(meta.FormatLossRows) {
+			u.c.log.AllowLossRows()
+		}
 		if u.c.reconciler.isReconciled() && u.due(meta.MetaGroup, u.c.metaEngine, &metaSince, now) {
 			u.c.metaGroup.report(u.c.Meta().Checkpoint())
 			u.c.metaShard.Call(u.c.metaGroup.rep.Load().Compact)
@@ -87,12 +90,13 @@ func (u *upkeep) maintainLoop() {
 // counts as dirty while the group has stale log entries, because a log is truncated only after a checkpoint.
 func (u *upkeep) due(g wal.GroupID, e storage.Engine, since *time.Time, now time.Time) bool {
 	n, back := e.Dirty(), e.Reclaimable()
-	if n == 0 && back == 0 && u.c.log.Stale(g) == 0 {
+	stale := u.c.log.Stale(g)
+	if n == 0 && back == 0 && stale == 0 {
 		*since = time.Time{}
 		return false
 	}
 	enough := u.checkpointBytes()
-	if u.tight() || back >= enough {
+	if u.tight() || back >= enough || stale != 0 && replica.PinsMuch(u.c.log, g, min(stale, e.Applied().Index)) {
 		return true
 	}
 	if since.IsZero() {

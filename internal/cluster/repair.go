@@ -140,6 +140,7 @@ func (rp *repairer) failed(s *Stream, id uint64, err error) {
 	case errors.Is(err, stream.ErrForeignData), errors.Is(err, errSoleLost): // Even the only replica: it must never be served.
 	case !isLoss(err) || len(s.members()) == 1:
 		kind = repair.Stopped
+		s.report(rp.stores.keepSegment(s.newLocal(id), err))
 	case rp.staysVoter(s, err):
 		kind = repair.StateLost
 	case isRepairable(err):

@@ -31,6 +31,8 @@ const (
 	IdleGroupDropped
 	LogCutEarly
 	LogNotReset
+	SegmentRaced
+	LogPinned
 
 	EarlyRead
 	ReadWithoutQuorum
@@ -98,6 +100,8 @@ var table = [end]struct {
 	IdleGroupDropped: {"idle-group-dropped", "a log segment is deleted although it holds a group's latest term and vote", "clusters rests", 30},
 	LogCutEarly:      {"log-cut-early", "the log is truncated past entries that the engine has applied but not checkpointed", "clusters", 60},
 	LogNotReset:      {"log-not-reset", "the old log remains in effect after a crash that follows a snapshot installation", "groups TestSimSeeds", 50},
+	SegmentRaced:     {"segment-raced", "the log's writer creates a segment itself, and may replace the one that the allocator creates", "clusters operator", 40},
+	LogPinned:        {"log-pinned", "entries stay for a follower that answers but cannot append, and a large group is never relocated", "clusters operator", 40},
 
 	EarlyRead:         {"early-read", "a restarted sole voter answers a learner's read before it has committed an entry in its term", "groups TestSimMembers", 100},
 	ReadWithoutQuorum: {"read-without-quorum", "a leader serves reads without confirming its leadership", "clusters learners", 60},

@@ -14,18 +14,23 @@ const (
 	// keepEntries is how many log entries are retained behind the machine's durable position for lagging members, unless
 	// Config.LogKept says otherwise. Fewer are retained if they pin the shared log; see retention.stale.
 	keepEntries = 1024
-	// laggardShare is how many times as many more stay for members that are late, and there: who is later
-	// still, or away, gets a snapshot.
+	// laggardShare is how many times as many more are retained for an active member that needs them. A member that is
+	// further behind, or away, gets a snapshot.
 	laggardShare = 4
 	// staleSuffixBytes bounds the stale entries that are retained; see retention.stale.
 	staleSuffixBytes = 1 << 20
 )
 
-// retention is which log entries stay although the machine holds them: other members may need them.
+// retention decides which log entries stay although the machine holds them, because other members may need them.
+//
+// Entry counts say nothing about bytes, so stale entries (see wal.Log.Stale) go whoever needs them. The exception is a
+// member that is catching up, which would otherwise need one snapshot after another. It keeps its entries until the
+// shared log is crowded.
 type retention struct {
-	r      *Replica
-	kept   map[uint64]uint64 // by member that is being sent a snapshot: the log is needed from behind this index on
-	passed uint64            // of a log-only member: the last committed entry that it did not execute
+	r       *Replica
+	kept    map[uint64]uint64 // by member that is being sent a snapshot: the log is needed after this index
+	matched map[uint64]uint64 // by member: its Match at the last compaction
+	passed  uint64            // of a log-only member: the last committed entry that it did not apply
 }
 
 func (k *retention) logKept() uint64 { return cmp.Or(k.r.cfg.LogKept, keepEntries) }
@@ -36,7 +41,7 @@ func (r *Replica) Compact() {
 		return // While a snapshot comes in, the machine's position is not one of this log.
 	}
 	if r.cfg.LogOnly {
-		r.retention.compactLogOnly()
+		r.retention.compactTo(r.retention.unneeded(r.retention.passed, logOnlyEntries))
 		return
 	}
 	durable := r.cfg.Machine.Durable().Index
@@ -45,7 +50,7 @@ func (r *Replica) Compact() {
 	}
 	upTo := durable
 	if !soleVoter(r.conf, r.cfg.ID) || len(r.conf.GetLearners()) > 0 {
-		upTo = r.retention.unneeded(max(r.retention.stale(upTo), upTo-min(upTo, r.retention.logKept())))
+		upTo = r.retention.unneeded(upTo, r.retention.logKept())
 	}
 	r.retention.compactTo(upTo)
 }
@@ -64,6 +69,12 @@ func (k *retention) stale(durable uint64) uint64 {
 		return min(upTo, suffix-1)
 	}
 	return upTo
+}
+
+// PinsMuch reports whether a group has more entries up to index than Compact spares of stale ones.
+func PinsMuch(log *wal.Log, group wal.GroupID, index uint64) bool {
+	st, _ := log.State(group)
+	return log.Suffix(group, st.First, index, staleSuffixBytes, staleSuffixBytes) > st.First
 }
 
 // Outlive is called when log entries can not be read any more. If the machine holds them durably the log goes on
@@ -97,16 +108,31 @@ func (k *retention) compactTo(upTo uint64) {
 	k.r.cfg.Log.Submit([]wal.Update{{Group: k.r.cfg.Group, Compact: wal.Position{Index: upTo, Term: term}}}, func(error) {})
 }
 
-// unneeded bounds what may be given up by what other members need: those that are sent a snapshot, and those
-// that are late.
-func (k *retention) unneeded(upTo uint64) uint64 {
+// unneeded returns the index up to which entries may go, given that those up to durable are not needed here, and that
+// the last keep of those should stay.
+func (k *retention) unneeded(durable, keep uint64) uint64 {
+	stale := k.stale(durable)
+	crowded := k.r.cfg.Log.Crowded() && !planted.LogPinned.On()
+	upTo := max(stale, durable-min(durable, keep))
 	least := upTo - min(upTo, laggardShare*k.logKept())
+	matched := make(map[uint64]uint64)
 	for _, m := range k.r.listMembers() {
-		if m.Active {
+		matched[m.ID] = m.Match
+		was, known := k.matched[m.ID]
+		advancing := known && m.Match > was || planted.LogPinned.On()
+		switch {
+		case !m.Active:
+		case advancing && !crowded:
 			upTo = min(upTo, max(m.Match, least))
+		default:
+			upTo = min(upTo, max(m.Match, least, stale))
 		}
 	}
+	k.matched = matched
 	for _, index := range k.kept { // order: the least counts
+		if crowded {
+			index = max(index, stale)
+		}
 		upTo = min(upTo, index)
 	}
 	return upTo
@@ -126,15 +152,6 @@ func (k *retention) passOver(entries []*pb.Entry) {
 	if n := len(entries); n > 0 {
 		k.passed = max(k.passed, entries[n-1].GetIndex())
 	}
-}
-
-// compactLogOnly bounds the log of a log-only member.
-func (k *retention) compactLogOnly() {
-	upTo := k.passed - min(k.passed, logOnlyEntries)
-	for _, index := range k.kept { // order: the least counts
-		upTo = min(upTo, index)
-	}
-	k.compactTo(upTo)
 }
 
 // GiveUpKept lets go of all log entries that are kept for a state on its way to this log-only member: it may come too

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -72,5 +73,37 @@ func TestCompactLeavesWhatMembersNeed(t *testing.T) {
 	r.ReportSnapshot(3, false)
 	if at := first(); at <= kept+1 {
 		t.Errorf("member 3 is away, and the log begins at %d still", at)
+	}
+}
+
+// A follower with a full disk answers heartbeats but appends nothing. Its entries must not stay for as long as they are few.
+func TestCompactBoundsBytesForStuckFollower(t *testing.T) {
+	b := newBench(t, vfs.NewMem())
+	m := b.genesis(7, 1, 2, 3)
+	r := b.open(7, 1, m, 99)
+	b.elect(r)
+	term := r.Status().Term
+	ack := func(member, index uint64) {
+		resp := message(pb.MsgAppResp, member, 1, term)
+		resp.Index = &index
+		b.shard.Receive(r, resp)
+	}
+	stuck := r.Status().Applied
+	const entries, perSegment = 120, 4
+	for range entries {
+		o := b.propose(r, strings.Repeat("v", 1<<20/(perSegment+1)))
+		b.until("written", func() bool {
+			st, _ := b.log.State(7)
+			ack(2, st.Last)
+			ack(3, stuck)
+			return o.called > 0
+		})
+		if err := m.Checkpoint(); err != nil {
+			t.Fatal(err)
+		}
+		b.shard.Call(r.Compact)
+	}
+	if st, _ := b.log.State(7); st.Last-st.First > 20*perSegment {
+		t.Errorf("the log keeps %d of %d entries", st.Last-st.First, entries)
 	}
 }

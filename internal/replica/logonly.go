@@ -15,7 +15,7 @@ import (
 // entries are committed, so any member's snapshot is acceptable if this log continues from it; see Fits. The member is
 // then closed and reopened with that state.
 //
-// Meanwhile its log keeps the last logOnlyEntries entries, plus those that arrive during a transfer; see KeepLog.
+// Meanwhile its log keeps the last logOnlyEntries entries, plus those that arrive during a transfer; see retention.
 const logOnlyEntries = 16 * keepEntries
 
 // startOf returns the position at which a replica starts: that of its state machine, or the start of the log for a

@@ -6,6 +6,8 @@ import (
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatkv/cleat/internal/planted"
 )
 
 // allocator creates, seals and deletes segments. Once the log is open it is the only code that changes the directory.
@@ -65,9 +67,14 @@ func (a *allocator) stop() {
 func (a *allocator) segmentSize(previous int64) int64 {
 	most := a.l.o.SegmentBytes
 	if du, err := a.l.o.FS.GetDiskUsage(a.l.o.Dir); err == nil {
-		most = min(most, max(int64(du.TotalBytes/segmentShare), segmentBytesLeast))
+		most = a.l.segmentBytesOn(du.TotalBytes)
 	}
 	return min(most, max(2*previous, segmentBytesFirst)) / sectorSize * sectorSize
+}
+
+// segmentBytesOn is the size that segments grow to on a disk of the given size.
+func (l *Log) segmentBytesOn(diskBytes uint64) int64 {
+	return min(l.o.SegmentBytes, max(int64(diskBytes/segmentShare), segmentBytesLeast))
 }
 
 // createFitting creates a segment of that size, or on a disk without room for it of the largest
@@ -147,6 +154,11 @@ func (a *allocator) successor(sectors int) (*segment, error) {
 		case tried && f.full:
 			f.Unlock()
 			return nil, errNoRoom
+		}
+		if planted.SegmentRaced.On() && !f.making && f.spare == nil {
+			f.Unlock()
+			_ = a.createSpare()
+			continue
 		}
 		a.request()
 		for f.making && !a.l.o.Stepped {

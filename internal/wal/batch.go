@@ -125,6 +125,10 @@ type row struct {
 const (
 	rowReset  = 1 << iota // the log before this row does not count
 	rowRemove             // the group is gone
+
+	// Only the relocation of a damaged group writes these; see AllowLossRows.
+	rowLost  // the row's entries are lost, so the batch has no heads or payloads for them
+	rowDoubt // with rowReset: the group may have lost more than its rows say
 )
 
 func (r *row) last() uint64 { return r.first + r.count - 1 }

@@ -47,7 +47,7 @@ func (b *footerBuilder) add(g *group, segment, seq uint64, r row) {
 	if b.segment != segment {
 		b.begin(segment, seq)
 	}
-	if g.footerSegment != segment || r.flags&(rowReset|rowRemove) != 0 {
+	if g.footerSegment != segment || r.flags != 0 || b.rows[g.footerAt].flags&rowLost != 0 {
 		b.push(g, seq, r)
 		return
 	}

@@ -37,8 +37,12 @@ type group struct {
 	damaged bool
 	doubt   *DamageError
 
-	// version counts the updates.
-	version uint64
+	// doubtSegment is the segment with the row that records doubt, or 0.
+	doubtSegment uint64
+
+	// rewrites counts the updates that replaced entries. moving is set while a relocation is queued.
+	rewrites uint64
+	moving   bool
 
 	// rowSegment and rowSeq say where the group's last row on disk is, 0 if it has none.
 	rowSegment uint64
@@ -83,7 +87,7 @@ type op struct {
 	entries []Entry
 
 	// Set when the batch is encoded: the row, and where the run's heads and payloads are in those of
-	// the batch.
+	// the batch. An op with rowLost comes with the row's range and fold.
 	row                                    row
 	headAt, headLen, payloadAt, payloadLen uint32
 }
@@ -106,6 +110,12 @@ func (g *group) push(entries []Entry) *run {
 	return r
 }
 
+// dropAll drops all entries, and any doubt about them.
+func (g *group) dropAll() {
+	g.runs, g.tail, g.doubt, g.doubtSegment = nil, nil, nil, 0
+	g.rewrites++
+}
+
 // replaceFrom drops the entries from index on.
 func (g *group) replaceFrom(index uint64) {
 	switch {
@@ -116,6 +126,7 @@ func (g *group) replaceFrom(index uint64) {
 	case index > g.last:
 		invariant.Assert(false, "group %d: entry %d leaves a gap after %d", g.id, index, g.last)
 	}
+	g.rewrites++
 	cached := g.last + 1 - uint64(len(g.tail))
 	if index <= cached {
 		g.tail = nil

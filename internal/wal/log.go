@@ -363,21 +363,20 @@ func (l *Log) apply(g *group, u *Update, ops []op) []op {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	defer l.reclaimer.unpinned(g)
-	g.version++
 	if g.damaged {
 		g.checkDamaged(u)
 		defer g.checkRepaired()
 	}
 	if u.Remove {
 		g.removed = true
-		g.runs, g.tail, g.doubt = nil, nil, nil
+		g.dropAll()
 		return append(ops, op{g: g, flags: rowRemove})
 	}
 	var flags uint8
 	sync := false
 	if u.Reset != nil {
 		g.start, g.last = *u.Reset, u.Reset.Index
-		g.runs, g.tail, g.doubt = nil, nil, nil
+		g.dropAll()
 		flags, sync = rowReset, true
 	}
 	if h := u.Hard; h != nil && *h != g.hard {

@@ -22,41 +22,16 @@ type reclaimer struct {
 	behind atomic.Bool
 
 	held atomic.Bool // no segment may go, see LossesRecorded
+
+	lossRows atomic.Bool // see AllowLossRows
+	space    atomic.Pointer[space]
 }
 
-// segmentsPinned is how many segments a group may hold back before what it still needs of them is
-// written again at the head of the log.
-const segmentsPinned = 4
-
-// segmentsRetained is how many segments a group that is too large to be relocated should hold back at most; see Stale.
-const segmentsRetained = 16
-
-// Stale returns the last index of the group that lies more than segmentsRetained segments behind the head of the log, or
-// 0 if there is none. Such entries keep all later segments on disk, so their owner should compact them if it can.
-func (l *Log) Stale(id GroupID) (index uint64) {
-	g := l.group(id)
-	if g == nil {
-		return 0
-	}
-	l.files.Lock()
-	head := l.files.synced.segment
-	l.files.Unlock()
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	for _, r := range g.runs {
-		if r.at.segment == 0 || r.at.segment+segmentsRetained >= head {
-			break
-		}
-		index = r.last
-	}
-	return index
-}
-
-// oldest is the first segment that the group needs, 0 if it has none yet. A group in doubt needs all.
-// The caller holds g.mu.
+// oldest is the first segment that the group needs, 0 if it has none yet. A group in doubt needs all
+// until its doubt is recorded in a row. The caller holds g.mu.
 func (g *group) oldest(first uint64) uint64 {
 	if g.doubt != nil {
-		return first
+		return max(first, g.doubtSegment)
 	}
 	n := g.rowSegment
 	if planted.IdleGroupDropped.On() {
@@ -104,8 +79,8 @@ func (r *reclaimer) reclaim() {
 		return
 	}
 	r.look.Store(false)
-	if w.active.number-w.firstSegment > segmentsPinned {
-		r.relocate(w.active.number - segmentsPinned)
+	if space := r.measure(); w.active.number-w.firstSegment > segmentsPinned || space.staleBelow > w.firstSegment {
+		r.relocate(space)
 	}
 	q := &r.l.queue
 	q.Lock()
@@ -158,81 +133,6 @@ func (r *reclaimer) pin(groups []*group, first uint64) {
 func (g *group) stateOp() op {
 	g.dirty = false
 	return op{g: g, hard: g.hard, start: g.start}
-}
-
-// relocate writes groups that need segments below limit again: a row like that of a reset with all
-// that is left of the log. Groups with much left stay where they are; it is for their owner to compact
-// them.
-func (r *reclaimer) relocate(limit uint64) {
-	left := uint64(r.l.o.SegmentBytes / 4)
-	for _, g := range r.l.sorted() {
-		g.mu.Lock()
-		n := g.oldest(limit)
-		candidate := n != 0 && n < limit && !g.damaged && !g.pending() && g.size() <= left
-		lo, hi, version := g.start.Index+1, g.last+1, g.version
-		g.mu.Unlock()
-		if !candidate {
-			continue
-		}
-		var entries []Entry
-		if lo < hi {
-			var err error
-			entries, err = r.l.Entries(nil, g.id, lo, hi, left)
-			if err != nil || uint64(len(entries)) != hi-lo {
-				continue
-			}
-		}
-		size := uint64(0)
-		for i := range entries {
-			size += uint64(len(entries[i].Data))
-		}
-		if size > left {
-			continue
-		}
-		left -= size
-		r.resubmit(g, entries, version)
-	}
-}
-
-// size is about how many bytes of payloads the group's log has. The caller holds g.mu.
-func (g *group) size() (n uint64) {
-	for _, r := range g.runs {
-		n += uint64(r.payloadLen)
-	}
-	return n
-}
-
-// pending reports whether an entry is on its way to the disk. The caller holds g.mu.
-func (g *group) pending() bool {
-	n := len(g.runs)
-	return n > 0 && g.runs[n-1].at.segment == 0
-}
-
-// resubmit puts the whole log of g into the queue again, unless it changed since version.
-func (r *reclaimer) resubmit(g *group, entries []Entry, version uint64) {
-	q := &r.l.queue
-	q.Lock()
-	defer q.Unlock()
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if q.err != nil || g.version != version || g.removed {
-		return
-	}
-	first := len(q.ops)
-	g.runs, g.tail, g.last = nil, nil, g.start.Index
-	for rest := entries; len(rest) > 0; {
-		n := sameTerm(rest)
-		q.ops = append(q.ops, op{g: g, hard: g.hard, start: g.start, run: g.push(rest[:n]), entries: rest[:n]})
-		rest = rest[n:]
-	}
-	if len(entries) == 0 {
-		q.ops = append(q.ops, op{g: g, hard: g.hard, start: g.start})
-	}
-	q.ops[first].flags = rowReset
-	g.dirty = false
-	bytes := r.l.keepCached(g, entries)
-	q.bytes += bytes
-	q.subs = append(q.subs, submission{ops: q.base + len(q.ops), bytes: bytes})
 }
 
 func sortGroups(m map[GroupID]*group) []*group {

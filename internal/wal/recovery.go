@@ -315,7 +315,10 @@ func (j *recovery) applyRow(segment, seq, first uint64, r *row, runs []*run) {
 		delete(j.groups, r.group)
 		return
 	case r.flags&rowReset != 0:
-		g.runs, g.last, g.doubt = nil, r.start.Index, nil
+		g.runs, g.last, g.doubt, g.doubtSegment = nil, r.start.Index, nil, 0
+		if r.flags&rowDoubt != 0 {
+			g.doubt, g.doubtSegment = relocatedLoss(segment).doubt(r.group), segment
+		}
 	case r.prev == g.rowSeq, r.prev == seq, g.rowSeq == 0 && r.prev < j.first:
 	default:
 		g.doubt = j.doubtOf(r.group, r.prev)

@@ -234,6 +234,10 @@ func (s *scanner) locate(it *item, prefix []byte, headAt int) error {
 		if r.count == 0 {
 			continue
 		}
+		if r.flags&rowLost != 0 {
+			it.runs[i] = []*run{r.lostRun(it.at, relocatedLoss(it.at.segment))}
+			continue
+		}
 		if !headsOK {
 			it.runs[i] = []*run{r.lostRun(it.at, it.loss("cannot read the list of log entries"))}
 			continue

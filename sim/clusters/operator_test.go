@@ -132,6 +132,7 @@ func (w *world) configureForOperator() {
 	for _, h := range w.hosts {
 		c := h.config
 		c.Cluster.Routes, c.Cluster.ReplaceAfter, c.ServerTags = routesTo(named), replaceAfter, append(c.ServerTags, h.name)
+		h.room = smallDisk
 		w.names.register(h)
 	}
 }
@@ -177,6 +178,7 @@ var procedures = map[string]func(*operator){
 	"relocate":    (*operator).relocateSome,
 	"outage":      (*operator).outage,
 	"full disk":   (*operator).fillDisk,
+	"refill disk": (*operator).fillRepeatedly,
 	"lose disk":   (*operator).loseSingles,
 }
 
@@ -348,14 +350,18 @@ func (o *operator) loseSingles() {
 		o.w.violated(fmt.Errorf("the lost bucket %s is reported as created", singles[0].Name))
 	}
 	for _, b := range singles {
-		o.w.within(longest, "delete "+b.Name, func() error {
-			_, err := o.host().call("STREAM.DELETE."+kv.StreamName(b.Name), nil)
-			if r := (*refusal)(nil); errors.As(err, &r) && int(r.what.ErrCode) == notFound {
-				return nil // An earlier try has succeeded.
-			}
-			return err
-		})
+		o.deleteBucket(b)
 	}
+}
+
+func (o *operator) deleteBucket(b *bucket) {
+	o.w.within(longest, "delete "+b.Name, func() error {
+		_, err := o.host().call("STREAM.DELETE."+kv.StreamName(b.Name), nil)
+		if r := (*refusal)(nil); errors.As(err, &r) && int(r.what.ErrCode) == notFound {
+			return nil // An earlier try has succeeded.
+		}
+		return err
+	})
 }
 
 func pinned(b *bucket, h *host) api.StreamConfig {

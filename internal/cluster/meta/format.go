@@ -58,6 +58,8 @@ const (
 
 	FormatIdentity = 11 // names are unique, replaced servers are remembered by id, and the format never falls
 
+	FormatLossRows = 11 // the write-ahead log relocates damaged groups; see wal.Log.AllowLossRows
+
 	FormatGrants = 11 // servers enforce grants by bucket and key
 
 	FormatSettings = 11 // a bucket keeps the settings that an update does not name

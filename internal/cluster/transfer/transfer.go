@@ -7,6 +7,7 @@ import (
 	"io"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -59,6 +60,7 @@ type Options struct {
 
 // Transfers are those of one server, in and out.
 type Transfers struct {
+	files   atomic.Uint64 // counts the files created
 	opts    Options
 	out, in *rate.Limiter
 
@@ -139,5 +141,6 @@ func (t *Transfers) Receive(from uint64, payload []byte) error {
 func (t *Transfers) post(server uint64, frame []byte) { _ = t.opts.Post(server, frame) }
 
 func (t *Transfers) path(k key, suffix string) string {
-	return filepath.Join(t.opts.Dir, fmt.Sprintf("%016x-%016x%s", k.from, k.id, suffix))
+	// A repeated offer can start a transfer again while its predecessor still uses or removes its file.
+	return filepath.Join(t.opts.Dir, fmt.Sprintf("%016x-%016x-%d%s", k.from, k.id, t.files.Add(1), suffix))
 }

@@ -27,6 +27,8 @@ import (
 // discards it and resumes after the last revision that it has seen. Only ordered consumers (NATS ADR-17) behave this
 // way, and only they fail over. Pull watchers need more; see failover_pull.go.
 type failover struct {
+	saving sync.Mutex // serializes the periodic and the final save, which write the same file; taken before mu
+
 	svc       *Service
 	cluster   *cluster.Cluster
 	reachable func(server uint64) bool
@@ -458,6 +460,8 @@ func (f *failover) saveLoop() {
 // final is set for the last call, at shutdown.
 func (f *failover) save(now time.Time, final bool) {
 	defer panics.Contain(f.svc.opts.Logger, "saving watchers")
+	f.saving.Lock()
+	defer f.saving.Unlock()
 	f.mu.Lock()
 	if f.finalSaved || !f.dirty || now.Before(f.saveAt) && !final {
 		f.finalSaved = f.finalSaved || final

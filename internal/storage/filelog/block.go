@@ -79,7 +79,7 @@ func (b *block) release() {
 	}
 	b.close()
 	if b.doomed.Load() && b.written.Load() > 0 {
-		_ = b.dir.fs.Remove(b.path())
+		b.dir.discard(blockName(b.number))
 	}
 }
 

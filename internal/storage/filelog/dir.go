@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/sys/durable"
@@ -19,6 +20,10 @@ type dir struct {
 	id     uint32        // CRC32C of the engine's name, in every file
 	last   atomic.Uint32 // file number given out last
 	broken atomic.Pointer[error]
+
+	// owned guards released, and is held while discard removes a file.
+	owned    sync.Mutex
+	released bool
 }
 
 func newDir(fs vfs.FS, root, name string) *dir {
@@ -83,4 +88,21 @@ func (d *dir) remove(name string) error {
 		return fmt.Errorf("storage: remove %s: %w", d.path(name), err)
 	}
 	return nil
+}
+
+// discard removes a file that is no longer needed, unless the directory was released. A slow reader may be the last user
+// of a block after the engine has closed, and by then the name may belong to a new engine's block.
+func (d *dir) discard(name string) {
+	d.owned.Lock()
+	defer d.owned.Unlock()
+	if !d.released {
+		_ = d.remove(name) // Otherwise the next open removes it.
+	}
+}
+
+// release ends the engine's ownership of the directory.
+func (d *dir) release() {
+	d.owned.Lock()
+	defer d.owned.Unlock()
+	d.released = true
 }

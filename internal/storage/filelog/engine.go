@@ -292,6 +292,7 @@ func (e *Engine) Close() error {
 		b.release()
 	}
 	e.tailShare.release()
+	e.dir.release()
 	e.onClose()
 	return nil
 }

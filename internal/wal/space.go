@@ -1,0 +1,76 @@
+package wal
+
+import "math"
+
+// Entries become stale once the log after them takes a sixth of the space that it has, within these numbers of segments.
+const (
+	staleShare       = 6
+	staleSegmentsMin = segmentsPinned + 1
+	staleSegmentsMax = 16
+
+	crowdedShare = 3 // see Crowded
+)
+
+// space is what the log takes of its disk.
+type space struct {
+	used, free int64
+	segment    int64  // the size of a full-grown segment
+	staleBelow uint64 // entries in segments before this one are stale
+}
+
+func (s *space) crowded() bool { return s.used > (s.used+s.free)/crowdedShare }
+
+// measure looks at the disk and publishes the result for Stale and Crowded. Only the writer calls it.
+func (r *reclaimer) measure() *space {
+	w, f := &r.l.w, &r.l.files
+	s := &space{
+		used: f.bytesBetween(w.firstSegment, w.active.number+1), free: math.MaxInt64 / 2,
+		segment: r.l.o.SegmentBytes, staleBelow: w.active.number,
+	}
+	if du, err := r.l.o.FS.GetDiskUsage(r.l.o.Dir); err == nil {
+		s.free, s.segment = min(s.free, int64(du.AvailBytes)), r.l.segmentBytesOn(du.TotalBytes)
+	}
+	window := min(max((s.used+s.free)/staleShare, staleSegmentsMin*s.segment), staleSegmentsMax*s.segment)
+	for ; window > 0 && s.staleBelow > w.firstSegment; s.staleBelow-- {
+		window -= f.bytesBetween(s.staleBelow-1, s.staleBelow)
+	}
+	r.space.Store(s)
+	return s
+}
+
+// bytesBetween returns the size of the segments [from, to).
+func (f *segmentFiles) bytesBetween(from, to uint64) (bytes int64) {
+	f.Lock()
+	defer f.Unlock()
+	for n := from; n < to; n++ {
+		if s := f.open[n]; s != nil {
+			bytes += s.size
+		}
+	}
+	return bytes
+}
+
+// Stale returns the group's last index that lies far behind the head of the log, or 0 if there is none. Such entries
+// keep all later segments on disk until they are relocated, so their owner should compact them if it can.
+func (l *Log) Stale(id GroupID) (index uint64) {
+	g, s := l.group(id), l.reclaimer.space.Load()
+	if g == nil || s == nil {
+		return 0
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, r := range g.runs {
+		if r.at.segment == 0 || r.at.segment >= s.staleBelow {
+			break
+		}
+		index = r.last
+	}
+	return index
+}
+
+// Crowded reports whether the log takes more than a third of the space that it could grow into. Owners should then
+// compact stale entries even if a follower is still catching up from them.
+func (l *Log) Crowded() bool {
+	s := l.reclaimer.space.Load()
+	return s != nil && s.crowded()
+}
