@@ -42,10 +42,12 @@ check: build ## A few minutes: the server and the tool without clusters, and the
 
 test: build deps ## Vet, the Go tests with assertions on (without the long chaos tests and simulations), and the Go, JavaScript and C clients.
 	go vet -tags invariants,faults ./...
+	cd bench && go test .
 	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p $(TEST_JOBS) -tags invariants -timeout 20m -skip '$(LONG_TESTS)|$(LONG_SIMS)' ./...
 
 lint: ## Formatting and static analysis.
 	go run $(GOLANGCI) run
+	cd bench && go run $(GOLANGCI) run .
 
 race: ## All Go tests under the race detector.
 	go run ./test/run -race -timeout 40m ./...
@@ -66,11 +68,11 @@ chaos: build ## Inject CYCLES faults into real servers: SUITE=cluster-kill, line
 sim: ## Simulate clusters from seeds: RUN='-for 2h' or RUN='-seeds 500'. SUITE=long, planted and faults are other simulations.
 	scripts/sim.sh "$(SUITE)" $(RUN)
 
-bench: build ## Run a benchmark: SUITE=compare, tables and others. Without SUITE, list them.
-	scripts/bench.sh $(SUITE)
+bench: build ## Measure cleat beside nats-server and etcd, and rewrite the manual's figures. ARGS=-help lists the options.
+	cd bench && go run . $(ARGS)
 
 pgo: build ## Regenerate cmd/cleat/default.pgo, the CPU profile that optimizes every build of the server. Needs an idle machine.
-	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/pgo
+	cd bench && go run . -peers=false -rounds 1 -for 4s -only '^(put|get|watch)$$' -profile ../cmd/cleat/default.pgo
 
 release: ## Archives, packages, a container image, checksums: in dist/. VERSION=v1.2.3, by default that of the commit's tag.
 	cd release && go run . -version "$(VERSION)"

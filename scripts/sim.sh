@@ -15,11 +15,11 @@ fi
 if [ "$suite" = long ]; then
   exec go run ./test/run -tags invariants -timeout 30m -run "$LONG_SIMS" ./sim/clusters ./internal/wal
 fi
-scripts/simruntime.sh bin/.simruntime
 if [ "$(uname)" != Linux ]; then
   echo "sim: replayable simulations need Linux; elsewhere, run go test ./sim/clusters -run TestSeeds" >&2
   exit 1
 fi
+scripts/simruntime.sh bin/.simruntime
 overlay=(-overlay bin/.simruntime/overlay.json -v -vet=off -count=1 -timeout 0)
 export CGO_ENABLED=0
 case "$suite" in

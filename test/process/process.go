@@ -311,10 +311,6 @@ func build(name, from string) (string, error) {
 	return path, os.Rename(fresh, path)
 }
 
-// SyncAlways is what to add to the configuration of a nats-server, so that it syncs before it acknowledges. It replaces the
-// block of this name that is there; the server runs in its directory.
-const SyncAlways = "jetstream { store_dir: data, sync_interval: always }"
-
 // Root is the directory of this module.
 func Root() (string, error) {
 	dir, err := os.Getwd()

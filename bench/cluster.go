@@ -1,0 +1,191 @@
+//go:build linux
+
+package main
+
+import (
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+)
+
+// cluster is the running servers of one system.
+type cluster struct {
+	system   *system
+	workload *workload
+	dir      string
+	tls      *tls.Config // for clients; nil unless the workload is secure
+
+	// Addresses by server. Other servers reach a peer port through advertised, which is a proxy if the workload has a delay.
+	clients, peers, advertised []string
+	profiling                  []string // nil unless the servers are profiled
+
+	proxies []net.Listener
+	servers []*process
+}
+
+func startCluster(s *system, w *workload, dir string, profiled bool) (_ *cluster, err error) {
+	n := w.servers
+	addrs, err := freeAddresses(4 * n)
+	if err != nil {
+		return nil, err
+	}
+	c := &cluster{system: s, workload: w, dir: dir, clients: addrs[:n], peers: addrs[n : 2*n], advertised: addrs[n : 2*n]}
+	defer func() {
+		if err != nil {
+			c.stop()
+		}
+	}()
+	if w.rtt > 0 {
+		c.advertised = addrs[2*n : 3*n]
+		for i := range n {
+			proxy, err := delayProxy(c.advertised[i], c.peers[i], w.rtt/2)
+			if err != nil {
+				return nil, err
+			}
+			c.proxies = append(c.proxies, proxy)
+		}
+	}
+	if profiled {
+		c.profiling = addrs[3*n:]
+	}
+	if w.secure {
+		if c.tls, err = writeCertificate(dir); err != nil {
+			return nil, err
+		}
+	}
+	return c, c.start()
+}
+
+func (c *cluster) start() error {
+	for i := range c.clients {
+		name := fmt.Sprint("n", i)
+		args := c.etcdArgs(i)
+		if c.system.kind != etcd {
+			args = []string{"-c", name + ".conf"}
+			if err := os.WriteFile(filepath.Join(c.dir, args[1]), []byte(c.natsConfig(i)), 0o644); err != nil {
+				return err
+			}
+		}
+		p, err := startProcess(slices.Concat(c.system.command, args), c.dir, filepath.Join(c.dir, name+".log"))
+		if err != nil {
+			return err
+		}
+		c.servers = append(c.servers, p)
+	}
+	return nil
+}
+
+// The load runs as appUser, and everything else as adminUser. Only a secure cluster checks them.
+const appUser, adminUser, password = "app", "admin", "bench"
+
+func (c *cluster) natsConfig(i int) string {
+	var fsync, security, routeTLS string
+	if c.system.kind == natsFsync {
+		fsync = ", sync_interval: always"
+	}
+	if c.workload.secure {
+		grants := ""
+		if c.system.isCleat() {
+			grants = fmt.Sprintf(", kv: [{ bucket: %s, allow: [read, write] }]", bucket)
+		}
+		const certificate = `cert_file: "cert.pem", key_file: "key.pem", timeout: 10`
+		routeTLS = `, tls { ` + certificate + `, ca_file: "cert.pem", verify: true }`
+		security = fmt.Sprintf("tls { %s }\nauthorization { users: [{ user: %s, password: %s }, { user: %s, password: %[3]s%[5]s }] }\n",
+			certificate, adminUser, password, appUser, grants)
+	}
+	config := fmt.Sprintf("server_name: n%d\nlisten: %q\njetstream { store_dir: \"n%[1]d\"%[3]s }\n%[4]s", i, c.clients[i], fsync, security)
+	if c.profiling != nil {
+		_, port, _ := strings.Cut(c.profiling[i], ":")
+		config += "prof_port: " + port + "\n"
+	}
+	if len(c.clients) > 1 {
+		config += fmt.Sprintf("cluster { name: bench, listen: %q, advertise: %q, routes: [\"nats://%s\"]%s }\n",
+			c.peers[i], c.advertised[i], strings.Join(c.advertised, `", "nats://`), routeTLS)
+	}
+	return config
+}
+
+func (c *cluster) etcdArgs(i int) []string {
+	var members []string
+	for j, addr := range c.advertised {
+		members = append(members, fmt.Sprintf("n%d=http://%s", j, addr))
+	}
+	return []string{
+		"--name", fmt.Sprint("n", i), "--data-dir", fmt.Sprint("n", i),
+		"--listen-client-urls", "http://" + c.clients[i], "--advertise-client-urls", "http://" + c.clients[i],
+		"--listen-peer-urls", "http://" + c.peers[i], "--initial-advertise-peer-urls", "http://" + c.advertised[i],
+		"--initial-cluster", strings.Join(members, ","), "--quota-backend-bytes", "17179869184", "--log-level", "error",
+	}
+}
+
+// serverOf returns the server of the nth client. Clients are spread over all servers, starting with the leader.
+func (c *cluster) serverOf(client, leader int) int { return (leader + client) % len(c.clients) }
+
+// logs returns the end of each server's log.
+func (c *cluster) logs() string {
+	var b strings.Builder
+	for i := range c.clients {
+		text, _ := os.ReadFile(filepath.Join(c.dir, fmt.Sprintf("n%d.log", i))) // The server may not have started.
+		fmt.Fprintf(&b, "--- n%d\n%s", i, text[max(0, len(text)-1000):])
+	}
+	return b.String()
+}
+
+func (c *cluster) kill() {
+	for _, p := range c.servers {
+		p.kill()
+	}
+	c.servers = nil
+}
+
+func (c *cluster) stop() {
+	c.kill()
+	for _, l := range c.proxies {
+		l.Close()
+	}
+}
+
+func (c *cluster) cpu() (sum time.Duration) {
+	for _, p := range c.servers {
+		sum += p.cpu()
+	}
+	return sum
+}
+
+// mib sums a memory field of /proc/PID/status over the servers.
+func (c *cluster) mib(field string) (sum float64) {
+	for _, p := range c.servers {
+		sum += float64(firstNumber(p.proc("status"), field+":")) / 1024
+	}
+	return sum
+}
+
+// resetPeaks restarts VmHWM from the current resident size.
+func (c *cluster) resetPeaks() {
+	for _, p := range c.servers {
+		_ = os.WriteFile(p.proc("clear_refs"), []byte("5"), 0) // Otherwise the peak includes earlier steps.
+	}
+}
+
+// freeAddresses picks loopback ports below the range that the kernel gives to clients.
+func freeAddresses(n int) ([]string, error) {
+	var addrs []string
+	for range 1000 {
+		l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", 12000+rand.IntN(20000)))
+		if err != nil {
+			continue
+		}
+		defer l.Close()
+		if addrs = append(addrs, l.Addr().String()); len(addrs) == n {
+			return addrs, nil
+		}
+	}
+	return nil, errors.New("no free ports")
+}

@@ -1,0 +1,65 @@
+//go:build linux
+
+package main
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// driver is the client side of one protocol.
+type driver interface {
+	// setup creates the bucket, and waits until all servers have it.
+	setup() error
+	load(keys int) error
+	count() (int, error)
+	addBuckets(n int) error
+	leader() (int, error)
+	// startLoop sends requests until ctl.stop is set. finish waits for the last replies.
+	startLoop(spec loopSpec, ctl *control) (finish func() *loopResult, err error)
+	// watch starts n watchers of new values. The caller must call stop, also after an error.
+	watch(n int, received func(watcher int, value []byte)) (stop func(), err error)
+	putAsync(key int, value []byte) error
+	// list reads all keys, with or without their values, and returns their number.
+	list(values bool) (int, error)
+	probe(server int) (probe, error)
+	close()
+}
+
+// probe sends single requests to one server. Each fails after probeTimeout.
+type probe interface {
+	put(key int) error
+	get(key int) error
+	close()
+}
+
+const probeTimeout = 100 * time.Millisecond
+
+type operation int
+
+const (
+	opPut operation = iota
+	opGet
+	opLoad // put every key once
+)
+
+// loopSpec describes a closed loop: conns connections, each with window requests in flight.
+type loopSpec struct {
+	op            operation
+	conns, window int
+	size, keys    int
+	buckets       int // if not 0, the keys are spread over the buckets of addBuckets
+	seed          uint64
+}
+
+// control is shared by a running load and the step that measures it.
+type control struct {
+	measuring, stop atomic.Bool
+	done            atomic.Int64 // successful operations
+}
+
+type loopResult struct {
+	latency  histogram
+	refusals map[string]int // failed requests, by error text
+	err      error          // ended the loop
+}

@@ -1,0 +1,152 @@
+//go:build linux
+
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"log"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime/debug"
+	"time"
+)
+
+type options struct {
+	root         string // of the repository
+	data         string
+	rounds       int
+	length, warm time.Duration
+	baseline     string
+	only         string
+	peers        bool
+	profile      string
+	profiler     *profiler // nil without profile
+}
+
+func main() {
+	log.SetFlags(0)
+	var o options
+	flag.StringVar(&o.root, "root", "..", "the repository, with bin/cleat")
+	flag.StringVar(&o.data, "data", os.TempDir(), "the `directory` for the servers' data, on the disk to measure")
+	flag.IntVar(&o.rounds, "rounds", 5, "the number of rounds")
+	flag.DurationVar(&o.length, "for", 1500*time.Millisecond, "the length of a measurement")
+	flag.DurationVar(&o.warm, "warm", 500*time.Millisecond, "the warm-up before each measurement")
+	flag.StringVar(&o.baseline, "baseline", "", "another cleat `binary`, to print the ratios to it")
+	flag.StringVar(&o.only, "only", "", "run the workloads that match this `regexp`, and leave the manual alone")
+	flag.BoolVar(&o.peers, "peers", true, "measure nats-server and etcd; without them the manual is left alone")
+	flag.StringVar(&o.profile, "profile", "", "write the CPU profile of cleat's servers to this `file`; needs -peers=false")
+	flag.Usage = func() {
+		flag.PrintDefaults()
+		fmt.Fprintln(os.Stderr, "Workloads (* only with -only):")
+		for _, w := range suite {
+			fmt.Fprintln(os.Stderr, " ", w.name, map[bool]string{true: "*"}[w.unpublished])
+		}
+	}
+	flag.Parse()
+	debug.SetGCPercent(400) // The clients share the CPUs with the servers.
+	if err := run(o); err != nil {
+		log.Fatal("bench: ", err)
+	}
+}
+
+func run(o options) (err error) {
+	selected, err := regexp.Compile(o.only)
+	if err != nil {
+		return err
+	}
+	if o.root, err = filepath.Abs(o.root); err != nil {
+		return err
+	}
+	systems, err := buildSystems(o)
+	if err != nil {
+		return err
+	}
+	if o.profile != "" {
+		if len(systems) > 1 {
+			return errors.New("-profile needs -peers=false, and no -baseline")
+		}
+		o.profiler = &profiler{}
+		if o.profiler.dir, err = os.MkdirTemp("", "cleat-profiles-"); err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, o.profiler.merge(o.profile), os.RemoveAll(o.profiler.dir)) }()
+	}
+	r := newResults(o, systems)
+	var failures error
+	for round := 1; round <= o.rounds; round++ {
+		for _, w := range suite {
+			if !selected.MatchString(w.name) || w.unpublished && o.only == "" {
+				continue
+			}
+			for _, s := range systems {
+				if w.skips(s) {
+					continue
+				}
+				start := time.Now()
+				if err := w.run(o, s, round, r); err != nil {
+					log.Printf("%s on %s: %v", w.name, s.name, err)
+					failures = errors.Join(failures, fmt.Errorf("%s failed on %s in round %d", w.name, s.name, round))
+				}
+				log.Printf("round %d: %s on %s, %.0f s", round, w.name, s.name, time.Since(start).Seconds())
+			}
+		}
+	}
+	if len(r.samples) == 0 {
+		return errors.Join(errors.New("nothing was measured; -help lists the workloads"), failures)
+	}
+	fmt.Print(r.report())
+	if o.only == "" && o.peers {
+		err = r.publish(o.root)
+	}
+	return errors.Join(err, failures)
+}
+
+// system is a server to measure.
+type system struct {
+	name    string
+	kind    kind
+	command []string
+}
+
+type kind int
+
+const (
+	cleat kind = iota
+	baseline
+	natsDefault
+	natsFsync
+	etcd
+)
+
+func (s *system) isCleat() bool { return s.kind == cleat || s.kind == baseline }
+
+// buildSystems builds the peers from the modules that go.mod pins.
+func buildSystems(o options) ([]*system, error) {
+	bin := filepath.Join(o.root, "bin")
+	systems := []*system{{"cleat", cleat, []string{filepath.Join(bin, "cleat"), "server"}}}
+	if o.peers {
+		nats, etcdPath := filepath.Join(bin, "bench", "nats-server"), filepath.Join(bin, "bench", "etcd")
+		for path, source := range map[string]string{nats: natsModule, etcdPath: "./etcd"} {
+			build := exec.Command("go", "build", "-o", path, source)
+			build.Dir, build.Stderr = filepath.Join(o.root, "bench"), os.Stderr
+			if err := build.Run(); err != nil {
+				return nil, fmt.Errorf("build %s: %w", source, err)
+			}
+		}
+		systems = append(systems, &system{"nats-server", natsDefault, []string{nats}},
+			&system{"nats-server with fsync", natsFsync, []string{nats}}, &system{"etcd", etcd, []string{etcdPath}})
+	}
+	if path := o.baseline; path != "" {
+		if !filepath.IsAbs(path) {
+			path = filepath.Join(o.root, path)
+		}
+		systems = append(systems, &system{"baseline", baseline, []string{path, "server"}})
+	}
+	return systems, nil
+}
+
+const natsModule = "github.com/nats-io/nats-server/v2"

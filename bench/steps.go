@@ -1,0 +1,274 @@
+//go:build linux
+
+package main
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"log"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+type metric int
+
+const (
+	rate   metric = iota // operations per second
+	cpu                  // µs of all servers per operation
+	p99                  // ms
+	memory               // resident MiB of all servers
+	wait                 // ms
+)
+
+type metrics map[metric]float64
+
+// trial is one workload running on one system.
+type trial struct {
+	options
+	cluster *cluster
+	driver  driver
+	keys    int
+	seed    uint64
+}
+
+func (t *trial) prepare() error {
+	if err := t.driver.setup(); err != nil || t.keys == 0 {
+		return err
+	}
+	if err := t.driver.load(t.keys); err != nil {
+		return fmt.Errorf("load: %w", err)
+	}
+	time.Sleep(500 * time.Millisecond) // Let the followers finish.
+	return t.hasAllKeys()
+}
+
+func (t *trial) hasAllKeys() error {
+	return retry(10*time.Second, func() error {
+		n, err := t.driver.count()
+		if err == nil && n != t.keys {
+			err = fmt.Errorf("%d of %d keys are stored", n, t.keys)
+		}
+		return err
+	})
+}
+
+// meter measures the servers while f runs. f returns the number of operations.
+func (t *trial) meter(f func() int64) metrics {
+	t.cluster.resetPeaks()
+	used, start := t.cluster.cpu(), time.Now()
+	ops := float64(f())
+	if ops == 0 {
+		return metrics{rate: 0}
+	}
+	return metrics{
+		rate:   ops / time.Since(start).Seconds(),
+		cpu:    float64((t.cluster.cpu() - used).Microseconds()) / ops,
+		memory: t.cluster.mib("VmHWM"),
+	}
+}
+
+// observe measures a load that is already running, after the warm-up.
+func (t *trial) observe(ctl *control) metrics {
+	time.Sleep(t.warm)
+	if t.profiler != nil {
+		t.profiler.start(t.cluster.profiling, t.length)
+		defer t.profiler.running.Wait()
+	}
+	defer ctl.stop.Store(true)
+	return t.meter(func() int64 {
+		before := ctl.done.Load()
+		ctl.measuring.Store(true)
+		time.Sleep(t.length)
+		ctl.measuring.Store(false)
+		return ctl.done.Load() - before
+	})
+}
+
+func (t *trial) closedLoop(spec loopSpec) (metrics, error) {
+	spec.seed = t.seed
+	ctl := &control{}
+	finish, err := t.driver.startLoop(spec, ctl)
+	if err != nil {
+		return nil, err
+	}
+	m := t.observe(ctl)
+	r := finish()
+	for text, n := range r.refusals {
+		log.Printf("%s: %d requests failed, and do not count: %s", t.cluster.system.name, n, text)
+	}
+	m.addLatency(&r.latency)
+	return m, r.err
+}
+
+func (m metrics) addLatency(h *histogram) {
+	if h.n > 0 {
+		m[p99] = milliseconds(time.Duration(h.quantile(0.99)))
+	}
+}
+
+func milliseconds(d time.Duration) float64 { return d.Seconds() * 1e3 }
+
+// puts overwrites random keys from several connections, each with window puts in flight.
+func puts(conns, window, size int) func(*trial) (metrics, error) {
+	return func(t *trial) (metrics, error) {
+		return t.closedLoop(loopSpec{op: opPut, conns: conns, window: window, size: size, keys: cmp.Or(t.keys, keySpace)})
+	}
+}
+
+// gets reads random keys in each client library's default way: a NATS direct get, or etcd's linearizable range.
+func gets(conns int) func(*trial) (metrics, error) {
+	return func(t *trial) (metrics, error) {
+		return t.closedLoop(loopSpec{op: opGet, conns: conns, window: 1, size: valueBytes, keys: t.keys})
+	}
+}
+
+func spreadPuts(buckets int) func(*trial) (metrics, error) {
+	return func(t *trial) (metrics, error) {
+		if err := t.driver.addBuckets(buckets); err != nil {
+			return nil, err
+		}
+		return t.closedLoop(loopSpec{op: opPut, conns: 64, window: 1, size: valueBytes, keys: keySpace, buckets: buckets})
+	}
+}
+
+// idleBuckets counts a second as one operation.
+func idleBuckets(buckets int) func(*trial) (metrics, error) {
+	return func(t *trial) (metrics, error) {
+		if err := t.driver.addBuckets(buckets); err != nil {
+			return nil, err
+		}
+		time.Sleep(7 * time.Second) // Groups quiesce after five idle seconds.
+		return t.meter(func() int64 {
+			time.Sleep(5 * time.Second)
+			return 5
+		}), nil
+	}
+}
+
+// listing reads all keys repeatedly, and counts a key as one operation.
+func listing(values bool) func(*trial) (metrics, error) {
+	return func(t *trial) (m metrics, err error) {
+		m = t.meter(func() (listed int64) {
+			for start := time.Now(); err == nil && time.Since(start) < t.length; listed += int64(t.keys) {
+				var n int
+				if n, err = t.driver.list(values); err == nil && n != t.keys {
+					err = fmt.Errorf("%d of %d keys were listed", n, t.keys)
+				}
+			}
+			return listed
+		})
+		return m, err
+	}
+}
+
+// fanOut measures the time from a put to its delivery, with puts at a fixed rate that does not wait for replies.
+func fanOut(watchers, perSecond int) func(*trial) (metrics, error) {
+	return func(t *trial) (metrics, error) {
+		ctl := &control{}
+		latencies := make([]histogram, watchers)
+		stop, err := t.driver.watch(watchers, func(i int, value []byte) {
+			ctl.done.Add(1)
+			if ctl.measuring.Load() {
+				latencies[i].add(nanos() - int64(binary.BigEndian.Uint64(value)))
+			}
+		})
+		if err != nil {
+			stop()
+			return nil, err
+		}
+		var writer sync.WaitGroup
+		writer.Go(func() {
+			r, start := newRandom(t.seed, 0), time.Now()
+			for i := 0; !ctl.stop.Load() && err == nil; i++ {
+				time.Sleep(time.Until(start.Add(time.Duration(i) * time.Second / time.Duration(perSecond))))
+				value := binary.BigEndian.AppendUint64(make([]byte, 0, valueBytes), uint64(nanos()))
+				err = t.driver.putAsync(i%1000, append(value, r.value(valueBytes-8)...))
+			}
+		})
+		m := t.observe(ctl)
+		writer.Wait()
+		stop()
+		var all histogram
+		for i := range latencies {
+			all.merge(&latencies[i])
+		}
+		m.addLatency(&all)
+		return m, err
+	}
+}
+
+// restart reports the memory of the loaded servers, kills them all, and measures the time until the first get.
+func restart(t *trial) (metrics, error) {
+	m := metrics{memory: t.cluster.mib("VmRSS")}
+	t.cluster.kill()
+	start := time.Now()
+	if err := t.cluster.start(); err != nil {
+		return nil, err
+	}
+	var p probe
+	err := retry(2*time.Minute, func() (err error) {
+		if p == nil {
+			if p, err = t.driver.probe(0); err != nil {
+				return err
+			}
+		}
+		return p.get(7)
+	})
+	m[wait] = milliseconds(time.Since(start))
+	if p != nil {
+		p.close()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return m, t.hasAllKeys()
+}
+
+// failover kills the leader while one client puts through a follower, and measures the longest time between two
+// acknowledgements. It ends the cluster's usefulness, so it is a workload's last step.
+func failover(t *trial) (metrics, error) {
+	leader, err := t.driver.leader()
+	if err != nil {
+		return nil, err
+	}
+	p, err := t.driver.probe((leader + 1) % len(t.cluster.servers))
+	if err != nil {
+		return nil, err
+	}
+	defer p.close()
+	if err := retry(5*time.Second, func() error { return p.put(0) }); err != nil {
+		return nil, err
+	}
+	var killed atomic.Bool
+	time.AfterFunc(200*time.Millisecond, func() {
+		t.cluster.servers[leader].kill()
+		killed.Store(true)
+	})
+	var longest time.Duration
+	for last, afterKill := time.Now(), 0; afterKill < 100; last = time.Now() {
+		if killed.Load() {
+			afterKill++
+		}
+		if err := retry(time.Minute, func() error { return p.put(afterKill) }); err != nil {
+			return nil, errors.Join(errors.New("puts did not resume"), err)
+		}
+		longest = max(longest, time.Since(last))
+	}
+	return metrics{wait: milliseconds(longest)}, nil
+}
+
+// retry calls f until it succeeds or the limit has passed.
+func retry(limit time.Duration, f func() error) error {
+	for end := time.Now().Add(limit); ; time.Sleep(2 * time.Millisecond) {
+		if err := f(); err == nil || time.Now().After(end) {
+			return err
+		}
+	}
+}
+
+var epoch = time.Now()
+
+func nanos() int64 { return int64(time.Since(epoch)) }

@@ -1,0 +1,174 @@
+//go:build linux
+
+package main
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"time"
+)
+
+const (
+	valueBytes = 128
+	keySpace   = 100_000
+)
+
+// workload is a sequence of steps on one fresh cluster.
+type workload struct {
+	name    string
+	servers int
+	rtt     time.Duration     // added between servers
+	secure  bool              // TLS and passwords; on cleat also grants
+	bucket  map[string]string // cleat's bucket settings
+	keys    int               // loaded before the first step
+	steps   []step
+
+	without     []kind
+	unpublished bool // for development: too slow for the default run, and not in the manual
+}
+
+type step struct {
+	name    string
+	measure func(*trial) (metrics, error)
+}
+
+var (
+	peers = []kind{natsDefault, natsFsync, etcd}
+
+	put1  = step{"put-1", puts(1, 1, valueBytes)}
+	put64 = step{"put-64", puts(64, 1, valueBytes)}
+	get64 = step{"get-64", gets(64)}
+)
+
+var suite = []*workload{
+	{name: "put", servers: 3, steps: []step{put1, put64, {"pipelined", puts(4, 256, valueBytes)}, {"large", puts(16, 1, 64<<10)}}},
+	{name: "watch", servers: 3, steps: []step{{"fan-out", fanOut(100, 1000)}, {"failover", failover}}},
+	{name: "get", servers: 3, keys: keySpace, steps: []step{{"get-1", gets(1)}, get64, {"list", listing(false)}, {"values", listing(true)}}},
+	{name: "zones", servers: 3, rtt: 2 * time.Millisecond, keys: 10_000, steps: []step{get64, put64}},
+	{name: "zones-read-leases", servers: 3, rtt: 2 * time.Millisecond, keys: 10_000, steps: []step{get64},
+		bucket: map[string]string{"cleat.reads": "lease"}, without: peers},
+	{name: "secure", servers: 3, secure: true, keys: 10_000, steps: []step{get64, put64},
+		bucket: map[string]string{"cleat.audit": "true", "cleat.retain": "24h"}, without: []kind{etcd, baseline}},
+	{name: "keys", servers: 1, keys: keySpace, steps: []step{{"restart", restart}}},
+	{name: "rocksdb", servers: 1, keys: 500_000, steps: []step{get64, {"restart", restart}},
+		bucket: map[string]string{"cleat.storage": "rocksdb"}, without: peers},
+	{name: "file", servers: 1, keys: 500_000, steps: []step{get64, {"restart", restart}}, without: peers},
+
+	{name: "buckets", servers: 3, steps: []step{put64, {"spread", spreadPuts(5000)}}, without: peers, unpublished: true},
+	{name: "idle", servers: 3, steps: []step{{"idle", idleBuckets(1000)}}, without: peers, unpublished: true},
+	{name: "ten-million", servers: 1, keys: 10_000_000, steps: []step{{"restart", restart}}, without: peers, unpublished: true},
+}
+
+// table is a set of rows, which replaces the text between the page's markers of the same name.
+type table struct {
+	name string
+	rows []row
+}
+
+// row shows one metric of a step, named WORKLOAD/STEP, for every system.
+type row struct {
+	title  string
+	step   string
+	metric metric
+	// peerStep is where the peers' figures come from, if the step differs from it only in a setting of cleat.
+	peerStep string
+}
+
+var (
+	throughput = table{"throughput", []row{
+		{"Puts per second, 1 client", "put/put-1", rate, ""},
+		{"Puts per second, 64 clients", "put/put-64", rate, ""},
+		{"Puts per second, 4 pipelined connections", "put/pipelined", rate, ""},
+		{"Puts of 64 KiB per second, 16 clients", "put/large", rate, ""},
+		{"Gets per second, 1 client", "get/get-1", rate, ""},
+		{"Gets per second, 64 clients", "get/get-64", rate, ""},
+		{"Keys listed per second", "get/list", rate, ""},
+		{"Initial values of a watch per second", "get/values", rate, ""},
+	}}
+	headline = table{"headline", []row{
+		{"Puts per second, 64 clients", "put/put-64", rate, ""},
+		{"Puts per second, 1 client", "put/put-1", rate, ""},
+		{"Gets per second, 64 clients", "get/get-64", rate, ""},
+		{"Gets per second, 2 ms between servers", "zones/get-64", rate, ""},
+		{"Pause when the leader is killed, ms", "watch/failover", wait, ""},
+		{"Memory of one server with 100,000 keys, MiB", "keys/restart", memory, ""},
+	}}
+	tables = []table{
+		throughput,
+		{"cost", []row{
+			{"CPU per put, 1 client, µs", "put/put-1", cpu, ""},
+			{"CPU per put, 64 clients, µs", "put/put-64", cpu, ""},
+			{"CPU per get, 64 clients, µs", "get/get-64", cpu, ""},
+			{"CPU per delivery to 100 watchers, µs", "watch/fan-out", cpu, ""},
+			{"Put p99, 64 clients, ms", "put/put-64", p99, ""},
+			{"Get p99, 64 clients, ms", "get/get-64", p99, ""},
+			{"Delivery p99, 100 watchers, ms", "watch/fan-out", p99, ""},
+			{"Memory under puts from 64 clients, MiB", "put/put-64", memory, ""},
+			{"Memory under pipelined puts, MiB", "put/pipelined", memory, ""},
+			{"Memory of one server with 100,000 keys, MiB", "keys/restart", memory, ""},
+		}},
+		{"zones", []row{
+			{"Puts per second", "zones/put-64", rate, ""},
+			{"Gets per second", "zones/get-64", rate, ""},
+			{"Gets per second, with read leases", "zones-read-leases/get-64", rate, "zones/get-64"},
+		}},
+		{"secure", []row{
+			{"Puts per second", "secure/put-64", rate, ""},
+			{"Gets per second", "secure/get-64", rate, ""},
+		}},
+		{"failures", []row{
+			{"Longest pause in puts when the leader is killed, ms", "watch/failover", wait, ""},
+			{"First get after killing one server with 100,000 keys, ms", "keys/restart", wait, ""},
+		}},
+		{"engines", []row{
+			{"`file`: CPU per get, µs", "file/get-64", cpu, ""},
+			{"`rocksdb`: CPU per get, µs", "rocksdb/get-64", cpu, ""},
+			{"`file`: memory, MiB", "file/restart", memory, ""},
+			{"`rocksdb`: memory, MiB", "rocksdb/restart", memory, ""},
+			{"`file`: first get after a kill, ms", "file/restart", wait, ""},
+			{"`rocksdb`: first get after a kill, ms", "rocksdb/restart", wait, ""},
+		}},
+	}
+	// development is printed, but is not in the manual.
+	development = table{"development", []row{
+		{"CPU per pipelined put, µs", "put/pipelined", cpu, ""},
+		{"CPU per put, one bucket, µs", "buckets/put-64", cpu, ""},
+		{"CPU per put, 5,000 buckets, µs", "buckets/spread", cpu, ""},
+		{"CPU per second with 1,000 idle buckets, µs", "idle/idle", cpu, ""},
+		{"Memory with 10 million keys, MiB", "ten-million/restart", memory, ""},
+		{"First get after a kill, 10 million keys, ms", "ten-million/restart", wait, ""},
+	}}
+)
+
+func (w *workload) skips(s *system) bool { return slices.Contains(w.without, s.kind) }
+
+// run adds one round of the workload on one system to the results.
+func (w *workload) run(o options, s *system, round int, r *results) error {
+	dir, err := os.MkdirTemp(o.data, "cleat-bench-")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = os.RemoveAll(dir) }()
+	c, err := startCluster(s, w, dir, o.profiler != nil)
+	if err != nil {
+		return err
+	}
+	defer c.stop()
+	t := &trial{options: o, cluster: c, keys: w.keys, seed: uint64(round), driver: &natsDriver{c: c}}
+	if s.kind == etcd {
+		t.driver = &etcdDriver{c: c}
+	}
+	defer t.driver.close()
+	if err := t.prepare(); err != nil {
+		return fmt.Errorf("%w\n%s", err, c.logs())
+	}
+	for _, st := range w.steps {
+		m, err := st.measure(t)
+		if err != nil {
+			return fmt.Errorf("%s: %w\n%s", st.name, err, c.logs())
+		}
+		r.add(w.name+"/"+st.name, s, m)
+	}
+	return nil
+}
