@@ -21,6 +21,8 @@ type Batch struct {
 	depth   int
 	backlog int
 
+	routed []func(sole bool) // see AfterRouting
+
 	throttle throttle // see WorkQueue
 
 	lookups uint64 // since the last Flush, which keeps the shared counter off the path of each message
@@ -34,6 +36,7 @@ type frame struct {
 	far      copies
 	msg      Msg
 	delivery delivery
+	taken    int // how many subscriptions took the message; 0 if that is not counted
 }
 
 // Flush writes what the collected clients were sent to their sockets, in this goroutine and
@@ -55,6 +58,19 @@ func (o *Batch) Flush() {
 // that delivers much should pause while it is high, lest the client be cut off as too slow.
 func (o *Batch) Backlog() int { return o.backlog }
 
+// AfterRouting calls fn once the message that is being routed has been offered to all subscriptions, in all accounts
+// that imports lead to. sole reports that nothing but the caller took it. The message stays valid until fn returns. Only
+// the callback of an internal subscription may call AfterRouting.
+func (o *Batch) AfterRouting(fn func(sole bool)) { o.routed = append(o.routed, fn) }
+
+func (o *Batch) finishRouting(delivered int) {
+	fns := o.routed
+	o.routed = nil
+	for _, fn := range fns {
+		fn(delivered == 1 && len(fns) == 1)
+	}
+}
+
 func (o *Batch) push() *frame {
 	if o.depth == len(o.frames) {
 		o.frames = append(o.frames, new(frame))
@@ -65,7 +81,10 @@ func (o *Batch) push() *frame {
 }
 
 func (o *Batch) pop(f *frame) {
-	f.msg, f.delivery = Msg{}, delivery{}
+	if len(o.routed) > 0 && o.depth == 1 {
+		o.finishRouting(f.taken)
+	}
+	f.msg, f.delivery, f.taken = Msg{}, delivery{}, 0
 	o.depth--
 }
 
@@ -96,6 +115,7 @@ func (o *Batch) route(a *Account, from *Client, to, queue string, m Msg, borrowe
 		}
 	}
 	f.far.forward(d)
+	f.taken = delivered
 	return delivered
 }
 

@@ -146,18 +146,24 @@ func (r *relay) open(a *broker.Account, o *offer) {
 func (r *relay) subscribe(s service, on bool) {
 	switch sub := r.subs[s]; {
 	case on && sub == nil:
-		r.subs[s] = s.account.Subscribe(s.subject, "", func(m *broker.Msg) { r.forward(s, m) })
+		r.subs[s] = s.account.Subscribe(s.subject, "", func(m *broker.Msg) { r.take(s, *m) })
 	case !on && sub != nil:
 		sub.Close()
 		delete(r.subs, s)
 	}
 }
 
+// take forwards a message once it is known whether anything else took it. "No responders" promises that a publish had
+// no effect, so the gateway must not send it for one of several copies, such as those of overlapping imports.
+func (r *relay) take(s service, m broker.Msg) {
+	m.Out.AfterRouting(func(sole bool) { r.forward(s, &m, sole) })
+}
+
 // forward sends a message to the gateway. It runs on the publisher's goroutine.
 //
 //	| length-prefixed sender, account, subscription, subject, shown subject, reply, header | data |
-func (r *relay) forward(s service, m *broker.Msg) {
-	sender := r.senders.encode(m.Client)
+func (r *relay) forward(s service, m *broker.Msg, sole bool) {
+	sender := r.senders.encode(m.Client, sole)
 	sent := r.routes.send(r.gateway.Load(), peer.KindRelayed, func(b []byte) []byte {
 		b = appendStrings(fields.AppendBytes(b, sender), s.account.Name(), s.subject, m.Subject, m.Bears, m.Reply)
 		return append(fields.AppendBytes(b, m.Header), m.Data...)

@@ -32,13 +32,14 @@ type senderCache struct {
 	clients map[string]*broker.Client
 }
 
-// encode returns the encoded sender, which is empty if the server itself sent the message.
-func (c *senderCache) encode(client *broker.Client) []byte {
+// encode returns the encoded sender, which is empty if the server itself sent the message. sole says whether
+// the gateway is the message's only recipient, and may therefore answer "no responders".
+func (c *senderCache) encode(client *broker.Client, sole bool) []byte {
 	if client == nil {
 		return nil
 	}
 	id := client.Identity()
-	s := sender{client.Account().Name(), id.User, client.IsLeaf(), client.Traits().NoResponders, id.Permissions.Rules(), client.Traits().Name}
+	s := sender{client.Account().Name(), id.User, client.IsLeaf(), sole && client.Traits().NoResponders, id.Permissions.Rules(), client.Traits().Name}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if b, ok := c.encoded[s]; ok {
