@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -10,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/consistency"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/wal"
 )
@@ -40,7 +40,7 @@ func testDivergenceStopsTheStreamUntilSomebodyChooses(t *testing.T) {
 	c.deleteDiverged("d")
 	c.closeAll()
 	before := c.servers[2].Stream("$G", "KV_b").Assignment()
-	c.mark(2, "", logOnlyMarking)
+	c.keepOnly(2)
 	c.startAll()
 	after := c.settled("KV_b", 3)
 	for i, s := range c.servers {
@@ -156,31 +156,21 @@ func (c *trio) closeAll() {
 	}
 }
 
-// mark does what docs/recovery.md says to choose what a server holds: it makes other marks of those of a tie, or
-// removes them.
-func (c *trio) mark(server int, chosen, others string) {
+// keepOnly keeps the one stopped replica of a server, and discards those of the others.
+func (c *trio) keepOnly(server int) {
 	c.t.Helper()
 	for i, fsys := range c.fs {
-		dir := "data/" + damagedDir
-		names, err := fsys.List(dir)
+		err := Resolve(Options{FS: fsys, Dir: "data", Logger: logger(c.t)}, func(all []*Conflict) error {
+			if len(all) != 1 || all[0].Kind != consistency.ContentsDiffer || len(all[0].Contents) == 0 || all[0].Server != fmt.Sprint("n", i) {
+				return fmt.Errorf("conflicts: %+v", all)
+			}
+			if all[0].Decision = Discard; i == server {
+				all[0].Decision = Keep
+			}
+			return nil
+		})
 		if err != nil {
-			c.t.Fatal(err)
-		}
-		names = slices.DeleteFunc(names, func(n string) bool { return !strings.HasSuffix(n, divergedMarking) })
-		if len(names) != 1 {
-			c.t.Fatalf("server %d has marks %v", i, names)
-		}
-		marking := others
-		if i == server {
-			marking = chosen
-		}
-		if marking == "" {
-			err = fsys.Remove(filepath.Join(dir, names[0]))
-		} else {
-			err = fsys.Rename(filepath.Join(dir, names[0]), filepath.Join(dir, strings.TrimSuffix(names[0], divergedMarking)+marking))
-		}
-		if err != nil {
-			c.t.Fatal(err)
+			c.t.Fatalf("server %d: %v", i, err)
 		}
 	}
 }
@@ -303,7 +293,7 @@ func testMetaDivergenceStopsTheMetaGroupUntilSomebodyChooses(t *testing.T) {
 	if err := refused.Start(); err == nil || !strings.Contains(err.Error(), "the replicas of the meta group differ") {
 		t.Fatalf("it starts, or says %v", err)
 	}
-	c.mark(2, trustedMarking, "")
+	c.keepOnly(2)
 	c.startAll()
 	for range 2 { // The two that differ, one after the other.
 		i := 2

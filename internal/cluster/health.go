@@ -58,7 +58,7 @@ func recordedCause(records *repair.Records, name string) error {
 	case repair.LogOnly:
 		return fmt.Errorf("%w: found earlier: %s", replica.ErrStateLost, r.Text)
 	case repair.Diverged:
-		return consistency.Undecided{Why: fmt.Errorf("the replica stays stopped until %s is removed or renamed: %s", records.Path(name, r.State), r.Text)}
+		return consistency.Undecided{Why: fmt.Errorf(`the replica stays stopped until it is kept or discarded with "cleat cluster resolve" (marker %s): %s`, records.Path(name, r.State), r.Text)}
 	case repair.Frozen:
 		return errors.New("the local replica was frozen by an earlier release after the group lost its quorum")
 	}

@@ -194,10 +194,13 @@ func (c *Cluster) MetaHealthy() error {
 	select {
 	case <-c.formed:
 	default:
-		return errNoMetaLeader
+		return fmt.Errorf("%w%s", errNoMetaLeader, c.connectionErrors())
 	}
 	if d := c.log.SyncAge(); d > stallMax {
 		return errors.New(c.upkeep.stallText(d))
+	}
+	if c.peers.hung.Load() {
+		return errors.New("the server's Raft groups have stopped making progress; see /stacksz")
 	}
 	if err := c.metaGroup.rep.Load().Status().Stopped; err != nil {
 		return fmt.Errorf("the meta group: %w", err)
@@ -212,7 +215,10 @@ func (c *Cluster) MetaHealthy() error {
 		if self := c.Meta().Server(c.ServerID()); self != nil && self.Removed || c.bootstrapper.wasRemoved.Load() {
 			return fmt.Errorf("%w: this server was removed from the cluster; stop it, or restart it with an empty data directory", errNoMetaLeader)
 		}
-		return errNoMetaLeader
+		if !c.reachesMajority() {
+			return fmt.Errorf("%w%s", errNoMetaLeader, c.connectionErrors())
+		}
+		return errMetaElection
 	}
 	if c.Meta().Applied().Index < replica.GenesisIndex {
 		return errNoMetaState

@@ -14,7 +14,7 @@ import (
 func (p *peers) livenessLoop() {
 	ticker := time.NewTicker(replica.LivenessTicks * replica.TickInterval)
 	defer ticker.Stop()
-	watch := make(shardWatch)
+	watch, blocked := make(shardWatch), 0
 	for {
 		select {
 		case <-p.host.ctx.Done():
@@ -22,8 +22,12 @@ func (p *peers) livenessLoop() {
 		case <-ticker.C:
 		}
 		if !watch.shardsRunning(p.host) {
+			blocked++
+			p.hung.Store(blocked > hungAfter)
 			continue
 		}
+		blocked = 0
+		p.hung.Store(false)
 		for _, server := range p.livenessPeers() {
 			// Ignore errors: if the message cannot be sent, the peer is right to treat it as a missed heartbeat.
 			_ = p.transport.Queue(server, peer.LaneRaft, peer.KindAlive, p.host.clock.appendSample)

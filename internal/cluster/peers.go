@@ -57,6 +57,7 @@ type peers struct {
 	full      *fullDisks
 	retagged  atomic.Pointer[[]string] // replaces Route.Tags, see SetTags
 	abandoned atomic.Bool              // see abandonSecondCluster
+	hung      atomic.Bool              // the shards have made no progress for hungAfter liveness intervals
 
 	mu       sync.Mutex
 	greeted  map[uint64]peer.Hello

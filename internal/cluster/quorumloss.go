@@ -86,7 +86,11 @@ func (d *quorumDiagnoser) forget(s *Stream) {
 func (d *quorumDiagnoser) diagnose(s *Stream, v *survey) (why, text string) {
 	if silent := d.unreachable(s); len(silent) > 0 {
 		why = "no leader, and these servers with a replica do not answer: " + strings.Join(silent, ", ")
-		return why, why + ". Start them; if their data is gone, " + quorumLossHelp
+		if !d.peers.reachesMajority() {
+			return why + " (minority)", why + ". This server reaches no majority of the cluster, so the others may be serving without it; " +
+				"check their state and the connections to them" + d.peers.connectionErrors()
+		}
+		return why, fmt.Sprintf("%s. Start them (if their data is gone, %s)%s", why, quorumLossHelp, d.peers.connectionErrors())
 	}
 	here := d.lostLocalMembers(s)
 	if own := d.localReport(s); own != nil {
@@ -190,7 +194,7 @@ func (v *survey) fresh() (all []replica.Remains) {
 // restarted.
 func (d *quorumDiagnoser) unreachable(s *Stream) (all []string) {
 	for _, r := range s.Assignment().Replicas {
-		if !d.peers.isUp(r.Server) && !d.departed(r.Server) {
+		if !d.peers.connected(r.Server) && !d.departed(r.Server) {
 			all = append(all, fmt.Sprintf("%q", d.peers.PeerName(r.Server)))
 		}
 	}
@@ -207,6 +211,11 @@ func (d *quorumDiagnoser) explain(s *Stream, all []replica.Remains) (why, text s
 	why, best := replica.Diagnose(voters, all)
 	if why == "" {
 		return "", ""
+	}
+	if slices.ContainsFunc(voters, func(id uint64) bool {
+		return !slices.ContainsFunc(all, func(r replica.Remains) bool { return r.Member == id })
+	}) {
+		return why, "no leader: " + why // The missing report may be that of the best replica, or of a working majority.
 	}
 	var have []string
 	for _, r := range all {

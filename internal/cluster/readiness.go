@@ -22,6 +22,29 @@ var (
 	errCatchingUp     = errors.New("the local replica is catching up with the leader")
 )
 
+// errMetaElection is errNoMetaLeader on a server that is connected to a majority.
+var errMetaElection = fmt.Errorf("%w", errNoMetaLeader)
+
+// Serving returns an error if clients should connect to another server. It asks less than Healthy: a server whose
+// replicas are catching up forwards requests, and an election or an unavailable stream affects all servers alike.
+func (c *Cluster) Serving() error {
+	if c.opts.MessagesOnly {
+		return c.checkGateway()
+	}
+	if err := c.MetaHealthy(); err != nil && !errors.Is(err, errMetaElection) {
+		return err
+	}
+	if self := c.Meta().Server(c.ServerID()); self != nil && self.Removed {
+		return errors.New("this server was removed from the cluster")
+	}
+	if !c.reconciler.caughtUp.Load() {
+		if err := c.Opening(); err != nil {
+			return err
+		}
+	}
+	return c.checkPartition()
+}
+
 // checkMetaMembership returns an error until this server has caught up with the meta group and is a voter in it. Being
 // a learner is enough if the cluster has more than meta.VotersMax servers.
 func checkMetaMembership(c *Cluster) error {

@@ -94,14 +94,8 @@ func Recover(o Options, accept bool) (report *Recovery, err error) {
 		}
 		return r.report, r.finish()
 	}
-	if c.bootstrapper.accepted, _, err = readGenesis(o.FS, o.Dir, c.id); err != nil {
+	if err = r.openState(); err != nil {
 		return nil, err
-	}
-	if err = c.openFiles(c.id); err != nil {
-		return nil, err
-	}
-	if c.metaEngine, err = c.stores.byKind[storeMeta].Open("meta", storage.Options{}); err != nil {
-		return nil, fmt.Errorf("open the meta group: %w", err)
 	}
 	if err = r.check(!accept); err != nil || !accept {
 		return r.report, err
@@ -135,15 +129,40 @@ func (r *recovery) open() (err error) {
 	return err
 }
 
+// openState opens the log, the stores and the meta group's engine.
+func (r *recovery) openState() (err error) {
+	c := r.c
+	if c.bootstrapper.accepted, _, err = readGenesis(c.opts.FS, c.opts.Dir, c.id); err != nil {
+		return err
+	}
+	if err = c.openFiles(c.id); err != nil {
+		return err
+	}
+	if c.metaEngine, err = c.stores.byKind[storeMeta].Open("meta", storage.Options{}); err != nil {
+		return fmt.Errorf("open the meta group: %w", err)
+	}
+	return nil
+}
+
 // switching reports whether an earlier recovery came as far as to exchange the logs.
 func (r *recovery) switching() bool {
 	_, err := r.c.opts.FS.Stat(filepath.Join(r.c.opts.Dir, walOld))
 	return r.mark.Cluster != 0 && (err == nil || r.c.id.cluster == r.mark.Cluster)
 }
 
-// check executes what is in the meta group's log on a copy of its state, to see whether the server may go on
-// alone, and with what.
+// check verifies that the server can continue alone. If streams is set, it also reports what would be kept.
 func (r *recovery) check(streams bool) error {
+	return r.withMeta(func(replica.Entry) error {
+		if err := r.checkServers(); err != nil || !streams {
+			return err
+		}
+		r.look()
+		return nil
+	})
+}
+
+// withMeta applies the meta group's log to an in-memory copy of its state, and calls f with r.machine set to the result.
+func (r *recovery) withMeta(f func(replica.Entry) error) error {
 	c := r.c
 	e, err := c.stores.byKind[storeMemory].Open("meta", storage.Options{})
 	if err != nil {
@@ -158,13 +177,7 @@ func (r *recovery) check(streams bool) error {
 			return err
 		}
 	}
-	_, err = r.forceMeta(e, func(replica.Entry) error {
-		if err := r.checkServers(); err != nil || !streams {
-			return err
-		}
-		r.look()
-		return nil
-	})
+	_, err = r.forceMeta(e, f)
 	return errors.Join(err, e.Close())
 }
 

@@ -3,6 +3,7 @@ package consistency
 import (
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -10,20 +11,45 @@ import (
 )
 
 // When replicas differ and no majority agrees, the correct state is unknown. The group stops on all servers, and a record
-// on each keeps it stopped across restarts. An operator must choose a replica.
+// on each keeps it stopped across restarts. An operator must choose a replica, with "cleat cluster resolve".
 //
-// For a stream, the record is a .tie file. The operator removes it on the chosen replica, and renames it to .blind on
+// For a stream, the record is a .tie file. The command removes it on the chosen replica, and renames it to .blind on
 // the others. That makes the others log-only (see package repair): their state is discarded, but their acknowledgements
 // and votes still count. An in-memory stream has no record, because a restart clears its state.
 //
 //	.tie on all -> no file on the chosen replica, .blind on the others -> the others receive its snapshot
 //
-// Meta group members cannot be log-only, so the operator renames the chosen member's file to .trusted and removes the
+// Meta group members cannot be log-only, so the command renames the chosen member's file to .trusted and removes the
 // other members' files. The chosen member takes leadership and starts digest comparisons. Differing members rejoin
 // under new ids one at a time, so a majority is always available to admit them. The .trusted file is removed when all
 // members match.
 //
 //	.tie on all -> .trusted on the chosen member, no file on the others -> differing members are replaced
+
+// differSection is the heading of the runbook in docs/recovery.md.
+const differSection = "Replicas that differ"
+
+// Disagreement is the reason why a replica was stopped.
+type Disagreement string
+
+// The disagreements.
+const (
+	ContentsDiffer Disagreement = "contents_differ" // the logs agree, but no majority has the same contents
+	SplitBrain     Disagreement = "split_brain"     // the logs have forked, and no majority agrees
+	Outvoted       Disagreement = "outvoted"        // the log has forked from that of a majority, which continues
+)
+
+// DisagreementOf classifies the text of a record, which is all that any release stores. An unknown text counts as
+// SplitBrain, because that trusts the replica's log least.
+func DisagreementOf(text string) Disagreement {
+	switch {
+	case strings.Contains(text, strconv.Quote(differSection)):
+		return ContentsDiffer
+	case strings.Contains(text, " without the replica on server "), strings.Contains(text, " goes on without the one on "):
+		return Outvoted
+	}
+	return SplitBrain
+}
 
 const trustedEvery = time.Second // interval between steps while converging on the trusted replica
 
@@ -78,8 +104,8 @@ func (c *Checker) stopAll(g *Member, index uint64, sums map[uint64]string, histo
 	for _, id := range members {
 		who = append(who, fmt.Sprintf("%q has %.12s", c.servers.PeerName(g.server(id)), sums[id]))
 	}
-	why := fmt.Sprintf("the replicas of %s differ at log entry %d, and no majority agrees: %s. All replicas are stopped until an operator chooses one: see \"Replicas that differ\" in docs/recovery.md",
-		g.Name(), index, strings.Join(who, ", "))
+	why := fmt.Sprintf("the replicas of %s differ at log entry %d, and no majority agrees: %s. All replicas are stopped until an operator chooses one with \"cleat cluster resolve\": see %q in docs/recovery.md",
+		g.Name(), index, strings.Join(who, ", "), differSection)
 	forked := false
 	for _, id := range members {
 		if p := forkOf(id, histories); p.index != 0 {

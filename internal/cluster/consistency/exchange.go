@@ -295,7 +295,7 @@ func (g *Member) outvotedText(member uint64, p *divergence) string {
 }
 
 func (g *Member) undecidableText(member uint64, p *divergence) string {
-	return fmt.Sprintf("%s, and no majority agrees. All replicas are stopped until an operator chooses one: see %q in docs/recovery.md",
+	return fmt.Sprintf("%s, and no majority agrees. All replicas are stopped until an operator chooses one with \"cleat cluster resolve\": see %q in docs/recovery.md",
 		g.describe(member, p), splitBrainSection)
 }
 

@@ -30,8 +30,9 @@ type target struct {
 	lanes   atomic.Int32             // connections to it that carry a lane
 	hurry   [laneCount]chan struct{} // ends the wait before the next try
 
-	stranger *stranger // who answered last, if it was none of us, and
-	refusal  string    // why nobody there was a peer the last time; both under the transport's lock
+	// Guarded by the transport's lock.
+	stranger *stranger // the nats-server that answered last, if one did
+	failure  Failure   // zero after a successful handshake
 }
 
 // link is the set of outgoing connections to one server. Several addresses may lead to that server, and whether it is
@@ -120,7 +121,7 @@ func (t *Transport) answered(tg *target, server uint64) {
 	tg.server.Store(server)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	tg.met[server], tg.stranger, tg.refusal = true, nil, ""
+	tg.met[server], tg.stranger, tg.failure = true, nil, Failure{}
 }
 
 // Reconnect ends the connections with a server, in both directions. Both sides greet each other again.
@@ -243,9 +244,7 @@ func (t *Transport) greeted(server uint64) {
 func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 	conn, err := t.opts.Dial(ctx, tg.address)
 	if err != nil {
-		t.mu.Lock()
-		tg.refusal = ""
-		t.mu.Unlock()
+		t.dialFailed(tg, err)
 		return err
 	}
 	defer conn.Close()
@@ -269,14 +268,17 @@ func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 			t.meet(tg, s)
 			return s
 		}
+		t.handshakeFailed(tg, err)
 		return err
 	}
 	r := newReader(conn)
 	h, err := r.hello()
 	if s, ok := errors.AsType[*stranger](err); ok {
 		t.meet(tg, s)
+		return s
 	}
 	if err != nil {
+		t.handshakeFailed(tg, err)
 		return err
 	}
 	h.locate(raw)
@@ -285,17 +287,18 @@ func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 	}
 	if h.Refused != "" {
 		t.warn("Peer refused this server", "server", h.Name, "address", tg.address, "error", h.Refused)
-		t.mu.Lock()
-		tg.refusal = fmt.Sprintf("server %q at this address refuses the connection: %s", h.Name, h.Refused)
-		t.mu.Unlock()
+		t.recordFailure(tg, fmt.Sprintf("server %q at this address refuses the connection: %s", h.Name, h.Refused), true)
 		t.handler.Refused(h)
 		return errors.New(h.Refused)
 	}
 	if h.Lane != lane || h.Cluster != t.opts.Cluster {
-		return fmt.Errorf("the handshake reply from %s is for cluster %q and lane %v, expected cluster %q and lane %v",
+		err = fmt.Errorf("the handshake reply from %s is for cluster %q and lane %v, expected cluster %q and lane %v",
 			tg.address, h.Cluster, h.Lane, t.opts.Cluster, lane)
+	} else {
+		err = t.handler.Greet(h) // On every lane: two processes may claim the id.
 	}
-	if err := t.handler.Greet(h); err != nil { // On every lane: two processes may claim the id.
+	if err != nil {
+		t.handshakeFailed(tg, err)
 		return err
 	}
 	t.answered(tg, h.Server)

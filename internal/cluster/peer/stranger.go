@@ -76,8 +76,9 @@ func (t *Transport) ask(ctx context.Context, address string) *stranger {
 // meet notes that a stranger answers at an address.
 func (t *Transport) meet(tg *target, s *stranger) {
 	t.mu.Lock()
-	tg.stranger, tg.refusal = s, fmt.Sprintf("this address belongs to %v, which cannot cluster with cleat", s)
+	tg.stranger = s
 	t.mu.Unlock()
+	t.recordFailure(tg, fmt.Sprintf("this address belongs to %v, which cannot cluster with cleat", s), true)
 	t.warn("Route leads to nats-server, which cannot cluster with cleat; remove the route or run cleat there",
 		"address", tg.address, "server", s.Error())
 }
@@ -101,18 +102,4 @@ func printable(r rune) rune {
 		return -1
 	}
 	return r
-}
-
-// Refusals tells at which of the addresses that are dialled somebody answers who does not take this server for a peer, and
-// why, for people.
-func (t *Transport) Refusals() map[string]string {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	all := make(map[string]string)
-	for address, tg := range t.mu.targets { // order: a map again
-		if tg.refusal != "" {
-			all[address] = tg.refusal
-		}
-	}
-	return all
 }

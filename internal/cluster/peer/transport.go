@@ -143,6 +143,8 @@ type Transport struct {
 		inbound map[net.Conn]uint64 // of accepted connections
 		answers map[uint64]int      // connections by which a server can answer this one
 		warned  map[string]time.Time
+
+		inboundFailure Failure // Since is the time of the latest one
 	}
 }
 
@@ -297,7 +299,7 @@ func (t *Transport) serve(raw net.Conn, ticket *preauth.Ticket) {
 	}
 	if err != nil {
 		if t.ctx.Err() == nil {
-			t.opts.Logger.Debug("No handshake from peer", "address", raw.RemoteAddr().String(), "error", err)
+			t.inboundFailed(raw, err)
 		}
 		return
 	}

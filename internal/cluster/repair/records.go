@@ -23,7 +23,7 @@ type Record struct {
 }
 
 // endings maps each persisted health state to the extension of its record file. The extensions must never change,
-// because earlier releases look for them and operators rename the files by hand.
+// because earlier releases look for them.
 var endings = []struct {
 	state State
 	text  string
@@ -185,6 +185,25 @@ func (rs *Records) remove(files ...string) error {
 func (rs *Records) Trusted(name string) bool {
 	_, err := rs.fs.Stat(rs.fs.PathJoin(rs.dir, name+trustedEnding))
 	return err == nil
+}
+
+// Trust durably marks a diverged replica as the correct one, in place of its record.
+func (rs *Records) Trust(name string) error {
+	return rs.rename(name, rs.fs.PathJoin(rs.dir, name+trustedEnding), Sound)
+}
+
+// Discard durably changes the record of a diverged replica to LogOnly or Lost.
+func (rs *Records) Discard(name string, s State) error { return rs.rename(name, rs.Path(name, s), s) }
+
+// rename changes a Diverged record atomically. Write does not, and a crash between its steps would leave the replica Lost.
+func (rs *Records) rename(name, path string, s State) error {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	if err := rs.fs.Rename(rs.Path(name, Diverged), path); err != nil {
+		return err
+	}
+	rs.all[name] = Record{s, rs.all[name].Text}
+	return durable.SyncDir(rs.fs, rs.dir)
 }
 
 // EndTrust durably removes the operator's choice.
