@@ -92,6 +92,13 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} disagrees with the other servers"
           runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatclockskew
+      - alert: CleatCertificateExpiring
+        expr: cleat_tls_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The TLS certificate {{ $labels.file }} of {{ $labels.instance }} expires within 14 days, or has expired"
+          runbook_url: https://github.com/cleatkv/cleat/blob/main/docs/alerts.md#cleatcertificateexpiring
       - alert: CleatBackupStale
         expr: min by (target) (cleat_backup_age_seconds) > 300 or max(up{job="cleat-backup"}) == 0
         for: 5m

@@ -151,3 +151,14 @@ tests:
       - expr: group by (alertname) (ALERTS{alertstate="firing"})
         eval_time: 15m
         exp_samples: []
+  - name: a certificate expires soon
+    interval: 30s
+    input_series:
+      - { series: 'up{job="cleat"}', values: '1x40' }
+      - { series: 'cleat_tls_certificate_expiry_timestamp_seconds{file="soon"}', values: '200000x40' }
+      - { series: 'cleat_tls_certificate_expiry_timestamp_seconds{file="later"}', values: '9000000x40' }
+    promql_expr_test:
+      - expr: group by (alertname, file) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="CleatCertificateExpiring",file="soon"}', value: 1 }

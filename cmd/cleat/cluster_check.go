@@ -64,11 +64,10 @@ They do not change the exit code.`,
 }
 
 func (r *clusterRun) check(ctx context.Context, want clusterview.Expectations) error {
-	v, err := r.cluster.Fetch(ctx)
+	v, problems, err := r.cluster.Check(ctx, want)
 	if err != nil {
 		return err
 	}
-	problems := v.Problems(want)
 	code, risks := clusterview.WorstLevel(problems), r.cluster.Risks(ctx, v)
 	if r.out.Structured() {
 		if err := r.out.Object(clusterview.NewCheckRecord(problems, risks)); err != nil {

@@ -38,16 +38,11 @@ buckets regain their configured number of replicas.`,
 		if from == "" {
 			return cli.Usagef("--from is required: give the data directory of the surviving server")
 		}
-		dir, err := filepath.Abs(from)
+		o, err := key.offlineOptions(cmd, from)
 		if err != nil {
 			return err
 		}
-		fs, err := key.disk(dir)
-		if err != nil {
-			return err
-		}
-		warnings := slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), &slog.HandlerOptions{Level: slog.LevelWarn}))
-		report, err := cluster.Recover(cluster.Options{FS: fs, Dir: dir, Logger: warnings}, accept)
+		report, err := cluster.Recover(o, accept)
 		if err != nil {
 			return err
 		}
@@ -63,6 +58,15 @@ buckets regain their configured number of replicas.`,
 	cmd.Flags().StringVar(&from, "from", "", "data `DIRECTORY` (store_dir) of the surviving server")
 	cmd.Flags().BoolVar(&accept, "i-accept-loss", false, "recover, and permanently discard the data that only the other servers had")
 	return cmd
+}
+
+// offlineOptions returns the options that open the data directory of a stopped server.
+func (k *keyFlags) offlineOptions(cmd *cobra.Command, dir string) (o cluster.Options, err error) {
+	if o.Dir, err = filepath.Abs(dir); err == nil {
+		o.FS, err = k.disk(o.Dir)
+	}
+	o.Logger = slog.New(slog.NewTextHandler(cmd.ErrOrStderr(), &slog.HandlerOptions{Level: slog.LevelWarn}))
+	return o, err
 }
 
 // accepted fails a dry run, so that a script that omits the flag does not continue as if recovery had happened.

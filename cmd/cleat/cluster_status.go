@@ -19,20 +19,20 @@ func (k *clusterCommand) statusCommand() *cobra.Command {
 		Short:   "Show the servers, their leaders and any problems",
 		Args:    cli.Args(""),
 		RunE: k.run(func(ctx context.Context, r *clusterRun, _ []string) error {
-			v, err := r.cluster.Fetch(ctx)
+			v, problems, err := r.cluster.Check(ctx, clusterview.Expectations{Lag: clusterview.LagMax})
 			if err != nil {
 				return err
 			}
 			if r.out.Structured() {
-				return r.out.Object(clusterview.NewStatusRecord(v))
+				return r.out.Object(clusterview.NewStatusRecord(v, problems))
 			}
-			r.showStatusOf(v)
+			r.showStatusOf(v, problems)
 			return nil
 		}),
 	}
 }
 
-func (r *clusterRun) showStatusOf(v *clusterview.View) {
+func (r *clusterRun) showStatusOf(v *clusterview.View, problems []clusterview.Problem) {
 	heading := "Standalone server"
 	if v.Name != "" {
 		heading = "Cluster " + v.Name
@@ -64,7 +64,6 @@ func (r *clusterRun) showStatusOf(v *clusterview.View) {
 		}
 		r.out.Printf("Showing %s. Connect as a system account user to see all accounts and the meta leader.\n", account)
 	}
-	problems := v.Problems(clusterview.Expectations{Lag: clusterview.LagMax})
 	if len(problems) == 0 {
 		r.out.Printf("No problems.\n")
 		return

@@ -277,6 +277,7 @@ no_auth_user: main`)
 	// Without a majority nothing works, and a server that still answers says so.
 	servers[3-lost].Kill()
 	sys.await(2, []string{"CRITICAL", "no meta leader", "needs 2"}, "cluster", "check")
+	user.await(2, []string{"CRITICAL", "no meta leader", "needs 2", "connection refused"}, "cluster", "check", "--timeout", "3s")
 	servers[0].Kill()
 	sys.expect(2, []string{"CRITICAL: cannot connect to nats://xxxxx@"}, "cluster", "check", "--timeout", "1s")
 }

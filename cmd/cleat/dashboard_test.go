@@ -64,8 +64,9 @@ func alertExprs(t *testing.T, file string) (exprs []string) {
 		t.Fatal(err)
 	}
 	for line := range strings.Lines(string(b)) {
-		// Prometheus exports up, and cleat backup exports its own metrics; see backup.txtar.
-		if _, expr, ok := strings.Cut(line, " expr: "); ok && !strings.Contains(expr, "up{") && !strings.Contains(expr, "cleat_backup_") {
+		// Prometheus exports up, and cleat backup exports its own metrics; see backup.txtar. Certificate metrics need TLS.
+		if _, expr, ok := strings.Cut(line, " expr: "); ok && !strings.Contains(expr, "up{") && !strings.Contains(expr, "cleat_backup_") &&
+			!strings.Contains(expr, "cleat_tls_") {
 			exprs = append(exprs, strings.TrimSpace(expr))
 		}
 	}

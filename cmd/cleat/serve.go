@@ -6,6 +6,7 @@ import (
 	"os"
 	"runtime"
 
+	"github.com/cleatkv/cleat/internal/cli/clusterview"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/monitor/console"
 	"github.com/cleatkv/cleat/internal/node"
@@ -35,8 +36,8 @@ func serve(f *config.Flags, c *config.Config) error {
 	defer boundMemory()()
 	o := node.Options{
 		Flags: f, Config: c, Signals: signals,
-		Console: console.Pages(),
-		Log:     node.Log{Logger: log.Logger, SetLevel: log.SetLevel, Reopen: log.Reopen},
+		Console: console.Pages(), Check: clusterview.Answer,
+		Log: node.Log{Logger: log.Logger, SetLevel: log.SetLevel, Reopen: log.Reopen},
 	}
 	if c.LoopbackOnly {
 		o.Ready = func(p node.Ports) {

@@ -19,8 +19,10 @@ const (
 // Config is a complete and valid configuration: defaults are filled in, names that refer to each
 // other do so correctly. It is not changed after Load returns it.
 type Config struct {
-	File     string   // path of the configuration file, "" when there was none
-	Digest   string   // "sha256:..." of the file's values, "" without a file
+	File         string        // path of the configuration file, "" when there was none
+	Digest       string        // "sha256:..." of the file's values, "" without a file
+	Certificates []Certificate // of all TLS blocks
+
 	Warnings []string // known fields without effect in this server; to be logged at start
 	Misuses  []string // values nats-server warns about; to be logged at start, and -t refuses them
 

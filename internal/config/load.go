@@ -103,6 +103,7 @@ func (l *loader) finish(f *Flags) (*Config, error) {
 	if err := c.check(); err != nil {
 		return nil, err
 	}
+	c.readCertificates()
 	for _, p := range l.warnings {
 		c.Warnings = append(c.Warnings, p.Error())
 	}

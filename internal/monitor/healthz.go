@@ -12,7 +12,20 @@ type Healthz struct {
 	Code   int           `json:"status_code,omitempty"` // only where there is no HTTP status
 	Error  string        `json:"error,omitempty"`
 	Errors []HealthError `json:"errors,omitempty"`
+
+	Warnings []HealthWarning `json:"warnings,omitempty"` // only with details
 }
+
+// HealthWarning is a condition that needs an operator, but does not by itself fail the health check.
+type HealthWarning struct {
+	Type    string `json:"type"`
+	Account string `json:"account,omitempty"` // set if it concerns only that account
+	Peer    string `json:"peer,omitempty"`    // the server that cannot be reached
+	Warning string `json:"warning"`
+}
+
+// CheckSubject is where a client of any account asks its server for the findings of `cleat cluster check`.
+const CheckSubject = "$SYS.REQ.CLEAT.CHECK"
 
 // HealthError is one thing that is wrong, when details are asked for.
 type HealthError struct {
@@ -45,9 +58,13 @@ func parseHealthzQuery(values url.Values) (HealthzQuery, error) {
 
 // Healthz returns what /healthz shows and its HTTP status.
 func (m *Monitor) Healthz(q HealthzQuery) (*Healthz, int) {
+	var warnings []HealthWarning
+	if q.Details && m.src.Warnings != nil {
+		warnings = m.src.Warnings()
+	}
 	problems := m.problems(q)
 	if len(problems) == 0 {
-		return &Healthz{Status: "ok"}, http.StatusOK
+		return &Healthz{Status: "ok", Warnings: warnings}, http.StatusOK
 	}
 	first := problems[0]
 	var fields []any
@@ -66,7 +83,7 @@ func (m *Monitor) Healthz(q HealthzQuery) (*Healthz, int) {
 		}
 		return &Healthz{Status: status, Error: first.Error}, code
 	}
-	out := &Healthz{Status: "error"}
+	out := &Healthz{Status: "error", Warnings: warnings}
 	for _, p := range problems {
 		out.Errors = append(out.Errors, HealthError{
 			Type: p.Type, Account: p.Account, Stream: p.Stream, Consumer: p.Consumer, Error: p.Error,

@@ -80,6 +80,8 @@ type LeafVarz struct {
 	TLSRequired bool             `json:"tls_required,omitempty"`
 	TLSVerify   bool             `json:"tls_verify,omitempty"`
 	Remotes     []LeafRemoteVarz `json:"remotes,omitempty"`
+
+	TLSCertNotAfter time.Time `json:"tls_cert_not_after,omitzero"`
 }
 
 // LeafRemoteVarz is a configured remote.

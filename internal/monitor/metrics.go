@@ -120,6 +120,10 @@ func (m collector) collect(out emit) {
 		[]string{m.src.ServerID, config.Version, config.ProtocolVersion, config.Commit, config.Date})
 	sick := len(m.problems(HealthzQuery{})) > 0
 	out("gnatsd_healthz_status", "0 if the server is healthy, 1 if not", boolean(sick), []string{"server_id"}, id)
+	for _, cert := range m.src.Config().Certificates {
+		out("cleat_tls_certificate_expiry_timestamp_seconds", "When a loaded TLS certificate expires", float64(cert.NotAfter.Unix()),
+			[]string{"server_id", "use", "file", "ca"}, []string{m.src.ServerID, cert.Use, cert.File, strconv.FormatBool(cert.CA)})
+	}
 	m.collectJetStream(out)
 	m.collectRaft(out)
 }

@@ -25,6 +25,7 @@ type Sources struct {
 	Routes    func() []Route
 	Leaves    func() []Leaf
 	Health    Health
+	Warnings  func() []HealthWarning
 	Raft      func() cluster.Stats // nil without JetStream
 	// Operations are those on the keys of buckets; nil without JetStream.
 	Operations func() []jetstream.Operation
@@ -262,8 +263,8 @@ type Health interface {
 
 // HealthQuery says what to look at.
 type HealthQuery struct {
-	// ServerOnly asks only whether clients can connect, EnabledOnly whether JetStream runs as well,
-	// MetaOnly also whether the meta group has a leader and this server is up to date with it.
+	// EnabledOnly (liveness) asks only whether the server has started, ServerOnly (readiness) whether it can serve
+	// clients, and MetaOnly also whether the meta group has a leader.
 	ServerOnly  bool `json:"js-server-only"`
 	EnabledOnly bool `json:"js-enabled-only"`
 	MetaOnly    bool `json:"js-meta-only"`
@@ -290,4 +291,8 @@ const (
 	HealthAccount    = "ACCOUNT"
 	HealthStream     = "STREAM"
 	HealthConsumer   = "CONSUMER"
+
+	// Only in warnings.
+	HealthPeer        = "PEER"
+	HealthCertificate = "CERTIFICATE"
 )

@@ -24,6 +24,7 @@ type Varz struct {
 	AuthRequired     bool              `json:"auth_required,omitempty"`
 	TLSRequired      bool              `json:"tls_required,omitempty"`
 	TLSVerify        bool              `json:"tls_verify,omitempty"`
+	TLSCertNotAfter  time.Time         `json:"tls_cert_not_after,omitzero"`
 	ConnectURLs      []string          `json:"connect_urls,omitempty"`
 	MaxConnections   int               `json:"max_connections"`
 	MaxSubscriptions int               `json:"max_subscriptions,omitempty"`
@@ -107,6 +108,8 @@ type ClusterVarz struct {
 	TLSTimeout  float64  `json:"tls_timeout,omitempty"`
 	TLSRequired bool     `json:"tls_required,omitempty"`
 	TLSVerify   bool     `json:"tls_verify,omitempty"`
+
+	TLSCertNotAfter time.Time `json:"tls_cert_not_after,omitzero"`
 }
 
 // WebSocketVarz is the listener for browsers as configured.
@@ -118,6 +121,7 @@ type WebSocketVarz struct {
 	SameOrigin       bool          `json:"same_origin,omitempty"`
 	AllowedOrigins   []string      `json:"allowed_origins,omitempty"`
 	Compression      bool          `json:"compression,omitempty"`
+	TLSCertNotAfter  time.Time     `json:"tls_cert_not_after,omitzero"`
 }
 
 // JetStreamVarz is JetStream in short.
@@ -213,6 +217,18 @@ func (v *Varz) setConfig(c *config.Config) {
 			SameOrigin: w.SameOrigin, AllowedOrigins: w.AllowedOrigins, Compression: w.Compression,
 		}
 	}
+	v.TLSCertNotAfter, v.Cluster.TLSCertNotAfter = notAfter(c, config.TLSClients), notAfter(c, config.TLSCluster)
+	v.Leaf.TLSCertNotAfter, v.WebSocket.TLSCertNotAfter = notAfter(c, config.TLSLeafNodes), notAfter(c, config.TLSWebSocket)
+}
+
+// notAfter returns the earliest expiry among a listener's certificates, or the zero time if it has none.
+func notAfter(c *config.Config, use string) (first time.Time) {
+	for _, cert := range c.CertificatesFor(use) {
+		if first.IsZero() || cert.NotAfter.Before(first) {
+			first = cert.NotAfter
+		}
+	}
+	return first
 }
 
 func (m *Monitor) setTraffic(v *Varz) {

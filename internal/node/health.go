@@ -3,8 +3,11 @@ package node
 import (
 	"fmt"
 	"net/http"
+	"slices"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/monitor"
 )
 
@@ -21,10 +24,11 @@ func (h nodeHealth) Check(q monitor.HealthQuery) []monitor.HealthProblem {
 			Code: http.StatusInternalServerError, Type: monitor.HealthConnection,
 			Error: "server is not yet listening for clients",
 		}}
-	case q.ServerOnly || n.streams == nil:
-		return nil
-	case q.EnabledOnly:
-		return nil // Clients can connect, so what is stored is open.
+	case q.EnabledOnly && !q.ServerOnly:
+		return nil // The liveness probe: a restart would not solve any of the problems below.
+	}
+	if p := h.readiness(); p != nil || q.ServerOnly || n.streams == nil {
+		return p
 	}
 	if err := n.cluster.MetaHealthy(); err != nil {
 		return []monitor.HealthProblem{{Type: monitor.HealthJetStream, Error: err.Error()}}
@@ -45,6 +49,46 @@ func (h nodeHealth) Check(q monitor.HealthQuery) []monitor.HealthProblem {
 		}
 	}
 	return problems
+}
+
+// readiness returns the reason why clients should connect to another server, if there is one.
+func (h nodeHealth) readiness() []monitor.HealthProblem {
+	n := h.n
+	if n.leaving.Load() {
+		return []monitor.HealthProblem{{Type: monitor.HealthConnection, Error: "the server is in lame duck mode and accepts no new clients"}}
+	}
+	c, now := n.cfg.Load(), time.Now()
+	valid := func(cert config.Certificate) bool { return !cert.Expired(now) }
+	if certs := c.CertificatesFor(config.TLSClients); len(certs) > 0 && !c.AllowNonTLS && !slices.ContainsFunc(certs, valid) {
+		return []monitor.HealthProblem{{Type: monitor.HealthConnection, Error: certs[0].Describe(now)}}
+	}
+	if n.cluster == nil {
+		return nil
+	}
+	if err := n.cluster.Serving(); err != nil {
+		return []monitor.HealthProblem{{Type: monitor.HealthJetStream, Error: err.Error()}}
+	}
+	if n.streams != nil && !n.served.Load() {
+		return []monitor.HealthProblem{{Type: monitor.HealthJetStream, Error: "JetStream is starting"}}
+	}
+	return nil
+}
+
+// warnings returns the conditions that need an operator, whether or not they fail the health check.
+func (h nodeHealth) warnings() (all []monitor.HealthWarning) {
+	n, now := h.n, time.Now()
+	for _, cert := range n.cfg.Load().Certificates {
+		if cert.Overdue(now) {
+			all = append(all, monitor.HealthWarning{Type: monitor.HealthCertificate, Warning: cert.Describe(now)})
+		}
+	}
+	if n.cluster == nil || n.front.Addr() == nil {
+		return all
+	}
+	for _, e := range n.cluster.PeerErrors() {
+		all = append(all, monitor.HealthWarning{Type: monitor.HealthPeer, Peer: e.Server, Warning: e.Error()})
+	}
+	return all
 }
 
 // named looks at one account, or at one of its streams, or at one consumer of it.

@@ -67,6 +67,7 @@ func (n *node) sources() monitor.Sources {
 		Clients:  clientStats{n.front, cfg, n},
 		Accounts: accountStats{n.broker, n.front, cfg, n.accounts.signed, n.leaf},
 		Health:   nodeHealth{n},
+		Warnings: nodeHealth{n}.warnings,
 		Leaves:   n.leaf.stats,
 	}
 	if n.routes != nil {

@@ -59,6 +59,7 @@ type Options struct {
 	Signals <-chan os.Signal // what the operator wants; nil: nothing
 	Ready   func(Ports)      // is called once with the server's addresses; may be nil
 	Console http.Handler     // the pages of the web console, below /console/; nil: there is none
+	Check   system.Checker   // answers monitor.CheckSubject; nil: nothing does
 
 	World
 }
@@ -98,6 +99,7 @@ type Log struct {
 type node struct {
 	world   World
 	console http.Handler
+	check   system.Checker
 	flags   *config.Flags
 	cfg     atomic.Pointer[config.Config] // replaced as a whole when the file is read again
 	loaded  atomic.Pointer[time.Time]     // when cfg was read
@@ -129,7 +131,8 @@ type node struct {
 	unconfigured unconfiguredAccounts
 	consoleGuard *consoleGuard // nil if the console is not served
 
-	leaving bool           // lame duck mode has begun; of wait alone
+	served  atomic.Bool    // the JetStream API is served
+	leaving atomic.Bool    // lame duck mode has begun
 	stops   []func() error // how to stop what has started, in the order of starting
 }
 
@@ -148,13 +151,13 @@ func Run(ctx context.Context, o Options) error {
 	o.ListenOn, o.peersOn = guard.Clients(o.ListenOn), guard.Peers(o.ListenOn)
 	for {
 		n := &node{
-			world: o.World, console: o.Console, flags: o.Flags, log: o.Log, start: time.Now(),
+			world: o.World, console: o.Console, check: o.Check, flags: o.Flags, log: o.Log, start: time.Now(),
 			serving: make(chan struct{}), signals: o.Signals, ready: o.Ready, fatal: make(chan error, 1), left: make(chan struct{}),
 			reloads: make(chan chan error),
 		}
 		n.configure(o.Config)
 		err := n.run(ctx)
-		if !errors.Is(err, cluster.ErrRestart) || o.Supervised || n.leaving || ctx.Err() != nil {
+		if !errors.Is(err, cluster.ErrRestart) || o.Supervised || n.leaving.Load() || ctx.Err() != nil {
 			return err
 		}
 		n.log.Warn("Restarting the server", "reason", err.Error())
@@ -304,7 +307,7 @@ func (n *node) banner(c *config.Config) {
 
 // complain logs what a configuration says in vain or in a doubtful way.
 func (n *node) complain(c *config.Config) {
-	for _, warning := range slices.Concat(c.Misuses, c.Warnings) {
+	for _, warning := range slices.Concat(c.Misuses, c.Warnings, c.CertificateWarnings(time.Now())) {
 		n.log.Warn(warning)
 	}
 }
@@ -392,7 +395,7 @@ func (n *node) act(ctx context.Context, a action) (stop bool) {
 	case actInterrupt:
 		return true
 	case actTerminate:
-		return !n.leaving
+		return !n.leaving.Load()
 	case actReload:
 		if err := n.reload(); err != nil {
 			n.log.Error(fmt.Sprintf("Failed to reload server configuration: %v", err))
@@ -422,10 +425,9 @@ func (n *node) handOver(ctx context.Context) {
 // leave begins lame duck mode: clients are asked to go elsewhere, and the server stops when all have
 // gone.
 func (n *node) leave(ctx context.Context) {
-	if n.leaving {
+	if n.leaving.Swap(true) {
 		return
 	}
-	n.leaving = true
 	go func() {
 		defer close(n.left)
 		n.system.Leaving()

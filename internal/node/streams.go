@@ -189,6 +189,7 @@ func (n *node) serveStreams() {
 		return
 	}
 	n.streams.Start(n.cluster)
+	n.served.Store(true)
 	ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
 	defer cancel()
 	go func() {

@@ -14,7 +14,7 @@ const reloadTimeout = 5 * time.Second
 func (n *node) startSystem() {
 	n.system = system.New(system.Options{
 		Broker: n.broker, Monitor: n.monitor, Describe: n.front.Describe,
-		Reload: n.requestReload, Kick: n.front.Kick, Logger: n.log.Logger,
+		Reload: n.requestReload, Kick: n.front.Kick, Check: n.check, Logger: n.log.Logger,
 	})
 	n.front.WatchConnections(n.system.Connection)
 	n.front.WatchRefusals(n.system.Refused)

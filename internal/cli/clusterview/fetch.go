@@ -33,7 +33,7 @@ type reply[T any] struct {
 
 // Ask sends a request to all servers and returns the replies that arrive in time. expect is the number of servers, or
 // 0 if it is unknown.
-type Ask func(subject, body string, expect int) ([][]byte, error)
+type Ask = func(subject, body string, expect int) ([][]byte, error)
 
 func (c Client) asker(ctx context.Context) Ask {
 	return func(subject, body string, expect int) ([][]byte, error) { return c.ask(ctx, subject, body, expect) }
@@ -133,13 +133,13 @@ func (v *View) fetchSystem(ask Ask, servers []reply[monitor.Varz]) error {
 		})
 		v.Name = s.Server.Cluster
 	}
-	healthy, err := askServers[monitor.Healthz](ask, "$SYS.REQ.SERVER.PING.HEALTHZ", "", len(servers))
+	healthy, err := askServers[monitor.Healthz](ask, "$SYS.REQ.SERVER.PING.HEALTHZ", `{"details":true}`, len(servers))
 	if err != nil {
 		return err
 	}
 	for _, h := range healthy {
-		if s := v.Server(h.Server.Name); s != nil && h.Data.Status != "ok" {
-			s.Unhealthy = cmp.Or(h.Data.Error, h.Data.Status)
+		if s := v.Server(h.Server.Name); s != nil && (s.health == nil || h.Data.Status != "ok") { // Two servers may share a name.
+			s.setHealth(&h.Data, func(string) bool { return true })
 		}
 	}
 	held, err := askServers[monitor.Jsz](ask, "$SYS.REQ.SERVER.PING.JSZ", `{"streams":true,"config":true,"lost":true}`, len(servers))
@@ -222,7 +222,7 @@ func (v *View) addStreams(held []reply[monitor.Jsz]) {
 				if c == nil || found[k] != nil && c.Leader != h.Server.Name {
 					continue
 				}
-				g := &Group{Account: a.Name, Stream: s.Name, Leader: c.Leader, Replicas: 1, Bytes: s.State.Bytes, Members: allButLeader(c.Replicas, c.Leader, h.Server.Name)}
+				g := &Group{Account: a.Name, accountID: k.account, Stream: s.Name, Leader: c.Leader, Replicas: 1, Bytes: s.State.Bytes, Members: allButLeader(c.Replicas, c.Leader, h.Server.Name)}
 				if s.Config != nil {
 					g.Replicas = max(1, s.Config.Replicas)
 				}
@@ -234,7 +234,7 @@ func (v *View) addStreams(held []reply[monitor.Jsz]) {
 		for _, s := range h.Data.Lost {
 			k := key{s.Account, s.Name}
 			if found[k] == nil {
-				g := &Group{Account: s.Account, Stream: s.Name, Replicas: s.Replicas}
+				g := &Group{Account: s.Account, accountID: s.Account, Stream: s.Name, Replicas: s.Replicas}
 				for _, name := range s.Servers {
 					g.Members = append(g.Members, &api.PeerInfo{Name: name, Offline: true})
 				}

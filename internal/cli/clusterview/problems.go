@@ -28,8 +28,8 @@ type Problem struct {
 
 // Expectations are the operator's thresholds for a check.
 type Expectations struct {
-	Servers int    // expected number of online servers; 0 accepts any
-	Lag     uint64 // tolerated replica lag, in log entries
+	Servers int    `json:"servers"` // expected number of online servers; 0 accepts any
+	Lag     uint64 `json:"lag"`     // tolerated replica lag, in log entries
 }
 
 // LagMax is the default replica lag, in log entries, above which a check warns.
@@ -57,15 +57,20 @@ func (v *View) Problems(want Expectations) []Problem {
 		}
 		switch {
 		case !s.Online && offline[s.Name] > 0:
-			add(Warning, "server %s is unreachable (%s offline)", s.Name, cli.Plural(offline[s.Name], "replica"))
+			add(Warning, "server %s is unreachable (%s offline)%s", s.Name, cli.Plural(offline[s.Name], "replica"), v.connectionError(s.Name))
 			continue
 		case !s.Online:
-			add(Warning, "server %s is unreachable", s.Name)
+			add(Warning, "server %s is unreachable%s", s.Name, v.connectionError(s.Name))
 			continue
 		case s.Unhealthy != "":
 			add(Critical, "server %s is not healthy: %s", s.Name, s.Unhealthy)
 		case s.DiskFull:
 			add(Warning, "the disk of server %s is full: free some space or delete keys", s.Name)
+		}
+		for _, w := range s.Warnings {
+			if peer := v.Server(w.Peer); w.Peer == "" || peer == nil || peer.Online { // Otherwise it is reported with that peer.
+				add(Warning, "server %s: %s", s.Name, w.Warning)
+			}
 		}
 		for _, setting := range s.SplitStore {
 			add(Warning, "server %s: %s", s.Name, config.SplitStoreWarning(setting))
@@ -85,6 +90,18 @@ func (v *View) Problems(want Expectations) []Problem {
 		}
 	}
 	return all
+}
+
+// connectionError returns the last error of another server's attempts to connect to a server, as a suffix for a problem.
+func (v *View) connectionError(name string) string {
+	for _, s := range v.Servers {
+		for _, w := range s.Warnings {
+			if w.Peer == name {
+				return fmt.Sprintf("; %s has %s", s.Name, w.Warning)
+			}
+		}
+	}
+	return ""
 }
 
 // offlineReplicas counts the offline replicas on each server, so that a failed server is reported as one problem

@@ -44,9 +44,8 @@ type ServerRecord struct {
 	Silent      *float64 `json:"active_seconds"`
 }
 
-// NewStatusRecord summarizes a view.
-func NewStatusRecord(v *View) StatusRecord {
-	problems := v.Problems(Expectations{Lag: LagMax})
+// NewStatusRecord summarizes a view and its problems.
+func NewStatusRecord(v *View, problems []Problem) StatusRecord {
 	s := StatusRecord{
 		Cluster: v.Name, View: "system", Streams: len(v.Groups), Servers: []ServerRecord{},
 		Status: LevelNames[WorstLevel(problems)], Problems: append([]Problem{}, problems...),

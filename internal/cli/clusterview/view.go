@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/monitor"
 )
 
 // View is the state of a cluster as one user sees it at one moment.
@@ -51,6 +52,7 @@ type Server struct {
 	CPU         float64
 	Connections int
 	Unhealthy   string // the error of its health check, or ""
+	Warnings    []monitor.HealthWarning
 	DiskFull    bool
 	SplitStore  []string // see config.Config.SplitStore
 
@@ -59,7 +61,8 @@ type Server struct {
 	Behind  int    // its replicas that are not current
 	Lag     uint64 // the largest lag among its replicas
 
-	streamsUnknown bool // it did not answer the request for its streams
+	health         *monitor.Healthz // nil if it did not answer the request for its health
+	streamsUnknown bool             // it did not answer the request for its streams
 }
 
 // Group is a stream and its replicas.
@@ -73,6 +76,8 @@ type Group struct {
 	Lost     string // if it is lost for good: why, and what to do
 
 	Unavailable bool // the stream list has no state for it
+
+	accountID string // differs from Account in operator mode
 }
 
 // Server returns a server by name, nil if there is none.

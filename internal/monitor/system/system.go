@@ -1,6 +1,7 @@
 package system
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"log/slog"
@@ -31,6 +32,7 @@ type Options struct {
 	// Reload reads the configuration again, Kick closes a client's connection if there is one.
 	Reload func() error
 	Kick   func(id uint64) bool
+	Check  Checker // nil: monitor.CheckSubject is not served
 	Logger *slog.Logger
 }
 
@@ -44,6 +46,7 @@ type Service struct {
 	wg     sync.WaitGroup
 	events atomic.Uint64 // numbers them
 
+	checks checks
 	traces chan trace
 	counts chan struct{} // something is in uncounted, and has been for a while
 
@@ -60,6 +63,11 @@ func New(o Options) *Service {
 	s.wg.Go(s.work)
 	s.serveSystem()
 	o.Broker.WatchAccounts(s.serveAccount)
+	if o.Check != nil {
+		s.checks.wake = make(chan struct{}, 1)
+		s.wg.Go(s.runChecks)
+		o.Broker.WatchAccounts(s.serveChecks)
+	}
 	o.Broker.WatchTraces(s.Traced)
 	return s
 }
@@ -102,15 +110,24 @@ func (s *Service) work() {
 // subscribe has requests on a subject answered by answer, which runs on the worker. The client that asks
 // may be on any server.
 func (s *Service) subscribe(a *broker.Account, subject string, answer func(*request)) {
-	sub := a.SubscribeWide(subject, "", func(m *broker.Msg) {
-		r := &request{account: a, subject: m.Subject, reply: m.Reply, compress: accepts(m.Header), service: s}
-		r.body = append(r.body, m.Data...)
+	s.keep(a.SubscribeWide(subject, "", func(m *broker.Msg) {
+		r := s.newRequest(a, m)
 		select {
 		case s.queue <- func() { answer(r) }:
 		default:
-			r.refuse(503, "too many pending requests; try again later")
+			r.refuseBusy()
 		}
-	})
+	}))
+}
+
+func (s *Service) newRequest(a *broker.Account, m *broker.Msg) *request {
+	return &request{account: a, subject: m.Subject, reply: m.Reply, body: bytes.Clone(m.Data), compress: accepts(m.Header), service: s}
+}
+
+func (r *request) refuseBusy() { r.refuse(503, "too many pending requests; try again later") }
+
+// keep holds a subscription until Close.
+func (s *Service) keep(sub *broker.Sub) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.subs = append(s.subs, sub)

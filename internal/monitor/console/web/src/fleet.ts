@@ -3,7 +3,6 @@ import type { StreamInfo } from "@nats-io/jetstream";
 import type { NatsConnection } from "@nats-io/nats-core";
 import { signal } from "@preact/signals";
 import { type Credentials, connect, session } from "./session";
-import { count, plural } from "./format";
 import { type Listing, listStreams } from "./store";
 
 /** operator is a second connection, for who has one account for keys and another for servers. */
@@ -44,6 +43,9 @@ interface Jsz {
   meta_cluster?: { leader?: string; replicas?: Peer[] };
 }
 interface Healthz { status: string; error?: string; errors?: { error: string }[] }
+interface CheckReply { data?: { problems: { level: string; text: string }[] }; error?: { description: string } }
+
+const checkSubject = "$SYS.REQ.CLEAT.CHECK";
 
 export async function signInOperator(c: Credentials): Promise<void> {
   const nc = await connect(c, "cleat console, cluster");
@@ -126,7 +128,7 @@ export async function look(): Promise<Fleet> {
     leader: meta ? meta.leader ?? "" : null,
     all: stats.length > 0,
     servers: [...servers.values()].sort((a, b) => (a.name < b.name ? -1 : 1)),
-    troubles: troubles([...servers.values()], meta, listing),
+    troubles: await findings(nc ?? session.value?.nc, server(varz.server_name)),
   };
 }
 
@@ -134,10 +136,6 @@ export async function look(): Promise<Fleet> {
 async function accountStreams(): Promise<Listing> {
   const none = { streams: [], unavailable: [] };
   return session.value && !session.value.system ? listStreams().catch(() => none) : none;
-}
-
-function describe(stream: string): string {
-  return stream.startsWith("KV_") ? `Bucket ${stream.slice(3)}` : `Stream ${stream}`;
 }
 
 /** addMembers adds the servers of a stream. Their replica counts stay unknown, because other accounts have streams too. */
@@ -149,24 +147,13 @@ function addMembers(s: StreamInfo, server: (name: string) => Server): void {
   }
 }
 
-function troubles(servers: Server[], meta: Jsz["meta_cluster"], { streams, unavailable }: Listing): Trouble[] {
-  const all: Trouble[] = [];
-  if (meta && !meta.leader) all.push({ bad: true, text: "There is no meta leader, so buckets cannot be created, updated or deleted. Keys are not affected." });
-  for (const s of servers) {
-    if (!s.online) all.push({ bad: false, text: `Server ${s.name} is unreachable.` });
-    else if (s.problem) all.push({ bad: true, text: `Server ${s.name} is unhealthy: ${s.problem}` });
-    else if (s.problem === null) all.push({ bad: false, text: `Server ${s.name} did not report its health.` });
-  }
-  for (const name of unavailable) all.push({ bad: true, text: `${describe(name)} is unavailable.` });
-  for (const s of streams) {
-    const name = describe(s.config.name);
-    const replicas = s.cluster?.replicas ?? [];
-    if (replicas.length && !s.cluster?.leader) all.push({ bad: true, text: `${name} has no leader and cannot accept writes.` });
-    for (const r of replicas) {
-      if (!r.offline && !r.current) all.push({ bad: false, text: `${name}: the replica on ${r.name} is ${r.lag ? count(r.lag) + " log entries behind" : "catching up"}.` });
-    }
-    if (replicas.length + 1 < s.config.num_replicas) all.push({ bad: false, text: `${name} has ${plural(replicas.length + 1, "replica")} instead of ${s.config.num_replicas}.` });
-  }
+/** findings asks the server for the findings of cleat cluster check. Without them, only this server's health is known. */
+async function findings(nc: NatsConnection | undefined, own: Server): Promise<Trouble[]> {
+  const reply = await nc?.request(checkSubject, "", { timeout: 8_000 }).then((m) => m.json<CheckReply>()).catch(() => undefined);
+  const all = reply?.data?.problems.map((p) => ({ bad: p.level === "critical", text: p.text })) ?? [
+    { bad: false, text: `the cluster could not be checked: ${reply?.error?.description ?? `no reply, or no permission to publish to ${checkSubject}`}` },
+    ...(own.problem ? [{ bad: true, text: `server ${own.name} is not healthy: ${own.problem}` }] : []),
+  ];
   return all.sort((a, b) => Number(b.bad) - Number(a.bad));
 }
 

@@ -622,7 +622,7 @@ step("the cluster view tells of a server that is gone, and the work goes on", as
   await signIn(ada.getByRole("dialog"), "sys");
   await ada.getByText("Messages per second").waitFor();
   await control("kill", 2);
-  await see(ada, "Server n2 is unreachable");
+  await see(ada, "server n2 is unreachable");
   assert.deepEqual(await serverCells(ada, "n2"), Array(8).fill("unknown"));
   await saveNew(bob, "after.loss", "still here");
   await control("start", 2);

@@ -1,0 +1,100 @@
+package clusterview
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/monitor"
+)
+
+// The console and `cleat cluster check` show the same findings, because both get them from View.Problems on the system
+// account's view. A system user's command builds that view itself. For everyone else a server builds it; see Answer.
+
+// Findings is a server's reply on monitor.CheckSubject.
+type Findings struct {
+	Status   string    `json:"status"`
+	Problems []Problem `json:"problems"`
+}
+
+// Answer surveys the cluster on a server's behalf, and returns a function that answers requests on
+// monitor.CheckSubject. account is "" for the system account.
+func Answer(ask Ask) (func(account string, request []byte) (any, error), error) {
+	v, err := SystemView(ask)
+	if err != nil {
+		return nil, err
+	}
+	return func(account string, request []byte) (any, error) {
+		want := Expectations{Lag: LagMax}
+		if len(request) > 0 {
+			if err := json.Unmarshal(request, &want); err != nil {
+				return nil, err
+			}
+		}
+		problems := v.visibleTo(account).Problems(want)
+		return Findings{LevelNames[WorstLevel(problems)], append([]Problem{}, problems...)}, nil
+	}, nil
+}
+
+// visibleTo returns the system account's view without what concerns only other accounts.
+func (v *View) visibleTo(account string) *View {
+	if account == "" {
+		return v
+	}
+	own := &View{Name: v.Name, Account: account, Meta: v.Meta}
+	for _, g := range v.Groups {
+		if g.accountID == account {
+			own.Groups = append(own.Groups, g)
+		}
+	}
+	for _, s := range v.Servers {
+		visible := *s
+		visible.setHealth(s.health, func(about string) bool { return about == "" || about == account })
+		own.Servers = append(own.Servers, &visible)
+	}
+	return own
+}
+
+// setHealth sets the server's health from its report, leaving out the parts about accounts that are not visible.
+func (s *Server) setHealth(h *monitor.Healthz, visible func(account string) bool) {
+	if s.health = h; h == nil {
+		return
+	}
+	s.Unhealthy = h.Error
+	if i := slices.IndexFunc(h.Errors, func(e monitor.HealthError) bool { return visible(e.Account) }); i >= 0 {
+		s.Unhealthy = h.Errors[i].Error
+	}
+	s.Warnings = slices.DeleteFunc(slices.Clone(h.Warnings), func(w monitor.HealthWarning) bool { return !visible(w.Account) })
+}
+
+// Check returns the user's view of the cluster and the problems in it. An account's own view lacks the health of the
+// servers, so its problems come from the server, unless that is an older release or the user may not ask.
+func (c Client) Check(ctx context.Context, want Expectations) (*View, []Problem, error) {
+	v, err := c.Fetch(ctx)
+	if err == nil && v.System {
+		return v, v.Problems(want), nil
+	}
+	cluster, problems, ok := c.findings(ctx, want)
+	switch {
+	case err != nil && len(problems) > 0: // The problems explain why the view is unavailable.
+		return &View{Name: cluster}, problems, nil
+	case err != nil:
+		return nil, nil, err
+	case ok && cluster == v.Name: // Another cluster may answer through a leaf connection.
+		return v, problems, nil
+	}
+	return v, v.Problems(want), nil
+}
+
+func (c Client) findings(ctx context.Context, want Expectations) (cluster string, problems []Problem, ok bool) {
+	body, _ := json.Marshal(want) // Numbers always encode.
+	replies, err := askServers[Findings](c.asker(ctx), monitor.CheckSubject, string(body), 1)
+	if err != nil || len(replies) == 0 {
+		return "", nil, false
+	}
+	problems = replies[0].Data.Problems
+	for i := range problems {
+		problems[i].Severity = max(Warning, slices.Index(LevelNames, problems[i].Level))
+	}
+	return replies[0].Server.Cluster, problems, true
+}
