@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -186,7 +187,7 @@ func checked(exe string, c *config.Config) int {
 	if len(c.Misuses) > 0 {
 		return fail(exe, errors.New(strings.Join(c.Misuses, "\n")))
 	}
-	for _, w := range c.Warnings {
+	for _, w := range append(c.Warnings, c.CertificateWarnings(time.Now())...) {
 		fmt.Fprintf(cli.Stderr, "%s: warning: %s\n", exe, w)
 	}
 	fmt.Fprintf(cli.Stderr, "%s: configuration file %s is valid (%s)\n", exe, c.File, c.Digest)
