@@ -157,7 +157,7 @@ func listLocks(ctx context.Context, r *clientRun, args []string) error {
 	}
 	t := r.style.NewTable("Locks in "+bucket, "Key", "Holder", "Token", "Since", "Lease", "Waiters")
 	for _, l := range locks {
-		t.AppendRow([]any{l.Key, cli.Abbreviate(cli.Display([]byte(l.Value))), l.Token, cli.Time(l.Since), cmp.Or(l.Lease, "none"),
+		t.AppendRow([]any{l.Key, cli.Abbreviate(r.style.Display([]byte(l.Value))), l.Token, cli.Time(l.Since), cmp.Or(l.Lease, "none"),
 			strings.Join(l.Waiters, ", ")})
 	}
 	cli.Render(r.out, t)
