@@ -52,8 +52,8 @@ func New(o Options) *Cluster {
 	h := newHost(o)
 	c := &Cluster{host: h, registry: newRegistry(h), peers: newPeers(h), stores: &stores{host: h}}
 	c.bootstrapper, c.reconciler, c.upkeep, c.router = newBootstrapper(c), newReconciler(c), newUpkeep(c), newRouter(c.peers, c.registry)
-	c.checker, c.elections, c.placer = newChecker(h, c.peers), newElections(h, c.peers), newPlacer(h, c.peers, c.registry)
 	c.rollbacks, c.witness, c.dirWatch = &rollbacks{c: c}, newWitness(c), &dirWatch{host: h}
+	c.checker, c.elections, c.placer = newChecker(h, c.peers), newElections(h, c.peers), newPlacer(h, c.peers, c.registry, c.witness.answers)
 	c.snapshots = newSnapshots(h, c.peers, c.registry, c.upkeep.room)
 	c.repairer = newRepairer(h, c.peers, c.registry, c.stores, c.snapshots, c.upkeep.room, c.reconciler)
 	return c
@@ -149,6 +149,9 @@ func (c *Cluster) open(n *newMember) (err error) {
 		c.id.cluster, c.id.member, c.id.founder = id.cluster, id.member, id.founder
 		c.idMu.Unlock()
 	}
+	if !c.Clustered() { // It uses its format from the start, without waiting for the meta group to record it.
+		c.markFormat(c.offeredFormat())
+	}
 	c.run()
 	return nil
 }
@@ -228,6 +231,9 @@ func (c *Cluster) openMeta(id identity, first []meta.Server) (err error) {
 	}
 	if s := m.Server(id.server); s != nil && s.Member > id.member {
 		return c.bootstrapper.forgetSeat() // The one copy of the identity that was left is of an earlier time.
+	}
+	if c.Clustered() && rewritten(m, c.log.Groups()) {
+		return errMetaRewritten
 	}
 	c.metaGroup = newGroup(c, gid, c.metaShard, nil)
 	r, err := c.metaShard.Open(c.rollbacks.guardMeta(replica.Config{

@@ -77,6 +77,9 @@ func (e env) Send(messages []replica.Outgoing) {
 			e.c.snapshots.send(g, o.From, to, o.Message)
 			continue
 		}
+		if o.Message.GetType() == pb.MsgPreVote && e.c.rollbacks.silences(g, o.From) {
+			continue
+		}
 		if frames[to] == nil {
 			order = append(order, to)
 		}

@@ -23,7 +23,7 @@ func (p *peers) foreign(name string, g *greeting) error {
 	ours := p.host.identity().cluster
 	if m := p.host.Meta(); m != nil {
 		if f, ok := m.Former(g.Cluster); ok {
-			return fmt.Errorf("the refused server belongs to cluster %016x, which was replaced when server %q was recovered alone at %s; to add the refused server as a new one, stop it, move its data directory away and restart it",
+			return fmt.Errorf("the refused server belongs to cluster %016x, which was replaced when server %q was recovered alone at %s; to add the refused server as a new one, restart it on another data directory, and keep the old one because it may hold streams that the recovery lost",
 				g.Cluster, f.Server, time.Unix(0, f.Time).UTC().Format(time.RFC3339))
 		}
 		if !slices.Contains(g.Former, ours) {
@@ -61,7 +61,7 @@ const secondClusterMark = "second cluster\n"
 // checkGivenUp stops this server if it is of a cluster that goes on without it.
 func (p *peers) checkGivenUp(name string, g *greeting) {
 	if ours := p.host.identity().cluster; ours != 0 && slices.Contains(g.Former, ours) {
-		p.host.onFatal(fmt.Errorf("this server was excluded by a recovery: its cluster (id %016x) was recovered without it, and server %q belongs to the new cluster (id %016x); to join as a new server, move the data directory %s away and restart",
+		p.host.onFatal(fmt.Errorf("this server was excluded by a recovery: its cluster (id %016x) was recovered without it, and server %q belongs to the new cluster (id %016x); to join as a new server, restart on another data directory, and keep %s because it may hold streams that the recovery lost",
 			ours, name, g.Cluster, p.host.opts.Dir))
 	}
 }

@@ -59,7 +59,7 @@ func (h peerHandler) Greet(from peer.Hello) error {
 		if s := m.Server(from.Server); s != nil && s.Removed && !h.c.placer.readmits(s) {
 			return removedError(from.Name, from.Server)
 		}
-		if err := checkDowngrade(m, from.Server, g.format()); err != nil && !g.MessagesOnly {
+		if err := checkDowngrade(m, g.format()); err != nil && !g.MessagesOnly {
 			return err
 		}
 	}

@@ -77,6 +77,7 @@ func (pl *placer) heal(now time.Time) {
 	for _, s := range m.Streams("") {
 		switch {
 		case s.GivenUp:
+		case slices.ContainsFunc(s.Members(), func(r meta.Replica) bool { return pl.returned(r.Server) }): // It may be readmitted.
 		case s.Plan != nil && !pl.peers.Understands(meta.FormatRefound) && m.Stranded(s, 0, pl.peers.isUp) != nil:
 			// With one more replica to remove, too few would be left whose reports make it begin anew; see checkByCount.
 		case s.Plan != nil:

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"bytes"
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"log/slog"
 	"path/filepath"
 
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cleatkv/cleat/internal/wal"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -23,13 +25,17 @@ type identity struct {
 	cluster uint64
 	member  uint64 // raft id in the meta group
 	founder bool   // of the meta group's first members
+	format  int    // the lowest format that a build must support to open the directory, or 0; see markFormat
 }
 
 func (id identity) blank() bool { return id.cluster == 0 }
 
 const (
 	identityFile   = "server.id"
-	identityFormat = "cleat 1\nserver %016x\ncluster %016x\nmember %d\nfounder %t\n"
+	identityFields = "server %016x\ncluster %016x\nmember %d\nfounder %t\n"
+	identityFormat = "cleat 1\n" + identityFields
+	// markedFormat is the identity of a directory that released builds must not open. They refuse its first line.
+	markedFormat = "cleat 2\n" + identityFields + "format %d\n"
 )
 
 // identityIn is where the identity of a data directory is kept.
@@ -85,14 +91,23 @@ func readIdentity(fsys vfs.FS, dir string) (id identity, both [2]version, err er
 }
 
 // follows reports whether a server became id after it was the other one, or is that still. It joins a cluster once, and
-// gets higher member ids there, if any.
+// gets higher member ids there, if any. Its format only rises.
 func (id identity) follows(old identity) bool {
+	old.format = max(old.format, id.format)
 	return id == old || id.server == old.server && (old.blank() || id.cluster == old.cluster && id.member > old.member)
 }
 
 func parseIdentity(text []byte) (id identity, err error) {
-	if _, err := fmt.Sscanf(string(text), identityFormat, &id.server, &id.cluster, &id.member, &id.founder); err != nil {
+	if bytes.HasPrefix(text, []byte("cleat 1\n")) {
+		_, err = fmt.Sscanf(string(text), identityFormat, &id.server, &id.cluster, &id.member, &id.founder)
+	} else {
+		_, err = fmt.Sscanf(string(text), markedFormat, &id.server, &id.cluster, &id.member, &id.founder, &id.format)
+	}
+	if err != nil {
 		return id, fmt.Errorf("unsupported file format: %w", err)
+	}
+	if id.format > meta.Format {
+		return id, fmt.Errorf("the data directory has format %d, but this build supports only format %d; install the newer build", id.format, meta.Format)
 	}
 	return id, nil
 }
@@ -123,6 +138,9 @@ func loadIdentity(fsys vfs.FS, dir string, log *slog.Logger) (identity, error) {
 }
 
 func (id identity) text() []byte {
+	if id.format > 0 {
+		return fmt.Appendf(nil, markedFormat, id.server, id.cluster, id.member, id.founder, id.format)
+	}
 	return fmt.Appendf(nil, identityFormat, id.server, id.cluster, id.member, id.founder)
 }
 

@@ -213,7 +213,7 @@ func (c *Cluster) MetaHealthy() error {
 	}
 	if c.MetaLeader() == 0 {
 		if self := c.Meta().Server(c.ServerID()); self != nil && self.Removed || c.bootstrapper.wasRemoved.Load() {
-			return fmt.Errorf("%w: this server was removed from the cluster; stop it, or restart it with an empty data directory", errNoMetaLeader)
+			return fmt.Errorf("%w: %w", errNoMetaLeader, errRemoved)
 		}
 		if !c.reachesMajority() {
 			return fmt.Errorf("%w%s", errNoMetaLeader, c.connectionErrors())

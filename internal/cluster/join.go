@@ -11,6 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cleatkv/cleat/internal/wal"
 )
@@ -105,6 +106,8 @@ func (f *bootstrapper) validateJoin(m *joinRequest) {
 		f.answer(m, &joinAnswer{Err: "another process with this server id is connected to the cluster"})
 	case known, prior.ID == 0:
 		f.admit(m, prior)
+	case len(f.c.Meta().Named(prior.Name)) > 1 && !planted.NameTaken.On():
+		f.answer(m, &joinAnswer{Err: fmt.Sprintf("several members are named %q, so it is unclear which one to replace; give this server another server_name", prior.Name)})
 	case m.Removed && !prior.Removed && m.Server.Route != prior.Route:
 		f.answer(m, &joinAnswer{Err: fmt.Sprintf("the server at %s has replaced this one; stop this server, or give it another server_name", prior.Route)})
 	case !prior.Removed && f.c.witness.answers(prior.ID):
@@ -140,13 +143,20 @@ func (f *bootstrapper) admit(m *joinRequest, prior *meta.Server) {
 	if s.Format = 0; f.c.Understands(meta.FormatBase) && !f.c.lacks(s.ID, meta.FormatBase) {
 		s.Format = f.c.formatToAdmit(g) // Otherwise it reports its format itself, once all servers support that.
 	}
-	f.c.ProposeMeta(f.c.joinCommand(meta.JoinServer{Server: s, Lost: m.Lost, Prior: prior}), WaiterFunc(func(result any, err error) {
+	// The guard accepts lost streams because pods are replaced unattended. Nothing is discarded: the streams come back
+	// with the predecessor.
+	join := meta.JoinServer{Server: s, Lost: m.Lost, Prior: prior, Guard: f.c.placer.guard(true)}
+	f.c.ProposeMeta(f.c.joinCommand(join), WaiterFunc(func(result any, err error) {
 		switch r, _ := result.(*meta.Result); {
 		case err != nil:
 			f.answer(m, &joinAnswer{Err: err.Error()})
 		case r.Err != nil:
 			f.answer(m, &joinAnswer{Err: r.Err.Error()})
 		default:
+			if r.Created && prior.ID != 0 && !prior.Removed {
+				f.c.opts.Logger.Warn("An empty server has replaced a member; keep the old data directory while streams depend on it",
+					"server", s.Name, "streams", len(f.c.placer.dependents(prior)))
+			}
 			f.acceptJoin(m, r.Server)
 		}
 	}))
@@ -233,7 +243,7 @@ func (f *bootstrapper) removed() {
 	}
 	if !f.hasNoData() {
 		if !f.wasRemoved.Swap(true) {
-			f.c.opts.Logger.Warn("This server was removed from the cluster; to rejoin as a new server, move its data directory away and restart",
+			f.c.opts.Logger.Warn("This server was removed or replaced, and no stream needs it now; to join as a new server, use another data directory and keep this one",
 				"dir", f.c.opts.Dir)
 		}
 		return

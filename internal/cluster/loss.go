@@ -33,16 +33,16 @@ func (l *Loss) Error() string {
 	if bucket, ok := kv.BucketName(l.Stream); ok {
 		remove, restore = "cleat kv del "+bucket+" --force", "cleat kv restore DIR"
 	}
-	next := fmt.Sprintf("delete it with %q, then restore a backup with %q", remove, restore)
+	backup := fmt.Sprintf("delete it with %q, then restore a backup with %q", remove, restore)
+	const restart = "start the old server on its data directory, and the stream recovers"
 	switch {
 	case len(l.Survivors) > 0:
-		return fmt.Sprintf(`its quorum is gone because %s removed or replaced; recover the copy on %s with "cleat cluster recover" (%s), or %s`,
-			wereServers(l.Gone), quoteAll(l.Survivors), quorumLossHelp, next)
+		return fmt.Sprintf(`its quorum is gone because %s removed or replaced; %s. If that directory is gone, recover the copy on %s with "cleat cluster recover" (%s)`,
+			wereServers(l.Gone), restart, quoteAll(l.Survivors), quorumLossHelp)
 	case len(l.Gone) == 0:
-		return "no server has its data; " + next
+		return "no server has its data; if no more recent copy of its server's data directory exists, " + backup
 	}
-	return fmt.Sprintf("no replica is left because %s removed or replaced; %s. If the old data directory still exists, "+
-		`recover the stream from it instead (see "Remove a server" in docs/recovery.md)`, wereServers(l.Gone), next)
+	return fmt.Sprintf("no replica is left because %s removed or replaced; %s. Only if that directory is gone, %s", wereServers(l.Gone), restart, backup)
 }
 
 func wereServers(names []string) string {
@@ -66,7 +66,7 @@ func (s *Stream) Loss() *Loss {
 	if s.soleReplicaLost(a) {
 		return &Loss{Stream: s.Name(), cause: s.health.get().Cause}
 	}
-	if len(a.Replicas) == 1 && a.Plan == nil && s.c.witness.reportsLost(a.Replicas[0]) {
+	if a.Sole() != 0 && s.c.witness.reportsLost(a.Replicas[0]) {
 		return &Loss{Stream: s.Name()}
 	}
 	if m == nil || !m.QuorumGone(a, s.c.isUp) || a.Plan != nil && s.outlivesPlan(a) {
@@ -91,7 +91,7 @@ func (s *Stream) Loss() *Loss {
 // repairable.
 func (s *Stream) soleReplicaLost(a *meta.Stream) bool {
 	h := s.health.get()
-	return h.State == repair.Lost && len(a.Replicas) == 1 && a.Replicas[0].ID == h.Replica && a.Plan == nil && storeOf(&a.Config) != storeMemory
+	return h.State == repair.Lost && a.Sole() == h.Replica && storeOf(&a.Config) != storeMemory
 }
 
 // shareLosses tells the other servers which single-replica streams have lost their data on this server, so that they

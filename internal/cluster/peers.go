@@ -197,13 +197,14 @@ func (p *peers) responsive(server uint64) bool {
 	return last.Before(p.since[server]) || time.Since(last) < unheardMax // It tells so since it belongs to the cluster.
 }
 
-// note keeps a greeting. It ends what was known of a server that has lost its disk: the one that has its name now is
-// another one.
+// note keeps a greeting. It forgets a disconnected server of the same name that never became a member, because that one
+// has lost its disk.
 func (p *peers) note(from peer.Hello, g greeting) {
+	m := p.host.Meta()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for id, old := range p.greeted { // order: each is judged alone
-		if id != from.Server && old.Name == from.Name && !p.up[id] {
+		if id != from.Server && old.Name == from.Name && !p.up[id] && (m == nil || m.Server(id) == nil) {
 			delete(p.greeted, id)
 			delete(p.extra, id)
 		}

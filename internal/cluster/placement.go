@@ -22,11 +22,12 @@ type placer struct {
 	healer       healer      // the plan loop's
 	claimed      time.Time   // the plan loop's; see claimFromRemoved
 	absence      absence
+	succession   succession
 	removing     chan struct{} // holds a token while a removal is checked and proposed
 }
 
-func newPlacer(h *host, p *peers, reg *registry) *placer {
-	return &placer{host: h, peers: p, registry: reg, removing: make(chan struct{}, 1)}
+func newPlacer(h *host, p *peers, reg *registry, answers func(server uint64) bool) *placer {
+	return &placer{host: h, peers: p, registry: reg, succession: succession{answers: answers}, removing: make(chan struct{}, 1)}
 }
 
 // rules returns the placement rules of a stream, or with nil those of the cluster.

@@ -29,9 +29,12 @@ func (pl *placer) planLoop() {
 		}
 		now := time.Now()
 		pl.introduce()
+		pl.settleReturns(now)
 		pl.planMeta(now)
 		if round%healRounds == 0 {
 			pl.peers.regreet()
+			pl.peers.dropDowngraded()
+			pl.recordOpened()
 			pl.balance(now)
 		}
 		if round%healRounds == 0 || pl.healer.backlog {
@@ -61,16 +64,17 @@ func (pl *placer) findMoving(before map[*Stream]*planProgress) map[*Stream]*plan
 func (pl *placer) introduce() {
 	self := pl.peers.self()
 	known := pl.host.Meta().Server(self.ID)
-	if known != nil && unlocated(self.Route) {
+	if known == nil || known.Removed {
+		return
+	}
+	if unlocated(self.Route) {
 		self.Route = known.Route // Nobody has called since this server was started.
 	}
-	if known != nil {
-		self.Format = known.Format
-	}
+	self.Name, self.Format = pl.nameToRecord(known), known.Format
 	if pl.peers.agreeOnMeta() {
 		self.Format = pl.peers.offeredFormat()
 	}
-	if known == nil || known.Removed || known.Name == self.Name && known.Route == self.Route && known.Format == self.Format && slices.Equal(known.Tags, self.Tags) {
+	if known.Name == self.Name && known.Route == self.Route && known.Format == self.Format && slices.Equal(known.Tags, self.Tags) {
 		return
 	}
 	if pl.registry.metaGroup.leader() != 0 {

@@ -18,6 +18,7 @@ import (
 var (
 	errMetaBehind     = errors.New("the server has not caught up with the meta group yet")
 	errMetaMembership = errors.New("the server has not finished joining the meta group")
+	errRemoved        = errors.New("this server was removed from the cluster or replaced; keep it running while streams need it, and keep its data directory while any is lost")
 	errNotVoter       = errors.New("the local replica is being rebuilt and does not vote yet")
 	errCatchingUp     = errors.New("the local replica is catching up with the leader")
 )
@@ -35,7 +36,7 @@ func (c *Cluster) Serving() error {
 		return err
 	}
 	if self := c.Meta().Server(c.ServerID()); self != nil && self.Removed {
-		return errors.New("this server was removed from the cluster")
+		return errRemoved
 	}
 	if !c.reconciler.caughtUp.Load() {
 		if err := c.Opening(); err != nil {
@@ -55,6 +56,12 @@ func checkMetaMembership(c *Cluster) error {
 		return errMetaBehind
 	}
 	m, conf, self := c.Meta(), c.metaGroup.status().Conf, c.identity().member
+	if own := m.Server(c.id.server); own != nil && own.Removed {
+		return errRemoved
+	}
+	if err := checkOwnName(c.host); err != nil {
+		return err
+	}
 	joint := len(conf.GetVotersOutgoing()) > 0
 	switch {
 	case slices.Contains(conf.GetLearners(), self) && len(m.Servers()) > meta.VotersMax:

@@ -28,7 +28,7 @@ import (
 // Either way nothing of it is changed on the disk before a majority of the others has answered.
 
 // adviceSingle is for the operator of a single server that does not know any more who it is.
-const adviceSingle = "restore the file from a backup of this directory. Without a backup, move the data directory away and restart: the server then starts empty, and you can read the old data with \"cleat inspect\""
+const adviceSingle = "restore the file from a backup of this directory. Without a backup, restart on another data directory, and keep this one because it has the only copy of the data; you can read it with \"cleat inspect\""
 
 // whoAmI finds out which server this is.
 func (f *bootstrapper) whoAmI() (err error) {

@@ -57,6 +57,7 @@ func (rc *reconciler) reconcileLoop() {
 		case <-rc.c.ctx.Done():
 			return
 		case <-ticker.C:
+			rc.c.markFormat(rc.c.Meta().Floor()) // It may have failed on a full disk.
 			rc.c.repairer.tick()
 			rc.shareLosses()
 			rc.releaseEvidence()
@@ -75,6 +76,7 @@ func (rc *reconciler) reconcileLoop() {
 			continue
 		case <-rc.kick:
 		}
+		rc.c.markFormat(rc.c.Meta().Floor())
 		if rc.heard.Swap(false) {
 			rc.current.Store(true)
 		}
@@ -311,7 +313,10 @@ func (rc *reconciler) dropLocal(s *Stream) error {
 	}
 	closeRemoved(s)
 	s.rep.Store(nil)
-	rc.c.log.Submit([]wal.Update{{Group: s.id, Remove: true}}, func(error) {})
+	abandoned := rc.abandoned(s.id)
+	if !abandoned {
+		rc.c.log.Submit([]wal.Update{{Group: s.id, Remove: true}}, func(error) {})
+	}
 	// Readers let go before it is closed.
 	s.local.Store(nil)
 	if !s.gone.Load() {
@@ -321,7 +326,7 @@ func (rc *reconciler) dropLocal(s *Stream) error {
 	if err != nil {
 		return fmt.Errorf("close the replica's storage: %w", err)
 	}
-	if h := s.health.get(); h.Replica == l.id && h.State.KeepsStorage() {
+	if h := s.health.get(); abandoned || h.Replica == l.id && h.State.KeepsStorage() {
 		return nil
 	}
 	if err := rc.c.stores.dropStorage(l); err != nil {
@@ -402,7 +407,9 @@ func (rc *reconciler) beginStreamLog(s *Stream, l *local, begin replica.Entry) e
 		return errTooEarly
 	case empty && joins && ok && st.Last == 0 && st.Damage == nil:
 		return nil // It began here, and has heard nothing yet.
-	case empty && (joins && ok || st.Damage != nil) && fresh:
+	case empty && joins && s.Assignment().Sole() == l.id && rc.c.rollbacks.affects(l.id):
+		return errSoleRestored // The log is of an earlier replica on this server.
+	case empty && (joins && ok || st.Damage != nil) && fresh, empty && joins && ok && rc.c.rollbacks.affects(l.id):
 		// What the log has, or has lost, is of the replica whose place this one takes.
 		u := replica.Joining(s.id)
 		if !joins {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/planted"
 )
 
 // Removing a server takes three steps; see docs/dev/adr/0021-membership-and-placement.md:
@@ -168,22 +169,21 @@ func (pl *placer) wait(call func(done func(error))) error {
 	}
 }
 
-// dependents lists the streams that need the removed server s for a quorum. It returns nil if another server now has
-// the same name, because s can then never connect again.
+// dependents lists the streams that need the removed server s for a quorum.
 func (pl *placer) dependents(s *meta.Server) []*meta.Stream {
 	m := pl.host.Meta()
-	if slices.ContainsFunc(m.Servers(), func(other *meta.Server) bool { return other.Name == s.Name }) {
-		return nil
-	}
 	absent := pl.absence.servers(time.Now())
 	return m.Dependents(s.ID, func(server uint64) bool { return !absent[server] })
 }
 
-// readmits reports whether a removed server may connect again. It may if a stream on disk needs it for a quorum, so
-// that the stream can be moved off it. In-memory streams do not count, because they are reset to empty instead once the
-// removed server has disconnected.
+// readmits reports whether a removed server may connect again. A replaced server may, because it can get its place
+// back; see settleReturns. Any other may if a stream on disk needs it for a quorum, so that the stream can be moved off
+// it. In-memory streams do not count, because they are reset to empty once the removed server has disconnected.
 func (pl *placer) readmits(s *meta.Server) bool {
-	return slices.ContainsFunc(pl.dependents(s), func(a *meta.Stream) bool { return a.Config.Storage != api.MemoryStorage })
+	if planted.ReplacedRefused.On() && len(pl.host.Meta().Named(s.Name)) > 0 {
+		return false
+	}
+	return s.Replaced || slices.ContainsFunc(pl.dependents(s), func(a *meta.Stream) bool { return a.Config.Storage != api.MemoryStorage })
 }
 
 // transferIfRemoved transfers the leadership of streams away from this server once it is removed from the cluster. Only
@@ -191,7 +191,7 @@ func (pl *placer) readmits(s *meta.Server) bool {
 // so.
 func (pl *placer) transferIfRemoved() {
 	m := pl.host.Meta()
-	if self := m.Server(pl.host.id.server); self == nil || !self.Removed {
+	if self := m.Server(pl.host.id.server); self == nil || !self.Removed || self.Replaced {
 		pl.claimFromRemoved()
 		return
 	}
@@ -222,7 +222,7 @@ func (pl *placer) claimFromRemoved() {
 		return
 	}
 	m := pl.host.Meta()
-	removed := func(server uint64) bool { s := m.Server(server); return s != nil && s.Removed }
+	removed := func(server uint64) bool { s := m.Server(server); return s != nil && s.Removed && !s.Replaced }
 	if !slices.ContainsFunc(pl.peers.PeerIDs(), removed) {
 		return
 	}

@@ -63,10 +63,21 @@ func (rc *reconciler) isReconciled() bool {
 	return !rc.c.Meta().HasChanges() && !rc.backlog.Load() && rc.removed.done.Load() == rc.removed.round.Load()
 }
 
+// abandoned reports whether a stream was deleted while it was lost with this server. The operator could not know then
+// that this server would return, so its replica is quarantined instead of deleted.
+func (rc *reconciler) abandoned(group wal.GroupID) bool {
+	self := rc.c.Meta().Server(rc.c.id.server)
+	return self != nil && slices.Contains(self.Abandoned, uint64(group))
+}
+
 // deleteReplicas takes a stream's previous assignment, and deletes the data of each local replica in it that the
 // current assignment no longer has.
 func (rc *reconciler) deleteReplicas(was *meta.Stream) error {
 	group := wal.GroupID(was.Group)
+	if rc.abandoned(group) {
+		rc.swept = false // quarantineOrphans takes its data.
+		return nil
+	}
 	now := &meta.Stream{} // The locally reconciled assignment, which may lag the meta group.
 	if g := rc.c.group(group); g != nil {
 		now = g.stream.Assignment()

@@ -312,6 +312,7 @@ func (rp *repairer) tick() {
 			rp.diagnoser.forget(s)
 		default:
 			rp.diagnoser.check(s, led)
+			rp.resumeRestored(s)
 		}
 	}
 }
@@ -325,7 +326,7 @@ func (rp *repairer) detect(s *Stream) {
 	if p, ok := errors.AsType[*replica.PanicError](stopped); ok {
 		rp.host.opts.Logger.Error("Stream is out of service on this server because a command panicked; other streams continue",
 			"account", s.Account(), "stream", s.Name(), "error", stopped, "stack", p.Stack,
-			"advice", "its files are kept and a restart applies the command again; report this bug, then upgrade the server or delete the stream")
+			"advice", "its files are kept and a restart applies the command again; report this bug, then upgrade the server")
 	} else if _, logged := errors.AsType[consistency.Undecided](stopped); !logged {
 		s.logger().Error("Stream is out of service on this server; other streams continue",
 			"error", stopped, "advice", rp.stores.advice(l, len(s.members())))

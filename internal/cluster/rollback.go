@@ -224,6 +224,16 @@ func (rb *rollbacks) guardStream(s *Stream, cfg *replica.Config) {
 	}
 }
 
+// silences reports whether a replica must not send pre-votes, because its disk was restored and the meta group has not
+// confirmed its voters. Other restored members would count a pre-vote as leave to vote; see meta.Stream.Deadlock.
+func (rb *rollbacks) silences(g *group, r *replica.Replica) bool {
+	if g.stream == nil || !r.RolledBack() {
+		return false
+	}
+	conf := r.Status().Conf
+	return !rb.c.reconciler.caughtUp.Load() || g.stream.Assignment().Outdated(slices.Concat(conf.GetVoters(), conf.GetVotersOutgoing()))
+}
+
 // affects reports whether the stream replica with the given Raft id has yet to recover from a disk rollback.
 func (rb *rollbacks) affects(member uint64) bool {
 	r := rb.pending.Load()
@@ -233,8 +243,7 @@ func (rb *rollbacks) affects(member uint64) bool {
 // confirms reports whether the voters in a replica's Raft configuration are consistent with the stream's current
 // assignment in the meta group.
 func confirms(a *meta.Stream, voters []uint64, rolledBack bool) bool {
-	unknown := func(id uint64) bool { return !slices.Contains(voters, id) }
-	if !slices.ContainsFunc(a.Replicas, func(r meta.Replica) bool { return unknown(r.ID) }) || !slices.ContainsFunc(a.Target(), unknown) {
+	if !a.Outdated(voters) {
 		return true
 	}
 	// The voters match neither the stream's replicas nor the target of its pending membership change (a.Plan). They may
@@ -246,10 +255,13 @@ func confirms(a *meta.Stream, voters []uint64, rolledBack bool) bool {
 // cannot recover.
 func (rb *rollbacks) lost(s *Stream, l *local) error {
 	a, r := s.Assignment(), rb.pending.Load()
+	_, logged := rb.c.log.State(s.id)
+	if l.kind != storeMemory && !logged && a.SoleExisted(l.id) && rb.c.Clustered() && rb.c.reconciler.isCurrent() && a == rb.c.Meta().Stream(s.key) {
+		return errSoleRestored
+	}
 	if r == nil || !rb.affects(l.id) {
 		return nil
 	}
-	_, logged := rb.c.log.State(s.id)
 	switch sole := len(a.Members()) == 1; {
 	case l.kind == storeMemory && !sole: // Its log is its only data, so the others must count it as lost.
 		return fmt.Errorf("%w: its log was rolled back", replica.ErrLost)
@@ -261,7 +273,7 @@ func (rb *rollbacks) lost(s *Stream, l *local) error {
 	return nil
 }
 
-var errSoleLost = errors.New("no other server has the data; delete the stream, and restore it from a backup")
+var errSoleLost = errors.New("no other server has the data; start this server on a more recent copy of its data directory, or else restore the stream from a backup")
 
 // updateRecovery updates the recorded list of replicas that have not yet recovered from a disk rollback. It runs on the
 // reconciler's goroutine.

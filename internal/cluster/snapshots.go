@@ -183,8 +183,8 @@ func (s *snapshots) transmit(g *group, r *replica.Replica, to uint64, m *pb.Mess
 	return s.transfers.Send(transfer.State{
 		ID: rand.Uint64(), To: to, Label: label(g.id, m.GetTo()),
 		Wanted: func() error {
-			if known := s.host.Meta().Server(to); known != nil && known.Removed {
-				return errors.New("the snapshot's recipient was removed from the cluster") // It would stand in the way of others.
+			if known := s.host.Meta().Server(to); known != nil && known.Removed && !s.peers.responsive(to) {
+				return errors.New("the snapshot's recipient was removed from the cluster and does not respond") // It would stand in the way of others.
 			}
 			return wanted()
 		},

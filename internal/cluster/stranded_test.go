@@ -17,18 +17,20 @@ import (
 func inBothFormats(t *testing.T, test func(*testing.T, *trio)) {
 	for _, format := range []int{meta.Format, meta.FormatBase} {
 		runInBubble(t, fmt.Sprint("format ", format), func(t *testing.T) {
-			c := newTrio(t, 5)
-			c.formatRecorded()
+			c := prepareTrio(t, 5)
+			c.more = func(o *Options) { o.HoldFormat = format < meta.Format } // The format cannot fall once it has risen.
+			c.startAll()
+			time.Sleep(time.Second)
 			for _, s := range c.servers {
 				s.peers.mu.Lock()
 				for id, g := range s.peers.extra {
-					g.MetaLatest = format
+					g.MetaLatest, g.MetaHeld = format, 0
 					s.peers.extra[id] = g
 				}
 				s.peers.mu.Unlock()
 			}
 			test(t, c)
-			if got := c.servers[0].Understands(meta.Format); got != (format == meta.Format) {
+			if got := c.servers[0].Understands(meta.FormatRefound); got != (format == meta.Format) {
 				t.Errorf("all understand the latest format: %v", got)
 			}
 		})
@@ -172,7 +174,7 @@ func newChange(t *testing.T, remove ...int) *change {
 	config.Placement = &api.Placement{Tags: []string{"nowhere"}}
 	c.decide(meta.KindUpdateStream, &meta.UpdateStream{Account: "$G", Config: config})
 	for _, id := range []uint64{1, 2} {
-		c.decide(meta.KindJoinServer, &meta.JoinServer{Server: meta.Server{ID: id, Name: fmt.Sprint("gone", id)}})
+		c.decide(meta.KindJoinServer, &meta.JoinServer{Server: meta.Server{ID: id, Name: fmt.Sprint("gone", id), Format: meta.Format}})
 		plan.Add = append(plan.Add, id)
 	}
 	c.members = c.decide(meta.KindChangeReplicas, plan).Stream.Members()

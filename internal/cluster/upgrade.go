@@ -7,14 +7,16 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/wal"
 )
 
 // The meta group records a format for each server, and the cluster's format is the lowest of them. An upgraded server
 // raises its own recorded format, unless it runs with --hold-format (ADR 24). Finalizing the upgrade raises it for the
-// servers with --hold-format too.
+// servers with --hold-format too. From meta.FormatIdentity on the format never falls; see meta.Machine.Floor.
 
-// Understands reports whether all servers, including unreachable ones, support a format according to the meta group. It
-// also returns false if a server's handshake shows that it has been downgraded since.
+// Understands reports whether all servers, including unreachable ones, support a format according to the meta group. Above
+// the floor, it also returns false if a server's handshake shows that it has been downgraded since.
 func (p *peers) Understands(format int) bool {
 	m := p.host.Meta()
 	switch {
@@ -22,36 +24,60 @@ func (p *peers) Understands(format int) bool {
 		return false
 	case !p.Clustered():
 		return format <= p.offeredFormat()
+	case format <= m.Floor():
+		return true
 	}
 	return !slices.ContainsFunc(m.Servers(), func(s *meta.Server) bool { return s.Format < format || p.lacks(s.ID, format) })
 }
 
-// checkDowngrade refuses a server whose build is too old for a stream of which it has a replica. The old build would
-// apply the stream's log differently, and would not respect its read leases. A joining server could be given a replica
-// of any stream, so it is checked against all streams.
-func checkDowngrade(m *meta.Machine, server uint64, supported int) error {
-	recorded := meta.Format
-	for _, s := range m.Servers() {
-		recorded = min(recorded, s.Format)
-	}
-	if supported >= recorded {
-		return nil
-	}
-	joining := m.Server(server) == nil
-	for _, s := range m.Streams("") {
-		needed := meta.FormatOf(&s.Config)
-		if s.Config.Retain() > 0 && recorded >= meta.FormatRetainLinks {
-			needed = max(needed, meta.FormatRetainLinks) // The meta group does not record the layout of the archive.
-		}
-		if s.Config.AllowAtomicPublish && recorded >= meta.FormatBareMembers {
-			needed = max(needed, meta.FormatBareMembers) // Its log may hold a stream.KindBareBatch.
-		}
-		if _, has := s.On(server); (has || joining) && needed > supported {
-			return fmt.Errorf("the server runs a build with format %d, but a replica of stream %q needs format %d; install the newer build",
-				supported, s.Config.Name, needed)
-		}
+// checkDowngrade refuses a server whose build is older than the cluster's format, because it would apply the logs
+// differently.
+func checkDowngrade(m *meta.Machine, supported int) error {
+	if format := m.Recorded(); supported < format {
+		return fmt.Errorf("the server runs a build with format %d, but the cluster has moved to format %d and cannot be downgraded; install the newer build", supported, format)
 	}
 	return nil
+}
+
+// dropDowngraded disconnects the servers that were admitted with an older build just before the format rose.
+func (p *peers) dropDowngraded() {
+	for id, g := range p.met() { // order: each is handled alone
+		if g.format() < p.host.Meta().Floor() {
+			p.transport.Reconnect(id)
+		}
+	}
+}
+
+// markFormat records the format in the data directory once it has reached meta.FormatIdentity, so that older builds
+// refuse to open the directory. Only the reconciler calls it once the server runs.
+func (h *host) markFormat(format int) {
+	id := h.identity()
+	if format < meta.FormatIdentity || format <= id.format {
+		return
+	}
+	id.format = format
+	if err := id.save(h.opts.FS, h.opts.Dir); err != nil {
+		h.opts.Logger.Debug("Failed to mark the data directory with its format; retrying", "error", err)
+		return
+	}
+	h.idMu.Lock()
+	defer h.idMu.Unlock()
+	h.id.format = format
+}
+
+var errMetaRewritten = fmt.Errorf("%w: an older build has rewritten the ids of its streams", replica.ErrLost)
+
+// rewritten reports whether a build from before meta.FormatIncarnations has replayed the meta group's log on a
+// directory that was not marked yet. Such a build drops the random part of each stream's id, so the stream would be
+// served empty beside its real data.
+func rewritten(m *meta.Machine, logs []wal.GroupID) bool {
+	issued := make(map[uint64]bool)
+	for _, g := range logs {
+		if real := (meta.Stream{Group: uint64(g)}); real.Incarnation() != 0 {
+			issued[real.IssuedAt()] = true
+		}
+	}
+	return slices.ContainsFunc(m.Streams(""), func(s *meta.Stream) bool { return issued[s.Group] })
 }
 
 // offeredFormat returns the cluster format that this server asks the meta group to record as supported by it. That is
@@ -60,16 +86,18 @@ func (p *peers) offeredFormat() int {
 	if !p.host.opts.HoldFormat {
 		return meta.Format
 	}
-	if m := p.host.Meta(); m != nil {
-		if own := m.Server(p.host.id.server); own != nil && own.Format > meta.FormatHeld && !p.anyLacks(own.Format) {
-			return own.Format
-		}
+	m, held := p.host.Meta(), max(meta.FormatHeld, p.host.identity().format)
+	if m == nil {
+		return held
 	}
-	return meta.FormatHeld
+	if own := m.Server(p.host.id.server); own != nil && !p.anyLacks(own.Format) {
+		return max(held, own.Format)
+	}
+	return max(held, m.Recorded())
 }
 
 // anyLacks reports whether some server runs a build that does not support the cluster format. If so, the cluster cannot
-// have used that format yet, and a server that restarts with --hold-format may safely return to an older format.
+// have used that format yet, and a server that restarts with --hold-format may safely return to the cluster's format.
 func (p *peers) anyLacks(format int) bool {
 	return slices.ContainsFunc(p.host.Meta().Servers(), func(s *meta.Server) bool { return p.lacks(s.ID, format) })
 }

@@ -11,16 +11,22 @@ import (
 )
 
 // Earlier builds could record a departed server with the lowest format, and a bucket that was configured meanwhile has
-// no retention window. This test covers the repair that docs/upgrade.md describes.
+// no retention window. An edit starts the window.
 func TestEditStartsMissingRetentionWindow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := newTrio(t, 3)
-		c.formatRecorded()
+		c := prepareTrio(t, 3)
+		c.more = holdFormat // The format cannot fall once it has risen.
+		c.startAll()
 		s := c.servers[0]
 		gone := meta.Server{ID: 12345, Name: "gone", Route: "10.9.9.9:6222", Format: meta.FormatBase}
 		insist(t, "join", func(done func(error)) {
 			s.ProposeMeta(s.joinCommand(meta.JoinServer{Server: gone}), WaiterFunc(func(_ any, err error) { done(err) }))
 		})
+		for _, known := range s.Meta().Servers() {
+			if known.ID != gone.ID {
+				insist(t, "raise", func(done func(error)) { s.proposeFormat(s.Meta().Server(known.ID), meta.Format, done) })
+			}
+		}
 		cfg := bucket("b", 3, api.FileStorage)
 		cfg.Metadata = map[string]string{api.MetadataRetain: "1h"}
 		create(t, s, cfg)

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -10,37 +11,72 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/storage/memory"
+	"github.com/cleatkv/cleat/internal/wal"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-func TestDowngradeIsRefusedOnceTheFormatIsUsed(t *testing.T) {
-	for name, metadata := range map[string]map[string]string{"leases": {"cleat.reads": "lease"}, "retention": {"cleat.retain": "1h"}} {
-		runInBubble(t, name, func(t *testing.T) {
-			c := newTrio(t, 3)
-			c.formatRecorded()
-			s, old := c.servers[0], c.servers[1]
-			greet := func(format int) error {
-				extra := fmt.Appendf(nil, `{"meta_format":%d,"meta_latest":%d}`, meta.FormatBase, format)
-				return peerHandler{s}.Greet(peer.Hello{Server: old.id.server, Name: old.ServerName(), Extra: extra})
-			}
-			create(t, s, bucket("plain", 3, api.FileStorage))
-			if err := checkDowngrade(s.Meta(), old.id.server, meta.FormatRetain); err != nil {
-				t.Fatalf("with a plain bucket: %v", err)
-			}
-			cfg := bucket("b", 3, api.FileStorage)
-			cfg.Metadata = metadata
-			create(t, s, cfg)
-			if err := greet(meta.FormatRetain); err == nil || !strings.Contains(err.Error(), `"KV_b" needs format 9`) {
+func TestDowngradeIsRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newTrio(t, 3)
+		c.formatRecorded()
+		s := c.servers[0]
+		for _, id := range []uint64{c.servers[1].ServerID(), 12345} { // a member, and a new server
+			extra := fmt.Appendf(nil, `{"meta_format":%d,"meta_latest":%d}`, meta.FormatBase, meta.Format-1)
+			if err := (peerHandler{s}).Greet(peer.Hello{Server: id, Name: "old", Extra: extra}); err == nil || !strings.Contains(err.Error(), "cannot be downgraded") {
 				t.Errorf("the older build was told: %v", err)
 			}
-			joining := peer.Hello{Server: old.id.server + 1, Name: "new", Extra: fmt.Appendf(nil, `{"meta_latest":%d}`, meta.FormatRetain)}
-			if err := (peerHandler{s}).Greet(joining); err == nil || !strings.Contains(err.Error(), `"KV_b" needs format 9`) {
-				t.Errorf("a new server with the older build was told: %v", err)
-			}
-			if !s.Understands(meta.Format) {
-				t.Error("the refused server lowered the format")
-			}
-		})
+		}
+		for _, fsys := range c.fs {
+			eventually(t, "the directory is marked", func() bool { return !opensInRelease(t, fsys) })
+		}
+	})
+}
+
+// opensInRelease reports whether released builds can read either copy of a directory's identity.
+func opensInRelease(t *testing.T, fsys vfs.FS) bool {
+	both, err := identityIn(fsys, "data").read()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return slices.ContainsFunc(both[:], func(v version) bool {
+		var id identity
+		_, err := fmt.Sscanf(string(v.text), "cleat 1\nserver %016x\ncluster %016x\nmember %d\nfounder %t\n", &id.server, &id.cluster, &id.member, &id.founder)
+		return err == nil
+	})
+}
+
+func TestDirectoryOfLaterFormatIsRefused(t *testing.T) {
+	fsys := vfs.NewMem()
+	if err := (identity{server: 1, cluster: 1, member: 1, format: meta.Format + 1}).save(fsys, "data"); err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := readIdentity(fsys, "data"); err == nil || !strings.Contains(err.Error(), "install the newer build") {
+		t.Error(err)
+	}
+}
+
+// A build without random stream ids replays the creation of a stream under another id.
+func TestMetaGroupRewrittenByOldBuild(t *testing.T) {
+	for seed, want := range map[uint64]bool{0: true, 7: false} {
+		engine, err := memory.NewStore().Open("meta", storage.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		m, err := meta.New(engine, genesisEntry([]uint64{1}), nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		at, create := m.Applied(), &meta.CreateStream{Account: "$G", Config: *bucket("b", 1, api.FileStorage), Servers: []uint64{1}, Seed: seed}
+		at.Index++
+		if _, err := m.Apply(at, 1, [][]byte{meta.Encode(meta.KindCreateStream, create)}); err != nil {
+			t.Fatal(err)
+		}
+		logs := []wal.GroupID{meta.MetaGroup, wal.GroupID(m.Streams("")[0].IssuedAt()<<32 | 7)}
+		if got := rewritten(m, logs); got != want {
+			t.Errorf("seed %d: rewritten is %v", seed, got)
+		}
 	}
 }
 
@@ -59,20 +95,6 @@ func TestJoinWithoutHandshakeKeepsTheFormat(t *testing.T) {
 	})
 }
 
-func TestDowngradeIsRefusedWithTransactions(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		c := newTrio(t, 3)
-		c.formatRecorded()
-		cfg := bucket("b", 3, api.FileStorage)
-		cfg.AllowAtomicPublish = true
-		create(t, c.servers[0], cfg)
-		err := checkDowngrade(c.servers[0].Meta(), c.servers[1].id.server, meta.FormatBareMembers-1)
-		if err == nil || !strings.Contains(err.Error(), `"KV_b" needs format 10`) {
-			t.Errorf("the older build was told: %v", err)
-		}
-	})
-}
-
 func TestHeldFormat(t *testing.T) {
 	runInBubble(t, "cluster", func(t *testing.T) {
 		c := prepareTrio(t, 3)
@@ -84,6 +106,9 @@ func TestHeldFormat(t *testing.T) {
 			for _, s := range c.servers {
 				if status := s.UpgradeStatus(); status.Format != format || (len(status.Inactive) == 0) != (format == meta.Format) {
 					t.Fatalf("%s: %s reports %+v, want format %d", when, s.ServerName(), status, format)
+				}
+				if opens := opensInRelease(t, s.opts.FS); opens != (format < meta.FormatIdentity) {
+					t.Fatalf("%s: released builds open the directory of %s: %v", when, s.ServerName(), opens)
 				}
 			}
 		}
@@ -125,7 +150,7 @@ func TestHeldFormat(t *testing.T) {
 		for _, run := range []struct{ hold, raised bool }{{true, false}, {true, false}, {false, true}, {true, true}} {
 			s := start(t, Options{FS: fs, Name: "solo", HoldFormat: run.hold})
 			time.Sleep(time.Second)
-			if s.Understands(meta.Format) != run.raised || !s.Understands(meta.FormatHeld) {
+			if s.Understands(meta.Format) != run.raised || !s.Understands(meta.FormatHeld) || opensInRelease(t, fs) == run.raised {
 				t.Errorf("%+v: the format is %d", run, s.UpgradeStatus().Format)
 			}
 			if err := s.Close(); err != nil {

@@ -262,10 +262,11 @@ func (w *witness) store(interval time.Duration) {
 		members = append(members, s.Name)
 	}
 	w.mu.Lock()
-	// Forget a removed server whose name was taken over, because it can never return.
+	// Forget a removed server once its name is taken and it neither votes nor has a replica, because a restored disk of
+	// that server can then do no harm.
 	maps.DeleteFunc(w.seen, func(server uint64, _ progress) bool {
 		s := m.Server(server)
-		return s != nil && s.Removed && m.Prior(&meta.Server{Name: s.Name}).ID != server
+		return s != nil && s.Removed && len(m.Named(s.Name)) > 0 && !c.placer.votes(s.Member) && m.Load()[server] == 0
 	})
 	if !slices.Equal(members, w.members) {
 		w.members = members

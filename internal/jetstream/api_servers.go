@@ -42,9 +42,9 @@ func (c clusterCall) member(fn func(*meta.Server, *api.RemovalRequest)) {
 func (c clusterCall) serverRemove() {
 	c.member(func(s *meta.Server, req *api.RemovalRequest) {
 		cl := c.svc.cluster
-		if req.PeerID == "" && cl.JustReplaced(s) {
+		if req.PeerID == "" && (cl.JustReplaced(s) || len(cl.Meta().Named(s.Name)) > 1) {
 			refusal := *api.ErrPeerRemap
-			refusal.Description += fmt.Sprintf(`: the name %s is ambiguous, because this server has just replaced another one; to remove it, send "peer_id": %q`, s.Name, PeerID(s.ID))
+			refusal.Description += fmt.Sprintf(`: the name %s is ambiguous, because another server has it or had it a moment ago; to remove the one at %s, send "peer_id": %q`, s.Name, s.Route, PeerID(s.ID))
 			c.refuse(&refusal)
 			return
 		}

@@ -55,6 +55,9 @@ const (
 	IdentityAlone
 	RoutesNeedSelf
 	RollbackIgnored
+	ReplacedRefused
+	NameTaken
+	VotersOutdated
 	HealthyTooEarly
 	RemovedCounts
 	ZoneIgnored
@@ -123,6 +126,9 @@ var table = [end]struct {
 	LossForgotten:   {"loss-forgotten", "a replica that lost acknowledged entries participates again after a restart", "repair", 10},
 	IdentityAlone:   {"identity-alone", "the copies of the server's identity files are ignored", "clusters marks", 10},
 	RollbackIgnored: {"rollback-ignored", "a server whose disk was restored from a snapshot participates as if its data were current", "clusters rollbacks", 20},
+	ReplacedRefused: {"replaced-refused", "a server that returns with its data is refused because an empty one has taken its name", "clusters operator", 30},
+	NameTaken:       {"name-taken", "a member takes another member's name, and its replacement removes both", "clusters operator", 30},
+	VotersOutdated:  {"voters-outdated", "a restored replica waits for voters that a change of the replica count has removed", "clusters operator", 30},
 	RoutesNeedSelf:  {"routes-need-self", "a server whose routes list only the other servers never bootstraps a cluster with them", "clusters", 20},
 	RemovedCounts:   {"removed-counts", "the quorum check of a removal counts replicas on servers that are already removed", "clusters shrinks", 60},
 	ZoneIgnored:     {"zone-ignored", "a replica is moved or replaced without regard to the zones of the other replicas", "clusters moves", 150},

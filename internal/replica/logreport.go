@@ -24,11 +24,14 @@ type Remains struct {
 	// Frozen means that the member's log and state are intact, and that it has durably promised never to run under this
 	// id again. The fields below are then final.
 	Frozen bool `json:"frozen,omitempty"`
+	// RolledBack means that the member's disk was restored from a snapshot. Waits is set, but the fields below are valid.
+	RolledBack bool `json:"rolled_back,omitempty"`
 
 	LastTerm  uint64   `json:"last_term,omitempty"` // of its last log entry
 	LastIndex uint64   `json:"last_index,omitempty"`
 	Commit    uint64   `json:"commit,omitempty"` // a lower bound on the commit index
 	Voters    []uint64 `json:"voters,omitempty"`
+	Outgoing  []uint64 `json:"outgoing,omitempty"` // the previous voters of a joint configuration
 	Changing  bool     `json:"changing,omitempty"` // a membership change is in progress, or may be in its log unapplied
 }
 
@@ -54,6 +57,7 @@ func RemainsOf(log *wal.Log, group wal.GroupID, id uint64, at Entry) (Remains, e
 	}
 	r.Commit = min(max(st.Hard.Commit, at.Index), r.LastIndex)
 	r.Voters = slices.Sorted(slices.Values(conf.GetVoters()))
+	r.Outgoing = slices.Clone(conf.GetVotersOutgoing())
 	r.Changing = len(conf.GetVotersOutgoing()) > 0 || changesBehind(log, group, at.Index, r.LastIndex)
 	return r, nil
 }

@@ -235,8 +235,9 @@ func (r *Replica) Remains() (Remains, error) {
 	if r.failed != nil || r.installing || r.cfg.LogOnly {
 		return Remains{}, ErrStopped
 	}
+	remains, err := RemainsOf(r.cfg.Log, r.cfg.Group, r.cfg.ID, r.cfg.Machine.Applied())
 	if r.RolledBack() {
-		return Remains{Member: r.cfg.ID, Waits: "its disk was rolled back, so it votes only once all other voters are running"}, nil
+		remains.RolledBack, remains.Waits = true, "its disk was rolled back, so it votes only once all other voters are running"
 	}
-	return RemainsOf(r.cfg.Log, r.cfg.Group, r.cfg.ID, r.cfg.Machine.Applied())
+	return remains, err
 }

@@ -28,6 +28,8 @@ const (
 	KindReform         Kind = 12
 	KindMemoryLost     Kind = 13 // a ReplicaLost that never empties the stream, see memoryLost
 	KindRefound        Kind = 14
+	KindReturn         Kind = 15
+	KindOpened         Kind = 16
 )
 
 // Compare asks for the state of all members to be compared, see Machine.TakeFrozen.

@@ -52,6 +52,9 @@ type Stream struct {
 	// Reformed is the epoch in which the group was reduced to one replica, see Reform; 0 for never.
 	Reformed uint64 `json:"reformed,omitempty"`
 
+	// Opened is set once the only replica has had a durable log; see SoleExisted.
+	Opened bool `json:"opened,omitempty"`
+
 	// GivenUp is set when the cluster was recovered without any replica that has the data. What is left is
 	// the configuration, until somebody deletes the stream.
 	GivenUp bool `json:"given_up,omitempty"`
@@ -285,7 +288,7 @@ func (m *Machine) execute(tx storage.Tx, command []byte) (*Result, error) {
 	case KindJoinServer:
 		return decodeAnd(body, func(c *JoinServer) *Result { return m.join(tx, c) })
 	case KindRemoveServer:
-		return decodeAnd(body, func(c *RemoveServer) *Result { return m.removeServer(tx, c) })
+		return decodeAnd(body, func(c *RemoveServer) *Result { return m.retire(tx, c.ID, c.Guard, false) })
 	case KindChangeReplicas:
 		return decodeAnd(body, func(c *ChangeReplicas) *Result { return m.changeReplicas(tx, c) })
 	case KindPlanDone:
@@ -298,6 +301,10 @@ func (m *Machine) execute(tx storage.Tx, command []byte) (*Result, error) {
 		return decodeAnd(body, func(c *ReplicaLost) *Result { return m.memoryLost(tx, c) })
 	case KindRefound:
 		return decodeAnd(body, func(c *Refound) *Result { return m.refoundStranded(tx, c) })
+	case KindReturn:
+		return decodeAnd(body, func(c *Return) *Result { return m.settleReturn(tx, c) })
+	case KindOpened:
+		return decodeAnd(body, func(c *Opened) *Result { return m.opened(tx, c) })
 	case KindCompare:
 		m.freeze = true
 		return &Result{}, nil

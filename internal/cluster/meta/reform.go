@@ -7,8 +7,8 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// Reform reduces a group that has lost its quorum to one replica, which has every acknowledged write: in that epoch all
-// others are lost or frozen. Only servers of earlier releases propose it; see docs/dev/adr/0012-loss-of-quorum.md.
+// Reform reduces a group that cannot elect a leader to the replica with the most recent log; see Stream.Deadlock.
+// Earlier releases also propose it after they have frozen the other replicas.
 type Reform struct {
 	Account string `json:"account"`
 	Name    string `json:"name"`

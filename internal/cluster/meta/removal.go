@@ -32,12 +32,13 @@ func (m *Machine) CheckRemoval(server uint64, g *RemovalGuard) *api.Error {
 	return m.mu.servers.checkRemoval(m.mu.streams, server, g)
 }
 
-func (m *Machine) removeServer(tx storage.Tx, c *RemoveServer) *Result {
-	if err := m.mu.servers.checkRemoval(m.mu.streams, c.ID, c.Guard); err != nil {
+// retire removes a server if the guard allows it. Every removal, by an operator or by a successor, goes through here.
+func (m *Machine) retire(tx storage.Tx, id uint64, g *RemovalGuard, replaced bool) *Result {
+	if err := m.mu.servers.checkRemoval(m.mu.streams, id, g); err != nil {
 		return &Result{Err: err}
 	}
-	gone := *m.mu.servers[c.ID]
-	gone.Removed = true
+	gone := *m.mu.servers[id]
+	gone.Removed, gone.Replaced = true, replaced
 	m.mu.servers.put(tx, &gone)
 	return &Result{Server: &gone}
 }

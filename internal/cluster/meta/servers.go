@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -29,16 +30,20 @@ type Server struct {
 	// Format is what the server understands, see the constant; 0: no more than 3. It is recorded only when all servers know of it.
 	Format int `json:"format,omitempty"`
 
-	// Removed is set when the server may hold nothing any more: it was removed, or another
-	// one with the same name has taken its place. The record stays, so that it is recognised.
+	// Removed is set when the server is no longer a member. The record stays, so that the server is recognized.
 	Removed bool `json:"removed,omitempty"`
+	// Replaced is set with Removed if a successor took the server's name. Such a server may be readmitted; see Return.
+	Replaced bool `json:"replaced,omitempty"`
+	// Abandoned lists the groups of streams that were deleted while they were lost with this server. It quarantines
+	// their replicas instead of deleting them.
+	Abandoned []uint64 `json:"abandoned,omitempty"`
 }
 
 // serverTable holds the records of all servers by id, and the rules for changing them. The machine's lock guards it.
 type serverTable map[uint64]*Server
 
-// JoinServer makes a server known, or updates its route and tags. A server with the name of a
-// known one and another id takes that one's place.
+// JoinServer adds a server, or updates the record of a member. A new server replaces the member that has its name. From
+// FormatIdentity on, a member cannot take another member's name, and keeps its own instead.
 type JoinServer struct {
 	Server Server `json:"server"`
 	// Lost is the member that the server was if it has lost what it held as that: it gets another id.
@@ -46,6 +51,8 @@ type JoinServer struct {
 	// Prior makes the command conditional: it changes nothing unless Machine.Prior still gives this record. Commands can be delayed
 	// and repeated, and must not undo what was decided since they were made.
 	Prior *Server `json:"prior,omitempty"`
+	// Guard applies to the removal of the member that a new server replaces. It is ignored below FormatIdentity.
+	Guard *RemovalGuard `json:"guard,omitempty"`
 }
 
 // serverView is an immutable copy of the serverTable. The goroutines that read peer connections use it, and must not
@@ -53,6 +60,7 @@ type JoinServer struct {
 type serverView struct {
 	byID   serverTable
 	sorted []*Server // by name
+	floor  int
 }
 
 // publish makes the table visible to readers that take no lock. It runs before the same command's streams become visible
@@ -64,7 +72,7 @@ func (t serverTable) publish(view *atomic.Pointer[serverView]) {
 	sorted := slices.SortedFunc(maps.Values(t), func(a, b *Server) int { // order: sorted
 		return cmp.Or(strings.Compare(a.Name, b.Name), cmp.Compare(a.Joined, b.Joined))
 	})
-	view.Store(&serverView{byID: maps.Clone(t), sorted: sorted})
+	view.Store(&serverView{byID: maps.Clone(t), sorted: sorted, floor: t.floor()})
 }
 
 // Server returns a server by id, or nil.
@@ -110,7 +118,7 @@ func (t serverTable) outdated(c *JoinServer) bool {
 }
 
 func (m *Machine) join(tx storage.Tx, c *JoinServer) *Result {
-	s := c.Server
+	s, floor := c.Server, m.mu.servers.floor()
 	if old := m.mu.servers[s.ID]; old != nil {
 		if old.Removed {
 			return &Result{Err: api.ErrServerNotMember}
@@ -118,7 +126,10 @@ func (m *Machine) join(tx storage.Tx, c *JoinServer) *Result {
 		if m.mu.servers.outdated(c) {
 			return &Result{Server: old}
 		}
-		s.Member, s.Joined = old.Member, old.Joined
+		s.Member, s.Joined, s.Abandoned, s.Format = old.Member, old.Joined, old.Abandoned, max(s.Format, floor)
+		if floor > 0 && len(m.mu.servers.named(s.Name)) > 0 && !planted.NameTaken.On() {
+			s.Name = old.Name
+		}
 		if c.Lost != 0 && c.Lost == old.Member {
 			s.Member = m.issue(tx)
 		}
@@ -127,15 +138,15 @@ func (m *Machine) join(tx storage.Tx, c *JoinServer) *Result {
 		}
 		return &Result{Server: m.mu.servers[s.ID]}
 	}
-	if m.mu.servers.outdated(c) {
+	if m.mu.servers.outdated(c) || s.Format < floor {
 		return &Result{Err: api.ErrUnavailable} // If the server lives, it asks again.
 	}
-	for _, old := range m.mu.servers { // order: at most one has the name
-		if old.Name == s.Name && !old.Removed {
-			gone := *old
-			gone.Removed = true
-			m.mu.servers.put(tx, &gone)
+	if floor == 0 || planted.NameTaken.On() {
+		for _, old := range m.mu.servers.named(s.Name) {
+			m.retire(tx, old.ID, nil, false)
 		}
+	} else if err := m.vacate(tx, s.Name, c.Guard); err != nil {
+		return &Result{Err: err}
 	}
 	s.Member, s.Joined, s.Removed = m.issue(tx), m.time(), false
 	m.mu.servers.put(tx, &s)

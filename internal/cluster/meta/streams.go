@@ -128,6 +128,7 @@ func (m *Machine) remove(tx storage.Tx, c *DeleteStream) *Result {
 		return &Result{Err: api.ErrStreamNotFound}
 	}
 	tx.DeleteAux(auxKey(k))
+	m.mu.servers.abandon(tx, s)
 	m.replace(s, nil)
 	m.mu.index.replace(s, nil)
 	delete(m.mu.streams, k)

@@ -1,0 +1,83 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/planted"
+	"github.com/cleatkv/cleat/internal/replica"
+)
+
+// A disk that is restored from before a change of a stream's replicas has voters that no longer exist, or lacks some
+// that do. If the other members have a quorum, they replace its replica. Otherwise the stream is reduced to the member
+// with the most recent log, which continues alone, and the missing replicas are rebuilt from it. See
+// docs/dev/adr/0041-restored-membership.md.
+
+var errSoleRestored = fmt.Errorf("%w: the data directory predates the stream's only replica, and %w", replica.ErrLost, errSoleLost)
+
+// resumeRestored ends the wait of a leaderless stream whose Raft configuration predates its assignment.
+func (rp *repairer) resumeRestored(s *Stream) {
+	a, r := s.Assignment(), s.rep.Load()
+	if r == nil || r.LogOnly() || !rp.peers.Clustered() || planted.VotersOutdated.On() {
+		return
+	}
+	st := r.Status()
+	if st.Leader != 0 || st.Stopped != nil || !rp.opener.isCurrent() || a != rp.host.Meta().Stream(s.key) {
+		return
+	}
+	switch v := rp.diagnoser.surveys[s.id]; {
+	case a.Sole() == r.ID():
+		if st.Applied >= st.Committed && a.Outdated(slices.Concat(st.Conf.GetVoters(), st.Conf.GetVotersOutgoing())) {
+			rp.continueAlone(s, r.ID(), st.Applied)
+		}
+	case v != nil && rp.peers.Understands(meta.FormatBase) && a.Deadlock(v.fresh()) == r.ID():
+		clear(v.reports) // A repeated proposal waits for new reports.
+		s.logger().Warn("Restored disks predate a change of the stream's replicas; resuming from the most recent replica", "replica", r.ID())
+		reform := &meta.Reform{Account: a.Account, Name: a.Config.Name, Group: a.Group, Epoch: a.Epoch, Source: r.ID()}
+		rp.registry.ProposeMeta(meta.Encode(meta.KindReform, reform), metaOutcome(func(error) {}))
+	}
+}
+
+// continueAlone makes the local replica the only voter of its Raft group, as the assignment says. A replica that has
+// never received the stream's state is lost instead.
+func (rp *repairer) continueAlone(s *Stream, id, applied uint64) {
+	if applied < replica.GenesisIndex {
+		rp.failed(s, id, errSoleRestored)
+		return
+	}
+	s.closeReplica()
+	rp.closeDamaged(s)
+	err := rp.forceNewGroup(s, s.newLocal(id), 0)
+	if err != nil && !errors.Is(err, errTooEarly) {
+		rp.failed(s, id, err)
+		return
+	}
+	s.logger().Warn("Replica had an outdated Raft configuration; continuing as the only voter", "replica", id)
+	rp.resume(s)
+}
+
+// openedMax bounds the streams in one meta.Opened command.
+const openedMax = 1000
+
+// recordOpened tells the meta group which sole replicas on this server have committed an entry. No other server could
+// tell later that they have existed.
+func (pl *placer) recordOpened() {
+	if !pl.peers.Understands(meta.FormatIdentity) || pl.registry.metaGroup.leader() == 0 {
+		return
+	}
+	var c meta.Opened
+	for _, s := range pl.registry.Streams() {
+		a := s.Assignment()
+		if len(a.Replicas) > 1 || a.Opened || storeOf(&a.Config) == storeMemory || len(c.Streams) == openedMax {
+			continue
+		}
+		if st := s.status(); st.Leading && st.Applied > replica.GenesisIndex {
+			c.Streams = append(c.Streams, meta.StreamRef{Account: a.Account, Name: a.Config.Name, Group: a.Group})
+		}
+	}
+	if len(c.Streams) > 0 {
+		pl.registry.ProposeMeta(meta.Encode(meta.KindOpened, &c), metaOutcome(func(error) {}))
+	}
+}
