@@ -68,8 +68,8 @@ import reads. With --at, the first bucket is read as it was at that moment, and 
 			if (len(args) == 2) == (file != "") {
 				return cli.Usagef("compare with either another bucket or a --file")
 			}
-			if file == "" && (input.Format != "" || input.Flatten) {
-				return cli.Usagef("--format and --flatten require --file")
+			if flag := input.given(); file == "" && flag != "" {
+				return cli.Usagef("--%s requires --file", flag)
 			}
 			entries, erased, err := entriesAt(ctx, r, args[0], pattern, &at)
 			if err != nil {
@@ -78,7 +78,11 @@ import reads. With --at, the first bucket is read as it was at that moment, and 
 			name := file
 			var after keyfile.Keys
 			if file != "" {
-				after, err = input.read(ctx, file)
+				f, err := input.read(ctx, file)
+				if err != nil {
+					return err
+				}
+				after = f.Keys
 				maps.DeleteFunc(after, func(key string, _ []byte) bool { return !kv.Matches(pattern, key) })
 			} else {
 				var others map[string]jetstream.KeyValueEntry

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -21,14 +22,16 @@ import (
 func newExportCommand(k *kvCommand) *cobra.Command {
 	var file string
 	var watch bool
+	var chosen keyfile.Format
 	var at kvclient.Moment
 	var debounce time.Duration
 	cmd := &cobra.Command{
 		Use:   "export <bucket> [key]",
-		Short: "Export keys and their values as YAML or JSON",
-		Long: `Exports keys and their latest values as YAML, or as JSON with -o json. The key may contain wildcards: 'users.>'.
+		Short: "Export keys and their values to a file",
+		Long: `Exports keys and their latest values in a format that import reads back. The key may contain wildcards: 'users.>'.
 
-The output is one mapping from keys to values, which import reads back. A binary value is written as {base64: ...}.
+The format is that of --format or -o, or the one that the name of --file implies, and otherwise YAML. Only YAML, JSON
+and CSV can hold binary values.
 
 With --watch it keeps the file current until it is interrupted. Each update is an atomic rename and contains whole
 transactions only. During an outage the file keeps its last content.`,
@@ -37,7 +40,7 @@ transactions only. During an outage the file keeps its last content.`,
 		Args:              cli.Args("<bucket> [key]"),
 		ValidArgsFunction: k.completeKey,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			format, err := exportFormat(r.out.Format, file)
+			format, err := exportFormat(chosen, r.out.Format, file)
 			if err != nil {
 				return err
 			}
@@ -52,7 +55,9 @@ transactions only. During an outage the file keeps its last content.`,
 			return r.export(args[0], kvclient.Values(entries), format, file)
 		}),
 	}
-	cmd.Flags().StringVar(&file, "file", "", "write to `FILE`, as JSON if its name ends in .json")
+	cmd.Flags().StringVar(&file, "file", "", "write to `FILE`")
+	cmd.Flags().Var(&chosen, "format", "the format: "+strings.Join(keyfile.WritableFormats(), ", "))
+	register(cmd, "format", cobra.FixedCompletions(keyfile.WritableFormats(), cobra.ShellCompDirectiveNoFileComp))
 	cmd.Flags().BoolVar(&watch, "watch", false, "keep the file current until interrupted")
 	addDebounceFlag(cmd, &debounce, "--watch")
 	addAtFlag(cmd, &at, "watch")
@@ -65,34 +70,46 @@ transactions only. During an outage the file keeps its last content.`,
 	return cmd
 }
 
-// exportFormat chooses the format of an export from -o and the file name.
-func exportFormat(f cli.Format, file string) (keyfile.Format, error) {
-	switch named := keyfile.FormatOfName(file); {
-	case f == cli.JSON, f == cli.Table && named == keyfile.JSON:
-		return keyfile.JSON, nil
-	case f == cli.Table && named != "" && named != keyfile.YAML:
-		return "", cli.Usagef("export cannot write the %s format that the name %s implies; use a .yaml or .json file, or choose the format with -o", named, file)
-	case f == cli.YAML, f == cli.Table:
-		return keyfile.YAML, nil
+// exportFormat chooses the format of an export from --format, -o and the file name.
+func exportFormat(chosen keyfile.Format, output cli.Format, file string) (keyfile.Format, error) {
+	var fromOutput keyfile.Format
+	if output != cli.Table {
+		fromOutput = keyfile.Format(output)
 	}
-	return "", cli.Usagef("export writes yaml or json, not %s", f)
+	switch format := cmp.Or(chosen, fromOutput, keyfile.FormatOfName(file), keyfile.YAML); {
+	case fromOutput != "" && fromOutput != format:
+		return "", cli.Usagef("--format %s contradicts -o %s", chosen, output)
+	case !slices.Contains(keyfile.WritableFormats(), string(format)):
+		return "", cli.Usagef("export cannot write %s: use one of %s", format, strings.Join(keyfile.WritableFormats(), ", "))
+	default:
+		return format, nil
+	}
 }
 
-// export writes keys to a file, or to standard output if file is "". If the file format cannot represent some key
-// names, it writes the other keys and then returns an error.
-func (r *clientRun) export(bucket string, keys keyfile.Keys, format keyfile.Format, file string) error {
-	var omitted, nonstandard []string
+// marshalKeys encodes an export. It removes the keys that the format cannot hold from keys, and returns their quoted names.
+func marshalKeys(keys keyfile.Keys, format keyfile.Format) (data []byte, omitted []string, err error) {
 	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		if !keyfile.Storable(key) {
+		if !format.Holds(key, keys[key]) {
 			omitted = append(omitted, strconv.Quote(key))
 			delete(keys, key)
-		} else if !kv.ValidKey(key) {
-			nonstandard = append(nonstandard, strconv.Quote(key))
 		}
 	}
-	data, err := keyfile.Marshal(keys, format)
+	data, err = keyfile.Marshal(keys, format)
+	return data, omitted, err
+}
+
+// export writes keys to a file, or to standard output if file is "". If the file format cannot hold some
+// keys, it writes the other keys and then returns an error.
+func (r *clientRun) export(bucket string, keys keyfile.Keys, format keyfile.Format, file string) error {
+	data, omitted, err := marshalKeys(keys, format)
 	if err != nil {
 		return err
+	}
+	var nonstandard []string
+	for _, key := range slices.Sorted(maps.Keys(keys)) {
+		if !kv.ValidKey(key) {
+			nonstandard = append(nonstandard, strconv.Quote(key))
+		}
 	}
 	if file == "" {
 		_, err = r.out.Write(data)
@@ -104,8 +121,8 @@ func (r *clientRun) export(bucket string, keys keyfile.Keys, format keyfile.Form
 			strings.Join(firstLines(nonstandard), ", "))
 	}
 	if err == nil && len(omitted) > 0 {
-		return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("the export omits %s because the file format cannot represent such key names", cli.Plural(len(omitted), "key")),
-			Hints: append(firstLines(omitted), "a backup includes every key: cleat kv backup "+bucket+" DIRECTORY")}
+		return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("the export omits %s whose name or value %s cannot represent", cli.Plural(len(omitted), "key"), format),
+			Hints: append(firstLines(omitted), "YAML and JSON hold any value, and a backup includes every key: cleat backup --help")}
 	}
 	return err
 }

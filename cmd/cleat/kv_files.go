@@ -2,14 +2,17 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
+	"github.com/cleatkv/cleat/internal/sys/escape"
 )
 
 // patternOf returns the optional argument after the bucket: a key, or a pattern of keys.
@@ -37,16 +40,44 @@ func readInput(ctx context.Context, file string) ([]byte, error) {
 }
 
 // fileFlags control how import and diff read a file.
-type fileFlags struct{ keyfile.Options }
+type fileFlags struct {
+	keyfile.Options
+	set *pflag.FlagSet
+}
 
 func (o *fileFlags) add(cmd *cobra.Command) {
-	cmd.Flags().Var(&o.Format, "format", "the file's format: "+strings.Join(keyfile.Formats(), ", ")+" (default: detected)")
-	cmd.Flags().BoolVar(&o.Flatten, "flatten", false, "store nested mappings and lists as dotted keys, such as db.hosts.0")
+	fs := pflag.NewFlagSet("file", pflag.ContinueOnError)
+	fs.Var(&o.Format, "format", "the file's format: "+strings.Join(keyfile.Formats(), ", ")+" (default: detected)")
+	fs.BoolVar(&o.Flatten, "flatten", false, "store nested mappings and lists as dotted keys, such as db.hosts.0")
+	fs.Var(&o.InvalidKeys, "invalid-keys", "rename invalid keys (hosts[0] to hosts.0, a:b to a_b) or skip them, instead of refusing the file")
+	fs.BoolVar(&o.SlashesToDots, "slashes-to-dots", false, "store /shop/color as shop.color, so that filters such as 'shop.>' match it")
+	fs.StringSliceVar(&o.Profiles, "profile", nil, "read the documents of this Spring `PROFILE`, after those without a profile")
+	fs.IntVar(&o.Document, "document", 0, "read only the `N`th YAML document or ConfigMap")
+	fs.BoolVar(&o.Lenient, "lenient", false, "flatten, rename invalid keys, keep the last of duplicates, and read the active Spring profile")
+	o.set = fs
+	cmd.Flags().AddFlagSet(fs)
 	register(cmd, "format", cobra.FixedCompletions(keyfile.Formats(), cobra.ShellCompDirectiveNoFileComp))
+	register(cmd, "invalid-keys", cobra.FixedCompletions([]string{string(keyfile.Rename), string(keyfile.Skip)}, cobra.ShellCompDirectiveNoFileComp))
+}
+
+// given returns the name of one of these flags that the user gave, or "".
+func (o *fileFlags) given() (name string) {
+	o.set.VisitAll(func(f *pflag.Flag) {
+		if f.Changed {
+			name = f.Name
+		}
+	})
+	return name
 }
 
 // read parses a file of keys and reports the parts that a bucket cannot represent.
-func (o *fileFlags) read(ctx context.Context, file string) (keyfile.Keys, error) {
+func (o *fileFlags) read(ctx context.Context, file string) (*keyfile.File, error) {
+	switch {
+	case o.set.Changed("document") && o.Document < 1:
+		return nil, cli.Usagef("invalid --document %d: the first is 1", o.Document)
+	case o.Document > 0 && len(o.Profiles) > 0:
+		return nil, cli.Usagef("--document cannot be combined with --profile")
+	}
 	data, err := readInput(ctx, file)
 	if err != nil {
 		return nil, err
@@ -56,13 +87,20 @@ func (o *fileFlags) read(ctx context.Context, file string) (keyfile.Keys, error)
 	}
 	f, err := keyfile.Read(data, o.Options)
 	if err != nil {
-		return nil, &cli.Error{Code: cli.ExitUsage, Err: fmt.Errorf("%s: %w", file, err), Hints: []string{"nothing was changed"}}
+		var hints []string
+		if refusal, ok := errors.AsType[*keyfile.Refusal](err); ok {
+			hints = project(refusal.Details(), escape.Line)
+		}
+		return nil, &cli.Error{Code: cli.ExitUsage, Err: fmt.Errorf("%s: %w", file, err), Hints: append(hints, "nothing was changed")}
 	}
 	if o.Format == "" && f.Format != keyfile.YAML && f.Format != keyfile.JSON {
 		fmt.Fprintf(cli.Stderr, "cleat: reading %s as --format %s\n", file, f.Format)
 	}
 	for _, note := range firstLines(f.Notes) {
-		fmt.Fprintf(cli.Stderr, "cleat: warning: %s: %s\n", file, note)
+		fmt.Fprintf(cli.Stderr, "cleat: warning: %s: %s\n", file, escape.Line(note))
 	}
-	return f.Keys, nil
+	for _, key := range f.Skipped {
+		fmt.Fprintf(cli.Stderr, "cleat: warning: %s: skipped the invalid key %q\n", file, key)
+	}
+	return f, nil
 }

@@ -3,10 +3,8 @@ package main
 import (
 	"context"
 	"fmt"
-	"maps"
 	"os"
 	"os/signal"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -56,25 +54,18 @@ func exportOnChange(ctx context.Context, f *kvclient.Follower, format keyfile.Fo
 	defer stop()
 	first := true
 	return interrupted(ctx, f.OnSnapshot(ctx, func(keys keyfile.Keys) error {
-		var omitted []string
-		for _, key := range slices.Sorted(maps.Keys(keys)) {
-			if !keyfile.Storable(key) {
-				omitted = append(omitted, strconv.Quote(key))
-				delete(keys, key)
-			}
-		}
-		data, err := keyfile.Marshal(keys, format)
+		data, omitted, err := marshalKeys(keys, format)
 		if err != nil {
 			return err
 		}
-		changed, err := keyfile.Replace(file, data)
+		changed, err := keyfile.Replace(file, data, func(err error) { note("warning: " + err.Error()) })
 		if err != nil || !changed && !first {
 			return err
 		}
 		first = false
 		fmt.Fprintf(cli.Stderr, "%s of %s written to %s\n", cli.Plural(len(keys), "key"), f.Bucket, file)
 		if len(omitted) > 0 {
-			note("warning: the export omits keys whose names the file format cannot represent: " + strings.Join(firstLines(omitted), ", "))
+			note("warning: the export omits keys whose names or values the file format cannot represent: " + strings.Join(firstLines(omitted), ", "))
 		}
 		return nil
 	}))

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/nats-io/nats.go/jetstream"
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
@@ -41,15 +42,17 @@ The format is detected from the file's name and content; --format overrides it:
   toml         tables become dotted keys; arrays need --flatten
   env          a .env file; variables are not expanded
   properties   a Java .properties file; variables are not expanded
+  csv          two columns, or a header row with key, value and optionally encoding
   consul       the output of "consul kv export"
   etcd         the output of "etcdctl get --prefix '' -w json"
-  configmap    the data and binaryData of Kubernetes ConfigMaps
+  configmap    the data and binaryData of Kubernetes ConfigMaps; other manifests are skipped
 
-A file that is invalid or ambiguous is rejected with the line and the cause, and nothing changes. Each key is written
-with compare-and-swap: a key that another client changed after the preview is left alone and reported.`,
+A file that is invalid or ambiguous is refused, and nothing changes. The refusal lists every problem and the flag that
+resolves it. Each key is written with compare-and-swap: a key that another client changed after the preview is left
+alone and reported.`,
 		Example: `  cleat kv import CONFIG config.yaml
   cleat kv import CONFIG values.yaml --flatten --prune 'app.>' --dry-run
-  consul kv export | cleat kv import CONFIG - --force`,
+  consul kv export | cleat kv import CONFIG - --slashes-to-dots --invalid-keys rename --force`,
 		Args: cli.Args("<bucket> <file>"),
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 			if len(args) > 0 {
@@ -59,9 +62,9 @@ with compare-and-swap: a key that another client changed after the preview is le
 		},
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			if prune != "" && !kv.ValidPattern(prune) {
-				return cli.Usagef("invalid --prune %q: use a key or a pattern such as 'app.>'", prune)
+				return fmt.Errorf("--prune: %w", kvclient.Explain(jetstream.ErrInvalidKey, args[0], prune))
 			}
-			wanted, err := input.read(ctx, args[1])
+			file, err := input.read(ctx, args[1])
 			if err != nil {
 				return err
 			}
@@ -69,9 +72,19 @@ with compare-and-swap: a key that another client changed after the preview is le
 			if err != nil {
 				return err
 			}
-			changes := kvclient.PlanImport(entries, wanted, prune)
+			for _, key := range file.Skipped { // It is in the file, so it must not be pruned.
+				delete(entries, key)
+			}
+			changes := kvclient.PlanImport(entries, file.Keys, prune)
+			for _, renaming := range file.Renamed {
+				if text := fmt.Sprintf("renamed %q to %s", renaming.From, renaming.To); r.out.Structured() {
+					note(text)
+				} else {
+					r.out.Printf("%s\n", text)
+				}
+			}
 			if !r.out.Structured() {
-				showPlan(r, changes, len(wanted))
+				showPlan(r, changes, len(file.Keys))
 			}
 			if dry || len(changes) == 0 {
 				return reportImport(r, args[0], changes, nil)

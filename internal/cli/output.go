@@ -179,7 +179,7 @@ func (s *Stream) Write(record any) error {
 func (s *Stream) csvLine(cells []string) {
 	for i := 0; i < len(cells) && !s.p.Raw; i++ {
 		// A file or pipe gets control characters unchanged, because CSV has no escapes that a reader could undo.
-		if cells[i] = neutralizeFormula(cells[i]); s.p.terminal {
+		if cells[i] = escape.Formula(cells[i]); s.p.terminal {
 			cells[i] = Plain(cells[i])
 		}
 	}

@@ -5,7 +5,6 @@ import (
 	"io"
 	"os"
 	"reflect"
-	"regexp"
 	"strings"
 
 	"github.com/cleatkv/cleat/internal/sys/escape"
@@ -59,16 +58,4 @@ type plainArg struct{ value any }
 
 func (a plainArg) Format(f fmt.State, verb rune) {
 	fmt.Fprint(f, oneLine(fmt.Sprintf(fmt.FormatString(f, verb), a.value)))
-}
-
-var signedNumber = regexp.MustCompile(`^[+-](\d+\.?\d*|\.\d+)([eE][+-]?\d+)?$`)
-
-// neutralizeFormula prepends an apostrophe to a cell that a spreadsheet would evaluate as a formula, which marks the
-// cell as text. The check ignores leading whitespace, because spreadsheets may strip it. Signed numbers are unchanged.
-func neutralizeFormula(cell string) string {
-	text := strings.TrimSpace(cell)
-	if strings.IndexAny(cell, "\t\r") == 0 || strings.IndexAny(text, "=+-@") == 0 && !signedNumber.MatchString(text) {
-		return "'" + cell
-	}
-	return cell
 }

@@ -107,7 +107,7 @@ func (t plainTable) AppendRow(row table.Row, config ...table.RowConfig) {
 		}
 		text := fmt.Sprint(cell)
 		if format := tableFormat(); format == "csv" || format == "tsv" {
-			text = neutralizeFormula(text)
+			text = escape.Formula(text)
 		}
 		if cells[i] = Plain(text); i == 0 {
 			cells[i] = oneLine(text) // An empty first cell marks the continuation lines of the other cells.

@@ -3,6 +3,7 @@ package keyfile
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -25,6 +26,8 @@ func FormatOfName(name string) Format {
 		return TOML
 	case ".properties":
 		return Properties
+	case ".csv":
+		return CSV
 	case ".env":
 		return Env
 	}
@@ -45,16 +48,22 @@ var (
 func startsAsJSON(text string) bool { return strings.IndexAny(strings.TrimSpace(text), "{[") == 0 }
 
 // detect reads text whose format was not specified. named is the format that the file's name implies.
-func detect(text string, named Format, flatten bool) (*File, error) {
+func detect(raw string, named Format, o Options) (*File, error) {
+	text := unixLines.Replace(raw)
+	if format := exportFormat(text); format != "" { // A shell redirection gives an export any name.
+		return parse(raw, format, o)
+	}
 	var first string
 	if m := firstStatement.FindStringSubmatch(text); m != nil {
 		first = m[1]
 	}
 	switch {
-	case named == TOML, named == Env, named == Properties:
-		return parse(text, named, flatten)
+	case named == Properties && looksLikeYAML(text) && !o.Lenient:
+		return nil, errors.New("the file is named like properties but quotes its values like YAML: pass --format yaml to remove the quotes, or --format properties to keep them")
+	case named == TOML, named == Env, named == Properties, named == CSV:
+		return parse(raw, named, o)
 	case named == "" && tableHeader.MatchString(first) && !json.Valid([]byte(text)):
-		return parse(text, TOML, flatten)
+		return parse(text, TOML, o)
 	}
 	// Text that looks like JSON must be valid JSON, because the YAML parser would accept many mistakes and misread
 	// them. A file named .json may still hold YAML, because `cleat kv export > keys.json` writes YAML.
@@ -63,15 +72,67 @@ func detect(text string, named Format, flatten bool) (*File, error) {
 	docs, err := parseTree(text, isJSON)
 	var f *File
 	if err == nil {
-		f, err = readTree(docs, formatOfTree(docs, isJSON), flatten)
+		f, err = readTree(text, docs, formatOfTree(docs, isJSON), o)
 	}
 	switch {
 	case err != nil && named == "" && assignment.MatchString(first):
-		return detectAssignments(text, flatten)
+		return parseAssignments(text, o)
+	case err != nil && named == "" && !isJSON && !isYAMLKey(first) && isCSV(raw):
+		return parse(raw, CSV, o)
 	case err != nil && isJSON && docs == nil && named == "":
 		return nil, fmt.Errorf("%w; if the file is YAML, pass --format yaml", err)
 	}
 	return f, err
+}
+
+// exportFormat returns the format of text that Marshal or `-o csv` wrote, or "" for any other text.
+func exportFormat(text string) Format {
+	if format := markedFormat(text); format != "" {
+		return format
+	}
+	if header, _, _ := strings.Cut(text, "\n"); exportedColumns.MatchString(header) {
+		return CSV
+	}
+	// YAML and JSON exports have no mark, but writing their keys again gives the same text.
+	format := YAML
+	if startsAsJSON(text) && json.Valid([]byte(text)) {
+		format = JSON
+	}
+	if f, err := parse(text, format, Options{}); err == nil {
+		if again, err := Marshal(f.Keys, format); err == nil && strings.TrimSpace(string(again)) == strings.TrimSpace(text) {
+			return format
+		}
+	}
+	return ""
+}
+
+var exportedColumns = regexp.MustCompile(`^(key,value,encoding|(bucket,)?key,[a-z_,]*,encoding,value[a-z_,]*)$`)
+
+// markedFormat returns the format that the first line of an export names, or "".
+func markedFormat(text string) Format {
+	for _, format := range []Format{TOML, Env, Properties} {
+		if strings.HasPrefix(text, mark(format)) {
+			return format
+		}
+	}
+	return ""
+}
+
+// looksLikeYAML reports whether text is a flat YAML mapping with quotes or blocks, as an edited export is. Read as
+// properties, it would have other values.
+func looksLikeYAML(text string) bool {
+	docs, err := parseTree(text, false)
+	if err != nil || docs[0].Kind != yaml.MappingNode {
+		return false
+	}
+	styled := false
+	for i, n := range docs[0].Content {
+		if i%2 == 0 && n.Style == 0 && strings.Contains(n.Value, "=") {
+			return false
+		}
+		styled = styled || n.Style != 0 || isBinary(n)
+	}
+	return styled
 }
 
 // yamlKey matches the first line of a YAML mapping, but not a JSON member that is followed by a comma.
@@ -84,16 +145,20 @@ func isYAMLKey(line string) bool { return yamlKey.MatchString(line) }
 // binary values.
 func formatOfTree(docs []*yaml.Node, isJSON bool) Format {
 	root := docs[0]
-	nested := func(name string) bool {
-		n := field(root, name)
+	nested := func(n *yaml.Node, name string) bool {
+		n = field(n, name)
 		return n != nil && n.Kind != yaml.ScalarNode && !isBinary(n)
 	}
+	isManifest := func(n *yaml.Node) bool {
+		return field(n, "apiVersion") != nil && field(n, "kind") != nil &&
+			slices.ContainsFunc([]string{"metadata", "data", "binaryData", "items"}, func(name string) bool { return nested(n, name) })
+	}
 	switch {
-	case isJSON && root.Kind == yaml.SequenceNode && (len(root.Content) == 0 || field(root.Content[0], "key") != nil && hasField(root.Content[0], "flags")):
+	case isJSON && root.Kind == yaml.SequenceNode && (len(root.Content) == 0 || isConsulEntry(root.Content[0])):
 		return Consul
-	case isJSON && (field(field(root, "header"), "cluster_id") != nil || nested("header") && nested("kvs")):
+	case isJSON && (field(field(root, "header"), "cluster_id") != nil || nested(root, "header") && nested(root, "kvs")):
 		return Etcd
-	case field(root, "apiVersion") != nil && field(root, "kind") != nil && slices.ContainsFunc([]string{"metadata", "data", "binaryData", "items"}, nested):
+	case slices.ContainsFunc(docs, isManifest):
 		return ConfigMap
 	case isJSON:
 		return JSON
@@ -101,30 +166,31 @@ func formatOfTree(docs []*yaml.Node, isJSON bool) Format {
 	return YAML
 }
 
-// detectAssignments reads KEY=VALUE lines, which may be .env, TOML or Java properties. These formats treat quotes,
+// parseAssignments reads KEY=VALUE lines, which may be .env, TOML or Java properties. These formats treat quotes,
 // comments and backslashes differently, so a file is rejected if its meaning depends on which format is assumed.
-func detectAssignments(text string, flatten bool) (*File, error) {
-	env, envErr := parse(text, Env, flatten)
+func parseAssignments(text string, o Options) (*File, error) {
+	trial := Options{Lenient: true, Flatten: true, InvalidKeys: Rename} // Only the syntax decides.
+	env, envErr := parse(text, Env, trial)
 	if envErr == nil && !slices.ContainsFunc(slices.Collect(maps.Keys(env.Keys)), func(k string) bool { return !envName.MatchString(k) }) {
-		return env, nil
+		return parse(text, Env, o)
 	}
-	toml, tomlErr := parse(text, TOML, flatten)
+	toml, tomlErr := parse(text, TOML, trial)
 	if isTOML(text) && (tomlErr != nil || envErr != nil || maps.EqualFunc(env.Keys, toml.Keys, bytes.Equal)) {
-		return toml, tomlErr
+		return parse(text, TOML, o)
 	}
-	properties, err := parse(text, Properties, flatten)
+	properties, err := parse(text, Properties, trial)
 	if envErr == nil && err == nil && maps.EqualFunc(env.Keys, properties.Keys, bytes.Equal) {
-		return properties, nil
+		return parse(text, Properties, o)
 	}
 	const advice = "pass --format env, --format properties or --format toml"
 	if envErr != nil {
-		return nil, fmt.Errorf("cannot detect the format: %s (read as .env: %w)", advice, envErr)
+		return nil, fmt.Errorf("cannot detect the format: %s (read as .env: %s)", advice, envErr.Error())
 	}
-	line := 0
-	for key, value := range env.Keys { // order: takes the minimum
-		if (err != nil || !bytes.Equal(value, properties.Keys[key])) && (line == 0 || env.lines[key] < line) {
-			line = env.lines[key]
+	line := 1
+	for _, e := range slices.Backward(env.docs[0].entries) {
+		if err != nil || !bytes.Equal(e.value, properties.Keys[rename(e.key)]) {
+			line = e.line
 		}
 	}
-	return nil, errorAt(max(line, 1), "the meaning depends on the file's format: %s", advice)
+	return nil, errorAt(line, "the meaning depends on the file's format: %s", advice)
 }

@@ -40,12 +40,19 @@ func (f *File) readEnv(text string) error {
 		}
 		m := envKey.FindStringSubmatch(current)
 		if m == nil {
-			return errorAt(line, "expected KEY=VALUE")
+			if name := strings.TrimPrefix(strings.TrimSpace(current), "export "); envName.MatchString(name) {
+				f.ambiguous(line, "write KEY=VALUE, or skip such lines: --lenient", "%s has no value", name)
+			} else {
+				f.refuse(line, "expected KEY=VALUE")
+			}
+			rest = after
+			continue
 		}
 		key := m[1]
 		raw, after, problem := cutEnvValue(rest[len(m[0]):])
-		if problem != "" {
-			return errorAt(line, "the value of %s %s", key, problem)
+		if rest = after; problem != "" {
+			f.refuse(line, "the value of %s %s", key, problem)
+			continue
 		}
 		parsed, err := godotenv.Unmarshal("KEY=" + maskEnvValue(raw) + "\n")
 		if err != nil {
@@ -54,10 +61,7 @@ func (f *File) readEnv(text string) error {
 		if envReference.MatchString(raw) && raw[0] != '\'' {
 			f.note(line, "the variable in the value of %s is not expanded", key)
 		}
-		if err := f.add(line, key, []byte(unmask.Replace(parsed["KEY"]))); err != nil {
-			return err
-		}
-		rest = after
+		f.add(line, key, []byte(unmask.Replace(parsed["KEY"])))
 	}
 	return nil
 }
@@ -83,7 +87,7 @@ func cutEnvValue(text string) (raw, rest, problem string) {
 	}
 	tail, rest, _ := strings.Cut(start[len(raw):], "\n")
 	if tail = strings.TrimSpace(tail); tail != "" && tail[0] != '#' {
-		return "", "", "has text after its closing quote"
+		return "", rest, "has text after its closing quote"
 	}
 	return raw, rest, ""
 }

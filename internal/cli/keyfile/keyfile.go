@@ -1,17 +1,21 @@
 // Package keyfile reads and writes files of keys and values for `cleat kv import`, `export` and `diff`.
 //
-// A file is either read as its author meant it or rejected with the line and the cause. Every format feeds one
-// collector, which validates the keys and rejects duplicates. Values are never type-converted or expanded: the number
-// 1.10 is stored as "1.10", and $HOME as "$HOME".
+// A file is either read as its author meant it or refused. A refusal lists every problem with its line, and the flag
+// that resolves it. The reader of each format only lists documents and their entries; collect then selects documents,
+// validates or renames keys and detects duplicates, in the same way for all formats. Values are never type-converted or
+// expanded: the number 1.10 is stored as "1.10", and $HOME as "$HOME".
 package keyfile
 
 import (
+	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"regexp"
 	"strings"
 
-	"github.com/cleatkv/cleat/internal/kv"
+	"golang.org/x/text/encoding/charmap"
 )
 
 // Keys maps keys to their values.
@@ -20,13 +24,14 @@ type Keys map[string][]byte
 // Format is a file format. The zero value asks Read to detect it. Format implements pflag.Value.
 type Format string
 
-// The formats that Read accepts. Write supports YAML and JSON.
+// The formats that Read accepts. WritableFormats lists those that Marshal writes.
 const (
 	YAML       Format = "yaml"
 	JSON       Format = "json"
 	TOML       Format = "toml"
 	Env        Format = "env"
 	Properties Format = "properties"
+	CSV        Format = "csv"
 	Consul     Format = "consul"    // the output of `consul kv export`
 	Etcd       Format = "etcd"      // the output of `etcdctl get -w json`
 	ConfigMap  Format = "configmap" // Kubernetes ConfigMaps, in YAML or JSON
@@ -34,10 +39,15 @@ const (
 
 // Formats lists the names of the formats.
 func Formats() []string {
-	return []string{string(YAML), string(JSON), string(TOML), string(Env), string(Properties), string(Consul), string(Etcd), string(ConfigMap)}
+	return append(WritableFormats(), string(Consul), string(Etcd), string(ConfigMap))
 }
 
-var formatAliases = map[string]Format{"auto": "", "yml": YAML, "dotenv": Env, "etcdctl": Etcd, "k8s": ConfigMap, "kubernetes": ConfigMap}
+// WritableFormats lists the names of the formats that Marshal writes.
+func WritableFormats() []string {
+	return []string{string(YAML), string(JSON), string(TOML), string(Env), string(Properties), string(CSV)}
+}
+
+var formatAliases = map[string]Format{"auto": "", "yml": YAML, "tsv": CSV, "dotenv": Env, "etcdctl": Etcd, "k8s": ConfigMap, "kubernetes": ConfigMap}
 
 func (f *Format) String() string { return string(*f) }
 func (f *Format) Type() string   { return "FORMAT" }
@@ -63,34 +73,56 @@ type Options struct {
 	Name    string // the file's name, a hint for detection; "" for standard input
 	Format  Format // overrides detection
 	Flatten bool   // turn nested mappings and lists into dotted keys
+
+	InvalidKeys   KeyPolicy
+	SlashesToDots bool
+	Document      int      // read only this document or ConfigMap, counted from 1; 0 reads all
+	Profiles      []string // the active Spring profiles
+
+	// Lenient resolves every ambiguity as the file's own application would. It implies Flatten, and renames invalid
+	// keys unless InvalidKeys is set.
+	Lenient bool
 }
 
 // File is the content of a file.
 type File struct {
-	Format Format
-	Keys   Keys
-	Notes  []string // parts of the file that a bucket cannot represent
+	Format  Format
+	Keys    Keys
+	Notes   []string // parts of the file that a bucket cannot represent
+	Renamed []Renaming
+	Skipped []string // invalid keys
 
-	flatten bool
-	lines   map[string]int // the line that defines each key
-	visited int            // nodes visited, to bound the expansion of YAML aliases
+	o       Options
+	source  []string    // the lines of a YAML file
+	docs    []*document // readers add to the last one
+	list    string      // the key of the outermost list that is being read
+	visited int         // nodes visited, to bound the expansion of YAML aliases
 }
 
 // Read parses a file. An empty file is an error, because a failed export leaves one behind and a pruning import would
-// then delete every key.
+// then delete every key. If the syntax is valid, an error is a *Refusal.
 func Read(data []byte, o Options) (*File, error) {
-	format := o.Format
-	if format == "" {
-		format = FormatOfName(o.Name)
+	if o.Lenient {
+		o.Flatten, o.InvalidKeys = true, cmp.Or(o.InvalidKeys, Rename)
+	}
+	format := cmp.Or(o.Format, FormatOfName(o.Name))
+	if format == "" && strings.EqualFold(filepath.Ext(o.Name), ".tsv") {
+		format = CSV
 	}
 	text, err := Decode(data)
-	if errors.Is(err, errEncoding) && format == Properties && !strings.ContainsRune(string(data), 0) {
-		text, err = fromLatin1(data), nil // Java falls back to ISO 8859-1 in the same way.
+	if errors.Is(err, errEncoding) && !bytes.ContainsRune(data, 0) {
+		switch {
+		case format == Properties: // Java falls back in the same way.
+			text, err = charmap.ISO8859_1.NewDecoder().String(string(data))
+		case o.Lenient:
+			text, err = charmap.Windows1252.NewDecoder().String(string(data))
+		default:
+			err = fmt.Errorf("%w; if it is in Windows-1252, pass --lenient", err)
+		}
 	}
 	if err != nil {
 		return nil, err
 	}
-	text = strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
 	if strings.TrimSpace(text) == "" {
 		return nil, errEmpty
 	}
@@ -98,12 +130,14 @@ func Read(data []byte, o Options) (*File, error) {
 	if o.Format == "" {
 		read = detect
 	}
-	f, err := read(text, format, o.Flatten)
+	f, err := read(text, format, o)
 	if err != nil {
-		return nil, explainPaste(text, err)
+		return nil, explainPaste(unixLines.Replace(text), err)
 	}
 	return f, nil
 }
+
+var unixLines = strings.NewReplacer("\r\n", "\n", "\r", "\n")
 
 var noBreakSpace = regexp.MustCompile(`(?m)^ *([^\s:=]+ *[:=] *)?\x{a0}`)
 
@@ -121,13 +155,16 @@ func explainPaste(text string, err error) error {
 
 var errEmpty = errors.New("the file is empty; to import no keys, write {}")
 
-func newFile(format Format, flatten bool) *File {
-	return &File{Format: format, Keys: Keys{}, flatten: flatten, lines: map[string]int{}}
+func newFile(format Format, o Options) *File {
+	return &File{Format: format, Keys: Keys{}, o: o, docs: []*document{{line: 1}}}
 }
 
 // parse reads text in a known format.
-func parse(text string, format Format, flatten bool) (*File, error) {
-	f := newFile(format, flatten)
+func parse(text string, format Format, o Options) (*File, error) {
+	if format != CSV { // Its values may contain carriage returns.
+		text = unixLines.Replace(text)
+	}
+	f := newFile(format, o)
 	var err error
 	switch format {
 	case TOML:
@@ -136,37 +173,22 @@ func parse(text string, format Format, flatten bool) (*File, error) {
 		err = f.readEnv(text)
 	case Properties:
 		err = f.readProperties(text)
+	case CSV:
+		err = f.readCSV(text)
 	default:
 		docs, err := parseTree(text, format == JSON || format == Consul || format == Etcd || format == ConfigMap && startsAsJSON(text))
 		if err != nil {
 			return nil, err
 		}
-		return readTree(docs, format, flatten)
+		return readTree(text, docs, format, o)
 	}
-	if err == nil && len(f.Keys) == 0 {
+	if err == nil {
+		err = f.collect()
+	}
+	if err == nil && len(f.Keys) == 0 && exportFormat(text) != format { // An empty bucket has an export too.
 		err = errors.New("the file has no keys")
 	}
 	return f, err
-}
-
-// add records a key that every NATS client accepts.
-func (f *File) add(line int, key string, value []byte) error {
-	if !kv.ValidKey(key) {
-		return InvalidKey(line, key)
-	}
-	return f.addUnchecked(line, key, value)
-}
-
-func (f *File) addUnchecked(line int, key string, value []byte) error {
-	if first, ok := f.lines[key]; ok {
-		return errorAt(line, "duplicate key %s, first defined on line %d", key, first)
-	}
-	f.lines[key], f.Keys[key] = line, append([]byte{}, value...)
-	return nil
-}
-
-func (f *File) note(line int, format string, args ...any) {
-	f.Notes = append(f.Notes, errorAt(line, format, args...).Error())
 }
 
 // InvalidKey is the error for a key that NATS clients reject.

@@ -1,7 +1,9 @@
 package keyfile
 
 import (
+	"regexp"
 	"strconv"
+	"strings"
 
 	"go.yaml.in/yaml/v3"
 )
@@ -12,25 +14,43 @@ const (
 	aliasNodesMax = 1 << 20
 )
 
-// readTree collects the keys of parsed YAML or JSON documents.
-func readTree(docs []*yaml.Node, format Format, flatten bool) (*File, error) {
-	f, root := newFile(format, flatten), docs[0]
+// readTree collects the keys of the parsed YAML or JSON documents of text.
+func readTree(text string, docs []*yaml.Node, format Format, o Options) (*File, error) {
+	f := newFile(format, o)
+	f.source = strings.Split(text, "\n")
 	for _, doc := range docs {
 		f.visited -= countNodes(doc) // Only nodes reached through an alias count against the limit.
 	}
-	switch {
-	case format == ConfigMap:
-		return f, f.readConfigMaps(docs)
-	case format == Consul:
-		return f, f.readConsul(root)
-	case format == Etcd:
-		return f, f.readEtcd(root)
-	case len(docs) > 1:
-		return nil, errorAt(docs[1].Line, "the file has a second document: put all keys into one mapping")
-	case root.Kind != yaml.MappingNode:
-		return nil, errorAt(root.Line, "expected a mapping from keys to values; for another format, pass --format")
+	var err error
+	switch format {
+	case ConfigMap:
+		err = f.readConfigMaps(docs)
+	case Consul:
+		err = f.readConsul(docs[0])
+	case Etcd:
+		err = f.readEtcd(docs[0])
+	default:
+		err = f.readMappings(docs)
 	}
-	return f, f.readMapping("", root, 0)
+	if err != nil {
+		return nil, err
+	}
+	return f, f.collect()
+}
+
+func (f *File) readMappings(docs []*yaml.Node) error {
+	f.docs = nil
+	for _, root := range docs {
+		if root.Kind != yaml.MappingNode {
+			return errorAt(root.Line, "expected a mapping from keys to values; for another format, pass --format")
+		}
+		f.startDocument(root.Line, "")
+		f.checkProperties(root)
+		if err := f.readMapping("", root, 0); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func countNodes(n *yaml.Node) int {
@@ -64,7 +84,7 @@ func (f *File) pairs(n *yaml.Node, depth int) ([]pair, error) {
 	}
 	var all []pair
 	var merges []*yaml.Node
-	seen := map[string]int{}
+	seen := map[string]int{} // positions in all
 	for i := 0; i < len(n.Content); i += 2 {
 		line, name, value := n.Content[i].Line, resolve(n.Content[i]), resolve(n.Content[i+1])
 		if err := f.visit(name, depth); err != nil {
@@ -72,15 +92,18 @@ func (f *File) pairs(n *yaml.Node, depth int) ([]pair, error) {
 		}
 		switch first, duplicate := seen[name.Value]; {
 		case name.Kind != yaml.ScalarNode:
-			return nil, errorAt(line, "a key must be a string; quote a value that starts with {")
+			f.refuse(line, "a key must be a string; quote a value that starts with {")
 		case name.Tag == "!!merge" && value.Kind == yaml.SequenceNode:
 			merges = append(merges, value.Content...)
 		case name.Tag == "!!merge":
 			merges = append(merges, value)
 		case duplicate:
-			return nil, errorAt(line, "duplicate key %s, first defined on line %d", name.Value, first)
+			if old := all[first]; value.Kind != yaml.ScalarNode || old.value.Kind != yaml.ScalarNode || old.value.Value != value.Value {
+				f.duplicate(line, name.Value, old.line)
+			}
+			all[first] = pair{line, name.Value, value}
 		default:
-			all, seen[name.Value] = append(all, pair{line, name.Value, value}), line
+			all, seen[name.Value] = append(all, pair{line, name.Value, value}), len(all)
 		}
 	}
 	for _, merge := range merges {
@@ -90,7 +113,7 @@ func (f *File) pairs(n *yaml.Node, depth int) ([]pair, error) {
 		}
 		for _, p := range merged {
 			if _, overridden := seen[p.name]; !overridden {
-				all, seen[p.name] = append(all, p), p.line
+				all, seen[p.name] = append(all, p), len(all)
 			}
 		}
 	}
@@ -116,23 +139,24 @@ func (f *File) readValue(line int, key string, n *yaml.Node, depth int) error {
 	}
 	switch {
 	case n.Kind == yaml.ScalarNode:
-		return f.readScalar(line, key, n)
+		f.readScalar(line, key, n)
+		return nil
 	case isBinary(n):
-		value, err := decodeBase64(resolve(n.Content[1]), "the value of "+key)
-		if err != nil {
-			return err
-		}
-		if len(n.Content) > 2 && Storable(key) {
-			return f.addUnchecked(line, key, value)
-		}
-		return f.add(line, key, value)
-	case !f.flatten:
-		return errorAt(line, "the value of %s is a mapping or a list: pass --flatten to store its parts as dotted keys, or quote it", key)
+		f.add(line, key, f.decodeBase64(resolve(n.Content[1]), "the value of "+key))
+		f.doc().entries[len(f.doc().entries)-1].nonstandard = len(n.Content) > 2 && Storable(key)
+		return nil
+	}
+	f.nested(line, key)
+	switch {
 	case len(n.Content) == 0:
 		f.note(line, "%s is an empty mapping or list, so it has no keys", key)
 		return nil
 	case n.Kind == yaml.MappingNode:
 		return f.readMapping(key+".", n, depth+1)
+	}
+	if f.list == "" {
+		f.list = key
+		defer func() { f.list = "" }()
 	}
 	for i, item := range n.Content {
 		if err := f.readValue(item.Line, key+"."+strconv.Itoa(i), resolve(item), depth+1); err != nil {
@@ -142,20 +166,26 @@ func (f *File) readValue(line int, key string, n *yaml.Node, depth int) error {
 	return nil
 }
 
-func (f *File) readScalar(line int, key string, n *yaml.Node) error {
+// commentAsValue matches a line such as "color: #ff0000", whose comment may have been meant as the value.
+var commentAsValue = regexp.MustCompile(`^[^#]*[:-][ \t]+#[^\s#]`)
+
+func (f *File) readScalar(line int, key string, n *yaml.Node) {
 	switch {
 	case n.Kind != yaml.ScalarNode:
-		return errorAt(line, "the value of %s must be a string", key)
+		f.refuse(line, "the value of %s must be a string", key)
+	case n.Tag == "!!null" && n.Value != "":
+		f.note(line, "%s is null, so it has no key", key)
+	case n.Tag == "!!null" && line <= len(f.source) && commentAsValue.MatchString(f.source[line-1]):
+		f.ambiguous(line, "quote a value that starts with #, or store empty values: --lenient", "%s has no value, only a comment", key)
+		f.add(line, key, nil)
 	case n.Tag == "!!null":
-		return errorAt(line, `%s has no value: write "" for an empty value, and quote null, ~ or a value that starts with #`, key)
+		f.note(line, "%s is blank, so its value is empty", key)
+		f.add(line, key, nil)
 	case n.Tag == "!!binary":
-		value, err := decodeBase64(n, "the value of "+key)
-		if err != nil {
-			return err
-		}
-		return f.add(line, key, value)
+		f.add(line, key, f.decodeBase64(n, "the value of "+key))
+	default:
+		f.add(line, key, []byte(n.Value))
 	}
-	return f.add(line, key, []byte(n.Value))
 }
 
 // isBinary reports whether n is a binary value: a mapping {base64: ...}, which may also set nonstandard_key to true.

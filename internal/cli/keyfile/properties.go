@@ -11,6 +11,7 @@ var (
 	// droppedBackslash matches an escape from which Java silently drops the backslash, as in C:\data.
 	droppedBackslash = regexp.MustCompile(`^\\[A-Za-eg-mo-qsv-z0-9]$`)
 	quoted           = regexp.MustCompile(`^("[^"]*"|'[^']*')$`)
+	listElement      = regexp.MustCompile(`^(.*?)\[\d+\]`)
 	parserLine       = regexp.MustCompile(`^properties: Line \d+: `)
 )
 
@@ -18,8 +19,12 @@ var (
 // reports neither line numbers nor duplicate keys.
 func (f *File) readProperties(text string) error {
 	lines := strings.Split(text, "\n")
+	isSpring := strings.Contains(text, "spring.config.activate.") // Elsewhere, "#---" is only a comment.
 	for i := 0; i < len(lines); i++ {
 		line, part := i+1, strings.TrimLeft(lines[i], " \t\f")
+		if separator := strings.TrimRight(lines[i], " \t"); (separator == "#---" || separator == "!---") && isSpring {
+			f.startDocument(line+1, "")
+		}
 		if part == "" || part[0] == '#' || part[0] == '!' {
 			continue
 		}
@@ -45,11 +50,13 @@ func (f *File) readProperty(line int, statement string) error {
 	}
 	for _, sequence := range backslashEscape.FindAllString(statement, -1) {
 		if droppedBackslash.MatchString(sequence) {
-			return errorAt(line, `unknown escape %s: write a backslash as \\`, sequence)
+			f.ambiguous(line, `write a backslash as \\, or drop it as Java does: --lenient`, "unknown escape %s", sequence)
+			break
 		}
 	}
 	if strings.IndexAny(statement, "=:") == 0 {
-		return InvalidKey(line, "")
+		f.refuse(line, "the line has no key")
+		return nil
 	}
 	loader := properties.Loader{Encoding: properties.UTF8, DisableExpansion: true}
 	p, err := loader.LoadBytes([]byte(statement))
@@ -60,9 +67,11 @@ func (f *File) readProperty(line int, statement string) error {
 		if quoted.MatchString(value) {
 			f.note(line, "the quotes around the value of %s are part of the value, as in Java", key)
 		}
-		if err := f.add(line, key, []byte(value)); err != nil {
-			return err
+		f.list = ""
+		if m := listElement.FindStringSubmatch(key); m != nil {
+			f.list = m[1]
 		}
+		f.add(line, key, []byte(value))
 	}
 	return nil
 }

@@ -54,14 +54,6 @@ func fromUTF16(data []byte, order binary.ByteOrder) string {
 	return string(text)
 }
 
-func fromLatin1(data []byte) string {
-	runes := make([]rune, len(data))
-	for i, b := range data {
-		runes[i] = rune(b)
-	}
-	return string(runes)
-}
-
 // lineAt returns the 1-based line of a byte offset.
 func lineAt(text string, offset int) int {
 	return 1 + strings.Count(text[:max(0, min(offset, len(text)))], "\n")

@@ -33,14 +33,10 @@ func (f *File) readTOML(text string) error {
 	var p unstable.Parser
 	p.Reset([]byte(text))
 	for prefix := ""; p.NextExpression(); {
-		var err error
 		if e := p.Expression(); e.Kind == unstable.KeyValue {
-			err = r.keyValue(prefix, e)
+			r.keyValue(prefix, e)
 		} else {
-			prefix, err = r.table(e)
-		}
-		if err != nil {
-			return err
+			prefix = r.table(e)
 		}
 	}
 	return p.Error()
@@ -55,57 +51,46 @@ func (r *tomlReader) keyParts(n *unstable.Node) (parts []string) {
 
 // table returns the key prefix for a TOML table header. If the header's path passes through an array of tables, the
 // prefix has the index of that array's latest element.
-func (r *tomlReader) table(header *unstable.Node) (prefix string, err error) {
+func (r *tomlReader) table(header *unstable.Node) (prefix string) {
 	parts := r.keyParts(header)
 	for i, part := range parts {
 		prefix += part + "."
 		if header.Kind == unstable.ArrayTable && i == len(parts)-1 {
-			if !r.flatten {
-				return "", r.needsFlatten(strings.Join(parts, "."))
-			}
+			r.nested(r.line, strings.Join(parts, "."))
 			r.arrays[prefix]++
 		}
 		if n := r.arrays[prefix]; n > 0 {
 			prefix += strconv.Itoa(n-1) + "."
 		}
 	}
-	return prefix, nil
+	return prefix
 }
 
-func (r *tomlReader) needsFlatten(key string) error {
-	return errorAt(r.line, "%s is an array: pass --flatten to store its elements as %s.0, %s.1 and so on", key, key, key)
+func (r *tomlReader) keyValue(prefix string, n *unstable.Node) {
+	r.value(prefix+strings.Join(r.keyParts(n), "."), n.Value())
 }
 
-func (r *tomlReader) keyValue(prefix string, n *unstable.Node) error {
-	return r.value(prefix+strings.Join(r.keyParts(n), "."), n.Value())
-}
-
-func (r *tomlReader) value(key string, n *unstable.Node) error {
+func (r *tomlReader) value(key string, n *unstable.Node) {
 	switch n.Kind {
 	case unstable.Integer, unstable.Float:
-		return r.add(r.line, key, bytes.ReplaceAll(n.Data, []byte("_"), nil))
+		r.add(r.line, key, bytes.ReplaceAll(n.Data, []byte("_"), nil))
+		return
 	case unstable.Array:
-		if !r.flatten {
-			return r.needsFlatten(key)
-		}
+		r.nested(r.line, key)
 	case unstable.InlineTable:
 	default:
-		return r.add(r.line, key, n.Data)
+		r.add(r.line, key, n.Data)
+		return
 	}
 	count := 0
 	for it := n.Children(); it.Next(); count++ {
-		var err error
 		if n.Kind == unstable.Array {
-			err = r.value(key+"."+strconv.Itoa(count), it.Node())
+			r.value(key+"."+strconv.Itoa(count), it.Node())
 		} else {
-			err = r.keyValue(key+".", it.Node())
-		}
-		if err != nil {
-			return err
+			r.keyValue(key+".", it.Node())
 		}
 	}
 	if count == 0 {
 		r.note(r.line, "%s is an empty table or array, so it has no keys", key)
 	}
-	return nil
 }

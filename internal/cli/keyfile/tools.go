@@ -18,10 +18,7 @@ func (f *File) readConsul(root *yaml.Node) error {
 			return errorAt(entry.Line, `expected a Consul entry with "key" and "value"`)
 		}
 		key := name.Value
-		value, err := decodeBase64(field(entry, "value"), "the value of "+key)
-		if err != nil {
-			return err
-		}
+		value := f.decodeBase64(field(entry, "value"), "the value of "+key)
 		if strings.HasSuffix(key, "/") && len(value) == 0 {
 			f.note(name.Line, "skipped the Consul folder %s", key)
 			continue
@@ -29,11 +26,28 @@ func (f *File) readConsul(root *yaml.Node) error {
 		if flags := textField(entry, "flags"); flags != "" && flags != "0" {
 			f.note(name.Line, "the Consul flags (%s) of %s are not imported", flags, key)
 		}
-		if err := f.add(name.Line, key, value); err != nil {
-			return err
+		// A list of keys and plain values looks the same as an export without flags, and short words are valid base64.
+		if f.o.Format == "" && !isText(value) && !hasField(entry, "flags") {
+			f.ambiguous(name.Line, "if the values are base64, pass --format consul", "the value of %s decodes to binary data", key)
 		}
+		f.add(name.Line, key, value)
 	}
+	f.noteSlashes()
 	return nil
+}
+
+// isConsulEntry reports whether n has the fields of an entry of `consul kv export`. Only the flags may be missing.
+func isConsulEntry(n *yaml.Node) bool {
+	return field(n, "key") != nil && (hasField(n, "flags") || hasField(n, "value") && len(n.Content) == 4)
+}
+
+// noteSlashes points out that filters cannot select the keys of Consul and etcd by prefix.
+func (f *File) noteSlashes() {
+	d := f.doc()
+	if i := slices.IndexFunc(d.entries, func(e entry) bool { return strings.Contains(e.key, "/") }); i >= 0 && !f.o.SlashesToDots {
+		note := errorAt(d.entries[i].line, "%s has slashes, but filters and permissions match only between dots; to convert them, pass --slashes-to-dots", d.entries[i].key)
+		d.notes = slices.Insert(d.notes, 0, note.Error())
+	}
 }
 
 // hasField reports whether a mapping has a key, even one whose value is null.
@@ -62,67 +76,56 @@ func (f *File) readEtcd(root *yaml.Node) error {
 		return errorAt(kvs.Line, "the etcd output has no values: run `etcdctl get` without --keys-only")
 	}
 	for _, entry := range kvs.Content {
-		name, err := decodeBase64(field(entry, "key"), "the key")
-		if err != nil {
-			return err
-		}
-		key := string(name)
-		value, err := decodeBase64(field(entry, "value"), "the value of "+key)
-		if err != nil {
-			return err
-		}
+		key := string(f.decodeBase64(field(entry, "key"), "the key"))
+		value := f.decodeBase64(field(entry, "value"), "the value of "+key)
 		if lease := textField(entry, "lease"); lease != "" && lease != "0" {
 			f.note(entry.Line, "the etcd lease of %s is not imported, so the key will not expire with it", key)
 		}
-		if err := f.add(entry.Line, key, value); err != nil {
-			return err
-		}
+		f.add(entry.Line, key, value)
 	}
+	f.noteSlashes()
 	return nil
 }
 
-// readConfigMaps reads the data and binaryData of Kubernetes ConfigMaps, which may be wrapped in lists.
+// readConfigMaps reads the data and binaryData of Kubernetes ConfigMaps, which may be wrapped in lists. It skips other
+// objects.
 func (f *File) readConfigMaps(objects []*yaml.Node) error {
+	f.docs = nil
+	var others []*yaml.Node
 	for _, object := range objects {
-		var err error
-		switch kind := textField(object, "kind"); kind {
-		case "ConfigMap":
-			err = f.readConfigMap(object)
-		case "List", "ConfigMapList":
-			err = f.readConfigMapList(object, kind == "ConfigMapList")
-		default:
-			err = notConfigMap(object)
+		kind, items := textField(object, "kind"), []*yaml.Node{object}
+		if kind == "List" || kind == "ConfigMapList" {
+			list := field(object, "items")
+			if list == nil || list.Kind != yaml.SequenceNode {
+				return errorAt(object.Line, "the Kubernetes list has no items")
+			}
+			items = list.Content
 		}
-		if err != nil {
-			return err
+		for _, item := range items {
+			// The API server omits the kind of the items of a ConfigMapList.
+			if itemKind := textField(item, "kind"); itemKind == "ConfigMap" || kind == "ConfigMapList" {
+				if err := f.readConfigMap(resolve(item)); err != nil {
+					return err
+				}
+			} else if itemKind == "" { // Probably keys that a stray "---" has cut off from their ConfigMap.
+				return errorAt(item.Line, "expected a Kubernetes object, but this document has no kind")
+			} else {
+				others = append(others, item)
+			}
 		}
+	}
+	if len(f.docs) == 0 && len(others) > 0 {
+		return errorAt(others[0].Line, "expected a Kubernetes ConfigMap, found kind %q; to store its fields, pass --format yaml --flatten", textField(others[0], "kind"))
+	}
+	for _, o := range others {
+		f.Notes = append(f.Notes, errorAt(o.Line, "skipped the %s %s", textField(o, "kind"), textField(field(o, "metadata"), "name")).Error())
 	}
 	return nil
-}
-
-// readConfigMapList reads a Kubernetes list of ConfigMaps. typed is set for a ConfigMapList, whose items need no kind
-// field because the API server omits it.
-func (f *File) readConfigMapList(list *yaml.Node, typed bool) error {
-	items := field(list, "items")
-	if items == nil || items.Kind != yaml.SequenceNode {
-		return errorAt(list.Line, "the Kubernetes list has no items")
-	}
-	for _, item := range items.Content {
-		if !typed && textField(item, "kind") != "ConfigMap" {
-			return notConfigMap(item)
-		}
-		if err := f.readConfigMap(resolve(item)); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func notConfigMap(object *yaml.Node) error {
-	return errorAt(object.Line, "expected a Kubernetes ConfigMap, found kind %q; to store its fields, pass --format yaml --flatten", textField(object, "kind"))
 }
 
 func (f *File) readConfigMap(object *yaml.Node) error {
+	f.startDocument(object.Line, textField(field(object, "metadata"), "name"))
+	f.checkProperties(object)
 	sections, err := f.pairs(object, 0)
 	if err != nil {
 		return err
@@ -135,7 +138,7 @@ func (f *File) readConfigMap(object *yaml.Node) error {
 				return err
 			}
 		default: // Usually a key that lost its indentation, or a misspelled section.
-			return errorAt(section.line, "unknown ConfigMap field %q: keys belong under data or binaryData", section.name)
+			f.refuse(section.line, "unknown ConfigMap field %q: keys belong under data or binaryData", section.name)
 		}
 	}
 	return nil
@@ -151,12 +154,12 @@ func (f *File) readConfigMapData(section pair) error {
 	}
 	for _, e := range entries {
 		value := *e.value
-		if section.name == "binaryData" && value.Tag != "!!null" {
+		if value.Tag == "!!null" {
+			value.Value = "" // Kubernetes stores null as the empty value.
+		} else if section.name == "binaryData" {
 			value.Tag = "!!binary"
 		}
-		if err := f.readScalar(e.line, e.name, &value); err != nil {
-			return err
-		}
+		f.readScalar(e.line, e.name, &value)
 	}
 	return nil
 }

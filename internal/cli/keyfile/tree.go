@@ -39,7 +39,7 @@ func parseTree(text string, isJSON bool) ([]*yaml.Node, error) {
 	if len(docs) == 0 {
 		return nil, errEmpty
 	}
-	return docs, checkProperties(docs, strings.Split(text, "\n"))
+	return docs, nil
 }
 
 func parseJSON(text string) (*yaml.Node, error) {
@@ -78,7 +78,7 @@ func jsonNode(d *json.Decoder, lines *lineCounter) (*yaml.Node, error) {
 	n := &yaml.Node{Kind: yaml.ScalarNode, Tag: "!!str", Line: lines.at(int(d.InputOffset()))}
 	switch t := token.(type) {
 	case nil:
-		n.Tag = "!!null"
+		n.Tag, n.Value = "!!null", "null"
 	case string:
 		if n.Value = t; strings.ContainsRune(t, '\ufffd') {
 			if _, err := JoinSurrogates(lines.text[start:d.InputOffset()]); err != nil {
@@ -141,46 +141,38 @@ var standardTags = map[string]bool{
 	"!!null": true, "!!map": true, "!!seq": true, "!!merge": true,
 }
 
-// checkProperties rejects values with an unknown YAML tag (!name) or an unused anchor (&name). The parser strips both
+// checkProperties refuses values with an unknown YAML tag (!name) or an unused anchor (&name). The parser strips both
 // from the value, so `password: !secret` or `text: &more words` would otherwise silently lose text.
-func checkProperties(docs []*yaml.Node, lines []string) error {
+func (f *File) checkProperties(root *yaml.Node) {
 	used := map[*yaml.Node]bool{}
 	var anchored []*yaml.Node
-	var check func(n *yaml.Node) error
-	check = func(n *yaml.Node) error {
+	var check func(n *yaml.Node)
+	check = func(n *yaml.Node) {
 		if n.Style&yaml.TaggedStyle != 0 && !standardTags[n.Tag] {
-			return errorAt(n.Line, "unsupported YAML tag %s: quote a value that starts with !", n.Tag)
+			f.refuse(n.Line, "unsupported YAML tag %s: quote a value that starts with !", n.Tag)
 		}
-		if n.Kind == yaml.ScalarNode && n.Style&yaml.TaggedStyle == 0 && startsWithTag(n, lines) {
-			return errorAt(n.Line, "YAML reads ! as a tag: quote a value that starts with !")
+		if n.Kind == yaml.ScalarNode && n.Style&yaml.TaggedStyle == 0 && startsWithTag(n, f.source) {
+			f.refuse(n.Line, "YAML reads ! as a tag: quote a value that starts with !")
 		}
-		if used[n.Alias] = true; n.Kind == yaml.ScalarNode && n.Anchor != "" {
+		if used[n.Alias] = true; n.Kind == yaml.ScalarNode && n.Anchor != "" && n.Style == 0 {
 			anchored = append(anchored, n)
 		}
 		for _, child := range n.Content {
-			if err := check(child); err != nil {
-				return err
-			}
-		}
-		return nil
-	}
-	for _, doc := range docs {
-		if err := check(doc); err != nil {
-			return err
+			check(child)
 		}
 	}
+	check(root)
 	for _, n := range anchored {
 		if !used[n] {
-			return errorAt(n.Line, "&%s is a YAML anchor that nothing refers to: quote a value that starts with &", n.Anchor)
+			f.ambiguous(n.Line, "quote a value that starts with &, or ignore unused anchors: --lenient", "&%s is a YAML anchor that nothing refers to", n.Anchor)
 		}
 	}
-	return nil
 }
 
 // startsWithTag reports whether the node's source text starts with the bare YAML tag "!". It reads the source lines,
 // because the parser does not record that tag in the node.
 func startsWithTag(n *yaml.Node, lines []string) bool {
-	if n.Line < 1 || n.Line > len(lines) || !strings.Contains(lines[n.Line-1], "! ") {
+	if n.Line < 1 || n.Line > len(lines) || n.Column == 0 || !strings.Contains(lines[n.Line-1], "! ") {
 		return false
 	}
 	column := 0
@@ -222,16 +214,17 @@ func textField(n *yaml.Node, name string) string {
 }
 
 // decodeBase64 decodes a scalar and ignores the whitespace that wraps long values. A nil node is the empty value.
-func decodeBase64(n *yaml.Node, what string) ([]byte, error) {
+func (f *File) decodeBase64(n *yaml.Node, what string) []byte {
 	if n == nil {
-		return nil, nil
+		return nil
 	}
 	if n.Kind != yaml.ScalarNode || n.Tag == "!!null" {
-		return nil, errorAt(n.Line, "%s is not a base64 string", what)
+		f.refuse(n.Line, "%s is not a base64 string", what)
+		return nil
 	}
 	value, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(n.Value), ""))
 	if err != nil {
-		return nil, errorAt(n.Line, "%s is not valid base64: %w", what, err)
+		f.refuse(n.Line, "%s is not valid base64: %v", what, err)
 	}
-	return value, nil
+	return value
 }

@@ -33,22 +33,45 @@ func Storable(key string) bool {
 	return utf8.ValidString(key) && !strings.ContainsAny(key, " \t\r\n\f\x00") && subject.ValidLiteral(key)
 }
 
-// Marshal returns a file of sorted keys, in YAML or JSON, that Read turns back into the same keys. Control characters
-// are escaped, so it is safe to print.
+// Holds reports whether a file of the format can hold a key and its value. YAML and JSON hold every Storable key.
+func (f Format) Holds(key string, value []byte) bool {
+	switch f {
+	case Env:
+		return kv.ValidKey(key) && !strings.Contains(key, "=") && isPlain(strings.ReplaceAll(string(value), "\r", ""))
+	case Properties, TOML:
+		return kv.ValidKey(key) && utf8.Valid(value)
+	case CSV:
+		return kv.ValidKey(key)
+	}
+	return Storable(key)
+}
+
+// Marshal returns a file of sorted keys that Read turns back into the same keys, whatever the file is named. Control
+// characters are escaped, so it is safe to print.
 func Marshal(keys Keys, format Format) ([]byte, error) {
 	names := slices.Sorted(maps.Keys(keys))
-	if i := slices.IndexFunc(names, func(key string) bool { return !Storable(key) }); i >= 0 {
-		return nil, fmt.Errorf("key %q cannot be exported: its name must be valid UTF-8 and a subject without wildcards", names[i])
+	if i := slices.IndexFunc(names, func(key string) bool { return !format.Holds(key, keys[key]) }); i >= 0 {
+		return nil, fmt.Errorf("key %q cannot be exported as %s", names[i], format)
 	}
 	var b bytes.Buffer
 	var err error
-	if format == JSON {
+	switch format {
+	case JSON:
 		err = writeJSON(&b, keys)
-	} else {
+	case YAML:
 		err = writeYAML(&b, names, keys)
+	case CSV:
+		err = writeCSV(&b, names, keys)
+	case Env, Properties, TOML:
+		b.WriteString(mark(format))
+		for _, key := range names {
+			b.WriteString(statements[format](key, string(keys[key])) + "\n")
+		}
+	default:
+		err = fmt.Errorf("the format %s cannot be written", format)
 	}
-	// escape.JSON is safe on YAML too: the characters that it escapes occur only in double-quoted strings, where YAML
-	// has the same \u syntax as JSON.
+	// escape.JSON is safe on the other formats too: the characters that it escapes occur only in double-quoted strings
+	// of YAML and TOML, which have the same \u syntax as JSON.
 	return []byte(escape.JSON(b.String())), err
 }
 
@@ -74,7 +97,7 @@ func writeYAML(b *bytes.Buffer, names []string, keys Keys) error {
 	doc := &yaml.Node{Kind: yaml.MappingNode}
 	for _, key := range names {
 		name := textNode(key)
-		if !kv.ValidKey(key) {
+		if !kv.ValidKey(key) || strings.Contains(key, "=") { // Unquoted, the line would also be a KEY=VALUE statement.
 			name.Style = yaml.DoubleQuotedStyle
 		}
 		doc.Content = append(doc.Content, name, valueNode(key, keys[key]))

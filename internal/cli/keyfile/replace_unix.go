@@ -1,0 +1,36 @@
+//go:build linux || darwin
+
+package keyfile
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// aclAttribute holds the access control list of a file on Linux.
+const aclAttribute = "system.posix_acl_access"
+
+// copyAccess gives f the group, the access control list and the owner of the file at path. Only root may give a file
+// away, but any user may set a group that they belong to, so each is set separately.
+func copyAccess(f *os.File, path string, info os.FileInfo) error {
+	old := info.Sys().(*syscall.Stat_t)
+	var lost []string
+	if f.Chown(-1, int(old.Gid)) != nil {
+		lost = append(lost, fmt.Sprint("group ", old.Gid))
+	}
+	acl := make([]byte, 64<<10)
+	if n, err := unix.Getxattr(path, aclAttribute, acl); err == nil && unix.Fsetxattr(int(f.Fd()), aclAttribute, acl[:n], 0) != nil {
+		lost = append(lost, "access control list")
+	}
+	if f.Chown(int(old.Uid), -1) != nil {
+		lost = append(lost, fmt.Sprint("owner ", old.Uid))
+	}
+	if len(lost) > 0 {
+		return fmt.Errorf("%s loses its %s, which this user may not set", path, strings.Join(lost, " and "))
+	}
+	return nil
+}

@@ -1,0 +1,77 @@
+package keyfile
+
+import (
+	"bytes"
+	"encoding/base64"
+	"encoding/csv"
+	"encoding/json"
+	"fmt"
+	"regexp"
+	"strings"
+	"unicode/utf16"
+
+	"github.com/cleatkv/cleat/internal/sys/escape"
+)
+
+// mark returns the comment that starts an export of KEY=VALUE lines. The formats look alike but quote differently.
+func mark(format Format) string { return "# cleat kv export --format " + string(format) + "\n" }
+
+var statements = map[Format]func(key, value string) string{Env: envStatement, Properties: propertiesStatement, TOML: tomlStatement}
+
+// isPlain reports whether text can be written and printed without escapes.
+func isPlain(text string) bool { return escape.Text(text) == text }
+
+var (
+	envBare    = regexp.MustCompile(`^[\w@%+=:,./-]*$`)
+	envEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "$", `\$`, "`", "\\`", "\r", `\r`)
+)
+
+// envStatement quotes a value so that neither a shell nor a dotenv library expands it.
+func envStatement(key, value string) string {
+	switch {
+	case envBare.MatchString(value):
+		return key + "=" + value
+	case !strings.ContainsAny(value, "'\r") && !strings.Contains(value, `\\`) && !strings.HasSuffix(value, `\`):
+		return key + "='" + value + "'"
+	}
+	return key + `="` + envEscaper.Replace(value) + `"`
+}
+
+// propertiesStatement writes only ASCII, because Java reads a file as ISO 8859-1 or as UTF-8 depending on the API.
+func propertiesStatement(key, value string) string {
+	var b strings.Builder
+	for i, c := range utf16.Encode([]rune(value)) {
+		switch {
+		case c == '\\', c == ' ' && i == 0:
+			b.WriteString(`\` + string(rune(c)))
+		case c == '\n':
+			b.WriteString(`\n`)
+		case c < ' ' || c > '~':
+			fmt.Fprintf(&b, `\u%04x`, c)
+		default:
+			b.WriteRune(rune(c))
+		}
+	}
+	return strings.ReplaceAll(key, "=", `\=`) + "=" + b.String()
+}
+
+// tomlStatement quotes the whole key, because TOML's dotted keys cannot give both a and a.b a value.
+func tomlStatement(key, value string) string {
+	var b strings.Builder
+	enc := json.NewEncoder(&b) // A JSON string is a TOML string.
+	enc.SetEscapeHTML(false)
+	_ = enc.Encode(value) // A string always encodes.
+	return `"` + key + `" = ` + strings.TrimSuffix(b.String(), "\n")
+}
+
+func writeCSV(b *bytes.Buffer, names []string, keys Keys) error {
+	rows := [][]string{{"key", "value", "encoding"}}
+	for _, key := range names {
+		value, encoding := string(keys[key]), "text"
+		if !isPlain(value) || unmarkFormula(value) != value {
+			value, encoding = base64.StdEncoding.EncodeToString(keys[key]), base64Field
+		}
+		rows = append(rows, []string{escape.Formula(key), escape.Formula(value), encoding})
+	}
+	return csv.NewWriter(b).WriteAll(rows)
+}
