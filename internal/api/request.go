@@ -156,6 +156,8 @@ type StreamListResponse struct {
 
 	// Unavailable is cleat's extension. It describes the streams in Missing.
 	Unavailable []UnavailableStream `json:"unavailable,omitempty"`
+
+	Origin *ListOrigin `json:"cleat_origin,omitempty"` // if the request has HeaderIdentity
 }
 
 // UnavailableStream is what the meta group knows about a stream whose state no server can report.

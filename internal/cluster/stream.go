@@ -170,6 +170,9 @@ func (s *Stream) configure() {
 	next.Writers = a.Config.MayHoldWriters() && s.c.Understands(meta.FormatAudit)
 	next.Retains = next.Config.Retain() > 0 && s.c.Understands(meta.FormatRetain)
 	next.Links = next.Retains && s.c.Understands(meta.FormatRetainLinks)
+	if m.Promotes(&a.Config) && s.c.Understands(meta.FormatRestore) {
+		next.Jump = api.RevisionJump
+	}
 	command := stream.EncodeConfigure(next)
 	err := r.Propose(command, WaiterFunc(func(result any, err error) {
 		s.configuring.Store(false)

@@ -185,7 +185,7 @@ func (c streamCall) describe(cs *cluster.Stream) *api.StreamInfo {
 		Config:    cs.Config().Stamped(c.svc.opts.Version, c.svc.Level()),
 		Created:   time.Unix(0, cs.Assignment().Created).UTC(),
 		Domain:    c.svc.opts.Domain,
-		TimeStamp: time.Now().UTC(),
+		TimeStamp: time.Unix(0, cs.LogTime()).UTC(), // Clients compare it with the times of messages.
 	}
 	if m := cs.Machine(); m != nil {
 		info.State = m.State()

@@ -23,13 +23,17 @@ func (c streamCall) names() {
 // listAll describes streams. A stream is listed as missing if its leader does not answer in time and this server has no
 // replica to describe it from.
 func (c streamCall) listAll() {
+	var origin *api.ListOrigin
+	if c.telling {
+		origin = c.svc.cluster.Origin(c.account.broker.Name())
+	}
 	c.list(api.ListPage, func(page api.Page, streams []*meta.Stream) {
 		infos := make([]*api.StreamInfo, len(streams))
 		var left atomic.Int64
 		left.Store(1)
 		finish := func() {
 			if left.Add(-1) == 0 {
-				c.listed(page, streams, infos)
+				c.listed(page, origin, streams, infos)
 			}
 		}
 		for i, ms := range streams {
@@ -50,8 +54,8 @@ func (c streamCall) listAll() {
 	})
 }
 
-func (c streamCall) listed(page api.Page, streams []*meta.Stream, infos []*api.StreamInfo) {
-	resp := &api.StreamListResponse{Header: c.header(), Page: page, Streams: make([]*api.StreamInfo, 0, len(streams))}
+func (c streamCall) listed(page api.Page, origin *api.ListOrigin, streams []*meta.Stream, infos []*api.StreamInfo) {
+	resp := &api.StreamListResponse{Header: c.header(), Page: page, Origin: origin, Streams: make([]*api.StreamInfo, 0, len(streams))}
 	for i, info := range infos {
 		if info == nil {
 			c.listMissing(resp, streams[i])

@@ -78,6 +78,9 @@ type Configure struct {
 
 	// Leases is set from meta.FormatLeases on. Without it, the metadata and headers of kept TTLs and leases are plain data.
 	Leases bool `json:"leases,omitempty"`
+
+	// Jump is set from meta.FormatRestore on when a bucket stops being a mirror. Its revision advances by this much.
+	Jump uint64 `json:"jump,omitempty"`
 }
 
 // Result is what applying one command gave.

@@ -36,6 +36,7 @@ type Stream struct {
 	// views.
 	mu        sync.RWMutex
 	observers observers
+	removals  consumer.RemovalLog
 
 	settings  atomic.Pointer[settings]
 	deadline  atomic.Int64  // see NextDeadline; 0 if there is none
@@ -235,6 +236,9 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	if a.set != s.settings.Load() {
 		s.settings.Store(a.set)
 	}
+	for _, r := range a.removals {
+		s.removals.Append(r)
+	}
 	s.observers.tell(s.engine, s.events)
 	s.observers.purges.notify(s.engine, a.purges)
 	if a.freeze {
@@ -297,6 +301,8 @@ type apply struct {
 	ahead   ahead      // of the batch in progress
 	planned []Schedule // what has changed of schedules, in order
 	purges  []string   // the filters of the purges
+
+	removals []api.Removal // see logRemovals
 
 	freeze bool // hold on to the state behind the change
 }
@@ -459,6 +465,9 @@ func (a *apply) configure(c *Configure, r *Result) error {
 	b, err := json.Marshal(c)
 	if err != nil {
 		return fmt.Errorf("stream: encode configuration: %w", err)
+	}
+	if err := a.jump(c); err != nil {
+		return err
 	}
 	first := a.set == nil
 	sweep := !first && c.Sweeps && a.set.Config.Retention != api.InterestRetention && !a.set.Config.Restoring()

@@ -341,6 +341,9 @@ func (p *publish) put(a *apply, msg *storage.Message) (err error) {
 
 // makeRoom removes the older messages that the new one replaces.
 func (a *apply) makeRoom(p *publish, seq uint64) error {
+	if p.rollup != rollupNone && a.logsRollup(p) {
+		defer a.logRemovals()()
+	}
 	switch p.rollup {
 	case rollupSubject:
 		if subject.HasWildcard(p.name) { // So clients purge many keys with one message.

@@ -164,6 +164,7 @@ func (a *apply) delete(d Delete, r *Result) error {
 		}
 		return nil
 	}
+	defer a.logRemovals()()
 	if d.Erase {
 		if _, err := a.tx.Erase(seq); err != nil {
 			return fmt.Errorf("stream: erase message %d: %w", seq, err)
@@ -189,6 +190,7 @@ func (a *apply) purge(p Purge, r *Result) (err error) {
 	if r.Err != nil || p.Filter != "" && !subject.Valid(p.Filter) {
 		return nil
 	}
+	defer a.logRemovals()()
 	a.s.observers.changes.purge(a.tx, p.Filter)
 	defer a.s.observers.changes.purged()
 	defer a.retainer.purge(p, r)()

@@ -86,6 +86,15 @@ func (a *Writer) entry(name string, at int64, seq uint64, header, data []byte) e
 	return err
 }
 
+// KeepAlive writes out what is buffered, and a block that readers skip. The output therefore grows even if no entry was
+// added, which keeps a restore from timing out.
+func (a *Writer) KeepAlive() error {
+	if err := a.to.Flush(); err != nil {
+		return err
+	}
+	return a.to.AddSkippableBlock(0x80, []byte{0})
+}
+
 // Close ends the archive. It does not close what it is written to.
 func (a *Writer) Close() error {
 	if err := a.entry("", 0, 0, nil, nil); err != nil {

@@ -31,15 +31,16 @@ type Consumer struct {
 
 	failed atomic.Bool // it has panicked; see contain
 
-	mu      sync.Mutex
-	machine *consumer.Consumer
-	closed  bool
-	held    bool // its create request has not been answered, so it must not deliver
-	journal journal
-	subs    []*broker.Sub
-	flowSub *broker.Sub
-	unwatch func()
-	puller  puller
+	mu       sync.Mutex
+	machine  *consumer.Consumer
+	removals *consumer.RemovalFeed // nil unless it asks for removal events
+	closed   bool
+	held     bool // its create request has not been answered, so it must not deliver
+	journal  journal
+	subs     []*broker.Sub
+	flowSub  *broker.Sub
+	unwatch  func()
+	puller   puller
 
 	pullBytes   int64 // charged to the account for the waiting pull requests; guarded by mu
 	configBytes int64 // charged to the account for the configuration; guarded by mu
@@ -68,6 +69,7 @@ func (c *Consumer) Changed(r storage.Reader, events []stream.Event) {
 			}
 		}
 		c.machine.Settle()
+		wake = wake || c.removals != nil
 	})
 	if wake && c.state.Load() != taskQueued {
 		c.set.wakeLater(c)
@@ -168,7 +170,9 @@ func (c *Consumer) step(t *consumer.Turn) (d turnResult) {
 	if c.acknowledged {
 		c.limitTracked()
 	}
-	d.more = c.machine.Run(t)
+	if d.more = c.machine.Run(t); c.removals != nil {
+		c.removals.Report(c.machine, t)
+	}
 	if c.settleView(); c.view != nil && t.Messages() > 0 {
 		c.view.active.Store(t.Now)
 	}

@@ -82,6 +82,7 @@ func (s *Set) beginLocal(source *stream.Stream, now int64, spec func(storage.Rea
 	if !s.begin(c, cfg, func(r storage.Reader) *consumer.Consumer {
 		what := spec(r)
 		what.Stream, what.Name, what.Created = s.group.Name(), cfg.Name, now
+		c.removals = consumer.NewRemovalFeed(source.Removals(), &what)
 		m := consumer.New(r, what, nil, now)
 		m.Bind(&consumer.Turn{Interest: s.interest, Now: now})
 		info = m.Info(now)

@@ -98,7 +98,7 @@ func identityOf(header []byte) (id uint64) {
 
 // HdrIdentity is a header in the reply to the consumer create request of a mirror or source. Its value changes when the
 // origin stream is deleted and created again.
-const HdrIdentity = "Nats-Stream-Identity"
+const HdrIdentity = api.HeaderIdentity
 
 func (o *pushedOrigin) page(_ []string, from uint64) (page, error) {
 	began, err := o.ensure(from, nil)

@@ -110,7 +110,7 @@ func CheckName(name, what string) *api.Error {
 func Check(cfg *api.ConsumerConfig, stream *api.StreamConfig, limits Limits) *api.Error {
 	for _, check := range []func(*api.ConsumerConfig, *api.StreamConfig, Limits) *api.Error{
 		checkNames, checkReplicas, checkPolicies, checkFlowAcks, checkTexts,
-		checkPush, checkPull, checkLimits, checkFilters, checkStart, checkRest, checkGroups,
+		checkPush, checkPull, checkLimits, checkFilters, checkStart, checkRest, checkGroups, checkRemovals,
 	} {
 		if err := check(cfg, stream, limits); err != nil {
 			return err

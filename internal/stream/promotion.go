@@ -1,0 +1,27 @@
+package stream
+
+import (
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/api"
+)
+
+// Promotes reports whether a configuration turns the stream from a mirror of a bucket into a bucket that accepts
+// writes. See Configure.Jump.
+func (s *Stream) Promotes(next *api.StreamConfig) bool {
+	current := s.Config()
+	return current != nil && current.Mirror != nil && next.Mirror == nil && strings.HasPrefix(next.Name, "KV_")
+}
+
+// jump advances the revision of a mirror that c promotes. It runs in the log entry that allows writes, so no write can
+// get a revision that the origin may have issued.
+func (a *apply) jump(c *Configure) error {
+	if c.Jump == 0 || a.set == nil || a.set.Config.Mirror == nil {
+		return nil
+	}
+	last := a.tx.State().LastSeq
+	if last >= api.FirstSeqMax {
+		return nil
+	}
+	return a.skipTo(last + c.Jump)
+}

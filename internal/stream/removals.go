@@ -1,0 +1,51 @@
+package stream
+
+import (
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// removalSpansMax bounds the size of one event. A larger removal becomes several.
+const removalSpansMax = 1024
+
+// Removals returns the replica's latest removals. The caller may read them only inside View.
+func (s *Stream) Removals() *consumer.RemovalLog { return &s.removals }
+
+// logRemovals starts to collect the messages that a command removes, for consumers that ask for removal events. The
+// caller must call end afterwards. Sequences that the command skips count as removed.
+func (a *apply) logRemovals() (end func()) {
+	events, last := len(a.s.events), a.tx.State().LastSeq
+	return func() {
+		var seqs []uint64
+		for _, e := range a.s.events[events:] {
+			if e.Removed {
+				seqs = append(seqs, e.Seq)
+			}
+		}
+		slices.Sort(seqs)
+		var spans []api.SeqSpan
+		for _, seq := range seqs {
+			if n := len(spans); n > 0 && spans[n-1].Last()+1 == seq {
+				spans[n-1][1] = seq
+			} else {
+				spans = append(spans, api.SeqSpan{seq, seq})
+			}
+		}
+		after := a.tx.State().LastSeq
+		if after > last {
+			spans = append(spans, api.SeqSpan{last + 1, after})
+		}
+		for part := range slices.Chunk(spans, removalSpansMax) {
+			a.removals = append(a.removals, api.Removal{After: after, Time: a.now(), Seqs: slices.Clone(part)})
+		}
+	}
+}
+
+// logsRollup reports whether a rollup needs a removal event. The purge of one key in a bucket does not, because the
+// change log describes the revisions that it erases.
+func (a *apply) logsRollup(p *publish) bool {
+	return a.s.observers.changes.log.Load() == nil || p.rollup == rollupAll || subject.HasWildcard(p.name)
+}
