@@ -62,6 +62,12 @@ func (c *StreamConfig) StrictResume() bool { return c.Metadata[MetadataResume] =
 // Restoring reports whether the stream takes in a backup.
 func (c *StreamConfig) Restoring() bool { return c.Metadata[MetadataRestoring] != "" }
 
+// Incomplete reports whether the stream is in the middle of a restore in one piece, and so must not be used. Releases up
+// to 0.3 let clients set the metadata key, so a stream that has a way to receive messages does not count.
+func (c *StreamConfig) Incomplete() bool {
+	return c.Restoring() && !c.RestoringParts() && len(c.Subjects)+len(c.Sources) == 0 && c.Mirror == nil
+}
+
 // RestoringParts reports whether the stream takes in several backups, one after the other.
 func (c *StreamConfig) RestoringParts() bool { return c.Metadata[MetadataRestoring] == restoringParts }
 
@@ -69,7 +75,7 @@ func (c *StreamConfig) RestoringParts() bool { return c.Metadata[MetadataRestori
 // here later, so that bounds that refuse messages cannot apply meanwhile.
 func (c *StreamConfig) ForParts() *StreamConfig {
 	r := c.ForRestore()
-	r.Metadata[MetadataRestoring] = restoringParts
+	r.Metadata[MetadataRestoring], r.AllowDirect = restoringParts, c.AllowDirect
 	if r.Discard == DiscardNew {
 		r.MaxMsgs, r.MaxBytes = -1, -1
 		if r.DiscardNewPerSubject {
@@ -89,7 +95,7 @@ func (c *StreamConfig) ForRestore() *StreamConfig {
 	}
 	r.Metadata[MetadataRestoring] = "true"
 	r.Subjects, r.Sources, r.SubjectTransform, r.Republish, r.FirstSeq = nil, nil, nil, nil, 0
-	r.Sealed, r.DenyDelete, r.DenyPurge = false, false, false
+	r.Sealed, r.DenyDelete, r.DenyPurge, r.AllowDirect = false, false, false, false
 	if r.Retention == InterestRetention {
 		r.Retention = LimitsRetention // Consumers come last.
 	}

@@ -143,20 +143,27 @@ func (s *Service) checkLevel(m *broker.Msg) *api.Error {
 
 // whenKnown calls fn at once if this server has the stream that the request names. If not, it first
 // makes sure that there is no such stream: after a start it may not be open yet, and in a cluster
-// this server may not have heard of it yet.
+// this server may not have heard of it yet. Likewise it refuses the request if the stream is still being restored.
 func (c *call) whenKnown(token int, fn func()) {
 	account := c.account.broker.Name()
-	if token < 0 || c.svc.cluster.Stream(account, c.tokens[token]) != nil {
+	if token < 0 {
 		fn()
 		return
 	}
-	c.svc.cluster.FindStream(account, c.tokens[token], func(_ *cluster.Stream, err error) {
-		defer c.contain()
-		if err != nil {
-			c.refuse(api.ErrUnavailable)
-			return
-		}
+	if cs := c.svc.cluster.Stream(account, c.tokens[token]); cs != nil && !c.blockedBy(cs) {
 		fn()
+		return
+	}
+	c.svc.cluster.FindStream(account, c.tokens[token], func(cs *cluster.Stream, err error) {
+		defer c.contain()
+		switch {
+		case err != nil:
+			c.refuse(api.ErrUnavailable)
+		case c.blockedBy(cs):
+			c.refuse(errIncomplete)
+		default:
+			fn()
+		}
 	})
 }
 

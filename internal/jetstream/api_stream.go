@@ -119,6 +119,10 @@ func (c streamCall) config(req *api.StreamConfigRequest) (*api.StreamConfig, boo
 		c.refuse(err)
 		return nil, false
 	}
+	if current := c.currentConfig(cfg.Name); current != nil && current.Incomplete() {
+		c.refuse(errIncomplete)
+		return nil, false
+	}
 	c.complete(&cfg)
 	if err := c.mayConfigure(&cfg); err != nil {
 		c.refuse(err)

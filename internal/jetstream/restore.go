@@ -71,6 +71,13 @@ func (c *call) streamRestore() {
 		c.refuse(api.ErrTooManyRequests)
 		return
 	}
+	account := c.account.broker.Name()
+	key := meta.Key{Account: account, Name: cfg.Name}
+	c.svc.backups.restores.add(key, 1)
+	end := func() {
+		c.svc.backups.restores.add(key, -1)
+		c.svc.backups.end(c.tenant())
+	}
 	begin := func(cs *cluster.Stream, usable bool, err error) {
 		switch {
 		case errors.Is(err, api.ErrStreamNameExists), err == nil && !usable:
@@ -78,12 +85,11 @@ func (c *call) streamRestore() {
 		case err != nil:
 			c.failed(err)
 		default:
-			go newRestore(c, cs, &cfg, &req, id).run()
+			go newRestore(c, cs, &cfg, &req, id).run(end)
 			return
 		}
-		c.svc.backups.end(c.tenant())
+		end()
 	}
-	account := c.account.broker.Name()
 	if req.Part == nil {
 		c.svc.cluster.CreateStream(account, cfg.ForRestore(), c.streamLimits(&cfg), begin)
 		return
@@ -165,17 +171,19 @@ func newRestore(c *call, cs *cluster.Stream, cfg *api.StreamConfig, req *api.Str
 	return r
 }
 
-// run takes the archive in, piece by piece.
-func (r *restore) run() {
+// run takes the archive in, piece by piece, and calls end when the outcome is decided.
+func (r *restore) run(end func()) {
 	c := r.c
 	defer c.contain()
-	defer c.svc.backups.end(c.tenant())
+	defer end()
 	defer r.budget.close()
 	defer r.stop()
 	defer r.sub.Close()
 	c.respond(&api.StreamRestoreResponse{Header: c.header(), DeliverSubject: r.sub.Subject(), Part: r.part != nil})
 	begun := time.Now().UTC()
 	c.adviseBackup(r.cs.Name(), "RESTORE_CREATE", "restore_create", &streamAdvisory{})
+
+	go r.heartbeat(r.ctx)
 
 	in, out := io.Pipe()
 	read := make(chan error, 1)
@@ -203,7 +211,9 @@ func (r *restore) run() {
 		streamCall{r.answer(reply)}.configured(r.cs, false, nil)
 		return
 	}
+	decided := make(chan struct{})
 	c.svc.cluster.UpdateStream(c.account.broker.Name(), r.cfg, c.streamLimits(r.cfg), func(cs *cluster.Stream, err error) {
+		defer close(decided)
 		switch refused := cluster.Refusal(err); {
 		case err == nil:
 			c.adviseAction(cs.Name(), streamCreated)
@@ -213,6 +223,10 @@ func (r *restore) run() {
 			r.abandon(reply, refused)
 		}
 	})
+	select { // Until then the stream must not look abandoned.
+	case <-decided:
+	case <-r.ctx.Done():
+	}
 }
 
 // receivePieces hands on pieces until the last one, whose reply it returns. Each is confirmed when it was
@@ -359,7 +373,7 @@ func (r *restore) abandon(reply string, err error) {
 	}
 	c.svc.cluster.DeleteExactly(r.cs, func(was *meta.Stream, err error) {
 		if err != nil {
-			refuse() // It goes later, or an operator has to remove it: it is marked.
+			refuse() // The stream's restoreReaper deletes it later.
 			return
 		}
 		streamCall{c}.untilGone(was, refuse)

@@ -39,6 +39,8 @@ type backups struct {
 	mu     sync.Mutex
 	serial uint64 // of the next
 	ended  bool
+
+	restores activeRestores
 }
 
 func newBackups() *backups {

@@ -1,0 +1,127 @@
+package jetstream
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/jetstream/delivery"
+	"github.com/cleatkv/cleat/internal/stream"
+)
+
+// A stream is incomplete from the start of its restore to the end. It may hold superseded values and lacks its last
+// revision, so it answers no request for data and accepts no change. If the restore dies with its server, the stream's
+// leader deletes it.
+
+const (
+	restoreBeat = 5 * time.Second
+	// restoreAbandoned is how long the log of an incomplete stream must stand still. It exceeds restoreStall, because
+	// servers up to 0.3 send no heartbeats.
+	restoreAbandoned = 45 * time.Second
+)
+
+var errIncomplete = api.ErrStreamOfflineReason.With("it is being restored")
+
+// servesIncomplete reports whether a request is answered for an incomplete stream. Only those that describe it or move
+// its replicas are, so a new kind of request is refused by default.
+func (r *route) servesIncomplete() bool {
+	return r.system || slices.ContainsFunc([]string{"STREAM.INFO.", "STREAM.LEADER.", "STREAM.PEER.", "STREAM.CANCEL_MOVE.", "CONSUMER.LIST.", "CONSUMER.NAMES."},
+		func(prefix string) bool { return strings.HasPrefix(r.subject, prefix) })
+}
+
+// blockedBy reports whether the request must wait for the restore of a stream, which may be nil.
+func (c *call) blockedBy(cs *cluster.Stream) bool {
+	return cs != nil && cs.Config().Incomplete() && !c.route.servesIncomplete()
+}
+
+// activeRestores counts the restores that run on this server.
+type activeRestores struct {
+	mu    sync.Mutex
+	count map[meta.Key]int
+}
+
+func (a *activeRestores) add(key meta.Key, n int) (now int) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.count == nil {
+		a.count = map[meta.Key]int{}
+	}
+	if a.count[key] += n; a.count[key] == 0 {
+		delete(a.count, key)
+	}
+	return a.count[key]
+}
+
+// heartbeat moves the stream's log until ctx is done, which shows its leader that the restore is alive. The command is
+// always refused, so it changes nothing on a server of any version.
+func (r *restore) heartbeat(ctx context.Context) {
+	tick := time.NewTicker(restoreBeat)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+			r.cs.Propose(stream.AppendRestored(nil, &stream.Restored{}), cluster.WaiterFunc(func(any, error) {}))
+		}
+	}
+}
+
+// restoreReaper deletes an incomplete stream that the local replica leads, once its restore is gone.
+type restoreReaper struct {
+	h     *hosted
+	timer *delivery.Timer
+
+	// Owned by the timer.
+	applied uint64
+	since   int64 // when the log last moved, on the timer's clock
+}
+
+func newRestoreReaper(h *hosted) part {
+	r := &restoreReaper{h: h}
+	r.timer = h.svc.delivery.NewTimer(h.stream.Account(), r.check)
+	return r
+}
+
+func (r *restoreReaper) Updated()       { r.schedule() }
+func (r *restoreReaper) LeaderChanged() {}
+func (r *restoreReaper) Applied()       {}
+func (r *restoreReaper) Stop()          { r.timer.Stop() }
+
+func (r *restoreReaper) schedule() {
+	if cs := r.h.stream; cs.Config().Incomplete() && !cs.Gone() {
+		r.timer.Set(r.h.svc.delivery.Now() + int64(time.Second))
+	}
+}
+
+func (r *restoreReaper) check() {
+	defer r.schedule()
+	svc, cs, m := r.h.svc, r.h.stream, r.h.stream.Machine()
+	now, key := svc.delivery.Now(), meta.Key{Account: cs.Account(), Name: cs.Name()}
+	if m == nil || !svc.started.Load() || !cs.IsLeader() || svc.backups.restores.add(key, 0) > 0 {
+		r.since = 0
+		return
+	}
+	if applied := m.Applied().Index; applied != r.applied || r.since == 0 {
+		r.applied, r.since = applied, now
+	}
+	if svc.opts.Clustered && now-r.since < int64(restoreAbandoned) { // It may run on another server.
+		return
+	}
+	r.since = 0
+	svc.cluster.ReadMeta(func(err error) { // The restore may have completed without this server's knowledge.
+		if current := svc.cluster.Meta().Stream(key); err != nil || current == nil || !current.Config.Incomplete() {
+			return
+		}
+		svc.cluster.DeleteExactly(cs, func(_ *meta.Stream, err error) {
+			if err == nil {
+				svc.log.Warn("Deleted a stream whose restore was interrupted; restore it again", "account", key.Account, "stream", key.Name)
+			}
+		})
+	})
+}
