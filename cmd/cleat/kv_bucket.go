@@ -282,6 +282,11 @@ func (k *kvCommand) editCommand() *cobra.Command {
 				return kvclient.Explain(err, args[0], "")
 			}
 			r.warnOfMarkerTTL(b, &cfg)
+			if b.noMirror {
+				if err := r.finishPromotion(ctx, args[0], info); err != nil {
+					return err
+				}
+			}
 			return r.showStatus(ctx, kv)
 		}),
 	}
