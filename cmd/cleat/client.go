@@ -5,13 +5,13 @@ import (
 	"errors"
 	"io"
 	"os"
-	"os/signal"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/sys/child"
 )
 
 // addConnectionFlags adds the connection flags to root, so that they may stand before or after a
@@ -66,7 +66,7 @@ type clientRun struct {
 // run connects, runs do until it returns or the user interrupts it, and writes out what it printed.
 func (k *client) run(do func(ctx context.Context, r *clientRun, args []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
-		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
+		ctx, stop := child.InterruptContext(context.Background())
 		defer stop()
 		session, err := k.options.Connect(ctx, os.Stderr)
 		if err != nil {

@@ -115,9 +115,10 @@ func TestLockForwardsSignals(t *testing.T) {
 func TestIgnoredSignalsStayIgnored(t *testing.T) {
 	s := newStage(t, jetstream.KeyValueConfig{})
 	s.put("a", "1")
-	watch, _ := s.shell(`trap "" HUP; exec cleat kv watch B --exec 'echo run $CLEAT_REVISION'`, false)
+	watch, _ := s.shell(`trap "" HUP INT; exec cleat kv watch B --exec 'echo run $CLEAT_REVISION'`, false)
 	s.await("out", "run 1")
 	s.check(watch.Process.Signal(syscall.SIGHUP))
+	s.check(watch.Process.Signal(syscall.SIGINT))
 	s.put("a", "2")
 	s.await("out", "run 2")
 }

@@ -33,7 +33,8 @@ type Session struct {
 
 	// denied is the last permission violation. The server reports it out of band, and the request that it concerns
 	// ends with a timeout (see ErrDenied); Explain puts the two together.
-	denied atomic.Pointer[error]
+	denied    atomic.Pointer[error]
+	tolerated sync.Map // see Tolerate
 }
 
 // Connect opens a connection as the options, the environment and the context say. A connection that is
@@ -96,9 +97,23 @@ func (s *Session) Close() { s.Conn.Close() }
 
 func (s *Session) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
 	if errors.Is(err, nats.ErrPermissionViolation) || errors.Is(err, nats.ErrAuthorization) {
-		s.denied.Store(&err) // First, so that Explain finds it when a wait ends.
+		if !s.tolerates(err) {
+			s.denied.Store(&err) // First, so that Explain finds it when a wait ends.
+		}
 		s.Conn.deny(nc, err)
 	}
+}
+
+// Tolerate declares that the command can do without the subjects that contain a text. Explain then does not blame a
+// later timeout on their denial.
+func (s *Session) Tolerate(text string) { s.tolerated.Store(text, nil) }
+
+func (s *Session) tolerates(violation error) (found bool) {
+	s.tolerated.Range(func(text, _ any) bool {
+		found = strings.Contains(violation.Error(), text.(string))
+		return !found
+	})
+	return found
 }
 
 // Explain replaces a timeout, a closed connection or an incomplete batch with its cause, if the server has reported one
@@ -114,7 +129,7 @@ func (s *Session) Explain(err error) error {
 			Hints: []string{"start every server in cluster.routes; this server's log names the missing ones"}}
 	}
 	denied := s.denied.Load()
-	if errors.Is(last, nats.ErrPermissionViolation) {
+	if errors.Is(last, nats.ErrPermissionViolation) && !s.tolerates(last) {
 		denied = &last // The reply to a batch can overtake the call of asyncError.
 	}
 	if denied != nil && (ExitCode(err) == ExitUnavailable || isIncompleteBatch(err)) {
@@ -289,7 +304,13 @@ type dialer struct {
 }
 
 func (d *dialer) Dial(network, addr string) (net.Conn, error) {
-	conn, err := d.dial(d.ctx, network, addr)
+	d.mu.Lock()
+	ctx := d.ctx
+	if d.mu.connected { // An interrupted command may still need to reconnect, for example to release its lock.
+		ctx = context.WithoutCancel(ctx)
+	}
+	d.mu.Unlock()
+	conn, err := d.dial(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}

@@ -92,6 +92,8 @@ func openBucket(ctx context.Context, client kvclient.Client, bucket string) (*na
 
 // Acquire waits for a lock and then renews it until Release. It fails with cli.ExitConflict if it gives up.
 func Acquire(ctx context.Context, session *cli.Session, o Options) (*Lock, error) {
+	session.Tolerate(kvclient.LeaseSubject)
+	session.Tolerate(queueSuffix)
 	c := &contender{Options: o, client: kvclient.Client{Session: session}, id: nuid.Next(), start: time.Now()}
 	var until time.Time
 	if o.Wait != Forever {
