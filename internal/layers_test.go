@@ -62,7 +62,7 @@ const policy = `
 	broker, cluster < jetstream/mirror;
 	broker < tenant < jetstream/delivery;
 	kv < jetstream/opstats;
-	broker, cluster < jetstream/lease < jetstream;
+	broker, cluster < jetstream/dismiss < jetstream/lease < jetstream;
 	cluster, tenant, jetstream/opstats < jetstream/direct, jetstream/ingest < jetstream;
 	stream < jetstream/schedule;
 	jetstream/authz, jetstream/advisory, jetstream/schedule < jetstream/ingest;

@@ -22,23 +22,32 @@ type Presence struct {
 	Ended time.Duration // since it was closed; 0 while it is open
 }
 
+// Owner identifies the connection that holds a session, by Presence.Name and Presence.Conn.
+type Owner struct{ Name, Conn uint64 }
+
+// Append appends the owner's 16 bytes, little endian.
+func (o Owner) Append(b []byte) []byte {
+	return binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(b, o.Name), o.Conn)
+}
+
 // endedKept is how long Broker.Present still returns a closed connection that wrote ephemeral keys.
 const endedKept = 3 * time.Second
 
-// presence is a connection's entry in the server's connection directory. The directory's lock guards ended and owner;
-// the other fields are constant.
+// presence is a connection's entry in the server's connection directory. The directory's lock guards ended, owner and
+// client; the other fields are constant.
 type presence struct {
 	name, conn    uint64
 	opened, ended time.Time
-	owner         bool // it has written an ephemeral key
-	in            *directory
+	owner         bool       // it has written an ephemeral key
+	in            *directory // nil for a stand-in
+	client        *Client
 }
 
 // directory lists the connections of a server that have a name or have written an ephemeral key.
 type directory struct {
 	mu     sync.Mutex
-	byName map[uint64]map[*presence]struct{}
-	ended  []*presence // oldest first
+	byName map[uint64]map[uint64]*presence // by name and conn
+	ended  []*presence                     // oldest first
 }
 
 // sharedName reports whether a connection name is empty or a tool's default name. Such a name does not identify one
@@ -58,7 +67,7 @@ func (c *Client) arrive(a *Account, user, name string) {
 	if p := c.presence.Load(); p != nil && (p.owner || p.name != p.conn || !p.ended.IsZero() || sharedName(name)) {
 		return
 	}
-	p := &presence{conn: rand.Uint64(), opened: time.Now(), in: d}
+	p := &presence{conn: rand.Uint64(), opened: time.Now(), in: d, client: c}
 	if p.name = p.conn; !sharedName(name) {
 		sum := sha256.Sum256(fmt.Appendf(nil, "%q%q%q", a.Name(), user, name))
 		p.name = binary.BigEndian.Uint64(sum[:])
@@ -79,7 +88,7 @@ func (c *Client) depart() {
 	if !p.ended.IsZero() {
 		return
 	}
-	if p.ended = time.Now(); p.owner {
+	if p.ended, p.client = time.Now(), nil; p.owner {
 		d.ended = append(d.ended, p)
 	} else {
 		d.remove(p)
@@ -98,6 +107,9 @@ func (c *Client) Session() (name, conn uint64) {
 		conn = rand.Uint64()
 		return conn, conn
 	}
+	if p.in == nil {
+		return p.name, p.conn
+	}
 	p.in.mu.Lock()
 	defer p.in.mu.Unlock()
 	if !p.owner && p.ended.IsZero() {
@@ -105,6 +117,27 @@ func (c *Client) Session() (name, conn uint64) {
 		p.in.add(p)
 	}
 	return p.name, p.conn
+}
+
+// StandInFor returns a copy of a stand-in (see NewStandIn) whose ephemeral keys belong to a connection of another server.
+func (c *Client) StandInFor(o Owner) *Client {
+	one := &Client{leaf: c.leaf, gone: true}
+	one.state.Store(c.state.Load())
+	one.presence.Store(&presence{name: o.Name, conn: o.Conn})
+	return one
+}
+
+// ClientsOf returns those owners that are connected to this server.
+func (b *Broker) ClientsOf(owners []Owner) (clients []*Client) {
+	d := &b.present
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, o := range owners {
+		if p := d.byName[o.Name][o.Conn]; p != nil && p.ended.IsZero() {
+			clients = append(clients, p.client)
+		}
+	}
+	return clients
 }
 
 // Present returns this server's connections whose Presence.Name is in names.
@@ -115,7 +148,7 @@ func (b *Broker) Present(names []uint64) (found []Presence) {
 	now := time.Now()
 	d.prune(now)
 	for _, name := range names {
-		for p := range d.byName[name] {
+		for _, p := range d.byName[name] {
 			one := Presence{Name: name, Conn: p.conn, Age: now.Sub(p.opened)}
 			if !p.ended.IsZero() {
 				one.Ended = max(now.Sub(p.ended), 1)
@@ -128,16 +161,16 @@ func (b *Broker) Present(names []uint64) (found []Presence) {
 
 func (d *directory) add(p *presence) {
 	if d.byName == nil {
-		d.byName = make(map[uint64]map[*presence]struct{})
+		d.byName = make(map[uint64]map[uint64]*presence)
 	}
 	if d.byName[p.name] == nil {
-		d.byName[p.name] = make(map[*presence]struct{})
+		d.byName[p.name] = make(map[uint64]*presence)
 	}
-	d.byName[p.name][p] = struct{}{}
+	d.byName[p.name][p.conn] = p
 }
 
 func (d *directory) remove(p *presence) {
-	if delete(d.byName[p.name], p); len(d.byName[p.name]) == 0 {
+	if delete(d.byName[p.name], p.conn); len(d.byName[p.name]) == 0 {
 		delete(d.byName, p.name)
 	}
 }

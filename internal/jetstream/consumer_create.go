@@ -62,6 +62,9 @@ func (c consumerCall) createAny(tokens []string, durable bool) {
 		c.refuse(err)
 		return
 	}
+	if c.svc.remote != nil && consumer.IsWatcher(&q.Config) && (c.forLeader(cs, &q) || !cs.ReachesLeader()) {
+		c.svc.dismiss.Watching(c.by.Client, cs, q.Config.DeliverSubject)
+	}
 	c.whereCreated(cs, &q, func() {
 		named := q.Config.Name != ""
 		if !named {

@@ -27,6 +27,7 @@ import (
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 	"github.com/cleatkv/cleat/internal/jetstream/direct"
+	"github.com/cleatkv/cleat/internal/jetstream/dismiss"
 	"github.com/cleatkv/cleat/internal/jetstream/ingest"
 	"github.com/cleatkv/cleat/internal/jetstream/lease"
 	"github.com/cleatkv/cleat/internal/jetstream/mirror"
@@ -104,6 +105,7 @@ type Service struct {
 	acks       ingest.Acks
 	tenants    *tenant.Registry
 	delivery   *delivery.Service // of the consumers
+	dismiss    *dismiss.Service  // nil unless Dismissing was called
 	advisories *advisory.Publisher
 	makers     []func(*hosted) part
 	mirror     *mirror.Service // of the streams with origins
@@ -201,6 +203,14 @@ func (s *Service) Attach(c *cluster.Cluster) {
 	})
 	s.watcher = newGroupWatcher(s)
 	s.delivery.Attach(c)
+}
+
+// Dismissing returns a dismiss.Service that knows of this service's watchers and sessions. It must be called before the
+// cluster is started.
+func (s *Service) Dismissing(o dismiss.Options) *dismiss.Service {
+	o.Watchers = func(cs *cluster.Stream) []string { return s.delivery.WatcherAddresses(cs) }
+	s.dismiss = dismiss.New(o)
+	return s.dismiss
 }
 
 // Start begins to serve requests, in the accounts there are and in those to come.
@@ -390,7 +400,7 @@ func newIngest(h *hosted) part {
 	h.puts = ingest.New(h.stream, ingest.Options{
 		Log: h.log, Account: h.account, Tenant: h.tenant, Acks: &s.acks, Ops: &s.ops, Advisories: s.advisories,
 		Server: authz.Server{Domain: s.opts.Domain, Restricted: s.opts.Restricted}, PayloadMax: s.opts.PayloadMax,
-		Understands: s.understands, CheckLevel: s.checkLevel, Disabled: h.disabled,
+		Understands: s.understands, CheckLevel: s.checkLevel, Disabled: h.disabled, Ephemeral: s.dismiss.Registering,
 	})
 	return h.puts
 }
@@ -412,7 +422,7 @@ func newConsumers(h *hosted) part {
 func newLeaseKeeper(h *hosted) part {
 	s := h.svc
 	h.leases = lease.NewKeeper(h.stream, lease.Options{
-		Broker: s.opts.Broker, Remote: s.remote, Peers: func() []uint64 { return s.cluster.PeerIDs() },
+		Broker: s.opts.Broker, Dismiss: s.dismiss, Remote: s.remote, Peers: func() []uint64 { return s.cluster.PeerIDs() },
 		Republish: func(all []*stream.Republished) { s.acks.Republish(h.account, all) },
 	})
 	return h.leases

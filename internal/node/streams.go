@@ -115,7 +115,8 @@ func (n *node) startStreams() error {
 	}
 	n.log.Info("Starting JetStream")
 	n.log.Info("  Store Directory: " + strconv.Quote(n.cfg.Load().JetStream.StoreDir))
-	if err := n.cluster.Start(); err != nil {
+	stopDismissing, err := n.startCluster()
+	if err != nil {
 		n.streams.Close()
 		return err
 	}
@@ -132,6 +133,7 @@ func (n *node) startStreams() error {
 		n.streams.Close()
 		return n.cluster.Close()
 	})
+	n.onStop(stopDismissing)
 	n.onStop(n.data.encryptRemaining())
 	// A client that can connect must find streams. Only a cluster that cannot form yet, because servers
 	// are missing, leaves clients with plain messages.
@@ -172,10 +174,12 @@ func (n *node) startMessages() error {
 	if n.cluster == nil {
 		return nil
 	}
-	if err := n.cluster.Start(); err != nil {
+	stopDismissing, err := n.startCluster()
+	if err != nil {
 		return err
 	}
 	n.onStop(n.cluster.Close)
+	n.onStop(stopDismissing)
 	return nil
 }
 

@@ -47,6 +47,7 @@ type conn struct {
 	stats      stats
 	timers     timers
 	refusals   refusals
+	pingLimit  atomic.Int64 // see LimitPingInterval
 	ownPayload atomic.Int64 // The user's bound on the payload; 0: none.
 
 	watchRequests watchRequests // empty unless relayed
@@ -200,9 +201,9 @@ func (c *conn) pingDue() {
 	if c.ending.Load() {
 		return
 	}
-	o := c.srv.options()
-	quiet := time.Since(c.start)-time.Duration(c.stats.last.Load()) >= o.PingInterval
-	switch ping, stale := c.timers.next(o, quiet); {
+	interval := c.pingInterval()
+	quiet := time.Since(c.start)-time.Duration(c.stats.last.Load()) >= interval
+	switch ping, stale := c.timers.next(interval, c.srv.options().PingMax, quiet); {
 	case stale:
 		c.srv.stale.Add(1)
 		c.fail(errStale, StaleConnection)

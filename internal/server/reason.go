@@ -29,6 +29,8 @@ const (
 	Kicked
 	MaxSubscriptionsExceeded
 	InternalError
+	ServerIsolated
+	SessionEnded
 )
 
 var reasonTexts = [...]string{
@@ -54,6 +56,8 @@ var reasonTexts = [...]string{
 	Kicked:                        "Kicked",
 	MaxSubscriptionsExceeded:      "Maximum Subscriptions Exceeded",
 	InternalError:                 "Internal Error",
+	ServerIsolated:                "Server Isolated",
+	SessionEnded:                  "Session Ended",
 }
 
 func (r Reason) String() string {

@@ -36,13 +36,13 @@ func (t *timers) startPings(after time.Duration, due func()) {
 }
 
 // next runs once per interval. It reports whether the client is to be pinged, or has left too many pings without an answer.
-func (t *timers) next(o *Options, quiet bool) (ping, stale bool) {
+func (t *timers) next(interval time.Duration, pingMax int, quiet bool) (ping, stale bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !quiet {
 		t.pongs = 0 // Whatever it sent shows that it lives.
 	}
-	if t.pongs >= o.PingMax {
+	if t.pongs >= pingMax {
 		return false, true
 	}
 	if ping = quiet || t.pinged.IsZero(); ping {
@@ -50,7 +50,7 @@ func (t *timers) next(o *Options, quiet bool) (ping, stale bool) {
 		t.pinged = time.Now()
 	}
 	if !t.stopped {
-		t.ping.Reset(o.PingInterval)
+		t.ping.Reset(interval)
 	}
 	return ping, false
 }

@@ -169,6 +169,9 @@ func (a leasing) end(e *leaseEntry, by *Revocation, r *Result) error {
 		r.Purged++
 	}
 	a.table().drop(a.tx, e.ID)
+	if e.Session() {
+		a.table().noteEnded(e.Lease)
+	}
 	return nil
 }
 

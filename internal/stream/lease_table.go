@@ -72,10 +72,12 @@ type LeaseTable struct {
 	recorded atomic.Bool // auxLeasesOn
 	count    atomic.Int64
 	version  atomic.Uint64
+	anyEnded atomic.Bool // ended is not empty
 
 	mu    sync.RWMutex
 	byID  map[string]*leaseEntry
 	byKey map[string]*leaseEntry // by subject
+	ended []Lease                // see TakeEnded; not part of the replicated state
 }
 
 type leaseEntry struct {
@@ -116,6 +118,28 @@ func (t *LeaseTable) Append(all []Lease) []Lease {
 		all = append(all, e.Lease)
 	}
 	return all
+}
+
+// TakeEnded returns the sessions that have expired or were revoked since the last call. A session that merely lost its
+// last key is not among them.
+func (t *LeaseTable) TakeEnded() (ended []Lease) {
+	if !t.anyEnded.Load() {
+		return nil
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.anyEnded.Store(false)
+	ended, t.ended = t.ended, nil
+	return ended
+}
+
+func (t *LeaseTable) noteEnded(l Lease) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.ended) < api.LeasesMax { // Nothing calls TakeEnded in an offline tool.
+		t.ended = append(t.ended, l)
+		t.anyEnded.Store(true)
+	}
 }
 
 func (t *LeaseTable) load(r storage.Reader) (err error) {

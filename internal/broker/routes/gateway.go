@@ -24,8 +24,9 @@ import (
 
 // Handshake capabilities.
 const (
-	isGateway = "gateway"
-	isRelay   = "relay"
+	isGateway   = "gateway"
+	isRelay     = "relay"
+	takesOwners = "relayed_owners" // the gateway accepts a sender that starts with ownerMark
 )
 
 // A server without JetStream always relays all JetStream API subjects, without waiting for its gateway (a peer with
@@ -58,6 +59,7 @@ type gateway struct {
 func newGateway(b *broker.Broker, c *cluster.Cluster) *gateway {
 	g := &gateway{broker: b, cluster: c, services: make(map[service]bool), relays: make(map[uint64]bool)}
 	c.Tell(isGateway, true)
+	c.Tell(takesOwners, true)
 	c.Handle(peer.KindServices, func(from uint64, _ []byte) error { g.peerChanged(from, true); return nil })
 	c.Handle(peer.KindRelayed, g.deliver)
 	c.WatchPeers(func(server uint64, _ string, up bool) { g.peerChanged(server, up) })
@@ -147,7 +149,7 @@ func (g *gateway) deliver(_ uint64, payload []byte) error {
 		return errMalformed
 	}
 	var err error
-	if m.Client, err = g.senders.client(g.broker, sender); err != nil {
+	if m.Client, err = g.standIn(sender); err != nil {
 		return err
 	}
 	var out broker.Batch

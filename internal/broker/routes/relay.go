@@ -163,8 +163,9 @@ func (r *relay) take(s service, m broker.Msg) {
 //
 //	| length-prefixed sender, account, subscription, subject, shown subject, reply, header | data |
 func (r *relay) forward(s service, m *broker.Msg, sole bool) {
-	sender := r.senders.encode(m.Client, sole)
-	sent := r.routes.send(r.gateway.Load(), peer.KindRelayed, func(b []byte) []byte {
+	gateway := r.gateway.Load()
+	sender := r.withOwner(r.senders.encode(m.Client, sole), m, gateway)
+	sent := r.routes.send(gateway, peer.KindRelayed, func(b []byte) []byte {
 		b = appendStrings(fields.AppendBytes(b, sender), s.account.Name(), s.subject, m.Subject, m.Bears, m.Reply)
 		return append(fields.AppendBytes(b, m.Header), m.Data...)
 	})

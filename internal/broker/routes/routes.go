@@ -10,6 +10,7 @@ import (
 	"encoding/binary"
 	"encoding/json"
 	"errors"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -34,6 +35,7 @@ type Routes struct {
 	local           map[interest]bool // the subscriptions of this server's clients
 	far             map[uint64]*far
 	clients, leaves addresses
+	isolated        bool // see SetIsolated
 }
 
 // servers is the part of cluster.Cluster that connects this server to the others.
@@ -56,6 +58,7 @@ type addresses struct {
 	kind  peer.Kind
 	own   []string
 	known map[uint64][]string // of the other servers
+	lost  map[uint64][]string // of the servers that are unreachable now; nil for leaves
 	heard func([]string)      // called when known changes
 }
 
@@ -73,7 +76,7 @@ type far struct {
 // the cluster starts.
 func New(b *broker.Broker, c *cluster.Cluster) *Routes {
 	r := &Routes{broker: b, cluster: c, local: make(map[interest]bool), far: make(map[uint64]*far)}
-	r.clients = addresses{kind: peer.KindClientURLs, known: make(map[uint64][]string)}
+	r.clients = addresses{kind: peer.KindClientURLs, known: make(map[uint64][]string), lost: make(map[uint64][]string)}
 	r.leaves = addresses{kind: peer.KindLeafURLs, known: make(map[uint64][]string)}
 	c.Handle(peer.KindAskInterest, func(from uint64, _ []byte) error { r.sendInterest(from); return nil })
 	c.Handle(peer.KindInterest, r.learn)
@@ -117,6 +120,9 @@ func (r *Routes) peerChanged(server uint64, _ string, up bool) {
 	r.mu.Lock()
 	f := r.far[server]
 	delete(r.far, server)
+	if urls := r.clients.known[server]; urls != nil && len(r.clients.lost) < lostMax {
+		r.clients.lost[server] = urls
+	}
 	delete(r.clients.known, server)
 	delete(r.leaves.known, server)
 	r.mu.Unlock()
@@ -134,6 +140,18 @@ func (r *Routes) Advertise(urls []string, heard func([]string)) { r.advertise(&r
 // AdvertiseLeaves is like Advertise, for the URLs of the leaf node listeners.
 func (r *Routes) AdvertiseLeaves(urls []string, heard func([]string)) {
 	r.advertise(&r.leaves, urls, heard)
+}
+
+// lostMax bounds the number of unreachable servers whose URLs are remembered.
+const lostMax = 64
+
+// SetIsolated says whether this server is cut off from the majority. While it is, it also advertises the servers that
+// it cannot reach. Clients forget a URL that is no longer advertised, and would have nowhere to go.
+func (r *Routes) SetIsolated(isolated bool) {
+	r.mu.Lock()
+	r.isolated = isolated
+	r.mu.Unlock()
+	r.tellURLs(&r.clients)
 }
 
 func (r *Routes) advertise(a *addresses, urls []string, heard func([]string)) {
@@ -165,6 +183,7 @@ func (r *Routes) learnURLs(a *addresses, from uint64, payload []byte) error {
 	}
 	r.mu.Lock()
 	a.known[from] = urls
+	maps.DeleteFunc(a.lost, func(id uint64, old []string) bool { return id == from || slices.Equal(old, urls) })
 	r.mu.Unlock()
 	r.tellURLs(a)
 	return nil
@@ -176,6 +195,11 @@ func (r *Routes) tellURLs(a *addresses) {
 	var all []string
 	for _, urls := range a.known { // order: sorted below
 		all = append(all, urls...)
+	}
+	for _, urls := range a.lost { // order: sorted below
+		if r.isolated {
+			all = append(all, urls...)
+		}
 	}
 	r.mu.Unlock()
 	if heard != nil {

@@ -43,6 +43,7 @@ const (
 	KindTraced      Kind = 54 // a message that is being traced
 	KindServices    Kind = 60 // changes of the subjects that JetStream serves, for a server without JetStream
 	KindRelayed     Kind = 61 // a message to such a subject, from a server without JetStream
+	KindSessions    Kind = 62 // the owners of sessions that are held or have ended, see package dismiss
 )
 
 // Frame kinds used by package forward and the JetStream front end. Do not reuse 66, which an earlier release used.

@@ -38,6 +38,9 @@ type Options struct {
 	Server     authz.Server        // names the domain, and finds the permissions of senders
 	PayloadMax func() int          // returns the server's max_payload; may be nil
 
+	// Ephemeral is called for each write of an ephemeral key, with its writer. It may be nil.
+	Ephemeral func(*broker.Client, *cluster.Stream)
+
 	// Understands reports whether all servers support a cluster format.
 	Understands func(format int) bool
 	// CheckLevel refuses a message that requires a higher API level than the cluster supports.

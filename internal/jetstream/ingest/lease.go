@@ -76,6 +76,9 @@ func (g *leaseGate) admit(h *Handler, m *broker.Msg, name string) (*broker.Msg, 
 		}
 	case ephemeral && kv.OperationOf(header) == kv.Put && g.enable(h):
 		header = stream.WithHeader(header, api.HeaderSession, api.SessionID(m.Client.Session()))
+		if h.opts.Ephemeral != nil {
+			h.opts.Ephemeral(m.Client, h.stream)
+		}
 	}
 	own := *m // Copy the message, so that other subscribers receive it unmodified.
 	own.Header = header

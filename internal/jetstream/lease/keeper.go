@@ -16,6 +16,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/jetstream/dismiss"
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -63,6 +64,9 @@ type Options struct {
 	Remote *forward.Requests // reaches the other servers; nil if there are none
 	Peers  func() []uint64   // returns the ids of the other servers
 
+	// Dismiss is told which connections hold a session, and whose session has ended. It may be nil.
+	Dismiss *dismiss.Service
+
 	// Republish publishes the delete markers of expired keys to the bucket's republish subjects.
 	Republish func([]*stream.Republished)
 }
@@ -75,8 +79,15 @@ func NewKeeper(cs *cluster.Stream, o Options) *Keeper {
 // Updated follows a change of the configuration.
 func (k *Keeper) Updated() { k.wake() }
 
-// Applied follows applied commands, which may have granted the first lease.
-func (k *Keeper) Applied() { k.wake() }
+// Applied follows applied commands, which may have granted the first lease or ended a session.
+func (k *Keeper) Applied() {
+	if m := k.stream.Machine(); m != nil && k.opts.Dismiss != nil {
+		if ended := m.Leases().TakeEnded(); len(ended) > 0 {
+			k.opts.Dismiss.Ended(ownersOf(ended))
+		}
+	}
+	k.wake()
+}
 
 // Stop ends the keeper.
 func (k *Keeper) Stop() { k.stop.Do(func() { close(k.stopped) }) }
@@ -207,6 +218,7 @@ func (r *check) run(m *stream.Stream, term uint64) {
 	}
 	r.term, r.version, r.idleUntil = term, m.Leases().Version(), time.Time{}
 	r.leases = m.Leases().Append(r.leases[:0])
+	r.sessions.announce(r.leases, r.version)
 	held, binds := r.sessions.take(r.leases)
 	if !r.await(confirm) {
 		return

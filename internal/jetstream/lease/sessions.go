@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/jetstream/dismiss"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
@@ -50,6 +51,20 @@ func AnswerPresence(b *broker.Broker, request []byte) (reply []byte, ok bool) {
 	return reply, true
 }
 
+// ServePresence makes a server without JetStream answer requests on PresenceRoute. It must be called before the cluster
+// is started, and the caller must close the result.
+func ServePresence(b *broker.Broker, c *cluster.Cluster) (r *forward.Requests) {
+	r = c.ServeRequests(func(by forward.Origin, _, subject string, body []byte) bool {
+		if subject != api.Prefix+PresenceRoute {
+			return false
+		}
+		reply, ok := AnswerPresence(b, body)
+		r.Answer(by, !ok, reply)
+		return true
+	})
+	return r
+}
+
 func decodePresence(b []byte) (all []broker.Presence) {
 	for le := binary.LittleEndian; len(b) >= presenceBytes; b = b[presenceBytes:] {
 		all = append(all, broker.Presence{
@@ -74,6 +89,29 @@ type sessionCensus struct {
 	opts    *Options
 	stopped <-chan struct{}
 	silent  sync.Map // ids of the servers that did not answer the last request; they are asked, but not waited for
+
+	announced time.Time // when announce last reported the sessions
+	version   uint64    // of the lease table at that time
+}
+
+// announce tells the servers which of their connections hold a session, periodically and after each change.
+func (s *sessionCensus) announce(leases []stream.Lease, version uint64) {
+	if s.opts.Dismiss == nil || version == s.version && time.Since(s.announced) < dismiss.AnnounceEvery {
+		return
+	}
+	s.announced, s.version = time.Now(), version
+	if owners := ownersOf(leases); len(owners) > 0 {
+		s.opts.Dismiss.Held(s.stream, owners)
+	}
+}
+
+func ownersOf(leases []stream.Lease) (owners []broker.Owner) {
+	for i := range leases {
+		if l := &leases[i]; l.Session() {
+			owners = append(owners, broker.Owner{Name: l.Name, Conn: l.Conn})
+		}
+	}
+	return owners
 }
 
 // take asks all servers which clients of the given sessions are connected. held contains the ids of the sessions that

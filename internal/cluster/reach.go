@@ -1,0 +1,43 @@
+package cluster
+
+// Isolated reports whether this server reaches no majority of the cluster's servers. A server without JetStream does
+// not know them all, so it is isolated if it reaches none.
+func (c *Cluster) Isolated() bool {
+	if c.opts.MessagesOnly {
+		return len(c.met()) == 0
+	}
+	m := c.Meta()
+	if m == nil || !c.Clustered() {
+		return false
+	}
+	var servers []uint64
+	for _, s := range m.Servers() {
+		servers = append(servers, s.ID)
+	}
+	return !c.reachesMostOf(servers)
+}
+
+// ReachesLeader reports whether the stream has a leader that this server can reach. A server without a replica is not
+// told of elections, so it assumes one if it reaches a majority of the replicas.
+func (s *Stream) ReachesLeader() bool {
+	if !s.c.Clustered() {
+		return true
+	}
+	switch leader := s.leader(); {
+	case s.rep.Load() == nil, leader == s.c.ServerID():
+		return s.c.reachesMostOf(s.Servers())
+	default:
+		return leader != 0 && s.c.responsive(leader)
+	}
+}
+
+// reachesMostOf reports whether most of the given servers are responsive. This server counts if it is among them.
+func (c *Cluster) reachesMostOf(servers []uint64) bool {
+	reached := 0
+	for _, id := range servers {
+		if id == c.ServerID() || c.responsive(id) {
+			reached++
+		}
+	}
+	return 2*reached > len(servers)
+}

@@ -1,0 +1,312 @@
+// Package dismiss closes the connections of clients that would otherwise go on believing that they are current or
+// alive. Every NATS client reconnects after that, so unmodified clients recover. A connection is closed when:
+//
+//   - this server is cut off from the majority, and a bucket that the client watches or has a session in has had no
+//     reachable leader for a few seconds;
+//   - the client's session has ended;
+//   - the client wrote an ephemeral key while the bucket had no leader, and has no session once the leader is back.
+//
+// The package also has the owners of sessions pinged often enough to notice a dead host within the session TTL.
+//
+// A server without JetStream runs it too. It learns of its clients' sessions from the other servers, as all do.
+package dismiss
+
+import (
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/sys/panics"
+)
+
+const (
+	checkEvery = 500 * time.Millisecond
+
+	// grace is how long a bucket may be without a leader before its clients are dismissed. It outlasts an election.
+	grace = 3 * time.Second
+
+	// forgetAfter is how long a session is remembered without an announcement, and a watch without a subscriber.
+	forgetAfter = 5 * AnnounceEvery
+
+	pingsPerTTL     = 3
+	pingIntervalMin = time.Second
+)
+
+// Options are what a Service needs from its server.
+type Options struct {
+	Broker  *broker.Broker
+	Cluster *cluster.Cluster
+	Logger  *slog.Logger
+
+	// Watchers returns the addresses that this server delivers a stream's watches to. It is nil without JetStream.
+	Watchers func(*cluster.Stream) []string
+
+	// Isolated is called when this server loses or regains the majority. It may be nil.
+	Isolated func(bool)
+}
+
+// Service tracks what this server's clients rely on, and dismisses them.
+type Service struct {
+	opts Options
+
+	mu      sync.Mutex
+	clients map[*broker.Client]*reliance
+	ended   []endedSession // oldest first
+	unsent  int            // the number of entries at the end of ended that have not been announced
+
+	// These belong to the goroutine of run.
+	isolated bool
+	outages  map[bucket]time.Time // since when a bucket has had no leader, while this server is isolated
+
+	done    chan struct{}
+	running sync.WaitGroup
+}
+
+type bucket struct{ account, stream string }
+
+func bucketOf(cs *cluster.Stream) bucket { return bucket{cs.Account(), cs.Name()} }
+
+// reliance is what one client relies on.
+type reliance struct {
+	sessions    map[bucket]session
+	registering map[bucket]time.Time // when the bucket was last seen without a leader
+	watches     map[watch]time.Time  // when the watch was requested, or last had a subscriber
+}
+
+type session struct {
+	ttl       time.Duration
+	announced time.Time
+}
+
+// watch is a watch that this server does not deliver itself. address is empty for a pull consumer.
+type watch struct {
+	bucket
+	address string
+}
+
+// New returns a Service. It must be called before the cluster is started.
+func New(o Options) *Service {
+	s := &Service{opts: o, clients: make(map[*broker.Client]*reliance), done: make(chan struct{})}
+	if o.Cluster.Clustered() {
+		s.attach()
+	}
+	return s
+}
+
+// Start begins the periodic checks. It must be called after the cluster is started.
+func (s *Service) Start() { s.running.Go(s.run) }
+
+// Close ends the checks.
+func (s *Service) Close() {
+	close(s.done)
+	s.running.Wait()
+}
+
+// Watching records that a client has asked for a watch which this server will not deliver itself. s and c may be nil.
+func (s *Service) Watching(c *broker.Client, cs *cluster.Stream, address string) {
+	s.record(c, func(r *reliance) { r.watches[watch{bucketOf(cs), address}] = time.Now() })
+}
+
+// Registering is called for each write of an ephemeral key. A client that writes its keys only after a reconnect needs
+// another reconnect if that write is lost in an outage. s and c may be nil.
+func (s *Service) Registering(c *broker.Client, cs *cluster.Stream) {
+	if !cs.ReachesLeader() {
+		s.record(c, func(r *reliance) { r.registering[bucketOf(cs)] = time.Now() })
+	}
+}
+
+func (s *Service) record(c *broker.Client, change func(*reliance)) {
+	if s == nil || c.Dismissible() == nil {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r := s.clients[c]
+	if r == nil {
+		r = &reliance{map[bucket]session{}, map[bucket]time.Time{}, map[watch]time.Time{}}
+		s.clients[c] = r
+	}
+	change(r)
+}
+
+func (s *Service) run() {
+	ticker := time.NewTicker(checkEvery)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-s.done:
+			return
+		case <-ticker.C:
+			panics.Run(s.opts.Logger, "dismissing clients", func() { s.check(time.Now()) })
+		}
+	}
+}
+
+func (s *Service) check(now time.Time) {
+	s.announceEnded(now)
+	s.trackOutages(now)
+	dismissed := make(map[*broker.Client]broker.Dismissal)
+	s.mu.Lock()
+	for c, r := range s.clients { // order: each is independent
+		conn := c.Dismissible()
+		if conn == nil {
+			delete(s.clients, c)
+			continue
+		}
+		if s.stranded(c, r, now) {
+			dismissed[c] = broker.DismissIsolated
+		} else if s.unregistered(r, now) {
+			dismissed[c] = broker.DismissSessionEnded
+		}
+		s.forgetStale(c, r, now)
+		if conn.LimitPingInterval(r.pingInterval()); len(r.sessions)+len(r.registering)+len(r.watches) == 0 {
+			delete(s.clients, c)
+		}
+	}
+	s.mu.Unlock()
+	for _, c := range s.strandedWatchers(now) {
+		dismissed[c] = broker.DismissIsolated
+	}
+	isolated := 0
+	for c, why := range dismissed { // order: each is independent
+		if conn := c.Dismissible(); conn != nil {
+			if conn.Dismiss(why); why == broker.DismissIsolated {
+				isolated++
+			}
+		}
+	}
+	if isolated > 0 {
+		s.opts.Logger.Warn("Disconnected watchers and session owners, because this server reaches no majority", "clients", isolated)
+	}
+}
+
+// trackOutages updates isolated and outages.
+func (s *Service) trackOutages(now time.Time) {
+	if isolated := s.opts.Cluster.Isolated(); isolated != s.isolated {
+		if s.isolated = isolated; s.opts.Isolated != nil {
+			s.opts.Isolated(isolated)
+		}
+	}
+	before := s.outages
+	if s.outages = nil; !s.isolated {
+		return
+	}
+	s.outages = make(map[bucket]time.Time)
+	note := func(b bucket) {
+		if s.outages[b] = before[b]; s.outages[b].IsZero() {
+			s.outages[b] = now
+		}
+	}
+	if s.opts.Cluster.MessagesOnly() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		for _, r := range s.clients { // order: a set
+			for b := range r.sessions { // order: a set
+				note(b)
+			}
+		}
+		return
+	}
+	for _, cs := range s.opts.Cluster.Streams() {
+		if _, ok := kv.BucketName(cs.Name()); ok && !cs.ReachesLeader() {
+			note(bucketOf(cs))
+		}
+	}
+}
+
+// cutOff reports whether a client must leave because of a bucket's outage. A client that connected during the outage
+// stays, because it may have nowhere else to go.
+func (s *Service) cutOff(c *broker.Client, b bucket, now time.Time) bool {
+	since, ok := s.outages[b]
+	return ok && now.Sub(since) >= grace && c.Opened().Before(since)
+}
+
+// wantsCurrent reports whether the watchers of a bucket expect to be current.
+func (s *Service) wantsCurrent(b bucket) bool {
+	cs := s.opts.Cluster.Stream(b.account, b.stream)
+	return cs != nil && !cs.Config().StaleReads()
+}
+
+// stranded reports whether an outage concerns one of a client's sessions or remote watches.
+func (s *Service) stranded(c *broker.Client, r *reliance, now time.Time) bool {
+	for b := range r.sessions { // order: any will do
+		if s.cutOff(c, b, now) {
+			return true
+		}
+	}
+	for w, at := range r.watches { // order: any will do
+		if s.cutOff(c, w.bucket, now) && s.wantsCurrent(w.bucket) && (at.After(s.outages[w.bucket]) || s.listens(c, w)) {
+			return true
+		}
+	}
+	return false
+}
+
+func (s *Service) listens(c *broker.Client, w watch) bool {
+	return w.address != "" && slices.Contains(s.opts.Broker.Account(w.account).ClientsAt(w.address), c)
+}
+
+// strandedWatchers returns the clients of the local watches that an outage concerns.
+func (s *Service) strandedWatchers(now time.Time) (clients []*broker.Client) {
+	for b, since := range s.outages { // order: a set
+		cs := s.opts.Cluster.Stream(b.account, b.stream)
+		if cs == nil || now.Sub(since) < grace || cs.Config().StaleReads() {
+			continue
+		}
+		for _, address := range s.opts.Watchers(cs) {
+			for _, c := range s.opts.Broker.Account(b.account).ClientsAt(address) {
+				if s.cutOff(c, b, now) {
+					clients = append(clients, c)
+				}
+			}
+		}
+	}
+	return clients
+}
+
+// unregistered reports whether a bucket has had a leader again for a while, which has announced no session of a client
+// that tried to write an ephemeral key.
+func (s *Service) unregistered(r *reliance, now time.Time) (missing bool) {
+	for b, at := range r.registering { // order: any will do
+		switch cs := s.opts.Cluster.Stream(b.account, b.stream); {
+		case cs != nil && !cs.ReachesLeader():
+			r.registering[b] = now
+		case now.Sub(at) >= grace:
+			delete(r.registering, b)
+			missing = missing || cs != nil && s.announces(cs.Leader())
+		}
+	}
+	return missing
+}
+
+// forgetStale drops the sessions and watches that a client no longer has.
+func (s *Service) forgetStale(c *broker.Client, r *reliance, now time.Time) {
+	maps.DeleteFunc(r.sessions, func(b bucket, one session) bool {
+		_, outage := s.outages[b]
+		return !outage && now.Sub(one.announced) > forgetAfter
+	})
+	for w, at := range r.watches { // order: each is independent
+		switch {
+		case now.Sub(at) <= forgetAfter:
+		case s.listens(c, w):
+			r.watches[w] = now
+		default:
+			delete(r.watches, w)
+		}
+	}
+}
+
+// pingInterval returns how often the client must be pinged, or 0 if it has no session.
+func (r *reliance) pingInterval() (interval time.Duration) {
+	for _, one := range r.sessions { // order: a minimum
+		if d := max(one.ttl/pingsPerTTL, pingIntervalMin); interval == 0 || d < interval {
+			interval = d
+		}
+	}
+	return interval
+}

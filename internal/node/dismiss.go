@@ -1,0 +1,32 @@
+package node
+
+import (
+	"github.com/cleatkv/cleat/internal/jetstream/dismiss"
+	"github.com/cleatkv/cleat/internal/jetstream/lease"
+)
+
+// startCluster starts the cluster, together with what tells clients that they are cut off or have lost their session.
+// The caller must call stop before it stops the cluster.
+func (n *node) startCluster() (stop func() error, err error) {
+	o := dismiss.Options{Broker: n.broker, Cluster: n.cluster, Logger: n.log.Logger}
+	if n.routes != nil {
+		o.Isolated = n.routes.SetIsolated
+	}
+	var d *dismiss.Service
+	closePresence := func() {}
+	if n.streams != nil {
+		d = n.streams.Dismissing(o)
+	} else {
+		d, closePresence = dismiss.New(o), lease.ServePresence(n.broker, n.cluster).Close
+	}
+	if err := n.cluster.Start(); err != nil {
+		closePresence()
+		return nil, err
+	}
+	d.Start()
+	return func() error {
+		d.Close()
+		closePresence()
+		return nil
+	}, nil
+}

@@ -1,0 +1,34 @@
+package server
+
+import (
+	"time"
+
+	"github.com/cleatkv/cleat/internal/broker"
+)
+
+var _ broker.Dismissible = (*conn)(nil)
+
+// Dismiss implements broker.Dismissible.
+func (c *conn) Dismiss(why broker.Dismissal) {
+	if why == broker.DismissSessionEnded {
+		c.end(SessionEnded)
+	} else {
+		c.end(ServerIsolated)
+	}
+}
+
+// LimitPingInterval implements broker.Dismissible.
+func (c *conn) LimitPingInterval(limit time.Duration) {
+	before := c.pingInterval()
+	if c.pingLimit.Store(int64(limit)); c.pingInterval() < before {
+		c.timers.startPings(limit, c.pingDue)
+	}
+}
+
+func (c *conn) pingInterval() time.Duration {
+	interval := c.srv.options().PingInterval
+	if limit := time.Duration(c.pingLimit.Load()); limit > 0 {
+		return min(interval, limit)
+	}
+	return interval
+}
