@@ -15,6 +15,7 @@ kill              | -run TestChaosKill -cycles $cycles                          
 powercut          | -tags faults -run TestPowerCut -cuts $cycles                            | root: simulated power cuts on a real file system
 syncfail          | -tags faults -run TestSyncFailure                                       | root: an fsync fails, followed by a power cut
 fullvolume        | -tags faults -run TestFullVolume -fillings 10                           | root: a volume of 32 MiB is filled repeatedly, also by another process
+fulldisk          | -tags faults -run TestChaosFullDisk -kills $cycles                      | root: another process fills and frees the disk of a leader or follower
 stall             | -tags faults -run TestChaosStall -kills $cycles                         | root: slow or stalled disks on three servers
 cluster-kill      | -run TestChaosClusterKill -kills $cycles                                | kill -9 of the leader of three servers
 cluster-pause     | -run TestChaosClusterPause -kills $cycles -pause 10s                    | the leader of three servers is paused for ten seconds

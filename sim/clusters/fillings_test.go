@@ -65,7 +65,7 @@ func (o *operator) whileFull(h *host, f func()) {
 		disk.SetSqueezed(true)
 		disk.SetHook(func(op simfs.Op) error {
 			switch {
-			case op.Kind == "write" && strings.HasSuffix(op.Path, ".wal.new") && !freed.Load():
+			case op.Kind == "open-write" && strings.HasSuffix(op.Path, ".wal.new") && !freed.Load():
 				return syscall.ENOSPC
 			case op.Kind == "rename" && strings.HasSuffix(op.Path, ".wal"):
 				time.Sleep(delay)

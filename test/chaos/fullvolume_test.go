@@ -167,9 +167,15 @@ func (v *filled) others() {
 			time.Sleep(100 * time.Millisecond) // What was purged before is not all given back yet.
 		}
 	}
-	f, err := os.Create(v.other())
+	fillDisk(v.t, v.other())
+}
+
+// fillDisk extends a file until its file system is full.
+func fillDisk(t *testing.T, name string) {
+	t.Helper()
+	f, err := os.OpenFile(name, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
 	if err != nil {
-		v.t.Fatal(err)
+		t.Fatal(err)
 	}
 	defer f.Close()
 	for size := 1 << 20; size >= 4<<10; {
@@ -177,7 +183,7 @@ func (v *filled) others() {
 		if errors.Is(err, syscall.ENOSPC) || errors.Is(err, io.ErrShortWrite) {
 			size /= 2
 		} else if err != nil {
-			v.t.Fatal(err)
+			t.Fatal(err)
 		}
 	}
 }
