@@ -3,7 +3,6 @@ package wal
 import (
 	"fmt"
 	"sync"
-	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -124,12 +123,12 @@ func (a *allocator) createSpare() error {
 	if err == nil {
 		spare, err = a.createFitting(active.number+1, max(a.segmentSize(active.size), least), max(least, segmentBytesLeast))
 	}
-	full := vfs.IsNoSpaceError(err)
-	if err != nil && !full {
+	if err != nil && !vfs.IsNoSpaceError(err) {
 		_ = a.l.fail(err) // Before the writer wakes up.
+		err = nil
 	}
 	f.Lock()
-	f.spare, f.full = spare, full
+	f.spare, f.noRoom = spare, err
 	f.Unlock()
 	f.attempted()
 	return nil
@@ -151,9 +150,9 @@ func (a *allocator) successor(sectors int) (*segment, error) {
 			f.open[s.number] = s
 			f.Unlock()
 			return s, nil
-		case tried && f.full:
-			f.Unlock()
-			return nil, errNoRoom
+		case tried && f.noRoom != nil:
+			defer f.Unlock()
+			return nil, f.noRoom
 		}
 		if planted.SegmentRaced.On() && !f.making && f.spare == nil {
 			f.Unlock()
@@ -170,8 +169,6 @@ func (a *allocator) successor(sectors int) (*segment, error) {
 		}
 	}
 }
-
-var errNoRoom = fmt.Errorf("wal: create segment: %w", syscall.ENOSPC)
 
 // seal writes the footer of a full segment and its index file.
 func (a *allocator) seal(s *segment, at uint32, footer []byte) {
@@ -213,7 +210,7 @@ func (a *allocator) release(first uint64) {
 			}
 		}
 		a.l.files.Lock()
-		full := a.l.files.full
+		full := a.l.files.noRoom != nil
 		a.l.files.Unlock()
 		if full {
 			a.l.signal() // The writer may be waiting for room.

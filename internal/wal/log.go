@@ -345,14 +345,14 @@ func (l *Log) Findings() []Finding { return l.findings }
 func (l *Log) NoSpace() bool {
 	l.files.Lock()
 	defer l.files.Unlock()
-	return l.files.full
+	return l.files.noRoom != nil
 }
 
 // LookForSpace retries the creation of the next segment, if NoSpace. An idle log does not retry by itself.
 func (l *Log) LookForSpace() {
 	l.files.Lock()
 	defer l.files.Unlock()
-	if l.files.full {
+	if l.files.noRoom != nil {
 		l.allocator.request()
 	}
 }
