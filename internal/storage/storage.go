@@ -94,7 +94,10 @@ type Applied struct {
 
 // AuxBulk is the key prefix of the revisions in a retention window. These auxiliary records may be most of an engine's
 // data, and are written in roughly ascending order. An engine may lay them out separately; no answer depends on that.
-const AuxBulk = "retain/r/"
+const AuxBulk = AuxRetained + "r/"
+
+// AuxRetained is the key prefix of all records of a retention window, which an engine on disk should not keep in memory.
+const AuxRetained = "retain/"
 
 // Reader is the read side. A filter is a subject with wildcards; an empty list of filters means
 // every subject. Where several filters are given, a subject that matches more than one counts
@@ -175,7 +178,8 @@ type Tx interface {
 	// SkipTo raises State.LastSeq to seq without storing anything (first_seq, mirrors).
 	SkipTo(seq uint64) error
 
-	// SetAux and DeleteAux copy what they keep of their arguments, including the key.
+	// SetAux and DeleteAux copy what they keep of their arguments, including the key. Keys that begin with the byte
+	// 0xff are reserved for the engine.
 	SetAux(key string, value []byte)
 	DeleteAux(key string)
 

@@ -20,6 +20,9 @@ var errGone = errors.New("storage: block file was removed")
 type block struct {
 	dir    *dir
 	number uint32
+	kind   blockKind
+
+	evacuated bool // see Engine.evacuate; guarded by Engine.work
 
 	// Guarded by Engine.change.
 	size   int64 // bytes assigned to records, the header's among them
@@ -43,6 +46,16 @@ type block struct {
 		writable bool
 	}
 }
+
+// blockKind says what the records of a block are.
+type blockKind uint8
+
+const (
+	messageBlock blockKind = iota
+	pageBlock              // see page.go
+	valueBlock
+	blockKinds
+)
 
 // staleCopy is a record that compaction has moved to another block. If its message is erased, so is this.
 type staleCopy struct {
@@ -130,6 +143,15 @@ func (b *block) reopen(writable bool) error {
 	}
 	b.open.file, b.open.writable = f, writable
 	return nil
+}
+
+// syncing reports whether a write would have to wait now. b may be nil.
+func (b *block) syncing() bool {
+	if b == nil || !b.writing.TryLock() {
+		return b != nil
+	}
+	b.writing.Unlock()
+	return false
 }
 
 // writeAt puts bytes of records at their place. Writing the same bytes again is harmless, so a

@@ -94,7 +94,7 @@ func (e *Engine) take() *checkpoint {
 			c.empty = append(c.empty, b)
 			continue
 		}
-		c.m.blocks = append(c.m.blocks, manifestBlock{b.number, b.size, b.live})
+		c.m.blocks = append(c.m.blocks, manifestBlock{b.number, b.size, b.live, b.kind})
 	}
 	e.since = changes{upTo: st.LastSeq, auxUpTo: v.AuxClock()}
 	return c
@@ -115,7 +115,9 @@ func (e *Engine) rest() {
 		e.change.Unlock()
 		return
 	}
-	e.Publish(&view{Index: v.Index, blocks: v.blocks, version: v.version})
+	rested := *v
+	rested.tail = nil
+	e.Publish(&rested)
 	e.change.Unlock()
 	for _, b := range v.blocks {
 		b.close()
@@ -276,6 +278,9 @@ func (e *Engine) drop(blocks []*block) {
 	gone := func(b *block) bool { return slices.Contains(blocks, b) }
 	if e.victim != nil && gone(e.victim.b) {
 		e.victim = nil // What compaction had not moved yet was removed meanwhile.
+	}
+	if u := &e.upkeep; u.victim != nil && gone(u.victim.b) {
+		u.victim = nil
 	}
 	e.change.Lock()
 	v := *e.View()

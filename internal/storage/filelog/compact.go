@@ -77,12 +77,15 @@ func (e *Engine) Compact() (more bool, err error) {
 	if err := e.dir.failed(); err != nil {
 		return false, err
 	}
+	if more, err = e.compactPaged(); err != nil {
+		return false, err
+	}
 	e.closeQuietBlock()
 	for looked := int64(0); looked < e.tuning.compactBytes; {
 		if e.victim == nil {
 			if e.victim = e.choose(); e.victim == nil {
 				e.rest()
-				return false, nil
+				return more, nil
 			}
 		}
 		from := e.victim.at
@@ -118,16 +121,18 @@ func (e *Engine) Garbage() (garbage, live int64) {
 	defer e.change.Unlock()
 	v := e.Borrow()
 	defer e.Return()
-	for _, b := range v.blocks {
-		if !e.empty(b) {
-			garbage, live = garbage+b.size-b.live, live+b.live
+	for kind := range blockKinds {
+		if g, l := e.usage(v, kind); kind != valueBlock || g > l { // Values are not compacted before that; see choosePaged.
+			garbage, live = garbage+g, live+l
 		}
 	}
 	return garbage, live
 }
 
 // empty reports whether a block goes with the next checkpoint. e.change is held.
-func (e *Engine) empty(b *block) bool { return b.live == 0 && b != e.active && b != e.moving }
+func (e *Engine) empty(b *block) bool {
+	return b.live == 0 && b != e.active && b != e.moving && b != e.pager.active[b.kind]
+}
 
 // choose returns the block most worth the work, or nil.
 func (e *Engine) choose() *compaction {
@@ -135,14 +140,14 @@ func (e *Engine) choose() *compaction {
 	defer e.change.Unlock()
 	v := e.Borrow()
 	defer e.Return()
-	full := e.blockBytes(v)
+	full := e.blockBytes(v, messageBlock)
 	if m := e.moving; m != nil && 2*m.live < m.size && m.durable.Load() >= m.size {
 		e.moving = nil // What was moved there is gone in turn: it is a block like any other.
 	}
 	var worst, small *block
 	smalls := 0
 	for _, b := range v.blocks {
-		if b == e.active || b == e.moving || b.live == 0 || b.durable.Load() < b.size {
+		if b.kind != messageBlock || b == e.active || b == e.moving || b.live == 0 || b.durable.Load() < b.size {
 			continue
 		}
 		// live/size < worst.live/worst.size
@@ -224,7 +229,7 @@ func (e *Engine) skipDead(c *compaction, unreadable error) error {
 func (e *Engine) output(v *view) (*block, int64, error) {
 	e.change.Lock()
 	defer e.change.Unlock()
-	if e.moving == nil || e.moving.size >= e.blockBytes(v) {
+	if e.moving == nil || e.moving.size >= e.blockBytes(v, messageBlock) {
 		e.moving = newBlock(e.dir, e.dir.number())
 	}
 	return e.moving, e.moving.size, nil

@@ -12,6 +12,8 @@
 // in place, of a view that nobody has, they wait for. The newest small records stay in memory, so a reader that
 // follows the end of a stream reads no file. Large records leave memory as soon as they are written.
 //
+// The records of a retention window are kept in blocks too, and found through pages on disk; see page.go.
+//
 // There are two locks. work is held by background work, which takes its time; change is held by
 // an open Tx, and by background work for moments, to take over or to publish. Under work one may
 // take change, never the other way round.
@@ -48,6 +50,7 @@ type Engine struct {
 	dirty   atomic.Int64
 	closed  atomic.Bool
 	damage  atomic.Pointer[storage.CorruptError] // the first that a read met
+	unread  atomic.Pointer[error]                // see view.Err
 
 	// work is held by Checkpoint, Compact, snapshots, Verify and Close, each from begin to end.
 	// It guards what follows.
@@ -60,6 +63,7 @@ type Engine struct {
 	renew    bool        // the index file is damaged; the next checkpoint writes another
 	scrubber scrubber
 	watch    activeWatch
+	upkeep   pageUpkeep
 	moving   *block // takes what compaction moves; set under change too
 
 	// change is held from Begin to Commit or Discard. It guards what follows.
@@ -68,6 +72,7 @@ type Engine struct {
 	limit   int64  // at which the active block is full
 	since   changes
 	recent  recent
+	pager   pager
 	scratch []byte // to compress in; nil if records are not compressed
 }
 
@@ -85,6 +90,11 @@ type tuning struct {
 	blockBytesMax int64
 	baseBytesMin  int64 // deltas of up to this size do not make the index file be rewritten
 	compactBytes  int64 // looked at in one call of Compact, about
+
+	paging          *atomic.Bool // see Store.AllowPaging
+	pageBytes       int
+	pendingBytesMin int64 // less is not worth two more files
+	pendingBytesMax int64
 }
 
 var defaultTuning = tuning{
@@ -92,12 +102,18 @@ var defaultTuning = tuning{
 	blockBytesMax: 128 << 20,
 	baseBytesMin:  1 << 20,
 	compactBytes:  16 << 20,
+
+	pageBytes:       4 << 10,
+	pendingBytesMin: 32 << 10,
+	pendingBytesMax: pendingBytesMax,
 }
 
 // fit makes blocks small on a small disk, and with them what compaction takes before it gives back.
 func (t *tuning) fit(diskBytes int64) {
 	t.blockBytesMin = min(t.blockBytesMin, max(diskBytes/32, 256<<10))
 	t.compactBytes = min(t.compactBytes, max(diskBytes/8, 1<<20))
+	t.pendingBytesMin = min(t.pendingBytesMin, diskBytes/(8<<10))
+	t.pendingBytesMax = min(t.pendingBytesMax, diskBytes/256)
 }
 
 // view is one state of the engine. It never changes once published.
@@ -106,6 +122,9 @@ type view struct {
 	tail    tail
 	blocks  []*block // by ascending number
 	version uint64   // counts the changes of state
+
+	pending int64                  // memory of the changes that wait for a spill; see page.go
+	unread  *atomic.Pointer[error] // see Err
 
 	headersOnly bool // see storage.HeaderReader; never of a published view
 }
@@ -133,7 +152,7 @@ func newEngine(d *dir, opts storage.Options, t tuning) *Engine {
 	if opts.Compress {
 		e.scratch = make([]byte, 1<<10)
 	}
-	e.Publish(&view{Index: index.New()})
+	e.Publish(&view{Index: index.New(), unread: &e.unread})
 	e.durable.Store(&storage.Applied{})
 	return e
 }
@@ -245,6 +264,9 @@ func (e *Engine) Err() error {
 	if corrupt := e.damage.Load(); corrupt != nil {
 		return corrupt
 	}
+	if err := e.unread.Load(); err != nil {
+		return *err
+	}
 	return e.Current.Err()
 }
 
@@ -297,12 +319,14 @@ func (e *Engine) Close() error {
 	return nil
 }
 
-// blockBytes is the size at which a block is full: the more there is, the larger, so that neither
-// files nor wasted space get many.
-func (e *Engine) blockBytes(v *view) int64 {
+// blockBytes is the size at which a block is full: the more there is of its kind, the larger, so that both the files
+// and the wasted space stay few.
+func (e *Engine) blockBytes(v *view, kind blockKind) int64 {
 	total := int64(0)
 	for _, b := range v.blocks {
-		total += b.size
+		if b.kind == kind {
+			total += b.size
+		}
 	}
 	return min(max(total/32, e.tuning.blockBytesMin), e.tuning.blockBytesMax)
 }

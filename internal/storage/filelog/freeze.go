@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/storage/index"
 )
 
 // frozen is a view whose files are kept in place.
@@ -56,11 +57,7 @@ func (f *frozen) Walk(message func(*storage.Message) error, aux func(string, []b
 	if err != nil || stopped != nil {
 		return firstOf(err, stopped)
 	}
-	f.AuxRange("", func(key string, value []byte) bool {
-		err = aux(key, value)
-		return err == nil
-	})
-	return err
+	return index.EachAux(f, aux)
 }
 
 func firstOf(a, b error) error {

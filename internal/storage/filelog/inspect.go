@@ -109,7 +109,7 @@ func (i *inspection) index() error {
 		return nil
 	}
 	for _, mb := range i.m.blocks {
-		if uses[mb.number] != mb.live {
+		if !mb.matches(uses[mb.number]) {
 			i.noted(path, "found %d live bytes in block %d, but the manifest records %d", uses[mb.number], mb.number, mb.live)
 			return nil
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/cleatkv/cleat/internal/fields"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -21,7 +22,8 @@ import (
 //	         last seq uv | last time 8 | msgs uv | bytes uv |
 //	         index file uv (0: none) | index length uv | base length uv |
 //	         blocks uv: repeated number uv | length uv | live uv |
-//	         erasures uv: repeated block uv | offset uv | length uv
+//	         erasures uv: repeated block uv | offset uv | length uv |
+//	         only if some block is not of messages: the kind of each block, 1
 //
 // The checksum covers all before it. An engine that was dropped says so here until its files are
 // gone. Erasures are records to be overwritten, which a crash may have prevented.
@@ -46,7 +48,11 @@ type manifestBlock struct {
 	number uint32
 	size   int64
 	live   int64
+	kind   blockKind
 }
+
+// matches reports whether the index has as many live bytes in the block as the manifest says. It knows only of messages.
+func (b *manifestBlock) matches(live int64) bool { return b.kind != messageBlock || b.live == live }
 
 // place is a record's place on disk.
 type place struct {
@@ -93,6 +99,11 @@ func (m *manifest) encode(engine uint32) []byte {
 		b = binary.AppendUvarint(b, uint64(p.offset))
 		b = binary.AppendUvarint(b, uint64(p.length))
 	}
+	if slices.ContainsFunc(m.blocks, func(b manifestBlock) bool { return b.kind != messageBlock }) {
+		for _, bl := range m.blocks {
+			b = append(b, byte(bl.kind))
+		}
+	}
 	binary.LittleEndian.PutUint32(b[12:], uint32(len(b)-16))
 	return binary.LittleEndian.AppendUint32(b, durable.Sum(b))
 }
@@ -133,10 +144,14 @@ func decodeManifest(b []byte, engine uint32) (m *manifest, wrong string) {
 	m.indexLen = int64(d.Uvarint())
 	m.baseLen = int64(d.Uvarint())
 	for n := d.Uvarint(); n > 0 && !d.Bad; n-- {
-		m.blocks = append(m.blocks, manifestBlock{uint32(d.Uvarint()), int64(d.Uvarint()), int64(d.Uvarint())})
+		m.blocks = append(m.blocks, manifestBlock{uint32(d.Uvarint()), int64(d.Uvarint()), int64(d.Uvarint()), messageBlock})
 	}
 	for n := d.Uvarint(); n > 0 && !d.Bad; n-- {
 		m.erasures = append(m.erasures, place{uint32(d.Uvarint()), uint32(d.Uvarint()), uint32(d.Uvarint())})
+	}
+	for i := 0; len(d.B) > 0 && i < len(m.blocks); i++ {
+		m.blocks[i].kind = blockKind(d.Byte())
+		d.Bad = d.Bad || m.blocks[i].kind >= blockKinds
 	}
 	if d.Bad || len(d.B) != 0 {
 		return nil, "cannot decode the payload"

@@ -84,7 +84,7 @@ func (e *Engine) loadBlocks(m *manifest) error {
 	v := e.View()
 	for _, mb := range m.blocks {
 		b := newBlock(e.dir, mb.number)
-		b.size, b.live = mb.size, mb.live
+		b.size, b.live, b.kind = mb.size, mb.live, mb.kind
 		b.written.Store(mb.size)
 		b.durable.Store(mb.size)
 		v.blocks = append(v.blocks, b)
@@ -135,8 +135,8 @@ func (e *Engine) loadIndex(m *manifest) error {
 		return &storage.CorruptError{Path: path, Detail: fmt.Sprintf("found %d messages (%d bytes), but the manifest records %d (%d bytes)",
 			st.Msgs, st.Bytes, m.msgs, m.bytes)}
 	}
-	for _, b := range v.blocks {
-		if uses[b.number] != b.live {
+	for _, b := range m.blocks {
+		if !b.matches(uses[b.number]) {
 			return &storage.CorruptError{Path: path, Detail: fmt.Sprintf("found %d live bytes in block %d, but the manifest records %d",
 				uses[b.number], b.number, b.live)}
 		}
@@ -149,7 +149,7 @@ func (e *Engine) loadIndex(m *manifest) error {
 		e.index.baseAux, e.index.aux = idx.AuxBytes(), idx.AuxBytes() // The manifest does not record the former.
 	}
 	idx.Freeze()
-	v.Index = idx
+	v.Index, v.pending = idx, pendingBytes(idx)
 	return nil
 }
 

@@ -56,7 +56,7 @@ func (i *inspection) rebuild(h History) error {
 	st := x.State()
 	exact := st.Msgs == i.m.msgs && st.Bytes == i.m.bytes
 	for _, mb := range i.m.blocks {
-		exact = exact && live[mb.number] == mb.live
+		exact = exact && mb.matches(live[mb.number])
 	}
 	i.idx, i.out.State = x, st
 	i.out.Rebuilt = &storage.Rebuilt{Exact: exact, Want: i.m.msgs, Records: whole}
@@ -120,6 +120,9 @@ func pages(b []byte) bool {
 func (i *inspection) candidates(removed func(seq uint64) bool) (found []index.Entry, ok bool, err error) {
 	bySeq := make(map[uint64]index.Entry)
 	for _, mb := range i.m.blocks {
+		if mb.kind != messageBlock {
+			continue
+		}
 		b := i.open(mb)
 		ok = true
 		_, err := b.scan(blockHeaderBytes, b.size, func(at uint32, rec []byte) bool {

@@ -6,21 +6,21 @@ import (
 	"github.com/cleatkv/cleat/internal/storage/index"
 )
 
-// recentBytesMax bounds the memory of one engine's recent records.
-const recentBytesMax = 64 << 20
+// The bounds on the memory of an engine's recent records.
+const (
+	recentBytesMax = 16 << 20
+	allRecentBytes = 32 << 20 // of all engines of a store that are being written
 
-// recentLimit returns the size of the cache for an engine with the given bytes of messages and of auxiliary records. It
-// is never more than the larger of the two. Under uniform overwrites, a message outlives six times the engine's size in
-// further writes with a probability of 0.25%, so a larger cache would be wasted.
-func recentLimit(messages, aux int64) int64 {
-	return min(max(messages, aux), 6*messages, recentBytesMax)
-}
+	// recentPerLive is relative to the engine's messages. Under uniform overwrites, a message outlives six times the
+	// engine's size in further writes with a probability of 0.25%, so a larger cache would be wasted.
+	recentPerLive = 6
+)
 
 // recent keeps records in memory after they have left the tail, for an engine whose changes read the messages that
 // they remove (see storage.Exchanger). Reading them from the files would be the largest cost of a retention window.
 // Engine.change guards it.
 type recent struct {
-	limit int64 // see recentLimit; 0 while the cache is off
+	limit int64 // 0 while the cache is off
 	bytes int64
 	idle  bool     // rest was called since the last commit
 	queue []*block // has a block once for each of its extents, oldest first

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -41,7 +42,7 @@ func Salvage(fs vfs.FS, root, name, to string, h History) (lost []storage.LostMe
 
 // snapshot writes what can be read as a snapshot.
 func (i *inspection) snapshot(w io.Writer) error {
-	v := view{Index: i.idx.Clone()}
+	v := view{Index: i.idx.Clone(), unread: new(atomic.Pointer[error])}
 	for _, l := range i.out.Lost {
 		if _, ok := v.Index.Remove(l.Seq); !ok {
 			return fmt.Errorf("storage: message %d is lost twice", l.Seq)
@@ -53,5 +54,15 @@ func (i *inspection) snapshot(w io.Writer) error {
 		defer b.release()
 		v.blocks = append(v.blocks, b)
 	}
-	return v.WriteSnapshot(w, func(en *index.Entry) (storage.Message, error) { return v.read(en) })
+	if v.verifyPaged() != nil {
+		return v.WriteSnapshot(w, v.read, withoutWindow{v.Index})
+	}
+	return v.WriteSnapshot(w, v.read, &v)
+}
+
+// withoutWindow omits the retention window, whose records are of no use unless they are complete.
+type withoutWindow struct{ *index.Index }
+
+func (x withoutWindow) AuxRange(prefix string, fn func(string, []byte) bool) {
+	x.Index.AuxRange(prefix, func(key string, value []byte) bool { return pageable(key) || key >= auxHidden || fn(key, value) })
 }

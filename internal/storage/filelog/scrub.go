@@ -10,11 +10,12 @@ import (
 // scrubber reads the files of an engine for damage, piece by piece. Engine.work guards it.
 type scrubber struct {
 	seq   uint64 // the next message
+	paged string // the next paged record
 	index uint32 // the index file that is being read, 0: none
 	at    int64  // in it
 }
 
-// step goes on reading: the messages in order, then the manifest and the index. What
+// step goes on reading: the messages in order, the paged records, then the manifest and the index. What
 // is dead is not read, nor missed.
 //
 // What manifest and index say is in memory, too. If they are damaged the next checkpoint rewrites them, so
@@ -23,6 +24,11 @@ func (s *scrubber) step(e *Engine, limit int64) (read int64, done bool, err erro
 	if s.index == 0 {
 		if read, done, err = s.messages(e, limit); !done || err != nil {
 			return read, false, err
+		}
+		var n int64
+		n, s.paged, err = e.View().checkPaged(s.paged, max(1, limit-read))
+		if read += n; s.paged != "" || err != nil {
+			return read, false, e.noted(err)
 		}
 		if e.index == nil {
 			return read, true, nil

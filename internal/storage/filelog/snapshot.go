@@ -22,7 +22,7 @@ func (e *Engine) WriteSnapshot(w io.Writer) (storage.Applied, error) {
 		return storage.Applied{}, err
 	}
 	v := e.View()
-	return v.Applied(), e.noted(v.WriteSnapshot(w, v.read))
+	return v.Applied(), e.noted(v.WriteSnapshot(w, v.read, v))
 }
 
 // InstallSnapshot implements storage.Engine. The new state is built beside the old one, in new
@@ -95,17 +95,18 @@ func (e *Engine) abandon() {
 func (e *Engine) become(fresh *Engine, swap func(publish func())) error {
 	v := *fresh.View()
 	old := e.View()
-	v.version = old.version + 1
+	v.version, v.unread = old.version+1, &e.unread
 	var erase []place
 	publish := func() {
 		e.change.Lock()
 		defer e.change.Unlock()
 		erase = e.since.erase
 		e.active, e.limit, e.since = fresh.active, fresh.limit, fresh.since
-		e.moving = nil
+		e.moving, e.pager = nil, fresh.pager
 		e.recent.reset()
 		e.Publish(&v)
 		e.Whole()
+		e.unread.Store(nil)
 		e.damage.Store(nil) // What was damaged is no longer a part of the state.
 	}
 	if swap == nil {
@@ -124,7 +125,7 @@ func (e *Engine) become(fresh *Engine, swap func(publish func())) error {
 		e.index.remove()
 	}
 	e.manifest, e.index, e.saved = fresh.manifest, fresh.index, v.version
-	e.victim = nil
+	e.victim, e.upkeep = nil, pageUpkeep{}
 	e.durable.Store(fresh.durable.Load())
 	e.dirty.Store(0)
 	return err
@@ -167,7 +168,7 @@ func (e *Engine) Verify() error {
 	if msgs := v.State().Msgs; found != msgs {
 		return &storage.CorruptError{Path: e.dir.root, Detail: "some messages are not at their indexed locations"}
 	}
-	return nil
+	return v.verifyPaged()
 }
 
 // verifyBlock reads a block and returns how many of its records are live.

@@ -56,6 +56,7 @@ func WithReport(fn func(string)) Option { return func(s *Store) { s.report = fn 
 // interrupted.
 func OpenStore(fs vfs.FS, root string, options ...Option) (*Store, error) {
 	s := &Store{fs: fs, root: root, tuning: defaultTuning, report: func(string) {}}
+	s.tuning.paging = new(atomic.Bool)
 	s.mu.open = make(map[string]bool)
 	if err := durable.MakeDir(fs, root); err != nil {
 		return nil, err
@@ -85,6 +86,10 @@ func OpenStore(fs vfs.FS, root string, options ...Option) (*Store, error) {
 	}
 	return s, nil
 }
+
+// AllowPaging lets the engines move the records of retention windows from memory to disk, in a layout that releases
+// before 0.4 cannot read.
+func (s *Store) AllowPaging() { s.tuning.paging.Store(true) }
 
 // list returns the names below the root, sorted.
 func (s *Store) list() ([]string, error) {

@@ -28,8 +28,11 @@ func (s *tailShare) bytes() int {
 	if !s.counted.Load() && !s.counted.Swap(true) {
 		s.engines.Add(1)
 	}
-	return min(tailBytes, allTailsBytes/int(max(1, s.engines.Load())))
+	return int(s.of(tailBytes, allTailsBytes))
 }
+
+// of divides all among the engines that have a tail, up to each.
+func (s *tailShare) of(each, all int64) int64 { return min(each, all/max(1, s.engines.Load())) }
 
 func (s *tailShare) release() {
 	if s.counted.Swap(false) {

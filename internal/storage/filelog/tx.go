@@ -33,6 +33,7 @@ type tx struct {
 	deleted index.Keys
 	loads   bool // see ExpectLoads
 	written int64
+	began   int64 // view.pending before the change
 	done    bool
 }
 
@@ -70,7 +71,8 @@ func (e *Engine) BeginInPlace() storage.Tx {
 func (e *Engine) newTx(v *view, sole bool) *tx {
 	t := &tx{
 		sole:   sole,
-		view:   view{Index: v.Edit(sole), tail: v.tail, blocks: v.blocks, version: v.version},
+		view:   view{Index: v.Edit(sole), tail: v.tail, blocks: v.blocks, version: v.version, pending: v.pending, unread: v.unread},
+		began:  v.pending,
 		e:      e,
 		active: e.active,
 		limit:  e.limit,
@@ -189,7 +191,7 @@ func (t *tx) roll(n int) {
 	if t.active != nil {
 		t.full = append(t.full, use{t.active, t.size})
 	}
-	t.limit = t.e.blockBytes(&t.view)
+	t.limit = t.e.blockBytes(&t.view, messageBlock)
 	t.active = newBlock(t.e.dir, t.e.dir.number())
 	t.size = 0
 	t.blocks = t.with(t.active)
@@ -262,12 +264,25 @@ func (t *tx) SkipTo(seq uint64) error { return t.Index.SkipTo(seq) }
 
 // SetAux implements storage.Tx.
 func (t *tx) SetAux(key string, value []byte) {
-	t.Index.SetAux(key, value)
-	t.written += int64(len(key) + len(value))
+	if t.written += int64(len(key) + len(value)); pageable(key) {
+		t.setPending(key, value)
+	} else {
+		t.Index.SetAux(key, value)
+	}
 }
 
 // DeleteAux implements storage.Tx.
 func (t *tx) DeleteAux(key string) {
+	if !pageable(key) {
+		t.deleteAux(key)
+		return
+	}
+	if t.deletePending(key); t.hasPages() {
+		t.setPending(auxDead+key, nil)
+	}
+}
+
+func (t *tx) deleteAux(key string) {
 	if t.Index.DeleteAux(key) {
 		t.deleted.Add(key)
 	}
@@ -276,7 +291,12 @@ func (t *tx) DeleteAux(key string) {
 // Commit implements storage.Tx.
 func (t *tx) Commit(at storage.Applied) error {
 	e := t.e
-	if err := errors.Join(e.dir.failed(), e.Err()); err != nil {
+	err := errors.Join(e.dir.failed(), e.Err())
+	if err == nil {
+		err = t.spillExcess(t.pending - t.began)
+		t.check(err)
+	}
+	if err != nil {
 		t.Discard()
 		return err
 	}
@@ -292,7 +312,7 @@ func (t *tx) Commit(at storage.Applied) error {
 	}
 	e.since.add(t)
 	if e.recent.idle = false; t.loads {
-		e.recent.limit = recentLimit(int64(t.State().Bytes), t.AuxBytes())
+		e.recent.limit = min(recentPerLive*int64(t.State().Bytes), e.tailShare.of(recentBytesMax, allRecentBytes))
 	} else if e.recent.limit > 0 && t.ownTail {
 		e.recent.reset() // A message was stored without the hint, so the retention window is off.
 	}

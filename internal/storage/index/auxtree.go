@@ -60,6 +60,7 @@ type auxTree struct {
 	arena *auxArena // nil: each item has its own allocation
 	owner uint64
 	bytes int64 // of all items
+	count int64
 }
 
 // own makes *p a node that the tree may modify.
@@ -122,6 +123,7 @@ func (t *auxTree) set(key string, value []byte, stamp uint64) {
 		*n.slot(i) = s
 	} else {
 		n.insert(i, s)
+		t.count++
 	}
 }
 
@@ -141,6 +143,7 @@ func (t *auxTree) deleteBelow(n *auxNode, depth int, key string) bool {
 		i, found := n.search(key)
 		if found {
 			t.bytes -= int64(len(n.slot(i).item))
+			t.count--
 			n.remove(i)
 		}
 		return found

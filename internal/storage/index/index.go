@@ -200,6 +200,19 @@ func (x *Index) DeleteAux(key string) bool { return x.aux.tree(key).delete(key) 
 // AuxBytes returns the encoded size of all auxiliary records.
 func (x *Index) AuxBytes() int64 { return x.aux.bulk.bytes + x.aux.rest.bytes }
 
+// auxOverhead is about what the tree takes for one record.
+const auxOverhead = 96
+
+// AuxMemory estimates the memory of all auxiliary records. It is the sum of their AuxMemoryOf.
+func (x *Index) AuxMemory() int64 {
+	return x.AuxBytes() + auxOverhead*(x.aux.bulk.count+x.aux.rest.count)
+}
+
+// AuxMemoryOf estimates the memory of one auxiliary record.
+func AuxMemoryOf(key string, value []byte) int64 {
+	return int64(auxOverhead + uvarintBytes(len(key)) + len(key) + uvarintBytes(len(value)) + len(value))
+}
+
 // AuxClock returns a number that grows with every SetAux; see EncodeAux.
 func (x *Index) AuxClock() uint64 { return x.aux.clock }
 

@@ -190,7 +190,7 @@ func (e *Engine) WriteSnapshot(w io.Writer) (storage.Applied, error) {
 	}
 	v := e.View()
 	load := func(en *index.Entry) (storage.Message, error) { return v.message(en), nil }
-	return v.Applied(), v.WriteSnapshot(w, load)
+	return v.Applied(), v.WriteSnapshot(w, load, v)
 }
 
 // InstallSnapshot implements storage.Engine.

@@ -1,0 +1,289 @@
+package filelog
+
+import (
+	"encoding/binary"
+	"math"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/storage/index"
+)
+
+// The auxiliary records of a retention window (storage.AuxRetained) can outgrow memory, so they are paged out. A change
+// goes to the index like that of any other record, where it is pending until a spill merges it into a page:
+//
+//	in the index                           in blocks
+//	key             value (pending)
+//	auxDead + key   empty (tombstone)
+//	auxPage + bound where the page is ---> page: key, value or where it is ---> value
+//
+// A page holds the keys above the previous page's bound, up to its own. A pending value overrides a tombstone, and
+// both override the page. Because the tombstones and the directory are records of the index, they need no checkpoints
+// or copy-on-write of their own.
+//
+// Pages and values are records with sequence 0, whose subject is the bound or the key. They have separate blocks:
+// pages are rewritten often, but values die in the order in which they were written.
+//
+//	page:      repeated: bytes shared with the previous key uv | rest of the key uv ... | reference uv ...
+//	reference: 0 | value ..., or 1 | block uv | offset uv | length uv
+const (
+	auxHidden = "\xff"
+	auxDead   = auxHidden + "d"
+	auxPage   = auxHidden + "p"
+	lastBound = auxHidden // above every key
+
+	refInline, refBlock = 0, 1
+	inlineBytesMax      = 40
+)
+
+func pageable(key string) bool { return strings.HasPrefix(key, storage.AuxRetained) }
+
+// overlapsPages reports whether pageable keys can have the prefix.
+func overlapsPages(prefix string) bool {
+	return pageable(prefix) || strings.HasPrefix(storage.AuxRetained, prefix)
+}
+
+func appendLoc(b []byte, l index.Loc) []byte {
+	for _, n := range [...]uint32{l.Block, l.Offset, l.Len} {
+		b = binary.AppendUvarint(b, uint64(n))
+	}
+	return b
+}
+
+func decodeLoc(b []byte) index.Loc {
+	d := fields.Reader{B: b}
+	return index.Loc{Block: uint32(d.Uvarint()), Offset: uint32(d.Uvarint()), Len: uint32(d.Uvarint())}
+}
+
+// pageWriter encodes a page from ascending keys.
+type pageWriter struct{ buf, last []byte }
+
+func (w *pageWriter) reset() { w.buf, w.last = w.buf[:0], w.last[:0] }
+
+func (w *pageWriter) add(key, ref []byte) {
+	shared := 0
+	for shared < len(key) && shared < len(w.last) && key[shared] == w.last[shared] {
+		shared++
+	}
+	w.buf = fields.AppendBytes(fields.AppendBytes(binary.AppendUvarint(w.buf, uint64(shared)), key[shared:]), ref)
+	w.last = append(w.last[:shared], key[shared:]...)
+}
+
+// pageReader decodes a page whose checksum was verified.
+type pageReader struct {
+	fields.Reader
+	key, ref []byte
+}
+
+func (r *pageReader) next() bool {
+	if len(r.B) == 0 {
+		return false
+	}
+	shared := min(r.Uvarint(), uint64(len(r.key)))
+	r.key = append(r.key[:shared], r.Bytes()...)
+	r.ref = r.Bytes()
+	return !r.Bad && len(r.ref) > 0
+}
+
+// firstAux returns the first record of the index whose key is prefix plus a suffix at or above from.
+func (v *view) firstAux(prefix, from string) (suffix string, value []byte, ok bool) {
+	v.Index.AuxFrom(prefix, prefix+from, func(key string, b []byte) bool {
+		suffix, value, ok = key[len(prefix):], b, true
+		return false
+	})
+	return suffix, value, ok
+}
+
+// pageFor returns the page that covers a key, if there is one.
+func (v *view) pageFor(key string) (bound string, at index.Loc, ok bool) {
+	bound, b, ok := v.firstAux(auxPage, key)
+	return bound, decodeLoc(b), ok
+}
+
+func (v *view) hasPages() bool {
+	_, _, ok := v.firstAux(auxPage, "")
+	return ok
+}
+
+func (v *view) dead(key string) bool {
+	_, ok := v.Index.Aux(auxDead + key)
+	return ok
+}
+
+// readPaged reads the page or value of a key. It uses buf if that is large enough.
+func (v *view) readPaged(buf []byte, at index.Loc, key string) ([]byte, error) {
+	b := v.block(at.Block)
+	if b == nil {
+		return nil, &storage.CorruptError{Path: blockName(at.Block), Detail: "a retained record is in a block that the manifest does not name"}
+	}
+	if cap(buf) < int(at.Len) {
+		buf = make([]byte, at.Len)
+	}
+	if err := b.read(buf[:at.Len], int64(at.Offset)); err != nil {
+		return nil, err
+	}
+	m, err := b.messageOf(buf[:at.Len], &index.Entry{Loc: at, Subject: key}, key)
+	return m.Data, err
+}
+
+// scanPages calls fn for the entries of the pages at or above from, until fn returns false. It ignores pending changes.
+func (v *view) scanPages(from string, fn func(key, ref []byte) bool) error {
+	for {
+		bound, at, ok := v.pageFor(from)
+		if !ok {
+			return nil
+		}
+		page, err := v.readPaged(nil, at, bound)
+		if err != nil {
+			return err
+		}
+		for r := (pageReader{Reader: fields.Reader{B: page}}); r.next(); {
+			if string(r.key) >= from && !fn(r.key, r.ref) {
+				return nil
+			}
+		}
+		from = bound + "\x00"
+	}
+}
+
+// refOf returns the reference that the pages have for a key, or nil.
+func (v *view) refOf(key string) (found []byte, err error) {
+	err = v.scanPages(key, func(k, ref []byte) bool {
+		if string(k) == key {
+			found = ref
+		}
+		return false
+	})
+	return found, err
+}
+
+func (v *view) valueOf(key string, ref []byte) ([]byte, error) {
+	if ref[0] == refInline {
+		return ref[1:len(ref):len(ref)], nil
+	}
+	return v.readPaged(nil, decodeLoc(ref[1:]), key)
+}
+
+// Aux implements storage.Reader.
+func (v *view) Aux(key string) ([]byte, bool) {
+	value, ok := v.Index.Aux(key)
+	if ok || !pageable(key) || v.dead(key) {
+		return value, ok
+	}
+	ref, err := v.refOf(key)
+	if ref != nil {
+		value, err = v.valueOf(key, ref)
+	}
+	return value, v.check(err) && ref != nil
+}
+
+// AuxRange implements storage.Reader.
+func (v *view) AuxRange(prefix string, fn func(string, []byte) bool) { v.AuxFrom(prefix, "", fn) }
+
+// AuxFrom implements storage.Reader.
+func (v *view) AuxFrom(prefix, from string, fn func(string, []byte) bool) {
+	if overlapsPages(prefix) {
+		v.check(v.mergeAux(prefix, max(prefix, from), fn))
+	} else {
+		v.Index.AuxFrom(prefix, from, fn)
+	}
+}
+
+// mergeAux is AuxFrom over the index and the pages.
+func (v *view) mergeAux(prefix, from string, fn func(string, []byte) bool) (err error) {
+	more, next := true, from // The index has no record in [from, next).
+	pendingUpTo := func(limit string) (found bool) {
+		if next > limit {
+			return false
+		}
+		start := next
+		next = auxHidden
+		v.Index.AuxFrom(prefix, start, func(key string, value []byte) bool {
+			if key > limit || key >= auxHidden {
+				next = key
+				return false
+			}
+			found, more = key == limit, fn(key, value)
+			return more
+		})
+		return found
+	}
+	failed := v.scanPages(from, func(k, ref []byte) bool {
+		key := string(k)
+		if !strings.HasPrefix(key, prefix) {
+			return false
+		}
+		if !pendingUpTo(key) && more && !v.dead(key) {
+			var value []byte
+			value, err = v.valueOf(key, ref)
+			more = err == nil && fn(key, value)
+		}
+		return more
+	})
+	if failed == nil && more {
+		pendingUpTo(auxHidden)
+	}
+	return firstOf(err, failed)
+}
+
+// check reports whether err is nil, and otherwise keeps it for Err.
+func (v *view) check(err error) bool {
+	if err != nil {
+		v.unread.CompareAndSwap(nil, new(err))
+	}
+	return err == nil
+}
+
+// Err implements storage.Reader. It returns the first failed read of a page or value in any view of the engine.
+func (v *view) Err() error {
+	if err := v.unread.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// checkPaged reads the pages and values from a key on, about limit bytes of them. It returns the key to continue at, or
+// "" at the end.
+func (v *view) checkPaged(from string, limit int64) (read int64, next string, err error) {
+	failed := v.scanPages(from, func(key, ref []byte) bool {
+		if read >= limit {
+			next = string(key)
+			return false
+		}
+		var value []byte
+		value, err = v.valueOf(string(key), ref)
+		read += int64(len(key) + len(value))
+		return err == nil
+	})
+	return read, next, firstOf(err, failed)
+}
+
+func (v *view) verifyPaged() error {
+	_, _, err := v.checkPaged("", math.MaxInt64)
+	return err
+}
+
+// Aux implements storage.Reader.
+func (e *Engine) Aux(key string) ([]byte, bool) {
+	if !pageable(key) {
+		return e.Current.Aux(key)
+	}
+	f := e.Freeze() // Keeps the blocks in place.
+	defer f.Release()
+	return f.Aux(key)
+}
+
+// AuxRange implements storage.Reader.
+func (e *Engine) AuxRange(prefix string, fn func(string, []byte) bool) { e.AuxFrom(prefix, "", fn) }
+
+// AuxFrom implements storage.Reader.
+func (e *Engine) AuxFrom(prefix, from string, fn func(string, []byte) bool) {
+	if !overlapsPages(prefix) {
+		e.Current.AuxFrom(prefix, from, fn)
+		return
+	}
+	f := e.Freeze()
+	defer f.Release()
+	f.AuxFrom(prefix, from, fn)
+}

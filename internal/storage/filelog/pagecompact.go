@@ -1,0 +1,177 @@
+package filelog
+
+import (
+	"bytes"
+	"errors"
+
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/storage/index"
+)
+
+// lapCalls is how many calls of Compact pass between two laps. A lap frees the memory of an idle engine, and the disk
+// space of values that have tombstones.
+const lapCalls = 8
+
+// pageUpkeep is the background work on paged records. Engine.work guards it.
+type pageUpkeep struct {
+	calls     int
+	laps      int  // how often the sweep has yet to reach its end
+	evacuated bool // values were moved back to the index, and their block waits for a lap
+	victim    *compaction
+}
+
+// compactPaged does a bounded amount of work on the paged records, and reports whether there is more.
+func (e *Engine) compactPaged() (more bool, err error) {
+	u := &e.upkeep
+	if u.calls++; u.calls >= lapCalls && u.laps == 0 {
+		u.calls = 0
+		e.planLap()
+	}
+	for range max(1, e.tuning.compactBytes/spillBytes/4) {
+		if u.victim == nil && u.laps == 0 {
+			u.victim = e.choosePaged()
+		}
+		switch {
+		case u.victim != nil:
+			err = e.evacuate(u.victim)
+		case u.laps > 0:
+			err = e.rearrange(func(t *tx) error {
+				lapped, err := t.spill()
+				if lapped {
+					u.laps--
+				}
+				return err
+			})
+		default:
+			return false, nil
+		}
+		if err != nil {
+			return false, e.noted(err)
+		}
+	}
+	return true, nil
+}
+
+// rearrange commits a change of the layout alone. fn must leave the transaction consistent even if it fails.
+func (e *Engine) rearrange(fn func(*tx) error) error {
+	t := e.begin()
+	err := fn(t)
+	return errors.Join(err, t.Commit(t.Applied()))
+}
+
+// planLap starts a lap if that would free something, and closes active blocks that are mostly garbage.
+func (e *Engine) planLap() {
+	e.change.Lock()
+	defer e.change.Unlock()
+	v := e.Borrow()
+	defer e.Return()
+	for kind, b := range e.pager.active {
+		if b != nil && (b.live == 0 || b.size-b.live > max(b.live, garbageKeptMax)) {
+			e.pager.active[kind] = nil
+		}
+	}
+	if v.pending == 0 {
+		return
+	}
+	_, _, tombstones := v.firstAux(auxDead, "")
+	if tombstones || e.upkeep.evacuated || v.pending > e.tuning.pendingBytesMin && e.mayPage(v) {
+		if e.upkeep.laps, e.upkeep.evacuated = 1, false; e.pager.cursor != "" {
+			e.upkeep.laps++
+		}
+	}
+}
+
+// usage sums the blocks of one kind that stay after the next checkpoint. e.change is held.
+func (e *Engine) usage(v *view, kind blockKind) (garbage, live int64) {
+	for _, b := range v.blocks {
+		if b.kind == kind && !e.empty(b) {
+			garbage, live = garbage+b.size-b.live, live+b.live
+		}
+	}
+	return garbage, live
+}
+
+// choosePaged returns the emptiest block of a kind that is more than half garbage, or nil. It looks at the kind as a
+// whole, because the oldest block of values is about to empty by itself.
+func (e *Engine) choosePaged() *compaction {
+	e.change.Lock()
+	defer e.change.Unlock()
+	v := e.Borrow()
+	defer e.Return()
+	var worst *block
+	for _, kind := range [...]blockKind{pageBlock, valueBlock} {
+		if garbage, live := e.usage(v, kind); garbage <= max(live, garbageKeptMax) {
+			continue
+		}
+		for _, b := range v.blocks {
+			if b.kind == kind && b != e.pager.active[kind] && b.live > 0 && 2*b.live < b.size && !b.evacuated &&
+				(worst == nil || b.live*worst.size < worst.live*b.size) {
+				worst = b
+			}
+		}
+	}
+	if worst == nil {
+		return nil
+	}
+	return &compaction{b: worst, size: worst.size, at: blockHeaderBytes}
+}
+
+// pagedRecord is a page or a value that was read from its block.
+type pagedRecord struct {
+	storage.Message
+	at index.Loc
+}
+
+// evacuate moves the live records out of the next piece of a block. Pages are copied. Values become pending again,
+// because their pages have to be rewritten anyway.
+func (e *Engine) evacuate(c *compaction) error {
+	var piece []pagedRecord
+	next, unreadable := c.b.scan(c.at, c.size, func(offset uint32, rec []byte) bool {
+		m, _ := decodeRecord(bytes.Clone(rec))
+		piece = append(piece, pagedRecord{m, index.Loc{Block: c.b.number, Offset: offset, Len: uint32(len(rec))}})
+		return int64(offset)-c.at < spillBytes
+	})
+	move := (*tx).moveValues
+	if c.b.kind == pageBlock {
+		move = (*tx).movePages
+	}
+	if err := e.rearrange(func(t *tx) error { return move(t, piece) }); err != nil {
+		return err
+	}
+	if unreadable != nil { // The record may be dead. If it is not, a read or the scrubber finds the damage.
+		e.report("compaction skipped the rest of a block of retained records: " + unreadable.Error())
+	}
+	if c.at = next; c.at >= c.size || unreadable != nil {
+		c.b.evacuated = true
+		e.upkeep.victim, e.upkeep.evacuated = nil, e.upkeep.evacuated || c.b.kind == valueBlock
+	}
+	return nil
+}
+
+func (t *tx) movePages(pages []pagedRecord) error {
+	s := t.beginSpill()
+	defer s.release()
+	for _, p := range pages {
+		if _, at, ok := t.pageFor(p.Subject); ok && at == p.at {
+			s.addPage(p.Subject, p.Data)
+			s.dead = append(s.dead, at)
+		}
+	}
+	return s.apply()
+}
+
+func (t *tx) moveValues(values []pagedRecord) error {
+	for _, v := range values {
+		if _, pending := t.Index.Aux(v.Subject); pending || t.dead(v.Subject) {
+			continue
+		}
+		ref, err := t.refOf(v.Subject)
+		if err != nil {
+			return err
+		}
+		if ref != nil && ref[0] == refBlock && decodeLoc(ref[1:]) == v.at {
+			t.SetAux(v.Subject, v.Data)
+		}
+	}
+	return nil
+}

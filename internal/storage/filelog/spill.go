@@ -1,0 +1,310 @@
+package filelog
+
+import (
+	"errors"
+	"slices"
+	"sync"
+
+	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/storage/index"
+)
+
+// Spills sweep over the pending changes in key order and then start over, so each page is rewritten once per lap with
+// all of its changes. Commits spill whatever exceeds the engine's share of memory; Compact completes a lap now and then.
+const (
+	pendingBytesMax = 12 << 20
+	allPendingBytes = 48 << 20 // of all engines of a store that are being written
+
+	spillBytes = 128 << 10 // of pending changes, or of rewritten pages, in one step
+)
+
+var errSpillPostponed = errors.New("storage: the retained records cannot be written now")
+
+// pager is the state of paging that readers do not need. Engine.change guards it.
+type pager struct {
+	cursor string             // where the sweep continues
+	active [blockKinds]*block // the blocks that take pages and values
+}
+
+// pendingBytes measures the pending changes of an index that was just loaded.
+func pendingBytes(x *index.Index) (bytes int64) {
+	for _, prefix := range []string{storage.AuxRetained, auxDead} {
+		x.AuxRange(prefix, func(key string, value []byte) bool {
+			bytes += index.AuxMemoryOf(key, value)
+			return true
+		})
+	}
+	return bytes
+}
+
+func (t *tx) setPending(key string, value []byte) {
+	before := t.AuxMemory()
+	t.Index.SetAux(key, value)
+	t.pending += t.AuxMemory() - before
+}
+
+func (t *tx) deletePending(key string) {
+	before := t.AuxMemory()
+	t.deleteAux(key)
+	t.pending += t.AuxMemory() - before
+}
+
+// mayPage reports whether the engine may write pages. One that has some was allowed to before its restart.
+func (e *Engine) mayPage(v *view) bool { return e.tuning.paging.Load() || v.hasPages() }
+
+// spillExcess is the last step of a commit. It spills what the change has added beyond the engine's share of memory.
+func (t *tx) spillExcess(added int64) error {
+	if added <= 0 || t.pending <= t.e.tuning.pendingBytesMin {
+		return nil
+	}
+	limit := max(t.e.tuning.pendingBytesMin, t.e.tailShare.of(t.e.tuning.pendingBytesMax, allPendingBytes))
+	if t.pending <= limit || !t.e.mayPage(&t.view) {
+		return nil
+	}
+	for goal := max(limit, t.pending-added-spillBytes); t.pending > goal; {
+		if t.pending < 2*limit && slices.ContainsFunc(t.e.pager.active[:], (*block).syncing) {
+			return nil // A commit does not wait for an fsync while memory allows.
+		}
+		switch _, err := t.spill(); {
+		case errors.Is(err, errSpillPostponed):
+			return nil // A checkpoint will report what is wrong with the disk.
+		case err != nil:
+			return err
+		}
+	}
+	return nil
+}
+
+// spill merges the next pending changes into their pages, and reports whether that completed a lap. It changes nothing
+// if it fails.
+func (t *tx) spill() (lapped bool, err error) {
+	s := t.beginSpill()
+	defer s.release()
+	for s.cursor = t.e.pager.cursor; !s.full(); {
+		key, ok := t.nextPending(s.cursor)
+		if !ok {
+			s.cursor, lapped = "", true
+			break
+		}
+		if err := s.rewrite(key); err != nil {
+			return false, err
+		}
+	}
+	if err := s.apply(); err != nil {
+		return false, err
+	}
+	t.e.pager.cursor = s.cursor
+	return lapped, nil
+}
+
+// nextPending returns the first key at or above from that has a pending value or a tombstone.
+func (t *tx) nextPending(from string) (key string, ok bool) {
+	key = lastBound
+	t.Index.AuxFrom(storage.AuxRetained, from, func(k string, _ []byte) bool {
+		key = k
+		return false
+	})
+	if dead, _, ok := t.firstAux(auxDead, from); ok {
+		key = min(key, dead)
+	}
+	return key, key != lastBound
+}
+
+// spillStep collects new pages and values, and the changes to the index that take effect once they are written.
+type spillStep struct {
+	t      *tx
+	cursor string
+	bytes  int64 // of the changes taken
+
+	out     [blockKinds]spillOutput
+	taken   []string // pending keys and tombstones
+	dropped []string // bounds of replaced pages
+	pages   []newPage
+	dead    []index.Loc
+
+	merged, piece pageWriter
+	old           pageReader
+	read, ref     []byte
+}
+
+// spillOutput is what a step appends to one block.
+type spillOutput struct {
+	b   *block
+	buf []byte
+}
+
+type newPage struct {
+	bound string
+	at    index.Loc
+}
+
+var spillSteps = sync.Pool{New: func() any { return new(spillStep) }}
+
+func (t *tx) beginSpill() *spillStep {
+	s := spillSteps.Get().(*spillStep)
+	s.t = t
+	return s
+}
+
+func (s *spillStep) release() {
+	clear(s.taken)
+	clear(s.dropped)
+	s.t, s.bytes, s.taken, s.dropped, s.pages, s.dead = nil, 0, s.taken[:0], s.dropped[:0], s.pages[:0], s.dead[:0]
+	for kind := range s.out {
+		s.out[kind] = spillOutput{buf: s.out[kind].buf[:0]}
+	}
+	spillSteps.Put(s)
+}
+
+func (s *spillStep) full() bool {
+	return s.bytes >= spillBytes || len(s.out[pageBlock].buf) >= spillBytes
+}
+
+// add encodes a page or a value, and returns where it will be.
+func (s *spillStep) add(kind blockKind, key string, data []byte) index.Loc {
+	e, out := s.t.e, &s.out[kind]
+	if out.b == nil {
+		out.b = e.pager.active[kind]
+		if out.b == nil || out.b.size >= e.blockBytes(&s.t.view, kind) {
+			out.b = newBlock(e.dir, e.dir.number())
+			out.b.kind, e.pager.active[kind] = kind, out.b
+		}
+		if out.b.size == 0 {
+			out.buf = appendBlockHeader(out.buf, out.b.number, e.dir.id)
+		}
+	}
+	start := len(out.buf)
+	at := index.Loc{Block: out.b.number, Offset: uint32(out.b.size) + uint32(start)}
+	out.buf, e.scratch = appendRecord(out.buf, &storage.Message{Subject: key, Data: data}, at.Block, at.Offset, e.scratch)
+	at.Len = uint32(len(out.buf) - start)
+	return at
+}
+
+// rewrite replaces the page that covers key. If little is left of it, the following pages are merged into it.
+func (s *spillStep) rewrite(key string) error {
+	s.merged.reset()
+	pageBytes := s.t.e.tuning.pageBytes
+	for {
+		bound, at, ok := s.t.pageFor(key)
+		if s.old.B = nil; !ok {
+			bound = lastBound
+		} else {
+			s.read = slices.Grow(s.read[:0], int(at.Len))
+			page, err := s.t.readPaged(s.read, at, bound)
+			if err != nil {
+				return err
+			}
+			s.old.Reader = fields.Reader{B: page}
+			s.dropped, s.dead = append(s.dropped, bound), append(s.dead, at)
+		}
+		s.merge(key, bound)
+		if n := len(s.merged.buf); n == 0 || n >= pageBytes/4 || bound == lastBound || s.full() {
+			s.emit(bound, (n+pageBytes-1)/pageBytes)
+			return nil
+		}
+		key = s.cursor
+	}
+}
+
+// merge appends the old page to s.merged, with the pending changes from one key up to the page's bound.
+func (s *spillStep) merge(from, bound string) {
+	more := s.old.next()
+	for s.cursor = from; !s.full(); {
+		key, ok := s.t.nextPending(s.cursor)
+		if !ok || key > bound {
+			s.cursor = bound + "\x00"
+			break
+		}
+		for ; more && string(s.old.key) <= key; more = s.old.next() {
+			if string(s.old.key) < key {
+				s.merged.add(s.old.key, s.old.ref)
+			} else if s.old.ref[0] == refBlock {
+				s.dead = append(s.dead, decodeLoc(s.old.ref[1:]))
+			}
+		}
+		s.take(key)
+		s.cursor = key + "\x00"
+	}
+	for ; more; more = s.old.next() {
+		s.merged.add(s.old.key, s.old.ref)
+	}
+}
+
+// take appends the pending value of a key, if it has one, and marks the key's changes as spilled.
+func (s *spillStep) take(key string) {
+	value, ok := s.t.Index.Aux(key)
+	s.bytes += index.AuxMemoryOf(key, value)
+	if s.t.dead(key) {
+		s.taken = append(s.taken, auxDead+key)
+	}
+	if !ok {
+		return
+	}
+	if s.taken = append(s.taken, key); len(value) <= inlineBytesMax {
+		s.ref = append(append(s.ref[:0], refInline), value...)
+	} else {
+		s.ref = appendLoc(append(s.ref[:0], refBlock), s.add(valueBlock, key, value))
+	}
+	s.merged.add([]byte(key), s.ref)
+}
+
+// emit cuts s.merged into n pages of equal size. The last one gets the bound.
+func (s *spillStep) emit(bound string, n int) {
+	if n <= 1 {
+		if n == 1 {
+			s.addPage(bound, s.merged.buf)
+		}
+		return
+	}
+	s.piece.reset()
+	for r := (pageReader{Reader: fields.Reader{B: s.merged.buf}}); r.next(); {
+		if s.piece.add(r.key, r.ref); len(s.piece.buf) > len(s.merged.buf)/n && len(r.B) > len(s.merged.buf)/n/4 {
+			s.addPage(string(r.key), s.piece.buf)
+			s.piece.reset()
+		}
+	}
+	s.addPage(bound, s.piece.buf)
+}
+
+func (s *spillStep) addPage(bound string, page []byte) {
+	s.pages = append(s.pages, newPage{bound, s.add(pageBlock, bound, page)})
+}
+
+// apply writes the new records, and then makes the transaction use them. The change is not undone by Discard.
+func (s *spillStep) apply() error {
+	t := s.t
+	for _, out := range s.out {
+		if out.b == nil {
+			continue
+		}
+		if err := out.b.writeAt(out.buf, out.b.size); err != nil {
+			return errors.Join(errSpillPostponed, err)
+		}
+		if out.b.size += int64(len(out.buf)); t.block(out.b.number) == nil {
+			t.blocks = t.with(out.b)
+		}
+		t.written += int64(len(out.buf))
+	}
+	for _, out := range s.out {
+		if n := int64(len(out.buf)); n > 0 && out.b.size == n {
+			t.use(out.b, n-blockHeaderBytes)
+		} else if n > 0 {
+			t.use(out.b, n)
+		}
+	}
+	for _, at := range s.dead {
+		t.use(t.block(at.Block), -int64(at.Len))
+	}
+	for _, key := range s.taken {
+		t.deletePending(key)
+	}
+	for _, bound := range s.dropped {
+		t.deleteAux(auxPage + bound)
+	}
+	for _, p := range s.pages {
+		s.ref = appendLoc(s.ref[:0], p.at)
+		t.Index.SetAux(auxPage+p.bound, s.ref)
+	}
+	return nil
+}
