@@ -13,8 +13,8 @@ const (
 	// MetadataRetainBytes limits the total size of the retained revisions. The retention window shrinks to fit it.
 	MetadataRetainBytes = "cleat.retain_bytes"
 
-	// retainBytesDefault is the default size limit of the retention window for storage engines that keep retained
-	// revisions in memory.
+	// retainBytesDefault is the default size limit of the retention window, except on rocksdb. Replicas must agree on
+	// it, so it cannot change without a new cluster format.
 	retainBytesDefault = 1 << 30
 	retainMax          = 10 * 365 * 24 * time.Hour
 

@@ -169,7 +169,7 @@ func (c *Cluster) openFiles(id identity) (err error) {
 	for _, f := range c.log.Findings() {
 		o.Logger.Warn("Found a problem in the write-ahead log", "error", f.String())
 	}
-	if c.stores.byKind, err = openStores(o.FS, o.Dir, c.warn); err != nil {
+	if c.stores.byKind, err = openStores(o.FS, o.Dir, c.warn, func() bool { return c.identity().format >= meta.FormatPaging }); err != nil {
 		return err
 	}
 	c.checker.Open(c.log, c.records.Trusted(metaRecord))

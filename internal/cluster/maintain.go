@@ -65,7 +65,7 @@ func (u *upkeep) maintainLoop() {
 		u.updateQuota(now, all)
 		u.c.reconciler.expireWaits(now)
 		u.checkMeta()
-		if all && u.c.Understands(meta.FormatLossRows) {
+		if u.c.identity().format >= meta.FormatLossRows {
 			u.c.log.AllowLossRows()
 		}
 		if u.c.reconciler.isReconciled() && u.due(meta.MetaGroup, u.c.metaEngine, &metaSince, now) {

@@ -26,11 +26,12 @@ type stores struct {
 	newest map[storeKind]map[wal.GroupID]uint64 // newestReplicas of each store, when it was first needed
 }
 
-// openStores opens every kind of store below dir. report receives warnings for the operator.
-func openStores(fsys vfs.FS, dir string, report func(string)) (map[storeKind]storage.Store, error) {
+// openStores opens every kind of store below dir. report receives warnings for the operator, and paging says
+// whether retained revisions may be kept on disk.
+func openStores(fsys vfs.FS, dir string, report func(string), paging func() bool) (map[storeKind]storage.Store, error) {
 	all := map[storeKind]storage.Store{storeMemory: memory.NewStore()}
 	for kind, sub := range map[storeKind]string{storeMeta: metaDir, storeFile: streamsDir} { // order: independent opens
-		s, err := filelog.OpenStore(fsys, filepath.Join(dir, sub), filelog.WithReport(report))
+		s, err := filelog.OpenStore(fsys, filepath.Join(dir, sub), filelog.WithReport(report), filelog.WithPaging(paging))
 		if err != nil {
 			return nil, err
 		}

@@ -59,6 +59,7 @@ const (
 	FormatIdentity = 11 // names are unique, replaced servers are remembered by id, and the format never falls
 
 	FormatLossRows = 11 // the write-ahead log relocates damaged groups; see wal.Log.AllowLossRows
+	FormatPaging   = 11 // the file engine keeps retained revisions on disk; see filelog.WithPaging
 
 	FormatGrants = 11 // servers enforce grants by bucket and key
 

@@ -91,7 +91,7 @@ type tuning struct {
 	baseBytesMin  int64 // deltas of up to this size do not make the index file be rewritten
 	compactBytes  int64 // looked at in one call of Compact, about
 
-	paging          *atomic.Bool // see Store.AllowPaging
+	paging          func() bool // see WithPaging
 	pageBytes       int
 	pendingBytesMin int64 // less is not worth two more files
 	pendingBytesMax int64
@@ -103,6 +103,7 @@ var defaultTuning = tuning{
 	baseBytesMin:  1 << 20,
 	compactBytes:  16 << 20,
 
+	paging:          func() bool { return false },
 	pageBytes:       4 << 10,
 	pendingBytesMin: 32 << 10,
 	pendingBytesMax: pendingBytesMax,

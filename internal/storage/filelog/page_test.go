@@ -20,22 +20,18 @@ type pagedEngine struct {
 	*Engine
 	t     *testing.T
 	fs    *simfs.FS
-	store *Store
+	allow bool
 	model map[string]string
 }
 
 func openPaged(t *testing.T, fs *simfs.FS, allow bool, model map[string]string) *pagedEngine {
 	t.Helper()
-	p := &pagedEngine{t: t, fs: fs, model: model}
-	var err error
-	p.store, err = OpenStore(fs, "store", WithBlockBytes(8<<10, 64<<10), func(s *Store) {
+	p := &pagedEngine{t: t, fs: fs, allow: allow, model: model}
+	store, err := OpenStore(fs, "store", WithPaging(func() bool { return p.allow }), WithBlockBytes(8<<10, 64<<10), func(s *Store) {
 		s.tuning.pageBytes, s.tuning.pendingBytesMin, s.tuning.pendingBytesMax = 256, 1<<10, 8<<10
 	})
 	p.must(err)
-	if allow {
-		p.store.AllowPaging()
-	}
-	e, err := p.store.Open("e", storage.Options{Compress: len(model)%2 == 1})
+	e, err := store.Open("e", storage.Options{Compress: len(model)%2 == 1})
 	p.must(err)
 	p.Engine = e.(*Engine)
 	return p
@@ -124,7 +120,7 @@ func TestPagedRecordsMatchModel(t *testing.T) {
 			case 1: // The engine reads its pages even before paging is allowed again.
 				p = openPaged(t, p.fs.CrashClone(simfs.Outcome(r.IntN(4)), seed), false, maps.Clone(saved))
 				p.expectAll()
-				p.store.AllowPaging()
+				p.allow = true
 			case 2:
 				var b bytes.Buffer
 				_, err := p.WriteSnapshot(&b)
@@ -187,7 +183,7 @@ func TestRetainedRecordsLeaveMemoryOnceAllowed(t *testing.T) {
 		t.Fatal("the engine wrote blocks that an older release cannot read")
 	}
 	unpaged := p.View().AuxMemory()
-	p.store.AllowPaging()
+	p.allow = true
 	p.settle()
 	if p.fill(2000, 4000); p.View().AuxMemory() > unpaged/10 {
 		t.Errorf("twice the records take %d bytes of memory, against %d without paging", p.View().AuxMemory(), unpaged)

@@ -51,7 +51,7 @@ func (t *tx) deletePending(key string) {
 }
 
 // mayPage reports whether the engine may write pages. One that has some was allowed to before its restart.
-func (e *Engine) mayPage(v *view) bool { return e.tuning.paging.Load() || v.hasPages() }
+func (e *Engine) mayPage(v *view) bool { return e.tuning.paging() || v.hasPages() }
 
 // spillExcess is the last step of a commit. It spills what the change has added beyond the engine's share of memory.
 func (t *tx) spillExcess(added int64) error {

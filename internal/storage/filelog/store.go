@@ -49,6 +49,10 @@ func WithIndexDeltaBytes(n int64) Option {
 // WithCompactBytes sets how much one call of Compact looks at, about.
 func WithCompactBytes(n int64) Option { return func(s *Store) { s.tuning.compactBytes = n } }
 
+// WithPaging lets the engines move the records of retention windows from memory to disk once allowed returns true.
+// Releases before 0.4 cannot read that layout.
+func WithPaging(allowed func() bool) Option { return func(s *Store) { s.tuning.paging = allowed } }
+
 // WithReport sets the callback for damage that does no harm, for the operator. It must not block.
 func WithReport(fn func(string)) Option { return func(s *Store) { s.report = fn } }
 
@@ -56,7 +60,6 @@ func WithReport(fn func(string)) Option { return func(s *Store) { s.report = fn 
 // interrupted.
 func OpenStore(fs vfs.FS, root string, options ...Option) (*Store, error) {
 	s := &Store{fs: fs, root: root, tuning: defaultTuning, report: func(string) {}}
-	s.tuning.paging = new(atomic.Bool)
 	s.mu.open = make(map[string]bool)
 	if err := durable.MakeDir(fs, root); err != nil {
 		return nil, err
@@ -86,10 +89,6 @@ func OpenStore(fs vfs.FS, root string, options ...Option) (*Store, error) {
 	}
 	return s, nil
 }
-
-// AllowPaging lets the engines move the records of retention windows from memory to disk, in a layout that releases
-// before 0.4 cannot read.
-func (s *Store) AllowPaging() { s.tuning.paging.Store(true) }
 
 // list returns the names below the root, sorted.
 func (s *Store) list() ([]string, error) {

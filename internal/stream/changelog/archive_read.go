@@ -160,7 +160,10 @@ func (a *Archive) Next(filters []string, from uint64) (m storage.Message, inside
 	return m, a.Err() == nil
 }
 
-// Count is Log.Count for the archive and the engine.
+// countBytesMax bounds the records that Count reads once it has found a change, because the stream is locked meanwhile.
+const countBytesMax = 32 << 20
+
+// Count is Log.Count for the archive and the engine. Beyond countBytesMax, it takes every removed revision for a change.
 func (a *Archive) Count(filters []string, from uint64) (n, first uint64, inside bool) {
 	if from < a.Resume {
 		return 0, 0, false
@@ -182,7 +185,15 @@ func (a *Archive) Count(filters []string, from uint64) (n, first uint64, inside 
 			a.history(subj, math.MaxUint64, add)
 		}
 	} else {
-		a.records(from, add)
+		var read uint64
+		a.records(from, func(rec *Record) bool {
+			add(rec)
+			if read += rec.bytes(); read < countBytesMax || first == 0 || first > rec.Seq {
+				return true
+			}
+			n += a.r.State().LastSeq - rec.Seq - a.r.Count(nil, rec.Seq+1, false)
+			return false
+		})
 	}
 	return n, first, a.Err() == nil
 }
