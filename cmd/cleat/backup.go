@@ -36,7 +36,7 @@ func newBackupCommand(options *cli.Options) *cobra.Command {
 		Short: "Back up an account to a directory or S3, and restore it",
 		Long: `Backs up the buckets and streams of an account, once or continuously, and restores them to a point in time.
 
-A target is a directory or s3://bucket/prefix. S3 targets use the usual AWS environment variables.`,
+A target is a directory or s3://bucket/prefix. S3 targets use the environment and the profiles of the AWS CLI.`,
 		Example: `  cleat backup create /var/backups/cleat
   cleat backup create s3://backups/prod --follow
   cleat backup restore s3://backups/prod --bucket config --as config-before --to-time "10m ago"`,
@@ -55,6 +55,11 @@ A target is a directory or s3://bucket/prefix. S3 targets use the usual AWS envi
 	cmd.AddCommand(b.createCommand(), b.listCommand(), b.verifyCommand(), b.pruneCommand(), b.restoreCommand())
 	for _, sub := range cmd.Commands() {
 		sub.Flags().StringVar(&b.target.Endpoint, "endpoint", "", "the `URL` of an S3-compatible server (default: $AWS_ENDPOINT_URL)")
+		sub.Flags().BoolVar(&b.target.Unsigned, "no-sign-request", false, "access S3 without credentials")
+		if name := sub.Name(); name == "create" || name == "prune" {
+			sub.Flags().StringVar(&b.target.SSE, "sse", "", "ask S3 for this server-side encryption `METHOD`: AES256 or aws:kms")
+			sub.Flags().StringVar(&b.target.KMSKey, "sse-kms-key-id", "", "ask S3 to encrypt with this KMS `KEY`")
+		}
 	}
 	return cmd
 }
@@ -118,7 +123,7 @@ func (b *backupCommand) createCommand() *cobra.Command {
 		Long: `Writes a full copy of each bucket and stream, with its durable consumers. It exits with 0 only if nothing is missing.
 
 With --follow it keeps running and writes increments, so that restore --to-time can return to any moment. Several
-followers may run with the same target; a lock in the bucket ` + backup.LockBucket + ` elects one.`,
+followers may run with the same target; one works and the others stand by.`,
 		Args: cli.Args("<target> [name...]"),
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -229,9 +234,9 @@ func (b *backupCommand) listCommand() *cobra.Command {
 				out.Printf("No backups in %s\n", store.Target)
 				return nil
 			}
-			t := cli.StyleFor(os.Stdout, "").NewTable("Backups", "ID", "Status", "Kind", "From", "To", "Streams", "Increments", "Size")
+			t := cli.StyleFor(os.Stdout, "").NewTable("Backups", "ID", "Status", "Kind", "From", "To", "Streams", "Increments", "Size", "Cluster/Account")
 			for _, s := range all {
-				row := []any{s.ID, s.Status, s.Kind, "", "", "", "", ""}
+				row := []any{s.ID, s.Status, s.Kind, "", "", "", "", "", backup.Owner{Cluster: s.Cluster, Account: s.Account}.String()}
 				if s.From != nil { // Round the start up and the end down, so that both displayed times can be restored.
 					from := s.From.Truncate(time.Millisecond).Add(time.Millisecond)
 					to := s.To.Truncate(time.Millisecond)
@@ -314,8 +319,8 @@ func (b *backupCommand) pruneCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "prune <target> --keep DURATION",
 		Short: "Delete old backups",
-		Long: `Deletes the backups that ended longer ago than --keep. It keeps the newest complete backup, however old, and every
-backup that a remaining one continues.`,
+		Long: `Deletes the backups that ended longer ago than --keep. It keeps the newest complete backup of each cluster and
+account, however old, and every backup that a remaining one continues.`,
 		Annotations: offline,
 		Args:        cli.Args("<target>"),
 	}
@@ -324,6 +329,9 @@ backup that a remaining one continues.`,
 			return cli.Usagef("give the period to keep, for example --keep 30d")
 		}
 		pruned, err := store.Prune(ctx, time.Now(), keep, dryRun)
+		if pruned != nil && store.KeepsDeleted(ctx) {
+			note("warning: the S3 bucket is versioned, so prune frees no space; add a lifecycle rule that expires noncurrent versions")
+		}
 		if out.Structured() && pruned != nil {
 			return errors.Join(err, out.List(pruned))
 		}
@@ -352,16 +360,24 @@ func (b *backupCommand) restoreCommand() *cobra.Command {
 		Use:   "restore <target>",
 		Short: "Restore buckets and streams, optionally to a point in time",
 		Long: `Restores the latest state, or that at --to-time. It checks all files first and never overwrites a bucket. Values keep
-their revisions. The next revision is advanced by --bump-revision, so that fencing tokens are not issued twice.`,
+their revisions. The next revision is advanced by --bump-revision, so that fencing tokens are not issued twice.
+
+The target may also be a directory that cleat kv backup, nats stream backup or nats account backup wrote.`,
 		Args: cli.Args("<target>"),
 	}
-	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if cmd.Flags().Changed("replicas") && o.Replicas < 1 {
 			return cli.Usagef("invalid --replicas %d: use 1 or more", o.Replicas)
 		}
 		if cmd.Flags().Changed("to-time") {
-			if o.To, err = parseRestoreTime(to); err != nil {
-				return err
+			when, err := cli.ParseTime(to)
+			if err != nil {
+				return cli.Usagef("invalid --to-time %q: %w", to, err)
+			}
+			if when.Time.IsZero() {
+				o.Ago = &when.Ago
+			} else {
+				o.To = when.At(time.Now())
 			}
 		}
 		store, err := b.open(args[0])
@@ -386,7 +402,8 @@ their revisions. The next revision is advanced by --bump-revision, so that fenci
 		})
 	}
 	f := cmd.Flags()
-	f.StringVar(&to, "to-time", "", "restore the state at this `TIME`: RFC 3339, or relative as in \"10m ago\"")
+	f.StringVar(&to, "to-time", "", "restore the state at this `TIME`: "+cli.TimeForms)
+	f.StringVar(&o.From, "from", "", "use the backups of this `CLUSTER/ACCOUNT`, as list shows it; either part may suffice")
 	f.StringVar(&o.Backup, "backup", "", "use only the backup with this `ID`")
 	f.StringArrayVar(&buckets, "bucket", nil, "restore only the bucket with this `NAME`; may be repeated")
 	f.StringArrayVar(&o.Streams, "stream", nil, "restore only the stream with this `NAME`; may be repeated")
@@ -397,16 +414,4 @@ their revisions. The next revision is advanced by --bump-revision, so that fenci
 	f.Uint64Var(&o.Bump, "bump-revision", backup.DefaultBump, "advance the next revision by `N`")
 	b.addIdentityFlag(cmd, "decrypt with the age identity in this `FILE`")
 	return cmd
-}
-
-func parseRestoreTime(text string) (time.Time, error) {
-	if t, err := time.Parse(time.RFC3339Nano, text); err == nil && !t.IsZero() {
-		return t, nil
-	}
-	if ago, ok := strings.CutSuffix(text, "ago"); ok {
-		if d, err := cli.ParseDuration(strings.TrimSpace(ago)); err == nil && d >= 0 {
-			return time.Now().Add(-d).UTC(), nil
-		}
-	}
-	return time.Time{}, cli.Usagef(`invalid --to-time %q: write for example 2026-01-02T15:04:05Z or "10m ago"`, text)
 }

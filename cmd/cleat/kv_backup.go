@@ -15,7 +15,9 @@ func (k *kvCommand) backupCommand() *cobra.Command {
 		Use:   "backup <bucket> <directory>",
 		Short: "Back up a bucket to a directory",
 		Long: `Writes a consistent backup of a bucket to a new directory, including its history and timestamps. The format is that
-of "nats stream backup", so the nats tool can restore it too.`,
+of "nats stream backup", so the nats tool can restore it too.
+
+Prefer "cleat backup create", which backs up a whole account, continuously if you wish.`,
 		Args: cli.Args("<bucket> <directory>"),
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, prefix string) ([]string, cobra.ShellCompDirective) {
 			if len(args) > 0 {
@@ -32,6 +34,7 @@ of "nats stream backup", so the nats tool can restore it too.`,
 				return r.out.Object(b)
 			}
 			r.out.Printf("Backup of bucket %s: %d values, %s in %s\n", b.Bucket, b.Values, cli.Bytes(uint64(b.Bytes)), b.Directory)
+			note("restore it with cleat backup restore; to back up the whole account, use cleat backup create")
 			return nil
 		}),
 	}
@@ -45,7 +48,10 @@ func (k *kvCommand) restoreCommand() *cobra.Command {
 		Use:   "restore <directory>",
 		Short: "Restore a bucket from a backup",
 		Long: `Restores a bucket from a backup made by cleat or the nats tool, with its original name, configuration and revisions.
-The bucket must not exist. To restore a replicated bucket on a standalone server, pass --replicas 1.`,
+The bucket must not exist. To restore a replicated bucket on a standalone server, pass --replicas 1.
+
+New writes reuse the revisions that were issued after the backup, and so their fencing tokens. Prefer
+"cleat backup restore", which reads the same directory and skips those revisions.`,
 		Args: cli.Args("<directory>"),
 		ValidArgsFunction: func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 			return nil, cobra.ShellCompDirectiveFilterDirs
@@ -65,6 +71,7 @@ The bucket must not exist. To restore a replicated bucket on a standalone server
 		if err != nil {
 			return err
 		}
+		note("warning: revisions and fencing tokens issued after this backup will be issued again; cleat backup restore avoids that")
 		kv, err := r.JS.KeyValue(ctx, bucket)
 		if err != nil {
 			return kvclient.Explain(err, bucket, "")

@@ -3,6 +3,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,6 +36,7 @@ type rig struct {
 	dir     string
 	store   *Store
 	copies  int
+	notes   string // of the last restore
 }
 
 func must[T any](v T, err error) T {
@@ -46,9 +48,14 @@ func must[T any](v T, err error) T {
 
 func newRig(t *testing.T) *rig {
 	t.Parallel()
+	return newRigOn(t, t.TempDir())
+}
+
+// newRigOn starts a server that uses the given target.
+func newRigOn(t *testing.T, dir string) *rig {
 	server := must(embedded.Start())
 	nc := must(nats.Connect(server.URL()))
-	r := &rig{T: t, ctx: t.Context(), js: must(jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))), dir: t.TempDir()}
+	r := &rig{T: t, ctx: t.Context(), js: must(jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))), dir: dir}
 	r.session, r.store = &cli.Session{Conn: &cli.Conn{Conn: nc}, JS: r.js, Timeout: time.Minute}, &Store{Target: directory(r.dir)}
 	t.Cleanup(func() {
 		nc.Close()
@@ -95,18 +102,21 @@ func (r *rig) follow() (*writer, func()) {
 }
 
 func (r *rig) restore(o RestoreOptions) error {
-	o.Notify = quiet
+	r.notes = ""
+	o.Notify = func(text string) { r.notes += text + "\n" }
 	_, err := r.store.Restore(r.ctx, r.session, o)
 	return err
 }
 
 // dump describes every stored message of a bucket.
-func (r *rig) dump(bucket string) string {
-	snap := must(source{kvclient.Client{Session: r.session}}.snapshot(r.ctx, "KV_"+bucket))
+func (r *rig) dump(bucket string) string { return r.dumpStream("KV_"+bucket, "$KV."+bucket) }
+
+func (r *rig) dumpStream(name, prefix string) string {
+	snap := must(source{kvclient.Client{Session: r.session}}.snapshot(r.ctx, name))
 	defer snap.close()
 	var b strings.Builder
-	r.ok(r.store.decode(snap, new(file), bucket, &visitor{message: func(m *storage.Message) error {
-		fmt.Fprintln(&b, m.Seq, m.Time, strings.TrimPrefix(m.Subject, "$KV."+bucket), headerValue(m.Header, "KV-Operation"), string(m.Data))
+	r.ok(r.store.decode(snap, new(file), name, &visitor{message: func(m *storage.Message) error {
+		fmt.Fprintln(&b, m.Seq, m.Time, strings.TrimPrefix(m.Subject, prefix), headerValue(m.Header, "KV-Operation"), string(m.Data))
 		return nil
 	}}))
 	return b.String()
@@ -126,6 +136,11 @@ func (r *rig) expect(at time.Time, want string) {
 
 func (r *rig) lastTime() time.Time {
 	return must(r.js.Stream(r.ctx, "KV_B")).CachedInfo().State.LastTime
+}
+
+// now returns the server's time, which no later change has.
+func (r *rig) now() time.Time {
+	return must(r.js.Stream(r.ctx, "KV_B")).CachedInfo().TimeStamp
 }
 
 func (r *rig) files() (names []string) {
@@ -150,8 +165,10 @@ func TestRestoreKeepsRevisionsAndConsumers(t *testing.T) {
 	}
 	r.ok(must(worker.Next()).DoubleAck(r.ctx))
 	want := r.dump("B")
-	_, err := r.store.Create(r.ctx, r.session, Options{Selection: []string{"B", "absent"}})
-	r.fails(err, `"absent"`)
+	sum, err := r.store.Create(r.ctx, r.session, Options{Selection: []string{"B", "absent"}, Notify: quiet})
+	if r.fails(err, `"absent"`); len(sum.Streams) != 1 {
+		t.Errorf("a wrong name stopped the backup of the others: %+v", sum)
+	}
 	r.create()
 	r.create("B") // A later backup of one bucket does not hide the other streams.
 
@@ -189,11 +206,14 @@ func TestRestoreToEveryMoment(t *testing.T) {
 					r.ok(b.Delete(r.ctx, key))
 				case n == 1 && i/50 != 1: // A new consumer would not receive the purged values.
 					r.ok(b.Purge(r.ctx, key))
+				case n == 2 && i/50 != 1:
+					step() // Likewise.
+					r.ok(must(r.js.Stream(r.ctx, "KV_B")).Purge(r.ctx, jetstream.WithPurgeSubject("$KV.B."+key)))
 				default:
 					must(b.PutString(r.ctx, key, fmt.Sprint(i)))
 				}
 				if i%7 == 0 {
-					moments[r.lastTime()] = r.dump("B")
+					moments[r.now()] = r.dump("B")
 				}
 				switch {
 				case i == 49:
@@ -248,9 +268,6 @@ func TestHarmlessEditsLeaveNoGap(t *testing.T) {
 // Changes that increments cannot express lead to a full copy and a gap that restore refuses.
 func TestGaps(t *testing.T) {
 	for name, change := range map[string]func(*rig, jetstream.KeyValue){
-		"without a marker": func(r *rig, _ jetstream.KeyValue) {
-			r.ok(must(r.js.Stream(r.ctx, "KV_B")).Purge(r.ctx, jetstream.WithPurgeSubject("$KV.B.b")))
-		},
 		"configuration changed": func(r *rig, _ jetstream.KeyValue) {
 			must(r.js.UpdateKeyValue(r.ctx, jetstream.KeyValueConfig{Bucket: "B", History: 5, Storage: jetstream.MemoryStorage}))
 		},
@@ -258,9 +275,15 @@ func TestGaps(t *testing.T) {
 			r.ok(r.js.DeleteKeyValue(r.ctx, "B"))
 			r.bucket("B", 1)
 		},
-		"no longer has revision 4": func(r *rig, b jetstream.KeyValue) {
-			must(b.PutString(r.ctx, "a", "secret"))
-			r.ok(b.Purge(r.ctx, "a"))
+		"no longer knows which": func(r *rig, b jetstream.KeyValue) { // More removals than the server remembers.
+			s := must(r.js.Stream(r.ctx, "KV_B"))
+			r.ok(s.Purge(r.ctx, jetstream.WithPurgeSubject("$KV.B.b")))
+			for range 4200 {
+				must(r.js.PublishAsync("$KV.B.x", nil, jetstream.WithStallWait(time.Minute)))
+				r.ok(r.session.Conn.Publish("$JS.API.STREAM.PURGE.KV_B", []byte(`{"filter":"$KV.B.x"}`)))
+			}
+			<-r.js.PublishAsyncComplete()
+			r.ok(s.Purge(r.ctx, jetstream.WithPurgeSubject("$KV.B.x")))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -294,9 +317,10 @@ func TestDamageIsNamedAndRefused(t *testing.T) {
 	b := r.bucket("B", 1)
 	must(b.PutString(r.ctx, "a", "1"))
 	r.create() // Restore must not fall back to this backup.
-	older := r.files()
+	older, root := r.files(), ""
 	for range 2 {
 		w, step := r.follow()
+		root = cmp.Or(root, w.head.ID)
 		must(b.PutString(r.ctx, "a", "2"))
 		step()
 		w.close()
@@ -315,8 +339,10 @@ func TestDamageIsNamedAndRefused(t *testing.T) {
 				t.Fatalf("%s is damaged, but verify reports %v", name, d)
 			}
 			r.fails(r.restore(RestoreOptions{}), name)
-			_, err := r.store.Prune(r.ctx, time.Now(), 0, false)
-			r.fails(err, name)
+			pruned, err := r.store.Prune(r.ctx, time.Now(), 0, true)
+			if r.fails(err, name); len(pruned) > 0 && strings.HasPrefix(name, root) { // Then only the older backup is intact.
+				t.Fatalf("%s is damaged, but prune deleted %v", name, pruned)
+			}
 			r.ok(os.WriteFile(path, intact, 0o600))
 		}
 	}
@@ -344,10 +370,8 @@ func TestInterruptedBackupIsNeverComplete(t *testing.T) {
 		_, err := s.Create(r.ctx, r.session, Options{Notify: quiet})
 		r.fails(err, "disk full")
 	}
-	for _, s := range must(r.store.List(r.ctx)) {
-		if s.Status != StatusIncomplete {
-			t.Errorf("%+v", s)
-		}
+	if left := must(os.ReadDir(r.dir)); len(left) > 0 {
+		t.Errorf("the failed backups left %v", r.files())
 	}
 	_, err := r.store.Verify(r.ctx)
 	r.fails(err, "no complete backup")

@@ -130,17 +130,19 @@ func (w *fileWriter) commit(ctx context.Context) (*file, error) {
 	return &f, w.upload.commit(ctx)
 }
 
-// visitor receives the contents of an archive. Either function may be nil.
+// visitor receives the contents of an archive. Any function may be nil.
 type visitor struct {
 	message  func(*storage.Message) error
 	consumer func(*archive.Consumer)
+	removed  func(seq uint64)
 
+	omitted  func(seq uint64) bool // see file.omitted
 	messages uint64
 	err      error // from message
 }
 
 func (v *visitor) Message(m *storage.Message) error {
-	if v.messages++; v.message != nil {
+	if v.messages++; v.message != nil && (v.omitted == nil || !v.omitted(m.Seq)) {
 		v.err = v.message(m)
 	}
 	return v.err
@@ -153,9 +155,15 @@ func (v *visitor) Consumer(c *archive.Consumer) error {
 	return nil
 }
 
-// Removed rejects an archive's record of a removed message. Only nats-server 2.14 and older write such records, and
-// backups do not support their archive format.
-func (v *visitor) Removed(uint64) error {
+// Removed handles an archive's record of a removed message, which only nats-server 2.14 and older write. Such an archive
+// can be restored, because it can be read twice, but a new backup cannot be made from it.
+func (v *visitor) Removed(seq uint64) error {
+	if v.removed != nil {
+		v.removed(seq)
+	}
+	if v.omitted != nil {
+		return nil
+	}
 	return errors.New("the server sent an archive in an old format: back up cleat servers only")
 }
 
@@ -204,6 +212,7 @@ func (s *Store) decode(r io.Reader, f *file, stream string, v *visitor) (err err
 			return &cli.Error{Code: cli.ExitAuth, Err: fmt.Errorf("cannot decrypt %s: %w", f.Name, err), Hints: hints}
 		}
 	}
+	v.omitted = f.omitted
 	return archive.Read(r, stream, v)
 }
 

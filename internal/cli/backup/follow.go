@@ -2,37 +2,27 @@ package backup
 
 import (
 	"context"
-	"crypto/sha256"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"maps"
 	"os"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/nats-io/nats.go/jetstream"
-
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
-	"github.com/cleatkv/cleat/internal/cli/lock"
 )
-
-// LockBucket holds the locks that elect one `cleat backup --follow` process per backup target. A backup of the whole
-// account omits this bucket.
-const LockBucket = "cleat-backup"
 
 const (
-	lockTTLMin, lockTTLMax = 4 * time.Second, 10 * time.Second
-	restartPauseMax        = 30 * time.Second
-	finalCheckpointWait    = 10 * time.Second
-	standbyRefresh         = time.Minute
+	restartPauseMax     = 30 * time.Second
+	finalCheckpointWait = 10 * time.Second
 )
 
-// Follower backs up streams continuously. Several may run for one backup target, and the one that holds the target's
-// lock does the work.
+// Follower backs up streams continuously. Several may run for one backup target, and an election decides which of them
+// does the work.
 type Follower struct {
 	Store   *Store
 	Session *cli.Session
@@ -40,38 +30,41 @@ type Follower struct {
 	Interval     time.Duration // the most that the backup may lag
 	FullInterval time.Duration
 
+	id       string
+	owner    Owner // as last reported by the server
+	election election
 	active   atomic.Bool
 	complete atomic.Pointer[time.Time] // of the last complete checkpoint; nil if there is none
 	gaps     atomic.Int64
 }
 
+func (f *Follower) source() source { return source{kvclient.Client{Session: f.Session}} }
+
+// idleMax is how often the follower writes to the target while nothing changes.
+func (f *Follower) idleMax() time.Duration { return min(5*f.Interval, time.Minute) }
+
 // Run backs up continuously until ctx is done, and then writes a last checkpoint. It fails only if the follower cannot
 // start.
 func (f *Follower) Run(ctx context.Context) error {
-	f.Selection = normalize(f.Selection)
-	if err := f.refresh(ctx); err != nil {
+	f.Selection, f.id, f.election.changed = normalize(f.Selection), rand.Text()[:10], make(chan struct{}, 1)
+	if _, err := f.refresh(ctx); err != nil {
 		return err
 	}
-	v, err := source{kvclient.Client{Session: f.Session}}.survey(ctx, f.Selection)
+	v, err := f.source().survey(ctx, f.Selection)
 	if err == nil {
-		err = v.check(f.Selection)
+		if err = v.check(f.Selection); err != nil && len(v.streams) > 0 {
+			f.Notify(fmt.Sprintf("warning: %v; backing up the others", err))
+			err = nil
+		}
 	}
 	if err != nil && cli.ExitCode(err) != cli.ExitUnavailable {
 		return err
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	var standby sync.WaitGroup
-	defer standby.Wait()
-	defer cancel()
-	standby.Go(func() {
-		for pause(ctx, standbyRefresh) {
-			if !f.active.Load() {
-				_ = f.refresh(ctx) // If this fails, the backup age metric keeps growing, which raises an alert.
-			}
-		}
-	})
+	// The lock outlives ctx, so that a standby waits for the final checkpoint.
+	defer background(context.WithoutCancel(ctx), f.contend)()
+	f.standBy(ctx, false)
 	started := false
-	for wait := retryPause; ; wait = min(2*wait, restartPauseMax) {
+	for wait := retryPause; ctx.Err() == nil; wait = min(2*wait, restartPauseMax) {
 		before := f.complete.Load()
 		err := f.lead(ctx)
 		if f.complete.Load() != before {
@@ -79,28 +72,28 @@ func (f *Follower) Run(ctx context.Context) error {
 		}
 		switch {
 		case ctx.Err() != nil:
-			return nil
 		case f.Session.Conn.IsClosed(), !started && (cli.ExitCode(err) == cli.ExitAuth || errors.Is(err, os.ErrPermission)):
 			return err
-		}
-		if f.Notify(fmt.Sprintf("the backup was interrupted, will retry: %v", err)); !pause(ctx, wait) {
-			return nil
-		}
-	}
-}
-
-// refresh reads the target to learn when the last complete checkpoint was written, possibly by another follower.
-func (f *Follower) refresh(ctx context.Context) error {
-	c, err := f.Store.catalog(ctx)
-	if err != nil {
-		return err
-	}
-	for _, h := range c.committed() {
-		if slices.Equal(h.Selection, f.Selection) {
-			f.noteComplete(h.Complete)
+		case errors.Is(err, errYield):
+			f.Notify("standing by, because " + err.Error())
+			f.standBy(ctx, true)
+		default:
+			f.Notify(fmt.Sprintf("the backup was interrupted, will retry: %v", err))
+			pause(ctx, wait)
 		}
 	}
 	return nil
+}
+
+// background runs fn on a goroutine, and returns a function that cancels it and waits for it.
+func background(ctx context.Context, fn func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var group sync.WaitGroup
+	group.Go(func() { fn(ctx) })
+	return func() {
+		cancel()
+		group.Wait()
+	}
 }
 
 func (f *Follower) noteComplete(at time.Time) {
@@ -109,59 +102,18 @@ func (f *Follower) noteComplete(at time.Time) {
 	}
 }
 
-// lead acquires the target's lock and backs up for as long as it holds the lock. The lock only avoids duplicate work.
-// Two followers cannot damage a backup, because each writes to its own directory.
+// lead backs up until ctx is done or the chain must end.
 func (f *Follower) lead(ctx context.Context) error {
-	if err := f.createLockBucket(ctx); err != nil {
-		return fmt.Errorf("create bucket %s for the lock: %w", LockBucket, f.Session.Explain(err))
-	}
-	host, _ := os.Hostname() // The value only helps people to find the holder.
-	key := sha256.Sum256([]byte(f.Store.Target.String() + "\n" + strings.Join(f.Selection, " ")))
-	l, err := lock.Acquire(ctx, f.Session, lock.Options{Bucket: LockBucket, Key: fmt.Sprintf("follower-%x", key[:8]),
-		Value: fmt.Appendf(nil, "%s:%d", host, os.Getpid()), TTL: min(max(f.Interval, lockTTLMin), lockTTLMax), Wait: lock.Forever, Notify: f.Notify})
-	if err != nil {
-		return f.Session.Explain(err)
-	}
-	defer func() { _ = l.Release() }() // If the release fails, the lock expires.
 	f.active.Store(true)
 	defer f.active.Store(false)
-
 	// The work context outlives ctx, so that the final checkpoint can still be written.
 	work, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	var watch sync.WaitGroup
-	defer watch.Wait()
 	defer cancel()
-	watch.Go(func() {
-		defer cancel()
-		select {
-		case <-work.Done():
-		case <-l.Lost():
-		case <-ctx.Done():
-			pause(work, finalCheckpointWait)
-		}
-	})
-	if err = f.follow(work, ctx.Done()); l.Err() != nil {
-		return l.Err()
-	}
-	return err
-}
-
-func (f *Follower) createLockBucket(ctx context.Context) error {
-	_, err := f.Session.JS.KeyValue(ctx, LockBucket)
-	if !errors.Is(err, jetstream.ErrBucketNotFound) {
-		return err
-	}
-	for _, replicas := range []int{3, 1} {
-		_, err = f.Session.JS.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: LockBucket, Replicas: replicas, MaxBytes: 1 << 20,
-			Description: "Locks of cleat backup create --follow"})
-		if err == nil || errors.Is(err, jetstream.ErrBucketExists) {
-			return nil
-		}
-		if refusal(err) == nil {
-			break
-		}
-	}
-	return err
+	defer context.AfterFunc(ctx, func() {
+		pause(work, finalCheckpointWait)
+		cancel()
+	})()
+	return f.follow(work, ctx.Done())
 }
 
 // follow writes checkpoints until stop is closed or a write to the target fails. When a periodic full copy is due, a
@@ -175,12 +127,13 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 	defer func() { w.close() }()
 	ctx, cancel := context.WithCancel(ctx)
 	var next *writer
-	copied := make(chan error, 1)
+	copied, audit := make(chan error, 1), &audit{f: f}
 	defer func() {
 		if cancel(); next != nil {
-			<-copied //nolint:errcheck // The copy was cancelled.
+			<-copied //nolint:errcheck // The copy was canceled.
 			next.close()
 		}
+		audit.running.Wait()
 	}()
 	// The backup may lag by at most f.Interval. Tick twice as often, which leaves half of that time to write a
 	// checkpoint.
@@ -208,6 +161,9 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 		if successor != nil {
 			successor.close()
 		}
+		if err == nil {
+			err = audit.poll(ctx, w)
+		}
 		if err != nil {
 			return err
 		}
@@ -221,11 +177,14 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 		if stopping {
 			return nil
 		}
-		if next == nil && failed == nil && w.head.To.Sub(w.head.From) >= f.FullInterval && time.Now().After(fullAfter) {
-			next = f.Store.newWriter(f.Session, f.Options, true)
+		// A stream that keeps failing must not let the chain of the others grow without bound.
+		reached := failed == nil || len(w.head.Missing) > 0 && len(w.head.Missing) < len(w.tracks)+len(w.delayed)
+		if next == nil && reached && w.head.To.Sub(w.head.From) >= f.FullInterval && time.Now().After(fullAfter) {
+			next = f.newWriter()
+			next.head.Owner, next.head.Adopts, next.alone = w.head.Owner, w.head.Adopts, w.alone && len(w.head.Streams) == 0
 			go func(next *writer) {
 				failed, err := f.step(ctx, next)
-				if err == nil && next.head.Manifests == 0 {
+				if err == nil && len(next.head.Streams) == 0 {
 					err = failed
 				}
 				copied <- err
@@ -241,19 +200,27 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 	}
 }
 
+func (f *Follower) newWriter() *writer {
+	w := f.Store.newWriter(f.Session, f.Options, true)
+	w.head.Writer, w.saved.idleMax = f.id, f.idleMax()
+	return w
+}
+
 // step writes one backup checkpoint. failed reports that some data could not be read from the servers; the caller may
 // try again with the same writer. After a non-nil err, the writer must not be used again.
 func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
 	v, err := w.source.survey(ctx, f.Selection)
-	if err != nil {
+	switch {
+	case err != nil:
 		return err, ctx.Err()
-	}
-	if len(v.streams) == 0 && (len(w.head.Streams) > 0 || !w.previous.IsZero()) {
-		// Having no streams may mean that the cluster lost its data. Skip the checkpoint, because a restore uses the
-		// newest one and would then restore nothing.
+	case !w.owns(v):
+		return nil, errOwnerChanged
+	case len(v.streams) == 0 && (len(w.head.Streams) > 0 || !w.alone):
+		// Having no streams may mean that the cluster lost its data. A restore must not find that state.
 		return errors.New("the server reports no streams; skipped this backup checkpoint, so that a restore still uses the previous one"), nil
 	}
 	gaps := w.head.GapCount
+	w.head.Locked = f.election.held.Load()
 	failures, err := w.checkpoint(ctx, v)
 	if err != nil {
 		return nil, err
@@ -265,28 +232,38 @@ func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
 	return nil, nil
 }
 
-// takeOver returns a writer that appends incremental changes to the latest backup if possible. Otherwise the writer
-// starts with a full copy.
+// takeOver returns a writer that appends incremental changes to the owner's latest backup if possible. Otherwise the
+// writer starts with a full copy.
 func (f *Follower) takeOver(ctx context.Context) (*writer, error) {
+	v, err := f.source().survey(ctx, f.Selection)
+	if err != nil {
+		return nil, err
+	}
 	c, err := f.Store.catalog(ctx)
 	if err != nil {
 		return nil, err
 	}
-	w := f.Store.newWriter(f.Session, f.Options, true)
-	heads := c.committed()
+	w := f.newWriter()
+	if err := w.identify(ctx, c, v); err != nil {
+		return nil, err
+	}
+	w.noteOtherOwners(c)
+	heads := c.of(w.head.Owner).committed()
 	if i := slices.IndexFunc(heads, func(h *head) bool { return h.Follow && slices.Equal(h.Selection, f.Selection) }); i >= 0 {
 		switch h := heads[i]; {
+		case h.Problem != "":
+			w.previous, w.reason = h.To, "the previous backup is damaged: "+h.Problem
 		case !slices.Equal(h.Recipients, w.head.Recipients):
 			w.previous, w.reason = h.To, "the recipients changed"
 		case len(h.Recipients) > 0 && len(f.Store.identities) == 0:
 			w.previous, w.reason = h.To, "a follower needs --identity to continue an encrypted backup"
 		default:
-			err := w.resume(ctx, c, h)
+			err := w.resume(ctx, c, h, v)
 			if err == nil {
 				f.Notify(fmt.Sprintf("following in backup %s, which continues %s", w.head.ID, h.ID))
 				return w, nil
 			}
-			if asDamage(err) == nil && cli.ExitCode(err) != cli.ExitAuth {
+			if cli.ExitCode(err) == cli.ExitUnavailable || ctx.Err() != nil {
 				return nil, err
 			}
 			w.previous, w.reason = h.To, "cannot continue the previous backup: "+err.Error()
@@ -298,9 +275,12 @@ func (f *Follower) takeOver(ctx context.Context) (*writer, error) {
 
 // resume makes w continue backup h. It reads and verifies the files of h and its ancestors, in order to work out which
 // revisions each stream still stores (see model).
-func (w *writer) resume(ctx context.Context, c *catalog, h *head) error {
+func (w *writer) resume(ctx context.Context, c *catalog, h *head, v *survey) error {
 	line, err := w.store.timeline(ctx, c, h)
 	if err != nil {
+		return err
+	}
+	if err := w.store.checkPresent(ctx, line.files); err != nil {
 		return err
 	}
 	tracks := map[string]*track{}
@@ -309,8 +289,13 @@ func (w *writer) resume(ctx context.Context, c *catalog, h *head) error {
 		if s == nil {
 			continue
 		}
-		state, err := w.store.replay(ctx, &point{name: name, segment: s}, true)
+		at := &point{name: name, segment: s}
+		local, release, err := w.store.download(ctx, at.files())
 		if err != nil {
+			return err
+		}
+		state, err := local.replay(ctx, at, true)
+		if release(); err != nil {
 			return err
 		}
 		tracks[name] = &track{base: s.base, config: s.configAt(time.Time{}), announced: true, through: s.through, last: s.last, lastTime: state.lastTime, model: state.model}
@@ -318,8 +303,12 @@ func (w *writer) resume(ctx context.Context, c *catalog, h *head) error {
 			tracks[name].consumers = noConsumers
 		}
 	}
-	w.tracks, w.head.Parent = tracks, &parent{h.ID, h.Manifests}
-	w.head.From, w.head.To, w.head.Complete = h.From, h.To, h.Complete
+	if w.tracks = tracks; !w.owns(v) {
+		clear(w.tracks)
+		return errOwnerChanged
+	}
+	w.head.Parent, w.chain, w.surveyed = &parent{h.ID, h.Manifests}, line.files, h.To
+	w.head.From, w.head.To, w.head.Idle, w.head.Complete = h.From, h.To, h.Idle, h.Complete
 	maps.Copy(w.head.Streams, h.Streams)
 	return nil
 }

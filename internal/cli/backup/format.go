@@ -18,13 +18,18 @@ import (
 )
 
 const (
-	formatVersion = 1
-	headName      = "backup.json"
-	recordMax     = 256 << 20 // bytes of a head or a manifest
-	gapsKept      = 100       // gaps listed in a head; the manifests list all of them
+	formatBase     = 1
+	formatRemovals = 2 // a manifest with removals, which a reader of format 1 would silently ignore
+
+	headName  = "backup.json"
+	recordMax = 256 << 20 // bytes of a head or a manifest
+	gapsKept  = 100       // gaps listed in a head; the manifests list all of them
 )
 
-var idPattern = regexp.MustCompile(`^\d{8}T\d{6}\.\d{3}Z-[a-z2-7]{6}$`)
+var (
+	idPattern   = regexp.MustCompile(`^\d{8}T\d{6}\.\d{3}Z-[a-z2-7]{6}$`)
+	filePattern = regexp.MustCompile(`^(backup\.json|(manifest|full|changes)-\d{8,})$`)
+)
 
 func newID(now time.Time) string {
 	return now.UTC().Format("20060102T150405.000Z-") + strings.ToLower(rand.Text()[:6])
@@ -32,8 +37,8 @@ func newID(now time.Time) string {
 
 func manifestName(id string, index int) string { return fmt.Sprintf("%s/manifest-%08d", id, index) }
 
-// head is the commit record of a backup. Started is from the backup client's clock, and all other times are from the
-// servers' clocks.
+// head is the commit record of a backup. Started is from the backup client's clock, and all other times are the
+// cluster's log time.
 type head struct {
 	ID         string    `json:"id"`
 	Started    time.Time `json:"started"`
@@ -42,9 +47,17 @@ type head struct {
 	Recipients []string  `json:"recipients,omitempty"`
 	Parent     *parent   `json:"parent,omitempty"`
 
+	Owner  Owner  `json:"owner,omitzero"`   // zero if the server or the writer was too old to record it
+	Adopts string `json:"adopts,omitempty"` // the backups without an owner up to this ID have the same one
+
+	Writer  string `json:"writer,omitempty"`  // random; identifies a follower process
+	Locked  bool   `json:"locked,omitempty"`  // the follower held the lock
+	Problem string `json:"problem,omitempty"` // the follower found this damage and started a new chain
+
 	Manifests int               `json:"manifests"`
 	From      time.Time         `json:"from,omitzero"`     // when the chain's first full copy ended
 	To        time.Time         `json:"to,omitzero"`       // the latest checkpoint
+	Idle      time.Time         `json:"idle,omitzero"`     // nothing changed from the last manifest up to this time
 	Complete  time.Time         `json:"complete,omitzero"` // the latest checkpoint that reached every stream
 	Missing   []string          `json:"missing,omitempty"` // the streams that the latest checkpoint did not reach
 	Streams   map[string]uint64 `json:"streams"`           // the highest revision of every stream in the chain
@@ -73,10 +86,20 @@ type manifest struct {
 	Backup  string    `json:"backup"`
 	Index   int       `json:"index"`
 	Time    time.Time `json:"time"`
+	Idle    time.Time `json:"idle,omitzero"` // nothing changed from the previous manifest up to this time
 	Streams []update  `json:"streams,omitempty"`
 	Missing []string  `json:"missing,omitempty"`
 	Deleted []string  `json:"deleted,omitempty"`
 	Gaps    []Gap     `json:"gaps,omitempty"`
+}
+
+func (m *manifest) format() int {
+	for _, u := range m.Streams {
+		if f := u.Changes; f != nil && len(f.Removals)+len(f.Erased) > 0 {
+			return formatRemovals
+		}
+	}
+	return formatBase
 }
 
 // update is what a checkpoint adds to one stream.
@@ -96,8 +119,8 @@ type base struct {
 	Full    *file            `json:"full,omitempty"` // nil for a mirror, and for a stream that is followed from its creation
 }
 
-// file describes a data file with revisions in (After, Last]. An incremental file holds every revision in that range. A
-// full copy lacks the revisions that the stream had already removed.
+// file describes a data file with revisions in (After, Last]. An incremental file holds every revision in that range
+// that is not listed as erased. A full copy lacks the revisions that the stream had already removed.
 type file struct {
 	Name      string    `json:"name"`
 	Size      int64     `json:"size"`
@@ -106,8 +129,51 @@ type file struct {
 	Messages  uint64    `json:"messages"`
 	After     uint64    `json:"after"`
 	Last      uint64    `json:"last"`
-	FirstTime time.Time `json:"first_time,omitzero"`
+	FirstTime time.Time `json:"first_time,omitzero"` // of the first message or removal
+
+	Removals []api.Removal `json:"removals,omitempty"`
+	Erased   []erased      `json:"erased,omitempty"`
+
+	omitted func(seq uint64) bool // only in a single-stream backup, whose archive may hold removed messages
 }
+
+// erased lists revisions that were purged before the backup received them.
+type erased struct {
+	Seqs api.SeqSpan `json:"seqs"`
+	// Until is when they were removed, in Unix nanoseconds. It is 0 in a bucket. The data file then has an empty message
+	// in place of each value, because the value superseded an earlier one.
+	Until int64 `json:"until,omitempty"`
+}
+
+// stored is a file that a chain needs.
+type stored struct {
+	name string
+	size int64 // 0: not recorded
+}
+
+// files returns the manifest's own file and the data files that it lists.
+func (m *manifest) files() []stored {
+	all := []stored{{name: manifestName(m.Backup, m.Index)}}
+	for _, u := range m.Streams {
+		for _, f := range u.files() {
+			all = append(all, stored{f.Name, f.Size})
+		}
+	}
+	return all
+}
+
+func (u *update) files() (all []*file) {
+	if u.Base != nil && u.Base.Full != nil {
+		all = append(all, u.Base.Full)
+	}
+	if u.Changes != nil {
+		all = append(all, u.Changes)
+	}
+	return all
+}
+
+// isOurs reports whether a file in a backup's directory belongs to the backup.
+func isOurs(e dirEntry) bool { return !e.dir && filePattern.MatchString(e.name) }
 
 // DamageError reports a file that is missing, truncated or altered.
 type DamageError struct {
@@ -127,8 +193,8 @@ func asDamage(err error) *DamageError {
 }
 
 // seal wraps a record in its version and checksum.
-func seal(record []byte) []byte {
-	return fmt.Appendf(nil, `{"format":%d,"sha256":"%x","record":%s}`+"\n", formatVersion, sha256.Sum256(record), record)
+func seal(format int, record []byte) []byte {
+	return fmt.Appendf(nil, `{"format":%d,"sha256":"%x","record":%s}`+"\n", format, sha256.Sum256(record), record)
 }
 
 func writeRecord(ctx context.Context, t Target, name string, record any) error {
@@ -141,7 +207,11 @@ func writeRecord(ctx context.Context, t Target, name string, record any) error {
 		return err
 	}
 	defer u.discard()
-	if _, err := u.Write(seal(b)); err != nil {
+	format := formatBase
+	if m, ok := record.(*manifest); ok {
+		format = m.format()
+	}
+	if _, err := u.Write(seal(format, b)); err != nil {
 		return err
 	}
 	return u.commit(ctx)
@@ -155,15 +225,26 @@ func openFile(ctx context.Context, t Target, name string) (io.ReadCloser, error)
 	return r, err
 }
 
+// readSmall returns the content of a file that is at most recordMax bytes long.
+func readSmall(ctx context.Context, t Target, name string) (b []byte, err error) {
+	err = retryRead(ctx, func() error {
+		r, err := openFile(ctx, t, name)
+		if err != nil {
+			return err
+		}
+		defer r.Close()
+		if b, err = io.ReadAll(io.LimitReader(r, recordMax)); err != nil {
+			return fmt.Errorf("read %s: %w", name, err)
+		}
+		return nil
+	})
+	return b, err
+}
+
 func readRecord(ctx context.Context, t Target, name string, into any) error {
-	r, err := openFile(ctx, t, name)
+	b, err := readSmall(ctx, t, name)
 	if err != nil {
 		return err
-	}
-	defer r.Close()
-	b, err := io.ReadAll(io.LimitReader(r, recordMax))
-	if err != nil {
-		return fmt.Errorf("read %s: %w", name, err)
 	}
 	var sealed struct {
 		Format int             `json:"format"`
@@ -172,9 +253,9 @@ func readRecord(ctx context.Context, t Target, name string, into any) error {
 	switch err := json.Unmarshal(b, &sealed); {
 	case err != nil:
 		return damaged(name, "truncated or altered: %v", err)
-	case sealed.Format > formatVersion:
-		return damaged(name, "has format %d, but this version of cleat reads only format %d", sealed.Format, formatVersion)
-	case !bytes.Equal(b, seal(sealed.Record)):
+	case sealed.Format > formatRemovals:
+		return damaged(name, "has format %d, but this version of cleat reads only formats up to %d", sealed.Format, formatRemovals)
+	case sealed.Format < formatBase, !bytes.Equal(b, seal(sealed.Format, sealed.Record)):
 		return damaged(name, "altered: checksum mismatch")
 	}
 	if err := json.Unmarshal(sealed.Record, into); err != nil {

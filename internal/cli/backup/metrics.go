@@ -34,7 +34,7 @@ func (f *Follower) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 	}
 	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 	f.Store.writeMetric(w, "cleat_backup_age_seconds", "gauge", "Age of the last complete backup; +Inf if there is none.", age)
-	f.Store.writeMetric(w, "cleat_backup_active", "gauge", "1 if this follower holds the lock.", active)
+	f.Store.writeMetric(w, "cleat_backup_active", "gauge", "1 if this follower is working, 0 if it is a standby.", active)
 	f.Store.writeMetric(w, "cleat_backup_gaps_total", "counter", "Gaps that this follower recorded.", float64(f.gaps.Load()))
 }
 

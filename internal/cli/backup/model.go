@@ -3,6 +3,7 @@ package backup
 import (
 	"bytes"
 	"container/heap"
+	"sort"
 	"strconv"
 	"strings"
 	"time"
@@ -18,8 +19,8 @@ import (
 // and expiry to its messages.
 //
 // A restore uses the model to select the revisions that existed at a point in time. A continuous backup runs the same
-// model and compares it with the server at every checkpoint. A mismatch reveals removals that consumers do not see,
-// such as a stream purge, and errors in the model itself, such as a collision of subject hashes.
+// model and compares it with the server at every checkpoint. A mismatch reveals removals that the backup missed,
+// and errors in the model itself, such as a collision of subject hashes.
 type model struct {
 	config *api.StreamConfig
 
@@ -54,7 +55,7 @@ func (m *model) load(msg *storage.Message) {
 }
 
 // apply adds the next revision and removes the messages that the stream's limits or a rollup would remove. It returns
-// false for a rollup of a wildcard subject, whose effect the model cannot compute.
+// false for a rollup of a wildcard subject, whose effect only the server's removal event can supply.
 func (m *model) apply(msg *storage.Message) bool {
 	c, key := m.config, xxh3.HashString(msg.Subject)
 	m.expire(msg.Time)
@@ -80,6 +81,22 @@ func (m *model) apply(msg *storage.Message) bool {
 	return true
 }
 
+// purge applies a removal event and reports whether it removed anything. It does not if the event is a duplicate.
+func (m *model) purge(r *api.Removal) bool {
+	before := m.count
+	for _, span := range r.Seqs {
+		i := sort.Search(len(m.entries), func(i int) bool { return m.entries[i].seq >= span.First() })
+		for ; i < len(m.entries) && m.entries[i].seq <= span.Last(); i++ {
+			m.remove(int32(i))
+		}
+	}
+	m.compact()
+	return m.count < before
+}
+
+// expires reports whether messages can expire.
+func (m *model) expires() bool { return m.config.MaxAge > 0 || m.config.AllowMsgTTL }
+
 // expire removes the entries that are due at a time.
 func (m *model) expire(now int64) {
 	for len(m.expiring.indexes) > 0 && m.entries[m.expiring.indexes[0]].due <= now {
@@ -91,7 +108,7 @@ func (m *model) expire(now int64) {
 // higher count on the server is accepted if messages can expire, because the server may remove them late.
 func (m *model) matches(state *api.StreamState, at time.Time) bool {
 	m.expire(at.UnixNano())
-	return state.Msgs == m.count || state.Msgs > m.count && (m.config.MaxAge > 0 || m.config.AllowMsgTTL)
+	return state.Msgs == m.count || state.Msgs > m.count && m.expires()
 }
 
 // revisions returns the stored revisions in ascending order.

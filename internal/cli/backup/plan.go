@@ -9,18 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cli"
-	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
-	"github.com/cleatkv/cleat/internal/storage"
 )
-
-// point is the time to which one stream is restored, with the segment (a full copy and its increments) that covers it.
-type point struct {
-	name    string
-	backup  string
-	segment *segment
-	cutoff  time.Time // zero: the end of the segment
-	asOf    time.Time
-}
 
 // planner finds the restore point of each requested stream.
 type planner struct {
@@ -212,67 +201,19 @@ func (p *planner) locate(h *head, name string, segments []*segment) (at *point, 
 	return at, false, nil
 }
 
-// files returns the data files that must be read, in order, to restore the stream to p.
-func (p *point) files() (files []*file) {
-	if p.segment.Full != nil {
-		files = append(files, p.segment.Full)
-	}
-	for _, c := range p.segment.changes {
-		// The cutoff is the time to restore to. A file from a later checkpoint is still needed if its first message is
-		// no later than the cutoff. Such a message was still in flight during the previous checkpoint.
-		if p.cutoff.IsZero() || !c.checkpoint.After(p.cutoff) || c.Messages > 0 && !c.FirstTime.After(p.cutoff) {
-			files = append(files, c.file)
+// noteLeftOut names the streams that some backup has, but a restore of the whole account does not include.
+func (o *RestoreOptions) noteLeftOut(c *catalog, points []*point) {
+	left := map[string]uint64{}
+	for _, h := range c.committed() {
+		if len(o.Streams) == 0 && o.mayUse(h) {
+			maps.Copy(left, h.Streams)
 		}
 	}
-	return files
-}
-
-// state describes a stream at a restore point: its revisions and consumers, but not the message contents.
-type state struct {
-	model     *model // nil: all messages of the full copy
-	consumers []*archive.Consumer
-	last      uint64
-	lastTime  int64 // 0 if the last revision is in the full copy
-}
-
-// replay reads and verifies the data files of a restore point. If there are incremental files, or if needModel is set,
-// it also builds a model, which computes the revisions that the stream still stored at that point.
-func (s *Store) replay(ctx context.Context, p *point, needModel bool) (*state, error) {
-	st, seg, files := new(state), p.segment, p.files()
-	if needModel || seg.Full == nil || len(files) > 1 {
-		st.model = newModel(&seg.Config)
+	for _, p := range points {
+		delete(left, p.name)
 	}
-	consumersFrom := seg.Full
-	for _, c := range seg.changes {
-		if p.cutoff.IsZero() || !c.checkpoint.After(p.cutoff) {
-			consumersFrom = c.file
-		}
+	if len(left) > 0 {
+		o.Notify(fmt.Sprintf("warning: leaving out %s, which did not exist at that time; to restore one, add --stream NAME",
+			strings.Join(slices.Sorted(maps.Keys(left)), ", ")))
 	}
-	for _, f := range files {
-		v := &visitor{message: func(m *storage.Message) error {
-			switch {
-			case st.model == nil:
-			case f == seg.Full:
-				st.model.load(m)
-			case !p.cutoff.IsZero() && m.Time > p.cutoff.UnixNano():
-			case m.Seq != st.last+1 || !st.model.apply(m):
-				return damaged(f.Name, "invalid: revision %d does not continue revision %d", m.Seq, st.last)
-			default:
-				st.last, st.lastTime = m.Seq, m.Time
-			}
-			return nil
-		}}
-		if f == consumersFrom {
-			v.consumer = func(c *archive.Consumer) { st.consumers = append(st.consumers, c) }
-		}
-		if f == seg.Full {
-			if st.last = f.Last; st.model != nil {
-				st.model.entries = make([]entry, 0, min(f.Messages+f.Messages/2+128, 1<<24))
-			}
-		}
-		if err := s.readFile(ctx, f, p.name, v); err != nil {
-			return nil, err
-		}
-	}
-	return st, nil
 }

@@ -3,6 +3,7 @@ package backup
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -15,96 +16,159 @@ import (
 // activeFor is how long after its last update a backup is assumed to be still in use by a writer.
 const activeFor = 24 * time.Hour
 
-// Prune deletes the backups whose last checkpoint is older than keep, and returns them. It always keeps the newest
-// complete backup for each selection of streams, any backup that may still be in progress, and any backup on which a
-// kept one depends.
+// pruner works out which backups to keep.
+type pruner struct {
+	*catalog
+	kept map[string]bool
+}
+
+// Prune deletes the backups whose last checkpoint is older than keep, and returns them. For each owner and selection of
+// streams, it always keeps the newest backup and the newest intact complete one. It also keeps any backup that may still
+// be in progress, and any on which a kept one depends.
+//
+// Damage or a failed deletion does not stop it. It prunes the rest and then returns an error.
 func (s *Store) Prune(ctx context.Context, now time.Time, keep time.Duration, dryRun bool) ([]Summary, error) {
 	c, err := s.catalog(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if len(c.damaged) > 0 { // A damaged backup's parent is unknown, so any backup might still be needed.
-		return nil, errPruneDamaged(c.damaged[slices.Min(slices.Collect(maps.Keys(c.damaged)))])
-	}
-	kept, newest := map[string]bool{}, map[string]bool{}
-	retain := func(h *head) (chain []*head) {
-		for h != nil && !slices.Contains(chain, h) {
-			if kept[h.ID], chain = true, append(chain, h); h.Parent == nil {
-				break
-			}
-			h = c.find(h.Parent.ID)
-		}
-		return chain
-	}
-	var essential []*head
-	for _, h := range c.committed() {
-		key := strings.Join(h.Selection, " ")
-		if !h.Complete.IsZero() && !newest[key] {
-			newest[key], essential = true, append(essential, retain(h)...)
-		}
-		if key += " (follow)"; h.Follow && !newest[key] && now.Sub(h.To) < activeFor {
-			newest[key] = true
-			retain(h)
-		}
-	}
+	p := &pruner{c, map[string]bool{}}
 	for _, h := range c.heads {
 		if h.Manifests > 0 && now.Sub(h.To) <= keep || h.Manifests == 0 && now.Sub(h.Started) < activeFor {
-			retain(h)
+			p.keep(h)
 		}
 	}
-	doomed := slices.DeleteFunc(slices.Clone(c.heads), func(h *head) bool { return kept[h.ID] })
-	pruned := []Summary{}
-	if len(doomed) == 0 {
-		return pruned, nil
+	var report Report
+	for _, id := range slices.Sorted(maps.Keys(c.damaged)) {
+		report.Damage = append(report.Damage, c.damaged[id])
+		p.keepFirst(c.committed(), func(h *head) bool { return h.Follow && h.ID < id }) // It may be the parent.
 	}
-	var r Report // Verify the backups to keep, because one about to be deleted may be the only intact one.
-	for _, h := range essential {
-		if err := s.verify(ctx, c, h, &r); err != nil {
+	for _, heads := range c.series() {
+		p.keep(heads[0])
+		p.keepFirst(heads, func(h *head) bool { return h.Follow && now.Sub(h.To) < activeFor })
+		p.keepFirst(heads, isComplete)
+		for _, name := range heads[0].Missing {
+			p.keepFirst(heads, func(h *head) bool {
+				_, ok := h.Streams[name]
+				return ok
+			})
+		}
+		if err := p.keepIntact(ctx, s, heads, &report); err != nil {
 			return nil, err
-		}
-		if len(r.Damage) > 0 {
-			return nil, errPruneDamaged(r.Damage[0])
 		}
 	}
 	// Delete each backup before the backup that it depends on, so that an interrupted prune leaves none without its
 	// parent.
-	slices.SortFunc(doomed, func(a, b *head) int { return cmp.Compare(len(retain(b)), len(retain(a))) })
+	doomed := slices.Clone(c.heads)
+	slices.SortStableFunc(doomed, func(a, b *head) int { return cmp.Compare(len(c.chain(b)), len(c.chain(a))) })
+	pruned, errs := []Summary{}, []error{}
 	for _, h := range doomed {
+		if p.kept[h.ID] || ctx.Err() != nil {
+			continue
+		}
 		if !dryRun {
 			if err := s.delete(ctx, h.ID); err != nil {
-				return pruned, err
+				errs = append(errs, fmt.Errorf("delete backup %s: %w", h.ID, err))
+				p.keep(h)
+				continue
 			}
 		}
 		pruned = append(pruned, h.summary())
 	}
-	return pruned, nil
-}
-
-func errPruneDamaged(d *DamageError) error {
-	return &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("pruned nothing, because a backup is damaged: %w", d),
-		Hints: []string{"create a new backup, and then delete the directory of the damaged one"}}
-}
-
-// delete removes a backup. It marks the backup as incomplete first and removes its head (commit record) last, so that a
-// partly deleted backup looks neither complete nor damaged.
-func (s *Store) delete(ctx context.Context, id string) error {
-	if err := writeRecord(ctx, s.Target, id+"/"+headName, &head{ID: id}); err != nil {
-		return err
+	if len(report.Damage) > 0 {
+		errs = append(errs, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("kept more backups, because one is damaged: %w", report.Damage[0]),
+			Hints: []string{"create a new backup, and then delete the directory of the damaged one"}})
 	}
-	names, err := s.Target.list(ctx, id)
+	return pruned, errors.Join(append(errs, ctx.Err())...)
+}
+
+// KeepsDeleted reports whether the target is an S3 bucket with versioning, in which a prune frees no space.
+func (s *Store) KeepsDeleted(ctx context.Context) bool {
+	t, ok := s.Target.(*s3Target)
+	return ok && t.versioned(ctx)
+}
+
+func isComplete(h *head) bool { return !h.Complete.IsZero() && h.Problem == "" }
+
+// series groups the committed backups that replace one another, each group with the newest first.
+func (c *catalog) series() (all [][]*head) {
+	for _, h := range c.committed() {
+		i := slices.IndexFunc(all, func(s []*head) bool { return s[0].Owner == h.Owner && slices.Equal(s[0].Selection, h.Selection) })
+		if i < 0 {
+			all, i = append(all, nil), len(all)
+		}
+		all[i] = append(all[i], h)
+	}
+	return all
+}
+
+// chain returns a backup and those of its ancestors that are readable.
+func (c *catalog) chain(h *head) (chain []*head) {
+	for h != nil && !slices.Contains(chain, h) {
+		if chain = append(chain, h); h.Parent == nil {
+			break
+		}
+		h = c.find(h.Parent.ID)
+	}
+	return chain
+}
+
+func (p *pruner) keep(h *head) {
+	for _, link := range p.chain(h) {
+		p.kept[link.ID] = true
+	}
+}
+
+func (p *pruner) keepFirst(heads []*head, wanted func(*head) bool) {
+	if i := slices.IndexFunc(heads, wanted); i >= 0 {
+		p.keep(heads[i])
+	}
+}
+
+// keepIntact verifies the complete backups of a series, newest first, and keeps them up to the first intact one.
+// Otherwise a backup about to be deleted might be the only one that restores.
+func (p *pruner) keepIntact(ctx context.Context, s *Store, heads []*head, all *Report) error {
+	for _, h := range heads {
+		if !slices.ContainsFunc(heads, func(h *head) bool { return !p.kept[h.ID] }) {
+			return nil
+		}
+		if !isComplete(h) {
+			continue
+		}
+		p.keep(h)
+		var r Report
+		for _, link := range p.chain(h) {
+			if err := s.verify(ctx, p.catalog, link, &r); err != nil {
+				return err
+			}
+		}
+		if all.Damage = append(all.Damage, r.Damage...); len(r.Damage) == 0 {
+			return nil
+		}
+	}
+	return nil
+}
+
+// delete removes a backup, but no file that something else has put into its directory. It marks the backup as
+// incomplete first and removes its head last, so that a partly deleted backup looks neither complete nor damaged.
+func (s *Store) delete(ctx context.Context, id string) error {
+	// This fails on a full disk, where the deletion is needed most. The next prune finishes an interrupted one either way.
+	_ = writeRecord(ctx, s.Target, id+"/"+headName, &head{ID: id})
+	entries, err := s.Target.list(ctx, id)
 	if err != nil {
 		return err
 	}
-	errs := make([]error, len(names))
-	forEach(len(names), requestsMax, func(i int) {
-		if names[i] != headName {
-			errs[i] = s.Target.remove(ctx, id+"/"+names[i])
+	ours := slices.DeleteFunc(slices.Clone(entries), func(e dirEntry) bool { return !isOurs(e) && !strings.HasPrefix(e.name, tempPrefix) })
+	err = forEachUntil(ctx, len(ours), requestsMax, func(ctx context.Context, i int) error {
+		if ours[i].name == headName {
+			return nil
 		}
+		return s.Target.remove(ctx, id+"/"+ours[i].name)
 	})
-	if err := cmp.Or(errs...); err != nil {
+	if err != nil {
 		return err
 	}
-	if err := s.Target.remove(ctx, id+"/"+headName); err != nil {
+	if err := s.Target.remove(ctx, id+"/"+headName); err != nil || len(ours) < len(entries) {
 		return err
 	}
 	return s.Target.remove(ctx, id)

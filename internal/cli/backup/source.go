@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -15,7 +15,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
-	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
@@ -50,23 +49,52 @@ func selects(selection []string, stream string) bool {
 	return slices.Contains(selection, stream) || ok && slices.Contains(selection, bucket)
 }
 
+// page is a reply to STREAM.LIST.
+type page struct {
+	Total   int               `json:"total"`
+	Streams []*api.StreamInfo `json:"streams"`
+	Missing []string          `json:"missing"`
+	Origin  api.ListOrigin    `json:"cleat_origin"` // zero from servers up to 0.3
+}
+
+func (p *page) owner() Owner { return Owner{p.Origin.Cluster, p.Origin.Account} }
+
+func (s source) list(ctx context.Context, offset int) (*page, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
+	defer cancel()
+	p := new(page)
+	m, err := s.Conn.RequestMsgWithContext(ctx, &nats.Msg{Subject: s.APIPrefix() + "STREAM.LIST",
+		Header: nats.Header{api.HeaderIdentity: {"true"}}, Data: fmt.Appendf(nil, `{"offset":%d}`, offset)})
+	if err == nil {
+		err = kvclient.DecodeReply(m.Data, p)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("list streams: %w", s.Explain(err))
+	}
+	return p, nil
+}
+
+// origin returns the cluster's identity and time. It asks for a page past the end, which involves no stream.
+func (s source) origin(ctx context.Context) (*page, error) { return s.list(ctx, math.MaxInt32) }
+
 // survey is the state of an account's streams.
 type survey struct {
 	streams map[string]*api.StreamInfo // nil if the stream exists but its state is unknown
 	time    time.Time                  // every state is at least this recent
+	owner   Owner
+	created map[string]time.Time // of all streams whose state is known, selected or not
 }
 
 func (s source) survey(ctx context.Context, selection []string) (*survey, error) {
-	v := &survey{streams: map[string]*api.StreamInfo{}}
+	v := &survey{streams: map[string]*api.StreamInfo{}, created: map[string]time.Time{}}
 	began, seen := time.Now().UTC(), map[string]bool{}
 	for offset, total := 0, -1; offset != total; {
-		var page struct {
-			Total   int               `json:"total"`
-			Streams []*api.StreamInfo `json:"streams"`
-			Missing []string          `json:"missing"`
+		page, err := s.list(ctx, offset)
+		if err != nil {
+			return nil, err
 		}
-		if err := s.request(ctx, "STREAM.LIST", map[string]int{"offset": offset}, &page); err != nil {
-			return nil, fmt.Errorf("list streams: %w", err)
+		if v.owner = page.owner(); offset == 0 && !page.Origin.Time.IsZero() {
+			began = page.Origin.Time
 		}
 		for _, name := range page.Missing {
 			if seen[name] = true; selects(selection, name) {
@@ -78,6 +106,7 @@ func (s source) survey(ctx context.Context, selection []string) (*survey, error)
 				v.time = info.TimeStamp
 			}
 			name := info.Config.Name
+			v.created[name] = info.Created
 			if seen[name] = true; !selects(selection, name) || info.Config.Restoring() {
 				continue
 			}
@@ -95,40 +124,6 @@ func (s source) survey(ctx context.Context, selection []string) (*survey, error)
 		v.time = began
 	}
 	return v, nil
-}
-
-// consumers returns the durable consumers of a stream. last is the stream's last revision. Individual acknowledgements
-// above a consumer's ack floor are not saved, so a restored consumer receives those messages again.
-func (s source) consumers(ctx context.Context, name string, last uint64) (all []*archive.Consumer, err error) {
-	for offset := 0; ; {
-		var page struct {
-			Total     int `json:"total"`
-			Consumers []struct {
-				Config    api.ConsumerConfig `json:"config"`
-				Delivered api.SequenceInfo   `json:"delivered"`
-				AckFloor  api.SequenceInfo   `json:"ack_floor"`
-			} `json:"consumers"`
-			Missing []string `json:"missing"`
-		}
-		if err := s.request(ctx, "CONSUMER.LIST."+name, map[string]int{"offset": offset}, &page); err != nil {
-			return nil, fmt.Errorf("list consumers: %w", err)
-		}
-		if len(page.Missing) > 0 {
-			return nil, fmt.Errorf("consumer %s is unavailable", page.Missing[0])
-		}
-		for _, c := range page.Consumers {
-			if c.Config.Durable != "" {
-				all = append(all, &archive.Consumer{Config: c.Config, State: archive.ConsumerState{
-					Delivered: api.SequenceInfo{Consumer: c.Delivered.Consumer, Stream: min(c.Delivered.Stream, last)},
-					AckFloor:  api.SequenceInfo{Consumer: c.AckFloor.Consumer, Stream: min(c.AckFloor.Stream, last)},
-				}})
-			}
-		}
-		if offset += len(page.Consumers); offset >= page.Total || len(page.Consumers) == 0 {
-			slices.SortFunc(all, func(a, b *archive.Consumer) int { return strings.Compare(a.Config.Durable, b.Config.Durable) })
-			return slices.CompactFunc(all, func(a, b *archive.Consumer) bool { return a.Config.Durable == b.Config.Durable }), nil
-		}
-	}
 }
 
 // snapshot is a reader for a consistent copy of a stream, which the server sends in chunks.

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -24,6 +25,9 @@ const (
 	tailBytes   = 256 << 10
 	bufferBytes = 48 << 20
 
+	// tailEventsMax bounds the removals, and the erased revisions, that a tail holds. Dropping one leads to a full copy.
+	tailEventsMax = 1 << 16
+
 	tailHeartbeat = 5 * time.Second
 	tailQuiet     = 500 * time.Millisecond // idle time after which a waiting checkpoint requests the consumer's info
 )
@@ -33,8 +37,8 @@ var (
 	errInterrupted = errors.New("the consumer was interrupted")
 )
 
-// tail receives the new revisions of a stream through an ephemeral consumer. It checks that the revisions are
-// consecutive, so it detects a missing one even if the server does not report the gap.
+// tail receives the new revisions of a stream and its removal events through an ephemeral consumer. It accounts for
+// every revision, so it detects a missing one even if the server does not report the gap.
 type tail struct {
 	source   source
 	stream   string
@@ -48,6 +52,8 @@ type tail struct {
 	mu struct {
 		sync.Mutex
 		queue     []*storage.Message
+		removals  []api.Removal // in the order in which they happened
+		erased    map[uint64]api.Erased
 		bytes     int64
 		last      uint64 // the last revision queued
 		delivered uint64 // the last consumer sequence
@@ -59,7 +65,7 @@ type tail struct {
 func startTail(ctx context.Context, s source, stream string, after uint64, buffered *atomic.Int64) (*tail, error) {
 	t := &tail{source: s, stream: stream, name: "cleat-backup-" + nuid.Next(), buffered: buffered,
 		arrived: make(chan struct{}, 1), taken: make(chan struct{}, 1), stopped: make(chan struct{})}
-	t.mu.last = after
+	t.mu.last, t.mu.erased = after, map[uint64]api.Erased{}
 	var err error
 	if t.sub, err = s.Conn.Subscribe(s.Conn.NewInbox(), t.receive); err != nil {
 		return nil, err
@@ -68,7 +74,7 @@ func startTail(ctx context.Context, s source, stream string, after uint64, buffe
 	config := map[string]any{
 		"name": t.name, "deliver_subject": t.sub.Subject, "deliver_policy": "by_start_sequence", "opt_start_seq": after + 1,
 		"ack_policy": "none", "max_deliver": 1, "flow_control": true, "idle_heartbeat": tailHeartbeat, "mem_storage": true,
-		"num_replicas": 1,
+		"num_replicas": 1, "metadata": map[string]string{api.MetadataRemovals: "true"},
 	}
 	err = s.request(ctx, "CONSUMER.CREATE."+stream+"."+t.name, map[string]any{"stream_name": stream, "config": config}, new(struct{}))
 	if err != nil {
@@ -90,6 +96,9 @@ func (t *tail) stop() {
 
 func (t *tail) receive(m *nats.Msg) {
 	if !strings.HasPrefix(m.Reply, "$JS.ACK.") {
+		if m.Header.Get("Description") == api.RemovalsDescription {
+			t.addEvents(m.Data)
+		}
 		for _, subject := range []string{m.Reply, m.Header.Get("Nats-Consumer-Stalled")} {
 			if subject != "" {
 				_ = t.source.Conn.Publish(subject, nil) // The next heartbeat repeats the flow control request.
@@ -114,8 +123,6 @@ func (t *tail) add(m *nats.Msg) bool {
 	case t.mu.err != nil:
 	case err != nil || meta.Sequence.Consumer != t.mu.delivered+1 || meta.Sequence.Stream <= t.mu.last:
 		t.mu.err = errInterrupted
-	case meta.Sequence.Stream != t.mu.last+1:
-		t.mu.err = errSkipped
 	default:
 		msg := &storage.Message{Seq: meta.Sequence.Stream, Time: meta.Timestamp.UnixNano(), Subject: m.Subject,
 			Header: encodeHeader(m.Header), Data: m.Data}
@@ -126,6 +133,21 @@ func (t *tail) add(m *nats.Msg) bool {
 	t.mu.Unlock()
 	wake(t.arrived)
 	return t.full()
+}
+
+func (t *tail) addEvents(body []byte) {
+	var events api.RemovalEvents
+	err := json.Unmarshal(body, &events)
+	defer wake(t.arrived)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if err != nil || t.mu.err != nil || max(len(t.mu.removals), len(t.mu.erased)) >= tailEventsMax {
+		return
+	}
+	t.mu.removals = append(t.mu.removals, events.Removals...)
+	for _, e := range events.Erased {
+		t.mu.erased[e.Seq] = e
+	}
 }
 
 func footprint(m *storage.Message) int64 { return int64(m.Size()) + 128 }
@@ -143,28 +165,79 @@ func wake(c chan struct{}) {
 	}
 }
 
-// next waits for the stream's next revision and returns it. Call it only if that revision is known to have been
-// written. It fails with errSkipped if the server no longer has the revision. After any error, the tail must not be
+// change is what became of the next revision.
+type change struct {
+	message *storage.Message // nil if only its erasure is known; without a value if erased is set
+	erased  *erased          // nil if the message was delivered
+}
+
+// next waits for a revision that is known to have been written, and that follows the previous one. It fails with
+// errSkipped if the server neither delivers the revision nor reports it as erased. After any error, the tail must not be
 // used again.
-func (t *tail) next(ctx context.Context) (*storage.Message, error) {
+func (t *tail) next(ctx context.Context, seq uint64, needsSubject bool) (c change, err error) {
+	err = t.await(ctx, func() bool {
+		if q := t.mu.queue; len(q) > 0 && q[0].Seq == seq {
+			c.message, q[0], t.mu.queue = q[0], nil, q[1:]
+			t.mu.bytes -= footprint(c.message)
+			t.buffered.Add(-footprint(c.message))
+			wake(t.taken)
+			return true
+		}
+		if e, ok := t.mu.erased[seq]; ok {
+			delete(t.mu.erased, seq)
+			c = change{&storage.Message{Seq: seq, Time: e.Time, Subject: e.Subject}, &erased{Seqs: api.SeqSpan{seq, seq}}}
+			return true
+		}
+		for i := 0; i < len(t.mu.removals) && !needsSubject; i++ {
+			if span, ok := t.mu.removals[i].Span(seq); ok {
+				if len(t.mu.queue) > 0 { // The rest of the span was delivered before it was removed.
+					span[1] = min(span.Last(), t.mu.queue[0].Seq-1)
+				}
+				c.erased = &erased{Seqs: api.SeqSpan{seq, span.Last()}, Until: t.mu.removals[i].Time}
+				return true
+			}
+		}
+		return false
+	})
+	return c, err
+}
+
+// takeRemoval returns the oldest removal that has arrived, if due accepts it.
+func (t *tail) takeRemoval(due func(*api.Removal) bool) *api.Removal {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.mu.removals) == 0 || !due(&t.mu.removals[0]) {
+		return nil
+	}
+	r := t.mu.removals[0]
+	t.mu.removals = t.mu.removals[1:]
+	return &r
+}
+
+// awaitRemoval waits until takeRemoval has a removal that directly follows revision seq. It fails like next.
+func (t *tail) awaitRemoval(ctx context.Context, seq uint64) error {
+	return t.await(ctx, func() bool { return len(t.mu.removals) > 0 && t.mu.removals[0].After <= seq })
+}
+
+// await waits until found, which runs with t.mu held, returns true. What it looks for must precede any queued message
+// that it leaves in place, so such a message means that the server has skipped it.
+func (t *tail) await(ctx context.Context, found func() bool) error {
 	for silences := 0; ; {
 		t.mu.Lock()
-		if len(t.mu.queue) > 0 {
-			m := t.mu.queue[0]
-			t.mu.queue[0], t.mu.queue, t.mu.bytes = nil, t.mu.queue[1:], t.mu.bytes-footprint(m)
-			t.mu.Unlock()
-			t.buffered.Add(-footprint(m))
-			wake(t.taken)
-			return m, nil
-		}
-		delivered, err := t.mu.delivered, t.mu.err
+		ok := found()
+		passed, delivered, err := len(t.mu.queue) > 0, t.mu.delivered, t.mu.err
 		t.mu.Unlock()
-		if err != nil {
-			return nil, err
+		switch {
+		case ok:
+			return nil
+		case passed:
+			return errSkipped
+		case err != nil:
+			return err
 		}
 		select {
 		case <-ctx.Done():
-			return nil, ctx.Err()
+			return ctx.Err()
 		case <-t.arrived:
 			continue
 		case <-time.After(tailQuiet):
@@ -182,11 +255,11 @@ func (t *tail) next(ctx context.Context) (*storage.Message, error) {
 		switch silences++; {
 		case len(t.arrived) > 0:
 		case err != nil:
-			return nil, fmt.Errorf("%w: %w", errInterrupted, err)
+			return fmt.Errorf("%w: %w", errInterrupted, err)
 		case silences >= 3 && info.Pending == 0 && info.Delivered.Consumer == delivered:
-			return nil, errSkipped
+			return errSkipped
 		case silences >= 3:
-			return nil, errInterrupted
+			return errInterrupted
 		}
 	}
 }

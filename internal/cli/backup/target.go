@@ -22,10 +22,16 @@ type Target interface {
 	create(name string) (upload, error)
 	// open fails with fs.ErrNotExist if the file is missing.
 	open(ctx context.Context, name string) (io.ReadCloser, error)
-	// list returns the names of the files and directories directly in dir.
-	list(ctx context.Context, dir string) ([]string, error)
+	// list returns the files and directories directly in dir.
+	list(ctx context.Context, dir string) ([]dirEntry, error)
 	// remove deletes a file or an empty directory. A missing one is not an error.
 	remove(ctx context.Context, name string) error
+}
+
+type dirEntry struct {
+	name string
+	size int64 // negative if unknown
+	dir  bool
 }
 
 // upload is a file that becomes visible, complete and durable, only when it is committed.
@@ -40,6 +46,9 @@ type upload interface {
 type TargetOptions struct {
 	Endpoint string        // overrides the environment
 	Patience time.Duration // how long to repeat an upload after the client's own retries have failed
+	SSE      string        // server-side encryption: "", "AES256" or "aws:kms"
+	KMSKey   string        // implies "aws:kms"
+	Unsigned bool          // send requests without credentials
 }
 
 // OpenTarget parses a directory name or an s3:// URL. It does not access the target.
@@ -49,8 +58,8 @@ func OpenTarget(location string, o TargetOptions) (Target, error) {
 		return openS3(rest, o)
 	case location == "" || strings.Contains(location, "://"):
 		return nil, cli.Usagef("invalid target %q: use a directory or s3://bucket/prefix", cli.StripURLs(location))
-	case o.Endpoint != "":
-		return nil, cli.Usagef("--endpoint requires an s3:// target")
+	case o.Endpoint != "" || o.SSE != "" || o.KMSKey != "" || o.Unsigned:
+		return nil, cli.Usagef("--endpoint, --sse, --sse-kms-key-id and --no-sign-request require an s3:// target")
 	}
 	path, err := filepath.Abs(location)
 	return directory(path), err
@@ -84,15 +93,19 @@ func (d directory) open(_ context.Context, name string) (io.ReadCloser, error) {
 	return os.Open(d.path(name))
 }
 
-func (d directory) list(_ context.Context, dir string) (names []string, err error) {
+func (d directory) list(_ context.Context, dir string) (all []dirEntry, err error) {
 	entries, err := os.ReadDir(d.path(dir))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
 	for _, e := range entries {
-		names = append(names, e.Name())
+		entry := dirEntry{name: e.Name(), size: -1, dir: e.IsDir()}
+		if info, err := os.Stat(d.path(dir + "/" + e.Name())); err == nil { // It follows symbolic links.
+			entry.size, entry.dir = info.Size(), info.IsDir()
+		}
+		all = append(all, entry)
 	}
-	return names, err
+	return all, err
 }
 
 func (d directory) remove(_ context.Context, name string) error {

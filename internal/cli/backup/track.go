@@ -1,13 +1,9 @@
 package backup
 
 import (
-	"bufio"
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"reflect"
 	"strings"
 	"time"
@@ -103,7 +99,7 @@ func (t *track) close() {
 
 // copyStream takes a full copy of a stream, and returns the stream's backup state (a track). In a continuous backup,
 // the track is already receiving the revisions that were written after the copy.
-func (w *writer) copyStream(ctx context.Context, name string) (_ *track, err error) {
+func (w *writer) copyStream(ctx context.Context, name string, p *positions) (_ *track, err error) {
 	info, err := w.source.info(ctx, name)
 	if err != nil {
 		return nil, err
@@ -124,14 +120,43 @@ func (w *writer) copyStream(ctx context.Context, name string) (_ *track, err err
 		}
 	}()
 	t.base.Config, t.base.Time, t.last = storedConfig(snap.Config), later(info.TimeStamp, snap.State.LastTime), snap.State.LastSeq
-	v := &visitor{consumer: func(*archive.Consumer) { t.consumers = "" }}
+	if p == nil && snap.State.Consumers > 0 { // The copy's own positions must not be dated before they were read.
+		if info, err = w.source.info(ctx, name); err != nil {
+			return nil, err
+		}
+		t.base.Time = later(t.base.Time, info.TimeStamp)
+	}
 	if w.head.Follow {
 		t.model = newModel(&t.base.Config)
 		if hasIncrements(&t.base.Config) {
 			t.tail, _ = startTail(ctx, w.source, name, t.last, w.buffered) // The next checkpoint tries again.
 		}
 	}
-	shown := time.Now()
+	if t.out, err = w.createFile("full"); err != nil {
+		return nil, err
+	}
+	if t.out.Messages, err = w.copyArchive(t, snap, p); err != nil {
+		return nil, err
+	}
+	t.out.Last = t.last
+	if t.base.Full, err = w.commitFile(ctx, t); err != nil {
+		return nil, err
+	}
+	w.notify(fmt.Sprintf("%s: copied %s, %s", name, cli.Plural(int(t.base.Full.Messages), "message"), cli.Bytes(uint64(t.base.Full.Size))))
+	return t, nil
+}
+
+// copyArchive writes a snapshot to t.out and returns the number of messages. A failure to write is not a targetError,
+// because the target may still have room for smaller streams.
+func (w *writer) copyArchive(t *track, snap *snapshot, p *positions) (uint64, error) {
+	name, at, shown := t.base.Config.Name, t.base.Time.UnixNano(), time.Now()
+	out, failed := archive.NewWriter(t.out, &snap.State, at)
+	if failed != nil {
+		return 0, failed
+	}
+	v := &visitor{consumer: func(c *archive.Consumer) {
+		t.consumers, failed = "", cmp.Or(failed, out.Consumer(p.rewind(c, t.base.Created), at))
+	}}
 	v.message = func(m *storage.Message) error {
 		if t.model != nil {
 			t.model.load(m)
@@ -140,146 +165,23 @@ func (w *writer) copyStream(ctx context.Context, name string) (_ *track, err err
 			shown = time.Now()
 			w.notify(fmt.Sprintf("%s: copied %s of %s messages", name, cli.Comma(v.messages), cli.Comma(snap.State.Msgs)))
 		}
-		return nil
+		return out.Message(m)
 	}
-	if t.out, err = w.createFile("full"); err != nil {
-		return nil, err
-	}
-	out := bufio.NewWriter(t.out) // bufio retains a write error, which the archive reader would report as corruption.
-	err = archive.Read(io.TeeReader(snap, out), name, v)
-	switch failed := out.Flush(); {
-	case failed != nil:
-		return nil, targetError{failed}
-	case snap.err != nil && !errors.Is(snap.err, io.EOF):
-		return nil, snap.err
+	switch err := cmp.Or(archive.Read(snap, name, v), failed); {
 	case err != nil:
-		return nil, err
+		return 0, err
 	case v.messages != snap.State.Msgs:
-		return nil, fmt.Errorf("the full copy of the stream is incomplete: received %d of %d messages", v.messages, snap.State.Msgs)
+		return 0, fmt.Errorf("the full copy of the stream is incomplete: received %d of %d messages", v.messages, snap.State.Msgs)
 	}
-	t.out.Messages, t.out.Last = v.messages, t.last
-	if t.base.Full, err = t.commitFile(ctx); err != nil {
-		return nil, err
-	}
-	w.notify(fmt.Sprintf("%s: copied %s, %s", name, cli.Plural(int(v.messages), "message"), cli.Bytes(uint64(t.base.Full.Size))))
-	return t, nil
+	return v.messages, out.Close()
 }
 
-func (t *track) commitFile(ctx context.Context) (*file, error) {
+func (w *writer) commitFile(ctx context.Context, t *track) (*file, error) {
+	w.uncommitted.add(t.out.Name)
 	f, err := t.out.commit(ctx)
 	t.out.upload.discard()
 	if t.out, t.archive = nil, nil; err != nil {
 		return nil, targetError{err}
 	}
 	return f, nil
-}
-
-// advance writes the stream's changes, up to the last revision in info, to an incremental file. It returns a nil file
-// if there are no changes.
-func (w *writer) advance(ctx context.Context, t *track, info *api.StreamInfo) (*file, error) {
-	state := &info.State
-	switch {
-	case t.broken != nil:
-		return nil, t.broken
-	case !info.Created.Equal(t.base.Created):
-		return nil, breakError{errors.New("the stream was deleted and created again")}
-	case !continues(t.base.Config, info.Config):
-		return nil, breakError{errors.New("the configuration changed")}
-	case t.base.Config.Mirror != nil:
-		return nil, nil
-	case state.LastSeq < t.last:
-		return nil, breakError{errors.New("the stream now ends at an earlier revision than its backup")}
-	case state.LastSeq > t.last && !hasIncrements(&t.base.Config):
-		return nil, breakError{errors.New("the stream has no increments")}
-	}
-	if err := w.catchUp(ctx, t, state.LastSeq); err != nil {
-		return nil, err
-	}
-	switch {
-	case t.lastTime != 0 && t.lastTime != state.LastTime.UnixNano() && state.Msgs > 0:
-		return nil, breakError{errors.New("the stream's last revision has a different timestamp in the backup")}
-	case !t.model.matches(state, info.TimeStamp):
-		return nil, breakError{errors.New("messages were removed without a marker, as by a purge or a compaction")}
-	}
-	var consumers []*archive.Consumer
-	if state.Consumers > 0 {
-		var err error
-		if consumers, err = w.source.consumers(ctx, info.Config.Name, t.last); err != nil {
-			return nil, err
-		}
-	}
-	encoded, err := json.Marshal(consumers)
-	if err != nil || t.out == nil && string(encoded) == t.consumers {
-		return nil, err
-	}
-	if err := w.openIncrement(t); err != nil {
-		return nil, err
-	}
-	for _, c := range consumers {
-		if err := t.archive.Consumer(c, info.TimeStamp.UnixNano()); err != nil {
-			return nil, targetError{err}
-		}
-	}
-	if err := t.archive.Close(); err != nil {
-		return nil, targetError{err}
-	}
-	t.consumers, t.out.Last = string(encoded), t.last
-	return t.commitFile(ctx)
-}
-
-// catchUp appends the revisions up to last to the incremental file that is being written.
-func (w *writer) catchUp(ctx context.Context, t *track, last uint64) error {
-	name, restarts := t.base.Config.Name, 0
-	if t.tail == nil && t.last == last && hasIncrements(&t.base.Config) && !t.base.Config.Sealed {
-		t.tail, _ = startTail(ctx, w.source, name, t.last, w.buffered) // A failure matters only once there are changes.
-	}
-	for t.last < last {
-		if t.tail == nil {
-			var err error
-			if t.tail, err = startTail(ctx, w.source, name, t.last, w.buffered); refusal(err) != nil {
-				return breakError{fmt.Errorf("cannot resume after revision %d: %w", t.last, err)}
-			} else if err != nil {
-				return err
-			}
-		}
-		m, err := t.tail.next(ctx)
-		if errors.Is(err, errSkipped) {
-			return breakError{fmt.Errorf("the server no longer has revision %d", t.last+1)}
-		}
-		if err != nil {
-			if t.stopTail(); restarts > 0 {
-				return err
-			}
-			restarts++
-			continue
-		}
-		if !t.model.apply(m) {
-			return breakError{fmt.Errorf("revision %d purges keys by wildcard", m.Seq)}
-		}
-		if err := w.openIncrement(t); err != nil {
-			return err
-		}
-		if t.out.Messages++; t.out.Messages == 1 {
-			t.out.FirstTime = time.Unix(0, m.Time).UTC()
-		}
-		if err := t.archive.Message(m); err != nil {
-			return targetError{err}
-		}
-		t.last, t.lastTime = m.Seq, m.Time
-	}
-	return nil
-}
-
-func (w *writer) openIncrement(t *track) (err error) {
-	if t.out != nil {
-		return nil
-	}
-	if t.out, err = w.createFile("changes"); err != nil {
-		return err
-	}
-	t.out.After = t.last
-	if t.archive, err = archive.NewWriter(t.out, &api.StreamState{FirstSeq: t.last + 1}, 0); err != nil {
-		return targetError{err}
-	}
-	return nil
 }

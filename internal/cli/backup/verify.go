@@ -3,8 +3,8 @@ package backup
 import (
 	"context"
 	"maps"
+	"path"
 	"slices"
-	"sync"
 )
 
 // Report is the result of a verification.
@@ -77,29 +77,65 @@ func (s *Store) verify(ctx context.Context, c *catalog, h *head, r *Report) erro
 			continue
 		}
 		for _, u := range m.Streams {
-			if u.Base != nil && u.Base.Full != nil {
-				files = append(files, dataFile{u.Base.Full, u.Name})
-			}
-			if u.Changes != nil {
-				files = append(files, dataFile{u.Changes, u.Name})
+			for _, f := range u.files() {
+				files = append(files, dataFile{f, u.Name})
 			}
 		}
 	}
 	r.Files += 1 + len(manifests) + len(files)
 	results := make([]error, len(files))
-	var mu sync.Mutex
-	forEach(len(files), streamsMax, func(i int) {
-		f, v := files[i], new(visitor)
-		mu.Lock()
-		if r.Bytes += f.Size; f.Encrypted && len(s.identities) == 0 {
-			r.Undecrypted, v = r.Undecrypted+1, nil
+	sealed := func(f *file) bool { return f.Encrypted && len(s.identities) == 0 }
+	for _, f := range files {
+		if r.Bytes += f.Size; sealed(f.file) {
+			r.Undecrypted++
 		}
-		mu.Unlock()
-		results[i] = s.readFile(ctx, f.file, f.stream, v)
+	}
+	err := forEachUntil(ctx, len(files), requestsMax/2, func(ctx context.Context, i int) error {
+		f := files[i]
+		results[i] = retryRead(ctx, func() error {
+			if sealed(f.file) {
+				return s.readFile(ctx, f.file, f.stream, nil)
+			}
+			return s.readFile(ctx, f.file, f.stream, new(visitor))
+		})
+		if asDamage(results[i]) != nil {
+			return nil
+		}
+		return results[i]
 	})
+	if err != nil {
+		return err
+	}
 	for _, err := range append(errs, results...) {
 		if err := r.note(err); err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+// checkPresent returns a DamageError if one of the files, or the head beside it, is missing or has the wrong size. It
+// only lists directories, so a follower can afford to run it often.
+func (s *Store) checkPresent(ctx context.Context, files []stored) error {
+	sizes := map[string]int64{}
+	for _, f := range files {
+		dir := path.Dir(f.name)
+		if _, listed := sizes[dir+"/"+headName]; !listed {
+			entries, err := s.Target.list(ctx, dir)
+			if err != nil {
+				return err
+			}
+			for _, e := range entries {
+				sizes[dir+"/"+e.name] = e.size
+			}
+		}
+		for _, name := range []string{dir + "/" + headName, f.name} {
+			if _, ok := sizes[name]; !ok {
+				return damaged(name, "missing")
+			}
+		}
+		if size := sizes[f.name]; size == 0 || f.size > 0 && size > 0 && size != f.size {
+			return damaged(f.name, "truncated or altered: it has %d bytes", size)
 		}
 	}
 	return nil

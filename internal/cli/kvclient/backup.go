@@ -125,7 +125,8 @@ func restoreRequest(dir string, o RestoreOptions) (stream string, request []byte
 	path := filepath.Join(dir, backupMeta)
 	data, err := os.ReadFile(path)
 	if err != nil {
-		return "", nil, &cli.Error{Code: cli.ExitUsage, Err: err, Hints: []string{"give a directory that cleat kv backup or nats stream backup created"}}
+		return "", nil, &cli.Error{Code: cli.ExitUsage, Err: err, Hints: []string{"give a directory that cleat kv backup or nats stream backup created",
+			"if cleat backup create wrote it: cleat backup restore " + cli.Words(dir)}}
 	}
 	var meta, config map[string]any
 	d := json.NewDecoder(bytes.NewReader(data))

@@ -1,0 +1,254 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli"
+)
+
+// outcome is the result of a checkpoint for one stream.
+type outcome struct {
+	positions *positions // nil if they could not be read
+	visited   bool
+
+	track   *track
+	changes *file
+	config  *api.StreamConfig // if it changed
+	gap     *Gap
+	gone    bool
+	retry   *delay
+	err     error
+}
+
+// delay postpones the next full copy of a stream after one has failed, so that it does not hold up the other streams at
+// every checkpoint.
+type delay struct {
+	until time.Time
+	err   error
+}
+
+const copyDelayMax = 5 * time.Minute
+
+// checkpoint backs up the streams in v and commits the result. failures has an error for each stream that could not be
+// backed up. If err is set, the writer must not be used again.
+//
+// A restored consumer must never be ahead of the streams that hold its results, so the order is: the positions of all
+// consumers; the streams from which an acknowledgement removes messages; then the other streams, as of a later survey.
+func (w *writer) checkpoint(ctx context.Context, v *survey) (failures []error, err error) {
+	if !w.saved.begun {
+		if err := w.saveHead(ctx); err != nil {
+			return nil, err
+		}
+	}
+	outcomes, surveyed := w.readPositions(ctx, v), v.time
+	early := func(name string) bool {
+		info := v.streams[name]
+		return info == nil || info.Config.Retention != api.LimitsRetention || outcomes[name].positions == nil
+	}
+	if err := w.visitAll(ctx, v, outcomes, early); err != nil {
+		return nil, err
+	}
+	if w.head.Follow {
+		if err := w.surveyAgain(ctx, v, outcomes); err != nil {
+			return nil, err
+		}
+	}
+	if err := w.visitAll(ctx, v, outcomes, func(string) bool { return true }); err != nil {
+		return nil, err
+	}
+	m, failures := w.describe(v, outcomes)
+	w.surveyed = surveyed
+	if len(failures) == len(outcomes) && len(failures) > 0 && !w.head.Follow {
+		return nil, failures[0]
+	}
+	if slices.ContainsFunc(m.Streams, func(u update) bool { return u.Base != nil }) {
+		if err := w.confirmOwner(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return failures, w.commit(ctx, m)
+}
+
+// readPositions starts the outcome of every stream in v.
+func (w *writer) readPositions(ctx context.Context, v *survey) map[string]*outcome {
+	names, outcomes := slices.Sorted(maps.Keys(v.streams)), map[string]*outcome{}
+	for _, name := range names {
+		outcomes[name] = new(outcome)
+	}
+	forEach(len(names), streamsMax, func(i int) {
+		o, info := outcomes[names[i]], v.streams[names[i]]
+		err := errors.New("the stream has no leader")
+		if info != nil {
+			o.positions, err = w.source.positions(ctx, info)
+		}
+		switch {
+		case w.head.Follow:
+			o.err, o.visited = err, err != nil
+		case err != nil && info != nil && len(names) > 1:
+			w.notify(fmt.Sprintf("warning: %s: its consumers may be restored ahead of other streams that have consumers: %v", names[i], err))
+		}
+	})
+	return outcomes
+}
+
+// surveyAgain moves v to a time after the consumers were read, if there are any. It leaves streams that were created
+// meanwhile to the next checkpoint.
+func (w *writer) surveyAgain(ctx context.Context, v *survey, outcomes map[string]*outcome) error {
+	if !slices.ContainsFunc(slices.Collect(maps.Values(outcomes)), func(o *outcome) bool {
+		return o.positions != nil && len(o.positions.consumers) > 0
+	}) {
+		return nil
+	}
+	next, err := w.source.survey(ctx, w.head.Selection)
+	if err == nil && !w.owns(next) {
+		return errOwnerChanged
+	}
+	for name, o := range outcomes {
+		switch {
+		case o.visited:
+		case err != nil:
+			o.err, o.visited = err, true
+		case next.streams[name] == nil:
+			o.err, o.visited = errors.New("the stream has no leader, or was just deleted"), true
+		default:
+			v.streams[name] = next.streams[name]
+		}
+	}
+	if err == nil {
+		v.time = next.time
+	}
+	return ctx.Err()
+}
+
+// visitAll backs up the selected streams that have no result yet. It fails only if the target does.
+func (w *writer) visitAll(ctx context.Context, v *survey, outcomes map[string]*outcome, selected func(name string) bool) error {
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(outcomes)), func(name string) bool { return outcomes[name].visited || !selected(name) })
+	err := forEachUntil(ctx, len(names), streamsMax, func(ctx context.Context, i int) error {
+		o := outcomes[names[i]]
+		if w.visit(ctx, names[i], v.streams[names[i]], o); errors.As(o.err, new(targetError)) {
+			return o.err
+		}
+		return nil
+	})
+	for _, name := range names {
+		o := outcomes[name]
+		if o.visited = true; o.track != nil {
+			w.tracks[name] = o.track
+		}
+		if w.delayed[name] = o.retry; o.retry == nil {
+			delete(w.delayed, name)
+		}
+	}
+	return err
+}
+
+// visit backs up one stream. It writes only the changes if they are certain to continue the previous file without a
+// gap, and a full copy otherwise. info is nil if the stream's state is unknown.
+func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o *outcome) {
+	o.track = w.tracks[name]
+	switch h := w.head; {
+	case !h.Follow:
+	case info.Config.Retention != api.LimitsRetention: // It may hold results, so its state must follow the positions.
+		if info, o.err = w.source.info(ctx, name); o.err != nil {
+			return
+		}
+	case o.track == nil && !h.To.IsZero() && info.Created.After(w.surveyed) && hasIncrements(&info.Config):
+		// The stream was created after the last checkpoint, so back it up incrementally from its first revision. With a
+		// full copy, it could not be restored to any time between its creation and that copy.
+		b := &base{Config: storedConfig(info.Config), Created: info.Created, Time: info.Created}
+		o.track = &track{base: b, through: b.Time, model: newModel(&b.Config), consumers: noConsumers}
+	}
+	old := o.track
+	if old != nil {
+		if o.changes, o.err = w.advance(ctx, old, info, o.positions); o.err == nil {
+			o.config = old.edited(info)
+		}
+		if !errors.As(o.err, new(breakError)) {
+			return
+		}
+		old.close()
+		old.broken, old.model = o.err, nil
+	}
+	if d := w.delayed[name]; d != nil && time.Now().Before(d.until) {
+		o.retry, o.err = d, d.err
+		return
+	}
+	if info != nil && info.Config.Retention != api.LimitsRetention {
+		o.positions = nil // Acknowledged messages are gone from the copy, so its own positions are the ones that fit.
+	}
+	began := time.Now()
+	t, err := w.copyWithRetries(ctx, name, o.positions)
+	// A follower learns of a deletion from the next survey, which also shows whether it is still the same cluster.
+	if o.err, o.gone = err, isNotFound(err) && !w.head.Follow && len(w.head.Selection) == 0; err != nil {
+		o.retry = &delay{time.Now().Add(min(4*time.Since(began), copyDelayMax)), err}
+		return
+	}
+	switch o.track = t; {
+	case !hasIncrements(&t.base.Config):
+	case old != nil:
+		o.gap = &Gap{Stream: name, From: old.through, To: t.base.Time, Reason: old.broken.Error()}
+	case !w.head.From.IsZero():
+		o.gap = &Gap{Stream: name, From: later(t.base.Created, w.head.From), To: t.base.Time, Reason: "its first copy was late"}
+	}
+}
+
+func (w *writer) copyWithRetries(ctx context.Context, name string, p *positions) (*track, error) {
+	for attempt := 1; ; attempt++ {
+		t, err := w.copyStream(ctx, name, p)
+		if err == nil || w.head.Follow || attempt == copyAttempts || refusal(err) != nil || cli.ExitCode(err) == cli.ExitAuth ||
+			errors.As(err, new(targetError)) || errors.As(err, new(*fs.PathError)) || !pause(ctx, retryPause) {
+			return t, err
+		}
+		w.notify(fmt.Sprintf("%s: the copy failed, will retry: %v", name, err))
+	}
+}
+
+// describe returns the manifest for the outcomes, and updates the head and the tracks to match.
+func (w *writer) describe(v *survey, outcomes map[string]*outcome) (m *manifest, failures []error) {
+	h := w.head
+	m = &manifest{Backup: h.ID, Index: h.Manifests, Time: v.time}
+	newest := m.Time
+	for _, name := range slices.Sorted(maps.Keys(outcomes)) {
+		o := outcomes[name]
+		switch {
+		case o.gone:
+			continue
+		case o.err != nil:
+			m.Missing, failures = append(m.Missing, name), append(failures, fmt.Errorf("%s: %w", name, o.err))
+			continue
+		case o.gap != nil:
+			m.Gaps = append(m.Gaps, *o.gap)
+		}
+		t, u := o.track, update{Name: name, Changes: o.changes, Config: o.config}
+		if !t.announced {
+			u.Base, t.announced, newest = t.base, true, later(newest, t.base.Time)
+		}
+		for _, f := range u.files() {
+			h.Bytes += f.Size
+		}
+		if u.Base != nil || u.Changes != nil || u.Config != nil {
+			m.Streams = append(m.Streams, u)
+		}
+		t.through, h.Streams[name] = later(t.base.Time, m.Time), max(h.Streams[name], t.last)
+	}
+	for _, name := range slices.Sorted(maps.Keys(w.tracks)) {
+		if outcomes[name] == nil {
+			w.tracks[name].close()
+			delete(w.tracks, name)
+			m.Deleted = append(m.Deleted, name)
+		}
+	}
+	if h.From.IsZero() {
+		if h.From = newest; !w.previous.IsZero() {
+			m.Gaps = append(m.Gaps, Gap{From: w.previous, To: newest, Reason: w.reason})
+		}
+	}
+	return m, failures
+}

@@ -1,0 +1,88 @@
+package backup
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
+)
+
+// positions are the durable consumers of one stream, read before any stream of the checkpoint. A worker stores its
+// result before it acknowledges, so the checkpoint then has the result of every message that counts as acknowledged.
+type positions struct {
+	created   time.Time // of the stream
+	consumers map[string]position
+}
+
+type position struct {
+	Config    api.ConsumerConfig `json:"config"`
+	Delivered api.SequenceInfo   `json:"delivered"`
+	AckFloor  api.SequenceInfo   `json:"ack_floor"`
+	Pending   int                `json:"num_ack_pending"`
+}
+
+func (s source) positions(ctx context.Context, info *api.StreamInfo) (*positions, error) {
+	p := &positions{created: info.Created, consumers: map[string]position{}}
+	for offset, total := 0, info.State.Consumers; offset < total && info.Config.Mirror == nil; {
+		var page struct {
+			Total     int        `json:"total"`
+			Consumers []position `json:"consumers"`
+			Missing   []string   `json:"missing"`
+		}
+		if err := s.request(ctx, "CONSUMER.LIST."+info.Config.Name, map[string]int{"offset": offset}, &page); err != nil {
+			return nil, fmt.Errorf("list consumers: %w", err)
+		}
+		if len(page.Missing) > 0 {
+			return nil, fmt.Errorf("consumer %s is unavailable", page.Missing[0])
+		}
+		for _, c := range page.Consumers {
+			if c.Config.Durable != "" {
+				p.consumers[c.Config.Durable] = c
+			}
+		}
+		if offset, total = offset+len(page.Consumers), page.Total; len(page.Consumers) == 0 {
+			break
+		}
+	}
+	return p, nil
+}
+
+// state omits the individual acknowledgements above the ack floor, so a restored consumer receives those messages again.
+func (c *position) state(last uint64) archive.ConsumerState {
+	return archive.ConsumerState{
+		Delivered: api.SequenceInfo{Consumer: c.Delivered.Consumer, Stream: min(c.Delivered.Stream, last)},
+		AckFloor:  api.SequenceInfo{Consumer: c.AckFloor.Consumer, Stream: min(c.AckFloor.Stream, last)},
+	}
+}
+
+// upTo returns the consumers, by name, for a stream that was created at the given time and ends at revision last.
+func (p *positions) upTo(last uint64, created time.Time) (all []*archive.Consumer) {
+	if !p.created.Equal(created) {
+		return nil
+	}
+	for _, name := range slices.Sorted(maps.Keys(p.consumers)) {
+		c := p.consumers[name]
+		all = append(all, &archive.Consumer{Config: c.Config, State: c.state(last)})
+	}
+	return all
+}
+
+// rewind moves a consumer of a full copy back to the position that was read earlier. If it has not moved since, it
+// keeps the copy's more exact state. A nil p leaves it unchanged.
+func (p *positions) rewind(c *archive.Consumer, created time.Time) *archive.Consumer {
+	if p == nil {
+		return c
+	}
+	var was position // A consumer that did not exist yet had acknowledged nothing.
+	if p.created.Equal(created) {
+		was = p.consumers[c.Config.Durable]
+	}
+	if s := &c.State; s.AckFloor.Stream != was.AckFloor.Stream || s.Delivered.Stream != was.Delivered.Stream || len(s.Pending) != was.Pending {
+		c.State = was.state(s.Delivered.Stream)
+	}
+	return c
+}

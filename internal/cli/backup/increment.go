@@ -1,0 +1,207 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/api"
+	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
+)
+
+var errUnexplainedRemoval = breakError{errors.New("messages were removed, and the server no longer knows which")}
+
+// advance writes the stream's changes, up to the state in info, to an incremental file. It returns a nil file if there
+// are no changes.
+func (w *writer) advance(ctx context.Context, t *track, info *api.StreamInfo, p *positions) (*file, error) {
+	state := &info.State
+	switch {
+	case t.broken != nil:
+		return nil, t.broken
+	case !info.Created.Equal(t.base.Created):
+		return nil, breakError{errors.New("the stream was deleted and created again")}
+	case !continues(t.base.Config, info.Config):
+		return nil, breakError{errors.New("the configuration changed")}
+	case t.base.Config.Mirror != nil:
+		return nil, nil
+	case state.LastSeq < t.last:
+		return nil, breakError{errors.New("the stream now ends at an earlier revision than its backup")}
+	case !hasIncrements(&t.base.Config):
+		if state.LastSeq > t.last || !t.model.matches(state, info.TimeStamp) {
+			return nil, breakError{errors.New("the stream has no increments")}
+		}
+	default:
+		if err := w.catchUp(ctx, t, info); err != nil {
+			return nil, err
+		}
+	}
+	consumers := p.upTo(t.last, t.base.Created)
+	encoded, err := json.Marshal(consumers)
+	if err != nil || t.out == nil && string(encoded) == t.consumers {
+		return nil, err
+	}
+	if err := w.openIncrement(t); err != nil {
+		return nil, err
+	}
+	for _, c := range consumers {
+		if err := t.archive.Consumer(c, info.TimeStamp.UnixNano()); err != nil {
+			return nil, targetError{err}
+		}
+	}
+	if err := t.archive.Close(); err != nil {
+		return nil, targetError{err}
+	}
+	t.consumers, t.out.Last = string(encoded), t.last
+	return w.commitFile(ctx, t)
+}
+
+// catchUp appends changes to the open incremental file until the model matches the state in info. It replaces an
+// interrupted tail once.
+func (w *writer) catchUp(ctx context.Context, t *track, info *api.StreamInfo) error {
+	for restarted := false; ; restarted = true {
+		var unavailable error
+		if t.tail == nil && (!t.base.Config.Sealed || t.last < info.State.LastSeq) {
+			t.tail, unavailable = startTail(ctx, w.source, t.base.Config.Name, t.last, w.buffered)
+		}
+		if t.tail == nil { // That matters only once there are changes.
+			switch {
+			case t.last == info.State.LastSeq && t.model.matches(&info.State, info.TimeStamp):
+				return nil
+			case unavailable == nil:
+				return errUnexplainedRemoval
+			case refusal(unavailable) != nil:
+				return breakError{fmt.Errorf("cannot resume after revision %d: %w", t.last, unavailable)}
+			}
+			return unavailable
+		}
+		err := w.readRevisions(ctx, t, info.State.LastSeq)
+		if err == nil {
+			err = w.readRemovals(ctx, t, info)
+		}
+		if !errors.Is(err, errInterrupted) {
+			return err
+		}
+		if t.stopTail(); restarted {
+			return err
+		}
+	}
+}
+
+// readRevisions appends the revisions up to last, and the removals between them.
+func (w *writer) readRevisions(ctx context.Context, t *track, last uint64) error {
+	for t.last < last {
+		// With a history limit, the model needs the subject of an erased message to know what it superseded.
+		c, err := t.tail.next(ctx, t.last+1, t.base.Config.MaxMsgsPerSubject > 0)
+		if errors.Is(err, errSkipped) {
+			return breakError{fmt.Errorf("the server no longer has revision %d", t.last+1)}
+		}
+		if err != nil {
+			return err
+		}
+		if err := w.openIncrement(t); err != nil {
+			return err
+		}
+		if _, err := w.appendRemovals(t, func(r *api.Removal) bool { return r.After <= t.last }); err != nil {
+			return err
+		}
+		if e := c.erased; e != nil {
+			e.Seqs[1] = min(e.Seqs.Last(), last)
+			t.out.Erased = append(t.out.Erased, *e)
+			t.last, t.lastTime = e.Seqs.Last(), 0
+		}
+		m := c.message
+		if m == nil {
+			continue
+		}
+		if err := t.archive.Message(m); err != nil {
+			return targetError{err}
+		}
+		t.out.Messages++
+		t.out.noteTime(m.Time)
+		if t.last, t.lastTime = m.Seq, m.Time; t.model.apply(m) {
+			continue
+		}
+		// The event of a wildcard rollup is the first one after the message.
+		first := true
+		n, err := w.appendRemovals(t, func(r *api.Removal) (due bool) {
+			due, first = first && r.After == m.Seq, false
+			return due
+		})
+		if err != nil {
+			return err
+		}
+		if n == 0 {
+			return breakError{fmt.Errorf("revision %d purges keys by wildcard", m.Seq)}
+		}
+	}
+	return nil
+}
+
+// readRemovals appends the removals that follow the last revision, as far as the state in info includes them. That state
+// does not say how many it includes, but each one lowers the message count.
+func (w *writer) readRemovals(ctx context.Context, t *track, info *api.StreamInfo) error {
+	state := &info.State
+	if t.lastTime != 0 && t.lastTime != state.LastTime.UnixNano() && state.Msgs > 0 {
+		return breakError{errors.New("the stream's last revision has a different timestamp in the backup")}
+	}
+	for {
+		_, err := w.appendRemovals(t, func(r *api.Removal) bool {
+			switch {
+			case r.After != t.last:
+				return r.After < t.last
+			case t.model.expires() && r.Time <= info.TimeStamp.UnixNano(): // Expiry can hide a removal from the count.
+				return true
+			}
+			return !t.model.matches(state, info.TimeStamp)
+		})
+		switch {
+		case err != nil || t.model.matches(state, info.TimeStamp):
+			return err
+		case t.model.count < state.Msgs:
+			return breakError{errors.New("the stream has more messages than its backup")}
+		}
+		switch err := t.tail.awaitRemoval(ctx, t.last); {
+		case errors.Is(err, errSkipped):
+			return errUnexplainedRemoval
+		case err != nil:
+			return err
+		}
+	}
+}
+
+// appendRemovals applies the removals that have arrived, for as long as due accepts them, and returns their number.
+func (w *writer) appendRemovals(t *track, due func(*api.Removal) bool) (n int, err error) {
+	for r := t.tail.takeRemoval(due); r != nil; r = t.tail.takeRemoval(due) {
+		if n++; !t.model.purge(r) {
+			continue
+		}
+		if err := w.openIncrement(t); err != nil {
+			return n, err
+		}
+		t.out.Removals = append(t.out.Removals, *r)
+		t.out.noteTime(r.Time)
+	}
+	return n, nil
+}
+
+func (f *file) noteTime(nanos int64) {
+	if at := time.Unix(0, nanos).UTC(); f.FirstTime.IsZero() || at.Before(f.FirstTime) {
+		f.FirstTime = at
+	}
+}
+
+func (w *writer) openIncrement(t *track) (err error) {
+	if t.out != nil {
+		return nil
+	}
+	if t.out, err = w.createFile("changes"); err != nil {
+		return err
+	}
+	t.out.After = t.last
+	if t.archive, err = archive.NewWriter(t.out, &api.StreamState{FirstSeq: t.last + 1}, 0); err != nil {
+		return targetError{err}
+	}
+	return nil
+}

@@ -1,0 +1,69 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cli"
+)
+
+const (
+	requestsMax  = 32 // concurrent requests to a target
+	readAttempts = 4
+	retryPause   = 500 * time.Millisecond
+)
+
+// forEach calls fn for 0 to n-1 on a bounded number of goroutines and waits for them.
+func forEach(n, workers int, fn func(i int)) {
+	var next atomic.Int64
+	var group sync.WaitGroup
+	for range min(n, workers) {
+		group.Go(func() {
+			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
+				fn(i)
+			}
+		})
+	}
+	group.Wait()
+}
+
+// forEachUntil is forEach that stops at the first error and returns it.
+func forEachUntil(ctx context.Context, n, workers int, fn func(ctx context.Context, i int) error) error {
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	forEach(n, workers, func(i int) {
+		if ctx.Err() != nil {
+			return
+		}
+		if err := fn(ctx, i); err != nil {
+			abort(err)
+		}
+	})
+	return context.Cause(ctx)
+}
+
+// retryRead repeats a download that failed because of the network or the S3 server. The S3 client's own retries end
+// once the response has begun.
+func retryRead(ctx context.Context, read func() error) error {
+	for attempt := 1; ; attempt++ {
+		err := read()
+		own, classified := errors.AsType[*cli.Error](err)
+		permanent := asDamage(err) != nil || errors.As(err, new(*fs.PathError)) || classified && own.Code != cli.ExitUnavailable
+		if err == nil || permanent || attempt == readAttempts || !pause(ctx, time.Duration(attempt-1)*retryPause) {
+			return err
+		}
+	}
+}
+
+// pause sleeps and reports whether ctx is still live.
+func pause(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}
