@@ -186,7 +186,7 @@ func New(o Options) *Service {
 	s.quotas = newQuotas(s)
 	s.enablement = newEnablement(s)
 	s.mirror = mirror.New(mirror.Options{Logger: s.log, Domain: o.Domain, Republish: s.acks.Republish})
-	s.makers = []func(*hosted) part{newIngest, newDirect, newConsumers, newCopies, newSchedules, newLeaseKeeper}
+	s.makers = []func(*hosted) part{newIngest, newDirect, newConsumers, newCopies, newSchedules, newLeaseKeeper, newRestoreReaper}
 	return s
 }
 
