@@ -23,6 +23,7 @@ const policy = `
 	# Names and bytes.
 	subject < api < kv;
 	subject < auth, config;
+	header < api, wire, broker/msgtrace;
 	broker/msgtrace < broker;
 	sys/panics < broker, cluster/forward;
 	fields < storage, wal, cluster/peer;

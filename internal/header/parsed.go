@@ -1,0 +1,135 @@
+package header
+
+import "bytes"
+
+// The headers that the server acts on in a published message.
+const (
+	MsgID              = "Nats-Msg-Id"
+	ExpectedStream     = "Nats-Expected-Stream"
+	ExpectedSeq        = "Nats-Expected-Last-Sequence"
+	ExpectedSubjectSeq = "Nats-Expected-Last-Subject-Sequence"
+	ExpectedSubject    = "Nats-Expected-Last-Subject-Sequence-Subject"
+	ExpectedMsgID      = "Nats-Expected-Last-Msg-Id"
+	Rollup             = "Nats-Rollup"
+	TTL                = "Nats-TTL"
+	Incr               = "Nats-Incr"
+	StreamSource       = "Nats-Stream-Source"
+	Operation          = "KV-Operation"
+	MarkerReason       = "Nats-Marker-Reason"
+	Lease              = "Cleat-Lease"
+	Session            = "Cleat-Session"
+
+	BatchID       = "Nats-Batch-Id"
+	BatchSequence = "Nats-Batch-Sequence"
+	BatchCommit   = "Nats-Batch-Commit"
+
+	Schedule         = "Nats-Schedule" // also the prefix of the others
+	ScheduleTarget   = "Nats-Schedule-Target"
+	ScheduleSource   = "Nats-Schedule-Source"
+	ScheduleTTL      = "Nats-Schedule-TTL"
+	ScheduleRollup   = "Nats-Schedule-Rollup"
+	ScheduleTimeZone = "Nats-Schedule-Time-Zone"
+	ScheduleNext     = "Nats-Schedule-Next"
+	Scheduler        = "Nats-Scheduler"
+)
+
+// Parsed holds the values of the headers that the server acts on. Admission and the state machine each fill one from
+// the same bytes, so authorization and execution cannot disagree.
+//
+// A field has the first non-empty value of the header of its name, or is nil. It aliases the block.
+type Parsed struct {
+	MsgID, ExpectedStream, ExpectedSeq, ExpectedSubjectSeq, ExpectedSubject, ExpectedMsgID []byte
+	Rollup, TTL, Incr, StreamSource, BatchID, Schedule                                     []byte
+
+	Marker Marker // as MarkerOf returns it
+
+	Leased    bool // the block has Lease or Session
+	Schedules bool // the block has a header that creates or cancels a schedule
+}
+
+// Parse fills p from a block, in one pass unless the block is that of a marker. p must be zero.
+func (p *Parsed) Parse(block []byte) {
+	marks := false
+	for name, value, rest, ok := next(block); ok; name, value, rest, ok = next(rest) {
+		var field *[]byte
+		switch string(name) {
+		case MsgID:
+			field = &p.MsgID
+		case ExpectedStream:
+			field = &p.ExpectedStream
+		case ExpectedSeq:
+			field = &p.ExpectedSeq
+		case ExpectedSubjectSeq:
+			field = &p.ExpectedSubjectSeq
+		case ExpectedSubject:
+			field = &p.ExpectedSubject
+		case ExpectedMsgID:
+			field = &p.ExpectedMsgID
+		case Rollup:
+			field = &p.Rollup
+		case TTL:
+			field = &p.TTL
+		case Incr:
+			field = &p.Incr
+		case StreamSource:
+			field = &p.StreamSource
+		case BatchID:
+			field = &p.BatchID
+		case Schedule:
+			field, p.Schedules = &p.Schedule, true
+		case Operation, MarkerReason:
+			marks = true
+		case Lease, Session:
+			p.Leased = true
+		default:
+			p.Schedules = p.Schedules || bytes.HasPrefix(name, []byte(Schedule))
+		}
+		if field != nil && *field == nil {
+			*field = value
+		}
+	}
+	if marks {
+		p.Marker = MarkerOf(block)
+	}
+}
+
+// RollsUpAll reports whether the message replaces all messages of the stream.
+func (p *Parsed) RollsUpAll() bool { return bytes.EqualFold(p.Rollup, []byte("all")) }
+
+// Marker says whether a message in a bucket is a value or a delete marker.
+type Marker uint8
+
+const (
+	Value  Marker = iota
+	Delete        // older revisions remain
+	Purge         // older revisions are gone, or the key has expired
+
+	// Unknown has a MarkerReason that clients do not act on. They read it as a value, but the state machine has always
+	// treated it as a marker.
+	Unknown
+)
+
+// MarkerOf classifies a message by its header block.
+func MarkerOf(block []byte) Marker {
+	if len(block) == 0 {
+		return Value
+	}
+	return Classify(string(Get(block, Operation)), string(Get(block, MarkerReason)))
+}
+
+// Classify is MarkerOf for the values of Operation and MarkerReason. Like the official clients, it lets the operation
+// take precedence.
+func Classify(operation, reason string) Marker {
+	switch {
+	case operation == "DEL", operation == "" && reason == "Remove":
+		return Delete
+	case operation == "PURGE", operation == "" && (reason == "MaxAge" || reason == "Purge"):
+		return Purge
+	case reason != "":
+		return Unknown
+	}
+	return Value
+}
+
+// IsMarker reports whether the state machine treats a message as a marker.
+func IsMarker(block []byte) bool { return MarkerOf(block) != Value }
