@@ -23,7 +23,8 @@ const policy = `
 	# Names and bytes.
 	subject < api < kv;
 	subject < auth, config;
-	header < api, wire, broker/msgtrace;
+	api < config;
+	header < api, broker/msgtrace;
 	broker/msgtrace < broker;
 	sys/panics < broker, cluster/forward;
 	fields < storage, wal, cluster/peer;

@@ -78,6 +78,17 @@ func Get(block []byte, name string) []byte {
 // Has reports whether a canonical block has a header of a name, even one without a value.
 func Has(block []byte, name string) bool { return bytes.Contains(block, []byte("\n"+name+":")) }
 
+// CutLeading returns the first header's line, with its line end, if the block begins as AppendLine would write a header
+// of that name after Line. Otherwise it returns nil.
+func CutLeading(block []byte, name string) (line, rest []byte) {
+	rest, ok := bytes.CutPrefix(block, []byte(Line))
+	end := bytes.IndexByte(rest, '\n')
+	if !ok || end < 0 || !bytes.HasPrefix(rest, []byte(name+": ")) {
+		return nil, nil
+	}
+	return rest[:end+1], rest[end+1:]
+}
+
 // Canonical returns the block with Line as its first line and an empty line as its last. The functions that edit a
 // block expect this form. It returns nil for no block.
 func Canonical(block []byte) []byte {

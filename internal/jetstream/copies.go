@@ -6,8 +6,8 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/mirror"
-	"github.com/cleatkv/cleat/internal/stream"
 )
 
 // A mirror or source in another account, domain or cluster reads its origin stream by creating a consumer on that
@@ -17,7 +17,7 @@ import (
 // created again, so a mirror or source can detect that.
 func (c consumerCall) identify(cs *cluster.Stream) {
 	created := time.Unix(0, cs.Assignment().Created).UTC().Format(time.RFC3339Nano)
-	c.head = append(stream.AppendLine([]byte(stream.HeaderLine), mirror.HdrIdentity, api.ShortHash(created)), "\r\n"...)
+	c.head = header.Add(nil, mirror.HdrIdentity, api.ShortHash(created))
 }
 
 // forCopy adjusts the configuration of a consumer that a mirror or source creates to read this stream. On a work queue

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
@@ -72,7 +73,7 @@ func (x Auxiliary) messageGrowth(m Message, cfg *api.StreamConfig) (bytes int64)
 		return 0
 	}
 	var h marks
-	h.scan(withoutStatus(m.Header))
+	h.scan(header.WithoutStatus(m.Header))
 	if len(h.msgID) > 0 && cfg.DuplicateWindow > 0 && !x.s.dedup.has(h.msgID) {
 		bytes += idBytes(len(h.msgID))
 	}

@@ -7,12 +7,13 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
 func headerOf(lines ...string) []byte {
-	return []byte(HeaderLine + strings.Join(lines, "\r\n") + "\r\n\r\n")
+	return []byte(header.Line + strings.Join(lines, "\r\n") + "\r\n\r\n")
 }
 
 // The estimate before a command, the size after it and the size after a restart must agree.

@@ -1,5 +1,7 @@
 package stream
 
+import "github.com/cleatkv/cleat/internal/header"
+
 // KindBareBatch is like KindBatch, but may contain "bare" messages: those without a batch id header. The precondition
 // headers of a bare message are checked but not stored, so its value can be as large as that of a plain put. It needs
 // meta.FormatBareMembers.
@@ -14,21 +16,21 @@ func EncodeBareBatch(body ...[]byte) []byte { return encodeBatch(KindBareBatch, 
 
 // withoutConditions removes the precondition headers of a bare batch message, which are not stored; see KindBareBatch.
 func withoutConditions(block []byte) []byte {
-	return nilIfEmpty(WithoutHeaders(WithoutHeaders(block, hdrExpectedSubjSeq), hdrExpectedSubject))
+	return nilIfEmpty(header.Remove(header.Remove(block, header.ExpectedSubjectSeq), header.ExpectedSubject))
 }
 
 // withoutTTL returns a header block without its TTL line, for checking size limits; see KindBareBatch. The line is
 // exempt because a client that writes an old value back must add it to keep the expiry time. A line longer than
 // ttlLineMax is not removed.
 func withoutTTL(block []byte) []byte {
-	if rest := WithoutHeader(block, hdrTTL); len(block)-len(rest) <= ttlLineMax {
+	if rest := header.RemoveFirst(block, header.TTL); len(block)-len(rest) <= ttlLineMax {
 		return nilIfEmpty(rest)
 	}
 	return block
 }
 
 func nilIfEmpty(block []byte) []byte {
-	if len(block) <= len(HeaderLine+"\r\n") {
+	if len(block) <= len(header.Empty) {
 		return nil
 	}
 	return block

@@ -6,16 +6,10 @@ import (
 	"encoding/binary"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/subject"
-)
-
-// Headers of the members of an atomic batch.
-const (
-	HdrBatchID       = hdrBatchID
-	HdrBatchSequence = "Nats-Batch-Sequence"
-	HdrBatchCommit   = "Nats-Batch-Commit"
 )
 
 // AppendMember appends a message to the body of an atomic batch.
@@ -78,7 +72,7 @@ func applyBatch(a *apply, kind Kind, parts []publishParts, r *Result) error {
 	defer func() { a.ahead = ahead{} }()
 	for i := range parts {
 		all[i] = publish{publishParts: parts[i], marks: new(marks), batched: true, published: true}
-		all[i].bare = kind == KindBareBatch && !HasHeader(parts[i].header, hdrBatchID)
+		all[i].bare = kind == KindBareBatch && !header.Has(parts[i].header, header.BatchID)
 		if err := checkBatchMember(a, &all[i], r); err != nil {
 			return err
 		}
@@ -125,7 +119,7 @@ func checkBatchMember(a *apply, p *publish, r *Result) error {
 		return nil
 	}
 	if len(p.marks.expectedMsgID) > 0 {
-		r.Err = api.ErrAtomicUnsupportedHeader.With(hdrExpectedMsgID)
+		r.Err = api.ErrAtomicUnsupportedHeader.With(header.ExpectedMsgID)
 		return nil
 	}
 	about := p.name

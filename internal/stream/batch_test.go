@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -19,7 +20,7 @@ func batchOf(all ...member) []byte {
 	for _, m := range all {
 		var h []byte
 		if m.header != "" {
-			h = []byte(HeaderLine + strings.ReplaceAll(m.header, ";", "\r\n") + "\r\n\r\n")
+			h = []byte(header.Line + strings.ReplaceAll(m.header, ";", "\r\n") + "\r\n\r\n")
 		}
 		body = AppendMember(body, m.subject, h, []byte(m.data))
 	}
@@ -34,14 +35,14 @@ func TestBatchIsAllOrNothing(t *testing.T) {
 		bad    []member
 		why    *api.Error
 	}{
-		{"", []member{{"a.old", hdrExpectedSubjSeq + ":2", ""}}, api.ErrWrongLastSequence},
-		{"", []member{{"a.new", hdrExpectedSubjSeq + ":0", ""}, {"a.new", hdrExpectedSubjSeq + ":0", ""}}, api.ErrWrongLastSequenceConstant},
-		{"", []member{{"a.x", hdrExpectedSubjSeq + ":0;" + hdrExpectedSubject + ":a.g*", ""}, {"a.x", hdrExpectedSubjSeq + ":0;" + hdrExpectedSubject + ":a.*", ""}}, api.ErrWrongLastSequenceConstant},
-		{"", []member{{"a.x", hdrExpectedSeq + ":1", ""}}, api.ErrWrongLastSequence},
-		{"", []member{{"a.x", hdrMsgID + ":1", ""}, {"a.y", hdrMsgID + ":1", ""}}, api.ErrAtomicDuplicateID},
-		{"", []member{{"a.x", hdrMsgID + ":old", ""}}, api.ErrAtomicDuplicateID},
-		{"", []member{{"a.x", hdrExpectedMsgID + ":old", ""}}, api.ErrAtomicUnsupportedHeader},
-		{"", []member{{"a.x", hdrTTL + ":1s", ""}}, api.ErrTTLDisabled},
+		{"", []member{{"a.old", header.ExpectedSubjectSeq + ":2", ""}}, api.ErrWrongLastSequence},
+		{"", []member{{"a.new", header.ExpectedSubjectSeq + ":0", ""}, {"a.new", header.ExpectedSubjectSeq + ":0", ""}}, api.ErrWrongLastSequenceConstant},
+		{"", []member{{"a.x", header.ExpectedSubjectSeq + ":0;" + header.ExpectedSubject + ":a.g*", ""}, {"a.x", header.ExpectedSubjectSeq + ":0;" + header.ExpectedSubject + ":a.*", ""}}, api.ErrWrongLastSequenceConstant},
+		{"", []member{{"a.x", header.ExpectedSeq + ":1", ""}}, api.ErrWrongLastSequence},
+		{"", []member{{"a.x", header.MsgID + ":1", ""}, {"a.y", header.MsgID + ":1", ""}}, api.ErrAtomicDuplicateID},
+		{"", []member{{"a.x", header.MsgID + ":old", ""}}, api.ErrAtomicDuplicateID},
+		{"", []member{{"a.x", header.ExpectedMsgID + ":old", ""}}, api.ErrAtomicUnsupportedHeader},
+		{"", []member{{"a.x", header.TTL + ":1s", ""}}, api.ErrTTLDisabled},
 		{`"max_msg_size":80,`, []member{{"a.x", "", strings.Repeat("x", 81)}}, api.ErrMessageExceedsMaximum},
 		{`"discard":"new","max_msgs":3,`, []member{{"a.x", "", ""}, {"a.y", "", ""}}, api.ErrStoreFailed},
 		{`"discard":"new","max_bytes":400,`, []member{{"a.x", "", strings.Repeat("x", 150)}, {"a.y", "", strings.Repeat("x", 150)}}, api.ErrStoreFailed},
@@ -52,7 +53,7 @@ func TestBatchIsAllOrNothing(t *testing.T) {
 		if r := w.configure("{" + c.config + `"allow_atomic":true}`); r.Err != nil {
 			t.Fatal(c.config, r.Err)
 		}
-		w.apply(AppendPublish(nil, "a.old", []byte(HeaderLine+hdrMsgID+": old\r\n\r\n"), nil))
+		w.apply(AppendPublish(nil, "a.old", []byte(header.Line+header.MsgID+": old\r\n\r\n"), nil))
 		before := w.dump()
 		all := append([]member{good}, c.bad...)
 		if r := w.apply(batchOf(all...))[0]; !errors.Is(r.Err, c.why) || r.Seq != 0 {
@@ -61,7 +62,7 @@ func TestBatchIsAllOrNothing(t *testing.T) {
 		if after := w.dump(); after != before {
 			t.Errorf("%s %v was refused, and has changed\n%s\nto\n%s", c.config, c.bad, before, after)
 		}
-		if r := w.apply(batchOf(good, member{"a.other", hdrExpectedSeq + ":2", ""}))[0]; r.Err != nil || r.Seq != 3 {
+		if r := w.apply(batchOf(good, member{"a.other", header.ExpectedSeq + ":2", ""}))[0]; r.Err != nil || r.Seq != 3 {
 			t.Errorf("%s: a good one after it: %v", c.config, r)
 		}
 		w.restart()
@@ -82,9 +83,9 @@ func TestBatchAsSingles(t *testing.T) {
 				m := member{subject: fmt.Sprintf("a.%d", random.IntN(4)), data: fmt.Sprint(random.IntN(100))}
 				switch {
 				case strings.Contains(config, "counter"):
-					m.header, m.data = fmt.Sprintf("%s:%+d", hdrIncr, random.IntN(20)-10), ""
+					m.header, m.data = fmt.Sprintf("%s:%+d", header.Incr, random.IntN(20)-10), ""
 				case strings.Contains(config, "rollup") && random.IntN(5) == 0:
-					m.header = hdrRollup + ":sub"
+					m.header = header.Rollup + ":sub"
 				}
 				all = append(all, m)
 			}
@@ -114,31 +115,31 @@ func TestCounter(t *testing.T) {
 	if r := w.configure(`{"allow_msg_counter":true}`); r.Err != nil {
 		t.Fatal(r.Err)
 	}
-	publish := func(header, data string) *Result {
-		return w.apply(AppendPublish(nil, "a.n", []byte(HeaderLine+header+"\r\n\r\n"), []byte(data)))[0]
+	publish := func(block, data string) *Result {
+		return w.apply(AppendPublish(nil, "a.n", []byte(header.Line+block+"\r\n\r\n"), []byte(data)))[0]
 	}
 	for _, c := range []struct {
-		header, data, value string
-		err                 *api.Error
+		block, data, value string
+		err                *api.Error
 	}{
-		{hdrIncr + ": 1", "", "1", nil},
-		{hdrIncr + ": +18446744073709551616", "", "18446744073709551617", nil},
-		{hdrIncr + ": -18446744073709551620", "", "-3", nil},
-		{hdrIncr + ": 0", "", "-3", nil},
-		{hdrIncr + ": 1.5", "", "", api.ErrCounterIncrementInvalid},
-		{hdrIncr + ": 1", "x", "", api.ErrCounterPayload},
+		{header.Incr + ": 1", "", "1", nil},
+		{header.Incr + ": +18446744073709551616", "", "18446744073709551617", nil},
+		{header.Incr + ": -18446744073709551620", "", "-3", nil},
+		{header.Incr + ": 0", "", "-3", nil},
+		{header.Incr + ": 1.5", "", "", api.ErrCounterIncrementInvalid},
+		{header.Incr + ": 1", "x", "", api.ErrCounterPayload},
 		{"X: 1", "", "", api.ErrCounterIncrementMissing},
-		{hdrIncr + ": 1\r\n" + hdrExpectedSeq + ": 4", "", "", api.ErrCounterIncrementInvalid},
+		{header.Incr + ": 1\r\n" + header.ExpectedSeq + ": 4", "", "", api.ErrCounterIncrementInvalid},
 	} {
-		if r := publish(c.header, c.data); r.Value != c.value || (c.err == nil) != (r.Err == nil) || c.err != nil && !errors.Is(r.Err, c.err) {
-			t.Errorf("%s: %v, value %q; want %q, %v", c.header, r, r.Value, c.value, c.err)
+		if r := publish(c.block, c.data); r.Value != c.value || (c.err == nil) != (r.Err == nil) || c.err != nil && !errors.Is(r.Err, c.err) {
+			t.Errorf("%s: %v, value %q; want %q, %v", c.block, r, r.Value, c.value, c.err)
 		}
 	}
 	if m, ok, err := w.s.Last("a.n"); !ok || err != nil || string(m.Data) != `{"val":"-3"}` {
 		t.Errorf("%s, %v", m.Data, err)
 	}
 	w.configure(`{}`)
-	if r := publish(hdrIncr+": 1", ""); !errors.Is(r.Err, api.ErrCounterDisabled) {
+	if r := publish(header.Incr+": 1", ""); !errors.Is(r.Err, api.ErrCounterDisabled) {
 		t.Errorf("without counters: %v", r)
 	}
 }
@@ -151,7 +152,7 @@ func TestCounterOfSources(t *testing.T) {
 	copied := func(name, subj, incr, val string) *Result {
 		key := name + " > >"
 		seq := last[name] + 3
-		m := storage.Message{Seq: seq, Subject: subj, Header: []byte(HeaderLine + hdrIncr + ": " + incr + "\r\n\r\n")}
+		m := storage.Message{Seq: seq, Subject: subj, Header: []byte(header.Line + header.Incr + ": " + incr + "\r\n\r\n")}
 		if incr == "" {
 			m.Header = nil
 		}
@@ -170,7 +171,7 @@ func TestCounterOfSources(t *testing.T) {
 	} {
 		var r *Result
 		if c.name == "" {
-			r = w.apply(AppendPublish(nil, "a.n", []byte(HeaderLine+hdrIncr+": "+c.incr+"\r\n"+hdrCounterSources+": {}\r\n"+hdrCounterSources+": x\r\n\r\n"), nil))[0]
+			r = w.apply(AppendPublish(nil, "a.n", []byte(header.Line+header.Incr+": "+c.incr+"\r\n"+hdrCounterSources+": {}\r\n"+hdrCounterSources+": x\r\n\r\n"), nil))[0]
 		} else {
 			r = copied(c.name, c.subj, c.incr, c.val)
 		}
@@ -179,7 +180,7 @@ func TestCounterOfSources(t *testing.T) {
 		}
 	}
 	m, _, err := w.s.Last("a.n")
-	want := HeaderLine + hdrIncr + ": -3\r\nNats-Stream-Source: O 9 > > o.m\r\n" +
+	want := header.Line + header.Incr + ": -3\r\nNats-Stream-Source: O 9 > > o.m\r\n" +
 		hdrCounterSources + `: {"O":{"o.m":"-3","o.n":"20"},"P":{"p.n":"1"}}` + "\r\n\r\n"
 	if err != nil || string(m.Header) != want || string(m.Data) != `{"val":"22"}` {
 		t.Errorf("%q %s, %v; want %q", m.Header, m.Data, err, want)

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage/memory"
 )
@@ -33,7 +34,7 @@ func BenchmarkPut(b *testing.B) {
 		b.Run(fmt.Sprintf("pack=%d", pack), func(b *testing.B) { benchmarkPut(b, pack, nil) })
 	}
 	b.Run("cas", func(b *testing.B) {
-		benchmarkPut(b, 64, []byte(HeaderLine+hdrExpectedSubjSeq+": 0\r\n\r\n"))
+		benchmarkPut(b, 64, []byte(header.Line+header.ExpectedSubjectSeq+": 0\r\n\r\n"))
 	})
 }
 

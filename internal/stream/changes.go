@@ -4,6 +4,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -56,7 +57,7 @@ func (rec *recorder) store(p *publish, m *storage.Message) {
 		return
 	}
 	kind := changelog.Value
-	if m.Header != nil && isMarker(m.Header) {
+	if m.Header != nil && header.IsMarker(m.Header) {
 		kind = changelog.Delete
 		if p.rollup != rollupNone && !endsLease(m.Header) && (rec.retainer == nil || isExplicitPurge(m.Header)) {
 			kind = changelog.Purge
@@ -82,14 +83,9 @@ const sharedValueBytes = 48 << 10
 
 func (rec *recorder) stored() { rec.storing = "" }
 
-func isMarker(header []byte) bool {
-	op := string(HeaderValue(header, hdrKVOperation))
-	return op == "DEL" || op == "PURGE" || HeaderValue(header, hdrMarkerReason) != nil
-}
-
 // endsLease reports whether a message is the delete marker that a key gets when its lease ends.
-func endsLease(header []byte) bool {
-	return HeaderValue(header, api.HeaderLeaseEnd) != nil && string(HeaderValue(header, hdrKVOperation)) == "DEL"
+func endsLease(block []byte) bool {
+	return header.Get(block, api.HeaderLeaseEnd) != nil && string(header.Get(block, header.Operation)) == "DEL"
 }
 
 // compacting marks the start of a compaction ("kv compact") of the delete marker at revision marker. Until end is

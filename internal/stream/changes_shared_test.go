@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"testing"
 
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 )
 
@@ -12,13 +13,13 @@ func TestChangeLogSharesLargeValues(t *testing.T) {
 	w, budget := newWorld(t), changelog.NewBudget(1<<20)
 	w.configure(`{"max_msgs_per_subject": 1}`)
 	log := w.s.OpenChangeLog(budget)
-	header := []byte(HeaderLine + "A: b\r\n\r\n")
+	block := []byte(header.Line + "A: b\r\n\r\n")
 	for i := range 60 {
 		value := bytes.Repeat([]byte{byte(i)}, []int{sharedValueBytes, 100, sharedValueBytes - 1}[i%3])
-		command := AppendPublish(nil, "a.k", header, value)
+		command := AppendPublish(nil, "a.k", block, value)
 		seq := w.apply(command)[0].Seq
 		m, _ := log.Next(&changelog.Selector{}, seq)
-		if m.Subject != "a.k" || !bytes.Equal(m.Header, header) || !bytes.Equal(m.Data, value) {
+		if m.Subject != "a.k" || !bytes.Equal(m.Header, block) || !bytes.Equal(m.Data, value) {
 			t.Fatalf("revision %d reads as %s %q with %d bytes", seq, m.Subject, m.Header, len(m.Data))
 		}
 		if shared := &m.Data[len(value)-1] == &command[len(command)-1]; shared != (i%3 == 0) {

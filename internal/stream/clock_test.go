@@ -3,6 +3,8 @@ package stream
 import (
 	"testing"
 	"time"
+
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 // A new leader's clock may be hours behind that of the one before, or ahead. Times in the stream never go back, what
@@ -10,15 +12,15 @@ import (
 func TestLeadersWithClocksApart(t *testing.T) {
 	w := newWorld(t)
 	w.configure(`{"storage":"memory","allow_msg_ttl":true,"max_age":36000000000000}`) // ten hours
-	publish := func(header string) uint64 {
+	publish := func(block string) uint64 {
 		t.Helper()
-		r := w.apply(AppendPublish(nil, "a.b", []byte(header), []byte("v")))[0]
+		r := w.apply(AppendPublish(nil, "a.b", []byte(block), []byte("v")))[0]
 		if r.Err != nil {
 			t.Fatal(r.Err)
 		}
 		return r.Seq
 	}
-	const short = HeaderLine + "Nats-TTL: 60s\r\n\r\n"
+	const short = header.Line + "Nats-TTL: 60s\r\n\r\n"
 	steps := []time.Duration{100 * time.Hour, 98 * time.Hour, 98*time.Hour + time.Second, 103 * time.Hour, 97 * time.Hour}
 	last := time.Duration(0)
 	for _, w.now = range steps {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage/memory"
 )
@@ -51,8 +52,8 @@ func FuzzDecodeResult(f *testing.F) {
 // FuzzCommand applies arbitrary commands: each is either damage, which is reported, or executed;
 // a publish comes back byte for byte.
 func FuzzCommand(f *testing.F) {
-	header := []byte(HeaderLine + "Nats-Msg-Id: 1\r\nNats-TTL: 1s\r\n\r\n")
-	f.Add(AppendPublish(nil, "a.b", header, []byte("data")))
+	block := []byte(header.Line + "Nats-Msg-Id: 1\r\nNats-TTL: 1s\r\n\r\n")
+	f.Add(AppendPublish(nil, "a.b", block, []byte("data")))
 	f.Add(EncodeDelete(&Delete{Seq: 1, Erase: true}))
 	f.Add(EncodePurge(&Purge{Filter: "a.*", Keep: 1}))
 	f.Add(EncodePurge(&Purge{Filter: "a.*", Seq: 7, Most: 1, After: "a.b"}))
@@ -88,7 +89,7 @@ func FuzzCommand(f *testing.F) {
 		if err != nil || !ok {
 			t.Fatalf("message %d is not there: %v", r.Seq, err)
 		}
-		if m.Subject != string(p.subject) || !bytes.Equal(m.Data, p.data) || !bytes.Equal(m.Header, withoutStatus(p.header)) {
+		if m.Subject != string(p.subject) || !bytes.Equal(m.Data, p.data) || !bytes.Equal(m.Header, header.WithoutStatus(p.header)) {
 			t.Fatalf("stored %+v of %q", m, command)
 		}
 	})

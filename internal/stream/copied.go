@@ -9,6 +9,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -194,17 +195,8 @@ func decodeCopied(b []byte) (*copiedParts, error) {
 // HeaderOfCopy makes the header of a message that is copied by a source: what the origin's publisher
 // or an earlier copy said to the origin alone is left out, and where it is from is added.
 func HeaderOfCopy(m *storage.Message, key string) []byte {
-	h := append(make([]byte, 0, len(m.Header)+len(key)+len(m.Subject)+64), HeaderLine...)
-	for rest := m.Header; ; {
-		name, value, r, ok := nextHeader(rest)
-		if !ok {
-			break
-		}
-		if rest = r; !leftOut(name) {
-			h = AppendLine(h, string(name), string(value))
-		}
-	}
-	h = fmt.Appendf(h, "%s: %s\r\n", hdrStreamSource, sourceValue(key, m))
+	h := append(make([]byte, 0, len(m.Header)+len(key)+len(m.Subject)+64), header.Line...)
+	h = header.AppendLine(header.AppendExcept(h, m.Header, leftOut), header.StreamSource, sourceValue(key, m))
 	return append(h, "\r\n"...)
 }
 
@@ -214,7 +206,7 @@ func WithoutRollupAll(block []byte) []byte {
 		if h := ParseHeader(block); !h.RollsUpAll() {
 			return block
 		}
-		block = WithoutHeader(block, hdrRollup)
+		block = header.RemoveFirst(block, header.Rollup)
 	}
 }
 
@@ -236,5 +228,5 @@ func sequenceOfCopy(value, key string) (uint64, bool) {
 
 func leftOut(name []byte) bool {
 	return bytes.HasPrefix(name, []byte("Nats-Expected-")) || bytes.HasPrefix(name, []byte("Nats-Batch-")) ||
-		string(name) == hdrStreamSource
+		string(name) == header.StreamSource
 }

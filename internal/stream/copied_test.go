@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -75,8 +76,8 @@ func TestCopyWaitsForRoom(t *testing.T) {
 func TestCopyIsPassedOver(t *testing.T) {
 	w := newWorld(t)
 	w.configure(`{"sources":[{"name":"O"}],"max_msg_size":100,"duplicate_window":1000000000}`)
-	offer := func(prev, seq uint64, header string, data int) *Result {
-		m := storage.Message{Seq: seq, Subject: "o.x", Header: []byte(HeaderLine + header + "\r\n")}
+	offer := func(prev, seq uint64, block string, data int) *Result {
+		m := storage.Message{Seq: seq, Subject: "o.x", Header: []byte(header.Line + block + "\r\n")}
 		return w.apply(AppendCopied(nil, &Copied{
 			Source: "O > >", Origin: 7, Prev: prev, Seq: seq,
 			Subject: m.Subject, Header: HeaderOfCopy(&m, "O > >"), Data: make([]byte, data),
@@ -100,10 +101,10 @@ func TestCopyIsPassedOver(t *testing.T) {
 }
 
 func TestHeaderOfCopy(t *testing.T) {
-	m := &storage.Message{Seq: 5, Subject: "a.b", Header: []byte(HeaderLine + "X: 1\r\nNats-Expected-Stream: O\r\n" +
+	m := &storage.Message{Seq: 5, Subject: "a.b", Header: []byte(header.Line + "X: 1\r\nNats-Expected-Stream: O\r\n" +
 		"Nats-Msg-Id: i\r\nNats-Batch-Id: b\r\nNats-Stream-Source: Z 1 > > a\r\n\r\n")}
 	s := api.StreamSource{Name: "O", SubjectTransforms: []api.SubjectTransform{{Source: "a.>", Destination: "c.>"}}}
-	want := HeaderLine + "X: 1\r\nNats-Msg-Id: i\r\nNats-Stream-Source: O 5 a.> c.> a.b\r\n\r\n"
+	want := header.Line + "X: 1\r\nNats-Msg-Id: i\r\nNats-Stream-Source: O 5 a.> c.> a.b\r\n\r\n"
 	if got := string(HeaderOfCopy(m, s.Key())); got != want {
 		t.Fatalf("got %q", got)
 	}

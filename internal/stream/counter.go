@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -68,7 +69,7 @@ func readTally(tx storage.Reader, name string) (c *tally, refused *api.Error, er
 	if c.total, ok = counterTotal(m.Data); !ok {
 		return nil, api.ErrCounterBroken, nil
 	}
-	if seen := HeaderValue(m.Header, hdrCounterSources); seen != nil && json.Unmarshal(seen, &c.seen) != nil {
+	if seen := header.Get(m.Header, hdrCounterSources); seen != nil && json.Unmarshal(seen, &c.seen) != nil {
 		return nil, api.ErrCounterBroken, nil
 	}
 	return c, nil, nil
@@ -92,17 +93,17 @@ func (c *tally) increment(p *publish, r *Result) *api.Error {
 		if by, ok = c.since(p); !ok {
 			return api.ErrCounterBroken
 		}
-		p.header = setHeader(p.header, hdrIncr, by.String())
+		p.header = header.Replace(p.header, header.Incr, by.String())
 	}
-	for HeaderValue(p.header, hdrCounterSources) != nil { // Only the server may set this header.
-		p.header = WithoutHeader(p.header, hdrCounterSources)
+	for header.Get(p.header, hdrCounterSources) != nil { // Only the server may set this header.
+		p.header = header.RemoveFirst(p.header, hdrCounterSources)
 	}
 	if len(c.seen) > 0 {
 		seen, err := json.Marshal(c.seen)
 		if err != nil || len(seen) > seenBytesMax || len(p.header)+len(seen) > headerBytesMax-len(hdrCounterSources)-len(": \r\n") {
 			return api.ErrHeaderExceedsMaximum
 		}
-		p.header = append(AppendLine(AppendWithin(nil, p.header), hdrCounterSources, string(seen)), "\r\n"...)
+		p.header = header.Add(p.header, hdrCounterSources, string(seen))
 	}
 	r.Value = c.total.Add(c.total, by).String()
 	p.data = []byte(`{"val":"` + r.Value + `"}`)

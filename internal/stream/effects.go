@@ -1,13 +1,10 @@
 package stream
 
 import (
-	"bytes"
-	"slices"
-	"strconv"
 	"strings"
-	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -23,51 +20,17 @@ const (
 	HdrMsgSize      = "Nats-Msg-Size"
 )
 
-// AppendWithin appends the lines of a header block that a message came with (nil: none), without
-// the empty line at its end, so that more lines can follow. The caller ends the block with "\r\n".
-func AppendWithin(b, block []byte) []byte {
-	if n := len(block); n > len("\r\n") {
-		return append(b, block[:n-len("\r\n")]...)
-	}
-	return append(b, HeaderLine...)
-}
-
 // positionHeaders are the headers with which the server tells where a message is stored.
 var positionHeaders = []string{HdrStream, HdrSubject, HdrSequence, HdrTimeStamp, HdrLastSequence, "Nats-Num-Pending"}
 
-// AppendStored is AppendWithin for a message of the named stream to which the caller adds positionHeaders. In a bucket it
-// omits the message's own headers of those names. Clients take an entry's key and revision from them, so a writer could
-// otherwise pass its value off as another key's. Other streams keep them, as on nats-server.
+// AppendStored is header.AppendOpen for a message of the named stream to which the caller adds positionHeaders. In a
+// bucket it omits the message's own headers of those names. Clients take an entry's key and revision from them, so a
+// writer could otherwise pass its value off as another key's. Other streams keep them, as on nats-server.
 func AppendStored(b []byte, stream string, block []byte) []byte {
-	if len(block) <= len("\r\n") || !strings.HasPrefix(stream, "KV_") {
-		return AppendWithin(b, block)
+	if len(block) <= len(header.End) || !strings.HasPrefix(stream, "KV_") {
+		return header.AppendOpen(b, block)
 	}
-	for line := range bytes.Lines(block[:len(block)-len("\r\n")]) {
-		name, _, _ := bytes.Cut(line, []byte{':'})
-		name = bytes.TrimSpace(name)
-		if !slices.ContainsFunc(positionHeaders, func(h string) bool { return len(h) == len(name) && strings.EqualFold(h, string(name)) }) {
-			b = append(b, line...)
-		}
-	}
-	return b
-}
-
-// AppendLine appends one header line.
-func AppendLine(b []byte, name, value string) []byte {
-	b = append(append(b, name...), ": "...)
-	return append(append(b, value...), "\r\n"...)
-}
-
-// AppendUintLine appends one header line with a number.
-func AppendUintLine(b []byte, name string, value uint64) []byte {
-	b = append(append(b, name...), ": "...)
-	return append(strconv.AppendUint(b, value, 10), "\r\n"...)
-}
-
-// AppendTimeLine appends one header line with a time in Unix nanoseconds.
-func AppendTimeLine(b []byte, name string, nanos int64) []byte {
-	b = append(append(b, name...), ": "...)
-	return append(time.Unix(0, nanos).UTC().AppendFormat(b, time.RFC3339Nano), "\r\n"...)
+	return header.AppendOmitting(b, block[:len(block)-len(header.End)], positionHeaders...)
 }
 
 // republisher makes the copies that a stream's republish configuration asks for. nil makes none.
@@ -99,14 +62,14 @@ func (p *republisher) make(m *storage.Message, prior uint64) *Republished {
 	}
 	h := make([]byte, 0, len(m.Header)+len(m.Subject)+192)
 	h = AppendStored(h, p.stream, m.Header)
-	h = AppendLine(h, HdrStream, p.stream)
-	h = AppendLine(h, HdrSubject, m.Subject)
-	h = AppendUintLine(h, HdrSequence, m.Seq)
-	h = AppendTimeLine(h, HdrTimeStamp, m.Time)
-	h = AppendUintLine(h, HdrLastSequence, prior)
+	h = header.AppendLine(h, HdrStream, p.stream)
+	h = header.AppendLine(h, HdrSubject, m.Subject)
+	h = header.AppendUint(h, HdrSequence, m.Seq)
+	h = header.AppendTime(h, HdrTimeStamp, m.Time)
+	h = header.AppendUint(h, HdrLastSequence, prior)
 	data := m.Data
 	if p.headersOnly {
-		h = AppendUintLine(h, HdrMsgSize, uint64(len(m.Data)))
+		h = header.AppendUint(h, HdrMsgSize, uint64(len(m.Data)))
 		data = nil
 	}
 	return &Republished{Subject: to, Header: append(h, "\r\n"...), Data: data}

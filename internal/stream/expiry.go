@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -84,7 +85,7 @@ func (a *apply) setExpiry(msg *storage.Message, ttl messageTTL) {
 		if marker := c.SubjectDeleteMarkerTTL; ttl.after < marker && c.MaxMsgsPerSubject != 1 {
 			// The marker must not outlive messages that came before it.
 			ttl.after = marker
-			msg.Header = setHeader(msg.Header, hdrTTL, fmt.Sprint(int64(marker/time.Second)))
+			msg.Header = header.Replace(msg.Header, header.TTL, fmt.Sprint(int64(marker/time.Second)))
 		}
 		msg.Expires = msg.Time + int64(ttl.after)
 	}
@@ -231,21 +232,21 @@ func (a *apply) expireOne(seq uint64, r *Result) error {
 }
 
 // needsMarker reports whether a message with that header leaves a marker when it expires. Markers and purges do not.
-func needsMarker(header []byte) bool {
-	return HeaderValue(header, hdrMarkerReason) == nil &&
-		!bytes.Equal(HeaderValue(header, hdrKVOperation), []byte("PURGE"))
+func needsMarker(block []byte) bool {
+	return header.Get(block, header.MarkerReason) == nil &&
+		!bytes.Equal(header.Get(block, header.Operation), []byte("PURGE"))
 }
 
 // storeMarker stores a marker for a subject whose last message has expired, and adds its republished copy to r. The
 // marker itself expires without leaving another one.
 func (a *apply) storeMarker(subj string, r *Result) error {
 	ttl := a.set.Config.SubjectDeleteMarkerTTL
-	header := HeaderLine +
-		hdrMarkerReason + ": MaxAge\r\n" +
-		hdrTTL + ": " + ttl.String() + "\r\n" +
-		hdrRollup + ": sub\r\n\r\n"
+	block := header.Line +
+		header.MarkerReason + ": MaxAge\r\n" +
+		header.TTL + ": " + ttl.String() + "\r\n" +
+		header.Rollup + ": sub\r\n\r\n"
 	p := &publish{
-		publishParts: publishParts{header: []byte(header)},
+		publishParts: publishParts{header: []byte(block)},
 		name:         subj,
 		marks:        &marks{},
 		ttl:          messageTTL{after: ttl},

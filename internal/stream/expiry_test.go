@@ -5,10 +5,12 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 func expecting(subj string, revision int) []byte {
-	return AppendPublish(nil, subj, fmt.Appendf(nil, "%s%s: %d\r\n\r\n", HeaderLine, "Nats-Expected-Last-Subject-Sequence", revision), []byte("v"))
+	return AppendPublish(nil, subj, fmt.Appendf(nil, "%s%s: %d\r\n\r\n", header.Line, "Nats-Expected-Last-Subject-Sequence", revision), []byte("v"))
 }
 
 func TestCompareAndSwapNeverSeesAnExpiredKey(t *testing.T) {

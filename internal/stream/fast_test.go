@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 func TestFastBatch(t *testing.T) {
@@ -25,7 +27,7 @@ func TestFastBatch(t *testing.T) {
 		var body []byte
 		for i, h := range strings.Split(c.headers, ",") {
 			if h != "" {
-				h = HeaderLine + h + "\r\n\r\n"
+				h = header.Line + h + "\r\n\r\n"
 			}
 			body = AppendMember(body, fmt.Sprint("a.", i), []byte(h), []byte("x"))
 		}

@@ -1,6 +1,9 @@
 package stream
 
-import "github.com/cleatkv/cleat/internal/storage"
+import (
+	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/storage"
+)
 
 // Message is one message of a command. It aliases the command.
 type Message struct {
@@ -73,11 +76,11 @@ func (s *Stream) ScheduledSize(seq uint64) int64 {
 		return 0 // It is gone and stores nothing, or the replica is about to stop.
 	}
 	size := func(what *storage.Message) int64 {
-		const slack = 64                                                       // for the time of the next run
-		name := s.StoredName(string(HeaderValue(m.Header, HdrScheduleTarget))) // Random tokens vary in length.
+		const slack = 64                                                          // for the time of the next run
+		name := s.StoredName(string(header.Get(m.Header, header.ScheduleTarget))) // Random tokens vary in length.
 		return int64(storage.RecordSize(2*len(name), len(s.settings.Load().ofSchedule(scheduledHeader(&m, what, 0), m.Header)), len(what.Data))) + slack
 	}
-	if source := HeaderValue(m.Header, HdrScheduleSource); len(source) > 0 {
+	if source := header.Get(m.Header, header.ScheduleSource); len(source) > 0 {
 		if last, ok := s.newest(string(source)); ok {
 			return max(size(&last), size(&m)) // The source may have expired by then.
 		}
@@ -92,9 +95,9 @@ func (s *Stream) CounterGrowth(p *Proposal, inFlight int64) (bytes, widest int64
 	const wrapping = int64(len(`{"val":"-0"}`))
 	widest = inFlight
 	p.EachMessage(func(m Message) bool {
-		widest = max(widest, int64(len(HeaderValue(m.Header, hdrIncr))))
+		widest = max(widest, int64(len(header.Get(m.Header, header.Incr))))
 		last, _ := s.newest(s.StoredName(m.Subject))
-		bytes += max(widest+wrapping, int64(len(last.Data))+1) + int64(len(HeaderValue(last.Header, hdrCounterSources)))
+		bytes += max(widest+wrapping, int64(len(last.Data))+1) + int64(len(header.Get(last.Header, hdrCounterSources)))
 		return true
 	})
 	return bytes, widest

@@ -6,27 +6,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-)
-
-// Headers that the server understands on a published message. Names are compared byte by byte.
-const (
-	hdrMsgID           = "Nats-Msg-Id"
-	hdrExpectedStream  = "Nats-Expected-Stream"
-	hdrExpectedSeq     = "Nats-Expected-Last-Sequence"
-	hdrExpectedSubjSeq = "Nats-Expected-Last-Subject-Sequence"
-	hdrExpectedSubject = "Nats-Expected-Last-Subject-Sequence-Subject"
-	hdrExpectedMsgID   = "Nats-Expected-Last-Msg-Id"
-	hdrRollup          = "Nats-Rollup"
-	hdrTTL             = "Nats-TTL"
-	hdrIncr            = "Nats-Incr"
-	hdrBatchID         = "Nats-Batch-Id"
-	hdrSchedule        = "Nats-Schedule"
-	hdrStreamSource    = "Nats-Stream-Source"
-	hdrMarkerReason    = "Nats-Marker-Reason"
-	hdrKVOperation     = "KV-Operation" // by which the state is decided, so package kv has no say in it
-
-	// HeaderLine begins every header block.
-	HeaderLine = "NATS/1.0\r\n"
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 // marks are the headers of one published message that a stream looks at; empty where absent: a
@@ -38,15 +18,7 @@ type marks struct {
 
 // scan finds the headers in one pass. The first occurrence of a name counts.
 func (m *marks) scan(block []byte) {
-	for rest := block; ; {
-		var name, value []byte
-		var ok bool
-		if name, value, rest, ok = nextHeader(rest); !ok {
-			return
-		}
-		if len(name) < 8 || name[0] != 'N' || string(name[:5]) != "Nats-" {
-			continue
-		}
+	for name, value := range header.All(block) {
 		if field := m.field(name); field != nil && *field == nil {
 			*field = value
 		}
@@ -55,110 +27,32 @@ func (m *marks) scan(block []byte) {
 
 func (m *marks) field(name []byte) *[]byte {
 	switch string(name) {
-	case hdrMsgID:
+	case header.MsgID:
 		return &m.msgID
-	case hdrExpectedStream:
+	case header.ExpectedStream:
 		return &m.expectedStream
-	case hdrExpectedSeq:
+	case header.ExpectedSeq:
 		return &m.expectedSeq
-	case hdrExpectedSubjSeq:
+	case header.ExpectedSubjectSeq:
 		return &m.expectedSubjSeq
-	case hdrExpectedSubject:
+	case header.ExpectedSubject:
 		return &m.expectedSubject
-	case hdrExpectedMsgID:
+	case header.ExpectedMsgID:
 		return &m.expectedMsgID
-	case hdrRollup:
+	case header.Rollup:
 		return &m.rollup
-	case hdrTTL:
+	case header.TTL:
 		return &m.ttl
-	case hdrIncr:
+	case header.Incr:
 		return &m.incr
-	case hdrBatchID:
+	case header.BatchID:
 		return &m.batchID
-	case hdrSchedule:
+	case header.Schedule:
 		return &m.schedule
-	case hdrStreamSource:
+	case header.StreamSource:
 		return &m.streamSource
 	}
 	return nil
-}
-
-// nextHeader splits the first header off a block. The value lacks leading blanks, as readers of
-// headers drop them, and is never nil.
-func nextHeader(block []byte) (name, value, rest []byte, ok bool) {
-	for len(block) > 0 {
-		line := block
-		if i := bytes.IndexByte(block, '\n'); i >= 0 {
-			line, block = block[:i], block[i+1:]
-		} else {
-			block = nil
-		}
-		line = bytes.TrimSuffix(line, []byte{'\r'})
-		colon := bytes.IndexByte(line, ':')
-		if colon <= 0 {
-			continue // The first line, the last one, or nothing that we know.
-		}
-		return line[:colon], bytes.TrimLeft(line[colon+1:], " "), block, true
-	}
-	return nil, nil, nil, false
-}
-
-// HeaderValue returns the value of the first header of that name; nil if there is none, empty but
-// not nil if it has no value.
-func HeaderValue(block []byte, name string) []byte {
-	for rest := block; ; {
-		n, v, r, ok := nextHeader(rest)
-		if !ok {
-			return nil
-		}
-		if string(n) == name {
-			return v
-		}
-		rest = r
-	}
-}
-
-// setHeader returns a copy of the block with the first header of that name given a new value.
-func setHeader(block []byte, name, value string) []byte {
-	for rest := block; ; {
-		n, v, r, ok := nextHeader(rest)
-		if !ok {
-			return block
-		}
-		if string(n) != name {
-			rest = r
-			continue
-		}
-		at := len(block) - len(r) // behind the line
-		end := at - len("\r\n")   // of the value
-		out := append([]byte(nil), block[:end-len(v)]...)
-		return append(append(out, value...), block[end:]...)
-	}
-}
-
-// WithoutHeader returns the block without the first header of that name.
-func WithoutHeader(block []byte, name string) []byte {
-	for rest := block; ; {
-		n, _, r, ok := nextHeader(rest)
-		if !ok {
-			return block
-		}
-		if string(n) == name {
-			begin := bytes.LastIndexByte(block[:len(block)-len(r)-1], '\n') + 1
-			return append(append([]byte(nil), block[:begin]...), r...)
-		}
-		rest = r
-	}
-}
-
-// withoutStatus drops an inline status from the first line of a block: only the server sends
-// those, stored messages have none.
-func withoutStatus(block []byte) []byte {
-	i := bytes.IndexByte(block, '\n')
-	if i < 0 || i+1 == len(HeaderLine) {
-		return block
-	}
-	return append([]byte(HeaderLine), block[i+1:]...)
 }
 
 // messageTTL is the value of a Nats-TTL header.

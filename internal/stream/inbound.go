@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
@@ -37,29 +38,18 @@ func ParseHeader(block []byte) (h Header) {
 	if len(block) == 0 {
 		return h
 	}
-	h.Block = canonicalHeader(block)
+	h.Block = header.Canonical(block)
 	var m marks
 	m.scan(h.Block)
 	h.Rollup, h.BatchID, h.Incr = m.rollup, m.batchID, m.incr
-	if bytes.Contains(h.Block, []byte(hdrSchedule)) {
-		get := func(name string) string { return string(HeaderValue(h.Block, name)) }
+	if bytes.Contains(h.Block, []byte(header.Schedule)) {
+		get := func(name string) string { return string(header.Get(h.Block, name)) }
 		h.Schedule = &ScheduleHeader{
-			Pattern: string(m.schedule), Target: get(HdrScheduleTarget), Source: get(HdrScheduleSource), TTL: get(HdrScheduleTTL),
-			Rollup: get(HdrScheduleRollup), Next: get(HdrScheduleNext), Scheduler: get(HdrScheduler),
+			Pattern: string(m.schedule), Target: get(header.ScheduleTarget), Source: get(header.ScheduleSource), TTL: get(header.ScheduleTTL),
+			Rollup: get(header.ScheduleRollup), Next: get(header.ScheduleNext), Scheduler: get(header.Scheduler),
 		}
 	}
 	return h
-}
-
-// canonicalHeader returns the header block with HeaderLine as its first line and an empty line as its last. Later steps
-// replace the first line and insert headers before the last one, which would corrupt a block in any other form.
-func canonicalHeader(block []byte) []byte {
-	const end = "\r\n\r\n"
-	if bytes.HasPrefix(block, []byte(HeaderLine)) && bytes.HasSuffix(block, []byte(end)) {
-		return block
-	}
-	_, lines, _ := bytes.Cut(block, []byte{'\n'})
-	return append(bytes.TrimRight(append([]byte(HeaderLine), lines...), "\r\n"), end...)
 }
 
 // Limits on the sequence and time of a message that is restored or copied from another stream. They leave room for

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 // bucket configures the stream as a bucket. leases is Configure.Leases.
@@ -25,7 +26,7 @@ func headerLines(lines string) []byte {
 	if lines == "" {
 		return nil
 	}
-	return []byte(HeaderLine + strings.ReplaceAll(lines, "|", "\r\n") + "\r\n\r\n")
+	return []byte(header.Line + strings.ReplaceAll(lines, "|", "\r\n") + "\r\n\r\n")
 }
 
 func (w *world) write(key, lines string) *Result {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -80,8 +81,8 @@ func applyDeleteKeys(a *apply, body []byte, r *Result) error {
 }
 
 // deleteKey stores a marker on a subject if its newest message is a live value with a sequence of at most r.Seq.
-func deleteKey(a *apply, name string, header []byte, r *Result) (*api.Error, error) {
-	p := &publish{publishParts: publishParts{header: header}, name: name, marks: new(marks)}
+func deleteKey(a *apply, name string, block []byte, r *Result) (*api.Error, error) {
+	p := &publish{publishParts: publishParts{header: block}, name: name, marks: new(marks)}
 	if p.prior, _ = a.tx.Subject(name); p.prior.Msgs == 0 || p.prior.Last > r.Seq {
 		return nil, nil
 	}
@@ -89,7 +90,7 @@ func deleteKey(a *apply, name string, header []byte, r *Result) (*api.Error, err
 	if err != nil {
 		return nil, fmt.Errorf("stream: load message %d: %w", p.prior.Last, err)
 	}
-	if at := a.set.expiresAt(&m); isMarker(m.Header) || at != 0 && at <= a.stamp {
+	if at := a.set.expiresAt(&m); header.IsMarker(m.Header) || at != 0 && at <= a.stamp {
 		return nil, nil
 	}
 	var stored Result

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -139,16 +140,16 @@ func (a leasing) end(e *leaseEntry, by *Revocation, r *Result) error {
 	if by == nil {
 		reason, by = "expired", new(Revocation)
 	}
-	header := by.markerLines(reason)
+	block := by.markerLines(reason)
 	marker := publish{marks: new(marks)}
 	if ttl := cfg.SubjectDeleteMarkerTTL; ttl > 0 {
 		marker.ttl.after = ttl
-		header = AppendLine(AppendLine(header, hdrMarkerReason, "Remove"), hdrTTL, ttl.String())
+		block = header.AppendLine(header.AppendLine(block, header.MarkerReason, "Remove"), header.TTL, ttl.String())
 		if cfg.MaxMsgsPerSubject != 1 { // Otherwise the value would reappear when the marker expires.
-			marker.rollup, header = rollupSubject, AppendLine(header, hdrRollup, "sub")
+			marker.rollup, block = rollupSubject, header.AppendLine(block, header.Rollup, "sub")
 		}
 	}
-	if marker.header = append(header, "\r\n"...); a.set.audits() {
+	if marker.header = append(block, "\r\n"...); a.set.audits() {
 		marker.header = WithWriter(marker.header, cmp.Or(by.Writer, api.Writer{Via: api.ViaServer}.Encode()))
 	}
 	for _, subj := range slices.Sorted(maps.Keys(e.keys)) {
@@ -177,13 +178,13 @@ func (a leasing) end(e *leaseEntry, by *Revocation, r *Result) error {
 
 // leaseOf parses the lease id in a message's header, and returns the Lease that the id encodes. id is empty if the
 // header names no lease, and ok is false if the id is malformed.
-func (a leasing) leaseOf(header []byte) (id string, l Lease, ok bool) {
-	if header == nil || !a.set.leasable || !a.table().on(a.set) {
+func (a leasing) leaseOf(block []byte) (id string, l Lease, ok bool) {
+	if block == nil || !a.set.leasable || !a.table().on(a.set) {
 		return "", l, false
 	}
-	value, session := HeaderValue(header, api.HeaderLease), false
+	value, session := header.Get(block, api.HeaderLease), false
 	if len(value) == 0 {
-		value, session = HeaderValue(header, api.HeaderSession), true
+		value, session = header.Get(block, api.HeaderSession), true
 	}
 	if len(value) == 0 {
 		return "", l, false
@@ -207,7 +208,7 @@ func (a leasing) check(p *publish) *api.Error {
 		return errTooManyLeases
 	case e != nil && !e.usableBy(p.scope):
 		return api.ErrLeaseUseDenied
-	case e != nil && e.Keys+int(a.ahead.msgs) >= api.LeaseKeysMax && t.byKey[p.name] != e && !isMarker(p.header):
+	case e != nil && e.Keys+int(a.ahead.msgs) >= api.LeaseKeysMax && t.byKey[p.name] != e && !header.IsMarker(p.header):
 		return errTooManyKeys
 	}
 	return nil
@@ -221,7 +222,7 @@ func (a leasing) storing(p *publish) {
 	t := a.table()
 	var l Lease
 	if p.header != nil && (p.published || a.set.Config.Restoring()) {
-		if _, named, ok := a.leaseOf(p.header); ok && !isMarker(p.header) && !subject.HasWildcard(p.name) {
+		if _, named, ok := a.leaseOf(p.header); ok && !header.IsMarker(p.header) && !subject.HasWildcard(p.name) {
 			l = named
 		}
 	}
@@ -265,13 +266,13 @@ func (a leasing) release(subj string, e *leaseEntry) {
 
 // sessionHeaderBytes returns how many header bytes the server added to tie an ephemeral key to its connection. They do
 // not count against the maximum value size.
-func (a leasing) sessionHeaderBytes(header []byte) int {
-	id, l, ok := a.leaseOf(header)
+func (a leasing) sessionHeaderBytes(block []byte) int {
+	id, l, ok := a.leaseOf(block)
 	if !ok || !l.Session() {
 		return 0
 	}
 	n := len(api.HeaderSession + ": " + id + "\r\n")
-	if frame := len(HeaderLine + "\r\n"); len(header) == frame+AuditBytes(header)+n { // The client sent no header.
+	if frame := len(header.Empty); len(block) == frame+AuditBytes(block)+n { // The client sent no header.
 		return frame + n
 	}
 	return n

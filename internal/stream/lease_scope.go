@@ -5,6 +5,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
@@ -38,11 +39,11 @@ func decodeRevocation(body []byte) (v Revocation, ok bool) {
 
 // markerLines returns the first header lines of the markers for the lease's keys.
 func (v *Revocation) markerLines(reason string) []byte {
-	header := AppendLine(AppendLine([]byte(HeaderLine), hdrKVOperation, "DEL"), api.HeaderLeaseEnd, reason)
+	block := header.AppendLine(header.AppendLine([]byte(header.Line), header.Operation, "DEL"), api.HeaderLeaseEnd, reason)
 	if v.Message != "" {
-		header = AppendLine(header, api.HeaderMessage, v.Message)
+		block = header.AppendLine(block, api.HeaderMessage, v.Message)
 	}
-	return header
+	return block
 }
 
 func (a leasing) revokeAs(body []byte, r *Result) error {
@@ -65,14 +66,14 @@ func (a leasing) revokeAs(body []byte, r *Result) error {
 // WithLeaseScope appends the subjects that the sender may write (its scope) to the api.HeaderLease of a message that is
 // about to be proposed. The state machine checks the scope and removes it again. It needs meta.FormatLeaseScopes.
 // Earlier formats allow only a plain id in that header, so their logs replay unchanged.
-func WithLeaseScope(header []byte, id string, scope subject.Scope) []byte {
-	return WithHeader(header, api.HeaderLease, id+" "+string(scope))
+func WithLeaseScope(block []byte, id string, scope subject.Scope) []byte {
+	return header.Set(block, api.HeaderLease, id+" "+string(scope))
 }
 
 // takeScope reverses WithLeaseScope.
 func (p *publish) takeScope() {
-	if id, scope, ok := bytes.Cut(HeaderValue(p.header, api.HeaderLease), []byte{' '}); ok {
-		p.scope, p.header = subject.Scope(scope), setHeader(p.header, api.HeaderLease, string(id))
+	if id, scope, ok := bytes.Cut(header.Get(p.header, api.HeaderLease), []byte{' '}); ok {
+		p.scope, p.header = subject.Scope(scope), header.Replace(p.header, api.HeaderLease, string(id))
 	}
 }
 
@@ -113,12 +114,4 @@ func (t *LeaseTable) permits(id string, scope subject.Scope, check func(*leaseEn
 	defer t.mu.RUnlock()
 	e := t.byID[id]
 	return e == nil || check(e, scope)
-}
-
-// WithoutLeaseEnd returns a header block without any line that a client could parse as the api.HeaderLeaseEnd header.
-func WithoutLeaseEnd(block []byte) []byte {
-	if !hasHeader(block, api.HeaderLeaseEnd) {
-		return block
-	}
-	return appendWithout([]byte(HeaderLine), block, api.HeaderLeaseEnd)
 }

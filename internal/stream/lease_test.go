@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 // values lists the keys whose newest revision is not a marker.
@@ -19,7 +20,7 @@ func (w *world) values(keys ...string) (live []string) {
 		if err != nil {
 			w.t.Fatal(err)
 		}
-		if ok && !isMarker(m.Header) {
+		if ok && !header.IsMarker(m.Header) {
 			live = append(live, key)
 		}
 	}

@@ -3,7 +3,9 @@ package stream
 import (
 	"bytes"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -23,12 +25,11 @@ const (
 
 // isSmallMarker reports whether a marker's header is within smallMarkerMax. If attributed is set, the server has written
 // api.HeaderWriter, of which the client chooses only the connection name.
-func isSmallMarker(header []byte, attributed bool) bool {
-	n := len(header)
-	if rest, ok := bytes.CutPrefix(header, []byte(writerPrefix)); ok && attributed {
-		line, _, _ := bytes.Cut(rest, []byte{'\n'})
+func isSmallMarker(block []byte, attributed bool) bool {
+	n := len(block)
+	if line, _ := header.CutLeading(block, api.HeaderWriter); line != nil && attributed {
 		_, connection, _ := bytes.Cut(line, []byte(`"connection":`))
-		n -= len(writerPrefix) - len(HeaderLine) + len(line) + 1 - max(0, len(connection)-connectionFree)
+		n -= len(line) - max(0, len(connection)-len("\n")-connectionFree)
 	}
 	return n <= smallMarkerMax
 }

@@ -5,13 +5,14 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 // mirror offers a message of origin 7 with its sequence as its time, and returns the refusal.
-func (w *world) mirror(prev, seq uint64, subj, header string) *api.Error {
+func (w *world) mirror(prev, seq uint64, subj, block string) *api.Error {
 	m := &Mirrored{Origin: 7, Prev: prev, Seq: seq, Time: int64(seq), Subject: subj}
-	if header != "" {
-		m.Header = []byte(HeaderLine + header + "\r\n\r\n")
+	if block != "" {
+		m.Header = []byte(header.Line + block + "\r\n\r\n")
 	}
 	return w.apply(AppendMirrored(nil, m))[0].Err
 }
@@ -51,7 +52,7 @@ func TestMirrorKeepsSequencesAndTimes(t *testing.T) {
 	}
 	w.wantState(4, 3, 13)
 	m, err := w.engine.Load(13)
-	if err != nil || m.Time != 13 || string(m.Header) != HeaderLine+"Nats-Expected-Stream: O\r\n\r\n" {
+	if err != nil || m.Time != 13 || string(m.Header) != header.Line+"Nats-Expected-Stream: O\r\n\r\n" {
 		t.Fatalf("%+v, %v", m, err)
 	}
 	if r := w.apply(AppendPublish(nil, "o.x", nil, nil))[0]; r.Err == nil {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -93,7 +94,7 @@ func (a *apply) prepare(p *publish) {
 		*p.marks = marks{}
 	}
 	if p.header != nil {
-		p.header = withoutStatus(p.header)
+		p.header = header.WithoutStatus(p.header)
 		p.marks.scan(p.header)
 	}
 	if p.name = string(p.subject); a.set.transform != nil {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 // TestReplicasAgree applies random commands to two replicas, of which one is restarted from a
@@ -79,18 +80,18 @@ func randomCommands(r *rand.Rand) (commands [][]byte) {
 func randomHeader(r *rand.Rand) []byte {
 	lines := []string{
 		"", "", "",
-		fmt.Sprintf("%s: id%d\r\n", hdrMsgID, r.IntN(20)),
-		fmt.Sprintf("%s: %d\r\n", hdrExpectedSubjSeq, r.IntN(3)*r.IntN(100)),
-		fmt.Sprintf("%s: %ds\r\n", hdrTTL, 1+r.IntN(5)),
-		hdrTTL + ": never\r\n",
-		hdrRollup + ": sub\r\n",
-		hdrKVOperation + ": PURGE\r\n" + hdrRollup + ": sub\r\n" + hdrTTL + ": 1s\r\n",
+		fmt.Sprintf("%s: id%d\r\n", header.MsgID, r.IntN(20)),
+		fmt.Sprintf("%s: %d\r\n", header.ExpectedSubjectSeq, r.IntN(3)*r.IntN(100)),
+		fmt.Sprintf("%s: %ds\r\n", header.TTL, 1+r.IntN(5)),
+		header.TTL + ": never\r\n",
+		header.Rollup + ": sub\r\n",
+		header.Operation + ": PURGE\r\n" + header.Rollup + ": sub\r\n" + header.TTL + ": 1s\r\n",
 	}
 	line := lines[r.IntN(len(lines))]
 	if line == "" {
 		return nil
 	}
-	return []byte(HeaderLine + line + "\r\n")
+	return []byte(header.Line + line + "\r\n")
 }
 
 // checkLimits holds the state against the configuration.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
@@ -67,7 +68,7 @@ func (set *settings) affects(p publishParts, key func([]byte)) (all bool) {
 		return false
 	}
 	var m marks
-	m.scan(withoutStatus(p.header))
+	m.scan(header.WithoutStatus(p.header))
 	expiresOther := len(m.expectedSubject) > 0 && !bytes.Equal(m.expectedSubject, p.subject) // See expireForWrite.
 	return expiresOther || len(m.rollup) > 0 && !bytes.EqualFold(m.rollup, []byte("sub"))
 }

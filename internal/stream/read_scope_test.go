@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 // TestReadScopeCoversAllChanges applies random commands under random configurations. The newest message of a key must
@@ -50,16 +51,16 @@ func TestReadScopeCoversAllChanges(t *testing.T) {
 
 func randomScopeCommand(r *rand.Rand) []byte {
 	key := func() string { return fmt.Sprint("a.", r.IntN(8)) }
-	header := func(lines string) []byte { return []byte(HeaderLine + lines + "\r\n\r\n") }
+	block := func(lines string) []byte { return []byte(header.Line + lines + "\r\n\r\n") }
 	switch r.IntN(20) {
 	case 0:
-		return AppendPublish(nil, key(), header(hdrRollup+": ALL"), nil)
+		return AppendPublish(nil, key(), block(header.Rollup+": ALL"), nil)
 	case 1:
-		return AppendPublish(nil, "a.*", header(hdrRollup+": sub"), nil)
+		return AppendPublish(nil, "a.*", block(header.Rollup+": sub"), nil)
 	case 2, 3:
-		return AppendPublish(nil, key(), header(hdrExpectedSubjSeq+": 0\r\n"+hdrExpectedSubject+": "+key()), nil)
+		return AppendPublish(nil, key(), block(header.ExpectedSubjectSeq+": 0\r\n"+header.ExpectedSubject+": "+key()), nil)
 	case 4:
-		return AppendPublish(nil, "a.*", header(hdrExpectedSubjSeq+": 0"), nil)
+		return AppendPublish(nil, "a.*", block(header.ExpectedSubjectSeq+": 0"), nil)
 	case 5, 6:
 		var body []byte
 		for range 3 {

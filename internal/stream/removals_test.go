@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
@@ -13,12 +14,12 @@ import (
 func TestRemovalsPrecedeLaterMessages(t *testing.T) {
 	w := newWorld(t)
 	w.configure(`{"subjects":["o.*"],"allow_rollup_hdrs":true}`)
-	put := func(subj, header string) { w.apply(AppendPublish(nil, subj, []byte(header), nil)) }
+	put := func(subj, block string) { w.apply(AppendPublish(nil, subj, []byte(block), nil)) }
 	for _, subj := range []string{"o.a", "o.a", "o.b", "o.a", "o.c"} {
 		w.apply(AppendPublish(nil, subj, nil, nil))
 	}
 	w.apply(EncodePurge(&Purge{Filter: "o.a"}), EncodePurge(&Purge{Filter: "o.none"}), EncodeDelete(&Delete{Seq: 3}))
-	put("o.c", HeaderLine+"Nats-Rollup: sub\r\n\r\n")
+	put("o.c", header.Line+"Nats-Rollup: sub\r\n\r\n")
 
 	spec := consumer.Spec{Config: api.ConsumerConfig{DeliverSubject: "to", AckPolicy: api.AckNone, DeliverPolicy: api.DeliverByStartSequence,
 		OptStartSeq: 1, Metadata: map[string]string{api.MetadataRemovals: "true"}}}

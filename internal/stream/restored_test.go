@@ -4,13 +4,14 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 // restore offers a message of a backup with its sequence as its time, and returns the refusal.
-func (w *world) restore(prev, seq uint64, subj, header string) *api.Error {
+func (w *world) restore(prev, seq uint64, subj, block string) *api.Error {
 	m := &Restored{Prev: prev, Seq: seq, Time: int64(seq), Subject: subj}
-	if header != "" {
-		m.Header = []byte(HeaderLine + header + "\r\n\r\n")
+	if block != "" {
+		m.Header = []byte(header.Line + block + "\r\n\r\n")
 	}
 	return w.apply(AppendRestored(nil, m))[0].Err
 }
@@ -38,7 +39,7 @@ func TestRestoreKeepsSequencesAndTimes(t *testing.T) {
 	w.wantState(2, 4, 12)
 	w.restart()
 	m, err := w.engine.Load(9)
-	if err != nil || m.Time != 9 || string(m.Header) != HeaderLine+"KV-Operation: DEL\r\n\r\n" {
+	if err != nil || m.Time != 9 || string(m.Header) != header.Line+"KV-Operation: DEL\r\n\r\n" {
 		t.Fatalf("%+v, %v", m, err)
 	}
 	w.configure(`{"subjects":["o.*"],"max_msgs_per_subject":2}`)

@@ -6,6 +6,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -69,7 +70,7 @@ func configureRetention(a *apply) {
 func (t *retainer) Append(m storage.Message) error {
 	if t.storing = m.Subject; isExplicitPurge(m.Header) {
 		t.erasing = m.Subject
-		if bytes.EqualFold(HeaderValue(m.Header, hdrRollup), []byte("all")) {
+		if bytes.EqualFold(header.Get(m.Header, header.Rollup), []byte("all")) {
 			t.erasing = ">"
 		}
 	}
@@ -98,9 +99,9 @@ func (t *retainer) Overwrite(m storage.Message) error {
 }
 
 // isExplicitPurge tells a client's purge marker from a delete marker and from the marker of an expiry.
-func isExplicitPurge(header []byte) bool {
-	return header != nil && string(HeaderValue(header, hdrKVOperation)) == "PURGE" &&
-		len(HeaderValue(header, hdrRollup)) > 0 && HeaderValue(header, hdrMarkerReason) == nil
+func isExplicitPurge(block []byte) bool {
+	return block != nil && string(header.Get(block, header.Operation)) == "PURGE" &&
+		len(header.Get(block, header.Rollup)) > 0 && header.Get(block, header.MarkerReason) == nil
 }
 
 // stored is called after a message and the removals that it caused. If the message was a client's purge marker, stored
@@ -127,7 +128,7 @@ func (t *retainer) purge(p Purge, r *Result) (end func()) {
 	}
 	if st, ok := t.Subject(t.erasing); ok && !subject.HasWildcard(t.erasing) {
 		// A read error can be ignored here, because it makes Commit fail.
-		if m, err := t.Load(st.Last); err == nil && isMarker(m.Header) {
+		if m, err := t.Load(st.Last); err == nil && header.IsMarker(m.Header) {
 			t.erasing, t.compact = "", true
 		}
 	}
@@ -183,7 +184,7 @@ func (t *retainer) record(m *storage.Message, flags changelog.Flags, lastSeq uin
 		rec.Flags |= changelog.Expired
 		rec.Removed = max(due, t.archive.Configured) // A shorter TTL does not apply to the time before it was set.
 	}
-	if m.Header != nil && isMarker(m.Header) {
+	if m.Header != nil && header.IsMarker(m.Header) {
 		rec.Flags |= changelog.Marker
 	}
 	if t.erasing != "" && subject.Match(t.erasing, m.Subject) {

@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/filelog"
@@ -21,8 +22,8 @@ import (
 )
 
 const (
-	delHeader   = HeaderLine + "KV-Operation: DEL\r\n\r\n"
-	purgeHeader = HeaderLine + "KV-Operation: PURGE\r\nNats-Rollup: sub\r\n\r\n"
+	delHeader   = header.Line + "KV-Operation: DEL\r\n\r\n"
+	purgeHeader = header.Line + "KV-Operation: PURGE\r\nNats-Rollup: sub\r\n\r\n"
 )
 
 var (
@@ -145,7 +146,7 @@ func (w *retainWorld) apply(command []byte) {
 	}
 	keys := map[string]string{}
 	for _, key := range retainKeys {
-		if m, ok := w.twin.s.newest(key); ok && !isMarker(m.Header) {
+		if m, ok := w.twin.s.newest(key); ok && !header.IsMarker(m.Header) {
 			keys[key] = fmt.Sprintf("%d=%s", m.Seq, m.Data)
 		}
 	}
@@ -184,7 +185,7 @@ func (w *retainWorld) step(rng *rand.Rand) {
 	case n < 45:
 		w.put(key, "", value)
 	case n < 55:
-		w.put(key, HeaderLine+"Nats-TTL: 2s\r\n\r\n", value)
+		w.put(key, header.Line+"Nats-TTL: 2s\r\n\r\n", value)
 	case n < 67:
 		w.put(key, delHeader, "")
 	case n < 70:
@@ -198,7 +199,7 @@ func (w *retainWorld) step(rng *rand.Rand) {
 		}
 		w.apply(batch)
 	case n < 85: // kv compact
-		if m, ok := w.twin.s.newest(key); ok && isMarker(m.Header) {
+		if m, ok := w.twin.s.newest(key); ok && header.IsMarker(m.Header) {
 			w.apply(EncodePurge(&Purge{Filter: key, Keep: rng.Uint64N(2)}))
 		}
 	case n < 86:
@@ -229,7 +230,7 @@ func (w *retainWorld) compare(a *changelog.Archive, at changelog.Moment, want ma
 		for _, key := range page {
 			if rec, ok := a.Get(key, at); ok && rec.Is(changelog.Erased) {
 				got[key] = fmt.Sprintf("%d erased%s", rec.Seq, rec.Data)
-			} else if ok && !isMarker(rec.Header) {
+			} else if ok && !header.IsMarker(rec.Header) {
 				got[key] = fmt.Sprintf("%d=%s", rec.Seq, rec.Data)
 			}
 		}
@@ -399,7 +400,7 @@ func TestArchiveHasEveryChange(t *testing.T) {
 			}
 		}
 		w.put("k.d", "", "old")
-		w.put("k.d", HeaderLine+"Nats-TTL: 1s\r\n\r\n", "expires")
+		w.put("k.d", header.Line+"Nats-TTL: 1s\r\n\r\n", "expires")
 		w.wait(2 * time.Second)
 		want = append(want, 31, 32)
 
@@ -424,7 +425,7 @@ func TestEndOfLeaseWithdrawsNothing(t *testing.T) {
 		log := w.s.OpenChangeLog(changelog.NewBudget(1 << 20))
 		w.put("k.a", "", "permanent")
 		w.apply(EncodeLeases(KindLeaseGrant, id))
-		w.put("k.a", HeaderLine+api.HeaderLease+": "+id+"\r\n\r\n", "leased")
+		w.put("k.a", header.Line+api.HeaderLease+": "+id+"\r\n\r\n", "leased")
 		w.apply(EncodeLeases(KindLeaseRevoke, id))
 		for _, wait := range []time.Duration{0, 2 * time.Second} {
 			w.wait(wait)
@@ -454,7 +455,7 @@ func TestExpiryWithdrawsNothingFromTheWindow(t *testing.T) {
 		w := newRetainWorld(t, "memory", config)
 		log := w.s.OpenChangeLog(changelog.NewBudget(1 << 20))
 		w.put("k.a", "", "permanent")
-		w.put("k.a", HeaderLine+"Nats-TTL: 1s\r\n\r\n", "expires")
+		w.put("k.a", header.Line+"Nats-TTL: 1s\r\n\r\n", "expires")
 		w.wait(3 * time.Second)
 		for range 1100 { // Count now follows the key's chain instead of scanning.
 			w.put("k.b", "", "")

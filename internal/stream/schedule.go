@@ -1,7 +1,6 @@
 package stream
 
 import (
-	"bytes"
 	"cmp"
 	"container/heap"
 	"encoding/binary"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -23,17 +23,7 @@ import (
 // a command that also carries the time of the next occurrence. The state machine does not compute that time, because
 // time zone rules can differ between servers.
 const (
-	HdrSchedule         = hdrSchedule
-	HdrScheduleTarget   = "Nats-Schedule-Target"
-	HdrScheduleSource   = "Nats-Schedule-Source"
-	HdrScheduleTTL      = "Nats-Schedule-TTL"
-	HdrScheduleRollup   = "Nats-Schedule-Rollup"
-	HdrScheduleTimeZone = "Nats-Schedule-Time-Zone"
-	HdrScheduleNext     = "Nats-Schedule-Next"
-	HdrScheduler        = "Nats-Scheduler"
-	HdrRollup           = hdrRollup
-
-	// SchedulePurge is the value of HdrScheduleNext in a message that ends the schedule named by HdrScheduler.
+	// SchedulePurge is the value of header.ScheduleNext in a message that ends the schedule named by header.Scheduler.
 	SchedulePurge = "purge"
 
 	auxSchedule = "schedule/" // + subject: sequence uvarint | due varint
@@ -259,8 +249,8 @@ func checkEnds(a *apply, p *publish) *api.Error {
 	if !a.set.Config.AllowMsgSchedules || len(p.header) == 0 {
 		return nil
 	}
-	ends := HeaderValue(p.header, HdrScheduler)
-	if len(ends) == 0 || string(HeaderValue(p.header, HdrScheduleNext)) != SchedulePurge {
+	ends := header.Get(p.header, header.Scheduler)
+	if len(ends) == 0 || string(header.Get(p.header, header.ScheduleNext)) != SchedulePurge {
 		return nil
 	}
 	state, ok := a.tx.Subject(string(ends))
@@ -270,7 +260,7 @@ func checkEnds(a *apply, p *publish) *api.Error {
 	if own := a.schedule(string(ends)).Seq; own != 0 && own < state.Last {
 		return nil // Another schedule has published to its subject.
 	}
-	if m, err := a.tx.Load(state.Last); err == nil && len(HeaderValue(m.Header, hdrSchedule)) == 0 {
+	if m, err := a.tx.Load(state.Last); err == nil && len(header.Get(m.Header, header.Schedule)) == 0 {
 		return api.ErrSchedulerInvalid
 	}
 	return nil
@@ -287,8 +277,8 @@ func noteSchedule(a *apply, p *publish, seq uint64) error {
 	} else if a.schedule(p.name).Seq != 0 { // The schedule's message may remain in the key's history.
 		setSchedule(a, Schedule{Subject: p.name})
 	}
-	ends := string(HeaderValue(p.header, HdrScheduler))
-	if ends == "" || string(HeaderValue(p.header, HdrScheduleNext)) != SchedulePurge || a.schedule(ends).Seq == 0 {
+	ends := string(header.Get(p.header, header.Scheduler))
+	if ends == "" || string(header.Get(p.header, header.ScheduleNext)) != SchedulePurge || a.schedule(ends).Seq == 0 {
 		return nil // A client may republish a scheduled message with its headers after the schedule has ended.
 	}
 	own := a.schedule(ends).Seq // Keep the messages that other schedules have published to this subject since.
@@ -319,7 +309,7 @@ func applyScheduled(a *apply, c *Scheduled, r *Result) error {
 		return fmt.Errorf("stream: load schedule %d: %w", c.Seq, err)
 	}
 	what := m
-	if source := HeaderValue(m.Header, HdrScheduleSource); len(source) > 0 {
+	if source := header.Get(m.Header, header.ScheduleSource); len(source) > 0 {
 		if a.overdue() {
 			if _, err := a.expireNewest(string(source), r); err != nil {
 				return err
@@ -332,7 +322,7 @@ func applyScheduled(a *apply, c *Scheduled, r *Result) error {
 		}
 	}
 	p := &publish{marks: new(marks), batched: true, publishParts: publishParts{
-		subject: HeaderValue(m.Header, HdrScheduleTarget), header: a.set.ofSchedule(scheduledHeader(&m, &what, c.Next), m.Header), data: what.Data,
+		subject: header.Get(m.Header, header.ScheduleTarget), header: a.set.ofSchedule(scheduledHeader(&m, &what, c.Next), m.Header), data: what.Data,
 	}}
 	a.prepare(p)
 	if c.BytesMax > 0 && storage.RecordSize(len(p.name), len(p.header), len(p.data)) > uint64(c.BytesMax) {
@@ -364,30 +354,21 @@ func applyScheduled(a *apply, c *Scheduled, r *Result) error {
 // scheduledHeader returns the header of a message that a schedule publishes: the user's headers of the original
 // message, and those that identify the schedule.
 func scheduledHeader(schedule, what *storage.Message, next int64) []byte {
-	h := []byte(HeaderLine)
-	for rest := what.Header; ; {
-		name, value, r, ok := nextHeader(rest)
-		if !ok {
-			break
-		}
-		rest = r
-		switch n := string(name); {
-		case bytes.HasPrefix(name, []byte("Nats-Schedule")), leftOut(name), n == hdrMsgID, n == hdrTTL, n == hdrRollup:
-		default:
-			h = AppendLine(h, n, string(value))
-		}
-	}
-	h = AppendLine(h, HdrScheduler, schedule.Subject)
+	h := header.AppendExcept([]byte(header.Line), what.Header, func(name []byte) bool {
+		n := string(name)
+		return strings.HasPrefix(n, header.Schedule) || leftOut(name) || n == header.MsgID || n == header.TTL || n == header.Rollup
+	})
+	h = header.AppendLine(h, header.Scheduler, schedule.Subject)
 	if next == 0 {
-		h = AppendLine(h, HdrScheduleNext, SchedulePurge)
+		h = header.AppendLine(h, header.ScheduleNext, SchedulePurge)
 	} else {
-		h = AppendLine(h, HdrScheduleNext, time.Unix(0, next).UTC().Format(time.RFC3339Nano))
+		h = header.AppendLine(h, header.ScheduleNext, time.Unix(0, next).UTC().Format(time.RFC3339Nano))
 	}
-	if v := HeaderValue(schedule.Header, HdrScheduleTTL); len(v) > 0 {
-		h = AppendLine(h, hdrTTL, string(v))
+	if v := header.Get(schedule.Header, header.ScheduleTTL); len(v) > 0 {
+		h = header.AppendLine(h, header.TTL, string(v))
 	}
-	if v := HeaderValue(schedule.Header, HdrScheduleRollup); len(v) > 0 {
-		h = AppendLine(h, hdrRollup, string(v))
+	if v := header.Get(schedule.Header, header.ScheduleRollup); len(v) > 0 {
+		h = header.AppendLine(h, header.Rollup, string(v))
 	}
 	return append(h, "\r\n"...)
 }

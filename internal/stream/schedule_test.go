@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 // A schedule publishes once for each command that reports it due, and ends when its message is removed.
@@ -16,7 +17,7 @@ func TestSchedule(t *testing.T) {
 		t.Fatal(r.Err)
 	}
 	schedule := func(subj, more string) {
-		h := HeaderLine + "Nats-Schedule: @hourly\r\nNats-Schedule-Target: a.target\r\nNats-Rollup: sub\r\nKeep: me\r\n" + more + "\r\n"
+		h := header.Line + "Nats-Schedule: @hourly\r\nNats-Schedule-Target: a.target\r\nNats-Rollup: sub\r\nKeep: me\r\n" + more + "\r\n"
 		if r := w.apply(AppendPublish(nil, subj, []byte(h), []byte("tick")))[0]; r.Err != nil {
 			t.Fatal(r.Err)
 		}
@@ -80,13 +81,13 @@ func TestSchedule(t *testing.T) {
 		t.Errorf("it is not over: %s", last())
 	}
 	schedule("a.one", "")
-	w.apply(AppendPublish(nil, "a.end", []byte(HeaderLine+"Nats-Scheduler: a.one\r\nNats-Schedule-Next: purge\r\n\r\n"), nil))
+	w.apply(AppendPublish(nil, "a.end", []byte(header.Line+"Nats-Scheduler: a.one\r\nNats-Schedule-Next: purge\r\n\r\n"), nil))
 	if _, ok, _ := w.s.Last("a.one"); ok || len(due(1<<62)) != 0 {
 		t.Error("a message that ends a schedule does not")
 	}
 	// The same message is published again after the subject has received an ordinary one.
 	w.apply(AppendPublish(nil, "a.one", nil, []byte("no schedule")))
-	w.apply(AppendPublish(nil, "a.again", []byte(HeaderLine+"Nats-Scheduler: a.one\r\nNats-Schedule-Next: purge\r\n\r\n"), nil))
+	w.apply(AppendPublish(nil, "a.again", []byte(header.Line+"Nats-Scheduler: a.one\r\nNats-Schedule-Next: purge\r\n\r\n"), nil))
 	if _, ok, _ := w.s.Last("a.one"); !ok {
 		t.Error("a message that ended a schedule once takes away what is no schedule")
 	}
@@ -96,7 +97,7 @@ func TestSchedule(t *testing.T) {
 // A one-time schedule is retried until the stream accepts its message.
 func TestScheduleIsNotLostWhenRefused(t *testing.T) {
 	w := newWorld(t)
-	schedule := HeaderLine + "Nats-Schedule: @at 1970-01-01T01:00:00Z\r\nNats-Schedule-Target: a.target\r\nNats-Schedule-Source: a.large\r\nNats-Rollup: sub\r\n\r\n"
+	schedule := header.Line + "Nats-Schedule: @at 1970-01-01T01:00:00Z\r\nNats-Schedule-Target: a.target\r\nNats-Schedule-Source: a.large\r\nNats-Rollup: sub\r\n\r\n"
 	w.configure(`{"allow_msg_schedules":true}`)
 	w.apply(AppendPublish(nil, "a.large", nil, make([]byte, 1000)), AppendPublish(nil, "a.one", []byte(schedule), nil))
 	w.configure(`{"allow_msg_schedules":true,"max_msg_size":1000}`)
@@ -121,8 +122,8 @@ func TestScheduleIsNotLostWhenRefused(t *testing.T) {
 func TestScheduleEndsWithTheNextMessage(t *testing.T) {
 	w := newWorld(t)
 	w.configure(`{"allow_msg_schedules":true,"max_msgs_per_subject":5}`)
-	schedule := []byte(HeaderLine + "Nats-Schedule: @hourly\r\nNats-Schedule-Target: a.target\r\nNats-Rollup: sub\r\n\r\n")
-	for _, end := range []string{"", HeaderLine + "KV-Operation: DEL\r\n\r\n"} {
+	schedule := []byte(header.Line + "Nats-Schedule: @hourly\r\nNats-Schedule-Target: a.target\r\nNats-Rollup: sub\r\n\r\n")
+	for _, end := range []string{"", header.Line + "KV-Operation: DEL\r\n\r\n"} {
 		w.apply(AppendPublish(nil, "a.one", schedule, []byte("on")))
 		if all, _ := w.s.DueSchedules(0, 10); len(all) != 1 {
 			t.Fatalf("%v are due", all)
@@ -146,8 +147,8 @@ func TestScheduleEndsWithTheNextMessage(t *testing.T) {
 func TestScheduleRemovedFromBetween(t *testing.T) {
 	w := newWorld(t)
 	w.configure(`{"allow_msg_schedules":true}`)
-	header := []byte(HeaderLine + "Nats-Schedule: @hourly\r\nNats-Schedule-Target: a.target\r\n\r\n")
-	w.apply(AppendPublish(nil, "a.one", nil, nil), AppendPublish(nil, "a.one", header, nil), AppendPublish(nil, "a.one", nil, nil))
+	block := []byte(header.Line + "Nats-Schedule: @hourly\r\nNats-Schedule-Target: a.target\r\n\r\n")
+	w.apply(AppendPublish(nil, "a.one", nil, nil), AppendPublish(nil, "a.one", block, nil), AppendPublish(nil, "a.one", nil, nil))
 	c := Schedule{Subject: "a.one", Seq: 2}
 	w.apply(EncodeScheduled(&Scheduled{Schedule: c, Next: 5}), EncodeDelete(&Delete{Seq: 2}))
 	c.At = 5
@@ -161,12 +162,14 @@ func TestScheduleRemovedFromBetween(t *testing.T) {
 func TestOnlySchedulesAreEnded(t *testing.T) {
 	w := newWorld(t)
 	w.configure(`{"allow_msg_schedules":true}`)
-	publish := func(subject, header string) *Result {
-		return w.apply(AppendPublish(nil, subject, []byte(HeaderLine+header+"\r\n\r\n"), nil))[0]
+	publish := func(subject, block string) *Result {
+		return w.apply(AppendPublish(nil, subject, []byte(header.Line+block+"\r\n\r\n"), nil))[0]
 	}
-	ends := func(subject string) string { return HdrScheduleNext + ": purge\r\n" + HdrScheduler + ": " + subject }
+	ends := func(subject string) string {
+		return header.ScheduleNext + ": purge\r\n" + header.Scheduler + ": " + subject
+	}
 	publish("a.key", "X: y")
-	publish("a.schedule", HdrSchedule+": @hourly\r\n"+HdrScheduleTarget+": a.key")
+	publish("a.schedule", header.Schedule+": @hourly\r\n"+header.ScheduleTarget+": a.key")
 	for subject, want := range map[string]error{"a.key": api.ErrSchedulerInvalid, "a.schedule": nil, "a.none": nil} { // order: each is judged alone
 		if r := publish("a.x", ends(subject)); want == nil && r.Err != nil || want != nil && !errors.Is(r.Err, want) {
 			t.Errorf("an end for %s: %v, want %v", subject, r.Err, want)

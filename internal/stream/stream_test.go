@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/memory"
@@ -118,7 +119,7 @@ func (w *world) dump() string {
 			fmt.Fprintf(&b, " expires @%v", time.Duration(m.Expires))
 		}
 		if m.Header != nil {
-			lines := strings.TrimSuffix(strings.TrimPrefix(string(m.Header), HeaderLine), "\r\n\r\n")
+			lines := strings.TrimSuffix(strings.TrimPrefix(string(m.Header), header.Line), "\r\n\r\n")
 			fmt.Fprintf(&b, " {%s}", strings.ReplaceAll(lines, "\r\n", "; "))
 		}
 		fmt.Fprintf(&b, " %q\n", m.Data)
@@ -269,13 +270,13 @@ func parse(s string) uint64 {
 
 func publishLine(line string) []byte {
 	subj, rest, _ := strings.Cut(line, " ")
-	var header []byte
+	var block []byte
 	if strings.HasPrefix(rest, "[") {
 		lines, data, _ := strings.Cut(rest[1:], "]")
-		header = []byte(HeaderLine + strings.ReplaceAll(lines, "; ", "\r\n") + "\r\n\r\n")
+		block = []byte(header.Line + strings.ReplaceAll(lines, "; ", "\r\n") + "\r\n\r\n")
 		rest = strings.TrimPrefix(data, " ")
 	}
-	return AppendPublish(nil, subj, header, []byte(rest))
+	return AppendPublish(nil, subj, block, []byte(rest))
 }
 
 func joinResults(rs []*Result) string {

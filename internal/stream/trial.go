@@ -2,12 +2,6 @@ package stream
 
 import "github.com/cleatkv/cleat/internal/api"
 
-// Headers that carry a publisher's preconditions.
-const (
-	HdrExpectedLastSequence        = hdrExpectedSeq
-	HdrExpectedLastSubjectSequence = hdrExpectedSubjSeq
-)
-
 // EncodeTrial returns the command for a dry run of a publish: it returns the result that the publish would have, but
 // stores nothing. The result's sequence is 0 if an interest stream would drop the message.
 func EncodeTrial(subject string, header, data []byte) []byte {

@@ -5,6 +5,8 @@ import (
 	"math/rand/v2"
 	"reflect"
 	"testing"
+
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 // A trial returns the result that the message would get if it were published next, and changes nothing.
@@ -23,16 +25,16 @@ func TestTrial(t *testing.T) {
 		}
 		refused := 0
 		for range 300 {
-			subj, header, data := fmt.Sprint("a.", r.IntN(4)), randomHeader(r), make([]byte, r.IntN(50))
+			subj, block, data := fmt.Sprint("a.", r.IntN(4)), randomHeader(r), make([]byte, r.IntN(50))
 			if config == `{"allow_msg_counter":true}` && r.IntN(2) == 0 {
-				header, data = []byte(HeaderLine+hdrIncr+": 5\r\n\r\n"), nil
+				block, data = []byte(header.Line+header.Incr+": 5\r\n\r\n"), nil
 			}
 			before := w.dump()
-			trial := w.apply(EncodeTrial(subj, header, data))[0]
+			trial := w.apply(EncodeTrial(subj, block, data))[0]
 			if after := w.dump(); after != before {
 				t.Fatalf("%s: a trial has changed\n%s\nto\n%s", config, before, after)
 			}
-			real := w.apply(AppendPublish(nil, subj, header, data))[0]
+			real := w.apply(AppendPublish(nil, subj, block, data))[0]
 			if real.Err != nil {
 				refused++
 			} else if config == `{"retention":"interest"}` && !real.Duplicate {
@@ -40,7 +42,7 @@ func TestTrial(t *testing.T) {
 			}
 			real.Value, real.Republish = "", nil
 			if !reflect.DeepEqual(trial, real) {
-				t.Fatalf("%s: %s %q: %+v in the trial, %+v then", config, subj, header, trial, real)
+				t.Fatalf("%s: %s %q: %+v in the trial, %+v then", config, subj, block, trial, real)
 			}
 		}
 		if refused == 0 || refused == 300 {

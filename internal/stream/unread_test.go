@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/filelog"
@@ -84,11 +85,11 @@ func (b *sickbed) fill(s *Stream, e storage.Engine) {
 	}
 	commands := [][]byte{EncodeConfigure(&Configure{Config: cfg, Revision: 1, Created: 1})}
 	for i := range 300 {
-		header := ""
+		block := ""
 		if i < 3 {
-			header = HeaderLine + "Nats-TTL: never\r\n\r\n"
+			block = header.Line + "Nats-TTL: never\r\n\r\n"
 		}
-		commands = append(commands, AppendPublish(nil, fmt.Sprintf("a.%02d", i%60), []byte(header), []byte(strings.Repeat("x", 500))))
+		commands = append(commands, AppendPublish(nil, fmt.Sprintf("a.%02d", i%60), []byte(block), []byte(strings.Repeat("x", 500))))
 	}
 	commands = append(commands, AppendPublish(nil, "hits", nil, []byte(`{"val":"3"}`)))
 	if _, err := s.Apply(replica.Entry{Index: 2, Term: 1}, int64(time.Minute), commands); err != nil {
@@ -216,15 +217,15 @@ func TestReadErrorStopsApply(t *testing.T) {
 				return fmt.Sprint(results[0].(*Result), s), nil
 			}
 		}
-		expecting := []byte(HeaderLine + "Nats-Expected-Last-Subject-Sequence: 1\r\n\r\n")
-		creating := []byte(HeaderLine + "Nats-Expected-Last-Subject-Sequence: 0\r\n\r\n")
+		expecting := []byte(header.Line + "Nats-Expected-Last-Subject-Sequence: 1\r\n\r\n")
+		creating := []byte(header.Line + "Nats-Expected-Last-Subject-Sequence: 0\r\n\r\n")
 		body := []byte(strings.Repeat("y", 300))
 		b.try("create", count, apply(AppendPublish(nil, "a.07", creating, body)))
 		b.try("create anew", 0, apply(AppendPublish(nil, "a.x", creating, body)))
 		b.try("compare and set", count, apply(AppendPublish(nil, "a.00", expecting, body)))
 		b.try("put", count, apply(AppendPublish(nil, "a.00", nil, body)))
-		b.try("put where room is made", 1, apply(AppendPublish(nil, "a.00", []byte(HeaderLine+"Nats-Rollup: sub\r\n\r\n"), []byte(strings.Repeat("z", 81_000)))))
-		b.try("purge of a key", count, apply(AppendPublish(nil, "a.00", []byte(HeaderLine+"Nats-Rollup: sub\r\n\r\n"), nil)))
+		b.try("put where room is made", 1, apply(AppendPublish(nil, "a.00", []byte(header.Line+"Nats-Rollup: sub\r\n\r\n"), []byte(strings.Repeat("z", 81_000)))))
+		b.try("purge of a key", count, apply(AppendPublish(nil, "a.00", []byte(header.Line+"Nats-Rollup: sub\r\n\r\n"), nil)))
 		b.try("delete", count, apply(EncodeDelete(&Delete{Seq: 150})))
 		b.try("delete of what is not there", 0, apply(EncodeDelete(&Delete{Seq: 4000})))
 		b.try("purge", count, apply(EncodePurge(&Purge{Filter: "a.1"})))
@@ -236,7 +237,7 @@ func TestReadErrorStopsApply(t *testing.T) {
 		}}).Encode())))
 		counting := EncodeConfigure(&Configure{Config: api.StreamConfig{Name: "S", AllowMsgCounter: true, AllowAtomicPublish: true, MaxMsgSize: -1}, Revision: 2, Created: 1})
 		for name, c := range map[string][]byte{
-			"increment":            AppendPublish(nil, "hits", []byte(HeaderLine+"Nats-Incr: 1\r\n\r\n"), nil),
+			"increment":            AppendPublish(nil, "hits", []byte(header.Line+"Nats-Incr: 1\r\n\r\n"), nil),
 			"increment in a batch": batchOf(member{"hits", "Nats-Incr: 1", ""}),
 		} {
 			b.try(name, 1, func(s *Stream) (string, error) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -287,7 +288,7 @@ func (c *contender) writeFenced(t *tenure) error {
 }
 
 // write publishes as a client connection, because the server drops the lease of a message that it sends itself.
-func (c *contender) write(t *tenure, key, header string) (uint64, error) {
+func (c *contender) write(t *tenure, key, hdr string) (uint64, error) {
 	l, p := c.home.now(), c.home.open()
 	if l == nil || p == nil {
 		return 0, errRefused
@@ -299,7 +300,7 @@ func (c *contender) write(t *tenure, key, header string) (uint64, error) {
 	defer conn.Close()
 	conn.Bind(p.account, broker.Identity{}, broker.Traits{Headers: true})
 	var out broker.Batch
-	block := stream.HeaderLine + "Sim-Write: " + t.name + "\r\n" + header + "\r\n\r\n"
+	block := header.Line + "Sim-Write: " + t.name + "\r\n" + hdr + "\r\n\r\n"
 	conn.Publish(&out, nil, []byte(kv.Subject(c.l.Name, key)), []byte(inbox), []byte(block), fill(t.name, 1))
 	out.Flush()
 	select {

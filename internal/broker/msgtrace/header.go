@@ -2,8 +2,11 @@ package msgtrace
 
 import (
 	"bytes"
+	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 // Headers of messages that are traced.
@@ -40,18 +43,11 @@ type Options struct {
 
 // Read parses the trace request in a header block. It returns false if there is none.
 func Read(block []byte) (w Options, ok bool) {
-	_, block, _ = bytes.Cut(block, []byte("\r\n"))
 	w.header = make(map[string][]string)
 	parent := false
-	for {
-		var line []byte
-		line, block, ok = bytes.Cut(block, []byte("\r\n"))
-		key, value, field := strings.Cut(string(line), ":")
-		if !ok || !field {
-			break
-		}
-		value = strings.Trim(value, " \t")
-		if key == "" || value == "" {
+	for name, text := range header.All(header.WithoutStatus(block)) {
+		key, value := string(name), strings.Trim(string(text), " \t")
+		if value == "" {
 			continue
 		}
 		w.header[key] = append(w.header[key], value)
@@ -95,18 +91,6 @@ func Off(block []byte) []byte { return with(block, HeaderDest, off) }
 
 // with returns a copy of the block in which the header has only this value.
 func with(block []byte, key, value string) []byte {
-	first, rest, _ := bytes.Cut(block, []byte("\r\n"))
-	b := make([]byte, 0, len(block)+len(key)+len(value)+len(": \r\n"))
-	b = append(append(b, first...), "\r\n"...)
-	for {
-		line, after, ok := bytes.Cut(rest, []byte("\r\n"))
-		if !ok || len(line) == 0 {
-			break
-		}
-		if name, _, _ := bytes.Cut(line, []byte(":")); string(name) != key {
-			b = append(append(b, line...), "\r\n"...)
-		}
-		rest = after
-	}
-	return append(b, key+": "+value+"\r\n\r\n"...)
+	lines := slices.Concat(bytes.TrimRight(block, header.End), []byte(header.End))
+	return append(header.AppendLine(header.AppendOmitting(nil, lines, key), key, value), header.End...)
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -103,9 +104,12 @@ func sameHeader(a, b []byte) bool {
 }
 
 // headerLines returns the sorted lines of a header, except the lines that directiveHeader matches.
-func headerLines(b []byte) []string {
-	lines := strings.FieldsFunc(string(b), func(r rune) bool { return r == '\r' || r == '\n' })
-	lines = slices.DeleteFunc(lines, func(l string) bool { return directiveHeader(l) || strings.HasPrefix(l, "NATS/1.0") })
+func headerLines(block []byte) (lines []string) {
+	for name, value := range header.All(block) {
+		if !directiveHeader(string(name)) {
+			lines = append(lines, string(name)+": "+string(value))
+		}
+	}
 	slices.Sort(lines)
 	return lines
 }

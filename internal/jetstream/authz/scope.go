@@ -5,6 +5,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -16,8 +17,8 @@ const HeaderScope = "Cleat-Scope"
 
 // ScopeIn returns the set of writable keys in a message's HeaderScope header. Without that header, it returns the empty
 // scope, which means all keys.
-func ScopeIn(header []byte) subject.Scope {
-	return subject.Scope(stream.HeaderValue(header, HeaderScope)).FirstClause()
+func ScopeIn(block []byte) subject.Scope {
+	return subject.Scope(header.Get(block, HeaderScope)).FirstClause()
 }
 
 // Writable returns the set of keys in a bucket that the sender may write. The empty scope means all keys.
@@ -45,25 +46,25 @@ func (c *Sender) namesKeys(bucket string) bool {
 // ScopedForOtherDomain returns the header for a message that uses a lease in another JetStream domain. It adds the set
 // of keys that the sender may write, because the servers of that domain know only the permissions of the leaf
 // connection.
-func ScopedForOtherDomain(p *auth.Permissions, subj string, header []byte) []byte {
+func ScopedForOtherDomain(p *auth.Permissions, subj string, block []byte) []byte {
 	rest, ok := strings.CutPrefix(subj, "$JS.")
 	if !ok {
-		return header
+		return block
 	}
 	domain, rest, _ := strings.Cut(rest, ".")
 	var bucket string
 	switch {
 	case strings.HasPrefix(rest, "API.CLEAT.LEASE."):
 		bucket = subject.Token(subj, 7)
-	case strings.HasPrefix(rest, "API.$KV.") && stream.HeaderValue(header, api.HeaderLease) != nil:
+	case strings.HasPrefix(rest, "API.$KV.") && header.Get(block, api.HeaderLease) != nil:
 		bucket = subject.Token(subj, 5)
 	default:
-		return header
+		return block
 	}
 	prefix, all := "$JS."+domain+".API.", kv.Subject(bucket, ">")
 	if !kv.ValidBucket(bucket) || p.CanPublish(prefix+all) {
-		return header
+		return block
 	}
 	s := p.PublishWithin(prefix, all)
-	return stream.WithHeader(stream.ParseHeader(header).Block, HeaderScope, string(subject.NewScope(s.Allow, s.Deny)))
+	return header.Set(stream.ParseHeader(block).Block, HeaderScope, string(subject.NewScope(s.Allow, s.Deny)))
 }

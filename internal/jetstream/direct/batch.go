@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -63,8 +64,8 @@ func (s *sequence) send(msg *storage.Message) (more bool) {
 		s.d.opts.Account.Publish(s.out, s.reply, "", nil, msg.Data)
 	} else {
 		s.message(msg, func(h []byte) []byte {
-			h = stream.AppendUintLine(h, stream.HdrNumPending, s.pending)
-			return stream.AppendUintLine(h, stream.HdrLastSequence, s.last)
+			h = header.AppendUint(h, stream.HdrNumPending, s.pending)
+			return header.AppendUint(h, stream.HdrLastSequence, s.last)
 		})
 	}
 	s.last = msg.Seq

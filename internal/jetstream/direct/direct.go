@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -189,7 +190,7 @@ func (w *answer) accepts(m *broker.Msg, req *api.MsgGetRequest) bool {
 // mayBeStale reports whether the answer need not show every acknowledged write: the bucket says so for
 // all of its reads, or the request for itself.
 func (d *Handler) mayBeStale(m *broker.Msg) bool {
-	return d.stream.Config().StaleReads() || len(m.Header) > 0 && string(stream.HeaderValue(m.Header, api.HeaderReads)) == api.ReadsStale
+	return d.stream.Config().StaleReads() || len(m.Header) > 0 && string(header.Get(m.Header, api.HeaderReads)) == api.ReadsStale
 }
 
 // one sends the message that was looked up, or says that there is none.
@@ -235,10 +236,10 @@ func (w *answer) message(msg *storage.Message, more func([]byte) []byte) {
 	w.bounce = nil
 	buf := headerBuffers.Get().(*[]byte)
 	h := stream.AppendStored((*buf)[:0], w.d.stream.Name(), msg.Header)
-	h = stream.AppendLine(h, stream.HdrStream, w.d.stream.Name())
-	h = stream.AppendLine(h, stream.HdrSubject, msg.Subject)
-	h = stream.AppendUintLine(h, stream.HdrSequence, msg.Seq)
-	h = stream.AppendTimeLine(h, stream.HdrTimeStamp, msg.Time)
+	h = header.AppendLine(h, stream.HdrStream, w.d.stream.Name())
+	h = header.AppendLine(h, stream.HdrSubject, msg.Subject)
+	h = header.AppendUint(h, stream.HdrSequence, msg.Seq)
+	h = header.AppendTime(h, stream.HdrTimeStamp, msg.Time)
 	if more != nil {
 		h = more(h)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 // returnsDirect is a capability that a server announces in the peer handshake. It means that if the server cannot
@@ -144,7 +145,7 @@ const returnFor = 3 * time.Second
 // refuse replies that the stream is unavailable.
 func (d *frame) refuse() {
 	var out broker.Batch
-	d.m.Account.Publish(&out, d.m.Reply, "", []byte("NATS/1.0 "+statusUnavailable+"\r\n\r\n"), nil)
+	d.m.Account.Publish(&out, d.m.Reply, "", header.Status(statusUnavailable), nil)
 	out.Flush()
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -107,7 +108,7 @@ func (b *atomicBatches) take(m *broker.Msg, id string, why *api.Error) {
 // message caused the batch to be abandoned.
 func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *atomicBatch, refused *api.Error, over bool) {
 	at, refused := positionOf(m.Header)
-	commit := string(stream.HeaderValue(m.Header, stream.HdrBatchCommit))
+	commit := string(header.Get(m.Header, header.BatchCommit))
 	switch {
 	case len(id) > batchIDMax:
 		return nil, api.ErrAtomicInvalidID, false
@@ -149,7 +150,7 @@ func (b *atomicBatches) add(m *broker.Msg, id string, why *api.Error) (whole *at
 		one.addPart(m, at)
 	} else if commit != "eob" { // An "eob" message ends the batch without being stored.
 		one.members++
-		one.body.add(m.Subject, stream.WithoutHeader(m.Header, api.RequiredLevelHeader), m.Data)
+		one.body.add(m.Subject, header.RemoveFirst(m.Header, api.RequiredLevelHeader), m.Data)
 	}
 	if commit == "" {
 		one.idle.Reset(batchIdleFor)

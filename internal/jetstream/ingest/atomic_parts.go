@@ -7,6 +7,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
@@ -23,9 +24,9 @@ type position struct {
 }
 
 // positionOf parses the header that numbers a batch message.
-func positionOf(header []byte) (at position, _ *api.Error) {
-	part := stream.HeaderValue(header, api.HeaderBatchPart)
-	if sequence := stream.HeaderValue(header, stream.HdrBatchSequence); sequence != nil || part == nil {
+func positionOf(block []byte) (at position, _ *api.Error) {
+	part := header.Get(block, api.HeaderBatchPart)
+	if sequence := header.Get(block, header.BatchSequence); sequence != nil || part == nil {
 		var err error
 		if at.member, err = strconv.ParseUint(string(sequence), 10, 64); err != nil {
 			return at, api.ErrAtomicSequenceMissing
@@ -98,11 +99,11 @@ func (b *atomicBatch) addPart(m *broker.Msg, at position) {
 }
 
 // bareHeader returns a message's header without the fields that only control the atomic batch, such as its id.
-func bareHeader(header []byte) []byte {
-	for _, name := range []string{stream.HdrBatchID, stream.HdrBatchCommit, api.HeaderBatchPart, api.RequiredLevelHeader} {
-		header = stream.WithoutHeaders(header, name)
+func bareHeader(block []byte) []byte {
+	for _, name := range []string{header.BatchID, header.BatchCommit, api.HeaderBatchPart, api.RequiredLevelHeader} {
+		block = header.Remove(block, name)
 	}
-	return header
+	return block
 }
 
 // command returns the command that stores the batch.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
@@ -261,7 +262,7 @@ func (b *fastBatches) member(one *fastBatch, f *fastMember, m *broker.Msg, why *
 	}
 	if why == nil {
 		one.waiting.numbers = append(one.waiting.numbers, f.number)
-		one.waiting.body = stream.AppendMember(one.waiting.body, m.Subject, stream.WithoutHeader(m.Header, api.RequiredLevelHeader), m.Data)
+		one.waiting.body = stream.AppendMember(one.waiting.body, m.Subject, header.RemoveFirst(m.Header, api.RequiredLevelHeader), m.Data)
 		b.hold(one, len(one.waiting.body)-before)
 	} else if b.refused(one, f.number, why); b.all[one.key] != one {
 		return

@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -43,20 +44,20 @@ func (g *leaseGate) admit(h *Handler, m *broker.Msg, name string) (*broker.Msg, 
 	if !h.bucket {
 		return m, nil
 	}
-	header := stream.WithoutLeaseEnd(m.Header)
-	if !ephemeral && !bytes.Contains(m.Header, []byte("Cleat-")) && bytes.Equal(header, m.Header) {
+	block := stream.WithoutLeaseEnd(m.Header)
+	if !ephemeral && !bytes.Contains(m.Header, []byte("Cleat-")) && bytes.Equal(block, m.Header) {
 		return m, nil
 	}
-	header = stream.WithoutHeaders(stream.WithoutHeaders(stream.ParseHeader(header).Block, api.HeaderSession), authz.HeaderScope)
+	block = header.Remove(header.Remove(stream.ParseHeader(block).Block, api.HeaderSession), authz.HeaderScope)
 	if m.Client == nil { // A republished message names a lease of the bucket that it came from.
-		header = stream.WithoutHeaders(header, api.HeaderLease)
+		block = header.Remove(block, api.HeaderLease)
 	}
 	switch {
-	case stream.HasHeader(header, api.HeaderLease):
+	case header.Has(block, api.HeaderLease):
 		if obstacle := h.stream.Config().LeaseObstacle(); obstacle != "" {
 			return m, api.ErrLeaseInvalid.With(obstacle)
 		}
-		id := string(stream.HeaderValue(header, api.HeaderLease))
+		id := string(header.Get(block, api.HeaderLease))
 		if _, ok := api.ParseLeaseID(id); !ok {
 			return m, api.ErrLeaseMalformed
 		}
@@ -68,20 +69,20 @@ func (g *leaseGate) admit(h *Handler, m *broker.Msg, name string) (*broker.Msg, 
 		switch scope, local := by.Writable(bucket).And(authz.ScopeIn(m.Header)), h.stream.Machine(); {
 		case scope == "":
 		case h.opts.Understands(meta.FormatLeaseScopes):
-			header = stream.WithLeaseScope(header, id, scope)
+			block = stream.WithLeaseScope(block, id, scope)
 		// Before cluster format meta.FormatLeaseScopes (9), the Raft command cannot carry the sender's key permissions.
 		// They can only be checked here, against the local replica if there is one.
 		case local != nil && !local.Leases().Usable(id, scope):
 			return m, api.ErrLeaseUseDenied
 		}
-	case ephemeral && kv.OperationOf(header) == kv.Put && g.enable(h):
-		header = stream.WithHeader(header, api.HeaderSession, api.SessionID(m.Client.Session()))
+	case ephemeral && kv.OperationOf(block) == kv.Put && g.enable(h):
+		block = header.Set(block, api.HeaderSession, api.SessionID(m.Client.Session()))
 		if h.opts.Ephemeral != nil {
 			h.opts.Ephemeral(m.Client, h.stream)
 		}
 	}
 	own := *m // Copy the message, so that other subscribers receive it unmodified.
-	own.Header = header
+	own.Header = block
 	return &own, nil
 }
 

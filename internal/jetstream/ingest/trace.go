@@ -8,6 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/broker/msgtrace"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
@@ -43,11 +44,11 @@ func (g *Handler) trace(m *broker.Msg) *broker.Msg {
 // server does not support that command, try only validates the message with admit.
 func (g *Handler) try(m *broker.Msg) {
 	t := tracedMessageOf(m)
-	own, header, refused := g.admit(m, g.stream.Config())
+	own, h, refused := g.admit(m, g.stream.Config())
 	switch {
 	case refused != nil:
 		t.refused(g, refused)
-	case len(header.BatchID) > 0 || !g.opts.Understands(meta.FormatTrials):
+	case len(h.BatchID) > 0 || !g.opts.Understands(meta.FormatTrials):
 		t.done(g, nil, nil)
 	default:
 		g.stream.Propose(stream.EncodeTrial(own.Subject, own.Header, own.Data), &trialWaiter{g, t})
@@ -105,10 +106,10 @@ func (t *tracedMessage) explain(why *api.Error) string {
 		if _, err := fmt.Sscanf(why.Description, "wrong last sequence: %d", &last); err != nil {
 			break
 		}
-		if want := stream.HeaderValue(t.header, stream.HdrExpectedLastSubjectSequence); want != nil {
+		if want := header.Get(t.header, header.ExpectedSubjectSeq); want != nil {
 			return fmt.Sprintf("last sequence by subject mismatch: %s vs %d", want, last)
 		}
-		return fmt.Sprintf("last sequence mismatch: %s vs %d", stream.HeaderValue(t.header, stream.HdrExpectedLastSequence), last)
+		return fmt.Sprintf("last sequence mismatch: %s vs %d", header.Get(t.header, header.ExpectedSeq), last)
 	}
 	return why.Error()
 }

@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
-	"github.com/cleatkv/cleat/internal/stream"
 )
 
 // Limits on the messages that an assembler buffers while it waits for the mirror to catch up with its origin. A single
@@ -54,15 +54,15 @@ type transaction struct {
 // transactionOf returns the transaction that a message belongs to, or the zero value if there is none. commits reports
 // whether the message commits that transaction.
 func transactionOf(m *storage.Message) (t transaction, commits bool) {
-	if !bytes.Contains(m.Header, []byte(stream.HdrBatchID)) {
+	if !bytes.Contains(m.Header, []byte(header.BatchID)) {
 		return t, false
 	}
-	id := stream.HeaderValue(m.Header, stream.HdrBatchID)
-	n, err := strconv.ParseUint(string(stream.HeaderValue(m.Header, stream.HdrBatchSequence)), 10, 64)
+	id := header.Get(m.Header, header.BatchID)
+	n, err := strconv.ParseUint(string(header.Get(m.Header, header.BatchSequence)), 10, 64)
 	if len(id) == 0 || err != nil || n > m.Seq {
 		return t, false
 	}
-	return transaction{string(id), m.Seq - n}, len(stream.HeaderValue(m.Header, stream.HdrBatchCommit)) > 0
+	return transaction{string(id), m.Seq - n}, len(header.Get(m.Header, header.BatchCommit)) > 0
 }
 
 // reset drops the buffered messages and continues after the given sequence. It cannot know whether the earlier

@@ -9,8 +9,8 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
-	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -84,13 +84,13 @@ func (f *inflow) starts(after uint64, named bool) {
 }
 
 // take handles a message on the consumer's deliver subject.
-func (f *inflow) take(subj, reply string, header, data []byte) {
+func (f *inflow) take(subj, reply string, block, data []byte) {
 	if f.broken != nil {
 		return
 	}
-	if status, ok := bytes.CutPrefix(header, []byte("NATS/1.0 ")); ok && len(data) == 0 {
+	if status, ok := header.CutStatus(block); ok && len(data) == 0 {
 		if bytes.HasPrefix(status, []byte("100 ")) {
-			f.control(reply, header)
+			f.control(reply, block)
 		} else {
 			f.broken = errInflowEnded
 		}
@@ -116,35 +116,35 @@ func (f *inflow) take(subj, reply string, header, data []byte) {
 	if f.end = s.StreamSeq; s.Pending == 0 {
 		f.tail = f.end
 	}
-	if f.bytes += len(header) + len(data); f.bytes > inflowBytesMax {
+	if f.bytes += len(block) + len(data); f.bytes > inflowBytesMax {
 		f.broken = errInflowFull
 		return
 	}
 	f.msgs = append(f.msgs, storage.Message{
-		Seq: s.StreamSeq, Time: s.Time, Subject: subj, Header: bytes.Clone(header), Data: bytes.Clone(data),
+		Seq: s.StreamSeq, Time: s.Time, Subject: subj, Header: bytes.Clone(block), Data: bytes.Clone(data),
 	})
 }
 
 // control handles a flow control request or a heartbeat. It replies only on flow control subjects, so that the origin
 // cannot make this server publish elsewhere.
-func (f *inflow) control(reply string, header []byte) {
+func (f *inflow) control(reply string, block []byte) {
 	if reply != "" {
 		if waits, _ := broker.SplitAddress(reply); isFlow(waits) {
 			f.flow = append(f.flow, flowRequest{reply: waits, seq: f.newest, count: f.count})
 		}
 		return
 	}
-	count, _ := strconv.ParseUint(string(stream.HeaderValue(header, "Nats-Last-Consumer")), 10, 64)
+	count, _ := strconv.ParseUint(string(header.Get(block, "Nats-Last-Consumer")), 10, 64)
 	if count != f.count && count != 0 {
 		if !f.named || count > f.count {
 			f.broken = errInflowGap
 		}
 		return
 	}
-	waits := string(stream.HeaderValue(header, "Nats-Consumer-Stalled"))
+	waits := string(header.Get(block, "Nats-Consumer-Stalled"))
 	if !isFlow(waits) {
 		f.asked, f.stalls = "", 0
-		if last, err := strconv.ParseUint(string(stream.HeaderValue(header, "Nats-Last-Stream")), 10, 64); err == nil && !f.named {
+		if last, err := strconv.ParseUint(string(header.Get(block, "Nats-Last-Stream")), 10, 64); err == nil && !f.named {
 			f.end = max(f.end, last)
 		}
 		if f.idle = count == f.count && (!f.named || f.behind == 0); f.idle {

@@ -13,7 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
@@ -84,8 +84,8 @@ func (o *pushedOrigin) group(recorded uint64) uint64 {
 }
 
 // identityOf parses the header that distinguishes streams of the same name. It returns 0 if the header is absent.
-func identityOf(header []byte) (id uint64) {
-	v := stream.HeaderValue(header, HdrIdentity)
+func identityOf(block []byte) (id uint64) {
+	v := header.Get(block, HdrIdentity)
 	for _, c := range v {
 		digit := strings.IndexByte(api.HashDigits, c)
 		if digit < 0 || len(v) > 8 {
@@ -135,8 +135,8 @@ func (o *pushedOrigin) settled(stored, read uint64) {
 	for _, q := range answer {
 		var h []byte
 		if q.seq > 0 && q.count > 0 {
-			h = stream.AppendUintLine([]byte(stream.HeaderLine), "Nats-Last-Consumer", q.count)
-			h = append(stream.AppendUintLine(h, "Nats-Last-Stream", q.seq), "\r\n"...)
+			h = header.AppendUint([]byte(header.Line), "Nats-Last-Consumer", q.count)
+			h = append(header.AppendUint(h, "Nats-Last-Stream", q.seq), "\r\n"...)
 		}
 		o.c.to.account.Publish(nil, q.reply, "", h, nil)
 	}
@@ -407,8 +407,8 @@ func (o *pushedOrigin) stableName() string {
 
 // ask sends a request to the origin's JetStream API and waits for the reply. While it waits, it probes the origin, and
 // gives up if a probe shows that the reply was lost.
-func (o *pushedOrigin) ask(subj string, body []byte) (header []byte, r *consumerAnswer, err error) {
-	type reply struct{ header, data []byte }
+func (o *pushedOrigin) ask(subj string, body []byte) (block []byte, r *consumerAnswer, err error) {
+	type reply struct{ block, data []byte }
 	heard := make(chan reply, 1)
 	a, inbox := o.c.to.account, "$JSC.R."+rand.Text()
 	sub := a.SubscribeWide(inbox, "", func(m *broker.Msg) {
@@ -420,9 +420,9 @@ func (o *pushedOrigin) ask(subj string, body []byte) (header []byte, r *consumer
 	defer sub.Close()
 	var h []byte
 	if !o.plain {
-		h = stream.AppendLine([]byte(stream.HeaderLine), api.RequiredLevelHeader, strconv.Itoa(api.LevelOfConsumers))
+		h = header.AppendLine([]byte(header.Line), api.RequiredLevelHeader, strconv.Itoa(api.LevelOfConsumers))
 		if o.c.source.Consumer != nil {
-			h = stream.AppendLine(h, HdrIdentity, "?") // Ask for the identity; a create reply includes it unasked.
+			h = header.AppendLine(h, HdrIdentity, "?") // Ask for the identity; a create reply includes it unasked.
 		}
 		h = append(h, "\r\n"...)
 	}
@@ -444,7 +444,7 @@ func (o *pushedOrigin) ask(subj string, body []byte) (header []byte, r *consumer
 			if err := json.Unmarshal(m.data, r); err != nil {
 				return nil, nil, fmt.Errorf("invalid response from %s: %w", subj, err)
 			}
-			return m.header, r, nil
+			return m.block, r, nil
 		case <-timer.C:
 		}
 		late := fmt.Errorf("request to %s timed out", subj)

@@ -10,7 +10,7 @@ import (
 	"github.com/robfig/cron/v3"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 // Validate checks the pattern and the time zone in the header of a schedule.
@@ -75,9 +75,9 @@ type pattern struct {
 
 var cronPatterns = cron.NewParser(cron.Second | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor)
 
-func parse(header []byte) (p pattern, refused *api.Error) {
-	text := string(stream.HeaderValue(header, stream.HdrSchedule))
-	zone := stream.HeaderValue(header, stream.HdrScheduleTimeZone)
+func parse(block []byte) (p pattern, refused *api.Error) {
+	text := string(header.Get(block, header.Schedule))
+	zone := header.Get(block, header.ScheduleTimeZone)
 	p.zone = time.UTC
 	var err error
 	if zone != nil {

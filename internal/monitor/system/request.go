@@ -11,6 +11,7 @@ import (
 	"github.com/klauspost/compress/s2"
 
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/server"
 )
 
@@ -125,12 +126,12 @@ func encode(header, data []byte) ([]byte, []byte) {
 	return header, b.Bytes()
 }
 
-// accepts reports whether who asks reads compressed answers.
-func accepts(header []byte) bool {
-	for line := range strings.SplitSeq(string(header), "\r\n") {
-		name, value, ok := strings.Cut(line, ":")
-		if value = strings.ToLower(value); ok && strings.EqualFold(name, "Accept-Encoding") {
-			return strings.Contains(value, "snappy") || strings.Contains(value, "s2")
+// accepts reports whether the requester reads compressed replies.
+func accepts(block []byte) bool {
+	for name, value := range header.All(block) {
+		if strings.EqualFold(string(name), "Accept-Encoding") {
+			encodings := strings.ToLower(string(value))
+			return strings.Contains(encodings, "snappy") || strings.Contains(encodings, "s2")
 		}
 	}
 	return false
