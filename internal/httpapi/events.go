@@ -76,6 +76,7 @@ func (c *call) watch() error {
 		return err
 	}
 	defer w.Stop()
+	pace(c.bucket.Conn(), w)
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
 	defer context.AfterFunc(c.h.Stopping, cancel)()

@@ -4,6 +4,11 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
+
+	"github.com/nats-io/nats.go"
+
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // queuedWrites is the capacity of the send buffer, in Write calls. It leaves room for the two writes of a login and for
@@ -18,6 +23,8 @@ type pipe struct {
 	closed chan struct{}
 	close  sync.Once
 	writer sync.WaitGroup
+
+	beforeRead atomic.Pointer[func()] // blocks while the reader of the response is behind
 }
 
 func newPipe(conn net.Conn) *pipe {
@@ -37,6 +44,20 @@ func newPipe(conn net.Conn) *pipe {
 
 // InProcessConn implements nats.InProcessConnProvider.
 func (p *pipe) InProcessConn() (net.Conn, error) { return p, nil }
+
+func (p *pipe) Read(data []byte) (int, error) {
+	if wait := p.beforeRead.Load(); wait != nil {
+		(*wait)()
+	}
+	return p.Conn.Read(data)
+}
+
+// pace makes a connection from Handler.connect read no faster than a watcher is consumed. What a slow HTTP client has
+// not read then counts against its account's budget for unread data, as it does for any other client.
+func pace(nc *nats.Conn, w *natskv.Watcher) {
+	wait := w.AwaitRoom
+	nc.Opts.InProcessServer.(*pipe).beforeRead.Store(&wait)
+}
 
 func (p *pipe) Write(data []byte) (int, error) {
 	select {

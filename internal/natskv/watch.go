@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -39,6 +40,9 @@ type Watcher struct {
 	status   chan nats.Status
 	stopped  chan struct{}
 
+	queuedBytes atomic.Int64  // in messages
+	taken       chan struct{} // see AwaitRoom
+
 	received uint64
 	initial  uint64 // the number of entries in the initial view
 	live     bool   // Next has reported the end of the initial view
@@ -50,9 +54,10 @@ func (b *Bucket) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 		return nil, jetstream.ErrInvalidKey
 	}
 	nc := b.Conn()
-	w := &Watcher{bucket: b, messages: make(chan *nats.Msg, 64), stopped: make(chan struct{})}
+	w := &Watcher{bucket: b, messages: make(chan *nats.Msg, 64), stopped: make(chan struct{}), taken: make(chan struct{}, 1)}
 	var err error
 	w.sub, err = nc.Subscribe(nc.NewInbox(), func(m *nats.Msg) {
+		w.queuedBytes.Add(int64(m.Size()))
 		select {
 		case w.messages <- m:
 		case <-w.stopped:
@@ -99,6 +104,7 @@ func (w *Watcher) Next(ctx context.Context) (*Entry, error) {
 		case <-silence.C:
 			return nil, fmt.Errorf("%w: the server sent nothing for %s", ErrInterrupted, silenceMax)
 		case m := <-w.messages:
+			w.noteTaken(m.Size())
 			if strings.HasPrefix(m.Reply, "$JS.ACK.") {
 				return w.entry(m)
 			}

@@ -1,0 +1,34 @@
+package natskv
+
+// The backlog of a watcher above which AwaitRoom blocks.
+const (
+	backlogBytesMax    = 256 << 10
+	backlogMessagesMax = 1024
+)
+
+// AwaitRoom blocks while the watcher holds many messages that Next has not returned yet. The client library reads
+// without limit, so a caller that owns the connection calls AwaitRoom before each read from it. The backlog then stays
+// in the server, which accounts for it. Unlike the other methods, AwaitRoom is for the connection's reader goroutine.
+func (w *Watcher) AwaitRoom() {
+	// A message in w.messages guarantees that Next will signal w.taken.
+	for len(w.messages) > 0 {
+		messages, bytes, err := w.sub.Pending()
+		if err != nil || messages <= backlogMessagesMax && int64(bytes)+w.queuedBytes.Load() <= backlogBytesMax {
+			return
+		}
+		select {
+		case <-w.taken:
+		case <-w.stopped:
+			return
+		}
+	}
+}
+
+// noteTaken records that Next has taken a message of the given size.
+func (w *Watcher) noteTaken(bytes int) {
+	w.queuedBytes.Add(-int64(bytes))
+	select {
+	case w.taken <- struct{}{}:
+	default:
+	}
+}
