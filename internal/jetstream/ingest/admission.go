@@ -21,8 +21,11 @@ const incrementDigitsMax = 1024
 // messages and traced messages all go through admit. Quotas are checked later, in cluster.Stream.Publish, so that they
 // also apply to messages that the server generates.
 func (g *Handler) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h stream.Header, refused *api.Error) {
-	m = g.attribute(m, cfg)
+	m, unreadable := g.attribute(m, cfg)
 	name, refused := g.storedName(m.Subject)
+	if refused == nil {
+		refused = unreadable
+	}
 	if refused == nil {
 		m, refused = g.leases.admit(g, m, name)
 	}
