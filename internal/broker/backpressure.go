@@ -14,6 +14,15 @@ const (
 	// fraction of a second.
 	workMax = 8 << 20
 
+	// workHoldAbove is the amount of unfinished work above which a further message waits before it is accepted.
+	// Throttling alone lets every connection add one more message, and many large ones would overflow the receiver's
+	// queue. That queue has room for this much from each of five servers.
+	workHoldAbove = 12 << 20
+
+	// holdStalledAfter is workStalledAfter for messages that wait. It is longer, because they are refused if the receiver
+	// is merely slow.
+	holdStalledAfter = 2 * time.Second
+
 	// accountWorkMax bounds the bytes of unprocessed messages across all queues of an account. Above it, each publisher
 	// is paused until its own messages have been processed. With only the per-stream limit (workMax), an account with
 	// many streams could exhaust memory and saturate the links between servers.
@@ -43,6 +52,7 @@ type WorkQueue struct {
 
 	added, finished atomic.Int64
 	stalled         atomic.Bool
+	holdStalled     atomic.Bool
 	wakeAt          atomic.Int64 // the position of the first waiter; 0 if there is none
 
 	mu      sync.Mutex
@@ -61,10 +71,17 @@ type throttle struct {
 }
 
 // Add counts a message of the given size as unfinished work. If the backlog is too large, the publisher pauses at its
-// next call to out.Throttle. The caller must pass the result to Finish.
+// next call to out.Throttle. If it is far too large and out.MayBlock is set, Add itself waits, so the caller must hold
+// no lock. The caller must pass the result to Finish.
 func (q *WorkQueue) Add(out *Batch, bytes int) (work int64) {
 	work = int64(bytes) + messageOverhead
 	position := q.added.Add(work)
+	if turn := position - max(work, workHoldAbove); turn > q.finished.Load() && out != nil && out.MayBlock && !q.holdStalled.Load() {
+		out.Flush()
+		if !q.await(turn, holdStalledAfter) {
+			q.holdStalled.Store(true)
+		}
+	}
 	if q.Account == nil || q.Account.work.Add(work) <= accountWorkMax {
 		position -= workMax
 	}
@@ -80,8 +97,9 @@ func (q *WorkQueue) Finish(work int64, processed bool) {
 		q.Account.work.Add(-work)
 	}
 	finished := q.finished.Add(work)
-	if processed && q.stalled.Load() {
+	if processed && (q.stalled.Load() || q.holdStalled.Load()) {
 		q.stalled.Store(false)
+		q.holdStalled.Store(false)
 	}
 	if at := q.wakeAt.Load(); at != 0 && at <= finished {
 		q.mu.Lock()
@@ -115,6 +133,15 @@ func (o *Batch) Throttle() (waited bool) {
 	if q == nil || q.stalled.Load() || position <= q.finished.Load() {
 		return false
 	}
+	if !q.await(position, workStalledAfter) {
+		q.stalled.Store(true)
+	}
+	return true
+}
+
+// await blocks until the queue has finished position bytes of work in total. It returns false if the queue finishes
+// nothing for as long as patience.
+func (q *WorkQueue) await(position int64, patience time.Duration) bool {
 	resume := make(chan struct{})
 	q.mu.Lock()
 	i := sort.Search(len(q.waiters), func(i int) bool { return q.waiters[i].position > position })
@@ -122,7 +149,7 @@ func (o *Batch) Throttle() (waited bool) {
 	q.resumeDue()
 	q.mu.Unlock()
 
-	check := time.NewTicker(workStalledAfter)
+	check := time.NewTicker(patience)
 	defer check.Stop()
 	for {
 		before := q.finished.Load()
@@ -132,8 +159,7 @@ func (o *Batch) Throttle() (waited bool) {
 		case <-check.C:
 		}
 		if q.finished.Load() == before {
-			q.stalled.Store(true)
-			return true
+			return false
 		}
 	}
 }

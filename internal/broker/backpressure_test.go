@@ -99,3 +99,21 @@ func TestAccountLimitSpansQueues(t *testing.T) {
 		}
 	})
 }
+
+// Many connections with one large message each never have more than the limit accepted at a time.
+func TestLargeMessagesWaitTheirTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var q WorkQueue
+		accepted := make(chan int64, 100)
+		for range cap(accepted) {
+			go func() { accepted <- q.Add(&Batch{MayBlock: true}, 1<<20) }()
+		}
+		for range cap(accepted) {
+			time.Sleep(holdStalledAfter / 2)
+			if n := len(accepted); n == 0 || n<<20 > workHoldAbove {
+				t.Fatalf("%d messages are accepted", n)
+			}
+			q.Finish(<-accepted, true)
+		}
+	})
+}

@@ -16,6 +16,9 @@ const nestingMax = 16
 // that owns the batch and not once per message. It also owns the scratch memory of routing. The
 // zero value is ready; it belongs to one goroutine.
 type Batch struct {
+	// MayBlock is set if the goroutine serves only one client, and can therefore wait for a WorkQueue.
+	MayBlock bool
+
 	clients []*Client
 	frames  []*frame
 	depth   int
