@@ -46,6 +46,7 @@ type quotas struct {
 	group  sync.WaitGroup
 	early  chan struct{}
 	claims replicaClaims
+	over   overQuota
 
 	mu      sync.Mutex
 	all     map[string]*quota.Account
@@ -311,6 +312,7 @@ func (q *quotas) count(name string, one *quota.Account) {
 		}
 		held[quota.AuxiliaryTier], held[quota.DeliveriesTier] = addAuxiliary(aux, deliveries, parts)
 		report(held)
+		q.noteUsage(name, one, held)
 	})
 }
 

@@ -294,5 +294,6 @@ const (
 
 	// Only in warnings.
 	HealthPeer        = "PEER"
+	HealthQuota       = "QUOTA"
 	HealthCertificate = "CERTIFICATE"
 )

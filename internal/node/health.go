@@ -85,6 +85,11 @@ func (h nodeHealth) warnings() (all []monitor.HealthWarning) {
 	if n.cluster == nil || n.front.Addr() == nil {
 		return all
 	}
+	if n.served.Load() {
+		for _, e := range n.streams.OverQuota() {
+			all = append(all, monitor.HealthWarning{Type: monitor.HealthQuota, Account: e.Account, Warning: e.Text})
+		}
+	}
 	for _, e := range n.cluster.PeerErrors() {
 		all = append(all, monitor.HealthWarning{Type: monitor.HealthPeer, Peer: e.Server, Warning: e.Error()})
 	}

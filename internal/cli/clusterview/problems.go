@@ -7,6 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/config"
+	"github.com/cleatkv/cleat/internal/monitor"
 )
 
 // Severities of a problem. They are also the exit codes of `cleat cluster check`.
@@ -50,7 +51,7 @@ func (v *View) Problems(want Expectations) []Problem {
 			add(Warning, "server %s is no longer a member but is still assigned %s", name, cli.Plural(offline[name], "replica"))
 		}
 	}
-	online, named := 0, make(map[string]int)
+	online, named, overQuota := 0, make(map[string]int), make(map[string]bool)
 	for _, s := range v.Servers {
 		if named[s.Name]++; named[s.Name] == 2 {
 			add(Warning, "several servers are named %s, and only one can be a member: stop the new one, or give it another server_name", s.Name)
@@ -68,7 +69,13 @@ func (v *View) Problems(want Expectations) []Problem {
 			add(Warning, "the disk of server %s is full: free some space or delete keys", s.Name)
 		}
 		for _, w := range s.Warnings {
-			if peer := v.Server(w.Peer); w.Peer == "" || peer == nil || peer.Online { // Otherwise it is reported with that peer.
+			switch peer := v.Server(w.Peer); {
+			case w.Type == monitor.HealthQuota: // Every server reports it.
+				if !overQuota[w.Account] {
+					add(Warning, "%s", w.Warning)
+				}
+				overQuota[w.Account] = true
+			case w.Peer == "" || peer == nil || peer.Online: // Otherwise it is reported with that peer.
 				add(Warning, "server %s: %s", s.Name, w.Warning)
 			}
 		}
