@@ -7,8 +7,8 @@ import (
 )
 
 const (
-	// MetadataAudit set to "true" makes the stream record who wrote each message. A stream update that omits the key
-	// keeps the current setting, so only "false" turns auditing off.
+	// MetadataAudit set to "true" makes the stream record who wrote each message. "false" turns that off, and
+	// keeps the recorded writers visible.
 	MetadataAudit = "cleat.audit"
 
 	// HeaderWriter records who wrote a message, as a Writer in JSON. In a bucket, only the server can set this header.

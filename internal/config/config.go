@@ -21,6 +21,7 @@ const (
 type Config struct {
 	File         string        // path of the configuration file, "" when there was none
 	Digest       string        // "sha256:..." of the file's values, "" without a file
+	Buckets      []BucketRule  // kv.buckets; unlike KV it can be reloaded
 	Certificates []Certificate // of all TLS blocks
 
 	Warnings []string // known fields without effect in this server; to be logged at start

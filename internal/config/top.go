@@ -174,6 +174,7 @@ func (l *loader) kv(v value) {
 		"stale_reads":          l.boolean(&c.KV.StaleReads),
 		"lease_reads":          l.boolean(&c.KV.LeaseReads),
 		"min_replicas":         integer(l.reader, &c.KV.MinReplicas, 1, replicasMax),
+		"buckets":              l.bucketRules,
 		"change_log_size":      l.changeLogSize,
 		"replace_after":        l.replaceAfter,
 		"transfer_rate":        l.transferRate,

@@ -1,0 +1,99 @@
+package api
+
+import (
+	"maps"
+	"strings"
+	"time"
+)
+
+// A setting is a metadata key with the prefix "cleat.". Settings belong to the operator: most programs declare their
+// bucket at every start and know nothing of them, so a request that does not name a setting inherits it, and only an
+// empty value removes it. See docs/dev/adr/0042-settings-belong-to-the-operator.md.
+const (
+	settingPrefix = "cleat."
+	adoptPrefix   = "cleat.adopt." // the progress of a migration, which its command removes by omission
+)
+
+// IsSetting reports whether a key of a stream's metadata is a setting.
+func IsSetting(key string) bool {
+	return strings.HasPrefix(key, settingPrefix) && !strings.HasPrefix(key, adoptPrefix) && key != MetadataRestoring
+}
+
+// refines maps a setting to the one without which it is invalid.
+var refines = map[string]string{MetadataRetainBytes: MetadataRetain, MetadataSessionTTL: MetadataEphemeral}
+
+// Named holds the fields that settings depend on, if a request spells them out. A zero value then means "off".
+type Named struct {
+	MarkerTTL *time.Duration `json:"subject_delete_marker_ttl"`
+	Atomic    *bool          `json:"allow_atomic"`
+}
+
+// EchoesServer reports whether a requested configuration has the server's metadata, which shows that its sender has read
+// the current one.
+func (c *StreamConfig) EchoesServer() bool {
+	return len(WithoutServerMetadata(c.Metadata)) < len(c.Metadata)
+}
+
+// Inherit completes a requested configuration with the settings of the existing stream that it does not name. A bucket
+// also inherits per-key TTLs, its marker TTL and transactions, which commands turn on as they need them.
+func (c *StreamConfig) Inherit(old *StreamConfig, named Named) {
+	_, namesKeepTTL := c.Metadata[MetadataKeepTTL]
+	c.inheritSettings(old.Metadata, IsSetting)
+	if !strings.HasPrefix(c.Name, "KV_") {
+		return
+	}
+	// Some clients always send both TTL fields. Per-key TTLs cannot be turned off, so a request without them is unaware of
+	// them, even if it spells out a zero marker TTL.
+	if c.SubjectDeleteMarkerTTL == 0 && (!c.AllowMsgTTL || named.MarkerTTL == nil && old.KeepsTTL() && !namesKeepTTL) {
+		c.SubjectDeleteMarkerTTL = old.SubjectDeleteMarkerTTL
+	}
+	c.AllowMsgTTL = c.AllowMsgTTL || old.AllowMsgTTL
+	if named.Atomic == nil {
+		c.AllowAtomicPublish = c.AllowAtomicPublish || old.AllowAtomicPublish
+	}
+}
+
+// InheritSticky is Inherit for a sender that has read the configuration, and so removes settings by omitting them. Three
+// are inherited even then, because the `kv edit --metadata` of earlier releases omits them without meaning to.
+func (c *StreamConfig) InheritSticky(old *StreamConfig) {
+	c.inheritSettings(old.Metadata, func(key string) bool {
+		return key == MetadataStorage || key == MetadataAudit || key == MetadataReads
+	})
+}
+
+// DefaultSettings adds the given settings, except those that the configuration names.
+func (c *StreamConfig) DefaultSettings(settings map[string]string) {
+	c.inheritSettings(settings, IsSetting)
+}
+
+func (c *StreamConfig) inheritSettings(from map[string]string, selected func(key string) bool) {
+	all := make(map[string]string)
+	for key, value := range from { // order: a copy
+		if base, named := c.Metadata[refines[key]]; selected(key) && (refines[key] == "" || !named || base != "") {
+			all[key] = value
+		}
+	}
+	if len(all) > 0 {
+		maps.Copy(all, c.Metadata)
+		c.Metadata = all
+	}
+}
+
+// DropEmptySettings removes the settings with an empty value. It keeps those that an earlier release has stored as empty
+// in old, which may be nil, so that repeating that request still changes nothing.
+func (c *StreamConfig) DropEmptySettings(old *StreamConfig) {
+	c.Metadata = maps.Clone(c.Metadata)
+	maps.DeleteFunc(c.Metadata, func(key, value string) bool {
+		if value != "" || !IsSetting(key) {
+			return false
+		}
+		if old == nil {
+			return true
+		}
+		stored, ok := old.Metadata[key]
+		return !ok || stored != ""
+	})
+	if len(c.Metadata) == 0 {
+		c.Metadata = nil
+	}
+}
