@@ -92,7 +92,7 @@ func (s *Server) newConn(nc net.Conn, kind string) *conn {
 		c.remote = netip.AddrPortFrom(ap.Addr().Unmap(), ap.Port())
 	}
 	c.client = s.broker.NewClient(c.id, c, opts.PendingMax)
-	c.opts = opts
+	c.opts, c.batch.MayBlock = opts, true
 	c.connect = wire.DefaultConnect()
 	return c
 }
