@@ -40,6 +40,10 @@ type ConsumerConfig struct {
 	PriorityGroups     []string          `json:"priority_groups,omitempty"`
 	PriorityPolicy     PriorityPolicy    `json:"priority_policy,omitempty"`
 	PriorityTimeout    time.Duration     `json:"priority_timeout,omitempty"`
+
+	// Readable, if not nil, replaces the filters by the part of them that the consumer's owner may read; see
+	// subject.Selection.Filters. Only unreplicated consumers have it. It is not encoded, so clients neither see nor set it.
+	Readable []string `json:"-"`
 }
 
 // DeliverAddress is where the consumer delivers to, with who may get it, as the broker understands it.

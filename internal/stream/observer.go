@@ -48,10 +48,11 @@ type observers struct {
 
 // audience is the observers of one list of filters.
 type audience struct {
-	key     string
-	filters []string
-	members []Observer
-	events  []Event // of the change in progress
+	key      string
+	filters  []string
+	excluded subject.Set
+	members  []Observer
+	events   []Event // of the change in progress
 }
 
 // seat is where an observer is among the members of its audience.
@@ -115,7 +116,8 @@ func (s *observers) add(o Observer, filters []string) {
 	key := fmt.Sprintf("%q", filters)
 	a := s.audiences[key]
 	if a == nil {
-		a = &audience{key: key, filters: slices.Clone(filters)}
+		include, exclude := subject.SplitFilters(slices.Clone(filters))
+		a = &audience{key: key, filters: include, excluded: subject.NewSet(exclude)}
 		s.audiences[key] = a
 		for _, f := range a.filters {
 			s.trie.Insert(f, "", a)
@@ -157,6 +159,9 @@ func (s *observers) tell(r storage.Reader, events []Event) {
 		s.trie.Match(e.Subject, &s.match)
 		for _, list := range s.match.Plain {
 			for _, a := range list {
+				if a.excluded.Match(e.Subject) {
+					continue
+				}
 				if len(a.events) == 0 {
 					s.touched = append(s.touched, a)
 				} else if a.events[len(a.events)-1] == e {

@@ -39,26 +39,39 @@ func (s Scope) FirstClause() Scope {
 	return Scope(first)
 }
 
+// Selection parses the scope's first clause.
+func (s Scope) Selection() Selection {
+	if s == "" {
+		return Selection{Allow: []string{tail}}
+	}
+	return parseClause(string(s.FirstClause()))
+}
+
+func parseClause(clause string) (sel Selection) {
+	for word := range strings.SplitSeq(clause, " ") {
+		switch {
+		case len(word) < 2 || !Valid(word[1:]):
+		case word[0] == '+':
+			sel.Allow = append(sel.Allow, word[1:])
+		case word[0] == '-':
+			sel.Deny = append(sel.Deny, word[1:])
+		}
+	}
+	return sel
+}
+
 // Matcher compiles the scope into a function that reports whether the scope contains a subject.
 func (s Scope) Matcher() func(subject string) bool {
 	if s == "" {
 		return func(string) bool { return true }
 	}
-	var clauses [][2]Set // allowed, denied
+	var clauses []Set
 	for clause := range strings.SplitSeq(string(s), scopeAnd) {
-		var lists [2][]string
-		for word := range strings.SplitSeq(clause, " ") {
-			if len(word) > 1 && Valid(word[1:]) {
-				if i := strings.IndexByte("+-", word[0]); i >= 0 {
-					lists[i] = append(lists[i], word[1:])
-				}
-			}
-		}
-		clauses = append(clauses, [2]Set{NewSet(lists[0]), NewSet(lists[1])})
+		clauses = append(clauses, NewSet(parseClause(clause).Filters()))
 	}
 	return func(subject string) bool {
 		for _, c := range clauses {
-			if !c[0].Match(subject) || c[1].Match(subject) {
+			if !c.Match(subject) {
 				return false
 			}
 		}

@@ -11,10 +11,11 @@ import (
 const FewPatterns = 8
 
 // Set matches subjects against a list of patterns, at a cost that does not grow with the length of the list. It is
-// immutable. An empty list matches nothing.
+// immutable. An empty list matches nothing. The list may exclude patterns; see Selection.Filters.
 type Set struct {
-	few  []string
-	many *compiled
+	excluded *Set
+	few      []string
+	many     *compiled
 }
 
 type compiled struct {
@@ -28,6 +29,16 @@ var recentSets [256]atomic.Pointer[weak.Pointer[compiled]]
 
 // NewSet returns a Set of the given patterns. The caller must not modify the slice while the Set is in use.
 func NewSet(patterns []string) Set {
+	include, exclude := SplitFilters(patterns)
+	s := newSet(include)
+	if len(exclude) > 0 {
+		excluded := newSet(exclude)
+		s.excluded = &excluded
+	}
+	return s
+}
+
+func newSet(patterns []string) Set {
 	if len(patterns) <= FewPatterns {
 		return Set{few: patterns}
 	}
@@ -52,6 +63,9 @@ func NewSet(patterns []string) Set {
 
 // Match reports whether one of the patterns matches the subject.
 func (s Set) Match(subject string) bool {
+	if s.excluded != nil && s.excluded.Match(subject) {
+		return false
+	}
 	if s.many != nil {
 		return s.many.trie.root.has(subject) // The trie never changes, so it needs no lock.
 	}

@@ -183,7 +183,7 @@ type matcher struct {
 }
 
 func newMatcher(texts []string) matcher {
-	if len(texts) > subject.FewPatterns {
+	if _, exclude := subject.SplitFilters(texts); len(exclude) > 0 || len(texts) > subject.FewPatterns {
 		return matcher{many: subject.NewSet(texts)}
 	}
 	m := matcher{few: make([]Filter, len(texts)), all: len(texts) == 0}
@@ -213,6 +213,9 @@ func Matcher(filters []string) func(subject string) bool {
 
 // MatchesAll reports whether a list of filters matches every subject.
 func MatchesAll(filters []string) bool {
+	if _, exclude := subject.SplitFilters(filters); len(exclude) > 0 {
+		return false
+	}
 	for _, f := range filters {
 		if f == ">" {
 			return true

@@ -21,6 +21,8 @@ type Walker struct {
 	arms  []arm // a min-heap by current subject
 	key   []byte
 	state storage.SubjectState
+
+	excluded *subject.Set // nil if the filters exclude nothing
 }
 
 // arm walks the matches of one filter, or of many that have the same literal prefix.
@@ -34,10 +36,15 @@ type arm struct {
 // Walk returns a walker, before the first match above after. An empty list of filters matches
 // every subject.
 func Walk(filters []string, after string, cursor func() SubjectCursor) *Walker {
+	filters, exclude := subject.SplitFilters(filters)
 	if MatchesAll(filters) {
 		filters = []string{">"}
 	}
 	w := &Walker{}
+	if len(exclude) > 0 {
+		set := subject.NewSet(exclude)
+		w.excluded = &set
+	}
 	for _, a := range armsOf(filters) {
 		a.c = cursor()
 		start := a.f.prefix
@@ -113,6 +120,16 @@ func (a *arm) settle() {
 
 // Next goes to the next match.
 func (w *Walker) Next() bool {
+	for w.step() {
+		if w.excluded == nil || !w.excluded.Match(w.Key()) {
+			return true
+		}
+	}
+	return false
+}
+
+// step goes to the next subject that an arm matches.
+func (w *Walker) step() bool {
 	if len(w.arms) == 0 {
 		return false
 	}

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // difference asks both readers the same questions and returns the first on which they disagree,
@@ -59,6 +60,9 @@ func differenceAt(want, got storage.Reader, rng *rand.Rand) string {
 		return d
 	}
 	filters := randomFilters(rng)
+	if len(filters) > 1 && seq%2 == 0 {
+		filters = subject.Selection{Allow: filters[1:], Deny: filters[:1]}.Filters()
+	}
 	after := ""
 	if rng.IntN(3) == 0 {
 		after = randomSubject(rng)

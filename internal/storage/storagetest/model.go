@@ -192,6 +192,10 @@ func (m *model) AuxFrom(prefix, from string, fn func(string, []byte) bool) {
 }
 
 func matches(filters []string, s string) bool {
+	filters, exclude := subject.SplitFilters(filters)
+	if len(exclude) > 0 && matches(exclude, s) {
+		return false
+	}
 	for _, f := range filters {
 		if subject.Match(f, s) {
 			return true

@@ -80,20 +80,30 @@ func (a *Archive) load(seq uint64) (storage.Message, bool) {
 // Keys returns, in byte order, up to limit subjects greater than after that match the filter and have a message in the
 // engine or the archive.
 func (a *Archive) Keys(filter, after string, limit int) []string {
+	return a.KeysOf([]string{filter}, after, limit)
+}
+
+// KeysOf is Keys for a filter list.
+func (a *Archive) KeysOf(filters []string, after string, limit int) []string {
 	var stored, retained []string
-	a.r.Subjects([]string{filter}, after, func(subj string, _ storage.SubjectState) bool {
+	a.r.Subjects(filters, after, func(subj string, _ storage.SubjectState) bool {
 		stored = append(stored, subj)
 		return len(stored) < limit
 	})
-	a.subjects(filter, after, func(subj string) bool {
-		if len(stored) == limit && subj > stored[limit-1] {
-			return false
-		}
-		if subject.Match(filter, subj) {
-			retained = append(retained, subj)
-		}
-		return len(retained) < limit
-	})
+	set := subject.NewSet(filters)
+	include, _ := subject.SplitFilters(filters)
+	for _, filter := range include {
+		enough := len(retained) + limit
+		a.subjects(filter, after, func(subj string) bool {
+			if len(stored) == limit && subj > stored[limit-1] {
+				return false
+			}
+			if subject.Match(filter, subj) && set.Match(subj) {
+				retained = append(retained, subj)
+			}
+			return len(retained) < enough
+		})
+	}
 	all := slices.Concat(stored, retained)
 	slices.Sort(all)
 	all = slices.Compact(all)
@@ -209,7 +219,8 @@ func (a *Archive) fewKeys(filters []string) (keys []string, few bool) {
 		return len(keys) <= chainsMax
 	})
 	seen := len(keys)
-	for _, filter := range filters {
+	include, _ := subject.SplitFilters(filters) // The caller checks each record against all of them.
+	for _, filter := range include {
 		a.subjects(filter, "", func(subj string) bool {
 			if subject.Match(filter, subj) {
 				keys = append(keys, subj)

@@ -119,6 +119,9 @@ func ruleOf(cfg *api.ConsumerConfig) AckRule {
 
 // Filters is the list of filters of a configuration; empty: everything.
 func Filters(cfg *api.ConsumerConfig) []string {
+	if cfg.Readable != nil {
+		return cfg.Readable
+	}
 	if len(cfg.FilterSubjects) > 0 {
 		return cfg.FilterSubjects
 	}
