@@ -23,7 +23,7 @@ const policy = `
 	# Names and bytes.
 	subject < api < kv;
 	subject < auth, config;
-	api < config;
+	kv < auth/grant < auth, config;
 	header < api, broker/msgtrace;
 	broker/msgtrace < broker;
 	sys/panics < broker, cluster/forward;
@@ -68,7 +68,8 @@ const policy = `
 	cluster, tenant, jetstream/opstats < jetstream/direct, jetstream/ingest < jetstream;
 	stream < jetstream/schedule;
 	jetstream/authz, jetstream/advisory, jetstream/schedule < jetstream/ingest;
-	broker, stream, kv < jetstream/authz < jetstream;
+	broker, stream, kv < jetstream/authz < jetstream/delivery, jetstream/direct, broker/leaf;
+	jetstream/authz < jetstream;
 	jetstream/backup, jetstream/delivery, jetstream/mirror < jetstream;
 	broker, cluster < broker/routes;
 	broker < auth/operator;

@@ -27,6 +27,9 @@ const (
 	RangeKeyOverhead = 100
 )
 
+// MetadataOwner of a consumer identifies the user with grants who created it. No other such user can see or use it.
+const MetadataOwner = "cleat.owner"
+
 // Errors of the multi-key requests (range read and delete by filter).
 var (
 	ErrKeysRequest = &Error{Code: 400, ErrCode: ErrBadRequest.ErrCode, Description: "bad request: {err}"}

@@ -9,6 +9,9 @@ const typePrefix = "io.nats.jetstream.api.v1."
 type Header struct {
 	Type  string `json:"type"`
 	Error *Error `json:"error,omitempty"`
+
+	// Partial is set if the reply leaves out the keys that the user may not read, whether or not there are any.
+	Partial bool `json:"cleat_partial,omitempty"`
 }
 
 // ReplyHeader makes the header of a reply of the kind, such as "stream_info_response".

@@ -213,7 +213,7 @@ func TestPermissions(t *testing.T) {
 			t.Errorf("subscribe %q queue %q: %v", tc.subj, tc.queue, !tc.want)
 		}
 	}
-	if !p.Filtered("in.*") || p.Filtered("in.yes") || !p.Denies("in.no") || p.Denies("in.yes") {
+	if !p.Filtered("in.*", "") || p.Filtered("in.yes", "") || !p.Denies("in.no", "") || p.Denies("in.yes", "") {
 		t.Error("the filter on delivery is wrong")
 	}
 	answers, err := Compile(&Rules{Responses: &Responses{Max: 1}})

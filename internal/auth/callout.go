@@ -207,7 +207,7 @@ func (a *Authenticator) named(c *Callout, answer *Answer, addr netip.Addr, ctype
 	if id, err = a.judgeJWT(answer.User, nil, addr, ctype); err != nil {
 		return id, fmt.Errorf("%w (user issued by the callout service)", err)
 	}
-	id.User, id.callout = user.Name, nil
+	id.User, id.callout = calloutName(user, id.Permissions), nil
 	return id, nil
 }
 
@@ -231,9 +231,9 @@ func (a *Authenticator) placed(c *Callout, user *jwt.UserClaims, addr netip.Addr
 	case len(types) > 0 && !slices.Contains(types, ctype):
 		return id, refuse("the callout user is not allowed to use connection type %s", ctype)
 	}
-	rules := jwtRules(&user.Permissions)
-	if rules == nil {
-		rules = a.opts.AccountDefaults[user.Audience]
+	rules, err := userRules(user, a.opts.AccountDefaults[user.Audience])
+	if err != nil {
+		return id, refuse("the callout user has invalid grants: %v", err)
 	}
 	perms, err := Compile(c.guard(rules, "", user.Audience))
 	if err != nil {
@@ -244,7 +244,7 @@ func (a *Authenticator) placed(c *Callout, user *jwt.UserClaims, addr netip.Addr
 	}
 	limits.Subscriptions = tighter(bound(user.Limits.Subs), limits.Subscriptions)
 	limits.Payload = tighter(bound(user.Limits.Payload), limits.Payload)
-	return Identity{Account: user.Audience, User: user.Name, Permissions: perms, Limits: limits, Expires: until}, nil
+	return Identity{Account: user.Audience, User: calloutName(user, perms), Permissions: perms, Limits: limits, Expires: until}, nil
 }
 
 // renewCallout holds what a service decided against the present configuration, without asking it again: thousands of

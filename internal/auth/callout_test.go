@@ -173,7 +173,7 @@ func TestCalloutSubjectIsGuarded(t *testing.T) {
 		t.Error("who may publish is wrong")
 	}
 	if !own.CanSubscribe(CalloutSubject, "") || other.CanSubscribe(CalloutSubject, "") || !other.CanSubscribe("$SYS.>", "") ||
-		!other.Denies(CalloutSubject) || !other.CanSubscribe("x", "") {
+		!other.Denies(CalloutSubject, "") || !other.CanSubscribe("x", "") {
 		t.Error("who may subscribe is wrong")
 	}
 }

@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -123,8 +124,8 @@ func (a *Authenticator) judgeJWT(token string, r *Request, addr netip.Addr, ctyp
 	if !ok {
 		return against("the current time is outside the allowed connection times (times)")
 	}
-	if id, ok = a.jwtIdentity(token, user, account, until); !ok {
-		return against("the JWT has invalid permissions")
+	if id, err = a.jwtIdentity(token, user, account, until); err != nil {
+		return against("the JWT has invalid permissions: %v", err)
 	}
 	return id, nil
 }
@@ -154,15 +155,18 @@ func (a *Authenticator) signedByKey(account *jwt.AccountClaims, user *jwt.UserCl
 	return true
 }
 
-func (a *Authenticator) jwtIdentity(token string, user *jwt.UserClaims, account *jwt.AccountClaims, until time.Time) (Identity, bool) {
-	rules := jwtRules(&user.Permissions)
-	if rules == nil {
-		rules = jwtRules(&account.DefaultPermissions)
+func (a *Authenticator) jwtIdentity(token string, user *jwt.UserClaims, account *jwt.AccountClaims, until time.Time) (Identity, error) {
+	rules, err := userRules(user, jwtRules(&account.DefaultPermissions))
+	if err != nil {
+		return Identity{}, err
+	}
+	if scope, _ := account.SigningKeys.GetScope(user.Issuer); scope != nil && rules != nil && rules.Grants != nil {
+		return Identity{}, errors.New("a scoped signing key cannot issue grants, because they would exceed its scope")
 	}
 	callout := accountCallout(account)
 	perms, err := Compile(callout.guard(rules, user.Subject, account.Subject))
 	if err != nil {
-		return Identity{}, false
+		return Identity{}, err
 	}
 	for _, at := range []int64{user.Expires, account.Expires} {
 		if t := time.Unix(at, 0); at != 0 && (until.IsZero() || t.Before(until)) {
@@ -184,7 +188,7 @@ func (a *Authenticator) jwtIdentity(token string, user *jwt.UserClaims, account 
 		},
 		proof:   proof{kind: byJWT, name: token},
 		callout: callout.of(user.Subject, account.Subject),
-	}, true
+	}, nil
 }
 
 func tighter(a, b int) int {

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/auth/grant"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
@@ -14,6 +15,7 @@ type Rules struct {
 	Publish   Subjects
 	Subscribe Subjects // An entry may be "subject queue"; the queue may have wildcards too.
 	Responses *Responses
+	Grants    grant.List // see WithGrants
 }
 
 // Subjects is a pair of lists: with an allow list only what it covers is allowed, and what the
@@ -40,13 +42,14 @@ type Permissions struct {
 	rules     Rules
 	pubAllow  *subject.Trie[bool]
 	pubDeny   *subject.Trie[bool]
-	subAllow  []grant
-	subDeny   []grant
+	subAllow  []subEntry
+	subDeny   []subEntry
 	responses *Responses
+	lists     *Permissions // the same without grants; nil if there are none
 }
 
-// grant is one entry of a subscribe list. An empty queue speaks of the subject as such.
-type grant struct{ subject, queue string }
+// subEntry is one entry of a subscribe list. An empty queue speaks of the subject as such.
+type subEntry struct{ subject, queue string }
 
 // Compile checks the rules and prepares them for use. No rules at all give nil.
 func Compile(r *Rules) (*Permissions, error) {
@@ -61,15 +64,19 @@ func Compile(r *Rules) (*Permissions, error) {
 	if p.pubDeny, err = compileSubjects(r.Publish.Deny); err != nil {
 		return nil, err
 	}
-	if p.subAllow, err = compileGrants(r.Subscribe.Allow); err != nil {
+	if p.subAllow, err = compileSubEntries(r.Subscribe.Allow); err != nil {
 		return nil, err
 	}
-	if p.subDeny, err = compileGrants(r.Subscribe.Deny); err != nil {
+	if p.subDeny, err = compileSubEntries(r.Subscribe.Deny); err != nil {
 		return nil, err
 	}
 	// allow_responses without an allow list means: answers only.
 	if p.responses != nil && p.pubAllow == nil {
 		p.pubAllow = new(subject.Trie[bool])
+	}
+	if r.Grants != nil {
+		lists := *p
+		lists.rules.Grants, p.lists = nil, &lists
 	}
 	return p, nil
 }
@@ -88,23 +95,23 @@ func compileSubjects(list []string) (*subject.Trie[bool], error) {
 	return t, nil
 }
 
-func compileGrants(list []string) ([]grant, error) {
-	var grants []grant
+func compileSubEntries(list []string) ([]subEntry, error) {
+	var entries []subEntry
 	for _, s := range list {
 		fields := strings.Fields(s)
 		if len(fields) < 1 || len(fields) > 2 || !subject.Valid(fields[0]) {
 			return nil, fmt.Errorf("auth: permission subject %q is not a valid subject or subject and queue", s)
 		}
-		g := grant{subject: fields[0]}
+		g := subEntry{subject: fields[0]}
 		if len(fields) == 2 {
 			if !subject.Valid(fields[1]) {
 				return nil, fmt.Errorf("auth: permission queue %q is not valid", fields[1])
 			}
 			g.queue = fields[1]
 		}
-		grants = append(grants, g)
+		entries = append(entries, g)
 	}
-	return grants, nil
+	return entries, nil
 }
 
 // Rules is what the permissions were made from.
@@ -126,6 +133,9 @@ func (p *Permissions) Responses() *Responses {
 // CanPublish reports whether the lists allow publishing to the subject, answers apart. A subject with wildcards, such as
 // a request for a consumer with a filter, stands for all that they match.
 func (p *Permissions) CanPublish(subj string) bool {
+	if p.Grants() != nil && Governed(subj) {
+		return false
+	}
 	if p == nil || p.pubAllow == nil && p.pubDeny == nil {
 		return true
 	}
@@ -139,11 +149,7 @@ func (p *Permissions) CanPublish(subj string) bool {
 }
 
 func (p *Permissions) canPublishAll(pattern string) bool {
-	covers := func(allowed string) bool { return subject.Subset(pattern, allowed) }
-	if p.pubAllow != nil && !slices.ContainsFunc(p.rules.Publish.Allow, covers) {
-		return false
-	}
-	return !p.DeniesPublish(pattern)
+	return p.AllowsPublish(pattern) && !p.DeniesPublish(pattern)
 }
 
 // AlikeBelow reports whether the lists judge publishing alike for all subjects of one more token than the prefix, which
@@ -169,14 +175,16 @@ func (p *Permissions) CanSubscribe(subj, queue string) bool {
 	if p == nil {
 		return true
 	}
-	if len(p.subAllow) > 0 && !allowed(p.subAllow, subj, queue) {
+	// A user with grants receives only its own replies and the keys that it may read, so it may subscribe to any of them.
+	screened := p.Grants() != nil && queue == "" && (IsInbox(subj) || strings.HasPrefix(subj, "$KV."))
+	if len(p.subAllow) > 0 && !screened && !allowed(p.subAllow, subj, queue) {
 		return false
 	}
 	for _, g := range p.subDeny {
 		if !subject.Subset(subj, g.subject) {
 			continue
 		}
-		if g.queue == "" || queue != "" && subject.Match(g.queue, queue) {
+		if g.applies(queue) {
 			return false
 		}
 	}
@@ -185,7 +193,7 @@ func (p *Permissions) CanSubscribe(subj, queue string) bool {
 
 // allowed judges by the allow list. Where entries name queues for the subject, a queue
 // subscription must be one of them; elsewhere a plain entry allows any queue.
-func allowed(list []grant, subj, queue string) bool {
+func allowed(list []subEntry, subj, queue string) bool {
 	plain, named := false, false
 	for _, g := range list {
 		switch {
@@ -201,17 +209,21 @@ func allowed(list []grant, subj, queue string) bool {
 	return plain && (queue == "" || !named)
 }
 
-// Filtered reports whether messages to an allowed subscription must be held against the deny list
-// one by one, since the subscription reaches both allowed and denied subjects.
-func (p *Permissions) Filtered(subj string) bool {
-	return p != nil && slices.ContainsFunc(p.subDeny, func(g grant) bool {
-		return g.queue == "" && subject.Overlap(subj, g.subject)
+// applies reports whether a deny entry holds for a subscription in the queue group, which may be empty.
+func (g subEntry) applies(queue string) bool {
+	return g.queue == "" || queue != "" && subject.Match(g.queue, queue)
+}
+
+// Filtered reports whether a deny entry matches some messages of a subscription, so that each must be checked.
+func (p *Permissions) Filtered(subj, queue string) bool {
+	return p != nil && slices.ContainsFunc(p.subDeny, func(g subEntry) bool {
+		return g.applies(queue) && subject.Overlap(subj, g.subject)
 	})
 }
 
-// Denies reports whether a message with the subject must not reach the client.
-func (p *Permissions) Denies(subj string) bool {
-	return p != nil && slices.ContainsFunc(p.subDeny, func(g grant) bool {
-		return g.queue == "" && subject.Match(g.subject, subj)
+// Denies reports whether a message with the subject must not reach a subscription in the queue group.
+func (p *Permissions) Denies(subj, queue string) bool {
+	return p != nil && slices.ContainsFunc(p.subDeny, func(g subEntry) bool {
+		return g.applies(queue) && subject.Match(g.subject, subj)
 	})
 }

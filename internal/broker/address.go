@@ -79,6 +79,9 @@ func (c *Client) reachOfReply(reply string) Reach {
 	if p == nil {
 		return ReachAll
 	}
+	if p.Grants() != nil {
+		return st.own // Such a user receives only what is addressed to it.
+	}
 	inbox := reply[:strings.LastIndexByte(reply, '.')+1]
 	j := c.inbox.Load()
 	if j == nil || j.state != st || j.prefix != inbox {

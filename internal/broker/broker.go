@@ -16,7 +16,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker/msgtrace"
 )
 
@@ -36,18 +35,11 @@ type Broker struct {
 	counters counters
 	present  directory
 
-	// DeniedHeader, if set, reports whether a message's header or subject asks for more than its sender's permissions allow. It is
-	// for checks that the receiver cannot make, and must be set before the first client connects.
-	DeniedHeader func(p *auth.Permissions, subj string, header []byte) bool
-	// ScopedHeader, if set, returns the header with which a permitted message is routed. It adds the sender's permissions for
-	// a receiver that cannot know them, and must be set as DeniedHeader is.
-	ScopedHeader func(p *auth.Permissions, subj string, header []byte) []byte
-
-	// DeniedBody is like DeniedHeader, for the body of a request.
-	DeniedBody func(p *auth.Permissions, a *Account, subj string, body []byte) bool
+	// Guard must be set before the first client connects. Without it, grants permit nothing.
+	Guard Guard
 
 	// HasQuota, if set, reports whether an account has a storage quota. The connections of such an account share a budget
-	// for unread output. It must not block, and must be set as DeniedHeader is.
+	// for unread output. It must not block, and must be set before the first client connects.
 	HasQuota func(account string) bool
 
 	// Logger reports the panics of internal subscriptions, and the connections that are closed because of that budget.

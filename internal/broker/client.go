@@ -49,7 +49,11 @@ type Client struct {
 	gone bool
 	leaf bool // It does not count as a client.
 
-	replies  replies
+	replies replies
+
+	// The inboxes at which a client with grants awaits messages that are not addressed to its user; see Interested.
+	requests, deliveries replies
+
 	presence atomic.Pointer[presence] // nil until it is bound
 }
 
@@ -124,7 +128,7 @@ func (c *Client) Bind(a *Account, id Identity, t Traits) (ended []*Sub) {
 		if s.account != a || !id.Permissions.CanSubscribe(s.subject, s.queue) {
 			ended = append(ended, s)
 		} else {
-			s.filtered.Store(id.Permissions.Filtered(s.subject))
+			s.filtered.Store(screened(id.Permissions, s))
 		}
 	}
 	c.mu.Unlock()
@@ -176,7 +180,7 @@ func (c *Client) Subscribe(subj, queue, sid string) error {
 	if c.subs == nil {
 		c.subs = make(map[string]*Sub)
 	}
-	s.filtered.Store(c.Permissions().Filtered(subj)) // Read under the lock, so that a concurrent Bind is not missed.
+	s.filtered.Store(screened(c.Permissions(), s)) // Read under the lock, so that a concurrent Bind is not missed.
 	c.subs[sid] = s
 	c.mu.Unlock()
 	st.account.insert(s)
@@ -254,26 +258,11 @@ func (c *Client) Publish(out *Batch, t *msgtrace.Trace, subj, reply, hdr, data [
 	if t != nil && m.Subject != "" && m.Subject != view(subj) {
 		t.Mapped(strings.Clone(m.Subject))
 	}
-	if p := st.identity.Permissions; p != nil {
-		denied := !p.CanPublish(m.Subject) && !c.replies.allow(m.Subject)
-		if check := st.account.broker.DeniedHeader; !denied && check != nil {
-			denied = check(p, m.Subject, hdr)
-		}
-		if check := st.account.broker.DeniedBody; !denied && check != nil {
-			denied = check(p, st.account, m.Subject, data)
-		}
-		if denied {
-			text := `Permissions Violation for Publish to "` + m.Subject + `"`
-			t.Refuse(text)
-			c.SendErr(out, text)
-			return false
-		}
-		if scoped := st.account.broker.ScopedHeader; scoped != nil {
-			m.Header = scoped(p, m.Subject, hdr)
-		}
+	if st.identity.Permissions != nil && !c.authorize(out, st, &m) {
+		return false
 	}
 	if out.route(st.account, c, m.Subject, "", m, true) == 0 && len(reply) > 0 && st.traits.NoResponders {
-		c.noResponders(out, st.account, m.Subject, m.Reply)
+		c.respond(out, m.Reply, wire.NoResponders(m.Subject), nil)
 	}
 	return true
 }
@@ -286,23 +275,6 @@ func (c *Client) SendErr(out *Batch, text string) {
 	c.Send(out, string(wire.AppendErr(nil, text)))
 }
 
-// noResponders tells the client, and it alone, that nobody took its request.
-func (c *Client) noResponders(out *Batch, a *Account, subj, reply string) {
-	f := out.push()
-	defer out.pop(f)
-	a.subs.Match(reply, &f.found)
-	f.msg = Msg{Subject: reply, Header: wire.NoResponders(subj)}
-	d := delivery{batch: out, msg: &f.msg}
-	for _, list := range f.found.Plain {
-		for _, s := range list {
-			if s.client == c {
-				c.deliver(&d, s)
-				return
-			}
-		}
-	}
-}
-
 // deliver adds a message to the output and reports whether the client took it.
 func (c *Client) deliver(d *delivery, s *Sub) bool {
 	st := c.state.Load()
@@ -310,7 +282,7 @@ func (c *Client) deliver(d *delivery, s *Sub) bool {
 	if c == d.from && !st.traits.Echo {
 		return false
 	}
-	if s.filtered.Load() && st.identity.Permissions.Denies(m.Subject) {
+	if s.filtered.Load() && !c.mayReceive(st, d, s.queue) {
 		return false
 	}
 	ok, last := s.admit()

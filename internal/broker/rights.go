@@ -1,21 +1,38 @@
 package broker
 
 import (
-	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/subject"
+	"slices"
 )
 
 // IsLeaf reports whether the client stands for a leaf connection.
 func (c *Client) IsLeaf() bool { return c.leaf }
 
-// Imports reports whether the client can publish, through service imports, to every subject of pattern in the account
-// from. The client's account must import the subjects, and the client's permissions must allow their imported names.
-func (c *Client) Imports(from *Account, pattern string) bool {
-	st := c.state.Load()
-	return st.account.importsService(from, pattern, st.identity.Permissions.CanPublish, importChainMax)
+// Imports reports whether this account imports every subject of pattern as a service from the account from, under names
+// that allowed accepts.
+func (a *Account) Imports(from *Account, pattern string, allowed func(name string) bool) bool {
+	return a.importsService(from, pattern, allowed, importChainMax)
 }
 
-// importChainMax is the longest chain of service imports, from account to account, that Client.Imports follows.
+// ImportedAs returns the account at the end of the service imports that a subject passes, and the subject's name there.
+// The account is nil if the subject is not imported.
+func (a *Account) ImportedAs(subj string) (there *Account, name string) {
+	for range nestingMax {
+		a.imports.mu.Lock()
+		services := a.imports.services
+		a.imports.mu.Unlock()
+		i := slices.IndexFunc(services, func(im *serviceImport) bool { return subject.Match(im.mapping.here, subj) })
+		if i < 0 {
+			break
+		}
+		name, _ = services[i].mapping.toThere.Apply(subj, 0)
+		there = services[i].there
+		a, subj = there, there.Resolve(name)
+	}
+	return there, subj
+}
+
+// importChainMax is the longest chain of service imports, from account to account, that Account.Imports follows.
 const importChainMax = 3
 
 // importsService reports whether this account imports every subject of pattern from another account (from), directly or
@@ -37,18 +54,14 @@ func (a *Account) importsService(from *Account, pattern string, allowed func(nam
 	return false
 }
 
-// ImportsWithin returns the subjects in another account (from) to which the client can publish through service imports,
-// limited to those that match pattern. An empty allow list in the result allows nothing.
-func (c *Client) ImportsWithin(from *Account, pattern string) auth.Subjects {
-	st := c.state.Load()
-	own := func(name string) auth.Subjects { return st.identity.Permissions.PublishWithin("", name) }
-	return st.account.importedWithin(from, pattern, own, importChainMax)
+// ImportsWithin returns the subjects of the account from that match pattern and that this account reaches through service
+// imports. allowed receives a pattern as named in this account, and returns the part that the publisher may use.
+func (a *Account) ImportsWithin(from *Account, pattern string, allowed func(string) subject.Selection) subject.Selection {
+	return a.importedWithin(from, pattern, allowed, importChainMax)
 }
 
-// importedWithin returns the subjects of the account from that match pattern and that this account can reach through
-// service imports. Unlike importsService, it does not require the whole pattern to be imported. allowed receives a
-// pattern as named in this account, and returns the part of it that the publisher is permitted to use.
-func (a *Account) importedWithin(from *Account, pattern string, allowed func(string) auth.Subjects, depth int) (all auth.Subjects) {
+// importedWithin is ImportsWithin for chains of up to depth imports.
+func (a *Account) importedWithin(from *Account, pattern string, allowed func(string) subject.Selection, depth int) (all subject.Selection) {
 	a.imports.mu.Lock()
 	services := a.imports.services
 	a.imports.mu.Unlock()
@@ -61,19 +74,21 @@ func (a *Account) importedWithin(from *Account, pattern string, allowed func(str
 			}
 			return mapped
 		}
-		through := func(there string) (s auth.Subjects) {
+		through := func(there string) (s subject.Selection) {
 			if part, ok := subject.Intersect(there, im.mapping.there); ok {
 				if here, ok := im.mapping.toHere.Apply(part, 0); ok {
 					s = allowed(here)
 				}
 			}
-			return auth.Subjects{Allow: toThere(s.Allow), Deny: toThere(s.Deny)}
+			return subject.Selection{Allow: toThere(s.Allow), Deny: toThere(s.Deny)}
 		}
+		var s subject.Selection
 		if im.there == from {
-			all.Add(through(pattern))
+			s = through(pattern)
 		} else if depth > 1 {
-			all.Add(im.there.importedWithin(from, pattern, through, depth-1))
+			s = im.there.importedWithin(from, pattern, through, depth-1)
 		}
+		all.Allow, all.Deny = append(all.Allow, s.Allow...), append(all.Deny, s.Deny...)
 	}
 	return all
 }

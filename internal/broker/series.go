@@ -44,7 +44,7 @@ func (s *Series) Deliver(subj, reply string, hdr, data []byte) {
 		return
 	}
 	f := s.out.push()
-	_, f.msg = addressed(s.to, subj, reply, hdr, data)
+	f.delivery.to, f.msg = addressed(s.to, subj, reply, hdr, data)
 	f.msg.Account, f.msg.Out = s.account, s.out
 	f.delivery.batch, f.delivery.msg = s.out, &f.msg
 	s.sole.client.deliver(&f.delivery, s.sole)

@@ -59,7 +59,11 @@ func anySub(lists [][]*Sub, match func(*Sub) bool) bool {
 
 // Crossing describes a message that is about to cross a leaf connection.
 type Crossing struct {
-	Subject string
+	Subject      string
+	Queue        string // of the remote's subscription
+	Header, Data []byte
+
+	msg *Msg // nil if there is no message yet
 
 	// RemoteReply is set if the subject is a server-generated reply subject (see IsServerReply) that belongs to the
 	// remote. That is, the remote has subscribed to it specifically, and no server of this cluster is waiting on it.
@@ -69,10 +73,15 @@ type Crossing struct {
 	ForUser bool
 }
 
+// Shows reports whether the grants of a leaf connection's user, if it has any, let it receive the message.
+func (c *Client) Shows(m Crossing) bool {
+	return m.msg == nil || c.shows(c.state.Load(), m.Subject, "", m.msg)
+}
+
 // crossing describes this delivery so that a leaf connection can check it against its permissions. s is that
 // connection's subscription that matched the message.
 func (d *delivery) crossing(s *Sub) Crossing {
-	c := Crossing{Subject: d.to}
+	c := Crossing{Subject: d.to, Queue: s.queue, Header: d.msg.Header, Data: d.msg.Data, msg: d.msg}
 	if IsServerReply(d.to) {
 		c.ForUser = d.msg.reach == ReachUser(s.beyond.User)
 		c.RemoteReply = s.collectsReplies() && !anySub(d.plain, func(other *Sub) bool {

@@ -132,7 +132,7 @@ func (c *Client) wouldRefuse(d *delivery, s *Sub) string {
 	switch {
 	case c == d.from && !st.traits.Echo:
 		return msgtrace.NoEcho
-	case s.filtered.Load() && st.identity.Permissions.Denies(d.msg.Subject):
+	case s.filtered.Load() && !c.mayReceive(st, d, s.queue):
 		return msgtrace.SubDenied
 	case s.closed.Load():
 		return msgtrace.SubClosed

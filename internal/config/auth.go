@@ -75,7 +75,7 @@ func (r authReader) authTimeout(dst *time.Duration) func(value) {
 
 func setDefaultPermissions(users []*User, p *Permissions) {
 	for _, u := range users {
-		if u.Permissions == nil {
+		if u.Permissions == nil && u.Grants == nil {
 			u.Permissions = p
 		}
 	}
@@ -111,6 +111,7 @@ func (r authReader) user(v value) *User {
 		"permission permissions authorization": r.permissions(&u.Permissions),
 		"allowed_connection_types connection_types clients": r.connectionTypes(&u.AllowedConnectionTypes),
 		"proxy_required": r.proxyRequired,
+		"kv":             r.grants(&u.Grants),
 	}, unknownField)
 	switch {
 	case len(r.errs) > before:

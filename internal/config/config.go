@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/nats-io/jwt/v2"
+
+	"github.com/cleatkv/cleat/internal/auth/grant"
 )
 
 // PortRandom asks for any free port. It is what -1 means in a file or a flag.
@@ -175,7 +177,8 @@ type User struct {
 	Account        string // "" for users of the authorization block: the global account
 	// Permissions holds the user's own ones, else the default ones of the block; nil: everything.
 	Permissions            *Permissions
-	AllowedConnectionTypes []string // STANDARD, WEBSOCKET, ...; empty: all
+	Grants                 grant.List // nil if the user has no kv list
+	AllowedConnectionTypes []string   // STANDARD, WEBSOCKET, ...; empty: all
 }
 
 // Permissions limit the subjects a user may use.

@@ -15,7 +15,6 @@ import (
 	"github.com/cleatkv/cleat/internal/jetstream/mirror"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
-	"github.com/cleatkv/cleat/internal/subject"
 	"github.com/cleatkv/cleat/internal/tenant"
 )
 
@@ -68,7 +67,7 @@ type call struct {
 	telling bool   // the reply is to tell which stream it is about, see consumerCall.identify
 	refused bool   // the reply is a refusal
 
-	narrowed subject.Scope // see authz.HeaderScope
+	request authz.Request // as it was authorized; of a forwarded call only the restriction is known
 }
 
 // subscribe listens for requests of the account.
@@ -105,8 +104,6 @@ func (a *account) dispatch(r *route, m *broker.Msg) {
 		body:    bytes.Clone(m.Data),
 		by:      a.svc.senderOf(m),
 		telling: stream.HeaderValue(m.Header, mirror.HdrIdentity) != nil,
-
-		narrowed: authz.ScopeIn(m.Header),
 	}
 	defer c.contain()
 	var enabled bool
@@ -129,7 +126,9 @@ func (a *account) dispatch(r *route, m *broker.Msg) {
 		c.refuse(api.ErrUnavailable) // This server does not belong to its cluster yet.
 		return
 	}
-	c.whenKnown(r.stream(), func() { r.handle(c) })
+	if c.authorize(m) {
+		c.again()
+	}
 }
 
 // checkLevel refuses a message whose sender asks for a higher level.
@@ -208,7 +207,11 @@ func (c *call) answer(b []byte) {
 }
 
 // header begins a reply that is no refusal.
-func (c *call) header() api.Header { return api.ReplyHeader(c.route.kind) }
+func (c *call) header() api.Header {
+	h := api.ReplyHeader(c.route.kind)
+	h.Partial = c.request.Keys != nil
+	return h
+}
 
 // success is the reply of calls that have nothing else to say.
 func (c *call) success() { c.respond(&api.SuccessResponse{Header: c.header(), Success: true}) }

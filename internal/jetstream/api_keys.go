@@ -10,7 +10,6 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
-	"github.com/cleatkv/cleat/internal/jetstream/direct"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -44,7 +43,7 @@ type keysCall struct {
 }
 
 // keyHandler wraps the handler of a multi-key request. The wrapper takes the stream name and key filter from the
-// request's subject, and checks the sender's permissions.
+// request's subject.
 func keyHandler(handle func(keysCall)) func(*call) {
 	return func(c *call) {
 		name, tokens := c.tokens[2], c.tokens[3:]
@@ -55,13 +54,12 @@ func keyHandler(handle func(keysCall)) func(*call) {
 		switch {
 		case !isBucket(name) || k.prefix == "" || !strings.HasPrefix(k.filter, k.prefix) || !subject.Valid(k.filter):
 			c.refuse(api.ErrKeysRequest.With("the subject must end in KV_BUCKET.$KV.BUCKET.FILTER"))
-		// Check that the sender may publish to every subject that the request's wildcards match. The permission check
-		// at publish time is not enough, because it treats the wildcard ">" as an ordinary token: a service import that
-		// allows only one token ("*") lets it through.
-		case !c.by.CanPublish(c.subject()):
-			c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the request needs permission for all of %q", c.subject())))
 		default:
-			if k.cs = c.find(name); k.cs != nil {
+			switch k.cs = c.find(name); {
+			case k.cs == nil:
+			case c.request.NeedsDirect() && !k.cs.Config().AllowDirect:
+				c.refuse(api.ErrKeysDenied.With("the user may read only with direct gets, which " + name + " does not allow"))
+			default:
 				handle(k)
 			}
 		}
@@ -97,15 +95,11 @@ func (c keysCall) page() {
 	case req.MaxBytes < 0 || req.MaxBytes > api.RangeBytesMax:
 		c.refuse(api.ErrKeysRequest.With(fmt.Sprintf("max_bytes must be 1 to %d", api.RangeBytesMax)))
 		return
-	// Require the direct get permission for every key that matches the filter, so that a range read cannot bypass it.
-	case c.by.Denied(direct.Prefix + c.cs.Name() + "." + c.filter):
-		c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the user lacks permission to get some of the keys in %q", c.filter)))
-		return
 	}
 	c.scan(func(m *stream.Stream) (any, error) {
 		limit, room := cmp.Or(req.Limit, api.RangeLimitDefault), cmp.Or(req.MaxBytes, api.RangeBytesDefault)
 		resp := &api.RangeResponse{Header: c.header(), Keys: make([]api.RangeKey, 0, min(limit, api.RangeLimitDefault))}
-		q := stream.KeyRange{Filter: c.filter, After: c.prefix + req.After, Values: req.Values, Expected: limit + 1, ExaminedMax: keysExaminedMax}
+		q := stream.KeyRange{Filters: c.request.Filters(c.filter), After: c.prefix + req.After, Values: req.Values, Expected: limit + 1, ExaminedMax: keysExaminedMax}
 		last, next, err := m.Range(q, func(msg *storage.Message) bool {
 			key := api.RangeKey{Key: msg.Subject[len(c.prefix):], Revision: msg.Seq, Created: time.Unix(0, msg.Time).UTC()}
 			if req.Values {
@@ -187,8 +181,6 @@ func (c *call) proposeMarkers(cs *cluster.Stream, command []byte, done func(*str
 func (c keysCall) checkRemove(req *api.DeleteKeysRequest) *api.Error {
 	bucket, _ := kv.BucketName(c.cs.Name())
 	switch {
-	case !c.by.CanPublish(c.filter):
-		return api.ErrKeysDenied.With(fmt.Sprintf("a delete by filter needs permission to publish to all of %q", c.filter))
 	case !c.svc.cluster.Understands(meta.FormatAudit):
 		return api.ErrRequiredAPILevel
 	case c.cs.Config().Mirror != nil:
@@ -207,7 +199,7 @@ func (c keysCall) checkRemove(req *api.DeleteKeysRequest) *api.Error {
 func (c keysCall) count(req *api.DeleteKeysRequest) {
 	c.scan(func(m *stream.Stream) (any, error) {
 		resp := &api.DeleteKeysResponse{Header: c.header()}
-		q := stream.KeyRange{Filter: c.filter, After: c.prefix + req.After, Expected: keysExaminedMax, ExaminedMax: keysExaminedMax}
+		q := stream.KeyRange{Filters: []string{c.filter}, After: c.prefix + req.After, Expected: keysExaminedMax, ExaminedMax: keysExaminedMax}
 		last, next, err := m.Range(q, func(msg *storage.Message) bool {
 			if req.Revision == 0 || msg.Seq <= req.Revision {
 				resp.Keys++

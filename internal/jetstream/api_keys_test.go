@@ -14,7 +14,6 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
@@ -182,7 +181,7 @@ func TestKeyRequestsInOtherDomain(t *testing.T) {
 	}
 	for _, r := range append(keyRoutes(), pastRoutes()...) {
 		kind := strings.TrimSuffix(r.subject, "*.>")
-		if subj := hub + kind + "KV_b.$KV.b."; !authz.DeniedInOtherDomain(p, subj+"*", nil) || authz.DeniedInOtherDomain(p, subj+"tmp.>", nil) {
+		if subj := hub + kind + "KV_b.$KV.b."; !deniedAtEdge(p, subj+"*", "") || deniedAtEdge(p, subj+"tmp.>", "") {
 			t.Errorf("%s does not follow the permissions of the keys", kind)
 		}
 	}

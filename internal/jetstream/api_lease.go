@@ -74,7 +74,7 @@ func (c leaseCall) grant() {
 	}
 	var random [8]byte
 	_, _ = rand.Read(random[:]) // It never fails.
-	id := api.LeaseID(binary.BigEndian.Uint64(random[:]), req.TTL)
+	id := api.LeaseID(authz.LeaseNumber(binary.BigEndian.Uint64(random[:]), c.request.Header), req.TTL)
 	c.propose(c.cs, stream.EncodeLeases(stream.KindLeaseGrant, id), func(*stream.Result) {
 		c.respond(&api.LeaseResponse{Header: c.header(), LeaseInfo: api.LeaseInfo{ID: id, TTL: req.TTL, Remaining: req.TTL}})
 	})
@@ -85,7 +85,7 @@ func (c leaseCall) scope() subject.Scope {
 	if c.via != nil {
 		return subject.Scope(stream.HeaderValue(c.body, authz.HeaderScope)) // See forwardable.
 	}
-	return c.by.Writable(c.tokens[3]).And(c.narrowed)
+	return c.by.Writable(c.tokens[3]).And(authz.ScopeIn(c.request.Header))
 }
 
 // forwardable returns a copy of the call to forward to another server. The copy's body carries scope, the set of keys

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/jetstream/direct"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -46,8 +45,6 @@ func (c keysCall) readAt() {
 	case !api.EmptyRequest(c.body) && !c.decode(&req):
 	case req.Ago < 0 || req.Ago > 0 && (req.Revision != nil || req.Time != nil):
 		c.refuse(api.ErrKeysRequest.With("ago must be positive, and cannot be combined with revision or time"))
-	case c.by.Denied(direct.Prefix + c.cs.Name() + "." + c.filter):
-		c.refuse(api.ErrKeysDenied.With(fmt.Sprintf("the user lacks permission to get some of the keys in %q", c.filter)))
 	case c.cs.Config().Retain() == 0:
 		c.refuse(api.ErrNotRetained)
 	default:
@@ -126,7 +123,7 @@ func (c keysCall) pastPage(m *stream.Stream, a *changelog.Archive, req *api.Read
 		t := time.Unix(0, at.Time).UTC()
 		resp.Time = &t
 	}
-	subjects, room := a.Keys(c.filter, c.prefix+req.After, pastKeysMax), api.RangeBytesDefault
+	subjects, room := a.KeysOf(c.request.Filters(c.filter), c.prefix+req.After, pastKeysMax), api.RangeBytesDefault
 	began := time.Now()
 	for i, subj := range subjects {
 		if i%64 == 63 && time.Since(began) > pastPageTime {
@@ -167,6 +164,9 @@ func (c keysCall) changesPage(m *stream.Stream, a *changelog.Archive, req *api.R
 		OldestRevision: a.FirstRevision(), OldestTime: time.Unix(0, a.Time).UTC()}
 	room, began := api.RangeBytesDefault, time.Now()
 	left.From = a.Changes(c.filter, left.From, left.To, func(rec *changelog.Record) bool {
+		if !c.request.Reads(rec.Subject) {
+			return rec.Seq == left.From || time.Since(began) < pastPageTime
+		}
 		e := pastEntry(strings.TrimPrefix(rec.Subject, c.prefix), rec, m.ExpiresAt(&rec.Message), now)
 		e.Purge = kv.OperationOf(rec.Header) == kv.Purge
 		for line := range strings.Lines(string(rec.Header)) {

@@ -266,6 +266,7 @@ func (c streamCall) infoResponse(cs *cluster.Stream, m *stream.Stream, req *api.
 	consumers := resp.State.Consumers + far
 	if req.SubjectsFilter != "" || req.DeletedDetails {
 		d := stream.Details{SubjectsFilter: req.SubjectsFilter, Offset: max(0, req.Offset), Limit: api.SubjectPage, Deleted: req.DeletedDetails}
+		d.Readable = c.request.Filters(req.SubjectsFilter)
 		state, total, err := m.Describe(d)
 		if err != nil {
 			return nil, err

@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -90,7 +91,7 @@ func (c streamCall) list(limit int, answer func(api.Page, []*meta.Stream)) {
 		return
 	}
 	c.readMeta(func(m *meta.Machine) {
-		all := m.Streams(c.account.broker.Name())
+		all := slices.DeleteFunc(m.Streams(c.account.broker.Name()), func(ms *meta.Stream) bool { return !c.request.Lists(ms.Config.Name) })
 		if req.Subject != "" {
 			filter := []string{req.Subject}
 			matching := all[:0]

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
@@ -50,7 +51,13 @@ func (c consumerCall) findConsumers(name string) (*cluster.Stream, *delivery.Set
 // if there is none it is answered.
 func (c consumerCall) findConsumer(fn func(*cluster.Stream, *delivery.Consumer)) {
 	if cs := c.find(c.tokens[len(c.tokens)-2]); cs != nil {
-		c.withConsumer(cs, func(one *delivery.Consumer) { fn(cs, one) }, func() { c.refuse(api.ErrConsumerNotFound) })
+		c.withConsumer(cs, func(one *delivery.Consumer) {
+			if cfg := one.Config(); c.request.Owns(&cfg) {
+				fn(cs, one)
+			} else {
+				c.refuse(authz.NotOwner(cs.Name(), c.name()))
+			}
+		}, func() { c.refuse(api.ErrConsumerNotFound) })
 	}
 }
 
@@ -118,6 +125,9 @@ func (c consumerCall) listConsumers(p *api.Page, done func(infos []*api.Consumer
 		}
 	}
 	c.consumersEverywhere(cs, func(infos []*api.ConsumerInfo, missing []string) {
+		if c.request.Owner != "" {
+			infos, missing = slices.DeleteFunc(infos, func(i *api.ConsumerInfo) bool { return !c.request.Owns(&i.Config) }), nil
+		}
 		p.Offset, p.Total = q.Offset, len(infos)
 		if c.via != nil {
 			p.Limit = p.Total

@@ -5,6 +5,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/direct"
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -47,6 +48,9 @@ func (c streamCall) msgGetHere(cs *cluster.Stream, req *api.MsgGetRequest) {
 		case !ok:
 			done(opstats.NotFound)
 			c.refuse(api.ErrNoMessageFound)
+		case !c.request.Reads(msg.Subject):
+			done(opstats.Refused)
+			c.refuse(authz.NotReadable(cs.Name(), msg.Seq))
 		default:
 			done(opstats.OK)
 			stored := storedMessage(&msg)

@@ -1,12 +1,17 @@
 package jetstream
 
 import (
+	"bytes"
 	"maps"
 	"slices"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
 // senderOf returns the sender of a message.
@@ -14,9 +19,87 @@ func (s *Service) senderOf(m *broker.Msg) authz.Sender {
 	return authz.Server{Domain: s.opts.Domain, Restricted: s.opts.Restricted}.SenderOf(m)
 }
 
+// authorize decides a client's request, and keeps the restriction that the handler must obey. It answers a refusal.
+func (c *call) authorize(m *broker.Msg) bool {
+	c.request, _ = authz.Parse(m.Subject, bytes.Clone(m.Header), c.body)
+	if refused := c.by.Decide(&c.request); refused != nil {
+		c.refuse(refused)
+		return false
+	}
+	c.body = c.request.Body
+	return true
+}
+
+// handler returns the function that serves the request.
+func (c *call) handler() func(*call) {
+	if c.request.Declare {
+		return func(c *call) { streamCall{c}.declare() }
+	}
+	return c.route.handle
+}
+
+// declare answers a create or update from a user who may not change the bucket. It proposes nothing, so it cannot undo
+// a concurrent change.
+func (c streamCall) declare() {
+	c.readMeta(func(*meta.Machine) {
+		cs, old := c.svc.cluster.Stream(c.account.broker.Name(), c.name()), c.currentConfig(c.name())
+		bucket, _ := kv.BucketName(c.name())
+		switch {
+		case old == nil:
+			c.refuse(api.ErrKeysDenied.With("the user may not create bucket " + bucket))
+		case cs == nil:
+			c.refuse(api.ErrUnavailable)
+		default:
+			switch cfg, ok := c.config(new(api.StreamConfigRequest)); {
+			case !ok:
+			case api.ConfigEqual(old, cfg):
+				c.exists(cs)
+			case c.tokens[1] == "CREATE":
+				c.refuse(api.ErrStreamNameExists) // Programs open the existing bucket then.
+			default:
+				c.refuse(api.ErrKeysDenied.With("the user may not change the configuration of bucket " + bucket))
+			}
+		}
+	})
+}
+
+// restrict narrows a new watcher to the keys that its user may read. It refuses to change another user's consumer.
+func (c consumerCall) restrict(cs *cluster.Stream, cfg *api.ConsumerConfig) *api.Error {
+	own := authz.Restriction{Owner: cfg.Metadata[api.MetadataOwner]}
+	if old := c.existing(cs, cfg.Name); old != nil && !own.Owns(old) {
+		return authz.NotOwner(cs.Name(), cfg.Name)
+	}
+	if c.request.Keys == nil {
+		return nil
+	}
+	if replicatedIn(cfg, cs.Config()) {
+		return api.ErrKeysDenied.With("a consumer that " + cs.Name() + " stores needs permission to read all keys of its filter")
+	}
+	filters := consumer.Filters(cfg)
+	if filters == nil {
+		filters = []string{">"}
+	}
+	cfg.Readable = c.request.Filters(filters...)
+	return nil
+}
+
+// existing returns the configuration of a consumer that is in the stream's log or on this server, or nil.
+func (c consumerCall) existing(cs *cluster.Stream, name string) *api.ConsumerConfig {
+	if m := cs.Machine(); m != nil {
+		if e, ok := m.Consumers().Get(name); ok {
+			return &e.Config
+		}
+	}
+	if one := c.consumerOf(cs, name); one != nil {
+		cfg := one.Config()
+		return &cfg
+	}
+	return nil
+}
+
 // mayConfigure refuses a configuration by which the client would read or write, through a stream, what it may not.
 func (c streamCall) mayConfigure(cfg *api.StreamConfig) *api.Error {
-	if !c.by.Restricted() {
+	if !c.by.Restricted() || c.request.Declare {
 		return nil
 	}
 	old, creates := c.currentConfig(cfg.Name), c.tokens[1] != "UPDATE"

@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
@@ -33,12 +34,18 @@ func (s *Service) serveFor(by forward.Origin, name, subj string, body []byte) bo
 		svc: a.svc, account: a, route: &all[i], via: &by, body: body,
 		tokens: strings.Split(rest, "."),
 	}
+	if !c.route.servers {
+		c.body, c.request.Restriction = authz.Unwrap(body)
+	}
 	c.withLimits()
 	return true
 }
 
 // subject returns the request's subject without a domain.
 func (c *call) subject() string { return apiPrefix + strings.Join(c.tokens, ".") }
+
+// forwardedBody returns the request's body for another server, which does not know the sender.
+func (c *call) forwardedBody() []byte { return c.request.Wrap(c.body) }
 
 // retry calls try until it returns true. It calls late instead if the deadline passes, or if the account already has
 // too many requests waiting for a retry.
@@ -116,7 +123,7 @@ func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
 			until = until.Add(forward.ReadRetryAfter)
 		}
 		c.svc.remote.Do(&forward.Request{
-			Route: cs.Route(), Account: cs.Account(), Subject: c.subject(), Body: c.body, Reads: c.route.reads, Until: until,
+			Route: cs.Route(), Account: cs.Account(), Subject: c.subject(), Body: c.forwardedBody(), Reads: c.route.reads, Until: until,
 			Here: here, Run: c.contained(fn), Gone: c.again, Answered: c.relay, Failed: func() { c.refuse(api.ErrUnavailable) },
 		})
 	}
@@ -126,7 +133,7 @@ func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
 // waited.
 func (c *call) again() {
 	defer c.contain()
-	c.whenKnown(c.route.stream(), func() { c.route.handle(c) })
+	c.whenKnown(c.route.stream(), func() { c.handler()(c) })
 }
 
 // afterLeaving waits until the local replica has been removed, and then restarts the handling of the request, which

@@ -141,7 +141,7 @@ func (s *search) next() {
 	if s.c.route.reads {
 		within = forward.GatherTimeout
 	}
-	s.c.svc.remote.Ask(to, s.cs.Account(), s.c.subject(), s.c.body, within, s.heard)
+	s.c.svc.remote.Ask(to, s.cs.Account(), s.c.subject(), s.c.forwardedBody(), within, s.heard)
 }
 
 func (s *search) heard(o forward.Outcome) {
@@ -167,9 +167,16 @@ func (s *search) wait() {
 	})
 }
 
-// whereCreated calls fn if the consumer that is asked for is to be created or updated here, and
+// whereCreated calls create if the consumer that is asked for is to be created or updated here, and
 // otherwise passes the request on.
-func (c consumerCall) whereCreated(cs *cluster.Stream, q *api.ConsumerCreateRequest, fn func()) {
+func (c consumerCall) whereCreated(cs *cluster.Stream, q *api.ConsumerCreateRequest, create func()) {
+	fn := func() {
+		if refused := c.restrict(cs, &q.Config); refused != nil {
+			c.refuse(refused)
+			return
+		}
+		create()
+	}
 	name := q.Config.Name
 	switch one := c.consumerOf(cs, name); {
 	case c.svc.remote == nil, one != nil && !one.Replicated():
@@ -234,7 +241,7 @@ func (c consumerCall) unlessRemote(cs *cluster.Stream, name string, fn func(), s
 			fn()
 			return
 		}
-		c.svc.remote.Ask(all[0].From, cs.Account(), c.subject(), c.body, forward.ReplyTimeout, func(o forward.Outcome) {
+		c.svc.remote.Ask(all[0].From, cs.Account(), c.subject(), c.forwardedBody(), forward.ReplyTimeout, func(o forward.Outcome) {
 			switch o.Verdict {
 			case forward.Answered:
 				c.relay(o)

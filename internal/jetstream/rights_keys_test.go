@@ -8,8 +8,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth"
-	"github.com/cleatkv/cleat/internal/broker"
-	"github.com/cleatkv/cleat/internal/jetstream/authz"
 )
 
 // keyUsers are users who may configure the bucket "shop" and read the stream OPEN.
@@ -121,7 +119,7 @@ func TestSettingsInOtherDomainNeedRightsOnKeys(t *testing.T) {
 		}
 		limited := name == "prefix" || name == "denied"
 		denied := func(body string) bool {
-			return authz.DeniedConfigInOtherDomain(p, broker.New().Account("$G"), hub+"STREAM.UPDATE.KV_shop", []byte(body))
+			return deniedAtEdge(p, hub+"STREAM.UPDATE.KV_shop", body)
 		}
 		for _, c := range keySettings {
 			if got := denied(shopWith(c.setting)); got != (c.secret && limited) {

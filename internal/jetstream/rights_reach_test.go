@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -20,6 +21,32 @@ func (s *server) importAPI(requests string) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
+}
+
+// deniedAtEdge reports whether a user's own server refuses a request to another domain.
+func deniedAtEdge(p *auth.Permissions, subj, body string) bool {
+	c := broker.NewStandIn(broker.New().Account("$G"), broker.Identity{Permissions: p}, broker.Traits{}, false)
+	return authz.Guard{}.Admit(c, subj, nil, []byte(body)).Refused
+}
+
+// A request type without a declaration in package authz is refused for every restricted sender.
+func TestEveryRequestIsDeclared(t *testing.T) {
+	literal := strings.NewReplacer("*", "KV_b", ">", "$KV.b.k")
+	for _, r := range routes() {
+		if request, _ := authz.Parse(api.Prefix+literal.Replace(r.subject), nil, nil); !request.Declared() && !r.servers {
+			t.Errorf("%s does not declare its action and keys in authz.kinds", r.subject)
+		}
+	}
+	synctest.Test(t, func(t *testing.T) {
+		s := startServer(t, nil)
+		r := &route{subject: "CLEAT.NEW.*", kind: "test", handle: (*call).success, decides: true}
+		a := s.svc.accountOf("$G")
+		a.broker.Subscribe(api.Prefix+r.subject, "", func(m *broker.Msg) { a.dispatch(r, m) })
+		if code := s.user("$G", nil, []string{"unrelated"}).code(t, api.Prefix+"CLEAT.NEW.b", "", ""); code != api.ErrKeysDenied.ErrCode {
+			t.Errorf("a restricted user gets the error %d", code)
+		}
+		s.ok(api.Prefix+"CLEAT.NEW.b", "")
+	})
 }
 
 func compileRules(t *testing.T, r auth.Rules) *auth.Permissions {
@@ -79,7 +106,7 @@ func TestStreamsCannotCaptureRepliesOfOthers(t *testing.T) {
 			create("importer", s.user("B", nil, nil), "far.", private)
 			create("administrator", userWith(admin), apiPrefix, false)
 			for p, want := range map[*auth.Permissions]bool{creator: private, admin: false} {
-				if got := authz.DeniedConfigInOtherDomain(p, broker.New().Account("$G"), hub+"STREAM.CREATE.S", []byte(config)); got != want {
+				if got := deniedAtEdge(p, hub+"STREAM.CREATE.S", config); got != want {
 					t.Errorf("other domain, %s: denied is %t", subj, got)
 				}
 			}

@@ -101,5 +101,5 @@ func (a *accounts) restricted(name string) bool {
 		}
 		users = slices.Concat(users, account.Users)
 	}
-	return slices.ContainsFunc(users, func(u *config.User) bool { return u.Permissions != nil })
+	return slices.ContainsFunc(users, func(u *config.User) bool { return u.Permissions != nil || u.Grants != nil })
 }

@@ -239,9 +239,7 @@ func (n *node) writePidFile() error {
 func (n *node) makeFront() error {
 	c := n.cfg.Load()
 	n.broker = broker.New()
-	n.broker.DeniedHeader = authz.DeniedInOtherDomain
-	n.broker.ScopedHeader = authz.ScopedForOtherDomain
-	n.broker.DeniedBody = authz.DeniedConfigInOtherDomain
+	n.broker.Guard = authz.Guard{Domain: c.JetStream.Domain}
 	n.broker.Logger = n.log.Logger
 	if c.SystemAccount != "" {
 		n.broker.SetSystem(c.SystemAccount)

@@ -68,10 +68,10 @@ func authenticator(c *config.Config, op *auth.Operator, ask auth.Asker) (*auth.A
 	delegate(&o, c)
 	for _, u := range c.AllUsers() {
 		if u.NKey != "" {
-			o.NKeys = append(o.NKeys, auth.NKey{Public: u.NKey, Account: u.Account, Permissions: rules(u.Permissions), ConnectionTypes: u.AllowedConnectionTypes})
+			o.NKeys = append(o.NKeys, auth.NKey{Public: u.NKey, Account: u.Account, Permissions: userRules(u), ConnectionTypes: u.AllowedConnectionTypes})
 			continue
 		}
-		o.Users = append(o.Users, auth.User{Name: u.Name, Password: u.Password, Account: u.Account, Permissions: rules(u.Permissions), ConnectionTypes: u.AllowedConnectionTypes})
+		o.Users = append(o.Users, auth.User{Name: u.Name, Password: u.Password, Account: u.Account, Permissions: userRules(u), ConnectionTypes: u.AllowedConnectionTypes})
 	}
 	if len(o.Users)+len(o.NKeys) > 0 && !c.AuthRequired() {
 		// Only the system account is closed. A client without credentials is a user in the global
@@ -111,6 +111,22 @@ func mapsCertificates(t *config.TLS) bool { return t != nil && t.VerifyAndMap }
 func limitsOf(a *config.Account) auth.Limits {
 	l := &a.Limits
 	return auth.NewLimits(l.MaxConnections, l.MaxSubscriptions, l.MaxPayload, l.MaxLeafNodes)
+}
+
+// userRules returns a user's subject permissions and grants.
+func userRules(u *config.User) *auth.Rules {
+	r := rules(u.Permissions)
+	if u.Grants == nil {
+		return r
+	}
+	// An empty allow list must not become a denial of everything, which would cancel the grants.
+	if p := u.Permissions; p != nil && p.Publish != nil {
+		r.Publish.Deny = p.Publish.Deny
+	}
+	if p := u.Permissions; p != nil && p.Subscribe != nil {
+		r.Subscribe.Deny = p.Subscribe.Deny
+	}
+	return auth.WithGrants(r, u.Grants)
 }
 
 func rules(p *config.Permissions) *auth.Rules {

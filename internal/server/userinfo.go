@@ -22,7 +22,15 @@ type userData struct {
 	AccountName string           `json:"account_name,omitempty"`
 	UserName    string           `json:"user_name,omitempty"`
 	Permissions *userPermissions `json:"permissions,omitempty"`
+	Grants      []userGrant      `json:"kv,omitempty"`
 	Expires     time.Duration    `json:"expires,omitempty"`
+}
+
+type userGrant struct {
+	Bucket string   `json:"bucket"`
+	Keys   []string `json:"keys,omitempty"`
+	Allow  []string `json:"allow,omitempty"`
+	Deny   []string `json:"deny,omitempty"`
 }
 
 type userPermissions struct {
@@ -61,6 +69,9 @@ func (s *Server) userInfo(client *broker.Client) userInfo {
 	u := userInfo{
 		Server: s.Describe(),
 		Data:   userData{User: client.User(), Account: name, AccountName: name, Permissions: permissionsOf(client.Permissions())},
+	}
+	for _, g := range client.Permissions().Grants() {
+		u.Data.Grants = append(u.Data.Grants, userGrant{g.Bucket, g.Keys, g.Allow.Names(), g.Deny.Names()})
 	}
 	s.mu.Lock()
 	c := s.mu.conns[client.ID()]

@@ -3,8 +3,11 @@ package server
 import (
 	"bytes"
 	"errors"
+	"reflect"
 	"slices"
 	"sync"
+
+	"github.com/cleatkv/cleat/internal/auth"
 )
 
 // The subjects of the requests that open a watch begin with these prefixes.
@@ -19,7 +22,8 @@ var (
 type watchRequests struct {
 	sync.Mutex
 	subjects []string
-	watching bool // one of the requests created a consumer
+	rules    *auth.Rules // the permissions with which they were made
+	watching bool        // one of the requests created a consumer
 }
 
 // noteWatchRequest records a permitted publish of an HTTP API connection, if it is a step of opening a watch.
@@ -33,6 +37,9 @@ func (c *conn) noteWatchRequest(subj []byte) {
 	if !slices.Contains(w.subjects, string(subj)) {
 		w.subjects = append(w.subjects, string(subj))
 	}
+	if w.rules == nil {
+		w.rules = c.client.Permissions().Rules()
+	}
 	w.watching = w.watching || creates
 	w.Unlock()
 	c.endDeniedWatch() // The permissions may have changed since the publish was checked.
@@ -43,13 +50,17 @@ func (c *conn) noteWatchRequest(subj []byte) {
 func (c *conn) endDeniedWatch() {
 	w := &c.watchRequests
 	w.Lock()
-	subjects, watching := w.subjects, w.watching
+	subjects, rules, watching := w.subjects, w.rules, w.watching
 	w.Unlock()
 	if !watching {
 		return
 	}
+	p := c.client.Permissions()
+	if p.Grants() != nil && reflect.DeepEqual(rules, p.Rules()) { // A watch is narrowed to the grants, so any change ends it.
+		return
+	}
 	for _, subj := range subjects {
-		if !c.client.Permissions().CanPublish(c.client.Account().Resolve(subj)) {
+		if !p.CanPublish(c.client.Account().Resolve(subj)) {
 			c.refused("Publish Violation - Subject", subj, "")
 			c.fail(errors.New(`Permissions Violation for Publish to "`+subj+`"`), AuthenticationViolation)
 			return

@@ -8,12 +8,13 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
-// KeyRange selects the subjects that match Filter and sort after After.
+// KeyRange selects the subjects that match Filters and sort after After.
 type KeyRange struct {
-	Filter, After string
-	Values        bool // otherwise a message may have only its subject, sequence and time
-	Expected      int  // the number of keys that the caller will probably look at; it only sizes the read-ahead
-	ExaminedMax   int  // bounds the work, including the deleted keys that are skipped
+	Filters     []string
+	After       string
+	Values      bool // otherwise a message may have only its subject, sequence and time
+	Expected    int  // the number of keys that the caller will probably look at; it only sizes the read-ahead
+	ExaminedMax int  // bounds the work, including the deleted keys that are skipped
 }
 
 // Range calls take with the newest message of each key that has a value, in byte order, until take returns false. All
@@ -59,10 +60,10 @@ func eachNewest(r storage.Frozen, q KeyRange, fn func(*storage.Message) bool) er
 		}
 		return more
 	}
-	if l, ok := r.(storage.KeyLister); ok && !q.Values {
-		l.ListKeys(q.Filter, q.After, add)
+	if l, ok := r.(storage.KeyLister); ok && !q.Values && len(q.Filters) == 1 {
+		l.ListKeys(q.Filters[0], q.After, add)
 	} else {
-		r.Subjects([]string{q.Filter}, q.After, func(subject string, s storage.SubjectState) bool { return add(subject, s.Last, 0) })
+		r.Subjects(q.Filters, q.After, func(subject string, s storage.SubjectState) bool { return add(subject, s.Last, 0) })
 	}
 	if more {
 		b.deliver(fn)

@@ -66,7 +66,7 @@ func shuffledKeys(t *testing.T, keys, valueBytes int) storage.Frozen {
 // readKeys reads up to limit keys, and checks each message.
 func readKeys(t *testing.T, b *batching, q KeyRange, limit int) (n int, err error) {
 	t.Helper()
-	q.Filter = "a.*"
+	q.Filters = []string{"a.*"}
 	err = eachNewest(b, q, func(m *storage.Message) bool {
 		want, _ := b.Frozen.Load(m.Seq)
 		if m.Subject != rangeKey(n) || m.Subject != want.Subject || m.Time != want.Time || q.Values && len(m.Data) != len(want.Data) {

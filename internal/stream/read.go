@@ -162,9 +162,10 @@ func timeOf(nanos int64) time.Time {
 
 // Details is what an information request may ask for besides the state.
 type Details struct {
-	SubjectsFilter string // list subjects that match, with their numbers of messages
-	Offset, Limit  int    // of the subjects
-	Deleted        bool   // list the sequences of interior gaps
+	SubjectsFilter string   // list subjects that match, with their numbers of messages
+	Readable       []string // if not nil, the filter list of the part of SubjectsFilter that may be listed
+	Offset, Limit  int      // of the subjects
+	Deleted        bool     // list the sequences of interior gaps
 }
 
 // deletedMax bounds the list of interior gaps in a reply.
@@ -191,7 +192,10 @@ func (s *Stream) Describe(d Details) (state api.StreamState, total int, err erro
 // subjectsOf lists the subjects of one page, and says how many match. How many that are is known without a look at each, which
 // counts where there are millions.
 func subjectsOf(r storage.Reader, d Details) (subjects map[string]uint64, total int) {
-	filter := []string{d.SubjectsFilter}
+	filter := d.Readable
+	if filter == nil {
+		filter = []string{d.SubjectsFilter}
+	}
 	subjects, total = make(map[string]uint64), int(r.Count(filter, 0, true))
 	left := min(d.Limit, total-d.Offset)
 	if left <= 0 {

@@ -227,6 +227,8 @@ type LeafInfoJSON struct {
 	ConnectInfo   bool          `json:"connect_info,omitempty"`    // this INFO is that answer
 	RemoteAccount string        `json:"remote_account,omitempty"`
 	SystemAccount bool          `json:"acc_is_sys,omitempty"`
+	Compression   string        `json:"compression,omitempty"`       // only nats-server sends it
+	ChecksKeys    bool          `json:"cleat_checks_keys,omitempty"` // see LeafConnectJSON
 	APILevel      int           `json:"api_lvl,omitempty"`
 	Import        *LeafSubjects `json:"import,omitempty"` // the subjects that the dialing server may receive
 	Export        *LeafSubjects `json:"export,omitempty"` // the subjects that it may send
@@ -259,8 +261,10 @@ type LeafConnectJSON struct {
 	Isolate       bool     `json:"isolate,omitempty"`
 	RemoteAccount string   `json:"remote_account,omitempty"` // the account on the dialing server
 	Protocol      int      `json:"protocol,omitempty"`
-	Lang          string   `json:"lang,omitempty"`    // only clients send it, so it reveals a client on the wrong port
-	Gateway       string   `json:"gateway,omitempty"` // likewise
+	Lang          string   `json:"lang,omitempty"`              // only clients send it, so it reveals a client on the wrong port
+	Gateway       string   `json:"gateway,omitempty"`           // likewise
+	Compression   string   `json:"compress_mode,omitempty"`     // only nats-server sends it
+	ChecksKeys    bool     `json:"cleat_checks_keys,omitempty"` // it applies its permissions to the keys in $JS.API.CLEAT requests
 }
 
 // ackPrefix begins the reply subject of a message that a consumer delivers.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/sys/panics"
 	"github.com/cleatkv/cleat/internal/wire"
 )
@@ -171,6 +172,10 @@ func (c *conn) admit(connect *wire.LeafConnectJSON) {
 	publish, subscribe := userFilters(id.Permissions)
 	c.perms.user, c.perms.receive, c.perms.send = id.Permissions, publish, subscribe.withDeny(connect.DenyPub)
 	c.establish()
+	c.perms.sendKeys = authz.NewLink(c.client.Account(), c.perms.send.deny)
+	if !connect.Hub && !checksKeys(connect.ChecksKeys, connect.Version, connect.Protocol, connect.Compression) {
+		c.perms.receiveKeys.Unchecked(c.client, c.beyond.Cluster)
+	}
 	c.closeDuplicates()
 	c.client.Send(nil, string(c.infoLine(&wire.LeafInfoJSON{
 		ConnectInfo: true, RemoteAccount: id.Account, SystemAccount: c.client.Account() == o.Broker.System(),
@@ -180,6 +185,13 @@ func (c *conn) admit(connect *wire.LeafConnectJSON) {
 	c.takeOver(connect.ServerID)
 }
 
+// checksKeys reports whether a remote server checks the keys in its users' requests for cleat's extensions. Release 0.3
+// does but does not say so. It differs from earlier releases by its protocol, and from nats-server by not negotiating
+// compression.
+func checksKeys(declared bool, version string, protocol int, compression string) bool {
+	return declared || version == "2.15.0" && protocol == tracingProtocol && compression == ""
+}
+
 // infoLine completes i with this server's details and encodes it.
 func (c *conn) infoLine(i *wire.LeafInfoJSON) []byte {
 	o := c.svc.options()
@@ -187,7 +199,7 @@ func (c *conn) infoLine(i *wire.LeafInfoJSON) []byte {
 	i.Proto, i.Headers, i.AuthRequired, i.MaxPayload = tracingProtocol, !o.NoHeaders, true, int64(c.PayloadMax())
 	i.JetStream, i.Domain, i.APILevel, i.Cluster = o.JetStream, o.Domain, o.APILevel, o.Cluster
 	i.Host, i.Port = o.Listen.Host, port(c.svc.Addr())
-	i.ClientID, i.Nonce = c.id, c.nonce
+	i.ClientID, i.Nonce, i.ChecksKeys = c.id, c.nonce, true
 	i.TLSRequired = o.Listen.TLS != nil
 	i.TLSVerify = i.TLSRequired && o.Listen.TLS.Config().ClientAuth == tls.RequireAndVerifyClientCert
 	i.LeafURLs = c.svc.clusterURLs()

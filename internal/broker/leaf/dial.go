@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nkeys"
 
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
@@ -55,6 +56,11 @@ func (c *conn) dialHandshake(u *url.URL) (err error) {
 	c.perms.receive = filterFromWire(account.Import).withDeny(r.DenyImports)
 	c.beyond = &broker.Beyond{Cluster: cmp.Or(info.Cluster, c.remoteName), Hub: !r.Hub}
 	c.establish()
+	a := c.client.Account()
+	c.perms.sendKeys, c.perms.receiveKeys = authz.NewLink(a, r.DenyExports), authz.NewLink(a, c.perms.receive.deny)
+	if r.Hub && !checksKeys(info.ChecksKeys, info.Version, info.Proto, info.Compression) {
+		c.perms.receiveKeys.Unchecked(c.client, c.beyond.Cluster)
+	}
 	c.start(info.JetStream)
 	return nil
 }
@@ -116,7 +122,7 @@ func (c *conn) connectLine(u *url.URL) ([]byte, error) {
 	connect := wire.LeafConnectJSON{
 		Version: o.Version, ServerID: o.ServerID, Name: o.ServerName, Domain: o.Domain, Cluster: o.origin(), Hub: r.Hub,
 		Headers: c.headers, JetStream: o.JetStream, DenyPub: r.DenyImports, Isolate: r.AskIsolate,
-		RemoteAccount: c.identity.Load().Account, Protocol: tracingProtocol,
+		RemoteAccount: c.identity.Load().Account, Protocol: tracingProtocol, ChecksKeys: true,
 	}
 	if u.User != nil {
 		connect.User = u.User.Username()

@@ -19,11 +19,11 @@ func (c *conn) receive(op *wire.LeafOp) {
 	if m.Resolved = c.client.Account().Resolve(m.To); m.Resolved == "" {
 		return
 	}
-	if !c.perms.mayPublish(c.client, m.To, m.Resolved) {
+	m.Reply, m.Subject = wire.SplitDelivered(string(op.Reply))
+	if !c.authorize(&m) {
 		c.log().Debug("Leafnode publish denied", "subject", m.To)
 		return
 	}
-	m.Reply, m.Subject = wire.SplitDelivered(string(op.Reply))
 	m.Subject = cmp.Or(m.Subject, m.To)
 	m.PrivateReply = c.perms.needsPrivateReply(m.Reply) || c.perms.isLocalOnly(m.Reply)
 	for _, q := range op.Queues {
@@ -34,6 +34,25 @@ func (c *conn) receive(op *wire.LeafOp) {
 		return
 	}
 	c.routeOrDefer(&m)
+}
+
+// authorize checks a message from the remote, and may replace its header and data. It answers a refused request to
+// JetStream.
+func (c *conn) authorize(m *broker.Arrival) bool {
+	accept := func(v broker.Verdict) bool {
+		if v.Refused && m.Reply != "" && (len(v.Data) > 0 || len(v.Header) > 0 && c.headers) {
+			c.client.SendLeaf(&c.out, m.Reply, "", nil, v.Header, v.Data)
+		} else if v.Decided {
+			m.Header, m.Data = v.Header, v.Data
+		}
+		return !v.Refused
+	}
+	p := &c.perms
+	var v broker.Verdict
+	if p.user.Grants() != nil && p.localReceive.allows(m.To) {
+		v = c.client.Admit(m.Resolved, m.Header, m.Data)
+	}
+	return accept(v) && (v.Decided || p.mayPublish(c.client, m.To, m.Resolved)) && accept(p.receiveKeys.Admit(m.To, m.Header, m.Data))
 }
 
 // route hands a message to the broker. It returns false if a mapping rewrote the subject and nothing subscribes to the
@@ -62,7 +81,8 @@ func (c *conn) route(out *broker.Batch, m *broker.Arrival) bool {
 // permission (allow_responses).
 func (c *conn) mayTraceTo(dest string) bool {
 	p := &c.perms
-	return p.localReceive.allows(dest) && p.receive.allows(dest) && !p.user.DeniesPublish(c.client.Account().Resolve(dest))
+	return p.localReceive.allows(dest) && p.receive.allows(dest) && (p.user.Grants() == nil || p.user.CanPublish(dest)) &&
+		!p.user.DeniesPublish(c.client.Account().Resolve(dest))
 }
 
 // tracingProtocol is the first version of the leaf protocol in which a server adds its own events to a message trace.
@@ -72,7 +92,7 @@ const tracingProtocol = 3
 func (c *conn) Peer() (msgtrace.Peer, bool) { return c.client.LeafPeer(), c.traces }
 
 // Passes implements broker.Gate.
-func (c *conn) Passes(m broker.Crossing) bool { return c.perms.maySend(m) }
+func (c *conn) Passes(m broker.Crossing) bool { return c.perms.maySend(m) && c.client.Shows(m) }
 
 // Forward implements broker.Remote. It sends the message to the remote.
 func (c *conn) Forward(a *broker.Account, to string, m *broker.Msg, _ bool, queues []string) {
@@ -83,6 +103,9 @@ func (c *conn) Forward(a *broker.Account, to string, m *broker.Msg, _ bool, queu
 		reply = wire.JoinDelivered(reply, m.Subject)
 	}
 	hdr := m.Header
+	if v := c.perms.sendKeys.Admit(subj, hdr, m.Data); v.Decided && !v.Refused { // Passes has refused the others.
+		hdr = v.Header
+	}
 	if !c.headers {
 		hdr = nil
 	} else if len(hdr) > 0 && len(hdr)+len(m.Data) > c.PayloadMax() {

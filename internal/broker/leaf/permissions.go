@@ -7,6 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/subject"
 	"github.com/cleatkv/cleat/internal/wire"
@@ -34,6 +35,9 @@ type permissions struct {
 	send, receive           filter
 	localSend, localReceive *filter           // see localSubjects
 	user                    *auth.Permissions // of an inbound connection's user; nil if unrestricted or outbound
+
+	// What send and receive mean for requests that read or write keys under other subjects.
+	sendKeys, receiveKeys authz.Link
 
 	mu   sync.Mutex
 	acks map[string]struct{} // the consumers that have delivered to the remote, by ackKey
@@ -74,7 +78,9 @@ func (p *permissions) mayAnnounce(pattern string) bool {
 // maySend reports whether a message may be sent to the remote.
 func (p *permissions) maySend(m broker.Crossing) bool {
 	switch {
-	case !p.localSend.allows(m.Subject):
+	case !p.localSend.allows(m.Subject), p.sendKeys.Admit(m.Subject, m.Header, m.Data).Refused:
+		return false
+	case m.Queue != "" && !strings.HasPrefix(m.Queue, broker.ClusterQueuePrefix) && p.user.Denies(m.Subject, m.Queue) && !broker.IsServerReply(m.Subject):
 		return false
 	case !broker.IsServerReply(m.Subject):
 		return p.send.allows(m.Subject)
@@ -110,7 +116,7 @@ func (p *permissions) mayPublish(c *broker.Client, subj, resolved string) bool {
 		return broker.IsServerReply(subj) || p.receive.allows(subj)
 	case resolved != subj && p.user.DeniesPublish(resolved):
 		return false // A domain prefix or a mapping must not bypass a deny rule.
-	case p.user.CanPublish(subj):
+	case p.user.Lists().CanPublish(subj):
 		return true
 	case strings.HasPrefix(subj, broker.AckPrefix):
 		return p.mayAck(subj)
@@ -212,7 +218,13 @@ func userFilters(p *auth.Permissions) (publish, subscribe filter) {
 	if r.Responses != nil && publish.allow == nil {
 		publish.allow = []string{}
 	}
-	return publish, filter{allow: withoutQueueRules(r.Subscribe.Allow), deny: withoutQueueRules(r.Subscribe.Deny)}
+	subscribe = filter{allow: withoutQueueRules(r.Subscribe.Allow), deny: withoutQueueRules(r.Subscribe.Deny)}
+	if r.Grants != nil { // No list of subjects expresses grants, so this server checks each message.
+		if subscribe.allow = nil; publish.allow != nil {
+			publish.allow = append(slices.Clip(publish.allow), "$JS.>", kv.AllBuckets)
+		}
+	}
+	return publish, subscribe
 }
 
 // withoutQueueRules returns a permission list without its queue group rules, which have the form "subject queue".

@@ -26,8 +26,11 @@ func TestConfigForOtherDomainNeedsPermissions(t *testing.T) {
 	admin := compile(auth.Rules{Publish: auth.Subjects{Allow: []string{hub + ">"}}})
 	a := broker.New().Account("$G")
 	a.Alias([]broker.Mapping{
-		{Source: "$JS.edge.API.>", To: []broker.Destination{{Subject: apiPrefix + ">", Weight: 100}}},
+		{Source: "$JS.edge.API.>", To: []broker.Destination{{Subject: "$JS.API.>", Weight: 100}}},
 	})
+	denied := func(p *auth.Permissions, subj, body string) bool {
+		return Guard{}.Admit(broker.NewStandIn(a, broker.Identity{Permissions: p}, broker.Traits{}, false), subj, nil, []byte(body)).Refused
+	}
 	for _, c := range []struct {
 		request, body string
 		denied        bool
@@ -53,12 +56,12 @@ func TestConfigForOtherDomainNeedsPermissions(t *testing.T) {
 		{"CONSUMER.CREATE.KV_open.c", `{"config":{"deliver_subject":"_INBOX.x"}}`, false},
 		{"CONSUMER.CREATE.KV_open.c", `{"config":{"deliver_subject":"$KV.secret.k"}}`, true},
 	} {
-		if got := DeniedConfigInOtherDomain(owner, a, hub+c.request, []byte(c.body)); got != c.denied {
+		if got := denied(owner, hub+c.request, c.body); got != c.denied {
 			t.Errorf("%s %s: denied is %t", c.request, c.body, got)
 		}
 	}
 	body := `{"mirror":{"name":"KV_secret"},"republish":{"src":"$KV.secret.>","dest":"any.>"}}`
-	if DeniedConfigInOtherDomain(admin, a, hub+"STREAM.CREATE.KV_mine", []byte(body)) {
+	if denied(admin, hub+"STREAM.CREATE.KV_mine", body) {
 		t.Error("the administrator of the domain is denied")
 	}
 }

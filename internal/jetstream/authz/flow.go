@@ -18,15 +18,6 @@ import (
 // An update that changes any step is checked in full, including the settings that it keeps. The steps feed each other,
 // so checking only the differences would let a user assemble a forbidden flow from several harmless updates.
 
-// grants are a user's permissions on subjects, which are named as in the stream's own account and domain.
-type grants interface {
-	CanPublish(pattern string) bool
-	Denied(pattern string) bool // a deny entry has some subject of the pattern
-	manages() bool              // the user may use the whole API
-	namesKeys(bucket string) bool
-	MayRead(o *api.StreamSource, filter string) bool
-}
-
 // flowComparisonsMax bounds the comparisons between a configuration's inputs and its own subjects.
 const flowComparisonsMax = 1 << 20
 
@@ -38,7 +29,7 @@ const tooManyFlows = "has configured too many subjects and sources for their per
 
 // flowCheck checks all flows of a configuration.
 type flowCheck struct {
-	by       grants
+	by       *Sender
 	cfg, old *api.StreamConfig
 	creates  bool   // the request is not an update
 	bucket   string // empty if the stream is not a bucket
@@ -93,7 +84,7 @@ func flowSettings(cfg *api.StreamConfig) map[any]bool {
 
 // missingRight returns the permission that the user lacks for a configuration, as a phrase that follows "the user". It
 // returns "" if there is none. old is nil if the stream does not exist or its configuration is unknown.
-func missingRight(by grants, cfg, old *api.StreamConfig, creates bool) string {
+func missingRight(by *Sender, cfg, old *api.StreamConfig, creates bool) string {
 	c := flowCheck{by: by, cfg: cfg, old: old, creates: creates}
 	if bucket, ok := kv.BucketName(cfg.Name); ok && kv.ValidBucket(bucket) {
 		c.bucket, c.keys = bucket, kv.Subject(bucket, ">")
@@ -153,7 +144,7 @@ func (c *flowCheck) checkReleased() string {
 			if c.mayStore(s) && c.mayRead(flow{}, s) {
 				continue
 			}
-		} else if !c.by.Denied(s) {
+		} else if !c.by.forbidden(s) {
 			continue
 		}
 		if c.comparisons += len(c.cfg.Subjects); c.comparisons > flowComparisonsMax {
@@ -259,7 +250,7 @@ func (c *flowCheck) checkTransform(flows []flow) (renamed []flow, missing string
 		renamed = append(renamed, flow{subjects: to, origin: f.origin, filter: f.filter})
 		diverted, ok := subject.Intersect(from, c.keys)
 		switch {
-		case c.by.Denied(to), c.bucket != "" && !c.mayStore(to):
+		case c.by.forbidden(to), c.bucket != "" && !c.mayStore(to):
 			return fmt.Sprintf("may not publish to %q, which the subject transform would write", to)
 		case c.bucket != "" && ok && !c.mayStore(diverted):
 			return fmt.Sprintf("may not publish to %q, whose writes the subject transform would divert", diverted)
@@ -304,15 +295,21 @@ func (c *flowCheck) checkStore(pattern, setting string) string {
 // administrator needs no publish permission, nor does the creator, whose stream has no messages to overwrite. Deny
 // entries still apply to both, and so do permissions that limit the user to some of the bucket's keys.
 func (c *flowCheck) mayStore(pattern string) bool {
-	return c.by.CanPublish(pattern) || (c.creates || c.by.manages()) && !c.by.Denied(pattern) &&
-		(c.bucket == "" || !subject.Overlap(pattern, c.keys) || !c.by.namesKeys(c.bucket))
+	return c.by.CanPublish(pattern) || (c.creates || c.by.manages()) && !c.by.forbidden(pattern) &&
+		(c.bucket == "" || !subject.Overlap(pattern, c.keys) || !c.namesKeys())
+}
+
+// namesKeys reports whether any of the user's permissions to write is about keys of the bucket.
+func (c *flowCheck) namesKeys() bool {
+	keys := c.by.writable(c.bucket)
+	return len(keys.Allow)+len(keys.Deny) > 0
 }
 
 // mayRead reports whether the user may read the messages of a flow that match a filter, in this stream or in their
 // origin. The creator of a stream that is not a bucket may, unless that is denied, because the creator also chooses
 // its subjects and origins, and those are checked.
 func (c *flowCheck) mayRead(f flow, filter string) bool {
-	denied := func(request string) bool { return c.by.Denied(apiPrefix + request) }
+	denied := func(request string) bool { return c.by.denied(api.Prefix + request) }
 	return c.by.MayRead(&api.StreamSource{Name: c.cfg.Name}, filter) ||
 		f.origin != nil && c.by.MayRead(f.origin, f.filter) ||
 		c.creates && c.bucket == "" && !slices.ContainsFunc(readRequests(c.cfg.Name, filter, false), denied)

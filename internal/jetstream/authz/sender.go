@@ -1,35 +1,45 @@
 // Package authz decides what the sender of a message or request may do with streams and buckets. Its functions take
 // values and know nothing of the cluster.
 //
+// Every request is reduced to an action, a bucket and key filters (request.go), and Sender.Decide answers it
+// (decide.go). Subject permissions, imports, a leaf connection's deny lists and grants are all parts of a Sender. The
+// decision runs wherever a sender is known: on the user's own server (Guard), at a leaf connection (Link), and on the
+// server that handles the request. What only the serving replica can enforce travels there as a Restriction.
+//
 // Consumers deliver, and streams republish and copy, long after the client that configured them has disconnected, and
 // the server does so in its own name. A configuration is therefore checked against its sender's permissions when it is
-// submitted.
+// submitted (configure.go, flow.go).
 package authz
 
 import (
-	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/auth/grant"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// The prefixes of the JetStream API and of direct gets.
-const (
-	apiPrefix    = "$JS.API."
-	directPrefix = apiPrefix + "DIRECT.GET."
-)
+const directPrefix = api.Prefix + "DIRECT.GET."
 
 // Sender is the sender of a message or request, with its permissions. The zero value has all permissions.
+//
+// Its methods take subjects as they are named in the bucket's own account and domain, and translate them into the names
+// that the sender's permissions use.
 type Sender struct {
-	*broker.Client // nil if the server sent the message
-	rights         *auth.Permissions
+	*broker.Client                   // nil if the server sent the message, or if it is checked for a Link
+	rights         *auth.Permissions // subject permissions, without the grants
+	grants         grant.List
 	in             *broker.Account // where the message arrived
-	domain         string
+	domain         string          // this server's
+
+	// remote is the API prefix of the bucket's domain, if that is not this server's. The bucket's configuration is unknown
+	// then, and its servers know only the permissions of the leaf connection.
+	remote string
 
 	// relayed is set for a message that the server sent in a restricted account: a republished message, a delivery or a
 	// reply. A user chose its bytes, but only the right to its subject was checked, so it has no other permission.
@@ -45,13 +55,15 @@ type Server struct {
 
 // SenderOf returns the sender of a message.
 func (s Server) SenderOf(m *broker.Msg) Sender {
-	by := Sender{Client: m.Client, in: m.Account, domain: s.Domain}
-	if m.Client != nil {
-		by.rights = m.Client.Permissions()
-	} else if s.Restricted != nil {
-		by.relayed = s.Restricted(m.Account.Name())
+	if m.Client == nil {
+		return Sender{in: m.Account, domain: s.Domain, relayed: s.Restricted != nil && s.Restricted(m.Account.Name())}
 	}
-	return by
+	return clientIn(m.Client, m.Account, s.Domain)
+}
+
+func clientIn(c *broker.Client, a *broker.Account, domain string) Sender {
+	p := c.Permissions()
+	return Sender{Client: c, rights: p.Lists(), grants: p.Grants(), in: a, domain: domain}
 }
 
 // Restricted reports whether anything limits the sender.
@@ -60,78 +72,174 @@ func (c *Sender) Restricted() bool { return c.rights != nil || c.relayed || c.fo
 // foreign reports whether the client belongs to another account, so that exports and imports limit it.
 func (c *Sender) foreign() bool { return c.Client != nil && c.Account() != c.in }
 
-// CanPublish reports whether the sender could itself publish to all subjects of a pattern. The pattern is resolved
-// already: it has no domain in it.
-func (c *Sender) CanPublish(pattern string) bool {
-	switch {
-	case c.Client == nil:
-		return !c.relayed
-	case c.foreign():
-		return c.Imports(c.in, pattern)
-	case c.usesDomain():
-		return (c.rights.CanPublish(c.inDomain(pattern)) || c.rights.CanPublish(pattern)) && !c.Denied(pattern)
-	}
-	return c.rights.CanPublish(pattern)
+// route returns the sender without its own permissions, limited only by the imports that its messages pass.
+func (c *Sender) route() *Sender {
+	return &Sender{Client: c.Client, in: c.in, domain: c.domain, remote: c.remote}
 }
 
-// Denied reports whether a deny entry of the sender matches any subject of a resolved pattern, under any name by which
-// the sender reaches it.
-func (c *Sender) Denied(pattern string) bool {
+// owner identifies the sender's user as the owner of consumers.
+func (c *Sender) owner() string {
+	return strconv.Quote(c.domain + "/" + c.Account().Name() + "/" + c.User())
+}
+
+// names returns the names by which the sender reaches a pattern. They differ for a leaf node, whose permissions may name
+// this server's buckets with or without the domain.
+func (c *Sender) names(pattern string) (name, alias string) {
+	switch {
+	case c.remote != "" && strings.HasPrefix(pattern, "$JS.") && !strings.HasPrefix(pattern, api.Prefix):
+		pattern = c.in.Resolve(pattern)
+	case c.remote != "" && reserved(pattern):
+		pattern = inDomain(c.remote, pattern)
+	case c.remote == "" && c.Client != nil && c.IsLeaf() && c.domain != "":
+		return pattern, inDomain("$JS."+c.domain+".API.", pattern)
+	}
+	return pattern, pattern
+}
+
+// inDomain returns the name of a request or key behind a domain's API prefix.
+func inDomain(prefix, pattern string) string {
+	if prefix == api.Prefix {
+		return pattern
+	}
+	return prefix + strings.TrimPrefix(pattern, api.Prefix)
+}
+
+// reserved reports whether a subject belongs to a bucket or to the JetStream API of any domain.
+func reserved(subj string) bool {
+	return strings.HasPrefix(subj, "$KV.") || strings.HasPrefix(subj, "$OBJ.") || strings.HasPrefix(subj, "$JS.") && strings.Contains(subj, ".API.")
+}
+
+// allows reports whether a test of the allow list accepts the pattern under any of its names.
+func (c *Sender) allows(pattern string, test func(name string) bool) bool {
+	if c.foreign() {
+		return c.Account().Imports(c.in, pattern, test)
+	}
+	name, alias := c.names(pattern)
+	return !c.relayed && (test(name) || alias != name && test(alias))
+}
+
+// listed reports whether the subject permissions and imports let the sender publish to all of a pattern.
+func (c *Sender) listed(pattern string) bool {
+	if c.foreign() {
+		return c.allows(pattern, c.rights.CanPublish)
+	}
+	return c.allows(pattern, c.rights.AllowsPublish) && !c.denied(pattern)
+}
+
+// denied reports whether a deny entry matches any subject of a pattern, under any of its names.
+func (c *Sender) denied(pattern string) bool {
 	switch {
 	case c.rights == nil:
 		return false
 	case c.foreign():
-		return len(c.ImportsWithin(c.in, pattern).Deny) > 0
+		return len(c.listedWithin(pattern).Deny) > 0
 	}
-	return c.rights.DeniesPublish(pattern) || c.usesDomain() && c.rights.DeniesPublish(c.inDomain(pattern))
+	name, alias := c.names(pattern)
+	return c.rights.DeniesPublish(name) || alias != name && c.rights.DeniesPublish(alias)
 }
 
-// usesDomain reports whether the sender is a leaf node, which reaches buckets and the API only by the domain's names.
-func (c *Sender) usesDomain() bool { return c.IsLeaf() && c.domain != "" }
-
-func (c *Sender) inDomain(pattern string) string {
-	return "$JS." + c.domain + ".API." + strings.TrimPrefix(pattern, apiPrefix)
-}
-
-// manages reports whether the client may use the whole of the API.
-func (c *Sender) manages() bool { return c.CanPublish(apiPrefix + ">") }
-
-// Reach is who may get what is sent to a subject that the client has named for the deliveries of a consumer, or for a
-// backup.
-func (c *Sender) Reach(a *broker.Account, to, group string) broker.Reach {
+// listedWithin returns the part of a pattern that the subject permissions and imports let the sender publish to.
+func (c *Sender) listedWithin(pattern string) (s subject.Selection) {
 	switch {
-	case c.relayed && a.Captures(to):
-		return broker.ReachClients
+	case c.relayed:
+		return s
 	case c.foreign():
-		if c.rights == nil && !a.Captures(to) {
-			return broker.ReachAll
-		}
-		return broker.ReachClients
-	case c.rights.CanPublish(to):
-		return broker.ReachAll
-	case c.rights.CanPublish(apiPrefix+">") && !c.rights.DeniesPublish(to):
-		return broker.ReachClients
-	case group != "" && strings.HasPrefix(to, "_INBOX."):
-		return broker.ReachClients // Clients of several users share such a consumer, and who came first has made it.
+		return c.Account().ImportsWithin(c.in, pattern, c.rights.PublishWithin)
 	}
-	return broker.ReachUser(c.User())
+	name, alias := c.names(pattern)
+	for _, name := range slices.Compact([]string{name, alias}) {
+		shared := strings.TrimPrefix(pattern, api.Prefix)
+		rename := func(to, list []string) []string {
+			for _, p := range list {
+				to = append(to, pattern[:len(pattern)-len(shared)]+p[len(name)-len(shared):])
+			}
+			return to
+		}
+		within := c.rights.PublishWithin(name)
+		s.Allow, s.Deny = rename(s.Allow, within.Allow), rename(s.Deny, within.Deny)
+	}
+	return s
 }
 
-// MayRead reports whether the client may read all messages of an origin that match the filter, in any way. An origin
+// keys returns the subjects of a bucket on which a sender with grants may perform an action. Denials by subject apply to
+// the grants too.
+func (c *Sender) keys(action grant.Action, bucket string) subject.Selection {
+	keys := c.grants.Keys(action, bucket)
+	if !kv.ValidBucket(bucket) || !c.foreign() && !c.rights.MentionsBuckets() {
+		return keys
+	}
+	switch all := kv.Subject(bucket, ">"); action {
+	case grant.Write:
+		listed := c.listedWithin(all)
+		if keys.Deny = append(keys.Deny, listed.Deny...); c.rights.HasAllowList() {
+			keys.Allow = append(keys.Allow, listed.Allow...)
+		}
+		if route := c.route(); !route.listed(all) {
+			keys = keys.And(route.listedWithin(all))
+		}
+	case grant.Read:
+		gets := directPrefix + kv.StreamName(bucket) + "."
+		for _, denied := range c.listedWithin(gets + ">").Deny {
+			keys.Deny = append(keys.Deny, strings.TrimPrefix(denied, gets))
+		}
+	}
+	return keys
+}
+
+// CanPublish reports whether the sender could itself publish to all subjects of a pattern.
+func (c *Sender) CanPublish(pattern string) bool {
+	if c.grants == nil || !auth.Governed(pattern) {
+		return c.listed(pattern)
+	}
+	return strings.HasPrefix(pattern, "$KV.") && c.keys(grant.Write, subject.Token(pattern, 2)).Covers(pattern)
+}
+
+// forbidden reports whether a deny entry or a denying grant matches any subject of a pattern.
+func (c *Sender) forbidden(pattern string) bool {
+	return c.denied(pattern) || strings.HasPrefix(pattern, "$KV.") && c.grants.Keys(grant.Write, subject.Token(pattern, 2)).Denies(pattern)
+}
+
+// Writable returns the keys of a bucket that the sender may write. The empty scope means all keys.
+func (c *Sender) Writable(bucket string) subject.Scope {
+	if c.CanPublish(kv.Subject(bucket, ">")) {
+		return ""
+	}
+	return c.writable(bucket).Scope()
+}
+
+func (c *Sender) writable(bucket string) subject.Selection {
+	if c.grants != nil {
+		return c.keys(grant.Write, bucket)
+	}
+	return c.listedWithin(kv.Subject(bucket, ">"))
+}
+
+// MayRead reports whether the sender may read all messages of an origin that match the filter, in any way. An origin
 // that only its API reaches must be readable by a consumer.
 func (c *Sender) MayRead(o *api.StreamSource, filter string) bool {
-	name := o.Name
+	bucket, ok := kv.BucketName(o.Name)
+	if c.grants == nil || !ok {
+		return c.listedRead(o, filter)
+	}
+	// The server sends its requests to the prefix and reads the consumer that the sender names, and no grant covers either.
+	_, _, isAPI := cutAPI(o.API() + ".")
+	keys := c.keys(grant.Read, bucket)
+	return isAPI && o.Consumer == nil && keys.Covers(filter) && c.route().listedRead(o, filter) ||
+		c.rights.HasAllowList() && c.listedRead(o, filter) && !keys.Denies(filter) && (o.Consumer == nil || len(keys.Deny) == 0)
+}
+
+func (c *Sender) listedRead(o *api.StreamSource, filter string) bool {
 	mayAsk := func(request string) bool {
 		subj := o.API() + "." + request
-		if !o.Here() { // The copier sends the request, and the prefix may be an alias of the local API.
+		if !o.Here() && c.remote == "" { // The copier sends the request, and the prefix may be an alias of the local API.
 			subj = c.in.Resolve(subj)
 		}
-		return c.CanPublish(subj)
+		return c.listed(subj) && (c.grants == nil || !strings.HasPrefix(subj, "$KV."))
 	}
 	if o.Consumer != nil {
-		return c.maySubscribe(o.Consumer.DeliverSubject) && mayAsk("CONSUMER.RESET."+name+"."+o.Consumer.Name)
+		return (c.remote != "" || c.maySubscribe(o.Consumer.DeliverSubject)) && mayAsk("CONSUMER.RESET."+o.Name+"."+o.Consumer.Name)
 	}
-	return slices.ContainsFunc(readRequests(name, filter, o.External != nil), mayAsk)
+	return slices.ContainsFunc(readRequests(o.Name, filter, o.External != nil), mayAsk)
 }
 
 // readRequests lists the API requests, without their prefix, each of which can read all messages that match a filter.
@@ -140,91 +248,5 @@ func readRequests(name, filter string, ephemeralOnly bool) []string {
 	if ephemeralOnly {
 		return requests
 	}
-	return append(requests, "STREAM.MSG.GET."+name, "DIRECT.GET."+name, "DIRECT.GET."+name+"."+filter, "CONSUMER.DURABLE.CREATE."+name+".*")
-}
-
-func (c *Sender) maySubscribe(subj string) bool {
-	if c.foreign() {
-		return c.manages()
-	}
-	return c.rights.CanSubscribe(subj, "")
-}
-
-// maySend reports whether the client may have a stream republish to all subjects of the pattern.
-func (c *Sender) maySend(pattern string) bool {
-	return c.CanPublish(pattern) || c.manages() && !c.Denied(pattern) && !c.in.Acts(pattern)
-}
-
-// mayDeliver reports whether the client may have an origin deliver below a prefix. It needs no permission for subjects
-// that nothing captures, because the server reads the deliveries itself.
-func (c *Sender) mayDeliver(prefix string) bool {
-	pattern := prefix + ".>"
-	return c.CanPublish(pattern) || !c.Denied(pattern) && !c.in.Captures(pattern)
-}
-
-// private reports whether a pattern can match messages that are meant for one recipient: replies and deliveries to an
-// inbox, or requests to JetStream. Storing them needs the permission to subscribe to them. Other subjects need none,
-// because those who provision streams usually may subscribe only to their own inbox.
-func private(pattern string) bool {
-	switch first := subject.Token(pattern, 1); first {
-	case "*", ">", "_R_", "$JSC":
-		return true
-	case "$JS":
-		return subject.Token(pattern, 2) != "EVENT"
-	default:
-		return strings.HasPrefix(first, "_INBOX")
-	}
-}
-
-// MissingToConfigure returns the permission that the sender lacks for a configuration, as a phrase that follows "the
-// user", or "" if there is none. old is nil if the stream does not exist. An update that leaves the flow of messages
-// unchanged needs no permission for it, because it was authorized earlier.
-func (c *Sender) MissingToConfigure(old, cfg *api.StreamConfig, creates bool) (missing string) {
-	switch {
-	case !c.Restricted():
-		return ""
-	case c.relayed:
-		return "is unknown, because the server relayed the request; send it from a client"
-	case old == nil || !sameFlow(old, cfg):
-		missing = c.missingOutside(cfg)
-	}
-	if missing == "" {
-		missing = missingRight(c, cfg, old, creates)
-	}
-	if missing != "" && old != nil && !sameFlow(old, cfg) {
-		missing += " (a change of subjects, transform, sources, mirror or republish needs permission for all of them)"
-	}
-	return missing
-}
-
-// missingOutside is like missingRight for the subjects and streams outside of the configured stream: those that it
-// receives messages from, and those that it sends messages to.
-func (c *Sender) missingOutside(cfg *api.StreamConfig) string {
-	if r := cfg.Republish; r != nil {
-		t, err := subject.NewTransform(r.Source, r.Destination)
-		if err != nil {
-			return "has configured an invalid republish: " + err.Error()
-		}
-		if to := t.Range(); !c.maySend(to) {
-			return fmt.Sprintf("may not publish to %q, to which the stream would republish", to)
-		}
-	}
-	for _, o := range cfg.Origins() {
-		for _, f := range o.Filters() {
-			if !c.MayRead(o, f) {
-				return fmt.Sprintf("may not read %q of stream %s, which the stream would copy", f, o.Name)
-			}
-		}
-		if e := o.External; e != nil && e.DeliverPrefix != "" && !c.mayDeliver(e.DeliverPrefix) {
-			return fmt.Sprintf("may not publish below %q, where stream %s would deliver", e.DeliverPrefix, o.Name)
-		}
-	}
-	bucket, _ := kv.BucketName(cfg.Name)
-	for _, s := range cfg.Subjects {
-		denied := s != kv.Subject(bucket, ">") && !c.foreign() && c.rights.Filtered(s)
-		if denied || private(s) && !c.maySubscribe(s) && !c.manages() {
-			return fmt.Sprintf("may not subscribe to all of %q, which the stream would store", s)
-		}
-	}
-	return ""
+	return append(requests, "STREAM.MSG.GET."+name, "CONSUMER.DURABLE.CREATE."+name+".*", "DIRECT.GET."+name, "DIRECT.GET."+name+"."+filter)
 }

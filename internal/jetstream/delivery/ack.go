@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
@@ -12,7 +13,7 @@ import (
 func (c *Consumer) onAck(m *broker.Msg) {
 	defer c.contain()
 	a, ok := consumer.ParseAck(m.Subject, m.Data)
-	if !ok {
+	if !ok || !c.usableBy(m) {
 		return
 	}
 	t := consumer.Turn{Now: c.set.sched.clock.now(), Interest: c.set.interest}
@@ -49,4 +50,13 @@ func (c *Consumer) onAck(m *broker.Msg) {
 			c.pull(p, m.Out)
 		}
 	}
+}
+
+// usableBy reports whether the sender of a message may use the consumer, and answers the message if not.
+func (c *Consumer) usableBy(m *broker.Msg) bool {
+	ok := authz.MayUse(m, c.Config)
+	if !ok {
+		m.Respond(authz.Status(authz.NotOwner(c.set.group.Name(), c.name)), nil)
+	}
+	return ok
 }

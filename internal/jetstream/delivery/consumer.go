@@ -274,6 +274,9 @@ func (c *Consumer) listenForFlow() {
 }
 
 func (c *Consumer) onFlow(m *broker.Msg) {
+	if !c.usableBy(m) {
+		return
+	}
 	processed, _ := strconv.ParseUint(string(stream.HeaderValue(m.Header, "Nats-Last-Stream")), 10, 64)
 	wake := false
 	c.locked(func() {

@@ -89,7 +89,8 @@ type watcherState struct {
 	Config    api.ConsumerConfig `json:"Config"`
 	Start     consumer.Start     `json:"Start"`
 	Delivered consumer.Mark      `json:"Delivered"`
-	Pull      *pullClient        `json:"Pull,omitempty"` // requires meta.FormatChangeLog
+	Pull      *pullClient        `json:"Pull,omitempty"`     // requires meta.FormatChangeLog
+	Readable  []string           `json:"Readable,omitempty"` // Config.Readable, which is not encoded
 }
 
 // clientAddress returns where the watcher's client receives messages: the reply subject of its pull requests, or else
@@ -105,7 +106,7 @@ func (w *watcherState) clientAddress() string {
 func stateOf(c *Consumer) (one []watcherState) {
 	c.locked(func() {
 		w := watcherState{Config: *c.machine.Config(), Pull: c.puller.client}
-		w.Config.Name = c.name
+		w.Config.Name, w.Readable = c.name, w.Config.Readable
 		w.Start, w.Delivered = c.machine.Progress()
 		one = []watcherState{w}
 	})

@@ -5,8 +5,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
@@ -145,10 +147,10 @@ func (f *failover) ensureStandby(k watcherKey, w *remoteWatcher) {
 	if set == nil {
 		return
 	}
-	s := new(standby)
+	s, cfg := new(standby), w.Config
 	s.client.Store(w.Pull)
 	s.sub = set.account.Subscribe(nextPrefix+k.stream+"."+k.name, "", func(m *broker.Msg) {
-		if p, refused := parsePull(m.Data, m.Reply); m.Reply != "" && refused == "" {
+		if p, refused := parsePull(m.Data, m.Reply); m.Reply != "" && refused == "" && authz.MayUse(m, func() api.ConsumerConfig { return cfg }) {
 			client := s.client.Load().after(&p)
 			s.client.Store(&client)
 		}

@@ -14,7 +14,7 @@ import (
 // onNext handles a pull request.
 func (c *Consumer) onNext(m *broker.Msg) {
 	defer c.contain()
-	if m.Reply == "" {
+	if m.Reply == "" || !c.usableBy(m) {
 		return
 	}
 	if c.set.svc.opts.CheckLevel(m) != nil {

@@ -15,6 +15,7 @@ const sequenceJump = 1 << 32
 // another consumer now has the name. See failover.
 func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 	log := s.changeLog(source)
+	w.Config.Readable = w.Readable
 	plan := func(r storage.Reader) consumer.Spec {
 		spec := consumer.Spec{Config: w.Config, Start: w.Start, Delivered: w.Delivered}
 		if planted.WatchSkips.On() {

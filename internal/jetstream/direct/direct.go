@@ -15,6 +15,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -140,7 +141,7 @@ func (d *Handler) subjectForm(m *broker.Msg, bounce func()) {
 	if len(m.Data) > 0 || len(m.Header) > 0 {
 		var req api.MsgGetRequest
 		w := &answer{d: d, out: m.Out, reply: m.Reply}
-		if !w.accepts(m, &req) {
+		if !w.accepts(m, m.Data, &req) {
 			return
 		}
 		noHeaders, req.NoHeaders, req.MaxBytes = req.NoHeaders, false, 0
@@ -161,26 +162,27 @@ func (d *Handler) wholeForm(m *broker.Msg, bounce func()) {
 		return
 	}
 	req := new(api.MsgGetRequest)
-	if !w.accepts(m, req) {
+	body, restriction := authz.Unwrap(m.Data)
+	if !w.accepts(m, body, req) {
 		return
 	}
 	switch {
 	case !selects(req) && len(req.MultiLast) == 0:
 		w.status(statusEmpty)
-	case conflicting(req) || conflictingDirect(req):
+	case conflicting(req) || conflictingDirect(req), restriction.Keys != nil && (req.Batch > 0 || len(req.MultiLast) > 0):
 		w.status(statusBad)
 	default:
-		d.read(m, bounce, query{request: req, noHeaders: req.NoHeaders})
+		d.read(m, bounce, query{request: req, readable: restriction.Keys, noHeaders: req.NoHeaders})
 	}
 }
 
 // accepts reads a request, leniently; one that is not accepted is answered.
-func (w *answer) accepts(m *broker.Msg, req *api.MsgGetRequest) bool {
+func (w *answer) accepts(m *broker.Msg, body []byte, req *api.MsgGetRequest) bool {
 	if w.d.opts.CheckLevel(m) != nil {
 		w.status(statusLevel)
 		return false
 	}
-	if len(m.Data) > 0 && api.DecodeLenient(m.Data, req) != nil {
+	if len(body) > 0 && api.DecodeLenient(body, req) != nil {
 		w.status(statusMalformed)
 		return false
 	}

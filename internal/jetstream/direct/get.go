@@ -8,6 +8,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
@@ -18,6 +19,7 @@ import (
 type query struct {
 	request   *api.MsgGetRequest // nil in the subject form
 	last      string             // the subject, in that form
+	readable  *subject.Selection // if not nil, the sender may read only these subjects
 	noHeaders bool
 }
 
@@ -155,6 +157,10 @@ func (g *get) finish(out *broker.Batch) {
 		g.batch(s, g.request)
 	default:
 		msg, ok, err := Lookup(s, g.request)
+		if ok && g.readable != nil && !g.readable.Has(msg.Subject) {
+			g.status("403 " + authz.NotReadable(g.d.stream.Name(), msg.Seq).Description)
+			break
+		}
 		g.one(&msg, ok, err, g.noHeaders)
 	}
 	g.release()

@@ -1,0 +1,133 @@
+package broker
+
+import (
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/auth"
+)
+
+// Guard applies the permissions that need knowledge of JetStream. Its methods run on the publisher's goroutine, must not
+// block, and must not keep their arguments.
+type Guard interface {
+	// Admit decides a message of a client with permissions.
+	Admit(c *Client, subj string, header, data []byte) Verdict
+	// Shows reports whether a client with grants may receive a message.
+	Shows(c *Client, m *Msg, why Interested) bool
+}
+
+// Verdict is a Guard's decision on a message. The zero value leaves it to the subject permissions.
+type Verdict struct {
+	Decided, Refused bool
+
+	// Header and Data are the message to route, or the reply to a refused one. A refusal without a reply is reported as a
+	// permissions violation.
+	Header, Data []byte
+
+	// Deliveries is the deliver subject of a consumer that the message creates in another account or domain, whose server
+	// cannot address the deliveries to the user.
+	Deliveries string
+}
+
+// Interested is the reason for which a client with grants may receive a message, if its Guard agrees.
+type Interested uint8
+
+const (
+	ByAddress      Interested = iota // the message is addressed to the client's user
+	ByRequest                        // it is sent to the reply subject of the client's request to another client
+	ByConsumer                       // it is sent to a Verdict.Deliveries of the client
+	BySubscription                   // it is not sent to an inbox, and the client may subscribe to it
+)
+
+// How long a client with grants receives the messages to an inbox that it has named.
+var (
+	awaitReplies    = auth.Responses{TTL: answerTimeMax}
+	awaitDeliveries = auth.Responses{}
+)
+
+// Admit asks the broker's Guard about a message of the client.
+func (c *Client) Admit(subj string, header, data []byte) (v Verdict) {
+	if guard := c.Account().broker.Guard; guard != nil {
+		v = guard.Admit(c, subj, header, data)
+	}
+	if v.Deliveries != "" {
+		c.deliveries.note(v.Deliveries, &awaitDeliveries)
+	}
+	return v
+}
+
+// authorize checks a message of a client with permissions, and may replace its header and data. It reports a refusal to
+// the client.
+func (c *Client) authorize(out *Batch, st *state, m *Msg) bool {
+	p := st.identity.Permissions
+	v := c.Admit(m.Subject, m.Header, m.Data)
+	switch lists := p.Lists(); {
+	case v.Refused:
+	case v.Decided:
+		m.Header, m.Data = v.Header, v.Data
+		return true
+	case p.Grants() != nil && auth.Governed(m.Subject) && st.account.broker.Guard == nil:
+	case lists.CanPublish(m.Subject) || c.replies.allow(m.Subject):
+		if p.Grants() != nil && m.Reply != "" && !strings.HasPrefix(m.Subject, "$SYS.") { // The server addresses its replies.
+			c.requests.note(m.Reply, &awaitReplies)
+		}
+		return true
+	}
+	text := `Permissions Violation for Publish to "` + m.Subject + `"`
+	m.Trace.Refuse(text)
+	answerable := m.Reply != "" && (len(v.Data) > 0 || len(v.Header) > 0 && st.traits.Headers)
+	if !answerable || !c.respond(out, m.Reply, v.Header, v.Data) {
+		c.SendErr(out, text)
+	}
+	return false
+}
+
+// respond sends a reply to the client alone, and reports whether it has a subscription for it.
+func (c *Client) respond(out *Batch, reply string, header, data []byte) bool {
+	st := c.state.Load()
+	f := out.push()
+	defer out.pop(f)
+	st.account.subs.Match(reply, &f.found)
+	f.msg = Msg{Subject: reply, Header: header, Data: data, reach: st.own}
+	d := delivery{batch: out, msg: &f.msg, to: reply}
+	for _, list := range f.found.Plain {
+		for _, s := range list {
+			if s.client == c {
+				return c.deliver(&d, s)
+			}
+		}
+	}
+	return false
+}
+
+// screened reports whether the messages of a subscription must be checked one by one.
+func screened(p *auth.Permissions, s *Sub) bool {
+	return p.Grants() != nil || p.Filtered(s.subject, s.queue)
+}
+
+// mayReceive reports whether the client's permissions let it receive a message in a queue group, which may be empty.
+func (c *Client) mayReceive(st *state, d *delivery, queue string) bool {
+	return !st.identity.Permissions.Denies(d.msg.Subject, queue) && c.shows(st, d.to, queue, d.msg)
+}
+
+// shows applies the grants to a message. Anybody can subscribe to an inbox, so a subscription alone never entitles a user
+// with grants to the messages there.
+func (c *Client) shows(st *state, to, queue string, m *Msg) bool {
+	p, guard := st.identity.Permissions, st.account.broker.Guard
+	if p.Grants() == nil {
+		return true
+	}
+	why := BySubscription
+	switch {
+	case guard == nil:
+		return false
+	case m.reach == st.own:
+		why = ByAddress
+	case c.deliveries.has(to):
+		why = ByConsumer
+	case auth.IsInbox(to) && c.requests.has(to):
+		why = ByRequest
+	case auth.IsInbox(to) || !p.CanSubscribe(to, queue):
+		return false
+	}
+	return guard.Shows(c, m, why)
+}

@@ -1,0 +1,162 @@
+package authz
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// MissingToConfigure returns the permission that the sender lacks for a configuration, as a phrase that follows "the
+// user", or "" if there is none. old is nil if the stream does not exist or is in another domain. An update that leaves
+// the flow of messages unchanged needs no permission for it, because it was authorized earlier.
+func (c *Sender) MissingToConfigure(old, cfg *api.StreamConfig, creates bool) (missing string) {
+	switch {
+	case !c.Restricted():
+		return ""
+	case c.relayed:
+		return "is unknown, because the server relayed the request; send it from a client"
+	case old == nil || !sameFlow(old, cfg):
+		missing = c.missingOutside(cfg)
+	}
+	if missing == "" {
+		missing = missingRight(c, cfg, old, creates)
+	}
+	if missing != "" && old != nil && !sameFlow(old, cfg) {
+		missing += " (a change of subjects, transform, sources, mirror or republish needs permission for all of them)"
+	}
+	return missing
+}
+
+// missingOutside is like missingRight for the subjects and streams outside of the configured stream: those that it
+// receives messages from, and those that it sends messages to.
+func (c *Sender) missingOutside(cfg *api.StreamConfig) string {
+	if r := cfg.Republish; r != nil {
+		t, err := subject.NewTransform(r.Source, r.Destination)
+		switch {
+		case err != nil && (c.remote == "" || !c.manages()): // Another domain's server may accept more.
+			return "has configured an invalid republish: " + err.Error()
+		case err == nil && !c.maySend(t.Range()):
+			return fmt.Sprintf("may not publish to %q, to which the stream would republish", t.Range())
+		}
+	}
+	for _, o := range cfg.Origins() {
+		for _, f := range o.Filters() {
+			if !c.MayRead(o, f) {
+				return fmt.Sprintf("may not read %q of stream %s, which the stream would copy", f, o.Name)
+			}
+		}
+		if e := o.External; e != nil && e.DeliverPrefix != "" && !c.mayDeliver(e.DeliverPrefix+".>") {
+			return fmt.Sprintf("may not publish below %q, where stream %s would deliver", e.DeliverPrefix, o.Name)
+		}
+	}
+	bucket, _ := kv.BucketName(cfg.Name)
+	for _, s := range cfg.Subjects {
+		if s != kv.Subject(bucket, ">") && !c.mayCapture(s) {
+			return fmt.Sprintf("may not subscribe to all of %q, which the stream would store", s)
+		}
+	}
+	return ""
+}
+
+// manages reports whether the sender is an administrator of the account's streams, whose allow list covers the whole
+// API. Such a user needs no permission to publish in order to have a stream send or store messages. A deny entry removes
+// only what it names, so a role without delete and purge is still an administrator.
+func (c *Sender) manages() bool {
+	return c.allows(api.Prefix+">", c.rights.AllowsPublish) && (c.grants == nil || c.rights.HasAllowList())
+}
+
+// readingRequests are the requests whose replies or deliveries carry stored messages.
+var readingRequests = []string{
+	"DIRECT.GET.>", "STREAM.MSG.GET.*", "STREAM.SNAPSHOT.*", "CONSUMER.CREATE.>", "CONSUMER.DURABLE.CREATE.>", "CONSUMER.MSG.NEXT.>",
+	api.RangeSubject + ">", api.ReadAtSubject + ">",
+}
+
+// readsAll reports whether the sender is an administrator who may read every stream in every way.
+func (c *Sender) readsAll() bool {
+	return c.manages() && !slices.ContainsFunc(readingRequests, func(request string) bool { return c.denied(api.Prefix + request) })
+}
+
+// maySend reports whether the sender may have a stream republish to all subjects of the pattern.
+func (c *Sender) maySend(pattern string) bool {
+	switch first := subject.Token(pattern, 1); {
+	case c.grants != nil && auth.Governed(pattern):
+		return c.CanPublish(pattern)
+	case c.remote == "":
+		return c.CanPublish(pattern) || c.manages() && !c.denied(pattern) && !c.in.Acts(pattern)
+	case first == "*" || first == ">": // It may produce the subject of any bucket.
+		return c.listed(api.Prefix+">") && !c.denied(pattern)
+	}
+	return c.CanPublish(pattern) || c.manages() && !c.denied(pattern) && !reserved(pattern)
+}
+
+// mayDeliver reports whether the sender may have another server deliver to a pattern. It needs no permission for
+// subjects that nothing captures, because users usually may not publish to their own inboxes.
+func (c *Sender) mayDeliver(pattern string) bool {
+	if c.remote != "" {
+		return c.CanPublish(pattern) || !reserved(pattern)
+	}
+	return c.CanPublish(pattern) || !c.forbidden(pattern) && !c.in.Captures(pattern)
+}
+
+// mayCapture reports whether the sender may have a stream store the messages of a pattern.
+func (c *Sender) mayCapture(pattern string) bool {
+	switch {
+	case !c.foreign() && c.rights.Filtered(pattern, ""):
+		return false
+	case c.grants != nil:
+		return !auth.Governed(pattern) && c.maySubscribe(pattern)
+	}
+	return !private(pattern) || c.maySubscribe(pattern) || c.readsAll()
+}
+
+func (c *Sender) maySubscribe(subj string) bool {
+	switch {
+	case c.grants != nil && private(subj):
+		return false
+	case c.foreign():
+		return c.readsAll()
+	}
+	return c.rights.CanSubscribe(subj, "")
+}
+
+// private reports whether a pattern can match messages that are meant for one recipient: replies and deliveries to an
+// inbox, or requests to JetStream. Storing them needs the permission to subscribe to them. Other subjects need none,
+// because those who provision streams usually may subscribe only to their own inbox.
+func private(pattern string) bool {
+	switch first := subject.Token(pattern, 1); first {
+	case "*", ">", "_R_", "$JSC":
+		return true
+	case "$JS":
+		return subject.Token(pattern, 2) != "EVENT"
+	default:
+		return auth.IsInbox(first)
+	}
+}
+
+// Reach returns who may receive the messages on a subject that the sender has named for a consumer's deliveries or for a
+// backup.
+func (c *Sender) Reach(a *broker.Account, to, group string) broker.Reach {
+	switch {
+	case c.relayed && a.Captures(to):
+		return broker.ReachClients
+	case c.foreign():
+		if c.rights == nil && !a.Captures(to) {
+			return broker.ReachAll
+		}
+		return broker.ReachClients
+	case c.grants != nil && (private(to) || auth.Governed(to)): // Such a user receives only what is addressed to it.
+	case c.rights.CanPublish(to):
+		return broker.ReachAll
+	case c.rights.AllowsPublish(api.Prefix+">") && !c.rights.DeniesPublish(to):
+		return broker.ReachClients
+	case group != "" && strings.HasPrefix(to, "_INBOX."):
+		return broker.ReachClients // Clients of several users share such a consumer, and the first one created it.
+	}
+	return broker.ReachUser(c.User())
+}

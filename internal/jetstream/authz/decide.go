@@ -1,0 +1,275 @@
+package authz
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/auth/grant"
+	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// Decide returns the error for a request that the sender may not make. For a permitted request it may add a restriction
+// and change the header and body. Deciding a request again changes nothing.
+//
+// For a sender without grants, the caller has checked the request's subject against the subject permissions. That is
+// the whole decision for a standard request in this domain, as on nats-server.
+func (c *Sender) Decide(r *Request) (refused *api.Error) {
+	switch {
+	case !c.Restricted():
+		return nil
+	case r.kind == nil && c.grants == nil && c.remote != "" && !r.extension():
+		return nil // The other domain may run a nats-server with more requests.
+	case r.kind == nil:
+		return api.ErrKeysDenied.With(fmt.Sprintf("a restricted user may not send %q", r.subject))
+	case c.grants == nil && c.remote == "" && !r.extension():
+		return nil
+	}
+	if r.kind.keys != nil {
+		r.kind.keys(r)
+	}
+	if c.grants != nil {
+		refused = c.byGrants(r)
+	} else {
+		refused = c.bySubjects(r)
+	}
+	if refused != nil {
+		return refused
+	}
+	return c.sideEffects(r)
+}
+
+// bySubjects permits an extension only for keys that the sender could read or write with standard requests.
+func (c *Sender) bySubjects(r *Request) *api.Error {
+	switch {
+	case !r.extension() || r.bucket == "" || r.action == 0:
+		return nil
+	case r.extent == some:
+		if !c.writable(r.bucket).Empty() {
+			return nil
+		} else if r.kind.refusal != nil {
+			return r.kind.refusal
+		}
+	// The check at publish time treats the wildcard ">" as an ordinary token, which an import of "*" lets through.
+	case !c.listed(r.subject):
+		return api.ErrKeysDenied.With(fmt.Sprintf("the request needs permission for all of %q", r.subject))
+	case r.action == grant.Write && c.CanPublish(r.filters[0]), r.action == grant.Read && c.readsByExtension(r):
+		return nil
+	}
+	if r.extent == narrowed { // Only grants narrow a request.
+		return api.ErrKeysDenied.With(fmt.Sprintf("the user lacks permission to get some of the keys in %q", r.filters[0]))
+	}
+	return r.denied(r.filters[0])
+}
+
+// readsByExtension reports whether the sender may read the request's keys with a standard request, or has a permission
+// that names the extension.
+func (c *Sender) readsByExtension(r *Request) bool {
+	if c.denied(directPrefix + r.stream + "." + r.filters[0]) {
+		return false
+	}
+	if c.namesExtension(r) {
+		return true
+	}
+	for _, request := range readRequests(r.stream, r.filters[0], false) {
+		if c.listed(api.Prefix + request) {
+			if strings.HasPrefix(request, "DIRECT.") {
+				r.setHeader(headerIfDirect, "1")
+			}
+			return true
+		}
+	}
+	return false
+}
+
+// namesExtension reports whether the request is allowed by an entry or import that was written for cleat's extensions.
+func (c *Sender) namesExtension(r *Request) bool {
+	if c.foreign() { // The import's local name is arbitrary.
+		return !c.listed(strings.Replace(r.subject, ".CLEAT.", ".OTHER.", 1))
+	}
+	return c.allows(r.subject, func(name string) bool { return c.rights.AllowsByToken(name, "CLEAT") })
+}
+
+// byGrants decides for a user with grants. A request is permitted by a grant or by an entry of the allow list. Any
+// denial wins over both.
+func (c *Sender) byGrants(r *Request) *api.Error {
+	if r.kind == &put {
+		if !c.CanPublish(r.subject) {
+			return r.denied(r.subject)
+		}
+		return nil
+	}
+	if c.denied(r.subject) {
+		return api.ErrKeysDenied.With(fmt.Sprintf("the user's permissions deny %q", r.subject))
+	}
+	if c.foreign() {
+		if refused := c.route().bySubjects(r); refused != nil {
+			return refused
+		}
+	}
+	listed := c.rights.HasAllowList() && c.listed(r.subject) && c.bySubjects(r) == nil
+	switch {
+	case r.extent == account, listed && r.bucket == "":
+	case r.extent == listing:
+		r.Buckets = append(r.Buckets, c.grants)
+		r.OnlyBuckets = r.OnlyBuckets || c.rights.HasAllowList()
+	case r.bucket != "":
+		return c.inBucket(r, listed)
+	case r.extent == operator || c.rights.HasAllowList():
+		return api.ErrKeysDenied.With(fmt.Sprintf("the user has no permission for %q", r.subject))
+	}
+	return nil
+}
+
+// inBucket decides a request about a bucket. listed is set if the allow list permits it.
+func (c *Sender) inBucket(r *Request, listed bool) *api.Error {
+	keysFor := func(action grant.Action) subject.Selection {
+		keys := c.keys(action, r.bucket)
+		if listed {
+			keys.Allow = []string{">"}
+		}
+		return keys
+	}
+	covered := func(filter string) bool {
+		if r.erases && c.keys(grant.Write, r.bucket).Denies(filter) {
+			return false
+		}
+		return slices.ContainsFunc([]grant.Action{grant.Read, grant.Write, grant.Admin}, func(a grant.Action) bool {
+			return r.action&a != 0 && keysFor(a).Covers(filter)
+		})
+	}
+	switch missing := slices.IndexFunc(r.filters, func(f string) bool { return !covered(f) }); {
+	case missing < 0:
+	case r.extent == open:
+		if !listed && !c.grants.Opens(r.bucket) {
+			return r.denied(">")
+		}
+	case r.extent == some:
+		if keysFor(r.action).Empty() {
+			return r.denied(">")
+		}
+	case r.extent == narrowed:
+		keys := keysFor(r.action).And(subject.Selection{Allow: r.filters})
+		if keys.Empty() {
+			return r.denied(r.filters[missing])
+		}
+		r.narrow(keys)
+	case r.kind.declares && c.grants.Opens(r.bucket):
+		r.Declare = true
+	default:
+		return r.denied(r.filters[missing])
+	}
+	if r.kind.owned {
+		// Another user's consumer can show any key, and removing it interrupts that user.
+		manages := keysFor(grant.Read).Covers(">") && (listed || c.keys(grant.Admin, r.bucket).Covers(">"))
+		if !manages {
+			return c.limitToOwn(r)
+		}
+	}
+	return nil
+}
+
+// limitToOwn limits a request to the consumers of the sender's user.
+func (c *Sender) limitToOwn(r *Request) *api.Error {
+	// The users behind a leaf connection stay distinct, and none of them can become a user of this server.
+	owner := func(claimed string) string {
+		if own := c.owner(); c.IsLeaf() {
+			return strings.TrimSuffix(claimed, own) + own
+		}
+		return c.owner()
+	}
+	switch {
+	case r.consumer != nil: // The owner is in the configuration, so that any server can create the consumer.
+		q := new(api.ConsumerCreateRequest)
+		if refused := api.Decode(r.Body, q); refused != nil {
+			return refused
+		}
+		metadata := map[string]string{}
+		maps.Copy(metadata, q.Config.Metadata)
+		metadata[api.MetadataOwner] = owner(metadata[api.MetadataOwner])
+		q.Config.Metadata = metadata
+		r.Body, _ = json.Marshal(q) // It was just decoded.
+	case r.kind.reply == statusReply:
+		r.setHeader(headerOwner, owner(r.header(headerOwner)))
+	default:
+		r.Owner = owner(r.Owner)
+	}
+	return nil
+}
+
+// sideEffects checks what a request would make the server read or write besides its own keys. In this domain, the
+// handlers check that too, with the stream's configuration at hand.
+func (c *Sender) sideEffects(r *Request) *api.Error {
+	switch {
+	case r.kind == &put && len(r.Header) > 0:
+		return c.putHeaders(r)
+	case r.kind.byBucket && c.remote != "":
+		c.addScope(r)
+	case c.remote == "" || r.Declare:
+	case r.deliverTo != "" && !c.mayDeliver(r.deliverTo):
+		return api.ErrKeysDenied.With(fmt.Sprintf("the user may not publish to %q, where the server would deliver", r.deliverTo))
+	case r.config != nil:
+		if missing := c.MissingToConfigure(nil, r.config, !strings.HasPrefix(r.subject, api.Prefix+"STREAM.UPDATE.")); missing != "" {
+			return api.ErrKeysDenied.With("the user " + missing)
+		}
+	}
+	return nil
+}
+
+// putHeaders checks the headers of a put that act on other keys.
+func (c *Sender) putHeaders(r *Request) *api.Error {
+	h, self := stream.ParseHeader(r.Header), &api.StreamSource{Name: kv.StreamName(r.bucket)}
+	var writes []string
+	var reads string
+	if h.RollsUpAll() {
+		writes = append(writes, kv.Subject(r.bucket, ">"))
+	}
+	if s := h.Schedule; s != nil {
+		writes, reads = append(writes, s.Target, s.Scheduler), s.Source
+	}
+	for _, key := range writes {
+		if key != "" && !c.CanPublish(key) {
+			return r.denied(key)
+		}
+	}
+	// A failed condition reveals that the other key exists, and its revision.
+	if other := r.header(header.ExpectedSubject); c.grants != nil && other != "" && !c.CanPublish(other) && !c.MayRead(self, other) {
+		reads = other
+	}
+	if reads != "" && !c.MayRead(self, reads) {
+		r.action = grant.Read
+		return r.denied(reads)
+	}
+	if r.header(api.HeaderLease) != "" {
+		c.addScope(r)
+	}
+	return nil
+}
+
+// addScope limits a message that uses a lease to the keys that the sender may write.
+func (c *Sender) addScope(r *Request) {
+	if scope := c.Writable(r.bucket); scope != "" {
+		earlier := subject.Scope(r.header(HeaderScope)).Selection()
+		r.setHeader(HeaderScope, string(scope.Selection().And(earlier).Scope()))
+	}
+}
+
+// denied returns the error for a missing permission. It names only what the request named.
+func (r *Request) denied(filter string) *api.Error {
+	switch r.action {
+	case 0:
+		return api.ErrKeysDenied.With("the user has no grant on bucket " + r.bucket)
+	case grant.Admin:
+		if r.erases {
+			return api.ErrKeysDenied.With("the user may not erase " + r.what(filter))
+		}
+		return api.ErrKeysDenied.With("the user may not administer bucket " + r.bucket)
+	}
+	return api.ErrKeysDenied.With(fmt.Sprintf("the user may not %s %s", r.action&^grant.Admin, r.what(filter)))
+}

@@ -1,0 +1,133 @@
+package authz
+
+import (
+	"bytes"
+	"encoding/json"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/auth/grant"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// Guard implements broker.Guard. It decides on a user's own server what no other server can: everything for a user with
+// grants, and requests to other domains for the rest.
+type Guard struct {
+	Domain string // this server's
+}
+
+// Admit decides a message before it is routed.
+func (g Guard) Admit(c *broker.Client, subj string, hdr, body []byte) (v broker.Verdict) {
+	by := clientIn(c, c.Account(), g.Domain)
+	if by.grants == nil && (!strings.HasPrefix(subj, "$JS.") || strings.HasPrefix(subj, api.Prefix)) {
+		return v
+	}
+	r, ok := Parse(subj, hdr, body)
+	if !ok && by.grants != nil { // Grants name a bucket, by whatever prefix the account imports it.
+		if there, name := by.in.ImportedAs(subj); there != nil {
+			by.in = there
+			r, ok = Parse(name, hdr, body)
+		}
+	}
+	if !ok {
+		return v
+	}
+	if r.prefix != "" && (r.prefix != api.Prefix || !by.foreign() && r.leavesSettings() && by.in.ServedByLeaf(subj)) {
+		by.remote = r.prefix
+	}
+	if by.grants == nil && (by.remote == "" || !by.rights.CanPublish(subj)) {
+		return v
+	}
+	if refused := by.Decide(&r); refused != nil {
+		if v.Decided, v.Refused = true, true; by.grants != nil {
+			v.Header, v.Data = r.Refusal(refused)
+		}
+		return v
+	}
+	v = broker.Verdict{Decided: true, Header: r.Header, Data: r.Wrap(r.Body)}
+	if r.consumer != nil && (by.remote != "" || by.foreign() || by.in.Imported(subj)) {
+		v.Deliveries = r.deliverTo
+	}
+	return v
+}
+
+// leavesSettings reports whether the request needs checks that a handler makes only for a sender that it knows.
+func (r *Request) leavesSettings() bool {
+	return r.kind != nil && (r.kind.keys != nil || r.kind.byBucket)
+}
+
+// Refusal returns the reply that reports an error in the form that clients expect for the request.
+func (r *Request) Refusal(err *api.Error) (hdr, body []byte) {
+	if r.kind != nil && r.kind.reply == statusReply {
+		return Status(err), nil
+	}
+	body, _ = json.Marshal(&api.Header{Error: err}) // It holds only strings and numbers.
+	return nil, body
+}
+
+// Status returns the header block of a status message that reports a refusal.
+func Status(err *api.Error) []byte {
+	printable := strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return -1
+		}
+		return r
+	}, err.Description)
+	return header.Status("403 " + printable)
+}
+
+// Shows reports whether a user with grants may receive a message that its subscription matched.
+func (g Guard) Shows(c *broker.Client, m *broker.Msg, why broker.Interested) bool {
+	by := clientIn(c, c.Account(), g.Domain)
+	if name, delivered := deliveredBy(m.Reply); delivered {
+		// The grants may have changed since the consumer was created, or its server may not have narrowed it.
+		bucket, ok := kv.BucketName(name)
+		return ok && by.watches(bucket, m.Subject) || !ok && why != broker.ByConsumer
+	}
+	switch {
+	case why == broker.ByAddress:
+		return true
+	case why == broker.ByConsumer: // a heartbeat or flow control request
+		_, isStatus := header.CutStatus(m.Header)
+		return isStatus && len(m.Data) == 0
+	case why == broker.ByRequest: // The user may have named another user's reply subject.
+		return !header.Has(m.Header, stream.HdrSubject) && !bytes.HasPrefix(m.Data, []byte(`{"type":"io.nats.jetstream.api.`))
+	case strings.HasPrefix(m.Subject, "$KV."):
+		return by.keys(grant.Read, subject.Token(m.Subject, 2)).Has(m.Subject)
+	}
+	// The audit advisory quotes the requests of other users.
+	return !private(m.Subject) && m.Subject != "$JS.EVENT.ADVISORY.API"
+}
+
+// deliveredBy returns the stream of a consumer's delivery, which its reply subject names.
+func deliveredBy(reply string) (name string, ok bool) {
+	if !strings.HasPrefix(reply, broker.AckPrefix) {
+		return "", false
+	}
+	return subject.Token(withoutDomain(reply[len("$JS."):]), 2), true
+}
+
+// watches reports whether a user with grants may receive a key from a consumer.
+func (c *Sender) watches(bucket, subj string) bool {
+	keys := c.keys(grant.Read, bucket)
+	if keys.Has(subj) {
+		return true
+	}
+	if keys.Denies(subj) || !c.rights.HasAllowList() {
+		return false
+	}
+	name := kv.StreamName(bucket)
+	allowed := func(request string) bool {
+		return mentions(c.rights, api.Prefix+request) || mentions(c.rights, "$JS.*.API."+request)
+	}
+	return slices.ContainsFunc([]string{"CONSUMER.CREATE." + name, "CONSUMER.CREATE." + name + ".>", "CONSUMER.*.*." + name + ".*"}, allowed)
+}
+
+func mentions(p *auth.Permissions, pattern string) bool { return !p.PublishWithin(pattern).Empty() }

@@ -1,0 +1,362 @@
+package authz
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"slices"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/auth/grant"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// extent says how much of a request's filters the sender's permission must cover.
+type extent uint8
+
+const (
+	whole    extent = iota // all of them, because the result must be complete or the keys are changed
+	narrowed               // any part; the reply leaves out the rest
+	some                   // any key of the bucket, because the request names none
+	open                   // any action on any key of the bucket
+	account                // nothing; the request is about the account
+	listing                // nothing; the reply leaves out the buckets that are closed to the sender
+	operator               // the request manages servers, and only a subject permission can allow it
+)
+
+// kind declares a type of request.
+type kind struct {
+	// subject follows the API prefix. Its first "*" is the stream, or the bucket if byBucket is set. A final ">" is the key
+	// filter, unless keys sets one. Without a filter, the request is about all keys.
+	subject  string
+	byBucket bool
+
+	action grant.Action
+	extent extent
+	keys   func(r *Request) // takes the filters from the body, and may change the action and extent
+
+	owned    bool       // it uses consumers, so a user with grants sees only its own
+	declares bool       // it is permitted with any grant if it changes nothing
+	reply    replyForm  // of a refusal
+	refusal  *api.Error // if set, the error for a sender who lacks the action by its subject permissions
+}
+
+type replyForm uint8
+
+const (
+	jsonReply replyForm = iota
+	statusReply
+)
+
+// kinds declares every request that a client can send. A restricted sender is refused any other. The frequent ones come
+// first.
+var kinds = []kind{
+	{subject: "DIRECT.GET.*.>", action: grant.Read, reply: statusReply},
+	{subject: "DIRECT.GET.*", action: grant.Read, keys: getKeys, reply: statusReply},
+	{subject: "STREAM.MSG.GET.*", action: grant.Read, keys: getKeys},
+	{subject: "CLEAT.LEASE.RENEW.*.*", byBucket: true, action: grant.Write, extent: some, refusal: api.ErrLeaseUseDenied},
+	{subject: "CONSUMER.MSG.NEXT.*.*", action: grant.Read, extent: some, owned: true, reply: statusReply},
+
+	{subject: "STREAM.INFO.*", extent: open, keys: infoKeys},
+	{subject: api.RangeSubject + "*.>", action: grant.Read, extent: narrowed},
+	{subject: api.ReadAtSubject + "*.>", action: grant.Read, extent: narrowed},
+	{subject: "STREAM.SNAPSHOT.*", action: grant.Read, keys: snapshotKeys},
+	{subject: "CONSUMER.CREATE.*", action: grant.Read, keys: consumerKeys, owned: true},
+	{subject: "CONSUMER.CREATE.*.>", action: grant.Read, keys: consumerKeys, owned: true},
+	{subject: "CONSUMER.DURABLE.CREATE.*.*", action: grant.Read, keys: consumerKeys, owned: true},
+	{subject: "CONSUMER.INFO.*.*", action: grant.Read, extent: some, owned: true},
+	{subject: "CONSUMER.DELETE.*.*", action: grant.Read, extent: some, owned: true},
+	{subject: "CONSUMER.PAUSE.*.*", action: grant.Read, extent: some, owned: true},
+	{subject: "CONSUMER.RESET.*.*", action: grant.Read, extent: some, owned: true},
+	{subject: "CONSUMER.UNPIN.*.*", action: grant.Read, extent: some, owned: true},
+	{subject: "CONSUMER.NAMES.*", extent: open, owned: true},
+	{subject: "CONSUMER.LIST.*", extent: open, owned: true},
+
+	{subject: api.DeleteKeysSubject + "*.>", action: grant.Write},
+	{subject: "STREAM.PURGE.*", action: grant.Admin, keys: purgeKeys},
+	{subject: leaseGrant, byBucket: true, action: grant.Write, extent: some},
+	{subject: leaseRevoke, byBucket: true, action: grant.Write, extent: some, refusal: api.ErrLeaseRevokeDenied},
+	{subject: "CLEAT.LEASE.LIST.*", byBucket: true, extent: open},
+
+	{subject: "STREAM.CREATE.*", action: grant.Admin, keys: configKeys, declares: true},
+	{subject: "STREAM.UPDATE.*", action: grant.Admin, keys: configKeys, declares: true},
+	{subject: "STREAM.RESTORE.*", action: grant.Admin, keys: restoreKeys},
+	{subject: "STREAM.DELETE.*", action: grant.Admin, keys: erasesKeys},
+	{subject: "STREAM.MSG.DELETE.*", action: grant.Admin, keys: erasesKeys},
+	{subject: "STREAM.LEADER.STEPDOWN.*", action: grant.Admin},
+	{subject: "STREAM.PEER.REMOVE.*", action: grant.Admin},
+	{subject: "STREAM.PEER.EVACUATE.*", action: grant.Admin},
+	{subject: "STREAM.CANCEL_MOVE.*", action: grant.Admin},
+	{subject: "CONSUMER.LEADER.STEPDOWN.*.*", action: grant.Admin},
+	{subject: "CONSUMER.PEER.REMOVE.*.*", action: grant.Admin},
+	{subject: "CONSUMER.PEER.EVACUATE.*.*", action: grant.Admin},
+
+	{subject: "INFO", extent: account},
+	{subject: "CLEAT.UPGRADE.STATUS", extent: account},
+	{subject: "STREAM.NAMES", extent: listing},
+	{subject: "STREAM.LIST", extent: listing},
+
+	{subject: "ACCOUNT.>", extent: operator},
+	{subject: "META.>", extent: operator},
+	{subject: "SERVER.>", extent: operator},
+	{subject: api.LayoutSubject, extent: operator},
+	{subject: api.ReplicaMoveSubject + ".*.*", extent: operator},
+	{subject: "CLEAT.UPGRADE.FINALIZE", extent: operator},
+}
+
+const (
+	leaseGrant  = "CLEAT.LEASE.GRANT.*"
+	leaseRevoke = "CLEAT.LEASE.REVOKE.*.*"
+)
+
+// The messages to a stream that are not API requests. Their subjects follow "$JS.".
+var (
+	put       = kind{action: grant.Write}
+	transfers = []kind{
+		{subject: "ACK.*.>", action: grant.Read, extent: some, owned: true, reply: statusReply},
+		{subject: "FC.*.>", action: grant.Read, extent: some, owned: true, reply: statusReply},
+		{subject: "SNAPSHOT.ACK.*.>", action: grant.Read, keys: allKeys},
+		{subject: "SNAPSHOT.RESTORE.*.>", action: grant.Admin, keys: erasesKeys},
+	}
+)
+
+// Request is a message to JetStream, reduced to what it needs permission for.
+type Request struct {
+	Header, Body []byte
+	Restriction  // what the servers on its way have imposed
+
+	kind    *kind  // nil if the request is not declared
+	subject string // as the bucket's own domain names it
+	prefix  string // of the API that it was sent to; empty for a message outside the API
+	stream  string
+	bucket  string // empty if the stream is not a bucket
+
+	action  grant.Action
+	extent  extent
+	filters []string
+	erases  bool // it removes or replaces the keys, so a denial of write refuses it even to an administrator
+
+	// The settings by which the server would read or publish for the sender.
+	config    *api.StreamConfig
+	consumer  *api.ConsumerCreateRequest
+	deliverTo string
+}
+
+// Parse reduces a message to a Request. ok is false if the subject is not one of JetStream's.
+func Parse(subj string, header, body []byte) (r Request, ok bool) {
+	r = Request{Header: header, Body: body, subject: subj}
+	prefix, rest, isAPI := cutAPI(subj)
+	switch {
+	case strings.HasPrefix(rest, "$KV."):
+		if prefix == api.Prefix {
+			return r, true
+		}
+		r.kind, r.action, r.subject, r.prefix = &put, put.action, rest, prefix
+		r.bucket, r.filters = subject.Token(rest, 2), []string{rest}
+		return r, true
+	case strings.HasPrefix(rest, "$OBJ."):
+		return r, false
+	case isAPI:
+		if r.prefix = prefix; prefix != api.Prefix {
+			r.subject = api.Prefix + rest
+		}
+		r.Body, r.Restriction = Unwrap(body)
+		r.declare(kinds, rest)
+		return r, true
+	}
+	rest, ok = strings.CutPrefix(subj, "$JS.")
+	if ok {
+		r.declare(transfers, withoutDomain(rest))
+	}
+	return r, r.kind != nil
+}
+
+// cutAPI splits a subject after "$JS.API." or "$JS.DOMAIN.API.". If it has neither prefix, rest is the subject.
+func cutAPI(subj string) (prefix, rest string, ok bool) {
+	if rest, ok = strings.CutPrefix(subj, api.Prefix); ok {
+		return api.Prefix, rest, true
+	}
+	if rest, ok = strings.CutPrefix(subj, "$JS."); ok {
+		domain, after, _ := strings.Cut(rest, ".")
+		// "$JS.ACK.API." is an acknowledgement for the stream API.
+		if rest, ok = strings.CutPrefix(after, "API."); ok && domain != "ACK" && domain != "FC" {
+			return subj[:len(subj)-len(rest)], rest, true
+		}
+	}
+	return "", subj, false
+}
+
+// withoutDomain removes the domain and account that nats-server may put before a bucket's stream in the subject of an
+// acknowledgement or a flow control reply.
+func withoutDomain(rest string) string {
+	verb, names, _ := strings.Cut(rest, ".")
+	if verb != "ACK" && verb != "FC" || isBucket(subject.Token(names, 1)) || !isBucket(subject.Token(names, 3)) {
+		return rest
+	}
+	return verb + "." + strings.SplitN(names, ".", 3)[2]
+}
+
+func isBucket(stream string) bool {
+	_, ok := kv.BucketName(stream)
+	return ok
+}
+
+// declare fills in the request from the declaration that matches its subject, if there is one.
+func (r *Request) declare(list []kind, subj string) {
+	for i := range list {
+		if subject.Match(list[i].subject, subj) {
+			r.kind = &list[i]
+			break
+		}
+	}
+	k := r.kind
+	if k == nil {
+		return
+	}
+	r.action, r.extent = k.action, k.extent
+	at := strings.IndexByte(k.subject, '*')
+	if at < 0 || k.extent == operator {
+		return
+	}
+	name, filter, _ := strings.Cut(subj[at:], ".")
+	if r.stream = name; k.byBucket {
+		r.stream = kv.StreamName(name)
+	}
+	if bucket, ok := kv.BucketName(r.stream); ok {
+		r.bucket = bucket
+	}
+	if k.extent > narrowed || !strings.HasSuffix(k.subject, ">") {
+		filter = ">"
+	}
+	r.filters = []string{filter}
+}
+
+// Declared reports whether the type of the request is declared.
+func (r *Request) Declared() bool { return r.kind != nil }
+
+// extension reports whether the request is one of cleat's own. Permissions written for nats-server do not mention
+// those, so their subjects alone prove nothing.
+func (r *Request) extension() bool { return strings.HasPrefix(r.subject, api.Prefix+"CLEAT.") }
+
+// decode reads as much of the body as it can. A malformed body is refused by the server that handles it, but the part
+// that did decode is still checked, in case that server is more lenient.
+func (r *Request) decode(into any) { _ = json.NewDecoder(bytes.NewReader(r.Body)).Decode(into) }
+
+// setFilters sets the filters that are not empty. If there are none, or one is invalid, the request is about all keys.
+func (r *Request) setFilters(filters ...string) {
+	r.filters = slices.DeleteFunc(slices.Clone(filters), func(f string) bool { return f == "" })
+	if len(r.filters) == 0 || slices.ContainsFunc(r.filters, func(f string) bool { return !subject.Valid(f) }) {
+		r.filters = []string{">"}
+	}
+}
+
+func allKeys(r *Request) { r.setFilters() }
+
+func erasesKeys(r *Request) {
+	r.setFilters()
+	r.erases = true
+}
+
+func getKeys(r *Request) {
+	var q api.MsgGetRequest
+	r.decode(&q)
+	r.setFilters(append(q.MultiLast, q.LastFor, q.NextFor)...)
+	if q.Seq != 0 && q.Batch == 0 && q.LastFor+q.NextFor == "" && len(q.MultiLast) == 0 {
+		r.extent = narrowed // Only the replica knows the key of a revision.
+	}
+}
+
+func infoKeys(r *Request) {
+	var q api.StreamInfoRequest
+	if r.decode(&q); q.SubjectsFilter != "" {
+		r.action, r.extent = grant.Read, narrowed
+		r.setFilters(q.SubjectsFilter)
+	}
+}
+
+// purgeKeys makes the purge of one key a write, because clients remove delete markers that way.
+func purgeKeys(r *Request) {
+	var q api.StreamPurgeRequest
+	r.decode(&q)
+	r.setFilters(q.Filter)
+	if r.erases = true; subject.ValidLiteral(q.Filter) {
+		r.action |= grant.Write
+	}
+}
+
+func snapshotKeys(r *Request) {
+	var q api.StreamSnapshotRequest
+	r.decode(&q)
+	r.deliverTo = q.DeliverSubject
+}
+
+// consumerKeys narrows watchers. Consumers that keep a position or feed a copy must see every message of their filters.
+func consumerKeys(r *Request) {
+	r.consumer = new(api.ConsumerCreateRequest)
+	r.decode(r.consumer)
+	cfg := &r.consumer.Config
+	r.setFilters(append(slices.Clip(cfg.FilterSubjects), cfg.FilterSubject)...)
+	if cfg.Durable == "" && cfg.AckPolicy == api.AckNone && !cfg.Direct && !cfg.Sourcing {
+		r.extent = narrowed
+	}
+	// A value that cleat cannot parse ends the decoding, so the deliver subject is decoded on its own.
+	var q struct {
+		Config struct {
+			To string `json:"deliver_subject"`
+		}
+	}
+	r.decode(&q)
+	r.deliverTo = q.Config.To
+}
+
+// streamAccess is the part of a stream's configuration that reads or writes other subjects.
+type streamAccess struct {
+	Subjects  []string              `json:"subjects"`
+	Mirror    *api.StreamSource     `json:"mirror"`
+	Sources   []*api.StreamSource   `json:"sources"`
+	Transform *api.SubjectTransform `json:"subject_transform"`
+	Republish *api.Republish        `json:"republish"`
+	Metadata  map[string]string     `json:"metadata"`
+}
+
+func (r *Request) setConfig(q *streamAccess) {
+	r.config = &api.StreamConfig{
+		Name: r.stream, Subjects: q.Subjects, Mirror: q.Mirror, SubjectTransform: q.Transform, Republish: q.Republish,
+		Sources: slices.DeleteFunc(q.Sources, func(o *api.StreamSource) bool { return o == nil }), Metadata: q.Metadata,
+	}
+}
+
+func configKeys(r *Request) {
+	var q streamAccess
+	r.decode(&q)
+	r.setConfig(&q)
+}
+
+func restoreKeys(r *Request) {
+	var q struct{ Config streamAccess }
+	r.decode(&q)
+	r.setConfig(&q.Config)
+	r.erases = true
+}
+
+// what names the bucket and the keys of a filter, for an error.
+func (r *Request) what(filter string) string {
+	key := filter
+	if strings.HasPrefix(filter, "$KV.") {
+		_, key, _ = strings.Cut(filter[len("$KV."):], ".")
+	}
+	switch bucket := cmp.Or(r.bucket, r.stream); {
+	case key == ">" && r.extent == whole:
+		return "all keys of bucket " + bucket
+	case key == ">":
+		return "bucket " + bucket
+	case subject.HasWildcard(key) && r.extent == whole:
+		return "all of the keys " + key + " in bucket " + bucket
+	case subject.HasWildcard(key):
+		return "the keys " + key + " in bucket " + bucket
+	default:
+		return "the key " + key + " in bucket " + bucket
+	}
+}

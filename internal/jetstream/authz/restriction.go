@@ -1,0 +1,143 @@
+package authz
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/auth/grant"
+	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/header"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/subject"
+)
+
+// Restriction is the part of a decision that only the server with the data can enforce. It travels after the request's
+// body:
+//
+//	| JSON body | restrictionMark | JSON of the Restriction |
+//
+// A server that does not know this layout rejects the body as invalid JSON, so it never returns more than the sender may
+// see. A restriction can only take away, so it needs no authentication. The zero value restricts nothing.
+type Restriction struct {
+	Keys    *subject.Selection `json:"keys,omitempty"`    // the subjects that the reply may have
+	Owner   string             `json:"owner,omitempty"`   // the request may use only this user's consumers
+	Declare bool               `json:"declare,omitempty"` // the create or update must change nothing
+
+	Buckets     []grant.List `json:"buckets,omitempty"`      // each must open a bucket for it to be listed
+	OnlyBuckets bool         `json:"only_buckets,omitempty"` // other streams are not listed
+}
+
+// restrictionMark cannot occur in JSON.
+const restrictionMark = "\x00cleat-restriction:"
+
+// restrictionBytesMax bounds the work that a forged restriction can cause.
+const restrictionBytesMax = 64 << 10
+
+func (x *Restriction) none() bool {
+	return x.Keys == nil && x.Owner == "" && !x.Declare && x.Buckets == nil && !x.OnlyBuckets
+}
+
+// Wrap returns a request's body with the restriction.
+func (x *Restriction) Wrap(body []byte) []byte {
+	if x.none() {
+		return body
+	}
+	if !api.IsObject(body) { // Some requests ignore such a body, and would ignore the restriction with it.
+		body = []byte("{}")
+	}
+	text, _ := json.Marshal(x) // It holds only strings and numbers.
+	return slices.Concat(body, []byte(restrictionMark), text)
+}
+
+// Unwrap reverses Wrap. A malformed restriction permits nothing.
+func Unwrap(wrapped []byte) (body []byte, x Restriction) {
+	body, text, found := bytes.Cut(wrapped, []byte(restrictionMark))
+	if !found {
+		return body, x
+	}
+	parsed := new(Restriction)
+	if len(text) > restrictionBytesMax || json.Unmarshal(text, parsed) != nil {
+		return body, Restriction{Keys: new(subject.Selection), Owner: "nobody", Declare: true, Buckets: []grant.List{{}}, OnlyBuckets: true}
+	}
+	return body, *parsed
+}
+
+func (x *Restriction) narrow(keys subject.Selection) {
+	if x.Keys != nil {
+		keys = keys.And(*x.Keys)
+	}
+	x.Keys = &keys
+}
+
+// Filters returns the readable part of a request's filters, as a filter list for the storage engine.
+func (x *Restriction) Filters(filters ...string) []string {
+	if x.Keys == nil {
+		return filters
+	}
+	return subject.Selection{Allow: filters}.And(*x.Keys).Filters()
+}
+
+// Reads reports whether the reply may have a message with the subject.
+func (x *Restriction) Reads(subj string) bool { return x.Keys == nil || x.Keys.Has(subj) }
+
+// Lists reports whether a listing may show the stream.
+func (x *Restriction) Lists(name string) bool {
+	bucket, ok := kv.BucketName(name)
+	if !ok {
+		return !x.OnlyBuckets
+	}
+	return !slices.ContainsFunc(x.Buckets, func(l grant.List) bool { return !l.Opens(bucket) })
+}
+
+// Owns reports whether the request may see and use the consumer.
+func (x *Restriction) Owns(cfg *api.ConsumerConfig) bool {
+	return x.Owner == "" || x.Owner == cfg.Metadata[api.MetadataOwner]
+}
+
+// NotOwner returns the error for a request about another user's consumer.
+func NotOwner(name, consumer string) *api.Error {
+	bucket, _ := kv.BucketName(name)
+	return api.ErrKeysDenied.With(fmt.Sprintf("consumer %s of bucket %s belongs to another user", consumer, bucket))
+}
+
+// NotReadable returns the error for a get of a revision whose key the user may not read, and so must not learn.
+func NotReadable(name string, revision uint64) *api.Error {
+	bucket, _ := kv.BucketName(name)
+	return api.ErrKeysDenied.With(fmt.Sprintf("the user may not read the key of revision %d in bucket %s", revision, bucket))
+}
+
+// These headers also can only restrict a message. They are used where a server that ignores them must still serve it.
+const (
+	// HeaderScope is the set of keys that the sender may write, for a message that uses a lease. It is never stored.
+	HeaderScope = "Cleat-Scope"
+	// headerOwner is Restriction.Owner for pull requests, acknowledgements and flow control.
+	headerOwner = "Cleat-Owner"
+	// headerIfDirect marks a read whose sender could read the keys only by direct gets, which the bucket may not allow.
+	headerIfDirect = "Cleat-If-Direct"
+)
+
+// ScopeIn returns the set of writable keys in a message's HeaderScope header. Without that header, it returns the empty
+// scope, which means all keys.
+func ScopeIn(hdr []byte) subject.Scope {
+	return subject.Scope(header.Get(hdr, HeaderScope)).FirstClause()
+}
+
+// MayUse reports whether the sender of a pull request, acknowledgement or flow control reply may use the consumer.
+func MayUse(m *broker.Msg, config func() api.ConsumerConfig) bool {
+	owner := header.Get(m.Header, headerOwner)
+	return len(owner) == 0 || string(owner) == config().Metadata[api.MetadataOwner]
+}
+
+// NeedsDirect reports whether the request is permitted only if the bucket allows direct gets.
+func (r *Request) NeedsDirect() bool { return header.Has(r.Header, headerIfDirect) }
+
+func (r *Request) header(name string) string {
+	return string(header.Get(header.Canonical(r.Header), name))
+}
+
+func (r *Request) setHeader(name, value string) {
+	r.Header = header.Set(header.Canonical(r.Header), name, value)
+}
