@@ -3,6 +3,7 @@ package console_test
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -111,6 +112,7 @@ func control(servers []*process.Server) http.Handler {
 	mux.HandleFunc("/kill", do(func(s *process.Server) error { s.Kill(); return nil }))
 	mux.HandleFunc("/start", do((*process.Server).Start))
 	mux.HandleFunc("/mistakes", do(func(s *process.Server) error { return makeMistakes(s.URL()) }))
+	mux.HandleFunc("/leases", do(func(s *process.Server) error { return makeLeases(s.URL()) }))
 	mux.HandleFunc("/overwrite-large", do(func(s *process.Server) error { return withLargeValue(s.URL(), overwriteLarge) }))
 	mux.HandleFunc("/check-large", do(func(s *process.Server) error { return withLargeValue(s.URL(), checkLarge) }))
 	filled := make(chan error, 1)
@@ -152,6 +154,39 @@ func makeMistakes(url string) error {
 	err = errors.Join(err, put("db.host", "db1"), put("db.port", "5432"), put("token", "secret"))
 	_, wrong := js.PublishMsg(ctx, &nats.Msg{Subject: "$KV.config.db.host", Data: []byte("wrong"), Header: nats.Header{"Cleat-Message": {"<b>migration</b>"}}})
 	return errors.Join(err, wrong, kv.Delete(ctx, "db.port"), kv.Purge(ctx, "token"), put("stray", "1"))
+}
+
+// makeLeases creates a bucket with a session and with a leased lock that has a waiter.
+func makeLeases(url string) error {
+	nc, err := nats.Connect(url, nats.UserInfo("bob", "pw-bob"))
+	if err != nil {
+		return err
+	}
+	defer nc.Close()
+	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))
+	if err != nil {
+		return err
+	}
+	ctx := context.Background()
+	_, err = js.CreateKeyValue(ctx, jetstream.KeyValueConfig{Bucket: "services", Metadata: map[string]string{"cleat.ephemeral": "members.>", "cleat.session_ttl": "1h"}})
+	if err != nil {
+		return err
+	}
+	var lease struct{ ID string }
+	reply, err := nc.Request("$JS.API.CLEAT.LEASE.GRANT.services", fmt.Appendf(nil, `{"ttl":%d}`, time.Hour), time.Minute)
+	if err == nil {
+		err = json.Unmarshal(reply.Data, &lease)
+	}
+	for _, m := range []*nats.Msg{
+		{Subject: "$KV.services.members.a"},
+		{Subject: "$KV.services.primary", Data: []byte("host-a"), Header: nats.Header{"Cleat-Lease": {lease.ID}}},
+		{Subject: "$KV.services.primary._cleat.queue", Data: []byte(`["id <b>waiter</b>"]`), Header: nats.Header{"KV-Operation": {"DEL"}}},
+	} {
+		if err == nil {
+			_, err = js.PublishMsg(ctx, m)
+		}
+	}
+	return err
 }
 
 // withLargeValue calls f with the bucket of makeMistakes and a value of max_payload bytes.

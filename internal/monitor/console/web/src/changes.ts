@@ -8,6 +8,7 @@ export interface Change {
   before: Entry | null; // null: there was never such a key
   after: Uint8Array | null; // null: the key is deleted
   ttl?: string; // of the new value, counted from the write
+  lease?: string; // of the new value; by default the key stays on its lease
   done?: "made" | "failed";
   problem?: string;
 }
@@ -34,7 +35,7 @@ export async function make(b: Bucket, c: Change): Promise<void> {
   try {
     const revision = c.before?.revision ?? 0;
     if (c.after === null) await remove(b, c.key, revision);
-    else await write(b, c.key, c.after, revision, c.ttl);
+    else await write(b, c.key, c.after, revision, c.ttl, c.lease ?? live(c.before)?.lease);
     c.done = "made";
   } catch (err) {
     c.done = "failed";
@@ -89,7 +90,7 @@ export async function moved(b: Bucket, from: string, to: string, what: { below: 
   const deleted: Change[] = [];
   for (const e of entries) {
     const key = to + e.key.slice(from.length);
-    copied.push({ key, before: await get(b, key), after: e.value, ttl: e.ttl });
+    copied.push({ key, before: await get(b, key), after: e.value, ttl: e.ttl, lease: e.lease });
     if (!what.keep) {
       const gone: Change = { key: e.key, before: e, after: null };
       copies.set(gone, key);

@@ -80,7 +80,7 @@ export async function readAt(b: Bucket, pattern: string, at: Moment): Promise<St
       bytes += value.length;
       entries.push({
         key: e.key, revision: e.revision, operation: e.deleted ? "DEL" : "PUT", created: new Date(e.created), size: value.length, value,
-        ttl: "", writer: "", message: "", expiry: false, erased: !!e.erased, expired: !!e.expired, leased: !!e.leased, remaining: e.ttl ?? 0,
+        ttl: "", writer: "", message: "", expiry: false, lease: "", session: "", claim: "", erased: !!e.erased, expired: !!e.expired, leased: !!e.leased, remaining: e.ttl ?? 0,
       });
     }
     if (!p.next || entries.length > changesMax || bytes > bytesMax) {

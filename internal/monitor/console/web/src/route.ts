@@ -5,6 +5,7 @@ export type Route =
   | { view: "buckets" }
   | { view: "bucket"; bucket: string; key: string | null }
   | { view: "timeline"; bucket: string; at: string | null }
+  | { view: "leases"; bucket: string }
   | { view: "cluster" }
   | { view: "streams"; stream: string | null };
 
@@ -17,6 +18,8 @@ function parse(): Route {
       return name ? { view: "bucket", bucket: name, key: rest.length ? rest.join("/") : null } : { view: "buckets" };
     case "timeline":
       return name ? { view: "timeline", bucket: name, at: rest[0] || null } : { view: "buckets" };
+    case "leases":
+      return name ? { view: "leases", bucket: name } : { view: "buckets" };
     case "cluster":
       return { view: "cluster" };
     case "streams":
@@ -39,6 +42,8 @@ export function href(r: Route): string {
       return `#/bucket/${encodeURIComponent(r.bucket)}` + (r.key === null ? "" : `/${encodeURIComponent(r.key)}`);
     case "timeline":
       return `#/timeline/${encodeURIComponent(r.bucket)}` + (r.at === null ? "" : `/${encodeURIComponent(r.at)}`);
+    case "leases":
+      return `#/leases/${encodeURIComponent(r.bucket)}`;
     case "streams":
       return "#/streams" + (r.stream ? `/${encodeURIComponent(r.stream)}` : "");
     default:

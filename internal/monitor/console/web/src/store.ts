@@ -25,6 +25,9 @@ export interface Entry {
   writer: string; // who wrote it, or "" if that was not recorded
   message: string; // the reason that the writer gave
   expiry: boolean; // it is the marker of an expired key
+  lease: string; // the lease that the key is attached to, or ""
+  session: string; // the session that owns an ephemeral key, or ""
+  claim: string; // the Cleat-Lock header of a lock without a lease, or ""
 }
 
 export function now(): Session {
@@ -163,6 +166,7 @@ export async function deleteBucket(b: Bucket): Promise<void> {
 }
 
 const operationHeader = "KV-Operation";
+const leaseHeader = "Cleat-Lease";
 
 function operationOf(h: MsgHdrs | undefined): Operation {
   const op = h?.get(operationHeader);
@@ -177,8 +181,9 @@ function operationOf(h: MsgHdrs | undefined): Operation {
   return "PUT";
 }
 
-function isExpiry(h: MsgHdrs | undefined): boolean {
-  return h?.get("Nats-Marker-Reason") === "MaxAge";
+function lifetimeOf(h: MsgHdrs | undefined): Pick<Entry, "ttl" | "expiry" | "lease" | "session" | "claim"> {
+  const value = (name: string) => h?.get(name) ?? "";
+  return { ttl: value("Nats-TTL"), expiry: value("Nats-Marker-Reason") === "MaxAge", lease: value(leaseHeader), session: value("Cleat-Session"), claim: value("Cleat-Lock") };
 }
 
 interface Writer {
@@ -209,9 +214,11 @@ function describeWriter(w: Writer): string {
 /** Conflict tells that somebody else has changed a key since it was read. */
 export class Conflict extends Error {}
 
-/** write stores a value if the key's last revision is still the one given; 0: if there is none. */
-export async function write(b: Bucket, key: string, value: Uint8Array, revision: number, ttl = ""): Promise<number> {
-  return publish(b, key, value, revision, ttl ? { ttl } : {});
+/** write stores a value if the key's last revision is still the one given; 0: if there is none. Without lease, it detaches the key. */
+export async function write(b: Bucket, key: string, value: Uint8Array, revision: number, ttl = "", lease = ""): Promise<number> {
+  const h = headers();
+  if (lease) h.set(leaseHeader, lease);
+  return publish(b, key, value, revision, { ...(ttl ? { ttl } : {}), ...(lease ? { headers: h } : {}) });
 }
 
 /** remove leaves a marker in place of the value, on the same condition. With purge the history goes, too. */
@@ -237,7 +244,7 @@ async function publish(b: Bucket, key: string, value: Uint8Array, revision: numb
 function stored(b: Bucket, m: StoredMsg): Entry {
   return {
     key: m.subject.slice(b.prefix.length), revision: m.seq, operation: operationOf(m.header), created: m.time,
-    size: m.data.length, value: m.data, ttl: m.header?.get("Nats-TTL") ?? "", expiry: isExpiry(m.header), ...attributionOf(b, m.header),
+    size: m.data.length, value: m.data, ...lifetimeOf(m.header), ...attributionOf(b, m.header),
   };
 }
 
@@ -470,7 +477,7 @@ export class Watch {
     if (number !== this.delivered + 1) return this.again();
     this.delivered = number;
     const revision = Number(t[at]);
-    this.last = Math.max(this.last, revision);
+    this.last = revision; // It falls if the bucket was recreated, and the server sends the current values again.
     this.each({
       key: m.subject.slice(this.b.prefix.length),
       revision,
@@ -478,8 +485,7 @@ export class Watch {
       created: new Date(Number(t[at + 2]) / 1e6),
       size: Number(m.headers?.get("Nats-Msg-Size") || m.data.length),
       value: m.data,
-      ttl: m.headers?.get("Nats-TTL") ?? "",
-      expiry: isExpiry(m.headers),
+      ...lifetimeOf(m.headers),
       ...attributionOf(this.b, m.headers),
     });
     if (t[at + 3] === "0") this.complete();

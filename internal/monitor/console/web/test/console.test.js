@@ -643,6 +643,29 @@ step("a page whose own server is killed goes on when it is back", async () => {
   await see(cluster, /^Healthy\.$/);
 });
 
+step("locks, leases and sessions are listed and can be ended, and an edit keeps the lease", async () => {
+  await control("leases");
+  const page = await as("ada", "#/bucket/services/primary");
+  await button(page, "Edit").click();
+  await write(page, "host-b");
+  await button(page, "Review").click();
+  await see(page, "The key stays on its lease");
+  await button(page, "Save").click();
+  await see(page, "Saved as revision");
+  await button(page, "Locks and leases").click();
+  const lock = page.getByRole("table", { name: "Locks" }).getByRole("row").filter({ hasText: "primary" });
+  await lock.getByText("host-b").waitFor();
+  await lock.getByText("<b>waiter</b>").waitFor();
+  await button(lock, "Release…").click();
+  await button(page, "Release").click();
+  await lock.waitFor({ state: "detached" });
+  const session = page.getByRole("table", { name: "Leases and sessions" }).getByRole("row").filter({ hasText: "members.a" });
+  await button(session, "End…").click();
+  await button(page, "End").click();
+  await see(page, "1 key deleted");
+  await session.waitFor({ state: "detached" });
+});
+
 step("a bucket is deleted by who writes its name", async () => {
   await button(ada, "Settings").click();
   await button(ada, "Delete bucket…").click();

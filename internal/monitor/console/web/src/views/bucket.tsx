@@ -25,7 +25,7 @@ export function BucketView({ name, selected }: { name: string; selected: string 
     return <main><Empty title={`Cannot open ${name}`}><Problem error={error} /><p><a href={href({ view: "buckets" })}>All buckets</a></p></Empty></main>;
   }
   if (!bucket) return <main aria-busy="true"><Loading text={`Opening ${name}…`} /></main>;
-  return <Opened bucket={bucket} selected={selected} onChanged={() => setChanged(changed + 1)} />;
+  return <Opened key={bucket.info.created} bucket={bucket} selected={selected} onChanged={() => setChanged(changed + 1)} />;
 }
 
 function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: string | null; onChanged: () => void }) {
@@ -90,6 +90,7 @@ function Opened({ bucket, selected, onChanged }: { bucket: Bucket; selected: str
           <span>history {c.max_msgs_per_subject}</span>
           <span>{c.num_replicas > 1 ? `${c.num_replicas} replicas, leader ${leaderOf(bucket)}` : `on ${leaderOf(bucket)}`}</span>
           <button type="button" class="plain small" onClick={timeline}>Timeline</button>
+          {!bucket.mirror && <button type="button" class="plain small" onClick={() => go({ view: "leases", bucket: bucket.name })}>Locks and leases</button>}
           {!writable && session.value?.user !== undefined && <span class="mark same">{bucket.mirror ? "read-only mirror" : "read-only"}</span>}
           {late && <span class="bad">{late}</span>}
         </p>

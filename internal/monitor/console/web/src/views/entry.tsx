@@ -3,7 +3,7 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { type Change, live, same } from "../changes";
 import { copy, save } from "../file";
 import { duration, exact, parseDuration, plural, size, span } from "../format";
-import { unsaved } from "../route";
+import { href, unsaved } from "../route";
 import { tell } from "../session";
 import { type Bucket, Conflict, type Entry, get, mayWrite, read, settingsOf, validKey, Watch, write } from "../store";
 import { check, decode, encode, indent, type Kind, kindOf, kindOfText, nameOfKind } from "../text";
@@ -86,6 +86,9 @@ export function EntryPanel({ bucket, name, onOpen }: { bucket: Bucket; name: str
                 <span>{size(there.size)}</span>
                 <span>{nameOfKind[kindOf(there.value)]}</span>
                 {there.ttl && <Expiry entry={there} />}
+                {!bucket.mirror && (there.lease || there.session) && (
+                  <a href={href({ view: "leases", bucket: bucket.name })}>{there.lease ? `on lease ${there.lease}` : "ephemeral"}</a>
+                )}
               </p>
               <Value value={there.value} />
             </>
@@ -205,7 +208,7 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
   const store = () =>
     action.run(async () => {
       try {
-        own.current = await write(p.bucket, p.name, draft!, seen?.revision ?? 0, ttlHeader(ttl));
+        own.current = await write(p.bucket, p.name, draft!, seen?.revision ?? 0, ttlHeader(ttl), live(seen)?.lease);
       } catch (err) {
         if (!(err instanceof Conflict)) throw err;
         // The watch tells it as well, perhaps a moment later.
@@ -284,6 +287,9 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
           <h3>{before ? "Changes" : "New value"}</h3>
           <Difference before={before} after={draft} />
           {ttl !== ttlOf(seen) && <p>{ttl ? `The TTL will be ${ttl}.` : "The per-key TTL will be removed."}</p>}
+          {live(seen)?.lease && <p>The key stays on its lease, and is deleted when that ends. If the key is a lock, its holder stops.</p>}
+          {live(seen)?.claim && <p>The key is a lock. Its holder stops, and nobody can take the lock until you delete the key.</p>}
+          {live(seen)?.session && <p>The key is ephemeral. It will belong to this page, and is deleted after you close the page.</p>}
           {wrong && !file && <p class="problem">{wrong}</p>}
         </>
       )}

@@ -8,7 +8,7 @@ import { SignIn } from "./signin";
 import { Buckets } from "./buckets";
 
 const tabs: { title: string; to: Route; views: Route["view"][] }[] = [
-  { title: "Buckets", to: { view: "buckets" }, views: ["buckets", "bucket", "timeline"] },
+  { title: "Buckets", to: { view: "buckets" }, views: ["buckets", "bucket", "timeline", "leases"] },
   { title: "Streams", to: { view: "streams", stream: null }, views: ["streams"] },
   { title: "Cluster", to: { view: "cluster" }, views: ["cluster"] },
 ];
@@ -79,12 +79,14 @@ function View() {
     load();
     return <main aria-busy={!missing.value}><Problem error={missing.value} /></main>;
   }
-  const { BucketView, Cluster, Streams, TimelineView } = later.value;
+  const { BucketView, Cluster, LeasesView, Streams, TimelineView } = later.value;
   switch (r.view) {
     case "bucket":
       return <BucketView key={r.bucket} name={r.bucket} selected={r.key} />;
     case "timeline":
       return <TimelineView key={r.bucket} name={r.bucket} at={r.at} />;
+    case "leases":
+      return <LeasesView key={r.bucket} name={r.bucket} />;
     case "cluster":
       return <Cluster />;
     case "streams":

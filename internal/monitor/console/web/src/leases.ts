@@ -1,0 +1,117 @@
+// The leases, sessions and locks of a bucket. The server lists the first two; keys name them in their headers.
+import { signal } from "@preact/signals";
+import { mayPublish } from "./session";
+import { type Bucket, type Entry, get, now, Watch } from "./store";
+import { decode } from "./text";
+
+export interface Lease {
+  id: string;
+  ttl: number; // nanoseconds, as is remaining
+  remaining: number;
+  keys: number;
+  session?: boolean;
+}
+
+/** Lock is a key that is attached to a lease, which is all that a lock needs, or that cleat lock holds without one. */
+export interface Lock {
+  entry: Entry;
+  token: number;
+  waiters: string[];
+}
+
+const queueSuffix = "._cleat.queue";
+
+const subjectOf = (b: Bucket, verb: string, id = "") => `$JS.API.CLEAT.LEASE.${verb}.${b.name}` + (id && "." + id);
+
+async function request<T>(subject: string, body: object): Promise<T> {
+  const reply = (await now().nc.request(subject, JSON.stringify(body), { timeout: 10_000 })).json<T & { error?: { description: string } }>();
+  if (reply.error) throw new Error(reply.error.description);
+  return reply;
+}
+
+export async function listLeases(b: Bucket): Promise<Lease[]> {
+  const all: Lease[] = [];
+  for (let more = true; more; ) {
+    const page = await request<{ leases: Lease[] | null; more?: boolean }>(subjectOf(b, "LIST"), { after: all.at(-1)?.id ?? "" });
+    all.push(...(page.leases ?? []));
+    more = !!page.more && !!page.leases?.length;
+  }
+  return all;
+}
+
+export const mayRevoke = (b: Bucket, id: string) => mayPublish(subjectOf(b, "REVOKE", id));
+
+/** revoke ends a lease or a session, and returns how many keys were deleted with it. */
+export async function revoke(b: Bucket, id: string): Promise<number> {
+  return (await request<{ deleted: number }>(subjectOf(b, "REVOKE", id), {})).deleted;
+}
+
+/** Attached follows the keys that have a lease, a session or a claim. It reads only headers. */
+export class Attached {
+  /** version counts the changes. It is 0 until all keys have been seen. */
+  readonly version = signal(0);
+  readonly error = signal<unknown>(null);
+  readonly entries = new Map<string, Entry>();
+  private queues = new Set<string>();
+  private watch: Watch;
+  private timer = 0;
+
+  constructor(private b: Bucket) {
+    this.watch = new Watch(b, { headersOnly: true }, (e) => this.take(e), () => this.version.value++);
+  }
+
+  open(): void {
+    this.watch.start().catch((err: unknown) => (this.error.value = err));
+  }
+
+  close(): void {
+    this.watch.stop();
+    clearTimeout(this.timer);
+  }
+
+  private take(e: Entry): void {
+    if (e.key.endsWith(queueSuffix)) this.queues.add(e.key);
+    else if (e.operation === "PUT" && (e.lease || e.session || e.claim)) this.entries.set(e.key, e);
+    else if (!this.entries.delete(e.key)) return;
+    if (!this.version.peek() || this.timer) return;
+    this.timer = window.setTimeout(() => {
+      this.timer = 0;
+      this.version.value++;
+    }, 200);
+  }
+
+  /** keysByOwner returns the keys of each lease and session. */
+  keysByOwner(): Map<string, string[]> {
+    const all = new Map<string, string[]>();
+    for (const e of this.entries.values()) {
+      const owner = e.lease || e.session;
+      const keys = all.get(owner);
+      if (keys) keys.push(e.key);
+      else all.set(owner, [e.key]);
+    }
+    return all;
+  }
+
+  lockKeys(): string[] {
+    return [...this.entries.values()].filter((e) => e.lease || e.claim).map((e) => e.key).sort();
+  }
+
+  /** locks reads the holders and waiters of some locks. It omits those that were released meanwhile. */
+  async locks(keys: string[]): Promise<Lock[]> {
+    const all = await Promise.all(keys.map(async (key) => {
+      const [entry, queue] = await Promise.all([get(this.b, key), this.queues.has(key + queueSuffix) ? get(this.b, key + queueSuffix) : null]);
+      // A claim is an ID, a TTL and, if the holder has rewritten the key, the token.
+      return entry?.operation === "PUT" ? [{ entry, token: Number(entry.claim.split(" ")[2]) || entry.revision, waiters: waitersOf(queue) }] : [];
+    }));
+    return all.flat();
+  }
+}
+
+/** waitersOf reads a lock's queue, in which each waiter is an ID, a space and a name. */
+function waitersOf(queue: Entry | null): string[] {
+  try {
+    return (JSON.parse((queue && decode(queue.value)) || "[]") as string[]).map((w) => w.slice(w.indexOf(" ") + 1));
+  } catch {
+    return []; // Another program has written the key.
+  }
+}

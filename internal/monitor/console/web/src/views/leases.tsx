@@ -1,0 +1,138 @@
+// Who holds the locks, leases and sessions of a bucket, and a way to end them.
+import { useEffect, useMemo, useState } from "preact/hooks";
+import { count, plural, span } from "../format";
+import { Attached, type Lease, listLeases, type Lock, mayRevoke, revoke } from "../leases";
+import { href } from "../route";
+import { tell } from "../session";
+import { type Bucket, mayWrite, openBucket, remove } from "../store";
+import { glance } from "../text";
+import { Ago, Dialog, Empty, Loading, Problem, useAction, useLoad } from "../parts/ui";
+import { useTick } from "./buckets";
+
+const rowsMax = 200;
+const keysMax = 5; // shown for one lease
+
+/** Ending is an action that waits for confirmation. run returns what to tell the user. */
+interface Ending {
+  verb: string;
+  what: string;
+  effect: string;
+  run: () => Promise<string>;
+}
+
+export function LeasesView({ name }: { name: string }) {
+  const { value: bucket, error } = useLoad(() => openBucket(name), [name]);
+  if (error) return <main><Empty title={`Cannot open ${name}`}><Problem error={error} /></Empty></main>;
+  return bucket ? <Holders bucket={bucket} /> : <main aria-busy="true"><Loading text={`Opening ${name}…`} /></main>;
+}
+
+function Holders({ bucket }: { bucket: Bucket }) {
+  const attached = useMemo(() => new Attached(bucket), [bucket]);
+  useEffect(() => {
+    attached.open();
+    return () => attached.close();
+  }, [attached]);
+  const version = attached.version.value;
+  const [filter, setFilter] = useState("");
+  const [ending, setEnding] = useState<Ending | null>(null);
+  const keysOf = useMemo(() => attached.keysByOwner(), [version]);
+  const lockKeys = useMemo(() => attached.lockKeys().filter((key) => key.includes(filter)), [version, filter]);
+  const locks = useLoad(() => attached.locks(lockKeys.slice(0, rowsMax)), [lockKeys]);
+  const leases = useLoad(() => listLeases(bucket), [useTick(2_000), ending]);
+  const shown = leases.value?.filter((l) => l.id.includes(filter) || keysOf.get(l.id)?.some((key) => key.includes(filter)));
+  const link = (key: string) => <a class="key" href={href({ view: "bucket", bucket: bucket.name, key })}>{key}</a>;
+
+  const release = ({ entry }: Lock) => setEnding({
+    verb: "Release", what: entry.key,
+    effect: "The key is deleted, and its holder stops. The next cleat lock starts once the holder has stopped, or after one TTL.",
+    run: () => remove(bucket, entry.key, entry.revision).then(() => `Deleted ${entry.key}.`),
+  });
+  const end = (l: Lease) => setEnding({
+    verb: "End", what: l.session ? l.id : `lease ${l.id}`,
+    effect: `This deletes its ${plural(l.keys, "key")}.` + (l.session ? " Its client is disconnected, and may write them again." : ""),
+    run: () => revoke(bucket, l.id).then((deleted) => `Ended; ${plural(deleted, "key")} deleted.`),
+  });
+
+  return (
+    <main>
+      <div class="head">
+        <h1>
+          <a href={href({ view: "buckets" })} aria-label="All buckets">Buckets</a> <span>/</span>{" "}
+          <a href={href({ view: "bucket", bucket: bucket.name, key: null })}>{bucket.name}</a> <span>/</span> Locks and leases
+        </h1>
+        <input type="search" spellcheck={false} aria-label="Filter" placeholder="Key or ID" onInput={(e) => setFilter(e.currentTarget.value.trim())} />
+      </div>
+      <div class="scroll">
+        <h3>Locks and leased keys</h3>
+        <Problem error={attached.error.value ?? locks.error} />
+        {!version ? !attached.error.value && <p class="quiet">Reading the keys…</p> : lockKeys.length === 0 ? <p class="quiet">None.</p> : (
+          <table aria-label="Locks">
+            <thead><tr><th>Key</th><th>Holder</th><th class="number">Token</th><th class="wide">Age</th><th>Waiters</th><th /></tr></thead>
+            <tbody>
+              {locks.value?.map((l) => (
+                <tr key={l.entry.key}>
+                  <td>{link(l.entry.key)}</td>
+                  <td>{glance(l.entry)}{!l.entry.lease && <small>no lease; stays listed if it crashes</small>}</td>
+                  <td class="number">{l.token}</td>
+                  <td class="wide"><Ago at={l.entry.created} /></td>
+                  <td>{l.waiters.join(", ")}</td>
+                  <td>{mayWrite(bucket, l.entry.key) && <button type="button" class="plain" onClick={() => release(l)}>Release…</button>}</td>
+                </tr>
+              ))}
+            </tbody>
+          </table>
+        )}
+        <Omitted total={lockKeys.length} />
+        <h3>Leases and sessions</h3>
+        <Problem error={leases.error} />
+        {shown?.length === 0 && <p class="quiet">None.</p>}
+        {!!shown?.length && (
+          <table aria-label="Leases and sessions">
+            <thead><tr><th>ID</th><th class="wide">TTL</th><th>Remaining</th><th>Keys</th><th /></tr></thead>
+            <tbody>
+              {shown.slice(0, rowsMax).map((l) => {
+                const keys = keysOf.get(l.id)?.slice(0, keysMax) ?? [];
+                return (
+                  <tr key={l.id}>
+                    <td class="key">{l.id}</td>
+                    <td class="wide">{span(l.ttl)}</td>
+                    <td>{count(Math.ceil(l.remaining / 1e9))} s</td>
+                    <td>
+                      {keys.map((key) => <div key={key}>{link(key)}</div>)}
+                      {(keys.length === 0 || l.keys > keys.length) && <small>{plural(l.keys, "key")} in all</small>}
+                    </td>
+                    <td>{mayRevoke(bucket, l.id) && <button type="button" class="plain" onClick={() => end(l)}>End…</button>}</td>
+                  </tr>
+                );
+              })}
+            </tbody>
+          </table>
+        )}
+        <Omitted total={shown?.length ?? 0} />
+      </div>
+      {ending && <Confirm ending={ending} onClose={() => setEnding(null)} />}
+    </main>
+  );
+}
+
+function Omitted({ total }: { total: number }) {
+  return total > rowsMax ? <p class="quiet">Showing {rowsMax} of {count(total)}. Use the filter to find the others.</p> : null;
+}
+
+function Confirm({ ending, onClose }: { ending: Ending; onClose: () => void }) {
+  const action = useAction();
+  const confirm = () => action.run(async () => {
+    tell(await ending.run());
+    onClose();
+  });
+  return (
+    <Dialog title={`${ending.verb} ${ending.what}`} onClose={onClose}>
+      <p>{ending.effect}</p>
+      <Problem error={action.error} />
+      <footer>
+        <button type="button" onClick={onClose}>Cancel</button>
+        <button type="button" class="danger" disabled={action.busy} onClick={confirm}>{ending.verb}</button>
+      </footer>
+    </Dialog>
+  );
+}
