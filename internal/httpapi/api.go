@@ -44,6 +44,8 @@ type Handler struct {
 	// Operator reports whether the server runs in NATS operator mode, where Bearer credentials are user JWTs instead of
 	// tokens.
 	Operator func() bool
+	// NamesHistory reports whether all servers accept an event id that names the bucket's history. It may be nil.
+	NamesHistory func() bool
 
 	AllowedOrigins []string
 	Timeout        time.Duration   // for each request to the server
@@ -72,7 +74,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.ContentLength != 0 {
 		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(transferTimeout))
 	}
-	if err := h.serve(w, r); err != nil {
+	if err := h.serve(w, r); err != nil && !retryEventSource(w, r, err) {
 		writeError(w, err)
 	}
 }

@@ -106,6 +106,10 @@ func stayAsItIs(cs *cluster.Stream, set *delivery.Set, q *api.ConsumerCreateRequ
 
 // createEphemeral creates a consumer that only this server knows of.
 func (c consumerCall) createEphemeral(source *stream.Stream, set *delivery.Set, q *api.ConsumerCreateRequest) {
+	if err := set.CheckHistory(source, c.by.Client, &q.Config); err != nil {
+		c.refuse(err)
+		return
+	}
 	set.CreateLocal(source, q, c.limits.MaxConsumers, func(info *api.ConsumerInfo, err *api.Error) {
 		if err != nil {
 			c.refuse(err)

@@ -272,7 +272,11 @@ func (r *restore) lastReply() string {
 // complete waits for all that was proposed, and does what comes behind the messages.
 func (r *restore) complete() error {
 	if last := r.state.LastSeq; last > r.last { // What was last is gone, but not its sequence.
-		if err := r.propose(&stream.Restored{Prev: r.last, Seq: last}); err != nil {
+		skip := &stream.Restored{Prev: r.last, Seq: last}
+		if r.part == nil && r.c.svc.cluster.Understands(meta.FormatRestore) { // A migration in parts continues one history.
+			skip.Time = stream.TimeUnissued
+		}
+		if err := r.propose(skip); err != nil {
 			return err
 		}
 	}

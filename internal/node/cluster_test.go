@@ -29,6 +29,8 @@ type testCluster struct {
 
 	logKept uint64 // see World.LogKept
 
+	partition *partition // nil: the servers connect directly
+
 	opened sync.Map // *cluster.Cluster by server
 
 	mu  sync.Mutex
@@ -88,7 +90,7 @@ func (c *testCluster) start(i int, more string, routes ...int) {
 	ended := make(chan error, 1)
 	o := Options{
 		Flags: flags, Config: cfg, Log: Log{Logger: slog.New(slog.NewTextHandler(c, nil)).With("on", i)},
-		World: World{FS: c.disks[i], ListenOn: c.wires.Listen, Dial: c.wires.Dial, LogKept: c.logKept},
+		World: World{FS: c.disks[i], ListenOn: c.wires.Listen, Dial: c.partition.dialFrom(c.wires, i), LogKept: c.logKept},
 	}
 	o.World.Opened = func(_ *broker.Broker, cl *cluster.Cluster) { c.opened.Store(i, cl) }
 	go func() { ended <- Run(ctx, o) }()

@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/httpapi"
 	"github.com/cleatkv/cleat/internal/server"
 	"github.com/cleatkv/cleat/internal/sys/preauth"
@@ -36,6 +37,9 @@ func (n *node) startHTTPAPI() error {
 		Handler: &httpapi.Handler{
 			Dial: n.dialInProcess, AuthDemanded: n.front.AuthDemanded, Operator: func() bool { return n.cfg.Load().Operator != nil },
 			AllowedOrigins: o.AllowedOrigins, Timeout: httpTimeout, Stopping: stopping,
+			NamesHistory: func() bool {
+				return n.cluster != nil && (n.cluster.MessagesOnly() || n.cluster.Understands(meta.FormatRestore))
+			},
 		},
 	}
 	if c.TLS != nil {

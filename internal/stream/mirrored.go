@@ -149,6 +149,9 @@ func (a *apply) restored(m *mirroredParts, r *Result) error {
 	if r.Err != nil {
 		return nil
 	}
+	if len(m.subject) == 0 && m.time == TimeUnissued {
+		return a.skipUnissued(m.seq)
+	}
 	if len(m.subject) == 0 {
 		return a.skipTo(m.seq)
 	}

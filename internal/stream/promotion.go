@@ -23,5 +23,5 @@ func (a *apply) jump(c *Configure) error {
 	if last >= api.FirstSeqMax {
 		return nil
 	}
-	return a.skipTo(last + c.Jump)
+	return a.skipUnissued(last + c.Jump)
 }

@@ -86,6 +86,7 @@ type Service struct {
 	skips    atomic.Uint64
 
 	throttled throttled
+	orphans   orphans
 
 	mu         sync.RWMutex
 	sets       map[Group]*Set

@@ -92,6 +92,9 @@ func (s *Set) LeaderChanged() { s.reconcileSoon() }
 func (s *Set) Stop() {
 	s.svc.forget(s.group)
 	had := s.List()
+	if s.group.Gone() {
+		s.noteOrphans(had)
+	}
 	s.end(consumer.EndDeleted)
 	s.changes.close()
 	if s.group.Gone() {

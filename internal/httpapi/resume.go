@@ -1,0 +1,61 @@
+package httpapi
+
+import (
+	"math"
+	"net/http"
+	"strconv"
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/api"
+)
+
+// The id of an event is its revision. A revision means nothing in a bucket that was restored or recreated, so each event
+// is followed by a block with only an id, REVISION-HISTORY. An EventSource dispatches no event for that block, but sends
+// its id when it reconnects.
+
+// history identifies this bucket among those that have had its name.
+func (c *call) history() string { return strconv.FormatInt(c.bucket.Info.Created.UnixNano(), 36) }
+
+// resumeID returns the block that follows the event for a revision. It is empty while a server of the cluster would
+// refuse such an id.
+func (c *call) resumeID(revision uint64) string {
+	if c.h.NamesHistory == nil || !c.h.NamesHistory() {
+		return ""
+	}
+	return "id: " + strconv.FormatUint(revision, 10) + "-" + c.history() + "\n\n"
+}
+
+// resumePoint returns the first revision that the request asks for, or 0 for the current values. reset is set if the
+// client holds values from another history.
+func (c *call) resumePoint() (from uint64, reset bool, err error) {
+	text := c.r.Header.Get("Last-Event-ID")
+	if text == "" {
+		return 0, false, nil
+	}
+	revision, history, named := strings.Cut(text, "-")
+	last, err := strconv.ParseUint(revision, 10, 64)
+	if err != nil || last == math.MaxUint64 {
+		return 0, false, failf(http.StatusBadRequest, "invalid Last-Event-ID %q: use the last id of the event stream", text)
+	}
+	switch info := c.bucket.Info; {
+	case last <= info.State.LastSeq && (!named || history == c.history()):
+		return last + 1, false, nil
+	case !named:
+		return 0, false, failf(http.StatusGone, "cannot resume after revision %d, because the bucket is at revision %d: start a new watch", last, info.State.LastSeq)
+	case info.Config.Metadata[api.MetadataResume] == api.ResumeStrict:
+		return 0, false, failf(http.StatusGone, "cannot resume after revision %d, because the bucket was restored or recreated: start a new watch", last)
+	}
+	return 0, true, nil
+}
+
+// retryEventSource answers an EventSource's request that failed because of an outage, and reports whether it did. An
+// EventSource gives up for good after any status but 200, and reconnects after an empty stream.
+func retryEventSource(w http.ResponseWriter, r *http.Request, err error) bool {
+	if r.Method != http.MethodGet || !strings.Contains(r.Header.Get("Accept"), eventStream) || statusOf(err) != http.StatusServiceUnavailable {
+		return false
+	}
+	w.Header().Set("Content-Type", eventStream)
+	limitWrite(w)
+	_, _ = w.Write([]byte(": unavailable\nretry: 1000\n\n")) // An error means that the client has disconnected.
+	return true
+}
