@@ -22,7 +22,10 @@ import (
 	"github.com/cleatkv/cleat/test/process"
 )
 
-var contendFor = flag.Duration("contend", 5*time.Minute, "how long the contenders of TestLocks run")
+var (
+	contendFor = flag.Duration("contend", 5*time.Minute, "how long the contenders of TestLocks run")
+	released   = flag.String("released", "", "an earlier release that runs half of the contenders of TestLocks; holders are then not paused")
+)
 
 const (
 	lockContenders = 8
@@ -31,9 +34,9 @@ const (
 	// criticalSection appends "TOKEN EVENT PID" lines to a shared file, whose order is therefore the true one. PID is that
 	// of cleat lock. The other event is the exit code of a fenced write.
 	criticalSection = `for i in 1 2 3; do
-		echo "$CLEAT_FENCING_TOKEN work $PPID" >>"$JOURNAL"
+		echo "$CLEAT_FENCING_TOKEN work $HOLDER" >>"$JOURNAL"
 		printf 'check lock %s\nput data %s\n' $CLEAT_FENCING_TOKEN $CLEAT_FENCING_TOKEN | "$CLEAT" kv txn locks >/dev/null 2>&1
-		echo "$CLEAT_FENCING_TOKEN $? $PPID" >>"$JOURNAL"
+		echo "$CLEAT_FENCING_TOKEN $? $HOLDER" >>"$JOURNAL"
 		sleep 0.2
 	done`
 )
@@ -78,7 +81,7 @@ func signalAll(pids []int, sig syscall.Signal) {
 }
 
 // TestLocks has eight processes of cleat lock contend while holders are killed and paused, and leaders are killed. Two
-// critical sections may overlap only if the older token is refused.
+// critical sections may overlap only if the older token is refused, and never if no holder is paused.
 func TestLocks(t *testing.T) {
 	command, err := process.Command()
 	must(t, err)
@@ -98,10 +101,16 @@ func TestLocks(t *testing.T) {
 	var running sync.Map // process ids of cleat lock
 	defer contenders.Wait()
 	defer cancel()
-	for range lockContenders {
+	for i := range lockContenders {
+		// The critical section is a grandchild in its own process group, which earlier releases cannot stop.
+		exe, job := command[0], []string{"sh", "-c", `timeout 60 sh -c "$0"; :`, criticalSection}
+		if *released != "" && i%2 == 0 {
+			exe, job = *released, []string{"sh", "-c", criticalSection}
+		}
+		args := append([]string{"-c", `HOLDER=$$ exec "$0" "$@"`, exe, "lock", "locks", "lock", "--ttl", lockTTL.String(), "--"}, job...)
 		contenders.Go(func() {
 			for ctx.Err() == nil {
-				cmd := exec.CommandContext(ctx, command[0], "lock", "locks", "lock", "--ttl", lockTTL.String(), "--", "sh", "-c", criticalSection)
+				cmd := exec.CommandContext(ctx, "sh", args...)
 				cmd.Env = append(os.Environ(), "NATS_URL="+urlsOf(f.servers), "CLEAT="+command[0], "JOURNAL="+journal)
 				if cmd.Start() == nil {
 					running.Store(cmd.Process.Pid, true)
@@ -130,7 +139,7 @@ func TestLocks(t *testing.T) {
 			must(t, leader.Start())
 			faults["leader killed"]++
 		case !alive:
-		case fault == 1:
+		case fault == 1, *released != "":
 			signalAll([]int{holder}, syscall.SIGKILL)
 			faults["holder killed"]++
 		default:
@@ -187,6 +196,9 @@ func judgeJournal(t *testing.T, lines []journalLine) {
 		}
 	}
 	t.Logf("%d critical sections; %d overlapped a later one, and %d writes with their tokens were refused", len(holders), len(overlapped), refused)
+	if *released != "" && len(overlapped) > 0 {
+		t.Error("critical sections overlapped")
+	}
 	if len(holders) < int(*contendFor/(10*lockTTL)) {
 		t.Error("the lock hardly changed hands")
 	}
