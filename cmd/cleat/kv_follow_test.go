@@ -85,3 +85,25 @@ func TestExportWatch(t *testing.T) {
 		t.Errorf("the file's mode was not kept: %v, %v", info, err)
 	}
 }
+
+func TestWatchFollowsARecreatedBucket(t *testing.T) {
+	s := newStage(t, jetstream.KeyValueConfig{})
+	s.put("old", "1")
+	s.start("out", "kv", "watch", "B")
+	s.await("out", "B > old")
+	s.check(s.server.Close())
+	s.startServer()
+	s.put("resumed", "2")
+	s.await("out", "B > resumed")
+
+	s.check(s.js.DeleteKeyValue(t.Context(), "B"))
+	_, err := s.js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B"})
+	s.check(err)
+	for _, key := range []string{"first", "second", "third"} {
+		s.put(key, "new")
+	}
+	s.await("out", "B > third")
+	if out := s.file("out"); strings.Count(out, "B > old") != 1 || !strings.Contains(out, "restored or recreated") || !strings.Contains(out, "B > first") {
+		t.Error(out)
+	}
+}

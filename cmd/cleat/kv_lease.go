@@ -117,7 +117,13 @@ func leaseRenewCommand(k *kvCommand) *cobra.Command {
 		Args:              leaseArgs,
 		ValidArgsFunction: k.completeBucket,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
-			l, err := r.RenewLease(ctx, args[0], args[1])
+			var l api.LeaseInfo
+			var err error
+			if keepAlive {
+				l, err = r.RenewLeasePatiently(ctx, args[0], args[1], note)
+			} else {
+				l, err = r.RenewLease(ctx, args[0], args[1])
+			}
 			if err == nil && r.out.Structured() {
 				err = r.out.Object(newLeaseRecord(args[0], l))
 			} else if err == nil {

@@ -18,7 +18,6 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
-	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 func (k *kvCommand) getCommand() *cobra.Command {
@@ -153,15 +152,10 @@ and then after each burst of changes. Runs never overlap. The command gets CLEAT
 
 // watch shows what happens to keys until it is interrupted.
 func (r *clientRun) watch(ctx context.Context, bucket, key string, opts kvclient.WatchOptions) error {
-	b, err := natskv.Open(ctx, r.JS, bucket)
+	b, err := r.OpenPatiently(ctx, bucket, note)
 	if err != nil {
 		return kvclient.Explain(err, bucket, key)
 	}
-	w, err := r.Watch(ctx, b, key, opts)
-	if err != nil {
-		return kvclient.Explain(err, bucket, key)
-	}
-	defer w.Stop()
 	show := r.showEvent
 	if r.out.Structured() && r.Audited(ctx, b) {
 		stream := r.out.Stream(reflect.TypeFor[auditedRecord]())
@@ -173,22 +167,7 @@ func (r *clientRun) watch(ctx context.Context, bucket, key string, opts kvclient
 	if err := r.out.Flush(); err != nil {
 		return err
 	}
-	for {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case e, ok := <-w.Updates():
-			if !ok {
-				return fmt.Errorf("the watch of %s > %s ended", bucket, key)
-			}
-			if e == nil {
-				continue // All there was at the start has been shown.
-			}
-			if err := show(e); err != nil {
-				return err
-			}
-		}
-	}
+	return kvclient.Explain(r.Explain(r.Tail(ctx, b, key, opts, note, show)), bucket, key)
 }
 
 func (r *clientRun) showEvent(e jetstream.KeyValueEntry) error {

@@ -6,9 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math"
 	"net/http"
-	"strconv"
 	"time"
 	"unicode/utf8"
 
@@ -45,29 +43,21 @@ func newEvent(e *natskv.Entry) event {
 	return v
 }
 
-// watchOptions returns what the request watches, and from which revision.
-func (c *call) watchOptions() (o natskv.WatchOptions, err error) {
+// watchOptions returns what the request watches, and from which revision. See resumePoint for reset.
+func (c *call) watchOptions() (o natskv.WatchOptions, reset bool, err error) {
 	if text := c.query.Get("watch"); text != "" && text != "true" && text != "1" {
-		return o, failf(http.StatusBadRequest, "invalid watch %q: use watch=true, or omit it", text)
+		return o, false, failf(http.StatusBadRequest, "invalid watch %q: use watch=true, or omit it", text)
 	}
-	if text := c.r.Header.Get("Last-Event-ID"); text != "" {
-		last, err := strconv.ParseUint(text, 10, 64)
-		if err != nil || last == math.MaxUint64 {
-			return o, failf(http.StatusBadRequest, "invalid Last-Event-ID %q: use the id of an event", text)
-		}
-		if newest := c.bucket.Info.State.LastSeq; last > newest {
-			return o, failf(http.StatusGone, "cannot resume after revision %d, because the bucket is at revision %d: start a new watch", last, newest)
-		}
-		o.From = last + 1
+	if o.From, reset, err = c.resumePoint(); err == nil {
+		o.Filter, err = c.filter()
 	}
-	o.Filter, err = c.filter()
-	return o, err
+	return o, reset, err
 }
 
 // watch streams a bucket's changes as server-sent events. If the watch is interrupted, the response ends, and the
 // client must send a new request to resume.
 func (c *call) watch() error {
-	o, err := c.watchOptions()
+	o, reset, err := c.watchOptions()
 	if err != nil {
 		return err
 	}
@@ -82,7 +72,11 @@ func (c *call) watch() error {
 	defer context.AfterFunc(c.h.Stopping, cancel)()
 	c.w.Header().Set("Content-Type", eventStream)
 	c.w.Header().Set("X-Accel-Buffering", "no")
-	for text := ": watching\n\n"; c.send(text); {
+	text := ": watching\n\n"
+	if reset {
+		text += "event: reset\nid\ndata: {}\n\n"
+	}
+	for c.send(text) {
 		idle, stop := context.WithTimeout(ctx, keepAlive)
 		e, err := w.Next(idle)
 		stop()
@@ -95,7 +89,7 @@ func (c *call) watch() error {
 			text = ": up to date\n\n"
 		default:
 			data, _ := json.Marshal(newEvent(e)) // An event always encodes.
-			text = fmt.Sprintf("id: %d\ndata: %s\n\n", e.Revision, data)
+			text = fmt.Sprintf("id: %d\ndata: %s\n\n", e.Revision, data) + c.resumeID(e.Revision)
 		}
 	}
 	return nil

@@ -24,11 +24,17 @@ const (
 // ErrInterrupted means that a watch may have missed entries. The caller can start a new one.
 var ErrInterrupted = errors.New("the watch was interrupted")
 
+// ErrReplaced means that another bucket has taken the name of the one that was followed.
+var ErrReplaced = errors.New("the bucket was restored or recreated")
+
 // WatchOptions select the entries of a watch.
 type WatchOptions struct {
 	Filter   string // a key or a pattern of keys
 	From     uint64 // the first revision; 0 starts with the latest entry of each key
 	NoValues bool
+
+	History, UpdatesOnly bool // without From: start with every stored revision, or with none
+	Resume               bool // for Follow: continue after the last entry instead of starting over
 }
 
 // Watcher delivers entries in revision order. It belongs to one goroutine.
@@ -73,8 +79,13 @@ func (b *Bucket) Watch(ctx context.Context, o WatchOptions) (*Watcher, error) {
 		DeliverPolicy: jetstream.DeliverLastPerSubjectPolicy, AckPolicy: jetstream.AckNonePolicy, MaxDeliver: 1,
 		FlowControl: true, IdleHeartbeat: heartbeat, MemoryStorage: true, Replicas: 1,
 	}
-	if o.From > 0 {
+	switch {
+	case o.From > 0:
 		cfg.DeliverPolicy, cfg.OptStartSeq = jetstream.DeliverByStartSequencePolicy, o.From
+	case o.UpdatesOnly:
+		cfg.DeliverPolicy = jetstream.DeliverNewPolicy
+	case o.History:
+		cfg.DeliverPolicy = jetstream.DeliverAllPolicy
 	}
 	consumer, err := b.js.CreateOrUpdatePushConsumer(ctx, b.Info.Config.Name, cfg)
 	if err != nil {
@@ -130,7 +141,7 @@ func (w *Watcher) entry(m *nats.Msg) (*Entry, error) {
 		w.initial = w.received
 	}
 	return &Entry{Key: strings.TrimPrefix(m.Subject, w.bucket.readPrefix), Value: m.Data, Header: m.Header,
-		Revision: meta.Sequence.Stream, Created: meta.Timestamp, Operation: kv.OperationIn(m.Header.Get)}, nil
+		Revision: meta.Sequence.Stream, Created: meta.Timestamp, Operation: kv.OperationIn(m.Header.Get), Pending: meta.NumPending}, nil
 }
 
 // control handles a heartbeat, a flow control request or another status message.
@@ -182,21 +193,29 @@ func (b *Bucket) Scan(ctx context.Context, o WatchOptions, fn func(*Entry)) erro
 }
 
 // Follow watches the bucket until ctx is done or the connection is closed for good. After an interruption it starts a
-// new watch, which delivers the initial values again. fn receives each result of Watcher.Next, and the error if a watch
-// fails to start.
+// new watch, which delivers the initial values again unless o.Resume is set. fn receives each result of Watcher.Next,
+// and the error if a watch fails to start. If the bucket was replaced, so that a watch cannot resume, fn receives
+// ErrReplaced and then the new bucket's initial values.
 func (b *Bucket) Follow(ctx context.Context, o WatchOptions, fn func(*Entry, error)) {
 	const pauseMin, pauseMax = 100 * time.Millisecond, 2 * time.Second
-	for pause := pauseMin; !b.Conn().IsClosed(); pause = min(2*pause, pauseMax) {
-		w, err := b.Watch(ctx, o)
-		if err == nil {
-			for err == nil {
-				var e *Entry
-				if e, err = w.Next(ctx); err == nil {
-					pause = pauseMin
-					fn(e, nil)
-				}
+	for pause, first := pauseMin, true; !b.Conn().IsClosed(); pause, first = min(2*pause, pauseMax), false {
+		var err error
+		if o.Resume && !first {
+			var now *Bucket
+			if now, err = Open(ctx, b.js, b.Name); err == nil && !now.Info.Created.Equal(b.Info.Created) {
+				b, o.From, o.UpdatesOnly = now, 0, false
+				fn(nil, ErrReplaced)
+			} else if o.UpdatesOnly && o.From == 0 {
+				o.From = b.Info.State.LastSeq + 1
 			}
-			w.Stop()
+		}
+		if err == nil {
+			err = b.watchUntilError(ctx, o, func(e *Entry) {
+				if pause = pauseMin; o.Resume && e != nil {
+					o.From = e.Revision + 1
+				}
+				fn(e, nil)
+			})
 		}
 		if ctx.Err() != nil {
 			return
@@ -208,5 +227,20 @@ func (b *Bucket) Follow(ctx context.Context, o WatchOptions, fn func(*Entry, err
 			return
 		case <-time.After(pause):
 		}
+	}
+}
+
+func (b *Bucket) watchUntilError(ctx context.Context, o WatchOptions, fn func(*Entry)) error {
+	w, err := b.Watch(ctx, o)
+	if err != nil {
+		return err
+	}
+	defer w.Stop()
+	for {
+		e, err := w.Next(ctx)
+		if err != nil {
+			return err
+		}
+		fn(e)
 	}
 }

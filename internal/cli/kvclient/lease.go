@@ -80,6 +80,13 @@ func (c Client) RenewLease(ctx context.Context, bucket, id string) (api.LeaseInf
 	return reply.LeaseInfo, err
 }
 
+// RenewLeasePatiently is RenewLease with Persist.
+func (c Client) RenewLeasePatiently(ctx context.Context, bucket, id string, notify func(string)) (api.LeaseInfo, error) {
+	var reply api.LeaseResponse
+	err := c.Persist(ctx, "renew lease "+id, time.Time{}, notify, func() error { return c.LeaseRequest(ctx, "RENEW", bucket, id, nil, &reply) })
+	return reply.LeaseInfo, explainLease(err, bucket)
+}
+
 // KeepLease renews a lease three times per TTL until ctx is done or the server rejects a renewal. It retries through an
 // outage of any length, because a lease does not expire while its bucket has no leader. failed is called with the first
 // error of each outage.

@@ -91,6 +91,7 @@ type watcherState struct {
 	Delivered consumer.Mark      `json:"Delivered"`
 	Pull      *pullClient        `json:"Pull,omitempty"`     // requires meta.FormatChangeLog
 	Readable  []string           `json:"Readable,omitempty"` // Config.Readable, which is not encoded
+	Created   int64              `json:"Created,omitempty"`  // of the stream, in Unix nanoseconds; 0 from an earlier release
 }
 
 // clientAddress returns where the watcher's client receives messages: the reply subject of its pull requests, or else
@@ -105,7 +106,7 @@ func (w *watcherState) clientAddress() string {
 // stateOf returns the failover state of a local watcher as a slice of one element, or nil if the consumer has panicked.
 func stateOf(c *Consumer) (one []watcherState) {
 	c.locked(func() {
-		w := watcherState{Config: *c.machine.Config(), Pull: c.puller.client}
+		w := watcherState{Config: *c.machine.Config(), Pull: c.puller.client, Created: c.source.Created().UnixNano()}
 		w.Config.Name, w.Readable = c.name, w.Config.Readable
 		w.Start, w.Delivered = c.machine.Progress()
 		one = []watcherState{w}

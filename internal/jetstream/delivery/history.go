@@ -11,6 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/stream/changelog"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
@@ -58,6 +59,17 @@ func startOver(cfg *api.ConsumerConfig) {
 	if len(consumer.Filters(cfg)) == 0 {
 		cfg.DeliverPolicy = api.DeliverAll
 	}
+}
+
+// planOver plans the failover of a watcher to a bucket that has replaced its own. A client that is still at the announced
+// position accepts the current values. Any other sees a gap and resumes, and so does every client of a strict bucket.
+func (s *Set) planOver(r storage.Reader, log *changelog.Log, w *watcherState) consumer.Spec {
+	startOver(&w.Config)
+	spec := consumer.Spec{Config: w.Config, Start: consumer.StartOf(r, &w.Config), Delivered: consumer.Mark{Consumer: w.Delivered.Consumer}}
+	if spec.Window.Log = log; w.Pull != nil || s.group.Config().StrictResume() {
+		spec.Delivered.Consumer += sequenceJump
+	}
+	return spec
 }
 
 // orphans counts, by connection, the push watchers whose bucket was deleted. Their clients are not told. They miss the

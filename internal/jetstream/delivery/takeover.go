@@ -16,7 +16,11 @@ const sequenceJump = 1 << 32
 func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 	log := s.changeLog(source)
 	w.Config.Readable = w.Readable
+	replaced := w.Created != 0 && !source.Created().IsZero() && w.Created != source.Created().UnixNano()
 	plan := func(r storage.Reader) consumer.Spec {
+		if replaced && s.issuesRevisions() {
+			return s.planOver(r, log, w)
+		}
 		spec := consumer.Spec{Config: w.Config, Start: w.Start, Delivered: w.Delivered}
 		if planted.WatchSkips.On() {
 			spec.Delivered.Stream = r.State().LastSeq
@@ -25,13 +29,15 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 		if log != nil && consumer.IsWatcher(&w.Config) {
 			spec.Window = consumer.PlanResume(r, log, &w.Config, max(from, s.group.Config().FirstSeq))
 		}
-		// Force the client to create a new consumer (see sequenceJump) in two cases:
+		// Force the client to create a new consumer (see sequenceJump) in three cases:
+		//   - The stream has lost what the client has seen, as a memory stream does; see CheckHistory.
 		//   - Changes after the announced position are no longer stored. The client may have received them before the
 		//     failover. Only its own create request shows its exact position, and so whether it missed any.
 		//   - The watcher is a pull consumer. Its client keeps reading briefly after a sequence mismatch, so it could
 		//     accept a wrong message if consumer sequences were reused.
 		incomplete := spec.Window.Skipped != consumer.Gap{}
-		if w.Delivered.Consumer > 0 && (incomplete || w.Pull != nil) || incomplete && s.group.Config().StrictResume() {
+		lost := s.group.IsLeader() && w.Delivered.Stream > r.State().LastSeq
+		if w.Delivered.Consumer > 0 && (incomplete || lost || w.Pull != nil) || incomplete && s.group.Config().StrictResume() {
 			spec.Delivered.Consumer += sequenceJump
 			spec.Window.Skipped = consumer.Gap{}
 		}

@@ -1,0 +1,57 @@
+package kvclient
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
+)
+
+// Tail calls fn for each entry of a watch until ctx is done, fn fails, or the server refuses the watch. After an outage
+// it resumes behind the last entry. If the bucket was restored or recreated, it starts over with the current values.
+func (c Client) Tail(ctx context.Context, b *natskv.Bucket, filter string, o WatchOptions, notify func(string), fn func(jetstream.KeyValueEntry) error) error {
+	switch {
+	case !kv.ValidPattern(filter):
+		return jetstream.ErrInvalidKey
+	case o.History && o.UpdatesOnly:
+		return cli.Usagef("--history cannot be combined with --updates")
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	watch := natskv.WatchOptions{Filter: filter, From: o.From, History: o.History, UpdatesOnly: o.UpdatesOnly, NoValues: o.NoValues, Resume: true}
+	var started, failing bool
+	b.Follow(ctx, watch, func(e *natskv.Entry, err error) {
+		refused, _ := errors.AsType[*jetstream.APIError](err)
+		switch {
+		case ctx.Err() != nil:
+		case errors.Is(err, natskv.ErrReplaced):
+			notify(fmt.Sprintf("bucket %s was restored or recreated, so the watch starts over with its current values", b.Name))
+		case refused != nil && refused.ErrorCode != natskv.CodeUnavailable && (!started || refused.Code == 400 || refused.Code == 403),
+			err != nil && !started && cli.ExitCode(c.Explain(err)) == cli.ExitAuth:
+			cancel(err)
+		case err != nil:
+			if !failing {
+				failing = true
+				notify(fmt.Sprintf("cannot watch %s > %s, will retry: %v", b.Name, filter, err))
+			}
+		case e == nil:
+			started, failing = true, false
+		case e.Exists() || !o.SkipDeletes:
+			entry := newEntry(b.Name, e)
+			entry.delta = e.Pending
+			if err := fn(entry); err != nil {
+				cancel(err)
+			}
+		}
+	})
+	if err := context.Cause(ctx); err != nil {
+		return err
+	}
+	return nats.ErrConnectionClosed
+}

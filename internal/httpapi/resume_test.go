@@ -1,0 +1,47 @@
+package httpapi_test
+
+import (
+	"bufio"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// resumeID matches the block that follows each event.
+var resumeID = regexp.MustCompile(`^id: \d+-\w+$`)
+
+// initial returns an event stream up to the end of its initial values, and the id that an EventSource would resume with.
+func (s *site) initial(headers ...string) (text, id string) {
+	r := must(s.send("GET B?watch=true", headers...))
+	defer r.Body.Close()
+	for lines := bufio.NewScanner(r.Body); lines.Scan() && lines.Text() != ": up to date"; text += lines.Text() + "\n" {
+		if last, ok := strings.CutPrefix(lines.Text(), "id: "); ok {
+			id = last
+		}
+	}
+	return text, id
+}
+
+func TestResumeOnAnotherHistory(t *testing.T) {
+	s := newSite(t, "")
+	s.want(200, "", "PUT B/old 1")
+	_, id := s.initial()
+	s.want(200, "", "PUT B/later 1")
+	if text, _ := s.initial("Last-Event-ID: " + id); !resumeID.MatchString("id: "+id) || strings.Contains(text, `"old"`) || !strings.Contains(text, "id: 2\ndata: ") {
+		t.Errorf("resume after %s:\n%s", id, text)
+	}
+
+	js := must(jetstream.New(must(nats.Connect(s.server.URL()))))
+	defer js.Conn().Close()
+	check(js.DeleteKeyValue(t.Context(), "B"))
+	must(js.CreateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B"}))
+	s.want(200, "", "PUT B/new 1")
+	if text, _ := s.initial("Last-Event-ID: " + id); !strings.Contains(text, "event: reset") || !strings.Contains(text, `"new"`) {
+		t.Errorf("resume on a new bucket:\n%s", text)
+	}
+	must(js.UpdateKeyValue(t.Context(), jetstream.KeyValueConfig{Bucket: "B", Metadata: map[string]string{"cleat.resume": "strict"}}))
+	s.want(410, "recreated", "GET B?watch=true", "Last-Event-ID: "+id)
+}
