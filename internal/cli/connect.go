@@ -148,7 +148,7 @@ func (s *Session) awaitsServers(err error) bool {
 	if enabled, _ := s.Conn.ConnectedServerJetStream(); !enabled || s.Conn.ConnectedClusterName() == "" {
 		return false
 	}
-	_, err = s.Conn.Request(jetstream.DefaultAPIPrefix+"INFO", nil, time.Second)
+	_, err = s.Conn.Request(jetstream.DefaultAPIPrefix+"INFO", nil, s.Timeout)
 	return errors.Is(err, nats.ErrNoResponders)
 }
 
