@@ -7,6 +7,23 @@ info:
     credentials. The server offers the API if its configuration has kv { http: "HOST:PORT" }.
 security: [{}, {basic: []}, {bearer: []}]
 paths:
+  /v1/kv/:
+    parameters:
+      - $ref: "#/components/parameters/inbox"
+    get:
+      operationId: listBuckets
+      summary: List the buckets, sorted by name
+      responses:
+        "200":
+          description: The account's buckets.
+          content:
+            application/json: {schema: {$ref: "#/components/schemas/Buckets"}}
+        "304": {description: "The request has If-None-Match: *."}
+        "400": {$ref: "#/components/responses/Invalid"}
+        "401": {$ref: "#/components/responses/Unauthorized"}
+        "403": {$ref: "#/components/responses/Forbidden"}
+        "412": {$ref: "#/components/responses/Conflict"}
+        "503": {$ref: "#/components/responses/Unavailable"}
   /v1/kv/{bucket}:
     parameters:
       - $ref: "#/components/parameters/bucket"
@@ -15,9 +32,10 @@ paths:
       operationId: listKeys
       summary: List a page of keys in key order, or watch keys
       parameters:
-        - {name: filter, in: query, description: A key or a pattern of keys., schema: {type: string, default: ">"}}
+        - {name: filter, in: query, description: A key or a pattern of keys. A wildcard must be a whole token., schema: {type: string, default: ">"}}
         - {name: after, in: query, description: The next field of the previous page. Not for a watch., schema: {type: string}}
         - {name: limit, in: query, description: The page size. Not for a watch., schema: {type: integer, minimum: 1, maximum: 10000, default: 1000}}
+        - {name: values, in: query, description: Include the values. A page then also ends at a size limit. Not for a watch., schema: {type: boolean, default: false}}
         - $ref: "#/components/parameters/watch"
         - $ref: "#/components/parameters/lastEventID"
       responses:
@@ -26,11 +44,14 @@ paths:
           content:
             application/json: {schema: {$ref: "#/components/schemas/Page"}}
             text/event-stream: {schema: {$ref: "#/components/schemas/Events"}}
+        "304": {description: "The request has If-None-Match: *."}
         "400": {$ref: "#/components/responses/Invalid"}
         "401": {$ref: "#/components/responses/Unauthorized"}
         "403": {$ref: "#/components/responses/Forbidden"}
         "404": {$ref: "#/components/responses/NotFound"}
         "410": {$ref: "#/components/responses/Gone"}
+        "412": {$ref: "#/components/responses/Conflict"}
+        "413": {$ref: "#/components/responses/TooLarge"}
         "503": {$ref: "#/components/responses/Unavailable"}
   /v1/kv/{bucket}/{key}:
     parameters:
@@ -42,11 +63,11 @@ paths:
         schema: {type: string, pattern: '^[-/_=a-zA-Z0-9]+(\.[-/_=a-zA-Z0-9]+)*$'}
       - name: If-Match
         in: header
-        description: One ETag, which the key must have, or * for any existing key.
+        description: A list of ETags, one of which the key must have, or * for any existing key. Weak ETags never match, and a deleted key has none.
         schema: {type: string}
       - name: If-None-Match
         in: header
-        description: On a write, * requires that the key is new or deleted. On a get, one ETag yields 304 if it is current.
+        description: A list of ETags that the key must not have, or * for a key that is new or deleted. Otherwise a get yields 304, and a write 412.
         schema: {type: string}
       - $ref: "#/components/parameters/inbox"
     get:
@@ -77,6 +98,12 @@ paths:
     put:
       operationId: putKey
       summary: Store a value
+      parameters:
+        - name: ttl
+          in: query
+          description: The key's TTL in whole seconds, as a number or a duration. The bucket must have a marker TTL.
+          schema: {type: string, example: 30s}
+        - $ref: "#/components/parameters/message"
       requestBody:
         description: The value. The content type is ignored.
         content:
@@ -95,6 +122,8 @@ paths:
     delete:
       operationId: deleteKey
       summary: Write a delete marker, even if the key does not exist
+      parameters:
+        - $ref: "#/components/parameters/message"
       responses:
         "200": {$ref: "#/components/responses/Written"}
         "400": {$ref: "#/components/responses/Invalid"}
@@ -117,6 +146,11 @@ components:
       in: query
       description: Respond with server-sent events. Accepting text/event-stream has the same effect.
       schema: {type: boolean, enum: [true]}
+    message:
+      name: message
+      in: query
+      description: The reason for the change, on one line. The bucket must be audited.
+      schema: {type: string}
     lastEventID:
       name: Last-Event-ID
       in: header
@@ -137,7 +171,7 @@ components:
       content:
         application/json: {schema: {$ref: "#/components/schemas/Key"}}
     Invalid:
-      description: The bucket name, the key, a header or a parameter is invalid.
+      description: The bucket name, the key, a header or a parameter is invalid or too long.
       content:
         application/json: {schema: {$ref: "#/components/schemas/Error"}}
     Unauthorized:
@@ -188,11 +222,28 @@ components:
       properties:
         key: {type: string}
         revision: {type: integer, format: int64, minimum: 1}
+    ListedKey:
+      type: object
+      description: Only a listing with values has created, encoding and value.
+      required: [key, revision]
+      properties:
+        key: {type: string}
+        revision: {type: integer, format: int64, minimum: 1}
+        created: {type: string, format: date-time}
+        encoding: {type: string, enum: [text, base64]}
+        value: {type: string}
+    Buckets:
+      type: object
+      required: [buckets]
+      properties:
+        buckets:
+          type: array
+          items: {type: object, required: [bucket], properties: {bucket: {type: string}}}
     Page:
       type: object
       required: [keys]
       properties:
-        keys: {type: array, items: {$ref: "#/components/schemas/Key"}}
+        keys: {type: array, items: {$ref: "#/components/schemas/ListedKey"}}
         next: {type: string, description: The after parameter of the next page. The last page has none.}
     Events:
       type: string

@@ -14,6 +14,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -60,7 +61,10 @@ type call struct {
 	ctx    context.Context // canceled with the cause if the server denies a permission
 	query  url.Values
 	key    string
-	bucket *natskv.Bucket
+	js     jetstream.JetStream
+	bucket *natskv.Bucket // nil for the list of buckets
+
+	deny atomic.Pointer[context.CancelCauseFunc] // receives a permission violation; see attempt
 }
 
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -86,27 +90,37 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request) error {
 	// Keys may contain slashes in any position, so the path is not cleaned.
 	path, ok := strings.CutPrefix(r.URL.Path, pathPrefix)
 	bucket, key, _ := strings.Cut(path, "/")
-	if !ok || bucket == "" {
-		return failf(http.StatusNotFound, "unknown path: use %sBUCKET or %[1]sBUCKET/KEY", pathPrefix)
-	}
-	if !kv.ValidBucket(bucket) {
+	root := r.URL.Path == pathPrefix || r.URL.Path+"/" == pathPrefix
+	switch {
+	case root:
+		key = ""
+	case !ok || bucket == "":
+		return failf(http.StatusNotFound, "unknown path: use %s, %[1]sBUCKET or %[1]sBUCKET/KEY", pathPrefix)
+	case !kv.ValidBucket(bucket):
 		return failf(http.StatusBadRequest, "invalid bucket name %q: use letters, digits, - and _", bucket)
 	}
 	c := &call{h: h, w: w, r: r, key: key}
-	action, err := c.route()
+	action, err := c.route(root)
 	if action == nil {
 		return err
 	}
 	ctx, deny := context.WithCancelCause(r.Context())
 	defer deny(nil)
 	c.ctx = ctx
-	js, err := h.connect(r, deny)
+	c.deny.Store(&deny)
+	js, err := h.connect(r, func(err error) { (*c.deny.Load())(err) })
 	if err != nil {
 		return err
 	}
 	defer js.Conn().Close()
-	if c.bucket, err = natskv.Open(ctx, js, bucket); err == nil {
+	if c.js = js; !root {
+		c.bucket, err = natskv.Open(ctx, js, bucket)
+	}
+	if err == nil {
 		err = action()
+	}
+	if err != nil && lineTooLong(js.Conn().LastError()) {
+		return failf(http.StatusBadRequest, "the bucket name, key, filter or inbox prefix is too long for the server's max_control_line")
 	}
 	if denied := context.Cause(ctx); err != nil && errors.Is(denied, nats.ErrPermissionViolation) {
 		return denied
@@ -116,7 +130,7 @@ func (h *Handler) serve(w http.ResponseWriter, r *http.Request) error {
 
 // route validates the request and returns the function that serves it. It answers an OPTIONS request itself, and then
 // returns nil, nil.
-func (c *call) route() (action func() error, err error) {
+func (c *call) route(root bool) (action func() error, err error) {
 	if c.query, err = url.ParseQuery(c.r.URL.RawQuery); err != nil {
 		return nil, failf(http.StatusBadRequest, "invalid query: %v", err)
 	}
@@ -140,9 +154,11 @@ func (c *call) route() (action func() error, err error) {
 	case c.key != "" && !kv.ValidKey(c.key):
 		return nil, failf(http.StatusBadRequest, "invalid key %q: use letters, digits, - / _ = and single dots between them", c.key)
 	case method == http.MethodPut:
-		action = c.put
+		action, parameters = c.put, []string{"ttl", "message"}
 	case method == http.MethodDelete:
-		action = c.delete
+		action, parameters = c.delete, []string{"message"}
+	case root:
+		action = c.listBuckets
 	case watch && method == http.MethodGet && c.key != "":
 		action, parameters = c.watch, []string{"watch"}
 	case watch && method == http.MethodGet:
@@ -150,7 +166,7 @@ func (c *call) route() (action func() error, err error) {
 	case c.key != "":
 		action = c.get
 	default:
-		action, parameters = c.list, []string{"filter", "after", "limit"}
+		action, parameters = c.list, []string{"filter", "after", "limit", "values"}
 	}
 	for name, values := range c.query { // order: any offender will do
 		if !slices.Contains(parameters, name) || len(values) > 1 {
@@ -234,6 +250,9 @@ func (h *Handler) connect(r *http.Request, deny func(error)) (jetstream.JetStrea
 	nc, err := nats.Connect("", append(options, nats.InProcessServer(p))...)
 	if err != nil {
 		_ = p.Close() // The library may have closed it.
+		if lineTooLong(err) {
+			return nil, failf(http.StatusBadRequest, "the credentials are too long for the server's max_control_line")
+		}
 		return nil, fmt.Errorf("cannot log in: %w", err)
 	}
 	js, err := jetstream.New(nc, jetstream.WithDefaultTimeout(h.Timeout))

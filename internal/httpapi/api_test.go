@@ -119,9 +119,8 @@ func TestKeys(t *testing.T) {
 	s.want(400, "invalid key", "PUT B/a.* 1")
 	s.want(400, "invalid key", "PUT B/a%20b%0d%0a 1")
 	s.want(400, "invalid bucket", "GET B.C/a")
-	s.want(400, "invalid If-Match", "PUT B/a 1", `If-Match: W/"4"`)
+	s.want(400, "invalid If-Match", "PUT B/a 1", `If-Match: "4`)
 	s.want(400, "invalid If-Match", "PUT B/a 1", "If-Match: ")
-	s.want(400, "either", "PUT B/a 1", `If-None-Match: "4"`)
 	s.want(400, "cas", "PUT B/a?cas=4 1")
 	s.want(405, "", "POST B/a 1")
 	s.want(405, "", "DELETE B")
@@ -154,7 +153,7 @@ func TestWatch(t *testing.T) {
 		return func(parts ...string) {
 			t.Helper()
 			for _, part := range parts {
-				for lines.Scan() && (lines.Text() == "" || lines.Text() == ": watching" || lines.Text() == ": keep-alive") {
+				for lines.Scan() && (lines.Text() == "" || lines.Text() == ": watching" || lines.Text() == ": keep-alive" || resumeID.MatchString(lines.Text())) {
 				}
 				if !strings.Contains(lines.Text(), part) || part == "" && (lines.Text() != "" || lines.Err() != nil) {
 					t.Fatalf("got %q, %v, want %s", lines.Text(), lines.Err(), part)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -55,10 +56,16 @@ func statusOf(err error) int {
 		return http.StatusPreconditionFailed
 	case errors.As(err, &api) && apiStatuses[api.ErrorCode] != 0:
 		return apiStatuses[api.ErrorCode]
-	case api != nil && (api.Code == http.StatusBadRequest || api.Code == http.StatusForbidden):
+	case api != nil && slices.Contains([]int{http.StatusBadRequest, http.StatusForbidden, http.StatusNotFound}, api.Code):
 		return api.Code
 	}
 	return http.StatusServiceUnavailable
+}
+
+// lineTooLong reports whether the server has closed a connection because a protocol line exceeded max_control_line. It
+// does so before it acts on that line.
+func lineTooLong(err error) bool {
+	return err != nil && strings.Contains(strings.ToLower(err.Error()), "maximum control line exceeded")
 }
 
 func writeError(w http.ResponseWriter, err error) {

@@ -6,41 +6,16 @@ import (
 	"io"
 	"net/http"
 	"strconv"
-	"strings"
+	"time"
+	"unicode/utf8"
 
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
 )
-
-// condition is an If-Match or If-None-Match header.
-type condition struct {
-	given    bool
-	revision uint64 // the revision in the ETag; 0 if the header is "*"
-}
-
-func (c condition) matches(e *natskv.Entry) bool {
-	return e.Exists() && (c.revision == 0 || c.revision == e.Revision)
-}
-
-// conditions parses the request's preconditions. It rejects those that it could not enforce.
-func (c *call) conditions() (match, noneMatch condition, err error) {
-	parse := func(name string) (condition, error) {
-		values := c.r.Header.Values(name)
-		text := strings.Join(values, ",")
-		if len(values) == 0 || text == "*" {
-			return condition{given: text == "*"}, nil
-		}
-		revision, err := strconv.ParseUint(strings.Trim(text, `"`), 10, 64)
-		if err != nil || revision == 0 {
-			return condition{}, failf(http.StatusBadRequest, `invalid %s %q: use * or one ETag, such as "7"`, name, text)
-		}
-		return condition{true, revision}, nil
-	}
-	if match, err = parse("If-Match"); err == nil {
-		noneMatch, err = parse("If-None-Match")
-	}
-	return match, noneMatch, err
-}
 
 func (c *call) setETag(revision uint64) {
 	// Header.Set would canonicalize the name to "Etag".
@@ -55,7 +30,7 @@ func (c *call) conflict(e *natskv.Entry) error {
 }
 
 func (c *call) get() error {
-	match, noneMatch, err := c.conditions()
+	p, err := c.preconditions()
 	if err != nil {
 		return err
 	}
@@ -65,11 +40,11 @@ func (c *call) get() error {
 		return err
 	case !e.Exists():
 		return failf(http.StatusNotFound, "key not found: %s", c.key)
-	case match.given && !match.matches(e):
+	case p.evaluate(true, e.Revision) == http.StatusPreconditionFailed:
 		return c.conflict(e)
 	}
 	c.setETag(e.Revision)
-	if noneMatch.given && noneMatch.matches(e) {
+	if p.evaluate(true, e.Revision) == http.StatusNotModified {
 		c.w.WriteHeader(http.StatusNotModified)
 		return nil
 	}
@@ -97,34 +72,53 @@ func (c *call) put() error {
 
 func (c *call) delete() error { return c.write(&natskv.Entry{Key: c.key, Operation: kv.Delete}) }
 
-// write stores an entry under the request's preconditions, each of which becomes a compare-and-swap.
-func (c *call) write(e *natskv.Entry) error {
-	match, noneMatch, err := c.conditions()
-	switch {
-	case err != nil:
-		return err
-	case noneMatch.given && (match.given || noneMatch.revision != 0):
-		return failf(http.StatusBadRequest, "a write accepts either If-Match or If-None-Match: *")
+// writeHeader returns the NATS headers for the parameters ttl and message.
+func (c *call) writeHeader() (nats.Header, error) {
+	h, cfg := nats.Header{}, &c.bucket.Info.Config
+	if cfg.Mirror != nil && len(c.query) > 0 { // Whether the write would honor them depends on the origin's settings.
+		return nil, failf(http.StatusBadRequest, "bucket %s is a mirror: send a write with ttl or message to its origin", c.bucket.Name)
 	}
-	var expected *uint64
-	if match.given || noneMatch.given {
-		expected = &match.revision
+	if text := c.query.Get("ttl"); c.query.Has("ttl") {
+		ttl, err := time.ParseDuration(text)
+		if seconds, errSeconds := strconv.ParseUint(text, 10, 32); errSeconds == nil {
+			ttl, err = time.Duration(seconds)*time.Second, nil
+		}
+		switch shortest := natskv.ShortestTTL(cfg); {
+		case err != nil || ttl < time.Second || ttl%time.Second != 0:
+			return nil, failf(http.StatusBadRequest, "invalid ttl %q: use whole seconds, as in 90, 90s or 1h30m", text)
+		case !cfg.AllowMsgTTL || ttl < shortest:
+			return nil, failf(http.StatusBadRequest, "bucket %s does not allow a TTL of %v; to allow it: cleat kv edit %[1]s --marker-ttl 1s", c.bucket.Name, ttl)
+		}
+		h.Set(jetstream.MsgTTLHeader, ttl.String())
+	}
+	switch message := c.query.Get("message"); {
+	case message == "":
+	case !api.ValidMessage(message) || !utf8.ValidString(message):
+		return nil, failf(http.StatusBadRequest, "invalid message: use one line of at most %d bytes", api.MessageBytesMax)
+	case cfg.Metadata[api.MetadataAudit] != "true":
+		return nil, failf(http.StatusBadRequest, "a message needs an audited bucket; to enable audit: cleat kv edit %s --audit", c.bucket.Name)
+	default:
+		h.Set(api.HeaderMessage, message)
+	}
+	return h, nil
+}
+
+// write stores an entry. It evaluates preconditions on the key's latest entry, and then makes the write a
+// compare-and-swap on that revision. After a conflict it evaluates them again.
+func (c *call) write(e *natskv.Entry) error {
+	p, err := c.preconditions()
+	if err != nil {
+		return err
+	}
+	if e.Header, err = c.writeHeader(); err != nil {
+		return err
 	}
 	ctx, cancel := context.WithTimeout(c.ctx, c.h.Timeout)
 	defer cancel()
-	// "If-Match: *" and "If-None-Match: *" test whether the key exists. Both read the key's latest entry, which may be
-	// a delete marker, and then compare-and-swap on its revision. On the first attempt, "If-None-Match: *" skips the
-	// read and expects revision 0, which is that of a key that was never written.
-	for read := match.given && match.revision == 0; ; read = true {
-		if read {
-			current, err := c.bucket.Last(ctx, c.key)
-			if err != nil {
-				return err
-			}
-			if current.Exists() != match.given {
-				return c.conflict(current)
-			}
-			expected = &current.Revision
+	for first := true; ; first = false {
+		expected, final, err := c.expectedRevision(ctx, p, first)
+		if err != nil {
+			return err
 		}
 		revision, err := c.bucket.Write(ctx, e, expected)
 		switch {
@@ -134,8 +128,50 @@ func (c *call) write(e *natskv.Entry) error {
 			return nil
 		case !natskv.Rejected(err):
 			return failf(http.StatusGatewayTimeout, "the outcome of the write is unknown: %v", err)
-		case !natskv.Conflict(err) || match.revision != 0:
+		case !natskv.Conflict(err) || final:
 			return err
 		}
 	}
+}
+
+// expectedRevision returns the revision at which the preconditions hold, or nil if there are none. final means that
+// they hold at no other revision.
+func (c *call) expectedRevision(ctx context.Context, p preconditions, first bool) (expected *uint64, final bool, err error) {
+	switch {
+	case !p.match.given && !p.noneMatch.given:
+		return nil, true, nil
+	case !p.match.given && first: // If-None-Match holds for a key that was never written.
+		return new(uint64), false, nil
+	}
+	var current *natskv.Entry
+	err = c.attempt(ctx, func(ctx context.Context) (err error) {
+		current, err = c.bucket.Last(ctx, c.key)
+		return err
+	})
+	// With one ETag, the read serves only to recognize a delete marker. The server compares the revisions itself, so the
+	// write also works for a user who may not read, and if the read was stale.
+	if tags := p.match.revisions; len(tags) == 1 && p.evaluate(true, tags[0]) == 0 {
+		if errors.Is(err, nats.ErrPermissionViolation) || err == nil && current.Revision < tags[0] {
+			return &tags[0], true, nil
+		}
+	}
+	if err != nil {
+		return nil, false, err
+	}
+	if p.evaluate(current.Exists(), current.Revision) != 0 {
+		return nil, false, c.conflict(current)
+	}
+	return &current.Revision, false, nil
+}
+
+// attempt runs fn so that a permission violation ends only fn, and not the request. It then returns the violation.
+func (c *call) attempt(ctx context.Context, fn func(context.Context) error) error {
+	ctx, deny := context.WithCancelCause(ctx)
+	defer deny(nil)
+	defer c.deny.Store(c.deny.Swap(&deny))
+	err := fn(ctx)
+	if denied := context.Cause(ctx); err != nil && errors.Is(denied, nats.ErrPermissionViolation) {
+		return denied
+	}
+	return err
 }

@@ -2,8 +2,12 @@ package httpapi
 
 import (
 	"cmp"
+	"context"
 	"net/http"
+	"slices"
 	"strconv"
+	"strings"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/kv"
@@ -20,14 +24,25 @@ type keyRecord struct {
 	Revision uint64 `json:"revision"`
 }
 
+// listedKey is a key in a page. Only a listing with values has the other fields.
+type listedKey struct {
+	keyRecord
+	Created  time.Time `json:"created,omitzero"`
+	Encoding string    `json:"encoding,omitempty"`
+	Value    *string   `json:"value,omitempty"`
+}
+
 type page struct {
-	Keys []keyRecord `json:"keys"`
+	Keys []listedKey `json:"keys"`
 	Next string      `json:"next,omitempty"` // the after parameter of the next page
 }
 
 // filter returns the key or pattern that the request selects.
 func (c *call) filter() (string, error) {
 	filter := cmp.Or(c.key, c.query.Get("filter"), ">")
+	if kv.WildcardInToken(filter) {
+		return "", failf(http.StatusBadRequest, "invalid filter %q: %s", filter, kv.WildcardAdvice)
+	}
 	if !kv.ValidPattern(filter) {
 		return "", failf(http.StatusBadRequest, "invalid filter %q: use a key or a pattern such as app.>", filter)
 	}
@@ -46,17 +61,44 @@ func (c *call) list() error {
 			return failf(http.StatusBadRequest, "invalid limit %q: use 1 to %d", c.query.Get("limit"), pageMax)
 		}
 	}
-	keys, more, err := c.bucket.Page(c.ctx, natskv.PageOptions{Filter: filter, After: after, Limit: limit, MaxBytes: api.RangeBytesMax})
+	values, err := strconv.ParseBool(cmp.Or(c.query.Get("values"), strconv.FormatBool(c.query.Has("values"))))
+	if err != nil {
+		return failf(http.StatusBadRequest, "invalid values %q: use true or false", c.query.Get("values"))
+	}
+	keys, more, err := c.bucket.Page(c.ctx, natskv.PageOptions{Filter: filter, After: after, Limit: limit, Values: values, MaxBytes: api.RangeBytesMax})
 	if err != nil {
 		return err
 	}
-	p := page{Keys: make([]keyRecord, len(keys))}
+	p := page{Keys: make([]listedKey, len(keys))}
 	for i, k := range keys {
-		p.Keys[i] = keyRecord{k.Key, k.Revision}
+		if p.Keys[i].keyRecord = (keyRecord{k.Key, k.Revision}); values {
+			e := newEvent(&natskv.Entry{Revision: k.Revision, Created: k.Created, Value: k.Value})
+			p.Keys[i].Created, p.Keys[i].Encoding, p.Keys[i].Value = e.Created, e.Encoding, &e.Value
+		}
 	}
 	if more {
 		p.Next = keys[len(keys)-1].Key
 	}
-	writeJSON(c.w, http.StatusOK, p)
-	return nil
+	return c.writeListing(p)
+}
+
+type bucketRecord struct {
+	Bucket string `json:"bucket"`
+}
+
+// listBuckets responds with the names of the account's buckets, sorted.
+func (c *call) listBuckets() error {
+	ctx, cancel := context.WithTimeout(c.ctx, c.h.Timeout)
+	defer cancel()
+	buckets, streams := []bucketRecord{}, c.js.StreamNames(ctx)
+	for stream := range streams.Name() {
+		if name, ok := kv.BucketName(stream); ok && kv.ValidBucket(name) {
+			buckets = append(buckets, bucketRecord{name})
+		}
+	}
+	if err := streams.Err(); err != nil {
+		return err
+	}
+	slices.SortFunc(buckets, func(a, b bucketRecord) int { return strings.Compare(a.Bucket, b.Bucket) })
+	return c.writeListing(map[string][]bucketRecord{"buckets": buckets})
 }

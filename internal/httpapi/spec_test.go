@@ -54,6 +54,8 @@ func conform(t *testing.T, r *http.Response, body string) {
 	path := "/v1/kv/{bucket}"
 	if strings.Count(r.Request.URL.Path, "/") > 3 {
 		path += "/{key}"
+	} else if r.Request.URL.Path == "/v1/kv/" {
+		path = "/v1/kv/"
 	}
 	operation := lookup(spec(), "paths", path, strings.ToLower(r.Request.Method))
 	if operation == nil && (r.StatusCode == http.StatusMethodNotAllowed || r.Request.Method == http.MethodOptions) {

@@ -22,8 +22,10 @@ type PageOptions struct {
 	After    string
 	Limit    int // 0: all keys
 	Values   bool
-	MaxBytes int // of one reply; 0: the server's default
+	MaxBytes int // of one reply, and with Values of the page; 0: the server's default, and no bound on the page
 }
+
+func (o PageOptions) boundsValues() bool { return o.Values && o.MaxBytes > 0 }
 
 // Page returns one page of keys in byte order, and whether more may follow. A page that fits in one server reply is
 // consistent as of one bucket revision. If the server does not support range requests or the user may not send them,
@@ -44,7 +46,7 @@ func (b *Bucket) Page(ctx context.Context, o PageOptions) (keys []api.RangeKey, 
 			return nil, false, err
 		}
 		keys, req.After = append(keys, page.Keys...), page.Next
-		if page.Next == "" || o.Limit > 0 && len(keys) >= o.Limit {
+		if page.Next == "" || o.Limit > 0 && len(keys) >= o.Limit || o.boundsValues() && len(keys) > 0 {
 			return keys, page.Next != "", nil
 		}
 	}
@@ -53,16 +55,22 @@ func (b *Bucket) Page(ctx context.Context, o PageOptions) (keys []api.RangeKey, 
 // scanPage is the fallback for Page: it builds one page by scanning all matching keys. It holds at most two pages in
 // memory.
 func (b *Bucket) scanPage(ctx context.Context, o PageOptions) (keys []api.RangeKey, more bool, err error) {
+	size, beyond := 0, "" // of the values in keys; the first key that does not fit the page
 	trim := func() {
 		slices.SortFunc(keys, func(a, b api.RangeKey) int { return strings.Compare(a.Key, b.Key) })
-		if o.Limit > 0 && len(keys) > o.Limit {
-			keys, more = keys[:o.Limit], true
+		size = 0
+		for i, k := range keys {
+			if i > 0 && (i == o.Limit || o.boundsValues() && size+len(k.Value) > o.MaxBytes) {
+				keys, beyond, more = slices.Delete(keys, i, len(keys)), k.Key, true
+				break
+			}
+			size += len(k.Value)
 		}
 	}
 	err = b.Scan(ctx, WatchOptions{Filter: o.Filter, NoValues: !o.Values}, func(e *Entry) {
-		if e.Exists() && e.Key > o.After {
+		if e.Exists() && e.Key > o.After && (!more || e.Key < beyond) {
 			keys = append(keys, api.RangeKey{Key: e.Key, Revision: e.Revision, Created: e.Created.UTC(), Value: e.Value})
-			if o.Limit > 0 && len(keys)/2 > o.Limit {
+			if size += len(e.Value); o.Limit > 0 && len(keys)/2 > o.Limit || o.boundsValues() && size/2 > o.MaxBytes {
 				trim()
 			}
 		}
