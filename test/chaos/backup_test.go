@@ -265,6 +265,7 @@ func (d *backupDrill) compare(js jetstream.JetStream, bucket string) (last uint6
 }
 
 type drillBackup struct {
+	Cluster  string
 	Status   string
 	From, To time.Time
 	Gaps     []struct{ From, To time.Time }

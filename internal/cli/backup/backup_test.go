@@ -29,7 +29,7 @@ import (
 
 // rig is a server and a target. Tests write checkpoints one by one, so they do not depend on timing.
 type rig struct {
-	*testing.T
+	testing.TB
 	ctx     context.Context
 	session *cli.Session
 	js      jetstream.JetStream
@@ -52,10 +52,10 @@ func newRig(t *testing.T) *rig {
 }
 
 // newRigOn starts a server that uses the given target.
-func newRigOn(t *testing.T, dir string) *rig {
+func newRigOn(t testing.TB, dir string) *rig {
 	server := must(embedded.Start())
 	nc := must(nats.Connect(server.URL()))
-	r := &rig{T: t, ctx: t.Context(), js: must(jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))), dir: dir}
+	r := &rig{TB: t, ctx: t.Context(), js: must(jetstream.New(nc, jetstream.WithDefaultTimeout(time.Minute))), dir: dir}
 	r.session, r.store = &cli.Session{Conn: &cli.Conn{Conn: nc}, JS: r.js, Timeout: time.Minute}, &Store{Target: directory(r.dir)}
 	t.Cleanup(func() {
 		nc.Close()

@@ -97,6 +97,9 @@ func background(ctx context.Context, fn func(context.Context)) (stop func()) {
 }
 
 func (f *Follower) noteComplete(at time.Time) {
+	if now := time.Now(); at.After(now) {
+		at = now
+	}
 	for old := f.complete.Load(); !at.IsZero() && (old == nil || at.After(*old)); old = f.complete.Load() {
 		f.complete.CompareAndSwap(old, &at)
 	}
@@ -209,6 +212,7 @@ func (f *Follower) newWriter() *writer {
 // step writes one backup checkpoint. failed reports that some data could not be read from the servers; the caller may
 // try again with the same writer. After a non-nil err, the writer must not be used again.
 func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
+	began := time.Now() // Log time may be ahead of this clock, which would hide the backup's age.
 	v, err := w.source.survey(ctx, f.Selection)
 	switch {
 	case err != nil:
@@ -225,10 +229,10 @@ func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
 	if err != nil {
 		return nil, err
 	}
-	f.noteComplete(w.head.Complete)
 	if f.gaps.Add(int64(w.head.GapCount - gaps)); len(failures) > 0 {
 		return failures[0], nil
 	}
+	f.noteComplete(began)
 	return nil, nil
 }
 

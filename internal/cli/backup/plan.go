@@ -213,7 +213,7 @@ func (o *RestoreOptions) noteLeftOut(c *catalog, points []*point) {
 		delete(left, p.name)
 	}
 	if len(left) > 0 {
-		o.Notify(fmt.Sprintf("warning: leaving out %s, which did not exist at that time; to restore one, add --stream NAME",
+		o.Notify(fmt.Sprintf("warning: leaving out %s, which did not exist at that time; to get them, add --stream NAME or an earlier --to-time",
 			strings.Join(slices.Sorted(maps.Keys(left)), ", ")))
 	}
 }
