@@ -4,8 +4,8 @@ SHELL       := bash
 GOLANGCI    := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
 COMPAT_WITH ?= bin/cleat server
 SERVERS     ?= 1
-FROM        ?= 89e7a00
-UPGRADE_TESTS ?= TestRollingUpgrade$(if $(filter 89e7a00,$(FROM)),|TestHeldUpgrade)
+FROM        ?= 93eccc63
+UPGRADE_TESTS ?= TestRollingUpgrade$(if $(filter 8f7d213,$(FROM)),,|TestHeldUpgrade)
 FUZZTIME    ?= 30s
 # Packages tested at a time: one more than there are processors, because the tests with real servers mostly wait.
 TEST_JOBS   ?= $(shell echo $$(( $$(getconf _NPROCESSORS_ONLN) + 1 )))
@@ -58,7 +58,7 @@ fuzz: ## Each fuzz test for FUZZTIME.
 compat: build deps ## The official clients alone, with SERVERS servers; COMPAT_WITH=nats-server runs the suites against nats-server.
 	CLEAT_COMPAT_SERVERS=$(SERVERS) CLEAT_COMPAT_SERVER="$(COMPAT_WITH)" go run ./test/run -count=1 ./compat
 
-upgrade: build ## Rolling upgrade from the revision FROM under load; from 89e7a00 also a held upgrade and its rollback.
+upgrade: build ## Rolling upgrade from the revision FROM under load, and (except from 8f7d213) a held upgrade and its rollback.
 	scripts/released.sh $(FROM) bin/cleat-released
 	CLEAT_COMPAT_SERVER="bin/cleat-released server" go test -tags upgrade -v -count=1 -timeout 15m ./compat -run "$(UPGRADE_TESTS)" -upgrade-to "$(CURDIR)/bin/cleat server"
 

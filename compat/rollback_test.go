@@ -29,6 +29,7 @@ func TestHeldUpgradeAndRollback(t *testing.T) {
 	released := servers[0].Command
 	w := &rollbackWork{t: t, servers: servers, kept: map[string]string{}}
 	w.round()
+	format := max(meta.FormatHeld, formatOf(servers[0].Connect(t))) // Older releases do not report theirs.
 	roll := func(command []string) {
 		for _, s := range servers {
 			s.Kill()
@@ -40,13 +41,13 @@ func TestHeldUpgradeAndRollback(t *testing.T) {
 	}
 
 	roll(held)
-	w.expectFormat(meta.FormatHeld)
+	w.expectFormat(format)
 	servers[1].Kill()
 	must(t, os.RemoveAll(filepath.Join(servers[1].Dir, "data")))
 	must(t, servers[1].Start())
 	w.settle()
 	w.round()
-	w.expectFormat(meta.FormatHeld)
+	w.expectFormat(format)
 
 	roll(released)
 	for _, s := range servers {
@@ -58,6 +59,24 @@ func TestHeldUpgradeAndRollback(t *testing.T) {
 	roll(held)
 	_, err := servers[0].Connect(t, nats.UserInfo("sys", "pw")).Request("$JS.API.CLEAT.UPGRADE.FINALIZE", nil, 10*time.Second)
 	must(t, err)
+	w.expectFormat(meta.Format)
+	w.round()
+
+	// From now on the release refuses the directory, and leaves it intact.
+	s := servers[2]
+	eventually(t, "the directory is marked", func() bool {
+		id, _ := os.ReadFile(filepath.Join(s.Dir, "data", "server.id"))
+		return strings.Contains(string(id), fmt.Sprint("format ", meta.Format))
+	})
+	s.Kill()
+	s.Command = released
+	if err := s.Start(); err == nil {
+		t.Error("the release starts on a directory of the new format")
+	}
+	s.Kill()
+	s.Command = held
+	must(t, s.Start())
+	w.settle()
 	w.expectFormat(meta.Format)
 	w.round()
 	t.Logf("%d rounds, %d values kept", w.rounds, len(w.kept))
@@ -75,12 +94,17 @@ func (w *rollbackWork) expectFormat(want int) {
 	w.t.Helper()
 	for _, s := range w.servers {
 		nc := s.Connect(w.t)
-		eventually(w.t, fmt.Sprint("the format is ", want), func() bool {
-			var status api.UpgradeStatus
-			m, err := nc.Request("$JS.API.CLEAT.UPGRADE.STATUS", nil, time.Second)
-			return err == nil && json.Unmarshal(m.Data, &status) == nil && status.Format == want
-		})
+		eventually(w.t, fmt.Sprint("the format is ", want), func() bool { return formatOf(nc) == want })
 	}
+}
+
+// formatOf returns the cluster's format, or 0 if the server does not report it.
+func formatOf(nc *nats.Conn) int {
+	var status api.UpgradeStatus
+	if m, err := nc.Request("$JS.API.CLEAT.UPGRADE.STATUS", nil, 5*time.Second); err != nil || json.Unmarshal(m.Data, &status) != nil {
+		return 0
+	}
+	return status.Format
 }
 
 // settle waits until every replica is current.
