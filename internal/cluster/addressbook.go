@@ -207,7 +207,7 @@ func (b *addressBook) send(to uint64, routes map[uint64]string) error {
 	if err != nil {
 		return err
 	}
-	return b.peers.send(to, peer.LaneRequests, peer.KindRoutes, func(dst []byte) []byte { return append(dst, payload...) })
+	return b.peers.SendPeer(to, peer.LaneRequests, peer.KindRoutes, func(dst []byte) []byte { return append(dst, payload...) })
 }
 
 // dialable reports whether an address has a host and a port.

@@ -202,7 +202,7 @@ func (c *Cluster) HandOver(ctx context.Context) {
 // canHandOver reports whether the local replica was elected, though it may not serve yet, and another voter can be reached.
 func canHandOver(g *group) bool {
 	st := g.status()
-	return st.Stopped == nil && g.server(st.Leader) == g.c.id.server &&
+	return st.Stopped == nil && g.server(st.Leader) == g.c.ServerID() &&
 		slices.ContainsFunc(st.Conf.GetVoters(), func(id uint64) bool { return g.c.reachable(g.server(id)) })
 }
 

@@ -83,7 +83,7 @@ func reclaimAuxiliary(s *Stream, tight bool) {
 		aux.sweeping.Store(false)
 		return
 	}
-	s.c.wg.Go(func() {
+	s.c.Go(func() {
 		defer aux.sweeping.Store(false)
 		defer panics.Contain(s.c.opts.Logger, "schedule sweep")
 		begun := time.Now()

@@ -21,11 +21,17 @@ import (
 // servers are initial members and which messages they exchange; this type runs that state machine. join.go handles
 // joining an existing cluster.
 type bootstrapper struct {
-	c            *Cluster
+	host    *host
+	peers   *peers
+	group   MetaGroup
+	witness *witness
+	roster  *roster
+
 	identityLoss error  // why this server has lost its identity, or nil; see recall.go
 	runID        uint64 // of this process, see joinRequest
 
 	wasRemoved      atomic.Bool // a member has reported this server's removal
+	abandoned       atomic.Bool // see abandonSecondCluster
 	nameClashLogged instant
 
 	mu          sync.Mutex
@@ -44,29 +50,45 @@ type bootstrapper struct {
 // genesis is a proposal to bootstrap a cluster.
 type genesis = bootstrap.Genesis
 
-const (
-	genesisFile   = "genesis"
-	bootstrapStep = 200 * time.Millisecond
-)
+const bootstrapStep = 200 * time.Millisecond
 
-func newBootstrapper(c *Cluster) *bootstrapper { return &bootstrapper{c: c, runID: randomID()} }
+// newBootstrapper returns the bootstrapper of a server that has not read its identity yet.
+func newBootstrapper(h *host, p *peers, g MetaGroup, w *witness, r *roster) *bootstrapper {
+	return &bootstrapper{host: h, peers: p, group: g, witness: w, roster: r, runID: randomID()}
+}
 
-// load reads the proposal to bootstrap a cluster that this server accepted before it restarted, if there is one.
-func (f *bootstrapper) load() (err error) {
+// identify reads which server this is, and the bootstrap proposal that it accepted before it restarted, if any.
+func (f *bootstrapper) identify() (err error) {
+	if err = f.whoAmI(); err != nil || f.identityLoss != nil {
+		return err
+	}
 	f.accepted, err = f.loadGenesis()
 	return err
+}
+
+// readAccepted reads the accepted bootstrap proposal for an offline tool, and changes no file.
+func (f *bootstrapper) readAccepted() (err error) {
+	f.accepted, _, err = readGenesis(f.host.opts.FS, f.host.opts.Dir, f.host.identity())
+	return err
+}
+
+// waitingFor returns why this server has no cluster yet.
+func (f *bootstrapper) waitingFor() string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.waiting.line
 }
 
 // run blocks until this server belongs to a cluster, and returns its identity. For an initial member it also returns
 // the list of initial members.
 func (f *bootstrapper) run() (identity, []meta.Server, error) {
 	f.mu.Lock()
-	f.machine = bootstrap.New(f.c.self(), f.accepted, randomID)
+	f.machine = bootstrap.New(f.peers.self(), f.accepted, randomID)
 	f.mu.Unlock()
 	ticker := time.NewTicker(bootstrapStep)
 	defer ticker.Stop()
 	for {
-		self, facts := f.c.self(), f.facts()
+		self, facts := f.peers.self(), f.facts()
 		f.mu.Lock()
 		f.do(f.machine.Step(self, facts), true)
 		f.mu.Unlock()
@@ -74,8 +96,8 @@ func (f *bootstrapper) run() (identity, []meta.Server, error) {
 			return id, first, err
 		}
 		select {
-		case <-f.c.ctx.Done():
-			return identity{}, nil, f.c.ctx.Err()
+		case <-f.host.ctx.Done():
+			return identity{}, nil, f.host.ctx.Err()
 		case <-ticker.C:
 		}
 	}
@@ -85,7 +107,7 @@ func (f *bootstrapper) run() (identity, []meta.Server, error) {
 func (f *bootstrapper) outcome() (id identity, first []meta.Server, ok bool, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	id = f.c.identity()
+	id = f.host.identity()
 	switch {
 	case f.failed != nil:
 		return id, nil, false, f.failed
@@ -115,24 +137,24 @@ func (f *bootstrapper) do(e bootstrap.Effects, step bool) {
 		f.sendJSON(m.To, peer.KindGenesis, m.Message)
 	}
 	for _, address := range e.Dial {
-		f.c.transport.Dial(address)
+		f.peers.transport.Dial(address)
 	}
 	for _, id := range e.Greet {
-		f.c.transport.Reconnect(id)
+		f.peers.transport.Reconnect(id)
 	}
 	if e.Join != 0 {
 		f.requestJoin(e.Join, 0)
 	}
 	if e.Founded != nil {
 		f.committed = e.Founded
-		f.c.opts.Logger.Info("Bootstrapped the cluster", "peers", otherInitialMembers(e.Founded, f.c.identity().server))
+		f.host.opts.Logger.Info("Bootstrapped the cluster", "peers", otherInitialMembers(e.Founded, f.host.identity().server))
 		return
 	}
 	if !step {
 		return
 	}
 	if line, due := f.waiting.next(e.Waiting); due {
-		f.c.opts.Logger.Warn("The cluster has not formed", "reason", line)
+		f.host.opts.Logger.Warn("The cluster has not formed", "reason", line)
 	}
 }
 
@@ -153,7 +175,7 @@ func otherInitialMembers(g *genesis, self uint64) string {
 // accept durably records g as the only bootstrap proposal that this server has accepted, or removes the record if g is
 // nil. The caller holds f.mu, unless no other goroutine uses f yet.
 func (f *bootstrapper) accept(g *genesis) error {
-	file := genesisIn(f.c.opts.FS, f.c.opts.Dir)
+	file := genesisIn(f.host.opts.FS, f.host.opts.Dir)
 	var err error
 	if g == nil {
 		err = file.remove()
@@ -176,8 +198,8 @@ func (f *bootstrapper) receive(from uint64, payload []byte) error {
 	if err := json.Unmarshal(payload, &m); err != nil || !m.Valid() {
 		return errors.New("malformed bootstrap step")
 	}
-	if cluster := f.c.identity().cluster; cluster != 0 {
-		if a := bootstrap.Answer(cluster, &m); a != nil && (a.Step != bootstrap.StepNotice || f.c.sendsNotices(from)) {
+	if cluster := f.host.identity().cluster; cluster != 0 {
+		if a := bootstrap.Answer(cluster, &m); a != nil && (a.Step != bootstrap.StepNotice || f.peers.peer(from).Notices) {
 			f.sendJSON(from, peer.KindGenesis, a)
 		}
 		return nil
@@ -208,7 +230,7 @@ func (f *bootstrapper) sendJSON(server uint64, kind peer.Kind, v any) {
 		panic(fmt.Sprintf("cluster: encode %T: %v", v, err)) // Our own types, always encodable.
 	}
 	// A lost message is harmless, because each step is repeated until it takes effect.
-	_ = f.c.send(server, peer.LaneRequests, kind, func(dst []byte) []byte { return append(dst, b...) })
+	_ = f.peers.SendPeer(server, peer.LaneRequests, kind, func(dst []byte) []byte { return append(dst, b...) })
 }
 
 // logWaiting logs why this server is still waiting to rejoin, at a limited rate.
@@ -216,7 +238,7 @@ func (f *bootstrapper) logWaiting(line string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if line, due := f.waiting.next(line); due {
-		f.c.opts.Logger.Warn("Waiting to rejoin the cluster", "reason", line)
+		f.host.opts.Logger.Warn("Waiting to rejoin the cluster", "reason", line)
 	}
 }
 
@@ -249,72 +271,65 @@ func (w *waitLog) next(line string) (string, bool) {
 // facts returns this server's view of its routes and peers, as input for package bootstrap.
 func (f *bootstrapper) facts() (seen bootstrap.Facts) {
 	seen.Adrift = f.identityLoss != nil
-	targets, refusals := f.c.transport.Targets(), f.c.transport.Refusals()
-	for _, address := range f.c.seeds() {
+	targets, refusals := f.peers.transport.Targets(), f.peers.transport.Refusals()
+	for _, address := range f.peers.seeds() {
 		switch ids := targets[address]; {
 		case len(ids) > 1:
 			seen.Routes.Shared = append(seen.Routes.Shared, address)
-		case len(ids) == 0 || ids[0] != f.c.id.server && !f.c.reachable(ids[0]):
+		case len(ids) == 0 || ids[0] != f.host.ServerID() && !f.peers.reachable(ids[0]):
 			if why := refusals[address]; why != "" {
 				address += " (" + why + ")"
 			}
 			seen.Routes.Missing = append(seen.Routes.Missing, address)
-		case ids[0] == f.c.id.server:
+		case ids[0] == f.host.ServerID():
 			seen.Routes.Self = true
-		case !f.c.messagesOnly(ids[0]) && !slices.Contains(seen.Routes.Others, ids[0]):
+		case !f.peers.messagesOnly(ids[0]) && !slices.Contains(seen.Routes.Others, ids[0]):
 			seen.Routes.Others = append(seen.Routes.Others, ids[0])
 		}
 	}
-	f.c.peers.mu.Lock()
-	defer f.c.peers.mu.Unlock()
-	for id, g := range f.c.peers.extra { // order: the machine sorts them
+	for id, g := range f.peers.known() { // order: the machine sorts them
 		if !g.MessagesOnly {
 			seen.Peers = append(seen.Peers, bootstrap.Peer{
-				Server:  meta.Server{ID: id, Name: f.c.peers.greeted[id].Name, Route: g.Route, Tags: g.Tags},
-				Cluster: g.Cluster, Former: g.Former, Up: f.c.peers.up[id], Early: !g.Notices,
+				Server:  meta.Server{ID: id, Name: g.Name, Route: g.Route, Tags: g.Tags},
+				Cluster: g.Cluster, Former: g.Former, Up: g.Up, Early: !g.Notices,
 			})
 		}
 	}
 	return seen
 }
 
-// startSingle opens a standalone server. An uninitialized one bootstraps a cluster of one.
-func (f *bootstrapper) startSingle() error {
-	if !f.c.id.blank() {
-		return f.c.open(nil)
+// newMember is the membership that an uninitialized server has obtained.
+type newMember struct {
+	id    identity
+	first []meta.Server // the initial members, if it is one of them
+}
+
+// standalone returns the membership with which an uninitialized standalone server bootstraps a cluster of one, or nil
+// if the server is initialized.
+func (f *bootstrapper) standalone() *newMember {
+	id := f.host.identity()
+	if !id.blank() {
+		return nil
 	}
 	// Use the server id, which is already durable, as the cluster id. With a new random id, a crash during this start
 	// would leave a log that the next start rejects as another cluster's.
-	id := f.c.id
 	id.cluster, id.member, id.founder = id.server, 1, true
-	self := f.c.self()
+	self := f.peers.self()
 	self.Member = id.member
-	return f.openAsMember(id, []meta.Server{self})
+	return &newMember{id, []meta.Server{self}}
 }
 
-// joinOrBootstrap waits until this server belongs to a cluster, and then opens its log and the meta group.
-func (f *bootstrapper) joinOrBootstrap() {
+// joinOrBootstrap waits until this server belongs to a cluster. It then quarantines the data of a lost identity.
+func (f *bootstrapper) joinOrBootstrap() (*newMember, error) {
 	id, first, err := f.run()
-	if err == nil {
-		err = f.openAsMember(id, first)
+	if err == nil && f.identityLoss != nil {
+		err = f.host.putAllAside(f.identityLoss)
 	}
-	if err != nil && f.c.ctx.Err() == nil {
-		f.c.onFatal(err)
+	if err != nil {
+		return nil, err
 	}
-}
-
-// openAsMember durably records this server's membership, and opens its log and the meta group.
-func (f *bootstrapper) openAsMember(id identity, first []meta.Server) error {
-	if f.identityLoss != nil {
-		if err := f.putAllAside(); err != nil {
-			return err
-		}
-	}
-	if err := f.c.open(&newMember{id, first}); err != nil {
-		return err
-	}
-	f.c.opts.Logger.Debug("Joined the meta group", "member", id.member, "cluster", fmt.Sprintf("%016x", id.cluster))
-	return nil
+	f.host.opts.Logger.Debug("Joined the meta group", "member", id.member, "cluster", fmt.Sprintf("%016x", id.cluster))
+	return &newMember{id, first}, nil
 }
 
 // metaInitialState returns the initial members of the meta group and the log entry at which the group starts. Both are
@@ -345,7 +360,7 @@ func (f *bootstrapper) initialMembers(id identity) []meta.Server {
 	if id.cluster != id.server {
 		return nil
 	}
-	self := f.c.self()
+	self := f.peers.self()
 	self.Member = id.member
 	return []meta.Server{self}
 }

@@ -45,13 +45,13 @@ func testGenesisOnce(t *testing.T) {
 	was := c.servers[0].identity().cluster
 	// Another founding is proposed, and committed, to somebody who has accepted one.
 	s := c.servers[1]
-	other := &genesis{Cluster: 0xdead, Servers: []meta.Server{{ID: s.id.server, Member: 1}}}
+	other := &bootstrap.Genesis{Cluster: 0xdead, Servers: []meta.Server{{ID: s.ServerID(), Member: 1}}}
 	for _, step := range []string{bootstrap.StepPropose, bootstrap.StepCommit} {
 		said, err := json.Marshal(bootstrap.Message{Step: step, Genesis: other})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := s.bootstrapper.receive(c.servers[0].id.server, said); err != nil {
+		if err := (peerHandler{s}).Frame(c.servers[0].ServerID(), peer.KindGenesis, said); err != nil {
 			t.Error(err)
 		}
 	}
@@ -164,8 +164,8 @@ func testBlankServerNeverVotes(t *testing.T) {
 	// One of three is left, and one comes back wiped: that is no majority.
 	c.fs[2] = vfs.NewMem()
 	c.start(2)
-	vote := &pb.Message{Type: pb.MsgVote.Enum(), From: new(uint64(1)), To: new(wiped.id.member), Term: new(uint64(99)), Index: new(uint64(99)), LogTerm: new(uint64(99))}
-	if err := (peerHandler{c.servers[2]}).receiveRaft(c.servers[0].id.server, peer.AppendMessage(nil, meta.MetaGroup, vote)); err != nil {
+	vote := &pb.Message{Type: pb.MsgVote.Enum(), From: new(uint64(1)), To: new(wiped.identity().member), Term: new(uint64(99)), Index: new(uint64(99)), LogTerm: new(uint64(99))}
+	if err := (peerHandler{c.servers[2]}).receiveRaft(c.servers[0].ServerID(), peer.AppendMessage(nil, meta.MetaGroup, vote)); err != nil {
 		t.Error(err)
 	}
 	time.Sleep(2 * time.Second)
@@ -185,7 +185,7 @@ func testBlankServerNeverVotes(t *testing.T) {
 	})
 	eventually(t, "the wiped server has a replica of its own", func() bool {
 		a := c.servers[0].Stream("$G", "KV_b").Assignment()
-		return a.Plan == nil && slices.ContainsFunc(a.Replicas, func(r meta.Replica) bool { return r.Server == c.servers[2].id.server })
+		return a.Plan == nil && slices.ContainsFunc(a.Replicas, func(r meta.Replica) bool { return r.Server == c.servers[2].ServerID() })
 	})
 	c.settled("KV_b", 3)
 }

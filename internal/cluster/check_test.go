@@ -54,13 +54,13 @@ func TestDriftedReplicaIsRebuilt(t *testing.T) {
 					i = (i + 1) % 3
 				}
 				s := c.servers[i].Stream("$G", "KV_b")
-				was, _ := s.Assignment().On(c.servers[i].id.server)
+				was, _ := s.Assignment().On(c.servers[i].ServerID())
 				drift(t, s, "$KV.b.k7")
 				n := 0
 				eventually(t, "another replica in its place", func() bool {
 					n++
 					c.putAnywhere((i+1)%3, "KV_b", "$KV.b.n", fmt.Sprint(n))
-					now, ok := c.servers[(i+1)%3].Stream("$G", "KV_b").Assignment().On(c.servers[i].id.server)
+					now, ok := c.servers[(i+1)%3].Stream("$G", "KV_b").Assignment().On(c.servers[i].ServerID())
 					return ok && now.ID != was.ID
 				})
 				after := c.settled("KV_b", 3)

@@ -24,12 +24,12 @@ const (
 	clockWarnAfter = 3 * clockWindow
 )
 
-// clusterClock provides the wall time that the majority of servers agrees on (ADR 23). It returns the local wall clock
+// Clock provides the wall time that the majority of servers agrees on (ADR 23). It returns the local wall clock
 // while that is close to the median of all servers' clocks, and the median otherwise. Peers' clocks are extrapolated
 // with the local monotonic clock, so a jump of the local wall clock is detected immediately.
 //
 // A clock is represented by its base: its wall time minus the local monotonic time.
-type clusterClock struct {
+type Clock struct {
 	wall   func() int64
 	epoch  time.Time
 	logger *slog.Logger
@@ -52,14 +52,14 @@ type peerClock struct {
 	windowAt, heardAt time.Duration
 }
 
-func newClusterClock(o *Options) *clusterClock {
-	c := &clusterClock{wall: o.WallClock, epoch: time.Now(), logger: o.Logger, peers: make(map[uint64]*peerClock)}
+func newClusterClock(o *hostOptions) *Clock {
+	c := &Clock{wall: o.WallClock, epoch: time.Now(), logger: o.Logger, peers: make(map[uint64]*peerClock)}
 	c.compared.Store(o.Route == nil)
 	return c
 }
 
 // now is the agreed wall time in Unix nanoseconds.
-func (c *clusterClock) now() int64 {
+func (c *Clock) now() int64 {
 	wall, median := c.wall(), c.median.Load()
 	if median == nil || planted.OwnClockTrusted.On() {
 		return wall
@@ -70,9 +70,9 @@ func (c *clusterClock) now() int64 {
 	return wall
 }
 
-// latest returns the highest wall time among this server and its peers. Unlike clusterClock.now, it needs no majority.
+// latest returns the highest wall time among this server and its peers. Unlike Clock.now, it needs no majority.
 // If restoring a VM snapshot has set the local clock back, one peer is enough to correct the result.
-func (c *clusterClock) latest() int64 {
+func (c *Clock) latest() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	latest, at := c.wall(), int64(time.Since(c.epoch))
@@ -84,15 +84,15 @@ func (c *clusterClock) latest() int64 {
 
 // settled reports whether the cluster clock may be used to timestamp commands. It is false just after a start, because
 // the local clock may be wrong and has not been compared with a peer's yet.
-func (c *clusterClock) settled() bool {
+func (c *Clock) settled() bool {
 	return c.compared.Load() || time.Since(c.epoch) > clockAloneAfter
 }
 
 // appendSample appends the local wall time to a liveness frame. Older servers ignore the extra bytes.
-func (c *clusterClock) appendSample(b []byte) []byte { return binary.AppendVarint(b, c.wall()) }
+func (c *Clock) appendSample(b []byte) []byte { return binary.AppendVarint(b, c.wall()) }
 
 // receiveSample records the wall time in a peer's liveness frame. Older servers send none.
-func (c *clusterClock) receiveSample(server uint64, payload []byte) {
+func (c *Clock) receiveSample(server uint64, payload []byte) {
 	if wall, n := binary.Varint(payload); n > 0 {
 		c.observe(server, wall)
 	}
@@ -100,7 +100,7 @@ func (c *clusterClock) receiveSample(server uint64, payload []byte) {
 
 // observeHandshake records the wall time from a peer's handshake (0 if absent). Samples from the peer's previous
 // connection are dropped, because it may have restarted with a different clock.
-func (c *clusterClock) observeHandshake(server uint64, wall int64) {
+func (c *Clock) observeHandshake(server uint64, wall int64) {
 	c.mu.Lock()
 	delete(c.peers, server)
 	c.mu.Unlock()
@@ -113,7 +113,7 @@ func (c *clusterClock) observeHandshake(server uint64, wall int64) {
 	c.compared.Store(true)
 }
 
-func (c *clusterClock) observe(server uint64, wall int64) {
+func (c *Clock) observe(server uint64, wall int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	at := time.Since(c.epoch)
@@ -132,7 +132,7 @@ func (c *clusterClock) observe(server uint64, wall int64) {
 }
 
 // vote recomputes the median. The caller holds mu.
-func (c *clusterClock) vote() {
+func (c *Clock) vote() {
 	at := time.Since(c.epoch)
 	bases := []int64{c.wall() - int64(at)}
 	for server, p := range c.peers { // order: sorted below
@@ -165,7 +165,7 @@ func (c *clusterClock) vote() {
 
 // tick recomputes the median. It logs when the local clock has disagreed with the median for clockWarnAfter, and when
 // it agrees again.
-func (c *clusterClock) tick() {
+func (c *Clock) tick() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.vote()
@@ -188,7 +188,7 @@ func (c *clusterClock) tick() {
 }
 
 // ClockSkew is how far this server's wall clock is ahead of the majority's, or 0 while they agree.
-func (c *Cluster) ClockSkew() time.Duration { return time.Duration(c.clock.skew.Load()) }
+func (h *host) ClockSkew() time.Duration { return time.Duration(h.clock.skew.Load()) }
 
 func near(a, b int64) bool { return distance(a, b) <= int64(clockTolerance) }
 

@@ -36,7 +36,7 @@ func (c skewedTrio) setAll(skew time.Duration) {
 	for _, s := range c.skews {
 		s.Store(int64(skew))
 	}
-	time.Sleep(3 * clockWindow)
+	time.Sleep(3 * clockSampled)
 }
 
 func (c skewedTrio) leading() *Stream { return c.servers[c.leaderOf("KV_b")].Stream("$G", "KV_b") }
@@ -120,3 +120,6 @@ func TestOneWrongClockIsOutvoted(t *testing.T) {
 		})
 	}
 }
+
+// clockSampled is how long a server collects samples of a peer's clock.
+const clockSampled = 2 * time.Second

@@ -24,7 +24,10 @@ import (
 type Cluster struct {
 	*host
 	*registry
-	*peers       // the other servers
+	*peers
+	*roster
+	opts Options
+
 	bootstrapper *bootstrapper
 	reconciler   *reconciler
 	placer       *placer
@@ -38,6 +41,9 @@ type Cluster struct {
 	rollbacks    *rollbacks
 	witness      *witness
 	dirWatch     *dirWatch
+	full         *fullDisks
+	newcomers    newcomers
+	leaseStats   replica.LeaseStats
 
 	lock       io.Closer
 	metaEngine storage.Engine
@@ -49,13 +55,24 @@ type Cluster struct {
 // New prepares a cluster. Nothing is opened before Start, so that others may register with Handle,
 // Tell and WatchPeers.
 func New(o Options) *Cluster {
-	h := newHost(o)
-	c := &Cluster{host: h, registry: newRegistry(h), peers: newPeers(h), stores: &stores{host: h}}
-	c.bootstrapper, c.reconciler, c.upkeep, c.router = newBootstrapper(c), newReconciler(c), newUpkeep(c), newRouter(c.peers, c.registry)
-	c.rollbacks, c.witness, c.dirWatch = &rollbacks{c: c}, newWitness(c), &dirWatch{host: h}
-	c.checker, c.elections, c.placer = newChecker(h, c.peers), newElections(h, c.peers), newPlacer(h, c.peers, c.registry, c.witness.answers)
-	c.snapshots = newSnapshots(h, c.peers, c.registry, c.upkeep.room)
-	c.repairer = newRepairer(h, c.peers, c.registry, c.stores, c.snapshots, c.upkeep.room, c.reconciler)
+	if o.WallClock == nil {
+		o.WallClock = func() int64 { return time.Now().UnixNano() }
+	}
+	h := newHost(hostOptions{
+		FS: o.FS, Dir: o.Dir, Name: o.Name, Route: o.Route, Logger: o.Logger,
+		MessagesOnly: o.MessagesOnly, HoldFormat: o.HoldFormat, WallClock: o.WallClock, OnFatal: o.OnFatal,
+	})
+	p, reg := newPeers(h), newRegistry(h)
+	groups := registeredGroups{reg}
+	c := &Cluster{host: h, registry: reg, peers: p, opts: o, stores: &stores{host: h}, full: newFullDisks(p), dirWatch: newDirWatch(h)}
+	c.reconciler, c.upkeep, c.router, c.rollbacks = newReconciler(c), newUpkeep(c), newRouter(h, p, reg), &rollbacks{c: c}
+	c.checker, c.elections = newChecker(h, p, o.CheckEvery), newElections(h, p)
+	c.witness = newWitness(h, p, groups, c.rollbacks, c.reconciler.isCurrent)
+	c.roster = newRoster(h, p, groups, c.witness.answers)
+	c.bootstrapper = newBootstrapper(h, p, groups, c.witness, c.roster)
+	c.placer = newPlacer(h, p, groups, placerOptions{ReplaceAfter: o.ReplaceAfter, BalanceAfter: o.balanceAfter, DiskFull: c.full.has})
+	c.snapshots = newSnapshots(h, p, reg, c.upkeep.room, o.TransferRate)
+	c.repairer = newRepairer(h, p, reg, c.stores, c.snapshots, c.upkeep.room, c.reconciler, o.quorumLossAfter)
 	return c
 }
 
@@ -79,40 +96,61 @@ func (c *Cluster) start() (err error) {
 	if err = c.checkRecovered(); err != nil {
 		return err
 	}
-	if err = c.bootstrapper.whoAmI(); err != nil {
+	if err = c.bootstrapper.identify(); err != nil {
 		return err
-	}
-	if c.bootstrapper.identityLoss == nil {
-		if err = c.bootstrapper.load(); err != nil {
-			return err
-		}
 	}
 	if err = c.snapshots.transfers.Prepare(); err != nil {
 		return err
 	}
 	if o.Route == nil {
-		return c.bootstrapper.startSingle()
+		return c.open(c.bootstrapper.standalone())
 	}
 	c.witness.load()
 	if err = c.listen(peerHandler{c}); err != nil {
 		return err
 	}
-	if !c.id.blank() {
+	if !c.identity().blank() {
 		err := c.open(nil)
 		if !isLoss(err) || c.stores.byKind == nil {
 			return err
 		}
-		c.wg.Go(func() { c.bootstrapper.rejoin(err) })
+		c.openLater(func() error { return c.rejoin(err) })
 		return nil
 	}
-	c.wg.Go(c.bootstrapper.joinOrBootstrap)
+	c.openLater(c.join)
 	return nil
 }
 
-// newMember is what a blank server has become.
-type newMember struct {
-	id    identity
-	first []meta.Server // of a founder
+// openLater runs the part of the start that waits for other servers. Its failure stops the server.
+func (c *Cluster) openLater(open func() error) {
+	c.Go(func() {
+		if err := open(); err != nil && c.ctx.Err() == nil {
+			c.onFatal(err)
+		}
+	})
+}
+
+// join opens an uninitialized server once it belongs to a cluster.
+func (c *Cluster) join() error {
+	n, err := c.bootstrapper.joinOrBootstrap()
+	if err != nil {
+		return err
+	}
+	return c.open(n)
+}
+
+// rejoin finishes opening a server whose meta group data is lost, once it has a new member id.
+func (c *Cluster) rejoin(lost error) error {
+	id, err := c.bootstrapper.rejoin(lost)
+	if err == nil {
+		err = c.openMeta(id, nil)
+	}
+	if err != nil {
+		return fmt.Errorf("rejoin the meta group: %w", err)
+	}
+	c.setIdentity(id)
+	c.run()
+	return nil
 }
 
 // open opens log, stores and the meta group, and starts everything.
@@ -145,9 +183,7 @@ func (c *Cluster) open(n *newMember) (err error) {
 		if err = id.save(o.FS, o.Dir); err != nil {
 			return err
 		}
-		c.idMu.Lock()
-		c.id.cluster, c.id.member, c.id.founder = id.cluster, id.member, id.founder
-		c.idMu.Unlock()
+		c.setIdentity(id)
 	}
 	if !c.Clustered() { // It uses its format from the start, without waiting for the meta group to record it.
 		c.markFormat(c.offeredFormat())
@@ -178,26 +214,27 @@ func (c *Cluster) openFiles(id identity) (err error) {
 
 // run starts everything that works on what was opened.
 func (c *Cluster) run() {
-	c.wg.Go(func() { c.metaShard.Run(c.ctx) })
-	c.wg.Go(c.reconciler.reconcileLoop)
-	c.wg.Go(c.upkeep.maintainLoop)
-	c.wg.Go(c.upkeep.tickLoop)
-	c.wg.Go(c.dirWatch.run)
-	c.wg.Go(func() { c.router.Run(c.ctx) })
-	c.wg.Go(c.reconciler.learnIssued)
+	c.Go(func() { c.metaShard.Run(c.ctx) })
+	c.Go(c.reconciler.reconcileLoop)
+	c.Go(c.upkeep.maintainLoop)
+	c.Go(c.upkeep.tickLoop)
+	c.Go(c.dirWatch.run)
+	c.Go(func() { c.router.Run(c.ctx) })
+	c.Go(c.reconciler.learnIssued)
 	if c.Clustered() {
-		c.wg.Go(func() { c.checker.Run(c.ctx) })
-		c.wg.Go(c.bootstrapper.awaitState)
-		c.wg.Go(c.placer.planLoop)
-		c.wg.Go(c.livenessLoop)
-		c.wg.Go(c.witness.run)
-		c.wg.Go(c.elections.run)
+		c.Go(func() { c.checker.Run(c.ctx) })
+		c.Go(c.bootstrapper.awaitState)
+		c.Go(c.roster.maintain)
+		c.Go(c.placer.planLoop)
+		c.Go(c.livenessLoop)
+		c.Go(c.witness.run)
+		c.Go(c.elections.run)
 		c.elections.add(groupView{c.metaGroup})
 	} else {
 		c.recordOwnFormat()
 	}
 	c.reconciler.wake()
-	close(c.formed)
+	c.setFormed()
 }
 
 // openMeta opens the meta group's machine and member, or fails with one of its losses (see isLoss).
@@ -248,18 +285,18 @@ func (c *Cluster) openMeta(id identity, first []meta.Server) (err error) {
 	c.metaGroup.rep.Store(r)
 	c.checker.Add(gid, groupView{c.metaGroup})
 	c.register(c.metaGroup)
-	c.metaMachine.Store(m)
+	c.setMeta(m)
 	return nil
 }
 
 // Stop ends replication and answers all waiters. The engines stay open, so that their readers can finish before Close.
 func (c *Cluster) Stop() {
 	c.stopped.Do(func() {
-		c.cancel()
+		c.Cancel()
 		if c.transport != nil {
 			c.closeErr = c.transport.Close()
 		}
-		c.wg.Wait()
+		c.Wait()
 		c.checker.Drain()
 		for _, g := range c.groups() {
 			g.route.Close()
@@ -278,14 +315,14 @@ func (c *Cluster) Close() error {
 
 func (c *Cluster) closeFiles() error {
 	var errs []error
-	if c.fatal.Load() == nil && c.metaMachine.Load() != nil {
+	if c.failure() == nil && c.Meta() != nil {
 		c.upkeep.checkpointAll()
 	}
 	for _, s := range c.Streams() {
 		errs = append(errs, s.closeEngine(s.local.Load()))
 	}
 	if c.metaEngine != nil {
-		if m := c.metaMachine.Load(); m != nil {
+		if m := c.Meta(); m != nil {
 			m.TakeFrozen().Release()
 		}
 		errs = append(errs, c.metaEngine.Close())

@@ -29,7 +29,7 @@ func (e PeerError) Error() string {
 // connected reports whether messages can flow both ways between this server and another. Each of the two sends over the
 // connections that it has opened, so a certificate or a firewall can break one direction alone.
 func (p *peers) connected(server uint64) bool {
-	return server == p.host.id.server || p.reachable(server) && p.transport.Calling(server)
+	return server == p.host.ServerID() || p.reachable(server) && p.transport.Calling(server)
 }
 
 // PeerErrors returns an error for each member that this server is not connected to.

@@ -1,15 +1,17 @@
 package cluster
 
 import (
+	"time"
+
 	"github.com/cleatkv/cleat/internal/cluster/consistency"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-func newChecker(h *host, p *peers) *consistency.Checker {
+func newChecker(h *host, p *peers, every time.Duration) *consistency.Checker {
 	return consistency.New(consistency.Options{
-		Servers: checkedServers{p}, Every: h.opts.CheckEvery, WallClock: h.clock.now, Logger: h.opts.Logger,
+		Servers: checkedServers{h, p}, Every: every, WallClock: h.clock.now, Logger: h.opts.Logger,
 		EndTrust: func() error { return h.records.EndTrust(metaRecord) },
 	})
 }
@@ -40,7 +42,10 @@ func (v groupView) Assignment() *meta.Stream {
 }
 
 // checkedServers adapts peers to consistency.Servers.
-type checkedServers struct{ *peers }
+type checkedServers struct {
+	*host
+	*peers
+}
 
 func (p checkedServers) SendReport(server uint64, b []byte) {
 	p.sendBytes(server, peer.LaneRequests, peer.KindCompare, b)
@@ -51,11 +56,9 @@ func (p checkedServers) SendPositions(server uint64, b []byte) {
 }
 
 func (p checkedServers) Peer(server uint64) consistency.Peer {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if !p.up[server] {
+	g := p.peer(server)
+	if !g.Up {
 		return consistency.Peer{}
 	}
-	g := p.extra[server]
-	return consistency.Peer{Since: p.since[server], ChecksMeta: g.MetaFormat == meta.FormatBase, Positions: g.Standings}
+	return consistency.Peer{Since: g.Since, ChecksMeta: g.MetaFormat == meta.FormatBase, Positions: g.Standings}
 }

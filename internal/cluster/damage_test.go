@@ -10,7 +10,7 @@ import (
 
 func TestReplicaIsQuarantinedTwice(t *testing.T) {
 	dir := t.TempDir()
-	st := &stores{host: &host{opts: Options{FS: vfs.Default, Dir: dir}}}
+	st := &stores{host: &host{opts: hostOptions{FS: vfs.Default, Dir: dir}}}
 	l := &local{kind: storeFile, name: "g1-r2"}
 	for _, path := range []string{damagedDir + "/g1-r2/first", streamsDir + "/g1-r2/second"} {
 		if err := os.MkdirAll(filepath.Join(dir, path), 0o700); err != nil {

@@ -30,6 +30,9 @@ type dirWatch struct {
 	counted bool // the file system counts links
 }
 
+// newDirWatch returns a watch of the data directory of h.
+func newDirWatch(h *host) *dirWatch { return &dirWatch{host: h} }
+
 // checkSynced returns errDirGone if the log segment or the data directory has been deleted. It runs after each fsync of
 // the log, before the writes are acknowledged; see wal.Options.CheckSynced.
 func (d *dirWatch) checkSynced(segment vfs.File) error {

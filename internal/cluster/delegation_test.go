@@ -19,7 +19,7 @@ func TestDelegatedRemovalIsGuarded(t *testing.T) {
 		via := c.servers[3]
 		unguarded := func(end func(error)) {
 			time.AfterFunc(time.Second, func() {
-				via.ProposeMeta(meta.Encode(meta.KindRemoveServer, &meta.RemoveServer{ID: c.servers[0].ServerID()}), metaOutcome(end))
+				via.ProposeMeta(meta.Encode(meta.KindRemoveServer, &meta.RemoveServer{ID: c.servers[0].ServerID()}), meta.Outcome(end))
 			})
 		}
 		via.RemoveThrough(c.servers[0].ServerID(), unguarded, func(err error) { t.Errorf("first removal: %v", err) })

@@ -142,7 +142,7 @@ func saysDiverged(t *testing.T, server int, err error) {
 // memberOf is the raft id of a stream's replica on a server.
 func (c *trio) memberOf(i int, stream string) uint64 {
 	a := c.servers[i].Stream("$G", stream).Assignment()
-	on, _ := a.On(c.servers[i].id.server)
+	on, _ := a.On(c.servers[i].ServerID())
 	return on.ID
 }
 

@@ -88,7 +88,7 @@ func (e *elections) campaign(now time.Time) (more bool) {
 		if now.After(d.until) || d.r.Status().Leader != 0 || d.g.Replica() != d.r {
 			return true
 		}
-		if !now.Before(d.next) && canElect(d.r.Status().Conf.GetVoters(), d.g.Members(), e.host.id.server, up) {
+		if !now.Before(d.next) && canElect(d.r.Status().Conf.GetVoters(), d.g.Members(), e.host.ServerID(), up) {
 			d.next = now.Add(d.pause)
 			d.pause = min(2*d.pause, campaignPauseMax)
 			d.g.Call(d.r.Campaign)

@@ -114,7 +114,7 @@ func (e env) Install(r *replica.Replica, token []byte, done func(error)) {
 		done(errors.New("the received snapshot no longer exists"))
 		return
 	}
-	e.c.wg.Go(func() {
+	e.c.Go(func() {
 		err := s.installFile(r, a.Path)
 		a.Done(err)
 		done(err)

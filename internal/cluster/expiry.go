@@ -221,14 +221,14 @@ func (s *Stream) drain(command []byte, done func(error)) {
 		done(ErrUnavailable)
 		return
 	}
-	s.c.wg.Go(func() {
+	s.c.Go(func() {
 		defer env{s.c}.TurnEnd()
 		outcomes := make(chan error, expiryAttemptsMax)
 		var attempts, running int
 		var asked uint64 // the Raft id of the leader that has the latest attempt; 0 while it waits for one
 		attempt := func() {
 			attempts, running, asked = attempts+1, running+1, s.status().Leader
-			s.c.wg.Go(func() { outcomes <- drainOnce(s, command) })
+			s.c.Go(func() { outcomes <- drainOnce(s, command) })
 		}
 		for attempt(); ; {
 			elected := s.expiry.nextLeader()

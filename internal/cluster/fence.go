@@ -18,16 +18,16 @@ import (
 // learns of it stops: its clients would see a state that the cluster has abandoned.
 
 // foreign says why a server of another cluster is refused.
-func (p *peers) foreign(name string, g *greeting) error {
-	p.checkGivenUp(name, g)
-	ours := p.host.identity().cluster
-	if m := p.host.Meta(); m != nil {
-		if f, ok := m.Former(g.Cluster); ok {
+func (f *bootstrapper) foreign(name string, g *greeting) error {
+	f.checkGivenUp(name, g)
+	ours := f.host.identity().cluster
+	if m := f.host.Meta(); m != nil {
+		if former, ok := m.Former(g.Cluster); ok {
 			return fmt.Errorf("the refused server belongs to cluster %016x, which was replaced when server %q was recovered alone at %s; to add the refused server as a new one, restart it on another data directory, and keep the old one because it may hold streams that the recovery lost",
-				g.Cluster, f.Server, time.Unix(0, f.Time).UTC().Format(time.RFC3339))
+				g.Cluster, former.Server, time.Unix(0, former.Time).UTC().Format(time.RFC3339))
 		}
 		if !slices.Contains(g.Former, ours) {
-			p.abandonSecondCluster(m, g)
+			f.abandonSecondCluster(m, g)
 		}
 	}
 	return fmt.Errorf("the refused server belongs to another cluster of the same name (id %016x, ours %016x)", g.Cluster, ours)
@@ -38,7 +38,7 @@ var errSecondCluster = errors.New("it bootstrapped a second cluster while the me
 // abandonSecondCluster restarts this server as a joining one if its cluster has no streams, and the peer's cluster has
 // servers with the names of all of ours, and more. That is the situation of a seed that started with an empty disk
 // before the members could reach it. The condition cannot hold on both sides.
-func (p *peers) abandonSecondCluster(m *meta.Machine, g *greeting) {
+func (f *bootstrapper) abandonSecondCluster(m *meta.Machine, g *greeting) {
 	var theirs witnessGreeting
 	if json.Unmarshal(g.Others[witnessKey], &theirs) != nil {
 		return
@@ -48,20 +48,20 @@ func (p *peers) abandonSecondCluster(m *meta.Machine, g *greeting) {
 	if len(ours) == 0 || len(ours) >= len(theirs.Members) || slices.ContainsFunc(ours, unknown) || len(m.Streams("")) > 0 {
 		return
 	}
-	if p.abandoned.Swap(true) { // Several members may connect concurrently.
+	if f.abandoned.Swap(true) { // Several members may connect concurrently.
 		return
 	}
-	err := durable.Replace(p.host.opts.FS, filepath.Join(p.host.opts.Dir, removedMark), ".new", []byte(secondClusterMark))
-	p.host.onFatal(fmt.Errorf("this server is stopping because %w; %w", errSecondCluster, cmp.Or(err, ErrRestart)))
+	err := durable.Replace(f.host.opts.FS, filepath.Join(f.host.opts.Dir, removedMark), ".new", []byte(secondClusterMark))
+	f.host.onFatal(fmt.Errorf("this server is stopping because %w; %w", errSecondCluster, cmp.Or(err, ErrRestart)))
 }
 
 // secondClusterMark is the content of removedMark for errSecondCluster.
 const secondClusterMark = "second cluster\n"
 
 // checkGivenUp stops this server if it is of a cluster that goes on without it.
-func (p *peers) checkGivenUp(name string, g *greeting) {
-	if ours := p.host.identity().cluster; ours != 0 && slices.Contains(g.Former, ours) {
-		p.host.onFatal(fmt.Errorf("this server was excluded by a recovery: its cluster (id %016x) was recovered without it, and server %q belongs to the new cluster (id %016x); to join as a new server, restart on another data directory, and keep %s because it may hold streams that the recovery lost",
-			ours, name, g.Cluster, p.host.opts.Dir))
+func (f *bootstrapper) checkGivenUp(name string, g *greeting) {
+	if ours := f.host.identity().cluster; ours != 0 && slices.Contains(g.Former, ours) {
+		f.host.onFatal(fmt.Errorf("this server was excluded by a recovery: its cluster (id %016x) was recovered without it, and server %q belongs to the new cluster (id %016x); to join as a new server, restart on another data directory, and keep %s because it may hold streams that the recovery lost",
+			ours, name, g.Cluster, f.host.opts.Dir))
 	}
 }

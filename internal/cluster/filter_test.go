@@ -67,7 +67,7 @@ func testNewcomerIsHeard(t *testing.T) {
 	c := newTrio(t, 3)
 	g := c.servers[0].metaGroup
 	self := g.rep.Load().ID()
-	home := c.servers[1].id.server
+	home := c.servers[1].ServerID()
 	var newest uint64
 	for _, m := range g.members() {
 		newest = max(newest, m.ID)
@@ -78,7 +78,7 @@ func testNewcomerIsHeard(t *testing.T) {
 	if g.c.admitRaft(g, home, beat(newest+2)) == nil || g.server(newest+2) != home {
 		t.Error("a member that joined meanwhile is not heard, or not answered")
 	}
-	if g.c.admitRaft(g, c.servers[2].id.server, beat(newest+2)) != nil {
+	if g.c.admitRaft(g, c.servers[2].ServerID(), beat(newest+2)) != nil {
 		t.Error("a newcomer speaks from two servers")
 	}
 	if g.c.admitRaft(g, home, beat(newest)) != nil && g.server(newest) != home {

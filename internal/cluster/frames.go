@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/sys/bufpool"
@@ -16,78 +15,9 @@ import (
 // peerHandler receives the transport's callbacks for the cluster.
 type peerHandler struct{ c *Cluster }
 
-// Hello returns this server's handshake data.
-func (h peerHandler) Hello() json.RawMessage {
-	g := greeting{
-		Cluster: h.c.identity().cluster, Seeds: h.c.seeds(), Route: h.c.advertised(), Tags: h.c.tags(),
-		MessagesOnly: h.c.opts.MessagesOnly, Liveness: !h.c.opts.MessagesOnly, Commands: true, Compares: true,
-		Standings: !h.c.opts.MessagesOnly, MetaFormat: meta.FormatBase, MetaLatest: meta.Format, Notices: true,
-	}
-	g.Clock = h.c.opts.WallClock()
-	if h.c.opts.HoldFormat {
-		g.MetaLatest, g.MetaHeld = meta.FormatHeld, meta.Format
-	}
-	if m := h.c.Meta(); m != nil {
-		g.Former = m.FormerIDs()
-	}
-	h.c.peers.mu.Lock()
-	defer h.c.peers.mu.Unlock()
-	g.Others = h.c.peers.others
-	b, err := json.Marshal(g)
-	if err != nil {
-		panic(fmt.Sprintf("cluster: encode greeting: %v", err)) // Our own type, always encodable.
-	}
-	return b
-}
-
-// Greet validates and records a peer's handshake.
-func (h peerHandler) Greet(from peer.Hello) error {
-	var g greeting
-	if err := json.Unmarshal(from.Extra, &g); err != nil {
-		return fmt.Errorf("malformed handshake: %w", err)
-	}
-	id := h.c.identity()
-	switch {
-	case id.cluster != 0 && g.Cluster != 0 && id.cluster != g.Cluster:
-		return h.c.foreign(from.Name, &g)
-	case g.MessagesOnly || h.c.opts.MessagesOnly: // Servers without JetStream do not bootstrap, so their routes need not match.
-	case id.cluster == 0 && g.Cluster == 0 && !g.Notices && !slices.Equal(g.Seeds, h.c.seeds()):
-		return fmt.Errorf("cannot bootstrap with a server of an earlier version unless cluster.routes is identical on both (peer: %v, this server: %v); make the lists identical, or run this version on all servers",
-			g.Seeds, h.c.seeds())
-	}
-	if m := h.c.Meta(); m != nil {
-		if s := m.Server(from.Server); s != nil && s.Removed && !h.c.placer.readmits(s) {
-			return removedError(from.Name, from.Server)
-		}
-		if err := checkDowngrade(m, g.format()); err != nil && !g.MessagesOnly {
-			return err
-		}
-	}
-	if err := h.c.witness.greet(from, &g); err != nil {
-		return err
-	}
-	h.c.locate(&from, &g)
-	h.c.clock.observeHandshake(from.Server, g.Clock)
-	h.c.peers.note(from, g)
-	h.c.addresses.note(from.Server, &g)
-	return nil
-}
-
-// Refused is called when a peer rejects this server's handshake. It checks whether the reason is that this server was
-// removed, was excluded by a cluster recovery, or has the same id as another running server.
-func (h peerHandler) Refused(by peer.Hello) {
-	var g greeting
-	if err := json.Unmarshal(by.Extra, &g); err == nil {
-		h.c.checkGivenUp(by.Name, &g)
-	}
-	switch {
-	case by.RefusalCode == peer.RefusedRemoved,
-		by.RefusalCode == "" && by.Refused == removedError(h.c.opts.Name, h.c.ServerID()).Error(): // Earlier releases send no code.
-		h.c.bootstrapper.removed()
-	case by.RefusalCode == peer.RefusedDuplicate:
-		h.c.witness.refusedAsDuplicate(by.Name)
-	}
-}
+func (h peerHandler) Hello() json.RawMessage      { return h.c.hello() }
+func (h peerHandler) Greet(from peer.Hello) error { return h.c.bootstrapper.greet(from) }
+func (h peerHandler) Refused(by peer.Hello)       { h.c.bootstrapper.refused(by) }
 
 // Frame dispatches an incoming frame.
 func (h peerHandler) Frame(from uint64, kind peer.Kind, payload []byte) error {
@@ -121,10 +51,7 @@ func (h peerHandler) requestFrame(from uint64, kind peer.Kind, payload []byte) e
 	if ok, err := h.c.router.Receive(from, kind, payload); ok {
 		return err
 	}
-	h.c.peers.mu.Lock()
-	f := h.c.peers.handlers[kind]
-	h.c.peers.mu.Unlock()
-	switch {
+	switch f := h.c.handler(kind); {
 	case f != nil:
 		return f(from, payload)
 	case h.c.opts.MessagesOnly:

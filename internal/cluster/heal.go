@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/replica"
 )
@@ -62,22 +63,26 @@ func (h *healer) holdsSlot(s *meta.Stream, up func(server uint64) bool, seen map
 // server leads the meta group. A stream whose other servers all have a replica already keeps its place
 // for the next server that joins.
 func (pl *placer) heal(now time.Time) {
-	if !pl.registry.metaGroup.leads() {
+	if !pl.groups.MetaStatus().Leading {
 		pl.healer.absent, pl.healer.moves, pl.healer.backlog = nil, nil, false
 		return
 	}
 	m := pl.host.Meta()
-	gone := pl.healer.gone(unevacuated(m, pl.peers.isUp), pl.peers.isUp, pl.host.opts.ReplaceAfter, now)
+	gone := pl.healer.gone(unevacuated(m, pl.peers.isUp), pl.peers.isUp, pl.opts.ReplaceAfter, now)
 	away := func(id uint64) bool {
 		server := m.Server(id)
 		return server != nil && server.Removed || gone[id]
+	}
+	returned := func(r meta.Replica) bool {
+		server := m.Server(r.Server)
+		return server != nil && server.Replaced && pl.peers.reachable(r.Server)
 	}
 	moving, moves := 0, make(map[planID]time.Time)
 	var due []*meta.Stream
 	for _, s := range m.Streams("") {
 		switch {
 		case s.GivenUp:
-		case slices.ContainsFunc(s.Members(), func(r meta.Replica) bool { return pl.returned(r.Server) }): // It may be readmitted.
+		case slices.ContainsFunc(s.Members(), returned): // It may be readmitted.
 		case s.Plan != nil && !pl.peers.Understands(meta.FormatRefound) && m.Stranded(s, 0, pl.peers.isUp) != nil:
 			// With one more replica to remove, too few would be left whose reports make it begin anew; see checkByCount.
 		case s.Plan != nil:
@@ -87,7 +92,7 @@ func (pl *placer) heal(now time.Time) {
 			if member := neverComes(s, away); member != 0 && pl.peers.agreeOnMeta() {
 				pl.redirect(s, member)
 			}
-		case storeOf(&s.Config) != storeMemory && !canMove(s, pl.peers.isUp): // One in memory needs the plan to restart empty.
+		case s.Config.Storage != api.MemoryStorage && !canMove(s, pl.peers.isUp): // One in memory needs the plan to restart empty.
 		case replicaToMove(m, s, gone) != 0 || missing(s) > 0:
 			due = append(due, s)
 		}
@@ -118,9 +123,9 @@ func (pl *placer) healStream(s *meta.Stream, move uint64) bool {
 	if len(free) < missing(s) {
 		return false
 	}
-	pl.registry.ProposeMeta(meta.Encode(meta.KindChangeReplicas, &meta.ChangeReplicas{
+	pl.groups.ProposeMeta(meta.Encode(meta.KindChangeReplicas, &meta.ChangeReplicas{
 		Account: s.Account, Name: s.Config.Name, Group: s.Group, Add: free[:missing(s)],
-	}), metaOutcome(func(error) {}))
+	}), meta.Outcome(func(error) {}))
 	return true
 }
 
@@ -149,7 +154,7 @@ func (pl *placer) redirect(s *meta.Stream, member uint64) {
 	default:
 		c.Stay = leaving.ID
 	}
-	pl.registry.ProposeMeta(meta.Encode(meta.KindChangeReplicas, c), metaOutcome(func(error) {}))
+	pl.groups.ProposeMeta(meta.Encode(meta.KindChangeReplicas, c), meta.Outcome(func(error) {}))
 }
 
 // mayStay finds a replica that the plan removes from a server which suits the stream, if there is one.
@@ -241,36 +246,30 @@ func (pl *placer) balance(now time.Time) {
 	if now.Sub(pl.healer.balanced) < balanceEvery {
 		return
 	}
-	for _, s := range pl.registry.Streams() {
-		r := s.rep.Load()
-		if r == nil || s.gone.Load() || !r.Status().Leading {
-			continue
-		}
-		if to := pl.rightful(s, r, now, cmp.Or(pl.host.opts.balanceAfter, balanceAfter)); to != 0 {
+	for _, s := range pl.groups.Streams() {
+		if to := pl.rightful(s, now, cmp.Or(pl.opts.BalanceAfter, balanceAfter)); to != 0 {
 			pl.healer.balanced = now
-			s.logger().Debug("Transferring leadership to the preferred server", "server", pl.peers.PeerName(s.server(to)))
-			s.shard.Call(func() { r.Transfer(to) })
+			a := s.Assignment()
+			pl.host.opts.Logger.Debug("Transferring leadership to the preferred server", "account", a.Account, "stream", a.Config.Name, "server", pl.peers.PeerName(a.ServerOf(to)))
+			s.Transfer(to)
 			return
 		}
 	}
 }
 
 // rightful is the member that is to lead in the place of this one, 0 if there is none, or not yet.
-func (pl *placer) rightful(s *Stream, r *replica.Replica, now time.Time, after time.Duration) uint64 {
-	a := s.Assignment()
-	if a.Plan != nil || len(a.Replicas) < 2 || a.Replicas[0].ID == r.ID() {
+func (pl *placer) rightful(s placedGroup, now time.Time, after time.Duration) uint64 {
+	a, st := s.Assignment(), s.Status()
+	if !st.Leading || a.Plan != nil || len(a.Replicas) < 2 || a.Replicas[0].ID == st.Leader {
 		return 0
 	}
-	first, led := a.Replicas[0], s.since.get()
-	pl.peers.mu.Lock()
-	back := pl.peers.since[first.Server]
-	pl.peers.mu.Unlock()
+	first, led := a.Replicas[0], s.LeaderSince()
+	back := pl.peers.peer(first.Server).Since
 	if !pl.peers.reachable(first.Server) || !back.After(led) || now.Sub(back) < after || now.Sub(led) < after {
 		return 0
 	}
-	st := r.Status()
 	i := slices.IndexFunc(st.Members, func(m replica.Member) bool { return m.ID == first.ID })
-	if i < 0 || st.Members[i].Learner || !st.CaughtUp(first.ID) || s.stateless.has(first.ID) || pl.peers.full.has(first.Server) {
+	if i < 0 || st.Members[i].Learner || !st.CaughtUp(first.ID) || !s.CanLead(first.ID) || pl.opts.DiskFull(first.Server) {
 		return 0
 	}
 	return first.ID

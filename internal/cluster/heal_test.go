@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -35,7 +34,7 @@ func testReReplicationLimits(t *testing.T) {
 	dead := c.servers[3]
 	had := 0
 	for i := range streams {
-		if on(c.servers[0], fmt.Sprint("KV_b", i), dead.id.server) {
+		if on(c.servers[0], fmt.Sprint("KV_b", i), dead.ServerID()) {
 			had++
 		}
 	}
@@ -50,7 +49,7 @@ func testReReplicationLimits(t *testing.T) {
 			if a.Plan != nil {
 				moving++
 			}
-			if on(c.servers[0], a.Config.Name, dead.id.server) {
+			if on(c.servers[0], a.Config.Name, dead.ServerID()) {
 				left++
 			}
 		}
@@ -69,77 +68,12 @@ func testReReplicationLimits(t *testing.T) {
 			if s == nil {
 				return false
 			}
-			if _, has := s.Assignment().On(dead.id.server); has != (s.local.Load() != nil) {
+			if _, has := s.Assignment().On(dead.ServerID()); has != (s.local.Load() != nil) {
 				return false
 			}
 		}
 		return true
 	})
-}
-
-// The trap: a cluster of which most servers seem to be gone is more likely cut off than dead, and must not
-// begin to copy everything to whom it sees. And a server that was away for a moment now and then was never
-// away for long.
-func TestGoneServers(t *testing.T) {
-	var h healer
-	var all []*meta.Server
-	for id := range uint64(5) {
-		all = append(all, &meta.Server{ID: id})
-	}
-	now := time.Unix(1000, 0)
-	for i, step := range []struct {
-		after time.Duration // since the step before
-		up    []uint64
-		gone  []uint64
-	}{
-		{0, []uint64{0, 1, 2, 3, 4}, nil},
-		{time.Minute, []uint64{0, 1, 2, 3}, nil},
-		{9 * time.Minute, []uint64{0, 1, 2, 3}, nil},
-		{time.Minute, []uint64{0, 1, 2, 3}, []uint64{4}},
-		{time.Second, []uint64{0, 1, 2}, nil}, // Three of five are less than two of three.
-		{time.Hour, []uint64{0, 1, 2}, nil},
-		{time.Second, []uint64{0, 1, 2, 4}, []uint64{3}},
-		{time.Second, []uint64{0, 1, 2, 3, 4}, nil},
-		{time.Second, []uint64{0, 1, 2, 4}, nil},
-		{9 * time.Minute, []uint64{0, 1, 2, 3, 4}, nil},
-		{9 * time.Minute, []uint64{0, 1, 2, 4}, nil},
-	} {
-		now = now.Add(step.after)
-		gone := h.gone(all, func(id uint64) bool { return slices.Contains(step.up, id) }, 10*time.Minute, now)
-		if got := slices.Sorted(maps.Keys(gone)); !slices.Equal(got, step.gone) {
-			t.Errorf("step %d: %v are gone, want %v", i, got, step.gone)
-		}
-	}
-	if gone := h.gone(all, func(id uint64) bool { return id > 0 }, 0, now.Add(1000*time.Hour)); len(gone) > 0 {
-		t.Errorf("gone, though never is when: %v", gone)
-	}
-}
-
-// A plan may be replaced by one that wants more replicas, among them one that was to leave since its server is gone, and that is no member any more.
-func TestPlansThatWaitForNobody(t *testing.T) {
-	replicas := func(servers ...uint64) (all []meta.Replica) {
-		for _, s := range servers {
-			all = append(all, meta.Replica{ID: 100 + s, Server: s})
-		}
-		return all
-	}
-	for _, c := range []struct {
-		plan meta.Plan
-		want uint64
-	}{
-		{meta.Plan{Add: replicas(4)}, 0},
-		{meta.Plan{Add: replicas(4, 8)}, 108},
-		{meta.Plan{Add: replicas(4, 8), Remove: []uint64{108}}, 0},
-		{meta.Plan{Add: replicas(4), Remove: []uint64{109}}, 0},
-	} {
-		if got := neverComes(&meta.Stream{Replicas: replicas(1, 2, 3), Plan: &c.plan}, func(id uint64) bool { return id > 7 }); got != c.want {
-			t.Errorf("%+v waits for %d, not %d", c.plan, got, c.want)
-		}
-	}
-	s := &meta.Stream{Replicas: replicas(1, 2, 9), Plan: &meta.Plan{Add: replicas(4, 5)}}
-	if got := neverComes(s, func(id uint64) bool { return id == 9 }); got != 109 {
-		t.Errorf("a plan that keeps a replica whose server is gone waits for %d", got)
-	}
 }
 
 // A server with an empty disk and the name of a dead one takes its place: it gets a replica of all that
@@ -152,13 +86,13 @@ func testReplaceDeadServer(t *testing.T) {
 	for i := range 30 {
 		c.putAnywhere(i%3, "KV_b", fmt.Sprintf("$KV.b.k%d", i), "v")
 	}
-	dead := c.servers[2].id.server
+	dead := c.servers[2].ServerID()
 	c.servers[2].Close()
 	c.putAnywhere(0, "KV_b", "$KV.b.k", "meanwhile")
 	c.fs[2] = vfs.NewMem()
 	c.start(2)
 	c.formed(2)
-	fresh := c.servers[2].id.server
+	fresh := c.servers[2].ServerID()
 	if fresh == dead {
 		t.Fatal("an empty disk has the identity of the old one")
 	}
@@ -200,7 +134,7 @@ func testLeaderBalanceConverges(t *testing.T) {
 		for _, s := range c.servers {
 			for j := range streams {
 				st := s.Stream("$G", fmt.Sprint("KV_b", j))
-				if st == nil || st.IsLeader() != (st.Assignment().Members()[0].Server == s.id.server) {
+				if st == nil || st.IsLeader() != (st.Assignment().Members()[0].Server == s.ServerID()) {
 					return false
 				}
 			}
@@ -285,10 +219,10 @@ func TestHealingAfterSuccessiveFailures(t *testing.T) {
 		c.startAll()
 		create(t, c.servers[0], bucket("b", 3, api.FileStorage))
 		for range 2 {
-			i := 1 + slices.IndexFunc(c.servers[1:], func(s *Cluster) bool { return on(c.servers[0], "KV_b", s.id.server) })
+			i := 1 + slices.IndexFunc(c.servers[1:], func(s *Cluster) bool { return on(c.servers[0], "KV_b", s.ServerID()) })
 			c.servers[i].Close()
 			eventually(t, "the replica is rebuilt elsewhere", func() bool {
-				return !on(c.servers[0], "KV_b", c.servers[i].id.server) && c.servers[0].Stream("$G", "KV_b").Assignment().Plan == nil
+				return !on(c.servers[0], "KV_b", c.servers[i].ServerID()) && c.servers[0].Stream("$G", "KV_b").Assignment().Plan == nil
 			})
 		}
 	})

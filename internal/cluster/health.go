@@ -16,9 +16,6 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// metaRecord is the name of the health record of the local meta group member.
-const metaRecord = "meta"
-
 // health holds the health of this server's replica of a stream. Any goroutine may read it; only the repairer changes it.
 type health struct {
 	now atomic.Pointer[repair.Health]

@@ -2,11 +2,11 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
@@ -16,39 +16,61 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
+// ErrRestart marks a fatal error after which the server should be started again immediately, without an operator.
+var ErrRestart = errors.New("the server must restart to recover")
+
 // host holds the state that all components share: the server's identity, its log, the meta state machine and its
 // lifetime. It does not refer to any component.
 type host struct {
-	opts    Options
-	id      identity
-	idMu    sync.Mutex // guards id.cluster, id.member and id.founder, which change once
-	log     *wal.Log
+	opts    hostOptions
+	process uint64 // random; distinguishes this process from others on the same data directory
+	clock   *Clock
 	records *repair.Records
-	clock   *clusterClock
+	ctx     context.Context // ends when the server stops
 
-	leaseStats replica.LeaseStats
+	// These are set while the server opens its data, before Formed, and do not change afterwards.
+	log       *wal.Log
+	metaShard *replica.Shard
 
-	metaShard    *replica.Shard
-	streamShards streamShards
+	streamShards Shards
 
+	id          atomic.Pointer[identity]
 	metaMachine atomic.Pointer[meta.Machine]
-
-	formed chan struct{} // closed when this server belongs to a cluster
-	ctx    context.Context
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
-	fatal  atomic.Pointer[error]
+	formed      chan struct{}
+	cancel      context.CancelFunc
+	wg          sync.WaitGroup
+	fatal       atomic.Pointer[error]
 }
 
-func newHost(o Options) *host {
-	if o.WallClock == nil {
-		o.WallClock = func() int64 { return time.Now().UnixNano() }
-	}
-	h := &host{opts: o, formed: make(chan struct{}), records: repair.NewRecords(o.FS, filepath.Join(o.Dir, damagedDir))}
+// newHost returns a host that has no identity yet, and has opened nothing.
+func newHost(o hostOptions) *host {
+	h := &host{opts: o, process: randomID(), formed: make(chan struct{}), records: repair.NewRecords(o.FS, filepath.Join(o.Dir, damagedDir))}
+	h.id.Store(new(identity))
 	h.clock = newClusterClock(&o)
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	return h
 }
+
+// Go runs f in a goroutine that Wait waits for. f must return soon after Done is closed.
+func (h *host) Go(f func()) { h.wg.Go(f) }
+
+// Cancel closes Done.
+func (h *host) Cancel() { h.cancel() }
+
+// Wait waits for the goroutines that Go has started.
+func (h *host) Wait() { h.wg.Wait() }
+
+// setFormed closes Formed.
+func (h *host) setFormed() { close(h.formed) }
+
+// setMeta publishes the meta state machine once the meta group is open.
+func (h *host) setMeta(m *meta.Machine) { h.metaMachine.Store(m) }
+
+// ServerID is this server's id.
+func (h *host) ServerID() uint64 { return h.id.Load().server }
+
+// Clustered reports whether this server is meant to have peers.
+func (h *host) Clustered() bool { return h.opts.Route != nil }
 
 // Formed is closed when this server belongs to a cluster and has opened its local data.
 func (h *host) Formed() <-chan struct{} { return h.formed }
@@ -65,10 +87,18 @@ func (h *host) MessagesOnly() bool { return h.opts.MessagesOnly }
 // ServerName is the name of this server.
 func (h *host) ServerName() string { return h.opts.Name }
 
-func (h *host) identity() identity {
-	h.idMu.Lock()
-	defer h.idMu.Unlock()
-	return h.id
+// identity returns the server's current identity.
+func (h *host) identity() identity { return *h.id.Load() }
+
+// setIdentity changes the identity in memory. Only the goroutine that opens the server calls it, and later markFormat.
+func (h *host) setIdentity(id identity) { h.id.Store(&id) }
+
+// failure returns the error that was passed to onFatal, or nil.
+func (h *host) failure() error {
+	if err := h.fatal.Load(); err != nil {
+		return *err
+	}
+	return nil
 }
 
 // onFatal is called when this server cannot continue, for example because its log failed or it cannot join. No write is

@@ -185,3 +185,18 @@ func lockDir(fsys vfs.FS, dir string) (io.Closer, error) {
 	}
 	return lock, nil
 }
+
+// markFormat records the format in the data directory once it has reached meta.FormatIdentity, so that older builds
+// refuse to open the directory. Only the reconciler calls it once the server runs.
+func (h *host) markFormat(format int) {
+	id := h.identity()
+	if format < meta.FormatIdentity || format <= id.format {
+		return
+	}
+	id.format = format
+	if err := id.save(h.opts.FS, h.opts.Dir); err != nil {
+		h.opts.Logger.Debug("Failed to mark the data directory with its format; retrying", "error", err)
+		return
+	}
+	h.setIdentity(id)
+}

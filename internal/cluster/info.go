@@ -75,7 +75,7 @@ func (g *group) info() GroupInfo {
 	if r := g.rep.Load(); r != nil {
 		st = r.Status()
 		if i.Leader != 0 {
-			hides = g.c.id.server
+			hides = g.c.ServerID()
 		}
 	}
 	for _, m := range g.seats() {
@@ -89,7 +89,7 @@ func (g *group) info() GroupInfo {
 // member describes a member, with what st knows of it.
 func (g *group) member(m meta.Replica, leader uint64, st *replica.Status) ReplicaInfo {
 	r := ReplicaInfo{Server: m.Server, Name: g.c.PeerName(m.Server), Apart: g.c.checker.DivergedAt(g.id, m.ID)}
-	r.Offline = m.Server != g.c.id.server && !g.c.reachable(m.Server)
+	r.Offline = m.Server != g.c.ServerID() && !g.c.reachable(m.Server)
 	if m.Server == leader { // Which is heard of: of one that is not, nobody says that it leads.
 		r.Current = !r.Offline
 		return r
@@ -118,9 +118,6 @@ func (s *Stream) Servers() []uint64 { return routed{s.group}.Servers() }
 
 // Route is the way to the stream's leader and its other replicas.
 func (s *Stream) Route() *forward.Route { return s.route }
-
-// Reachable reports whether a server other than this one can be reached.
-func (p *peers) Reachable(server uint64) bool { return p.reachable(server) }
 
 // MetaDigest is Stream.Digest for the meta group.
 func (c *Cluster) MetaDigest() (Digest, error) {
@@ -177,29 +174,21 @@ func (c *Cluster) Stats() Stats {
 	return f
 }
 
-// MetaLeader is the server that leads the meta group, as far as is known here; 0 if unknown.
-func (c *Cluster) MetaLeader() uint64 {
-	if c.metaMachine.Load() == nil {
-		return 0
-	}
-	return c.metaGroup.leader()
-}
-
 // MetaHealthy reports whether something about streams could be decided now: nil, or why not. It is
 // the part of Healthy that is not about single streams.
 func (c *Cluster) MetaHealthy() error {
-	if e := c.fatal.Load(); e != nil {
-		return fmt.Errorf("the log failed: %w", *e)
+	if err := c.failure(); err != nil {
+		return fmt.Errorf("the log failed: %w", err)
 	}
 	select {
-	case <-c.formed:
+	case <-c.Formed():
 	default:
 		return fmt.Errorf("%w%s", errNoMetaLeader, c.connectionErrors())
 	}
 	if d := c.log.SyncAge(); d > stallMax {
 		return errors.New(c.upkeep.stallText(d))
 	}
-	if c.peers.hung.Load() {
+	if c.Hung() {
 		return errors.New("the server's Raft groups have stopped making progress; see /stacksz")
 	}
 	if err := c.metaGroup.rep.Load().Status().Stopped; err != nil {
@@ -212,7 +201,7 @@ func (c *Cluster) MetaHealthy() error {
 		return err
 	}
 	if c.MetaLeader() == 0 {
-		if self := c.Meta().Server(c.ServerID()); self != nil && self.Removed || c.bootstrapper.wasRemoved.Load() {
+		if self := c.Meta().Server(c.ServerID()); self != nil && self.Removed || c.bootstrapper.toldRemoved() {
 			return fmt.Errorf("%w: %w", errNoMetaLeader, errRemoved)
 		}
 		if !c.reachesMajority() {

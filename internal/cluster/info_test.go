@@ -20,7 +20,7 @@ func testInfoTellsWhatIsKnown(t *testing.T) {
 			return false
 		}
 		for _, o := range info.Others {
-			if o.Server == s.id.server || o.Offline || o.Current != (leads || o.Server == info.Leader) {
+			if o.Server == s.ServerID() || o.Offline || o.Current != (leads || o.Server == info.Leader) {
 				return false
 			}
 		}

@@ -50,10 +50,3 @@ func (reg *registry) proposeMetaFor(account string, command []byte, w Waiter) {
 		w.Done(result, err)
 	}))
 }
-
-// servesOthers reports whether an account other than the given one has had a stream since this server started.
-func (ss *streamShards) servesOthers(account string) bool {
-	ss.mu.Lock()
-	defer ss.mu.Unlock()
-	return len(ss.byAccount) > 1 || len(ss.byAccount) == 1 && ss.byAccount[account] == nil
-}

@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/planted"
+	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cleatkv/cleat/internal/wal"
 )
@@ -51,7 +52,7 @@ const holderGrace = 10 * time.Second
 
 // requestJoin sends a join request. The caller holds the lock.
 func (f *bootstrapper) requestJoin(server, lost uint64) {
-	self := f.c.self()
+	self := f.peers.self()
 	f.sendJSON(server, peer.KindJoin, joinRequest{Server: &self, Lost: lost, Replaces: f.replaces, Removed: errors.Is(f.identityLoss, errRemovedEarly), Run: f.runID})
 }
 
@@ -60,7 +61,7 @@ func (f *bootstrapper) requestJoin(server, lost uint64) {
 func (f *bootstrapper) requestJoinAll(lost uint64) (asked bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for id, g := range f.c.met() { // order: every server gets the same request
+	for id, g := range f.peers.met() { // order: every server gets the same request
 		f.requestJoin(id, lost) // It may have become a member since its handshake.
 		asked = asked || g.Cluster != 0
 	}
@@ -78,11 +79,11 @@ func (f *bootstrapper) receiveJoin(from uint64, payload []byte) error {
 		if m.Run == 0 || m.Run == f.runID {
 			f.handleJoinAnswer(from, m.Answer)
 		}
-	case m.Server == nil || m.Server.ID != from || f.c.Meta() == nil:
-	case f.c.metaGroup.leader() == 0:
-		f.answer(&m, &joinAnswer{Err: ErrUnavailable.Error()}) // The sender retries.
+	case m.Server == nil || m.Server.ID != from || f.host.Meta() == nil:
+	case f.group.MetaLeader() == 0:
+		f.answer(&m, &joinAnswer{Err: replica.ErrUnavailable.Error()}) // The sender retries.
 	default:
-		f.c.ReadMeta(func(err error) {
+		f.group.ReadMeta(func(err error) {
 			if err != nil {
 				f.answer(&m, &joinAnswer{Err: err.Error()})
 				return
@@ -95,22 +96,22 @@ func (f *bootstrapper) receiveJoin(from uint64, payload []byte) error {
 
 // validateJoin checks a request against the current state of the meta group, and admits or refuses the server.
 func (f *bootstrapper) validateJoin(m *joinRequest) {
-	prior := f.c.Meta().Prior(m.Server)
+	prior := f.host.Meta().Prior(m.Server)
 	known := prior.ID == m.Server.ID
 	switch {
 	case known && prior.Removed:
 		f.answer(m, &joinAnswer{Err: api.ErrServerNotMember.Error()})
 	case known && m.Lost != prior.Member && m.Server.Route == prior.Route:
 		f.acceptJoin(m, prior) // A repeated request.
-	case known && f.c.witness.contested(prior.ID):
+	case known && f.witness.contested(prior.ID):
 		f.answer(m, &joinAnswer{Err: "another process with this server id is connected to the cluster"})
 	case known, prior.ID == 0:
 		f.admit(m, prior)
-	case len(f.c.Meta().Named(prior.Name)) > 1 && !planted.NameTaken.On():
+	case len(f.host.Meta().Named(prior.Name)) > 1 && !planted.NameTaken.On():
 		f.answer(m, &joinAnswer{Err: fmt.Sprintf("several members are named %q, so it is unclear which one to replace; give this server another server_name", prior.Name)})
 	case m.Removed && !prior.Removed && m.Server.Route != prior.Route:
 		f.answer(m, &joinAnswer{Err: fmt.Sprintf("the server at %s has replaced this one; stop this server, or give it another server_name", prior.Route)})
-	case !prior.Removed && f.c.witness.answers(prior.ID):
+	case !prior.Removed && f.witness.answers(prior.ID):
 		f.refuseNameClash(m, prior)
 	case m.Run != 0 && m.Replaces != prior.ID:
 		f.answer(m, &joinAnswer{Replaces: prior.ID})
@@ -124,7 +125,7 @@ func (f *bootstrapper) validateJoin(m *joinRequest) {
 func (f *bootstrapper) refuseNameClash(m *joinRequest, holder *meta.Server) {
 	if last := f.nameClashLogged.get(); time.Since(last) > time.Minute {
 		f.nameClashLogged.set(time.Now())
-		f.c.opts.Logger.Warn("Refused a new server that has the name of a live one", "server", holder.Name, "address", m.Server.Route, "holder", holder.Route)
+		f.host.opts.Logger.Warn("Refused a new server that has the name of a live one", "server", holder.Name, "address", m.Server.Route, "holder", holder.Route)
 	}
 	f.answer(m, &joinAnswer{NameInUse: true, Err: fmt.Sprintf(
 		"the name %q is in use by the live server at %s; stop that server to replace it, or give this one another server_name", holder.Name, holder.Route)})
@@ -133,38 +134,35 @@ func (f *bootstrapper) refuseNameClash(m *joinRequest, holder *meta.Server) {
 // admit proposes a joining server to the meta group and sends it the result.
 func (f *bootstrapper) admit(m *joinRequest, prior *meta.Server) {
 	s := *m.Server
-	g, greeted := f.c.greetingOf(s.ID)
+	g, greeted := f.peers.known()[s.ID]
 	if !greeted {
 		// The sender has disconnected, and a server with the same name has connected since. Without the sender's
 		// handshake its format is unknown, and recording the lowest one would switch off features that are in use.
-		f.answer(m, &joinAnswer{Err: ErrUnavailable.Error()})
+		f.answer(m, &joinAnswer{Err: replica.ErrUnavailable.Error()})
 		return
 	}
-	if s.Format = 0; f.c.Understands(meta.FormatBase) && !f.c.lacks(s.ID, meta.FormatBase) {
-		s.Format = f.c.formatToAdmit(g) // Otherwise it reports its format itself, once all servers support that.
+	if s.Format = 0; f.peers.Understands(meta.FormatBase) && !f.peers.lacks(s.ID, meta.FormatBase) {
+		s.Format = f.peers.formatToAdmit(g.greeting) // Otherwise it reports its format itself, once all servers support that.
 	}
 	// The guard accepts lost streams because pods are replaced unattended. Nothing is discarded: the streams come back
 	// with the predecessor.
-	join := meta.JoinServer{Server: s, Lost: m.Lost, Prior: prior, Guard: f.c.placer.guard(true)}
-	f.c.ProposeMeta(f.c.joinCommand(join), WaiterFunc(func(result any, err error) {
-		switch r, _ := result.(*meta.Result); {
-		case err != nil:
+	join := meta.JoinServer{Server: s, Lost: m.Lost, Prior: prior, Guard: f.roster.guard(true)}
+	f.group.ProposeMeta(joinCommand(f.peers, join), meta.OnResult(func(r *meta.Result, err error) {
+		if err != nil {
 			f.answer(m, &joinAnswer{Err: err.Error()})
-		case r.Err != nil:
-			f.answer(m, &joinAnswer{Err: r.Err.Error()})
-		default:
-			if r.Created && prior.ID != 0 && !prior.Removed {
-				f.c.opts.Logger.Warn("An empty server has replaced a member; keep the old data directory while streams depend on it",
-					"server", s.Name, "streams", len(f.c.placer.dependents(prior)))
-			}
-			f.acceptJoin(m, r.Server)
+			return
 		}
+		if r.Created && prior.ID != 0 && !prior.Removed {
+			f.host.opts.Logger.Warn("An empty server has replaced a member; keep the old data directory while streams depend on it",
+				"server", s.Name, "streams", len(f.roster.dependents(prior)))
+		}
+		f.acceptJoin(m, r.Server)
 	}))
 }
 
 // joinCommand encodes a JoinServer command. It omits the precondition (Prior) until all servers support it, because
 // older servers would ignore it and reach a different result.
-func (p *peers) joinCommand(c meta.JoinServer) []byte {
+func joinCommand(p *peers, c meta.JoinServer) []byte {
 	if !p.Understands(meta.FormatPrior) {
 		c.Prior = nil
 	}
@@ -172,8 +170,8 @@ func (p *peers) joinCommand(c meta.JoinServer) []byte {
 }
 
 func (f *bootstrapper) acceptJoin(m *joinRequest, as *meta.Server) {
-	a := &joinAnswer{Cluster: f.c.identity().cluster, Member: as.Member}
-	for _, s := range f.c.Meta().Servers() {
+	a := &joinAnswer{Cluster: f.host.identity().cluster, Member: as.Member}
+	for _, s := range f.host.Meta().Servers() {
 		a.Servers = append(a.Servers, *s)
 	}
 	f.answer(m, a)
@@ -195,7 +193,7 @@ func (f *bootstrapper) handleJoinAnswer(from uint64, a *joinAnswer) {
 		f.waiting.answer = a.Err
 		if a.NameInUse && time.Since(f.nameClashLogged.get()) > time.Minute {
 			f.nameClashLogged.set(time.Now())
-			f.c.opts.Logger.Warn("Cannot join the cluster; retrying", "error", a.Err)
+			f.host.opts.Logger.Warn("Cannot join the cluster; retrying", "error", a.Err)
 		}
 		if a.NameInUse && f.nameInUse.extend(time.Now()) > staleLinkFor {
 			f.replaces, f.holdUntil = 0, time.Now().Add(holderGrace)
@@ -216,11 +214,11 @@ const awaitStateEvery = 2 * time.Second
 func (f *bootstrapper) awaitState() {
 	for {
 		select {
-		case <-f.c.ctx.Done():
+		case <-f.host.ctx.Done():
 			return
 		case <-time.After(awaitStateEvery):
 		}
-		if f.c.Meta().Server(f.c.ServerID()) != nil {
+		if f.host.Meta().Server(f.host.ServerID()) != nil {
 			return
 		}
 		f.requestJoinAll(0)
@@ -238,25 +236,28 @@ var errRemovedEarly = errors.New("it was removed from the cluster, or replaced b
 // marker file and stops, so that it joins under a new id after a restart. A server with data only logs a warning,
 // because an operator must decide what happens to the data.
 func (f *bootstrapper) removed() {
-	if f.c.opts.MessagesOnly {
+	if f.host.opts.MessagesOnly {
 		return
 	}
 	if !f.hasNoData() {
 		if !f.wasRemoved.Swap(true) {
-			f.c.opts.Logger.Warn("This server was removed or replaced, and no stream needs it now; to join as a new server, use another data directory and keep this one",
-				"dir", f.c.opts.Dir)
+			f.host.opts.Logger.Warn("This server was removed or replaced, and no stream needs it now; to join as a new server, use another data directory and keep this one",
+				"dir", f.host.opts.Dir)
 		}
 		return
 	}
 	f.mu.Lock() // Several members may report it concurrently.
 	defer f.mu.Unlock()
-	err := durable.Replace(f.c.opts.FS, filepath.Join(f.c.opts.Dir, removedMark), ".new", nil)
-	f.c.onFatal(errors.Join(fmt.Errorf("this server is stopping because %w; restart it to join as a new server, if its name is free", errRemovedEarly), err))
+	err := durable.Replace(f.host.opts.FS, filepath.Join(f.host.opts.Dir, removedMark), ".new", nil)
+	f.host.onFatal(errors.Join(fmt.Errorf("this server is stopping because %w; restart it to join as a new server, if its name is free", errRemovedEarly), err))
 }
 
 // hasNoData reports whether this server is known to have neither meta group state nor a replica.
 func (f *bootstrapper) hasNoData() bool {
-	m := f.c.Meta()
+	m := f.host.Meta()
 	isStream := func(g wal.GroupID) bool { return g != meta.MetaGroup }
-	return f.c.identity().blank() || m != nil && len(m.AllServers()) == 0 && !slices.ContainsFunc(f.c.log.Groups(), isStream)
+	return f.host.identity().blank() || m != nil && len(m.AllServers()) == 0 && !slices.ContainsFunc(f.host.log.Groups(), isStream)
 }
+
+// toldRemoved reports whether a member has refused this server because it was removed.
+func (f *bootstrapper) toldRemoved() bool { return f.wasRemoved.Load() }

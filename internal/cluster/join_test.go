@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
@@ -21,18 +22,11 @@ func testLateJoinDisplacesNoLivingServer(t *testing.T) {
 	c := newTrio(t, 3)
 	c.formatRecorded()
 	via, lives := c.servers[0], c.servers[2]
-	eventually(t, "they are connected", func() bool { return via.isUp(lives.id.server) })
-	dead := lives.self()
-	dead.ID++
-	request, err := json.Marshal(joinRequest{Server: &dead})
-	if err != nil {
-		t.Fatal(err)
-	}
+	eventually(t, "they are connected", func() bool { return via.isUp(lives.ServerID()) })
+	dead := lives.ServerID() + 1
 	for range 50 {
-		if err := via.bootstrapper.receiveJoin(dead.ID, request); err != nil {
-			t.Fatal(err)
-		}
-		if time.Sleep(10 * time.Millisecond); via.Meta().Server(lives.id.server).Removed {
+		requestJoin(t, via, dead, fmt.Sprintf(`{"server": {"id": %d, "name": "n2", "route": %q}}`, dead, c.routes[2]))
+		if time.Sleep(10 * time.Millisecond); via.Meta().Server(lives.ServerID()).Removed {
 			t.Fatal("a server that is gone took the place of one that lives")
 		}
 	}
@@ -58,8 +52,8 @@ func TestGreetingSuitsFormat5(t *testing.T) {
 	if err := json.Unmarshal(peerHandler{New(Options{Route: &Route{}})}.Hello(), &g); err != nil {
 		t.Fatal(err)
 	}
-	if g.MetaFormat != 5 || g.format() != meta.Format {
-		t.Errorf("it greets with %d, and is taken for %d", g.MetaFormat, g.format())
+	if g.MetaFormat != 5 || g.MetaLatest != meta.Format {
+		t.Errorf("it greets with %d, and is taken for %d", g.MetaFormat, g.MetaLatest)
 	}
 }
 
@@ -69,18 +63,13 @@ func TestOvertakenJoinDisplacesNobody(t *testing.T) {
 		runInBubble(t, name, func(t *testing.T) {
 			c := newTrio(t, 3)
 			c.formatRecorded()
-			via, first := c.servers[0], c.servers[2].id.server
+			via, first := c.servers[0], c.servers[2].ServerID()
 			c.servers[2].Close()
 			time.Sleep(5 * time.Second) // It may have led.
 			const last, between = 7, 8
 			for _, id := range []uint64{last, between} {
-				via.peers.mu.Lock()
-				via.peers.extra[id] = via.peers.extra[first]
-				via.peers.mu.Unlock()
-				request := fmt.Appendf(nil, `{"server": {"id": %d, "name": "n2"}, "run": 1, "replaces": %d}`, id, first)
-				if err := via.bootstrapper.receiveJoin(id, request); err != nil {
-					t.Fatal(err)
-				}
+				greetAs(t, via, id, fmt.Sprint("greeting", id), fmt.Sprintf(`{"meta_format": %d, "meta_latest": %d}`, meta.FormatBase, meta.Format))
+				requestJoin(t, via, id, fmt.Sprintf(`{"server": {"id": %d, "name": "n2"}, "run": 1, "replaces": %d}`, id, first))
 				time.Sleep(gap)
 			}
 			time.Sleep(time.Second)
@@ -88,14 +77,6 @@ func TestOvertakenJoinDisplacesNobody(t *testing.T) {
 				t.Errorf("the last one is %+v", s)
 			}
 		})
-	}
-}
-
-// An answer to an earlier process may name a member id that the server has used since, and must not reuse.
-func TestJoinAnswerToEarlierProcessIsIgnored(t *testing.T) {
-	f := New(Options{}).bootstrapper
-	if err := f.receiveJoin(1, []byte(`{"run": 1, "answer": {"cluster": 1, "member": 5}}`)); err != nil || f.joined != nil {
-		t.Errorf("joined as %+v, %v", f.joined, err)
 	}
 }
 
@@ -114,7 +95,7 @@ func TestServerRemovedBeforeItHasTheState(t *testing.T) {
 			if time.Sleep(5 * time.Second); down {
 				s.Close()
 			}
-			insist(t, "it is removed", func(done func(error)) { c.servers[0].RemoveServer(s.id.server, done) })
+			insist(t, "it is removed", func(done func(error)) { c.servers[0].RemoveServer(s.ServerID(), done) })
 			if time.Sleep(time.Second); down {
 				s = boot()
 			}
@@ -156,7 +137,23 @@ func testReplacedServerLeavesItsSuccessorAlone(t *testing.T) {
 	eventually(t, "the successor takes part", func() bool { return successor.MetaHealthy() == nil })
 	run()
 	run()
-	if c.servers[0].Meta().Server(successor.id.server).Removed {
+	if c.servers[0].Meta().Server(successor.ServerID()).Removed {
 		t.Error("the successor was displaced")
+	}
+}
+
+// greetAs makes s accept a handshake with the given JSON from another server.
+func greetAs(t *testing.T, s *Cluster, server uint64, name, greeting string) {
+	t.Helper()
+	if err := (peerHandler{s}).Greet(peer.Hello{Server: server, Name: name, Extra: []byte(greeting)}); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// requestJoin delivers a join request with the given JSON to s.
+func requestJoin(t *testing.T, s *Cluster, from uint64, request string) {
+	t.Helper()
+	if err := (peerHandler{s}).Frame(from, peer.KindJoin, []byte(request)); err != nil {
+		t.Fatal(err)
 	}
 }

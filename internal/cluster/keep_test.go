@@ -17,7 +17,7 @@ func TestKeep(t *testing.T) {
 	if err := fsys.MkdirAll("data", 0o755); err != nil {
 		t.Fatal(err)
 	}
-	c := &Cluster{host: &host{opts: Options{FS: fsys, Dir: "data"}}}
+	c := &host{opts: hostOptions{FS: fsys, Dir: "data"}}
 	kept := func(want string) {
 		t.Helper()
 		if b, err := c.Kept("thing"); err != nil || string(b) != want {
@@ -63,7 +63,7 @@ func TestKeep(t *testing.T) {
 // Data that is saved several times a second must not create a file each time.
 func TestKeepOverwritesSmallFileInPlace(t *testing.T) {
 	dir := t.TempDir()
-	h := &host{opts: Options{FS: disk.Private, Dir: dir}}
+	h := &host{opts: hostOptions{FS: disk.Private, Dir: dir}}
 	var before os.FileInfo
 	for _, step := range []struct {
 		content string
@@ -93,7 +93,7 @@ func TestKeepReplacesDamagedEncryptedFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h, path := &host{opts: Options{FS: fsys, Dir: dir}}, filepath.Join(dir, "thing")
+	h, path := &host{opts: hostOptions{FS: fsys, Dir: dir}}, filepath.Join(dir, "thing")
 	keep := func(content string) {
 		t.Helper()
 		if err := h.Keep("thing", []byte(content)); err != nil {

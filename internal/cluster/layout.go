@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"strings"
 
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -18,7 +19,9 @@ const (
 	snapshotDir = "incoming"
 	damagedDir  = "damaged" // health records and quarantined replicas
 	ballastDir  = quota.BallastDir
-	removedMark = "removed" // see bootstrapper.removed
+	genesisFile = "genesis" // the accepted bootstrap proposal
+	seenFile    = "peers"   // the log positions that peers have reported
+	removedMark = "removed" // the server must join under a new id
 
 	// Present only during a recovery.
 	recoveryMark = "recovery"
@@ -45,3 +48,19 @@ func readFile(fsys vfs.FS, path string) ([]byte, error) {
 
 // errRecovering is returned for a directory with an unfinished recovery.
 var errRecovering = errors.New(`a recovery of this directory was interrupted: run "cleat cluster recover" again`)
+
+// metaRecord is the name of the health record of the local meta group member.
+const metaRecord = "meta"
+
+// Owns reports whether a name in a data directory is that of something that servers, or the tools for them, keep there.
+func Owns(name string) bool {
+	if strings.HasPrefix(name, asidePrefix) {
+		return true
+	}
+	switch strings.TrimSuffix(name, ".new") {
+	case identityFile, genesisFile, copiesDir, "watchers", recoveryMark, walDir, walOld, metaDir, streamsDir, rocksDir, damagedDir, snapshotDir,
+		ballastDir, removedMark, timelineFile, seenFile, "repair", "lock":
+		return true
+	}
+	return false
+}

@@ -37,7 +37,7 @@ func transferLead(g *group, preferred string, done func(error)) {
 		return
 	}
 	t := &leaderTransfer{group: g, from: r, preferred: preferred}
-	g.c.wg.Go(func() { done(t.run()) })
+	g.c.Go(func() { done(t.run()) })
 }
 
 func (t *leaderTransfer) run() error {

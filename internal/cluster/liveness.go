@@ -63,3 +63,6 @@ func (p *peers) receiveLiveness(server uint64) {
 func (p *peers) lostServer(server uint64) {
 	p.host.eachShard(func(s *replica.Shard) { s.Lost(server) })
 }
+
+// Hung reports whether the shards have made no progress for a long time.
+func (p *peers) Hung() bool { return p.hung.Load() }

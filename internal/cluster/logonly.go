@@ -100,7 +100,7 @@ func (rp *repairer) requestSnapshot(s *Stream, j *repairJob, r *replica.Replica)
 		}
 	}
 	for _, m := range s.members() {
-		if m.Server != rp.host.id.server {
+		if m.Server != rp.host.ServerID() {
 			f := repairFrame{Group: uint64(s.id), Member: j.id, LogOnly: true, State: m.Server == j.from}
 			f.send(rp.peers, m.Server)
 		}
@@ -110,7 +110,7 @@ func (rp *repairer) requestSnapshot(s *Stream, j *repairJob, r *replica.Replica)
 // snapshotSources lists the reachable servers that may have the stream's state.
 func (rp *repairer) snapshotSources(s *Stream) (all []uint64) {
 	for _, m := range s.members() {
-		if m.Server != rp.host.id.server && rp.peers.reachable(m.Server) && !s.stateless.has(m.ID) {
+		if m.Server != rp.host.ServerID() && rp.peers.reachable(m.Server) && !s.stateless.has(m.ID) {
 			all = append(all, m.Server)
 		}
 	}
@@ -154,7 +154,7 @@ func (rp *repairer) rebuild(x *arrivedState) {
 	}
 	j.rebuilding = true
 	l := s.newLocal(j.id)
-	rp.host.wg.Go(func() {
+	rp.host.Go(func() {
 		err := rp.installSnapshot(s, l, store, x.a.Path)
 		x.a.Done(err)
 		select {

@@ -33,7 +33,7 @@ var storageLosses = map[string]func(t *testing.T, fsys vfs.FS, engine string){
 // engineOn names the storage of a stream's replica on a server.
 func (c *trio) engineOn(i int, name string) string {
 	s := c.servers[i].Stream("$G", name)
-	self, ok := s.Assignment().On(c.servers[i].id.server)
+	self, ok := s.Assignment().On(c.servers[i].ServerID())
 	if !ok {
 		c.t.Fatalf("server %d has no replica of %s", i, name)
 	}
@@ -194,7 +194,7 @@ func testLogOnlyWithDamagedLogIsReplaced(t *testing.T) {
 	c.fs[1] = disk
 	c.startAll()
 	before := c.longAgo()
-	was, _ := before.On(c.servers[1].id.server)
+	was, _ := before.On(c.servers[1].ServerID())
 	engine := c.engineOn(1, "KV_b")
 	c.servers[1].Close()
 	storageLosses["damaged"](t, c.fs[1], engine)
@@ -209,7 +209,7 @@ func testLogOnlyWithDamagedLogIsReplaced(t *testing.T) {
 	})
 	disk.left.Store(0)
 	eventually(t, "another replica in its place", func() bool {
-		now, ok := c.servers[0].Stream("$G", "KV_b").Assignment().On(c.servers[1].id.server)
+		now, ok := c.servers[0].Stream("$G", "KV_b").Assignment().On(c.servers[1].ServerID())
 		return ok && now.ID != was.ID
 	})
 	c.settled("KV_b", 3)
@@ -310,7 +310,7 @@ func testAssignmentOfThePast(t *testing.T) {
 		a := *now.Assignment()
 		a.Replicas = slices.Clone(a.Replicas)
 		for i := range a.Replicas {
-			if a.Replicas[i].Server == server.id.server {
+			if a.Replicas[i].Server == server.ServerID() {
 				a.Replicas[i].ID = 1
 			}
 		}

@@ -48,7 +48,7 @@ func (rp *repairer) askMembers(s *Stream, j *repairJob) {
 		}
 	}
 	for _, m := range s.members() {
-		if m.Server != rp.host.id.server {
+		if m.Server != rp.host.ServerID() {
 			f.send(rp.peers, m.Server)
 		}
 	}

@@ -74,7 +74,7 @@ func (c *trio) settled(name string, n int) *meta.Stream {
 				return false
 			}
 			a = now
-			if _, has := a.On(s.id.server); !has {
+			if _, has := a.On(s.ServerID()); !has {
 				if st.Machine() != nil {
 					return false
 				}
@@ -138,7 +138,7 @@ func testQuarantineOutlastsRestart(t *testing.T) {
 	c.putAnywhere(1, "KV_b", "$KV.b.k", "v")
 	c.settled("KV_b", 3)
 	s := c.servers[1].Stream("$G", "KV_b")
-	was, _ := s.Assignment().On(c.servers[1].id.server)
+	was, _ := s.Assignment().On(c.servers[1].ServerID())
 	for _, other := range []int{0, 2} {
 		c.servers[other].Close()
 	}
@@ -156,7 +156,7 @@ func testQuarantineOutlastsRestart(t *testing.T) {
 	c.start(0)
 	c.start(2)
 	c.settled("KV_b", 3)
-	if now, _ := c.servers[1].Stream("$G", "KV_b").Assignment().On(c.servers[1].id.server); now.ID == was.ID {
+	if now, _ := c.servers[1].Stream("$G", "KV_b").Assignment().On(c.servers[1].ServerID()); now.ID == was.ID {
 		t.Fatal("the old id is used again")
 	}
 }
@@ -193,12 +193,12 @@ func testMemoryReplicaAfterRestart(t *testing.T) {
 	}
 	c.compactLogs("KV_m", "$KV.m.x")
 	before := c.settled("KV_m", 3)
-	was, _ := before.On(c.servers[2].id.server)
+	was, _ := before.On(c.servers[2].ServerID())
 	c.servers[2].Close()
 	c.start(2)
 	c.formed(2)
 	eventually(t, "another replica in its place", func() bool {
-		now, ok := c.servers[0].Stream("$G", "KV_m").Assignment().On(c.servers[2].id.server)
+		now, ok := c.servers[0].Stream("$G", "KV_m").Assignment().On(c.servers[2].ServerID())
 		return ok && now.ID != was.ID
 	})
 	c.settled("KV_m", 3)
@@ -278,7 +278,7 @@ func testSoleReplicaInMemoryBeginsEmpty(t *testing.T) {
 			t.Fatal(err)
 		}
 		a := c.settled("KV_m", 1)
-		on := slices.IndexFunc(c.servers, func(s *Cluster) bool { return s.id.server == a.Replicas[0].Server })
+		on := slices.IndexFunc(c.servers, func(s *Cluster) bool { return s.ServerID() == a.Replicas[0].Server })
 		for _, s := range c.servers {
 			s.Close()
 		}
@@ -307,7 +307,7 @@ func testSoleReplicaInMemoryBeginsEmpty(t *testing.T) {
 		}
 		eventually(t, "it moves", func() bool {
 			a := c.servers[0].Stream("$G", "KV_m").Assignment()
-			return a.Plan == nil && a.Replicas[0].Server != c.servers[on].id.server
+			return a.Plan == nil && a.Replicas[0].Server != c.servers[on].ServerID()
 		})
 	}
 }

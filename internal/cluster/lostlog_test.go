@@ -19,7 +19,7 @@ func testReplicaWhoseLogIsGoneIsReplaced(t *testing.T) {
 	c := newTrio(t, 3)
 	create(t, c.servers[0], bucket("m", 3, api.MemoryStorage))
 	c.putAnywhere(0, "KV_m", "$KV.m.k", "v")
-	server, dir := c.servers[2].id.server, c.servers[2].opts.Dir
+	server, dir := c.servers[2].ServerID(), c.servers[2].opts.Dir
 	was, _ := c.settled("KV_m", 3).On(server)
 	c.stopAll() // No leader remembers what it had acknowledged.
 	if err := c.fs[2].RemoveAll(filepath.Join(dir, walDir)); err != nil {
@@ -44,7 +44,7 @@ func testReplayedRemovalLeavesLogAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	rc := newReconciler(c)
-	rc.removed.all = []*meta.Stream{{Group: group, Config: *bucket("b", 3, api.FileStorage), Replicas: []meta.Replica{{ID: 7, Server: c.id.server}}}}
+	rc.removed.all = []*meta.Stream{{Group: group, Config: *bucket("b", 3, api.FileStorage), Replicas: []meta.Replica{{ID: 7, Server: c.ServerID()}}}}
 	for _, caughtUp := range []bool{false, true} {
 		rc.caughtUp.Store(caughtUp)
 		rc.deleteRemoved()

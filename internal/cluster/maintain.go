@@ -228,7 +228,7 @@ var _ replica.Machine = (*stream.Stream)(nil)
 func (u *upkeep) checkMeta() {
 	superseded := u.c.rollbacks.superseded()
 	err := cmp.Or(superseded, u.c.metaGroup.rep.Load().Status().Stopped)
-	if err == nil || !isLoss(err) || !u.c.Clustered() || u.c.fatal.Load() != nil {
+	if err == nil || !isLoss(err) || !u.c.Clustered() || u.c.failure() != nil {
 		return
 	}
 	u.c.rollbacks.suspect("the meta group", err)

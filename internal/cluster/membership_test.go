@@ -161,7 +161,7 @@ func testJointChangeCrashEveryStep(t *testing.T) {
 		eventually(t, fmt.Sprintf("move %d is decided", i), func() bool { // The fourth may not be back yet.
 			// Off one that does not lead. It is chosen each time: the last move may not have ended here yet.
 			a := c.servers[lead].Stream("$G", "KV_b").Assignment()
-			j := slices.IndexFunc(a.Replicas, func(r meta.Replica) bool { return r.Server != c.servers[lead].id.server })
+			j := slices.IndexFunc(a.Replicas, func(r meta.Replica) bool { return r.Server != c.servers[lead].ServerID() })
 			from := c.servers[lead].PeerName(a.Replicas[j].Server)
 			_, err := call(t, func(done func(any, error)) {
 				c.servers[lead].Stream("$G", "KV_b").RemovePeer(from, nil, func(err error) { done(nil, err) })
@@ -198,7 +198,7 @@ func testRemovedReplicaCleansOnlyByTombstone(t *testing.T) {
 	c.putAnywhere(0, "KV_b", "$KV.b.k", "v")
 	a := c.settled("KV_b", 3)
 	away := slices.IndexFunc(c.servers, func(s *Cluster) bool {
-		return s.id.server == a.Replicas[2].Server
+		return s.ServerID() == a.Replicas[2].Server
 	})
 	engine := fmt.Sprintf("data/streams/%s", engineName(c.servers[away].Stream("$G", "KV_b").id, a.Replicas[2].ID))
 	name := c.servers[away].opts.Name
@@ -212,7 +212,7 @@ func testRemovedReplicaCleansOnlyByTombstone(t *testing.T) {
 	})
 	eventually(t, "the move is done", func() bool {
 		a := stays.Stream("$G", "KV_b").Assignment()
-		return a.Plan == nil && !on(stays, "KV_b", c.servers[away].id.server)
+		return a.Plan == nil && !on(stays, "KV_b", c.servers[away].ServerID())
 	})
 	for i, s := range c.servers {
 		if i != away {
@@ -303,7 +303,7 @@ func TestPeerRemoveAnswersAfterCommit(t *testing.T) {
 
 func testPeerRemoveAnswersAfterCommit(t *testing.T) {
 	c := newTrio(t, 3)
-	gone := c.servers[2].id.server
+	gone := c.servers[2].ServerID()
 	c.servers[2].Close()
 	c.servers[1].Close()
 	answered := make(chan error, 1)
@@ -333,7 +333,7 @@ func testCancelledMoveGoesBack(t *testing.T) {
 	l := c.load("KV_b")
 	for i, late := range []bool{true, false, true, false} {
 		was := l.settled(3)
-		target := disks[slices.IndexFunc(c.servers, func(s *Cluster) bool { return !on(s, "KV_b", s.id.server) })]
+		target := disks[slices.IndexFunc(c.servers, func(s *Cluster) bool { return !on(s, "KV_b", s.ServerID()) })]
 		if !late {
 			target.left.Store(1 << 30) // The move cannot finish before it is cancelled.
 		}

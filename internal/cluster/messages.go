@@ -12,7 +12,7 @@ import (
 
 // startMessages is the Start of such a server.
 func (p *peers) startMessages(h peer.Handler) (err error) {
-	p.host.id.server = randomID()
+	p.host.setIdentity(identity{server: randomID()})
 	return p.listen(h)
 }
 
@@ -20,7 +20,7 @@ func (p *peers) startMessages(h peer.Handler) (err error) {
 func (p *peers) listen(h peer.Handler) (err error) {
 	o := p.host.opts
 	if p.transport, err = peer.Listen(peer.Options{
-		Cluster: o.Route.Cluster, Server: p.host.id.server, Name: o.Name, Listen: o.Route.Listen,
+		Cluster: o.Route.Cluster, Server: p.host.ServerID(), Name: o.Name, Listen: o.Route.Listen,
 		User: o.Route.User, Password: o.Route.Password, Login: o.Route.Login, TLS: o.Route.TLS, Logger: o.Logger,
 		ListenOn: o.Route.ListenOn, Dial: o.Route.Dial,
 	}, h); err != nil {
@@ -31,7 +31,7 @@ func (p *peers) listen(h peer.Handler) (err error) {
 	for _, address := range p.seeds() {
 		p.transport.Dial(address)
 	}
-	p.host.wg.Go(p.addresses.run)
+	p.host.Go(p.addresses.run)
 	return nil
 }
 

@@ -3,7 +3,6 @@ package cluster
 import (
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
@@ -34,10 +33,10 @@ func (c *Cluster) Evacuate(server uint64) {
 	all := slices.DeleteFunc(c.Meta().Streams(""), func(a *meta.Stream) bool { return !on(a) })
 	name := c.PeerName(server)
 	c.opts.Logger.Info("Evacuating server", "server", name, "streams", len(all))
-	c.wg.Go(func() {
+	c.Go(func() {
 		left := 0
 		for _, a := range all {
-			if !c.awaitMoves() {
+			if !c.placer.awaitMoves() {
 				return
 			}
 			s := c.Stream(a.Account, a.Config.Name)
@@ -58,26 +57,6 @@ func (c *Cluster) Evacuate(server uint64) {
 		}
 		c.opts.Logger.Info("Finished scheduling the stream moves off the evacuated server", "server", name, "streams", len(all), "failed", left)
 	})
-}
-
-// awaitMoves waits until fewer than movesMax streams are moving. It returns false if the server is shutting down.
-func (c *Cluster) awaitMoves() bool {
-	for {
-		moving := 0
-		for _, a := range c.Meta().Streams("") {
-			if a.Plan != nil {
-				moving++
-			}
-		}
-		if moving < movesMax {
-			return c.ctx.Err() == nil
-		}
-		select {
-		case <-c.ctx.Done():
-			return false
-		case <-time.After(planEvery):
-		}
-	}
 }
 
 // RemovePeer moves the stream's replica from a server to another that satisfies the stream's placement and has all the
@@ -150,7 +129,7 @@ func (s *Stream) CancelMove(done func(error)) {
 		default:
 			s.c.ProposeMeta(meta.Encode(meta.KindCancelPlan, &meta.CancelPlan{
 				Account: a.Account, Name: a.Config.Name, Group: a.Group, Epoch: a.Plan.Epoch, Asked: true,
-			}), metaOutcome(done))
+			}), meta.Outcome(done))
 		}
 	})
 }

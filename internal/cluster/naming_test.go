@@ -144,11 +144,9 @@ func testAddressOfSeveralServersFoundsNothing(t *testing.T) {
 			t.Errorf("server %d founded a cluster", i)
 		default:
 		}
-		s.bootstrapper.mu.Lock()
-		if line := s.bootstrapper.waiting.line; !strings.Contains(line, "to several servers") {
+		if line := s.bootstrapper.waitingFor(); !strings.Contains(line, "to several servers") {
 			t.Errorf("server %d says: %s", i, line)
 		}
-		s.bootstrapper.mu.Unlock()
 	}
 	for _, s := range c.servers {
 		s.Close()

@@ -1,15 +1,10 @@
 package cluster
 
 import (
-	"cmp"
-	"context"
-	"crypto/tls"
 	"log/slog"
-	"net"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/forward"
-	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -106,28 +101,4 @@ type Options struct {
 
 	// OnFatal is called once if the server must stop, for example because its log has failed. It must not block.
 	OnFatal func(error)
-}
-
-// Route configures the connections to the other servers of the cluster.
-type Route struct {
-	Cluster        string   // the cluster's name
-	Listen         string   // host:port
-	Advertise      string   // host:port for other servers to dial; "" uses the address they observe
-	Seeds          []string // host:port of the configured routes, this server's own included
-	User, Password string
-	Login          peer.Login         // see peer.Options
-	TLS            func() *tls.Config // see peer.Options
-	Tags           []string
-	UniqueTag      string // prefix of the tags that name zones; see placement.Rules
-
-	// The network, see peer.Options; nil: TCP.
-	ListenOn func(address string) (net.Listener, error)
-	Dial     func(ctx context.Context, address string) (net.Conn, error)
-}
-
-// shownRoute returns the route listener's address with the configured host, or 0.0.0.0 for all interfaces.
-func (o *Options) shownRoute(a net.Addr) string {
-	host, _, _ := net.SplitHostPort(o.Route.Listen)
-	_, port, _ := net.SplitHostPort(a.String())
-	return net.JoinHostPort(cmp.Or(host, "0.0.0.0"), port)
 }

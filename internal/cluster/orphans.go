@@ -144,3 +144,18 @@ func (st *stores) applyLog(o orphan, first uint64) (name string, err error) {
 	}
 	return name, err
 }
+
+var errMetaRewritten = fmt.Errorf("%w: an older build has rewritten the ids of its streams", replica.ErrLost)
+
+// rewritten reports whether a build from before meta.FormatIncarnations has replayed the meta group's log on a
+// directory that was not marked yet. Such a build drops the random part of each stream's id, so the stream would be
+// served empty beside its real data.
+func rewritten(m *meta.Machine, logs []wal.GroupID) bool {
+	issued := make(map[uint64]bool)
+	for _, g := range logs {
+		if real := (meta.Stream{Group: uint64(g)}); real.Incarnation() != 0 {
+			issued[real.IssuedAt()] = true
+		}
+	}
+	return slices.ContainsFunc(m.Streams(""), func(s *meta.Stream) bool { return issued[s.Group] })
+}

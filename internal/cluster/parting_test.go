@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/consistency"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/wal"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -28,13 +29,13 @@ func (c *trio) goAlone(server int, stream string) {
 	t := c.t
 	t.Helper()
 	a := c.servers[server].Stream("$G", stream).Assignment()
-	on, _ := a.On(c.servers[server].id.server)
+	on, _ := a.On(c.servers[server].ServerID())
 	c.servers[server].Close()
 	r := &recovery{c: New(Options{FS: c.fs[server], Dir: "data", Logger: logger(t)}), report: &Recovery{}}
 	if err := r.open(); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.c.openFiles(r.c.id); err != nil {
+	if err := r.c.openFiles(r.c.identity()); err != nil {
 		t.Fatal(err)
 	}
 	s := &Stream{key: meta.Key{Account: "$G", Name: stream}}
@@ -211,9 +212,11 @@ func (c *trio) remark(server int, marking string) {
 // A server of an earlier version is told nothing that it does not know: it would close the connection.
 func TestStandingsAreForThoseWhoKnowThem(t *testing.T) {
 	c := New(Options{})
-	servers, now := checkedServers{c.peers}, time.Now()
-	c.peers.up[1], c.peers.up[2], c.peers.up[3] = true, true, false
-	c.peers.extra[1], c.peers.extra[2], c.peers.extra[3] = greeting{Standings: true}, greeting{Compares: true}, greeting{Standings: true}
+	for server, g := range map[uint64]greeting{1: {Standings: true}, 2: {Compares: true}, 3: {Standings: true}} {
+		c.accept(peer.Hello{Server: server, Name: fmt.Sprint(server)}, g)
+		c.setUp(server, server != 3)
+	}
+	servers, now := checkedServers{c.host, c.peers}, time.Now().Add(time.Minute)
 	for server, want := range map[uint64]bool{1: true, 2: false, 3: false} {
 		if got := servers.Peer(server).Wants(now, now.Add(-time.Second)); got != want {
 			t.Errorf("server %d is told: %v", server, got)
@@ -222,8 +225,7 @@ func TestStandingsAreForThoseWhoKnowThem(t *testing.T) {
 	if servers.Peer(1).Wants(now.Add(-2*time.Second), now.Add(-time.Second)) {
 		t.Error("a server is told again what it knows")
 	}
-	c.peers.since[1] = now
-	if !servers.Peer(1).Wants(now.Add(-2*time.Second), now.Add(-time.Second)) {
+	if met := servers.Peer(1).Since; !servers.Peer(1).Wants(met.Add(-2*time.Second), met.Add(-time.Second)) {
 		t.Error("a server that has just been met is told nothing")
 	}
 }
@@ -421,7 +423,7 @@ func testStandingsHoldForEver(t *testing.T) {
 	said.hold("changes of replicas")
 
 	a := c.settled("KV_b", 3)
-	behind := slices.IndexFunc(c.servers, func(s *Cluster) bool { _, has := a.On(s.id.server); return has })
+	behind := slices.IndexFunc(c.servers, func(s *Cluster) bool { _, has := a.On(s.ServerID()); return has })
 	c.fallBehind(behind, "KV_b", "$KV.b.s")
 	c.start(behind)
 	c.formed(behind)
@@ -461,7 +463,7 @@ func (c *trio) fork(server, entriesBehind int) {
 	if err := r.open(); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.c.openFiles(r.c.id); err != nil {
+	if err := r.c.openFiles(r.c.identity()); err != nil {
 		t.Fatal(err)
 	}
 	st, _ := r.c.log.State(id)
@@ -503,7 +505,7 @@ func TestForkBehindEqualPositions(t *testing.T) {
 					t.Errorf("the replica was not kept: %+v", now)
 				}
 				for _, r := range c.servers[c.leaderOf("KV_b")].Stream("$G", "KV_b").Info().Others { // For cleat cluster check.
-					if (r.Apart != 0) != (r.Server == c.servers[server].id.server) {
+					if (r.Apart != 0) != (r.Server == c.servers[server].ServerID()) {
 						t.Errorf("the leader reports %+v", r)
 					}
 				}

@@ -13,50 +13,13 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// greeting is what servers of a cluster tell each other beyond their names.
-type greeting struct {
-	Cluster uint64   `json:"cluster"` // id; 0: blank
-	Seeds   []string `json:"seeds"`
-	Route   string   `json:"route"`
-	Tags    []string `json:"tags,omitempty"`
-	// Former are the ids of clusters that this one was, see Recover.
-	Former []uint64 `json:"former,omitempty"`
-	// MessagesOnly is set by servers without streams.
-	MessagesOnly bool `json:"messages_only,omitempty"`
-	// Liveness is set by servers that want to be told that others live.
-	Liveness bool `json:"beats,omitempty"`
-	// Commands is set by servers that take commands in order; see forwarder.
-	Commands bool `json:"commands,omitempty"`
-	// Compares is set by servers that know the command for it; see package consistency.
-	Compares bool `json:"compares,omitempty"`
-	// Standings is set by servers that want to be told where the members of groups stand; see package consistency.
-	Standings bool `json:"standings,omitempty"`
-	// MetaFormat is the format that its meta machine writes, see meta.Format; 0: it does not know the command to compare.
-	MetaFormat int `json:"meta_format,omitempty"`
-	// MetaLatest is its format if that is above meta.FormatBase. MetaFormat stays there, since servers of that format test it for equality.
-	MetaLatest int `json:"meta_latest,omitempty"`
-	// MetaHeld is the format that it supports while it holds an earlier one. MetaLatest is then meta.FormatHeld, because
-	// released servers record that field for a server that joins.
-	MetaHeld int `json:"meta_held,omitempty"`
-	// Clock is its wall time in Unix nanoseconds; see clusterClock.
-	Clock int64 `json:"clock,omitempty"`
-	// Notices is set by servers that tell whom their routes lead to; see package bootstrap. The others found a cluster only
-	// with servers that have the same Seeds.
-	Notices bool `json:"notices,omitempty"`
-	// Others is what packages above want all servers to know.
-	Others map[string]json.RawMessage `json:"others,omitempty"`
-}
-
 // peers are the other servers: how they are reached, and what they have said of themselves.
 type peers struct {
 	host      *host
 	transport *peer.Transport // nil: this server has none
 	ownHost   ownHost
-	newcomers newcomers
 	addresses *addressBook
-	full      *fullDisks
 	retagged  atomic.Pointer[[]string] // replaces Route.Tags, see SetTags
-	abandoned atomic.Bool              // see abandonSecondCluster
 	hung      atomic.Bool              // the shards have made no progress for hungAfter liveness intervals
 
 	mu       sync.Mutex
@@ -77,15 +40,9 @@ func newPeers(h *host) *peers {
 		since: make(map[uint64]time.Time), alive: make(map[uint64]time.Time),
 		handlers: make(map[peer.Kind]func(uint64, []byte) error), others: make(map[string]json.RawMessage),
 	}
-	p.addresses, p.full = newAddressBook(p), newFullDisks(p)
+	p.addresses = newAddressBook(p)
 	return p
 }
-
-// ServerID is this server's id.
-func (p *peers) ServerID() uint64 { return p.host.id.server }
-
-// Clustered reports whether this server is meant to have peers.
-func (p *peers) Clustered() bool { return p.host.opts.Route != nil }
 
 // Handle registers the handler of a kind of frame. It must be called before Start.
 func (p *peers) Handle(kind peer.Kind, f func(from uint64, payload []byte) error) {
@@ -137,7 +94,7 @@ func (p *peers) PeerIDs() []uint64 {
 
 // PeerName gives the name of a server that was met or that meta knows, or "".
 func (p *peers) PeerName(server uint64) string {
-	if server == p.host.id.server {
+	if server == p.host.ServerID() {
 		return p.host.opts.Name
 	}
 	if m := p.host.Meta(); m != nil {
@@ -152,10 +109,6 @@ func (p *peers) PeerName(server uint64) string {
 
 // SendPeer queues a frame for another server; see peer.Transport.Send.
 func (p *peers) SendPeer(server uint64, lane peer.Lane, kind peer.Kind, build func([]byte) []byte) error {
-	return p.send(server, lane, kind, build)
-}
-
-func (p *peers) send(server uint64, lane peer.Lane, kind peer.Kind, build func([]byte) []byte) error {
 	if p.transport == nil {
 		return peer.ErrUnreachable
 	}
@@ -164,7 +117,7 @@ func (p *peers) send(server uint64, lane peer.Lane, kind peer.Kind, build func([
 
 // sendBytes is for frames that may be lost, since they are repeated.
 func (p *peers) sendBytes(server uint64, lane peer.Lane, kind peer.Kind, b []byte) {
-	_ = p.send(server, lane, kind, func(dst []byte) []byte { return append(dst, b...) })
+	_ = p.SendPeer(server, lane, kind, func(dst []byte) []byte { return append(dst, b...) })
 }
 
 // AskPeer is SendPeer for what wants an answer.
@@ -175,12 +128,13 @@ func (p *peers) AskPeer(server uint64, lane peer.Lane, kind peer.Kind, build fun
 	return p.transport.Ask(server, lane, kind, build)
 }
 
+// reachable reports whether there is a connection to a server on every lane.
 func (p *peers) reachable(server uint64) bool {
 	return p.transport != nil && p.transport.Reachable(server)
 }
 
 // isUp reports whether a server is this one, or can be reached.
-func (p *peers) isUp(server uint64) bool { return server == p.host.id.server || p.reachable(server) }
+func (p *peers) isUp(server uint64) bool { return server == p.host.ServerID() || p.reachable(server) }
 
 // unheardMax is how long a server may not tell that it lives before others are asked rather than it. A connection is
 // taken for broken much later.
@@ -195,28 +149,6 @@ func (p *peers) responsive(server uint64) bool {
 	defer p.mu.Unlock()
 	last := p.alive[server]
 	return last.Before(p.since[server]) || time.Since(last) < unheardMax // It tells so since it belongs to the cluster.
-}
-
-// note keeps a greeting. It forgets a disconnected server of the same name that never became a member, because that one
-// has lost its disk.
-func (p *peers) note(from peer.Hello, g greeting) {
-	m := p.host.Meta()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for id, old := range p.greeted { // order: each is judged alone
-		if id != from.Server && old.Name == from.Name && !p.up[id] && (m == nil || m.Server(id) == nil) {
-			delete(p.greeted, id)
-			delete(p.extra, id)
-		}
-	}
-	p.greeted[from.Server], p.extra[from.Server] = from, g
-}
-
-// sendsNotices reports whether a server understands those of package bootstrap.
-func (p *peers) sendsNotices(server uint64) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.extra[server].Notices
 }
 
 func (p *peers) setUp(server uint64, up bool) (changed bool) {
@@ -236,47 +168,42 @@ func (p *peers) setUp(server uint64, up bool) (changed bool) {
 	return changed
 }
 
-// newcomers are members of the meta group that this server learned of from themselves, because what it knows
-// of the group is older than they are. Among them may be the leader, and without admitting that it would
-// never learn of them otherwise.
-type newcomers struct {
-	mu   sync.Mutex
-	home map[uint64]uint64 // server, by member
+// ServerInfo is what is known about another server. It is zero for a server that has not completed a handshake.
+type ServerInfo struct {
+	greeting
+	Name  string    // in its latest handshake
+	Up    bool      // it can be reached now
+	Since time.Time // when it last became reachable
+	Alive time.Time // when it last sent a liveness message
 }
 
-// newcomersMax bounds the book; there are as many as servers joined while this one was away.
-const newcomersMax = 256
-
-// admit reports whether a member that is not known may live on a server. Ids are issued in order and never again,
-// so one that is lower than any known is of the past.
-func (n *newcomers) admit(m *meta.Machine, member, server uint64) bool {
-	for _, s := range m.AllServers() {
-		if member <= s.Member {
-			return false
-		}
-	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if len(n.home) >= newcomersMax {
-		n.home = nil
-	}
-	if n.home == nil {
-		n.home = make(map[uint64]uint64)
-	}
-	if _, known := n.home[member]; !known {
-		n.home[member] = server
-	}
-	return n.home[member] == server
+// peer returns what is known about a server.
+func (p *peers) peer(server uint64) ServerInfo {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.infoOf(server)
 }
 
-// list returns those that the meta group, as known here, does not have.
-func (n *newcomers) list() (all []meta.Replica) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	for member, server := range n.home { // order: looked up by id
-		all = append(all, meta.Replica{ID: member, Server: server})
+func (p *peers) infoOf(server uint64) ServerInfo {
+	return ServerInfo{p.extra[server], p.greeted[server].Name, p.up[server], p.since[server], p.alive[server]}
+}
+
+// known returns the servers that have completed a handshake, whether or not they can be reached now.
+func (p *peers) known() map[uint64]ServerInfo {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	all := make(map[uint64]ServerInfo, len(p.extra))
+	for id := range p.extra { // order: a map again
+		all[id] = p.infoOf(id)
 	}
 	return all
+}
+
+// handler returns the function that Handle has registered for a kind of frame, or nil.
+func (p *peers) handler(kind peer.Kind) func(from uint64, payload []byte) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.handlers[kind]
 }
 
 // PeerLinks describes the servers that can be reached now, in order of id.
@@ -292,25 +219,6 @@ func (p *peers) PeerLinks() []PeerLink {
 	}
 	return all
 }
-
-// agreeOnMeta reports whether the meta machines of all servers had reached meta.FormatBase when they were last heard of.
-func (p *peers) agreeOnMeta() bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return !slices.ContainsFunc(p.host.Meta().Servers(), func(s *meta.Server) bool {
-		return s.ID != p.host.id.server && p.extra[s.ID].MetaFormat != meta.FormatBase
-	})
-}
-
-// lacks reports whether a server was of a version without a format when it was last heard of.
-func (p *peers) lacks(server uint64, format int) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	g, ok := p.extra[server]
-	return ok && g.format() < format
-}
-
-func (g *greeting) format() int { return max(g.MetaFormat, g.MetaLatest, g.MetaHeld) }
 
 // met gives the greetings of the servers with streams that can be reached now.
 func (p *peers) met() map[uint64]greeting {
@@ -329,7 +237,7 @@ func (p *peers) met() map[uint64]greeting {
 
 // self describes this server.
 func (p *peers) self() meta.Server {
-	s := meta.Server{ID: p.host.id.server, Name: p.host.opts.Name}
+	s := meta.Server{ID: p.host.ServerID(), Name: p.host.opts.Name}
 	if p.host.opts.Route != nil {
 		s.Route, s.Tags = p.advertised(), p.tags()
 	}
@@ -363,4 +271,17 @@ type PeerLink struct {
 	Route      string // host:port it wants to be reached at
 	Configured bool   // that is one of the routes
 	Since      time.Time
+}
+
+// PeerTraffic returns the traffic counters for each peer. It is empty on a standalone server.
+func (p *peers) PeerTraffic() map[uint64]peer.Traffic {
+	if p.transport == nil {
+		return nil
+	}
+	return p.transport.Traffic()
+}
+
+// live reports whether a server is this one, or is connected and responding.
+func (p *peers) live(server uint64) bool {
+	return server == p.host.ServerID() || p.responsive(server)
 }

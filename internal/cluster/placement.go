@@ -4,31 +4,11 @@ import (
 	"reflect"
 	"slices"
 	"strings"
-	"sync/atomic"
-	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/placement"
 )
-
-// placer decides on which servers replicas are and which of them leads, and changes the membership of groups to match.
-type placer struct {
-	host     *host
-	peers    *peers
-	registry *registry
-
-	plansChanged atomic.Bool // a stream was given a plan
-	healer       healer      // the plan loop's
-	claimed      time.Time   // the plan loop's; see claimFromRemoved
-	absence      absence
-	succession   succession
-	removing     chan struct{} // holds a token while a removal is checked and proposed
-}
-
-func newPlacer(h *host, p *peers, reg *registry, answers func(server uint64) bool) *placer {
-	return &placer{host: h, peers: p, registry: reg, succession: succession{answers: answers}, removing: make(chan struct{}, 1)}
-}
 
 // rules returns the placement rules of a stream, or with nil those of the cluster.
 func (pl *placer) rules(cfg *api.StreamConfig) (r placement.Rules) {
@@ -63,11 +43,11 @@ func pick(servers []uint64, indexes []int) (picked []uint64) {
 // place chooses the servers of a new stream. The first of them will lead. Offline servers are used only if the live ones
 // do not suffice, and only for a minority of the replicas; they create their replicas when they return.
 func (pl *placer) place(cfg *api.StreamConfig, not []uint64) ([]uint64, error) {
-	if !pl.peers.Clustered() {
+	if !pl.host.Clustered() {
 		if cfg.Replicas > 1 {
 			return nil, api.ErrReplicasNotSupported
 		}
-		return []uint64{pl.host.id.server}, nil
+		return []uint64{pl.host.ServerID()}, nil
 	}
 	n, all := max(1, cfg.Replicas), pl.eligible(cfg, not)
 	servers := pl.describe(all...)
@@ -244,5 +224,5 @@ func (pl *placer) moveReplica(a *meta.Stream, member, to uint64, absent bool, do
 	if pl.rules(nil).UniqueTag != "" && pl.peers.Understands(meta.FormatMembership) {
 		c.IfEpoch = &a.Epoch // The choice of zone depends on the other replicas.
 	}
-	pl.registry.ProposeMeta(meta.Encode(meta.KindChangeReplicas, c), metaOutcome(done))
+	pl.groups.ProposeMeta(meta.Encode(meta.KindChangeReplicas, c), meta.Outcome(done))
 }

@@ -16,11 +16,11 @@ type planProgress struct {
 	reported time.Time   // when the outcome was last proposed to the meta group; the step that set reading owns it
 }
 
-// planLoop looks after all plans, and after the membership of the meta group.
+// planLoop carries out the plans, heals streams and balances leaders until the server stops.
 func (pl *placer) planLoop() {
 	ticker := time.NewTicker(planEvery)
 	defer ticker.Stop()
-	var moving map[*Stream]*planProgress
+	var moving map[placedGroup]*planProgress
 	for round := 0; ; round++ {
 		select {
 		case <-pl.host.ctx.Done():
@@ -28,12 +28,8 @@ func (pl *placer) planLoop() {
 		case <-ticker.C:
 		}
 		now := time.Now()
-		pl.introduce()
-		pl.settleReturns(now)
-		pl.planMeta(now)
+		pl.transferIfRemoved()
 		if round%healRounds == 0 {
-			pl.peers.regreet()
-			pl.peers.dropDowngraded()
 			pl.recordOpened()
 			pl.balance(now)
 		}
@@ -50,36 +46,14 @@ func (pl *placer) planLoop() {
 }
 
 // findMoving gives the streams whose members have to change, each with the progress that it had before.
-func (pl *placer) findMoving(before map[*Stream]*planProgress) map[*Stream]*planProgress {
-	moving := make(map[*Stream]*planProgress)
-	for _, s := range pl.registry.Streams() {
+func (pl *placer) findMoving(before map[placedGroup]*planProgress) map[placedGroup]*planProgress {
+	moving := make(map[placedGroup]*planProgress)
+	for _, s := range pl.groups.Streams() {
 		if s.Assignment().Plan != nil || hasStrayed(s) {
 			moving[s] = cmp.Or(before[s], new(planProgress))
 		}
 	}
 	return moving
-}
-
-// introduce keeps this server's record in the meta group up to date.
-func (pl *placer) introduce() {
-	self := pl.peers.self()
-	known := pl.host.Meta().Server(self.ID)
-	if known == nil || known.Removed {
-		return
-	}
-	if unlocated(self.Route) {
-		self.Route = known.Route // Nobody has called since this server was started.
-	}
-	self.Name, self.Format = pl.nameToRecord(known), known.Format
-	if pl.peers.agreeOnMeta() {
-		self.Format = pl.peers.offeredFormat()
-	}
-	if known.Name == self.Name && known.Route == self.Route && known.Format == self.Format && slices.Equal(known.Tags, self.Tags) {
-		return
-	}
-	if pl.registry.metaGroup.leader() != 0 {
-		pl.registry.ProposeMeta(pl.peers.joinCommand(meta.JoinServer{Server: self, Prior: known}), WaiterFunc(func(any, error) {}))
-	}
 }
 
 const (
@@ -89,12 +63,8 @@ const (
 
 // hasStrayed reports whether this server leads a group whose members are not those that were decided, though there is no plan: a leader that had not heard
 // yet of the end of a plan may have gone on with it.
-func hasStrayed(s *Stream) bool {
-	r := s.rep.Load()
-	if r == nil {
-		return false
-	}
-	st, a := r.Status(), s.Assignment()
+func hasStrayed(s placedGroup) bool {
+	st, a := s.Status(), s.Assignment()
 	strange := func(id uint64) bool {
 		return !slices.ContainsFunc(a.Replicas, func(m meta.Replica) bool { return m.ID == id })
 	}
@@ -107,35 +77,34 @@ func hasStrayed(s *Stream) bool {
 //
 // Each step follows a linearizable read of the meta group. A leader that acted on an outdated assignment would remove members that were
 // added since, or bring back those whose replicas are being deleted.
-func (pl *placer) plan(s *Stream, p *planProgress) {
-	if !s.leads() || p.reading.Swap(true) {
+func (pl *placer) plan(s placedGroup, p *planProgress) {
+	if !s.Status().Leading || p.reading.Swap(true) {
 		return
 	}
-	pl.registry.ReadMeta(func(err error) {
+	pl.groups.ReadMeta(func(err error) {
 		defer p.reading.Store(false)
-		if a := s.Assignment(); err == nil && a == pl.host.Meta().Stream(s.key) {
+		if a := s.Assignment(); err == nil && a == pl.host.Meta().Stream(meta.Key{Account: a.Account, Name: a.Config.Name}) {
 			pl.stepTowards(s, p, a)
 		}
 	})
 }
 
 // stepTowards takes one step towards the members of the current assignment. It does not block.
-func (pl *placer) stepTowards(s *Stream, p *planProgress, a *meta.Stream) {
-	r := s.rep.Load()
-	if r == nil || !r.Status().Leading || s.gone.Load() {
+func (pl *placer) stepTowards(s placedGroup, p *planProgress, a *meta.Stream) {
+	st := s.Status()
+	if !st.Leading {
 		return
 	}
 	voters := a.Target()
 	if a.Plan == nil {
-		pl.change(s.group, r, voters, nil)
+		s.Converge(voters)
 		return
 	}
-	st := r.Status()
 	if a.Plan.Absent && areBack(&st, a.Plan) {
 		pl.reportPlan(p, meta.KindCancelPlan, &meta.CancelPlan{Account: a.Account, Name: a.Config.Name, Group: a.Group, Epoch: a.Plan.Epoch})
 		return
 	}
-	if pl.change(s.group, r, voters, nil) {
+	if s.Converge(voters) {
 		pl.reportPlan(p, meta.KindPlanDone, &meta.PlanDone{Account: a.Account, Name: a.Config.Name, Group: a.Group, Epoch: a.Plan.Epoch})
 	}
 }
@@ -152,25 +121,6 @@ func areBack(st *replica.Status, p *meta.Plan) bool {
 func (pl *placer) reportPlan(p *planProgress, kind meta.Kind, what any) {
 	if time.Since(p.reported) > time.Second {
 		p.reported = time.Now()
-		pl.registry.ProposeMeta(meta.Encode(kind, what), WaiterFunc(func(any, error) {}))
+		pl.groups.ProposeMeta(meta.Encode(kind, what), meta.Outcome(func(error) {}))
 	}
-}
-
-// change takes one step towards the wanted membership and reports whether it is reached, for good.
-func (pl *placer) change(g *group, r *replica.Replica, voters, learners []uint64) bool {
-	st := r.Status()
-	step := st.Towards(r.ID(), voters, learners, func(member uint64) bool { return !g.stateless.has(member) })
-	switch {
-	case step.Keep:
-		g.shard.Call(r.KeepConf)
-	case step.HandTo != 0:
-		g.shard.Call(func() { r.Transfer(step.HandTo) })
-	case step.Propose != nil:
-		g.shard.Call(func() {
-			if err := r.ProposeConf(step.Propose); err != nil {
-				g.logger().Debug("Failed to propose a membership change", "error", err)
-			}
-		})
-	}
-	return step.Done
 }

@@ -44,8 +44,8 @@ type receivedReport struct {
 	at time.Time
 }
 
-func newQuorumDiagnoser(h *host, p *peers) *quorumDiagnoser {
-	return &quorumDiagnoser{host: h, peers: p, after: cmp.Or(h.opts.quorumLossAfter, quorumLossAfter), surveys: make(map[wal.GroupID]*survey)}
+func newQuorumDiagnoser(h *host, p *peers, after time.Duration) *quorumDiagnoser {
+	return &quorumDiagnoser{host: h, peers: p, after: cmp.Or(after, quorumLossAfter), surveys: make(map[wal.GroupID]*survey)}
 }
 
 // check finds out why a file-backed stream has had no leader for a while. A quarantined local replica does not run Raft
@@ -100,7 +100,7 @@ func (d *quorumDiagnoser) diagnose(s *Stream, v *survey) (why, text string) {
 		d.record(s, r)
 		f := repairFrame{Group: uint64(s.id), Member: r.Member, Remains: &r}
 		for _, m := range s.members() {
-			if m.Server != d.host.id.server {
+			if m.Server != d.host.ServerID() {
 				f.send(d.peers, m.Server)
 			}
 		}
@@ -122,9 +122,9 @@ func (d *quorumDiagnoser) departed(server uint64) bool {
 // because their replacement cannot be committed without a quorum.
 func (d *quorumDiagnoser) lostLocalMembers(s *Stream) (all []replica.Remains) {
 	a := s.Assignment()
-	self, _ := a.On(d.host.id.server)
+	self, _ := a.On(d.host.ServerID())
 	for _, r := range a.Replicas {
-		if r.Server != d.host.id.server || r.ID == self.ID || !slices.Contains(a.Lost, r.ID) {
+		if r.Server != d.host.ServerID() || r.ID == self.ID || !slices.Contains(a.Lost, r.ID) {
 			continue
 		}
 		if d.host.records.Get(engineName(s.id, r.ID)).State == repair.Lost {

@@ -23,7 +23,7 @@ func (c *trio) homes(name string) (all []int) {
 	c.t.Helper()
 	for _, r := range c.servers[0].Stream("$G", name).Assignment().Replicas {
 		for i, s := range c.servers {
-			if s.id.server == r.Server {
+			if s.ServerID() == r.Server {
 				all = append(all, i)
 			}
 		}
@@ -74,7 +74,7 @@ func (c *trio) says(i int, phrases ...string) {
 // logs.
 func (c *trio) stopAll() {
 	for _, s := range c.servers {
-		s.cancel()
+		s.Cancel()
 	}
 	for _, s := range c.servers {
 		s.Close()

@@ -1,6 +1,9 @@
 package cluster
 
 import (
+	"sync"
+
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/replica"
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
@@ -10,7 +13,7 @@ import (
 // message must be of a type that members exchange, come from the server that hosts the sending member, and be addressed
 // to the local member. Without this filter, any peer could send Raft the messages that are meant to come from local
 // storage.
-func (p *peers) admitRaft(g *group, from uint64, m *pb.Message) *replica.Replica {
+func (c *Cluster) admitRaft(g *group, from uint64, m *pb.Message) *replica.Replica {
 	r := g.rep.Load()
 	if r == nil || m.GetTo() != r.ID() || raft.IsLocalMsgTarget(m.GetFrom()) {
 		return nil
@@ -25,20 +28,63 @@ func (p *peers) admitRaft(g *group, from uint64, m *pb.Message) *replica.Replica
 	default:
 		return nil
 	}
-	if !p.hostsMember(g, r, m.GetFrom(), from) {
+	if !c.hostsMember(g, r, m.GetFrom(), from) {
 		return nil
 	}
 	return r
 }
 
 // hostsMember reports whether server hosts member, as far as this server knows.
-func (p *peers) hostsMember(g *group, r *replica.Replica, member, server uint64) bool {
+func (c *Cluster) hostsMember(g *group, r *replica.Replica, member, server uint64) bool {
 	home := g.server(member)
 	switch {
 	case home != 0:
 		return home == server
 	case g.stream == nil: // An admitted member is remembered, so that replies can reach it.
-		return p.newcomers.admit(p.host.Meta(), member, server)
+		return c.newcomers.admit(c.Meta(), member, server)
 	}
 	return len(r.Status().Conf.GetVoters()) == 0 // A new replica does not know the members yet.
+}
+
+// newcomers are members of the meta group that this server learned of from themselves, because what it knows
+// of the group is older than they are. Among them may be the leader, and without admitting that it would
+// never learn of them otherwise.
+type newcomers struct {
+	mu   sync.Mutex
+	home map[uint64]uint64 // server, by member
+}
+
+// newcomersMax bounds the book; there are as many as servers joined while this one was away.
+const newcomersMax = 256
+
+// admit reports whether a member that is not known may live on a server. Ids are issued in order and never again,
+// so one that is lower than any known is of the past.
+func (n *newcomers) admit(m *meta.Machine, member, server uint64) bool {
+	for _, s := range m.AllServers() {
+		if member <= s.Member {
+			return false
+		}
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if len(n.home) >= newcomersMax {
+		n.home = nil
+	}
+	if n.home == nil {
+		n.home = make(map[uint64]uint64)
+	}
+	if _, known := n.home[member]; !known {
+		n.home[member] = server
+	}
+	return n.home[member] == server
+}
+
+// list returns those that the meta group, as known here, does not have.
+func (n *newcomers) list() (all []meta.Replica) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for member, server := range n.home { // order: looked up by id
+		all = append(all, meta.Replica{ID: member, Server: server})
+	}
+	return all
 }

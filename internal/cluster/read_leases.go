@@ -32,8 +32,8 @@ func ReadLeaseWait(s *meta.Stream) time.Duration {
 
 // leaseConfig returns the read lease configuration of a stream's replica. Every replica has one, because leases can be
 // enabled at any time. m is nil for a replica that has its Raft log but no state machine.
-func leaseConfig(h *host, m replica.Machine) *replica.LeaseConfig {
-	c := &replica.LeaseConfig{Clock: h.opts.LeaseClock, CountsSuspend: true, Stats: &h.leaseStats}
+func leaseConfig(owner *Cluster, m replica.Machine) *replica.LeaseConfig {
+	c := &replica.LeaseConfig{Clock: owner.opts.LeaseClock, CountsSuspend: true, Stats: &owner.leaseStats}
 	if c.Clock == nil {
 		c.Clock, c.CountsSuspend = uptime.Now, uptime.CountsSuspend
 	}

@@ -56,7 +56,7 @@ func checkMetaMembership(c *Cluster) error {
 		return errMetaBehind
 	}
 	m, conf, self := c.Meta(), c.metaGroup.status().Conf, c.identity().member
-	if own := m.Server(c.id.server); own != nil && own.Removed {
+	if own := m.Server(c.ServerID()); own != nil && own.Removed {
 		return errRemoved
 	}
 	if err := checkOwnName(c.host); err != nil {
@@ -69,7 +69,7 @@ func checkMetaMembership(c *Cluster) error {
 		return errMetaMembership
 	}
 	for _, s := range m.AllServers() {
-		if s.Removed && s.Name == c.opts.Name && s.ID != c.id.server &&
+		if s.Removed && s.Name == c.opts.Name && s.ID != c.ServerID() &&
 			(slices.Contains(conf.GetVoters(), s.Member) || slices.Contains(conf.GetVotersOutgoing(), s.Member)) {
 			return errMetaMembership
 		}
@@ -104,7 +104,7 @@ func checkMissingReplica(s *Stream) error {
 	if short == 0 || slices.ContainsFunc(m.Servers(), func(o *meta.Server) bool { return o.Member > s.c.identity().member }) {
 		return nil
 	}
-	if free := s.c.placer.free(a, from); len(free) >= short && slices.Contains(free, s.c.id.server) {
+	if free := s.c.placer.free(a, from); len(free) >= short && slices.Contains(free, s.c.ServerID()) {
 		return fmt.Errorf("the stream has fewer than %d replicas, and the missing ones have not been rebuilt yet", a.Config.Replicas)
 	}
 	return nil

@@ -95,7 +95,7 @@ func TestReplacementWithANewNameOwesTheMissingReplicas(t *testing.T) {
 		gone := c.servers[2].ServerID()
 		c.servers[2].Close()
 		eventually(t, "the server is removed", func() bool {
-			c.servers[0].ProposeMeta(meta.Encode(meta.KindRemoveServer, &meta.RemoveServer{ID: gone}), metaOutcome(func(error) {}))
+			c.servers[0].ProposeMeta(meta.Encode(meta.KindRemoveServer, &meta.RemoveServer{ID: gone}), meta.Outcome(func(error) {}))
 			return c.servers[0].Meta().Server(gone).Removed
 		})
 		c.awaitHealthy(0)
@@ -213,25 +213,6 @@ func TestLostQuorumNamesTheSurvivor(t *testing.T) {
 			c.awaitHealthy(i)
 		}
 	})
-}
-
-// Moves that wait for a server that is down, but not removed, must not use up the move slots either.
-func TestStuckMovesDoNotBlockHealing(t *testing.T) {
-	up := func(server uint64) bool { return server != 9 }
-	stream := func(group uint64, from, to uint64) *meta.Stream {
-		return &meta.Stream{Group: group, Replicas: []meta.Replica{{ID: 1, Server: from}}, Plan: &meta.Plan{Add: []meta.Replica{{ID: 2, Server: to}}}}
-	}
-	var h healer
-	now, seen := time.Now(), make(map[planID]time.Time)
-	if h.holdsSlot(stream(1, 9, 1), up, seen, now) || h.holdsSlot(stream(2, 1, 9), up, seen, now) {
-		t.Error("a move from or to an unreachable server holds a slot")
-	}
-	if !h.holdsSlot(stream(3, 1, 2), up, seen, now) {
-		t.Error("a running move holds no slot")
-	}
-	if h.moves = seen; h.holdsSlot(stream(3, 1, 2), up, seen, now.Add(moveSlotFor)) {
-		t.Error("a move holds its slot forever")
-	}
 }
 
 // delay slows down every link between the servers.

@@ -7,8 +7,6 @@ import (
 	"io/fs"
 	"path/filepath"
 	"slices"
-	"strings"
-	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -31,18 +29,20 @@ import (
 const adviceSingle = "restore the file from a backup of this directory. Without a backup, restart on another data directory, and keep this one because it has the only copy of the data; you can read it with \"cleat inspect\""
 
 // whoAmI finds out which server this is.
-func (f *bootstrapper) whoAmI() (err error) {
-	o := f.c.opts
+func (f *bootstrapper) whoAmI() error {
+	o := f.host.opts
 	if o.Route != nil {
 		if mark, err := readFile(o.FS, filepath.Join(o.Dir, removedMark)); err == nil { // If it cannot be read, the others say it again.
-			f.c.id, f.identityLoss = identity{server: randomID()}, errRemovedEarly
+			f.host.setIdentity(identity{server: randomID()})
+			f.identityLoss = errRemovedEarly
 			if string(mark) == secondClusterMark {
 				f.identityLoss = errSecondCluster
 			}
 			return nil
 		}
 	}
-	f.c.id, err = loadIdentity(o.FS, o.Dir, o.Logger)
+	id, err := loadIdentity(o.FS, o.Dir, o.Logger)
+	f.host.setIdentity(id)
 	if !errors.Is(err, errIdentityLost) {
 		return err
 	}
@@ -52,85 +52,23 @@ func (f *bootstrapper) whoAmI() (err error) {
 	server, cluster, ownerErr := wal.Owner(o.FS, filepath.Join(o.Dir, walDir))
 	switch {
 	case ownerErr == nil:
-		f.c.id = identity{server: server, cluster: cluster}
+		f.host.setIdentity(identity{server: server, cluster: cluster})
 		o.Logger.Error("Recovered the server identity from the write-ahead log; stream replicas are kept",
 			"dir", o.Dir, "server_id", fmt.Sprintf("%016x", server), "cluster", fmt.Sprintf("%016x", cluster), "error", err)
 		return nil
 	case !errors.Is(ownerErr, wal.ErrNoOwner) && !durable.Unreadable(ownerErr):
 		return errors.Join(err, ownerErr)
 	}
-	f.c.id, f.identityLoss = identity{server: randomID()}, err
+	f.host.setIdentity(identity{server: randomID()})
+	f.identityLoss = err
 	o.Logger.Error("Cannot recover the server identity; waiting to join as a new server, which will quarantine the existing data", "error", err)
 	return nil
 }
 
-// belongings lists what a directory holds that belongs to one server, the files that say who it is last: until all else
-// is put aside they show that something is left to be. doubt is why the disk could not say it of some of them.
-func belongings(fsys vfs.FS, dir string) (names []string, doubt, err error) {
-	for _, name := range []string{
-		walDir, walFresh, walOld, metaDir, streamsDir, rocksDir, damagedDir, snapshotDir, copiesDir, genesisFile, identityFile, removedMark,
-	} {
-		path := filepath.Join(dir, name)
-		info, err := fsys.Stat(path)
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
-		}
-		if err == nil && info.IsDir() {
-			var inside []string
-			inside, err = fsys.List(path)
-			if err == nil && len(inside) == 0 {
-				continue
-			}
-		}
-		if err != nil && !durable.Unreadable(err) {
-			return nil, nil, err
-		}
-		doubt = errors.Join(doubt, err)
-		names = append(names, name)
-	}
-	return names, doubt, nil
-}
-
-// asideFormat names the directory that gets them.
-const (
-	asidePrefix = "identity-lost-"
-	asideFormat = asidePrefix + "20060102T150405Z"
-)
-
-// putAllAside makes room for the new server that this one is to be. Cut off on the way it is done again with what is
-// left, into another directory.
-func (f *bootstrapper) putAllAside() error {
-	fsys, dir := f.c.opts.FS, f.c.opts.Dir
-	names, _, err := belongings(fsys, dir)
-	if err != nil || len(names) == 0 {
-		return err
-	}
-	first := filepath.Join(dir, time.Now().UTC().Format(asideFormat))
-	aside := first
-	for n := 2; ; n++ {
-		if _, err := fsys.Stat(aside); err != nil {
-			break // It is free, or the next step says why nothing can be done.
-		}
-		aside = fmt.Sprintf("%s-%d", first, n)
-	}
-	if err := durable.MakeDir(fsys, aside); err != nil {
-		return fmt.Errorf("create the quarantine directory: %w", err)
-	}
-	for _, name := range names {
-		if err := fsys.Rename(filepath.Join(dir, name), filepath.Join(aside, name)); err != nil {
-			return fmt.Errorf("quarantine the server's previous data: %w", err)
-		}
-		// In this order on the disk, too.
-		if err := errors.Join(durable.SyncDir(fsys, aside), durable.SyncDir(fsys, dir)); err != nil {
-			return err
-		}
-	}
-	f.c.opts.Logger.Warn("Joining the cluster as a new server; previous data is quarantined until an operator removes it", "dir", aside, "reason", f.identityLoss)
-	return nil
-}
-
 // genesisIn is where the bootstrap is kept that a server has accepted.
-func genesisIn(fsys vfs.FS, dir string) doubled { return doubled{fsys, dir, genesisFile} }
+func genesisIn(fsys vfs.FS, dir string) doubled {
+	return doubled{fs: fsys, dir: dir, name: genesisFile}
+}
 
 // readGenesis finds out what a server has accepted, and changes nothing; g is nil if there is nothing that is right.
 func readGenesis(fsys vfs.FS, dir string, id identity) (g *genesis, both [2]version, err error) {
@@ -158,8 +96,8 @@ func readGenesis(fsys vfs.FS, dir string, id identity) (g *genesis, both [2]vers
 // nobody yet, and the server that has bootstrapped the cluster says so. A member needs it until the meta group has a checkpoint, see
 // metaInitialState.
 func (f *bootstrapper) loadGenesis() (*genesis, error) {
-	d := genesisIn(f.c.opts.FS, f.c.opts.Dir)
-	g, both, err := readGenesis(d.fs, d.dir, f.c.id)
+	d := genesisIn(f.host.opts.FS, f.host.opts.Dir)
+	g, both, err := readGenesis(d.fs, d.dir, f.host.identity())
 	if err != nil {
 		return nil, err
 	}
@@ -168,7 +106,7 @@ func (f *bootstrapper) loadGenesis() (*genesis, error) {
 		if err != nil {
 			return nil, err
 		}
-		d.repair(append(text, '\n'), both, f.c.opts.Logger)
+		d.repair(append(text, '\n'), both, f.host.opts.Logger)
 		return g, nil
 	}
 	for i, v := range both {
@@ -186,7 +124,7 @@ func (f *bootstrapper) loadGenesis() (*genesis, error) {
 		if err = errors.Join(err, durable.SyncDir(d.fs, filepath.Dir(v.path)), durable.SyncDir(d.fs, filepath.Dir(aside))); err != nil {
 			return nil, fmt.Errorf("quarantine a corrupt file: %w", err)
 		}
-		f.c.opts.Logger.Warn("Quarantined a file that has no intact copy", "path", aside, "error", v.String())
+		f.host.opts.Logger.Warn("Quarantined a file that has no intact copy", "path", aside, "error", v.String())
 	}
 	return nil, nil
 }
@@ -194,9 +132,9 @@ func (f *bootstrapper) loadGenesis() (*genesis, error) {
 // forgetSeat is for when it is not known which member of the meta group this server was: it is none until it has a new
 // seat.
 func (f *bootstrapper) forgetSeat() error {
-	f.c.idMu.Lock()
-	f.c.id.member = 0
-	f.c.idMu.Unlock()
+	id := f.host.identity()
+	id.member = 0
+	f.host.setIdentity(id)
 	return errSeatForgotten
 }
 
@@ -205,16 +143,3 @@ var (
 	errSeatForgotten = fmt.Errorf("%w: the server's meta group member id is lost", replica.ErrLost)
 	errNoGenesis     = fmt.Errorf("%w: the meta group has no checkpoint yet, and the list of initial members is lost", replica.ErrLost)
 )
-
-// Owns reports whether a name in a data directory is that of something that servers, or the tools for them, keep there.
-func Owns(name string) bool {
-	if strings.HasPrefix(name, asidePrefix) {
-		return true
-	}
-	switch strings.TrimSuffix(name, ".new") {
-	case identityFile, genesisFile, copiesDir, "watchers", recoveryMark, walDir, walOld, metaDir, streamsDir, rocksDir, damagedDir, snapshotDir,
-		ballastDir, removedMark, timelineFile, seenFile, "repair", "lock":
-		return true
-	}
-	return false
-}

@@ -118,7 +118,7 @@ func (rc *reconciler) releaseEvidence() {
 func (rc *reconciler) reconcile(k meta.Key) error {
 	want := rc.c.Meta().Stream(k)
 	if want != nil && want.Plan != nil {
-		defer rc.c.placer.plansChanged.Store(true)
+		defer rc.c.placer.notePlan()
 	}
 	have := rc.c.Stream(k.Account, k.Name)
 	var dropped error
@@ -141,7 +141,7 @@ func (rc *reconciler) reconcile(k meta.Key) error {
 // addStream makes a stream known on this server, with its local replica if it is to have one.
 func (rc *reconciler) addStream(a *meta.Stream) error {
 	s := &Stream{key: meta.Key{Account: a.Account, Name: a.Config.Name}}
-	s.group = newGroup(rc.c, wal.GroupID(a.Group), rc.c.shardOf(a.Account, wal.GroupID(a.Group)), s)
+	s.group = newGroup(rc.c, wal.GroupID(a.Group), rc.c.shardOf(a.Account, wal.GroupID(a.Group), env{rc.c}), s)
 	s.assign.Store(a)
 	err := rc.openLocal(s)
 	// Before the replica runs: what subscribes to the stream's subjects must not miss its start. And before the stream can be found here:
@@ -157,7 +157,7 @@ func (rc *reconciler) addStream(a *meta.Stream) error {
 
 // matchReplica opens or drops the local replica, as the assignment now says.
 func (rc *reconciler) matchReplica(s *Stream) (err error) {
-	want, ok := s.Assignment().On(rc.c.id.server)
+	want, ok := s.Assignment().On(rc.c.ServerID())
 	if l := s.local.Load(); l != nil && (!ok || l.id != want.ID) {
 		err = rc.dropLocal(s)
 	}
@@ -189,7 +189,7 @@ func (rc *reconciler) reopen(s *Stream) error {
 // openLocal opens engine and machine of the local replica, if there is to be one and it is not lost.
 func (rc *reconciler) openLocal(s *Stream) error {
 	a := s.Assignment()
-	self, ok := a.On(rc.c.id.server)
+	self, ok := a.On(rc.c.ServerID())
 	if !ok {
 		return nil
 	}

@@ -38,11 +38,11 @@ func TestRemovedReplicaLeavesSuccessorsLogAlone(t *testing.T) {
 			c := servers.servers[0]
 			old := meta.Stream{
 				Account: "$G", Group: group, Revision: 1, Config: *bucket("b", 1, api.FileStorage),
-				Replicas: []meta.Replica{{ID: 7, Server: c.id.server}}, Genesis: []uint64{7},
+				Replicas: []meta.Replica{{ID: 7, Server: c.ServerID()}}, Genesis: []uint64{7},
 			}
 			old.Config.Metadata = map[string]string{"cleat.storage": engine}
 			next := old
-			next.Replicas = []meta.Replica{{ID: 8, Server: servers.servers[1].id.server}, {ID: 10, Server: c.id.server}}
+			next.Replicas = []meta.Replica{{ID: 8, Server: servers.servers[1].ServerID()}, {ID: 10, Server: c.ServerID()}}
 
 			rc := newReconciler(c)
 			rc.current.Store(true)

@@ -112,13 +112,14 @@ func (r *recovery) open() (err error) {
 	if c.lock, err = o.FS.Lock(filepath.Join(o.Dir, "lock")); err != nil {
 		return fmt.Errorf("%s is in use: stop the server first (%w)", o.Dir, err)
 	}
-	if c.id, _, err = readIdentity(o.FS, o.Dir); err != nil {
+	id, _, err := readIdentity(o.FS, o.Dir)
+	if err != nil {
 		return fmt.Errorf("%w; restore the file from a backup of this directory", err)
 	}
-	if c.id.blank() {
+	if c.setIdentity(id); id.blank() {
 		return fmt.Errorf("the data directory %s belongs to no cluster: there is nothing to recover", o.Dir)
 	}
-	r.report.Former = fmt.Sprintf("%016x", c.id.cluster)
+	r.report.Former = fmt.Sprintf("%016x", c.identity().cluster)
 	text, err := readFile(o.FS, filepath.Join(o.Dir, recoveryMark))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -132,10 +133,10 @@ func (r *recovery) open() (err error) {
 // openState opens the log, the stores and the meta group's engine.
 func (r *recovery) openState() (err error) {
 	c := r.c
-	if c.bootstrapper.accepted, _, err = readGenesis(c.opts.FS, c.opts.Dir, c.id); err != nil {
+	if err = c.bootstrapper.readAccepted(); err != nil {
 		return err
 	}
-	if err = c.openFiles(c.id); err != nil {
+	if err = c.openFiles(c.identity()); err != nil {
 		return err
 	}
 	if c.metaEngine, err = c.stores.byKind[storeMeta].Open("meta", storage.Options{}); err != nil {
@@ -147,7 +148,7 @@ func (r *recovery) openState() (err error) {
 // switching reports whether an earlier recovery came as far as to exchange the logs.
 func (r *recovery) switching() bool {
 	_, err := r.c.opts.FS.Stat(filepath.Join(r.c.opts.Dir, walOld))
-	return r.mark.Cluster != 0 && (err == nil || r.c.id.cluster == r.mark.Cluster)
+	return r.mark.Cluster != 0 && (err == nil || r.c.identity().cluster == r.mark.Cluster)
 }
 
 // check verifies that the server can continue alone. If streams is set, it also reports what would be kept.
@@ -183,12 +184,12 @@ func (r *recovery) withMeta(f func(replica.Entry) error) error {
 
 // forceMeta opens the meta group's machine on an engine and makes this server its only member.
 func (r *recovery) forceMeta(e storage.Engine, end func(replica.Entry) error) (u wal.Update, err error) {
-	first, begin, err := r.c.bootstrapper.metaInitialState(r.c.id, nil, e)
+	first, begin, err := r.c.bootstrapper.metaInitialState(r.c.identity(), nil, e)
 	if err != nil {
 		return u, fmt.Errorf("the meta group: %w", err)
 	}
 	if r.machine, err = meta.New(e, begin, first); err == nil {
-		u, err = replica.ForceSingle(r.c.log, meta.MetaGroup, r.c.id.member, r.machine, end)
+		u, err = replica.ForceSingle(r.c.log, meta.MetaGroup, r.c.identity().member, r.machine, end)
 	}
 	if err != nil {
 		err = fmt.Errorf("the meta group: %w", err)
@@ -198,7 +199,7 @@ func (r *recovery) forceMeta(e storage.Engine, end func(replica.Entry) error) (u
 
 // checkServers reports whether there are others to go on without.
 func (r *recovery) checkServers() error {
-	self := r.machine.Server(r.c.id.server)
+	self := r.machine.Server(r.c.ServerID())
 	if self == nil {
 		return errors.New("this server stopped before it had received the cluster's metadata: there is nothing to recover")
 	}
@@ -224,7 +225,7 @@ func (r *recovery) look() {
 // lookAt opens this server's replica of a stream, if there is one.
 func (r *recovery) lookAt(a *meta.Stream) RecoveredStream {
 	found := RecoveredStream{Account: a.Account, Stream: a.Config.Name, Outcome: OutcomeLost}
-	self, has := a.On(r.c.id.server)
+	self, has := a.On(r.c.ServerID())
 	switch {
 	case storeOf(&a.Config) == storeMemory:
 		found.Outcome = OutcomeEmpty
@@ -320,7 +321,7 @@ func (r *recovery) forceAll() error {
 		if err := r.forceStreams(); err != nil {
 			return err
 		}
-		command := meta.Recover{Cluster: r.c.id.cluster, Server: r.c.id.server}
+		command := meta.Recover{Cluster: r.c.identity().cluster, Server: r.c.ServerID()}
 		for _, s := range r.kept {
 			command.Groups = append(command.Groups, uint64(s.id))
 		}
@@ -366,7 +367,7 @@ func (r *recovery) writeLog() error {
 	if err := o.FS.RemoveAll(dir); err != nil {
 		return err
 	}
-	l, err := wal.Open(wal.Options{FS: o.FS, Dir: dir, ServerID: r.c.id.server, ClusterID: r.mark.Cluster})
+	l, err := wal.Open(wal.Options{FS: o.FS, Dir: dir, ServerID: r.c.ServerID(), ClusterID: r.mark.Cluster})
 	if err != nil {
 		return err
 	}
@@ -386,7 +387,7 @@ func (r *recovery) finish() error {
 	if err := durable.SyncDir(o.FS, o.Dir); err != nil {
 		return err
 	}
-	id := c.id
+	id := c.identity()
 	id.cluster, id.founder = r.mark.Cluster, false
 	if err := id.save(o.FS, o.Dir); err != nil {
 		return err

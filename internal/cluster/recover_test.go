@@ -265,7 +265,7 @@ func testRecoverCrashEveryStep(t *testing.T) {
 				t.Fatalf("step %d: started in the middle of it: %v", steps, err)
 			}
 		}
-		if marked || id.cluster == c.servers[0].id.cluster {
+		if marked || id.cluster == c.servers[0].identity().cluster {
 			c.recoverFrom(2)
 		}
 		c.start(2)
@@ -277,7 +277,7 @@ func testRecoverCrashEveryStep(t *testing.T) {
 		if err := c.servers[2].Close(); err != nil {
 			t.Fatal(err)
 		}
-		if c.servers[2].id.cluster == c.servers[0].id.cluster {
+		if c.servers[2].identity().cluster == c.servers[0].identity().cluster {
 			t.Fatalf("step %d: of the old cluster still", steps)
 		}
 	}

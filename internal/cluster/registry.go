@@ -106,13 +106,10 @@ func (reg *registry) ReadMeta(done func(error)) {
 	})
 }
 
-// metaOutcome returns a waiter for a meta group command. The waiter calls done with the error from proposing or
-// applying the command, or with nil.
-func metaOutcome(done func(error)) Waiter {
-	return WaiterFunc(func(result any, err error) {
-		if r, ok := result.(*meta.Result); err == nil && ok && r.Err != nil {
-			err = r.Err
-		}
-		done(err)
-	})
+// MetaLeader is the server that leads the meta group, as far as is known here; 0 if unknown.
+func (reg *registry) MetaLeader() uint64 {
+	if reg.host.Meta() == nil {
+		return 0
+	}
+	return reg.metaGroup.leader()
 }

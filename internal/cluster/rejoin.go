@@ -18,20 +18,19 @@ import (
 // one, and learns the state from them. Until a majority has given it one, nothing is changed on its disk
 // beyond the mark that it is lost.
 
-// rejoin becomes another member of the meta group, and starts this server then.
-func (f *bootstrapper) rejoin(lost error) {
-	f.c.opts.Logger.Error("Local meta group data is lost; asking to rejoin as a new member", "error", lost)
-	err := f.c.records.Write(metaRecord, repair.Record{State: repair.Lost, Text: lost.Error()})
-	if err == nil {
-		var answer *joinAnswer
-		if answer = f.askForSeat(); answer == nil {
-			return // Closed meanwhile.
-		}
-		err = f.takeSeat(answer)
+// rejoin obtains another member id in the meta group, and returns the identity with which to open that group.
+func (f *bootstrapper) rejoin(lost error) (identity, error) {
+	f.host.opts.Logger.Error("Local meta group data is lost; asking to rejoin as a new member", "error", lost)
+	if err := f.host.records.Write(metaRecord, repair.Record{State: repair.Lost, Text: lost.Error()}); err != nil {
+		return identity{}, err
 	}
-	if err != nil && f.c.ctx.Err() == nil {
-		f.c.onFatal(fmt.Errorf("rejoin the meta group: %w", err))
+	answer := f.askForSeat()
+	if answer == nil {
+		return identity{}, f.host.ctx.Err()
 	}
+	id := f.host.identity()
+	id.member, id.founder = answer.Member, false
+	return id, f.takeSeat(id)
 }
 
 // askForSeat keeps asking the reachable servers; it returns nil when the server is closed. A new id is issued
@@ -58,7 +57,7 @@ func (f *bootstrapper) askForSeat() *joinAnswer {
 		}
 		select {
 		case <-ticker.C:
-		case <-f.c.ctx.Done():
+		case <-f.host.ctx.Done():
 			return nil
 		}
 	}
@@ -66,34 +65,25 @@ func (f *bootstrapper) askForSeat() *joinAnswer {
 
 // takeSeat puts the old member's state aside and begins as the new one. A crash before the mark is gone
 // makes the server ask again.
-func (f *bootstrapper) takeSeat(answer *joinAnswer) error {
-	id := f.c.identity()
-	fsys, dir := f.c.opts.FS, filepath.Join(f.c.opts.Dir, damagedDir)
-	aside := fsys.PathJoin(dir, fmt.Sprintf("meta-m%d", id.member))
-	if err := fsys.Rename(filepath.Join(f.c.opts.Dir, metaDir, "meta"), aside); err != nil && !errors.Is(err, fs.ErrNotExist) {
+func (f *bootstrapper) takeSeat(id identity) error {
+	fsys, dir := f.host.opts.FS, filepath.Join(f.host.opts.Dir, damagedDir)
+	aside := fsys.PathJoin(dir, fmt.Sprintf("meta-m%d", f.host.identity().member))
+	if err := fsys.Rename(filepath.Join(f.host.opts.Dir, metaDir, "meta"), aside); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("move the old meta group data to %s: %w", aside, err)
 	}
 	// Durable before the mark goes: the new member must never find the old one's state.
-	if err := errors.Join(durable.SyncDir(fsys, dir), durable.SyncDir(fsys, filepath.Join(f.c.opts.Dir, metaDir))); err != nil {
+	if err := errors.Join(durable.SyncDir(fsys, dir), durable.SyncDir(fsys, filepath.Join(f.host.opts.Dir, metaDir))); err != nil {
 		return err
 	}
-	id.member, id.founder = answer.Member, false
-	if err := id.save(fsys, f.c.opts.Dir); err != nil {
+	if err := id.save(fsys, f.host.opts.Dir); err != nil {
 		return err
 	}
-	if err := writeLog(f.c.log, replica.Joining(meta.MetaGroup)); err != nil {
+	if err := writeLog(f.host.log, replica.Joining(meta.MetaGroup)); err != nil {
 		return err
 	}
-	if err := f.c.records.Remove(metaRecord); err != nil {
+	if err := f.host.records.Remove(metaRecord); err != nil {
 		return err
 	}
-	if err := f.c.openMeta(id, nil); err != nil {
-		return err
-	}
-	f.c.idMu.Lock()
-	f.c.id.member, f.c.id.founder = id.member, id.founder
-	f.c.idMu.Unlock()
-	f.c.opts.Logger.Info("Rejoined the meta group; previous data is quarantined", "member", id.member, "dir", aside)
-	f.c.run()
+	f.host.opts.Logger.Info("Rejoined the meta group; previous data is quarantined", "member", id.member, "dir", aside)
 	return nil
 }

@@ -44,7 +44,7 @@ func (c *trio) createOn(name string, servers ...int) {
 		command.Servers = append(command.Servers, c.servers[i].ServerID())
 	}
 	insist(c.t, "create "+name, func(done func(error)) {
-		c.servers[0].ProposeMeta(meta.Encode(meta.KindCreateStream, command), metaOutcome(done))
+		c.servers[0].ProposeMeta(meta.Encode(meta.KindCreateStream, command), meta.Outcome(done))
 	})
 	c.putAnywhere(0, "KV_"+name, "$KV."+name+".k", "v")
 }
@@ -159,7 +159,7 @@ func TestRemovedServerReturnsItsReplicas(t *testing.T) {
 		c.read(1, "KV_two", "$KV.two.k", "v")
 
 		c.start(2)
-		if time.Sleep(5 * time.Second); c.servers[0].Reachable(c.servers[2].ServerID()) || len(c.servers[0].Meta().Servers()) != 2 {
+		if time.Sleep(5 * time.Second); c.servers[0].reachable(c.servers[2].ServerID()) || len(c.servers[0].Meta().Servers()) != 2 {
 			t.Error("the removed server is admitted although nothing needs it")
 		}
 	})

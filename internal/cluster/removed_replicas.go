@@ -66,7 +66,7 @@ func (rc *reconciler) isReconciled() bool {
 // abandoned reports whether a stream was deleted while it was lost with this server. The operator could not know then
 // that this server would return, so its replica is quarantined instead of deleted.
 func (rc *reconciler) abandoned(group wal.GroupID) bool {
-	self := rc.c.Meta().Server(rc.c.id.server)
+	self := rc.c.Meta().Server(rc.c.ServerID())
 	return self != nil && slices.Contains(self.Abandoned, uint64(group))
 }
 
@@ -83,7 +83,7 @@ func (rc *reconciler) deleteReplicas(was *meta.Stream) error {
 		now = g.stream.Assignment()
 	}
 	for _, r := range was.Members() {
-		if r.Server != rc.c.id.server || slices.Contains(now.Members(), r) {
+		if r.Server != rc.c.ServerID() || slices.Contains(now.Members(), r) {
 			continue
 		}
 		_, logged := rc.c.log.State(group)

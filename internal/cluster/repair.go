@@ -68,10 +68,10 @@ type repairJob struct {
 	sourceSeen time.Time // when that server was first asked, or last reported that it is sending
 }
 
-func newRepairer(h *host, p *peers, reg *registry, st *stores, sn *snapshots, ledger *quota.Ledger, o opener) *repairer {
+func newRepairer(h *host, p *peers, reg *registry, st *stores, sn *snapshots, ledger *quota.Ledger, o opener, quorumLossAfter time.Duration) *repairer {
 	rp := &repairer{
 		host: h, peers: p, registry: reg, stores: st, snapshots: sn, ledger: ledger, opener: o,
-		diagnoser: newQuorumDiagnoser(h, p), jobs: make(map[wal.GroupID]*repairJob),
+		diagnoser: newQuorumDiagnoser(h, p, quorumLossAfter), jobs: make(map[wal.GroupID]*repairJob),
 		answers: make(chan *repairFrame, answersMax), rebuilt: make(chan *rebuiltState),
 	}
 	rp.stranded = newStrandedWatch(p, reg, rp.queue)
@@ -287,7 +287,7 @@ func (rp *repairer) closeDamaged(s *Stream) {
 		return
 	}
 	s.local.Store(nil) // Readers must release it before it is closed.
-	rp.host.opts.Hooks.StreamUpdated(s)
+	s.c.opts.Hooks.StreamUpdated(s)
 	if err := s.closeEngine(l); err != nil {
 		s.logger().Debug("Failed to close corrupt storage", "error", err)
 	}
@@ -336,7 +336,7 @@ func (rp *repairer) detect(s *Stream) {
 }
 
 func (rp *repairer) advance(s *Stream, j *repairJob) {
-	if on, _ := s.Assignment().On(rp.host.id.server); on.ID != j.id {
+	if on, _ := s.Assignment().On(rp.host.ServerID()); on.ID != j.id {
 		rp.retryOpen(s, j) // It was replaced, but could not be removed at the time.
 		return
 	}

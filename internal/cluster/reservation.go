@@ -34,7 +34,7 @@ func (c *Cluster) reserve(account string, cfg *api.StreamConfig, l meta.Limits) 
 				return l, full, err
 			}
 		}
-	} else if err := full[c.id.server]; err != nil && !c.Clustered() {
+	} else if err := full[c.ServerID()]; err != nil && !c.Clustered() {
 		return l, full, err
 	}
 	return l, full, refused

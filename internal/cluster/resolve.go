@@ -107,7 +107,7 @@ func (r *recovery) conflicts() (all []*Conflict) {
 		cause := r.c.records.Get(record).Text
 		c := &Conflict{Kind: consistency.DisagreementOf(cause), Cause: cause, Replicas: replicas, record: record}
 		c.Contents = make(map[string][sha256.Size]byte)
-		if self := r.machine.Server(r.c.id.server); self != nil {
+		if self := r.machine.Server(r.c.ServerID()); self != nil {
 			c.Server = self.Name
 		}
 		all = append(all, c)
@@ -123,7 +123,7 @@ func (r *recovery) conflicts() (all []*Conflict) {
 		}
 	}
 	for _, a := range streams {
-		self, ok := a.On(r.c.id.server)
+		self, ok := a.On(r.c.ServerID())
 		name := engineName(wal.GroupID(a.Group), self.ID)
 		if !ok || r.c.records.Get(name).State != repair.Diverged {
 			continue

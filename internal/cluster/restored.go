@@ -20,7 +20,7 @@ var errSoleRestored = fmt.Errorf("%w: the data directory predates the stream's o
 // resumeRestored ends the wait of a leaderless stream whose Raft configuration predates its assignment.
 func (rp *repairer) resumeRestored(s *Stream) {
 	a, r := s.Assignment(), s.rep.Load()
-	if r == nil || r.LogOnly() || !rp.peers.Clustered() || planted.VotersOutdated.On() {
+	if r == nil || r.LogOnly() || !rp.host.Clustered() || planted.VotersOutdated.On() {
 		return
 	}
 	st := r.Status()
@@ -36,7 +36,7 @@ func (rp *repairer) resumeRestored(s *Stream) {
 		clear(v.reports) // A repeated proposal waits for new reports.
 		s.logger().Warn("Restored disks predate a change of the stream's replicas; resuming from the most recent replica", "replica", r.ID())
 		reform := &meta.Reform{Account: a.Account, Name: a.Config.Name, Group: a.Group, Epoch: a.Epoch, Source: r.ID()}
-		rp.registry.ProposeMeta(meta.Encode(meta.KindReform, reform), metaOutcome(func(error) {}))
+		rp.registry.ProposeMeta(meta.Encode(meta.KindReform, reform), meta.Outcome(func(error) {}))
 	}
 }
 
@@ -56,28 +56,4 @@ func (rp *repairer) continueAlone(s *Stream, id, applied uint64) {
 	}
 	s.logger().Warn("Replica had an outdated Raft configuration; continuing as the only voter", "replica", id)
 	rp.resume(s)
-}
-
-// openedMax bounds the streams in one meta.Opened command.
-const openedMax = 1000
-
-// recordOpened tells the meta group which sole replicas on this server have committed an entry. No other server could
-// tell later that they have existed.
-func (pl *placer) recordOpened() {
-	if !pl.peers.Understands(meta.FormatIdentity) || pl.registry.metaGroup.leader() == 0 {
-		return
-	}
-	var c meta.Opened
-	for _, s := range pl.registry.Streams() {
-		a := s.Assignment()
-		if len(a.Replicas) > 1 || a.Opened || storeOf(&a.Config) == storeMemory || len(c.Streams) == openedMax {
-			continue
-		}
-		if st := s.status(); st.Leading && st.Applied > replica.GenesisIndex {
-			c.Streams = append(c.Streams, meta.StreamRef{Account: a.Account, Name: a.Config.Name, Group: a.Group})
-		}
-	}
-	if len(c.Streams) > 0 {
-		pl.registry.ProposeMeta(meta.Encode(meta.KindOpened, &c), metaOutcome(func(error) {}))
-	}
 }

@@ -14,9 +14,6 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// ErrRestart marks a fatal error after which the server should be started again immediately, without an operator.
-var ErrRestart = errors.New("the server must restart to recover")
-
 // rollbacks detects that this server's disk was restored from a snapshot, and tracks the recovery. Evidence from any
 // group or peer affects every replica, because all share the disk. A detected rollback is recorded in the timeline
 // file. It takes effect when replicas are opened (see replica.Config.RolledBack), so a running server restarts. See
@@ -67,7 +64,7 @@ func (rb *rollbacks) open(id identity) (err error) {
 	return nil
 }
 
-// recordRun adds this start of the server to the timeline file. If that fails, the next call of progress retries. The
+// recordRun adds this start of the server to the timeline file. If that fails, the next call of Progress retries. The
 // caller holds the lock.
 func (rb *rollbacks) recordRun() {
 	err := rb.replace(rb.timeline.withRun(timelineRun{ID: randomID(), Start: rb.start}))
@@ -86,9 +83,9 @@ func (rb *rollbacks) replace(t timeline) error {
 	return nil
 }
 
-// progress returns how far this server has written its log. Peers remember the value in order to detect a disk
+// Progress returns how far this server has written its log. Peers remember the value in order to detect a disk
 // rollback. It is zero as long as the current server start cannot be saved in the timeline file.
-func (rb *rollbacks) progress() progress {
+func (rb *rollbacks) Progress() progress {
 	c := rb.c
 	enabled := c.Meta().Server(c.ServerID()) != nil && c.Understands(meta.FormatIncarnations)
 	rb.mu.Lock()
@@ -102,12 +99,12 @@ func (rb *rollbacks) progress() progress {
 	case enabled || rb.stopping:
 		return progress{}
 	}
-	return progress{RunID: c.witness.process, Batches: c.log.Batches()}
+	return progress{RunID: c.process, Batches: c.log.Batches()}
 }
 
-// checkRemembered checks the log progress that a peer last saw from this server, and stops the server if that reveals a
+// CheckRemembered checks the log progress that a peer last saw from this server, and stops the server if that reveals a
 // rolled-back disk. It is called during the handshake, before any Raft message from that peer is read.
-func (rb *rollbacks) checkRemembered(server uint64, p progress) {
+func (rb *rollbacks) CheckRemembered(server uint64, p progress) {
 	rb.mu.Lock()
 	defer rb.mu.Unlock()
 	if !rb.opened {
@@ -129,7 +126,7 @@ func (rb *rollbacks) check(server uint64, p progress) error {
 	}
 	covered := rb.timeline.covers(p, end)
 	if p.Run == 0 {
-		covered = p.RunID == rb.c.witness.process || p.Batches <= rb.start || slices.Contains(rb.timeline.Dismissed, p.RunID)
+		covered = p.RunID == rb.c.process || p.Batches <= rb.start || slices.Contains(rb.timeline.Dismissed, p.RunID)
 	}
 	if covered || planted.RollbackIgnored.On() {
 		return nil

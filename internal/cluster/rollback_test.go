@@ -3,7 +3,6 @@ package cluster
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -11,12 +10,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/sim/simfs"
+	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 // restorable is a cluster whose disks can be restored from snapshots. Like package node, it restarts a server that
@@ -129,7 +127,7 @@ func TestRestoredSoleVoter(t *testing.T) {
 		runInBubble(t, name, func(t *testing.T) {
 			c := newRestorable(t, 3, options)
 			a := create(t, c.servers[0], bucket("b", 1, api.FileStorage)).Assignment()
-			x := slices.IndexFunc(c.servers, func(s *Cluster) bool { return s.id.server == a.Replicas[0].Server })
+			x := slices.IndexFunc(c.servers, func(s *Cluster) bool { return s.ServerID() == a.Replicas[0].Server })
 			y := (x + 1) % 3
 			create(t, c.servers[x], bucketOn("sole", x))
 			c.write(x, "b", "old")
@@ -350,7 +348,7 @@ func TestRestoredMetaGroupLeaksNoData(t *testing.T) {
 			insist(t, "create", func(done func(error)) {
 				s := c.servers[1]
 				command := &meta.CreateStream{Account: "$G", Config: old.Config, Servers: []uint64{old.Replicas[0].Server}, Seed: incarnationSeed(s.peers)}
-				s.ProposeMeta(meta.Encode(meta.KindCreateStream, command), metaOutcome(done))
+				s.ProposeMeta(meta.Encode(meta.KindCreateStream, command), meta.Outcome(done))
 			})
 			c.start(0)
 			eventually(t, "n0 follows the meta group", func() bool {
@@ -378,42 +376,5 @@ func TestRestoredMetaGroupLeaksNoData(t *testing.T) {
 				t.Errorf("old data quarantined: %t; logs: %v", kept, c.servers[0].log.Groups())
 			}
 		})
-	}
-}
-
-// A timeline covers all progress that it has reported. A copy covers nothing that was reported after the copy was
-// taken, however long it runs.
-func TestTimelineCoversItsOwnPastOnly(t *testing.T) {
-	for seed := range uint64(200) {
-		random := rand.New(rand.NewPCG(seed, 0))
-		advance := func(line *timeline, batches *uint64) progress {
-			if len(line.Runs) == 0 || random.IntN(3) == 0 {
-				*line = line.withRun(timelineRun{ID: random.Uint64(), Start: *batches})
-			}
-			*batches += 1 + random.Uint64N(5)
-			return progress{Run: line.lastRun(), RunID: line.Runs[len(line.Runs)-1].ID, Batches: *batches}
-		}
-		var original timeline
-		var end uint64
-		var before, after []progress
-		for range random.IntN(300) {
-			before = append(before, advance(&original, &end))
-		}
-		restored, restoredEnd := original.withRun(timelineRun{ID: random.Uint64(), Start: end}), end
-		for range 20 {
-			after = append(after, advance(&original, &end))
-			advance(&restored, &restoredEnd)
-		}
-		for _, p := range before {
-			if !original.covers(p, end) || !restored.covers(p, restoredEnd) {
-				t.Fatalf("seed %d: %+v counts as evidence", seed, p)
-			}
-		}
-		for _, p := range after {
-			settled := restored.withRollback(nil, p)
-			if !original.covers(p, end) || restored.covers(p, restoredEnd) || !settled.covers(p, restoredEnd) {
-				t.Fatalf("seed %d: %+v is misjudged", seed, p)
-			}
-		}
 	}
 }

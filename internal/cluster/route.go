@@ -9,9 +9,9 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-func newRouter(p *peers, reg *registry) *forward.Router {
+func newRouter(h *host, p *peers, reg *registry) *forward.Router {
 	p.Tell(forward.Fences, true)
-	return forward.NewRouter(requestLane{p}, func(id uint64) *forward.Route {
+	return forward.NewRouter(requestLane{h, p}, func(id uint64) *forward.Route {
 		if g := reg.group(wal.GroupID(id)); g != nil {
 			return g.route
 		}
@@ -20,15 +20,17 @@ func newRouter(p *peers, reg *registry) *forward.Router {
 }
 
 // requestLane adapts the transport to forward.Network.
-type requestLane struct{ *peers }
+type requestLane struct {
+	*host
+	*peers
+}
 
-func (l requestLane) Self() uint64                  { return l.ServerID() }
-func (l requestLane) Responsive(server uint64) bool { return l.responsive(server) }
-func (l requestLane) Flush(to uint64)               { l.transport.Flush(to, peer.LaneRequests) }
+func (l requestLane) Self() uint64    { return l.ServerID() }
+func (l requestLane) Flush(to uint64) { l.transport.Flush(to, peer.LaneRequests) }
 
 // Reachable reports whether a server can take API requests: it must be connected and have JetStream enabled.
 func (l requestLane) Reachable(server uint64) bool {
-	return l.reachable(server) && !l.messagesOnly(server)
+	return l.peers.reachable(server) && !l.messagesOnly(server)
 }
 
 func (l requestLane) Ask(to uint64, kind peer.Kind, head, body []byte) error {
@@ -92,4 +94,5 @@ func (g routed) reserve(r *replica.Replica, p *stream.Proposal) (reserved int64,
 }
 
 // HoldsWrites reports whether this server has accepted writes that are still waiting for a leader.
-func (c *Cluster) HoldsWrites() bool { return c.router != nil && c.router.Holding() }
+func (c *Cluster) HoldsWrites() bool                { return c.router != nil && c.router.Holding() }
+func (l requestLane) Responsive(server uint64) bool { return l.responsive(server) }

@@ -14,7 +14,7 @@ import (
 // and independent of Options.ReplaceAfter, because moving a vote copies no data.
 const absentAfter = 3 * time.Second
 
-// absence tracks since when servers have been unresponsive. The plan loop updates it.
+// absence tracks since when servers have been unresponsive. The roster updates it.
 type absence struct {
 	mu    sync.Mutex
 	since map[uint64]time.Time
@@ -49,35 +49,33 @@ func (a *absence) servers(now time.Time) map[uint64]bool {
 }
 
 // planMeta makes the next change to the meta group's voters and learners, if this server is the meta group's leader.
-func (pl *placer) planMeta(now time.Time) {
-	m, g := pl.host.Meta(), pl.registry.metaGroup
-	pl.absence.update(m.Servers(), pl.live, now)
-	pl.transferIfRemoved()
-	r := g.rep.Load()
-	st := r.Status()
+func (ro *roster) planMeta(now time.Time) {
+	m := ro.host.Meta()
+	ro.absence.update(m.Servers(), ro.peers.live, now)
+	st := ro.metaLog.MetaStatus()
 	if !st.Leading {
 		return
 	}
-	voters := pl.chooseVoters(&st, pl.absence.servers(now))
+	voters := ro.chooseVoters(&st, ro.absence.servers(now))
 	if len(voters) == 0 {
-		voters = []uint64{r.ID()} // This server is removed, and no successor has caught up yet.
+		voters = []uint64{st.Leader} // This server is removed, and no successor has caught up yet.
 	}
 	var learners []uint64
 	for _, s := range m.AllServers() {
 		// A removed server stays a learner of the meta group only while it is up and streams need it for a quorum. Once
 		// it is no longer a learner, it gets no updates from the meta group, so it is never told to delete its
 		// replicas. "cleat cluster recover" can then still use them.
-		if !slices.Contains(voters, s.Member) && (!s.Removed || pl.peers.isUp(s.ID) && len(pl.dependents(s)) > 0) {
+		if !slices.Contains(voters, s.Member) && (!s.Removed || ro.peers.isUp(s.ID) && len(ro.dependents(s)) > 0) {
 			learners = append(learners, s.Member)
 		}
 	}
-	pl.change(g, r, voters, learners)
+	ro.metaLog.ConvergeMeta(voters, learners)
 }
 
 // chooseVoters picks up to meta.VotersMax voters for the meta group: live servers first, spread over the zones. Ties go
 // to the leader and then to the current voters, so the choice is stable. A learner is considered only once it has
 // caught up, because a membership change waits for every learner that it promotes.
-func (pl *placer) chooseVoters(st *replica.Status, absent map[uint64]bool) (voters []uint64) {
+func (ro *roster) chooseVoters(st *replica.Status, absent map[uint64]bool) (voters []uint64) {
 	seniority := func(s *meta.Server) int {
 		switch {
 		case s.Member == st.Leader:
@@ -87,15 +85,15 @@ func (pl *placer) chooseVoters(st *replica.Status, absent map[uint64]bool) (vote
 		}
 		return 2
 	}
-	servers := slices.DeleteFunc(pl.host.Meta().Servers(), func(s *meta.Server) bool {
-		return seniority(s) == 2 && (!pl.live(s.ID) || !st.CaughtUp(s.Member))
+	servers := slices.DeleteFunc(ro.host.Meta().Servers(), func(s *meta.Server) bool {
+		return seniority(s) == 2 && (!ro.peers.live(s.ID) || !st.CaughtUp(s.Member))
 	})
 	slices.SortStableFunc(servers, func(a, b *meta.Server) int { return seniority(a) - seniority(b) })
 	seats := make([]placement.Server, len(servers))
 	for i, s := range servers {
 		seats[i] = placement.Server{Tags: s.Tags, Online: !absent[s.ID]}
 	}
-	for _, i := range pl.rules(nil).Rank(seats)[:min(len(seats), meta.VotersMax)] {
+	for _, i := range (placement.Rules{UniqueTag: ro.host.opts.Route.UniqueTag}).Rank(seats)[:min(len(seats), meta.VotersMax)] {
 		voters = append(voters, servers[i].Member)
 	}
 	return voters

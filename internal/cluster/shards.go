@@ -22,10 +22,10 @@ const (
 	extraShardsUntil = 48
 )
 
-// streamShards gives each account its own shards (goroutines that run replicas), on first use (ADR 29). An expensive
+// Shards gives each account its own shards (goroutines that run replicas), on first use (ADR 29). An expensive
 // command, or a long read that holds a stream's lock, then blocks only that account's streams, and the Go scheduler
 // divides the CPUs among the accounts.
-type streamShards struct {
+type Shards struct {
 	all atomic.Pointer[[]*replica.Shard] // never modified, only replaced
 
 	mu        sync.Mutex
@@ -38,7 +38,7 @@ type streamShards struct {
 // the shared write-ahead log.
 func shardsPerAccount() int { return min(max(runtime.GOMAXPROCS(0)-1, 1), 16) }
 
-func (ss *streamShards) list() []*replica.Shard {
+func (ss *Shards) list() []*replica.Shard {
 	if all := ss.all.Load(); all != nil {
 		return *all
 	}
@@ -46,8 +46,8 @@ func (ss *streamShards) list() []*replica.Shard {
 }
 
 // shardOf returns the shard for a group of an account, and starts it if it is new.
-func (c *Cluster) shardOf(account string, group wal.GroupID) *replica.Shard {
-	ss := &c.streamShards
+func (h *host) shardOf(account string, group wal.GroupID, e replica.Env) *replica.Shard {
+	ss := &h.streamShards
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	slots := ss.byAccount[account]
@@ -59,7 +59,7 @@ func (c *Cluster) shardOf(account string, group wal.GroupID) *replica.Shard {
 			began := time.Now()
 			ss.bulk = replica.NewBulkLimiter(len(slots),
 				func() time.Duration { return time.Since(began) },
-				func() time.Duration { return c.log.Stats().LargeTime })
+				func() time.Duration { return h.log.Stats().LargeTime })
 		}
 		ss.byAccount[account] = slots
 	}
@@ -72,11 +72,11 @@ func (c *Cluster) shardOf(account string, group wal.GroupID) *replica.Shard {
 	case len(all) >= shardsMax:
 		slots[slot] = all[slotOf(account, len(all))]
 	default:
-		shard := replica.NewShard(env{c}, c.log, c.opts.Logger)
-		if !c.Clustered() {
+		shard := replica.NewShard(e, h.log, h.opts.Logger)
+		if !h.Clustered() {
 			shard.WriteInline()
 		}
-		c.wg.Go(func() { shard.Run(c.ctx) })
+		h.Go(func() { shard.Run(h.ctx) })
 		all = append(slices.Clip(all), shard)
 		ss.all.Store(&all)
 		if own >= 0 {
@@ -152,4 +152,11 @@ func (w shardWatch) observe(s *replica.Shard) (still int) {
 		*p = shardProgress{ticks: now}
 	}
 	return p.still
+}
+
+// servesOthers reports whether an account other than the given one has had a stream since this server started.
+func (ss *Shards) servesOthers(account string) bool {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	return len(ss.byAccount) > 1 || len(ss.byAccount) == 1 && ss.byAccount[account] == nil
 }

@@ -19,7 +19,7 @@ func TestBlockedAccountDelaysNoOther(t *testing.T) {
 		leader := c.leaderOf("KV_b")
 		term := c.servers[leader].Stream("$G", "KV_b").Term()
 		for _, s := range c.servers {
-			s.shardOf("noisy", 1).Call(func() { time.Sleep(4 * time.Second) })
+			s.shardOf("noisy", 1, env{s}).Call(func() { time.Sleep(4 * time.Second) })
 		}
 		time.Sleep(3 * time.Second)
 		begun := time.Now()
@@ -40,7 +40,7 @@ func TestShardsAreBounded(t *testing.T) {
 		owners := map[*replica.Shard]int{}
 		for account := range 2 * shardsMax {
 			for group := range wal.GroupID(40) {
-				shard := c.shardOf(fmt.Sprint(account), group)
+				shard := c.shardOf(fmt.Sprint(account), group, env{c})
 				if owner, used := owners[shard]; !used {
 					owners[shard] = account
 				} else if owner != account && len(owners) < shardsMax {

@@ -72,7 +72,7 @@ const (
 	snapRetryMax = 30 * time.Second
 )
 
-func newSnapshots(h *host, p *peers, reg *registry, ledger *quota.Ledger) *snapshots {
+func newSnapshots(h *host, p *peers, reg *registry, ledger *quota.Ledger, rate int64) *snapshots {
 	s := &snapshots{
 		host: h, peers: p, registry: reg, ledger: ledger, forLogOnly: make(chan *arrivedState, statesMax),
 		tokens: make(map[string]*transfer.Arrival),
@@ -80,14 +80,14 @@ func newSnapshots(h *host, p *peers, reg *registry, ledger *quota.Ledger) *snaps
 	}
 	s.transfers = transfer.New(transfer.Options{
 		FS: h.opts.FS, Dir: filepath.Join(h.opts.Dir, snapshotDir),
-		Post: s.post, Go: h.wg.Go, Ctx: h.ctx, Rate: h.opts.TransferRate,
+		Post: s.post, Go: h.Go, Ctx: h.ctx, Rate: rate,
 		Admit: s.admit, Check: check, Take: s.take, Room: s.room,
 	})
 	return s
 }
 
 func (s *snapshots) post(server uint64, frame []byte) error {
-	err := s.peers.send(server, peer.LaneBulk, peer.KindSnapshot, func(b []byte) []byte { return append(b, frame...) })
+	err := s.peers.SendPeer(server, peer.LaneBulk, peer.KindSnapshot, func(b []byte) []byte { return append(b, frame...) })
 	if errors.Is(err, peer.ErrFull) {
 		return transfer.ErrFull
 	}
@@ -141,7 +141,7 @@ func (s *snapshots) begin(g *group, r *replica.Replica, to uint64, m *pb.Message
 		return errStateLater
 	}
 	s.busy[key] = true
-	s.host.wg.Go(func() {
+	s.host.Go(func() {
 		began := time.Now()
 		sent, err := s.transmit(g, r, to, m, wanted)
 		s.ended(key, err)
@@ -315,7 +315,7 @@ func (s *snapshots) take(a *transfer.Arrival) {
 	s.mu.Unlock()
 	m.Snapshot.Data = []byte(a.Path)
 	g.shard.Receive(r, m)
-	s.host.wg.Go(func() { s.await(g, r, a) })
+	s.host.Go(func() { s.await(g, r, a) })
 }
 
 // await releases a state as soon as Raft has ignored it, since it holds one of its sender's slots. While another one is being

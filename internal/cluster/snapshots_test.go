@@ -31,7 +31,7 @@ func (c *trio) fallBehind(i int, name, subject string) {
 	}
 	for j, s := range c.servers {
 		st := s.Stream("$G", name)
-		if _, has := before.On(s.id.server); j == i || !has {
+		if _, has := before.On(s.ServerID()); j == i || !has {
 			continue
 		}
 		eventually(c.t, "the log is cut", func() bool { // The leader waits until it misses the other one.
@@ -62,7 +62,7 @@ func testSnapshotCrashEveryStep(t *testing.T) {
 		c.putAnywhere(n%3, "KV_b", fmt.Sprintf("$KV.b.old%d", n), strings.Repeat("v", 2000))
 	}
 	c.settled("KV_b", 3)
-	was, _ := c.servers[2].Stream("$G", "KV_b").Assignment().On(c.servers[2].id.server)
+	was, _ := c.servers[2].Stream("$G", "KV_b").Assignment().On(c.servers[2].ServerID())
 	old := c.servers[2].Stream("$G", "KV_b").Machine().Applied().Index
 	c.fallBehind(2, "KV_b", "$KV.b.k")
 
@@ -134,7 +134,7 @@ func testSnapshotCrashEveryStep(t *testing.T) {
 	c.fs[2] = cuts[len(cuts)/2].disk
 	c.start(2)
 	c.formed(2)
-	if is, _ := c.settled("KV_b", 3).On(c.servers[2].id.server); is.ID != was.ID {
+	if is, _ := c.settled("KV_b", 3).On(c.servers[2].ServerID()); is.ID != was.ID {
 		t.Errorf("replica %d has taken the place of %d", is.ID, was.ID)
 	}
 }
@@ -276,7 +276,7 @@ func TestNoStateForRemovedServer(t *testing.T) { synctest.Test(t, testNoStateFor
 
 func testNoStateForRemovedServer(t *testing.T) {
 	c := newTrio(t, 4)
-	gone, member := c.servers[3].id.server, c.servers[3].id.member
+	gone, member := c.servers[3].ServerID(), c.servers[3].identity().member
 	c.servers[3].Close()
 	s := c.servers[0].snapshots
 	ended := make(chan error, 1)
@@ -330,7 +330,7 @@ func TestIgnoredStateIsReleased(t *testing.T) {
 			s, to := c.servers[lead].Stream("$G", "KV_b"), (lead+1)%3
 			r, began := s.rep.Load(), time.Now()
 			m := &pb.Message{Type: pb.MsgSnap.Enum(), From: new(r.ID()), To: new(c.memberOf(to, "KV_b")), Term: new(r.Status().Term - termsAgo)}
-			_, err := s.c.snapshots.transmit(s.group, r, c.servers[to].id.server, m, func() error { return nil })
+			_, err := s.c.snapshots.transmit(s.group, r, c.servers[to].ServerID(), m, func() error { return nil })
 			if took := time.Since(began); err != nil || took > 100*time.Millisecond {
 				t.Errorf("ended after %s: %v", took, err)
 			}

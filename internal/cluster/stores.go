@@ -102,7 +102,7 @@ func (st *stores) openRocks() (storage.Store, error) {
 // onlyInRocks reports whether the database has the only replica of a stream. Then a person has to see what can be saved.
 func (st *stores) onlyInRocks() bool {
 	return slices.ContainsFunc(st.host.Meta().Streams(""), func(a *meta.Stream) bool {
-		_, here := a.On(st.host.id.server)
+		_, here := a.On(st.host.ServerID())
 		return here && storeOf(&a.Config) == storeRocks && len(a.Members()) == 1
 	})
 }

@@ -54,7 +54,7 @@ func newStrandedWatch(p *peers, reg *registry, queueLocal func(*repairFrame)) *s
 // check takes the next step for an in-memory stream.
 func (w *strandedWatch) check(s *Stream, now time.Time) {
 	a, st := s.Assignment(), s.status()
-	self, member := a.On(w.peers.ServerID())
+	self, member := a.On(w.registry.host.ServerID())
 	if !member || len(a.Members()) == 1 && !st.LogOnly || st.Leader != 0 && !st.CutOff {
 		w.forget(s)
 		return
@@ -115,7 +115,7 @@ func (w *strandedWatch) census(a *meta.Stream, p *poll, now time.Time) (c *meta.
 // replica assignment is no longer a.
 func (w *strandedWatch) reset(s *Stream, a *meta.Stream) {
 	command := meta.Encode(meta.KindRefound, &meta.Refound{Account: a.Account, Name: a.Config.Name, Group: a.Group, Epoch: a.Epoch})
-	w.registry.ProposeMeta(command, metaOutcome(func(err error) {
+	w.registry.ProposeMeta(command, meta.Outcome(func(err error) {
 		if err == nil {
 			s.logger().Warn("In-memory stream has permanently lost its quorum and was reset to empty")
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
@@ -22,12 +23,10 @@ func inBothFormats(t *testing.T, test func(*testing.T, *trio)) {
 			c.startAll()
 			time.Sleep(time.Second)
 			for _, s := range c.servers {
-				s.peers.mu.Lock()
-				for id, g := range s.peers.extra {
-					g.MetaLatest, g.MetaHeld = format, 0
-					s.peers.extra[id] = g
+				for id, known := range s.known() {
+					known.MetaLatest, known.MetaHeld = format, 0
+					s.accept(peer.Hello{Server: id, Name: known.Name}, known.greeting)
 				}
-				s.peers.mu.Unlock()
 			}
 			test(t, c)
 			if got := c.servers[0].Understands(meta.FormatRefound); got != (format == meta.Format) {
@@ -46,9 +45,9 @@ func loseTwoInMove(t *testing.T, c *trio, promoted bool) (stays int, group uint6
 	c.putAnywhere(0, "KV_m", "$KV.m.k", "v")
 	a := c.settled("KV_m", 3)
 	home := func(i int) int {
-		return slices.IndexFunc(c.servers, func(s *Cluster) bool { return s.id.server == a.Replicas[i].Server })
+		return slices.IndexFunc(c.servers, func(s *Cluster) bool { return s.ServerID() == a.Replicas[i].Server })
 	}
-	free := slices.DeleteFunc(slices.Clone(c.servers), func(s *Cluster) bool { _, has := a.On(s.id.server); return has })
+	free := slices.DeleteFunc(slices.Clone(c.servers), func(s *Cluster) bool { _, has := a.On(s.ServerID()); return has })
 	via, leaves, joins, down := c.servers[home(0)], c.servers[home(2)], free[0], free[1]
 	now := func() *meta.Stream { return via.Meta().Stream(meta.Key{Account: "$G", Name: "KV_m"}) }
 	decide := func(kind meta.Kind, command any, decided func() bool) {
@@ -59,14 +58,14 @@ func loseTwoInMove(t *testing.T, c *trio, promoted bool) (stays int, group uint6
 	}
 	down.Close()
 	decide(meta.KindChangeReplicas, &meta.ChangeReplicas{
-		Account: "$G", Name: "KV_m", Group: a.Group, Add: []uint64{joins.id.server, down.id.server}, Remove: []uint64{a.Replicas[2].ID},
+		Account: "$G", Name: "KV_m", Group: a.Group, Add: []uint64{joins.ServerID(), down.ServerID()}, Remove: []uint64{a.Replicas[2].ID},
 	}, func() bool { return now().Plan != nil })
 	if promoted {
 		swapVoter(t, "KV_m", a.Replicas[2].ID, now().Plan.Add[0].ID, via, c.servers[home(1)], joins)
 	}
 	leaves.Close()
 	for _, s := range []*Cluster{down, leaves} {
-		decide(meta.KindRemoveServer, &meta.RemoveServer{ID: s.id.server}, func() bool { return via.Meta().Server(s.id.server).Removed })
+		decide(meta.KindRemoveServer, &meta.RemoveServer{ID: s.ServerID()}, func() bool { return via.Meta().Server(s.ServerID()).Removed })
 	}
 	decide(meta.KindReplicaLost, &meta.ReplicaLost{Account: "$G", Name: "KV_m", Group: a.Group, Replica: a.Replicas[1].ID}, func() bool { return true })
 	return home(0), a.Group
@@ -130,7 +129,7 @@ func testBucketInMemoryBeginsAnewOnSpareServers(t *testing.T, c *trio) {
 	create(t, c.servers[0], bucket("m", 3, api.MemoryStorage))
 	a := c.settled("KV_m", 3)
 	home := func(r meta.Replica) int {
-		return slices.IndexFunc(c.servers, func(s *Cluster) bool { return s.id.server == r.Server })
+		return slices.IndexFunc(c.servers, func(s *Cluster) bool { return s.ServerID() == r.Server })
 	}
 	via := c.servers[home(a.Replicas[0])]
 	for _, r := range a.Replicas[1:] {
@@ -195,7 +194,7 @@ func (c *change) decide(kind meta.Kind, command any) *meta.Result {
 }
 
 func (c *change) home(member int) int {
-	return slices.IndexFunc(c.servers, func(s *Cluster) bool { return s.id.server == c.members[member].Server })
+	return slices.IndexFunc(c.servers, func(s *Cluster) bool { return s.ServerID() == c.members[member].Server })
 }
 
 // promote makes both learners voters.
@@ -275,7 +274,7 @@ func TestBucketInMemoryNamesServerThatItWaitsFor(t *testing.T) {
 		if !strings.Contains(why, `"`+down.opts.Name+`"`) || !strings.Contains(why, "cleat cluster remove") {
 			t.Errorf("health: %s", why)
 		}
-		via.RemoveServer(down.id.server, func(error) {})
+		via.RemoveServer(down.ServerID(), func(error) {})
 		if !c.emptied(0) {
 			t.Fatal("it waits for a server that was removed")
 		}

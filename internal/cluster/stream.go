@@ -214,7 +214,7 @@ func (s *Stream) serves(revision uint64) bool {
 
 // hasNoReplica reports whether this server is not meant to have a replica.
 func (s *Stream) hasNoReplica() bool {
-	_, ok := s.Assignment().On(s.c.id.server)
+	_, ok := s.Assignment().On(s.c.ServerID())
 	return !ok
 }
 
@@ -250,7 +250,7 @@ func (s *Stream) start(cfg replica.Config) error {
 	cfg.Group, cfg.Name, cfg.Log, cfg.Logger, cfg.LogKept = s.id, s.key.Account+"/"+s.key.Name, s.c.log, s.c.opts.Logger, s.c.opts.LogKept
 	cfg.Incarnation, cfg.Owner, cfg.Requeue, cfg.Home = rand.Uint64(), s.group, s.route.Requeue, s.group.server
 	cfg.Budget = &s.c.intakes.of(s.key.Account).streams
-	cfg.Leases = leaseConfig(s.c.host, cfg.Machine)
+	cfg.Leases = leaseConfig(s.c, cfg.Machine)
 	if m, ok := cfg.Machine.(*stream.Stream); ok {
 		cfg.Watched = m.Observed
 	}

@@ -120,7 +120,7 @@ func TestDeletedLostBucketIsQuarantined(t *testing.T) {
 		key := meta.Key{Account: "$G", Name: "KV_one"}
 		was := c.servers[0].Meta().Stream(key)
 		insist(t, "delete", func(done func(error)) {
-			c.servers[0].ProposeMeta(meta.Encode(meta.KindDeleteStream, &meta.DeleteStream{Account: key.Account, Name: key.Name}), metaOutcome(done))
+			c.servers[0].ProposeMeta(meta.Encode(meta.KindDeleteStream, &meta.DeleteStream{Account: key.Account, Name: key.Name}), meta.Outcome(done))
 		})
 		c.createOn("one", 0)
 		c.boot(2, volume)

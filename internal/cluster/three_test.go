@@ -321,7 +321,7 @@ func testServerJoinsByOneRoute(t *testing.T) {
 		s := start(t, Options{Name: fmt.Sprint("late", i), Route: c.route(c.newAddress(), member.opts.Route.Listen)})
 		eventually(t, fmt.Sprintf("one joins by n%d, and knows the others", i), func() bool {
 			m := s.Meta()
-			return m != nil && m.Server(member.id.server) != nil && m.Server(s.id.server) != nil
+			return m != nil && m.Server(member.ServerID()) != nil && m.Server(s.ServerID()) != nil
 		})
 	}
 }
@@ -360,7 +360,7 @@ func TestServersWithoutStreamsMeetAndPart(t *testing.T) {
 	}
 	for i, c := range servers {
 		other := servers[1-i]
-		eventually(t, "they meet", func() bool { return c.Reachable(other.ServerID()) })
+		eventually(t, "they meet", func() bool { return c.reachable(other.ServerID()) })
 		if err := c.SendPeer(other.ServerID(), peer.LaneRequests, kindOther, func(b []byte) []byte { return b }); err != nil {
 			t.Fatal(err)
 		}

@@ -20,11 +20,15 @@ func TestEditStartsMissingRetentionWindow(t *testing.T) {
 		s := c.servers[0]
 		gone := meta.Server{ID: 12345, Name: "gone", Route: "10.9.9.9:6222", Format: meta.FormatBase}
 		insist(t, "join", func(done func(error)) {
-			s.ProposeMeta(s.joinCommand(meta.JoinServer{Server: gone}), WaiterFunc(func(_ any, err error) { done(err) }))
+			s.ProposeMeta(meta.Encode(meta.KindJoinServer, &meta.JoinServer{Server: gone}), WaiterFunc(func(_ any, err error) { done(err) }))
 		})
 		for _, known := range s.Meta().Servers() {
 			if known.ID != gone.ID {
-				insist(t, "raise", func(done func(error)) { s.proposeFormat(s.Meta().Server(known.ID), meta.Format, done) })
+				raised := *known
+				raised.Format = meta.Format
+				insist(t, "raise", func(done func(error)) {
+					s.ProposeMeta(meta.Encode(meta.KindJoinServer, &meta.JoinServer{Server: raised}), meta.Outcome(done))
+				})
 			}
 		}
 		cfg := bucket("b", 3, api.FileStorage)

@@ -36,7 +36,7 @@ func TestDowngradeIsRefused(t *testing.T) {
 
 // opensInRelease reports whether released builds can read either copy of a directory's identity.
 func opensInRelease(t *testing.T, fsys vfs.FS) bool {
-	both, err := identityIn(fsys, "data").read()
+	both, err := doubled{fs: fsys, dir: "data", name: identityFile}.read()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -45,16 +45,6 @@ func opensInRelease(t *testing.T, fsys vfs.FS) bool {
 		_, err := fmt.Sscanf(string(v.text), "cleat 1\nserver %016x\ncluster %016x\nmember %d\nfounder %t\n", &id.server, &id.cluster, &id.member, &id.founder)
 		return err == nil
 	})
-}
-
-func TestDirectoryOfLaterFormatIsRefused(t *testing.T) {
-	fsys := vfs.NewMem()
-	if err := (identity{server: 1, cluster: 1, member: 1, format: meta.Format + 1}).save(fsys, "data"); err != nil {
-		t.Fatal(err)
-	}
-	if _, _, err := readIdentity(fsys, "data"); err == nil || !strings.Contains(err.Error(), "install the newer build") {
-		t.Error(err)
-	}
 }
 
 // A build without random stream ids replays the creation of a stream under another id.
@@ -87,7 +77,7 @@ func TestJoinWithoutHandshakeKeepsTheFormat(t *testing.T) {
 		c := newTrio(t, 3)
 		c.formatRecorded()
 		s := c.servers[0]
-		s.bootstrapper.validateJoin(&joinRequest{Server: &meta.Server{ID: 12345, Name: "gone", Route: "10.9.9.9:6222"}})
+		requestJoin(t, s, 12345, `{"server": {"id": 12345, "name": "gone", "route": "10.9.9.9:6222"}}`)
 		time.Sleep(5 * time.Second)
 		if !s.Understands(meta.Format) {
 			t.Errorf("the format fell to %d", s.UpgradeStatus().Format)

@@ -18,8 +18,11 @@ import (
 // reveals a disk that was restored from a snapshot. Its process id reveals a cloned data directory. The peers' lists of
 // connected servers reveal a server that starts with an empty data directory under the name of a live one.
 type witness struct {
-	c       *Cluster
-	process uint64        // random; identifies this process
+	host    *host
+	peers   *peers
+	group   MetaGroup
+	disk    Disk
+	current func() bool   // this server has caught up with the meta group since it started
 	wake    chan struct{} // requests an immediate report
 
 	mu        sync.Mutex
@@ -59,7 +62,6 @@ type peerLinks struct {
 
 const (
 	witnessKey = "witness" // in the greeting
-	seenFile   = "peers"   // see store
 
 	syncSeenEvery = 5 * time.Second
 
@@ -72,20 +74,29 @@ const (
 	staleLinkFor = 7 * time.Second
 )
 
-func newWitness(c *Cluster) *witness {
+// Disk is this server's side of the detection of restored disks.
+type Disk interface {
+	// Progress returns how far this server has written its log.
+	Progress() progress
+	// CheckRemembered compares the log with the progress that a peer remembers.
+	CheckRemembered(server uint64, p progress)
+}
+
+// newWitness returns a witness, and registers its frames with p.
+func newWitness(h *host, p *peers, g MetaGroup, disk Disk, current func() bool) *witness {
 	w := &witness{
-		c: c, process: randomID(), wake: make(chan struct{}, 1), lost: make(map[uint64][]uint64),
+		host: h, peers: p, group: g, disk: disk, current: current, wake: make(chan struct{}, 1), lost: make(map[uint64][]uint64),
 		seen: make(map[uint64]progress), processes: make(map[uint64]uint64), links: make(map[uint64]peerLinks),
 	}
-	c.Handle(peer.KindProgress, w.receive)
+	p.Handle(peer.KindProgress, w.receive)
 	return w
 }
 
 // load reads the peers' log progress that earlier runs of this server have saved. It runs before the first handshake. A
 // missing file is harmless, except that a peer's disk rollback may then go undetected.
 func (w *witness) load() {
-	recent, _ := w.c.Kept(seenFile)
-	sealed, _ := readFile(w.c.opts.FS, filepath.Join(w.c.opts.Dir, copiesDir, seenFile))
+	recent, _ := w.host.Kept(seenFile)
+	sealed, _ := readFile(w.host.opts.FS, filepath.Join(w.host.opts.Dir, copiesDir, seenFile))
 	synced, _ := unseal(sealed)
 	for _, text := range [][]byte{recent, synced} {
 		var seen map[uint64]progress
@@ -102,14 +113,14 @@ func (w *witness) load() {
 // announce updates the process id, peer progress and member names that this server sends in future handshakes. The
 // caller holds the lock, unless the transport has not started yet.
 func (w *witness) announce() {
-	w.c.Tell(witnessKey, witnessGreeting{Process: w.process, Seen: w.seen, Members: w.members})
+	w.peers.Tell(witnessKey, witnessGreeting{Process: w.host.process, Seen: w.seen, Members: w.members})
 }
 
 // greet checks a peer's handshake for a duplicate server id. It also compares this server's log with the progress that
 // the peer remembers, to detect a disk rollback.
 func (w *witness) greet(from peer.Hello, g *greeting) error {
 	var told witnessGreeting
-	if w.c.opts.MessagesOnly || json.Unmarshal(g.Others[witnessKey], &told) != nil {
+	if w.host.opts.MessagesOnly || json.Unmarshal(g.Others[witnessKey], &told) != nil {
 		return nil // Earlier releases send none.
 	}
 	if err := w.admitProcess(from.Server, told.Process); err != nil {
@@ -118,9 +129,9 @@ func (w *witness) greet(from peer.Hello, g *greeting) error {
 	if g.Clock != 0 {
 		// Record the peer's clock before checking for a disk rollback. A rollback is timestamped with the peer's time,
 		// because restoring a VM snapshot may have set the local clock back too.
-		w.c.clock.observe(from.Server, g.Clock)
+		w.host.clock.observe(from.Server, g.Clock)
 	}
-	w.c.rollbacks.checkRemembered(from.Server, told.Seen[w.c.ServerID()])
+	w.disk.CheckRemembered(from.Server, told.Seen[w.host.ServerID()])
 	return nil
 }
 
@@ -130,11 +141,11 @@ func (w *witness) admitProcess(server, process uint64) error {
 	defer w.mu.Unlock()
 	switch known := w.processes[server]; {
 	case known == process || known == 0:
-	case w.c.reachable(server):
+	case w.peers.reachable(server):
 		return &peer.Refusal{Code: peer.RefusedDuplicate, Reason: fmt.Sprintf(
 			"another process with server id %016x is still connected; if this persists, one of them runs on a cloned data directory", server)}
 	default:
-		w.c.transport.Reconnect(server) // Ends the remaining connections of the previous process.
+		w.peers.transport.Reconnect(server) // Ends the remaining connections of the previous process.
 	}
 	w.processes[server] = process
 	return nil
@@ -147,16 +158,16 @@ func (w *witness) refusedAsDuplicate(by string) {
 	w.mu.Lock()
 	lasted := w.duplicate.extend(time.Now())
 	w.mu.Unlock()
-	if lasted > staleLinkFor && (!w.c.reconciler.isCurrent() || len(w.c.PeerIDs()) == 0) {
-		w.c.onFatal(fmt.Errorf("the data directory %s is a clone: server %q is connected to another running process with the same server id %016x; "+
-			"to add a server, start it with an empty data directory and its own server_name", w.c.opts.Dir, by, w.c.ServerID()))
+	if lasted > staleLinkFor && (!w.current() || len(w.peers.PeerIDs()) == 0) {
+		w.host.onFatal(fmt.Errorf("the data directory %s is a clone: server %q is connected to another running process with the same server id %016x; "+
+			"to add a server, start it with an empty data directory and its own server_name", w.host.opts.Dir, by, w.host.ServerID()))
 	}
 }
 
 // answers reports whether a server is alive: it is this server, or it responds to pings from this server or from a
 // peer.
 func (w *witness) answers(server uint64) bool {
-	return w.c.isUp(server) || w.reported(server, func(uint64) bool { return true })
+	return w.peers.isUp(server) || w.reported(server, func(uint64) bool { return true })
 }
 
 // contested reports whether a peer and this server are connected to different processes with the same server id.
@@ -196,7 +207,7 @@ func (w *witness) receive(from uint64, payload []byte) error {
 func (w *witness) reportsLost(r meta.Replica) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return r.Server != w.c.ServerID() && slices.Contains(w.lost[r.Server], r.ID)
+	return r.Server != w.host.ServerID() && slices.Contains(w.lost[r.Server], r.ID)
 }
 
 // noteLost records the Raft ids of this server's lost replicas that were their stream's only replica. They are included
@@ -204,12 +215,12 @@ func (w *witness) reportsLost(r meta.Replica) bool {
 func (w *witness) noteLost(replicas []uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.lost[w.c.ServerID()] = replicas
+	w.lost[w.host.ServerID()] = replicas
 }
 
 // reportOnceSynced reports this server's progress as soon as everything submitted to the log is durable.
 func (w *witness) reportOnceSynced() {
-	w.c.log.Submit(nil, func(error) {
+	w.host.log.Submit(nil, func(error) {
 		select {
 		case w.wake <- struct{}{}:
 		default:
@@ -226,25 +237,25 @@ func (w *witness) run() {
 	var sent []byte
 	for round := 0; ; round++ {
 		select {
-		case <-w.c.ctx.Done():
+		case <-w.host.ctx.Done():
 			return
 		case <-ticker.C:
 			w.store(syncSeenEvery)
 		case <-w.wake:
 		}
-		up := w.c.PeerIDs()
-		f := progressFrame{Progress: w.c.rollbacks.progress(), Connected: make(map[uint64]uint64)}
+		up := w.peers.PeerIDs()
+		f := progressFrame{Progress: w.disk.Progress(), Connected: make(map[uint64]uint64)}
 		w.mu.Lock()
 		for _, server := range up {
 			f.Connected[server] = w.processes[server]
 		}
-		f.Lost = w.lost[w.c.ServerID()]
+		f.Lost = w.lost[w.host.ServerID()]
 		w.mu.Unlock()
 		frame := encodeJSON(f)
 		if round%progressRepeat == 0 || !bytes.Equal(frame, sent) {
 			for _, server := range up {
-				if w.c.Told(server, witnessKey) != nil {
-					w.c.sendBytes(server, peer.LaneRaft, peer.KindProgress, frame)
+				if w.peers.Told(server, witnessKey) != nil {
+					w.peers.sendBytes(server, peer.LaneRaft, peer.KindProgress, frame)
 				}
 			}
 		}
@@ -256,7 +267,7 @@ func (w *witness) run() {
 // restarted process or a snapshot of the file system has the latest values. The second is fsynced at most once per
 // interval, which bounds what a power cut, or a snapshot of the block device, can miss.
 func (w *witness) store(interval time.Duration) {
-	c, m := w.c, w.c.Meta()
+	c, m := w.host, w.host.Meta()
 	var members []string
 	for _, s := range m.Servers() {
 		members = append(members, s.Name)
@@ -266,7 +277,7 @@ func (w *witness) store(interval time.Duration) {
 	// that server can then do no harm.
 	maps.DeleteFunc(w.seen, func(server uint64, _ progress) bool {
 		s := m.Server(server)
-		return s != nil && s.Removed && len(m.Named(s.Name)) > 0 && !c.placer.votes(s.Member) && m.Load()[server] == 0
+		return s != nil && s.Removed && len(m.Named(s.Name)) > 0 && !votes(w.group, s.Member) && m.Load()[server] == 0
 	})
 	if !slices.Equal(members, w.members) {
 		w.members = members

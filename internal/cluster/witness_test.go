@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -9,18 +10,17 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/sim/simnet"
+	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 func TestNamesakeWaitsForTheLiveServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newTrio(t, 3)
 		c.formatRecorded()
-		holder := c.servers[2].id.server
+		holder := c.servers[2].ServerID()
 		stays := func(when string) {
 			t.Helper()
 			if c.servers[1].Meta().Server(holder).Removed {
@@ -78,7 +78,7 @@ func TestClonedDirectoryIsRefused(t *testing.T) {
 			t.Error(err)
 		}
 		c.wantValue(0, "sole", "new")
-		if after := c.settled("KV_b", 3); after.Epoch != before.Epoch || c.servers[1].Meta().Server(clone.id.server).Route != c.routes[0] {
+		if after := c.settled("KV_b", 3); after.Epoch != before.Epoch || c.servers[1].Meta().Server(clone.ServerID()).Route != c.routes[0] {
 			t.Errorf("the clone has changed the cluster: %+v", after)
 		}
 	})
@@ -92,7 +92,7 @@ func TestRefusalOfRemovedServer(t *testing.T) {
 	} {
 		var fatal error
 		c := New(Options{FS: vfs.NewMem(), Name: "n", Route: &Route{}, Logger: logger(t), OnFatal: func(err error) { fatal = err }})
-		if (peerHandler{c}).Refused(hello); !errors.Is(fatal, errRemovedEarly) {
+		if (peerHandler{c}).Refused(hello); !strings.Contains(fmt.Sprint(fatal), "before it held any data") {
 			t.Errorf("%s: %v", name, fatal)
 		}
 	}
@@ -110,7 +110,7 @@ func TestVanishedDataDirectory(t *testing.T) {
 			dir, stopped := filepath.Join(t.TempDir(), "data"), make(chan error, 1)
 			c := start(t, Options{FS: vfs.Default, Dir: dir, OnFatal: func(err error) { stopped <- err }})
 			s := create(t, c, bucket("b", 1, api.FileStorage))
-			time.Sleep(linkCheckEvery)
+			time.Sleep(10 * time.Millisecond) // The link count is checked at most every 2 ms.
 			if err := vanish(dir); err != nil {
 				t.Fatal(err)
 			}
@@ -120,7 +120,7 @@ func TestVanishedDataDirectory(t *testing.T) {
 			if _, err := put(t, s, "$KV.b.k", "v"); err == nil {
 				t.Error("a write was acknowledged")
 			}
-			if err := <-stopped; !errors.Is(err, errDirGone) || c.Healthy() == nil {
+			if err := <-stopped; !strings.Contains(err.Error(), "deleted, moved or replaced") || c.Healthy() == nil {
 				t.Errorf("stopped with %v; health: %v", err, c.Healthy())
 			}
 		})
