@@ -32,7 +32,7 @@ func TestServersReturnAtNewAddresses(t *testing.T) {
 					if err := s.Healthy(); err != nil || len(s.PeerIDs()) != 3 || s.Meta().Server(s.ServerID()).Route != c.routes[i] {
 						t.Errorf("n%d: health %v, peers %v", i, err, s.PeerIDs())
 					}
-					if targets := s.transport.Targets(); len(targets) > len(c.routes) {
+					if targets := s.Transport.Targets(); len(targets) > len(c.routes) {
 						t.Errorf("n%d still dials %v", i, targets)
 					}
 				}

@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/placer"
 )
 
 // CreateStream creates a stream, or finds the one that has this configuration already. done is
@@ -20,19 +21,19 @@ func (c *Cluster) CreateStream(account string, cfg *api.StreamConfig, l meta.Lim
 		done(nil, false, refused)
 		return
 	}
-	servers, err := c.placer.place(cfg, full.ids())
+	servers, err := c.placer.Place(cfg, full.ids())
 	if s := c.Stream(account, cfg.Name); err != nil && s != nil {
 		// It exists, so nothing will be placed, unless it is deleted meanwhile.
-		servers, err = sameServers(s.Assignment(), cfg)
+		servers, err = placer.SameServers(s.Assignment(), cfg)
 	}
 	if err != nil {
 		done(nil, false, full.explain(err))
 		return
 	}
-	command := meta.Encode(meta.KindCreateStream, &meta.CreateStream{Account: account, Config: *cfg, Limits: l, Servers: servers, Seed: incarnationSeed(c.peers)})
+	command := meta.Encode(meta.KindCreateStream, &meta.CreateStream{Account: account, Config: *cfg, Limits: l, Servers: servers, Seed: incarnationSeed(c.Peers)})
 	c.change(account, command, func(s *Stream, r *meta.Result, err error) {
 		created := r != nil && r.Created
-		if i := slices.IndexFunc(servers, func(id uint64) bool { return !c.isUp(id) }); created && i >= 0 {
+		if i := slices.IndexFunc(servers, func(id uint64) bool { return !c.IsUp(id) }); created && i >= 0 {
 			c.opts.Logger.Warn("Created a degraded stream: a replica is on an offline server", "account", account, "stream", cfg.Name, "server", c.PeerName(servers[i]))
 		}
 		done(s, created, err)
@@ -50,20 +51,20 @@ func (c *Cluster) UpdateStream(account string, cfg *api.StreamConfig, l meta.Lim
 		done(nil, refused)
 		return
 	}
-	u := &meta.UpdateStream{Account: account, Config: *cfg, Limits: l, Servers: c.placer.additions(&meta.Stream{}, cfg, full.ids(), nil)}
+	u := &meta.UpdateStream{Account: account, Config: *cfg, Limits: l, Servers: c.placer.Additions(&meta.Stream{}, cfg, full.ids(), nil)}
 	if s := c.Stream(account, cfg.Name); s != nil && c.Clustered() {
 		a := cmp.Or(c.Meta().Stream(s.key), s.Assignment())
-		if c.placer.elsewhere(cfg.Placement) && !c.placer.elsewhere(a.Config.Placement) {
-			done(nil, c.placer.noPeers(cfg))
+		if c.placer.Elsewhere(cfg.Placement) && !c.placer.Elsewhere(a.Config.Placement) {
+			done(nil, c.placer.NoPeers(cfg))
 			return
 		}
 		u.Keep = s.leaderMember()
-		c.placer.rearrange(u, a, full.ids())
+		c.placer.Rearrange(u, a, full.ids())
 	}
 	command := meta.Encode(meta.KindUpdateStream, u)
 	c.change(account, command, func(s *Stream, _ *meta.Result, err error) {
 		if errors.Is(err, api.ErrNoPeers) {
-			err = c.placer.noPeers(cfg) // The state machine does not know the reasons.
+			err = c.placer.NoPeers(cfg) // The state machine does not know the reasons.
 		}
 		done(s, full.explain(err))
 	})
@@ -174,7 +175,7 @@ func (c *Cluster) HandOver(ctx context.Context) {
 		err error
 	}
 	handed := make(map[*group]bool) // Once each: servers that stop together would pass the lead back and forth.
-	for pause := time.Duration(0); c.ctx.Err() == nil; pause = handOverPause {
+	for pause := time.Duration(0); c.Ctx.Err() == nil; pause = handOverPause {
 		groups := slices.DeleteFunc(c.groups(), func(g *group) bool { return handed[g] || !canHandOver(g) })
 		if len(groups) == 0 {
 			return
@@ -203,7 +204,7 @@ func (c *Cluster) HandOver(ctx context.Context) {
 func canHandOver(g *group) bool {
 	st := g.status()
 	return st.Stopped == nil && g.server(st.Leader) == g.c.ServerID() &&
-		slices.ContainsFunc(st.Conf.GetVoters(), func(id uint64) bool { return g.c.reachable(g.server(id)) })
+		slices.ContainsFunc(st.Conf.GetVoters(), func(id uint64) bool { return g.c.Reachable(g.server(id)) })
 }
 
 // StepDownMeta is Stream.StepDown for the meta group.

@@ -67,7 +67,7 @@ func countAuxiliary(s *Stream) (bytes int64) {
 // ids only when it applies a command, so an account whose writes are all refused would otherwise stay full forever.
 func reclaimAuxiliary(s *Stream, tight bool) {
 	m := s.Machine()
-	if m == nil || !s.leads() || s.Config().Restoring() || s.c.ctx.Err() != nil {
+	if m == nil || !s.leads() || s.Config().Restoring() || s.c.Ctx.Err() != nil {
 		return
 	}
 	x, aux := m.Auxiliary(), &s.admission.aux
@@ -119,7 +119,7 @@ func endSchedules(s *Stream, orphans []stream.Schedule) bool {
 				if err != nil {
 					return false
 				}
-			case <-s.c.ctx.Done():
+			case <-s.c.Ctx.Done():
 				return false
 			}
 		}

@@ -24,14 +24,14 @@ func (c *trio) oneCluster() {
 	c.t.Helper()
 	members := map[uint64]bool{}
 	for i, s := range c.servers {
-		id := s.identity()
-		if id.cluster == 0 || id.cluster != c.servers[0].identity().cluster {
-			c.t.Fatalf("server %d is in cluster %016x, server 0 in %016x", i, id.cluster, c.servers[0].identity().cluster)
+		id := s.Identity()
+		if id.Cluster == 0 || id.Cluster != c.servers[0].Identity().Cluster {
+			c.t.Fatalf("server %d is in cluster %016x, server 0 in %016x", i, id.Cluster, c.servers[0].Identity().Cluster)
 		}
-		if members[id.member] {
-			c.t.Fatalf("member id %d is there twice", id.member)
+		if members[id.Member] {
+			c.t.Fatalf("member id %d is there twice", id.Member)
 		}
-		members[id.member] = true
+		members[id.Member] = true
 	}
 }
 
@@ -42,7 +42,7 @@ func TestGenesisOnce(t *testing.T) { synctest.Test(t, testGenesisOnce) }
 func testGenesisOnce(t *testing.T) {
 	c := newTrio(t, 3)
 	c.oneCluster()
-	was := c.servers[0].identity().cluster
+	was := c.servers[0].Identity().Cluster
 	// Another founding is proposed, and committed, to somebody who has accepted one.
 	s := c.servers[1]
 	other := &bootstrap.Genesis{Cluster: 0xdead, Servers: []meta.Server{{ID: s.ServerID(), Member: 1}}}
@@ -65,7 +65,7 @@ func testGenesisOnce(t *testing.T) {
 		c.formed(i)
 	}
 	c.oneCluster()
-	if now := c.servers[0].identity().cluster; now != was {
+	if now := c.servers[0].Identity().Cluster; now != was {
 		t.Errorf("after a restart of all the cluster is %016x, it was %016x", now, was)
 	}
 	eventually(t, "a bucket", func() bool {
@@ -164,7 +164,7 @@ func testBlankServerNeverVotes(t *testing.T) {
 	// One of three is left, and one comes back wiped: that is no majority.
 	c.fs[2] = vfs.NewMem()
 	c.start(2)
-	vote := &pb.Message{Type: pb.MsgVote.Enum(), From: new(uint64(1)), To: new(wiped.identity().member), Term: new(uint64(99)), Index: new(uint64(99)), LogTerm: new(uint64(99))}
+	vote := &pb.Message{Type: pb.MsgVote.Enum(), From: new(uint64(1)), To: new(wiped.Identity().Member), Term: new(uint64(99)), Index: new(uint64(99)), LogTerm: new(uint64(99))}
 	if err := (peerHandler{c.servers[2]}).receiveRaft(c.servers[0].ServerID(), peer.AppendMessage(nil, meta.MetaGroup, vote)); err != nil {
 		t.Error(err)
 	}

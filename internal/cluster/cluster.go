@@ -13,7 +13,11 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cluster/consistency"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/host"
+	"github.com/cleatkv/cleat/internal/cluster/membership"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/peers"
+	"github.com/cleatkv/cleat/internal/cluster/placer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/wal"
@@ -22,28 +26,28 @@ import (
 // Cluster is this server's part of a cluster: its replicas, and what they need. Each of the owners that it is put together from
 // has one job, and state that no other one changes.
 type Cluster struct {
-	*host
+	*host.Host
 	*registry
-	*peers
-	*roster
+	*peers.Peers
+	*membership.Roster
 	opts Options
 
-	bootstrapper *bootstrapper
-	reconciler   *reconciler
-	placer       *placer
-	repairer     *repairer
-	upkeep       *upkeep
-	checker      *consistency.Checker
-	elections    *elections
-	snapshots    *snapshots
-	router       *forward.Router
-	stores       *stores
-	rollbacks    *rollbacks
-	witness      *witness
-	dirWatch     *dirWatch
-	full         *fullDisks
-	newcomers    newcomers
-	leaseStats   replica.LeaseStats
+	joiner     *membership.Joiner
+	reconciler *reconciler
+	placer     *placer.Placer
+	repairer   *repairer
+	upkeep     *upkeep
+	checker    *consistency.Checker
+	elections  *elections
+	snapshots  *snapshots
+	router     *forward.Router
+	stores     *stores
+	rollbacks  *rollbacks
+	witness    *membership.Witness
+	dirWatch   *host.DirWatch
+	full       *fullDisks
+	newcomers  newcomers
+	leaseStats replica.LeaseStats
 
 	lock       io.Closer
 	metaEngine storage.Engine
@@ -58,19 +62,19 @@ func New(o Options) *Cluster {
 	if o.WallClock == nil {
 		o.WallClock = func() int64 { return time.Now().UnixNano() }
 	}
-	h := newHost(hostOptions{
+	h := host.New(host.Options{
 		FS: o.FS, Dir: o.Dir, Name: o.Name, Route: o.Route, Logger: o.Logger,
 		MessagesOnly: o.MessagesOnly, HoldFormat: o.HoldFormat, WallClock: o.WallClock, OnFatal: o.OnFatal,
 	})
-	p, reg := newPeers(h), newRegistry(h)
+	p, reg := peers.New(h), newRegistry(h)
 	groups := registeredGroups{reg}
-	c := &Cluster{host: h, registry: reg, peers: p, opts: o, stores: &stores{host: h}, full: newFullDisks(p), dirWatch: newDirWatch(h)}
+	c := &Cluster{Host: h, registry: reg, Peers: p, opts: o, stores: &stores{host: h}, full: newFullDisks(p), dirWatch: host.NewDirWatch(h)}
 	c.reconciler, c.upkeep, c.router, c.rollbacks = newReconciler(c), newUpkeep(c), newRouter(h, p, reg), &rollbacks{c: c}
 	c.checker, c.elections = newChecker(h, p, o.CheckEvery), newElections(h, p)
-	c.witness = newWitness(h, p, groups, c.rollbacks, c.reconciler.isCurrent)
-	c.roster = newRoster(h, p, groups, c.witness.answers)
-	c.bootstrapper = newBootstrapper(h, p, groups, c.witness, c.roster)
-	c.placer = newPlacer(h, p, groups, placerOptions{ReplaceAfter: o.ReplaceAfter, BalanceAfter: o.balanceAfter, DiskFull: c.full.has})
+	c.witness = membership.NewWitness(h, p, groups, c.rollbacks, c.reconciler.isCurrent)
+	c.Roster = membership.NewRoster(h, p, groups, c.witness.Answers)
+	c.joiner = membership.NewJoiner(h, p, groups, c.witness, c.Roster)
+	c.placer = placer.New(h, p, groups, placer.Options{ReplaceAfter: o.ReplaceAfter, BalanceAfter: o.balanceAfter, DiskFull: c.full.has})
 	c.snapshots = newSnapshots(h, p, reg, c.upkeep.room, o.TransferRate)
 	c.repairer = newRepairer(h, p, reg, c.stores, c.snapshots, c.upkeep.room, c.reconciler, o.quorumLossAfter)
 	return c
@@ -88,28 +92,28 @@ func (c *Cluster) Start() error {
 func (c *Cluster) start() (err error) {
 	o := c.opts
 	if o.MessagesOnly {
-		return c.startMessages(peerHandler{c})
+		return c.StartMessages(peerHandler{c})
 	}
-	if c.lock, err = lockDir(o.FS, o.Dir); err != nil {
+	if c.lock, err = host.LockDir(o.FS, o.Dir); err != nil {
 		return err
 	}
 	if err = c.checkRecovered(); err != nil {
 		return err
 	}
-	if err = c.bootstrapper.identify(); err != nil {
+	if err = c.joiner.Identify(); err != nil {
 		return err
 	}
 	if err = c.snapshots.transfers.Prepare(); err != nil {
 		return err
 	}
 	if o.Route == nil {
-		return c.open(c.bootstrapper.standalone())
+		return c.open(c.joiner.Standalone())
 	}
-	c.witness.load()
-	if err = c.listen(peerHandler{c}); err != nil {
+	c.witness.Load()
+	if err = c.Listen(peerHandler{c}); err != nil {
 		return err
 	}
-	if !c.identity().blank() {
+	if !c.Identity().Blank() {
 		err := c.open(nil)
 		if !isLoss(err) || c.stores.byKind == nil {
 			return err
@@ -124,15 +128,15 @@ func (c *Cluster) start() (err error) {
 // openLater runs the part of the start that waits for other servers. Its failure stops the server.
 func (c *Cluster) openLater(open func() error) {
 	c.Go(func() {
-		if err := open(); err != nil && c.ctx.Err() == nil {
-			c.onFatal(err)
+		if err := open(); err != nil && c.Ctx.Err() == nil {
+			c.Fail(err)
 		}
 	})
 }
 
 // join opens an uninitialized server once it belongs to a cluster.
 func (c *Cluster) join() error {
-	n, err := c.bootstrapper.joinOrBootstrap()
+	n, err := c.joiner.JoinOrBootstrap()
 	if err != nil {
 		return err
 	}
@@ -141,23 +145,23 @@ func (c *Cluster) join() error {
 
 // rejoin finishes opening a server whose meta group data is lost, once it has a new member id.
 func (c *Cluster) rejoin(lost error) error {
-	id, err := c.bootstrapper.rejoin(lost)
+	id, err := c.joiner.Rejoin(lost)
 	if err == nil {
 		err = c.openMeta(id, nil)
 	}
 	if err != nil {
 		return fmt.Errorf("rejoin the meta group: %w", err)
 	}
-	c.setIdentity(id)
+	c.SetIdentity(id)
 	c.run()
 	return nil
 }
 
 // open opens log, stores and the meta group, and starts everything.
-func (c *Cluster) open(n *newMember) (err error) {
-	id := c.identity()
+func (c *Cluster) open(n *membership.Admission) (err error) {
+	id := c.Identity()
 	if n != nil {
-		id = n.id
+		id = n.ID
 	}
 	o := c.opts
 	if err = c.openFiles(id); err != nil {
@@ -169,82 +173,82 @@ func (c *Cluster) open(n *newMember) (err error) {
 	if err = c.upkeep.room.Open(time.Now()); err != nil {
 		return err
 	}
-	c.report("health records", c.records.Merge()) // Unmerged they mean the same.
-	c.metaShard = replica.NewShard(env{c}, c.log, o.Logger)
+	c.Report("health records", c.Records.Merge()) // Unmerged they mean the same.
+	c.MetaShard = replica.NewShard(env{c}, c.Log, o.Logger)
 	var first []meta.Server
 	if n != nil {
-		first = n.first
+		first = n.First
 	}
 	if err = c.openMeta(id, first); err != nil {
 		return err
 	}
 	if n != nil {
 		// Last: until now a crash finds a blank server, which does all this again.
-		if err = id.save(o.FS, o.Dir); err != nil {
+		if err = id.Save(o.FS, o.Dir); err != nil {
 			return err
 		}
-		c.setIdentity(id)
+		c.SetIdentity(id)
 	}
 	if !c.Clustered() { // It uses its format from the start, without waiting for the meta group to record it.
-		c.markFormat(c.offeredFormat())
+		c.MarkFormat(c.OfferedFormat())
 	}
 	c.run()
 	return nil
 }
 
 // openFiles opens the log and the stores, and reads what is quarantined.
-func (c *Cluster) openFiles(id identity) (err error) {
+func (c *Cluster) openFiles(id host.Identity) (err error) {
 	o := c.opts
-	c.log, err = wal.Open(wal.Options{
-		FS: o.FS, Dir: filepath.Join(o.Dir, walDir), ServerID: id.server, ClusterID: id.cluster, OnError: c.dirWatch.logFailed,
-		Existing: !c.identity().blank(), CheckSynced: c.dirWatch.checkSynced,
+	c.Log, err = wal.Open(wal.Options{
+		FS: o.FS, Dir: filepath.Join(o.Dir, host.WALDir), ServerID: id.Server, ClusterID: id.Cluster, OnError: c.dirWatch.LogFailed,
+		Existing: !c.Identity().Blank(), CheckSynced: c.dirWatch.CheckSynced,
 	})
 	if err != nil {
 		return fmt.Errorf("open the log: %w", err)
 	}
-	for _, f := range c.log.Findings() {
+	for _, f := range c.Log.Findings() {
 		o.Logger.Warn("Found a problem in the write-ahead log", "error", f.String())
 	}
-	if c.stores.byKind, err = openStores(o.FS, o.Dir, c.warn, func() bool { return c.identity().format >= meta.FormatPaging }); err != nil {
+	if c.stores.byKind, err = openStores(o.FS, o.Dir, c.Warn, func() bool { return c.Identity().Format >= meta.FormatPaging }); err != nil {
 		return err
 	}
-	c.checker.Open(c.log, c.records.Trusted(metaRecord))
-	return c.records.Load()
+	c.checker.Open(c.Log, c.Records.Trusted(host.MetaRecord))
+	return c.Records.Load()
 }
 
 // run starts everything that works on what was opened.
 func (c *Cluster) run() {
-	c.Go(func() { c.metaShard.Run(c.ctx) })
+	c.Go(func() { c.MetaShard.Run(c.Ctx) })
 	c.Go(c.reconciler.reconcileLoop)
 	c.Go(c.upkeep.maintainLoop)
 	c.Go(c.upkeep.tickLoop)
-	c.Go(c.dirWatch.run)
-	c.Go(func() { c.router.Run(c.ctx) })
+	c.Go(c.dirWatch.Run)
+	c.Go(func() { c.router.Run(c.Ctx) })
 	c.Go(c.reconciler.learnIssued)
 	if c.Clustered() {
-		c.Go(func() { c.checker.Run(c.ctx) })
-		c.Go(c.bootstrapper.awaitState)
-		c.Go(c.roster.maintain)
-		c.Go(c.placer.planLoop)
-		c.Go(c.livenessLoop)
-		c.Go(c.witness.run)
+		c.Go(func() { c.checker.Run(c.Ctx) })
+		c.Go(c.joiner.AwaitState)
+		c.Go(c.Roster.Maintain)
+		c.Go(c.placer.Run)
+		c.Go(c.SendLiveness)
+		c.Go(c.witness.Run)
 		c.Go(c.elections.run)
 		c.elections.add(groupView{c.metaGroup})
 	} else {
-		c.recordOwnFormat()
+		c.RecordOwnFormat()
 	}
 	c.reconciler.wake()
-	c.setFormed()
+	c.SetFormed()
 }
 
 // openMeta opens the meta group's machine and member, or fails with one of its losses (see isLoss).
-func (c *Cluster) openMeta(id identity, first []meta.Server) (err error) {
+func (c *Cluster) openMeta(id host.Identity, first []meta.Server) (err error) {
 	const gid = wal.GroupID(meta.MetaGroup)
-	if err := recordedCause(c.records, metaRecord); err != nil {
+	if err := recordedCause(c.Records, host.MetaRecord); err != nil {
 		return err
 	}
-	if id.member == 0 {
-		return c.bootstrapper.forgetSeat()
+	if id.Member == 0 {
+		return c.joiner.ForgetSeat()
 	}
 	defer func() {
 		if err != nil && c.metaEngine != nil {
@@ -255,29 +259,29 @@ func (c *Cluster) openMeta(id identity, first []meta.Server) (err error) {
 	if c.metaEngine, err = c.stores.byKind[storeMeta].Open("meta", storage.Options{}); err != nil {
 		return fmt.Errorf("open the meta group: %w", err)
 	}
-	first, begin, err := c.bootstrapper.metaInitialState(id, first, c.metaEngine)
+	first, begin, err := c.joiner.MetaInitialState(id, first, c.metaEngine)
 	if err != nil {
 		return err
 	}
-	if err := c.createLog(gid, c.metaEngine, begin, "the meta group"); err != nil {
+	if err := c.CreateLog(gid, c.metaEngine, begin, "the meta group"); err != nil {
 		return err
 	}
 	m, err := meta.New(c.metaEngine, begin, first)
 	if err != nil {
 		return err
 	}
-	if s := m.Server(id.server); s != nil && s.Member > id.member {
-		return c.bootstrapper.forgetSeat() // The one copy of the identity that was left is of an earlier time.
+	if s := m.Server(id.Server); s != nil && s.Member > id.Member {
+		return c.joiner.ForgetSeat() // The one copy of the identity that was left is of an earlier time.
 	}
-	if c.Clustered() && rewritten(m, c.log.Groups()) {
+	if c.Clustered() && rewritten(m, c.Log.Groups()) {
 		return errMetaRewritten
 	}
-	c.metaGroup = newGroup(c, gid, c.metaShard, nil)
-	r, err := c.metaShard.Open(c.rollbacks.guardMeta(replica.Config{
-		Group: gid, ID: id.member, Name: "meta", Log: c.log, Machine: m,
+	c.metaGroup = newGroup(c, gid, c.MetaShard, nil)
+	r, err := c.MetaShard.Open(c.rollbacks.guardMeta(replica.Config{
+		Group: gid, ID: id.Member, Name: "meta", Log: c.Log, Machine: m,
 		Incarnation: rand.Uint64(), Logger: c.opts.Logger, Owner: c.metaGroup, Requeue: c.metaGroup.route.Requeue,
 		Home:  c.metaGroup.server,
-		First: id.founder && id.member == 1, LogKept: c.opts.LogKept,
+		First: id.Founder && id.Member == 1, LogKept: c.opts.LogKept,
 	}))
 	if err != nil {
 		return err
@@ -285,7 +289,7 @@ func (c *Cluster) openMeta(id identity, first []meta.Server) (err error) {
 	c.metaGroup.rep.Store(r)
 	c.checker.Add(gid, groupView{c.metaGroup})
 	c.register(c.metaGroup)
-	c.setMeta(m)
+	c.SetMeta(m)
 	return nil
 }
 
@@ -293,8 +297,8 @@ func (c *Cluster) openMeta(id identity, first []meta.Server) (err error) {
 func (c *Cluster) Stop() {
 	c.stopped.Do(func() {
 		c.Cancel()
-		if c.transport != nil {
-			c.closeErr = c.transport.Close()
+		if c.Transport != nil {
+			c.closeErr = c.Transport.Close()
 		}
 		c.Wait()
 		c.checker.Drain()
@@ -315,7 +319,7 @@ func (c *Cluster) Close() error {
 
 func (c *Cluster) closeFiles() error {
 	var errs []error
-	if c.failure() == nil && c.Meta() != nil {
+	if c.Failure() == nil && c.Meta() != nil {
 		c.upkeep.checkpointAll()
 	}
 	for _, s := range c.Streams() {
@@ -327,8 +331,8 @@ func (c *Cluster) closeFiles() error {
 		}
 		errs = append(errs, c.metaEngine.Close())
 	}
-	if c.log != nil {
-		errs = append(errs, c.log.Close())
+	if c.Log != nil {
+		errs = append(errs, c.Log.Close())
 	}
 	for _, s := range c.stores.byKind { // order: independent closes
 		errs = append(errs, s.Close())
@@ -341,11 +345,11 @@ func (c *Cluster) closeFiles() error {
 
 // checkRecovered refuses to start on a directory whose recovery has not ended.
 func (c *Cluster) checkRecovered() error {
-	_, err := c.opts.FS.Stat(filepath.Join(c.opts.Dir, recoveryMark))
+	_, err := c.opts.FS.Stat(filepath.Join(c.opts.Dir, host.RecoveryMark))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	return cmp.Or(err, fmt.Errorf("%s: %w", c.opts.Dir, errRecovering))
+	return cmp.Or(err, fmt.Errorf("%s: %w", c.opts.Dir, host.ErrRecovering))
 }
 
 // metaMembers lists the members of the meta group that this server knows.
@@ -358,6 +362,6 @@ func (c *Cluster) metaMembers() []meta.Replica {
 	for _, s := range m.AllServers() {
 		all = append(all, meta.Replica{ID: s.Member, Server: s.ID})
 	}
-	all = append(all, c.bootstrapper.joinedMembers()...)
+	all = append(all, c.joiner.JoinedMembers()...)
 	return append(all, c.newcomers.list()...) // Last: what the group says comes first.
 }

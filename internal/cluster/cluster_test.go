@@ -238,7 +238,7 @@ func testDeletedStreamLeavesNothing(t *testing.T) {
 			t.Fatalf("left: %v", names)
 		}
 	}
-	if groups := c.log.Groups(); len(groups) != 1 {
+	if groups := c.Log.Groups(); len(groups) != 1 {
 		t.Fatalf("groups in the log: %v", groups)
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/peers"
 )
 
 // peerTLS returns the configuration of a peer whose certificate is valid for the given addresses, and trusted by pool.
@@ -88,13 +89,13 @@ func TestPartialPartitionFailsReadiness(t *testing.T) {
 		home := c.homes("KV_b")[0]
 		cut, other := (home+1)%3, (home+2)%3
 		blocked.Store(&[2]string{c.routes[cut], c.routes[home]})
-		c.servers[cut].transport.Reconnect(c.servers[home].ServerID())
-		time.Sleep(2 * partitionAfter)
+		c.servers[cut].Transport.Reconnect(c.servers[home].ServerID())
+		time.Sleep(2 * peers.PartitionAfter)
 		if err := c.servers[cut].Serving(); err == nil || !strings.Contains(err.Error(), syscall.EHOSTUNREACH.Error()) {
 			t.Errorf("the partitioned server reports %v", err)
 		}
 		c.servers[home].Close()
-		time.Sleep(2 * partitionAfter)
+		time.Sleep(2 * peers.PartitionAfter)
 		for _, i := range []int{cut, other} {
 			if err := c.servers[i].Serving(); err != nil {
 				t.Errorf("a bucket that is down for everyone makes n%d unready: %v", i, err)

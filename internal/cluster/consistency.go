@@ -4,15 +4,17 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/consistency"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-func newChecker(h *host, p *peers, every time.Duration) *consistency.Checker {
+func newChecker(h *host.Host, p *peers.Peers, every time.Duration) *consistency.Checker {
 	return consistency.New(consistency.Options{
-		Servers: checkedServers{h, p}, Every: every, WallClock: h.clock.now, Logger: h.opts.Logger,
-		EndTrust: func() error { return h.records.EndTrust(metaRecord) },
+		Servers: checkedServers{h, p}, Every: every, WallClock: h.Clock.Now, Logger: h.Options.Logger,
+		EndTrust: func() error { return h.Records.EndTrust(host.MetaRecord) },
 	})
 }
 
@@ -43,20 +45,20 @@ func (v groupView) Assignment() *meta.Stream {
 
 // checkedServers adapts peers to consistency.Servers.
 type checkedServers struct {
-	*host
-	*peers
+	*host.Host
+	*peers.Peers
 }
 
 func (p checkedServers) SendReport(server uint64, b []byte) {
-	p.sendBytes(server, peer.LaneRequests, peer.KindCompare, b)
+	p.SendBytes(server, peer.LaneRequests, peer.KindCompare, b)
 }
 
 func (p checkedServers) SendPositions(server uint64, b []byte) {
-	p.sendBytes(server, peer.LaneRequests, peer.KindStanding, b)
+	p.SendBytes(server, peer.LaneRequests, peer.KindStanding, b)
 }
 
 func (p checkedServers) Peer(server uint64) consistency.Peer {
-	g := p.peer(server)
+	g := p.PeerInfo(server)
 	if !g.Up {
 		return consistency.Peer{}
 	}

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"path/filepath"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cleatkv/cleat/internal/wal"
@@ -20,7 +21,7 @@ import (
 func (st *stores) advice(l *local, replicas int) string {
 	check := fmt.Sprintf("To diagnose the problem, stop the server and run \"cleat inspect engine %s\".", st.storagePath(l))
 	if replicas > 1 {
-		return check + " The other replicas have the data: a corrupt replica is rebuilt automatically while a majority is online, and its old data is kept in " + filepath.Join(st.host.opts.Dir, damagedDir) + "."
+		return check + " The other replicas have the data: a corrupt replica is rebuilt automatically while a majority is online, and its old data is kept in " + filepath.Join(st.host.Options.Dir, host.DamagedDir) + "."
 	}
 	return check + " There is no other replica: restore the stream from a backup, or salvage the remaining data with \"cleat inspect repair\"."
 }
@@ -28,9 +29,9 @@ func (st *stores) advice(l *local, replicas int) string {
 // storagePath is where the files of a local replica are.
 func (st *stores) storagePath(l *local) string {
 	if l.kind == storeRocks {
-		return filepath.Join(st.host.opts.Dir, rocksDir)
+		return filepath.Join(st.host.Options.Dir, host.RocksDir)
 	}
-	return filepath.Join(st.host.opts.Dir, streamsDir, l.name)
+	return filepath.Join(st.host.Options.Dir, host.StreamsDir, l.name)
 }
 
 // refusedBy explains why an engine did not open.
@@ -44,7 +45,7 @@ func (st *stores) refusedBy(l *local, replicas int, err error) error {
 
 // keepAside moves what a lost replica held out of the way, in place of removing it.
 func (st *stores) keepAside(l *local) error {
-	fsys, dir := st.host.opts.FS, filepath.Join(st.host.opts.Dir, damagedDir)
+	fsys, dir := st.host.Options.FS, filepath.Join(st.host.Options.Dir, host.DamagedDir)
 	if l.kind != storeFile {
 		return nil // The others have no files of their own.
 	}
@@ -55,14 +56,14 @@ func (st *stores) keepAside(l *local) error {
 		}
 		aside = filepath.Join(dir, fmt.Sprintf("%s-%d", l.name, n))
 	}
-	err := fsys.Rename(filepath.Join(st.host.opts.Dir, streamsDir, l.name), aside)
+	err := fsys.Rename(filepath.Join(st.host.Options.Dir, host.StreamsDir, l.name), aside)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	return errors.Join(durable.SyncDir(fsys, dir), durable.SyncDir(fsys, filepath.Join(st.host.opts.Dir, streamsDir)))
+	return errors.Join(durable.SyncDir(fsys, dir), durable.SyncDir(fsys, filepath.Join(st.host.Options.Dir, host.StreamsDir)))
 }
 
 func (st *stores) dropStorage(l *local) error {
@@ -75,7 +76,7 @@ func (st *stores) dropStorage(l *local) error {
 
 // clearStorage moves a damaged storage aside. If that was done before, what is in its place is left of an unfinished rebuild.
 func (st *stores) clearStorage(l *local) error {
-	_, err := st.host.opts.FS.Stat(filepath.Join(st.host.opts.Dir, damagedDir, l.name))
+	_, err := st.host.Options.FS.Stat(filepath.Join(st.host.Options.Dir, host.DamagedDir, l.name))
 	if errors.Is(err, fs.ErrNotExist) {
 		err = st.keepAside(l)
 	}
@@ -91,10 +92,10 @@ func (st *stores) keepSegment(l *local, cause error) error {
 	if !ok || d.File == "" {
 		return nil
 	}
-	if err := durable.MakeDir(st.host.opts.FS, filepath.Join(st.host.opts.Dir, damagedDir)); err != nil {
+	if err := durable.MakeDir(st.host.Options.FS, filepath.Join(st.host.Options.Dir, host.DamagedDir)); err != nil {
 		return err
 	}
-	err := vfs.Copy(st.host.opts.FS, filepath.Join(st.host.opts.Dir, walDir, d.File), filepath.Join(st.host.opts.Dir, damagedDir, l.name+"-"+d.File))
+	err := vfs.Copy(st.host.Options.FS, filepath.Join(st.host.Options.Dir, host.WALDir, d.File), filepath.Join(st.host.Options.Dir, host.DamagedDir, l.name+"-"+d.File))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // A missing file is the damage.
 	}

@@ -5,14 +5,15 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 func TestReplicaIsQuarantinedTwice(t *testing.T) {
 	dir := t.TempDir()
-	st := &stores{host: &host{opts: hostOptions{FS: vfs.Default, Dir: dir}}}
+	st := &stores{host: &host.Host{Options: host.Options{FS: vfs.Default, Dir: dir}}}
 	l := &local{kind: storeFile, name: "g1-r2"}
-	for _, path := range []string{damagedDir + "/g1-r2/first", streamsDir + "/g1-r2/second"} {
+	for _, path := range []string{host.DamagedDir + "/g1-r2/first", host.StreamsDir + "/g1-r2/second"} {
 		if err := os.MkdirAll(filepath.Join(dir, path), 0o700); err != nil {
 			t.Fatal(err)
 		}
@@ -21,7 +22,7 @@ func TestReplicaIsQuarantinedTwice(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, path := range []string{"g1-r2/first", "g1-r2-2/second"} {
-		if _, err := os.Stat(filepath.Join(dir, damagedDir, path)); err != nil {
+		if _, err := os.Stat(filepath.Join(dir, host.DamagedDir, path)); err != nil {
 			t.Error(err)
 		}
 	}

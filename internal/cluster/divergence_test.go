@@ -10,6 +10,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/consistency"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/wal"
 )
@@ -122,9 +123,9 @@ func (c *trio) deleteDiverged(name string) {
 	}
 	for i, s := range c.servers {
 		eventually(t, "it is gone", func() bool {
-			_, err := c.fs[i].Stat("data/" + streamsDir + "/" + engines[i])
-			_, logged := s.log.State(group)
-			_, mark := c.fs[i].Stat("data/" + damagedDir + "/" + engines[i] + divergedMarking)
+			_, err := c.fs[i].Stat("data/" + host.StreamsDir + "/" + engines[i])
+			_, logged := s.Log.State(group)
+			_, mark := c.fs[i].Stat("data/" + host.DamagedDir + "/" + engines[i] + divergedMarking)
 			return err != nil && !logged && mark != nil
 		})
 	}
@@ -179,7 +180,7 @@ func (c *trio) keepOnly(server int) {
 func driftMeta(t *testing.T, s *Cluster, what string) {
 	t.Helper()
 	done := make(chan error, 1)
-	s.metaShard.Call(func() {
+	s.MetaShard.Call(func() {
 		tx := s.metaEngine.Begin()
 		tx.SetAux("drift", []byte(what))
 		done <- tx.Commit(s.metaEngine.Applied())
@@ -230,7 +231,7 @@ func testDriftedMetaReplicaIsRebuilt(t *testing.T) {
 		c.formatRecorded()
 		c.compared(meta.MetaGroup)
 		i := slices.IndexFunc(c.servers, func(s *Cluster) bool { return s.metaGroup.leads() == leads })
-		was := c.servers[i].identity().member
+		was := c.servers[i].Identity().Member
 		driftMeta(t, c.servers[i], "x")
 		create(t, c.servers[(i+1)%3], bucket(fmt.Sprint("c", leads), 1, api.FileStorage))
 		select {
@@ -304,7 +305,7 @@ func testMetaDivergenceStopsTheMetaGroupUntilSomebodyChooses(t *testing.T) {
 		if i == 2 {
 			t.Fatal("the chosen one stops, or nobody")
 		}
-		was := c.servers[i].identity().member
+		was := c.servers[i].Identity().Member
 		c.servers[i].Close()
 		c.start(i)
 		c.formed(i)
@@ -313,7 +314,7 @@ func testMetaDivergenceStopsTheMetaGroupUntilSomebodyChooses(t *testing.T) {
 	c.metaAgrees()
 	c.putAnywhere(0, "KV_b", "$KV.b.k", "after")
 	eventually(t, "the choice has served", func() bool {
-		_, err := c.fs[2].Stat("data/" + damagedDir + "/" + metaRecord + trustedMarking)
+		_, err := c.fs[2].Stat("data/" + host.DamagedDir + "/" + host.MetaRecord + trustedMarking)
 		return err != nil
 	})
 }

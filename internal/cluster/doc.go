@@ -1,10 +1,9 @@
-// Package cluster holds the replicas on this server and makes them match what the meta group has
-// decided: it opens, configures, maintains and drops them, and finds the one to talk to.
+// Package cluster holds the replicas on this server and makes them match what the meta group has decided: it opens,
+// configures, maintains, repairs and drops them, and routes commands to their leaders.
 //
-// It promises that a command is proposed at most once, those of one caller in the order in which they
-// came, that its outcome is reported as it is (refused, done, unavailable, unknown), and that nothing is deleted without a committed command of
-// the meta group.
+// A command is proposed at most once, in the order of its caller, and its outcome is reported truthfully: refused,
+// done, unavailable or unknown. Nothing is deleted without a committed command of the meta group.
 //
-// It leaves to others: what commands mean (stream, meta), consensus (replica), files (wal, storage), the health of a
-// replica (repair), checks between replicas (consistency), the way to other servers (remote), and clients (jetstream).
+// Its subpackages own the server's shared state (host), the other servers (peers), which of them are members
+// (membership), and where replicas go (placer). None of them imports this package.
 package cluster

@@ -5,15 +5,17 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
 // elections makes newly opened groups campaign as soon as a majority of their members is reachable. Waiting for Raft's
 // election timeout would delay startup, because the servers of a restarted cluster come up one after another.
 type elections struct {
-	host  *host
-	peers *peers
+	host  *host.Host
+	peers *peers.Peers
 	wake  chan struct{}
 
 	mu  sync.Mutex
@@ -42,7 +44,7 @@ const (
 	campaignPauseMax = 128 * time.Millisecond
 )
 
-func newElections(h *host, p *peers) *elections {
+func newElections(h *host.Host, p *peers.Peers) *elections {
 	return &elections{host: h, peers: p, wake: make(chan struct{}, 1)}
 }
 
@@ -67,7 +69,7 @@ func (e *elections) run() {
 	defer timer.Stop()
 	for {
 		select {
-		case <-e.host.ctx.Done():
+		case <-e.host.Ctx.Done():
 			return
 		case <-e.wake:
 		case <-timer.C:

@@ -12,7 +12,7 @@ import (
 // env implements replica.Env for the shards.
 type env struct{ c *Cluster }
 
-func (e env) Now() int64 { return e.c.clock.now() }
+func (e env) Now() int64 { return e.c.Clock.Now() }
 
 // Applied is called for each replica that applied entries in one iteration of its shard's loop.
 func (e env) Applied(r *replica.Replica) {
@@ -29,7 +29,7 @@ func (e env) Applied(r *replica.Replica) {
 // LeaderChanged is called when a replica gains or loses leadership, or learns of a new leader.
 func (e env) LeaderChanged(r *replica.Replica) {
 	g := groupOf(r)
-	g.since.set(time.Now())
+	g.since.Set(time.Now())
 	if g.stream != nil {
 		g.stream.configure() // Must precede the queued writes, which would be refused without a configuration.
 	}
@@ -62,7 +62,7 @@ func (e env) TurnEnd() {
 // Send passes Raft messages to the transport, batched by server. The log's goroutine also calls it, so it must never wait
 // for the log.
 func (e env) Send(messages []replica.Outgoing) {
-	if e.c.transport == nil {
+	if e.c.Transport == nil {
 		return
 	}
 	frames := make(map[uint64][]replica.Outgoing, 4)
@@ -88,7 +88,7 @@ func (e env) Send(messages []replica.Outgoing) {
 	for _, to := range order {
 		for rest := frames[to]; len(rest) > 0; {
 			// Raft tolerates lost messages.
-			err := e.c.transport.Queue(to, peer.LaneRaft, peer.KindRaft, func(b []byte) []byte {
+			err := e.c.Transport.Queue(to, peer.LaneRaft, peer.KindRaft, func(b []byte) []byte {
 				for start := len(b); len(rest) > 0 && len(b)-start < raftFrameBytes; rest = rest[1:] {
 					b = peer.AppendMessage(b, uint64(rest[0].From.Group()), rest[0].Message)
 				}
@@ -98,7 +98,7 @@ func (e env) Send(messages []replica.Outgoing) {
 				break
 			}
 		}
-		e.c.transport.Flush(to, peer.LaneRaft)
+		e.c.Transport.Flush(to, peer.LaneRaft)
 	}
 }
 

@@ -217,7 +217,7 @@ func (s *Stream) readAfter(err error, read func(error)) {
 // The command is idempotent, so drain retries it after an unknown outcome. It also retries as soon as the leader
 // changes, because a paused or partitioned leader never answers. The first success ends the wait.
 func (s *Stream) drain(command []byte, done func(error)) {
-	if s.c.ctx.Err() != nil {
+	if s.c.Ctx.Err() != nil {
 		done(ErrUnavailable)
 		return
 	}
@@ -282,7 +282,7 @@ func (s *Stream) commit(command []byte) (*stream.Result, error) {
 	select {
 	case o := <-decided:
 		return o.result, o.err
-	case <-s.c.ctx.Done():
+	case <-s.c.Ctx.Done():
 		return nil, ErrUnavailable
 	}
 }

@@ -4,11 +4,11 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"go.etcd.io/raft/v3"
-	pb "go.etcd.io/raft/v3/raftpb"
-
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/wal"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"go.etcd.io/raft/v3"
+	pb "go.etcd.io/raft/v3/raftpb"
 )
 
 // The trap: Raft takes messages of its own storage threads, and of members that it does not know, from
@@ -95,12 +95,12 @@ func testNewcomerIsHeard(t *testing.T) {
 // it took what the leader says, and did not know where to answer, it would wait for ever.
 func TestBlankMemberAnswers(t *testing.T) {
 	fs := vfs.NewMem()
-	log, err := wal.Open(wal.Options{FS: fs, Dir: fs.PathJoin("data", walDir), ServerID: 11, ClusterID: 12}) // It precedes the identity.
+	log, err := wal.Open(wal.Options{FS: fs, Dir: fs.PathJoin("data", host.WALDir), ServerID: 11, ClusterID: 12}) // It precedes the identity.
 	if err != nil {
 		t.Fatal(err)
 	}
 	log.Close()
-	if err := (identity{server: 11, cluster: 12, member: 7}).save(fs, "data"); err != nil {
+	if err := (host.Identity{Server: 11, Cluster: 12, Member: 7}).Save(fs, "data"); err != nil {
 		t.Fatal(err)
 	}
 	address := freeAddresses(t, 1)

@@ -15,9 +15,9 @@ import (
 // peerHandler receives the transport's callbacks for the cluster.
 type peerHandler struct{ c *Cluster }
 
-func (h peerHandler) Hello() json.RawMessage      { return h.c.hello() }
-func (h peerHandler) Greet(from peer.Hello) error { return h.c.bootstrapper.greet(from) }
-func (h peerHandler) Refused(by peer.Hello)       { h.c.bootstrapper.refused(by) }
+func (h peerHandler) Hello() json.RawMessage      { return h.c.Hello() }
+func (h peerHandler) Greet(from peer.Hello) error { return h.c.joiner.Greet(from) }
+func (h peerHandler) Refused(by peer.Hello)       { h.c.joiner.Refused(by) }
 
 // Frame dispatches an incoming frame.
 func (h peerHandler) Frame(from uint64, kind peer.Kind, payload []byte) error {
@@ -25,16 +25,16 @@ func (h peerHandler) Frame(from uint64, kind peer.Kind, payload []byte) error {
 	case peer.KindRaft:
 		return h.receiveRaft(from, payload)
 	case peer.KindGenesis:
-		return c.bootstrapper.receive(from, payload)
+		return c.joiner.ReceiveBootstrap(from, payload)
 	case peer.KindJoin:
-		return c.bootstrapper.receiveJoin(from, payload)
+		return c.joiner.ReceiveJoin(from, payload)
 	case peer.KindCompare:
 		return c.checker.ReceiveReport(from, payload)
 	case peer.KindSnapshot:
 		return c.snapshots.transfers.Receive(from, payload)
 	case peer.KindAlive:
-		c.clock.receiveSample(from, payload)
-		c.receiveLiveness(from)
+		c.Clock.ReceiveSample(from, payload)
+		c.ReceiveLiveness(from)
 		return nil
 	case peer.KindStanding:
 		return c.checker.ReceivePositions(from, payload)
@@ -51,7 +51,7 @@ func (h peerHandler) requestFrame(from uint64, kind peer.Kind, payload []byte) e
 	if ok, err := h.c.router.Receive(from, kind, payload); ok {
 		return err
 	}
-	switch f := h.c.handler(kind); {
+	switch f := h.c.Handler(kind); {
 	case f != nil:
 		return f(from, payload)
 	case h.c.opts.MessagesOnly:
@@ -67,16 +67,16 @@ func (h peerHandler) TurnEnd() { env(h).TurnEnd() }
 // Up handles a new connection.
 func (h peerHandler) Up(server uint64) {
 	h.c.opts.Logger.Info("Connected to server", "server", h.c.PeerName(server))
-	h.c.setUp(server, true)
+	h.c.SetUp(server, true)
 }
 
 // Down handles a lost connection.
 func (h peerHandler) Down(server uint64, refused bool) {
-	if h.c.setUp(server, false) {
+	if h.c.SetUp(server, false) {
 		h.c.opts.Logger.Warn("Lost connection to server", "server", h.c.PeerName(server))
 	}
 	h.c.router.Lost(server)
-	h.c.lostServer(server)
+	h.c.LostServer(server)
 	if refused {
 		h.peerGone(server)
 	}

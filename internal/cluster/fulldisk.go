@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
@@ -31,7 +32,7 @@ type fullDisks struct {
 	reported map[uint64]time.Time
 }
 
-func newFullDisks(p *peers) *fullDisks {
+func newFullDisks(p *peers.Peers) *fullDisks {
 	f := &fullDisks{reported: make(map[uint64]time.Time)}
 	p.Tell(reportsFullDisk, true)
 	p.Handle(peer.KindDiskFull, func(from uint64, _ []byte) error {
@@ -69,13 +70,13 @@ func (c *Cluster) DiskFull() bool { return c.full.local.Load() }
 // checkFullDisk checks whether this server's disk is full. While it is, the server tells its peers so and transfers the
 // leadership of its groups to servers that have space.
 func checkFullDisk(c *Cluster, now time.Time) {
-	shed := c.full.update(c.upkeep.room.Full() || c.log.NoSpace(), now)
+	shed := c.full.update(c.upkeep.room.Full() || c.Log.NoSpace(), now)
 	if !c.DiskFull() {
 		return
 	}
 	for _, server := range c.PeerIDs() {
 		if c.Told(server, reportsFullDisk) != nil {
-			c.sendBytes(server, peer.LaneRaft, peer.KindDiskFull, nil)
+			c.SendBytes(server, peer.LaneRaft, peer.KindDiskFull, nil)
 		}
 	}
 	if shed {
@@ -107,7 +108,7 @@ func shedLeadership(c *Cluster) {
 func votersWithSpace(g *group, st *replica.Status) []uint64 {
 	voters := slices.DeleteFunc(slices.Clone(st.Conf.GetVoters()), func(id uint64) bool {
 		server := g.server(id)
-		return !g.c.reachable(server) || g.c.full.has(server)
+		return !g.c.Reachable(server) || g.c.full.has(server)
 	})
 	if 2*len(voters) <= len(st.Conf.GetVoters()) {
 		return nil

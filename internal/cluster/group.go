@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/wal"
@@ -23,11 +24,11 @@ type group struct {
 	shard *replica.Shard
 	rep   atomic.Pointer[replica.Replica]
 
-	since instant // when the local replica last heard of another leader
+	since host.Instant // when the local replica last heard of another leader
 
 	stateless stateless
 
-	awaits instant // when the local replica was opened, or was last offered a state
+	awaits host.Instant // when the local replica was opened, or was last offered a state
 
 	// stream is nil for the meta group.
 	stream *Stream

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/placer"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
@@ -26,7 +27,7 @@ func testReReplicationLimits(t *testing.T) {
 	c := prepareTrio(t, 4)
 	c.more = func(o *Options) { o.ReplaceAfter = time.Second }
 	c.startAll()
-	const streams = 3 * movesMax
+	const streams = 3 * placer.MovesMax
 	for i := range streams {
 		create(t, c.servers[0], bucket(fmt.Sprint("b", i), 3, api.FileStorage))
 	}
@@ -38,7 +39,7 @@ func testReReplicationLimits(t *testing.T) {
 			had++
 		}
 	}
-	if had <= movesMax {
+	if had <= placer.MovesMax {
 		t.Fatalf("only %d streams on the server: the test shows nothing", had)
 	}
 	dead.Close()
@@ -56,7 +57,7 @@ func testReReplicationLimits(t *testing.T) {
 		most = max(most, moving)
 		return left == 0
 	})
-	if most > movesMax {
+	if most > placer.MovesMax {
 		t.Errorf("%d streams were moved at a time", most)
 	}
 	t.Logf("%d replicas made anew, at most %d at a time", had, most)

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -16,8 +17,8 @@ import (
 // forget takes both copies of a server's identity.
 func forget(t *testing.T, fsys vfs.FS) {
 	t.Helper()
-	for _, dir := range []string{"data", filepath.Join("data", copiesDir)} {
-		if err := fsys.Remove(filepath.Join(dir, identityFile)); err != nil {
+	for _, dir := range []string{"data", filepath.Join("data", host.CopiesDir)} {
+		if err := fsys.Remove(filepath.Join(dir, host.IdentityFile)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -38,7 +39,7 @@ func testSingleServerWithoutIdentityRefuses(t *testing.T) {
 	before := filesBelow(t, fsys, "data")
 	forget(t, fsys)
 	err := New(Options{FS: fsys, Dir: "data", Hooks: deaf{}, Logger: logger(t)}).Start()
-	if err == nil || !strings.Contains(err.Error(), "restore the file from a backup") || !strings.Contains(err.Error(), identityFile) {
+	if err == nil || !strings.Contains(err.Error(), "restore the file from a backup") || !strings.Contains(err.Error(), host.IdentityFile) {
 		t.Fatal(err)
 	}
 	if after := filesBelow(t, fsys, "data"); len(after) != len(before)-2 {
@@ -61,15 +62,15 @@ func testServerWithoutIdentityGoesByItsLog(t *testing.T) {
 		c.putAnywhere(0, fmt.Sprint("KV_only", i), fmt.Sprintf("$KV.only%d.k", i), "v")
 	}
 	before := c.settled("KV_b", 3)
-	was := c.servers[1].identity()
+	was := c.servers[1].Identity()
 	c.servers[1].Close()
 	forget(t, c.fs[1])
 	c.start(1)
 	c.formed(1)
-	if now := c.servers[1].identity(); now.server != was.server || now.cluster != was.cluster || now.member == was.member {
+	if now := c.servers[1].Identity(); now.Server != was.Server || now.Cluster != was.Cluster || now.Member == was.Member {
 		t.Fatalf("it was %+v and is %+v", was, now)
 	}
-	c.seated(1, was.member)
+	c.seated(1, was.Member)
 	if after := c.settled("KV_b", 3); !slices.Equal(after.Replicas, before.Replicas) {
 		t.Errorf("replicas %v, they were %v", after.Replicas, before.Replicas)
 	}
@@ -102,7 +103,7 @@ func testServerWithoutAnythingJoinsAsNew(t *testing.T) {
 		c.putAnywhere(i%3, "KV_b", fmt.Sprintf("$KV.b.k%d", i), "v")
 	}
 	c.settled("KV_b", 3)
-	was := c.servers[1].identity()
+	was := c.servers[1].Identity()
 	for _, s := range c.servers[1:] {
 		s.Close()
 	}
@@ -110,7 +111,7 @@ func testServerWithoutAnythingJoinsAsNew(t *testing.T) {
 	held := 0
 	for _, path := range filesBelow(t, c.fs[1], "data") {
 		if strings.HasSuffix(path, ".wal") {
-			b, err := readFile(c.fs[1], path)
+			b, err := host.ReadFile(c.fs[1], path)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -135,13 +136,13 @@ func testServerWithoutAnythingJoinsAsNew(t *testing.T) {
 	}
 	c.start(2)
 	c.formed(1)
-	if now := c.servers[1].identity(); now.server == was.server || now.cluster != was.cluster || now.member == was.member {
+	if now := c.servers[1].Identity(); now.Server == was.Server || now.Cluster != was.Cluster || now.Member == was.Member {
 		t.Fatalf("it was %+v and is %+v", was, now)
 	}
-	c.seated(1, was.member)
+	c.seated(1, was.Member)
 	eventually(t, "a replica of the new server in the place of the old one's", func() bool {
 		a := c.servers[0].Stream("$G", "KV_b").Assignment()
-		_, old := a.On(was.server)
+		_, old := a.On(was.Server)
 		return !old && a.Plan == nil && len(a.Replicas) == 3
 	})
 	c.settled("KV_b", 3)
@@ -166,10 +167,10 @@ func TestFounderWithoutGenesisTakesANewSeat(t *testing.T) {
 func testFounderWithoutGenesisTakesANewSeat(t *testing.T) {
 	c := newTrio(t, 3)
 	create(t, c.servers[0], bucket("b", 3, api.FileStorage))
-	was := c.servers[1].identity()
+	was := c.servers[1].Identity()
 	c.servers[1].Close()
 	for _, path := range filesBelow(t, c.fs[1], "data") { // As if the power had been cut before any checkpoint.
-		if strings.HasPrefix(path, "data/"+metaDir) || strings.HasSuffix(path, genesisFile) {
+		if strings.HasPrefix(path, "data/"+host.MetaDir) || strings.HasSuffix(path, host.GenesisFile) {
 			if err := c.fs[1].Remove(path); err != nil {
 				t.Fatal(err)
 			}
@@ -177,6 +178,6 @@ func testFounderWithoutGenesisTakesANewSeat(t *testing.T) {
 	}
 	c.start(1)
 	c.formed(1)
-	c.seated(1, was.member)
+	c.seated(1, was.Member)
 	c.settled("KV_b", 3)
 }

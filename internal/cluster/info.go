@@ -48,7 +48,7 @@ const formatFor = 3 * time.Second
 // AwaitFormat waits until the meta group has recorded what all servers understand. A cluster that was founded a moment
 // ago would refuse requests that need it.
 func (c *Cluster) AwaitFormat(ctx context.Context) {
-	for end := time.Now().Add(formatFor); !c.Understands(meta.FormatBase) && c.agreeOnMeta() && time.Now().Before(end); {
+	for end := time.Now().Add(formatFor); !c.Understands(meta.FormatBase) && c.AgreeOnMeta() && time.Now().Before(end); {
 		select {
 		case <-time.After(5 * time.Millisecond):
 		case <-ctx.Done():
@@ -67,7 +67,7 @@ func (c *Cluster) MetaInfo() GroupInfo {
 
 func (g *group) info() GroupInfo {
 	i := GroupInfo{Group: uint64(g.id), Leader: g.leader()}
-	if at := g.since.get(); !at.IsZero() && i.Leader != 0 {
+	if at := g.since.Get(); !at.IsZero() && i.Leader != 0 {
 		i.Since = at
 	}
 	var st replica.Status
@@ -89,7 +89,7 @@ func (g *group) info() GroupInfo {
 // member describes a member, with what st knows of it.
 func (g *group) member(m meta.Replica, leader uint64, st *replica.Status) ReplicaInfo {
 	r := ReplicaInfo{Server: m.Server, Name: g.c.PeerName(m.Server), Apart: g.c.checker.DivergedAt(g.id, m.ID)}
-	r.Offline = m.Server != g.c.ServerID() && !g.c.reachable(m.Server)
+	r.Offline = m.Server != g.c.ServerID() && !g.c.Reachable(m.Server)
 	if m.Server == leader { // Which is heard of: of one that is not, nobody says that it leads.
 		r.Current = !r.Offline
 		return r
@@ -150,7 +150,7 @@ func (c *Cluster) RaftStates(account string) (all []RaftState) {
 func (c *Cluster) Stats() Stats {
 	f := Stats{ClockSkew: c.ClockSkew(), ReadLeases: readLeaseStats(&c.leaseStats)}
 	if c.Meta() != nil { // The log is opened before the meta group, and a server that has not joined has neither.
-		f.Log = c.log.Stats()
+		f.Log = c.Log.Stats()
 	}
 	if du, err := c.opts.FS.GetDiskUsage(c.opts.Dir); err == nil {
 		f.DiskSize, f.DiskFree = int64(du.TotalBytes), int64(du.AvailBytes)
@@ -177,15 +177,15 @@ func (c *Cluster) Stats() Stats {
 // MetaHealthy reports whether something about streams could be decided now: nil, or why not. It is
 // the part of Healthy that is not about single streams.
 func (c *Cluster) MetaHealthy() error {
-	if err := c.failure(); err != nil {
+	if err := c.Failure(); err != nil {
 		return fmt.Errorf("the log failed: %w", err)
 	}
 	select {
 	case <-c.Formed():
 	default:
-		return fmt.Errorf("%w%s", errNoMetaLeader, c.connectionErrors())
+		return fmt.Errorf("%w%s", errNoMetaLeader, c.ConnectionErrors())
 	}
-	if d := c.log.SyncAge(); d > stallMax {
+	if d := c.Log.SyncAge(); d > stallMax {
 		return errors.New(c.upkeep.stallText(d))
 	}
 	if c.Hung() {
@@ -201,11 +201,11 @@ func (c *Cluster) MetaHealthy() error {
 		return err
 	}
 	if c.MetaLeader() == 0 {
-		if self := c.Meta().Server(c.ServerID()); self != nil && self.Removed || c.bootstrapper.toldRemoved() {
+		if self := c.Meta().Server(c.ServerID()); self != nil && self.Removed || c.joiner.ToldRemoved() {
 			return fmt.Errorf("%w: %w", errNoMetaLeader, errRemoved)
 		}
-		if !c.reachesMajority() {
-			return fmt.Errorf("%w%s", errNoMetaLeader, c.connectionErrors())
+		if !c.ReachesMajority() {
+			return fmt.Errorf("%w%s", errNoMetaLeader, c.ConnectionErrors())
 		}
 		return errMetaElection
 	}

@@ -42,7 +42,7 @@ func (reg *registry) proposeMetaFor(account string, command []byte, w Waiter) {
 	}
 	budget.Add(size)
 	if in.window.Load() == nil {
-		shared := func() bool { return reg.host.streamShards.servesOthers(account) }
+		shared := func() bool { return reg.host.Shards.ServesOthers(account) }
 		in.window.CompareAndSwap(nil, &metaWindow{propose: reg.ProposeMeta, shared: shared})
 	}
 	in.window.Load().add(command, WaiterFunc(func(result any, err error) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
@@ -22,7 +23,7 @@ func testLateJoinDisplacesNoLivingServer(t *testing.T) {
 	c := newTrio(t, 3)
 	c.formatRecorded()
 	via, lives := c.servers[0], c.servers[2]
-	eventually(t, "they are connected", func() bool { return via.isUp(lives.ServerID()) })
+	eventually(t, "they are connected", func() bool { return via.IsUp(lives.ServerID()) })
 	dead := lives.ServerID() + 1
 	for range 50 {
 		requestJoin(t, via, dead, fmt.Sprintf(`{"server": {"id": %d, "name": "n2", "route": %q}}`, dead, c.routes[2]))
@@ -48,7 +49,7 @@ func testJoinKeepsTheFormat(t *testing.T) {
 // Format 5 servers record formats, redirect plans and compare the meta group only if every peer's handshake says exactly
 // 5.
 func TestGreetingSuitsFormat5(t *testing.T) {
-	var g greeting
+	var g peers.Greeting
 	if err := json.Unmarshal(peerHandler{New(Options{Route: &Route{}})}.Hello(), &g); err != nil {
 		t.Fatal(err)
 	}
@@ -91,7 +92,7 @@ func TestServerRemovedBeforeItHasTheState(t *testing.T) {
 				return start(t, Options{FS: disk, Name: "n3", Route: c.route(address, c.routes...), OnFatal: func(err error) { stopped <- err }})
 			}
 			s := boot()
-			eventually(t, "it is admitted", func() bool { return !s.identity().blank() })
+			eventually(t, "it is admitted", func() bool { return !s.Identity().Blank() })
 			if time.Sleep(5 * time.Second); down {
 				s.Close()
 			}

@@ -27,7 +27,7 @@ type leaderTransfer struct {
 // transferLead starts one, see Stream.StepDown.
 func transferLead(g *group, preferred string, done func(error)) {
 	r := g.rep.Load()
-	if r == nil || !r.Status().Leading || g.c.ctx.Err() != nil {
+	if r == nil || !r.Status().Leading || g.c.Ctx.Err() != nil {
 		done(ErrUnavailable)
 		return
 	}
@@ -65,7 +65,7 @@ func (t *leaderTransfer) awaitSuccessor() (uint64, error) {
 			return to, err
 		}
 		select {
-		case <-t.c.ctx.Done():
+		case <-t.c.Ctx.Done():
 			return 0, ErrUnavailable
 		case <-time.After(5 * time.Millisecond):
 		}
@@ -113,7 +113,7 @@ func (t *leaderTransfer) awaitLeader() error {
 			return nil
 		}
 		select {
-		case <-t.c.ctx.Done():
+		case <-t.c.Ctx.Done():
 			return ErrUnknown
 		case <-time.After(5 * time.Millisecond):
 		}

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -39,11 +40,11 @@ type logClock struct {
 
 // LogTime returns the time, in Unix nanoseconds, on the clock that timestamps the stream's commands and measures its
 // TTLs. It is exact on the leader and an estimate on other replicas.
-func (s *Stream) LogTime() int64 { return s.logTime(s.c.clock.now()) }
+func (s *Stream) LogTime() int64 { return s.logTime(s.c.Clock.Now()) }
 
 // LogOffset is how far log time is ahead of the wall clock, or 0 if that is within normal clock skew.
 func (s *Stream) LogOffset() time.Duration {
-	wall := s.c.clock.now()
+	wall := s.c.Clock.Now()
 	if offset := time.Duration(s.logTime(wall) - wall); offset > caughtUpWithin {
 		return offset
 	}
@@ -55,7 +56,7 @@ func (s *Stream) logTime(wall int64) int64 {
 	switch {
 	case m == nil:
 		return wall
-	case term == 0 || !s.c.clock.settled():
+	case term == 0 || !s.c.Clock.Settled():
 		return replicatedLogTime(m, wall)
 	}
 	return s.clock.read(m, term, wall)
@@ -97,7 +98,7 @@ func (c *logClock) read(m *stream.Stream, term uint64, wall int64) int64 {
 	if rec := m.LogTime(); rec != nil {
 		recorded = rec.Offset
 	}
-	if off := distance(c.last-wall, recorded) > int64(offsetError); off != c.unrecorded.Load() {
+	if off := host.Distance(c.last-wall, recorded) > int64(offsetError); off != c.unrecorded.Load() {
 		c.unrecorded.Store(off)
 	}
 	return c.last
@@ -113,10 +114,10 @@ func measuresTime(m *stream.Stream) bool {
 // missing or outdated.
 func (s *Stream) recordLogTime() {
 	m, term := s.Machine(), s.Term()
-	if m == nil || term == 0 || !s.c.clock.settled() {
+	if m == nil || term == 0 || !s.c.Clock.Settled() {
 		return
 	}
-	wall := s.c.clock.now()
+	wall := s.c.Clock.Now()
 	now := s.clock.read(m, term, wall)
 	offset, rec := now-wall, m.LogTime()
 	// Other replicas stop adding the offset once the wall clock reaches the stream's latest timestamp (see

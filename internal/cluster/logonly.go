@@ -71,7 +71,7 @@ func stateIsGone(s *Stream, self uint64) bool {
 // replayFromGenesis rebuilds a replica's state by replaying its log, if the log reaches back to the creation of the
 // group. It returns false if the replica needs a snapshot instead.
 func (rp *repairer) replayFromGenesis(s *Stream, j *repairJob) bool {
-	st, ok := rp.host.log.State(s.id)
+	st, ok := rp.host.Log.State(s.id)
 	if !ok || st.Damage != nil || !s.Assignment().Founded(j.id) || st.First > replica.GenesisIndex+1 || j.rebuilding {
 		return false
 	}
@@ -110,7 +110,7 @@ func (rp *repairer) requestSnapshot(s *Stream, j *repairJob, r *replica.Replica)
 // snapshotSources lists the reachable servers that may have the stream's state.
 func (rp *repairer) snapshotSources(s *Stream) (all []uint64) {
 	for _, m := range s.members() {
-		if m.Server != rp.host.ServerID() && rp.peers.reachable(m.Server) && !s.stateless.has(m.ID) {
+		if m.Server != rp.host.ServerID() && rp.peers.Reachable(m.Server) && !s.stateless.has(m.ID) {
 			all = append(all, m.Server)
 		}
 	}
@@ -145,7 +145,7 @@ func (rp *repairer) rebuild(x *arrivedState) {
 	}
 	store, err := rp.stores.get(storeOf(s.Config()))
 	if err == nil {
-		err = replica.Fits(rp.host.log, s.id, replica.Entry{Index: x.at.GetIndex(), Term: x.at.GetTerm()})
+		err = replica.Fits(rp.host.Log, s.id, replica.Entry{Index: x.at.GetIndex(), Term: x.at.GetTerm()})
 	}
 	if err != nil {
 		x.a.Done(err)
@@ -159,7 +159,7 @@ func (rp *repairer) rebuild(x *arrivedState) {
 		x.a.Done(err)
 		select {
 		case rp.rebuilt <- &rebuiltState{s: s, j: j, l: l, err: err}:
-		case <-rp.host.ctx.Done():
+		case <-rp.host.Ctx.Done():
 			if l.engine != nil {
 				s.report(l.engine.Close())
 			}
@@ -179,7 +179,7 @@ func (rp *repairer) installSnapshot(s *Stream, l *local, store storage.Store, pa
 	if l.machine, err = stream.Open(l.engine, replica.Entry{}); err != nil {
 		return err
 	}
-	f, err := rp.host.opts.FS.Open(path)
+	f, err := rp.host.Options.FS.Open(path)
 	if err != nil {
 		return err
 	}
@@ -194,7 +194,7 @@ func (rp *repairer) finishRebuild(x *rebuiltState) {
 		j.rebuilding = false
 		if err == nil {
 			s.closeReplica() // Keeps the log from changing.
-			err = replica.Fits(rp.host.log, s.id, x.l.machine.Applied())
+			err = replica.Fits(rp.host.Log, s.id, x.l.machine.Applied())
 		}
 		if err == nil {
 			err = rp.handle(s, repair.Event{Kind: repair.StateRebuilt, Replica: j.id})

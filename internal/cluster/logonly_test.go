@@ -315,7 +315,7 @@ func testAssignmentOfThePast(t *testing.T) {
 			}
 		}
 		past := &Stream{key: now.key}
-		past.group = newGroup(server, now.id, server.metaShard, past)
+		past.group = newGroup(server, now.id, server.MetaShard, past)
 		past.assign.Store(&a)
 		server.reconciler.current.Store(false)
 		server.reconciler.learnIssued() // Catching up now does not make the assignment at hand any newer.

@@ -28,10 +28,10 @@ func (rp *repairer) beginRepair(s *Stream, j *repairJob) {
 		rp.retryOpen(s, j)
 		return
 	}
-	if st, ok := rp.host.log.State(s.id); !ok || st.Damage == nil {
+	if st, ok := rp.host.Log.State(s.id); !ok || st.Damage == nil {
 		return // The corruption was found at run time; a restart will locate it.
 	}
-	m, err := replica.NewLogRepair(rp.host.log, s.id, l.id, l.machine.Applied())
+	m, err := replica.NewLogRepair(rp.host.Log, s.id, l.id, l.machine.Applied())
 	if err != nil {
 		rp.markLost(s, l.id, fmt.Errorf("%w: %w", replica.ErrLost, err))
 		return
@@ -100,7 +100,7 @@ func (rp *repairer) answer(g *group, from uint64, f *repairFrame) {
 		answer.send(rp.peers, from)
 		return
 	}
-	answer.Entries = replica.Wanted(rp.host.log, g.id, *f.Ask)
+	answer.Entries = replica.Wanted(rp.host.Log, g.id, *f.Ask)
 	if r == nil || len(answer.Entries) > 0 {
 		answer.send(rp.peers, from)
 		return
@@ -116,7 +116,7 @@ func (rp *repairer) answer(g *group, from uint64, f *repairFrame) {
 	answer.Ask, answer.Lacks, answer.Conf = f.Ask, true, replica.EncodeConf(conf)
 	// The answer claims that this replica never had the requested entry. The claim must still hold after a crash, so
 	// send it only once all earlier writes to the log are durable.
-	rp.host.log.Submit(nil, func(err error) {
+	rp.host.Log.Submit(nil, func(err error) {
 		if err == nil {
 			answer.send(rp.peers, from)
 		}

@@ -7,9 +7,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/host"
+	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 // smallSegments reports a disk size that gives the log segments of 1 MiB, but never runs out of space.
@@ -49,11 +49,11 @@ func TestIdleBucketDoesNotPinTheLog(t *testing.T) {
 		time.Sleep(2 * checkpointAge)
 
 		for i, s := range c.servers[:2] {
-			names, err := c.fs[i].List(c.fs[i].PathJoin(s.opts.Dir, walDir))
+			names, err := c.fs[i].List(c.fs[i].PathJoin(s.opts.Dir, host.WALDir))
 			if n := strings.Count(strings.Join(names, " "), ".wal"); err != nil || n > 20 {
 				t.Errorf("server %d has %d log segments: %v", i, n, err)
 			}
-			if st, _ := s.log.State(waitStream(t, s, "KV_idle").id); st.First > st.Last {
+			if st, _ := s.Log.State(waitStream(t, s, "KV_idle").id); st.First > st.Last {
 				t.Errorf("server %d retains no entry by which to detect a fork", i)
 			}
 		}

@@ -66,20 +66,20 @@ func (s *Stream) Loss() *Loss {
 	if s.soleReplicaLost(a) {
 		return &Loss{Stream: s.Name(), cause: s.health.get().Cause}
 	}
-	if a.Sole() != 0 && s.c.witness.reportsLost(a.Replicas[0]) {
+	if a.Sole() != 0 && s.c.witness.ReportsLost(a.Replicas[0]) {
 		return &Loss{Stream: s.Name()}
 	}
-	if m == nil || !m.QuorumGone(a, s.c.isUp) || a.Plan != nil && s.outlivesPlan(a) {
+	if m == nil || !m.QuorumGone(a, s.c.IsUp) || a.Plan != nil && s.outlivesPlan(a) {
 		return nil
 	}
 	l := &Loss{Stream: s.Name()}
 	for _, r := range a.Replicas {
-		if m.Departed(r.Server, s.c.isUp) {
+		if m.Departed(r.Server, s.c.IsUp) {
 			l.Gone = append(l.Gone, s.c.PeerName(r.Server))
 		}
 	}
 	if !a.GivenUp {
-		for _, r := range m.Survivors(a, s.c.isUp) {
+		for _, r := range m.Survivors(a, s.c.IsUp) {
 			l.Survivors = append(l.Survivors, s.c.PeerName(r.Server))
 		}
 	}
@@ -103,14 +103,14 @@ func (rc *reconciler) shareLosses() {
 			lost = append(lost, a.Replicas[0].ID)
 		}
 	}
-	rc.c.witness.noteLost(lost)
+	rc.c.witness.NoteLost(lost)
 }
 
 // outlivesPlan reports whether a stream is still available although server removals have left its old replicas without
 // a quorum during a replica move (Plan). It is available if it has a leader on a remaining server, or a quorum in its
 // current Raft configuration.
 func (s *Stream) outlivesPlan(a *meta.Stream) bool {
-	gone := func(server uint64) bool { return server == 0 || s.c.Meta().Departed(server, s.c.isUp) }
+	gone := func(server uint64) bool { return server == 0 || s.c.Meta().Departed(server, s.c.IsUp) }
 	if !gone(s.leader()) {
 		return true
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -22,7 +23,7 @@ import (
 // spoil changes a byte in the middle of a file.
 func spoil(t *testing.T, fsys vfs.FS, path string) {
 	t.Helper()
-	b, err := readFile(fsys, path)
+	b, err := host.ReadFile(fsys, path)
 	if err != nil || len(b) == 0 {
 		t.Fatalf("%s: %d bytes, %v", path, len(b), err)
 	}
@@ -113,7 +114,7 @@ func (c *trio) compactLogs(name, subject string) {
 				c.t.Fatal(err)
 			}
 			st.shard.Call(st.rep.Load().Compact)
-			log, _ := s.log.State(st.id)
+			log, _ := s.Log.State(st.id)
 			return log.First > replica.GenesisIndex+1
 		})
 	}
@@ -127,7 +128,7 @@ func testQuarantineOutlastsRestart(t *testing.T) {
 	c, disk := prepareTrio(t, 3), simfs.New(1, simfs.Journal)
 	var full atomic.Bool
 	disk.SetHook(func(op simfs.Op) error {
-		if full.Load() && strings.Contains(op.Path, damagedDir) {
+		if full.Load() && strings.Contains(op.Path, host.DamagedDir) {
 			return errors.New("no room")
 		}
 		return nil
@@ -176,7 +177,7 @@ func testMarksOfEarlierReleaseAreMerged(t *testing.T) {
 	c.start(1)
 	c.settled("KV_b", 3)
 	if c.memberOf(1, "KV_b") == was || c.marked(1, suspectMarking) || !c.marked(1, lostMarking) {
-		t.Errorf("replica %d is now %d, with files %v", was, c.memberOf(1, "KV_b"), filesBelow(t, c.fs[1], "data/"+damagedDir))
+		t.Errorf("replica %d is now %d, with files %v", was, c.memberOf(1, "KV_b"), filesBelow(t, c.fs[1], "data/"+host.DamagedDir))
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/replica"
 )
@@ -22,7 +23,7 @@ func testReplicaWhoseLogIsGoneIsReplaced(t *testing.T) {
 	server, dir := c.servers[2].ServerID(), c.servers[2].opts.Dir
 	was, _ := c.settled("KV_m", 3).On(server)
 	c.stopAll() // No leader remembers what it had acknowledged.
-	if err := c.fs[2].RemoveAll(filepath.Join(dir, walDir)); err != nil {
+	if err := c.fs[2].RemoveAll(filepath.Join(dir, host.WALDir)); err != nil {
 		t.Fatal(err)
 	}
 	c.startAll()
@@ -40,7 +41,7 @@ func TestReplayedRemovalLeavesLogAlone(t *testing.T) {
 func testReplayedRemovalLeavesLogAlone(t *testing.T) {
 	const group = 1 << 40
 	c := newTrio(t, 3).servers[0]
-	if err := writeLog(c.log, replica.Joining(group)); err != nil {
+	if err := host.WriteLog(c.Log, replica.Joining(group)); err != nil {
 		t.Fatal(err)
 	}
 	rc := newReconciler(c)
@@ -48,7 +49,7 @@ func testReplayedRemovalLeavesLogAlone(t *testing.T) {
 	for _, caughtUp := range []bool{false, true} {
 		rc.caughtUp.Store(caughtUp)
 		rc.deleteRemoved()
-		if _, there := c.log.State(group); there == caughtUp {
+		if _, there := c.Log.State(group); there == caughtUp {
 			t.Errorf("caught up: %t, the log is there: %t", caughtUp, there)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
@@ -55,7 +56,7 @@ func (u *upkeep) maintainLoop() {
 	u.updateQuota(time.Now(), true)
 	for round := 0; ; round++ {
 		select {
-		case <-u.c.ctx.Done():
+		case <-u.c.Ctx.Done():
 			return
 		case <-ticker.C:
 		case <-u.room.Low():
@@ -65,15 +66,15 @@ func (u *upkeep) maintainLoop() {
 		u.updateQuota(now, all)
 		u.c.reconciler.expireWaits(now)
 		u.checkMeta()
-		if u.c.identity().format >= meta.FormatLossRows {
-			u.c.log.AllowLossRows()
+		if u.c.Identity().Format >= meta.FormatLossRows {
+			u.c.Log.AllowLossRows()
 		}
 		if u.c.reconciler.isReconciled() && u.due(meta.MetaGroup, u.c.metaEngine, &metaSince, now) {
 			u.c.metaGroup.report(u.c.Meta().Checkpoint())
-			u.c.metaShard.Call(u.c.metaGroup.rep.Load().Compact)
+			u.c.MetaShard.Call(u.c.metaGroup.rep.Load().Compact)
 		}
 		for _, s := range u.c.Streams() {
-			if u.c.ctx.Err() != nil {
+			if u.c.Ctx.Err() != nil {
 				return
 			}
 			if touched := s.touched.Swap(false); touched || all || s.unfinished {
@@ -90,13 +91,13 @@ func (u *upkeep) maintainLoop() {
 // counts as dirty while the group has stale log entries, because a log is truncated only after a checkpoint.
 func (u *upkeep) due(g wal.GroupID, e storage.Engine, since *time.Time, now time.Time) bool {
 	n, back := e.Dirty(), e.Reclaimable()
-	stale := u.c.log.Stale(g)
+	stale := u.c.Log.Stale(g)
 	if n == 0 && back == 0 && stale == 0 {
 		*since = time.Time{}
 		return false
 	}
 	enough := u.checkpointBytes()
-	if u.tight() || back >= enough || stale != 0 && replica.PinsMuch(u.c.log, g, min(stale, e.Applied().Index)) {
+	if u.tight() || back >= enough || stale != 0 && replica.PinsMuch(u.c.Log, g, min(stale, e.Applied().Index)) {
 		return true
 	}
 	if since.IsZero() {
@@ -171,8 +172,8 @@ func checkpoint(s *Stream, l *local) bool {
 
 // checkpointSmall runs as many of the queued checkpoints as the budget allows.
 func (u *upkeep) checkpointSmall() {
-	for _, s := range u.small.take(u.c.log.Stats().Bytes) {
-		if u.c.ctx.Err() != nil {
+	for _, s := range u.small.take(u.c.Log.Stats().Bytes) {
+		if u.c.Ctx.Err() != nil {
 			return
 		}
 		s.maint.Lock()
@@ -207,15 +208,15 @@ func (u *upkeep) tickLoop() {
 	defer ticker.Stop()
 	for {
 		select {
-		case <-u.c.ctx.Done():
+		case <-u.c.Ctx.Done():
 			return
 		case <-ticker.C:
 		}
 		now := time.Now()
 		u.checkStall(now)
 		checkFullDisk(u.c, now)
-		u.c.report("disk", u.room.Relieve(now))
-		u.c.clock.tick()
+		u.c.Report("disk", u.room.Relieve(now))
+		u.c.Clock.Tick()
 		u.timed.tick()
 		env{u.c}.TurnEnd()
 	}
@@ -228,19 +229,19 @@ var _ replica.Machine = (*stream.Stream)(nil)
 func (u *upkeep) checkMeta() {
 	superseded := u.c.rollbacks.superseded()
 	err := cmp.Or(superseded, u.c.metaGroup.rep.Load().Status().Stopped)
-	if err == nil || !isLoss(err) || !u.c.Clustered() || u.c.failure() != nil {
+	if err == nil || !isLoss(err) || !u.c.Clustered() || u.c.Failure() != nil {
 		return
 	}
 	u.c.rollbacks.suspect("the meta group", err)
-	if failed := u.c.records.Write(metaRecord, repair.Record{State: repair.Lost, Text: err.Error()}); failed != nil {
+	if failed := u.c.Records.Write(host.MetaRecord, repair.Record{State: repair.Lost, Text: err.Error()}); failed != nil {
 		u.c.metaGroup.report(fmt.Errorf("mark the local meta group data as lost before the server stops: %w", failed))
 		return // Tried again: started without the mark it would speak as what it was.
 	}
 	if superseded != nil || errors.Is(err, replica.ErrLeftBehind) {
-		u.c.onFatal(fmt.Errorf("local meta group data is outdated: %w; %w", err, ErrRestart))
+		u.c.Fail(fmt.Errorf("local meta group data is outdated: %w; %w", err, host.ErrRestart))
 		return
 	}
-	u.c.onFatal(fmt.Errorf("local meta group data is lost: %w; restart the server to rejoin and resync from its peers", err))
+	u.c.Fail(fmt.Errorf("local meta group data is lost: %w; restart the server to rejoin and resync from its peers", err))
 }
 
 // checkEngine stops the replica if its engine has failed a read, and reports whether the engine is still in use. The repairer

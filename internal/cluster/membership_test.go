@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -264,7 +265,7 @@ func testNoOrphanDeletion(t *testing.T) {
 		}
 		c.Close()
 	}
-	if b, err := readFile(fs, orphan+"/data"); err != nil || string(b) != "precious" {
+	if b, err := host.ReadFile(fs, orphan+"/data"); err != nil || string(b) != "precious" {
 		t.Fatalf("%q %v", b, err)
 	}
 }
@@ -382,15 +383,15 @@ func testNoReplicaBeginsAgainTooEarly(t *testing.T) {
 	defer l.engine.Close()
 	eventually(t, "the meta group is known", c.reconciler.current.Load)
 	c.reconciler.current.Store(false)
-	if err := c.reconciler.beginStreamLog(removed, l, genesisEntry([]uint64{1, 2, 3})); !errors.Is(err, errTooEarly) {
+	if err := c.reconciler.beginStreamLog(removed, l, host.GenesisEntry([]uint64{1, 2, 3})); !errors.Is(err, errTooEarly) {
 		t.Errorf("begun before it is known whether it was removed: %v", err)
 	}
 	c.reconciler.current.Store(true)
-	if err := c.reconciler.beginStreamLog(removed, l, genesisEntry([]uint64{1, 2, 3})); err != nil {
+	if err := c.reconciler.beginStreamLog(removed, l, host.GenesisEntry([]uint64{1, 2, 3})); err != nil {
 		t.Errorf("not begun when it is known: %v", err)
 	}
 	c.reconciler.current.Store(false)
-	if err := writeLog(c.log, replica.Joining(removed.id)); err != nil {
+	if err := host.WriteLog(c.Log, replica.Joining(removed.id)); err != nil {
 		t.Fatal(err)
 	}
 	if err := c.reconciler.beginStreamLog(removed, l, replica.Entry{}); !errors.Is(err, errTooEarly) {
@@ -500,7 +501,7 @@ func TestMoveWithoutDestinationEnds(t *testing.T) {
 			was, _ := before.On(c.servers[from].ServerID())
 			out.Close()
 			time.Sleep(5 * time.Second) // It may have led the meta group.
-			insist(t, "the move", func(done func(error)) { lead.placer.moveReplica(before, was.ID, out.ServerID(), false, done) })
+			insist(t, "the move", func(done func(error)) { lead.placer.MoveReplica(before, was.ID, out.ServerID(), false, done) })
 			c.servers[from].Close()
 			c.start(from)
 			time.Sleep(10 * time.Second)

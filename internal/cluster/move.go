@@ -6,6 +6,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/placer"
 )
 
 // This file implements operator-requested moves: moving one replica, evacuating a server, and canceling a move.
@@ -36,7 +37,7 @@ func (c *Cluster) Evacuate(server uint64) {
 	c.Go(func() {
 		left := 0
 		for _, a := range all {
-			if !c.placer.awaitMoves() {
+			if !c.placer.AwaitMoves() {
 				return
 			}
 			s := c.Stream(a.Account, a.Config.Name)
@@ -51,7 +52,7 @@ func (c *Cluster) Evacuate(server uint64) {
 					left++
 					c.opts.Logger.Warn("Cannot move stream off the evacuated server", "server", name, "account", a.Account, "stream", a.Config.Name, "error", err)
 				}
-			case <-c.ctx.Done():
+			case <-c.Ctx.Done():
 				return
 			}
 		}
@@ -68,7 +69,7 @@ func (s *Stream) RemovePeer(server string, tags []string, done func(error)) {
 		done(api.ErrPeerNotMember)
 		return
 	}
-	if lost := replicaToMove(s.c.Meta(), a, nil); lost != 0 && lost != a.Replicas[i].ID {
+	if lost := placer.ReplicaToMove(s.c.Meta(), a, nil); lost != 0 && lost != a.Replicas[i].ID {
 		// Another replica is on a removed server and must be replaced first. Moving a healthy one first would leave a
 		// two-member group that depends on a single server.
 		refusal := *api.ErrPeerRemap
@@ -76,12 +77,12 @@ func (s *Stream) RemovePeer(server string, tags []string, done func(error)) {
 		done(&refusal)
 		return
 	}
-	to := s.c.placer.replacement(withTags(a, tags), a.Replicas[i].Server)
+	to := s.c.placer.Replacement(withTags(a, tags), a.Replicas[i].Server)
 	if to == 0 {
 		done(api.ErrPeerRemap)
 		return
 	}
-	s.c.placer.moveReplica(a, a.Replicas[i].ID, to, false, done)
+	s.c.placer.MoveReplica(a, a.Replicas[i].ID, to, false, done)
 }
 
 // MoveReplica moves the stream's replica from one server to another, which must satisfy the placement rules. done is
@@ -97,17 +98,17 @@ func (s *Stream) MoveReplica(from, to uint64, done func(error)) {
 		done(api.ErrPeerNotMember)
 	case a.Plan != nil:
 		done(api.ErrMoveInProgress)
-	case !slices.Contains(s.c.placer.replacements(a, from), to):
+	case !slices.Contains(s.c.placer.Replacements(a, from), to):
 		refusal := *api.ErrPeerRemap
 		refusal.Description += fmt.Sprintf(": server %s is offline, already has a replica, or does not satisfy the placement rules", s.c.PeerName(to))
 		done(&refusal)
 	default:
-		s.c.placer.moveReplica(a, r.ID, to, false, done)
+		s.c.placer.MoveReplica(a, r.ID, to, false, done)
 	}
 }
 
 // UniqueTag returns the prefix that marks a server tag as the name of the server's zone, or "" if none is configured.
-func (c *Cluster) UniqueTag() string { return c.placer.rules(nil).UniqueTag }
+func (c *Cluster) UniqueTag() string { return c.placer.Rules(nil).UniqueTag }
 
 // CancelMove cancels a replica move in progress, so that the replicas stay on their original servers. done is called
 // once the meta group has recorded or refused the cancellation.

@@ -144,7 +144,7 @@ func testAddressOfSeveralServersFoundsNothing(t *testing.T) {
 			t.Errorf("server %d founded a cluster", i)
 		default:
 		}
-		if line := s.bootstrapper.waitingFor(); !strings.Contains(line, "to several servers") {
+		if line := s.joiner.WaitingFor(); !strings.Contains(line, "to several servers") {
 			t.Errorf("server %d says: %s", i, line)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -55,7 +56,7 @@ type Options struct {
 	Hooks  Hooks
 	Logger *slog.Logger
 
-	// MessagesOnly runs a server without streams; see startMessages. It requires Route, and does not use FS, Dir or
+	// MessagesOnly runs a server without streams; see StartMessages. It requires Route, and does not use FS, Dir or
 	// Hooks.
 	MessagesOnly bool
 
@@ -102,3 +103,12 @@ type Options struct {
 	// OnFatal is called once if the server must stop, for example because its log has failed. It must not block.
 	OnFatal func(error)
 }
+
+// Route configures the connections to the other servers of the cluster.
+type Route = host.Route
+
+// ErrRestart marks a fatal error after which the server should be started again immediately.
+var ErrRestart = host.ErrRestart
+
+// Owns reports whether a name in a data directory belongs to a server or its tools.
+func Owns(name string) bool { return host.Owns(name) }

@@ -9,5 +9,5 @@ import (
 
 // Origin identifies an account of this cluster, for backups.
 func (c *Cluster) Origin(account string) *api.ListOrigin {
-	return &api.ListOrigin{Cluster: fmt.Sprintf("%016x", c.identity().cluster), Account: account, Time: time.Unix(0, c.clock.now()).UTC()}
+	return &api.ListOrigin{Cluster: fmt.Sprintf("%016x", c.Identity().Cluster), Account: account, Time: time.Unix(0, c.Clock.Now()).UTC()}
 }

@@ -6,7 +6,9 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -15,11 +17,11 @@ import (
 )
 
 // incarnationSeed returns the random part of a new stream's id, or 0 if some server is too old to support random ids.
-func incarnationSeed(p *peers) uint64 {
+func incarnationSeed(p *peers.Peers) uint64 {
 	if !p.Understands(meta.FormatIncarnations) {
 		return 0
 	}
-	return randomID()
+	return host.RandomID()
 }
 
 // identityOf returns the identity that a replica's stored data must match.
@@ -31,12 +33,12 @@ func identityOf(a *meta.Stream, member uint64) stream.Identity {
 	return id
 }
 
-// quarantineOrphans finds local data of Raft groups that the meta group has no record of, and moves it to damagedDir.
+// quarantineOrphans finds local data of Raft groups that the meta group has no record of, and moves it to DamagedDir.
 // It runs once after each start. Either the meta group was restored from a snapshot that predates the group, or the
 // group was deleted while this server had no meta group data. The two cases look the same, so the data is kept.
 func (rc *reconciler) quarantineOrphans() {
 	c := rc.c
-	if rc.swept || !rc.caughtUp.Load() || len(rc.removed.all) > 0 || c.ctx.Err() != nil {
+	if rc.swept || !rc.caughtUp.Load() || len(rc.removed.all) > 0 || c.Ctx.Err() != nil {
 		return
 	}
 	known := map[wal.GroupID]bool{meta.MetaGroup: true}
@@ -47,7 +49,7 @@ func (rc *reconciler) quarantineOrphans() {
 		return
 	}
 	rc.swept = true
-	logs := slices.DeleteFunc(c.log.Groups(), func(g wal.GroupID) bool { return known[g] })
+	logs := slices.DeleteFunc(c.Log.Groups(), func(g wal.GroupID) bool { return known[g] })
 	orphans, err := c.stores.replicasExcept(known, len(logs) > 0)
 	if err != nil {
 		c.opts.Logger.Warn("Cannot scan the data directory for orphaned data of unknown streams", "error", err)
@@ -63,14 +65,14 @@ func (rc *reconciler) quarantineOrphans() {
 			c.opts.Logger.Warn("Cannot quarantine orphaned data of an unknown stream", "replica", o.name, "error", err)
 			continue
 		}
-		path := filepath.Join(c.opts.Dir, damagedDir, o.name)
+		path := filepath.Join(c.opts.Dir, host.DamagedDir, o.name)
 		if o.kind == storeRocks {
 			path = c.stores.storagePath(o.local)
 		}
 		c.opts.Logger.Warn("Quarantined data of a stream that the cluster does not know", "stream", name, "replica", o.name, "path", path)
 	}
 	for _, g := range logs {
-		c.log.Submit([]wal.Update{{Group: g, Remove: true}}, nil)
+		c.Log.Submit([]wal.Update{{Group: g, Remove: true}}, nil)
 	}
 }
 
@@ -85,7 +87,7 @@ type orphan struct {
 func (st *stores) replicasExcept(known map[wal.GroupID]bool, database bool) (all []orphan, err error) {
 	kinds := []storeKind{storeFile}
 	if database {
-		if _, err := st.host.opts.FS.Stat(filepath.Join(st.host.opts.Dir, rocksDir)); err == nil {
+		if _, err := st.host.Options.FS.Stat(filepath.Join(st.host.Options.Dir, host.RocksDir)); err == nil {
 			kinds = append(kinds, storeRocks)
 		}
 	}
@@ -108,16 +110,16 @@ func (st *stores) replicasExcept(known map[wal.GroupID]bool, database bool) (all
 	return all, nil
 }
 
-// quarantine moves a replica's storage to damagedDir when the meta group has no record of the replica. It first applies
+// quarantine moves a replica's storage to DamagedDir when the meta group has no record of the replica. It first applies
 // the replica's log to the storage, so that the log is no longer needed. It returns the name of the stream, if the
 // storage has one.
 func (st *stores) quarantine(o orphan) (name string, err error) {
-	if log, ok := st.host.log.State(o.group); ok && log.Last > 0 {
+	if log, ok := st.host.Log.State(o.group); ok && log.Last > 0 {
 		if name, err = st.applyLog(o, log.First); err != nil && !isLoss(err) {
 			return "", err
 		}
 	}
-	if err := durable.MakeDir(st.host.opts.FS, filepath.Join(st.host.opts.Dir, damagedDir)); err != nil {
+	if err := durable.MakeDir(st.host.Options.FS, filepath.Join(st.host.Options.Dir, host.DamagedDir)); err != nil {
 		return "", err
 	}
 	return name, st.keepAside(o.local)
@@ -131,13 +133,13 @@ func (st *stores) applyLog(o orphan, first uint64) (name string, err error) {
 	defer func() { err = errors.Join(err, engine.Close()) }()
 	var begin replica.Entry
 	if first == replica.GenesisIndex+1 {
-		begin = genesisEntry([]uint64{o.id})
+		begin = host.GenesisEntry([]uint64{o.id})
 	}
 	m, err := stream.Open(engine, begin)
 	if err != nil {
 		return "", err
 	}
-	_, err = replica.ForceSingle(st.host.log, o.group, o.id, m, m.ApplyConf)
+	_, err = replica.ForceSingle(st.host.Log, o.group, o.id, m, m.ApplyConf)
 	m.TakeFrozen().Release()
 	if cfg := m.Config(); cfg != nil {
 		name = cfg.Name

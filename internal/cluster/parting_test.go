@@ -13,8 +13,10 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/consistency"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/wal"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -35,7 +37,7 @@ func (c *trio) goAlone(server int, stream string) {
 	if err := r.open(); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.c.openFiles(r.c.identity()); err != nil {
+	if err := r.c.openFiles(r.c.Identity()); err != nil {
 		t.Fatal(err)
 	}
 	s := &Stream{key: meta.Key{Account: "$G", Name: stream}}
@@ -45,7 +47,7 @@ func (c *trio) goAlone(server int, stream string) {
 	if err := r.openReplica(s, l); err != nil {
 		t.Fatal(err)
 	}
-	u, err := replica.ForceSingle(r.c.log, s.id, l.id, l.machine, l.machine.ApplyConf)
+	u, err := replica.ForceSingle(r.c.Log, s.id, l.id, l.machine, l.machine.ApplyConf)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -55,7 +57,7 @@ func (c *trio) goAlone(server int, stream string) {
 	u.Hard.Commit++
 	u.Entries = append(u.Entries, wal.Entry{Index: u.Hard.Commit, Term: u.Hard.Term})
 	written := make(chan error, 1)
-	r.c.log.Submit([]wal.Update{u}, func(err error) { written <- err })
+	r.c.Log.Submit([]wal.Update{u}, func(err error) { written <- err })
 	if err := <-written; err != nil {
 		t.Fatal(err)
 	}
@@ -184,7 +186,7 @@ func (c *trio) choose(server int) { c.remark(server, "") }
 
 func (c *trio) remark(server int, marking string) {
 	c.t.Helper()
-	dir, n := "data/"+damagedDir, 0
+	dir, n := "data/"+host.DamagedDir, 0
 	names, err := c.fs[server].List(dir)
 	if err != nil {
 		c.t.Fatal(err)
@@ -212,11 +214,11 @@ func (c *trio) remark(server int, marking string) {
 // A server of an earlier version is told nothing that it does not know: it would close the connection.
 func TestStandingsAreForThoseWhoKnowThem(t *testing.T) {
 	c := New(Options{})
-	for server, g := range map[uint64]greeting{1: {Standings: true}, 2: {Compares: true}, 3: {Standings: true}} {
-		c.accept(peer.Hello{Server: server, Name: fmt.Sprint(server)}, g)
-		c.setUp(server, server != 3)
+	for server, g := range map[uint64]peers.Greeting{1: {Standings: true}, 2: {Compares: true}, 3: {Standings: true}} {
+		c.AcceptPeer(peer.Hello{Server: server, Name: fmt.Sprint(server)}, g)
+		c.SetUp(server, server != 3)
 	}
-	servers, now := checkedServers{c.host, c.peers}, time.Now().Add(time.Minute)
+	servers, now := checkedServers{c.Host, c.Peers}, time.Now().Add(time.Minute)
 	for server, want := range map[uint64]bool{1: true, 2: false, 3: false} {
 		if got := servers.Peer(server).Wants(now, now.Add(-time.Second)); got != want {
 			t.Errorf("server %d is told: %v", server, got)
@@ -463,11 +465,11 @@ func (c *trio) fork(server, entriesBehind int) {
 	if err := r.open(); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.c.openFiles(r.c.identity()); err != nil {
+	if err := r.c.openFiles(r.c.Identity()); err != nil {
 		t.Fatal(err)
 	}
-	st, _ := r.c.log.State(id)
-	entries, err := r.c.log.Entries(nil, id, st.First, st.Last+1, 1<<20)
+	st, _ := r.c.Log.State(id)
+	entries, err := r.c.Log.Entries(nil, id, st.First, st.Last+1, 1<<20)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -476,7 +478,7 @@ func (c *trio) fork(server, entriesBehind int) {
 		entries[i].Hash = 0
 	}
 	begin := &wal.Position{Index: replica.GenesisIndex, Term: replica.GenesisTerm}
-	if err := writeLog(r.c.log, wal.Update{Group: id, Reset: begin, Entries: entries, Hard: &st.Hard}); err != nil {
+	if err := host.WriteLog(r.c.Log, wal.Update{Group: id, Reset: begin, Entries: entries, Hard: &st.Hard}); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/cluster/peers"
 )
 
 // A rolled-back server gets no replica of a stream that its version does not support, and no such stream is created.
@@ -19,16 +20,16 @@ func testEarlierVersionPutBack(t *testing.T) {
 	c.startAll()
 	s, other := c.servers[0], c.servers[1].ServerID()
 	eventually(t, "all to say what they understand", func() bool { return s.Understands(meta.FormatHeld) })
-	s.accept(peer.Hello{Server: other, Name: "n1"}, greeting{MetaFormat: meta.FormatBatches - 1})
+	s.AcceptPeer(peer.Hello{Server: other, Name: "n1"}, peers.Greeting{MetaFormat: meta.FormatBatches - 1})
 	if s.Understands(meta.FormatBatches) || !s.Understands(meta.FormatBatches-1) {
 		t.Error("goes by what the server said before")
 	}
 	plain, counters := bucket("a", 1, api.FileStorage), bucket("a", 1, api.FileStorage)
 	counters.AllowMsgCounter = true
-	if !slices.Contains(s.placer.free(&meta.Stream{Config: *plain}, 0), other) {
+	if !slices.Contains(s.placer.Free(&meta.Stream{Config: *plain}, 0), other) {
 		t.Error("the server gets no replica at all")
 	}
-	if slices.Contains(s.placer.free(&meta.Stream{Config: *counters}, 0), other) {
+	if slices.Contains(s.placer.Free(&meta.Stream{Config: *counters}, 0), other) {
 		t.Error("the server gets a replica of a stream that it does not know how to count in")
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
+	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/wal"
@@ -25,8 +27,8 @@ const quorumLossHelp = `see "A bucket has lost its quorum" in docs/recovery.md`
 
 // quorumDiagnoser determines why streams have no leader. It runs on the reconciler's goroutine.
 type quorumDiagnoser struct {
-	host    *host
-	peers   *peers
+	host    *host.Host
+	peers   *peers.Peers
 	after   time.Duration
 	surveys map[wal.GroupID]*survey // of the streams without a leader
 }
@@ -44,7 +46,7 @@ type receivedReport struct {
 	at time.Time
 }
 
-func newQuorumDiagnoser(h *host, p *peers, after time.Duration) *quorumDiagnoser {
+func newQuorumDiagnoser(h *host.Host, p *peers.Peers, after time.Duration) *quorumDiagnoser {
 	return &quorumDiagnoser{host: h, peers: p, after: cmp.Or(after, quorumLossAfter), surveys: make(map[wal.GroupID]*survey)}
 }
 
@@ -86,11 +88,11 @@ func (d *quorumDiagnoser) forget(s *Stream) {
 func (d *quorumDiagnoser) diagnose(s *Stream, v *survey) (why, text string) {
 	if silent := d.unreachable(s); len(silent) > 0 {
 		why = "no leader, and these servers with a replica do not answer: " + strings.Join(silent, ", ")
-		if !d.peers.reachesMajority() {
+		if !d.peers.ReachesMajority() {
 			return why + " (minority)", why + ". This server reaches no majority of the cluster, so the others may be serving without it; " +
-				"check their state and the connections to them" + d.peers.connectionErrors()
+				"check their state and the connections to them" + d.peers.ConnectionErrors()
 		}
-		return why, fmt.Sprintf("%s. Start them (if their data is gone, %s)%s", why, quorumLossHelp, d.peers.connectionErrors())
+		return why, fmt.Sprintf("%s. Start them (if their data is gone, %s)%s", why, quorumLossHelp, d.peers.ConnectionErrors())
 	}
 	here := d.lostLocalMembers(s)
 	if own := d.localReport(s); own != nil {
@@ -115,7 +117,7 @@ func (d *quorumDiagnoser) diagnose(s *Stream, v *survey) (why, text string) {
 }
 
 func (d *quorumDiagnoser) departed(server uint64) bool {
-	return d.host.Meta().Departed(server, d.peers.isUp)
+	return d.host.Meta().Departed(server, d.peers.IsUp)
 }
 
 // lostLocalMembers returns log reports for this server's lost replicas that are still voters. They remain voters
@@ -127,7 +129,7 @@ func (d *quorumDiagnoser) lostLocalMembers(s *Stream) (all []replica.Remains) {
 		if r.Server != d.host.ServerID() || r.ID == self.ID || !slices.Contains(a.Lost, r.ID) {
 			continue
 		}
-		if d.host.records.Get(engineName(s.id, r.ID)).State == repair.Lost {
+		if d.host.Records.Get(engineName(s.id, r.ID)).State == repair.Lost {
 			all = append(all, replica.Remains{Member: r.ID, Lost: true})
 		}
 	}
@@ -136,7 +138,7 @@ func (d *quorumDiagnoser) lostLocalMembers(s *Stream) (all []replica.Remains) {
 
 // localReport describes what is left of the local replica's log. It returns nil if that cannot be determined now.
 func (d *quorumDiagnoser) localReport(s *Stream) *replica.Remains {
-	st, _ := d.host.log.State(s.id)
+	st, _ := d.host.Log.State(s.id)
 	switch h := s.health.get(); {
 	case !h.Established():
 		return nil // A report must remain true after a crash.
@@ -194,7 +196,7 @@ func (v *survey) fresh() (all []replica.Remains) {
 // restarted.
 func (d *quorumDiagnoser) unreachable(s *Stream) (all []string) {
 	for _, r := range s.Assignment().Replicas {
-		if !d.peers.connected(r.Server) && !d.departed(r.Server) {
+		if !d.peers.Connected(r.Server) && !d.departed(r.Server) {
 			all = append(all, fmt.Sprintf("%q", d.peers.PeerName(r.Server)))
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/sys/durable"
@@ -132,7 +133,7 @@ func (c *trio) freeze(servers ...int) {
 
 func (c *trio) leaveMark(i int, name, text string) {
 	c.t.Helper()
-	const dir = "data/" + damagedDir
+	const dir = "data/" + host.DamagedDir
 	if err := errors.Join(durable.MakeDir(c.fs[i], dir), durable.Replace(c.fs[i], dir+"/"+name, ".new", []byte(text))); err != nil {
 		c.t.Fatal(err)
 	}

@@ -12,7 +12,7 @@ import (
 // usage adapts this server's log and engines to quota.Stores.
 type usage struct{ c *Cluster }
 
-func (u usage) LogFull() bool { return u.c.log.NoSpace() }
+func (u usage) LogFull() bool { return u.c.Log.NoSpace() }
 
 func (u usage) Held() (held quota.Bytes) {
 	streams := u.c.Streams()
@@ -53,10 +53,10 @@ func (u usage) sum(of func(*local) int64) (bytes int64) {
 // updateQuota refreshes the measured storage use and free disk space, and lets a write-ahead log that is out of space
 // retry.
 func (u *upkeep) updateQuota(now time.Time, thorough bool) {
-	if u.c.log.NoSpace() {
-		u.c.log.LookForSpace()
+	if u.c.Log.NoSpace() {
+		u.c.Log.LookForSpace()
 	}
-	u.c.report("disk", u.room.Count(now, thorough))
+	u.c.Report("disk", u.room.Count(now, thorough))
 }
 
 // CountStorage measures the storage that this server's max_file and max_mem apply to. It is called once the streams are

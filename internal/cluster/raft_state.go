@@ -47,12 +47,12 @@ func (g *group) raftState(r *replica.Replica) RaftState {
 	conf := s.Status.Conf
 	s.Learner = slices.Contains(conf.GetLearners(), r.ID())
 	s.Lacking = s.Status.LogOnly || s.Status.Applied < replica.GenesisIndex
-	s.Log, _ = g.c.log.State(g.id)
+	s.Log, _ = g.c.Log.State(g.id)
 	s.Vote = g.server(s.Log.Hard.Vote)
-	if t, err := g.c.log.Term(g.id, s.Log.Last); err == nil { // Else it was cut off meanwhile.
+	if t, err := g.c.Log.Term(g.id, s.Log.Last); err == nil { // Else it was cut off meanwhile.
 		s.LastTerm = t
 	}
-	if at := g.since.get(); !at.IsZero() && s.Leader != 0 {
+	if at := g.since.Get(); !at.IsZero() && s.Leader != 0 {
 		s.Since = at
 	}
 	for _, m := range g.seats() {

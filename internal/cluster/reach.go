@@ -4,7 +4,7 @@ package cluster
 // not know them all, so it is isolated if it reaches none.
 func (c *Cluster) Isolated() bool {
 	if c.opts.MessagesOnly {
-		return len(c.met()) == 0
+		return len(c.StoragePeers()) == 0
 	}
 	m := c.Meta()
 	if m == nil || !c.Clustered() {
@@ -27,7 +27,7 @@ func (s *Stream) ReachesLeader() bool {
 	case s.rep.Load() == nil, leader == s.c.ServerID():
 		return s.c.reachesMostOf(s.Servers())
 	default:
-		return leader != 0 && s.c.responsive(leader)
+		return leader != 0 && s.c.Responsive(leader)
 	}
 }
 
@@ -35,7 +35,7 @@ func (s *Stream) ReachesLeader() bool {
 func (c *Cluster) reachesMostOf(servers []uint64) bool {
 	reached := 0
 	for _, id := range servers {
-		if id == c.ServerID() || c.responsive(id) {
+		if id == c.ServerID() || c.Responsive(id) {
 			reached++
 		}
 	}

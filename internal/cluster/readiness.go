@@ -6,7 +6,9 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/cleatkv/cleat/internal/cluster/membership"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/placer"
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/replica"
 )
@@ -30,7 +32,7 @@ var errMetaElection = fmt.Errorf("%w", errNoMetaLeader)
 // replicas are catching up forwards requests, and an election or an unavailable stream affects all servers alike.
 func (c *Cluster) Serving() error {
 	if c.opts.MessagesOnly {
-		return c.checkGateway()
+		return c.CheckGateway()
 	}
 	if err := c.MetaHealthy(); err != nil && !errors.Is(err, errMetaElection) {
 		return err
@@ -43,7 +45,7 @@ func (c *Cluster) Serving() error {
 			return err
 		}
 	}
-	return c.checkPartition()
+	return c.CheckPartition()
 }
 
 // checkMetaMembership returns an error until this server has caught up with the meta group and is a voter in it. Being
@@ -55,11 +57,11 @@ func checkMetaMembership(c *Cluster) error {
 	case !c.reconciler.caughtUp.Load():
 		return errMetaBehind
 	}
-	m, conf, self := c.Meta(), c.metaGroup.status().Conf, c.identity().member
+	m, conf, self := c.Meta(), c.metaGroup.status().Conf, c.Identity().Member
 	if own := m.Server(c.ServerID()); own != nil && own.Removed {
 		return errRemoved
 	}
-	if err := checkOwnName(c.host); err != nil {
+	if err := membership.CheckOwnName(c.Host); err != nil {
 		return err
 	}
 	joint := len(conf.GetVotersOutgoing()) > 0
@@ -87,24 +89,24 @@ func checkMissingReplica(s *Stream) error {
 	if planted.HealthyTooEarly.On() || !s.c.Clustered() {
 		return nil
 	}
-	short, from := missing(a), uint64(0)
+	short, from := placer.Missing(a), uint64(0)
 	for _, r := range a.Members() {
 		switch server := m.Server(r.Server); {
 		case server == nil || !server.Removed:
 		case server.Name != s.c.opts.Name:
-			if !s.c.isUp(r.Server) {
+			if !s.c.IsUp(r.Server) {
 				short, from = max(short, 1), r.Server
 			}
-		case a.Plan == nil && s.c.placer.replacement(a, r.Server) == 0:
+		case a.Plan == nil && s.c.placer.Replacement(a, r.Server) == 0:
 			return errors.New("this server replaces a removed server, whose replica cannot be rebuilt because no server satisfies the stream's placement")
 		default:
 			return errors.New("this server replaces a removed server, whose replica has not been rebuilt yet")
 		}
 	}
-	if short == 0 || slices.ContainsFunc(m.Servers(), func(o *meta.Server) bool { return o.Member > s.c.identity().member }) {
+	if short == 0 || slices.ContainsFunc(m.Servers(), func(o *meta.Server) bool { return o.Member > s.c.Identity().Member }) {
 		return nil
 	}
-	if free := s.c.placer.free(a, from); len(free) >= short && slices.Contains(free, s.c.ServerID()) {
+	if free := s.c.placer.Free(a, from); len(free) >= short && slices.Contains(free, s.c.ServerID()) {
 		return fmt.Errorf("the stream has fewer than %d replicas, and the missing ones have not been rebuilt yet", a.Config.Replicas)
 	}
 	return nil

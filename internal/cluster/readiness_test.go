@@ -13,6 +13,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/placer"
 	"github.com/cleatkv/cleat/sim/simnet"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -42,7 +43,7 @@ func (c *trio) awaitHealthy(i int) {
 // fill creates more buckets than are healed at a time, each with one key.
 func (c *trio) fill(replicas int) (names []string) {
 	c.t.Helper()
-	for i := range 2*movesMax + 1 {
+	for i := range 2*placer.MovesMax + 1 {
 		name := fmt.Sprint("b", i)
 		create(c.t, c.servers[0], bucket(name, replicas, api.FileStorage))
 		c.putAnywhere(0, "KV_"+name, "$KV."+name+".k", "v")
@@ -80,7 +81,7 @@ func TestReplacementIsNotHealthyWithoutItsMetaSeat(t *testing.T) {
 		for i := range c.servers {
 			c.wipe(i)
 			c.awaitHealthy(i)
-			if s := c.servers[i]; !slices.Contains(s.metaGroup.status().Conf.GetVoters(), s.identity().member) {
+			if s := c.servers[i]; !slices.Contains(s.metaGroup.status().Conf.GetVoters(), s.Identity().Member) {
 				t.Fatalf("n%d is healthy and does not vote", i)
 			}
 		}
@@ -155,7 +156,7 @@ func TestLostStreamsBlockNothing(t *testing.T) {
 			c := prepareTrio(t, 3)
 			c.more = func(o *Options) { o.Route.Tags = []string{o.Name} }
 			c.startAll()
-			for i := range movesMax + 1 {
+			for i := range placer.MovesMax + 1 {
 				cfg := bucket(fmt.Sprint("a", i), 1, api.FileStorage)
 				cfg.Placement = &api.Placement{Tags: []string{"n2"}}
 				create(t, c.servers[0], cfg)
@@ -175,7 +176,7 @@ func TestLostStreamsBlockNothing(t *testing.T) {
 			eventually(t, "the successor is known", func() bool { return c.servers[0].Meta().Server(n2.ServerID()) != nil })
 			for _, s := range c.servers[0].Meta().Streams("") {
 				if stuck && len(s.Replicas) == 1 {
-					c.servers[0].placer.moveReplica(s, s.Replicas[0].ID, n2.ServerID(), false, func(error) {})
+					c.servers[0].placer.MoveReplica(s, s.Replicas[0].ID, n2.ServerID(), false, func(error) {})
 				}
 			}
 			began := time.Now()
@@ -194,7 +195,7 @@ func TestLostStreamsBlockNothing(t *testing.T) {
 					t.Errorf("n%d: plan %+v, health %v", i, lost.Assignment().Plan, s.Healthy())
 				}
 			}
-			if n := log.count("KV_a0"); n != 1 || log.count("lost its quorum for good") != movesMax+1 {
+			if n := log.count("KV_a0"); n != 1 || log.count("lost its quorum for good") != placer.MovesMax+1 {
 				t.Errorf("the loss of one bucket is logged %d times", n)
 			}
 		})

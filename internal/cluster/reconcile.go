@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/planted"
@@ -54,10 +55,10 @@ func (rc *reconciler) reconcileLoop() {
 	defer ticker.Stop()
 	for {
 		select {
-		case <-rc.c.ctx.Done():
+		case <-rc.c.Ctx.Done():
 			return
 		case <-ticker.C:
-			rc.c.markFormat(rc.c.Meta().Floor()) // It may have failed on a full disk.
+			rc.c.MarkFormat(rc.c.Meta().Floor()) // It may have failed on a full disk.
 			rc.c.repairer.tick()
 			rc.shareLosses()
 			rc.releaseEvidence()
@@ -76,7 +77,7 @@ func (rc *reconciler) reconcileLoop() {
 			continue
 		case <-rc.kick:
 		}
-		rc.c.markFormat(rc.c.Meta().Floor())
+		rc.c.MarkFormat(rc.c.Meta().Floor())
 		if rc.heard.Swap(false) {
 			rc.current.Store(true)
 		}
@@ -89,7 +90,7 @@ func (rc *reconciler) reconcileLoop() {
 		}
 		rc.changes.beginRound()
 		for rc.changes.due > 0 {
-			if rc.c.ctx.Err() != nil {
+			if rc.c.Ctx.Err() != nil {
 				return
 			}
 			rc.reconcileNext()
@@ -110,7 +111,7 @@ func (rc *reconciler) releaseEvidence() {
 	pending := func(s *Stream) bool { return !s.health.get().Established() }
 	if rc.caughtUp.Load() && !rc.recorded && !slices.ContainsFunc(rc.c.Streams(), pending) {
 		rc.recorded = true
-		rc.c.log.LossesRecorded()
+		rc.c.Log.LossesRecorded()
 	}
 }
 
@@ -118,7 +119,7 @@ func (rc *reconciler) releaseEvidence() {
 func (rc *reconciler) reconcile(k meta.Key) error {
 	want := rc.c.Meta().Stream(k)
 	if want != nil && want.Plan != nil {
-		defer rc.c.placer.notePlan()
+		defer rc.c.placer.NotePlan()
 	}
 	have := rc.c.Stream(k.Account, k.Name)
 	var dropped error
@@ -141,7 +142,7 @@ func (rc *reconciler) reconcile(k meta.Key) error {
 // addStream makes a stream known on this server, with its local replica if it is to have one.
 func (rc *reconciler) addStream(a *meta.Stream) error {
 	s := &Stream{key: meta.Key{Account: a.Account, Name: a.Config.Name}}
-	s.group = newGroup(rc.c, wal.GroupID(a.Group), rc.c.shardOf(a.Account, wal.GroupID(a.Group), env{rc.c}), s)
+	s.group = newGroup(rc.c, wal.GroupID(a.Group), rc.c.ShardOf(a.Account, wal.GroupID(a.Group), env{rc.c}), s)
 	s.assign.Store(a)
 	err := rc.openLocal(s)
 	// Before the replica runs: what subscribes to the stream's subjects must not miss its start. And before the stream can be found here:
@@ -234,21 +235,21 @@ func (rc *reconciler) openEngine(s *Stream, l *local) (err error) {
 	a := s.Assignment()
 	var begin replica.Entry
 	if a.Founded(l.id) {
-		begin = genesisEntry(a.Genesis)
+		begin = host.GenesisEntry(a.Genesis)
 	}
 	if l.kind == storeMemory && (len(a.Members()) == 1 || planted.MemoryReborn.On()) {
 		// Its messages did not survive the last process, so its log must not either.
-		if _, ok := rc.c.log.State(s.id); ok {
-			rc.c.log.Submit([]wal.Update{{Group: s.id, Remove: true}}, func(error) {})
+		if _, ok := rc.c.Log.State(s.id); ok {
+			rc.c.Log.Submit([]wal.Update{{Group: s.id, Remove: true}}, func(error) {})
 		}
 		if len(a.Members()) == 1 {
-			begin = genesisEntry([]uint64{l.id}) // Those with whom it began, or from whom it had all, are members no more.
+			begin = host.GenesisEntry([]uint64{l.id}) // Those with whom it began, or from whom it had all, are members no more.
 			if a.Founded(l.id) && len(a.Genesis) > 1 {
 				// A log that begins at the genesis would be replayed on the founders' membership, once there are other members again.
 				u := replica.Genesis(s.id)
 				begin.Index++
 				u.Reset.Index, u.Hard.Commit = begin.Index, begin.Index
-				rc.c.log.Submit([]wal.Update{u}, func(error) {})
+				rc.c.Log.Submit([]wal.Update{u}, func(error) {})
 			}
 		}
 	}
@@ -262,12 +263,12 @@ func (rc *reconciler) openEngine(s *Stream, l *local) (err error) {
 	if l.engine, err = store.Open(l.name, engineOptions(&a.Config)); err != nil {
 		return rc.c.stores.refusedBy(l, len(a.Members()), err)
 	}
-	_, logged := rc.c.log.State(s.id)
+	_, logged := rc.c.Log.State(s.id)
 	if err := rc.beginStreamLog(s, l, begin); err != nil {
 		return err
 	}
 	if !logged && len(a.Members()) == 1 && rc.c.Clustered() {
-		rc.c.witness.reportOnceSynced() // No other server would notice if a restored disk lacked this replica.
+		rc.c.witness.ReportOnceSynced() // No other server would notice if a restored disk lacked this replica.
 	}
 	if l.machine, err = stream.Open(l.engine, begin); err != nil {
 		return err
@@ -281,7 +282,7 @@ func (rc *reconciler) openReplica(s *Stream) error {
 	if l == nil || s.rep.Load() != nil || !s.health.state().MayRun() {
 		return nil
 	}
-	s.awaits.set(time.Now())
+	s.awaits.Set(time.Now())
 	err := s.start(replica.Config{ID: l.id, Machine: l.machine, First: len(a.Genesis) > 0 && a.Genesis[0] == l.id, Clock: s.logTime})
 	rc.c.repairer.opened(s, l.id, err)
 	if err != nil {
@@ -315,7 +316,7 @@ func (rc *reconciler) dropLocal(s *Stream) error {
 	s.rep.Store(nil)
 	abandoned := rc.abandoned(s.id)
 	if !abandoned {
-		rc.c.log.Submit([]wal.Update{{Group: s.id, Remove: true}}, func(error) {})
+		rc.c.Log.Submit([]wal.Update{{Group: s.id, Remove: true}}, func(error) {})
 	}
 	// Readers let go before it is closed.
 	s.local.Store(nil)
@@ -359,7 +360,7 @@ func closeRemoved(s *Stream) {
 // learnIssued finds out which ids were issued before this server was started: as of the first time that it
 // hears from a majority of the meta group.
 func (rc *reconciler) learnIssued() {
-	for rc.c.ctx.Err() == nil {
+	for rc.c.Ctx.Err() == nil {
 		told := make(chan error, 1)
 		rc.c.ReadMeta(func(err error) { told <- err })
 		select {
@@ -370,11 +371,11 @@ func (rc *reconciler) learnIssued() {
 				rc.wake()
 				return
 			}
-		case <-rc.c.ctx.Done():
+		case <-rc.c.Ctx.Done():
 		}
 		select {
 		case <-time.After(tickEvery):
-		case <-rc.c.ctx.Done():
+		case <-rc.c.Ctx.Done():
 		}
 	}
 }
@@ -395,7 +396,7 @@ var errTooEarly = errors.New("cluster: cannot open the replica until this server
 // beginStreamLog gives a stream's replica a log, if it has none yet, and finds out whether it has lost
 // what it held.
 func (rc *reconciler) beginStreamLog(s *Stream, l *local, begin replica.Entry) error {
-	st, ok := rc.c.log.State(s.id)
+	st, ok := rc.c.Log.State(s.id)
 	at := l.engine.Applied()
 	joins := begin.Index == 0
 	empty := at.Index <= begin.Index
@@ -415,12 +416,12 @@ func (rc *reconciler) beginStreamLog(s *Stream, l *local, begin replica.Entry) e
 		if !joins {
 			u = replica.Genesis(s.id)
 		}
-		rc.c.log.Submit([]wal.Update{u}, func(error) {})
+		rc.c.Log.Submit([]wal.Update{u}, func(error) {})
 		return nil
 	case empty && ok && st.First > begin.Index+1, empty && joins && ok:
 		return fmt.Errorf("%w: its storage %s is empty, but its log is not", replica.ErrStateLost, l.name)
 	}
-	err := rc.c.createLog(s.id, l.engine, begin, "its storage "+l.name)
+	err := rc.c.CreateLog(s.id, l.engine, begin, "its storage "+l.name)
 	if err != nil && !isLoss(err) {
 		err = fmt.Errorf("%w: %w", replica.ErrLost, err)
 	}

@@ -113,7 +113,7 @@ func (rc *reconciler) runHook(hook func(*Stream), s *Stream, subjects int) {
 			return
 		case <-rc.kick:
 		}
-		if rc.takeChanges(); rc.c.ctx.Err() == nil && rc.reconcileNext() {
+		if rc.takeChanges(); rc.c.Ctx.Err() == nil && rc.reconcileNext() {
 			rc.wake()
 		}
 	}

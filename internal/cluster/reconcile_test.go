@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -56,7 +57,7 @@ func TestRemovedReplicaLeavesSuccessorsLogAlone(t *testing.T) {
 				t.Fatalf("the successor does not run beside the old storage: %v", err)
 			}
 			s.closeReplica()
-			succeed(t, writeLog(c.log, wal.Update{Group: group, Hard: &wal.HardState{Term: term, Vote: 8}}))
+			succeed(t, host.WriteLog(c.Log, wal.Update{Group: group, Hard: &wal.HardState{Term: term, Vote: 8}}))
 			c.Close()
 
 			servers.start(0)
@@ -69,7 +70,7 @@ func TestRemovedReplicaLeavesSuccessorsLogAlone(t *testing.T) {
 			rc.current.Store(true)
 			s.assign.Store(&next)
 			succeed(t, rc.matchReplica(s))
-			if st, _ := c.log.State(group); st.Hard.Term != term || st.Hard.Vote != 8 || s.rep.Load() == nil {
+			if st, _ := c.Log.State(group); st.Hard.Term != term || st.Hard.Vote != 8 || s.rep.Load() == nil {
 				t.Errorf("the successor does not run with its vote: %+v", st)
 			}
 		})
@@ -85,7 +86,7 @@ func TestEvidenceStaysUntilLossesAreRecorded(t *testing.T) {
 		record   error // the outcome of writing it
 		evident  bool  // at the start
 	}{{false, nil, true}, {true, syscall.ENOSPC, true}, {true, nil, true}, {true, nil, false}} {
-		log, err := wal.Open(wal.Options{FS: fs, Dir: walDir, ServerID: 1, ClusterID: 1, Existing: true})
+		log, err := wal.Open(wal.Options{FS: fs, Dir: host.WALDir, ServerID: 1, ClusterID: 1, Existing: true})
 		succeed(t, err)
 		if st, _ := log.State(lostGroup); (st.Damage != nil) != life.evident {
 			t.Errorf("start %d: damage: %v", i, st.Damage)
@@ -93,11 +94,11 @@ func TestEvidenceStaysUntilLossesAreRecorded(t *testing.T) {
 		h, _ := repair.Health{}.Run(repair.Event{Kind: repair.LogLost, Replica: 7}, func(repair.Health, repair.Action) error { return life.record })
 		lost := new(Stream)
 		lost.health.now.Store(&h)
-		c := &Cluster{host: &host{log: log}, registry: &registry{streams: map[meta.Key]*Stream{{Name: "sound"}: {}, {Name: "lost"}: lost}}}
+		c := &Cluster{Host: &host.Host{Log: log}, registry: &registry{streams: map[meta.Key]*Stream{{Name: "sound"}: {}, {Name: "lost"}: lost}}}
 		rc := newReconciler(c)
 		rc.caughtUp.Store(life.caughtUp)
 		rc.releaseEvidence()
-		succeed(t, writeLog(log, replica.Genesis(meta.MetaGroup))) // Segments are deleted after a write.
+		succeed(t, host.WriteLog(log, replica.Genesis(meta.MetaGroup))) // Segments are deleted after a write.
 		succeed(t, log.Close())
 	}
 }

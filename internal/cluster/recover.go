@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"path/filepath"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -87,9 +88,9 @@ func Recover(o Options, accept bool) (report *Recovery, err error) {
 	}
 	if r.switching() {
 		if !accept {
-			return nil, fmt.Errorf("%s: %w", o.Dir, errRecovering)
+			return nil, fmt.Errorf("%s: %w", o.Dir, host.ErrRecovering)
 		}
-		if err = c.records.Load(); err != nil {
+		if err = c.Records.Load(); err != nil {
 			return nil, err
 		}
 		return r.report, r.finish()
@@ -106,21 +107,21 @@ func Recover(o Options, accept bool) (report *Recovery, err error) {
 // open locks the directory and reads whose it is.
 func (r *recovery) open() (err error) {
 	c, o := r.c, r.c.opts
-	if _, _, err = readIdentity(o.FS, o.Dir); errors.Is(err, fs.ErrNotExist) {
+	if _, _, err = host.ReadIdentity(o.FS, o.Dir); errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%s is not a server data directory: %w", o.Dir, err)
 	}
 	if c.lock, err = o.FS.Lock(filepath.Join(o.Dir, "lock")); err != nil {
 		return fmt.Errorf("%s is in use: stop the server first (%w)", o.Dir, err)
 	}
-	id, _, err := readIdentity(o.FS, o.Dir)
+	id, _, err := host.ReadIdentity(o.FS, o.Dir)
 	if err != nil {
 		return fmt.Errorf("%w; restore the file from a backup of this directory", err)
 	}
-	if c.setIdentity(id); id.blank() {
+	if c.SetIdentity(id); id.Blank() {
 		return fmt.Errorf("the data directory %s belongs to no cluster: there is nothing to recover", o.Dir)
 	}
-	r.report.Former = fmt.Sprintf("%016x", c.identity().cluster)
-	text, err := readFile(o.FS, filepath.Join(o.Dir, recoveryMark))
+	r.report.Former = fmt.Sprintf("%016x", c.Identity().Cluster)
+	text, err := host.ReadFile(o.FS, filepath.Join(o.Dir, host.RecoveryMark))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -133,10 +134,10 @@ func (r *recovery) open() (err error) {
 // openState opens the log, the stores and the meta group's engine.
 func (r *recovery) openState() (err error) {
 	c := r.c
-	if err = c.bootstrapper.readAccepted(); err != nil {
+	if err = c.joiner.ReadAccepted(); err != nil {
 		return err
 	}
-	if err = c.openFiles(c.identity()); err != nil {
+	if err = c.openFiles(c.Identity()); err != nil {
 		return err
 	}
 	if c.metaEngine, err = c.stores.byKind[storeMeta].Open("meta", storage.Options{}); err != nil {
@@ -147,8 +148,8 @@ func (r *recovery) openState() (err error) {
 
 // switching reports whether an earlier recovery came as far as to exchange the logs.
 func (r *recovery) switching() bool {
-	_, err := r.c.opts.FS.Stat(filepath.Join(r.c.opts.Dir, walOld))
-	return r.mark.Cluster != 0 && (err == nil || r.c.identity().cluster == r.mark.Cluster)
+	_, err := r.c.opts.FS.Stat(filepath.Join(r.c.opts.Dir, host.WALOld))
+	return r.mark.Cluster != 0 && (err == nil || r.c.Identity().Cluster == r.mark.Cluster)
 }
 
 // check verifies that the server can continue alone. If streams is set, it also reports what would be kept.
@@ -184,12 +185,12 @@ func (r *recovery) withMeta(f func(replica.Entry) error) error {
 
 // forceMeta opens the meta group's machine on an engine and makes this server its only member.
 func (r *recovery) forceMeta(e storage.Engine, end func(replica.Entry) error) (u wal.Update, err error) {
-	first, begin, err := r.c.bootstrapper.metaInitialState(r.c.identity(), nil, e)
+	first, begin, err := r.c.joiner.MetaInitialState(r.c.Identity(), nil, e)
 	if err != nil {
 		return u, fmt.Errorf("the meta group: %w", err)
 	}
 	if r.machine, err = meta.New(e, begin, first); err == nil {
-		u, err = replica.ForceSingle(r.c.log, meta.MetaGroup, r.c.identity().member, r.machine, end)
+		u, err = replica.ForceSingle(r.c.Log, meta.MetaGroup, r.c.Identity().Member, r.machine, end)
 	}
 	if err != nil {
 		err = fmt.Errorf("the meta group: %w", err)
@@ -257,10 +258,10 @@ func (r *recovery) lookAt(a *meta.Stream) RecoveredStream {
 }
 
 func (r *recovery) openReplica(s *Stream, l *local) error {
-	if state := r.c.records.Get(l.name).State; state == repair.Lost || state == repair.LogOnly {
-		return recordedCause(r.c.records, l.name)
+	if state := r.c.Records.Get(l.name).State; state == repair.Lost || state == repair.LogOnly {
+		return recordedCause(r.c.Records, l.name)
 	}
-	if st, ok := r.c.log.State(s.id); !ok && st.Damage == nil || ok && st.Last == 0 && st.Damage == nil {
+	if st, ok := r.c.Log.State(s.id); !ok && st.Damage == nil || ok && st.Last == 0 && st.Damage == nil {
 		return errors.New("the server's replica is empty: it had not received any log entries yet")
 	}
 	store, err := r.c.stores.get(l.kind)
@@ -272,12 +273,12 @@ func (r *recovery) openReplica(s *Stream, l *local) error {
 	}
 	var begin replica.Entry
 	if a := s.Assignment(); a.Founded(l.id) {
-		begin = genesisEntry(a.Genesis)
+		begin = host.GenesisEntry(a.Genesis)
 	}
 	if l.machine, err = stream.Open(l.engine, begin); err != nil {
 		return err
 	}
-	if st, _ := r.c.log.State(s.id); l.machine.Applied().Index+1 < st.First {
+	if st, _ := r.c.Log.State(s.id); l.machine.Applied().Index+1 < st.First {
 		return fmt.Errorf("%w: log entries are missing: the stored state ends at entry %d, but the log begins at %d", replica.ErrLost, l.machine.Applied().Index, st.First)
 	}
 	return nil
@@ -286,12 +287,12 @@ func (r *recovery) openReplica(s *Stream, l *local) error {
 // do carries it out.
 func (r *recovery) do() error {
 	c, o := r.c, r.c.opts
-	r.mark.Cluster = cmp.Or(r.mark.Cluster, randomID())
+	r.mark.Cluster = cmp.Or(r.mark.Cluster, host.RandomID())
 	text, err := json.Marshal(r.mark)
 	if err != nil {
 		return err
 	}
-	if err := durable.Replace(o.FS, filepath.Join(o.Dir, recoveryMark), ".new", text); err != nil {
+	if err := durable.Replace(o.FS, filepath.Join(o.Dir, host.RecoveryMark), ".new", text); err != nil {
 		return fmt.Errorf("record the start of the recovery: %w", err)
 	}
 	if err := r.forceAll(); err != nil {
@@ -300,11 +301,11 @@ func (r *recovery) do() error {
 	if err := r.writeLog(); err != nil {
 		return fmt.Errorf("write the log of the new cluster: %w", err)
 	}
-	if err := c.log.Close(); err != nil {
+	if err := c.Log.Close(); err != nil {
 		return fmt.Errorf("close the log: %w", err)
 	}
-	c.log = nil
-	if err := o.FS.Rename(filepath.Join(o.Dir, walDir), filepath.Join(o.Dir, walOld)); err != nil {
+	c.Log = nil
+	if err := o.FS.Rename(filepath.Join(o.Dir, host.WALDir), filepath.Join(o.Dir, host.WALOld)); err != nil {
 		return err
 	}
 	if err := durable.SyncDir(o.FS, o.Dir); err != nil {
@@ -321,7 +322,7 @@ func (r *recovery) forceAll() error {
 		if err := r.forceStreams(); err != nil {
 			return err
 		}
-		command := meta.Recover{Cluster: r.c.identity().cluster, Server: r.c.ServerID()}
+		command := meta.Recover{Cluster: r.c.Identity().Cluster, Server: r.c.ServerID()}
 		for _, s := range r.kept {
 			command.Groups = append(command.Groups, uint64(s.id))
 		}
@@ -341,7 +342,7 @@ func (r *recovery) forceAll() error {
 func (r *recovery) forceStreams() error {
 	for _, s := range r.kept {
 		l := s.local.Load()
-		u, err := replica.ForceSingle(r.c.log, s.id, l.id, l.machine, l.machine.ApplyConf)
+		u, err := replica.ForceSingle(r.c.Log, s.id, l.id, l.machine, l.machine.ApplyConf)
 		if err != nil {
 			return fmt.Errorf("stream %s > %s: %w", s.key.Account, s.key.Name, err)
 		}
@@ -363,7 +364,7 @@ func (r *recovery) count(s *Stream, l *local) {
 
 // writeLog makes the log of the new cluster, beside the old one.
 func (r *recovery) writeLog() error {
-	o, dir := r.c.opts, filepath.Join(r.c.opts.Dir, walFresh)
+	o, dir := r.c.opts, filepath.Join(r.c.opts.Dir, host.WALFresh)
 	if err := o.FS.RemoveAll(dir); err != nil {
 		return err
 	}
@@ -371,7 +372,7 @@ func (r *recovery) writeLog() error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(writeLog(l, r.updates...), l.Close())
+	return errors.Join(host.WriteLog(l, r.updates...), l.Close())
 }
 
 // finish puts the new log in its place and makes the server a member of the new cluster. What it does may be
@@ -379,31 +380,31 @@ func (r *recovery) writeLog() error {
 func (r *recovery) finish() error {
 	c, o := r.c, r.c.opts
 	in := func(name string) string { return filepath.Join(o.Dir, name) }
-	if _, err := o.FS.Stat(in(walDir)); errors.Is(err, fs.ErrNotExist) {
-		if err := o.FS.Rename(in(walFresh), in(walDir)); err != nil {
+	if _, err := o.FS.Stat(in(host.WALDir)); errors.Is(err, fs.ErrNotExist) {
+		if err := o.FS.Rename(in(host.WALFresh), in(host.WALDir)); err != nil {
 			return fmt.Errorf("install the new log: %w", err)
 		}
 	}
 	if err := durable.SyncDir(o.FS, o.Dir); err != nil {
 		return err
 	}
-	id := c.identity()
-	id.cluster, id.founder = r.mark.Cluster, false
-	if err := id.save(o.FS, o.Dir); err != nil {
+	id := c.Identity()
+	id.Cluster, id.Founder = r.mark.Cluster, false
+	if err := id.Save(o.FS, o.Dir); err != nil {
 		return err
 	}
-	r.report.Cluster = fmt.Sprintf("%016x", id.cluster)
+	r.report.Cluster = fmt.Sprintf("%016x", id.Cluster)
 	// The operator has chosen what this server has.
-	for _, name := range append(c.records.Names(repair.Diverged, repair.Frozen, repair.Suspect), metaRecord) {
-		if err := c.records.Remove(name); err != nil {
+	for _, name := range append(c.Records.Names(repair.Diverged, repair.Frozen, repair.Suspect), host.MetaRecord) {
+		if err := c.Records.Remove(name); err != nil {
 			return err
 		}
 	}
-	if err := c.records.EndTrust(metaRecord); err != nil {
+	if err := c.Records.EndTrust(host.MetaRecord); err != nil {
 		return err
 	}
-	if err := o.FS.RemoveAll(in(walOld)); err != nil {
+	if err := o.FS.RemoveAll(in(host.WALOld)); err != nil {
 		return fmt.Errorf("remove the old log: %w", err)
 	}
-	return errors.Join(removeFile(o.FS, in(recoveryMark)), durable.SyncDir(o.FS, o.Dir))
+	return errors.Join(host.RemoveFile(o.FS, in(host.RecoveryMark)), durable.SyncDir(o.FS, o.Dir))
 }

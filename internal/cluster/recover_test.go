@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/sim/simfs"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -252,20 +253,20 @@ func testRecoverCrashEveryStep(t *testing.T) {
 		disk.SetHook(nil)
 		disk = disk.CrashClone(simfs.Outcome(steps%4), uint64(steps))
 		c.fs[2] = disk
-		id, err := loadIdentity(disk, "data", slog.New(slog.DiscardHandler))
+		id, err := host.LoadIdentity(disk, "data", slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = disk.Stat("data/" + recoveryMark)
+		_, err = disk.Stat("data/" + host.RecoveryMark)
 		marked := err == nil
 		if marked {
 			unfinished++
 			early := New(Options{FS: disk, Dir: "data", Name: "n2", Hooks: deaf{}, Logger: logger(t), Route: c.route(c.routes[2], c.routes...)})
-			if err := early.Start(); !errors.Is(err, errRecovering) {
+			if err := early.Start(); !errors.Is(err, host.ErrRecovering) {
 				t.Fatalf("step %d: started in the middle of it: %v", steps, err)
 			}
 		}
-		if marked || id.cluster == c.servers[0].identity().cluster {
+		if marked || id.Cluster == c.servers[0].Identity().Cluster {
 			c.recoverFrom(2)
 		}
 		c.start(2)
@@ -277,7 +278,7 @@ func testRecoverCrashEveryStep(t *testing.T) {
 		if err := c.servers[2].Close(); err != nil {
 			t.Fatal(err)
 		}
-		if c.servers[2].identity().cluster == c.servers[0].identity().cluster {
+		if c.servers[2].Identity().Cluster == c.servers[0].Identity().Cluster {
 			t.Fatalf("step %d: of the old cluster still", steps)
 		}
 	}

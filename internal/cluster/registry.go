@@ -3,6 +3,7 @@ package cluster
 import (
 	"sync"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/sys/panics"
@@ -12,7 +13,7 @@ import (
 // registry holds the groups known to this server. Any goroutine may look them up; only the reconciler adds and removes
 // streams.
 type registry struct {
-	host      *host
+	host      *host.Host
 	metaGroup *group // set before host.Meta returns a state machine
 	intakes   intakes
 
@@ -21,7 +22,7 @@ type registry struct {
 	byGroup map[wal.GroupID]*group
 }
 
-func newRegistry(h *host) *registry {
+func newRegistry(h *host.Host) *registry {
 	return &registry{host: h, streams: make(map[meta.Key]*Stream), byGroup: make(map[wal.GroupID]*group)}
 }
 
@@ -85,7 +86,7 @@ func (reg *registry) ProposeMeta(command []byte, w Waiter) {
 		w.Done(nil, ErrUnavailable)
 		return
 	}
-	reg.metaGroup.route.Propose(stream.Proposal{Encoded: command}, containedWaiter{w, reg.host.opts.Logger})
+	reg.metaGroup.route.Propose(stream.Proposal{Encoded: command}, containedWaiter{w, reg.host.Options.Logger})
 }
 
 // ReadMeta calls done(nil) once this server's copy of the meta group state includes every change that was acknowledged
@@ -101,7 +102,7 @@ func (reg *registry) ReadMeta(done func(error)) {
 		return
 	}
 	r.ReadIndex(func(err error) {
-		defer panics.Contain(reg.host.opts.Logger, "meta group read")
+		defer panics.Contain(reg.host.Options.Logger, "meta group read")
 		done(err)
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/sys/durable"
 )
@@ -18,7 +19,7 @@ import (
 func (c *trio) seated(server int, was uint64) {
 	c.t.Helper()
 	eventually(c.t, "another seat in the meta group", func() bool {
-		now := c.servers[server].identity().member
+		now := c.servers[server].Identity().Member
 		for _, s := range c.servers {
 			if s.Meta() == nil {
 				return false
@@ -48,19 +49,19 @@ func testServerWithAmnesiaTakesANewSeat(t *testing.T) {
 	c.putAnywhere(0, "KV_b", "$KV.b.k", "v")
 	before := c.settled("KV_b", 3)
 	s := c.servers[1]
-	was := s.identity()
+	was := s.Identity()
 	r := s.metaGroup.rep.Load()
-	s.metaShard.Call(func() { r.Fail(replica.ErrLost) })
+	s.MetaShard.Call(func() { r.Fail(replica.ErrLost) })
 	if err := <-fatal; !isLoss(err) {
 		t.Fatal(err)
 	}
 	s.Close()
 	c.start(1)
 	c.formed(1)
-	if now := c.servers[1].identity(); now.server != was.server || now.member == was.member {
+	if now := c.servers[1].Identity(); now.Server != was.Server || now.Member == was.Member {
 		t.Fatalf("it was %+v and is %+v", was, now)
 	}
-	c.seated(1, was.member)
+	c.seated(1, was.Member)
 	if after := c.settled("KV_b", 3); !slices.Equal(after.Replicas, before.Replicas) {
 		t.Errorf("replicas %v, they were %v", after.Replicas, before.Replicas)
 	}
@@ -80,16 +81,16 @@ func testGarbageTailGetsNewRaftID(t *testing.T) {
 		c.putAnywhere(i%3, "KV_b", fmt.Sprintf("$KV.b.k%d", i), "v")
 	}
 	before := c.settled("KV_b", 3)
-	was := c.servers[1].identity()
+	was := c.servers[1].Identity()
 	c.servers[1].Close()
 	damageTail(t, c, 1)
 	c.putAnywhere(0, "KV_b", "$KV.b.k0", "meanwhile")
 	c.start(1)
 	c.formed(1)
-	c.seated(1, was.member)
-	old, _ := before.On(was.server)
+	c.seated(1, was.Member)
+	old, _ := before.On(was.Server)
 	eventually(t, "another replica in its place", func() bool {
-		now, ok := c.servers[0].Stream("$G", "KV_b").Assignment().On(was.server)
+		now, ok := c.servers[0].Stream("$G", "KV_b").Assignment().On(was.Server)
 		return ok && now.ID != old.ID
 	})
 	c.settled("KV_b", 3)
@@ -103,11 +104,11 @@ func damageTail(t *testing.T, c *trio, server int) {
 	t.Helper()
 	var last string
 	for _, path := range filesBelow(t, c.fs[server], "data/wal") {
-		if b, err := readFile(c.fs[server], path); err == nil && strings.HasSuffix(path, ".wal") && len(strings.Trim(string(b[4096:]), "\x00")) > 0 {
+		if b, err := host.ReadFile(c.fs[server], path); err == nil && strings.HasSuffix(path, ".wal") && len(strings.Trim(string(b[4096:]), "\x00")) > 0 {
 			last = path
 		}
 	}
-	b, err := readFile(c.fs[server], last)
+	b, err := host.ReadFile(c.fs[server], last)
 	if err != nil {
 		t.Fatal(err)
 	}

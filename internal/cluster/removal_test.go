@@ -159,7 +159,7 @@ func TestRemovedServerReturnsItsReplicas(t *testing.T) {
 		c.read(1, "KV_two", "$KV.two.k", "v")
 
 		c.start(2)
-		if time.Sleep(5 * time.Second); c.servers[0].reachable(c.servers[2].ServerID()) || len(c.servers[0].Meta().Servers()) != 2 {
+		if time.Sleep(5 * time.Second); c.servers[0].Reachable(c.servers[2].ServerID()) || len(c.servers[0].Meta().Servers()) != 2 {
 			t.Error("the removed server is admitted although nothing needs it")
 		}
 	})
@@ -169,7 +169,7 @@ func TestRemovedServerReturnsItsReplicas(t *testing.T) {
 func (c *trio) metaVoters(via int) (all []int) {
 	conf := c.servers[via].metaGroup.status().Conf
 	for i, s := range c.servers {
-		if slices.Contains(conf.GetVoters(), s.identity().member) && len(conf.GetVotersOutgoing()) == 0 {
+		if slices.Contains(conf.GetVoters(), s.Identity().Member) && len(conf.GetVotersOutgoing()) == 0 {
 			all = append(all, i)
 		}
 	}

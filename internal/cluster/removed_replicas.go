@@ -33,7 +33,7 @@ func (l *removedReplicas) take(m *meta.Machine) {
 // later call. Once all deletions are durable, the meta group may checkpoint again; see removedReplicas.
 func (rc *reconciler) deleteRemoved() {
 	l := &rc.removed
-	if rc.c.ctx.Err() != nil || len(l.all) == 0 && l.done.Load() == l.begun {
+	if rc.c.Ctx.Err() != nil || len(l.all) == 0 && l.done.Load() == l.begun {
 		return
 	}
 	if len(l.all) > 0 && !rc.caughtUp.Load() {
@@ -50,7 +50,7 @@ func (rc *reconciler) deleteRemoved() {
 		return
 	}
 	round := l.begun
-	rc.c.log.Submit(nil, func(err error) { // Completes after all earlier submissions.
+	rc.c.Log.Submit(nil, func(err error) { // Completes after all earlier submissions.
 		if err == nil {
 			l.done.Store(round)
 		}
@@ -86,13 +86,13 @@ func (rc *reconciler) deleteReplicas(was *meta.Stream) error {
 		if r.Server != rc.c.ServerID() || slices.Contains(now.Members(), r) {
 			continue
 		}
-		_, logged := rc.c.log.State(group)
+		_, logged := rc.c.Log.State(group)
 		if _, here := now.On(r.Server); logged && !here {
-			rc.c.log.Submit([]wal.Update{{Group: group, Remove: true}}, func(error) {})
+			rc.c.Log.Submit([]wal.Update{{Group: group, Remove: true}}, func(error) {})
 		}
 		l := &local{id: r.ID, kind: storeOf(&was.Config), name: engineName(group, r.ID)}
 		remove := rc.c.stores.dropStorage
-		if l.kind == storeFile && rc.c.records.Get(l.name).State.KeepsStorage() {
+		if l.kind == storeFile && rc.c.Records.Get(l.name).State.KeepsStorage() {
 			remove = rc.c.stores.keepAside
 		}
 		if err := remove(l); err != nil {

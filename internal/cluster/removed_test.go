@@ -11,6 +11,7 @@ import (
 	"weak"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/storage/filelog"
 	"github.com/cleatkv/cleat/internal/storage/memory"
@@ -42,7 +43,7 @@ func onlyHas(t *testing.T, c *Cluster, name string) {
 	s := waitStream(t, c, name)
 	eventually(t, "nothing is left of the others", func() bool {
 		names, err := c.stores.byKind[storeFile].Names()
-		return err == nil && slices.Equal(names, []string{engineName(s.id, s.local.Load().id)}) && len(c.log.Groups()) == 2
+		return err == nil && slices.Equal(names, []string{engineName(s.id, s.local.Load().id)}) && len(c.Log.Groups()) == 2
 	})
 }
 
@@ -131,7 +132,7 @@ func testStreamIsOpenedWhenTheDiskLetsIt(t *testing.T) {
 	fs := simfs.New(1, simfs.Strict)
 	c := start(t, Options{FS: fs, Name: "solo", repairEvery: 10 * time.Millisecond})
 	fs.SetHook(func(op simfs.Op) error {
-		if op.Writes() && strings.Contains(op.Path, "/"+streamsDir+"/") {
+		if op.Writes() && strings.Contains(op.Path, "/"+host.StreamsDir+"/") {
 			return syscall.ENOSPC
 		}
 		return nil

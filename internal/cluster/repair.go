@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/consistency"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -25,8 +27,8 @@ const (
 // repairer drives the state machine of package repair: it turns failures of local replicas into events, and fetches the
 // data for a repair from other servers. It runs on the reconciler's goroutine, except for receive and diverged.
 type repairer struct {
-	host      *host
-	peers     *peers
+	host      *host.Host
+	peers     *peers.Peers
 	registry  *registry
 	stores    *stores
 	snapshots *snapshots
@@ -68,7 +70,7 @@ type repairJob struct {
 	sourceSeen time.Time // when that server was first asked, or last reported that it is sending
 }
 
-func newRepairer(h *host, p *peers, reg *registry, st *stores, sn *snapshots, ledger *quota.Ledger, o opener, quorumLossAfter time.Duration) *repairer {
+func newRepairer(h *host.Host, p *peers.Peers, reg *registry, st *stores, sn *snapshots, ledger *quota.Ledger, o opener, quorumLossAfter time.Duration) *repairer {
 	rp := &repairer{
 		host: h, peers: p, registry: reg, stores: st, snapshots: sn, ledger: ledger, opener: o,
 		diagnoser: newQuorumDiagnoser(h, p, quorumLossAfter), jobs: make(map[wal.GroupID]*repairJob),
@@ -106,14 +108,14 @@ func (rp *repairer) resume(s *Stream) {
 
 // restore loads the health record, if any, of a replica that is about to be opened.
 func (rp *repairer) restore(s *Stream, l *local) {
-	r := rp.host.records.Get(l.name)
+	r := rp.host.Records.Get(l.name)
 	if r.State == repair.Sound || s.health.state() != repair.Sound {
 		return
 	}
-	h := repair.Restore(l.id, r, recordedCause(rp.host.records, l.name))
+	h := repair.Restore(l.id, r, recordedCause(rp.host.Records, l.name))
 	s.health.now.Store(&h)
 	s.logger().Error("Replica is unhealthy", "replica", l.id, "error", healthError(&h))
-	switch st, _ := rp.host.log.State(s.id); {
+	switch st, _ := rp.host.Log.State(s.id); {
 	case r.State != repair.Suspect:
 	case st.Damage == nil:
 		rp.markLost(s, l.id, fmt.Errorf("%w: its log was found corrupt earlier, and the corruption can no longer be located", replica.ErrLost))
@@ -159,7 +161,7 @@ func (rp *repairer) markLost(s *Stream, id uint64, cause error) {
 func (rp *repairer) diverged(g *group, member uint64, why error) {
 	if g.stream != nil {
 		_ = rp.handle(g.stream, repair.Event{Kind: repair.Differs, Replica: member, Cause: why}) // Retried by tick.
-	} else if err := rp.host.records.Write(metaRecord, repair.Record{State: repair.Diverged, Text: why.Error()}); err != nil {
+	} else if err := rp.host.Records.Write(host.MetaRecord, repair.Record{State: repair.Diverged, Text: why.Error()}); err != nil {
 		g.logger().Error("Failed to record replica divergence", "error", err)
 	}
 }
@@ -182,7 +184,7 @@ func (rp *repairer) staysVoter(s *Stream, err error) bool {
 	var engine *storage.CorruptError
 	a := s.Assignment()
 	even := len(a.Replicas) == 2 || rp.peers.Understands(meta.FormatRefound) && (len(a.Replicas)%2 == 0 || len(a.Target())%2 == 0)
-	st, ok := rp.host.log.State(s.id)
+	st, ok := rp.host.Log.State(s.id)
 	return ok && st.Damage == nil && (storeOf(s.Config()) != storeMemory || even) &&
 		!errors.Is(err, replica.ErrLost) && !errors.As(err, &log) &&
 		(errors.Is(err, replica.ErrStateLost) || errors.As(err, &engine))
@@ -221,12 +223,12 @@ func (rp *repairer) act(s *Stream, h *repair.Health, a repair.Action) error {
 	l := s.newLocal(h.Replica)
 	switch a {
 	case repair.WriteRecord:
-		if err := rp.host.records.Write(l.name, h.Record); err != nil {
+		if err := rp.host.Records.Write(l.name, h.Record); err != nil {
 			return err
 		}
 		s.report(rp.stores.keepSegment(l, h.Cause))
 	case repair.RemoveRecord:
-		return rp.host.records.Remove(l.name)
+		return rp.host.Records.Remove(l.name)
 	case repair.StopMember:
 		s.closeReplica()
 	case repair.ClearStorage:
@@ -236,19 +238,19 @@ func (rp *repairer) act(s *Stream, h *repair.Health, a repair.Action) error {
 		if err := rp.stores.keepAside(l); err != nil {
 			return err
 		}
-		s.logger().Info("Quarantined replica data until an operator removes it", "replica", l.id, "dir", filepath.Join(rp.host.opts.Dir, damagedDir))
+		s.logger().Info("Quarantined replica data until an operator removes it", "replica", l.id, "dir", filepath.Join(rp.host.Options.Dir, host.DamagedDir))
 	case repair.DropStorage:
 		if j := rp.jobs[s.id]; j == nil || !j.rebuilding { // Otherwise finishRebuild drops it.
 			return rp.stores.dropStorage(l)
 		}
 	case repair.WriteEntries:
-		return writeLog(rp.host.log, rp.jobs[s.id].repaired)
+		return host.WriteLog(rp.host.Log, rp.jobs[s.id].repaired)
 	case repair.ForceNewGroup:
 		return rp.forceNewGroup(s, l, frozenOf(h).Remains.LastIndex)
 	case repair.RemoveLog:
-		rp.host.log.Submit([]wal.Update{{Group: s.id, Remove: true}}, func(error) {})
+		rp.host.Log.Submit([]wal.Update{{Group: s.id, Remove: true}}, func(error) {})
 	case repair.SyncLog:
-		return writeLog(rp.host.log)
+		return host.WriteLog(rp.host.Log)
 	}
 	return nil
 }
@@ -265,19 +267,19 @@ func (rp *repairer) forceNewGroup(s *Stream, l *local, reported uint64) (err err
 	if err := rp.opener.openEngine(s, l); err != nil {
 		return err
 	}
-	now, err := replica.RemainsOf(rp.host.log, s.id, l.id, l.machine.Applied())
+	now, err := replica.RemainsOf(rp.host.Log, s.id, l.id, l.machine.Applied())
 	if err != nil {
 		return err
 	}
 	if now.LastIndex < reported {
 		return fmt.Errorf("%w: its log ends at index %d, but it had reported index %d", replica.ErrLost, now.LastIndex, reported)
 	}
-	u, err := replica.ForceSingle(rp.host.log, s.id, l.id, l.machine, l.machine.ApplyConf)
+	u, err := replica.ForceSingle(rp.host.Log, s.id, l.id, l.machine, l.machine.ApplyConf)
 	l.machine.TakeFrozen().Release() // The log may have contained a Compare command.
 	if err != nil {
 		return err
 	}
-	return writeLog(rp.host.log, u)
+	return host.WriteLog(rp.host.Log, u)
 }
 
 // closeDamaged closes the storage of a replica that was found corrupt while running.
@@ -324,7 +326,7 @@ func (rp *repairer) detect(s *Stream) {
 		return
 	}
 	if p, ok := errors.AsType[*replica.PanicError](stopped); ok {
-		rp.host.opts.Logger.Error("Stream is out of service on this server because a command panicked; other streams continue",
+		rp.host.Options.Logger.Error("Stream is out of service on this server because a command panicked; other streams continue",
 			"account", s.Account(), "stream", s.Name(), "error", stopped, "stack", p.Stack,
 			"advice", "its files are kept and a restart applies the command again; report this bug, then upgrade the server")
 	} else if _, logged := errors.AsType[consistency.Undecided](stopped); !logged {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/wal"
 	"github.com/cleatkv/cleat/sim/simfs"
 )
@@ -36,7 +37,7 @@ func (c *trio) spoil(i int, word string) {
 	c.t.Helper()
 	disk := c.fs[i].(*simfs.FS)
 	for _, path := range filesBelow(c.t, disk, "data/wal") {
-		text, err := readFile(disk, path)
+		text, err := host.ReadFile(disk, path)
 		if err != nil {
 			c.t.Fatal(err)
 		}
@@ -62,7 +63,7 @@ const (
 
 // marked reports whether a server has a mark of that kind.
 func (c *trio) marked(i int, marking string) bool {
-	names, _ := c.fs[i].List("data/" + damagedDir)
+	names, _ := c.fs[i].List("data/" + host.DamagedDir)
 	for _, name := range names {
 		if strings.HasSuffix(name, marking) {
 			return true
@@ -139,10 +140,10 @@ func testNackQuorumDropsUncommitted(t *testing.T) {
 	})
 	// A leader that has told nobody of what it was asked for last. It is large, so that what the batch held stands
 	// in another sector than what is damaged.
-	id, group := c.servers[lead].identity(), c.servers[lead].Stream("$G", "KV_b").id
+	id, group := c.servers[lead].Identity(), c.servers[lead].Stream("$G", "KV_b").id
 	c.cut(other)
 	c.cut(lead)
-	l, err := wal.Open(wal.Options{FS: c.fs[lead], Dir: "data/wal", ServerID: id.server, ClusterID: id.cluster, Stepped: true})
+	l, err := wal.Open(wal.Options{FS: c.fs[lead], Dir: "data/wal", ServerID: id.Server, ClusterID: id.Cluster, Stepped: true})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/wal"
 )
@@ -33,10 +34,10 @@ type repairFrame struct {
 }
 
 // send queues the frame for a server. Queries are repeated, so a lost frame is harmless.
-func (f *repairFrame) send(p *peers, server uint64) {
+func (f *repairFrame) send(p *peers.Peers, server uint64) {
 	b, err := json.Marshal(f)
 	if err != nil {
 		panic(fmt.Sprintf("cluster: encode %T: %v", f, err)) // Our own type, always encodable.
 	}
-	p.sendBytes(server, peer.LaneBulk, peer.KindRepair, b)
+	p.SendBytes(server, peer.LaneBulk, peer.KindRepair, b)
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/consistency"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -61,7 +62,7 @@ func Resolve(o Options, decide func([]*Conflict) error) (err error) {
 		return err
 	}
 	if r.mark.Cluster != 0 {
-		return fmt.Errorf("%s: %w", o.Dir, errRecovering)
+		return fmt.Errorf("%s: %w", o.Dir, host.ErrRecovering)
 	}
 	if err = r.openState(); err != nil {
 		return err
@@ -77,7 +78,7 @@ func Resolve(o Options, decide func([]*Conflict) error) (err error) {
 		return errors.New("a majority continues without this replica, so it can only be discarded; to save its data first, recover a copy of the directory")
 	}
 	for _, conflict := range all {
-		if err = conflict.recordDecision(c.records); err != nil {
+		if err = conflict.recordDecision(c.Records); err != nil {
 			return fmt.Errorf("record the decision: %w", err)
 		}
 	}
@@ -86,12 +87,12 @@ func Resolve(o Options, decide func([]*Conflict) error) (err error) {
 
 // recordDecision replaces the replica's health record. See the file comment of consistency/divergence.go.
 func (c *Conflict) recordDecision(records *repair.Records) error {
-	isMeta := c.record == metaRecord
+	isMeta := c.record == host.MetaRecord
 	switch {
 	case c.Decision == "":
 		return nil
 	case c.Decision == Keep && isMeta:
-		return records.Trust(metaRecord)
+		return records.Trust(host.MetaRecord)
 	case c.Decision == Keep, isMeta:
 		return records.Remove(c.record)
 	}
@@ -104,7 +105,7 @@ func (c *Conflict) recordDecision(records *repair.Records) error {
 
 func (r *recovery) conflicts() (all []*Conflict) {
 	add := func(record string, replicas int) *Conflict {
-		cause := r.c.records.Get(record).Text
+		cause := r.c.Records.Get(record).Text
 		c := &Conflict{Kind: consistency.DisagreementOf(cause), Cause: cause, Replicas: replicas, record: record}
 		c.Contents = make(map[string][sha256.Size]byte)
 		if self := r.machine.Server(r.c.ServerID()); self != nil {
@@ -114,8 +115,8 @@ func (r *recovery) conflicts() (all []*Conflict) {
 		return c
 	}
 	streams := r.machine.Streams("")
-	if r.c.records.Get(metaRecord).State == repair.Diverged {
-		c := add(metaRecord, len(r.machine.Servers()))
+	if r.c.Records.Get(host.MetaRecord).State == repair.Diverged {
+		c := add(host.MetaRecord, len(r.machine.Servers()))
 		c.Messages = uint64(len(streams))
 		for _, a := range streams {
 			record, _ := json.Marshal(a) // The meta group stores it as JSON.
@@ -125,7 +126,7 @@ func (r *recovery) conflicts() (all []*Conflict) {
 	for _, a := range streams {
 		self, ok := a.On(r.c.ServerID())
 		name := engineName(wal.GroupID(a.Group), self.ID)
-		if !ok || r.c.records.Get(name).State != repair.Diverged {
+		if !ok || r.c.Records.Get(name).State != repair.Diverged {
 			continue
 		}
 		c := add(name, len(a.Replicas))
@@ -155,7 +156,7 @@ func (r *recovery) readContents(a *meta.Stream, c *Conflict) (err error) {
 	if c.Messages, c.LastSeq = st.Msgs, st.LastSeq; st.LastTime != 0 {
 		c.LastWrite = time.Unix(0, st.LastTime).UTC()
 	}
-	if log, _ := r.c.log.State(wal.GroupID(a.Group)); log.Hard.Commit > e.Applied().Index {
+	if log, _ := r.c.Log.State(wal.GroupID(a.Group)); log.Hard.Commit > e.Applied().Index {
 		c.Unapplied = log.Hard.Commit - e.Applied().Index
 	}
 	var newest []uint64

@@ -112,7 +112,7 @@ func TestSoleReplicaNeverRestartsEmpty(t *testing.T) {
 				c.createOn("b", 1)
 				a := c.servers[0].Stream("$G", "KV_b").Assignment()
 				insist(t, "move", func(done func(error)) {
-					c.servers[0].placer.moveReplica(a, a.Replicas[0].ID, c.servers[2].ServerID(), false, done)
+					c.servers[0].placer.MoveReplica(a, a.Replicas[0].ID, c.servers[2].ServerID(), false, done)
 				})
 				c.awaitHolders("b", 2)
 			} else {

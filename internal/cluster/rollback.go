@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/planted"
@@ -20,31 +21,31 @@ import (
 // docs/dev/adr/0020-rollbacks.md.
 type rollbacks struct {
 	c       *Cluster
-	pending atomic.Pointer[rollback] // timeline.Rollback, for readers that must not wait for the disk
-	seat    atomic.Uint64            // a later meta group member id of this server than the one on disk; 0 if none is known
+	pending atomic.Pointer[host.Restore] // timeline.Rollback, for readers that must not wait for the disk
+	seat    atomic.Uint64                // a later meta group member id of this server than the one on disk; 0 if none is known
 
 	mu       sync.Mutex // held while the timeline is written
-	timeline timeline
-	opened   bool                // the timeline and the log are open
-	early    map[uint64]progress // by peer: reminders that arrived before the timeline was open
-	start    uint64              // the last batch before this run
-	recorded bool                // this run is the last one in the timeline
-	stopping bool                // a rollback was found while replicas were running
+	timeline host.Timeline
+	opened   bool                     // the timeline and the log are open
+	early    map[uint64]host.Progress // by peer: reminders that arrived before the timeline was open
+	start    uint64                   // the last batch before this run
+	recorded bool                     // this run is the last one in the timeline
+	stopping bool                     // a rollback was found while replicas were running
 }
 
 // open loads the timeline file, which records the server's starts so that a disk rollback can be detected. It runs
 // after the log is opened and before anything is written to the log.
-func (rb *rollbacks) open(id identity) (err error) {
+func (rb *rollbacks) open(id host.Identity) (err error) {
 	c := rb.c
 	if !c.Clustered() {
 		return nil
 	}
 	rb.mu.Lock()
 	defer rb.mu.Unlock()
-	if rb.timeline, err = loadTimeline(c.opts.FS, c.opts.Dir, id); err != nil {
+	if rb.timeline, err = host.LoadTimeline(c.opts.FS, c.opts.Dir, id); err != nil {
 		return err
 	}
-	rb.start = c.log.Batches()
+	rb.start = c.Log.Batches()
 	for server, p := range rb.early { // order: any evidence will do
 		if cause := rb.check(server, p); cause != nil {
 			if err := rb.record(cause, p); err != nil {
@@ -67,15 +68,15 @@ func (rb *rollbacks) open(id identity) (err error) {
 // recordRun adds this start of the server to the timeline file. If that fails, the next call of Progress retries. The
 // caller holds the lock.
 func (rb *rollbacks) recordRun() {
-	err := rb.replace(rb.timeline.withRun(timelineRun{ID: randomID(), Start: rb.start}))
+	err := rb.replace(rb.timeline.WithRun(host.TimelineRun{ID: host.RandomID(), Start: rb.start}))
 	if rb.recorded = err == nil; err != nil {
 		rb.c.opts.Logger.Debug("Failed to record this server start in the timeline file, which detects restored disks; retrying", "error", err)
 	}
 }
 
 // replace writes t to the timeline file and makes it the current timeline. The caller holds the lock.
-func (rb *rollbacks) replace(t timeline) error {
-	if err := t.save(rb.c.opts.FS, rb.c.opts.Dir); err != nil {
+func (rb *rollbacks) replace(t host.Timeline) error {
+	if err := t.Save(rb.c.opts.FS, rb.c.opts.Dir); err != nil {
 		return err
 	}
 	rb.timeline = t
@@ -85,7 +86,7 @@ func (rb *rollbacks) replace(t timeline) error {
 
 // Progress returns how far this server has written its log. Peers remember the value in order to detect a disk
 // rollback. It is zero as long as the current server start cannot be saved in the timeline file.
-func (rb *rollbacks) Progress() progress {
+func (rb *rollbacks) Progress() host.Progress {
 	c := rb.c
 	enabled := c.Meta().Server(c.ServerID()) != nil && c.Understands(meta.FormatIncarnations)
 	rb.mu.Lock()
@@ -95,21 +96,21 @@ func (rb *rollbacks) Progress() progress {
 	}
 	switch t := &rb.timeline; {
 	case rb.recorded:
-		return progress{Run: t.lastRun(), RunID: t.Runs[len(t.Runs)-1].ID, Batches: c.log.Batches()}
+		return host.Progress{Run: t.LastRun(), RunID: t.Runs[len(t.Runs)-1].ID, Batches: c.Log.Batches()}
 	case enabled || rb.stopping:
-		return progress{}
+		return host.Progress{}
 	}
-	return progress{RunID: c.process, Batches: c.log.Batches()}
+	return host.Progress{RunID: c.Process, Batches: c.Log.Batches()}
 }
 
 // CheckRemembered checks the log progress that a peer last saw from this server, and stops the server if that reveals a
 // rolled-back disk. It is called during the handshake, before any Raft message from that peer is read.
-func (rb *rollbacks) CheckRemembered(server uint64, p progress) {
+func (rb *rollbacks) CheckRemembered(server uint64, p host.Progress) {
 	rb.mu.Lock()
 	defer rb.mu.Unlock()
 	if !rb.opened {
 		if rb.early == nil {
-			rb.early = make(map[uint64]progress)
+			rb.early = make(map[uint64]host.Progress)
 		}
 		rb.early[server] = p
 	} else if cause := rb.check(server, p); cause != nil {
@@ -119,14 +120,14 @@ func (rb *rollbacks) CheckRemembered(server uint64, p progress) {
 
 // check returns an error if a peer remembers more log progress (p) than this server's disk has, which means that the
 // disk was rolled back. The caller holds the lock.
-func (rb *rollbacks) check(server uint64, p progress) error {
+func (rb *rollbacks) check(server uint64, p host.Progress) error {
 	end := rb.start
 	if rb.recorded {
-		end = rb.c.log.Batches()
+		end = rb.c.Log.Batches()
 	}
-	covered := rb.timeline.covers(p, end)
+	covered := rb.timeline.Covers(p, end)
 	if p.Run == 0 {
-		covered = p.RunID == rb.c.process || p.Batches <= rb.start || slices.Contains(rb.timeline.Dismissed, p.RunID)
+		covered = p.RunID == rb.c.Process || p.Batches <= rb.start || slices.Contains(rb.timeline.Dismissed, p.RunID)
 	}
 	if covered || planted.RollbackIgnored.On() {
 		return nil
@@ -141,7 +142,7 @@ func (rb *rollbacks) suspect(group string, stopped error) {
 	if errors.Is(stopped, replica.ErrRolledBack) && rb.c.Clustered() && !planted.RollbackIgnored.On() {
 		rb.mu.Lock()
 		defer rb.mu.Unlock()
-		rb.stop(fmt.Errorf("%s: %w", group, stopped), progress{})
+		rb.stop(fmt.Errorf("%s: %w", group, stopped), host.Progress{})
 	}
 }
 
@@ -166,20 +167,20 @@ func (rb *rollbacks) superseded() error {
 }
 
 // record logs a detected disk rollback and saves it in the timeline file. The caller holds the lock.
-func (rb *rollbacks) record(cause error, p progress) error {
+func (rb *rollbacks) record(cause error, p host.Progress) error {
 	c := rb.c
 	c.opts.Logger.Error("Data directory was rolled back", "dir", c.opts.Dir, "evidence", cause.Error())
-	r := &rollback{Cause: cause.Error(), Detected: c.clock.latest(), Member: c.identity().member}
+	r := &host.Restore{Cause: cause.Error(), Detected: c.Clock.Latest(), Member: c.Identity().Member}
 	if c.opts.TrustLocalData {
 		r = nil
 	}
 	rb.recorded = false
-	return rb.replace(rb.timeline.withRollback(r, p))
+	return rb.replace(rb.timeline.WithRestore(r, p))
 }
 
 // stop handles a disk rollback that was detected while replicas are running. It stops the replicas, records the
 // rollback and restarts the server. With TrustLocalData, it only records the rollback. The caller holds the lock.
-func (rb *rollbacks) stop(cause error, p progress) {
+func (rb *rollbacks) stop(cause error, p host.Progress) {
 	c := rb.c
 	if !c.opts.TrustLocalData {
 		rb.stopping = true
@@ -190,9 +191,9 @@ func (rb *rollbacks) stop(cause error, p progress) {
 		}
 	}
 	if err := rb.record(cause, p); err != nil {
-		c.onFatal(fmt.Errorf("the data directory was rolled back (%v), and recording that failed: %w", cause, err))
+		c.Fail(fmt.Errorf("the data directory was rolled back (%v), and recording that failed: %w", cause, err))
 	} else if rb.stopping {
-		c.onFatal(fmt.Errorf("the data directory was rolled back: %v; %w", cause, ErrRestart))
+		c.Fail(fmt.Errorf("the data directory was rolled back: %v; %w", cause, host.ErrRestart))
 	}
 }
 
@@ -252,7 +253,7 @@ func confirms(a *meta.Stream, voters []uint64, rolledBack bool) bool {
 // cannot recover.
 func (rb *rollbacks) lost(s *Stream, l *local) error {
 	a, r := s.Assignment(), rb.pending.Load()
-	_, logged := rb.c.log.State(s.id)
+	_, logged := rb.c.Log.State(s.id)
 	if l.kind != storeMemory && !logged && a.SoleExisted(l.id) && rb.c.Clustered() && rb.c.reconciler.isCurrent() && a == rb.c.Meta().Stream(s.key) {
 		return errSoleRestored
 	}
@@ -279,7 +280,7 @@ func (rb *rollbacks) updateRecovery() {
 	if was == nil || !c.reconciler.caughtUp.Load() || c.metaGroup.rep.Load().RolledBack() {
 		return
 	}
-	now := &rollback{Cause: was.Cause, Detected: was.Detected}
+	now := &host.Restore{Cause: was.Cause, Detected: was.Detected}
 	var sole []*Stream
 	for _, s := range c.Streams() {
 		on, here := s.Assignment().On(c.ServerID())
@@ -312,7 +313,7 @@ func (rb *rollbacks) updateRecovery() {
 		c.opts.Logger.Warn("The stream's only replica was rolled back; writes made after the disk snapshot are lost", "account", s.Account(), "stream", s.Name())
 	}
 	if now == nil {
-		c.opts.Logger.Info("Recovered from the rollback of the data directory", "duration", time.Duration(c.clock.latest()-was.Detected).Round(time.Millisecond))
+		c.opts.Logger.Info("Recovered from the rollback of the data directory", "duration", time.Duration(c.Clock.Latest()-was.Detected).Round(time.Millisecond))
 	}
 }
 

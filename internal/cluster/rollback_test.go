@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/host"
+	"github.com/cleatkv/cleat/internal/cluster/membership"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/sim/simfs"
@@ -86,7 +88,7 @@ func (c *restorable) recovered(check func()) {
 func (c *restorable) never(name, value string) func() {
 	return func() {
 		for _, server := range c.servers {
-			if s := server.Stream("$G", "KV_"+name); s != nil && server.ctx.Err() == nil {
+			if s := server.Stream("$G", "KV_"+name); s != nil && server.Ctx.Err() == nil {
 				s.ReadIndex(func(err error) {
 					if m := s.Machine(); err == nil && m != nil {
 						if got, _, _ := m.Last("$KV." + name + ".k"); string(got.Data) == value {
@@ -102,7 +104,7 @@ func (c *restorable) never(name, value string) func() {
 func (c *restorable) write(via int, name, value string) {
 	c.t.Helper()
 	c.putAnywhere(via, "KV_"+name, "$KV."+name+".k", value)
-	time.Sleep(2 * progressEvery)
+	time.Sleep(2 * membership.ProgressEvery)
 }
 
 func (c *restorable) wantValue(server int, name, want string) {
@@ -188,7 +190,7 @@ func TestRestoredDiskLacksOnlyReplica(t *testing.T) {
 				c.servers[0].Close()
 				c.start(0)
 			}
-			if stored, _ := c.servers[1].Kept(seenFile); held && len(stored) > 0 {
+			if stored, _ := c.servers[1].Kept(host.SeenFile); held && len(stored) > 0 {
 				t.Errorf("reports are stored although the format is held: %s", stored)
 			}
 		})
@@ -207,13 +209,13 @@ func TestSnapshotRestoredTwice(t *testing.T) {
 				value := fmt.Sprint("new", i)
 				create(t, c.servers[1], bucket(value, 3, api.FileStorage))
 				c.write(1, "b", value)
-				before := c.servers[0].identity().member
+				before := c.servers[0].Identity().Member
 				c.restore(0, snapshot)
 				c.start(0)
 				c.recovered(c.never("b", "old"))
 				c.settled("KV_b", 3)
 				c.wantValue(0, "b", value)
-				if now := c.servers[0].identity().member; now <= before {
+				if now := c.servers[0].Identity().Member; now <= before {
 					t.Fatalf("restore %d: the server is member %d, and was member %d", i, now, before)
 				}
 			}
@@ -347,7 +349,7 @@ func TestRestoredMetaGroupLeaksNoData(t *testing.T) {
 			// The record is made while n0 is away, so that its data is not quarantined first.
 			insist(t, "create", func(done func(error)) {
 				s := c.servers[1]
-				command := &meta.CreateStream{Account: "$G", Config: old.Config, Servers: []uint64{old.Replicas[0].Server}, Seed: incarnationSeed(s.peers)}
+				command := &meta.CreateStream{Account: "$G", Config: old.Config, Servers: []uint64{old.Replicas[0].Server}, Seed: incarnationSeed(s.Peers)}
 				s.ProposeMeta(meta.Encode(meta.KindCreateStream, command), meta.Outcome(done))
 			})
 			c.start(0)
@@ -368,12 +370,12 @@ func TestRestoredMetaGroupLeaksNoData(t *testing.T) {
 			if r := c.putAnywhere(0, "KV_b", "$KV.b.k", "mine"); r.Seq != 1 {
 				t.Errorf("the new bucket begins at revision %d", r.Seq)
 			}
-			kept := slices.ContainsFunc(filesBelow(t, c.fs[0], "data/"+damagedDir+"/"+engine), func(path string) bool {
-				b, _ := readFile(c.fs[0], path)
+			kept := slices.ContainsFunc(filesBelow(t, c.fs[0], "data/"+host.DamagedDir+"/"+engine), func(path string) bool {
+				b, _ := host.ReadFile(c.fs[0], path)
 				return strings.Contains(string(b), "secret")
 			})
-			if !kept || len(c.servers[0].log.Groups()) != 2 {
-				t.Errorf("old data quarantined: %t; logs: %v", kept, c.servers[0].log.Groups())
+			if !kept || len(c.servers[0].Log.Groups()) != 2 {
+				t.Errorf("old data quarantined: %t; logs: %v", kept, c.servers[0].Log.Groups())
 			}
 		})
 	}

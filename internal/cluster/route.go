@@ -2,14 +2,16 @@ package cluster
 
 import (
 	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/sys/panics"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-func newRouter(h *host, p *peers, reg *registry) *forward.Router {
+func newRouter(h *host.Host, p *peers.Peers, reg *registry) *forward.Router {
 	p.Tell(forward.Fences, true)
 	return forward.NewRouter(requestLane{h, p}, func(id uint64) *forward.Route {
 		if g := reg.group(wal.GroupID(id)); g != nil {
@@ -21,16 +23,16 @@ func newRouter(h *host, p *peers, reg *registry) *forward.Router {
 
 // requestLane adapts the transport to forward.Network.
 type requestLane struct {
-	*host
-	*peers
+	*host.Host
+	*peers.Peers
 }
 
 func (l requestLane) Self() uint64    { return l.ServerID() }
-func (l requestLane) Flush(to uint64) { l.transport.Flush(to, peer.LaneRequests) }
+func (l requestLane) Flush(to uint64) { l.Transport.Flush(to, peer.LaneRequests) }
 
 // Reachable reports whether a server can take API requests: it must be connected and have JetStream enabled.
 func (l requestLane) Reachable(server uint64) bool {
-	return l.peers.reachable(server) && !l.messagesOnly(server)
+	return l.Peers.Reachable(server) && !l.LacksJetStream(server)
 }
 
 func (l requestLane) Ask(to uint64, kind peer.Kind, head, body []byte) error {
@@ -39,7 +41,7 @@ func (l requestLane) Ask(to uint64, kind peer.Kind, head, body []byte) error {
 
 func (l requestLane) Reply(to uint64, kind peer.Kind, head, body []byte) {
 	// A failure to send is ignored: the requester gets no reply, and reports that the outcome is unknown.
-	_ = l.transport.Queue(to, peer.LaneRequests, kind, func(b []byte) []byte { return append(append(b, head...), body...) })
+	_ = l.Transport.Queue(to, peer.LaneRequests, kind, func(b []byte) []byte { return append(append(b, head...), body...) })
 }
 
 // routed adapts a group to forward.Group.
@@ -69,7 +71,7 @@ func (g routed) Servers() (all []uint64) {
 
 func (g routed) Propose(term uint64, p stream.Proposal, w replica.Waiter) error {
 	r := g.rep.Load()
-	if r == nil || g.stream != nil && (g.stream.unconfigured() || !g.c.clock.settled()) {
+	if r == nil || g.stream != nil && (g.stream.unconfigured() || !g.c.Clock.Settled()) {
 		return replica.ErrNotLeader
 	}
 	reserved, err := g.reserve(r, &p)
@@ -94,5 +96,4 @@ func (g routed) reserve(r *replica.Replica, p *stream.Proposal) (reserved int64,
 }
 
 // HoldsWrites reports whether this server has accepted writes that are still waiting for a leader.
-func (c *Cluster) HoldsWrites() bool                { return c.router != nil && c.router.Holding() }
-func (l requestLane) Responsive(server uint64) bool { return l.responsive(server) }
+func (c *Cluster) HoldsWrites() bool { return c.router != nil && c.router.Holding() }

@@ -96,7 +96,7 @@ func (u *upkeep) scrubEngine(g *group, engine storage.Engine, limit int64) (read
 
 // scrubLog reads a piece of the log.
 func (u *upkeep) scrubLog(limit int64) (read int64, done bool) {
-	out := u.c.log.Scrub(limit)
+	out := u.c.Log.Scrub(limit)
 	for _, f := range out.Findings {
 		u.c.opts.Logger.Warn("Found a problem in the write-ahead log", "error", f.String())
 	}

@@ -94,7 +94,7 @@ func testScrubLog(t *testing.T) {
 		_, done = c.upkeep.scrubLog(4 << 10)
 	}
 	eventually(t, "a log that begins behind the damage", func() bool {
-		st, _ := c.log.State(s.id)
+		st, _ := c.Log.State(s.id)
 		return st.First > 20 && st.Damage == nil
 	})
 	if err := c.Close(); err != nil {

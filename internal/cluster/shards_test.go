@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/wal"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -19,7 +20,7 @@ func TestBlockedAccountDelaysNoOther(t *testing.T) {
 		leader := c.leaderOf("KV_b")
 		term := c.servers[leader].Stream("$G", "KV_b").Term()
 		for _, s := range c.servers {
-			s.shardOf("noisy", 1, env{s}).Call(func() { time.Sleep(4 * time.Second) })
+			s.ShardOf("noisy", 1, env{s}).Call(func() { time.Sleep(4 * time.Second) })
 		}
 		time.Sleep(3 * time.Second)
 		begun := time.Now()
@@ -38,18 +39,18 @@ func TestShardsAreBounded(t *testing.T) {
 	runInBubble(t, "many accounts", func(t *testing.T) {
 		c := start(t, Options{FS: vfs.NewMem(), Name: "solo"})
 		owners := map[*replica.Shard]int{}
-		for account := range 2 * shardsMax {
+		for account := range 2 * host.ShardsMax {
 			for group := range wal.GroupID(40) {
-				shard := c.shardOf(fmt.Sprint(account), group, env{c})
+				shard := c.ShardOf(fmt.Sprint(account), group, env{c})
 				if owner, used := owners[shard]; !used {
 					owners[shard] = account
-				} else if owner != account && len(owners) < shardsMax {
+				} else if owner != account && len(owners) < host.ShardsMax {
 					t.Fatalf("accounts %d and %d share one of %d shards", owner, account, len(owners))
 				}
 			}
 		}
-		if len(owners) != shardsMax {
-			t.Errorf("%d shards, want %d", len(owners), shardsMax)
+		if len(owners) != host.ShardsMax {
+			t.Errorf("%d shards, want %d", len(owners), host.ShardsMax)
 		}
 	})
 }

@@ -12,7 +12,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/cluster/transfer"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -26,8 +28,8 @@ import (
 // the member that it is for, and with the message behind it. The message is handed to Raft when the state
 // is whole and was found sound.
 type snapshots struct {
-	host      *host
-	peers     *peers
+	host      *host.Host
+	peers     *peers.Peers
 	registry  *registry
 	ledger    *quota.Ledger
 	transfers *transfer.Transfers
@@ -72,15 +74,15 @@ const (
 	snapRetryMax = 30 * time.Second
 )
 
-func newSnapshots(h *host, p *peers, reg *registry, ledger *quota.Ledger, rate int64) *snapshots {
+func newSnapshots(h *host.Host, p *peers.Peers, reg *registry, ledger *quota.Ledger, rate int64) *snapshots {
 	s := &snapshots{
 		host: h, peers: p, registry: reg, ledger: ledger, forLogOnly: make(chan *arrivedState, statesMax),
 		tokens: make(map[string]*transfer.Arrival),
 		busy:   make(map[memberOf]bool), failed: make(map[memberOf]failure),
 	}
 	s.transfers = transfer.New(transfer.Options{
-		FS: h.opts.FS, Dir: filepath.Join(h.opts.Dir, snapshotDir),
-		Post: s.post, Go: h.Go, Ctx: h.ctx, Rate: rate,
+		FS: h.Options.FS, Dir: filepath.Join(h.Options.Dir, host.SnapshotDir),
+		Post: s.post, Go: h.Go, Ctx: h.Ctx, Rate: rate,
 		Admit: s.admit, Check: check, Take: s.take, Room: s.room,
 	})
 	return s
@@ -97,7 +99,7 @@ func (s *snapshots) post(server uint64, frame []byte) error {
 // room keeps what the log and the engines need to go on.
 func (s *snapshots) room() error {
 	if s.ledger.Full() {
-		return fmt.Errorf("server %q has too little disk space for the snapshot", s.host.opts.Name)
+		return fmt.Errorf("server %q has too little disk space for the snapshot", s.host.Options.Name)
 	}
 	return nil
 }
@@ -151,7 +153,7 @@ func (s *snapshots) begin(g *group, r *replica.Replica, to uint64, m *pb.Message
 		case err == nil:
 			log.Info("Sent snapshot", "bytes", sent.Bytes, "duration", time.Since(began).Round(time.Millisecond),
 				"resent_bytes", sent.Again, "reconnects", sent.Broken)
-		case s.host.ctx.Err() == nil:
+		case s.host.Ctx.Err() == nil:
 			log.Warn("Failed to send snapshot", "error", err)
 		}
 	})
@@ -183,7 +185,7 @@ func (s *snapshots) transmit(g *group, r *replica.Replica, to uint64, m *pb.Mess
 	return s.transfers.Send(transfer.State{
 		ID: rand.Uint64(), To: to, Label: label(g.id, m.GetTo()),
 		Wanted: func() error {
-			if known := s.host.Meta().Server(to); known != nil && known.Removed && !s.peers.responsive(to) {
+			if known := s.host.Meta().Server(to); known != nil && known.Removed && !s.peers.Responsive(to) {
 				return errors.New("the snapshot's recipient was removed from the cluster and does not respond") // It would stand in the way of others.
 			}
 			return wanted()
@@ -240,7 +242,7 @@ func (s *snapshots) admit(_ uint64, label []byte) error {
 	if err != nil {
 		return err
 	}
-	g.awaits.set(time.Now())
+	g.awaits.Set(time.Now())
 	return s.room()
 }
 
@@ -250,7 +252,7 @@ func (s *snapshots) awaited(g *group, member uint64, now time.Time) error {
 	if size, ok := s.transfers.Incoming(label(g.id, member)); ok {
 		return fmt.Errorf("the local replica is receiving a snapshot (%d bytes so far)", size)
 	}
-	if now.Sub(g.awaits.get()) < awaitedFor {
+	if now.Sub(g.awaits.Get()) < awaitedFor {
 		return errors.New("the local replica is waiting for a snapshot from another server")
 	}
 	return nil
@@ -325,7 +327,7 @@ func (s *snapshots) await(g *group, r *replica.Replica, a *transfer.Arrival) {
 	for s.unclaimed(a.Path) {
 		g.shard.Call(func() { installing <- r.Installing() }) // Queued behind the message.
 		select {
-		case <-s.host.ctx.Done():
+		case <-s.host.Ctx.Done():
 			return
 		case wait := <-installing:
 			if !wait && s.redeem(a.Path) != nil {
@@ -334,7 +336,7 @@ func (s *snapshots) await(g *group, r *replica.Replica, a *transfer.Arrival) {
 			}
 		}
 		select {
-		case <-s.host.ctx.Done():
+		case <-s.host.Ctx.Done():
 			return
 		case <-time.After(installPoll):
 		}
@@ -356,7 +358,7 @@ func (s *snapshots) redeem(token string) *transfer.Arrival {
 }
 
 func (s *snapshots) installFile(r *replica.Replica, path string) error {
-	f, err := s.host.opts.FS.Open(path)
+	f, err := s.host.Options.FS.Open(path)
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/sim/simfs"
@@ -39,7 +40,7 @@ func (c *trio) fallBehind(i int, name, subject string) {
 				c.t.Fatal(err)
 			}
 			st.shard.Call(st.rep.Load().Compact)
-			l, _ := s.log.State(st.id)
+			l, _ := s.Log.State(st.id)
 			return l.First > had+1
 		})
 	}
@@ -157,7 +158,7 @@ func (c *trio) spoilers() []*spoiler {
 
 func (s *spoiler) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := s.FS.Create(name, category)
-	if err == nil && strings.Contains(name, snapshotDir+"/") && s.left.Add(-1) >= 0 {
+	if err == nil && strings.Contains(name, host.SnapshotDir+"/") && s.left.Add(-1) >= 0 {
 		f = spoiledFile{f}
 	}
 	return f, err
@@ -208,7 +209,7 @@ func testDamagedSnapshotReplacesNothing(t *testing.T) {
 // What a state must be before Raft hears of it: whole, readable to its end, and at the place that its
 // message says.
 func TestSnapshotIsCheckedBeforeUse(t *testing.T) {
-	at := storage.Applied{Index: 50, Term: 3, Conf: genesisEntry([]uint64{1, 2, 3}).Conf}
+	at := storage.Applied{Index: 50, Term: 3, Conf: host.GenesisEntry([]uint64{1, 2, 3}).Conf}
 	var state bytes.Buffer
 	sw, err := storage.NewSnapshotWriter(&state, storage.SnapshotState{Applied: at, LastSeq: 1, LastTime: 9, Msgs: 1, Bytes: (&storage.Message{Seq: 1, Time: 9, Subject: "a", Data: []byte("v")}).Size()})
 	if err == nil {
@@ -276,7 +277,7 @@ func TestNoStateForRemovedServer(t *testing.T) { synctest.Test(t, testNoStateFor
 
 func testNoStateForRemovedServer(t *testing.T) {
 	c := newTrio(t, 4)
-	gone, member := c.servers[3].ServerID(), c.servers[3].identity().member
+	gone, member := c.servers[3].ServerID(), c.servers[3].Identity().Member
 	c.servers[3].Close()
 	s := c.servers[0].snapshots
 	ended := make(chan error, 1)

@@ -24,10 +24,10 @@ type diskStall struct {
 
 // checkStall logs the beginning and the end of a disk stall.
 func (u *upkeep) checkStall(now time.Time) {
-	age := u.c.log.SyncAge()
+	age := u.c.Log.SyncAge()
 	u.stall.lags.Store(age > lagsAfter)
 	switch {
-	case age > stallMax && u.stall.since.IsZero() && !u.c.log.NoSpace(): // Package quota reports a full disk.
+	case age > stallMax && u.stall.since.IsZero() && !u.c.Log.NoSpace(): // Package quota reports a full disk.
 		u.stall.since = now.Add(-age)
 		u.c.opts.Logger.Warn("Disk stall detected; transferring leadership where possible, and local replicas will lag until fsync completes",
 			"dir", u.c.opts.Dir, "duration", age.Round(time.Second))

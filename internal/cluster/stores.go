@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -20,7 +21,7 @@ import (
 
 // stores owns the places where this server's replicas keep their states. Once the server runs, only the reconciler's goroutine uses it.
 type stores struct {
-	host   *host
+	host   *host.Host
 	byKind map[storeKind]storage.Store // nil until they are opened
 
 	newest map[storeKind]map[wal.GroupID]uint64 // newestReplicas of each store, when it was first needed
@@ -30,7 +31,7 @@ type stores struct {
 // whether retained revisions may be kept on disk.
 func openStores(fsys vfs.FS, dir string, report func(string), paging func() bool) (map[storeKind]storage.Store, error) {
 	all := map[storeKind]storage.Store{storeMemory: memory.NewStore()}
-	for kind, sub := range map[storeKind]string{storeMeta: metaDir, storeFile: streamsDir} { // order: independent opens
+	for kind, sub := range map[storeKind]string{storeMeta: host.MetaDir, storeFile: host.StreamsDir} { // order: independent opens
 		s, err := filelog.OpenStore(fsys, filepath.Join(dir, sub), filelog.WithReport(report), filelog.WithPaging(paging))
 		if err != nil {
 			return nil, err
@@ -68,7 +69,7 @@ func (st *stores) mayHaveSuccessor(g wal.GroupID, l *local) bool {
 	if !listed {
 		var err error
 		newest, err = st.newestReplicas(l.kind)
-		st.host.report("replica list", err)
+		st.host.Report("replica list", err)
 		st.newest[l.kind] = newest
 	}
 	return newest == nil || newest[g] > l.id
@@ -85,7 +86,7 @@ func (st *stores) newestReplicas(kind storeKind) (map[wal.GroupID]uint64, error)
 		return nil, err
 	}
 	newest := make(map[wal.GroupID]uint64)
-	for _, name := range append(names, st.host.records.Names(repair.LogOnly)...) {
+	for _, name := range append(names, st.host.Records.Names(repair.LogOnly)...) {
 		var g wal.GroupID
 		var id uint64
 		if _, err := fmt.Sscanf(name, engineNameFormat, &g, &id); err == nil {
@@ -96,7 +97,7 @@ func (st *stores) newestReplicas(kind storeKind) (map[wal.GroupID]uint64, error)
 }
 
 func (st *stores) openRocks() (storage.Store, error) {
-	return lsm.OpenStore(st.host.opts.FS, filepath.Join(st.host.opts.Dir, rocksDir), lsm.WithReport(st.host.warn), lsm.WithFatal(st.host.diskFailed))
+	return lsm.OpenStore(st.host.Options.FS, filepath.Join(st.host.Options.Dir, host.RocksDir), lsm.WithReport(st.host.Warn), lsm.WithFatal(st.host.DiskFailed))
 }
 
 // onlyInRocks reports whether the database has the only replica of a stream. Then a person has to see what can be saved.
@@ -110,14 +111,14 @@ func (st *stores) onlyInRocks() bool {
 // putRocksAside makes room for another database in the place of one that does not open any more. All replicas in it have
 // lost their state by that, which each finds out when it is opened, and gets it from other servers.
 func (st *stores) putRocksAside(cause error) error {
-	dir := filepath.Join(st.host.opts.Dir, damagedDir)
-	if err := durable.MakeDir(st.host.opts.FS, dir); err != nil {
+	dir := filepath.Join(st.host.Options.Dir, host.DamagedDir)
+	if err := durable.MakeDir(st.host.Options.FS, dir); err != nil {
 		return err
 	}
-	aside := filepath.Join(dir, time.Now().UTC().Format(rocksDir+"-20060102T150405.000Z"))
-	if err := st.host.opts.FS.Rename(filepath.Join(st.host.opts.Dir, rocksDir), aside); err != nil {
+	aside := filepath.Join(dir, time.Now().UTC().Format(host.RocksDir+"-20060102T150405.000Z"))
+	if err := st.host.Options.FS.Rename(filepath.Join(st.host.Options.Dir, host.RocksDir), aside); err != nil {
 		return fmt.Errorf("%w; quarantine it: %w", cause, err)
 	}
-	st.host.opts.Logger.Error("Quarantined the corrupt rocksdb database; its replicas will be rebuilt from other servers", "dir", aside, "error", cause)
-	return errors.Join(durable.SyncDir(st.host.opts.FS, dir), durable.SyncDir(st.host.opts.FS, st.host.opts.Dir))
+	st.host.Options.Logger.Error("Quarantined the corrupt rocksdb database; its replicas will be rebuilt from other servers", "dir", aside, "error", cause)
+	return errors.Join(durable.SyncDir(st.host.Options.FS, dir), durable.SyncDir(st.host.Options.FS, st.host.Options.Dir))
 }

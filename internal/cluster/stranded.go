@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/wal"
 )
@@ -20,7 +21,7 @@ const (
 // which members are lost, but only the members know which of them are voters. Each member without a leader therefore
 // polls the others, and meta.Stream.Outlook evaluates the answers. strandedWatch runs on the reconciler's goroutine.
 type strandedWatch struct {
-	peers      *peers
+	peers      *peers.Peers
 	registry   *registry
 	queueLocal func(*repairFrame) // queues the local replica's answer for record
 	polls      map[wal.GroupID]*poll
@@ -47,7 +48,7 @@ type pollFrame struct {
 	View  replica.View `json:"view"`  // in a query, the latest view that the requester knows
 }
 
-func newStrandedWatch(p *peers, reg *registry, queueLocal func(*repairFrame)) *strandedWatch {
+func newStrandedWatch(p *peers.Peers, reg *registry, queueLocal func(*repairFrame)) *strandedWatch {
 	return &strandedWatch{peers: p, registry: reg, queueLocal: queueLocal, polls: make(map[wal.GroupID]*poll)}
 }
 
@@ -85,7 +86,7 @@ func (w *strandedWatch) check(s *Stream, now time.Time) {
 		} else {
 			question.send(w.peers, r.Server)
 		}
-		if outlook == meta.Viable && !w.peers.isUp(r.Server) && now.Sub(p.began) >= strandedAfter {
+		if outlook == meta.Viable && !w.peers.IsUp(r.Server) && now.Sub(p.began) >= strandedAfter {
 			unreachable = append(unreachable, fmt.Sprintf("%q", w.peers.PeerName(r.Server)))
 		}
 	}
@@ -100,7 +101,7 @@ func (w *strandedWatch) census(a *meta.Stream, p *poll, now time.Time) (c *meta.
 		switch answer := p.answers[r.ID]; {
 		case slices.Contains(a.Lost, r.ID):
 			continue
-		case w.registry.host.Meta().Departed(r.Server, w.peers.isUp):
+		case w.registry.host.Meta().Departed(r.Server, w.peers.IsUp):
 			c.Departed = append(c.Departed, r.ID)
 			continue
 		case answer.view != nil && now.Sub(answer.at) <= answerTTL:
@@ -177,12 +178,12 @@ func (w *strandedWatch) checkByCount(s *Stream, p *poll, question *repairFrame, 
 	if h := s.health.get(); h.State.NeedsLog() {
 		lost = h.Replica
 	}
-	if a.Plan == nil || m.Stranded(a, lost, w.peers.isUp) == nil {
+	if a.Plan == nil || m.Stranded(a, lost, w.peers.IsUp) == nil {
 		w.forget(s)
 		return
 	}
 	for _, r := range a.Members() {
-		if on, _ := a.On(r.Server); on != r || r.ID == question.Member || m.Departed(r.Server, w.peers.isUp) {
+		if on, _ := a.On(r.Server); on != r || r.ID == question.Member || m.Departed(r.Server, w.peers.IsUp) {
 			continue
 		}
 		question.send(w.peers, r.Server)
@@ -195,7 +196,7 @@ func (w *strandedWatch) checkByCount(s *Stream, p *poll, question *repairFrame, 
 	}
 	w.registry.ReadMeta(func(err error) {
 		if m := w.registry.host.Meta(); err == nil && m.Stream(s.key) == a {
-			for _, report := range m.Stranded(a, lost, w.peers.isUp) {
+			for _, report := range m.Stranded(a, lost, w.peers.IsUp) {
 				w.registry.ProposeMeta(meta.Encode(meta.KindReplicaLost, report), WaiterFunc(func(any, error) {}))
 			}
 		}

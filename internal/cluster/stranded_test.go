@@ -23,9 +23,9 @@ func inBothFormats(t *testing.T, test func(*testing.T, *trio)) {
 			c.startAll()
 			time.Sleep(time.Second)
 			for _, s := range c.servers {
-				for id, known := range s.known() {
+				for id, known := range s.KnownPeers() {
 					known.MetaLatest, known.MetaHeld = format, 0
-					s.accept(peer.Hello{Server: id, Name: known.Name}, known.greeting)
+					s.AcceptPeer(peer.Hello{Server: id, Name: known.Name}, known.Greeting)
 				}
 			}
 			test(t, c)
@@ -164,7 +164,7 @@ func newChange(t *testing.T, remove ...int) *change {
 	create(t, c.servers[0], bucket("m", 3, api.MemoryStorage))
 	c.compactLogs("KV_m", "$KV.m.k")
 	c.was = c.settled("KV_m", 3)
-	plan := &meta.ChangeReplicas{Account: "$G", Name: "KV_m", Group: c.was.Group, Add: c.servers[0].placer.free(c.was, 0)}
+	plan := &meta.ChangeReplicas{Account: "$G", Name: "KV_m", Group: c.was.Group, Add: c.servers[0].placer.Free(c.was, 0)}
 	for _, i := range remove {
 		plan.Remove = append(plan.Remove, c.was.Replicas[i].ID)
 	}

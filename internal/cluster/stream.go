@@ -176,7 +176,7 @@ func (s *Stream) configure() {
 	command := stream.EncodeConfigure(next)
 	err := r.Propose(command, WaiterFunc(func(result any, err error) {
 		s.configuring.Store(false)
-		if err != nil && !s.gone.Load() && s.c.ctx.Err() == nil {
+		if err != nil && !s.gone.Load() && s.c.Ctx.Err() == nil {
 			s.logger().Warn("Failed to configure stream; retrying", "error", err)
 		}
 		// A still newer revision may have come meanwhile; failures are repeated by the
@@ -239,7 +239,7 @@ func (s *Stream) closeReplica() {
 	closed := make(chan struct{})
 	s.shard.Call(func() {
 		s.shard.Close(r)
-		s.c.log.Submit(nil, func(error) { close(closed) })
+		s.c.Log.Submit(nil, func(error) { close(closed) })
 	})
 	<-closed
 	s.rep.Store(nil)
@@ -247,7 +247,7 @@ func (s *Stream) closeReplica() {
 
 // start opens the Raft member on its shard's goroutine and waits for that. cfg says which member, and on what machine.
 func (s *Stream) start(cfg replica.Config) error {
-	cfg.Group, cfg.Name, cfg.Log, cfg.Logger, cfg.LogKept = s.id, s.key.Account+"/"+s.key.Name, s.c.log, s.c.opts.Logger, s.c.opts.LogKept
+	cfg.Group, cfg.Name, cfg.Log, cfg.Logger, cfg.LogKept = s.id, s.key.Account+"/"+s.key.Name, s.c.Log, s.c.opts.Logger, s.c.opts.LogKept
 	cfg.Incarnation, cfg.Owner, cfg.Requeue, cfg.Home = rand.Uint64(), s.group, s.route.Requeue, s.group.server
 	cfg.Budget = &s.c.intakes.of(s.key.Account).streams
 	cfg.Leases = leaseConfig(s.c, cfg.Machine)

@@ -8,6 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
+	"github.com/cleatkv/cleat/internal/cluster/membership"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -33,7 +35,7 @@ func (c *trio) awaitServed(name string) {
 	eventually(c.t, name+" is served", func() bool {
 		return slices.ContainsFunc(c.servers, func(server *Cluster) bool {
 			s := server.Stream("$G", "KV_"+name)
-			if s == nil || server.ctx.Err() != nil || !s.Readable() || s.Loss() != nil {
+			if s == nil || server.Ctx.Err() != nil || !s.Readable() || s.Loss() != nil {
 				return false
 			}
 			v, err := get(c.t, s, "$KV."+name+".k")
@@ -101,7 +103,7 @@ func TestReplacedServerHandsOver(t *testing.T) {
 
 		// It has no claim to the name any more, however long its successor is down.
 		c.servers[2].Close()
-		time.Sleep(3 * holderGrace)
+		time.Sleep(3 * membership.HolderGrace)
 		c.start(2)
 		c.awaitHealthy(2)
 		if old.Healthy() == nil {
@@ -127,7 +129,7 @@ func TestDeletedLostBucketIsQuarantined(t *testing.T) {
 		c.awaitHealthy(2)
 		c.awaitHolders("one", 0)
 		eventually(t, "the old replica is quarantined", func() bool {
-			_, err := volume.Stat(fmt.Sprintf("data/%s/"+engineNameFormat, damagedDir, was.Group, was.Replicas[0].ID))
+			_, err := volume.Stat(fmt.Sprintf("data/%s/"+engineNameFormat, host.DamagedDir, was.Group, was.Replicas[0].ID))
 			return err == nil
 		})
 	})
@@ -145,7 +147,7 @@ func TestMemberCannotTakeAName(t *testing.T) {
 			eventually(t, "the mistake is reported", func() bool { return strings.Contains(fmt.Sprint(c.servers[2].Healthy()), "correct server_name") })
 			time.Sleep(5 * time.Second)
 			c.boot(2, vfs.NewMem())
-			time.Sleep(2 * holderGrace)
+			time.Sleep(2 * membership.HolderGrace)
 			if m := c.servers[0].Meta(); len(m.Servers()) != 3 || len(m.Named("n1")) != 1 || c.servers[1].Healthy() != nil {
 				t.Errorf("%d members, %d named n1; its health: %v", len(m.Servers()), len(m.Named("n1")), c.servers[1].Healthy())
 			}

@@ -114,11 +114,11 @@ func (c *trio) metaReady() {
 			conf := s.metaGroup.status().Conf
 			voters := 0
 			for _, other := range c.servers {
-				id := other.identity()
-				if !s.isUp(id.server) || s.Meta().Server(id.server) == nil {
+				id := other.Identity()
+				if !s.IsUp(id.Server) || s.Meta().Server(id.Server) == nil {
 					return false
 				}
-				if slices.Contains(conf.GetVoters(), id.member) {
+				if slices.Contains(conf.GetVoters(), id.Member) {
 					voters++
 				}
 			}
@@ -360,7 +360,7 @@ func TestServersWithoutStreamsMeetAndPart(t *testing.T) {
 	}
 	for i, c := range servers {
 		other := servers[1-i]
-		eventually(t, "they meet", func() bool { return c.reachable(other.ServerID()) })
+		eventually(t, "they meet", func() bool { return c.Reachable(other.ServerID()) })
 		if err := c.SendPeer(other.ServerID(), peer.LaneRequests, kindOther, func(b []byte) []byte { return b }); err != nil {
 			t.Fatal(err)
 		}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -36,13 +37,13 @@ func TestDowngradeIsRefused(t *testing.T) {
 
 // opensInRelease reports whether released builds can read either copy of a directory's identity.
 func opensInRelease(t *testing.T, fsys vfs.FS) bool {
-	both, err := doubled{fs: fsys, dir: "data", name: identityFile}.read()
+	both, err := host.Doubled{FS: fsys, Dir: "data", Name: host.IdentityFile}.Read()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return slices.ContainsFunc(both[:], func(v version) bool {
-		var id identity
-		_, err := fmt.Sscanf(string(v.text), "cleat 1\nserver %016x\ncluster %016x\nmember %d\nfounder %t\n", &id.server, &id.cluster, &id.member, &id.founder)
+	return slices.ContainsFunc(both[:], func(v host.Version) bool {
+		var id host.Identity
+		_, err := fmt.Sscanf(string(v.Text), "cleat 1\nserver %016x\ncluster %016x\nmember %d\nfounder %t\n", &id.Server, &id.Cluster, &id.Member, &id.Founder)
 		return err == nil
 	})
 }
@@ -54,7 +55,7 @@ func TestMetaGroupRewrittenByOldBuild(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		m, err := meta.New(engine, genesisEntry([]uint64{1}), nil)
+		m, err := meta.New(engine, host.GenesisEntry([]uint64{1}), nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -1,0 +1,75 @@
+package cluster
+
+import (
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/placer"
+	"github.com/cleatkv/cleat/internal/replica"
+)
+
+// registeredGroups adapts the registry to the interfaces of packages membership and placer.
+type registeredGroups struct{ *registry }
+
+func (r registeredGroups) MetaStatus() replica.Status { return r.metaGroup.status() }
+
+func (r registeredGroups) ConvergeMeta(voters, learners []uint64) {
+	r.metaGroup.converge(voters, learners)
+}
+
+func (r registeredGroups) Streams() (all []placer.Stream) {
+	for _, s := range r.registry.Streams() {
+		all = append(all, placedStream{s})
+	}
+	return all
+}
+
+// placedStream adapts a stream to placer.Stream.
+type placedStream struct{ s *Stream }
+
+func (p placedStream) Assignment() *meta.Stream      { return p.s.Assignment() }
+func (p placedStream) LeaderSince() time.Time        { return p.s.since.Get() }
+func (p placedStream) CanLead(member uint64) bool    { return !p.s.stateless.has(member) }
+func (p placedStream) Converge(voters []uint64) bool { return p.s.converge(voters, nil) }
+
+func (p placedStream) Status() replica.Status {
+	if p.s.gone.Load() {
+		return replica.Status{}
+	}
+	return p.s.status()
+}
+
+func (p placedStream) Transfer(member uint64) {
+	if r := p.s.rep.Load(); r != nil {
+		p.s.shard.Call(func() { r.Transfer(member) })
+	}
+}
+
+func (p placedStream) Claim() {
+	if r := p.s.rep.Load(); r != nil && !r.LogOnly() {
+		p.s.shard.Call(r.Claim)
+	}
+}
+
+// converge takes one step towards a Raft configuration, and reports whether the group has reached it durably.
+func (g *group) converge(voters, learners []uint64) bool {
+	r := g.rep.Load()
+	if r == nil {
+		return false
+	}
+	st := r.Status()
+	step := st.Towards(r.ID(), voters, learners, func(member uint64) bool { return !g.stateless.has(member) })
+	switch {
+	case step.Keep:
+		g.shard.Call(r.KeepConf)
+	case step.HandTo != 0:
+		g.shard.Call(func() { r.Transfer(step.HandTo) })
+	case step.Propose != nil:
+		g.shard.Call(func() {
+			if err := r.ProposeConf(step.Propose); err != nil {
+				g.logger().Debug("Failed to propose a membership change", "error", err)
+			}
+		})
+	}
+	return step.Done
+}

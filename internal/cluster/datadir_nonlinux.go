@@ -1,5 +1,0 @@
-//go:build unix && !linux
-
-package cluster
-
-func hasLink(fd int) (bool, error) { return hasLinkByStat(fd) }

@@ -1,0 +1,5 @@
+//go:build unix && !linux
+
+package host
+
+func hasLink(fd int) (bool, error) { return hasLinkByStat(fd) }

@@ -1,0 +1,162 @@
+package host
+
+import (
+	"fmt"
+	"hash/fnv"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/wal"
+)
+
+// A shard is a goroutine that runs a set of replicas. Even an idle shard wakes on every tick, so the number of shards
+// is bounded.
+const (
+	// ShardsMax is how many accounts get a shard of their own. Further accounts share those.
+	ShardsMax = 128
+	// Once the server has extraShardsUntil shards in total, accounts that already have a shard get no additional ones.
+	extraShardsUntil = 48
+)
+
+// Shards gives each account its own shards (goroutines that run replicas), on first use (ADR 29). An expensive
+// command, or a long read that holds a stream's lock, then blocks only that account's streams, and the Go scheduler
+// divides the CPUs among the accounts.
+type Shards struct {
+	all atomic.Pointer[[]*replica.Shard] // never modified, only replaced
+
+	mu        sync.Mutex
+	byAccount map[string][]*replica.Shard // by slot; nil until a group needs the slot
+	bulk      *replica.BulkLimiter
+	windows   map[*replica.Shard]*replica.BulkWindow // of the account for which the shard was started
+}
+
+// shardsPerAccount leaves one CPU for client connections. It is capped at 16, because more shards would only wait for
+// the shared write-ahead log.
+func shardsPerAccount() int { return min(max(runtime.GOMAXPROCS(0)-1, 1), 16) }
+
+func (ss *Shards) list() []*replica.Shard {
+	if all := ss.all.Load(); all != nil {
+		return *all
+	}
+	return nil
+}
+
+// ShardOf returns the shard for a group of an account, and starts it if it is new.
+func (h *Host) ShardOf(account string, group wal.GroupID, e replica.Env) *replica.Shard {
+	ss := &h.Shards
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	slots := ss.byAccount[account]
+	if slots == nil {
+		slots = make([]*replica.Shard, shardsPerAccount())
+		if ss.byAccount == nil {
+			ss.byAccount = make(map[string][]*replica.Shard)
+			ss.windows = make(map[*replica.Shard]*replica.BulkWindow)
+			began := time.Now()
+			ss.bulk = replica.NewBulkLimiter(len(slots),
+				func() time.Duration { return time.Since(began) },
+				func() time.Duration { return h.Log.Stats().LargeTime })
+		}
+		ss.byAccount[account] = slots
+	}
+	slot, all := slotOf(group, len(slots)), ss.list()
+	own := slices.IndexFunc(slots, func(s *replica.Shard) bool { return s != nil })
+	switch {
+	case slots[slot] != nil:
+	case own >= 0 && len(all) >= extraShardsUntil:
+		slots[slot] = slots[own]
+	case len(all) >= ShardsMax:
+		slots[slot] = all[slotOf(account, len(all))]
+	default:
+		shard := replica.NewShard(e, h.Log, h.Options.Logger)
+		if !h.Clustered() {
+			shard.WriteInline()
+		}
+		h.Go(func() { shard.Run(h.Ctx) })
+		all = append(slices.Clip(all), shard)
+		ss.all.Store(&all)
+		if own >= 0 {
+			ss.windows[shard] = ss.windows[slots[own]]
+		} else {
+			ss.windows[shard] = ss.bulk.NewWindow()
+		}
+		slots[slot] = shard
+	}
+	if len(ss.byAccount) > 1 { // A single account may use all log and network bandwidth; several must share it.
+		for _, s := range all {
+			s.LimitBulk(ss.windows[s])
+		}
+	}
+	return slots[slot]
+}
+
+// slotOf hashes a key to one of n places.
+func slotOf(key any, n int) int {
+	h := fnv.New32a()
+	fmt.Fprint(h, key)
+	return int(h.Sum32() % uint32(n))
+}
+
+// EachShard calls f for every shard, including the meta group's. It does nothing until this server belongs to a
+// cluster.
+func (h *Host) EachShard(f func(*replica.Shard)) {
+	select {
+	case <-h.formed:
+	default:
+		return
+	}
+	f(h.MetaShard)
+	for _, s := range h.Shards.list() {
+		f(s)
+	}
+}
+
+// HungAfter is the number of liveness intervals for which one shard may be blocked before this server stops sending
+// liveness messages. Those messages stand in for the Raft heartbeats of idle groups, so stopping them causes elections.
+// The limit is high because a blocked shard is usually just running one account's expensive command, which must not
+// cause elections for other accounts.
+const HungAfter = 25
+
+// ShardWatch tracks the progress of each shard, so that a server with hung shards stops sending liveness messages.
+type ShardWatch map[*replica.Shard]*shardProgress
+
+type shardProgress struct {
+	ticks uint64
+	still int // rounds without a tick
+}
+
+// ShardsRunning reports whether the shards are making progress. It is called once per liveness interval.
+func (w ShardWatch) ShardsRunning(h *Host) bool {
+	streams := h.Shards.list()
+	moving, hung := len(streams) == 0, false
+	for _, s := range streams {
+		still := w.observe(s)
+		moving, hung = moving || still == 0, hung || still > HungAfter
+	}
+	return w.observe(h.MetaShard) == 0 && moving && !hung
+}
+
+func (w ShardWatch) observe(s *replica.Shard) (still int) {
+	p := w[s]
+	switch now := s.Ticks(); {
+	case p == nil:
+		p = &shardProgress{ticks: now}
+		w[s] = p
+	case now == p.ticks:
+		p.still++
+	default:
+		*p = shardProgress{ticks: now}
+	}
+	return p.still
+}
+
+// ServesOthers reports whether an account other than the given one has had a stream since this server started.
+func (ss *Shards) ServesOthers(account string) bool {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	return len(ss.byAccount) > 1 || len(ss.byAccount) == 1 && ss.byAccount[account] == nil
+}

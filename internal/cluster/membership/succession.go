@@ -1,0 +1,117 @@
+package membership
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cluster/host"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/planted"
+)
+
+// succession settles which server holds a name: when a replaced server returns with its data, and when a member is
+// started under another name. The roster's loop owns it. See docs/dev/adr/0040-server-identity.md.
+type succession struct {
+	waiting map[uint64]time.Time // by returned server: since when its successor has not answered
+	warned  bool                 // that this server's name is taken
+}
+
+// heardAfter is how long after a server connects a liveness message from another server proves that both are running.
+// An earlier message may have been delayed.
+const heardAfter = time.Second
+
+// settleReturns decides, on the meta group's leader, what becomes of the replaced servers that are connected. One whose
+// successor is gone gets its place back. One whose successor is running stays removed, and hands over its replicas.
+func (ro *Roster) settleReturns(now time.Time) {
+	before := ro.succession.waiting
+	ro.succession.waiting = nil
+	if !ro.metaLog.MetaStatus().Leading {
+		return
+	}
+	m := ro.host.Meta()
+	for _, s := range m.AllServers() {
+		if !s.Replaced || !ro.peers.Reachable(s.ID) {
+			continue
+		}
+		announced := ro.peers.PeerInfo(s.ID)
+		name, route := announced.Name, announced.Route
+		c := &meta.Return{ID: s.ID, Name: name, Guard: ro.guard(true)}
+		if holders := m.Named(name); len(holders) > 0 {
+			holder := holders[0]
+			c.Prior = holder.ID
+			switch {
+			case name != s.Name || len(holders) > 1 || ro.outlives(holder.ID, s.ID):
+				c.Guard = nil
+			case ro.answers(holder.ID):
+				continue
+			case route != holder.Route: // Otherwise the successor cannot be running.
+				since, known := before[s.ID]
+				if !known {
+					since = now
+				}
+				if ro.succession.waiting == nil {
+					ro.succession.waiting = make(map[uint64]time.Time)
+				}
+				if ro.succession.waiting[s.ID] = since; now.Sub(since) < HolderGrace {
+					continue
+				}
+			}
+		}
+		ro.proposeReturn(c)
+	}
+}
+
+func (ro *Roster) proposeReturn(c *meta.Return) {
+	ro.metaLog.ProposeMeta(meta.Encode(meta.KindReturn, c), meta.Outcome(func(err error) {
+		log := ro.host.Options.Logger.With("server", c.Name, "server_id", fmt.Sprintf("%016x", c.ID))
+		switch {
+		case err != nil: // The next round tries again.
+		case c.Guard != nil:
+			log.Info("Readmitted a replaced server that has returned with its data")
+		default:
+			log.Warn("A replaced server has returned while its name is in use; it only hands over the streams that need it")
+			ro.peers.Transport.Reconnect(c.ID) // If none does, the next handshake tells it that it is removed.
+		}
+	}))
+}
+
+// nameToRecord returns the name that the meta group should record for this server. That is its configured name, unless
+// another member has it.
+func (ro *Roster) nameToRecord(known *meta.Server) string {
+	taken := CheckOwnName(ro.host)
+	if taken != nil && !ro.succession.warned {
+		ro.host.Options.Logger.Error("Server name is taken; keeping the recorded name", "error", taken)
+	}
+	if ro.succession.warned = taken != nil; taken == nil {
+		return ro.host.Options.Name
+	}
+	// Two servers whose volumes were swapped would wait for each other, so this one releases its recorded name if
+	// another misnamed member asks for it.
+	wants := func(s *meta.Server) bool {
+		name := ro.peers.PeerInfo(s.ID).Name
+		return name == known.Name && s.Name != name && ro.peers.Reachable(s.ID)
+	}
+	if slices.ContainsFunc(ro.host.Meta().Servers(), wants) {
+		return fmt.Sprintf("%s-%016x", known.Name, known.ID)
+	}
+	return known.Name
+}
+
+// CheckOwnName returns an error if this server is configured with the name of another member.
+func CheckOwnName(h *host.Host) error {
+	own := h.Meta().Server(h.ServerID())
+	if own == nil || own.Removed || own.Name == h.Options.Name || planted.NameTaken.On() {
+		return nil
+	}
+	if holders := h.Meta().Named(h.Options.Name); len(holders) > 0 {
+		return fmt.Errorf("server_name %q belongs to the member at %s, and the data directory %s belongs to member %q; correct server_name and restart",
+			h.Options.Name, holders[0].Route, h.Options.Dir, own.Name)
+	}
+	return nil
+}
+
+// outlives reports whether server has shown that it is running since other connected.
+func (ro *Roster) outlives(server, other uint64) bool {
+	return server == ro.host.ServerID() || ro.peers.PeerInfo(server).Alive.Sub(ro.peers.PeerInfo(other).Since) > heardAfter
+}

@@ -1,0 +1,97 @@
+package peers
+
+import (
+	"net"
+	"net/netip"
+	"strings"
+	"sync"
+
+	"github.com/cleatkv/cleat/internal/cluster/peer"
+)
+
+// ownHost is the address of this server that others have reached it at, or that it has called them from: what it tells others when it
+// listens on all interfaces and the configuration does not say where it is.
+type ownHost struct {
+	mu   sync.Mutex
+	addr netip.Addr
+}
+
+// learn notes an address. Another machine can use any but those of loopback, so the first such one stays.
+func (o *ownHost) learn(near netip.Addr) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if near.IsValid() && !near.IsUnspecified() && (!o.addr.IsValid() || o.addr.IsLoopback() && !near.IsLoopback()) {
+		o.addr = near
+	}
+}
+
+func (o *ownHost) get() netip.Addr {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.addr
+}
+
+// advertised is where others reach this server.
+func (p *Peers) advertised() string {
+	listen := p.host.Options.Route.Listen
+	if p.Transport != nil {
+		listen = p.Transport.Addr().String()
+	}
+	if a := p.host.Options.Route.Advertise; a != "" {
+		return withPort(a, listen)
+	}
+	return located(listen, p.ownHost.get())
+}
+
+// withPort gives an address that names a host alone the port of another one.
+func withPort(address, other string) string {
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		host = strings.Trim(address, "[]")
+	}
+	if port == "" || port == "0" || port == "-1" {
+		_, port, _ = net.SplitHostPort(other)
+	}
+	return net.JoinHostPort(host, port)
+}
+
+// located puts a host into an address that has none, because its server listens on all interfaces.
+func located(address string, host netip.Addr) string {
+	if !Unlocated(address) || !host.IsValid() {
+		return address
+	}
+	_, port, _ := net.SplitHostPort(address)
+	return net.JoinHostPort(host.String(), port)
+}
+
+// Unlocated reports whether an address says only on which port a server listens.
+func Unlocated(address string) bool {
+	host, _, err := net.SplitHostPort(address)
+	if err != nil {
+		return false
+	}
+	a, err := netip.ParseAddr(host)
+	return host == "" || err == nil && a.IsUnspecified()
+}
+
+// Regreet reconnects to uninitialized servers of an earlier release, because those look for a cluster to join only
+// during a handshake.
+func (p *Peers) Regreet() {
+	p.mu.Lock()
+	var greet []uint64
+	for id, g := range p.extra { // order: each is handled alone
+		if !g.MessagesOnly && p.up[id] && g.Cluster == 0 && !g.Notices && p.host.Meta().Server(id) == nil {
+			greet = append(greet, id)
+		}
+	}
+	p.mu.Unlock()
+	for _, id := range greet {
+		p.Transport.Reconnect(id)
+	}
+}
+
+// locate notes where this server is, and completes where a server says that it is, by the connection over which it greeted.
+func (p *Peers) locate(from *peer.Hello, g *Greeting) {
+	p.ownHost.learn(from.Near)
+	g.Route = located(g.Route, from.Far)
+}

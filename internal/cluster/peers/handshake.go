@@ -1,0 +1,90 @@
+package peers
+
+import (
+	"encoding/json"
+	"fmt"
+
+	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
+)
+
+// Greeting is what servers of a cluster tell each other beyond their names.
+type Greeting struct {
+	Cluster uint64   `json:"cluster"` // id; 0: blank
+	Seeds   []string `json:"seeds"`
+	Route   string   `json:"route"`
+	Tags    []string `json:"tags,omitempty"`
+	// Former are the ids of clusters that this one was, see Recover.
+	Former []uint64 `json:"former,omitempty"`
+	// MessagesOnly is set by servers without streams.
+	MessagesOnly bool `json:"messages_only,omitempty"`
+	// Liveness is set by servers that want to be told that others live.
+	Liveness bool `json:"beats,omitempty"`
+	// Commands is set by servers that take commands in order; see forwarder.
+	Commands bool `json:"commands,omitempty"`
+	// Compares is set by servers that know the command for it; see package consistency.
+	Compares bool `json:"compares,omitempty"`
+	// Standings is set by servers that want to be told where the members of groups stand; see package consistency.
+	Standings bool `json:"standings,omitempty"`
+	// MetaFormat is the format that its meta machine writes, see meta.Format; 0: it does not know the command to compare.
+	MetaFormat int `json:"meta_format,omitempty"`
+	// MetaLatest is its format if that is above meta.FormatBase. MetaFormat stays there, since servers of that format test it for equality.
+	MetaLatest int `json:"meta_latest,omitempty"`
+	// MetaHeld is the format that it supports while it holds an earlier one. MetaLatest is then meta.FormatHeld, because
+	// released servers record that field for a server that joins.
+	MetaHeld int `json:"meta_held,omitempty"`
+	// Clock is its wall time in Unix nanoseconds; see Clock.
+	Clock int64 `json:"clock,omitempty"`
+	// Notices is set by servers that tell whom their routes lead to; see package bootstrap. The others found a cluster only
+	// with servers that have the same Seeds.
+	Notices bool `json:"notices,omitempty"`
+	// Others is what packages above want all servers to know.
+	Others map[string]json.RawMessage `json:"others,omitempty"`
+}
+
+// Hello returns this server's handshake data.
+func (p *Peers) Hello() json.RawMessage {
+	g := Greeting{
+		Cluster: p.host.Identity().Cluster, Seeds: p.Seeds(), Route: p.advertised(), Tags: p.tags(),
+		MessagesOnly: p.host.Options.MessagesOnly, Liveness: !p.host.Options.MessagesOnly, Commands: true, Compares: true,
+		Standings: !p.host.Options.MessagesOnly, MetaFormat: meta.FormatBase, MetaLatest: meta.Format, Notices: true,
+	}
+	g.Clock = p.host.Options.WallClock()
+	if p.host.Options.HoldFormat {
+		g.MetaLatest, g.MetaHeld = meta.FormatHeld, meta.Format
+	}
+	if m := p.host.Meta(); m != nil {
+		g.Former = m.FormerIDs()
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	g.Others = p.others
+	b, err := json.Marshal(g)
+	if err != nil {
+		panic(fmt.Sprintf("cluster: encode greeting: %v", err)) // Our own type, always encodable.
+	}
+	return b
+}
+
+// AcceptPeer records the handshake of a server that is admitted.
+func (p *Peers) AcceptPeer(from peer.Hello, g Greeting) {
+	p.locate(&from, &g)
+	p.host.Clock.ObserveHandshake(from.Server, g.Clock)
+	p.note(from, g)
+	p.addresses.note(from.Server, &g)
+}
+
+// note keeps a greeting. It forgets a disconnected server of the same name that never became a member, because that one
+// has lost its disk.
+func (p *Peers) note(from peer.Hello, g Greeting) {
+	m := p.host.Meta()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for id, old := range p.greeted { // order: each is judged alone
+		if id != from.Server && old.Name == from.Name && !p.up[id] && (m == nil || m.Server(id) == nil) {
+			delete(p.greeted, id)
+			delete(p.extra, id)
+		}
+	}
+	p.greeted[from.Server], p.extra[from.Server] = from, g
+}

@@ -1,0 +1,69 @@
+package peers
+
+import (
+	"slices"
+	"time"
+
+	"github.com/cleatkv/cleat/internal/cluster/host"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/replica"
+)
+
+// SendLiveness sends liveness messages to the other servers. One such message replaces the Raft heartbeats of all idle
+// (quiesced) groups; see replica.Shard. Like heartbeats, the messages stop when this server's shards hang; see
+// ShardWatch.
+func (p *Peers) SendLiveness() {
+	ticker := time.NewTicker(replica.LivenessTicks * replica.TickInterval)
+	defer ticker.Stop()
+	watch, blocked := make(host.ShardWatch), 0
+	for {
+		select {
+		case <-p.host.Ctx.Done():
+			return
+		case <-ticker.C:
+		}
+		if !watch.ShardsRunning(p.host) {
+			blocked++
+			p.hung.Store(blocked > host.HungAfter)
+			continue
+		}
+		blocked = 0
+		p.hung.Store(false)
+		for _, server := range p.livenessPeers() {
+			// Ignore errors: if the message cannot be sent, the peer is right to treat it as a missed heartbeat.
+			_ = p.Transport.Queue(server, peer.LaneRaft, peer.KindAlive, p.host.Clock.AppendSample)
+			p.Transport.Flush(server, peer.LaneRaft)
+		}
+	}
+}
+
+// livenessPeers returns the sorted servers that should receive liveness messages.
+func (p *Peers) livenessPeers() []uint64 {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	var all []uint64
+	for id, up := range p.up { // order: sorted below
+		if up && p.extra[id].Liveness {
+			all = append(all, id)
+		}
+	}
+	slices.Sort(all)
+	return all
+}
+
+// ReceiveLiveness handles a liveness message.
+func (p *Peers) ReceiveLiveness(server uint64) {
+	p.mu.Lock()
+	p.alive[server] = time.Now()
+	p.mu.Unlock()
+	p.host.EachShard(func(s *replica.Shard) { s.Alive(server) })
+}
+
+// LostServer tells every shard that the connection to a server is lost, so that their Raft groups can react without
+// waiting for a timeout.
+func (p *Peers) LostServer(server uint64) {
+	p.host.EachShard(func(s *replica.Shard) { s.Lost(server) })
+}
+
+// Hung reports whether the shards have made no progress for a long time.
+func (p *Peers) Hung() bool { return p.hung.Load() }

@@ -1,0 +1,52 @@
+package peers
+
+import (
+	"net"
+
+	"github.com/cleatkv/cleat/internal/cluster/host"
+	"github.com/cleatkv/cleat/internal/cluster/peer"
+)
+
+// A server without streams is in the cluster for the messages of its clients alone. It meets the
+// others and is met, and takes no part in what is stored: it founds and joins nothing, votes on
+// nothing, and keeps nothing, so that its id is a new one at each start.
+
+// StartMessages is the Start of such a server.
+func (p *Peers) StartMessages(h peer.Handler) (err error) {
+	p.host.SetIdentity(host.Identity{Server: host.RandomID()})
+	return p.Listen(h)
+}
+
+// Listen opens the transport and begins to look for the other servers.
+func (p *Peers) Listen(h peer.Handler) (err error) {
+	o := p.host.Options
+	if p.Transport, err = peer.Listen(peer.Options{
+		Cluster: o.Route.Cluster, Server: p.host.ServerID(), Name: o.Name, Listen: o.Route.Listen,
+		User: o.Route.User, Password: o.Route.Password, Login: o.Route.Login, TLS: o.Route.TLS, Logger: o.Logger,
+		ListenOn: o.Route.ListenOn, Dial: o.Route.Dial,
+	}, h); err != nil {
+		return err
+	}
+	o.Logger.Info("Listening for route connections on " + o.ShownRoute(p.Transport.Addr()))
+	p.Transport.Accept() // Now that handlers find the transport.
+	for _, address := range p.Seeds() {
+		p.Transport.Dial(address)
+	}
+	p.host.Go(p.addresses.run)
+	return nil
+}
+
+// RouteAddr is where other servers connect, nil for a server of its own and before Start.
+func (p *Peers) RouteAddr() net.Addr {
+	if p.Transport == nil {
+		return nil
+	}
+	return p.Transport.Addr()
+}
+
+// LacksJetStream reports whether a server that was met is one without streams.
+func (p *Peers) LacksJetStream(server uint64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.extra[server].MessagesOnly
+}
