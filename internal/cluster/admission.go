@@ -63,7 +63,7 @@ func (s *Stream) admit(p *stream.Proposal) (settle func(result any, err error), 
 	if !ok {
 		return nil, api.ErrAccountResourcesExceeded
 	}
-	aux, ok := chargeAuxiliary(s, account, p, w.Markers)
+	aux, ok := s.chargeAuxiliary(account, p, w.Markers)
 	if !ok {
 		charge.Cancel()
 		return nil, errAuxiliaryExceeded
@@ -132,7 +132,7 @@ func (s *Stream) CountBytes() (bytes uint64, auxiliary int64) {
 		bytes = m.StoredBytes()
 	}
 	s.admission.counted.Store(int64(bytes))
-	return bytes, countAuxiliary(s)
+	return bytes, s.countAuxiliary()
 }
 
 // onlyMarkers reports whether a command stores nothing but small delete and purge markers.
@@ -188,5 +188,5 @@ func (g routed) Admit(p stream.Proposal) (settle func(result any, err error), re
 	if g.stream == nil || !g.leads() {
 		return nil, nil
 	}
-	return admitContained(g.stream, &p)
+	return g.stream.admitContained(&p)
 }

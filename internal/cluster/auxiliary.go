@@ -39,7 +39,7 @@ var errAuxiliaryExceeded = func() *api.Error {
 
 // chargeAuxiliary charges the auxiliary state that a command adds to the account's allowance for it. The Charge is
 // empty if the command adds none, or if there is no local replica: the leader then makes the check.
-func chargeAuxiliary(s *Stream, account *quota.Account, p *stream.Proposal, markers bool) (_ quota.Charge, ok bool) {
+func (s *Stream) chargeAuxiliary(account *quota.Account, p *stream.Proposal, markers bool) (_ quota.Charge, ok bool) {
 	m, cfg := s.Machine(), s.Config()
 	if m == nil {
 		return quota.Charge{}, true
@@ -53,9 +53,9 @@ func chargeAuxiliary(s *Stream, account *quota.Account, p *stream.Proposal, mark
 
 // countAuxiliary is the part of Stream.CountBytes for auxiliary state. On the leader, it also starts to remove the
 // records that are no longer needed.
-func countAuxiliary(s *Stream) (bytes int64) {
+func (s *Stream) countAuxiliary() (bytes int64) {
 	account := s.admission.account.Load()
-	reclaimAuxiliary(s, account != nil && account.AuxiliaryTight(s.Config().Storage))
+	s.reclaimAuxiliary(account != nil && account.AuxiliaryTight(s.Config().Storage))
 	if m := s.Machine(); m != nil {
 		bytes = m.Auxiliary().Bytes()
 	}
@@ -65,7 +65,7 @@ func countAuxiliary(s *Stream) (bytes int64) {
 
 // reclaimAuxiliary has the leader remove expired message ids and, if space is tight, orphaned schedules. A stream drops
 // ids only when it applies a command, so an account whose writes are all refused would otherwise stay full forever.
-func reclaimAuxiliary(s *Stream, tight bool) {
+func (s *Stream) reclaimAuxiliary(tight bool) {
 	m := s.Machine()
 	if m == nil || !s.leads() || s.Config().Restoring() || s.c.Ctx.Err() != nil {
 		return
@@ -87,15 +87,15 @@ func reclaimAuxiliary(s *Stream, tight bool) {
 		defer aux.sweeping.Store(false)
 		defer panics.Contain(s.c.opts.Logger, "schedule sweep")
 		begun := time.Now()
-		orphans := orphanedSchedules(s)
+		orphans := s.orphanedSchedules()
 		aux.nextSweep = time.Now().Add(max(time.Second, sweepPause*time.Since(begun)))
-		if endSchedules(s, orphans) {
+		if s.endSchedules(orphans) {
 			aux.removed = removed
 		}
 	})
 }
 
-func orphanedSchedules(s *Stream) []stream.Schedule {
+func (s *Stream) orphanedSchedules() []stream.Schedule {
 	s.maint.Lock() // It keeps the engine open.
 	defer s.maint.Unlock()
 	if l := s.local.Load(); l != nil && !l.closed {
@@ -106,7 +106,7 @@ func orphanedSchedules(s *Stream) []stream.Schedule {
 
 // endSchedules proposes the command that would end each orphaned schedule when it is due, and reports whether all of
 // them were applied. The commands store nothing, so they bypass the storage limits.
-func endSchedules(s *Stream, orphans []stream.Schedule) bool {
+func (s *Stream) endSchedules(orphans []stream.Schedule) bool {
 	defer env{s.c}.TurnEnd()
 	term, outcomes := s.Term(), make(chan error, sweepBatch)
 	for batch := range slices.Chunk(orphans, sweepBatch) {
@@ -131,7 +131,7 @@ func endSchedules(s *Stream, orphans []stream.Schedule) bool {
 // that its streams store. Only the part of each account's state beyond quota.AuxiliaryFree counts, so that ordinary
 // message ids cannot fill a server with a small limit. Messages are never refused because of it, since the usage that
 // the API reports would not explain that.
-func barAuxiliary(c *Cluster, streams []*Stream, messages quota.Bytes) {
+func (c *Cluster) barAuxiliary(streams []*Stream, messages quota.Bytes) {
 	type owner struct {
 		account string
 		memory  bool
@@ -165,13 +165,13 @@ func barAuxiliary(c *Cluster, streams []*Stream, messages quota.Bytes) {
 				"account", o.account, "bytes", totals[o], "max_mem", maxMemory, "max_file", maxFile)
 		}
 		if barred {
-			reclaimAuxiliary(s, true)
+			s.reclaimAuxiliary(true)
 		}
 	}
 }
 
 // auxiliaryBarred reports whether a command would add auxiliary state that this server has no space for.
-func auxiliaryBarred(s *Stream, p *stream.Proposal) bool {
+func (s *Stream) auxiliaryBarred(p *stream.Proposal) bool {
 	if !s.admission.aux.barred.Load() {
 		return false
 	}

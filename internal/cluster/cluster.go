@@ -32,22 +32,22 @@ type Cluster struct {
 	*membership.Roster
 	opts Options
 
-	joiner     *membership.Joiner
-	reconciler *reconciler
-	placer     *placer.Placer
-	repairer   *repairer
-	upkeep     *upkeep
-	checker    *consistency.Checker
-	elections  *elections
-	snapshots  *snapshots
-	router     *forward.Router
-	stores     *stores
-	rollbacks  *rollbacks
-	witness    *membership.Witness
-	dirWatch   *host.DirWatch
-	full       *fullDisks
-	newcomers  newcomers
-	leaseStats replica.LeaseStats
+	joiner       *membership.Joiner
+	reconciler   *reconciler
+	placer       *placer.Placer
+	repairer     *repairer
+	upkeep       *upkeep
+	checker      *consistency.Checker
+	elections    *elections
+	snapshots    *snapshots
+	router       *forward.Router
+	stores       *stores
+	restoredDisk *restoredDisk
+	witness      *membership.Witness
+	dirWatch     *host.DirWatch
+	full         *fullDisks
+	newcomers    newcomers
+	leaseStats   replica.LeaseStats
 
 	lock       io.Closer
 	metaEngine storage.Engine
@@ -69,9 +69,9 @@ func New(o Options) *Cluster {
 	p, reg := peers.New(h), newRegistry(h)
 	groups := registeredGroups{reg}
 	c := &Cluster{Host: h, registry: reg, Peers: p, opts: o, stores: &stores{host: h}, full: newFullDisks(p), dirWatch: host.NewDirWatch(h)}
-	c.reconciler, c.upkeep, c.router, c.rollbacks = newReconciler(c), newUpkeep(c), newRouter(h, p, reg), &rollbacks{c: c}
+	c.reconciler, c.upkeep, c.router, c.restoredDisk = newReconciler(c), newUpkeep(c), newRouter(h, p, reg), &restoredDisk{c: c}
 	c.checker, c.elections = newChecker(h, p, o.CheckEvery), newElections(h, p)
-	c.witness = membership.NewWitness(h, p, groups, c.rollbacks, c.reconciler.isCurrent)
+	c.witness = membership.NewWitness(h, p, groups, c.restoredDisk, c.reconciler.isCurrent)
 	c.Roster = membership.NewRoster(h, p, groups, c.witness.Answers)
 	c.joiner = membership.NewJoiner(h, p, groups, c.witness, c.Roster)
 	c.placer = placer.New(h, p, groups, placer.Options{ReplaceAfter: o.ReplaceAfter, BalanceAfter: o.balanceAfter, DiskFull: c.full.has})
@@ -167,7 +167,7 @@ func (c *Cluster) open(n *membership.Admission) (err error) {
 	if err = c.openFiles(id); err != nil {
 		return err
 	}
-	if err = c.rollbacks.open(id); err != nil {
+	if err = c.restoredDisk.open(id); err != nil {
 		return err
 	}
 	if err = c.upkeep.room.Open(time.Now()); err != nil {
@@ -277,7 +277,7 @@ func (c *Cluster) openMeta(id host.Identity, first []meta.Server) (err error) {
 		return errMetaRewritten
 	}
 	c.metaGroup = newGroup(c, gid, c.MetaShard, nil)
-	r, err := c.MetaShard.Open(c.rollbacks.guardMeta(replica.Config{
+	r, err := c.MetaShard.Open(c.restoredDisk.guardMeta(replica.Config{
 		Group: gid, ID: id.Member, Name: "meta", Log: c.Log, Machine: m,
 		Incarnation: rand.Uint64(), Logger: c.opts.Logger, Owner: c.metaGroup, Requeue: c.metaGroup.route.Requeue,
 		Home:  c.metaGroup.server,

@@ -28,7 +28,7 @@ func (w containedWaiter) Done(result any, err error) {
 
 // admitContained is Stream.admit with panic recovery. Use it on goroutines that do not belong to the client that sent
 // the write, so that a panic fails only that write.
-func admitContained(s *Stream, p *stream.Proposal) (settle func(result any, err error), refused *api.Error) {
+func (s *Stream) admitContained(p *stream.Proposal) (settle func(result any, err error), refused *api.Error) {
 	defer panics.ContainAnd(s.c.opts.Logger, "admission", func() { refused = errAdmissionPanicked })
 	return s.admit(p)
 }

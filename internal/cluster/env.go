@@ -77,7 +77,7 @@ func (e env) Send(messages []replica.Outgoing) {
 			e.c.snapshots.send(g, o.From, to, o.Message)
 			continue
 		}
-		if o.Message.GetType() == pb.MsgPreVote && e.c.rollbacks.silences(g, o.From) {
+		if o.Message.GetType() == pb.MsgPreVote && e.c.restoredDisk.silences(g, o.From) {
 			continue
 		}
 		if frames[to] == nil {

@@ -23,14 +23,14 @@ type timed struct {
 	all map[*Stream]bool
 }
 
-func needsTicks(s *Stream) bool {
+func (s *Stream) needsTicks() bool {
 	m := s.Machine()
 	return m != nil && !s.gone.Load() && (measuresTime(m) || s.clock.unrecorded.Load() && s.leads())
 }
 
 // note adds a stream to the set if it now needs periodic ticks.
 func (t *timed) note(s *Stream) {
-	if s.isTimed.Load() || !needsTicks(s) || s.isTimed.Swap(true) {
+	if s.isTimed.Load() || !s.needsTicks() || s.isTimed.Swap(true) {
 		return
 	}
 	t.mu.Lock()
@@ -46,7 +46,7 @@ func (t *timed) list() (all []*Stream) {
 	var dropped []*Stream
 	t.mu.Lock()
 	for s := range t.all { // order: each is handled alone
-		if needsTicks(s) {
+		if s.needsTicks() {
 			all = append(all, s)
 			continue
 		}
@@ -133,7 +133,7 @@ func (s *Stream) ReadIndex(done func(error)) { s.ReadNewest("", done) }
 // ReadNewest is like ReadIndex, but prepares only a read of the newest message that matches filter. A replica that holds a
 // read lease can then answer without waiting for writes to other keys. An empty filter matches the whole stream.
 func (s *Stream) ReadNewest(filter string, done func(error)) {
-	startRead(s, replica.Read{Key: filter, Done: func(err error) {
+	s.startRead(replica.Read{Key: filter, Done: func(err error) {
 		if err != nil || !s.overdue() {
 			done(err)
 			return
@@ -146,11 +146,11 @@ func (s *Stream) ReadNewest(filter string, done func(error)) {
 // Expired, and call ExpireKey if it has expired. With a non-empty filter, done may run on a peer connection's
 // goroutine, so done must only hand the read to a worker goroutine; see replica.Read.
 func (s *Stream) ReadKey(filter string, done func(error)) {
-	startRead(s, replica.Read{Key: filter, Done: done, Brief: filter != ""})
+	s.startRead(replica.Read{Key: filter, Done: done, Brief: filter != ""})
 }
 
 // startRead passes a read, whose key may be a filter, to the local replica.
-func startRead(s *Stream, read replica.Read) {
+func (s *Stream) startRead(read replica.Read) {
 	r := s.rep.Load()
 	if r == nil || r.LogOnly() {
 		read.Done(ErrNoReplica)
@@ -228,7 +228,7 @@ func (s *Stream) drain(command []byte, done func(error)) {
 		var asked uint64 // the Raft id of the leader that has the latest attempt; 0 while it waits for one
 		attempt := func() {
 			attempts, running, asked = attempts+1, running+1, s.status().Leader
-			s.c.Go(func() { outcomes <- drainOnce(s, command) })
+			s.c.Go(func() { outcomes <- s.drainOnce(command) })
 		}
 		for attempt(); ; {
 			elected := s.expiry.nextLeader()
@@ -254,7 +254,7 @@ func (s *Stream) drain(command []byte, done func(error)) {
 }
 
 // drainOnce is one attempt of Stream.drain.
-func drainOnce(s *Stream, command []byte) error {
+func (s *Stream) drainOnce(command []byte) error {
 	defer env{s.c}.TurnEnd()
 	for {
 		r, err := s.commit(command)

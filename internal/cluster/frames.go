@@ -110,7 +110,7 @@ func (h peerHandler) receiveRaft(from uint64, payload []byte) error {
 		}
 		r := h.c.admitRaft(g, from, m)
 		if r == nil {
-			h.c.rollbacks.checkRecipient(g, m.GetTo())
+			h.c.restoredDisk.checkRecipient(g, m.GetTo())
 			continue
 		}
 		i := slices.IndexFunc(batches, func(b batch) bool { return b.shard == g.shard })

@@ -69,7 +69,7 @@ func (c *Cluster) DiskFull() bool { return c.full.local.Load() }
 
 // checkFullDisk checks whether this server's disk is full. While it is, the server tells its peers so and transfers the
 // leadership of its groups to servers that have space.
-func checkFullDisk(c *Cluster, now time.Time) {
+func (c *Cluster) checkFullDisk(now time.Time) {
 	shed := c.full.update(c.upkeep.room.Full() || c.Log.NoSpace(), now)
 	if !c.DiskFull() {
 		return
@@ -80,11 +80,11 @@ func checkFullDisk(c *Cluster, now time.Time) {
 		}
 	}
 	if shed {
-		shedLeadership(c)
+		c.shedLeadership()
 	}
 }
 
-func shedLeadership(c *Cluster) {
+func (c *Cluster) shedLeadership() {
 	for _, g := range c.groups() {
 		r := g.rep.Load()
 		if r == nil {
@@ -94,7 +94,7 @@ func shedLeadership(c *Cluster) {
 		if st.Leader != r.ID() { // Do not use st.Leading, which may never become true on a leader that cannot write.
 			continue
 		}
-		voters := slices.DeleteFunc(votersWithSpace(g, &st), func(id uint64) bool { return !st.CaughtUp(id) || g.stateless.has(id) })
+		voters := slices.DeleteFunc(g.votersWithSpace(&st), func(id uint64) bool { return !st.CaughtUp(id) || g.stateless.has(id) })
 		if len(voters) > 0 {
 			to := voters[uint64(g.id)%uint64(len(voters))] // Spread the groups over the other servers.
 			g.shard.Call(func() { r.Transfer(to) })
@@ -105,7 +105,7 @@ func shedLeadership(c *Cluster) {
 // votersWithSpace returns the voters on other reachable servers that have free disk space, or nil if those voters are
 // not a majority. Without such a majority, a write could commit only by using the space that a full disk reserves for
 // deletes, so it must be refused.
-func votersWithSpace(g *group, st *replica.Status) []uint64 {
+func (g *group) votersWithSpace(st *replica.Status) []uint64 {
 	voters := slices.DeleteFunc(slices.Clone(st.Conf.GetVoters()), func(id uint64) bool {
 		server := g.server(id)
 		return !g.c.Reachable(server) || g.c.full.has(server)
@@ -118,7 +118,7 @@ func votersWithSpace(g *group, st *replica.Status) []uint64 {
 
 // othersHaveSpace reports whether this server's disk is full but a majority of the group's voters has space. A follower
 // then forwards a write to the leader instead of refusing it.
-func othersHaveSpace(g *group, r *replica.Replica) bool {
+func (g *group) othersHaveSpace(r *replica.Replica) bool {
 	st := r.Status()
-	return g.c.DiskFull() && votersWithSpace(g, &st) != nil
+	return g.c.DiskFull() && g.votersWithSpace(&st) != nil
 }

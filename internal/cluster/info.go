@@ -197,7 +197,7 @@ func (c *Cluster) MetaHealthy() error {
 	if err := c.checker.Unresolved(meta.MetaGroup); err != nil {
 		return err
 	}
-	if err := c.rollbacks.awaited(c.metaGroup, c.metaGroup.rep.Load()); err != nil {
+	if err := c.restoredDisk.awaited(c.metaGroup, c.metaGroup.rep.Load()); err != nil {
 		return err
 	}
 	if c.MetaLeader() == 0 {
@@ -222,7 +222,7 @@ func (c *Cluster) Opening() error {
 			return fmt.Errorf("the server is starting, and has opened %d of %d streams", open, all)
 		}
 	}
-	return checkMetaMembership(c)
+	return c.checkMetaMembership()
 }
 
 // Healthy returns nil if writes would commit and this server has all the replicas that it owes. It ignores lost streams.
@@ -247,7 +247,7 @@ func (s *Stream) Healthy() error {
 		return fmt.Errorf("it is lost: %w", loss)
 	}
 	if s.hasNoReplica() {
-		return checkMissingReplica(s)
+		return s.checkMissingReplica()
 	}
 	h := s.health.get()
 	if err, ok := errors.AsType[consistency.Undecided](h.Cause); ok {
@@ -263,7 +263,7 @@ func (s *Stream) Healthy() error {
 	if r == nil {
 		return errors.New("not started yet")
 	}
-	if err := s.c.rollbacks.awaited(s.group, r); err != nil {
+	if err := s.c.restoredDisk.awaited(s.group, r); err != nil {
 		return err
 	}
 	switch st, doubt := r.Status(), s.c.checker.Unresolved(s.id); {
@@ -282,7 +282,7 @@ func (s *Stream) Healthy() error {
 			return err
 		}
 	}
-	return checkVoting(s, r)
+	return s.checkVoting(r)
 }
 
 // Lags reports whether the local replica may be missing what was acknowledged a while ago, and cannot catch up now.

@@ -16,7 +16,7 @@ const (
 // intake holds one account's memory budgets for commands that are accepted but not yet applied.
 type intake struct {
 	streams, meta replica.Budget
-	window        atomic.Pointer[metaWindow] // created on first use
+	metaQueue     atomic.Pointer[metaQueue] // created on first use
 }
 
 // intakes holds the budgets of all accounts.
@@ -41,11 +41,11 @@ func (reg *registry) proposeMetaFor(account string, command []byte, w Waiter) {
 		return
 	}
 	budget.Add(size)
-	if in.window.Load() == nil {
+	if in.metaQueue.Load() == nil {
 		shared := func() bool { return reg.host.Shards.ServesOthers(account) }
-		in.window.CompareAndSwap(nil, &metaWindow{propose: reg.ProposeMeta, shared: shared})
+		in.metaQueue.CompareAndSwap(nil, &metaQueue{propose: reg.ProposeMeta, shared: shared})
 	}
-	in.window.Load().add(command, WaiterFunc(func(result any, err error) {
+	in.metaQueue.Load().add(command, WaiterFunc(func(result any, err error) {
 		budget.Add(-size)
 		w.Done(result, err)
 	}))

@@ -52,7 +52,7 @@ func (rp *repairer) advanceLogOnly(s *Stream, j *repairJob) {
 	s.shard.Call(r.Compact)
 	if !j.rebuilding {
 		rp.requestSnapshot(s, j, r)
-		if stateIsGone(s, j.id) && rp.opener.isCurrent() && !rp.peers.Understands(meta.FormatRefound) { // Otherwise strandedWatch handles it.
+		if s.stateIsGone(j.id) && rp.opener.isCurrent() && !rp.peers.Understands(meta.FormatRefound) { // Otherwise strandedWatch handles it.
 			rp.markLost(s, j.id, errStateGone)
 		}
 	}
@@ -61,7 +61,7 @@ func (rp *repairer) advanceLogOnly(s *Stream, j *repairJob) {
 var errStateGone = fmt.Errorf("%w: the stream is stored in memory, and no other replica has its state", replica.ErrLost)
 
 // stateIsGone reports whether a stream is kept in memory and none of its other replicas has the state.
-func stateIsGone(s *Stream, self uint64) bool {
+func (s *Stream) stateIsGone(self uint64) bool {
 	a := s.Assignment()
 	return storeOf(&a.Config) == storeMemory && !slices.ContainsFunc(a.Replicas, func(r meta.Replica) bool {
 		return r.ID != self && !s.stateless.has(r.ID) && !slices.Contains(a.Lost, r.ID)

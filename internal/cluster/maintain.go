@@ -214,7 +214,7 @@ func (u *upkeep) tickLoop() {
 		}
 		now := time.Now()
 		u.checkStall(now)
-		checkFullDisk(u.c, now)
+		u.c.checkFullDisk(now)
 		u.c.Report("disk", u.room.Relieve(now))
 		u.c.Clock.Tick()
 		u.timed.tick()
@@ -227,12 +227,12 @@ var _ replica.Machine = (*stream.Stream)(nil)
 // checkMeta stops a server that has lost what it held of the meta group: all else that it has may be as
 // old. Started again it joins as a new member, see rejoin.
 func (u *upkeep) checkMeta() {
-	superseded := u.c.rollbacks.superseded()
+	superseded := u.c.restoredDisk.superseded()
 	err := cmp.Or(superseded, u.c.metaGroup.rep.Load().Status().Stopped)
 	if err == nil || !isLoss(err) || !u.c.Clustered() || u.c.Failure() != nil {
 		return
 	}
-	u.c.rollbacks.suspect("the meta group", err)
+	u.c.restoredDisk.suspect("the meta group", err)
 	if failed := u.c.Records.Write(host.MetaRecord, repair.Record{State: repair.Lost, Text: err.Error()}); failed != nil {
 		u.c.metaGroup.report(fmt.Errorf("mark the local meta group data as lost before the server stops: %w", failed))
 		return // Tried again: started without the mark it would speak as what it was.

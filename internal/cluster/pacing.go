@@ -34,7 +34,7 @@ func (s *Stream) publishWith(pass quota.Pass, p *stream.Proposal, w Waiter) {
 		w.Done(nil, ErrUnavailable)
 		return
 	}
-	settle, refused := admitContained(s, p)
+	settle, refused := s.admitContained(p)
 	if refused != nil {
 		pass.Cancel()
 		w.Done(nil, refused)

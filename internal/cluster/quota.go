@@ -29,7 +29,7 @@ func (u usage) Held() (held quota.Bytes) {
 			held.File += bytes + int64(m.StoredBytes())
 		}
 	}
-	barAuxiliary(u.c, streams, held)
+	u.c.barAuxiliary(streams, held)
 	return held
 }
 
@@ -81,7 +81,7 @@ func (u *upkeep) checkpointBytes() int64 {
 // does not fit.
 func (u *upkeep) reserve(g *group, r *replica.Replica, p *stream.Proposal) (reserved int64, fits bool) {
 	s := g.stream
-	if s != nil && auxiliaryBarred(s, p) {
+	if s != nil && s.auxiliaryBarred(p) {
 		return 0, false
 	}
 	if s == nil || !p.Stores() {
@@ -92,7 +92,7 @@ func (u *upkeep) reserve(g *group, r *replica.Replica, p *stream.Proposal) (rese
 		r.Reserve(reserved) // Reserve before charging, because a recount may overwrite the charge at any moment.
 		fits = u.room.Admit(s.Config().Storage, reserved)
 	} else {
-		fits = !u.room.Bars(s.Config().Storage) || othersHaveSpace(g, r)
+		fits = !u.room.Bars(s.Config().Storage) || g.othersHaveSpace(r)
 	}
 	return reserved, fits || onlyMarkers(p) && s.deletes(p)
 }

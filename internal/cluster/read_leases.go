@@ -32,7 +32,7 @@ func ReadLeaseWait(s *meta.Stream) time.Duration {
 
 // leaseConfig returns the read lease configuration of a stream's replica. Every replica has one, because leases can be
 // enabled at any time. m is nil for a replica that has its Raft log but no state machine.
-func leaseConfig(owner *Cluster, m replica.Machine) *replica.LeaseConfig {
+func (owner *Cluster) leaseConfig(m replica.Machine) *replica.LeaseConfig {
 	c := &replica.LeaseConfig{Clock: owner.opts.LeaseClock, CountsSuspend: true, Stats: &owner.leaseStats}
 	if c.Clock == nil {
 		c.Clock, c.CountsSuspend = uptime.Now, uptime.CountsSuspend

@@ -50,7 +50,7 @@ func (c *Cluster) Serving() error {
 
 // checkMetaMembership returns an error until this server has caught up with the meta group and is a voter in it. Being
 // a learner is enough if the cluster has more than meta.VotersMax servers.
-func checkMetaMembership(c *Cluster) error {
+func (c *Cluster) checkMetaMembership() error {
 	switch {
 	case !c.Clustered() || planted.HealthyTooEarly.On():
 		return nil
@@ -84,7 +84,7 @@ func checkMetaMembership(c *Cluster) error {
 //
 // Only one server fails the check, because a load balancer would otherwise drop all servers together. That server is
 // the one with the replaced server's name or, if there is none, the one that joined last.
-func checkMissingReplica(s *Stream) error {
+func (s *Stream) checkMissingReplica() error {
 	a, m := s.Assignment(), s.c.Meta()
 	if planted.HealthyTooEarly.On() || !s.c.Clustered() {
 		return nil
@@ -113,7 +113,7 @@ func checkMissingReplica(s *Stream) error {
 }
 
 // checkVoting returns an error until the local replica is a voter that has caught up with its leader.
-func checkVoting(s *Stream, r *replica.Replica) error {
+func (s *Stream) checkVoting(r *replica.Replica) error {
 	a := s.Assignment()
 	adds := func(m meta.Replica) bool { return m.ID == r.ID() }
 	switch {

@@ -64,7 +64,7 @@ func (rc *reconciler) reconcileLoop() {
 			rc.releaseEvidence()
 			rc.deleteRemoved()
 			rc.quarantineOrphans()
-			rc.c.rollbacks.updateRecovery()
+			rc.c.restoredDisk.updateRecovery()
 			continue
 		case answer := <-rc.c.repairer.answers:
 			rc.c.repairer.handleAnswer(answer)
@@ -253,7 +253,7 @@ func (rc *reconciler) openEngine(s *Stream, l *local) (err error) {
 			}
 		}
 	}
-	if err := rc.c.rollbacks.lost(s, l); err != nil {
+	if err := rc.c.restoredDisk.lost(s, l); err != nil {
 		return err
 	}
 	store, err := rc.c.stores.get(l.kind)
@@ -408,9 +408,9 @@ func (rc *reconciler) beginStreamLog(s *Stream, l *local, begin replica.Entry) e
 		return errTooEarly
 	case empty && joins && ok && st.Last == 0 && st.Damage == nil:
 		return nil // It began here, and has heard nothing yet.
-	case empty && joins && s.Assignment().Sole() == l.id && rc.c.rollbacks.affects(l.id):
+	case empty && joins && s.Assignment().Sole() == l.id && rc.c.restoredDisk.affects(l.id):
 		return errSoleRestored // The log is of an earlier replica on this server.
-	case empty && (joins && ok || st.Damage != nil) && fresh, empty && joins && ok && rc.c.rollbacks.affects(l.id):
+	case empty && (joins && ok || st.Damage != nil) && fresh, empty && joins && ok && rc.c.restoredDisk.affects(l.id):
 		// What the log has, or has lost, is of the replica whose place this one takes.
 		u := replica.Joining(s.id)
 		if !joins {

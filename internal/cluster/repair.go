@@ -136,7 +136,7 @@ func (rp *repairer) opened(s *Stream, id uint64, err error) {
 // failed classifies the error that stopped a replica or kept it from opening, and updates the replica's health. A
 // stream's only replica is not quarantined for corruption, because no other replica has the data.
 func (rp *repairer) failed(s *Stream, id uint64, err error) {
-	s.c.rollbacks.suspect(s.name(), err)
+	s.c.restoredDisk.suspect(s.name(), err)
 	kind := repair.LogLost
 	switch {
 	case errors.Is(err, stream.ErrForeignData), errors.Is(err, errSoleLost): // Even the only replica: it must never be served.

@@ -82,7 +82,7 @@ func (w *strandedWatch) check(s *Stream, now time.Time) {
 	var unreachable []string
 	for _, r := range asked {
 		if r == self {
-			answerPoll(s.group, question, w.queueLocal)
+			s.group.answerPoll(question, w.queueLocal)
 		} else {
 			question.send(w.peers, r.Server)
 		}
@@ -138,7 +138,7 @@ func (w *strandedWatch) explain(s *Stream, unreachable []string) {
 
 // answerPoll replies with the local replica's Raft membership and log position, if they are available. Any goroutine
 // may call it; reply must not block.
-func answerPoll(g *group, question *repairFrame, reply func(*repairFrame)) {
+func (g *group) answerPoll(question *repairFrame, reply func(*repairFrame)) {
 	r := g.rep.Load()
 	if r == nil {
 		return

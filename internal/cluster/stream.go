@@ -250,11 +250,11 @@ func (s *Stream) start(cfg replica.Config) error {
 	cfg.Group, cfg.Name, cfg.Log, cfg.Logger, cfg.LogKept = s.id, s.key.Account+"/"+s.key.Name, s.c.Log, s.c.opts.Logger, s.c.opts.LogKept
 	cfg.Incarnation, cfg.Owner, cfg.Requeue, cfg.Home = rand.Uint64(), s.group, s.route.Requeue, s.group.server
 	cfg.Budget = &s.c.intakes.of(s.key.Account).streams
-	cfg.Leases = leaseConfig(s.c, cfg.Machine)
+	cfg.Leases = s.c.leaseConfig(cfg.Machine)
 	if m, ok := cfg.Machine.(*stream.Stream); ok {
 		cfg.Watched = m.Observed
 	}
-	s.c.rollbacks.guardStream(s, &cfg)
+	s.c.restoredDisk.guardStream(s, &cfg)
 	opened := make(chan error, 1)
 	s.shard.Call(func() {
 		r, err := s.shard.Open(cfg)

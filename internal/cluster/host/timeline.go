@@ -37,11 +37,11 @@ type Timeline struct {
 	// because it is too old to check or reveals a rollback that was already handled.
 	Settled uint64        `json:"settled"`
 	Runs    []TimelineRun `json:"runs"`
-	// Dismissed lists the RunIDs of server starts for which a disk rollback was already handled. It is needed only if a
+	// Dismissed lists the RunIDs of server starts for which a restored disk was already handled. It is needed only if a
 	// peer's report has no run number (see progress), because such a report cannot be compared with Settled.
 	Dismissed []uint64 `json:"dismissed,omitempty"`
 
-	Rollback *Restore `json:"rollback,omitempty"`
+	Restore *Restore `json:"rollback,omitempty"`
 }
 
 // TimelineRun is one start of the server.
@@ -93,11 +93,11 @@ func (t Timeline) WithRun(r TimelineRun) Timeline {
 	return t
 }
 
-// WithRestore returns a copy of the timeline that records a disk rollback. p is the evidence: log progress that a peer
+// WithRestore returns a copy of the timeline that records a restored disk. p is the evidence: log progress that a peer
 // remembers but the disk lacks. The new timeline ignores further reports about the server start that p belongs to, and
 // about earlier starts, so that the same rollback is not detected twice.
 func (t Timeline) WithRestore(r *Restore, p Progress) Timeline {
-	t.Settled, t.Runs, t.Rollback = max(t.LastRun(), p.Run), nil, r
+	t.Settled, t.Runs, t.Restore = max(t.LastRun(), p.Run), nil, r
 	if p.Run == 0 && p.RunID != 0 {
 		t.Dismissed = append([]uint64{p.RunID}, t.Dismissed[:min(len(t.Dismissed), timelineRuns)]...)
 	}

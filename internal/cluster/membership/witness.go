@@ -119,7 +119,7 @@ func (w *Witness) announce() {
 }
 
 // greet checks a peer's handshake for a duplicate server id. It also compares this server's log with the progress that
-// the peer remembers, to detect a disk rollback.
+// the peer remembers, to detect a restored disk.
 func (w *Witness) greet(from peer.Hello, g *peers.Greeting) error {
 	var told witnessGreeting
 	if w.host.Options.MessagesOnly || json.Unmarshal(g.Others[witnessKey], &told) != nil {
@@ -129,7 +129,7 @@ func (w *Witness) greet(from peer.Hello, g *peers.Greeting) error {
 		return err
 	}
 	if g.Clock != 0 {
-		// Record the peer's clock before checking for a disk rollback. A rollback is timestamped with the peer's time,
+		// Record the peer's clock before checking for a restored disk. The restore is timestamped with the peer's time,
 		// because restoring a VM snapshot may have set the local clock back too.
 		w.host.Clock.Observe(from.Server, g.Clock)
 	}

@@ -80,7 +80,7 @@ func (c *restorable) recovered(check func()) {
 	c.during(time.Second, check)
 	eventually(c.t, "all servers have recovered", func() bool {
 		c.during(100*time.Millisecond, check)
-		return !slices.ContainsFunc(c.servers, func(s *Cluster) bool { return s.Healthy() != nil || s.rollbacks.pending.Load() != nil })
+		return !slices.ContainsFunc(c.servers, func(s *Cluster) bool { return s.Healthy() != nil || s.restoredDisk.pending.Load() != nil })
 	})
 }
 

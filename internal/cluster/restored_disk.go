@@ -15,13 +15,13 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// rollbacks detects that this server's disk was restored from a snapshot, and tracks the recovery. Evidence from any
+// restoredDisk detects that this server's disk was restored from a snapshot, and tracks the recovery. Evidence from any
 // group or peer affects every replica, because all share the disk. A detected rollback is recorded in the timeline
 // file. It takes effect when replicas are opened (see replica.Config.RolledBack), so a running server restarts. See
 // docs/dev/adr/0020-rollbacks.md.
-type rollbacks struct {
+type restoredDisk struct {
 	c       *Cluster
-	pending atomic.Pointer[host.Restore] // timeline.Rollback, for readers that must not wait for the disk
+	pending atomic.Pointer[host.Restore] // timeline.Restore, for readers that must not wait for the disk
 	seat    atomic.Uint64                // a later meta group member id of this server than the one on disk; 0 if none is known
 
 	mu       sync.Mutex // held while the timeline is written
@@ -33,71 +33,71 @@ type rollbacks struct {
 	stopping bool                     // a rollback was found while replicas were running
 }
 
-// open loads the timeline file, which records the server's starts so that a disk rollback can be detected. It runs
+// open loads the timeline file, which records the server's starts so that a restored disk can be detected. It runs
 // after the log is opened and before anything is written to the log.
-func (rb *rollbacks) open(id host.Identity) (err error) {
-	c := rb.c
+func (rd *restoredDisk) open(id host.Identity) (err error) {
+	c := rd.c
 	if !c.Clustered() {
 		return nil
 	}
-	rb.mu.Lock()
-	defer rb.mu.Unlock()
-	if rb.timeline, err = host.LoadTimeline(c.opts.FS, c.opts.Dir, id); err != nil {
+	rd.mu.Lock()
+	defer rd.mu.Unlock()
+	if rd.timeline, err = host.LoadTimeline(c.opts.FS, c.opts.Dir, id); err != nil {
 		return err
 	}
-	rb.start = c.Log.Batches()
-	for server, p := range rb.early { // order: any evidence will do
-		if cause := rb.check(server, p); cause != nil {
-			if err := rb.record(cause, p); err != nil {
+	rd.start = c.Log.Batches()
+	for server, p := range rd.early { // order: any evidence will do
+		if cause := rd.check(server, p); cause != nil {
+			if err := rd.record(cause, p); err != nil {
 				return err
 			}
 		}
 	}
-	rb.opened, rb.early = true, nil
+	rd.opened, rd.early = true, nil
 	if c.opts.TrustLocalData {
 		c.opts.Logger.Warn("Protection against restored disk snapshots is off; restart without --trust-local-data as soon as the cluster has recovered")
-		rb.timeline.Rollback = nil
+		rd.timeline.Restore = nil
 	}
-	rb.pending.Store(rb.timeline.Rollback)
-	if len(rb.timeline.Runs) > 0 {
-		rb.recordRun()
+	rd.pending.Store(rd.timeline.Restore)
+	if len(rd.timeline.Runs) > 0 {
+		rd.recordRun()
 	}
 	return nil
 }
 
 // recordRun adds this start of the server to the timeline file. If that fails, the next call of Progress retries. The
 // caller holds the lock.
-func (rb *rollbacks) recordRun() {
-	err := rb.replace(rb.timeline.WithRun(host.TimelineRun{ID: host.RandomID(), Start: rb.start}))
-	if rb.recorded = err == nil; err != nil {
-		rb.c.opts.Logger.Debug("Failed to record this server start in the timeline file, which detects restored disks; retrying", "error", err)
+func (rd *restoredDisk) recordRun() {
+	err := rd.replace(rd.timeline.WithRun(host.TimelineRun{ID: host.RandomID(), Start: rd.start}))
+	if rd.recorded = err == nil; err != nil {
+		rd.c.opts.Logger.Debug("Failed to record this server start in the timeline file, which detects restored disks; retrying", "error", err)
 	}
 }
 
 // replace writes t to the timeline file and makes it the current timeline. The caller holds the lock.
-func (rb *rollbacks) replace(t host.Timeline) error {
-	if err := t.Save(rb.c.opts.FS, rb.c.opts.Dir); err != nil {
+func (rd *restoredDisk) replace(t host.Timeline) error {
+	if err := t.Save(rd.c.opts.FS, rd.c.opts.Dir); err != nil {
 		return err
 	}
-	rb.timeline = t
-	rb.pending.Store(t.Rollback)
+	rd.timeline = t
+	rd.pending.Store(t.Restore)
 	return nil
 }
 
 // Progress returns how far this server has written its log. Peers remember the value in order to detect a disk
 // rollback. It is zero as long as the current server start cannot be saved in the timeline file.
-func (rb *rollbacks) Progress() host.Progress {
-	c := rb.c
+func (rd *restoredDisk) Progress() host.Progress {
+	c := rd.c
 	enabled := c.Meta().Server(c.ServerID()) != nil && c.Understands(meta.FormatIncarnations)
-	rb.mu.Lock()
-	defer rb.mu.Unlock()
-	if enabled && !rb.recorded && !rb.stopping {
-		rb.recordRun()
+	rd.mu.Lock()
+	defer rd.mu.Unlock()
+	if enabled && !rd.recorded && !rd.stopping {
+		rd.recordRun()
 	}
-	switch t := &rb.timeline; {
-	case rb.recorded:
+	switch t := &rd.timeline; {
+	case rd.recorded:
 		return host.Progress{Run: t.LastRun(), RunID: t.Runs[len(t.Runs)-1].ID, Batches: c.Log.Batches()}
-	case enabled || rb.stopping:
+	case enabled || rd.stopping:
 		return host.Progress{}
 	}
 	return host.Progress{RunID: c.Process, Batches: c.Log.Batches()}
@@ -105,61 +105,61 @@ func (rb *rollbacks) Progress() host.Progress {
 
 // CheckRemembered checks the log progress that a peer last saw from this server, and stops the server if that reveals a
 // rolled-back disk. It is called during the handshake, before any Raft message from that peer is read.
-func (rb *rollbacks) CheckRemembered(server uint64, p host.Progress) {
-	rb.mu.Lock()
-	defer rb.mu.Unlock()
-	if !rb.opened {
-		if rb.early == nil {
-			rb.early = make(map[uint64]host.Progress)
+func (rd *restoredDisk) CheckRemembered(server uint64, p host.Progress) {
+	rd.mu.Lock()
+	defer rd.mu.Unlock()
+	if !rd.opened {
+		if rd.early == nil {
+			rd.early = make(map[uint64]host.Progress)
 		}
-		rb.early[server] = p
-	} else if cause := rb.check(server, p); cause != nil {
-		rb.stop(cause, p)
+		rd.early[server] = p
+	} else if cause := rd.check(server, p); cause != nil {
+		rd.stop(cause, p)
 	}
 }
 
 // check returns an error if a peer remembers more log progress (p) than this server's disk has, which means that the
 // disk was rolled back. The caller holds the lock.
-func (rb *rollbacks) check(server uint64, p host.Progress) error {
-	end := rb.start
-	if rb.recorded {
-		end = rb.c.Log.Batches()
+func (rd *restoredDisk) check(server uint64, p host.Progress) error {
+	end := rd.start
+	if rd.recorded {
+		end = rd.c.Log.Batches()
 	}
-	covered := rb.timeline.Covers(p, end)
+	covered := rd.timeline.Covers(p, end)
 	if p.Run == 0 {
-		covered = p.RunID == rb.c.Process || p.Batches <= rb.start || slices.Contains(rb.timeline.Dismissed, p.RunID)
+		covered = p.RunID == rd.c.Process || p.Batches <= rd.start || slices.Contains(rd.timeline.Dismissed, p.RunID)
 	}
 	if covered || planted.RollbackIgnored.On() {
 		return nil
 	}
 	return fmt.Errorf("server %q saw this server's log reach a position (run %d, log batch %d) that the data directory does not contain",
-		rb.c.PeerName(server), p.Run, p.Batches)
+		rd.c.PeerName(server), p.Run, p.Batches)
 }
 
 // suspect checks whether the error that stopped a replica shows that this server's disk was rolled back, and if so
 // calls stop.
-func (rb *rollbacks) suspect(group string, stopped error) {
-	if errors.Is(stopped, replica.ErrRolledBack) && rb.c.Clustered() && !planted.RollbackIgnored.On() {
-		rb.mu.Lock()
-		defer rb.mu.Unlock()
-		rb.stop(fmt.Errorf("%s: %w", group, stopped), host.Progress{})
+func (rd *restoredDisk) suspect(group string, stopped error) {
+	if errors.Is(stopped, replica.ErrRolledBack) && rd.c.Clustered() && !planted.RollbackIgnored.On() {
+		rd.mu.Lock()
+		defer rd.mu.Unlock()
+		rd.stop(fmt.Errorf("%s: %w", group, stopped), host.Progress{})
 	}
 }
 
-// checkRecipient looks for evidence of a disk rollback in a dropped Raft message that was addressed to member id to. A
+// checkRecipient looks for evidence of a restored disk in a dropped Raft message that was addressed to member id to. A
 // server's member id in the meta group increases only when the server itself requests a new one. So if the message is
 // for a higher id than the one on disk, the disk has lost the record of that request.
-func (rb *rollbacks) checkRecipient(g *group, to uint64) {
+func (rd *restoredDisk) checkRecipient(g *group, to uint64) {
 	if r := g.rep.Load(); g.stream == nil && r != nil && to > r.ID() {
-		rb.seat.Store(to)
+		rd.seat.Store(to)
 	}
 }
 
 // superseded returns an error if the meta group knows this server by a later Raft member id than the one on disk, which
 // shows that the disk was rolled back. The local Raft member cannot detect this, because peers send their messages to
 // the later id and it receives none.
-func (rb *rollbacks) superseded() error {
-	seat := rb.seat.Load()
+func (rd *restoredDisk) superseded() error {
+	seat := rd.seat.Load()
 	if seat == 0 {
 		return nil
 	}
@@ -167,32 +167,32 @@ func (rb *rollbacks) superseded() error {
 }
 
 // record logs a detected disk rollback and saves it in the timeline file. The caller holds the lock.
-func (rb *rollbacks) record(cause error, p host.Progress) error {
-	c := rb.c
+func (rd *restoredDisk) record(cause error, p host.Progress) error {
+	c := rd.c
 	c.opts.Logger.Error("Data directory was rolled back", "dir", c.opts.Dir, "evidence", cause.Error())
 	r := &host.Restore{Cause: cause.Error(), Detected: c.Clock.Latest(), Member: c.Identity().Member}
 	if c.opts.TrustLocalData {
 		r = nil
 	}
-	rb.recorded = false
-	return rb.replace(rb.timeline.WithRestore(r, p))
+	rd.recorded = false
+	return rd.replace(rd.timeline.WithRestore(r, p))
 }
 
-// stop handles a disk rollback that was detected while replicas are running. It stops the replicas, records the
+// stop handles a restored disk that was detected while replicas are running. It stops the replicas, records the
 // rollback and restarts the server. With TrustLocalData, it only records the rollback. The caller holds the lock.
-func (rb *rollbacks) stop(cause error, p host.Progress) {
-	c := rb.c
+func (rd *restoredDisk) stop(cause error, p host.Progress) {
+	c := rd.c
 	if !c.opts.TrustLocalData {
-		rb.stopping = true
+		rd.stopping = true
 		for _, g := range c.groups() {
 			if r := g.rep.Load(); r != nil {
 				g.shard.Call(func() { g.shard.Close(r) })
 			}
 		}
 	}
-	if err := rb.record(cause, p); err != nil {
+	if err := rd.record(cause, p); err != nil {
 		c.Fail(fmt.Errorf("the data directory was rolled back (%v), and recording that failed: %w", cause, err))
-	} else if rb.stopping {
+	} else if rd.stopping {
 		c.Fail(fmt.Errorf("the data directory was rolled back: %v; %w", cause, host.ErrRestart))
 	}
 }
@@ -200,9 +200,9 @@ func (rb *rollbacks) stop(cause error, p host.Progress) {
 // guardMeta enables disk rollback protection for the local meta group member. If that member diverges, it adopts the
 // majority's history instead of stopping, because a stopped meta group would block all changes in the cluster. The
 // member's previous state is kept for inspection, and streams that exist only in that state are quarantined.
-func (rb *rollbacks) guardMeta(cfg replica.Config) replica.Config {
+func (rd *restoredDisk) guardMeta(cfg replica.Config) replica.Config {
 	cfg.MajorityWins = true
-	if r := rb.pending.Load(); r != nil && r.Member == cfg.ID {
+	if r := rd.pending.Load(); r != nil && r.Member == cfg.ID {
 		cfg.RolledBack = true
 		cfg.Confirm = func(voters []uint64) bool { return len(voters) > 1 } // The evidence came from another server.
 	}
@@ -210,12 +210,12 @@ func (rb *rollbacks) guardMeta(cfg replica.Config) replica.Config {
 }
 
 // guardStream enables rollback protection for the local member of a stream's group.
-func (rb *rollbacks) guardStream(s *Stream, cfg *replica.Config) {
-	c := rb.c
+func (rd *restoredDisk) guardStream(s *Stream, cfg *replica.Config) {
+	c := rd.c
 	if !c.Clustered() || c.opts.TrustLocalData {
 		return
 	}
-	member, rolledBack := cfg.ID, rb.affects(cfg.ID)
+	member, rolledBack := cfg.ID, rd.affects(cfg.ID)
 	cfg.RolledBack = rolledBack
 	cfg.Confirm = func(voters []uint64) bool {
 		return (c.reconciler.caughtUp.Load() || c.reconciler.isNew(member)) && confirms(s.Assignment(), voters, rolledBack)
@@ -224,18 +224,18 @@ func (rb *rollbacks) guardStream(s *Stream, cfg *replica.Config) {
 
 // silences reports whether a replica must not send pre-votes, because its disk was restored and the meta group has not
 // confirmed its voters. Other restored members would count a pre-vote as leave to vote; see meta.Stream.Deadlock.
-func (rb *rollbacks) silences(g *group, r *replica.Replica) bool {
+func (rd *restoredDisk) silences(g *group, r *replica.Replica) bool {
 	if g.stream == nil || !r.RolledBack() {
 		return false
 	}
 	conf := r.Status().Conf
-	return !rb.c.reconciler.caughtUp.Load() || g.stream.Assignment().Outdated(slices.Concat(conf.GetVoters(), conf.GetVotersOutgoing()))
+	return !rd.c.reconciler.caughtUp.Load() || g.stream.Assignment().Outdated(slices.Concat(conf.GetVoters(), conf.GetVotersOutgoing()))
 }
 
-// affects reports whether the stream replica with the given Raft id has yet to recover from a disk rollback.
-func (rb *rollbacks) affects(member uint64) bool {
-	r := rb.pending.Load()
-	return r != nil && !rb.c.reconciler.isNew(member) && (len(r.Replicas) == 0 || slices.Contains(r.Replicas, member))
+// affects reports whether the stream replica with the given Raft id has yet to recover from a restored disk.
+func (rd *restoredDisk) affects(member uint64) bool {
+	r := rd.pending.Load()
+	return r != nil && !rd.c.reconciler.isNew(member) && (len(r.Replicas) == 0 || slices.Contains(r.Replicas, member))
 }
 
 // confirms reports whether the voters in a replica's Raft configuration are consistent with the stream's current
@@ -249,15 +249,15 @@ func confirms(a *meta.Stream, voters []uint64, rolledBack bool) bool {
 	return !rolledBack && a.Plan != nil && !a.Plan.Absent
 }
 
-// lost checks a replica before it is opened. It returns an error if a disk rollback has destroyed data that the replica
+// lost checks a replica before it is opened. It returns an error if a restored disk has destroyed data that the replica
 // cannot recover.
-func (rb *rollbacks) lost(s *Stream, l *local) error {
-	a, r := s.Assignment(), rb.pending.Load()
-	_, logged := rb.c.Log.State(s.id)
-	if l.kind != storeMemory && !logged && a.SoleExisted(l.id) && rb.c.Clustered() && rb.c.reconciler.isCurrent() && a == rb.c.Meta().Stream(s.key) {
+func (rd *restoredDisk) lost(s *Stream, l *local) error {
+	a, r := s.Assignment(), rd.pending.Load()
+	_, logged := rd.c.Log.State(s.id)
+	if l.kind != storeMemory && !logged && a.SoleExisted(l.id) && rd.c.Clustered() && rd.c.reconciler.isCurrent() && a == rd.c.Meta().Stream(s.key) {
 		return errSoleRestored
 	}
-	if r == nil || !rb.affects(l.id) {
+	if r == nil || !rd.affects(l.id) {
 		return nil
 	}
 	switch sole := len(a.Members()) == 1; {
@@ -273,10 +273,10 @@ func (rb *rollbacks) lost(s *Stream, l *local) error {
 
 var errSoleLost = errors.New("no other server has the data; start this server on a more recent copy of its data directory, or else restore the stream from a backup")
 
-// updateRecovery updates the recorded list of replicas that have not yet recovered from a disk rollback. It runs on the
+// updateRecovery updates the recorded list of replicas that have not yet recovered from a restored disk. It runs on the
 // reconciler's goroutine.
-func (rb *rollbacks) updateRecovery() {
-	c, was := rb.c, rb.pending.Load()
+func (rd *restoredDisk) updateRecovery() {
+	c, was := rd.c, rd.pending.Load()
 	if was == nil || !c.reconciler.caughtUp.Load() || c.metaGroup.rep.Load().RolledBack() {
 		return
 	}
@@ -285,7 +285,7 @@ func (rb *rollbacks) updateRecovery() {
 	for _, s := range c.Streams() {
 		on, here := s.Assignment().On(c.ServerID())
 		switch r, h := s.rep.Load(), s.health.get(); {
-		case !here || !rb.affects(on.ID):
+		case !here || !rd.affects(on.ID):
 		case h.State == repair.Lost && h.Established(): // Its record keeps it out.
 		case r == nil || r.RolledBack():
 			now.Replicas = append(now.Replicas, on.ID)
@@ -298,14 +298,14 @@ func (rb *rollbacks) updateRecovery() {
 	} else if len(now.Replicas) == len(was.Replicas) {
 		return
 	}
-	rb.mu.Lock()
-	defer rb.mu.Unlock()
-	if rb.stopping {
+	rd.mu.Lock()
+	defer rd.mu.Unlock()
+	if rd.stopping {
 		return
 	}
-	t := rb.timeline
-	t.Rollback = now
-	if err := rb.replace(t); err != nil {
+	t := rd.timeline
+	t.Restore = now
+	if err := rd.replace(t); err != nil {
 		c.opts.Logger.Debug("Cannot save the progress of the recovery from a disk rollback; retrying", "error", err)
 		return
 	}
@@ -319,13 +319,13 @@ func (rb *rollbacks) updateRecovery() {
 
 // awaited returns an error for the health check if disk rollback protection is the reason why a replica has no leader.
 // Otherwise it returns nil.
-func (rb *rollbacks) awaited(g *group, r *replica.Replica) error {
+func (rd *restoredDisk) awaited(g *group, r *replica.Replica) error {
 	st := r.Status()
 	switch {
 	case st.Stopped != nil || st.Leader != 0:
 	case r.RolledBack():
 		return errors.New(`the data directory was rolled back, and the replica waits for the other members: see "Restore a disk snapshot or VM snapshot" in docs/recovery.md`)
-	case g.stream != nil && len(st.Conf.GetVoters()) == 1 && rb.c.Clustered() && !rb.c.opts.TrustLocalData && !rb.c.reconciler.caughtUp.Load():
+	case g.stream != nil && len(st.Conf.GetVoters()) == 1 && rd.c.Clustered() && !rd.c.opts.TrustLocalData && !rd.c.reconciler.caughtUp.Load():
 		return errors.New("no leader: the stream's only voting replica waits for the meta group to confirm that it is still a member; if the other servers cannot be started, restart this one with --trust-local-data")
 	}
 	return nil

@@ -31,7 +31,7 @@ func TestMetaWindow(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				var mu sync.Mutex
 				var flying []Waiter
-				mw := &metaWindow{shared: func() bool { return c.shared }, propose: func(_ []byte, w Waiter) {
+				mw := &metaQueue{shared: func() bool { return c.shared }, propose: func(_ []byte, w Waiter) {
 					mu.Lock()
 					defer mu.Unlock()
 					flying = append(flying, w)

@@ -14,9 +14,9 @@ const (
 	metaLargeBytes = 64 << 10 // larger commands are proposed one at a time
 
 	// The bytes of small commands in flight. A bucket creation has about 700.
-	metaWindowAlone   = 1 << 20  // while no other account has streams
-	metaWindowShared  = 64 << 10 // otherwise
-	metaWindowRefused = 8 << 10  // instead of metaWindowShared after a refusal, because refusals can be repeated without end
+	metaQueueAlone   = 1 << 20  // while no other account has streams
+	metaQueueShared  = 64 << 10 // otherwise
+	metaQueueRefused = 8 << 10  // instead of metaQueueShared after a refusal, because refusals can be repeated without end
 
 	// After a large command, the next one waits metaPauseFactor times as long as that took. The pause leaves the meta
 	// group to other accounts, also when the account sends large commands through several servers. It also covers the
@@ -25,8 +25,8 @@ const (
 	metaPauseMax    = 3 * time.Second
 )
 
-// metaWindow proposes one account's commands to the meta group in order of arrival, and limits those in flight.
-type metaWindow struct {
+// metaQueue proposes one account's commands to the meta group in order of arrival, and limits those in flight.
+type metaQueue struct {
 	propose func(command []byte, w Waiter)
 	shared  func() bool // reports whether other accounts use the meta group
 
@@ -45,7 +45,7 @@ type metaProposal struct {
 }
 
 // add proposes the command as soon as the window allows.
-func (mw *metaWindow) add(command []byte, w Waiter) {
+func (mw *metaQueue) add(command []byte, w Waiter) {
 	mw.mu.Lock()
 	mw.queue = append(mw.queue, metaProposal{command, w})
 	start := mw.claim()
@@ -56,7 +56,7 @@ func (mw *metaWindow) add(command []byte, w Waiter) {
 }
 
 // claim reports whether the caller must run drain. Only one goroutine does, to keep the order. The caller holds mu.
-func (mw *metaWindow) claim() bool {
+func (mw *metaQueue) claim() bool {
 	if mw.draining || !mw.ready() {
 		return false
 	}
@@ -65,7 +65,7 @@ func (mw *metaWindow) claim() bool {
 }
 
 // ready reports whether the first queued command may be proposed. The caller holds mu.
-func (mw *metaWindow) ready() bool {
+func (mw *metaQueue) ready() bool {
 	switch {
 	case len(mw.queue) == 0:
 		return false
@@ -74,11 +74,11 @@ func (mw *metaWindow) ready() bool {
 	case len(mw.queue[0].command) > metaLargeBytes:
 		return mw.large == 0
 	}
-	return mw.small < cmp.Or(mw.smallMax, metaWindowAlone)
+	return mw.small < cmp.Or(mw.smallMax, metaQueueAlone)
 }
 
 // drain proposes queued commands until the window is full.
-func (mw *metaWindow) drain() {
+func (mw *metaQueue) drain() {
 	mw.mu.Lock()
 	for mw.ready() {
 		p := mw.queue[0]
@@ -98,7 +98,7 @@ func (mw *metaWindow) drain() {
 }
 
 // count adds a command to the window if sign is 1, and removes it if sign is -1. The caller holds mu.
-func (mw *metaWindow) count(size, sign int) {
+func (mw *metaQueue) count(size, sign int) {
 	if size > metaLargeBytes {
 		mw.large += sign
 	} else {
@@ -107,14 +107,14 @@ func (mw *metaWindow) count(size, sign int) {
 }
 
 // completed chooses the size of the window and the pause that follow a command.
-func (mw *metaWindow) completed(size int, took time.Duration, result any, err error) {
+func (mw *metaQueue) completed(size int, took time.Duration, result any, err error) {
 	if err != nil || !mw.shared() {
-		mw.finish(size, metaWindowAlone, err)
+		mw.finish(size, metaQueueAlone, err)
 		return
 	}
-	smallMax := metaWindowShared
+	smallMax := metaQueueShared
 	if r, ok := result.(*meta.Result); ok && r.Err != nil {
-		smallMax = metaWindowRefused
+		smallMax = metaQueueRefused
 	}
 	if size > metaLargeBytes {
 		time.AfterFunc(min(metaPauseFactor*took, metaPauseMax), func() { mw.finish(size, smallMax, nil) })
@@ -125,7 +125,7 @@ func (mw *metaWindow) completed(size int, took time.Duration, result any, err er
 
 // finish frees a command's part of the window. After a failure it releases all queued commands, because otherwise each
 // window of them would wait for its own timeout while the meta group has no leader.
-func (mw *metaWindow) finish(size, smallMax int, err error) {
+func (mw *metaQueue) finish(size, smallMax int, err error) {
 	mw.mu.Lock()
 	defer mw.mu.Unlock()
 	mw.count(size, -1)
