@@ -29,9 +29,9 @@ func (l *Loss) Unwrap() error { return l.cause }
 // Error says what happened and what to do next.
 func (l *Loss) Error() string {
 	remove := "nats stream rm " + l.Stream
-	restore := "nats stream restore DIR"
+	restore := "cleat backup restore TARGET --stream " + l.Stream
 	if bucket, ok := kv.BucketName(l.Stream); ok {
-		remove, restore = "cleat kv del "+bucket+" --force", "cleat kv restore DIR"
+		remove, restore = "cleat kv del "+bucket+" --force", "cleat backup restore TARGET --bucket "+bucket
 	}
 	backup := fmt.Sprintf("delete it with %q, then restore a backup with %q", remove, restore)
 	const restart = "start the old server on its data directory, and the stream recovers"
