@@ -1,12 +1,10 @@
 package clusters
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/kv"
@@ -15,25 +13,22 @@ import (
 
 // The operator's mistakes with volumes, names and snapshots. None of them destroys data, so none may lose a write.
 
-// ownBucket creates a bucket that only the calling procedure uses, and writes to it. One with a single replica is put
-// on h. It returns nil if the run has failed.
+// ownBucket creates a bucket that only the calling procedure uses, and writes to it. It has one replica, on h,
+// unless h is nil. It returns nil if the run has failed.
 func (o *operator) ownBucket(h *host, replicas int) *bucket {
 	b := &bucket{Bucket: kv.Bucket{
 		Name: fmt.Sprintf("%s%x", singlePrefix, o.random.Uint32()), Engine: []string{"file", "rocksdb"}[o.random.IntN(2)],
 		History: 1, Replicas: replicas, MaxValueBytes: -1, MaxBytes: -1,
 	}}
 	b.history = &history{bucket: b.Name, keep: 1}
-	if !o.create(placed(b, h)) || !o.awaitUsable(b) {
+	cfg := b.StreamConfig()
+	if h != nil {
+		cfg = pinned(b, h)
+	}
+	if !o.create(cfg) || !o.awaitUsable(b) {
 		return nil
 	}
 	return b
-}
-
-func placed(b *bucket, h *host) api.StreamConfig {
-	if b.Replicas == 1 {
-		return pinned(b, h)
-	}
-	return b.StreamConfig()
 }
 
 func (o *operator) clientOf(b *bucket) *client {
@@ -52,16 +47,6 @@ func (o *operator) awaitIntact(b *bucket) {
 	if _, err := b.history.judge(0); err != nil {
 		o.w.violated(err)
 	}
-}
-
-func (o *operator) deleteBucket(b *bucket) {
-	o.w.within(longest, "delete "+b.Name, func() error {
-		_, err := o.host().call("STREAM.DELETE."+kv.StreamName(b.Name), nil)
-		if r := (*refusal)(nil); errors.As(err, &r) && int(r.what.ErrCode) == notFound {
-			return nil // An earlier try has succeeded.
-		}
-		return err
-	})
 }
 
 // awaitSettled waits until a bucket has its configured number of replicas, all on members.
@@ -182,22 +167,28 @@ func (o *operator) misname() {
 
 // restoreAcrossRescale restores a disk from before a change of a bucket's replica count.
 func (o *operator) restoreAcrossRescale() {
-	h, counts := o.host(), [][2]int{{3, 1}, {3, 1}, {3, 2}, {1, 2}, {1, 3}, {2, 1}}[o.random.IntN(6)]
-	b := o.ownBucket(h, counts[0])
+	counts := [][2]int{{3, 1}, {3, 1}, {3, 2}, {1, 2}, {1, 3}, {2, 1}}[o.random.IntN(6)]
+	b := o.ownBucket(nil, counts[0])
 	if b == nil {
 		return
 	}
 	defer o.deleteBucket(b)
+	h := o.w.leader(b)
+	if h == nil {
+		return
+	}
 	o.w.unlucky.Store(h)
 	defer o.w.unlucky.Store(nil)
 	snapshot, server := o.witnessedSnapshot(h)
 	if snapshot == nil {
 		return
 	}
+	// A scale-down keeps the leader. If the transfer fails, the restored server may have no replica afterwards.
+	_, _ = h.call("STREAM.LEADER.STEPDOWN."+kv.StreamName(b.Name), map[string]any{"placement": map[string]string{"preferred": h.name}})
 	b.Replicas = counts[1]
 	o.w.note("%s changes from %d to %d replicas", b.Name, counts[0], counts[1])
 	updated := o.w.within(longest, "update "+b.Name, func() error {
-		_, err := o.host().call("STREAM.UPDATE."+kv.StreamName(b.Name), placed(b, h))
+		_, err := o.host().call("STREAM.UPDATE."+kv.StreamName(b.Name), b.StreamConfig())
 		return err
 	})
 	if !updated || !o.awaitSettled(b) || !o.awaitUsable(b) || !o.awaitHealthy(o.w.hosts...) {
@@ -220,10 +211,4 @@ func (o *operator) restoreAcrossRescale() {
 		_, err := o.clientOf(b).get(b, "last")
 		return err
 	})
-}
-
-func init() {
-	procedures["no volume"] = (*operator).bootWithoutVolume
-	procedures["wrong name"] = (*operator).misname
-	procedures["restore"] = (*operator).restoreAcrossRescale
 }

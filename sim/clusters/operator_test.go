@@ -180,6 +180,9 @@ var procedures = map[string]func(*operator){
 	"full disk":   (*operator).fillDisk,
 	"refill disk": (*operator).fillRepeatedly,
 	"lose disk":   (*operator).loseSingles,
+	"no volume":   (*operator).bootWithoutVolume,
+	"wrong name":  (*operator).misname,
+	"restore":     (*operator).restoreAcrossRescale,
 }
 
 // operate performs procedures, one at a time, until the faults end.
