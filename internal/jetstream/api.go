@@ -11,6 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/mirror"
 	"github.com/cleatkv/cleat/internal/kv"
@@ -103,7 +104,7 @@ func (a *account) dispatch(r *route, m *broker.Msg) {
 		reply:   m.Reply,
 		body:    bytes.Clone(m.Data),
 		by:      a.svc.senderOf(m),
-		telling: stream.HeaderValue(m.Header, mirror.HdrIdentity) != nil,
+		telling: header.Get(m.Header, mirror.HdrIdentity) != nil,
 	}
 	defer c.contain()
 	var enabled bool
@@ -133,7 +134,7 @@ func (a *account) dispatch(r *route, m *broker.Msg) {
 
 // checkLevel refuses a message whose sender asks for a higher level.
 func (s *Service) checkLevel(m *broker.Msg) *api.Error {
-	asked := stream.HeaderValue(m.Header, api.RequiredLevelHeader)
+	asked := header.Get(m.Header, api.RequiredLevelHeader)
 	if len(asked) == 0 {
 		return nil
 	}

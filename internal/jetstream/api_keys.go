@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -131,13 +132,13 @@ func (c keysCall) remove() {
 		c.count(&req)
 		return
 	}
-	header := kv.Delete.Header()
+	block := kv.Delete.Header()
 	if req.Message != "" {
-		header = append(stream.AppendLine(stream.AppendWithin(nil, header), api.HeaderMessage, req.Message), "\r\n"...)
+		block = header.Add(block, api.HeaderMessage, req.Message)
 	}
-	header = stream.WithWriter(header, c.svc.writerFor(c.cs, c.cs.Config(), c.by.Client))
+	block = stream.WithWriter(block, c.svc.writerFor(c.cs, c.cs.Config(), c.by.Client))
 	keys := &stream.Purge{Filter: c.filter, After: c.prefix + req.After, Seq: req.Revision, Most: keysDeletedMax}
-	c.proposeMarkers(c.cs, c.deleteCommand(keys, header), func(r *stream.Result) {
+	c.proposeMarkers(c.cs, c.deleteCommand(keys, block), func(r *stream.Result) {
 		if r.Republish != nil {
 			c.svc.acks.Republish(c.account.broker, r.Republish)
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/lease"
 	"github.com/cleatkv/cleat/internal/kv"
@@ -83,7 +84,7 @@ func (c leaseCall) grant() {
 // scope returns the keys that the sender may write.
 func (c leaseCall) scope() subject.Scope {
 	if c.via != nil {
-		return subject.Scope(stream.HeaderValue(c.body, authz.HeaderScope)) // See forwardable.
+		return subject.Scope(header.Get(c.body, authz.HeaderScope)) // See forwardable.
 	}
 	return c.by.Writable(c.tokens[3]).And(authz.ScopeIn(c.request.Header))
 }
@@ -93,7 +94,7 @@ func (c leaseCall) scope() subject.Scope {
 func (c leaseCall) forwardable(scope subject.Scope) leaseCall {
 	far := *c.call
 	if far.body = nil; scope != "" {
-		far.body = stream.WithHeader(nil, authz.HeaderScope, string(scope))
+		far.body = header.Set(nil, authz.HeaderScope, string(scope))
 	}
 	return leaseCall{&far, c.cs}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -169,12 +170,12 @@ func (c keysCall) changesPage(m *stream.Stream, a *changelog.Archive, req *api.R
 		}
 		e := pastEntry(strings.TrimPrefix(rec.Subject, c.prefix), rec, m.ExpiresAt(&rec.Message), now)
 		e.Purge = kv.OperationOf(rec.Header) == kv.Purge
-		for line := range strings.Lines(string(rec.Header)) {
-			switch name, value, _ := strings.Cut(line, ":"); name {
+		for name, value := range header.All(rec.Header) {
+			switch string(name) {
 			case api.HeaderWriter:
-				e.Writer = api.ParseWriter(value)
+				e.Writer = api.ParseWriter(string(value))
 			case api.HeaderMessage:
-				e.Message = strings.TrimSpace(value)
+				e.Message = strings.TrimSpace(string(value))
 			}
 		}
 		if req.NoValues {
@@ -197,7 +198,7 @@ func pastEntry(key string, rec *changelog.Record, expires, now int64) api.PastEn
 		Deleted: kv.OperationOf(rec.Header) != kv.Put, Erased: rec.Is(changelog.Erased),
 		Expired: rec.Is(changelog.Expired) || expires != 0 && expires <= now}
 	for _, name := range leaseHeaders {
-		e.Leased = e.Leased || !e.Deleted && stream.HasHeader(rec.Header, name)
+		e.Leased = e.Leased || !e.Deleted && header.Has(rec.Header, name)
 	}
 	if rec.Expires == storage.NeverExpires {
 		e.TTL = -1

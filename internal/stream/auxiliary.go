@@ -72,12 +72,12 @@ func (x Auxiliary) messageGrowth(m Message, cfg *api.StreamConfig) (bytes int64)
 	if len(m.Header) == 0 {
 		return 0
 	}
-	var h marks
-	h.scan(header.WithoutStatus(m.Header))
-	if len(h.msgID) > 0 && cfg.DuplicateWindow > 0 && !x.s.dedup.has(h.msgID) {
-		bytes += idBytes(len(h.msgID))
+	var h header.Parsed
+	h.Parse(header.WithoutStatus(m.Header))
+	if len(h.MsgID) > 0 && cfg.DuplicateWindow > 0 && !x.s.dedup.has(h.MsgID) {
+		bytes += idBytes(len(h.MsgID))
 	}
-	if len(h.schedule) > 0 && cfg.AllowMsgSchedules {
+	if len(h.Schedule) > 0 && cfg.AllowMsgSchedules {
 		// A transform may choose another subject when the command is applied.
 		if name := x.s.StoredName(m.Subject); cfg.SubjectTransform != nil || x.s.schedules.get(name).Seq == 0 {
 			bytes += scheduleBytes(name)

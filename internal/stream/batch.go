@@ -71,7 +71,7 @@ func applyBatch(a *apply, kind Kind, parts []publishParts, r *Result) error {
 	a.ahead = ahead{subjects: make(map[string]uint64), ids: make(map[string]bool)}
 	defer func() { a.ahead = ahead{} }()
 	for i := range parts {
-		all[i] = publish{publishParts: parts[i], marks: new(marks), batched: true, published: true}
+		all[i] = publish{publishParts: parts[i], parsed: new(header.Parsed), batched: true, published: true}
 		all[i].bare = kind == KindBareBatch && !header.Has(parts[i].header, header.BatchID)
 		if err := checkBatchMember(a, &all[i], r); err != nil {
 			return err
@@ -108,25 +108,25 @@ func applyBatch(a *apply, kind Kind, parts []publishParts, r *Result) error {
 func checkBatchMember(a *apply, p *publish, r *Result) error {
 	a.prepare(p)
 	if p.bare {
-		p.header = withoutConditions(p.header) // The marks still have them.
+		p.header = withoutConditions(p.header) // p.parsed still has them.
 	}
 	if r.Err = a.checkMessage(p); r.Err != nil {
 		return nil
 	}
-	id := string(p.marks.msgID)
+	id := string(p.parsed.MsgID)
 	if _, ok := a.duplicateOf(p); ok || id != "" && a.ahead.ids[id] {
 		r.Err = api.ErrAtomicDuplicateID
 		return nil
 	}
-	if len(p.marks.expectedMsgID) > 0 {
+	if len(p.parsed.ExpectedMsgID) > 0 {
 		r.Err = api.ErrAtomicUnsupportedHeader.With(header.ExpectedMsgID)
 		return nil
 	}
 	about := p.name
-	if len(p.marks.expectedSubject) > 0 {
-		about = string(p.marks.expectedSubject)
+	if len(p.parsed.ExpectedSubject) > 0 {
+		about = string(p.parsed.ExpectedSubject)
 	}
-	if len(p.marks.expectedSubjSeq) > 0 && a.ahead.writes(about) {
+	if len(p.parsed.ExpectedSubjectSeq) > 0 && a.ahead.writes(about) {
 		r.Err = api.ErrWrongLastSequenceConstant // The batch has written this subject, and the client cannot know that sequence.
 		return nil
 	}

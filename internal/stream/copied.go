@@ -56,9 +56,9 @@ func (s *Stream) CopiedElsewhere(key string) (uint64, error) {
 			seq = before + 1
 			continue
 		}
-		var h marks
-		h.scan(m.Header)
-		if copied, ok := sequenceOfCopy(string(h.streamSource), key); ok {
+		var h header.Parsed
+		h.Parse(m.Header)
+		if copied, ok := sequenceOfCopy(string(h.StreamSource), key); ok {
 			return copied, nil
 		}
 	}
@@ -141,7 +141,7 @@ func (a *apply) advance(c *copiedParts) {
 // for what the origin has accepted.
 func (a *apply) adopt(p *publish) {
 	c := &a.set.Config
-	if ttl, ok := parseTTL(p.marks.ttl); ok && c.AllowMsgTTL {
+	if ttl, ok := parseTTL(p.parsed.TTL); ok && c.AllowMsgTTL {
 		p.ttl = ttl
 	}
 	if c.AllowRollup && p.parseRollup(true) != nil {

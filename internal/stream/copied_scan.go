@@ -1,6 +1,10 @@
 package stream
 
-import "strings"
+import (
+	"strings"
+
+	"github.com/cleatkv/cleat/internal/header"
+)
 
 // ScanCopies is CopiedElsewhere for all sources in one pass. It calls fn, oldest first, for each message at or after
 // from that is marked as a copy. It returns the sequence at which a later scan continues.
@@ -11,9 +15,9 @@ func (s *Stream) ScanCopies(from uint64, fn func(key string, seq uint64)) (next 
 			return from, err
 		}
 		from = m.Seq + 1
-		var h marks
-		h.scan(m.Header)
-		value := string(h.streamSource)
+		var h header.Parsed
+		h.Parse(m.Header)
+		value := string(h.StreamSource)
 		if parts := strings.SplitN(value, " ", 5); len(parts) >= 4 {
 			key := parts[0] + " " + parts[2] + " " + parts[3]
 			if seq, ok := sequenceOfCopy(value, key); ok {

@@ -21,18 +21,18 @@ type counterValue struct {
 
 // checkCounter verifies that a message is an increment if and only if the stream is a counter stream.
 func (p *publish) checkCounter(allowed bool) *api.Error {
-	m := p.marks
+	m := p.parsed
 	switch {
-	case len(m.incr) == 0 && allowed:
+	case len(m.Incr) == 0 && allowed:
 		return api.ErrCounterIncrementMissing
-	case len(m.incr) == 0:
-	case !isInteger(m.incr):
+	case len(m.Incr) == 0:
+	case !isInteger(m.Incr):
 		return api.ErrCounterIncrementInvalid
 	case !allowed:
 		return api.ErrCounterDisabled
 	case len(p.data) > 0:
 		return api.ErrCounterPayload
-	case len(m.rollup)+len(m.expectedStream)+len(m.expectedMsgID)+len(m.expectedSubject)+len(m.expectedSubjSeq)+len(m.expectedSeq) > 0:
+	case len(m.Rollup)+len(m.ExpectedStream)+len(m.ExpectedMsgID)+len(m.ExpectedSubject)+len(m.ExpectedSubjectSeq)+len(m.ExpectedSeq) > 0:
 		return api.ErrCounterIncrementInvalid // An increment cannot have a precondition or a rollup.
 	}
 	return nil
@@ -85,11 +85,11 @@ func counterTotal(data []byte) (*big.Int, bool) {
 
 // increment rewrites the message so that it holds the new total.
 func (c *tally) increment(p *publish, r *Result) *api.Error {
-	by, ok := new(big.Int).SetString(string(p.marks.incr), 10)
+	by, ok := new(big.Int).SetString(string(p.parsed.Incr), 10)
 	if !ok {
 		return api.ErrCounterIncrementMissing // The source is not a counter stream. Published messages were validated earlier.
 	}
-	if len(p.marks.streamSource) > 0 {
+	if len(p.parsed.StreamSource) > 0 {
 		if by, ok = c.since(p); !ok {
 			return api.ErrCounterBroken
 		}
@@ -114,7 +114,7 @@ func (c *tally) increment(p *publish, r *Result) *api.Error {
 // source. It records the new total in c.seen.
 func (c *tally) since(p *publish) (*big.Int, bool) {
 	stands, ok := counterTotal(p.data)
-	from := strings.Fields(string(p.marks.streamSource))
+	from := strings.Fields(string(p.parsed.StreamSource))
 	if !ok || len(from) < 5 {
 		return nil, false
 	}

@@ -170,13 +170,13 @@ func (a *apply) expireForWrite(parts publishParts, r *Result) error {
 	if !a.overdue() {
 		return nil
 	}
-	p := publish{publishParts: parts, marks: new(marks)}
+	p := publish{publishParts: parts, parsed: new(header.Parsed)}
 	a.prepare(&p)
 	var keys []string
-	if len(p.marks.expectedSubject) > 0 {
-		keys = append(keys, string(p.marks.expectedSubject))
+	if len(p.parsed.ExpectedSubject) > 0 {
+		keys = append(keys, string(p.parsed.ExpectedSubject))
 	}
-	if c := &a.set.Config; len(p.marks.expectedSubjSeq) > 0 || c.AllowMsgCounter || c.DiscardNewPerSubject {
+	if c := &a.set.Config; len(p.parsed.ExpectedSubjectSeq) > 0 || c.AllowMsgCounter || c.DiscardNewPerSubject {
 		keys = append(keys, p.name)
 	}
 	for _, key := range keys {
@@ -248,7 +248,7 @@ func (a *apply) storeMarker(subj string, r *Result) error {
 	p := &publish{
 		publishParts: publishParts{header: []byte(block)},
 		name:         subj,
-		marks:        &marks{},
+		parsed:       &header.Parsed{},
 		ttl:          messageTTL{after: ttl},
 		rollup:       rollupSubject,
 	}

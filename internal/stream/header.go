@@ -6,54 +6,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/header"
 )
-
-// marks are the headers of one published message that a stream looks at; empty where absent: a
-// header without a value asks for nothing. They alias the message.
-type marks struct {
-	msgID, expectedStream, expectedSeq, expectedSubjSeq, expectedSubject []byte
-	expectedMsgID, rollup, ttl, incr, batchID, schedule, streamSource    []byte
-}
-
-// scan finds the headers in one pass. The first occurrence of a name counts.
-func (m *marks) scan(block []byte) {
-	for name, value := range header.All(block) {
-		if field := m.field(name); field != nil && *field == nil {
-			*field = value
-		}
-	}
-}
-
-func (m *marks) field(name []byte) *[]byte {
-	switch string(name) {
-	case header.MsgID:
-		return &m.msgID
-	case header.ExpectedStream:
-		return &m.expectedStream
-	case header.ExpectedSeq:
-		return &m.expectedSeq
-	case header.ExpectedSubjectSeq:
-		return &m.expectedSubjSeq
-	case header.ExpectedSubject:
-		return &m.expectedSubject
-	case header.ExpectedMsgID:
-		return &m.expectedMsgID
-	case header.Rollup:
-		return &m.rollup
-	case header.TTL:
-		return &m.ttl
-	case header.Incr:
-		return &m.incr
-	case header.BatchID:
-		return &m.batchID
-	case header.Schedule:
-		return &m.schedule
-	case header.StreamSource:
-		return &m.streamSource
-	}
-	return nil
-}
 
 // messageTTL is the value of a Nats-TTL header.
 type messageTTL struct {

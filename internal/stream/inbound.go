@@ -1,7 +1,6 @@
 package stream
 
 import (
-	"bytes"
 	"fmt"
 	"math"
 	"strings"
@@ -16,10 +15,7 @@ import (
 // uses, from the bytes that the state machine gets, so authorization and execution cannot disagree.
 type Header struct {
 	Block []byte // the canonical block, which is to be proposed; nil if the message has none
-
-	Rollup  []byte
-	BatchID []byte
-	Incr    []byte
+	header.Parsed
 
 	Schedule *ScheduleHeader // nil unless a header is about schedules
 }
@@ -30,23 +26,14 @@ type ScheduleHeader struct {
 	Next, Scheduler                      string
 }
 
-// RollsUpAll reports whether the message replaces all messages of the stream.
-func (h *Header) RollsUpAll() bool { return bytes.EqualFold(h.Rollup, []byte("all")) }
-
 // ParseHeader parses a header block as a client sent it. The result may alias the block.
 func ParseHeader(block []byte) (h Header) {
-	if len(block) == 0 {
-		return h
-	}
 	h.Block = header.Canonical(block)
-	var m marks
-	m.scan(h.Block)
-	h.Rollup, h.BatchID, h.Incr = m.rollup, m.batchID, m.incr
-	if bytes.Contains(h.Block, []byte(header.Schedule)) {
+	if h.Parse(h.Block); h.Schedules {
 		get := func(name string) string { return string(header.Get(h.Block, name)) }
 		h.Schedule = &ScheduleHeader{
-			Pattern: string(m.schedule), Target: get(header.ScheduleTarget), Source: get(header.ScheduleSource), TTL: get(header.ScheduleTTL),
-			Rollup: get(header.ScheduleRollup), Next: get(header.ScheduleNext), Scheduler: get(header.Scheduler),
+			Pattern: string(h.Parsed.Schedule), Target: get(header.ScheduleTarget), Source: get(header.ScheduleSource),
+			TTL: get(header.ScheduleTTL), Rollup: get(header.ScheduleRollup), Next: get(header.ScheduleNext), Scheduler: get(header.Scheduler),
 		}
 	}
 	return h

@@ -82,7 +82,7 @@ func applyDeleteKeys(a *apply, body []byte, r *Result) error {
 
 // deleteKey stores a marker on a subject if its newest message is a live value with a sequence of at most r.Seq.
 func deleteKey(a *apply, name string, block []byte, r *Result) (*api.Error, error) {
-	p := &publish{publishParts: publishParts{header: block}, name: name, marks: new(marks)}
+	p := &publish{publishParts: publishParts{header: block}, name: name, parsed: new(header.Parsed)}
 	if p.prior, _ = a.tx.Subject(name); p.prior.Msgs == 0 || p.prior.Last > r.Seq {
 		return nil, nil
 	}

@@ -141,7 +141,7 @@ func (a leasing) end(e *leaseEntry, by *Revocation, r *Result) error {
 		reason, by = "expired", new(Revocation)
 	}
 	block := by.markerLines(reason)
-	marker := publish{marks: new(marks)}
+	marker := publish{parsed: new(header.Parsed)}
 	if ttl := cfg.SubjectDeleteMarkerTTL; ttl > 0 {
 		marker.ttl.after = ttl
 		block = header.AppendLine(header.AppendLine(block, header.MarkerReason, "Remove"), header.TTL, ttl.String())
@@ -196,6 +196,9 @@ func (a leasing) leaseOf(block []byte) (id string, l Lease, ok bool) {
 // check refuses a published message if the lease that it names does not exist, may not be used by the sender, or has
 // too many keys.
 func (a leasing) check(p *publish) *api.Error {
+	if !p.parsed.Leased {
+		return nil
+	}
 	id, l, ok := a.leaseOf(p.header)
 	if id == "" {
 		return nil
@@ -221,7 +224,7 @@ func (a leasing) check(p *publish) *api.Error {
 func (a leasing) storing(p *publish) {
 	t := a.table()
 	var l Lease
-	if p.header != nil && (p.published || a.set.Config.Restoring()) {
+	if p.published && p.parsed.Leased || p.header != nil && a.set.Config.Restoring() {
 		if _, named, ok := a.leaseOf(p.header); ok && !header.IsMarker(p.header) && !subject.HasWildcard(p.name) {
 			l = named
 		}

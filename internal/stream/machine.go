@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
@@ -54,7 +55,7 @@ type Stream struct {
 	ageHead ageHead
 	events  []Event // of the change in progress
 	frozen  storage.Held
-	scratch marks
+	scratch header.Parsed
 	coming  [storage.PrefetchMax][]byte // scratch of prefetch
 }
 

@@ -18,7 +18,7 @@ const headerBytesMax = 65535
 type publish struct {
 	publishParts
 	name    string // the subject, after the stream's transform
-	marks   *marks
+	parsed  *header.Parsed
 	ttl     messageTTL
 	rollup  rollup
 	batched bool                 // it is a member of an atomic batch
@@ -89,13 +89,13 @@ func (a *apply) admit(p *publish, r *Result) (bool, error) {
 
 // prepare finds what a message's header asks for, and its subject.
 func (a *apply) prepare(p *publish) {
-	if p.marks == nil {
-		p.marks = &a.s.scratch
-		*p.marks = marks{}
+	if p.parsed == nil {
+		p.parsed = &a.s.scratch
+		*p.parsed = header.Parsed{}
 	}
 	if p.header != nil {
 		p.header = header.WithoutStatus(p.header)
-		p.marks.scan(p.header)
+		p.parsed.Parse(p.header)
 	}
 	if p.name = string(p.subject); a.set.transform != nil {
 		p.name = a.set.transform.apply(p.name, a.tx.State().LastSeq+a.ahead.msgs+1)
@@ -104,20 +104,20 @@ func (a *apply) prepare(p *publish) {
 
 // duplicateOf finds the message of the same id in the duplicate window.
 func (a *apply) duplicateOf(p *publish) (seq uint64, ok bool) {
-	if len(p.marks.msgID) == 0 {
+	if len(p.parsed.MsgID) == 0 {
 		return 0, false
 	}
-	return a.s.dedup.find(p.marks.msgID, a.now()-int64(a.set.Config.DuplicateWindow))
+	return a.s.dedup.find(p.parsed.MsgID, a.now()-int64(a.set.Config.DuplicateWindow))
 }
 
 // checkMessage judges the message by itself against the configuration.
 func (a *apply) checkMessage(p *publish) *api.Error {
-	c, m := &a.set.Config, p.marks
-	if p.header != nil && p.published && a.set.leasable && a.s.leases.on(a.set) {
+	c, m := &a.set.Config, p.parsed
+	if m.Leased && p.published && a.set.leasable && a.s.leases.on(a.set) {
 		p.takeScope()
 	}
 	switch {
-	case len(m.batchID) > 0 && !p.batched:
+	case len(m.BatchID) > 0 && !p.batched:
 		return api.ErrAtomicDisabled
 	case c.Sealed:
 		return api.ErrSealed
@@ -133,11 +133,11 @@ func (a *apply) checkMessage(p *publish) *api.Error {
 	if err := p.checkCounter(c.AllowMsgCounter); err != nil {
 		return err
 	}
-	if len(m.expectedStream) > 0 && string(m.expectedStream) != c.Name {
+	if len(m.ExpectedStream) > 0 && string(m.ExpectedStream) != c.Name {
 		return api.ErrExpectedStream
 	}
-	if len(m.ttl) > 0 {
-		ttl, ok := parseTTL(m.ttl)
+	if len(m.TTL) > 0 {
+		ttl, ok := parseTTL(m.TTL)
 		if !ok {
 			return api.ErrInvalidTTL
 		}
@@ -147,16 +147,16 @@ func (a *apply) checkMessage(p *publish) *api.Error {
 		p.ttl = ttl
 	}
 	switch {
-	case len(m.schedule) > 0 && !c.AllowMsgSchedules:
+	case len(m.Schedule) > 0 && !c.AllowMsgSchedules:
 		return api.ErrSchedulesDisabled
-	case len(m.streamSource) > 0:
+	case len(m.StreamSource) > 0:
 		return api.ErrSourceHeaderNotAllowed
 	}
 	return p.parseRollup(c.AllowRollup)
 }
 
 func (p *publish) parseRollup(allowed bool) *api.Error {
-	v := p.marks.rollup
+	v := p.parsed.Rollup
 	switch {
 	case len(v) == 0:
 	case !allowed:
@@ -173,31 +173,31 @@ func (p *publish) parseRollup(allowed bool) *api.Error {
 
 // checkExpectations compares what the publisher believes of the stream with what is true now.
 func (a *apply) checkExpectations(p *publish) *api.Error {
-	m := p.marks
+	m := p.parsed
 	if planted.ExpectedEarly.On() && len(a.s.events) > 0 && p.prior.Last >= a.s.events[0].Seq {
 		return nil // Its revision is of this log entry, which nobody had seen when the write was proposed.
 	}
 	if refused := (leasing{a}).check(p); refused != nil {
 		return refused
 	}
-	if len(m.expectedSubjSeq) > 0 {
+	if len(m.ExpectedSubjectSeq) > 0 {
 		last := a.lastOn(p)
-		if planted.FenceIgnored.On() && len(m.expectedSubject) > 0 {
+		if planted.FenceIgnored.On() && len(m.ExpectedSubject) > 0 {
 			return nil
 		}
-		if want, ok := parseUint(m.expectedSubjSeq); !ok || want != last {
+		if want, ok := parseUint(m.ExpectedSubjectSeq); !ok || want != last {
 			return api.ErrWrongLastSequence.With(last)
 		}
-	} else if len(m.expectedSubject) > 0 {
+	} else if len(m.ExpectedSubject) > 0 {
 		return api.ErrExpectedSubjectWithoutSequence
 	}
-	if len(m.expectedSeq) > 0 {
+	if len(m.ExpectedSeq) > 0 {
 		last := a.tx.State().LastSeq + a.ahead.msgs
-		if want, ok := parseUint(m.expectedSeq); !ok || want != last {
+		if want, ok := parseUint(m.ExpectedSeq); !ok || want != last {
 			return api.ErrWrongLastSequence.With(last)
 		}
 	}
-	if len(m.expectedMsgID) > 0 && !bytes.Equal(m.expectedMsgID, a.s.lastID) {
+	if len(m.ExpectedMsgID) > 0 && !bytes.Equal(m.ExpectedMsgID, a.s.lastID) {
 		return api.ErrWrongLastMsgID.With(string(a.s.lastID))
 	}
 	return nil
@@ -206,8 +206,8 @@ func (a *apply) checkExpectations(p *publish) *api.Error {
 // lastOn is the last sequence on the subject that the publisher's expectation is about, 0 if it has
 // no message.
 func (a *apply) lastOn(p *publish) uint64 {
-	if len(p.marks.expectedSubject) > 0 {
-		seq, _ := a.tx.LastSeq(string(p.marks.expectedSubject), 0)
+	if len(p.parsed.ExpectedSubject) > 0 {
+		seq, _ := a.tx.LastSeq(string(p.parsed.ExpectedSubject), 0)
 		return seq
 	}
 	return p.prior.Last
@@ -312,7 +312,7 @@ func (a *apply) store(p *publish, r *Result) error {
 	}
 	a.s.written.Add(msg.Size())
 	leasing{a}.storing(p)
-	a.rememberID(p.marks.msgID, &msg)
+	a.rememberID(p.parsed.MsgID, &msg)
 	r.Seq = msg.Seq
 	if again := a.set.republish.make(&msg, p.prior.Last); again != nil {
 		r.Republish = append(r.Republish, again)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -28,7 +29,7 @@ func (s *Stream) Range(q KeyRange, take func(*storage.Message) bool) (last uint6
 	}
 	done, examined := q.After, 0
 	err = eachNewest(held, q, func(m *storage.Message) bool {
-		if examined == q.ExaminedMax || !isMarker(m.Header) && !take(m) {
+		if examined == q.ExaminedMax || !header.IsMarker(m.Header) && !take(m) {
 			next = done
 			return false
 		}

@@ -67,8 +67,8 @@ func (set *settings) affects(p publishParts, key func([]byte)) (all bool) {
 	if p.header == nil {
 		return false
 	}
-	var m marks
-	m.scan(header.WithoutStatus(p.header))
-	expiresOther := len(m.expectedSubject) > 0 && !bytes.Equal(m.expectedSubject, p.subject) // See expireForWrite.
-	return expiresOther || len(m.rollup) > 0 && !bytes.EqualFold(m.rollup, []byte("sub"))
+	var m header.Parsed
+	m.Parse(header.WithoutStatus(p.header))
+	expiresOther := len(m.ExpectedSubject) > 0 && !bytes.Equal(m.ExpectedSubject, p.subject) // See expireForWrite.
+	return expiresOther || len(m.Rollup) > 0 && !bytes.EqualFold(m.Rollup, []byte("sub"))
 }

@@ -104,7 +104,7 @@ func (a *apply) pass(p *publish, r *Result, msg *storage.Message) error {
 	if err != nil {
 		return err
 	}
-	a.rememberID(p.marks.msgID, msg)
+	a.rememberID(p.parsed.MsgID, msg)
 	r.Seq = msg.Seq
 	return nil
 }

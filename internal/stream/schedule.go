@@ -272,7 +272,7 @@ func noteSchedule(a *apply, p *publish, seq uint64) error {
 	if !a.set.Config.AllowMsgSchedules {
 		return nil
 	}
-	if len(p.marks.schedule) > 0 {
+	if len(p.parsed.Schedule) > 0 {
 		setSchedule(a, Schedule{Subject: p.name, Seq: seq})
 	} else if a.schedule(p.name).Seq != 0 { // The schedule's message may remain in the key's history.
 		setSchedule(a, Schedule{Subject: p.name})
@@ -321,7 +321,7 @@ func applyScheduled(a *apply, c *Scheduled, r *Result) error {
 			}
 		}
 	}
-	p := &publish{marks: new(marks), batched: true, publishParts: publishParts{
+	p := &publish{parsed: new(header.Parsed), batched: true, publishParts: publishParts{
 		subject: header.Get(m.Header, header.ScheduleTarget), header: a.set.ofSchedule(scheduledHeader(&m, &what, c.Next), m.Header), data: what.Data,
 	}}
 	a.prepare(p)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
@@ -277,7 +278,7 @@ func (c *Consumer) onFlow(m *broker.Msg) {
 	if !c.usableBy(m) {
 		return
 	}
-	processed, _ := strconv.ParseUint(string(stream.HeaderValue(m.Header, "Nats-Last-Stream")), 10, 64)
+	processed, _ := strconv.ParseUint(string(header.Get(m.Header, "Nats-Last-Stream")), 10, 64)
 	wake := false
 	c.locked(func() {
 		wake = c.machine.FlowReply(m.Subject, processed, c.set.sched.clock.now())

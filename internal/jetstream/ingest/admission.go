@@ -6,6 +6,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/schedule"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -17,22 +18,23 @@ import (
 const incrementDigitsMax = 1024
 
 // admit parses a message that was published to the stream, and checks its headers against the stream's configuration
-// and the sender's permissions. It returns the message in the form that is proposed to Raft. Single messages, batch
-// messages and traced messages all go through admit. Quotas are checked later, in cluster.Stream.Publish, so that they
-// also apply to messages that the server generates.
+// and the sender's permissions. It returns the message in the form that is proposed to Raft, and its parsed header.
+// Single messages, batch messages and traced messages all go through admit. Quotas are checked later, in
+// cluster.Stream.Publish, so that they also apply to messages that the server generates.
 func (g *Handler) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h stream.Header, refused *api.Error) {
-	m, unreadable := g.attribute(m, cfg)
-	name, refused := g.storedName(m.Subject)
-	if refused == nil {
-		refused = unreadable
-	}
-	if refused == nil {
-		m, refused = g.leases.admit(g, m, name)
-	}
-	if len(m.Header) == 0 {
-		return m, h, refused
-	}
 	h = stream.ParseHeader(m.Header)
+	m = withHeader(m, h.Block)
+	name, refused := g.storedName(m.Subject)
+	extended := g.bucket && header.HasExtension(h.Block)
+	if refused == nil && (extended || cfg.Audits()) {
+		m, refused = g.attribute(m, cfg)
+	}
+	if refused == nil && g.bucket {
+		m, refused = g.leases.admit(g, m, name, extended)
+	}
+	if !same(m.Header, h.Block) {
+		h = stream.ParseHeader(m.Header) // The checks below must see the bytes that the state machine will.
+	}
 	if refused == nil && len(h.Incr) > incrementDigitsMax {
 		refused = api.ErrCounterIncrementInvalid
 	}
@@ -40,18 +42,27 @@ func (g *Handler) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h 
 		by := g.opts.Server.SenderOf(m)
 		refused = g.checkSchedule(&by, m.Subject, &h, cfg)
 		if s := h.Schedule; s != nil && s.Pattern != "" && len(h.Rollup) == 0 { // A schedule replaces the one before it.
-			h = stream.ParseHeader(append(stream.AppendLine(stream.AppendWithin(nil, h.Block), stream.HdrRollup, "sub"), "\r\n"...))
+			h = stream.ParseHeader(header.Add(h.Block, header.Rollup, "sub"))
 		}
 		if refused == nil && len(h.Rollup) > 0 {
 			refused = checkRollup(&by, m.Subject, name, h.RollsUpAll(), cfg)
 		}
 	}
-	if len(h.Block) != len(m.Header) || &h.Block[0] != &m.Header[0] {
-		own := *m // Copy the message, so that other subscribers receive it unmodified.
-		own.Header, m = h.Block, &own
-	}
-	return m, h, refused
+	return withHeader(m, h.Block), h, refused
 }
+
+// withHeader returns a message with the given header block. It copies m if that has another block, so that other
+// subscribers receive it unmodified.
+func withHeader(m *broker.Msg, block []byte) *broker.Msg {
+	if same(m.Header, block) {
+		return m
+	}
+	own := *m
+	own.Header = block
+	return &own
+}
+
+func same(a, b []byte) bool { return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0]) }
 
 // storedName returns the subject under which the stream stores a message.
 func (g *Handler) storedName(subj string) (string, *api.Error) {

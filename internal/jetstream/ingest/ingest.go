@@ -153,19 +153,19 @@ func (g *Handler) publish(m *broker.Msg) {
 			return
 		}
 	}
-	m, header, refused := g.admit(m, cfg)
+	m, h, refused := g.admit(m, cfg)
 	if isFast(m.Reply) {
 		g.fast.take(m, refused)
 		return
 	}
-	if len(header.BatchID) > 0 && cfg.AllowAtomicPublish { // Otherwise the stream refuses it.
-		g.batches.take(m, string(header.BatchID), refused)
+	if len(h.BatchID) > 0 && cfg.AllowAtomicPublish { // Otherwise the stream refuses it.
+		g.batches.take(m, string(h.BatchID), refused)
 		return
 	}
 	w := publishWaiters.Get().(*publishWaiter)
 	w.h, w.reply, w.trace = g, m.Reply, tracedMessageOf(m)
 	if g.bucket {
-		w.op = opstats.Begin(opstats.KindOf(kv.OperationOf(m.Header)))
+		w.op = opstats.Begin(opstats.KindOf(kv.OperationFor(h.Marker)))
 	}
 	if refused != nil {
 		w.Done(nil, refused)

@@ -1,7 +1,6 @@
 package ingest
 
 import (
-	"bytes"
 	"slices"
 	"sync/atomic"
 
@@ -37,18 +36,15 @@ func (g *leaseGate) configure(cfg *api.StreamConfig) {
 }
 
 // admit validates a message's lease headers, and returns the message with the headers that will be stored. name is the
-// subject under which it will be stored.
-func (g *leaseGate) admit(h *Handler, m *broker.Msg, name string) (*broker.Msg, *api.Error) {
+// subject under which it will be stored, and extended is the result of header.HasExtension.
+func (g *leaseGate) admit(h *Handler, m *broker.Msg, name string, extended bool) (*broker.Msg, *api.Error) {
 	filters := g.ephemeral.Load()
 	ephemeral := filters != nil && slices.ContainsFunc(*filters, func(f string) bool { return subject.Match(f, name) })
-	if !h.bucket {
+	if !ephemeral && !extended {
 		return m, nil
 	}
-	block := stream.WithoutLeaseEnd(m.Header)
-	if !ephemeral && !bytes.Contains(m.Header, []byte("Cleat-")) && bytes.Equal(block, m.Header) {
-		return m, nil
-	}
-	block = header.Remove(header.Remove(stream.ParseHeader(block).Block, api.HeaderSession), authz.HeaderScope)
+	block := header.RemoveLenient(m.Header, api.HeaderLeaseEnd)
+	block = header.Remove(header.Remove(block, api.HeaderSession), authz.HeaderScope)
 	if m.Client == nil { // A republished message names a lease of the bucket that it came from.
 		block = header.Remove(block, api.HeaderLease)
 	}
@@ -81,9 +77,7 @@ func (g *leaseGate) admit(h *Handler, m *broker.Msg, name string) (*broker.Msg, 
 			h.opts.Ephemeral(m.Client, h.stream)
 		}
 	}
-	own := *m // Copy the message, so that other subscribers receive it unmodified.
-	own.Header = block
-	return &own, nil
+	return withHeader(m, block), nil
 }
 
 // enable turns on leases for the stream, and returns false if the cluster format does not support them. A stream that
