@@ -17,6 +17,9 @@ import (
 // that counter parse and store an equally long number.
 const incrementDigitsMax = 1024
 
+// errMarkerUnknown refuses an entry that gets would return as a value, while ranges and leases treat it as deleted.
+var errMarkerUnknown = api.ErrKeysRequest.With(header.MarkerReason + " must be MaxAge, Purge or Remove, and a put cannot have it")
+
 // admit parses a message that was published to the stream, and checks its headers against the stream's configuration
 // and the sender's permissions. It returns the message in the form that is proposed to Raft, and its parsed header.
 // Single messages, batch messages and traced messages all go through admit. Quotas are checked later, in
@@ -34,6 +37,9 @@ func (g *Handler) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h 
 	}
 	if !same(m.Header, h.Block) {
 		h = stream.ParseHeader(m.Header) // The checks below must see the bytes that the state machine will.
+	}
+	if refused == nil && g.bucket && h.Marker == header.Unknown {
+		refused = errMarkerUnknown
 	}
 	if refused == nil && len(h.Incr) > incrementDigitsMax {
 		refused = api.ErrCounterIncrementInvalid

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/header"
 )
 
 func TestCheckSchedule(t *testing.T) {
@@ -42,6 +43,25 @@ func TestCheckSchedule(t *testing.T) {
 		}
 		if code != c.code {
 			t.Errorf("%s: %d, want %d", c.header, code, c.code)
+		}
+	}
+}
+
+func TestUnknownMarkerIsRefusedInBuckets(t *testing.T) {
+	for lines, unknown := range map[string]bool{
+		"Nats-Marker-Reason: Other":                       true,
+		"Nats-Marker-Reason: maxage":                      true,
+		"KV-Operation: PUT\r\nNats-Marker-Reason: MaxAge": true,
+		"Nats-Batch-Id: b\r\nNats-Marker-Reason: Other":   true,
+		"Nats-Marker-Reason: MaxAge":                      false,
+		"Nats-Marker-Reason: Remove":                      false,
+		"KV-Operation: DEL\r\nNats-Marker-Reason: Other":  false,
+	} {
+		for _, bucket := range []bool{true, false} {
+			m := &broker.Msg{Subject: "$KV.b.k", Header: []byte(header.Line + lines + "\r\n\r\n")}
+			if _, _, refused := (&Handler{bucket: bucket}).admit(m, new(api.StreamConfig)); (refused != nil) != (unknown && bucket) {
+				t.Errorf("%q, bucket %v: error %v", lines, bucket, refused)
+			}
 		}
 	}
 }
