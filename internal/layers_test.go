@@ -36,6 +36,7 @@ const policy = `
 
 	# The machine: syncs and sockets.
 	sys/aio < sys/disk;
+	sys/gather < replica, cluster/peer;
 	sys/rawio < cluster/peer, server, broker/leaf;
 	sys/preauth < cluster/peer, server, broker/leaf;
 	sys/bufpool < storage/filelog, cluster/peer, server;

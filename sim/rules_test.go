@@ -23,7 +23,7 @@ import (
 // machines are the packages that are values in, values out: nothing in them may depend on when or
 // where they run. Packages below them (the engines, stream/consumer) are included, except test suites.
 var machines = []string{
-	"invariant", "subject", "header", "wire", "api", "kv", "storage", "wal", "stream", "replica",
+	"invariant", "subject", "header", "sys/gather", "wire", "api", "kv", "storage", "wal", "stream", "replica",
 	"cluster/meta", "cluster/bootstrap", "cluster/repair",
 }
 

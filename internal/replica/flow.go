@@ -145,7 +145,7 @@ func (f *flow) throttleHeartbeat(p *memberFlow, m *pb.Message) bool {
 // appends will carry them.
 func (f *flow) sendLate(out *turnOutput, all bool) (left bool) {
 	now, committed := f.r.shard.now, f.r.status.Load().Committed
-	roundExpected := !f.r.inflight.roundInFlight() && f.r.inflight.gathering.expects(now)
+	roundExpected := !f.r.inflight.roundInFlight() && f.r.expectsCommands(now)
 	for i := range f.members {
 		p := &f.members[i]
 		left = f.flushHeartbeat(p, out, all) || left

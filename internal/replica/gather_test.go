@@ -70,7 +70,7 @@ func TestIndependentPutsAreRarelyDelayed(t *testing.T) {
 func TestGatheringEndsAtDeadline(t *testing.T) {
 	g := newTimedTrio(t, 2*timedStep, cloudSync)
 	g.offer(64, 0, g.put)
-	if g.leader.inflight.gathering.want == 0 {
+	if g.leader.inflight.gather.Want == 0 {
 		t.Fatal("the leader expects no commands")
 	}
 	if took := g.offer(1, 0, g.put); took > 2*cloudSync+2*lateAfter {
@@ -89,7 +89,7 @@ func TestGatheredRoundCarriesTheCommitUpdate(t *testing.T) {
 		}
 		return false
 	}
-	deadline := g.leader.inflight.gathering.deadline
+	deadline := g.leader.inflight.gatherUntil
 	for g.now+timedStep < deadline {
 		g.step()
 	}

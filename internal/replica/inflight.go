@@ -6,6 +6,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/cleatkv/cleat/internal/sys/gather"
 )
 
 const (
@@ -24,9 +26,10 @@ type inflight struct {
 	last        uint64 // counter of the last batch proposed
 	rounds      int    // rounds whose last batch is in flight
 	pipeline    pipeline
-	gathering   gathering
-	added       int // commands since the last round started
-	roundSize   int // commands of the last round
+	gather      gather.Policy // delays the next round so that more commands can join it
+	gatherUntil time.Duration // when that wait ends, by the shard's clock
+	added       int           // commands since the last round started
+	roundSize   int           // commands of the last round
 }
 
 // add gives a batch its id and the leader's timestamp, and tracks it until it is removed.

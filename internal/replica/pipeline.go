@@ -120,7 +120,7 @@ func admitAppends(r *Replica) admission {
 	first, pending := r.pending.sizes()
 	large := pending >= largeRoundBytes
 	if !r.inflight.roundInFlight() {
-		if !large && r.inflight.gathering.waits(r.shard.now, &r.pending) {
+		if !large && r.expectsCommands(r.shard.now) && r.pending.await(r.inflight.gather.Want) {
 			return admitAfterPause
 		}
 		return admitNow

@@ -1,6 +1,10 @@
 package peer
 
-import "time"
+import (
+	"time"
+
+	"github.com/cleatkv/cleat/internal/sys/gather"
+)
 
 // A leader answers forwarded commands in batches. If clients wait for each acknowledgement, about as many new commands
 // follow moments later, one at a time, and each would cost a socket write here and a wake-up at the leader. Sending
@@ -11,50 +15,44 @@ const (
 	gatherUpTo     = 256              // larger bursts share their writes anyway
 	gatherWait     = time.Millisecond // the longest delay of a command
 	gatherBytesMax = 32 << 10         // the cost of a larger write is mostly copying
-	gatherPauseMax = 256              // bursts without a wait, after repeated failures
 )
 
-// gathering delays commands that are forwarded to a leader, so that several share one socket write. If the expected
+// writeDelay delays commands that are forwarded to a leader, so that several share one socket write. If the expected
 // commands do not arrive in time, it backs off exponentially. The outbox's lock guards it.
-type gathering struct {
+type writeDelay struct {
 	unanswered int // commands that were sent and have no outcome yet
-	want       int // commands that end the wait; 0 if there is none
+	policy     gather.Policy
 	timer      *time.Timer
 	holding    bool // the timer runs
-
-	pause  int // bursts without a wait after the next failure
-	paused int // bursts without a wait that are left
 }
 
 // answered records a batch of replies from the leader, before the clients get them. Each client will probably send its
 // next command, so answered sets the number of commands to collect for one socket write. If many commands are still
 // unanswered, the clients are not waiting for each reply, and nothing is delayed.
-func (g *gathering) answered(outcomes int) {
+func (g *writeDelay) answered(outcomes int) {
 	g.unanswered = max(g.unanswered-outcomes, 0)
 	switch {
 	case g.holding:
 	case outcomes < gatherFrom || outcomes > gatherUpTo || g.unanswered > outcomes/4:
-		g.want = 0
-	case g.paused > 0:
-		g.paused--
-		g.want = 0
+		g.policy.Want = 0
 	default:
-		g.want = outcomes - outcomes/16
+		g.policy.Begin(gather.Expected(outcomes))
 	}
 }
 
 // hold counts a command that was queued for the leader, and reports whether to delay the socket write until more
 // commands arrive. If they do not arrive within gatherWait, expire is called.
-func (g *gathering) hold(queuedBytes int, expire func()) bool {
+func (g *writeDelay) hold(queuedBytes int, expire func()) bool {
 	g.unanswered++
-	if g.want == 0 {
+	if g.policy.Want == 0 {
 		return false
 	}
-	if g.want--; g.want == 0 || queuedBytes >= gatherBytesMax {
-		g.pause /= 2
+	if g.policy.Want == 1 || queuedBytes >= gatherBytesMax {
+		g.policy.End(true)
 		g.stop()
 		return false
 	}
+	g.policy.Want--
 	switch {
 	case g.holding:
 	case g.timer == nil:
@@ -68,16 +66,16 @@ func (g *gathering) hold(queuedBytes int, expire func()) bool {
 
 // expired is called when the expected commands have not arrived within gatherWait. It stops delaying the queued
 // commands, and turns the delay off for an exponentially growing number of the leader's next reply batches.
-func (g *gathering) expired() {
+func (g *writeDelay) expired() {
 	if g.holding {
-		g.paused, g.pause = g.pause, min(2*g.pause+1, gatherPauseMax)
+		g.policy.End(false)
 		g.stop()
 	}
 }
 
-func (g *gathering) stop() {
+func (g *writeDelay) stop() {
 	if g.holding {
 		g.timer.Stop()
 	}
-	g.want, g.holding = 0, false
+	g.policy.Want, g.holding = 0, false
 }

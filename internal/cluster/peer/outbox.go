@@ -27,8 +27,8 @@ type outbox struct {
 
 	frames, bytes int64 // see Traffic
 
-	gathering gathering
-	expire    func() // endGathering, bound once
+	delay  writeDelay
+	expire func() // endGathering, bound once
 }
 
 func newOutbox(bound int) *outbox {
@@ -57,8 +57,8 @@ func (o *outbox) end() {
 	o.epoch++
 	o.open, o.writing, o.plain = false, false, nil
 	o.buf, o.spare, o.rest = nil, nil, nil
-	o.gathering.stop()
-	o.gathering.unanswered = 0
+	o.delay.stop()
+	o.delay.unanswered = 0
 }
 
 // append queues one frame, if there is room.
@@ -72,7 +72,7 @@ func (o *outbox) append(kind Kind, build func([]byte) []byte) error {
 func (o *outbox) send(kind Kind, build func([]byte) []byte) error {
 	o.mu.Lock()
 	err := o.appendLocked(kind, build)
-	held := err == nil && (kind == KindFenced || kind == KindCommand) && o.gathering.hold(len(o.buf), o.expire)
+	held := err == nil && (kind == KindFenced || kind == KindCommand) && o.delay.hold(len(o.buf), o.expire)
 	o.mu.Unlock()
 	if !held {
 		o.signal()
@@ -84,12 +84,12 @@ func (o *outbox) send(kind Kind, build func([]byte) []byte) error {
 func (o *outbox) answered(outcomes int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.gathering.answered(outcomes)
+	o.delay.answered(outcomes)
 }
 
 func (o *outbox) endGathering() {
 	o.mu.Lock()
-	o.gathering.expired()
+	o.delay.expired()
 	o.mu.Unlock()
 	o.flush()
 }
