@@ -50,8 +50,15 @@ func (c *call) forwardedBody() []byte { return c.request.Wrap(c.body) }
 // retry calls try until it returns true. It calls late instead if the deadline passes, or if the account already has
 // too many requests waiting for a retry.
 func (c *call) retry(until time.Time, late func(), try func() bool) {
-	c.svc.remote.Retry(forward.Owner{Account: c.account.broker.Name(), Bytes: len(c.body)}, until, late, try)
+	c.svc.remote.Retry(c.owner(), until, late, try)
 }
+
+func (c *call) owner() forward.Owner {
+	return forward.Owner{Account: c.account.broker.Name(), Bytes: len(c.body)}
+}
+
+// unavailable replies that the request had no effect and may be repeated.
+func (c *call) unavailable() { c.refuse(api.ErrUnavailable) }
 
 // respondFar sends the reply to the server that forwarded the request.
 func (c *call) respondFar(body []byte) {
@@ -124,7 +131,7 @@ func (c *call) where(cs *cluster.Stream, here func() bool, fn func()) {
 		}
 		c.svc.remote.Do(&forward.Request{
 			Route: cs.Route(), Account: cs.Account(), Subject: c.subject(), Body: c.forwardedBody(), Reads: c.route.reads, Until: until,
-			Here: here, Run: c.contained(fn), Gone: c.again, Answered: c.relay, Failed: func() { c.refuse(api.ErrUnavailable) },
+			Here: here, Run: c.contained(fn), Gone: c.again, Answered: c.relay, Failed: c.unavailable,
 		})
 	}
 }
@@ -139,7 +146,7 @@ func (c *call) again() {
 // afterLeaving waits until the local replica has been removed, and then restarts the handling of the request, which
 // forwards it to another server.
 func (c *call) afterLeaving(cs *cluster.Stream) {
-	c.retry(time.Now().Add(forward.LeaderTimeout), func() { c.refuse(api.ErrUnavailable) }, func() bool {
+	c.retry(time.Now().Add(forward.LeaderTimeout), c.unavailable, func() bool {
 		if cs.Machine() != nil && cs.Leaving() {
 			return false
 		}

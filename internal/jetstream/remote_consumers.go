@@ -33,7 +33,7 @@ func (c consumerCall) withConsumer(cs *cluster.Stream, fn func(*delivery.Consume
 	case c.via != nil:
 		c.refer(cs)
 	default:
-		s.hold()
+		c.retry(s.until, c.unavailable, s.round)
 	}
 }
 
@@ -58,17 +58,7 @@ type search struct {
 	denied  bool     // the leader does not know of it
 }
 
-// hold begins a round as soon as there is a leader to ask.
-func (s *search) hold() {
-	again := time.Now()
-	s.c.retry(s.until, func() { s.c.refuse(api.ErrUnavailable) }, func() bool {
-		if time.Now().Before(again) {
-			return false
-		}
-		return s.round()
-	})
-}
-
+// round starts to ask all servers in turn. It returns false if there is no leader to ask.
 func (s *search) round() bool {
 	if s.cs.Gone() {
 		s.c.again()
@@ -132,7 +122,7 @@ func (s *search) next() {
 			s.missing()
 			return
 		}
-		s.wait()
+		s.c.svc.remote.RetryAfter(forward.RetryGap, s.c.owner(), s.until, s.c.unavailable, s.round)
 		return
 	}
 	to := s.servers[0]
@@ -157,14 +147,6 @@ func (s *search) heard(o forward.Outcome) {
 		s.cs.Route().LeaderHint(o.Leader)
 	}
 	s.next()
-}
-
-// wait begins another round later.
-func (s *search) wait() {
-	again := time.Now().Add(forward.RetryGap)
-	s.c.retry(s.until, func() { s.c.refuse(api.ErrUnavailable) }, func() bool {
-		return time.Now().After(again) && s.round()
-	})
 }
 
 // whereCreated calls create if the consumer that is asked for is to be created or updated here, and

@@ -55,26 +55,11 @@ func (c streamCall) untilGone(was *meta.Stream, done func()) {
 	}
 	until := time.Now().Add(forward.LeaderTimeout)
 	for _, id := range others {
-		c.awaitGone(was, id, until, heard)
-	}
-}
-
-// awaitGone asks a server to confirm that a stream has stopped there. It retries while the server is disconnected.
-func (c streamCall) awaitGone(was *meta.Stream, id uint64, until time.Time, heard func(gone bool)) {
-	c.retry(until, func() { heard(false) }, func() bool {
-		if !c.svc.cluster.Reachable(id) {
-			return false
-		}
-		group := strconv.AppendUint(nil, was.Group, 10)
-		c.svc.remote.Ask(id, was.Account, goneSubject+was.Config.Name, group, max(time.Until(until), forward.RetryGap), func(o forward.Outcome) {
-			if (o.Verdict == forward.Unsent || o.Verdict == forward.Lost) && time.Now().Before(until) {
-				time.AfterFunc(forward.RetryGap, func() { c.awaitGone(was, id, until, heard) })
-				return
-			}
-			heard(o.Verdict == forward.Answered && !o.Refused)
+		c.svc.remote.Do(&forward.Request{
+			Server: id, Account: was.Account, Subject: goneSubject + was.Config.Name, Body: strconv.AppendUint(nil, was.Group, 10),
+			Reads: true, Until: until, Answered: func(o forward.Outcome) { heard(!o.Refused) }, Failed: func() { heard(false) },
 		})
-		return true
-	})
+	}
 }
 
 // goneSubject, followed by a stream's name, asks a server to confirm that the deleted stream has stopped there. Only

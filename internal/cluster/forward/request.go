@@ -8,7 +8,8 @@ import (
 
 // Request is an API request about a stream. It is served locally when possible, and otherwise by another server.
 type Request struct {
-	Route   *Route
+	Route   *Route // finds the server; nil if Server is set
+	Server  uint64 // the only server that can answer, or 0; if it is set, Here, Run and Gone are not used
 	Account string
 	Subject string
 	Body    []byte
@@ -35,6 +36,11 @@ func (q *Request) owner() Owner { return Owner{q.Account, len(q.Body)} }
 // try makes one attempt, and returns false if no server is available.
 func (q *Request) try() bool {
 	switch {
+	case q.Route == nil && !q.requests.router.net.Reachable(q.Server):
+		return false
+	case q.Route == nil:
+		q.requests.Ask(q.Server, q.Account, q.Subject, q.Body, max(time.Until(q.Until), RetryGap), q.handleOutcome)
+		return true
 	case q.Route.group.Status().Gone:
 		q.Gone()
 		return true
@@ -74,11 +80,13 @@ func (q *Request) handleOutcome(o Outcome) {
 		return
 	case o.Verdict == Lost && !q.Reads:
 		return
+	case q.Route == nil && (o.Verdict == NotHere || time.Now().After(q.Until)):
+		q.Failed()
+		return
 	case o.Verdict == NotHere:
 		q.Route.NotLeading(o.From) // A server that dropped its replica will never name a leader.
 		q.Route.LeaderHint(o.Leader)
 	}
 	// Wait before retrying, because the server that was asked may need a moment to learn who the leader is.
-	again := time.Now().Add(RetryGap)
-	q.requests.Retry(q.owner(), q.Until, q.Failed, func() bool { return time.Now().After(again) && q.try() })
+	q.requests.RetryAfter(RetryGap, q.owner(), q.Until, q.Failed, q.try)
 }

@@ -54,10 +54,10 @@ type Handler func(by Origin, account, subject string, body []byte) bool
 
 // pendingRetry is an operation waiting for its next attempt; see Retry.
 type pendingRetry struct {
-	owner Owner
-	until time.Time
-	try   func() bool
-	late  func()
+	owner       Owner
+	from, until time.Time
+	try         func() bool
+	late        func()
 }
 
 // Owner identifies the account to which a pending retry is charged, and the bytes of memory that the retry holds.
@@ -128,15 +128,19 @@ const (
 // Retry calls try repeatedly until try returns true, meaning that the operation needs no further attempt. If the
 // deadline passes first, or the account has too many pending retries, Retry gives up and invokes the late callback.
 func (r *Requests) Retry(by Owner, until time.Time, late func(), try func() bool) {
-	if try() {
-		return
+	if !try() {
+		r.RetryAfter(0, by, until, late, try)
 	}
+}
+
+// RetryAfter is like Retry, but makes the first attempt after a delay.
+func (r *Requests) RetryAfter(delay time.Duration, by Owner, until time.Time, late func(), try func() bool) {
 	r.mu.Lock()
 	load := r.held[by.Account]
 	full := r.closed || load.count >= retriesMax || load.bytes >= retryBytesMax
 	if !full {
 		r.held[by.Account] = retryLoad{load.count + 1, load.bytes + by.Bytes}
-		r.retries = append(r.retries, &pendingRetry{owner: by, until: until, try: try, late: late})
+		r.retries = append(r.retries, &pendingRetry{owner: by, from: time.Now().Add(delay), until: until, try: try, late: late})
 	}
 	r.mu.Unlock()
 	if full {
@@ -166,7 +170,7 @@ func (r *Requests) retryAll(now time.Time) {
 // attempt runs a pending operation once and reports whether it is over.
 func (r *Requests) attempt(w *pendingRetry, now time.Time) (over bool) {
 	defer panics.ContainAnd(r.Log, "request retry", func() { over = true })
-	if w.try() {
+	if !now.Before(w.from) && w.try() {
 		return true
 	}
 	if over = w.until.Before(now); over {

@@ -128,13 +128,13 @@ func (f *Forwarder) receiveReturned(from uint64, payload []byte) error {
 		return nil
 	}
 	cs.Route().NotLeading(from)
-	var not time.Time // before
-	if int(a.tried) >= len(cs.Servers()) {
-		a.tried, a.last, not = 0, 0, time.Now().Add(forward.RetryGap)
+	by, try := forward.Owner{Account: d.account, Bytes: len(payload)}, func() bool { return f.forward(cs, &d.m, a) }
+	if int(a.tried) < len(cs.Servers()) {
+		f.remote.Retry(by, a.begun.Add(returnFor), d.refuse, try)
+		return nil
 	}
-	f.remote.Retry(forward.Owner{Account: d.account, Bytes: len(payload)}, a.begun.Add(returnFor), d.refuse, func() bool {
-		return !time.Now().Before(not) && f.forward(cs, &d.m, a)
-	})
+	a.tried, a.last = 0, 0
+	f.remote.RetryAfter(forward.RetryGap, by, a.begun.Add(returnFor), d.refuse, try)
 	return nil
 }
 
