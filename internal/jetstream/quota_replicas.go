@@ -33,9 +33,9 @@ const (
 
 func replicaClaimRoutes() []route {
 	return []route{
-		{subject: claimSubject, handle: serveClaim, servers: true},
-		{subject: releaseSubject, handle: serveRelease, servers: true},
-		{subject: sizesSubject, handle: serveSizes, servers: true, reads: true},
+		{subject: claimSubject, handle: (*call).serveClaim, servers: true},
+		{subject: releaseSubject, handle: (*call).serveRelease, servers: true},
+		{subject: sizesSubject, handle: (*call).serveSizes, servers: true, reads: true},
 	}
 }
 
@@ -78,8 +78,8 @@ func (c streamCall) claimReplicas(cfg *api.StreamConfig, propose func(release fu
 	}
 	if q.Keeps {
 		leader := cl.MetaLeader()
-		sendClaim(c.account, leader, q, func(claimVerdict) {})
-		propose(func() { sendRelease(c.account, leader, q.ID) })
+		c.account.sendClaim(leader, q, func(claimVerdict) {})
+		propose(func() { c.account.sendRelease(leader, q.ID) })
 		return
 	}
 	c.retry(time.Now().Add(forward.LeaderTimeout), func() { c.refuse(api.ErrUnavailable) }, func() bool {
@@ -87,8 +87,8 @@ func (c streamCall) claimReplicas(cfg *api.StreamConfig, propose func(release fu
 		if leader == 0 {
 			return false
 		}
-		release := func() { sendRelease(c.account, leader, q.ID) }
-		sendClaim(c.account, leader, q, func(v claimVerdict) {
+		release := func() { c.account.sendRelease(leader, q.ID) }
+		c.account.sendClaim(leader, q, func(v claimVerdict) {
 			defer c.contain()
 			refuse := func(err *api.Error) {
 				release()
@@ -135,7 +135,7 @@ func errNoSpace(storage api.StorageKind) *api.Error {
 }
 
 // sendClaim has the meta leader decide a claim, or this server if the leader cannot.
-func sendClaim(a *account, leader uint64, q claimRequest, done func(claimVerdict)) {
+func (a *account) sendClaim(leader uint64, q claimRequest, done func(claimVerdict)) {
 	self := a.svc.cluster.ServerID()
 	here := func() { a.svc.quotas.claims.add(a, self, q, done) }
 	if leader == self || leader == 0 {
@@ -159,7 +159,7 @@ func sendClaim(a *account, leader uint64, q claimRequest, done func(claimVerdict
 }
 
 // sendRelease ends a claim, whichever of the two servers has decided it.
-func sendRelease(a *account, leader, id uint64) {
+func (a *account) sendRelease(leader, id uint64) {
 	self := a.svc.cluster.ServerID()
 	a.svc.quotas.claims.release(a.broker.Name(), claimKey{self, id})
 	if leader != self && leader != 0 {
@@ -168,7 +168,7 @@ func sendRelease(a *account, leader, id uint64) {
 	}
 }
 
-func serveClaim(c *call) {
+func (c *call) serveClaim() {
 	var q claimRequest
 	if api.DecodeLenient(c.body, &q) != nil {
 		c.refuse(api.ErrBadRequest)
@@ -177,7 +177,7 @@ func serveClaim(c *call) {
 	c.svc.quotas.claims.add(c.account, c.via.Server, q, func(v claimVerdict) { c.respond(&v) })
 }
 
-func serveRelease(c *call) {
+func (c *call) serveRelease() {
 	var q claimRequest
 	if api.DecodeLenient(c.body, &q) == nil {
 		c.svc.quotas.claims.release(c.account.broker.Name(), claimKey{c.via.Server, q.ID})
@@ -185,16 +185,16 @@ func serveRelease(c *call) {
 	c.success()
 }
 
-func serveSizes(c *call) {
+func (c *call) serveSizes() {
 	m := c.svc.cluster.Meta()
 	if m == nil {
 		c.refuse(api.ErrUnavailable)
 		return
 	}
-	c.respond(sizesHere(c.account, m))
+	c.respond(c.account.sizesHere(m))
 }
 
-func sizesHere(a *account, m *meta.Machine) *streamSizes {
+func (a *account) sizesHere(m *meta.Machine) *streamSizes {
 	sizes := &streamSizes{Led: make(map[uint64]uint64), Followed: make(map[uint64]uint64)}
 	for _, ms := range m.Streams(a.broker.Name()) {
 		cs := a.svc.cluster.Stream(ms.Account, ms.Config.Name)
@@ -294,7 +294,7 @@ func (r *replicaClaims) nextRound(a *account, own *accountClaims) {
 				if err != nil {
 					return nil
 				}
-				return decideClaims(a, batch, granted, parts, len(parts) < len(peers))
+				return a.decideClaims(batch, granted, parts, len(parts) < len(peers))
 			})
 		})
 	})
@@ -336,9 +336,9 @@ func (r *replicaClaims) finish(a *account, own *accountClaims, batch []*claim, d
 }
 
 // decideClaims returns the verdict on each claim of a batch. parts are the other servers' replies to sizesSubject.
-func decideClaims(a *account, batch, granted []*claim, parts []forward.Outcome, partial bool) []claimVerdict {
+func (a *account) decideClaims(batch, granted []*claim, parts []forward.Outcome, partial bool) []claimVerdict {
 	m := a.svc.cluster.Meta()
-	sizes := mergeSizes(sizesHere(a, m), parts, a.svc.quotas.lastUnreplicated(a.broker.Name()))
+	sizes := mergeSizes(a.sizesHere(m), parts, a.svc.quotas.lastUnreplicated(a.broker.Name()))
 	var usage quota.Projection
 	storage := make(map[string]api.StorageKind)
 	for _, ms := range m.Streams(a.broker.Name()) {

@@ -30,7 +30,7 @@ func (r *Replica) expectsCommands(now time.Duration) bool {
 // completeRound records that a replication round has ended. p is the round's last batch. It is called before the
 // proposers are notified. A delay of the round has failed if the expected commands did not arrive, or if many others
 // arrived during the round. Both mean that clients are not waiting for acknowledgements before they send.
-func completeRound(r *Replica, p *pack) {
+func (r *Replica) completeRound(p *pack) {
 	f, now, sync := &r.inflight, r.shard.now, r.shard.writes.sync.value()
 	f.pipeline.completed(now, p.started, sync)
 	timed := sync > 0 // Never wait if the clock does not advance, because the deadline would never pass.

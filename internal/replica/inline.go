@@ -43,7 +43,7 @@ func (s *Shard) receiveInline(all []Incoming) bool {
 	}
 	defer s.turn.Unlock()
 	for _, in := range all {
-		if !steady(in.To) || !confirmsOnly(in.To, in.Message) || !in.To.reads.allBrief() {
+		if !in.To.steady() || !in.To.confirmsOnly(in.Message) || !in.To.reads.allBrief() {
 			return false
 		}
 	}
@@ -66,7 +66,7 @@ func (s *Shard) readInline(r *Replica, read Read) bool {
 	}
 	defer s.turn.Unlock()
 	defer s.forwardPanic()
-	if !steady(r) || s.crowded() && r.reads.pipeline.admit(s.now, len(r.reads.asked)) == admitNow {
+	if !r.steady() || s.crowded() && r.reads.pipeline.admit(s.now, len(r.reads.asked)) == admitNow {
 		return false // Under load, Run first lets other connections add their reads to a new round.
 	}
 	r.quiescence.busy = r.ticks
@@ -89,7 +89,7 @@ func (s *Shard) forwardPanic() {
 
 // steady reports whether a replica is an awake voter with an established leader and other voters, so that a read
 // changes nothing but its read queue. Replicas with read leases are excluded, because they rarely confirm reads.
-func steady(r *Replica) bool {
+func (r *Replica) steady() bool {
 	st := r.status.Load()
 	switch {
 	case r.failed != nil, r.cfg.LogOnly, r.installing, r.guard.rolledBack.Load(), r.guard.conflict.Term == r.term:
@@ -117,7 +117,7 @@ func isReadMessage(m *pb.Message) bool {
 
 // confirmsOnly reports whether a ReadIndex message or heartbeat does nothing but confirm reads, so that handling it
 // neither commits an entry nor reads the log. The replica must be steady; see that function.
-func confirmsOnly(r *Replica, m *pb.Message) bool {
+func (r *Replica) confirmsOnly(m *pb.Message) bool {
 	committed, leads := r.status.Load().Committed, r.lead == r.cfg.ID
 	switch m.GetType() {
 	case pb.MsgReadIndex: // It carries no term.

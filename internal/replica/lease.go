@@ -111,7 +111,7 @@ func (q leaseRequest) message(from, to uint64) *pb.Message {
 }
 
 // anyCommand reports whether f returns true for any command in a log entry. It also returns true for a malformed entry.
-func anyCommand(r *Replica, entry []byte, f func(command []byte) bool) bool {
+func (r *Replica) anyCommand(entry []byte, f func(command []byte) bool) bool {
 	if len(entry) == 0 {
 		return false
 	}

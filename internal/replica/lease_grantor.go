@@ -230,7 +230,7 @@ func (g *leaseGrantor) mayHaveOldLeases() bool {
 			if e.GetType() != pb.EntryNormal {
 				others = true
 			} else if !enabled {
-				enabled = anyCommand(r, e.GetData(), r.cfg.Leases.Scope.Enables)
+				enabled = r.anyCommand(e.GetData(), r.cfg.Leases.Scope.Enables)
 			}
 		}
 		next += uint64(len(entries))

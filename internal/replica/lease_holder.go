@@ -195,7 +195,7 @@ func (h *leaseHolder) noteEntries(entries []*pb.Entry) {
 	for _, e := range entries {
 		index = e.GetIndex()
 		raise(&l.last, index)
-		if e.GetType() != pb.EntryNormal || anyCommand(h.r, e.GetData(), affectsAll) {
+		if e.GetType() != pb.EntryNormal || h.r.anyCommand(e.GetData(), affectsAll) {
 			raise(&l.allKeys, index)
 		}
 	}

@@ -116,7 +116,7 @@ func (s *Shard) retryAfterPause(r *Replica) {
 
 // admitAppends reports whether a leader may start its next replication round now, after a pause, or only after a round
 // in flight has finished.
-func admitAppends(r *Replica) admission {
+func (r *Replica) admitAppends() admission {
 	first, pending := r.pending.sizes()
 	large := pending >= largeRoundBytes
 	if !r.inflight.roundInFlight() {
@@ -147,7 +147,7 @@ func (s *Shard) resumeProposals(r *Replica) {
 		if r.held = false; r.pending.resume() {
 			s.push(event{kind: evProposals, r: r})
 		}
-	case admitAppends(r) == admitAfterPause && r.pending.resume():
+	case r.admitAppends() == admitAfterPause && r.pending.resume():
 		s.retryAfterPause(r)
 	}
 }

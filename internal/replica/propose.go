@@ -122,7 +122,7 @@ func (r *Replica) Deciding() bool {
 // apply. The shard checks again after each of them, see resumeProposals. A replica that does not lead holds nothing
 // back, because Raft returns its proposals immediately.
 func (r *Replica) full() bool {
-	return r.lead == r.cfg.ID && (admitAppends(r) != admitNow || awaitsRemoval(r)) || r.appends >= appendsMax || r.inflight.bytes >= inflightBytesMax
+	return r.lead == r.cfg.ID && (r.admitAppends() != admitNow || awaitsRemoval(r)) || r.appends >= appendsMax || r.inflight.bytes >= inflightBytesMax
 }
 
 // ReadIndex calls done(nil) once the local machine shows every write that was acknowledged

@@ -186,7 +186,7 @@ func (r *Replica) apply(e *pb.Entry) error {
 	}
 	r.inflight.remove(p)
 	if p.endsRound {
-		completeRound(r, p)
+		r.completeRound(p)
 	}
 	for i, w := range p.finish() {
 		w.Done(results[i], nil)

@@ -47,9 +47,9 @@ func BareHeaderBytes(block []byte, audited bool) int {
 }
 
 // chargedBytes returns the size of a published message as it counts against the maximum message size.
-func chargedBytes(a *apply, p *publish) int {
+func (a *apply) chargedBytes(p *publish) int {
 	if p.bare {
 		p = &publish{publishParts: publishParts{header: withoutTTL(p.header), data: p.data}}
 	}
-	return a.set.valueBytes(p) - leasing{a}.sessionHeaderBytes(p.header)
+	return a.set.valueBytes(p) - a.sessionHeaderBytes(p.header)
 }

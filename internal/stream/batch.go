@@ -53,7 +53,7 @@ type ahead struct {
 }
 
 // applyBatch stores all messages of a batch, or none if one of them is rejected.
-func applyBatch(a *apply, kind Kind, parts []publishParts, r *Result) error {
+func (a *apply) applyBatch(kind Kind, parts []publishParts, r *Result) error {
 	switch {
 	case a.set == nil:
 		r.Err = api.ErrUnavailable
@@ -73,7 +73,7 @@ func applyBatch(a *apply, kind Kind, parts []publishParts, r *Result) error {
 	for i := range parts {
 		all[i] = publish{publishParts: parts[i], parsed: new(header.Parsed), batched: true, published: true}
 		all[i].bare = kind == KindBareBatch && !header.Has(parts[i].header, header.BatchID)
-		if err := checkBatchMember(a, &all[i], r); err != nil {
+		if err := a.checkBatchMember(&all[i], r); err != nil {
 			return err
 		}
 		if r.Err != nil && planted.BatchInPart.On() {
@@ -105,7 +105,7 @@ func applyBatch(a *apply, kind Kind, parts []publishParts, r *Result) error {
 }
 
 // checkBatchMember checks whether a message can be stored after the earlier members of its batch.
-func checkBatchMember(a *apply, p *publish, r *Result) error {
+func (a *apply) checkBatchMember(p *publish, r *Result) error {
 	a.prepare(p)
 	if p.bare {
 		p.header = withoutConditions(p.header) // p.parsed still has them.
@@ -134,7 +134,7 @@ func checkBatchMember(a *apply, p *publish, r *Result) error {
 	if r.Err = a.checkExpectations(p); r.Err != nil {
 		return nil
 	}
-	if r.Err = checkEnds(a, p); r.Err != nil {
+	if r.Err = a.checkEnds(p); r.Err != nil {
 		return nil
 	}
 	if a.set.Config.AllowMsgCounter {

@@ -91,7 +91,7 @@ func endsLease(block []byte) bool {
 // compacting marks the start of a compaction ("kv compact") of the delete marker at revision marker. Until end is
 // called, the change log and the archive treat removals as part of that compaction. Unlike a purge, a compaction leaves
 // the key's earlier changes visible to watchers.
-func compacting(a *apply, marker uint64) (end func()) {
+func (a *apply) compacting(marker uint64) (end func()) {
 	set := func(seq uint64) {
 		if a.s.observers.changes.newest = seq; a.retainer != nil {
 			a.retainer.compact = seq != 0

@@ -216,7 +216,7 @@ func (a *apply) expireOne(seq uint64, r *Result) error {
 				return fmt.Errorf("stream: load message %d: %w", seq, err)
 			}
 			if s.First == seq && endsLease(m.Header) { // The key was deleted, so watchers may still see its values.
-				defer compacting(a, seq)()
+				defer a.compacting(seq)()
 				return a.remove(seq, subj)
 			}
 			marked = s.Last == seq && needsMarker(m.Header)

@@ -23,7 +23,7 @@ type Refused struct {
 
 // applyFast stores the messages of a fast (non-atomic) batch in order. It stops at the first rejected message, unless
 // the publisher allows gaps.
-func applyFast(a *apply, b []byte, r *Result) error {
+func (a *apply) applyFast(b []byte, r *Result) error {
 	if len(b) < 2 || b[0] > 1 {
 		return errCommand
 	}

@@ -8,7 +8,7 @@ import (
 
 // inheritTTL gives a published value that has no TTL the TTL of the revision that it replaces, counted from now. The
 // TTL is added to the stored header, so that the next write, mirrors and backups find it there.
-func inheritTTL(a *apply, p *publish) error {
+func (a *apply) inheritTTL(p *publish) error {
 	if !a.set.keepsTTL || !p.published || p.prior.Msgs == 0 || len(p.parsed.TTL) > 0 || p.parsed.Marker != header.Value {
 		return nil
 	}

@@ -27,7 +27,7 @@ func EncodeDeleteKeys(keys *Purge, header []byte) []byte {
 	return append(fields.AppendBytes(b, keys.After), keys.Filter...)
 }
 
-func applyDeleteKeys(a *apply, body []byte, r *Result) error {
+func (a *apply) applyDeleteKeys(body []byte, r *Result) error {
 	header, body, err := takeBytes(body)
 	if err != nil {
 		return err
@@ -62,7 +62,7 @@ func applyDeleteKeys(a *apply, body []byte, r *Result) error {
 		return true
 	})
 	for _, name := range names {
-		refused, err := deleteKey(a, name, header, r)
+		refused, err := a.deleteKey(name, header, r)
 		switch {
 		case err != nil:
 			return err
@@ -81,7 +81,7 @@ func applyDeleteKeys(a *apply, body []byte, r *Result) error {
 }
 
 // deleteKey stores a marker on a subject if its newest message is a live value with a sequence of at most r.Seq.
-func deleteKey(a *apply, name string, block []byte, r *Result) (*api.Error, error) {
+func (a *apply) deleteKey(name string, block []byte, r *Result) (*api.Error, error) {
 	p := &publish{publishParts: publishParts{header: block}, name: name, parsed: new(header.Parsed)}
 	if p.prior, _ = a.tx.Subject(name); p.prior.Msgs == 0 || p.prior.Last > r.Seq {
 		return nil, nil

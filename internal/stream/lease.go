@@ -43,13 +43,10 @@ func EncodeSessionBind(sessions []Lease) []byte {
 	return b
 }
 
-// leasing applies commands and messages to the stream's leases.
-type leasing struct{ *apply }
+func (a *apply) leaseTable() *LeaseTable { return &a.s.leases }
 
-func (a leasing) table() *LeaseTable { return &a.s.leases }
-
-func (a leasing) command(kind Kind, body []byte, r *Result) error {
-	t := a.table()
+func (a *apply) leaseCommand(kind Kind, body []byte, r *Result) error {
+	t := a.leaseTable()
 	if !t.recorded.Swap(true) {
 		a.tx.SetAux(auxLeasesOn, []byte{1})
 	}
@@ -62,9 +59,9 @@ func (a leasing) command(kind Kind, body []byte, r *Result) error {
 		r.Err = api.ErrSealed
 		return nil
 	case kind == KindLeaseRevokeAs:
-		return a.revokeAs(body, r)
+		return a.revokeLeaseAs(body, r)
 	case kind == KindLeaseTakeover:
-		a.takeOver()
+		a.takeOverLeases()
 	}
 	for d := (fields.Reader{B: body}); len(d.B) > 0; {
 		id := string(d.Bytes())
@@ -76,7 +73,7 @@ func (a leasing) command(kind Kind, body []byte, r *Result) error {
 		case d.Bad:
 			return errCommand
 		case kind == KindLeaseGrant:
-			r.Err = a.grant(id)
+			r.Err = a.grantLease(id)
 		case e == nil && kind == KindLeaseRevoke:
 			r.Err = api.ErrLeaseNotFound
 		case e == nil:
@@ -85,7 +82,7 @@ func (a leasing) command(kind Kind, body []byte, r *Result) error {
 			if kind == KindLeaseRevoke {
 				by = new(Revocation)
 			}
-			if err := a.end(e, by, r); err != nil {
+			if err := a.endLease(e, by, r); err != nil {
 				return err
 			}
 		default:
@@ -99,8 +96,8 @@ func (a leasing) command(kind Kind, body []byte, r *Result) error {
 	return nil
 }
 
-func (a leasing) grant(id string) *api.Error {
-	t := a.table()
+func (a *apply) grantLease(id string) *api.Error {
+	t := a.leaseTable()
 	l, ok := parseLease(id)
 	switch obstacle := a.set.Config.LeaseObstacle(); {
 	case obstacle != "":
@@ -119,8 +116,8 @@ var (
 	errTooManyKeys   = api.ErrLeaseLimit.With(fmt.Sprintf("a lease or session has at most %d keys", api.LeaseKeysMax))
 )
 
-func (a leasing) takeOver() {
-	t := a.table()
+func (a *apply) takeOverLeases() {
+	t := a.leaseTable()
 	for _, id := range slices.Sorted(maps.Keys(t.byID)) {
 		l := t.byID[id].Lease
 		if l.Extensions > LeaseExtensionsMax {
@@ -133,9 +130,9 @@ func (a leasing) takeOver() {
 	}
 }
 
-// end deletes a lease and stores a delete marker for each of its keys. The markers are stored even if the bucket is full.
+// endLease deletes a lease and stores a delete marker for each of its keys. The markers are stored even if the bucket is full.
 // by is nil if the lease has expired.
-func (a leasing) end(e *leaseEntry, by *Revocation, r *Result) error {
+func (a *apply) endLease(e *leaseEntry, by *Revocation, r *Result) error {
 	reason, cfg := "revoked", &a.set.Config
 	if by == nil {
 		reason, by = "expired", new(Revocation)
@@ -157,7 +154,7 @@ func (a leasing) end(e *leaseEntry, by *Revocation, r *Result) error {
 			continue
 		}
 		if planted.LeaseKeepsKeys.On() {
-			a.release(subj, e)
+			a.releaseKey(subj, e)
 			continue
 		}
 		p, stored := marker, Result{}
@@ -169,17 +166,17 @@ func (a leasing) end(e *leaseEntry, by *Revocation, r *Result) error {
 		r.Republish = append(r.Republish, stored.Republish...)
 		r.Purged++
 	}
-	a.table().drop(a.tx, e.ID)
+	a.leaseTable().drop(a.tx, e.ID)
 	if e.Session() {
-		a.table().noteEnded(e.Lease)
+		a.leaseTable().noteEnded(e.Lease)
 	}
 	return nil
 }
 
 // leaseOf parses the lease id in a message's header, and returns the Lease that the id encodes. id is empty if the
 // header names no lease, and ok is false if the id is malformed.
-func (a leasing) leaseOf(block []byte) (id string, l Lease, ok bool) {
-	if block == nil || !a.set.leasable || !a.table().on(a.set) {
+func (a *apply) leaseOf(block []byte) (id string, l Lease, ok bool) {
+	if block == nil || !a.set.leasable || !a.leaseTable().on(a.set) {
 		return "", l, false
 	}
 	value, session := header.Get(block, api.HeaderLease), false
@@ -193,9 +190,9 @@ func (a leasing) leaseOf(block []byte) (id string, l Lease, ok bool) {
 	return l.ID, l, ok && l.Session() == session
 }
 
-// check refuses a published message if the lease that it names does not exist, may not be used by the sender, or has
+// checkLease refuses a published message if the lease that it names does not exist, may not be used by the sender, or has
 // too many keys.
-func (a leasing) check(p *publish) *api.Error {
+func (a *apply) checkLease(p *publish) *api.Error {
 	if !p.parsed.Leased {
 		return nil
 	}
@@ -203,7 +200,7 @@ func (a leasing) check(p *publish) *api.Error {
 	if id == "" {
 		return nil
 	}
-	t := a.table()
+	t := a.leaseTable()
 	switch e := t.byID[id]; {
 	case !ok, e == nil && !l.Session() && !planted.LeaseUnchecked.On():
 		return api.ErrLeaseNotFound
@@ -217,12 +214,12 @@ func (a leasing) check(p *publish) *api.Error {
 	return nil
 }
 
-// storing attaches a key to the lease named in the header of its new revision, or detaches the key if no lease is
+// attachKey attaches a key to the lease named in the header of its new revision, or detaches the key if no lease is
 // named. A message restored from a backup recreates its lease. A message copied from another stream gets no lease,
 // because the origin deletes the key when the lease ends, and that delete marker is copied too. A message whose subject
 // has wildcards gets none either, because its delete marker could remove other keys.
-func (a leasing) storing(p *publish) {
-	t := a.table()
+func (a *apply) attachKey(p *publish) {
+	t := a.leaseTable()
 	var l Lease
 	if p.published && p.parsed.Leased || p.header != nil && a.set.Config.Restoring() {
 		if _, named, ok := a.leaseOf(p.header); ok && !header.IsMarker(p.header) && !subject.HasWildcard(p.name) {
@@ -233,7 +230,7 @@ func (a leasing) storing(p *publish) {
 		if was.ID == l.ID {
 			return
 		}
-		a.release(p.name, was)
+		a.releaseKey(p.name, was)
 	}
 	if l.ID == "" {
 		return
@@ -248,20 +245,20 @@ func (a leasing) storing(p *publish) {
 	t.attach(a.tx, p.name, e)
 }
 
-// removed detaches a key from its lease once the key's last message is gone.
-func (a leasing) removed(subj string) {
-	if e := a.table().byKey[subj]; e != nil {
+// keyRemoved detaches a key from its lease once the key's last message is gone.
+func (a *apply) keyRemoved(subj string) {
+	if e := a.leaseTable().byKey[subj]; e != nil {
 		if _, left := a.tx.Subject(subj); !left {
-			a.release(subj, e)
+			a.releaseKey(subj, e)
 		}
 	}
 }
 
-// release detaches a key from its lease. If that was the last key of a session (a lease tied to a connection), the
+// releaseKey detaches a key from its lease. If that was the last key of a session (a lease tied to a connection), the
 // session is deleted. During a restore, any lease is deleted with its last key, because an old revision of the key may
 // have recreated a lease that had already ended.
-func (a leasing) release(subj string, e *leaseEntry) {
-	t := a.table()
+func (a *apply) releaseKey(subj string, e *leaseEntry) {
+	t := a.leaseTable()
 	if t.detach(a.tx, subj, e); e.Keys == 0 && (e.Session() || a.set.Config.Restoring()) {
 		t.drop(a.tx, e.ID)
 	}
@@ -269,7 +266,7 @@ func (a leasing) release(subj string, e *leaseEntry) {
 
 // sessionHeaderBytes returns how many header bytes the server added to tie an ephemeral key to its connection. They do
 // not count against the maximum value size.
-func (a leasing) sessionHeaderBytes(block []byte) int {
+func (a *apply) sessionHeaderBytes(block []byte) int {
 	id, l, ok := a.leaseOf(block)
 	if !ok || !l.Session() {
 		return 0

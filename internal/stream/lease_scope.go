@@ -46,9 +46,9 @@ func (v *Revocation) markerLines(reason string) []byte {
 	return block
 }
 
-func (a leasing) revokeAs(body []byte, r *Result) error {
+func (a *apply) revokeLeaseAs(body []byte, r *Result) error {
 	v, ok := decodeRevocation(body)
-	switch e := a.table().byID[v.ID]; {
+	switch e := a.leaseTable().byID[v.ID]; {
 	case !ok:
 		return errCommand
 	case e == nil:
@@ -58,7 +58,7 @@ func (a leasing) revokeAs(body []byte, r *Result) error {
 	case v.Writer == "" && a.set.audits():
 		r.Err = errNoWriter
 	default:
-		return a.end(e, &v, r)
+		return a.endLease(e, &v, r)
 	}
 	return nil
 }

@@ -192,7 +192,7 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	}
 	defer tx.Discard() // After a panic the engine must still close; see replica.PanicError.
 	a := &apply{s: s, tx: tx, stamp: stamp, set: s.settings.Load(), logTime: s.logTime.Load()}
-	retain(a, s.window.Load())
+	a.setRetention(s.window.Load())
 	s.events = s.events[:0]
 	results := make([]any, len(commands))
 	values := make([]Result, len(commands))
@@ -327,21 +327,21 @@ func (a *apply) execute(command []byte, r *Result) error {
 		if err != nil {
 			return err
 		}
-		return applyBatch(a, kind, all, r)
+		return a.applyBatch(kind, all, r)
 	case KindFast:
-		return applyFast(a, body, r)
+		return a.applyFast(body, r)
 	case KindScheduled:
 		c, err := decodeScheduled(body)
 		if err != nil {
 			return err
 		}
-		return applyScheduled(a, &c, r)
+		return a.applyScheduled(&c, r)
 	case KindTrial:
 		p, err := decodePublish(body)
 		if err != nil {
 			return err
 		}
-		return applyTrial(a, p, r)
+		return a.applyTrial(p, r)
 	case KindDelete:
 		d, err := decodeDelete(body)
 		if err != nil {
@@ -362,7 +362,7 @@ func (a *apply) execute(command []byte, r *Result) error {
 		p.Ahead = kind == KindPurgeAhead
 		return a.purge(p, r)
 	case KindDeleteKeys:
-		return applyDeleteKeys(a, body, r)
+		return a.applyDeleteKeys(body, r)
 	case KindConfigure:
 		c, err := decodeConfigure(body)
 		if err != nil {
@@ -376,7 +376,7 @@ func (a *apply) execute(command []byte, r *Result) error {
 		r.Purged, err = a.expireNewest(string(body), r)
 		return err
 	case KindLeasesOn, KindLeaseGrant, KindLeaseRevoke, KindLeaseRevokeAs, KindLeaseExpire, KindLeaseTakeover, KindLeaseRenewed, KindSessionBind:
-		return leasing{a}.command(kind, body, r)
+		return a.leaseCommand(kind, body, r)
 	case KindLogTime:
 		return a.recordLogTime(body)
 	case KindCompare:
@@ -397,7 +397,7 @@ func (a *apply) execute(command []byte, r *Result) error {
 		}
 		return a.mirrored(m, r)
 	case KindMirroredBatch:
-		return applyMirroredBatch(a, body, r)
+		return a.applyMirroredBatch(body, r)
 	case KindRestored:
 		m, err := decodeMirrored(body)
 		if err != nil {
@@ -480,7 +480,7 @@ func (a *apply) configure(c *Configure, r *Result) error {
 			return fmt.Errorf("stream: start at sequence %d: %w", c.Config.FirstSeq, err)
 		}
 	}
-	configureRetention(a)
+	a.configureRetention()
 	if sweep {
 		if err := a.removeSettled(); err != nil {
 			return err

@@ -44,9 +44,9 @@ func (s *Stream) Replaces(m Message) bool {
 		return false
 	case rollup && h.RollsUpAll():
 		state := s.engine.State()
-		return state.Msgs > 0 && (isSmallIn(s, m) || m.size() <= state.Bytes)
+		return state.Msgs > 0 && (s.isSmall(m) || m.size() <= state.Bytes)
 	case rollup, cfg != nil && cfg.MaxMsgsPerSubject == 1:
-		if isSmallIn(s, m) {
+		if s.isSmall(m) {
 			state, _ := s.engine.Subject(name)
 			return state.Msgs > 0
 		}
@@ -72,7 +72,7 @@ func (s *Stream) Hides(m Message) (last storage.Message, ok bool) {
 		last, err = s.engine.Load(seq)
 		ok = err == nil
 	}
-	if !ok || !isSmallIn(s, m) && m.size() > last.Size() {
+	if !ok || !s.isSmall(m) && m.size() > last.Size() {
 		return storage.Message{}, false
 	}
 	if rollup && (s.window.Load() == nil || isExplicitPurge(m.Header) && !isExplicitPurge(last.Header)) {
@@ -81,7 +81,7 @@ func (s *Stream) Hides(m Message) (last storage.Message, ok bool) {
 	return last, true
 }
 
-func isSmallIn(s *Stream, m Message) bool {
+func (s *Stream) isSmall(m Message) bool {
 	set := s.settings.Load()
 	return isSmallMarker(m.Header, set != nil && set.audits())
 }

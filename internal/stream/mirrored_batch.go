@@ -45,13 +45,13 @@ func decodeMirroredBatch(b []byte) (all []*mirroredParts, err error) {
 // applyMirroredBatch stores all messages of a batch that a mirror copies from its origin, or none. The messages have
 // consecutive sequences, so only the stream's limits could refuse one after the first. Those limits are checked in
 // advance.
-func applyMirroredBatch(a *apply, body []byte, r *Result) error {
+func (a *apply) applyMirroredBatch(body []byte, r *Result) error {
 	all, err := decodeMirroredBatch(body)
 	if err != nil {
 		return err
 	}
 	if a.set != nil && all[0].prev == a.tx.State().LastSeq {
-		if r.Err, err = checkMirroredRoom(a, all); err != nil || r.Err != nil {
+		if r.Err, err = a.checkMirroredRoom(all); err != nil || r.Err != nil {
 			return err
 		}
 	}
@@ -66,7 +66,7 @@ func applyMirroredBatch(a *apply, body []byte, r *Result) error {
 // checkMirroredRoom checks that a whole mirrored batch fits within the stream's limits, and returns the error that
 // checkRoom would give. It counts the space of the revisions that the batch replaces as free. The check must not be too
 // strict, because a mirror cannot skip a refused batch and would stop copying.
-func checkMirroredRoom(a *apply, all []*mirroredParts) (*api.Error, error) {
+func (a *apply) checkMirroredRoom(all []*mirroredParts) (*api.Error, error) {
 	c := &a.set.Config
 	if c.Discard != api.DiscardNew || c.MaxMsgs <= 0 && c.MaxBytes <= 0 && !c.DiscardNewPerSubject {
 		return nil, nil

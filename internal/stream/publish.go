@@ -75,7 +75,7 @@ func (a *apply) admit(p *publish, r *Result) (bool, error) {
 	if r.Err = a.checkExpectations(p); r.Err != nil {
 		return false, nil
 	}
-	if r.Err = checkEnds(a, p); r.Err != nil {
+	if r.Err = a.checkEnds(p); r.Err != nil {
 		return false, nil
 	}
 	if a.set.Config.AllowMsgCounter {
@@ -125,7 +125,7 @@ func (a *apply) checkMessage(p *publish) *api.Error {
 		return api.ErrUnavailable // About to become a stream of its own.
 	case a.set.lacksWriter(p.header):
 		return errNoWriter
-	case c.MaxMsgSize >= 0 && chargedBytes(a, p) > int(c.MaxMsgSize):
+	case c.MaxMsgSize >= 0 && a.chargedBytes(p) > int(c.MaxMsgSize):
 		return api.ErrMessageExceedsMaximum
 	case len(p.header) > headerBytesMax:
 		return api.ErrHeaderExceedsMaximum
@@ -177,7 +177,7 @@ func (a *apply) checkExpectations(p *publish) *api.Error {
 	if planted.ExpectedEarly.On() && len(a.s.events) > 0 && p.prior.Last >= a.s.events[0].Seq {
 		return nil // Its revision is of this log entry, which nobody had seen when the write was proposed.
 	}
-	if refused := (leasing{a}).check(p); refused != nil {
+	if refused := a.checkLease(p); refused != nil {
 		return refused
 	}
 	if len(m.ExpectedSubjectSeq) > 0 {
@@ -289,7 +289,7 @@ func (a *apply) freedBy(p *publish, full bool, enough uint64) (freed uint64, err
 // store writes the message, with all that follows from it.
 func (a *apply) store(p *publish, r *Result) error {
 	defer a.retainer.stored()
-	if err := inheritTTL(a, p); err != nil {
+	if err := a.inheritTTL(p); err != nil {
 		return err
 	}
 	st := a.tx.State()
@@ -311,13 +311,13 @@ func (a *apply) store(p *publish, r *Result) error {
 		return err
 	}
 	a.s.written.Add(msg.Size())
-	leasing{a}.storing(p)
+	a.attachKey(p)
 	a.rememberID(p.parsed.MsgID, &msg)
 	r.Seq = msg.Seq
 	if again := a.set.republish.make(&msg, p.prior.Last); again != nil {
 		r.Republish = append(r.Republish, again)
 	}
-	if err := noteSchedule(a, p, msg.Seq); err != nil {
+	if err := a.noteSchedule(p, msg.Seq); err != nil {
 		return err
 	}
 	return a.trimTotals()

@@ -25,7 +25,7 @@ func (a *apply) remove(seq uint64, subj string) error {
 func (a *apply) removed(seq uint64, subj string) {
 	a.s.events = append(a.s.events, Event{Seq: seq, Subject: subj, Removed: true})
 	a.s.observers.changes.remove(a.tx, seq, subj)
-	leasing{a}.removed(subj)
+	a.keyRemoved(subj)
 }
 
 // removeSeqs removes messages of one subject.

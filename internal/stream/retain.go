@@ -42,9 +42,9 @@ type retainer struct {
 	kept    uint64 // the last removed revision, if the archive has its value
 }
 
-// retain wraps a's transaction so that removed messages are recorded in the archive whose window is w. It does nothing
+// setRetention wraps a's transaction so that removed messages are recorded in the archive whose window is w. It does nothing
 // if w is nil.
-func retain(a *apply, w *changelog.Window) {
+func (a *apply) setRetention(w *changelog.Window) {
 	if w != nil {
 		if tx, ok := a.tx.(storage.Exchanger); ok && w.Recording {
 			tx.ExpectLoads()
@@ -56,10 +56,10 @@ func retain(a *apply, w *changelog.Window) {
 }
 
 // configureRetention opens or closes the window after a change of the configuration.
-func configureRetention(a *apply) {
+func (a *apply) configureRetention() {
 	on := a.set.retainFor > 0
 	if on && a.retainer == nil {
-		retain(a, new(changelog.Window))
+		a.setRetention(new(changelog.Window))
 	}
 	if a.retainer != nil {
 		a.retainer.archive.Configure(on, a.set.Links, a.now())

@@ -223,7 +223,7 @@ func (s *Stream) DueSchedules(now int64, most int) (all []Schedule, next int64) 
 }
 
 // setSchedule records or removes a schedule. The index is updated when the change commits.
-func setSchedule(a *apply, c Schedule) {
+func (a *apply) setSchedule(c Schedule) {
 	if c.Seq == 0 {
 		a.tx.DeleteAux(auxSchedule + c.Subject)
 	} else {
@@ -245,7 +245,7 @@ func (a *apply) schedule(subject string) Schedule {
 
 // checkEnds rejects a request to cancel a schedule if the named subject holds an ordinary message instead of a
 // schedule. The cancellation would otherwise remove that message.
-func checkEnds(a *apply, p *publish) *api.Error {
+func (a *apply) checkEnds(p *publish) *api.Error {
 	if !a.set.Config.AllowMsgSchedules || len(p.header) == 0 {
 		return nil
 	}
@@ -268,40 +268,40 @@ func checkEnds(a *apply, p *publish) *api.Error {
 
 // noteSchedule updates the schedules after a message was stored. The message may create a schedule, replace the one on
 // its own subject, or cancel one on another subject.
-func noteSchedule(a *apply, p *publish, seq uint64) error {
+func (a *apply) noteSchedule(p *publish, seq uint64) error {
 	if !a.set.Config.AllowMsgSchedules {
 		return nil
 	}
 	if len(p.parsed.Schedule) > 0 {
-		setSchedule(a, Schedule{Subject: p.name, Seq: seq})
+		a.setSchedule(Schedule{Subject: p.name, Seq: seq})
 	} else if a.schedule(p.name).Seq != 0 { // The schedule's message may remain in the key's history.
-		setSchedule(a, Schedule{Subject: p.name})
+		a.setSchedule(Schedule{Subject: p.name})
 	}
 	ends := string(header.Get(p.header, header.Scheduler))
 	if ends == "" || string(header.Get(p.header, header.ScheduleNext)) != SchedulePurge || a.schedule(ends).Seq == 0 {
 		return nil // A client may republish a scheduled message with its headers after the schedule has ended.
 	}
 	own := a.schedule(ends).Seq // Keep the messages that other schedules have published to this subject since.
-	setSchedule(a, Schedule{Subject: ends})
+	a.setSchedule(Schedule{Subject: ends})
 	return a.removeSubjectBelow(ends, min(seq, own+1))
 }
 
 // applyScheduled publishes the message of a due schedule and records its next occurrence.
-func applyScheduled(a *apply, c *Scheduled, r *Result) error {
+func (a *apply) applyScheduled(c *Scheduled, r *Result) error {
 	if a.schedule(c.Subject) != c.Schedule || a.set == nil {
 		return nil // The command is a duplicate, or the schedule has been replaced.
 	}
 	after := Schedule{Subject: c.Subject}
 	if c.Next == 0 {
-		defer func() { setSchedule(a, after) }() // The last occurrence ends the schedule and removes its message.
+		defer func() { a.setSchedule(after) }() // The last occurrence ends the schedule and removes its message.
 	} else {
-		setSchedule(a, Schedule{Subject: c.Subject, Seq: c.Seq, At: c.Next})
+		a.setSchedule(Schedule{Subject: c.Subject, Seq: c.Seq, At: c.Next})
 	}
 	if !c.Fire {
 		return nil
 	}
 	if at, _, ok := a.tx.NextSeq(nil, c.Seq); !ok || at != c.Seq {
-		setSchedule(a, Schedule{Subject: c.Subject}) // The schedule's message was removed. After a restore, its subject may still have others.
+		a.setSchedule(Schedule{Subject: c.Subject}) // The schedule's message was removed. After a restore, its subject may still have others.
 		return nil
 	}
 	m, err := a.tx.Load(c.Seq)
@@ -327,7 +327,7 @@ func applyScheduled(a *apply, c *Scheduled, r *Result) error {
 	a.prepare(p)
 	if c.BytesMax > 0 && storage.RecordSize(len(p.name), len(p.header), len(p.data)) > uint64(c.BytesMax) {
 		if after = c.Schedule; c.Next != 0 {
-			setSchedule(a, after)
+			a.setSchedule(after)
 		}
 		return nil
 	}
@@ -346,7 +346,7 @@ func applyScheduled(a *apply, c *Scheduled, r *Result) error {
 		return err
 	}
 	if c.BytesMax > 0 && onTarget.Seq != 0 && p.name != c.Subject {
-		setSchedule(a, onTarget) // Only a publisher's message cancels it.
+		a.setSchedule(onTarget) // Only a publisher's message cancels it.
 	}
 	return nil
 }

@@ -8,7 +8,7 @@ func EncodeTrial(subject string, header, data []byte) []byte {
 	return appendMessage([]byte{byte(KindTrial)}, subject, header, data)
 }
 
-func applyTrial(a *apply, parts publishParts, r *Result) error {
+func (a *apply) applyTrial(parts publishParts, r *Result) error {
 	p := &publish{publishParts: parts}
 	if ok, err := a.admit(p, r); err != nil || !ok {
 		return err

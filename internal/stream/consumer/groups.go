@@ -168,7 +168,7 @@ func (p *pins) claim(w *waiting, c *Consumer, t *Turn) string {
 	}
 	if p.byGroup[w.Group] == nil {
 		p.issued++
-		one := &pin{group: w.Group, id: newPin(c, p.issued, t.Now), since: t.Now}
+		one := &pin{group: w.Group, id: c.newPin(p.issued, t.Now), since: t.Now}
 		p.hold(one, t.Now+int64(c.cfg.PriorityTimeout))
 		w.PinID = one.id
 		t.advise(Advisory{Kind: AdvisoryPinned, Group: w.Group, PinID: one.id})
@@ -177,7 +177,7 @@ func (p *pins) claim(w *waiting, c *Consumer, t *Turn) string {
 }
 
 // newPin returns an id that no earlier pin of this consumer had. The count restarts at a failover, so the time is part of it.
-func newPin(c *Consumer, issued uint64, now int64) string {
+func (c *Consumer) newPin(issued uint64, now int64) string {
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%s %s %d %d %d", c.stream, c.name, c.created, issued, now)
 	return strconv.FormatUint(h.Sum64(), 36) + "-" + strconv.FormatUint(issued, 36)
