@@ -3,7 +3,7 @@
 # Without a suite, list the suites.
 #
 # CYCLES is the number of faults (100), MIB the size of the snapshot in cluster-state (300), and READS the read mode of the
-# linearizability suites (index, or lease).
+# linearizability suites (index, or lease). SEED replays the faults of an earlier run.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cycles=${CYCLES:-100} mib=${MIB:-300}
@@ -42,7 +42,7 @@ while IFS= read -r line; do
   if [ -n "$name" ] && [ "$name" = "${1:-}" ]; then
     flags=${line#*| } flags=${flags% | *}
     read -ra flags <<<"$flags"
-    CLEAT_COMPAT_SERVER="bin/cleat server" exec go test -v -count=1 -timeout 120m ./test/chaos -reads "${READS:-index}" "${flags[@]}"
+    CLEAT_COMPAT_SERVER="bin/cleat server" exec go test -v -count=1 -timeout 120m ./test/chaos -seed "${SEED:-$RANDOM}" -reads "${READS:-index}" "${flags[@]}"
   fi
 done <<<"$suites"
 echo "make chaos SUITE=..."

@@ -215,11 +215,19 @@ no_auth_user: main`)
 	}
 
 	// `kv add` waits up to a second for the new replicas, so that they are not shown as outdated.
-	begun := time.Now()
-	if out, code := user.run("kv", "add", "FRESH", "--replicas", "3"); code != 0 ||
-		strings.Count(out, ", current, seen ") != 2 && time.Since(begun) < time.Second {
-		t.Fatalf("kv add: exit code %d: %s", code, out)
-	}
+	// An attempt that used up that second shows nothing, and is repeated.
+	waitFor(t, func() error {
+		begun := time.Now()
+		out, code := user.run("kv", "add", "FRESH", "--replicas", "3")
+		if code == 0 && strings.Count(out, ", current, seen ") == 2 {
+			return nil
+		}
+		if code != 0 || time.Since(begun) < time.Second {
+			t.Fatalf("kv add: exit code %d: %s", code, out)
+		}
+		user.expect(0, nil, "kv", "del", "FRESH", "--force")
+		return errors.New(out)
+	})
 	user.replicas("FRESH")
 	if out, code := user.run("kv", "info", "FRESH"); code != 0 || strings.Count(out, ", current, seen ") != 2 {
 		t.Fatalf("kv info: exit code %d: %s", code, out)

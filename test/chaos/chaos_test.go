@@ -19,7 +19,7 @@ import (
 var (
 	cycles  = flag.Int("cycles", 5, "how often the server is killed")
 	clients = flag.Int("clients", 16, "how many clients write at once")
-	seed    = flag.Int64("seed", 0, "seed of the kills; 0: one from the clock")
+	seed    = flag.Int64("seed", 1, "seed of the faults")
 )
 
 const (
@@ -31,9 +31,6 @@ const (
 )
 
 func TestChaosKill(t *testing.T) {
-	if *seed == 0 {
-		*seed = time.Now().UnixNano()
-	}
 	t.Logf("replay the kills with: go test ./test/chaos -run TestChaosKill -v -cycles %d -clients %d -seed %d", *cycles, *clients, *seed)
 	random := rand.New(rand.NewSource(*seed))
 	server := process.New(t, "")

@@ -57,9 +57,6 @@ func newFleet(t *testing.T, networked bool) *fleet {
 // newFleetWith is newFleet with another number of replicas of the bucket.
 func newFleetWith(t *testing.T, networked bool, replicas int) *fleet {
 	t.Helper()
-	if *seed == 0 {
-		*seed = time.Now().UnixNano()
-	}
 	t.Logf("faults are drawn from -seed %d", *seed)
 	f := &fleet{t: t, replicas: replicas, book: newLedger(bucket), random: rand.New(rand.NewSource(*seed)), begun: time.Now()}
 	if networked {

@@ -25,9 +25,6 @@ const sharedDiskBytes = 128 << 20
 // TestChaosFullDisk lets another program fill and free the disk of the leader or of a follower, under load and CPU
 // contention. The other servers must keep taking writes with bounded logs, no process may end, and nothing may be lost.
 func TestChaosFullDisk(t *testing.T) {
-	if *seed == 0 {
-		*seed = time.Now().UnixNano()
-	}
 	t.Logf("faults are drawn from -seed %d", *seed)
 	f := &fleet{t: t, replicas: 3, book: newLedger(bucket), random: rand.New(rand.NewSource(*seed)), begun: time.Now()}
 	disks := []string{smallDisk(t), smallDisk(t), smallDisk(t)}

@@ -156,9 +156,6 @@ func (h *history) staleSince(moment int64) bool {
 // three while servers are killed, stopped and cut off, and demands that all that the clients saw is one
 // order of operations.
 func TestLinearizableWithNATSClient(t *testing.T) {
-	if *seed == 0 {
-		*seed = time.Now().UnixNano()
-	}
 	t.Logf("replay the faults with: go test ./test/chaos -run TestLinearizable -v -kills %d -seed %d -reads %s", *kills, *seed, *reads)
 	l := newLinear(t, 3, jetstream.KeyValueConfig{})
 	l.clients(t)

@@ -41,9 +41,6 @@ const (
 // whole bucket; nothing refused may show up; and what watchers see must be that order, too. A short run takes one
 // engine.
 func TestLinearizableMix(t *testing.T) {
-	if *seed == 0 {
-		*seed = time.Now().UnixNano()
-	}
 	engines := []string{"file", "rocksdb", "memory"}
 	if *kills < len(engines)*2 {
 		engines = engines[*seed%3:][:1]

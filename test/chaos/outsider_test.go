@@ -124,9 +124,6 @@ var strikes = []strike{
 
 func newOutsiders(t *testing.T, engines ...string) *outsiders {
 	t.Helper()
-	if *seed == 0 {
-		*seed = time.Now().UnixNano()
-	}
 	t.Logf("faults are drawn from -seed %d", *seed)
 	o := &outsiders{t: t, down: make(map[int]bool), random: rand.New(rand.NewSource(*seed))}
 	o.servers, o.network = process.NewNetworkedCluster(t, 5, "")
@@ -291,9 +288,6 @@ func told(took [kinds]time.Duration) string {
 func TestChaosOutsiders(t *testing.T) {
 	engines, faults, last := []string{"file", "rocksdb", "memory"}, *kills, 14*time.Second
 	if brief := *kills <= 3; brief {
-		if *seed == 0 {
-			*seed = time.Now().UnixNano()
-		}
 		engines, faults, last = engines[*seed%3:][:1], 2, 0
 	}
 	o := newOutsiders(t, engines...)

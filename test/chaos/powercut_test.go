@@ -28,9 +28,6 @@ var lyingSyncs = []string{"-e", "trace=fsync,fdatasync,sync_file_range,msync", "
 // TestPowerCut cuts the power under load again and again: everything acknowledged has to be there, in
 // buckets of both engines on disk, and so have buckets that were created meanwhile.
 func TestPowerCut(t *testing.T) {
-	if *seed == 0 {
-		*seed = time.Now().UnixNano()
-	}
 	t.Logf("replay the cuts with: go test -tags faults ./test/chaos -run 'TestPowerCut$' -v -cuts %d -clients %d -seed %d", *cuts, *clients, *seed)
 	random := rand.New(rand.NewSource(*seed))
 	dir := t.TempDir()

@@ -17,9 +17,6 @@ import (
 // and some are away meanwhile. From the moment on at which a bucket was created nobody may see
 // a value, a revision or a watcher's message of the one before.
 func TestChaosRebirth(t *testing.T) {
-	if *seed == 0 {
-		*seed = time.Now().UnixNano()
-	}
 	t.Logf("faults are drawn from -seed %d", *seed)
 	random := rand.New(rand.NewSource(*seed))
 	servers := process.NewCluster(t, 4, "") // Three of which a bucket can be created on while one is away.

@@ -18,9 +18,6 @@ import (
 // TestChaosScale changes how many replicas a bucket has, and lets servers go and come, under load, and kills
 // a server on the way each time. Nothing acknowledged may be lost, whoever holds it in the end.
 func TestChaosScale(t *testing.T) {
-	if *seed == 0 {
-		*seed = time.Now().UnixNano()
-	}
 	t.Logf("faults are drawn from -seed %d", *seed)
 	random := rand.New(rand.NewSource(*seed))
 	f := field{}

@@ -33,9 +33,6 @@ type scaledBucket struct {
 // again it must not take itself for what it was before the change: every bucket answers at every server, and what one
 // server acknowledges all others have.
 func TestChaosScaleThenKill(t *testing.T) {
-	if *seed == 0 {
-		*seed = time.Now().UnixNano()
-	}
 	t.Logf("faults are drawn from -seed %d", *seed)
 	random := rand.New(rand.NewSource(*seed))
 	f := field{}

@@ -25,9 +25,6 @@ var syncFailed = regexp.MustCompile(`\[FTL\].*sync \S+: input/output error: the 
 // TestSyncFailure lets a sync fail under load. The server has to stop and to say why; what it had not
 // synced by then is taken from it by a power cut, and nothing acknowledged may have been in that.
 func TestSyncFailure(t *testing.T) {
-	if *seed == 0 {
-		*seed = time.Now().UnixNano()
-	}
 	t.Logf("replay with: go test -tags faults ./test/chaos -run TestSyncFailure -v -syncfailures %d -clients %d -seed %d", *syncFailures, *clients, *seed)
 	random := rand.New(rand.NewSource(*seed))
 	total := map[outcome]int{}

@@ -17,9 +17,6 @@ import (
 // TestChaosWorkers shares a durable consumer among workers on all servers, under faults. Each stored message must
 // be handed out, and none again of which a worker was told that its acknowledgement counts.
 func TestChaosWorkers(t *testing.T) {
-	if *seed == 0 {
-		*seed = time.Now().UnixNano()
-	}
 	t.Logf("faults are drawn from -seed %d", *seed)
 	random := rand.New(rand.NewSource(*seed))
 	l := &linear{begun: time.Now()}
