@@ -24,6 +24,7 @@ import (
 	"github.com/cleatkv/cleat/embedded"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -116,7 +117,7 @@ func (r *rig) dumpStream(name, prefix string) string {
 	defer snap.close()
 	var b strings.Builder
 	r.ok(r.store.decode(snap, new(file), name, &visitor{message: func(m *storage.Message) error {
-		fmt.Fprintln(&b, m.Seq, m.Time, strings.TrimPrefix(m.Subject, prefix), headerValue(m.Header, "KV-Operation"), string(m.Data))
+		fmt.Fprintln(&b, m.Seq, m.Time, strings.TrimPrefix(m.Subject, prefix), string(header.Get(m.Header, header.Operation)), string(m.Data))
 		return nil
 	}}))
 	return b.String()

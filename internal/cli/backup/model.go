@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"bytes"
 	"container/heap"
 	"sort"
 	"strconv"
@@ -11,6 +10,7 @@ import (
 	"github.com/zeebo/xxh3"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/subject"
 )
@@ -61,7 +61,7 @@ func (m *model) apply(msg *storage.Message) bool {
 	m.expire(msg.Time)
 	m.load(msg)
 	history, total := c.MaxMsgsPerSubject, c.MaxMsgs
-	switch rollup := strings.ToLower(headerValue(msg.Header, "Nats-Rollup")); {
+	switch rollup := strings.ToLower(strings.TrimSpace(string(header.Get(msg.Header, header.Rollup)))); {
 	case !c.AllowRollup:
 	case rollup == "sub" && subject.HasWildcard(msg.Subject):
 		return false
@@ -124,7 +124,7 @@ func (m *model) revisions() []uint64 {
 
 func (m *model) due(msg *storage.Message) int64 {
 	life := m.config.MaxAge
-	if text := headerValue(msg.Header, "Nats-TTL"); text != "" && m.config.AllowMsgTTL {
+	if text := strings.TrimSpace(string(header.Get(msg.Header, header.TTL))); text != "" && m.config.AllowMsgTTL {
 		if strings.EqualFold(text, "never") {
 			return 0
 		}
@@ -213,13 +213,4 @@ func (h *expiryHeap) Pop() any {
 	last := h.indexes[len(h.indexes)-1]
 	h.indexes = h.indexes[:len(h.indexes)-1]
 	return last
-}
-
-func headerValue(block []byte, name string) string {
-	for line := range bytes.Lines(block) {
-		if key, value, ok := bytes.Cut(line, []byte(":")); ok && string(key) == name {
-			return string(bytes.TrimSpace(value))
-		}
-	}
-	return ""
 }
