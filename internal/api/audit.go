@@ -41,7 +41,7 @@ const (
 // Writer is the authenticated sender of a stored message.
 type Writer struct {
 	Account    string `json:"account"`
-	User       string `json:"user"`       // empty without authentication, and "[REDACTED]" with a token
+	User       string `json:"user"`       // empty unless authenticated, and "[REDACTED]" with a token
 	Connection string `json:"connection"` // the name that the client chose, which is not authenticated
 	Via        string `json:"via,omitempty"`
 }

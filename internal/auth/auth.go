@@ -126,6 +126,7 @@ type Identity struct {
 	Account     string
 	AccountName string // What the account's JWT calls it; empty: it has only the one above.
 	User        string // As monitoring shows it.
+	Claimed     bool   // User is only what the client said, because a callout service admitted it without naming a user.
 	UserName    string // What the user's JWT calls it, likewise.
 	Permissions *Permissions
 	Limits      Limits
@@ -170,8 +171,9 @@ type Authenticator struct {
 	keys  map[string]*entry
 	rest  *Permissions // Compiled Defaults.
 
-	listeners map[Listener]*Authenticator
-	timeout   time.Duration
+	listeners   map[Listener]*Authenticator
+	timeout     time.Duration
+	openAccount string // see ListenerOptions.OpenAccount
 
 	// certUsers is set on a port without TLSMap if the client port has it. A certificate then selects its user on this
 	// port too.
@@ -268,7 +270,7 @@ func (a *Authenticator) NeedsNonce() bool {
 func (a *Authenticator) Authenticate(r *Request) (Identity, error) {
 	a = a.For(r.Listener)
 	if !a.Required() {
-		return a.identity(&entry{account: GlobalAccount, perms: a.rest}, proof{port: r.Listener}), nil
+		return a.unauthenticated(proof{port: r.Listener}), nil
 	}
 	var id Identity
 	var err error
@@ -346,6 +348,11 @@ func (a *Authenticator) find(r *Request) (id Identity, ok bool) {
 	return a.single(r.User, proof{kind: bySingle, name: r.User, secret: o.Password}), true
 }
 
+// unauthenticated is the identity of a connection to a server that requires no authentication.
+func (a *Authenticator) unauthenticated(p proof) Identity {
+	return a.identity(&entry{account: cmp.Or(a.openAccount, GlobalAccount), perms: a.rest}, p)
+}
+
 // single is the identity of those that authenticate without a user of their own.
 func (a *Authenticator) single(name string, p proof) Identity {
 	return a.identity(&entry{name: name, account: GlobalAccount, perms: a.rest}, p)
@@ -385,7 +392,7 @@ func (a *Authenticator) renew(p proof) (id Identity, ok bool) {
 	var e *entry
 	switch p.kind {
 	case byNothing:
-		return a.identity(&entry{account: GlobalAccount, perms: a.rest}, p), !a.Required()
+		return a.unauthenticated(p), !a.Required()
 	case byToken:
 		return a.single("[REDACTED]", p), p.secret == o.Token && o.Operator == nil
 	case bySingle:

@@ -178,6 +178,7 @@ func (a *Authenticator) ask(c *Callout, r *Request, known Identity) (Identity, e
 	if err != nil {
 		return nobody, err
 	}
+	id.Claimed = id.User == "" && cmp.Or(r.NKey, r.User) != ""
 	id.User = cmp.Or(id.User, q.User)
 	id.proof = proof{kind: byCallout, name: answer.User, secret: c.settings()}
 	if known.proof.kind == byJWT {
@@ -269,6 +270,6 @@ func (a *Authenticator) renewCallout(old Identity) (id Identity, ok bool) {
 	if id, err = a.named(c, &Answer{Key: user.Subject, User: p.name}, p.addr, p.ctype); err != nil {
 		return id, false
 	}
-	id.User, id.proof = old.User, p
+	id.User, id.Claimed, id.proof = old.User, old.Claimed, p
 	return id, true
 }

@@ -159,6 +159,27 @@ func TestCalloutDecides(t *testing.T) {
 }
 
 // What servers ask has passwords in it: only the service may hear it, and only servers may ask.
+func TestCalloutMarksAClaimedUser(t *testing.T) {
+	issuer, issuerID := keyPair(t, nkeys.CreateAccount)
+	var s service
+	a := mustNew(t, Options{
+		Users: []User{{Name: "auth", Password: "p", Account: "AUTH"}}, Accounts: map[string]Limits{"AUTH": {}, "A": {}},
+		Callout: &Callout{Account: "AUTH", Exempt: []string{"auth"}, Issuer: issuerID}, Ask: s.ask,
+	})
+	for _, c := range []struct {
+		claims, named string
+		want          bool
+	}{{"director", "", true}, {"director", "ann", false}, {"", "", false}} {
+		s.answer = func(_ *Question, key string) *Answer {
+			return &Answer{Signer: issuerID, User: userToken(t, issuer, key, func(u *jwt.UserClaims) { u.Audience, u.Name = "A", c.named })}
+		}
+		id, err := a.Authenticate(&Request{User: c.claims, Token: "valid", Type: Standard})
+		if renewed, ok := a.Renew(id); err != nil || !ok || id.Claimed != c.want || renewed.Claimed != c.want {
+			t.Errorf("%+v: %+v, %v", c, id, err)
+		}
+	}
+}
+
 func TestCalloutSubjectIsGuarded(t *testing.T) {
 	issuer, issuerID := keyPair(t, nkeys.CreateAccount)
 	var s service

@@ -28,6 +28,8 @@ type ListenerOptions struct {
 	Users []User
 	NKeys []NKey
 
+	OpenAccount string // the account of connections if no authentication is required; "" is the global account
+
 	Timeout time.Duration // to authenticate; zero means the caller's default
 }
 
@@ -59,7 +61,7 @@ func (a *Authenticator) newListeners() error {
 		if err != nil {
 			return err
 		}
-		own.certUsers, own.timeout = mappedElsewhere, l.Timeout
+		own.certUsers, own.timeout, own.openAccount = mappedElsewhere, l.Timeout, l.OpenAccount
 		if !l.ownUsers() {
 			own.mappedTypes = a.mappedTypes
 		}

@@ -22,6 +22,7 @@ var (
 // Identity is who a client is, once it has authenticated.
 type Identity struct {
 	User        string // As monitoring shows it; empty without authentication.
+	Claimed     bool   // see auth.Identity
 	Permissions *auth.Permissions
 	SubsMax     int // 0: no bound; negative: none at all.
 }

@@ -24,6 +24,8 @@ type LeafNodes struct {
 	// The credentials that inbound leaf connections must present. If no user or nkey is set, the users of the client
 	// port apply.
 	Users []*User // with the account of each
+	// Account is where leaf connections go if the server requires no authentication; "" is the global account.
+	Account string
 
 	Remotes     []*LeafRemote
 	Reconnect   time.Duration
@@ -128,8 +130,8 @@ func (l leafReader) authorization(v value) {
 	}, unknownField)
 	switch {
 	case one.Name == "" && one.NKey == "":
-		if one.Account != "" && len(n.Users) == 0 {
-			l.fail(v, "leafnode authorization has an account %q, but no user or nkey for it", one.Account)
+		if len(n.Users) == 0 {
+			n.Account = one.Account
 		}
 	case len(n.Users) > 0 && one.Name != "":
 		l.fail(v, "can not have a single user/pass and a users array")
@@ -280,10 +282,18 @@ func (c *Config) checkLeafNodes() error {
 	if err := checkAdvertise("leafnodes.advertise", n.Advertise); err != nil {
 		return err
 	}
-	if c.Operator != nil {
-		if len(n.DefaultDomains) > 0 {
-			c.Warnings = append(c.Warnings, "default_js_domain has no effect in operator mode in this server")
+	for _, name := range slices.Sorted(maps.Keys(n.DefaultDomains)) {
+		if domain := n.DefaultDomains[name]; strings.ContainsAny(domain, ".*> ") {
+			return fmt.Errorf("default_js_domain contains account %q with invalid domain name %q", name, domain)
 		}
+		if c.Operator != nil && !nkeys.IsValidPublicAccountKey(name) {
+			c.Warnings = append(c.Warnings, fmt.Sprintf("default_js_domain has no effect for %q: in operator mode, name an account by its public key", name))
+		}
+	}
+	if n.Account != "" && c.AuthRequired() {
+		c.Warnings = append(c.Warnings, "the account in leafnodes.authorization has no effect without a user: leaf nodes join the account of the user that they log in as")
+	}
+	if c.Operator != nil {
 		if len(n.Users) > 0 {
 			return fmt.Errorf("operator mode does not allow specifying users in leafnode config")
 		}
@@ -298,13 +308,11 @@ func (c *Config) checkLeafNodes() error {
 		switch a, domain := c.Account(name), n.DefaultDomains[name]; {
 		case a == nil:
 			return fmt.Errorf("in non operator mode, `default_js_domain` references non existing account %q", name)
-		case strings.ContainsAny(domain, ".*> "):
-			return fmt.Errorf("default_js_domain contains account %q with invalid domain name %q", name, domain)
 		case domain != "" && a.JetStream != nil && c.JetStream.Enabled:
 			c.Warnings = append(c.Warnings, fmt.Sprintf("default_js_domain has no effect for account %q, which has JetStream in this server", name))
 		}
 	}
-	for _, u := range n.Users {
+	for _, u := range append(slices.Clip(n.Users), &User{Account: n.Account}) {
 		if u.Account != "" && c.Account(u.Account) == nil {
 			return fmt.Errorf("cannot find local account %q specified in leafnode authorization", u.Account)
 		}

@@ -94,7 +94,7 @@ func listenerAuth(c *config.Config) map[auth.Listener]auth.ListenerOptions {
 			Username: w.User, Password: w.Password, Token: w.Token, NoAuthUser: w.NoAuthUser,
 		}
 	}
-	leaves := auth.ListenerOptions{TLSMap: c.LeafNodes.Port != 0 && mapsCertificates(c.LeafNodes.TLS)}
+	leaves := auth.ListenerOptions{OpenAccount: c.LeafNodes.Account, TLSMap: c.LeafNodes.Port != 0 && mapsCertificates(c.LeafNodes.TLS)}
 	for _, u := range c.LeafNodes.Users {
 		if u.NKey != "" {
 			leaves.NKeys = append(leaves.NKeys, auth.NKey{Public: u.NKey, Account: u.Account})

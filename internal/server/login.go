@@ -107,7 +107,7 @@ func (c *conn) Authorize(id auth.Identity) {
 	c.mu.identity = id
 	traits := c.mu.traits
 	c.mu.Unlock()
-	who := broker.Identity{User: id.User, Permissions: id.Permissions, SubsMax: subs}
+	who := broker.Identity{User: id.User, Claimed: id.Claimed, Permissions: id.Permissions, SubsMax: subs}
 	ended := c.client.Bind(c.srv.broker.Account(id.Account), who, traits)
 	for _, s := range ended {
 		c.client.SendErr(nil, broker.DeniedSubscription(s.Subject(), s.Queue()).Error())

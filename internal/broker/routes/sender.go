@@ -19,6 +19,7 @@ type sender struct {
 	NoResponders bool        `json:"no_responders,omitempty"`
 	Rules        *auth.Rules `json:"rules,omitempty"` // nil allows everything
 	Name         string      `json:"name,omitempty"`  // of the connection, for audited buckets
+	Claimed      bool        `json:"claimed,omitempty"`
 }
 
 // sendersMax bounds a senderCache, which is emptied when it is full.
@@ -39,7 +40,7 @@ func (c *senderCache) encode(client *broker.Client, sole bool) []byte {
 		return nil
 	}
 	id := client.Identity()
-	s := sender{client.Account().Name(), id.User, client.IsLeaf(), sole && client.Traits().NoResponders, id.Permissions.Rules(), client.Traits().Name}
+	s := sender{client.Account().Name(), id.User, client.IsLeaf(), sole && client.Traits().NoResponders, id.Permissions.Rules(), client.Traits().Name, id.Claimed}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if b, ok := c.encoded[s]; ok {
@@ -75,7 +76,7 @@ func (c *senderCache) client(b *broker.Broker, encoded []byte) (*broker.Client, 
 	if err != nil {
 		return nil, fmt.Errorf("%w: sender: %w", errMalformed, err)
 	}
-	client = broker.NewStandIn(b.Account(s.Account), broker.Identity{User: s.User, Permissions: permissions}, broker.Traits{Name: s.Name, NoResponders: s.NoResponders}, s.Leaf)
+	client = broker.NewStandIn(b.Account(s.Account), broker.Identity{User: s.User, Claimed: s.Claimed, Permissions: permissions}, broker.Traits{Name: s.Name, NoResponders: s.NoResponders}, s.Leaf)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.clients == nil || len(c.clients) >= sendersMax {

@@ -58,6 +58,9 @@ func WriterFor(cs *cluster.Stream, cfg *api.StreamConfig, by *broker.Client, und
 		return api.Writer{Account: cs.Account(), Via: api.ViaServer}.Encode()
 	}
 	w := api.Writer{Account: by.Account().Name(), User: by.User(), Connection: by.Traits().Name}
+	if by.Identity().Claimed {
+		w.User = ""
+	}
 	if by.IsLeaf() {
 		w.Via = api.ViaLeafNode
 	}
