@@ -356,7 +356,8 @@ func (b *bucketFlags) editedMetadata(is map[string]string) map[string]string {
 	m := b.metadataMap()
 	kept := maps.Clone(is)
 	maps.DeleteFunc(kept, func(k, _ string) bool {
-		return !strings.HasPrefix(k, "_nats.") && k != api.MetadataStorage
+		_, named := m[k]
+		return !strings.HasPrefix(k, "_nats.") && k != api.MetadataStorage && (named || !api.IsSetting(k))
 	})
 	maps.Copy(m, kept)
 	return m

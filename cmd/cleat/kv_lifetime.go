@@ -61,13 +61,12 @@ func (l *lifetimeFlags) apply(metadata, was map[string]string) map[string]string
 	}
 	maps.Copy(m, metadata)
 	if cli.Changed(l.set, "keep-ttl") {
-		if delete(m, api.MetadataKeepTTL); l.keepTTL {
+		if m[api.MetadataKeepTTL] = ""; l.keepTTL { // An absent setting would get the server's default.
 			m[api.MetadataKeepTTL] = "true"
 		}
 	}
 	if cli.Changed(l.set, "ephemeral") {
 		if m[api.MetadataEphemeral] = strings.Trim(strings.Join(l.ephemeral, ","), ","); m[api.MetadataEphemeral] == "" {
-			delete(m, api.MetadataEphemeral)
 			delete(m, api.MetadataSessionTTL)
 		}
 	}

@@ -2,6 +2,7 @@ package jetstream
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -38,7 +39,12 @@ func streamRoutes() []route {
 }
 
 // create makes a stream, or finds that it is there already just as asked for.
-func (c streamCall) create() {
+func (c streamCall) create() { c.tryCreate(true) }
+
+// tryCreate is one attempt of create. It may have inherited from an outdated view of the meta group. That view is current
+// after a conflict, so mayRepeat permits a second attempt.
+func (c streamCall) tryCreate(mayRepeat bool) {
+	old := c.currentConfig(c.name())
 	cfg, ok := c.config(new(api.StreamConfigRequest))
 	if !ok {
 		return
@@ -48,6 +54,12 @@ func (c streamCall) create() {
 		return
 	}
 	c.svc.cluster.CreateStream(c.account.broker.Name(), cfg, c.streamLimits(cfg), func(cs *cluster.Stream, created bool, err error) {
+		if mayRepeat && errors.Is(err, api.ErrStreamNameExists) {
+			if now := c.currentConfig(c.name()); now != nil && (old == nil || !api.ConfigEqual(old, now)) {
+				c.later(func() { c.tryCreate(false) })
+				return
+			}
+		}
 		if err == nil && created {
 			c.adviseAction(cs.Name(), streamCreated)
 		}
@@ -79,22 +91,18 @@ func (c streamCall) exists(cs *cluster.Stream) {
 func (c streamCall) update() { c.readMeta(func(*meta.Machine) { c.updateCurrent() }) }
 
 func (c streamCall) updateCurrent() {
-	var req api.StreamConfigRequest
-	cfg, ok := c.config(&req)
+	old := c.currentConfig(c.name())
+	cfg, ok := c.config(new(api.StreamConfigRequest))
 	if !ok {
 		return
 	}
-	if len(req.Metadata) == 0 {
-		c.keepRetention(cfg)
-	}
-	was := c.currentMetadata()
 	propose := func(release func()) {
 		c.svc.cluster.UpdateStream(c.account.broker.Name(), cfg, c.streamLimits(cfg), func(cs *cluster.Stream, err error) {
 			if err == nil || cluster.Refusal(err) != nil { // Otherwise the update may still be applied.
 				release()
 			}
 			if err == nil {
-				c.logRemovedSettings(was, cfg.Metadata)
+				c.logRemovedSettings(old, cfg)
 				c.adviseAction(cs.Name(), streamUpdated)
 			}
 			c.configured(cs, false, err)
@@ -105,12 +113,14 @@ func (c streamCall) updateCurrent() {
 	})
 }
 
-// config decodes the request into req and returns its completed configuration. It answers an invalid request.
+// config decodes a create or update request into req and returns its completed configuration. It answers an invalid
+// request.
 func (c streamCall) config(req *api.StreamConfigRequest) (*api.StreamConfig, bool) {
+	old, update := c.currentConfig(c.name()), c.tokens[1] == "UPDATE"
 	if len(c.body) > 0 && !c.decode(req) {
 		return nil, false
 	}
-	cfg, err := c.checkConfig(req)
+	cfg, err := c.resolveConfig(req, old, update)
 	if err != nil {
 		c.refuse(err)
 		return nil, false
@@ -119,12 +129,11 @@ func (c streamCall) config(req *api.StreamConfigRequest) (*api.StreamConfig, boo
 		c.refuse(err)
 		return nil, false
 	}
-	if current := c.currentConfig(cfg.Name); current != nil && current.Incomplete() {
+	if old != nil && old.Incomplete() {
 		c.refuse(errIncomplete)
 		return nil, false
 	}
-	c.complete(&cfg)
-	if err := c.mayConfigure(&cfg); err != nil {
+	if err := cmp.Or(c.mayConfigure(&cfg), checkRestoringMark(&cfg, old, update)); err != nil {
 		c.refuse(err)
 		return nil, false
 	}

@@ -2,9 +2,12 @@ package jetstream
 
 import (
 	"maps"
+	"slices"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/kv"
 )
 
 // Defaults are the choices for streams that make none themselves, by metadata that clients written
@@ -16,52 +19,79 @@ type Defaults struct {
 
 	// MinReplicas is the lowest replica count of a stream in a cluster. Requests for fewer are raised to it.
 	MinReplicas int
+
+	// Bucket returns the default settings of a new bucket, as metadata. It may be nil.
+	Bucket func(name string) map[string]string
 }
 
-// complete adds to a configuration what it leaves to the server: for a stream that exists what it
-// has, so that a client that does not know the metadata can neither change it by an update nor be
-// refused when it creates the stream again; for a new one the defaults.
+// complete adds the server-wide defaults to the configuration of a new stream. For an existing stream it adds that
+// stream's values of the same settings.
 func (c streamCall) complete(cfg *api.StreamConfig) {
+	d, old := c.svc.opts.Defaults, c.currentConfig(cfg.Name)
+	// A stream that is older than the minimum keeps its count until a request changes it.
+	if c.svc.opts.Clustered && (old == nil || cfg.Replicas != old.Replicas) {
+		cfg.Replicas = max(cfg.Replicas, d.MinReplicas)
+	}
+	if old != nil {
+		cfg.InheritSticky(old)
+		return
+	}
 	chosen := make(map[string]string)
-	if d := c.svc.opts.Defaults; d.RocksDB && cfg.Storage == api.FileStorage {
+	if d.RocksDB && cfg.Storage == api.FileStorage {
 		chosen[api.MetadataStorage] = api.StorageRocksDB
 	}
-	if c.svc.opts.Defaults.StaleReads {
+	if d.StaleReads {
 		chosen[api.MetadataReads] = api.ReadsStale
 	}
-	if c.svc.opts.Defaults.LeaseReads && isBucket(cfg.Name) && c.svc.cluster.Understands(meta.FormatReadLeases) {
+	if d.LeaseReads && isBucket(cfg.Name) && c.svc.cluster.Understands(meta.FormatReadLeases) {
 		chosen[api.MetadataReads] = api.ReadsLease
 	}
-	existing := 0 // replicas
-	if m := c.svc.cluster.Meta(); m != nil {
-		if s := m.Stream(meta.Key{Account: c.account.broker.Name(), Name: cfg.Name}); s != nil {
-			chosen, existing = s.Config.Metadata, s.Config.Replicas
-		}
+	cfg.DefaultSettings(chosen)
+}
+
+// applyBucketDefaults adds the operator's defaults to the normalized configuration of a new bucket. It skips a setting
+// that the bucket cannot have, such as auditing on a mirror, because the request itself is valid.
+func (c streamCall) applyBucketDefaults(cfg *api.StreamConfig) {
+	bucket, ok := kv.BucketName(cfg.Name)
+	if !ok || c.svc.opts.Defaults.Bucket == nil {
+		return
 	}
-	// A stream that is older than the minimum keeps its count until a request changes it.
-	if c.svc.opts.Clustered && cfg.Replicas != existing {
-		cfg.Replicas = max(cfg.Replicas, c.svc.opts.Defaults.MinReplicas)
-	}
-	for _, key := range []string{api.MetadataStorage, api.MetadataAudit, api.MetadataReads} {
-		if _, said := cfg.Metadata[key]; said || chosen[key] == "" {
+	settings := c.svc.opts.Defaults.Bucket(bucket)
+	for _, key := range slices.Sorted(maps.Keys(settings)) { // A setting sorts before those that refine it.
+		if _, named := cfg.Metadata[key]; named {
 			continue
 		}
-		cfg.Metadata = maps.Clone(cfg.Metadata) // The request's, not ours to change.
-		if cfg.Metadata == nil {
-			cfg.Metadata = make(map[string]string)
+		next := *cfg
+		next.DefaultSettings(map[string]string{key: settings[key]})
+		if key == api.MetadataKeepTTL { // Watchers see a key expire only through its marker.
+			next.SubjectDeleteMarkerTTL = max(next.SubjectDeleteMarkerTTL, time.Second)
 		}
-		cfg.Metadata[key] = chosen[key]
+		next, err := next.Normalize(false)
+		switch f := meta.FormatOf(&next); {
+		case err != nil:
+		case f > 0 && !c.svc.cluster.Understands(f):
+			c.svc.log.Warn("Skipped a bucket default because not all servers support it; upgrade all servers, and finalize the upgrade if it is held",
+				"account", c.account.broker.Name(), "stream", cfg.Name, "setting", key)
+		default:
+			*cfg = next
+		}
 	}
 }
 
-// followDirect allows direct gets of a mirror as its origin allows them, and reports whether the
-// configuration said so already.
+// followDirect makes a mirror allow direct gets exactly if its origin does, and reports whether the configuration said so
+// already.
 func (c streamCall) followDirect(cfg *api.StreamConfig) bool {
 	m := c.svc.cluster.Meta()
-	if cfg.Mirror == nil || cfg.Mirror.External != nil || cfg.MirrorDirect || m == nil {
+	if cfg.Mirror == nil || cfg.Mirror.External != nil || m == nil {
 		return true
 	}
 	origin := m.Stream(meta.Key{Account: c.account.broker.Name(), Name: cfg.Mirror.Name})
-	cfg.MirrorDirect = origin != nil && origin.Config.AllowDirect
-	return !cfg.MirrorDirect
+	if origin == nil || cfg.MirrorDirect == origin.Config.AllowDirect {
+		return true
+	}
+	if old := c.currentConfig(cfg.Name); cfg.MirrorDirect && old != nil && old.MirrorDirect {
+		return true // Earlier releases stored it, and repeating that request must change nothing.
+	}
+	cfg.MirrorDirect = origin.Config.AllowDirect
+	return false
 }

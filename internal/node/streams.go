@@ -78,7 +78,10 @@ func (n *node) streamOptions(c *config.Config) jetstream.Options {
 			MaxConsumers:    c.JetStream.Limits.DefaultMaxConsumers,
 		},
 		ChangeLogBytes: c.KV.ChangeLogSize,
-		Defaults:       jetstream.Defaults{RocksDB: c.KV.Storage == config.StorageRocksDB, StaleReads: c.KV.StaleReads, LeaseReads: c.KV.LeaseReads, MinReplicas: c.KV.MinReplicas},
+		Defaults: jetstream.Defaults{
+			RocksDB: c.KV.Storage == config.StorageRocksDB, StaleReads: c.KV.StaleReads, LeaseReads: c.KV.LeaseReads, MinReplicas: c.KV.MinReplicas,
+			Bucket: func(name string) map[string]string { return n.cfg.Load().BucketDefaults(name) },
+		},
 	}
 }
 
