@@ -2,6 +2,7 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import { Ago, Dialog, Empty, Field, Problem, Submit, Unknown, useAction, useKeys, useLoad } from "../parts/ui";
 import { count, duration, parseDuration, size, span } from "../format";
+import { liveKeyCount } from "../keycount";
 import { go, href } from "../route";
 import { mayPublish, online, session, tell } from "../session";
 import { type Bucket, bucketOf, createBucket, deleteBucket, editBucket, keyCount, listStreams, type Settings, settingsOf, validBucket } from "../store";
@@ -45,6 +46,27 @@ export function LastWrite({ info: { state } }: { info: Bucket["info"] }) {
   return state.last_seq ? <Unknown /> : <>never</>;
 }
 
+/** counting chains the key counts, so that a long list of buckets sends one request at a time. */
+let counting: Promise<unknown> = Promise.resolve();
+
+/** Keys is the number of a bucket's keys. Until they are counted, or if they cannot be, it is an upper bound. */
+function Keys({ bucket }: { bucket: Bucket }) {
+  const [live, setLive] = useState<number | undefined>(undefined);
+  const { last_seq, messages } = bucket.info.state;
+  useEffect(() => {
+    let current = true;
+    counting = counting.then(async () => {
+      if (current) setLive(await liveKeyCount(bucket).catch(() => undefined));
+    });
+    return () => {
+      current = false;
+    };
+  }, [last_seq, messages]);
+  const most = keyCount(bucket);
+  if (live !== undefined || most === 0) return <>{count(most === 0 ? 0 : live ?? 0)}</>;
+  return most === undefined ? <Unknown /> : <span title="Includes deleted keys">≤ {count(most)}</span>;
+}
+
 export function Buckets({ onShown }: { onShown: () => void }) {
   const [making, setMaking] = useState(false);
   const { value, error } = useLoad(listStreams, [useTick()]);
@@ -82,7 +104,6 @@ export function Buckets({ onShown }: { onShown: () => void }) {
               {buckets.map((b) => {
                 const c = b.info.config;
                 const late = lateOf(b.info);
-                const keys = keyCount(b);
                 return (
                   <tr key={b.name} onClick={() => go({ view: "bucket", bucket: b.name, key: null })}>
                     <td>
@@ -90,7 +111,7 @@ export function Buckets({ onShown }: { onShown: () => void }) {
                       {c.description && <small>{c.description}</small>}
                       {late && <small class="bad">{late}</small>}
                     </td>
-                    <td class="number" title="Includes delete markers">{keys === undefined ? <Unknown /> : count(keys)}</td>
+                    <td class="number"><Keys bucket={b} /></td>
                     <td class="number">{size(b.info.state.bytes)}</td>
                     <td class="number wide">{c.max_msgs_per_subject}</td>
                     <td class="wide">{c.max_age ? span(c.max_age) : "none"}</td>
