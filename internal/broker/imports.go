@@ -267,7 +267,7 @@ func (s *Sub) within(a *Account) bool {
 func (im *streamImport) pass(s *Sub) func(*delivery) bool {
 	return func(d *delivery) bool {
 		to, ok := im.mapping.toHere.Apply(d.to, 0)
-		if !ok || !subject.Match(s.subject, to) {
+		if !ok || !subject.Match(s.subject, to) && !im.mapping.fansOut() {
 			return false
 		}
 		d.own()

@@ -133,9 +133,28 @@ func (e *Export) admits(importer string, im Import) bool {
 // wildcards correspond.
 type mapping struct {
 	there, here string
-	toHere      *subject.Transform
-	toThere     *subject.Transform
+	toHere      renamer
+	toThere     renamer
 	order       []int // The k-th wildcard here is wildcard order[k] there, counted from zero.
+}
+
+// renamer is a *subject.Transform, or a fixedName.
+type renamer interface {
+	Apply(subj string, random uint64) (string, bool)
+}
+
+// fixedName renames everything that overlaps from to the same name. An import of a literal subject under a local name
+// with wildcards uses it in both directions.
+type fixedName struct{ from, to string }
+
+func (f fixedName) Apply(subj string, _ uint64) (string, bool) {
+	return f.to, subject.Overlap(subj, f.from)
+}
+
+// fansOut reports whether several local subjects stand for one imported subject.
+func (m *mapping) fansOut() bool {
+	_, ok := m.toHere.(fixedName)
+	return ok
 }
 
 func newMapping(im Import) (m mapping, err error) {
@@ -150,6 +169,10 @@ func newMapping(im Import) (m mapping, err error) {
 		to = im.Subject
 	}
 	m.there = im.Subject
+	if !subject.HasWildcard(m.there) && subject.HasWildcard(to) && subject.Valid(to) {
+		m.here, m.toHere, m.toThere = to, fixedName{m.there, to}, fixedName{to, m.there}
+		return m, nil
+	}
 	// Wildcards that To does not number are taken in their order.
 	var here, dest []string
 	next := 0
@@ -206,6 +229,9 @@ func wildcardNumber(tok string) (int, bool) {
 func (m *mapping) narrow(sub string) (string, bool) {
 	if !subject.Overlap(sub, m.here) {
 		return "", false
+	}
+	if m.fansOut() {
+		return m.there, true
 	}
 	asked, ours := strings.Split(sub, "."), strings.Split(m.here, ".")
 	at := func(i int) string { // What the subscription asks for at token i.

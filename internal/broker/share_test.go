@@ -162,3 +162,21 @@ func TestNarrow(t *testing.T) {
 		}
 	}
 }
+
+// Every name that matches a wildcard target stands for the imported literal subject.
+func TestImportWithAWildcardTarget(t *testing.T) {
+	b := New()
+	src, app := b.Account("SRC"), b.Account("APP")
+	share(t, b, map[string]Sharing{
+		"SRC": {Exports: []Export{{Subject: "deliver"}, {Service: true, Subject: "ask"}}},
+		"APP": {Imports: []Import{{Account: "SRC", Subject: "deliver", To: "d.*"}, {Service: true, Account: "SRC", Subject: "ask", To: "q.>"}}},
+	})
+	c, f := connect(t, app, 1, nil)
+	subscribe(t, c, "d.mine", "", "1")
+	src.Deliver(nil, "deliver", "", "ORDERS", "", nil, []byte("x"))
+	expect(t, f, "MSG ORDERS 1 1|x|")
+	c, f = connect(t, src, 2, nil)
+	subscribe(t, c, "ask", "", "1")
+	app.Publish(nil, "q.a.b", "", nil, []byte("y"))
+	expect(t, f, "MSG ask 1 1|y|")
+}

@@ -125,7 +125,8 @@ func (a *account) bytesLedHere(ms *meta.Stream) uint64 {
 // this server reports. As in nats-server, they count once for each replica.
 func (a *account) usage(m *meta.Machine, size func(*meta.Stream) uint64) *api.AccountInfoResponse {
 	r := new(api.AccountInfoResponse)
-	if tiers := a.svc.tiers(a.broker.Name()); tiers != nil {
+	tiers := a.svc.tiers(a.broker.Name())
+	if tiers != nil {
 		r.Tiers = make(map[string]api.AccountTier)
 		for replicas, l := range tiers { // order: a copy
 			r.Tiers[api.TierName(replicas)] = api.AccountTier{Limits: l}
@@ -140,10 +141,19 @@ func (a *account) usage(m *meta.Machine, size func(*meta.Stream) uint64) *api.Ac
 	}
 	for _, ms := range m.Streams(a.broker.Name()) {
 		bytes, consumers := size(ms)*uint64(max(1, ms.Config.Replicas)), 0
-		if h := a.svc.of(a.svc.cluster.Stream(ms.Account, ms.Config.Name)); h != nil {
+		h := a.svc.of(a.svc.cluster.Stream(ms.Account, ms.Config.Name))
+		if h != nil {
 			consumers = h.consumers.Len()
 		}
 		r.AccountTier = withStream(r.AccountTier, &ms.Config, bytes, consumers)
+		if consumers > 0 && len(tiers) > 1 && ms.Config.Replicas > 1 {
+			for replicas, n := range consumersByTier(tiers, &ms.Config, h.consumers) { // order: sums
+				t := r.Tiers[api.TierName(replicas)]
+				t.Consumers += n
+				r.Tiers[api.TierName(replicas)] = t
+			}
+			consumers = 0
+		}
 		if name := api.TierName(ms.Config.Replicas); r.Tiers != nil {
 			r.Tiers[name] = withStream(r.Tiers[name], &ms.Config, bytes, consumers)
 		}

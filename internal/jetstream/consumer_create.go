@@ -52,11 +52,11 @@ func (c consumerCall) createAny(tokens []string, durable bool) {
 	if cs == nil {
 		return
 	}
-	if !c.useTier(cs.Config().Replicas) {
+	stayAsItIs(cs, set, &q)
+	if !c.useTier(c.tierOf(cs, &q.Config)) {
 		c.refuse(api.ErrNoLimits)
 		return
 	}
-	stayAsItIs(cs, set, &q)
 	c.forCopy(cs, &q)
 	if err := c.completeConsumer(cs, &q); err != nil {
 		c.refuse(err)
@@ -148,6 +148,7 @@ func (c consumerCall) completeConsumer(cs *cluster.Stream, q *api.ConsumerCreate
 	if err := c.inheritMaxBatch(cs, q); err != nil {
 		return err
 	}
+	inheritMaxAckPending(cs, &q.Config)
 	asked := q.Config.MaxAckPending
 	consumer.Normalize(&q.Config, cfg)
 	limits := c.limitsOfConsumers()

@@ -30,7 +30,7 @@ func (c consumerCall) limited(cs *cluster.Stream) bool {
 func (c consumerCall) createLimited(
 	cs *cluster.Stream, set *delivery.Set, q *api.ConsumerCreateRequest, named bool, rechecks int, silent []uint64,
 ) {
-	n := delivery.Creation{Name: q.Config.Name, AccountMax: c.limits.MaxConsumers}
+	n := delivery.Creation{Name: q.Config.Name}
 	n.Resumes = delivery.FailsOver(&q.Config) && q.Config.DeliverPolicy == api.DeliverByStartSequence
 	create := func(source *stream.Stream) {
 		if c.svc.remote != nil && !cs.IsLeader() {
@@ -38,6 +38,8 @@ func (c consumerCall) createLimited(
 			return
 		}
 		if set.Get(n.Name) == nil && q.Action != api.ActionUpdate {
+			c.discountOtherTiers(cs, set, &q.Config, n.Elsewhere)
+			n.AccountMax = c.limits.MaxConsumers
 			release, ok := set.Reserve(n)
 			if !ok {
 				c.atConsumerLimit(n, rechecks, func() { c.createLimited(cs, set, q, named, rechecks+1, n.Silent) })
@@ -58,6 +60,51 @@ func (c consumerCall) createLimited(
 		}
 		c.read(cs, create)
 	})
+}
+
+// consumerTier returns the replica count of the tier whose limits apply to a consumer. As in nats-server, that is the
+// consumer's own count, which is one for a plain ephemeral consumer. If the account has no such tier, it is the stream's.
+func consumerTier(tiers map[int]api.AccountLimits, stream *api.StreamConfig, cfg *api.ConsumerConfig) int {
+	own := cfg.Replicas
+	if own == 0 && cfg.Durable == "" && stream.Retention == api.LimitsRetention {
+		own = 1
+	}
+	if _, ok := tiers[own]; ok && own > 0 && own < stream.Replicas {
+		return own
+	}
+	return max(1, stream.Replicas)
+}
+
+func (c consumerCall) tierOf(cs *cluster.Stream, cfg *api.ConsumerConfig) int {
+	return consumerTier(c.svc.tiers(cs.Account()), cs.Config(), cfg)
+}
+
+// consumersByTier counts the consumers of a stream that this server delivers for.
+func consumersByTier(tiers map[int]api.AccountLimits, stream *api.StreamConfig, set *delivery.Set) map[int]int {
+	counts := make(map[int]int)
+	for _, one := range set.List() {
+		cfg := one.Config()
+		counts[consumerTier(tiers, stream, &cfg)]++
+	}
+	return counts
+}
+
+// discountOtherTiers raises the call's consumer limit by the number of the stream's consumers in other tiers, because
+// the set counts all of them. elsewhere is the number on other servers, which are all ephemeral.
+func (c consumerCall) discountOtherTiers(cs *cluster.Stream, set *delivery.Set, cfg *api.ConsumerConfig, elsewhere int) {
+	tiers := c.svc.tiers(cs.Account())
+	tier := consumerTier(tiers, cs.Config(), cfg)
+	if tiers[tier].MaxConsumers <= 0 {
+		return
+	}
+	counts := consumersByTier(tiers, cs.Config(), set)
+	counts[consumerTier(tiers, cs.Config(), &api.ConsumerConfig{})] += elsewhere
+	c.limits.MaxConsumers = tiers[tier].MaxConsumers
+	for other, n := range counts { // order: a sum
+		if other != tier {
+			c.limits.MaxConsumers += n
+		}
+	}
 }
 
 // countElsewhere passes to done the number of a stream's consumers on other servers, and the servers that did not answer.
@@ -145,4 +192,18 @@ func (c consumerCall) inheritMaxBatch(cs *cluster.Stream, q *api.ConsumerCreateR
 	}
 	cfg.MaxRequestBatch = limit
 	return nil
+}
+
+// inheritMaxAckPending gives a pull consumer without acknowledgements the stream's max_ack_pending, as nats-server does.
+// A push consumer would be refused with it, and that would include every watcher. An existing consumer is left unchanged.
+func inheritMaxAckPending(cs *cluster.Stream, cfg *api.ConsumerConfig) {
+	if cfg.AckPolicy != api.AckNone || cfg.DeliverSubject != "" || cfg.MaxAckPending != 0 {
+		return
+	}
+	if m := cs.Machine(); m != nil {
+		if e, ok := m.Consumers().Get(cfg.Name); ok && e.Config.MaxAckPending == 0 {
+			return
+		}
+	}
+	cfg.MaxAckPending = max(0, cs.Config().ConsumerLimits.MaxAckPending)
 }

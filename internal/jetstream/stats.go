@@ -85,6 +85,7 @@ func (s *Service) Followed(cs *cluster.Stream) (all []api.ConsumerInfo) {
 		var info *api.ConsumerInfo
 		if m.View(func(r storage.Reader) { info = m.Consumers().Info(r, cs.Name(), e, s.delivery.Now()) }) == nil {
 			info.Cluster = h.ClusterOf(true, e.Created)
+			info.NumPending = 0 // Only the leader reports it, because dashboards add it up over all servers.
 			all = append(all, *info)
 		}
 	}

@@ -50,6 +50,9 @@ func (a *accounts) serve(m *operatorMode) {
 	m.service = operator.Serve(m.accounts, operator.ServiceOptions{
 		Broker: a.broker, Cluster: a.cfg().Cluster.Name, Interval: a.cfg().Operator.ResolverInterval, Logger: a.log,
 		Describe: func() any { return a.front.Describe() }, Renew: a.changed,
+		Mappings: func(account string, hasJetStream bool) []broker.Mapping {
+			return defaultDomain(a.cfg(), account, hasJetStream)
+		},
 	})
 }
 

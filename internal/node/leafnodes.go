@@ -40,7 +40,7 @@ func (ln *leafNodes) options(c *config.Config) leaf.Options {
 		Domain: c.JetStream.Domain, JetStream: c.JetStream.Enabled, NoHeaders: c.Limits.NoHeaderSupport,
 		PayloadMax: c.Limits.MaxPayload, PendingMax: int(c.Limits.MaxPending), WriteDeadline: c.Limits.WriteDeadline,
 		PingInterval: c.Limits.PingInterval, PingMax: c.Limits.PingMax,
-		Reconnect: l.Reconnect, Isolate: l.Isolate, HasQuorum: ln.hasQuorum, APISharing: apiSharing(c),
+		Reconnect: l.Reconnect, Isolate: l.Isolate, HasQuorum: ln.hasQuorum, APISharing: ln.apiSharing(c),
 		Report:      ln.report,
 		HoldsWrites: func() bool { return n.cluster != nil && n.cluster.HoldsWrites() },
 	}
@@ -101,15 +101,20 @@ func (ln *leafNodes) hasQuorum() bool {
 
 // apiSharing decides, per account, whether this server answers JetStream API requests from leaf connections or forwards
 // its own requests over them. It covers only the accounts that default_js_domain maps to the empty domain.
-func apiSharing(c *config.Config) map[string]leaf.APISharing {
+func (ln *leafNodes) apiSharing(c *config.Config) map[string]leaf.APISharing {
 	roles := make(map[string]leaf.APISharing)
-	for _, a := range c.Accounts {
-		switch domain, listed := c.LeafNodes.DefaultDomains[a.Name]; {
-		case !listed || domain != "":
-		case c.JetStream.Enabled && a.JetStream != nil:
-			roles[a.Name] = leaf.APIServe
-		default:
-			roles[a.Name] = leaf.APIForward
+	for name, domain := range c.LeafNodes.DefaultDomains { // order: a map again
+		if domain != "" {
+			continue
+		}
+		serves := c.JetStream.Enabled
+		if a := c.Account(name); c.Operator == nil {
+			serves = serves && a != nil && a.JetStream != nil
+		} else if signed := ln.n.accounts.signed(); signed != nil && signed.Known(name) != nil {
+			serves = serves && signed.Known(name).Claims.Limits.IsJSEnabled()
+		}
+		if roles[name] = leaf.APIForward; serves {
+			roles[name] = leaf.APIServe
 		}
 	}
 	return roles
@@ -152,9 +157,9 @@ func (ln *leafNodes) stats() (all []monitor.Leaf) {
 
 // defaultDomain returns the subject mappings that send an account's JetStream requests to its default_js_domain. It
 // returns nil if the account has JetStream on this server or has no default domain.
-func defaultDomain(c *config.Config, a *config.Account) (all []broker.Mapping) {
-	domain := c.LeafNodes.DefaultDomains[a.Name]
-	if domain == "" || c.JetStream.Enabled && a.JetStream != nil {
+func defaultDomain(c *config.Config, account string, hasJetStream bool) (all []broker.Mapping) {
+	domain := c.LeafNodes.DefaultDomains[account]
+	if domain == "" || c.JetStream.Enabled && hasJetStream {
 		return nil
 	}
 	prefix := "$JS." + domain + ".API."

@@ -6,7 +6,6 @@ import (
 	"net"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/auth"
@@ -29,13 +28,7 @@ type clientStats struct {
 func (f clientStats) Addresses() monitor.Addresses {
 	c := f.cfg()
 	a := monitor.Addresses{Host: c.Host, Port: listenPort(f.front.Addr()), TLSRequired: c.TLS != nil && !c.AllowNonTLS}
-	if c.Cluster.Enabled() && !c.Cluster.NoAdvertise {
-		for _, u := range f.front.OwnURLs() {
-			if !strings.Contains(u, "://") {
-				a.ConnectURLs = append(a.ConnectURLs, u)
-			}
-		}
-	}
+	a.ConnectURLs = f.front.ConnectURLs()
 	return a
 }
 

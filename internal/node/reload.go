@@ -83,6 +83,7 @@ func unreloadable(old, next *config.Config) error {
 		{"the leafnodes address", leafAddress(old), leafAddress(next)},
 		{"kv console", old.Monitor.Console, next.Monitor.Console},
 		{"http", old.Monitor, next.Monitor},
+		{"default_js_domain in operator mode", fixedDomains(old), fixedDomains(next)},
 		{"prof_port", old.ProfPort, next.ProfPort},
 		{"system_account", old.SystemAccount, next.SystemAccount},
 		{"pid_file", old.PidFile, next.PidFile},
@@ -97,6 +98,14 @@ func unreloadable(old, next *config.Config) error {
 		}
 	}
 	return nil
+}
+
+// fixedDomains returns default_js_domain in operator mode, where it is applied only when an account's JWT arrives.
+func fixedDomains(c *config.Config) map[string]string {
+	if c.Operator == nil {
+		return nil
+	}
+	return c.LeafNodes.DefaultDomains
 }
 
 // fixedJetStream is what of JetStream cannot change. How much an account may store can.

@@ -48,7 +48,7 @@ func sharing(c *config.Config) map[string]broker.Sharing {
 // rename has subjects lead where the configuration says, and traces of messages as well.
 func rename(c *config.Config, b *broker.Broker) error {
 	for _, a := range c.Accounts {
-		if err := b.Account(a.Name).Map(broker.MappingsIn(c.Cluster.Name, append(mappings(a), defaultDomain(c, a)...))); err != nil {
+		if err := b.Account(a.Name).Map(broker.MappingsIn(c.Cluster.Name, append(mappings(a), defaultDomain(c, a.Name, a.JetStream != nil)...))); err != nil {
 			return fmt.Errorf("account %s: %w", a.Name, err)
 		}
 		b.Account(a.Name).TraceTo(a.MsgTrace.Dest, a.MsgTrace.Sampling)

@@ -87,6 +87,14 @@ func (s *Server) connectURLs(o *Options, kind string) []string {
 	return urls
 }
 
+// ConnectURLs is where clients reach the servers of the cluster, as INFO lists them.
+func (s *Server) ConnectURLs() []string {
+	o := s.options()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.connectURLs(o, auth.Standard)
+}
+
 // OwnURLs is where clients reach this server, as host:port, or ws://host:port for those that come by
 // WebSocket.
 func (s *Server) OwnURLs() []string {

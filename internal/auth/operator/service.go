@@ -50,6 +50,8 @@ type ServiceOptions struct {
 	Interval time.Duration // 0: DefaultInterval
 	// Describe names this server in answers.
 	Describe func() any
+	// Mappings returns the mappings that the configuration adds to those of an account's JWT. It may be nil.
+	Mappings func(account string, hasJetStream bool) []broker.Mapping
 	// Renew judges the connections of an account again.
 	Renew  func(account string)
 	Logger *slog.Logger
@@ -408,7 +410,10 @@ func (s *Service) rename(account string) {
 	var all []broker.Mapping
 	var trace jwt.MsgTrace
 	if a := s.accounts.Known(account); a != nil {
-		all = broker.MappingsIn(s.o.Cluster, mappings(a.Claims))
+		if all = mappings(a.Claims); s.o.Mappings != nil {
+			all = append(all, s.o.Mappings(account, a.Claims.Limits.IsJSEnabled())...)
+		}
+		all = broker.MappingsIn(s.o.Cluster, all)
 		if a.Claims.Trace != nil {
 			trace = *a.Claims.Trace
 		}

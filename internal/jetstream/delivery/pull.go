@@ -118,7 +118,7 @@ func parsePull(body []byte, reply string) (p consumer.Pull, refused string) {
 		return consumer.PullOf(&r, reply), ""
 	}
 	n, err := strconv.Atoi(string(body))
-	if err != nil {
+	if err != nil && string(body) != "+NXT" { // Older clients send that word to ask for one message.
 		return p, err.Error()
 	}
 	return consumer.Pull{Reply: reply, Batch: max(n, 1), Plain: true}, ""
