@@ -23,14 +23,20 @@ type stage struct {
 	*testing.T
 	dir    string
 	port   int
+	config string
 	server *embedded.Server
 	js     jetstream.JetStream
 	kv     jetstream.KeyValue
 }
 
 func newStage(t *testing.T, bucket jetstream.KeyValueConfig) *stage {
+	return newStageWith(t, "", bucket)
+}
+
+// newStageWith is newStage with more configuration for the server.
+func newStageWith(t *testing.T, config string, bucket jetstream.KeyValueConfig) *stage {
 	t.Parallel()
-	s := &stage{T: t, dir: t.TempDir()}
+	s := &stage{T: t, dir: t.TempDir(), config: config}
 	var err error
 	s.port, err = port.Take()
 	s.check(err)
@@ -56,7 +62,7 @@ func (s *stage) check(err error) {
 
 func (s *stage) startServer() {
 	var err error
-	s.server, err = embedded.Start(embedded.WithDir(filepath.Join(s.dir, "data")), embedded.WithConfig(fmt.Sprint("port: ", s.port)))
+	s.server, err = embedded.Start(embedded.WithDir(filepath.Join(s.dir, "data")), embedded.WithConfig(fmt.Sprintf("port: %d\n%s", s.port, s.config)))
 	s.check(err)
 }
 

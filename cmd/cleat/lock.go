@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/nats-io/nuid"
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
@@ -175,6 +176,10 @@ func startError(name string, err error) error {
 // whileLocked acquires a lock, calls fn, and releases the lock. A stop signal that arrives while waiting for the lock
 // cancels the wait. Once the lock is held, fn receives the given signals.
 func (k *client) whileLocked(cmd *cobra.Command, o lock.Options, handled []os.Signal, fn func(*clientRun, *lock.Lock, <-chan os.Signal) error) error {
+	// An unleased lock's key may be ephemeral, and a session survives a reconnect only under a name of its own.
+	if !cmd.Flags().Changed("connection-name") {
+		k.options.ConnectionName += " " + nuid.Next()
+	}
 	return k.run(func(ctx context.Context, r *clientRun, _ []string) error {
 		signals := make(chan os.Signal, 4)
 		signal.Notify(signals, child.StopSignals...)

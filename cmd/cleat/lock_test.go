@@ -216,3 +216,20 @@ func TestElectObserve(t *testing.T) {
 	s.start("c", "elect", "B", "k", "c")
 	s.await("observer", "\nc\n")
 }
+
+// A holder neither loses nor keeps its lock because the account has filled up.
+func TestLockInFullAccount(t *testing.T) {
+	s := newStageWith(t, "accounts { A { jetstream { max_file: 64KB }, users: [{user: a}] } }\nno_auth_user: a", jetstream.KeyValueConfig{History: 5})
+	holder := s.start("holder", "elect", "B", "k", "first", lockTTL)
+	s.await("holder", "first")
+	for size, n := 8192, 0; size > 0; n++ {
+		if _, err := s.kv.Put(t.Context(), fmt.Sprint("fill", n), make([]byte, size)); err != nil {
+			size /= 2
+		}
+	}
+	s.awaitRenewals(6)
+	s.check(holder.Process.Signal(syscall.SIGTERM))
+	if s.exits(holder, 0); s.file("holder") != "first\n" {
+		t.Error(s.file("holder"))
+	}
+}

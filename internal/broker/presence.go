@@ -53,7 +53,7 @@ type directory struct {
 // sharedName reports whether a connection name is empty or a tool's default name. Such a name does not identify one
 // client, so a second connection with it must not count as a reconnect.
 func sharedName(name string) bool {
-	return name == "" || name == "cleat CLI" || name == "HTTP API" || strings.HasPrefix(name, "NATS CLI")
+	return name == "" || name == "cleat CLI" || name == "cleat console" || name == "HTTP API" || strings.HasPrefix(name, "NATS CLI")
 }
 
 // arrive creates the client's presence, which identifies it as an owner of ephemeral keys. It runs when the client is

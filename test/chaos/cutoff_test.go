@@ -121,6 +121,7 @@ func TestCutOff(t *testing.T) {
 		kv := openServices(t, order[1].Connect(t))
 		f.start(order, i)
 		f.current(kv, time.Now(), time.Minute)
+		time.Sleep(time.Second) // A server announces only the watchers that have lasted a moment for failover.
 		network.Isolate(i, len(servers))
 		cut := time.Now()
 		f.current(kv, cut, 15*time.Second)

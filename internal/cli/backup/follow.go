@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 const (
@@ -216,6 +217,7 @@ func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
 	v, err := w.source.survey(ctx, f.Selection)
 	switch {
 	case err != nil:
+		natskv.Failover(f.Session.Conn.Conn, err, true)
 		return err, ctx.Err()
 	case !w.owns(v):
 		return nil, errOwnerChanged

@@ -190,12 +190,12 @@ func (c *contender) sleep(ctx context.Context, wake time.Time) bool {
 
 // transient reports whether a request that failed with err may succeed if it is retried, for example after a failover.
 func (c *contender) transient(err error) bool {
-	var refused *jetstream.APIError
+	var reply *jetstream.APIError
 	switch {
 	case c.client.Conn.IsClosed(), cli.ExitCode(c.client.Explain(err)) == cli.ExitAuth, errors.Is(err, nats.ErrMaxPayload):
 		return false
-	case errors.As(err, &refused):
-		return refused.ErrorCode == natskv.CodeUnavailable
+	case errors.As(err, &reply):
+		return reply.ErrorCode == natskv.CodeUnavailable
 	case errors.Is(err, nats.ErrNoResponders):
 		ctx, cancel := context.WithTimeout(context.Background(), c.client.Timeout)
 		defer cancel()
@@ -298,6 +298,16 @@ func (c *contender) writeGuard(ctx context.Context) error {
 	return c.swapMarker(ctx, guardSuffix, guard{ID: c.id, TTL: c.TTL, Leased: true}, c.lasting())
 }
 
+// releaseGuard empties the guard. A full account accepts only an empty marker that replaces an older revision, which
+// takes a purge if the bucket keeps history.
+func (c *contender) releaseGuard(ctx context.Context) error {
+	err := c.swap(ctx, &natskv.Entry{Key: c.Key + guardSuffix, Operation: kv.Delete})
+	if refused(err) && !natskv.Conflict(err) {
+		err = c.swap(ctx, &natskv.Entry{Key: c.Key + guardSuffix, Operation: kv.Purge})
+	}
+	return err
+}
+
 // renewed returns the time at which this contender sent its last confirmed renewal. Call it only while this contender
 // holds the lock.
 func (c *contender) renewed() time.Time {
@@ -380,7 +390,7 @@ func (c *contender) leave() error {
 		case c.owns():
 			err = c.attempts.Do(ctx, func(ctx context.Context) error { return c.swap(ctx, &natskv.Entry{Key: c.Key, Operation: kv.Delete}) })
 		case g.ID == c.id && g.TTL != 0:
-			err = c.attempts.Do(ctx, func(ctx context.Context) error { return c.swapMarker(ctx, guardSuffix, guard{ID: c.id}, nil) })
+			err = c.attempts.Do(ctx, c.releaseGuard)
 		default:
 			return nil
 		}

@@ -27,14 +27,14 @@ type lease struct {
 
 // leaseEnded reports whether a request failed because its lease, or the lease's bucket, does not exist.
 func leaseEnded(err error) bool {
-	refused, ok := errors.AsType[*jetstream.APIError](err)
-	return ok && (uint16(refused.ErrorCode) == api.ErrLeaseNotFound.ErrCode || refused.ErrorCode == jetstream.JSErrCodeStreamNotFound)
+	reply, ok := errors.AsType[*jetstream.APIError](err)
+	return ok && (uint16(reply.ErrorCode) == api.ErrLeaseNotFound.ErrCode || reply.ErrorCode == jetstream.JSErrCodeStreamNotFound)
 }
 
-// leaseRefused reports whether a lease request failed for a reason other than an outage.
-func leaseRefused(err error) bool {
-	if refused, ok := errors.AsType[*jetstream.APIError](err); ok {
-		return refused.ErrorCode != natskv.CodeUnavailable
+// refused reports whether a request failed for a reason other than an outage.
+func refused(err error) bool {
+	if reply, ok := errors.AsType[*jetstream.APIError](err); ok {
+		return reply.ErrorCode != natskv.CodeUnavailable
 	}
 	return errors.Is(err, nats.ErrNoResponders) || errors.Is(err, nats.ErrPermissionViolation) || errors.Is(err, cli.ErrDenied)
 }
@@ -60,7 +60,7 @@ func (c *contender) obtainLease(ctx context.Context) (err error) {
 			return errSlow
 		}
 	}
-	if leaseRefused(err) {
+	if refused(err) {
 		c.unleased = true
 		return nil
 	}
@@ -98,7 +98,7 @@ func (c *contender) restoreGuard() {
 		return
 	}
 	_ = c.attempts.Do(context.Background(), func(ctx context.Context) error { // The holder has to stop either way.
-		if err := c.read(ctx, c.Key+guardSuffix); err != nil || c.currentGuard().ID != "" {
+		if err := c.read(ctx, c.Key+guardSuffix); err != nil || c.guard.Revision != 0 {
 			return err
 		}
 		return c.writeGuard(ctx)
@@ -113,7 +113,7 @@ func (c *contender) revokeLease(ctx context.Context) error {
 	switch err := c.client.LeaseRequest(ctx, "REVOKE", c.Bucket, c.lease.id, nil, new(api.LeaseRevokeResponse)); {
 	case err == nil, leaseEnded(err):
 		c.lease = lease{}
-	case leaseRefused(err):
+	case refused(err):
 		c.lease.irrevocable = true
 	default:
 		return err

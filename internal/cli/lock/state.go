@@ -29,7 +29,7 @@ const (
 // guard is the body of the guard key.
 type guard struct {
 	ID     string        `json:"id"`
-	TTL    time.Duration `json:"ttl,omitempty"`    // 0 after a release
+	TTL    time.Duration `json:"ttl,omitempty"`    // 0 after a release before 0.4; later ones empty the guard
 	Sent   time.Duration `json:"sent,omitempty"`   // send time on an unleased holder's clock; needed if the ack is lost
 	Leased bool          `json:"leased,omitempty"` // the holder renews a lease instead of this key
 }
@@ -237,10 +237,10 @@ func (s *state) expiry() time.Time {
 	case g.ID != "":
 		return s.guard.since.Add(g.TTL)
 	case s.bucket.Info.Config.MaxAge > 0:
-		// The bucket's TTL has removed the guard. It is never shorter than a lock's, so the guard has already expired.
+		// The guard was released, or the bucket's TTL has removed it. That TTL is never shorter than a lock's.
 		return s.guard.since
 	}
-	// The guard is missing, but the holder may be alive, because compacting the bucket removes delete markers.
+	// If the key still has a claim, its holder may be alive, because compacting the bucket removes the guard.
 	return later(s.guard.since, s.value.since).Add(claimOf(s.value.Entry).ttl)
 }
 
