@@ -154,8 +154,8 @@ components:
     lastEventID:
       name: Last-Event-ID
       in: header
-      description: Resume a watch after this revision.
-      schema: {type: integer, format: int64, minimum: 0}
+      description: Resume a watch after this revision, or after the last id of an event stream.
+      schema: {type: string, pattern: "^[0-9]+(-[0-9a-z]+)?$"}
     inbox:
       name: Cleat-Inbox-Prefix
       in: header

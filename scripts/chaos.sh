@@ -33,6 +33,8 @@ cluster-replace   | -run TestChaosRollingReplacement -replacements $cycles -buck
 cluster-workers   | -run TestChaosWorkers -kills $cycles                                    | faults while workers share a durable consumer
 backup            | -tags backup -run TestBackup                                            | followers, servers and S3 fail, then all data is destroyed and restored; needs SeaweedFS
 locks             | -tags leases -run TestLocks                                             | eight cleat lock contenders for five minutes; holders are killed and paused, leaders are killed
+locks-mixed       | -tags leases -run TestLocks -released $PWD/bin/cleat-released           | the same with kills only, and half of the contenders from the release that make upgrade built
+cut-off           | -tags leases -run TestCutOff                                            | Go and JavaScript watchers and members on a server that is isolated; then all servers stop
 discovery         | -tags leases -run TestDiscovery                                         | Go, JavaScript and Python members are killed, after a rolling restart; needs nats-py
 linearizable      | -run TestLinearizableWith|TestStaleReads -kills $cycles -ops 100000     | faults on three servers, with a linearizability check
 linearizable-mix  | -run TestLinearizableMix -kills $cycles                                 | the same with five servers, every engine and every bucket operation

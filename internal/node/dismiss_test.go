@@ -2,6 +2,7 @@ package node
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -129,7 +130,19 @@ func TestCutOffServerDismissesClients(t *testing.T) {
 				c.partition.set(test.minority...)
 				time.Sleep(2500 * time.Millisecond)
 				c.expectOpen(true, dismissed)
-				time.Sleep(6 * time.Second)
+				for range 600 {
+					if time.Sleep(10 * time.Millisecond); !dismissed["member"].IsConnected() {
+						break
+					}
+				}
+				// A JavaScript client comes straight back at first.
+				again, err := c.wires.Dial(t.Context(), "10.0.0.1:4222")
+				c.check(err)
+				go io.WriteString(again, "CONNECT {\"lang\":\"nats.js\"}\r\nPUB $KV.B.m.js 0\r\n\r\n")
+				c.check(again.SetReadDeadline(time.Now().Add(2 * time.Second)))
+				_, err = io.Copy(io.Discard, again)
+				c.check(cmp.Or(err, again.Close()))
+				time.Sleep(2 * time.Second)
 				c.expectOpen(false, dismissed)
 
 				// A client that connects now stays, although its write is lost. It is dismissed once it can write again.

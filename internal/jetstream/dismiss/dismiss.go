@@ -15,6 +15,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -29,6 +30,9 @@ const (
 
 	// grace is how long a bucket may be without a leader before its clients are dismissed. It outlasts an election.
 	grace = 3 * time.Second
+
+	// retryWindow is how long after the first dismissals a client that may have come straight back is dismissed again.
+	retryWindow = 2 * time.Second
 
 	// forgetAfter is how long a session is remembered without an announcement, and a watch without a subscriber.
 	forgetAfter = 5 * AnnounceEvery
@@ -223,8 +227,18 @@ func (s *Service) trackOutages(now time.Time) {
 // stays, because it may have nowhere else to go.
 func (s *Service) cutOff(c *broker.Client, b bucket, now time.Time) bool {
 	since, ok := s.outages[b]
-	return ok && now.Sub(since) >= grace && c.Opened().Before(since)
+	if !ok || now.Sub(since) < grace {
+		return false
+	}
+	if retriesSameServer(c.Traits().Lang) {
+		since = since.Add(grace + retryWindow)
+	}
+	return c.Opened().Before(since)
 }
+
+// retriesSameServer reports whether a client library first reconnects to the server that it has just lost, although it
+// knows others. The JavaScript clients (nats.js, nats.ws and nats.deno) do.
+func retriesSameServer(lang string) bool { return strings.HasPrefix(lang, "nats.") }
 
 // wantsCurrent reports whether the watchers of a bucket expect to be current.
 func (s *Service) wantsCurrent(b bucket) bool {
@@ -235,6 +249,11 @@ func (s *Service) wantsCurrent(b bucket) bool {
 // stranded reports whether an outage concerns one of a client's sessions or remote watches.
 func (s *Service) stranded(c *broker.Client, r *reliance, now time.Time) bool {
 	for b := range r.sessions { // order: any will do
+		if s.cutOff(c, b, now) {
+			return true
+		}
+	}
+	for b := range r.registering { // order: any will do
 		if s.cutOff(c, b, now) {
 			return true
 		}
