@@ -100,6 +100,7 @@ func TestReplacedServerHandsOver(t *testing.T) {
 		c, volume := withoutVolume(t)
 		old := start(t, Options{FS: volume, Name: "n2", Route: c.route(c.newAddress(), c.routes...)})
 		eventually(t, "the buckets have moved", func() bool { return len(c.holders("one")) == 1 && len(c.holders("two")) == 2 })
+		eventually(t, "it is disconnected", func() bool { return len(old.PeerIDs()) == 0 })
 
 		// It has no claim to the name any more, however long its successor is down.
 		c.servers[2].Close()

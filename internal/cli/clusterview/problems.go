@@ -54,7 +54,7 @@ func (v *View) Problems(want Expectations) []Problem {
 	online, named, overQuota := 0, make(map[string]int), make(map[string]bool)
 	for _, s := range v.Servers {
 		if named[s.Name]++; named[s.Name] == 2 {
-			add(Warning, "several servers are named %s, and only one can be a member: stop the new one, or give it another server_name", s.Name)
+			add(Warning, "several servers are named %s, and only one can be a member: stop or rename the other, unless it is a replaced server that is handing over its buckets", s.Name)
 		}
 		switch {
 		case !s.Online && offline[s.Name] > 0:

@@ -64,6 +64,7 @@ func (ro *Roster) Maintain() {
 		if round%regreetRounds == 0 {
 			ro.peers.Regreet()
 			ro.peers.DropDowngraded()
+			ro.dismissPredecessors()
 		}
 	}
 }

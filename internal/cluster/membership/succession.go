@@ -71,9 +71,19 @@ func (ro *Roster) proposeReturn(c *meta.Return) {
 			log.Info("Readmitted a replaced server that has returned with its data")
 		default:
 			log.Warn("A replaced server has returned while its name is in use; it only hands over the streams that need it")
-			ro.peers.Transport.Reconnect(c.ID) // If none does, the next handshake tells it that it is removed.
 		}
 	}))
+}
+
+// dismissPredecessors disconnects the removed servers that share their name with a member, once no stream needs them.
+// Their next handshake tells them so.
+func (ro *Roster) dismissPredecessors() {
+	m := ro.host.Meta()
+	for _, id := range ro.peers.PeerIDs() {
+		if s := m.Server(id); s != nil && s.Removed && len(m.Named(s.Name)) > 0 && !ro.readmits(s) {
+			ro.peers.Transport.Reconnect(id)
+		}
+	}
 }
 
 // nameToRecord returns the name that the meta group should record for this server. That is its configured name, unless

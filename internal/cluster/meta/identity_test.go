@@ -87,6 +87,13 @@ func TestReplacedServerReturns(t *testing.T) {
 	}
 }
 
+func TestRecoveredServerIsNotReplaced(t *testing.T) {
+	m := named(t, Format, "a", "b", "a")
+	if r := do(t, m, KindRecover, &Recover{Cluster: 7, Server: 1}); r.Server.Removed || r.Server.Replaced {
+		t.Errorf("%+v", r.Server)
+	}
+}
+
 func TestDeadlock(t *testing.T) {
 	report := func(member, index uint64, restored bool, voters ...uint64) replica.Remains {
 		return replica.Remains{Member: member, LastTerm: 1, LastIndex: index, RolledBack: restored, Voters: voters}

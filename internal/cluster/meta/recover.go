@@ -67,7 +67,7 @@ func (m *Machine) recover(tx storage.Tx, c *Recover) *Result {
 	}
 	if self.Removed { // It was removed from the cluster that ends here.
 		member := *self
-		member.Removed, self = false, &member
+		member.Removed, member.Replaced, self = false, false, &member
 		m.mu.servers.put(tx, self)
 	}
 	for _, s := range m.mu.servers { // order: each alone
