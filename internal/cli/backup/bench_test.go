@@ -1,16 +1,19 @@
-//go:build unix
+//go:build linux
 
 package backup
 
 import (
+	"context"
 	"fmt"
-	"runtime/metrics"
+	"os/exec"
 	"testing"
 	"time"
+
+	"github.com/cleatkv/cleat/test/process"
 )
 
-// BenchmarkRestoreLongChain restores six hours of increments from an S3 server that takes 25 ms per request. The peak
-// memory includes the server and the S3 mock, which run in the same process.
+// BenchmarkRestoreLongChain runs `cleat backup restore` on six hours of increments, from an S3 server that takes 25 ms
+// per request.
 func BenchmarkRestoreLongChain(b *testing.B) {
 	const increments = 4320
 	r := newRigOn(b, b.TempDir())
@@ -21,12 +24,28 @@ func BenchmarkRestoreLongChain(b *testing.B) {
 		step()
 	}
 	w.close()
-	want := r.dump("B")
-	r.store = serveS3(b, r.dir, 25*time.Millisecond, false)
+	cleat, endpoint := must(process.Command())[0], "http://"+serveS3(b, r.dir, 25*time.Millisecond, false).Target.(*s3Target).host
+	var peak int64
+	var cpu time.Duration
 	for b.Loop() {
-		r.expect(time.Time{}, want)
+		cmd := exec.Command(cleat, "backup", "restore", "s3://bucket", "--endpoint", endpoint, "--no-sign-request", "--as=copy",
+			"--server", r.session.Conn.ConnectedUrl())
+		cmd.Env = []string{"AWS_EC2_METADATA_DISABLED=true", "HOME=" + b.TempDir(), "NATS_TIMEOUT=1m"}
+		r.ok(cmd.Start())
+		stop := background(r.ctx, func(ctx context.Context) { // The peak in rusage would include that of this process.
+			for pause(ctx, 50*time.Millisecond) {
+				_, most := process.RSS(cmd.Process.Pid)
+				peak = max(peak, most)
+			}
+		})
+		err := cmd.Wait()
+		stop()
+		r.ok(err)
+		if cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime(); r.dump("copy") != r.dump("B") {
+			b.Fatal("the restored bucket differs")
+		}
+		r.ok(r.js.DeleteKeyValue(r.ctx, "copy"))
 	}
-	mapped := []metrics.Sample{{Name: "/memory/classes/total:bytes"}} // It never shrinks.
-	metrics.Read(mapped)
-	b.ReportMetric(float64(mapped[0].Value.Uint64())/1e6, "peak-MB")
+	b.ReportMetric(float64(peak)/1e6, "peak-MB")
+	b.ReportMetric(cpu.Seconds(), "cpu-s")
 }

@@ -155,6 +155,10 @@ func (w *writer) copyArchive(t *track, snap *snapshot, p *positions) (uint64, er
 		return 0, failed
 	}
 	v := &visitor{consumer: func(c *archive.Consumer) {
+		if p != nil && p.consumers[c.Config.Durable].Config.Durable == "" {
+			w.notify(fmt.Sprintf("warning: %s: consumer %s is saved without its position, because it is new or this user cannot list it",
+				name, c.Config.Durable))
+		}
 		t.consumers, failed = "", cmp.Or(failed, out.Consumer(p.rewind(c, t.base.Created), at))
 	}}
 	v.message = func(m *storage.Message) error {

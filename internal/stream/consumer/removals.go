@@ -62,7 +62,7 @@ func NewRemovalFeed(log *RemovalLog, spec *Spec) *RemovalFeed {
 // Report puts the new events before the messages of a turn that c has just run. The client therefore knows why a
 // revision is missing when it receives the next one.
 func (f *RemovalFeed) Report(c *Consumer, t *Turn) {
-	if !c.bound || t.Err != nil {
+	if !c.bound || t.Err != nil || len(c.Filters()) > 0 { // Permissions may have narrowed it after checkRemovals.
 		return
 	}
 	var out []Out
