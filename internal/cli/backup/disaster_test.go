@@ -421,4 +421,7 @@ func TestRestoreSingleStreamBackups(t *testing.T) {
 	r.fails(r.restore(RestoreOptions{To: time.Now()}), "do not apply")
 	r.ok(os.Truncate(filepath.Join(r.dir, "KV_B", archiveNames[0]), 40))
 	r.fails(r.restore(RestoreOptions{As: "C"}), "restored nothing")
+	if report := must((&Store{Target: directory(r.dir)}).Verify(r.ctx)); report.Backups != 1 || len(report.Damage) != 1 {
+		t.Errorf("%+v", report)
+	}
 }

@@ -219,6 +219,8 @@ func (f *Follower) step(ctx context.Context, w *writer) (failed, err error) {
 	case err != nil:
 		natskv.Failover(f.Session.Conn.Conn, err, true)
 		return err, ctx.Err()
+	case !w.owns(v) && w.head.Owner == Owner{} && v.owner != Owner{}:
+		return nil, errors.New("the server has been upgraded, and now reports its cluster's identity")
 	case !w.owns(v):
 		return nil, errOwnerChanged
 	case len(v.streams) == 0 && (len(w.head.Streams) > 0 || !w.alone):

@@ -86,6 +86,24 @@ func (s *Store) planSingles(ctx context.Context, archives []string, o *RestoreOp
 	return points, nil
 }
 
+// verifySingles adds the single-stream backups in the target to a report.
+func (s *Store) verifySingles(ctx context.Context, r *Report) error {
+	archives, err := s.findSingles(ctx, "", 1)
+	if err != nil {
+		return err
+	}
+	for _, archive := range archives {
+		points, err := s.planSingles(ctx, []string{archive}, new(RestoreOptions))
+		if err := r.note(err); err != nil {
+			return err
+		}
+		for _, p := range points {
+			r.Backups, r.Files, r.Bytes = r.Backups+1, r.Files+2, r.Bytes+p.segment.Full.Size
+		}
+	}
+	return nil
+}
+
 // describeArchive reads an archive and returns what a manifest would say about it.
 func (s *Store) describeArchive(ctx context.Context, name, stream string, state *api.StreamState) (*file, error) {
 	r, err := openFile(ctx, s.Target, name)

@@ -39,6 +39,11 @@ func (s *Store) Verify(ctx context.Context) (*Report, error) {
 		return nil, err
 	}
 	r := &Report{Incomplete: []string{}, Partial: []string{}, Damage: []*DamageError{}}
+	if len(c.heads)+len(c.damaged) == 0 {
+		if err := s.verifySingles(ctx, r); err != nil {
+			return nil, err
+		}
+	}
 	for _, id := range slices.Sorted(maps.Keys(c.damaged)) {
 		r.Damage = append(r.Damage, c.damaged[id])
 	}

@@ -65,7 +65,7 @@ const (
 
 	FormatSettings = 11 // a bucket keeps the settings that an update does not name
 
-	FormatRestore = 11 // a bucket answers nothing until it is restored; promoting a mirror advances its revision
+	FormatRestore = 11 // promoting a mirror advances the bucket's revision; see stream.Configure
 )
 
 // FormatHeld is the oldest cluster format at which --hold-format can keep a cluster during an upgrade. docs/upgrade.md
@@ -92,6 +92,7 @@ var Protections = []Protection{
 	{FormatReadLeases, "read leases, which buckets cannot enable yet"},
 	{FormatLeaseScopes, "permission checks on leases that are atomic with the change, and the writer of a revocation"},
 	{FormatBareMembers, "rollback of values that are close to the size limit, which is refused until then"},
+	{FormatRestore, "fencing tokens that keep increasing when a mirror is promoted"},
 }
 
 // FormatOf returns the format that a stream with this configuration requires.
