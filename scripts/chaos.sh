@@ -11,6 +11,7 @@ cycles=${CYCLES:-100} mib=${MIB:-300}
 # name | flags of go test | description. A suite marked "root" needs root, loop devices and strace.
 suites="
 all               | -tags invariants                                                        | every suite that needs no root, with a few faults each
+production        |                                                                         | all features together, from an upgrade of 0.3 to the loss of the cluster; COUNT runs
 kill              | -run TestChaosKill -cycles $cycles                                      | kill -9 of a single server
 powercut          | -tags faults -run TestPowerCut -cuts $cycles                            | root: simulated power cuts on a real file system
 syncfail          | -tags faults -run TestSyncFailure                                       | root: an fsync fails, followed by a power cut
@@ -39,6 +40,10 @@ discovery         | -tags leases -run TestDiscovery                             
 linearizable      | -run TestLinearizableWith|TestStaleReads -kills $cycles -ops 100000     | faults on three servers, with a linearizability check
 linearizable-mix  | -run TestLinearizableMix -kills $cycles                                 | the same with five servers, every engine and every bucket operation
 "
+if [ "${1:-}" = production ]; then
+  scripts/released.sh 93eccc63 bin/cleat-0.3
+  CLEAT_COMPAT_SERVER="bin/cleat server" exec go test -v -count="${COUNT:-1}" -timeout 120m ./test/production -full-disk -released "$PWD/bin/cleat-0.3"
+fi
 while IFS= read -r line; do
   read -r name _ <<<"$line"
   if [ -n "$name" ] && [ "$name" = "${1:-}" ]; then

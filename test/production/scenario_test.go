@@ -1,0 +1,218 @@
+//go:build unix
+
+package production
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+var (
+	released = flag.String("released", "", "the `binary` of version 0.3, to start with a rolling upgrade from it")
+	fullDisk = flag.Bool("full-disk", false, "fill a server's disk; needs root on Linux")
+)
+
+// scenario is the operator's view: the cluster, its backup, and the applications that use it.
+type scenario struct {
+	*cluster
+	apps    *applications
+	target  string
+	backup  *program
+	metrics string // the backup's address
+}
+
+func TestProduction(t *testing.T) {
+	s := &scenario{cluster: newCluster(t)}
+	s.target, s.metrics = filepath.Join(s.dir, "backups"), address(t)
+	s.apps = newApplications(s.cluster)
+	defer s.apps.stop()
+	for _, step := range []struct {
+		name string
+		run  func()
+	}{
+		{"start", s.start},
+		{"rolling upgrade", s.upgrade},
+		{"new settings", s.enableSettings},
+		{"partition", s.partition},
+		{"replaced server", s.replaceServer},
+		{"full disk", s.fillDisk},
+		{"bad import", s.badImport},
+		{"loss of the cluster", s.loseCluster},
+	} {
+		began := time.Now()
+		step.run()
+		s.awaitHealthy()
+		s.apps.verify()
+		// The applications are redeployed, and declare their buckets again.
+		s.apps.stop()
+		s.apps.start()
+		if t.Logf("%s: %.0f s; %s", step.name, time.Since(began).Seconds(), s.apps); t.Failed() {
+			return
+		}
+	}
+}
+
+func (s *scenario) start() {
+	for _, server := range s.servers {
+		if *released != "" {
+			server.binary = *released
+		}
+		s.launch(server)
+	}
+	s.awaitHealthy()
+	for _, bucket := range []string{"orders", "config", "bank", "locks"} {
+		s.apps.declare(operator, bucket)
+	}
+	s.cli(operator, "put from 1000\nput to 0\n", "kv", "txn", "bank")
+	s.apps.start()
+	s.backup = s.background("backup", s.command(operator, "backup", "create", s.target, "--follow", "--interval", "1s", "--metrics", s.metrics))
+}
+
+func (s *scenario) upgrade() {
+	if *released == "" {
+		s.t.Log("skipped the upgrade; run make chaos SUITE=production")
+		return
+	}
+	for _, server := range s.servers {
+		s.await("ok-to-stop "+server.name, func() error { _, err := s.try(admin, "", "cluster", "ok-to-stop", server.name); return err })
+		server.stop(syscall.SIGTERM)
+		server.binary = s.binary
+		s.launch(server)
+		s.awaitHealthy()
+		s.apps.awaitProgress()
+	}
+}
+
+// enableSettings turns on what version 0.4 adds: grants, and defaults for new buckets.
+func (s *scenario) enableSettings() {
+	s.await("the new format", func() error {
+		out, err := s.try(admin, "", "cluster", "upgrade", "status", "-o", "jsonl")
+		if err == nil && !strings.Contains(out, `"inactive":[]`) {
+			err = errors.New(out)
+		}
+		return err
+	})
+	s.newSettings = true
+	for _, server := range s.servers {
+		s.configure(server)
+		server.signal(syscall.SIGHUP)
+		s.await(server.name+" to reload", func() error { return server.logged("Reloaded server configuration") })
+	}
+	s.cli(operator, "", "kv", "edit", "orders", "--retain", "24h", "--audit")
+	s.apps.declare(operator, "services")
+	s.cli(operator, "", "kv", "edit", "services", "--ephemeral", "members.>", "--session-ttl", "2s")
+	s.apps.stop()
+	s.apps.start()
+
+	if out, err := s.try(app, "", "kv", "put", "config", "color", "red"); err == nil {
+		s.t.Errorf("an application wrote to a bucket that it may only read: %s", out)
+	}
+}
+
+func (s *scenario) partition() {
+	victim := s.leaderOf("config")
+	s.network.isolate(victim.name)
+	s.awaitAlert(victim, "CleatUnhealthy")
+	s.apps.awaitProgress()
+	s.apps.verifyWatchers() // Including the one that was connected to the victim.
+	s.apps.verifyMembers()
+	s.network.isolate("")
+}
+
+func (s *scenario) replaceServer() {
+	victim := s.leaderOf("orders")
+	victim.stop(syscall.SIGKILL)
+	s.apps.awaitProgress()
+	s.wipe(victim)
+	s.launch(victim)
+}
+
+func (s *scenario) fillDisk() {
+	if !s.ownVolumes {
+		s.t.Log("skipped the full disk; run make chaos SUITE=production as root on Linux")
+		return
+	}
+	victim := s.leaderOf("orders")
+	filler, err := os.Create(filepath.Join(victim.data, "other-program"))
+	s.must(err)
+	zeros, err := os.Open("/dev/zero")
+	s.must(err)
+	if _, err := io.CopyN(filler, zeros, 2*volumeBytes); !errors.Is(err, syscall.ENOSPC) {
+		s.t.Fatalf("the disk did not fill: %v", err)
+	}
+	s.must(errors.Join(filler.Close(), zeros.Close()))
+	s.awaitAlert(victim, "CleatDiskFull")
+	s.apps.awaitProgress()
+	s.must(os.Remove(filler.Name()))
+}
+
+// badImport relies on the server's defaults: nobody asks for retention or audit on this bucket.
+func (s *scenario) badImport() {
+	s.apps.declare(operator, "catalog")
+	s.cli(operator, "apple: 3\npear: 4\n", "kv", "import", "catalog", "-", "--force")
+	good := s.cli(operator, "", "kv", "export", "catalog")
+	s.cli(operator, "apple: 0\nplum: 9\n", "kv", "import", "catalog", "-", "--force", "--prune", ">")
+	if log := s.cli(operator, "", "kv", "log", "catalog"); !strings.Contains(log, "plum") || !strings.Contains(log, operator) {
+		s.t.Errorf("the log does not show who imported what:\n%s", log)
+	}
+	s.apps.declare(operator, "catalog") // This must not discard the window.
+	s.cli(operator, "", "kv", "rollback", "catalog", "--to", "2", "--force")
+	if now := s.cli(operator, "", "kv", "export", "catalog"); now != good {
+		s.t.Errorf("after the rollback:\n%swant:\n%s", now, good)
+	}
+}
+
+// loseCluster follows the runbook in docs/backup.md. The backup process keeps running throughout.
+func (s *scenario) loseCluster() {
+	catalog := s.cli(operator, "", "kv", "export", "catalog")
+	saved := time.Now()
+	s.await("the backup to be current", func() error {
+		age, err := s.metric("http://"+s.metrics, "cleat_backup_age_seconds")
+		if err == nil && age+1 > time.Since(saved).Seconds() {
+			err = fmt.Errorf("it is %.1f s old", age)
+		}
+		return err
+	})
+	for _, server := range s.servers {
+		server.stop(syscall.SIGKILL)
+	}
+	s.apps.stop()
+	s.apps.forgetAfter(saved)
+	for _, server := range s.servers {
+		s.wipe(server)
+		s.launch(server)
+	}
+	s.await("the new cluster", func() error { _, err := s.try(admin, "", "cluster", "check", "--servers", "3"); return err })
+	s.cli(operator, "", "backup", "restore", s.target)
+	if now := s.cli(operator, "", "kv", "export", "catalog"); now != catalog {
+		s.t.Errorf("after the restore:\n%swant:\n%s", now, catalog)
+	}
+	s.apps.start()
+	if s.backup.exited() {
+		s.t.Error("the backup process has exited")
+	}
+}
+
+const volumeBytes = 512 << 20
+
+// mountVolume gives a directory a small file system of its own, if the test may.
+func mountVolume(t *testing.T, dir string) bool {
+	if !*fullDisk || runtime.GOOS != "linux" || os.Getuid() != 0 {
+		return false
+	}
+	if out, err := exec.Command("mount", "-t", "tmpfs", "-o", fmt.Sprint("size=", volumeBytes), "tmpfs", dir).CombinedOutput(); err != nil {
+		t.Fatalf("mount: %v: %s", err, out)
+	}
+	t.Cleanup(func() { exec.Command("umount", dir).Run() })
+	return true
+}
