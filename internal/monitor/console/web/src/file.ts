@@ -70,7 +70,9 @@ export async function parse(text: string): Promise<Map<string, Uint8Array>> {
     }
     let base64: unknown;
     if (yaml.isScalar(value)) {
-      if (isNull(value)) throw fail(key, `${name} has no value. Write "" for an empty value, and quote null or ~.`);
+      if (isNull(value) && (value.source || /^[^\s#]/.test(value.comment ?? value.commentBefore ?? ""))) {
+        throw fail(key, `${name} has no value. Write "" for an empty value, and quote null, ~ or a value that starts with #.`);
+      }
       if (value.tag !== tagPrefix + "binary") {
         found.set(name, encode(String(value.value)));
         continue;

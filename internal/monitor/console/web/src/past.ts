@@ -3,7 +3,7 @@ import { headers, nuid } from "@nats-io/nats-core";
 import { type Change, changesMax, same } from "./changes";
 import { parseDuration, plural } from "./format";
 import { matches } from "./session";
-import { type Bucket, compare, type Entry, now, openBucket, read } from "./store";
+import { type Bucket, compare, describeWriter, type Entry, now, openBucket, read, type Writer } from "./store";
 
 /** Moment names a state of a bucket. ago is in nanoseconds; without any field, it is the present. */
 export interface Moment {
@@ -33,10 +33,12 @@ interface Page {
   revision: number;
   time?: string;
   next?: string;
+  remaining?: { from: number; to?: number };
   oldest_revision?: number;
   oldest_time?: string;
   entries: {
     key: string; revision: number; created: string; value?: string; deleted?: boolean; leased?: boolean; erased?: boolean; expired?: boolean; ttl?: number;
+    purge?: boolean; writer?: Writer; message?: string; written_ttl?: string;
   }[];
 }
 
@@ -50,11 +52,12 @@ export function retentionOf(b: Bucket): string {
 export function parseMoment(text: string): Moment {
   const t = text.trim();
   if (/^\d+$/.test(t) && Number.isSafeInteger(Number(t))) return { revision: Number(t) };
-  const ago = t.endsWith("ago") && parseDuration(t.slice(0, -3).replaceAll(" ", ""));
+  const ago = t.endsWith("ago") && parseDuration(t.slice(0, -3).replaceAll(" ", "").replace("min", "m").replace(/days?/, "d"));
   if (ago) return { ago };
-  if (/^\d{4}-\d\d-\d\d[T ]\d\d:\d\d/.test(t)) {
-    const iso = t.replace(" ", "T");
-    const time = new Date(iso);
+  if (/^\d{4}[-/]\d\d[-/]\d\d[T ]\d\d:\d\d/.test(t)) {
+    const iso = t.replace(" ", "T").replaceAll("/", "-");
+    // Lists show local times to the second. Such a time stands for the end of its second, so that it includes its change.
+    const time = new Date(/T\d\d:\d\d:\d\d$/.test(iso) ? iso + ".999" : iso);
     // A Date has only milliseconds, so a complete RFC 3339 time goes to the server as it is.
     if (!isNaN(time.getTime())) return { time: /:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)$/.test(iso) ? iso : time.toISOString() };
   }
@@ -76,18 +79,56 @@ export async function readAt(b: Bucket, pattern: string, at: Moment): Promise<St
     if (p.error) throw new Error(`Cannot read ${b.name} at that moment: ${p.error.description}.`);
     at = p.time ? { revision: p.revision, time: p.time } : { revision: p.revision };
     for (const e of p.entries) {
-      const value = Uint8Array.from(atob(e.value ?? ""), (c) => c.charCodeAt(0));
-      bytes += value.length;
-      entries.push({
-        key: e.key, revision: e.revision, operation: e.deleted ? "DEL" : "PUT", created: new Date(e.created), size: value.length, value,
-        ttl: "", writer: "", message: "", expiry: false, lease: "", session: "", claim: "", erased: !!e.erased, expired: !!e.expired, leased: !!e.leased, remaining: e.ttl ?? 0,
-      });
+      entries.push(entryOf(e));
+      bytes += entries.at(-1)!.size;
     }
     if (!p.next || entries.length > changesMax || bytes > bytesMax) {
       return { at, entries, truncated: !!p.next, oldest: { revision: p.oldest_revision ?? 0, time: new Date(p.oldest_time ?? 0) } };
     }
     after = p.next;
   }
+}
+
+function entryOf(e: Page["entries"][number]): PastEntry {
+  const value = Uint8Array.from(atob(e.value ?? ""), (c) => c.charCodeAt(0));
+  return {
+    key: e.key, revision: e.revision, operation: e.purge ? "PURGE" : e.deleted ? "DEL" : "PUT", created: new Date(e.created), size: value.length, value,
+    ttl: e.written_ttl ?? "", writer: e.writer ? describeWriter(e.writer) : "", message: e.message ?? "", expiry: false, lease: "", session: "", claim: "",
+    erased: !!e.erased, expired: !!e.expired, leased: !!e.leased, remaining: e.ttl ?? 0,
+  };
+}
+
+/** historyMax is the number of a key's revisions that the console shows. */
+export const historyMax = 200;
+
+/** historyOf returns a key's newest revisions, newest first. unread is why those of the retention window are missing, or null. */
+export async function historyOf(b: Bucket, key: string): Promise<{ entries: Entry[]; unread: unknown }> {
+  let unread: unknown = null;
+  try {
+    if (retentionOf(b)) return { entries: await retainedHistory(b, key), unread };
+  } catch (err) {
+    unread = err;
+  }
+  const entries: Entry[] = [];
+  await read(b, { patterns: [key], what: "history" }, (e) => entries.unshift(e));
+  return { entries, unread };
+}
+
+async function retainedHistory(b: Bucket, key: string): Promise<Entry[]> {
+  const found: Entry[] = [];
+  // The server lists forward, so this reads growing ranges until it has enough.
+  for (let to = (await windowOf(b, key)).at.revision!, span = historyMax; to > 0 && found.length < historyMax; to -= span, span *= 4) {
+    let range: Entry[] = [];
+    for (let from = Math.max(1, to - span + 1); from <= to; ) {
+      const body = JSON.stringify({ changes: { from, to } });
+      const p = (await now().nc.request(`$JS.API.CLEAT.AT.${b.stream}.${b.prefix}${key}`, body, { timeout: 20_000 })).json<Page>();
+      if (!p.remaining) throw new Error(`Cannot read the retention window: ${p.error?.description ?? "a server needs an upgrade"}.`);
+      range = range.concat(p.entries.filter((e) => !e.erased).map(entryOf)).slice(-historyMax);
+      from = p.remaining.from > (p.remaining.to ?? 0) ? Infinity : p.remaining.from;
+    }
+    found.push(...range.reverse());
+  }
+  return found.slice(0, historyMax);
 }
 
 /** windowOf returns the current revision and the start of the window. It asks for a key that the pattern matches. */

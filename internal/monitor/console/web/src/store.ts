@@ -40,7 +40,8 @@ export function bucketOf(info: StreamInfo): Bucket | null {
   if (!stream.startsWith("KV_")) return null;
   const name = stream.slice(3);
   const origin = info.config.mirror?.name.replace(/^KV_/, "");
-  return { name, stream, prefix: `$KV.${origin ?? name}.`, info, mirror: origin !== undefined };
+  const renamed = Boolean(info.config.mirror?.subject_transforms?.length);
+  return { name, stream, prefix: `$KV.${(!renamed && origin) || name}.`, info, mirror: origin !== undefined };
 }
 
 export interface Listing {
@@ -108,6 +109,8 @@ export interface Settings {
   markerTTL: number;
   maxBytes: number;
   maxValueSize: number;
+  retain: string; // the length of the retention window, or ""
+  audit: boolean;
 }
 
 export function settingsOf(b: Bucket): Settings {
@@ -122,6 +125,8 @@ export function settingsOf(b: Bucket): Settings {
     markerTTL: (c as { subject_delete_marker_ttl?: number }).subject_delete_marker_ttl ?? 0,
     maxBytes: c.max_bytes,
     maxValueSize: c.max_msg_size ?? -1,
+    retain: c.metadata?.["cleat.retain"] ?? "",
+    audit: c.metadata?.["cleat.audit"] === "true",
   };
 }
 
@@ -137,6 +142,17 @@ function changeable(s: Settings) {
   };
 }
 
+/** metadataOf returns a bucket's metadata with the retention window and audit of the settings. */
+function metadataOf(s: Settings, old: Record<string, string> = {}): Record<string, string> {
+  const metadata = { ...old };
+  if (s.storage === "rocksdb") metadata["cleat.storage"] = "rocksdb";
+  // The server keeps a setting that an update omits, so one is turned off explicitly.
+  if (s.retain || old["cleat.retain"]) metadata["cleat.retain"] = s.retain;
+  if (s.audit || old["cleat.audit"]) metadata["cleat.audit"] = String(s.audit);
+  if (!s.retain) delete metadata["cleat.retain_bytes"];
+  return metadata;
+}
+
 export async function createBucket(s: Settings): Promise<void> {
   const config = {
     ...changeable(s),
@@ -150,7 +166,7 @@ export async function createBucket(s: Settings): Promise<void> {
     allow_direct: true,
     allow_rollup_hdrs: true,
     deny_delete: true,
-    ...(s.storage === "rocksdb" ? { metadata: { "cleat.storage": "rocksdb" } } : {}),
+    metadata: metadataOf(s),
   };
   await now().jsm.streams.add(config as Partial<StreamConfig> & { name: string });
 }
@@ -158,7 +174,9 @@ export async function createBucket(s: Settings): Promise<void> {
 export async function editBucket(b: Bucket, s: Settings): Promise<void> {
   // The server refuses a duplicate window that is longer than the TTL.
   const duplicate_window = Math.min(b.info.config.duplicate_window, s.ttl || Infinity);
-  await now().jsm.streams.update(b.stream, { ...changeable(s), duplicate_window } as Partial<StreamUpdateConfig>);
+  const was = settingsOf(b);
+  const metadata = s.retain === was.retain && s.audit === was.audit ? {} : { metadata: metadataOf(s, (await openBucket(b.name)).info.config.metadata) };
+  await now().jsm.streams.update(b.stream, { ...changeable(s), ...metadata, duplicate_window } as Partial<StreamUpdateConfig>);
 }
 
 export async function deleteBucket(b: Bucket): Promise<void> {
@@ -186,7 +204,7 @@ function lifetimeOf(h: MsgHdrs | undefined): Pick<Entry, "ttl" | "expiry" | "lea
   return { ttl: value("Nats-TTL"), expiry: value("Nats-Marker-Reason") === "MaxAge", lease: value(leaseHeader), session: value("Cleat-Session"), claim: value("Cleat-Lock") };
 }
 
-interface Writer {
+export interface Writer {
   account: string;
   user: string;
   connection: string;
@@ -204,7 +222,7 @@ function attributionOf(b: Bucket, h: MsgHdrs | undefined): Pick<Entry, "writer" 
   return { writer: "", message: "" };
 }
 
-function describeWriter(w: Writer): string {
+export function describeWriter(w: Writer): string {
   if (w.via === "server") return "the server";
   if (w.via === "source") return `source ${w.connection}`;
   const user = w.user ? `${w.user}@${w.account}` : `anonymous in ${w.account}`;
@@ -279,6 +297,8 @@ export interface Page {
 export const pageSize = 100_000;
 
 export async function page(b: Bucket, pattern: string, offset: number, tries = 5): Promise<Page> {
+  // The server would compare such a token literally, and so match nothing.
+  if (/[^.][*>]|[*>][^.]/.test(pattern)) throw new Error(`Invalid filter "${pattern}". * and > stand for whole tokens between dots, as in shop.>; to find any text, omit them.`);
   const r = await now().nc.request(
     `$JS.API.STREAM.INFO.${b.stream}`,
     JSON.stringify({ subjects_filter: b.prefix + pattern, offset }),

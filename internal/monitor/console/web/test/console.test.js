@@ -305,6 +305,8 @@ step("keys are found by wildcards, and by what is in them", async () => {
   await field.fill("people.*");
   await row(bob, "app.name").waitFor({ state: "detached" });
   await row(bob, "people.ada").waitFor();
+  await field.fill("people/>");
+  await see(bob, "Invalid filter");
   await field.fill("web sh");
   await see(bob, "No matches");
   await bob.getByLabel("in values").check();
@@ -447,6 +449,7 @@ step("an import refuses YAML that would lose text, and a nonstandard key survive
   };
   for (const [text, problem] of [
     ["a: 1\npassword: !secret x", "Line 2: unsupported YAML tag !secret"],
+    ["blank:\ncolor: #ff0000", "Line 2: color has no value"],
     ["a: ! b", "Line 1: unsupported YAML tag !."],
     ["a: &more words", "&more is a YAML anchor"],
     ['"user:1": x', 'invalid key "user:1"'],
@@ -604,6 +607,30 @@ step("the timeline names writers, shows any moment, and rolls back after a previ
   await control("check-large");
   await page.context().close();
   await other.context().close();
+});
+
+step("retention and audit are turned on in the settings, and the history then reads the window", async () => {
+  const page = await as("ada");
+  await button(page, "New bucket").click();
+  await page.getByLabel("Name").fill("kept");
+  await page.locator("input[name=history]").fill("1");
+  await button(page, "Create").click();
+  await saveNew(page, "host", "good");
+  await button(page, "Settings").click();
+  await page.getByLabel("Retention window").fill("1h");
+  await page.getByLabel("Audit").check();
+  await button(page, "Save").click();
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+  await button(page, "Edit").click();
+  await write(page, "bad");
+  await button(page, "Review").click();
+  await button(page, "Save").click();
+  await page.getByText("History", { exact: true }).click();
+  await page.locator(".history .writer", { hasText: "ada@APP" }).waitFor();
+  await button(page, "Restore").click();
+  await page.getByRole("dialog").getByRole("button", { name: "Restore" }).click();
+  await row(page, "host").getByText("good").waitFor();
+  await page.context().close();
 });
 
 step("a system user lands on the cluster view, which shows each server's file system", async () => {

@@ -140,7 +140,7 @@ function OpenByName() {
   );
 }
 
-const fresh: Settings = { name: "", description: "", history: 10, replicas: 1, storage: "file", ttl: 0, markerTTL: 0, maxBytes: -1, maxValueSize: -1 };
+const fresh: Settings = { name: "", description: "", history: 10, replicas: 1, storage: "file", ttl: 0, markerTTL: 0, maxBytes: -1, maxValueSize: -1, retain: "", audit: false };
 
 const units: Record<string, number> = { "": 1, K: 1 << 10, M: 1 << 20, G: 2 ** 30, T: 2 ** 40 };
 
@@ -185,6 +185,8 @@ export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onD
         markerTTL: nanosOf(text("markerTTL")),
         maxBytes: bytesOf(text("maxBytes")),
         maxValueSize: bytesOf(text("maxValueSize")),
+        retain: text("retain") === s.retain ? s.retain : nanosOf(text("retain")) ? duration(nanosOf(text("retain"))) : "",
+        audit: d.has("audit"),
       };
       if (!validBucket.test(next.name)) throw new Error("A bucket name can contain only letters, digits, _ and -.");
       if (bucket) {
@@ -217,6 +219,10 @@ export function BucketForm({ bucket, onDelete, onClose }: { bucket?: Bucket; onD
             <Field label="Max size" hint="Such as 500M or 10G. Empty: no limit"><input name="maxBytes" defaultValue={shownBytes(s.maxBytes)} /></Field>
             <Field label="Max value size" hint="Such as 64K or 1M. Empty: the server's limit"><input name="maxValueSize" defaultValue={shownBytes(s.maxValueSize)} /></Field>
           </div>
+          <Field label="Retention window" hint="Keeps overwritten and deleted values this long, such as 24h. Shortening or clearing it discards them">
+            <input name="retain" defaultValue={s.retain} />
+          </Field>
+          <label class="check"><input type="checkbox" name="audit" defaultChecked={s.audit} />Audit: record who makes each change</label>
           {!bucket && (
             <Field label="Storage">
               <select name="storage">

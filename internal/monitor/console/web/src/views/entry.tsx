@@ -3,9 +3,10 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import { type Change, live, same } from "../changes";
 import { copy, save } from "../file";
 import { duration, exact, parseDuration, plural, size, span } from "../format";
+import { historyMax, historyOf } from "../past";
 import { href, unsaved } from "../route";
 import { tell } from "../session";
-import { type Bucket, Conflict, type Entry, get, mayWrite, read, settingsOf, validKey, Watch, write } from "../store";
+import { type Bucket, Conflict, type Entry, get, mayWrite, settingsOf, validKey, Watch, write } from "../store";
 import { check, decode, encode, indent, type Kind, kindOf, kindOfText, nameOfKind } from "../text";
 import type { Editor } from "../parts/code";
 import { Difference, Value } from "../parts/text";
@@ -117,10 +118,11 @@ function ttlOf(entry: Entry | null): string {
 }
 
 /** ttlHeader is the inverse. */
-function ttlHeader(ttl: string): string {
+function ttlHeader(b: Bucket, ttl: string): string {
   if (ttl === "never") return ttl;
   const lives = parseDuration(ttl);
   if (lives === null) throw new Error(`Invalid TTL "${ttl}". Use a form such as 90s, 15m, 24h or 7d.`);
+  if (lives && lives < shortest(b)) throw new Error(`The TTL must be at least ${span(shortest(b))}. To allow a shorter one, lower the marker TTL.`);
   return lives ? `${Math.ceil(lives / 1e9)}s` : "";
 }
 
@@ -129,9 +131,10 @@ function Expiry({ entry }: { entry: Entry }) {
   return lives ? <span>expires at {exact(new Date(entry.created.getTime() + lives / 1e6))}</span> : null;
 }
 
-// The server lengthens a shorter time to live to that of markers.
-function shortest(b: Bucket): string {
-  return span(settingsOf(b).markerTTL || 1e9);
+/** shortest is the shortest TTL, in nanoseconds. A bucket with history would extend a shorter one to its marker TTL. */
+function shortest(b: Bucket): number {
+  const { history, markerTTL } = settingsOf(b);
+  return (history !== 1 && markerTTL) || 1e9;
 }
 
 const kinds: Kind[] = ["text", "json", "yaml"];
@@ -208,7 +211,7 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
   const store = () =>
     action.run(async () => {
       try {
-        own.current = await write(p.bucket, p.name, draft!, seen?.revision ?? 0, ttlHeader(ttl), live(seen)?.lease);
+        own.current = await write(p.bucket, p.name, draft!, seen?.revision ?? 0, ttlHeader(p.bucket, ttl), live(seen)?.lease);
       } catch (err) {
         if (!(err instanceof Conflict)) throw err;
         // The watch tells it as well, perhaps a moment later.
@@ -280,7 +283,7 @@ function Edit(p: { bucket: Bucket; name: string; base: Entry | null; current: En
             <p class={wrong ? "check bad" : "check quiet"} role="status">{wrong ?? (kind === "text" ? "" : `Valid ${nameOfKind[kind]}`)}</p>
           </>
         )}
-        {p.bucket.info.config.allow_msg_ttl && <Field label="TTL" hint={`At least ${shortest(p.bucket)}. Empty: the bucket's TTL`}><input value={ttl} onInput={(e) => setTTL(e.currentTarget.value)} /></Field>}
+        {p.bucket.info.config.allow_msg_ttl && <Field label="TTL" hint={`At least ${span(shortest(p.bucket))}. Empty: the bucket's TTL`}><input value={ttl} onInput={(e) => setTTL(e.currentTarget.value)} /></Field>}
       </div>
       {draft && (
         <>
@@ -348,11 +351,8 @@ function Fresh({ bucket, chosen, onClose }: { bucket: Bucket; chosen: { key: str
 }
 
 function History(p: { bucket: Bucket; name: string; latest: Entry | null; writable: boolean }) {
-  const { value, error } = useLoad(async () => {
-    const all: Entry[] = [];
-    await read(p.bucket, { patterns: [p.name], what: "history" }, (e) => all.push(e));
-    return all.reverse();
-  }, [p.name, p.latest?.revision]);
+  const { value: history, error } = useLoad(() => historyOf(p.bucket, p.name), [p.name, p.latest?.revision]);
+  const value = history?.entries;
   const [pair, setPair] = useState<{ from: number | null; to: number | null }>({ from: null, to: null });
   const [back, setBack] = useState<Change | null>(null);
   if (!value) return <Problem error={error} />;
@@ -364,7 +364,8 @@ function History(p: { bucket: Bucket; name: string; latest: Entry | null; writab
   const names = { PUT: "put", DEL: "delete", PURGE: "purge" };
   return (
     <>
-      <Problem error={error} />
+      <Problem error={error ?? history.unread} />
+      {value.length === historyMax && <p class="quiet">These are the newest {historyMax} revisions. For all, run <code>cleat kv history</code>.</p>}
       <table class="history">
         <thead><tr><th>Revision</th><th>Operation</th><th>Age</th>{audited && <th>Writer</th>}<th class="number wide">Size</th><th>From</th><th>To</th><th /></tr></thead>
         <tbody>
@@ -378,8 +379,8 @@ function History(p: { bucket: Bucket; name: string; latest: Entry | null; writab
               <td><input type="radio" name="from" aria-label={`Compare from revision ${e.revision}`} checked={e === from} onChange={() => setPair({ from: e.revision, to: to.revision })} /></td>
               <td><input type="radio" name="to" aria-label={`Compare to revision ${e.revision}`} checked={e === to} onChange={() => setPair({ from: from?.revision ?? null, to: e.revision })} /></td>
               <td>
-                {p.writable && e !== value[0] && e.operation === "PUT" && (
-                  <button type="button" class="plain" onClick={() => setBack({ key: p.name, before: value[0]!, after: e.value, ttl: e.ttl })}>Restore</button>
+                {p.writable && e.revision !== p.latest?.revision && e.operation === "PUT" && (
+                  <button type="button" class="plain" onClick={() => setBack({ key: p.name, before: p.latest, after: e.value, ttl: e.ttl })}>Restore</button>
                 )}
               </td>
             </tr>
@@ -393,7 +394,7 @@ function History(p: { bucket: Bucket; name: string; latest: Entry | null; writab
         </>
       ) : (
         <>
-          <p class="quiet">{p.bucket.info.config.max_msgs_per_subject === 1 ? "This bucket keeps only the latest value. Increase History in its settings to keep more." : `There is no earlier revision. The bucket keeps up to ${plural(p.bucket.info.config.max_msgs_per_subject, "revision")} per key.`}</p>
+          <p class="quiet">{p.bucket.info.config.max_msgs_per_subject === 1 ? "This bucket keeps only the latest value. To keep more, set History or a retention window in its settings." : `There is no earlier revision. The bucket keeps up to ${plural(p.bucket.info.config.max_msgs_per_subject, "revision")} per key.`}</p>
           <Value value={to.value} />
         </>
       )}

@@ -21,7 +21,7 @@ export function TimelineView({ name, at }: { name: string; at: string | null }) 
       <main>
         <Empty title={`${name} has no retention window`}>
           <p>A retention window keeps overwritten and deleted values, so that you can see and restore any moment inside it.</p>
-          <p class="quiet">Start one with <code>cleat kv edit {name} --retain 24h</code></p>
+          <p class="quiet">Start one in the bucket's settings, or with <code>cleat kv edit {name} --retain 24h</code></p>
           {back}
         </Empty>
       </main>
@@ -71,7 +71,7 @@ function Timeline({ bucket, at }: { bucket: Bucket; at: string | null }) {
           <span>retention {retentionOf(bucket)}</span>
           {oldest && <span>oldest moment {exact(oldest.time)}</span>}
           {!bucket.mirror && bucket.info.config.metadata?.["cleat.audit"] !== "true" && (
-            <span title={`Enable it with: cleat kv edit ${bucket.name} --audit`}>audit is off, so writers are not recorded</span>
+            <span title={`Enable it in the bucket's settings, or with: cleat kv edit ${bucket.name} --audit`}>audit is off, so writers are not recorded</span>
           )}
         </p>
         <form class="tools" onSubmit={submit}>
