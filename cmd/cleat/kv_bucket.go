@@ -155,7 +155,7 @@ func (k *kvCommand) addCommand() *cobra.Command {
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: k.run(func(ctx context.Context, r *clientRun, args []string) error {
 			cfg := b.config(args[0])
-			kv, err := r.JS.CreateKeyValue(ctx, cfg)
+			kv, err := r.createBucket(ctx, cfg)
 			if errors.Is(err, jetstream.ErrBucketExists) {
 				return r.explainExists(ctx, cfg)
 			}

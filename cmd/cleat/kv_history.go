@@ -28,7 +28,7 @@ The table includes the revisions in the bucket's retention window. The formats o
 	}
 	cli.Negatable(cmd.Flags(), &retained, "retained", false, "include the revisions in the retention window")
 	cmd.RunE = k.run(func(ctx context.Context, r *clientRun, args []string) error {
-		b, err := natskv.Open(ctx, r.JS, args[0])
+		b, err := r.openAsClient(ctx, args[0])
 		if err != nil {
 			return kvclient.Explain(err, args[0], args[1])
 		}
@@ -136,6 +136,9 @@ func (r *clientRun) revert(ctx context.Context, bucket, key string, revision uin
 	old, err := r.Get(ctx, b, key, revision)
 	if err != nil {
 		return kvclient.ExplainRevision(err, bucket, key, revision)
+	}
+	if old.TTL != "" && old.TTL != "never" {
+		note(fmt.Sprintf("warning: revision %d had a TTL of %s, which revert does not restore", revision, old.TTL))
 	}
 	if !force {
 		r.out.Printf("Revision: %d\n\n%s\n\n", old.Revision(), r.excerpt(old))

@@ -235,11 +235,15 @@ func (r *clientRun) listKeys(ctx context.Context, bucket, filter string, f lsFla
 		}
 		return r.showList(bucket, project(all, newKeyRecord), f)
 	}
+	b, err := r.openAsClient(ctx, bucket)
+	if err != nil {
+		return kvclient.Explain(err, bucket, filter)
+	}
 	// Only the plain list is written as it arrives: the others need all of it, to sort or to align.
 	stream := !f.sort && !f.verbose && !r.out.Structured()
 	var found []keyRecord
 	streamed := false
-	err := r.ScanBucket(ctx, bucket, filter, kvclient.WatchOptions{SkipDeletes: true, NoValues: !values}, func(e jetstream.KeyValueEntry) error {
+	err = r.Scan(ctx, b, filter, kvclient.WatchOptions{SkipDeletes: true, NoValues: !values}, func(e jetstream.KeyValueEntry) error {
 		if stream {
 			streamed = true
 			r.out.Printf("%s\n", e.Key())
@@ -249,7 +253,7 @@ func (r *clientRun) listKeys(ctx context.Context, bucket, filter string, f lsFla
 		return nil
 	})
 	if err != nil || streamed {
-		return err
+		return kvclient.Explain(err, bucket, filter)
 	}
 	return r.showList(bucket, found, f)
 }

@@ -122,9 +122,10 @@ type PastEntry struct {
 	TTL     time.Duration `json:"ttl,omitempty"`     // remaining per-key TTL; -1: it never expires
 
 	// Only a list of changes has these fields.
-	Purge   bool    `json:"purge,omitempty"` // the delete marker is that of a purge or an expiry
-	Writer  *Writer `json:"writer,omitempty"`
-	Message string  `json:"message,omitempty"`
+	Purge      bool    `json:"purge,omitempty"` // the delete marker is that of a purge or an expiry
+	Writer     *Writer `json:"writer,omitempty"`
+	Message    string  `json:"message,omitempty"`
+	WrittenTTL string  `json:"written_ttl,omitempty"` // the Nats-TTL header
 }
 
 // Errors of point-in-time reads.

@@ -178,6 +178,7 @@ func (c keysCall) changesPage(m *stream.Stream, a *changelog.Archive, req *api.R
 				e.Message = strings.TrimSpace(string(value))
 			}
 		}
+		e.WrittenTTL = string(header.Get(rec.Header, header.TTL))
 		if req.NoValues {
 			e.Value = nil
 		}

@@ -14,7 +14,8 @@ import (
 type Entry struct {
 	Writer  *api.Writer // nil if none was recorded
 	Message string
-	Erased  bool // a purge has erased the value from the retention window
+	TTL     string // the Nats-TTL header
+	Erased  bool   // a purge has erased the value from the retention window
 
 	bucket string
 	entry  natskv.Entry
@@ -51,7 +52,8 @@ func (e *Entry) Operation() jetstream.KeyValueOp {
 }
 
 func newEntry(bucket string, e *natskv.Entry) *Entry {
-	return &Entry{Writer: api.ParseWriter(e.Header.Get(api.HeaderWriter)), Message: e.Header.Get(api.HeaderMessage), bucket: bucket, entry: *e}
+	return &Entry{Writer: api.ParseWriter(e.Header.Get(api.HeaderWriter)), Message: e.Header.Get(api.HeaderMessage),
+		TTL: e.Header.Get(jetstream.MsgTTLHeader), bucket: bucket, entry: *e}
 }
 
 func pastEntry(bucket string, e *api.PastEntry) *Entry {
@@ -61,6 +63,6 @@ func pastEntry(bucket string, e *api.PastEntry) *Entry {
 	} else if e.Deleted {
 		op = kv.Delete
 	}
-	return &Entry{Writer: e.Writer, Message: e.Message, Erased: e.Erased, bucket: bucket,
+	return &Entry{Writer: e.Writer, Message: e.Message, TTL: e.WrittenTTL, Erased: e.Erased, bucket: bucket,
 		entry: natskv.Entry{Key: e.Key, Value: e.Value, Revision: e.Revision, Created: e.Created, Operation: op}}
 }
