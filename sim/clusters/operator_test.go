@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"flag"
 	"fmt"
 	"net"
 	"net/url"
@@ -38,6 +39,9 @@ func TestOperator(t *testing.T) {
 	defer func(faults string) { *only = faults }(*only)
 	*only = "operator"
 	for i, name := range sorted(procedures) {
+		if !slices.Contains(chosenProcedures(), name) {
+			continue
+		}
 		script(t, uint64(i+1), []int{3, 5}[i%2], func(t *testing.T, w *world) {
 			b := &bucket{Bucket: kv.Bucket{Name: "b", Engine: "file", History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
 			b.history = &history{bucket: b.Name, keep: 1}
@@ -185,9 +189,18 @@ var procedures = map[string]func(*operator){
 	"restore":     (*operator).restoreAcrossRescale,
 }
 
+var onlyProcedures = flag.String("procedures", "", "only these procedures of the operator, separated by commas")
+
+func chosenProcedures() []string {
+	if *onlyProcedures == "" {
+		return sorted(procedures)
+	}
+	return strings.Split(*onlyProcedures, ",")
+}
+
 // operate performs procedures, one at a time, until the faults end.
 func (a *actor) operate() {
-	o, names := &operator{a}, sorted(procedures)
+	o, names := &operator{a}, chosenProcedures()
 	for o.awaitHealthy(a.w.hosts...) && time.Now().Before(a.end) {
 		name := names[a.random.IntN(len(names))]
 		a.w.note("operator: %s", name)
