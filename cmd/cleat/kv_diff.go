@@ -93,6 +93,9 @@ import reads. With --at, the first bucket is read as it was at that moment, and 
 			if err != nil {
 				return err
 			}
+			for _, bucket := range slices.Compact(slices.Clone(args)) {
+				r.warnOfHiddenKeys(ctx, bucket, pattern)
+			}
 			for _, key := range erased { // Its old value is unknown, so it must not appear as added.
 				delete(after, key)
 			}

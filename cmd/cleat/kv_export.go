@@ -44,6 +44,7 @@ transactions only. During an outage the file keeps its last content.`,
 			if err != nil {
 				return err
 			}
+			r.warnOfHiddenKeys(ctx, args[0], patternOf(args))
 			if watch {
 				return exportOnChange(ctx, &kvclient.Follower{Client: r.Client, Bucket: args[0], Filter: patternOf(args),
 					Debounce: debounce, Notify: note}, format, file)
@@ -125,4 +126,12 @@ func (r *clientRun) export(bucket string, keys keyfile.Keys, format keyfile.Form
 			Hints: append(firstLines(omitted), "YAML and JSON hold any value, and a backup includes every key: cleat backup --help")}
 	}
 	return err
+}
+
+// warnOfHiddenKeys says so if the user's grants may leave keys out of the result. It ignores errors, because the read
+// itself reports them.
+func (r *clientRun) warnOfHiddenKeys(ctx context.Context, bucket, pattern string) {
+	if all, err := r.ReadsAll(ctx, bucket, pattern); !all && err == nil {
+		note("warning: the result may be incomplete, because the user may not read all keys that match " + pattern + " in bucket " + bucket)
+	}
 }

@@ -72,6 +72,11 @@ alone and reported.`,
 			if err != nil {
 				return err
 			}
+			if prune != "" {
+				if err := r.RequireAll(ctx, args[0], prune, "--prune"); err != nil {
+					return err
+				}
+			}
 			for _, key := range file.Skipped { // It is in the file, so it must not be pruned.
 				delete(entries, key)
 			}

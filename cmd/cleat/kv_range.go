@@ -73,7 +73,7 @@ func (r *clientRun) deleteKeys(ctx context.Context, bucket, filter string, force
 	req := api.DeleteKeysRequest{Message: r.Message}
 	var keys uint64
 	if !force {
-		if keys, req.Revision, err = b.DeleteKeys(ctx, filter, api.DeleteKeysRequest{DryRun: true}); err != nil {
+		if keys, req.Revision, err = r.DeleteKeys(ctx, b, filter, api.DeleteKeysRequest{DryRun: true}); err != nil {
 			return explainDeleteKeys(err, bucket, filter)
 		}
 	}
@@ -82,7 +82,7 @@ func (r *clientRun) deleteKeys(ctx context.Context, bucket, filter string, force
 		if err := r.confirm(ctx, force, question, "Skipping delete"); err != nil {
 			return err
 		}
-		if keys, _, err = b.DeleteKeys(ctx, filter, req); err != nil {
+		if keys, _, err = r.DeleteKeys(ctx, b, filter, req); err != nil {
 			if keys > 0 {
 				note(fmt.Sprintf("deleted %s before the error; run the command again to delete the rest", cli.Plural(int(keys), "key")))
 			}

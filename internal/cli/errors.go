@@ -101,6 +101,8 @@ func ExitCode(err error) int {
 	switch {
 	case err == nil:
 		return ExitOK
+	case strings.Contains(err.Error(), "nats: permissions violation: "): // nats.go keeps only the text of a refused direct get.
+		return ExitAuth
 	case errors.As(err, &dial), errors.As(err, &name):
 		return ExitUnavailable
 	default:

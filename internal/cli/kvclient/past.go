@@ -85,7 +85,7 @@ func (c Past) read(ctx context.Context, b *natskv.Bucket, filter string) ([]api.
 		return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("bucket %s: %s", c.Bucket, refused.Description)}
 	case answered && uint16(refused.ErrorCode) == api.ErrNotRetained.ErrCode:
 		return nil, c.notRetained()
-	case natskv.Unsupported(err):
+	case natskv.Unsupported(err) && !natskv.Denied(err):
 		return nil, &cli.Error{Code: cli.ExitGeneral, Err: errors.New("the server does not support retention windows")}
 	}
 	return entries, Explain(err, c.Bucket, filter)

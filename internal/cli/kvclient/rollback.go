@@ -64,6 +64,9 @@ func (c Past) PlanRollback(ctx context.Context, filter string) (*Rollback, error
 	if cfg.Mirror != nil {
 		return nil, &cli.Error{Code: cli.ExitGeneral, Err: fmt.Errorf("bucket %s is a mirror; roll back its origin instead", c.Bucket)}
 	}
+	if err := c.RequireAll(ctx, c.Bucket, filter, "a rollback"); err != nil {
+		return nil, err
+	}
 	made := time.Now()
 	then, err := c.read(ctx, b, filter)
 	if err != nil {
