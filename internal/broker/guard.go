@@ -44,12 +44,15 @@ var (
 	awaitDeliveries = auth.Responses{}
 )
 
+// inboxBytesMax bounds the memory for each such inbox.
+const inboxBytesMax = 256
+
 // Admit asks the broker's Guard about a message of the client.
 func (c *Client) Admit(subj string, header, data []byte) (v Verdict) {
 	if guard := c.Account().broker.Guard; guard != nil {
 		v = guard.Admit(c, subj, header, data)
 	}
-	if v.Deliveries != "" {
+	if v.Deliveries != "" && len(v.Deliveries) <= inboxBytesMax {
 		c.deliveries.note(v.Deliveries, &awaitDeliveries)
 	}
 	return v
@@ -67,7 +70,8 @@ func (c *Client) authorize(out *Batch, st *state, m *Msg) bool {
 		return true
 	case p.Grants() != nil && auth.Governed(m.Subject) && st.account.broker.Guard == nil:
 	case lists.CanPublish(m.Subject) || c.replies.allow(m.Subject):
-		if p.Grants() != nil && m.Reply != "" && !strings.HasPrefix(m.Subject, "$SYS.") { // The server addresses its replies.
+		byServer := strings.HasPrefix(m.Subject, "$SYS.") // It addresses its replies.
+		if p.Grants() != nil && auth.IsInbox(m.Reply) && len(m.Reply) <= inboxBytesMax && !byServer {
 			c.requests.note(m.Reply, &awaitReplies)
 		}
 		return true
@@ -82,7 +86,7 @@ func (c *Client) authorize(out *Batch, st *state, m *Msg) bool {
 }
 
 // respond sends a reply to the client alone, and reports whether it has a subscription for it.
-func (c *Client) respond(out *Batch, reply string, header, data []byte) bool {
+func (c *Client) respond(out *Batch, reply string, header, data []byte) (delivered bool) {
 	st := c.state.Load()
 	f := out.push()
 	defer out.pop(f)
@@ -91,12 +95,12 @@ func (c *Client) respond(out *Batch, reply string, header, data []byte) bool {
 	d := delivery{batch: out, msg: &f.msg, to: reply}
 	for _, list := range f.found.Plain {
 		for _, s := range list {
-			if s.client == c {
-				return c.deliver(&d, s)
+			if s.client == c && c.deliver(&d, s) {
+				delivered = true
 			}
 		}
 	}
-	return false
+	return delivered
 }
 
 // screened reports whether the messages of a subscription must be checked one by one.

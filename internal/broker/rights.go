@@ -2,7 +2,6 @@ package broker
 
 import (
 	"github.com/cleatkv/cleat/internal/subject"
-	"slices"
 )
 
 // IsLeaf reports whether the client stands for a leaf connection.
@@ -15,18 +14,24 @@ func (a *Account) Imports(from *Account, pattern string, allowed func(name strin
 }
 
 // ImportedAs returns the account at the end of the service imports that a subject passes, and the subject's name there.
-// The account is nil if the subject is not imported.
+// The account is nil if the subject is not imported. Of several matching imports it follows the narrowest, because keys
+// are usually imported below the prefix of the API.
 func (a *Account) ImportedAs(subj string) (there *Account, name string) {
 	for range nestingMax {
 		a.imports.mu.Lock()
 		services := a.imports.services
 		a.imports.mu.Unlock()
-		i := slices.IndexFunc(services, func(im *serviceImport) bool { return subject.Match(im.mapping.here, subj) })
-		if i < 0 {
+		var narrowest *serviceImport
+		for _, im := range services {
+			if subject.Match(im.mapping.here, subj) && (narrowest == nil || subject.Subset(im.mapping.here, narrowest.mapping.here)) {
+				narrowest = im
+			}
+		}
+		if narrowest == nil {
 			break
 		}
-		name, _ = services[i].mapping.toThere.Apply(subj, 0)
-		there = services[i].there
+		name, _ = narrowest.mapping.toThere.Apply(subj, 0)
+		there = narrowest.there
 		a, subj = there, there.Resolve(name)
 	}
 	return there, subj

@@ -32,14 +32,14 @@ func (c *call) authorize(m *broker.Msg) bool {
 
 // handler returns the function that serves the request.
 func (c *call) handler() func(*call) {
-	if c.request.Declare {
+	if c.request.Declare && c.via == nil {
 		return func(c *call) { streamCall{c}.declare() }
 	}
 	return c.route.handle
 }
 
 // declare answers a create or update from a user who may not change the bucket. It proposes nothing, so it cannot undo
-// a concurrent change.
+// a concurrent change. The exception is a writer's first transaction, which has to enable them.
 func (c streamCall) declare() {
 	c.readMeta(func(*meta.Machine) {
 		cs, old := c.svc.cluster.Stream(c.account.broker.Name(), c.name()), c.currentConfig(c.name())
@@ -56,11 +56,18 @@ func (c streamCall) declare() {
 				c.exists(cs)
 			case c.tokens[1] == "CREATE":
 				c.refuse(api.ErrStreamNameExists) // Programs open the existing bucket then.
+			case !c.request.ReadOnly && api.ConfigEqual(withTransactions(*old), cfg):
+				c.updateCurrent()
 			default:
 				c.refuse(api.ErrKeysDenied.With("the user may not change the configuration of bucket " + bucket))
 			}
 		}
 	})
+}
+
+func withTransactions(cfg api.StreamConfig) *api.StreamConfig {
+	cfg.AllowAtomicPublish = true
+	return &cfg
 }
 
 // restrict narrows a new watcher to the keys that its user may read. It refuses to change another user's consumer.

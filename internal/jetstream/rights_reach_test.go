@@ -40,7 +40,7 @@ func TestEveryRequestIsDeclared(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startServer(t, nil)
 		r := &route{subject: "CLEAT.NEW.*", kind: "test", handle: (*call).success, decides: true}
-		a := s.svc.accountOf("$G")
+		a := s.service.accountOf("$G")
 		a.broker.Subscribe(api.Prefix+r.subject, "", func(m *broker.Msg) { a.dispatch(r, m) })
 		if code := s.user("$G", nil, []string{"unrelated"}).code(t, api.Prefix+"CLEAT.NEW.b", "", ""); code != api.ErrKeysDenied.ErrCode {
 			t.Errorf("a restricted user gets the error %d", code)

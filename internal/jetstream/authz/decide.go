@@ -161,7 +161,7 @@ func (c *Sender) inBucket(r *Request, listed bool) *api.Error {
 		}
 		r.narrow(keys)
 	case r.kind.declares && c.grants.Opens(r.bucket):
-		r.Declare = true
+		r.Declare, r.ReadOnly = true, r.ReadOnly || c.keys(grant.Write, r.bucket).Empty()
 	default:
 		return r.denied(r.filters[missing])
 	}

@@ -89,7 +89,7 @@ func (g Guard) Shows(c *broker.Client, m *broker.Msg, why broker.Interested) boo
 	if name, delivered := deliveredBy(m.Reply); delivered {
 		// The grants may have changed since the consumer was created, or its server may not have narrowed it.
 		bucket, ok := kv.BucketName(name)
-		return ok && by.watches(bucket, m.Subject) || !ok && why != broker.ByConsumer
+		return ok && by.watches(bucket, m.Subject) || !ok && (why == broker.ByAddress || why == broker.BySubscription)
 	}
 	switch {
 	case why == broker.ByAddress:

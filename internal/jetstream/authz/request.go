@@ -164,6 +164,7 @@ func Parse(subj string, header, body []byte) (r Request, ok bool) {
 		}
 		r.Body, r.Restriction = Unwrap(body)
 		r.declare(kinds, rest)
+		r.Declare = r.Declare && r.kind != nil && r.kind.declares // It exempts from the checks on settings.
 		return r, true
 	}
 	rest, ok = strings.CutPrefix(subj, "$JS.")
@@ -230,7 +231,7 @@ func (r *Request) declare(list []kind, subj string) {
 	if k.extent > narrowed || !strings.HasSuffix(k.subject, ">") {
 		filter = ">"
 	}
-	r.filters = []string{filter}
+	r.setFilters(filter)
 }
 
 // Declared reports whether the type of the request is declared.
@@ -298,7 +299,7 @@ func consumerKeys(r *Request) {
 	r.decode(r.consumer)
 	cfg := &r.consumer.Config
 	r.setFilters(append(slices.Clip(cfg.FilterSubjects), cfg.FilterSubject)...)
-	if cfg.Durable == "" && cfg.AckPolicy == api.AckNone && !cfg.Direct && !cfg.Sourcing {
+	if cfg.Durable == "" && cfg.AckPolicy == api.AckNone && !cfg.Direct && !cfg.Sourcing && !cfg.WantsRemovals() {
 		r.extent = narrowed
 	}
 	// A value that cleat cannot parse ends the decoding, so the deliver subject is decoded on its own.

@@ -22,9 +22,10 @@ import (
 // A server that does not know this layout rejects the body as invalid JSON, so it never returns more than the sender may
 // see. A restriction can only take away, so it needs no authentication. The zero value restricts nothing.
 type Restriction struct {
-	Keys    *subject.Selection `json:"keys,omitempty"`    // the subjects that the reply may have
-	Owner   string             `json:"owner,omitempty"`   // the request may use only this user's consumers
-	Declare bool               `json:"declare,omitempty"` // the create or update must change nothing
+	Keys     *subject.Selection `json:"keys,omitempty"`      // the subjects that the reply may have
+	Owner    string             `json:"owner,omitempty"`     // the request may use only this user's consumers
+	Declare  bool               `json:"declare,omitempty"`   // the create or update must change nothing, but may enable transactions
+	ReadOnly bool               `json:"read_only,omitempty"` // with Declare: it may not enable them either
 
 	Buckets     []grant.List `json:"buckets,omitempty"`      // each must open a bucket for it to be listed
 	OnlyBuckets bool         `json:"only_buckets,omitempty"` // other streams are not listed
@@ -60,7 +61,7 @@ func Unwrap(wrapped []byte) (body []byte, x Restriction) {
 	}
 	parsed := new(Restriction)
 	if len(text) > restrictionBytesMax || json.Unmarshal(text, parsed) != nil {
-		return body, Restriction{Keys: new(subject.Selection), Owner: "nobody", Declare: true, Buckets: []grant.List{{}}, OnlyBuckets: true}
+		return body, Restriction{Keys: new(subject.Selection), Owner: "nobody", Declare: true, ReadOnly: true, Buckets: []grant.List{{}}, OnlyBuckets: true}
 	}
 	return body, *parsed
 }

@@ -191,7 +191,7 @@ func (c *Sender) CanPublish(pattern string) bool {
 	if c.grants == nil || !auth.Governed(pattern) {
 		return c.listed(pattern)
 	}
-	return strings.HasPrefix(pattern, "$KV.") && c.keys(grant.Write, subject.Token(pattern, 2)).Covers(pattern)
+	return strings.HasPrefix(pattern, "$KV.") && subject.Valid(pattern) && c.keys(grant.Write, subject.Token(pattern, 2)).Covers(pattern)
 }
 
 // forbidden reports whether a deny entry or a denying grant matches any subject of a pattern.
