@@ -10,7 +10,10 @@ import (
 func (n *node) startCluster() (stop func() error, err error) {
 	o := dismiss.Options{Broker: n.broker, Cluster: n.cluster, Logger: n.log.Logger}
 	if n.routes != nil {
-		o.Isolated = n.routes.SetIsolated
+		o.Isolated = func(isolated bool) {
+			n.routes.SetIsolated(isolated)
+			n.front.SetIsolated(isolated)
+		}
 	}
 	var d *dismiss.Service
 	closePresence := func() {}

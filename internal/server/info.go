@@ -74,7 +74,7 @@ func (s *Server) connectURLs(o *Options, kind string) []string {
 		return nil
 	}
 	all := s.mu.peerURLs
-	if !s.mu.lameDuck {
+	if !s.mu.lameDuck && !s.mu.isolated {
 		all = slices.Concat(s.mu.ownURLs, s.mu.webSocketURLs, all)
 	}
 	var urls []string

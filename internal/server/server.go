@@ -37,6 +37,7 @@ type Server struct {
 		accounts map[string]*AccountTotals // of the connections that are gone
 		ownURLs  []string
 		peerURLs []string
+		isolated bool // see SetIsolated
 		apiLevel int
 
 		webSocketURLs []string
