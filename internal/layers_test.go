@@ -52,7 +52,10 @@ const policy = `
 	stream/consumer, replica < stream;
 	stream, kv < cluster/quota < cluster;
 	api, storage, replica < cluster/meta < cluster/bootstrap;
-	replica, cluster/peer, stream, cluster/meta, cluster/bootstrap, ENGINES, kv < cluster;
+	cluster/peer, cluster/meta, cluster/repair < cluster/host < cluster/peers;
+	cluster/peers, cluster/placement < cluster/membership, cluster/placer;
+	cluster/bootstrap < cluster/membership;
+	cluster/membership, cluster/placer, stream, ENGINES, kv < cluster;
 
 	api < cluster/placement < cluster, cli/clusterview;
 
@@ -63,7 +66,7 @@ const policy = `
 	broker < jetstream/advisory;
 	cluster, jetstream/advisory < jetstream/delivery;
 	broker, cluster < jetstream/mirror;
-	broker < tenant < jetstream/delivery;
+	broker < tenant < jetstream/delivery, jetstream/mirror;
 	kv < jetstream/opstats;
 	broker, cluster < jetstream/dismiss < jetstream/lease < jetstream;
 	cluster, tenant, jetstream/opstats < jetstream/direct, jetstream/ingest < jetstream;

@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 // AccountStatus is what a server's own configuration or resolver says about an account.
@@ -50,20 +51,29 @@ type enablement struct {
 	group sync.WaitGroup
 
 	mu              sync.Mutex
-	accounts        map[string]*enabledAccount // those that have had a stream
+	slot            tenant.Slot[*enabledAccount] // of the accounts that have had a stream
+	rounds          uint64                       // of questions to the other servers, about any account
 	started, closed bool
 }
 
 // enabledAccount is the state of one account. The mutex of enablement guards it.
 type enabledAccount struct {
-	quota           *quota.Account
-	own             bool        // it was enabled on this server at the last check
-	limits          quota.Tiers // its own or adopted quota; nil while it is suspended
-	asked, answered uint64      // rounds of questions to the other servers
+	quota    *quota.Account
+	own      bool        // it was enabled on this server at the last check
+	limits   quota.Tiers // its own or adopted quota; nil while it is suspended
+	answered uint64      // the replies of rounds up to this one are obsolete
 }
 
 func newEnablement(s *Service) *enablement {
-	return &enablement{svc: s, early: make(chan struct{}, 1), done: make(chan struct{}), accounts: make(map[string]*enabledAccount)}
+	e := &enablement{svc: s, early: make(chan struct{}, 1), done: make(chan struct{})}
+	e.slot.New = func(*tenant.Account) *enabledAccount { return new(enabledAccount) }
+	return e
+}
+
+// tracked returns the state of an account, or nil if it has had no stream. e.mu is held.
+func (e *enablement) tracked(name string) *enabledAccount {
+	a, _ := e.slot.Peek(e.svc.tenants.Lookup(name))
+	return a
 }
 
 // AccountChanged applies a change of an account's JWT.
@@ -98,15 +108,16 @@ func (h *hosted) disabled() bool { return h.quota.Suspended() == api.ErrNotEnabl
 
 // track registers the account of a stream that is about to be served. If the account has no JetStream on this server, its
 // writes fail as temporarily unavailable until the first check.
-func (e *enablement) track(name string, q *quota.Account) {
+func (e *enablement) track(t *tenant.Account, q *quota.Account) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.accounts[name] != nil {
+	a := e.slot.Of(t)
+	if a.quota != nil {
 		return
 	}
-	a := &enabledAccount{quota: q, own: e.svc.status(name).Enabled}
-	if e.accounts[name] = a; a.own {
-		a.limits = e.svc.quotas.ownLimits(name)
+	a.answered = e.rounds // Earlier questions were about a released account of this name.
+	if a.quota, a.own = q, e.svc.status(t.Name).Enabled; a.own {
+		a.limits = e.svc.quotas.ownLimits(t.Name)
 		return
 	}
 	q.Suspend(api.ErrUnavailable)
@@ -120,7 +131,7 @@ func (e *enablement) adopted(name string) quota.Tiers {
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if a := e.accounts[name]; a != nil {
+	if a := e.tracked(name); a != nil {
 		return a.limits
 	}
 	return nil
@@ -164,16 +175,13 @@ func (e *enablement) run() {
 		case <-ticker.C:
 		case <-e.early:
 		}
-		names := e.names(false)
-		if len(names) == 0 {
-			continue
-		}
-		hosting := e.svc.accountsWithStreams()
-		for _, name := range names {
-			// A suspended account without streams has nothing to resume.
-			if hosting[name] || e.svc.quotas.of(name).Suspended() != api.ErrNotEnabledForAccount {
-				e.check(name, func() {})
+		for _, t := range e.svc.tenants.All() {
+			if !e.svc.status(t.Name).Enabled {
+				e.svc.tenants.Release(t) // It does nothing while the account has a stream, which may have to resume.
 			}
+		}
+		for _, name := range e.names(false) {
+			e.check(name, func() {})
 		}
 	}
 }
@@ -182,7 +190,7 @@ func (e *enablement) run() {
 func (e *enablement) names(all bool) (names []string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for name, a := range e.accounts { // order: each is independent
+	for name, a := range e.slot.All(e.svc.tenants) { // order: each is independent
 		if all || !a.own {
 			names = append(names, name)
 		}
@@ -219,7 +227,7 @@ func (e *enablement) check(name string, done func()) {
 // the other servers have to be asked, it also returns the number of that round.
 func (e *enablement) checkOwn(name string) (changed bool, round uint64) {
 	e.mu.Lock()
-	a, started := e.accounts[name], e.started
+	a, started := e.tracked(name), e.started
 	e.mu.Unlock()
 	if a == nil {
 		return false, 0
@@ -232,7 +240,7 @@ func (e *enablement) checkOwn(name string) (changed bool, round uint64) {
 	defer e.mu.Unlock()
 	status, was := e.svc.status(name), a.own
 	if a.own = status.Enabled; a.own {
-		a.answered = a.asked // Outstanding answers are obsolete.
+		a.answered = e.rounds // Outstanding answers are obsolete.
 		return a.set(e.svc.quotas.ownLimits(name)), 0
 	}
 	if was && status.Issued != 0 { // A new JWT reaches all servers, so there is no reason to wait for them.
@@ -241,8 +249,8 @@ func (e *enablement) checkOwn(name string) (changed bool, round uint64) {
 	if !started {
 		return changed, 0
 	}
-	a.asked++
-	return changed, a.asked
+	e.rounds++
+	return changed, e.rounds
 }
 
 // adopt applies the other servers' replies, and reports whether the account was suspended or resumed. A server that has
@@ -250,8 +258,8 @@ func (e *enablement) checkOwn(name string) (changed bool, round uint64) {
 func (e *enablement) adopt(name string, round uint64, replies []forward.Outcome) (changed bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	a, status := e.accounts[name], e.svc.status(name)
-	if round <= a.answered || status.Enabled {
+	a, status := e.tracked(name), e.svc.status(name)
+	if a == nil || round <= a.answered || status.Enabled {
 		return false
 	}
 	a.answered = round
@@ -336,17 +344,6 @@ func (s *Service) hostedOf(account string) (all []*hosted) {
 		}
 	}
 	return all
-}
-
-// accountsWithStreams returns the set of accounts that have a stream.
-func (s *Service) accountsWithStreams() map[string]bool {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	set := make(map[string]bool)
-	for cs := range s.hosted { // order: builds a set
-		set[cs.Account()] = true
-	}
-	return set
 }
 
 // accountGrant answers grantSubject.

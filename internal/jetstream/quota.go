@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -12,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 // An account with limits is counted every countEvery while it writes through this server, and sooner after a refusal.
@@ -46,45 +48,51 @@ type quotas struct {
 	group  sync.WaitGroup
 	early  chan struct{}
 	claims replicaClaims
-	over   overQuota
+	slot   tenant.Slot[*accountQuota]
 
-	mu      sync.Mutex
-	all     map[string]*quota.Account
-	started bool // the streams that were stored here are open; see ready
+	started atomic.Bool // the streams that were stored here are open; see ready
+}
 
-	// unreplicated holds each server's last report of its unreplicated streams: account, server, group, bytes. No
-	// other replica can report such a stream while its server is down.
-	unreplicated map[string]map[uint64]map[uint64]uint64
+// accountQuota is the quota of one account, and what the counts have found out about it.
+type accountQuota struct {
+	*quota.Account
+
+	mu     sync.Mutex
+	excess excess
+
+	// unreplicated holds each server's last report of its unreplicated streams: server, group, bytes. No other replica
+	// can report such a stream while its server is down.
+	unreplicated map[uint64]map[uint64]uint64
 }
 
 func newQuotas(s *Service) *quotas {
-	q := &quotas{svc: s, early: make(chan struct{}, 1), all: make(map[string]*quota.Account)}
-	q.unreplicated = make(map[string]map[uint64]map[uint64]uint64)
+	q := &quotas{svc: s, early: make(chan struct{}, 1)}
 	q.ctx, q.cancel = context.WithCancel(context.Background())
+	q.claims.slot.New = func(*tenant.Account) *accountClaims { return &accountClaims{all: make(map[claimKey]*claim)} }
+	q.slot.New = func(*tenant.Account) *accountQuota {
+		one := quota.NewAccount(q.wake)
+		if s.opts.Clustered {
+			one.SetServers(serversAssumed)
+		}
+		if s.opts.Quota != nil {
+			one.AwaitCounts()
+			if !q.started.Load() {
+				one.Starting(q.serverLimited())
+			}
+		}
+		return &accountQuota{Account: one}
+	}
 	return q
 }
 
 // of returns the quota of an account, with its current limits.
 func (q *quotas) of(account string) *quota.Account {
-	q.mu.Lock()
-	one := q.all[account]
-	if one == nil {
-		one = quota.NewAccount(q.wake)
-		if q.svc.opts.Clustered {
-			one.SetServers(serversAssumed)
-		}
-		if q.svc.opts.Quota != nil {
-			one.AwaitCounts()
-			if !q.started {
-				one.Starting(q.serverLimited())
-			}
-		}
-		q.all[account] = one
-	}
-	q.mu.Unlock()
+	one := q.state(account).Account
 	one.SetLimits(q.limits(account))
 	return one
 }
+
+func (q *quotas) state(account string) *accountQuota { return q.slot.Of(q.svc.tenants.Get(account)) }
 
 func (q *quotas) limits(account string) quota.Tiers {
 	own := q.ownLimits(account) // Read first, so that an account that is being disabled never appears unlimited.
@@ -168,9 +176,7 @@ func (q *quotas) awaitReplay() {
 // endStart counts the server's usage, and makes the next count of each account valid.
 func (q *quotas) endStart() {
 	q.svc.cluster.CountStorage()
-	q.mu.Lock()
-	q.started = true
-	q.mu.Unlock()
+	q.started.Store(true)
 	for _, one := range q.accounts() { // order: each is independent
 		one.Started()
 	}
@@ -227,9 +233,7 @@ func (q *quotas) pause() {
 }
 
 func (q *quotas) anyHolding() bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	for _, one := range q.all { // order: any
+	for _, one := range q.accounts() { // order: any
 		if one.Holding() {
 			return true
 		}
@@ -244,11 +248,7 @@ func (q *quotas) lookUpAccounts() {
 	}
 }
 
-func (q *quotas) accounts() map[string]*quota.Account {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	return maps.Clone(q.all)
-}
+func (q *quotas) accounts() map[string]*accountQuota { return q.slot.All(q.svc.tenants) }
 
 // countAll counts the accounts with limits whose usage may have changed, and with idle set the others too.
 func (q *quotas) countAll(refreshLimits, idle bool) {
@@ -257,7 +257,7 @@ func (q *quotas) countAll(refreshLimits, idle bool) {
 			one.SetLimits(q.limits(name))
 		}
 		if one.Limited() && (idle || one.Stale()) {
-			q.count(name, one)
+			q.count(name, one.Account)
 		}
 		if one.Holding() {
 			one.Release()
@@ -297,7 +297,7 @@ func (q *quotas) count(name string, one *quota.Account) {
 		body = []byte(usageChanged)
 	}
 	a.gatherFrom(peers, apiPrefix+"INFO", body, func(parts []forward.Outcome) {
-		if absent := q.absent(name, addUsage(total, parts)); len(absent) > 0 {
+		if absent := q.state(name).absent(addUsage(total, parts)); len(absent) > 0 {
 			addPart(total, a.usage(m, func(ms *meta.Stream) uint64 {
 				if len(ms.Replicas) != 1 {
 					return 0
@@ -373,26 +373,26 @@ func (a *account) auxiliaryLedHere(m *meta.Machine) (u auxiliaryUsage) {
 
 // absent records the unreplicated streams that servers have reported for an account. It returns the last reports of the
 // servers that did not reply this time.
-func (q *quotas) absent(account string, reported map[uint64]map[uint64]uint64) map[uint64]map[uint64]uint64 {
+func (q *accountQuota) absent(reported map[uint64]map[uint64]uint64) map[uint64]map[uint64]uint64 {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	absent := maps.Clone(q.unreplicated[account])
+	absent := maps.Clone(q.unreplicated)
 	maps.DeleteFunc(absent, func(server uint64, sizes map[uint64]uint64) bool {
 		_, replied := reported[server]
 		return replied || len(sizes) == 0
 	})
 	maps.Copy(reported, absent)
-	q.unreplicated[account] = reported
+	q.unreplicated = reported
 	return absent
 }
 
-// lastUnreplicated returns the sizes, by group, that the other servers last reported for an account's unreplicated
-// streams.
-func (q *quotas) lastUnreplicated(account string) map[uint64]uint64 {
+// lastUnreplicated returns the sizes, by group, that the other servers last reported for the account's
+// unreplicated streams.
+func (q *accountQuota) lastUnreplicated() map[uint64]uint64 {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	all := make(map[uint64]uint64)
-	for _, sizes := range q.unreplicated[account] { // order: a maximum
+	for _, sizes := range q.unreplicated { // order: a maximum
 		for group, bytes := range sizes { // order: a maximum
 			all[group] = max(all[group], bytes)
 		}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/quota"
@@ -13,12 +12,7 @@ import (
 // overQuotaLogEvery is how often an account that stays over its quota is logged again.
 const overQuotaLogEvery = 10 * time.Minute
 
-// overQuota tracks the accounts that store more than their quota, for example after it was lowered. All their puts fail.
-type overQuota struct {
-	mu       sync.Mutex
-	accounts map[string]*excess
-}
-
+// excess records that an account stores more than its quota, for example after that was lowered. All its puts fail.
 type excess struct {
 	text   string // "" while the account is within its quota
 	counts int    // consecutive counts that found it over
@@ -29,15 +23,9 @@ type excess struct {
 // one count can include a stream twice while its leader changes.
 func (q *quotas) noteUsage(account string, one *quota.Account, held quota.Tiers) {
 	text := one.Excess(held)
-	q.over.mu.Lock()
-	e := q.over.accounts[account]
-	if e == nil {
-		if q.over.accounts == nil {
-			q.over.accounts = make(map[string]*excess)
-		}
-		e = new(excess)
-		q.over.accounts[account] = e
-	}
+	own := q.state(account)
+	own.mu.Lock()
+	e := &own.excess
 	if e.text, e.counts = text, e.counts+1; text == "" {
 		e.counts = 0
 	}
@@ -45,7 +33,7 @@ func (q *quotas) noteUsage(account string, one *quota.Account, held quota.Tiers)
 	if due {
 		e.logged = time.Now()
 	}
-	q.over.mu.Unlock()
+	own.mu.Unlock()
 	if first {
 		one.Invalidate()
 	}
@@ -59,12 +47,13 @@ type QuotaExcess struct{ Account, Text string }
 
 // OverQuota returns the accounts that store more than their quota, by name.
 func (s *Service) OverQuota() (all []QuotaExcess) {
-	q := s.quotas
-	accounts := q.accounts()
-	q.over.mu.Lock()
-	defer q.over.mu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(q.over.accounts)) {
-		if e := q.over.accounts[name]; e.counts > 1 && accounts[name] != nil && accounts[name].Limited() {
+	accounts := s.quotas.accounts()
+	for _, name := range slices.Sorted(maps.Keys(accounts)) {
+		own := accounts[name]
+		own.mu.Lock()
+		e := own.excess
+		own.mu.Unlock()
+		if e.counts > 1 && own.Limited() {
 			all = append(all, QuotaExcess{name,
 				fmt.Sprintf("account %s is over its storage quota, so its puts are refused: %s; raise the quota or delete data", name, e.text)})
 		}

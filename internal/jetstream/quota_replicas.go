@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/sys/panics"
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 // A change of a stream's replica count changes the account's usage without any write. The meta group cannot check it,
@@ -161,7 +162,7 @@ func (a *account) sendClaim(leader uint64, q claimRequest, done func(claimVerdic
 // sendRelease ends a claim, whichever of the two servers has decided it.
 func (a *account) sendRelease(leader, id uint64) {
 	self := a.svc.cluster.ServerID()
-	a.svc.quotas.claims.release(a.broker.Name(), claimKey{self, id})
+	a.svc.quotas.claims.release(a, claimKey{self, id})
 	if leader != self && leader != 0 {
 		body, _ := json.Marshal(claimRequest{ID: id}) // Our own type, always encodable.
 		a.svc.remote.Ask(leader, a.broker.Name(), apiPrefix+releaseSubject, body, forward.GatherTimeout, func(forward.Outcome) {})
@@ -180,7 +181,7 @@ func (c *call) serveClaim() {
 func (c *call) serveRelease() {
 	var q claimRequest
 	if api.DecodeLenient(c.body, &q) == nil {
-		c.svc.quotas.claims.release(c.account.broker.Name(), claimKey{c.via.Server, q.ID})
+		c.svc.quotas.claims.release(c.account, claimKey{c.via.Server, q.ID})
 	}
 	c.success()
 }
@@ -214,8 +215,8 @@ func (a *account) sizesHere(m *meta.Machine) *streamSizes {
 type replicaClaims struct {
 	lastID atomic.Uint64 // of the claims that this server has made
 
-	mu       sync.Mutex
-	accounts map[string]*accountClaims
+	mu   sync.Mutex // guards the values in slot
+	slot tenant.Slot[*accountClaims]
 }
 
 type accountClaims struct {
@@ -237,23 +238,15 @@ type claim struct {
 
 // add registers a claim of a server, and passes the verdict to done.
 func (r *replicaClaims) add(a *account, server uint64, q claimRequest, done func(claimVerdict)) {
-	name, key := a.broker.Name(), claimKey{server, q.ID}
+	own, key := r.slot.Of(a.svc.tenants.Get(a.broker.Name())), claimKey{server, q.ID}
 	r.mu.Lock()
-	if r.accounts == nil {
-		r.accounts = make(map[string]*accountClaims)
-	}
-	own := r.accounts[name]
-	if own == nil {
-		own = &accountClaims{all: make(map[claimKey]*claim)}
-		r.accounts[name] = own
-	}
 	if len(own.queue) >= claimsMax {
 		r.mu.Unlock()
 		done(claimVerdict{Err: api.ErrTooManyRequests})
 		return
 	}
 	one := &claim{claimRequest: q, done: done, granted: q.Keeps}
-	own.all[key], one.expiry = one, time.AfterFunc(claimLife, func() { r.release(name, key) })
+	own.all[key], one.expiry = one, time.AfterFunc(claimLife, func() { r.release(a, key) })
 	if q.Keeps {
 		r.mu.Unlock()
 		done(claimVerdict{})
@@ -264,10 +257,10 @@ func (r *replicaClaims) add(a *account, server uint64, q claimRequest, done func
 	r.nextRound(a, own)
 }
 
-func (r *replicaClaims) release(account string, key claimKey) {
+func (r *replicaClaims) release(a *account, key claimKey) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if own := r.accounts[account]; own != nil && own.all[key] != nil {
+	if own, ok := r.slot.Peek(a.svc.tenants.Lookup(a.broker.Name())); ok && own.all[key] != nil {
 		own.all[key].expiry.Stop()
 		delete(own.all, key)
 	}
@@ -338,7 +331,7 @@ func (r *replicaClaims) finish(a *account, own *accountClaims, batch []*claim, d
 // decideClaims returns the verdict on each claim of a batch. parts are the other servers' replies to sizesSubject.
 func (a *account) decideClaims(batch, granted []*claim, parts []forward.Outcome, partial bool) []claimVerdict {
 	m := a.svc.cluster.Meta()
-	sizes := mergeSizes(a.sizesHere(m), parts, a.svc.quotas.lastUnreplicated(a.broker.Name()))
+	sizes := mergeSizes(a.sizesHere(m), parts, a.svc.quotas.state(a.broker.Name()).lastUnreplicated())
 	var usage quota.Projection
 	storage := make(map[string]api.StorageKind)
 	for _, ms := range m.Streams(a.broker.Name()) {

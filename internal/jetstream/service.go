@@ -140,6 +140,7 @@ type hosted struct {
 	stream  *cluster.Stream
 	account *broker.Account
 	tenant  *tenant.Account
+	unpin   func()         // lets the tenant be released
 	log     *slog.Logger   // with the account and the stream as fields
 	quota   *quota.Account // of the account
 	parts   []part
@@ -279,16 +280,16 @@ func (s *Service) Close() {
 		s.remote.Close()
 		s.watcher.close()
 	}
-	s.delivery.Close()
 	s.tenants.Close()
 	s.TurnEnd()
 }
 
 // StreamStarted begins to serve a stream. See cluster.Hooks.
 func (s *Service) StreamStarted(cs *cluster.Stream) {
-	h := &hosted{svc: s, stream: cs, account: s.opts.Broker.Account(cs.Account()), quota: s.quotas.of(cs.Account())}
-	h.tenant, h.log = s.tenants.Get(cs.Account()), s.log.With("account", cs.Account(), "stream", cs.Name())
-	s.enablement.track(cs.Account(), h.quota)
+	h := &hosted{svc: s, stream: cs, account: s.opts.Broker.Account(cs.Account())}
+	h.tenant, h.unpin = s.tenants.Acquire(cs.Account())
+	h.quota, h.log = s.quotas.of(cs.Account()), s.log.With("account", cs.Account(), "stream", cs.Name())
+	s.enablement.track(h.tenant, h.quota)
 	cs.SetQuota(h.quota)
 	for _, newPart := range s.makers {
 		h.parts = append(h.parts, newPart(h))
@@ -321,6 +322,7 @@ func (s *Service) StreamStopped(cs *cluster.Stream) {
 	if h != nil {
 		h.stop()
 		h.quota.Invalidate()
+		h.unpin()
 	}
 }
 
@@ -429,7 +431,7 @@ func newLeaseKeeper(h *hosted) part {
 }
 
 func newCopies(h *hosted) part {
-	h.copies = h.svc.mirror.Open(h.stream, h.account)
+	h.copies = h.svc.mirror.Open(h.stream, h.account, h.tenant)
 	return h.copies
 }
 

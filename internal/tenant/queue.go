@@ -33,17 +33,27 @@ type Queue struct {
 	queue                 []job
 	head, bytes           int
 	workers, idle, paused int
-	closed                bool
+	state                 queueState
 }
+
+type queueState uint8
+
+const (
+	open     queueState = iota
+	draining            // jobs still run, but an idle worker ends
+	closed              // no job runs
+)
 
 func (q *Queue) init(r *Registry, limit int) {
-	q.registry, q.limit, q.closed, q.wake.L = r, limit, r.closed, &q.mu
+	if q.registry, q.limit, q.wake.L = r, limit, &q.mu; r.closed {
+		q.state = closed
+	}
 }
 
-func (q *Queue) close() {
+func (q *Queue) end(to queueState) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.closed = true
+	q.state, q.idle = to, 0
 	q.wake.Broadcast()
 }
 
@@ -69,7 +79,7 @@ func (q *Queue) Len() int {
 // callWorker wakes or starts a worker. The caller holds mu.
 func (q *Queue) callWorker() {
 	switch {
-	case q.closed:
+	case q.state == closed:
 	case q.idle > 0:
 		q.idle--
 		q.wake.Signal()
@@ -131,7 +141,7 @@ func (q *Queue) next(wait bool) (run func(*broker.Batch), retire bool) {
 	defer q.mu.Unlock()
 	for {
 		switch {
-		case q.closed:
+		case q.state == closed:
 			return nil, true
 		case q.workers > q.allowed(): // A pause has ended.
 			if q.workers--; q.head < len(q.queue) {
@@ -140,6 +150,9 @@ func (q *Queue) next(wait bool) (run func(*broker.Batch), retire bool) {
 			return nil, true
 		case q.head < len(q.queue):
 			return q.pop(), false
+		case q.state == draining:
+			q.workers--
+			return nil, true
 		case !wait:
 			return nil, false
 		}

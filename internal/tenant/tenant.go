@@ -1,5 +1,6 @@
 // Package tenant holds what one account may use of a server: its queues, its workers and its shares of the server-wide
-// pools. No account can fill another's queue, occupy its workers or take its minimum share (ADR 29).
+// pools. No account can fill another's queue, occupy its workers or take its minimum share (ADR 29). Other packages keep
+// their per-account state in a Slot, so that one call releases all of it.
 package tenant
 
 import (
@@ -25,6 +26,8 @@ const (
 
 // Account holds the resources of one account on this server.
 type Account struct {
+	Name string
+
 	Gets     Queue // gets of one key, which are cheap
 	Requests Queue // API requests
 	Scans    Queue // reads by wildcard or in batches, whose cost grows with the stream
@@ -38,6 +41,13 @@ type Account struct {
 	RestoreMessages  Share // bytes of large messages, from their declaration until they are applied
 	RestoreConsumers Share // bytes held until the restore ends, because consumers are created last
 	RestorePieces    Share // bytes that are received and not yet unpacked
+
+	streams int // open calls of Registry.Acquire; guarded by Registry.mu
+
+	mu       sync.Mutex
+	slots    map[any]any // by *Slot
+	cleanups []func()    // of the values in slots
+	released bool
 }
 
 // Registry holds the accounts of one server.
@@ -71,16 +81,38 @@ func NewRegistry(log *slog.Logger) *Registry {
 
 // Get returns an account, which it creates on first use.
 func (r *Registry) Get(name string) *Account {
-	r.mu.RLock()
-	a := r.accounts[name]
-	r.mu.RUnlock()
-	if a != nil {
+	if a := r.Lookup(name); a != nil {
 		return a
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if a = r.accounts[name]; a == nil {
-		a = new(Account)
+	return r.getLocked(name)
+}
+
+// Lookup returns an account, or nil if it holds nothing.
+func (r *Registry) Lookup(name string) *Account {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.accounts[name]
+}
+
+// Acquire is Get for a stream. The account cannot be released until the stream calls done, once.
+func (r *Registry) Acquire(name string) (a *Account, done func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	a = r.getLocked(name)
+	a.streams++
+	return a, func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		a.streams--
+	}
+}
+
+func (r *Registry) getLocked(name string) *Account {
+	a := r.accounts[name]
+	if a == nil {
+		a = &Account{Name: name, slots: make(map[any]any), released: r.closed}
 		procs := runtime.GOMAXPROCS(0)
 		a.Gets.init(r, max(4, procs))
 		a.Requests.init(r, max(2, procs/2))
@@ -101,16 +133,41 @@ func (r *Registry) All() []*Account {
 	return slices.Collect(maps.Values(r.accounts))
 }
 
-// Close drops the queued jobs and waits for the running ones.
+// Release forgets an account and ends its workers, unless it has a stream or a backup in progress. A caller that still
+// holds the account can finish its work.
+func (r *Registry) Release(a *Account) {
+	r.mu.Lock()
+	unused := r.accounts[a.Name] == a && a.streams == 0 && a.Backups.Held() == 0
+	if unused {
+		delete(r.accounts, a.Name)
+	}
+	r.mu.Unlock()
+	if unused {
+		a.release(draining)
+	}
+}
+
+// Close releases all accounts. It drops the queued jobs and waits for the running ones.
 func (r *Registry) Close() {
 	close(r.done)
 	r.mu.Lock()
 	r.closed = true
 	r.mu.Unlock()
 	for _, a := range r.All() {
-		a.Gets.close()
-		a.Requests.close()
-		a.Scans.close()
+		a.release(closed)
 	}
 	r.group.Wait()
+}
+
+func (a *Account) release(to queueState) {
+	a.mu.Lock()
+	cleanups := a.cleanups
+	a.cleanups, a.released = nil, true
+	a.mu.Unlock()
+	for _, cleanup := range cleanups {
+		cleanup()
+	}
+	a.Gets.end(to)
+	a.Requests.end(to)
+	a.Scans.end(to)
 }

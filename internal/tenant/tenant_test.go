@@ -59,3 +59,37 @@ func TestJobsOfOneAccountDoNotDelayAnother(t *testing.T) {
 		}
 	})
 }
+
+// The bubble fails the test if a worker outlives its account, because the registry is never closed.
+func TestReleaseEndsEverythingOfAnAccount(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, released, jobs := NewRegistry(nil), 0, 0
+		slot := Slot[*int]{New: func(*Account) *int { return new(int) }, Release: func(*int) { released++ }}
+		a, streamStopped := r.Acquire("A")
+		value := slot.Of(a)
+		run := func() {
+			a.Gets.Do(1, func(*broker.Batch) { jobs++ })
+			synctest.Wait()
+		}
+		run()
+		r.Release(a)
+		streamStopped()
+		a.Backups.Take(1)
+		r.Release(a)
+		if released != 0 || r.Get("A") != a || slot.Of(a) != value {
+			t.Fatal("an account with a stream or a backup was released")
+		}
+		a.Backups.Add(-1)
+		r.Release(a)
+		r.Release(a)
+		if released != 1 || len(r.All()) != 0 {
+			t.Errorf("its value was released %d times, and %d accounts remain", released, len(r.All()))
+		}
+		if run(); jobs != 2 {
+			t.Error("the job of a caller that still held the account was dropped")
+		}
+		if slot.Of(r.Get("A")) == value {
+			t.Error("a new account of the same name got the old value")
+		}
+	})
+}

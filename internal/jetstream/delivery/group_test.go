@@ -63,7 +63,7 @@ func bucketWith(t testing.TB, changeLogBytes int64) *group {
 	}()
 	t.Cleanup(func() {
 		g.set.Stop()
-		g.service.Close()
+		g.service.opts.Tenants.Close()
 		close(g.turns)
 		<-done
 	})

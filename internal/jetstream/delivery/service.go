@@ -10,7 +10,6 @@ package delivery
 
 import (
 	"log/slog"
-	"maps"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -39,7 +38,7 @@ type Options struct {
 	// ChangeLogBytes bounds the total memory of all change logs. Zero selects changelog.DefaultBytes.
 	ChangeLogBytes int64
 
-	// Tenants holds the accounts' shares of the memory for waiting pull requests.
+	// Tenants holds the accounts' workers, and their shares of the memory for waiting pull requests.
 	Tenants *tenant.Registry
 
 	// Allowance returns the bounds on an account's consumers. If it is nil, no account has any.
@@ -85,37 +84,24 @@ type Service struct {
 	budget   *changelog.Budget
 	skips    atomic.Uint64
 
-	throttled throttled
-	orphans   orphans
+	throttled  throttled
+	schedulers tenant.Slot[*scheduler]
+	orphans    orphans
 
-	mu         sync.RWMutex
-	sets       map[Group]*Set
-	schedulers map[string]*scheduler // by account
-	closed     bool
+	mu   sync.RWMutex
+	sets map[Group]*Set
 }
 
-// New returns a Service. Its workers run until Close.
+// New returns a Service. The workers of an account run until Options.Tenants releases it.
 func New(o Options) *Service {
-	return &Service{
+	s := &Service{
 		opts: o, clock: clock{wall: o.WallClock}, budget: newBudget(o.ChangeLogBytes),
-		sets: make(map[Group]*Set), schedulers: make(map[string]*scheduler),
+		sets:      make(map[Group]*Set),
 		throttled: throttled{sets: make(map[*Set]map[*Consumer]struct{})},
 	}
-}
-
-// schedulerOf returns the scheduler of an account.
-func (s *Service) schedulerOf(account string) *scheduler {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	sched := s.schedulers[account]
-	if sched == nil {
-		sched = newScheduler(runtime.GOMAXPROCS(0), &s.clock, s.opts.Logger)
-		s.schedulers[account] = sched
-		if s.closed {
-			sched.close()
-		}
-	}
-	return sched
+	s.schedulers.New = func(*tenant.Account) *scheduler { return newScheduler(runtime.GOMAXPROCS(0), &s.clock, o.Logger) }
+	s.schedulers.Release = (*scheduler).close
+	return s
 }
 
 // Attach enables the exchange of watcher state with peers, for failover. It must be called before the cluster is
@@ -183,17 +169,6 @@ func (s *Service) Leave() {
 	}
 }
 
-// Close stops the workers and waits for them.
-func (s *Service) Close() {
-	s.mu.Lock()
-	s.closed = true
-	all := maps.Clone(s.schedulers)
-	s.mu.Unlock()
-	for _, sched := range all { // order: each is independent
-		sched.close()
-	}
-}
-
 // CreateCommand returns the command that creates or updates a replicated consumer.
 func (s *Service) CreateCommand(cmd *consumer.Create) []byte {
 	if s.opts.Understands(meta.FormatCreated) {
@@ -213,7 +188,7 @@ type Timer struct {
 
 // NewTimer returns a timer of an account that is not set.
 func (s *Service) NewTimer(account string, fn func()) *Timer {
-	return &Timer{sched: s.schedulerOf(account), fn: fn}
+	return &Timer{sched: s.schedulers.Of(s.opts.Tenants.Get(account)), fn: fn}
 }
 
 func (t *Timer) run(*worker) bool {

@@ -64,9 +64,9 @@ type Set struct {
 const recentMsgs = 128
 
 func newSet(s *Service, g Group, a *broker.Account, h Host) *Set {
+	t := s.opts.Tenants.Get(g.Account())
 	return &Set{
-		tenant: s.opts.Tenants.Get(g.Account()),
-		svc:    s, sched: s.schedulerOf(g.Account()), group: g, host: h, account: a, interest: a.Interest,
+		svc: s, sched: s.schedulers.Of(t), tenant: t, group: g, host: h, account: a, interest: a.Interest,
 		all: make(map[string]*Consumer), held: make(map[string]int),
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/tenant"
 )
 
 // Options configure a Service.
@@ -28,21 +29,23 @@ type Options struct {
 
 // Service runs the copiers of all streams.
 type Service struct {
-	opts    Options
-	copiers sync.WaitGroup
+	opts       Options
+	copiers    sync.WaitGroup
+	schedulers tenant.Slot[*scheduler]
 
 	started  chan struct{}     // closed by Start, which sets the next two
 	cluster  *cluster.Cluster  // used to find origins
 	requests *forward.Requests // to the other servers; nil if there are none
 
-	mu         sync.RWMutex
-	streams    map[*cluster.Stream]*Stream
-	schedulers map[string]*scheduler // by account
+	mu      sync.RWMutex
+	streams map[*cluster.Stream]*Stream
 }
 
 // New returns a Service. It copies nothing until Start is called.
 func New(o Options) *Service {
-	return &Service{opts: o, started: make(chan struct{}), streams: make(map[*cluster.Stream]*Stream), schedulers: make(map[string]*scheduler)}
+	s := &Service{opts: o, started: make(chan struct{}), streams: make(map[*cluster.Stream]*Stream)}
+	s.schedulers.New = func(*tenant.Account) *scheduler { return newScheduler() }
+	return s
 }
 
 // Start lets the copiers begin. r sends requests to other servers, and is nil if there are none.
@@ -62,14 +65,11 @@ func (s *Service) Close() { s.copiers.Wait() }
 
 // Open starts to copy into the stream from its mirror origin or sources, until the stream is stopped. It also lets
 // other streams copy from this one.
-func (s *Service) Open(cs *cluster.Stream, a *broker.Account) *Stream {
+func (s *Service) Open(cs *cluster.Stream, a *broker.Account, t *tenant.Account) *Stream {
 	one := &Stream{svc: s, stream: cs, account: a, copiers: make(map[string]*copier)}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.schedulers[cs.Account()] == nil {
-		s.schedulers[cs.Account()] = newScheduler()
-	}
-	one.sched = s.schedulers[cs.Account()]
+	one.sched = s.schedulers.Of(t)
 	one.followers = one.sched.opened(cs.Name())
 	s.streams[cs] = one
 	return one
