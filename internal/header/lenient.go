@@ -78,3 +78,15 @@ func AppendOmitting(b, text []byte, names ...string) []byte {
 	}
 	return b
 }
+
+// Malformed returns the first line of a canonical block that a strict client cannot parse, or nil.
+func Malformed(block []byte) []byte {
+	_, lines, _ := bytes.Cut(block, []byte(End))
+	for line := range bytes.SplitSeq(lines, []byte(End)) {
+		name, _, ok := bytes.Cut(line, []byte(":"))
+		if len(line) > 0 && (!ok || bytes.ContainsAny(line, End) || bytes.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' })) {
+			return line
+		}
+	}
+	return nil
+}

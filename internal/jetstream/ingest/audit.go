@@ -1,13 +1,13 @@
 package ingest
 
 import (
-	"bytes"
 	"fmt"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
@@ -19,31 +19,21 @@ func (g *Handler) attribute(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg
 	if writer == "" && (!g.bucket || len(m.Header) == 0) {
 		return m, nil
 	}
-	header := stream.WithWriter(m.Header, writer)
+	block := stream.WithWriter(m.Header, writer)
 	if writer != "" && len(m.Header) > 0 {
-		refused = checkReadable(header, len(m.Data))
+		refused = checkReadable(block, len(m.Data))
 	}
-	if len(header) == len(m.Header) && &header[0] == &m.Header[0] {
-		return m, refused
-	}
-	own := *m // Copy the message, so that other subscribers receive it unmodified.
-	own.Header = header
-	return &own, refused
+	return withHeader(m, block), refused
 }
 
 // checkReadable refuses a header block that would hide the writer from readers. Clients discard a whole block if one
 // line is malformed, and take a message with a status and no data for one of the server's.
 func checkReadable(block []byte, dataBytes int) *api.Error {
-	_, lines, _ := bytes.Cut(block, []byte("\r\n"))
-	for line := range bytes.SplitSeq(lines, []byte("\r\n")) {
-		name, _, ok := bytes.Cut(line, []byte(":"))
-		switch {
-		case len(line) == 0:
-		case !ok, bytes.ContainsAny(line, "\r\n"), bytes.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' }):
-			return api.ErrStoreFailed.With(fmt.Sprintf("an audited stream needs well-formed headers, and %.40q is not NAME: VALUE", line))
-		case dataBytes == 0 && string(name) == "Status":
-			return api.ErrStoreFailed.With("an audited stream cannot store an empty message with a Status header")
-		}
+	if line := header.Malformed(block); line != nil {
+		return api.ErrStoreFailed.With(fmt.Sprintf("an audited stream needs well-formed headers, and %.40q is not NAME: VALUE", line))
+	}
+	if dataBytes == 0 && header.Has(block, "Status") {
+		return api.ErrStoreFailed.With("an audited stream cannot store an empty message with a Status header")
 	}
 	return nil
 }
