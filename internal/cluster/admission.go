@@ -117,7 +117,7 @@ func (s *Stream) grown(c quota.Charge, auxiliary bool, result any, err error) in
 	case r.Far || m == nil:
 		return c.Bytes()
 	case auxiliary:
-		now := m.Auxiliary().Bytes()
+		now := m.AuxiliaryBytes()
 		return now - s.admission.aux.counted.Swap(now)
 	}
 	now := int64(m.StoredBytes()) // The local replica has applied the command, so its size also reflects replaced messages.

@@ -11,7 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
-// auxiliary is a stream's state for bounding its auxiliary state; see stream.Auxiliary.
+// auxiliary is a stream's state for bounding its auxiliary state; see stream.Stream.AuxiliaryBytes.
 type auxiliary struct {
 	counted atomic.Int64 // the size on the local replica that the account's usage includes
 	barred  atomic.Bool  // see barAuxiliary
@@ -44,7 +44,7 @@ func (s *Stream) chargeAuxiliary(account *quota.Account, p *stream.Proposal, mar
 	if m == nil {
 		return quota.Charge{}, true
 	}
-	bytes := m.Auxiliary().Growth(p, cfg)
+	bytes := m.AuxiliaryGrowth(p, cfg)
 	if bytes == 0 {
 		return quota.Charge{}, true
 	}
@@ -57,7 +57,7 @@ func (s *Stream) countAuxiliary() (bytes int64) {
 	account := s.admission.account.Load()
 	s.reclaimAuxiliary(account != nil && account.AuxiliaryTight(s.Config().Storage))
 	if m := s.Machine(); m != nil {
-		bytes = m.Auxiliary().Bytes()
+		bytes = m.AuxiliaryBytes()
 	}
 	s.admission.aux.counted.Store(bytes)
 	return bytes
@@ -70,11 +70,11 @@ func (s *Stream) reclaimAuxiliary(tight bool) {
 	if m == nil || !s.leads() || s.Config().Restoring() || s.c.Ctx.Err() != nil {
 		return
 	}
-	x, aux := m.Auxiliary(), &s.admission.aux
-	if x.Bytes() > 0 && x.HasExpiredIDs(s.LogTime()-idSlack) {
+	aux := &s.admission.aux
+	if m.AuxiliaryBytes() > 0 && m.HasExpiredIDs(s.LogTime()-idSlack) {
 		s.expire(nil)
 	}
-	if !tight || !x.HasSchedules() || !aux.sweeping.CompareAndSwap(false, true) {
+	if !tight || !m.HasSchedules() || !aux.sweeping.CompareAndSwap(false, true) {
 		return
 	}
 	st := m.State()
@@ -99,7 +99,7 @@ func (s *Stream) orphanedSchedules() []stream.Schedule {
 	s.maint.Lock() // It keeps the engine open.
 	defer s.maint.Unlock()
 	if l := s.local.Load(); l != nil && !l.closed {
-		return l.machine.Auxiliary().OrphanedSchedules()
+		return l.machine.OrphanedSchedules()
 	}
 	return nil
 }
@@ -140,7 +140,7 @@ func (c *Cluster) barAuxiliary(streams []*Stream, messages quota.Bytes) {
 	totals := make(map[owner]int64)
 	for _, s := range streams {
 		if m := s.Machine(); m != nil {
-			totals[ownerOf(s)] += m.Auxiliary().Bytes()
+			totals[ownerOf(s)] += m.AuxiliaryBytes()
 		}
 	}
 	held := messages
@@ -176,5 +176,5 @@ func (s *Stream) auxiliaryBarred(p *stream.Proposal) bool {
 		return false
 	}
 	m := s.Machine()
-	return m != nil && s.leads() && m.Auxiliary().Growth(p, s.Config()) > 0
+	return m != nil && s.leads() && m.AuxiliaryGrowth(p, s.Config()) > 0
 }

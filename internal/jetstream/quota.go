@@ -316,7 +316,7 @@ func (q *quotas) count(name string, one *quota.Account) {
 	})
 }
 
-// auxiliaryUsage is the size of an account's auxiliary state; see stream.Auxiliary. Only servers exchange it, so the
+// auxiliaryUsage is the size of an account's auxiliary state; see stream.Stream.AuxiliaryBytes. Only servers exchange it, so the
 // usage that clients see stays comparable with nats-server's.
 type auxiliaryUsage struct {
 	Memory int64 `json:"memory,omitempty"`
@@ -364,7 +364,7 @@ func (a *account) auxiliaryLedHere(m *meta.Machine) (u auxiliaryUsage) {
 	for _, ms := range m.Streams(a.broker.Name()) {
 		if cs := a.svc.cluster.Stream(ms.Account, ms.Config.Name); cs != nil && cs.IsLeader() {
 			if local := cs.Machine(); local != nil {
-				u.add(ms.Config.Storage, local.Auxiliary().Bytes())
+				u.add(ms.Config.Storage, local.AuxiliaryBytes())
 			}
 		}
 	}

@@ -26,80 +26,74 @@ const (
 	positionOverhead = 128
 )
 
-// Auxiliary measures the auxiliary state of a stream. Any goroutine may call its methods.
-type Auxiliary struct{ s *Stream }
-
-// Auxiliary returns the measure of the stream's auxiliary state.
-func (s *Stream) Auxiliary() Auxiliary { return Auxiliary{s} }
-
-// Bytes returns the size of the auxiliary state.
-func (x Auxiliary) Bytes() int64 {
-	s := x.s
+// AuxiliaryBytes returns the size of the auxiliary state. Any goroutine may call it, and the other exported methods
+// in this file.
+func (s *Stream) AuxiliaryBytes() int64 {
 	return s.dedup.bytes.Load() + int64(s.leases.Len())*leaseOverhead + s.schedules.bytes.Load() +
 		s.sizes.consumers.Load() + s.sizes.positions.Load()
 }
 
-// Growth estimates how much a command adds to Bytes. A record that exists already adds nothing, so a full account can
-// still acknowledge a duplicate, replace a schedule or look up a consumer by creating it again. cfg is the newest
-// configuration, which the stream may not have applied yet.
-func (x Auxiliary) Growth(p *Proposal, cfg *api.StreamConfig) (bytes int64) {
+// AuxiliaryGrowth estimates how much a command adds to AuxiliaryBytes. A record that exists already adds nothing, so a
+// full account can still acknowledge a duplicate, replace a schedule or look up a consumer by creating it again. cfg is
+// the newest configuration, which the stream may not have applied yet.
+func (s *Stream) AuxiliaryGrowth(p *Proposal, cfg *api.StreamConfig) (bytes int64) {
 	if len(p.Encoded) == 0 {
-		return x.messageGrowth(Message{p.Subject, p.Header, nil}, cfg)
+		return s.messageGrowth(Message{p.Subject, p.Header, nil}, cfg)
 	}
 	switch body := p.Encoded[1:]; Kind(p.Encoded[0]) {
 	case KindLeaseGrant:
 		return leaseOverhead
 	case KindConsumer:
-		return x.consumerGrowth(body)
+		return s.consumerGrowth(body)
 	case KindTrial:
 		return 0
 	case KindCopied:
 		d := fields.Reader{B: body}
-		bytes = x.positionGrowth(string(d.Bytes()))
+		bytes = s.positionGrowth(string(d.Bytes()))
 	case KindMirrored, KindMirroredBatch:
 		if cfg.Mirror != nil {
-			bytes = x.positionGrowth(cfg.Mirror.Key())
+			bytes = s.positionGrowth(cfg.Mirror.Key())
 		}
 	}
 	p.EachMessage(func(m Message) bool {
-		bytes += x.messageGrowth(m, cfg)
+		bytes += s.messageGrowth(m, cfg)
 		return true
 	})
 	return bytes
 }
 
-func (x Auxiliary) messageGrowth(m Message, cfg *api.StreamConfig) (bytes int64) {
+func (s *Stream) messageGrowth(m Message, cfg *api.StreamConfig) (bytes int64) {
 	if len(m.Header) == 0 {
 		return 0
 	}
 	var h header.Parsed
 	h.Parse(header.WithoutStatus(m.Header))
-	if len(h.MsgID) > 0 && cfg.DuplicateWindow > 0 && !x.s.dedup.has(h.MsgID) {
+	if len(h.MsgID) > 0 && cfg.DuplicateWindow > 0 && !s.dedup.has(h.MsgID) {
 		bytes += idBytes(len(h.MsgID))
 	}
 	if len(h.Schedule) > 0 && cfg.AllowMsgSchedules {
 		// A transform may choose another subject when the command is applied.
-		if name := x.s.StoredName(m.Subject); cfg.SubjectTransform != nil || x.s.schedules.get(name).Seq == 0 {
+		if name := s.StoredName(m.Subject); cfg.SubjectTransform != nil || s.schedules.get(name).Seq == 0 {
 			bytes += scheduleBytes(name)
 		}
 	}
 	return bytes
 }
 
-func (x Auxiliary) consumerGrowth(body []byte) int64 {
+func (s *Stream) consumerGrowth(body []byte) int64 {
 	var c consumer.Create
 	if json.Unmarshal(body, &c) != nil {
 		return 0 // It is refused when it is applied.
 	}
 	bytes := consumerBytes(&c.Config)
-	if old, ok := x.s.consumers.Get(c.Config.Name); ok {
+	if old, ok := s.consumers.Get(c.Config.Name); ok {
 		bytes -= consumerBytes(&old.Config)
 	}
 	return max(0, bytes)
 }
 
-func (x Auxiliary) positionGrowth(source string) int64 {
-	if _, ok := x.s.engine.Aux(auxSource + source); ok {
+func (s *Stream) positionGrowth(source string) int64 {
+	if _, ok := s.engine.Aux(auxSource + source); ok {
 		return 0
 	}
 	return positionBytes(source)
@@ -107,24 +101,24 @@ func (x Auxiliary) positionGrowth(source string) int64 {
 
 // HasExpiredIDs reports whether the stream holds message ids that had left the duplicate window at the given log time.
 // Applying any command drops them.
-func (x Auxiliary) HasExpiredIDs(now int64) bool {
-	oldest, cfg := x.s.dedup.oldest.Load(), x.s.Config()
-	return x.s.dedup.bytes.Load() > 0 && cfg != nil && oldest <= now-int64(cfg.DuplicateWindow)
+func (s *Stream) HasExpiredIDs(now int64) bool {
+	oldest, cfg := s.dedup.oldest.Load(), s.Config()
+	return s.dedup.bytes.Load() > 0 && cfg != nil && oldest <= now-int64(cfg.DuplicateWindow)
 }
 
 // HasSchedules reports whether the stream has any schedule.
-func (x Auxiliary) HasSchedules() bool { return x.s.schedules.bytes.Load() > 0 }
+func (s *Stream) HasSchedules() bool { return s.schedules.bytes.Load() > 0 }
 
 // OrphanedSchedules returns the schedules whose message has been removed. Such a schedule publishes nothing, but stays
 // until it is due or a Scheduled command ends it. The call takes one lookup per schedule.
-func (x Auxiliary) OrphanedSchedules() (orphans []Schedule) {
-	for _, c := range x.s.schedules.list() {
+func (s *Stream) OrphanedSchedules() (orphans []Schedule) {
+	for _, c := range s.schedules.list() {
 		// The index is updated after the commit, so the message of a listed schedule has been stored.
-		if at, _, ok := x.s.engine.NextSeq(nil, c.Seq); !ok || at != c.Seq {
+		if at, _, ok := s.engine.NextSeq(nil, c.Seq); !ok || at != c.Seq {
 			orphans = append(orphans, c)
 		}
 	}
-	if x.s.engine.Err() != nil {
+	if s.engine.Err() != nil {
 		return nil // A message that could not be read is not one that is missing.
 	}
 	return orphans

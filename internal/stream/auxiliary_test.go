@@ -52,25 +52,24 @@ func TestAuxiliaryGrowthIsExact(t *testing.T) {
 		{"a copy of a recreated origin", AppendCopied(nil, &Copied{Source: source, Origin: 2, Seq: 1, Subject: "o"}), false},
 		{"a copy with an id", AppendCopied(nil, &Copied{Source: source, Origin: 2, Prev: 1, Seq: 2, Subject: "o", Header: headerOf("Nats-Msg-Id: 5")}), true},
 	} {
-		x := w.s.Auxiliary()
-		before, estimate := x.Bytes(), x.Growth(&Proposal{Encoded: step.command}, w.s.Config())
+		before, estimate := w.s.AuxiliaryBytes(), w.s.AuxiliaryGrowth(&Proposal{Encoded: step.command}, w.s.Config())
 		if r := w.apply(step.command)[0]; r.Err != nil {
 			t.Fatalf("%s: %v", step.name, r.Err)
 		}
-		if grown := x.Bytes() - before; grown != estimate || step.grows != (grown > 0) {
+		if grown := w.s.AuxiliaryBytes() - before; grown != estimate || step.grows != (grown > 0) {
 			t.Errorf("%s: grew by %d, estimated %d", step.name, grown, estimate)
 		}
-		if reopened, err := Open(w.engine, replica.Entry{}); err != nil || reopened.Auxiliary().Bytes() != x.Bytes() {
-			t.Fatalf("%s: %d bytes, but %d after a restart: %v", step.name, x.Bytes(), reopened.Auxiliary().Bytes(), err)
+		if reopened, err := Open(w.engine, replica.Entry{}); err != nil || reopened.AuxiliaryBytes() != w.s.AuxiliaryBytes() {
+			t.Fatalf("%s: %d bytes, but %d after a restart: %v", step.name, w.s.AuxiliaryBytes(), reopened.AuxiliaryBytes(), err)
 		}
 	}
 	w.now += 2 * time.Minute
 	w.apply(EncodePurge(&Purge{}), EncodeLeases(KindLeaseRevoke, api.LeaseID(1, time.Hour)),
 		append([]byte{byte(KindConsumerGone)}, (&consumer.Gone{Name: "c"}).Encode()...))
-	for _, c := range w.s.Auxiliary().OrphanedSchedules() {
+	for _, c := range w.s.OrphanedSchedules() {
 		w.apply(EncodeScheduled(&Scheduled{Schedule: c}))
 	}
-	if left := w.s.Auxiliary().Bytes(); left != positionBytes(source) {
+	if left := w.s.AuxiliaryBytes(); left != positionBytes(source) {
 		t.Errorf("%d bytes are left, want only the source position", left)
 	}
 }
@@ -100,11 +99,11 @@ func TestExpiredIDsReleaseTheirMemory(t *testing.T) {
 	w.now += 40 * time.Second
 	w.apply(put(-1))
 	w.now += 40 * time.Second
-	if !w.s.Auxiliary().HasExpiredIDs(int64(w.now)) {
+	if !w.s.HasExpiredIDs(int64(w.now)) {
 		t.Error("the expired ids are not reported")
 	}
 	w.apply(EncodeExpire())
-	if n := cap(w.s.dedup.queue); n > shrinkMin || w.s.Auxiliary().HasExpiredIDs(int64(w.now)) {
+	if n := cap(w.s.dedup.queue); n > shrinkMin || w.s.HasExpiredIDs(int64(w.now)) {
 		t.Errorf("the queue has room for %d ids, or still has expired ones", n)
 	}
 	if !w.apply(put(-1))[0].Duplicate {

@@ -67,7 +67,7 @@ type sample struct {
 
 // sample returns the event for an acknowledgement, or nil if it is not sampled or there is no subscriber. c.mu is held.
 func (c *Consumer) sample(a *consumer.Ack, reply string, now int64) *sample {
-	delivered, rate := consumer.SampleOf(c.machine, a)
+	delivered, rate := c.machine.Sample(a)
 	if rate == 0 || rand.IntN(100) >= rate || !c.set.account.Interest(c.sampleSubject(), "") {
 		return nil
 	}

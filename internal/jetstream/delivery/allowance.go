@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
 // trackedMin is how many unacknowledged deliveries each consumer may have even if its account has used up its
@@ -33,7 +32,7 @@ type Allowance interface {
 }
 
 // tracking applies the account's Allowance to the consumers of one stream. It counts the messages that they track; see
-// consumer.Tracking.
+// consumer.Consumer.Tracked.
 type tracking struct {
 	allowance Allowance // nil: none
 	storage   api.StorageKind
@@ -67,7 +66,7 @@ func (c *Consumer) limitTracked() {
 			limit = max(trackedMin, c.tracked+left)
 		}
 	}
-	consumer.TrackingOf(c.machine).Limit(limit)
+	c.machine.LimitTracked(limit)
 }
 
 // chargeTracked charges the account for the change in the consumer's tracked messages. c.mu is held.
@@ -75,7 +74,7 @@ func (c *Consumer) chargeTracked() {
 	if !c.acknowledged || c.closed {
 		return
 	}
-	if t, change := &c.set.tracking, c.setTracked(consumer.TrackingOf(c.machine).Len()); change != 0 && t.allowance != nil {
+	if t, change := &c.set.tracking, c.setTracked(c.machine.Tracked()); change != 0 && t.allowance != nil {
 		t.allowance.AddDeliveries(t.storage, change)
 	}
 }

@@ -177,7 +177,7 @@ func (c *Consumer) step(t *consumer.Turn) (d turnResult) {
 	if c.settleView(); c.view != nil && t.Messages() > 0 {
 		c.view.active.Store(t.Now)
 	}
-	c.setThrottled(c.acknowledged && consumer.TrackingOf(c.machine).Throttled())
+	c.setThrottled(c.acknowledged && c.machine.Throttled())
 	c.chargePulls(c.machine.PullMemory())
 	d.expired = c.machine.Expired(t.Now)
 	d.deadline = c.machine.Deadline()

@@ -222,7 +222,7 @@ func (s *Set) add(c *Consumer) bool {
 	c.mu.Lock()
 	c.held = s.held[c.name] > 0
 	c.chargeConfig()
-	c.setTracked(consumer.TrackingOf(c.machine).Len()) // The account's usage already includes the deliveries in the log.
+	c.setTracked(c.machine.Tracked()) // The account's usage already includes the deliveries in the log.
 	c.mu.Unlock()
 	return true
 }

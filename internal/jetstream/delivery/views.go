@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
 // A watcher reads its initial values from a frozen view, which keeps them in memory or on disk even after they are
@@ -127,20 +126,20 @@ func (c *Consumer) chargeView(v *heldView) {
 	now := c.set.sched.clock.now()
 	v.active.Store(now)
 	c.locked(func() {
-		if !c.closed && consumer.FirstViewOf(c.machine).Held() {
+		if !c.closed && c.machine.HoldsFirstView() {
 			v.owner, c.view = c, v
 			expired = c.set.sched.views.of(t.storage).add(v, limit, now)
 		}
 	})
 	for _, old := range expired {
-		old.owner.locked(func() { consumer.FirstViewOf(old.owner.machine).Expire(now) })
+		old.owner.locked(func() { old.owner.machine.ExpireFirstView(now) })
 		old.owner.wake()
 	}
 }
 
 // settleView ends the charge for the consumer's view once it is released. c.mu is held.
 func (c *Consumer) settleView() {
-	if c.view != nil && (c.closed || !consumer.FirstViewOf(c.machine).Held()) {
+	if c.view != nil && (c.closed || !c.machine.HoldsFirstView()) {
 		c.set.sched.views.of(c.set.tracking.storage).remove(c.view)
 		c.view = nil
 	}

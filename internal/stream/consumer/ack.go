@@ -125,8 +125,8 @@ func (c *Consumer) Acknowledge(a Ack, t *Turn) (wake bool) {
 	return full && !c.acks.Full() || c.expiry() < expiry
 }
 
-// SampleOf returns the sampling percentage for an acknowledgement, and the time of its message's last delivery.
-func SampleOf(c *Consumer, a *Ack) (delivered int64, rate int) {
+// Sample returns the sampling percentage for an acknowledgement, and the time of its message's last delivery.
+func (c *Consumer) Sample(a *Ack) (delivered int64, rate int) {
 	if c.cfg.SampleFrequency == "" || c.cfg.AckPolicy != api.AckExplicit || a.Kind != Acked && a.Kind != AckNext {
 		return 0, 0
 	}

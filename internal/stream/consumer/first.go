@@ -28,7 +28,7 @@ type first struct {
 
 // firstMax is how long a slow client may take to read its initial values from the frozen view of the stream. After
 // that, the view is released and the remaining values come from the current stream. An account's quota can end a view
-// earlier; see FirstView.Expire.
+// earlier; see Consumer.ExpireFirstView.
 const firstMax = 5 * time.Minute
 
 // HoldsFirst reports whether an unreplicated consumer must read its initial values from a frozen (point-in-time) view
@@ -40,19 +40,13 @@ func HoldsFirst(cfg *api.ConsumerConfig) bool {
 	return cfg.DeliverPolicy != api.DeliverLastPerSubject || len(cfg.FilterSubjects) > 1 || subject.HasWildcard(cmp.Or(cfg.FilterSubject, ">"))
 }
 
-// FirstView controls a consumer's frozen view of its initial values.
-type FirstView struct{ s *source }
+// HoldsFirstView reports whether the consumer has a frozen view of its initial values.
+func (c *Consumer) HoldsFirstView() bool { return c.source.first != nil }
 
-// FirstViewOf returns the FirstView of a consumer.
-func FirstViewOf(c *Consumer) FirstView { return FirstView{&c.source} }
-
-// Held reports whether the consumer has such a view.
-func (v FirstView) Held() bool { return v.s.first != nil }
-
-// Expire makes the consumer release the view in its next turn, as it does after firstMax.
-func (v FirstView) Expire(now int64) {
-	if v.Held() {
-		v.s.first.expiry = now
+// ExpireFirstView makes the consumer release the view in its next turn, as it does after firstMax.
+func (c *Consumer) ExpireFirstView(now int64) {
+	if c.HoldsFirstView() {
+		c.source.first.expiry = now
 	}
 }
 

@@ -116,7 +116,7 @@ func (c *Consumer) servePush(t *Turn) {
 	for t.room() && !c.flow.stalled() {
 		d, ok := c.peek(t)
 		if !ok {
-			if c.cfg.AckPolicy == api.AckFlowControl && TrackingOf(c).Throttled() && c.flow.outstanding > 0 {
+			if c.cfg.AckPolicy == api.AckFlowControl && c.Throttled() && c.flow.outstanding > 0 {
 				c.askFlow(t) // The limit may have dropped since the last delivery, and only a reply acknowledges.
 			}
 			return

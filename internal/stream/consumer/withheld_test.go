@@ -149,7 +149,7 @@ func TestWithheldMessagesCanBeSettled(t *testing.T) {
 			if acked := f.commit(); !slices.Equal(acked, c.acked) {
 				t.Fatalf("the stream may remove %v, want %v", acked, c.acked)
 			}
-			if local, stored := TrackingOf(f.c).Len(), f.reg.Tracked(); local != 0 || stored != 0 {
+			if local, stored := f.c.Tracked(), f.reg.Tracked(); local != 0 || stored != 0 {
 				t.Fatalf("the consumer tracks %d messages and the registry %d", local, stored)
 			}
 		})
@@ -199,8 +199,8 @@ func TestDeliveriesMatchCurrentFilter(t *testing.T) {
 				}
 			}
 			if !watcher {
-				if f.commit(); int64(TrackingOf(f.c).Len()) != f.reg.Tracked() {
-					t.Fatalf("seed %d: the consumer tracks %d messages and the registry %d", seed, TrackingOf(f.c).Len(), f.reg.Tracked())
+				if f.commit(); int64(f.c.Tracked()) != f.reg.Tracked() {
+					t.Fatalf("seed %d: the consumer tracks %d messages and the registry %d", seed, f.c.Tracked(), f.reg.Tracked())
 				}
 			}
 		}
