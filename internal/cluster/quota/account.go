@@ -60,7 +60,7 @@ type pool struct {
 	written  int64 // net growth by all completed writes
 	inFlight int64
 	shared   int64 // the value of written when the newest usage count began
-	window   window
+	totals   writeTotals
 }
 
 // A server measures the account's usage ahead of schedule once its own writes have filled 1/earlyShare of the remaining
@@ -268,7 +268,7 @@ func (a *Account) BeginCount() (report func(held Tiers)) {
 		}
 		for key, p := range a.pools { // order: each is independent
 			p.base = held[key.tier].of(key.storage) - before[key].written
-			p.window.counted = before[key].window.completed
+			p.totals.counted = before[key].totals.completed
 		}
 	}
 }

@@ -20,8 +20,8 @@ const (
 	stallMax = 2 * time.Second
 )
 
-// window holds running byte totals of the writes that this server has accepted under one of the account's limits.
-type window struct {
+// writeTotals holds running byte totals of the writes that this server has accepted under one of the account's limits.
+type writeTotals struct {
 	entered   int64
 	completed int64
 	counted   int64 // the value of completed when the last reported usage count began
@@ -45,7 +45,7 @@ type heldCommand struct {
 // see Enter. It must be released with Done or Cancel.
 type Pass struct {
 	account     *Account
-	window      *window
+	totals      *writeTotals
 	bytes, size int64
 }
 
@@ -77,7 +77,7 @@ func (a *Account) Enter(w Write) (p Pass, ok bool) {
 func (a *Account) enter(w Write, force bool) (Pass, bool) {
 	pool, copies, limit := a.poolOf(w)
 	servers := a.servers.Load()
-	p := Pass{account: a, window: &pool.window}
+	p := Pass{account: a, totals: &pool.totals}
 	if w.Bytes > 0 && a.uncounted.Load() && (a.starting || !force) {
 		return Pass{}, false
 	}
@@ -85,10 +85,10 @@ func (a *Account) enter(w Write, force bool) (Pass, bool) {
 		return p, true
 	}
 	p.bytes, p.size = copies*w.Bytes, limit/(windowShare*servers)
-	if used := p.window.entered - p.window.counted; used > 0 && used+p.bytes > p.size && !force {
+	if used := p.totals.entered - p.totals.counted; used > 0 && used+p.bytes > p.size && !force {
 		return Pass{}, false
 	}
-	p.window.entered += p.bytes
+	p.totals.entered += p.bytes
 	return p, true
 }
 
@@ -149,7 +149,7 @@ func (p Pass) Done() {
 	if p.bytes == 0 {
 		return
 	}
-	a, w := p.account, p.window
+	a, w := p.account, p.totals
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if w.completed += p.bytes; a.Holding() || w.completed-w.counted > p.size/2 {
@@ -161,5 +161,5 @@ func (p Pass) Done() {
 func (p Pass) Cancel() {
 	p.account.mu.Lock()
 	defer p.account.mu.Unlock()
-	p.window.entered -= p.bytes
+	p.totals.entered -= p.bytes
 }
