@@ -160,7 +160,7 @@ func TestKeyRequestsNeedPermissions(t *testing.T) {
 			{most, list + "a", `{"limit":10001}`, "limit must be"},
 			{most, list + "a", `{"before":"x"}`, `"code":400`},
 			{most, remove + "a", `{"message":"a\r\nCleat-Writer: x"}`, "one line"},
-			{most, "$JS.API.CLEAT.RANGE.KV_b.>", "", "must end in"},
+			{most, "$JS.API.CLEAT.RANGE.KV_b.cart.>", "", "must end in"},
 			{most, "$JS.API.CLEAT.RANGE.KV_c.$KV.c.>", "", "stream not found"},
 		} {
 			if got := c.by.send(c.subj, "me.1", "", c.body); !strings.Contains(got, c.want) {

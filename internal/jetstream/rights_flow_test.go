@@ -127,13 +127,14 @@ func TestCreatorsNeedNoRightsOnNewSubjects(t *testing.T) {
 		{"operator who tries an update first", []string{"$JS.API.>"}, []string{remove}, "UPDATE", sourced, api.ErrStreamNotFound.ErrCode},
 		{
 			"operator and an existing bucket", []string{"$JS.API.>"}, []string{remove}, "UPDATE",
-			shopWith(`"sources":[{"name":"OPEN"}]`), refused,
+			shopWith(`"sources":[{"name":"OPEN"}]`), 0,
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := startServer(t, nil)
 				s.create(keyBucket("shop", ""))
+				s.create(`{"name":"OPEN"}`)
 				if got := s.user("$G", c.allow, c.deny).configure(t, c.verb, c.config); got != c.want {
 					t.Errorf("error %d, want %d", got, c.want)
 				}
