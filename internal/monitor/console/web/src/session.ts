@@ -33,6 +33,14 @@ export interface User {
   account_name?: string;
   user_name?: string;
   permissions?: { publish?: Subjects; subscribe?: Subjects };
+  kv?: Grant[];
+}
+
+interface Grant {
+  bucket: string;
+  keys?: string[];
+  allow?: string[];
+  deny?: string[];
 }
 
 export interface Session {
@@ -208,7 +216,8 @@ export function matches(pattern: string, subject: string): boolean {
 export function mayPublishBelow(prefix: string): boolean {
   const depth = prefix.split(".").length - 1;
   const rules = session.value?.user?.permissions?.publish?.allow ?? [];
-  const tails = rules.map((rule) => rule.split(".").slice(depth).join(".").replace(/[*>]/g, "any"));
+  const keys = session.value?.user?.kv?.flatMap((g) => g.keys ?? []) ?? [];
+  const tails = [...rules.map((rule) => rule.split(".").slice(depth).join(".")), ...keys].map((tail) => tail.replace(/[*>]/g, "any"));
   return ["any", ...tails].some((tail) => tail !== "" && mayPublish(prefix + tail));
 }
 
@@ -217,9 +226,20 @@ export function mayPublish(subject: string): boolean {
   const user = session.value?.user;
   if (user === undefined) return false; // Nothing is offered that would be taken away in a moment.
   const p = user?.permissions?.publish;
-  if (!p) return true;
-  if (p.allow?.length && !p.allow.some((a) => matches(a, subject))) return false;
-  return !p.deny?.some((d) => matches(d, subject));
+  if (p?.deny?.some((d) => matches(d, subject))) return false;
+  const listed = p?.allow?.some((a) => matches(a, subject)) ?? false;
+  return user?.kv ? granted(user.kv, subject, listed) : listed || !p?.allow?.length;
+}
+
+/** granted applies grants to a write or to a request that manages a bucket. The server narrows or refuses the rest. */
+function granted(grants: Grant[], subject: string, listed: boolean): boolean {
+  const put = /^\$KV\.([^.]+)\.(.+)$/.exec(subject);
+  const manage = /^\$JS\.API\.STREAM\.(CREATE|UPDATE|DELETE)\.KV_(.+)$/.exec(subject);
+  if (!put && !manage) return true;
+  if (manage?.[1] === "CREATE") return listed || grants.some((g) => g.allow?.includes("admin")); // The name is not chosen yet.
+  const [action, bucket, key] = put ? ["write", put[1]!, put[2]!] : ["admin", manage![2]!, ">"];
+  const about = grants.filter((g) => new RegExp(`^${g.bucket.replaceAll("*", ".*")}$`).test(bucket) && (g.keys ?? [">"]).some((k) => matches(k, key)));
+  return (listed || about.some((g) => g.allow?.includes(action))) && !about.some((g) => g.deny?.includes(action));
 }
 
 /** message says what went wrong, for people. */
