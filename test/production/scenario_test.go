@@ -3,6 +3,7 @@
 package production
 
 import (
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
@@ -39,16 +40,21 @@ func TestProduction(t *testing.T) {
 	for _, step := range []struct {
 		name string
 		run  func()
+		skip bool
 	}{
-		{"start", s.start},
-		{"rolling upgrade", s.upgrade},
-		{"new settings", s.enableSettings},
-		{"partition", s.partition},
-		{"replaced server", s.replaceServer},
-		{"full disk", s.fillDisk},
-		{"bad import", s.badImport},
-		{"loss of the cluster", s.loseCluster},
+		{"start", s.start, false},
+		{"rolling upgrade", s.upgrade, *released == ""},
+		{"new settings", s.enableSettings, false},
+		{"partition", s.partition, false},
+		{"replaced server", s.replaceServer, false},
+		{"full disk", s.fillDisk, !s.ownVolumes},
+		{"bad import", s.badImport, false},
+		{"loss of the cluster", s.loseCluster, false},
 	} {
+		if step.skip {
+			t.Logf("%s: skipped; make chaos SUITE=production has it", step.name)
+			continue
+		}
 		began := time.Now()
 		step.run()
 		s.awaitHealthy()
@@ -79,10 +85,6 @@ func (s *scenario) start() {
 }
 
 func (s *scenario) upgrade() {
-	if *released == "" {
-		s.t.Log("skipped the upgrade; run make chaos SUITE=production")
-		return
-	}
 	for _, server := range s.servers {
 		s.await("ok-to-stop "+server.name, func() error { _, err := s.try(admin, "", "cluster", "ok-to-stop", server.name); return err })
 		server.stop(syscall.SIGTERM)
@@ -138,10 +140,6 @@ func (s *scenario) replaceServer() {
 }
 
 func (s *scenario) fillDisk() {
-	if !s.ownVolumes {
-		s.t.Log("skipped the full disk; run make chaos SUITE=production as root on Linux")
-		return
-	}
 	victim := s.leaderOf("orders")
 	filler, err := os.Create(filepath.Join(victim.data, "other-program"))
 	s.must(err)
@@ -183,6 +181,9 @@ func (s *scenario) loseCluster() {
 		}
 		return err
 	})
+	var backups []struct{ Cluster string }
+	s.must(json.Unmarshal([]byte(s.cli(operator, "", "backup", "list", s.target, "-o", "json")), &backups))
+	lost := backups[len(backups)-1].Cluster
 	for _, server := range s.servers {
 		server.stop(syscall.SIGKILL)
 	}
@@ -193,7 +194,7 @@ func (s *scenario) loseCluster() {
 		s.launch(server)
 	}
 	s.await("the new cluster", func() error { _, err := s.try(admin, "", "cluster", "check", "--servers", "3"); return err })
-	s.cli(operator, "", "backup", "restore", s.target)
+	s.cli(operator, "", "backup", "restore", s.target, "--from", lost, "--skip-existing")
 	if now := s.cli(operator, "", "kv", "export", "catalog"); now != catalog {
 		s.t.Errorf("after the restore:\n%swant:\n%s", now, catalog)
 	}
