@@ -19,9 +19,9 @@ const (
 	// queue. That queue has room for this much from each of five servers.
 	workHoldAbove = 12 << 20
 
-	// holdStalledAfter is workStalledAfter for messages that wait. It is longer, because they are refused if the receiver
-	// is merely slow.
-	holdStalledAfter = 2 * time.Second
+	// holdStalledAfter is workStalledAfter for messages that wait. It outlasts an election or a slow fsync, because
+	// most of them are refused if they all continue.
+	holdStalledAfter = 5 * time.Second
 
 	// accountWorkMax bounds the bytes of unprocessed messages across all queues of an account. Above it, each publisher
 	// is paused until its own messages have been processed. With only the per-stream limit (workMax), an account with
@@ -51,6 +51,7 @@ type WorkQueue struct {
 	Account *Account // if not nil, whose limit applies too; set before first use
 
 	added, finished atomic.Int64
+	dropped         atomic.Int64 // the part of finished that was not processed
 	stalled         atomic.Bool
 	holdStalled     atomic.Bool
 	wakeAt          atomic.Int64 // the position of the first waiter; 0 if there is none
@@ -78,7 +79,7 @@ func (q *WorkQueue) Add(out *Batch, bytes int) (work int64) {
 	position := q.added.Add(work)
 	if turn := position - max(work, workHoldAbove); turn > q.finished.Load() && out != nil && out.MayBlock && !q.holdStalled.Load() {
 		out.Flush()
-		if !q.await(turn, holdStalledAfter) {
+		if !q.await(turn, holdStalledAfter, q.processed) {
 			q.holdStalled.Store(true)
 		}
 	}
@@ -96,6 +97,9 @@ func (q *WorkQueue) Finish(work int64, processed bool) {
 	if q.Account != nil {
 		q.Account.work.Add(-work)
 	}
+	if !processed {
+		q.dropped.Add(work)
+	}
 	finished := q.finished.Add(work)
 	if processed && (q.stalled.Load() || q.holdStalled.Load()) {
 		q.stalled.Store(false)
@@ -107,6 +111,8 @@ func (q *WorkQueue) Finish(work int64, processed bool) {
 		q.resumeDue()
 	}
 }
+
+func (q *WorkQueue) processed() int64 { return q.finished.Load() - q.dropped.Load() }
 
 // resumeDue resumes each throttled publisher whose awaited work has finished. The caller holds q.mu.
 func (q *WorkQueue) resumeDue() {
@@ -133,15 +139,15 @@ func (o *Batch) Throttle() (waited bool) {
 	if q == nil || q.stalled.Load() || position <= q.finished.Load() {
 		return false
 	}
-	if !q.await(position, workStalledAfter) {
+	if !q.await(position, workStalledAfter, q.finished.Load) {
 		q.stalled.Store(true)
 	}
 	return true
 }
 
-// await blocks until the queue has finished position bytes of work in total. It returns false if the queue finishes
-// nothing for as long as patience.
-func (q *WorkQueue) await(position int64, patience time.Duration) bool {
+// await blocks until the queue has finished position bytes of work in total. It returns false if progress does not
+// change for as long as patience.
+func (q *WorkQueue) await(position int64, patience time.Duration, progress func() int64) bool {
 	resume := make(chan struct{})
 	q.mu.Lock()
 	i := sort.Search(len(q.waiters), func(i int) bool { return q.waiters[i].position > position })
@@ -152,13 +158,13 @@ func (q *WorkQueue) await(position int64, patience time.Duration) bool {
 	check := time.NewTicker(patience)
 	defer check.Stop()
 	for {
-		before := q.finished.Load()
+		before := progress()
 		select {
 		case <-resume:
 			return true
 		case <-check.C:
 		}
-		if q.finished.Load() == before {
+		if progress() <= before {
 			return false
 		}
 	}
