@@ -8,6 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/clusterview"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
+	"github.com/cleatkv/cleat/internal/monitor"
 )
 
 // clusterCommand is what the cluster commands share.
@@ -41,6 +42,7 @@ type clusterRun struct {
 
 func (k *clusterCommand) run(do func(ctx context.Context, r *clusterRun, args []string) error) func(*cobra.Command, []string) error {
 	return k.client.run(func(ctx context.Context, r *clientRun, args []string) error {
+		r.Tolerate(monitor.CheckSubject)
 		return do(ctx, &clusterRun{r, clusterview.Client{Client: r.Client}}, args)
 	})
 }

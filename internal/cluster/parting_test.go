@@ -3,7 +3,6 @@ package cluster
 import (
 	"bytes"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -180,34 +179,21 @@ func testTwoReplicasThatWentOnApart(t *testing.T) {
 	c.putAnywhere(2, "KV_b", "$KV.b.k", "after")
 }
 
-// giveUp and choose do what docs/recovery.md says to do with replicas that went on apart.
-func (c *trio) giveUp(server int) { c.remark(server, lostMarking) }
-func (c *trio) choose(server int) { c.remark(server, "") }
+// giveUp and choose decide on a server's one replica that is stopped by a split brain.
+func (c *trio) giveUp(server int) { c.decide(server, Discard) }
+func (c *trio) choose(server int) { c.decide(server, Keep) }
 
-func (c *trio) remark(server int, marking string) {
+func (c *trio) decide(server int, d Decision) {
 	c.t.Helper()
-	dir, n := "data/"+host.DamagedDir, 0
-	names, err := c.fs[server].List(dir)
+	err := Resolve(Options{FS: c.fs[server], Dir: "data", Logger: logger(c.t)}, func(all []*Conflict) error {
+		if len(all) != 1 || all[0].Kind == consistency.ContentsDiffer {
+			return fmt.Errorf("conflicts: %+v", all)
+		}
+		all[0].Decision = d
+		return nil
+	})
 	if err != nil {
-		c.t.Fatal(err)
-	}
-	for _, name := range names {
-		of, tied := strings.CutSuffix(name, divergedMarking)
-		if !tied {
-			continue
-		}
-		n++
-		if marking == "" {
-			err = c.fs[server].Remove(filepath.Join(dir, name))
-		} else {
-			err = c.fs[server].Rename(filepath.Join(dir, name), filepath.Join(dir, of+marking))
-		}
-		if err != nil {
-			c.t.Fatal(err)
-		}
-	}
-	if n != 1 {
-		c.t.Fatalf("server %d has %d marks: %v", server, n, names)
+		c.t.Fatalf("server %d: %v", server, err)
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"slices"
 
+	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/monitor"
 )
 
@@ -71,7 +72,10 @@ func (s *Server) setHealth(h *monitor.Healthz, visible func(account string) bool
 // servers, so its problems come from the server, unless that is an older release or the user may not ask.
 func (c Client) Check(ctx context.Context, want Expectations) (*View, []Problem, error) {
 	v, err := c.Fetch(ctx)
-	if err == nil && v.System {
+	switch {
+	case cli.ExitCode(err) == cli.ExitAuth:
+		return nil, nil, err
+	case err == nil && v.System:
 		return v, v.Problems(want), nil
 	}
 	cluster, problems, ok := c.findings(ctx, want)
