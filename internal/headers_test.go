@@ -24,7 +24,7 @@ func splitsHeader(call *ast.CallExpr) bool {
 	if !splitter.MatchString(name) || !blockName.MatchString(types.ExprString(call.Args[0])) {
 		return false
 	}
-	atLines := len(call.Args) == 1
+	atLines := strings.HasSuffix(name, ".Lines")
 	for n := range ast.Preorder(call.Args[len(call.Args)-1]) {
 		if e, ok := n.(ast.Expr); ok && lineEnd.MatchString(types.ExprString(e)) {
 			atLines = true

@@ -52,7 +52,7 @@ const policy = `
 	stream/consumer, replica < stream;
 	stream, kv < cluster/quota < cluster;
 	api, storage, replica < cluster/meta < cluster/bootstrap;
-	cluster/peer, cluster/meta, cluster/repair < cluster/host < cluster/peers;
+	cluster/peer, cluster/meta, cluster/quota, cluster/repair < cluster/host < cluster/peers;
 	cluster/peers, cluster/placement < cluster/membership, cluster/placer;
 	cluster/bootstrap < cluster/membership;
 	cluster/membership, cluster/placer, stream, ENGINES, kv < cluster;

@@ -214,7 +214,7 @@ func TestFullAccountCanDropARetentionWindow(t *testing.T) {
 				t.Fatalf("%d bytes are used, want a full account within 3.2 times its quota", used)
 			}
 		}
-		s.ok(apiPrefix+"STREAM.UPDATE.KV_b", `{"name":"KV_b","subjects":["$KV.b.>"],"max_msgs_per_subject":1,"allow_rollup_hdrs":true,"metadata":{"a":"b"}}`)
+		s.ok(apiPrefix+"STREAM.UPDATE.KV_b", `{"name":"KV_b","subjects":["$KV.b.>"],"max_msgs_per_subject":1,"allow_rollup_hdrs":true,"metadata":{"cleat.retain":""}}`)
 		time.Sleep(3 * time.Second)
 		if used := s.accountInfo().Storage; used != 0 {
 			t.Errorf("%d bytes are used without a window", used)
