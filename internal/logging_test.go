@@ -25,7 +25,7 @@ var variableMessages = map[string][]string{
 		`internal/node fmt.Sprintf("profiling port: `,
 		`internal/node fmt.Sprintf("Listening for websocket clients on `,
 		`internal/server "Listening for client connections on `,
-		`internal/cluster "Listening for route connections on `,
+		`internal/cluster/peers "Listening for route connections on `,
 		`internal/broker/leaf "Listening for leafnode connections on `,
 	},
 	"tools wait for the result of a signal or reload": {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/host"
+	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -111,4 +112,4 @@ type Route = host.Route
 var ErrRestart = host.ErrRestart
 
 // Owns reports whether a name in a data directory belongs to a server or its tools.
-func Owns(name string) bool { return host.Owns(name) }
+func Owns(name string) bool { return name == quota.BallastDir || host.Owns(name) }

@@ -6,7 +6,6 @@ import (
 	"io/fs"
 	"strings"
 
-	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
@@ -18,7 +17,6 @@ const (
 	RocksDir    = "rocksdb"
 	SnapshotDir = "incoming"
 	DamagedDir  = "damaged" // health records and quarantined replicas
-	ballastDir  = quota.BallastDir
 	GenesisFile = "genesis" // the accepted bootstrap proposal
 	SeenFile    = "peers"   // the log positions that peers have reported
 	RemovedMark = "removed" // the server must join under a new id
@@ -60,7 +58,7 @@ func Owns(name string) bool {
 	}
 	switch strings.TrimSuffix(name, ".new") {
 	case IdentityFile, GenesisFile, CopiesDir, "watchers", RecoveryMark, WALDir, WALOld, MetaDir, StreamsDir, RocksDir, DamagedDir, SnapshotDir,
-		ballastDir, RemovedMark, timelineFile, SeenFile, "repair", "lock":
+		RemovedMark, timelineFile, SeenFile, "repair", "lock":
 		return true
 	}
 	return false
