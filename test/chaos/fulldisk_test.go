@@ -4,6 +4,7 @@ package chaos
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"math/rand"
 	"os"
@@ -21,6 +22,8 @@ import (
 )
 
 const sharedDiskBytes = 128 << 20
+
+var spinners = flag.Int("spinners", max(1, runtime.NumCPU()/2), "how many processors the test keeps busy while disks are filled")
 
 // TestChaosFullDisk lets another program fill and free the disk of the leader or of a follower, under load and CPU
 // contention. The other servers must keep taking writes with bounded logs, no process may end, and nothing may be lost.
@@ -99,10 +102,10 @@ func (f *fleet) lightWriters() {
 	f.t.Cleanup(f.load.Wait)
 }
 
-// contend keeps half of the processors busy until the returned function is called.
+// contend keeps processors busy until the returned function is called.
 func contend() (stop func()) {
 	var stopped atomic.Bool
-	for range max(1, runtime.NumCPU()/2) {
+	for range *spinners {
 		go func() {
 			for !stopped.Load() {
 				runtime.Gosched()
