@@ -35,6 +35,22 @@ type retention struct {
 
 func (k *retention) logKept() uint64 { return cmp.Or(k.r.cfg.LogKept, keepEntries) }
 
+// consumed returns the index up to which this member has applied its entries and, if it leads, no active follower needs
+// them any more.
+func (k *retention) consumed() uint64 {
+	r := k.r
+	index := max(r.applied, k.passed)
+	if r.lead != r.cfg.ID {
+		return index
+	}
+	for i := range r.flow.members {
+		if p := &r.flow.members[i]; p.member != r.cfg.ID && r.ticks-p.heard <= activeTicks {
+			index = min(index, r.flow.acked(p))
+		}
+	}
+	return index
+}
+
 // Compact gives up the log entries that the machine holds durably. Owner only.
 func (r *Replica) Compact() {
 	if r.failed != nil || r.installing {

@@ -12,8 +12,9 @@ import (
 // raftLog shows one group's part of the WAL to Raft. The WAL makes entries visible as soon as they
 // are submitted, as asynchronous storage writes demand.
 type raftLog struct {
-	wal   *wal.Log
-	group wal.GroupID
+	wal    *wal.Log
+	group  wal.GroupID
+	bounds wal.Bounds
 
 	// hard and conf are what the replica was opened with; Raft reads them once.
 	hard *pb.HardState
@@ -41,18 +42,18 @@ func (l *raftLog) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 }
 
 func (l *raftLog) Term(i uint64) (uint64, error) {
-	t, err := l.wal.Term(l.group, i)
+	t, err := l.bounds.Term(i)
 	return t, raftError(err)
 }
 
 func (l *raftLog) LastIndex() (uint64, error) {
-	s, _ := l.wal.State(l.group)
-	return s.Last, nil
+	_, last := l.bounds.Range()
+	return last, nil
 }
 
 func (l *raftLog) FirstIndex() (uint64, error) {
-	s, _ := l.wal.State(l.group)
-	return s.First, nil
+	first, _ := l.bounds.Range()
+	return first, nil
 }
 
 func (l *raftLog) Snapshot() (*pb.Snapshot, error) { return l.snapshot() }

@@ -56,7 +56,7 @@ func (r *Replica) submit(m *pb.Message, out *turnOutput) {
 
 // write submits the update of m, behind a reset of the log if reset is set.
 func (r *Replica) write(m *pb.Message, reset *wal.Position, out *turnOutput) {
-	u := wal.Update{Group: r.cfg.Group, Reset: reset}
+	u := wal.Update{Group: r.cfg.Group, Reset: reset, Consumed: r.retention.consumed()}
 	for _, e := range m.GetEntries() {
 		u.Entries = append(u.Entries, fromRaft(e))
 	}

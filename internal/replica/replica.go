@@ -216,7 +216,7 @@ func (s *Shard) open(cfg Config) (_ *Replica, err error) {
 		hard.Vote = 0
 	}
 	r.log = &raftLog{
-		wal: cfg.Log, group: cfg.Group, conf: conf, snapshot: r.snapshotHeader,
+		wal: cfg.Log, group: cfg.Group, bounds: cfg.Log.Bounds(cfg.Group), conf: conf, snapshot: r.snapshotHeader,
 		hard: &pb.HardState{Term: &hard.Term, Vote: &hard.Vote, Commit: &hard.Commit},
 	}
 	r.raft, err = raft.NewRawNode(&raft.Config{

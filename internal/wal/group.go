@@ -4,13 +4,15 @@ import (
 	"slices"
 	"sort"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/invariant"
 )
 
 // group is what the log knows of one Raft group, updates on their way to the disk included.
 type group struct {
-	id GroupID
+	id      GroupID
+	version atomic.Uint64 // counts the updates; see Bounds
 
 	mu    sync.Mutex
 	hard  HardState
@@ -23,7 +25,8 @@ type group struct {
 
 	// tail caches the last len(tail) entries, up to last. Entries that are not written yet are
 	// always in it.
-	tail []Entry
+	tail      []Entry
+	tailBytes int // of its payloads
 
 	// dirty is set while start or hard differ from the group's last row.
 	dirty   bool
@@ -103,6 +106,7 @@ func (g *group) push(entries []Entry) *run {
 			e.Hash = HashData(e.Data)
 		}
 		g.last++
+		g.tailBytes += len(e.Data)
 	}
 	r := &run{first: entries[0].Index, last: g.last, term: entries[0].Term, count: uint64(len(entries))}
 	g.runs = append(g.runs, r)
@@ -113,6 +117,7 @@ func (g *group) push(entries []Entry) *run {
 // dropAll drops all entries, and any doubt about them.
 func (g *group) dropAll() {
 	g.runs, g.tail, g.doubt, g.doubtSegment = nil, nil, nil, 0
+	g.tailBytes = 0
 	g.rewrites++
 }
 
@@ -129,8 +134,9 @@ func (g *group) replaceFrom(index uint64) {
 	g.rewrites++
 	cached := g.last + 1 - uint64(len(g.tail))
 	if index <= cached {
-		g.tail = nil
+		g.tail, g.tailBytes = nil, 0
 	} else {
+		g.tailBytes -= payloadBytes(g.tail[index-cached:])
 		g.tail = g.tail[:index-cached]
 	}
 	g.last = index - 1
@@ -170,11 +176,45 @@ func (g *group) compact(p Position) {
 
 // dropTail forgets the oldest n cached entries.
 func (g *group) dropTail(n int) {
+	g.tailBytes -= payloadBytes(g.tail[:n])
 	clear(g.tail[:n])
 	g.tail = g.tail[n:]
 	if len(g.tail) == 0 {
 		g.tail = nil
 	}
+}
+
+func payloadBytes(entries []Entry) (bytes int) {
+	for i := range entries {
+		bytes += len(entries[i].Data)
+	}
+	return bytes
+}
+
+// consumedBytesKept is how much of a group's log stays cached although it is consumed: replicas compare their last
+// entries, and a new leader may have to send them.
+const consumedBytesKept = 512 << 10
+
+// consumed forgets the cached entries up to index, but for the newest ones.
+func (g *group) consumed(index uint64) {
+	if g.tailBytes <= consumedBytesKept {
+		return
+	}
+	cached, limit := g.last+1-uint64(len(g.tail)), g.written(index)
+	n := 0
+	for bytes := g.tailBytes; cached+uint64(n) <= limit && bytes > consumedBytesKept; n++ {
+		bytes -= len(g.tail[n].Data)
+	}
+	g.dropTail(n)
+}
+
+// written returns the last index up to index that is on disk.
+func (g *group) written(index uint64) uint64 {
+	limit := min(index, g.last)
+	for n := len(g.runs); n > 0 && g.runs[n-1].at.segment == 0; n-- {
+		limit = min(limit, g.runs[n-1].first-1)
+	}
+	return limit
 }
 
 // evict forgets cached entries up to index, those that are not on disk excepted, and reports whether
@@ -183,10 +223,7 @@ func (g *group) evict(index uint64) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	cached := g.last + 1 - uint64(len(g.tail))
-	limit := min(index, g.last)
-	for n := len(g.runs); n > 0 && g.runs[n-1].at.segment == 0; n-- {
-		limit = min(limit, g.runs[n-1].first-1)
-	}
+	limit := g.written(index)
 	if limit >= cached && len(g.tail) > 0 {
 		g.dropTail(int(limit + 1 - cached))
 	}

@@ -267,10 +267,13 @@ func (l *Log) keepCached(g *group, entries []Entry) (bytes int64) {
 // entryOverhead is about what an entry costs in memory besides its payload.
 const entryOverhead = 64
 
+// cachedUpdatesMax bounds the order of eviction itself, which also lists entries that have left the cache otherwise.
+const cachedUpdatesMax = 32 << 10
+
 // trimCache forgets the oldest cached entries that are on disk, down to the bound.
 func (l *Log) trimCache() {
 	q := &l.queue
-	for q.bytes > l.o.CacheBytes && q.evicted < len(q.evict) {
+	for q.evicted < len(q.evict) && (q.bytes > l.o.CacheBytes || len(q.evict)-q.evicted > cachedUpdatesMax) {
 		c := &q.evict[q.evicted]
 		if !c.g.evict(c.index) {
 			break
@@ -363,6 +366,7 @@ func (l *Log) apply(g *group, u *Update, ops []op) []op {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	defer l.reclaimer.unpinned(g)
+	g.version.Add(1)
 	if g.damaged {
 		g.checkDamaged(u)
 		defer g.checkRepaired()
@@ -396,6 +400,7 @@ func (l *Log) apply(g *group, u *Update, ops []op) []op {
 		g.compact(u.Compact)
 		l.reclaimer.compacted(g)
 	}
+	g.consumed(u.Consumed)
 	if len(ops) == first && sync {
 		ops = append(ops, op{g: g})
 	}

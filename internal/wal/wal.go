@@ -69,6 +69,10 @@ type Update struct {
 	// more. It needs no sync of its own.
 	Compact Position
 
+	// Consumed, if not zero, says that the owner does not expect to read the entries up to this index again, so they
+	// need not stay in memory.
+	Consumed uint64
+
 	// Remove forgets the group.
 	Remove bool
 }
