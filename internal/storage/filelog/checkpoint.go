@@ -199,15 +199,19 @@ func (c *checkpoint) saveIndex() (x *indexFile, err error) {
 }
 
 // outgrown reports whether an index file should be rewritten. That is so if the engine has shrunk far below the file's
-// size, or if the deltas have reached a third of the size of the base. Growth of the auxiliary records counts as part of
+// size, or if the deltas have reached a third of the size of the base. A byte of a delta takes many times longer to load
+// than one of the base, so beyond deltaBytesQuick an eighth is the limit. Growth of the auxiliary records counts as part of
 // the base, because a new base would only repeat those records.
 func (c *checkpoint) outgrown(x *indexFile) bool {
 	if x.size > 4*(int64(c.v.State().Bytes)+c.v.AuxBytes())+garbageKeptMax {
 		return true
 	}
 	base := x.base + max(0, min(x.aux, c.v.AuxBytes())-x.baseAux)
-	return x.size-base > max(c.e.tuning.baseBytesMin, base/3)
+	return x.size-base > max(c.e.tuning.baseBytesMin, min(base/3, deltaBytesQuick), base/8)
 }
+
+// deltaBytesQuick is the size of the deltas that a restart replays in about half a second.
+const deltaBytesQuick = 12 << 20
 
 func (c *checkpoint) saveBase() (*indexFile, error) {
 	x, err := newIndexFile(c.e.dir)

@@ -206,9 +206,11 @@ func (x *Index) decode(kind byte, payload []byte) error {
 	switch kind {
 	case FrameRows:
 		var last Entry
-		apply = func(d *reader) error { return x.decodeRow(d, &last) }
+		var subjects subjectBatch
+		apply = func(d *reader) error { return x.decodeRows(d, &last, &subjects) }
 	case FrameRemoved:
-		apply = x.decodeRemoved
+		var subjects subjectBatch
+		apply = func(d *reader) error { return x.decodeRemoved(d, &subjects) }
 	case FrameMoved:
 		apply = x.decodeMoved
 	case FrameSet:
@@ -233,25 +235,55 @@ func (x *Index) decode(kind byte, payload []byte) error {
 	return nil
 }
 
-func (x *Index) decodeRow(d *reader, last *Entry) error {
-	e := Entry{Seq: last.Seq + d.Uvarint(), Time: last.Time + int64(d.Uvarint())}
-	e.Expires = unpackExpires(d.Varint(), e.Time)
-	e.Size = d.Uvarint()
-	e.Loc = d.loc()
-	shared := d.Uvarint()
-	rest := d.Bytes()
-	if d.Bad || shared > uint64(len(last.Subject)) {
-		return errFrame
+// subjectBatch holds the subjects of the next changes of a delta. Replaying a delta is most of a restart, and most of
+// that is waiting for memory, so changes are prefetched in batches.
+type subjectBatch [prefetchLanes][]byte
+
+// decodeRows appends the next rows of a frame. last is the row before them.
+func (x *Index) decodeRows(d *reader, last *Entry, subjects *subjectBatch) error {
+	var rows [prefetchLanes]Entry
+	n := 0
+	for ; n < len(rows) && len(d.B) > 0; n++ {
+		e := Entry{Seq: last.Seq + d.Uvarint(), Time: last.Time + int64(d.Uvarint())}
+		e.Expires = unpackExpires(d.Varint(), e.Time)
+		e.Size = d.Uvarint()
+		e.Loc = d.loc()
+		shared := d.Uvarint()
+		rest := d.Bytes()
+		if d.Bad || shared > uint64(len(last.Subject)) {
+			return errFrame
+		}
+		subjects[n] = append(append(subjects[n][:0], last.Subject[:shared]...), rest...)
+		e.Subject = string(subjects[n])
+		rows[n], *last = e, e
 	}
-	e.Subject = last.Subject[:shared] + string(rest)
-	*last = e
-	return x.Append(e)
+	x.Prefetch(subjects[:n])
+	for i := range n {
+		if err := x.Append(rows[i]); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
-func (x *Index) decodeRemoved(d *reader) error {
-	d.seq += d.Uvarint()
-	if _, ok := x.Remove(d.seq); !ok {
-		return errFrame
+// decodeRemoved removes the next sequences of a frame.
+func (x *Index) decodeRemoved(d *reader, subjects *subjectBatch) error {
+	var seqs [prefetchLanes]uint64
+	n := 0
+	for ; n < len(seqs) && len(d.B) > 0 && !d.Bad; n++ {
+		d.seq += d.Uvarint()
+		l, i, ok := x.seqs.find(d.seq)
+		if !ok {
+			return errFrame
+		}
+		prefix, rest := l.subject(i)
+		seqs[n], subjects[n] = d.seq, append(append(subjects[n][:0], prefix...), rest...)
+	}
+	x.Prefetch(subjects[:n])
+	for _, seq := range seqs[:n] {
+		if _, ok := x.Remove(seq); !ok {
+			return errFrame
+		}
 	}
 	return nil
 }

@@ -160,12 +160,25 @@ func (l *Loader) Frame(kind byte, payload []byte) error {
 func (l *Loader) Index() (*Index, map[uint32]int64) {
 	l.build()
 	uses := make(map[uint32]int64)
-	c := l.x.seqs.cursor()
-	for ok := c.Seek(0); ok; ok = c.Next() {
-		stored := c.leaf.get(c.row, colLen)
-		uses[unpackLoc(c.leaf.get(c.row, colLoc), stored).Block] += int64(stored)
-	}
+	l.x.seqs.root.addUses(uses)
 	return l.x, uses
+}
+
+// addUses adds up the bytes of the entries below n by block.
+func (n *seqInner) addUses(uses map[uint32]int64) {
+	for i := range n.n {
+		if !n.bottom {
+			n.inners[i].addUses(uses)
+			continue
+		}
+		for l, row := n.leaves[i], 0; row < l.len(); {
+			block, bytes := l.get(row, colLoc)>>32, uint64(0) // Neighbors are mostly in one block.
+			for ; row < l.len() && l.get(row, colLoc)>>32 == block; row++ {
+				bytes += l.get(row, colLen)
+			}
+			uses[uint32(block)] += int64(bytes)
+		}
+	}
 }
 
 func (l *Loader) seqLeaf(d *reader) {
@@ -186,9 +199,11 @@ func (l *Loader) seqLeaf(d *reader) {
 		}
 		last = seq
 		text += leaf.get(i, colText)
-		e := leaf.entry(i)
-		l.x.bytes += e.Size
-		if e.Expires > 0 {
+		l.x.bytes += unpackSize(leaf.get(i, colSize), leaf.get(i, colLen))
+		if leaf.get(i, colExpires) == 0 {
+			continue
+		}
+		if e := leaf.entry(i); e.Expires > 0 {
 			l.x.expiring().set(expiry{at: e.Expires, seq: seq})
 		}
 	}
