@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/stream/changelog"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 	"github.com/cleatkv/cleat/internal/sys/panics"
 )
@@ -295,6 +296,9 @@ func (f *failover) forget(k watcherKey) {
 }
 
 func (f *failover) remember(k watcherKey, w *remoteWatcher) {
+	if f.svc != nil {
+		f.svc.budget.Watched(changelog.Name{Account: k.account, Stream: k.stream})
+	}
 	if old := f.remote[k]; old != nil && old.standby != nil && w.Pull != nil {
 		w.standby, old.standby = old.standby, nil
 		w.standby.client.Store(w.Pull)

@@ -18,7 +18,8 @@ import (
 )
 
 // bucketLog is the log of recent changes of a bucket's local replica. Every replica keeps one even if it has no
-// watchers, because watchers of other servers may fail over to it.
+// watchers, because watchers of other servers may fail over to it. Until the bucket has its first watcher on any server,
+// the log keeps only unwatchedBytes.
 type bucketLog struct {
 	source atomic.Pointer[stream.Stream] // the replica that log belongs to
 	skips  atomic.Uint64
@@ -26,6 +27,12 @@ type bucketLog struct {
 	mu     sync.Mutex
 	log    *changelog.Log // nil if there is no replica or the stream is not a bucket
 	closed bool
+}
+
+const unwatchedBytes = changelog.DefaultBytes / 8
+
+func (s *Set) logName() changelog.Name {
+	return changelog.Name{Account: s.group.Account(), Stream: s.group.Name()}
 }
 
 // trackReplica opens the change log of a new local replica and closes that of the previous one.
@@ -43,9 +50,20 @@ func (s *Set) trackReplica() {
 	b.drop()
 	if _, bucket := kv.BucketName(s.group.Name()); bucket && source != nil {
 		b.log = source.OpenChangeLog(s.svc.budget)
+		if s.svc.opts.ChangeLogBytes == 0 { // A size that the operator has chosen applies in full.
+			b.log.ShortUntilWatched(s.logName(), unwatchedBytes)
+		}
+		s.trackStrictResume()
 		if copiesEveryKey(s.group.Config().Mirror) {
 			b.log.TrackHoles()
 		}
+	}
+}
+
+// trackStrictResume gives the whole log to a bucket whose watchers rely on resumes, even before it has any.
+func (s *Set) trackStrictResume() {
+	if s.group.Config().StrictResume() {
+		s.svc.budget.Watched(s.logName())
 	}
 }
 
@@ -59,8 +77,9 @@ func copiesEveryKey(origin *api.StreamSource) bool {
 	return slices.ContainsFunc(origin.Filters(), func(f string) bool { return subject.Subset(kv.Subject(bucket, ">"), f) })
 }
 
-// changeLog returns the change log of a replica, or nil.
+// changeLog returns the change log of a replica, or nil, for a new consumer.
 func (s *Set) changeLog(source *stream.Stream) *changelog.Log {
+	s.svc.budget.Watched(s.logName())
 	s.trackReplica()
 	s.changes.mu.Lock()
 	defer s.changes.mu.Unlock()
@@ -73,7 +92,9 @@ func (s *Set) changeLog(source *stream.Stream) *changelog.Log {
 func (b *bucketLog) close() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.closed = true
+	if b.closed = true; b.log != nil {
+		b.log.Forget()
+	}
 	b.drop()
 }
 

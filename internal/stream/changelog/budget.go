@@ -21,13 +21,14 @@ const (
 type Budget struct {
 	limit int64
 
-	mu   sync.Mutex
-	used int64
-	logs logHeap
+	mu      sync.Mutex
+	used    int64
+	logs    logHeap
+	watched map[Name]bool
 }
 
 // NewBudget returns a budget of limit bytes.
-func NewBudget(limit int64) *Budget { return &Budget{limit: limit} }
+func NewBudget(limit int64) *Budget { return &Budget{limit: limit, watched: make(map[Name]bool)} }
 
 // Usage returns the bytes in use and the limit.
 func (b *Budget) Usage() (used, limit int64) {
@@ -44,6 +45,30 @@ func (b *Budget) NewLog(last uint64) *Log {
 	defer b.mu.Unlock()
 	heap.Push(&b.logs, l)
 	return l
+}
+
+// Name identifies a bucket.
+type Name struct{ Account, Stream string }
+
+// ShortUntilWatched limits the log of a bucket to a number of bytes until Watched is called for that bucket.
+func (l *Log) ShortUntilWatched(name Name, bytes int64) {
+	l.budget.mu.Lock()
+	defer l.budget.mu.Unlock()
+	l.name, l.shortBytes = name, bytes
+}
+
+// Watched lets the present and future logs of a bucket use the whole budget.
+func (b *Budget) Watched(name Name) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.watched[name] = true
+}
+
+// Forget undoes Budget.Watched, because the log's bucket has left the server.
+func (l *Log) Forget() {
+	l.budget.mu.Lock()
+	defer l.budget.mu.Unlock()
+	delete(l.budget.watched, l.name)
 }
 
 // grow adds a chunk with room for one message of the given size and for more of the average size. A chunk is a fraction
@@ -92,6 +117,9 @@ func (b *Budget) addOrphan(l *Log, c *chunk, subj string, seq uint64) {
 func (b *Budget) charge(l *Log, c *chunk, bytes int64) {
 	c.bytes += bytes
 	b.account(l, bytes)
+	for l.shortBytes > 0 && l.bytes > l.shortBytes && !b.watched[l.name] {
+		b.evict(l)
+	}
 	for b.used > b.limit {
 		b.evict(b.logs[0])
 	}

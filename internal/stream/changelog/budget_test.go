@@ -72,3 +72,20 @@ func TestOrphansAreBounded(t *testing.T) {
 		t.Errorf("%d orphans for %d markers", len(l.orphans), kept)
 	}
 }
+
+func TestUnwatchedLogStaysShort(t *testing.T) {
+	const limit = 1 << 20
+	b, name := NewBudget(limit), Name{"A", "KV_b"}
+	l := b.NewLog(0)
+	l.ShortUntilWatched(name, limit/8)
+	b.Watched(Name{"B", "KV_b"})
+	fill(l, 10_000, 100)
+	if used, _ := b.Usage(); used > limit/8 || used < limit/16 {
+		t.Errorf("an unwatched log takes %d bytes", used)
+	}
+	b.Watched(name)
+	from := l.last + 1
+	if fill(l, 4000, 100); l.Floor() > from {
+		t.Errorf("a watcher from revision %d finds that the log starts at %d", from, l.Floor())
+	}
+}

@@ -59,6 +59,10 @@ type Log struct {
 	orphans     map[string]uint64 // guarded by budget.mu
 	orphanCount atomic.Int64
 
+	// See ShortUntilWatched; guarded by budget.mu.
+	name       Name
+	shortBytes int64
+
 	bytes int64 // guarded by budget.mu
 	index int   // in the budget's heap, -1 once closed; guarded by budget.mu
 }
