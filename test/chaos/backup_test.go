@@ -520,14 +520,13 @@ func (d *backupDrill) checkManyObjects(js jetstream.JetStream, at string) {
 			d.Errorf("verify does not report %q:\n%s", want, out)
 		}
 	}
-	js, at = d.connect(process.New(d.T, ""))
-	if out, err := d.command("restore", target, at).CombinedOutput(); err == nil || !bytes.Contains(out, []byte("restored nothing")) {
+	_, empty := d.connect(process.New(d.T, ""))
+	if out, err := d.command("restore", target, empty).CombinedOutput(); err == nil || !bytes.Contains(out, []byte("restored nothing")) {
 		d.Errorf("restore: %v\n%s", err, out)
 	}
-	d.fillBuckets(js, 0, 1)
-	d.run("create", target, at)
+	d.run("create", target, at) // Only a backup of the same cluster replaces the damaged one.
 	d.run("prune", target, "--keep=0s")
-	if left := objects(); len(left) != 3 {
+	if left := objects(); len(left) != len(keys) || left[0] == keys[0] {
 		d.Errorf("%d objects are left after the prune", len(left))
 	}
 }
