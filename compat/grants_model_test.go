@@ -534,7 +534,7 @@ func (way *grantsWay) run(t *testing.T, r *rand.Rand, hub *process.Server, users
 				return err == nil && info == nil
 			})
 		}
-		for _, request := range slices.Sorted(maps.Keys(requests)) {
+		for _, request := range slices.Repeat(slices.Sorted(maps.Keys(requests)), len(grantsRequests)/len(requests)) {
 			x := pickOne(r, buckets...)
 			x.user, x.js, x.key, x.filter = user, js, pickOne(r, modelKeys...), pickOne(r, pickOne(r, modelFilters...), ">")
 			named(x.bucket, x.filter)

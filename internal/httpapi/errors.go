@@ -46,7 +46,8 @@ func statusOf(err error) int {
 	case errors.Is(err, nats.ErrAuthorization), errors.Is(err, nats.ErrAuthExpired), errors.Is(err, nats.ErrAuthRevoked),
 		errors.Is(err, nats.ErrAccountAuthExpired):
 		return http.StatusUnauthorized
-	case errors.Is(err, nats.ErrPermissionViolation):
+	// nats.go keeps only the text of a refused direct get.
+	case errors.Is(err, nats.ErrPermissionViolation), strings.HasPrefix(err.Error(), "nats: permissions violation: "):
 		return http.StatusForbidden
 	case errors.Is(err, jetstream.ErrBucketNotFound), errors.Is(err, jetstream.ErrBadBucket), errors.Is(err, jetstream.ErrStreamNotFound):
 		return http.StatusNotFound
