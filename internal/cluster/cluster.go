@@ -47,7 +47,7 @@ type Cluster struct {
 	dirWatch     *host.DirWatch
 	full         *fullDisks
 	newcomers    newcomers
-	leaseStats   replica.LeaseStats
+	leaseStats   replica.ReadLeaseStats
 
 	lock       io.Closer
 	metaEngine storage.Engine

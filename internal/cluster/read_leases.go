@@ -10,13 +10,13 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/uptime"
 )
 
-// ReadLeaseStats is a snapshot of the counters in replica.LeaseStats.
+// ReadLeaseStats is a snapshot of the counters in replica.ReadLeaseStats.
 type ReadLeaseStats struct {
 	Held                            int64
 	LocalReads, Fallbacks, Timeouts uint64
 }
 
-func readLeaseStats(s *replica.LeaseStats) ReadLeaseStats {
+func readLeaseStats(s *replica.ReadLeaseStats) ReadLeaseStats {
 	return ReadLeaseStats{Held: s.Held.Load(), LocalReads: s.LocalReads.Load(), Fallbacks: s.Fallbacks.Load(), Timeouts: s.Timeouts.Load()}
 }
 
@@ -32,8 +32,8 @@ func ReadLeaseWait(s *meta.Stream) time.Duration {
 
 // leaseConfig returns the read lease configuration of a stream's replica. Every replica has one, because leases can be
 // enabled at any time. m is nil for a replica that has its Raft log but no state machine.
-func (owner *Cluster) leaseConfig(m replica.Machine) *replica.LeaseConfig {
-	c := &replica.LeaseConfig{Clock: owner.opts.LeaseClock, CountsSuspend: true, Stats: &owner.leaseStats}
+func (owner *Cluster) leaseConfig(m replica.Machine) *replica.ReadLeaseConfig {
+	c := &replica.ReadLeaseConfig{Clock: owner.opts.LeaseClock, CountsSuspend: true, Stats: &owner.leaseStats}
 	if c.Clock == nil {
 		c.Clock, c.CountsSuspend = uptime.Now, uptime.CountsSuspend
 	}

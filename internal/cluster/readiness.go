@@ -173,5 +173,5 @@ func (s *Stream) Readable() bool {
 		return false
 	}
 	st := r.Status()
-	return st.Stopped == nil && !st.LogOnly && st.Applied >= replica.GenesisIndex && !r.RolledBack()
+	return st.Stopped == nil && !st.LogOnly && st.Applied >= replica.GenesisIndex && !r.DiskRestored()
 }

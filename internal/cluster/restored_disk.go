@@ -17,7 +17,7 @@ import (
 
 // restoredDisk detects that this server's disk was restored from a snapshot, and tracks the recovery. Evidence from any
 // group or peer affects every replica, because all share the disk. A detected rollback is recorded in the timeline
-// file. It takes effect when replicas are opened (see replica.Config.RolledBack), so a running server restarts. See
+// file. It takes effect when replicas are opened (see replica.Config.DiskRestored), so a running server restarts. See
 // docs/dev/adr/0020-rollbacks.md.
 type restoredDisk struct {
 	c       *Cluster
@@ -139,7 +139,7 @@ func (rd *restoredDisk) check(server uint64, p host.Progress) error {
 // suspect checks whether the error that stopped a replica shows that this server's disk was rolled back, and if so
 // calls stop.
 func (rd *restoredDisk) suspect(group string, stopped error) {
-	if errors.Is(stopped, replica.ErrRolledBack) && rd.c.Clustered() && !planted.RollbackIgnored.On() {
+	if errors.Is(stopped, replica.ErrDiskRestored) && rd.c.Clustered() && !planted.RollbackIgnored.On() {
 		rd.mu.Lock()
 		defer rd.mu.Unlock()
 		rd.stop(fmt.Errorf("%s: %w", group, stopped), host.Progress{})
@@ -163,7 +163,7 @@ func (rd *restoredDisk) superseded() error {
 	if seat == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: this server has since rejoined as member %d", replica.ErrRolledBack, seat)
+	return fmt.Errorf("%w: this server has since rejoined as member %d", replica.ErrDiskRestored, seat)
 }
 
 // record logs a detected disk rollback and saves it in the timeline file. The caller holds the lock.
@@ -203,7 +203,7 @@ func (rd *restoredDisk) stop(cause error, p host.Progress) {
 func (rd *restoredDisk) guardMeta(cfg replica.Config) replica.Config {
 	cfg.MajorityWins = true
 	if r := rd.pending.Load(); r != nil && r.Member == cfg.ID {
-		cfg.RolledBack = true
+		cfg.DiskRestored = true
 		cfg.Confirm = func(voters []uint64) bool { return len(voters) > 1 } // The evidence came from another server.
 	}
 	return cfg
@@ -216,7 +216,7 @@ func (rd *restoredDisk) guardStream(s *Stream, cfg *replica.Config) {
 		return
 	}
 	member, rolledBack := cfg.ID, rd.affects(cfg.ID)
-	cfg.RolledBack = rolledBack
+	cfg.DiskRestored = rolledBack
 	cfg.Confirm = func(voters []uint64) bool {
 		return (c.reconciler.caughtUp.Load() || c.reconciler.isNew(member)) && confirms(s.Assignment(), voters, rolledBack)
 	}
@@ -225,7 +225,7 @@ func (rd *restoredDisk) guardStream(s *Stream, cfg *replica.Config) {
 // silences reports whether a replica must not send pre-votes, because its disk was restored and the meta group has not
 // confirmed its voters. Other restored members would count a pre-vote as leave to vote; see meta.Stream.Deadlock.
 func (rd *restoredDisk) silences(g *group, r *replica.Replica) bool {
-	if g.stream == nil || !r.RolledBack() {
+	if g.stream == nil || !r.DiskRestored() {
 		return false
 	}
 	conf := r.Status().Conf
@@ -277,7 +277,7 @@ var errSoleLost = errors.New("no other server has the data; start this server on
 // reconciler's goroutine.
 func (rd *restoredDisk) updateRecovery() {
 	c, was := rd.c, rd.pending.Load()
-	if was == nil || !c.reconciler.caughtUp.Load() || c.metaGroup.rep.Load().RolledBack() {
+	if was == nil || !c.reconciler.caughtUp.Load() || c.metaGroup.rep.Load().DiskRestored() {
 		return
 	}
 	now := &host.Restore{Cause: was.Cause, Detected: was.Detected}
@@ -287,7 +287,7 @@ func (rd *restoredDisk) updateRecovery() {
 		switch r, h := s.rep.Load(), s.health.get(); {
 		case !here || !rd.affects(on.ID):
 		case h.State == repair.Lost && h.Established(): // Its record keeps it out.
-		case r == nil || r.RolledBack():
+		case r == nil || r.DiskRestored():
 			now.Replicas = append(now.Replicas, on.ID)
 		case len(s.members()) == 1 && storeOf(s.Config()) != storeMemory:
 			sole = append(sole, s)
@@ -323,7 +323,7 @@ func (rd *restoredDisk) awaited(g *group, r *replica.Replica) error {
 	st := r.Status()
 	switch {
 	case st.Stopped != nil || st.Leader != 0:
-	case r.RolledBack():
+	case r.DiskRestored():
 		return errors.New(`the data directory was rolled back, and the replica waits for the other members: see "Restore a disk snapshot or VM snapshot" in docs/recovery.md`)
 	case g.stream != nil && len(st.Conf.GetVoters()) == 1 && rd.c.Clustered() && !rd.c.opts.TrustLocalData && !rd.c.reconciler.caughtUp.Load():
 		return errors.New("no leader: the stream's only voting replica waits for the meta group to confirm that it is still a member; if the other servers cannot be started, restart this one with --trust-local-data")

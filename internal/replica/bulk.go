@@ -39,7 +39,7 @@ const (
 )
 
 // BulkLimiter keeps one account's large writes from delaying other accounts on a server. The log writer and the peer
-// connections serve all shards in order of arrival, so a backlog must wait in its account's BulkWindow instead of in
+// connections serve all shards in order of arrival, so a backlog must wait in its account's BulkQueue instead of in
 // those shared queues (ADR 29).
 //
 // While several accounts are writing, the limiter also keeps large batches to half of the log's time, and each account
@@ -50,9 +50,9 @@ type BulkLimiter struct {
 	now       func() time.Duration
 	largeTime func() time.Duration
 
-	mu      sync.Mutex // also guards the windows
-	windows []*BulkWindow
-	log     debt
+	mu     sync.Mutex // also guards the windows
+	queues []*BulkQueue
+	log    debt
 }
 
 // debt is the time for which a resource was busy beyond its share of one half. It is also the pause per
@@ -71,17 +71,17 @@ func NewBulkLimiter(cpus int, now, largeTime func() time.Duration) *BulkLimiter 
 	return &BulkLimiter{cpus: cpus, now: now, largeTime: largeTime, log: debt{at: now(), busy: largeTime()}}
 }
 
-// NewWindow returns the window for an account's shards.
-func (l *BulkLimiter) NewWindow() *BulkWindow {
+// NewQueue returns the window for an account's shards.
+func (l *BulkLimiter) NewQueue() *BulkQueue {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	w := &BulkWindow{limiter: l, cpu: debt{at: l.now()}}
-	l.windows = append(l.windows, w)
+	w := &BulkQueue{limiter: l, cpu: debt{at: l.now()}}
+	l.queues = append(l.queues, w)
 	return w
 }
 
-// BulkWindow tracks the large proposals of one account. Its replicas take turns in order of arrival.
-type BulkWindow struct {
+// BulkQueue tracks the large proposals of one account. Its replicas take turns in order of arrival.
+type BulkQueue struct {
 	limiter     *BulkLimiter
 	writesUntil atomic.Int64 // by the limiter's clock; see bulkRivalFor
 	free        atomic.Int64 // bytes in flight outside the window; see bulkFreeBytes
@@ -104,7 +104,7 @@ type bulkBatch struct {
 
 // LimitBulk makes the shard pace its large proposals from now on. Only the first call has an effect. Any goroutine may
 // call it.
-func (s *Shard) LimitBulk(w *BulkWindow) {
+func (s *Shard) LimitBulk(w *BulkQueue) {
 	w.limiter.mu.Lock()
 	defer w.limiter.mu.Unlock()
 	if s.bulk.CompareAndSwap(nil, w) {
@@ -128,14 +128,14 @@ func (s *Shard) proposeBulk(now int64) {
 	}
 }
 
-func (w *BulkWindow) first() *Replica {
+func (w *BulkQueue) first() *Replica {
 	w.limiter.mu.Lock()
 	defer w.limiter.mu.Unlock()
 	return w.waiting[0]
 }
 
 // noteWrite records that the account has appended entries to the log, as a leader or as a follower.
-func (w *BulkWindow) noteWrite() {
+func (w *BulkQueue) noteWrite() {
 	if w != nil {
 		w.writesUntil.Store(int64(w.limiter.now() + bulkRivalFor))
 	}
@@ -149,13 +149,13 @@ func (s *Shard) noteTurn() {
 }
 
 // contended reports whether another account is writing.
-func (w *BulkWindow) contended(now time.Duration) bool {
-	return slices.ContainsFunc(w.limiter.windows, func(o *BulkWindow) bool { return o != w && int64(now) < o.writesUntil.Load() })
+func (w *BulkQueue) contended(now time.Duration) bool {
+	return slices.ContainsFunc(w.limiter.queues, func(o *BulkQueue) bool { return o != w && int64(now) < o.writesUntil.Load() })
 }
 
 // admit returns how many pending bytes a leader may propose now. If it returns 0, the leader is queued, and is woken
 // when it may try again. A nil window admits everything.
-func (w *BulkWindow) admit(r *Replica) (limit int) {
+func (w *BulkQueue) admit(r *Replica) (limit int) {
 	if w == nil {
 		return math.MaxInt
 	}
@@ -196,7 +196,7 @@ func (w *BulkWindow) admit(r *Replica) (limit int) {
 
 // add counts the batches that an admitted leader has proposed, and ends its turn. They count until remove is called, but
 // in the window for at most bulkStall.
-func (w *BulkWindow) add(r *Replica, batches []*pack) {
+func (w *BulkQueue) add(r *Replica, batches []*pack) {
 	if w == nil {
 		return
 	}
@@ -219,7 +219,7 @@ func (w *BulkWindow) add(r *Replica, batches []*pack) {
 }
 
 // remove ends a batch, and starts the account's pause.
-func (w *BulkWindow) remove(p *pack) {
+func (w *BulkQueue) remove(p *pack) {
 	if !p.bulk {
 		w.free.Add(-int64(p.size))
 		return
@@ -245,13 +245,13 @@ func (w *BulkWindow) remove(p *pack) {
 	w.wakeFirst()
 }
 
-func (w *BulkWindow) drop(i int) {
+func (w *BulkQueue) drop(i int) {
 	w.bytes -= w.batches[i].size
 	w.batches = deleteEarly(w.batches, i)
 }
 
 // leave removes a replica from the queue of leaders that are waiting to make a large proposal, if it is queued.
-func (w *BulkWindow) leave(r *Replica) {
+func (w *BulkQueue) leave(r *Replica) {
 	if !r.awaitsBulk {
 		return
 	}
@@ -262,7 +262,7 @@ func (w *BulkWindow) leave(r *Replica) {
 	w.wakeFirst()
 }
 
-func (w *BulkWindow) wakeFirst() {
+func (w *BulkQueue) wakeFirst() {
 	if len(w.waiting) > 0 {
 		r := w.waiting[0]
 		r.shard.push(event{kind: evProposals, r: r})

@@ -17,7 +17,7 @@ func (c *bulkClocks) limiter() *BulkLimiter {
 	return NewBulkLimiter(2, func() time.Duration { return c.now }, func() time.Duration { return c.large })
 }
 
-func bulkBench(t *testing.T, w *BulkWindow, groups int) (*bench, []*Replica) {
+func bulkBench(t *testing.T, w *BulkQueue, groups int) (*bench, []*Replica) {
 	b := newBench(t, vfs.NewMem())
 	b.shard.LimitBulk(w)
 	var all []*Replica
@@ -31,7 +31,7 @@ func bulkBench(t *testing.T, w *BulkWindow, groups int) (*bench, []*Replica) {
 
 func TestBulkWindowIsSharedInTurns(t *testing.T) {
 	const groups, puts, size = 3, 6, 600 << 10
-	b, all := bulkBench(t, new(bulkClocks).limiter().NewWindow(), groups+1)
+	b, all := bulkBench(t, new(bulkClocks).limiter().NewQueue(), groups+1)
 	outcomes := make([][]*outcome, groups)
 	for g, r := range all[:groups] {
 		for range puts {
@@ -67,7 +67,7 @@ func TestBulkWindowOutlastsItsHolder(t *testing.T) {
 	for _, end := range []string{"stalls", "closes while waiting"} {
 		t.Run(end, func(t *testing.T) {
 			var clocks bulkClocks
-			w := clocks.limiter().NewWindow()
+			w := clocks.limiter().NewQueue()
 			b, all := bulkBench(t, w, 2)
 			w.batches, w.bytes = []bulkBatch{{size: bulkWindowBytes}}, bulkWindowBytes // A batch that never commits.
 			large := strings.Repeat("x", 2*bulkWindowBytes)
@@ -100,7 +100,7 @@ func bytesInFlight(all ...*Replica) (n int) {
 // Writes to many groups fill the window together, and the groups that it admits share a turn.
 func TestBulkWindowCountsSmallWrites(t *testing.T) {
 	const groups, size = 100, 30_000
-	w := new(bulkClocks).limiter().NewWindow()
+	w := new(bulkClocks).limiter().NewQueue()
 	b, all := bulkBench(t, w, groups)
 	var outcomes []*outcome
 	for _, r := range all {
@@ -125,7 +125,7 @@ func TestBulkWindowCountsSmallWrites(t *testing.T) {
 func TestBulkWindowOfSeveralShards(t *testing.T) {
 	for _, contended := range []bool{false, true} {
 		limiter := new(bulkClocks).limiter()
-		w, rival := limiter.NewWindow(), limiter.NewWindow()
+		w, rival := limiter.NewQueue(), limiter.NewQueue()
 		first, a := bulkBench(t, w, 1)
 		second, b := bulkBench(t, w, 1)
 		if contended {
@@ -167,7 +167,7 @@ func TestBulkSharesTheServer(t *testing.T) {
 			const writes = 30
 			var clocks bulkClocks
 			limiter := clocks.limiter()
-			w, rival := limiter.NewWindow(), limiter.NewWindow()
+			w, rival := limiter.NewQueue(), limiter.NewQueue()
 			b, all := bulkBench(t, w, 1)
 			value := strings.Repeat("x", c.size)
 			for range writes {

@@ -20,7 +20,7 @@
 // ErrUnknown in every other case. A read is released only when the state it will see contains
 // every write acknowledged before the read began.
 //
-// Read leases let a member serve such reads without a message (lease.go). When accounts share a server, a shard limits
+// Read leases let a member serve such reads without a message (read_lease.go). When accounts share a server, a shard limits
 // its large proposals in flight (bulk.go). On a standalone server, a shard may fsync a small round itself between turns
 // (Shard.WriteInline).
 //

@@ -27,8 +27,8 @@ var (
 	// its state begin later or end earlier than they must. Under its raft id it must never speak again.
 	ErrLost = errors.New("replica: local data is lost")
 
-	// ErrRolledBack is an ErrLost which proves that the whole disk is older than it should be.
-	ErrRolledBack = fmt.Errorf("%w: its disk was rolled back", ErrLost)
+	// ErrDiskRestored is an ErrLost which proves that the whole disk is older than it should be.
+	ErrDiskRestored = fmt.Errorf("%w: its disk was rolled back", ErrLost)
 
 	// ErrLeftBehind is an ErrLost of a member that cannot follow a leader which has a quorum without it.
 	ErrLeftBehind = fmt.Errorf("%w, and the group has continued without it", ErrLost)

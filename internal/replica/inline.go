@@ -92,9 +92,9 @@ func (s *Shard) forwardPanic() {
 func (r *Replica) steady() bool {
 	st := r.status.Load()
 	switch {
-	case r.failed != nil, r.cfg.LogOnly, r.installing, r.guard.rolledBack.Load(), r.guard.conflict.Term == r.term:
+	case r.failed != nil, r.cfg.LogOnly, r.installing, r.guard.diskRestored.Load(), r.guard.conflict.Term == r.term:
 		return false
-	case r.quiescence.quiesced, r.quiescence.offering, r.leaseHolder.revision != 0, r.grantor.active():
+	case r.quiescence.quiesced, r.quiescence.offering, r.readLeaseHolder.revision != 0, r.grantor.active():
 		return false
 	case len(r.applies) > 0, r.raft.HasReady():
 		return false

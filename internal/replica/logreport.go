@@ -24,8 +24,8 @@ type Remains struct {
 	// Frozen means that the member's log and state are intact, and that it has durably promised never to run under this
 	// id again. The fields below are then final.
 	Frozen bool `json:"frozen,omitempty"`
-	// RolledBack means that the member's disk was restored from a snapshot. Waits is set, but the fields below are valid.
-	RolledBack bool `json:"rolled_back,omitempty"`
+	// DiskRestored means that the member's disk was restored from a snapshot. Waits is set, but the fields below are valid.
+	DiskRestored bool `json:"rolled_back,omitempty"`
 
 	LastTerm  uint64   `json:"last_term,omitempty"` // of its last log entry
 	LastIndex uint64   `json:"last_index,omitempty"`

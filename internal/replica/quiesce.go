@@ -240,7 +240,7 @@ func (s *Shard) receive(r *Replica, m *pb.Message) {
 			s.mark(r)
 		}
 	}
-	if request, ok := leaseRequestOf(m); ok {
+	if request, ok := readLeaseRequestOf(m); ok {
 		r.grantor.grant(from, request)
 	} else if !r.reads.answerRead(m) {
 		r.step(m)
@@ -336,7 +336,7 @@ func (q *quiescence) isIdle() (last uint64, ok bool) {
 	reads := &q.r.reads
 	switch {
 	case q.r.cfg.Home == nil, q.r.cfg.LogOnly, q.r.failed != nil, q.r.installing, q.r.held, q.r.candidate.campaignAt != 0, q.r.appends > 0, len(q.r.applies) > 0, len(q.r.inflight.batches) > 0,
-		q.r.pending.len() > 0, len(reads.asked) > 0, len(reads.waiting) > 0, len(reads.known) > 0, q.r.leaseHolder.lease.Load() != nil:
+		q.r.pending.len() > 0, len(reads.asked) > 0, len(reads.waiting) > 0, len(reads.known) > 0, q.r.readLeaseHolder.lease.Load() != nil:
 		return 0, false
 	}
 	st, ok := q.r.cfg.Log.State(q.r.cfg.Group)

@@ -29,7 +29,7 @@ type readQueue struct {
 
 // Read is a linearizable read that waits for its confirmation.
 type Read struct {
-	Key  string // in the form that LeaseScope.Affects reports; empty for the whole state
+	Key  string // in the form that ReadLeaseScope.Affects reports; empty for the whole state
 	Done func(error)
 
 	// Brief says that Done only hands the read to a worker, and takes no lock of the state machine. Done may then run on
@@ -75,7 +75,7 @@ func (q *readQueue) addRead(read Read) {
 		read.Done(ErrUnavailable)
 		return
 	}
-	if index, ok := q.r.leaseHolder.noteUncovered(); ok {
+	if index, ok := q.r.readLeaseHolder.noteUncovered(); ok {
 		b := &readBatch{index: index, bornTick: q.r.ticks}
 		b.add(read)
 		q.known = append(q.known, b)
@@ -227,7 +227,7 @@ func (q *readQueue) expire(list *[]*readBatch) {
 // lost answer is made up for by the next one.
 func (q *readQueue) readConfirmed(ctx []byte, index uint64) {
 	if grant, ok := decodeLeaseRequest(ctx); ok {
-		q.r.leaseHolder.noteGrant(grant)
+		q.r.readLeaseHolder.noteGrant(grant)
 		return
 	}
 	if len(ctx) != readContextBytes || binary.LittleEndian.Uint64(ctx) != q.r.cfg.Incarnation {

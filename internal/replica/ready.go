@@ -61,7 +61,7 @@ func (r *Replica) write(m *pb.Message, reset *wal.Position, out *turnOutput) {
 		u.Entries = append(u.Entries, fromRaft(e))
 	}
 	r.inflight.noteAppended(m.GetEntries())
-	r.leaseHolder.noteEntries(m.GetEntries())
+	r.readLeaseHolder.noteEntries(m.GetEntries())
 	responses := r.flow.withoutRepeatedAcks(m)
 	r.flow.markUnwatched(responses)
 	r.grantor.annotateVotes(responses)
@@ -180,7 +180,7 @@ func (r *Replica) apply(e *pb.Entry) error {
 	}
 	p := r.inflight.find(e)
 	r.applied, r.appliedTerm = at.Index, at.Term
-	r.leaseHolder.noteApplied()
+	r.readLeaseHolder.noteApplied()
 	if p == nil {
 		return nil
 	}
@@ -215,7 +215,7 @@ func (r *Replica) applyConf(e *pb.Entry, at Entry) error {
 func (r *Replica) setConf(c *pb.ConfState) {
 	r.conf, r.confBytes = c, EncodeConf(c)
 	r.ousted.Store(removed(c, r.cfg.ID))
-	r.leaseHolder.dropLease()
+	r.readLeaseHolder.dropLease()
 }
 
 func (r *Replica) noteLeader(s *raft.SoftState) {
@@ -239,7 +239,7 @@ func (r *Replica) noteTerm(term uint64) {
 	if term != r.term {
 		r.term = term
 		r.localReads.Store(false)
-		r.leaseHolder.dropLease()
+		r.readLeaseHolder.dropLease()
 	}
 }
 

@@ -190,7 +190,7 @@ func Wanted(log *wal.Log, group wal.GroupID, a Ask) []wal.Entry {
 func (r *Replica) NeverHad(a Ask) (conf *pb.ConfState, lacks, early bool) {
 	status := r.Status()
 	st, ok := r.cfg.Log.State(r.cfg.Group)
-	if !ok || status.Stopped != nil || r.RolledBack() || st.Damage != nil || a.Index < st.First || !slices.Contains(status.Conf.GetVoters(), r.cfg.ID) {
+	if !ok || status.Stopped != nil || r.DiskRestored() || st.Damage != nil || a.Index < st.First || !slices.Contains(status.Conf.GetVoters(), r.cfg.ID) {
 		return nil, false, false
 	}
 	if term, err := r.cfg.Log.Term(r.cfg.Group, a.Index); a.Index <= st.Last && (err != nil || term == a.Term) {
@@ -236,8 +236,8 @@ func (r *Replica) Remains() (Remains, error) {
 		return Remains{}, ErrStopped
 	}
 	remains, err := RemainsOf(r.cfg.Log, r.cfg.Group, r.cfg.ID, r.cfg.Machine.Applied())
-	if r.RolledBack() {
-		remains.RolledBack, remains.Waits = true, "its disk was rolled back, so it votes only once all other voters are running"
+	if r.DiskRestored() {
+		remains.DiskRestored, remains.Waits = true, "its disk was rolled back, so it votes only once all other voters are running"
 	}
 	return remains, err
 }

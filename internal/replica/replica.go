@@ -79,9 +79,9 @@ type Config struct {
 	// LogKept is how many log entries stay for members that are late, see compact.go; 0: keepEntries.
 	LogKept uint64
 
-	// RolledBack says that the disk was restored from a snapshot, so the member may have forgotten votes and
-	// acknowledgements. See rollback.go.
-	RolledBack bool
+	// DiskRestored says that the disk was restored from a snapshot, so the member may have forgotten votes and
+	// acknowledgements. See restored_disk.go.
+	DiskRestored bool
 
 	// Confirm reports whether the owner's authority agrees that these are the voters. A member that is rolled back, or
 	// is the sole voter, takes part in no election before it does, because its own membership may be outdated. It runs
@@ -92,8 +92,8 @@ type Config struct {
 	// otherwise the leader.
 	MajorityWins bool
 
-	// Leases lets the group use read leases when its state machine enables them; see lease.go. It may be nil.
-	Leases *LeaseConfig
+	// Leases lets the group use read leases when its state machine enables them; see read_lease.go. It may be nil.
+	Leases *ReadLeaseConfig
 
 	// Owner is whatever the opener wants to find again through Replica.Owner.
 	Owner any
@@ -143,11 +143,11 @@ type Replica struct {
 	retention  // of its log
 	inflight   inflight
 	guard      // against rolled-back disks
-	leaseHolder
-	grantor leaseGrantor
+	readLeaseHolder
+	grantor readLeaseGrantor
 
 	dirty       bool
-	awaitsBulk  bool // it is in the queue of its shard's BulkWindow
+	awaitsBulk  bool // it is in the queue of its shard's BulkQueue
 	failed      error
 	ticks       uint64
 	unwritten   *wal.HardState // what Raft wants kept, if the log has not been given it
@@ -204,14 +204,14 @@ func (s *Shard) open(cfg Config) (_ *Replica, err error) {
 	r := &Replica{cfg: cfg, shard: s, conf: conf, confBytes: at.Conf, applied: at.Index, appliedTerm: at.Term, inflight: inflight{incarnation: cfg.Incarnation, batches: make(map[uint64]*pack)}}
 	r.flow.r, r.reads.r, r.quiescence.r, r.candidate.r, r.retention.r = r, r, r, r, r
 	r.pending.budget = cfg.Budget
-	r.leaseHolder.r, r.grantor.r = r, r
-	r.leaseHolder.noteApplied()
+	r.readLeaseHolder.r, r.grantor.r = r, r
+	r.readLeaseHolder.noteApplied()
 	// The commit index is not synced by itself, so the machine may know of a later one.
 	hard := st.Hard
 	hard.Commit = max(hard.Commit, at.Index)
 	hard.Term = max(hard.Term, at.Term)
 	r.guard.r, r.guard.newTerm = r, hard.Term+1
-	r.guard.rolledBack.Store(cfg.RolledBack)
+	r.guard.diskRestored.Store(cfg.DiskRestored)
 	if planted.VoteForgotten.On() {
 		hard.Vote = 0
 	}
@@ -288,7 +288,7 @@ func (r *Replica) tick() {
 	r.candidate.considerTransfer()
 	r.membersDue = !soleVoter(r.conf, r.cfg.ID) || len(r.conf.GetLearners()) > 0
 	r.reads.retryReads()
-	r.leaseHolder.tickLease()
+	r.readLeaseHolder.tickLease()
 	if r.ticks%electionTicks == 0 {
 		r.inflight.refuseOld(r.ticks)
 	}
@@ -331,7 +331,7 @@ func (r *Replica) Fail(err error) {
 func (r *Replica) close(cause error) {
 	r.quiescence.wakeMembers()
 	r.localReads.Store(false)
-	r.leaseHolder.dropLease()
+	r.readLeaseHolder.dropLease()
 	r.shard.bulk.Load().leave(r)
 	for _, p := range r.pending.close(ErrUnavailable) {
 		p.refuse(ErrUnavailable)
@@ -394,7 +394,7 @@ func (r *Replica) amnesia(m *pb.Message) error {
 	if ok && m.GetCommit() <= st.Last {
 		return nil
 	}
-	return fmt.Errorf("%w: it acknowledged log entry %d, but its log ends at %d", ErrRolledBack, m.GetCommit(), st.Last)
+	return fmt.Errorf("%w: it acknowledged log entry %d, but its log ends at %d", ErrDiskRestored, m.GetCommit(), st.Last)
 }
 
 // rescue stops the replica, and no other, if its log failed under Raft's hands. It is deferred by whatever

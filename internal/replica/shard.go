@@ -63,10 +63,10 @@ type Shard struct {
 	failed       error
 	crowdedUntil atomic.Uint64 // tick; Run also reads it between turns
 	writes       writes
-	bulk         atomic.Pointer[BulkWindow] // nil while the server has one account
-	bulkWaiters  int                        // replicas of this shard in the window's queue
-	clock        func() time.Duration       // times rounds and fsyncs, also on the log's goroutine; stands still without Run
-	now          time.Duration              // by clock, when the turn began
+	bulk         atomic.Pointer[BulkQueue] // nil while the server has one account
+	bulkWaiters  int                       // replicas of this shard in the window's queue
+	clock        func() time.Duration      // times rounds and fsyncs, also on the log's goroutine; stands still without Run
+	now          time.Duration             // by clock, when the turn began
 
 	ended chan struct{} // closed when the owner has closed everything
 }

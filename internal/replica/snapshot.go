@@ -14,7 +14,7 @@ import (
 func (r *Replica) install(m *pb.Message) {
 	r.installing = true
 	r.localReads.Store(false)
-	r.leaseHolder.dropLease()
+	r.readLeaseHolder.dropLease()
 	r.shard.env.Install(r, m.GetSnapshot().GetData(), func(err error) {
 		r.shard.push(event{kind: evInstalled, r: r, message: m, err: err})
 	})
@@ -35,7 +35,7 @@ func (r *Replica) installed(m *pb.Message, err error, out *turnOutput) {
 	r.applied, r.appliedTerm = at.Index, at.Term
 	r.inflight.refuseSkipped(r.applied)
 	r.setConf(want.GetConfState())
-	r.leaseHolder.noteApplied()
+	r.readLeaseHolder.noteApplied()
 	r.installing = false
 	r.write(m, &wal.Position{Index: at.Index, Term: at.Term}, out)
 	waiting := r.behind

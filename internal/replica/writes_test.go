@@ -144,7 +144,7 @@ func TestWriteInline(t *testing.T) {
 		{"in a cluster", false, 1, 100, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			b, all := bulkBench(t, new(bulkClocks).limiter().NewWindow(), c.groups)
+			b, all := bulkBench(t, new(bulkClocks).limiter().NewQueue(), c.groups)
 			b.until("the log is idle", func() bool { return b.shard.writes.begun == b.shard.writes.done })
 			if c.standalone {
 				b.shard.WriteInline()

@@ -8,7 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// ReadScope tells the holder of a read lease which reads an unapplied command may affect; see replica.LeaseScope. A key is
+// ReadScope tells the holder of a read lease which reads an unapplied command may affect; see replica.ReadLeaseScope. A key is
 // a subject, and a read of it returns its newest message. The answers depend only on the command and the configuration,
 // because the state may change before the command is applied.
 type ReadScope struct{ Stream *Stream }

@@ -18,7 +18,7 @@ type leasing struct {
 	rates    map[uint64]float64 // of the members' clocks; absent: 1
 	paused   map[uint64]time.Duration
 	revealed []string // the commands that some replica has applied, and so may have shown to a client
-	stats    replica.LeaseStats
+	stats    replica.ReadLeaseStats
 }
 
 const leaseKeys = 4
@@ -58,13 +58,13 @@ func (l *ledger) Affects(command []byte, each func([]byte)) bool {
 }
 
 // leaseConfig returns nil in a world without leases.
-func (n *node) leaseConfig() *replica.LeaseConfig {
+func (n *node) leaseConfig() *replica.ReadLeaseConfig {
 	l := &n.w.leasing
 	if !l.on {
 		return nil
 	}
 	rate := max(1, l.rates[n.id])
-	c := &replica.LeaseConfig{CountsSuspend: true, Stats: &l.stats, Clock: func() time.Duration {
+	c := &replica.ReadLeaseConfig{CountsSuspend: true, Stats: &l.stats, Clock: func() time.Duration {
 		return time.Duration(n.id)*time.Hour + time.Duration(rate*float64(l.elapsed))
 	}}
 	if !n.logOnly {

@@ -97,7 +97,7 @@ func (g *Member) updatePosition(now time.Time) bool {
 	st := r.Status()
 	// Report no position if this member's disk was restored from an old snapshot. Such a member does not vote in Raft,
 	// so it must not help to outvote another member when logs are compared.
-	if st.Stopped != nil || st.LogOnly || st.Applied == 0 || r.RolledBack() {
+	if st.Stopped != nil || st.LogOnly || st.Applied == 0 || r.DiskRestored() {
 		return false
 	}
 	s := &g.positions

@@ -31,7 +31,7 @@ type Shards struct {
 	mu        sync.Mutex
 	byAccount map[string][]*replica.Shard // by slot; nil until a group needs the slot
 	bulk      *replica.BulkLimiter
-	windows   map[*replica.Shard]*replica.BulkWindow // of the account for which the shard was started
+	queues    map[*replica.Shard]*replica.BulkQueue // of the account for which the shard was started
 }
 
 // shardsPerAccount leaves one CPU for client connections. It is capped at 16, because more shards would only wait for
@@ -55,7 +55,7 @@ func (h *Host) ShardOf(account string, group wal.GroupID, e replica.Env) *replic
 		slots = make([]*replica.Shard, shardsPerAccount())
 		if ss.byAccount == nil {
 			ss.byAccount = make(map[string][]*replica.Shard)
-			ss.windows = make(map[*replica.Shard]*replica.BulkWindow)
+			ss.queues = make(map[*replica.Shard]*replica.BulkQueue)
 			began := time.Now()
 			ss.bulk = replica.NewBulkLimiter(len(slots),
 				func() time.Duration { return time.Since(began) },
@@ -80,15 +80,15 @@ func (h *Host) ShardOf(account string, group wal.GroupID, e replica.Env) *replic
 		all = append(slices.Clip(all), shard)
 		ss.all.Store(&all)
 		if own >= 0 {
-			ss.windows[shard] = ss.windows[slots[own]]
+			ss.queues[shard] = ss.queues[slots[own]]
 		} else {
-			ss.windows[shard] = ss.bulk.NewWindow()
+			ss.queues[shard] = ss.bulk.NewQueue()
 		}
 		slots[slot] = shard
 	}
 	if len(ss.byAccount) > 1 { // A single account may use all log and network bandwidth; several must share it.
 		for _, s := range all {
-			s.LimitBulk(ss.windows[s])
+			s.LimitBulk(ss.queues[s])
 		}
 	}
 	return slots[slot]

@@ -96,7 +96,7 @@ func TestRecoveredServerIsNotReplaced(t *testing.T) {
 
 func TestDeadlock(t *testing.T) {
 	report := func(member, index uint64, restored bool, voters ...uint64) replica.Remains {
-		return replica.Remains{Member: member, LastTerm: 1, LastIndex: index, RolledBack: restored, Voters: voters}
+		return replica.Remains{Member: member, LastTerm: 1, LastIndex: index, DiskRestored: restored, Voters: voters}
 	}
 	two := &Stream{Replicas: []Replica{{ID: 1}, {ID: 2}}}
 	three := &Stream{Replicas: []Replica{{ID: 1}, {ID: 2}, {ID: 3}}}

@@ -68,15 +68,15 @@ func (s *Stream) Deadlock(reports []replica.Remains) (source uint64) {
 	reports = slices.DeleteFunc(slices.Clone(reports), func(r replica.Remains) bool { return s.left(r.Member) })
 	var outdated, voting []uint64
 	for _, r := range reports {
-		if r.Lost || r.Waits != "" && !r.RolledBack {
+		if r.Lost || r.Waits != "" && !r.DiskRestored {
 			return 0 // Its log cannot be compared.
 		}
-		if r.RolledBack && s.Outdated(slices.Concat(r.Voters, r.Outgoing)) {
+		if r.DiskRestored && s.Outdated(slices.Concat(r.Voters, r.Outgoing)) {
 			outdated = append(outdated, r.Member)
 		}
 	}
 	for _, r := range reports {
-		if !r.RolledBack || common(outdated, slices.Concat(r.Voters, r.Outgoing, []uint64{r.Member})) == 0 {
+		if !r.DiskRestored || common(outdated, slices.Concat(r.Voters, r.Outgoing, []uint64{r.Member})) == 0 {
 			voting = append(voting, r.Member)
 		}
 	}

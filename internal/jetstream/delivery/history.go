@@ -66,7 +66,7 @@ func startOver(cfg *api.ConsumerConfig) {
 func (s *Set) planOver(r storage.Reader, log *changelog.Log, w *watcherState) consumer.Spec {
 	startOver(&w.Config)
 	spec := consumer.Spec{Config: w.Config, Start: consumer.StartOf(r, &w.Config), Delivered: consumer.Mark{Consumer: w.Delivered.Consumer}}
-	if spec.Window.Log = log; w.Pull != nil || s.group.Config().StrictResume() {
+	if spec.FeedStart.Log = log; w.Pull != nil || s.group.Config().StrictResume() {
 		spec.Delivered.Consumer += sequenceJump
 	}
 	return spec

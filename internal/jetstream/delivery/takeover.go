@@ -27,7 +27,7 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 		}
 		from := max(w.Start.Seq, w.Start.Snap+1, spec.Delivered.Stream+1)
 		if log != nil && consumer.IsWatcher(&w.Config) {
-			spec.Window = consumer.PlanResume(r, log, &w.Config, max(from, s.group.Config().FirstSeq))
+			spec.FeedStart = consumer.PlanResume(r, log, &w.Config, max(from, s.group.Config().FirstSeq))
 		}
 		// Force the client to create a new consumer (see sequenceJump) in three cases:
 		//   - The stream has lost what the client has seen, as a memory stream does; see CheckHistory.
@@ -35,11 +35,11 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 		//     failover. Only its own create request shows its exact position, and so whether it missed any.
 		//   - The watcher is a pull consumer. Its client keeps reading briefly after a sequence mismatch, so it could
 		//     accept a wrong message if consumer sequences were reused.
-		incomplete := spec.Window.Skipped != consumer.Gap{}
+		incomplete := spec.FeedStart.Skipped != consumer.Gap{}
 		lost := s.group.IsLeader() && w.Delivered.Stream > r.State().LastSeq
 		if w.Delivered.Consumer > 0 && (incomplete || lost || w.Pull != nil) || incomplete && s.group.Config().StrictResume() {
 			spec.Delivered.Consumer += sequenceJump
-			spec.Window.Skipped = consumer.Gap{}
+			spec.FeedStart.Skipped = consumer.Gap{}
 		}
 		return spec
 	}

@@ -114,15 +114,15 @@ func (s *Set) planStart(r storage.Reader, log *changelog.Log, cfg *api.ConsumerC
 	if !consumer.IsWatcher(cfg) || log == nil && !config.StrictResume() {
 		return spec, nil
 	}
-	spec.Window.Log = log
+	spec.FeedStart.Log = log
 	from := consumer.ResumePoint(r, log, cfg)
 	if from == 0 {
 		return spec, nil
 	}
 	from = max(from, config.FirstSeq)
-	spec.Window = consumer.PlanResume(r, log, cfg, from)
-	spec.Start.Seq = min(spec.Start.Seq, max(from, spec.Window.From))
-	if gap := spec.Window.Skipped; gap != (consumer.Gap{}) && config.StrictResume() {
+	spec.FeedStart = consumer.PlanResume(r, log, cfg, from)
+	spec.Start.Seq = min(spec.Start.Seq, max(from, spec.FeedStart.From))
+	if gap := spec.FeedStart.Skipped; gap != (consumer.Gap{}) && config.StrictResume() {
 		refused = api.ErrInvalidPolicy.With(fmt.Sprintf(
 			"cannot resume at revision %d: changes before revision %d are no longer available and %s is %s; start a new watch",
 			gap.From, gap.Through+1, api.MetadataResume, api.ResumeStrict))

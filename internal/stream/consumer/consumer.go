@@ -23,8 +23,8 @@ type Spec struct {
 	First storage.Frozen
 	// MayExhaust reports whether all servers can replay opExhaust. It matters only for a replicated consumer; nil means no.
 	MayExhaust func() bool
-	// Window, if it has a log, makes the consumer a watcher that also receives superseded revisions.
-	Window Window
+	// FeedStart, if it has a log, makes the consumer a watcher that also receives superseded revisions.
+	FeedStart FeedStart
 }
 
 // Consumer is the machine of one consumer, on the server that delivers for it. It has no lock: its
@@ -90,8 +90,8 @@ func New(r storage.Reader, spec Spec, acks *Acks, now int64) *Consumer {
 		}
 	}
 	at := max(spec.Start.Seq, c.acks.Delivered().Stream+1)
-	if spec.Window.Log != nil {
-		c.source.follow(r, &spec.Window, Cursor{filters: Filters(&c.cfg), next: max(at, 1), snap: spec.Start.Snap})
+	if spec.FeedStart.Log != nil {
+		c.source.follow(r, &spec.FeedStart, Cursor{filters: Filters(&c.cfg), next: max(at, 1), snap: spec.Start.Snap})
 	} else {
 		c.source.cursor = newCursor(r, Filters(&c.cfg), at, spec.Start.Snap)
 	}

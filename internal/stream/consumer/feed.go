@@ -39,7 +39,7 @@ type Gap struct{ From, Through uint64 }
 
 // follow connects a watcher to the change log, starting at the position of the cursor start. It recomputes the cursor's
 // pending count.
-func (s *source) follow(r storage.Reader, w *Window, start Cursor) {
+func (s *source) follow(r storage.Reader, w *FeedStart, start Cursor) {
 	s.cursor = start
 	end := r.State().LastSeq + 1
 	f := &feed{log: w.Log, selector: changelog.Selector{Filters: s.cursor.filters, Since: end}, catchingUp: w.From != 0, holesFrom: end}
@@ -225,8 +225,8 @@ func intact(r storage.Reader, from, end uint64) bool {
 	return r.Count(nil, from, false)-r.Count(nil, end, false) == end-from
 }
 
-// Window specifies the change log that a watcher reads and, for a resumed watch, where it starts.
-type Window struct {
+// FeedStart specifies the change log that a watcher reads and, for a resumed watch, where it starts.
+type FeedStart struct {
 	Log     *changelog.Log // nil: the consumer reads the engine only
 	From    uint64         // of a resume: the first revision to read from the log; 0: the first one stored from now on
 	Skipped Gap            // of a resume: the range that may be incomplete
@@ -274,9 +274,9 @@ func ResumePoint(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig) 
 // in the change log, in the archive of retained revisions or still in the engine. Otherwise the result reports a gap.
 // It does so whatever the watcher's filters are, because the subjects of the missing revisions are unknown. log may be
 // nil.
-func PlanResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, from uint64) Window {
+func PlanResume(r storage.Reader, log *changelog.Log, cfg *api.ConsumerConfig, from uint64) FeedStart {
 	end := r.State().LastSeq + 1
-	w := Window{Log: log, From: end}
+	w := FeedStart{Log: log, From: end}
 	if log != nil {
 		w.From = max(from, log.Floor())
 		if a := changelog.OpenArchive(r); a != nil {

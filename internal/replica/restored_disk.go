@@ -13,7 +13,7 @@ import (
 // Raft assumes that a disk never forgets. A disk that is restored from a snapshot forgets votes and acknowledged
 // entries, and looks intact. The guard filters Raft's messages to limit the harm; see docs/dev/adr/0020-rollbacks.md.
 //
-// A member that is known to be rolled back (Config.RolledBack) neither votes nor follows. It leaves that state in one
+// A member that is known to be rolled back (Config.DiskRestored) neither votes nor follows. It leaves that state in one
 // of two ways:
 //
 //   - A leader keeps its quorum without the member. The member stops with ErrLeftBehind, and is replaced.
@@ -36,9 +36,9 @@ const conflictContext = 'x'
 // guard detects rolled-back disks and keeps a rolled-back member from voting. Only the goroutine that owns the replica
 // uses it, except for the atomic fields.
 type guard struct {
-	r          *Replica
-	rolledBack atomic.Bool
-	refuting   atomic.Bool // see RefutesLeader
+	r            *Replica
+	diskRestored atomic.Bool
+	refuting     atomic.Bool // see RefutesLeader
 
 	// These fields are used after this member's disk was rolled back. heard lists the voters whose pre-vote request has
 	// arrived, and bestLog is the end of the most up-to-date of their logs. newTerm is the first term that neither
@@ -55,9 +55,9 @@ type guard struct {
 	ignoredSince uint64       // tick
 }
 
-// RolledBack reports whether this member's disk was restored from a snapshot (Config.RolledBack) and the member has not
+// DiskRestored reports whether this member's disk was restored from a snapshot (Config.DiskRestored) and the member has not
 // recovered yet. Any goroutine may call it.
-func (g *guard) RolledBack() bool { return g.rolledBack.Load() }
+func (g *guard) DiskRestored() bool { return g.diskRestored.Load() }
 
 // RefutesLeader reports whether this member has told its last leader that the leader lacks a committed entry, which
 // makes that leader stop. It returns false if the leader kept running, because earlier releases ignore the report. Any
@@ -79,7 +79,7 @@ func (g *guard) screen(m *pb.Message) bool {
 		}
 		return false
 	case pb.MsgPreVote, pb.MsgVote:
-		return !g.rolledBack.Load() || g.screenCandidate(m)
+		return !g.diskRestored.Load() || g.screenCandidate(m)
 	case pb.MsgApp, pb.MsgHeartbeat, pb.MsgSnap, pb.MsgTimeoutNow, pb.MsgReadIndexResp:
 		return g.screenLeader(m)
 	}
@@ -114,7 +114,7 @@ func (g *guard) lacksCommitted(witness, index uint64) {
 // screenLeader reports whether this member accepts a message from a leader. It refuses if the leader lacks a committed
 // entry, or if this member's disk was rolled back and it cannot trust the leader's term yet.
 func (g *guard) screenLeader(m *pb.Message) bool {
-	if g.rolledBack.Load() && (m.GetTerm() < g.newTerm || !g.heardAllVoters()) {
+	if g.diskRestored.Load() && (m.GetTerm() < g.newTerm || !g.heardAllVoters()) {
 		g.outlast(m, "its disk was rolled back")
 		return false
 	}
@@ -232,7 +232,7 @@ func (g *guard) isConfirmed() bool {
 // mayLead reports whether this member may start a real election after it wins a pre-vote. Only a sole voter or a member
 // whose disk was rolled back can be refused.
 func (g *guard) mayLead() bool {
-	if !g.rolledBack.Load() {
+	if !g.diskRestored.Load() {
 		return !soleVoter(g.r.conf, g.r.cfg.ID) || g.isConfirmed()
 	}
 	st, _ := g.r.cfg.Log.State(g.r.cfg.Group)
@@ -265,7 +265,7 @@ func (g *guard) tickGuard() {
 	}
 	// A rolled-back member has recovered once it applies an entry of a new term. That entry is durable here, and comes
 	// after every entry that was ever committed.
-	if g.rolledBack.Load() && g.r.lead != 0 && g.r.appliedTerm >= g.newTerm {
-		g.rolledBack.Store(false)
+	if g.diskRestored.Load() && g.r.lead != 0 && g.r.appliedTerm >= g.newTerm {
+		g.diskRestored.Store(false)
 	}
 }

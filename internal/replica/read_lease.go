@@ -16,9 +16,9 @@ import (
 // applied, so no client can see a write that is missing from the holder's log. The holder may therefore read its own
 // state machine, unless an entry that it has not applied yet affects the read.
 //
-//	holder      requests the lease as a read index, and counts its duration from before the request   lease_holder.go
-//	leader      withholds acknowledgements from Raft until every holder has sent its own              lease_grantor.go
-//	new leader  withholds all acknowledgements until the leases of earlier terms have expired         lease_grantor.go
+//	holder      requests the lease as a read index, and counts its duration from before the request   read_lease_holder.go
+//	leader      withholds acknowledgements from Raft until every holder has sent its own              read_lease_grantor.go
+//	new leader  withholds all acknowledgements until the leases of earlier terms have expired         read_lease_grantor.go
 const (
 	// leaseDuration is how long a holder uses a lease, by its own clock.
 	leaseDuration = 500 * time.Millisecond
@@ -31,10 +31,10 @@ const (
 	leaseIdleTicks  = 20 // a lease without reads is given up, so that the group can quiesce
 )
 
-// LeaseConfig provides what a member needs to take part in read leases. Either all members of a group have one, or none.
-type LeaseConfig struct {
+// ReadLeaseConfig provides what a member needs to take part in read leases. Either all members of a group have one, or none.
+type ReadLeaseConfig struct {
 	// Scope is nil for a log-only member.
-	Scope LeaseScope
+	Scope ReadLeaseScope
 
 	// Clock is monotonic and never negative. It must be safe for concurrent use.
 	Clock func() time.Duration
@@ -43,12 +43,12 @@ type LeaseConfig struct {
 	// members' leases but never holds one.
 	CountsSuspend bool
 
-	Stats *LeaseStats
+	Stats *ReadLeaseStats
 }
 
-// LeaseScope is implemented by a state machine to report which reads its commands affect. Only the goroutine that owns
+// ReadLeaseScope is implemented by a state machine to report which reads its commands affect. Only the goroutine that owns
 // the replica calls it.
-type LeaseScope interface {
+type ReadLeaseScope interface {
 	// Revision returns 0 if read leases are disabled in the applied state. Otherwise it returns a number that changes
 	// whenever Affects may start to return different results for the same command.
 	Revision() uint64
@@ -61,19 +61,19 @@ type LeaseScope interface {
 	Affects(command []byte, key func([]byte)) (all bool)
 }
 
-// LeaseStats counts the read lease activity of a server's replicas.
-type LeaseStats struct {
+// ReadLeaseStats counts the read lease activity of a server's replicas.
+type ReadLeaseStats struct {
 	Held       atomic.Int64  // leases held now
 	LocalReads atomic.Uint64 // reads answered under a lease
 	Fallbacks  atomic.Uint64 // reads that needed a read index although their group has leases
 	Timeouts   atomic.Uint64 // times that writes waited for a lease to expire
 }
 
-// leaseRequest is the context of a ReadIndex request that also asks for a read lease. Its encoding begins like that of
+// readLeaseRequest is the context of a ReadIndex request that also asks for a read lease. Its encoding begins like that of
 // an ordinary read context. The response echoes the context, so the requester keeps no state for requests in flight.
-type leaseRequest struct {
+type readLeaseRequest struct {
 	incarnation uint64
-	epoch       uint64 // see leaseHolder.epoch
+	epoch       uint64 // see readLeaseHolder.epoch
 	term        uint64
 	sent        time.Duration // by the holder's clock
 	floor       uint64        // set by the leader that grants the lease: the end of its log, which the holder must apply first
@@ -81,7 +81,7 @@ type leaseRequest struct {
 
 const leaseContextBytes = readContextBytes + 16
 
-func (q leaseRequest) encode() []byte {
+func (q readLeaseRequest) encode() []byte {
 	b := make([]byte, 0, leaseContextBytes)
 	for _, v := range [...]uint64{q.incarnation, q.epoch, q.term, uint64(q.sent), q.floor} {
 		b = binary.LittleEndian.AppendUint64(b, v)
@@ -89,16 +89,16 @@ func (q leaseRequest) encode() []byte {
 	return b
 }
 
-func decodeLeaseRequest(ctx []byte) (q leaseRequest, ok bool) {
+func decodeLeaseRequest(ctx []byte) (q readLeaseRequest, ok bool) {
 	if len(ctx) != leaseContextBytes {
 		return q, false
 	}
 	field := func(i int) uint64 { return binary.LittleEndian.Uint64(ctx[8*i:]) }
-	return leaseRequest{field(0), field(1), field(2), time.Duration(field(3)), field(4)}, true
+	return readLeaseRequest{field(0), field(1), field(2), time.Duration(field(3)), field(4)}, true
 }
 
-// leaseRequestOf returns the lease request that a message carries.
-func leaseRequestOf(m *pb.Message) (q leaseRequest, ok bool) {
+// readLeaseRequestOf returns the lease request that a message carries.
+func readLeaseRequestOf(m *pb.Message) (q readLeaseRequest, ok bool) {
 	if m.GetType() != pb.MsgReadIndex || len(m.GetEntries()) != 1 {
 		return q, false
 	}
@@ -106,7 +106,7 @@ func leaseRequestOf(m *pb.Message) (q leaseRequest, ok bool) {
 }
 
 // message returns the read index request of a member.
-func (q leaseRequest) message(from, to uint64) *pb.Message {
+func (q readLeaseRequest) message(from, to uint64) *pb.Message {
 	return &pb.Message{Type: pb.MsgReadIndex.Enum(), From: &from, To: &to, Entries: []*pb.Entry{{Data: q.encode()}}}
 }
 

@@ -14,10 +14,10 @@ import (
 // ReadIndex.
 const leaseSlots = 1024
 
-// lease is the read lease state that reader goroutines share with the goroutine that owns the replica. The log indexes
+// readLease is the read lease state that reader goroutines share with the goroutine that owns the replica. The log indexes
 // in it only grow, so an entry stops blocking reads as soon as the applied index reaches it.
-type lease struct {
-	expires atomic.Int64 // by LeaseConfig.Clock; 0 until the lease is granted
+type readLease struct {
+	expires atomic.Int64 // by ReadLeaseConfig.Clock; 0 until the lease is granted
 	applied atomic.Uint64
 	used    atomic.Bool // by a read since the last tick
 
@@ -37,25 +37,25 @@ func slotOf[K string | []byte](key K) uint32 {
 
 func raise(index *atomic.Uint64, to uint64) { index.Store(max(index.Load(), to)) }
 
-// leaseHolder acquires this member's read lease on the first read, and renews it while reads continue.
-type leaseHolder struct {
+// readLeaseHolder acquires this member's read lease on the first read, and renews it while reads continue.
+type readLeaseHolder struct {
 	r *Replica
 
 	// lease is set before the first lease request is sent, so that it tracks the keys of all entries that arrive after
 	// the leader grants the request.
-	lease atomic.Pointer[lease]
+	lease atomic.Pointer[readLease]
 
-	revision  uint64       // LeaseScope.Revision as of the last applied entry
-	epoch     uint64       // incremented when lease is replaced; grants from other epochs are invalid
-	granted   leaseRequest // a grant whose floor is not applied yet, if the floor is not 0
+	revision  uint64           // ReadLeaseScope.Revision as of the last applied entry
+	epoch     uint64           // incremented when lease is replaced; grants from other epochs are invalid
+	granted   readLeaseRequest // a grant whose floor is not applied yet, if the floor is not 0
 	readTick  uint64
 	askedTick uint64
-	counted   bool // in LeaseStats.Held
+	counted   bool // in ReadLeaseStats.Held
 }
 
 // ReadKey is ReadIndex for a read that may be limited to one key. With a read lease, it calls read.Done immediately
 // unless an unapplied entry affects the key. Any goroutine may call it.
-func (h *leaseHolder) ReadKey(read Read) {
+func (h *readLeaseHolder) ReadKey(read Read) {
 	switch {
 	case h.r.localReads.Load() || h.covers(read.Key):
 		read.Done(nil)
@@ -65,7 +65,7 @@ func (h *leaseHolder) ReadKey(read Read) {
 }
 
 // covers reports whether the lease proves that the state machine has every committed write to a key.
-func (h *leaseHolder) covers(key string) bool {
+func (h *readLeaseHolder) covers(key string) bool {
 	l := h.lease.Load()
 	if l == nil {
 		return false
@@ -86,7 +86,7 @@ func (h *leaseHolder) covers(key string) bool {
 	return true
 }
 
-func (h *leaseHolder) valid(l *lease) bool {
+func (h *readLeaseHolder) valid(l *readLease) bool {
 	expires := time.Duration(l.expires.Load())
 	if planted.LeaseOverstayed.On() && expires != 0 {
 		expires += 4 * leaseDuration
@@ -97,7 +97,7 @@ func (h *leaseHolder) valid(l *lease) bool {
 // noteUncovered is called for a read that the lease could not serve. It requests a lease if there is none. ok is true
 // if this member is the leader and has a valid lease. index is then its commit index, which is known to be the latest.
 // The read only has to wait until index is applied, and needs no quorum round trip.
-func (h *leaseHolder) noteUncovered() (index uint64, ok bool) {
+func (h *readLeaseHolder) noteUncovered() (index uint64, ok bool) {
 	r := h.r
 	if h.revision == 0 {
 		return 0, false
@@ -115,26 +115,26 @@ func (h *leaseHolder) noteUncovered() (index uint64, ok bool) {
 	return 0, false
 }
 
-func (h *leaseHolder) acquire() {
+func (h *readLeaseHolder) acquire() {
 	r := h.r
 	if !r.cfg.Leases.CountsSuspend || r.installing || soleVoter(r.conf, r.cfg.ID) || !slices.Contains(r.conf.GetVoters(), r.cfg.ID) {
 		return
 	}
-	l := new(lease)
+	l := new(readLease)
 	l.applied.Store(r.applied)
 	h.epoch++
 	h.lease.Store(l)
 	h.request()
 }
 
-func (h *leaseHolder) request() {
+func (h *readLeaseHolder) request() {
 	r := h.r
 	b := r.raft.BasicStatus()
 	if b.Lead == 0 {
 		return
 	}
 	h.askedTick = r.ticks
-	q := leaseRequest{incarnation: r.cfg.Incarnation, epoch: h.epoch, term: b.GetTerm(), sent: r.cfg.Leases.Clock()}
+	q := readLeaseRequest{incarnation: r.cfg.Incarnation, epoch: h.epoch, term: b.GetTerm(), sent: r.cfg.Leases.Clock()}
 	if b.Lead == r.cfg.ID {
 		r.grantor.grant(r.cfg.ID, q)
 		return
@@ -143,7 +143,7 @@ func (h *leaseHolder) request() {
 }
 
 // tickLease runs on each tick. It renews the read lease, or gives it up if there was no read for leaseIdleTicks.
-func (h *leaseHolder) tickLease() {
+func (h *readLeaseHolder) tickLease() {
 	l := h.lease.Load()
 	if l == nil {
 		return
@@ -162,7 +162,7 @@ func (h *leaseHolder) tickLease() {
 }
 
 // noteGrant handles the response to a lease request, which a quorum has confirmed.
-func (h *leaseHolder) noteGrant(q leaseRequest) {
+func (h *readLeaseHolder) noteGrant(q readLeaseRequest) {
 	l := h.lease.Load()
 	if l == nil || q.floor == 0 || q.incarnation != h.r.cfg.Incarnation || q.epoch != h.epoch || q.term != h.r.term {
 		return
@@ -173,18 +173,18 @@ func (h *leaseHolder) noteGrant(q leaseRequest) {
 
 // useGrant extends the lease once this member has applied the log index that the leader's grant requires (its floor).
 // Until then the previous grant stays in force.
-func (h *leaseHolder) useGrant(l *lease) {
+func (h *readLeaseHolder) useGrant(l *readLease) {
 	if h.granted.floor == 0 || h.granted.floor > h.r.applied {
 		return
 	}
 	l.expires.Store(max(l.expires.Load(), int64(h.granted.sent+leaseDuration)))
-	h.granted = leaseRequest{}
+	h.granted = readLeaseRequest{}
 	h.count(h.valid(l))
 }
 
 // noteEntries records the keys that new log entries affect, so that reads of those keys bypass the lease until the
 // entries are applied. It must run before the entries are acknowledged to the leader.
-func (h *leaseHolder) noteEntries(entries []*pb.Entry) {
+func (h *readLeaseHolder) noteEntries(entries []*pb.Entry) {
 	l := h.lease.Load()
 	if l == nil {
 		return
@@ -202,8 +202,8 @@ func (h *leaseHolder) noteEntries(entries []*pb.Entry) {
 }
 
 // noteApplied updates the read lease after entries were applied, and when the replica opens. It drops the lease if
-// LeaseScope.Revision has changed.
-func (h *leaseHolder) noteApplied() {
+// ReadLeaseScope.Revision has changed.
+func (h *readLeaseHolder) noteApplied() {
 	c := h.r.cfg.Leases
 	if c == nil || c.Scope == nil {
 		return
@@ -220,14 +220,14 @@ func (h *leaseHolder) noteApplied() {
 }
 
 // dropLease gives up the lease and all lease requests in flight. The next read requests a new lease. Leaders rely on
-// holders to drop the lease whenever the term, the membership or LeaseScope.Revision changes.
-func (h *leaseHolder) dropLease() {
+// holders to drop the lease whenever the term, the membership or ReadLeaseScope.Revision changes.
+func (h *readLeaseHolder) dropLease() {
 	h.lease.Store(nil)
-	h.granted = leaseRequest{}
+	h.granted = readLeaseRequest{}
 	h.count(false)
 }
 
-func (h *leaseHolder) count(held bool) {
+func (h *readLeaseHolder) count(held bool) {
 	switch {
 	case held && !h.counted:
 		h.r.cfg.Leases.Stats.Held.Add(1)

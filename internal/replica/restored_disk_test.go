@@ -134,7 +134,7 @@ func TestStaleLeaderIsNoConflict(t *testing.T) {
 }
 
 func TestRolledBackMemberVotesForTheMostRecentLogOnly(t *testing.T) {
-	b, r := guarded(t, Config{RolledBack: true}, 1, 2, 3)
+	b, r := guarded(t, Config{DiskRestored: true}, 1, 2, 3)
 	laggard := func(typ pb.MessageType, term uint64) *pb.Message { return positioned(typ, 2, term, GenesisIndex+1, 2) }
 	complete := func(typ pb.MessageType, term uint64) *pb.Message { return positioned(typ, 3, term, GenesisIndex+9, 2) }
 	if b.grants(r, laggard(pb.MsgPreVote, 5)) || b.grants(r, laggard(pb.MsgVote, 5)) {
@@ -146,17 +146,17 @@ func TestRolledBackMemberVotesForTheMostRecentLogOnly(t *testing.T) {
 	if b.grants(r, laggard(pb.MsgVote, 6)) || b.win(r) {
 		t.Fatal("a log that lacks entries is elected")
 	}
-	if !b.grants(r, complete(pb.MsgPreVote, 5)) || !b.grants(r, complete(pb.MsgVote, 5)) || !r.RolledBack() {
+	if !b.grants(r, complete(pb.MsgPreVote, 5)) || !b.grants(r, complete(pb.MsgVote, 5)) || !r.DiskRestored() {
 		t.Fatal("it does not vote for the most recent log, or counts as recovered before it has that log")
 	}
 	b.deliver(r, entries(3, 1, 5, GenesisIndex, GenesisTerm, GenesisIndex+1, "a"))
-	if b.wait(r, 1, nil); r.RolledBack() {
+	if b.wait(r, 1, nil); r.DiskRestored() {
 		t.Error("it has not recovered")
 	}
 }
 
 func TestRolledBackMemberIsLeftBehindByLeaderWithQuorum(t *testing.T) {
-	b, r := guarded(t, Config{RolledBack: true}, 1, 2, 3)
+	b, r := guarded(t, Config{DiskRestored: true}, 1, 2, 3)
 	next := func() *pb.Message { return entries(2, 1, 4, GenesisIndex, GenesisTerm, GenesisIndex, "a") }
 	if b.wait(r, 2*electionTicks, next); r.Status().Stopped != nil {
 		t.Fatal("it gives up while the leader may still lose its quorum")
@@ -170,16 +170,16 @@ func TestRolledBackMemberIsLeftBehindByLeaderWithQuorum(t *testing.T) {
 }
 
 func TestSoleVoterWaitsForConfirmation(t *testing.T) {
-	for _, rolledBack := range []bool{false, true} {
+	for _, diskRestored := range []bool{false, true} {
 		confirmed := false
-		b, r := guarded(t, Config{RolledBack: rolledBack, Confirm: func([]uint64) bool { return confirmed }}, 1)
+		b, r := guarded(t, Config{DiskRestored: diskRestored, Confirm: func([]uint64) bool { return confirmed }}, 1)
 		b.deliver(r, positioned(pb.MsgPreVote, 2, 2, 0, 0)) // A candidate with a shorter log makes a member campaign.
 		if b.wait(r, 3*electionTicks, nil); r.Status().Leader != 0 {
 			t.Fatal("it leads without confirmation")
 		}
 		confirmed = true
-		if b.wait(r, 2, nil); !r.Status().Leading || r.RolledBack() {
-			t.Errorf("after the confirmation: %+v, rolled back: %t", r.Status(), r.RolledBack())
+		if b.wait(r, 2, nil); !r.Status().Leading || r.DiskRestored() {
+			t.Errorf("after the confirmation: %+v, rolled back: %t", r.Status(), r.DiskRestored())
 		}
 	}
 }

@@ -11,13 +11,13 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// leaseGrantor grants read leases, and keeps the commit index from passing an entry that a lease holder lacks. Raft
+// readLeaseGrantor grants read leases, and keeps the commit index from passing an entry that a lease holder lacks. Raft
 // advances the commit index only as far as the append acknowledgements that it has seen, so the grantor caps them,
 // including the leader's own.
-type leaseGrantor struct {
+type readLeaseGrantor struct {
 	r *Replica
 
-	// State that every member keeps. Times are by LeaseConfig.Clock.
+	// State that every member keeps. Times are by ReadLeaseConfig.Clock.
 	supportedUntil time.Duration // when the leases that this member may have helped to confirm have expired
 	votersUntil    time.Duration // the latest supportedUntil of the members that voted for this one
 
@@ -46,10 +46,10 @@ type withheldAck struct {
 
 // grant registers a member as a lease holder, and then has a quorum confirm the request like any ReadIndex request. A
 // refused request gets no response.
-func (g *leaseGrantor) grant(member uint64, q leaseRequest) {
+func (g *readLeaseGrantor) grant(member uint64, q readLeaseRequest) {
 	r := g.r
 	b := r.raft.BasicStatus()
-	if r.leaseHolder.revision == 0 || b.RaftState != raft.StateLeader || r.appliedTerm != b.GetTerm() || q.term != b.GetTerm() ||
+	if r.readLeaseHolder.revision == 0 || b.RaftState != raft.StateLeader || r.appliedTerm != b.GetTerm() || q.term != b.GetTerm() ||
 		!slices.Contains(r.conf.GetVoters(), member) {
 		return
 	}
@@ -69,7 +69,7 @@ func (g *leaseGrantor) grant(member uint64, q leaseRequest) {
 // register records a member's read lease, and reports whether it did. It refuses unless the member has acknowledged
 // every entry that was in the leader's log when the member last requested a lease. A holder whose disk stalls therefore
 // loses its lease as if it had crashed, and gets no new one until it has caught up.
-func (g *leaseGrantor) register(member, commit, last uint64) bool {
+func (g *readLeaseGrantor) register(member, commit, last uint64) bool {
 	i := slices.IndexFunc(g.holders, func(h holder) bool { return h.member == member })
 	if i < 0 {
 		i, g.holders = len(g.holders), append(g.holders, holder{member: member, owed: commit})
@@ -83,15 +83,15 @@ func (g *leaseGrantor) register(member, commit, last uint64) bool {
 	return current
 }
 
-func (g *leaseGrantor) acked(member uint64) uint64 { return g.r.flow.acked(g.r.flow.to(member)) }
+func (g *readLeaseGrantor) acked(member uint64) uint64 { return g.r.flow.acked(g.r.flow.to(member)) }
 
 // active reports whether this leader may have to withhold acknowledgements.
-func (g *leaseGrantor) active() bool {
+func (g *readLeaseGrantor) active() bool {
 	return g.waitUntil != 0 || len(g.holders) > 0 || len(g.withheld) > 0
 }
 
 // limit returns the highest index that may be committed.
-func (g *leaseGrantor) limit() uint64 {
+func (g *readLeaseGrantor) limit() uint64 {
 	if g.waitUntil != 0 {
 		return 0
 	}
@@ -105,7 +105,7 @@ func (g *leaseGrantor) limit() uint64 {
 }
 
 // intercept sees each message before Raft does, and reports whether Raft must not see it yet.
-func (g *leaseGrantor) intercept(m *pb.Message) bool {
+func (g *readLeaseGrantor) intercept(m *pb.Message) bool {
 	switch m.GetType() {
 	case pb.MsgAppResp:
 		if !g.active() || m.GetReject() || m.GetTerm() != g.term || m.GetIndex() <= g.limit() {
@@ -129,7 +129,7 @@ func (g *leaseGrantor) intercept(m *pb.Message) bool {
 
 // release drops the expired read leases. It then passes withheld append acknowledgements to Raft, up to the highest
 // index that the remaining leases allow to commit.
-func (g *leaseGrantor) release() {
+func (g *readLeaseGrantor) release() {
 	r := g.r
 	if !g.active() || r.failed != nil {
 		return
@@ -146,7 +146,7 @@ func (g *leaseGrantor) release() {
 	g.withheld = slices.DeleteFunc(g.withheld, func(a withheldAck) bool { return a.passed == a.index })
 }
 
-func (g *leaseGrantor) expire(now time.Duration) {
+func (g *readLeaseGrantor) expire(now time.Duration) {
 	if now >= g.waitUntil {
 		g.waitUntil = 0
 	}
@@ -166,16 +166,16 @@ func (g *leaseGrantor) expire(now time.Duration) {
 // noteSupport records that this member may have been part of the quorum that confirmed a read lease. It must then
 // assume for LeaseWait that the lease is in use. noteSupport is also called when leases are enabled or reconfigured,
 // because the member may have confirmed a lease before it applied that change.
-func (g *leaseGrantor) noteSupport() {
-	if g.r.leaseHolder.revision != 0 {
+func (g *readLeaseGrantor) noteSupport() {
+	if g.r.readLeaseHolder.revision != 0 {
 		g.supportedUntil = g.r.cfg.Leases.Clock() + LeaseWait
 	}
 }
 
 // annotateVotes adds to this member's vote responses the remaining time of the leases that it helped to confirm. The
 // quorum that confirmed a lease overlaps the quorum that elects a leader, so the new leader learns of every lease.
-func (g *leaseGrantor) annotateVotes(responses []*pb.Message) {
-	if g.r.leaseHolder.revision == 0 {
+func (g *readLeaseGrantor) annotateVotes(responses []*pb.Message) {
+	if g.r.readLeaseHolder.revision == 0 {
 		return
 	}
 	for _, m := range responses {
@@ -187,7 +187,7 @@ func (g *leaseGrantor) annotateVotes(responses []*pb.Message) {
 
 // noteVote records from a granted vote how long read leases of earlier leaders may still be valid, so that this member
 // can wait them out once elected. If the vote does not say, it assumes the longest possible time, LeaseWait.
-func (g *leaseGrantor) noteVote(m *pb.Message) {
+func (g *readLeaseGrantor) noteVote(m *pb.Message) {
 	if g.r.cfg.Leases == nil || m.GetReject() {
 		return
 	}
@@ -200,7 +200,7 @@ func (g *leaseGrantor) noteVote(m *pb.Message) {
 
 // noteRole resets the grantor when this member's Raft role changes. In a new leader, it also starts the wait for the
 // read leases of earlier terms to expire. It must run before that leader sends anything.
-func (g *leaseGrantor) noteRole(leader bool) {
+func (g *readLeaseGrantor) noteRole(leader bool) {
 	g.term, g.waitUntil, g.holders, g.withheld = 0, 0, nil, nil
 	c := g.r.cfg.Leases
 	if !leader || c == nil {
@@ -217,9 +217,9 @@ func (g *leaseGrantor) noteRole(leader bool) {
 // only if leases are enabled and the group has other voters. Each condition is checked in the applied state and in this
 // leader's unapplied entries. Earlier states do not matter, because a holder drops its lease when leases are disabled
 // or the membership changes.
-func (g *leaseGrantor) mayHaveOldLeases() bool {
+func (g *readLeaseGrantor) mayHaveOldLeases() bool {
 	r := g.r
-	enabled, others := r.leaseHolder.revision != 0, !soleVoter(r.conf, r.cfg.ID)
+	enabled, others := r.readLeaseHolder.revision != 0, !soleVoter(r.conf, r.cfg.ID)
 	st, _ := r.cfg.Log.State(r.cfg.Group)
 	for next := r.applied + 1; next <= st.Last && (!enabled || !others); {
 		entries, err := r.log.Entries(next, st.Last+1, replayBytes)
