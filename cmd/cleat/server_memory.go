@@ -14,11 +14,18 @@ const (
 	garbageFree       = 192 << 20
 	garbagePercentMin = 20
 	garbageLookEvery  = 2 * time.Second
+
+	// A busy server with a small heap would collect many times per second, so it may keep as much garbage as it
+	// allocates in half a second, up to these bounds.
+	garbageBusyMax    = 32 << 20
+	garbagePercentMax = 400
 )
 
-// garbagePercent is how much garbage may gather for so much that is alive.
-func garbagePercent(live uint64) int {
-	return int(min(100, max(garbagePercentMin, garbageFree*100/max(live, 1))))
+// garbagePercent returns the GOGC value for a live heap, given the bytes allocated in the last garbageLookEvery.
+func garbagePercent(live, allocated uint64) int {
+	live = max(live, 1)
+	busy := min(garbagePercentMax, min(allocated/4, garbageBusyMax)*100/live)
+	return int(max(busy, min(100, max(garbagePercentMin, garbageFree*100/live))))
 }
 
 // boundMemory lets the garbage collector follow the size of the heap, unless GOGC is set, until the
@@ -39,7 +46,8 @@ func boundMemory() (stop func()) {
 }
 
 func boundGarbage(stop <-chan struct{}) {
-	live := []metrics.Sample{{Name: "/gc/heap/live:bytes"}}
+	heap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}}
+	var allocated uint64
 	ticker := time.NewTicker(garbageLookEvery)
 	defer ticker.Stop()
 	for current := 100; ; {
@@ -48,9 +56,11 @@ func boundGarbage(stop <-chan struct{}) {
 			return
 		case <-ticker.C:
 		}
-		metrics.Read(live)
+		metrics.Read(heap)
+		percent := garbagePercent(heap[0].Value.Uint64(), heap[1].Value.Uint64()-allocated)
+		allocated = heap[1].Value.Uint64()
 		// A change stops the world for a moment, and sets off a collection that is due by it.
-		if percent := garbagePercent(live[0].Value.Uint64()); percent < current-5 || percent > current+5 {
+		if percent < current-5 || percent > current+5 {
 			debug.SetGCPercent(percent)
 			current = percent
 		}
