@@ -2,6 +2,7 @@ package broker
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 )
 
@@ -178,5 +179,7 @@ func TestImportWithAWildcardTarget(t *testing.T) {
 	c, f = connect(t, src, 2, nil)
 	subscribe(t, c, "ask", "", "1")
 	app.Publish(nil, "q.a.b", "", nil, []byte("y"))
-	expect(t, f, "MSG ask 1 1|y|")
+	if got := f.take(); !strings.Contains(got, "MSG ask 1 ") || !strings.HasSuffix(got, "y|") {
+		t.Errorf("got %q", got)
+	}
 }

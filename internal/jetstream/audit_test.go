@@ -141,3 +141,17 @@ func TestAuditSurvivesAnUpdateThatOmitsIt(t *testing.T) {
 		}
 	})
 }
+
+func TestWriterIsNeitherHiddenNorClaimed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startServer(t, nil)
+		s.create(keyBucket("b", audited))
+		u := s.user("$G", nil, nil)
+		if code := u.code(t, "$KV.b.k", block("a line without a colon"), "v"); code != api.ErrStoreFailed.ErrCode {
+			t.Errorf("a malformed header: error %d", code)
+		}
+		u.Bind(u.Account(), broker.Identity{User: "director", Claimed: true}, u.Traits())
+		u.code(t, "$KV.b.k", "", "v")
+		s.wantWriter("b", "k", api.Writer{Account: "$G"})
+	})
+}

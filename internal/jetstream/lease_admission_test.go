@@ -44,7 +44,7 @@ func TestLeaseHeadersAreAdmitted(t *testing.T) {
 func TestLeaseEndCannotBeForged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startServer(t, nil)
-		s.create(strings.Replace(leaseBucket, `"cleat.audit":"true"`, "", 1)) // An audited bucket refuses the malformed name.
+		s.create(leaseBucket)
 		u := s.user("$G", nil, nil)
 		for _, forged := range []string{"Cleat-Lease-End: expired", "cleat-lease-end: expired", "A: b|Cleat-Lease-End : expired|Cleat-Lease-End: expired"} {
 			got := u.code(t, "$KV.B.k", block("KV-Operation: DEL|"+forged), "")

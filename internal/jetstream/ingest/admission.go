@@ -30,10 +30,13 @@ func (g *Handler) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h 
 	name, refused := g.storedName(m.Subject)
 	extended := g.bucket && header.HasExtension(h.Block)
 	if refused == nil && (extended || cfg.Audits()) {
-		m, refused = g.attribute(m, cfg)
+		m = g.attribute(m, cfg)
 	}
 	if refused == nil && g.bucket {
 		m, refused = g.leases.admit(g, m, name, extended)
+	}
+	if refused == nil && len(h.Block) > 0 && cfg.Audits() { // After the forged headers were removed.
+		refused = checkReadable(m.Header, len(m.Data))
 	}
 	if !same(m.Header, h.Block) {
 		h = stream.ParseHeader(m.Header) // The checks below must see the bytes that the state machine will.

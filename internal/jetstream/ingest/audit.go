@@ -14,16 +14,12 @@ import (
 // attribute returns the message with the correct Cleat-Writer header. If the stream is audited, it sets that header to
 // name the sender. In a bucket that is not audited, it removes any client-supplied Cleat-Writer header, so that a
 // forged one cannot look real if auditing is enabled later.
-func (g *Handler) attribute(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, refused *api.Error) {
+func (g *Handler) attribute(m *broker.Msg, cfg *api.StreamConfig) *broker.Msg {
 	writer := WriterFor(g.stream, cfg, m.Client, g.opts.Understands)
 	if writer == "" && (!g.bucket || len(m.Header) == 0) {
-		return m, nil
+		return m
 	}
-	block := stream.WithWriter(m.Header, writer)
-	if writer != "" && len(m.Header) > 0 {
-		refused = checkReadable(block, len(m.Data))
-	}
-	return withHeader(m, block), refused
+	return withHeader(m, stream.WithWriter(m.Header, writer))
 }
 
 // checkReadable refuses a header block that would hide the writer from readers. Clients discard a whole block if one
