@@ -68,6 +68,8 @@ func (r *clientRun) log(ctx context.Context, bucket, filter string, o kvclient.C
 	}
 	if !b.Retains() {
 		note("only the history of each key is listed; to keep every change from now on: " + r.Target.Command("cleat", "kv", "edit", bucket, "--retain", "24h"))
+	} else if start := b.Info.TimeStamp.Add(-b.Retention()); len(records) > 0 && records[0].Created.Before(start) {
+		note("the retention window starts at " + cli.Time(start) + "; earlier changes that were overwritten or deleted are missing")
 	}
 	if r.out.Structured() {
 		return r.out.List(records)

@@ -3,6 +3,7 @@ package natskv
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -35,6 +36,11 @@ var ErrNoChanges = errors.New("the server cannot list retained revisions; upgrad
 
 // Retains reports whether the bucket has a retention window.
 func (b *Bucket) Retains() bool { return b.Info.Config.Metadata[api.MetadataRetain] != "" }
+
+// Retention returns the length of the retention window, or 0.
+func (b *Bucket) Retention() time.Duration {
+	return (&api.StreamConfig{Metadata: b.Info.Config.Metadata}).Retain()
+}
 
 // Changes calls fn, in revision order, for the revisions of the matching keys that the bucket or its retention window
 // holds. req.Changes must be set.

@@ -147,7 +147,7 @@ func (f *File) readRow(header, r row) {
 	key, value := strings.TrimSpace(r.cell(header.column(keyHeadings...))), r.cell(valueColumn)
 	for i, cell := range r.cells {
 		if cell != "" && i > valueColumn && strings.TrimSpace(header.cell(i)) == "" {
-			f.refuse(r.line, "column %d has no heading; quote a value that contains the separator", i+1)
+			f.refuse(r.line, "column %d has no heading; start with the header row key,value, and quote a value that contains the separator", i+1)
 			return
 		}
 	}
