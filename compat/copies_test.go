@@ -162,5 +162,9 @@ func testCopyOutages(t *testing.T, origin, edge *process.Server, kill bool) {
 	must(t, err)
 	rev, err := near.PutString(ctx, "own", "v")
 	must(t, err)
-	equal(t, "revision", rev, 352)
+	want := uint64(352)
+	if edge.Command == nil {
+		want += 1_000_000_000 // cleat skips the revisions that the origin may have issued.
+	}
+	equal(t, "revision", rev, want)
 }

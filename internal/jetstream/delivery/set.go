@@ -75,6 +75,7 @@ func newSet(s *Service, g Group, a *broker.Account, h Host) *Set {
 // ends the consumers, so that another server takes them over.
 func (s *Set) Updated() {
 	s.trackReplica()
+	s.trackStrictResume()
 	now := s.group.Machine()
 	for _, c := range s.List() {
 		if c.source != now {
