@@ -192,6 +192,7 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o
 	}
 	switch o.track = t; {
 	case !hasIncrements(&t.base.Config):
+	case w.head.Streams[name] == 0 && (old == nil || !old.announced) && t.base.Created.After(w.head.From): // Its history starts here.
 	case old != nil:
 		o.gap = &Gap{Stream: name, From: old.through, To: t.base.Time, Reason: old.broken.Error()}
 	case !w.head.From.IsZero():

@@ -3,6 +3,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -122,10 +123,71 @@ func TestRestoreNamesWhatItLeavesOut(t *testing.T) {
 	r.ok(r.js.DeleteKeyValue(r.ctx, "gone"))
 	step()
 	r.ok(r.js.DeleteKeyValue(r.ctx, "B"))
-	r.bucket("B", 1)
-	r.ok(r.restore(RestoreOptions{SkipExisting: true}))
+	b := r.bucket("B", 1)
+	for range 3 { // It passes the revision of its backup.
+		must(b.PutString(r.ctx, "other", "v"))
+	}
+	again := RestoreOptions{SkipExisting: true, Bump: DefaultBump}
+	r.ok(r.restore(again))
 	r.noted("leaving out KV_gone")
-	r.noted("it is at revision 0 and its backup at 1")
+	r.noted("created anew")
+	r.ok(r.js.DeleteKeyValue(r.ctx, "B"))
+	r.ok(r.restore(again))
+	r.ok(r.restore(again))
+	r.noted("skipping bucket B, because it exists\n")
+}
+
+func TestRestoreChoosesItsOwnAccount(t *testing.T) {
+	r := newRig(t)
+	b := r.bucket("B", 1)
+	var owner Owner
+	for _, account := range []string{"", "OTHER"} {
+		must(b.PutString(r.ctx, "k", "of "+account))
+		h := must(r.store.readHead(r.ctx, r.create().ID))
+		owner, h.Owner.Account = h.Owner, cmp.Or(account, h.Owner.Account)
+		r.ok(writeRecord(r.ctx, r.store.Target, h.ID+"/"+headName, h))
+	}
+	r.ok(r.restore(RestoreOptions{From: owner.Cluster, As: "own"}))
+	r.ok(r.restore(RestoreOptions{From: "OTHER", As: "other"}))
+	r.noted("account OTHER into account " + owner.Account)
+	if got := r.value("own", "k") + "," + r.value("other", "k"); got != "of ,of OTHER" {
+		t.Error(got)
+	}
+}
+
+func TestRenamedMirrorHasItsKeys(t *testing.T) {
+	r := newRig(t)
+	must(r.bucket("B", 1).PutString(r.ctx, "k", "v"))
+	must(r.js.CreateStream(r.ctx, jetstream.StreamConfig{Name: "KV_M", MaxMsgsPerSubject: 1, Mirror: &jetstream.StreamSource{Name: "KV_B",
+		SubjectTransforms: []jetstream.SubjectTransformConfig{{Source: "$KV.B.>", Destination: "$KV.M.>"}}}}))
+	r.create()
+	r.ok(r.restore(RestoreOptions{Streams: []string{"KV_M"}, As: "M2"}))
+	r.until("the mirror has the key under its new name", func() bool {
+		_, err := must(r.js.Stream(r.ctx, "KV_M2")).GetLastMsgForSubject(r.ctx, "$KV.M2.k")
+		return err == nil
+	})
+}
+
+func TestRestoreBesideAFollowerLeavesNoGap(t *testing.T) {
+	r := newRig(t)
+	must(r.bucket("B", 1).PutString(r.ctx, "k", "v"))
+	w, step := r.follow()
+	r.ok(r.restore(RestoreOptions{As: "C", Bump: DefaultBump}))
+	at := r.now()
+	if step(); w.head.GapCount > 0 {
+		t.Error(w.head.Gaps)
+	}
+	r.ok(r.restore(RestoreOptions{To: at, As: "D"}))
+	r.noted("leaving out KV_C")
+}
+
+func TestPruneRefusesAMissingTarget(t *testing.T) {
+	dir := t.TempDir()
+	for path, missing := range map[string]bool{dir: false, filepath.Join(dir, "typo"): true} {
+		if _, err := (&Store{Target: directory(path)}).Prune(t.Context(), time.Now(), 0, false); (err != nil) != missing {
+			t.Errorf("%s: %v", path, err)
+		}
+	}
 }
 
 // hookedTarget calls a function before each data file, which is in the middle of a checkpoint.
@@ -345,10 +407,13 @@ func TestFollowerNoticesLostFiles(t *testing.T) {
 			must(r.bucket("B", 1).PutString(r.ctx, "k", "v"))
 			f, stop := r.run()
 			r.until("there is a backup", func() bool { return f.complete.Load() != nil })
+			first := must(r.store.List(r.ctx))[0].ID
 			r.ok(lose(r.dir))
 			r.until("there is a new chain", func() bool {
 				all, _ := r.store.List(r.ctx)
-				return len(all) == 2 && all[0].Status == StatusDamaged && all[1].Status == StatusComplete
+				// If the loss interrupts a write, nothing is left of the first backup.
+				all = slices.DeleteFunc(all, func(s Summary) bool { return s.Status != StatusComplete })
+				return len(all) == 1 && all[0].ID != first
 			})
 			stop()
 			r.expect(time.Time{}, r.dump("B"))

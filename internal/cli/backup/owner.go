@@ -118,7 +118,8 @@ func (w *writer) confirmOwner(ctx context.Context) error {
 	}
 }
 
-// chooseOwner returns the catalog of the one owner whose backups can serve a restore. It never picks among several.
+// chooseOwner returns the catalog of the one owner whose backups can serve a restore. Among the accounts of one
+// cluster it takes that of the connection. It never picks among clusters.
 func (s *Store) chooseOwner(c *catalog, o *RestoreOptions) (*catalog, error) {
 	var all, able []Owner
 	for _, h := range c.committed() {
@@ -136,6 +137,10 @@ func (s *Store) chooseOwner(c *catalog, o *RestoreOptions) (*catalog, error) {
 		if able = slices.DeleteFunc(slices.Clone(all), func(owner Owner) bool { return !owner.matches(o.From) }); len(able) == 0 {
 			return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("%s contains no backup of %q", s.Target, o.From), Hints: c.describe(all)}
 		}
+	}
+	if i := slices.IndexFunc(able, func(owner Owner) bool { return owner.Account == o.account }); i >= 0 &&
+		!slices.ContainsFunc(able, func(other Owner) bool { return other.Cluster != able[i].Cluster }) {
+		able = able[i : i+1]
 	}
 	switch {
 	case len(all) == 0:

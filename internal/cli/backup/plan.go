@@ -172,6 +172,9 @@ func (p *planner) locate(h *head, name string, segments []*segment) (at *point, 
 		if segments[0].Created.After(p.To) {
 			return nil, true, errNotCovered(fmt.Sprintf("%s did not exist at %s", Label(name), Timestamp(p.To)), time.Time{}, next)
 		}
+		if h.Follow && segments[0].Created.After(h.From) { // It was new, and possibly still being restored.
+			return nil, true, errNotCovered(fmt.Sprintf("%s was not backed up yet at %s", Label(name), Timestamp(p.To)), time.Time{}, next)
+		}
 		return nil, false, errNotCovered(uncovered, time.Time{}, next)
 	}
 	s := segments[i]
@@ -213,7 +216,8 @@ func (o *RestoreOptions) noteLeftOut(c *catalog, points []*point) {
 		delete(left, p.name)
 	}
 	if len(left) > 0 {
-		o.Notify(fmt.Sprintf("warning: leaving out %s, which did not exist at that time; to get them, add --stream NAME or an earlier --to-time",
+		o.Notify(fmt.Sprintf("warning: leaving out %s, which had been deleted or were not backed up yet at that time; "+
+			"to get them, add --stream NAME or another --to-time",
 			strings.Join(slices.Sorted(maps.Keys(left)), ", ")))
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -31,6 +32,9 @@ func (s *Store) Prune(ctx context.Context, now time.Time, keep time.Duration, dr
 	c, err := s.catalog(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if len(c.heads)+len(c.damaged) == 0 && !s.isDirectory() { // The name may be wrong. On S3, an empty prefix does not exist.
+		return nil, s.errEmpty()
 	}
 	p := &pruner{c, map[string]bool{}}
 	for _, h := range c.heads {
@@ -86,6 +90,16 @@ func (s *Store) Prune(ctx context.Context, now time.Time, keep time.Duration, dr
 func (s *Store) KeepsDeleted(ctx context.Context) bool {
 	t, ok := s.Target.(*s3Target)
 	return ok && t.versioned(ctx)
+}
+
+// isDirectory reports whether the target is a directory that exists.
+func (s *Store) isDirectory() bool {
+	d, ok := s.Target.(directory)
+	if !ok {
+		return false
+	}
+	_, err := os.Stat(string(d))
+	return err == nil
 }
 
 func isComplete(h *head) bool { return !h.Complete.IsZero() && h.Problem == "" }

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"encoding/json"
+	"slices"
 	"strings"
 
 	"github.com/nats-io/nats.go"
@@ -32,6 +33,13 @@ func (j *job) rename(as string, originalExists bool) error {
 		subjects = []string{j.to + "C.>", j.to + "M.>"}
 	} else {
 		c.Name = as
+	}
+	if c.Mirror != nil { // A mirrored bucket may map its origin's keys to its own name.
+		c.Mirror = new(*c.Mirror)
+		c.Mirror.SubjectTransforms = slices.Clone(c.Mirror.SubjectTransforms)
+		for i, t := range c.Mirror.SubjectTransforms {
+			c.Mirror.SubjectTransforms[i].Destination = j.renameSubject(t.Destination)
+		}
 	}
 	if c.Name != j.name && c.Mirror == nil && (j.from != "" || originalExists) {
 		// The sources, republish and transform settings name the original's subjects, where the copy must not publish.

@@ -34,6 +34,8 @@ type RestoreOptions struct {
 	SkipExisting bool
 	Bump         uint64
 	Notify       func(text string)
+
+	account string // of the connection; empty if unknown
 }
 
 // Restored describes a restored stream.
@@ -126,11 +128,11 @@ func explainDamage(err error) error {
 
 // prepare returns the catalog of all owners, and the jobs in the order in which they must run.
 func (s *Store) prepare(ctx context.Context, server source, o *RestoreOptions) (*catalog, []*job, error) {
+	now := time.Now()
+	if p, err := server.origin(ctx); err == nil && !p.Origin.Time.IsZero() { // Listing streams may not be permitted.
+		now, o.account = p.Origin.Time, p.Origin.Account
+	}
 	if o.Ago != nil {
-		now := time.Now()
-		if p, err := server.origin(ctx); err == nil && !p.Origin.Time.IsZero() { // Listing streams may not be permitted.
-			now = p.Origin.Time
-		}
 		o.To = now.Add(-*o.Ago).UTC()
 	}
 	c, err := s.catalog(ctx)
@@ -178,6 +180,9 @@ func (s *Store) choosePoints(ctx context.Context, all *catalog, o *RestoreOption
 		return nil, err
 	}
 	o.noteLeftOut(c, points)
+	if from := c.committed()[0].Owner.Account; from != "" && o.account != "" && from != o.account {
+		o.Notify(fmt.Sprintf("warning: restoring the backup of account %s into account %s", from, o.account))
+	}
 	horizon, latest := slices.MinFunc(points, func(a, b *point) int { return a.asOf.Compare(b.asOf) }).asOf, c.committed()[0]
 	for _, p := range points {
 		if hasIncrements(&p.segment.Config) { // Other streams no longer have the messages to go back to.
@@ -217,13 +222,21 @@ func newJob(ctx context.Context, server source, p *point, o *RestoreOptions) (*j
 	case !o.SkipExisting:
 		return nil, &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("%s already exists, and a restore never overwrites", label),
 			Hints: []string{"restore one bucket under another name: --bucket NAME --as NEW", "or restore only what is missing: --skip-existing"}}
-	case p.cutoff.IsZero() && info.State.LastSeq < p.segment.last:
-		o.Notify(fmt.Sprintf("warning: skipping %s, because it exists, but it is at revision %d and its backup at %d; "+
-			"if a client created it after the loss, delete it and restore again", label, info.State.LastSeq, p.segment.last))
+	case !j.descends(info, o.Bump):
+		o.Notify(fmt.Sprintf("warning: skipping %s, because it exists, but it was created anew and lacks the data of its backup; "+
+			"delete it and restore again, or restore beside it with --as", label))
 	default:
 		o.Notify(fmt.Sprintf("skipping %s, because it exists", label))
 	}
 	return nil, nil
+}
+
+// descends reports whether an existing stream is the one that was backed up, or was itself restored. A restore leaves a
+// jump in the revisions, or messages that are older than the stream.
+func (j *job) descends(info *api.StreamInfo, bump uint64) bool {
+	state := &info.State
+	return info.Created.Equal(j.segment.Created) || j.config.Mirror != nil && info.Config.Mirror != nil ||
+		bump > 0 && state.LastSeq >= j.segment.last+bump || state.Msgs > 0 && state.FirstTime.Before(info.Created)
 }
 
 // load verifies a job's files and works out what to send.
