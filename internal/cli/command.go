@@ -221,7 +221,7 @@ func takesNext(fs *pflag.FlagSet, arg string) bool {
 	var f *pflag.Flag
 	if name, long := strings.CutPrefix(arg, "--"); long {
 		f = fs.Lookup(name)
-	} else if len(arg) == 2 {
+	} else if len(arg) == 2 && arg[0] == '-' {
 		f = fs.ShorthandLookup(arg[1:])
 	}
 	return f != nil && f.NoOptDefVal == ""

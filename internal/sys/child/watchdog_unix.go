@@ -114,7 +114,12 @@ func (o *startOrder) run() (pid int, err error) {
 		defer tty.Close()
 		attr.Ctty = int(tty.Fd())
 	}
-	return syscall.ForkExec(o.Path, o.Args, &syscall.ProcAttr{Env: o.Env, Files: []uintptr{0, 1, 2}, Sys: attr})
+	process := &syscall.ProcAttr{Env: o.Env, Files: []uintptr{0, 1, 2}, Sys: attr}
+	if pid, err = syscall.ForkExec(o.Path, o.Args, process); errors.Is(err, syscall.ENOEXEC) {
+		// As for execvp and flock, an executable file without "#!" is a shell script.
+		return syscall.ForkExec("/bin/sh", append([]string{"sh", o.Path}, o.Args[1:]...), process)
+	}
+	return pid, err
 }
 
 // reap waits for children until none is left. Reports are dropped if the parent has died.
