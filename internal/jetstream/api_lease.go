@@ -49,6 +49,8 @@ func leaseHandler(handle func(leaseCall)) func(*call) {
 				c.refuse(api.ErrUnavailable)
 			case cs == nil:
 				c.refuse(api.ErrStreamNotFound)
+			case c.blockedBy(cs): // A proposal would also look like progress of an abandoned restore.
+				c.refuse(errIncomplete)
 			case (cs.Machine() == nil || !cs.Machine().LeasesOn()) && !c.svc.cluster.Understands(meta.FormatLeases):
 				c.refuse(api.ErrLeasesHeld)
 			default:

@@ -28,6 +28,7 @@ func TestIncompleteStreamAnswersNothing(t *testing.T) {
 		for subject, body := range map[string]string{
 			"STREAM.MSG.GET.KV_B":  `{"last_by_subj":"$KV.B.k"}`,
 			"STREAM.SNAPSHOT.KV_B": `{"deliver_subject":"x"}`,
+			"CLEAT.LEASE.GRANT.B":  `{"ttl":1000000000}`,
 			"STREAM.PURGE.KV_B":    ``,
 			"STREAM.UPDATE.KV_B":   config,
 			"STREAM.CREATE.KV_B":   config,

@@ -182,3 +182,15 @@ func TestUncheckedLeaf(t *testing.T) {
 		t.Error("a lease is not bound to the leaf node through which it was granted")
 	}
 }
+
+func TestRemovalEventsNameOnlyReadableKeys(t *testing.T) {
+	c := clientWith(t, nil, "allow:read:b:a.>")
+	for _, why := range []broker.Interested{broker.ByAddress, broker.ByConsumer} {
+		for key, want := range map[string]bool{"a.1": true, "secret": false} {
+			m := &broker.Msg{Subject: "_INBOX.x", Header: header.Status("100 " + api.RemovalsDescription), Data: []byte(`{"erased":[{"subject":"$KV.b.` + key + `"}]}`)}
+			if (Guard{}).Shows(c, m, why) != want {
+				t.Errorf("the event for %s is shown (%v): %v", key, why, !want)
+			}
+		}
+	}
+}

@@ -92,6 +92,10 @@ func (g Guard) Shows(c *broker.Client, m *broker.Msg, why broker.Interested) boo
 		return ok && by.watches(bucket, m.Subject) || !ok && (why == broker.ByAddress || why == broker.BySubscription)
 	}
 	switch {
+	case (why == broker.ByAddress || why == broker.ByConsumer) && isRemovalEvent(m.Header):
+		var events api.RemovalEvents
+		return json.Unmarshal(m.Data, &events) == nil &&
+			!slices.ContainsFunc(events.Erased, func(e api.Erased) bool { return !by.watches(subject.Token(e.Subject, 2), e.Subject) })
 	case why == broker.ByAddress:
 		return true
 	case why == broker.ByConsumer: // a heartbeat or flow control request
@@ -104,6 +108,11 @@ func (g Guard) Shows(c *broker.Client, m *broker.Msg, why broker.Interested) boo
 	}
 	// The audit advisory quotes the requests of other users.
 	return !private(m.Subject) && m.Subject != "$JS.EVENT.ADVISORY.API"
+}
+
+func isRemovalEvent(hdr []byte) bool {
+	status, ok := header.CutStatus(hdr)
+	return ok && bytes.HasPrefix(status, []byte("100 "+api.RemovalsDescription))
 }
 
 // deliveredBy returns the stream of a consumer's delivery, which its reply subject names.

@@ -66,7 +66,11 @@ func (c *checks) take() (all []*request) {
 // serveChecks takes an account's requests on monitor.CheckSubject. Only the client's own server receives them.
 func (s *Service) serveChecks(a *broker.Account) {
 	s.keep(a.Subscribe(monitor.CheckSubject, "", func(m *broker.Msg) {
-		if r := s.newRequest(a, m); r.reply != "" && !s.checks.add(r) {
+		switch r := s.newRequest(a, m); {
+		case r.reply == "":
+		case m.Client != nil && m.Client.Permissions().Grants() != nil:
+			r.refuse(http.StatusForbidden, "the findings name buckets that the user's grants may hide")
+		case !s.checks.add(r):
 			r.refuseBusy()
 		}
 	}))
