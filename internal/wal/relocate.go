@@ -138,7 +138,7 @@ func (r *reclaimer) move(g *group) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	appended := int(g.last + 1 - max(hi, g.start.Index+1))
-	if q.err != nil || g.rewrites != rewrites || appended > len(g.tail) {
+	if q.err != nil || g.removed || g.rewrites != rewrites || appended > len(g.tail) {
 		return false
 	}
 	entries = append(entries, g.tail[len(g.tail)-appended:]...)

@@ -122,3 +122,23 @@ func TestDamagedGroupDoesNotPinTheLog(t *testing.T) {
 		})
 	}
 }
+
+// A group can be removed and created again between the choice of groups to relocate and its own relocation.
+func TestRelocationSkipsARemovedGroup(t *testing.T) {
+	fs := vfs.NewMem()
+	l := testLog(t, fs)
+	put(t, l, Update{Group: 1, Entries: entries(1, 1, 4, 1, 10)})
+	put(t, l, Update{Group: 1, Compact: Position{Index: 3, Term: 1}})
+	chosen := l.sorted()[0]
+	put(t, l, Update{Group: 1, Remove: true})
+	put(t, l, Update{Group: 1, Entries: entries(1, 1, 9, 2, 10)})
+	l.reclaimer.move(chosen)
+	put(t, l)
+	_ = l.Close()
+
+	l = testLog(t, fs)
+	defer l.Close()
+	if s, _ := l.State(1); s.Last != 8 {
+		t.Errorf("the new group has %+v", s)
+	}
+}

@@ -63,8 +63,6 @@ const (
 
 	FormatGrants = 11 // servers enforce grants by bucket and key
 
-	FormatSettings = 11 // a bucket keeps the settings that an update does not name
-
 	FormatRestore = 11 // promoting a mirror advances the bucket's revision; see stream.Configure
 )
 
