@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/nats-io/nats.go"
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
@@ -44,6 +45,7 @@ func (k *clusterCommand) checkCommand() *cobra.Command {
 		Short: "Check cluster health, with exit codes for monitoring systems",
 		Long: `Checks a cluster. The exit code is 0 if it is healthy, 1 if it is available but needs attention, and 2 if part of it
 is unavailable or no server is reachable. The first line of output is the status; the other lines list the problems.
+If the user lacks a permission that the check needs, the status is UNKNOWN and the exit code is 2.
 
 Lines that start with "at risk" list the buckets and streams that the loss of one server or one zone would take down.
 They do not change the exit code.`,
@@ -54,7 +56,12 @@ They do not change the exit code.`,
 			if err == nil || errors.As(err, &verdict) && verdict.Err == nil {
 				return err
 			}
-			fmt.Fprintf(cmd.OutOrStdout(), "CRITICAL: %v\n", err)
+			if errors.Is(err, nats.ErrPermissionViolation) {
+				fmt.Fprintf(cmd.OutOrStdout(), "UNKNOWN: this user lacks a permission that the check needs (%v); "+
+					"connect as a user of the system account, or see \"cleat cluster\" in docs/cli.md\n", err)
+			} else {
+				fmt.Fprintf(cmd.OutOrStdout(), "CRITICAL: %v\n", err)
+			}
 			return &cli.Error{Code: clusterview.Critical}
 		},
 	}
