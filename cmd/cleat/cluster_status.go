@@ -43,7 +43,7 @@ func (r *clusterRun) showStatusOf(v *clusterview.View, problems []clusterview.Pr
 	}
 	t := r.style.NewTable(heading, headers...)
 	for _, s := range v.Servers {
-		row := []any{s.Name, v.State(s), s.Version, cli.Comma(s.Streams), cli.Comma(s.Leaders), cli.Comma(s.Behind), cli.Comma(s.Lag)}
+		row := []any{v.Label(s), v.State(s), s.Version, cli.Comma(s.Streams), cli.Comma(s.Leaders), cli.Comma(s.Behind), cli.Comma(s.Lag)}
 		if s.Stats {
 			row = append(row, cli.Comma(s.Connections), cli.Bytes(uint64(s.Memory)), fmt.Sprintf("%.0f", s.CPU), s.Uptime)
 		}

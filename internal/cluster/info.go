@@ -201,7 +201,7 @@ func (c *Cluster) MetaHealthy() error {
 		return err
 	}
 	if c.MetaLeader() == 0 {
-		if self := c.Meta().Server(c.ServerID()); self != nil && self.Removed || c.joiner.ToldRemoved() {
+		if c.Removed() {
 			return fmt.Errorf("%w: %w", errNoMetaLeader, errRemoved)
 		}
 		if !c.ReachesMajority() {
@@ -213,6 +213,12 @@ func (c *Cluster) MetaHealthy() error {
 		return errNoMetaState
 	}
 	return nil
+}
+
+// Removed reports whether this server has learned that it was removed or replaced. The server must have joined.
+func (c *Cluster) Removed() bool {
+	self := c.Meta().Server(c.ServerID())
+	return self != nil && self.Removed || c.joiner.ToldRemoved()
 }
 
 // Opening returns an error until a server that has just started has opened all streams and holds its seat in the meta group.

@@ -33,6 +33,21 @@ type Jsz struct {
 	Accounts        []*AccountDetail `json:"account_details,omitempty"`
 	Total           int              `json:"total"`
 	Lost            []LostStream     `json:"lost_streams,omitempty"` // only where they are asked for
+	Membership      *Membership      `json:"membership,omitempty"`   // only with JszQuery.Lost, once the server has joined a cluster
+}
+
+// Membership identifies a server by id, because a replaced server has the same name as its successor.
+type Membership struct {
+	Peer    string         `json:"peer"`              // this server's id, as in api.PeerInfo
+	Removed bool           `json:"removed,omitempty"` // this server has learned that it was removed or replaced
+	Former  []FormerMember `json:"former_members,omitempty"`
+}
+
+// FormerMember is a removed or replaced server.
+type FormerMember struct {
+	Peer   string `json:"peer"`
+	Route  string `json:"route"`  // the cluster address that it last announced, if any
+	Needed bool   `json:"needed"` // a stream has no quorum without it
 }
 
 // Disk describes the file system of the data directory, in bytes. Free is the space available to the server.
@@ -103,6 +118,7 @@ type StreamDetail struct {
 	RaftGroup      string                  `json:"stream_raft_group,omitempty"`
 	ConsumerGroups []RaftGroup             `json:"consumer_raft_groups,omitempty"`
 	Digest         *ReplicaDigest          `json:"digest,omitempty"`
+	Leading        bool                    `json:"leading,omitempty"` // this server leads it; only with JszQuery.Lost
 }
 
 // ConsumerDetail is one consumer, its configuration only if asked for.
@@ -177,6 +193,9 @@ func (m *Monitor) Jsz(q JszQuery) *Jsz {
 	out.StorageWarnings, out.Disk = js.Warnings(), m.disk()
 	if q.Lost {
 		out.Lost = js.Lost()
+		if out.Meta != nil && out.Meta.Membership != nil {
+			out.Membership = out.Meta.Membership()
+		}
 	}
 	streams := js.Streams()
 	for i := range streams {
@@ -295,7 +314,7 @@ func (m *Monitor) accountTag(name string) string {
 func streamDetail(s Stream, q JszQuery) StreamDetail {
 	d := StreamDetail{
 		Name: s.Info.Config.Name, Created: s.Info.Created, Cluster: s.Info.Cluster,
-		State: s.Info.State, Mirror: s.Info.Mirror, Sources: s.Info.Sources,
+		State: s.Info.State, Mirror: s.Info.Mirror, Sources: s.Info.Sources, Leading: q.Lost && s.Leader,
 	}
 	if q.Config {
 		c := s.Info.Config

@@ -189,6 +189,8 @@ type MetaCluster struct {
 	QuorumNeeded int             `json:"quorum_needed"`
 	Pending      int             `json:"pending"`
 
+	Membership func() *Membership `json:"-"` // computes Jsz.Membership; nil until the server has joined
+
 	PendingRequests int      `json:"pending_requests"`
 	PendingInfos    int      `json:"pending_infos"`
 	Snapshot        struct { // Not taken in such a way here.

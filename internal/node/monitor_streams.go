@@ -84,6 +84,22 @@ func (f streamStats) Meta() *monitor.MetaCluster {
 		Size: size, QuorumNeeded: size/2 + 1,
 	}
 	out.Replicas, out.Peer = f.streams.MetaPeers()
+	out.Membership = f.membership
+	return out
+}
+
+// membership must be called only after the server has joined.
+func (f streamStats) membership() *monitor.Membership {
+	m, self := f.cluster.Meta(), f.cluster.ServerID()
+	out := &monitor.Membership{Peer: jetstream.PeerID(self), Removed: f.cluster.Removed()}
+	live := func(id uint64) bool { return id == self || f.cluster.Reachable(id) }
+	for _, s := range m.AllServers() {
+		if s.Removed {
+			out.Former = append(out.Former, monitor.FormerMember{
+				Peer: jetstream.PeerID(s.ID), Route: f.cluster.PeerInfo(s.ID).Route, Needed: len(m.Dependents(s.ID, live)) > 0,
+			})
+		}
+	}
 	return out
 }
 

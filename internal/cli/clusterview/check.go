@@ -3,6 +3,7 @@ package clusterview
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"slices"
 
 	"github.com/cleatkv/cleat/internal/cli"
@@ -16,6 +17,8 @@ import (
 type Findings struct {
 	Status   string    `json:"status"`
 	Problems []Problem `json:"problems"`
+	// Removed has an entry for each removed server that is still running, by server id: whether a stream needs it.
+	Removed map[string]bool `json:"removed,omitempty"`
 }
 
 // Answer surveys the cluster on a server's behalf, and returns a function that answers requests on
@@ -33,7 +36,7 @@ func Answer(ask Ask) (func(account string, request []byte) (any, error), error) 
 			}
 		}
 		problems := v.visibleTo(account).Problems(want)
-		return Findings{LevelNames[WorstLevel(problems)], append([]Problem{}, problems...)}, nil
+		return Findings{LevelNames[WorstLevel(problems)], append([]Problem{}, problems...), v.removed()}, nil
 	}, nil
 }
 
@@ -73,32 +76,33 @@ func (s *Server) setHealth(h *monitor.Healthz, visible func(account string) bool
 func (c Client) Check(ctx context.Context, want Expectations) (*View, []Problem, error) {
 	v, err := c.Fetch(ctx)
 	switch {
-	case cli.ExitCode(err) == cli.ExitAuth:
+	case cli.ExitCode(err) == cli.ExitAuth, errors.Is(err, cli.ErrDenied):
 		return nil, nil, err
 	case err == nil && v.System:
 		return v, v.Problems(want), nil
 	}
-	cluster, problems, ok := c.findings(ctx, want)
+	cluster, f, ok := c.findings(ctx, want)
 	switch {
-	case err != nil && len(problems) > 0: // The problems explain why the view is unavailable.
-		return &View{Name: cluster}, problems, nil
+	case err != nil && len(f.Problems) > 0: // The problems explain why the view is unavailable.
+		return &View{Name: cluster}, f.Problems, nil
 	case err != nil:
 		return nil, nil, err
 	case ok && cluster == v.Name: // Another cluster may answer through a leaf connection.
-		return v, problems, nil
+		v.setRemoved(f.Removed)
+		return v, f.Problems, nil
 	}
 	return v, v.Problems(want), nil
 }
 
-func (c Client) findings(ctx context.Context, want Expectations) (cluster string, problems []Problem, ok bool) {
+func (c Client) findings(ctx context.Context, want Expectations) (cluster string, f Findings, ok bool) {
 	body, _ := json.Marshal(want) // Numbers always encode.
 	replies, err := askServers[Findings](c.asker(ctx), monitor.CheckSubject, string(body), 1)
 	if err != nil || len(replies) == 0 {
-		return "", nil, false
+		return "", f, false
 	}
-	problems = replies[0].Data.Problems
-	for i := range problems {
-		problems[i].Severity = max(Warning, slices.Index(LevelNames, problems[i].Level))
+	f = replies[0].Data
+	for i, p := range f.Problems {
+		f.Problems[i].Severity = max(Warning, slices.Index(LevelNames, p.Level))
 	}
-	return replies[0].Server.Cluster, problems, true
+	return replies[0].Server.Cluster, f, true
 }

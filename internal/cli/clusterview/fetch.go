@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -128,6 +130,7 @@ func (v *View) fetchSystem(ask Ask, servers []reply[monitor.Varz]) error {
 		d := &s.Data
 		version := cmp.Or(d.Metadata[monitor.MetadataVersion], d.Version)
 		v.Servers = append(v.Servers, &Server{
+			id: s.Server.ID, Address: net.JoinHostPort(d.Host, strconv.Itoa(d.Port)),
 			Name: s.Server.Name, Online: true, Version: version, Stats: true, SplitStore: strings.Fields(d.Metadata[monitor.MetadataSplitStore]),
 			Uptime: d.Uptime, Memory: d.Mem, CPU: d.CPU, Connections: d.Connections,
 		})
@@ -138,7 +141,7 @@ func (v *View) fetchSystem(ask Ask, servers []reply[monitor.Varz]) error {
 		return err
 	}
 	for _, h := range healthy {
-		if s := v.Server(h.Server.Name); s != nil && (s.health == nil || h.Data.Status != "ok") { // Two servers may share a name.
+		if s := v.sender(h.Server); s != nil {
 			s.setHealth(&h.Data, func(string) bool { return true })
 		}
 	}
@@ -147,10 +150,11 @@ func (v *View) fetchSystem(ask Ask, servers []reply[monitor.Varz]) error {
 		return err
 	}
 	v.addMeta(held)
+	v.addMembership(held)
 	v.addStreams(held)
 	v.addWarnings(held)
 	for _, s := range v.Servers {
-		s.streamsUnknown = !slices.ContainsFunc(held, func(h reply[monitor.Jsz]) bool { return h.Server.Name == s.Name })
+		s.streamsUnknown = !slices.ContainsFunc(held, func(h reply[monitor.Jsz]) bool { return v.sender(h.Server) == s })
 	}
 	return nil
 }
@@ -159,7 +163,7 @@ func (v *View) addWarnings(held []reply[monitor.Jsz]) {
 	v.Unconfigured = make(map[string][]string)
 	for _, h := range held {
 		maps.Copy(v.Unconfigured, h.Data.Unconfigured)
-		if s := v.Server(h.Server.Name); s != nil {
+		if s := v.sender(h.Server); s != nil {
 			s.DiskFull = h.Data.DiskFull
 		}
 	}
@@ -169,11 +173,11 @@ func (v *View) addWarnings(held []reply[monitor.Jsz]) {
 func (v *View) addMeta(held []reply[monitor.Jsz]) {
 	for _, h := range held {
 		m := h.Data.Meta
-		if m == nil || v.Meta != nil && m.Leader != h.Server.Name {
+		if m == nil || v.Meta != nil && !leadsMeta(h) {
 			continue
 		}
 		v.Meta = &Meta{Leader: m.Leader, leaderID: m.Peer, Size: m.Size, Quorum: m.Size/2 + 1, Others: allButLeader(m.Replicas, m.Leader, h.Server.Name)}
-		if m.Leader == h.Server.Name {
+		if leadsMeta(h) {
 			break
 		}
 	}
@@ -219,10 +223,14 @@ func (v *View) addStreams(held []reply[monitor.Jsz]) {
 		for _, a := range h.Data.Accounts {
 			for _, s := range a.Streams {
 				k, c := key{cmp.Or(a.ID, a.Name), s.Name}, s.Cluster
-				if c == nil || found[k] != nil && c.Leader != h.Server.Name {
+				leads := c != nil && c.Leader == h.Server.Name && (s.Leading || h.Data.Membership == nil)
+				if c == nil || found[k] != nil && !leads {
 					continue
 				}
 				g := &Group{Account: a.Name, accountID: k.account, Stream: s.Name, Leader: c.Leader, Replicas: 1, Bytes: s.State.Bytes, Members: allButLeader(c.Replicas, c.Leader, h.Server.Name)}
+				if leads && h.Data.Membership != nil {
+					g.leaderID = h.Data.Membership.Peer
+				}
 				if s.Config != nil {
 					g.Replicas = max(1, s.Config.Replicas)
 				}
@@ -261,7 +269,7 @@ func (v *View) fetchAccount(ctx context.Context, c Client) error {
 	for _, s := range servers {
 		version := cmp.Or(s.Server.Metadata[monitor.MetadataVersion], s.Server.Version)
 		v.Servers = append(v.Servers, &Server{
-			Name: s.Server.Name, Online: true, Version: version, SplitStore: strings.Fields(s.Server.Metadata[monitor.MetadataSplitStore]),
+			id: s.Server.ID, Name: s.Server.Name, Online: true, Version: version, SplitStore: strings.Fields(s.Server.Metadata[monitor.MetadataSplitStore]),
 		})
 		v.Name = s.Server.Cluster
 	}

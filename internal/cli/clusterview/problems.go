@@ -42,6 +42,10 @@ func (v *View) Problems(want Expectations) []Problem {
 	add := func(level int, format string, args ...any) {
 		all = append(all, Problem{LevelNames[level], fmt.Sprintf(format, args...), level})
 	}
+	if s := v.isolatedFormerMember(); s != nil {
+		add(Critical, "server %s at %s was removed or replaced and cannot see the cluster; run this command against a member", s.Name, s.Address)
+		return all
+	}
 	if m := v.Meta; m != nil && m.Leader == "" {
 		add(Critical, "the cluster has no meta leader: buckets and streams cannot be created or changed")
 	}
@@ -53,8 +57,12 @@ func (v *View) Problems(want Expectations) []Problem {
 	}
 	online, named, overQuota := 0, make(map[string]int), make(map[string]bool)
 	for _, s := range v.Servers {
+		if s.Removed { // It fails its health check by design, and does not count as online.
+			add(Warning, "%s", s.removalAdvice())
+			continue
+		}
 		if named[s.Name]++; named[s.Name] == 2 {
-			add(Warning, "several servers are named %s, and only one can be a member: stop or rename the other, unless it is a replaced server that is handing over its buckets", s.Name)
+			add(Warning, "several servers are named %s, and only one can be a member: check /healthz on each before you stop one, because buckets may need both", s.Name)
 		}
 		switch {
 		case !s.Online && offline[s.Name] > 0:
@@ -64,7 +72,7 @@ func (v *View) Problems(want Expectations) []Problem {
 			add(Warning, "server %s is unreachable%s", s.Name, v.connectionError(s.Name))
 			continue
 		case s.Unhealthy != "":
-			add(Critical, "server %s is not healthy: %s", s.Name, s.Unhealthy)
+			add(Critical, "server %s is not healthy: %s", v.Label(s), s.Unhealthy)
 		case s.DiskFull:
 			add(Warning, "the disk of server %s is full: free some space or delete keys", s.Name)
 		}

@@ -32,6 +32,7 @@ type ServerRecord struct {
 	Name        string   `json:"name"`
 	Online      bool     `json:"online"`
 	MetaLeader  bool     `json:"meta_leader"`
+	Removed     bool     `json:"removed,omitempty"`
 	Version     *string  `json:"version"`
 	Uptime      *string  `json:"uptime"`
 	Memory      *int64   `json:"memory"`
@@ -61,7 +62,7 @@ func NewStatusRecord(v *View, problems []Problem) StatusRecord {
 	}
 	for _, x := range v.Servers {
 		r := ServerRecord{
-			Name: x.Name, Online: x.Online, MetaLeader: v.Meta != nil && v.Meta.Leader == x.Name,
+			Name: x.Name, Online: x.Online, MetaLeader: v.Meta != nil && v.Meta.Leader == x.Name && !x.Removed, Removed: x.Removed,
 			Streams: x.Streams, Leaders: x.Leaders, Behind: x.Behind, Lag: x.Lag,
 		}
 		if x.Online {

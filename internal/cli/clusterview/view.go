@@ -43,6 +43,9 @@ type Meta struct {
 // Server is one server. Statistics are available only for reachable servers, and only to the system account.
 type Server struct {
 	Name        string
+	Address     string // for clients, if known
+	Removed     bool   // it was removed or replaced, and is still running
+	Needed      bool   // it is Removed, and a stream has no quorum without it
 	Online      bool
 	Silent      time.Duration // since it was last seen, if known
 	Version     string
@@ -61,8 +64,10 @@ type Server struct {
 	Behind  int    // its replicas that are not current
 	Lag     uint64 // the largest lag among its replicas
 
-	health         *monitor.Healthz // nil if it did not answer the request for its health
-	streamsUnknown bool             // it did not answer the request for its streams
+	id             string             // of the process; names are not unique
+	membership     monitor.Membership // zero if the server did not report it
+	health         *monitor.Healthz   // nil if it did not answer the request for its health
+	streamsUnknown bool               // it did not answer the request for its streams
 }
 
 // Group is a stream and its replicas.
@@ -78,20 +83,31 @@ type Group struct {
 	Unavailable bool // the stream list has no state for it
 
 	accountID string // differs from Account in operator mode
+	leaderID  string // the leader's api.PeerInfo.Peer, if known
 }
 
-// Server returns a server by name, nil if there is none.
+// Server returns a server by name, nil if there is none. A member takes precedence over the server that it replaced.
 func (v *View) Server(name string) *Server {
-	i := slices.IndexFunc(v.Servers, func(s *Server) bool { return s.Name == name })
-	if i < 0 {
-		return nil
+	return cmp.Or(
+		v.find(func(s *Server) bool { return s.Name == name && !s.Removed }),
+		v.find(func(s *Server) bool { return s.Name == name }))
+}
+
+func (v *View) find(match func(*Server) bool) *Server {
+	if i := slices.IndexFunc(v.Servers, match); i >= 0 {
+		return v.Servers[i]
 	}
-	return v.Servers[i]
+	return nil
 }
 
 // count sorts the servers and groups, and computes the per-server totals.
 func (v *View) count() {
-	slices.SortFunc(v.Servers, func(a, b *Server) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(v.Servers, func(a, b *Server) int {
+		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Address, b.Address))
+	})
+	for _, s := range v.Servers {
+		s.Streams, s.Leaders, s.Behind, s.Lag = 0, 0, 0, 0
+	}
 	slices.SortFunc(v.Groups, func(a, b *Group) int {
 		return cmp.Or(cmp.Compare(a.Account, b.Account), cmp.Compare(a.Stream, b.Stream))
 	})
@@ -99,12 +115,12 @@ func (v *View) count() {
 		if g.Lost != "" {
 			continue
 		}
-		if s := v.Server(g.Leader); s != nil {
+		if s := v.holder(g.Leader, g.leaderID); s != nil {
 			s.Leaders++
 			s.Streams++
 		}
 		for _, m := range g.Members {
-			s := v.Server(m.Name)
+			s := v.holder(m.Name, m.Peer)
 			if s == nil {
 				continue
 			}
@@ -137,6 +153,9 @@ func (v *View) online(g *Group) (online, quorum int) {
 // outsider reports whether a server is known not to be in the meta group, for example because it was removed and is
 // still running.
 func (v *View) outsider(s *Server) bool {
+	if s.Removed {
+		return true
+	}
 	m := v.Meta
 	if m == nil || m.Leader == "" || len(m.Others)+1 != m.Size || s.Name == m.Leader {
 		return false
@@ -170,6 +189,10 @@ func (v *View) State(s *Server) string {
 		return "OFFLINE, seen " + cli.Age(s.Silent) + " ago"
 	case !s.Online:
 		return "OFFLINE"
+	case s.Needed:
+		return "removed, handing over"
+	case s.Removed:
+		return "online, not a member"
 	case s.Unhealthy != "":
 		return "unhealthy"
 	case v.outsider(s):
