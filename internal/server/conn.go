@@ -47,6 +47,7 @@ type conn struct {
 	stats      stats
 	timers     timers
 	refusals   refusals
+	inTurn     atomic.Bool  // The reader is not reading, as under backpressure, so it would not see a PONG.
 	pingLimit  atomic.Int64 // see LimitPingInterval
 	ownPayload atomic.Int64 // The user's bound on the payload; 0: none.
 
@@ -122,6 +123,8 @@ func (c *conn) serve() {
 
 // turn runs what was read. See socket.listen.
 func (c *conn) turn() (want int, owed, ok bool) {
+	c.inTurn.Store(true)
+	defer c.inTurn.Store(false)
 	c.opts, c.owes = c.srv.options(), false
 	want, ok = c.parse()
 	c.batch.Flush()
@@ -202,7 +205,7 @@ func (c *conn) pingDue() {
 		return
 	}
 	interval := c.pingInterval()
-	quiet := time.Since(c.start)-time.Duration(c.stats.last.Load()) >= interval
+	quiet := !c.inTurn.Load() && time.Since(c.start)-time.Duration(c.stats.last.Load()) >= interval
 	switch ping, stale := c.timers.next(interval, c.srv.options().PingMax, quiet); {
 	case stale:
 		c.srv.stale.Add(1)

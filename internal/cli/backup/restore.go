@@ -95,6 +95,9 @@ func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOpti
 	for _, j := range jobs {
 		r := Restored{Stream: j.config.Name, Backup: j.backup, AsOf: j.asOf, Erased: j.erased, Consumers: len(j.consumers)}
 		if j.config.Mirror != nil {
+			if f := j.segment.Full; f != nil && f.Messages > 0 {
+				o.Notify(fmt.Sprintf("warning: leaving out the saved messages of %s, because a mirror copies only from its origin", Label(j.name)))
+			}
 			err = server.request(ctx, "STREAM.CREATE."+j.config.Name, &j.config, new(struct{}))
 		} else {
 			r.NextRevision = new(j.last + 1)

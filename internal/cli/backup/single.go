@@ -28,6 +28,9 @@ func (s *Store) findSingles(ctx context.Context, dir string, depth int) (archive
 	if i := slices.IndexFunc(entries, func(e dirEntry) bool { return slices.Contains(archiveNames, e.name) }); i >= 0 {
 		return []string{path.Join(dir, entries[i].name)}, nil
 	}
+	if depth == 0 && slices.ContainsFunc(entries, func(e dirEntry) bool { return e.name == headName }) {
+		return []string{path.Join(dir, archiveNames[0])}, nil // Reading it reports that it is missing.
+	}
 	for _, e := range entries {
 		if !e.dir || depth == 0 || e.name == "lost+found" {
 			continue

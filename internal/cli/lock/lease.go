@@ -83,6 +83,7 @@ func (c *contender) keepLease(ctx context.Context) error {
 		return nil
 	}
 	c.lease.renewed = sent
+	_ = c.read(ctx, c.Key+guardSuffix) // Compaction removes the guard without an event. The next renewal reads it again.
 	// A waiter from before 0.4 counts the TTL from the guard's last write, so it would not wait after a forced takeover.
 	released := func(waiter string) bool { return !strings.Contains(waiter, " ") }
 	if c.currentGuard().ID != c.id || slices.ContainsFunc(c.queue(), released) {

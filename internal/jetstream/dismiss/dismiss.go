@@ -121,6 +121,12 @@ func (s *Service) Watching(c *broker.Client, cs *cluster.Stream, address string)
 func (s *Service) Registering(c *broker.Client, cs *cluster.Stream) {
 	if !cs.ReachesLeader() {
 		s.record(c, func(r *reliance) { r.registering[bucketOf(cs)] = time.Now() })
+	} else if s != nil {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if r := s.clients[c]; r != nil {
+			delete(r.registering, bucketOf(cs)) // The client retries by itself.
+		}
 	}
 }
 
