@@ -20,7 +20,8 @@ type Loss struct {
 	Gone      []string // the servers whose replicas are gone
 	Survivors []string // the servers that may still hold the data
 
-	cause error // why the only replica is lost, if that is the local one
+	givenUp bool  // the cluster was recovered without a replica of the stream
+	cause   error // why the only replica is lost, if that is the local one
 }
 
 // Unwrap returns the local replica's error if that error caused the loss, and nil otherwise.
@@ -36,6 +37,9 @@ func (l *Loss) Error() string {
 	backup := fmt.Sprintf("delete it with %q, then restore a backup with %q", remove, restore)
 	const restart = "start the old server on its data directory, and the stream recovers"
 	switch {
+	case l.givenUp: // The old servers cannot rejoin a recovered cluster.
+		return "the cluster was recovered without a replica of it; keep the old servers' data directories, because they may hold the only copy " +
+			`(see "Recover from the loss of a majority" in docs/recovery.md). To reuse the name, ` + backup
 	case len(l.Survivors) > 0:
 		return fmt.Sprintf(`its quorum is gone because %s removed or replaced; %s. If that directory is gone, recover the copy on %s with "cleat cluster recover" (%s)`,
 			wereServers(l.Gone), restart, quoteAll(l.Survivors), quorumLossHelp)
@@ -72,7 +76,7 @@ func (s *Stream) Loss() *Loss {
 	if m == nil || !m.QuorumGone(a, s.c.IsUp) || a.Plan != nil && s.outlivesPlan(a) {
 		return nil
 	}
-	l := &Loss{Stream: s.Name()}
+	l := &Loss{Stream: s.Name(), givenUp: a.GivenUp}
 	for _, r := range a.Replicas {
 		if m.Departed(r.Server, s.c.IsUp) {
 			l.Gone = append(l.Gone, s.c.PeerName(r.Server))
