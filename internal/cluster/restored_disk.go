@@ -215,8 +215,10 @@ func (rd *restoredDisk) guardStream(s *Stream, cfg *replica.Config) {
 	if !c.Clustered() || c.opts.TrustLocalData {
 		return
 	}
+	restore := rd.pending.Load()
 	member, rolledBack := cfg.ID, rd.affects(cfg.ID)
 	cfg.DiskRestored = rolledBack
+	cfg.Existed = restore != nil && storeOf(s.Config()) != storeMemory && s.Assignment().Created <= restore.Detected
 	cfg.Confirm = func(voters []uint64) bool {
 		return (c.reconciler.caughtUp.Load() || c.reconciler.isNew(member)) && confirms(s.Assignment(), voters, rolledBack)
 	}

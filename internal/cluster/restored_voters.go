@@ -28,13 +28,15 @@ func (rp *repairer) resumeRestored(s *Stream) {
 		return
 	}
 	switch v := rp.diagnoser.surveys[s.id]; {
+	case a.Sole() == r.ID() && r.Emptied():
+		rp.failed(s, r.ID(), errSoleRestored)
 	case a.Sole() == r.ID():
 		if st.Applied >= st.Committed && a.Outdated(slices.Concat(st.Conf.GetVoters(), st.Conf.GetVotersOutgoing())) {
 			rp.continueAlone(s, r.ID(), st.Applied)
 		}
 	case v != nil && rp.peers.Understands(meta.FormatBase) && a.Deadlock(v.fresh()) == r.ID():
 		clear(v.reports) // A repeated proposal waits for new reports.
-		s.logger().Warn("Restored disks predate a change of the stream's replicas; resuming from the most recent replica", "replica", r.ID())
+		s.logger().Warn("Restored disks predate the stream or a change of its replicas; resuming from the most recent replica", "replica", r.ID())
 		reform := &meta.Reform{Account: a.Account, Name: a.Config.Name, Group: a.Group, Epoch: a.Epoch, Source: r.ID()}
 		rp.registry.ProposeMeta(meta.Encode(meta.KindReform, reform), meta.Outcome(func(error) {}))
 	}

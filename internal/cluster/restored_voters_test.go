@@ -76,6 +76,65 @@ func TestRestoredBeforeRescale(t *testing.T) {
 	}
 }
 
+// The snapshots predate the bucket. It recovers if a replica is intact, and is otherwise lost instead of empty.
+func TestRestoredBeforeCreation(t *testing.T) {
+	for name, tc := range map[string]struct {
+		servers  int
+		on       []int
+		scaleTo  int
+		restored int // how many of the final replicas
+		options  func(*Options)
+	}{
+		"two replicas":              {3, []int{1, 2}, 0, 2, nil},
+		"two replicas, format held": {3, []int{1, 2}, 0, 2, holdFormat},
+		"three replicas":            {5, []int{1, 2, 3}, 0, 3, nil},
+		"scaled up":                 {3, []int{1}, 2, 2, nil},
+		"one of two intact":         {3, []int{1, 2}, 0, 1, nil},
+		"one of three intact":       {3, []int{0, 1, 2}, 0, 2, nil},
+	} {
+		runInBubble(t, name, func(t *testing.T) {
+			c := newRestorable(t, tc.servers, tc.options)
+			var snapshots []vfs.FS
+			for i := range c.servers {
+				snapshots = append(snapshots, c.snapshot(i))
+			}
+			c.createOn("b", tc.on...)
+			holders := tc.on
+			if tc.scaleTo != 0 {
+				holders = c.rescale("b", tc.scaleTo)
+			}
+			c.write(0, "b", "new")
+			for _, i := range holders[:tc.restored] {
+				c.restore(i, snapshots[i])
+			}
+			for _, i := range holders[:tc.restored] {
+				c.start(i)
+			}
+			c.during(30*time.Second, func() {})
+			if tc.restored < len(holders) {
+				c.recovered(func() {})
+				c.wantValue(holders[0], "b", "new")
+				return
+			}
+			for range 2 { // The loss outlasts a restart.
+				c.recovered(func() {})
+				for i, server := range c.servers {
+					if s := server.Stream("$G", "KV_b"); s.Loss() == nil || s.status().Leader != 0 {
+						t.Fatalf("n%d: the loss is %v, and the leader is %d", i, s.Loss(), s.status().Leader)
+					}
+				}
+				for _, i := range holders {
+					c.servers[i].Close()
+					c.start(i)
+				}
+				c.during(10*time.Second, func() {})
+			}
+			create(t, c.servers[0], bucket("later", 3, api.FileStorage))
+			c.write(0, "later", "v")
+		})
+	}
+}
+
 // The disks are restored to different times, and only one that has no replica knows of the scale-down.
 func TestAllRestoredAcrossRescale(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

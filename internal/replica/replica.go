@@ -83,6 +83,10 @@ type Config struct {
 	// acknowledgements. See restored_disk.go.
 	DiskRestored bool
 
+	// Existed says that the group may have committed entries before the disk was restored. An empty log is then no
+	// evidence of an empty group; see Replica.Emptied.
+	Existed bool
+
 	// Confirm reports whether the owner's authority agrees that these are the voters. A member that is rolled back, or
 	// is the sole voter, takes part in no election before it does, because its own membership may be outdated. It runs
 	// on the owner's goroutine. Nil confirms everything.

@@ -59,6 +59,16 @@ type guard struct {
 // recovered yet. Any goroutine may call it.
 func (g *guard) DiskRestored() bool { return g.diskRestored.Load() }
 
+// Emptied reports whether this member's disk was restored from a snapshot that predates the group's first entry. Such a
+// member votes but never leads, because it would serve the group as empty. Any goroutine may call it.
+func (g *guard) Emptied() bool {
+	if !g.r.cfg.Existed || !g.diskRestored.Load() {
+		return false
+	}
+	st, _ := g.r.cfg.Log.State(g.r.cfg.Group)
+	return max(st.Last, g.r.Status().Applied) <= GenesisIndex
+}
+
 // RefutesLeader reports whether this member has told its last leader that the leader lacks a committed entry, which
 // makes that leader stop. It returns false if the leader kept running, because earlier releases ignore the report. Any
 // goroutine may call it.
@@ -237,7 +247,7 @@ func (g *guard) mayLead() bool {
 	}
 	st, _ := g.r.cfg.Log.State(g.r.cfg.Group)
 	term, err := g.r.cfg.Log.Term(g.r.cfg.Group, st.Last)
-	return err == nil && g.heardAllVoters() && g.r.raft.BasicStatus().GetTerm()+1 >= g.newTerm &&
+	return err == nil && !g.Emptied() && g.heardAllVoters() && g.r.raft.BasicStatus().GetTerm()+1 >= g.newTerm &&
 		!older(wal.Position{Index: st.Last, Term: term}, g.bestLog)
 }
 

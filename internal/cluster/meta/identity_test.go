@@ -98,6 +98,11 @@ func TestDeadlock(t *testing.T) {
 	report := func(member, index uint64, restored bool, voters ...uint64) replica.Remains {
 		return replica.Remains{Member: member, LastTerm: 1, LastIndex: index, DiskRestored: restored, Voters: voters}
 	}
+	emptied := func(member uint64) replica.Remains {
+		r := report(member, replica.GenesisIndex, true, 1, 2)
+		r.Emptied = true
+		return r
+	}
 	two := &Stream{Replicas: []Replica{{ID: 1}, {ID: 2}}}
 	three := &Stream{Replicas: []Replica{{ID: 1}, {ID: 2}, {ID: 3}}}
 	growing := &Stream{Replicas: two.Replicas, Plan: &Plan{Add: []Replica{{ID: 3}}}}
@@ -112,6 +117,10 @@ func TestDeadlock(t *testing.T) {
 		"the voters are current":        {two, []replica.Remains{report(1, 5, true, 1, 2), report(2, 9, false, 1, 2)}, 0},
 		"the others have a quorum":      {three, []replica.Remains{report(1, 5, true, 1), report(2, 9, false, 1, 2, 3), report(3, 8, false, 1, 2, 3)}, 0},
 		"only a learner is outdated":    {growing, []replica.Remains{report(1, 5, true, 1, 2), report(2, 5, true, 1, 2), report(3, 0, true)}, 0},
+		"all emptied":                   {two, []replica.Remains{emptied(1), emptied(2)}, 1},
+		"all emptied, with a learner":   {growing, []replica.Remains{emptied(1), emptied(2), report(3, 0, false)}, 1},
+		"one emptied":                   {two, []replica.Remains{emptied(1), report(2, 19, true, 1, 2)}, 0},
+		"emptied, a report is missing":  {two, []replica.Remains{emptied(1)}, 0},
 		"a report is missing":           {three, []replica.Remains{report(1, 5, true, 1), report(2, 9, false, 1, 2, 3)}, 0},
 		"a lost log may have been best": {two, []replica.Remains{report(1, 5, true, 1), {Member: 2, Lost: true}}, 0},
 	} {

@@ -64,6 +64,9 @@ func (s *Stream) left(id uint64) bool { return !slices.Contains(ids(s.Members())
 // A restored member with an outdated configuration neither votes nor sends pre-votes. A restored member that has it as
 // a voter does not vote either, because it first needs a pre-vote from every voter. If the remaining members have no
 // quorum, no log can change, so the reports stay true until the Reform command is applied.
+//
+// No leader can be elected either if the restores have emptied every member that had a log. The source is then empty
+// too, and reports the stream as lost.
 func (s *Stream) Deadlock(reports []replica.Remains) (source uint64) {
 	reports = slices.DeleteFunc(slices.Clone(reports), func(r replica.Remains) bool { return s.left(r.Member) })
 	var outdated, voting []uint64
@@ -84,7 +87,10 @@ func (s *Stream) Deadlock(reports []replica.Remains) (source uint64) {
 		return slices.Contains(voting, r.Member) && slices.Contains(r.Voters, r.Member) &&
 			majority(r.Voters, voting) && (len(r.Outgoing) == 0 || majority(r.Outgoing, voting))
 	}
-	if len(outdated) == 0 || len(reports) != len(s.Members()) || slices.ContainsFunc(reports, electable) {
+	emptied := slices.ContainsFunc(reports, func(r replica.Remains) bool { return r.Emptied }) &&
+		!slices.ContainsFunc(reports, func(r replica.Remains) bool { return !r.Emptied && r.LastIndex > 0 })
+	stuck := emptied || len(outdated) > 0 && !slices.ContainsFunc(reports, electable)
+	if !stuck || len(reports) != len(s.Members()) {
 		return 0
 	}
 	return slices.MaxFunc(reports, func(a, b replica.Remains) int {
