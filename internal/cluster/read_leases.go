@@ -32,13 +32,13 @@ func ReadLeaseWait(s *meta.Stream) time.Duration {
 
 // leaseConfig returns the read lease configuration of a stream's replica. Every replica has one, because leases can be
 // enabled at any time. m is nil for a replica that has its Raft log but no state machine.
-func (owner *Cluster) leaseConfig(m replica.Machine) *replica.ReadLeaseConfig {
-	c := &replica.ReadLeaseConfig{Clock: owner.opts.LeaseClock, CountsSuspend: true, Stats: &owner.leaseStats}
-	if c.Clock == nil {
-		c.Clock, c.CountsSuspend = uptime.Now, uptime.CountsSuspend
+func (c *Cluster) leaseConfig(m replica.Machine) *replica.ReadLeaseConfig {
+	cfg := &replica.ReadLeaseConfig{Clock: c.opts.LeaseClock, CountsSuspend: true, Stats: &c.leaseStats}
+	if cfg.Clock == nil {
+		cfg.Clock, cfg.CountsSuspend = uptime.Now, uptime.CountsSuspend
 	}
 	if s, ok := m.(*stream.Stream); ok {
-		c.Scope = stream.ReadScope{Stream: s}
+		cfg.Scope = stream.ReadScope{Stream: s}
 	}
-	return c
+	return cfg
 }

@@ -107,7 +107,7 @@ func (j *Job) startWatchdog() error {
 	if err != nil {
 		return err
 	}
-	defer syscall.Close(fds[1])
+	defer func() { _ = syscall.Close(fds[1]) }()
 	syscall.CloseOnExec(fds[0])
 	j.socket = os.NewFile(uintptr(fds[0]), "watchdog")
 	j.orders = gob.NewEncoder(j.socket)
