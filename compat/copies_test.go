@@ -78,7 +78,9 @@ func testSourcedWork(t *testing.T, origin, edge *process.Server) {
 		Name: "JOBS", Domain: "hub", SubjectTransforms: []jetstream.SubjectTransformConfig{{Source: "jobs.*", Destination: "done.$1"}},
 	}}})
 	must(t, err)
-	info := awaitCopy(t, here, "DONE", 50)
+	info := awaitInfo(t, here, "DONE", func(i *jetstream.StreamInfo) bool {
+		return i.State.Msgs == 50 && len(i.Sources) > 0 && i.Sources[0].Lag == 0
+	})
 	awaitCopy(t, there, "JOBS", 0)
 	if len(info.Sources) != 1 || info.Sources[0].Lag != 0 || info.Sources[0].Error != nil {
 		t.Errorf("the source is %+v", info.Sources[0])
