@@ -36,11 +36,7 @@ func (r *results) add(step string, s *system, m metrics) {
 
 // of returns a system's samples for a row, in ascending order.
 func (r *results) of(row row, s *system) []float64 {
-	step := row.step
-	if row.peerStep != "" && !s.isCleat() {
-		step = row.peerStep
-	}
-	return slices.Sorted(slices.Values(r.samples[series{step, s.kind, row.metric}]))
+	return slices.Sorted(slices.Values(r.samples[series{row.stepOf(s), s.kind, row.metric}]))
 }
 
 func median(sorted []float64) float64 {
@@ -73,6 +69,10 @@ func (r *results) markdown(t table, systems []*system, spread bool) string {
 		}
 		b.WriteString("| " + row.title + " |")
 		for _, s := range systems {
+			if row.skipped(s) {
+				b.WriteString(" not measured |")
+				continue
+			}
 			b.WriteString(" " + r.cell(r.of(row, s), measured > 1 && s == best, spread) + " |")
 		}
 		b.WriteString("\n")

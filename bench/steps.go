@@ -230,8 +230,11 @@ func restart(t *trial) (metrics, error) {
 // failover kills the leader while one client puts through a follower, and measures the longest time between two
 // acknowledgements. It ends the cluster's usefulness, so it is a workload's last step.
 func failover(t *trial) (metrics, error) {
-	leader, err := t.driver.leader()
-	if err != nil {
+	var leader int
+	if err := retry(30*time.Second, func() (err error) { // Followers may still be catching up with the previous step.
+		leader, err = t.driver.leader()
+		return err
+	}); err != nil {
 		return nil, err
 	}
 	p, err := t.driver.probe((leader + 1) % len(t.cluster.servers))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -35,6 +36,8 @@ type step struct {
 
 var (
 	peers = []kind{natsDefault, natsFsync, etcd}
+	// With fsync, nats-server needs minutes to store 100,000 keys.
+	slowToLoad = []kind{natsFsync}
 
 	put1  = step{"put-1", puts(1, 1, valueBytes)}
 	put64 = step{"put-64", puts(64, 1, valueBytes)}
@@ -44,13 +47,14 @@ var (
 var suite = []*workload{
 	{name: "put", servers: 3, steps: []step{put1, put64, {"pipelined", puts(4, 256, valueBytes)}, {"large", puts(16, 1, 64<<10)}}},
 	{name: "watch", servers: 3, steps: []step{{"fan-out", fanOut(100, 1000)}, {"failover", failover}}},
-	{name: "get", servers: 3, keys: keySpace, steps: []step{{"get-1", gets(1)}, get64, {"list", listing(false)}, {"values", listing(true)}}},
+	{name: "get", servers: 3, keys: keySpace, steps: []step{{"get-1", gets(1)}, get64, {"list", listing(false)}, {"values", listing(true)}},
+		without: slowToLoad},
 	{name: "zones", servers: 3, rtt: 2 * time.Millisecond, keys: 10_000, steps: []step{get64, put64}},
 	{name: "zones-read-leases", servers: 3, rtt: 2 * time.Millisecond, keys: 10_000, steps: []step{get64},
 		bucket: map[string]string{"cleat.reads": "lease"}, without: peers},
 	{name: "secure", servers: 3, secure: true, keys: 10_000, steps: []step{get64, put64},
 		bucket: map[string]string{"cleat.audit": "true", "cleat.retain": "24h"}, without: []kind{etcd, baseline}},
-	{name: "keys", servers: 1, keys: keySpace, steps: []step{{"restart", restart}}},
+	{name: "keys", servers: 1, keys: keySpace, steps: []step{{"restart", restart}}, without: slowToLoad},
 	{name: "rocksdb", servers: 1, keys: 500_000, steps: []step{get64, {"restart", restart}},
 		bucket: map[string]string{"cleat.storage": "rocksdb"}, without: peers},
 	{name: "file", servers: 1, keys: 500_000, steps: []step{get64, {"restart", restart}}, without: peers},
@@ -142,6 +146,19 @@ var (
 )
 
 func (w *workload) skips(s *system) bool { return slices.Contains(w.without, s.kind) }
+
+// skipped reports whether the row's workload leaves the system out on purpose.
+func (r row) skipped(s *system) bool {
+	name, _, _ := strings.Cut(r.stepOf(s), "/")
+	return slices.ContainsFunc(suite, func(w *workload) bool { return w.name == name && w.skips(s) })
+}
+
+func (r row) stepOf(s *system) string {
+	if r.peerStep != "" && !s.isCleat() {
+		return r.peerStep
+	}
+	return r.step
+}
 
 // run adds one round of the workload on one system to the results.
 func (w *workload) run(o options, s *system, round int, r *results) error {

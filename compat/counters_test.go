@@ -39,12 +39,22 @@ func TestClusterCountersCount(t *testing.T) {
 	must(t, err)
 	must(t, m.DoubleAck(ctx))
 
-	for _, s := range servers {
-		eventually(t, "the consumer on every replica", func() bool {
+	eventually(t, "the consumer on every replica, with its pending messages counted once", func() bool {
+		var pending uint64
+		for _, s := range servers {
 			jsz := monitorPage[server.JSInfo](t, s, "/jsz?consumers=1&acc=$G")
+			if jsz.Consumers != 1 {
+				return false
+			}
 			all := jsz.AccountDetails[0].Streams[0].Consumer
-			return jsz.Consumers == 1 && len(all) == 1 && all[0].AckFloor.Stream == 1 && all[0].NumPending == 2
-		})
+			if len(all) != 1 || all[0].AckFloor.Stream != 1 {
+				return false
+			}
+			pending += all[0].NumPending
+		}
+		return pending == 2
+	})
+	for _, s := range servers {
 		eventually(t, "traffic and round trips of routes", func() bool {
 			var bytes int64
 			for _, r := range monitorPage[server.Routez](t, s, "/routez").Routes {
