@@ -212,3 +212,16 @@ func TestLeafNodesEmptyDefaultDomain(t *testing.T) {
 		equal(t, "value", string(e.Value()), "v")
 	})
 }
+
+// A cluster without JetStream has no majority to lose, so no server is cut off and advertises those it cannot reach.
+func TestClusterWithoutJetStreamAdvertisesRunningServers(t *testing.T) {
+	t.Parallel()
+	servers := routedServers(t, 3, func(_ int, routes []string) string {
+		return fmt.Sprintf("routes: [\"nats://%s\"] }\njetstream { enabled: false", strings.Join(routes, `", "nats://`))
+	})
+	nc := servers[0].Connect(t, nats.Token("t"))
+	eventually(t, "the client knows all servers", func() bool { return len(nc.Servers()) == 3 })
+	time.Sleep(time.Second) // Servers check twice a second whether they are cut off.
+	must(t, servers[2].Stop())
+	eventually(t, "the client forgets the stopped server", func() bool { return len(nc.Servers()) == 2 })
+}

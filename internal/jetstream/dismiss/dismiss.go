@@ -65,6 +65,7 @@ type Service struct {
 
 	// These belong to the goroutine of run.
 	isolated bool
+	joined   bool                 // this server has reached the majority since it started
 	outages  map[bucket]time.Time // since when a bucket has had no leader, while this server is isolated
 
 	done    chan struct{}
@@ -197,7 +198,12 @@ func (s *Service) check(now time.Time) {
 
 // trackOutages updates isolated and outages.
 func (s *Service) trackOutages(now time.Time) {
-	if isolated := s.opts.Cluster.Isolated(); isolated != s.isolated {
+	isolated := s.opts.Cluster.Isolated()
+	s.joined = s.joined || !isolated
+	if s.opts.Cluster.MessagesOnly() && !s.joined {
+		return // The cluster may have no server with JetStream, and then there is no majority to lose.
+	}
+	if isolated != s.isolated {
 		if s.isolated = isolated; s.opts.Isolated != nil {
 			s.opts.Isolated(isolated)
 		}
