@@ -117,8 +117,8 @@ func MarkerOf(block []byte) Marker {
 	return Classify(string(Get(block, Operation)), string(Get(block, MarkerReason)))
 }
 
-// Classify is MarkerOf for the values of Operation and MarkerReason. Like the official clients, it lets the operation
-// take precedence.
+// Classify returns the kind of marker that the values of the Operation and MarkerReason headers describe. As in the
+// official clients, the operation takes precedence.
 func Classify(operation, reason string) Marker {
 	switch {
 	case operation == "DEL", operation == "" && reason == "Remove":

@@ -11,7 +11,8 @@ import (
 )
 
 // The console and `cleat cluster check` show the same findings, because both get them from View.Problems on the system
-// account's view. A system user's command builds that view itself. For everyone else a server builds it; see Answer.
+// account's view. The CLI collects that view itself when it runs as a system user. For other users it asks a server,
+// which collects the view in Answer.
 
 // Findings is a server's reply on monitor.CheckSubject.
 type Findings struct {

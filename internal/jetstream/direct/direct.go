@@ -232,8 +232,8 @@ func (w *answer) broken(err error) {
 // headerBuffers are reused: the broker copies what it sends.
 var headerBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// message sends a stored message with the headers that say what it is; more, if given, appends
-// further ones.
+// message sends a stored message, with headers for its stream, subject, sequence and time. If more is not nil, it is
+// called to append further headers.
 func (w *answer) message(msg *storage.Message, more func([]byte) []byte) {
 	w.bounce = nil
 	buf := headerBuffers.Get().(*[]byte)
