@@ -94,6 +94,9 @@ function unhealthy(h: Healthz): string {
 }
 
 export async function look(): Promise<Fleet> {
+  const nc = operator.value ?? (session.value?.system ? session.value.nc : null);
+  // The check comes first, so that a server it finds unreachable is never shown with figures from before the failure.
+  const checked = await check(nc ?? session.value?.nc);
   const [varz, jsz, health, listing] = await Promise.all([
     here<Varz>("varz"), here<Jsz>("jsz"), here<Healthz>("healthz"), accountStreams(),
   ]);
@@ -109,7 +112,6 @@ export async function look(): Promise<Fleet> {
   for (const p of meta?.replicas ?? []) if (p.offline) server(p.name).online = false;
   else server(p.name);
 
-  const nc = operator.value ?? (session.value?.system ? session.value.nc : null);
   const [stats, stored, healthy] = nc ? await Promise.all([ask<Varz>(nc, "VARZ"), ask<Jsz>(nc, "JSZ"), ask<Healthz>(nc, "HEALTHZ")]) : [[], [], []];
   if (stats.length) {
     for (const s of servers.values()) s.online = false;
@@ -128,7 +130,7 @@ export async function look(): Promise<Fleet> {
     leader: meta ? meta.leader ?? "" : null,
     all: stats.length > 0,
     servers: [...servers.values()].sort((a, b) => (a.name < b.name ? -1 : 1)),
-    troubles: await findings(nc ?? session.value?.nc, server(varz.server_name)),
+    troubles: findings(checked, server(varz.server_name)),
   };
 }
 
@@ -147,9 +149,13 @@ function addMembers(s: StreamInfo, server: (name: string) => Server): void {
   }
 }
 
-/** findings asks the server for the findings of cleat cluster check. Without them, only this server's health is known. */
-async function findings(nc: NatsConnection | undefined, own: Server): Promise<Trouble[]> {
-  const reply = await nc?.request(checkSubject, "", { timeout: 8_000 }).then((m) => m.json<CheckReply>()).catch(() => undefined);
+/** check asks the server for the findings of cleat cluster check. */
+async function check(nc: NatsConnection | undefined): Promise<CheckReply | undefined> {
+  return nc?.request(checkSubject, "", { timeout: 8_000 }).then((m) => m.json<CheckReply>()).catch(() => undefined);
+}
+
+/** findings lists the problems that the check found. Without a result, only this server's health is known. */
+function findings(reply: CheckReply | undefined, own: Server): Trouble[] {
   const all = reply?.data?.problems.map((p) => ({ bad: p.level === "critical", text: p.text })) ?? [
     { bad: false, text: `the cluster could not be checked: ${reply?.error?.description ?? `no reply, or no permission to publish to ${checkSubject}`}` },
     ...(own.problem ? [{ bad: true, text: `server ${own.name} is not healthy: ${own.problem}` }] : []),
