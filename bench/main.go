@@ -22,6 +22,7 @@ type options struct {
 	length, warm time.Duration
 	baseline     string
 	only         string
+	steps        *regexp.Regexp // nil: all steps
 	peers        bool
 	profile      string
 	profiler     *profiler // nil without profile
@@ -37,6 +38,10 @@ func main() {
 	flag.DurationVar(&o.warm, "warm", 500*time.Millisecond, "the warm-up before each measurement")
 	flag.StringVar(&o.baseline, "baseline", "", "another cleat `binary`, to print the ratios to it")
 	flag.StringVar(&o.only, "only", "", "run the workloads that match this `regexp`, and leave the manual alone")
+	flag.Func("steps", "run only the steps that match this `regexp`, and leave the manual alone", func(s string) (err error) {
+		o.steps, err = regexp.Compile(s)
+		return err
+	})
 	flag.BoolVar(&o.peers, "peers", true, "measure nats-server and etcd; without them the manual is left alone")
 	flag.StringVar(&o.profile, "profile", "", "write the CPU profile of cleat's servers to this `file`; needs -peers=false")
 	flag.Usage = func() {
@@ -99,7 +104,7 @@ func run(o options) (err error) {
 		return errors.Join(errors.New("nothing was measured; -help lists the workloads"), failures)
 	}
 	fmt.Print(r.report())
-	if o.only == "" && o.peers {
+	if o.only == "" && o.steps == nil && o.peers {
 		err = r.publish(o.root)
 	}
 	return errors.Join(err, failures)

@@ -137,6 +137,8 @@ var (
 	// development is printed, but is not in the manual.
 	development = table{"development", []row{
 		{"CPU per pipelined put, µs", "put/pipelined", cpu, ""},
+		{"CPU per put, production configuration, µs", "secure/put-64", cpu, ""},
+		{"CPU per get, production configuration, µs", "secure/get-64", cpu, ""},
 		{"CPU per put, one bucket, µs", "buckets/put-64", cpu, ""},
 		{"CPU per put, 5,000 buckets, µs", "buckets/spread", cpu, ""},
 		{"CPU per second with 1,000 idle buckets, µs", "idle/idle", cpu, ""},
@@ -181,6 +183,9 @@ func (w *workload) run(o options, s *system, round int, r *results) error {
 		return fmt.Errorf("%w\n%s", err, c.logs())
 	}
 	for _, st := range w.steps {
+		if o.steps != nil && !o.steps.MatchString(st.name) {
+			continue
+		}
 		m, err := st.measure(t)
 		if err != nil {
 			return fmt.Errorf("%s: %w\n%s", st.name, err, c.logs())
