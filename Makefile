@@ -22,7 +22,7 @@ check test lint race fuzz compat upgrade chaos sim pgo: export GOFLAGS := $(shel
 .PHONY: help build run console deps check test lint race fuzz compat upgrade chaos sim bench pgo release
 
 help: ## List the commands.
-	@grep -E '^[a-z-]+:.*## ' Makefile | sed -E 's/:[^#]*## /\t/' | expand -t 10
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-9s %s\n", $$1, $$2 }' Makefile
 
 build: ## Build the one binary, bin/cleat.
 	CGO_ENABLED=0 go build -trimpath -o bin/cleat ./cmd/cleat

@@ -53,5 +53,5 @@ while IFS= read -r line; do
   fi
 done <<<"$suites"
 echo "make chaos SUITE=..."
-sed -E '/^$/d; s/^([a-z-]+) .* \| /  \1\t/' <<<"$suites" | expand -t 22
+awk -F ' +[|] ' 'NF { printf "  %-19s %s\n", $1, $NF }' <<<"$suites"
 [ -z "${1:-}" ]
