@@ -80,7 +80,7 @@ func (c *Client) reachOfReply(reply string) Reach {
 		return ReachAll
 	}
 	if p.Grants() != nil {
-		return st.own // Such a user receives only what is addressed to it.
+		return st.own // A user with grants may receive only replies that are addressed to it.
 	}
 	inbox := reply[:strings.LastIndexByte(reply, '.')+1]
 	j := c.inbox.Load()

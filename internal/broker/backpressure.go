@@ -14,13 +14,13 @@ const (
 	// fraction of a second.
 	workMax = 8 << 20
 
-	// workHoldAbove is the amount of unfinished work above which a further message waits before it is accepted.
-	// Throttling alone lets every connection add one more message, and many large ones would overflow the receiver's
-	// queue. That queue has room for this much from each of five servers.
+	// workHoldAbove is the amount of unfinished work above which Add blocks before it accepts a message. Throttling
+	// takes effect only after a message is accepted, so many connections with one large message each could still
+	// overflow the receiver's queue. That queue has room for workHoldAbove from each of five servers.
 	workHoldAbove = 12 << 20
 
-	// holdStalledAfter is workStalledAfter for messages that wait. It outlasts an election or a slow fsync, because
-	// most of them are refused if they all continue.
+	// holdStalledAfter is how long Add blocks if the receiver processes no message at all. It outlasts an election or a
+	// slow fsync, because releasing all blocked messages at once would make the receiver refuse most of them.
 	holdStalledAfter = 5 * time.Second
 
 	// accountWorkMax bounds the bytes of unprocessed messages across all queues of an account. Above it, each publisher
@@ -51,7 +51,7 @@ type WorkQueue struct {
 	Account *Account // if not nil, whose limit applies too; set before first use
 
 	added, finished atomic.Int64
-	dropped         atomic.Int64 // the part of finished that was not processed
+	dropped         atomic.Int64 // the part of finished that was dropped or timed out
 	stalled         atomic.Bool
 	holdStalled     atomic.Bool
 	wakeAt          atomic.Int64 // the position of the first waiter; 0 if there is none
@@ -145,8 +145,8 @@ func (o *Batch) Throttle() (waited bool) {
 	return true
 }
 
-// await blocks until the queue has finished position bytes of work in total. It returns false if progress does not
-// change for as long as patience.
+// await blocks until the queue has finished position bytes of work in total. It gives up and returns false if the
+// progress counter does not advance during one period of patience.
 func (q *WorkQueue) await(position int64, patience time.Duration, progress func() int64) bool {
 	resume := make(chan struct{})
 	q.mu.Lock()

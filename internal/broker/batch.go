@@ -16,7 +16,7 @@ const nestingMax = 16
 // that owns the batch and not once per message. It also owns the scratch memory of routing. The
 // zero value is ready; it belongs to one goroutine.
 type Batch struct {
-	// MayBlock is set if the goroutine serves only one client, and can therefore wait for a WorkQueue.
+	// MayBlock is set if the publishing goroutine serves only one client, so that WorkQueue.Add may block it.
 	MayBlock bool
 
 	clients []*Client
@@ -39,7 +39,7 @@ type frame struct {
 	far      copies
 	msg      Msg
 	delivery delivery
-	taken    int // how many subscriptions took the message; 0 if that is not counted
+	taken    int // the number of subscriptions that received the message; 0 if they were not counted
 }
 
 // Flush writes what the collected clients were sent to their sockets, in this goroutine and
@@ -61,9 +61,9 @@ func (o *Batch) Flush() {
 // that delivers much should pause while it is high, lest the client be cut off as too slow.
 func (o *Batch) Backlog() int { return o.backlog }
 
-// AfterRouting calls fn once the message that is being routed has been offered to all subscriptions, in all accounts
-// that imports lead to. sole reports that nothing but the caller took it. The message stays valid until fn returns. Only
-// the callback of an internal subscription may call AfterRouting.
+// AfterRouting calls fn after the current message has been offered to all subscriptions, including those that it
+// reaches through imports. sole is true if the caller's subscription was the only recipient. The message stays valid
+// until fn returns. Only the callback of an internal subscription may call AfterRouting.
 func (o *Batch) AfterRouting(fn func(sole bool)) { o.routed = append(o.routed, fn) }
 
 func (o *Batch) finishRouting(delivered int) {

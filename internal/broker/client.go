@@ -22,7 +22,7 @@ var (
 // Identity is who a client is, once it has authenticated.
 type Identity struct {
 	User        string // As monitoring shows it; empty without authentication.
-	Claimed     bool   // see auth.Identity
+	Claimed     bool   // see auth.Identity.Claimed
 	Permissions *auth.Permissions
 	SubsMax     int // 0: no bound; negative: none at all.
 }
@@ -52,7 +52,8 @@ type Client struct {
 
 	replies replies
 
-	// The inboxes at which a client with grants awaits messages that are not addressed to its user; see Interested.
+	// requests and deliveries hold the reply subjects and deliver subjects that a client with grants has named. It may
+	// receive messages on them although they are not addressed to its user; see Interested.
 	requests, deliveries replies
 
 	presence atomic.Pointer[presence] // nil until it is bound

@@ -16,10 +16,10 @@ const (
 	DismissSessionEnded                  // the client's ephemeral keys are gone
 )
 
-// Dismissible is the Conn of an ordinary client. A leaf connection does not implement it, because closing one would
-// disconnect all clients behind it from the hub without telling any of them.
+// Dismissible is a connection that the server may close to make its client reconnect. Leaf connections do not implement
+// it, because the clients behind one would lose the hub without noticing a reconnect.
 type Dismissible interface {
-	// Dismiss closes the connection without an error line, which some clients treat as final.
+	// Dismiss closes the connection without sending -ERR, because some clients do not reconnect after that.
 	Dismiss(Dismissal)
 
 	// LimitPingInterval makes the server ping the client at least this often. 0 removes the limit.

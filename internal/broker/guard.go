@@ -6,10 +6,10 @@ import (
 	"github.com/cleatkv/cleat/internal/auth"
 )
 
-// Guard applies the permissions that need knowledge of JetStream. Its methods run on the publisher's goroutine, must not
-// block, and must not keep their arguments.
+// Guard enforces grants and the other permissions that require an understanding of JetStream requests. Its methods run
+// on the publisher's goroutine, must not block, and must not keep their arguments.
 type Guard interface {
-	// Admit decides a message of a client with permissions.
+	// Admit authorizes a message that a client with restricted permissions has published.
 	Admit(c *Client, subj string, header, data []byte) Verdict
 	// Shows reports whether a client with grants may receive a message.
 	Shows(c *Client, m *Msg, why Interested) bool
@@ -19,32 +19,32 @@ type Guard interface {
 type Verdict struct {
 	Decided, Refused bool
 
-	// Header and Data are the message to route, or the reply to a refused one. A refusal without a reply is reported as a
-	// permissions violation.
+	// Header and Data are the message to route, which the Guard may have rewritten. If Refused is set, they are the
+	// error reply instead; if both are empty then, the client gets a permissions violation.
 	Header, Data []byte
 
-	// Deliveries is the deliver subject of a consumer that the message creates in another account or domain, whose server
-	// cannot address the deliveries to the user.
+	// Deliveries is set if the message creates a consumer in another account or domain. It is the consumer's deliver
+	// subject, which the client must be allowed to receive because that server cannot address deliveries to the user.
 	Deliveries string
 }
 
-// Interested is the reason for which a client with grants may receive a message, if its Guard agrees.
+// Interested says why a message would be delivered to a client with grants. Guard.Shows makes the final decision.
 type Interested uint8
 
 const (
 	ByAddress      Interested = iota // the message is addressed to the client's user
-	ByRequest                        // it is sent to the reply subject of the client's request to another client
-	ByConsumer                       // it is sent to a Verdict.Deliveries of the client
+	ByRequest                        // it answers a request that the client sent to another client
+	ByConsumer                       // it is sent to the deliver subject of the client's consumer; see Verdict.Deliveries
 	BySubscription                   // it is not sent to an inbox, and the client may subscribe to it
 )
 
-// How long a client with grants receives the messages to an inbox that it has named.
+// These limits say how long a client with grants may receive messages on a reply or deliver subject that it has named.
 var (
 	awaitReplies    = auth.Responses{TTL: answerTimeMax}
 	awaitDeliveries = auth.Responses{}
 )
 
-// inboxBytesMax bounds the memory for each such inbox.
+// inboxBytesMax is the longest reply or deliver subject that is remembered for a client with grants.
 const inboxBytesMax = 256
 
 // Admit asks the broker's Guard about a message of the client.
@@ -70,7 +70,7 @@ func (c *Client) authorize(out *Batch, st *state, m *Msg) bool {
 		return true
 	case p.Grants() != nil && auth.Governed(m.Subject) && st.account.broker.Guard == nil:
 	case lists.CanPublish(m.Subject) || c.replies.allow(m.Subject):
-		byServer := strings.HasPrefix(m.Subject, "$SYS.") // It addresses its replies.
+		byServer := strings.HasPrefix(m.Subject, "$SYS.") // The server addresses these replies to the user.
 		if p.Grants() != nil && auth.IsInbox(m.Reply) && len(m.Reply) <= inboxBytesMax && !byServer {
 			c.requests.note(m.Reply, &awaitReplies)
 		}
@@ -85,7 +85,7 @@ func (c *Client) authorize(out *Batch, st *state, m *Msg) bool {
 	return false
 }
 
-// respond sends a reply to the client alone, and reports whether it has a subscription for it.
+// respond sends a reply only to this client, and reports whether the client subscribes to the reply subject.
 func (c *Client) respond(out *Batch, reply string, header, data []byte) (delivered bool) {
 	st := c.state.Load()
 	f := out.push()
@@ -103,18 +103,19 @@ func (c *Client) respond(out *Batch, reply string, header, data []byte) (deliver
 	return delivered
 }
 
-// screened reports whether the messages of a subscription must be checked one by one.
+// screened reports whether each message of a subscription needs its own permission check.
 func screened(p *auth.Permissions, s *Sub) bool {
 	return p.Grants() != nil || p.Filtered(s.subject, s.queue)
 }
 
-// mayReceive reports whether the client's permissions let it receive a message in a queue group, which may be empty.
+// mayReceive reports whether the client's permissions let it receive a message. queue is the subscription's queue
+// group, or "".
 func (c *Client) mayReceive(st *state, d *delivery, queue string) bool {
 	return !st.identity.Permissions.Denies(d.msg.Subject, queue) && c.shows(st, d.to, queue, d.msg)
 }
 
-// shows applies the grants to a message. Anybody can subscribe to an inbox, so a subscription alone never entitles a user
-// with grants to the messages there.
+// shows reports whether the client's grants, if it has any, let it receive a message. Anybody can subscribe to any
+// inbox, so a subscription alone never entitles a user with grants to the messages in an inbox.
 func (c *Client) shows(st *state, to, queue string, m *Msg) bool {
 	p, guard := st.identity.Permissions, st.account.broker.Guard
 	if p.Grants() == nil {

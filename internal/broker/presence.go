@@ -119,7 +119,8 @@ func (c *Client) Session() (name, conn uint64) {
 	return p.name, p.conn
 }
 
-// StandInFor returns a copy of a stand-in (see NewStandIn) whose ephemeral keys belong to a connection of another server.
+// StandInFor returns a copy of a stand-in client (see NewStandIn) that represents the connection o of another server.
+// Ephemeral keys that are written through the copy belong to that connection.
 func (c *Client) StandInFor(o Owner) *Client {
 	one := &Client{leaf: c.leaf, gone: true}
 	one.state.Store(c.state.Load())
@@ -127,7 +128,7 @@ func (c *Client) StandInFor(o Owner) *Client {
 	return one
 }
 
-// ClientsOf returns those owners that are connected to this server.
+// ClientsOf returns the clients of the given owners that are currently connected to this server.
 func (b *Broker) ClientsOf(owners []Owner) (clients []*Client) {
 	d := &b.present
 	d.mu.Lock()

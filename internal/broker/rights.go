@@ -7,15 +7,15 @@ import (
 // IsLeaf reports whether the client stands for a leaf connection.
 func (c *Client) IsLeaf() bool { return c.leaf }
 
-// Imports reports whether this account imports every subject of pattern as a service from the account from, under names
-// that allowed accepts.
+// Imports reports whether this account imports every subject of pattern as a service from the account from. allowed
+// must also accept the local name of each import.
 func (a *Account) Imports(from *Account, pattern string, allowed func(name string) bool) bool {
 	return a.importsService(from, pattern, allowed, importChainMax)
 }
 
-// ImportedAs returns the account at the end of the service imports that a subject passes, and the subject's name there.
-// The account is nil if the subject is not imported. Of several matching imports it follows the narrowest, because keys
-// are usually imported below the prefix of the API.
+// ImportedAs follows a subject through a chain of service imports, and returns the final account and the subject's name
+// in it. The account is nil if the subject is not imported. If several imports match, it follows the narrowest, because
+// a bucket's keys are usually imported under a subject that the import of the whole API also matches.
 func (a *Account) ImportedAs(subj string) (there *Account, name string) {
 	for range nestingMax {
 		a.imports.mu.Lock()

@@ -60,10 +60,10 @@ func anySub(lists [][]*Sub, match func(*Sub) bool) bool {
 // Crossing describes a message that is about to cross a leaf connection.
 type Crossing struct {
 	Subject      string
-	Queue        string // of the remote's subscription
+	Queue        string // the queue group of the remote's subscription
 	Header, Data []byte
 
-	msg *Msg // nil if there is no message yet
+	msg *Msg // nil if only the subject is being checked
 
 	// RemoteReply is set if the subject is a server-generated reply subject (see IsServerReply) that belongs to the
 	// remote. That is, the remote has subscribed to it specifically, and no server of this cluster is waiting on it.
@@ -73,7 +73,7 @@ type Crossing struct {
 	ForUser bool
 }
 
-// Shows reports whether the grants of a leaf connection's user, if it has any, let it receive the message.
+// Shows reports whether a leaf connection may receive the message under its user's grants. It is true without grants.
 func (c *Client) Shows(m Crossing) bool {
 	return m.msg == nil || c.shows(c.state.Load(), m.Subject, "", m.msg)
 }

@@ -143,15 +143,15 @@ type renamer interface {
 	Apply(subj string, random uint64) (string, bool)
 }
 
-// fixedName renames everything that overlaps from to the same name. An import of a literal subject under a local name
-// with wildcards uses it in both directions.
+// fixedName maps every subject that overlaps from to the one name to. It is used in both directions when a literal
+// subject is imported under a local name with wildcards.
 type fixedName struct{ from, to string }
 
 func (f fixedName) Apply(subj string, _ uint64) (string, bool) {
 	return f.to, subject.Overlap(subj, f.from)
 }
 
-// fansOut reports whether several local subjects stand for one imported subject.
+// fansOut reports whether several local subjects map to the same imported subject.
 func (m *mapping) fansOut() bool {
 	_, ok := m.toHere.(fixedName)
 	return ok

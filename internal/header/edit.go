@@ -25,10 +25,11 @@ func Prepend(block []byte, name, value string) []byte {
 	return slices.Concat(first, AppendLine([]byte(End), name, value), rest)
 }
 
-// Set returns a copy of a canonical or nil block in which the last header is the only one of its name.
+// Set returns a copy of a canonical or nil block with a new header at its end, and without other headers of that name.
 func Set(block []byte, name, value string) []byte { return Add(Remove(block, name), name, value) }
 
-// Replace gives the first header of a name a new value, and keeps all other bytes. It adds no header.
+// Replace changes the value of the first header with the given name, and keeps all other bytes. It returns the block
+// unchanged if there is no such header.
 func Replace(block []byte, name, value string) []byte {
 	old, rest, ok := find(block, name)
 	if !ok {
@@ -38,7 +39,8 @@ func Replace(block []byte, name, value string) []byte {
 	return slices.Concat(block[:end-len(old)], []byte(value), block[end:])
 }
 
-// Remove returns a canonical block without any header of a name. If there was one, it reformats the other headers.
+// Remove returns a canonical block without the headers that have the given name. If it removes one, it also normalizes
+// the formatting of the others.
 func Remove(block []byte, name string) []byte {
 	if !Has(block, name) {
 		return block
@@ -46,7 +48,7 @@ func Remove(block []byte, name string) []byte {
 	return append(AppendExcept([]byte(Line), block, func(n []byte) bool { return string(n) == name }), End...)
 }
 
-// RemoveFirst returns the block without the first header of a name, and keeps all other bytes.
+// RemoveFirst returns the block without the first header that has the given name, and keeps all other bytes.
 func RemoveFirst(block []byte, name string) []byte {
 	_, rest, ok := find(block, name)
 	if !ok {
@@ -56,9 +58,10 @@ func RemoveFirst(block []byte, name string) []byte {
 	return slices.Concat(block[:begin], rest)
 }
 
-// The functions below build a block in a buffer of the caller, who ends it with End.
+// The functions below build a block in the caller's buffer. The caller completes the block by appending End.
 
-// AppendOpen appends a canonical block without its empty line, or Line if the block is nil.
+// AppendOpen appends a canonical block without its final empty line, so that more headers can follow. For a nil block
+// it appends Line.
 func AppendOpen(b, block []byte) []byte {
 	if n := len(block); n > len(End) {
 		return append(b, block[:n-len(End)]...)

@@ -32,8 +32,8 @@ const (
 	Empty = Line + End
 )
 
-// next splits the first header off a block, and skips lines that have no name. The value has no leading spaces. It is
-// nil if nothing else remains.
+// next returns the first header of a block and the lines after it. It skips lines that have no name. The value has no
+// leading spaces, and is nil if it is empty.
 func next(block []byte) (name, value, rest []byte, ok bool) {
 	for len(block) > 0 {
 		line := block
@@ -50,7 +50,7 @@ func next(block []byte) (name, value, rest []byte, ok bool) {
 	return nil, nil, nil, false
 }
 
-// find returns the value of the first header of a name, and the lines after it.
+// find returns the value of the first header with the given name, and the lines after it.
 func find(block []byte, name string) (value, rest []byte, found bool) {
 	for n, v, rest, ok := next(block); ok; n, v, rest, ok = next(rest) {
 		if string(n) == name {
@@ -69,17 +69,17 @@ func All(block []byte) iter.Seq2[[]byte, []byte] {
 	}
 }
 
-// Get returns the value of the first header of a name, or nil if there is none or its value is empty.
+// Get returns the value of the first header with the given name, or nil if there is none or its value is empty.
 func Get(block []byte, name string) []byte {
 	value, _, _ := find(block, name)
 	return value
 }
 
-// Has reports whether a canonical block has a header of a name, even one without a value.
+// Has reports whether a canonical block has a header with the given name, even one without a value.
 func Has(block []byte, name string) bool { return bytes.Contains(block, []byte("\n"+name+":")) }
 
-// CutLeading returns the first header's line, with its line end, if the block begins as AppendLine would write a header
-// of that name after Line. Otherwise it returns nil.
+// CutLeading splits off the block's first header if it has the given name and the exact format that AppendLine writes.
+// line includes its line ending. Both results are nil if the block does not begin with Line and such a header.
 func CutLeading(block []byte, name string) (line, rest []byte) {
 	rest, ok := bytes.CutPrefix(block, []byte(Line))
 	end := bytes.IndexByte(rest, '\n')

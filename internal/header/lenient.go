@@ -5,10 +5,11 @@ import (
 	"slices"
 )
 
-// Clients differ in whether they fold the case of names, trim them, continue a header on an indented line, and end a
-// line at a lone carriage return. The functions here keep a sender from forging a header for any of them.
+// Client libraries parse headers differently: some ignore the case of names, trim them, continue a header on an
+// indented line, or end a line at a lone carriage return. The functions in this file match a header under all of these
+// rules, so that a publisher cannot forge a server-set header in a spelling that only some readers accept.
 
-// HasLenient reports whether any client could find a header of a name in the text.
+// HasLenient reports whether any client library could find a header with the given name in the text.
 func HasLenient(text []byte, name string) bool {
 	for first := true; len(text) > 0; first = false {
 		colon := bytes.IndexByte(text, ':')
@@ -26,8 +27,8 @@ func HasLenient(text []byte, name string) bool {
 	return false
 }
 
-// HasExtension reports whether any client could find one of cleat's own headers, whose names begin with "Cleat-". It
-// may err on the side of true. Admission uses it to skip the checks for each of those headers.
+// HasExtension reports whether any client library could find one of cleat's own headers, whose names begin with
+// "Cleat-". It may return a false positive. Admission skips its checks for those headers if it returns false.
 func HasExtension(block []byte) bool {
 	for {
 		dash := bytes.IndexByte(block, '-')
@@ -42,7 +43,7 @@ func hasSuffixFold(text []byte, suffix string) bool {
 	return len(text) >= len(suffix) && bytes.EqualFold(text[len(text)-len(suffix):], []byte(suffix))
 }
 
-// RemoveLenient returns the block without any line in which a client could find a header of a name.
+// RemoveLenient returns the block without the lines for which HasLenient is true.
 func RemoveLenient(block []byte, name string) []byte {
 	if !HasLenient(block, name) {
 		return block
@@ -50,8 +51,9 @@ func RemoveLenient(block []byte, name string) []byte {
 	return AppendLenient([]byte(Line), block, name)
 }
 
-// AppendLenient completes the block that b begins with the lines of another block, except those in which a client could
-// find a header of a name. None of them can continue the last header in b.
+// AppendLenient appends the header lines of block to the unfinished block in b, and completes the result. It omits the
+// lines for which HasLenient is true, and leading indented lines, which a client could read as a continuation of the
+// last header in b.
 func AppendLenient(b, block []byte, name string) []byte {
 	if len(block) == 0 {
 		return append(b, End...)

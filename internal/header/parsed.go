@@ -23,7 +23,7 @@ const (
 	BatchSequence = "Nats-Batch-Sequence"
 	BatchCommit   = "Nats-Batch-Commit"
 
-	Schedule         = "Nats-Schedule" // also the prefix of the others
+	Schedule         = "Nats-Schedule" // also the prefix of the other schedule headers
 	ScheduleTarget   = "Nats-Schedule-Target"
 	ScheduleSource   = "Nats-Schedule-Source"
 	ScheduleTTL      = "Nats-Schedule-TTL"
@@ -33,21 +33,21 @@ const (
 	Scheduler        = "Nats-Scheduler"
 )
 
-// Parsed holds the values of the headers that the server acts on. Admission and the state machine each fill one from
-// the same bytes, so authorization and execution cannot disagree.
+// Parsed holds the values of the headers that the server acts on. Admission and the state machine both parse the same
+// bytes into it, so authorization and execution cannot disagree.
 //
-// A field has the first non-empty value of the header of its name, or is nil. It aliases the block.
+// Each byte slice is the first non-empty value of the corresponding header, or nil. It aliases the block.
 type Parsed struct {
 	MsgID, ExpectedStream, ExpectedSeq, ExpectedSubjectSeq, ExpectedSubject, ExpectedMsgID []byte
 	Rollup, TTL, Incr, StreamSource, BatchID, Schedule                                     []byte
 
 	Marker Marker // as MarkerOf returns it
 
-	Leased    bool // the block has Lease or Session
+	Leased    bool // the block has a Lease or Session header
 	Schedules bool // the block has a header that creates or cancels a schedule
 }
 
-// Parse fills p from a block, in one pass unless the block is that of a marker. p must be zero.
+// Parse fills p, which must be zero, from a block. Only the block of a delete marker needs more than one pass.
 func (p *Parsed) Parse(block []byte) {
 	marks := false
 	for name, value, rest, ok := next(block); ok; name, value, rest, ok = next(rest) {
@@ -104,8 +104,8 @@ const (
 	Delete        // older revisions remain
 	Purge         // older revisions are gone, or the key has expired
 
-	// Unknown has a MarkerReason that clients do not act on. They read it as a value, but the state machine has always
-	// treated it as a marker.
+	// Unknown is a message with a MarkerReason that clients do not recognize. Clients read it as a value, but the state
+	// machine treats it as a marker, and must continue to so that replicas of different releases agree.
 	Unknown
 )
 

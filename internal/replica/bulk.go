@@ -50,7 +50,7 @@ type BulkLimiter struct {
 	now       func() time.Duration
 	largeTime func() time.Duration
 
-	mu     sync.Mutex // also guards the windows
+	mu     sync.Mutex // also guards the BulkQueues
 	queues []*BulkQueue
 	log    debt
 }
@@ -71,7 +71,7 @@ func NewBulkLimiter(cpus int, now, largeTime func() time.Duration) *BulkLimiter 
 	return &BulkLimiter{cpus: cpus, now: now, largeTime: largeTime, log: debt{at: now(), busy: largeTime()}}
 }
 
-// NewQueue returns the window for an account's shards.
+// NewQueue returns a queue for the shards of one account.
 func (l *BulkLimiter) NewQueue() *BulkQueue {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -14,29 +14,29 @@ const (
 	// keepEntries is how many log entries are retained behind the machine's durable position for lagging members, unless
 	// Config.LogKept says otherwise. Fewer are retained if they pin the shared log; see retention.stale.
 	keepEntries = 1024
-	// laggardShare is how many times as many more are retained for an active member that needs them. A member that is
-	// further behind, or away, gets a snapshot.
+	// laggardShare multiplies the number of entries that are retained for an active member that still needs them. A
+	// member that is further behind, or unreachable, gets a snapshot.
 	laggardShare = 4
 	// staleSuffixBytes bounds the stale entries that are retained; see retention.stale.
 	staleSuffixBytes = 1 << 20
 )
 
-// retention decides which log entries stay although the machine holds them, because other members may need them.
+// retention decides which applied log entries to keep because other members may still need them.
 //
-// Entry counts say nothing about bytes, so stale entries (see wal.Log.Stale) go whoever needs them. The exception is a
-// member that is catching up, which would otherwise need one snapshot after another. It keeps its entries until the
-// shared log is crowded.
+// A limit on the number of entries does not bound disk usage, so stale entries (see wal.Log.Stale) are dropped even if
+// a member needs them. The exception is a member that is catching up, which would otherwise need one snapshot after
+// another. Its entries are kept until the shared log runs short of space (see wal.Log.Crowded).
 type retention struct {
 	r       *Replica
-	kept    map[uint64]uint64 // by member that is being sent a snapshot: the log is needed after this index
-	matched map[uint64]uint64 // by member: its Match at the last compaction
-	passed  uint64            // of a log-only member: the last committed entry that it did not apply
+	kept    map[uint64]uint64 // for each member that is receiving a snapshot, the index after which it needs the log
+	matched map[uint64]uint64 // each member's Match at the last compaction
+	passed  uint64            // on a log-only member, the last committed entry that it skipped
 }
 
 func (k *retention) logKept() uint64 { return cmp.Or(k.r.cfg.LogKept, keepEntries) }
 
-// consumed returns the index up to which this member has applied its entries and, if it leads, no active follower needs
-// them any more.
+// consumed returns the index up to which the log need not stay cached: this member has applied those entries and, if it
+// is the leader, all active followers have acknowledged them.
 func (k *retention) consumed() uint64 {
 	r := k.r
 	index := max(r.applied, k.passed)
@@ -124,8 +124,8 @@ func (k *retention) compactTo(upTo uint64) {
 	k.r.cfg.Log.Submit([]wal.Update{{Group: k.r.cfg.Group, Compact: wal.Position{Index: upTo, Term: term}}}, func(error) {})
 }
 
-// unneeded returns the index up to which entries may go, given that those up to durable are not needed here, and that
-// the last keep of those should stay.
+// unneeded returns the index up to which the log can be compacted. The state machine has made the entries up to durable
+// durable, but the last keep of them should stay for followers.
 func (k *retention) unneeded(durable, keep uint64) uint64 {
 	stale := k.stale(durable)
 	crowded := k.r.cfg.Log.Crowded() && !planted.LogPinned.On()

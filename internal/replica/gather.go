@@ -21,15 +21,15 @@ const (
 	slowSync = time.Millisecond // with a single voter and faster fsyncs, rounds are too cheap to delay
 )
 
-// expectsCommands reports whether the leader still expects more commands from the clients that it acknowledged in the
-// last replication round.
+// expectsCommands reports whether the leader should delay the next replication round, because clients that it
+// acknowledged in the last round have not yet sent their next commands.
 func (r *Replica) expectsCommands(now time.Duration) bool {
 	return r.inflight.gather.Want > 0 && now < r.inflight.gatherUntil
 }
 
-// completeRound records that a replication round has ended. p is the round's last batch. It is called before the
-// proposers are notified. A delay of the round has failed if the expected commands did not arrive, or if many others
-// arrived during the round. Both mean that clients are not waiting for acknowledgements before they send.
+// completeRound records the end of a replication round, whose last batch is p, and decides whether to delay the next
+// one. It runs before the proposers are notified. The previous delay counts as a failure if the expected commands did
+// not arrive, or if many others arrived during the round. Both mean that clients do not wait for acknowledgements.
 func (r *Replica) completeRound(p *pack) {
 	f, now, sync := &r.inflight, r.shard.now, r.shard.writes.sync.value()
 	f.pipeline.completed(now, p.started, sync)

@@ -27,7 +27,7 @@ type inflight struct {
 	rounds      int    // rounds whose last batch is in flight
 	pipeline    pipeline
 	gather      gather.Policy // delays the next round so that more commands can join it
-	gatherUntil time.Duration // when that wait ends, by the shard's clock
+	gatherUntil time.Duration // when that delay ends, on the shard's clock
 	added       int           // commands since the last round started
 	roundSize   int           // commands of the last round
 }

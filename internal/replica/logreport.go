@@ -26,7 +26,7 @@ type Remains struct {
 	Frozen bool `json:"frozen,omitempty"`
 	// DiskRestored means that the member's disk was restored from a snapshot. Waits is set, but the fields below are valid.
 	DiskRestored bool `json:"rolled_back,omitempty"`
-	// Emptied means that the snapshot predates the group's first entry, so the member never leads.
+	// Emptied means that the restored disk predates the group's first entry, so the member must not become leader.
 	Emptied bool `json:"emptied,omitempty"`
 
 	LastTerm  uint64   `json:"last_term,omitempty"` // of its last log entry

@@ -49,8 +49,8 @@ type pack struct {
 	bornTick    uint64
 	index, term uint64
 
-	window *BulkQueue // of its account, if the server has several
-	bulk   bool       // it counts against the window, not against bulkFreeBytes
+	window *BulkQueue // the queue of the replica's account; nil if the server has only one account
+	bulk   bool       // the batch counts against window instead of bulkFreeBytes
 
 	endsRound bool          // it is the last batch of its round
 	started   time.Duration // when that round started, by the shard's clock

@@ -29,7 +29,7 @@ type readQueue struct {
 
 // Read is a linearizable read that waits for its confirmation.
 type Read struct {
-	Key  string // in the form that ReadLeaseScope.Affects reports; empty for the whole state
+	Key  string // the key to read, in the form that ReadLeaseScope.Affects reports; empty to read the whole state
 	Done func(error)
 
 	// Brief says that Done only hands the read to a worker, and takes no lock of the state machine. Done may then run on

@@ -47,10 +47,10 @@ type readLeaseHolder struct {
 
 	revision  uint64           // ReadLeaseScope.Revision as of the last applied entry
 	epoch     uint64           // incremented when lease is replaced; grants from other epochs are invalid
-	granted   readLeaseRequest // a grant whose floor is not applied yet, if the floor is not 0
+	granted   readLeaseRequest // a grant that takes effect once its floor index is applied; none if the floor is 0
 	readTick  uint64
 	askedTick uint64
-	counted   bool // in ReadLeaseStats.Held
+	counted   bool // the lease is counted in ReadLeaseStats.Held
 }
 
 // ReadKey is ReadIndex for a read that may be limited to one key. With a read lease, it calls read.Done immediately

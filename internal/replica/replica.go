@@ -83,8 +83,8 @@ type Config struct {
 	// acknowledgements. See restored_disk.go.
 	DiskRestored bool
 
-	// Existed says that the group may have committed entries before the disk was restored. An empty log is then no
-	// evidence of an empty group; see Replica.Emptied.
+	// Existed says that the group may have committed entries before the disk was restored, so an empty log does not
+	// prove that the group is empty; see Replica.Emptied.
 	Existed bool
 
 	// Confirm reports whether the owner's authority agrees that these are the voters. A member that is rolled back, or
@@ -151,7 +151,7 @@ type Replica struct {
 	grantor readLeaseGrantor
 
 	dirty       bool
-	awaitsBulk  bool // it is in the queue of its shard's BulkQueue
+	awaitsBulk  bool // the replica is waiting for its turn in its account's BulkQueue
 	failed      error
 	ticks       uint64
 	unwritten   *wal.HardState // what Raft wants kept, if the log has not been given it

@@ -64,9 +64,9 @@ type Shard struct {
 	crowdedUntil atomic.Uint64 // tick; Run also reads it between turns
 	writes       writes
 	bulk         atomic.Pointer[BulkQueue] // nil while the server has one account
-	bulkWaiters  int                       // replicas of this shard in the window's queue
-	clock        func() time.Duration      // times rounds and fsyncs, also on the log's goroutine; stands still without Run
-	now          time.Duration             // by clock, when the turn began
+	bulkWaiters  int                       // the number of this shard's replicas that are waiting in bulk
+	clock        func() time.Duration      // times rounds and fsyncs; the log's goroutine calls it too; it advances only under Run
+	now          time.Duration             // the value of clock when the current turn began
 
 	ended chan struct{} // closed when the owner has closed everything
 }

@@ -26,16 +26,16 @@ const (
 	positionOverhead = 128
 )
 
-// AuxiliaryBytes returns the size of the auxiliary state. Any goroutine may call it, and the other exported methods
-// in this file.
+// AuxiliaryBytes returns the size of the state that the stream keeps besides its messages: message ids, leases,
+// schedules, consumers and source positions. The exported methods in this file are safe for concurrent use.
 func (s *Stream) AuxiliaryBytes() int64 {
 	return s.dedup.bytes.Load() + int64(s.leases.Len())*leaseOverhead + s.schedules.bytes.Load() +
 		s.sizes.consumers.Load() + s.sizes.positions.Load()
 }
 
-// AuxiliaryGrowth estimates how much a command adds to AuxiliaryBytes. A record that exists already adds nothing, so a
-// full account can still acknowledge a duplicate, replace a schedule or look up a consumer by creating it again. cfg is
-// the newest configuration, which the stream may not have applied yet.
+// AuxiliaryGrowth estimates how much a command adds to AuxiliaryBytes. A record that already exists adds nothing, so an
+// account that is over its quota can still resend a duplicate, replace a schedule or repeat the creation of a consumer.
+// cfg is the newest configuration, which the stream may not have applied yet.
 func (s *Stream) AuxiliaryGrowth(p *Proposal, cfg *api.StreamConfig) (bytes int64) {
 	if len(p.Encoded) == 0 {
 		return s.messageGrowth(Message{p.Subject, p.Header, nil}, cfg)

@@ -108,7 +108,7 @@ func (a *apply) applyBatch(kind Kind, parts []publishParts, r *Result) error {
 func (a *apply) checkBatchMember(p *publish, r *Result) error {
 	a.prepare(p)
 	if p.bare {
-		p.header = withoutConditions(p.header) // p.parsed still has them.
+		p.header = withoutConditions(p.header) // p.parsed still has the conditions.
 	}
 	if r.Err = a.checkMessage(p); r.Err != nil {
 		return nil

@@ -79,7 +79,7 @@ type Configure struct {
 	// Leases is set from meta.FormatLeases on. Without it, the metadata and headers of kept TTLs and leases are plain data.
 	Leases bool `json:"leases,omitempty"`
 
-	// Jump is set from meta.FormatRestore on when a bucket stops being a mirror. Its revision advances by this much.
+	// Jump is added to the revision when a mirror is promoted to an ordinary bucket. It needs meta.FormatRestore.
 	Jump uint64 `json:"jump,omitempty"`
 }
 

@@ -23,9 +23,9 @@ const (
 // positionHeaders are the headers with which the server tells where a message is stored.
 var positionHeaders = []string{HdrStream, HdrSubject, HdrSequence, HdrTimeStamp, HdrLastSequence, "Nats-Num-Pending"}
 
-// AppendStored is header.AppendOpen for a message of the named stream to which the caller adds positionHeaders. In a
-// bucket it omits the message's own headers of those names. Clients take an entry's key and revision from them, so a
-// writer could otherwise pass its value off as another key's. Other streams keep them, as on nats-server.
+// AppendStored is like header.AppendOpen, for a stored message to which the caller will add positionHeaders. In a
+// bucket, it omits any such headers that the publisher has set. Clients take an entry's key and revision from them, so
+// a publisher could otherwise forge the value of another key. Other streams keep them, as on nats-server.
 func AppendStored(b []byte, stream string, block []byte) []byte {
 	if len(block) <= len(header.End) || !strings.HasPrefix(stream, "KV_") {
 		return header.AppendOpen(b, block)

@@ -6,15 +6,14 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// Promotes reports whether a configuration turns the stream from a mirror of a bucket into a bucket that accepts
-// writes. See Configure.Jump.
+// Promotes reports whether the configuration next turns a bucket's mirror into an ordinary bucket; see Configure.Jump.
 func (s *Stream) Promotes(next *api.StreamConfig) bool {
 	current := s.Config()
 	return current != nil && current.Mirror != nil && next.Mirror == nil && strings.HasPrefix(next.Name, "KV_")
 }
 
-// jump advances the revision of a mirror that c promotes. It runs in the log entry that allows writes, so no write can
-// get a revision that the origin may have issued.
+// jump advances the revision of a mirror that c promotes. It is applied in the same log entry that makes the bucket
+// writable, so no write can get a revision that the origin may have issued.
 func (a *apply) jump(c *Configure) error {
 	if c.Jump == 0 || a.set == nil || a.set.Config.Mirror == nil {
 		return nil

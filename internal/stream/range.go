@@ -13,8 +13,8 @@ import (
 type KeyRange struct {
 	Filters     []string
 	After       string
-	Values      bool // otherwise a message may have only its subject, sequence and time
-	Expected    int  // the number of keys that the caller will probably look at; it only sizes the read-ahead
+	Values      bool // if false, messages may have only their subject, sequence and time
+	Expected    int  // an estimate of the keys that the caller will read; it only sizes the read-ahead
 	ExaminedMax int  // bounds the work, including the deleted keys that are skipped
 }
 

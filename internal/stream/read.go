@@ -163,8 +163,8 @@ func timeOf(nanos int64) time.Time {
 // Details is what an information request may ask for besides the state.
 type Details struct {
 	SubjectsFilter string   // list subjects that match, with their numbers of messages
-	Readable       []string // if not nil, the filter list of the part of SubjectsFilter that may be listed
-	Offset, Limit  int      // of the subjects
+	Readable       []string // if not nil, list only the subjects that also match this filter list
+	Offset, Limit  int      // select a page of the subjects
 	Deleted        bool     // list the sequences of interior gaps
 }
 

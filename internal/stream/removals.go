@@ -11,7 +11,7 @@ import (
 // removalSpansMax bounds the size of one event. A larger removal becomes several.
 const removalSpansMax = 1024
 
-// Removals returns the log of messages that were recently removed from this replica. Read it only inside View.
+// Removals returns the log of messages that were recently removed from this replica. Use it only inside View.
 func (s *Stream) Removals() *consumer.RemovalLog { return &s.removals }
 
 // logRemovals starts to collect the messages that a command removes, for consumers that ask for removal events. The

@@ -22,11 +22,11 @@ type job struct {
 	bytes int
 }
 
-// Queue runs work that a connection or a shard must not wait for. It starts workers on demand, up to a limit, and keeps
-// them.
+// Queue is a bounded job queue for work that must not block a connection's reader or a shard. It starts workers on
+// demand, up to a limit. Idle workers stay until the account is released.
 type Queue struct {
 	registry *Registry
-	limit    int // of workers that are not paused
+	limit    int // the maximum number of workers, not counting paused ones
 
 	mu                    sync.Mutex
 	wake                  sync.Cond
@@ -40,7 +40,7 @@ type queueState uint8
 
 const (
 	open     queueState = iota
-	draining            // jobs still run, but an idle worker ends
+	draining            // jobs still run, but idle workers exit
 	closed              // no job runs
 )
 
@@ -57,7 +57,8 @@ func (q *Queue) end(to queueState) {
 	q.wake.Broadcast()
 }
 
-// Do queues a job that holds that many bytes, and reports whether there was room.
+// Do queues a job, and reports whether the queue had room for it. bytes is the memory that the job holds while it
+// waits.
 func (q *Queue) Do(bytes int, run func(*broker.Batch)) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -91,8 +92,8 @@ func (q *Queue) callWorker() {
 
 func (q *Queue) allowed() int { return q.limit + min(q.paused, jobsPausedMax) }
 
-// Pause lets a job wait for a slow client, and reports whether it may continue. Another worker takes its place
-// meanwhile.
+// Pause blocks the calling job for d while it waits for a slow client, and lets another worker run in its place. It
+// returns false if the server is shutting down.
 func (q *Queue) Pause(d time.Duration) bool {
 	q.mu.Lock()
 	if q.paused++; q.head < len(q.queue) {

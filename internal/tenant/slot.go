@@ -1,9 +1,10 @@
 package tenant
 
-// Slot gives each account one value of a type that belongs to another package, such as a scheduler. A Slot must not be
-// copied after its first use.
+// Slot lets another package attach one value, such as a scheduler, to each account. A Slot must not be copied after its
+// first use.
 type Slot[T any] struct {
-	// New creates an account's value on first use. It must not use a Slot of that account.
+	// New creates an account's value on first use. It runs with the account locked, so it must not use any Slot of that
+	// account.
 	New func(*Account) T
 	// Release, if set, is called once when the account is released.
 	Release func(T)

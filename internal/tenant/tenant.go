@@ -1,6 +1,7 @@
-// Package tenant holds what one account may use of a server: its queues, its workers and its shares of the server-wide
-// pools. No account can fill another's queue, occupy its workers or take its minimum share (ADR 29). Other packages keep
-// their per-account state in a Slot, so that one call releases all of it.
+// Package tenant isolates accounts from each other on a server. It owns each account's job queues, workers and shares
+// of the server-wide resource pools, so that no account can fill another's queue, occupy its workers or take its
+// minimum share (ADR 29). Other packages keep their per-account state in a Slot, so that Registry.Release frees all of
+// it.
 package tenant
 
 import (
@@ -11,7 +12,7 @@ import (
 	"sync"
 )
 
-// What an account may hold of each pool if it is alone on the server. The numbers of batches match nats-server's.
+// These limits are the most that a single account can take from each pool. The batch counts match nats-server's.
 const (
 	AtomicBatchesMax = 1000
 	FastBatchesMax   = 50_000
@@ -34,19 +35,19 @@ type Account struct {
 
 	AtomicBatches Share // open atomic batches
 	FastBatches   Share // open fast batches
-	BatchBytes    Share // the buffered messages of both
-	PullBytes     Share // waiting pull requests, whatever max_waiting the consumers have
+	BatchBytes    Share // bytes buffered in atomic and fast batches
+	PullBytes     Share // bytes of waiting pull requests, regardless of the consumers' max_waiting
 
 	Backups          Share // backups and restores in progress
-	RestoreMessages  Share // bytes of large messages, from their declaration until they are applied
-	RestoreConsumers Share // bytes held until the restore ends, because consumers are created last
+	RestoreMessages  Share // bytes of large messages, from when the archive declares their size until they are applied
+	RestoreConsumers Share // bytes of consumer state, which a restore holds until it ends
 	RestorePieces    Share // bytes that are received and not yet unpacked
 
-	streams int // open calls of Registry.Acquire; guarded by Registry.mu
+	streams int // calls of Registry.Acquire that are not done yet; guarded by Registry.mu
 
 	mu       sync.Mutex
 	slots    map[any]any // by *Slot
-	cleanups []func()    // of the values in slots
+	cleanups []func()    // the Release calls for the values in slots
 	released bool
 }
 
@@ -89,14 +90,15 @@ func (r *Registry) Get(name string) *Account {
 	return r.getLocked(name)
 }
 
-// Lookup returns an account, or nil if it holds nothing.
+// Lookup returns an account, or nil if it was never used or has been released.
 func (r *Registry) Lookup(name string) *Account {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return r.accounts[name]
 }
 
-// Acquire is Get for a stream. The account cannot be released until the stream calls done, once.
+// Acquire is like Get, but keeps the account from being released until done is called, exactly once. Each stream holds
+// its account this way.
 func (r *Registry) Acquire(name string) (a *Account, done func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -133,8 +135,8 @@ func (r *Registry) All() []*Account {
 	return slices.Collect(maps.Values(r.accounts))
 }
 
-// Release forgets an account and ends its workers, unless it has a stream or a backup in progress. A caller that still
-// holds the account can finish its work.
+// Release removes an account and stops its workers, unless it has a stream or a backup in progress. Callers that still
+// hold the Account can finish their work.
 func (r *Registry) Release(a *Account) {
 	r.mu.Lock()
 	unused := r.accounts[a.Name] == a && a.streams == 0 && a.Backups.Held() == 0

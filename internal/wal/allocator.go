@@ -9,8 +9,8 @@ import (
 	"github.com/cleatkv/cleat/internal/planted"
 )
 
-// allocator creates, seals and deletes segments. Once the log is open it is the only code that changes the directory.
-// Jobs run one at a time, in order, on one goroutine; in a stepped log, at the end of the step that queued them.
+// allocator creates, seals and deletes segments. Once the log is open, no other code changes the directory. Its jobs
+// run one at a time and in order on one goroutine. In a stepped log, they run at the end of the step that queued them.
 type allocator struct {
 	l *Log
 
@@ -32,7 +32,7 @@ func (a *allocator) later(job func() error) {
 func (a *allocator) runJobs(jobs []func() error) {
 	for _, job := range jobs {
 		if a.l.Err() != nil {
-			a.l.files.attempted() // Nothing is written any more, so the writer must not wait for a segment.
+			a.l.files.attempted() // The log has failed, so release a writer that is waiting for a segment.
 			return
 		}
 		if err := job(); err != nil {
@@ -71,7 +71,7 @@ func (a *allocator) segmentSize(previous int64) int64 {
 	return min(most, max(2*previous, segmentBytesFirst)) / sectorSize * sectorSize
 }
 
-// segmentBytesOn is the size that segments grow to on a disk of the given size.
+// segmentBytesOn returns the maximum segment size for a disk of the given size.
 func (l *Log) segmentBytesOn(diskBytes uint64) int64 {
 	return min(l.o.SegmentBytes, max(int64(diskBytes/segmentShare), segmentBytesLeast))
 }
@@ -105,9 +105,9 @@ func (a *allocator) request() {
 	}
 }
 
-// createSpare creates the successor of the active segment, and replaces one that is too small for the waiting batch. The
-// writer cannot advance meanwhile, because it advances only by taking the spare. Lack of space is not an error: the
-// writer still has the rest of its segment; see NoSpace.
+// createSpare creates the segment that will follow the active one. If a spare exists but is too small for the waiting
+// batch, it is replaced. The active segment cannot change meanwhile, because the writer switches only by taking the
+// spare. A full disk is not an error here, because the writer can still use the rest of its segment; see NoSpace.
 func (a *allocator) createSpare() error {
 	f := &a.l.files
 	f.Lock()
@@ -124,7 +124,7 @@ func (a *allocator) createSpare() error {
 		spare, err = a.createFitting(active.number+1, max(a.segmentSize(active.size), least), max(least, segmentBytesLeast))
 	}
 	if err != nil && !vfs.IsNoSpaceError(err) {
-		_ = a.l.fail(err) // Before the writer wakes up.
+		_ = a.l.fail(err) // Fail the log before the writer wakes up.
 		err = nil
 	}
 	f.Lock()

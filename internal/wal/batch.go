@@ -128,7 +128,7 @@ const (
 
 	// Only the relocation of a damaged group writes these; see AllowLossRows.
 	rowLost  // the row's entries are lost, so the batch has no heads or payloads for them
-	rowDoubt // with rowReset: the group may have lost more than its rows say
+	rowDoubt // only with rowReset: the group may have lost more entries than its rows record
 )
 
 func (r *row) last() uint64 { return r.first + r.count - 1 }

@@ -1,13 +1,13 @@
 package wal
 
-// Bounds answers Raft's look-ups of a group's first index, last index and recent terms, of which one put causes about
-// fifty. It takes a lock only after the group has changed. It is not safe for concurrent use.
+// Bounds caches a group's first index, last index and latest term, because Raft asks for them about fifty times per
+// put. It takes a lock only after the group has changed. It is not safe for concurrent use.
 type Bounds struct {
 	l  *Log
 	id GroupID
 
 	g                 *group // nil if the log does not have the group
-	version, rewrites uint64 // of g when the fields below were read
+	version, rewrites uint64 // g's counters when the fields below were cached
 	first, last       uint64
 	termFrom, term    uint64 // the entries from termFrom to last have this term
 }
@@ -23,7 +23,7 @@ func (b *Bounds) Range() (first, last uint64) {
 	return b.first, b.last
 }
 
-// Term is Log.Term.
+// Term is like Log.Term, but answers from the cache if it can.
 func (b *Bounds) Term(index uint64) (uint64, error) {
 	if first, last := b.Range(); b.g != nil && max(first-1, b.termFrom) <= index && index <= last {
 		return b.term, nil
@@ -48,7 +48,8 @@ func (b *Bounds) read(g *group) bool {
 	if g.removed {
 		return false
 	}
-	// Terms never decrease, so as long as entries were only appended, an equal last term extends the known range.
+	// Terms never decrease. If entries were only appended and the last term is unchanged, the cached range still has
+	// that term and now ends at the new last index. Otherwise start a new range.
 	if term := g.termLocked(g.last); b.g == nil || term != b.term || g.rewrites != b.rewrites {
 		b.termFrom, b.term = g.last, term
 	}

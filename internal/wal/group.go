@@ -26,7 +26,7 @@ type group struct {
 	// tail caches the last len(tail) entries, up to last. Entries that are not written yet are
 	// always in it.
 	tail      []Entry
-	tailBytes int // of its payloads
+	tailBytes int // the size of the payloads in tail
 
 	// dirty is set while start or hard differ from the group's last row.
 	dirty   bool
@@ -40,10 +40,11 @@ type group struct {
 	damaged bool
 	doubt   *DamageError
 
-	// doubtSegment is the segment with the row that records doubt, or 0.
+	// doubtSegment is the segment that holds the group's rowDoubt row, or 0.
 	doubtSegment uint64
 
-	// rewrites counts the updates that replaced entries. moving is set while a relocation is queued.
+	// rewrites counts the updates that replaced existing entries. moving is set while a relocation of the group is
+	// queued.
 	rewrites uint64
 	moving   bool
 
@@ -89,8 +90,8 @@ type op struct {
 	run     *run // nil without entries
 	entries []Entry
 
-	// Set when the batch is encoded: the row, and where the run's heads and payloads are in those of
-	// the batch. An op with rowLost comes with the row's range and fold.
+	// The fields below are set when the batch is encoded: the directory row, and the position of the run's heads and
+	// payloads within the batch. For an op with rowLost, the caller supplies the row's range and fold.
 	row                                    row
 	headAt, headLen, payloadAt, payloadLen uint32
 }
@@ -114,7 +115,7 @@ func (g *group) push(entries []Entry) *run {
 	return r
 }
 
-// dropAll drops all entries, and any doubt about them.
+// dropAll drops all entries, and clears the record that some may have been lost.
 func (g *group) dropAll() {
 	g.runs, g.tail, g.doubt, g.doubtSegment = nil, nil, nil, 0
 	g.tailBytes = 0
@@ -191,11 +192,12 @@ func payloadBytes(entries []Entry) (bytes int) {
 	return bytes
 }
 
-// consumedBytesKept is how much of a group's log stays cached although it is consumed: replicas compare their last
-// entries, and a new leader may have to send them.
+// consumedBytesKept is how many bytes of a group's consumed entries stay cached (see Update.Consumed), because replicas
+// compare their last entries, and a new leader may have to send them.
 const consumedBytesKept = 512 << 10
 
-// consumed forgets the cached entries up to index, but for the newest ones.
+// consumed evicts the entries up to index from the cache, except the newest consumedBytesKept and those not yet on
+// disk.
 func (g *group) consumed(index uint64) {
 	if g.tailBytes <= consumedBytesKept {
 		return
@@ -208,7 +210,7 @@ func (g *group) consumed(index uint64) {
 	g.dropTail(n)
 }
 
-// written returns the last index up to index that is on disk.
+// written returns the highest index that is on disk, but at most index.
 func (g *group) written(index uint64) uint64 {
 	limit := min(index, g.last)
 	for n := len(g.runs); n > 0 && g.runs[n-1].at.segment == 0; n-- {

@@ -267,7 +267,8 @@ func (l *Log) keepCached(g *group, entries []Entry) (bytes int64) {
 // entryOverhead is about what an entry costs in memory besides its payload.
 const entryOverhead = 64
 
-// cachedUpdatesMax bounds the order of eviction itself, which also lists entries that have left the cache otherwise.
+// cachedUpdatesMax bounds the length of the cache's eviction queue. The byte limit does not bound it, because the queue
+// still lists updates whose entries have already left the cache.
 const cachedUpdatesMax = 32 << 10
 
 // trimCache forgets the oldest cached entries that are on disk, down to the bound.
@@ -351,7 +352,7 @@ func (l *Log) NoSpace() bool {
 	return l.files.noRoom != nil
 }
 
-// LookForSpace retries the creation of the next segment, if NoSpace. An idle log does not retry by itself.
+// LookForSpace tries again to create the next segment if the disk was full. An idle log does not retry by itself.
 func (l *Log) LookForSpace() {
 	l.files.Lock()
 	defer l.files.Unlock()

@@ -27,8 +27,8 @@ type reclaimer struct {
 	space    atomic.Pointer[space]
 }
 
-// oldest is the first segment that the group needs, 0 if it has none yet. A group in doubt needs all
-// until its doubt is recorded in a row. The caller holds g.mu.
+// oldest returns the first segment that the group needs, or 0 if it needs none yet. A group that may have lost entries
+// needs all segments from first on, until a rowDoubt row records that. The caller holds g.mu.
 func (g *group) oldest(first uint64) uint64 {
 	if g.doubt != nil {
 		return max(first, g.doubtSegment)

@@ -9,14 +9,16 @@ import (
 )
 
 // Segments are deleted oldest first, so one group that needs an old segment keeps all later ones on disk. Relocation
-// ends that: it writes the group's whole log again at the head, in one batch whose first row resets the group. It needs
-// nothing from the group's owner, so it also covers uncommitted entries and replicas that are out of service.
+// frees them by rewriting the group's whole log at the head, in one batch whose first row resets the group. It does not
+// involve the group's replica, so it also works for uncommitted entries and for replicas that are out of service.
 const (
-	// segmentsPinned is how many segments a small group may hold back. Each pass relocates a quarter of a segment.
+	// segmentsPinned is how many segments a small group may keep on disk before it is relocated. One pass relocates
+	// small groups up to a total of a quarter of a segment.
 	segmentsPinned = 4
 
-	// Any other group is relocated once it is stale, and that frees relocateGain times the bytes that it writes. This
-	// bounds write amplification, and leaves the owner time to compact instead. In a crowded log, half the gain is enough.
+	// A larger group is relocated once its entries are stale and relocation frees relocateGain times the bytes that it
+	// writes. This bounds write amplification, and gives the replica time to compact its log instead. If the log is
+	// short of space (see Crowded), half that gain is enough.
 	relocateGain = 4
 
 	// relocateBytesMax bounds the log of a group that can be relocated, because it passes through memory as one batch.
@@ -28,7 +30,7 @@ type pinner struct {
 	g      *group
 	oldest uint64
 	bytes  int64
-	small  bool // it is intact, and within the budget of a pass
+	small  bool // it is undamaged, and fits into the byte budget of one pass
 	stays  bool // it cannot be relocated now
 }
 
@@ -36,7 +38,7 @@ type pinner struct {
 // cannot read.
 func (l *Log) AllowLossRows() { l.reclaimer.lossRows.Store(true) }
 
-// relocate moves groups that hold back many segments to the head of the log.
+// relocate moves the groups that keep many old segments on disk to the head of the log.
 func (r *reclaimer) relocate(space *space) {
 	w := &r.l.w
 	left := space.segment / 4
@@ -51,7 +53,8 @@ func (r *reclaimer) relocate(space *space) {
 	if planted.LogPinned.On() {
 		return
 	}
-	// One batch at a time, so that other groups' writes pass in between. Without room the writer would wait for ever.
+	// Move at most one batch per pass, so that other groups' writes are not delayed. Move nothing that the disk has no
+	// room for, because the writer would then wait for space forever.
 	moved := int64(0)
 	for _, p := range r.worthMoving(rest, space) {
 		if moved >= r.l.o.BatchBytes || moved+p.bytes+space.segment > space.free || !r.move(p.g) {
@@ -102,10 +105,11 @@ func (r *reclaimer) worthMoving(all []pinner, space *space) []pinner {
 	return nil
 }
 
-// runOverhead is about what a run costs in a batch besides its heads and payloads: its row, and the row's copy.
+// runOverhead estimates the bytes that a run takes in a batch besides its heads and payloads: its directory row, and
+// the copy of that row in the next batch.
 const runOverhead = 64
 
-// size is about how many bytes the relocation of the group writes. The caller holds g.mu.
+// size estimates how many bytes a relocation of the group would write. The caller holds g.mu.
 func (g *group) size() (n int64) {
 	for _, r := range g.runs {
 		n += int64(r.payloadLen) + int64(r.headLen) + runOverhead
@@ -113,8 +117,8 @@ func (g *group) size() (n int64) {
 	return n
 }
 
-// move queues the whole log of g again, and reports whether it did. The runs keep their old places until the batch is
-// durable, so readers are not affected.
+// move queues a rewrite of g's whole log, and reports whether it could. The runs keep their old locations until the
+// batch is durable, so readers are not affected.
 func (r *reclaimer) move(g *group) bool {
 	g.mu.Lock()
 	lo, hi, rewrites := g.start.Index+1, g.last+1, g.rewrites
@@ -168,7 +172,7 @@ func (r *reclaimer) move(g *group) bool {
 	return true
 }
 
-// relocatedLoss describes a loss whose original place has been deleted.
+// relocatedLoss describes lost entries of a relocated group. The segment in which they were damaged may be deleted.
 func relocatedLoss(segment uint64) *lostRun {
 	return &lostRun{file: segmentName(segment), reason: "it records damage in an earlier segment"}
 }

@@ -2,7 +2,8 @@ package wal
 
 import "math"
 
-// Entries become stale once the log after them takes a sixth of the space that it has, within these numbers of segments.
+// Entries become stale once the newer segments take 1/staleShare of the space available to the log. That amount is
+// clamped to between staleSegmentsMin and staleSegmentsMax segments.
 const (
 	staleShare       = 6
 	staleSegmentsMin = segmentsPinned + 1
@@ -11,16 +12,16 @@ const (
 	crowdedShare = 3 // see Crowded
 )
 
-// space is what the log takes of its disk.
+// space is a measurement of the log's disk usage.
 type space struct {
 	used, free int64
-	segment    int64  // the size of a full-grown segment
+	segment    int64  // the maximum segment size on this disk
 	staleBelow uint64 // entries in segments before this one are stale
 }
 
 func (s *space) crowded() bool { return s.used > (s.used+s.free)/crowdedShare }
 
-// measure looks at the disk and publishes the result for Stale and Crowded. Only the writer calls it.
+// measure reads the disk usage, and publishes the result for Stale and Crowded. Only the writer calls it.
 func (r *reclaimer) measure() *space {
 	w, f := &r.l.w, &r.l.files
 	s := &space{

@@ -262,9 +262,9 @@ type LeafConnectJSON struct {
 	RemoteAccount string   `json:"remote_account,omitempty"` // the account on the dialing server
 	Protocol      int      `json:"protocol,omitempty"`
 	Lang          string   `json:"lang,omitempty"`              // only clients send it, so it reveals a client on the wrong port
-	Gateway       string   `json:"gateway,omitempty"`           // likewise
+	Gateway       string   `json:"gateway,omitempty"`           // only gateways send it, so it reveals a gateway on the wrong port
 	Compression   string   `json:"compress_mode,omitempty"`     // only nats-server sends it
-	ChecksKeys    bool     `json:"cleat_checks_keys,omitempty"` // it applies its permissions to the keys in $JS.API.CLEAT requests
+	ChecksKeys    bool     `json:"cleat_checks_keys,omitempty"` // the sender authorizes the keys in its users' $JS.API.CLEAT requests
 }
 
 // ackPrefix begins the reply subject of a message that a consumer delivers.

@@ -185,9 +185,9 @@ func (c *conn) admit(connect *wire.LeafConnectJSON) {
 	c.takeOver(connect.ServerID)
 }
 
-// checksKeys reports whether a remote server checks the keys in its users' requests for cleat's extensions. Release 0.3
-// does but does not say so. It differs from earlier releases by its protocol, and from nats-server by not negotiating
-// compression.
+// checksKeys reports whether a remote server authorizes the keys in its users' $JS.API.CLEAT requests. cleat 0.3 does
+// so without declaring it. It is recognized by its protocol level, which earlier releases lack, and by not negotiating
+// compression, which nats-server does.
 func checksKeys(declared bool, version string, protocol int, compression string) bool {
 	return declared || version == "2.15.0" && protocol == tracingProtocol && compression == ""
 }

@@ -103,7 +103,7 @@ func (c *conn) Forward(a *broker.Account, to string, m *broker.Msg, _ bool, queu
 		reply = wire.JoinDelivered(reply, m.Subject)
 	}
 	hdr := m.Header
-	if v := c.perms.sendKeys.Admit(subj, hdr, m.Data); v.Decided && !v.Refused { // Passes has refused the others.
+	if v := c.perms.sendKeys.Admit(subj, hdr, m.Data); v.Decided && !v.Refused { // Passes has dropped refused messages.
 		hdr = v.Header
 	}
 	if !c.headers {

@@ -36,7 +36,8 @@ type permissions struct {
 	localSend, localReceive *filter           // see localSubjects
 	user                    *auth.Permissions // of an inbound connection's user; nil if unrestricted or outbound
 
-	// What send and receive mean for requests that read or write keys under other subjects.
+	// sendKeys and receiveKeys apply the send and receive permissions to the keys that a JetStream request accesses,
+	// because the request's own subject does not name them.
 	sendKeys, receiveKeys authz.Link
 
 	mu   sync.Mutex
@@ -219,7 +220,7 @@ func userFilters(p *auth.Permissions) (publish, subscribe filter) {
 		publish.allow = []string{}
 	}
 	subscribe = filter{allow: withoutQueueRules(r.Subscribe.Allow), deny: withoutQueueRules(r.Subscribe.Deny)}
-	if r.Grants != nil { // No list of subjects expresses grants, so this server checks each message.
+	if r.Grants != nil { // Grants cannot be sent as a list of subjects, so this server checks each message.
 		if subscribe.allow = nil; publish.allow != nil {
 			publish.allow = append(slices.Clip(publish.allow), "$JS.>", kv.AllBuckets)
 		}

@@ -12,7 +12,7 @@ import (
 //	sender: | ownerMark | name 8 | conn 8 | JSON |
 const ownerMark = 0
 
-// withOwner adds the connection to the encoded sender of a write, if the gateway accepts that.
+// withOwner prefixes the encoded sender of a write with the sender's connection, if the gateway supports that.
 func (r *relay) withOwner(sender []byte, m *broker.Msg, gateway uint64) []byte {
 	if m.Client == nil || strings.HasPrefix(m.Subject, apiPrefix) || r.routes.cluster.Told(gateway, takesOwners) == nil {
 		return sender
@@ -21,7 +21,7 @@ func (r *relay) withOwner(sender []byte, m *broker.Msg, gateway uint64) []byte {
 	return append(broker.Owner{Name: name, Conn: conn}.Append([]byte{ownerMark}), sender...)
 }
 
-// standIn reverses withOwner and senderCache.encode.
+// standIn decodes the result of withOwner, and returns a client that represents the remote sender.
 func (g *gateway) standIn(sender []byte) (*broker.Client, error) {
 	if len(sender) == 0 || sender[0] != ownerMark {
 		return g.senders.client(g.broker, sender)

@@ -153,8 +153,9 @@ func (r *relay) subscribe(s service, on bool) {
 	}
 }
 
-// take forwards a message once it is known whether anything else took it. "No responders" promises that a publish had
-// no effect, so the gateway must not send it for one of several copies, such as those of overlapping imports.
+// take forwards a message to the gateway after routing has shown whether the message has other recipients. "No
+// responders" promises that a publish had no effect, so the gateway may send it only if it is the sole recipient.
+// Overlapping imports, for example, can produce several copies of one message.
 func (r *relay) take(s service, m broker.Msg) {
 	m.Out.AfterRouting(func(sole bool) { r.forward(s, &m, sole) })
 }

@@ -58,7 +58,7 @@ type addresses struct {
 	kind  peer.Kind
 	own   []string
 	known map[uint64][]string // of the other servers
-	lost  map[uint64][]string // of the servers that are unreachable now; nil for leaves
+	lost  map[uint64][]string // the last known URLs of unreachable servers; nil for leaf URLs
 	heard func([]string)      // called when known changes
 }
 
@@ -145,8 +145,8 @@ func (r *Routes) AdvertiseLeaves(urls []string, heard func([]string)) {
 // lostMax bounds the number of unreachable servers whose URLs are remembered.
 const lostMax = 64
 
-// SetIsolated says whether this server is cut off from the majority. While it is, it also advertises the servers that
-// it cannot reach. Clients forget a URL that is no longer advertised, and would have nowhere to go.
+// SetIsolated records whether this server is cut off from the majority. An isolated server keeps advertising the
+// servers that it cannot reach, because clients forget a URL that is no longer advertised and could then not fail over.
 func (r *Routes) SetIsolated(isolated bool) {
 	r.mu.Lock()
 	r.isolated = isolated

@@ -8,8 +8,8 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Acks collects the acknowledgements of all streams during a turn of a shard, so that each connection is flushed once.
-// Any goroutine may use it. The zero value is ready for use.
+// Acks collects the acknowledgements of all streams during one iteration of a shard's loop, so that each connection is
+// flushed only once. It is safe for concurrent use. The zero value is ready for use.
 type Acks struct {
 	mu   sync.Mutex
 	next *turn   // what Send will send; nil if nothing is queued
@@ -26,7 +26,7 @@ type turn struct {
 type ack struct {
 	account   *broker.Account
 	reply     string
-	end       int // of its body in buf, which begins at the previous ack's end
+	end       int // the end offset of its body in buf; the body starts at the previous ack's end
 	republish []*stream.Republished
 }
 
@@ -110,8 +110,8 @@ type heldAck struct {
 	republish []*stream.Republished
 }
 
-// heldAcks keeps a stream's acknowledgements back until its watchers have been notified of the writes. They cannot wait
-// in Acks, which any other shard may send at any time.
+// heldAcks delays a stream's acknowledgements until its watchers have been notified of the writes. They cannot wait in
+// Acks, because another shard may call Acks.Send at any time.
 type heldAcks struct {
 	sync.Mutex
 	waiting []heldAck

@@ -17,7 +17,8 @@ import (
 // that counter parse and store an equally long number.
 const incrementDigitsMax = 1024
 
-// errMarkerUnknown refuses an entry that gets would return as a value, while ranges and leases treat it as deleted.
+// errMarkerUnknown refuses a write with an unknown marker reason. Gets would return such an entry as a value, while
+// ranges and leases would treat it as deleted.
 var errMarkerUnknown = api.ErrKeysRequest.With(header.MarkerReason + " must be MaxAge, Purge or Remove, and a put cannot have it")
 
 // admit parses a message that was published to the stream, and checks its headers against the stream's configuration
@@ -35,11 +36,11 @@ func (g *Handler) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h 
 	if refused == nil && g.bucket {
 		m, refused = g.leases.admit(g, m, name, extended)
 	}
-	if refused == nil && len(h.Block) > 0 && cfg.Audits() { // After the forged headers were removed.
+	if refused == nil && len(h.Block) > 0 && cfg.Audits() { // Must follow the removal of forged headers.
 		refused = checkReadable(m.Header, len(m.Data))
 	}
 	if !same(m.Header, h.Block) {
-		h = stream.ParseHeader(m.Header) // The checks below must see the bytes that the state machine will.
+		h = stream.ParseHeader(m.Header) // The checks below must see the same bytes as the state machine.
 	}
 	if refused == nil && g.bucket && h.Marker == header.Unknown {
 		refused = errMarkerUnknown
@@ -60,8 +61,8 @@ func (g *Handler) admit(m *broker.Msg, cfg *api.StreamConfig) (_ *broker.Msg, h 
 	return withHeader(m, h.Block), h, refused
 }
 
-// withHeader returns a message with the given header block. It copies m if that has another block, so that other
-// subscribers receive it unmodified.
+// withHeader returns m with the given header block. It copies m if the block differs, so that other subscribers receive
+// the original.
 func withHeader(m *broker.Msg, block []byte) *broker.Msg {
 	if same(m.Header, block) {
 		return m

@@ -49,7 +49,7 @@ type atomicBatches struct {
 type atomicBatch struct {
 	body    batchBody
 	members uint64
-	held    int64 // of the account's BatchBytes
+	held    int64 // bytes taken from the account's BatchBytes
 	idle    *time.Timer
 	joining joined
 	bare    bool // some member was sent in parts

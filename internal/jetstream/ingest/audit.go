@@ -22,8 +22,8 @@ func (g *Handler) attribute(m *broker.Msg, cfg *api.StreamConfig) *broker.Msg {
 	return withHeader(m, stream.WithWriter(m.Header, writer))
 }
 
-// checkReadable refuses a header block that would hide the writer from readers. Clients discard a whole block if one
-// line is malformed, and take a message with a status and no data for one of the server's.
+// checkReadable refuses a header block that would hide the audit record from readers. Clients discard a whole block if
+// one line is malformed, and mistake an empty message with a Status header for a status reply from the server.
 func checkReadable(block []byte, dataBytes int) *api.Error {
 	if line := header.Malformed(block); line != nil {
 		return api.ErrStoreFailed.With(fmt.Sprintf("an audited stream needs well-formed headers, and %.40q is not NAME: VALUE", line))

@@ -146,7 +146,7 @@ type fastBatch struct {
 	duplicate bool   // the last stored message was a duplicate
 
 	waiting, inflight fastGroup
-	held              int64 // of the account's BatchBytes
+	held              int64 // bytes taken from the account's BatchBytes
 	seen              time.Time
 	idle              *time.Timer
 }

@@ -49,12 +49,12 @@ type Options struct {
 	Disabled func() bool
 }
 
-// Handler takes the publishes on the subjects of one stream. It runs on the publishers' goroutines, so its fields are
-// immutable or safe for concurrent use unless noted.
+// Handler receives the messages that are published to one stream. It runs on the publishers' goroutines, so its fields
+// are immutable or safe for concurrent use unless noted.
 type Handler struct {
 	opts   Options
 	stream *cluster.Stream
-	bucket bool // the stream's messages are keys
+	bucket bool // the stream is a KV bucket
 
 	// subs has one subscription for each subject of the configuration, in its order. Only Updated and Stop use it, and
 	// they are not called concurrently.
@@ -63,7 +63,7 @@ type Handler struct {
 	// transform is the stream's, or nil. The state machine applies it; admission uses it to find the stored subject.
 	transform atomic.Pointer[subject.Transform]
 
-	// writes counts the bytes that are proposed and not answered yet, and pauses publishers when they are too many.
+	// writes counts the bytes of proposals that have no result yet, and applies backpressure to publishers.
 	//
 	// Invariant: every Add is matched by one Finish in publishWaiter.Done.
 	writes broker.WorkQueue
@@ -74,7 +74,7 @@ type Handler struct {
 	leases  leaseGate
 }
 
-// New returns the handler of a stream. It subscribes in Updated.
+// New returns the handler of a stream. The handler receives no messages until Updated is called.
 func New(cs *cluster.Stream, o Options) *Handler {
 	g := &Handler{opts: o, stream: cs}
 	_, g.bucket = kv.BucketName(cs.Name())
@@ -158,7 +158,7 @@ func (g *Handler) publish(m *broker.Msg) {
 		g.fast.take(m, refused)
 		return
 	}
-	if len(h.BatchID) > 0 && cfg.AllowAtomicPublish { // Otherwise the stream refuses it.
+	if len(h.BatchID) > 0 && cfg.AllowAtomicPublish { // Without AllowAtomicPublish, the state machine refuses it.
 		g.batches.take(m, string(h.BatchID), refused)
 		return
 	}
@@ -180,7 +180,7 @@ func proposalOf(m *broker.Msg) *stream.Proposal {
 	return &stream.Proposal{Subject: m.Subject, Header: m.Header, Data: m.Data}
 }
 
-// refuse answers a publish that is not proposed.
+// refuse replies with an error to a publish that will not be proposed.
 func (g *Handler) refuse(m *broker.Msg, why *api.Error) {
 	tracedMessageOf(m).refused(g, why)
 	if m.Reply != "" && !g.stream.Config().NoAck {
@@ -204,7 +204,8 @@ type publishWaiter struct {
 
 var publishWaiters = sync.Pool{New: func() any { return new(publishWaiter) }}
 
-// Done queues the acknowledgement of a result for Acks.Send. It sends an error immediately.
+// Done queues the acknowledgement of a result, which Acks.Send publishes later. An error reply is published
+// immediately.
 func (w *publishWaiter) Done(result any, err error) {
 	h, reply, op := w.h, w.reply, w.op
 	batch, count, trace := w.batch, w.count, w.trace
@@ -226,7 +227,7 @@ func (w *publishWaiter) Done(result any, err error) {
 		p.Err = h.stream.Refusal(err)
 		h.opts.Ops.Done(op, opstats.FailureOf(p.Err))
 		if p.Err != nil && reply != "" {
-			// The caller may not be a shard, and then no Acks.Send follows.
+			// Errors can be reported outside a shard's loop, where no Acks.Send would follow.
 			h.opts.Account.Publish(nil, reply, "", nil, p.AppendJSON(nil))
 		}
 		return

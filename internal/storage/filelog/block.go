@@ -145,7 +145,7 @@ func (b *block) reopen(writable bool) error {
 	return nil
 }
 
-// syncing reports whether a write would have to wait now. b may be nil.
+// syncing reports whether b is locked for writing or an fsync, so that a write would block. b may be nil.
 func (b *block) syncing() bool {
 	if b == nil || !b.writing.TryLock() {
 		return b != nil

@@ -198,10 +198,10 @@ func (c *checkpoint) saveIndex() (x *indexFile, err error) {
 	return x, nil
 }
 
-// outgrown reports whether an index file should be rewritten. That is so if the engine has shrunk far below the file's
-// size, or if the deltas have reached a third of the size of the base. A byte of a delta takes many times longer to load
-// than one of the base, so beyond deltaBytesQuick an eighth is the limit. Growth of the auxiliary records counts as part of
-// the base, because a new base would only repeat those records.
+// outgrown reports whether an index file, which is a base followed by deltas, should be rewritten. That is the case if
+// the engine has shrunk far below the file's size, or if the deltas have reached a third of the base's size. Deltas
+// load many times more slowly than the base, so above deltaBytesQuick the limit is an eighth. Growth of the auxiliary
+// records counts as part of the base, because a rewrite would only repeat those records.
 func (c *checkpoint) outgrown(x *indexFile) bool {
 	if x.size > 4*(int64(c.v.State().Bytes)+c.v.AuxBytes())+garbageKeptMax {
 		return true

@@ -122,7 +122,7 @@ func (e *Engine) Garbage() (garbage, live int64) {
 	v := e.Borrow()
 	defer e.Return()
 	for kind := range blockKinds {
-		if g, l := e.usage(v, kind); kind != valueBlock || g > l { // Values are not compacted before that; see choosePaged.
+		if g, l := e.usage(v, kind); kind != valueBlock || g > l { // Value blocks wait until half is garbage; see choosePaged.
 			garbage, live = garbage+g, live+l
 		}
 	}

@@ -96,7 +96,7 @@ func (d *dir) discard(name string) {
 	d.owned.Lock()
 	defer d.owned.Unlock()
 	if !d.released {
-		_ = d.remove(name) // Otherwise the next open removes it.
+		_ = d.remove(name) // If this fails, the next open removes the file.
 	}
 }
 

@@ -50,7 +50,7 @@ type Engine struct {
 	dirty   atomic.Int64
 	closed  atomic.Bool
 	damage  atomic.Pointer[storage.CorruptError] // the first that a read met
-	unread  atomic.Pointer[error]                // see view.Err
+	unread  atomic.Pointer[error]                // the first read error of a page; see view.Err
 
 	// work is held by Checkpoint, Compact, snapshots, Verify and Close, each from begin to end.
 	// It guards what follows.
@@ -93,7 +93,7 @@ type tuning struct {
 
 	paging          func() bool // see WithPaging
 	pageBytes       int
-	pendingBytesMin int64 // less is not worth two more files
+	pendingBytesMin int64 // less than this is never spilled, because pages need two more files
 	pendingBytesMax int64
 }
 
@@ -124,8 +124,8 @@ type view struct {
 	blocks  []*block // by ascending number
 	version uint64   // counts the changes of state
 
-	pending int64                  // memory of the changes that wait for a spill; see page.go
-	unread  *atomic.Pointer[error] // see Err
+	pending int64                  // bytes of retained records in memory that are not spilled yet; see page.go
+	unread  *atomic.Pointer[error] // points to Engine.unread
 
 	headersOnly bool // see storage.HeaderReader; never of a published view
 }
@@ -320,8 +320,8 @@ func (e *Engine) Close() error {
 	return nil
 }
 
-// blockBytes is the size at which a block is full: the more there is of its kind, the larger, so that both the files
-// and the wasted space stay few.
+// blockBytes returns the size at which a block of the given kind is full. It grows with the total size of that kind,
+// which keeps both the number of files and the wasted space low.
 func (e *Engine) blockBytes(v *view, kind blockKind) int64 {
 	total := int64(0)
 	for _, b := range v.blocks {

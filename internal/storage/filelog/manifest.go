@@ -51,7 +51,8 @@ type manifestBlock struct {
 	kind   blockKind
 }
 
-// matches reports whether the index has as many live bytes in the block as the manifest says. It knows only of messages.
+// matches reports whether the index and the manifest agree on the block's live bytes. The index counts only messages,
+// so other kinds of block always match.
 func (b *manifestBlock) matches(live int64) bool { return b.kind != messageBlock || b.live == live }
 
 // place is a record's place on disk.

@@ -39,7 +39,7 @@ const (
 
 func pageable(key string) bool { return strings.HasPrefix(key, storage.AuxRetained) }
 
-// overlapsPages reports whether pageable keys can have the prefix.
+// overlapsPages reports whether a key with the given prefix can be stored in a page.
 func overlapsPages(prefix string) bool {
 	return pageable(prefix) || strings.HasPrefix(storage.AuxRetained, prefix)
 }
@@ -147,7 +147,7 @@ func (v *view) scanPages(from string, fn func(key, ref []byte) bool) error {
 	}
 }
 
-// refOf returns the reference that the pages have for a key, or nil.
+// refOf returns the encoded reference (see above) that a key has in its page, or nil if no page has the key.
 func (v *view) refOf(key string) (found []byte, err error) {
 	err = v.scanPages(key, func(k, ref []byte) bool {
 		if string(k) == key {
@@ -190,7 +190,7 @@ func (v *view) AuxFrom(prefix, from string, fn func(string, []byte) bool) {
 	}
 }
 
-// mergeAux is AuxFrom over the index and the pages.
+// mergeAux implements AuxFrom by merging the pending changes in the index with the pages.
 func (v *view) mergeAux(prefix, from string, fn func(string, []byte) bool) (err error) {
 	more, next := true, from // The index has no record in [from, next).
 	pendingUpTo := func(limit string) (found bool) {
@@ -227,7 +227,7 @@ func (v *view) mergeAux(prefix, from string, fn func(string, []byte) bool) (err 
 	return firstOf(err, failed)
 }
 
-// check reports whether err is nil, and otherwise keeps it for Err.
+// check records the first read error for Err, and reports whether err is nil.
 func (v *view) check(err error) bool {
 	if err != nil {
 		v.unread.CompareAndSwap(nil, new(err))

@@ -8,15 +8,15 @@ import (
 	"github.com/cleatkv/cleat/internal/storage/index"
 )
 
-// lapCalls is how many calls of Compact pass between two laps. A lap frees the memory of an idle engine, and the disk
-// space of values that have tombstones.
+// lapCalls is the number of calls of Compact between two laps. A lap spills all pending changes (see spill.go), which
+// frees the memory of an idle engine and the disk space of deleted values.
 const lapCalls = 8
 
-// pageUpkeep is the background work on paged records. Engine.work guards it.
+// pageUpkeep is the state of the background compaction of paged records. Engine.work guards it.
 type pageUpkeep struct {
 	calls     int
-	laps      int  // how often the sweep has yet to reach its end
-	evacuated bool // values were moved back to the index, and their block waits for a lap
+	laps      int  // how many more times the spill cursor must reach the last key
+	evacuated bool // values were moved back to the index; their block is freed after a lap
 	victim    *compaction
 }
 
@@ -52,7 +52,8 @@ func (e *Engine) compactPaged() (more bool, err error) {
 	return true, nil
 }
 
-// rearrange commits a change of the layout alone. fn must leave the transaction consistent even if it fails.
+// rearrange runs fn in a transaction that moves records without changing the engine's contents. The transaction is
+// committed even if fn fails, so fn must always leave it consistent.
 func (e *Engine) rearrange(fn func(*tx) error) error {
 	t := e.begin()
 	err := fn(t)
@@ -81,7 +82,7 @@ func (e *Engine) planLap() {
 	}
 }
 
-// usage sums the blocks of one kind that stay after the next checkpoint. e.change is held.
+// usage sums the garbage and live bytes in the non-empty blocks of one kind. The caller holds e.change.
 func (e *Engine) usage(v *view, kind blockKind) (garbage, live int64) {
 	for _, b := range v.blocks {
 		if b.kind == kind && !e.empty(b) {
@@ -91,8 +92,9 @@ func (e *Engine) usage(v *view, kind blockKind) (garbage, live int64) {
 	return garbage, live
 }
 
-// choosePaged returns the emptiest block of a kind that is more than half garbage, or nil. It looks at the kind as a
-// whole, because the oldest block of values is about to empty by itself.
+// choosePaged returns the page or value block to compact next, or nil. It picks the emptiest block, but only if more
+// than half of all bytes of that kind are garbage. Values expire in the order of writing, so a single half-empty block
+// usually becomes empty without compaction.
 func (e *Engine) choosePaged() *compaction {
 	e.change.Lock()
 	defer e.change.Unlock()
@@ -122,8 +124,8 @@ type pagedRecord struct {
 	at index.Loc
 }
 
-// evacuate moves the live records out of the next piece of a block. Pages are copied. Values become pending again,
-// because their pages have to be rewritten anyway.
+// evacuate moves the live records out of the next part of a block. Pages are copied to the active block. Values go back
+// to the index as pending changes, because the pages that refer to them must be rewritten anyway.
 func (e *Engine) evacuate(c *compaction) error {
 	var piece []pagedRecord
 	next, unreadable := c.b.scan(c.at, c.size, func(offset uint32, rec []byte) bool {
@@ -138,7 +140,7 @@ func (e *Engine) evacuate(c *compaction) error {
 	if err := e.rearrange(func(t *tx) error { return move(t, piece) }); err != nil {
 		return err
 	}
-	if unreadable != nil { // The record may be dead. If it is not, a read or the scrubber finds the damage.
+	if unreadable != nil { // The record may be garbage. Otherwise a read or the scrubber reports the corruption.
 		e.report("compaction skipped the rest of a block of retained records: " + unreadable.Error())
 	}
 	if c.at = next; c.at >= c.size || unreadable != nil {

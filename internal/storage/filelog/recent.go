@@ -9,10 +9,10 @@ import (
 // The bounds on the memory of an engine's recent records.
 const (
 	recentBytesMax = 16 << 20
-	allRecentBytes = 32 << 20 // of all engines of a store that are being written
+	allRecentBytes = 32 << 20 // shared by all engines of a store that are being written
 
-	// recentPerLive is relative to the engine's messages. Under uniform overwrites, a message outlives six times the
-	// engine's size in further writes with a probability of 0.25%, so a larger cache would be wasted.
+	// recentPerLive limits the cache to this multiple of the size of the engine's live messages. Under uniform
+	// overwrites, only 0.25% of the messages survive that many further writes, so a larger cache would hold garbage.
 	recentPerLive = 6
 )
 

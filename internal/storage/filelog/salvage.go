@@ -60,7 +60,7 @@ func (i *inspection) snapshot(w io.Writer) error {
 	return v.WriteSnapshot(w, v.read, &v)
 }
 
-// withoutWindow omits the retention window, whose records are of no use unless they are complete.
+// withoutWindow is an index without the records of the retention window, which are useless unless they are complete.
 type withoutWindow struct{ *index.Index }
 
 func (x withoutWindow) AuxRange(prefix string, fn func(string, []byte) bool) {

@@ -10,16 +10,16 @@ import (
 // scrubber reads the files of an engine for damage, piece by piece. Engine.work guards it.
 type scrubber struct {
 	seq   uint64 // the next message
-	paged string // the next paged record
+	paged string // the key of the next paged record to check
 	index uint32 // the index file that is being read, 0: none
 	at    int64  // in it
 }
 
-// step goes on reading: the messages in order, the paged records, then the manifest and the index. What
-// is dead is not read, nor missed.
+// step verifies about limit more bytes: first the messages in order, then the paged records, then the manifest and the
+// index file. It skips garbage.
 //
-// What manifest and index say is in memory, too. If they are damaged the next checkpoint rewrites them, so
-// the error is only told.
+// The contents of the manifest and the index are also in memory, and the next checkpoint rewrites a corrupt file. Such
+// corruption is therefore only reported.
 func (s *scrubber) step(e *Engine, limit int64) (read int64, done bool, err error) {
 	if s.index == 0 {
 		if read, done, err = s.messages(e, limit); !done || err != nil {

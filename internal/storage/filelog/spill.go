@@ -10,21 +10,22 @@ import (
 	"github.com/cleatkv/cleat/internal/storage/index"
 )
 
-// Spills sweep over the pending changes in key order and then start over, so each page is rewritten once per lap with
-// all of its changes. Commits spill whatever exceeds the engine's share of memory; Compact completes a lap now and then.
+// A spill merges pending changes from the index into pages on disk. Successive spills advance a cursor through the keys
+// in order and then start over. One such pass is a lap, and rewrites each page at most once, with all of its changes. A
+// commit spills whatever exceeds the engine's share of memory, and Compact completes a lap periodically.
 const (
 	pendingBytesMax = 12 << 20
-	allPendingBytes = 48 << 20 // of all engines of a store that are being written
+	allPendingBytes = 48 << 20 // shared by all engines of a store that are being written
 
-	spillBytes = 128 << 10 // of pending changes, or of rewritten pages, in one step
+	spillBytes = 128 << 10 // the pending changes, or the rewritten pages, of one spill
 )
 
 var errSpillPostponed = errors.New("storage: the retained records cannot be written now")
 
 // pager is the state of paging that readers do not need. Engine.change guards it.
 type pager struct {
-	cursor string             // where the sweep continues
-	active [blockKinds]*block // the blocks that take pages and values
+	cursor string             // the key at which the next spill starts
+	active [blockKinds]*block // the blocks that new pages and values are appended to
 }
 
 // pendingBytes measures the pending changes of an index that was just loaded.
@@ -50,10 +51,11 @@ func (t *tx) deletePending(key string) {
 	t.pending += t.AuxMemory() - before
 }
 
-// mayPage reports whether the engine may write pages. One that has some was allowed to before its restart.
+// mayPage reports whether the engine may write pages. Existing pages prove that it was allowed to before a restart.
 func (e *Engine) mayPage(v *view) bool { return e.tuning.paging() || v.hasPages() }
 
-// spillExcess is the last step of a commit. It spills what the change has added beyond the engine's share of memory.
+// spillExcess is the last step of a commit. It spills pending changes if the added bytes have taken the engine beyond
+// its share of memory.
 func (t *tx) spillExcess(added int64) error {
 	if added <= 0 || t.pending <= t.e.tuning.pendingBytesMin {
 		return nil
@@ -64,11 +66,11 @@ func (t *tx) spillExcess(added int64) error {
 	}
 	for goal := max(limit, t.pending-added-spillBytes); t.pending > goal; {
 		if t.pending < 2*limit && slices.ContainsFunc(t.e.pager.active[:], (*block).syncing) {
-			return nil // A commit does not wait for an fsync while memory allows.
+			return nil // Do not block the commit on an fsync while there is memory to spare.
 		}
 		switch _, err := t.spill(); {
 		case errors.Is(err, errSpillPostponed):
-			return nil // A checkpoint will report what is wrong with the disk.
+			return nil // The next checkpoint reports the disk error.
 		case err != nil:
 			return err
 		}
@@ -115,7 +117,7 @@ func (t *tx) nextPending(from string) (key string, ok bool) {
 type spillStep struct {
 	t      *tx
 	cursor string
-	bytes  int64 // of the changes taken
+	bytes  int64 // the size of the pending changes that were merged
 
 	out     [blockKinds]spillOutput
 	taken   []string // pending keys and tombstones
@@ -181,7 +183,8 @@ func (s *spillStep) add(kind blockKind, key string, data []byte) index.Loc {
 	return at
 }
 
-// rewrite replaces the page that covers key. If little is left of it, the following pages are merged into it.
+// rewrite replaces the page that covers key with one that includes the pending changes. If the result is small, the
+// following pages are merged into it.
 func (s *spillStep) rewrite(key string) error {
 	s.merged.reset()
 	pageBytes := s.t.e.tuning.pageBytes
@@ -249,7 +252,7 @@ func (s *spillStep) take(key string) {
 	s.merged.add([]byte(key), s.ref)
 }
 
-// emit cuts s.merged into n pages of equal size. The last one gets the bound.
+// emit splits s.merged into n pages of about equal size. The last page has the given upper bound.
 func (s *spillStep) emit(bound string, n int) {
 	if n <= 1 {
 		if n == 1 {

@@ -31,7 +31,8 @@ func (s *tailShare) bytes() int {
 	return int(s.of(tailBytes, allTailsBytes))
 }
 
-// of divides all among the engines that have a tail, up to each.
+// of returns one engine's part of the budget all, which is divided equally among the engines that are being written.
+// The result is at most each.
 func (s *tailShare) of(each, all int64) int64 { return min(each, all/max(1, s.engines.Load())) }
 
 func (s *tailShare) release() {

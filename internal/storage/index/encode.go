@@ -235,8 +235,8 @@ func (x *Index) decode(kind byte, payload []byte) error {
 	return nil
 }
 
-// subjectBatch holds the subjects of the next changes of a delta. Replaying a delta is most of a restart, and most of
-// that is waiting for memory, so changes are prefetched in batches.
+// subjectBatch holds the subjects of the next changes in a delta. Replaying deltas dominates the restart time and is
+// bound by cache misses, so the index nodes of several changes are prefetched together.
 type subjectBatch [prefetchLanes][]byte
 
 // decodeRows appends the next rows of a frame. last is the row before them.

@@ -200,7 +200,7 @@ func (x *Index) DeleteAux(key string) bool { return x.aux.tree(key).delete(key) 
 // AuxBytes returns the encoded size of all auxiliary records.
 func (x *Index) AuxBytes() int64 { return x.aux.bulk.bytes + x.aux.rest.bytes }
 
-// auxOverhead is about what the tree takes for one record.
+// auxOverhead estimates the memory that the tree uses per record, besides the key and the value.
 const auxOverhead = 96
 
 // AuxMemory estimates the memory of all auxiliary records. It is the sum of their AuxMemoryOf.

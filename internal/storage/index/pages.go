@@ -164,7 +164,7 @@ func (l *Loader) Index() (*Index, map[uint32]int64) {
 	return l.x, uses
 }
 
-// addUses adds up the bytes of the entries below n by block.
+// addUses adds the sizes of the entries below n to uses, by block number.
 func (n *seqInner) addUses(uses map[uint32]int64) {
 	for i := range n.n {
 		if !n.bottom {
@@ -172,7 +172,7 @@ func (n *seqInner) addUses(uses map[uint32]int64) {
 			continue
 		}
 		for l, row := n.leaves[i], 0; row < l.len(); {
-			block, bytes := l.get(row, colLoc)>>32, uint64(0) // Neighbors are mostly in one block.
+			block, bytes := l.get(row, colLoc)>>32, uint64(0) // Adjacent rows are usually in the same block.
 			for ; row < l.len() && l.get(row, colLoc)>>32 == block; row++ {
 				bytes += l.get(row, colLen)
 			}

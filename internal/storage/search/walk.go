@@ -128,7 +128,7 @@ func (w *Walker) Next() bool {
 	return false
 }
 
-// step goes to the next subject that an arm matches.
+// step advances to the next subject that one of the arms matches.
 func (w *Walker) step() bool {
 	if len(w.arms) == 0 {
 		return false

@@ -12,9 +12,9 @@ const (
 	changesBytesMax = 4 << 20
 )
 
-// Changes calls fn, in revision order, for the messages from revision from to revision to that match the filter,
-// whether they are in the engine or in the archive. It stops early at its bounds, or when fn declines a record by
-// returning false, and returns the revision at which to continue.
+// Changes calls fn, in revision order, for the messages with revisions in [from, to] that match the filter, whether
+// they are in the engine or in the archive. It stops early if fn returns false or it reaches changesMax or
+// changesBytesMax. It returns the revision at which to continue.
 func (a *Archive) Changes(filter string, from, to uint64, fn func(*Record) bool) (next uint64) {
 	retained, to := a.retained(filter, from, to)
 	filters := []string{filter}
@@ -39,8 +39,8 @@ func (a *Archive) Changes(filter string, from, to uint64, fn func(*Record) bool)
 	return to + 1
 }
 
-// retained returns the records of a range that match the filter. They are complete up to the returned revision, which
-// is lower than to if a bound was reached.
+// retained returns the archived records with revisions in [from, to] that match the filter. The result is complete up
+// to upTo, which is lower than to if a limit was reached.
 func (a *Archive) retained(filter string, from, to uint64) (found []Record, upTo uint64) {
 	var examined, size uint64
 	take := func(rec *Record) (room bool) {
@@ -51,8 +51,8 @@ func (a *Archive) retained(filter string, from, to uint64) (found []Record, upTo
 		}
 		return examined < changesMax && size < changesBytesMax
 	}
-	// A rarely written key is found through its own chain, without a scan of the window. The chain runs backward, so it
-	// is of use only if all of it fits.
+	// For a single key, follow the key's chain of revisions instead of scanning the window. The chain runs from newest
+	// to oldest, so the result is usable only if the whole chain fits within the limits.
 	if subject.ValidLiteral(filter) {
 		fits := true
 		a.history(filter, to, func(rec *Record) bool {

@@ -83,7 +83,7 @@ func (a *Archive) Keys(filter, after string, limit int) []string {
 	return a.KeysOf([]string{filter}, after, limit)
 }
 
-// KeysOf is Keys for a filter list.
+// KeysOf is like Keys, but takes a list of filters.
 func (a *Archive) KeysOf(filters []string, after string, limit int) []string {
 	var stored, retained []string
 	a.r.Subjects(filters, after, func(subj string, _ storage.SubjectState) bool {
@@ -170,10 +170,12 @@ func (a *Archive) Next(filters []string, from uint64) (m storage.Message, inside
 	return m, a.Err() == nil
 }
 
-// countBytesMax bounds the records that Count reads once it has found a change, because the stream is locked meanwhile.
+// countBytesMax bounds the bytes that Count reads after it has found the first change, because it holds the stream's
+// lock.
 const countBytesMax = 32 << 20
 
-// Count is Log.Count for the archive and the engine. Beyond countBytesMax, it takes every removed revision for a change.
+// Count is like Log.Count, but reads the archive and the engine. After countBytesMax it overestimates: every remaining
+// revision that has left the engine counts as a match.
 func (a *Archive) Count(filters []string, from uint64) (n, first uint64, inside bool) {
 	if from < a.Resume {
 		return 0, 0, false

@@ -50,14 +50,14 @@ func (b *Budget) NewLog(last uint64) *Log {
 // Name identifies a bucket.
 type Name struct{ Account, Stream string }
 
-// ShortUntilWatched limits the log of a bucket to a number of bytes until Watched is called for that bucket.
+// ShortUntilWatched limits the change log to the given size until Budget.Watched is called for its bucket.
 func (l *Log) ShortUntilWatched(name Name, bytes int64) {
 	l.budget.mu.Lock()
 	defer l.budget.mu.Unlock()
 	l.name, l.shortBytes = name, bytes
 }
 
-// Watched lets the present and future logs of a bucket use the whole budget.
+// Watched lifts the limit of ShortUntilWatched for a bucket, including for change logs that are created later.
 func (b *Budget) Watched(name Name) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

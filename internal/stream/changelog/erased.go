@@ -2,9 +2,9 @@ package changelog
 
 import "github.com/cleatkv/cleat/internal/storage"
 
-// Erased calls fn, in order and until it returns false, for the revisions from first to last that a watcher skips
-// because their values were purged or have expired. The messages have neither header nor data. r reads the engine,
-// whose archive supplies the revisions that precede the log.
+// Erased calls fn, in order and until it returns false, for the revisions in [first, last] that a watcher skips because
+// their values were purged or have expired. The messages have neither header nor data. Revisions that are older than
+// the change log come from the retention archive in r.
 func (l *Log) Erased(r storage.Reader, s *Selector, first, last uint64, fn func(storage.Message) bool) {
 	chunks := *l.chunks.Load()
 	floor, more := l.floor(chunks), true

@@ -23,7 +23,7 @@ type Spec struct {
 	First storage.Frozen
 	// MayExhaust reports whether all servers can replay opExhaust. It matters only for a replicated consumer; nil means no.
 	MayExhaust func() bool
-	// FeedStart, if it has a log, makes the consumer a watcher that also receives superseded revisions.
+	// FeedStart makes the consumer a watcher that also receives superseded revisions, if its Log is set.
 	FeedStart FeedStart
 }
 

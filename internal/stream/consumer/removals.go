@@ -9,18 +9,19 @@ import (
 )
 
 const (
-	// removalLogBytes bounds a RemovalLog. It holds several steps of the most scattered purge, or 4,096 small ones.
+	// removalLogBytes bounds a RemovalLog. It is enough for 4,096 small removals, or for several steps of a purge whose
+	// sequences are not contiguous.
 	removalLogBytes = 256 << 10
 
 	erasedPerEvent = 256
-	erasedPerTurn  = 32 * erasedPerEvent // further ones are not reported, so that a turn stays short
+	erasedPerTurn  = 32 * erasedPerEvent // more are not reported, so that a turn stays short
 )
 
 // RemovalLog holds a replica's latest purges, message deletes and rollups. Like the change log, it is derived from
 // applied commands, starts empty, and is guarded by the stream's lock.
 type RemovalLog struct {
 	entries []api.Removal
-	dropped uint64 // the position of the first entry
+	dropped uint64 // the number of evicted entries, which is the position of entries[0]
 	bytes   int
 }
 
@@ -36,11 +37,11 @@ func (l *RemovalLog) Append(r api.Removal) {
 	}
 }
 
-// RemovalFeed is the position of a consumer that receives api.RemovalEvents.
+// RemovalFeed tracks which removals have been reported to a consumer that asked for api.RemovalEvents.
 type RemovalFeed struct {
 	log     *RemovalLog
-	next    uint64 // in log
-	after   uint64 // the consumer's start; earlier removals are left out
+	next    uint64 // the position in log of the next removal to report
+	after   uint64 // removals up to this sequence precede the consumer's start, and are not reported
 	scanned uint64 // erased revisions up to this one have been reported
 }
 
@@ -51,18 +52,18 @@ func NewRemovalFeed(log *RemovalLog, spec *Spec) *RemovalFeed {
 	}
 	after := max(spec.Start.Seq, 1) - 1
 	switch {
-	case spec.Delivered.Consumer > 0: // It has failed over.
+	case spec.Delivered.Consumer > 0: // The consumer has failed over.
 		after = spec.Delivered.Stream
-	case spec.Config.OptStartSeq > 0: // Start may have skipped the very messages that were removed.
+	case spec.Config.OptStartSeq > 0: // spec.Start may already be past the removed messages.
 		after = spec.Config.OptStartSeq - 1
 	}
 	return &RemovalFeed{log: log, after: after, scanned: after}
 }
 
-// Report puts the new events before the messages of a turn that c has just run. The client therefore knows why a
-// revision is missing when it receives the next one.
+// Report inserts the new removal events before the messages of the turn t that c has just run, so that the client
+// learns why a revision is missing before it receives the next one.
 func (f *RemovalFeed) Report(c *Consumer, t *Turn) {
-	if !c.bound || t.Err != nil || len(c.Filters()) > 0 { // Permissions may have narrowed it after checkRemovals.
+	if !c.bound || t.Err != nil || len(c.Filters()) > 0 { // Permissions may have added filters after checkRemovals.
 		return
 	}
 	var out []Out

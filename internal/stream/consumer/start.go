@@ -38,7 +38,7 @@ func newest(r storage.Reader, filters []string, end uint64) uint64 {
 		filters = []string{">"}
 	}
 	var last uint64
-	// One walk serves many filters, because each search may have to visit every subject.
+	// With many filters, scan the subjects once, because a search for each filter may have to visit every subject.
 	if _, exclude := subject.SplitFilters(filters); len(exclude) > 0 || len(filters) > subject.FewPatterns {
 		r.Subjects(filters, "", func(_ string, s storage.SubjectState) bool {
 			last = max(last, s.Last)

@@ -15,7 +15,7 @@ func (c *Consumer) Tracked() int { return c.acks.tracked() }
 // limit.
 func (c *Consumer) LimitTracked(n int) { c.acks.trackedMax = n }
 
-// Throttled reports whether a client waits for a new message that LimitTracked holds back.
+// Throttled reports whether a client is waiting for a message that only the limit of LimitTracked keeps from delivery.
 func (c *Consumer) Throttled() bool {
 	return c.acks.atTrackedMax() && c.wanted() && c.source.pending() > 0
 }
