@@ -126,7 +126,7 @@ type Identity struct {
 	Account     string
 	AccountName string // What the account's JWT calls it; empty: it has only the one above.
 	User        string // As monitoring shows it.
-	Claimed     bool   // User is only what the client said, because a callout service admitted it without naming a user.
+	Claimed     bool   // User is the client's unverified claim, because a callout service admitted it without naming a user.
 	UserName    string // What the user's JWT calls it, likewise.
 	Permissions *Permissions
 	Limits      Limits

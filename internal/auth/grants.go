@@ -10,15 +10,15 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// The subject permissions of a user who has only grants. The lists cannot be empty, because an empty list allows
-// everything.
+// These are the subject permissions of a user who has only grants. The lists must not be empty, because an empty list
+// allows everything.
 var (
 	grantsOnlyPublish   = []string{"$SYS.REQ.USER.INFO"}
 	grantsOnlySubscribe = []string{"_INBOX.>"}
 )
 
-// WithGrants returns the rules of a user who has grants beside the subject permissions r. If r is nil, the user may use
-// no other subjects. The same holds for an allow list that is empty but not nil.
+// WithGrants returns the rules of a user who has grants in addition to the subject permissions r. If r is nil, the user
+// may use no subjects beyond its grants. An allow list that is empty but not nil has the same effect.
 func WithGrants(r *Rules, grants grant.List) *Rules {
 	with := Rules{Publish: Subjects{Allow: []string{}}, Subscribe: Subjects{Allow: []string{}}}
 	if r != nil {
@@ -48,8 +48,8 @@ func userRules(user *jwt.UserClaims, defaults *Rules) (*Rules, error) {
 	return rules, nil
 }
 
-// calloutName returns the name of a user whom a callout service has issued. Replies and consumers belong to a name, so
-// users with grants must not share the empty one.
+// calloutName returns the name of a user that a callout service has admitted. Replies and consumers are owned by user
+// name, so a nameless user with grants gets its public key as its name.
 func calloutName(user *jwt.UserClaims, p *Permissions) string {
 	if user.Name == "" && p.Grants() != nil {
 		return user.Subject
@@ -65,7 +65,8 @@ func (p *Permissions) Grants() grant.List {
 	return p.rules.Grants
 }
 
-// Lists returns the subject permissions alone. For a user with grants they are only one input to a decision.
+// Lists returns the subject permissions without the grants. For a user with grants, they do not authorize a request
+// alone.
 func (p *Permissions) Lists() *Permissions {
 	if p.Grants() == nil {
 		return p
@@ -73,8 +74,8 @@ func (p *Permissions) Lists() *Permissions {
 	return p.lists
 }
 
-// Governed reports whether a pattern can match keys or JetStream requests. Permissions.CanPublish refuses such subjects
-// to a user with grants, so that no check that ignores the grants can permit them.
+// Governed reports whether a pattern can match keys or JetStream requests, which grants govern. Permissions.CanPublish
+// refuses such subjects to a user with grants, so that a check that ignores grants fails closed.
 func Governed(pattern string) bool {
 	first, _, _ := strings.Cut(pattern, ".")
 	return first == "$KV" || first == "$JS" || first == "*" || first == ">"

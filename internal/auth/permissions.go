@@ -45,10 +45,10 @@ type Permissions struct {
 	subAllow  []subEntry
 	subDeny   []subEntry
 	responses *Responses
-	lists     *Permissions // the same without grants; nil if there are none
+	lists     *Permissions // these permissions without the grants; nil if there are no grants
 }
 
-// subEntry is one entry of a subscribe list. An empty queue speaks of the subject as such.
+// subEntry is one entry of a subscribe list. An entry with an empty queue is not specific to a queue group.
 type subEntry struct{ subject, queue string }
 
 // Compile checks the rules and prepares them for use. No rules at all give nil.
@@ -209,7 +209,8 @@ func allowed(list []subEntry, subj, queue string) bool {
 	return plain && (queue == "" || !named)
 }
 
-// applies reports whether a deny entry holds for a subscription in the queue group, which may be empty.
+// applies reports whether a deny entry applies to a subscription in the given queue group, or in none if queue is
+// empty.
 func (g subEntry) applies(queue string) bool {
 	return g.queue == "" || queue != "" && subject.Match(g.queue, queue)
 }

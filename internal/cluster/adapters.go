@@ -51,7 +51,8 @@ func (p placedStream) Claim() {
 	}
 }
 
-// converge takes one step towards a Raft configuration, and reports whether the group has reached it durably.
+// converge makes one step of the change towards the given Raft configuration, and reports whether the group has reached
+// it durably.
 func (g *group) converge(voters, learners []uint64) bool {
 	r := g.rep.Load()
 	if r == nil {

@@ -11,7 +11,8 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
-// auxiliary is a stream's state for bounding its auxiliary state; see stream.Stream.AuxiliaryBytes.
+// auxiliary is what a stream needs to enforce the quota on its message ids, leases and consumers; see
+// stream.Stream.AuxiliaryBytes.
 type auxiliary struct {
 	counted atomic.Int64 // the size on the local replica that the account's usage includes
 	barred  atomic.Bool  // see barAuxiliary

@@ -125,7 +125,7 @@ func (c *Cluster) start() (err error) {
 	return nil
 }
 
-// openLater runs the part of the start that waits for other servers. Its failure stops the server.
+// openLater runs the part of startup that waits for other servers, in the background. An error stops the server.
 func (c *Cluster) openLater(open func() error) {
 	c.Go(func() {
 		if err := open(); err != nil && c.Ctx.Err() == nil {
@@ -173,7 +173,7 @@ func (c *Cluster) open(n *membership.Admission) (err error) {
 	if err = c.upkeep.room.Open(time.Now()); err != nil {
 		return err
 	}
-	c.Report("health records", c.Records.Merge()) // Unmerged they mean the same.
+	c.Report("health records", c.Records.Merge()) // A failure is harmless: unmerged records are still valid.
 	c.MetaShard = replica.NewShard(env{c}, c.Log, o.Logger)
 	var first []meta.Server
 	if n != nil {
@@ -189,7 +189,7 @@ func (c *Cluster) open(n *membership.Admission) (err error) {
 		}
 		c.SetIdentity(id)
 	}
-	if !c.Clustered() { // It uses its format from the start, without waiting for the meta group to record it.
+	if !c.Clustered() { // A standalone server uses its format without waiting for the meta group to record it.
 		c.MarkFormat(c.OfferedFormat())
 	}
 	c.run()
@@ -271,7 +271,7 @@ func (c *Cluster) openMeta(id host.Identity, first []meta.Server) (err error) {
 		return err
 	}
 	if s := m.Server(id.Server); s != nil && s.Member > id.Member {
-		return c.joiner.ForgetSeat() // The one copy of the identity that was left is of an earlier time.
+		return c.joiner.ForgetSeat() // The identity file is outdated: it has an earlier member id.
 	}
 	if c.Clustered() && rewritten(m, c.Log.Groups()) {
 		return errMetaRewritten

@@ -24,11 +24,11 @@ type group struct {
 	shard *replica.Shard
 	rep   atomic.Pointer[replica.Replica]
 
-	since host.Instant // when the local replica last heard of another leader
+	since host.Instant // when the local replica last saw a leader change
 
 	stateless stateless
 
-	awaits host.Instant // when the local replica was opened, or was last offered a state
+	awaits host.Instant // when the local replica was opened, or was last offered a snapshot
 
 	// stream is nil for the meta group.
 	stream *Stream

@@ -21,7 +21,7 @@ type Loss struct {
 	Survivors []string // the servers that may still hold the data
 
 	givenUp bool  // the cluster was recovered without a replica of the stream
-	cause   error // why the only replica is lost, if that is the local one
+	cause   error // why the stream's only replica is lost, if that replica is on this server
 }
 
 // Unwrap returns the local replica's error if that error caused the loss, and nil otherwise.

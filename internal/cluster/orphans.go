@@ -149,9 +149,9 @@ func (st *stores) applyLog(o orphan, first uint64) (name string, err error) {
 
 var errMetaRewritten = fmt.Errorf("%w: an older build has rewritten the ids of its streams", replica.ErrLost)
 
-// rewritten reports whether a build from before meta.FormatIncarnations has replayed the meta group's log on a
-// directory that was not marked yet. Such a build drops the random part of each stream's id, so the stream would be
-// served empty beside its real data.
+// rewritten reports whether a build from before meta.FormatIncarnations has replayed the meta group's log, which is
+// possible if the directory was not yet marked (see MarkFormat). Such a build drops the random part of each stream's
+// group id, so the stream would be served empty while its data is stored under the full id.
 func rewritten(m *meta.Machine, logs []wal.GroupID) bool {
 	issued := make(map[uint64]bool)
 	for _, g := range logs {

@@ -49,7 +49,7 @@ func (g *group) raftState(r *replica.Replica) RaftState {
 	s.Lacking = s.Status.LogOnly || s.Status.Applied < replica.GenesisIndex
 	s.Log, _ = g.c.Log.State(g.id)
 	s.Vote = g.server(s.Log.Hard.Vote)
-	if t, err := g.c.Log.Term(g.id, s.Log.Last); err == nil { // Else it was cut off meanwhile.
+	if t, err := g.c.Log.Term(g.id, s.Log.Last); err == nil { // Otherwise the log was truncated meanwhile.
 		s.LastTerm = t
 	}
 	if at := g.since.Get(); !at.IsZero() && s.Leader != 0 {

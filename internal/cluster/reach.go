@@ -17,8 +17,8 @@ func (c *Cluster) Isolated() bool {
 	return !c.reachesMostOf(servers)
 }
 
-// ReachesLeader reports whether the stream has a leader that this server can reach. A server without a replica is not
-// told of elections, so it assumes one if it reaches a majority of the replicas.
+// ReachesLeader reports whether the stream has a leader that this server can reach. A server without a replica does not
+// see elections, so it assumes that there is a leader if it reaches a majority of the replicas.
 func (s *Stream) ReachesLeader() bool {
 	if !s.c.Clustered() {
 		return true
@@ -31,7 +31,7 @@ func (s *Stream) ReachesLeader() bool {
 	}
 }
 
-// reachesMostOf reports whether most of the given servers are responsive. This server counts if it is among them.
+// reachesMostOf reports whether a majority of the given servers is responsive. This server counts if it is among them.
 func (c *Cluster) reachesMostOf(servers []uint64) bool {
 	reached := 0
 	for _, id := range servers {

@@ -28,8 +28,9 @@ var (
 // errMetaElection is errNoMetaLeader on a server that is connected to a majority.
 var errMetaElection = fmt.Errorf("%w", errNoMetaLeader)
 
-// Serving returns an error if clients should connect to another server. It asks less than Healthy: a server whose
-// replicas are catching up forwards requests, and an election or an unavailable stream affects all servers alike.
+// Serving returns an error if clients should connect to another server. It is less strict than Healthy, because a
+// server whose replicas are catching up can forward requests, and an election or an unavailable stream affects all
+// servers alike.
 func (c *Cluster) Serving() error {
 	if c.opts.MessagesOnly {
 		return c.CheckGateway()

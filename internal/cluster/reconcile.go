@@ -58,7 +58,7 @@ func (rc *reconciler) reconcileLoop() {
 		case <-rc.c.Ctx.Done():
 			return
 		case <-ticker.C:
-			rc.c.MarkFormat(rc.c.Meta().Floor()) // It may have failed on a full disk.
+			rc.c.MarkFormat(rc.c.Meta().Floor()) // Retry, because it may have failed on a full disk.
 			rc.c.repairer.tick()
 			rc.shareLosses()
 			rc.releaseEvidence()
@@ -243,7 +243,7 @@ func (rc *reconciler) openEngine(s *Stream, l *local) (err error) {
 			rc.c.Log.Submit([]wal.Update{{Group: s.id, Remove: true}}, func(error) {})
 		}
 		if len(a.Members()) == 1 {
-			begin = host.GenesisEntry([]uint64{l.id}) // Those with whom it began, or from whom it had all, are members no more.
+			begin = host.GenesisEntry([]uint64{l.id}) // The stream's earlier replicas are no longer members.
 			if a.Founded(l.id) && len(a.Genesis) > 1 {
 				// A log that begins at the genesis would be replayed on the founders' membership, once there are other members again.
 				u := replica.Genesis(s.id)
@@ -409,7 +409,7 @@ func (rc *reconciler) beginStreamLog(s *Stream, l *local, begin replica.Entry) e
 	case empty && joins && ok && st.Last == 0 && st.Damage == nil:
 		return nil // It began here, and has heard nothing yet.
 	case empty && joins && s.Assignment().Sole() == l.id && rc.c.restoredDisk.affects(l.id):
-		return errSoleRestored // The log is of an earlier replica on this server.
+		return errSoleRestored // The log belongs to an earlier replica on this server.
 	case empty && (joins && ok || st.Damage != nil) && fresh, empty && joins && ok && rc.c.restoredDisk.affects(l.id):
 		// What the log has, or has lost, is of the replica whose place this one takes.
 		u := replica.Joining(s.id)

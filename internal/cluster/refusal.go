@@ -8,8 +8,8 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// Refusal returns the API error for a command that has no result. It returns nil if the command may still be applied,
-// and the client must then get no reply.
+// Refusal returns the API error for a command that failed without a result from the state machine. It returns nil if
+// the command may still be applied; the client must then get no reply.
 func Refusal(err error) *api.Error {
 	var refused *api.Error
 	switch {
@@ -27,8 +27,8 @@ func Refusal(err error) *api.Error {
 	return nil
 }
 
-// Refusal is like the function Refusal, for a command to this stream. A deleted stream holds nothing of the command,
-// whatever its outcome was.
+// Refusal is like the function Refusal, for a command to this stream. If the stream was deleted, an unknown outcome
+// becomes "stream not found", because the command can have no lasting effect.
 func (s *Stream) Refusal(err error) *api.Error {
 	why := Refusal(err)
 	if why == nil && s.Gone() {

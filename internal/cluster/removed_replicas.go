@@ -63,8 +63,8 @@ func (rc *reconciler) isReconciled() bool {
 	return !rc.c.Meta().HasChanges() && !rc.backlog.Load() && rc.removed.done.Load() == rc.removed.round.Load()
 }
 
-// abandoned reports whether a stream was deleted while it was lost with this server. The operator could not know then
-// that this server would return, so its replica is quarantined instead of deleted.
+// abandoned reports whether a stream was deleted while it had no quorum without this server. The operator could not
+// know then that this server would return, so its replica is quarantined instead of deleted.
 func (rc *reconciler) abandoned(group wal.GroupID) bool {
 	self := rc.c.Meta().Server(rc.c.ServerID())
 	return self != nil && slices.Contains(self.Abandoned, uint64(group))
@@ -75,7 +75,7 @@ func (rc *reconciler) abandoned(group wal.GroupID) bool {
 func (rc *reconciler) deleteReplicas(was *meta.Stream) error {
 	group := wal.GroupID(was.Group)
 	if rc.abandoned(group) {
-		rc.swept = false // quarantineOrphans takes its data.
+		rc.swept = false // quarantineOrphans will move its data.
 		return nil
 	}
 	now := &meta.Stream{} // The locally reconciled assignment, which may lag the meta group.

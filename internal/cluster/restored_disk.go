@@ -22,12 +22,12 @@ import (
 type restoredDisk struct {
 	c       *Cluster
 	pending atomic.Pointer[host.Restore] // timeline.Restore, for readers that must not wait for the disk
-	seat    atomic.Uint64                // a later meta group member id of this server than the one on disk; 0 if none is known
+	seat    atomic.Uint64                // this server's meta group member id, if a peer has shown that the stored one is outdated; else 0
 
 	mu       sync.Mutex // held while the timeline is written
 	timeline host.Timeline
 	opened   bool                     // the timeline and the log are open
-	early    map[uint64]host.Progress // by peer: reminders that arrived before the timeline was open
+	early    map[uint64]host.Progress // the progress that each peer reported before the timeline was open
 	start    uint64                   // the last batch before this run
 	recorded bool                     // this run is the last one in the timeline
 	stopping bool                     // a rollback was found while replicas were running
@@ -225,7 +225,8 @@ func (rd *restoredDisk) guardStream(s *Stream, cfg *replica.Config) {
 }
 
 // silences reports whether a replica must not send pre-votes, because its disk was restored and the meta group has not
-// confirmed its voters. Other restored members would count a pre-vote as leave to vote; see meta.Stream.Deadlock.
+// confirmed its set of voters. Other restored members would take a pre-vote as permission to vote; see
+// meta.Stream.Deadlock.
 func (rd *restoredDisk) silences(g *group, r *replica.Replica) bool {
 	if g.stream == nil || !r.DiskRestored() {
 		return false

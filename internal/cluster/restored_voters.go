@@ -17,7 +17,7 @@ import (
 
 var errSoleRestored = fmt.Errorf("%w: the data directory predates the stream's only replica, and %w", replica.ErrLost, errSoleLost)
 
-// resumeRestored ends the wait of a leaderless stream whose Raft configuration predates its assignment.
+// resumeRestored recovers a stream that has no leader because its Raft configuration is older than its assignment.
 func (rp *repairer) resumeRestored(s *Stream) {
 	a, r := s.Assignment(), s.rep.Load()
 	if r == nil || r.LogOnly() || !rp.host.Clustered() || planted.VotersOutdated.On() {
@@ -35,7 +35,7 @@ func (rp *repairer) resumeRestored(s *Stream) {
 			rp.continueAlone(s, r.ID(), st.Applied)
 		}
 	case v != nil && rp.peers.Understands(meta.FormatBase) && a.Deadlock(v.fresh()) == r.ID():
-		clear(v.reports) // A repeated proposal waits for new reports.
+		clear(v.reports) // Propose again only after new reports have arrived.
 		s.logger().Warn("Restored disks predate the stream or a change of its replicas; resuming from the most recent replica", "replica", r.ID())
 		reform := &meta.Reform{Account: a.Account, Name: a.Config.Name, Group: a.Group, Epoch: a.Epoch, Source: r.ID()}
 		rp.registry.ProposeMeta(meta.Encode(meta.KindReform, reform), meta.Outcome(func(error) {}))

@@ -186,7 +186,7 @@ func (s *snapshots) transmit(g *group, r *replica.Replica, to uint64, m *pb.Mess
 		ID: rand.Uint64(), To: to, Label: label(g.id, m.GetTo()),
 		Wanted: func() error {
 			if known := s.host.Meta().Server(to); known != nil && known.Removed && !s.peers.Responsive(to) {
-				return errors.New("the snapshot's recipient was removed from the cluster and does not respond") // It would stand in the way of others.
+				return errors.New("the snapshot's recipient was removed from the cluster and does not respond") // The transfer would block those to other servers.
 			}
 			return wanted()
 		},

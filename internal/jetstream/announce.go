@@ -17,7 +17,7 @@ type announcer struct {
 	svc     *Service
 	full    atomic.Bool  // the disk was full at the last check
 	dropped atomic.Int64 // API calls since the last advisory about them
-	busyAt  atomic.Int64 // when that was published, as the time since epoch
+	busyAt  atomic.Int64 // when that advisory was published, in nanoseconds since epoch
 }
 
 // elected announces that the local replica has become the leader of a stream or of one of its consumers.

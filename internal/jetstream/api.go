@@ -61,14 +61,14 @@ type call struct {
 	route   *route
 	tokens  []string // of the subject, behind apiPrefix
 	reply   string
-	by      authz.Sender    // who asks, and is not another server
+	by      authz.Sender    // the client that sent the request; unused if another server forwarded it
 	via     *forward.Origin // the server that sent the request here, which gets the reply; nil for a client of ours
 	body    []byte
 	head    []byte // header of the reply, unless it is a refusal
 	telling bool   // the reply is to tell which stream it is about, see consumerCall.identify
 	refused bool   // the reply is a refusal
 
-	request authz.Request // as it was authorized; of a forwarded call only the restriction is known
+	request authz.Request // the authorized request; a forwarded call has only its Restriction
 }
 
 // subscribe listens for requests of the account.
@@ -141,9 +141,9 @@ func (s *Service) checkLevel(m *broker.Msg) *api.Error {
 	return api.CheckLevel(asked, s.Level())
 }
 
-// whenKnown calls fn at once if this server has the stream that the request names. If not, it first
-// makes sure that there is no such stream: after a start it may not be open yet, and in a cluster
-// this server may not have heard of it yet. Likewise it refuses the request if the stream is still being restored.
+// whenKnown calls fn immediately if this server has the stream that the request names. Otherwise it first confirms that
+// the stream does not exist, because it may not be open yet after a start, or this server may lag behind the meta
+// group. It refuses the request if the stream is still being restored.
 func (c *call) whenKnown(token int, fn func()) {
 	account := c.account.broker.Name()
 	if token < 0 {

@@ -49,7 +49,7 @@ func leaseHandler(handle func(leaseCall)) func(*call) {
 				c.refuse(api.ErrUnavailable)
 			case cs == nil:
 				c.refuse(api.ErrStreamNotFound)
-			case c.blockedBy(cs): // A proposal would also look like progress of an abandoned restore.
+			case c.blockedBy(cs): // A proposal would also make an abandoned restore look alive.
 				c.refuse(errIncomplete)
 			case (cs.Machine() == nil || !cs.Machine().LeasesOn()) && !c.svc.cluster.Understands(meta.FormatLeases):
 				c.refuse(api.ErrLeasesHeld)

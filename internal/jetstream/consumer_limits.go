@@ -79,7 +79,7 @@ func (c consumerCall) tierOf(cs *cluster.Stream, cfg *api.ConsumerConfig) int {
 	return consumerTier(c.svc.tiers(cs.Account()), cs.Config(), cfg)
 }
 
-// consumersByTier counts the consumers of a stream that this server delivers for.
+// consumersByTier counts, by tier, the consumers of a stream that run on this server.
 func consumersByTier(tiers map[int]api.AccountLimits, stream *api.StreamConfig, set *delivery.Set) map[int]int {
 	counts := make(map[int]int)
 	for _, one := range set.List() {
@@ -90,7 +90,8 @@ func consumersByTier(tiers map[int]api.AccountLimits, stream *api.StreamConfig, 
 }
 
 // discountOtherTiers raises the call's consumer limit by the number of the stream's consumers in other tiers, because
-// the set counts all of them. elsewhere is the number on other servers, which are all ephemeral.
+// delivery.Set checks the limit against the consumers of all tiers. elsewhere is the number of consumers on other
+// servers, which are all ephemeral.
 func (c consumerCall) discountOtherTiers(cs *cluster.Stream, set *delivery.Set, cfg *api.ConsumerConfig, elsewhere int) {
 	tiers := c.svc.tiers(cs.Account())
 	tier := consumerTier(tiers, cs.Config(), cfg)
@@ -194,8 +195,9 @@ func (c consumerCall) inheritMaxBatch(cs *cluster.Stream, q *api.ConsumerCreateR
 	return nil
 }
 
-// inheritMaxAckPending gives a pull consumer without acknowledgements the stream's max_ack_pending, as nats-server does.
-// A push consumer would be refused with it, and that would include every watcher. An existing consumer is left unchanged.
+// inheritMaxAckPending gives a new pull consumer without acknowledgements the stream's max_ack_pending, as nats-server
+// does. Push consumers without acknowledgements, which include all watchers, are exempt, because the setting would make
+// them invalid.
 func inheritMaxAckPending(cs *cluster.Stream, cfg *api.ConsumerConfig) {
 	if cfg.AckPolicy != api.AckNone || cfg.DeliverSubject != "" || cfg.MaxAckPending != 0 {
 		return

@@ -57,7 +57,7 @@ func (c streamCall) applyBucketDefaults(cfg *api.StreamConfig) {
 		return
 	}
 	settings := c.svc.opts.Defaults.Bucket(bucket)
-	for _, key := range slices.Sorted(maps.Keys(settings)) { // A setting sorts before those that refine it.
+	for _, key := range slices.Sorted(maps.Keys(settings)) { // Sorted, so that cleat.retain precedes cleat.retain_bytes.
 		if _, named := cfg.Metadata[key]; named {
 			continue
 		}
@@ -78,8 +78,8 @@ func (c streamCall) applyBucketDefaults(cfg *api.StreamConfig) {
 	}
 }
 
-// followDirect makes a mirror allow direct gets exactly if its origin does, and reports whether the configuration said so
-// already.
+// followDirect sets a mirror's MirrorDirect to its origin's AllowDirect. It returns false if it changed the
+// configuration.
 func (c streamCall) followDirect(cfg *api.StreamConfig) bool {
 	m := c.svc.cluster.Meta()
 	if cfg.Mirror == nil || cfg.Mirror.External != nil || m == nil {
@@ -90,7 +90,7 @@ func (c streamCall) followDirect(cfg *api.StreamConfig) bool {
 		return true
 	}
 	if old := c.currentConfig(cfg.Name); cfg.MirrorDirect && old != nil && old.MirrorDirect {
-		return true // Earlier releases stored it, and repeating that request must change nothing.
+		return true // An earlier release stored this value, and repeating its request must change nothing.
 	}
 	cfg.MirrorDirect = origin.Config.AllowDirect
 	return false

@@ -51,17 +51,17 @@ type enablement struct {
 	group sync.WaitGroup
 
 	mu              sync.Mutex
-	slot            tenant.Slot[*enabledAccount] // of the accounts that have had a stream
-	rounds          uint64                       // of questions to the other servers, about any account
+	slot            tenant.Slot[*enabledAccount] // only for accounts that have had a stream
+	rounds          uint64                       // counts the queries to the other servers, across all accounts
 	started, closed bool
 }
 
 // enabledAccount is the state of one account. The mutex of enablement guards it.
 type enabledAccount struct {
 	quota    *quota.Account
-	own      bool        // it was enabled on this server at the last check
-	limits   quota.Tiers // its own or adopted quota; nil while it is suspended
-	answered uint64      // the replies of rounds up to this one are obsolete
+	own      bool        // JetStream was enabled for it on this server at the last check
+	limits   quota.Tiers // its quota from this server or from a peer; nil while it is suspended
+	answered uint64      // replies to queries up to this round are obsolete
 }
 
 func newEnablement(s *Service) *enablement {
@@ -115,7 +115,7 @@ func (e *enablement) track(t *tenant.Account, q *quota.Account) {
 	if a.quota != nil {
 		return
 	}
-	a.answered = e.rounds // Earlier questions were about a released account of this name.
+	a.answered = e.rounds // Earlier queries were about a released account with the same name.
 	if a.quota, a.own = q, e.svc.status(t.Name).Enabled; a.own {
 		a.limits = e.svc.quotas.ownLimits(t.Name)
 		return
@@ -177,7 +177,7 @@ func (e *enablement) run() {
 		}
 		for _, t := range e.svc.tenants.All() {
 			if !e.svc.status(t.Name).Enabled {
-				e.svc.tenants.Release(t) // It does nothing while the account has a stream, which may have to resume.
+				e.svc.tenants.Release(t) // This has no effect while the account has a stream, which may be resumed later.
 			}
 		}
 		for _, name := range e.names(false) {

@@ -50,18 +50,18 @@ type quotas struct {
 	claims replicaClaims
 	slot   tenant.Slot[*accountQuota]
 
-	started atomic.Bool // the streams that were stored here are open; see ready
+	started atomic.Bool // the streams stored on this server are open; see ready
 }
 
-// accountQuota is the quota of one account, and what the counts have found out about it.
+// accountQuota is the quota of one account, with the results of its usage counts.
 type accountQuota struct {
 	*quota.Account
 
 	mu     sync.Mutex
 	excess excess
 
-	// unreplicated holds each server's last report of its unreplicated streams: server, group, bytes. No other replica
-	// can report such a stream while its server is down.
+	// unreplicated holds the last reported size of each unreplicated stream, by server and group. It is kept because no
+	// other replica can report such a stream while its server is down.
 	unreplicated map[uint64]map[uint64]uint64
 }
 

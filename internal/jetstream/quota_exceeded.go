@@ -15,7 +15,7 @@ const overQuotaLogEvery = 10 * time.Minute
 // excess records that an account stores more than its quota, for example after that was lowered. All its puts fail.
 type excess struct {
 	text   string // "" while the account is within its quota
-	counts int    // consecutive counts that found it over
+	counts int    // the number of consecutive usage counts that exceeded the quota
 	logged time.Time
 }
 

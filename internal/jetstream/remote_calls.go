@@ -46,7 +46,7 @@ func (s *Service) serveFor(by forward.Origin, name, subj string, body []byte) bo
 // subject returns the request's subject without a domain.
 func (c *call) subject() string { return apiPrefix + strings.Join(c.tokens, ".") }
 
-// forwardedBody returns the request's body for another server, which does not know the sender.
+// forwardedBody returns the request's body with its restriction, for another server that does not know the sender.
 func (c *call) forwardedBody() []byte { return c.request.Wrap(c.body) }
 
 // retry calls try until it returns true. It calls late instead if the deadline passes, or if the account already has
@@ -90,7 +90,8 @@ func (c *call) relay(o forward.Outcome) {
 	c.answer(o.Body)
 }
 
-// rejectedRestriction reports whether a refusal is that of an older server, to which a restriction is invalid JSON.
+// rejectedRestriction reports whether reply is the error of an older server that could not parse the body because of
+// the appended restriction.
 func (c *call) rejectedRestriction(reply []byte) bool {
 	if c.svc.cluster.Understands(meta.FormatGrants) || len(c.forwardedBody()) == len(c.body) {
 		return false

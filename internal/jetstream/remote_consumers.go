@@ -58,7 +58,7 @@ type search struct {
 	denied  bool     // the leader does not know of it
 }
 
-// round starts to ask all servers in turn. It returns false if there is no leader to ask.
+// round starts a search that asks each server in turn. It returns false if the stream has no leader.
 func (s *search) round() bool {
 	if s.cs.Gone() {
 		s.c.again()
@@ -149,8 +149,8 @@ func (s *search) heard(o forward.Outcome) {
 	s.next()
 }
 
-// whereCreated calls create if the consumer that is asked for is to be created or updated here, and
-// otherwise passes the request on.
+// whereCreated calls create if this server should create or update the requested consumer, and otherwise forwards the
+// request.
 func (c consumerCall) whereCreated(cs *cluster.Stream, q *api.ConsumerCreateRequest, create func()) {
 	fn := func() {
 		if refused := c.restrict(cs, &q.Config); refused != nil {

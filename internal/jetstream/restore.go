@@ -171,7 +171,7 @@ func newRestore(c *call, cs *cluster.Stream, cfg *api.StreamConfig, req *api.Str
 	return r
 }
 
-// run takes the archive in, piece by piece, and calls end when the outcome is decided.
+// run receives and restores the archive, piece by piece, and calls end once the outcome is known.
 func (r *restore) run(end func()) {
 	c := r.c
 	defer c.contain()
@@ -223,7 +223,7 @@ func (r *restore) run(end func()) {
 			r.abandon(reply, refused)
 		}
 	})
-	select { // Until then the stream must not look abandoned.
+	select { // Wait for the outcome, so that the stream does not look abandoned meanwhile.
 	case <-decided:
 	case <-r.ctx.Done():
 	}
@@ -273,7 +273,7 @@ func (r *restore) lastReply() string {
 func (r *restore) complete() error {
 	if last := r.state.LastSeq; last > r.last { // What was last is gone, but not its sequence.
 		skip := &stream.Restored{Prev: r.last, Seq: last}
-		if r.part == nil && r.c.svc.cluster.Understands(meta.FormatRestore) { // A migration in parts continues one history.
+		if r.part == nil && r.c.svc.cluster.Understands(meta.FormatRestore) { // A migration in parts may still fill the skipped sequences.
 			skip.Time = stream.TimeUnissued
 		}
 		if err := r.propose(skip); err != nil {

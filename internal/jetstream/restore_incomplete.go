@@ -14,27 +14,26 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// A stream is incomplete from the start of its restore to the end. It may hold superseded values and lacks its last
-// revision, so it answers no request for data and accepts no change. If the restore dies with its server, the stream's
-// leader deletes it.
+// A stream is incomplete while it is being restored. It may hold superseded values and lacks its last revision, so it
+// refuses reads and writes. If the server that runs the restore dies, the stream's leader deletes the stream.
 
 const (
 	restoreBeat = 5 * time.Second
-	// restoreAbandoned is how long the log of an incomplete stream must stand still. It exceeds restoreStall, because
-	// servers up to 0.3 send no heartbeats.
+	// restoreAbandoned is how long an incomplete stream's log must be idle before the restore counts as dead. It
+	// exceeds restoreStall, because servers up to 0.3 send no heartbeats.
 	restoreAbandoned = 45 * time.Second
 )
 
 var errIncomplete = api.ErrStreamOfflineReason.With("it is being restored")
 
-// servesIncomplete reports whether a request is answered for an incomplete stream. Only those that describe it or move
-// its replicas are, so a new kind of request is refused by default.
+// servesIncomplete reports whether the route is served for an incomplete stream. Only requests that describe the stream
+// or move its replicas are listed, so that a new kind of request is refused by default.
 func (r *route) servesIncomplete() bool {
 	return r.system || slices.ContainsFunc([]string{"STREAM.INFO.", "STREAM.LEADER.", "STREAM.PEER.", "STREAM.CANCEL_MOVE.", "CONSUMER.LIST.", "CONSUMER.NAMES."},
 		func(prefix string) bool { return strings.HasPrefix(r.subject, prefix) })
 }
 
-// blockedBy reports whether the request must wait for the restore of a stream, which may be nil.
+// blockedBy reports whether the request must be refused because the stream is being restored. cs may be nil.
 func (c *call) blockedBy(cs *cluster.Stream) bool {
 	return cs != nil && cs.Config().Incomplete() && !c.route.servesIncomplete()
 }
@@ -57,8 +56,8 @@ func (a *activeRestores) add(key meta.Key, n int) (now int) {
 	return a.count[key]
 }
 
-// heartbeat moves the stream's log until ctx is done, which shows its leader that the restore is alive. The command is
-// always refused, so it changes nothing on a server of any version.
+// heartbeat proposes a command periodically until ctx is done, which shows the stream's leader that the restore is
+// alive. The state machine of every release refuses that command, so it changes nothing.
 func (r *restore) heartbeat(ctx context.Context) {
 	tick := time.NewTicker(restoreBeat)
 	defer tick.Stop()
@@ -72,14 +71,14 @@ func (r *restore) heartbeat(ctx context.Context) {
 	}
 }
 
-// restoreReaper deletes an incomplete stream that the local replica leads, once its restore is gone.
+// restoreReaper deletes an incomplete stream whose restore has died. It acts only on the stream's leader.
 type restoreReaper struct {
 	h     *hosted
 	timer *delivery.Timer
 
-	// Owned by the timer.
+	// The timer's callback owns the fields below.
 	applied uint64
-	since   int64 // when the log last moved, on the timer's clock
+	since   int64 // when applied last changed, on the timer's clock
 }
 
 func newRestoreReaper(h *hosted) part {
@@ -110,7 +109,7 @@ func (r *restoreReaper) check() {
 	if applied := m.Applied().Index; applied != r.applied || r.since == 0 {
 		r.applied, r.since = applied, now
 	}
-	if svc.opts.Clustered && now-r.since < int64(restoreAbandoned) { // It may run on another server.
+	if svc.opts.Clustered && now-r.since < int64(restoreAbandoned) { // The restore may be running on another server.
 		return
 	}
 	r.since = 0

@@ -35,7 +35,7 @@ var (
 		"restore fewer streams concurrently, or back up the stream without consumers")
 )
 
-// restoreBudget is one restore's part of its account's shares of memory. It implements backup.Budget.
+// restoreBudget tracks the memory that one restore has taken from its account's shares. It implements backup.Budget.
 //
 // Only messages wait for memory, and a restore holds at most one reservation for them, so restores cannot deadlock.
 type restoreBudget struct {

@@ -140,19 +140,19 @@ type hosted struct {
 	stream  *cluster.Stream
 	account *broker.Account
 	tenant  *tenant.Account
-	unpin   func()         // lets the tenant be released
+	unpin   func()         // releases the stream's hold on its tenant.Account
 	log     *slog.Logger   // with the account and the stream as fields
 	quota   *quota.Account // of the account
 	parts   []part
 
-	// These are among the parts.
+	// These components are also in parts.
 	puts      *ingest.Handler
 	gets      *direct.Handler
 	consumers *delivery.Set
 	copies    *mirror.Stream
 	leases    *lease.Keeper
 
-	renewals renewalQueue // on every server, whether it leads or not
+	renewals renewalQueue // used on every server, not only on the leader
 
 	ready atomic.Bool // the parts have a configuration
 	led   atomic.Bool // when LeaderChanged was called last
@@ -356,7 +356,8 @@ func (s *Service) Applied(cs *cluster.Stream) {
 // TurnEnd sends the acknowledgements that were gathered.
 func (s *Service) TurnEnd() { s.acks.Send() }
 
-// understands is for components that are created before s.cluster is set.
+// understands calls s.cluster.Understands. Components that are created before s.cluster is set use it as their
+// callback.
 func (s *Service) understands(format int) bool { return s.cluster.Understands(format) }
 
 // writerFor returns the value of api.HeaderWriter for a write of an API handler; see ingest.WriterFor.

@@ -87,7 +87,8 @@ func (k *retention) stale(durable uint64) uint64 {
 	return upTo
 }
 
-// PinsMuch reports whether a group has more entries up to index than Compact spares of stale ones.
+// PinsMuch reports whether a group's log up to index is larger than staleSuffixBytes, the amount of stale entries that
+// compaction keeps.
 func PinsMuch(log *wal.Log, group wal.GroupID, index uint64) bool {
 	st, _ := log.State(group)
 	return log.Suffix(group, st.First, index, staleSuffixBytes, staleSuffixBytes) > st.First

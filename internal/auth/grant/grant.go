@@ -13,7 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Action is a set of things that a user can do with a bucket. None of them implies another.
+// Action is a set of operations on a bucket. No action implies another.
 type Action uint8
 
 const (
@@ -24,7 +24,7 @@ const (
 
 var actionNames = [...]string{"read", "write", "admin"}
 
-// ParseAction returns the action of a name.
+// ParseAction returns the action with the given name.
 func ParseAction(name string) (Action, error) {
 	i := slices.Index(actionNames[:], name)
 	if i < 0 {
@@ -72,7 +72,7 @@ func (g *Grant) Check() error {
 	return nil
 }
 
-// CheckBucket returns an error if a pattern can match no bucket.
+// CheckBucket returns an error if a bucket pattern is malformed.
 func CheckBucket(pattern string) error {
 	if !kv.ValidBucket(strings.ReplaceAll(pattern, "*", "x")) {
 		return fmt.Errorf("invalid bucket %q; use letters, digits, _ and -, and * for any characters", pattern)

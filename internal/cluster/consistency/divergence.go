@@ -29,18 +29,18 @@ import (
 // differSection is the heading of the runbook in docs/recovery.md.
 const differSection = "Replicas that differ"
 
-// Disagreement is the reason why a replica was stopped.
+// Disagreement says how a stopped replica differs from the other replicas of its group.
 type Disagreement string
 
-// The disagreements.
+// The kinds of disagreement.
 const (
 	ContentsDiffer Disagreement = "contents_differ" // the logs agree, but no majority has the same contents
 	SplitBrain     Disagreement = "split_brain"     // the logs have forked, and no majority agrees
 	Outvoted       Disagreement = "outvoted"        // the log has forked from that of a majority, which continues
 )
 
-// DisagreementOf classifies the text of a record, which is all that any release stores. An unknown text counts as
-// SplitBrain, because that trusts the replica's log least.
+// DisagreementOf classifies a health record by its text, because no release stores the kind separately. An unknown text
+// counts as SplitBrain, the kind that trusts the replica's log least.
 func DisagreementOf(text string) Disagreement {
 	switch {
 	case strings.Contains(text, strconv.Quote(differSection)):

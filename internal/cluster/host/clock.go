@@ -58,7 +58,7 @@ func newClusterClock(o *Options) *Clock {
 	return c
 }
 
-// Now is the agreed wall time in Unix nanoseconds.
+// Now returns the cluster's wall time in Unix nanoseconds.
 func (c *Clock) Now() int64 {
 	wall, median := c.wall(), c.median.Load()
 	if median == nil || planted.OwnClockTrusted.On() {
@@ -70,8 +70,8 @@ func (c *Clock) Now() int64 {
 	return wall
 }
 
-// Latest returns the highest wall time among this server and its peers. Unlike Clock.now, it needs no majority.
-// If restoring a VM snapshot has set the local clock back, one peer is enough to correct the result.
+// Latest returns the highest wall time among this server and its peers. Unlike Now, it needs no majority. If restoring
+// a VM snapshot has set the local clock back, one peer is enough to correct the result.
 func (c *Clock) Latest() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()

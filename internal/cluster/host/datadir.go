@@ -60,7 +60,7 @@ func (d *DirWatch) LogFailed(err error) {
 }
 
 // Run periodically checks that the log, meta and streams directories still exist. Unlike the link count check in
-// checkSynced, this also detects a renamed directory.
+// CheckSynced, this also detects a renamed directory.
 func (d *DirWatch) Run() {
 	ticker := time.NewTicker(dirCheckEvery)
 	defer ticker.Stop()

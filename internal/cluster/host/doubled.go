@@ -14,23 +14,22 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Doubled is a small file without which all else in the directory is worth nothing. So it is there twice, in two
-// directories: a bad sector, a lost name and a cut file each reach one of them. Both are sealed, so that a damaged one is
-// never taken for a good one.
+// Doubled is a small, essential file that is stored twice, in two directories, so that a bad sector, a lost directory
+// entry or a truncated file affects only one copy. Each copy ends in a checksum, so corruption is always detected.
 type Doubled struct {
 	FS   vfs.FS
 	Dir  string
 	Name string
 }
 
-// CopiesDir has the second ones.
+// CopiesDir is the directory of the second copies.
 const CopiesDir = "copies"
 
-// Version is what lies at one of the two places.
+// Version is the result of reading one of the two copies.
 type Version struct {
 	Path string
-	Text []byte // above the checksum; nil if there is none that is whole
-	Err  error  // why
+	Text []byte // the contents without the checksum; nil if the copy is missing or corrupt
+	Err  error  // why Text is nil
 }
 
 // Missing reports whether the copy does not exist.
@@ -54,7 +53,8 @@ func (d Doubled) places() [2]string {
 	return [2]string{d.Dir, filepath.Join(d.Dir, CopiesDir)}
 }
 
-// Read gives both. It fails if that says nothing about what is there, as when this user may not read it.
+// Read reads both copies. It returns an error only if a failure says nothing about the file's state, such as a missing
+// permission.
 func (d Doubled) Read() (both [2]Version, err error) {
 	for i, dir := range d.places() {
 		v := &both[i]
@@ -68,7 +68,7 @@ func (d Doubled) Read() (both [2]Version, err error) {
 	return both, nil
 }
 
-// Write makes both have the text, durably. If it fails each has this text or the one before.
+// Write durably replaces both copies. After a failure, each copy has either the old or the new text.
 func (d Doubled) Write(text []byte) error {
 	for _, dir := range d.places() {
 		if err := d.Put(dir, text); err != nil {
@@ -78,7 +78,7 @@ func (d Doubled) Write(text []byte) error {
 	return nil
 }
 
-// Remove takes both away. Cut off on the way it leaves one, which is right still.
+// Remove deletes both copies. If it is interrupted, the remaining copy is still valid.
 func (d Doubled) Remove() error {
 	for _, dir := range d.places() {
 		if err := RemoveFile(d.FS, filepath.Join(dir, d.Name)); err != nil {
@@ -101,8 +101,8 @@ func (d Doubled) Put(dir string, text []byte) error {
 	return durable.Replace(d.FS, filepath.Join(dir, d.Name), ".new", seal(text))
 }
 
-// Repair replaces what is not as the right text, and says so. A disk that does not take it now does not keep the server
-// from its work: the right one is there.
+// Repair rewrites each copy that differs from right, and logs that. A failure is only logged, because the other copy is
+// intact.
 func (d Doubled) Repair(right []byte, both [2]Version, log *slog.Logger) {
 	_, err := d.FS.Stat(filepath.Join(d.Dir, CopiesDir))
 	old := errors.Is(err, fs.ErrNotExist) // It was made before there were copies.
@@ -128,7 +128,7 @@ func seal(text []byte) []byte {
 	return fmt.Appendf(slices.Clip(text), sealFormat, durable.Sum(text))
 }
 
-// Unseal returns the text above the checksum.
+// Unseal verifies a file's checksum, and returns the contents without it.
 func Unseal(sealed []byte) ([]byte, error) {
 	at := len(sealed) - len(fmt.Sprintf(sealFormat, 0))
 	if at < 0 {

@@ -20,7 +20,7 @@ import (
 var ErrRestart = errors.New("the server must restart to recover")
 
 // Host holds the state that all components share: the server's identity, its log, the meta state machine and its
-// lifetime. It does not refer to any component.
+// lifetime. It has no references to those components.
 type Host struct {
 	Options Options
 	Process uint64 // random; distinguishes this process from others on the same data directory
@@ -28,7 +28,7 @@ type Host struct {
 	Records *repair.Records
 	Ctx     context.Context // ends when the server stops
 
-	// These are set while the server opens its data, before Formed, and do not change afterwards.
+	// These fields are set while the server opens its data, before Formed is closed, and never change afterwards.
 	Log       *wal.Log
 	MetaShard *replica.Shard
 

@@ -17,36 +17,37 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Identity says which server of which cluster the data directory belongs to. The server id is drawn
-// once, when the directory is empty, and never changes: a server with an empty directory is a new
-// one. Cluster and member are zero until the server has founded a cluster or joined one.
+// Identity records the server and the cluster that a data directory belongs to. The server id is chosen randomly when
+// the directory is empty, and never changes, so a server with an empty directory is a new server. Cluster and Member
+// are zero until the server has bootstrapped or joined a cluster.
 type Identity struct {
 	Server  uint64
 	Cluster uint64
-	Member  uint64 // raft id in the meta group
-	Founder bool   // of the meta group's first members
+	Member  uint64 // its Raft id in the meta group
+	Founder bool   // it is one of the meta group's initial members
 	Format  int    // the lowest format that a build must support to open the directory, or 0; see MarkFormat
 }
 
-// Blank reports whether the server belongs to no cluster yet.
+// Blank reports whether the server is uninitialized: it has not joined or bootstrapped a cluster.
 func (id Identity) Blank() bool { return id.Cluster == 0 }
 
 const (
 	IdentityFile   = "server.id"
 	identityFields = "server %016x\ncluster %016x\nmember %d\nfounder %t\n"
 	identityFormat = "cleat 1\n" + identityFields
-	// markedFormat is the identity of a directory that released builds must not open. They refuse its first line.
+	// markedFormat is the layout of the identity file once Format is set. Releases up to 0.3 reject its first line,
+	// which keeps them from opening the directory.
 	markedFormat = "cleat 2\n" + identityFields + "format %d\n"
 )
 
 // identityIn is where the identity of a data directory is kept.
 func identityIn(fsys vfs.FS, dir string) Doubled { return Doubled{fsys, dir, IdentityFile} }
 
-// ErrIdentityLost is when a directory has something in it, and neither copy of the identity says whose it is.
+// ErrIdentityLost is returned for a data directory that has data but no intact copy of the identity file.
 var ErrIdentityLost = errors.New("the server's identity is lost")
 
-// ReadIdentity finds out whose directory it is, from both places, and changes nothing. It fails with ErrIdentityLost if
-// neither tells, and there is fs.ErrNotExist in that if neither has ever been there, or both are gone.
+// ReadIdentity reads the identity from its two copies, and changes no file. It returns ErrIdentityLost if neither is
+// intact. The error also matches fs.ErrNotExist if both are missing.
 func ReadIdentity(fsys vfs.FS, dir string) (id Identity, both [2]Version, err error) {
 	if both, err = identityIn(fsys, dir).Read(); err != nil {
 		return id, both, fmt.Errorf("read the server's identity: %w", err)
@@ -63,7 +64,7 @@ func ReadIdentity(fsys vfs.FS, dir string) (id Identity, both [2]Version, err er
 		}
 		found, err := parseIdentity(v.Text)
 		if err != nil {
-			return id, both, fmt.Errorf("%s: %w", v.Path, err) // Whole, and of another version.
+			return id, both, fmt.Errorf("%s: %w", v.Path, err) // The file is intact, but of an unknown version.
 		}
 		all = append(all, found)
 	}
@@ -91,8 +92,8 @@ func ReadIdentity(fsys vfs.FS, dir string) (id Identity, both [2]Version, err er
 	return id, both, fmt.Errorf("%w: %s and %s contradict each other", ErrIdentityLost, both[0].Path, both[1].Path)
 }
 
-// follows reports whether a server became id after it was the other one, or is that still. It joins a cluster once, and
-// gets higher member ids there, if any. Its format only rises.
+// follows reports whether id is the same as old or a later state of the same server. A server joins a cluster only
+// once, and its member id and format only increase.
 func (id Identity) follows(old Identity) bool {
 	old.Format = max(old.Format, id.Format)
 	return id == old || id.Server == old.Server && (old.Blank() || id.Cluster == old.Cluster && id.Member > old.Member)
@@ -113,7 +114,8 @@ func parseIdentity(text []byte) (id Identity, err error) {
 	return id, nil
 }
 
-// LoadIdentity reads the identity, and repairs a damaged copy of it, or draws a blank one if the directory holds nothing yet.
+// LoadIdentity reads the identity and repairs a corrupt copy. For an empty directory, it creates a new, uninitialized
+// identity.
 func LoadIdentity(fsys vfs.FS, dir string, log *slog.Logger) (Identity, error) {
 	id, both, err := ReadIdentity(fsys, dir)
 	if err == nil {
@@ -156,7 +158,7 @@ func (id Identity) Save(fsys vfs.FS, dir string) error {
 // sealFormat ends a small file of text: a checksum over all that is above it.
 const sealFormat = "crc32c %08x\n"
 
-// RandomID draws an id that is not zero.
+// RandomID returns a random id that is not zero.
 func RandomID() uint64 {
 	var b [8]byte
 	for {
@@ -169,7 +171,7 @@ func RandomID() uint64 {
 	}
 }
 
-// LockDir makes the data directory and keeps other processes out of it.
+// LockDir creates the data directory if necessary, and locks it against other processes.
 func LockDir(fsys vfs.FS, dir string) (io.Closer, error) {
 	const choose = "choose another directory with --store_dir"
 	if err := durable.MakeDir(fsys, dir); err != nil {

@@ -5,14 +5,14 @@ import (
 	"time"
 )
 
-// Instant is a moment that any goroutine may set and ask for. It keeps what a number of nanoseconds loses: how long ago it was
-// does not change when the wall clock is set.
+// Instant is a time.Time that is safe for concurrent use. Unlike atomic Unix nanoseconds, it keeps the monotonic clock
+// reading, so its age is not affected by changes of the wall clock.
 type Instant struct{ at atomic.Pointer[time.Time] }
 
 // Set stores t.
 func (i *Instant) Set(t time.Time) { i.at.Store(&t) }
 
-// Get is the zero time if the instant was never set.
+// Get returns the stored time, or the zero time if none was set.
 func (i *Instant) Get() time.Time {
 	if t := i.at.Load(); t != nil {
 		return *t

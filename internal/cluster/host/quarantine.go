@@ -44,8 +44,8 @@ const (
 	asideFormat = asidePrefix + "20060102T150405Z"
 )
 
-// PutAllAside makes room for the new server that this one is to be. Cut off on the way it is done again with what is
-// left, into another directory.
+// PutAllAside quarantines the contents of the data directory, so that the server can start under a new identity. If it
+// is interrupted, the next call moves the rest into another directory.
 func (h *Host) PutAllAside(reason error) error {
 	fsys, dir := h.Options.FS, h.Options.Dir
 	names, _, err := belongings(fsys, dir)

@@ -16,7 +16,7 @@ import (
 // A shard is a goroutine that runs a set of replicas. Even an idle shard wakes on every tick, so the number of shards
 // is bounded.
 const (
-	// ShardsMax is how many accounts get a shard of their own. Further accounts share those.
+	// ShardsMax bounds the number of shards. Beyond it, new accounts share the existing ones.
 	ShardsMax = 128
 	// Once the server has extraShardsUntil shards in total, accounts that already have a shard get no additional ones.
 	extraShardsUntil = 48
@@ -31,7 +31,7 @@ type Shards struct {
 	mu        sync.Mutex
 	byAccount map[string][]*replica.Shard // by slot; nil until a group needs the slot
 	bulk      *replica.BulkLimiter
-	queues    map[*replica.Shard]*replica.BulkQueue // of the account for which the shard was started
+	queues    map[*replica.Shard]*replica.BulkQueue // the queue of the account for which each shard was started
 }
 
 // shardsPerAccount leaves one CPU for client connections. It is capped at 16, because more shards would only wait for

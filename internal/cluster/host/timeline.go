@@ -38,7 +38,7 @@ type Timeline struct {
 	Settled uint64        `json:"settled"`
 	Runs    []TimelineRun `json:"runs"`
 	// Dismissed lists the RunIDs of server starts for which a restored disk was already handled. It is needed only if a
-	// peer's report has no run number (see progress), because such a report cannot be compared with Settled.
+	// peer's report has no run number (see Progress), because such a report cannot be compared with Settled.
 	Dismissed []uint64 `json:"dismissed,omitempty"`
 
 	Restore *Restore `json:"rollback,omitempty"`
@@ -82,7 +82,7 @@ func (t *Timeline) Covers(p Progress, end uint64) bool {
 	return p.Batches <= end
 }
 
-// LastRun is the number of the last run.
+// LastRun returns the number of the latest server start.
 func (t *Timeline) LastRun() uint64 { return t.Settled + uint64(len(t.Runs)) }
 
 // WithRun returns the timeline with one more run.

@@ -59,7 +59,7 @@ func NewJoiner(h *host.Host, p *peers.Peers, g MetaGroup, w *Witness, r *Roster)
 	return &Joiner{host: h, peers: p, group: g, witness: w, roster: r, runID: host.RandomID()}
 }
 
-// Identify reads which server this is, and the bootstrap proposal that it accepted before it restarted, if any.
+// Identify loads the server's identity, and any bootstrap proposal that it accepted before a restart.
 func (f *Joiner) Identify() (err error) {
 	if err = f.whoAmI(); err != nil || f.identityLoss != nil {
 		return err
@@ -303,7 +303,7 @@ func (f *Joiner) facts() (seen bootstrap.Facts) {
 // Admission is the membership that an uninitialized server has obtained.
 type Admission struct {
 	ID    host.Identity
-	First []meta.Server // the initial members, if it is one of them
+	First []meta.Server // the meta group's initial members, if this server is one of them
 }
 
 // Standalone returns the membership with which an uninitialized standalone server bootstraps a cluster of one, or nil
@@ -321,7 +321,8 @@ func (f *Joiner) Standalone() *Admission {
 	return &Admission{id, []meta.Server{self}}
 }
 
-// JoinOrBootstrap waits until this server belongs to a cluster. It then quarantines the data of a lost identity.
+// JoinOrBootstrap waits until this server belongs to a cluster. If the server had lost its identity, it then
+// quarantines the old data.
 func (f *Joiner) JoinOrBootstrap() (*Admission, error) {
 	id, first, err := f.run()
 	if err == nil && f.identityLoss != nil {

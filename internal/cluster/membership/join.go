@@ -144,10 +144,10 @@ func (f *Joiner) admit(m *joinRequest, prior *meta.Server) {
 		return
 	}
 	if s.Format = 0; f.peers.Understands(meta.FormatBase) && !f.peers.Lacks(s.ID, meta.FormatBase) {
-		s.Format = f.peers.FormatToAdmit(g.Greeting) // Otherwise it reports its format itself, once all servers support that.
+		s.Format = f.peers.FormatToAdmit(g.Greeting) // Otherwise the server records its own format later.
 	}
-	// The guard accepts lost streams because pods are replaced unattended. Nothing is discarded: the streams come back
-	// with the predecessor.
+	// Allow the replacement even if streams lose their quorum, because pods are replaced unattended. No data is
+	// discarded: those streams recover if the replaced server returns.
 	join := meta.JoinServer{Server: s, Lost: m.Lost, Prior: prior, Guard: f.roster.guard(true)}
 	f.group.ProposeMeta(joinCommand(f.peers, join), meta.OnResult(func(r *meta.Result, err error) {
 		if err != nil {

@@ -33,7 +33,7 @@ const adviceSingle = "restore the file from a backup of this directory. Without 
 func (f *Joiner) whoAmI() error {
 	o := f.host.Options
 	if o.Route != nil {
-		if mark, err := host.ReadFile(o.FS, filepath.Join(o.Dir, host.RemovedMark)); err == nil { // If it cannot be read, the others say it again.
+		if mark, err := host.ReadFile(o.FS, filepath.Join(o.Dir, host.RemovedMark)); err == nil { // If the mark is unreadable, peers report the removal again.
 			f.host.SetIdentity(host.Identity{Server: host.RandomID()})
 			f.identityLoss = errRemovedEarly
 			if string(mark) == secondClusterMark {
@@ -93,9 +93,9 @@ func readGenesis(fsys vfs.FS, dir string, id host.Identity) (g *genesis, both [2
 	return g, both, nil
 }
 
-// loadGenesis does the same, and repairs a damaged copy. If both are lost a blank server may do without: it has spoken for
-// nobody yet, and the server that has bootstrapped the cluster says so. A member needs it until the meta group has a checkpoint, see
-// MetaInitialState.
+// loadGenesis is like readGenesis, and also repairs a corrupt copy. An uninitialized server can continue if both copies
+// are lost, because it has not voted in the meta group yet, and the server that bootstrapped the cluster notifies it. A
+// member needs the file until the meta group has a checkpoint; see MetaInitialState.
 func (f *Joiner) loadGenesis() (*genesis, error) {
 	d := genesisIn(f.host.Options.FS, f.host.Options.Dir)
 	g, both, err := readGenesis(d.FS, d.Dir, f.host.Identity())
@@ -130,8 +130,8 @@ func (f *Joiner) loadGenesis() (*genesis, error) {
 	return nil, nil
 }
 
-// ForgetSeat is for when it is not known which member of the meta group this server was: it is none until it has a new
-// seat.
+// ForgetSeat clears this server's member id in the meta group, because the stored one is outdated. It returns an error
+// that makes the server rejoin under a new member id.
 func (f *Joiner) ForgetSeat() error {
 	id := f.host.Identity()
 	id.Member = 0

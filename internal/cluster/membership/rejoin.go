@@ -19,7 +19,8 @@ import (
 // one, and learns the state from them. Until a majority has given it one, nothing is changed on its disk
 // beyond the mark that it is lost.
 
-// Rejoin obtains another member id in the meta group, and returns the identity with which to open that group.
+// Rejoin obtains a new member id in the meta group, and returns the identity with which to open that group. lost says
+// why the old member's data is unusable.
 func (f *Joiner) Rejoin(lost error) (host.Identity, error) {
 	f.host.Options.Logger.Error("Local meta group data is lost; asking to rejoin as a new member", "error", lost)
 	if err := f.host.Records.Write(host.MetaRecord, repair.Record{State: repair.Lost, Text: lost.Error()}); err != nil {

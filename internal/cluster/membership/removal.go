@@ -169,9 +169,10 @@ func (ro *Roster) dependents(s *meta.Server) []*meta.Stream {
 	return m.Dependents(s.ID, func(server uint64) bool { return !absent[server] })
 }
 
-// readmits reports whether a removed server may connect again. A replaced server may, because it can get its place
-// back; see settleReturns. Any other may if a stream on disk needs it for a quorum, so that the stream can be moved off
-// it. In-memory streams do not count, because they are reset to empty once the removed server has disconnected.
+// readmits reports whether a removed server may connect again. A replaced server may, because it can become a member
+// again; see settleReturns. Any other server may only while a stream on disk needs it for a quorum, so that the replica
+// can be moved off it. In-memory streams do not count, because they are reset to empty once the removed server has
+// disconnected.
 func (ro *Roster) readmits(s *meta.Server) bool {
 	if planted.ReplacedRefused.On() && len(ro.host.Meta().Named(s.Name)) > 0 {
 		return false

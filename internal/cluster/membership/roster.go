@@ -20,12 +20,12 @@ type MetaGroup interface {
 	MetaLeader() uint64
 	// MetaStatus returns the status of the local member.
 	MetaStatus() replica.Status
-	// ConvergeMeta takes one step towards a Raft configuration. The local member must lead.
+	// ConvergeMeta makes one step of the change towards a Raft configuration. The local member must be the leader.
 	ConvergeMeta(voters, learners []uint64)
 }
 
-// Roster maintains the meta group's records of the servers, and its voters: it records this server's name, address and
-// format, removes servers, and settles the return of replaced ones.
+// Roster maintains the meta group's server records and its set of voters. It records this server's name, address and
+// format, removes servers, and handles replaced servers that return.
 type Roster struct {
 	host    *host.Host
 	peers   *peers.Peers
@@ -34,7 +34,7 @@ type Roster struct {
 
 	succession succession
 	absence    absence
-	removing   chan struct{} // holds a token while a removal is checked and proposed
+	removing   chan struct{} // a semaphore, held while a removal is checked and proposed
 }
 
 // NewRoster returns a roster. answers reports whether this server or any peer is connected to a server.
@@ -44,10 +44,10 @@ func NewRoster(h *host.Host, p *peers.Peers, g MetaGroup, answers func(server ui
 
 const (
 	rosterEvery   = 200 * time.Millisecond
-	regreetRounds = 5 // between two checks for servers that must repeat their handshake
+	regreetRounds = 5 // rounds between checks for servers that must repeat their handshake
 )
 
-// Maintain runs until the server stops.
+// Maintain periodically updates the server records and the meta group's voters, until the server stops.
 func (ro *Roster) Maintain() {
 	ticker := time.NewTicker(rosterEvery)
 	defer ticker.Stop()

@@ -10,19 +10,21 @@ import (
 	"github.com/cleatkv/cleat/internal/planted"
 )
 
-// succession settles which server holds a name: when a replaced server returns with its data, and when a member is
-// started under another name. The roster's loop owns it. See docs/dev/adr/0040-server-identity.md.
+// succession is the state for resolving conflicts over a server name. They arise when a replaced server returns with
+// its data, and when a member is started under another member's name. The roster's loop owns it. See
+// docs/dev/adr/0040-server-identity.md.
 type succession struct {
-	waiting map[uint64]time.Time // by returned server: since when its successor has not answered
-	warned  bool                 // that this server's name is taken
+	waiting map[uint64]time.Time // for each returned server, since when its replacement has been unreachable
+	warned  bool                 // the conflict over this server's name has been logged
 }
 
-// heardAfter is how long after a server connects a liveness message from another server proves that both are running.
-// An earlier message may have been delayed.
+// heardAfter is how long after one server connects a liveness message from another must arrive to prove that both are
+// running. An earlier message may have been delayed in transit.
 const heardAfter = time.Second
 
-// settleReturns decides, on the meta group's leader, what becomes of the replaced servers that are connected. One whose
-// successor is gone gets its place back. One whose successor is running stays removed, and hands over its replicas.
+// settleReturns handles replaced servers that have connected again. It acts only on the meta group's leader. If the
+// server's replacement is gone, the server becomes a member again. If the replacement is running, the server stays
+// removed, and its replicas are moved off it.
 func (ro *Roster) settleReturns(now time.Time) {
 	before := ro.succession.waiting
 	ro.succession.waiting = nil
@@ -45,7 +47,7 @@ func (ro *Roster) settleReturns(now time.Time) {
 				c.Guard = nil
 			case ro.answers(holder.ID):
 				continue
-			case route != holder.Route: // Otherwise the successor cannot be running.
+			case route != holder.Route: // At the same address, the replacement cannot be running, so there is no need to wait.
 				since, known := before[s.ID]
 				if !known {
 					since = now
@@ -75,8 +77,8 @@ func (ro *Roster) proposeReturn(c *meta.Return) {
 	}))
 }
 
-// dismissPredecessors disconnects the removed servers that share their name with a member, once no stream needs them.
-// Their next handshake tells them so.
+// dismissPredecessors disconnects removed servers whose name now belongs to a member, once no stream needs them. Their
+// next handshake is refused with the reason.
 func (ro *Roster) dismissPredecessors() {
 	m := ro.host.Meta()
 	for _, id := range ro.peers.PeerIDs() {
@@ -96,8 +98,8 @@ func (ro *Roster) nameToRecord(known *meta.Server) string {
 	if ro.succession.warned = taken != nil; taken == nil {
 		return ro.host.Options.Name
 	}
-	// Two servers whose volumes were swapped would wait for each other, so this one releases its recorded name if
-	// another misnamed member asks for it.
+	// Two servers whose volumes were swapped would each wait for the other's name. To break that deadlock, this server
+	// releases its recorded name if another misnamed member is configured with it.
 	wants := func(s *meta.Server) bool {
 		name := ro.peers.PeerInfo(s.ID).Name
 		return name == known.Name && s.Name != name && ro.peers.Reachable(s.ID)
@@ -121,7 +123,8 @@ func CheckOwnName(h *host.Host) error {
 	return nil
 }
 
-// outlives reports whether server has shown that it is running since other connected.
+// outlives reports whether server has sent a liveness message well after other connected, which proves that both are
+// running.
 func (ro *Roster) outlives(server, other uint64) bool {
 	return server == ro.host.ServerID() || ro.peers.PeerInfo(server).Alive.Sub(ro.peers.PeerInfo(other).Since) > heardAfter
 }

@@ -24,7 +24,7 @@ type Witness struct {
 	peers   *peers.Peers
 	group   MetaGroup
 	disk    Disk
-	current func() bool   // this server has caught up with the meta group since it started
+	current func() bool   // reports whether this server has caught up with the meta group since it started
 	wake    chan struct{} // requests an immediate report
 
 	mu        sync.Mutex
@@ -67,7 +67,7 @@ const (
 
 	syncSeenEvery = 5 * time.Second
 
-	ProgressEvery  = 200 * time.Millisecond // while it changes
+	ProgressEvery  = 200 * time.Millisecond // the interval of progress reports while the log is being written
 	progressRepeat = 5                      // rounds after which an unchanged frame is sent again
 	peerLinksTTL   = 3 * time.Second        // how long a peer's list of connections counts
 
@@ -76,7 +76,7 @@ const (
 	staleLinkFor = 7 * time.Second
 )
 
-// Disk is this server's side of the detection of restored disks.
+// Disk is the local log, as the detection of restored disks needs it.
 type Disk interface {
 	// Progress returns how far this server has written its log.
 	Progress() host.Progress

@@ -52,8 +52,8 @@ func (t serverTable) named(name string) (all []*Server) {
 	return all
 }
 
-// vacate frees a name for another server. It removes the member with that name, if there is one, under the guard of an
-// operator's removal, and marks it as replaced.
+// vacate frees a name for another server. If a member has the name, vacate removes it and marks it as replaced, subject
+// to the same guard as an operator's removal.
 func (m *Machine) vacate(tx storage.Tx, name string, g *RemovalGuard) *api.Error {
 	holders := m.mu.servers.named(name)
 	if len(holders) == 0 {
@@ -65,13 +65,15 @@ func (m *Machine) vacate(tx storage.Tx, name string, g *RemovalGuard) *api.Error
 	return m.retire(tx, holders[0].ID, g, true).Err
 }
 
-// Return decides what becomes of a replaced server that has connected again. It requires FormatIdentity.
+// Return is the command that readmits a replaced server that has connected again, or makes its removal permanent. It
+// requires FormatIdentity.
 type Return struct {
 	ID uint64 `json:"id"`
-	// Prior is the member that has Name, or 0. The command changes nothing if that is no longer so.
+	// Prior is the member that currently has Name, or 0. If that has changed when the command is applied, it has no
+	// effect.
 	Prior uint64 `json:"prior,omitempty"`
-	Name  string `json:"name"` // under which the server is running
-	// Guard, if set, readmits the server in the place of Prior. Otherwise the server stays removed for good.
+	Name  string `json:"name"` // the name that the returning server is configured with
+	// Guard, if set, readmits the server and removes Prior. Otherwise the server stays removed permanently.
 	Guard *RemovalGuard `json:"guard,omitempty"`
 }
 
@@ -84,7 +86,7 @@ func (m *Machine) settleReturn(tx storage.Tx, c *Return) *Result {
 	s := *old
 	s.Replaced = false
 	if c.Guard != nil {
-		// It keeps its member id, because its disk has kept its votes.
+		// The server keeps its member id, which is safe because its disk still has its votes.
 		s.Removed, s.Name, s.Joined, s.Format = false, c.Name, m.time(), max(s.Format, m.mu.servers.floor())
 		if err := m.vacate(tx, c.Name, c.Guard); err != nil {
 			return &Result{Err: err}
@@ -94,8 +96,8 @@ func (m *Machine) settleReturn(tx storage.Tx, c *Return) *Result {
 	return &Result{Server: &s}
 }
 
-// abandon is called when a stream is deleted. If the stream had no quorum without removed servers, those may hold the
-// only copy of acknowledged writes, so they are told to keep their replicas; see Server.Abandoned.
+// abandon is called when a stream is deleted. If the stream had no quorum without its removed servers, they may hold
+// the only copy of acknowledged writes. abandon records that they must keep their replicas; see Server.Abandoned.
 func (t serverTable) abandon(tx storage.Tx, s *Stream) {
 	removed := func(r Replica) bool { return t[r.Server] != nil && t[r.Server].Removed }
 	if t.floor() == 0 || s.Config.Storage == api.MemoryStorage || majority(ids(s.Replicas), ids(without(s.Replicas, removed))) {

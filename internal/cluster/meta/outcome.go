@@ -2,7 +2,8 @@ package meta
 
 import "github.com/cleatkv/cleat/internal/replica"
 
-// OnResult is a replica.Waiter for a command of the meta group. It gets an error if the command failed or was refused.
+// OnResult is a replica.Waiter for a command of the meta group. Its error is not nil if the command failed or was
+// refused.
 type OnResult func(*Result, error)
 
 // Done calls f.

@@ -32,7 +32,7 @@ func (m *Machine) CheckRemoval(server uint64, g *RemovalGuard) *api.Error {
 	return m.mu.servers.checkRemoval(m.mu.streams, server, g)
 }
 
-// retire removes a server if the guard allows it. Every removal, by an operator or by a successor, goes through here.
+// retire removes a server if the guard allows it. Both an operator's removal and a replacement use it.
 func (m *Machine) retire(tx storage.Tx, id uint64, g *RemovalGuard, replaced bool) *Result {
 	if err := m.mu.servers.checkRemoval(m.mu.streams, id, g); err != nil {
 		return &Result{Err: err}

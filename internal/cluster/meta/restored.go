@@ -36,7 +36,8 @@ func (m *Machine) opened(tx storage.Tx, c *Opened) *Result {
 
 // Sole returns the Raft id of the only replica that can have the stream's data, or 0 if there may be several.
 func (s *Stream) Sole() uint64 {
-	// The plan that follows a Reform adds empty replicas, and cannot start before the remaining one leads.
+	// After a Reform, the plan only adds empty replicas, and cannot start before the remaining replica is the leader.
+	// So the data is still in one place.
 	if len(s.Replicas) != 1 || s.Plan != nil && (s.Reformed == 0 || s.Epoch != s.Reformed+1) {
 		return 0
 	}
@@ -49,8 +50,9 @@ func (s *Stream) SoleExisted(member uint64) bool {
 	return len(s.Replicas) == 1 && s.Replicas[0].ID == member && (s.Opened || s.Sole() != 0 && s.Epoch > 0)
 }
 
-// Outdated reports whether a Raft configuration with these voters predates the assignment: it has a voter that is no
-// longer a member, or it contains neither the replicas nor the target of their pending change.
+// Outdated reports whether a Raft configuration with these voters is older than the stream's assignment. That is the
+// case if it has a voter that is no longer a member, or if it contains neither all current replicas nor all replicas of
+// the pending change.
 func (s *Stream) Outdated(voters []uint64) bool {
 	contains := func(set []uint64) bool { return common(set, voters) == len(set) }
 	return slices.ContainsFunc(voters, s.left) || !contains(ids(s.Replicas)) && !contains(s.Target())
@@ -58,15 +60,15 @@ func (s *Stream) Outdated(voters []uint64) bool {
 
 func (s *Stream) left(id uint64) bool { return !slices.Contains(ids(s.Members()), id) }
 
-// Deadlock returns the member from which the stream must be reformed because restored disks keep it from ever electing
-// a leader, or 0. It needs a report from every member, so that the most recent log is among them.
+// Deadlock detects that restored disks prevent the stream from ever electing a leader. It returns the member from which
+// the stream must be reformed, or 0. It needs a report from every member, so that the most recent log is among them.
 //
-// A restored member with an outdated configuration neither votes nor sends pre-votes. A restored member that has it as
-// a voter does not vote either, because it first needs a pre-vote from every voter. If the remaining members have no
-// quorum, no log can change, so the reports stay true until the Reform command is applied.
+// A restored member with an outdated configuration neither votes nor sends pre-votes. Another restored member that
+// lists it as a voter cannot vote either, because it first needs a pre-vote from every voter. If the remaining members
+// have no quorum, no log can change, so the reports stay valid until the Reform command is applied.
 //
-// No leader can be elected either if the restores have emptied every member that had a log. The source is then empty
-// too, and reports the stream as lost.
+// The stream is also deadlocked if the restores have emptied every member that had a log. The source is then empty too,
+// and reports the stream as lost.
 func (s *Stream) Deadlock(reports []replica.Remains) (source uint64) {
 	reports = slices.DeleteFunc(slices.Clone(reports), func(r replica.Remains) bool { return s.left(r.Member) })
 	var outdated, voting []uint64

@@ -34,8 +34,8 @@ type Server struct {
 	Removed bool `json:"removed,omitempty"`
 	// Replaced is set with Removed if a successor took the server's name. Such a server may be readmitted; see Return.
 	Replaced bool `json:"replaced,omitempty"`
-	// Abandoned lists the groups of streams that were deleted while they were lost with this server. It quarantines
-	// their replicas instead of deleting them.
+	// Abandoned lists the groups of streams that were deleted while they had no quorum without this server. If the
+	// server returns, it quarantines their replicas instead of deleting them.
 	Abandoned []uint64 `json:"abandoned,omitempty"`
 }
 

@@ -11,13 +11,13 @@ import (
 	"time"
 )
 
-// Failure is why the latest attempt to connect to an address failed.
+// Failure describes the latest failed attempt to connect to an address.
 type Failure struct {
 	Cause string
 	// Answered is set if something at the address answered and the handshake then failed. That points to the
 	// configuration or to a certificate, and not to a server that is down.
 	Answered bool
-	Since    time.Time // of the first attempt that failed after the last connection
+	Since    time.Time // the first failed attempt since the last successful connection
 
 	logged time.Time
 }
@@ -38,7 +38,7 @@ func (t *Transport) Failures() map[string]Failure {
 	return all
 }
 
-// recordFailure stores the outcome of a failed attempt, and reports whether it is due to be logged.
+// recordFailure stores a failed attempt, and reports whether it should be logged.
 func (t *Transport) recordFailure(tg *target, cause string, answered bool) (due bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -107,8 +107,8 @@ func (t *Transport) inboundFailed(conn net.Conn, err error) {
 	}
 }
 
-// InboundFailure returns the certificate error of a recent incoming connection, or "". The peer is unknown, because
-// the TLS handshake precedes its name.
+// InboundFailure returns the certificate error of a recent incoming connection, or "". It cannot name the peer, because
+// the TLS handshake failed before the peer identified itself.
 func (t *Transport) InboundFailure() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -137,7 +137,7 @@ func causeOf(err error) string {
 	return err.Error()
 }
 
-// Refusals returns, by address, the causes of the failures in which something answered.
+// Refusals returns the cause of each failure in which the address answered but the handshake failed.
 func (t *Transport) Refusals() map[string]string {
 	all := make(map[string]string)
 	for address, f := range t.Failures() { // order: a map again

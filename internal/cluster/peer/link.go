@@ -31,7 +31,7 @@ type target struct {
 	hurry   [laneCount]chan struct{} // ends the wait before the next try
 
 	// Guarded by the transport's lock.
-	stranger *stranger // the nats-server that answered last, if one did
+	stranger *stranger // set if a nats-server answered the last attempt
 	failure  Failure   // zero after a successful handshake
 }
 
@@ -295,7 +295,7 @@ func (t *Transport) connect(ctx context.Context, tg *target, lane Lane) error {
 		err = fmt.Errorf("the handshake reply from %s is for cluster %q and lane %v, expected cluster %q and lane %v",
 			tg.address, h.Cluster, h.Lane, t.opts.Cluster, lane)
 	} else {
-		err = t.handler.Greet(h) // On every lane: two processes may claim the id.
+		err = t.handler.Greet(h) // Check every lane, because two processes may claim the same id.
 	}
 	if err != nil {
 		t.handshakeFailed(tg, err)

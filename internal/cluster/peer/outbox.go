@@ -28,7 +28,7 @@ type outbox struct {
 	frames, bytes int64 // see Traffic
 
 	delay  writeDelay
-	expire func() // endGathering, bound once
+	expire func() // the method value endGathering, stored to avoid allocations
 }
 
 func newOutbox(bound int) *outbox {

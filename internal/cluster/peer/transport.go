@@ -144,7 +144,7 @@ type Transport struct {
 		answers map[uint64]int      // connections by which a server can answer this one
 		warned  map[string]time.Time
 
-		inboundFailure Failure // Since is the time of the latest one
+		inboundFailure Failure // its Since is the time of the latest failure
 	}
 }
 

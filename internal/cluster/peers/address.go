@@ -64,7 +64,7 @@ func located(address string, host netip.Addr) string {
 	return net.JoinHostPort(host.String(), port)
 }
 
-// Unlocated reports whether an address says only on which port a server listens.
+// Unlocated reports whether an address has only a port, because its host is empty or unspecified (such as 0.0.0.0).
 func Unlocated(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 )
 
-// PeerError is why this server has no working connection to another member.
+// PeerError describes why this server has no working connection to another member.
 type PeerError struct {
 	Server  string
 	Address string
@@ -100,8 +100,8 @@ func (p *Peers) ReachesMajority() bool {
 // as a partition. It covers the time that the peer needs to notice a dead server.
 const PartitionAfter = 10 * time.Second
 
-// partitionedFrom returns the members that are running, because a peer is connected to them, but that this server has
-// failed to reach for a while.
+// partitionedFrom returns the members that this server has been unable to reach for PartitionAfter, although a peer is
+// connected to them.
 func (p *Peers) partitionedFrom() map[uint64]PeerError {
 	all := make(map[uint64]PeerError)
 	_, reported := p.addresses.known()
@@ -115,7 +115,8 @@ func (p *Peers) partitionedFrom() map[uint64]PeerError {
 	return all
 }
 
-// CheckPartition returns an error if all replicas of some stream are on servers that this server alone cannot reach.
+// CheckPartition returns an error if all replicas of some stream are on servers that peers can reach but this server
+// cannot.
 func (p *Peers) CheckPartition() error {
 	cut := p.partitionedFrom()
 	if len(cut) == 0 {
@@ -129,7 +130,7 @@ func (p *Peers) CheckPartition() error {
 	return nil
 }
 
-// cutOff returns the error of one of a stream's servers if all of them are in cut.
+// cutOff returns an error if all servers of a stream are in cut, and nil otherwise.
 func cutOff(a *meta.Stream, cut map[uint64]PeerError) (err error) {
 	for _, r := range a.Members() {
 		e, ok := cut[r.Server]
@@ -141,8 +142,9 @@ func cutOff(a *meta.Stream, cut map[uint64]PeerError) (err error) {
 	return err
 }
 
-// CheckGateway is Serving for a member without JetStream, which needs a connection to a member with JetStream. A cluster
-// that has never had one only routes messages, and needs no peer unless the handshakes with all of them fail.
+// CheckGateway is the readiness check (see Cluster.Serving) of a server without JetStream, which needs a connection to
+// a server with JetStream. If the cluster has never had one, it only routes messages. The check then fails only if this
+// server has no peer and a handshake has failed.
 func (p *Peers) CheckGateway() error {
 	needed := p.Transport.InboundFailure() != ""
 	for _, f := range p.Transport.Failures() { // order: any failure will do

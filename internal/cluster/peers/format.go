@@ -10,8 +10,9 @@ import (
 // raises its own recorded format, unless it runs with --hold-format (ADR 24). Finalizing the upgrade raises it for the
 // servers with --hold-format too. From meta.FormatIdentity on the format never falls; see meta.Machine.Floor.
 
-// Understands reports whether all servers, including unreachable ones, support a format according to the meta group. Above
-// the floor, it also returns false if a server's handshake shows that it has been downgraded since.
+// Understands reports whether all servers, including unreachable ones, support a format according to the meta group.
+// For a format above meta.Machine.Floor, it also returns false if a server's handshake shows that it has been
+// downgraded.
 func (p *Peers) Understands(format int) bool {
 	m := p.host.Meta()
 	switch {
@@ -25,7 +26,8 @@ func (p *Peers) Understands(format int) bool {
 	return !slices.ContainsFunc(m.Servers(), func(s *meta.Server) bool { return s.Format < format || p.Lacks(s.ID, format) })
 }
 
-// DropDowngraded disconnects the servers that were admitted with an older build just before the format rose.
+// DropDowngraded disconnects servers whose build does not support the cluster's format. They can have connected just
+// before the format was raised.
 func (p *Peers) DropDowngraded() {
 	for id, g := range p.StoragePeers() { // order: each is handled alone
 		if g.Format() < p.host.Meta().Floor() {
@@ -67,7 +69,7 @@ func (p *Peers) FormatToAdmit(g Greeting) int {
 	return format
 }
 
-// AgreeOnMeta reports whether the meta machines of all servers had reached meta.FormatBase when they were last heard of.
+// AgreeOnMeta reports whether every other server announced meta.FormatBase in its latest handshake.
 func (p *Peers) AgreeOnMeta() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -76,7 +78,7 @@ func (p *Peers) AgreeOnMeta() bool {
 	})
 }
 
-// Lacks reports whether a server was of a version without a format when it was last heard of.
+// Lacks reports whether a server's latest handshake showed a build that does not support the format.
 func (p *Peers) Lacks(server uint64, format int) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

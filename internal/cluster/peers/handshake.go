@@ -8,7 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 )
 
-// Greeting is what servers of a cluster tell each other beyond their names.
+// Greeting is the cluster's part of the handshake between two servers.
 type Greeting struct {
 	Cluster uint64   `json:"cluster"` // id; 0: blank
 	Seeds   []string `json:"seeds"`
@@ -33,7 +33,7 @@ type Greeting struct {
 	// MetaHeld is the format that it supports while it holds an earlier one. MetaLatest is then meta.FormatHeld, because
 	// released servers record that field for a server that joins.
 	MetaHeld int `json:"meta_held,omitempty"`
-	// Clock is its wall time in Unix nanoseconds; see Clock.
+	// Clock is the sender's wall time in Unix nanoseconds; see host.Clock.
 	Clock int64 `json:"clock,omitempty"`
 	// Notices is set by servers that tell whom their routes lead to; see package bootstrap. The others found a cluster only
 	// with servers that have the same Seeds.
@@ -74,8 +74,8 @@ func (p *Peers) AcceptPeer(from peer.Hello, g Greeting) {
 	p.addresses.note(from.Server, &g)
 }
 
-// note keeps a greeting. It forgets a disconnected server of the same name that never became a member, because that one
-// has lost its disk.
+// note stores a handshake. It forgets any disconnected server with the same name that never became a member, because
+// that is the same machine before it lost its disk.
 func (p *Peers) note(from peer.Hello, g Greeting) {
 	m := p.host.Meta()
 	p.mu.Lock()

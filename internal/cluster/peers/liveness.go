@@ -11,7 +11,7 @@ import (
 
 // SendLiveness sends liveness messages to the other servers. One such message replaces the Raft heartbeats of all idle
 // (quiesced) groups; see replica.Shard. Like heartbeats, the messages stop when this server's shards hang; see
-// ShardWatch.
+// host.ShardWatch.
 func (p *Peers) SendLiveness() {
 	ticker := time.NewTicker(replica.LivenessTicks * replica.TickInterval)
 	defer ticker.Stop()

@@ -11,13 +11,13 @@ import (
 // others and is met, and takes no part in what is stored: it founds and joins nothing, votes on
 // nothing, and keeps nothing, so that its id is a new one at each start.
 
-// StartMessages is the Start of such a server.
+// StartMessages starts a server without JetStream. It has no data directory, so it gets a new random id at each start.
 func (p *Peers) StartMessages(h peer.Handler) (err error) {
 	p.host.SetIdentity(host.Identity{Server: host.RandomID()})
 	return p.Listen(h)
 }
 
-// Listen opens the transport and begins to look for the other servers.
+// Listen opens the transport and starts to dial the other servers.
 func (p *Peers) Listen(h peer.Handler) (err error) {
 	o := p.host.Options
 	if p.Transport, err = peer.Listen(peer.Options{
@@ -28,7 +28,7 @@ func (p *Peers) Listen(h peer.Handler) (err error) {
 		return err
 	}
 	o.Logger.Info("Listening for route connections on " + o.ShownRoute(p.Transport.Addr()))
-	p.Transport.Accept() // Now that handlers find the transport.
+	p.Transport.Accept() // Accept only now, because the handlers use p.Transport.
 	for _, address := range p.Seeds() {
 		p.Transport.Dial(address)
 	}
@@ -44,7 +44,7 @@ func (p *Peers) RouteAddr() net.Addr {
 	return p.Transport.Addr()
 }
 
-// LacksJetStream reports whether a server that was met is one without streams.
+// LacksJetStream reports whether a server announced in its handshake that it runs without JetStream.
 func (p *Peers) LacksJetStream(server uint64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

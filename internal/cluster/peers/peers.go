@@ -14,10 +14,10 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 )
 
-// Peers are the other servers: how they are reached, and what they have said of themselves.
+// Peers tracks the other servers: their connections, and what they announced in the handshake.
 type Peers struct {
 	host      *host.Host
-	Transport *peer.Transport // nil: this server has none
+	Transport *peer.Transport // nil on a standalone server
 	ownHost   ownHost
 	addresses *addressBook
 	retagged  atomic.Pointer[[]string] // replaces Route.Tags, see SetTags
@@ -117,7 +117,7 @@ func (p *Peers) SendPeer(server uint64, lane peer.Lane, kind peer.Kind, build fu
 	return p.Transport.Send(server, lane, kind, build)
 }
 
-// SendBytes is for frames that may be lost, since they are repeated.
+// SendBytes sends a frame and ignores errors. Use it only for frames that are repeated if they are lost.
 func (p *Peers) SendBytes(server uint64, lane peer.Lane, kind peer.Kind, b []byte) {
 	_ = p.SendPeer(server, lane, kind, func(dst []byte) []byte { return append(dst, b...) })
 }
@@ -142,7 +142,7 @@ func (p *Peers) IsUp(server uint64) bool { return server == p.host.ServerID() ||
 // taken for broken much later.
 const unheardMax = 5 * replica.LivenessTicks * replica.TickInterval
 
-// Responsive reports whether a server can be reached and was heard of lately.
+// Responsive reports whether a server is reachable and has sent a liveness message recently.
 func (p *Peers) Responsive(server uint64) bool {
 	if !p.Reachable(server) {
 		return false
@@ -223,7 +223,7 @@ func (p *Peers) PeerLinks() []PeerLink {
 	return all
 }
 
-// StoragePeers gives the greetings of the servers with streams that can be reached now.
+// StoragePeers returns the handshakes of the reachable servers that have JetStream.
 func (p *Peers) StoragePeers() map[uint64]Greeting {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -257,7 +257,7 @@ func (p *Peers) tags() []string {
 	return p.host.Options.Route.Tags
 }
 
-// Seeds lists the configured routes, sorted and each once.
+// Seeds returns the configured routes, sorted and without duplicates.
 func (p *Peers) Seeds() []string {
 	if p.host.Options.Route == nil {
 		return nil

@@ -12,7 +12,7 @@ import (
 
 // How a cluster gets back to as many replicas as were asked for, and its leaders to where they were.
 const (
-	// MovesMax bounds how many streams are brought to other servers at a time.
+	// MovesMax bounds how many streams move their replicas at a time.
 	MovesMax = 8
 	// moveSlotFor is how long one move counts against MovesMax. A move can be stuck for reasons that the meta leader
 	// cannot see, such as a damaged source or a full destination. Package transfer bounds the transfers themselves.
@@ -46,8 +46,8 @@ func canMove(s *meta.Stream, up func(server uint64) bool) bool {
 	return 2*reachable > len(s.Replicas)
 }
 
-// holdsSlot reports whether a stream's plan counts against MovesMax: only while it can make progress, so that stuck
-// plans never stop the healing of other streams. It adds the plan to seen.
+// holdsSlot reports whether a stream's plan counts against MovesMax. It counts only while it can make progress, so that
+// stuck plans never block the rebuilding of other streams. holdsSlot also adds the plan to seen.
 func (h *healer) holdsSlot(s *meta.Stream, up func(server uint64) bool, seen map[planID]time.Time, now time.Time) bool {
 	id := planID{s.Group, s.Plan.Epoch}
 	began, ok := h.moves[id]
@@ -82,7 +82,7 @@ func (pl *Placer) heal(now time.Time) {
 	for _, s := range m.Streams("") {
 		switch {
 		case s.GivenUp:
-		case slices.ContainsFunc(s.Members(), returned): // It may be readmitted.
+		case slices.ContainsFunc(s.Members(), returned): // The server has returned and may be readmitted.
 		case s.Plan != nil && !pl.peers.Understands(meta.FormatRefound) && m.Stranded(s, 0, pl.peers.IsUp) != nil:
 			// With one more replica to remove, too few would be left whose reports make it begin anew; see checkByCount.
 		case s.Plan != nil:
@@ -92,7 +92,7 @@ func (pl *Placer) heal(now time.Time) {
 			if member := neverComes(s, away); member != 0 && pl.peers.AgreeOnMeta() {
 				pl.redirect(s, member)
 			}
-		case s.Config.Storage != api.MemoryStorage && !canMove(s, pl.peers.IsUp): // One in memory needs the plan to restart empty.
+		case s.Config.Storage != api.MemoryStorage && !canMove(s, pl.peers.IsUp): // A memory stream needs the plan in order to restart empty.
 		case ReplicaToMove(m, s, gone) != 0 || Missing(s) > 0:
 			due = append(due, s)
 		}
@@ -168,8 +168,7 @@ func (pl *Placer) mayStay(s *meta.Stream) meta.Replica {
 	return meta.Replica{}
 }
 
-// Missing is how many replicas a stream has too few, as it has when its cluster was recovered from one
-// server.
+// Missing returns how many replicas a stream lacks, for example after its cluster was recovered from one server.
 func Missing(s *meta.Stream) int { return max(0, s.Config.Replicas-len(s.Replicas)) }
 
 // isAbsent reports whether a replica's server belongs to the cluster still.
@@ -227,8 +226,8 @@ func (h *healer) gone(all []*meta.Server, up func(server uint64) bool, after tim
 	return gone
 }
 
-// ReplicaToMove is the raft id of a replica on a server that was removed or is gone, or 0. The only
-// replica of a stream stays where it is: its server has all that there is.
+// ReplicaToMove returns the Raft id of a replica whose server was removed or is gone, or 0. A stream's only replica is
+// not moved off an unreachable server, because no other server has its data.
 func ReplicaToMove(m *meta.Machine, s *meta.Stream, gone map[uint64]bool) uint64 {
 	for _, r := range s.Replicas {
 		server := m.Server(r.Server)

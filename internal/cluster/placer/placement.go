@@ -10,7 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/placement"
 )
 
-// Rules returns the placement rules of a stream, or with nil those of the cluster.
+// Rules returns the placement rules of a stream. If cfg is nil, it returns the cluster-wide rules.
 func (pl *Placer) Rules(cfg *api.StreamConfig) (r placement.Rules) {
 	if route := pl.host.Options.Route; route != nil {
 		r.UniqueTag = route.UniqueTag
@@ -58,8 +58,8 @@ func (pl *Placer) Place(cfg *api.StreamConfig, not []uint64) ([]uint64, error) {
 	return pick(all, order[:n]), nil
 }
 
-// SameServers stands in for place when a request repeats the creation of a, which must succeed even if the stream could
-// not be placed today.
+// SameServers replaces Place for a request that repeats the creation of the existing stream a. Such a request must
+// succeed even if the stream could not be placed now.
 func SameServers(a *meta.Stream, cfg *api.StreamConfig) (servers []uint64, err error) {
 	if !api.ConfigEqual(&a.Config, cfg) {
 		return nil, api.ErrStreamNameExists
@@ -92,12 +92,12 @@ func (pl *Placer) candidates(cfg *api.StreamConfig, not []uint64) []uint64 {
 	return slices.DeleteFunc(pl.eligible(cfg, not), func(id uint64) bool { return !pl.peers.IsUp(id) })
 }
 
-// Elsewhere reports whether the placement asks for another cluster than this one.
+// Elsewhere reports whether the placement names another cluster.
 func (pl *Placer) Elsewhere(p *api.Placement) bool {
 	return p != nil && p.Cluster != "" && p.Cluster != pl.host.Name()
 }
 
-// NoPeers is the refusal of a placement for which there are too few servers. It says why some do not qualify.
+// NoPeers returns the error for a stream that has too few eligible servers. It says why the others are ineligible.
 func (pl *Placer) NoPeers(cfg *api.StreamConfig) *api.Error {
 	text := []string{"no suitable peers for placement"}
 	if m := pl.host.Meta(); m != nil && !pl.Elsewhere(cfg.Placement) {
@@ -110,8 +110,8 @@ func (pl *Placer) NoPeers(cfg *api.StreamConfig) *api.Error {
 	return api.ErrNoPeers.With(strings.Join(text, ", "))
 }
 
-// Rearrange fills in the replicas that an update of a stream removes, and the servers that may get new ones, other
-// than those in not.
+// Rearrange fills in the replicas that an update of a stream removes, and the servers that may get new replicas. It
+// excludes the servers in not.
 func (pl *Placer) Rearrange(u *meta.UpdateStream, a *meta.Stream, not []uint64) {
 	if u.Leave = pl.misplaced(a, &u.Config); len(u.Leave) == 0 {
 		u.Leave = pl.surplus(a, &u.Config, u.Keep)
@@ -189,14 +189,15 @@ func (pl *Placer) occupied(a *meta.Stream, stays func(meta.Replica) bool) (all, 
 	return all, staying
 }
 
-// Additions lists live servers that may get further replicas of a stream, best first. Any prefix satisfies the rules.
+// Additions lists the live servers that may get further replicas of a stream, best first. Every prefix of the list
+// satisfies the placement rules.
 func (pl *Placer) Additions(a *meta.Stream, cfg *api.StreamConfig, not []uint64, stays func(meta.Replica) bool) []uint64 {
 	all, staying := pl.occupied(a, stays)
 	free := pl.candidates(cfg, append(all, not...))
 	return pick(free, pl.Rules(cfg).Pick(pl.describe(free...), pl.describe(staying...)))
 }
 
-// Free is additions for a stream that keeps its configuration, and all replicas but the one on the server from.
+// Free is like Additions, for a stream that keeps its configuration and all replicas except the one on the server from.
 func (pl *Placer) Free(a *meta.Stream, from uint64) []uint64 {
 	return pl.Additions(a, &a.Config, nil, func(r meta.Replica) bool { return r.Server != from })
 }
@@ -209,7 +210,7 @@ func (pl *Placer) Replacements(a *meta.Stream, from uint64) []uint64 {
 	return pick(free, pl.Rules(&a.Config).Replacements(pl.describe(free...), pl.describe(staying...), pl.describe(from)[0]))
 }
 
-// Replacement returns the best of replacements, or 0.
+// Replacement returns the first result of Replacements, or 0.
 func (pl *Placer) Replacement(a *meta.Stream, from uint64) uint64 {
 	if fit := pl.Replacements(a, from); len(fit) > 0 {
 		return fit[0]
@@ -217,8 +218,8 @@ func (pl *Placer) Replacement(a *meta.Stream, from uint64) uint64 {
 	return 0
 }
 
-// MoveReplica has a replica made on another server in the place of one; absent means that the
-// server of that one is out of reach.
+// MoveReplica proposes to replace the replica member with a new one on the server to. absent means that the old
+// replica's server is unreachable.
 func (pl *Placer) MoveReplica(a *meta.Stream, member, to uint64, absent bool, done func(error)) {
 	c := &meta.ChangeReplicas{Account: a.Account, Name: a.Config.Name, Group: a.Group, Add: []uint64{to}, Remove: []uint64{member}, Absent: absent}
 	if pl.Rules(nil).UniqueTag != "" && pl.peers.Understands(meta.FormatMembership) {

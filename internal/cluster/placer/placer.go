@@ -31,7 +31,8 @@ type Stream interface {
 	LeaderSince() time.Time
 	// CanLead reports whether a member has the stream's state, and not only its log.
 	CanLead(member uint64) bool
-	// Converge takes one step towards a set of voters, and reports whether the group has reached it durably.
+	// Converge makes one step of the change towards a set of voters, and reports whether the group has reached it
+	// durably.
 	Converge(voters []uint64) bool
 	// Transfer asks a member to take over the local replica's leadership.
 	Transfer(member uint64)
@@ -42,11 +43,11 @@ type Stream interface {
 // Options configure a placer.
 type Options struct {
 	ReplaceAfter time.Duration            // how long a server may be unreachable before its replicas move; 0 means forever
-	BalanceAfter time.Duration            // see balanceAfter, which is the default
+	BalanceAfter time.Duration            // 0 selects the default, balanceAfter
 	DiskFull     func(server uint64) bool // reports whether a peer has no space for writes
 }
 
-// Placer decides on which servers replicas are and which of them leads, and changes the membership of groups to match.
+// Placer chooses the servers of replicas and their leaders, and changes the membership of Raft groups to match.
 type Placer struct {
 	host   *host.Host
 	peers  *peers.Peers
@@ -63,14 +64,14 @@ func New(h *host.Host, p *peers.Peers, g Groups, o Options) *Placer {
 	return &Placer{host: h, peers: p, groups: g, opts: o}
 }
 
-// NotePlan makes the next round look for new plans.
+// NotePlan tells the placer that the meta group's plans have changed, so that its next round rereads them.
 func (pl *Placer) NotePlan() { pl.plansChanged.Store(true) }
 
 // openedMax bounds the streams in one meta.Opened command.
 const openedMax = 1000
 
-// recordOpened tells the meta group which sole replicas on this server have committed an entry. No other server could
-// tell later that they have existed.
+// recordOpened records in the meta group which unreplicated streams on this server have committed an entry. If the disk
+// is later restored from a snapshot, that record is the only evidence that they had data.
 func (pl *Placer) recordOpened() {
 	if !pl.peers.Understands(meta.FormatIdentity) || pl.groups.MetaStatus().Leader == 0 {
 		return

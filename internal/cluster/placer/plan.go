@@ -16,7 +16,7 @@ type planProgress struct {
 	reported time.Time   // when the outcome was last proposed to the meta group; the step that set reading owns it
 }
 
-// Run carries out the plans, heals streams and balances leaders until the server stops.
+// Run carries out membership changes, rebuilds lost replicas and balances leaders until the server stops.
 func (pl *Placer) Run() {
 	ticker := time.NewTicker(planEvery)
 	defer ticker.Stop()

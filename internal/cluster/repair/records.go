@@ -187,7 +187,7 @@ func (rs *Records) Trusted(name string) bool {
 	return err == nil
 }
 
-// Trust durably marks a diverged replica as the correct one, in place of its record.
+// Trust durably replaces the record of a diverged replica with a mark that this replica is the correct one.
 func (rs *Records) Trust(name string) error {
 	return rs.rename(name, rs.fs.PathJoin(rs.dir, name+trustedEnding), Sound)
 }
@@ -195,7 +195,8 @@ func (rs *Records) Trust(name string) error {
 // Discard durably changes the record of a diverged replica to LogOnly or Lost.
 func (rs *Records) Discard(name string, s State) error { return rs.rename(name, rs.Path(name, s), s) }
 
-// rename changes a Diverged record atomically. Write does not, and a crash between its steps would leave the replica Lost.
+// rename changes a Diverged record atomically. Write is not atomic, and a crash between its steps would leave the
+// replica Lost.
 func (rs *Records) rename(name, path string, s State) error {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()

@@ -141,6 +141,7 @@ func (t *Transfers) Receive(from uint64, payload []byte) error {
 func (t *Transfers) post(server uint64, frame []byte) { _ = t.opts.Post(server, frame) }
 
 func (t *Transfers) path(k key, suffix string) string {
-	// A repeated offer can start a transfer again while its predecessor still uses or removes its file.
+	// Every file gets a unique name, because a repeated offer can restart a transfer while the previous attempt is
+	// still using or removing its file.
 	return filepath.Join(t.opts.Dir, fmt.Sprintf("%016x-%016x-%d%s", k.from, k.id, t.files.Add(1), suffix))
 }

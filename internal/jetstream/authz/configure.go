@@ -12,9 +12,10 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// MissingToConfigure returns the permission that the sender lacks for a configuration, as a phrase that follows "the
-// user", or "" if there is none. old is nil if the stream does not exist or is in another domain. An update that leaves
-// the flow of messages unchanged needs no permission for it, because it was authorized earlier.
+// MissingToConfigure returns the permission that the sender lacks for a stream configuration, as a phrase that follows
+// "the user", or "" if it lacks none. old is nil if the stream does not exist or is in another domain. An update that
+// keeps the subjects, transform, origins and republish settings needs no permission for them, because they were
+// authorized earlier.
 func (c *Sender) MissingToConfigure(old, cfg *api.StreamConfig, creates bool) (missing string) {
 	switch {
 	case !c.Restricted():
@@ -39,7 +40,7 @@ func (c *Sender) missingOutside(cfg *api.StreamConfig) string {
 	if r := cfg.Republish; r != nil {
 		t, err := subject.NewTransform(r.Source, r.Destination)
 		switch {
-		case err != nil && (c.remote == "" || !c.manages()): // Another domain's server may accept more.
+		case err != nil && (c.remote == "" || !c.manages()): // Another domain's server may accept a syntax that cleat rejects.
 			return "has configured an invalid republish: " + err.Error()
 		case err == nil && !c.maySend(t.Range()):
 			return fmt.Sprintf("may not publish to %q, to which the stream would republish", t.Range())
@@ -64,9 +65,10 @@ func (c *Sender) missingOutside(cfg *api.StreamConfig) string {
 	return ""
 }
 
-// manages reports whether the sender is an administrator of the account's streams, whose allow list covers the whole
-// API. Such a user needs no permission to publish in order to have a stream send or store messages. A deny entry removes
-// only what it names, so a role without delete and purge is still an administrator.
+// manages reports whether the sender is an administrator of the account's streams, which means that its allow list
+// covers the whole JetStream API. An administrator can configure a stream to republish or store messages without
+// permission to publish them itself. Deny entries are ignored here, so a user who is denied delete and purge is still
+// an administrator.
 func (c *Sender) manages() bool {
 	return c.allows(api.Prefix+">", c.rights.AllowsPublish) && (c.grants == nil || c.rights.HasAllowList())
 }
@@ -95,8 +97,8 @@ func (c *Sender) maySend(pattern string) bool {
 	return c.CanPublish(pattern) || c.manages() && !c.denied(pattern) && !reserved(pattern)
 }
 
-// mayDeliver reports whether the sender may have another server deliver to a pattern. It needs no permission for
-// subjects that nothing captures, because users usually may not publish to their own inboxes.
+// mayDeliver reports whether the sender may make a server deliver messages to a pattern. Subjects that no stream or API
+// captures need no permission, because users usually may not publish to their own inboxes.
 func (c *Sender) mayDeliver(pattern string) bool {
 	if c.remote != "" {
 		return c.CanPublish(pattern) || !reserved(pattern)
@@ -104,7 +106,7 @@ func (c *Sender) mayDeliver(pattern string) bool {
 	return c.CanPublish(pattern) || !c.forbidden(pattern) && !c.in.Captures(pattern)
 }
 
-// mayCapture reports whether the sender may have a stream store the messages of a pattern.
+// mayCapture reports whether the sender may configure a stream to store the messages of a pattern.
 func (c *Sender) mayCapture(pattern string) bool {
 	switch {
 	case !c.foreign() && c.rights.Filtered(pattern, ""):
@@ -139,8 +141,8 @@ func private(pattern string) bool {
 	}
 }
 
-// Reach returns who may receive the messages on a subject that the sender has named for a consumer's deliveries or for a
-// backup.
+// Reach returns who may receive the messages that the server sends to the subject to, which the sender has named as the
+// destination of a consumer or a backup. group is the consumer's queue group.
 func (c *Sender) Reach(a *broker.Account, to, group string) broker.Reach {
 	switch {
 	case c.relayed && a.Captures(to):

@@ -15,17 +15,17 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Decide returns the error for a request that the sender may not make. For a permitted request it may add a restriction
-// and change the header and body. Deciding a request again changes nothing.
+// Decide authorizes a request, and returns an error if the sender may not make it. It may add a Restriction to a
+// permitted request, and rewrite its header and body. Decide is idempotent.
 //
-// For a sender without grants, the caller has checked the request's subject against the subject permissions. That is
-// the whole decision for a standard request in this domain, as on nats-server.
+// If the sender has no grants, the caller must already have checked the request's subject against the subject
+// permissions. As on nats-server, a standard request in this domain needs no further check.
 func (c *Sender) Decide(r *Request) (refused *api.Error) {
 	switch {
 	case !c.Restricted():
 		return nil
 	case r.kind == nil && c.grants == nil && c.remote != "" && !r.extension():
-		return nil // The other domain may run a nats-server with more requests.
+		return nil // The other domain may run a nats-server, whose API has requests that cleat does not know.
 	case r.kind == nil:
 		return api.ErrKeysDenied.With(fmt.Sprintf("a restricted user may not send %q", r.subject))
 	case c.grants == nil && c.remote == "" && !r.extension():
@@ -45,7 +45,8 @@ func (c *Sender) Decide(r *Request) (refused *api.Error) {
 	return c.sideEffects(r)
 }
 
-// bySubjects permits an extension only for keys that the sender could read or write with standard requests.
+// bySubjects authorizes a request by subject permissions. It permits an extension request ($JS.API.CLEAT) only for keys
+// that the sender could also read or write with standard requests.
 func (c *Sender) bySubjects(r *Request) *api.Error {
 	switch {
 	case !r.extension() || r.bucket == "" || r.action == 0:
@@ -56,20 +57,21 @@ func (c *Sender) bySubjects(r *Request) *api.Error {
 		} else if r.kind.refusal != nil {
 			return r.kind.refusal
 		}
-	// The check at publish time treats the wildcard ">" as an ordinary token, which an import of "*" lets through.
+	// Check the subject again as a pattern. The check at publish time treats ">" as a literal token, so an import of
+	// "*" would let it through.
 	case !c.listed(r.subject):
 		return api.ErrKeysDenied.With(fmt.Sprintf("the request needs permission for all of %q", r.subject))
 	case r.action == grant.Write && c.CanPublish(r.filters[0]), r.action == grant.Read && c.readsByExtension(r):
 		return nil
 	}
-	if r.extent == narrowed { // Only grants narrow a request.
+	if r.extent == narrowed { // A partial result is available only to users with grants.
 		return api.ErrKeysDenied.With(fmt.Sprintf("the user lacks permission to get some of the keys in %q", r.filters[0]))
 	}
 	return r.denied(r.filters[0])
 }
 
-// readsByExtension reports whether the sender may read the request's keys with a standard request, or has a permission
-// that names the extension.
+// readsByExtension reports whether the sender may read the request's keys with an extension request. It may if it can
+// read them with a standard request, or if one of its permissions names the extension explicitly.
 func (c *Sender) readsByExtension(r *Request) bool {
 	if c.denied(directPrefix + r.stream + "." + r.filters[0]) {
 		return false
@@ -88,16 +90,17 @@ func (c *Sender) readsByExtension(r *Request) bool {
 	return false
 }
 
-// namesExtension reports whether the request is allowed by an entry or import that was written for cleat's extensions.
+// namesExtension reports whether an allow entry or import permits the extension request explicitly, by the token CLEAT,
+// and not merely through a wildcard such as "$JS.API.>".
 func (c *Sender) namesExtension(r *Request) bool {
-	if c.foreign() { // The import's local name is arbitrary.
+	if c.foreign() { // An import can rename the token, so test whether it would match any other token too.
 		return !c.listed(strings.Replace(r.subject, ".CLEAT.", ".OTHER.", 1))
 	}
 	return c.allows(r.subject, func(name string) bool { return c.rights.AllowsByToken(name, "CLEAT") })
 }
 
-// byGrants decides for a user with grants. A request is permitted by a grant or by an entry of the allow list. Any
-// denial wins over both.
+// byGrants authorizes a request of a user with grants. Either a grant or an entry of the allow list permits a request,
+// and any denial overrides both.
 func (c *Sender) byGrants(r *Request) *api.Error {
 	if r.kind == &put {
 		if !c.CanPublish(r.subject) {
@@ -127,7 +130,8 @@ func (c *Sender) byGrants(r *Request) *api.Error {
 	return nil
 }
 
-// inBucket decides a request about a bucket. listed is set if the allow list permits it.
+// inBucket is the part of byGrants for a request about one bucket. listed is true if the allow list permits the
+// request.
 func (c *Sender) inBucket(r *Request, listed bool) *api.Error {
 	keysFor := func(action grant.Action) subject.Selection {
 		keys := c.keys(action, r.bucket)
@@ -166,7 +170,8 @@ func (c *Sender) inBucket(r *Request, listed bool) *api.Error {
 		return r.denied(r.filters[missing])
 	}
 	if r.kind.owned {
-		// Another user's consumer can show any key, and removing it interrupts that user.
+		// Using another user's consumer could reveal any key, and deleting it would interrupt that user. Only a user
+		// who can read all keys and administer the bucket may do so.
 		manages := keysFor(grant.Read).Covers(">") && (listed || c.keys(grant.Admin, r.bucket).Covers(">"))
 		if !manages {
 			return c.limitToOwn(r)
@@ -177,7 +182,8 @@ func (c *Sender) inBucket(r *Request, listed bool) *api.Error {
 
 // limitToOwn limits a request to the consumers of the sender's user.
 func (c *Sender) limitToOwn(r *Request) *api.Error {
-	// The users behind a leaf connection stay distinct, and none of them can become a user of this server.
+	// A leaf node names its own user as the owner. Append the leaf connection's identity, so that the leaf's users stay
+	// distinct from each other and cannot impersonate a user of this server.
 	owner := func(claimed string) string {
 		if own := c.owner(); c.IsLeaf() {
 			return strings.TrimSuffix(claimed, own) + own
@@ -185,7 +191,7 @@ func (c *Sender) limitToOwn(r *Request) *api.Error {
 		return c.owner()
 	}
 	switch {
-	case r.consumer != nil: // The owner is in the configuration, so that any server can create the consumer.
+	case r.consumer != nil: // Store the owner in the configuration, so that any server can create the consumer.
 		q := new(api.ConsumerCreateRequest)
 		if refused := api.Decode(r.Body, q); refused != nil {
 			return refused
@@ -203,8 +209,9 @@ func (c *Sender) limitToOwn(r *Request) *api.Error {
 	return nil
 }
 
-// sideEffects checks what a request would make the server read or write besides its own keys. In this domain, the
-// handlers check that too, with the stream's configuration at hand.
+// sideEffects checks what a request would make the server read or write besides the request's own keys. Stream and
+// consumer configurations are checked here only for another domain. In this domain the API handlers check them, because
+// they know the stream's current configuration.
 func (c *Sender) sideEffects(r *Request) *api.Error {
 	switch {
 	case r.kind == &put && len(r.Header) > 0:
@@ -238,7 +245,7 @@ func (c *Sender) putHeaders(r *Request) *api.Error {
 			return r.denied(key)
 		}
 	}
-	// A failed condition reveals that the other key exists, and its revision.
+	// The result of a condition on another key reveals whether that key exists, and its revision.
 	if other := r.header(header.ExpectedSubject); c.grants != nil && other != "" && !c.CanPublish(other) && !c.MayRead(self, other) {
 		reads = other
 	}
@@ -252,7 +259,8 @@ func (c *Sender) putHeaders(r *Request) *api.Error {
 	return nil
 }
 
-// addScope limits a message that uses a lease to the keys that the sender may write.
+// addScope sets HeaderScope on a message that uses a lease, to the keys that the sender may write. It can only narrow
+// an existing scope.
 func (c *Sender) addScope(r *Request) {
 	if scope := c.Writable(r.bucket); scope != "" {
 		earlier := subject.Scope(r.header(HeaderScope)).Selection()
@@ -260,7 +268,7 @@ func (c *Sender) addScope(r *Request) {
 	}
 }
 
-// denied returns the error for a missing permission. It names only what the request named.
+// denied returns the error for a missing permission. The text reveals no bucket or key that the request did not name.
 func (r *Request) denied(filter string) *api.Error {
 	switch r.action {
 	case 0:

@@ -299,7 +299,7 @@ func (c *flowCheck) mayStore(pattern string) bool {
 		(c.bucket == "" || !subject.Overlap(pattern, c.keys) || !c.namesKeys())
 }
 
-// namesKeys reports whether any of the user's permissions to write is about keys of the bucket.
+// namesKeys reports whether any of the user's write permissions or denials covers keys of the bucket.
 func (c *flowCheck) namesKeys() bool {
 	keys := c.by.writable(c.bucket)
 	return len(keys.Allow)+len(keys.Deny) > 0

@@ -17,20 +17,21 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Guard implements broker.Guard. It decides on a user's own server what no other server can: everything for a user with
-// grants, and requests to other domains for the rest.
+// Guard implements broker.Guard. It runs on the server that a client is connected to, and makes the checks that the
+// handling server cannot, because it does not know the client: all requests of users with grants, and other users'
+// requests to other domains.
 type Guard struct {
-	Domain string // this server's
+	Domain string // this server's JetStream domain
 }
 
-// Admit decides a message before it is routed.
+// Admit authorizes a message before it is routed.
 func (g Guard) Admit(c *broker.Client, subj string, hdr, body []byte) (v broker.Verdict) {
 	by := clientIn(c, c.Account(), g.Domain)
 	if by.grants == nil && (!strings.HasPrefix(subj, "$JS.") || strings.HasPrefix(subj, api.Prefix)) {
 		return v
 	}
 	r, ok := Parse(subj, hdr, body)
-	if !ok && by.grants != nil { // Grants name a bucket, by whatever prefix the account imports it.
+	if !ok && by.grants != nil { // Follow imports, because a grant applies to a bucket under any prefix that the account imports it with.
 		if there, name := by.in.ImportedAs(subj); there != nil {
 			by.in = there
 			r, ok = Parse(name, hdr, body)
@@ -58,7 +59,8 @@ func (g Guard) Admit(c *broker.Client, subj string, hdr, body []byte) (v broker.
 	return v
 }
 
-// leavesSettings reports whether the request needs checks that a handler makes only for a sender that it knows.
+// leavesSettings reports whether the request has checks on its body or keys that the handling server makes only if it
+// knows the sender. Such a request must be checked here before it crosses a leaf connection.
 func (r *Request) leavesSettings() bool {
 	return r.kind != nil && (r.kind.keys != nil || r.kind.byBucket)
 }
@@ -87,7 +89,8 @@ func Status(err *api.Error) []byte {
 func (g Guard) Shows(c *broker.Client, m *broker.Msg, why broker.Interested) bool {
 	by := clientIn(c, c.Account(), g.Domain)
 	if name, delivered := deliveredBy(m.Reply); delivered {
-		// The grants may have changed since the consumer was created, or its server may not have narrowed it.
+		// Check every delivery, because the grants may have changed since the consumer was created, or its server may
+		// not have applied the restriction.
 		bucket, ok := kv.BucketName(name)
 		return ok && by.watches(bucket, m.Subject) || !ok && (why == broker.ByAddress || why == broker.BySubscription)
 	}
@@ -101,12 +104,12 @@ func (g Guard) Shows(c *broker.Client, m *broker.Msg, why broker.Interested) boo
 	case why == broker.ByConsumer: // a heartbeat or flow control request
 		_, isStatus := header.CutStatus(m.Header)
 		return isStatus && len(m.Data) == 0
-	case why == broker.ByRequest: // The user may have named another user's reply subject.
+	case why == broker.ByRequest: // The user may have chosen another user's inbox as its reply subject, so hide JetStream's replies.
 		return !header.Has(m.Header, stream.HdrSubject) && !bytes.HasPrefix(m.Data, []byte(`{"type":"io.nats.jetstream.api.`))
 	case strings.HasPrefix(m.Subject, "$KV."):
 		return by.keys(grant.Read, subject.Token(m.Subject, 2)).Has(m.Subject)
 	}
-	// The audit advisory quotes the requests of other users.
+	// The API audit advisory is hidden because it contains other users' requests.
 	return !private(m.Subject) && m.Subject != "$JS.EVENT.ADVISORY.API"
 }
 
@@ -115,7 +118,7 @@ func isRemovalEvent(hdr []byte) bool {
 	return ok && bytes.HasPrefix(status, []byte("100 "+api.RemovalsDescription))
 }
 
-// deliveredBy returns the stream of a consumer's delivery, which its reply subject names.
+// deliveredBy returns the name of the stream if reply is the acknowledgement subject of a consumer's delivery.
 func deliveredBy(reply string) (name string, ok bool) {
 	if !strings.HasPrefix(reply, broker.AckPrefix) {
 		return "", false

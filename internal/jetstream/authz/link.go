@@ -15,17 +15,20 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Link decides the requests that cross a leaf connection in one direction. Its deny list (deny_exports or deny_imports)
-// is the subject permission of a sender that stands for everybody on the other side. The zero value permits everything.
+// Link authorizes the requests that cross a leaf connection in one direction. It treats everybody on the sending side
+// as one Sender, whose subject permissions are the connection's deny list (deny_exports or deny_imports). The zero
+// value permits everything.
 type Link struct {
 	by Sender
 
-	// unchecked identifies the remote server if it does not check the keys in its users' requests. user is its user here.
+	// unchecked identifies the remote server if that server does not authorize the keys in its users' extension
+	// requests. user is then the user that the remote server has logged in as.
 	unchecked string
 	user      Sender
 }
 
-// NewLink returns the Link of an account's connection with a deny list. It ignores invalid entries, which match nothing.
+// NewLink returns the Link for a leaf connection of an account, with the given deny list. Invalid entries match
+// nothing, so it ignores them.
 func NewLink(a *broker.Account, deny []string) Link {
 	var rules auth.Rules
 	for _, pattern := range deny {
@@ -40,14 +43,14 @@ func NewLink(a *broker.Account, deny []string) Link {
 	return l
 }
 
-// Unchecked marks the link as one that receives from a leaf node that does not know cleat's extensions, so that neither
-// its users' permissions nor its deny_exports have been applied to them. c stands for the connection.
+// Unchecked marks the link as receiving from a leaf node that does not know cleat's extension requests. Such a node has
+// applied neither its users' permissions nor its deny_exports to their keys. c is the leaf connection's client.
 func (l *Link) Unchecked(c *broker.Client, cluster string) {
 	l.unchecked = strconv.Quote(c.Account().Name() + "/" + c.User() + "/" + cluster)
 	l.user = clientIn(c, c.Account(), "")
 }
 
-// Admit decides a message that is about to cross. The caller has checked its subject against the deny list.
+// Admit authorizes a message that is about to cross the link. The caller has checked its subject against the deny list.
 func (l *Link) Admit(subj string, hdr, body []byte) (v broker.Verdict) {
 	if l.by.rights == nil && (l.unchecked == "" || !strings.Contains(subj, ".CLEAT.")) {
 		return v
@@ -70,7 +73,7 @@ func (l *Link) Admit(subj string, hdr, body []byte) (v broker.Verdict) {
 	return broker.Verdict{Decided: true, Header: r.Header, Data: body}
 }
 
-// fromUnchecked decides an extension for which nobody has checked the sender's keys.
+// fromUnchecked authorizes an extension request from a leaf node that has not checked its keys; see Unchecked.
 func (l *Link) fromUnchecked(r *Request) *api.Error {
 	user := l.user
 	user.remote = r.prefix
@@ -91,14 +94,14 @@ func (l *Link) fromUnchecked(r *Request) *api.Error {
 	return nil
 }
 
-// A lease that is granted through an unchecked leaf node has a hash of that node in the low bits of its id. The hub can
-// so recognize it without any state, after a restart and on any of its servers.
+// The id of a lease that is granted through an unchecked leaf node has a hash of that node's identity in its low bits.
+// Any server of the hub can therefore recognize such a lease without stored state, even after a restart.
 const (
 	headerVia = "Cleat-Via"
 	viaMask   = 1<<20 - 1
 )
 
-// LeaseNumber returns the number in the id of a new lease, given a random one and the header of the grant request.
+// LeaseNumber returns the numeric part of a new lease's id, from a random number and the header of the grant request.
 func LeaseNumber(random uint64, hdr []byte) uint64 {
 	if via := header.Get(hdr, headerVia); len(via) > 0 {
 		return marked(string(via), random)

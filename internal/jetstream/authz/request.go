@@ -17,19 +17,20 @@ import (
 type extent uint8
 
 const (
-	whole    extent = iota // all of them, because the result must be complete or the keys are changed
-	narrowed               // any part; the reply leaves out the rest
-	some                   // any key of the bucket, because the request names none
-	open                   // any action on any key of the bucket
-	account                // nothing; the request is about the account
-	listing                // nothing; the reply leaves out the buckets that are closed to the sender
-	operator               // the request manages servers, and only a subject permission can allow it
+	whole    extent = iota // all of them, because the result must be complete or the request changes the keys
+	narrowed               // any part of them; the reply omits the rest
+	some                   // at least one key of the bucket, because the request names no keys
+	open                   // any permission at all in the bucket
+	account                // none, because the request is about the account
+	listing                // none; the reply omits the buckets in which the sender has no permission
+	operator               // the request manages servers, so only a subject permission can allow it
 )
 
-// kind declares a type of request.
+// kind describes the permissions that one type of request needs.
 type kind struct {
-	// subject follows the API prefix. Its first "*" is the stream, or the bucket if byBucket is set. A final ">" is the key
-	// filter, unless keys sets one. Without a filter, the request is about all keys.
+	// subject is the request's pattern after the API prefix. Its first "*" is the stream name, or the bucket name if
+	// byBucket is set. A final ">" is the key filter, unless the keys function sets one. A request without a filter is
+	// about all keys.
 	subject  string
 	byBucket bool
 
@@ -37,10 +38,10 @@ type kind struct {
 	extent extent
 	keys   func(r *Request) // takes the filters from the body, and may change the action and extent
 
-	owned    bool       // it uses consumers, so a user with grants sees only its own
-	declares bool       // it is permitted with any grant if it changes nothing
-	reply    replyForm  // of a refusal
-	refusal  *api.Error // if set, the error for a sender who lacks the action by its subject permissions
+	owned    bool       // the request uses consumers, so a user with grants is limited to its own
+	declares bool       // any grant permits the request if it changes nothing; see Restriction.Declare
+	reply    replyForm  // the format of an error reply
+	refusal  *api.Error // if set, replaces the error for a sender whose subject permissions lack the action
 }
 
 type replyForm uint8
@@ -50,8 +51,8 @@ const (
 	statusReply
 )
 
-// kinds declares every request that a client can send. A restricted sender is refused any other. The frequent ones come
-// first.
+// kinds lists every request that a client can send, with the frequent ones first. A restricted sender may not send any
+// other.
 var kinds = []kind{
 	{subject: "DIRECT.GET.*.>", action: grant.Read, reply: statusReply},
 	{subject: "DIRECT.GET.*", action: grant.Read, keys: getKeys, reply: statusReply},
@@ -111,7 +112,7 @@ const (
 	leaseRevoke = "CLEAT.LEASE.REVOKE.*.*"
 )
 
-// The messages to a stream that are not API requests. Their subjects follow "$JS.".
+// These are the messages to a stream that are not API requests. Their subjects are relative to "$JS.".
 var (
 	put       = kind{action: grant.Write}
 	transfers = []kind{
@@ -122,29 +123,29 @@ var (
 	}
 )
 
-// Request is a message to JetStream, reduced to what it needs permission for.
+// Request is a message to JetStream, parsed into the action, bucket and keys that it needs permission for.
 type Request struct {
 	Header, Body []byte
-	Restriction  // what the servers on its way have imposed
+	Restriction  // added by this server and by those that the request has passed
 
-	kind    *kind  // nil if the request is not declared
-	subject string // as the bucket's own domain names it
-	prefix  string // of the API that it was sent to; empty for a message outside the API
+	kind    *kind  // nil if the request is not in kinds
+	subject string // as named in the bucket's own domain
+	prefix  string // the API prefix that it was sent to; empty for a message outside the API
 	stream  string
 	bucket  string // empty if the stream is not a bucket
 
 	action  grant.Action
 	extent  extent
 	filters []string
-	erases  bool // it removes or replaces the keys, so a denial of write refuses it even to an administrator
+	erases  bool // it removes or replaces keys, so a write denial refuses it even for an administrator
 
-	// The settings by which the server would read or publish for the sender.
+	// These fields hold the settings that would make the server read or publish on the sender's behalf.
 	config    *api.StreamConfig
 	consumer  *api.ConsumerCreateRequest
 	deliverTo string
 }
 
-// Parse reduces a message to a Request. ok is false if the subject is not one of JetStream's.
+// Parse converts a message into a Request. ok is false if the subject does not belong to JetStream.
 func Parse(subj string, header, body []byte) (r Request, ok bool) {
 	r = Request{Header: header, Body: body, subject: subj}
 	prefix, rest, isAPI := cutAPI(subj)
@@ -164,7 +165,7 @@ func Parse(subj string, header, body []byte) (r Request, ok bool) {
 		}
 		r.Body, r.Restriction = Unwrap(body)
 		r.declare(kinds, rest)
-		r.Declare = r.Declare && r.kind != nil && r.kind.declares // It exempts from the checks on settings.
+		r.Declare = r.Declare && r.kind != nil && r.kind.declares // Declare skips the configuration checks, so allow it only where it applies.
 		return r, true
 	}
 	rest, ok = strings.CutPrefix(subj, "$JS.")
@@ -181,7 +182,7 @@ func cutAPI(subj string) (prefix, rest string, ok bool) {
 	}
 	if rest, ok = strings.CutPrefix(subj, "$JS."); ok {
 		domain, after, _ := strings.Cut(rest, ".")
-		// "$JS.ACK.API." is an acknowledgement for the stream API.
+		// "$JS.ACK.API." is not a domain prefix: it begins the acknowledgement subject of a stream named API.
 		if rest, ok = strings.CutPrefix(after, "API."); ok && domain != "ACK" && domain != "FC" {
 			return subj[:len(subj)-len(rest)], rest, true
 		}
@@ -204,7 +205,7 @@ func isBucket(stream string) bool {
 	return ok
 }
 
-// declare fills in the request from the declaration that matches its subject, if there is one.
+// declare fills in the request from the first kind in list that matches the subject, if there is one.
 func (r *Request) declare(list []kind, subj string) {
 	for i := range list {
 		if subject.Match(list[i].subject, subj) {
@@ -234,11 +235,11 @@ func (r *Request) declare(list []kind, subj string) {
 	r.setFilters(filter)
 }
 
-// Declared reports whether the type of the request is declared.
+// Declared reports whether the request is of a known kind.
 func (r *Request) Declared() bool { return r.kind != nil }
 
-// extension reports whether the request is one of cleat's own. Permissions written for nats-server do not mention
-// those, so their subjects alone prove nothing.
+// extension reports whether the request is one of cleat's own ($JS.API.CLEAT). Permissions that were written for
+// nats-server do not anticipate those, so a permitted subject alone does not authorize them.
 func (r *Request) extension() bool { return strings.HasPrefix(r.subject, api.Prefix+"CLEAT.") }
 
 // decode reads as much of the body as it can. A malformed body is refused by the server that handles it, but the part
@@ -265,7 +266,7 @@ func getKeys(r *Request) {
 	r.decode(&q)
 	r.setFilters(append(q.MultiLast, q.LastFor, q.NextFor)...)
 	if q.Seq != 0 && q.Batch == 0 && q.LastFor+q.NextFor == "" && len(q.MultiLast) == 0 {
-		r.extent = narrowed // Only the replica knows the key of a revision.
+		r.extent = narrowed // Only the replica knows which key a revision belongs to.
 	}
 }
 
@@ -277,7 +278,8 @@ func infoKeys(r *Request) {
 	}
 }
 
-// purgeKeys makes the purge of one key a write, because clients remove delete markers that way.
+// purgeKeys also lets write permission authorize the purge of a single key, because clients remove delete markers that
+// way.
 func purgeKeys(r *Request) {
 	var q api.StreamPurgeRequest
 	r.decode(&q)
@@ -293,7 +295,8 @@ func snapshotKeys(r *Request) {
 	r.deliverTo = q.DeliverSubject
 }
 
-// consumerKeys narrows watchers. Consumers that keep a position or feed a copy must see every message of their filters.
+// consumerKeys extracts the filters of a new consumer. Only a watcher can be narrowed to the readable keys. A consumer
+// that is durable, acknowledges or feeds a copy needs permission for all of its filters.
 func consumerKeys(r *Request) {
 	r.consumer = new(api.ConsumerCreateRequest)
 	r.decode(r.consumer)
@@ -302,7 +305,8 @@ func consumerKeys(r *Request) {
 	if cfg.Durable == "" && cfg.AckPolicy == api.AckNone && !cfg.Direct && !cfg.Sourcing && !cfg.WantsRemovals() {
 		r.extent = narrowed
 	}
-	// A value that cleat cannot parse ends the decoding, so the deliver subject is decoded on its own.
+	// Decoding stops at a value that cleat cannot parse, so decode the deliver subject separately, in case another
+	// server accepts the request.
 	var q struct {
 		Config struct {
 			To string `json:"deliver_subject"`
@@ -342,7 +346,7 @@ func restoreKeys(r *Request) {
 	r.erases = true
 }
 
-// what names the bucket and the keys of a filter, for an error.
+// what describes the bucket and the keys of a filter for an error message.
 func (r *Request) what(filter string) string {
 	key := filter
 	if strings.HasPrefix(filter, "$KV.") {

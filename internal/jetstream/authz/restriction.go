@@ -14,21 +14,21 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Restriction is the part of a decision that only the server with the data can enforce. It travels after the request's
-// body:
+// Restriction is the part of an authorization decision that only the server with the data can enforce. It is appended
+// to the request's body:
 //
 //	| JSON body | restrictionMark | JSON of the Restriction |
 //
-// A server that does not know this layout rejects the body as invalid JSON, so it never returns more than the sender may
-// see. A restriction can only take away, so it needs no authentication. The zero value restricts nothing.
+// A server that does not know this layout rejects the body as invalid JSON, so it never returns more than the sender
+// may see. A restriction can only remove permissions, so it needs no authentication. The zero value restricts nothing.
 type Restriction struct {
-	Keys     *subject.Selection `json:"keys,omitempty"`      // the subjects that the reply may have
+	Keys     *subject.Selection `json:"keys,omitempty"`      // the subjects that the reply may contain
 	Owner    string             `json:"owner,omitempty"`     // the request may use only this user's consumers
-	Declare  bool               `json:"declare,omitempty"`   // the create or update must change nothing, but may enable transactions
+	Declare  bool               `json:"declare,omitempty"`   // the create or update must change nothing, except to enable transactions
 	ReadOnly bool               `json:"read_only,omitempty"` // with Declare: it may not enable them either
 
-	Buckets     []grant.List `json:"buckets,omitempty"`      // each must open a bucket for it to be listed
-	OnlyBuckets bool         `json:"only_buckets,omitempty"` // other streams are not listed
+	Buckets     []grant.List `json:"buckets,omitempty"`      // a bucket is listed only if every list has a grant for it
+	OnlyBuckets bool         `json:"only_buckets,omitempty"` // streams that are not buckets are not listed
 }
 
 // restrictionMark cannot occur in JSON.
@@ -41,12 +41,12 @@ func (x *Restriction) none() bool {
 	return x.Keys == nil && x.Owner == "" && !x.Declare && x.Buckets == nil && !x.OnlyBuckets
 }
 
-// Wrap returns a request's body with the restriction.
+// Wrap returns a request's body with the restriction appended.
 func (x *Restriction) Wrap(body []byte) []byte {
 	if x.none() {
 		return body
 	}
-	if !api.IsObject(body) { // Some requests ignore such a body, and would ignore the restriction with it.
+	if !api.IsObject(body) { // Some handlers ignore a body that is not an object, and would miss the restriction.
 		body = []byte("{}")
 	}
 	text, _ := json.Marshal(x) // It holds only strings and numbers.
@@ -81,7 +81,7 @@ func (x *Restriction) Filters(filters ...string) []string {
 	return subject.Selection{Allow: filters}.And(*x.Keys).Filters()
 }
 
-// Reads reports whether the reply may have a message with the subject.
+// Reads reports whether the reply may contain a message with the subject.
 func (x *Restriction) Reads(subj string) bool { return x.Keys == nil || x.Keys.Has(subj) }
 
 // Lists reports whether a listing may show the stream.
@@ -104,19 +104,22 @@ func NotOwner(name, consumer string) *api.Error {
 	return api.ErrKeysDenied.With(fmt.Sprintf("consumer %s of bucket %s belongs to another user", consumer, bucket))
 }
 
-// NotReadable returns the error for a get of a revision whose key the user may not read, and so must not learn.
+// NotReadable returns the error for a get by revision of a key that the user may not read. The text does not name the
+// key.
 func NotReadable(name string, revision uint64) *api.Error {
 	bucket, _ := kv.BucketName(name)
 	return api.ErrKeysDenied.With(fmt.Sprintf("the user may not read the key of revision %d in bucket %s", revision, bucket))
 }
 
-// These headers also can only restrict a message. They are used where a server that ignores them must still serve it.
+// Like a Restriction, these headers can only remove permissions. They are used for messages that a server must still
+// serve if it does not understand them.
 const (
 	// HeaderScope is the set of keys that the sender may write, for a message that uses a lease. It is never stored.
 	HeaderScope = "Cleat-Scope"
 	// headerOwner is Restriction.Owner for pull requests, acknowledgements and flow control.
 	headerOwner = "Cleat-Owner"
-	// headerIfDirect marks a read whose sender could read the keys only by direct gets, which the bucket may not allow.
+	// headerIfDirect marks a read that is authorized only by the sender's permission for direct gets. The handler
+	// refuses it if the bucket does not allow those.
 	headerIfDirect = "Cleat-If-Direct"
 )
 

@@ -1,13 +1,13 @@
-// Package authz decides what the sender of a message or request may do with streams and buckets. Its functions take
-// values and know nothing of the cluster.
+// Package authz decides what the sender of a message or request may do with streams and buckets. It does not depend on
+// the cluster, so its decisions can be tested without a server.
 //
-// Every request is reduced to an action, a bucket and key filters (request.go), and Sender.Decide answers it
-// (decide.go). Subject permissions, imports, a leaf connection's deny lists and grants are all parts of a Sender. The
-// decision runs wherever a sender is known: on the user's own server (Guard), at a leaf connection (Link), and on the
-// server that handles the request. What only the serving replica can enforce travels there as a Restriction.
+// Every request is parsed into an action, a bucket and key filters (request.go), which Sender.Decide authorizes
+// (decide.go). A Sender combines subject permissions, imports, a leaf connection's deny lists and grants. Decide runs
+// wherever the sender is known: on the client's own server (Guard), at a leaf connection (Link), and on the server that
+// handles the request. Limits that only the serving replica can enforce are sent to it as a Restriction.
 //
-// Consumers deliver, and streams republish and copy, long after the client that configured them has disconnected, and
-// the server does so in its own name. A configuration is therefore checked against its sender's permissions when it is
+// Consumers deliver, and streams republish and copy, with the server's own authority and long after the client that
+// configured them has disconnected. A configuration is therefore checked against its sender's permissions when it is
 // submitted (configure.go, flow.go).
 package authz
 
@@ -35,10 +35,10 @@ type Sender struct {
 	rights         *auth.Permissions // subject permissions, without the grants
 	grants         grant.List
 	in             *broker.Account // where the message arrived
-	domain         string          // this server's
+	domain         string          // this server's JetStream domain
 
-	// remote is the API prefix of the bucket's domain, if that is not this server's. The bucket's configuration is unknown
-	// then, and its servers know only the permissions of the leaf connection.
+	// remote is the API prefix of the bucket's domain if that is another domain. This server then does not know the
+	// bucket's configuration, and that domain's servers know only the permissions of the leaf connection.
 	remote string
 
 	// relayed is set for a message that the server sent in a restricted account: a republished message, a delivery or a
@@ -72,7 +72,7 @@ func (c *Sender) Restricted() bool { return c.rights != nil || c.relayed || c.fo
 // foreign reports whether the client belongs to another account, so that exports and imports limit it.
 func (c *Sender) foreign() bool { return c.Client != nil && c.Account() != c.in }
 
-// route returns the sender without its own permissions, limited only by the imports that its messages pass.
+// route returns a copy of the sender without permissions or grants, which only the imports on its path restrict.
 func (c *Sender) route() *Sender {
 	return &Sender{Client: c.Client, in: c.in, domain: c.domain, remote: c.remote}
 }
@@ -82,8 +82,8 @@ func (c *Sender) owner() string {
 	return strconv.Quote(c.domain + "/" + c.Account().Name() + "/" + c.User())
 }
 
-// names returns the names by which the sender reaches a pattern. They differ for a leaf node, whose permissions may name
-// this server's buckets with or without the domain.
+// names returns a pattern as the sender's permissions name it. alias differs from name only for a leaf connection,
+// whose permissions may name this server's buckets with or without the domain.
 func (c *Sender) names(pattern string) (name, alias string) {
 	switch {
 	case c.remote != "" && strings.HasPrefix(pattern, "$JS.") && !strings.HasPrefix(pattern, api.Prefix):
@@ -96,7 +96,7 @@ func (c *Sender) names(pattern string) (name, alias string) {
 	return pattern, pattern
 }
 
-// inDomain returns the name of a request or key behind a domain's API prefix.
+// inDomain returns the subject of a request or key under a domain's API prefix.
 func inDomain(prefix, pattern string) string {
 	if prefix == api.Prefix {
 		return pattern
@@ -109,7 +109,7 @@ func reserved(subj string) bool {
 	return strings.HasPrefix(subj, "$KV.") || strings.HasPrefix(subj, "$OBJ.") || strings.HasPrefix(subj, "$JS.") && strings.Contains(subj, ".API.")
 }
 
-// allows reports whether a test of the allow list accepts the pattern under any of its names.
+// allows reports whether test, a check of the allow list, accepts the pattern under any of its names.
 func (c *Sender) allows(pattern string, test func(name string) bool) bool {
 	if c.foreign() {
 		return c.Account().Imports(c.in, pattern, test)
@@ -161,8 +161,8 @@ func (c *Sender) listedWithin(pattern string) (s subject.Selection) {
 	return s
 }
 
-// keys returns the subjects of a bucket on which a sender with grants may perform an action. Denials by subject apply to
-// the grants too.
+// keys returns the subjects of a bucket on which a sender with grants may perform an action. The deny entries of the
+// subject permissions also override grants.
 func (c *Sender) keys(action grant.Action, bucket string) subject.Selection {
 	keys := c.grants.Keys(action, bucket)
 	if !kv.ValidBucket(bucket) || !c.foreign() && !c.rights.MentionsBuckets() {
@@ -214,14 +214,15 @@ func (c *Sender) writable(bucket string) subject.Selection {
 	return c.listedWithin(kv.Subject(bucket, ">"))
 }
 
-// MayRead reports whether the sender may read all messages of an origin that match the filter, in any way. An origin
-// that only its API reaches must be readable by a consumer.
+// MayRead reports whether the sender has some way to read all messages of an origin that match the filter. If the
+// origin is reachable only through its API prefix, the sender must be allowed to create a consumer on it.
 func (c *Sender) MayRead(o *api.StreamSource, filter string) bool {
 	bucket, ok := kv.BucketName(o.Name)
 	if c.grants == nil || !ok {
 		return c.listedRead(o, filter)
 	}
-	// The server sends its requests to the prefix and reads the consumer that the sender names, and no grant covers either.
+	// A grant suffices only for a real API prefix and without a named consumer. Otherwise the sender could make the
+	// server publish to any subject, or read another user's consumer.
 	_, _, isAPI := cutAPI(o.API() + ".")
 	keys := c.keys(grant.Read, bucket)
 	return isAPI && o.Consumer == nil && keys.Covers(filter) && c.route().listedRead(o, filter) ||
@@ -231,7 +232,7 @@ func (c *Sender) MayRead(o *api.StreamSource, filter string) bool {
 func (c *Sender) listedRead(o *api.StreamSource, filter string) bool {
 	mayAsk := func(request string) bool {
 		subj := o.API() + "." + request
-		if !o.Here() && c.remote == "" { // The copier sends the request, and the prefix may be an alias of the local API.
+		if !o.Here() && c.remote == "" { // The server sends this request for the sender, and the prefix may be an alias of the local API.
 			subj = c.in.Resolve(subj)
 		}
 		return c.listed(subj) && (c.grants == nil || !strings.HasPrefix(subj, "$KV."))

@@ -45,7 +45,8 @@ type Visitor interface {
 // error instead of calling the archive corrupt.
 func Read(r io.Reader, stream string, v Visitor) error {
 	source := &failureRecorder{r: r}
-	// The buffer grows with the blocks. Its default size would dominate the cost of a small archive.
+	// Start with a small block buffer, which grows as needed. Allocating the default size would dominate the cost of
+	// reading a small archive.
 	err := read(bufio.NewReaderSize(s2.NewReader(source, s2.ReaderAllocBlock(1<<10)), 64<<10), stream, v)
 	if source.err != nil && errors.Is(err, ErrArchive) {
 		return source.err

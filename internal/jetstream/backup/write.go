@@ -86,7 +86,7 @@ func (a *Writer) entry(name string, at int64, seq uint64, header, data []byte) e
 	return err
 }
 
-// KeepAlive writes out what is buffered, and a block that readers skip. The output therefore grows even if no entry was
+// KeepAlive flushes the writer and adds a block that readers skip. The output therefore grows even if no entry was
 // added, which keeps a restore from timing out.
 func (a *Writer) KeepAlive() error {
 	if err := a.to.Flush(); err != nil {

@@ -52,7 +52,7 @@ func (c *Consumer) onAck(m *broker.Msg) {
 	}
 }
 
-// usableBy reports whether the sender of a message may use the consumer, and answers the message if not.
+// usableBy reports whether the sender of a message may use the consumer. If not, it replies with an error.
 func (c *Consumer) usableBy(m *broker.Msg) bool {
 	ok := authz.MayUse(m, c.Config)
 	if !ok {

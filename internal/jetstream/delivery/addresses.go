@@ -4,7 +4,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// WatcherAddresses returns where this server delivers the watches of a stream.
+// WatcherAddresses returns the client addresses of the stream's watchers that run on this server.
 func (s *Service) WatcherAddresses(g Group) (addresses []string) {
 	set := s.Of(g)
 	if set == nil {

@@ -36,7 +36,7 @@ type Consumer struct {
 	machine  *consumer.Consumer
 	removals *consumer.RemovalFeed // nil unless it asks for removal events
 	closed   bool
-	held     bool // its create request has not been answered, so it must not deliver
+	held     bool // its create request is not answered yet, so it must not deliver
 	journal  journal
 	subs     []*broker.Sub
 	flowSub  *broker.Sub

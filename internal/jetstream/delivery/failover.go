@@ -91,8 +91,8 @@ type watcherState struct {
 	Start     consumer.Start     `json:"Start"`
 	Delivered consumer.Mark      `json:"Delivered"`
 	Pull      *pullClient        `json:"Pull,omitempty"`     // requires meta.FormatChangeLog
-	Readable  []string           `json:"Readable,omitempty"` // Config.Readable, which is not encoded
-	Created   int64              `json:"Created,omitempty"`  // of the stream, in Unix nanoseconds; 0 from an earlier release
+	Readable  []string           `json:"Readable,omitempty"` // Config.Readable, which Config's JSON omits
+	Created   int64              `json:"Created,omitempty"`  // the stream's creation time in Unix nanoseconds; 0 from an earlier release
 }
 
 // clientAddress returns where the watcher's client receives messages: the reply subject of its pull requests, or else

@@ -16,16 +16,19 @@ import (
 )
 
 // A watcher resumes after the last revision that it has seen. If its bucket was restored or recreated meanwhile, that
-// revision belongs to another history, and the watcher would keep wrong values. The request does not name a history, so
-// the server can tell only if the bucket never issued the revision, or if it ended the client's watch itself.
+// revision refers to the old bucket, and the watcher would keep wrong values. The request does not identify the
+// bucket's incarnation, so the server can detect this in only two cases: the bucket never issued the revision, or this
+// server ended the client's watch when the old bucket was deleted (see orphans).
 
-// CheckHistory makes a watcher that resumes from another history start over with the current values, or refuses it if
-// the bucket has strict resumes. source must contain every acknowledged write. by may be nil.
+// CheckHistory detects a watcher that resumes at a revision of an earlier incarnation of the bucket. It changes cfg so
+// that the watcher starts over with the current values, or returns an error if the bucket has strict resumes. source
+// must contain every acknowledged write. by may be nil.
 func (s *Set) CheckHistory(source *stream.Stream, by *broker.Client, cfg *api.ConsumerConfig) *api.Error {
 	if !FailsOver(cfg) || !consumer.IsWatcher(cfg) || !s.issuesRevisions() {
 		return nil
 	}
-	// A refused watcher stays orphaned until its client starts a new watch, because some clients retry the resume.
+	// The orphan record is dropped when the watcher starts over. In a strict bucket it stays until the client starts a
+	// new watch, because some clients retry a refused resume.
 	resumes, strict := cfg.DeliverPolicy == api.DeliverByStartSequence && cfg.OptStartSeq > 1, s.group.Config().StrictResume()
 	foreign := s.svc.orphans.has(orphanKey{by, s.group.Account(), s.group.Name()}, resumes != strict)
 	if !resumes {
@@ -47,7 +50,8 @@ func (s *Set) CheckHistory(source *stream.Stream, by *broker.Client, cfg *api.Co
 	return nil
 }
 
-// issuesRevisions reports whether the stream is a bucket with revisions of its own. A mirror may lag behind its watcher.
+// issuesRevisions reports whether the stream is a bucket that assigns its own revisions. Mirrors are excluded, because
+// a watcher may legitimately be ahead of a lagging mirror.
 func (s *Set) issuesRevisions() bool {
 	_, bucket := kv.BucketName(s.group.Name())
 	return bucket && s.group.Config().Mirror == nil
@@ -61,8 +65,9 @@ func startOver(cfg *api.ConsumerConfig) {
 	}
 }
 
-// planOver plans the failover of a watcher to a bucket that has replaced its own. A client that is still at the announced
-// position accepts the current values. Any other sees a gap and resumes, and so does every client of a strict bucket.
+// planOver plans the failover of a watcher whose bucket was restored or recreated. The watcher starts over with the
+// current values. A push client that is still at its announced consumer sequence accepts them. Any other client, and
+// every client of a bucket with strict resumes, sees a sequence gap and creates a new consumer.
 func (s *Set) planOver(r storage.Reader, log *changelog.Log, w *watcherState) consumer.Spec {
 	startOver(&w.Config)
 	spec := consumer.Spec{Config: w.Config, Start: consumer.StartOf(r, &w.Config), Delivered: consumer.Mark{Consumer: w.Delivered.Consumer}}
@@ -72,8 +77,8 @@ func (s *Set) planOver(r storage.Reader, log *changelog.Log, w *watcherState) co
 	return spec
 }
 
-// orphans counts, by connection, the push watchers whose bucket was deleted. Their clients are not told. They miss the
-// heartbeats and resume, possibly on a new bucket that has already passed their revision.
+// orphans counts, per connection, the push watchers whose bucket was deleted. Their clients are not notified. They
+// notice the missing heartbeats and resume, possibly on a new bucket whose revision is already higher than theirs.
 type orphans struct {
 	mu  sync.Mutex
 	all map[orphanKey]orphanCount
@@ -110,7 +115,8 @@ func (s *Set) noteOrphans(consumers []*Consumer) {
 	}
 }
 
-// has reports whether a client has an orphaned watcher of a bucket, and optionally forgets one.
+// has reports whether a client has an orphaned watcher of a bucket. If forget is set, it also removes one from the
+// count.
 func (o *orphans) has(k orphanKey, forget bool) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -50,7 +50,7 @@ func (s *Set) trackReplica() {
 	b.drop()
 	if _, bucket := kv.BucketName(s.group.Name()); bucket && source != nil {
 		b.log = source.OpenChangeLog(s.svc.budget)
-		if s.svc.opts.ChangeLogBytes == 0 { // A size that the operator has chosen applies in full.
+		if s.svc.opts.ChangeLogBytes == 0 { // A configured change_log_size applies to unwatched buckets too.
 			b.log.ShortUntilWatched(s.logName(), unwatchedBytes)
 		}
 		s.trackStrictResume()
@@ -60,7 +60,7 @@ func (s *Set) trackReplica() {
 	}
 }
 
-// trackStrictResume gives the whole log to a bucket whose watchers rely on resumes, even before it has any.
+// trackStrictResume gives a bucket with strict resumes its full change log even before it has a watcher.
 func (s *Set) trackStrictResume() {
 	if s.group.Config().StrictResume() {
 		s.svc.budget.Watched(s.logName())

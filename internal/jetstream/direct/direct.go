@@ -1,8 +1,8 @@
-// Package direct answers direct gets, whose reply is the stored message itself. Every get of a key is one.
+// Package direct answers direct gets, whose reply is the stored message itself. Clients use them to get a key.
 //
-// A get waits for a read index unless stale reads are allowed, so it shows every write that was acknowledged before it
-// arrived. It never blocks the client's goroutine: one that has to wait continues on a worker of the account. A server
-// without a readable replica forwards the get to one that has one.
+// A get waits for a read index unless stale reads are allowed, so it reflects every write that was acknowledged before
+// it arrived. It never blocks the client's goroutine: a get that has to wait continues on one of the account's workers.
+// A server without a readable replica forwards the get to a server that has one.
 package direct
 
 import (
@@ -57,12 +57,12 @@ type Options struct {
 type Handler struct {
 	opts   Options
 	stream *cluster.Stream
-	bucket bool          // the stream's messages are keys
-	prefix string        // of the subject form
+	bucket bool          // the stream is a KV bucket
+	prefix string        // precedes the key in a request that names it in the subject
 	subs   []*broker.Sub // nil while direct gets are not allowed
 }
 
-// New returns the handler of a stream. It subscribes in Updated.
+// New returns the handler of a stream. The handler receives no requests until Updated is called.
 func New(cs *cluster.Stream, o Options) *Handler {
 	_, bucket := kv.BucketName(cs.Name())
 	return &Handler{opts: o, stream: cs, bucket: bucket, prefix: Prefix + cs.Name() + "."}
@@ -100,12 +100,12 @@ func (d *Handler) Stop() {
 // answer is the destination of the reply to one direct get.
 type answer struct {
 	d     *Handler
-	out   *broker.Batch // of the goroutine that runs the get
+	out   *broker.Batch // the output batch of the goroutine that runs the get
 	reply string
-	op    opstats.Op // counted when the one message, or none, is sent
+	op    opstats.Op // counted when the message, or "not found", is sent
 
-	// bounce returns a forwarded request to the server that sent it, in place of an "unavailable" reply. It is nil for
-	// the request of a local client, and once the client has a part of the reply.
+	// bounce returns a forwarded request to the server that sent it, so that it can try another replica instead of
+	// replying "unavailable". It is nil for a local client's request, and once part of the reply has been sent.
 	bounce func()
 }
 

@@ -42,7 +42,8 @@ type Forwarder struct {
 	handler func(*cluster.Stream) *Handler
 }
 
-// NewForwarder must be called before the cluster is started. handler returns nil for a stream that is not served here.
+// NewForwarder returns a Forwarder. It must be called before the cluster is started. handler must return nil for a
+// stream that this server does not serve.
 func NewForwarder(c *cluster.Cluster, r *forward.Requests, b *broker.Broker, handler func(*cluster.Stream) *Handler) *Forwarder {
 	f := &Forwarder{c, r, b, handler}
 	c.Handle(peer.KindTry, f.receiveTry)
@@ -165,7 +166,7 @@ func (d *Handler) orForward(fn func(*broker.Msg, func())) func(*broker.Msg) {
 	}
 }
 
-// serve answers a direct get that another server forwarded. It calls bounce if the local replica cannot.
+// serve answers a direct get that another server forwarded. It calls bounce if the local replica cannot answer.
 func (f *Forwarder) serve(cs *cluster.Stream, m *broker.Msg, bounce func()) {
 	switch d := f.handler(cs); {
 	case d == nil || !cs.Readable():

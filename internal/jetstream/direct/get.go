@@ -132,7 +132,7 @@ func (g *get) refuse() {
 
 // finish reads and answers.
 func (g *get) finish(out *broker.Batch) {
-	defer panics.ContainAnd(g.d.opts.Log, "direct get", g.unavailable) // g is not returned to the pool then.
+	defer panics.ContainAnd(g.d.opts.Log, "direct get", g.unavailable) // After a panic, g is not returned to the pool.
 	g.out = out
 	switch s := g.d.stream.Machine(); {
 	case s == nil, !g.stale && s != g.source, g.err != nil && (g.d.stream.Leaving() || !g.d.stream.Readable()):

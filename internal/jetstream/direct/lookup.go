@@ -6,7 +6,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// SelectsOne reports whether a request names one message in exactly one way.
+// SelectsOne reports whether a request selects a single message, without conflicting criteria.
 func SelectsOne(r *api.MsgGetRequest) bool { return selects(r) && !conflicting(r) }
 
 // selects reports whether a request says which message it wants.

@@ -1,14 +1,17 @@
-// Package dismiss closes the connections of clients that would otherwise go on believing that they are current or
-// alive. Every NATS client reconnects after that, so unmodified clients recover. A connection is closed when:
+// Package dismiss closes the connections of clients whose watches have gone stale or whose ephemeral keys are gone,
+// because the NATS protocol has no other way to notify them. Every NATS client then reconnects, so unmodified clients
+// recover.
+//
+// A connection is closed when:
 //
 //   - this server is cut off from the majority, and a bucket that the client watches or has a session in has had no
 //     reachable leader for a few seconds;
 //   - the client's session has ended;
 //   - the client wrote an ephemeral key while the bucket had no leader, and has no session once the leader is back.
 //
-// The package also has the owners of sessions pinged often enough to notice a dead host within the session TTL.
-//
-// A server without JetStream runs it too. It learns of its clients' sessions from the other servers, as all do.
+// The package also shortens the ping interval of clients with a session, so that a dead host is noticed within the
+// session TTL. It runs on servers without JetStream too, because every server learns of its clients' sessions from the
+// buckets' leaders (see sessions.go).
 package dismiss
 
 import (
@@ -31,10 +34,11 @@ const (
 	// grace is how long a bucket may be without a leader before its clients are dismissed. It outlasts an election.
 	grace = 3 * time.Second
 
-	// retryWindow is how long after the first dismissals a client that may have come straight back is dismissed again.
+	// retryWindow extends the dismissals for client libraries that first reconnect to the same server; see cutOff.
 	retryWindow = 2 * time.Second
 
-	// forgetAfter is how long a session is remembered without an announcement, and a watch without a subscriber.
+	// forgetAfter is how long a session is remembered after its last announcement, and a watch after its last
+	// subscriber.
 	forgetAfter = 5 * AnnounceEvery
 
 	pingsPerTTL     = 3
@@ -54,7 +58,7 @@ type Options struct {
 	Isolated func(bool)
 }
 
-// Service tracks what this server's clients rely on, and dismisses them.
+// Service tracks the sessions and watches of this server's clients, and disconnects a client when they are affected.
 type Service struct {
 	opts Options
 
@@ -63,10 +67,10 @@ type Service struct {
 	ended   []endedSession // oldest first
 	unsent  int            // the number of entries at the end of ended that have not been announced
 
-	// These belong to the goroutine of run.
+	// The goroutine of run owns the fields below.
 	isolated bool
 	joined   bool                 // this server has reached the majority since it started
-	outages  map[bucket]time.Time // since when a bucket has had no leader, while this server is isolated
+	outages  map[bucket]time.Time // when each bucket lost its leader; nil unless this server is isolated
 
 	done    chan struct{}
 	running sync.WaitGroup
@@ -76,10 +80,10 @@ type bucket struct{ account, stream string }
 
 func bucketOf(cs *cluster.Stream) bucket { return bucket{cs.Account(), cs.Name()} }
 
-// reliance is what one client relies on.
+// reliance holds the sessions and watches of one client.
 type reliance struct {
 	sessions    map[bucket]session
-	registering map[bucket]time.Time // when the bucket was last seen without a leader
+	registering map[bucket]time.Time // buckets that it wrote to without a leader, and when they last had none
 	watches     map[watch]time.Time  // when the watch was requested, or last had a subscriber
 }
 
@@ -88,7 +92,7 @@ type session struct {
 	announced time.Time
 }
 
-// watch is a watch that this server does not deliver itself. address is empty for a pull consumer.
+// watch is a client's watcher that runs on another server. address is empty for a pull consumer.
 type watch struct {
 	bucket
 	address string
@@ -117,8 +121,8 @@ func (s *Service) Watching(c *broker.Client, cs *cluster.Stream, address string)
 	s.record(c, func(r *reliance) { r.watches[watch{bucketOf(cs), address}] = time.Now() })
 }
 
-// Registering is called for each write of an ephemeral key. A client that writes its keys only after a reconnect needs
-// another reconnect if that write is lost in an outage. s and c may be nil.
+// Registering is called for each write of an ephemeral key. It records writes to a bucket without a leader, because a
+// client that writes its keys only after connecting needs another reconnect if the write is lost. s and c may be nil.
 func (s *Service) Registering(c *broker.Client, cs *cluster.Stream) {
 	if !cs.ReachesLeader() {
 		s.record(c, func(r *reliance) { r.registering[bucketOf(cs)] = time.Now() })
@@ -126,7 +130,7 @@ func (s *Service) Registering(c *broker.Client, cs *cluster.Stream) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if r := s.clients[c]; r != nil {
-			delete(r.registering, bucketOf(cs)) // The client retries by itself.
+			delete(r.registering, bucketOf(cs)) // The client has retried by itself.
 		}
 	}
 }
@@ -235,8 +239,8 @@ func (s *Service) trackOutages(now time.Time) {
 	}
 }
 
-// cutOff reports whether a client must leave because of a bucket's outage. A client that connected during the outage
-// stays, because it may have nowhere else to go.
+// cutOff reports whether a client must be disconnected because of a bucket's outage. A client that connected during the
+// outage is not, because it may be unable to reach any other server.
 func (s *Service) cutOff(c *broker.Client, b bucket, now time.Time) bool {
 	since, ok := s.outages[b]
 	if !ok || now.Sub(since) < grace {
@@ -252,13 +256,13 @@ func (s *Service) cutOff(c *broker.Client, b bucket, now time.Time) bool {
 // knows others. The JavaScript clients (nats.js, nats.ws and nats.deno) do.
 func retriesSameServer(lang string) bool { return strings.HasPrefix(lang, "nats.") }
 
-// wantsCurrent reports whether the watchers of a bucket expect to be current.
+// wantsCurrent reports whether the bucket exists and does not allow stale reads.
 func (s *Service) wantsCurrent(b bucket) bool {
 	cs := s.opts.Cluster.Stream(b.account, b.stream)
 	return cs != nil && !cs.Config().StaleReads()
 }
 
-// stranded reports whether an outage concerns one of a client's sessions or remote watches.
+// stranded reports whether an outage affects one of a client's sessions, or one of its watches on other servers.
 func (s *Service) stranded(c *broker.Client, r *reliance, now time.Time) bool {
 	for b := range r.sessions { // order: any will do
 		if s.cutOff(c, b, now) {
@@ -282,7 +286,7 @@ func (s *Service) listens(c *broker.Client, w watch) bool {
 	return w.address != "" && slices.Contains(s.opts.Broker.Account(w.account).ClientsAt(w.address), c)
 }
 
-// strandedWatchers returns the clients of the local watches that an outage concerns.
+// strandedWatchers returns the clients whose watchers run on this server and are affected by an outage.
 func (s *Service) strandedWatchers(now time.Time) (clients []*broker.Client) {
 	for b, since := range s.outages { // order: a set
 		cs := s.opts.Cluster.Stream(b.account, b.stream)
@@ -300,8 +304,8 @@ func (s *Service) strandedWatchers(now time.Time) (clients []*broker.Client) {
 	return clients
 }
 
-// unregistered reports whether a bucket has had a leader again for a while, which has announced no session of a client
-// that tried to write an ephemeral key.
+// unregistered reports whether a client's write of an ephemeral key was lost in an outage: the bucket has had a leader
+// again for the grace period, and that leader has announced no session for the client.
 func (s *Service) unregistered(r *reliance, now time.Time) (missing bool) {
 	for b, at := range r.registering { // order: any will do
 		switch cs := s.opts.Cluster.Stream(b.account, b.stream); {

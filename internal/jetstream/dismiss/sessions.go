@@ -30,8 +30,8 @@ const (
 	// AnnounceEvery is how often a bucket's leader must call Held.
 	AnnounceEvery = time.Second
 
-	// An ended session is repeated to every server that reconnects, within these bounds, because a session usually
-	// ends while its owner's server is unreachable.
+	// Ended sessions are announced again to every server that reconnects, because a session usually ends while its
+	// owner's server is unreachable. These constants bound how long and how many are remembered.
 	endedKept = time.Hour
 	endedMax  = 1 << 16
 )
@@ -55,7 +55,7 @@ func (s *Service) attach() {
 	})
 }
 
-// announces reports whether a server sends the frame. An unknown server is assumed to.
+// announces reports whether a server sends KindSessions frames. It returns true for the unknown server 0.
 func (s *Service) announces(server uint64) bool {
 	return server == 0 || server == s.opts.Cluster.ServerID() || s.opts.Cluster.Told(server, capability) != nil
 }
@@ -78,8 +78,8 @@ func (s *Service) held(b bucket, ttl time.Duration, owners []broker.Owner) {
 	}
 }
 
-// Ended dismisses the owners of ended sessions, on all servers. It does so at the next check, so that a client that has
-// revoked its own session gets the reply first. It does not block.
+// Ended disconnects the owners of ended sessions, on all servers. It does not block. The connections close at the next
+// periodic check, so that a client that has revoked its own session receives the reply first.
 func (s *Service) Ended(owners []broker.Owner) {
 	now := time.Now()
 	s.mu.Lock()
@@ -125,7 +125,8 @@ func (s *Service) send(servers []uint64, head []byte, owners []broker.Owner) {
 			if !s.announces(server) {
 				continue
 			}
-			// A lost opHeld is repeated. A lost opEnded is repeated after a reconnect, and the other replicas send it too.
+			// Losing a frame is harmless. opHeld is sent periodically, and opEnded again after a reconnect and by the
+			// other replicas.
 			_ = s.opts.Cluster.SendPeer(server, peer.LaneRequests, peer.KindSessions, func(b []byte) []byte {
 				b = append(b, head...)
 				for _, owner := range some {

@@ -1,8 +1,8 @@
-// Package lease keeps the deadlines of a bucket's leases and sessions at the bucket's leader. It renews them, asks all
-// servers which sessions still have a connection, and proposes the expiry of those that are due.
+// Package lease tracks the deadlines of a bucket's leases and sessions on the bucket's leader. It renews them, asks all
+// servers which sessions still have a connection, and proposes the expiry of those whose deadline has passed.
 //
 // The leases themselves and their keys are replicated state in package stream. Package jetstream serves the lease API
-// and brings each request to the leader. The read leases of package replica are unrelated.
+// and forwards each request to the leader. The read leases of package replica are unrelated.
 package lease
 
 import (
@@ -76,10 +76,10 @@ func NewKeeper(cs *cluster.Stream, o Options) *Keeper {
 	return &Keeper{stream: cs, opts: o, stopped: make(chan struct{})}
 }
 
-// Updated follows a change of the configuration.
+// Updated is called after the stream's configuration has changed.
 func (k *Keeper) Updated() { k.wake() }
 
-// Applied follows applied commands, which may have granted the first lease or ended a session.
+// Applied is called after commands were applied, which may have granted the first lease or ended a session.
 func (k *Keeper) Applied() {
 	if m := k.stream.Machine(); m != nil && k.opts.Dismiss != nil {
 		if ended := m.Leases().TakeEnded(); len(ended) > 0 {
@@ -170,7 +170,7 @@ func (k *Keeper) confirm(term uint64, done func(error)) {
 	})
 }
 
-// Describe returns the leases as clients see them. ok is false if this server does not lead.
+// Describe returns the leases in their API form. ok is false if this server is not the leader.
 func (k *Keeper) Describe(m *stream.Stream, leases []stream.Lease) (all []api.LeaseInfo, ok bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

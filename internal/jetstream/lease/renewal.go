@@ -13,13 +13,13 @@ import (
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
-// Renewal is a request to renew one lease, and then its outcome.
+// Renewal holds a request to renew one lease. Keeper.Renew fills in its outcome.
 type Renewal struct {
 	ID    string
 	Scope subject.Scope // the keys that the sender may write
 
 	Err  *api.Error // one of renewalErrors
-	Keys int        // attached to the lease
+	Keys int        // the number of keys that are attached to the lease
 }
 
 // Renew restarts the TTLs of a batch of leases and records each outcome. It calls done once the renewals are safe:

@@ -48,17 +48,17 @@ type Result uint8
 
 const (
 	OK          Result = iota
-	NotFound           // there is no such key, or revision
-	Conflict           // the revision is not the expected one
-	Refused            // by a limit, or because the request is wrong
-	Unavailable        // nobody can answer; nothing was done
-	Unknown            // nobody knows whether it was done
+	NotFound           // the key or revision does not exist
+	Conflict           // the key is not at the expected revision
+	Refused            // the request is invalid or exceeds a limit
+	Unavailable        // there is no leader; nothing was written
+	Unknown            // the write may or may not have been applied
 	resultCount
 )
 
 var resultNames = [resultCount]string{"ok", "not_found", "conflict", "refused", "unavailable", "unknown"}
 
-// bounds are the upper bounds of the histogram of times.
+// bounds are the upper bounds of the latency histogram's buckets.
 var bounds = [...]time.Duration{
 	50 * time.Microsecond, 100 * time.Microsecond, 250 * time.Microsecond, 500 * time.Microsecond,
 	time.Millisecond, 2500 * time.Microsecond, 5 * time.Millisecond, 10 * time.Millisecond, 25 * time.Millisecond,
@@ -66,8 +66,8 @@ var bounds = [...]time.Duration{
 	time.Second, 2500 * time.Millisecond, 5 * time.Second, 10 * time.Second,
 }
 
-// Counter counts without a lock. Each count goes to a random shard, so that many cores seldom
-// write to one cache line.
+// Counter counts operations without a lock. Each one goes to a random shard, so that cores rarely contend for a cache
+// line.
 type Counter struct {
 	shards [shards]struct {
 		kinds [kindCount]counts
@@ -80,7 +80,7 @@ const shards = 8
 type counts struct {
 	results [resultCount]atomic.Uint64
 	nanos   atomic.Int64
-	within  [len(bounds)]atomic.Uint64 // each time in the first bound that it does not exceed
+	within  [len(bounds)]atomic.Uint64 // not cumulative: each latency is counted in one bucket
 }
 
 // epoch is the origin of Op.begun. Measuring from it reads only the monotonic clock, which is cheaper than time.Now.
@@ -139,7 +139,7 @@ func (o *Counter) Operations() []Operation {
 	return out
 }
 
-// KindOf is the kind of a write to a bucket.
+// KindOf returns the Kind of a write to a bucket.
 func KindOf(o kv.Operation) Kind {
 	switch o {
 	case kv.Delete:
@@ -150,7 +150,7 @@ func KindOf(o kv.Operation) Kind {
 	return Put
 }
 
-// ResultOf is the result of a write that was decided: err is nil, or why it was refused.
+// ResultOf returns the Result of a write that the state machine has accepted (err is nil) or refused.
 func ResultOf(err *api.Error) Result {
 	switch {
 	case err == nil:
@@ -161,7 +161,8 @@ func ResultOf(err *api.Error) Result {
 	return Refused
 }
 
-// FailureOf is the result of a write that was not decided.
+// FailureOf returns the Result of a write that failed without a result from the state machine. answer is the error that
+// the client receives, or nil if it gets no reply.
 func FailureOf(answer *api.Error) Result {
 	switch answer {
 	case nil:
