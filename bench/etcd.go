@@ -22,7 +22,8 @@ type etcdDriver struct {
 	all    []*clientv3.Client // closed with the driver
 }
 
-// connect waits for no back-off, because it fails while the server does not listen.
+// connect dials the server first, so that it fails immediately while the server is down. The etcd client would back
+// off.
 func (d *etcdDriver) connect(server int) (*clientv3.Client, error) {
 	conn, err := net.Dial("tcp", d.c.clients[server])
 	if err != nil {
@@ -81,7 +82,7 @@ func (d *etcdDriver) count() (int, error) {
 
 func (d *etcdDriver) addBuckets(int) error { return errors.ErrUnsupported }
 
-// load uses transactions, because only its result matters.
+// load stores the keys in transactions, which is faster. Loading is not measured.
 func (d *etcdDriver) load(keys int) error {
 	const loaders, batch = 8, 100
 	var all sync.WaitGroup

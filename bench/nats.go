@@ -76,7 +76,7 @@ func (d *natsDriver) info() (*jetstream.StreamInfo, error) {
 	return s.CachedInfo(), nil
 }
 
-// leader fails unless all replicas are current.
+// leader returns the bucket's leader. It fails unless all replicas are current.
 func (d *natsDriver) leader() (leader int, err error) {
 	info, err := d.info()
 	if err != nil || len(d.c.clients) == 1 {

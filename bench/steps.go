@@ -134,7 +134,7 @@ func spreadPuts(buckets int) func(*trial) (metrics, error) {
 	}
 }
 
-// idleBuckets counts a second as one operation.
+// idleBuckets measures the servers' cost of idle buckets. It counts each second as one operation.
 func idleBuckets(buckets int) func(*trial) (metrics, error) {
 	return func(t *trial) (metrics, error) {
 		if err := t.driver.addBuckets(buckets); err != nil {
@@ -228,7 +228,7 @@ func restart(t *trial) (metrics, error) {
 }
 
 // failover kills the leader while one client puts through a follower, and measures the longest time between two
-// acknowledgements. It ends the cluster's usefulness, so it is a workload's last step.
+// acknowledgements. It leaves the cluster degraded, so it must be a workload's last step.
 func failover(t *trial) (metrics, error) {
 	var leader int
 	if err := retry(30*time.Second, func() (err error) { // Followers may still be catching up with the previous step.

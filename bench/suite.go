@@ -75,7 +75,8 @@ type row struct {
 	title  string
 	step   string
 	metric metric
-	// peerStep is where the peers' figures come from, if the step differs from it only in a setting of cleat.
+	// peerStep, if set, is the step that supplies the other systems' figures, because step differs from it only in a
+	// setting of cleat.
 	peerStep string
 }
 

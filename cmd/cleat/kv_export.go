@@ -128,8 +128,8 @@ func (r *clientRun) export(bucket string, keys keyfile.Keys, format keyfile.Form
 	return err
 }
 
-// warnOfHiddenKeys says so if the user's grants may leave keys out of the result. It ignores errors, because the read
-// itself reports them.
+// warnOfHiddenKeys warns if the user's grants may hide keys from the result. It ignores errors, because the read itself
+// reports them.
 func (r *clientRun) warnOfHiddenKeys(ctx context.Context, bucket, pattern string) {
 	if all, err := r.ReadsAll(ctx, bucket, pattern); !all && err == nil {
 		note("warning: the result may be incomplete, because the user may not read all keys that match " + pattern + " in bucket " + bucket)

@@ -28,7 +28,7 @@ func (r *clientRun) createBucket(ctx context.Context, cfg jetstream.KeyValueConf
 		store, err = r.JS.CreateKeyValue(ctx, cfg)
 	}
 	if err == nil {
-		_, _ = r.openAsClient(ctx, cfg.Bucket) // Only for its warning.
+		_, _ = r.openAsClient(ctx, cfg.Bucket) // Called only to print its warning.
 	}
 	return store, err
 }

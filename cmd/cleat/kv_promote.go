@@ -12,7 +12,8 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
-// finishPromotion follows the update that turns a mirror into an ordinary bucket. before describes the bucket as it was.
+// finishPromotion completes the conversion of a mirror into an ordinary bucket, after its configuration was updated.
+// before describes the bucket before that update.
 func (r *clientRun) finishPromotion(ctx context.Context, bucket string, before *jetstream.StreamInfo) error {
 	if origin := before.Config.Mirror; origin != nil {
 		note(fmt.Sprintf("warning: if %s replaces %s, the origin must stay stopped; otherwise both accept writes and grant the same locks",

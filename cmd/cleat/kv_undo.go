@@ -225,7 +225,8 @@ func showRollback(r *clientRun, plan *kvclient.Rollback) {
 	}
 }
 
-// checkRollback fails if a rollback has nothing to write although the keys are not known to be in their earlier state.
+// checkRollback returns an error if a rollback has nothing to write because its filter matches no key, or because every
+// key that differs was skipped.
 func checkRollback(plan *kvclient.Rollback, bucket, filter string) error {
 	hints := []string{"list the changes: cleat kv log " + cli.Words(bucket)}
 	switch {

@@ -176,7 +176,8 @@ func startError(name string, err error) error {
 // whileLocked acquires a lock, calls fn, and releases the lock. A stop signal that arrives while waiting for the lock
 // cancels the wait. Once the lock is held, fn receives the given signals.
 func (k *client) whileLocked(cmd *cobra.Command, o lock.Options, handled []os.Signal, fn func(*clientRun, *lock.Lock, <-chan os.Signal) error) error {
-	// An unleased lock's key may be ephemeral, and a session survives a reconnect only under a name of its own.
+	// An unleased lock's key may be ephemeral, and its session survives a reconnect only if the connection name is
+	// unique.
 	if !cmd.Flags().Changed("connection-name") {
 		k.options.ConnectionName += " " + nuid.Next()
 	}

@@ -6,10 +6,10 @@ import (
 	"strconv"
 )
 
-// monitorSlack is by how much the kernel may let the Go runtime's monitor thread oversleep. The runtime takes
-// back a processor of a thread that sits in a system call, and as long as it finds some it looks again
-// after 20 us: next to a log that syncs thousands of times a second it is never idle, and cost an eighth of
-// all CPU time. Other threads take over what can run without it; see docs/dev/adr/0011-rounds-and-monitor-thread.md.
+// monitorSlack is the timer slack of the Go runtime's monitor thread (sysmon). That thread reclaims the processors of
+// threads that are in system calls, and polls every 20 us as long as it finds any. Beside a log that fsyncs thousands
+// of times per second it never sleeps longer, and used an eighth of all CPU time. Runnable goroutines do not depend on
+// it, because other threads take them over; see docs/dev/adr/0011-rounds-and-monitor-thread.md.
 const monitorSlack = 1_000_000 // ns
 
 // relaxMonitor sets the timer slack of the runtime's monitor thread. That needs CAP_SYS_NICE; without

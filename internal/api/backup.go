@@ -2,8 +2,8 @@ package api
 
 import "time"
 
-// HeaderIdentity in a request asks the server to identify what the reply describes. STREAM.LIST answers with a
-// ListOrigin. It is a header because servers refuse unknown fields in a request, but ignore unknown headers.
+// HeaderIdentity in a request asks the server to include the identity of what the reply describes. For STREAM.LIST that
+// is a ListOrigin. It is a header because older servers refuse unknown fields in a request, but ignore unknown headers.
 const HeaderIdentity = "Nats-Stream-Identity"
 
 // RevisionJump is how far a restore, or the promotion of a mirror, advances a bucket's revision. The lost original may

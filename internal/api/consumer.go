@@ -41,8 +41,9 @@ type ConsumerConfig struct {
 	PriorityPolicy     PriorityPolicy    `json:"priority_policy,omitempty"`
 	PriorityTimeout    time.Duration     `json:"priority_timeout,omitempty"`
 
-	// Readable, if not nil, replaces the filters by the part of them that the consumer's owner may read; see
-	// subject.Selection.Filters. Only unreplicated consumers have it. It is not encoded, so clients neither see nor set it.
+	// Readable, if not nil, replaces the filters with the part of them that the consumer's owner may read; see
+	// subject.Selection.Filters. Only unreplicated consumers have it. It is not encoded, so clients neither see nor set
+	// it.
 	Readable []string `json:"-"`
 }
 

@@ -62,8 +62,8 @@ func (c *StreamConfig) StrictResume() bool { return c.Metadata[MetadataResume] =
 // Restoring reports whether the stream takes in a backup.
 func (c *StreamConfig) Restoring() bool { return c.Metadata[MetadataRestoring] != "" }
 
-// Incomplete reports whether the stream is in the middle of a restore in one piece, and so must not be used. Releases up
-// to 0.3 let clients set the metadata key, so a stream that has a way to receive messages does not count.
+// Incomplete reports whether the stream is being restored from a single archive, and so must not be used. Releases up
+// to 0.3 let clients set the metadata key themselves, so a stream with subjects, sources or a mirror does not count.
 func (c *StreamConfig) Incomplete() bool {
 	return c.Restoring() && !c.RestoringParts() && len(c.Subjects)+len(c.Sources) == 0 && c.Mirror == nil
 }

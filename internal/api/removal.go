@@ -9,8 +9,9 @@ const MetadataRemovals = "cleat.removals"
 // RemovalsDescription is the description of the status message (code 100) whose body is a RemovalEvents.
 const RemovalsDescription = "Removals"
 
-// RemovalEvents reports changes of a stream that have no revision. It precedes every message that is stored after them.
-// An event may arrive more than once, and a consumer that lags far behind misses some.
+// RemovalEvents reports changes to a stream that have no revision of their own. An event is delivered before any
+// message that was stored after it. It may arrive more than once, and a consumer that lags far behind misses some
+// events.
 type RemovalEvents struct {
 	Removals []Removal `json:"removals,omitempty"`
 	Erased   []Erased  `json:"erased,omitempty"`

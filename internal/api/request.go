@@ -10,7 +10,7 @@ type Header struct {
 	Type  string `json:"type"`
 	Error *Error `json:"error,omitempty"`
 
-	// Partial is set if the reply leaves out the keys that the user may not read, whether or not there are any.
+	// Partial is set if the user may not read all keys that the request could match, even if no such key exists.
 	Partial bool `json:"cleat_partial,omitempty"`
 }
 

@@ -104,8 +104,8 @@ func (s *Session) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
 	}
 }
 
-// Tolerate declares that the command can do without the subjects that contain a text. Explain then does not blame a
-// later timeout on their denial.
+// Tolerate declares that the command can work without permission for the subjects that contain text. Explain then does
+// not blame a later timeout on a denial of those subjects.
 func (s *Session) Tolerate(text string) { s.tolerated.Store(text, nil) }
 
 func (s *Session) tolerates(violation error) (found bool) {

@@ -9,8 +9,8 @@ import (
 )
 
 // Target holds the connection flags of the current command, so that commands suggested in messages can repeat them.
-// Without the flags, a suggested command would run against whichever server is the default in the user's shell. What
-// the environment and the selected context supply is left out, because they supply it to that command too.
+// Without the flags, a suggested command would run against whichever server is the default in the user's shell. Values
+// from the environment or the selected context are omitted, because the suggested command inherits them.
 type Target struct {
 	Flags   []string // connection flags and their values, which both cleat and the nats tool accept; never a secret
 	Secrets []string // the environment variables that must supply the secrets left out of Flags
@@ -100,7 +100,7 @@ func (o *Options) fromEnvironment(variable string) string {
 	return os.Getenv(variable)
 }
 
-// ambient reports whether a command would get the same value for a flag without naming it.
+// ambient reports whether a suggested command would get the same value for a flag if it omitted the flag.
 func (o *Options) ambient(flag string) bool {
 	if o.flags == nil {
 		return false

@@ -18,13 +18,13 @@ type When struct {
 	Time time.Time // zero if the time is relative
 	Ago  time.Duration
 
-	rounding time.Duration // the part of a second that the text left out
+	rounding time.Duration // added to a time without a fraction, to reach the end of its second
 }
 
-// At returns the time, measuring a relative one from now.
+// At returns the absolute time. A relative time is measured from now.
 //
-// Tables show times to the second. Such a time stands for the end of that second, so that the state at a change's time
-// includes the change, as the state at its revision does.
+// Tables show times to the second, so such a time means the end of that second. The state at a change's displayed time
+// then includes the change, as the state at its revision does.
 func (w When) At(now time.Time) time.Time {
 	if w.Time.IsZero() {
 		return now.Add(-w.Ago)

@@ -34,8 +34,8 @@ type Certificate struct {
 // Expired reports whether the certificate is no longer valid.
 func (c Certificate) Expired(now time.Time) bool { return now.After(c.NotAfter) }
 
-// Overdue reports whether the certificate should have been renewed by now. Unlike the notice at startup, it allows for
-// short-lived certificates, which are usually renewed after two thirds of their lifetime.
+// Overdue reports whether the certificate should have been renewed by now. Unlike the warning at startup, it scales
+// with the lifetime, because short-lived certificates are usually renewed after two thirds of it.
 func (c Certificate) Overdue(now time.Time) bool {
 	return c.NotAfter.Sub(now) < min(certificateNotice/2, c.NotAfter.Sub(c.NotBefore)/5)
 }
@@ -97,8 +97,8 @@ func (c *Config) readCertificates() {
 	}
 }
 
-// read sets the validity from the file. That of a chain is its first certificate's, because the others may be expired
-// cross-signatures that no peer needs. A CA bundle is usable until its last certificate expires.
+// read sets the validity period from the file. For a chain it uses the first certificate, because the others may be
+// expired cross-signatures that no peer needs. For a CA bundle it uses the certificate that expires last.
 func (c *Certificate) read() (ok bool) {
 	text, _ := os.ReadFile(c.File)
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {

@@ -11,7 +11,7 @@ import (
 // condition is an If-Match or If-None-Match header, as RFC 9110 section 13 defines them.
 type condition struct {
 	given, any bool
-	revisions  []uint64 // those that the entity tags name; other tags match nothing
+	revisions  []uint64 // from the entity tags; a tag that is not a revision matches nothing
 }
 
 // entityTag matches one element of a list of entity tags. A bare revision is accepted too.
@@ -53,8 +53,8 @@ func (c *call) preconditions() (p preconditions, err error) {
 	return p, err
 }
 
-// evaluate returns 412 if If-Match is false, 304 if If-None-Match is false, and otherwise 0. A revision of 0 stands for
-// a resource without an ETag.
+// evaluate returns 412 if If-Match fails, 304 if If-None-Match fails, and otherwise 0. A revision of 0 means a resource
+// without an ETag.
 func (p preconditions) evaluate(exists bool, revision uint64) int {
 	switch {
 	case p.match.given && !p.match.matches(exists, revision):

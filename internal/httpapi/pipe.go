@@ -52,8 +52,9 @@ func (p *pipe) Read(data []byte) (int, error) {
 	return p.Conn.Read(data)
 }
 
-// pace makes a connection from Handler.connect read no faster than a watcher is consumed. What a slow HTTP client has
-// not read then counts against its account's budget for unread data, as it does for any other client.
+// pace limits the reads of a connection from Handler.connect to the rate at which the watcher is consumed. The backlog
+// of a slow HTTP client then stays in the server's output buffer, where it counts against the account's budget for
+// unread data.
 func pace(nc *nats.Conn, w *natskv.Watcher) {
 	wait := w.AwaitRoom
 	nc.Opts.InProcessServer.(*pipe).beforeRead.Store(&wait)

@@ -9,15 +9,15 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// The id of an event is its revision. A revision means nothing in a bucket that was restored or recreated, so each event
-// is followed by a block with only an id, REVISION-HISTORY. An EventSource dispatches no event for that block, but sends
-// its id when it reconnects.
+// An event's id is its revision. That does not identify a position in a bucket that was restored or recreated, so each
+// event is followed by a block with only an id, REVISION-HISTORY. An EventSource dispatches no event for that block,
+// but sends its id when it reconnects.
 
-// history identifies this bucket among those that have had its name.
+// history identifies this incarnation of the bucket by its creation time.
 func (c *call) history() string { return strconv.FormatInt(c.bucket.Info.Created.UnixNano(), 36) }
 
-// resumeID returns the block that follows the event for a revision. It is empty while a server of the cluster would
-// refuse such an id.
+// resumeID returns the id-only block that follows the event for a revision. It is empty until all servers accept such
+// ids.
 func (c *call) resumeID(revision uint64) string {
 	if c.h.NamesHistory == nil || !c.h.NamesHistory() {
 		return ""
@@ -26,7 +26,7 @@ func (c *call) resumeID(revision uint64) string {
 }
 
 // resumePoint returns the first revision that the request asks for, or 0 for the current values. reset is set if the
-// client holds values from another history.
+// client's values are from an earlier incarnation of the bucket.
 func (c *call) resumePoint() (from uint64, reset bool, err error) {
 	text := c.r.Header.Get("Last-Event-ID")
 	if text == "" {
@@ -48,8 +48,8 @@ func (c *call) resumePoint() (from uint64, reset bool, err error) {
 	return 0, true, nil
 }
 
-// retryEventSource answers an EventSource's request that failed because of an outage, and reports whether it did. An
-// EventSource gives up for good after any status but 200, and reconnects after an empty stream.
+// retryEventSource answers an EventSource's request that failed because of an outage with an empty stream, and reports
+// whether it did. An EventSource reconnects after an empty stream, but gives up permanently after any status but 200.
 func retryEventSource(w http.ResponseWriter, r *http.Request, err error) bool {
 	if r.Method != http.MethodGet || !strings.Contains(r.Header.Get("Accept"), eventStream) || statusOf(err) != http.StatusServiceUnavailable {
 		return false

@@ -64,7 +64,7 @@ func (m *Monitor) Statsz() *Statsz {
 	if m.src.JetStream != nil {
 		v.JetStream.Config.StoreDir = "" // Where it lies is nobody's business who only counts.
 		if meta := v.JetStream.Meta; meta != nil && meta.Leader != m.src.ServerName {
-			meta.Replicas = nil // Only the leader knows whether they are current.
+			meta.Replicas = nil // Only the leader knows whether the replicas are current.
 		}
 		s.JetStream = &v.JetStream
 	}

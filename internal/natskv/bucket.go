@@ -26,7 +26,7 @@ type Entry struct {
 	Revision  uint64
 	Created   time.Time
 	Operation kv.Operation
-	Pending   uint64 // of a watch: how many more entries the server had for it
+	Pending   uint64 // in a watch, the number of entries that the server still had to deliver
 }
 
 // Exists reports whether the entry is a value, and not a marker or the absence of any entry.

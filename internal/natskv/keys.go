@@ -22,7 +22,7 @@ type PageOptions struct {
 	After    string
 	Limit    int // 0: all keys
 	Values   bool
-	MaxBytes int // of one reply, and with Values of the page; 0: the server's default, and no bound on the page
+	MaxBytes int // bounds one reply, and with Values the page; 0 means the server's default and no page bound
 }
 
 func (o PageOptions) boundsValues() bool { return o.Values && o.MaxBytes > 0 }
@@ -55,7 +55,7 @@ func (b *Bucket) Page(ctx context.Context, o PageOptions) (keys []api.RangeKey, 
 // scanPage is the fallback for Page: it builds one page by scanning all matching keys. It holds at most two pages in
 // memory.
 func (b *Bucket) scanPage(ctx context.Context, o PageOptions) (keys []api.RangeKey, more bool, err error) {
-	size, beyond := 0, "" // of the values in keys; the first key that does not fit the page
+	size, beyond := 0, "" // the bytes of the values in keys; the first key that does not fit the page
 	trim := func() {
 		slices.SortFunc(keys, func(a, b api.RangeKey) int { return strings.Compare(a.Key, b.Key) })
 		size = 0

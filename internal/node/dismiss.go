@@ -5,8 +5,8 @@ import (
 	"github.com/cleatkv/cleat/internal/jetstream/lease"
 )
 
-// startCluster starts the cluster, together with what tells clients that they are cut off or have lost their session.
-// The caller must call stop before it stops the cluster.
+// startCluster starts the cluster and the dismiss.Service, which disconnects clients that are cut off or have lost
+// their session. The caller must call stop before it stops the cluster.
 func (n *node) startCluster() (stop func() error, err error) {
 	o := dismiss.Options{Broker: n.broker, Cluster: n.cluster, Logger: n.log.Logger}
 	if n.routes != nil {

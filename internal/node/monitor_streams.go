@@ -88,7 +88,7 @@ func (f streamStats) Meta() *monitor.MetaCluster {
 	return out
 }
 
-// membership must be called only after the server has joined.
+// membership returns this server's id and the removed servers. Call it only after the server has joined.
 func (f streamStats) membership() *monitor.Membership {
 	m, self := f.cluster.Meta(), f.cluster.ServerID()
 	out := &monitor.Membership{Peer: jetstream.PeerID(self), Removed: f.cluster.Removed()}

@@ -119,7 +119,7 @@ func userRules(u *config.User) *auth.Rules {
 	if u.Grants == nil {
 		return r
 	}
-	// An empty allow list must not become a denial of everything, which would cancel the grants.
+	// An empty allow list must not be converted into "deny all", which would override the grants.
 	if p := u.Permissions; p != nil && p.Publish != nil {
 		r.Publish.Deny = p.Publish.Deny
 	}

@@ -100,7 +100,8 @@ func unreloadable(old, next *config.Config) error {
 	return nil
 }
 
-// fixedDomains returns default_js_domain in operator mode, where it is applied only when an account's JWT arrives.
+// fixedDomains returns the default_js_domain entries that a reload cannot change. That is all of them in operator mode,
+// where they are applied only when an account's JWT arrives.
 func fixedDomains(c *config.Config) map[string]string {
 	if c.Operator == nil {
 		return nil

@@ -33,8 +33,8 @@ func (c *conn) pingInterval() time.Duration {
 	return interval
 }
 
-// SetIsolated says whether this server is cut off from the majority. While it is, it does not advertise its own URLs,
-// so that a dismissed client does not return under another of its addresses.
+// SetIsolated records whether this server is cut off from the majority. An isolated server does not advertise its own
+// URLs, so that a client that it disconnects does not come back through another of its addresses.
 func (s *Server) SetIsolated(isolated bool) {
 	s.mu.Lock()
 	s.mu.isolated = isolated

@@ -56,7 +56,7 @@ func (c *conn) endDeniedWatch() {
 		return
 	}
 	p := c.client.Permissions()
-	if p.Grants() != nil && reflect.DeepEqual(rules, p.Rules()) { // A watch is narrowed to the grants, so any change ends it.
+	if p.Grants() != nil && reflect.DeepEqual(rules, p.Rules()) { // A watch is limited by the grants at its creation, so any change must end it.
 		return
 	}
 	for _, subj := range subjects {

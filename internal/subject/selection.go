@@ -9,7 +9,8 @@ type Selection struct {
 	Deny  []string `json:"deny,omitempty"`
 }
 
-// selectionMax bounds the allowed patterns of an intersection, which can be the product of its operands'.
+// selectionMax bounds the allowed patterns of an intersection, whose number can be the product of those of its
+// operands.
 const selectionMax = 4096
 
 // Has reports whether the selection contains a literal subject.
@@ -59,11 +60,11 @@ func (s Selection) And(other Selection) Selection {
 // Scope returns the selection as text.
 func (s Selection) Scope() Scope { return NewScope(s.Allow, s.Deny) }
 
-// except separates the patterns of a filter list from those that it excludes. It is not a valid pattern.
+// except separates the included patterns of a filter list from the excluded ones. It is not a valid pattern.
 const except = " except "
 
-// Filters returns the selection as a filter list, which Set and the storage engines accept. Unlike an empty list, the
-// list of an empty selection matches nothing.
+// Filters returns the selection as a filter list, which Set and the storage engines accept. An empty selection becomes
+// "> except >", because the engines treat an empty list as matching everything.
 func (s Selection) Filters() []string {
 	switch {
 	case len(s.Allow) == 0:
@@ -74,8 +75,8 @@ func (s Selection) Filters() []string {
 	return slices.Concat(s.Allow, []string{except}, s.Deny)
 }
 
-// SplitFilters returns the patterns that a filter list includes, and those that it excludes. The first element is always
-// included, so a client's single filter keeps its meaning whatever its text.
+// SplitFilters returns the patterns that a filter list includes, and those that it excludes. The first element is never
+// treated as the separator, so a single filter from a client cannot be mistaken for it.
 func SplitFilters(filters []string) (include, exclude []string) {
 	for i := 1; i < len(filters); i++ {
 		if filters[i] == except {

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// auditRest is how many times longer than its last audit took a follower waits for the next one, because listing a long
-// chain takes many requests.
+// auditRest is the ratio of the pause between two audits to the duration of the last one. The pause scales because
+// listing a long chain takes many requests.
 const auditRest = 50
 
 const auditPauseMax = 10 * time.Minute
@@ -23,7 +23,7 @@ type audit struct {
 	result  atomic.Pointer[auditResult] // set by the running audit when it ends
 	busy    bool
 	due     time.Time
-	since   time.Time // the follower's checkpoint at the start of the previous audit
+	since   time.Time // the time of the follower's last checkpoint when the previous audit started
 }
 
 type auditResult struct {
@@ -32,7 +32,7 @@ type auditResult struct {
 	err    error
 }
 
-// poll starts an audit if one is due. It returns an error if a finished one has found that w must stop.
+// poll starts an audit if one is due. It returns an error if a finished audit has found that w must stop.
 func (a *audit) poll(ctx context.Context, w *writer) error {
 	if r := a.result.Swap(nil); r != nil {
 		a.busy, a.due = false, time.Now().Add(max(3*a.f.Interval, min(auditRest*r.took, auditPauseMax)))

@@ -11,10 +11,10 @@ import (
 	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
 )
 
-// positions are the durable consumers of one stream, read before any stream of the checkpoint. A worker stores its
-// result before it acknowledges, so the checkpoint then has the result of every message that counts as acknowledged.
+// positions holds the durable consumers of one stream. They are read before any stream of the checkpoint. A worker
+// stores its result before it acknowledges, so the checkpoint then has the result of every acknowledged message.
 type positions struct {
-	created   time.Time // of the stream
+	created   time.Time // the stream's creation time
 	consumers map[string]position
 }
 
@@ -51,7 +51,8 @@ func (s source) positions(ctx context.Context, info *api.StreamInfo) (*positions
 	return p, nil
 }
 
-// state omits the individual acknowledgements above the ack floor, so a restored consumer receives those messages again.
+// state returns the consumer's state in a stream that ends at revision last. It omits the individual acknowledgements
+// above the ack floor, so a restored consumer receives those messages again.
 func (c *position) state(last uint64) archive.ConsumerState {
 	return archive.ConsumerState{
 		Delivered: api.SequenceInfo{Consumer: c.Delivered.Consumer, Stream: min(c.Delivered.Stream, last)},
@@ -71,8 +72,8 @@ func (p *positions) upTo(last uint64, created time.Time) (all []*archive.Consume
 	return all
 }
 
-// rewind moves a consumer of a full copy back to the position that was read earlier. If it has not moved since, it
-// keeps the copy's more exact state. A nil p leaves it unchanged.
+// rewind moves a consumer in a full copy back to the position in p, which was read before the copy. A consumer that has
+// not moved since keeps the copy's more exact state. If p is nil, the consumer is unchanged.
 func (p *positions) rewind(c *archive.Consumer, created time.Time) *archive.Consumer {
 	if p == nil {
 		return c

@@ -48,7 +48,7 @@ type head struct {
 	Parent     *parent   `json:"parent,omitempty"`
 
 	Owner  Owner  `json:"owner,omitzero"`   // zero if the server or the writer was too old to record it
-	Adopts string `json:"adopts,omitempty"` // the backups without an owner up to this ID have the same one
+	Adopts string `json:"adopts,omitempty"` // backups without an owner, up to this ID, belong to Owner too
 
 	Writer  string `json:"writer,omitempty"`  // random; identifies a follower process
 	Locked  bool   `json:"locked,omitempty"`  // the follower held the lock
@@ -140,8 +140,8 @@ type file struct {
 // erased lists revisions that were purged before the backup received them.
 type erased struct {
 	Seqs api.SeqSpan `json:"seqs"`
-	// Until is when they were removed, in Unix nanoseconds. It is 0 in a bucket. The data file then has an empty message
-	// in place of each value, because the value superseded an earlier one.
+	// Until is when the revisions were removed, in Unix nanoseconds. It is 0 in a bucket. There, the data file has an
+	// empty message in place of each value, because the value superseded an earlier revision.
 	Until int64 `json:"until,omitempty"`
 }
 

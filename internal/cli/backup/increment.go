@@ -65,7 +65,7 @@ func (w *writer) catchUp(ctx context.Context, t *track, info *api.StreamInfo) er
 		if t.tail == nil && (!t.base.Config.Sealed || t.last < info.State.LastSeq) {
 			t.tail, unavailable = startTail(ctx, w.source, t.base.Config.Name, t.last, w.buffered)
 		}
-		if t.tail == nil { // That matters only once there are changes.
+		if t.tail == nil { // A missing tail is an error only if the stream has changed.
 			switch {
 			case t.last == info.State.LastSeq && t.model.matches(&info.State, info.TimeStamp):
 				return nil
@@ -123,7 +123,7 @@ func (w *writer) readRevisions(ctx context.Context, t *track, last uint64) error
 		if t.last, t.lastTime = m.Seq, m.Time; t.model.apply(m) {
 			continue
 		}
-		// The event of a wildcard rollup is the first one after the message.
+		// The removal event of a wildcard rollup is the first event after its message.
 		first := true
 		n, err := w.appendRemovals(t, func(r *api.Removal) (due bool) {
 			due, first = first && r.After == m.Seq, false
@@ -139,8 +139,8 @@ func (w *writer) readRevisions(ctx context.Context, t *track, last uint64) error
 	return nil
 }
 
-// readRemovals appends the removals that follow the last revision, as far as the state in info includes them. That state
-// does not say how many it includes, but each one lowers the message count.
+// readRemovals appends the removals that happened after the last revision and that the state in info already reflects.
+// That state does not count removals, so their number is inferred from the drop in its message count.
 func (w *writer) readRemovals(ctx context.Context, t *track, info *api.StreamInfo) error {
 	state := &info.State
 	if t.lastTime != 0 && t.lastTime != state.LastTime.UnixNano() && state.Msgs > 0 {
@@ -171,7 +171,7 @@ func (w *writer) readRemovals(ctx context.Context, t *track, info *api.StreamInf
 	}
 }
 
-// appendRemovals applies the removals that have arrived, for as long as due accepts them, and returns their number.
+// appendRemovals applies the received removals in order while due accepts them, and returns their number.
 func (w *writer) appendRemovals(t *track, due func(*api.Removal) bool) (n int, err error) {
 	for r := t.tail.takeRemoval(due); r != nil; r = t.tail.takeRemoval(due) {
 		if n++; !t.model.purge(r) {

@@ -55,7 +55,7 @@ func (m *model) load(msg *storage.Message) {
 }
 
 // apply adds the next revision and removes the messages that the stream's limits or a rollup would remove. It returns
-// false for a rollup of a wildcard subject, whose effect only the server's removal event can supply.
+// false for a rollup of a wildcard subject, whose effect is known only from the server's removal event.
 func (m *model) apply(msg *storage.Message) bool {
 	c, key := m.config, xxh3.HashString(msg.Subject)
 	m.expire(msg.Time)
@@ -81,7 +81,7 @@ func (m *model) apply(msg *storage.Message) bool {
 	return true
 }
 
-// purge applies a removal event and reports whether it removed anything. It does not if the event is a duplicate.
+// purge applies a removal event and reports whether it removed anything. A duplicate event removes nothing.
 func (m *model) purge(r *api.Removal) bool {
 	before := m.count
 	for _, span := range r.Seqs {

@@ -204,7 +204,7 @@ func (p *planner) locate(h *head, name string, segments []*segment) (at *point, 
 	return at, false, nil
 }
 
-// noteLeftOut names the streams that some backup has, but a restore of the whole account does not include.
+// noteLeftOut warns about streams that are in some backup, but that a restore of the whole account does not include.
 func (o *RestoreOptions) noteLeftOut(c *catalog, points []*point) {
 	left := map[string]uint64{}
 	for _, h := range c.committed() {

@@ -45,7 +45,7 @@ func (s *Store) Prune(ctx context.Context, now time.Time, keep time.Duration, dr
 	var report Report
 	for _, id := range slices.Sorted(maps.Keys(c.damaged)) {
 		report.Damage = append(report.Damage, c.damaged[id])
-		p.keepFirst(c.committed(), func(h *head) bool { return h.Follow && h.ID < id }) // It may be the parent.
+		p.keepFirst(c.committed(), func(h *head) bool { return h.Follow && h.ID < id }) // It may be the parent of the damaged backup.
 	}
 	for _, heads := range c.series() {
 		p.keep(heads[0])
@@ -104,7 +104,8 @@ func (s *Store) isDirectory() bool {
 
 func isComplete(h *head) bool { return !h.Complete.IsZero() && h.Problem == "" }
 
-// series groups the committed backups that replace one another, each group with the newest first.
+// series groups the committed backups by owner and stream selection, newest first. Within a group, a newer backup
+// supersedes the older ones.
 func (c *catalog) series() (all [][]*head) {
 	for _, h := range c.committed() {
 		i := slices.IndexFunc(all, func(s []*head) bool { return s[0].Owner == h.Owner && slices.Equal(s[0].Selection, h.Selection) })
@@ -163,10 +164,11 @@ func (p *pruner) keepIntact(ctx context.Context, s *Store, heads []*head, all *R
 	return nil
 }
 
-// delete removes a backup, but no file that something else has put into its directory. It marks the backup as
-// incomplete first and removes its head last, so that a partly deleted backup looks neither complete nor damaged.
+// delete removes a backup's own files, and leaves any others in its directory. It marks the backup as incomplete first
+// and removes its head last, so that a partly deleted backup looks neither complete nor damaged.
 func (s *Store) delete(ctx context.Context, id string) error {
-	// This fails on a full disk, where the deletion is needed most. The next prune finishes an interrupted one either way.
+	// Ignore an error, because this write fails on a full disk, where the deletion is needed most. The next prune
+	// finishes an interrupted deletion either way.
 	_ = writeRecord(ctx, s.Target, id+"/"+headName, &head{ID: id})
 	entries, err := s.Target.list(ctx, id)
 	if err != nil {

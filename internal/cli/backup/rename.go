@@ -16,8 +16,8 @@ import (
 // An object store NAME is the stream OBJ_NAME. Its chunks are below $O.NAME.C, and its objects' metadata below $O.NAME.M.
 const objectStream, objectSubject = "OBJ_", "$O."
 
-// rename gives the restored stream the name as. Buckets and object stores get the subjects that go with the new name.
-// Another stream keeps its subjects unless the original exists, which still needs them.
+// rename sets the name of the restored stream to as. Buckets and object stores get the subjects of their new name. Any
+// other stream keeps its subjects, unless the original still exists and uses them.
 func (j *job) rename(as string, originalExists bool) error {
 	if !kv.ValidBucket(as) {
 		return cli.Usagef("invalid --as %q: use letters, digits, - and _", as)
@@ -55,7 +55,7 @@ func (j *job) renameSubject(subject string) string {
 	return subject
 }
 
-// adaptMessage fits a message to the restored stream.
+// adaptMessage rewrites a message for a renamed bucket or object store.
 func (j *job) adaptMessage(m *storage.Message) *storage.Message {
 	if j.from == j.to {
 		return m
@@ -90,7 +90,7 @@ func renameObject(data []byte, from, to string) []byte {
 	return renamed
 }
 
-// adaptConsumer fits a consumer to the restored stream.
+// adaptConsumer rewrites a consumer's configuration for the restored stream's name and replica count.
 func (j *job) adaptConsumer(c *archive.Consumer) *archive.Consumer {
 	config := &c.Config
 	config.FilterSubject = j.renameSubject(config.FilterSubject)

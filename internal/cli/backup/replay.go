@@ -18,8 +18,8 @@ type point struct {
 	cutoff  time.Time // zero: the end of the segment
 	asOf    time.Time
 
-	// horizon is the earliest time to which any stream of the same restore returns, or zero. Consumers must not be
-	// further than that, because their results may be in that stream.
+	// horizon is the earliest time to which any stream of the same restore is restored, or zero. Consumers must not be
+	// restored to a later time, because their workers' results may be in that stream.
 	horizon time.Time
 }
 
@@ -63,7 +63,7 @@ type state struct {
 	lastTime  int64 // 0 if unknown
 
 	blanks  map[uint64]bool // revisions in the model whose values are erased
-	unknown uint64          // further erased messages that may have existed at the point
+	unknown uint64          // the number of other erased messages that may have existed at the point
 }
 
 // replay reads and verifies the data files of a restore point. If there are incremental files, or if needModel is set,
@@ -124,7 +124,7 @@ func (st *state) loadFull(f *file) func(*storage.Message) error {
 // original order. The caller must call finish after the last message.
 func (st *state) applyIncrement(p *point, f *file) (visit func(*storage.Message) error, finish func()) {
 	removals, erasures, next := f.Removals, f.Erased, f.After+1
-	// skipTo handles everything that comes before revision seq.
+	// skipTo applies the erasures and removals that precede revision seq.
 	skipTo := func(seq uint64) {
 		for ; len(erasures) > 0 && erasures[0].Seqs.First() <= min(next, seq); erasures = erasures[1:] {
 			e := erasures[0]

@@ -29,13 +29,13 @@ type RestoreOptions struct {
 	Ago          *time.Duration // instead of To: this long before the cluster's present time
 	Streams      []string       // empty: all
 	As           string         // a new name for the only stream or bucket
-	Replicas     int            // 0 keeps the backup's
+	Replicas     int            // 0 keeps the backup's replica count
 	NoPlacement  bool
 	SkipExisting bool
 	Bump         uint64
 	Notify       func(text string)
 
-	account string // of the connection; empty if unknown
+	account string // the connection's account; empty if unknown
 }
 
 // Restored describes a restored stream.
@@ -188,7 +188,7 @@ func (s *Store) choosePoints(ctx context.Context, all *catalog, o *RestoreOption
 	}
 	horizon, latest := slices.MinFunc(points, func(a, b *point) int { return a.asOf.Compare(b.asOf) }).asOf, c.committed()[0]
 	for _, p := range points {
-		if hasIncrements(&p.segment.Config) { // Other streams no longer have the messages to go back to.
+		if hasIncrements(&p.segment.Config) { // Other streams have removed their acknowledged messages, so their consumers cannot be rewound.
 			p.horizon = horizon
 		}
 		if !o.To.IsZero() && !p.asOf.Equal(o.To) {
@@ -234,8 +234,8 @@ func newJob(ctx context.Context, server source, p *point, o *RestoreOptions) (*j
 	return nil, nil
 }
 
-// descends reports whether an existing stream is the one that was backed up, or was itself restored. A restore leaves a
-// jump in the revisions, or messages that are older than the stream.
+// descends reports whether an existing stream is the one that was backed up, or was restored from it. A restored stream
+// is recognized by the jump in its revisions, or by messages that are older than the stream.
 func (j *job) descends(info *api.StreamInfo, bump uint64) bool {
 	state := &info.State
 	return info.Created.Equal(j.segment.Created) || j.config.Mirror != nil && info.Config.Mirror != nil ||

@@ -23,8 +23,8 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 )
 
-// The AWS SDK resolves profiles, roles and endpoints, so that they mean what they mean to the AWS CLI. The requests go
-// through minio-go, which is much smaller than the SDK's S3 client.
+// The AWS SDK resolves profiles, roles and endpoints, so that they behave as in the AWS CLI. The requests go through
+// minio-go, which is much smaller than the SDK's S3 client.
 
 const credentialsWait = time.Minute
 

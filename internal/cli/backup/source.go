@@ -74,7 +74,8 @@ func (s source) list(ctx context.Context, offset int) (*page, error) {
 	return p, nil
 }
 
-// origin returns the cluster's identity and time. It asks for a page past the end, which involves no stream.
+// origin returns the cluster's identity and time. It requests a page beyond the end of the stream list, so the server
+// reads no stream.
 func (s source) origin(ctx context.Context) (*page, error) { return s.list(ctx, math.MaxInt32) }
 
 // survey is the state of an account's streams.

@@ -52,7 +52,7 @@ func (s *Store) download(ctx context.Context, files []*file) (local *Store, rele
 	sp, total := &spool{Target: s.Target, sections: map[string]*section{}}, int64(0)
 	for _, f := range files {
 		sp.sections[f.Name] = &section{offset: total}
-		total += f.Size + 1 // With room for one more byte, a file that is too long fails its checksum.
+		total += f.Size + 1 // The extra byte makes a file that is too long fail its checksum.
 	}
 	if sp.file, err = newTempFile(); err == nil {
 		err = forEachUntil(ctx, len(files), requestsMax, func(ctx context.Context, i int) error {

@@ -12,7 +12,7 @@ import (
 // segment is one full copy of a stream and the increments that follow it without a gap.
 type segment struct {
 	*base
-	checkpoint time.Time // that recorded the base
+	checkpoint time.Time // the checkpoint that recorded the base
 	changes    []increment
 	through    time.Time // the segment has every change up to this time
 	last       uint64    // the revision at that time
@@ -46,7 +46,7 @@ type increment struct {
 type timeline struct {
 	segments map[string][]*segment
 	missed   []string // streams that exist but were never copied
-	missing  []string // streams that the last manifest did not reach
+	missing  []string // streams that the last manifest could not back up
 	files    []stored // of the whole chain, except for the heads
 }
 
@@ -123,7 +123,7 @@ func (t *timeline) add(m *manifest) error {
 	return nil
 }
 
-// extend records that the streams that the last manifest reached had no further changes up to a time.
+// extend records that the streams in the last manifest had no further changes up to the given time.
 func (t *timeline) extend(to time.Time) {
 	for name := range t.segments {
 		if s := t.current(name); s != nil && !slices.Contains(t.missing, name) {

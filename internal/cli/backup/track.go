@@ -120,7 +120,7 @@ func (w *writer) copyStream(ctx context.Context, name string, p *positions) (_ *
 		}
 	}()
 	t.base.Config, t.base.Time, t.last = storedConfig(snap.Config), later(info.TimeStamp, snap.State.LastTime), snap.State.LastSeq
-	if p == nil && snap.State.Consumers > 0 { // The copy's own positions must not be dated before they were read.
+	if p == nil && snap.State.Consumers > 0 { // Date the copy after its own consumer positions were read.
 		if info, err = w.source.info(ctx, name); err != nil {
 			return nil, err
 		}

@@ -39,7 +39,7 @@ type writer struct {
 	delayed  map[string]*delay
 	files    atomic.Int64
 	buffered *atomic.Int64
-	surveyed time.Time // the previous checkpoint knew the streams that existed at this time
+	surveyed time.Time // when the previous checkpoint listed the streams
 	alone    bool      // the target had no other backup
 	previous time.Time // the end of the backup that this one could not continue
 	reason   string    // why that backup could not be continued
@@ -49,13 +49,13 @@ type writer struct {
 	saved       savedHead
 }
 
-// savedHead describes the head in the target, which lags behind writer.head while nothing changes.
+// savedHead describes the head as it was last written to the target. It lags behind writer.head while nothing changes.
 type savedHead struct {
 	begun   bool // the backup's directory may exist
 	unknown bool // the last write failed, and may or may not have taken effect
 	stale   bool
 
-	at, changed time.Time     // of the last write, and of the last one with a new manifest
+	at, changed time.Time     // the last write, and the last write with a new manifest
 	idleMax     time.Duration // the longest time between two writes
 }
 
@@ -132,7 +132,7 @@ func (s *Store) Create(ctx context.Context, session *cli.Session, o Options) (*S
 	return &sum, nil
 }
 
-// noteOtherOwners warns when a target receives the first backup of a further owner.
+// noteOtherOwners warns if this is the first backup of its owner in a target that has other owners' backups.
 func (w *writer) noteOtherOwners(c *catalog) {
 	if heads := c.committed(); len(heads) > 0 && len(c.of(w.head.Owner).committed()) == 0 {
 		w.notify(fmt.Sprintf("warning: the backups in %s belong to %s, and this server is %s; they are kept apart, so a restore will need --from",
@@ -159,7 +159,8 @@ func (w *writer) createFile(kind string) (*fileWriter, error) {
 	return f, nil
 }
 
-// commit records a checkpoint. One without changes needs no manifest, and rewrites the head at growing intervals.
+// commit records a checkpoint. If nothing has changed, it writes no manifest, and rewrites the head only at growing
+// intervals.
 func (w *writer) commit(ctx context.Context, m *manifest) error {
 	h := w.head
 	idle := h.Manifests > 0 && len(m.Streams)+len(m.Deleted)+len(m.Gaps) == 0 && slices.Equal(m.Missing, h.Missing)

@@ -18,7 +18,8 @@ import (
 type Findings struct {
 	Status   string    `json:"status"`
 	Problems []Problem `json:"problems"`
-	// Removed has an entry for each removed server that is still running, by server id: whether a stream needs it.
+	// Removed has an entry for each removed server that is still running, by server id. The value is true if a stream
+	// still needs the server.
 	Removed map[string]bool `json:"removed,omitempty"`
 }
 
@@ -41,7 +42,7 @@ func Answer(ask Ask) (func(account string, request []byte) (any, error), error) 
 	}, nil
 }
 
-// visibleTo returns the system account's view without what concerns only other accounts.
+// visibleTo returns the part of the system account's view that an account may see.
 func (v *View) visibleTo(account string) *View {
 	if account == "" {
 		return v
@@ -72,8 +73,9 @@ func (s *Server) setHealth(h *monitor.Healthz, visible func(account string) bool
 	s.Warnings = slices.DeleteFunc(slices.Clone(h.Warnings), func(w monitor.HealthWarning) bool { return !visible(w.Account) })
 }
 
-// Check returns the user's view of the cluster and the problems in it. An account's own view lacks the health of the
-// servers, so its problems come from the server, unless that is an older release or the user may not ask.
+// Check returns the user's view of the cluster and the problems in it. An ordinary account's view lacks the health of
+// the servers, so Check asks the server for the problems, unless it is of an older release or the user lacks
+// permission.
 func (c Client) Check(ctx context.Context, want Expectations) (*View, []Problem, error) {
 	v, err := c.Fetch(ctx)
 	switch {

@@ -8,8 +8,8 @@ import (
 	"github.com/cleatkv/cleat/internal/server"
 )
 
-// A replaced server that returns has the same name as its successor, so the view tells servers apart by id. Servers of
-// older releases do not report their membership, and are matched to replicas by name.
+// A replaced server that returns has the same name as its replacement, so the view distinguishes servers by id. Servers
+// of older releases do not report their id, and are matched to replicas by name.
 
 // sender returns the server that sent a reply, or nil.
 func (v *View) sender(info server.ServerInfo) *Server {
@@ -30,8 +30,8 @@ func leadsMeta(h reply[monitor.Jsz]) bool {
 	return m != nil && m.Leader == h.Server.Name && (own == nil || own.Peer == m.Peer)
 }
 
-// addMembership records the servers' ids, and marks the removed ones. Only the meta leader is trusted with that, because
-// a removed server may not know of its removal, and a readmitted one may not know of its readmission.
+// addMembership records the servers' ids, and marks the removed servers. It takes removals only from the meta leader,
+// because a server may not know that it was removed or readmitted.
 func (v *View) addMembership(held []reply[monitor.Jsz]) {
 	var former []monitor.FormerMember
 	for _, h := range held {

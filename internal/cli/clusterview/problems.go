@@ -83,7 +83,7 @@ func (v *View) Problems(want Expectations) []Problem {
 					add(Warning, "%s", w.Warning)
 				}
 				overQuota[w.Account] = true
-			case w.Peer == "" || peer == nil || peer.Online: // Otherwise it is reported with that peer.
+			case w.Peer == "" || peer == nil || peer.Online: // An offline peer is reported as a problem of its own.
 				add(Warning, "server %s: %s", s.Name, w.Warning)
 			}
 		}

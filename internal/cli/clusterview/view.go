@@ -64,7 +64,7 @@ type Server struct {
 	Behind  int    // its replicas that are not current
 	Lag     uint64 // the largest lag among its replicas
 
-	id             string             // of the process; names are not unique
+	id             string             // identifies the process, because names are not unique
 	membership     monitor.Membership // zero if the server did not report it
 	health         *monitor.Healthz   // nil if it did not answer the request for its health
 	streamsUnknown bool               // it did not answer the request for its streams

@@ -8,7 +8,7 @@ import (
 	"slices"
 )
 
-// document is a part of a file that can be imported by itself: a YAML document, a ConfigMap, or the whole file.
+// document is a part of a file that can be imported on its own: a YAML document, a ConfigMap, or the whole file.
 type document struct {
 	line     int
 	name     string // of a ConfigMap
@@ -17,7 +17,7 @@ type document struct {
 	notes    []string
 }
 
-// entry is a key as the file spells it, and its value.
+// entry is a key, as it is written in the file, and its value.
 type entry struct {
 	line        int
 	key         string
@@ -73,12 +73,12 @@ func (f *File) note(line int, format string, args ...any) {
 	f.doc().notes = append(f.doc().notes, errorAt(line, format, args...).Error())
 }
 
-// refuse records a problem that only an edit of the file resolves.
+// refuse records a problem that no flag resolves.
 func (f *File) refuse(line int, format string, args ...any) {
 	f.doc().problems = append(f.doc().problems, Problem{Line: line, Text: fmt.Sprintf(format, args...)})
 }
 
-// ambiguous records a problem that Options.Lenient resolves, or a note if that is set.
+// ambiguous records a problem that Options.Lenient resolves. With that option, it records only a note.
 func (f *File) ambiguous(line int, advice, format string, args ...any) {
 	if f.o.Lenient {
 		f.note(line, format, args...)

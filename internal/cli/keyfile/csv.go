@@ -24,7 +24,8 @@ const (
 	csvSeparators = ",;\t|"
 	// titleRowsMax is the number of rows that may precede the header row.
 	titleRowsMax = 10
-	// maskReturn stands for a carriage return in a value, which encoding/csv would drop. Decode rejects NUL.
+	// maskReturn temporarily replaces a carriage return in a value, which encoding/csv would drop. It cannot occur in
+	// the input, because Decode rejects NUL.
 	maskReturn = "\x00"
 )
 
@@ -34,7 +35,7 @@ type row struct {
 	cells []string
 }
 
-// cell returns "" for a column that the row or the table lacks.
+// cell returns the value in a column, or "" if the row or the table lacks that column.
 func (r row) cell(column int) string {
 	if column < 0 || column >= len(r.cells) {
 		return ""
@@ -54,7 +55,7 @@ func (r row) column(headings ...string) int {
 
 func (r row) isHeader() bool { return r.column(keyHeadings...) >= 0 && r.column(valueHeadings...) >= 0 }
 
-// table is a CSV file. Without a header row, it gets one for the columns key and value.
+// table is a parsed CSV file. A file without a header row gets the header key,value.
 type table struct {
 	titles []row
 	header row
@@ -92,7 +93,8 @@ func parseTable(text string) (*table, error) {
 	return &table{header: row{cells: []string{"key", "value"}}, rows: rows}, err
 }
 
-// maskReturns gives text Unix line ends. If it has them already, carriage returns inside quotes belong to values.
+// maskReturns converts text to Unix line endings. If it has them already, carriage returns inside quotes are part of a
+// value, and are replaced with maskReturn.
 func maskReturns(text string) string {
 	if end := strings.IndexAny(text, "\r\n"); end >= 0 && text[end] == '\n' {
 		parts := strings.Split(text, `"`)
@@ -159,7 +161,7 @@ func (f *File) readRow(header, r row) {
 		f.refuse(r.line, "the row of %s is a %s, not a value", key, operation)
 		return
 	}
-	if encodingColumn >= 0 { // cleat wrote the file, and has kept spreadsheets from evaluating its cells.
+	if encodingColumn >= 0 { // cleat wrote the file, and has escaped cells that look like formulas.
 		if key = unmarkFormula(key); r.cell(header.column("length")) != strconv.Itoa(len(value)) {
 			value = unmarkFormula(value)
 		}

@@ -50,7 +50,7 @@ func startsAsJSON(text string) bool { return strings.IndexAny(strings.TrimSpace(
 // detect reads text whose format was not specified. named is the format that the file's name implies.
 func detect(raw string, named Format, o Options) (*File, error) {
 	text := unixLines.Replace(raw)
-	if format := exportFormat(text); format != "" { // A shell redirection gives an export any name.
+	if format := exportFormat(text); format != "" { // Trust the content over the name, because a shell redirection can give an export any name.
 		return parse(raw, format, o)
 	}
 	var first string
@@ -93,7 +93,7 @@ func exportFormat(text string) Format {
 	if header, _, _ := strings.Cut(text, "\n"); exportedColumns.MatchString(header) {
 		return CSV
 	}
-	// YAML and JSON exports have no mark, but writing their keys again gives the same text.
+	// YAML and JSON exports have no marker line. Recognize them by exporting their keys again and comparing the text.
 	format := YAML
 	if startsAsJSON(text) && json.Valid([]byte(text)) {
 		format = JSON
@@ -118,8 +118,8 @@ func markedFormat(text string) Format {
 	return ""
 }
 
-// looksLikeYAML reports whether text is a flat YAML mapping with quotes or blocks, as an edited export is. Read as
-// properties, it would have other values.
+// looksLikeYAML reports whether text is a flat YAML mapping with quoted or block values, such as an edited export.
+// Parsing it as Java properties would give different values.
 func looksLikeYAML(text string) bool {
 	docs, err := parseTree(text, false)
 	if err != nil || docs[0].Kind != yaml.MappingNode {
@@ -169,7 +169,7 @@ func formatOfTree(docs []*yaml.Node, isJSON bool) Format {
 // parseAssignments reads KEY=VALUE lines, which may be .env, TOML or Java properties. These formats treat quotes,
 // comments and backslashes differently, so a file is rejected if its meaning depends on which format is assumed.
 func parseAssignments(text string, o Options) (*File, error) {
-	trial := Options{Lenient: true, Flatten: true, InvalidKeys: Rename} // Only the syntax decides.
+	trial := Options{Lenient: true, Flatten: true, InvalidKeys: Rename} // Ignore all problems except syntax errors.
 	env, envErr := parse(text, Env, trial)
 	if envErr == nil && !slices.ContainsFunc(slices.Collect(maps.Keys(env.Keys)), func(k string) bool { return !envName.MatchString(k) }) {
 		return parse(text, Env, o)

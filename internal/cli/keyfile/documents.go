@@ -84,7 +84,8 @@ func holds(expression string, active []string) bool {
 	})
 }
 
-// documentAdvice lists the values of --document. It is called during collect, whose own document is the last.
+// documentAdvice lists the possible values of --document. It skips the last document, which collect has added for its
+// own problems.
 func (f *File) documentAdvice() string {
 	var choices []string
 	for i, d := range f.docs[:len(f.docs)-1] {

@@ -1,7 +1,7 @@
 // Package keyfile reads and writes files of keys and values for `cleat kv import`, `export` and `diff`.
 //
-// A file is either read as its author meant it or refused. A refusal lists every problem with its line, and the flag
-// that resolves it. The reader of each format only lists documents and their entries; collect then selects documents,
+// An ambiguous file is refused instead of guessed at. A refusal lists every problem with its line, and the flag that
+// resolves it. The reader of each format only lists documents and their entries. collect then selects documents,
 // validates or renames keys and detects duplicates, in the same way for all formats. Values are never type-converted or
 // expanded: the number 1.10 is stored as "1.10", and $HOME as "$HOME".
 package keyfile
@@ -161,7 +161,7 @@ func newFile(format Format, o Options) *File {
 
 // parse reads text in a known format.
 func parse(text string, format Format, o Options) (*File, error) {
-	if format != CSV { // Its values may contain carriage returns.
+	if format != CSV { // CSV values may contain carriage returns.
 		text = unixLines.Replace(text)
 	}
 	f := newFile(format, o)
@@ -185,7 +185,7 @@ func parse(text string, format Format, o Options) (*File, error) {
 	if err == nil {
 		err = f.collect()
 	}
-	if err == nil && len(f.Keys) == 0 && exportFormat(text) != format { // An empty bucket has an export too.
+	if err == nil && len(f.Keys) == 0 && exportFormat(text) != format { // The export of an empty bucket is valid.
 		err = errors.New("the file has no keys")
 	}
 	return f, err

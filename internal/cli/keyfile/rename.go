@@ -31,7 +31,7 @@ func (p *KeyPolicy) Set(name string) error {
 	return nil
 }
 
-// Renaming is a key that is stored under another name than the file has.
+// Renaming records a key that is stored under a different name than it has in the file.
 type Renaming struct{ From, To string }
 
 // storedKey returns the key under which an entry is stored. ok is false if it is not stored.

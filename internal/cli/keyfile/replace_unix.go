@@ -14,8 +14,8 @@ import (
 // aclAttribute holds the access control list of a file on Linux.
 const aclAttribute = "system.posix_acl_access"
 
-// copyAccess gives f the group, the access control list and the owner of the file at path. Only root may give a file
-// away, but any user may set a group that they belong to, so each is set separately.
+// copyAccess gives f the group, the access control list and the owner of the file at path. It sets each separately,
+// because only root may change the owner, but any user may set a group that they belong to.
 func copyAccess(f *os.File, path string, info os.FileInfo) error {
 	old := info.Sys().(*syscall.Stat_t)
 	var lost []string

@@ -26,7 +26,8 @@ func (f *File) readConsul(root *yaml.Node) error {
 		if flags := textField(entry, "flags"); flags != "" && flags != "0" {
 			f.note(name.Line, "the Consul flags (%s) of %s are not imported", flags, key)
 		}
-		// A list of keys and plain values looks the same as an export without flags, and short words are valid base64.
+		// Detection can be wrong here: a JSON list of keys and plain values looks like a Consul export without flags,
+		// and short words are valid base64.
 		if f.o.Format == "" && !isText(value) && !hasField(entry, "flags") {
 			f.ambiguous(name.Line, "if the values are base64, pass --format consul", "the value of %s decodes to binary data", key)
 		}

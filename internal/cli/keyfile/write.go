@@ -70,8 +70,8 @@ func Marshal(keys Keys, format Format) ([]byte, error) {
 	default:
 		err = fmt.Errorf("the format %s cannot be written", format)
 	}
-	// escape.JSON is safe on the other formats too: the characters that it escapes occur only in double-quoted strings
-	// of YAML and TOML, which have the same \u syntax as JSON.
+	// escape.JSON is safe for the other formats too. The characters that it escapes occur only in double-quoted YAML
+	// and TOML strings, which have the same \u syntax as JSON.
 	return []byte(escape.JSON(b.String())), err
 }
 
@@ -97,7 +97,7 @@ func writeYAML(b *bytes.Buffer, names []string, keys Keys) error {
 	doc := &yaml.Node{Kind: yaml.MappingNode}
 	for _, key := range names {
 		name := textNode(key)
-		if !kv.ValidKey(key) || strings.Contains(key, "=") { // Unquoted, the line would also be a KEY=VALUE statement.
+		if !kv.ValidKey(key) || strings.Contains(key, "=") { // Without quotes, the line could be detected as KEY=VALUE.
 			name.Style = yaml.DoubleQuotedStyle
 		}
 		doc.Content = append(doc.Content, name, valueNode(key, keys[key]))

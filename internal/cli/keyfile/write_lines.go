@@ -13,7 +13,8 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/escape"
 )
 
-// mark returns the comment that starts an export of KEY=VALUE lines. The formats look alike but quote differently.
+// mark returns the comment line that names the format of an export. The KEY=VALUE formats need it, because they look
+// alike but have different quoting rules.
 func mark(format Format) string { return "# cleat kv export --format " + string(format) + "\n" }
 
 var statements = map[Format]func(key, value string) string{Env: envStatement, Properties: propertiesStatement, TOML: tomlStatement}

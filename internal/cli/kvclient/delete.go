@@ -10,8 +10,8 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// DeleteKeys is natskv.Bucket.DeleteKeys. Behind a leaf node whose hub refuses that request, it deletes the keys one by
-// one, which the leaf node can check.
+// DeleteKeys is like natskv.Bucket.DeleteKeys. If a hub refuses that request from a leaf node, it deletes the keys one
+// by one, which the leaf node can authorize.
 func (c Client) DeleteKeys(ctx context.Context, b *natskv.Bucket, filter string, req api.DeleteKeysRequest) (keys, revision uint64, err error) {
 	if keys, revision, err = b.DeleteKeys(ctx, filter, req); !natskv.Unsupported(err) || !natskv.Denied(err) {
 		return keys, revision, err

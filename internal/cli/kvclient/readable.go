@@ -18,7 +18,8 @@ func (c Client) ReadsAll(ctx context.Context, bucket, pattern string) (bool, err
 	if !kv.ValidBucket(bucket) || !kv.ValidPattern(pattern) {
 		return true, nil // The read itself reports it.
 	}
-	// The offset skips all key names. A mirror has its keys under its origin's name.
+	// The offset makes the server list no key names. The bucket name is a wildcard, because a mirror stores its keys
+	// under its origin's name.
 	body, err := json.Marshal(&api.StreamInfoRequest{SubjectsFilter: kv.Subject("*", pattern), Offset: math.MaxInt32})
 	if err != nil {
 		return false, err

@@ -14,7 +14,7 @@ import (
 )
 
 // Tail calls fn for each entry of a watch until ctx is done, fn fails, or the server refuses the watch. After an outage
-// it resumes behind the last entry. If the bucket was restored or recreated, it starts over with the current values.
+// it resumes after the last entry. If the bucket was restored or recreated, it starts over with the current values.
 func (c Client) Tail(ctx context.Context, b *natskv.Bucket, filter string, o WatchOptions, notify func(string), fn func(jetstream.KeyValueEntry) error) error {
 	switch {
 	case !kv.ValidPattern(filter):

@@ -39,8 +39,8 @@ func (c Client) ScanBucket(ctx context.Context, bucket, filter string, o WatchOp
 	return Explain(err, bucket, filter)
 }
 
-// watcher is a jetstream.KeyWatcher with the same ordered consumer as nats.go's. Unlike that, it keeps the headers, and
-// finds the keys of a mirror in its origin's domain.
+// watcher is a jetstream.KeyWatcher that uses the same ordered consumer as nats.go. Unlike nats.go's watcher, it keeps
+// the headers, and finds the keys of a mirror that is in its origin's domain.
 type watcher struct {
 	updates chan jetstream.KeyValueEntry
 	stop    context.CancelFunc

@@ -55,9 +55,9 @@ type contender struct {
 	id        string
 	start     time.Time
 	opened    time.Time // when the bucket's information was read
-	notBefore time.Time // until then, a holder whose guard this contender overwrote may still be stopping
+	notBefore time.Time // a previous holder, whose guard this contender overwrote, may run until then
 
-	unleased bool  // leases cannot serve this lock, so the holder renews the guard
+	unleased bool  // a lease cannot be used for this lock, so the holder renews the guard
 	lease    lease // zero unless this contender has a lease
 }
 
@@ -272,7 +272,8 @@ func (c *contender) claim(ctx context.Context) error {
 		switch err = c.writeValue(ctx, 0); {
 		case !natskv.Conflict(err):
 		case previous.Leased && previous.ID != c.id:
-			// The watch lagged, so the wait for the previous holder has not even begun. Put its guard back.
+			// The watch lagged behind: the key is still held, so this contender has not waited for its holder. Restore
+			// that holder's guard.
 			if failed := c.swapMarker(ctx, guardSuffix, previous, c.lasting()); failed != nil {
 				c.notBefore = time.Now().Add(previous.TTL)
 			}
@@ -298,8 +299,8 @@ func (c *contender) writeGuard(ctx context.Context) error {
 	return c.swapMarker(ctx, guardSuffix, guard{ID: c.id, TTL: c.TTL, Leased: true}, c.lasting())
 }
 
-// releaseGuard empties the guard. A full account accepts only an empty marker that replaces an older revision, which
-// takes a purge if the bucket keeps history.
+// releaseGuard replaces the guard with an empty delete marker. An account that is over its quota accepts a marker only
+// if it replaces an older revision. In a bucket with history that requires a purge, so releaseGuard falls back to one.
 func (c *contender) releaseGuard(ctx context.Context) error {
 	err := c.swap(ctx, &natskv.Entry{Key: c.Key + guardSuffix, Operation: kv.Delete})
 	if refused(err) && !natskv.Conflict(err) {
@@ -327,7 +328,7 @@ func (c *contender) writeValue(ctx context.Context, token uint64) error {
 	return c.swap(ctx, &natskv.Entry{Key: c.Key, Value: c.Value, Header: header})
 }
 
-// lasting returns the header of a write that the bucket's TTL should not remove, as far as the bucket allows that.
+// lasting returns the header that exempts a write from the bucket's TTL, if the bucket has one and allows that.
 func (c *contender) lasting() nats.Header {
 	if c.bucket.Info.Config.MaxAge > 0 && !c.valueExpires() {
 		return nats.Header{jetstream.MsgTTLHeader: {"never"}}

@@ -67,8 +67,9 @@ func (c *contender) obtainLease(ctx context.Context) (err error) {
 	return err
 }
 
-// keepLease renews the lease of a held lock. The renewal counts only if the lock's key is still attached, so a holder
-// whose watch lags cannot outlast the TTL that a successor waits after the key's deletion.
+// keepLease renews the lease of a held lock. The renewal counts only if the lock's key is still attached to the lease.
+// A holder whose watch has not yet reported the key's deletion therefore still stops within the TTL that its successor
+// waits.
 func (c *contender) keepLease(ctx context.Context) error {
 	var reply api.LeaseResponse
 	sent := time.Now()
@@ -84,16 +85,17 @@ func (c *contender) keepLease(ctx context.Context) error {
 	}
 	c.lease.renewed = sent
 	_ = c.read(ctx, c.Key+guardSuffix) // Compaction removes the guard without an event. The next renewal reads it again.
-	// A waiter from before 0.4 counts the TTL from the guard's last write, so it would not wait after a forced takeover.
+	// A waiter from before 0.4 measures the TTL from the guard's last write, so it would not wait after a forced
+	// takeover. Keep rewriting the guard while such a waiter is queued.
 	released := func(waiter string) bool { return !strings.Contains(waiter, " ") }
 	if c.currentGuard().ID != c.id || slices.ContainsFunc(c.queue(), released) {
-		_ = c.writeGuard(ctx) // The lease holds the lock, and the next renewal tries again.
+		_ = c.writeGuard(ctx) // A failure is harmless: the lease holds the lock, and the next renewal retries.
 	}
 	return nil
 }
 
-// restoreGuard writes the guard of a lost leased lock again if compacting the bucket has removed it. A contender that
-// starts while the holder is stopping would otherwise find the lock free.
+// restoreGuard rewrites the guard of a leased lock that this holder has lost, if compacting the bucket has removed it.
+// A contender that starts while this holder is still stopping would otherwise find the lock free.
 func (c *contender) restoreGuard() {
 	if c.unleased {
 		return

@@ -30,7 +30,7 @@ func Observe(ctx context.Context, session *cli.Session, bucket, key string, noti
 		var leader Leader
 		var expires <-chan time.Time
 		c, left := claimOf(s.value.Entry), time.Until(s.expiry())
-		if s.currentGuard().ID != c.id { // The two watches are not in step, so the value may arrive before its guard.
+		if s.currentGuard().ID != c.id { // The two keys have separate watches, so the value may arrive before its guard.
 			left = time.Until(s.value.since.Add(c.ttl))
 		}
 		switch {

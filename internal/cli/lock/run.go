@@ -21,9 +21,9 @@ const (
 	pollMin, pollMax = time.Millisecond, 100 * time.Millisecond
 )
 
-// Run runs a command under the lock, forwards signals to it, and returns its exit code. No process of the job is left
-// when Run returns, except for daemons after a normal exit. Processes that outlive the command may run for the time
-// linger; if they must be killed, Run fails. If the lock is lost before the job ends, Run returns the reason (l.Err).
+// Run runs a command under the lock, forwards signals to it, and returns its exit code. When Run returns, no process of
+// the job is left, except daemons after a normal exit. Processes that outlive the command may run for linger; if they
+// must then be killed, Run fails. If the lock is lost before the job ends, Run returns the reason (l.Err).
 func (l *Lock) Run(cmd *exec.Cmd, signals <-chan os.Signal, linger time.Duration) (int, error) {
 	cmd.Env = append(cmd.Environ(), "CLEAT_FENCING_TOKEN="+strconv.FormatUint(l.Token, 10))
 	if err := l.errAt(l.giveUpAt()); err != nil {
@@ -64,7 +64,7 @@ func (l *Lock) Run(cmd *exec.Cmd, signals <-chan os.Signal, linger time.Duration
 		Hints: []string{"wait for them in the command, allow more time with --linger, or start a daemon with setsid"}}
 }
 
-// errAt returns Err, and first declares the lock lost if a time has been reached.
+// errAt marks the lock as lost if the time t has passed, and returns l.Err.
 func (l *Lock) errAt(t time.Time) error {
 	if !time.Now().Before(t) {
 		l.lose(l.expired())
@@ -77,7 +77,7 @@ type run struct {
 	lock         *Lock
 	job          *child.Job
 	linger       time.Duration
-	exited, lost <-chan struct{} // nil after the event
+	exited, lost <-chan struct{} // each is set to nil once it has fired
 
 	code        int
 	err         error

@@ -29,7 +29,7 @@ const (
 // guard is the body of the guard key.
 type guard struct {
 	ID     string        `json:"id"`
-	TTL    time.Duration `json:"ttl,omitempty"`    // 0 after a release before 0.4; later ones empty the guard
+	TTL    time.Duration `json:"ttl,omitempty"`    // 0 once released by a version before 0.4; later versions empty the guard
 	Sent   time.Duration `json:"sent,omitempty"`   // send time on an unleased holder's clock; needed if the ack is lost
 	Leased bool          `json:"leased,omitempty"` // the holder renews a lease instead of this key
 }
@@ -194,7 +194,7 @@ func (s *state) swap(ctx context.Context, e *natskv.Entry) error {
 	return err
 }
 
-// swapMarker is swap for the guard and the queue.
+// swapMarker compare-and-swaps the guard or the queue, which are stored as delete markers with a JSON body.
 func (s *state) swapMarker(ctx context.Context, suffix string, body any, header nats.Header) error {
 	data, err := json.Marshal(body)
 	if err != nil {
@@ -207,8 +207,8 @@ func (s *state) currentGuard() guard { return guardOf(s.guard.Entry) }
 
 func (s *state) queue() []string { return queueOf(s.waiters.Entry) }
 
-// plain reports whether the lock's key holds a value without claimHeader: a leased lock, or a value that is no lock.
-// Such a value is never overwritten.
+// plain reports whether the lock's key holds a value without claimHeader. That is either a leased lock or an ordinary
+// value, and a contender never overwrites it.
 func (s *state) plain() bool { return s.value.Exists() && claimOf(s.value.Entry).id == "" }
 
 // leaseID returns the lease that the lock's key is attached to, or "".
@@ -226,8 +226,8 @@ func (s *state) leaseExpired() bool {
 	return s.value.Header.Get(api.HeaderLeaseEnd) == "expired" && s.value.Revision > s.guard.Revision
 }
 
-// expiry returns the time, on this process's clock, by which the last holder has certainly stopped, unless it renews
-// the guard or its key is still plain.
+// expiry returns the time, on this process's clock, by which the last holder has certainly stopped. It is valid only if
+// the holder does not renew the guard, and the key is not plain.
 func (s *state) expiry() time.Time {
 	switch g := s.currentGuard(); {
 	case g.Leased && s.leaseExpired():

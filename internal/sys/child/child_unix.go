@@ -16,8 +16,9 @@ var StopSignals = append(handled(syscall.SIGINT, syscall.SIGHUP), syscall.SIGTER
 // JobSignals are the signals that a parent should forward to a Job.
 var JobSignals = append([]os.Signal{syscall.SIGQUIT, syscall.SIGUSR1, syscall.SIGUSR2}, StopSignals...)
 
-// handled returns the signals that were not ignored when this process started, as SIGHUP is under nohup. Installing a
-// handler would end that setting, for child processes too. The Go runtime preserves it only for SIGHUP and SIGINT.
+// handled returns the signals that were not ignored when this process started. nohup, for example, ignores SIGHUP, and
+// installing a handler would undo that, for child processes too. The Go runtime preserves an ignored state only for
+// SIGHUP and SIGINT.
 func handled(signals ...os.Signal) []os.Signal { return slices.DeleteFunc(signals, signal.Ignored) }
 
 // Detach keeps the terminal's interrupt from reaching cmd, so that its parent can stop it in an orderly way.

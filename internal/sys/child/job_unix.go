@@ -101,8 +101,8 @@ func helper(arg string) (*exec.Cmd, error) {
 }
 
 func (j *Job) startWatchdog() error {
-	// The watchdog inherits its end under the same number. exec.Cmd.ExtraFiles would replace descriptor 3, which the
-	// user may have opened for the command.
+	// The watchdog inherits its end of the socket under the same descriptor number. exec.Cmd.ExtraFiles would overwrite
+	// descriptor 3, which the user may have opened for the command.
 	fds, err := syscall.Socketpair(syscall.AF_UNIX, syscall.SOCK_STREAM, 0)
 	if err != nil {
 		return err
@@ -165,8 +165,8 @@ func (j *Job) Result() (int, error) {
 // Signaled reports whether a signal ended the command. Call it after Exited is closed.
 func (j *Job) Signaled() bool { return j.status.Signaled() }
 
-// Abort makes Terminate, Kill and Running include the job's daemons, which are the processes that left its session.
-// Otherwise they survive the job.
+// Abort makes Terminate, Kill and Running include the job's daemons, which are the processes that have left its
+// session. Without Abort, daemons survive the job.
 func (j *Job) Abort() { j.aborted = true }
 
 // Forward passes on a signal that this process has received. SIGUSR1 and SIGUSR2 go to the command alone, because they
@@ -210,8 +210,8 @@ func (j *Job) Running() bool {
 	case j.aborted && !j.orphaned.Load():
 		return true
 	}
-	// A scan is not atomic, so it can miss a process that forks and exits. Trust only two equal results. An empty one
-	// proves nothing while the watchdog has children.
+	// A scan of /proc is not atomic, so it can miss a process that forks and exits. Report that the job has ended only
+	// if two scans agree. An empty scan proves nothing while the watchdog still has children.
 	all := t.processes()
 	return len(all) == 0 && !j.orphaned.Load() || slices.ContainsFunc(all, j.counts) || !slices.Equal(all, t.processes())
 }

@@ -79,7 +79,7 @@ func supervise(parent *os.File) {
 		}
 	}()
 
-	const backlogWait = 10 * time.Millisecond // After a pause, later deadlines are waiting in the socket.
+	const backlogWait = 10 * time.Millisecond // After this process was paused, newer deadlines may be waiting in the socket.
 	for deadline, ok := start.Deadline, true; ok; {
 		select {
 		case deadline, ok = <-deadlines:
@@ -96,7 +96,7 @@ func supervise(parent *os.File) {
 		case <-time.After(pause):
 		}
 	}
-	for range deadlines { // Wait for the parent, which treats an earlier exit as a crash.
+	for range deadlines { // Wait for the parent to close the socket, because it treats an earlier exit as a crash.
 	}
 }
 

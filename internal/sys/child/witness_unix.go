@@ -13,12 +13,13 @@ import (
 const (
 	witnessArg = "witness"
 
-	// witnessWait is how much later than this process the witness may report a signal.
+	// witnessWait is how long to wait for the witness to report a signal that this process has received.
 	witnessWait = 250 * time.Millisecond
 )
 
-// witness is an idle process in this process's group. If it receives a signal too, the signal was sent to the whole
-// group, as Ctrl-C is, and forwarding it would deliver it twice. Go does not expose the sender of a signal.
+// witness is an idle helper process in this process's group, which reveals how a signal was sent, because Go does not
+// expose the sender. If the witness receives the signal too, it was sent to the whole group, as with Ctrl-C, and
+// forwarding it would deliver it twice.
 type witness struct {
 	cmd  *exec.Cmd
 	seen chan syscall.Signal

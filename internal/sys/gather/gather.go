@@ -1,18 +1,18 @@
-// Package gather decides when to delay work so that more commands can join it (ADR 36).
+// Package gather decides when to delay a batch so that more commands can join it (ADR 36).
 //
 // Clients that wait for each acknowledgement send their next commands right after a batch is answered. A short wait for
-// them lets one fsync or socket write serve all. Other clients gain nothing from it, so after waits that did not pay
-// off, waits become exponentially rarer. The caller owns the clock and judges each wait.
+// them lets one fsync or socket write serve them all. Other clients gain nothing from it, so the policy backs off
+// exponentially after waits that did not help. The caller keeps the time, and reports whether each wait helped.
 package gather
 
 const pauseMax = 256
 
-// Policy is the state of one place that gathers commands. The zero value is ready for use.
+// Policy holds the state of the delays for one queue of commands. The zero value is ready for use.
 type Policy struct {
-	Want int // commands that end the current wait; 0 if there is none
+	Want int // the number of commands that ends the current wait; 0 if not waiting
 
-	pause  int // batches without a wait after the next failure
-	paused int // batches without a wait that are left
+	pause  int // how many batches to send without a wait after the next failure
+	paused int // how many more batches to send without a wait
 }
 
 // Expected returns how many commands to expect after a batch of answers. A few stragglers are not worth waiting for.
