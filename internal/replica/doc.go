@@ -1,9 +1,8 @@
-// Package replica is one member of one Raft group: a RawNode, its log in the shared WAL, and the
-// deterministic machine above it.
+// Package replica runs one member of one Raft group: a RawNode, its log in the shared WAL, and a deterministic state
+// machine.
 //
-// A Replica owns nothing that runs by itself. A Shard drives many replicas from one goroutine,
-// its owner; Turn is one round of that loop and the same function in production and in the
-// simulator:
+// A Replica has no goroutine of its own. A Shard drives many replicas from one goroutine, their owner. Shard.Turn is
+// one iteration of that loop, and is the same function in production and in the simulator:
 //
 //	events in (proposals, Raft messages, finished WAL writes, reads, ticks)
 //	  -> step the RawNodes
@@ -11,19 +10,17 @@
 //	  -> messages to peers
 //	  -> apply what is committed, answer waiters
 //
-// Only the acknowledgements and votes that waited for a sync are sent outside a turn, by the log's
-// goroutine: see writes.go. While the shard is idle, a turn that only confirms reads may run on the
-// goroutine that brought its event: see inline.go.
+// Acknowledgements and votes that wait for an fsync are sent outside a turn, by the log's goroutine (writes.go). While
+// the shard is idle, a turn that only confirms reads may run on the goroutine that delivered the event (inline.go).
 //
-// What the package promises: a waiter hears a result only after its command was committed and
-// applied here; a definite error only if the command was not and never will be executed; and
-// ErrUnknown in every other case. A read is released only when the state it will see contains
-// every write acknowledged before the read began.
+// A proposer receives a result only after its command was committed and applied locally, and a definite error only if
+// the command was not and never will be applied. In every other case it receives ErrUnknown. A read proceeds only once
+// the local state contains every write that was acknowledged before the read began.
 //
 // Read leases let a member serve such reads without a message (read_lease.go). When accounts share a server, a shard limits
 // its large proposals in flight (bulk.go). On a standalone server, a shard may fsync a small round itself between turns
 // (Shard.WriteInline).
 //
-// It leaves to others: which groups exist and who their members are (meta, cluster), how messages
-// travel (peer), what commands mean (stream, meta).
+// Other packages decide which groups exist and who their members are (meta, cluster), transport the messages (peer),
+// and interpret the commands (stream, meta).
 package replica

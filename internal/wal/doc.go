@@ -1,11 +1,14 @@
-// Package wal keeps the Raft logs and hard states of all groups of one server on disk, in one
-// sequence of segment files with one writer and one fsync for everybody (group commit).
+// Package wal stores the Raft logs and hard states of all groups of one server in one sequence of segment files. A
+// single writer fsyncs the updates of all groups together (group commit).
 //
-// It owns the files of its directory. It promises that an update is on disk before its callback
-// runs; that after a crash every such update is back, nothing else is, and updates keep their
-// order; and that damage on the disk is distinguished from a torn tail and reported per group, with
-// file and offset, never as a shorter log. It leaves to others what entries mean, when a log may be
-// compacted, and how a damaged group is repaired.
+// The package owns its directory, and guarantees that:
+//
+//   - an update is durable before its callback runs;
+//   - recovery after a crash returns every such update, in order, and nothing that was not submitted;
+//   - corruption is distinguished from a torn tail, and is reported per group with its file and offset. It never
+//     appears as a shorter log.
+//
+// Callers decide what entries mean, when a log may be compacted, and how a damaged group is repaired.
 //
 // # Files
 //
@@ -13,19 +16,18 @@
 //
 //	| header | batch | batch | ... | footer | 0 0 0 ... | header copy |
 //
-// Every sector ends in a stamp, which proves that these bytes were written for this place of this
-// file of this server (sector.go). A batch is what one sync made durable. It starts on a fresh
-// sector, so that a later write never touches a sector that was acknowledged, and says which groups
-// it holds in a directory, of which the next batch repeats a copy: a batch that is lost can still
-// be named by its successor (batch.go). docs/dev/data-files.md has every byte.
+// Every sector ends in a checksum, the stamp, that also covers its position, segment and server, so that a misdirected
+// write is detected (sector.go). A batch is the data of one fsync. It starts on a new sector, so that a later write
+// never touches an acknowledged sector. Its directory lists the groups in it, and the next batch repeats that
+// directory, so that recovery can tell which groups a lost batch affects (batch.go). docs/dev/data-files.md specifies
+// the format.
 //
-// # Order
+// # Ordering
 //
-// There is never more than one batch on its way to the disk: batch n+1 is written after the sync
-// of batch n returned. Therefore whatever is incomplete at the end and has nothing behind it was
-// never acknowledged and is cut; anything else that is missing is a loss (recover.go has the
-// verdicts).
+// At most one batch is in flight: batch n+1 is written only after the fsync of batch n has returned. An incomplete
+// batch at the very end of the log was therefore never acknowledged, and is truncated. Anything else that is missing is
+// data loss; recover.go classifies the cases.
 //
-// A failed write or sync is not retried, since the kernel may have dropped the pages: the log
-// refuses everything from then on.
+// A failed write or fsync is not retried, because the kernel may have dropped the dirty pages. The log then refuses all
+// further updates.
 package wal

@@ -1,25 +1,22 @@
-// Package filelog is the storage engine for streams whose keys fit in memory: messages in
-// append-only block files, found through an index in memory (package index).
+// Package filelog is the storage engine for streams whose keys fit in memory. It stores messages in append-only block
+// files, and finds them through an in-memory index (package index).
 //
-// The write path never syncs and mostly does not even write: Append encodes into a chunk of memory,
-// and a Commit hands what has gathered to the file system once in a while. A Checkpoint syncs the
-// blocks, writes what changed in the index since the last one behind the index file, and switches
-// to the result by renaming a new manifest over the old. A crash comes back to the last
-// checkpoint, from where the Raft log is replayed; what was written after it is ignored and
-// removed. Now and then the index file is rewritten.
+// The write path never fsyncs, and usually makes no system call: Append encodes into a memory buffer, which Commit
+// occasionally writes to the file. Checkpoint fsyncs the blocks, appends the index's changes to the index file, and
+// atomically replaces the manifest. The index file is rewritten when those deltas grow large. After a crash, the engine
+// opens at the last checkpoint and discards later data, and the Raft log is replayed from there.
 //
-// Readers take or borrow the current view (see index.Current) and hold up no change; a change
-// in place, of a view that nobody has, they wait for. The newest small records stay in memory, so a reader that
-// follows the end of a stream reads no file. Large records leave memory as soon as they are written.
+// Readers use the current view (see index.Current) and do not block writers. They wait only while a view that no reader
+// holds is being changed in place. The newest small records stay in memory, so a reader that follows the end of a
+// stream reads no file. Large records leave memory as soon as they are written.
 //
-// The records of a retention window are kept in blocks too, and found through pages on disk; see page.go.
+// The records of a retention window are also stored in blocks, and are found through pages on disk; see page.go.
 //
-// There are two locks. work is held by background work, which takes its time; change is held by
-// an open Tx, and by background work for moments, to take over or to publish. Under work one may
-// take change, never the other way round.
+// There are two locks. Background work holds work for its whole duration. An open Tx holds change, and background work
+// takes change briefly to read or publish a view. The lock order is work, then change.
 //
-// Every record and file carries checksums that cover its place. What does not check is reported
-// as *storage.CorruptError, and nothing is repaired or removed.
+// Every record and file has a checksum that also covers its location. A mismatch is reported as *storage.CorruptError;
+// the engine never repairs or removes corrupt data.
 package filelog
 
 import (
