@@ -350,8 +350,8 @@ func (b *bucketFlags) edited(bucket string, is *jetstream.StreamConfig) jetstrea
 	return cfg
 }
 
-// editedMetadata replaces what users set and keeps what is reserved, such as the storage engine, which
-// cannot change.
+// editedMetadata returns the bucket's metadata with the user's entries replaced. It keeps the server's own keys, the
+// storage engine, and the cleat settings that the flags do not name.
 func (b *bucketFlags) editedMetadata(is map[string]string) map[string]string {
 	m := b.metadataMap()
 	kept := maps.Clone(is)

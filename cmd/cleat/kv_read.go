@@ -150,7 +150,7 @@ and then after each burst of changes. Runs never overlap. The command gets CLEAT
 	return cmd
 }
 
-// watch shows what happens to keys until it is interrupted.
+// watch prints the changes to keys until it is interrupted.
 func (r *clientRun) watch(ctx context.Context, bucket, key string, opts kvclient.WatchOptions) error {
 	b, err := r.OpenPatiently(ctx, bucket, note)
 	if err != nil {
@@ -239,7 +239,7 @@ func (r *clientRun) listKeys(ctx context.Context, bucket, filter string, f lsFla
 	if err != nil {
 		return kvclient.Explain(err, bucket, filter)
 	}
-	// Only the plain list is written as it arrives: the others need all of it, to sort or to align.
+	// Only the plain list is streamed. The other formats need all keys, to sort or align them.
 	stream := !f.sort && !f.verbose && !r.out.Structured()
 	var found []keyRecord
 	streamed := false

@@ -83,7 +83,7 @@ func newKeyRecord(e jetstream.KeyValueEntry) keyRecord {
 
 func (k keyRecord) keyInfoRecord() keyInfoRecord { return keyInfoRecord{k.Key, k.Revision, k.Created} }
 
-// cell is the value as a table can hold it: control characters would break the box.
+// cell returns the value for a table cell. Control characters would break the table's layout.
 func (k keyRecord) cell(style cli.Style) string {
 	if k.Encoding == "text" && strings.ContainsFunc(k.Value, func(c rune) bool {
 		return unicode.IsControl(c) && c != '\n' && c != '\t'

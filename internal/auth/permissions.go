@@ -51,7 +51,7 @@ type Permissions struct {
 // subEntry is one entry of a subscribe list. An entry with an empty queue is not specific to a queue group.
 type subEntry struct{ subject, queue string }
 
-// Compile checks the rules and prepares them for use. No rules at all give nil.
+// Compile validates the rules and prepares them for matching. It returns nil for nil rules.
 func Compile(r *Rules) (*Permissions, error) {
 	if r == nil {
 		return nil, nil
@@ -70,7 +70,7 @@ func Compile(r *Rules) (*Permissions, error) {
 	if p.subDeny, err = compileSubEntries(r.Subscribe.Deny); err != nil {
 		return nil, err
 	}
-	// allow_responses without an allow list means: answers only.
+	// With allow_responses and no allow list, the user may publish only replies.
 	if p.responses != nil && p.pubAllow == nil {
 		p.pubAllow = new(subject.Trie[bool])
 	}

@@ -51,10 +51,11 @@ func (k *retention) consumed() uint64 {
 	return index
 }
 
-// Compact gives up the log entries that the machine holds durably. Owner only.
+// Compact truncates the log entries whose effects the state machine has made durable. Only the owner goroutine may call
+// it.
 func (r *Replica) Compact() {
 	if r.failed != nil || r.installing {
-		return // While a snapshot comes in, the machine's position is not one of this log.
+		return // While a snapshot is being installed, the state machine's position does not refer to this log.
 	}
 	if r.cfg.LogOnly {
 		r.retention.compactTo(r.retention.unneeded(r.retention.passed, logOnlyEntries))

@@ -192,8 +192,8 @@ func decodeCopied(b []byte) (*copiedParts, error) {
 	return c, err
 }
 
-// HeaderOfCopy makes the header of a message that is copied by a source: what the origin's publisher
-// or an earlier copy said to the origin alone is left out, and where it is from is added.
+// HeaderOfCopy returns the header block for a message that a source copies. It omits the headers that applied only to
+// the origin stream, and adds one that names the origin.
 func HeaderOfCopy(m *storage.Message, key string) []byte {
 	h := append(make([]byte, 0, len(m.Header)+len(key)+len(m.Subject)+64), header.Line...)
 	h = header.AppendLine(header.AppendExcept(h, m.Header, leftOut), header.StreamSource, sourceValue(key, m))

@@ -51,7 +51,7 @@ func newRepublisher(c *api.StreamConfig) (*republisher, error) {
 	return &republisher{stream: c.Name, transform: t, headersOnly: c.Republish.HeadersOnly}, nil
 }
 
-// make gives the copy of a message just stored; prior is the last sequence on its subject before.
+// make returns the republished copy of a message that was just stored. prior is the previous sequence on its subject.
 func (p *republisher) make(m *storage.Message, prior uint64) *Republished {
 	if p == nil {
 		return nil

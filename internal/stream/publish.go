@@ -87,7 +87,7 @@ func (a *apply) admit(p *publish, r *Result) (bool, error) {
 	return err == nil && r.Err == nil, err
 }
 
-// prepare finds what a message's header asks for, and its subject.
+// prepare parses a message's header, and applies the stream's subject transform.
 func (a *apply) prepare(p *publish) {
 	if p.parsed == nil {
 		p.parsed = &a.s.scratch
@@ -102,7 +102,7 @@ func (a *apply) prepare(p *publish) {
 	}
 }
 
-// duplicateOf finds the message of the same id in the duplicate window.
+// duplicateOf returns the sequence of the message with the same id in the duplicate window, if there is one.
 func (a *apply) duplicateOf(p *publish) (seq uint64, ok bool) {
 	if len(p.parsed.MsgID) == 0 {
 		return 0, false
@@ -110,7 +110,7 @@ func (a *apply) duplicateOf(p *publish) (seq uint64, ok bool) {
 	return a.s.dedup.find(p.parsed.MsgID, a.now()-int64(a.set.Config.DuplicateWindow))
 }
 
-// checkMessage judges the message by itself against the configuration.
+// checkMessage validates a message against the stream's configuration, without looking at the stored messages.
 func (a *apply) checkMessage(p *publish) *api.Error {
 	c, m := &a.set.Config, p.parsed
 	if m.Leased && p.published && a.set.leasable && a.s.leases.on(a.set) {
@@ -122,7 +122,7 @@ func (a *apply) checkMessage(p *publish) *api.Error {
 	case c.Sealed:
 		return api.ErrSealed
 	case c.Mirror != nil:
-		return api.ErrUnavailable // About to become a stream of its own.
+		return api.ErrUnavailable // The mirror is about to be promoted.
 	case a.set.lacksWriter(p.header):
 		return errNoWriter
 	case c.MaxMsgSize >= 0 && a.chargedBytes(p) > int(c.MaxMsgSize):
@@ -171,11 +171,12 @@ func (p *publish) parseRollup(allowed bool) *api.Error {
 	return nil
 }
 
-// checkExpectations compares what the publisher believes of the stream with what is true now.
+// checkExpectations checks the message's lease and its Nats-Expected-* headers (compare-and-swap) against the stream's
+// current state.
 func (a *apply) checkExpectations(p *publish) *api.Error {
 	m := p.parsed
 	if planted.ExpectedEarly.On() && len(a.s.events) > 0 && p.prior.Last >= a.s.events[0].Seq {
-		return nil // Its revision is of this log entry, which nobody had seen when the write was proposed.
+		return nil // The key's revision is from this same log entry, so a check at proposal time would not have seen it.
 	}
 	if refused := a.checkLease(p); refused != nil {
 		return refused
@@ -203,8 +204,8 @@ func (a *apply) checkExpectations(p *publish) *api.Error {
 	return nil
 }
 
-// lastOn is the last sequence on the subject that the publisher's expectation is about, 0 if it has
-// no message.
+// lastOn returns the last sequence of the subject that the message's expectation refers to, or 0 if that subject has no
+// message.
 func (a *apply) lastOn(p *publish) uint64 {
 	if len(p.parsed.ExpectedSubject) > 0 {
 		seq, _ := a.tx.LastSeq(string(p.parsed.ExpectedSubject), 0)
@@ -347,7 +348,7 @@ func (a *apply) makeRoom(p *publish, seq uint64) error {
 	}
 	switch p.rollup {
 	case rollupSubject:
-		if subject.HasWildcard(p.name) { // So clients purge many keys with one message.
+		if subject.HasWildcard(p.name) { // A wildcard rollup purges many keys with one message.
 			_, err := a.removeFirst([]string{p.name}, seq, 1<<63)
 			return err
 		}

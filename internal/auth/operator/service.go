@@ -421,7 +421,7 @@ func (s *Service) rename(account string) {
 	if len(all) == 0 && trace.Destination == "" && s.o.Broker.Lookup(account) == nil {
 		return
 	}
-	if err := s.o.Broker.Account(account).Map(all); err != nil { // judge has looked.
+	if err := s.o.Broker.Account(account).Map(all); err != nil { // The mappings were validated with the JWT.
 		s.o.Logger.Error("Failed to update account mappings; the previous mappings remain in effect", "account", account, "error", err)
 	}
 	s.o.Broker.Account(account).TraceTo(string(trace.Destination), cmp.Or(trace.Sampling, 100))

@@ -68,8 +68,8 @@ func New(cs *cluster.Stream, o Options) *Handler {
 	return &Handler{opts: o, stream: cs, bucket: bucket, prefix: Prefix + cs.Name() + "."}
 }
 
-// Updated listens if the configuration allows direct gets. Where there is no replica they are passed
-// on to a server that has one.
+// Updated subscribes if the configuration allows direct gets, and unsubscribes otherwise. A server without a replica
+// subscribes too, and forwards the gets.
 func (d *Handler) Updated() {
 	switch wanted := d.stream.Config().AllowDirect && !d.opts.Disabled(); {
 	case wanted && d.subs == nil:
@@ -109,7 +109,7 @@ type answer struct {
 	bounce func()
 }
 
-// answerOne is for a request for one message.
+// answerOne returns the answer for a request for a single message, and starts to time it.
 func (d *Handler) answerOne(m *broker.Msg, bounce func()) answer {
 	w := answer{d: d, out: m.Out, reply: m.Reply, bounce: bounce}
 	if d.bucket {
@@ -133,8 +133,8 @@ func (w *answer) status(line string) {
 	}
 }
 
-// subjectForm serves DIRECT.GET.<stream>.<subject>: the newest message of the subject. It is what
-// every get of a key is.
+// subjectForm serves DIRECT.GET.<stream>.<subject>, which returns the subject's newest message. Clients get a key this
+// way.
 func (d *Handler) subjectForm(m *broker.Msg, bounce func()) {
 	defer panics.ContainAnd(d.opts.Log, "direct get", func() { d.refuse(m, bounce) })
 	subj, noHeaders := m.Subject[len(d.prefix):], false
@@ -153,7 +153,7 @@ func (d *Handler) subjectForm(m *broker.Msg, bounce func()) {
 	d.read(m, bounce, query{last: subj, noHeaders: noHeaders})
 }
 
-// wholeForm serves DIRECT.GET.<stream>, whose body says what is wanted.
+// wholeForm serves DIRECT.GET.<stream>, whose JSON body selects the messages.
 func (d *Handler) wholeForm(m *broker.Msg, bounce func()) {
 	defer panics.ContainAnd(d.opts.Log, "direct get", func() { d.refuse(m, bounce) })
 	w := &answer{d: d, out: m.Out, reply: m.Reply}
@@ -176,7 +176,7 @@ func (d *Handler) wholeForm(m *broker.Msg, bounce func()) {
 	}
 }
 
-// accepts reads a request, leniently; one that is not accepted is answered.
+// accepts decodes a request leniently. If the request is invalid, it replies with an error and returns false.
 func (w *answer) accepts(m *broker.Msg, body []byte, req *api.MsgGetRequest) bool {
 	if w.d.opts.CheckLevel(m) != nil {
 		w.status(statusLevel)
@@ -189,13 +189,12 @@ func (w *answer) accepts(m *broker.Msg, body []byte, req *api.MsgGetRequest) boo
 	return true
 }
 
-// mayBeStale reports whether the answer need not show every acknowledged write: the bucket says so for
-// all of its reads, or the request for itself.
+// mayBeStale reports whether the bucket or the request allows a stale read.
 func (d *Handler) mayBeStale(m *broker.Msg) bool {
 	return d.stream.Config().StaleReads() || len(m.Header) > 0 && string(header.Get(m.Header, api.HeaderReads)) == api.ReadsStale
 }
 
-// one sends the message that was looked up, or says that there is none.
+// one replies with the result of a lookup: the message, "not found" or an error.
 func (w *answer) one(msg *storage.Message, ok bool, err error, noHeaders bool) {
 	switch {
 	case err != nil:

@@ -144,7 +144,7 @@ func (g *Handler) Stop() {
 	g.ReleaseAcks()
 }
 
-// publish runs on the publisher's goroutine.
+// publish admits a message and proposes it, or adds it to its batch. It runs on the publisher's goroutine.
 func (g *Handler) publish(m *broker.Msg) {
 	defer panics.ContainAnd(g.opts.Log, "publish", func() { g.refuse(m, api.ErrPanicked) })
 	cfg := g.stream.Config()

@@ -129,7 +129,7 @@ func (o *Counter) Operations() []Operation {
 		}
 		out = append(out, all)
 	}
-	for i := range out { // A bucket of a histogram holds what the smaller ones do, too.
+	for i := range out { // Prometheus histogram buckets are cumulative.
 		sum := uint64(0)
 		for _, bound := range bounds {
 			sum += out[i].Within[bound.Seconds()]

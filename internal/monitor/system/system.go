@@ -55,7 +55,7 @@ type Service struct {
 	uncounted map[string]bool // accounts whose clients are to be counted
 }
 
-// New makes a service, which takes requests at once.
+// New returns a Service that immediately starts to answer requests.
 func New(o Options) *Service {
 	s := &Service{opts: o, id: o.Describe().ID, queue: make(chan func(), requestsMax),
 		traces: make(chan trace, tracesMax), counts: make(chan struct{}, 1), uncounted: make(map[string]bool)}
@@ -107,8 +107,7 @@ func (s *Service) work() {
 	}
 }
 
-// subscribe has requests on a subject answered by answer, which runs on the worker. The client that asks
-// may be on any server.
+// subscribe runs answer on the worker for each request on a subject. The requester may be on any server.
 func (s *Service) subscribe(a *broker.Account, subject string, answer func(*request)) {
 	s.keep(a.SubscribeWide(subject, "", func(m *broker.Msg) {
 		r := s.newRequest(a, m)

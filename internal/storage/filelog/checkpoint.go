@@ -100,8 +100,8 @@ func (e *Engine) take() *checkpoint {
 	return c
 }
 
-// rest lets go of the newest bytes and of the open files of an engine whose last checkpoint is all
-// there is: thousands of streams may be idle.
+// rest releases the buffers and open files of an engine that has not changed since its last checkpoint, because a
+// server may have thousands of idle streams.
 func (e *Engine) rest() {
 	e.change.Lock()
 	v := e.Borrow() // To take it would make a busy stream copy every node that it changes next.

@@ -106,7 +106,7 @@ var defaultTuning = tuning{
 	pendingBytesMax: pendingBytesMax,
 }
 
-// fit makes blocks small on a small disk, and with them what compaction takes before it gives back.
+// fit scales the block size, the temporary space of a compaction and the pending changes down for a small disk.
 func (t *tuning) fit(diskBytes int64) {
 	t.blockBytesMin = min(t.blockBytesMin, max(diskBytes/32, 256<<10))
 	t.compactBytes = min(t.compactBytes, max(diskBytes/8, 1<<20))

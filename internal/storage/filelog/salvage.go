@@ -40,7 +40,7 @@ func Salvage(fs vfs.FS, root, name, to string, h History) (lost []storage.LostMe
 	return i.out.Lost, errors.Join(err, e.Close(), store.Close())
 }
 
-// snapshot writes what can be read as a snapshot.
+// snapshot writes the readable messages and records as a snapshot.
 func (i *inspection) snapshot(w io.Writer) error {
 	v := view{Index: i.idx.Clone(), unread: new(atomic.Pointer[error])}
 	for _, l := range i.out.Lost {

@@ -33,8 +33,8 @@ type arm struct {
 	valid bool
 }
 
-// Walk returns a walker, before the first match above after. An empty list of filters matches
-// every subject.
+// Walk returns a walker that is positioned before the first match that sorts after the subject after. An empty list of
+// filters matches every subject.
 func Walk(filters []string, after string, cursor func() SubjectCursor) *Walker {
 	filters, exclude := subject.SplitFilters(filters)
 	if MatchesAll(filters) {
@@ -118,7 +118,7 @@ func (a *arm) settle() {
 	}
 }
 
-// Next goes to the next match.
+// Next advances to the next match, and reports whether there is one.
 func (w *Walker) Next() bool {
 	for w.step() {
 		if w.excluded == nil || !w.excluded.Match(w.Key()) {
