@@ -113,6 +113,9 @@ func (h peerHandler) receiveRaft(from uint64, payload []byte) error {
 			h.c.restoredDisk.checkRecipient(g, m.GetTo())
 			continue
 		}
+		if !h.c.admitEntries(g, m.Entries) {
+			continue
+		}
 		i := slices.IndexFunc(batches, func(b batch) bool { return b.shard == g.shard })
 		if i < 0 {
 			i, batches = len(batches), append(batches, batch{shard: g.shard})

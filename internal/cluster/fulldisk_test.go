@@ -2,12 +2,16 @@ package cluster
 
 import (
 	"errors"
+	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatkv/cleat/sim/simfs"
 )
 
 // fillable is a disk that another program can fill.
@@ -56,4 +60,61 @@ func TestFullLeaderTransfersLeadership(t *testing.T) {
 			t.Errorf("put: %v; term %d, then %d", err, term, s.Term())
 		}
 	})
+}
+
+// A follower accepts no more entries than it can checkpoint, even if its leader has room for more and sends them at once.
+func TestFollowerDoesNotFillItsDiskWithLogEntries(t *testing.T) {
+	for _, behind := range []string{"down", "stalled"} {
+		t.Run(behind, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) { testFollowerCatchesUpOnSmallDisk(t, behind) })
+		})
+	}
+}
+
+func testFollowerCatchesUpOnSmallDisk(t *testing.T, behind string) {
+	const diskBytes, valueBytes = 24 << 20, 256 << 10
+	c, disk := prepareTrio(t, 3), simfs.New(1, simfs.Journal)
+	disk.SetCapacity(diskBytes)
+	c.fs[2] = disk
+	c.startAll()
+	c.replicated(3)
+	c.servers[2].Close() // Another server leads from now on.
+	c.putAnywhere(0, "KV_b", "$KV.b.k", "v")
+	if behind == "stalled" {
+		c.start(2)
+		c.settled("KV_b", 3)
+	}
+	var tight atomic.Bool
+	resumed := make(chan struct{})
+	disk.SetHook(func(op simfs.Op) error {
+		if op.Kind == "sync-data" && strings.HasSuffix(op.Path, ".wal") {
+			<-resumed
+		}
+		if du, _ := disk.GetDiskUsage(""); du.AvailBytes < diskBytes/5 {
+			tight.Store(true)
+		}
+		return nil
+	})
+	var last string
+	for i := range diskBytes * 3 / 4 / valueBytes {
+		last = fmt.Sprint(i, strings.Repeat("v", valueBytes))
+		if r := c.putAnywhere(0, "KV_b", "$KV.b.k", last); r.Err != nil {
+			t.Error(r.Err)
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
+	close(resumed)
+	if behind == "down" {
+		c.start(2)
+		c.formed(2)
+	}
+	s := waitStream(t, c.servers[2], "KV_b")
+	eventually(t, "the follower has caught up", func() bool {
+		got, err := get(t, s, "$KV.b.k")
+		return err == nil && got == last
+	})
+	if tight.Load() {
+		t.Error("the follower used the space that is kept free for checkpoints")
+	}
 }

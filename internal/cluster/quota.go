@@ -14,6 +14,8 @@ type usage struct{ c *Cluster }
 
 func (u usage) LogFull() bool { return u.c.Log.NoSpace() }
 
+func (u usage) Unlogged() int64 { return u.c.Log.Unwritten() }
+
 func (u usage) Held() (held quota.Bytes) {
 	streams := u.c.Streams()
 	for _, s := range streams {

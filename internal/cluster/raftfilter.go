@@ -34,6 +34,19 @@ func (c *Cluster) admitRaft(g *group, from uint64, m *pb.Message) *replica.Repli
 	return r
 }
 
+// admitEntries reports whether the disk has room for the entries of an incoming message. The meta group is exempt,
+// because its entries delete streams and move replicas away.
+func (c *Cluster) admitEntries(g *group, entries []*pb.Entry) bool {
+	if len(entries) == 0 || g.stream == nil {
+		return true
+	}
+	var bytes int64
+	for _, e := range entries {
+		bytes += int64(len(e.Data))
+	}
+	return c.upkeep.room.AdmitAppend(bytes)
+}
+
 // hostsMember reports whether server hosts member, as far as this server knows.
 func (c *Cluster) hostsMember(g *group, r *replica.Replica, member, server uint64) bool {
 	home := g.server(member)

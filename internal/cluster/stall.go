@@ -25,7 +25,7 @@ type diskStall struct {
 // checkStall logs the beginning and the end of a disk stall.
 func (u *upkeep) checkStall(now time.Time) {
 	age := u.c.Log.SyncAge()
-	u.stall.lags.Store(age > lagsAfter)
+	u.stall.lags.Store(age > lagsAfter || u.room.AppendsPaused())
 	switch {
 	case age > stallMax && u.stall.since.IsZero() && !u.c.Log.NoSpace(): // Package quota reports a full disk.
 		u.stall.since = now.Add(-age)

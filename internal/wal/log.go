@@ -99,7 +99,8 @@ type queue struct {
 	sync.Mutex
 	ops     []op
 	subs    []submission
-	base    int // what submission.ops counts from
+	base    int   // what submission.ops counts from
+	taken   int64 // bytes of the submissions that the writer took last
 	closed  bool
 	err     error // nothing is accepted any more
 	evict   []cached

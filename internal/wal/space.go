@@ -75,3 +75,16 @@ func (l *Log) Crowded() bool {
 	s := l.reclaimer.space.Load()
 	return s != nil && s.crowded()
 }
+
+// Unwritten returns the size of the entries that are submitted and take no disk space yet. It may include the last
+// batch that was written.
+func (l *Log) Unwritten() int64 {
+	q := &l.queue
+	q.Lock()
+	defer q.Unlock()
+	bytes := q.taken
+	for i := range q.subs {
+		bytes += q.subs[i].bytes
+	}
+	return bytes
+}

@@ -19,9 +19,6 @@ const (
 
 // fillRepeatedly lets another program fill and free the disk of a bucket's leader or follower several times, while the
 // bucket is overwritten. In one of the rounds the others write most of a disk, and their logs must stay bounded.
-//
-// That round needs a run without other faults. Simulated links have no bandwidth limit, so a follower that also missed
-// writes would receive the leader's whole log between two checkpoints, and fill its own small disk with it.
 func (o *operator) fillRepeatedly() {
 	b := &bucket{Bucket: kv.Bucket{Name: "bulk", Engine: "file", History: 1, Replicas: 3, MaxValueBytes: -1, MaxBytes: -1}}
 	if !o.create(b.StreamConfig()) {
@@ -30,7 +27,7 @@ func (o *operator) fillRepeatedly() {
 	long := o.random.IntN(3)
 	for round := 0; round < 3 && !o.w.over(); round++ {
 		bytes := 3 << 20 // More than is left of the active segment and its successor, so the log's writer has to wait.
-		if round == long && o.alone() {
+		if round == long {
 			bytes = smallDisk * 3 / 4
 		}
 		if h := o.replicaOf(b); h != nil {

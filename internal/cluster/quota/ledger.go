@@ -26,10 +26,11 @@ const (
 
 // Stores are the log and the engines of a server.
 type Stores interface {
-	Held() Bytes    // bytes stored by the streams, or admitted and not yet applied
-	Dirty() int64   // stream bytes in memory that are not yet written
-	Backlog() int64 // bytes that the next checkpoints write; above 0 if one would free space
-	LogFull() bool  // the log waits for space
+	Held() Bytes     // bytes stored by the streams, or admitted and not yet applied
+	Dirty() int64    // stream bytes in memory that are not yet written
+	Backlog() int64  // bytes that the next checkpoints write; above 0 if one would free space
+	Unlogged() int64 // bytes that wait to be written to the log
+	LogFull() bool   // the log waits for space
 }
 
 // Options configure a ledger.
@@ -49,6 +50,7 @@ type Ledger struct {
 	counting sync.Mutex  // serializes CountHeld
 
 	disk    balance
+	appends balance     // see appendCredit
 	full    atomic.Bool // at the last count
 	tight   atomic.Bool
 	size    atomic.Int64
@@ -61,6 +63,7 @@ type Ledger struct {
 func NewLedger(o Options) *Ledger {
 	l := &Ledger{opts: o, limits: newBudget(), low: make(chan struct{}, 1)}
 	l.disk.Store(unlimited)
+	l.appends.Store(unlimited)
 	return l
 }
 
@@ -146,9 +149,11 @@ func (l *Ledger) CountHeld() {
 }
 
 func (l *Ledger) countDisk(now time.Time, thorough bool) (err error) {
+	unlogged := l.opts.Stores.Unlogged() // First, so that bytes which are written meanwhile are not missed.
 	free, size, ok := l.usage()
 	if !ok {
 		l.disk.Store(unlimited) // The log notices when the disk is full.
+		l.appends.Store(unlimited)
 		return nil
 	}
 	l.size.Store(size)
@@ -161,6 +166,7 @@ func (l *Ledger) countDisk(now time.Time, thorough bool) (err error) {
 		err = l.ballast.grow(size, now)
 	}
 	l.disk.Store(room)
+	l.appends.Store(appendCredit(room, l.dirty.Load(), size) - unlogged)
 	l.tight.Store(room < kept)
 	switch full := room < 0; {
 	case l.full.Swap(full) == full:

@@ -6,7 +6,8 @@
 //
 // Each limit is a balance that writes reduce, and that a periodic measurement of the actual usage (a "count") corrects.
 // A write that would overdraw a balance is refused. Commands that store nothing always pass, and the caller exempts
-// delete markers. A follower stores everything that was committed, regardless of the limits.
+// delete markers. A follower stores everything that was committed, regardless of the limits, but no faster than it can
+// checkpoint; see Ledger.AdmitAppend.
 //
 // The package starts no goroutine; its callers decide when to count.
 package quota

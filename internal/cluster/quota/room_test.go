@@ -11,14 +11,15 @@ import (
 )
 
 type stores struct {
-	dirty   int64
-	logFull bool
+	dirty, unlogged int64
+	logFull         bool
 }
 
-func (s *stores) Held() Bytes    { return Bytes{File: 100} }
-func (s *stores) Dirty() int64   { return s.dirty }
-func (s *stores) Backlog() int64 { return s.dirty }
-func (s *stores) LogFull() bool  { return s.logFull }
+func (s *stores) Held() Bytes     { return Bytes{File: 100} }
+func (s *stores) Dirty() int64    { return s.dirty }
+func (s *stores) Backlog() int64  { return s.dirty }
+func (s *stores) Unlogged() int64 { return s.unlogged }
+func (s *stores) LogFull() bool   { return s.logFull }
 
 // counted makes the ledger of an empty disk of 10 MiB.
 func counted(t *testing.T, s *stores, maxFile int64) *Ledger {
@@ -74,6 +75,33 @@ func TestOverdrawnDiskAsksForACount(t *testing.T) {
 	}
 	if err := l.Count(time.Now(), false); err != nil || l.Full() {
 		t.Errorf("the count finds no room: %v", err)
+	}
+}
+
+func TestAppendsWaitForACheckpoint(t *testing.T) {
+	const large = 8 << 20
+	for name, c := range map[string]struct {
+		stores stores
+		admits bool
+	}{
+		"empty disk":             {stores{}, true},
+		"checkpoint is due":      {stores{dirty: 9 << 20}, false},
+		"log is not yet written": {stores{unlogged: 3 << 20}, false},
+	} {
+		l := counted(t, &c.stores, -1)
+		if got := l.AdmitAppend(large); got != c.admits {
+			t.Errorf("%s: a large append is admitted: %v", name, got)
+		}
+		if l.AdmitAppend(large) || !l.AppendsPaused() || !l.AdmitAppend(smallAppendBytes) {
+			t.Errorf("%s: without credit, small appends must pass and large ones must not", name)
+		}
+		c.stores = stores{}
+		if err := l.Count(time.Now(), true); err != nil || !l.AdmitAppend(large) {
+			t.Errorf("%s: appends do not resume: %v", name, err)
+		}
+	}
+	if credit := appendCredit(-1<<20, 0, 10<<20); credit <= 0 {
+		t.Errorf("a full follower with nothing to checkpoint has a credit of %d", credit)
 	}
 }
 

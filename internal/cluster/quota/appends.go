@@ -1,0 +1,36 @@
+package quota
+
+// A leader admits a write by its own free space, which says nothing about its followers. A follower that catches up, or
+// has a smaller disk, could fill that disk with log entries. It would then be stuck, because only a checkpoint truncates
+// the log, and a checkpoint needs space. Each count therefore grants a credit for the appends until the next one.
+const (
+	// appendShare is the part of the spare space that one credit covers. The log and an engine both write an appended
+	// byte, and a count charges it a third time until its checkpoint.
+	appendShare = 4
+
+	// smallAppendBytes is the size up to which an append is always accepted, so that elections, membership changes and
+	// deletes work on a full disk.
+	smallAppendBytes = 4 << 10
+)
+
+// appendCredit returns how many bytes a follower may append until the next count. room is the free space beyond the
+// margin, and dirty is what the next checkpoints write.
+//
+// A follower without room must still advance, because the entries that free its space may be next. It does so one
+// checkpoint at a time, and each of those fits into the space that one release of ballast frees.
+func appendCredit(room, dirty, diskBytes int64) int64 {
+	return max(room/appendShare, max(1, pieces(diskBytes)/ballastTimes)*ballastPiece-dirty)
+}
+
+// AdmitAppend charges log entries that a leader sent, and reports whether this server may store them now. If not, the
+// caller drops the message, and the leader sends it again.
+func (l *Ledger) AdmitAppend(bytes int64) bool {
+	if l.AppendsPaused() {
+		return bytes <= smallAppendBytes
+	}
+	l.appends.take(bytes) // The last append may overdraw the credit, or one that is larger would never fit.
+	return true
+}
+
+// AppendsPaused reports whether the credit for appends is used up, so that the local replicas fall behind.
+func (l *Ledger) AppendsPaused() bool { return l.appends.Load() <= 0 }
