@@ -66,7 +66,7 @@ const policy = `
 	broker < jetstream/advisory;
 	cluster, jetstream/advisory < jetstream/delivery;
 	broker, cluster < jetstream/mirror;
-	broker < tenant < jetstream/delivery, jetstream/mirror;
+	broker < tenant < cluster, jetstream/delivery, jetstream/mirror;
 	kv < jetstream/opstats;
 	broker, cluster < jetstream/dismiss < jetstream/lease < jetstream;
 	cluster, tenant, jetstream/opstats < jetstream/direct, jetstream/ingest < jetstream;

@@ -20,6 +20,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/placer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/tenant"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
@@ -66,7 +67,7 @@ func New(o Options) *Cluster {
 		FS: o.FS, Dir: o.Dir, Name: o.Name, Route: o.Route, Logger: o.Logger,
 		MessagesOnly: o.MessagesOnly, HoldFormat: o.HoldFormat, WallClock: o.WallClock, OnFatal: o.OnFatal,
 	})
-	p, reg := peers.New(h), newRegistry(h)
+	p, reg := peers.New(h), newRegistry(h, cmp.Or(o.Tenants, tenant.NewRegistry(o.Logger)))
 	groups := registeredGroups{reg}
 	c := &Cluster{Host: h, registry: reg, Peers: p, opts: o, stores: &stores{host: h}, full: newFullDisks(p), dirWatch: host.NewDirWatch(h)}
 	c.reconciler, c.upkeep, c.router, c.restoredDisk = newReconciler(c), newUpkeep(c), newRouter(h, p, reg), &restoredDisk{c: c}

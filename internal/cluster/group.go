@@ -61,9 +61,6 @@ func (b *stateless) has(member uint64) bool {
 func newGroup(c *Cluster, id wal.GroupID, shard *replica.Shard, s *Stream) *group {
 	g := &group{c: c, id: id, shard: shard, stream: s}
 	g.route = c.router.NewRoute(uint64(id), routed{g})
-	if s != nil {
-		g.route.SetBudget(&c.intakes.of(s.key.Account).streams)
-	}
 	return g
 }
 

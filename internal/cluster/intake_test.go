@@ -14,7 +14,8 @@ func TestIntakeIsBoundedPerAccount(t *testing.T) {
 	runInBubble(t, "two streams", func(t *testing.T) {
 		const size = 100 << 10
 		c := start(t, Options{FS: vfs.NewMem(), Name: "solo"})
-		budget := &c.intakes.of("$G").streams
+		account, _ := c.accounts.acquire("$G")
+		budget := &account.streams
 		budget.Limit = 5*size + size/2
 		create(t, c, bucket("a", 1, api.FileStorage))
 		create(t, c, bucket("b", 1, api.FileStorage))

@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/tenant"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
@@ -56,6 +57,9 @@ type Options struct {
 	Route  *Route // nil: a single server
 	Hooks  Hooks
 	Logger *slog.Logger
+
+	// Tenants owns the budgets and shards of each account. If it is nil, no account is ever released.
+	Tenants *tenant.Registry
 
 	// MessagesOnly runs a server without streams; see StartMessages. It requires Route, and does not use FS, Dir or
 	// Hooks.

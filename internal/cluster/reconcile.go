@@ -142,7 +142,9 @@ func (rc *reconciler) reconcile(k meta.Key) error {
 // addStream makes a stream known on this server, with its local replica if it is to have one.
 func (rc *reconciler) addStream(a *meta.Stream) error {
 	s := &Stream{key: meta.Key{Account: a.Account, Name: a.Config.Name}}
-	s.group = newGroup(rc.c, wal.GroupID(a.Group), rc.c.ShardOf(a.Account, wal.GroupID(a.Group), env{rc.c}), s)
+	s.tenant, s.unpin = rc.c.accounts.acquire(a.Account)
+	s.group = newGroup(rc.c, wal.GroupID(a.Group), rc.c.ShardOf(&s.tenant.shards, wal.GroupID(a.Group), env{rc.c}), s)
+	s.route.SetBudget(&s.tenant.streams)
 	s.assign.Store(a)
 	err := rc.openLocal(s)
 	// Before the replica runs: what subscribes to the stream's subjects must not miss its start. And before the stream can be found here:
@@ -302,6 +304,7 @@ func (rc *reconciler) drop(s *Stream) error {
 	rc.c.unregister(s)
 	rc.c.checker.Remove(s.id)
 	rc.c.snapshots.forget(s.id)
+	s.unpin()
 	return err
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/sys/panics"
+	"github.com/cleatkv/cleat/internal/tenant"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
@@ -15,15 +16,17 @@ import (
 type registry struct {
 	host      *host.Host
 	metaGroup *group // set before host.Meta returns a state machine
-	intakes   intakes
+	*accounts
 
 	mu      sync.RWMutex
 	streams map[meta.Key]*Stream
 	byGroup map[wal.GroupID]*group
 }
 
-func newRegistry(h *host.Host) *registry {
-	return &registry{host: h, streams: make(map[meta.Key]*Stream), byGroup: make(map[wal.GroupID]*group)}
+func newRegistry(h *host.Host, tenants *tenant.Registry) *registry {
+	reg := &registry{host: h, streams: make(map[meta.Key]*Stream), byGroup: make(map[wal.GroupID]*group)}
+	reg.accounts = newAccounts(tenants, &h.Shards, reg.ProposeMeta)
+	return reg
 }
 
 func (reg *registry) register(g *group) {

@@ -3,11 +3,14 @@ package cluster
 import (
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/host"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/tenant"
 	"github.com/cleatkv/cleat/internal/wal"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -20,7 +23,7 @@ func TestBlockedAccountDelaysNoOther(t *testing.T) {
 		leader := c.leaderOf("KV_b")
 		term := c.servers[leader].Stream("$G", "KV_b").Term()
 		for _, s := range c.servers {
-			s.ShardOf("noisy", 1, env{s}).Call(func() { time.Sleep(4 * time.Second) })
+			s.ShardOf(&host.AccountShards{Name: "noisy"}, 1, env{s}).Call(func() { time.Sleep(4 * time.Second) })
 		}
 		time.Sleep(3 * time.Second)
 		begun := time.Now()
@@ -40,8 +43,9 @@ func TestShardsAreBounded(t *testing.T) {
 		c := start(t, Options{FS: vfs.NewMem(), Name: "solo"})
 		owners := map[*replica.Shard]int{}
 		for account := range 2 * host.ShardsMax {
+			shards := &host.AccountShards{Name: fmt.Sprint(account)}
 			for group := range wal.GroupID(40) {
-				shard := c.ShardOf(fmt.Sprint(account), group, env{c})
+				shard := c.ShardOf(shards, group, env{c})
 				if owner, used := owners[shard]; !used {
 					owners[shard] = account
 				} else if owner != account && len(owners) < host.ShardsMax {
@@ -51,6 +55,39 @@ func TestShardsAreBounded(t *testing.T) {
 		}
 		if len(owners) != host.ShardsMax {
 			t.Errorf("%d shards, want %d", len(owners), host.ShardsMax)
+		}
+	})
+}
+
+// Accounts that come and go leave nothing behind, and do not use up the shards.
+func TestReleasedAccountFreesItsShards(t *testing.T) {
+	runInBubble(t, "one account after another", func(t *testing.T) {
+		tenants := tenant.NewRegistry(nil)
+		c := start(t, Options{FS: vfs.NewMem(), Name: "solo", Tenants: tenants})
+		const accounts = 20 // more than the shards of one
+		used, done := map[*replica.Shard]bool{}, make(chan error, 1)
+		await := func() {
+			if err := <-done; err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+		}
+		for i := range accounts {
+			name := fmt.Sprint("A", i)
+			c.CreateStream(name, bucket("b", 1, api.MemoryStorage), meta.Limits{}, func(_ *Stream, _ bool, err error) { done <- err })
+			await()
+			used[c.Stream(name, "KV_b").shard] = true
+			if tenants.Release(tenants.Get(name)); tenants.Lookup(name) == nil {
+				t.Fatal("an account with a stream was released")
+			}
+			c.DeleteStream(name, "KV_b", func(_ *meta.Stream, err error) { done <- err })
+			await()
+			if tenants.Release(tenants.Get(name)); tenants.Lookup(name) != nil {
+				t.Fatal("an account without streams is still held")
+			}
+		}
+		if len(used) == accounts {
+			t.Error("no account got the shards of a released one")
 		}
 	})
 }

@@ -21,6 +21,8 @@ type Stream struct {
 	key    meta.Key
 	assign atomic.Pointer[meta.Stream]
 	gone   atomic.Bool
+	tenant *account // has the stream's shard and budget; nil in an offline recovery
+	unpin  func()   // lets the tenant be released
 
 	// Of the local replica; nil without one. They are set once, by the reconciler, before the
 	// replica is shown to others.
@@ -249,7 +251,7 @@ func (s *Stream) closeReplica() {
 func (s *Stream) start(cfg replica.Config) error {
 	cfg.Group, cfg.Name, cfg.Log, cfg.Logger, cfg.LogKept = s.id, s.key.Account+"/"+s.key.Name, s.c.Log, s.c.opts.Logger, s.c.opts.LogKept
 	cfg.Incarnation, cfg.Owner, cfg.Requeue, cfg.Home = rand.Uint64(), s.group, s.route.Requeue, s.group.server
-	cfg.Budget = &s.c.intakes.of(s.key.Account).streams
+	cfg.Budget = &s.tenant.streams
 	cfg.Leases = s.c.leaseConfig(cfg.Machine)
 	if m, ok := cfg.Machine.(*stream.Stream); ok {
 		cfg.Watched = m.Observed

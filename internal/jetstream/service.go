@@ -191,6 +191,9 @@ func New(o Options) *Service {
 	return s
 }
 
+// Tenants returns the accounts' resources, for cluster.Options. The service releases them.
+func (s *Service) Tenants() *tenant.Registry { return s.tenants }
+
 // Attach lets requests pass between the servers of the cluster. It must be called before the cluster
 // is started.
 func (s *Service) Attach(c *cluster.Cluster) {

@@ -48,7 +48,7 @@ func (n *node) makeStreams() error {
 		o.FS, o.Dir = n.data.fs, n.data.path
 		n.streams = jetstream.New(n.streamOptions(c))
 		n.accounts.streams = n.streams
-		o.Hooks, o.Republish = n.streams, n.streams.Republish
+		o.Hooks, o.Republish, o.Tenants = n.streams, n.streams.Republish, n.streams.Tenants()
 	}
 	n.cluster = cluster.New(o)
 	if route != nil {

@@ -43,7 +43,7 @@ type Account struct {
 	RestoreConsumers Share // bytes of consumer state, which a restore holds until it ends
 	RestorePieces    Share // bytes that are received and not yet unpacked
 
-	streams int // calls of Registry.Acquire that are not done yet; guarded by Registry.mu
+	pins int // calls of Registry.Acquire that are not done yet; guarded by Registry.mu
 
 	mu       sync.Mutex
 	slots    map[any]any // by *Slot
@@ -98,16 +98,16 @@ func (r *Registry) Lookup(name string) *Account {
 }
 
 // Acquire is like Get, but keeps the account from being released until done is called, exactly once. Each stream holds
-// its account this way.
+// its account this way, and so does a command to the meta group.
 func (r *Registry) Acquire(name string) (a *Account, done func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	a = r.getLocked(name)
-	a.streams++
+	a.pins++
 	return a, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		a.streams--
+		a.pins--
 	}
 }
 
@@ -135,11 +135,11 @@ func (r *Registry) All() []*Account {
 	return slices.Collect(maps.Values(r.accounts))
 }
 
-// Release removes an account and stops its workers, unless it has a stream or a backup in progress. Callers that still
-// hold the Account can finish their work.
+// Release removes an account and stops its workers, unless it is acquired or has a backup in progress. Callers that
+// still hold the Account can finish their work.
 func (r *Registry) Release(a *Account) {
 	r.mu.Lock()
-	unused := r.accounts[a.Name] == a && a.streams == 0 && a.Backups.Held() == 0
+	unused := r.accounts[a.Name] == a && a.pins == 0 && a.Backups.Held() == 0
 	if unused {
 		delete(r.accounts, a.Name)
 	}

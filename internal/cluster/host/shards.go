@@ -28,10 +28,19 @@ const (
 type Shards struct {
 	all atomic.Pointer[[]*replica.Shard] // never modified, only replaced
 
-	mu        sync.Mutex
-	byAccount map[string][]*replica.Shard // by slot; nil until a group needs the slot
-	bulk      *replica.BulkLimiter
-	queues    map[*replica.Shard]*replica.BulkQueue // the queue of the account for which each shard was started
+	mu      sync.Mutex
+	bulk    *replica.BulkLimiter
+	queues  map[*replica.Shard]*replica.BulkQueue // of the account for which the shard was started
+	idle    [][]*replica.Shard                    // of released accounts, for the next new ones
+	first   string                                // the first account that had a stream
+	several bool                                  // another one has had a stream too
+}
+
+// AccountShards are the shards of one account. Shards.mu guards them.
+type AccountShards struct {
+	Name     string
+	slots    []*replica.Shard // an element is nil until a group needs it
+	borrowed bool             // they were started for another account
 }
 
 // shardsPerAccount leaves one CPU for client connections. It is capped at 16, because more shards would only wait for
@@ -46,23 +55,25 @@ func (ss *Shards) list() []*replica.Shard {
 }
 
 // ShardOf returns the shard for a group of an account, and starts it if it is new.
-func (h *Host) ShardOf(account string, group wal.GroupID, e replica.Env) *replica.Shard {
+func (h *Host) ShardOf(a *AccountShards, group wal.GroupID, e replica.Env) *replica.Shard {
 	ss := &h.Shards
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
-	slots := ss.byAccount[account]
-	if slots == nil {
-		slots = make([]*replica.Shard, shardsPerAccount())
-		if ss.byAccount == nil {
-			ss.byAccount = make(map[string][]*replica.Shard)
-			ss.queues = make(map[*replica.Shard]*replica.BulkQueue)
-			began := time.Now()
-			ss.bulk = replica.NewBulkLimiter(len(slots),
-				func() time.Duration { return time.Since(began) },
-				func() time.Duration { return h.Log.Stats().LargeTime })
-		}
-		ss.byAccount[account] = slots
+	if ss.bulk == nil {
+		began := time.Now()
+		ss.bulk = replica.NewBulkLimiter(shardsPerAccount(),
+			func() time.Duration { return time.Since(began) },
+			func() time.Duration { return h.Log.Stats().LargeTime })
+		ss.queues, ss.first = make(map[*replica.Shard]*replica.BulkQueue), a.Name
 	}
+	switch n := len(ss.idle); {
+	case a.slots != nil:
+	case n > 0:
+		a.slots, ss.idle = ss.idle[n-1], ss.idle[:n-1]
+	default:
+		a.slots = make([]*replica.Shard, shardsPerAccount())
+	}
+	slots := a.slots
 	slot, all := slotOf(group, len(slots)), ss.list()
 	own := slices.IndexFunc(slots, func(s *replica.Shard) bool { return s != nil })
 	switch {
@@ -70,7 +81,7 @@ func (h *Host) ShardOf(account string, group wal.GroupID, e replica.Env) *replic
 	case own >= 0 && len(all) >= extraShardsUntil:
 		slots[slot] = slots[own]
 	case len(all) >= ShardsMax:
-		slots[slot] = all[slotOf(account, len(all))]
+		slots[slot], a.borrowed = all[slotOf(a.Name, len(all))], true
 	default:
 		shard := replica.NewShard(e, h.Log, h.Options.Logger)
 		if !h.Clustered() {
@@ -86,12 +97,24 @@ func (h *Host) ShardOf(account string, group wal.GroupID, e replica.Env) *replic
 		}
 		slots[slot] = shard
 	}
-	if len(ss.byAccount) > 1 { // A single account may use all log and network bandwidth; several must share it.
+	ss.several = ss.several || a.Name != ss.first
+	if ss.several { // A single account may use all log and network bandwidth; several must share it.
 		for _, s := range all {
 			s.LimitBulk(ss.queues[s])
 		}
 	}
 	return slots[slot]
+}
+
+// Release passes the shards of an account without streams to the next new account. They keep running, because a late
+// callback of a deleted stream may still be queued for them.
+func (ss *Shards) Release(a *AccountShards) {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	if a.slots != nil && !a.borrowed {
+		ss.idle = append(ss.idle, a.slots)
+	}
+	a.slots = nil
 }
 
 // slotOf hashes a key to one of n places.
@@ -158,5 +181,5 @@ func (w ShardWatch) observe(s *replica.Shard) (still int) {
 func (ss *Shards) ServesOthers(account string) bool {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
-	return len(ss.byAccount) > 1 || len(ss.byAccount) == 1 && ss.byAccount[account] == nil
+	return ss.several || ss.bulk != nil && ss.first != account
 }
