@@ -7,17 +7,22 @@ import "sync/atomic"
 // does not block small writes to another.
 const budgetStep = 4 << 10
 
+// QueueBytesMax bounds the commands in one queue of a group, whether they wait for a leader or to be proposed by it.
+const QueueBytesMax = 64 << 20
+
 // Budget bounds the memory of the commands that the groups of one account have accepted and not yet applied. Concurrent
-// callers may each exceed it by one command. A nil Budget is unlimited.
+// callers may each exceed it by one command. A nil Budget enforces only QueueBytesMax.
 type Budget struct {
 	Limit int64
 	used  atomic.Int64
 }
 
-// Fits reports whether the budget has room for a command of size bytes. queued is the number of bytes that are already
-// in the command's queue.
+// Fits reports whether both a queue that holds queued bytes and the budget have room for a command of size bytes.
 func (b *Budget) Fits(queued, size int) bool {
-	return b == nil || queued+size <= budgetStep || b.used.Load()+int64(size) <= b.Limit
+	if queued += size; queued > QueueBytesMax {
+		return false
+	}
+	return b == nil || queued <= budgetStep || b.used.Load()+int64(size) <= b.Limit
 }
 
 // Add charges bytes, or releases them if negative.

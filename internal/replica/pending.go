@@ -5,8 +5,6 @@ import (
 	"sync/atomic"
 )
 
-const pendingBytesMax = 64 << 20 // commands waiting to be proposed
-
 // pendingProposals collects commands from all goroutines into batches, until the replica's owner proposes each batch as
 // one log entry.
 type pendingProposals struct {
@@ -37,7 +35,7 @@ func (in *pendingProposals) add(status *atomic.Pointer[Status], term uint64, siz
 		return false, ErrNotLeader // A leader that is cut off is about to step down.
 	case in.closed != nil:
 		return false, in.closed
-	case in.bytes+size > pendingBytesMax, !in.budget.Fits(in.bytes, size):
+	case !in.budget.Fits(in.bytes, size):
 		return false, ErrOverloaded
 	}
 	n := len(in.batches)

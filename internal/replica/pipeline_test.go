@@ -300,7 +300,7 @@ func TestLargeRoundsOverlap(t *testing.T) {
 
 // Raft drops a proposal that would exceed its limit on uncommitted bytes, unless nothing else is uncommitted.
 func TestBacklogBehindRoundIsNotDropped(t *testing.T) {
-	for _, size := range []int{1 << 20, pendingBytesMax} {
+	for _, size := range []int{1 << 20, QueueBytesMax} {
 		g := newTimedTrio(t, 2*timedStep, 5*timedStep)
 		waiting := 0
 		propose := func(size int) {
@@ -316,7 +316,7 @@ func TestBacklogBehindRoundIsNotDropped(t *testing.T) {
 		}
 		propose(1 << 20)
 		g.step()
-		for range pendingBytesMax / size {
+		for range QueueBytesMax / size {
 			propose(size)
 		}
 		for end := g.now + time.Second; waiting > 0; g.step() {

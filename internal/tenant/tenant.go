@@ -2,6 +2,23 @@
 // of the server-wide resource pools, so that no account can fill another's queue, occupy its workers or take its
 // minimum share (ADR 29). Other packages keep their per-account state in a Slot, so that Registry.Release frees all of
 // it.
+//
+// A put meets these limits in bytes, in this order, after max_payload has bounded its own size:
+//
+//	Limit                    MiB  Scope       Memory that it guards                 Beyond it
+//	ingest.batchBodyMax       16  batch       messages before the batch's proposal  refused
+//	BatchBytesMax            256  account     the same, of all its batches          refused
+//	broker.workMax             8  stream      puts without a result                 the reader pauses after its read
+//	broker.workHoldAbove      12  stream      the same, from many connections       the reader waits before the put
+//	broker.accountWorkMax     16  account     the same, of all its streams          the reader pauses after its read
+//	quota.heldBytesMax        64  account     copies that wait for a usage count    refused
+//	replica.QueueBytesMax     64  stream      commands that are not proposed yet    refused
+//	cluster.streamIntakeMax  256  account     commands that are not applied yet     refused
+//	peer.laneBytesMax         64  connection  frames on their way to the leader     refused
+//	replica.inflightBytesMax   8  stream      log entries that are not applied yet  the next entry waits
+//
+// The limits of package broker only slow clients down, and give way when a stream stalls. Those that refuse then apply,
+// and they also cover commands from other servers.
 package tenant
 
 import (

@@ -13,12 +13,9 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Limits on the commands waiting for one group's leader. The queue must be large enough for everything that clients
-// pipeline during the round trip needed to discover the leader.
-const (
-	queueMax      = 128 << 10
-	queueBytesMax = 64 << 20
-)
+// queueMax bounds the commands that wait for one group's leader; replica.Budget bounds their bytes. The queue must be
+// large enough for everything that clients pipeline during the round trip needed to discover the leader.
+const queueMax = 128 << 10
 
 // errNoLeader means that the command was definitely not proposed because no leader is available. It never leaves this
 // package.
@@ -131,7 +128,7 @@ func (q *proposalQueue) checkCapacity(count, bytes int) error {
 	switch {
 	case q.closed:
 		return replica.ErrUnavailable
-	case count >= queueMax, q.bytes+bytes > queueBytesMax, !q.budget.Fits(q.bytes, bytes):
+	case count >= queueMax, !q.budget.Fits(q.bytes, bytes):
 		return replica.ErrOverloaded
 	}
 	return nil

@@ -10,7 +10,7 @@ import (
 
 // The queue is bounded by count and by bytes, and dequeued commands free their capacity.
 func TestQueueIsBounded(t *testing.T) {
-	for name, c := range map[string]struct{ size, room int }{"many": {100, queueMax}, "large": {8 << 20, queueBytesMax / (8 << 20)}} {
+	for name, c := range map[string]struct{ size, room int }{"many": {100, queueMax}, "large": {8 << 20, replica.QueueBytesMax / (8 << 20)}} {
 		t.Run(name, func(t *testing.T) {
 			leads := false
 			h := &proposalQueue{setWaiting: func(bool) {}, offer: func(command) error {

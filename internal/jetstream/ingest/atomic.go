@@ -18,7 +18,7 @@ import (
 // is one Raft log entry.
 const (
 	batchMembersMax = 1000
-	batchBodyMax    = 16 << 20
+	batchBodyMax    = 16 << 20 // of the messages that an atomic or fast batch has not proposed yet
 	batchIDMax      = 64
 	batchesMax      = 50 // open batches per stream
 	batchIdleFor    = 10 * time.Second

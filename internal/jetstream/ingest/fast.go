@@ -14,12 +14,11 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
-// Limits on fast batches. They match nats-server's, except for the limit on buffered bytes, which cleat adds.
+// Limits on fast batches. They match nats-server's. cleat adds batchBodyMax.
 const (
-	fastMax     = 1000     // open batches per stream
-	fastBodyMax = 16 << 20 // bytes of one batch's messages that are not proposed yet
-	fastFlowMax = 500      // messages per acknowledgement
-	fastFlow    = 10       // the default if the publisher specifies none
+	fastMax     = 1000 // open batches per stream
+	fastFlowMax = 500  // messages per acknowledgement
+	fastFlow    = 10   // the default if the publisher specifies none
 )
 
 // The operations of a fast batch message.
@@ -253,7 +252,7 @@ func (b *fastBatches) member(one *fastBatch, f *fastMember, m *broker.Msg, why *
 	}
 	before, size := len(one.waiting.body), len(m.Subject)+len(m.Header)+len(m.Data)
 	switch {
-	case why == nil && before+size > fastBodyMax && before > 0:
+	case why == nil && before+size > batchBodyMax && before > 0:
 		why = api.ErrTooManyRequests // The publisher is ignoring flow control.
 	case why == nil && !b.h.opts.Tenant.BatchBytes.Fits(int64(size)):
 		why = api.ErrTooManyRequests
