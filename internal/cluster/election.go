@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // elections makes newly opened groups campaign as soon as a majority of their members is reachable. Waiting for Raft's
@@ -58,10 +59,7 @@ func (e *elections) add(g electorate) {
 	e.mu.Lock()
 	e.due = append(e.due, &candidacy{g: g, r: r, until: now.Add(campaignFor), next: now, pause: campaignPauseMin})
 	e.mu.Unlock()
-	select {
-	case e.wake <- struct{}{}:
-	default:
-	}
+	loop.Wake(e.wake)
 }
 
 func (e *elections) run() {

@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // GroupInfo is what this server knows of a group. How far others are only the leader knows. Another member knows whether
@@ -49,9 +50,7 @@ const formatFor = 3 * time.Second
 // ago would refuse requests that need it.
 func (c *Cluster) AwaitFormat(ctx context.Context) {
 	for end := time.Now().Add(formatFor); !c.Understands(meta.FormatBase) && c.AgreeOnMeta() && time.Now().Before(end); {
-		select {
-		case <-time.After(5 * time.Millisecond):
-		case <-ctx.Done():
+		if !loop.Sleep(ctx, 5*time.Millisecond) {
 			return
 		}
 	}

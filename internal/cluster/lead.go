@@ -7,6 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // handOverFor is how long a change of leader may take before it is called failed.
@@ -64,10 +65,8 @@ func (t *leaderTransfer) awaitSuccessor() (uint64, error) {
 		case err != errNoSuccessor || time.Now().After(end):
 			return to, err
 		}
-		select {
-		case <-t.c.Ctx.Done():
+		if !loop.Sleep(t.c.Ctx, 5*time.Millisecond) {
 			return 0, ErrUnavailable
-		case <-time.After(5 * time.Millisecond):
 		}
 	}
 }
@@ -112,10 +111,8 @@ func (t *leaderTransfer) awaitLeader() error {
 		if st := t.from.Status(); st.Leader != 0 && st.Leader != t.from.ID() {
 			return nil
 		}
-		select {
-		case <-t.c.Ctx.Done():
+		if !loop.Sleep(t.c.Ctx, 5*time.Millisecond) {
 			return ErrUnknown
-		case <-time.After(5 * time.Millisecond):
 		}
 	}
 	return ErrUnavailable

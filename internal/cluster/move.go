@@ -7,6 +7,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/placer"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // This file implements operator-requested moves: moving one replica, evacuating a server, and canceling a move.
@@ -44,16 +45,13 @@ func (c *Cluster) Evacuate(server uint64) {
 			if s == nil || !on(s.Assignment()) {
 				continue
 			}
-			decided := make(chan error, 1)
-			s.RemovePeer(name, nil, func(err error) { decided <- err })
-			select {
-			case err := <-decided:
-				if err != nil {
-					left++
-					c.opts.Logger.Warn("Cannot move stream off the evacuated server", "server", name, "account", a.Account, "stream", a.Config.Name, "error", err)
-				}
-			case <-c.Ctx.Done():
+			err := loop.Await(c.Ctx, func(done func(error)) { s.RemovePeer(name, nil, done) })
+			if c.Ctx.Err() != nil {
 				return
+			}
+			if err != nil {
+				left++
+				c.opts.Logger.Warn("Cannot move stream off the evacuated server", "server", name, "account", a.Account, "stream", a.Config.Name, "error", err)
 			}
 		}
 		c.opts.Logger.Info("Finished scheduling the stream moves off the evacuated server", "server", name, "streams", len(all), "failed", left)

@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
@@ -41,12 +42,7 @@ func newReconciler(c *Cluster) *reconciler {
 	return &reconciler{c: c, kick: make(chan struct{}, 1), waiting: make(map[meta.Key][]*readyWait)}
 }
 
-func (rc *reconciler) wake() {
-	select {
-	case rc.kick <- struct{}{}:
-	default:
-	}
-}
+func (rc *reconciler) wake() { loop.Wake(rc.kick) }
 
 // reconcileLoop makes this server match the meta group's decisions. It alone opens, changes and
 // drops streams, and sees after the replicas that are lost.
@@ -363,24 +359,14 @@ func closeRemoved(s *Stream) {
 // learnIssued finds out which ids were issued before this server was started: as of the first time that it
 // hears from a majority of the meta group.
 func (rc *reconciler) learnIssued() {
-	for rc.c.Ctx.Err() == nil {
-		told := make(chan error, 1)
-		rc.c.ReadMeta(func(err error) { told <- err })
-		select {
-		case err := <-told:
-			if err == nil {
-				rc.issued.Store(rc.c.Meta().Issued())
-				rc.heard.Store(true)
-				rc.wake()
-				return
-			}
-		case <-rc.c.Ctx.Done():
-		}
-		select {
-		case <-time.After(tickEvery):
-		case <-rc.c.Ctx.Done():
+	for loop.Await(rc.c.Ctx, rc.c.ReadMeta) != nil {
+		if !loop.Sleep(rc.c.Ctx, tickEvery) {
+			return
 		}
 	}
+	rc.issued.Store(rc.c.Meta().Issued())
+	rc.heard.Store(true)
+	rc.wake()
 }
 
 // isCurrent reports whether this server knows all that the meta group had decided when it was started.

@@ -19,6 +19,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/transfer"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/wal"
 	pb "go.etcd.io/raft/v3/raftpb"
 )
@@ -335,10 +336,8 @@ func (s *snapshots) await(g *group, r *replica.Replica, a *transfer.Arrival) {
 				return
 			}
 		}
-		select {
-		case <-s.host.Ctx.Done():
+		if !loop.Sleep(s.host.Ctx, installPoll) {
 			return
-		case <-time.After(installPoll):
 		}
 	}
 }

@@ -1,12 +1,14 @@
 package jetstream
 
 import (
+	"context"
 	"sync"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // Advisories about who leads. Each is published by the server that knows: the new leader of its election, a
@@ -37,32 +39,24 @@ type groupWatcher struct {
 	meta bool // the meta group was led from here
 	lost map[*cluster.Stream]int
 
-	done  chan struct{}
-	group sync.WaitGroup
+	cancel context.CancelFunc
+	group  sync.WaitGroup
 }
 
 func newGroupWatcher(s *Service) *groupWatcher {
-	w := &groupWatcher{svc: s, done: make(chan struct{})}
-	w.group.Go(w.run)
+	ctx, cancel := context.WithCancel(context.Background())
+	w := &groupWatcher{svc: s, cancel: cancel}
+	w.group.Go(func() {
+		for range loop.Every(ctx, watchEvery, nil) {
+			w.look()
+		}
+	})
 	return w
 }
 
 func (w *groupWatcher) close() {
-	close(w.done)
+	w.cancel()
 	w.group.Wait()
-}
-
-func (w *groupWatcher) run() {
-	ticker := time.NewTicker(watchEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-w.done:
-			return
-		case <-ticker.C:
-			w.look()
-		}
-	}
 }
 
 func (w *groupWatcher) look() {

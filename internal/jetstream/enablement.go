@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"context"
 	"encoding/json"
 	"slices"
 	"sync"
@@ -9,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/tenant"
 )
 
@@ -45,15 +47,16 @@ type grant struct {
 // server therefore asks the others before it suspends an account, and adopts the quota of one that has it enabled. The
 // decision is local and precedes the proposal, so replicas never depend on it.
 type enablement struct {
-	svc   *Service
-	early chan struct{}
-	done  chan struct{}
-	group sync.WaitGroup
+	svc    *Service
+	early  chan struct{}
+	ctx    context.Context
+	cancel context.CancelFunc
+	group  sync.WaitGroup
 
-	mu              sync.Mutex
-	slot            tenant.Slot[*enabledAccount] // only for accounts that have had a stream
-	rounds          uint64                       // counts the queries to the other servers, across all accounts
-	started, closed bool
+	mu      sync.Mutex
+	slot    tenant.Slot[*enabledAccount] // only for accounts that have had a stream
+	rounds  uint64                       // counts the queries to the other servers, across all accounts
+	started bool
 }
 
 // enabledAccount is the state of one account. The mutex of enablement guards it.
@@ -65,7 +68,8 @@ type enabledAccount struct {
 }
 
 func newEnablement(s *Service) *enablement {
-	e := &enablement{svc: s, early: make(chan struct{}, 1), done: make(chan struct{})}
+	e := &enablement{svc: s, early: make(chan struct{}, 1)}
+	e.ctx, e.cancel = context.WithCancel(context.Background())
 	e.slot.New = func(*tenant.Account) *enabledAccount { return new(enabledAccount) }
 	return e
 }
@@ -140,7 +144,7 @@ func (e *enablement) adopted(name string) quota.Tiers {
 func (e *enablement) start() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.started = true; e.svc.opts.Status != nil && !e.closed {
+	if e.started = true; e.svc.opts.Status != nil && e.ctx.Err() == nil {
 		e.group.Go(e.run)
 	}
 }
@@ -150,31 +154,15 @@ func (e *enablement) ready() { e.svc.AccountsChanged() }
 
 func (e *enablement) close() {
 	e.mu.Lock()
-	if !e.closed {
-		e.closed = true
-		close(e.done)
-	}
+	e.cancel()
 	e.mu.Unlock()
 	e.group.Wait()
 }
 
-func (e *enablement) wake() {
-	select {
-	case e.early <- struct{}{}:
-	default:
-	}
-}
+func (e *enablement) wake() { loop.Wake(e.early) }
 
 func (e *enablement) run() {
-	ticker := time.NewTicker(grantsEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-e.done:
-			return
-		case <-ticker.C:
-		case <-e.early:
-		}
+	for range loop.Every(e.ctx, grantsEvery, e.early) {
 		for _, t := range e.svc.tenants.All() {
 			if !e.svc.status(t.Name).Enabled {
 				e.svc.tenants.Release(t) // This has no effect while the account has a stream, which may be resumed later.
@@ -305,7 +293,7 @@ func (e *enablement) notify(name string, done func()) {
 func (e *enablement) spawn(work, done func()) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if e.closed {
+	if e.ctx.Err() != nil {
 		done()
 		return
 	}
@@ -328,7 +316,7 @@ func (e *enablement) forEach(names []string, start func(name string, done func()
 		case <-finished:
 		case <-late.C:
 			return
-		case <-e.done:
+		case <-e.ctx.Done():
 			return
 		}
 	}

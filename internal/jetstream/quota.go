@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/tenant"
 )
 
@@ -119,12 +120,7 @@ func (q *quotas) ownLimits(account string) quota.Tiers {
 	return quota.Tiers{quota.AnyReplicas: l}
 }
 
-func (q *quotas) wake() {
-	select {
-	case q.early <- struct{}{}:
-	default:
-	}
-}
+func (q *quotas) wake() { loop.Wake(q.early) }
 
 func (q *quotas) start() {
 	if q.svc.opts.Quota != nil {
@@ -221,10 +217,8 @@ func (q *quotas) run() {
 // pause separates early counts. It ends sooner if writes are waiting for one.
 func (q *quotas) pause() {
 	for range countPause / countPauseMin {
-		select {
-		case <-q.ctx.Done():
+		if !loop.Sleep(q.ctx, countPauseMin) {
 			return
-		case <-time.After(countPauseMin):
 		}
 		if q.anyHolding() {
 			return

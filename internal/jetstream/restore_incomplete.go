@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // A stream is incomplete while it is being restored. It may hold superseded values and lacks its last revision, so it
@@ -59,15 +60,8 @@ func (a *activeRestores) add(key meta.Key, n int) (now int) {
 // heartbeat proposes a command periodically until ctx is done, which shows the stream's leader that the restore is
 // alive. The state machine of every release refuses that command, so it changes nothing.
 func (r *restore) heartbeat(ctx context.Context) {
-	tick := time.NewTicker(restoreBeat)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			r.cs.Propose(stream.AppendRestored(nil, &stream.Restored{}), cluster.WaiterFunc(func(any, error) {}))
-		}
+	for range loop.Every(ctx, restoreBeat, nil) {
+		r.cs.Propose(stream.AppendRestored(nil, &stream.Restored{}), cluster.WaiterFunc(func(any, error) {}))
 	}
 }
 

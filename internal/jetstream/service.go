@@ -34,6 +34,7 @@ import (
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/tenant"
 )
 
@@ -235,21 +236,11 @@ func (s *Service) Start(c *cluster.Cluster) {
 func (s *Service) Ready(ctx context.Context) error {
 	defer s.quotas.ready()
 	defer s.enablement.ready()
-	wait := func(begin func(done func(error))) error {
-		c := make(chan error, 1)
-		begin(func(err error) { c <- err })
-		select {
-		case err := <-c:
-			return err
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	if err := wait(s.cluster.ReadMeta); err != nil {
+	if err := loop.Await(ctx, s.cluster.ReadMeta); err != nil {
 		return err
 	}
 	for _, ms := range s.cluster.Meta().Streams("") {
-		err := wait(func(done func(error)) {
+		err := loop.Await(ctx, func(done func(error)) {
 			s.cluster.FindStream(ms.Account, ms.Config.Name, func(_ *cluster.Stream, err error) { done(err) })
 		})
 		if err != nil {

@@ -1,5 +1,7 @@
 package natskv
 
+import "github.com/cleatkv/cleat/internal/sys/loop"
+
 // The backlog of a watcher above which AwaitRoom blocks.
 const (
 	backlogBytesMax    = 256 << 10
@@ -27,8 +29,5 @@ func (w *Watcher) AwaitRoom() {
 // noteTaken records that Next has taken a message of the given size.
 func (w *Watcher) noteTaken(bytes int) {
 	w.queuedBytes.Add(-int64(bytes))
-	select {
-	case w.taken <- struct{}{}:
-	default:
-	}
+	loop.Wake(w.taken)
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // Every server of a leaf cluster has its own connection to the hub, and each could store a message or answer an API
@@ -130,10 +131,7 @@ func (e *entryElection) observe(i broker.Interest, on bool) {
 		e.vacated = time.Now()
 	}
 	e.mu.Unlock()
-	select {
-	case e.changed <- struct{}{}:
-	default:
-	}
+	loop.Wake(e.changed)
 }
 
 // step runs one round of the election for the entry role (carrying the hub's writes into this cluster). It claims,

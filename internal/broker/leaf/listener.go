@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/sys/preauth"
 	"github.com/cleatkv/cleat/internal/wire"
 )
@@ -38,7 +39,7 @@ func (s *Service) acceptLoop(l net.Listener) {
 			return
 		case err != nil:
 			s.log().Error("Failed to accept a leafnode connection", "error", err)
-			if !sleep(s.ctx, acceptRetryDelay) {
+			if !loop.Sleep(s.ctx, acceptRetryDelay) {
 				return
 			}
 			continue

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
@@ -109,7 +110,7 @@ func (d *dialer) run(ctx context.Context) {
 		d.mu.Lock()
 		delay, d.mu.backoff = max(delay, d.mu.backoff), 0
 		d.mu.Unlock()
-		if !sleep(ctx, delay) {
+		if !loop.Sleep(ctx, delay) {
 			return
 		}
 	}

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/cleatkv/cleat/internal/broker"
 )
@@ -137,15 +136,3 @@ func (s *Service) account(name string) *broker.Account {
 }
 
 func (s *Service) log() *slog.Logger { return s.options().Logger }
-
-// sleep waits for d. It returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
-}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // A remote server can reconnect before its previous connection is known to be dead, possibly to a different server of
@@ -69,7 +70,7 @@ func (c *conn) takeOver(remoteID string) {
 		system.Publish(nil, subj, "", nil, nil)
 	}
 	for deadline := time.Now().Add(takeoverTimeout); system.Subscribed(subj) && time.Now().Before(deadline); {
-		if !sleep(c.ctx, takeoverPoll) {
+		if !loop.Sleep(c.ctx, takeoverPoll) {
 			return
 		}
 	}
@@ -87,7 +88,7 @@ func (s *Service) closeAfterDrain(sub *broker.Sub) {
 	s.running.Go(func() {
 		for deadline := time.Now().Add(drainMax); ; {
 			held := s.options().HoldsWrites()
-			if !sleep(s.ctx, drainTime) {
+			if !loop.Sleep(s.ctx, drainTime) {
 				return
 			}
 			if !held && !s.options().HoldsWrites() || time.Now().After(deadline) {

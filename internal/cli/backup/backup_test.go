@@ -18,14 +18,15 @@ import (
 	"time"
 
 	"filippo.io/age"
+	"github.com/cleatkv/cleat/embedded"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"github.com/cleatkv/cleat/embedded"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // rig is a server and a target. Tests write checkpoints one by one, so they do not depend on timing.
@@ -474,7 +475,7 @@ func TestRunRotatesAndEndsWithACheckpoint(t *testing.T) {
 	f := &Follower{Store: r.store, Session: r.session, Interval: 100 * time.Millisecond, FullInterval: 100 * time.Millisecond}
 	f.Notify = func(text string) {
 		if strings.Contains(text, "after a new full copy") {
-			wake(rotated)
+			loop.Wake(rotated)
 		}
 	}
 	scrape := func() string {

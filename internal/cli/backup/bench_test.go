@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/test/process"
 )
 
@@ -33,7 +34,7 @@ func BenchmarkRestoreLongChain(b *testing.B) {
 		cmd.Env = []string{"AWS_EC2_METADATA_DISABLED=true", "HOME=" + b.TempDir(), "NATS_TIMEOUT=1m"}
 		r.ok(cmd.Start())
 		stop := background(r.ctx, func(ctx context.Context) { // The peak in rusage would include that of this process.
-			for pause(ctx, 50*time.Millisecond) {
+			for loop.Sleep(ctx, 50*time.Millisecond) {
 				_, most := process.RSS(cmd.Process.Pid)
 				peak = max(peak, most)
 			}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // outcome is the result of a checkpoint for one stream.
@@ -204,7 +205,7 @@ func (w *writer) copyWithRetries(ctx context.Context, name string, p *positions)
 	for attempt := 1; ; attempt++ {
 		t, err := w.copyStream(ctx, name, p)
 		if err == nil || w.head.Follow || attempt == copyAttempts || refusal(err) != nil || cli.ExitCode(err) == cli.ExitAuth ||
-			errors.As(err, new(targetError)) || errors.As(err, new(*fs.PathError)) || !pause(ctx, retryPause) {
+			errors.As(err, new(targetError)) || errors.As(err, new(*fs.PathError)) || !loop.Sleep(ctx, retryPause) {
 			return t, err
 		}
 		w.notify(fmt.Sprintf("%s: the copy failed, will retry: %v", name, err))

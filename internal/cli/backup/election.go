@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli/lock"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // LockBucket holds the locks that elect one `cleat backup --follow` process per backup target. A backup of the whole
@@ -39,7 +40,7 @@ func (f *Follower) contend(ctx context.Context) {
 		if err == nil {
 			e.held.Store(true)
 			e.failing.Store(false)
-			wake(e.changed)
+			loop.Wake(e.changed)
 			select {
 			case <-ctx.Done():
 			case <-l.Lost():
@@ -49,9 +50,9 @@ func (f *Follower) contend(ctx context.Context) {
 			wait = retryPause
 		} else if ctx.Err() == nil && !e.failing.Swap(true) {
 			f.Notify(fmt.Sprintf("cannot use the lock, so the backup runs without it: %v", f.Session.Explain(err)))
-			wake(e.changed)
+			loop.Wake(e.changed)
 		}
-		if !pause(ctx, wait) {
+		if !loop.Sleep(ctx, wait) {
 			return
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 const (
@@ -80,7 +81,7 @@ func (f *Follower) Run(ctx context.Context) error {
 			f.standBy(ctx, true)
 		default:
 			f.Notify(fmt.Sprintf("the backup was interrupted, will retry: %v", err))
-			pause(ctx, wait)
+			loop.Sleep(ctx, wait)
 		}
 	}
 	return nil
@@ -114,7 +115,7 @@ func (f *Follower) lead(ctx context.Context) error {
 	work, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() {
-		pause(work, finalCheckpointWait)
+		loop.Sleep(work, finalCheckpointWait)
 		cancel()
 	})()
 	return f.follow(work, ctx.Done())

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // Owner is the cluster and account that a backup was taken from. Chains, restores and prunes never cross owners. The
@@ -112,7 +113,7 @@ func (w *writer) confirmOwner(ctx context.Context) error {
 		switch p, err := w.source.origin(ctx); {
 		case err == nil && p.owner() != Owner{} && w.head.Owner != Owner{} && p.owner() != w.head.Owner:
 			return errOwnerChanged
-		case err == nil || attempt == copyAttempts || !pause(ctx, retryPause):
+		case err == nil || attempt == copyAttempts || !loop.Sleep(ctx, retryPause):
 			return err
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 const (
@@ -53,17 +54,8 @@ func retryRead(ctx context.Context, read func() error) error {
 		err := read()
 		own, classified := errors.AsType[*cli.Error](err)
 		permanent := asDamage(err) != nil || errors.As(err, new(*fs.PathError)) || classified && own.Code != cli.ExitUnavailable
-		if err == nil || permanent || attempt == readAttempts || !pause(ctx, time.Duration(attempt-1)*retryPause) {
+		if err == nil || permanent || attempt == readAttempts || !loop.Sleep(ctx, time.Duration(attempt-1)*retryPause) {
 			return err
 		}
 	}
-}
-
-// pause sleeps and reports whether ctx is still live.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/encrypt"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 const (
@@ -174,7 +175,7 @@ func (u *s3Upload) commit(ctx context.Context) error {
 		if err = t.explain("write", u.name, err); cli.ExitCode(err) != cli.ExitUnavailable || time.Now().After(end) {
 			return err
 		}
-		if !pause(ctx, retryPause) {
+		if !loop.Sleep(ctx, retryPause) {
 			return errors.Join(err, ctx.Err())
 		}
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 const (
@@ -131,14 +132,14 @@ func (t *tail) add(m *nats.Msg) bool {
 		t.buffered.Add(footprint(msg))
 	}
 	t.mu.Unlock()
-	wake(t.arrived)
+	loop.Wake(t.arrived)
 	return t.full()
 }
 
 func (t *tail) addEvents(body []byte) {
 	var events api.RemovalEvents
 	err := json.Unmarshal(body, &events)
-	defer wake(t.arrived)
+	defer loop.Wake(t.arrived)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if err != nil || t.mu.err != nil || max(len(t.mu.removals), len(t.mu.erased)) >= tailEventsMax {
@@ -158,13 +159,6 @@ func (t *tail) full() bool {
 	return t.mu.bytes >= tailBytes && t.buffered.Load() >= bufferBytes
 }
 
-func wake(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // change is what became of the next revision.
 type change struct {
 	message *storage.Message // nil if only its erasure is known; without a value if erased is set
@@ -180,7 +174,7 @@ func (t *tail) next(ctx context.Context, seq uint64, needsSubject bool) (c chang
 			c.message, q[0], t.mu.queue = q[0], nil, q[1:]
 			t.mu.bytes -= footprint(c.message)
 			t.buffered.Add(-footprint(c.message))
-			wake(t.taken)
+			loop.Wake(t.taken)
 			return true
 		}
 		if e, ok := t.mu.erased[seq]; ok {

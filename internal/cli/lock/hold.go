@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // renewalsPerTTL is how often a holder renews its lock within one TTL. At this rate, it has more than half of the TTL
@@ -161,10 +162,7 @@ func (l *Lock) extend(renewed time.Time) {
 	l.mu.Lock()
 	l.mu.renewed = renewed
 	l.mu.Unlock()
-	select {
-	case l.extends <- struct{}{}:
-	default:
-	}
+	loop.Wake(l.extends)
 }
 
 // renew makes one attempt to renew the lock. A write that times out may still be applied. The holder then learns of it

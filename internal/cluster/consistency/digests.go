@@ -15,6 +15,7 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
@@ -193,10 +194,8 @@ func (c *Checker) digest(ctx context.Context, job *checkJob) {
 		if r := g.Replica(); r == nil || r.ID() != job.member {
 			return errCheckStopped
 		}
-		select {
-		case <-ctx.Done():
+		if !loop.Sleep(ctx, checkPause*time.Since(last)) {
 			return errCheckStopped
-		case <-time.After(checkPause * time.Since(last)):
 		}
 		last = time.Now()
 		return nil

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/fields"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
@@ -87,12 +88,7 @@ func (r *Requests) Close() {
 }
 
 // Kick triggers an immediate retry of the pending operations, for example after a leader change.
-func (r *Requests) Kick() {
-	select {
-	case r.wake <- struct{}{}:
-	default:
-	}
-}
+func (r *Requests) Kick() { loop.Wake(r.wake) }
 
 // run retries pending operations and expires overdue ones. It sleeps while there are none.
 func (r *Requests) run() {

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 var (
@@ -103,15 +104,8 @@ func NewRouter(net Network, find func(group uint64) *Route) *Router {
 
 // Run retries queued commands and enforces deadlines until ctx is done.
 func (r *Router) Run(ctx context.Context) {
-	ticker := time.NewTicker(tickEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-			r.tick(time.Now())
-		}
+	for range loop.Every(ctx, tickEvery, nil) {
+		r.tick(time.Now())
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/sys/durable"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
@@ -214,15 +215,7 @@ const awaitStateEvery = 2 * time.Second
 // AwaitState repeats the join request until the meta group's snapshot arrives. If this server is removed before then,
 // the snapshot never comes, and the answer to a repeated request tells the server of its removal.
 func (f *Joiner) AwaitState() {
-	for {
-		select {
-		case <-f.host.Ctx.Done():
-			return
-		case <-time.After(awaitStateEvery):
-		}
-		if f.host.Meta().Server(f.host.ServerID()) != nil {
-			return
-		}
+	for loop.Sleep(f.host.Ctx, awaitStateEvery) && f.host.Meta().Server(f.host.ServerID()) == nil {
 		f.requestJoinAll(0)
 	}
 }

@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"time"
@@ -9,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // Removing a server takes three steps; see docs/dev/adr/0021-membership-and-placement.md:
@@ -135,9 +137,7 @@ func (ro *Roster) awaitVoteRemoved(server uint64, end time.Time) error {
 		if voteRemoved() && ro.propose(&meta.RemoveServer{ID: server}) == nil && voteRemoved() {
 			return nil
 		}
-		select {
-		case <-time.After(removalPoll):
-		case <-ro.host.Ctx.Done():
+		if !loop.Sleep(ro.host.Ctx, removalPoll) {
 			return replica.ErrUnknown
 		}
 	}
@@ -152,14 +152,11 @@ func (ro *Roster) propose(c *meta.RemoveServer) error {
 
 // wait starts an asynchronous call and returns its outcome, or replica.ErrUnknown if this server stops first.
 func (ro *Roster) wait(call func(done func(error))) error {
-	outcome := make(chan error, 1)
-	call(func(err error) { outcome <- err })
-	select {
-	case err := <-outcome:
-		return err
-	case <-ro.host.Ctx.Done():
-		return errors.Join(replica.ErrUnknown, ro.host.Ctx.Err())
+	err := loop.Await(ro.host.Ctx, call)
+	if errors.Is(err, context.Canceled) {
+		return errors.Join(replica.ErrUnknown, err)
 	}
+	return err
 }
 
 // dependents lists the streams that need the removed server s for a quorum.

@@ -8,6 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // MetaGroup is this server's access to the meta group. Only ReadMeta, ProposeMeta and MetaLeader may be called
@@ -49,14 +50,7 @@ const (
 
 // Maintain periodically updates the server records and the meta group's voters, until the server stops.
 func (ro *Roster) Maintain() {
-	ticker := time.NewTicker(rosterEvery)
-	defer ticker.Stop()
-	for round := 0; ; round++ {
-		select {
-		case <-ro.host.Ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	for round := range loop.Every(ro.host.Ctx, rosterEvery, nil) {
 		now := time.Now()
 		ro.introduce()
 		ro.settleReturns(now)

@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/cluster/peers"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // Witness records facts about the other servers in order to detect three operator errors. A server's log progress
@@ -223,10 +224,7 @@ func (w *Witness) NoteLost(replicas []uint64) {
 // ReportOnceSynced reports this server's progress as soon as everything submitted to the log is durable.
 func (w *Witness) ReportOnceSynced() {
 	w.host.Log.Submit(nil, func(error) {
-		select {
-		case w.wake <- struct{}{}:
-		default:
-		}
+		loop.Wake(w.wake)
 	})
 }
 

@@ -17,6 +17,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/sys/rawio"
 )
 
@@ -232,10 +233,7 @@ func (t *Transport) greeted(server uint64) {
 			continue
 		}
 		for _, hurry := range tg.hurry {
-			select {
-			case hurry <- struct{}{}:
-			default:
-			}
+			loop.Wake(hurry)
 		}
 	}
 }

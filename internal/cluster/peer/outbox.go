@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/sys/rawio"
 )
 
@@ -110,12 +111,7 @@ func (o *outbox) appendLocked(kind Kind, build func([]byte) []byte) error {
 }
 
 // signal wakes the connection's goroutine.
-func (o *outbox) signal() {
-	select {
-	case o.wake <- struct{}{}:
-	default:
-	}
-}
+func (o *outbox) signal() { loop.Wake(o.wake) }
 
 // flush writes what waits, in this goroutine, as far as the socket takes it at once.
 func (o *outbox) flush() {

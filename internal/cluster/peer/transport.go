@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/sys/preauth"
 	"github.com/cleatkv/cleat/internal/sys/rawio"
 )
@@ -258,10 +259,8 @@ func (t *Transport) accept() {
 				return
 			}
 			t.opts.Logger.Error("Failed to accept a peer connection", "error", err)
-			select {
-			case <-t.ctx.Done():
+			if !loop.Sleep(t.ctx, redialMin) {
 				return
-			case <-time.After(redialMin):
 			}
 			continue
 		}

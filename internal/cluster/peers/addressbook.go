@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 const (
@@ -60,12 +61,7 @@ func newAddressBook(p *Peers) *addressBook {
 	return b
 }
 
-func (b *addressBook) kick() {
-	select {
-	case b.wake <- struct{}{}:
-	default:
-	}
-}
+func (b *addressBook) kick() { loop.Wake(b.wake) }
 
 // note records the address from an accepted handshake.
 func (b *addressBook) note(server uint64, g *Greeting) {
@@ -101,15 +97,7 @@ func (b *addressBook) receive(from uint64, payload []byte) error {
 }
 
 func (b *addressBook) run() {
-	ticker := time.NewTicker(addressesEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-b.peers.host.Ctx.Done():
-			return
-		case <-ticker.C:
-		case <-b.wake:
-		}
+	for range loop.Every(b.peers.host.Ctx, addressesEvery, b.wake) {
 		if h := b.peers.host; h.Identity().Blank() && !h.Options.MessagesOnly {
 			b.dialMessagesOnly() // Package bootstrap decides which other servers an uninitialized one dials.
 			// Share addresses even before this server has joined. It may be the only link between the members, and they

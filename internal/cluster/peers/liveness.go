@@ -7,21 +7,15 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // SendLiveness sends liveness messages to the other servers. One such message replaces the Raft heartbeats of all idle
 // (quiesced) groups; see replica.Shard. Like heartbeats, the messages stop when this server's shards hang; see
 // host.ShardWatch.
 func (p *Peers) SendLiveness() {
-	ticker := time.NewTicker(replica.LivenessTicks * replica.TickInterval)
-	defer ticker.Stop()
 	watch, blocked := make(host.ShardWatch), 0
-	for {
-		select {
-		case <-p.host.Ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	for range loop.Every(p.host.Ctx, replica.LivenessTicks*replica.TickInterval, nil) {
 		if !watch.ShardsRunning(p.host) {
 			blocked++
 			p.hung.Store(blocked > host.HungAfter)

@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // Groups is the placer's access to the meta group and to the streams that this server knows.
@@ -103,10 +104,8 @@ func (pl *Placer) AwaitMoves() bool {
 		if moving < MovesMax {
 			return pl.host.Ctx.Err() == nil
 		}
-		select {
-		case <-pl.host.Ctx.Done():
+		if !loop.Sleep(pl.host.Ctx, planEvery) {
 			return false
-		case <-time.After(planEvery):
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/replica"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // planProgress is what the plan loop keeps of a stream whose members are being changed, step by step: see replica.Status.Towards.
@@ -18,15 +19,8 @@ type planProgress struct {
 
 // Run carries out membership changes, rebuilds lost replicas and balances leaders until the server stops.
 func (pl *Placer) Run() {
-	ticker := time.NewTicker(planEvery)
-	defer ticker.Stop()
 	var moving map[Stream]*planProgress
-	for round := 0; ; round++ {
-		select {
-		case <-pl.host.Ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	for round := range loop.Every(pl.host.Ctx, planEvery, nil) {
 		now := time.Now()
 		pl.transferIfRemoved()
 		if round%healRounds == 0 {

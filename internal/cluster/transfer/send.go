@@ -7,6 +7,8 @@ import (
 	"io"
 	"sync"
 	"time"
+
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // State is what is to be sent.
@@ -102,10 +104,7 @@ func (o *outgoing) hear(f frame) {
 		}
 	}
 	o.mu.Unlock()
-	select {
-	case o.wake <- struct{}{}:
-	default:
-	}
+	loop.Wake(o.wake)
 }
 
 func (o *outgoing) takeNews() news {

@@ -7,6 +7,7 @@ import (
 	"io"
 	"sync"
 
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
@@ -70,12 +71,7 @@ func (p *spool) Write(b []byte) (int, error) {
 	return n, err
 }
 
-func (p *spool) signal() {
-	select {
-	case p.grown <- struct{}{}:
-	default:
-	}
-}
+func (p *spool) signal() { loop.Wake(p.grown) }
 
 // state returns how much there is, whether that is all, and what went wrong.
 func (p *spool) state() (size int64, done bool, err error) {

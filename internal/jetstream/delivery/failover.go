@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/stream/changelog"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
@@ -175,13 +176,6 @@ func FailsOver(cfg *api.ConsumerConfig) bool {
 	return cfg.DeliverGroup == "" && cfg.MaxDeliver == 1 && cfg.FlowControl && cfg.IdleHeartbeat > 0
 }
 
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // created announces a new local push watcher to the peers, immediately or after announceAfter. A pull watcher is
 // announced at its first pull request instead. f is nil before the service is started.
 func (f *failover) created(c *Consumer, cfg *api.ConsumerConfig) {
@@ -195,7 +189,7 @@ func (f *failover) created(c *Consumer, cfg *api.ConsumerConfig) {
 		f.mu.Lock()
 		f.young = append(f.young, c)
 		f.mu.Unlock()
-		signal(f.wake)
+		loop.Wake(f.wake)
 	}
 }
 
@@ -221,7 +215,7 @@ func (f *failover) announceNow(c *Consumer) {
 	f.mu.Lock()
 	f.urgent = append(f.urgent, c)
 	f.mu.Unlock()
-	signal(f.wake)
+	loop.Wake(f.wake)
 }
 
 // removed notifies the peers that a local consumer has ended, if it was announced to them for failover.
@@ -245,7 +239,7 @@ func (f *failover) removed(c *Consumer, status string) {
 	}
 	f.mu.Unlock()
 	if announced || lost {
-		signal(f.wake)
+		loop.Wake(f.wake)
 	}
 }
 
@@ -257,7 +251,7 @@ func (f *failover) peerChanged(server uint64, _ string, up bool) {
 	} else {
 		f.peerLost(server)
 	}
-	signal(f.wake)
+	loop.Wake(f.wake)
 }
 
 func (f *failover) peerLost(server uint64) {
@@ -329,7 +323,7 @@ func (f *failover) run() {
 		busy, dirty := len(f.young) > 0 || f.lost > 0, f.dirty && !f.finalSaved
 		f.mu.Unlock()
 		if dirty {
-			signal(f.wakeSave)
+			loop.Wake(f.wakeSave)
 		}
 		tick := ticker.C
 		if !busy {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 const updateMax = 64 // watchers in one frame
@@ -120,7 +121,7 @@ func (f *failover) receive(from uint64, payload []byte) error {
 		// handled. If the sender is in fact just connecting, it announces its watchers again once it is connected.
 		f.peerLost(from)
 	}
-	signal(f.wake)
+	loop.Wake(f.wake)
 	return nil
 }
 

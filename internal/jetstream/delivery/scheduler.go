@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
@@ -290,10 +291,7 @@ func (s *scheduler) wakeAt(r runner, at int64) {
 		heap.Fix(&s.timers.heap, slot.index)
 	}
 	if s.timers.armed == 0 || at < s.timers.armed {
-		select {
-		case s.timers.change <- struct{}{}:
-		default:
-		}
+		loop.Wake(s.timers.change)
 	}
 }
 

@@ -121,14 +121,6 @@ func (c *copier) detach(reason waitReason) error {
 	return nil
 }
 
-// signal sends a wake-up on a channel of capacity one. It does not block if a wake-up is already pending.
-func signal(wake chan<- struct{}) {
-	select {
-	case wake <- struct{}{}:
-	default:
-	}
-}
-
 // step runs one turn, or ends a copier that is closed.
 func (c *copier) step() (n next) {
 	select {

@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/subject"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 const (
@@ -85,7 +86,7 @@ func (p *pruner) caughtUp(origin, seq uint64) {
 	p.mu.origin, p.mu.current = origin, seq
 	p.mu.Unlock()
 	if wake {
-		signal(p.wake)
+		loop.Wake(p.wake)
 	}
 }
 
@@ -235,7 +236,7 @@ func (p *pruner) list(target *stream.Stream, origin, limit uint64) (stale []stal
 func (p *pruner) open(origin uint64) (from originReader, group func() uint64, closeOrigin func(), err error) {
 	c := p.c
 	if !c.source.Here() {
-		o := &pushedOrigin{c: c, wake: func() { signal(p.wake) }, keysOnly: true, recorded: origin}
+		o := &pushedOrigin{c: c, wake: func() { loop.Wake(p.wake) }, keysOnly: true, recorded: origin}
 		return o, func() uint64 { return o.group(origin) }, func() { o.close(true) }, nil
 	}
 	cs := c.to.svc.cluster.Stream(c.to.stream.Account(), c.source.Name)

@@ -8,6 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // reserveFor bounds how long Service.Reserve may delay the reply to the client that has configured a stream.
@@ -73,7 +74,7 @@ func (o *pushedOrigin) reserve(deadline time.Time) {
 	source, a := o.c.source, o.c.to.account
 	subj, body := o.creation(o.config(source.OptStartSeq, source.OptStartTime), api.ActionCreate)
 	inbox, replied := "$JSC.R."+rand.Text(), make(chan struct{}, 1)
-	defer a.SubscribeWide(inbox, "", func(*broker.Msg) { signal(replied) }).Close()
+	defer a.SubscribeWide(inbox, "", func(*broker.Msg) { loop.Wake(replied) }).Close()
 	if a.Publish(nil, subj, inbox, nil, body) == 0 {
 		return
 	}

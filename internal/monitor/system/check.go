@@ -10,6 +10,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/monitor"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
@@ -46,10 +47,7 @@ func (c *checks) add(r *request) bool {
 		c.waiting = make(map[*broker.Account][]*request)
 	}
 	c.waiting[r.account] = append(c.waiting[r.account], r)
-	select {
-	case c.wake <- struct{}{}:
-	default:
-	}
+	loop.Wake(c.wake)
 	return true
 }
 
