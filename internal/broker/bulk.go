@@ -15,7 +15,8 @@ type Bulk struct {
 // Bulk starts a series of changes. The caller must call End.
 func (a *Account) Bulk() *Bulk { return &Bulk{account: a} }
 
-// SubscribeTraced is Account.SubscribeTraced without a queue group.
+// SubscribeTraced is like Account.Subscribe, for a handler that records its own outcome in a message's Trace. The
+// handler must respect Trace.Only.
 func (b *Bulk) SubscribeTraced(subj string, fn func(*Msg)) *Sub {
 	s := &Sub{account: b.account, subject: subj, fn: fn, traces: true}
 	b.account.insertWith(s, b.changed)

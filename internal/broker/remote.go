@@ -12,7 +12,7 @@ import (
 
 // Remote is another server whose clients have subscriptions here by proxy.
 type Remote interface {
-	// Forward takes one copy of a message there, to be given to DeliverLocal. It is for the plain
+	// Forward takes one copy of a message there, to be given to DeliverFrom. It is for the plain
 	// subscriptions if plain is set, and for one member of each of the queue groups. Everything is
 	// valid during the call only. It must neither block nor call the broker. to and the reply subject may
 	// each be an Address.
@@ -64,13 +64,9 @@ func anyRemote(plain [][]*Sub) bool {
 	})
 }
 
-// DeliverLocal delivers what another server forwarded, to subscriptions of this server that were
-// announced to it. The others are such as every server has, and the first has served its own.
-func (a *Account) DeliverLocal(out *Batch, to, subj, reply string, hdr, data []byte, plain bool, queues []string) (delivered int) {
-	return a.deliver(out, nil, "", to, subj, reply, hdr, data, plain, queues)
-}
-
-// DeliverFrom is DeliverLocal for a message that came over a leaf connection from a cluster. See Msg.Origin.
+// DeliverFrom delivers what another server forwarded, to the subscriptions that were announced to that server. Every
+// server has the others, and the sender has served its own. cluster is not empty if the message came over a leaf
+// connection from that cluster; see Msg.Origin.
 func (a *Account) DeliverFrom(out *Batch, cluster, to, subj, reply string, hdr, data []byte, plain bool, queues []string) (delivered int) {
 	return a.deliver(out, nil, cluster, to, subj, reply, hdr, data, plain, queues)
 }

@@ -39,14 +39,6 @@ func (b *Broker) told(t *msgtrace.Trace) {
 	}
 }
 
-// SubscribeTraced is like Subscribe, for a handler that records its own outcome in a message's Trace. The handler must
-// respect Trace.Only.
-func (a *Account) SubscribeTraced(subj, queue string, fn func(*Msg)) *Sub {
-	s := &Sub{account: a, subject: subj, queue: queue, fn: fn, traces: true}
-	a.insert(s)
-	return s
-}
-
 // Asks reports whether a message from the client might need a trace. If so, call Trace.
 func (c *Client) Asks(hdr []byte) bool {
 	return msgtrace.Asks(hdr) || c.state.Load().account.traceTo.Load() != nil

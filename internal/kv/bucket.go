@@ -7,9 +7,6 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 )
 
-// HistoryMax is the largest history that clients accept.
-const HistoryMax = 64
-
 // Bucket is the settings of a bucket, as users see them.
 type Bucket struct {
 	Name           string
@@ -62,31 +59,6 @@ func (b *Bucket) StreamConfig() api.StreamConfig {
 		c.Placement = &api.Placement{Cluster: b.PlacementGroup, Tags: b.PlacementTags}
 	}
 	return c
-}
-
-// BucketOf is the inverse; ok is false if the stream holds no bucket.
-func BucketOf(c *api.StreamConfig) (b Bucket, ok bool) {
-	name, ok := BucketName(c.Name)
-	if !ok || !ValidBucket(name) {
-		return Bucket{}, false
-	}
-	b = Bucket{
-		Name: name, Description: c.Description, History: int(c.MaxMsgsPerSubject), TTL: c.MaxAge, MarkerTTL: c.SubjectDeleteMarkerTTL,
-		MaxValueBytes: c.MaxMsgSize, MaxBytes: c.MaxBytes, Engine: c.Engine(), Replicas: c.Replicas,
-		Compressed: c.Compressed(), StaleReads: c.StaleReads(), LeaseReads: c.LeaseReads(), Metadata: api.WithoutServerMetadata(c.Metadata),
-	}
-	delete(b.Metadata, api.MetadataStorage)
-	delete(b.Metadata, api.MetadataReads)
-	if len(b.Metadata) == 0 {
-		b.Metadata = nil
-	}
-	if c.Republish != nil {
-		b.RepublishTo = c.Republish.Destination
-	}
-	if c.Placement != nil {
-		b.PlacementTags, b.PlacementGroup = c.Placement.Tags, c.Placement.Cluster
-	}
-	return b, true
 }
 
 func with(m map[string]string, key, value string) map[string]string {

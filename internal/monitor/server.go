@@ -137,9 +137,6 @@ func (m *Monitor) Handle(path string, h http.Handler) {
 	m.mux.Handle(m.base()+path, http.StripPrefix(m.base(), h))
 }
 
-// Register adds metrics another package owns.
-func (m *Monitor) Register(c prometheus.Collector) error { return m.registry.Register(c) }
-
 // Offer is Handle for a page that people are to find: the index begins with it.
 func (m *Monitor) Offer(path, title string, h http.Handler) {
 	m.Handle(path, h)

@@ -100,10 +100,3 @@ func (r *Replica) Claim() {
 		r.shard.mark(r)
 	}
 }
-
-// Unreachable tells Raft that a message to the member was lost. Owner only.
-func (r *Replica) Unreachable(member uint64) {
-	if r.failed == nil {
-		r.raft.ReportUnreachable(member)
-	}
-}

@@ -38,7 +38,6 @@ func (s *Side) URL() string { return cli.StripURLs(s.Conn.ConnectedUrl()) }
 const (
 	codeStreamNotFound  = 10059
 	codeMessageNotFound = 10037
-	codeWrongLast       = 10071
 	codeNoSequence      = 10043
 	codeDeleteFailed    = 10057
 	codeNoCluster       = 10074

@@ -191,11 +191,6 @@ func parse(text string, format Format, o Options) (*File, error) {
 	return f, err
 }
 
-// InvalidKey is the error for a key that NATS clients reject.
-func InvalidKey(line int, key string) error {
-	return errorAt(line, "invalid key %q: use letters, digits, - / _ = and single dots between them", key)
-}
-
 func errorAt(line int, format string, args ...any) error {
 	return fmt.Errorf("line %d: %w", line, fmt.Errorf(format, args...))
 }
