@@ -8,9 +8,9 @@ const (
 	backlogMessagesMax = 1024
 )
 
-// AwaitRoom blocks while the watcher holds many messages that Next has not returned yet. The client library reads
-// without limit, so a caller that owns the connection calls AwaitRoom before each read from it. The backlog then stays
-// in the server, which accounts for it. Unlike the other methods, AwaitRoom is for the connection's reader goroutine.
+// AwaitRoom blocks while the watcher has a large backlog of messages that Next has not returned yet. The client library
+// reads without limit, so a caller that owns the connection calls AwaitRoom before each read from it. The backlog then
+// stays in the server, which bounds it. Unlike the other methods, AwaitRoom runs on the connection's reader goroutine.
 func (w *Watcher) AwaitRoom() {
 	// A message in w.messages guarantees that Next will signal w.taken.
 	for len(w.messages) > 0 {

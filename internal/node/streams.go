@@ -172,7 +172,7 @@ func (n *node) announceLevel() {
 // formTimeout is how long clients are kept waiting for a cluster to form.
 const formTimeout = 5 * time.Second
 
-// startMessages opens the connections to other servers of a server without streams.
+// startMessages starts the cluster connections of a server without JetStream.
 func (n *node) startMessages() error {
 	if n.cluster == nil {
 		return nil

@@ -16,7 +16,7 @@ import (
 
 // outcome is the result of a checkpoint for one stream.
 type outcome struct {
-	positions *positions // nil if they could not be read
+	positions *positions // its consumers' positions; nil if they could not be read
 	visited   bool
 
 	track   *track
@@ -40,8 +40,9 @@ const copyDelayMax = 5 * time.Minute
 // checkpoint backs up the streams in v and commits the result. failures has an error for each stream that could not be
 // backed up. If err is set, the writer must not be used again.
 //
-// A restored consumer must never be ahead of the streams that hold its results, so the order is: the positions of all
-// consumers; the streams from which an acknowledgement removes messages; then the other streams, as of a later survey.
+// A worker stores its result in one stream before it acknowledges a message of another. A restore must not keep the
+// acknowledgement without the result. So checkpoint first reads the positions of all consumers, then backs up the
+// streams in which an acknowledgement removes the message, and finally the other streams, from a later survey.
 func (w *writer) checkpoint(ctx context.Context, v *survey) (failures []error, err error) {
 	if !w.saved.begun {
 		if err := w.saveHead(ctx); err != nil {
@@ -77,7 +78,7 @@ func (w *writer) checkpoint(ctx context.Context, v *survey) (failures []error, e
 	return failures, w.commit(ctx, m)
 }
 
-// readPositions starts the outcome of every stream in v.
+// readPositions creates the outcome of every stream in v, with the positions of its consumers.
 func (w *writer) readPositions(ctx context.Context, v *survey) map[string]*outcome {
 	names, outcomes := slices.Sorted(maps.Keys(v.streams)), map[string]*outcome{}
 	for _, name := range names {
@@ -99,8 +100,8 @@ func (w *writer) readPositions(ctx context.Context, v *survey) map[string]*outco
 	return outcomes
 }
 
-// surveyAgain moves v to a time after the consumers were read, if there are any. It leaves streams that were created
-// meanwhile to the next checkpoint.
+// surveyAgain updates v to a time after the consumers' positions were read, if there are any consumers. Streams that
+// were created meanwhile are left to the next checkpoint.
 func (w *writer) surveyAgain(ctx context.Context, v *survey, outcomes map[string]*outcome) error {
 	if !slices.ContainsFunc(slices.Collect(maps.Values(outcomes)), func(o *outcome) bool {
 		return o.positions != nil && len(o.positions.consumers) > 0
@@ -128,7 +129,7 @@ func (w *writer) surveyAgain(ctx context.Context, v *survey, outcomes map[string
 	return ctx.Err()
 }
 
-// visitAll backs up the selected streams that have no result yet. It fails only if the target does.
+// visitAll backs up the selected streams that have no result yet. It returns an error only if the backup target fails.
 func (w *writer) visitAll(ctx context.Context, v *survey, outcomes map[string]*outcome, selected func(name string) bool) error {
 	names := slices.DeleteFunc(slices.Sorted(maps.Keys(outcomes)), func(name string) bool { return outcomes[name].visited || !selected(name) })
 	err := forEachUntil(ctx, len(names), streamsMax, func(ctx context.Context, i int) error {
@@ -156,7 +157,7 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o
 	o.track = w.tracks[name]
 	switch h := w.head; {
 	case !h.Follow:
-	case info.Config.Retention != api.LimitsRetention: // It may hold results, so its state must follow the positions.
+	case info.Config.Retention != api.LimitsRetention: // It may hold workers' results, so read its state after the positions.
 		if info, o.err = w.source.info(ctx, name); o.err != nil {
 			return
 		}
@@ -182,7 +183,7 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o
 		return
 	}
 	if info != nil && info.Config.Retention != api.LimitsRetention {
-		o.positions = nil // Acknowledged messages are gone from the copy, so its own positions are the ones that fit.
+		o.positions = nil // Acknowledged messages are missing from the copy, so only its own positions match it.
 	}
 	began := time.Now()
 	t, err := w.copyWithRetries(ctx, name, o.positions)
@@ -193,7 +194,7 @@ func (w *writer) visit(ctx context.Context, name string, info *api.StreamInfo, o
 	}
 	switch o.track = t; {
 	case !hasIncrements(&t.base.Config):
-	case w.head.Streams[name] == 0 && (old == nil || !old.announced) && t.base.Created.After(w.head.From): // Its history starts here.
+	case w.head.Streams[name] == 0 && (old == nil || !old.announced) && t.base.Created.After(w.head.From): // The stream is new, so there is no gap.
 	case old != nil:
 		o.gap = &Gap{Stream: name, From: old.through, To: t.base.Time, Reason: old.broken.Error()}
 	case !w.head.From.IsZero():

@@ -23,8 +23,8 @@ const LockBucket = "cleat-backup"
 
 const lockTTLMin, lockTTLMax = 4 * time.Second, 10 * time.Second
 
-// election decides which of several followers works. It only avoids duplicate work: two followers cannot damage a
-// backup, because each writes to its own directory. So the lock is never a reason to stop. A follower works without it
+// election decides which of several backup followers is active. It only avoids duplicate work, because each follower
+// writes to its own directory and cannot damage another's backup. A follower therefore also runs without the lock,
 // unless the target shows that another one is writing checkpoints.
 type election struct {
 	held    atomic.Bool
@@ -86,8 +86,8 @@ func (f *Follower) createLockBucket(ctx context.Context) error {
 	return err
 }
 
-// standBy waits until this follower should work: it holds the lock, or no checkpoint has reached the target for a while.
-// Unless it has just yielded to another follower, it also starts as soon as the lock turns out to be unusable.
+// standBy waits until this follower should become active: it holds the lock, or no checkpoint has reached the target
+// for a while. It also returns if the lock is unusable, unless this follower has just yielded to another.
 func (f *Follower) standBy(ctx context.Context, yielded bool) {
 	e := &f.election
 	seen, _ := f.refresh(ctx)
@@ -135,8 +135,8 @@ func (f *Follower) refresh(ctx context.Context) (latest time.Time, err error) {
 // errYield stops a follower that duplicates the work of another.
 var errYield = errors.New("another follower is active")
 
-// checkRivals returns errYield if a follower with precedence has written a checkpoint after the given time. The holder
-// of the lock has precedence; without one, the lowest Writer has.
+// checkRivals returns errYield if a follower with precedence has written a checkpoint after the given time. The lock's
+// holder has precedence, and otherwise the follower with the lowest Writer id.
 func (f *Follower) checkRivals(ctx context.Context, owner Owner, since time.Time) error {
 	if f.election.held.Load() {
 		return nil

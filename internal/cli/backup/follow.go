@@ -42,7 +42,7 @@ type Follower struct {
 
 func (f *Follower) source() source { return source{kvclient.Client{Session: f.Session}} }
 
-// idleMax is how often the follower writes to the target while nothing changes.
+// idleMax returns the longest time between two writes to the target while nothing changes.
 func (f *Follower) idleMax() time.Duration { return min(5*f.Interval, time.Minute) }
 
 // Run backs up continuously until ctx is done, and then writes a last checkpoint. It fails only if the follower cannot
@@ -107,7 +107,7 @@ func (f *Follower) noteComplete(at time.Time) {
 	}
 }
 
-// lead backs up until ctx is done or the chain must end.
+// lead runs the continuous backup until ctx is done or a new chain must be started.
 func (f *Follower) lead(ctx context.Context) error {
 	f.active.Store(true)
 	defer f.active.Store(false)
@@ -182,7 +182,8 @@ func (f *Follower) follow(ctx context.Context, stop <-chan struct{}) error {
 		if stopping {
 			return nil
 		}
-		// A stream that keeps failing must not let the chain of the others grow without bound.
+		// Start the next full backup even if some streams keep failing, so that the chain of the others does not grow
+		// without bound.
 		reached := failed == nil || len(w.head.Missing) > 0 && len(w.head.Missing) < len(w.tracks)+len(w.delayed)
 		if next == nil && reached && w.head.To.Sub(w.head.From) >= f.FullInterval && time.Now().After(fullAfter) {
 			next = f.newWriter()

@@ -31,10 +31,11 @@ func (o Owner) matches(text string) bool {
 	return text == o.String() || text == o.Cluster || text == o.Account
 }
 
-// errOwnerChanged ends a chain.
+// errOwnerChanged ends a chain of backups, because it must not mix the data of two owners.
 var errOwnerChanged = errors.New("the server now belongs to another cluster or account, or has lost its data")
 
-// adopt gives each backup without an owner that of the first later backup that has adopted it.
+// adopt sets the owner of each backup that has none to the owner of the first later backup that has adopted it; see
+// head.Adopts.
 func (c *catalog) adopt() {
 	for i, h := range c.heads {
 		if h.Owner != (Owner{}) {
@@ -46,13 +47,14 @@ func (c *catalog) adopt() {
 	}
 }
 
-// of returns the part of the catalog that belongs to one owner. Damaged backups may belong to any.
+// of returns the part of the catalog that belongs to one owner. It includes all damaged backups, whose owner is
+// unknown.
 func (c *catalog) of(owner Owner) *catalog {
 	return &catalog{heads: slices.DeleteFunc(slices.Clone(c.heads), func(h *head) bool { return h.Owner != owner }), damaged: c.damaged}
 }
 
-// identify records in w's head who owns the new backup. Release 0.3 and earlier neither report nor record an owner. A
-// backup that they wrote belongs to the surveyed account if the two have a stream in common.
+// identify records the owner of the new backup in w's head. Releases up to 0.3 neither report nor record an owner. A
+// backup that they wrote is adopted by the surveyed account if the two have a stream in common.
 func (w *writer) identify(ctx context.Context, c *catalog, v *survey) error {
 	h, heads := w.head, c.committed()
 	h.Owner, w.alone = v.owner, len(heads) == 0
@@ -72,7 +74,7 @@ func (w *writer) identify(ctx context.Context, c *catalog, v *survey) error {
 			h.Adopts = heads[0].ID
 		}
 	}
-	for _, other := range c.of(h.Owner).heads { // Carry it forward, so that it survives a prune.
+	for _, other := range c.of(h.Owner).heads { // Copy Adopts forward, so that it survives a prune.
 		h.Adopts = max(h.Adopts, other.Adopts)
 	}
 	for _, other := range c.heads {
@@ -83,7 +85,7 @@ func (w *writer) identify(ctx context.Context, c *catalog, v *survey) error {
 	return nil
 }
 
-// shares reports whether one of the surveyed streams is in the timeline, and not merely a stream of the same name.
+// shares reports whether the timeline has one of the surveyed streams, with the same name and creation time.
 func (t *timeline) shares(v *survey) bool {
 	for name, segments := range t.segments {
 		if created, ok := v.created[name]; ok && created.Equal(segments[len(segments)-1].Created) {
@@ -93,8 +95,8 @@ func (t *timeline) shares(v *survey) bool {
 	return false
 }
 
-// owns reports whether v describes the account that w backs up. If the server reports no owner, at least one of the
-// streams must have survived.
+// owns reports whether v describes the account that w backs up. If the server reports no owner, it checks that at least
+// one of the backed-up streams still exists.
 func (w *writer) owns(v *survey) bool {
 	if v.owner != (Owner{}) {
 		return v.owner == w.head.Owner
@@ -119,8 +121,8 @@ func (w *writer) confirmOwner(ctx context.Context) error {
 	}
 }
 
-// chooseOwner returns the catalog of the one owner whose backups can serve a restore. Among the accounts of one
-// cluster it takes that of the connection. It never picks among clusters.
+// chooseOwner returns the catalog of the owner to restore from. If several accounts of one cluster qualify, it chooses
+// the connection's account. If several clusters qualify, it returns an error.
 func (s *Store) chooseOwner(c *catalog, o *RestoreOptions) (*catalog, error) {
 	var all, able []Owner
 	for _, h := range c.committed() {
@@ -157,7 +159,7 @@ func (s *Store) chooseOwner(c *catalog, o *RestoreOptions) (*catalog, error) {
 		Err: fmt.Errorf("restored nothing, because %s has backups of several clusters or accounts; choose one", s.Target)}
 }
 
-// mayUse reports whether a backup could contribute to the restore.
+// mayUse reports whether a backup matches the restore's streams, backup ID and time.
 func (o *RestoreOptions) mayUse(h *head) bool {
 	named := len(o.Streams) == 0 || slices.ContainsFunc(o.Streams, func(name string) bool {
 		_, ok := h.Streams[name]
@@ -166,7 +168,7 @@ func (o *RestoreOptions) mayUse(h *head) bool {
 	return named && (o.Backup == "" || o.Backup == h.ID) && (o.To.IsZero() || !h.From.After(o.To))
 }
 
-// describe returns a line for each owner, from which an operator can recognize it.
+// describe returns a line for each owner, with the times and streams by which an operator can recognize it.
 func (c *catalog) describe(owners []Owner) (lines []string) {
 	for _, owner := range owners {
 		heads := c.of(owner).committed()

@@ -32,7 +32,7 @@ func forEach(n, workers int, fn func(i int)) {
 	group.Wait()
 }
 
-// forEachUntil is forEach that stops at the first error and returns it.
+// forEachUntil is like forEach, but stops at the first error and returns it.
 func forEachUntil(ctx context.Context, n, workers int, fn func(ctx context.Context, i int) error) error {
 	ctx, abort := context.WithCancelCause(ctx)
 	defer abort(nil)

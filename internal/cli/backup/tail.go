@@ -26,7 +26,8 @@ const (
 	tailBytes   = 256 << 10
 	bufferBytes = 48 << 20
 
-	// tailEventsMax bounds the removals, and the erased revisions, that a tail holds. Dropping one leads to a full copy.
+	// tailEventsMax bounds the removals, and the erased revisions, that a tail buffers. An overflow leads to a new full
+	// copy.
 	tailEventsMax = 1 << 16
 
 	tailHeartbeat = 5 * time.Second
@@ -159,15 +160,15 @@ func (t *tail) full() bool {
 	return t.mu.bytes >= tailBytes && t.buffered.Load() >= bufferBytes
 }
 
-// change is what became of the next revision.
+// change is the next revision of a stream: a message, or the information that it was erased.
 type change struct {
 	message *storage.Message // nil if only its erasure is known; without a value if erased is set
 	erased  *erased          // nil if the message was delivered
 }
 
-// next waits for a revision that is known to have been written, and that follows the previous one. It fails with
-// errSkipped if the server neither delivers the revision nor reports it as erased. After any error, the tail must not be
-// used again.
+// next waits for revision seq, which must already have been written and must directly follow the previous call's. It
+// returns errSkipped if the server neither delivers the revision nor reports it as erased. After any error, the tail
+// must not be used again.
 func (t *tail) next(ctx context.Context, seq uint64, needsSubject bool) (c change, err error) {
 	err = t.await(ctx, func() bool {
 		if q := t.mu.queue; len(q) > 0 && q[0].Seq == seq {
@@ -208,13 +209,13 @@ func (t *tail) takeRemoval(due func(*api.Removal) bool) *api.Removal {
 	return &r
 }
 
-// awaitRemoval waits until takeRemoval has a removal that directly follows revision seq. It fails like next.
+// awaitRemoval waits until the removal that directly follows revision seq has arrived. Its errors are those of next.
 func (t *tail) awaitRemoval(ctx context.Context, seq uint64) error {
 	return t.await(ctx, func() bool { return len(t.mu.removals) > 0 && t.mu.removals[0].After <= seq })
 }
 
-// await waits until found, which runs with t.mu held, returns true. What it looks for must precede any queued message
-// that it leaves in place, so such a message means that the server has skipped it.
+// await waits until found returns true. found runs with t.mu held. The server sends in order, so if found fails
+// although a message is queued, the server has skipped the awaited item, and await returns errSkipped.
 func (t *tail) await(ctx context.Context, found func() bool) error {
 	for silences := 0; ; {
 		t.mu.Lock()

@@ -13,11 +13,11 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// This file is the failover policy of the commands that run until they are stopped. They start with Persist, renew with
-// Attempts, and watch with natskv.Bucket.Follow. All three leave an unhelpful server through natskv.Failover.
+// This file has the failover policy of long-running commands. They start with Persist, renew with Attempts, and watch
+// with natskv.Bucket.Follow. All three use natskv.Failover to switch away from a server that cannot serve them.
 
-// Persist calls fn until it returns something other than an error of a failover, and moves to another server after each
-// such error. It gives up at a deadline, unless that is zero. action completes "cannot ..." in the notice of a retry.
+// Persist retries fn while it fails with an error that a failover can cause, and switches servers between attempts. It
+// gives up at the time until, unless that is zero. action completes "cannot ..." in the message about the first retry.
 func (c Client) Persist(ctx context.Context, action string, until time.Time, notify func(string), fn func() error) error {
 	const pauseMin, pauseMax = 100 * time.Millisecond, time.Second
 	for pause := pauseMin; ; pause = min(2*pause, pauseMax) {
@@ -37,7 +37,7 @@ func (c Client) Persist(ctx context.Context, action string, until time.Time, not
 	}
 }
 
-// OpenPatiently opens a bucket with Persist.
+// OpenPatiently opens a bucket, and retries during a failover; see Persist.
 func (c Client) OpenPatiently(ctx context.Context, bucket string, notify func(string)) (b *natskv.Bucket, err error) {
 	err = c.Persist(ctx, "open bucket "+bucket, time.Time{}, notify, func() error {
 		b, err = natskv.Open(ctx, c.JS, bucket)
@@ -54,7 +54,8 @@ func (c Client) inFailover(err error) bool {
 		errors.Is(err, context.DeadlineExceeded) && cli.ExitCode(c.Explain(err)) != cli.ExitAuth
 }
 
-// Attempts sends the requests of a client that must reach a bucket's leader within a TTL. It belongs to one goroutine.
+// Attempts sends the requests of a client that must reach a bucket's leader within a TTL. It is not safe for concurrent
+// use.
 type Attempts struct {
 	conn              *nats.Conn
 	timeout, patience time.Duration

@@ -80,7 +80,7 @@ func (c Client) RenewLease(ctx context.Context, bucket, id string) (api.LeaseInf
 	return reply.LeaseInfo, err
 }
 
-// RenewLeasePatiently is RenewLease with Persist.
+// RenewLeasePatiently is like RenewLease, but retries during a failover; see Persist.
 func (c Client) RenewLeasePatiently(ctx context.Context, bucket, id string, notify func(string)) (api.LeaseInfo, error) {
 	var reply api.LeaseResponse
 	err := c.Persist(ctx, "renew lease "+id, time.Time{}, notify, func() error { return c.LeaseRequest(ctx, "RENEW", bucket, id, nil, &reply) })

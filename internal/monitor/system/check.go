@@ -74,9 +74,9 @@ func (s *Service) serveChecks(a *broker.Account) {
 	}))
 }
 
-// runChecks answers all waiting checks from one survey, which starts after they have arrived. It has its own goroutine
-// because the worker must answer the survey. It then pauses for as long as the survey took, because any account may
-// ask, and a survey is work for every server.
+// runChecks answers all waiting checks from one survey, which starts after they have arrived. It has its own goroutine,
+// because the service's worker must be free to answer the survey. After each survey it pauses for as long as the survey
+// took, because any account may ask, and a survey costs work on every server.
 func (s *Service) runChecks() {
 	for {
 		select {
