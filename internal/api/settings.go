@@ -53,6 +53,30 @@ func (c *StreamConfig) Inherit(old *StreamConfig, named Named) {
 	}
 }
 
+// Settings is the part of a configuration that an update can inherit.
+type Settings struct {
+	Metadata  map[string]string `json:"metadata,omitempty"`
+	MarkerTTL time.Duration     `json:"marker_ttl,omitempty"`
+	MsgTTL    bool              `json:"msg_ttl,omitempty"`
+	Atomic    bool              `json:"atomic,omitempty"`
+}
+
+// Settings returns the settings of a configuration, which may be nil. They include the server's own "cleat." keys. The
+// meta group compares them, so a change of what they include needs a new cluster format.
+func (c *StreamConfig) Settings() *Settings {
+	if c == nil {
+		return new(Settings)
+	}
+	metadata := maps.Clone(c.Metadata)
+	maps.DeleteFunc(metadata, func(key, _ string) bool { return !strings.HasPrefix(key, settingPrefix) })
+	return &Settings{metadata, c.SubjectDeleteMarkerTTL, c.AllowMsgTTL, c.AllowAtomicPublish}
+}
+
+// Equal reports whether two sets of settings are the same.
+func (s *Settings) Equal(o *Settings) bool {
+	return maps.Equal(s.Metadata, o.Metadata) && s.MarkerTTL == o.MarkerTTL && s.MsgTTL == o.MsgTTL && s.Atomic == o.Atomic
+}
+
 // InheritSticky is Inherit for a sender that has read the configuration, and so removes settings by omitting them. Three
 // are inherited even then, because the `kv edit --metadata` of earlier releases omits them without meaning to.
 func (c *StreamConfig) InheritSticky(old *StreamConfig) {

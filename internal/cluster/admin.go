@@ -42,6 +42,12 @@ func (c *Cluster) CreateStream(account string, cfg *api.StreamConfig, l meta.Lim
 
 // UpdateStream replaces a stream's configuration; otherwise as CreateStream.
 func (c *Cluster) UpdateStream(account string, cfg *api.StreamConfig, l meta.Limits, done func(*Stream, error)) {
+	c.UpdateStreamIf(account, cfg, nil, l, done)
+}
+
+// UpdateStreamIf is UpdateStream for a configuration that has inherited the expected settings. It fails with
+// meta.ErrSettingsChanged if the stream no longer has them. Before meta.FormatSettings, it ignores the condition.
+func (c *Cluster) UpdateStreamIf(account string, cfg *api.StreamConfig, expected *api.Settings, l meta.Limits, done func(*Stream, error)) {
 	if cfg.Replicas > 1 && !c.Clustered() {
 		done(nil, api.ErrReplicasNotSupported)
 		return
@@ -60,6 +66,9 @@ func (c *Cluster) UpdateStream(account string, cfg *api.StreamConfig, l meta.Lim
 		}
 		u.Keep = s.leaderMember()
 		c.placer.Rearrange(u, a, full.ids())
+	}
+	if c.Understands(meta.FormatSettings) {
+		u.Expected = expected
 	}
 	command := meta.Encode(meta.KindUpdateStream, u)
 	c.change(account, command, func(s *Stream, _ *meta.Result, err error) {

@@ -68,6 +68,8 @@ type call struct {
 	telling bool   // the reply is to tell which stream it is about, see consumerCall.identify
 	refused bool   // the reply is a refusal
 
+	conflicts int // how often an update has been repeated
+
 	request authz.Request // the authorized request; a forwarded call has only its Restriction
 }
 

@@ -45,7 +45,7 @@ func (c streamCall) create() { c.tryCreate(true) }
 // after a conflict, so mayRepeat permits a second attempt.
 func (c streamCall) tryCreate(mayRepeat bool) {
 	old := c.currentConfig(c.name())
-	cfg, ok := c.config(new(api.StreamConfigRequest))
+	cfg, ok := c.config(old, new(api.StreamConfigRequest))
 	if !ok {
 		return
 	}
@@ -88,18 +88,31 @@ func (c streamCall) exists(cs *cluster.Stream) {
 
 // update replaces the configuration of a stream. What the request keeps, which permissions it needs and how much space
 // it adds all depend on the current configuration, so this server first catches up with the meta group.
-func (c streamCall) update() { c.readMeta(func(*meta.Machine) { c.updateCurrent() }) }
+func (c streamCall) update() {
+	c.readMeta(func(*meta.Machine) {
+		old := c.currentConfig(c.name())
+		if cfg, ok := c.config(old, new(api.StreamConfigRequest)); ok {
+			c.replace(old, cfg)
+		}
+	})
+}
 
-func (c streamCall) updateCurrent() {
-	old := c.currentConfig(c.name())
-	cfg, ok := c.config(new(api.StreamConfigRequest))
-	if !ok {
-		return
-	}
+// conflictsMax is how often an update is repeated because other updates have changed the settings.
+const conflictsMax = 100
+
+// replace proposes a configuration that was derived from old. If another update changes the settings first, the request
+// is handled again, so that it inherits them.
+func (c streamCall) replace(old, cfg *api.StreamConfig) {
 	propose := func(release func()) {
-		c.svc.cluster.UpdateStream(c.account.broker.Name(), cfg, c.streamLimits(cfg), func(cs *cluster.Stream, err error) {
-			if err == nil || cluster.Refusal(err) != nil { // Otherwise the update may still be applied.
+		c.svc.cluster.UpdateStreamIf(c.account.broker.Name(), cfg, old.Settings(), c.streamLimits(cfg), func(cs *cluster.Stream, err error) {
+			refused := cluster.Refusal(err)
+			if err == nil || refused != nil { // Otherwise the update may still be applied.
 				release()
+			}
+			if refused != nil && *refused == *meta.ErrSettingsChanged && c.conflicts < conflictsMax {
+				c.conflicts++
+				c.later(func() { c.handler()(c.call) })
+				return
 			}
 			if err == nil {
 				c.logRemovedSettings(old, cfg)
@@ -113,10 +126,10 @@ func (c streamCall) updateCurrent() {
 	})
 }
 
-// config decodes a create or update request into req and returns its completed configuration. It answers an invalid
-// request.
-func (c streamCall) config(req *api.StreamConfigRequest) (*api.StreamConfig, bool) {
-	old, update := c.currentConfig(c.name()), c.tokens[1] == "UPDATE"
+// config decodes a create or update request into req and returns its configuration, completed from old, which is nil if
+// the stream does not exist. It answers an invalid request.
+func (c streamCall) config(old *api.StreamConfig, req *api.StreamConfigRequest) (*api.StreamConfig, bool) {
+	update := c.tokens[1] == "UPDATE"
 	if len(c.body) > 0 && !c.decode(req) {
 		return nil, false
 	}

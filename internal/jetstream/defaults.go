@@ -26,8 +26,8 @@ type Defaults struct {
 
 // complete adds the server-wide defaults to the configuration of a new stream. For an existing stream it adds that
 // stream's values of the same settings.
-func (c streamCall) complete(cfg *api.StreamConfig) {
-	d, old := c.svc.opts.Defaults, c.currentConfig(cfg.Name)
+func (c streamCall) complete(cfg, old *api.StreamConfig) {
+	d := c.svc.opts.Defaults
 	// A stream that is older than the minimum keeps its count until a request changes it.
 	if c.svc.opts.Clustered && (old == nil || cfg.Replicas != old.Replicas) {
 		cfg.Replicas = max(cfg.Replicas, d.MinReplicas)

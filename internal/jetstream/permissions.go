@@ -50,14 +50,14 @@ func (c streamCall) declare() {
 		case cs == nil:
 			c.refuse(api.ErrUnavailable)
 		default:
-			switch cfg, ok := c.config(new(api.StreamConfigRequest)); {
+			switch cfg, ok := c.config(old, new(api.StreamConfigRequest)); {
 			case !ok:
 			case api.ConfigEqual(old, cfg):
 				c.exists(cs)
 			case c.tokens[1] == "CREATE":
 				c.refuse(api.ErrStreamNameExists) // Programs open the existing bucket then.
 			case !c.request.ReadOnly && api.ConfigEqual(withTransactions(*old), cfg):
-				c.updateCurrent()
+				c.replace(old, cfg)
 			default:
 				c.refuse(api.ErrKeysDenied.With("the user may not change the configuration of bucket " + bucket))
 			}

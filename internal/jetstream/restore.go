@@ -64,7 +64,7 @@ func (c *call) streamRestore() {
 		return
 	}
 	delete(cfg.Metadata, api.MetadataRestoring)
-	streamCall{c}.complete(&cfg)
+	streamCall{c}.complete(&cfg, streamCall{c}.currentConfig(cfg.Name))
 	cfg.KeepUnstamped(&req.Config)
 	id, ok := c.svc.backups.begin(c.tenant())
 	if !ok {

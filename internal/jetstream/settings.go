@@ -35,7 +35,7 @@ func (c streamCall) resolveConfig(req *api.StreamConfigRequest, old *api.StreamC
 	if old == nil && !update {
 		c.applyBucketDefaults(&cfg)
 	}
-	c.complete(&cfg)
+	c.complete(&cfg, old)
 	cfg.DropEmptySettings(old)
 	return cfg, nil
 }

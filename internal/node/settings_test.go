@@ -1,8 +1,10 @@
 package node
 
 import (
+	"fmt"
 	"maps"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -76,6 +78,39 @@ func TestProgramsInheritTheOperatorsSettings(t *testing.T) {
 		cfg.Metadata[api.MetadataRestoring] = "parts"
 		if _, err := js.UpdateStream(ctx, cfg); err == nil {
 			t.Error("a client marked a bucket as restoring")
+		}
+	})
+}
+
+// An update that is in flight during an operator's edit inherits from that edit, and so cannot undo it.
+func TestConcurrentUpdateKeepsAnEdit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, ctx := startThree(t, 1, 2, 3), t.Context()
+		c.createWithKey(1, jetstream.KeyValueConfig{Bucket: "b"})
+		var clients []jetstream.JetStream
+		for i := range 6 {
+			_, js := c.connect(i%3 + 1)
+			clients = append(clients, js)
+		}
+		for round, retain := range []string{"1h", "2h", "", "3h", "", "4h"} {
+			var updates sync.WaitGroup
+			for i, js := range clients {
+				updates.Go(func() {
+					cfg := jetstream.KeyValueConfig{Bucket: "b", Description: fmt.Sprint(i % 2)}
+					if i == round {
+						cfg.Metadata = map[string]string{api.MetadataRetain: retain}
+					}
+					if _, err := js.UpdateKeyValue(ctx, cfg); err != nil {
+						t.Error(err)
+					}
+				})
+			}
+			updates.Wait()
+			want := map[string]string{api.MetadataRetain: retain}
+			if retain == "" {
+				want = nil
+			}
+			wantSettings(t, clients[0], "b", want)
 		}
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/nats-io/nuid"
 
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
 )
@@ -104,7 +105,8 @@ func (c Client) allowTransactions(ctx context.Context, bucket string) (origin st
 	if cfg.AllowAtomicPublish {
 		return "", nil
 	}
-	cfg.AllowAtomicPublish = true
+	// Without the server's metadata, the update keeps a setting that was added since the configuration was read.
+	cfg.AllowAtomicPublish, cfg.Metadata = true, api.WithoutServerMetadata(cfg.Metadata)
 	_, err = c.JS.UpdateStream(ctx, cfg)
 	if err = c.Explain(err); cli.ExitCode(err) == cli.ExitAuth {
 		return "", &cli.Error{Code: cli.ExitAuth, Err: fmt.Errorf("bucket %s does not have transactions enabled, and you lack the permission to enable them: %w", bucket, err),

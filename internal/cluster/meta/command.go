@@ -60,7 +60,15 @@ type UpdateStream struct {
 	// Leave are the raft ids of the replicas for which a changed placement has no place where they are. Others
 	// on Servers replace them.
 	Leave []uint64 `json:"leave,omitempty"`
+
+	// Expected, if set, are the settings from which Config has inherited. If the stream has others by now, the update is
+	// refused with ErrSettingsChanged. It needs FormatSettings.
+	Expected *api.Settings `json:"expected,omitempty"`
 }
+
+// ErrSettingsChanged refuses an update that would undo a concurrent one. Compare its value, because errors.Is matches
+// every error with its code.
+var ErrSettingsChanged = api.ErrStreamUpdate.With("the stream's settings were changed concurrently; try again")
 
 // DeleteStream removes a stream. Group, if not zero, must be the one that exists.
 type DeleteStream struct {

@@ -63,6 +63,8 @@ const (
 
 	FormatGrants = 11 // servers enforce grants by bucket and key
 
+	FormatSettings = 11 // an update can be conditional on the stream's settings; see UpdateStream.Expected
+
 	FormatRestore = 11 // promoting a mirror advances the bucket's revision; see stream.Configure
 )
 
@@ -90,6 +92,7 @@ var Protections = []Protection{
 	{FormatReadLeases, "read leases, which buckets cannot enable yet"},
 	{FormatLeaseScopes, "permission checks on leases that are atomic with the change, and the writer of a revocation"},
 	{FormatBareMembers, "rollback of values that are close to the size limit, which is refused until then"},
+	{FormatSettings, "bucket settings that a concurrent update cannot undo"},
 	{FormatRestore, "fencing tokens that keep increasing when a mirror is promoted"},
 }
 

@@ -48,6 +48,9 @@ func (m *Machine) update(tx storage.Tx, c *UpdateStream) *Result {
 	if api.ConfigEqual(&old.Config, &c.Config) {
 		return &Result{Stream: old}
 	}
+	if c.Expected != nil && !c.Expected.Equal(old.Config.Settings()) {
+		return &Result{Err: ErrSettingsChanged}
+	}
 	if err := api.CheckUpdate(&old.Config, &c.Config); err != nil {
 		return &Result{Err: err}
 	}
