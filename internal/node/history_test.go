@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -18,13 +19,23 @@ import (
 // A watcher that resumes on a recreated bucket gets the current values, or a refusal if resumes are strict.
 func TestResumeOnRecreatedBucket(t *testing.T) {
 	for _, test := range []struct {
-		name           string
-		seen           uint64
-		watching, want bool // it watched when the bucket was deleted; the server can tell
+		name    string
+		old     int    // keys in the deleted bucket
+		watched string // the filter of a watch that was open at the deletion
+		stopped bool   // that watch has been stopped since
+		renewed bool   // and the client has watched the new bucket
+		seen    uint64
+		want    bool // the server can tell
 	}{
-		{"beyond the end", 4, false, true},
-		{"same connection", 2, true, true},
-		{"same history", 2, false, false},
+		{name: "beyond the end", old: 4, seen: 4, want: true},
+		{name: "same connection", old: 2, watched: ">", seen: 2, want: true},
+		{name: "unsubscribed before the resume", old: 2, watched: ">", stopped: true, seen: 2, want: true},
+		{name: "same history", old: 2, seen: 2},
+		{name: "stopped at a later revision", old: 3, watched: ">", stopped: true, seen: 2},
+		{name: "stopped at an earlier revision", old: 1, watched: ">", stopped: true, seen: 2},
+		{name: "another filter", old: 2, watched: "k2", seen: 2},
+		{name: "stopped and watched again", old: 2, watched: ">", stopped: true, renewed: true, seen: 2},
+		{name: "watched beside the orphan", old: 2, watched: ">", renewed: true, seen: 2, want: true},
 	} {
 		for _, resume := range []string{"", api.ResumeStrict} {
 			t.Run(test.name+" "+resume, func(t *testing.T) {
@@ -44,14 +55,24 @@ func TestResumeOnRecreatedBucket(t *testing.T) {
 						c.check(err)
 						return b
 					}
-					if old := create(int(test.seen)); test.watching {
-						w, err := old.Watch(t.Context(), natskv.WatchOptions{Filter: ">"})
+					stop := func() {}
+					if old := create(test.old); test.watched != "" {
+						w, err := old.Watch(t.Context(), natskv.WatchOptions{Filter: test.watched})
 						c.check(err)
-						defer w.Stop()
+						stop = sync.OnceFunc(w.Stop)
 					}
+					defer stop()
+					synctest.Wait()
 					c.check(js.DeleteKeyValue(t.Context(), "B"))
+					if test.stopped {
+						stop()
+					}
+					b := create(3)
+					if test.renewed {
+						c.check(b.Scan(t.Context(), natskv.WatchOptions{Filter: ">"}, func(*natskv.Entry) {}))
+					}
 					var got []string
-					err := create(3).Scan(t.Context(), natskv.WatchOptions{Filter: ">", From: test.seen + 1}, func(e *natskv.Entry) { got = append(got, e.Key) })
+					err := b.Scan(t.Context(), natskv.WatchOptions{Filter: ">", From: test.seen + 1}, func(e *natskv.Entry) { got = append(got, e.Key) })
 					want := []string{"k3"}
 					if test.want {
 						want = []string{"k1", "k2", "k3"}

@@ -48,6 +48,8 @@ type Consumer struct {
 	tracked     int   // messages included in set.tracking; guarded by mu
 	throttled   bool  // it is listed in Service.throttled; guarded by mu
 
+	takenOver bool // it continues a watcher whose server was lost; guarded by mu
+
 	view *heldView // nil unless its frozen view is charged to the account; guarded by mu
 
 	// The remaining fields belong to the worker that runs the consumer.

@@ -2,7 +2,7 @@ package delivery
 
 import (
 	"fmt"
-	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -27,14 +27,17 @@ func (s *Set) CheckHistory(source *stream.Stream, by *broker.Client, cfg *api.Co
 	if !FailsOver(cfg) || !consumer.IsWatcher(cfg) || !s.issuesRevisions() {
 		return nil
 	}
-	// The orphan record is dropped when the watcher starts over. In a strict bucket it stays until the client starts a
-	// new watch, because some clients retry a refused resume.
-	resumes, strict := cfg.DeliverPolicy == api.DeliverByStartSequence && cfg.OptStartSeq > 1, s.group.Config().StrictResume()
-	foreign := s.svc.orphans.has(orphanKey{by, s.group.Account(), s.group.Name()}, resumes != strict)
-	if !resumes {
+	key, filters := orphanKey{by, s.group.Account(), s.group.Name()}, consumer.Filters(cfg)
+	if cfg.DeliverPolicy != api.DeliverByStartSequence || cfg.OptStartSeq <= 1 {
+		// The new watch replaces those that the client has stopped.
+		s.svc.orphans.forget(key, func(o *orphan) bool {
+			return slices.Equal(o.filters, filters) && !slices.Contains(s.account.ClientsAt(o.address), by)
+		})
 		return nil
 	}
-	seen := cfg.OptStartSeq - 1
+	// In a strict bucket the watcher stays orphaned, because some clients retry a refused resume.
+	seen, strict := cfg.OptStartSeq-1, s.group.Config().StrictResume()
+	foreign := s.svc.orphans.resumedBy(key, filters, seen, !strict)
 	if err := source.View(func(r storage.Reader) { foreign = foreign || stream.Foreign(r, seen) }); err != nil {
 		return api.ErrUnavailable
 	}
@@ -77,11 +80,14 @@ func (s *Set) planOver(r storage.Reader, log *changelog.Log, w *watcherState) co
 	return spec
 }
 
-// orphans counts, per connection, the push watchers whose bucket was deleted. Their clients are not notified. They
+// orphans records, per connection, the push watchers whose bucket was deleted. Their clients are not notified. They
 // notice the missing heartbeats and resume, possibly on a new bucket whose revision is already higher than theirs.
+//
+// Clients unsubscribe before they resume, just as when they stop a watcher. So an orphan's resume is recognized by its
+// filters and its position.
 type orphans struct {
 	mu  sync.Mutex
-	all map[orphanKey]orphanCount
+	all map[orphanKey][]*orphan
 }
 
 type orphanKey struct {
@@ -89,42 +95,76 @@ type orphanKey struct {
 	account, stream string
 }
 
-type orphanCount struct {
-	watchers int
-	since    time.Time
+type orphan struct {
+	address          string
+	filters          []string
+	seenMin, seenMax uint64 // bounds of the last revision that the client has received
+	since            time.Time
 }
 
 // noteOrphans records the watchers of a bucket that was deleted.
 func (s *Set) noteOrphans(consumers []*Consumer) {
-	var clients []*broker.Client
+	now := time.Now()
+	s.svc.orphans.expire(now)
 	for _, c := range consumers {
-		if w := stateOf(c); w != nil && c.pushWatcher && FailsOver(&w[0].Config) && s.issuesRevisions() {
-			clients = append(clients, s.account.ClientsAt(w[0].clientAddress())...)
+		w := stateOf(c)
+		if w == nil || !c.pushWatcher || !FailsOver(&w[0].Config) || !s.issuesRevisions() {
+			continue
 		}
-	}
-	o, now := &s.svc.orphans, time.Now()
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	maps.DeleteFunc(o.all, func(_ orphanKey, n orphanCount) bool { return now.Sub(n.since) > forgetAfter })
-	for _, c := range clients {
-		if o.all == nil {
-			o.all = make(map[orphanKey]orphanCount)
+		o := &orphan{address: w[0].clientAddress(), filters: consumer.Filters(&w[0].Config), seenMax: w[0].Delivered.Stream, since: now}
+		c.locked(func() {
+			if !c.takenOver { // Otherwise the last delivery may have been another server's.
+				o.seenMin = c.machine.LastDelivered()
+				o.seenMax = o.seenMin
+			}
+		})
+		for _, client := range s.account.ClientsAt(o.address) {
+			s.svc.orphans.add(orphanKey{client, s.group.Account(), s.group.Name()}, o)
 		}
-		k := orphanKey{c, s.group.Account(), s.group.Name()}
-		o.all[k] = orphanCount{o.all[k].watchers + 1, now}
 	}
 }
 
-// has reports whether a client has an orphaned watcher of a bucket. If forget is set, it also removes one from the
-// count.
-func (o *orphans) has(k orphanKey, forget bool) bool {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	n, ok := o.all[k]
-	if forget && n.watchers > 1 {
-		o.all[k] = orphanCount{n.watchers - 1, n.since}
-	} else if forget {
-		delete(o.all, k)
+func (r *orphans) add(k orphanKey, o *orphan) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.all == nil {
+		r.all = make(map[orphanKey][]*orphan)
 	}
-	return ok && time.Since(n.since) <= forgetAfter
+	r.all[k] = append(r.all[k], o)
+}
+
+// expire drops the orphans that are older than forgetAfter.
+func (r *orphans) expire(now time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for k := range r.all { // order: each is independent
+		r.forgetLocked(k, func(o *orphan) bool { return now.Sub(o.since) > forgetAfter })
+	}
+}
+
+// resumedBy reports whether a resume after the revision seen is that of an orphan, and optionally forgets that orphan.
+func (r *orphans) resumedBy(k orphanKey, filters []string, seen uint64, forget bool) (found bool) {
+	r.forget(k, func(o *orphan) bool {
+		if found || seen < o.seenMin || seen > o.seenMax || time.Since(o.since) > forgetAfter || !slices.Equal(o.filters, filters) {
+			return false
+		}
+		found = true
+		return forget
+	})
+	return found
+}
+
+// forget drops those of a connection's orphans for which drop returns true.
+func (r *orphans) forget(k orphanKey, drop func(*orphan) bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.forgetLocked(k, drop)
+}
+
+func (r *orphans) forgetLocked(k orphanKey, drop func(*orphan) bool) {
+	if rest := slices.DeleteFunc(r.all[k], drop); len(rest) > 0 {
+		r.all[k] = rest
+	} else {
+		delete(r.all, k)
+	}
 }

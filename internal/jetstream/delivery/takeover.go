@@ -47,6 +47,7 @@ func (s *Set) takeOver(source *stream.Stream, w *watcherState) {
 	if c == nil {
 		return
 	}
+	c.locked(func() { c.takenOver = true })
 	if w.Pull != nil {
 		c.resumePulls(w.Pull)
 	} else {

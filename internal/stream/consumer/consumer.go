@@ -146,6 +146,10 @@ func (c *Consumer) Progress() (Start, Mark) {
 // Delivered reports whether a message has been delivered, or was passed.
 func (c *Consumer) Delivered(seq uint64) bool { return seq <= c.acks.Delivered().Stream }
 
+// LastDelivered returns the sequence of the last message that a watcher has delivered, or the one before its start. Unlike
+// Progress, it does not count the messages that the filters have passed over.
+func (c *Consumer) LastDelivered() uint64 { return c.acks.Delivered().Stream }
+
 func (c *Consumer) Filters() []string { return c.source.cursor.filters }
 func (c *Consumer) IsPull() bool      { return c.cfg.DeliverSubject == "" }
 func (c *Consumer) Pending() uint64   { return c.source.pending() }
@@ -372,6 +376,10 @@ func (c *Consumer) Deadline() int64 {
 	return d
 }
 
+// pullGrace extends the inactive threshold of a pull consumer, because the client counts it from the confirmation of its
+// last request, which waits for a commit. nats-server adds between 100 ms and a second.
+const pullGrace = 250 * time.Millisecond
+
 // Expired reports whether nobody has used the consumer for so long that it is to be deleted.
 func (c *Consumer) Expired(now int64) bool {
 	at := c.expiry()
@@ -383,7 +391,7 @@ func (c *Consumer) expiry() int64 {
 		return 0
 	}
 	if c.IsPull() {
-		return max(c.lastAsked, c.acks.lastDue()) + int64(c.cfg.InactiveThreshold) // A worker is active until its ack wait ends.
+		return max(c.lastAsked, c.acks.lastDue()) + int64(c.cfg.InactiveThreshold+pullGrace) // A worker is active until its ack wait ends.
 	}
 	return c.unbound + int64(c.cfg.InactiveThreshold)
 }
