@@ -149,6 +149,30 @@ func (x *grantsTrial) ask(request, body string) error {
 	return err
 }
 
+// snapshot receives a whole snapshot of the bucket.
+func (x *grantsTrial) snapshot() error {
+	sub, err := x.js.Conn().SubscribeSync(nats.NewInbox())
+	if err != nil {
+		return err
+	}
+	defer sub.Unsubscribe()
+	if err := x.ask("STREAM.SNAPSHOT."+x.stream(), fmt.Sprintf(`{"deliver_subject":%q}`, sub.Subject)); err != nil {
+		return err
+	}
+	for size := 0; ; {
+		m, err := sub.NextMsgWithContext(x)
+		if err != nil {
+			return err
+		}
+		if status := m.Header.Get("Status"); status == "204" && size > 0 {
+			return nil
+		} else if status != "" {
+			return fmt.Errorf("status %s after %d bytes", status, size)
+		}
+		size += len(m.Data)
+	}
+}
+
 // lists compares the keys that a request has listed with the model.
 func (x *grantsTrial) lists(got []string, err error) (bool, error) {
 	_, want := x.user.among(modelKeys, "read", x.bucket, x.filter)
@@ -342,10 +366,7 @@ var grantsRequests = map[string]func(x *grantsTrial) (permitted bool, err error)
 		return false, errors.New("permissions violation: " + x.bucket) // Only the success of a mirror is compared.
 	},
 	"snapshot": func(x *grantsTrial) (bool, error) {
-		if x.user.mayAll("read", x.bucket, ">") {
-			return true, nil // An unread snapshot would stay open.
-		}
-		return false, x.ask("STREAM.SNAPSHOT."+x.stream(), `{"deliver_subject":"_INBOX.snapshot"}`)
+		return x.user.mayAll("read", x.bucket, ">"), x.snapshot()
 	},
 	"declare": func(x *grantsTrial) (bool, error) {
 		return x.user.opens(x.bucket), errors.Join(x.ask("INFO", ""), x.ask("STREAM.CREATE."+x.stream(), string(x.config)), x.ask("STREAM.UPDATE."+x.stream(), string(x.config)))

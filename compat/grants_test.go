@@ -1,6 +1,8 @@
 package compat
 
 import (
+	"bytes"
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -12,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/klauspost/compress/s2"
 	"github.com/nats-io/jwt/v2"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -270,5 +273,53 @@ func TestSecurityQueueDenialUnderWildcard(t *testing.T) {
 		m, err := sub.NextMsg(wait)
 		must(t, err)
 		equal(t, "the first message of the group "+queue, m.Subject, first)
+	}
+}
+
+// A user with a grant backs up a bucket of another domain, in more chunks than the server sends without confirmation.
+func TestLeafNodesSnapshotWithGrants(t *testing.T) {
+	t.Parallel()
+	port := leafPort(t)
+	hub := leafServer(t, "hub", nil, fmt.Sprintf("listen: %q", port))
+	edge := leafServer(t, "edge", nil, fmt.Sprintf(`remotes: [{url: "nats-leaf://%s"}]`, port), grantedUsers)
+	value := make([]byte, 8<<10)
+	rand.Read(value)
+	_, err := openShop(t, connectJS(t, hub)).Put(t.Context(), "large", value)
+	must(t, err)
+	nc := edge.Connect(t, nats.UserInfo("whole", "pw"))
+	eventually(t, "the link is up", func() bool {
+		_, err := nc.Request("$JS.hub.API.STREAM.INFO.KV_shop", nil, time.Second)
+		return err == nil
+	})
+
+	// This user knows the inbox, and names it for a watcher of its own.
+	other, inbox := edge.Connect(t, nats.UserInfo("prefix", "pw")), nats.NewInbox()
+	overheard, err := other.SubscribeSync(inbox)
+	must(t, err)
+	_, err = other.Request("$JS.hub.API.CONSUMER.CREATE.KV_shop", fmt.Appendf(nil, `{"stream_name":"KV_shop","config":{"deliver_subject":%q,"ack_policy":"none"}}`, inbox), wait)
+	must(t, err)
+
+	sub, err := nc.SubscribeSync(inbox)
+	must(t, err)
+	_, err = nc.Request("$JS.hub.API.STREAM.SNAPSHOT.KV_shop", fmt.Appendf(nil, `{"deliver_subject":%q,"chunk_size":1024,"window_size":1024}`, inbox), wait)
+	must(t, err)
+	var archive bytes.Buffer
+	for {
+		m, err := sub.NextMsg(wait)
+		must(t, err)
+		if archive.Write(m.Data); len(m.Data) == 0 {
+			equal(t, "status", m.Header.Get("Status"), "204")
+			break
+		}
+		if m.Reply != "" {
+			must(t, m.Respond(nil))
+		}
+	}
+	if contents, err := io.ReadAll(s2.NewReader(&archive)); err != nil || !bytes.Contains(contents, value) {
+		t.Errorf("the archive of %d bytes lacks the value: %v", len(contents), err)
+	}
+	must(t, other.Flush())
+	if n, _, _ := overheard.Pending(); n > 1 { // It may see the final status.
+		t.Errorf("another user received %d chunks", n)
 	}
 }

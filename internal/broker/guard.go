@@ -23,8 +23,8 @@ type Verdict struct {
 	// error reply instead; if both are empty then, the client gets a permissions violation.
 	Header, Data []byte
 
-	// Deliveries is set if the message creates a consumer in another account or domain. It is the consumer's deliver
-	// subject, which the client must be allowed to receive because that server cannot address deliveries to the user.
+	// Deliveries is the deliver subject of a consumer or snapshot that the message starts in another account or domain.
+	// The client must be allowed to receive it, because that server cannot address deliveries to the user.
 	Deliveries string
 }
 

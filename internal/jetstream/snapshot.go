@@ -121,8 +121,8 @@ func (c *call) sendSnapshot(cs *cluster.Stream, m *stream.Stream, req *api.Strea
 	c.adviseBackup(cs.Name(), "SNAPSHOT_CREATE", "snapshot_create", &streamAdvisory{State: &state})
 	w.awaitSubscriber()
 	err := writeArchive(w, frozen, &state, consumers)
-	if err == nil {
-		err = w.finish()
+	if err == nil && len(w.buf) > 0 {
+		err = w.send(c.request.NameChunks) // As on nats-server, the last chunk needs no confirmation.
 	}
 	if err != nil && c.svc.backups.ctx.Err() == nil {
 		c.svc.log.Warn("Stream backup ended early", "account", cs.Account(), "stream", cs.Name(), "error", err)
@@ -257,15 +257,26 @@ func (w *chunks) Write(b []byte) (int, error) {
 	for len(w.buf)+len(b) >= w.chunk {
 		part := w.chunk - len(w.buf)
 		w.buf, b = append(w.buf, b[:part]...), b[part:]
-		if err := w.room(len(w.buf)); err != nil {
+		if err := w.send(true); err != nil {
 			return 0, err
 		}
-		w.index++
-		w.account.Publish(nil, w.to, fmt.Sprintf("%s%d.%d", w.ack, len(w.buf), w.index), nil, w.buf)
-		w.buf = w.buf[:0]
 	}
 	w.buf = append(w.buf, b...)
 	return n, nil
+}
+
+// send sends the buffer as one chunk, once the window has room for it.
+func (w *chunks) send(withReply bool) error {
+	if err := w.room(len(w.buf)); err != nil {
+		return err
+	}
+	var reply string
+	if w.index++; withReply {
+		reply = fmt.Sprintf("%s%d.%d", w.ack, len(w.buf), w.index)
+	}
+	w.account.Publish(nil, w.to, reply, nil, w.buf)
+	w.buf = w.buf[:0]
+	return nil
 }
 
 // awaitSubscriber gives the client a moment to subscribe. Some do so only after the reply, and have
@@ -311,18 +322,6 @@ func (w *chunks) reserve(n int) bool {
 	}
 	w.mu.unconfirmed += n
 	return true
-}
-
-// finish sends what is left, which nobody has to confirm.
-func (w *chunks) finish() error {
-	if len(w.buf) == 0 {
-		return nil
-	}
-	if err := w.room(len(w.buf)); err != nil {
-		return err
-	}
-	w.account.Publish(nil, w.to, "", nil, w.buf)
-	return nil
 }
 
 func (w *chunks) close() {

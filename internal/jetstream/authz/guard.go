@@ -52,11 +52,21 @@ func (g Guard) Admit(c *broker.Client, subj string, hdr, body []byte) (v broker.
 		}
 		return v
 	}
-	v = broker.Verdict{Decided: true, Header: r.Header, Data: r.Wrap(r.Body)}
-	if r.consumer != nil && (by.remote != "" || by.foreign() || by.in.Imported(subj)) {
+	switch {
+	case r.deliverTo == "" || by.remote == "" && !by.foreign() && !by.in.Imported(subj):
+	case r.consumer != nil:
 		v.Deliveries = r.deliverTo
+	case auth.IsInbox(r.deliverTo) && by.readsBucket(r.stream): // a snapshot
+		v.Deliveries, r.NameChunks = r.deliverTo, true
 	}
+	v.Decided, v.Header, v.Data = true, r.Header, r.Wrap(r.Body)
 	return v
+}
+
+// readsBucket reports whether the stream is a bucket whose keys the sender's grants all let it read.
+func (c *Sender) readsBucket(stream string) bool {
+	bucket, ok := kv.BucketName(stream)
+	return ok && c.grants != nil && c.keys(grant.Read, bucket).Covers(">")
 }
 
 // leavesSettings reports whether the request has checks on its body or keys that the handling server makes only if it
@@ -101,7 +111,9 @@ func (g Guard) Shows(c *broker.Client, m *broker.Msg, why broker.Interested) boo
 			!slices.ContainsFunc(events.Erased, func(e api.Erased) bool { return !by.watches(subject.Token(e.Subject, 2), e.Subject) })
 	case why == broker.ByAddress:
 		return true
-	case why == broker.ByConsumer: // a heartbeat or flow control request
+	case why != broker.BySubscription && strings.HasPrefix(m.Reply, "$JS.SNAPSHOT.ACK."): // a chunk; the stream follows
+		return by.readsBucket(subject.Token(m.Reply, 4))
+	case why == broker.ByConsumer: // a heartbeat, a flow control request or the end of a snapshot
 		_, isStatus := header.CutStatus(m.Header)
 		return isStatus && len(m.Data) == 0
 	case why == broker.ByRequest: // The user may have chosen another user's inbox as its reply subject, so hide JetStream's replies.

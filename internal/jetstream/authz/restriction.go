@@ -27,6 +27,10 @@ type Restriction struct {
 	Declare  bool               `json:"declare,omitempty"`   // the create or update must change nothing, except to enable transactions
 	ReadOnly bool               `json:"read_only,omitempty"` // with Declare: it may not enable them either
 
+	// NameChunks gives the last chunk of a snapshot a reply subject too. The user's own server lets a chunk pass only by the
+	// stream that this subject names.
+	NameChunks bool `json:"name_chunks,omitempty"`
+
 	Buckets     []grant.List `json:"buckets,omitempty"`      // a bucket is listed only if every list has a grant for it
 	OnlyBuckets bool         `json:"only_buckets,omitempty"` // streams that are not buckets are not listed
 }
@@ -38,7 +42,7 @@ const restrictionMark = "\x00cleat-restriction:"
 const restrictionBytesMax = 64 << 10
 
 func (x *Restriction) none() bool {
-	return x.Keys == nil && x.Owner == "" && !x.Declare && x.Buckets == nil && !x.OnlyBuckets
+	return x.Keys == nil && x.Owner == "" && !x.Declare && !x.NameChunks && x.Buckets == nil && !x.OnlyBuckets
 }
 
 // Wrap returns a request's body with the restriction appended.
