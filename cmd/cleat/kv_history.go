@@ -147,7 +147,7 @@ func (r *clientRun) revert(ctx context.Context, bucket, key string, revision uin
 		return err
 	}
 	if _, err := store.Update(ctx, key, old.Value(), latest); err != nil {
-		return err
+		return r.ExplainWrite(ctx, err, bucket, key)
 	}
 	return r.showHistory(ctx, b, key, false)
 }

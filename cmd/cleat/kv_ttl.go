@@ -35,7 +35,7 @@ func (r *clientRun) warnOfExtendedTTL(ctx context.Context, bucket string) {
 	if err != nil {
 		return // The write has succeeded, so the command must not fail.
 	}
-	if cfg := r.WriteConfig(ctx, b); cfg != nil && r.TTL < natskv.ShortestTTL(cfg) {
+	if cfg := b.WriteConfig(ctx); cfg != nil && r.TTL < natskv.ShortestTTL(cfg) {
 		r.warnOfShortestTTL(cfg, fmt.Sprintf("the TTL is %s, not %s", shortDuration(natskv.ShortestTTL(cfg)), shortDuration(r.TTL)))
 	}
 }

@@ -64,7 +64,7 @@ func (r *clientRun) write(ctx context.Context, bucket, key string, v *valueSourc
 	}
 	revision, err := store(kv, value)
 	if err != nil {
-		return kvclient.Explain(err, bucket, key)
+		return r.ExplainWrite(ctx, err, bucket, key)
 	}
 	r.warnOfExtendedTTL(ctx, bucket)
 	if r.out.Structured() {
@@ -218,7 +218,7 @@ func (r *clientRun) mark(ctx context.Context, bucket, key string, force bool, op
 		return err
 	}
 	if err := write(kv); err != nil {
-		return kvclient.Explain(err, bucket, key)
+		return r.ExplainWrite(ctx, err, bucket, key)
 	}
 	r.warnOfExtendedTTL(ctx, bucket)
 	if r.out.Structured() {

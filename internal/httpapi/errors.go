@@ -53,6 +53,8 @@ func statusOf(err error) int {
 		return http.StatusNotFound
 	case errors.Is(err, nats.ErrMaxPayload):
 		return http.StatusRequestEntityTooLarge
+	case errors.Is(err, natskv.ErrMirrorOfMirror):
+		return http.StatusBadRequest
 	case natskv.Conflict(err):
 		return http.StatusPreconditionFailed
 	case errors.As(err, &api) && apiStatuses[api.ErrorCode] != 0:

@@ -129,7 +129,7 @@ func (c *call) write(e *natskv.Entry) error {
 		case !natskv.Rejected(err):
 			return failf(http.StatusGatewayTimeout, "the outcome of the write is unknown: %v", err)
 		case !natskv.Conflict(err) || final:
-			return err
+			return c.bucket.ExplainUnanswered(ctx, err)
 		}
 	}
 }

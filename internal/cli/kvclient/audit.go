@@ -3,7 +3,6 @@ package kvclient
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -119,32 +118,8 @@ func (a annotated) Purge(ctx context.Context, key string, opts ...jetstream.KVDe
 	return err
 }
 
-// originTimeout bounds the lookup of the stream that a mirror copies. That stream may be offline, or the user may lack
-// permission to see it.
-const originTimeout = time.Second
-
-// WriteConfig returns the configuration of the stream that takes the bucket's writes: its own, or that of a mirror's
-// origin. It returns nil if the origin does not answer.
-func (c Client) WriteConfig(ctx context.Context, b *natskv.Bucket) *jetstream.StreamConfig {
-	m := b.Info.Config.Mirror
-	if m == nil {
-		return &b.Info.Config
-	}
-	prefix := c.APIPrefix()
-	if m.External != nil && m.External.APIPrefix != "" {
-		prefix = m.External.APIPrefix + "."
-	}
-	ctx, cancel := context.WithTimeout(ctx, originTimeout)
-	defer cancel()
-	var origin jetstream.StreamInfo
-	if reply, err := c.Conn.RequestWithContext(ctx, prefix+"STREAM.INFO."+m.Name, nil); err != nil || DecodeReply(reply.Data, &origin) != nil {
-		return nil
-	}
-	return &origin.Config
-}
-
 // Audited reports whether the bucket's entries may name their writers: it is or was audited, or mirrors such a bucket.
 func (c Client) Audited(ctx context.Context, b *natskv.Bucket) bool {
-	cfg := c.WriteConfig(ctx, b)
+	cfg := b.WriteConfig(ctx)
 	return cfg != nil && cfg.Metadata[api.MetadataAudit] != ""
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // writersMax is the number of concurrent writes of an import. Concurrent writes share an fsync.
@@ -112,6 +113,9 @@ func (c Client) Apply(ctx context.Context, bucket string, changes []Change) ([]C
 	}
 	close(next)
 	writers.Wait()
+	if i := slices.IndexFunc(results, func(r ChangeResult) bool { return natskv.Unanswered(r.Err) }); i >= 0 {
+		results[i].Err = c.ExplainWrite(ctx, results[i].Err, bucket, changes[i].Key)
+	}
 	return results, nil
 }
 
