@@ -174,6 +174,22 @@ func TestLockRenews(t *testing.T) {
 	}
 }
 
+// Compaction removes the guard of a leased lock without an event. Without it, a contender would not wait for the holder
+// to stop after the lock's key is deleted.
+func TestLockRewritesItsGuardAfterCompaction(t *testing.T) {
+	s := newStage(t, jetstream.KeyValueConfig{})
+	s.holdStubbornly()
+	b, err := natskv.Open(t.Context(), s.js, "B")
+	s.check(err)
+	guarded := func() bool {
+		e, err := b.Last(t.Context(), "k._cleat.lease")
+		return err == nil && e.Revision != 0
+	}
+	s.until(guarded, func() string { return "the lock has no guard" })
+	s.check(s.kv.PurgeDeletes(t.Context(), jetstream.DeleteMarkersOlderThan(-1)))
+	s.until(guarded, func() string { return "the guard was not written again" })
+}
+
 func TestLockList(t *testing.T) {
 	for name, bucket := range map[string]jetstream.KeyValueConfig{"leased": {}, "unleased": {TTL: time.Hour}} {
 		t.Run(name, func(t *testing.T) {

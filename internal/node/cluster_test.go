@@ -18,6 +18,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/config"
+	"github.com/cleatkv/cleat/internal/monitor/system"
 )
 
 // testCluster runs whole servers in a synctest bubble. Server i is named n<i> and has the address 10.0.0.<i>.
@@ -28,6 +29,8 @@ type testCluster struct {
 	stops map[int]func()
 
 	logKept uint64 // see World.LogKept
+
+	checker system.Checker // see Options.Check
 
 	partition *partition // nil: the servers connect directly
 
@@ -89,7 +92,7 @@ func (c *testCluster) start(i int, more string, routes ...int) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	o := Options{
-		Flags: flags, Config: cfg, Log: Log{Logger: slog.New(slog.NewTextHandler(c, nil)).With("on", i)},
+		Flags: flags, Config: cfg, Check: c.checker, Log: Log{Logger: slog.New(slog.NewTextHandler(c, nil)).With("on", i)},
 		World: World{FS: c.disks[i], ListenOn: c.wires.Listen, Dial: c.partition.dialFrom(c.wires, i), LogKept: c.logKept},
 	}
 	o.World.Opened = func(_ *broker.Broker, cl *cluster.Cluster) { c.opened.Store(i, cl) }

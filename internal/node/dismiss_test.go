@@ -164,6 +164,29 @@ func TestCutOffServerDismissesClients(t *testing.T) {
 	}
 }
 
+// A client whose ephemeral write was lost in an outage stays connected if it writes again by itself, even if that write
+// leaves it without a session.
+func TestRetryingWriterIsNotDismissed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newLeaseCluster(t)
+		c.stop(2)
+		c.stop(3)
+		time.Sleep(10 * time.Second)
+		idle, _ := c.connect(1)
+		retrying, js := c.connect(1)
+		c.check(cmp.Or(idle.Publish("$KV.B.m.idle", nil), retrying.Publish("$KV.B.m.taken", nil)))
+		time.Sleep(30 * time.Second)
+		c.boot(2)
+		c.boot(3)
+		for range 100 { // It loses an election, so the bucket never announces a session for it.
+			_, _ = js.Publish(t.Context(), "$KV.B.m.taken", nil, jetstream.WithExpectLastSequencePerSubject(1000))
+			time.Sleep(200 * time.Millisecond)
+		}
+		c.expectOpen(true, map[string]*nats.Conn{"retrying": retrying})
+		c.expectOpen(false, map[string]*nats.Conn{"idle": idle})
+	})
+}
+
 // The owner of a session is dismissed when the session ends, on any kind of server, but not when it deletes its keys.
 func TestEndedSessionDismissesItsOwner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
