@@ -26,20 +26,14 @@ func (s *Stream) Digest() (Digest, error) {
 	}
 	f := l.engine.Freeze()
 	s.maint.Unlock() // Checkpoints of all streams would wait for the read.
-	return digestOfFrozen(f)
+	return digestOf(f)
 }
 
-func digestOf(e storage.Engine) (Digest, error) { return digestOfFrozen(e.Freeze()) }
-
-func digestOfFrozen(f storage.Frozen) (Digest, error) {
+func digestOf(f storage.Frozen) (Digest, error) {
 	defer f.Release()
 	d, err := storage.DigestOf(f, func() error { return nil })
 	if err != nil {
 		return Digest{}, fmt.Errorf("cluster: digest: %w", err)
 	}
-	return asDigest(d), nil
-}
-
-func asDigest(d storage.Digest) Digest {
-	return Digest{Applied: d.At.Index, Term: d.At.Term, Sum: hex.EncodeToString(d.Sum[:])}
+	return Digest{Applied: d.At.Index, Term: d.At.Term, Sum: hex.EncodeToString(d.Sum[:])}, nil
 }

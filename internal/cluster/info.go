@@ -40,9 +40,6 @@ type ReplicaInfo struct {
 // way at any moment.
 const currentLag = 64
 
-// Info describes the stream's group.
-func (s *Stream) Info() GroupInfo { return s.info() }
-
 // formatFor is how long a new cluster may need to record what its servers understand.
 const formatFor = 3 * time.Second
 
@@ -61,10 +58,11 @@ func (c *Cluster) MetaInfo() GroupInfo {
 	if c.Meta() == nil {
 		return GroupInfo{}
 	}
-	return c.metaGroup.info()
+	return c.metaGroup.Info()
 }
 
-func (g *group) info() GroupInfo {
+// Info describes the group.
+func (g *group) Info() GroupInfo {
 	i := GroupInfo{Group: uint64(g.id), Leader: g.leader()}
 	if at := g.since.Get(); !at.IsZero() && i.Leader != 0 {
 		i.Since = at
@@ -123,7 +121,7 @@ func (c *Cluster) MetaDigest() (Digest, error) {
 	if c.Meta() == nil {
 		return Digest{}, ErrNoReplica
 	}
-	return digestOf(c.metaEngine)
+	return digestOf(c.metaEngine.Freeze())
 }
 
 // Room is how many bytes more the disk has for messages, as of a moment ago; ok is false where it

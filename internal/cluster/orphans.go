@@ -76,44 +76,24 @@ func (rc *reconciler) quarantineOrphans() {
 	}
 }
 
-// orphan is the storage of a replica of an unknown group.
-type orphan struct {
-	*local
-	group wal.GroupID
-}
-
 // replicasExcept lists the stored replicas of all groups that are not in known. It opens the shared Pebble database
 // only if database is true.
-func (st *stores) replicasExcept(known map[wal.GroupID]bool, database bool) (all []orphan, err error) {
-	kinds := []storeKind{storeFile}
-	if database {
-		if _, err := st.host.Options.FS.Stat(filepath.Join(st.host.Options.Dir, host.RocksDir)); err == nil {
-			kinds = append(kinds, storeRocks)
+func (st *stores) replicasExcept(known map[wal.GroupID]bool, database bool) ([]storedReplica, error) {
+	all, err := st.replicas(storeFile)
+	if err == nil && database {
+		if _, absent := st.host.Options.FS.Stat(filepath.Join(st.host.Options.Dir, host.RocksDir)); absent == nil {
+			var more []storedReplica
+			more, err = st.replicas(storeRocks)
+			all = append(all, more...)
 		}
 	}
-	for _, kind := range kinds {
-		store, err := st.get(kind)
-		if err != nil {
-			return nil, err
-		}
-		names, err := store.Names()
-		if err != nil {
-			return nil, err
-		}
-		for _, name := range names {
-			o := orphan{local: &local{kind: kind, name: name}}
-			if _, err := fmt.Sscanf(name, engineNameFormat, &o.group, &o.id); err == nil && !known[o.group] {
-				all = append(all, o)
-			}
-		}
-	}
-	return all, nil
+	return slices.DeleteFunc(all, func(r storedReplica) bool { return known[r.group] }), err
 }
 
 // quarantine moves a replica's storage to DamagedDir when the meta group has no record of the replica. It first applies
 // the replica's log to the storage, so that the log is no longer needed. It returns the name of the stream, if the
 // storage has one.
-func (st *stores) quarantine(o orphan) (name string, err error) {
+func (st *stores) quarantine(o storedReplica) (name string, err error) {
 	if log, ok := st.host.Log.State(o.group); ok && log.Last > 0 {
 		if name, err = st.applyLog(o, log.First); err != nil && !isLoss(err) {
 			return "", err
@@ -125,7 +105,7 @@ func (st *stores) quarantine(o orphan) (name string, err error) {
 	return name, st.keepAside(o.local)
 }
 
-func (st *stores) applyLog(o orphan, first uint64) (name string, err error) {
+func (st *stores) applyLog(o storedReplica, first uint64) (name string, err error) {
 	engine, err := st.byKind[o.kind].Open(o.name, storage.Options{})
 	if err != nil {
 		return "", err

@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"maps"
+	"slices"
 	"sync"
 
 	"github.com/cleatkv/cleat/internal/cluster/host"
@@ -59,11 +61,7 @@ func (reg *registry) Stream(account, name string) *Stream {
 func (reg *registry) Streams() []*Stream {
 	reg.mu.RLock()
 	defer reg.mu.RUnlock()
-	all := make([]*Stream, 0, len(reg.streams))
-	for _, s := range reg.streams { // order: each is handled alone
-		all = append(all, s)
-	}
-	return all
+	return slices.AppendSeq(make([]*Stream, 0, len(reg.streams)), maps.Values(reg.streams))
 }
 
 func (reg *registry) group(id wal.GroupID) *group {
@@ -76,11 +74,7 @@ func (reg *registry) group(id wal.GroupID) *group {
 func (reg *registry) groups() []*group {
 	reg.mu.RLock()
 	defer reg.mu.RUnlock()
-	all := make([]*group, 0, len(reg.byGroup))
-	for _, g := range reg.byGroup { // order: each is handled alone
-		all = append(all, g)
-	}
-	return all
+	return slices.AppendSeq(make([]*group, 0, len(reg.byGroup)), maps.Values(reg.byGroup))
 }
 
 // ProposeMeta offers a command to the meta group. The waiter's result is a *meta.Result.

@@ -1,9 +1,7 @@
 package cluster
 
 import (
-	"encoding/json"
-	"fmt"
-
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -35,9 +33,5 @@ type repairFrame struct {
 
 // send queues the frame for a server. Queries are repeated, so a lost frame is harmless.
 func (f *repairFrame) send(p *peers.Peers, server uint64) {
-	b, err := json.Marshal(f)
-	if err != nil {
-		panic(fmt.Sprintf("cluster: encode %T: %v", f, err)) // Our own type, always encodable.
-	}
-	p.SendBytes(server, peer.LaneBulk, peer.KindRepair, b)
+	p.SendBytes(server, peer.LaneBulk, peer.KindRepair, host.EncodeJSON(f))
 }

@@ -77,23 +77,37 @@ func (st *stores) mayHaveSuccessor(g wal.GroupID, l *local) bool {
 
 // newestReplicas gives the highest raft id of each group that has a storage, or is rebuilding one.
 func (st *stores) newestReplicas(kind storeKind) (map[wal.GroupID]uint64, error) {
+	all, err := st.replicas(kind, st.host.Records.Names(repair.LogOnly)...)
+	if err != nil {
+		return nil, err
+	}
+	newest := make(map[wal.GroupID]uint64)
+	for _, r := range all {
+		newest[r.group] = max(newest[r.group], r.id)
+	}
+	return newest, nil
+}
+
+// storedReplica is the storage of a replica that is not open.
+type storedReplica struct {
+	*local
+	group wal.GroupID
+}
+
+// replicas lists the replicas in a store, and those with the given engine names.
+func (st *stores) replicas(kind storeKind, more ...string) (all []storedReplica, err error) {
 	store, err := st.get(kind)
 	if err != nil {
 		return nil, err
 	}
 	names, err := store.Names()
-	if err != nil {
-		return nil, err
-	}
-	newest := make(map[wal.GroupID]uint64)
-	for _, name := range append(names, st.host.Records.Names(repair.LogOnly)...) {
-		var g wal.GroupID
-		var id uint64
-		if _, err := fmt.Sscanf(name, engineNameFormat, &g, &id); err == nil {
-			newest[g] = max(newest[g], id)
+	for _, name := range append(names, more...) {
+		r := storedReplica{local: &local{kind: kind, name: name}}
+		if _, err := fmt.Sscanf(name, engineNameFormat, &r.group, &r.id); err == nil {
+			all = append(all, r)
 		}
 	}
-	return newest, nil
+	return all, err
 }
 
 func (st *stores) openRocks() (storage.Store, error) {

@@ -46,13 +46,7 @@ func (n *node) startHTTPAPI() error {
 		scheme, options.Wrap = "https", withTLS(func() *tls.Config { return n.certificates.Load().clients.Config })
 	}
 	s := preauth.NewHTTPServer(options)
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		if err := s.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-			n.log.Error("HTTP API listener failed", "error", err)
-		}
-	}()
+	done := n.serveHTTP(s, l, "HTTP API")
 	n.onStop(func() error {
 		stop()
 		err := errors.Join(closeHTTP(s.Shutdown), s.Close())

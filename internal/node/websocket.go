@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"crypto/tls"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -40,13 +39,7 @@ func (n *node) startWebSocket() error {
 		scheme, options.Wrap = "wss", withTLS(func() *tls.Config { return n.certificates.Load().webSocket })
 	}
 	s := preauth.NewHTTPServer(options)
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		if err := s.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-			n.log.Error("WebSocket listener failed", "error", err)
-		}
-	}()
+	done := n.serveHTTP(s, l, "WebSocket")
 	n.onStop(func() error {
 		err := s.Close()
 		<-done

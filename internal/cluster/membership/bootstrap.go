@@ -182,10 +182,7 @@ func (f *Joiner) accept(g *genesis) error {
 	if g == nil {
 		err = file.Remove()
 	} else {
-		var text []byte
-		if text, err = json.Marshal(g); err == nil {
-			err = file.Write(append(text, '\n'))
-		}
+		err = file.Write(append(host.EncodeJSON(g), '\n'))
 	}
 	if err != nil {
 		return fmt.Errorf("save the accepted cluster bootstrap proposal: %w", err)
@@ -227,12 +224,8 @@ func (f *Joiner) JoinedMembers() []meta.Replica {
 }
 
 func (f *Joiner) sendJSON(server uint64, kind peer.Kind, v any) {
-	b, err := json.Marshal(v)
-	if err != nil {
-		panic(fmt.Sprintf("cluster: encode %T: %v", v, err)) // Our own types, always encodable.
-	}
 	// A lost message is harmless, because each step is repeated until it takes effect.
-	_ = f.peers.SendPeer(server, peer.LaneRequests, kind, func(dst []byte) []byte { return append(dst, b...) })
+	f.peers.SendBytes(server, peer.LaneRequests, kind, host.EncodeJSON(v))
 }
 
 // logWaiting logs why this server is still waiting to rejoin, at a limited rate.

@@ -103,11 +103,7 @@ func (f *Joiner) loadGenesis() (*genesis, error) {
 		return nil, err
 	}
 	if g != nil {
-		text, err := json.Marshal(g)
-		if err != nil {
-			return nil, err
-		}
-		d.Repair(append(text, '\n'), both, f.host.Options.Logger)
+		d.Repair(append(host.EncodeJSON(g), '\n'), both, f.host.Options.Logger)
 		return g, nil
 	}
 	for i, v := range both {

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
@@ -191,10 +192,7 @@ func (b *addressBook) share() {
 }
 
 func (b *addressBook) send(to uint64, routes map[uint64]string) error {
-	payload, err := json.Marshal(routes)
-	if err != nil {
-		return err
-	}
+	payload := host.EncodeJSON(routes)
 	return b.peers.SendPeer(to, peer.LaneRequests, peer.KindRoutes, func(dst []byte) []byte { return append(dst, payload...) })
 }
 

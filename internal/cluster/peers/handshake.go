@@ -2,8 +2,8 @@ package peers
 
 import (
 	"encoding/json"
-	"fmt"
 
+	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
 )
@@ -59,11 +59,7 @@ func (p *Peers) Hello() json.RawMessage {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	g.Others = p.others
-	b, err := json.Marshal(g)
-	if err != nil {
-		panic(fmt.Sprintf("cluster: encode greeting: %v", err)) // Our own type, always encodable.
-	}
-	return b
+	return host.EncodeJSON(g)
 }
 
 // AcceptPeer records the handshake of a server that is admitted.

@@ -33,16 +33,7 @@ func (p *Peers) SendLiveness() {
 
 // livenessPeers returns the sorted servers that should receive liveness messages.
 func (p *Peers) livenessPeers() []uint64 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	var all []uint64
-	for id, up := range p.up { // order: sorted below
-		if up && p.extra[id].Liveness {
-			all = append(all, id)
-		}
-	}
-	slices.Sort(all)
-	return all
+	return slices.DeleteFunc(p.PeerIDs(), func(id uint64) bool { return !p.PeerInfo(id).Liveness })
 }
 
 // ReceiveLiveness handles a liveness message.

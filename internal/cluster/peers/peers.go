@@ -2,7 +2,6 @@ package peers
 
 import (
 	"encoding/json"
-	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -56,10 +55,7 @@ func (p *Peers) Handle(kind peer.Kind, f func(from uint64, payload []byte) error
 // Tell puts a named value into what this server tells others when it meets them. It must be called
 // before Start.
 func (p *Peers) Tell(name string, value any) {
-	b, err := json.Marshal(value)
-	if err != nil {
-		panic(fmt.Sprintf("cluster: encode %s: %v", name, err)) // Callers give plain values.
-	}
+	b := host.EncodeJSON(value)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.others[name] = b
