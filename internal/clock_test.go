@@ -14,7 +14,7 @@ import (
 // wait for hours after a step back.
 var wallClocks = map[string]string{
 	"broker/leaf/entry.go":        "a tie-break between claims that all servers compare alike; nothing waits for it",
-	"cluster/cluster.go":          "the leader's stamp, expiry, and the age of stamps; the machine lets none go back in a stream",
+	"cluster/lifecycle.go":        "the leader's stamp, expiry, and the age of stamps; the machine lets none go back in a stream",
 	"jetstream/delivery/clock.go": "the clock that does not step",
 }
 

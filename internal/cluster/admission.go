@@ -1,7 +1,9 @@
 package cluster
 
 import (
+	"bytes"
 	"errors"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 )
 
 // admission is a stream's state for validating writes and charging them to quotas. Every command that stores messages
@@ -183,10 +186,90 @@ func (w *settling) Done(result any, err error) {
 	w.Waiter.Done(result, err)
 }
 
-// Admit implements forward.Group.
-func (g routed) Admit(p stream.Proposal) (settle func(result any, err error), refused *api.Error) {
-	if g.stream == nil || !g.leads() {
-		return nil, nil
+// Propose offers a command to the stream's leader, here or on another server, at once or as soon
+// as there is one. It copies the command. The waiter is always called, perhaps before Propose
+// returns.
+func (s *Stream) Propose(command []byte, w Waiter) {
+	s.Publish(&stream.Proposal{Encoded: command}, containedWaiter{w, s.c.opts.Logger})
+}
+
+// Publish is Propose for a message that need not be encoded yet.
+func (s *Stream) Publish(p *stream.Proposal, w Waiter) {
+	if s.gone.Load() {
+		w.Done(nil, ErrUnavailable)
+		return
 	}
-	return g.stream.admitContained(&p)
+	if account := s.admission.account.Load(); account != nil {
+		if why := account.Suspended(); why != nil && p.Stores() {
+			w.Done(nil, why)
+			return
+		}
+		if account.Paced() {
+			s.publishPaced(account, p, w)
+			return
+		}
+	}
+	settle, refused := s.admit(p)
+	if refused != nil {
+		w.Done(nil, refused)
+		return
+	}
+	if settle != nil {
+		w = &settling{w, settle}
+	}
+	s.route.Propose(*p, w)
+}
+
+// publishPaced proposes a command once the account's limit on in-flight bytes allows it; see quota.Account.Enter.
+// Commands that store nothing also wait, so that all commands stay in order.
+func (s *Stream) publishPaced(account *quota.Account, p *stream.Proposal, w Waiter) {
+	if refused := p.Check(s.Config()); refused != nil {
+		w.Done(nil, refused)
+		return
+	}
+	write := s.writeOf(p)
+	if pass, ok := account.Enter(write); ok {
+		s.publishWith(pass, p, w)
+		return
+	}
+	own := *p // The caller reuses its buffers.
+	own.Encoded, own.Subject = bytes.Clone(p.Encoded), strings.Clone(p.Subject)
+	own.Header, own.Data = bytes.Clone(p.Header), bytes.Clone(p.Data)
+	if !account.Hold(write, own.Len(), func(pass quota.Pass) { s.publishWith(pass, &own, w) }) {
+		w.Done(nil, ErrOverloaded)
+	}
+}
+
+func (s *Stream) publishWith(pass quota.Pass, p *stream.Proposal, w Waiter) {
+	if s.gone.Load() {
+		pass.Cancel()
+		w.Done(nil, ErrUnavailable)
+		return
+	}
+	settle, refused := s.admitContained(p)
+	if refused != nil {
+		pass.Cancel()
+		w.Done(nil, refused)
+		return
+	}
+	s.route.Propose(*p, &settling{w, func(result any, err error) {
+		if settle != nil {
+			settle(result, err)
+		}
+		pass.Done()
+	}})
+}
+
+// The callbacks of requests run on goroutines that all accounts share: shards, the reconciler and the readers of peer
+// connections. A panic in one fails that request only.
+
+// errAdmissionPanicked is returned when validating a write panics. The write was certainly not executed, because
+// validation runs before the command is proposed.
+var errAdmissionPanicked = api.ErrStreamGeneral.With("internal error: the request was not executed; see the server's log")
+
+// admitContained is Stream.admit with panic recovery. Use it on goroutines that do not belong to the client that sent
+// the write, so that a panic fails only that write.
+func (s *Stream) admitContained(p *stream.Proposal) (settle func(result any, err error), refused *api.Error) {
+	defer panics.ContainAnd(s.c.opts.Logger, "admission", func() { refused = errAdmissionPanicked })
+	return s.admit(p)
 }

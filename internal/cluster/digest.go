@@ -37,3 +37,11 @@ func digestOf(f storage.Frozen) (Digest, error) {
 	}
 	return Digest{Applied: d.At.Index, Term: d.At.Term, Sum: hex.EncodeToString(d.Sum[:])}, nil
 }
+
+// MetaDigest is Stream.Digest for the meta group.
+func (c *Cluster) MetaDigest() (Digest, error) {
+	if c.Meta() == nil {
+		return Digest{}, ErrNoReplica
+	}
+	return digestOf(c.metaEngine.Freeze())
+}

@@ -139,3 +139,11 @@ func (g *group) report(err error) {
 		g.logger().Error("Maintenance failed", "error", err)
 	}
 }
+
+// account is whose stream the group carries, "" if none.
+func (g *group) account() string {
+	if g.stream == nil {
+		return ""
+	}
+	return g.stream.key.Account
+}

@@ -90,3 +90,42 @@ func frozenOf(h *repair.Health) (f frozenRecord) {
 	}
 	return f
 }
+
+// catchUp tracks whether a follower has caught up since it started or was last cut off. A follower cannot see its own
+// lag, because Raft caps its commit index at the end of its log, so it asks the leader for a read index.
+type catchUp struct {
+	done   atomic.Pointer[replica.Replica] // the replica that has caught up
+	asking atomic.Bool
+}
+
+// probe requests a read index unless the replica is known to have caught up. It does not block.
+func (c *catchUp) probe(r *replica.Replica) {
+	if r == nil || c.done.Load() == r {
+		return
+	}
+	switch st := r.Status(); {
+	case st.Leading:
+		c.done.Store(r)
+	case st.Leader == 0 || st.Leader == r.ID() || st.CutOff || st.LogOnly || st.Applied < replica.GenesisIndex:
+	case !c.asking.Swap(true):
+		r.ReadIndex(func(err error) {
+			if err == nil {
+				c.done.Store(r)
+			}
+			c.asking.Store(false)
+		})
+	}
+}
+
+// review is called periodically. If the replica has lost its leader, it no longer counts as caught up. review then
+// probes the leader again if needed.
+func (c *catchUp) review(r *replica.Replica) {
+	if r == nil {
+		c.done.Store(nil)
+		return
+	}
+	if st := r.Status(); st.Leader == 0 || st.CutOff {
+		c.done.Store(nil)
+	}
+	c.probe(r)
+}

@@ -73,14 +73,6 @@ func (rp *repairer) receive(from uint64, payload []byte) error {
 	return nil
 }
 
-// queue hands an answer to the reconciler.
-func (rp *repairer) queue(f *repairFrame) {
-	select {
-	case rp.answers <- f:
-	default: // The query is repeated soon.
-	}
-}
-
 // answer replies to a query from another server's replica that is under repair. The reply says whether the local
 // replica leads, and supplies the requested log entries or starts a snapshot transfer.
 func (rp *repairer) answer(g *group, from uint64, f *repairFrame) {

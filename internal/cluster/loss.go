@@ -98,18 +98,6 @@ func (s *Stream) soleReplicaLost(a *meta.Stream) bool {
 	return h.State == repair.Lost && a.Sole() == h.Replica && storeOf(&a.Config) != storeMemory
 }
 
-// shareLosses tells the other servers which single-replica streams have lost their data on this server, so that they
-// can report the loss too.
-func (rc *reconciler) shareLosses() {
-	var lost []uint64
-	for _, s := range rc.c.Streams() {
-		if a := s.Assignment(); s.soleReplicaLost(a) {
-			lost = append(lost, a.Replicas[0].ID)
-		}
-	}
-	rc.c.witness.NoteLost(lost)
-}
-
 // outlivesPlan reports whether a stream is still available although server removals have left its old replicas without
 // a quorum during a replica move (Plan). It is available if it has a leader on a remaining server, or a quorum in its
 // current Raft configuration.

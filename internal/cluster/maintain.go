@@ -9,7 +9,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
-	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -30,21 +29,6 @@ const (
 	// what nobody thought of, and for damage that a read has met.
 	maintainAll = 4
 )
-
-// upkeep keeps what this server holds durable, compact, and within the room that there is.
-type upkeep struct {
-	c     *Cluster
-	room  *quota.Ledger
-	stall diskStall
-	timed timed
-	small checkpointQueue
-	slack compactionSlack
-}
-
-func newUpkeep(c *Cluster) *upkeep {
-	o := &c.opts
-	return &upkeep{c: c, room: quota.NewLedger(quota.Options{FS: o.FS, Dir: o.Dir, Stores: usage{c}, Limits: o.Allowance, Logger: o.Logger})}
-}
 
 // maintainLoop makes engines durable, truncates their logs and reclaims space: one engine at a
 // time, so that background work takes a bounded part of the disk.

@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/panics"
 	"github.com/cleatkv/cleat/internal/tenant"
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -117,3 +118,14 @@ var ErrRestart = host.ErrRestart
 
 // Owns reports whether a name in a data directory belongs to a server or its tools.
 func Owns(name string) bool { return name == quota.BallastDir || host.Owns(name) }
+
+// containedWaiter wraps a Waiter and recovers from its panics.
+type containedWaiter struct {
+	Waiter
+	log *slog.Logger
+}
+
+func (w containedWaiter) Done(result any, err error) {
+	defer panics.Contain(w.log, "command callback")
+	w.Waiter.Done(result, err)
+}

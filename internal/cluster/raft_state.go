@@ -34,14 +34,6 @@ type RaftMember struct {
 	Watched bool          // Match and Silent are known
 }
 
-// account is whose stream the group carries, "" if none.
-func (g *group) account() string {
-	if g.stream == nil {
-		return ""
-	}
-	return g.stream.key.Account
-}
-
 func (g *group) raftState(r *replica.Replica) RaftState {
 	s := RaftState{Stream: g.stream, Status: r.Status(), Leader: g.leader(), Proposals: r.Queued()}
 	conf := s.Status.Conf
@@ -68,4 +60,17 @@ func (g *group) raftState(r *replica.Replica) RaftState {
 		s.Others = append(s.Others, o)
 	}
 	return s
+}
+
+// RaftStates describes the groups of an account that have a member here, in no order; with account "" the meta
+// group.
+func (c *Cluster) RaftStates(account string) (all []RaftState) {
+	for _, g := range c.groups() {
+		r := g.rep.Load()
+		if r == nil || account != g.account() {
+			continue
+		}
+		all = append(all, g.raftState(r))
+	}
+	return all
 }

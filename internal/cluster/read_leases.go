@@ -10,16 +10,6 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/uptime"
 )
 
-// ReadLeaseStats is a snapshot of the counters in replica.ReadLeaseStats.
-type ReadLeaseStats struct {
-	Held                            int64
-	LocalReads, Fallbacks, Timeouts uint64
-}
-
-func readLeaseStats(s *replica.ReadLeaseStats) ReadLeaseStats {
-	return ReadLeaseStats{Held: s.Held.Load(), LocalReads: s.LocalReads.Load(), Fallbacks: s.Fallbacks.Load(), Timeouts: s.Timeouts.Load()}
-}
-
 // ReadLeaseWait returns how long a replica may still serve reads under a read lease after a majority of the stream's
 // replicas has stopped. The wait applies even after a stream's read leases were disabled, because its replicas may not
 // have applied that change yet. Such a stream still has the api.MetadataReads key, with an empty value.

@@ -4,11 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync/atomic"
+	"time"
 
+	"github.com/cleatkv/cleat/internal/cluster/consistency"
 	"github.com/cleatkv/cleat/internal/cluster/membership"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/placer"
+	"github.com/cleatkv/cleat/internal/cluster/repair"
 	"github.com/cleatkv/cleat/internal/planted"
 	"github.com/cleatkv/cleat/internal/replica"
 )
@@ -127,52 +129,125 @@ func (s *Stream) checkVoting(r *replica.Replica) error {
 	return nil
 }
 
-// catchUp tracks whether a follower has caught up since it started or was last cut off. A follower cannot see its own
-// lag, because Raft caps its commit index at the end of its log, so it asks the leader for a read index.
-type catchUp struct {
-	done   atomic.Pointer[replica.Replica] // the replica that has caught up
-	asking atomic.Bool
+// MetaHealthy reports whether something about streams could be decided now: nil, or why not. It is
+// the part of Healthy that is not about single streams.
+func (c *Cluster) MetaHealthy() error {
+	if err := c.Failure(); err != nil {
+		return fmt.Errorf("the log failed: %w", err)
+	}
+	select {
+	case <-c.Formed():
+	default:
+		return fmt.Errorf("%w%s", errNoMetaLeader, c.ConnectionErrors())
+	}
+	if d := c.Log.SyncAge(); d > stallMax {
+		return errors.New(c.upkeep.stallText(d))
+	}
+	if c.Hung() {
+		return errors.New("the server's Raft groups have stopped making progress; see /stacksz")
+	}
+	if err := c.metaGroup.rep.Load().Status().Stopped; err != nil {
+		return fmt.Errorf("the meta group: %w", err)
+	}
+	if err := c.checker.Unresolved(meta.MetaGroup); err != nil {
+		return err
+	}
+	if err := c.restoredDisk.awaited(c.metaGroup, c.metaGroup.rep.Load()); err != nil {
+		return err
+	}
+	if c.MetaLeader() == 0 {
+		if c.Removed() {
+			return fmt.Errorf("%w: %w", errNoMetaLeader, errRemoved)
+		}
+		if !c.ReachesMajority() {
+			return fmt.Errorf("%w%s", errNoMetaLeader, c.ConnectionErrors())
+		}
+		return errMetaElection
+	}
+	if c.Meta().Applied().Index < replica.GenesisIndex {
+		return errNoMetaState
+	}
+	return nil
 }
 
-// probe requests a read index unless the replica is known to have caught up. It does not block.
-func (c *catchUp) probe(r *replica.Replica) {
-	if r == nil || c.done.Load() == r {
-		return
-	}
-	switch st := r.Status(); {
-	case st.Leading:
-		c.done.Store(r)
-	case st.Leader == 0 || st.Leader == r.ID() || st.CutOff || st.LogOnly || st.Applied < replica.GenesisIndex:
-	case !c.asking.Swap(true):
-		r.ReadIndex(func(err error) {
-			if err == nil {
-				c.done.Store(r)
-			}
-			c.asking.Store(false)
-		})
-	}
+// Removed reports whether this server has learned that it was removed or replaced. The server must have joined.
+func (c *Cluster) Removed() bool {
+	self := c.Meta().Server(c.ServerID())
+	return self != nil && self.Removed || c.joiner.ToldRemoved()
 }
 
-// review is called periodically. If the replica has lost its leader, it no longer counts as caught up. review then
-// probes the leader again if needed.
-func (c *catchUp) review(r *replica.Replica) {
-	if r == nil {
-		c.done.Store(nil)
-		return
+// Opening returns an error until a server that has just started has opened all streams and holds its seat in the meta group.
+func (c *Cluster) Opening() error {
+	if !c.reconciler.caughtUp.Load() {
+		if all, open := len(c.Meta().Streams("")), len(c.Streams()); open < all {
+			return fmt.Errorf("the server is starting, and has opened %d of %d streams", open, all)
+		}
 	}
-	if st := r.Status(); st.Leader == 0 || st.CutOff {
-		c.done.Store(nil)
-	}
-	c.probe(r)
+	return c.checkMetaMembership()
 }
 
-// Readable reports whether this server has a running replica that holds the stream's data, and not just its Raft log.
-// Otherwise reads go to another server.
-func (s *Stream) Readable() bool {
+// Healthy returns nil if writes would commit and this server has all the replicas that it owes. It ignores lost streams.
+func (c *Cluster) Healthy() error {
+	if err := c.MetaHealthy(); err != nil {
+		return err
+	}
+	if err := c.Opening(); err != nil {
+		return err
+	}
+	for _, s := range c.Streams() {
+		if err := s.Healthy(); err != nil && s.Loss() == nil {
+			return fmt.Errorf("stream %s > %s: %w", s.key.Account, s.key.Name, err)
+		}
+	}
+	return nil
+}
+
+// Healthy returns nil if this server owes the stream no replica, or has one that votes, is caught up and has a leader.
+func (s *Stream) Healthy() error {
+	if loss := s.Loss(); loss != nil && s.leaderless.Load() == nil {
+		return fmt.Errorf("it is lost: %w", loss)
+	}
+	if s.hasNoReplica() {
+		return s.checkMissingReplica()
+	}
+	h := s.health.get()
+	if err, ok := errors.AsType[consistency.Undecided](h.Cause); ok {
+		return err // It also explains a missing leader.
+	}
+	if why := s.leaderless.Load(); why != nil {
+		return errors.New(*why)
+	}
+	if h.State != repair.Sound {
+		return healthError(h)
+	}
 	r := s.rep.Load()
-	if r == nil || s.Machine() == nil {
-		return false
+	if r == nil {
+		return errors.New("not started yet")
 	}
-	st := r.Status()
-	return st.Stopped == nil && !st.LogOnly && st.Applied >= replica.GenesisIndex && !r.DiskRestored()
+	if err := s.c.restoredDisk.awaited(s.group, r); err != nil {
+		return err
+	}
+	switch st, doubt := r.Status(), s.c.checker.Unresolved(s.id); {
+	case st.Stopped != nil:
+		return st.Stopped
+	case doubt != nil:
+		return doubt
+	case st.Leader == 0:
+		return errors.New("no leader")
+	case st.CutOff && st.Leading:
+		return errors.New("no quorum")
+	case st.CutOff:
+		return errors.New("no contact with the leader")
+	case st.Applied < replica.GenesisIndex:
+		if err := s.c.snapshots.awaited(s.group, r.ID(), time.Now()); err != nil {
+			return err
+		}
+	}
+	return s.checkVoting(r)
 }
+
+// These texts match nats-server's.
+var (
+	errNoMetaLeader = errors.New("JetStream has not established contact with a meta leader")
+	errNoMetaState  = errors.New("JetStream is still recovering meta layer")
+)

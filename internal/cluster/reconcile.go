@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/host"
@@ -17,32 +16,6 @@ import (
 	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/wal"
 )
-
-// reconciler makes this server match what the meta group has decided, and answers the requests that wait for that.
-type reconciler struct {
-	c    *Cluster
-	kick chan struct{} // wakes it
-
-	issued    atomic.Uint64 // the last id that was issued before this server was started; 0: not known yet
-	heard     atomic.Bool   // this server has just heard of what the meta group had decided when it was started
-	current   atomic.Bool   // a round has begun since, so no assignment that is acted on is older than that
-	caughtUp  atomic.Bool   // and the streams here match that
-	recorded  bool          // and what the log had lost is in their records
-	postponed []meta.Key    // streams that wait for that, see isSole and openLocal
-	changes   changeQueue
-	busy      []string    // accounts that wait for a hook, see runHook
-	backlog   atomic.Bool // changes were taken from the meta group and may not be reconciled yet
-	removed   removedReplicas
-	swept     bool // see quarantineOrphans
-
-	waiting map[meta.Key][]*readyWait // for a stream to serve a revision, or to be gone; under registry.mu
-}
-
-func newReconciler(c *Cluster) *reconciler {
-	return &reconciler{c: c, kick: make(chan struct{}, 1), waiting: make(map[meta.Key][]*readyWait)}
-}
-
-func (rc *reconciler) wake() { loop.Wake(rc.kick) }
 
 // reconcileLoop makes this server match the meta group's decisions. It alone opens, changes and
 // drops streams, and sees after the replicas that are lost.
@@ -369,16 +342,6 @@ func (rc *reconciler) learnIssued() {
 	rc.wake()
 }
 
-// isCurrent reports whether this server knows all that the meta group had decided when it was started.
-func (rc *reconciler) isCurrent() bool { return rc.current.Load() }
-
-// isNew reports whether an id was issued after this server was started: then whatever the log has lost
-// cannot have been of it.
-func (rc *reconciler) isNew(id uint64) bool {
-	before := rc.issued.Load()
-	return before != 0 && id > before
-}
-
 // errTooEarly: a replica has no storage, and whether it never had any is not known yet.
 var errTooEarly = errors.New("cluster: cannot open the replica until this server has caught up with the meta group, which may have removed it")
 
@@ -415,4 +378,70 @@ func (rc *reconciler) beginStreamLog(s *Stream, l *local, begin replica.Entry) e
 		err = fmt.Errorf("%w: %w", replica.ErrLost, err)
 	}
 	return err
+}
+
+// reconcileNext reconciles the next queued stream of an account that is not busy. It reports whether there was one.
+func (rc *reconciler) reconcileNext() bool {
+	k, ok := rc.changes.pop(rc.busy)
+	if !ok {
+		return false
+	}
+	if err := rc.reconcile(k); err != nil {
+		rc.c.opts.Logger.Error("Failed to reconcile stream", "account", k.Account, "stream", k.Name, "error", err)
+	}
+	rc.checkKey(k)
+	rc.takeChanges() // Another account's change need not wait for the end of the round.
+	return true
+}
+
+// takeChanges queues the streams that the meta group has changed since the last call.
+func (rc *reconciler) takeChanges() {
+	rc.backlog.Store(true)
+	rc.changes.add(rc.c.Meta().TakeChanges())
+}
+
+// slowHookSubjects is the number of subjects above which a hook takes more than a few milliseconds to subscribe to
+// them, or to unsubscribe.
+const slowHookSubjects = 1000
+
+// runHook calls a hook for a stream with that many subjects, and waits for it. A slow hook runs on another goroutine,
+// and the reconciler serves the other accounts meanwhile. The hooks of one account thus still run in order.
+func (rc *reconciler) runHook(hook func(*Stream), s *Stream, subjects int) {
+	if subjects <= slowHookSubjects {
+		hook(s)
+		return
+	}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		hook(s)
+	}()
+	rc.busy = append(rc.busy, s.key.Account)
+	rc.wake() // Streams may be queued already.
+	defer func() {
+		rc.busy = rc.busy[:len(rc.busy)-1]
+		rc.wake() // The wake-ups that were consumed here also ask for a new round.
+	}()
+	for {
+		select {
+		case <-done:
+			return
+		case <-rc.kick:
+		}
+		if rc.takeChanges(); rc.c.Ctx.Err() == nil && rc.reconcileNext() {
+			rc.wake()
+		}
+	}
+}
+
+// shareLosses tells the other servers which single-replica streams have lost their data on this server, so that they
+// can report the loss too.
+func (rc *reconciler) shareLosses() {
+	var lost []uint64
+	for _, s := range rc.c.Streams() {
+		if a := s.Assignment(); s.soleReplicaLost(a) {
+			lost = append(lost, a.Replicas[0].ID)
+		}
+	}
+	rc.c.witness.NoteLost(lost)
 }

@@ -35,3 +35,9 @@ type repairFrame struct {
 func (f *repairFrame) send(p *peers.Peers, server uint64) {
 	p.SendBytes(server, peer.LaneBulk, peer.KindRepair, host.EncodeJSON(f))
 }
+
+// pollFrame is the part of a repairFrame that carries a member's Raft membership and log position.
+type pollFrame struct {
+	Epoch uint64       `json:"epoch"` // of the requester's assignment
+	View  replica.View `json:"view"`  // in a query, the latest view that the requester knows
+}

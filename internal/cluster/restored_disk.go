@@ -333,3 +333,5 @@ func (rd *restoredDisk) awaited(g *group, r *replica.Replica) error {
 	}
 	return nil
 }
+
+var errSoleRestored = fmt.Errorf("%w: the data directory predates the stream's only replica, and %w", replica.ErrLost, errSoleLost)

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"errors"
-	"fmt"
 	"slices"
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
@@ -14,8 +13,6 @@ import (
 // that do. If the other members have a quorum, they replace its replica. Otherwise the stream is reduced to the member
 // with the most recent log, which continues alone, and the missing replicas are rebuilt from it. See
 // docs/dev/adr/0041-restored-membership.md.
-
-var errSoleRestored = fmt.Errorf("%w: the data directory predates the stream's only replica, and %w", replica.ErrLost, errSoleLost)
 
 // resumeRestored recovers a stream that has no leader because its Raft configuration is older than its assignment.
 func (rp *repairer) resumeRestored(s *Stream) {

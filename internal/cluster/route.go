@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/host"
 	"github.com/cleatkv/cleat/internal/cluster/peer"
@@ -97,3 +98,14 @@ func (g routed) reserve(r *replica.Replica, p *stream.Proposal) (reserved int64,
 
 // HoldsWrites reports whether this server has accepted writes that are still waiting for a leader.
 func (c *Cluster) HoldsWrites() bool { return c.router != nil && c.router.Holding() }
+
+// Servers lists the servers that have a replica of the stream, or are to get one.
+func (s *Stream) Servers() []uint64 { return routed{s.group}.Servers() }
+
+// Admit implements forward.Group.
+func (g routed) Admit(p stream.Proposal) (settle func(result any, err error), refused *api.Error) {
+	if g.stream == nil || !g.leads() {
+		return nil, nil
+	}
+	return g.stream.admitContained(&p)
+}

@@ -1,9 +1,11 @@
 package cluster
 
 import (
-	"errors"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
@@ -29,8 +31,40 @@ type GroupStats struct {
 	Stopped   bool // the replica stopped: its state or log cannot be trusted
 }
 
-// These texts match nats-server's.
-var (
-	errNoMetaLeader = errors.New("JetStream has not established contact with a meta leader")
-	errNoMetaState  = errors.New("JetStream is still recovering meta layer")
-)
+// Stats returns the server's Raft, log and disk statistics. Any goroutine may call it, also before the server has joined.
+func (c *Cluster) Stats() Stats {
+	f := Stats{ClockSkew: c.ClockSkew(), ReadLeases: readLeaseStats(&c.leaseStats)}
+	if c.Meta() != nil { // The log is opened before the meta group, and a server that has not joined has neither.
+		f.Log = c.Log.Stats()
+	}
+	if du, err := c.opts.FS.GetDiskUsage(c.opts.Dir); err == nil {
+		f.DiskSize, f.DiskFree = int64(du.TotalBytes), int64(du.AvailBytes)
+	}
+	for _, g := range c.groups() {
+		r := g.rep.Load()
+		if r == nil {
+			continue
+		}
+		st := r.Status()
+		name := "meta"
+		if g.stream != nil {
+			name = g.stream.key.Account + "/" + g.stream.key.Name
+		}
+		f.Groups = append(f.Groups, GroupStats{
+			Name: name, Leading: st.Leading, Quiesced: st.Quiesced, Term: st.Term,
+			Committed: st.Committed, Applied: st.Applied, Stopped: st.Stopped != nil,
+		})
+	}
+	slices.SortFunc(f.Groups, func(a, b GroupStats) int { return strings.Compare(a.Name, b.Name) })
+	return f
+}
+
+// ReadLeaseStats is a snapshot of the counters in replica.ReadLeaseStats.
+type ReadLeaseStats struct {
+	Held                            int64
+	LocalReads, Fallbacks, Timeouts uint64
+}
+
+func readLeaseStats(s *replica.ReadLeaseStats) ReadLeaseStats {
+	return ReadLeaseStats{Held: s.Held.Load(), LocalReads: s.LocalReads.Load(), Fallbacks: s.Fallbacks.Load(), Timeouts: s.Timeouts.Load()}
+}

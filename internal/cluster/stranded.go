@@ -42,12 +42,6 @@ type pollAnswer struct {
 	at   time.Time
 }
 
-// pollFrame is the part of a repairFrame that carries a member's Raft membership and log position.
-type pollFrame struct {
-	Epoch uint64       `json:"epoch"` // of the requester's assignment
-	View  replica.View `json:"view"`  // in a query, the latest view that the requester knows
-}
-
 func newStrandedWatch(p *peers.Peers, reg *registry, queueLocal func(*repairFrame)) *strandedWatch {
 	return &strandedWatch{peers: p, registry: reg, queueLocal: queueLocal, polls: make(map[wal.GroupID]*poll)}
 }

@@ -107,40 +107,6 @@ func (s *Stream) LeaderName() string {
 	return s.c.PeerName(id)
 }
 
-// Propose offers a command to the stream's leader, here or on another server, at once or as soon
-// as there is one. It copies the command. The waiter is always called, perhaps before Propose
-// returns.
-func (s *Stream) Propose(command []byte, w Waiter) {
-	s.Publish(&stream.Proposal{Encoded: command}, containedWaiter{w, s.c.opts.Logger})
-}
-
-// Publish is Propose for a message that need not be encoded yet.
-func (s *Stream) Publish(p *stream.Proposal, w Waiter) {
-	if s.gone.Load() {
-		w.Done(nil, ErrUnavailable)
-		return
-	}
-	if account := s.admission.account.Load(); account != nil {
-		if why := account.Suspended(); why != nil && p.Stores() {
-			w.Done(nil, why)
-			return
-		}
-		if account.Paced() {
-			s.publishPaced(account, p, w)
-			return
-		}
-	}
-	settle, refused := s.admit(p)
-	if refused != nil {
-		w.Done(nil, refused)
-		return
-	}
-	if settle != nil {
-		w = &settling{w, settle}
-	}
-	s.route.Propose(*p, w)
-}
-
 // ProposeIn offers a command that means something only in the term in which the local replica leads. It copies the
 // command. The waiter is always called, with ErrUnavailable if the term was over before.
 func (s *Stream) ProposeIn(term uint64, command []byte, w Waiter) {
@@ -283,4 +249,18 @@ func (s *Stream) leaderMember() uint64 {
 		}
 	}
 	return 0
+}
+
+// Route is the way to the stream's leader and its other replicas.
+func (s *Stream) Route() *forward.Route { return s.route }
+
+// Readable reports whether this server has a running replica that holds the stream's data, and not just its Raft log.
+// Otherwise reads go to another server.
+func (s *Stream) Readable() bool {
+	r := s.rep.Load()
+	if r == nil || s.Machine() == nil {
+		return false
+	}
+	st := r.Status()
+	return st.Stopped == nil && !st.LogOnly && st.Applied >= replica.GenesisIndex && !r.DiskRestored()
 }

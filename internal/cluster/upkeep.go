@@ -9,6 +9,21 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 )
 
+// upkeep keeps what this server holds durable, compact, and within the room that there is.
+type upkeep struct {
+	c     *Cluster
+	room  *quota.Ledger
+	stall diskStall
+	timed timed
+	small checkpointQueue
+	slack compactionSlack
+}
+
+func newUpkeep(c *Cluster) *upkeep {
+	o := &c.opts
+	return &upkeep{c: c, room: quota.NewLedger(quota.Options{FS: o.FS, Dir: o.Dir, Stores: usage{c}, Limits: o.Allowance, Logger: o.Logger})}
+}
+
 // usage adapts this server's log and engines to quota.Stores.
 type usage struct{ c *Cluster }
 

@@ -1,11 +1,49 @@
 package cluster
 
 import (
+	"sync/atomic"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/sys/panics"
 )
+
+// reconciler makes this server match what the meta group has decided, and answers the requests that wait for that.
+type reconciler struct {
+	c    *Cluster
+	kick chan struct{} // wakes it
+
+	issued    atomic.Uint64 // the last id that was issued before this server was started; 0: not known yet
+	heard     atomic.Bool   // this server has just heard of what the meta group had decided when it was started
+	current   atomic.Bool   // a round has begun since, so no assignment that is acted on is older than that
+	caughtUp  atomic.Bool   // and the streams here match that
+	recorded  bool          // and what the log had lost is in their records
+	postponed []meta.Key    // streams that wait for that, see isSole and openLocal
+	changes   changeQueue
+	busy      []string    // accounts that wait for a hook, see runHook
+	backlog   atomic.Bool // changes were taken from the meta group and may not be reconciled yet
+	removed   removedReplicas
+	swept     bool // see quarantineOrphans
+
+	waiting map[meta.Key][]*readyWait // for a stream to serve a revision, or to be gone; under registry.mu
+}
+
+func newReconciler(c *Cluster) *reconciler {
+	return &reconciler{c: c, kick: make(chan struct{}, 1), waiting: make(map[meta.Key][]*readyWait)}
+}
+
+func (rc *reconciler) wake() { loop.Wake(rc.kick) }
+
+// isCurrent reports whether this server knows all that the meta group had decided when it was started.
+func (rc *reconciler) isCurrent() bool { return rc.current.Load() }
+
+// isNew reports whether an id was issued after this server was started: then whatever the log has lost
+// cannot have been of it.
+func (rc *reconciler) isNew(id uint64) bool {
+	before := rc.issued.Load()
+	return before != 0 && id > before
+}
 
 // readyTimeout limits the wait for a committed stream creation, update or deletion to take effect on this server. After
 // that, the request's outcome is reported as unknown.
