@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/replica"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
@@ -33,18 +34,10 @@ const (
 // maintainLoop makes engines durable, truncates their logs and reclaims space: one engine at a
 // time, so that background work takes a bounded part of the disk.
 func (u *upkeep) maintainLoop() {
-	ticker := time.NewTicker(maintainEvery)
-	defer ticker.Stop()
 	var metaSince time.Time
 	var scrubbing scrubber
 	u.updateQuota(time.Now(), true)
-	for round := 0; ; round++ {
-		select {
-		case <-u.c.Ctx.Done():
-			return
-		case <-ticker.C:
-		case <-u.room.Low():
-		}
+	for round := range loop.Every(u.c.Ctx, maintainEvery, u.room.Low()) {
 		now := time.Now()
 		all := round%maintainAll == 0 || u.tight()
 		u.updateQuota(now, all)
@@ -188,14 +181,7 @@ func (u *upkeep) checkpointAll() {
 // server leads (expiry is a command like any other: all replicas remove the same messages at the
 // same place in the log), and watches the disk.
 func (u *upkeep) tickLoop() {
-	ticker := time.NewTicker(tickEvery)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-u.c.Ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	for range loop.Every(u.c.Ctx, tickEvery, nil) {
 		now := time.Now()
 		u.checkStall(now)
 		u.c.checkFullDisk(now)

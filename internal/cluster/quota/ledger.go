@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // A completely full disk cannot even free space: a delete must be logged, and a file is removed only after a
@@ -88,10 +89,7 @@ func (l *Ledger) takeDisk(n int64) bool {
 		return true
 	}
 	if !l.full.Load() {
-		select {
-		case l.low <- struct{}{}:
-		default:
-		}
+		loop.Wake(l.low)
 	}
 	return false
 }
