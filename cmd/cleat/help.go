@@ -2,35 +2,53 @@ package main
 
 import (
 	"fmt"
+	"strings"
 
 	"github.com/spf13/cobra"
 )
 
-// offline marks commands that do not connect to a server: the connection flags are nothing to them.
+// offline annotates the commands that do not connect to a server, and so ignore the connection flags.
 var offline = map[string]string{"offline": "true"}
 
-// usageTemplate is cobra's, but that the connection flags, which are many and the same everywhere, have a
-// page of their own.
-const usageTemplate = `Usage:{{if and .Runnable (not .HasAvailableSubCommands)}}
-  {{.UseLine}}{{end}}{{if .HasAvailableSubCommands}}
-  {{.CommandPath}} [command]{{end}}{{if gt (len .Aliases) 0}}
+// printUsage replaces cobra's usage text, to refer to the page of connection flags instead of listing them everywhere.
+//
+// It is not a template, because linking text/template makes the linker keep every exported method of every package. That
+// costs each server several MiB of memory; see TestLinkerDropsUnusedMethods.
+func printUsage(c *cobra.Command) error {
+	usage := c.UseLine()
+	if c.HasAvailableSubCommands() {
+		usage = c.CommandPath() + " [command]"
+	}
+	sections := []string{"Usage:\n  " + usage}
+	if len(c.Aliases) > 0 {
+		sections = append(sections, "Aliases:\n  "+c.NameAndAliases())
+	}
+	if c.HasExample() {
+		sections = append(sections, "Examples:\n"+c.Example)
+	}
+	if c.HasAvailableSubCommands() {
+		list := "Available Commands:"
+		for _, sub := range c.Commands() {
+			if sub.IsAvailableCommand() || sub.Name() == "help" {
+				list += fmt.Sprintf("\n  %-*s %s", sub.NamePadding(), sub.Name(), sub.Short)
+			}
+		}
+		sections = append(sections, list)
+	}
+	if c.HasParent() && c.HasAvailableLocalFlags() {
+		sections = append(sections, "Flags:\n"+strings.TrimRight(c.LocalFlags().FlagUsages(), " \n"))
+	}
+	if !isOffline(c) && !isOffline(c.Parent()) {
+		sections = append(sections, `For connection flags such as --server, --user and --context, see "cleat help connection".`)
+	}
+	if c.HasAvailableSubCommands() {
+		sections = append(sections, fmt.Sprintf(`Use "%s [command] --help" for more information about a command.`, c.CommandPath()))
+	}
+	_, err := fmt.Fprintln(c.OutOrStderr(), strings.Join(sections, "\n\n"))
+	return err
+}
 
-Aliases:
-  {{.NameAndAliases}}{{end}}{{if .HasExample}}
-
-Examples:
-{{.Example}}{{end}}{{if .HasAvailableSubCommands}}
-
-Available Commands:{{range .Commands}}{{if (or .IsAvailableCommand (eq .Name "help"))}}
-  {{rpad .Name .NamePadding }} {{.Short}}{{end}}{{end}}{{end}}{{if and .HasParent .HasAvailableLocalFlags}}
-
-Flags:
-{{.LocalFlags.FlagUsages | trimTrailingWhitespaces}}{{end}}{{if not (or (index .Annotations "offline") (and .HasParent (index .Parent.Annotations "offline")))}}
-
-For connection flags such as --server, --user and --context, see "cleat help connection".{{end}}{{if .HasAvailableSubCommands}}
-
-Use "{{.CommandPath}} [command] --help" for more information about a command.{{end}}
-`
+func isOffline(c *cobra.Command) bool { return c != nil && c.Annotations["offline"] != "" }
 
 // newConnectionTopic is the page about the flags that root has for all commands.
 func newConnectionTopic(root *cobra.Command) *cobra.Command {

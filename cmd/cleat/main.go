@@ -80,11 +80,18 @@ func newRootCommand(options *cli.Options) *cobra.Command {
 		Example: `  cleat server                     start a local server, with its data in ./cleat-data
   cleat kv add my_kv_store         create a bucket (in another terminal)
   cleat dev                        start a local three-server cluster for development`,
-		Version: config.Version,
 	})
-	root.SetVersionTemplate(versionText("cleat") + "\n")
+	version := root.Flags().BoolP("version", "v", false, "Show the version")
+	group := root.RunE
+	root.RunE = func(cmd *cobra.Command, args []string) error {
+		if *version {
+			_, err := fmt.Fprintln(cmd.OutOrStdout(), versionText("cleat"))
+			return err
+		}
+		return group(cmd, args)
+	}
 	addConnectionFlags(root, options)
-	root.SetUsageTemplate(usageTemplate)
+	root.SetUsageFunc(printUsage)
 	root.AddCommand(newConnectionTopic(root), newServerCommand(), newDevCommand(), newVersionCommand(), newKVCommand(options), newAdoptCommand(options), newClusterCommand(options), newInspectCommand())
 	root.AddCommand(newLockCommand(options), newElectCommand(options), newBackupCommand(options))
 	return root
