@@ -24,6 +24,10 @@ import (
 // and the leader after it misses three replies.
 const (
 	quiesceAfter = 50
+	// A shard with more ticking replicas than this shortens quiesceAfter in proportion. The heartbeats of thousands of
+	// groups that are each written about once a second would otherwise cost more than the writes.
+	tickingCheap = 32
+
 	silentTicks  = 3 * LivenessTicks
 	quiesceRound = quiesceSlices * quiesceStep
 
@@ -285,7 +289,7 @@ func (s *Shard) agreed(r *Replica, member, round uint64) {
 // followers in its heartbeats. A sole voter quiesces as soon as it is idle.
 func (q *quiescence) considerQuiescing() {
 	alone := soleVoter(q.r.conf, q.r.cfg.ID) // Waking a sole voter costs nothing, so it need not wait.
-	if q.r.lead != q.r.cfg.ID || !alone && q.r.ticks-q.busy <= quiesceAfter || !q.mayQuiesce() {
+	if q.r.lead != q.r.cfg.ID || !alone && q.r.ticks-q.busy <= q.r.shard.idleTicks() || !q.mayQuiesce() {
 		q.offering = false
 		return
 	}
@@ -301,6 +305,11 @@ func (q *quiescence) considerQuiescing() {
 	for i := range q.r.flow.members {
 		q.r.flow.members[i].agreed = false
 	}
+}
+
+// idleTicks returns how long a leader must be idle before it offers to quiesce.
+func (s *Shard) idleTicks() uint64 {
+	return uint64(quiesceAfter * tickingCheap / max(tickingCheap, len(s.ticking)))
 }
 
 // mayQuiesce reports whether this member is an idle leader whose followers all have its whole log.

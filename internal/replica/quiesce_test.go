@@ -178,6 +178,32 @@ func TestIdleGroupRests(t *testing.T) {
 	}
 }
 
+func TestCrowdedShardQuiescesSooner(t *testing.T) {
+	g, leader, _ := quiescedTrio(t)
+	ticksToQuiesce := func() (ticks int) {
+		o := &outcome{}
+		if err := leader.Propose([]byte("v"), o); err != nil {
+			t.Fatal(err)
+		}
+		g.until("acknowledged", 2, func() bool { return o.called == 1 && o.err == nil })
+		g.until("all quiesce", 2*quiesceAfter, func() bool { ticks++; return g.quiesced() })
+		return ticks
+	}
+	if ticks := ticksToQuiesce(); ticks < quiesceAfter {
+		t.Errorf("a lone group quiesced after %d ticks", ticks)
+	}
+	b := g.nodes[leader.cfg.ID-1]
+	for group := range wal.GroupID(10 * tickingCheap) { // These never quiesce, because they have no Home.
+		cfg := Config{Group: 100 + group, ID: 1, Name: "crowd", Log: b.log, Machine: b.steppedGenesis(100+group, 1), Logger: b.shard.logger}
+		if _, err := b.shard.Open(cfg); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if ticks := ticksToQuiesce(); ticks > quiesceAfter/4 {
+		t.Errorf("in a crowded shard, the group quiesced after %d ticks", ticks)
+	}
+}
+
 func TestGroupWithoutHomesNeverRests(t *testing.T) {
 	g := newTrio(t, nil)
 	for range 5 * quiesceAfter {

@@ -249,8 +249,8 @@ func (r *Replica) publish() (leaderChanged bool) {
 		return false
 	}
 	old := r.status.Load()
-	members := old.Members
-	if r.membersDue {
+	members, listed := old.Members, r.membersDue
+	if listed {
 		members, r.membersDue = r.listMembers(), false
 	}
 	cutOff := r.cutOff(members)
@@ -259,7 +259,9 @@ func (r *Replica) publish() (leaderChanged bool) {
 	r.term, r.lead = b.GetTerm(), b.Lead
 	kept := leading && r.confKept()
 	r.localReads.Store(leading && (soleVoter(r.conf, r.cfg.ID) || planted.ReadWithoutQuorum.On()))
-	if old.Leader == b.Lead && old.Term == b.GetTerm() && old.Committed == b.GetCommit() && old.Applied == r.applied && old.Leading == leading && old.ConfKept == kept && old.Conf == r.conf && old.CutOff == cutOff && old.Quiesced == r.quiescence.quiesced && len(members) == 0 && len(old.Members) == 0 {
+	sameMembers := !listed || len(members) == 0 && len(old.Members) == 0
+	if sameMembers && old.Leader == b.Lead && old.Term == b.GetTerm() && old.Committed == b.GetCommit() && old.Applied == r.applied &&
+		old.Leading == leading && old.ConfKept == kept && old.Conf == r.conf && old.CutOff == cutOff && old.Quiesced == r.quiescence.quiesced {
 		return false
 	}
 	st := &Status{
