@@ -89,7 +89,7 @@ func (d *database) options(o options) *pebble.Options {
 		FormatMajorVersion:          format,
 		MemTableSize:                o.memTableBytes,
 		MemTableStopWritesThreshold: 4,
-		L0CompactionThreshold:       4, // Compact after every second flush.
+		L0CompactionThreshold:       2, // Compact after every flush, because each get would search what is left in L0.
 		L0StopWritesThreshold:       1000,
 		LBaseMaxBytes:               16 << 20, // A compaction of L0 may rewrite all of this level.
 		Logger:                      logger{end: d.end, report: o.report},
