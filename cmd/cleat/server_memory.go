@@ -7,29 +7,31 @@ import (
 	"time"
 )
 
-// The garbage collector runs when the heap has grown by a percentage of what is alive. Of a small heap
-// that is little memory and spares work; with millions of keys it would be as much again as all
-// indexes together. So garbage may be as much as what is alive up to garbageFree, then less.
+// Go's default lets garbage grow as large as the live heap. But the cost of a collection depends on the part of the
+// heap that has pointers, and most of a server's heap is indexes and values without any. Garbage may therefore be as
+// large as that part, or half of the live heap if that is more. A large heap gets a smaller share.
 const (
-	garbageFree       = 192 << 20
+	garbagePercent    = 50
+	garbageBytesMax   = 192 << 20 // unless that is below garbagePercentMin
 	garbagePercentMin = 20
 	garbageLookEvery  = 2 * time.Second
 
-	// A busy server with a small heap would collect many times per second, so it may keep as much garbage as it
-	// allocates in half a second, up to these bounds.
+	// A busy server would then collect many times per second, so it may keep as much garbage as it allocates in half a
+	// second, up to these bounds.
 	garbageBusyMax    = 32 << 20
 	garbagePercentMax = 400
 )
 
-// garbagePercent returns the GOGC value for a live heap, given the bytes allocated in the last garbageLookEvery.
-func garbagePercent(live, allocated uint64) int {
+// gcPercent returns the GOGC value for a heap, given its live bytes, the bytes that the collector must scan, and the
+// bytes allocated in the last garbageLookEvery.
+func gcPercent(live, scanned, allocated uint64) int {
 	live = max(live, 1)
+	quiet := min(max(garbagePercent, min(scanned, live)*100/live), max(garbagePercentMin, garbageBytesMax*100/live))
 	busy := min(garbagePercentMax, min(allocated/4, garbageBusyMax)*100/live)
-	return int(max(busy, min(100, max(garbagePercentMin, garbageFree*100/live))))
+	return int(max(quiet, busy))
 }
 
-// boundMemory lets the garbage collector follow the size of the heap, unless GOGC is set, until the
-// function returned is called.
+// boundMemory adapts the garbage collector to the size of the heap until stop is called, unless GOGC is set.
 func boundMemory() (stop func()) {
 	if os.Getenv("GOGC") != "" {
 		return func() {}
@@ -46,20 +48,21 @@ func boundMemory() (stop func()) {
 }
 
 func boundGarbage(stop <-chan struct{}) {
-	heap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/heap/allocs:bytes"}}
+	heap := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/gc/scan/heap:bytes"}, {Name: "/gc/heap/allocs:bytes"}}
 	var allocated uint64
 	ticker := time.NewTicker(garbageLookEvery)
 	defer ticker.Stop()
-	for current := 100; ; {
+	debug.SetGCPercent(garbagePercent)
+	for current := garbagePercent; ; {
 		select {
 		case <-stop:
 			return
 		case <-ticker.C:
 		}
 		metrics.Read(heap)
-		percent := garbagePercent(heap[0].Value.Uint64(), heap[1].Value.Uint64()-allocated)
-		allocated = heap[1].Value.Uint64()
-		// A change stops the world for a moment, and sets off a collection that is due by it.
+		percent := gcPercent(heap[0].Value.Uint64(), heap[1].Value.Uint64(), heap[2].Value.Uint64()-allocated)
+		allocated = heap[2].Value.Uint64()
+		// Small changes are skipped, because each one stops the world and may start a collection.
 		if percent < current-5 || percent > current+5 {
 			debug.SetGCPercent(percent)
 			current = percent

@@ -1,16 +1,39 @@
 package main
 
-import "testing"
+import (
+	"bytes"
+	"os"
+	"testing"
+
+	"github.com/cleatkv/cleat/test/process"
+)
 
 func TestGarbagePercent(t *testing.T) {
-	for live, want := range map[uint64]int{0: 100, 50 << 20: 100, 192 << 20: 100, 384 << 20: 50, 600 << 20: 32, 8 << 30: 20} {
-		if got := garbagePercent(live, 0); got != want {
-			t.Errorf("%d MiB alive: %d %% of garbage, want %d", live>>20, got, want)
+	for _, c := range []struct {
+		live, scanned, allocated uint64 // MiB
+		want                     int
+	}{
+		{0, 0, 0, 50}, {50, 5, 0, 50}, {384, 5, 0, 50}, {600, 5, 0, 32}, {8192, 5, 0, 20},
+		{100, 80, 0, 80}, {100, 150, 0, 100}, {384, 384, 0, 50},
+		{1, 0, 1024, 400}, {16, 0, 1024, 200}, {50, 0, 1024, 64}, {8192, 0, 1024, 20},
+	} {
+		if got := gcPercent(c.live<<20, c.scanned<<20, c.allocated<<20); got != c.want {
+			t.Errorf("%+v: %d %%", c, got)
 		}
 	}
-	for live, want := range map[uint64]int{1 << 20: 400, 16 << 20: 200, 50 << 20: 100, 8 << 30: 20} {
-		if got := garbagePercent(live, 1<<30); got != want {
-			t.Errorf("busy, with %d MiB alive: %d %% of garbage, want %d", live>>20, got, want)
-		}
+}
+
+// A template can call any method by name, so one use of text/template, even in a dependency, keeps all of them.
+func TestLinkerDropsUnusedMethods(t *testing.T) {
+	path, err := process.Build()
+	if err != nil {
+		t.Fatal(err)
+	}
+	binary, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if bytes.Contains(binary, []byte("text/template.(*state).evalField\x00")) {
+		t.Error("the binary executes templates, which makes it a fifth larger; go build -ldflags=-dumpdep shows why")
 	}
 }
