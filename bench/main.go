@@ -84,7 +84,7 @@ func run(o options) (err error) {
 	var failures error
 	for round := 1; round <= o.rounds; round++ {
 		for _, w := range suite {
-			if !selected.MatchString(w.name) || w.unpublished && o.only == "" {
+			if !selected.MatchString(w.name) || w.unpublished && (o.only == "" || round > 1) {
 				continue
 			}
 			for _, s := range systems {

@@ -37,8 +37,8 @@ func (d *natsDriver) connect(server int) (jetstream.JetStream, error) {
 	return jetstream.New(nc, jetstream.WithDefaultTimeout(2*time.Second))
 }
 
-func (d *natsDriver) create(name string) error {
-	config := jetstream.KeyValueConfig{Bucket: name, Replicas: len(d.c.clients)}
+func (d *natsDriver) create() error {
+	config := jetstream.KeyValueConfig{Bucket: bucket, Replicas: len(d.c.clients)}
 	if d.c.system.isCleat() {
 		config.Metadata = d.c.workload.bucket
 	}
@@ -55,7 +55,7 @@ func (d *natsDriver) setup() (err error) {
 	if err := retry(20*time.Second, func() (err error) { d.js, err = d.connect(0); return err }); err != nil {
 		return err
 	}
-	if err := d.create(bucket); err != nil {
+	if err := d.create(); err != nil {
 		return fmt.Errorf("create the bucket: %w", err)
 	}
 	if err := retry(15*time.Second, func() (err error) { d.lead, err = d.leader(); return err }); err != nil {
@@ -109,13 +109,23 @@ func (d *natsDriver) count() (int, error) {
 }
 
 func (d *natsDriver) addBuckets(n int) error {
+	info, err := d.info()
+	if err != nil {
+		return err
+	}
+	// CreateKeyValue would first ask for the account's usage, which visits every bucket.
+	create := func(name string) error {
+		config := info.Config
+		config.Name, config.Subjects = "KV_"+name, []string{"$KV." + name + ".>"}
+		return retry(40*time.Second, func() error { _, err := d.js.CreateStream(context.Background(), config); return err })
+	}
 	const creators = 16
 	var all sync.WaitGroup
 	errs := make([]error, creators)
 	for c := range creators {
 		all.Go(func() {
 			for i := c; i < n && errs[c] == nil; i += creators {
-				errs[c] = d.create(fmt.Sprint(bucket, i))
+				errs[c] = create(fmt.Sprint(bucket, i))
 			}
 		})
 	}

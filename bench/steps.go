@@ -35,8 +35,14 @@ type trial struct {
 }
 
 func (t *trial) prepare() error {
-	if err := t.driver.setup(); err != nil || t.keys == 0 {
+	if err := t.driver.setup(); err != nil {
 		return err
+	}
+	if n := t.cluster.workload.buckets; n > 0 {
+		return t.driver.addBuckets(n)
+	}
+	if t.keys == 0 {
+		return nil
 	}
 	if err := t.driver.load(t.keys); err != nil {
 		return fmt.Errorf("load: %w", err)
@@ -125,27 +131,17 @@ func gets(conns int) func(*trial) (metrics, error) {
 	}
 }
 
-func spreadPuts(buckets int) func(*trial) (metrics, error) {
-	return func(t *trial) (metrics, error) {
-		if err := t.driver.addBuckets(buckets); err != nil {
-			return nil, err
-		}
-		return t.closedLoop(loopSpec{op: opPut, conns: 64, window: 1, size: valueBytes, keys: keySpace, buckets: buckets})
-	}
+func spreadPuts(t *trial) (metrics, error) {
+	return t.closedLoop(loopSpec{op: opPut, conns: 64, window: 1, size: valueBytes, keys: keySpace, buckets: t.cluster.workload.buckets})
 }
 
-// idleBuckets measures the servers' cost of idle buckets. It counts each second as one operation.
-func idleBuckets(buckets int) func(*trial) (metrics, error) {
-	return func(t *trial) (metrics, error) {
-		if err := t.driver.addBuckets(buckets); err != nil {
-			return nil, err
-		}
-		time.Sleep(7 * time.Second) // Groups quiesce after five idle seconds.
-		return t.meter(func() int64 {
-			time.Sleep(5 * time.Second)
-			return 5
-		}), nil
-	}
+// idle counts a second as one operation.
+func idle(t *trial) (metrics, error) {
+	time.Sleep(7 * time.Second) // Groups quiesce after five idle seconds.
+	return t.meter(func() int64 {
+		time.Sleep(3 * time.Second)
+		return 3
+	}), nil
 }
 
 // listing reads all keys repeatedly, and counts a key as one operation.

@@ -23,10 +23,11 @@ type workload struct {
 	secure  bool              // TLS and passwords; on cleat also grants
 	bucket  map[string]string // cleat's bucket settings
 	keys    int               // loaded before the first step
+	buckets int               // more buckets, created before the first step
 	steps   []step
 
 	without     []kind
-	unpublished bool // for development: too slow for the default run, and not in the manual
+	unpublished bool // for development, and not in the manual; the set-up takes minutes, so all rounds share one cluster
 }
 
 type step struct {
@@ -59,8 +60,8 @@ var suite = []*workload{
 		bucket: map[string]string{"cleat.storage": "rocksdb"}, without: peers},
 	{name: "file", servers: 1, keys: 500_000, steps: []step{get64, {"restart", restart}}, without: peers},
 
-	{name: "buckets", servers: 3, steps: []step{put64, {"spread", spreadPuts(5000)}}, without: peers, unpublished: true},
-	{name: "idle", servers: 3, steps: []step{{"idle", idleBuckets(1000)}}, without: peers, unpublished: true},
+	{name: "buckets", servers: 3, buckets: 5000, steps: []step{{"idle", idle}, put64, {"spread", spreadPuts}}, without: peers, unpublished: true},
+	{name: "idle", servers: 3, buckets: 1000, steps: []step{{"idle", idle}}, without: peers, unpublished: true},
 	{name: "ten-million", servers: 1, keys: 10_000_000, steps: []step{{"restart", restart}}, without: peers, unpublished: true},
 }
 
@@ -140,8 +141,9 @@ var (
 		{"CPU per pipelined put, µs", "put/pipelined", cpu, ""},
 		{"CPU per put, production configuration, µs", "secure/put-64", cpu, ""},
 		{"CPU per get, production configuration, µs", "secure/get-64", cpu, ""},
-		{"CPU per put, one bucket, µs", "buckets/put-64", cpu, ""},
-		{"CPU per put, 5,000 buckets, µs", "buckets/spread", cpu, ""},
+		{"CPU per second with 5,000 idle buckets, µs", "buckets/idle", cpu, ""},
+		{"CPU per put to one of 5,000 buckets, µs", "buckets/put-64", cpu, ""},
+		{"CPU per put, spread over 5,000 buckets, µs", "buckets/spread", cpu, ""},
 		{"CPU per second with 1,000 idle buckets, µs", "idle/idle", cpu, ""},
 		{"Memory with 10 million keys, MiB", "ten-million/restart", memory, ""},
 		{"First get after a kill, 10 million keys, ms", "ten-million/restart", wait, ""},
@@ -163,8 +165,12 @@ func (r row) stepOf(s *system) string {
 	return r.step
 }
 
-// run adds one round of the workload on one system to the results.
+// run starts a cluster of one system, and adds one round of the workload to the results, or all if it is unpublished.
 func (w *workload) run(o options, s *system, round int, r *results) error {
+	steps := w.steps
+	if w.unpublished {
+		steps = slices.Repeat(steps, o.rounds)
+	}
 	dir, err := os.MkdirTemp(o.data, "cleat-bench-")
 	if err != nil {
 		return err
@@ -183,7 +189,7 @@ func (w *workload) run(o options, s *system, round int, r *results) error {
 	if err := t.prepare(); err != nil {
 		return fmt.Errorf("%w\n%s", err, c.logs())
 	}
-	for _, st := range w.steps {
+	for _, st := range steps {
 		if o.steps != nil && !o.steps.MatchString(st.name) {
 			continue
 		}
