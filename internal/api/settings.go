@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// A setting is a metadata key with the prefix "cleat.". Settings belong to the operator: most programs declare their
-// bucket at every start and know nothing of them, so a request that does not name a setting inherits it, and only an
+// A setting is a metadata key with the prefix "cleat.". Operators change settings, while most programs declare their
+// bucket at every start without knowing about them. A request that omits a setting therefore inherits it, and only an
 // empty value removes it. See docs/dev/adr/0042-settings-belong-to-the-operator.md.
 const (
 	settingPrefix = "cleat."
-	adoptPrefix   = "cleat.adopt." // the progress of a migration, which its command removes by omission
+	adoptPrefix   = "cleat.adopt." // a migration's progress; not a setting, because cleat adopt removes it by omission
 )
 
 // IsSetting reports whether a key of a stream's metadata is a setting.
@@ -19,31 +19,32 @@ func IsSetting(key string) bool {
 	return strings.HasPrefix(key, settingPrefix) && !strings.HasPrefix(key, adoptPrefix) && key != MetadataRestoring
 }
 
-// refines maps a setting to the one without which it is invalid.
+// refines maps each dependent setting to the setting that it requires.
 var refines = map[string]string{MetadataRetainBytes: MetadataRetain, MetadataSessionTTL: MetadataEphemeral}
 
-// Named holds the fields that settings depend on, if a request spells them out. A zero value then means "off".
+// Named holds the inheritable fields of a request as pointers, to distinguish an omitted field from an explicit zero,
+// which turns the feature off.
 type Named struct {
 	MarkerTTL *time.Duration `json:"subject_delete_marker_ttl"`
 	Atomic    *bool          `json:"allow_atomic"`
 }
 
-// EchoesServer reports whether a requested configuration has the server's metadata, which shows that its sender has read
-// the current one.
+// EchoesServer reports whether a requested configuration includes the server's own metadata, which shows that the
+// client has read the current configuration and edited it.
 func (c *StreamConfig) EchoesServer() bool {
 	return len(WithoutServerMetadata(c.Metadata)) < len(c.Metadata)
 }
 
-// Inherit completes a requested configuration with the settings of the existing stream that it does not name. A bucket
-// also inherits per-key TTLs, its marker TTL and transactions, which commands turn on as they need them.
+// Inherit adds the existing stream's settings that a requested configuration omits. A bucket also inherits per-key
+// TTLs, its marker TTL and transactions, because commands such as `kv txn` turn those on when they need them.
 func (c *StreamConfig) Inherit(old *StreamConfig, named Named) {
 	_, namesKeepTTL := c.Metadata[MetadataKeepTTL]
 	c.inheritSettings(old.Metadata, IsSetting)
 	if !strings.HasPrefix(c.Name, "KV_") {
 		return
 	}
-	// Some clients always send both TTL fields. Per-key TTLs cannot be turned off, so a request without them is unaware of
-	// them, even if it spells out a zero marker TTL.
+	// Some clients always send both TTL fields. Per-key TTLs cannot be turned off, so a request that has them off comes
+	// from a program that does not know about them. Its zero marker TTL is then not deliberate.
 	if c.SubjectDeleteMarkerTTL == 0 && (!c.AllowMsgTTL || named.MarkerTTL == nil && old.KeepsTTL() && !namesKeepTTL) {
 		c.SubjectDeleteMarkerTTL = old.SubjectDeleteMarkerTTL
 	}
@@ -77,15 +78,16 @@ func (s *Settings) Equal(o *Settings) bool {
 	return maps.Equal(s.Metadata, o.Metadata) && s.MarkerTTL == o.MarkerTTL && s.MsgTTL == o.MsgTTL && s.Atomic == o.Atomic
 }
 
-// InheritSticky is Inherit for a sender that has read the configuration, and so removes settings by omitting them. Three
-// are inherited even then, because the `kv edit --metadata` of earlier releases omits them without meaning to.
+// InheritSticky replaces Inherit for a client that has read the configuration, and so removes settings by omitting
+// them. The storage, audit and reads settings are inherited even then, because `kv edit --metadata` of earlier releases
+// omits them unintentionally.
 func (c *StreamConfig) InheritSticky(old *StreamConfig) {
 	c.inheritSettings(old.Metadata, func(key string) bool {
 		return key == MetadataStorage || key == MetadataAudit || key == MetadataReads
 	})
 }
 
-// DefaultSettings adds the given settings, except those that the configuration names.
+// DefaultSettings adds the given settings, except those that the configuration already has.
 func (c *StreamConfig) DefaultSettings(settings map[string]string) {
 	c.inheritSettings(settings, IsSetting)
 }
@@ -103,8 +105,8 @@ func (c *StreamConfig) inheritSettings(from map[string]string, selected func(key
 	}
 }
 
-// DropEmptySettings removes the settings with an empty value. It keeps those that an earlier release has stored as empty
-// in old, which may be nil, so that repeating that request still changes nothing.
+// DropEmptySettings removes the settings that have an empty value. It keeps those that an earlier release has stored as
+// empty in old, so that repeating that request still changes nothing. old may be nil.
 func (c *StreamConfig) DropEmptySettings(old *StreamConfig) {
 	c.Metadata = maps.Clone(c.Metadata)
 	maps.DeleteFunc(c.Metadata, func(key, value string) bool {

@@ -264,9 +264,9 @@ func (c *Client) Output() (msgs, bytes int64, pending int) {
 	return c.out.msgs, c.out.sent, c.out.bytes
 }
 
-// Publish routes a message of the client. All slices may lie in its read buffer. What the client
-// may not publish is answered with an error line and dropped; the result reports whether it passed.
-// t records what happens to the message; nil for almost all, see Trace.
+// Publish routes a message from the client, and reports whether it was permitted. A refused message is dropped, and the
+// client gets an error. All slices may alias the client's read buffer. t is nil unless the message is traced; see
+// Trace.
 func (c *Client) Publish(out *Batch, t *msgtrace.Trace, subj, reply, hdr, data []byte) bool {
 	st := c.state.Load()
 	m := Msg{Subject: st.account.Resolve(view(subj)), Reply: view(reply), Header: hdr, Data: data, Trace: t}

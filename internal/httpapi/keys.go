@@ -134,8 +134,8 @@ func (c *call) write(e *natskv.Entry) error {
 	}
 }
 
-// expectedRevision returns the revision at which the preconditions hold, or nil if there are none. final means that
-// they hold at no other revision.
+// expectedRevision returns the revision at which the preconditions hold, or nil if the request has none. final means
+// that they hold at no other revision, so a conflict must not be retried.
 func (c *call) expectedRevision(ctx context.Context, p preconditions, first bool) (expected *uint64, final bool, err error) {
 	switch {
 	case !p.match.given && !p.noneMatch.given:
@@ -148,8 +148,8 @@ func (c *call) expectedRevision(ctx context.Context, p preconditions, first bool
 		current, err = c.bucket.Last(ctx, c.key)
 		return err
 	})
-	// With one ETag, the read serves only to recognize a delete marker. The server compares the revisions itself, so the
-	// write also works for a user who may not read, and if the read was stale.
+	// With a single ETag, the read is needed only to detect a delete marker, because the server compares the revisions.
+	// So go ahead with the write if the user may not read, or if the read was stale.
 	if tags := p.match.revisions; len(tags) == 1 && p.evaluate(true, tags[0]) == 0 {
 		if errors.Is(err, nats.ErrPermissionViolation) || err == nil && current.Revision < tags[0] {
 			return &tags[0], true, nil

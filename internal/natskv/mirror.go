@@ -16,8 +16,9 @@ import (
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
-// HidesKeys reports whether NATS clients find no keys in the bucket. They look for the keys of a mirror in its origin's
-// domain under the mirror's own name, but without a subject transform it stores them under the origin's.
+// HidesKeys reports whether the bucket is a mirror in which NATS clients find no keys. For a mirror in its origin's
+// domain, clients look under the mirror's own name, but without a subject transform the keys are stored under the
+// origin's name.
 func (b *Bucket) HidesKeys() bool {
 	m := b.Info.Config.Mirror
 	return m != nil && len(m.SubjectTransforms) == 0 && (m.External == nil || m.External.APIPrefix == "")
