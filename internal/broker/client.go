@@ -108,7 +108,7 @@ func (c *Client) Identity() Identity { return c.state.Load().identity }
 // Traits are what the client said of itself.
 func (c *Client) Traits() Traits { return c.state.Load().traits }
 
-// Signature returns describe(c), which is computed once per Bind. Every caller must pass the same function.
+// Signature returns describe(c), and caches the result until the next Bind. Every caller must pass the same function.
 func (c *Client) Signature(describe func(*Client) string) string {
 	st := c.state.Load()
 	if known := st.signature.Load(); known != nil {

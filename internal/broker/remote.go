@@ -64,9 +64,9 @@ func anyRemote(plain [][]*Sub) bool {
 	})
 }
 
-// DeliverFrom delivers what another server forwarded, to the subscriptions that were announced to that server. Every
-// server has the others, and the sender has served its own. cluster is not empty if the message came over a leaf
-// connection from that cluster; see Msg.Origin.
+// DeliverFrom delivers a message that another server forwarded. It reaches only the subscriptions that were announced
+// to that server, because the others exist on every server and the sender has already served its own. cluster is not
+// empty if the message came over a leaf connection from that cluster; see Msg.Origin.
 func (a *Account) DeliverFrom(out *Batch, cluster, to, subj, reply string, hdr, data []byte, plain bool, queues []string) (delivered int) {
 	return a.deliver(out, nil, cluster, to, subj, reply, hdr, data, plain, queues)
 }

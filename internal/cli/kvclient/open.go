@@ -11,7 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/natskv"
 )
 
-// ExplainWrite is Explain for a write. It names the origin of a mirror if that did not take the write.
+// ExplainWrite is like Explain, for a write. If a write to a mirror got no answer, the error names the mirror's origin.
 func (c Client) ExplainWrite(ctx context.Context, err error, bucket, key string) error {
 	if natskv.Unanswered(err) {
 		if b, failed := natskv.Open(ctx, c.JS, bucket); failed == nil && b.Info.Config.Mirror != nil {

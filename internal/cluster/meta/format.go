@@ -56,7 +56,7 @@ const (
 
 	FormatBareMembers = 10 // a transaction can hold a value at the size limit; see stream.KindBareBatch
 
-	FormatIdentity = 11 // names are unique, replaced servers are remembered by id, and the format never falls
+	FormatIdentity = 11 // names are unique, replaced servers are remembered by id, and the format never decreases
 
 	FormatLossRows = 11 // the write-ahead log relocates damaged groups; see wal.Log.AllowLossRows
 	FormatPaging   = 11 // the file engine keeps retained revisions on disk; see filelog.WithPaging

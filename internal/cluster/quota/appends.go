@@ -1,11 +1,12 @@
 package quota
 
 // A leader admits a write by its own free space, which says nothing about its followers. A follower that catches up, or
-// has a smaller disk, could fill that disk with log entries. It would then be stuck, because only a checkpoint truncates
-// the log, and a checkpoint needs space. Each count therefore grants a credit for the appends until the next one.
+// has a smaller disk, could fill that disk with log entries. It would then be stuck, because only a checkpoint
+// truncates the log, and a checkpoint needs space. Each periodic measurement of the disk (a count) therefore grants a
+// credit, which limits the bytes that followers append until the next one.
 const (
-	// appendShare is the part of the spare space that one credit covers. The log and an engine both write an appended
-	// byte, and a count charges it a third time until its checkpoint.
+	// appendShare divides the spare space to give one credit. An appended byte is written twice, to the log and to an
+	// engine, and a count charges it a third time until it is checkpointed.
 	appendShare = 4
 
 	// smallAppendBytes is the size up to which an append is always accepted, so that elections, membership changes and
@@ -28,7 +29,7 @@ func (l *Ledger) AdmitAppend(bytes int64) bool {
 	if l.AppendsPaused() {
 		return bytes <= smallAppendBytes
 	}
-	l.appends.take(bytes) // The last append may overdraw the credit, or one that is larger would never fit.
+	l.appends.take(bytes) // Allow an overdraft, or an append larger than the credit would never fit.
 	return true
 }
 

@@ -147,7 +147,7 @@ func (l *Ledger) CountHeld() {
 }
 
 func (l *Ledger) countDisk(now time.Time, thorough bool) (err error) {
-	unlogged := l.opts.Stores.Unlogged() // First, so that bytes which are written meanwhile are not missed.
+	unlogged := l.opts.Stores.Unlogged() // Read this first, so that bytes written meanwhile are not missed.
 	free, size, ok := l.usage()
 	if !ok {
 		l.disk.Store(unlimited) // The log notices when the disk is full.

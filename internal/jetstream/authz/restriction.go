@@ -27,8 +27,8 @@ type Restriction struct {
 	Declare  bool               `json:"declare,omitempty"`   // the create or update must change nothing, except to enable transactions
 	ReadOnly bool               `json:"read_only,omitempty"` // with Declare: it may not enable them either
 
-	// NameChunks gives the last chunk of a snapshot a reply subject too. The user's own server lets a chunk pass only by the
-	// stream that this subject names.
+	// NameChunks makes the server give a snapshot's last chunk a reply subject too. The user's own server needs that
+	// subject to tell which stream a chunk belongs to, and so to authorize it.
 	NameChunks bool `json:"name_chunks,omitempty"`
 
 	Buckets     []grant.List `json:"buckets,omitempty"`      // a bucket is listed only if every list has a grant for it
