@@ -81,7 +81,7 @@ func (a *admission) decide(subj string, hdr, body []byte) (v broker.Verdict) {
 	return v
 }
 
-// readsBucket reports whether the stream is a bucket whose keys the sender's grants all let it read.
+// readsBucket reports whether the stream is a bucket, and the sender's grants let it read all of its keys.
 func (c *Sender) readsBucket(stream string) bool {
 	bucket, ok := kv.BucketName(stream)
 	return ok && c.grants != nil && c.keys(grant.Read, bucket).Covers(">")
@@ -129,7 +129,7 @@ func (g Guard) Shows(c *broker.Client, m *broker.Msg, why broker.Interested) boo
 			!slices.ContainsFunc(events.Erased, func(e api.Erased) bool { return !by.watches(subject.Token(e.Subject, 2), e.Subject) })
 	case why == broker.ByAddress:
 		return true
-	case why != broker.BySubscription && strings.HasPrefix(m.Reply, "$JS.SNAPSHOT.ACK."): // a chunk; the stream follows
+	case why != broker.BySubscription && strings.HasPrefix(m.Reply, "$JS.SNAPSHOT.ACK."): // a snapshot chunk; the next token is its stream
 		return by.readsBucket(subject.Token(m.Reply, 4))
 	case why == broker.ByConsumer: // a heartbeat, a flow control request or the end of a snapshot
 		_, isStatus := header.CutStatus(m.Header)
