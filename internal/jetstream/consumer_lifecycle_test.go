@@ -110,7 +110,7 @@ func TestNewInactiveThresholdCountsFromTheUpdate(t *testing.T) {
 	runWithJobs(t, "limits", 0, `"durable_name":"c"`, func(s jobQueueTest) {
 		time.Sleep(time.Minute)
 		s.configure("c", `"durable_name":"c","inactive_threshold":10000000000`)
-		s.wantDeletedAfter(10 * time.Second)
+		s.wantDeletedAfter(10*time.Second + 200*time.Millisecond) // A client may count from a little later.
 	})
 }
 

@@ -376,8 +376,8 @@ func (c *Consumer) Deadline() int64 {
 	return d
 }
 
-// pullGrace extends the inactive threshold of a pull consumer, because the client counts it from the confirmation of its
-// last request, which waits for a commit. nats-server adds between 100 ms and a second.
+// pullGrace extends the inactive threshold of a durable pull consumer, because the client counts it from the confirmation
+// of its last acknowledgement, which waits for a commit. nats-server adds between 100 ms and a second.
 const pullGrace = 250 * time.Millisecond
 
 // Expired reports whether nobody has used the consumer for so long that it is to be deleted.
@@ -391,7 +391,11 @@ func (c *Consumer) expiry() int64 {
 		return 0
 	}
 	if c.IsPull() {
-		return max(c.lastAsked, c.acks.lastDue()) + int64(c.cfg.InactiveThreshold+pullGrace) // A worker is active until its ack wait ends.
+		at := max(c.lastAsked, c.acks.lastDue()) + int64(c.cfg.InactiveThreshold) // A worker is active until its ack wait ends.
+		if c.cfg.Durable != "" {
+			at += int64(pullGrace)
+		}
+		return at
 	}
 	return c.unbound + int64(c.cfg.InactiveThreshold)
 }
