@@ -227,16 +227,15 @@ func (r *clientRun) explainExists(ctx context.Context, want jetstream.KeyValueCo
 }
 
 func differences(is jetstream.StreamConfig, want jetstream.KeyValueConfig) []string {
-	wanted := jetstream.StreamConfig{Storage: want.Storage, Metadata: want.Metadata}
+	// The request inherits the settings that it does not name.
+	wanted := jetstream.StreamConfig{Storage: want.Storage, Metadata: map[string]string{}}
+	maps.Copy(wanted.Metadata, is.Metadata)
+	maps.Copy(wanted.Metadata, want.Metadata)
 	noLimit := func(n int64) int64 {
 		if n == 0 {
 			return -1
 		}
 		return n
-	}
-	wantedReads, named := want.Metadata[api.MetadataReads]
-	if !named {
-		wantedReads = is.Metadata[api.MetadataReads]
 	}
 	var out []string
 	for _, d := range []struct{ what, is, want string }{
@@ -244,13 +243,13 @@ func differences(is jetstream.StreamConfig, want jetstream.KeyValueConfig) []str
 		{"history", fmt.Sprint(is.MaxMsgsPerSubject), fmt.Sprint(max(1, want.History))},
 		{"storage", engine(&is), engine(&wanted)},
 		{"ttl", is.MaxAge.String(), want.TTL.String()},
-		{"marker-ttl", is.SubjectDeleteMarkerTTL.String(), want.LimitMarkerTTL.String()},
-		{"retain", cmp.Or(is.Metadata[api.MetadataRetain], "0"), cmp.Or(want.Metadata[api.MetadataRetain], "0")},
+		{"marker-ttl", is.SubjectDeleteMarkerTTL.String(), cmp.Or(want.LimitMarkerTTL, is.SubjectDeleteMarkerTTL).String()},
+		{"retain", cmp.Or(is.Metadata[api.MetadataRetain], "0"), cmp.Or(wanted.Metadata[api.MetadataRetain], "0")},
 		{"replicas", fmt.Sprint(is.Replicas), fmt.Sprint(max(1, want.Replicas))},
 		{"max-value-size", fmt.Sprint(is.MaxMsgSize), fmt.Sprint(noLimit(int64(want.MaxValueSize)))},
 		{"max-bucket-size", fmt.Sprint(is.MaxBytes), fmt.Sprint(noLimit(want.MaxBytes))},
-		{"audit", cmp.Or(is.Metadata[api.MetadataAudit], "false"), cmp.Or(want.Metadata[api.MetadataAudit], is.Metadata[api.MetadataAudit], "false")},
-		{"lease-reads", fmt.Sprint(is.Metadata[api.MetadataReads] == api.ReadsLease), fmt.Sprint(wantedReads == api.ReadsLease)},
+		{"audit", cmp.Or(is.Metadata[api.MetadataAudit], "false"), cmp.Or(wanted.Metadata[api.MetadataAudit], "false")},
+		{"lease-reads", fmt.Sprint(is.Metadata[api.MetadataReads] == api.ReadsLease), fmt.Sprint(wanted.Metadata[api.MetadataReads] == api.ReadsLease)},
 		{"compress", fmt.Sprint(is.Compression != jetstream.NoCompression), fmt.Sprint(want.Compression)},
 	} {
 		if d.is != d.want {

@@ -37,8 +37,10 @@ The table includes the revisions in the bucket's retention window. The formats o
 		}
 		err = r.showHistory(ctx, b, args[1], !r.out.Structured())
 		if b.Retains() && !r.out.Structured() && kvclient.WindowUnreadable(err) {
-			note("warning: omitting the retention window: " + err.Error())
-			err = r.showHistory(ctx, b, args[1], false)
+			refusal := err
+			if err = r.showHistory(ctx, b, args[1], false); err == nil {
+				note("warning: omitting the retention window: " + refusal.Error())
+			}
 		}
 		return kvclient.Explain(err, b.Name, args[1])
 	})
