@@ -172,7 +172,7 @@ func (c *call) whenKnown(token int, fn func()) {
 // noResponders answers as if nobody had subscribed to the request's subject.
 func (a *account) noResponders(m *broker.Msg) {
 	if m.Reply != "" {
-		a.broker.Publish(m.Out, m.Reply, "", []byte("NATS/1.0 503\r\n\r\n"), nil)
+		a.broker.Publish(m.Out, m.Reply, "", header.Status("503"), nil)
 	}
 }
 
@@ -369,4 +369,28 @@ func (c *call) changed(err error) {
 		return
 	}
 	c.success()
+}
+
+// findCurrent passes a stream of any account to fn, once this server has caught up with the meta group. It replies with
+// an error if there is no such stream.
+func (c *call) findCurrent(account, name string, fn func(*cluster.Stream)) {
+	c.svc.cluster.FindStream(account, name, func(cs *cluster.Stream, err error) {
+		switch {
+		case err != nil:
+			c.unavailable()
+		case cs == nil:
+			c.refuse(api.ErrStreamNotFound)
+		default:
+			fn(cs)
+		}
+	})
+}
+
+// decodeRequired is like decode, but refuses an empty request.
+func (c *call) decodeRequired(into any) bool {
+	if api.EmptyRequest(c.body) {
+		c.refuse(api.ErrBadRequest)
+		return false
+	}
+	return c.decode(into)
 }

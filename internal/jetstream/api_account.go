@@ -41,9 +41,9 @@ func (c *call) accountInfo() {
 	}
 	c.readMeta(func(m *meta.Machine) {
 		a.gatherFrom(c.svc.cluster.PeerIDs(), apiPrefix+"INFO", nil, func(parts []forward.Outcome) {
-			total := a.usage(m, a.bytesLedHere)
-			addUsage(total, parts)
-			c.respond(c.completeUsage(total))
+			total := usagePart{AccountInfoResponse: a.usage(m, a.bytesLedHere)}
+			total.add(parts)
+			c.respond(c.completeUsage(total.AccountInfoResponse))
 		})
 	})
 }
@@ -62,13 +62,14 @@ type usagePart struct {
 	Deliveries auxiliaryUsage `json:"cleat_deliveries,omitzero"`
 }
 
-// addUsage adds the parts that other servers have reported, and returns their unreplicated streams by server.
-func addUsage(total *api.AccountInfoResponse, parts []forward.Outcome) map[uint64]map[uint64]uint64 {
+// add adds the parts that other servers have reported, and returns their unreplicated streams by server.
+func (u *usagePart) add(parts []forward.Outcome) map[uint64]map[uint64]uint64 {
 	unreplicated := make(map[uint64]map[uint64]uint64, len(parts))
 	for _, o := range parts {
 		part := usagePart{AccountInfoResponse: new(api.AccountInfoResponse)}
 		if api.DecodeLenient(o.Body, &part) == nil {
-			addPart(total, part.AccountInfoResponse)
+			addPart(u.AccountInfoResponse, part.AccountInfoResponse)
+			u.Auxiliary, u.Deliveries = u.Auxiliary.plus(part.Auxiliary), u.Deliveries.plus(part.Deliveries)
 			unreplicated[o.From] = part.Unreplicated
 		}
 	}

@@ -35,10 +35,11 @@ func (c clusterCall) clustered() bool {
 	return true
 }
 
-// preferred reads the body of a step-down: who is to lead next, or "".
+// preferred decodes a step-down request, and returns the server that is to lead next, or "". It replies with an error if
+// the request is invalid or the server is standalone.
 func (c clusterCall) preferred() (name string, ok bool) {
 	var req api.StepDownRequest
-	if !api.EmptyRequest(c.body) && !c.decode(&req) {
+	if !c.clustered() || !api.EmptyRequest(c.body) && !c.decode(&req) {
 		return "", false
 	}
 	if req.Placement != nil {
@@ -48,9 +49,6 @@ func (c clusterCall) preferred() (name string, ok bool) {
 }
 
 func (c clusterCall) streamStepDown() {
-	if !c.clustered() {
-		return
-	}
 	to, ok := c.preferred()
 	if !ok {
 		return
@@ -62,31 +60,14 @@ func (c clusterCall) streamStepDown() {
 
 // accountStepDown is streamStepDown for a stream of any account.
 func (c clusterCall) accountStepDown() {
-	if !c.clustered() {
-		return
+	if to, ok := c.preferred(); ok {
+		c.anyStream(func(cs *cluster.Stream) { c.atLeader(cs, func() { cs.StepDown(to, c.changed) }) })
 	}
-	to, ok := c.preferred()
-	if !ok {
-		return
-	}
-	c.svc.cluster.FindStream(c.tokens[len(c.tokens)-2], c.name(), func(cs *cluster.Stream, err error) {
-		switch {
-		case err != nil:
-			c.refuse(api.ErrUnavailable)
-		case cs == nil:
-			c.refuse(api.ErrStreamNotFound)
-		default:
-			c.atLeader(cs, func() { cs.StepDown(to, c.changed) })
-		}
-	})
 }
 
 // consumerStepDown moves a replicated consumer together with its stream. Any other has no other server
 // to go to.
 func (c clusterCall) consumerStepDown() {
-	if !c.clustered() {
-		return
-	}
 	to, ok := c.preferred()
 	if !ok {
 		return
@@ -106,9 +87,6 @@ func (c clusterCall) consumerStepDown() {
 
 // metaStepDown is executed where the meta group's leader is.
 func (c clusterCall) metaStepDown() {
-	if !c.clustered() {
-		return
-	}
 	to, ok := c.preferred()
 	if !ok {
 		return
@@ -125,14 +103,7 @@ func (c clusterCall) metaStepDown() {
 		case c.via != nil:
 			far.Refer(*c.via, lead)
 		default:
-			far.Ask(lead, c.account.broker.Name(), c.subject(), c.body, forward.ReplyTimeout, func(o forward.Outcome) {
-				switch o.Verdict {
-				case forward.Answered:
-					c.relay(o)
-				case forward.NotHere, forward.Unsent:
-					c.refuse(api.ErrUnavailable)
-				}
-			})
+			far.Ask(lead, c.account.broker.Name(), c.subject(), c.body, forward.ReplyTimeout, c.relayOr(c.unavailable))
 		}
 		return true
 	})

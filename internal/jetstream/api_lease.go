@@ -43,12 +43,8 @@ type leaseCall struct {
 
 func leaseHandler(handle func(leaseCall)) func(*call) {
 	return func(c *call) {
-		found := func(cs *cluster.Stream, err error) {
+		found := func(cs *cluster.Stream) {
 			switch {
-			case err != nil:
-				c.refuse(api.ErrUnavailable)
-			case cs == nil:
-				c.refuse(api.ErrStreamNotFound)
 			case c.blockedBy(cs): // A proposal would also make an abandoned restore look alive.
 				c.refuse(errIncomplete)
 			case (cs.Machine() == nil || !cs.Machine().LeasesOn()) && !c.svc.cluster.Understands(meta.FormatLeases):
@@ -59,10 +55,10 @@ func leaseHandler(handle func(leaseCall)) func(*call) {
 		}
 		account, name := c.account.broker.Name(), kv.StreamName(c.tokens[3])
 		if cs := c.svc.cluster.Stream(account, name); cs != nil {
-			found(cs, nil)
+			found(cs)
 			return
 		}
-		c.svc.cluster.FindStream(account, name, found)
+		c.findCurrent(account, name, found)
 	}
 }
 

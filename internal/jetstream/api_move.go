@@ -39,11 +39,7 @@ func moveRoutes() []route {
 // server by name or by peer id. If the request is invalid, peer replies with an error and returns false.
 func (c clusterCall) peer(servers func() []uint64) (name string, ok bool) {
 	var req api.PeerRemoveRequest
-	if api.EmptyRequest(c.body) {
-		c.refuse(api.ErrBadRequest)
-		return "", false
-	}
-	if !c.decode(&req) {
+	if !c.decodeRequired(&req) {
 		return "", false
 	}
 	if req.Peer == "" {
@@ -122,7 +118,7 @@ func (c clusterCall) moved(cs *cluster.Stream, err error) {
 		c.failed(err)
 		return
 	}
-	streamCall(c).inform(cs, infoSubject, forward.LeaderTimeout, func(info *api.StreamInfo) {
+	streamCall(c).lookUp(cs, infoSubject, forward.LeaderTimeout, func(info *api.StreamInfo, _ bool) {
 		c.respond(&api.StreamInfoResponse{Header: c.header(), StreamInfo: info})
 	})
 }
@@ -138,16 +134,7 @@ func (c clusterCall) anyStream(fn func(*cluster.Stream)) {
 		c.refuse(api.ErrStreamNotFound) // Do not reveal whether another account has the stream.
 		return
 	}
-	c.svc.cluster.FindStream(account, c.name(), func(cs *cluster.Stream, err error) {
-		switch {
-		case err != nil:
-			c.refuse(api.ErrUnavailable)
-		case cs == nil:
-			c.refuse(api.ErrStreamNotFound)
-		default:
-			fn(cs)
-		}
-	})
+	c.findCurrent(account, c.name(), fn)
 }
 
 // accountMove moves one replica of a stream to another server. The request may name the server from which the replica

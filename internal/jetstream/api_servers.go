@@ -17,12 +17,8 @@ func (c clusterCall) member(fn func(*meta.Server, *api.RemovalRequest)) {
 	if !c.clustered() {
 		return
 	}
-	if api.EmptyRequest(c.body) {
-		c.refuse(api.ErrBadRequest)
-		return
-	}
 	var req api.RemovalRequest
-	if !c.decode(&req) {
+	if !c.decodeRequired(&req) {
 		return
 	}
 	c.readMeta(func(m *meta.Machine) {
@@ -85,12 +81,7 @@ func (c clusterCall) delegateRemoval(req *api.RemovalRequest) bool {
 	delegate := func(end func(error)) {
 		c.svc.remote.Ask(to, c.account.broker.Name(), c.subject(), body, forward.ReplyTimeout, func(o forward.Outcome) {
 			defer end(nil)
-			switch o.Verdict {
-			case forward.Answered:
-				c.relay(o)
-			case forward.NotHere, forward.Unsent:
-				c.refuse(api.ErrUnavailable)
-			}
+			c.relayOr(c.unavailable)(o)
 		})
 	}
 	if cl.GuardsRemovals(to) {

@@ -198,7 +198,7 @@ func (c streamCall) configured(cs *cluster.Stream, created bool, err error) {
 	if h := c.svc.of(cs); h != nil {
 		h.updated() // Who hears of the stream shall find it.
 	}
-	c.inform(cs, settledSubject, forward.LeaderTimeout, func(info *api.StreamInfo) {
+	c.lookUp(cs, settledSubject, forward.LeaderTimeout, func(info *api.StreamInfo, _ bool) {
 		c.svc.mirror.Reserve(cs, func() {
 			c.respond(&api.StreamCreateResponse{Header: c.header(), StreamInfo: info, DidCreate: created})
 		})
@@ -254,22 +254,13 @@ func (c streamCall) info() {
 // settled is info for a server that has just had a configuration decided, and has no
 // replica to see when the stream works under it.
 func (c streamCall) settled() {
-	c.svc.cluster.FindStream(c.account.broker.Name(), c.name(), func(cs *cluster.Stream, err error) {
-		switch {
-		case err != nil:
-			c.refuse(api.ErrUnavailable)
-		case cs == nil:
-			c.refuse(api.ErrStreamNotFound)
-		default:
-			c.informed(cs, &api.StreamInfoRequest{})
-		}
-	})
+	c.findCurrent(c.account.broker.Name(), c.name(), func(cs *cluster.Stream) { c.informed(cs, &api.StreamInfoRequest{}) })
 }
 
 func (c streamCall) informed(cs *cluster.Stream, req *api.StreamInfoRequest) {
 	c.atLeader(cs, func() {
 		c.read(cs, func(m *stream.Stream) {
-			c.countFar(cs, func(n int) {
+			c.countElsewhere(cs, nil, func(n int, _ []uint64) {
 				resp, err := c.infoResponse(cs, m, req, n)
 				if err != nil {
 					c.broken(cs, err)
@@ -283,7 +274,7 @@ func (c streamCall) informed(cs *cluster.Stream, req *api.StreamInfoRequest) {
 
 func (c streamCall) infoResponse(cs *cluster.Stream, m *stream.Stream, req *api.StreamInfoRequest, far int) (*api.StreamInfoResponse, error) {
 	resp := &api.StreamInfoResponse{Header: c.header(), StreamInfo: c.describe(cs)}
-	resp.Cluster = c.svc.clusterInfo(cs)
+	resp.Cluster = c.svc.Cluster(cs)
 	resp.Alternates = c.alternates(cs.Config())
 	consumers := resp.State.Consumers + far
 	if req.SubjectsFilter != "" || req.DeletedDetails {
@@ -361,12 +352,8 @@ func (c streamCall) purgeRest(cs *cluster.Stream, r *stream.Result, before uint6
 
 // msgDelete removes one message.
 func (c streamCall) msgDelete() {
-	if api.EmptyRequest(c.body) {
-		c.refuse(api.ErrBadRequest)
-		return
-	}
 	var req api.MsgDeleteRequest
-	if !c.decode(&req) {
+	if !c.decodeRequired(&req) {
 		return
 	}
 	cs := c.find(c.name())

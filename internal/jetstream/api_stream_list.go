@@ -72,7 +72,7 @@ func (c streamCall) listMissing(resp *api.StreamListResponse, ms *meta.Stream) {
 	name := ms.Config.Name
 	u := api.UnavailableStream{Name: name, Description: ms.Config.Description, Created: time.Unix(0, ms.Created).UTC(), Replicas: max(1, ms.Config.Replicas)}
 	if cs := c.svc.cluster.Stream(ms.Account, name); cs != nil {
-		u.Cluster = c.svc.clusterInfo(cs)
+		u.Cluster = c.svc.Cluster(cs)
 		if loss := cs.Loss(); loss != nil {
 			u.Lost = loss.Error()
 			if resp.Offline == nil {

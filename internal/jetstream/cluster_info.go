@@ -11,8 +11,8 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 )
 
-// clusterInfo reports who leads a stream and, where that is here, how far the others are.
-func (s *Service) clusterInfo(cs *cluster.Stream) *api.ClusterInfo {
+// Cluster reports who leads a stream and, where that is here, how far the others are.
+func (s *Service) Cluster(cs *cluster.Stream) *api.ClusterInfo {
 	if !s.opts.Clustered {
 		return &api.ClusterInfo{Leader: cs.LeaderName()}
 	}
@@ -46,7 +46,7 @@ func (h *hosted) ClusterOf(replicated bool, created int64) *api.ClusterInfo {
 		at := time.Unix(0, created).UTC()
 		return &api.ClusterInfo{Name: s.cluster.Name(), Leader: s.cluster.ServerName(), LeaderSince: &at}
 	}
-	info := s.clusterInfo(cs)
+	info := s.Cluster(cs)
 	info.RaftGroup = groupName("C", cs.Config(), cs.Assignment().Group)
 	return info
 }
@@ -88,11 +88,6 @@ const (
 	settledSubject = apiPrefix + "STREAM.SETTLED."
 )
 
-// inform is lookUp for callers that have just changed the stream, and must reply even if its state is unknown.
-func (c streamCall) inform(cs *cluster.Stream, subject string, within time.Duration, done func(*api.StreamInfo)) {
-	c.lookUp(cs, subject, within, func(info *api.StreamInfo, _ bool) { done(info) })
-}
-
 // lookUp passes the leader's reply to one of these requests to done. Without a leader it passes this server's view, and
 // known is false if that has no state.
 func (c streamCall) lookUp(cs *cluster.Stream, subject string, within time.Duration, done func(info *api.StreamInfo, known bool)) {
@@ -121,9 +116,9 @@ func (c streamCall) informHere(cs *cluster.Stream, done func(info *api.StreamInf
 	known := cs.Readable()
 	info := c.describe(cs)
 	if c.svc.opts.Clustered {
-		info.Cluster = c.svc.clusterInfo(cs)
+		info.Cluster = c.svc.Cluster(cs)
 	}
-	c.countFar(cs, func(n int) {
+	c.countElsewhere(cs, nil, func(n int, _ []uint64) {
 		info.State.Consumers += n
 		done(info, known)
 	})
@@ -131,20 +126,6 @@ func (c streamCall) informHere(cs *cluster.Stream, done func(info *api.StreamInf
 
 // countOnly asks for a page past the end of a list. The answer has only the total, from released servers too.
 var countOnly = []byte(`{"offset":2147483647}`)
-
-// countFar counts the consumers of a stream that other servers deliver for.
-func (c streamCall) countFar(cs *cluster.Stream, done func(int)) {
-	c.gather(cs, apiPrefix+"CONSUMER.NAMES."+cs.Name(), countOnly, func(all []forward.Outcome) {
-		n := 0
-		for _, o := range all {
-			var r api.ConsumerNamesResponse
-			if api.DecodeLenient(o.Body, &r) == nil {
-				n += r.Total
-			}
-		}
-		done(n)
-	})
-}
 
 // alternates lists a stream with its mirrors, if it has any. Only a cluster tells them.
 func (c streamCall) alternates(cfg *api.StreamConfig) (all []api.StreamAlternate) {

@@ -110,8 +110,8 @@ func (c consumerCall) discountOtherTiers(cs *cluster.Stream, set *delivery.Set, 
 
 // countElsewhere passes to done the number of a stream's consumers on other servers, and the servers that did not answer.
 // The servers in skip are not asked, and count as silent.
-func (c consumerCall) countElsewhere(cs *cluster.Stream, skip []uint64, done func(count int, silent []uint64)) {
-	c.gatherExcept(cs, skip, apiPrefix+"CONSUMER.NAMES."+cs.Name(), countOnly, func(all []forward.Outcome) {
+func (c *call) countElsewhere(cs *cluster.Stream, skip []uint64, done func(count int, silent []uint64)) {
+	c.gather(cs, skip, apiPrefix+"CONSUMER.NAMES."+cs.Name(), countOnly, func(all []forward.Outcome) {
 		count, answered := 0, []uint64{c.svc.cluster.ServerID()}
 		for _, o := range all {
 			var r api.ConsumerNamesResponse

@@ -14,12 +14,8 @@ import (
 
 // msgGet answers STREAM.MSG.GET: one message as JSON.
 func (c streamCall) msgGet() {
-	if api.EmptyRequest(c.body) {
-		c.refuse(api.ErrBadRequest)
-		return
-	}
 	var req api.MsgGetRequest
-	if !c.decode(&req) {
+	if !c.decodeRequired(&req) {
 		return
 	}
 	if req.Batch != 0 || req.MaxBytes != 0 || !direct.SelectsOne(&req) {

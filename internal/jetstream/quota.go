@@ -129,9 +129,6 @@ func (q *quotas) start() {
 }
 
 func (q *quotas) serverLimited() bool {
-	if q.svc.opts.Allowance == nil {
-		return false
-	}
 	memory, file := q.svc.opts.Allowance()
 	return memory >= 0 || file >= 0
 }
@@ -291,7 +288,8 @@ func (q *quotas) count(name string, one *quota.Account) {
 		body = []byte(usageChanged)
 	}
 	a.gatherFrom(peers, apiPrefix+"INFO", body, func(parts []forward.Outcome) {
-		if absent := q.state(name).absent(addUsage(total, parts)); len(absent) > 0 {
+		sum := usagePart{AccountInfoResponse: total, Auxiliary: aux, Deliveries: deliveries}
+		if absent := q.state(name).absent(sum.add(parts)); len(absent) > 0 {
 			addPart(total, a.usage(m, func(ms *meta.Stream) uint64 {
 				if len(ms.Replicas) != 1 {
 					return 0
@@ -304,7 +302,7 @@ func (q *quotas) count(name string, one *quota.Account) {
 			t := total.Tiers[api.TierName(replicas)]
 			held[replicas] = quota.Bytes{Memory: int64(t.Memory) / int64(replicas), File: int64(t.Storage) / int64(replicas)}
 		}
-		held[quota.AuxiliaryTier], held[quota.DeliveriesTier] = addAuxiliary(aux, deliveries, parts)
+		held[quota.AuxiliaryTier], held[quota.DeliveriesTier] = quota.Bytes(sum.Auxiliary), quota.Bytes(sum.Deliveries)
 		report(held)
 		q.noteUsage(name, one, held)
 	})
@@ -317,24 +315,16 @@ type auxiliaryUsage struct {
 	File   int64 `json:"file,omitempty"`
 }
 
+func (u auxiliaryUsage) plus(o auxiliaryUsage) auxiliaryUsage {
+	return auxiliaryUsage{u.Memory + o.Memory, u.File + o.File}
+}
+
 func (u *auxiliaryUsage) add(storage api.StorageKind, bytes int64) {
 	if storage == api.MemoryStorage {
 		u.Memory += bytes
 	} else {
 		u.File += bytes
 	}
-}
-
-// addAuxiliary adds the parts that other servers have reported to this server's auxiliary state and deliveries.
-func addAuxiliary(aux, deliveries auxiliaryUsage, parts []forward.Outcome) (_, _ quota.Bytes) {
-	for _, o := range parts {
-		part := usagePart{AccountInfoResponse: new(api.AccountInfoResponse)}
-		if api.DecodeLenient(o.Body, &part) == nil {
-			aux.Memory, aux.File = aux.Memory+part.Auxiliary.Memory, aux.File+part.Auxiliary.File
-			deliveries.Memory, deliveries.File = deliveries.Memory+part.Deliveries.Memory, deliveries.File+part.Deliveries.File
-		}
-	}
-	return quota.Bytes(aux), quota.Bytes(deliveries)
 }
 
 // deliveriesHere returns the size of the account's unacknowledged deliveries on this server. It includes a stream's
@@ -422,12 +412,9 @@ func (c *call) streamLimits(cfg *api.StreamConfig) meta.Limits {
 		bytes = own[max(1, cfg.Replicas)]
 	}
 	r := &meta.Reservations{Tiered: !untiered, Streams: l.MaxStreams, Account: bytes.File, Server: -1, HAAssets: c.svc.opts.Limits.MaxHAAssets}
-	server := quota.Bytes{Memory: -1, File: -1}
-	if c.svc.opts.Allowance != nil {
-		server.Memory, server.File = c.svc.opts.Allowance()
-	}
-	if r.Server = server.File; cfg.Storage == api.MemoryStorage {
-		r.Account, r.Server = bytes.Memory, server.Memory
+	serverMemory, serverFile := c.svc.opts.Allowance()
+	if r.Server = serverFile; cfg.Storage == api.MemoryStorage {
+		r.Account, r.Server = bytes.Memory, serverMemory
 	}
 	limits := meta.Limits{StreamStore: l.StoreMaxStreamBytes, StreamMemory: l.MemoryMaxStreamBytes, BytesNeeded: l.MaxBytesRequired, Reserve: r}
 	if untiered {

@@ -171,13 +171,9 @@ func (c *call) afterLeaving(cs *cluster.Stream) {
 	})
 }
 
-// gather sends a request to all other servers with a replica, and calls done with the successful replies.
-func (c *call) gather(cs *cluster.Stream, subj string, body []byte, done func([]forward.Outcome)) {
-	c.gatherExcept(cs, nil, subj, body, done)
-}
-
-// gatherExcept is gather without the given servers.
-func (c *call) gatherExcept(cs *cluster.Stream, skip []uint64, subj string, body []byte, done func([]forward.Outcome)) {
+// gather sends a request to the other servers with a replica, except those in skip, and calls done with the successful
+// replies.
+func (c *call) gather(cs *cluster.Stream, skip []uint64, subj string, body []byte, done func([]forward.Outcome)) {
 	servers := slices.DeleteFunc(cs.Servers(), func(id uint64) bool { return slices.Contains(skip, id) })
 	c.account.gatherFrom(servers, subj, body, func(parts []forward.Outcome) {
 		defer c.contain()
@@ -193,4 +189,17 @@ func (a *account) gatherFrom(all []uint64, subj string, body []byte, done func([
 		return
 	}
 	a.svc.remote.Gather(all, a.broker.Name(), subj, body, done)
+}
+
+// relayOr relays the reply to a request that was sent to one server, or calls undone if that server certainly did
+// nothing. The client gets no reply if the outcome is unknown.
+func (c *call) relayOr(undone func()) func(forward.Outcome) {
+	return func(o forward.Outcome) {
+		switch o.Verdict {
+		case forward.Answered:
+			c.relay(o)
+		case forward.NotHere, forward.Unsent:
+			undone()
+		}
+	}
 }

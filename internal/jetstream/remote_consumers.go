@@ -27,7 +27,7 @@ func (c consumerCall) withConsumer(cs *cluster.Stream, fn func(*delivery.Consume
 	s := &search{c: c.call, cs: cs, found: fn, missing: missing, until: time.Now().Add(forward.LeaderTimeout)}
 	switch {
 	case c.svc.remote == nil:
-		s.settle(func() { missing() })
+		s.settle(missing)
 	case c.via != nil && cs.IsLeader():
 		s.settle(func() { c.refer(cs) })
 	case c.via != nil:
@@ -82,36 +82,23 @@ func (s *search) round() bool {
 		})
 		return true
 	}
-	slices.SortStableFunc(s.servers, func(a, b uint64) int { return cmp.Compare(rank(a, to), rank(b, to)) })
+	if i := slices.Index(s.servers, to); i > 0 {
+		s.servers = slices.Insert(slices.Delete(s.servers, i, i+1), 0, to)
+	}
 	s.next()
 	return true
-}
-
-func rank(server, first uint64) int {
-	if server == first {
-		return 0
-	}
-	return 1
 }
 
 // settle looks once more when the local replica, which leads, has caught up with what was decided
 // before it did.
 func (s *search) settle(otherwise func()) {
-	set := s.c.svc.delivery.Of(s.cs)
-	if set == nil {
-		s.c.refuse(api.ErrUnavailable)
-		return
-	}
-	set.Follow(func(err error) {
-		if err != nil {
-			s.c.readFailed(s.cs)
-			return
-		}
-		if one := set.Get(s.c.name()); one != nil {
+	c := consumerCall{s.c}
+	c.afterFollowing(s.cs, func(set *delivery.Set) {
+		if one := set.Get(c.name()); one != nil {
 			s.found(one)
-			return
+		} else {
+			otherwise()
 		}
-		otherwise()
 	})
 }
 
@@ -164,7 +151,7 @@ func (c consumerCall) whereCreated(cs *cluster.Stream, q *api.ConsumerCreateRequ
 	case c.svc.remote == nil, one != nil && !one.Replicated():
 		fn()
 	case c.forLeader(cs, q):
-		c.atLeader(cs, func() { c.afterFollowing(cs, fn) })
+		c.atLeader(cs, func() { c.afterFollowing(cs, func(*delivery.Set) { fn() }) })
 	case c.via != nil && (cs.IsLeader() || c.via.Pass && (name == "" || ordered(&q.Config))):
 		fn() // Not with a leader that cannot send to the client.
 	case c.via != nil:
@@ -200,7 +187,7 @@ func (c consumerCall) forLeader(cs *cluster.Stream, q *api.ConsumerCreateRequest
 }
 
 // afterFollowing calls fn when the consumers of this leader agree with the log.
-func (c consumerCall) afterFollowing(cs *cluster.Stream, fn func()) {
+func (c consumerCall) afterFollowing(cs *cluster.Stream, fn func(*delivery.Set)) {
 	set := c.svc.delivery.Of(cs)
 	if set == nil {
 		c.refuse(api.ErrUnavailable)
@@ -211,26 +198,19 @@ func (c consumerCall) afterFollowing(cs *cluster.Stream, fn func()) {
 			c.readFailed(cs)
 			return
 		}
-		fn()
+		fn(set)
 	})
 }
 
 // unlessRemote calls fn unless another server has a consumer of that name, which then gets the request. It does not ask
 // the silent servers.
 func (c consumerCall) unlessRemote(cs *cluster.Stream, name string, fn func(), silent ...uint64) {
-	c.gatherExcept(cs, silent, apiPrefix+"CONSUMER.INFO."+cs.Name()+"."+name, nil, func(all []forward.Outcome) {
+	c.gather(cs, silent, apiPrefix+"CONSUMER.INFO."+cs.Name()+"."+name, nil, func(all []forward.Outcome) {
 		if len(all) == 0 {
 			fn()
 			return
 		}
-		c.svc.remote.Ask(all[0].From, cs.Account(), c.subject(), c.forwardedBody(), forward.ReplyTimeout, func(o forward.Outcome) {
-			switch o.Verdict {
-			case forward.Answered:
-				c.relay(o)
-			case forward.NotHere, forward.Unsent:
-				fn() // It has gone meanwhile.
-			}
-		})
+		c.svc.remote.Ask(all[0].From, cs.Account(), c.subject(), c.forwardedBody(), forward.ReplyTimeout, c.relayOr(fn))
 	})
 }
 
@@ -247,7 +227,7 @@ func (c consumerCall) consumersEverywhere(cs *cluster.Stream, done func(infos []
 		done(infos, nil)
 		return
 	}
-	c.gather(cs, apiPrefix+"CONSUMER.LIST."+cs.Name(), nil, func(all []forward.Outcome) {
+	c.gather(cs, nil, apiPrefix+"CONSUMER.LIST."+cs.Name(), nil, func(all []forward.Outcome) {
 		for _, o := range all {
 			var r api.ConsumerListResponse
 			if api.DecodeLenient(o.Body, &r) == nil {

@@ -313,7 +313,7 @@ func (r *restore) consumer(bc *backup.Consumer) error {
 		done = bc.State.Delivered.Stream
 	}
 	if r.part != nil { // A last part that ended early may have made it.
-		if err := r.offer(append([]byte{byte(stream.KindConsumerGone)}, (&consumer.Gone{Name: q.Config.Name}).Encode()...), unlessNoConsumer); err != nil {
+		if err := r.offer(stream.EncodeConsumer(stream.KindConsumerGone, (&consumer.Gone{Name: q.Config.Name}).Encode()), refusalExcept(api.ErrConsumerNotFound)); err != nil {
 			return err
 		}
 	}
@@ -346,7 +346,7 @@ func (r *restore) resume(name string, created int64, pending []consumer.Unsettle
 	}
 	defer charge.Settle(charge.Bytes())
 	for _, journal := range consumer.Resume(pending, last) {
-		command := append([]byte{byte(stream.KindConsumerState)}, consumer.EncodeState(name, created, journal)...)
+		command := stream.EncodeConsumer(stream.KindConsumerState, consumer.EncodeState(name, created, journal))
 		if err := r.offer(command, anyRefusal); err != nil {
 			return err
 		}
@@ -424,7 +424,7 @@ func (r *restore) omits(seq uint64) bool {
 
 // Removed implements backup.Visitor.
 func (r *restore) Removed(seq uint64) error {
-	return r.offer(stream.EncodeDelete(&stream.Delete{Seq: seq}), unlessMissing)
+	return r.offer(stream.EncodeDelete(&stream.Delete{Seq: seq}), refusalExcept(api.ErrSequenceNotFound))
 }
 
 // propose offers a message once there is room.
@@ -437,20 +437,14 @@ func (r *restore) propose(m *stream.Restored) error {
 // anyRefusal is the judge of commands that have to succeed.
 func anyRefusal(r *stream.Result) *api.Error { return r.Err }
 
-// unlessMissing is the judge of deletions.
-func unlessMissing(r *stream.Result) *api.Error {
-	if r.Err != nil && errors.Is(r.Err, api.ErrSequenceNotFound) {
-		return nil
+// refusalExcept is like anyRefusal, but ignores one error.
+func refusalExcept(harmless *api.Error) func(*stream.Result) *api.Error {
+	return func(r *stream.Result) *api.Error {
+		if r.Err != nil && errors.Is(r.Err, harmless) {
+			return nil
+		}
+		return r.Err
 	}
-	return r.Err
-}
-
-// unlessNoConsumer is the judge of deletions of consumers.
-func unlessNoConsumer(r *stream.Result) *api.Error {
-	if r.Err != nil && errors.Is(r.Err, api.ErrConsumerNotFound) {
-		return nil
-	}
-	return r.Err
 }
 
 // offer proposes a command once there is room; judge finds the refusal in its result.

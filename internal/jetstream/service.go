@@ -168,6 +168,9 @@ func New(o Options) *Service {
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
+	if o.Allowance == nil {
+		o.Allowance = func() (memory, file int64) { return -1, -1 }
+	}
 	o.Limits.MaxConsumers = cmp.Or(o.Limits.MaxConsumers, consumersDefault)
 	s := &Service{
 		opts:     o,

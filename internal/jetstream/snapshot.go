@@ -13,6 +13,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/backup"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
@@ -343,5 +344,5 @@ func (w *chunks) status(err error) {
 			return r
 		}, err.Error())
 	}
-	w.account.Publish(nil, w.to, "", []byte("NATS/1.0 "+text+"\r\n\r\n"), nil)
+	w.account.Publish(nil, w.to, "", header.Status(text), nil)
 }

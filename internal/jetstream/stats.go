@@ -113,9 +113,6 @@ func (s *Service) RequestsQueued() (n uint64) {
 	return n
 }
 
-// Cluster returns a stream's leader and the progress of its other replicas.
-func (s *Service) Cluster(cs *cluster.Stream) *api.ClusterInfo { return s.clusterInfo(cs) }
-
 // MetaPeers returns the members of the meta group other than its leader, and the leader's short name. The name is "" if
 // there is no leader.
 func (s *Service) MetaPeers() (others []*api.PeerInfo, leader string) {

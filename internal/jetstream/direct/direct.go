@@ -127,7 +127,7 @@ func (d *Handler) refuse(m *broker.Msg, bounce func()) {
 func (w *answer) status(line string) {
 	if w.reply != "" {
 		buf := headerBuffers.Get().(*[]byte)
-		*buf = append(append(append((*buf)[:0], "NATS/1.0 "...), line...), "\r\n\r\n"...)
+		*buf = header.AppendStatus((*buf)[:0], line)
 		w.d.opts.Account.Publish(w.out, w.reply, "", *buf, nil)
 		headerBuffers.Put(buf)
 	}

@@ -105,7 +105,7 @@ func (f *Forwarder) receiveTry(from uint64, payload []byte) error {
 	}
 	bounce := func() {
 		// Return the request to the forwarding server. If that fails, the client times out, as for any lost reply.
-		_ = f.cluster.SendPeer(from, peer.LaneRequests, peer.KindReturned, func(b []byte) []byte { return append(b, payload...) })
+		f.cluster.SendBytes(from, peer.LaneRequests, peer.KindReturned, payload)
 	}
 	var out broker.Batch
 	d.m.Out = &out
@@ -145,9 +145,7 @@ const returnFor = 3 * time.Second
 
 // refuse replies that the stream is unavailable.
 func (d *frame) refuse() {
-	var out broker.Batch
-	d.m.Account.Publish(&out, d.m.Reply, "", header.Status(statusUnavailable), nil)
-	out.Flush()
+	d.m.Account.Publish(nil, d.m.Reply, "", header.Status(statusUnavailable), nil)
 }
 
 // orForward wraps fn, a handler of direct gets, so that it runs if the local replica is readable. If that replica is
