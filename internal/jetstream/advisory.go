@@ -52,15 +52,6 @@ func (c *call) adviseStream(name, token, kind string, a *streamAdvisory) {
 	}
 }
 
-// adviseRemoved tells operators that a server does not belong to the cluster any more.
-func (c clusterCall) adviseRemoved(name string, id uint64) {
-	const subject = advisory.Prefix + "SERVER.REMOVED"
-	system := c.svc.opts.Broker.System()
-	if system.Interest(subject, "") {
-		c.svc.advisories.Publish(nil, system, subject, c.svc.announce.serverEvent("server_removed", name, id))
-	}
-}
-
 // audit publishes the caller, request and reply of an API call. It omits stored values, because subscribers need no
 // permission on keys. The final reply of a restore has no route and is not a call.
 func (c *call) audit(answer []byte) {

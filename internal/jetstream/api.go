@@ -1,8 +1,8 @@
 package jetstream
 
 import (
-	"bytes"
 	"encoding/json"
+	"runtime/debug"
 	"slices"
 	"strings"
 
@@ -11,10 +11,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
-	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
-	"github.com/cleatkv/cleat/internal/jetstream/mirror"
-	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/tenant"
 )
@@ -46,13 +43,6 @@ func (r *route) stream() int {
 	return slices.Index(strings.Split(r.subject, "."), "*")
 }
 
-// Requests that belong to a stream or a consumer there is (DIRECT.GET, CONSUMER.MSG.NEXT) are not
-// here: they have subscriptions of their own, so that a request to one there is not finds no
-// responders.
-func routes() []route {
-	return slices.Concat(accountRoutes(), streamRoutes(), consumerRoutes(), clusterRoutes(), moveRoutes(), upgradeRoutes(), leaseRoutes(), pastRoutes())
-}
-
 // call is one request. What it holds may be kept.
 type call struct {
 	svc     *Service
@@ -71,109 +61,6 @@ type call struct {
 	conflicts int // how often an update has been repeated
 
 	request authz.Request // the authorized request; a forwarded call has only its Restriction
-}
-
-// subscribe listens for requests of the account.
-func (a *account) subscribe() {
-	all := routes()
-	for i := range all {
-		r := &all[i]
-		if r.servers || r.system && a.broker != a.broker.Broker().System() {
-			continue
-		}
-		a.subs = append(a.subs, a.broker.Subscribe(apiPrefix+r.subject, "", func(m *broker.Msg) { a.dispatch(r, m) }))
-	}
-	if d := a.svc.opts.Domain; d != "" {
-		a.broker.Alias(domainNames(d))
-	}
-}
-
-// domainNames are the subjects that clients with a domain use: requests with the domain in the prefix, and
-// writes to buckets with the whole prefix in front.
-func domainNames(domain string) (names []broker.Mapping) {
-	prefix := "$JS." + domain + ".API."
-	for _, m := range [][2]string{{kv.AllBuckets, kv.AllBuckets}, {"$OBJ.>", "$OBJ.>"}, {">", apiPrefix + ">"}} {
-		names = append(names, broker.Mapping{Source: prefix + m[0], To: []broker.Destination{{Subject: m[1], Weight: 100}}})
-	}
-	return names
-}
-
-// dispatch runs on the publisher's goroutine.
-func (a *account) dispatch(r *route, m *broker.Msg) {
-	c := &call{
-		svc: a.svc, account: a, route: r,
-		tokens:  strings.Split(strings.TrimPrefix(m.Subject, apiPrefix), "."),
-		reply:   m.Reply,
-		body:    bytes.Clone(m.Data),
-		by:      a.svc.senderOf(m),
-		telling: header.Get(m.Header, mirror.HdrIdentity) != nil,
-	}
-	defer c.contain()
-	var enabled bool
-	if c.limits, enabled = a.limits(); !enabled && !r.system && !(r.also && a.broker == a.broker.Broker().System()) {
-		switch {
-		case a.broker.Imported(m.Subject): // The account that exports its API answers.
-		case a.broker.ServedByLeaf(m.Subject): // The hub answers, because default_js_domain is empty.
-		case a.broker.Imported(apiPrefix + "INFO"): // It does not export this part of it.
-			a.noResponders(m)
-		default:
-			c.refuse(api.ErrNotEnabledForAccount)
-		}
-		return
-	}
-	if err := a.svc.checkLevel(m); err != nil {
-		c.refuse(err)
-		return
-	}
-	if a.svc.cluster.Meta() == nil {
-		c.refuse(api.ErrUnavailable) // This server does not belong to its cluster yet.
-		return
-	}
-	if c.authorize(m) {
-		c.again()
-	}
-}
-
-// checkLevel refuses a message whose sender asks for a higher level.
-func (s *Service) checkLevel(m *broker.Msg) *api.Error {
-	asked := header.Get(m.Header, api.RequiredLevelHeader)
-	if len(asked) == 0 {
-		return nil
-	}
-	return api.CheckLevel(asked, s.Level())
-}
-
-// whenKnown calls fn immediately if this server has the stream that the request names. Otherwise it first confirms that
-// the stream does not exist, because it may not be open yet after a start, or this server may lag behind the meta
-// group. It refuses the request if the stream is still being restored.
-func (c *call) whenKnown(token int, fn func()) {
-	account := c.account.broker.Name()
-	if token < 0 {
-		fn()
-		return
-	}
-	if cs := c.svc.cluster.Stream(account, c.tokens[token]); cs != nil && !c.blockedBy(cs) {
-		fn()
-		return
-	}
-	c.svc.cluster.FindStream(account, c.tokens[token], func(cs *cluster.Stream, err error) {
-		defer c.contain()
-		switch {
-		case err != nil:
-			c.refuse(api.ErrUnavailable)
-		case c.blockedBy(cs):
-			c.refuse(errIncomplete)
-		default:
-			fn()
-		}
-	})
-}
-
-// noResponders answers as if nobody had subscribed to the request's subject.
-func (a *account) noResponders(m *broker.Msg) {
-	if m.Reply != "" {
-		a.broker.Publish(m.Out, m.Reply, "", header.Status("503"), nil)
-	}
 }
 
 // respond sends a reply. A call counts when it is answered.
@@ -334,34 +221,6 @@ func (c *call) readMeta(fn func(*meta.Machine)) {
 	})
 }
 
-// read runs fn on a worker once the local machine of the stream shows every write that was
-// acknowledged before.
-func (c *call) read(cs *cluster.Stream, fn func(*stream.Stream)) {
-	cs.ReadIndex(func(err error) {
-		m := cs.Machine()
-		if err == nil && m == nil {
-			err = cluster.ErrUnavailable
-		}
-		if err != nil {
-			c.readFailed(cs)
-			return
-		}
-		c.later(func() { fn(m) })
-	})
-}
-
-// readFailed goes on with a request for which the replica here could not be read.
-func (c *call) readFailed(cs *cluster.Stream) {
-	switch {
-	case cs.Gone():
-		c.again()
-	case cs.Leaving():
-		c.afterLeaving(cs)
-	default:
-		c.refuse(api.ErrUnavailable) // A read has no effect: it is safe to say so, whatever happened.
-	}
-}
-
 // changed answers a change that has nothing to tell.
 func (c *call) changed(err error) {
 	if err != nil {
@@ -393,4 +252,82 @@ func (c *call) decodeRequired(into any) bool {
 		return false
 	}
 	return c.decode(into)
+}
+
+// streamCall is a request about streams.
+type streamCall struct{ *call }
+
+// consumerCall is a request about consumers.
+type consumerCall struct{ *call }
+
+// clusterCall is a request about who leads and who takes part.
+type clusterCall struct{ *call }
+
+// subject returns the request's subject without a domain.
+func (c *call) subject() string { return apiPrefix + strings.Join(c.tokens, ".") }
+
+// unavailable replies that the request had no effect and may be repeated.
+func (c *call) unavailable() { c.refuse(api.ErrUnavailable) }
+
+// respondFar sends the reply to the server that forwarded the request.
+func (c *call) respondFar(body []byte) {
+	c.svc.remote.Answer(*c.via, c.refused, body)
+}
+
+var errIncomplete = api.ErrStreamOfflineReason.With("it is being restored")
+
+// servesIncomplete reports whether the route is served for an incomplete stream. Only requests that describe the stream
+// or move its replicas are listed, so that a new kind of request is refused by default.
+func (r *route) servesIncomplete() bool {
+	return r.system || slices.ContainsFunc([]string{"STREAM.INFO.", "STREAM.LEADER.", "STREAM.PEER.", "STREAM.CANCEL_MOVE.", "CONSUMER.LIST.", "CONSUMER.NAMES."},
+		func(prefix string) bool { return strings.HasPrefix(r.subject, prefix) })
+}
+
+// blockedBy reports whether the request must be refused because the stream is being restored. cs may be nil.
+func (c *call) blockedBy(cs *cluster.Stream) bool {
+	return cs != nil && cs.Config().Incomplete() && !c.route.servesIncomplete()
+}
+
+// A panic while a request is handled fails that request and not the server, which other accounts depend on. Each
+// contain method must be deferred directly, or recover does not see the panic.
+
+func (s *Service) logPanic(account, subject string, value any) {
+	s.log.Error("Request handler panicked", "account", account, "subject", subject, "error", value, "stack", string(debug.Stack()))
+}
+
+// contain recovers from a panic in an API handler and replies with an error.
+func (c *call) contain() {
+	if p := recover(); p != nil {
+		c.svc.logPanic(c.account.broker.Name(), c.subject(), p)
+		c.refuse(api.ErrPanicked)
+	}
+}
+
+// contained wraps fn with panic recovery, for a step of the request that runs on another goroutine.
+func (c *call) contained(fn func()) func() {
+	return func() {
+		defer c.contain()
+		fn()
+	}
+}
+
+// containError runs fn and converts a panic into an error. The caller sends the reply.
+func (c *call) containError(fn func() error) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			c.svc.logPanic(c.account.broker.Name(), c.subject(), p)
+			err = api.ErrPanicked
+		}
+	}()
+	return fn()
+}
+
+// currentConfig returns a stream's configuration in the meta group, or nil. The local replica may not have it yet.
+func (c streamCall) currentConfig(name string) *api.StreamConfig {
+	if m := c.svc.cluster.Meta(); m != nil {
+		if s := m.Stream(meta.Key{Account: c.account.broker.Name(), Name: name}); s != nil {
+			return &s.Config
+		}
+	}
+	return nil
 }

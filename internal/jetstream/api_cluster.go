@@ -9,23 +9,6 @@ import (
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 )
 
-// clusterCall is a request about who leads and who takes part.
-type clusterCall struct{ *call }
-
-// clusterRoutes are the requests about who leads and who takes part. Those of the meta group are for
-// the system account alone.
-func clusterRoutes() []route {
-	return []route{
-		{subject: "STREAM.LEADER.STEPDOWN.*", kind: "stream_leader_stepdown_response", handle: func(c *call) { clusterCall{c}.streamStepDown() }},
-		{subject: "ACCOUNT.STREAM.LEADER.STEPDOWN.*.*", kind: "stream_leader_stepdown_response", handle: func(c *call) { clusterCall{c}.accountStepDown() }, decides: true, system: true},
-		{subject: "CONSUMER.LEADER.STEPDOWN.*.*", kind: "consumer_leader_stepdown_response", handle: func(c *call) { clusterCall{c}.consumerStepDown() }},
-		{subject: "META.LEADER.STEPDOWN", kind: "meta_leader_stepdown_response", handle: func(c *call) { clusterCall{c}.metaStepDown() }, system: true},
-		{subject: "STREAM.GONE.*", kind: "stream_gone_response", handle: func(c *call) { streamCall{c}.gone() }, decides: true, servers: true},
-		{subject: "STREAM.SETTLED.*", kind: "stream_info_response", handle: func(c *call) { streamCall{c}.settled() }, decides: true, reads: true, servers: true},
-		{subject: "STREAM.PAGE.*", kind: "stream_page_response", handle: func(c *call) { streamCall{c}.page() }, servers: true},
-	}
-}
-
 // clustered reports whether there are other servers; if not it is answered.
 func (c clusterCall) clustered() bool {
 	if c.svc.remote == nil {

@@ -26,15 +26,6 @@ const (
 	keysDeletedMax = 1000
 )
 
-func keyRoutes() []route {
-	return []route{
-		{subject: api.RangeSubject + "*.>", kind: "key_range_response", handle: keyHandler(keysCall.page), reads: true, values: true},
-		// reads marks a route as safe to forward again after a failure. This route is safe although it deletes keys,
-		// because only a dry run is ever forwarded; a real delete is proposed through Raft.
-		{subject: api.DeleteKeysSubject + "*.>", kind: "key_delete_response", handle: keyHandler(keysCall.remove), reads: true},
-	}
-}
-
 // keysCall is a request about the keys of a bucket that match a filter.
 type keysCall struct {
 	*call

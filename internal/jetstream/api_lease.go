@@ -21,20 +21,6 @@ import (
 // leasePage is the number of leases in one reply to a listing.
 const leasePage = 4096
 
-// leaseRoutes returns the routes of the lease API: CLEAT.LEASE.<verb>.<bucket>, followed by a lease id for some verbs.
-// The subjects name a bucket instead of a stream, so leaseHandler looks up the stream. A renewal is safe to retry, like
-// a read.
-func leaseRoutes() []route {
-	return []route{
-		{subject: "CLEAT.LEASE.GRANT.*", kind: "lease_response", handle: leaseHandler(leaseCall.grant), decides: true},
-		{subject: "CLEAT.LEASE.RENEW.*.*", kind: "lease_response", handle: leaseHandler(leaseCall.renew), decides: true, reads: true},
-		{subject: "CLEAT.LEASE.REVOKE.*.*", kind: "lease_revoke_response", handle: leaseHandler(leaseCall.revoke), decides: true},
-		{subject: "CLEAT.LEASE.LIST.*", kind: "lease_list_response", handle: leaseHandler(leaseCall.list), decides: true, reads: true},
-		{subject: renewalsRoute + "*", kind: "lease_response", handle: leaseHandler(leaseCall.renewals), decides: true, reads: true, servers: true},
-		{subject: lease.PresenceRoute, kind: "presence_response", handle: (*call).presence, reads: true, servers: true},
-	}
-}
-
 // leaseCall is a request about the leases of a bucket.
 type leaseCall struct {
 	*call
@@ -95,18 +81,6 @@ func (c leaseCall) forwardable(scope subject.Scope) leaseCall {
 		far.body = header.Set(nil, authz.HeaderScope, string(scope))
 	}
 	return leaseCall{&far, c.cs}
-}
-
-func (c leaseCall) renew() {
-	if _, ok := api.ParseLeaseID(c.name()); !ok {
-		c.refuse(api.ErrLeaseMalformed)
-		return
-	}
-	if h := c.svc.of(c.cs); h != nil && c.via == nil {
-		h.renewals.add(h, c)
-	} else {
-		c.renewAtLeader()
-	}
 }
 
 func (c leaseCall) revoke() {

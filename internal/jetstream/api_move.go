@@ -12,29 +12,6 @@ import (
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 )
 
-// moveRoutes are the API requests that move streams. Those that concern servers or whole accounts are restricted to the
-// system account.
-func moveRoutes() []route {
-	info := func(h api.Header) any { return &api.StreamInfoResponse{Header: h} }
-	return []route{
-		{subject: "STREAM.PEER.REMOVE.*", kind: "stream_remove_peer_response", handle: func(c *call) { clusterCall{c}.peerRemove() }},
-		// Evacuating a peer uses the same handler as removing it. In both cases, the replica leaves its server only
-		// once its replacement is ready.
-		{subject: "STREAM.PEER.EVACUATE.*", kind: "stream_evacuate_peer_response", handle: func(c *call) { clusterCall{c}.peerRemove() }},
-		{subject: "STREAM.CANCEL_MOVE.*", kind: "stream_cancel_move_response", handle: func(c *call) { clusterCall{c}.cancelMove() }, failed: info},
-		{subject: "CONSUMER.PEER.REMOVE.*.*", kind: "consumer_remove_peer_response", handle: func(c *call) { clusterCall{c}.consumerPeerRemove() }},
-		{subject: "CONSUMER.PEER.EVACUATE.*.*", kind: "consumer_evacuate_peer_response", handle: func(c *call) { clusterCall{c}.consumerPeerRemove() }},
-		{subject: "ACCOUNT.STREAM.MOVE.*.*", kind: "stream_update_response", handle: func(c *call) { clusterCall{c}.accountMove() }, failed: info, decides: true, also: true},
-		{subject: "ACCOUNT.STREAM.CANCEL_MOVE.*.*", kind: "stream_cancel_move_response", handle: func(c *call) { clusterCall{c}.accountCancelMove() }, failed: info, decides: true, also: true},
-		{subject: "ACCOUNT.PURGE.*", kind: "account_purge_response", handle: func(c *call) { clusterCall{c}.accountPurge() }, decides: true, system: true},
-		{subject: "SERVER.REMOVE", kind: "meta_server_remove_response", handle: func(c *call) { clusterCall{c}.serverRemove() }, system: true},
-		{subject: "SERVER.EVACUATE", kind: "meta_server_evacuate_response", handle: func(c *call) { clusterCall{c}.serverEvacuate() }, system: true},
-		{subject: api.LayoutSubject, kind: "cleat_layout_response", handle: func(c *call) { clusterCall{c}.layout() }, reads: true, also: true},
-		{subject: api.ReplicaMoveSubject + ".*.*", kind: "cleat_replica_move_response", handle: func(c *call) { clusterCall{c}.replicaMove() }, decides: true, also: true},
-		{subject: "META.RESCUE", kind: "meta_rescue_response", handle: func(c *call) { clusterCall{c}.rescue() }, system: true},
-	}
-}
-
 // peer parses a request to move a replica off a server, and returns that server's name. The request identifies the
 // server by name or by peer id. If the request is invalid, peer replies with an error and returns false.
 func (c clusterCall) peer(servers func() []uint64) (name string, ok bool) {

@@ -33,12 +33,6 @@ const (
 // long as its owner.
 var leaseHeaders = []string{api.HeaderLease, api.HeaderSession, "Cleat-Lock"}
 
-func pastRoutes() []route {
-	return []route{
-		{subject: api.ReadAtSubject + "*.>", kind: "key_read_at_response", handle: keyHandler(keysCall.readAt), reads: true, values: true},
-	}
-}
-
 // readAt answers a request for the keys as they were at a past time or revision within the retention window.
 func (c keysCall) readAt() {
 	var req api.ReadAtRequest

@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/jetstream/advisory"
 )
 
 // member calls fn with the server that the request names, by id or else by name. It also finds a server whose removal
@@ -158,4 +159,31 @@ func (c clusterCall) replicaMove() {
 		}
 		cs.MoveReplica(from, to, c.changed)
 	})
+}
+
+func (c clusterCall) upgradeStatus() {
+	c.readMeta(func(*meta.Machine) {
+		c.respond(&api.UpgradeResponse{Header: c.header(), UpgradeStatus: c.svc.cluster.UpgradeStatus()})
+	})
+}
+
+func (c clusterCall) finalizeUpgrade() {
+	c.readMeta(func(*meta.Machine) {
+		c.svc.cluster.FinalizeUpgrade(func(err error) {
+			if err != nil {
+				c.changed(err)
+				return
+			}
+			c.later(c.upgradeStatus)
+		})
+	})
+}
+
+// adviseRemoved tells operators that a server does not belong to the cluster any more.
+func (c clusterCall) adviseRemoved(name string, id uint64) {
+	const subject = advisory.Prefix + "SERVER.REMOVED"
+	system := c.svc.opts.Broker.System()
+	if system.Interest(subject, "") {
+		c.svc.advisories.Publish(nil, system, subject, c.svc.announce.serverEvent("server_removed", name, id))
+	}
 }

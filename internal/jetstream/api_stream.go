@@ -3,40 +3,16 @@ package jetstream
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
 )
-
-// streamCall is a request about streams.
-type streamCall struct{ *call }
-
-func streamRoutes() []route {
-	purged := func(h api.Header) any { return &api.StreamPurgeResponse{Header: h} }
-	info := func(h api.Header) any { return &api.StreamInfoResponse{Header: h} }
-	names := func(h api.Header) any { return &api.StreamNamesResponse{Header: h} }
-	list := func(h api.Header) any { return &api.StreamListResponse{Header: h} }
-	return slices.Concat(keyRoutes(), replicaClaimRoutes(), []route{
-		{subject: "STREAM.CREATE.*", kind: "stream_create_response", handle: func(c *call) { streamCall{c}.create() }, decides: true},
-		{subject: "STREAM.UPDATE.*", kind: "stream_update_response", handle: func(c *call) { streamCall{c}.update() }, decides: true},
-		{subject: "STREAM.DELETE.*", kind: "stream_delete_response", handle: func(c *call) { streamCall{c}.remove() }, decides: true},
-		{subject: "STREAM.INFO.*", kind: "stream_info_response", handle: func(c *call) { streamCall{c}.info() }, failed: info, reads: true},
-		{subject: "STREAM.NAMES", kind: "stream_names_response", handle: func(c *call) { streamCall{c}.names() }, failed: names},
-		{subject: "STREAM.LIST", kind: "stream_list_response", handle: func(c *call) { streamCall{c}.listAll() }, failed: list},
-		{subject: "STREAM.PURGE.*", kind: "stream_purge_response", handle: func(c *call) { streamCall{c}.purge() }, failed: purged},
-		{subject: "STREAM.MSG.GET.*", kind: "stream_msg_get_response", handle: func(c *call) { streamCall{c}.msgGet() }, reads: true, values: true},
-		{subject: "STREAM.MSG.DELETE.*", kind: "stream_msg_delete_response", handle: func(c *call) { streamCall{c}.msgDelete() }},
-		{subject: "STREAM.SNAPSHOT.*", kind: "stream_snapshot_response", handle: (*call).streamSnapshot},
-		{subject: "STREAM.RESTORE.*", kind: "stream_restore_response", handle: (*call).streamRestore, decides: true},
-	})
-}
 
 // create makes a stream, or finds that it is there already just as asked for.
 func (c streamCall) create() { c.tryCreate(true) }
@@ -126,69 +102,6 @@ func (c streamCall) replace(old, cfg *api.StreamConfig) {
 	})
 }
 
-// config decodes a create or update request into req and returns its configuration, completed from old, which is nil if
-// the stream does not exist. It answers an invalid request.
-func (c streamCall) config(old *api.StreamConfig, req *api.StreamConfigRequest) (*api.StreamConfig, bool) {
-	update := c.tokens[1] == "UPDATE"
-	if len(c.body) > 0 && !c.decode(req) {
-		return nil, false
-	}
-	cfg, err := c.resolveConfig(req, old, update)
-	if err != nil {
-		c.refuse(err)
-		return nil, false
-	}
-	if err := c.svc.cluster.Stream(c.account.broker.Name(), cfg.Name).RefusalIfLost(); err != nil {
-		c.refuse(err)
-		return nil, false
-	}
-	if old != nil && old.Incomplete() {
-		c.refuse(errIncomplete)
-		return nil, false
-	}
-	if err := cmp.Or(c.mayConfigure(&cfg), checkRestoringMark(&cfg, old, update)); err != nil {
-		c.refuse(err)
-		return nil, false
-	}
-	return &cfg, true
-}
-
-func (c streamCall) checkConfig(req *api.StreamConfigRequest) (cfg api.StreamConfig, err *api.Error) {
-	if strings.ContainsAny(c.name(), `/\`) {
-		return cfg, api.ErrStreamNamePathSeparators
-	}
-	if req.Name != c.name() {
-		return cfg, api.ErrStreamMismatch
-	}
-	if cfg, err = req.Local(c.svc.opts.Domain).Normalize(req.Pedantic); err != nil {
-		return cfg, err
-	}
-	if most := c.svc.opts.Limits.DuplicateWindow; most > 0 && cfg.DuplicateWindow > most {
-		if req.DuplicateWindow != 0 {
-			return cfg, api.ErrInvalidConfig.With(fmt.Sprintf("duplicates window can not be larger then server limit of %v", most))
-		}
-		if req.Pedantic {
-			return cfg, api.ErrPedantic.With("duplicate window limits are higher than current limits")
-		}
-		cfg.DuplicateWindow = most
-	}
-	if !c.followDirect(&cfg) && req.Pedantic {
-		return cfg, api.ErrPedantic.With("origin stream has direct get set, mirror has it disabled")
-	}
-	if cfg.Replicas > 1 && !c.svc.opts.Clustered {
-		return cfg, api.ErrReplicasNotSupported
-	}
-	if !c.useTier(cfg.Replicas) {
-		return cfg, api.ErrNoLimits
-	}
-	if f := meta.FormatOf(&cfg); f > 0 && !c.svc.cluster.Understands(f) {
-		refused := *api.ErrRequiredAPILevel // An older server would stop at the first new command, or apply it differently.
-		refused.Description += fmt.Sprintf(": the configuration needs format %d; upgrade all servers, and finalize the upgrade if it is held", f)
-		return cfg, &refused
-	}
-	return cfg, nil
-}
-
 // configured answers a creation or update once the stream serves.
 func (c streamCall) configured(cs *cluster.Stream, created bool, err error) {
 	if err != nil {
@@ -203,24 +116,6 @@ func (c streamCall) configured(cs *cluster.Stream, created bool, err error) {
 			c.respond(&api.StreamCreateResponse{Header: c.header(), StreamInfo: info, DidCreate: created})
 		})
 	})
-}
-
-// describe is what create, update and info return about a stream.
-func (c streamCall) describe(cs *cluster.Stream) *api.StreamInfo {
-	info := &api.StreamInfo{
-		Config:    cs.Config().Stamped(c.svc.opts.Version, c.svc.Level()),
-		Created:   time.Unix(0, cs.Assignment().Created).UTC(),
-		Domain:    c.svc.opts.Domain,
-		TimeStamp: time.Unix(0, cs.LogTime()).UTC(), // Clients compare it with the times of messages.
-	}
-	if m := cs.Machine(); m != nil {
-		info.State = m.State()
-	}
-	if h := c.svc.of(cs); h != nil {
-		info.State.Consumers = h.consumers.Len()
-		h.copies.Describe(info)
-	}
-	return info
 }
 
 // remove deletes a stream and all that is in it. Who hears that it is deleted finds it nowhere.
@@ -375,4 +270,61 @@ func (c streamCall) msgDelete() {
 			c.refuse(api.ErrMessageDelete.With("stream store EOF"))
 		}
 	}))
+}
+
+// declare answers a create or update from a user who may not change the bucket. It proposes nothing, so it cannot undo
+// a concurrent change. The exception is a writer's first transaction, which has to enable them.
+func (c streamCall) declare() {
+	c.readMeta(func(*meta.Machine) {
+		cs, old := c.svc.cluster.Stream(c.account.broker.Name(), c.name()), c.currentConfig(c.name())
+		bucket, _ := kv.BucketName(c.name())
+		switch {
+		case old == nil:
+			c.refuse(api.ErrKeysDenied.With("the user may not create bucket " + bucket))
+		case cs == nil:
+			c.refuse(api.ErrUnavailable)
+		default:
+			switch cfg, ok := c.config(old, new(api.StreamConfigRequest)); {
+			case !ok:
+			case api.ConfigEqual(old, cfg):
+				c.exists(cs)
+			case c.tokens[1] == "CREATE":
+				c.refuse(api.ErrStreamNameExists) // Programs open the existing bucket then.
+			case !c.request.ReadOnly && api.ConfigEqual(withTransactions(*old), cfg):
+				c.replace(old, cfg)
+			default:
+				c.refuse(api.ErrKeysDenied.With("the user may not change the configuration of bucket " + bucket))
+			}
+		}
+	})
+}
+
+func withTransactions(cfg api.StreamConfig) *api.StreamConfig {
+	cfg.AllowAtomicPublish = true
+	return &cfg
+}
+
+// unlessOffline calls fn, or refuses the request if all replicas of the stream are unreachable. In that case an update
+// could not take effect, and a change of the replica set would wait for data that only the unreachable servers have.
+func (c streamCall) unlessOffline(name string, fn func()) {
+	cl := c.svc.cluster
+	cs := cl.Stream(c.account.broker.Name(), name)
+	if cs == nil || c.svc.remote == nil {
+		fn()
+		return
+	}
+	refuse := func() {
+		if cl.MetaLeader() == 0 || cl.MetaLeader() != cl.ServerID() && !cl.Reachable(cl.MetaLeader()) {
+			c.refuse(api.ErrUnavailable) // This server may be the one that is cut off.
+			return
+		}
+		c.refuse(api.ErrStreamOffline)
+	}
+	c.retry(time.Now().Add(forward.LeaderTimeout), refuse, func() bool {
+		online := cs.Gone() || slices.ContainsFunc(cs.Servers(), func(id uint64) bool { return id == cl.ServerID() || cl.Reachable(id) })
+		if online {
+			c.contained(fn)()
+		}
+		return online
+	})
 }

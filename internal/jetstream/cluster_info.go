@@ -144,3 +144,21 @@ func (c streamCall) alternates(cfg *api.StreamConfig) (all []api.StreamAlternate
 	}
 	return all
 }
+
+// describe is what create, update and info return about a stream.
+func (c streamCall) describe(cs *cluster.Stream) *api.StreamInfo {
+	info := &api.StreamInfo{
+		Config:    cs.Config().Stamped(c.svc.opts.Version, c.svc.Level()),
+		Created:   time.Unix(0, cs.Assignment().Created).UTC(),
+		Domain:    c.svc.opts.Domain,
+		TimeStamp: time.Unix(0, cs.LogTime()).UTC(), // Clients compare it with the times of messages.
+	}
+	if m := cs.Machine(); m != nil {
+		info.State = m.State()
+	}
+	if h := c.svc.of(cs); h != nil {
+		info.State.Consumers = h.consumers.Len()
+		h.copies.Describe(info)
+	}
+	return info
+}

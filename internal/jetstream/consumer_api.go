@@ -12,27 +12,6 @@ import (
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
 
-// consumerCall is a request about consumers.
-type consumerCall struct{ *call }
-
-func consumerRoutes() []route {
-	names := func(h api.Header) any { return &api.ConsumerNamesResponse{Header: h, Consumers: []string{}} }
-	list := func(h api.Header) any { return &api.ConsumerListResponse{Header: h, Consumers: []*api.ConsumerInfo{}} }
-	return []route{
-		{subject: "CONSUMER.CREATE.*", kind: "consumer_create_response", handle: func(c *call) { consumerCall{c}.create() }},
-		{subject: "CONSUMER.CREATE.*.*", kind: "consumer_create_response", handle: func(c *call) { consumerCall{c}.create() }},
-		{subject: "CONSUMER.CREATE.*.*.>", kind: "consumer_create_response", handle: func(c *call) { consumerCall{c}.create() }},
-		{subject: "CONSUMER.DURABLE.CREATE.*.*", kind: "consumer_create_response", handle: func(c *call) { consumerCall{c}.createDurable() }},
-		{subject: "CONSUMER.INFO.*.*", kind: "consumer_info_response", handle: func(c *call) { consumerCall{c}.info() }, reads: true},
-		{subject: "CONSUMER.NAMES.*", kind: "consumer_names_response", handle: func(c *call) { consumerCall{c}.names() }, failed: names, reads: true},
-		{subject: "CONSUMER.LIST.*", kind: "consumer_list_response", handle: func(c *call) { consumerCall{c}.listAll() }, failed: list, reads: true},
-		{subject: "CONSUMER.DELETE.*.*", kind: "consumer_delete_response", handle: func(c *call) { consumerCall{c}.remove() }},
-		{subject: "CONSUMER.PAUSE.*.*", kind: "consumer_pause_response", handle: func(c *call) { consumerCall{c}.pauseOne() }},
-		{subject: "CONSUMER.RESET.*.*", kind: "consumer_reset_response", handle: func(c *call) { consumerCall{c}.reset() }},
-		{subject: "CONSUMER.UNPIN.*.*", kind: "consumer_unpin_response", handle: func(c *call) { consumerCall{c}.unpin() }},
-	}
-}
-
 // findConsumers gives the stream with its consumers here; if there is no such stream it is answered.
 func (c consumerCall) findConsumers(name string) (*cluster.Stream, *delivery.Set) {
 	cs := c.find(name)
@@ -228,15 +207,6 @@ func (c consumerCall) unpin() {
 	})
 }
 
-// stampConsumer fills in what the server adds to the metadata of a consumer.
-func (c consumerCall) stampConsumer(i *api.ConsumerInfo) *api.ConsumerInfo {
-	level := 0
-	if i.Config.PauseUntil != nil || i.Config.PriorityPolicy != api.PriorityNone {
-		level = 1
-	}
-	if i.Config.AckPolicy == api.AckFlowControl {
-		level = api.LevelOfConsumers
-	}
-	i.Config.Metadata = api.Stamp(i.Config.Metadata, level, c.svc.opts.Version, c.svc.Level())
-	return i
+func (c consumerCall) created(info *api.ConsumerInfo) {
+	c.respond(&api.ConsumerInfoResponse{Header: c.header(), ConsumerInfo: c.stampConsumer(info)})
 }

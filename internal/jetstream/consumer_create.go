@@ -133,10 +133,6 @@ func (c consumerCall) createReplicated(cs *cluster.Stream, set *delivery.Set, q 
 	})
 }
 
-func (c consumerCall) created(info *api.ConsumerInfo) {
-	c.respond(&api.ConsumerInfoResponse{Header: c.header(), ConsumerInfo: c.stampConsumer(info)})
-}
-
 // completeConsumer fills in what a request left out and checks it.
 func (c consumerCall) completeConsumer(cs *cluster.Stream, q *api.ConsumerCreateRequest) *api.Error {
 	cfg := cs.Config()
@@ -176,13 +172,6 @@ func (c consumerCall) checkQueueFlow(cfg *api.ConsumerConfig, stream *api.Stream
 		return api.ErrWorkQueueRequiresExplicitAck
 	}
 	return nil
-}
-
-// replicatedIn reports whether a consumer's state goes through the log of such a stream: durable ones,
-// those that have acknowledgements to remember unless they ask for memory, and all where an
-// acknowledgement removes the message. A watcher is none of these.
-func replicatedIn(cfg *api.ConsumerConfig, stream *api.StreamConfig) bool {
-	return cfg.Durable != "" || cfg.AckPolicy != api.AckNone && !cfg.MemoryStorage || stream.Retention != api.LimitsRetention
 }
 
 // checkCreateSubject holds the names and the filter in the subject against the body.
@@ -253,3 +242,42 @@ func checkPedantic(cfg *api.ConsumerConfig, stream *api.StreamConfig) *api.Error
 }
 
 func randomName() string { return rand.Text()[:8] }
+
+// createLimited creates a consumer that counts toward max_consumers. It runs on the stream's leader, which asks the
+// other replicas for their consumers: an unreplicated one stays on its server when leadership moves, and can fail over
+// to a follower. named is false if the server has chosen the consumer's name. rechecks counts the earlier attempts, and
+// silent lists the servers that did not answer them, so that a request waits for such a server only once.
+func (c consumerCall) createLimited(
+	cs *cluster.Stream, set *delivery.Set, q *api.ConsumerCreateRequest, named bool, rechecks int, silent []uint64,
+) {
+	n := delivery.Creation{Name: q.Config.Name}
+	n.Resumes = delivery.FailsOver(&q.Config) && q.Config.DeliverPolicy == api.DeliverByStartSequence
+	create := func(source *stream.Stream) {
+		if c.svc.remote != nil && !cs.IsLeader() {
+			c.again() // The new leader may have counted this server's consumers already.
+			return
+		}
+		if set.Get(n.Name) == nil && q.Action != api.ActionUpdate {
+			c.discountOtherTiers(cs, set, &q.Config, n.Elsewhere)
+			n.AccountMax = c.limits.MaxConsumers
+			release, ok := set.Reserve(n)
+			if !ok {
+				c.atConsumerLimit(n, rechecks, func() { c.createLimited(cs, set, q, named, rechecks+1, n.Silent) })
+				return
+			}
+			defer release()
+		}
+		if replicatedIn(&q.Config, cs.Config()) {
+			c.createReplicated(cs, set, q)
+		} else {
+			c.createEphemeral(source, set, q)
+		}
+	}
+	c.countElsewhere(cs, silent, func(count int, silent []uint64) {
+		if n.Elsewhere, n.Silent = count, silent; count > 0 && named {
+			c.unlessRemote(cs, n.Name, func() { c.read(cs, create) }, silent...)
+			return
+		}
+		c.read(cs, create)
+	})
+}

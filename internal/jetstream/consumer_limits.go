@@ -9,7 +9,6 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
-	"github.com/cleatkv/cleat/internal/stream"
 )
 
 // A creation at the consumer limit is checked again after recheckAfter, and then after twice as long each time.
@@ -17,50 +16,6 @@ const (
 	recheckAfter   = 100 * time.Millisecond
 	resumeRechecks = 3
 )
-
-// limited reports whether the stream or the account has a max_consumers limit.
-func (c consumerCall) limited(cs *cluster.Stream) bool {
-	return cs.Config().MaxConsumers > 0 || c.limits.MaxConsumers > 0
-}
-
-// createLimited creates a consumer that counts toward max_consumers. It runs on the stream's leader, which asks the
-// other replicas for their consumers: an unreplicated one stays on its server when leadership moves, and can fail over
-// to a follower. named is false if the server has chosen the consumer's name. rechecks counts the earlier attempts, and
-// silent lists the servers that did not answer them, so that a request waits for such a server only once.
-func (c consumerCall) createLimited(
-	cs *cluster.Stream, set *delivery.Set, q *api.ConsumerCreateRequest, named bool, rechecks int, silent []uint64,
-) {
-	n := delivery.Creation{Name: q.Config.Name}
-	n.Resumes = delivery.FailsOver(&q.Config) && q.Config.DeliverPolicy == api.DeliverByStartSequence
-	create := func(source *stream.Stream) {
-		if c.svc.remote != nil && !cs.IsLeader() {
-			c.again() // The new leader may have counted this server's consumers already.
-			return
-		}
-		if set.Get(n.Name) == nil && q.Action != api.ActionUpdate {
-			c.discountOtherTiers(cs, set, &q.Config, n.Elsewhere)
-			n.AccountMax = c.limits.MaxConsumers
-			release, ok := set.Reserve(n)
-			if !ok {
-				c.atConsumerLimit(n, rechecks, func() { c.createLimited(cs, set, q, named, rechecks+1, n.Silent) })
-				return
-			}
-			defer release()
-		}
-		if replicatedIn(&q.Config, cs.Config()) {
-			c.createReplicated(cs, set, q)
-		} else {
-			c.createEphemeral(source, set, q)
-		}
-	}
-	c.countElsewhere(cs, silent, func(count int, silent []uint64) {
-		if n.Elsewhere, n.Silent = count, silent; count > 0 && named {
-			c.unlessRemote(cs, n.Name, func() { c.read(cs, create) }, silent...)
-			return
-		}
-		c.read(cs, create)
-	})
-}
 
 // consumerTier returns the replica count of the tier whose limits apply to a consumer. As in nats-server, that is the
 // consumer's own count, which is one for a plain ephemeral consumer. If the account has no such tier, it is the stream's.

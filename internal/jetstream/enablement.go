@@ -14,13 +14,6 @@ import (
 	"github.com/cleatkv/cleat/internal/tenant"
 )
 
-// AccountStatus is what a server's own configuration or resolver says about an account.
-type AccountStatus struct {
-	Enabled    bool  // the account has JetStream
-	Unresolved bool  // its JWT is not on this server, so Options.Account may block to fetch it
-	Issued     int64 // when its JWT was issued or deleted, in Unix seconds; 0 without a JWT
-}
-
 const (
 	// grantSubject asks another server whether an account has JetStream there. Earlier versions do not serve it.
 	grantSubject = "CLEAT.ACCOUNT.GRANT"
@@ -99,16 +92,6 @@ func (s *Service) AccountsChanged() {
 	})
 	e.forEach(e.names(true), e.check)
 }
-
-func (s *Service) status(account string) AccountStatus {
-	if s.opts.Status == nil {
-		return AccountStatus{Enabled: true}
-	}
-	return s.opts.Status(account)
-}
-
-// disabled reports whether the stream's account is known to have no JetStream.
-func (h *hosted) disabled() bool { return h.quota.Suspended() == api.ErrNotEnabledForAccount }
 
 // track registers the account of a stream that is about to be served. If the account has no JetStream on this server, its
 // writes fail as temporarily unavailable until the first check.
@@ -319,45 +302,5 @@ func (e *enablement) forEach(names []string, start func(name string, done func()
 		case <-e.ctx.Done():
 			return
 		}
-	}
-}
-
-// hostedOf returns the streams of an account.
-func (s *Service) hostedOf(account string) (all []*hosted) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	for cs, h := range s.hosted { // order: each is independent
-		if cs.Account() == account {
-			all = append(all, h)
-		}
-	}
-	return all
-}
-
-// accountGrant answers grantSubject.
-func (c *call) accountGrant() {
-	name := c.account.broker.Name()
-	status := c.svc.status(name)
-	g := grant{Enabled: status.Enabled, Issued: status.Issued}
-	if g.Enabled {
-		g.Limits = c.svc.quotas.ownLimits(name)
-	}
-	c.respond(&g)
-}
-
-// withLimits loads the account's limits into a forwarded request and then handles it. If the account's JWT must be
-// fetched first, that happens on a worker, because the JWT may arrive on the connection that delivered the request.
-func (c *call) withLimits() {
-	load := func() {
-		c.limits, _ = c.account.limits()
-		c.again()
-	}
-	switch {
-	case c.route.subject == grantSubject:
-		c.again()
-	case c.svc.status(c.account.broker.Name()).Unresolved:
-		c.later(load)
-	default:
-		load()
 	}
 }

@@ -190,3 +190,15 @@ func appendRenewed(b []byte, kind string, r *lease.Renewal) []byte {
 	b = strconv.AppendInt(append(b, `,"keys":`...), int64(r.Keys), 10)
 	return append(b, '}')
 }
+
+func (c leaseCall) renew() {
+	if _, ok := api.ParseLeaseID(c.name()); !ok {
+		c.refuse(api.ErrLeaseMalformed)
+		return
+	}
+	if h := c.svc.of(c.cs); h != nil && c.via == nil {
+		h.renewals.add(h, c)
+	} else {
+		c.renewAtLeader()
+	}
+}

@@ -1,74 +1,15 @@
 package jetstream
 
 import (
-	"bytes"
 	"maps"
 	"slices"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
-	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
-
-// senderOf returns the sender of a message.
-func (s *Service) senderOf(m *broker.Msg) authz.Sender {
-	return authz.Server{Domain: s.opts.Domain, Restricted: s.opts.Restricted}.SenderOf(m)
-}
-
-// authorize decides a client's request, and keeps the restriction that the handler must obey. It answers a refusal.
-func (c *call) authorize(m *broker.Msg) bool {
-	c.request, _ = authz.Parse(m.Subject, bytes.Clone(m.Header), c.body)
-	if refused := c.by.Decide(&c.request); refused != nil {
-		c.refuse(refused)
-		return false
-	}
-	c.body = c.request.Body
-	return true
-}
-
-// handler returns the function that serves the request.
-func (c *call) handler() func(*call) {
-	if c.request.Declare && c.via == nil {
-		return func(c *call) { streamCall{c}.declare() }
-	}
-	return c.route.handle
-}
-
-// declare answers a create or update from a user who may not change the bucket. It proposes nothing, so it cannot undo
-// a concurrent change. The exception is a writer's first transaction, which has to enable them.
-func (c streamCall) declare() {
-	c.readMeta(func(*meta.Machine) {
-		cs, old := c.svc.cluster.Stream(c.account.broker.Name(), c.name()), c.currentConfig(c.name())
-		bucket, _ := kv.BucketName(c.name())
-		switch {
-		case old == nil:
-			c.refuse(api.ErrKeysDenied.With("the user may not create bucket " + bucket))
-		case cs == nil:
-			c.refuse(api.ErrUnavailable)
-		default:
-			switch cfg, ok := c.config(old, new(api.StreamConfigRequest)); {
-			case !ok:
-			case api.ConfigEqual(old, cfg):
-				c.exists(cs)
-			case c.tokens[1] == "CREATE":
-				c.refuse(api.ErrStreamNameExists) // Programs open the existing bucket then.
-			case !c.request.ReadOnly && api.ConfigEqual(withTransactions(*old), cfg):
-				c.replace(old, cfg)
-			default:
-				c.refuse(api.ErrKeysDenied.With("the user may not change the configuration of bucket " + bucket))
-			}
-		}
-	})
-}
-
-func withTransactions(cfg api.StreamConfig) *api.StreamConfig {
-	cfg.AllowAtomicPublish = true
-	return &cfg
-}
 
 // restrict narrows a new watcher to the keys that its user may read. It refuses to change another user's consumer.
 func (c consumerCall) restrict(cs *cluster.Stream, cfg *api.ConsumerConfig) *api.Error {

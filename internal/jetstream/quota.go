@@ -2,6 +2,7 @@ package jetstream
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -308,53 +309,6 @@ func (q *quotas) count(name string, one *quota.Account) {
 	})
 }
 
-// auxiliaryUsage is the size of an account's auxiliary state; see stream.Stream.AuxiliaryBytes. Only servers exchange it, so the
-// usage that clients see stays comparable with nats-server's.
-type auxiliaryUsage struct {
-	Memory int64 `json:"memory,omitempty"`
-	File   int64 `json:"file,omitempty"`
-}
-
-func (u auxiliaryUsage) plus(o auxiliaryUsage) auxiliaryUsage {
-	return auxiliaryUsage{u.Memory + o.Memory, u.File + o.File}
-}
-
-func (u *auxiliaryUsage) add(storage api.StorageKind, bytes int64) {
-	if storage == api.MemoryStorage {
-		u.Memory += bytes
-	} else {
-		u.File += bytes
-	}
-}
-
-// deliveriesHere returns the size of the account's unacknowledged deliveries on this server. It includes a stream's
-// replicated consumers only if counts returns true, so that one replica reports them.
-func (a *account) deliveriesHere(m *meta.Machine, counts func(*cluster.Stream) bool) (u auxiliaryUsage) {
-	for _, ms := range m.Streams(a.broker.Name()) {
-		cs := a.svc.cluster.Stream(ms.Account, ms.Config.Name)
-		if h := a.svc.of(cs); h != nil {
-			replicated, n := h.consumers.Tracked()
-			if replicated > 0 && counts(cs) {
-				n += replicated
-			}
-			u.add(ms.Config.Storage, n*quota.DeliveryBytes)
-		}
-	}
-	return u
-}
-
-// auxiliaryLedHere returns the auxiliary state of the account's streams that this server leads.
-func (a *account) auxiliaryLedHere(m *meta.Machine) (u auxiliaryUsage) {
-	for _, ms := range m.Streams(a.broker.Name()) {
-		if cs := a.svc.cluster.Stream(ms.Account, ms.Config.Name); cs != nil && cs.IsLeader() {
-			if local := cs.Machine(); local != nil {
-				u.add(ms.Config.Storage, local.AuxiliaryBytes())
-			}
-		}
-	}
-	return u
-}
-
 // absent records the unreplicated streams that servers have reported for an account. It returns the last reports of the
 // servers that did not reply this time.
 func (q *accountQuota) absent(reported map[uint64]map[uint64]uint64) map[uint64]map[uint64]uint64 {
@@ -382,14 +336,6 @@ func (q *accountQuota) lastUnreplicated() map[uint64]uint64 {
 		}
 	}
 	return all
-}
-
-// tiers returns the limits of an account by number of replicas, or nil if they do not depend on it.
-func (s *Service) tiers(account string) map[int]api.AccountLimits {
-	if s.opts.Tiers == nil {
-		return nil
-	}
-	return s.opts.Tiers(account)
 }
 
 // useTier makes the limits of the call those for a stream with so many replicas. It reports whether there are any.
@@ -421,4 +367,56 @@ func (c *call) streamLimits(cfg *api.StreamConfig) meta.Limits {
 		limits.Streams, limits.StoreBytes, limits.MemoryBytes = l.MaxStreams, l.MaxStorage, l.MaxMemory
 	}
 	return limits
+}
+
+// overQuotaLogEvery is how often an account that stays over its quota is logged again.
+const overQuotaLogEvery = 10 * time.Minute
+
+// excess records that an account stores more than its quota, for example after that was lowered. All its puts fail.
+type excess struct {
+	text   string // "" while the account is within its quota
+	counts int    // the number of consecutive usage counts that exceeded the quota
+	logged time.Time
+}
+
+// noteUsage compares a usage count with the account's limits. It takes two counts in a row to report an excess, because
+// one count can include a stream twice while its leader changes.
+func (q *quotas) noteUsage(account string, one *quota.Account, held quota.Tiers) {
+	text := one.Excess(held)
+	own := q.state(account)
+	own.mu.Lock()
+	e := &own.excess
+	if e.text, e.counts = text, e.counts+1; text == "" {
+		e.counts = 0
+	}
+	first, due := e.counts == 1, e.counts > 1 && time.Since(e.logged) > overQuotaLogEvery
+	if due {
+		e.logged = time.Now()
+	}
+	own.mu.Unlock()
+	if first {
+		one.Invalidate()
+	}
+	if due {
+		q.svc.log.Warn("Account is over its storage quota, so its puts are refused; raise the quota or delete data", "account", account, "usage", text)
+	}
+}
+
+// QuotaExcess describes an account that is over its storage quota.
+type QuotaExcess struct{ Account, Text string }
+
+// OverQuota returns the accounts that store more than their quota, by name.
+func (s *Service) OverQuota() (all []QuotaExcess) {
+	accounts := s.quotas.accounts()
+	for _, name := range slices.Sorted(maps.Keys(accounts)) {
+		own := accounts[name]
+		own.mu.Lock()
+		e := own.excess
+		own.mu.Unlock()
+		if e.counts > 1 && own.Limited() {
+			all = append(all, QuotaExcess{name,
+				fmt.Sprintf("account %s is over its storage quota, so its puts are refused: %s; raise the quota or delete data", name, e.text)})
+		}
+	}
+	return all
 }

@@ -32,14 +32,6 @@ const (
 	claimsMax = 16384       // undecided claims of one account
 )
 
-func replicaClaimRoutes() []route {
-	return []route{
-		{subject: claimSubject, handle: (*call).serveClaim, servers: true},
-		{subject: releaseSubject, handle: (*call).serveRelease, servers: true},
-		{subject: sizesSubject, handle: (*call).serveSizes, servers: true, reads: true},
-	}
-}
-
 // claimRequest is the body of claimSubject and releaseSubject.
 type claimRequest struct {
 	ID       uint64 `json:"id"` // unique on the sender

@@ -3,48 +3,14 @@ package jetstream
 import (
 	"encoding/json"
 	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
-	"github.com/cleatkv/cleat/internal/jetstream/authz"
-	"github.com/cleatkv/cleat/internal/subject"
+	"github.com/cleatkv/cleat/internal/stream"
 )
-
-// forwardedRoutes returns the table of API handlers for requests that other servers forward. It is built once, because
-// lease renewals are forwarded thousands of times a second.
-var forwardedRoutes = sync.OnceValue(routes)
-
-// serveFor handles a request that another server has forwarded. If this server cannot serve it either, it refers the
-// sender to the leader. It returns false for an unknown request.
-func (s *Service) serveFor(by forward.Origin, name, subj string, body []byte) bool {
-	a := s.accountOf(name)
-	if a == nil {
-		return false
-	}
-	all := forwardedRoutes()
-	rest, ok := strings.CutPrefix(subj, apiPrefix)
-	i := slices.IndexFunc(all, func(r route) bool { return subject.Match(r.subject, rest) })
-	if !ok || i < 0 {
-		return false
-	}
-	c := &call{
-		svc: a.svc, account: a, route: &all[i], via: &by, body: body,
-		tokens: strings.Split(rest, "."),
-	}
-	if !c.route.servers {
-		c.body, c.request.Restriction = authz.Unwrap(body)
-	}
-	c.withLimits()
-	return true
-}
-
-// subject returns the request's subject without a domain.
-func (c *call) subject() string { return apiPrefix + strings.Join(c.tokens, ".") }
 
 // forwardedBody returns the request's body with its restriction, for another server that does not know the sender.
 func (c *call) forwardedBody() []byte { return c.request.Wrap(c.body) }
@@ -57,14 +23,6 @@ func (c *call) retry(until time.Time, late func(), try func() bool) {
 
 func (c *call) owner() forward.Owner {
 	return forward.Owner{Account: c.account.broker.Name(), Bytes: len(c.body)}
-}
-
-// unavailable replies that the request had no effect and may be repeated.
-func (c *call) unavailable() { c.refuse(api.ErrUnavailable) }
-
-// respondFar sends the reply to the server that forwarded the request.
-func (c *call) respondFar(body []byte) {
-	c.svc.remote.Answer(*c.via, c.refused, body)
 }
 
 // refer tells the server that forwarded the request that this server cannot serve it, and which server leads the
@@ -202,4 +160,66 @@ func (c *call) relayOr(undone func()) func(forward.Outcome) {
 			undone()
 		}
 	}
+}
+
+// whenKnown calls fn immediately if this server has the stream that the request names. Otherwise it first confirms that
+// the stream does not exist, because it may not be open yet after a start, or this server may lag behind the meta
+// group. It refuses the request if the stream is still being restored.
+func (c *call) whenKnown(token int, fn func()) {
+	account := c.account.broker.Name()
+	if token < 0 {
+		fn()
+		return
+	}
+	if cs := c.svc.cluster.Stream(account, c.tokens[token]); cs != nil && !c.blockedBy(cs) {
+		fn()
+		return
+	}
+	c.svc.cluster.FindStream(account, c.tokens[token], func(cs *cluster.Stream, err error) {
+		defer c.contain()
+		switch {
+		case err != nil:
+			c.refuse(api.ErrUnavailable)
+		case c.blockedBy(cs):
+			c.refuse(errIncomplete)
+		default:
+			fn()
+		}
+	})
+}
+
+// read runs fn on a worker once the local machine of the stream shows every write that was
+// acknowledged before.
+func (c *call) read(cs *cluster.Stream, fn func(*stream.Stream)) {
+	cs.ReadIndex(func(err error) {
+		m := cs.Machine()
+		if err == nil && m == nil {
+			err = cluster.ErrUnavailable
+		}
+		if err != nil {
+			c.readFailed(cs)
+			return
+		}
+		c.later(func() { fn(m) })
+	})
+}
+
+// readFailed goes on with a request for which the replica here could not be read.
+func (c *call) readFailed(cs *cluster.Stream) {
+	switch {
+	case cs.Gone():
+		c.again()
+	case cs.Leaving():
+		c.afterLeaving(cs)
+	default:
+		c.refuse(api.ErrUnavailable) // A read has no effect: it is safe to say so, whatever happened.
+	}
+}
+
+// handler returns the function that serves the request.
+func (c *call) handler() func(*call) {
+	if c.request.Declare && c.via == nil {
+		return func(c *call) { streamCall{c}.declare() }
+	}
+	return c.route.handle
 }

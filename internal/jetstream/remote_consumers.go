@@ -248,3 +248,28 @@ func (c consumerCall) consumersEverywhere(cs *cluster.Stream, done func(infos []
 		done(infos, missing)
 	})
 }
+
+// replicatedIn reports whether a consumer's state goes through the log of such a stream: durable ones,
+// those that have acknowledgements to remember unless they ask for memory, and all where an
+// acknowledgement removes the message. A watcher is none of these.
+func replicatedIn(cfg *api.ConsumerConfig, stream *api.StreamConfig) bool {
+	return cfg.Durable != "" || cfg.AckPolicy != api.AckNone && !cfg.MemoryStorage || stream.Retention != api.LimitsRetention
+}
+
+// limited reports whether the stream or the account has a max_consumers limit.
+func (c consumerCall) limited(cs *cluster.Stream) bool {
+	return cs.Config().MaxConsumers > 0 || c.limits.MaxConsumers > 0
+}
+
+// stampConsumer fills in what the server adds to the metadata of a consumer.
+func (c consumerCall) stampConsumer(i *api.ConsumerInfo) *api.ConsumerInfo {
+	level := 0
+	if i.Config.PauseUntil != nil || i.Config.PriorityPolicy != api.PriorityNone {
+		level = 1
+	}
+	if i.Config.AckPolicy == api.AckFlowControl {
+		level = api.LevelOfConsumers
+	}
+	i.Config.Metadata = api.Stamp(i.Config.Metadata, level, c.svc.opts.Version, c.svc.Level())
+	return i
+}

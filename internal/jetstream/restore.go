@@ -21,6 +21,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 	"github.com/cleatkv/cleat/internal/subject"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // Bounds on what of a backup is on its way into the log, and how long a client may take from one
@@ -514,4 +515,12 @@ func (r *restore) failure() error {
 		return errors.New("the server is shutting down")
 	}
 	return r.mu.err
+}
+
+// heartbeat proposes a command periodically until ctx is done, which shows the stream's leader that the restore is
+// alive. The state machine of every release refuses that command, so it changes nothing.
+func (r *restore) heartbeat(ctx context.Context) {
+	for range loop.Every(ctx, restoreBeat, nil) {
+		r.cs.Propose(stream.AppendRestored(nil, &stream.Restored{}), cluster.WaiterFunc(func(any, error) {}))
+	}
 }

@@ -1,18 +1,11 @@
 package jetstream
 
 import (
-	"context"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
-	"github.com/cleatkv/cleat/internal/stream"
-	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // A stream is incomplete while it is being restored. It may hold superseded values and lacks its last revision, so it
@@ -24,20 +17,6 @@ const (
 	// exceeds restoreStall, because servers up to 0.3 send no heartbeats.
 	restoreAbandoned = 45 * time.Second
 )
-
-var errIncomplete = api.ErrStreamOfflineReason.With("it is being restored")
-
-// servesIncomplete reports whether the route is served for an incomplete stream. Only requests that describe the stream
-// or move its replicas are listed, so that a new kind of request is refused by default.
-func (r *route) servesIncomplete() bool {
-	return r.system || slices.ContainsFunc([]string{"STREAM.INFO.", "STREAM.LEADER.", "STREAM.PEER.", "STREAM.CANCEL_MOVE.", "CONSUMER.LIST.", "CONSUMER.NAMES."},
-		func(prefix string) bool { return strings.HasPrefix(r.subject, prefix) })
-}
-
-// blockedBy reports whether the request must be refused because the stream is being restored. cs may be nil.
-func (c *call) blockedBy(cs *cluster.Stream) bool {
-	return cs != nil && cs.Config().Incomplete() && !c.route.servesIncomplete()
-}
 
 // activeRestores counts the restores that run on this server.
 type activeRestores struct {
@@ -55,14 +34,6 @@ func (a *activeRestores) add(key meta.Key, n int) (now int) {
 		delete(a.count, key)
 	}
 	return a.count[key]
-}
-
-// heartbeat proposes a command periodically until ctx is done, which shows the stream's leader that the restore is
-// alive. The state machine of every release refuses that command, so it changes nothing.
-func (r *restore) heartbeat(ctx context.Context) {
-	for range loop.Every(ctx, restoreBeat, nil) {
-		r.cs.Propose(stream.AppendRestored(nil, &stream.Restored{}), cluster.WaiterFunc(func(any, error) {}))
-	}
 }
 
 // restoreReaper deletes an incomplete stream whose restore has died. It acts only on the stream's leader.

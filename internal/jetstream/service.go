@@ -10,10 +10,8 @@
 package jetstream
 
 import (
-	"cmp"
-	"context"
-	"fmt"
 	"log/slog"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -22,9 +20,10 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/jetstream/advisory"
-	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 	"github.com/cleatkv/cleat/internal/jetstream/direct"
 	"github.com/cleatkv/cleat/internal/jetstream/dismiss"
@@ -34,7 +33,6 @@ import (
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
-	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/tenant"
 )
 
@@ -123,8 +121,6 @@ type Service struct {
 	closed   bool
 }
 
-var _ cluster.Hooks = (*Service)(nil)
-
 // part is one side of serving a stream: taking publishes, answering direct gets, running
 // consumers. Updated and Stop are called by one goroutine at a time, LeaderChanged and Applied on
 // the one that owns the stream's replica; none may block.
@@ -162,196 +158,6 @@ type hosted struct {
 		stopped    bool
 	}
 }
-
-// New makes the service. Its workers run until Close.
-func New(o Options) *Service {
-	if o.Logger == nil {
-		o.Logger = slog.New(slog.DiscardHandler)
-	}
-	if o.Allowance == nil {
-		o.Allowance = func() (memory, file int64) { return -1, -1 }
-	}
-	o.Limits.MaxConsumers = cmp.Or(o.Limits.MaxConsumers, consumersDefault)
-	s := &Service{
-		opts:     o,
-		log:      o.Logger,
-		hosted:   make(map[*cluster.Stream]*hosted),
-		accounts: make(map[string]*account),
-		tenants:  tenant.NewRegistry(o.Logger),
-		backups:  newBackups(),
-	}
-	s.advisories = &advisory.Publisher{Broker: o.Broker, Log: s.log}
-	s.delivery = delivery.New(delivery.Options{
-		Logger: s.log, Advisories: s.advisories, Domain: o.Domain, Consumers: o.Limits.MaxConsumers, WallClock: o.WallClock,
-		ChangeLogBytes: o.ChangeLogBytes, Tenants: s.tenants,
-		Allowance:  func(account string) delivery.Allowance { return s.quotas.of(account) },
-		CheckLevel: s.checkLevel, Understands: s.understands,
-	})
-	s.announce.svc = s
-	s.quotas = newQuotas(s)
-	s.enablement = newEnablement(s)
-	s.mirror = mirror.New(mirror.Options{Logger: s.log, Domain: o.Domain, Republish: s.acks.Republish})
-	s.makers = []func(*hosted) part{newIngest, newDirect, newConsumers, newCopies, newSchedules, newLeaseKeeper, newRestoreReaper}
-	return s
-}
-
-// Tenants returns the accounts' resources, for cluster.Options. The service releases them.
-func (s *Service) Tenants() *tenant.Registry { return s.tenants }
-
-// Attach lets requests pass between the servers of the cluster. It must be called before the cluster
-// is started.
-func (s *Service) Attach(c *cluster.Cluster) {
-	s.cluster = c
-	s.remote = c.ServeRequests(s.serveFor)
-	s.forwarder = direct.NewForwarder(c, s.remote, s.opts.Broker, func(cs *cluster.Stream) *direct.Handler {
-		if h := s.of(cs); h != nil {
-			return h.gets
-		}
-		return nil
-	})
-	s.watcher = newGroupWatcher(s)
-	s.delivery.Attach(c)
-}
-
-// Dismissing returns a dismiss.Service that knows of this service's watchers and sessions. It must be called before the
-// cluster is started.
-func (s *Service) Dismissing(o dismiss.Options) *dismiss.Service {
-	o.Watchers = func(cs *cluster.Stream) []string { return s.delivery.WatcherAddresses(cs) }
-	s.dismiss = dismiss.New(o)
-	return s.dismiss
-}
-
-// Start begins to serve requests, in the accounts there are and in those to come.
-func (s *Service) Start(c *cluster.Cluster) {
-	if s.cluster == nil {
-		s.cluster = c
-	}
-	s.started.Store(true)
-	s.mirror.Start(c, s.remote)
-	s.delivery.Start(c)
-	s.quotas.start()
-	s.enablement.start()
-	s.opts.Broker.WatchAccounts(func(a *broker.Account) { s.openAccount(a) })
-}
-
-// Ready waits until every stream that exists serves. A server should wait for it, for a while, before
-// it listens to clients: until then a publish to a stream may find nobody who takes it.
-func (s *Service) Ready(ctx context.Context) error {
-	defer s.quotas.ready()
-	defer s.enablement.ready()
-	if err := loop.Await(ctx, s.cluster.ReadMeta); err != nil {
-		return err
-	}
-	for _, ms := range s.cluster.Meta().Streams("") {
-		err := loop.Await(ctx, func(done func(error)) {
-			s.cluster.FindStream(ms.Account, ms.Config.Name, func(_ *cluster.Stream, err error) { done(err) })
-		})
-		if err != nil {
-			return fmt.Errorf("stream %s > %s: %w", ms.Account, ms.Config.Name, err)
-		}
-	}
-	s.cluster.AwaitFormat(ctx)
-	return nil
-}
-
-// Close stops serving and waits for requests in progress. Call it after the cluster's Stop, which answers every waiter,
-// and before its Close, which closes the engines that consumers and backups read.
-func (s *Service) Close() {
-	s.mu.Lock()
-	s.closed = true
-	streams, accounts := s.hosted, s.accounts
-	s.hosted, s.accounts = nil, nil
-	s.mu.Unlock()
-	s.enablement.close()
-	s.delivery.Leave()
-	for _, a := range accounts {
-		a.close()
-	}
-	for _, h := range streams {
-		h.stop()
-	}
-	s.mirror.Close()
-	s.backups.close()
-	s.quotas.close()
-	if s.remote != nil {
-		s.remote.Close()
-		s.watcher.close()
-	}
-	s.tenants.Close()
-	s.TurnEnd()
-}
-
-// StreamStarted begins to serve a stream. See cluster.Hooks.
-func (s *Service) StreamStarted(cs *cluster.Stream) {
-	h := &hosted{svc: s, stream: cs, account: s.opts.Broker.Account(cs.Account())}
-	h.tenant, h.unpin = s.tenants.Acquire(cs.Account())
-	h.quota, h.log = s.quotas.of(cs.Account()), s.log.With("account", cs.Account(), "stream", cs.Name())
-	s.enablement.track(h.tenant, h.quota)
-	cs.SetQuota(h.quota)
-	for _, newPart := range s.makers {
-		h.parts = append(h.parts, newPart(h))
-	}
-	s.mu.Lock()
-	closed := s.closed
-	if !closed {
-		s.hosted[cs] = h
-	}
-	s.mu.Unlock()
-	if !closed {
-		h.updated()
-	}
-}
-
-// StreamUpdated follows a change of configuration.
-func (s *Service) StreamUpdated(cs *cluster.Stream) {
-	if h := s.of(cs); h != nil {
-		h.updated()
-		h.quota.Invalidate() // The number of replicas may have changed.
-	}
-}
-
-// StreamStopped ends serving a stream.
-func (s *Service) StreamStopped(cs *cluster.Stream) {
-	s.mu.Lock()
-	h := s.hosted[cs]
-	delete(s.hosted, cs)
-	s.mu.Unlock()
-	if h != nil {
-		h.stop()
-		h.quota.Invalidate()
-		h.unpin()
-	}
-}
-
-// LeaderChanged tells the parts that the local replica began or ceased to lead.
-func (s *Service) LeaderChanged(cs *cluster.Stream) {
-	if s.remote != nil {
-		s.remote.Kick()
-	}
-	if h := s.of(cs); h != nil {
-		leads := cs.IsLeader()
-		if !h.led.Swap(leads) && leads && s.remote != nil {
-			s.announce.elected(cs, "")
-		}
-		h.notify(part.LeaderChanged)
-	}
-}
-
-// Applied tells the parts that something was applied.
-func (s *Service) Applied(cs *cluster.Stream) {
-	h := s.of(cs)
-	if h == nil {
-		return
-	}
-	if !h.ready.Load() {
-		h.updated()
-	}
-	h.notify(part.Applied)
-	h.puts.ReleaseAcks()
-}
-
-// TurnEnd sends the acknowledgements that were gathered.
-func (s *Service) TurnEnd() { s.acks.Send() }
 
 // understands calls s.cluster.Understands. Components that are created before s.cluster is set use it as their
 // callback.
@@ -395,48 +201,6 @@ func (h *hosted) stop() {
 	h.notify(part.Stop)
 }
 
-func newIngest(h *hosted) part {
-	s := h.svc
-	h.puts = ingest.New(h.stream, ingest.Options{
-		Log: h.log, Account: h.account, Tenant: h.tenant, Acks: &s.acks, Ops: &s.ops, Advisories: s.advisories,
-		Server: authz.Server{Domain: s.opts.Domain, Restricted: s.opts.Restricted}, PayloadMax: s.opts.PayloadMax,
-		Understands: s.understands, CheckLevel: s.checkLevel, Disabled: h.disabled, Ephemeral: s.dismiss.Registering,
-	})
-	return h.puts
-}
-
-func newDirect(h *hosted) part {
-	s := h.svc
-	h.gets = direct.New(h.stream, direct.Options{
-		Log: h.log, Account: h.account, Tenant: h.tenant, Ops: &s.ops, Forwarder: s.forwarder,
-		CheckLevel: s.checkLevel, Disabled: h.disabled,
-	})
-	return h.gets
-}
-
-func newConsumers(h *hosted) part {
-	h.consumers = h.svc.delivery.Open(h.stream, h.account, h)
-	return h.consumers
-}
-
-func newLeaseKeeper(h *hosted) part {
-	s := h.svc
-	h.leases = lease.NewKeeper(h.stream, lease.Options{
-		Broker: s.opts.Broker, Dismiss: s.dismiss, Remote: s.remote, Peers: func() []uint64 { return s.cluster.PeerIDs() },
-		Republish: func(all []*stream.Republished) { s.acks.Republish(h.account, all) },
-	})
-	return h.leases
-}
-
-func newCopies(h *hosted) part {
-	h.copies = h.svc.mirror.Open(h.stream, h.account, h.tenant)
-	return h.copies
-}
-
-// Drain tells those who wait for messages that the server goes. It is for the time before their
-// connections are closed; nothing is delivered to consumers afterwards.
-func (s *Service) Drain() { s.delivery.Drain() }
-
 // account is one account as this package serves it.
 type account struct {
 	svc    *Service
@@ -456,18 +220,6 @@ func (s *Service) accountOf(name string) *account {
 	return s.accounts[name]
 }
 
-func (s *Service) openAccount(b *broker.Account) {
-	a := &account{svc: s, broker: b}
-	s.mu.Lock()
-	if s.closed || s.accounts[b.Name()] != nil {
-		s.mu.Unlock()
-		return
-	}
-	s.accounts[b.Name()] = a
-	s.mu.Unlock()
-	a.subscribe()
-}
-
 func (a *account) close() {
 	for _, sub := range a.subs {
 		sub.Close()
@@ -478,4 +230,102 @@ func (a *account) close() {
 func isBucket(name string) bool {
 	_, ok := kv.BucketName(name)
 	return ok
+}
+
+// notify calls the given method on each component (part) of a stream. It recovers from a panic in one component, so
+// that the others are still called and a deletion of the stream still completes.
+func (h *hosted) notify(method func(part)) {
+	for _, p := range h.parts {
+		h.notifyOne(p, method)
+	}
+}
+
+func (h *hosted) notifyOne(p part, method func(part)) {
+	defer func() {
+		if value := recover(); value != nil {
+			h.svc.log.Error("Stream handler panicked",
+				"account", h.stream.Account(), "stream", h.stream.Name(), "error", value, "stack", string(debug.Stack()))
+		}
+	}()
+	method(p)
+}
+
+// Republish publishes the delete markers of expired keys to the stream's republish subjects. They are sent with the
+// current batch of replies; see cluster.Options.Republish.
+func (s *Service) Republish(cs *cluster.Stream, copies []*stream.Republished) {
+	if h := s.of(cs); h != nil {
+		s.acks.Republish(h.account, copies)
+	}
+}
+
+// AccountStatus is what a server's own configuration or resolver says about an account.
+type AccountStatus struct {
+	Enabled    bool  // the account has JetStream
+	Unresolved bool  // its JWT is not on this server, so Options.Account may block to fetch it
+	Issued     int64 // when its JWT was issued or deleted, in Unix seconds; 0 without a JWT
+}
+
+func (s *Service) status(account string) AccountStatus {
+	if s.opts.Status == nil {
+		return AccountStatus{Enabled: true}
+	}
+	return s.opts.Status(account)
+}
+
+// disabled reports whether the stream's account is known to have no JetStream.
+func (h *hosted) disabled() bool { return h.quota.Suspended() == api.ErrNotEnabledForAccount }
+
+// hostedOf returns the streams of an account.
+func (s *Service) hostedOf(account string) (all []*hosted) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	for cs, h := range s.hosted { // order: each is independent
+		if cs.Account() == account {
+			all = append(all, h)
+		}
+	}
+	return all
+}
+
+// Defaults are the choices for streams that make none themselves, by metadata that clients written
+// for other servers do not know.
+type Defaults struct {
+	RocksDB    bool // file storage is kept by the rocksdb engine
+	StaleReads bool // reads do not ask the leader
+	LeaseReads bool // buckets use read leases, once the cluster's format permits them
+
+	// MinReplicas is the lowest replica count of a stream in a cluster. Requests for fewer are raised to it.
+	MinReplicas int
+
+	// Bucket returns the default settings of a new bucket, as metadata. It may be nil.
+	Bucket func(name string) map[string]string
+}
+
+// tiers returns the limits of an account by number of replicas, or nil if they do not depend on it.
+func (s *Service) tiers(account string) map[int]api.AccountLimits {
+	if s.opts.Tiers == nil {
+		return nil
+	}
+	return s.opts.Tiers(account)
+}
+
+// formatOfLevel is the lowest cluster format that supports all features of JetStream API level api.Level.
+const formatOfLevel = max(meta.FormatBatches, meta.FormatSchedules, meta.FormatExternal, meta.FormatFast, meta.FormatCancel)
+
+// Level returns the JetStream API level that is announced to clients. It is the older level until the cluster format
+// supports the newer features, because all servers refuse those features until then.
+func (s *Service) Level() int {
+	if s.opts.Clustered && !s.cluster.Understands(formatOfLevel) {
+		return api.LevelBefore
+	}
+	return api.Level
+}
+
+// checkLevel refuses a message whose sender asks for a higher level.
+func (s *Service) checkLevel(m *broker.Msg) *api.Error {
+	asked := header.Get(m.Header, api.RequiredLevelHeader)
+	if len(asked) == 0 {
+		return nil
+	}
+	return api.CheckLevel(asked, s.Level())
 }

@@ -1,24 +1,18 @@
 package jetstream
 
 import (
+	"cmp"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/internal/kv"
 )
-
-// currentConfig returns a stream's configuration in the meta group, or nil. The local replica may not have it yet.
-func (c streamCall) currentConfig(name string) *api.StreamConfig {
-	if m := c.svc.cluster.Meta(); m != nil {
-		if s := m.Stream(meta.Key{Account: c.account.broker.Name(), Name: name}); s != nil {
-			return &s.Config
-		}
-	}
-	return nil
-}
 
 // resolveConfig validates a create or update request, and adds what it leaves to the server: the settings of old, the
 // existing stream, or the defaults if that is nil.
@@ -66,4 +60,139 @@ func (c streamCall) logRemovedSettings(old, updated *api.StreamConfig) {
 		c.svc.log.Warn("Stream update removed settings",
 			"account", c.account.broker.Name(), "stream", c.name(), "settings", strings.Join(removed, " "))
 	}
+}
+
+// config decodes a create or update request into req and returns its configuration, completed from old, which is nil if
+// the stream does not exist. It answers an invalid request.
+func (c streamCall) config(old *api.StreamConfig, req *api.StreamConfigRequest) (*api.StreamConfig, bool) {
+	update := c.tokens[1] == "UPDATE"
+	if len(c.body) > 0 && !c.decode(req) {
+		return nil, false
+	}
+	cfg, err := c.resolveConfig(req, old, update)
+	if err != nil {
+		c.refuse(err)
+		return nil, false
+	}
+	if err := c.svc.cluster.Stream(c.account.broker.Name(), cfg.Name).RefusalIfLost(); err != nil {
+		c.refuse(err)
+		return nil, false
+	}
+	if old != nil && old.Incomplete() {
+		c.refuse(errIncomplete)
+		return nil, false
+	}
+	if err := cmp.Or(c.mayConfigure(&cfg), checkRestoringMark(&cfg, old, update)); err != nil {
+		c.refuse(err)
+		return nil, false
+	}
+	return &cfg, true
+}
+
+func (c streamCall) checkConfig(req *api.StreamConfigRequest) (cfg api.StreamConfig, err *api.Error) {
+	if strings.ContainsAny(c.name(), `/\`) {
+		return cfg, api.ErrStreamNamePathSeparators
+	}
+	if req.Name != c.name() {
+		return cfg, api.ErrStreamMismatch
+	}
+	if cfg, err = req.Local(c.svc.opts.Domain).Normalize(req.Pedantic); err != nil {
+		return cfg, err
+	}
+	if most := c.svc.opts.Limits.DuplicateWindow; most > 0 && cfg.DuplicateWindow > most {
+		if req.DuplicateWindow != 0 {
+			return cfg, api.ErrInvalidConfig.With(fmt.Sprintf("duplicates window can not be larger then server limit of %v", most))
+		}
+		if req.Pedantic {
+			return cfg, api.ErrPedantic.With("duplicate window limits are higher than current limits")
+		}
+		cfg.DuplicateWindow = most
+	}
+	if !c.followDirect(&cfg) && req.Pedantic {
+		return cfg, api.ErrPedantic.With("origin stream has direct get set, mirror has it disabled")
+	}
+	if cfg.Replicas > 1 && !c.svc.opts.Clustered {
+		return cfg, api.ErrReplicasNotSupported
+	}
+	if !c.useTier(cfg.Replicas) {
+		return cfg, api.ErrNoLimits
+	}
+	if f := meta.FormatOf(&cfg); f > 0 && !c.svc.cluster.Understands(f) {
+		refused := *api.ErrRequiredAPILevel // An older server would stop at the first new command, or apply it differently.
+		refused.Description += fmt.Sprintf(": the configuration needs format %d; upgrade all servers, and finalize the upgrade if it is held", f)
+		return cfg, &refused
+	}
+	return cfg, nil
+}
+
+// complete adds the server-wide defaults to the configuration of a new stream. For an existing stream it adds that
+// stream's values of the same settings.
+func (c streamCall) complete(cfg, old *api.StreamConfig) {
+	d := c.svc.opts.Defaults
+	// A stream that is older than the minimum keeps its count until a request changes it.
+	if c.svc.opts.Clustered && (old == nil || cfg.Replicas != old.Replicas) {
+		cfg.Replicas = max(cfg.Replicas, d.MinReplicas)
+	}
+	if old != nil {
+		cfg.InheritSticky(old)
+		return
+	}
+	chosen := make(map[string]string)
+	if d.RocksDB && cfg.Storage == api.FileStorage {
+		chosen[api.MetadataStorage] = api.StorageRocksDB
+	}
+	if d.StaleReads {
+		chosen[api.MetadataReads] = api.ReadsStale
+	}
+	if d.LeaseReads && isBucket(cfg.Name) && c.svc.cluster.Understands(meta.FormatReadLeases) {
+		chosen[api.MetadataReads] = api.ReadsLease
+	}
+	cfg.DefaultSettings(chosen)
+}
+
+// applyBucketDefaults adds the operator's defaults to the normalized configuration of a new bucket. It skips a setting
+// that the bucket cannot have, such as auditing on a mirror, because the request itself is valid.
+func (c streamCall) applyBucketDefaults(cfg *api.StreamConfig) {
+	bucket, ok := kv.BucketName(cfg.Name)
+	if !ok || c.svc.opts.Defaults.Bucket == nil {
+		return
+	}
+	settings := c.svc.opts.Defaults.Bucket(bucket)
+	for _, key := range slices.Sorted(maps.Keys(settings)) { // Sorted, so that cleat.retain precedes cleat.retain_bytes.
+		if _, named := cfg.Metadata[key]; named {
+			continue
+		}
+		next := *cfg
+		next.DefaultSettings(map[string]string{key: settings[key]})
+		if key == api.MetadataKeepTTL { // Watchers see a key expire only through its marker.
+			next.SubjectDeleteMarkerTTL = max(next.SubjectDeleteMarkerTTL, time.Second)
+		}
+		next, err := next.Normalize(false)
+		switch f := meta.FormatOf(&next); {
+		case err != nil:
+		case f > 0 && !c.svc.cluster.Understands(f):
+			c.svc.log.Warn("Skipped a bucket default because not all servers support it; upgrade all servers, and finalize the upgrade if it is held",
+				"account", c.account.broker.Name(), "stream", cfg.Name, "setting", key)
+		default:
+			*cfg = next
+		}
+	}
+}
+
+// followDirect sets a mirror's MirrorDirect to its origin's AllowDirect. It returns false if it changed the
+// configuration.
+func (c streamCall) followDirect(cfg *api.StreamConfig) bool {
+	m := c.svc.cluster.Meta()
+	if cfg.Mirror == nil || cfg.Mirror.External != nil || m == nil {
+		return true
+	}
+	origin := m.Stream(meta.Key{Account: c.account.broker.Name(), Name: cfg.Mirror.Name})
+	if origin == nil || cfg.MirrorDirect == origin.Config.AllowDirect {
+		return true
+	}
+	if old := c.currentConfig(cfg.Name); cfg.MirrorDirect && old != nil && old.MirrorDirect {
+		return true // An earlier release stored this value, and repeating its request must change nothing.
+	}
+	cfg.MirrorDirect = origin.Config.AllowDirect
+	return false
 }

@@ -5,25 +5,12 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cluster"
-	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/jetstream/delivery"
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 )
-
-// formatOfLevel is the lowest cluster format that supports all features of JetStream API level api.Level.
-const formatOfLevel = max(meta.FormatBatches, meta.FormatSchedules, meta.FormatExternal, meta.FormatFast, meta.FormatCancel)
-
-// Level returns the JetStream API level that is announced to clients. It is the older level until the cluster format
-// supports the newer features, because all servers refuse those features until then.
-func (s *Service) Level() int {
-	if s.opts.Clustered && !s.cluster.Understands(formatOfLevel) {
-		return api.LevelBefore
-	}
-	return api.Level
-}
 
 // Requests counts the API requests of all accounts, and those answered with an error.
 func (s *Service) Requests() (total, errors uint64) {
