@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cluster/forward"
 	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/replica"
@@ -272,4 +273,13 @@ var errAdmissionPanicked = api.ErrStreamGeneral.With("internal error: the reques
 func (s *Stream) admitContained(p *stream.Proposal) (settle func(result any, err error), refused *api.Error) {
 	defer panics.ContainAnd(s.c.opts.Logger, "admission", func() { refused = errAdmissionPanicked })
 	return s.admit(p)
+}
+
+// ProposeIn offers a command that means something only in the term in which the local replica leads. It copies the
+// command. The waiter is always called, with ErrUnavailable if the term was over before.
+func (s *Stream) ProposeIn(term uint64, command []byte, w Waiter) {
+	r := s.rep.Load()
+	if r == nil || s.gone.Load() || r.ProposeIn(term, command, forward.InTerm{Waiter: containedWaiter{w, s.c.opts.Logger}}) != nil {
+		w.Done(nil, ErrUnavailable)
+	}
 }

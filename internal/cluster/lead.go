@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"time"
@@ -116,4 +117,59 @@ func (t *leaderTransfer) awaitLeader() error {
 		}
 	}
 	return ErrUnavailable
+}
+
+// HandOverTimeout is how long HandOver should be given: enough for a second successor, if the first does not take over.
+const HandOverTimeout = handOverFor + time.Second
+
+// handOverPause lies between two tries: a leader that was just elected does not know yet who could follow it.
+const handOverPause = 50 * time.Millisecond
+
+// HandOver gives away the lead of every group that this server leads and another could, so that
+// nobody waits for an election when it goes. It returns when others lead, or cannot, or ctx is done.
+func (c *Cluster) HandOver(ctx context.Context) {
+	type outcome struct {
+		g   *group
+		err error
+	}
+	handed := make(map[*group]bool) // Once each: servers that stop together would pass the lead back and forth.
+	for pause := time.Duration(0); c.Ctx.Err() == nil; pause = handOverPause {
+		groups := slices.DeleteFunc(c.groups(), func(g *group) bool { return handed[g] || !canHandOver(g) })
+		if len(groups) == 0 {
+			return
+		}
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+			return
+		}
+		outcomes := make(chan outcome, len(groups))
+		for _, g := range groups {
+			transferLead(g, "", func(err error) { outcomes <- outcome{g, err} })
+		}
+		for range groups {
+			select {
+			case o := <-outcomes:
+				handed[o.g] = o.err == nil
+			case <-ctx.Done():
+				return
+			}
+		}
+	}
+}
+
+// canHandOver reports whether the local replica was elected, though it may not serve yet, and another voter can be reached.
+func canHandOver(g *group) bool {
+	st := g.status()
+	return st.Stopped == nil && g.server(st.Leader) == g.c.ServerID() &&
+		slices.ContainsFunc(st.Conf.GetVoters(), func(id uint64) bool { return g.c.Reachable(g.server(id)) })
+}
+
+// StepDownMeta is Stream.StepDown for the meta group.
+func (c *Cluster) StepDownMeta(preferred string, done func(error)) {
+	if c.Meta() == nil {
+		done(ErrUnavailable)
+		return
+	}
+	transferLead(c.metaGroup, preferred, done)
 }

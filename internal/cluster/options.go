@@ -104,7 +104,7 @@ type Options struct {
 
 	balanceAfter    time.Duration // see balance; for tests
 	quorumLossAfter time.Duration // see quorumloss.go; 0: quorumLossAfter
-	repairEvery     time.Duration // see repair.go; 0: repairEvery
+	repairEvery     time.Duration // see repairer.go; 0: repairEvery
 
 	// OnFatal is called once if the server must stop, for example because its log has failed. It must not block.
 	OnFatal func(error)

@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -10,9 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/cluster/peers"
 	"github.com/cleatkv/cleat/internal/replica"
-	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
-	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
@@ -74,57 +71,6 @@ func (rc *reconciler) quarantineOrphans() {
 	for _, g := range logs {
 		c.Log.Submit([]wal.Update{{Group: g, Remove: true}}, nil)
 	}
-}
-
-// replicasExcept lists the stored replicas of all groups that are not in known. It opens the shared Pebble database
-// only if database is true.
-func (st *stores) replicasExcept(known map[wal.GroupID]bool, database bool) ([]storedReplica, error) {
-	all, err := st.replicas(storeFile)
-	if err == nil && database {
-		if _, absent := st.host.Options.FS.Stat(filepath.Join(st.host.Options.Dir, host.RocksDir)); absent == nil {
-			var more []storedReplica
-			more, err = st.replicas(storeRocks)
-			all = append(all, more...)
-		}
-	}
-	return slices.DeleteFunc(all, func(r storedReplica) bool { return known[r.group] }), err
-}
-
-// quarantine moves a replica's storage to DamagedDir when the meta group has no record of the replica. It first applies
-// the replica's log to the storage, so that the log is no longer needed. It returns the name of the stream, if the
-// storage has one.
-func (st *stores) quarantine(o storedReplica) (name string, err error) {
-	if log, ok := st.host.Log.State(o.group); ok && log.Last > 0 {
-		if name, err = st.applyLog(o, log.First); err != nil && !isLoss(err) {
-			return "", err
-		}
-	}
-	if err := durable.MakeDir(st.host.Options.FS, filepath.Join(st.host.Options.Dir, host.DamagedDir)); err != nil {
-		return "", err
-	}
-	return name, st.keepAside(o.local)
-}
-
-func (st *stores) applyLog(o storedReplica, first uint64) (name string, err error) {
-	engine, err := st.byKind[o.kind].Open(o.name, storage.Options{})
-	if err != nil {
-		return "", err
-	}
-	defer func() { err = errors.Join(err, engine.Close()) }()
-	var begin replica.Entry
-	if first == replica.GenesisIndex+1 {
-		begin = host.GenesisEntry([]uint64{o.id})
-	}
-	m, err := stream.Open(engine, begin)
-	if err != nil {
-		return "", err
-	}
-	_, err = replica.ForceSingle(st.host.Log, o.group, o.id, m, m.ApplyConf)
-	m.TakeFrozen().Release()
-	if cfg := m.Config(); cfg != nil {
-		name = cfg.Name
-	}
-	return name, err
 }
 
 var errMetaRewritten = fmt.Errorf("%w: an older build has rewritten the ids of its streams", replica.ErrLost)
