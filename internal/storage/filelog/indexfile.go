@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -27,7 +28,7 @@ const (
 	indexHeaderBytes = 24
 	frameOverhead    = 9
 	frameBytesMax    = 1 << 30
-	readAhead        = 1 << 20
+	readAhead        = 16 << 10 // most of a full frame bypasses this buffer
 )
 
 func appendIndexHeader(b []byte, number, engine uint32) []byte {
@@ -121,19 +122,24 @@ func readIndexFile(d *dir, number uint32, size int64, l *index.Loader) error {
 	if err := r.header(); err != nil {
 		return err
 	}
+	leaves := leafDecoders{loader: l, path: r.path}
+	defer leaves.close()
 	for r.at < size {
 		kind, payload, err := r.frame()
+		switch {
+		case err != nil, l == nil:
+		case index.HasLeaves(kind):
+			r.buf, err = leaves.start(kind, payload, r.buf, r.start)
+		default:
+			if err = leaves.addUntil(0); err == nil {
+				err = corruptFrame(r.path, r.start, l.Frame(kind, payload))
+			}
+		}
 		if err != nil {
 			return err
 		}
-		if l == nil {
-			continue
-		}
-		if err := l.Frame(kind, payload); err != nil {
-			return &storage.CorruptError{Path: r.path, Offset: r.start, Detail: err.Error()}
-		}
 	}
-	return nil
+	return leaves.addUntil(0)
 }
 
 // openIndexFile opens the first size bytes of an index file for reading from a place on.
@@ -188,8 +194,8 @@ func (r *indexReader) frame() (kind byte, payload []byte, err error) {
 	}
 	r.buf = append(r.buf[:0], head[:]...)
 	for len(r.buf) < n { // Grown as bytes arrive: a damaged length claims nothing.
-		at := len(r.buf)
-		r.buf = append(r.buf, make([]byte, min(n-at, 1<<20))...)
+		at, more := len(r.buf), min(n-len(r.buf), 1<<20)
+		r.buf = slices.Grow(r.buf, more)[:at+more]
 		if err := r.full(r.buf[at:]); err != nil {
 			return 0, nil, err
 		}

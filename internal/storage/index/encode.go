@@ -260,7 +260,7 @@ func (x *Index) decodeRows(d *reader, last *Entry, subjects *subjectBatch) error
 			return errFrame
 		}
 		subjects[n] = append(append(subjects[n][:0], last.Subject[:shared]...), rest...)
-		e.Subject = string(subjects[n])
+		e.Subject = bytesAsString(subjects[n]) // Append copies it.
 		rows[n], *last = e, e
 	}
 	x.Prefetch(subjects[:n])

@@ -112,8 +112,9 @@ func (d *reader) table(most int) (t table) {
 		return t
 	}
 	t.n = uint16(n)
-	t.rows = append(make([]byte, 0, len(rows)+tablePad), rows...)
-	t.rows = append(t.rows, make([]byte, tablePad)...)
+	padded := make([]byte, len(rows)+tablePad)
+	copy(padded, rows) // Right after make, so only the padding is cleared.
+	t.rows = padded
 	return t
 }
 
@@ -132,26 +133,71 @@ func NewLoader() *Loader {
 	return &Loader{x: x, owner: x.seqs.owner}
 }
 
+// Leaves is a decoded frame of a base.
+type Leaves struct {
+	owner    uint64
+	seqs     []*seqLeaf
+	subjects []part
+	bytes    uint64 // of the messages in seqs
+	expiring []expiry
+}
+
+// HasLeaves reports whether Decode accepts frames of this kind.
+func HasLeaves(kind byte) bool { return kind == FrameSeqs || kind == FrameSubjects }
+
 // Frame takes one frame. After an error nothing can be done with the loader.
 func (l *Loader) Frame(kind byte, payload []byte) error {
-	if kind != FrameSeqs && kind != FrameSubjects {
+	if !HasLeaves(kind) {
 		l.build()
 		return l.x.decode(kind, payload)
 	}
+	leaves, err := l.Decode(kind, payload)
+	if err != nil {
+		return err
+	}
+	return l.Add(leaves)
+}
+
+// Decode does most of the work of Frame for a frame with leaves. It does not keep payload or change the loader, so it may
+// run concurrently with any method.
+func (l *Loader) Decode(kind byte, payload []byte) (*Leaves, error) {
+	f, d := &Leaves{owner: l.owner}, reader{Reader: fields.Reader{B: payload}}
+	for len(d.B) > 0 {
+		if kind == FrameSeqs {
+			f.seqLeaf(&d)
+		} else {
+			f.subjectLeaf(&d)
+		}
+		if d.Bad {
+			return nil, errFrame
+		}
+	}
+	return f, nil
+}
+
+// Add takes a decoded frame. Frames must be added in the order in which they were emitted.
+func (l *Loader) Add(f *Leaves) error {
 	if l.built {
 		return errFrame
 	}
-	d := reader{Reader: fields.Reader{B: payload}}
-	for len(d.B) > 0 {
-		if kind == FrameSeqs {
-			l.seqLeaf(&d)
-		} else {
-			l.subjectLeaf(&d)
-		}
-		if d.Bad {
+	x := l.x
+	for _, leaf := range f.seqs {
+		if leaf.get(0, colSeq) <= x.lastSeq {
 			return errFrame
 		}
+		x.lastSeq, x.lastTime = leaf.get(leaf.len()-1, colSeq), leaf.time(leaf.len()-1)
 	}
+	for _, p := range f.subjects {
+		if len(l.parts) > 0 && p.low <= l.parts[len(l.parts)-1].low {
+			return errFrame
+		}
+		l.parts = append(l.parts, p)
+	}
+	for _, e := range f.expiring {
+		x.expiring().set(e)
+	}
+	x.bytes += f.bytes
+	l.leaves = append(l.leaves, f.seqs...)
 	return nil
 }
 
@@ -171,8 +217,13 @@ func (n *seqInner) addUses(uses map[uint32]int64) {
 			n.inners[i].addUses(uses)
 			continue
 		}
-		for l, row := n.leaves[i], 0; row < l.len(); {
-			block, bytes := l.get(row, colLoc)>>32, uint64(0) // Adjacent rows are usually in the same block.
+		l := n.leaves[i]
+		if least := l.base[colLoc]; l.width(colLoc) < 4 && least>>32 == (least+widthMask[l.width(colLoc)])>>32 {
+			uses[uint32(least>>32)] += int64(l.sum(colLen)) // The column cannot hold a place in another block.
+			continue
+		}
+		for row := 0; row < l.len(); {
+			block, bytes := l.get(row, colLoc)>>32, uint64(0) // Neighbors are mostly in one block.
 			for ; row < l.len() && l.get(row, colLoc)>>32 == block; row++ {
 				bytes += l.get(row, colLen)
 			}
@@ -181,59 +232,46 @@ func (n *seqInner) addUses(uses map[uint32]int64) {
 	}
 }
 
-func (l *Loader) seqLeaf(d *reader) {
-	leaf := &seqLeaf{owner: l.owner}
+func (f *Leaves) seqLeaf(d *reader) {
+	leaf := &seqLeaf{owner: f.owner}
 	prefix := d.Uvarint()
 	leaf.table = d.table(seqLeafRows)
 	leaf.text = slices.Clone(d.Bytes())
-	if d.Bad {
+	text := uint64(len(leaf.text))
+	if d.Bad || prefix > text || leaf.base[colText] > text || leaf.width(colText) > 4 || // The sum cannot overflow.
+		prefix+leaf.sum(colText) != text || !leaf.ascends(colSeq) {
+		d.Bad = true
 		return
 	}
 	leaf.prefix = uint32(prefix)
-	text, last := prefix, l.x.lastSeq
-	for i := range leaf.len() {
-		seq := leaf.get(i, colSeq)
-		if seq <= last || leaf.get(i, colText) > uint64(len(leaf.text)) {
-			d.Bad = true
-			return
-		}
-		last = seq
-		text += leaf.get(i, colText)
-		l.x.bytes += unpackSize(leaf.get(i, colSize), leaf.get(i, colLen))
-		if leaf.get(i, colExpires) == 0 {
-			continue
-		}
-		if e := leaf.entry(i); e.Expires > 0 {
-			l.x.expiring().set(expiry{at: e.Expires, seq: seq})
+	f.bytes += leaf.sum(colSize) + leaf.sum(colLen) - uint64(leaf.n)<<32 // The sum of unpackSize.
+	if leaf.base[colExpires] != 0 || leaf.width(colExpires) != 0 {
+		for i := range leaf.len() {
+			if e := leaf.entry(i); e.Expires > 0 {
+				f.expiring = append(f.expiring, expiry{at: e.Expires, seq: e.Seq})
+			}
 		}
 	}
-	if prefix > text || text != uint64(len(leaf.text)) {
-		d.Bad = true
-		return
-	}
-	l.x.lastSeq = last
-	l.x.lastTime = leaf.time(leaf.len() - 1)
-	l.leaves = append(l.leaves, leaf)
+	f.seqs = append(f.seqs, leaf)
 }
 
-func (l *Loader) subjectLeaf(d *reader) {
-	p := part{low: string(d.Bytes()), leaf: &subjectLeaf{owner: l.owner}}
+func (f *Leaves) subjectLeaf(d *reader) {
+	p := part{low: string(d.Bytes()), leaf: &subjectLeaf{owner: f.owner}}
 	p.leaf.prefix = string(d.Bytes())
 	p.leaf.table = d.table(subjectLeafRows)
-	if d.Bad || len(l.parts) > 0 && p.low <= l.parts[len(l.parts)-1].low {
-		d.Bad = true
+	if d.Bad {
 		return
 	}
 	if d.Uvarint() != 0 {
 		p.leaf.all = make([]history, p.leaf.len())
 		for i := range p.leaf.all {
-			l.history(d, &p.leaf.all[i])
+			f.history(d, &p.leaf.all[i])
 		}
 	}
-	l.parts = append(l.parts, p)
+	f.subjects = append(f.subjects, p)
 }
 
-func (l *Loader) history(d *reader, h *history) {
+func (f *Leaves) history(d *reader, h *history) {
 	n := d.Uvarint()
 	if n > uint64(len(d.B)) {
 		d.Bad = true
@@ -247,7 +285,7 @@ func (l *Loader) history(d *reader, h *history) {
 			return
 		}
 		last += delta
-		h.add(last, l.owner)
+		h.add(last, f.owner)
 	}
 }
 

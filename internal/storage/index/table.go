@@ -51,6 +51,32 @@ func (t *table) get(i, c int) uint64 {
 	return t.base[c] + binary.LittleEndian.Uint64(t.rows[at:])&widthMask[w]
 }
 
+// sum returns the sum of column c.
+func (t *table) sum(c int) uint64 {
+	sum := uint64(t.n) * t.base[c]
+	if t.width(c) > 0 {
+		column, size, mask := t.rows[t.off[c]:], t.rowBytes(), widthMask[t.width(c)]
+		for i := range t.len() {
+			sum += binary.LittleEndian.Uint64(column[i*size:]) & mask
+		}
+	}
+	return sum
+}
+
+// ascends reports whether column c increases from each row to the next.
+func (t *table) ascends(c int) bool {
+	column, size, mask := t.rows[t.off[c]:], t.rowBytes(), widthMask[t.width(c)]
+	last := t.get(0, c)
+	for i := 1; i < t.len(); i++ {
+		v := t.base[c] + binary.LittleEndian.Uint64(column[i*size:])&mask
+		if v <= last {
+			return false
+		}
+		last = v
+	}
+	return true
+}
+
 // row returns all values of row i.
 func (t *table) row(i int) (r tableRow) {
 	for c := range r {
