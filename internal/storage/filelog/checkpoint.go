@@ -207,7 +207,7 @@ func (c *checkpoint) outgrown(x *indexFile) bool {
 		return true
 	}
 	base := x.base + max(0, min(x.aux, c.v.AuxBytes())-x.baseAux)
-	return x.size-base > max(c.e.tuning.baseBytesMin, min(base/3, deltaBytesQuick), base/8)
+	return x.size-base > max(c.e.tuning.baseBytesMin, min(base/3, deltaBytesQuick), base/16)
 }
 
 // deltaBytesQuick is the size of the deltas that a restart replays in about half a second.
