@@ -274,7 +274,7 @@ func (r *restore) lastReply() string {
 func (r *restore) complete() error {
 	if last := r.state.LastSeq; last > r.last { // What was last is gone, but not its sequence.
 		skip := &stream.Restored{Prev: r.last, Seq: last}
-		if r.part == nil && r.c.svc.cluster.Understands(meta.FormatRestore) { // A migration in parts continues one history.
+		if r.part == nil && r.c.svc.cluster.Understands(meta.FormatRestore) { // A migration continues the original stream, so its watchers may resume anywhere.
 			skip.Time = stream.TimeUnissued
 		}
 		if err := r.propose(skip); err != nil {
