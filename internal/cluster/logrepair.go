@@ -190,7 +190,7 @@ func (rp *repairer) replace(s *Stream, j *repairJob) {
 	switch {
 	case rp.job(s) != j, time.Since(j.requested) < replaceRetry:
 	case j.state == repair.Suspect && time.Since(j.since) < repairFor:
-	case s.c.restoredDisk.pending.Load() != nil && !rp.opener.isCurrent(): // The new replica would be treated as rolled back too.
+	case s.c.restoredDisk.pending.Load() != nil && !rp.opener.isCurrent(): // The new replica would be treated as restored too.
 	case !inMemory && time.Since(j.led) > replaceRetry: // Replacement needs a majority.
 	case inMemory && !rp.opener.isCurrent(): // The cluster's format is not known yet.
 	case inMemory && j.state == repair.Suspect: // A reported replica counts as gone, so its log repair must stop first.

@@ -119,7 +119,7 @@ func (rd *restoredDisk) CheckRemembered(server uint64, p host.Progress) {
 }
 
 // check returns an error if a peer remembers more log progress (p) than this server's disk has, which means that the
-// disk was rolled back. The caller holds the lock.
+// disk was restored. The caller holds the lock.
 func (rd *restoredDisk) check(server uint64, p host.Progress) error {
 	end := rd.start
 	if rd.recorded {
@@ -136,7 +136,7 @@ func (rd *restoredDisk) check(server uint64, p host.Progress) error {
 		rd.c.PeerName(server), p.Run, p.Batches)
 }
 
-// suspect checks whether the error that stopped a replica shows that this server's disk was rolled back, and if so
+// suspect checks whether the error that stopped a replica shows that this server's disk was restored, and if so
 // calls stop.
 func (rd *restoredDisk) suspect(group string, stopped error) {
 	if errors.Is(stopped, replica.ErrDiskRestored) && rd.c.Clustered() && !planted.RollbackIgnored.On() {
@@ -156,7 +156,7 @@ func (rd *restoredDisk) checkRecipient(g *group, to uint64) {
 }
 
 // superseded returns an error if the meta group knows this server by a later Raft member id than the one on disk, which
-// shows that the disk was rolled back. The local Raft member cannot detect this, because peers send their messages to
+// shows that the disk was restored. The local Raft member cannot detect this, because peers send their messages to
 // the later id and it receives none.
 func (rd *restoredDisk) superseded() error {
 	seat := rd.seat.Load()
@@ -216,11 +216,11 @@ func (rd *restoredDisk) guardStream(s *Stream, cfg *replica.Config) {
 		return
 	}
 	restore := rd.pending.Load()
-	member, rolledBack := cfg.ID, rd.affects(cfg.ID)
-	cfg.DiskRestored = rolledBack
+	member, restored := cfg.ID, rd.affects(cfg.ID)
+	cfg.DiskRestored = restored
 	cfg.Existed = restore != nil && storeOf(s.Config()) != storeMemory && s.Assignment().Created <= restore.Detected
 	cfg.Confirm = func(voters []uint64) bool {
-		return (c.reconciler.caughtUp.Load() || c.reconciler.isNew(member)) && confirms(s.Assignment(), voters, rolledBack)
+		return (c.reconciler.caughtUp.Load() || c.reconciler.isNew(member)) && confirms(s.Assignment(), voters, restored)
 	}
 }
 
@@ -243,13 +243,13 @@ func (rd *restoredDisk) affects(member uint64) bool {
 
 // confirms reports whether the voters in a replica's Raft configuration are consistent with the stream's current
 // assignment in the meta group.
-func confirms(a *meta.Stream, voters []uint64, rolledBack bool) bool {
+func confirms(a *meta.Stream, voters []uint64, restored bool) bool {
 	if !a.Outdated(voters) {
 		return true
 	}
 	// The voters match neither the stream's replicas nor the target of its pending membership change (a.Plan). They may
 	// still be valid, as the result of an earlier change that the pending one has superseded.
-	return !rolledBack && a.Plan != nil && !a.Plan.Absent
+	return !restored && a.Plan != nil && !a.Plan.Absent
 }
 
 // lost checks a replica before it is opened. It returns an error if a restored disk has destroyed data that the replica

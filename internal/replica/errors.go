@@ -27,7 +27,7 @@ var (
 	// its state begin later or end earlier than they must. Under its raft id it must never speak again.
 	ErrLost = errors.New("replica: local data is lost")
 
-	// ErrDiskRestored is an ErrLost that proves that the whole disk was rolled back, for example to a snapshot.
+	// ErrDiskRestored is an ErrLost that proves that the whole disk was restored from an older copy.
 	ErrDiskRestored = fmt.Errorf("%w: its disk was rolled back", ErrLost)
 
 	// ErrLeftBehind is an ErrLost of a member that cannot follow a leader which has a quorum without it.

@@ -87,7 +87,7 @@ type Config struct {
 	// prove that the group is empty; see Replica.Emptied.
 	Existed bool
 
-	// Confirm reports whether the owner's authority agrees that these are the voters. A member that is rolled back, or
+	// Confirm reports whether the owner's authority agrees that these are the voters. A member on a restored disk, or
 	// is the sole voter, takes part in no election before it does, because its own membership may be outdated. It runs
 	// on the owner's goroutine. Nil confirms everything.
 	Confirm func(voters []uint64) bool

@@ -13,7 +13,7 @@ import (
 // Raft assumes that a disk never forgets. A disk that is restored from a snapshot forgets votes and acknowledged
 // entries, and looks intact. The guard filters Raft's messages to limit the harm; see docs/dev/adr/0020-rollbacks.md.
 //
-// A member that is known to be rolled back (Config.DiskRestored) neither votes nor follows. It leaves that state in one
+// A member whose disk is known to be restored (Config.DiskRestored) neither votes nor follows. It leaves that state in one
 // of two ways:
 //
 //   - A leader keeps its quorum without the member. The member stops with ErrLeftBehind, and is replaced.
@@ -40,7 +40,7 @@ type guard struct {
 	diskRestored atomic.Bool
 	refuting     atomic.Bool // see RefutesLeader
 
-	// These fields are used after this member's disk was rolled back. heard lists the voters whose pre-vote request has
+	// These fields are used after this member's disk was restored. heard lists the voters whose pre-vote request has
 	// arrived, and bestLog is the end of the most up-to-date of their logs. newTerm is the first term that neither
 	// those voters nor this member has used.
 	heard   []uint64
@@ -122,7 +122,7 @@ func (g *guard) lacksCommitted(witness, index uint64) {
 }
 
 // screenLeader reports whether this member accepts a message from a leader. It refuses if the leader lacks a committed
-// entry, or if this member's disk was rolled back and it cannot trust the leader's term yet.
+// entry, or if this member's disk was restored and it cannot trust the leader's term yet.
 func (g *guard) screenLeader(m *pb.Message) bool {
 	if g.diskRestored.Load() && (m.GetTerm() < g.newTerm || !g.heardAllVoters()) {
 		g.outlast(m, "its disk was rolled back")
@@ -240,7 +240,7 @@ func (g *guard) isConfirmed() bool {
 }
 
 // mayLead reports whether this member may start a real election after it wins a pre-vote. Only a sole voter or a member
-// whose disk was rolled back can be refused.
+// whose disk was restored can be refused.
 func (g *guard) mayLead() bool {
 	if !g.diskRestored.Load() {
 		return !soleVoter(g.r.conf, g.r.cfg.ID) || g.isConfirmed()

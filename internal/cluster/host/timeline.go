@@ -8,7 +8,7 @@ import (
 )
 
 // Progress is how far a server has written its log. Each server reports its progress to its peers, which remember it
-// and send it back in every handshake. If the server's disk has less than a peer remembers, the disk was rolled back.
+// and send it back in every handshake. If the server's disk has less than a peer remembers, the disk was restored.
 //
 // While the cluster format is below meta.FormatIncarnations, no timeline file is written. Run is then 0, RunID
 // identifies the process, and peers keep the report in memory only.
@@ -57,7 +57,7 @@ type Restore struct {
 	Member   uint64 `json:"member"`   // the affected member of the meta group; 0 once it has recovered
 
 	// Replicas lists the Raft ids of the stream replicas that still have to recover. It is empty until this server has
-	// learned its replicas from the meta group, and until then every local replica counts as rolled back.
+	// learned its replicas from the meta group, and until then every local replica counts as restored.
 	Replicas []uint64 `json:"replicas,omitempty"`
 }
 
@@ -67,7 +67,7 @@ const (
 )
 
 // Covers reports whether the data directory contains all the log writes that a peer remembers (p). If it does not, the
-// disk was rolled back. end is the number of the last log batch written since the latest recorded server start.
+// disk was restored. end is the number of the last log batch written since the latest recorded server start.
 func (t *Timeline) Covers(p Progress, end uint64) bool {
 	if p.Run <= t.Settled {
 		return true
@@ -106,7 +106,7 @@ func (t Timeline) WithRestore(r *Restore, p Progress) Timeline {
 
 // LoadTimeline reads the history of server starts from a data directory. The result is empty if both copies of the file
 // are missing, corrupt, or from before a cluster recovery. That errs on the safe side: if a peer remembers an earlier
-// start, the directory is treated as rolled back.
+// start, the directory is treated as restored.
 func LoadTimeline(fsys vfs.FS, dir string, id Identity) (Timeline, error) {
 	both, err := Doubled{fsys, dir, timelineFile}.Read()
 	if err != nil {
