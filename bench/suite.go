@@ -37,7 +37,7 @@ type step struct {
 
 var (
 	peers = []kind{natsDefault, natsFsync, etcd}
-	// With fsync, nats-server needs minutes to store 100,000 keys.
+	// With fsync, a single nats-server syncs each put separately, and needs minutes to store 100,000 keys.
 	slowToLoad = []kind{natsFsync}
 
 	put1  = step{"put-1", puts(1, 1, valueBytes)}
@@ -48,8 +48,7 @@ var (
 var suite = []*workload{
 	{name: "put", servers: 3, steps: []step{put1, put64, {"pipelined", puts(4, 256, valueBytes)}, {"large", puts(16, 1, 64<<10)}}},
 	{name: "watch", servers: 3, steps: []step{{"fan-out", fanOut(100, 1000)}, {"failover", failover}}},
-	{name: "get", servers: 3, keys: keySpace, steps: []step{{"get-1", gets(1)}, get64, {"list", listing(false)}, {"values", listing(true)}},
-		without: slowToLoad},
+	{name: "get", servers: 3, keys: keySpace, steps: []step{{"get-1", gets(1)}, get64, {"list", listing(false)}, {"values", listing(true)}}},
 	{name: "zones", servers: 3, rtt: 2 * time.Millisecond, keys: 10_000, steps: []step{get64, put64}},
 	{name: "zones-read-leases", servers: 3, rtt: 2 * time.Millisecond, keys: 10_000, steps: []step{get64},
 		bucket: map[string]string{"cleat.reads": "lease"}, without: peers},
@@ -98,7 +97,7 @@ var (
 		{"Gets per second, 64 clients", "get/get-64", rate, ""},
 		{"Gets per second, 2 ms between servers", "zones/get-64", rate, ""},
 		{"Pause when the leader is killed, ms", "watch/failover", wait, ""},
-		{"Memory of one server with 100,000 keys, MiB", "keys/restart", memory, ""},
+		{"Memory under puts from 64 clients, MiB", "put/put-64", memory, ""},
 	}}
 	tables = []table{
 		throughput,
