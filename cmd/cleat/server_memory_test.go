@@ -5,7 +5,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/cleatkv/cleat/test/process"
+	built "github.com/cleatkv/cleat/test/process"
 )
 
 func TestGarbagePercent(t *testing.T) {
@@ -25,7 +25,7 @@ func TestGarbagePercent(t *testing.T) {
 
 // A template can call any method by name, so one use of text/template, even in a dependency, keeps all of them.
 func TestLinkerDropsUnusedMethods(t *testing.T) {
-	path, err := process.Build()
+	path, err := built.Build()
 	if err != nil {
 		t.Fatal(err)
 	}
