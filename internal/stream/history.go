@@ -10,7 +10,7 @@ import (
 // 8 | through 8 |, big endian. The original stream may have issued these sequences.
 const auxUnissued = "unissued"
 
-// TimeUnissued, as the Time of a Restored command without a subject, makes the stream record the skipped sequences in
+// TimeUnissued is the Time of a Restored command without a subject that makes the stream record the skipped sequences in
 // auxUnissued; see Foreign. It needs meta.FormatRestore.
 const TimeUnissued = -1
 
