@@ -43,7 +43,7 @@ var variableMessages = map[string][]string{
 		`internal/server violation`,
 		`cmd/cleat err.Error()`,
 	},
-	"a rate-limiting wrapper passes on its callers' fixed messages":                     {`internal/cluster/peer msg`},
+	"a wrapper passes on its callers' fixed messages":                                   {`internal/cluster/peer msg`, `internal/node failure`},
 	"a configuration warning is the file:line diagnostic that `cleat server -t` prints": {`internal/node warning`},
 	"the quick start lines are commands to paste":                                       {`cmd/cleat line`},
 }

@@ -102,7 +102,7 @@ func (n *node) startProfile() error {
 	mux.Handle("/debug/pprof/symbol", http.MaxBytesHandler(http.HandlerFunc(pprof.Symbol), symbolRequestMax))
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
 	s := preauth.NewHTTPServer(preauth.HTTPOptions{Port: "profiling", Handler: mux, Logger: n.log.Logger})
-	done := n.serveHTTP(s, l, "Profiling")
+	done := n.serveHTTP(s, l, "Profiling listener failed")
 	n.log.Info(fmt.Sprintf("profiling port: %d", listenPort(l.Addr())))
 	n.onStop(func() error {
 		err := s.Close()
@@ -136,13 +136,13 @@ func closeHTTP(closeIt func(context.Context) error) error {
 	return nil
 }
 
-// serveHTTP serves a listener in the background. done is closed once s is closed.
-func (n *node) serveHTTP(s *preauth.HTTPServer, l net.Listener, port string) (done chan struct{}) {
+// serveHTTP serves a listener in the background, and logs the message failure if that fails. done is closed once s is closed.
+func (n *node) serveHTTP(s *preauth.HTTPServer, l net.Listener, failure string) (done chan struct{}) {
 	done = make(chan struct{})
 	go func() {
 		defer close(done)
 		if err := s.Serve(l); !errors.Is(err, http.ErrServerClosed) {
-			n.log.Error(port+" listener failed", "error", err)
+			n.log.Error(failure, "error", err)
 		}
 	}()
 	return done

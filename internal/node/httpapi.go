@@ -46,7 +46,7 @@ func (n *node) startHTTPAPI() error {
 		scheme, options.Wrap = "https", withTLS(func() *tls.Config { return n.certificates.Load().clients.Config })
 	}
 	s := preauth.NewHTTPServer(options)
-	done := n.serveHTTP(s, l, "HTTP API")
+	done := n.serveHTTP(s, l, "HTTP API listener failed")
 	n.onStop(func() error {
 		stop()
 		err := errors.Join(closeHTTP(s.Shutdown), s.Close())

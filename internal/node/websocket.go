@@ -39,7 +39,7 @@ func (n *node) startWebSocket() error {
 		scheme, options.Wrap = "wss", withTLS(func() *tls.Config { return n.certificates.Load().webSocket })
 	}
 	s := preauth.NewHTTPServer(options)
-	done := n.serveHTTP(s, l, "WebSocket")
+	done := n.serveHTTP(s, l, "WebSocket listener failed")
 	n.onStop(func() error {
 		err := s.Close()
 		<-done
