@@ -303,8 +303,9 @@ func build(name, from string) (string, error) {
 	}
 	path := filepath.Join(root, "bin", "test", name)
 	fresh := fmt.Sprintf("%s.%d", path, os.Getpid())
-	build := exec.Command("go", "build", "-pgo=off", "-o", fresh, from)
-	build.Dir = root
+	// These are the flags of bin/cleat under "make test", so that nothing is compiled a second time.
+	build := exec.Command("go", "build", "-pgo=off", "-trimpath", "-o", fresh, from)
+	build.Dir, build.Env = root, append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("process: go build %s: %w\n%s", from, err, out)
 	}
