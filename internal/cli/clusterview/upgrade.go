@@ -20,7 +20,18 @@ func (c Client) UpgradeStatus(ctx context.Context) (*api.UpgradeStatus, error) {
 		return nil, &cli.Error{Code: cli.ExitConflict, Err: errors.New("this server is too old to report the cluster format"),
 			Hints: []string{"connect to a server that is already upgraded"}}
 	}
+	if err == nil {
+		raiseLatest(status)
+	}
 	return status, kvclient.Explain(err, "", "")
+}
+
+// raiseLatest sets Latest to the newest format that any server supports. A server that is not upgraded yet reports only
+// its own, which would make a rolling upgrade look complete.
+func raiseLatest(s *api.UpgradeStatus) {
+	for _, server := range s.Servers {
+		s.Latest = max(s.Latest, server.Supported)
+	}
 }
 
 // FinalizeUpgrade raises the cluster format, overriding the servers' --hold-format flag, and returns the new status.
