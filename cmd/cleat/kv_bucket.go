@@ -277,6 +277,10 @@ func (k *kvCommand) editCommand() *cobra.Command {
 				return err
 			}
 			cfg := b.edited(args[0], &info.Config)
+			if !removesSetting(&info.Config, &cfg) {
+				// Without the server's metadata, the update inherits a setting that was added since it read the bucket.
+				cfg.Metadata = api.WithoutServerMetadata(cfg.Metadata)
+			}
 			if _, err = r.JS.UpdateStream(ctx, cfg); err != nil {
 				return kvclient.Explain(err, args[0], "")
 			}
@@ -293,6 +297,16 @@ func (k *kvCommand) editCommand() *cobra.Command {
 	cmd.Flags().BoolVar(&b.noMirror, "no-mirror", false, "remove the bucket's mirror configuration")
 	register(cmd, "source", k.completeBuckets)
 	return cmd
+}
+
+// removesSetting reports whether an edit omits something that the server would otherwise inherit.
+func removesSetting(old, edited *jetstream.StreamConfig) bool {
+	for key := range old.Metadata {
+		if _, kept := edited.Metadata[key]; !kept && api.IsSetting(key) {
+			return true
+		}
+	}
+	return old.SubjectDeleteMarkerTTL != 0 && edited.SubjectDeleteMarkerTTL == 0 || old.AllowMsgTTL && !edited.AllowMsgTTL
 }
 
 // duplicateWindow is the duplicate window that clients give a bucket with this TTL.
