@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"runtime/debug"
+	"slices"
 	"time"
 )
 
@@ -87,7 +88,8 @@ func run(o options) (err error) {
 			if !selected.MatchString(w.name) || w.unpublished && (o.only == "" || round > 1) {
 				continue
 			}
-			for _, s := range systems {
+			first := (round - 1) % len(systems) // Rotate, so that no system always runs after the same one.
+			for _, s := range slices.Concat(systems[first:], systems[:first]) {
 				if w.skips(s) {
 					continue
 				}

@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 )
 
@@ -175,6 +176,7 @@ func (w *workload) run(o options, s *system, round int, r *results) error {
 		return err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
+	syscall.Sync() // The write-back and deletion of the previous trial's files would slow this one's fsyncs.
 	c, err := startCluster(s, w, dir, o.profiler != nil)
 	if err != nil {
 		return err
