@@ -413,10 +413,11 @@ func (d *database) explain(err error) error {
 	return fmt.Errorf("storage: %s: %w", d.dir, err)
 }
 
-// explainOpen does the same for an error of opening the database, where some damage comes without
-// being called so: a table that the manifest names is missing, or has another size.
+// explainOpen is explain for an error from opening the database. Pebble does not mark all damage as corruption there:
+// a table may be missing or have the wrong size, and the OPTIONS file, which has no checksum, may name another
+// comparer or merger.
 func (d *database) explainOpen(err error) error {
-	if oserror.IsNotExist(err) || strings.Contains(err.Error(), "object size mismatch") {
+	if text := err.Error(); oserror.IsNotExist(err) || strings.Contains(text, "object size mismatch") || strings.Contains(text, " name from file ") {
 		return &storage.CorruptError{Path: d.dir, Detail: err.Error()}
 	}
 	return d.explain(err)
