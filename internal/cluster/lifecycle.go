@@ -22,8 +22,8 @@ import (
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
-// New prepares a cluster. Nothing is opened before Start, so that others may register with Handle,
-// Tell and WatchPeers.
+// New returns a cluster that opens no file or connection until Start, so that callers can first register their
+// handlers with Handle, Tell and WatchPeers.
 func New(o Options) *Cluster {
 	if o.WallClock == nil {
 		o.WallClock = func() int64 { return time.Now().UnixNano() }

@@ -62,8 +62,8 @@ func (g *group) raftState(r *replica.Replica) RaftState {
 	return s
 }
 
-// RaftStates describes the groups of an account that have a member here, in no order; with account "" the meta
-// group.
+// RaftStates returns the state of each of an account's Raft groups that has a replica on this server, in any order.
+// An empty account selects the meta group.
 func (c *Cluster) RaftStates(account string) (all []RaftState) {
 	for _, g := range c.groups() {
 		r := g.rep.Load()

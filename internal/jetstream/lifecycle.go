@@ -58,8 +58,8 @@ func New(o Options) *Service {
 // Tenants returns the accounts' resources, for cluster.Options. The service releases them.
 func (s *Service) Tenants() *tenant.Registry { return s.tenants }
 
-// Attach lets requests pass between the servers of the cluster. It must be called before the cluster
-// is started.
+// Attach connects the service to the cluster, so that servers can forward requests to each other. It must be called
+// before the cluster starts.
 func (s *Service) Attach(c *cluster.Cluster) {
 	s.cluster = c
 	s.remote = c.ServeRequests(s.serveFor)
