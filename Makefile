@@ -16,10 +16,10 @@ LONG_SIMS   := ^Test(FailedSeeds|Strandings|EncryptedWALCrashEveryWrite)$$
 export LONG_SIMS CYCLES MIB KEYS BUCKETS SHORT
 
 # With cmd/cleat/default.pgo, the go command compiles every package a second time for the server. Tests do without it.
-check test lint race fuzz compat upgrade chaos sim pgo: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
+check test test-full lint race fuzz compat upgrade chaos sim pgo: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
 
 .DEFAULT_GOAL := build
-.PHONY: help build run console deps check test lint race fuzz compat upgrade chaos sim bench pgo release
+.PHONY: help build run console deps check test test-full lint race fuzz compat upgrade chaos sim bench pgo release
 
 help: ## List the commands.
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-9s %s\n", $$1, $$2 }' Makefile
@@ -37,13 +37,16 @@ deps: ## Install what the tests need: JavaScript packages, and as root on Debian
 	scripts/deps.sh
 
 check: build ## A few minutes: the server and the tool without clusters, and the Go client.
-	go run ./test/run -tags invariants ./cmd/... $$(go list ./internal/... | grep -v 'internal/cluster$$')
+	go run ./test/run -short -tags invariants ./cmd/... $$(go list ./internal/... | grep -v 'internal/cluster$$')
 	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run ./compat -run 'TestPutGet|TestWatch|TestCreate|TestUpdate'
 
 test: build deps ## Vet, the Go tests with assertions on (without the long chaos tests and simulations), and the Go, JavaScript and C clients.
 	go vet -tags invariants,faults ./...
 	cd bench && go test .
-	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p $(TEST_JOBS) -tags invariants -timeout 20m -skip '$(LONG_TESTS)|$(LONG_SIMS)' ./...
+	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p $(TEST_JOBS) -short -tags invariants -timeout 20m -skip '$(LONG_TESTS)|$(LONG_SIMS)' ./...
+
+test-full: build deps ## The Go tests with every seed, byte and call that "make test" samples, and the long ones that it leaves out.
+	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p $(TEST_JOBS) -tags invariants -timeout 60m ./...
 
 lint: ## Formatting and static analysis.
 	go run $(GOLANGCI) run

@@ -33,7 +33,7 @@ const policy = `
 
 	# Storage. ENGINES stands for the three engines.
 	subject < storage < storage/search < storage/index < ENGINES;
-	ENGINES, sys/disk, sim/simfs < storage/storagetest;
+	ENGINES, sys/disk, sim/simfs, test/effort < storage/storagetest;
 
 	# The machine: syncs and sockets.
 	sys/aio < sys/disk;
