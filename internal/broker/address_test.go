@@ -157,17 +157,3 @@ func TestReplySubjectsAreJudgedOneByOne(t *testing.T) {
 		t.Errorf("after the right was taken: %v", done)
 	}
 }
-
-func TestSignatureFollowsBind(t *testing.T) {
-	a := New().Account("$G")
-	c, _ := connectAs(t, a, 1, "ada", nil)
-	calls := 0
-	describe := func(c *Client) string { calls++; return c.User() }
-	if first, second := c.Signature(describe), c.Signature(describe); first != "ada" || second != "ada" || calls != 1 {
-		t.Errorf("%q and %q, computed %d times", first, second, calls)
-	}
-	c.Bind(a, Identity{User: "bob"}, c.Traits())
-	if got := c.Signature(describe); got != "bob" {
-		t.Errorf("after a new Bind: %q", got)
-	}
-}

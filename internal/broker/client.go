@@ -64,8 +64,6 @@ type state struct {
 	identity Identity
 	traits   Traits
 	own      Reach // of what only the client's user may get
-
-	signature atomic.Pointer[string] // see Client.Signature
 }
 
 // NewClient makes a client that is not bound to an account yet. pendingMax bounds the bytes that
@@ -107,17 +105,6 @@ func (c *Client) Identity() Identity { return c.state.Load().identity }
 
 // Traits are what the client said of itself.
 func (c *Client) Traits() Traits { return c.state.Load().traits }
-
-// Signature returns describe(c), and caches the result until the next Bind. Every caller must pass the same function.
-func (c *Client) Signature(describe func(*Client) string) string {
-	st := c.state.Load()
-	if known := st.signature.Load(); known != nil {
-		return *known
-	}
-	text := describe(c)
-	st.signature.Store(&text)
-	return text
-}
 
 // Permissions are the client's compiled permissions; nil allows all.
 func (c *Client) Permissions() *auth.Permissions { return c.state.Load().identity.Permissions }

@@ -30,12 +30,6 @@ type Machine interface {
 	Checkpoint() error
 }
 
-// Recycler is implemented by a Machine that can reuse the memory of its results.
-type Recycler interface {
-	// Recycle is called after Apply if no request waits for its results, as on a follower.
-	Recycle()
-}
-
 // Entry is a position in the log with the membership as of then (an encoded ConfState). Machines
 // store it whole, in the same change as the effects of the entry.
 type Entry struct {

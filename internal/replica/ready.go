@@ -182,9 +182,6 @@ func (r *Replica) apply(e *pb.Entry) error {
 	r.applied, r.appliedTerm = at.Index, at.Term
 	r.readLeaseHolder.noteApplied()
 	if p == nil {
-		if m, ok := r.cfg.Machine.(Recycler); ok && results != nil {
-			m.Recycle()
-		}
 		return nil
 	}
 	r.inflight.remove(p)

@@ -54,7 +54,6 @@ type Stream struct {
 	lastID  []byte
 	ageHead ageHead
 	events  []Event // of the change in progress
-	results results
 	frozen  storage.Held
 	scratch header.Parsed
 	coming  [storage.PrefetchMax][]byte // scratch of prefetch
@@ -195,12 +194,14 @@ func (s *Stream) Apply(at replica.Entry, stamp int64, commands [][]byte) ([]any,
 	a := &apply{s: s, tx: tx, stamp: stamp, set: s.settings.Load(), logTime: s.logTime.Load()}
 	a.setRetention(s.window.Load())
 	s.events = s.events[:0]
-	results := s.results.take(len(commands))
+	results := make([]any, len(commands))
+	values := make([]Result, len(commands))
 	for i, c := range commands {
 		if i%storage.PrefetchMax == 0 {
 			s.prefetch(tx, commands[i:min(i+storage.PrefetchMax, len(commands))])
 		}
-		if err := a.execute(c, results[i].(*Result)); err != nil {
+		results[i] = &values[i]
+		if err := a.execute(c, &values[i]); err != nil {
 			a.tx.Discard()
 			return nil, err
 		}

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"slices"
 	"strings"
-	"sync"
 	"unicode"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -25,34 +24,17 @@ type Guard struct {
 	Domain string // this server's JetStream domain
 }
 
-// admission is the memory of one call of Admit, which runs for every message of a restricted user.
-type admission struct {
-	by      Sender
-	request Request
-}
-
-var admissions = sync.Pool{New: func() any { return new(admission) }}
-
 // Admit authorizes a message before it is routed.
-func (g Guard) Admit(c *broker.Client, subj string, hdr, body []byte) broker.Verdict {
-	a := admissions.Get().(*admission)
-	a.by = clientIn(c, c.Account(), g.Domain)
-	v := a.decide(subj, hdr, body)
-	*a = admission{}
-	admissions.Put(a)
-	return v
-}
-
-func (a *admission) decide(subj string, hdr, body []byte) (v broker.Verdict) {
-	by, r := &a.by, &a.request
+func (g Guard) Admit(c *broker.Client, subj string, hdr, body []byte) (v broker.Verdict) {
+	by := clientIn(c, c.Account(), g.Domain)
 	if by.grants == nil && (!strings.HasPrefix(subj, "$JS.") || strings.HasPrefix(subj, api.Prefix)) {
 		return v
 	}
-	var ok bool
-	if *r, ok = Parse(subj, hdr, body); !ok && by.grants != nil { // Follow imports, because a grant applies to a bucket under any prefix that the account imports it with.
+	r, ok := Parse(subj, hdr, body)
+	if !ok && by.grants != nil { // Follow imports, because a grant applies to a bucket under any prefix that the account imports it with.
 		if there, name := by.in.ImportedAs(subj); there != nil {
 			by.in = there
-			*r, ok = Parse(name, hdr, body)
+			r, ok = Parse(name, hdr, body)
 		}
 	}
 	if !ok {
@@ -64,7 +46,7 @@ func (a *admission) decide(subj string, hdr, body []byte) (v broker.Verdict) {
 	if by.grants == nil && (by.remote == "" || !by.rights.CanPublish(subj)) {
 		return v
 	}
-	if refused := by.Decide(r); refused != nil {
+	if refused := by.Decide(&r); refused != nil {
 		if v.Decided, v.Refused = true, true; by.grants != nil {
 			v.Header, v.Data = r.Refusal(refused)
 		}

@@ -3,7 +3,6 @@ package index
 import (
 	"encoding/binary"
 	"errors"
-	"math/bits"
 
 	"github.com/cleatkv/cleat/internal/fields"
 )
@@ -126,11 +125,6 @@ func unpackExpires(v, time int64) int64 {
 
 func sharedPrefix(a, b string) int {
 	n := 0
-	for ; len(a)-n >= 8 && len(b)-n >= 8; n += 8 {
-		if diff := longFragment(a[n:n+8]) ^ longFragment(b[n:n+8]); diff != 0 {
-			return n + bits.LeadingZeros64(diff)/8
-		}
-	}
 	for n < len(a) && n < len(b) && a[n] == b[n] {
 		n++
 	}
