@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"fmt"
 	"testing"
 
 	"github.com/nats-io/jwt/v2"
@@ -32,9 +33,11 @@ func TestClusterTierIsUsedInFull(t *testing.T) {
 			_, err = js.CreateStream(ctx, cfg)
 			must(t, err)
 			for n := range limit / len(value) {
-				if _, err = js.Publish(ctx, "s", value); err != nil {
-					t.Fatalf("server %d, %v, message %d: %v", i, storage, n, err)
-				}
+				// A count may include the previous write twice. The refusal then triggers an exact one.
+				eventually(t, fmt.Sprintf("server %d, %v: message %d fits", i, storage, n), func() bool {
+					_, err := js.Publish(ctx, "s", value)
+					return err == nil
+				})
 			}
 			must(t, js.DeleteStream(ctx, "S"))
 		}
