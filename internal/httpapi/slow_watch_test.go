@@ -21,11 +21,26 @@ func TestSlowWatcherLeavesItsBacklogInTheServer(t *testing.T) {
 	r := must(s.send("GET BIG?watch=true"))
 	defer r.Body.Close()
 	must(io.CopyN(io.Discard, r.Body, 40<<20)) // Each zero byte takes six. The flow control window grows meanwhile.
-	for end := time.Now().Add(8 * time.Second); pendingBytes(s.js.Conn()) < 1<<20; time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatal("the server has no unread output for the watcher")
+
+	// At the end of a flow control window the server has nothing left to send, so the client stalls at several positions.
+	for range 30 {
+		if backlogStays(s.js.Conn()) {
+			return
+		}
+		must(io.CopyN(io.Discard, r.Body, 3<<20))
+	}
+	t.Fatal("the server has no unread output for the watcher")
+}
+
+// backlogStays reports whether the account has unread output after the watcher has had time to read ahead.
+func backlogStays(nc *nats.Conn) bool {
+	for range 5 {
+		time.Sleep(100 * time.Millisecond)
+		if pendingBytes(nc) < 500<<10 {
+			return false
 		}
 	}
+	return true
 }
 
 // pendingBytes returns the unread output of the account's connections.
