@@ -17,6 +17,9 @@ export LONG_SIMS CYCLES MIB KEYS BUCKETS SHORT
 
 # With cmd/cleat/default.pgo, the go command compiles every package a second time for the server. Tests do without it.
 check test test-full lint race fuzz compat upgrade chaos sim pgo: export GOFLAGS := $(shell go env GOFLAGS) -pgo=off
+# With the server's other build settings, these share its compiled dependencies.
+check test test-full lint: export GOFLAGS += -trimpath
+check test test-full lint: export CGO_ENABLED := 0
 
 .DEFAULT_GOAL := build
 .PHONY: help build run console deps check test test-full lint race fuzz compat upgrade chaos sim bench pgo release
@@ -43,7 +46,7 @@ check: build ## A few minutes: the server and the tool without clusters, and the
 test: build deps ## Vet, the Go tests with assertions on (without the long chaos tests and simulations), and the Go, JavaScript and C clients.
 	go vet -tags invariants,faults ./...
 	cd bench && go test .
-	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p $(TEST_JOBS) -short -tags invariants -timeout 20m -skip '$(LONG_TESTS)|$(LONG_SIMS)' ./...
+	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p $(TEST_JOBS) -short -vet=off -tags invariants -timeout 20m -skip '$(LONG_TESTS)|$(LONG_SIMS)' ./...
 
 test-full: build deps ## The Go tests with every seed, byte and call that "make test" samples, and the long ones that it leaves out.
 	CLEAT_COMPAT_SERVER="bin/cleat server" go run ./test/run -p $(TEST_JOBS) -tags invariants -timeout 60m ./...
