@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/auth"
+	"github.com/cleatkv/cleat/internal/server"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
@@ -27,54 +29,35 @@ type Connz struct {
 
 // ConnInfo is one connection.
 type ConnInfo struct {
-	Cid            uint64      `json:"cid"`
-	Kind           string      `json:"kind,omitempty"`
-	Type           string      `json:"type,omitempty"`
-	IP             string      `json:"ip"`
-	Port           int         `json:"port"`
-	Start          time.Time   `json:"start"`
-	LastActivity   time.Time   `json:"last_activity"`
-	Stop           *time.Time  `json:"stop,omitempty"`
-	Reason         string      `json:"reason,omitempty"`
-	RTT            string      `json:"rtt,omitempty"`
-	Uptime         string      `json:"uptime"`
-	Idle           string      `json:"idle"`
-	Pending        int         `json:"pending_bytes"`
-	InMsgs         int64       `json:"in_msgs"`
-	OutMsgs        int64       `json:"out_msgs"`
-	InBytes        int64       `json:"in_bytes"`
-	OutBytes       int64       `json:"out_bytes"`
-	Stalls         int64       `json:"stalls,omitempty"`
-	NumSubs        uint32      `json:"subscriptions"`
-	Name           string      `json:"name,omitempty"`
-	Lang           string      `json:"lang,omitempty"`
-	Version        string      `json:"version,omitempty"`
-	TLSVersion     string      `json:"tls_version,omitempty"`
-	TLSCipher      string      `json:"tls_cipher_suite,omitempty"`
-	AuthorizedUser string      `json:"authorized_user,omitempty"`
-	Account        string      `json:"account,omitempty"`
-	NameTag        string      `json:"name_tag,omitempty"` // the account's name for people
-	Subs           []string    `json:"subscriptions_list,omitempty"`
-	SubsDetail     []SubDetail `json:"subscriptions_list_detail,omitempty"`
-}
-
-// SubDetail is one subscription.
-type SubDetail struct {
-	Account    string `json:"account,omitempty"`
-	AccountTag string `json:"account_tag,omitempty"`
-	Subject    string `json:"subject"`
-	Queue      string `json:"qgroup,omitempty"`
-	SID        string `json:"sid"`
-	Msgs       int64  `json:"msgs"`
-	Max        int64  `json:"max,omitempty"`
-	Cid        uint64 `json:"cid"`
-}
-
-func subDetail(s Sub) SubDetail {
-	return SubDetail{
-		Account: s.Account, AccountTag: cmp.Or(s.AccountName, s.Account), Subject: s.Subject, Queue: s.Queue, SID: s.SID,
-		Msgs: s.Msgs, Max: s.Max, Cid: s.Client,
-	}
+	Cid            uint64           `json:"cid"`
+	Kind           string           `json:"kind,omitempty"`
+	Type           string           `json:"type,omitempty"`
+	IP             string           `json:"ip"`
+	Port           int              `json:"port"`
+	Start          time.Time        `json:"start"`
+	LastActivity   time.Time        `json:"last_activity"`
+	Stop           *time.Time       `json:"stop,omitempty"`
+	Reason         string           `json:"reason,omitempty"`
+	RTT            string           `json:"rtt,omitempty"`
+	Uptime         string           `json:"uptime"`
+	Idle           string           `json:"idle"`
+	Pending        int              `json:"pending_bytes"`
+	InMsgs         int64            `json:"in_msgs"`
+	OutMsgs        int64            `json:"out_msgs"`
+	InBytes        int64            `json:"in_bytes"`
+	OutBytes       int64            `json:"out_bytes"`
+	Stalls         int64            `json:"stalls,omitempty"`
+	NumSubs        uint32           `json:"subscriptions"`
+	Name           string           `json:"name,omitempty"`
+	Lang           string           `json:"lang,omitempty"`
+	Version        string           `json:"version,omitempty"`
+	TLSVersion     string           `json:"tls_version,omitempty"`
+	TLSCipher      string           `json:"tls_cipher_suite,omitempty"`
+	AuthorizedUser string           `json:"authorized_user,omitempty"`
+	Account        string           `json:"account,omitempty"`
+	NameTag        string           `json:"name_tag,omitempty"` // the account's name for people
+	Subs           []string         `json:"subscriptions_list,omitempty"`
+	SubsDetail     []server.SubInfo `json:"subscriptions_list_detail,omitempty"`
 }
 
 // connState is which connections are asked for.
@@ -148,32 +131,32 @@ func (c *ConnzQuery) Check() error {
 }
 
 // connOrders are the ways to sort. What is interesting is large, so numbers sort in descending order.
-var connOrders = map[string]func(a, b *Conn) int{
-	"cid":        func(a, b *Conn) int { return cmp.Compare(a.ID, b.ID) },
-	"start":      func(a, b *Conn) int { return a.Start.Compare(b.Start) },
-	"subs":       func(a, b *Conn) int { return cmp.Compare(b.NumSubs, a.NumSubs) },
-	"pending":    func(a, b *Conn) int { return cmp.Compare(b.Pending, a.Pending) },
-	"msgs_to":    func(a, b *Conn) int { return cmp.Compare(b.OutMsgs, a.OutMsgs) },
-	"msgs_from":  func(a, b *Conn) int { return cmp.Compare(b.InMsgs, a.InMsgs) },
-	"bytes_to":   func(a, b *Conn) int { return cmp.Compare(b.OutBytes, a.OutBytes) },
-	"bytes_from": func(a, b *Conn) int { return cmp.Compare(b.InBytes, a.InBytes) },
-	"last":       func(a, b *Conn) int { return b.LastActivity.Compare(a.LastActivity) },
-	"idle":       func(a, b *Conn) int { return a.LastActivity.Compare(b.LastActivity) },
-	"uptime":     func(a, b *Conn) int { return cmp.Compare(b.age(), a.age()) },
-	"stop":       func(a, b *Conn) int { return b.Stop.Compare(a.Stop) },
-	"reason":     func(a, b *Conn) int { return cmp.Compare(a.Reason, b.Reason) },
-	"rtt":        func(a, b *Conn) int { return cmp.Compare(b.RTT, a.RTT) },
+var connOrders = map[string]func(a, b *server.ConnInfo) int{
+	"cid":        func(a, b *server.ConnInfo) int { return cmp.Compare(a.ID, b.ID) },
+	"start":      func(a, b *server.ConnInfo) int { return a.Start.Compare(b.Start) },
+	"subs":       func(a, b *server.ConnInfo) int { return cmp.Compare(b.Subscriptions, a.Subscriptions) },
+	"pending":    func(a, b *server.ConnInfo) int { return cmp.Compare(b.Pending, a.Pending) },
+	"msgs_to":    func(a, b *server.ConnInfo) int { return cmp.Compare(b.OutMsgs, a.OutMsgs) },
+	"msgs_from":  func(a, b *server.ConnInfo) int { return cmp.Compare(b.InMsgs, a.InMsgs) },
+	"bytes_to":   func(a, b *server.ConnInfo) int { return cmp.Compare(b.OutBytes, a.OutBytes) },
+	"bytes_from": func(a, b *server.ConnInfo) int { return cmp.Compare(b.InBytes, a.InBytes) },
+	"last":       func(a, b *server.ConnInfo) int { return b.LastActivity.Compare(a.LastActivity) },
+	"idle":       func(a, b *server.ConnInfo) int { return a.LastActivity.Compare(b.LastActivity) },
+	"uptime":     func(a, b *server.ConnInfo) int { return cmp.Compare(lifetime(b), lifetime(a)) },
+	"stop":       func(a, b *server.ConnInfo) int { return b.Stop.Compare(a.Stop) },
+	"reason":     func(a, b *server.ConnInfo) int { return cmp.Compare(a.Reason, b.Reason) },
+	"rtt":        func(a, b *server.ConnInfo) int { return cmp.Compare(b.RTT, a.RTT) },
 }
 
-// end is when a connection's life is counted to.
-func (c *Conn) end() time.Time {
+// lifeEnd is when a connection's life is counted to.
+func lifeEnd(c *server.ConnInfo) time.Time {
 	if c.Stop.IsZero() {
 		return time.Now()
 	}
 	return c.Stop
 }
 
-func (c *Conn) age() time.Duration { return c.end().Sub(c.Start) }
+func lifetime(c *server.ConnInfo) time.Duration { return lifeEnd(c).Sub(c.Start) }
 
 // Connz returns what /connz shows.
 func (m *Monitor) Connz(q ConnzQuery) *Connz {
@@ -184,26 +167,26 @@ func (m *Monitor) Connz(q ConnzQuery) *Connz {
 		q.Limit = 1
 	}
 	out := &Connz{ID: m.src.ServerID, Now: time.Now().UTC(), Offset: q.Offset, Limit: q.Limit, Conns: []ConnInfo{}}
-	var conns []Conn
+	var conns []server.ConnInfo
 	if q.State != connsClosed {
 		conns = append(conns, m.src.Clients.Open()...)
 	}
 	if q.State != connsOpen {
 		conns = append(conns, m.src.Clients.Closed()...)
 	}
-	conns = slices.DeleteFunc(conns, func(c Conn) bool { return !q.wants(&c) })
+	conns = slices.DeleteFunc(conns, func(c server.ConnInfo) bool { return !q.wants(m.src.Clients, &c) })
 	if order := connOrders[q.Sort]; order != nil {
-		slices.SortFunc(conns, func(a, b Conn) int { return cmp.Or(order(&a, &b), cmp.Compare(a.ID, b.ID)) })
+		slices.SortFunc(conns, func(a, b server.ConnInfo) int { return cmp.Or(order(&a, &b), cmp.Compare(a.ID, b.ID)) })
 	}
 	out.Total = len(conns)
 	for _, c := range window(conns, q.Offset, q.Limit) {
-		out.Conns = append(out.Conns, q.info(&c))
+		out.Conns = append(out.Conns, q.info(m.src.Clients, &c))
 	}
 	out.NumConns = len(out.Conns)
 	return out
 }
 
-func (c *ConnzQuery) wants(conn *Conn) bool {
+func (c *ConnzQuery) wants(clients Clients, conn *server.ConnInfo) bool {
 	switch {
 	case c.Cid != 0 && conn.ID != c.Cid,
 		c.User != "" && conn.User != c.User,
@@ -212,25 +195,21 @@ func (c *ConnzQuery) wants(conn *Conn) bool {
 	case c.FilterSubject == "":
 		return true
 	}
-	return slices.ContainsFunc(conn.subs(), func(s Sub) bool { return subject.Overlap(s.Subject, c.FilterSubject) })
+	return slices.ContainsFunc(clients.Subs(conn.ID), func(s server.SubInfo) bool { return subject.Overlap(s.Subject, c.FilterSubject) })
 }
 
-func (c *Conn) subs() []Sub {
-	if c.Subs == nil {
-		return nil
-	}
-	return c.Subs()
-}
-
-func (c *ConnzQuery) info(conn *Conn) ConnInfo {
+func (c *ConnzQuery) info(clients Clients, conn *server.ConnInfo) ConnInfo {
 	out := ConnInfo{
-		Cid: conn.ID, Kind: "Client", Type: conn.Type, IP: conn.IP, Port: conn.Port,
+		Cid: conn.ID, Kind: "Client", Type: "nats", IP: conn.IP, Port: conn.Port,
 		Start: conn.Start.UTC(), LastActivity: conn.LastActivity.UTC(), Reason: conn.Reason,
-		Uptime: uptime(conn.age()), Idle: uptime(max(conn.end().Sub(conn.LastActivity), 0)),
+		Uptime: uptime(lifetime(conn)), Idle: uptime(max(lifeEnd(conn).Sub(conn.LastActivity), 0)),
 		Pending: conn.Pending, InMsgs: conn.InMsgs, OutMsgs: conn.OutMsgs,
-		InBytes: conn.InBytes, OutBytes: conn.OutBytes, Stalls: conn.Stalls, NumSubs: uint32(conn.NumSubs),
+		InBytes: conn.InBytes, OutBytes: conn.OutBytes, Stalls: conn.Stalls, NumSubs: uint32(conn.Subscriptions),
 		Name: conn.Name, Lang: conn.Lang, Version: conn.Version,
 		TLSVersion: conn.TLSVersion, TLSCipher: conn.TLSCipher,
+	}
+	if conn.Kind == auth.WebSocket {
+		out.Type = "websocket"
 	}
 	if !conn.Stop.IsZero() {
 		stop := conn.Stop.UTC()
@@ -245,9 +224,9 @@ func (c *ConnzQuery) info(conn *Conn) ConnInfo {
 	if !c.Subs {
 		return out
 	}
-	for _, s := range conn.subs() {
+	for _, s := range clients.Subs(conn.ID) {
 		if c.SubsDetail {
-			out.SubsDetail = append(out.SubsDetail, subDetail(s))
+			out.SubsDetail = append(out.SubsDetail, s)
 		} else {
 			out.Subs = append(out.Subs, s.Subject)
 		}

@@ -8,10 +8,10 @@ import (
 
 // Healthz is /healthz: whether the server can do its work.
 type Healthz struct {
-	Status string        `json:"status"`
-	Code   int           `json:"status_code,omitempty"` // only where there is no HTTP status
-	Error  string        `json:"error,omitempty"`
-	Errors []HealthError `json:"errors,omitempty"`
+	Status string          `json:"status"`
+	Code   int             `json:"status_code,omitempty"` // only where there is no HTTP status
+	Error  string          `json:"error,omitempty"`
+	Errors []HealthProblem `json:"errors,omitempty"`
 
 	Warnings []HealthWarning `json:"warnings,omitempty"` // only with details
 }
@@ -26,15 +26,6 @@ type HealthWarning struct {
 
 // CheckSubject is where a client of any account asks its server for the findings of `cleat cluster check`.
 const CheckSubject = "$SYS.REQ.CLEAT.CHECK"
-
-// HealthError is one thing that is wrong, when details are asked for.
-type HealthError struct {
-	Type     string `json:"type"`
-	Account  string `json:"account,omitempty"`
-	Stream   string `json:"stream,omitempty"`
-	Consumer string `json:"consumer,omitempty"`
-	Error    string `json:"error,omitempty"`
-}
 
 // HealthzQuery is a HealthQuery and how to write the answer.
 type HealthzQuery struct {
@@ -83,13 +74,7 @@ func (m *Monitor) Healthz(q HealthzQuery) (*Healthz, int) {
 		}
 		return &Healthz{Status: status, Error: first.Error}, code
 	}
-	out := &Healthz{Status: "error", Warnings: warnings}
-	for _, p := range problems {
-		out.Errors = append(out.Errors, HealthError{
-			Type: p.Type, Account: p.Account, Stream: p.Stream, Consumer: p.Consumer, Error: p.Error,
-		})
-	}
-	return out, code
+	return &Healthz{Status: "error", Errors: problems, Warnings: warnings}, code
 }
 
 func (m *Monitor) problems(q HealthzQuery) []HealthProblem {

@@ -70,21 +70,13 @@ type JetStreamConfig struct {
 
 // JetStreamStats is what JetStream uses.
 type JetStreamStats struct {
-	Memory          uint64        `json:"memory"`
-	Storage         uint64        `json:"storage"`
-	ReservedMemory  uint64        `json:"reserved_memory"`
-	ReservedStorage uint64        `json:"reserved_storage"`
-	Accounts        int           `json:"accounts"`
-	HAAssets        int           `json:"ha_assets"`
-	API             JetStreamAPIs `json:"api"`
-}
-
-// JetStreamAPIs counts requests.
-type JetStreamAPIs struct {
-	Level    int    `json:"level"`
-	Total    uint64 `json:"total"`
-	Errors   uint64 `json:"errors"`
-	Inflight uint64 `json:"inflight,omitempty"`
+	Memory          uint64       `json:"memory"`
+	Storage         uint64       `json:"storage"`
+	ReservedMemory  uint64       `json:"reserved_memory"`
+	ReservedStorage uint64       `json:"reserved_storage"`
+	Accounts        int          `json:"accounts"`
+	HAAssets        int          `json:"ha_assets"`
+	API             api.APIStats `json:"api"`
 }
 
 // JetStreamLimits bound what users may ask.
@@ -360,7 +352,7 @@ func jetStreamStats(u Usage) *JetStreamStats {
 	return &JetStreamStats{
 		Memory: u.Memory, Storage: u.Storage, ReservedMemory: u.ReservedMemory, ReservedStorage: u.ReservedStorage,
 		Accounts: u.Accounts, HAAssets: u.HAAssets,
-		API: JetStreamAPIs{Level: u.APILevel, Total: u.APITotal, Errors: u.APIErrors, Inflight: u.APIInflight},
+		API: u.API,
 	}
 }
 

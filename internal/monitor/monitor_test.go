@@ -38,24 +38,31 @@ func (*sample) Addresses() Addresses {
 }
 
 func (*sample) Traffic() Traffic {
-	return Traffic{Connections: 2, TotalConnections: 3, InMsgs: 10, InBytes: 100, OutMsgs: 20, OutBytes: 200, RouteInMsgs: 1, SlowConsumers: 1, StaleConnections: 1, Subscriptions: 3, SubscriptionInserts: 4, SubscriptionRemoves: 1}
+	clients := server.Totals{Connections: 2, TotalConnections: 3, InMsgs: 10, InBytes: 100, OutMsgs: 20, OutBytes: 200, SlowConsumers: 1, StaleConnections: 1, Subscriptions: 3}
+	return Traffic{Totals: clients, RouteInMsgs: 1, SubscriptionInserts: 4, SubscriptionRemoves: 1}
 }
 
-func (*sample) Open() []Conn {
-	return []Conn{
-		{ID: 7, Type: "nats", IP: "127.0.0.1", Port: 5, Start: started, LastActivity: time.Now(), RTT: time.Millisecond,
-			InMsgs: 5, OutMsgs: 1, Name: "b", Lang: "go", Version: "1", User: "u", Account: "A", NumSubs: 2,
-			Subs: func() []Sub {
-				return []Sub{{Account: "A", Subject: "x.*", SID: "1", Msgs: 3, Client: 7}, {Account: "A", Subject: "y", Queue: "q", SID: "2", Max: 4, Client: 7}}
-			}},
-		{ID: 4, Type: "nats", IP: "127.0.0.1", Port: 6, Start: started, LastActivity: started, InMsgs: 1, OutMsgs: 9,
-			Stalls: 1, TLSVersion: "1.3", TLSCipher: "c", Account: "$G", NumSubs: 1,
-			Subs: func() []Sub { return []Sub{{Account: "$G", Subject: ">", SID: "1", Client: 4}} }},
+func (*sample) Open() []server.ConnInfo {
+	return []server.ConnInfo{
+		{ID: 7, IP: "127.0.0.1", Port: 5, Start: started, LastActivity: time.Now(), RTT: time.Millisecond,
+			InMsgs: 5, OutMsgs: 1, Name: "b", Lang: "go", Version: "1", User: "u", Account: "A", Subscriptions: 2},
+		{ID: 4, IP: "127.0.0.1", Port: 6, Start: started, LastActivity: started, InMsgs: 1, OutMsgs: 9,
+			Stalls: 1, TLSVersion: "1.3", TLSCipher: "c", Account: "$G", Subscriptions: 1},
 	}
 }
 
-func (*sample) Closed() []Conn {
-	return []Conn{{ID: 2, Type: "nats", IP: "127.0.0.1", Port: 9, Start: started, LastActivity: started, Stop: time.Now(), Reason: "Client Closed"}}
+func (*sample) Subs(id uint64) []server.SubInfo {
+	return map[uint64][]server.SubInfo{
+		7: {
+			{Account: "A", AccountName: "A", Subject: "x.*", Sid: "1", Msgs: 3, Conn: 7},
+			{Account: "A", AccountName: "A", Subject: "y", Queue: "q", Sid: "2", Max: 4, Conn: 7},
+		},
+		4: {{Account: "$G", AccountName: "$G", Subject: ">", Sid: "1", Conn: 4}},
+	}[id]
+}
+
+func (*sample) Closed() []server.ConnInfo {
+	return []server.ConnInfo{{ID: 2, IP: "127.0.0.1", Port: 9, Start: started, LastActivity: started, Stop: time.Now(), Reason: "Client Closed"}}
 }
 
 func (*sample) Names() []string { return []string{"A", "$G"} }
@@ -73,7 +80,7 @@ func (*sample) Account(name string) (Account, bool) {
 }
 
 func (*sample) Usage() Usage {
-	return Usage{MaxMemory: 1 << 20, MaxStorage: 1 << 30, Storage: 500, Accounts: 1, HAAssets: 1, APITotal: 9, APIErrors: 2, APIInflight: 1, APILevel: api.Level}
+	return Usage{MaxMemory: 1 << 20, MaxStorage: 1 << 30, Storage: 500, Accounts: 1, HAAssets: 1, API: api.APIStats{Total: 9, Errors: 2, Inflight: 1, Level: api.Level}}
 }
 
 func (*sample) Requests(account string) (total, errors uint64) {

@@ -9,25 +9,26 @@ import (
 
 	"github.com/nats-io/jwt/v2"
 
+	"github.com/cleatkv/cleat/internal/server"
 	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // Subsz is /subsz: subscriptions of clients.
 type Subsz struct {
-	ID           string      `json:"server_id"`
-	Now          time.Time   `json:"now"`
-	NumSubs      uint32      `json:"num_subscriptions"`
-	NumCache     uint32      `json:"num_cache"`
-	NumInserts   uint64      `json:"num_inserts"`
-	NumRemoves   uint64      `json:"num_removes"`
-	NumMatches   uint64      `json:"num_matches"`
-	CacheHitRate float64     `json:"cache_hit_rate"`
-	MaxFanout    uint32      `json:"max_fanout"`
-	AvgFanout    float64     `json:"avg_fanout"`
-	Total        int         `json:"total"`
-	Offset       int         `json:"offset"`
-	Limit        int         `json:"limit"`
-	Subs         []SubDetail `json:"subscriptions_list,omitempty"`
+	ID           string           `json:"server_id"`
+	Now          time.Time        `json:"now"`
+	NumSubs      uint32           `json:"num_subscriptions"`
+	NumCache     uint32           `json:"num_cache"`
+	NumInserts   uint64           `json:"num_inserts"`
+	NumRemoves   uint64           `json:"num_removes"`
+	NumMatches   uint64           `json:"num_matches"`
+	CacheHitRate float64          `json:"cache_hit_rate"`
+	MaxFanout    uint32           `json:"max_fanout"`
+	AvgFanout    float64          `json:"avg_fanout"`
+	Total        int              `json:"total"`
+	Offset       int              `json:"offset"`
+	Limit        int              `json:"limit"`
+	Subs         []server.SubInfo `json:"subscriptions_list,omitempty"`
 }
 
 // SubszQuery chooses what /subsz shows.
@@ -74,18 +75,18 @@ func (m *Monitor) Subsz(q SubszQuery) *Subsz {
 	if !q.Subs && q.Test == "" && q.Account == "" {
 		return out
 	}
-	var subs []SubDetail
+	var subs []server.SubInfo
 	for _, c := range m.src.Clients.Open() {
 		if q.Account != "" && c.Account != q.Account {
 			continue
 		}
-		for _, s := range c.subs() {
+		for _, s := range m.src.Clients.Subs(c.ID) {
 			if q.Test == "" || subject.Match(s.Subject, q.Test) {
-				subs = append(subs, subDetail(s))
+				subs = append(subs, s)
 			}
 		}
 	}
-	slices.SortFunc(subs, func(a, b SubDetail) int { return cmp.Or(cmp.Compare(a.Cid, b.Cid), cmp.Compare(a.SID, b.SID)) })
+	slices.SortFunc(subs, func(a, b server.SubInfo) int { return cmp.Or(cmp.Compare(a.Conn, b.Conn), cmp.Compare(a.Sid, b.Sid)) })
 	out.Total = len(subs)
 	if q.Subs {
 		out.Subs = window(subs, q.Offset, q.Limit)

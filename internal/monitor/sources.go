@@ -9,6 +9,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/jetstream"
+	"github.com/cleatkv/cleat/internal/server"
 )
 
 // Sources are what is shown. Only Config and Clients are needed; what is nil is not there.
@@ -39,8 +40,10 @@ type Clients interface {
 	Traffic() Traffic
 	// Open returns the connections there are, Closed the last of those that ended. The order does
 	// not matter.
-	Open() []Conn
-	Closed() []Conn
+	Open() []server.ConnInfo
+	Closed() []server.ConnInfo
+	// Subs lists the subscriptions of a connection, or nothing if it is not open.
+	Subs(id uint64) []server.SubInfo
 }
 
 // Addresses are where clients connect to.
@@ -48,24 +51,16 @@ type Addresses struct {
 	Host        string // of the listener, as bound
 	Port        int
 	ConnectURLs []string // told to clients
-	TLSRequired bool
-	TLSVerify   bool
 }
 
 // Traffic counts since the server was started.
 type Traffic struct {
-	Connections         int    // open now
-	TotalConnections    uint64 // ever accepted
-	InMsgs, InBytes     int64  // from clients
-	OutMsgs, OutBytes   int64  // to clients
-	SlowConsumers       int64
-	StaleConnections    int64
-	Stalls              int64
+	server.Totals // of the clients
+
 	RouteInMsgs         int64 // from other servers
 	RouteInBytes        int64
 	RouteOutMsgs        int64
 	RouteOutBytes       int64
-	Subscriptions       int
 	SubscriptionInserts uint64
 	SubscriptionRemoves uint64
 	SubscriptionLookups uint64
@@ -76,41 +71,6 @@ type Traffic struct {
 type LeafTraffic struct {
 	InMsgs, InBytes, OutMsgs, OutBytes int64
 	SlowConsumers, StaleConnections    int64
-}
-
-// Conn is one client connection.
-type Conn struct {
-	ID           uint64
-	Type         string // "nats" or "websocket"
-	IP           string
-	Port         int
-	Start        time.Time
-	LastActivity time.Time
-	Stop         time.Time // zero while open
-	Reason       string    // why it was closed
-	RTT          time.Duration
-
-	Pending           int
-	InMsgs, InBytes   int64
-	OutMsgs, OutBytes int64
-	Stalls            int64
-
-	Name, Lang, Version string
-	User, Account       string
-	AccountName         string // for people
-	TLSVersion          string
-	TLSCipher           string
-
-	NumSubs int
-	// Subs lists the subscriptions; it is called only when somebody asks.
-	Subs func() []Sub
-}
-
-// Sub is one subscription of a client.
-type Sub struct {
-	Account, AccountName, Subject, Queue, SID string
-	Msgs, Max                                 int64
-	Client                                    uint64
 }
 
 // Accounts are the name spaces.
@@ -173,9 +133,7 @@ type Usage struct {
 	Memory, Storage                 uint64
 	ReservedMemory, ReservedStorage uint64
 	Accounts, HAAssets              int
-	APITotal, APIErrors             uint64
-	APIInflight                     uint64
-	APILevel                        int
+	API                             api.APIStats
 }
 
 // MetaCluster is the group that knows what exists where.
@@ -279,10 +237,12 @@ type HealthQuery struct {
 
 // HealthProblem is one thing that is wrong.
 type HealthProblem struct {
-	Code                      int    // HTTP status: 503 when something does not work, 404 when it is not there
-	Type                      string // one of the Health constants
-	Account, Stream, Consumer string
-	Error                     string
+	Code     int    `json:"-"`    // HTTP status: 503 when something does not work, 404 when it is not there
+	Type     string `json:"type"` // one of the Health constants
+	Account  string `json:"account,omitempty"`
+	Stream   string `json:"stream,omitempty"`
+	Consumer string `json:"consumer,omitempty"`
+	Error    string `json:"error,omitempty"`
 }
 
 // Kinds of health problems.

@@ -244,7 +244,7 @@ func (m *Monitor) setTraffic(v *Varz) {
 	if v.StaleConnections > 0 {
 		v.StaleStat = &ByKind{Clients: uint64(t.StaleConnections), Leafs: uint64(t.Leaf.StaleConnections)}
 	}
-	v.StalledClients, v.Subscriptions, v.Leafnodes = t.Stalls, uint32(t.Subscriptions), len(m.leaves())
+	v.StalledClients, v.Subscriptions, v.Leafnodes = t.StalledClients, uint32(t.Subscriptions), len(m.leaves())
 	if m.src.Routes != nil {
 		routes := m.src.Routes()
 		v.Routes, v.Remotes = len(routes), remotes(routes)

@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/auth/operator"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/broker/routes"
@@ -26,20 +25,11 @@ type clientStats struct {
 }
 
 func (f clientStats) Addresses() monitor.Addresses {
-	c := f.cfg()
-	a := monitor.Addresses{Host: c.Host, Port: listenPort(f.front.Addr()), TLSRequired: c.TLS != nil && !c.AllowNonTLS}
-	a.ConnectURLs = f.front.ConnectURLs()
-	return a
+	return monitor.Addresses{Host: f.cfg().Host, Port: listenPort(f.front.Addr()), ConnectURLs: f.front.ConnectURLs()}
 }
 
 func (f clientStats) Traffic() monitor.Traffic {
-	t := f.front.Totals()
-	out := monitor.Traffic{
-		Connections: t.Connections, TotalConnections: t.TotalConnections,
-		InMsgs: t.InMsgs, InBytes: t.InBytes, OutMsgs: t.OutMsgs, OutBytes: t.OutBytes,
-		SlowConsumers: t.SlowConsumers, StaleConnections: t.StaleConnections, Stalls: t.StalledClients,
-		Subscriptions: t.Subscriptions,
-	}
+	out := monitor.Traffic{Totals: f.front.Totals()}
 	out.SubscriptionInserts, out.SubscriptionRemoves, out.SubscriptionLookups = f.node.broker.SubscriptionCounts()
 	for _, one := range f.node.leaf.Totals() { // order: a sum
 		l := &out.Leaf
@@ -55,46 +45,14 @@ func (f clientStats) Traffic() monitor.Traffic {
 	return out
 }
 
-func (f clientStats) Open() []monitor.Conn { return f.describe(f.front.Connections(false)) }
+func (f clientStats) Open() []server.ConnInfo { return f.front.Connections(false) }
 
-func (f clientStats) Closed() []monitor.Conn { return f.describe(f.front.Closed()) }
+func (f clientStats) Closed() []server.ConnInfo { return f.front.Closed() }
 
-func (f clientStats) describe(list []server.ConnInfo) []monitor.Conn {
-	out := make([]monitor.Conn, 0, len(list))
-	for _, c := range list {
-		out = append(out, monitor.Conn{
-			ID: c.ID, Type: connType(c.Kind), IP: c.IP, Port: c.Port, Start: c.Start, LastActivity: c.LastActivity,
-			Stop: c.Stop, Reason: c.Reason, RTT: c.RTT, Pending: c.Pending,
-			InMsgs: c.InMsgs, InBytes: c.InBytes, OutMsgs: c.OutMsgs, OutBytes: c.OutBytes, Stalls: c.Stalls,
-			Name: c.Name, Lang: c.Lang, Version: c.Version, User: c.User, Account: c.Account, AccountName: c.AccountName,
-			TLSVersion: c.TLSVersion, TLSCipher: c.TLSCipher, NumSubs: c.Subscriptions,
-			Subs: func() []monitor.Sub { return f.subs(c.ID) },
-		})
-	}
-	return out
-}
-
-// connType is a connection type as monitoring names it.
-func connType(kind string) string {
-	if kind == auth.WebSocket {
-		return "websocket"
-	}
-	return "nats"
-}
-
-// subs lists the subscriptions of an open connection.
-func (f clientStats) subs(id uint64) []monitor.Sub {
-	c, ok := f.front.Connection(id, true)
-	if !ok {
-		return nil
-	}
-	out := make([]monitor.Sub, 0, len(c.Subs))
-	for _, s := range c.Subs {
-		out = append(out, monitor.Sub{
-			Account: s.Account, AccountName: s.AccountName, Subject: s.Subject, Queue: s.Queue, SID: s.Sid, Msgs: s.Msgs, Max: s.Max, Client: s.Conn,
-		})
-	}
-	return out
+// Subs implements monitor.Clients.
+func (f clientStats) Subs(id uint64) []server.SubInfo {
+	c, _ := f.front.Connection(id, true)
+	return c.Subs
 }
 
 // accountStats shows the broker's accounts to the monitor.

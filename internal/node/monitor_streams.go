@@ -24,9 +24,8 @@ type streamStats struct {
 func (f streamStats) Usage() monitor.Usage {
 	c := f.cfg()
 	u := monitor.Usage{MaxMemory: c.JetStream.MaxMemory, MaxStorage: c.JetStream.MaxFile}
-	u.APITotal, u.APIErrors = f.streams.Requests()
-	u.APIInflight = f.streams.RequestsQueued()
-	u.APILevel = f.streams.Level()
+	u.API = api.APIStats{Level: f.streams.Level(), Inflight: f.streams.RequestsQueued()}
+	u.API.Total, u.API.Errors = f.streams.Requests()
 	accounts := make(map[string]bool)
 	for _, a := range c.Accounts {
 		if a.JetStream != nil {

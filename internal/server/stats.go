@@ -62,14 +62,14 @@ func (i *ConnInfo) Client() api.ClientInfo {
 
 // SubInfo is what monitoring shows of a subscription.
 type SubInfo struct {
-	Account     string
-	AccountName string // See ConnInfo.
-	Subject     string
-	Queue       string
-	Sid         string
-	Msgs        int64
-	Max         int64
-	Conn        uint64
+	Account     string `json:"account,omitempty"`
+	AccountName string `json:"account_tag,omitempty"` // See ConnInfo.
+	Subject     string `json:"subject"`
+	Queue       string `json:"qgroup,omitempty"`
+	Sid         string `json:"sid"`
+	Msgs        int64  `json:"msgs"`
+	Max         int64  `json:"max,omitempty"`
+	Conn        uint64 `json:"cid"`
 }
 
 // Totals are the stats of the whole front end since its start.
@@ -80,7 +80,6 @@ type Totals struct {
 	SlowConsumers, StaleConnections    int64
 	StalledClients                     int64
 	Subscriptions                      int
-	Start                              time.Time
 }
 
 // AccountTotals are the stats of the connections of one account, open and closed. A connection counts
@@ -242,7 +241,7 @@ func (s *Server) Totals() Totals {
 		OutMsgs: s.gone.outMsgs.Load(), OutBytes: s.gone.outBytes.Load(),
 		StalledClients: s.gone.stalls.Load(),
 		SlowConsumers:  s.slow.Load(), StaleConnections: s.stale.Load(),
-		TotalConnections: s.total.Load(), Start: s.start,
+		TotalConnections: s.total.Load(),
 	}
 	for _, c := range s.connections() {
 		m := c.totals()

@@ -16,22 +16,22 @@ type Inspection struct {
 	Aux map[string][]byte // the auxiliary records that were asked for and can be read
 }
 
-// InspectedFile is one file of an engine.
+// InspectedFile is one file of an engine. The JSON keys are those of `cleat inspect`.
 type InspectedFile struct {
-	Name  string
-	Bytes int64
+	Name  string `json:"name"`
+	Bytes int64  `json:"bytes"`
 
 	// Of files with messages.
-	LiveBytes   int64
-	Records     int
-	LiveRecords int
-	Erased      int
+	LiveBytes   int64 `json:"live_bytes"`
+	Records     int   `json:"records"`
+	LiveRecords int   `json:"live_records"`
+	Erased      int   `json:"erased"`
 }
 
 // LostMessage is a message that is there by right and can not be read.
 type LostMessage struct {
-	Seq     uint64
-	Subject string
+	Seq     uint64 `json:"sequence"`
+	Subject string `json:"subject"`
 }
 
 // Rebuilt says how well an index could be made out of the messages.

@@ -67,7 +67,7 @@ func (s *Server) setHealth(h *monitor.Healthz, visible func(account string) bool
 		return
 	}
 	s.Unhealthy = h.Error
-	if i := slices.IndexFunc(h.Errors, func(e monitor.HealthError) bool { return visible(e.Account) }); i >= 0 {
+	if i := slices.IndexFunc(h.Errors, func(e monitor.HealthProblem) bool { return visible(e.Account) }); i >= 0 {
 		s.Unhealthy = h.Errors[i].Error
 	}
 	s.Warnings = slices.DeleteFunc(slices.Clone(h.Warnings), func(w monitor.HealthWarning) bool { return !visible(w.Account) })

@@ -16,7 +16,7 @@ func TestFindingsOfAnAccount(t *testing.T) {
 	}
 	v.Server("n3").Online = false
 	v.Server("n1").setHealth(&monitor.Healthz{
-		Errors: []monitor.HealthError{{Account: "A", Error: "secret stream"}},
+		Errors: []monitor.HealthProblem{{Account: "A", Error: "secret stream"}},
 		Warnings: []monitor.HealthWarning{
 			{Peer: "n3", Warning: "bad certificate"}, {Peer: "n2", Warning: "one way"}, {Account: "A", Warning: "secret quota"},
 		},

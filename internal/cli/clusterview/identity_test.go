@@ -56,7 +56,7 @@ func replacement(metaLeader int, needed bool) []*fakeServer {
 		}
 	}
 	all[metaLeader].jsz.Membership.Former = []monitor.FormerMember{{Peer: "old", Route: "10.0.0.9:6222", Needed: needed}}
-	all[2].health = monitor.Healthz{Status: "error", Errors: []monitor.HealthError{{Error: "was removed"}}}
+	all[2].health = monitor.Healthz{Status: "error", Errors: []monitor.HealthProblem{{Error: "was removed"}}}
 	hold := func(s *fakeServer, leading bool, others ...*api.PeerInfo) {
 		s.jsz.Accounts = []*monitor.AccountDetail{{Name: "A", Streams: []monitor.StreamDetail{
 			{Name: "s", Leading: leading, Cluster: &api.ClusterInfo{Leader: "n2", Replicas: others}},

@@ -17,33 +17,23 @@ import (
 
 // Engine is what the files of one engine say.
 type Engine struct {
-	Name     string    `json:"name"`
-	Kind     string    `json:"kind"` // meta, file or rocksdb
-	Path     string    `json:"path"`
-	Stream   string    `json:"stream"`
-	Voters   int       `json:"voters"` // replicas of the group that have a vote, this one among them
-	Index    uint64    `json:"index"`  // how far the Raft log is applied
-	Term     uint64    `json:"term"`
-	Messages uint64    `json:"messages"`
-	Bytes    uint64    `json:"bytes"`
-	Last     uint64    `json:"last_sequence"`
-	LastTime time.Time `json:"last_time"`
-	Files    []File    `json:"files"`
-	Left     []string  `json:"left"` // files that the next start removes
-	Damage   []Damage  `json:"damage"`
-	Lost     []Lost    `json:"lost"`
+	Name     string                  `json:"name"`
+	Kind     string                  `json:"kind"` // meta, file or rocksdb
+	Path     string                  `json:"path"`
+	Stream   string                  `json:"stream"`
+	Voters   int                     `json:"voters"` // replicas of the group that have a vote, this one among them
+	Index    uint64                  `json:"index"`  // how far the Raft log is applied
+	Term     uint64                  `json:"term"`
+	Messages uint64                  `json:"messages"`
+	Bytes    uint64                  `json:"bytes"`
+	Last     uint64                  `json:"last_sequence"`
+	LastTime time.Time               `json:"last_time"`
+	Files    []storage.InspectedFile `json:"files"`
+	Left     []string                `json:"left"` // files that the next start removes
+	Damage   []Damage                `json:"damage"`
+	Lost     []storage.LostMessage   `json:"lost"`
 
 	rebuilt *storage.Rebuilt
-}
-
-// File is one file of an engine.
-type File struct {
-	Name        string `json:"name"`
-	Bytes       int64  `json:"bytes"`
-	LiveBytes   int64  `json:"live_bytes"`
-	Records     int    `json:"records"`
-	LiveRecords int    `json:"live_records"`
-	Erased      int    `json:"erased"`
 }
 
 // Damage is a place that is not as it was written.
@@ -51,12 +41,6 @@ type Damage struct {
 	File   string `json:"file"`
 	Offset int64  `json:"offset"`
 	Reason string `json:"reason"`
-}
-
-// Lost is a message that can not be read.
-type Lost struct {
-	Seq     uint64 `json:"sequence"`
-	Subject string `json:"subject"`
 }
 
 // Engines looks at the engines in a server's directory, in one of its stores, or at a single one, and
@@ -164,7 +148,8 @@ func describe(i *storage.Inspection, kind, path string) Engine {
 	e := Engine{
 		Name: i.Name, Kind: kind, Path: path, Index: i.Applied.Index, Term: i.Applied.Term,
 		Messages: i.State.Msgs, Bytes: i.State.Bytes, Last: i.State.LastSeq, LastTime: time.Unix(0, i.State.LastTime).UTC(),
-		Files: []File{}, Left: append([]string{}, i.Left...), Damage: []Damage{}, Lost: []Lost{},
+		Files: append([]storage.InspectedFile{}, i.Files...), Left: append([]string{}, i.Left...), Damage: []Damage{},
+		Lost: append([]storage.LostMessage{}, i.Lost...), rebuilt: i.Rebuilt,
 	}
 	if c, err := stream.RecordedConfig(i.Aux[stream.ConfigRecord]); err == nil {
 		e.Stream = c.Name
@@ -172,16 +157,9 @@ func describe(i *storage.Inspection, kind, path string) Engine {
 	if conf, err := replica.DecodeConf(i.Applied.Conf); err == nil && conf != nil {
 		e.Voters = len(conf.GetVoters())
 	}
-	for _, f := range i.Files {
-		e.Files = append(e.Files, File(f))
-	}
 	for _, d := range i.Damage {
 		e.Damage = append(e.Damage, Damage{d.Path, d.Offset, d.Detail})
 	}
-	for _, l := range i.Lost {
-		e.Lost = append(e.Lost, Lost(l))
-	}
-	e.rebuilt = i.Rebuilt
 	return e
 }
 

@@ -23,8 +23,9 @@ type clients struct{}
 
 func (clients) Addresses() monitor.Addresses { return monitor.Addresses{} }
 func (clients) Traffic() monitor.Traffic     { return monitor.Traffic{} }
-func (clients) Open() []monitor.Conn         { return nil }
-func (clients) Closed() []monitor.Conn       { return nil }
+func (clients) Open() []server.ConnInfo      { return nil }
+func (clients) Subs(uint64) []server.SubInfo { return nil }
+func (clients) Closed() []server.ConnInfo    { return nil }
 
 type fixture struct {
 	*Service
