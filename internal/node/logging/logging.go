@@ -58,11 +58,11 @@ func New(c config.Log) (*Logger, error) {
 	var h slog.Handler
 	switch {
 	case c.Syslog || c.RemoteSyslog != "":
-		s, err := newSyslog(c.RemoteSyslog)
+		s, write, err := newSyslog(c.RemoteSyslog)
 		if err != nil {
 			return nil, err
 		}
-		l.out, h = s, &syslogHandler{out: s, level: &l.level}
+		l.out, h = s, &textHandler{write: write, level: &l.level}
 	case c.File != "":
 		f, err := openLogFile(c.File, c.FileSizeLimit, c.FileMaxNum)
 		if err != nil {
@@ -109,10 +109,8 @@ func newHandler(w io.Writer, c config.Log, level slog.Leveler, color bool) slog.
 	if c.Format == config.LogFormatJSON {
 		return slog.NewJSONHandler(jsonEscaper{w}, &slog.HandlerOptions{Level: level, ReplaceAttr: forJSON})
 	}
-	return &lineHandler{
-		w: w, mu: new(sync.Mutex), level: level, color: color, time: c.Time, utc: c.TimeUTC,
-		pid: "[" + strconv.Itoa(os.Getpid()) + "] ",
-	}
+	lines := &lineWriter{w: w, color: color, time: c.Time, utc: c.TimeUTC, pid: "[" + strconv.Itoa(os.Getpid()) + "] "}
+	return &textHandler{write: lines.write, level: level}
 }
 
 // jsonEscaper escapes the control characters that slog leaves raw in JSON strings. slog writes one entry per call.
@@ -143,25 +141,19 @@ func forJSON(_ []string, a slog.Attr) slog.Attr {
 	return a
 }
 
-// lineHandler writes nats-server's log lines, which many a script looks for:
+// lineWriter writes nats-server's log lines, which many a script looks for:
 //
 //	[pid] 2026/11/21 23:34:25.383562 [INF] text key=value
-type lineHandler struct {
+type lineWriter struct {
 	w     io.Writer
-	mu    *sync.Mutex // guards w; shared by all handlers made from one
-	level slog.Leveler
+	mu    sync.Mutex // guards w
 	color bool
 	time  bool
 	utc   bool
 	pid   string
-
-	attrs  []byte // of With, already written out
-	prefix string // of WithGroup
 }
 
-func (h *lineHandler) Enabled(_ context.Context, l slog.Level) bool { return l >= h.level.Level() }
-
-func (h *lineHandler) Handle(_ context.Context, r slog.Record) error {
+func (h *lineWriter) write(r *slog.Record, text string) error {
 	line := make([]byte, 0, 200)
 	line = append(line, h.pid...)
 	if h.time && !r.Time.IsZero() {
@@ -177,7 +169,7 @@ func (h *lineHandler) Handle(_ context.Context, r slog.Record) error {
 		line = append(line, "\x1b[0m"...)
 	}
 	line = append(line, "] "...)
-	line = appendText(line, r.Message, h.attrs, h.prefix, r.Attrs)
+	line = append(line, text...)
 	line = append(line, '\n')
 
 	h.mu.Lock()
@@ -186,7 +178,7 @@ func (h *lineHandler) Handle(_ context.Context, r slog.Record) error {
 	return err
 }
 
-func (h *lineHandler) appendTime(line []byte, t time.Time) []byte {
+func (h *lineWriter) appendTime(line []byte, t time.Time) []byte {
 	if h.utc {
 		t = t.UTC()
 	} else {
@@ -195,7 +187,34 @@ func (h *lineHandler) appendTime(line []byte, t time.Time) []byte {
 	return t.AppendFormat(line, "2006/01/02 15:04:05.000000 ")
 }
 
-func (h *lineHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+// writeFunc writes one entry. text is its message and fields.
+type writeFunc func(r *slog.Record, text string) error
+
+// textHandler formats the entries of the text log and of the system log.
+type textHandler struct {
+	write  writeFunc
+	level  slog.Leveler
+	attrs  []byte // of With, already written out
+	prefix string // of WithGroup
+}
+
+func (h *textHandler) Enabled(_ context.Context, l slog.Level) bool { return l >= h.level.Level() }
+
+// Handle formats a message and its fields. Every text entry passes through here, so no caller has to escape
+// client-supplied text to keep it from forging a line or controlling a terminal.
+func (h *textHandler) Handle(_ context.Context, r slog.Record) error {
+	text := append([]byte(r.Message), h.attrs...)
+	for a := range r.Attrs {
+		text = appendAttr(text, h.prefix, a)
+	}
+	entry := string(text)
+	if strings.Contains(entry, "://") {
+		entry = config.Redact(entry)
+	}
+	return h.write(&r, escape.Line(entry))
+}
+
+func (h *textHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 	own := *h
 	own.attrs = bytes.Clone(h.attrs)
 	for _, a := range attrs {
@@ -204,27 +223,10 @@ func (h *lineHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 	return &own
 }
 
-func (h *lineHandler) WithGroup(name string) slog.Handler {
+func (h *textHandler) WithGroup(name string) slog.Handler {
 	own := *h
 	own.prefix += name + "."
 	return &own
-}
-
-// appendText appends a message and its fields. Every text entry passes through here, so no caller has to escape
-// client-supplied text to keep it from forging a line or controlling a terminal.
-func appendText(line []byte, text string, with []byte, prefix string, attrs func(func(slog.Attr) bool)) []byte {
-	start := len(line)
-	line = append(line, text...)
-	line = append(line, with...)
-	attrs(func(a slog.Attr) bool {
-		line = appendAttr(line, prefix, a)
-		return true
-	})
-	entry := string(line[start:])
-	if strings.Contains(entry, "://") {
-		entry = config.Redact(entry)
-	}
-	return append(line[:start], escape.Line(entry)...)
 }
 
 // appendAttr appends " key=value", the value in quotes if it would not read as one word.
