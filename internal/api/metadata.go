@@ -47,9 +47,6 @@ func (c *StreamConfig) Engine() string {
 	return c.Storage.String()
 }
 
-// Compressed reports whether stored messages are to be compressed.
-func (c *StreamConfig) Compressed() bool { return c.Compression != NoCompression }
-
 // StaleReads reports whether default reads may be served without asking for the read index.
 func (c *StreamConfig) StaleReads() bool { return c.Metadata[MetadataReads] == ReadsStale }
 

@@ -380,9 +380,6 @@ func Joining(group wal.GroupID) wal.Update {
 	return wal.Update{Group: group, Reset: &wal.Position{}, Hard: &wal.HardState{}}
 }
 
-// Name is what the replica is called in the server's log.
-func (r *Replica) Name() string { return r.cfg.Name }
-
 // LogOnly reports whether this member has its log and not its state. Any goroutine.
 func (r *Replica) LogOnly() bool { return r.cfg.LogOnly }
 

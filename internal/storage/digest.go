@@ -3,9 +3,7 @@ package storage
 import (
 	"crypto/sha256"
 	"encoding/binary"
-	"errors"
 	"hash"
-	"io"
 
 	"github.com/cleatkv/cleat/internal/fields"
 )
@@ -69,32 +67,6 @@ func DigestOf(f Frozen, pause func() error) (Digest, error) {
 		return step()
 	})
 	return Digest{At: f.Applied(), Sum: h.sum()}, err
-}
-
-// ReadDigest makes the digest of what a snapshot stream carries. Frames and their sizes do not count: what is in them does.
-func ReadDigest(r io.Reader) (d Digest, err error) {
-	sr, err := NewSnapshotReader(r)
-	if err != nil {
-		return d, err
-	}
-	s := sr.State()
-	d.At = s.Applied
-	h := newHasher(s.LastSeq, s.LastTime)
-	for {
-		it, err := sr.Next()
-		switch {
-		case errors.Is(err, io.EOF):
-			d.Sum = h.sum()
-			return d, nil
-		case err != nil:
-			return d, err
-		case it.Message == nil:
-			h.aux(it.Key, it.Value)
-		default:
-			h.message(it.Message)
-		}
-		h.flush()
-	}
 }
 
 // hasher takes in a state, encoded so that no two different ones have the same bytes.

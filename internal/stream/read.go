@@ -70,11 +70,6 @@ func (s *Stream) SeqAtTime(t time.Time) (uint64, error) {
 	return s.engine.SeqAtTime(api.Nanos(t)), s.engine.Err()
 }
 
-// Count returns the number of messages at or above from whose subject matches the filter.
-func (s *Stream) Count(filter string, from uint64) (uint64, error) {
-	return s.CountOf(FilterList(filter), from)
-}
-
 // CountOf is Count for any number of filters.
 func (s *Stream) CountOf(filters []string, from uint64) (uint64, error) {
 	return s.engine.Count(filters, from, false), s.engine.Err()

@@ -165,7 +165,7 @@ func TestReadErrorIsNoAnswer(t *testing.T) {
 		b.try("next", 1, func(s *Stream) (string, error) { return message(s.Next("a.09", 30)) })
 		b.try("next of two", 1, func(s *Stream) (string, error) { return message(s.NextOf([]string{"a.09", "a.11"}, 30)) })
 		b.try("count", count, func(s *Stream) (string, error) {
-			n, err := s.Count("a.*", 20)
+			n, err := s.CountOf([]string{"a.*"}, 20)
 			return fmt.Sprint(n), err
 		})
 		b.try("sequence at a time", count, func(s *Stream) (string, error) {

@@ -42,7 +42,6 @@ const (
 type Options struct {
 	Kind        Kind
 	Keys        []string          // of operators and their signing keys, whose accounts count
-	StrictKeys  []string          // those among them whose accounts have users signed by signing keys alone
 	System      string            // the system account, which cannot be deleted
 	Preload     map[string]string // account to JWT
 	Dir         string
@@ -249,19 +248,6 @@ func (s *Accounts) Rescan() error {
 			s.adopt(name)
 		}
 	})
-}
-
-// Put accepts an account that was pushed. It is on disk when Put returns.
-func (s *Accounts) Put(token string) (account string, err error) {
-	claims, err := s.judge("", token)
-	if err != nil {
-		if c, _ := jwt.DecodeAccountClaims(token); c != nil {
-			account = c.Subject
-		}
-		return account, err
-	}
-	err = s.accept(claims.Subject, claims, &file{token: token, at: time.Now()}, true)
-	return claims.Subject, err
 }
 
 // accept makes a JWT count unless a newer one does. One that was pushed brings back an account that was deleted; one

@@ -243,3 +243,16 @@ func TestRefused(t *testing.T) {
 		t.Errorf("files: %v %v", names, err)
 	}
 }
+
+// Put accepts an account as the resolver does when it is pushed. It is on disk when Put returns.
+func (s *Accounts) Put(token string) (account string, err error) {
+	claims, err := s.judge("", token)
+	if err != nil {
+		if c, _ := jwt.DecodeAccountClaims(token); c != nil {
+			account = c.Subject
+		}
+		return account, err
+	}
+	err = s.accept(claims.Subject, claims, &file{token: token, at: time.Now()}, true)
+	return claims.Subject, err
+}

@@ -3,7 +3,7 @@
 //
 // The package tracks each peer's interest. That record is empty while the peer is unreachable, and matches the peer's
 // announcements once it is reachable again. Core messages are delivered at most once: those that do not fit into the
-// send queue are dropped and counted. The broker matches subjects, and package peer owns the connections.
+// send queue are dropped. The broker matches subjects, and package peer owns the connections.
 package routes
 
 import (
@@ -13,7 +13,6 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"sync/atomic"
 
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/broker/msgtrace"
@@ -27,7 +26,6 @@ type Routes struct {
 	broker   *broker.Broker
 	cluster  servers
 	gateway  *gateway // nil on a server without JetStream
-	dropped  atomic.Uint64
 	resender resender
 
 	// mu is held while announcements are queued, so that peers receive them in order.
@@ -103,9 +101,6 @@ func New(b *broker.Broker, c *cluster.Cluster) *Routes {
 	})
 	return r
 }
-
-// Dropped returns the number of messages that were dropped because a peer's send queue was full.
-func (r *Routes) Dropped() uint64 { return r.dropped.Load() }
 
 // peerChanged is called when a server becomes reachable or unreachable.
 func (r *Routes) peerChanged(server uint64, _ string, up bool) {
@@ -269,8 +264,9 @@ func (r *Routes) farLocked(server uint64) *far {
 	return f
 }
 
-func (r *Routes) send(server uint64, kind peer.Kind, build func([]byte) []byte) bool {
-	return r.cluster.SendPeer(server, peer.LaneRequests, kind, build) == nil
+// send queues a frame for a server, or drops it if the server is unreachable or its queue is full.
+func (r *Routes) send(server uint64, kind peer.Kind, build func([]byte) []byte) {
+	_ = r.cluster.SendPeer(server, peer.LaneRequests, kind, build)
 }
 
 // An interest frame tells a peer about this server's subscriptions. It is a sequence of these operations. Except for a
@@ -359,7 +355,7 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 	} else if origin != "" && f.r.supportsLeaves(f.server) {
 		kind = peer.KindLeafMessage
 	}
-	ok := f.r.send(f.server, kind, func(b []byte) []byte {
+	f.r.send(f.server, kind, func(b []byte) []byte {
 		if kind != peer.KindMessage {
 			b = appendStrings(b, origin)
 		}
@@ -373,9 +369,6 @@ func (f *far) Forward(a *broker.Account, to string, m *broker.Msg, plain bool, q
 		b = fields.AppendBytes(b, m.Header)
 		return append(b, m.Data...)
 	})
-	if !ok {
-		f.r.dropped.Add(1)
-	}
 }
 
 // leafCapability is announced in the handshake by servers that support leaf connections. Servers without it are not

@@ -26,15 +26,14 @@ type Options struct {
 
 // Route configures the connections to the other servers of the cluster.
 type Route struct {
-	Cluster        string   // the cluster's name
-	Listen         string   // host:port
-	Advertise      string   // host:port for other servers to dial; "" uses the address they observe
-	Seeds          []string // host:port of the configured routes, this server's own included
-	User, Password string
-	Login          peer.Login         // see peer.Options
-	TLS            func() *tls.Config // see peer.Options
-	Tags           []string
-	UniqueTag      string // prefix of the tags that name zones; see placement.Rules
+	Cluster   string             // the cluster's name
+	Listen    string             // host:port
+	Advertise string             // host:port for other servers to dial; "" uses the address they observe
+	Seeds     []string           // host:port of the configured routes, this server's own included
+	Login     peer.Login         // see peer.Options
+	TLS       func() *tls.Config // see peer.Options
+	Tags      []string
+	UniqueTag string // prefix of the tags that name zones; see placement.Rules
 
 	// The network, see peer.Options; nil: TCP.
 	ListenOn func(address string) (net.Listener, error)

@@ -71,18 +71,11 @@ func testDigest(t *testing.T, s *site) {
 	defer from.Close()
 	digest := func(e storage.Engine) storage.Digest {
 		t.Helper()
-		var stream bytes.Buffer
-		if _, err := e.WriteSnapshot(&stream); err != nil {
-			t.Fatal(err)
-		}
-		d, err := storage.ReadDigest(&stream)
-		if err != nil {
-			t.Fatal(err)
-		}
 		f := e.Freeze()
 		defer f.Release()
-		if same, err := storage.DigestOf(f, func() error { return nil }); err != nil || same.Sum != d.Sum || same.At.Index != d.At.Index {
-			t.Fatalf("as it is: %x at %d, in a snapshot %x at %d; %v", same.Sum, same.At.Index, d.Sum, d.At.Index, err)
+		d, err := storage.DigestOf(f, func() error { return nil })
+		if err != nil {
+			t.Fatal(err)
 		}
 		return d
 	}
