@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/adopt"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // adoptRecord describes one stream in the structured output of `cleat adopt check` and `cleat adopt follow`.
@@ -190,9 +191,7 @@ func (a *adoptRun) follow(ctx context.Context, once bool) error {
 		if once || err != nil && cli.ExitCode(err) != cli.ExitUnavailable {
 			return err
 		}
-		select {
-		case <-time.After(followInterval):
-		case <-ctx.Done():
+		if !loop.Sleep(ctx, followInterval) {
 			return ctx.Err()
 		}
 	}

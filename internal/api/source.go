@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"errors"
 	"slices"
@@ -73,20 +74,13 @@ const apiPrefix = "$JS.API"
 // Filters are the subjects that the source copies, at least one.
 func (s *StreamSource) Filters() []string {
 	if len(s.SubjectTransforms) == 0 {
-		return []string{orAll(s.FilterSubject)}
+		return []string{cmp.Or(s.FilterSubject, subjectAll)}
 	}
 	filters := make([]string, len(s.SubjectTransforms))
 	for i, t := range s.SubjectTransforms {
-		filters[i] = orAll(t.Source)
+		filters[i] = cmp.Or(t.Source, subjectAll)
 	}
 	return filters
-}
-
-func orAll(s string) string {
-	if s == "" {
-		return subjectAll
-	}
-	return s
 }
 
 // Origins are the streams that the configuration copies from: its mirror or its sources.
@@ -221,7 +215,7 @@ func (s *StreamSource) checkSubjects(source, destination, overlap *Error) *Error
 				return destination.With(err)
 			}
 		}
-		if seen.Add(orAll(t.Source)) >= 0 {
+		if seen.Add(cmp.Or(t.Source, subjectAll)) >= 0 {
 			return overlap
 		}
 	}

@@ -13,6 +13,8 @@ package broker
 
 import (
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -74,9 +76,7 @@ func (b *Broker) Account(name string) *Account {
 	}
 	a := newAccount(b, name)
 	next := make(map[string]*Account)
-	for k, v := range *b.accounts.Load() {
-		next[k] = v
-	}
+	maps.Copy(next, *b.accounts.Load())
 	next[name] = a
 	b.accounts.Store(&next)
 	watchers := b.watchers
@@ -93,11 +93,7 @@ func (b *Broker) Lookup(name string) *Account { return (*b.accounts.Load())[name
 // Accounts lists all accounts, in no order.
 func (b *Broker) Accounts() []*Account {
 	all := *b.accounts.Load()
-	list := make([]*Account, 0, len(all))
-	for _, a := range all {
-		list = append(list, a)
-	}
-	return list
+	return slices.Collect(maps.Values(all))
 }
 
 // WatchAccounts calls fn once with every account that exists and every one made later.

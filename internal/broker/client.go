@@ -2,6 +2,8 @@ package broker
 
 import (
 	"errors"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -230,11 +232,7 @@ func (c *Client) forget(s *Sub) {
 func (c *Client) Subscriptions() []*Sub {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	list := make([]*Sub, 0, len(c.subs))
-	for _, s := range c.subs {
-		list = append(list, s)
-	}
-	return list
+	return slices.Collect(maps.Values(c.subs))
 }
 
 // NumSubscriptions is how many subscriptions the client has.

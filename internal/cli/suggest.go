@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"net/url"
 	"os"
 	"regexp"
@@ -142,7 +143,7 @@ var (
 // splitUserinfo removes the credentials from a list of URLs and returns the first that it found.
 func splitUserinfo(urls string) (stripped, userinfo string) {
 	stripped = replaceUserinfo(urls, func(found string) string {
-		userinfo = firstOf(userinfo, found)
+		userinfo = cmp.Or(userinfo, found)
 		return ""
 	})
 	return stripped, userinfo

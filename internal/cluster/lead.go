@@ -138,9 +138,7 @@ func (c *Cluster) HandOver(ctx context.Context) {
 		if len(groups) == 0 {
 			return
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !loop.Sleep(ctx, pause) {
 			return
 		}
 		outcomes := make(chan outcome, len(groups))

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/nats-io/nkeys"
+
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // accountBlock is an account with what is needed to judge it when all accounts are known.
@@ -146,7 +148,7 @@ func (r accountReader) export(v value) (e Export, ok bool) {
 		r.fail(v, "Detected allow_trace directive on non-service")
 	case stream != "" && response != "":
 		r.fail(v, "Detected response directive on non-service")
-	case !validSubject(e.Subject):
+	case !subject.Valid(e.Subject):
 		r.fail(v, "subject %q is not a valid subject", e.Subject)
 	case e.TokenPosition > 0 && !isWildcardAt(e.Subject, e.TokenPosition):
 		r.fail(v, "account_token_position %d of export %q must point to a * token, which stands for the account name", e.TokenPosition, e.Subject)
@@ -219,7 +221,7 @@ func (r accountReader) imports(v value) (im Import, ok bool) {
 		r.fail(v, "Detected allow_trace directive on a non-stream")
 	case im.Prefix != "" && im.To != "":
 		r.fail(v, "Stream import can not have a 'prefix' and a 'to' property")
-	case !validSubject(im.Subject):
+	case !subject.Valid(im.Subject):
 		r.fail(v, "subject %q is not a valid subject", im.Subject)
 	default:
 		return im, true
@@ -305,7 +307,7 @@ func kind(service bool) string {
 // exports says whether a offers im to the named account.
 func (a *Account) exports(im Import, to string) bool {
 	return slices.ContainsFunc(a.Exports, func(e Export) bool {
-		return e.Service == im.Service && covers(e.Subject, im.Subject) && e.admits(im.Subject, to)
+		return e.Service == im.Service && subject.Subset(im.Subject, e.Subject) && e.admits(im.Subject, to)
 	})
 }
 
@@ -315,22 +317,6 @@ func (e *Export) admits(subject, to string) bool {
 		return strings.Split(subject, ".")[e.TokenPosition-1] == to
 	}
 	return len(e.Accounts) == 0 || slices.Contains(e.Accounts, to)
-}
-
-// covers says whether every subject that matches narrow matches wide as well.
-func covers(wide, narrow string) bool {
-	w, n := strings.Split(wide, "."), strings.Split(narrow, ".")
-	for i, t := range w {
-		switch {
-		case t == ">":
-			return len(n) > i
-		case i >= len(n) || n[i] == ">":
-			return false
-		case t != "*" && t != n[i]:
-			return false
-		}
-	}
-	return len(w) == len(n)
 }
 
 // Account returns the account of that name, nil if there is none.

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nkeys"
+
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // Defaults of allow_responses.
@@ -213,16 +215,16 @@ func (r authReader) subjects(v value, queues bool) []string {
 }
 
 func checkPermissionSubject(s string, queues bool) error {
-	if validSubject(s) {
+	if subject.Valid(s) {
 		return nil
 	}
 	parts := strings.Fields(s)
 	switch {
 	case !queues || len(parts) != 2:
 		return fmt.Errorf("subject %q is not a valid subject", s)
-	case !validSubject(parts[0]):
+	case !subject.Valid(parts[0]):
 		return fmt.Errorf("subject %q is not a valid subject", parts[0])
-	case !validSubject(parts[1]):
+	case !subject.Valid(parts[1]):
 		return fmt.Errorf("queue %q is not a valid queue", parts[1])
 	}
 	return nil

@@ -70,7 +70,7 @@ func (r mappingReader) destination(v value) (d MapDestination) {
 
 // check says whether the mapping can be made.
 func (r mappingReader) check(v value, m Mapping) bool {
-	if !validSubject(m.Source) {
+	if !subject.Valid(m.Source) {
 		r.fail(v, "Subject %q is not a valid subject", m.Source)
 		return false
 	}

@@ -3,6 +3,8 @@ package config
 import (
 	"strconv"
 	"strings"
+
+	"github.com/cleatkv/cleat/internal/subject"
 )
 
 // msgTraceReader parses an account's msg_trace setting, which is a subject or a block.
@@ -28,7 +30,7 @@ func (r msgTraceReader) read(v value) {
 
 func (r msgTraceReader) dest(v value) {
 	r.l.str(&r.dst.Dest)(v)
-	if to := r.dst.Dest; to != "" && (!validSubject(to) || strings.ContainsAny(to, "*>")) {
+	if to := r.dst.Dest; to != "" && (!subject.Valid(to) || strings.ContainsAny(to, "*>")) {
 		r.l.fail(v, "Trace destination %q is not valid", to)
 	}
 }

@@ -2,6 +2,7 @@ package config
 
 import (
 	"errors"
+	"maps"
 	"math"
 	"path"
 	"strconv"
@@ -45,9 +46,7 @@ func (l *loader) root(v value) {
 func merge(all ...fields) fields {
 	out := make(fields)
 	for _, f := range all {
-		for k, read := range f {
-			out[k] = read
-		}
+		maps.Copy(out, f)
 	}
 	return out
 }

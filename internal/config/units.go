@@ -87,21 +87,6 @@ func urlHint(s string) string {
 	return "; in names and passwords write % as %25, / as %2F, : as %3A, the at sign as %40, # as %23, ? as %3F and a space as %20"
 }
 
-// validSubject says whether s may stand in a permission: tokens between dots, none empty or with
-// white space, ">" only at the end.
-func validSubject(s string) bool {
-	tokens := strings.Split(s, ".")
-	for i, t := range tokens {
-		if t == "" || strings.ContainsAny(t, " \t\n\r\f") {
-			return false
-		}
-		if t == ">" && i != len(tokens)-1 {
-			return false
-		}
-	}
-	return true
-}
-
 // suggestion asks whether the known word nearest to an unknown one was meant, when one is near.
 func suggestion(word string, known []string) string {
 	if near := Nearest(word, known); near != "" {

@@ -473,10 +473,7 @@ func (r *restore) offer(command []byte, judge func(*stream.Result) *api.Error) e
 		if err != nil {
 			r.fail(err)
 		}
-		select {
-		case r.moved <- struct{}{}:
-		default:
-		}
+		loop.Wake(r.moved)
 	}))
 	return nil
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/stream/consumer"
 	"github.com/cleatkv/cleat/internal/subject"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 	"github.com/cleatkv/cleat/internal/tenant"
 )
 
@@ -247,10 +248,7 @@ func (w *chunks) onConfirmed(m *broker.Msg) {
 }
 
 func (w *chunks) wake() {
-	select {
-	case w.moved <- struct{}{}:
-	default:
-	}
+	loop.Wake(w.moved)
 }
 
 func (w *chunks) Write(b []byte) (int, error) {
@@ -284,10 +282,8 @@ func (w *chunks) send(withReply bool) error {
 // had a wildcard for their inboxes before, behind which nobody knows the subject yet.
 func (w *chunks) awaitSubscriber() {
 	for end := time.Now().Add(subscribeWait); !w.account.Subscribed(w.to) && time.Now().Before(end); {
-		select {
-		case <-w.ctx.Done():
+		if !loop.Sleep(w.ctx, subscribePoll) {
 			return
-		case <-time.After(subscribePoll):
 		}
 	}
 }

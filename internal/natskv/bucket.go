@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"strconv"
 	"strings"
 	"time"
@@ -142,9 +143,7 @@ func ShortestTTL(c *jetstream.StreamConfig) time.Duration {
 func (b *Bucket) Write(ctx context.Context, e *Entry, expected *uint64) (uint64, error) {
 	m := nats.NewMsg(b.writePrefix + e.Key)
 	m.Data = e.Value
-	for name, values := range e.Header {
-		m.Header[name] = values
-	}
+	maps.Copy(m.Header, e.Header)
 	e.Operation.SetHeaders(m.Header.Set)
 	if expected != nil {
 		m.Header.Set(jetstream.ExpectedLastSubjSeqHeader, strconv.FormatUint(*expected, 10))

@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 const (
@@ -222,10 +223,8 @@ func (b *Bucket) Follow(ctx context.Context, o WatchOptions, fn func(*Entry, err
 		}
 		fn(nil, err)
 		Failover(b.Conn(), err, pause > pauseMin)
-		select {
-		case <-ctx.Done():
+		if !loop.Sleep(ctx, pause) {
 			return
-		case <-time.After(pause):
 		}
 	}
 }

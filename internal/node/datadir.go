@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/sys/disk"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // Keys returns the encryption keys that a configuration sets for the data directory.
@@ -98,10 +99,7 @@ func (d *dataDir) encryptRemaining() (stop func() error) {
 			if ctx.Err() == nil {
 				d.log.Warn("Failed to encrypt all files with the current key; retrying", "retry_in", encryptRetry, "error", err)
 			}
-			select {
-			case <-ctx.Done():
-			case <-time.After(encryptRetry):
-			}
+			loop.Sleep(ctx, encryptRetry)
 		}
 	}()
 	return func() error { cancel(); <-done; return nil }

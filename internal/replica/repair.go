@@ -115,7 +115,7 @@ func (m *LogRepair) Nack(a Ask, member uint64, conf *pb.ConfState) {
 	voters := m.voters()
 	if !more || a.Index != want.Index || a.Term != want.Term || a.Above != want.Above || member == m.id ||
 		want.Index <= m.hard.Commit || m.confPending || !slices.Contains(voters, member) ||
-		len(conf.GetVotersOutgoing()) > 0 || !sameIDs(voters, conf.GetVoters()) {
+		len(conf.GetVotersOutgoing()) > 0 || !sameMembers(conf.GetVoters(), voters) {
 		return
 	}
 	m.nacks[member] = true
@@ -133,10 +133,6 @@ func (m *LogRepair) voters() []uint64 {
 		return nil
 	}
 	return conf.GetVoters()
-}
-
-func sameIDs(a, b []uint64) bool {
-	return slices.Equal(slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values(b)))
 }
 
 // Update repairs the log, when nothing is wanted any more. dropped is the first entry that was dropped, 0 if all are

@@ -186,7 +186,7 @@ func TestNeverHadOnlyInALaterTerm(t *testing.T) {
 	b.sync()
 	b.turns()
 	conf, never, early := r.NeverHad(lacks)
-	if st, _ := b.log.State(7); !never || early || !sameIDs(conf.GetVoters(), []uint64{1, 2, 3}) || st.Hard.Term != 5 || st.Hard.Vote != 0 {
+	if st, _ := b.log.State(7); !never || early || !sameMembers(conf.GetVoters(), []uint64{1, 2, 3}) || st.Hard.Term != 5 || st.Hard.Vote != 0 {
 		t.Errorf("never %v, early %v, conf %v, hard state %+v", never, early, conf, st.Hard)
 	}
 	// A leader of the old term can not give it the entry any more.

@@ -3,6 +3,8 @@ package server
 import (
 	"cmp"
 	"fmt"
+	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -105,10 +107,7 @@ func (s *Server) AccountTotals(account string) AccountTotals {
 	if gone := s.mu.accounts[account]; gone != nil {
 		t = *gone
 	}
-	conns := make([]*conn, 0, len(s.mu.conns))
-	for _, c := range s.mu.conns {
-		conns = append(conns, c)
-	}
+	conns := slices.Collect(maps.Values(s.mu.conns))
 	s.mu.Unlock()
 	for _, c := range conns {
 		if a := c.client.Account(); a != nil && a.Name() == account {

@@ -3,6 +3,7 @@ package wal
 import (
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -150,12 +151,7 @@ func Open(o Options) (*Log, error) {
 func (l *Log) Groups() []GroupID {
 	l.groups.RLock()
 	defer l.groups.RUnlock()
-	ids := make([]GroupID, 0, len(l.groups.m))
-	for id := range l.groups.m {
-		ids = append(ids, id)
-	}
-	slices.Sort(ids)
-	return ids
+	return slices.Sorted(maps.Keys(l.groups.m))
 }
 
 // State returns what the log holds of g. If ok is false it holds nothing; if then Damage is set, it

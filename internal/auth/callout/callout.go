@@ -22,6 +22,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 const (
@@ -148,10 +149,7 @@ func (s *Service) send(a *broker.Account, reply string, header, request []byte, 
 	}
 	came := make(chan struct{}, 1)
 	cancel := a.WatchInterest(auth.CalloutSubject, "", func(bool) {
-		select {
-		case came <- struct{}{}:
-		default:
-		}
+		loop.Wake(came)
 	})
 	defer cancel()
 	for a.Publish(nil, auth.CalloutSubject, reply, header, request) == 0 {

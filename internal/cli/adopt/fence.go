@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
+
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // fence makes a stream reject writes and pauses its durable consumers.
@@ -76,9 +78,7 @@ func (s *Side) barrier(ctx context.Context, name string) (last uint64, err error
 		} else if i != nil {
 			last = i.State.LastSeq
 		}
-		select {
-		case <-time.After(pollInterval):
-		case <-ctx.Done():
+		if !loop.Sleep(ctx, pollInterval) {
 			return 0, ctx.Err()
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // readyWait limits each wait for the temporary nats-server cluster that is started from --from-dir directories.
@@ -49,10 +50,7 @@ func (s *Side) poll(ctx context.Context, do func() error) error {
 		if err == nil || errors.Is(err, cli.ErrDenied) || ctx.Err() != nil || time.Since(begun) > readyWait {
 			return errors.Join(err, ctx.Err())
 		}
-		select {
-		case <-time.After(pollInterval):
-		case <-ctx.Done():
-		}
+		loop.Sleep(ctx, pollInterval)
 	}
 }
 

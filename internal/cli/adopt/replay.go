@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // errDuplicate is returned when the old server drops a replayed message because its Nats-Msg-Id is still in the
@@ -178,9 +179,7 @@ func (p *replayer) awaitIDExpiry(ctx context.Context, id string) error {
 		if err := p.awaitAcks(ctx, 0); err != nil {
 			return err
 		}
-		select {
-		case <-time.After(2 * replayWindow):
-		case <-ctx.Done():
+		if !loop.Sleep(ctx, 2*replayWindow) {
 			return ctx.Err()
 		}
 		clear(p.ids)

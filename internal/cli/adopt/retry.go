@@ -11,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 const (
@@ -71,9 +72,7 @@ func (m *Migration) retry(ctx context.Context, step func(context.Context) error)
 			return err
 		}
 		m.Log("%v; retrying", err)
-		select {
-		case <-time.After(time.Second):
-		case <-ctx.Done():
+		if !loop.Sleep(ctx, time.Second) {
 			return ctx.Err()
 		}
 	}

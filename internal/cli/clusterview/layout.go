@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cluster/placement"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // layoutPoll is the interval at which the layout is read while replicas move.
@@ -25,16 +26,6 @@ func (c Client) layout(ctx context.Context) (placement.Layout, error) {
 		err = errors.New("this server's version does not report placement; upgrade it, or connect to an upgraded server")
 	}
 	return placement.NewLayout(&l), err
-}
-
-// pause waits for the next poll.
-func pause(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(layoutPoll):
-		return nil
-	}
 }
 
 // titleIn returns the stream's display name (see Title), with its account if the view covers several accounts.
@@ -128,8 +119,8 @@ func (c Client) AwaitDrain(ctx context.Context, v *View, name string, limit time
 			shown, failures = d.Rebuilding, 0
 			progress(shown)
 		}
-		if err := pause(ctx); err != nil {
-			return d, err
+		if !loop.Sleep(ctx, layoutPoll) {
+			return d, ctx.Err()
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/cluster/placement"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // ReplicaMove is a replica that was moved to another server, or would be.
@@ -83,8 +84,8 @@ func (c Client) moveReplica(ctx context.Context, m placement.Move) error {
 		return err
 	}
 	for failures := 0; ; {
-		if err := pause(ctx); err != nil {
-			return err
+		if !loop.Sleep(ctx, layoutPoll) {
+			return ctx.Err()
 		}
 		l, err := c.layout(ctx)
 		if err != nil {

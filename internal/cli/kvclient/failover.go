@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // This file has the failover policy of long-running commands. They start with Persist, renew with Attempts, and watch
@@ -29,10 +30,8 @@ func (c Client) Persist(ctx context.Context, action string, until time.Time, not
 			notify(fmt.Sprintf("cannot %s yet, will retry: %v", action, err))
 		}
 		natskv.Failover(c.Conn.Conn, err, pause > pauseMin)
-		select {
-		case <-ctx.Done():
+		if !loop.Sleep(ctx, pause) {
 			return ctx.Err()
-		case <-time.After(pause):
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli/keyfile"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 const (
@@ -103,10 +104,7 @@ func (f *Follower) run(ctx context.Context, b *natskv.Bucket, tick <-chan time.T
 	watch.Go(func() {
 		cancel(f.watch(ctx, b, func(latest uint64) {
 			revision.Store(latest)
-			select {
-			case changed <- struct{}{}:
-			default:
-			}
+			loop.Wake(changed)
 		}))
 	})
 

@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/natskv"
+	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
 // CheckLeaseID fails if id cannot be that of a lease or a session.
@@ -95,10 +96,8 @@ func (c Client) KeepLease(ctx context.Context, bucket string, lease api.LeaseInf
 	interval, failing := lease.TTL/3, false
 	attempts := c.Attempts(lease.TTL)
 	for pause := interval; ; {
-		select {
-		case <-ctx.Done():
+		if !loop.Sleep(ctx, pause) {
 			return nil
-		case <-time.After(pause):
 		}
 		err := explainLease(attempts.Do(ctx, func(ctx context.Context) error {
 			return c.LeaseRequest(ctx, "RENEW", bucket, lease.ID, nil, new(api.LeaseResponse))

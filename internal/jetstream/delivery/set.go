@@ -2,6 +2,7 @@ package delivery
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -204,12 +205,7 @@ func (s *Set) Get(name string) *Consumer {
 func (s *Set) List() []*Consumer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	list := make([]*Consumer, 0, len(s.all))
-	for _, c := range s.all {
-		list = append(list, c)
-	}
-	slices.SortFunc(list, func(a, b *Consumer) int { return cmp.Compare(a.name, b.name) })
-	return list
+	return slices.SortedFunc(maps.Values(s.all), func(a, b *Consumer) int { return cmp.Compare(a.name, b.name) })
 }
 
 // add registers a consumer unless its name is taken.

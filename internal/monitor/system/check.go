@@ -86,10 +86,7 @@ func (s *Service) runChecks() {
 		}
 		start := time.Now()
 		panics.Run(s.opts.Logger, "cluster check", func() { s.answerChecks(s.checks.take()) })
-		select {
-		case <-s.ctx.Done():
-		case <-time.After(min(time.Since(start), surveyTimeout)):
-		}
+		loop.Sleep(s.ctx, min(time.Since(start), surveyTimeout))
 	}
 }
 

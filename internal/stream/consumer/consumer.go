@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -320,7 +321,7 @@ func (c *Consumer) send(d *delivery, to, queue, pin string, t *Turn) int {
 		o.Header, o.Data = withSize(m), nil
 	}
 	if pin != "" {
-		o.Header = withLine(o.Header, "Nats-Pin-Id: "+pin)
+		o.Header = header.Add(o.Header, "Nats-Pin-Id", pin)
 	}
 	t.message(o)
 	size := len(o.Subject) + len(o.Reply) + len(o.Header) + len(o.Data)

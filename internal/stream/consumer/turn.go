@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/cleatkv/cleat/internal/header"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -209,22 +210,7 @@ func (t *Turn) heartbeat(to, queue string, c *Consumer, stalled string) {
 	t.Out = append(t.Out, Out{To: to, Queue: queue, Subject: to, Header: h})
 }
 
-const headerStart = "NATS/1.0\r\n"
-
 // withSize returns a copy of a message's header block that tells the length of the body left out.
 func withSize(m *storage.Message) []byte {
-	line := append(make([]byte, 0, 32), "Nats-Msg-Size: "...)
-	return withLine(m.Header, string(strconv.AppendInt(line, int64(len(m.Data)+m.Omitted), 10)))
-}
-
-// withLine returns a copy of a header block with one more line.
-func withLine(header []byte, line string) []byte {
-	h := make([]byte, 0, len(headerStart)+len(header)+len(line)+4)
-	if len(header) >= 2 {
-		h = append(h, header[:len(header)-2]...)
-	} else {
-		h = append(h, headerStart...)
-	}
-	h = append(h, line...)
-	return append(h, "\r\n\r\n"...)
+	return header.Add(m.Header, "Nats-Msg-Size", strconv.Itoa(len(m.Data)+m.Omitted))
 }
