@@ -392,10 +392,10 @@ The target may also be a directory that cleat kv backup, nats stream backup or n
 			}
 			for _, d := range done {
 				if d.NextRevision == nil {
-					r.out.Printf("Created %s, a mirror that copies from its origin\n", backup.Label(d.Stream))
+					r.out.Printf("Created %s, a mirror that copies from its origin\n", kv.Label(d.Stream))
 					continue
 				}
-				r.out.Printf("Restored %s as of %s: %s, %s, next revision %d\n", backup.Label(d.Stream), backup.Timestamp(d.AsOf),
+				r.out.Printf("Restored %s as of %s: %s, %s, next revision %d\n", kv.Label(d.Stream), backup.Timestamp(d.AsOf),
 					cli.Plural(int(d.Messages), "message"), cli.Plural(d.Consumers, "consumer"), *d.NextRevision)
 			}
 			return err

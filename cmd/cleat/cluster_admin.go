@@ -9,6 +9,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/clusterview"
+	"github.com/cleatkv/cleat/internal/kv"
 )
 
 func (k *clusterCommand) stepDownCommand() *cobra.Command {
@@ -34,7 +35,7 @@ flight are either acknowledged or retried by their clients.`,
 				return err
 			}
 			if g.Replicas == 1 {
-				return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("%s has one replica, on %s, so no other server can lead it", clusterview.Title(g.Stream), g.Leader),
+				return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("%s has one replica, on %s, so no other server can lead it", kv.Label(g.Stream), g.Leader),
 					Hints: []string{"add replicas: cleat kv edit " + args[0] + " --replicas 3"}}
 			}
 			m, err := r.cluster.StepDown(ctx, g, to)

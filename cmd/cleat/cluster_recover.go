@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/cli/clusterview"
 	"github.com/cleatkv/cleat/internal/cluster"
+	"github.com/cleatkv/cleat/internal/kv"
 )
 
 func (k *clusterCommand) recoverCommand() *cobra.Command {
@@ -95,7 +95,7 @@ func printRecovery(out *cli.Printer, r *cluster.Recovery) {
 	}
 	for i := range r.Streams {
 		s := &r.Streams[i]
-		what := clusterview.Title(s.Stream)
+		what := kv.Label(s.Stream)
 		if s.Account != "$G" {
 			what += " of account " + s.Account
 		}

@@ -185,9 +185,9 @@ func (r *conflictRecord) title() string {
 	case r.Stream == "":
 		return "meta group on " + r.Server
 	case r.Account != "$G":
-		return fmt.Sprintf("%s of account %s on %s", clusterview.Title(r.Stream), r.Account, r.Server)
+		return fmt.Sprintf("%s of account %s on %s", kv.Label(r.Stream), r.Account, r.Server)
 	}
-	return clusterview.Title(r.Stream) + " on " + r.Server
+	return kv.Label(r.Stream) + " on " + r.Server
 }
 
 func (r *conflictRecord) print(out *cli.Printer) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/clusterview"
+	"github.com/cleatkv/cleat/internal/kv"
 )
 
 func (k *clusterCommand) statusCommand() *cobra.Command {
@@ -125,7 +126,7 @@ func (r *clusterRun) showPeers(v *clusterview.View, meta *clusterview.Meta, grou
 	for _, p := range records {
 		account, group := "", metaName
 		if p.Stream != nil {
-			account, group = *p.Account, clusterview.Title(*p.Stream)
+			account, group = *p.Account, kv.Label(*p.Stream)
 		}
 		row := []any{group, p.Server, p.Role, p.State(), cli.Comma(p.Lag), p.Seen()}
 		if v.System {

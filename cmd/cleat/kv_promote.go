@@ -8,7 +8,6 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/cli/backup"
 	"github.com/cleatkv/cleat/internal/kv"
 )
 
@@ -17,7 +16,7 @@ import (
 func (r *clientRun) finishPromotion(ctx context.Context, bucket string, before *jetstream.StreamInfo) error {
 	if origin := before.Config.Mirror; origin != nil {
 		note(fmt.Sprintf("warning: if %s replaces %s, the origin must stay stopped; otherwise both accept writes and grant the same locks",
-			bucket, backup.Label(origin.Name)))
+			bucket, kv.Label(origin.Name)))
 		if s, err := r.JS.Stream(ctx, kv.StreamName(bucket)); err == nil && s.CachedInfo().State.LastSeq < before.State.LastSeq+api.RevisionJump {
 			note("warning: the servers did not advance the revision, because they are not all upgraded; the origin's fencing tokens may be issued again")
 		}

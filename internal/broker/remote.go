@@ -243,15 +243,19 @@ func (a *Account) announce(s *Sub, by int) {
 	if !s.announced() {
 		return
 	}
-	n := &a.announcements
+	key := interest{subject: s.subject, queue: s.queue}
+	if s.leaf() {
+		key.cluster = s.beyond.Cluster
+	}
+	a.announcements.count(key, by)
+}
+
+// count adds by to the subscriptions with an interest, and notifies the watchers of the first and of the last.
+func (n *announcements) count(key interest, by int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.counts == nil {
 		n.counts = make(map[interest]int)
-	}
-	key := interest{subject: s.subject, queue: s.queue}
-	if s.leaf() {
-		key.cluster = s.beyond.Cluster
 	}
 	was := n.counts[key]
 	if n.counts[key] = was + by; was+by == 0 {

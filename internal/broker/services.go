@@ -15,23 +15,8 @@ func (a *Account) WatchServices(fn func(subj string, on bool)) (cancel func()) {
 // countService counts, per subject, the internal subscriptions that serve streams and the JetStream API. It is called
 // with 1 for an added subscription and -1 for a removed one.
 func (a *Account) countService(s *Sub, by int) {
-	if !s.isService() {
-		return
-	}
-	n, key := &a.services, interest{subject: s.subject}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	if n.counts == nil {
-		n.counts = make(map[interest]int)
-	}
-	was := n.counts[key]
-	if n.counts[key] = was + by; was+by == 0 {
-		delete(n.counts, key)
-	}
-	if was == 0 || was+by == 0 {
-		for _, fn := range n.watchers {
-			(*fn)(key, by > 0)
-		}
+	if s.isService() {
+		a.services.count(interest{subject: s.subject}, by)
 	}
 }
 

@@ -44,7 +44,7 @@ func keyHandler(handle func(keysCall)) func(*call) {
 			k.prefix = kv.Subject(tokens[1], "")
 		}
 		switch {
-		case !isBucket(name) || k.prefix == "" || !strings.HasPrefix(k.filter, k.prefix) || !subject.Valid(k.filter):
+		case !kv.IsBucket(name) || k.prefix == "" || !strings.HasPrefix(k.filter, k.prefix) || !subject.Valid(k.filter):
 			c.refuse(api.ErrKeysRequest.With("the subject must end in KV_BUCKET.$KV.BUCKET.FILTER"))
 		default:
 			switch k.cs = c.find(name); {

@@ -20,6 +20,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/jetstream/backup"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -190,7 +191,7 @@ func (f *fuzzer) step() {
 	consumer := name + "." + f.consumerName()
 	existing := f.cluster.Stream("$G", name)
 	switch n := f.IntN(40); {
-	case existing != nil && isBucket(name) && f.oneIn(2):
+	case existing != nil && kv.IsBucket(name) && f.oneIn(2):
 		f.bucketStep(name, existing.Config())
 	case existing == nil && n < 28:
 		f.ask("STREAM.CREATE", name, f.streamConfig(name))
@@ -267,7 +268,7 @@ func (f *fuzzer) streamConfig(name string) map[string]any {
 	if f.oneIn(3) {
 		maps.Copy(cfg, oneOf(f.inputs, map[string]any{"storage": "memory"}, map[string]any{"metadata": map[string]string{"cleat.storage": "rocksdb"}}))
 	}
-	if isBucket(name) && !f.oneIn(4) {
+	if kv.IsBucket(name) && !f.oneIn(4) {
 		maps.Copy(cfg, map[string]any{"metadata": f.bucketMetadata(), "max_msgs_per_subject": 1 + f.IntN(3), "allow_rollup_hdrs": true})
 	}
 	maps.Copy(cfg, fuzzed[api.StreamConfig](f, name))

@@ -8,6 +8,7 @@ import (
 	"github.com/cleatkv/cleat/internal/jetstream/authz"
 	"github.com/cleatkv/cleat/internal/jetstream/direct"
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/stream"
 )
@@ -31,7 +32,7 @@ func (c streamCall) msgGet() {
 
 func (c streamCall) msgGetHere(cs *cluster.Stream, req *api.MsgGetRequest) {
 	var op opstats.Op
-	if isBucket(cs.Name()) {
+	if kv.IsBucket(cs.Name()) {
 		op = opstats.Begin(opstats.Get)
 	}
 	done := func(r opstats.Result) { c.svc.ops.Done(op, r) }

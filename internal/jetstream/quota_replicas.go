@@ -113,18 +113,11 @@ func (c streamCall) unlessCountExceeds(cfg *api.StreamConfig, refuse func(*api.E
 	old := cs.Config()
 	c.lookUp(cs, infoSubject, forward.GatherTimeout, func(info *api.StreamInfo, known bool) {
 		if known && !own.FitsReplicas(old.Storage, int64(info.State.Bytes), old.Replicas, cfg.Replicas) {
-			refuse(errNoSpace(old.Storage))
+			refuse(meta.ErrNoSpace(old.Storage))
 			return
 		}
 		fn()
 	})
-}
-
-func errNoSpace(storage api.StorageKind) *api.Error {
-	if storage == api.MemoryStorage {
-		return api.ErrMemoryResourcesExceeded
-	}
-	return api.ErrStorageResourcesExceeded
 }
 
 // sendClaim has the meta leader decide a claim, or this server if the leader cannot.
@@ -336,7 +329,7 @@ func (a *account) decideClaims(batch, granted []*claim, parts []forward.Outcome,
 	verdicts := make([]claimVerdict, len(batch))
 	for i, one := range batch {
 		if !usage.Fits(one.Stream, one.Replicas, one.Tiered, one.Limit) {
-			verdicts[i].Err = errNoSpace(storage[one.Stream])
+			verdicts[i].Err = meta.ErrNoSpace(storage[one.Stream])
 			continue
 		}
 		usage.AddChange(one.Stream, one.Replicas)

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
-	"github.com/cleatkv/cleat/internal/cluster/quota"
 	"github.com/cleatkv/cleat/internal/jetstream/backup"
 	"github.com/cleatkv/cleat/internal/tenant"
 )
@@ -127,20 +126,13 @@ func (b *restoreBudget) ReserveConsumer(size int) error {
 // accountQuota returns the account's largest quota for the stream's storage in any tier, or -1 if it is unlimited.
 func (b *restoreBudget) accountQuota() (most int64) {
 	for _, tier := range b.r.c.svc.quotas.limits(b.account) { // order: a maximum
-		limit := quotaOf(tier, b.r.cfg.Storage)
+		limit := tier.Of(b.r.cfg.Storage)
 		if limit < 0 {
 			return -1
 		}
 		most = max(most, limit)
 	}
 	return most
-}
-
-func quotaOf(b quota.Bytes, storage api.StorageKind) int64 {
-	if storage == api.MemoryStorage {
-		return b.Memory
-	}
-	return b.File
 }
 
 // reservePiece accounts for a piece that is about to be queued, and returns the amount to pass to releasePiece. The

@@ -31,7 +31,6 @@ import (
 	"github.com/cleatkv/cleat/internal/jetstream/lease"
 	"github.com/cleatkv/cleat/internal/jetstream/mirror"
 	"github.com/cleatkv/cleat/internal/jetstream/opstats"
-	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/tenant"
 )
@@ -224,12 +223,6 @@ func (a *account) close() {
 	for _, sub := range a.subs {
 		sub.Close()
 	}
-}
-
-// isBucket reports whether a stream holds keys.
-func isBucket(name string) bool {
-	_, ok := kv.BucketName(name)
-	return ok
 }
 
 // notify calls the given method on each component (part) of a stream. It recovers from a panic in one component, so

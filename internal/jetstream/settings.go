@@ -144,7 +144,7 @@ func (c streamCall) complete(cfg, old *api.StreamConfig) {
 	if d.StaleReads {
 		chosen[api.MetadataReads] = api.ReadsStale
 	}
-	if d.LeaseReads && isBucket(cfg.Name) && c.svc.cluster.Understands(meta.FormatReadLeases) {
+	if d.LeaseReads && kv.IsBucket(cfg.Name) && c.svc.cluster.Understands(meta.FormatReadLeases) {
 		chosen[api.MetadataReads] = api.ReadsLease
 	}
 	cfg.DefaultSettings(chosen)

@@ -30,6 +30,20 @@ func BucketName(stream string) (bucket string, ok bool) {
 	return bucket, ok && bucket != ""
 }
 
+// IsBucket reports whether a stream holds a bucket.
+func IsBucket(stream string) bool {
+	_, ok := BucketName(stream)
+	return ok
+}
+
+// Label returns "bucket NAME" for the stream of a bucket, and "stream NAME" for any other.
+func Label(stream string) string {
+	if bucket, ok := BucketName(stream); ok {
+		return "bucket " + bucket
+	}
+	return "stream " + stream
+}
+
 // Subject is where a key, or a pattern of keys, is stored.
 func Subject(bucket, key string) string { return subjectPrefix + bucket + "." + key }
 

@@ -124,14 +124,19 @@ func (b *Bucket) request(ctx context.Context, kind, filter string, req, reply an
 	if err != nil {
 		return err
 	}
+	return DecodeReply(data, reply)
+}
+
+// DecodeReply decodes an API reply, or returns the error that it carries.
+func DecodeReply(b []byte, into any) error {
 	var refused struct {
 		Error *jetstream.APIError `json:"error"`
 	}
-	if err := json.Unmarshal(data, &refused); err != nil {
+	if err := json.Unmarshal(b, &refused); err != nil {
 		return fmt.Errorf("cannot decode the server's reply: %w", err)
 	}
 	if refused.Error != nil {
 		return refused.Error
 	}
-	return json.Unmarshal(data, reply)
+	return json.Unmarshal(b, into)
 }

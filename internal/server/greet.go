@@ -7,12 +7,12 @@ import (
 	"encoding/base64"
 	"encoding/hex"
 	"errors"
-	"net"
 	"os"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/auth"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 	"github.com/cleatkv/cleat/internal/wire"
 )
 
@@ -96,7 +96,7 @@ func (c *conn) handshake() bool {
 	t := c.opts.TLS
 	read := append([]byte(nil), c.in.buf[:c.in.n]...)
 	c.in.release()
-	c.sock.sealed.Conn = &replay{Conn: c.ticket.Meter(c.sock.nc), first: read}
+	c.sock.sealed.Conn = &preauth.Replay{Conn: c.ticket.Meter(c.sock.nc), Prefix: read}
 	secure := tls.Server(&c.sock.sealed, t.Config)
 	c.sock.nc.SetDeadline(time.Now().Add(t.Timeout))
 	err := secure.Handshake()
@@ -151,21 +151,6 @@ func checkPinned(t *TLS, state tls.ConnectionState) error {
 		}
 	}
 	return errPinned
-}
-
-// replay is a connection from which some bytes were read too early.
-type replay struct {
-	net.Conn
-	first []byte
-}
-
-func (r *replay) Read(p []byte) (int, error) {
-	if len(r.first) > 0 {
-		n := copy(p, r.first)
-		r.first = r.first[n:]
-		return n, nil
-	}
-	return r.Conn.Read(p)
 }
 
 // newNonce is what a client must sign: unpredictable, printable, different for each connection.

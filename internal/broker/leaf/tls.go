@@ -7,13 +7,15 @@ import (
 	"net"
 	"net/url"
 	"time"
+
+	"github.com/cleatkv/cleat/internal/sys/preauth"
 )
 
 // startTLS runs the TLS handshake. role is tls.Server or tls.Client, and t may be nil.
 func (c *conn) startTLS(t *TLS, role func(net.Conn, *tls.Config) *tls.Conn, config *tls.Config) error {
 	nc := c.sock
 	if c.buffered > 0 {
-		nc = &prefixedConn{Conn: nc, prefix: bytes.Clone(c.buf[:c.buffered])}
+		nc = &preauth.Replay{Conn: nc, Prefix: bytes.Clone(c.buf[:c.buffered])}
 		c.buffered = 0
 	}
 	timeout := tlsTimeoutDefault
@@ -48,19 +50,4 @@ func (r *Remote) tlsConfig(u *url.URL) *tls.Config {
 		}
 	}
 	return c
-}
-
-// prefixedConn is a connection whose Read first returns bytes that were consumed from it earlier.
-type prefixedConn struct {
-	net.Conn
-	prefix []byte
-}
-
-func (c *prefixedConn) Read(p []byte) (int, error) {
-	if len(c.prefix) > 0 {
-		n := copy(p, c.prefix)
-		c.prefix = c.prefix[n:]
-		return n, nil
-	}
-	return c.Conn.Read(p)
 }

@@ -3,6 +3,7 @@ package adopt
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cleatkv/cleat/internal/api"
@@ -20,24 +21,9 @@ type consumerInfo struct {
 }
 
 // durables lists the durable consumers of a stream. Ephemeral consumers are not migrated.
-func (s *Side) durables(ctx context.Context, name string) (all []*consumerInfo, err error) {
-	for offset := 0; ; {
-		var page struct {
-			Total     int             `json:"total"`
-			Consumers []*consumerInfo `json:"consumers"`
-		}
-		if err := s.request(ctx, "CONSUMER.LIST."+name, map[string]int{"offset": offset}, &page); err != nil {
-			return nil, err
-		}
-		for _, c := range page.Consumers {
-			if c.Config.Durable != "" {
-				all = append(all, c)
-			}
-		}
-		if offset += len(page.Consumers); offset >= page.Total || len(page.Consumers) == 0 {
-			return all, nil
-		}
-	}
+func (s *Side) durables(ctx context.Context, name string) ([]*consumerInfo, error) {
+	all, err := listAll[*consumerInfo](ctx, s, "CONSUMER.LIST."+name)
+	return slices.DeleteFunc(all, func(c *consumerInfo) bool { return c.Config.Durable == "" }), err
 }
 
 // fencePause is added to a consumer's pause deadline to pause it while a migration blocks writes to its stream. The

@@ -45,24 +45,17 @@ func missingOnOldSide(ctx context.Context, from, to *Side, wanted []string) (mis
 	if err != nil {
 		return nil, err
 	}
-	for offset := 0; ; {
-		var page struct {
-			Total   int    `json:"total"`
-			Streams []info `json:"streams"`
-		}
-		if err := to.request(ctx, "STREAM.LIST", map[string]int{"offset": offset}, &page); err != nil {
-			return nil, fmt.Errorf("new side: %w", err)
-		}
-		for _, i := range page.Streams {
-			name := i.Config.name()
-			if i.Config.metadata()[metaAdopted] != "" && !slices.Contains(there, name) && (len(wanted) == 0 || selected(name, wanted)) {
-				missing = append(missing, name)
-			}
-		}
-		if offset += len(page.Streams); offset >= page.Total || len(page.Streams) == 0 {
-			return missing, nil
+	streams, err := listAll[info](ctx, to, "STREAM.LIST")
+	if err != nil {
+		return nil, fmt.Errorf("new side: %w", err)
+	}
+	for _, i := range streams {
+		name := i.Config.name()
+		if i.Config.metadata()[metaAdopted] != "" && !slices.Contains(there, name) && (len(wanted) == 0 || selected(name, wanted)) {
+			missing = append(missing, name)
 		}
 	}
+	return missing, nil
 }
 
 // selected reports whether a stream matches one of the wanted names.

@@ -118,18 +118,24 @@ func (s *Side) info(ctx context.Context, name string, deleted bool) (*info, erro
 }
 
 // names lists the names of all streams.
-func (s *Side) names(ctx context.Context) (names []string, err error) {
+func (s *Side) names(ctx context.Context) ([]string, error) {
+	return listAll[string](ctx, s, "STREAM.NAMES")
+}
+
+// listAll returns the streams or consumers on all pages of a listing.
+func listAll[T any](ctx context.Context, s *Side, subject string) (all []T, err error) {
 	for {
 		var page struct {
-			Total   int      `json:"total"`
-			Streams []string `json:"streams"`
+			Total     int `json:"total"`
+			Streams   []T `json:"streams"`
+			Consumers []T `json:"consumers"`
 		}
-		if err := s.request(ctx, "STREAM.NAMES", map[string]int{"offset": len(names)}, &page); err != nil {
+		if err := s.request(ctx, subject, map[string]int{"offset": len(all)}, &page); err != nil {
 			return nil, err
 		}
-		names = append(names, page.Streams...)
-		if len(names) >= page.Total || len(page.Streams) == 0 {
-			return names, nil
+		items := append(page.Streams, page.Consumers...)
+		if all = append(all, items...); len(all) >= page.Total || len(items) == 0 {
+			return all, nil
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
 )
 
 // planner finds the restore point of each requested stream.
@@ -57,7 +58,7 @@ func (s *Store) plan(ctx context.Context, c *catalog, o *RestoreOptions) ([]*poi
 	if len(p.problems) > 0 {
 		name := slices.Min(slices.Collect(maps.Keys(p.problems)))
 		if p.problems[name] == nil {
-			return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("no backup%s contains %s", p.when(), Label(name))}
+			return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("no backup%s contains %s", p.when(), kv.Label(name))}
 		}
 		return nil, p.problems[name]
 	}
@@ -131,7 +132,7 @@ func (p *planner) consult(h *head, line *timeline) error {
 	for _, name := range line.missed {
 		if p.wants(name) && p.problems[name] == nil {
 			p.problems[name] = &cli.Error{Code: cli.ExitNotFound,
-				Err:   fmt.Errorf("cannot restore %s%s: partial backup %s lacks it, and no other usable backup contains it", Label(name), p.when(), h.ID),
+				Err:   fmt.Errorf("cannot restore %s%s: partial backup %s lacks it, and no other usable backup contains it", kv.Label(name), p.when(), h.ID),
 				Hints: []string{"restore the others by name: --bucket NAME or --stream NAME"}}
 		}
 	}
@@ -167,13 +168,13 @@ func (p *planner) locate(h *head, name string, segments []*segment) (at *point, 
 	if i+1 < len(segments) {
 		next = segments[i+1].Time
 	}
-	uncovered := fmt.Sprintf("%s is in a gap of the backup of %s", Timestamp(p.To), Label(name))
+	uncovered := fmt.Sprintf("%s is in a gap of the backup of %s", Timestamp(p.To), kv.Label(name))
 	if i < 0 {
 		if segments[0].Created.After(p.To) {
-			return nil, true, errNotCovered(fmt.Sprintf("%s did not exist at %s", Label(name), Timestamp(p.To)), time.Time{}, next)
+			return nil, true, errNotCovered(fmt.Sprintf("%s did not exist at %s", kv.Label(name), Timestamp(p.To)), time.Time{}, next)
 		}
 		if h.Follow && segments[0].Created.After(h.From) { // It was new, and possibly still being restored.
-			return nil, true, errNotCovered(fmt.Sprintf("%s was not backed up yet at %s", Label(name), Timestamp(p.To)), time.Time{}, next)
+			return nil, true, errNotCovered(fmt.Sprintf("%s was not backed up yet at %s", kv.Label(name), Timestamp(p.To)), time.Time{}, next)
 		}
 		return nil, false, errNotCovered(uncovered, time.Time{}, next)
 	}
@@ -181,12 +182,12 @@ func (p *planner) locate(h *head, name string, segments []*segment) (at *point, 
 	at = &point{name: name, backup: h.ID, segment: s, asOf: s.through}
 	switch {
 	case !s.deleted.IsZero() && p.To.IsZero() && len(p.Streams) > 0:
-		p.Notify(fmt.Sprintf("%s was deleted, so it is restored as of %s", Label(name), Timestamp(s.through)))
+		p.Notify(fmt.Sprintf("%s was deleted, so it is restored as of %s", kv.Label(name), Timestamp(s.through)))
 	case !s.deleted.IsZero() && (p.To.IsZero() || !p.To.Before(s.deleted)):
 		if !next.IsZero() && !segments[i+1].Created.After(p.To) {
 			return nil, false, errNotCovered(uncovered, s.through, next)
 		}
-		return nil, true, errNotCovered(Label(name)+" had been deleted", s.through, next)
+		return nil, true, errNotCovered(kv.Label(name)+" had been deleted", s.through, next)
 	case !p.To.IsZero() && !p.To.After(s.through):
 		at.cutoff, at.asOf = p.To, p.To
 	case p.exact && !h.Follow:
@@ -196,7 +197,7 @@ func (p *planner) locate(h *head, name string, segments []*segment) (at *point, 
 	default:
 		if p.exact = true; p.To.After(h.To) {
 			if next = p.nextBackup; next.IsZero() {
-				uncovered = fmt.Sprintf("%s is after the end of the backup of %s", Timestamp(p.To), Label(name))
+				uncovered = fmt.Sprintf("%s is after the end of the backup of %s", Timestamp(p.To), kv.Label(name))
 			}
 		}
 		return nil, false, errNotCovered(uncovered, s.through, next)

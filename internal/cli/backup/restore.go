@@ -49,14 +49,6 @@ type Restored struct {
 	NextRevision *uint64   `json:"next_revision"` // nil for a mirror
 }
 
-// Label names a stream as a bucket if it is one.
-func Label(stream string) string {
-	if bucket, ok := kv.BucketName(stream); ok {
-		return "bucket " + bucket
-	}
-	return "stream " + stream
-}
-
 // job is the restore of one stream.
 type job struct {
 	*point
@@ -96,7 +88,7 @@ func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOpti
 		r := Restored{Stream: j.config.Name, Backup: j.backup, AsOf: j.asOf, Erased: j.erased, Consumers: len(j.consumers)}
 		if j.config.Mirror != nil {
 			if f := j.segment.Full; f != nil && f.Messages > 0 {
-				o.Notify(fmt.Sprintf("warning: leaving out the saved messages of %s, because a mirror copies only from its origin", Label(j.name)))
+				o.Notify(fmt.Sprintf("warning: leaving out the saved messages of %s, because a mirror copies only from its origin", kv.Label(j.name)))
 			}
 			err = server.request(ctx, "STREAM.CREATE."+j.config.Name, &j.config, new(struct{}))
 		} else {
@@ -104,7 +96,7 @@ func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOpti
 			r.Messages, err = local.send(ctx, server, j, o.Notify)
 		}
 		if err != nil {
-			e := &cli.Error{Code: cli.ExitCode(err), Err: fmt.Errorf("cannot restore %s: %w", Label(j.config.Name), err)}
+			e := &cli.Error{Code: cli.ExitCode(err), Err: fmt.Errorf("cannot restore %s: %w", kv.Label(j.config.Name), err)}
 			if r := refusal(err); r != nil && (r.ErrorCode == codeNoPeers || r.ErrorCode == codeNotClustered) {
 				e.Hints = append(e.Hints, "restore with one replica on any server: add --replicas 1 --no-placement")
 			}
@@ -192,10 +184,10 @@ func (s *Store) choosePoints(ctx context.Context, all *catalog, o *RestoreOption
 			p.horizon = horizon
 		}
 		if !o.To.IsZero() && !p.asOf.Equal(o.To) {
-			o.Notify(fmt.Sprintf("warning: there are no increments of %s, so it is restored from its full copy of %s", Label(p.name), Timestamp(p.asOf)))
+			o.Notify(fmt.Sprintf("warning: there are no increments of %s, so it is restored from its full copy of %s", kv.Label(p.name), Timestamp(p.asOf)))
 		}
 		if o.To.IsZero() && o.Backup == "" && slices.Contains(latest.Missing, p.name) {
-			o.Notify(fmt.Sprintf("warning: the latest checkpoint lacks %s, so it is restored as of %s", Label(p.name), Timestamp(p.asOf)))
+			o.Notify(fmt.Sprintf("warning: the latest checkpoint lacks %s, so it is restored as of %s", kv.Label(p.name), Timestamp(p.asOf)))
 		}
 	}
 	return points, nil
@@ -213,7 +205,7 @@ func newJob(ctx context.Context, server source, p *point, o *RestoreOptions) (*j
 			return nil, err
 		}
 	}
-	label := Label(j.config.Name)
+	label := kv.Label(j.config.Name)
 	switch info, err := server.info(ctx, j.config.Name); {
 	case isNotFound(err):
 		return j, nil
@@ -253,11 +245,11 @@ func (s *Store) load(ctx context.Context, j *job, c *catalog, o *RestoreOptions)
 	}
 	if j.erased > 0 {
 		o.Notify(fmt.Sprintf("warning: %s lacks %s that a later purge erased before the backup received them",
-			Label(j.name), cli.Plural(int(j.erased), "message")))
+			kv.Label(j.name), cli.Plural(int(j.erased), "message")))
 	}
 	if st.rewound {
 		o.Notify(fmt.Sprintf("warning: the consumers of %s go back to %s or earlier, because another stream is restored to that time; "+
-			"to avoid that, restore it separately", Label(j.name), Timestamp(j.horizon)))
+			"to avoid that, restore it separately", kv.Label(j.name), Timestamp(j.horizon)))
 	}
 	return j.bump(c, o.Bump)
 }
@@ -272,7 +264,7 @@ func (j *job) bump(c *catalog, by uint64) error {
 		j.last = max(j.last, h.Streams[j.name], h.Streams[j.config.Name])
 	}
 	if by >= revisionLimit || j.last+by+1 >= revisionLimit {
-		return cli.Usagef("--bump-revision %d would move %s from revision %d to 2^53 or beyond: use a smaller value", by, Label(j.name), j.last)
+		return cli.Usagef("--bump-revision %d would move %s from revision %d to 2^53 or beyond: use a smaller value", by, kv.Label(j.name), j.last)
 	}
 	j.last += by
 	return nil

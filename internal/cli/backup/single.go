@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -68,7 +69,7 @@ func (s *Store) planSingles(ctx context.Context, archives []string, o *RestoreOp
 		case len(o.Streams) > 0 && !slices.Contains(o.Streams, stream):
 			continue
 		case seen[stream] != "":
-			return nil, cli.Usagef("%s and %s are both backups of %s: give the directory of one of them", path.Dir(seen[stream]), path.Dir(archive), Label(stream))
+			return nil, cli.Usagef("%s and %s are both backups of %s: give the directory of one of them", path.Dir(seen[stream]), path.Dir(archive), kv.Label(stream))
 		}
 		seen[stream] = archive
 		seg := &segment{base: &base{Config: storedConfig(meta.Config)}, last: meta.State.LastSeq}
@@ -83,7 +84,7 @@ func (s *Store) planSingles(ctx context.Context, archives []string, o *RestoreOp
 	}
 	for _, name := range o.Streams {
 		if seen[name] == "" {
-			return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("no backup contains %s", Label(name))}
+			return nil, &cli.Error{Code: cli.ExitNotFound, Err: fmt.Errorf("no backup contains %s", kv.Label(name))}
 		}
 	}
 	return points, nil

@@ -16,6 +16,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 const (
@@ -66,7 +67,7 @@ func (s source) list(ctx context.Context, offset int) (*page, error) {
 	m, err := s.Conn.RequestMsgWithContext(ctx, &nats.Msg{Subject: s.APIPrefix() + "STREAM.LIST",
 		Header: nats.Header{api.HeaderIdentity: {"true"}}, Data: fmt.Appendf(nil, `{"offset":%d}`, offset)})
 	if err == nil {
-		err = kvclient.DecodeReply(m.Data, p)
+		err = natskv.DecodeReply(m.Data, p)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("list streams: %w", s.Explain(err))

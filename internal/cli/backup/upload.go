@@ -11,8 +11,8 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
-	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	archive "github.com/cleatkv/cleat/internal/jetstream/backup"
+	"github.com/cleatkv/cleat/internal/natskv"
 	"github.com/cleatkv/cleat/internal/storage"
 )
 
@@ -105,7 +105,7 @@ func (w *chunkWriter) send(chunk []byte) error {
 	case err != nil:
 		return err
 	case len(m.Data) > 0:
-		return kvclient.DecodeReply(m.Data, new(struct{}))
+		return natskv.DecodeReply(m.Data, new(struct{}))
 	case len(chunk) == 0:
 		return errors.New("the server did not confirm the restore")
 	}

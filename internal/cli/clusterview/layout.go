@@ -12,6 +12,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cluster/placement"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/sys/loop"
 )
 
@@ -28,12 +29,12 @@ func (c Client) layout(ctx context.Context) (placement.Layout, error) {
 	return placement.NewLayout(&l), err
 }
 
-// titleIn returns the stream's display name (see Title), with its account if the view covers several accounts.
+// titleIn returns the stream's display name (see kv.Label), with its account if the view covers several accounts.
 func (v *View) titleIn(s *api.LayoutStream) string {
 	if v.System && s.Account != "$G" {
-		return Title(s.Name) + " of account " + s.Account
+		return kv.Label(s.Name) + " of account " + s.Account
 	}
-	return Title(s.Name)
+	return kv.Label(s.Name)
 }
 
 // bucketOrNil returns the bucket name for a bucket's stream, and nil for any other stream.

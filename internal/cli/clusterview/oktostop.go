@@ -7,6 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
 )
 
 // metaVotersMax is the maximum number of voters in the meta group. Any further servers are learners.
@@ -31,9 +32,9 @@ type StreamName struct {
 
 func (n StreamName) String() string {
 	if n.Account == "$G" {
-		return Title(n.Stream)
+		return kv.Label(n.Stream)
 	}
-	return Title(n.Stream) + " of account " + n.Account
+	return kv.Label(n.Stream) + " of account " + n.Account
 }
 
 func (g *Group) name() StreamName {

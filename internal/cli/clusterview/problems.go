@@ -7,6 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/config"
+	"github.com/cleatkv/cleat/internal/kv"
 	"github.com/cleatkv/cleat/internal/monitor"
 )
 
@@ -101,7 +102,7 @@ func (v *View) Problems(want Expectations) []Problem {
 	for _, account := range slices.Sorted(maps.Keys(v.Unconfigured)) {
 		for _, stream := range v.Unconfigured[account] {
 			add(Warning, "%s is stored but unreachable because account %s is not configured or has JetStream disabled; configure the account again to use or delete it",
-				Title(stream), account)
+				kv.Label(stream), account)
 		}
 	}
 	return all
@@ -135,7 +136,7 @@ func (v *View) offlineReplicas() map[string]int {
 
 // checkGroup reports the problems of one group.
 func (v *View) checkGroup(g *Group, want Expectations, add func(level int, format string, args ...any)) {
-	name := Title(g.Stream)
+	name := kv.Label(g.Stream)
 	if v.System && g.Account != "$G" {
 		name += " of account " + g.Account
 	}

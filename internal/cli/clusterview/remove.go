@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
+	"github.com/cleatkv/cleat/internal/kv"
 )
 
 // CheckRemoval returns an error if the server cannot be removed, or if that would lose data and acceptLoss is false.
@@ -87,7 +88,7 @@ func (v *View) losses(name string) []string {
 		if !on {
 			continue
 		}
-		what := Title(g.Stream)
+		what := kv.Label(g.Stream)
 		if g.Account != "$G" {
 			what += " of account " + g.Account
 		}

@@ -26,9 +26,9 @@ func (m *Transfer) Title() string {
 	case m.Stream == nil:
 		return "the meta group"
 	case m.Account == nil:
-		return Title(*m.Stream)
+		return kv.Label(*m.Stream)
 	}
-	return Title(*m.Stream) + " of account " + *m.Account
+	return kv.Label(*m.Stream) + " of account " + *m.Account
 }
 
 // Group returns a stream's Raft group as its leader reports it. name is a bucket name or a stream name.

@@ -203,14 +203,6 @@ func (v *View) State(s *Server) string {
 	return "online"
 }
 
-// Title returns "bucket NAME" for the stream of a bucket, and "stream NAME" for any other.
-func Title(stream string) string {
-	if bucket, ok := kv.BucketName(stream); ok {
-		return "bucket " + bucket
-	}
-	return "stream " + stream
-}
-
 // BucketOf returns the name of the bucket that a stream stores, or "".
 func BucketOf(stream string) string {
 	bucket, _ := kv.BucketName(stream)

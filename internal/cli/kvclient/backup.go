@@ -16,6 +16,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // A backup is a directory of two files, in the format of "nats stream backup" and "nats stream restore".
@@ -231,7 +232,7 @@ func (c Client) sendBackup(ctx context.Context, stream string, meta []byte, arch
 		case err != nil:
 			return err
 		case n == 0 || len(m.Data) > 0: // The final reply, or an error.
-			return DecodeReply(m.Data, new(struct{}))
+			return natskv.DecodeReply(m.Data, new(struct{}))
 		}
 	}
 }

@@ -4,9 +4,7 @@ package kvclient
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -16,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // Client makes the requests that commands and shell completion share. It never prints or prompts.
@@ -55,21 +54,7 @@ func (c Client) Request(ctx context.Context, subject string, body []byte, into a
 	if err != nil {
 		return err
 	}
-	return DecodeReply(m.Data, into)
-}
-
-// DecodeReply decodes an API reply, or returns the error that it carries.
-func DecodeReply(b []byte, into any) error {
-	var refused struct {
-		Error *jetstream.APIError `json:"error"`
-	}
-	if err := json.Unmarshal(b, &refused); err != nil {
-		return fmt.Errorf("cannot decode the server's reply: %w", err)
-	}
-	if refused.Error != nil {
-		return refused.Error
-	}
-	return json.Unmarshal(b, into)
+	return natskv.DecodeReply(m.Data, into)
 }
 
 // BucketNames lists the buckets, sorted by name.

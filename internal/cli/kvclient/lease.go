@@ -51,7 +51,7 @@ func (c Client) LeaseRequest(ctx context.Context, verb, bucket, id string, reque
 	if err != nil {
 		return err
 	}
-	return DecodeReply(data, reply)
+	return natskv.DecodeReply(data, reply)
 }
 
 // leaseRequest is LeaseRequest with advice for the user.

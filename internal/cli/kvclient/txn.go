@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 const (
@@ -164,7 +165,7 @@ func (c Client) sendBatch(ctx context.Context, messages []*nats.Msg) (uint64, er
 	var ack struct {
 		Seq uint64 `json:"seq"`
 	}
-	err = DecodeReply(answer.Data, &ack)
+	err = natskv.DecodeReply(answer.Data, &ack)
 	return ack.Seq, err
 }
 

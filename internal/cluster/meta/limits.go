@@ -74,8 +74,9 @@ func exceeds(limit int64, reserved *big.Int, bytes int64, copies int) bool {
 	return limit >= 0 && new(big.Int).Add(reserved, times(big.NewInt(bytes), copies)).Cmp(big.NewInt(limit)) > 0
 }
 
-func errNoRoom(c *api.StreamConfig) *api.Error {
-	if c.Storage == api.MemoryStorage {
+// ErrNoSpace returns the error for a stream that does not fit into a kind of storage.
+func ErrNoSpace(storage api.StorageKind) *api.Error {
+	if storage == api.MemoryStorage {
 		return api.ErrMemoryResourcesExceeded
 	}
 	return api.ErrStorageResourcesExceeded
@@ -127,7 +128,7 @@ func (x *index) checkAccount(account string, was *Stream, c *api.StreamConfig, r
 	case joins && r.Streams > 0 && streams >= r.Streams:
 		return api.ErrMaximumStreamsLimit
 	case grows && exceeds(r.Account, reserved, max(1, c.MaxBytes), weight(replicas)): // A stream without max_bytes needs one byte.
-		return errNoRoom(c)
+		return ErrNoSpace(c.Storage)
 	}
 	return nil
 }
@@ -162,7 +163,7 @@ func (x *index) checkServer(server uint64, was *Stream, c *api.StreamConfig, r *
 	replicated, _ := all.total(old, c.Storage, func(n int) int { return min(n-1, 1) })
 	switch {
 	case old == nil && r.Server == 0, c.MaxBytes > 0 && (old == nil || c.MaxBytes > old.MaxBytes) && exceeds(r.Server, reserved, c.MaxBytes, 1):
-		return errNoRoom(c)
+		return ErrNoSpace(c.Storage)
 	case r.HAAssets > 0 && c.Replicas > 1 && (old == nil || old.Replicas <= 1) && replicated >= r.HAAssets:
 		return api.ErrInsufficientResources
 	}

@@ -157,7 +157,7 @@ func (a *Account) FitsReplicas(storage api.StorageKind, bytes int64, from, to in
 		if to <= from {
 			return true
 		}
-		if limit := l.of(storage); limit >= 0 && bytes*int64(to) > limit { // The last count may lack its newest writes.
+		if limit := l.Of(storage); limit >= 0 && bytes*int64(to) > limit { // The last count may lack its newest writes.
 			return false
 		}
 		w.Replicas = to - from
@@ -203,7 +203,7 @@ func (a *Account) poolOf(w Write) (p *pool, copies, limit int64) {
 		key.tier, copies = int(copies), 1
 		limits = a.limits[key.tier]
 	}
-	return a.pool(key), copies, limits.of(w.Storage)
+	return a.pool(key), copies, limits.Of(w.Storage)
 }
 
 func (a *Account) pool(key poolKey) *pool {
@@ -267,13 +267,14 @@ func (a *Account) BeginCount() (report func(held Tiers)) {
 			a.pool(poolKey{tier, api.FileStorage})
 		}
 		for key, p := range a.pools { // order: each is independent
-			p.base = held[key.tier].of(key.storage) - before[key].written
+			p.base = held[key.tier].Of(key.storage) - before[key].written
 			p.totals.counted = before[key].totals.completed
 		}
 	}
 }
 
-func (b Bytes) of(storage api.StorageKind) int64 {
+// Of returns the bytes for a kind of storage.
+func (b Bytes) Of(storage api.StorageKind) int64 {
 	if storage == api.MemoryStorage {
 		return b.Memory
 	}

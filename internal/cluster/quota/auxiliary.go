@@ -23,10 +23,10 @@ const AuxiliaryTier = -1
 func (a *Account) auxiliaryLimit(storage api.StorageKind) int64 {
 	var sum int64
 	for _, l := range a.limits { // order: a sum
-		if l.of(storage) < 0 {
+		if l.Of(storage) < 0 {
 			return -1
 		}
-		sum += min(l.of(storage), unlimited-sum)
+		sum += min(l.Of(storage), unlimited-sum)
 	}
 	return max(sum, auxiliaryMin)
 }

@@ -14,7 +14,7 @@ func (a *Account) Excess(held Tiers) string {
 	defer a.mu.Unlock()
 	for _, tier := range slices.Sorted(maps.Keys(a.limits)) {
 		for _, storage := range []api.StorageKind{api.FileStorage, api.MemoryStorage} {
-			used, limit := held[tier].of(storage), a.limits[tier].of(storage)
+			used, limit := held[tier].Of(storage), a.limits[tier].Of(storage)
 			switch {
 			case limit < 0 || used <= limit+graceBytes:
 			case tier == AnyReplicas:

@@ -194,15 +194,10 @@ func cutAPI(subj string) (prefix, rest string, ok bool) {
 // acknowledgement or a flow control reply.
 func withoutDomain(rest string) string {
 	verb, names, _ := strings.Cut(rest, ".")
-	if verb != "ACK" && verb != "FC" || isBucket(subject.Token(names, 1)) || !isBucket(subject.Token(names, 3)) {
+	if verb != "ACK" && verb != "FC" || kv.IsBucket(subject.Token(names, 1)) || !kv.IsBucket(subject.Token(names, 3)) {
 		return rest
 	}
 	return verb + "." + strings.SplitN(names, ".", 3)[2]
-}
-
-func isBucket(stream string) bool {
-	_, ok := kv.BucketName(stream)
-	return ok
 }
 
 // declare fills in the request from the first kind in list that matches the subject, if there is one.

@@ -354,3 +354,18 @@ func TicketOf(c net.Conn) *Ticket {
 	}
 	return nil
 }
+
+// Replay is a connection whose Read first returns Prefix, the bytes that were read before a TLS handshake began.
+type Replay struct {
+	net.Conn
+	Prefix []byte
+}
+
+func (c *Replay) Read(p []byte) (int, error) {
+	if len(c.Prefix) == 0 {
+		return c.Conn.Read(p)
+	}
+	n := copy(p, c.Prefix)
+	c.Prefix = c.Prefix[n:]
+	return n, nil
+}
