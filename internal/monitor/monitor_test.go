@@ -22,6 +22,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/config"
 	"github.com/cleatkv/cleat/internal/jetstream"
+	front "github.com/cleatkv/cleat/internal/server"
 	"github.com/cleatkv/cleat/internal/wal"
 )
 
@@ -38,12 +39,12 @@ func (*sample) Addresses() Addresses {
 }
 
 func (*sample) Traffic() Traffic {
-	clients := server.Totals{Connections: 2, TotalConnections: 3, InMsgs: 10, InBytes: 100, OutMsgs: 20, OutBytes: 200, SlowConsumers: 1, StaleConnections: 1, Subscriptions: 3}
+	clients := front.Totals{Connections: 2, TotalConnections: 3, InMsgs: 10, InBytes: 100, OutMsgs: 20, OutBytes: 200, SlowConsumers: 1, StaleConnections: 1, Subscriptions: 3}
 	return Traffic{Totals: clients, RouteInMsgs: 1, SubscriptionInserts: 4, SubscriptionRemoves: 1}
 }
 
-func (*sample) Open() []server.ConnInfo {
-	return []server.ConnInfo{
+func (*sample) Open() []front.ConnInfo {
+	return []front.ConnInfo{
 		{ID: 7, IP: "127.0.0.1", Port: 5, Start: started, LastActivity: time.Now(), RTT: time.Millisecond,
 			InMsgs: 5, OutMsgs: 1, Name: "b", Lang: "go", Version: "1", User: "u", Account: "A", Subscriptions: 2},
 		{ID: 4, IP: "127.0.0.1", Port: 6, Start: started, LastActivity: started, InMsgs: 1, OutMsgs: 9,
@@ -51,8 +52,8 @@ func (*sample) Open() []server.ConnInfo {
 	}
 }
 
-func (*sample) Subs(id uint64) []server.SubInfo {
-	return map[uint64][]server.SubInfo{
+func (*sample) Subs(id uint64) []front.SubInfo {
+	return map[uint64][]front.SubInfo{
 		7: {
 			{Account: "A", AccountName: "A", Subject: "x.*", Sid: "1", Msgs: 3, Conn: 7},
 			{Account: "A", AccountName: "A", Subject: "y", Queue: "q", Sid: "2", Max: 4, Conn: 7},
@@ -61,8 +62,8 @@ func (*sample) Subs(id uint64) []server.SubInfo {
 	}[id]
 }
 
-func (*sample) Closed() []server.ConnInfo {
-	return []server.ConnInfo{{ID: 2, IP: "127.0.0.1", Port: 9, Start: started, LastActivity: started, Stop: time.Now(), Reason: "Client Closed"}}
+func (*sample) Closed() []front.ConnInfo {
+	return []front.ConnInfo{{ID: 2, IP: "127.0.0.1", Port: 9, Start: started, LastActivity: started, Stop: time.Now(), Reason: "Client Closed"}}
 }
 
 func (*sample) Names() []string { return []string{"A", "$G"} }
