@@ -186,22 +186,6 @@ func (c *Cluster) Opening() error {
 	return c.checkMetaMembership()
 }
 
-// Healthy returns nil if writes would commit and this server has all the replicas that it owes. It ignores lost streams.
-func (c *Cluster) Healthy() error {
-	if err := c.MetaHealthy(); err != nil {
-		return err
-	}
-	if err := c.Opening(); err != nil {
-		return err
-	}
-	for _, s := range c.Streams() {
-		if err := s.Healthy(); err != nil && s.Loss() == nil {
-			return fmt.Errorf("stream %s > %s: %w", s.key.Account, s.key.Name, err)
-		}
-	}
-	return nil
-}
-
 // Healthy returns nil if this server owes the stream no replica, or has one that votes, is caught up and has a leader.
 func (s *Stream) Healthy() error {
 	if loss := s.Loss(); loss != nil && s.leaderless.Load() == nil {

@@ -116,8 +116,11 @@ func testSnapshotCrashEveryStep(t *testing.T) {
 		} else if at > old {
 			t.Errorf("cut %d, at %s: a state at %d, where the old one was at %d and the new one at %d", k, cut.where, at, old, now)
 		}
-		if err := s.local.Load().engine.Verify(); err != nil {
-			t.Errorf("cut %d, at %s: %v", k, cut.where, err)
+		for done := false; !done; {
+			var err error
+			if _, done, err = s.local.Load().engine.(storage.Scrubber).Scrub(1 << 30); err != nil {
+				t.Fatalf("cut %d, at %s: %v", k, cut.where, err)
+			}
 		}
 		if s.health.state().NeedsLog() {
 			t.Errorf("cut %d, at %s: the replica is lost: %v", k, cut.where, s.health.get().Cause)

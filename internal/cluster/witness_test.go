@@ -150,3 +150,19 @@ func TestVanishedReplicaFiles(t *testing.T) {
 		}
 	})
 }
+
+// Healthy returns nil if writes would commit and this server has all the replicas that it owes. It ignores lost streams.
+func (c *Cluster) Healthy() error {
+	if err := c.MetaHealthy(); err != nil {
+		return err
+	}
+	if err := c.Opening(); err != nil {
+		return err
+	}
+	for _, s := range c.Streams() {
+		if err := s.Healthy(); err != nil && s.Loss() == nil {
+			return fmt.Errorf("stream %s > %s: %w", s.key.Account, s.key.Name, err)
+		}
+	}
+	return nil
+}

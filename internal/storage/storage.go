@@ -238,9 +238,6 @@ type Engine interface {
 	// moment, and has to call it.
 	InstallSnapshot(r io.Reader, swap func(publish func())) error
 
-	// Verify reads everything and checks it, reporting damage as *CorruptError.
-	Verify() error
-
 	// Close releases the engine without a checkpoint.
 	Close() error
 }

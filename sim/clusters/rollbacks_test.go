@@ -63,7 +63,13 @@ func TestRestoredServerRestartsItself(t *testing.T) {
 			if p == nil || w.hosts[1].open().cluster.Meta().Server(server).Member == member {
 				return errors.New("not yet")
 			}
-			return p.cluster.Healthy()
+			errs := []error{p.cluster.MetaHealthy(), p.cluster.Opening()}
+			for _, s := range p.cluster.Streams() {
+				if s.Loss() == nil {
+					errs = append(errs, s.Healthy())
+				}
+			}
+			return errors.Join(errs...)
 		})
 		if h.now() != process {
 			t.Error("the process has ended")

@@ -49,7 +49,7 @@ type Engine struct {
 	damage  atomic.Pointer[storage.CorruptError] // the first that a read met
 	unread  atomic.Pointer[error]                // the first read error of a page; see view.Err
 
-	// work is held by Checkpoint, Compact, snapshots, Verify and Close, each from begin to end.
+	// work is held by Checkpoint, Compact, snapshots and Close, each from begin to end.
 	// It guards what follows.
 	work     sync.Mutex
 	manifest *manifest // of the last checkpoint

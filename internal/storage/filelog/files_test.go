@@ -9,6 +9,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/filelog"
+	"github.com/cleatkv/cleat/internal/storage/storagetest"
 	"github.com/cleatkv/cleat/sim/simfs"
 )
 
@@ -233,7 +234,7 @@ func TestFullDiskDoesNotFillFurther(t *testing.T) {
 	}
 	disk.SetCapacity(0)
 	work(t, e)
-	if err := e.Verify(); err != nil {
+	if err := storagetest.Verify(e); err != nil {
 		t.Fatal(err)
 	}
 }

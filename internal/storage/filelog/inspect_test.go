@@ -8,6 +8,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/filelog"
+	"github.com/cleatkv/cleat/internal/storage/storagetest"
 	"github.com/cleatkv/cleat/sim/simfs"
 )
 
@@ -99,7 +100,7 @@ func salvage(t *testing.T, disk *simfs.FS, i *storage.Inspection) {
 		t.Fatal(err)
 	}
 	defer e.Close()
-	if err := e.Verify(); err != nil {
+	if err := storagetest.Verify(e); err != nil {
 		t.Error(err)
 	}
 	st, at := e.State(), e.Applied()

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/internal/storage/storagetest"
 	"github.com/cleatkv/cleat/sim/simfs"
 )
 
@@ -47,7 +48,7 @@ func TestLargeRecordsOutliveTheirBuffers(t *testing.T) {
 		}
 		check(seq)
 	}
-	if err := errors.Join(e.Checkpoint(), e.Verify(), e.Close()); err != nil {
+	if err := errors.Join(e.Checkpoint(), storagetest.Verify(e), e.Close()); err != nil {
 		t.Fatal(err)
 	}
 	e = open(t, fs)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/filelog"
+	"github.com/cleatkv/cleat/internal/storage/storagetest"
 	"github.com/cleatkv/cleat/sim/simfs"
 )
 
@@ -57,7 +58,7 @@ func TestScrubRenewsIndex(t *testing.T) {
 				t.Fatalf("%s at %d: after a checkpoint: %v", name, at, err)
 			}
 			e = open(t, bad, filelog.WithBlockBytes(64<<10, 64<<10))
-			if err := e.Verify(); err != nil || e.State().Msgs != 4000 {
+			if err := storagetest.Verify(e); err != nil || e.State().Msgs != 4000 {
 				t.Fatalf("%s at %d: after a restart: %v, %d messages", name, at, err, e.State().Msgs)
 			}
 			if err := e.Close(); err != nil {

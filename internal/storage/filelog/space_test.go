@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/filelog"
+	"github.com/cleatkv/cleat/internal/storage/storagetest"
 )
 
 // The blocks take at most twice what is live and one block, whatever is overwritten or removed, once
@@ -149,7 +150,7 @@ func TestQuietEngineFreesItsFiles(t *testing.T) {
 			}
 			e = open(t, fs)
 			defer e.Close()
-			if err := e.Verify(); err != nil || e.State().Msgs != uint64(kept+1) {
+			if err := storagetest.Verify(e); err != nil || e.State().Msgs != uint64(kept+1) {
 				t.Errorf("%d messages after reopening, error %v", e.State().Msgs, err)
 			}
 		})

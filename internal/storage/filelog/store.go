@@ -32,23 +32,6 @@ var _ storage.Store = (*Store)(nil)
 // Option changes how a store works.
 type Option func(*Store)
 
-// WithBlockBytes sets how large block files get: from least, for a small engine, to most.
-func WithBlockBytes(least, most int64) Option {
-	return func(s *Store) {
-		s.tuning.blockBytesMin = least
-		s.tuning.blockBytesMax = most
-	}
-}
-
-// WithIndexDeltaBytes sets up to which size the changes behind the saved index never make it be
-// rewritten.
-func WithIndexDeltaBytes(n int64) Option {
-	return func(s *Store) { s.tuning.baseBytesMin = n }
-}
-
-// WithCompactBytes sets how much one call of Compact looks at, about.
-func WithCompactBytes(n int64) Option { return func(s *Store) { s.tuning.compactBytes = n } }
-
 // WithPaging lets the engines move the records of retention windows from memory to disk once allowed returns true.
 // Releases before 0.4 cannot read that layout.
 func WithPaging(allowed func() bool) Option { return func(s *Store) { s.tuning.paging = allowed } }

@@ -169,10 +169,6 @@ func (e *Engine) Durable() storage.Applied { return *e.durable.Load() }
 // Dirty implements storage.Engine: bytes appended since the last Checkpoint.
 func (e *Engine) Dirty() int64 { return e.dirty.Load() }
 
-// Verify implements storage.Engine. There is nothing to check in memory that the index does not
-// answer for.
-func (e *Engine) Verify() error { return nil }
-
 // Close implements storage.Engine.
 func (e *Engine) Close() error {
 	e.onClose()

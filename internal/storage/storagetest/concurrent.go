@@ -33,7 +33,7 @@ func Concurrent(t *testing.T, k Kind, commits int) {
 	c.write(commits)
 	c.done.Store(true)
 	wg.Wait()
-	if err := e.Verify(); err != nil {
+	if err := Verify(e); err != nil {
 		t.Fatal(err)
 	}
 	if err := errors.Join(e.Err(), e.Close(), s.store.Close()); err != nil {
@@ -150,7 +150,7 @@ func (c *contest) maintain() {
 		_, err = c.e.WriteSnapshot(io.Discard)
 	}
 	if err == nil {
-		err = c.e.Verify()
+		err = Verify(c.e)
 	}
 	if err == nil {
 		var after storage.Digest

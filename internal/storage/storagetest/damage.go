@@ -109,7 +109,7 @@ func UnreadableReported(t *testing.T, k Kind) {
 				d.corrupt(err, path, what)
 				continue
 			}
-			if err := e.Verify(); err != nil {
+			if err := Verify(e); err != nil {
 				d.corrupt(err, path, what)
 			}
 			d.loadAll(e, path, what)
@@ -163,7 +163,7 @@ func (d *damager) try(path string, bad []byte, what string) {
 		}
 		return
 	}
-	if err = e.Verify(); err != nil {
+	if err = Verify(e); err != nil {
 		d.corrupt(err, path, what)
 	} else if w, g := d.h.model.State(), e.State(); w != g {
 		d.t.Fatalf("%s: %s: state is %+v, want %+v", path, what, g, w)

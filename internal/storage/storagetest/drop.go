@@ -57,7 +57,7 @@ func SnapshotIngestAtomic(t *testing.T, k Kind) {
 		if old != "" && new != "" {
 			t.Fatalf("%s: neither old (%s) nor new (%s)", what, old, new)
 		}
-		if err := errors.Join(e.Verify(), e.Close()); err != nil {
+		if err := errors.Join(Verify(e), e.Close()); err != nil {
 			t.Fatalf("%s: %v", what, err)
 		}
 	})
@@ -105,7 +105,7 @@ func everyStep(t *testing.T, k Kind, act func(*site, storage.Engine, *model) err
 		if st := other.State(); st.Msgs != 2 {
 			t.Fatalf("%s: another engine is at %+v", what, st)
 		}
-		if err := errors.Join(other.Verify(), other.Close(), store.Close()); err != nil {
+		if err := errors.Join(Verify(other), other.Close(), store.Close()); err != nil {
 			t.Fatalf("%s: %v", what, err)
 		}
 	}

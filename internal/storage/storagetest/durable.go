@@ -53,7 +53,7 @@ func FuzzOps(f *testing.F, k Kind) {
 		if d := difference(h.model, e, h.rng, true); d != "" {
 			t.Fatal(d)
 		}
-		if err := errors.Join(e.Verify(), e.Close(), s.store.Close()); err != nil {
+		if err := errors.Join(Verify(e), e.Close(), s.store.Close()); err != nil {
 			t.Fatal(err)
 		}
 	})

@@ -68,7 +68,7 @@ func (h *history) background(e storage.Engine) error {
 		_, err := e.Compact()
 		return err
 	case n == 9:
-		return e.Verify()
+		return Verify(e)
 	case n == 10:
 		var b bytes.Buffer
 		if _, err := e.WriteSnapshot(&b); err != nil {
@@ -95,7 +95,7 @@ func (h *history) check(e storage.Engine, floor uint64, rng *rand.Rand) string {
 	if d := difference(m, e, rng, true); d != "" {
 		return d
 	}
-	if err := e.Verify(); err != nil {
+	if err := Verify(e); err != nil {
 		return err.Error()
 	}
 	return ""

@@ -34,7 +34,7 @@ func metamorphic(t *testing.T, k Kind, seed uint64, changes int) {
 		case n < 4:
 			_, err = e.Compact()
 		case n == 4:
-			err = e.Verify()
+			err = Verify(e)
 		case n == 5 && !k.Volatile:
 			if err = e.Checkpoint(); err == nil {
 				err = e.Close()

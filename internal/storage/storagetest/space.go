@@ -47,7 +47,7 @@ func NoSpace(t *testing.T, k Kind) {
 		if err := e.Checkpoint(); err != nil {
 			t.Fatalf("round %d: there is room again, but: %v", round, err)
 		}
-		if err := errors.Join(e.Verify(), e.Close()); err != nil {
+		if err := errors.Join(Verify(e), e.Close()); err != nil {
 			t.Fatal(err)
 		}
 		e = s.open("e")
@@ -115,7 +115,7 @@ func EraseOverwrites(t *testing.T, k Kind) {
 			}
 		}
 	}
-	if err := errors.Join(e.Verify(), e.Close(), s.store.Close()); err != nil {
+	if err := errors.Join(Verify(e), e.Close(), s.store.Close()); err != nil {
 		t.Fatal(err)
 	}
 }

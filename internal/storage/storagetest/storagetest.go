@@ -154,7 +154,7 @@ func testAppendLoad(t *testing.T, s *site) {
 	if d := difference(m, e, rand.New(rand.NewPCG(1, 1)), true); d != "" {
 		t.Fatal(d)
 	}
-	if err := e.Verify(); err != nil {
+	if err := Verify(e); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -394,3 +394,12 @@ func testCallbackMayRead(t *testing.T, s *site) {
 		t.Errorf("%d messages visited, want 150", visits)
 	}
 }
+
+// Verifier is what an engine's test files add to it for this suite.
+type Verifier interface {
+	// Verify reads everything and checks it, reporting damage as *storage.CorruptError.
+	Verify() error
+}
+
+// Verify checks everything that an engine holds. The engine must be a Verifier.
+func Verify(e storage.Engine) error { return e.(Verifier).Verify() }
