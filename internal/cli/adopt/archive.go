@@ -5,12 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
 	"github.com/cleatkv/cleat/internal/api"
+	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/jetstream/backup"
 	"github.com/cleatkv/cleat/internal/storage"
 )
@@ -55,40 +53,11 @@ func (s *Side) snapshot(ctx context.Context, name string, v visitor) error {
 	if err := s.request(ctx, "STREAM.SNAPSHOT."+name, ask, nil); err != nil {
 		return err
 	}
-	in, out := io.Pipe()
-	defer in.Close()
-	go func() { out.CloseWithError(receive(ctx, sub, out)) }()
-	err = backup.Read(in, name, v)
+	err = backup.Read(&kvclient.Download{Ctx: ctx, Sub: sub, Wait: backupWait, Noun: "backup"}, name, v)
 	if errors.Is(err, errStopReading) {
 		return nil
 	}
 	return err
-}
-
-// receive writes the chunks of a backup to out until the backup ends.
-func receive(ctx context.Context, sub *nats.Subscription, out io.Writer) error {
-	for {
-		wait, stop := context.WithTimeout(ctx, backupWait)
-		m, err := sub.NextMsgWithContext(wait)
-		stop()
-		if err != nil {
-			return fmt.Errorf("the backup stalled: %w", err)
-		}
-		if len(m.Data) == 0 {
-			if status := m.Header.Get("Status"); status != "" && status != "204" {
-				return fmt.Errorf("the server aborted the backup: %s %s", status, m.Header.Get("Description"))
-			}
-			return nil
-		}
-		if _, err := out.Write(m.Data); err != nil {
-			return err
-		}
-		if m.Reply != "" {
-			if err := m.Respond(nil); err != nil {
-				return err
-			}
-		}
-	}
 }
 
 // upload is an io.Writer that sends a backup archive to cleat. The server appends the archive's messages to its copy of

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 	"slices"
 	"time"
@@ -133,11 +132,7 @@ type snapshot struct {
 	Config api.StreamConfig `json:"config"`
 	State  api.StreamState  `json:"state"`
 
-	ctx   context.Context
-	wait  time.Duration
-	sub   *nats.Subscription
-	chunk []byte
-	err   error
+	kvclient.Download `json:"-"`
 }
 
 // snapshot starts a copy. The caller must close it.
@@ -147,7 +142,7 @@ func (s source) snapshot(ctx context.Context, name string) (*snapshot, error) {
 		return nil, err
 	}
 	_ = sub.SetPendingLimits(-1, -1) // The window bounds the backlog. On a closed connection, the request fails too.
-	snap := &snapshot{ctx: ctx, wait: max(s.Timeout, chunkWait), sub: sub}
+	snap := &snapshot{Download: kvclient.Download{Ctx: ctx, Sub: sub, Wait: max(s.Timeout, chunkWait), Noun: "copy"}}
 	ask := map[string]any{"deliver_subject": sub.Subject, "chunk_size": chunkSize, "window_size": windowSize}
 	if err := s.request(ctx, "STREAM.SNAPSHOT."+name, ask, snap); err != nil {
 		snap.close()
@@ -156,37 +151,7 @@ func (s source) snapshot(ctx context.Context, name string) (*snapshot, error) {
 	return snap, nil
 }
 
-func (s *snapshot) close() { _ = s.sub.Unsubscribe() }
-
-func (s *snapshot) Read(b []byte) (int, error) {
-	if len(s.chunk) == 0 && s.err == nil {
-		s.chunk, s.err = s.next()
-	}
-	if s.err != nil {
-		return 0, s.err
-	}
-	n := copy(b, s.chunk)
-	s.chunk = s.chunk[n:]
-	return n, nil
-}
-
-func (s *snapshot) next() ([]byte, error) {
-	ctx, cancel := context.WithTimeout(s.ctx, s.wait)
-	defer cancel()
-	m, err := s.sub.NextMsgWithContext(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("the copy stalled: %w", err)
-	}
-	switch status := m.Header.Get("Status"); {
-	case len(m.Data) > 0 && m.Reply != "":
-		return m.Data, m.Respond(nil)
-	case len(m.Data) > 0:
-		return m.Data, nil
-	case status != "" && status != "204":
-		return nil, fmt.Errorf("the server aborted the copy: %s %s", status, m.Header.Get("Description"))
-	}
-	return nil, io.EOF
-}
+func (s *snapshot) close() { _ = s.Sub.Unsubscribe() }
 
 // refusal returns the JetStream API error in err if it is permanent. It returns nil for all other errors.
 func refusal(err error) *jetstream.APIError {

@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
@@ -170,33 +169,11 @@ func (c Client) receiveBackup(ctx context.Context, stream string, w io.Writer) (
 	if err := c.Request(ctx, "STREAM.SNAPSHOT."+stream, request, info); err != nil {
 		return nil, 0, err
 	}
-	for {
-		m, err := c.nextChunk(ctx, sub)
-		switch {
-		case err != nil:
-			return nil, 0, fmt.Errorf("the backup ended after %d bytes: %w", size, err)
-		case len(m.Data) == 0:
-			if status := m.Header.Get("Status"); status != "" && status != "204" {
-				return nil, 0, fmt.Errorf("the server aborted the backup: %s %s", status, m.Header.Get("Description"))
-			}
-			return info, size, nil
-		}
-		n, err := w.Write(m.Data)
-		if size += int64(n); err != nil {
-			return nil, 0, err
-		}
-		if m.Reply != "" {
-			if err := m.Respond(nil); err != nil {
-				return nil, 0, err
-			}
-		}
+	size, err = io.Copy(w, &Download{Ctx: ctx, Sub: sub, Wait: c.Timeout, Noun: "backup"})
+	if s, ok := errors.AsType[stall](err); ok {
+		err = fmt.Errorf("the backup ended after %d bytes: %w", size, s.error)
 	}
-}
-
-func (c Client) nextChunk(ctx context.Context, sub *nats.Subscription) (*nats.Msg, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
-	defer cancel()
-	return sub.NextMsgWithContext(ctx)
+	return info, size, err
 }
 
 // openArchive opens a backup's archive. It tries two file names, because the name depends on the version of the nats
