@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/kvclient"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // changeRecord is one key that an import has changed, or would change.
@@ -156,7 +157,7 @@ func reportImport(r *clientRun, bucket string, changes []kvclient.Change, result
 		}
 		if err := results[i].Err; err != nil {
 			text := err.Error()
-			if cli.IsWrongSequence(err) {
+			if natskv.Conflict(err) {
 				text = "changed by another client after the preview"
 			} else if first == nil {
 				first = kvclient.Explain(err, bucket, c.Key)

@@ -147,13 +147,6 @@ func apiError(err error) *jetstream.APIError {
 	return nil
 }
 
-// IsWrongSequence reports whether an expected revision was not the one found.
-func IsWrongSequence(err error) bool {
-	api := apiError(err)
-	return api != nil && (api.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequence ||
-		api.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequenceConstant)
-}
-
 // isIncompleteBatch reports whether the server missed some members of an atomic batch.
 func isIncompleteBatch(err error) bool {
 	api := apiError(err)

@@ -132,9 +132,6 @@ func (e *enablement) start() {
 	}
 }
 
-// ready decides about all accounts before clients connect.
-func (e *enablement) ready() { e.svc.AccountsChanged() }
-
 func (e *enablement) close() {
 	e.mu.Lock()
 	e.cancel()

@@ -98,7 +98,7 @@ func (s *Service) Start(c *cluster.Cluster) {
 // it listens to clients: until then a publish to a stream may find nobody who takes it.
 func (s *Service) Ready(ctx context.Context) error {
 	defer s.quotas.ready()
-	defer s.enablement.ready()
+	defer s.AccountsChanged() // Decide about all accounts before clients connect.
 	if err := loop.Await(ctx, s.cluster.ReadMeta); err != nil {
 		return err
 	}

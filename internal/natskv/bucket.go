@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -174,7 +175,11 @@ func Rejected(err error) bool {
 
 // Conflict reports whether a write failed because the key was not at the expected revision.
 func Conflict(err error) bool {
-	var api *jetstream.APIError
-	return errors.As(err, &api) && (api.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequence ||
-		api.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequenceConstant)
+	return HasCode(err, jetstream.JSErrCodeStreamWrongLastSequence, jetstream.JSErrCodeStreamWrongLastSequenceConstant)
+}
+
+// HasCode reports whether err is a reply of the JetStream API with one of the error codes.
+func HasCode[C ~uint16](err error, codes ...C) bool {
+	reply, ok := errors.AsType[*jetstream.APIError](err)
+	return ok && slices.Contains(codes, C(reply.ErrorCode))
 }

@@ -26,9 +26,8 @@ func Failover(nc *nats.Conn, err error, persistent bool) bool {
 	if !nc.IsConnected() || len(nc.Servers()) < 2 {
 		return false
 	}
-	var api *jetstream.APIError
 	switch server := nc.ConnectedServerId(); {
-	case errors.As(err, &api) && api.ErrorCode == CodeUnavailable:
+	case HasCode(err, CodeUnavailable):
 	case !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, ErrInterrupted):
 		return false
 	case !persistent && nc.FlushTimeout(pingTimeout) == nil, nc.ConnectedServerId() != server:

@@ -101,8 +101,7 @@ func (b *Bucket) DeleteKeys(ctx context.Context, filter string, req api.DeleteKe
 // Unsupported reports whether a multi-key request failed because the server or the cluster's format does not support
 // it.
 func Unsupported(err error) bool {
-	var refused *jetstream.APIError
-	return errors.Is(err, nats.ErrNoResponders) || errors.As(err, &refused) && uint16(refused.ErrorCode) == api.ErrRequiredAPILevel.ErrCode
+	return errors.Is(err, nats.ErrNoResponders) || HasCode(err, api.ErrRequiredAPILevel.ErrCode)
 }
 
 // Denied reports whether a multi-key request failed because the user lacks a permission.

@@ -97,7 +97,7 @@ func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOpti
 		}
 		if err != nil {
 			e := &cli.Error{Code: cli.ExitCode(err), Err: fmt.Errorf("cannot restore %s: %w", kv.Label(j.config.Name), err)}
-			if r := refusal(err); r != nil && (r.ErrorCode == codeNoPeers || r.ErrorCode == codeNotClustered) {
+			if kvclient.Unplaceable(err) {
 				e.Hints = append(e.Hints, "restore with one replica on any server: add --replicas 1 --no-placement")
 			}
 			if len(done) > 0 {
@@ -109,9 +109,6 @@ func (s *Store) Restore(ctx context.Context, session *cli.Session, o RestoreOpti
 	}
 	return done, nil
 }
-
-// Error codes of a stream that cannot be placed.
-const codeNoPeers, codeNotClustered = 10005, 10074
 
 func explainDamage(err error) error {
 	if asDamage(err) == nil {

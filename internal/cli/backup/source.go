@@ -162,7 +162,4 @@ func refusal(err error) *jetstream.APIError {
 	return nil
 }
 
-func isNotFound(err error) bool {
-	e := refusal(err)
-	return e != nil && e.ErrorCode == jetstream.JSErrCodeStreamNotFound
-}
+func isNotFound(err error) bool { return natskv.HasCode(err, jetstream.JSErrCodeStreamNotFound) }

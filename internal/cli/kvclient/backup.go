@@ -105,8 +105,7 @@ func (c Client) Restore(ctx context.Context, dir string, o RestoreOptions) (buck
 	}
 	defer f.Close()
 	err = c.sendBackup(ctx, name, request, f)
-	var refusal *jetstream.APIError
-	if errors.As(err, &refusal) && (refusal.ErrorCode == codeNotClustered || refusal.ErrorCode == codeNoPeers) {
+	if Unplaceable(err) {
 		return "", &cli.Error{Code: cli.ExitCode(err), Err: err, Hints: []string{
 			"the bucket needs more replicas, or other placement tags, than the servers offer",
 			"restore it with one replica on any server: cleat kv restore " + cli.Words(dir) + " --replicas 1 --no-placement"}}
@@ -114,11 +113,11 @@ func (c Client) Restore(ctx context.Context, dir string, o RestoreOptions) (buck
 	return bucket, Explain(err, bucket, "")
 }
 
-// Error codes of a stream that cannot be placed.
-const (
-	codeNoPeers      jetstream.ErrorCode = 10005
-	codeNotClustered jetstream.ErrorCode = 10074
-)
+// Unplaceable reports whether a stream was refused because the servers cannot hold its replicas.
+func Unplaceable(err error) bool {
+	const noPeers, notClustered jetstream.ErrorCode = 10005, 10074
+	return natskv.HasCode(err, noPeers, notClustered)
+}
 
 // restoreRequest reads the backup's description and applies the overrides. Unknown fields are preserved.
 func restoreRequest(dir string, o RestoreOptions) (stream string, request []byte, err error) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/kv"
+	"github.com/cleatkv/cleat/internal/natskv"
 )
 
 // Explain adds the bucket, the key and advice to an error. It keeps the client library's wording, which scripts match.
@@ -42,7 +43,7 @@ func Explain(err error, bucket, key string) error {
 	case errors.Is(err, jetstream.ErrKeyNotFound), errors.Is(err, jetstream.ErrKeyDeleted):
 		return advise(cli.ExitNotFound, "key not found: "+name,
 			"list keys: cleat kv ls "+bucket, "check whether it was deleted: cleat kv history "+cli.Words(bucket, key))
-	case cli.IsWrongSequence(err):
+	case natskv.Conflict(err):
 		return conflict(err, bucket, key)
 	case errors.Is(err, jetstream.ErrJetStreamNotEnabledForAccount):
 		return advise(cli.ExitAuth, err.Error(),

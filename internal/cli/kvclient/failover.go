@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go"
-	"github.com/nats-io/nats.go/jetstream"
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/natskv"
@@ -47,8 +46,7 @@ func (c Client) OpenPatiently(ctx context.Context, bucket string, notify func(st
 
 // inFailover reports whether an error is one that a failover causes.
 func (c Client) inFailover(err error) bool {
-	var refused *jetstream.APIError
-	return errors.As(err, &refused) && refused.ErrorCode == natskv.CodeUnavailable ||
+	return natskv.HasCode(err, natskv.CodeUnavailable) ||
 		errors.Is(err, nats.ErrDisconnected) || errors.Is(err, natskv.ErrInterrupted) ||
 		errors.Is(err, context.DeadlineExceeded) && cli.ExitCode(c.Explain(err)) != cli.ExitAuth
 }

@@ -166,7 +166,7 @@ func (c Past) Roll(ctx context.Context, plan *Rollback) (results []ChangeResult,
 func (c Past) explainRoll(err error, large []member) error {
 	var refused *jetstream.APIError
 	switch {
-	case cli.IsWrongSequence(err):
+	case natskv.Conflict(err):
 		return &cli.Error{Code: cli.ExitConflict, Err: fmt.Errorf("a key of %s changed after the rollback was previewed", c.Bucket)}
 	case len(large) == 0 || !errors.As(err, &refused):
 		return Explain(err, c.Bucket, "")

@@ -56,7 +56,7 @@ func (c Client) Transact(ctx context.Context, bucket string, steps []Step) (*Txn
 	batch, changes := members(steps)
 	revision, err := c.sendBatch(ctx, c.batchMessages(bucket, batch))
 	switch {
-	case cli.IsWrongSequence(err):
+	case natskv.Conflict(err):
 		return nil, explainTransaction(ctx, store, steps, err)
 	case tooLarge(err):
 		longest := slices.MaxFunc(steps, func(a, b Step) int { return len(a.value) - len(b.value) })

@@ -27,8 +27,7 @@ type lease struct {
 
 // leaseEnded reports whether a request failed because its lease, or the lease's bucket, does not exist.
 func leaseEnded(err error) bool {
-	reply, ok := errors.AsType[*jetstream.APIError](err)
-	return ok && (uint16(reply.ErrorCode) == api.ErrLeaseNotFound.ErrCode || reply.ErrorCode == jetstream.JSErrCodeStreamNotFound)
+	return natskv.HasCode(err, api.ErrLeaseNotFound.ErrCode, api.ErrStreamNotFound.ErrCode)
 }
 
 // refused reports whether a request failed for a reason other than an outage.

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"net/netip"
 	"sync"
@@ -398,11 +399,7 @@ func (t *Transport) warn(msg string, fields ...any) {
 	t.mu.Lock()
 	due := now.Sub(t.mu.warned[line]) > time.Minute
 	if due {
-		for old, at := range t.mu.warned { // order: each is judged alone
-			if now.Sub(at) > time.Minute {
-				delete(t.mu.warned, old)
-			}
-		}
+		maps.DeleteFunc(t.mu.warned, func(_ string, at time.Time) bool { return now.Sub(at) > time.Minute })
 		if due = len(t.mu.warned) < warningsMax; due {
 			t.mu.warned[line] = now
 		}

@@ -74,10 +74,12 @@ func isNotExist(err error) bool {
 }
 
 // list returns the names in the directory, sorted.
-func (d *dir) list() ([]string, error) {
-	names, err := d.fs.List(d.root)
+func (d *dir) list() ([]string, error) { return list(d.fs, d.root) }
+
+func list(disk vfs.FS, root string) ([]string, error) {
+	names, err := disk.List(root)
 	if err != nil {
-		return nil, fmt.Errorf("storage: list %s: %w", d.root, err)
+		return nil, fmt.Errorf("storage: list %s: %w", root, err)
 	}
 	slices.Sort(names)
 	return names, nil

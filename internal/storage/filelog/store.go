@@ -58,7 +58,7 @@ func OpenStore(fs vfs.FS, root string, options ...Option) (*Store, error) {
 	for _, o := range options {
 		o(s)
 	}
-	names, err := s.list()
+	names, err := list(s.fs, s.root)
 	if err != nil {
 		return nil, err
 	}
@@ -71,16 +71,6 @@ func OpenStore(fs vfs.FS, root string, options ...Option) (*Store, error) {
 		}
 	}
 	return s, nil
-}
-
-// list returns the names below the root, sorted.
-func (s *Store) list() ([]string, error) {
-	names, err := s.fs.List(s.root)
-	if err != nil {
-		return nil, fmt.Errorf("storage: list %s: %w", s.root, err)
-	}
-	slices.Sort(names)
-	return names, nil
 }
 
 // Open implements storage.Store.
@@ -158,7 +148,7 @@ func (s *Store) remove(d *dir) error {
 
 // Names implements storage.Store: the directories that hold something.
 func (s *Store) Names() ([]string, error) {
-	all, err := s.list()
+	all, err := list(s.fs, s.root)
 	if err != nil {
 		return nil, err
 	}

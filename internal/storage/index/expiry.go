@@ -10,15 +10,10 @@ type expiry struct {
 	seq uint64
 }
 
-type expiryTree struct{ t *btree.BTreeG[expiry] }
+type expiryTree = *btree.BTreeG[expiry]
 
 func newExpiryTree() expiryTree {
-	return expiryTree{btree.NewBTreeGOptions(func(a, b expiry) bool {
+	return btree.NewBTreeGOptions(func(a, b expiry) bool {
 		return a.at < b.at || a.at == b.at && a.seq < b.seq
-	}, treeOptions)}
+	}, treeOptions)
 }
-
-func (t expiryTree) clone() expiryTree     { return expiryTree{t.t.Copy()} }
-func (t expiryTree) set(e expiry)          { t.t.Set(e) }
-func (t expiryTree) delete(e expiry)       { t.t.Delete(e) }
-func (t expiryTree) first() (expiry, bool) { return t.t.Min() }

@@ -133,7 +133,7 @@ func (x *Index) mayFollow(e *Entry) error {
 func (x *Index) enter(e *Entry) {
 	x.seqs.append(e)
 	if e.Expires > 0 {
-		x.expiring().set(expiry{at: e.Expires, seq: e.Seq})
+		x.expiring().Set(expiry{at: e.Expires, seq: e.Seq})
 	}
 	x.bytes += e.Size
 	x.lastSeq = e.Seq
@@ -156,7 +156,7 @@ func (x *Index) Remove(seq uint64) (Entry, bool) {
 func (x *Index) leave(seq uint64) Entry {
 	e := x.seqs.remove(seq)
 	if e.Expires > 0 {
-		x.expiring().delete(expiry{at: e.Expires, seq: seq})
+		x.expiring().Delete(expiry{at: e.Expires, seq: seq})
 	}
 	x.bytes -= e.Size
 	return e
@@ -219,7 +219,7 @@ func (x *Index) AuxClock() uint64 { return x.aux.clock }
 // expiring returns the expiry tree for a change.
 func (x *Index) expiring() expiryTree {
 	if !x.ownExpiry {
-		x.expiry, x.ownExpiry = x.expiry.clone(), true
+		x.expiry, x.ownExpiry = x.expiry.Copy(), true
 	}
 	return x.expiry
 }

@@ -194,7 +194,7 @@ func (l *Loader) Add(f *Leaves) error {
 		l.parts = append(l.parts, p)
 	}
 	for _, e := range f.expiring {
-		x.expiring().set(e)
+		x.expiring().Set(e)
 	}
 	x.bytes += f.bytes
 	l.leaves = append(l.leaves, f.seqs...)

@@ -103,7 +103,7 @@ func (x *Index) SeqAtTime(t int64) uint64 {
 
 // NextExpiry returns the message that expires first.
 func (x *Index) NextExpiry() (uint64, int64, bool) {
-	e, ok := x.expiry.first()
+	e, ok := x.expiry.Min()
 	return e.seq, e.at, ok
 }
 
