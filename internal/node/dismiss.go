@@ -20,7 +20,7 @@ func (n *node) startCluster() (stop func() error, err error) {
 	if n.streams != nil {
 		d = n.streams.Dismissing(o)
 	} else {
-		d, closePresence = dismiss.New(o), lease.ServePresence(n.broker, n.cluster).Close
+		d, closePresence = dismiss.New(o), lease.ServePresence(n.broker, n.cluster.ServeRequests).Close
 	}
 	if err := n.cluster.Start(); err != nil {
 		closePresence()

@@ -2,6 +2,7 @@ package direct
 
 import (
 	"encoding/binary"
+	"encoding/json"
 	"strings"
 	"time"
 
@@ -33,10 +34,21 @@ func (a attempt) appendTo(b []byte) []byte {
 	return append(binary.LittleEndian.AppendUint64(b, uint64(a.begun.UnixNano())), a.tried)
 }
 
+// Cluster is what a Forwarder needs of the cluster: its streams, and frames to and from the other servers.
+type Cluster interface {
+	Stream(account, name string) *cluster.Stream
+
+	Tell(capability string, value any)
+	Told(server uint64, capability string) json.RawMessage
+	Handle(kind peer.Kind, f func(from uint64, payload []byte) error)
+	AskPeer(server uint64, lane peer.Lane, kind peer.Kind, build func([]byte) []byte) error
+	SendBytes(server uint64, lane peer.Lane, kind peer.Kind, b []byte)
+}
+
 // Forwarder forwards direct gets to servers that have a replica of the stream. It also answers the direct gets that
 // other servers forward to this one.
 type Forwarder struct {
-	cluster *cluster.Cluster
+	cluster Cluster
 	remote  *forward.Requests
 	broker  *broker.Broker
 	handler func(*cluster.Stream) *Handler
@@ -44,7 +56,7 @@ type Forwarder struct {
 
 // NewForwarder returns a Forwarder. It must be called before the cluster is started. handler must return nil for a
 // stream that this server does not serve.
-func NewForwarder(c *cluster.Cluster, r *forward.Requests, b *broker.Broker, handler func(*cluster.Stream) *Handler) *Forwarder {
+func NewForwarder(c Cluster, r *forward.Requests, b *broker.Broker, handler func(*cluster.Stream) *Handler) *Forwarder {
 	f := &Forwarder{c, r, b, handler}
 	c.Handle(peer.KindTry, f.receiveTry)
 	c.Handle(peer.KindReturned, f.receiveReturned)

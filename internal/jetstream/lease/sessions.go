@@ -53,8 +53,8 @@ func AnswerPresence(b *broker.Broker, request []byte) (reply []byte, ok bool) {
 
 // ServePresence makes a server without JetStream answer requests on PresenceRoute. It must be called before the cluster
 // is started, and the caller must close the result.
-func ServePresence(b *broker.Broker, c *cluster.Cluster) (r *forward.Requests) {
-	r = c.ServeRequests(func(by forward.Origin, _, subject string, body []byte) bool {
+func ServePresence(b *broker.Broker, serve func(forward.Handler) *forward.Requests) (r *forward.Requests) {
+	r = serve(func(by forward.Origin, _, subject string, body []byte) bool {
 		if subject != api.Prefix+PresenceRoute {
 			return false
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/cleatkv/cleat/internal/broker"
 	"github.com/cleatkv/cleat/internal/cluster"
 	"github.com/cleatkv/cleat/internal/cluster/forward"
+	"github.com/cleatkv/cleat/internal/cluster/meta"
 	"github.com/cleatkv/cleat/internal/stream"
 	"github.com/cleatkv/cleat/internal/tenant"
 )
@@ -27,6 +28,13 @@ type Options struct {
 	Republish func(*broker.Account, []*stream.Republished)
 }
 
+// Cluster is what the copiers need of the cluster.
+type Cluster interface {
+	Stream(account, name string) *cluster.Stream
+	Meta() *meta.Machine
+	Understands(format int) bool
+}
+
 // Service runs the copiers of all streams.
 type Service struct {
 	opts       Options
@@ -34,7 +42,7 @@ type Service struct {
 	schedulers tenant.Slot[*scheduler]
 
 	started  chan struct{}     // closed by Start, which sets the next two
-	cluster  *cluster.Cluster  // used to find origins
+	cluster  Cluster           // used to find origins
 	requests *forward.Requests // to the other servers; nil if there are none
 
 	mu      sync.RWMutex
@@ -49,7 +57,7 @@ func New(o Options) *Service {
 }
 
 // Start lets the copiers begin. r sends requests to other servers, and is nil if there are none.
-func (s *Service) Start(c *cluster.Cluster, r *forward.Requests) {
+func (s *Service) Start(c Cluster, r *forward.Requests) {
 	s.cluster, s.requests = c, r
 	close(s.started)
 	s.mu.RLock()
