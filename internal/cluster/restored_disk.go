@@ -16,7 +16,7 @@ import (
 )
 
 // restoredDisk detects that this server's disk was restored from a snapshot, and tracks the recovery. Evidence from any
-// group or peer affects every replica, because all share the disk. A detected rollback is recorded in the timeline
+// group or peer affects every replica, because all share the disk. A restored disk is recorded in the timeline
 // file. It takes effect when replicas are opened (see replica.Config.DiskRestored), so a running server restarts. See
 // docs/dev/adr/0020-rollbacks.md.
 type restoredDisk struct {
@@ -30,7 +30,7 @@ type restoredDisk struct {
 	early    map[uint64]host.Progress // the progress that each peer reported before the timeline was open
 	start    uint64                   // the last batch before this run
 	recorded bool                     // this run is the last one in the timeline
-	stopping bool                     // a rollback was found while replicas were running
+	stopping bool                     // the restored disk was detected while replicas were running
 }
 
 // open loads the timeline file, which records the server's starts so that a restored disk can be detected. It runs
@@ -84,8 +84,8 @@ func (rd *restoredDisk) replace(t host.Timeline) error {
 	return nil
 }
 
-// Progress returns how far this server has written its log. Peers remember the value in order to detect a disk
-// rollback. It is zero as long as the current server start cannot be saved in the timeline file.
+// Progress returns how far this server has written its log. Peers remember the value in order to detect a restored
+// disk. It is zero as long as the current server start cannot be saved in the timeline file.
 func (rd *restoredDisk) Progress() host.Progress {
 	c := rd.c
 	enabled := c.Meta().Server(c.ServerID()) != nil && c.Understands(meta.FormatIncarnations)
@@ -166,7 +166,7 @@ func (rd *restoredDisk) superseded() error {
 	return fmt.Errorf("%w: this server has since rejoined as member %d", replica.ErrDiskRestored, seat)
 }
 
-// record logs a detected disk rollback and saves it in the timeline file. The caller holds the lock.
+// record logs a restored disk and saves it in the timeline file. The caller holds the lock.
 func (rd *restoredDisk) record(cause error, p host.Progress) error {
 	c := rd.c
 	c.opts.Logger.Error("Data directory was rolled back", "dir", c.opts.Dir, "evidence", cause.Error())
@@ -179,7 +179,7 @@ func (rd *restoredDisk) record(cause error, p host.Progress) error {
 }
 
 // stop handles a restored disk that was detected while replicas are running. It stops the replicas, records the
-// rollback and restarts the server. With TrustLocalData, it only records the rollback. The caller holds the lock.
+// restore and restarts the server. With TrustLocalData, it only records the restore. The caller holds the lock.
 func (rd *restoredDisk) stop(cause error, p host.Progress) {
 	c := rd.c
 	if !c.opts.TrustLocalData {
@@ -197,7 +197,7 @@ func (rd *restoredDisk) stop(cause error, p host.Progress) {
 	}
 }
 
-// guardMeta enables disk rollback protection for the local meta group member. If that member diverges, it adopts the
+// guardMeta enables restored-disk protection for the local meta group member. If that member diverges, it adopts the
 // majority's history instead of stopping, because a stopped meta group would block all changes in the cluster. The
 // member's previous state is kept for inspection, and streams that exist only in that state are quarantined.
 func (rd *restoredDisk) guardMeta(cfg replica.Config) replica.Config {
@@ -209,7 +209,7 @@ func (rd *restoredDisk) guardMeta(cfg replica.Config) replica.Config {
 	return cfg
 }
 
-// guardStream enables rollback protection for the local member of a stream's group.
+// guardStream enables restored-disk protection for the local member of a stream's group.
 func (rd *restoredDisk) guardStream(s *Stream, cfg *replica.Config) {
 	c := rd.c
 	if !c.Clustered() || c.opts.TrustLocalData {
@@ -320,7 +320,7 @@ func (rd *restoredDisk) updateRecovery() {
 	}
 }
 
-// awaited returns an error for the health check if disk rollback protection is the reason why a replica has no leader.
+// awaited returns an error for the health check if restored-disk protection is the reason why a replica has no leader.
 // Otherwise it returns nil.
 func (rd *restoredDisk) awaited(g *group, r *replica.Replica) error {
 	st := r.Status()

@@ -21,7 +21,7 @@ import (
 //     is covered by the highest of them, so it may vote for a log that is at least as recent, in a term that none of them
 //     has used. This lets a group resume from its most complete log when most of its disks were restored.
 //
-// An undetected rollback can elect a leader that lacks committed entries. A follower never acknowledges such a leader,
+// An undetected restored disk can elect a leader that lacks committed entries. A follower never acknowledges such a leader,
 // and the leader stops when it is shown the proof.
 
 // leftBehindTicks is how long a leader must stay in office to prove that it has a quorum. Raft deposes a leader without
@@ -262,7 +262,7 @@ func (g *guard) blocksCampaign(m *pb.Message) bool {
 	return g.blocked
 }
 
-// tickGuard runs on each tick. It resumes a campaign that the rollback guard had blocked, and clears the guard's state
+// tickGuard runs on each tick. It resumes a campaign that the guard had blocked, and clears the guard's state
 // once the group has a leader again.
 func (g *guard) tickGuard() {
 	if g.r.lead != 0 {

@@ -34,7 +34,7 @@ type Timeline struct {
 	Cluster uint64 `json:"cluster"`
 
 	// Settled is the number of server starts before Runs[0]. A peer's report about one of those starts is ignored,
-	// because it is too old to check or reveals a rollback that was already handled.
+	// because it is too old to check or reveals a restored disk that was already handled.
 	Settled uint64        `json:"settled"`
 	Runs    []TimelineRun `json:"runs"`
 	// Dismissed lists the RunIDs of server starts for which a restored disk was already handled. It is needed only if a
@@ -95,7 +95,7 @@ func (t Timeline) WithRun(r TimelineRun) Timeline {
 
 // WithRestore returns a copy of the timeline that records a restored disk. p is the evidence: log progress that a peer
 // remembers but the disk lacks. The new timeline ignores further reports about the server start that p belongs to, and
-// about earlier starts, so that the same rollback is not detected twice.
+// about earlier starts, so that the same restore is not detected twice.
 func (t Timeline) WithRestore(r *Restore, p Progress) Timeline {
 	t.Settled, t.Runs, t.Restore = max(t.LastRun(), p.Run), nil, r
 	if p.Run == 0 && p.RunID != 0 {

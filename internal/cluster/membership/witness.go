@@ -96,7 +96,7 @@ func NewWitness(h *host.Host, p *peers.Peers, g MetaGroup, disk Disk, current fu
 }
 
 // Load reads the peers' log progress that earlier runs of this server have saved. It runs before the first handshake. A
-// missing file is harmless, except that a peer's disk rollback may then go undetected.
+// missing file is harmless, except that a peer's restored disk may then go undetected.
 func (w *Witness) Load() {
 	recent, _ := w.host.Kept(host.SeenFile)
 	sealed, _ := host.ReadFile(w.host.Options.FS, filepath.Join(w.host.Options.Dir, host.CopiesDir, host.SeenFile))
