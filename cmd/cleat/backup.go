@@ -49,8 +49,13 @@ A target is a directory or s3://bucket/prefix. S3 targets use the environment an
 			return group(cmd, args)
 		}
 		single.client = b.client
-		return single.backupCommand().RunE(cmd, args)
+		err := single.backupCommand().RunE(cmd, args)
+		if cli.ExitCode(err) == cli.ExitNotFound && len(cmd.SuggestionsFor(args[0])) > 0 {
+			return group(cmd, args) // It is a misspelled subcommand.
+		}
+		return err
 	}
+	cmd.SuggestionsMinimumDistance = 2
 	b.addOutputFlag(cmd)
 	cmd.AddCommand(b.createCommand(), b.listCommand(), b.verifyCommand(), b.pruneCommand(), b.restoreCommand())
 	for _, sub := range cmd.Commands() {

@@ -197,7 +197,8 @@ func (p *planner) locate(h *head, name string, segments []*segment) (at *point, 
 	default:
 		if p.exact = true; p.To.After(h.To) {
 			if next = p.nextBackup; next.IsZero() {
-				uncovered = fmt.Sprintf("%s is after the end of the backup of %s", Timestamp(p.To), kv.Label(name))
+				uncovered = fmt.Sprintf("%s is after the end of the backup of %s; if a follower is running, try again when it has saved the latest changes",
+					Timestamp(p.To), kv.Label(name))
 			}
 		}
 		return nil, false, errNotCovered(uncovered, s.through, next)
