@@ -53,6 +53,9 @@ transactions only. During an outage the file keeps its last content.`,
 			if err != nil {
 				return err
 			}
+			if keys := kvclient.Temporary(entries); len(keys) > 0 {
+				note("warning: an import makes these keys permanent, because an export has no leases or TTLs: " + strings.Join(firstLines(keys), ", "))
+			}
 			return r.export(args[0], kvclient.Values(entries), format, file)
 		}),
 	}

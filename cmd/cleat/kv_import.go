@@ -81,7 +81,10 @@ alone and reported.`,
 			for _, key := range file.Skipped { // It is in the file, so it must not be pruned.
 				delete(entries, key)
 			}
-			changes := kvclient.PlanImport(entries, file.Keys, prune)
+			changes, leased := kvclient.PlanImport(entries, file.Keys, prune)
+			if len(leased) > 0 {
+				note("--prune keeps the keys of leases, sessions and locks: " + strings.Join(firstLines(leased), ", "))
+			}
 			for _, renaming := range file.Renamed {
 				if text := fmt.Sprintf("renamed %q to %s", renaming.From, renaming.To); r.out.Structured() {
 					note(text)

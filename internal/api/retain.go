@@ -133,3 +133,6 @@ var (
 	ErrNotRetained       = &Error{Code: 400, ErrCode: 20030, Description: "the bucket has no retention window"}
 	ErrMomentUnavailable = &Error{Code: 404, ErrCode: 20031, Description: "{err}"}
 )
+
+// LeaseHeaders mark a value as owned by a lease, a session or a lock. Such a value lives only as long as its owner.
+var LeaseHeaders = []string{HeaderLease, HeaderSession, "Cleat-Lock"}

@@ -29,10 +29,6 @@ const (
 	futureSlack = 5 * time.Second
 )
 
-// leaseHeaders are the headers that mark a value as owned by a lease, a session or a lock. Such a value lives only as
-// long as its owner.
-var leaseHeaders = []string{api.HeaderLease, api.HeaderSession, "Cleat-Lock"}
-
 // readAt answers a request for the keys as they were at a past time or revision within the retention window.
 func (c keysCall) readAt() {
 	var req api.ReadAtRequest
@@ -192,7 +188,7 @@ func pastEntry(key string, rec *changelog.Record, expires, now int64) api.PastEn
 	e := api.PastEntry{Key: key, Revision: rec.Seq, Created: time.Unix(0, rec.Time).UTC(), Value: rec.Data,
 		Deleted: kv.OperationOf(rec.Header) != kv.Put, Erased: rec.Is(changelog.Erased),
 		Expired: rec.Is(changelog.Expired) || expires != 0 && expires <= now}
-	for _, name := range leaseHeaders {
+	for _, name := range api.LeaseHeaders {
 		e.Leased = e.Leased || !e.Deleted && header.Has(rec.Header, name)
 	}
 	if rec.Expires == storage.NeverExpires {

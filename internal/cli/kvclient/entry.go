@@ -1,6 +1,7 @@
 package kvclient
 
 import (
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -16,6 +17,7 @@ type Entry struct {
 	Message string
 	TTL     string // the Nats-TTL header
 	Erased  bool   // a purge has erased the value from the retention window
+	Leased  bool   // the value belongs to a lease, a session or a lock
 
 	bucket string
 	entry  natskv.Entry
@@ -52,8 +54,9 @@ func (e *Entry) Operation() jetstream.KeyValueOp {
 }
 
 func newEntry(bucket string, e *natskv.Entry) *Entry {
+	leased := e.Operation == kv.Put && slices.ContainsFunc(api.LeaseHeaders, func(name string) bool { return e.Header.Get(name) != "" })
 	return &Entry{Writer: api.ParseWriter(e.Header.Get(api.HeaderWriter)), Message: e.Header.Get(api.HeaderMessage),
-		TTL: e.Header.Get(jetstream.MsgTTLHeader), bucket: bucket, entry: *e}
+		TTL: e.Header.Get(jetstream.MsgTTLHeader), Leased: leased, bucket: bucket, entry: *e}
 }
 
 func pastEntry(bucket string, e *api.PastEntry) *Entry {
@@ -63,6 +66,6 @@ func pastEntry(bucket string, e *api.PastEntry) *Entry {
 	} else if e.Deleted {
 		op = kv.Delete
 	}
-	return &Entry{Writer: e.Writer, Message: e.Message, TTL: e.WrittenTTL, Erased: e.Erased, bucket: bucket,
+	return &Entry{Writer: e.Writer, Message: e.Message, TTL: e.WrittenTTL, Erased: e.Erased, Leased: e.Leased, bucket: bucket,
 		entry: natskv.Entry{Key: e.Key, Value: e.Value, Revision: e.Revision, Created: e.Created, Operation: op}}
 }

@@ -3,6 +3,7 @@ package kvclient
 import (
 	"bytes"
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -40,6 +41,16 @@ func Values(entries map[string]jetstream.KeyValueEntry) keyfile.Keys {
 	return keys
 }
 
+// Temporary returns the sorted keys whose values end with a lease, a session, a lock or their own TTL.
+func Temporary(entries map[string]jetstream.KeyValueEntry) (keys []string) {
+	for _, key := range slices.Sorted(maps.Keys(entries)) {
+		if e, ok := entries[key].(*Entry); ok && e.Operation() == jetstream.KeyValuePut && (e.Leased || e.TTL != "" && e.TTL != "never") {
+			keys = append(keys, key)
+		}
+	}
+	return keys
+}
+
 // Change is a planned change to one key.
 type Change struct {
 	Key    string
@@ -64,9 +75,9 @@ func (c *Change) Kind() string {
 }
 
 // PlanImport returns the changes that turn a bucket's current entries into the wanted keys and values. An existing key
-// that is absent from wanted is deleted if it matches the prune pattern.
-func PlanImport(entries map[string]jetstream.KeyValueEntry, wanted keyfile.Keys, prune string) []Change {
-	var changes []Change
+// that is absent from wanted is deleted if it matches the prune pattern. If it belongs to a lease, a session or a lock,
+// it is returned in leased instead, as a rollback skips it too.
+func PlanImport(entries map[string]jetstream.KeyValueEntry, wanted keyfile.Keys, prune string) (changes []Change, leased []string) {
 	for key, value := range wanted { // order: sorted below
 		c := Change{key, entries[key], value}
 		if value == nil {
@@ -78,12 +89,18 @@ func PlanImport(entries map[string]jetstream.KeyValueEntry, wanted keyfile.Keys,
 	}
 	for key, e := range entries { // order: sorted below
 		c := Change{key, e, nil}
-		if _, keep := wanted[key]; !keep && c.Exists() && keyfile.Storable(key) && prune != "" && kv.Matches(prune, key) {
+		if _, keep := wanted[key]; keep || !c.Exists() || !keyfile.Storable(key) || prune == "" || !kv.Matches(prune, key) {
+			continue
+		}
+		if own, ok := e.(*Entry); ok && own.Leased {
+			leased = append(leased, key)
+		} else {
 			changes = append(changes, c)
 		}
 	}
+	slices.Sort(leased)
 	slices.SortFunc(changes, func(a, b Change) int { return strings.Compare(a.Key, b.Key) })
-	return changes
+	return changes, leased
 }
 
 // ChangeResult is the outcome of one Change.
