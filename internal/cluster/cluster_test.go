@@ -17,6 +17,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/sim/simfs"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // deaf hooks hear nothing.
@@ -360,7 +361,7 @@ func deleteStream(t *testing.T, c *Cluster, name string) error {
 
 // A first start that fails anywhere on its way does not stand in the way of the next one.
 func TestFirstStartThatFailsIsDoneAgain(t *testing.T) {
-	for k, more := 1, true; more; k++ {
+	for k, more := 1, true; more; k += effort.Pick(5, 1) {
 		synctest.Test(t, func(t *testing.T) { more = failFirstStart(t, k) })
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/internal/storage/filelog"
 	"github.com/cleatkv/cleat/internal/stream"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // However fast keys are overwritten, maintenance bounds the disk space: the live bytes, the slack and a block, plus what
@@ -44,7 +45,7 @@ func testMaintenanceBoundsSpace(t *testing.T) {
 	live := int64(keys * (valueBytes + 40))
 	const block, waiting = 4 << 20, 2*checkpointBytes + perRound*(valueBytes+40)
 	most := int64(0)
-	for range 16 {
+	for range effort.Pick(10, 16) {
 		for range perRound / 256 {
 			tx := e.Begin()
 			for range 256 {

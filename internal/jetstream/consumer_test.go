@@ -1,6 +1,7 @@
 package jetstream
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"runtime"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/broker"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 const testBucket = `{"name":"KV_b","subjects":["$KV.b.>"],"storage":"memory","num_replicas":1,"max_msgs_per_subject":1,` +
@@ -423,7 +425,9 @@ func TestConsumersAreLimited(t *testing.T) { synctest.Test(t, testConsumersAreLi
 
 func testConsumersAreLimited(t *testing.T) {
 	account := api.Unlimited
+	serverLimit := effort.Pick(1000, 0)
 	s := startServer(t, func(o *Options) {
+		o.Limits.MaxConsumers = serverLimit
 		o.Account = func(string) (api.AccountLimits, bool) { return account, true }
 	})
 	fill := func(stream string) (n int) {
@@ -441,7 +445,7 @@ func testConsumersAreLimited(t *testing.T) {
 	s.create(`{"name":"D","subjects":["d"]}`)
 	s.create(`{"name":"S","subjects":["s"],"max_consumers":4}`)
 	s.create(`{"name":"T","subjects":["t"],"max_consumers":4}`)
-	if n := fill("D"); n != consumersDefault {
+	if n := fill("D"); n != cmp.Or(serverLimit, consumersDefault) {
 		t.Errorf("by default there are %d", n)
 	}
 	if n := fill("S"); n != 4 {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cleatkv/cleat/sim/simfs"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // A volume of 32 MiB is filled again and again: when it is full puts are refused, gets and purges are not;
@@ -25,7 +26,7 @@ func TestFullVolumeResumes(t *testing.T) {
 			s.ok("$JS.API.STREAM.CREATE.KV_b", fmt.Sprintf(`{"name":"KV_b","subjects":["$KV.b.>"],"storage":"file","num_replicas":1,"max_msgs_per_subject":1,`+
 				`"allow_direct":true,"allow_rollup_hdrs":true,"discard":"new"%s}`, metadata))
 			v := volume{t: t, s: s, rng: rand.New(rand.NewPCG(1, 1)), have: make(map[string]string)}
-			for round := range 4 {
+			for round := range effort.Pick(2, 4) {
 				begun := time.Now()
 				n := v.fill(round)
 				t.Logf("round %d: %d values in %v", round, n, time.Since(begun))

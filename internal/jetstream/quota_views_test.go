@@ -8,13 +8,15 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // Each watcher keeps the values that it has yet to read, although they are overwritten and leave the quota. Every round
 // overwrites a value of about 1 MiB and starts a watcher.
 func TestFrozenViewsOfWatchersAreBounded(t *testing.T) {
 	const budget = 2 * auxFloor >> 20 // in rounds
-	for _, c := range []struct {
+	cases := []struct {
 		name         string
 		quota        int64
 		pause        time.Duration
@@ -23,7 +25,8 @@ func TestFrozenViewsOfWatchersAreBounded(t *testing.T) {
 		{"stalled", 4 << 20, 100 * time.Millisecond, budget + 20, budget},
 		{"not yet stalled", 4 << 20, 0, 2*budget + 20, 2 * budget},
 		{"no quota", -1, 100 * time.Millisecond, budget + 20, budget + 20},
-	} {
+	}
+	for _, c := range effort.Pick(cases[:1], cases) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := startServerOn(t, vfs.NewMem(), func(o *Options) { o.Quota = func(string) (int64, int64) { return c.quota, c.quota } })

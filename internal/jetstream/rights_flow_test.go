@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/api"
 	"github.com/cleatkv/cleat/internal/subject"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // configure sends a STREAM.CREATE or STREAM.UPDATE request, and returns its error code.
@@ -231,7 +232,7 @@ func (m flowModel) exposures(cfg *api.StreamConfig) map[string]bool {
 
 // No series of accepted updates lets a user read or write a subject that the initial configuration kept from that user.
 func TestUpdatesNeverExposeDeniedKeys(t *testing.T) {
-	const series, updates = 25, 30
+	series, updates := effort.Pick(8, 25), 30
 	for name, prefix := range map[string]string{"KV_shop": "$KV.shop", "ORDERS": "orders"} {
 		own := []string{prefix + ".mine.>", "in.>", "x.>", "out.>"}
 		get := "$JS.API.DIRECT.GET." + name + "."

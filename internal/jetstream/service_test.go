@@ -37,7 +37,7 @@ type server struct {
 type message struct{ subject, reply, header, data string }
 
 func startServer(t testing.TB, change func(*Options)) *server {
-	return startServerOn(t, vfs.NewCrashableMem(), change)
+	return startServerOn(t, vfs.NewMem(), change)
 }
 
 func startServerOn(t testing.TB, fs vfs.FS, change func(*Options)) *server {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/cli"
 	"github.com/cleatkv/cleat/internal/cli/lock"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 func TestHeldLockWritesNothing(t *testing.T) {
@@ -22,11 +23,12 @@ func TestHeldLockWritesNothing(t *testing.T) {
 		session := &cli.Session{Conn: &cli.Conn{Conn: nc}, JS: js, Timeout: 5 * time.Second}
 		l, err := lock.Acquire(t.Context(), session, lock.Options{Bucket: "B", Key: "k", TTL: 10 * time.Second, Notify: func(text string) { t.Log(text) }})
 		c.check(err)
-		time.Sleep(time.Hour)
+		held := effort.Pick(10*time.Minute, time.Hour)
+		time.Sleep(held)
 		bucket, err := js.Stream(t.Context(), "KV_B")
 		c.check(err)
 		if last := bucket.CachedInfo().State.LastSeq; last != l.Token || l.Err() != nil {
-			t.Errorf("after an hour, the bucket is at revision %d and the token is %d: %v", last, l.Token, l.Err())
+			t.Errorf("after %v, the bucket is at revision %d and the token is %d: %v", held, last, l.Token, l.Err())
 		}
 		c.check(l.Release())
 		c.expect(1)

@@ -256,6 +256,9 @@ func (w *undoWorld) checkPresent() {
 // Reads of the past and rollbacks match a model at every revision of a random history, on every replica.
 func TestUndoMatchesModel(t *testing.T) {
 	for seed, engine := range []string{"memory", "file", "rocksdb"} {
+		if testing.Short() && engine != "file" {
+			continue
+		}
 		t.Run(engine, func(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) { testUndoMatchesModel(t, uint64(seed), engine) })

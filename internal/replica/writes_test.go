@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // woken turns the shard if its loop would have been woken.
@@ -88,7 +90,7 @@ func TestSoleVoterIsWokenByItsWrite(t *testing.T) {
 
 // Whatever the order of syncs, messages and turns, no write, read or election has to wait for a tick.
 func TestNothingWaitsForATick(t *testing.T) {
-	for seed := range uint64(60) {
+	for seed := range effort.Pick[uint64](20, 60) {
 		g, rng := newBusyTrio(t), rand.New(rand.NewPCG(seed, 0))
 		step := func() bool {
 			for _, i := range rng.Perm(4 * len(g.nodes)) {

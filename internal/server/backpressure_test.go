@@ -9,6 +9,7 @@ import (
 
 // The receiver never finishes, so the publisher is held up once and then served again. Other clients are not affected.
 func TestPublisherIsThrottled(t *testing.T) {
+	t.Parallel()
 	s := start(t, Options{})
 	publisher, other := dial(t, s), dial(t, s)
 	for _, p := range []*peer{publisher, other} {

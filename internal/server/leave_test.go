@@ -110,6 +110,7 @@ func TestLeavingClientGetsAnAnswerUnderWay(t *testing.T) {
 
 // A client that does not come back is not waited for without end, and what is kept for it is bounded.
 func TestLeavingClientThatDoesNotComeBack(t *testing.T) {
+	t.Parallel()
 	s := start(t, Options{Cluster: "c", LameDuckGrace: time.Millisecond, LameDuckDuration: time.Millisecond})
 	s.SetPeerURLs([]string{"127.0.0.1:1"})
 	a := s.Broker().Account(broker.GlobalAccount)

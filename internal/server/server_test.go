@@ -511,6 +511,7 @@ func TestShutdownClosesWithoutAnError(t *testing.T) {
 }
 
 func TestLameDuck(t *testing.T) {
+	t.Parallel()
 	s := start(t, Options{Cluster: "c", LameDuckGrace: 50 * time.Millisecond, LameDuckDuration: 100 * time.Millisecond})
 	s.SetPeerURLs([]string{"127.0.0.1:1"})
 	p := dial(t, s)

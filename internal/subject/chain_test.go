@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // naiveSteps returns the steps that a search for the pattern costs in a trie with one level for each token. Released
@@ -65,7 +67,7 @@ func countNodes[T comparable](l *level[T]) (nodes int) {
 
 // The patterns are variations of one deep subject, so that chains split and merge at every depth.
 func TestDeepTrieEqualsNaiveMatcher(t *testing.T) {
-	for seed := range uint64(60) {
+	for seed := range effort.Pick[uint64](18, 60) {
 		r := rand.New(rand.NewPCG(seed, 7))
 		alphabet := []string{"a", "ab", "b", "*", "*", "*a", strings.Repeat("long", 9), "", ">"}[:7+seed%3] // The last two are invalid.
 		base := make([]string, 2+r.IntN(60))

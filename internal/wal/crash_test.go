@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/sim/simfs"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // reference is what the log should hold: the state after each update, per group. A crash may lose
@@ -246,13 +247,17 @@ func (r *reference) work(t testing.TB, l *Log, rnd *rand.Rand, n int) {
 // changes the disk, with every outcome; reopens, checks, works on, cuts again during that recovery, and
 // checks once more. Nothing acknowledged may be missing, nothing may be invented.
 func TestWALCrashEveryWrite(t *testing.T) {
+	stride := effort.Pick(7, 1)
 	for seed := range uint64(2) {
-		crashes := 0
+		writes, crashes := 0, 0
 		fs := simfs.New(seed, simfs.Names(seed%2)) // Strict and as a journal has it.
 		rnd := rand.New(rand.NewPCG(seed, 7))
 		ref := newReference()
 		fs.SetHook(func(op simfs.Op) error {
 			if !op.Writes() {
+				return nil
+			}
+			if writes++; writes%stride != 0 {
 				return nil
 			}
 			for _, o := range []simfs.Outcome{simfs.Nothing, simfs.Everything, simfs.Prefix, simfs.Subset} {
@@ -280,7 +285,7 @@ func TestWALCrashEveryWrite(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if crashes < 1000 {
+		if crashes < 1000/stride {
 			t.Fatalf("only %d crashes", crashes)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/sim/simfs"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // written is a closed log on disk and what it holds.
@@ -204,7 +205,7 @@ func TestWALFlipEveryByte(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for at := range info.Size() {
+		for at := int64(0); at < info.Size(); at += effort.Pick[int64](7, 1) {
 			fs := w.fs.CrashClone(simfs.Everything, 1)
 			if err := fs.FlipBit("data/wal/"+name, at, uint(at)); err != nil {
 				t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/sim/simfs"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // churn writes and compacts entries of group 9, about this many segments of them, and returns the most segments that the
@@ -53,7 +54,7 @@ func TestLargeGroupsDoNotPinTheLog(t *testing.T) {
 
 // A group's log may change between its relocation and the batch that makes that durable, and power may fail at any time.
 func TestRelocationAmongUpdates(t *testing.T) {
-	for seed := range uint64(30) {
+	for seed := range effort.Pick[uint64](10, 30) {
 		rnd, fs, ref := rand.New(rand.NewPCG(seed, 0)), simfs.New(seed, simfs.Strict), newReference()
 		l := testLog(t, fs, func(o *Options) { o.SegmentBytes, o.CacheBytes, o.BatchBytes = 16<<10, 1, 2000 })
 		for range 150 {

@@ -2,7 +2,12 @@
 // checks a fixed sample; "make test-full" checks everything.
 package effort
 
-import "testing"
+import (
+	"flag"
+	"runtime"
+	"strconv"
+	"testing"
+)
 
 // Pick returns short if the tests run with -short, and full otherwise.
 func Pick[T any](short, full T) T {
@@ -10,4 +15,12 @@ func Pick[T any](short, full T) T {
 		return short
 	}
 	return full
+}
+
+// Overlap lets at least four parallel tests run at a time, unless -parallel is given. It is for the TestMain of a
+// package whose parallel tests mostly wait.
+func Overlap() {
+	if err := flag.Set("test.parallel", strconv.Itoa(max(4, runtime.GOMAXPROCS(0)))); err != nil {
+		panic(err)
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/cluster/meta"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 var (
@@ -107,7 +108,7 @@ func TestOneClusterFormsWhenDisksAreLost(t *testing.T) {
 // Any configuration at all, with addresses where nobody is: no founder of one cluster names anybody outside of it, so that
 // there are two only where the configuration has two.
 func TestFoundersNameNobodyElse(t *testing.T) {
-	for seed := *first; seed < *first+20*(*seeds); seed++ {
+	for seed := *first; seed < *first+effort.Pick[uint64](5, 20)*(*seeds); seed++ {
 		rng := rand.New(rand.NewPCG(seed, 4))
 		n, density := 1+rng.IntN(7), 1+rng.IntN(7)
 		w := newWorld(seed, fill(n, func(int, int) bool { return rng.IntN(8) < density }))

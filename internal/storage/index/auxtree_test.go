@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // auxModel is the expected content of an index: each key's value and the AuxClock after it was set.
@@ -39,7 +41,7 @@ func TestAuxTreeMatchesModel(t *testing.T) {
 	for seed, spread := range []int{10, 300, 12_000} {
 		rng := rand.New(rand.NewPCG(uint64(seed), 1))
 		x, want := New(), auxModel{}
-		for round := range 24 {
+		for round := range effort.Pick(14, 24) {
 			before, wantBefore, clock := x, maps.Clone(want), x.AuxClock()
 			x = x.Clone()
 			existing := slices.Sorted(maps.Keys(want))

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // plain is an index that scans.
@@ -169,7 +170,7 @@ func testAgainstPlain(t *testing.T, subject func(*rand.Rand) string) {
 	x, p := New(), newPlain()
 	var live []uint64 // sequences, in no order
 	time := int64(1_700_000_000_000_000_000)
-	for round := range 60 {
+	for round := range effort.Pick(25, 60) {
 		frozen := x
 		before := fmt.Sprint(frozen.State())
 		x = x.Clone()

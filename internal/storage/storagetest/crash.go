@@ -9,13 +9,14 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/cleatkv/cleat/sim/simfs"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // CrashPrefix cuts the power before many of the calls on the file system that a random history
 // makes, and opens what is left: what was synced, and some, none or all of the rest, names of
 // files included. Recovery is cut, too.
 func CrashPrefix(t *testing.T, k Kind, seeds, changes int) {
-	for seed := range seeds {
+	for seed := range effort.Pick(min(seeds, 2), seeds) { // Two cover both kinds of file system.
 		t.Run(fmt.Sprintf("seed%d", seed), func(t *testing.T) {
 			t.Parallel()
 			crash(t, k, uint64(seed), changes)
@@ -61,7 +62,7 @@ type crasher struct {
 // before is called ahead of each call on the file system.
 func (c *crasher) before(o simfs.Op) error {
 	c.mu.Lock()
-	hit := o.Writes() && c.rng.IntN(4) == 0
+	hit := o.Writes() && c.rng.IntN(effort.Pick(16, 4)) == 0
 	c.mu.Unlock()
 	if hit {
 		c.cut("cut before " + o.String())

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/sim/simfs"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // CorruptBlockReported damages every byte of the files of a small engine, one at a time, cuts
@@ -48,7 +49,7 @@ func CorruptBlockReported(t *testing.T, k Kind) {
 		if k.Damage != nil {
 			d.how = k.Damage(path)
 		}
-		every, good := d.how.Every, d.files[path]
+		every, good := d.how.Every*effort.Pick(5, 1), d.files[path]
 		if every == 0 {
 			continue
 		}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/storage"
 	"github.com/cleatkv/cleat/sim/simfs"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 var errInjected = errors.New("injected")
@@ -18,9 +19,9 @@ var errInjected = errors.New("injected")
 // ErrorEveryOp runs one history over and over, and each time fails another call on the file
 // system. Whatever fails, what is read is right, and what was durable is still there afterwards.
 func ErrorEveryOp(t *testing.T, k Kind, changes int) {
-	for at := 0; ; at++ {
+	for at := 0; ; at += effort.Pick(7, 1) {
 		if !errorAt(t, k, at, changes) {
-			t.Logf("%d calls failed, one at a time", at)
+			t.Logf("the history makes at most %d calls", at)
 			if at < changes/4 {
 				t.Fatalf("%d changes made only %d calls", changes, at)
 			}

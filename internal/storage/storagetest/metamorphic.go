@@ -6,12 +6,14 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // Metamorphic makes random changes from a number of seeds and holds the engine against the model
 // all the way, with the background work of an engine mixed in, which must not show.
 func Metamorphic(t *testing.T, k Kind, seeds, changes int) {
-	for seed := range seeds {
+	for seed := range effort.Pick(min(seeds, 2), seeds) {
 		t.Run(fmt.Sprintf("seed%d", seed), func(t *testing.T) {
 			t.Parallel()
 			metamorphic(t, k, uint64(seed), changes)

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/cleatkv/cleat/internal/storage"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 // filled returns an engine after some random changes, with the writer that made them.
@@ -139,7 +140,7 @@ func testSnapshotDamaged(t *testing.T, s *site) {
 			t.Fatalf("%s at %d of %d bytes: got %v", what, at, len(whole), err)
 		}
 	}
-	for n := range whole {
+	for n := 0; n < len(whole); n += effort.Pick(7, 1) {
 		refuse("cut", n, bytes.NewReader(whole[:n]))
 		flipped := bytes.Clone(whole)
 		flipped[n] ^= 1 << (n % 8)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cleatkv/cleat/internal/sys/durable"
 	"github.com/cleatkv/cleat/sim/simfs"
+	"github.com/cleatkv/cleat/test/effort"
 )
 
 var testKeys = Keys{Key: "a key of tests"}
@@ -39,7 +40,7 @@ func newDisk(t testing.TB, seed uint64) *simfs.FS {
 // A file holds what was written to it, wherever and in whatever pieces; what was synced is there after a power cut, and as
 // long as nothing was written over it.
 func TestFileAgainstModel(t *testing.T) {
-	for seed := range uint64(60) {
+	for seed := range effort.Pick[uint64](16, 60) {
 		disk := newDisk(t, seed)
 		rng := rand.New(rand.NewPCG(seed, 1))
 		var model []byte                // what the file holds

@@ -1,0 +1,12 @@
+package server
+
+import (
+	"testing"
+
+	"github.com/cleatkv/cleat/test/effort"
+)
+
+func TestMain(m *testing.M) {
+	effort.Overlap()
+	m.Run()
+}
