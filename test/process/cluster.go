@@ -136,11 +136,32 @@ func (c *cluster) start(seeds []string, extra string) ([]*Server, error) {
 		}
 	}
 	for i, s := range c.servers {
-		if err := s.ready(); err != nil {
+		err := s.await(s.ask)
+		if err == nil && c.write == nil {
+			// A server accepts clients after a few seconds even if its cluster has not formed, and ask cannot tell when
+			// the server requires authentication.
+			err = s.await(s.healthy)
+		}
+		if err != nil {
 			return c.servers, fmt.Errorf("n%d: %w", i, err)
 		}
 	}
 	return c.servers, nil
+}
+
+// healthy returns an error unless /healthz succeeds.
+func (s *Server) healthy() error {
+	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	answer, err := client.Get("http://" + s.HTTP + "/healthz")
+	if err != nil {
+		return err
+	}
+	defer answer.Body.Close()
+	if answer.StatusCode != http.StatusOK {
+		text, _ := io.ReadAll(answer.Body)
+		return fmt.Errorf("/healthz: %s", text)
+	}
+	return nil
 }
 
 func (c *cluster) launch(i int, seeds []string, extra string) error {

@@ -106,7 +106,7 @@ func (s *Server) Start() error {
 	if err := s.Launch(); err != nil {
 		return err
 	}
-	if err := s.ready(); err != nil {
+	if err := s.await(s.ask); err != nil {
 		s.Kill()
 		return err
 	}
@@ -225,8 +225,8 @@ func (s *Server) LogTail(n int) string {
 
 func (s *Server) config() string { return filepath.Join(s.Dir, "server.conf") }
 
-// ready waits until a client gets an answer from JetStream.
-func (s *Server) ready() error {
+// await waits until a check of the starting server succeeds.
+func (s *Server) await(check func() error) error {
 	deadline := time.Now().Add(startTimeout)
 	for last := error(nil); ; time.Sleep(10 * time.Millisecond) {
 		select {
@@ -237,12 +237,13 @@ func (s *Server) ready() error {
 		if time.Now().After(deadline) {
 			return fmt.Errorf("process: not ready within %s: %w", startTimeout, last)
 		}
-		if last = s.ask(); last == nil {
+		if last = check(); last == nil {
 			return nil
 		}
 	}
 }
 
+// ask returns an error unless a client gets an answer from JetStream.
 func (s *Server) ask() error {
 	nc, err := nats.Connect(s.URL(), nats.MaxReconnects(0), nats.Timeout(time.Second))
 	if errors.Is(err, nats.ErrAuthorization) || refusesPlain(err) {
@@ -303,6 +304,12 @@ func build(name, from string) (string, error) {
 	}
 	path := filepath.Join(root, "bin", "test", name)
 	fresh := fmt.Sprintf("%s.%d", path, os.Getpid())
+	defer func() { _ = os.Remove(fresh) }() // A rename leaves it in place if both names are links to one file.
+	// The go command does not link again if its output is up to date, and replaces the file instead of changing it.
+	if os.Link(path, fresh) != nil {
+		_ = os.MkdirAll(filepath.Dir(path), 0o755)
+		_ = os.Link(filepath.Join(root, "bin", name), fresh)
+	}
 	// These are the flags of bin/cleat under "make test", so that nothing is compiled a second time.
 	build := exec.Command("go", "build", "-pgo=off", "-trimpath", "-o", fresh, from)
 	build.Dir, build.Env = root, append(os.Environ(), "CGO_ENABLED=0")
